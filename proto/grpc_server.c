@@ -495,7 +495,8 @@ static bool server_reply_may_wait(struct grpc_call *call, size_t bytes)
 
 bool grpc_call_is_full(struct grpc_call *call)
 {
-    return !server_reply_may_wait(call, 0);
+    /* One large reply fills the connection. That must not stop the other streams, which may renew leases. */
+    return call->outbox.bytes >= call->conn->limits.call_send_bytes_max / 8 && !server_reply_may_wait(call, 0);
 }
 
 int grpc_call_claim(struct grpc_call *call, size_t bytes_max, uint8_t **ret)

@@ -181,6 +181,7 @@ static const char *service_kind_mistake(const struct service_method *method)
     switch (method->kind) {
     case LOCKSTEP_METHOD_COMMAND:
     case LOCKSTEP_METHOD_OPERATOR_COMMAND:
+    case LOCKSTEP_METHOD_PIPELINED_COMMAND:
         return method->streams_requests != method->streams_responses
                    ? "is a command, so it must stream in both directions or in neither"
                    : NULL;
@@ -201,7 +202,9 @@ static int service_add(struct service_table *table, const uint8_t *encoded, char
     struct encoded_method row;
     memcpy(&row, encoded, sizeof row);
     method->needs_operate = row.kind == LOCKSTEP_METHOD_OPERATOR_COMMAND;
-    method->kind = method->needs_operate ? LOCKSTEP_METHOD_COMMAND : (enum lockstep_method_kind)row.kind;
+    method->is_pipelined = row.kind == LOCKSTEP_METHOD_PIPELINED_COMMAND;
+    method->kind = (enum lockstep_method_kind)row.kind;
+    if (method->needs_operate || method->is_pipelined) method->kind = LOCKSTEP_METHOD_COMMAND;
     text_printable(method->path, sizeof method->path, row.path, strnlen(row.path, sizeof row.path));
     text_printable(method->http_paths, sizeof method->http_paths, row.http_paths,
                    strnlen(row.http_paths, sizeof row.http_paths));

@@ -20,8 +20,8 @@ struct service_method {
     uint64_t path_hash; /* never 0; a part of the format of the log */
     char path[LOCKSTEP_METHOD_PATH_BYTES_MAX + 1];
     char http_paths[SERVICE_HTTP_PATHS_BYTES_MAX + 1];
-    enum lockstep_method_kind kind; /* an operator's command is a LOCKSTEP_METHOD_COMMAND with needs_operate */
-    bool needs_operate;
+    enum lockstep_method_kind kind; /* every command is a LOCKSTEP_METHOD_COMMAND here */
+    bool needs_operate, is_pipelined;
     bool streams_requests, streams_responses;
     struct lockstep_bytes request_type, response_type; /* "bank.v1.Account"; within the descriptors */
 };

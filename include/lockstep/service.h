@@ -59,7 +59,10 @@ enum lockstep_method_kind {
     /* A unary query about the called node. It runs at once on that node's state, also without a quorum, and gets `node`. */
     LOCKSTEP_METHOD_NODE_QUERY = 3,
     /* A command that needs the permission `operate` besides `write`. */
-    LOCKSTEP_METHOD_OPERATOR_COMMAND = 4
+    LOCKSTEP_METHOD_OPERATOR_COMMAND = 4,
+    /* A stream of commands that do not depend on each other, such as renewals of leases. A message goes into the log without
+     * waiting for the previous response. So when such a call ends with an error, any unanswered message may have been applied. */
+    LOCKSTEP_METHOD_PIPELINED_COMMAND = 5
 };
 
 struct lockstep_method {

@@ -804,7 +804,9 @@ static void on_proposed(void *api, uint64_t tag, const struct reply *outcome)
         stream_answered(api, (uint32_t)tag, outcome);
         return;
     }
-    struct call *call = work_conclude(api, tag);
+    struct call *call = work_of(api, tag)->call;
+    if (call != NULL && kind == WORK_CALL) invocation_expect(call, (uint32_t)tag);
+    call = work_conclude(api, tag);
     if (call != NULL && kind == WORK_SESSION) session_answered(call, outcome);
     if (call != NULL && kind == WORK_REWIND) rewind_answered(call, outcome);
     if (call != NULL && kind == WORK_PROPOSE) propose_answered(call, outcome);

@@ -367,6 +367,8 @@ uint32_t work_try(struct call *call, enum work_kind kind, size_t bytes);
 /* The node has returned rc for a unary call's work. With 0 the call waits for the answer; otherwise the work is freed,
  * and the caller must end the call. Returns whether the call waits. */
 bool work_await(struct call *call, uint32_t work, int rc);
+/* The work's call has ended. A query that still waits in the node is cancelled; any other answer is dropped when it comes. */
+void work_abandon(struct api *api, uint32_t work);
 void work_free(struct api *api, uint32_t work);
 /* How long the node may take for this call, from now on. Ends answer_ms before the call's deadline, so that the
  * answer arrives in time; at least half of the time left, and never 0. A duration and not a time, because the node
@@ -427,6 +429,8 @@ bool invocation_find(const struct api *api, struct grpc_text path, const struct 
 enum permission invocation_permission(const struct service_method *method); /* takes NULL */
 /* Begin a call of method_invocation. May end the call. */
 void invocation_open(struct call *call, struct grpc_text path, const struct service_method *method);
+/* SV10: the node is about to answer this command. Ends the call if an earlier command is unanswered. */
+void invocation_expect(struct call *call, uint32_t work);
 void invocation_applied(struct call *call, const struct reply *outcome);
 void invocation_chunk_came(struct call *call, const struct reply *answer);
 void invocation_stepped(struct call *call, const struct reply *answer);

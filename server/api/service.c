@@ -111,9 +111,7 @@ void work_free(struct api *api, uint32_t work)
     api->work_free = work;
 }
 
-/* A call ended before its answer. A query that still waits in the node is cancelled; any other answer is dropped
- * when it comes. */
-static void work_abandon(struct api *api, uint32_t work)
+void work_abandon(struct api *api, uint32_t work)
 {
     struct work *w = &api->works[work];
     if (is_query(w->kind) && !api->closing && node_query_cancel(api->node, w->place, work)) {

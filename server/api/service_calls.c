@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* service_calls.c - calls of the machine's own service. Thread: loop. Owns: their waiting messages, and the cursors of streams.
- * No message is decoded here. A call has one command or step in the node at a time:
+ * No message is decoded here. A call has one command or step in the node at a time, unless it is pipelined:
  *
  *   a message, an event, space to send ──> invocation_advance() ──> in the node ──> answered ──> READY, or the call ends
  *                                             │  ^                     │
@@ -21,6 +21,7 @@
 enum {
     INVOCATION_WAIT_MS = 3000,
     INVOCATION_STALENESS_MS = 2000,
+    INVOCATION_AHEAD_MAX = 255,
     /* Work is counted in bytes of requests. */
     INVOCATIONS_ITERATION_BYTES = 1 << 20,
     INVOCATION_BYTES_MIN = 512,
@@ -31,13 +32,14 @@ static_assert((int)STEP_PREFIX_BYTES == GRPC_PREFIX_BYTES, "the responses of a s
 struct invocation_message {
     STAILQ_ENTRY(invocation_message) link;
     size_t request_bytes;
+    uint32_t work; /* of a command that is ahead; else WORK_NONE */
     uint8_t bytes[];
 };
 
 struct invocation {
     struct call *call;
     enum lockstep_method_kind kind; /* 0: the machine has not started, so the method is not known yet */
-    bool streams_requests, streams_responses, needs_operate;
+    bool streams_requests, streams_responses, needs_operate, is_pipelined;
     struct invocation_queue *queue; /* READY or DELAYED; NULL: neither */
     TAILQ_ENTRY(invocation) link;
     uint64_t delayed_until_ns; /* SV4: when to give up; 0: the last attempt was not refused */
@@ -46,6 +48,10 @@ struct invocation {
     bool has_asked_message; /* the command or step in the node has the first of `messages` */
     bool may_be_applied;    /* SV11: the outcome of an earlier copy of the command is unknown */
     uint64_t began_ns;      /* when the node got the first copy of the command, or the first step */
+
+    /* SV10: call.work is the first message's command. The next messages may be in the node as well, and are then "ahead". */
+    unsigned ahead_count;
+    struct invocation_message *last_ahead;
 
     /* A query. */
     struct grpc_outbox responses; /* the chunks of the present step so far */
@@ -115,6 +121,13 @@ static void invocation_fail(struct invocation *invocation, const struct reply *r
     call_fail_reply(call, &told, "the request");
 }
 
+/* SV10: a repetition would come after the commands that are ahead. */
+static void invocation_fail_pipeline(struct call *call)
+{
+    call_finish(call, GRPC_UNAVAILABLE,
+                "the leader could not answer a command; call again. Any unanswered message may have been applied");
+}
+
 /* SV11: whether the cluster surely remembers the command's key, if an earlier copy was applied. */
 static bool invocation_may_repeat(const struct invocation *invocation)
 {
@@ -167,6 +180,27 @@ static int invocation_propose(struct invocation *invocation, const struct invoca
     return rc;
 }
 
+/* SV10: propose the waiting messages after the first. Each answer brings another attempt. Returns the copied bytes. */
+static size_t invocation_propose_ahead(struct invocation *invocation)
+{
+    struct call *call = invocation->call;
+    const uint32_t first_work = call->work;
+    size_t bytes = 0;
+    if (!invocation->is_pipelined || first_work == WORK_NONE || invocation_api(invocation)->stopping) return 0;
+    if (invocation->ahead_count == 0) invocation->last_ahead = STAILQ_FIRST(&invocation->messages);
+    for (struct invocation_message *message; (message = STAILQ_NEXT(invocation->last_ahead, link)) != NULL;) {
+        if (invocation->ahead_count == INVOCATION_AHEAD_MAX || call_is_full(call)) break;
+        if (invocation_propose(invocation, message) != 0) break;
+        quota_note_request(call->connection);
+        message->work = call->work;
+        call->work = first_work;
+        invocation->last_ahead = message;
+        invocation->ahead_count++;
+        bytes += INVOCATION_BYTES_MIN + message->request_bytes;
+    }
+    return bytes;
+}
+
 /* message  NULL: the stream is resumed */
 static int invocation_ask_step(struct invocation *invocation, const struct invocation_message *message)
 {
@@ -209,6 +243,7 @@ static void invocation_set_method(struct invocation *invocation, const struct se
 {
     invocation->kind = method->kind;
     invocation->needs_operate = method->needs_operate;
+    invocation->is_pipelined = method->is_pipelined && method->streams_requests;
     invocation->streams_requests = method->streams_requests;
     invocation->streams_responses = method->streams_responses;
     invocation->call->permission = invocation_permission(method);
@@ -234,7 +269,8 @@ static bool invocation_resolve(struct invocation *invocation)
 static size_t invocation_advance(struct invocation *invocation)
 {
     struct call *call = invocation->call;
-    if (call->work != WORK_NONE || invocation->queue != NULL) return 0;
+    if (invocation->queue != NULL) return 0;
+    if (call->work != WORK_NONE) return invocation_propose_ahead(invocation);
     if (invocation->kind == 0 && !invocation_resolve(invocation)) return 0;
     if (call->key.seq != 0 && invocation->kind == LOCKSTEP_METHOD_COMMAND && invocation->streams_requests) {
         call_fail_key(call);
@@ -259,7 +295,8 @@ static size_t invocation_advance(struct invocation *invocation)
     int rc = invocation_api(invocation)->stopping          ? LOCKSTEP_EUNAVAILABLE
              : invocation->kind == LOCKSTEP_METHOD_COMMAND ? invocation_propose(invocation, message)
                                                            : invocation_ask_step(invocation, message);
-    if (rc != 0) invocation_delay(invocation, &(struct reply){.error = rc});
+    if (rc == 0) return bytes + invocation_propose_ahead(invocation);
+    invocation_delay(invocation, &(struct reply){.error = rc});
     return bytes;
 }
 
@@ -292,6 +329,7 @@ static void invocation_drop_message(struct invocation *invocation)
 {
     struct invocation_message *message = STAILQ_FIRST(&invocation->messages);
     STAILQ_REMOVE_HEAD(&invocation->messages, link);
+    if (message->work != WORK_NONE) work_abandon(invocation_api(invocation), message->work);
     pool_give(&invocation->call->connection->budget, message);
 }
 
@@ -306,8 +344,19 @@ static void invocation_go_on(struct invocation *invocation)
         call_consumed(invocation->call, STAILQ_FIRST(&invocation->messages)->request_bytes);
         invocation_drop_message(invocation);
     }
+    if (invocation->ahead_count > 0) {
+        struct invocation_message *first = STAILQ_FIRST(&invocation->messages);
+        invocation->call->work = first->work;
+        first->work = WORK_NONE;
+        invocation->ahead_count--;
+    }
     invocation->delayed_until_ns = 0;
     invocation_make_ready(invocation);
+}
+
+void invocation_expect(struct call *call, uint32_t work)
+{
+    if (work != call->work) invocation_fail_pipeline(call);
 }
 
 void invocation_applied(struct call *call, const struct reply *outcome)
@@ -316,6 +365,8 @@ void invocation_applied(struct call *call, const struct reply *outcome)
     uint8_t *to;
     if (outcome->error == LOCKSTEP_EREPLIED && outcome->code != 0) {
         invocation_refuse(call, outcome->code, lockstep_text("the first copy was refused; its text is no longer kept"));
+    } else if (outcome->error != 0 && invocation->ahead_count > 0) {
+        invocation_fail_pipeline(call);
     } else if (outcome->error != 0) {
         invocation_delay(invocation, outcome);
     } else if (outcome->code != 0) {
@@ -454,6 +505,7 @@ static void invocation_message_came(struct call *call, const uint8_t *bytes, siz
         return;
     }
     message->request_bytes = n;
+    message->work = WORK_NONE;
     memcpy(message->bytes, invocation->path, invocation->path_bytes + 1);
     if (n > 0) memcpy(message->bytes + invocation->path_bytes + 1, bytes, n);
     STAILQ_INSERT_TAIL(&invocation->messages, message, link);

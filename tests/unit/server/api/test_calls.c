@@ -281,6 +281,69 @@ START_TEST(stream_of_commands_has_one_command_in_the_node) /* SV10 */
 }
 END_TEST
 
+/* Start a pipelined stream with `count` messages. */
+static struct client_call *start_pipeline(unsigned count)
+{
+    service->methods[1].is_pipelined = true;
+    struct client_call *call = start(0, COUNTER "AddEach", true);
+    while (--count > 0) ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)"y", 1), 0);
+    grpc_client_half_close(call->call);
+    rig_settle(&rig);
+    return call;
+}
+
+START_TEST(pipelined_stream_has_many_commands_in_the_node) /* SV10 */
+{
+    const struct client_call *call = start_pipeline(300);
+    const uint32_t count = open_count();
+    ck_assert(count > 2 && count <= 256);
+    fake_answer(&rig.node, 2, 0);
+    rig_settle(&rig);
+    ck_assert(call->messages == 2 && open_count() == count);
+    rig.node.auto_answer = true;
+    RIG_RUN_UNTIL(&rig, call->ends == 1);
+    ck_assert(call->messages == 300 && call->status == GRPC_OK);
+}
+END_TEST
+
+START_TEST(pipelined_stream_ends_rather_than_change_its_order) /* SV10 */
+{
+    const struct client_call *call = start_pipeline(3);
+    struct fake_asked *asked = &rig.node.asked[rig.node.answered_count];
+    const uint64_t first_tag = asked[0].tag;
+    if (_i == 1) {
+        asked[0].tag = asked[1].tag;
+        asked[1].tag = first_tag;
+    }
+    fake_answer(&rig.node, 1, _i == 0 ? LOCKSTEP_EFULL : 0);
+    rig_settle(&rig);
+    ck_assert(call->ends == 1 && call->status == GRPC_UNAVAILABLE && call->messages == 0);
+    ck_assert_str_eq(call->outcome, "");
+    ck_assert_uint_eq(rig.api->works_waiting, 0);
+    fake_answer(&rig.node, 2, 0);
+}
+END_TEST
+
+START_TEST(large_response_does_not_stop_the_streams_of_its_connection)
+{
+    static uint8_t part[STEP_CHUNK_BYTES_MAX];
+    enum { TOTAL_BYTES = 2 * API_CONN_SEND_BYTES_MAX };
+    struct client_call *stream = start(0, COUNTER "AddEach", true);
+    ck_assert_int_eq(grpc_client_message(stream->call, (const uint8_t *)"y", 1), 0);
+    start(1, COUNTER "Get", false);
+    struct fake_asked *asked = &rig.node.asked[rig.node.answered_count];
+    const uint64_t command_tag = asked[0].tag;
+    client->deaf = true;
+    for (uint32_t offset = 0; offset < TOTAL_BYTES; offset += sizeof part)
+        give((struct step_chunk){.offset = offset, .total_bytes = TOTAL_BYTES, .responses = {part, sizeof part}});
+    asked[1] = asked[0]; /* give() has counted the command as answered */
+    ck_assert_uint_eq(newest()->tag, command_tag);
+    fake_answer(&rig.node, 1, 0);
+    rig_settle(&rig);
+    ck_assert_uint_eq(open_count(), 1);
+}
+END_TEST
+
 START_TEST(stream_gets_a_step_for_its_events_and_once_a_second) /* SV7, SV8 */
 {
     struct step_chunk asleep = {
@@ -460,6 +523,9 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, refusal_ends_a_call_with_the_status_and_text_of_the_machine, 0, 2);
     tcase_add_test(tests, client_cannot_write_a_call_itself);
     tcase_add_test(tests, stream_of_commands_has_one_command_in_the_node);
+    tcase_add_test(tests, pipelined_stream_has_many_commands_in_the_node);
+    tcase_add_loop_test(tests, pipelined_stream_ends_rather_than_change_its_order, 0, 2);
+    tcase_add_test(tests, large_response_does_not_stop_the_streams_of_its_connection);
     tcase_add_test(tests, stream_gets_a_step_for_its_events_and_once_a_second);
     tcase_add_test(tests, stream_whose_client_does_not_read_gets_no_step);
     tcase_add_test(tests, chunks_of_a_machine_that_starts_again_are_replaced);
