@@ -210,7 +210,7 @@ static unsigned setting_number(size_t offset)
 }
 
 /* Limits that no setting changes. */
-enum { PROPOSALS_MAX = 65536, QUERIES_MAX = 16384, SESSION_REPLIES_BYTES = 64 << 20 };
+enum { PROPOSALS_MAX = 65536, QUERIES_MAX = CHANNEL_TAGS_MAX, SESSION_REPLIES_BYTES = 64 << 20 };
 
 enum origin { ORIGIN_DEFAULT, ORIGIN_FILE, ORIGIN_ENVIRONMENT, ORIGIN_FLAG };
 

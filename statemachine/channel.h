@@ -28,6 +28,7 @@ enum {
     RUNNER_REPLIES_BYTES_MIN = 4 * LOCKSTEP_REPLY_BYTES_MAX,
     CHANNEL_STATE_BYTES_MAX = 1 << 16, /* of a RECORD_STATE */
     CHANNEL_ECHO_BYTES_MAX = 64,
+    CHANNEL_TAGS_MAX = 16384, /* of open queries */
     CHANNEL_TEXT_BYTES_MAX = 512, /* of a log line or a reason, with the final 0 */
     CHANNEL_HASH_SLOTS = 4,
     /* The kind that a skipped command has in the inbox; never in the log. Its `entity` is the struct machine_fault. */
@@ -146,6 +147,8 @@ struct channel_board {
     _Atomic uint64_t suspect_session, suspect_seq, suspect_hash, suspect_method;
     _Atomic log_position applied_position; /* stored before the command's answer is published */
     _Atomic uint64_t commands, repeated, skipped;
+
+    _Atomic uint8_t abandoned[CHANNEL_TAGS_MAX]; /* H8: written by the node; nobody waits for the query with this tag */
 };
 
 enum record_type {
@@ -174,6 +177,7 @@ struct query_record {
     uint64_t entity;
     raft_index min_index;                  /* the query runs when this entry has been applied */
     uint64_t session, seq;                 /* not 0: the record asks for the outcome of this command */
+    uint64_t tag;                          /* the query's place in channel_board.abandoned */
     char client[COMMAND_CLIENT_BYTES_MAX]; /* "" = no name */
 };
 

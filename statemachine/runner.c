@@ -630,7 +630,7 @@ static bool query_take_next(struct runner *runner, uint8_t **ret_place, struct r
     *ret_place = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
     if (*ret_place == NULL) return false;
     *ret_began_ns = runner_clock_ns(runner);
-    if (!reached)
+    if (!reached || runner->board->abandoned[query.tag % CHANNEL_TAGS_MAX]) /* H8 */
         ret->error = LOCKSTEP_EUNAVAILABLE;
     else if (query.session != 0)
         run_outcome(runner, &query, ret);
@@ -663,6 +663,16 @@ static bool step_query(struct runner *runner)
     if (began_ns != 0) bytes = answer_add_duration(place, bytes, runner_clock_ns(runner) - began_ns);
     push_answer(runner, reply.is_partial ? RECORD_CHUNK : RECORD_QUERIED, bytes);
     return true;
+}
+
+/* H8, SV9: commands run after a slow query, and between chunks. Returns whether more queries may wait. */
+static bool queries_answer_some(struct runner *runner)
+{
+    const uint64_t began_ns = runner_clock_ns(runner);
+    for (unsigned count = 1; step_query(runner); count++)
+        if (count == QUERIES_A_STEP_MAX || runner->step.is_pending || runner_clock_ns(runner) - began_ns >= RUN_NS)
+            return true;
+    return false;
 }
 
 /* X2: open the machine, and restore the snapshot as soon as the node has sent enough of it. */
@@ -721,12 +731,10 @@ bool runner_work(struct runner *runner)
     if (!runner->started || runner->stopped) return false;
     if (runner->board->application_step == APPLICATION_WANTED) runner_describe_application(runner);
     bool more = runner_snapshot_step(runner);
-    unsigned queries = 0;
-    while (queries < QUERIES_A_STEP_MAX && step_query(runner))
-        queries = runner->step.is_pending ? QUERIES_A_STEP_MAX : queries + 1; /* SV9: commands run between chunks */
+    more |= queries_answer_some(runner);
     if (runner->unannounced > 0) announce(runner);
     more |= runner->channel.queries.broken; /* the next step reports the fault */
-    return more || queries == QUERIES_A_STEP_MAX || (!runner->run.out_of_space && has_entries(runner));
+    return more || (!runner->run.out_of_space && has_entries(runner));
 }
 
 /* --- open and close --- */

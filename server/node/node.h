@@ -273,7 +273,7 @@ struct node_query {
 int node_query(struct node *node, const struct node_query *query, bool may_forward, uint64_t tag);
 /* Cancel a query that was accepted and is not answered yet. O(1).
  * Returns true: the query is cancelled, and `queried` will not be called for it. False: the machine has the query
- * already, and `queried` will be called. */
+ * already, and `queried` will be called; with EUNAVAILABLE if the machine had not begun. */
 bool node_query_cancel(struct node *node, uint32_t place, uint64_t tag);
 
 struct node_watch_view {

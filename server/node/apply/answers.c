@@ -27,6 +27,7 @@ struct node_answers {
     struct mailbox_counters counters;
     struct mailbox added, given, open;
     struct quarantine commands, queries;
+    bool abandoned[CHANNEL_TAGS_MAX]; /* by tag */
 };
 
 static void quarantine_add(const struct apply *apply, struct quarantine *quarantine, struct command_mark mark)
@@ -83,6 +84,8 @@ static void queries_give(struct apply *apply)
         /* A machine that has started again must not show an older state than its predecessor did. */
         memcpy(&query, record.bytes, sizeof query);
         if (query.min_index < apply->machine->reached.index) query.min_index = apply->machine->reached.index;
+        query.tag = record.type;
+        child->channel.board->abandoned[record.type] = a->abandoned[record.type];
         memcpy(place, record.bytes, record.count);
         memcpy(place, &query, sizeof query);
         mailbox_publish(&child->channel.queries, RECORD_QUERY, record.count);
@@ -103,9 +106,18 @@ int node_queries_add(struct apply *apply, uint32_t tag, const struct query_recor
     if (place == NULL) return LOCKSTEP_EFULL;
     memcpy(place, record, sizeof *record);
     if (count > 0) memcpy(place + sizeof *record, bytes, count);
+    lk_assert(tag < CHANNEL_TAGS_MAX);
+    a->abandoned[tag] = false;
     mailbox_publish(&a->added, tag, sizeof *record + count);
     queries_give(apply);
     return 0;
+}
+
+void node_queries_abandon(struct apply *apply, uint32_t tag)
+{
+    struct child *child = apply->machine->child;
+    apply->answers->abandoned[tag] = true;
+    if (child_runs(child)) child->channel.board->abandoned[tag] = true;
 }
 
 void node_queries_rewind(struct apply *apply)

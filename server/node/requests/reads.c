@@ -455,7 +455,9 @@ bool node_reads_cancel(struct requests *requests, uint32_t place, uint8_t origin
 {
     struct node_reads *r = requests->reads;
     struct node_query_slot *slot = &r->table[place];
-    if (slot->state != NODE_QUERY_WAITING || slot->origin != origin || slot->tag != tag) return false;
+    if (slot->origin != origin || slot->tag != tag) return false;
+    if (slot->state == NODE_QUERY_RUNNING) node_queries_abandon(&requests->apply, place);
+    if (slot->state != NODE_QUERY_WAITING) return false;
     slot->state = NODE_QUERY_CANCELLED; /* freed when its queue reaches it; for a parked query, in the next iteration */
     r->parked_due_ns = 0;
     return true;

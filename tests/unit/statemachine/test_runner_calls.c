@@ -140,12 +140,30 @@ START_TEST(commands_run_between_the_chunks_of_a_response) /* SV9 */
 }
 END_TEST
 
+START_TEST(commands_run_between_slow_queries) /* H8 */
+{
+    finish();
+    rig_open(&rig);
+    rig.machine = lockstep_machine;
+    rig.look_ns = 1000000000;
+    rig_start(&rig);
+    rig.channel.board->answer_from = 1;
+    ask_step(COUNTER "Get", "", 0, 0);
+    ask_step(COUNTER "Get", "", 0, 0);
+    ck_assert(runner_work(rig.runner));
+    commit_call(COUNTER "Add");
+    (void)next_chunk();
+    ck_assert(rig_answer(&rig, &answer) && answer.position == 1);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, begin, finish);
     tcase_add_test(tests, wrong_table_is_refused_with_the_name_of_its_method);
     tcase_add_test(tests, only_a_command_of_the_applying_version_is_applied);
     tcase_add_test(tests, cursor_of_another_cluster_id_is_refused);
+    tcase_add_test(tests, commands_run_between_slow_queries);
     tcase_add_test(tests, commands_run_between_the_chunks_of_a_response);
 }
 

@@ -618,6 +618,22 @@ START_TEST(cancelled_queries_leave_their_space_to_others)
 }
 END_TEST
 
+START_TEST(machine_does_not_run_a_query_that_was_cancelled_in_its_queue) /* H8 */
+{
+    struct cluster *cluster = start(1, 38);
+    uint32_t place;
+    const struct node_query query = {.consistency = NODE_LOCAL, .ret_place = &place};
+    for (int is_cancelled = 1; is_cancelled >= 0; is_cancelled--) { /* the second query gets the same place */
+        uint32_t q = cluster_query_with(cluster, 0, &query, false);
+        if (is_cancelled) ck_assert(!node_query_cancel(cluster_node(cluster, 0), place, q));
+        cluster_run(cluster, SECOND);
+        ck_assert(cluster_query_result(cluster, q)->done);
+        ck_assert_int_eq(cluster_query_result(cluster, q)->error, is_cancelled ? LOCKSTEP_EUNAVAILABLE : 0);
+    }
+    cluster_close(cluster);
+}
+END_TEST
+
 START_TEST(cancelled_queries_go_at_the_leader_that_has_them_too)
 {
     enum { QUERIES = 1024 }; /* the leader's limit */
@@ -836,6 +852,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_query_waits_for_its_min_index_until_its_deadline);
     tcase_add_test(tests, long_answers_are_given_in_several_iterations);
     tcase_add_test(tests, cancelled_queries_leave_their_space_to_others);
+    tcase_add_test(tests, machine_does_not_run_a_query_that_was_cancelled_in_its_queue);
     tcase_add_test(tests, cancelled_queries_go_at_the_leader_that_has_them_too);
     tcase_add_test(tests, a_min_index_of_another_cluster_is_refused);
     tcase_add_test(tests, a_stopping_leader_finishes_its_work_and_hands_over);
