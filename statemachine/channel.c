@@ -236,6 +236,7 @@ void channel_status_read(const struct channel *channel, struct runner_status *re
         .replayed = hash_board_read(&board->replayed),
         .call = {.kind = (enum machine_call)(board->call % CALL_KINDS),
                  .number = board->call_number,
+                 .progress = board->call_progress,
                  .at = {board->call_index, board->call_position},
                  .is_tick = board->call_is_tick != 0,
                  .batch_position = board->batch_position,

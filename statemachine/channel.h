@@ -28,7 +28,7 @@ enum {
     RUNNER_REPLIES_BYTES_MIN = 4 * LOCKSTEP_REPLY_BYTES_MAX,
     CHANNEL_STATE_BYTES_MAX = 1 << 16, /* of a RECORD_STATE */
     CHANNEL_ECHO_BYTES_MAX = 64,
-    CHANNEL_TAGS_MAX = 16384, /* of open queries */
+    CHANNEL_TAGS_MAX = 16384,     /* of open queries */
     CHANNEL_TEXT_BYTES_MAX = 512, /* of a log line or a reason, with the final 0 */
     CHANNEL_HASH_SLOTS = 4,
     /* The kind that a skipped command has in the inbox; never in the log. Its `entity` is the struct machine_fault. */
@@ -143,7 +143,7 @@ struct channel_board {
     _Atomic uint32_t out_of_memory; /* X11: the call that has failed could not allocate memory */
     _Atomic uint32_t had_memory;    /* X11: memory was plentiful just before the command setup.suspects_last */
     /* The fields of struct runner_call. */
-    _Atomic uint64_t call, call_number, call_index, call_position, call_is_tick, batch_position;
+    _Atomic uint64_t call, call_number, call_progress, call_index, call_position, call_is_tick, batch_position;
     _Atomic uint64_t suspect_session, suspect_seq, suspect_hash, suspect_method;
     _Atomic log_position applied_position; /* stored before the command's answer is published */
     _Atomic uint64_t commands, repeated, skipped;
@@ -268,6 +268,7 @@ bool channel_peek_answer(struct channel *channel, struct runner_answer *ret);
 struct runner_call {
     enum machine_call kind;
     uint64_t number;             /* rises with each call, and whenever restore() gets more bytes */
+    uint64_t progress;           /* MS11: rises within a long call that is not hung */
     struct log_point at;         /* the command that apply() was given last */
     bool is_tick;                /* that command is a tick */
     log_position batch_position; /* the first command of that batch */

@@ -683,6 +683,8 @@ static void runner_start(struct runner *runner)
         int rc = runner->table.open(&runner->services, &runner->machine);
         if (rc != 0) runner_stop(runner, CAUSE_RETURNED, rc, "");
         runner->opened = rc == 0;
+        if (runner->opened && managed_definition(&runner->table) != NULL)
+            managed_show_progress(runner->machine, &runner->board->call_progress);
         runner_calls_start(runner);
         runner_enter(runner, CALL_NONE);
     }

@@ -101,7 +101,7 @@ static bool child_process_wait(struct child_process *child)
     const struct channel_board *board = child->channel.board;
     uint64_t call_timeout_ns = child->machine->call_timeout_ns + (child->status.started ? 0 : CALL_TIMEOUT_NS_START);
     for (uint64_t seen = UINT64_MAX, since_ns = 0; poll(&(struct pollfd){child->socket, POLLIN, 0}, 1, 20) <= 0;) {
-        uint64_t progress = board->call_number + board->commands;
+        uint64_t progress = board->call_number + board->call_progress + board->commands;
         if (progress != seen) since_ns = cli_now_ns();
         if (cli_now_ns() - since_ns >= call_timeout_ns) return false;
         seen = progress;

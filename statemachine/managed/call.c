@@ -2,8 +2,10 @@
 /* call.c - the functions of lockstep/state.h, and the end of a call, which keeps or undoes their effects.
  * Thread: the machine's. Owns: the tree, and a call's reply, events, scratch memory and replaced pairs.
  * A change goes into the tree at once. The pair that it replaces is kept until the call ends, for the undo and for the author.
- * Rules, worded in README.md: MS2 all-or-nothing; MS3 valid-for-the-call; MS9 fixed-behaviour (the texts here are replicated). */
+ * Rules, worded in README.md: MS2 all-or-nothing; MS3 valid-for-the-call; MS9 fixed-behaviour (the texts here are replicated);
+ * MS11 long-is-not-hung. */
 #include <errno.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/param.h>
@@ -12,6 +14,7 @@
 
 enum {
     LIST_KEPT_BYTES_MAX = 4 << 20, /* a larger list of changes or events is freed after its call */
+    PROGRESS_CHANGES_PER_PAIR = 8,
 };
 
 struct change {
@@ -84,9 +87,21 @@ static bool managed_get(struct lockstep_state *state, struct lockstep_bytes key,
     return pair != NULL;
 }
 
+/* MS11. Only this thread writes the counter. */
+static void managed_call_progresses(const struct managed_call *call)
+{
+    if (call->progress == NULL) return;
+    uint64_t count = atomic_load_explicit(call->progress, memory_order_relaxed);
+    atomic_store_explicit(call->progress, count + 1, memory_order_relaxed);
+}
+
 /* The list only ever grows by whole changes, so they are aligned. */
 static struct change *managed_change_claim(struct managed_call *call)
 {
+    if (call->progress_left > 0) {
+        call->progress_left--;
+        managed_call_progresses(call);
+    }
     return (struct change *)(void *)buffer_claim(&call->changes, sizeof(struct change));
 }
 
@@ -251,6 +266,7 @@ struct lockstep_state *managed_call_begin(struct managed_call *call, const struc
     call->face.command = command != NULL ? command : &no_command;
     call->face.call = NULL;
     call->may_change = may_change;
+    call->progress_left = PROGRESS_CHANGES_PER_PAIR * tree_totals(call->tree)->count;
     call->failure = 0;
     call->reply_bytes = 0;
     return &call->face;
@@ -269,6 +285,7 @@ static bool managed_changes_undo(struct managed_call *call)
     struct change *changes = managed_changes(call, &count);
     while (count > 0) {
         struct change *change = &changes[--count];
+        managed_call_progresses(call);
         if (change->removed != NULL ? !tree_put(call->tree, change->removed, &change->removed)
                                     : !tree_remove(call->tree, pair_key(change->added), &change->removed))
             return false;
@@ -284,6 +301,7 @@ static bool managed_changes_release(struct managed_call *call)
     for (size_t i = 0; i < count; i++) {
         if (!tree_release(call->tree, changes[i].removed)) return false;
         changes[i].removed = NULL;
+        managed_call_progresses(call);
     }
     return true;
 }
@@ -295,6 +313,7 @@ static void managed_events_publish(const struct managed_call *call, struct locks
     for (; at < end; at += sizeof event + event.name_bytes + event.count) {
         memcpy(&event, at, sizeof event);
         replies->event(replies, at + sizeof event, event.name_bytes, at + sizeof event + event.name_bytes, event.count);
+        managed_call_progresses(call);
     }
 }
 

@@ -195,6 +195,11 @@ static int managed_open(const struct lockstep_host *host, void **ret_machine)
     return 0;
 }
 
+void managed_show_progress(void *machine, _Atomic uint64_t *counter)
+{
+    ((struct managed *)machine)->call.progress = counter;
+}
+
 const char *managed_find_mistake(const struct lockstep_managed *definition)
 {
     if (definition->apply == NULL && definition->service == NULL) return "it has no apply";

@@ -27,6 +27,9 @@ int managed_check_version_text(void *machine, struct lockstep_reader *reader);
 /* Set this process's malloc up for a map: short pauses, and no system call for a large value. Call this before threads start. */
 void managed_tune_malloc(void);
 
+/* MS11: from now on, this open machine raises the counter while a call makes progress. */
+void managed_show_progress(void *machine, _Atomic uint64_t *counter);
+
 /* O8: the figures of this open machine, between two commands. Constant time. */
 void managed_report(const void *machine, struct application *ret);
 

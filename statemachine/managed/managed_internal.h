@@ -17,6 +17,8 @@ struct managed_call {
     bool may_change;
     /* 0; or lockstep's own result, which overrides the author's: a code of enum lockstep_refusal, or LOCKSTEP_ENOMEM. */
     int failure;
+    _Atomic uint64_t *progress; /* MS11; NULL = nobody watches */
+    uint64_t progress_left;     /* so many further changes count as progress */
     struct buffer changes, events;
     struct scratch_chunk *scratch_chunks; /* from malloc, the newest first */
     size_t scratch_used_bytes, reply_bytes;

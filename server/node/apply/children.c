@@ -50,6 +50,7 @@ struct child_private {
     enum state_purpose wanted, streaming;
     raft_index streaming_index;
     uint64_t paused_ns;              /* for how long the paused runner has written nothing */
+    uint64_t hung_ns;                /* MS11: the part of stuck_ns since the call has last made progress */
     struct mailbox *sink;            /* NULL: the bytes are dropped */
     struct child_private *successor; /* the child to which `sink` belongs; NULL = the sink belongs to snapshots.c */
 
@@ -263,6 +264,7 @@ static void child_look(const struct apply *apply, struct child_private *c)
     bool moved = now->call.number != before.call.number || now->commands != before.commands ||
                  now->applied_index != before.applied_index;
     child->stuck_ns = !moved && (has_input || now->call.kind != CALL_NONE) ? child->stuck_ns + apply->passed_ns : 0;
+    c->hung_ns = child->stuck_ns > 0 && now->call.progress == before.call.progress ? c->hung_ns + apply->passed_ns : 0;
     bool writer_stalls = now->writer_steps % 2 == 1 && now->writer_steps == before.writer_steps;
     child->writer_stuck_ns = writer_stalls ? child->writer_stuck_ns + apply->passed_ns : 0;
 }
@@ -302,7 +304,7 @@ static void child_judge(struct apply *apply, struct child_private *c, bool had_s
     } else if (channel->answers.broken || channel->events.broken || channel->state.broken || channel->lines.broken ||
                !child_orders_are_intact(child)) {
         child_blame(apply, child, (struct machine_fault){CALL_NONE, CAUSE_GARBAGE, 0}, "");
-    } else if (child->stuck_ns >= apply->options.call_timeout_ns) {
+    } else if (c->hung_ns >= apply->options.call_timeout_ns) {
         child_blame(apply, child, (struct machine_fault){call, CAUSE_CALL_TIMEOUT, 0}, "");
     } else if (node_child_writes_slowly(apply, child) && (child->status.at_end || child->plan.is_dry_run)) {
         /* X9: a slow snapshot is a fault only while a successor or the end of a dry run waits for that snapshot. */

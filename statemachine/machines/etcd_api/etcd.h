@@ -332,7 +332,7 @@ void etcd_leases_expire(struct etcd *etcd);
     X(QUERY, "Watch/Watch", etcd_serve_watch, "/v3/watch")                                                             \
     X(COMMAND, "Lease/LeaseGrant", etcd_serve_grant, "/v3/lease/grant")                                                \
     X(COMMAND, "Lease/LeaseRevoke", etcd_serve_revoke, "/v3/lease/revoke /v3/kv/lease/revoke")                         \
-    X(PIPELINED_COMMAND, "Lease/LeaseKeepAlive", etcd_serve_keep_alive, "/v3/lease/keepalive")                                   \
+    X(PIPELINED_COMMAND, "Lease/LeaseKeepAlive", etcd_serve_keep_alive, "/v3/lease/keepalive")                         \
     X(QUERY, "Lease/LeaseTimeToLive", etcd_serve_time_to_live, "/v3/lease/timetolive /v3/kv/lease/timetolive")         \
     X(QUERY, "Lease/LeaseLeases", etcd_serve_leases, "/v3/lease/leases /v3/kv/lease/leases")                           \
     X(NODE_QUERY, "Cluster/MemberList", etcd_serve_members, "/v3/cluster/member/list")                                 \

@@ -682,9 +682,25 @@ END_TEST
 
 #define add_rows(test, rows) tcase_add_loop_test(tests, test, 0, sizeof rows / sizeof *rows)
 
+START_TEST(changes_count_as_progress_in_proportion_to_the_map) /* MS11 */
+{
+    static _Atomic uint64_t progress;
+    says("fill 10 x", 0, "");
+    managed_show_progress(machine.machine, &progress);
+    says("delete none", 0, "");
+    ck_assert_uint_eq(progress, 1);
+    says("fill 1000 y, emit a b", 0, "");
+    ck_assert_uint_eq(progress, 1 + 8 * 10 + 1000 + 1); /* a call without an end would have stopped at 8 * 10 */
+    progress = 0;
+    says("drain, return 1", 1, "");
+    ck_assert_uint_eq(progress, 3 * 1000); /* deleted, put back, released */
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, setup, teardown);
+    tcase_add_test(tests, changes_count_as_progress_in_proportion_to_the_map);
     tcase_add_test(tests, keys_are_ordered_as_by_memcmp_and_the_shorter_key_comes_first);
     tcase_add_test(tests, a_prefix_that_is_longer_than_any_key_finds_nothing);
     tcase_add_test(tests, a_call_reads_its_own_writes_and_its_events_come_in_order);

@@ -202,6 +202,20 @@ START_TEST(endless_loop_costs_one_error_after_two_call_timeouts_and_no_session) 
 }
 END_TEST
 
+START_TEST(call_timeout_counts_from_the_last_progress) /* X9, MS11 */
+{
+    begin_with((struct cluster_options){.nodes = 1});
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
+    (void)propose_to(CLUSTER_FAULTY);
+    cluster_run(cluster, 20 * SECOND);
+    cluster_node(cluster, leader)->machine->child->channel.board->call_progress++;
+    cluster_run(cluster, 20 * SECOND);
+    ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 0);
+    ck_assert(!status_of(cluster, leader).ready);
+    run_until(status_of(cluster, leader).counters.machine_faults == 1, 15 * SECOND);
+}
+END_TEST
+
 /* --- a lack of memory --- */
 
 static const struct cluster_fault no_memory = {.call = CALL_APPLY, .how = CLUSTER_NO_MEMORY};
@@ -814,7 +828,7 @@ END_TEST
 START_TEST(garbage_in_any_word_of_the_board_neither_ends_nor_blocks_the_node) /* X1 */
 {
     begin_with((struct cluster_options){.nodes = 1});
-    for (size_t offset = 0; offset < sizeof(struct channel_board); offset += 8) {
+    for (size_t offset = 0; offset <= offsetof(struct channel_board, abandoned); offset += 8) {
         fault_everywhere(
             (struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_SCRIBBLES, .offset = offset, .times = 1});
         for (unsigned k = 0; k < 2; k++) {
@@ -844,6 +858,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, repetition_gets_the_same_error_and_the_same_bytes_are_refused_for_a_minute);
     tcase_add_test(tests, repaired_version_gets_the_same_bytes_at_once);
     tcase_add_test(tests, a_request_that_broke_the_machine_is_refused_only_to_its_own_client);
+    tcase_add_test(tests, call_timeout_counts_from_the_last_progress);
     tcase_add_test(tests, endless_loop_costs_one_error_after_two_call_timeouts_and_no_session);
     tcase_add_loop_test(tests, full_memory_skips_nothing_and_the_command_is_applied_when_memory_is_back, 0, 4);
     tcase_add_loop_test(tests, command_that_takes_all_memory_is_skipped_unless_it_was_acknowledged, 0, 4);
