@@ -72,7 +72,7 @@ class Conformance(SharedCase):
         again = self.leader.client.propose(b"append grpc.s x", session=session, seq=1, entity=7)
         self.assertEqual((again.code, again.position), (0, first.position))
         self.assertEqual(self.leader.client.query(b"get grpc.s").reply, b"x")
-        error = self.assert_fails(grpc.StatusCode.NOT_FOUND, self.leader.client.propose, b"put grpc.s y", session=1 << 63,
+        error = self.assert_fails(grpc.StatusCode.NOT_FOUND, self.leader.client.propose, b"put grpc.s y", session=1 << 62,
                                   seq=2 ** 64 - 1)
         self.assertIn("session", error.details())
 
