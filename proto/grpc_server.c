@@ -394,7 +394,6 @@ static int server_on_data(nghttp2_session *session, uint8_t flags, int32_t strea
     if (rc != 0) return NGHTTP2_ERR_CALLBACK_FAILURE;
     struct grpc_call *call = server_call_find(conn, stream);
     if (call == NULL) return 0;
-    size_t prefixes_bytes = 0;
     while (!call->finished) {
         const uint8_t *message;
         size_t message_bytes;
@@ -402,15 +401,13 @@ static int server_on_data(nghttp2_session *session, uint8_t flags, int32_t strea
                              &message_bytes);
         if (rc < 0) request_refused(call, rc);
         if (rc <= 0) break;
-        prefixes_bytes += GRPC_PREFIX_BYTES;
         call->seconds = 0;
         call->delivered = true;
         conn->ops.call_message(conn->owner, call, message, message_bytes);
     }
     if (call->finished) return 0;
     if (!grpc_inbox_idle(&call->inbox)) conn->begun = true;
-    if (prefixes_bytes > 0) rc = nghttp2_session_consume_stream(session, stream, prefixes_bytes);
-    if (rc == 0) rc = grpc_session_window_fits(session, stream, &call->inbox, &call->window);
+    rc = grpc_session_window_fits(session, stream, &call->inbox, &call->window);
     return rc == 0 ? 0 : NGHTTP2_ERR_CALLBACK_FAILURE;
 }
 
@@ -560,7 +557,8 @@ void grpc_call_consumed(struct grpc_call *call, size_t n)
 {
     lk_assert(call->opened);
     if (call->half_closed) return; /* no more data follows, so no credit is needed */
-    server_submitted(call->conn, nghttp2_session_consume_stream(call->conn->session, call->stream, n));
+    int rc = nghttp2_session_consume_stream(call->conn->session, call->stream, GRPC_PREFIX_BYTES + n);
+    server_submitted(call->conn, rc);
 }
 
 void grpc_call_user_set(struct grpc_call *call, void *user)

@@ -116,7 +116,7 @@ bool grpc_call_is_full(struct grpc_call *call);
 void grpc_call_finish(struct grpc_call *call, enum grpc_status status, struct grpc_text message,
                       const struct grpc_pair *pairs, size_t pair_count);
 
-/* Give the flow-control credit for n bytes of received messages back. */
+/* Give the flow-control credit for one received message of n bytes back, with that of its prefix. */
 void grpc_call_consumed(struct grpc_call *call, size_t n);
 
 #endif

@@ -229,6 +229,24 @@ START_TEST(a_client_stops_when_the_server_gives_no_credit_back)
 }
 END_TEST
 
+START_TEST(empty_messages_use_up_the_credit_too)
+{
+    enum { FITTING = (256 << 10) / GRPC_PREFIX_BYTES };
+    set_up();
+    pair.echo = false;
+    pair.hold = true;
+    struct grpc_client_call *call = pair_start(&pair, 0, "/stream");
+    int rc = 0;
+    for (unsigned i = 0; i < FITTING + 100; i++) rc |= grpc_client_message(call, (const uint8_t *)"", 0);
+    ck_assert(rc == 0 && pair_run(&pair));
+    ck_assert_uint_eq(pair.at_server[0].messages, FITTING);
+    for (unsigned i = 0; i < FITTING; i++) grpc_call_consumed(pair.at_server[0].served, 0);
+    ck_assert(pair_run(&pair));
+    ck_assert_uint_eq(pair.at_server[0].messages, FITTING + 100);
+    pair_close(&pair);
+}
+END_TEST
+
 START_TEST(a_server_is_full_and_then_writable_again)
 {
     set_up();
@@ -454,6 +472,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, messages_longer_than_the_window_pass);
     tcase_add_test(tests, a_thousand_half_sent_messages_do_not_stop_each_other);
     tcase_add_test(tests, a_client_stops_when_the_server_gives_no_credit_back);
+    tcase_add_test(tests, empty_messages_use_up_the_credit_too);
     tcase_add_test(tests, a_server_is_full_and_then_writable_again);
     tcase_add_test(tests, a_client_is_full_and_then_writable_again);
     tcase_add_test(tests, a_cancelled_call_is_cancelled_at_the_server);
