@@ -50,6 +50,11 @@ void etcd_serve_put(struct etcd *etcd, struct lockstep_bytes bytes)
         (void)etcd_refuse(etcd, ETCD_KEY_NOT_FOUND);
         return;
     }
+    /* Each copy needs memory until the call ends, and a short Txn can name every large value. */
+    if (request.numbers[PUT_KEEPS_VALUE] != 0 && etcd->revision_bytes > etcd_history_bytes_max(etcd)) {
+        (void)etcd_refuse(etcd, ETCD_TOO_MANY_COPIES);
+        return;
+    }
     etcd_put(etcd, request.bytes[PUT_KEY], request.numbers[PUT_KEEPS_VALUE] != 0 ? old.value : request.bytes[PUT_VALUE],
              request.numbers[PUT_KEEPS_LEASE] != 0 ? old.lease : request.numbers[PUT_LEASE], exists ? &old : NULL);
     etcd_write_header(etcd, etcd->head.revision, 0);

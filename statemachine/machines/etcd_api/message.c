@@ -41,6 +41,9 @@ static const struct {
                                  "etcd-api: the response would exceed 256 MiB; read in pages, with a limit"},
     [ETCD_TOO_MUCH_WORK] = {LOCKSTEP_GRPC_RESOURCE_EXHAUSTED,
                             "etcd-api: the Txn reads too many keys, so nothing was changed; use smaller ranges"},
+    [ETCD_TOO_MANY_COPIES] = {LOCKSTEP_GRPC_RESOURCE_EXHAUSTED,
+                              "etcd-api: the Txn rewrites too many bytes with ignore_value, so nothing was changed; "
+                              "use several transactions"},
     [ETCD_NO_MEMORY] = {LOCKSTEP_GRPC_RESOURCE_EXHAUSTED, "etcd-api: out of memory"},
     [ETCD_IMPORTING] = {LOCKSTEP_GRPC_UNAVAILABLE,
                         "etcd-api: an import is not complete; wait for `lockstep import etcd`, or run it again"},

@@ -575,6 +575,16 @@ START_TEST(above_the_quota_a_deletion_frees_as_much_history_as_it_needs)
 }
 END_TEST
 
+START_TEST(a_txn_cannot_copy_the_whole_store)
+{
+    etcd_inside_set_quota(&etcd, 400000);
+    fill(20, "2:*10000");
+    fill(10, "5:1");
+    for (int i = 0; i < 20; i++) WRITE("2:{2:{1:'k%05d' 5:1}}", i);
+    ck_assert_ptr_nonnull(strstr(TRY("Txn", " "), "too many bytes with ignore_value"));
+}
+END_TEST
+
 START_TEST(a_deletion_that_exceeds_the_history_is_compacted_at_once)
 {
     etcd_inside_set_quota(&etcd, 800000);
@@ -842,6 +852,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, without_compaction_the_history_keeps_to_a_quarter_of_the_quota);
     tcase_add_loop_test(tests, a_full_store_refuses_only_what_adds_live_data, 0, 2);
     tcase_add_test(tests, above_the_quota_a_deletion_frees_as_much_history_as_it_needs);
+    tcase_add_test(tests, a_txn_cannot_copy_the_whole_store);
     tcase_add_test(tests, a_deletion_that_exceeds_the_history_is_compacted_at_once);
     tcase_add_test(tests, a_lease_ends_at_its_deadline_and_takes_its_keys_in_one_revision);
     tcase_add_test(tests, an_outage_ends_no_lease_and_an_election_renews_none);
