@@ -4,7 +4,7 @@
  *   Get           answers the total. The texts in counter_get() make it answer much, or misbehave.
  *   Follow        sends each total from `number` on, one in a step. The text "large": with 2 MiB of text each.
  *   Talk          answers each message with the number of its messages so far.
- *   Node          answers the node's name. */
+ *   Node          answers the node's name. The text "crash" crashes it. */
 #include <stdlib.h>
 
 #include "lockstep/service.h"
@@ -110,6 +110,7 @@ static int counter_serve(void *machine, struct lockstep_call *call)
     const struct note note = note_read(call->request, 1);
     const struct lockstep_bytes name = note_read(call->node, 3).text;
     uint8_t reply[128];
+    if (call->method == NODE && note_says(note, "crash")) abort();
     if (call->method == GET) return counter_get(total, note, call);
     if (call->method == FOLLOW) counter_follow(total, note, call);
     if (call->method == TALK) counter_talk(note, call);

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "server/node/apply/apply.h"
+#include "statemachine/step.h"
 
 enum {
     /* Answers of the machine handled in one iteration; one answer is always handled. */
@@ -37,18 +38,19 @@ static void quarantine_add(const struct apply *apply, struct quarantine *quarant
     quarantine->until_ns[quarantine->newest] = apply->now_ns + QUARANTINE_NS;
 }
 
-/* A repetition of the skipped command itself is not quarantined: its session knows the answer. */
-static bool quarantine_has(const struct apply *apply, const struct quarantine *quarantine,
-                           const struct node_command *request)
+static bool quarantine_is_empty(const struct apply *apply, const struct quarantine *quarantine)
 {
-    if (apply->now_ns >= quarantine->until_ns[quarantine->newest]) return false;
-    uint64_t hash = channel_request_hash(request->entity, request->client != NULL ? request->client : "",
-                                         request->payload, request->payload_bytes);
+    return apply->now_ns >= quarantine->until_ns[quarantine->newest];
+}
+
+/* A repetition of the skipped command itself is not quarantined: its session knows the answer. */
+static bool quarantine_has(const struct apply *apply, const struct quarantine *quarantine, struct command_mark request)
+{
     bool found = false;
     for (unsigned i = 0; i < QUARANTINE_MAX; i++) {
         const struct command_mark *mark = &quarantine->marks[i];
-        if (mark->hash != hash) continue;
-        if (request->session != 0 && mark->session == request->session && mark->seq == request->seq) return false;
+        if (mark->hash != request.hash) continue;
+        if (request.session != 0 && mark->session == request.session && mark->seq == request.seq) return false;
         found |= apply->now_ns < quarantine->until_ns[i];
     }
     return found;
@@ -66,10 +68,26 @@ void node_quarantine_lift(struct apply *apply)
 
 bool node_command_is_quarantined(const struct apply *apply, const struct node_command *command)
 {
-    return command->kind == COMMAND_MACHINE && quarantine_has(apply, &apply->answers->commands, command);
+    const struct quarantine *quarantine = &apply->answers->commands;
+    if (command->kind != COMMAND_MACHINE || quarantine_is_empty(apply, quarantine)) return false;
+    uint64_t hash = channel_request_hash(command->entity, command->client != NULL ? command->client : "",
+                                         command->payload, command->payload_bytes);
+    return quarantine_has(apply, quarantine,
+                          (struct command_mark){.session = command->session, .seq = command->seq, .hash = hash});
 }
 
 /* --- queries ---------------------------------------------------------------------------------------------------- */
+
+/* X8: the age of a stream and the node's status differ in each repetition of a step, so they do not count. */
+static struct command_mark query_mark(const struct query_record *record, const uint8_t *bytes, size_t count)
+{
+    struct step step;
+    if (record->entity != ENTITY_CALL || !step_read(bytes, count, &step))
+        return (struct command_mark){.hash = channel_request_hash(record->entity, record->client, bytes, count)};
+    uint64_t hash = channel_request_hash(step.has_request, record->client, step.path.at, step.path.count);
+    hash = channel_request_hash(hash, "", step.cursor.at, step.cursor.count);
+    return (struct command_mark){.hash = channel_request_hash(hash, "", step.request.at, step.request.count)};
+}
 
 static void queries_give(struct apply *apply)
 {
@@ -98,9 +116,9 @@ int node_queries_add(struct apply *apply, uint32_t tag, const struct query_recor
                      uint32_t count)
 {
     struct node_answers *a = apply->answers;
-    const struct node_command request = {
-        .entity = record->entity, .client = record->client, .payload = bytes, .payload_bytes = count};
-    if (record->session == 0 && quarantine_has(apply, &a->queries, &request)) return LOCKSTEP_EMACHINE;
+    if (record->session == 0 && !quarantine_is_empty(apply, &a->queries) &&
+        quarantine_has(apply, &a->queries, query_mark(record, bytes, count)))
+        return LOCKSTEP_EMACHINE;
     if (sizeof *record + count > mailbox_record_bytes_max(a->added.capacity)) return LOCKSTEP_ETOOBIG;
     uint8_t *place = mailbox_claim(&a->added, sizeof *record + count);
     if (place == NULL) return LOCKSTEP_EFULL;
@@ -145,10 +163,7 @@ bool node_queries_blame(struct apply *apply, struct machine_fault fault)
     struct query_record query;
     if (a->open.position == a->given.position || !mailbox_peek(&a->open, &record)) return false;
     memcpy(&query, record.bytes, sizeof query);
-    quarantine_add(
-        apply, &a->queries,
-        (struct command_mark){.hash = channel_request_hash(query.entity, query.client, record.bytes + sizeof query,
-                                                           record.count - sizeof query)});
+    quarantine_add(apply, &a->queries, query_mark(&query, record.bytes + sizeof query, record.count - sizeof query));
     struct fault_text why = fault_text(fault);
     return queries_answer(
         apply,
