@@ -82,6 +82,9 @@ class Calls(Case):
         self.fails(Status.INTERNAL, "over 256 MiB", call, "Get", "large", 256 << 20)
         self.fails(Status.INTERNAL, "over 256 KiB", list, self.counter.follow(1, "cursor"))
         self.fails(Status.INTERNAL, "the machine failed at this query", call, "Get", "crash")
+        self.fails(Status.INTERNAL, "ended with signal 6", call, "Node", "crash")
+        call("Add")  # X8: the node's status changes, and the query is still recognised
+        self.fails(Status.INTERNAL, "less than a minute ago", call, "Node", "crash")
         self.assertEqual(self.fails(Status.ABORTED, "was skipped", call, "Add", "crash"), "skipped")
         answers = self.counter.talk("AddEach", [Note(number=1), Note(text="refuse", number=9), Note(number=1)])
         self.assertEqual(next(answers).number, 1)
