@@ -418,7 +418,10 @@ _Noreturn static void describe_and_exit(const struct version_file *file, const c
         struct service_table *service;
         ret->about.has_service = plugin.machine.service != NULL &&
                                  service_table_make(plugin.machine.service, &service, ret->why, sizeof ret->why) == 0;
-        if (ret->about.has_service) service_table_example(service, ret->about.example, sizeof ret->about.example);
+        if (ret->about.has_service) {
+            service_table_example(service, ret->about.example, sizeof ret->about.example);
+            service_table_list_unserved(service, ret->about.unserved, sizeof ret->about.unserved);
+        }
     }
     ret->done = true;
     _exit(0);
@@ -429,7 +432,8 @@ static void description_terminate(struct description *description)
 {
     struct plugin_file *about = &description->about;
     about->name[sizeof about->name - 1] = about->version[sizeof about->version - 1] = 0;
-    about->example[sizeof about->example - 1] = description->why[sizeof description->why - 1] = 0;
+    about->example[sizeof about->example - 1] = about->unserved[sizeof about->unserved - 1] = 0;
+    description->why[sizeof description->why - 1] = 0;
 }
 
 int plugin_describe(const char *path, bool confines, struct plugin_file *ret, char *why, size_t why_capacity)

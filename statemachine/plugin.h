@@ -24,7 +24,8 @@ struct plugin_file {
     struct version_file file;
     char name[64], version[64];
     bool can_snapshot, has_hash, is_managed, has_convert, has_service;
-    char example[256]; /* entities_example() or service_table_example(); "" for another kind of machine */
+    char example[256];  /* entities_example() or service_table_example(); "" for another kind of machine */
+    char unserved[256]; /* service_table_list_unserved() */
 };
 
 /* After a failure of these functions, `why` has the problem and the next step, for people. */

@@ -130,7 +130,8 @@ static void step_resume(struct lockstep_call *call, struct lockstep_bytes cursor
     struct step_run *step = step_run_of(call);
     buffer_clear(&step->cursor);
     if (!step->streams)
-        step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine asked for another step of a unary query");
+        step_abort(step, LOCKSTEP_GRPC_INTERNAL,
+                   "the machine asked for another step of a unary query; write `returns (stream ...)` in the .proto");
     else if (cursor.count > LOCKSTEP_CURSOR_BYTES_MAX)
         step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine's cursor is over 256 KiB");
     else if (cursor.count > 0 && !buffer_append(&step->cursor, cursor.at, cursor.count))

@@ -298,3 +298,26 @@ void service_table_example(const struct service_table *table, char *to, size_t c
     }
     text_append(to, capacity, "}");
 }
+
+void service_table_list_unserved(const struct service_table *table, char *list, size_t capacity)
+{
+    const struct span set = {table->descriptors.at, table->descriptors.count};
+    for (const struct service_method *row = table->methods; row < table->methods + table->method_count; row++) {
+        size_t prefix_bytes = (size_t)(strrchr(row->path, '/') + 1 - row->path); /* of "/bank.v1.Bank/" */
+        const struct service_method *first = table->methods;
+        while (strncmp(first->path, row->path, prefix_bytes) != 0) first++;
+        if (first != row) continue;
+        const struct span symbol = {(const uint8_t *)row->path + 1, prefix_bytes - 2};
+        const struct span element = descriptors_find_symbol(set, symbol).element;
+        struct lockstep_wire wire = lockstep_wire_of(element.at, element.bytes);
+        for (struct span method; descriptor_next(&wire, DESCRIPTOR_SERVICE_METHOD, &method);) {
+            const struct span name = descriptor_field(method, DESCRIPTOR_NAME);
+            char path[2 * sizeof row->path];
+            snprintf(path, sizeof path, "%.*s%.*s", (int)prefix_bytes, row->path, (int)name.bytes,
+                     (const char *)name.at);
+            if (service_table_find(table, lockstep_text(path), false) != NULL) continue;
+            text_printable(path, sizeof path, (const char *)name.at, name.bytes);
+            text_append(list, capacity, "%s%s", list[0] != 0 ? ", " : "", path);
+        }
+    }
+}

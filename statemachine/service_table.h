@@ -57,4 +57,7 @@ bool service_path_is_reserved(struct lockstep_bytes path);
 /* Write a call for a first try: the path of the first command, a space, and JSON with the request's first fields. */
 void service_table_example(const struct service_table *table, char *to, size_t capacity);
 
+/* Add to a text, separated by commas, the methods that the descriptors have in a served service, but the table has not. */
+void service_table_list_unserved(const struct service_table *table, char *list, size_t capacity);
+
 #endif

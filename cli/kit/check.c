@@ -210,7 +210,7 @@ static struct lint lint_machine(const struct machine_under_test *machine)
     if (machine->service == NULL) return lint;
     if (machine->transcode != NULL && machine->transcoder == NULL)
         lint_add(&lint, HAZARD_DESCRIPTORS, machine->transcoder_failure);
-    lint_list_unserved(machine->service, lint.symbols[HAZARD_UNSERVED], sizeof lint.symbols[0]);
+    service_table_list_unserved(machine->service, lint.symbols[HAZARD_UNSERVED], sizeof lint.symbols[0]);
     if (lint.uses_protobuf_c)
         lint_list_recursive(machine->service, lint.symbols[HAZARD_RECURSION], sizeof lint.symbols[0]);
     return lint;
@@ -219,6 +219,7 @@ static struct lint lint_machine(const struct machine_under_test *machine)
 void lint_warn(const struct plugin_file *plugin)
 {
     struct lint lint = lint_file(&plugin->file, plugin->can_snapshot, plugin->has_hash);
+    lint_add(&lint, HAZARD_UNSERVED, plugin->unserved);
     for (enum hazard i = 0; i < HAZARDS; i++)
         if (lint.symbols[i][0] != 0)
             fprintf(stderr, "warning: the machine %s (%s); %s\n", hazards[i].text, lint.symbols[i], hazards[i].advice);

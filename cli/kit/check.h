@@ -12,11 +12,9 @@ unsigned lint_print(const struct machine_under_test *machine, struct json *json)
 /* Print each diagnostic as a warning on standard error. Libraries are left out, because an upgrade refuses them. */
 void lint_warn(const struct plugin_file *plugin);
 
-/* --- check_service.c; both functions add names, separated by commas, to a text --- */
+/* --- check_service.c --- */
 
-/* The methods that the descriptors have in a served service, but the table has not. */
-void lint_list_unserved(const struct service_table *service, char *list, size_t capacity);
-/* The methods with a request in which a message can contain itself. */
+/* Add to a text, separated by commas, the methods with a request in which a message can contain itself. */
 void lint_list_recursive(const struct service_table *service, char *list, size_t capacity);
 
 #endif

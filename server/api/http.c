@@ -188,7 +188,9 @@ size_t http_answer(struct connection *connection, const uint8_t *bytes, size_t n
         api->counters.protocol_errors++;
         connection->lingers = status == 413;
         http_refuse(&response, status,
-                    status == 413 ? "a body may have 64 KiB; use gRPC for a larger request" : http1_reason(status));
+                    status == 413   ? "a body may have 64 KiB; use gRPC for a larger request"
+                    : status == 501 ? "use GET, HEAD or POST, and send a body with Content-Length, not in chunks"
+                                    : http1_reason(status));
     } else if (!is_call) {
         http_serve(connection, &request, &response);
     }

@@ -395,7 +395,7 @@ static void exchange_begin(struct exchange *exchange, const struct http1_request
         exchange_fail(exchange, GRPC_UNAVAILABLE,
                       "this node's machine is not ready, so its paths are not known yet; try again", true);
     } else if (target->kind == EXCHANGE_UNKNOWN) {
-        exchange_refuse(exchange, 404, GRPC_UNIMPLEMENTED, "no method has this path");
+        exchange_refuse(exchange, 404, GRPC_UNIMPLEMENTED, "no method has this path; write /PACKAGE.SERVICE/METHOD");
     } else if (request->method != HTTP1_POST && !(request->method == HTTP1_GET ? takes_get : takes_head)) {
         exchange_refuse(exchange, 405, GRPC_UNIMPLEMENTED, "use POST");
         text_append(exchange->headers, sizeof exchange->headers, "Allow: %sPOST\r\n", takes_get ? "GET, " : "");

@@ -73,7 +73,9 @@ static bool managed_call_allows_key(struct managed_call *call, struct lockstep_b
 static bool managed_call_allows_change(struct managed_call *call, const char *function)
 {
     if (!call->may_change)
-        managed_call_refuse(call, LOCKSTEP_READ_ONLY, "only a command may call %s(); use `lockstep propose`", function);
+        managed_call_refuse(call, LOCKSTEP_READ_ONLY, "only a command may call %s(); %s", function,
+                            call->face.call != NULL ? "give this method the kind LOCKSTEP_METHOD_COMMAND"
+                                                    : "use `lockstep propose`");
     return call->may_change;
 }
 

@@ -80,7 +80,9 @@ generate_descriptors() {
         shift
         case $source in *.proto) set -- "$@" "$(realpath -s "$source")" ;; esac
     done
-    protoc -I"${1%/*}" -I"$PWD" --include_imports --descriptor_set_out="$work/descriptors" "$@"
+    protoc -I"${1%/*}" -I"$PWD" --include_imports --descriptor_set_out="$work/descriptors" "$@" ||
+        refuse "protoc has failed; see its messages above. A type of another file needs a line such as" \
+            'import "google/protobuf/timestamp.proto";'
     od -An -v -tu1 "$work/descriptors" | sed 's/[0-9][0-9]*/&,/g' >"$work/descriptors.inc"
 }
 
@@ -90,7 +92,9 @@ generate_messages() {
     files=$(protoc -I"$work" --decode=Set set.proto <"$work/descriptors" | sed -n 's/^  name: "\(.*\)\.proto"$/\1/p')
     for file in $files; do
         count=$((count + 1))
-        protoc --descriptor_set_in="$work/descriptors" --c_out="$work" "$file.proto"
+        protoc --descriptor_set_in="$work/descriptors" --c_out="$work" "$file.proto" ||
+            refuse "protobuf-c cannot translate $file.proto; if a field is optional, write it as" \
+                "oneof maybe_cents { int64 cents = 2; }"
         compile_native_c "$work/$file.pb-c.c" -o "$work/$count.o"
     done
 }

@@ -184,6 +184,8 @@ class Service(GuideCase):
         self.follow(guide[stream + 2:])
         curl.wait(settings.timeout(30))
         self.assertIn('"grpc_code":14', output.read_text())
+        self.follow([("sed -i '/Bank.Balance/d' bank.c; lockstep machine build bank.c bank.proto; lockstep machine upgrade bank.so",
+                      "...warning: the machine lacks methods of its .proto file (Balance)...")])
         self.stop_local()
 
     def check_code(self):

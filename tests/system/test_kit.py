@@ -396,6 +396,14 @@ class Services(KitCase):
                          [("command", False), ("query", False), ("query", True)])
         self.assertIn("MyShop/Folow is not in the descriptors", self.build_changed(("c", "/Follow", "/Folow"), code=2))
 
+    def test_a_mistake_in_the_proto_file_gets_advice(self):
+        self.assertIn("write it as oneof", self.build_changed(("proto", "int64 cents", "optional int64 cents"), code=2))
+        self.assertIn('import "google/protobuf/', self.build_changed(("proto", "optional int64", "google.protobuf.Timestamp"), code=2))
+
+    def test_a_query_that_writes_is_told_to_become_a_command(self):
+        self.build_changed(("c", "LOCKSTEP_METHOD_COMMAND", "LOCKSTEP_METHOD_QUERY"))
+        self.assertIn("give this method the kind LOCKSTEP_METHOD_COMMAND", self.machine("run my_shop.so", 1, self.DEPOSIT))
+
     def test_a_plain_machine_with_every_kind_of_method(self):
         file = settings.BUILD / "tests" / "support" / "service_machine_1.so"
         out = self.machine(f"run {file}", 0, 'AddEach {"number":2}\nFollow {"number":1}\nNode\nhello\nGet {"text":"large","number":1200000}\n')

@@ -825,6 +825,7 @@ START_TEST(http_paths_are_served)
     ck_assert_ptr_nonnull(strstr(text, "405"));
     text = rig_http(&rig, "POST /livez HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n", &closed);
     ck_assert_ptr_nonnull(strstr(text, "501"));
+    ck_assert_ptr_nonnull(strstr(text, "not in chunks"));
     ck_assert(closed);
     ck_assert_int_eq(rig_metric(&rig, "applied_position"), 41);
     rig.node.status.observers =
