@@ -79,7 +79,7 @@ static int faulty_apply(void *machine, struct lockstep_batch *batch, struct lock
         if (IS("quote")) replies->answer(replies, LOCKSTEP_FATAL, 1, text, strlen(text));
         if (IS("exit")) exit(0);
         if (IS("return")) return -1;
-        if (IS("long")) replies->answer(replies, LOCKSTEP_OK, 0, allocate_or_crash(2000000), 2000000);
+        if (IS("long")) replies->answer(replies, LOCKSTEP_OK, 0, allocate_or_crash(3 * MIB), 3 * MIB);
         if (IS("malloc")) allocate_or_crash(4096 * MIB);
         if (IS("leak")) allocate_or_crash(8 * MIB);
         for (void *volatile block = faulty; IS("fill") && block != NULL;) block = malloc(sizeof *faulty);

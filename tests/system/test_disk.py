@@ -110,16 +110,21 @@ class CopyingDisks(DiskCase):
             status = cluster.check_alive() or node.status_now()
             return status.stored_index == status.last_index
 
-        value = b"v" * 100_000
+        def commit_finds_no_space():
+            """XFS may give reserved space back after fill(). The commit then succeeds, and the attempt is repeated."""
+            filler.unlink(missing_ok=True)
+            with open(node.data / "data.mdb", "rb") as original, open(node.data / "copy", "wb") as copy:
+                for page in pages:
+                    fcntl.ioctl(copy, FICLONERANGE, struct.pack("qQQQ", original.fileno(), page * PAGE, PAGE, page * PAGE))
+            fill(filler)
+            node.write(b"put behind " + value)
+            until(lambda: says_full(node) or all_is_stored(), settings.timeout(60), node.tail)
+            return says_full(node)
+
+        value, filler = b"v" * 100_000, node.data / "somebody-elses"
         node.write(b"put before " + value)
         until(all_is_stored, settings.timeout(30), node.tail)
-        with open(node.data / "data.mdb", "rb") as original, open(node.data / "copy", "wb") as copy:
-            for page in pages:
-                fcntl.ioctl(copy, FICLONERANGE, struct.pack("qQQQ", original.fileno(), page * PAGE, PAGE, page * PAGE))
-        filler = node.data / "somebody-elses"
-        fill(filler)
-        node.write(b"put behind " + value)
-        wait_full(node)
+        until(commit_finds_no_space, settings.timeout(60), node.tail)
         filler.unlink()
         until(all_is_stored, settings.timeout(60), node.tail)
 
