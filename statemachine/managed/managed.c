@@ -10,6 +10,8 @@
 
 #include "statemachine/managed/managed_internal.h"
 
+enum { TRIM_BYTES_MIN = 16 << 20 };
+
 #define MANAGED_ONLY_SERVICE "this machine is a gRPC service; call its methods with a stub, grpcurl or curl"
 
 static void managed_answer(const struct managed_call *call, int result, struct lockstep_replies *replies)
@@ -92,6 +94,15 @@ static void managed_ask_due(struct managed *managed)
     managed->due_ns = managed->busy_tick_ns != 0 ? MAX(due_ns, managed->busy_tick_ns + 1) : due_ns;
 }
 
+/* MS12. free() alone returns only the end of the heap. */
+static void managed_return_memory(struct managed *managed)
+{
+    uint64_t bytes = managed_usage_bytes(managed), peak_bytes = MAX(managed->peak_bytes, bytes);
+    bool has_shrunk = peak_bytes - bytes > MAX(peak_bytes / 8, TRIM_BYTES_MIN);
+    managed->peak_bytes = has_shrunk ? bytes : peak_bytes;
+    if (has_shrunk) (void)malloc_trim(0);
+}
+
 static int managed_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
 {
     struct managed *managed = machine;
@@ -112,6 +123,7 @@ static int managed_apply(void *machine, struct lockstep_batch *batch, struct loc
         /* H7: no client has seen the answer yet. So a command that makes due_ns() crash can still be skipped. */
         if (result >= 0 && managed->definition->due_ns != NULL) managed_ask_due(managed);
     }
+    managed_return_memory(managed);
     return 0;
 }
 

@@ -3,6 +3,7 @@
  * tests/fuzz/fuzz_managed.c tests the map at size. The texts and numbers that are compared here are replicated (MS9). */
 #include "statemachine/managed/managed.h"
 
+#include <malloc.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -444,6 +445,28 @@ START_TEST(the_quota_refuses_a_command_that_ends_above_it)
 }
 END_TEST
 
+/* Replaces the C library's function, whose effect a sanitizer's heap would hide. */
+static unsigned trims;
+
+int malloc_trim(size_t pad)
+{
+    (void)pad;
+    trims++;
+    return 1;
+}
+
+START_TEST(memory_goes_back_when_the_map_has_shrunk) /* MS12 */
+{
+    trims = 0;
+    says("fill 20 *1000000", 0, "");
+    says("delete key1", 0, "");
+    ck_assert_uint_eq(trims, 0);
+    says("drain", 0, "");
+    says("put a 1", 0, "");
+    ck_assert_uint_eq(trims, 1);
+}
+END_TEST
+
 START_TEST(above_the_quota_only_growth_is_refused)
 {
     says("put a 11, put b 22, put c 33", 0, "");
@@ -719,6 +742,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, due_ns_runs_once_and_before_its_command_is_finished);
     tcase_add_test(tests, due_ns_changes_nothing_and_its_failure_is_logged);
     tcase_add_test(tests, the_quota_refuses_a_command_that_ends_above_it);
+    tcase_add_test(tests, memory_goes_back_when_the_map_has_shrunk);
     tcase_add_test(tests, above_the_quota_only_growth_is_refused);
     tcase_add_test(tests, a_tick_may_add_data_up_to_twice_the_quota);
     tcase_add_test(tests, the_quota_is_in_the_hash_and_in_the_snapshot);
