@@ -34,7 +34,7 @@ struct managed {
     uint64_t time_ns;         /* of the last command or tick; 0 = none has come since the start */
     uint64_t timer_ns;        /* when the timer becomes due, or since when it has been due */
     uint64_t refused_bytes;   /* what the quota has refused to add; 0 = a later command has added something */
-    uint64_t peak_bytes; /* MS12: the highest usage since memory was last given back */
+    uint64_t peak_bytes;      /* MS12: the highest usage since memory was last given back */
     uint64_t busy_tick_ns;    /* the time of the last tick, if that tick has changed the map; else 0 */
     uint64_t due_ns;          /* for the runner */
     bool has_asked_due;       /* due_ns was set since the runner has read it last */

@@ -3,7 +3,8 @@
  *
  *   bench_etcd put|range|list|watch PORT,... PREFIX KEYS VALUE_BYTES WIDTH CALLS MILLISECONDS
  *
- * WIDTH calls are in flight, and take turns among the keys and the ports of 127.0.0.1. With `watch`, WIDTH streams watch the
+ * WIDTH calls are in flight, and take turns among the keys and, in another order, the ports of 127.0.0.1.
+ * With `watch`, WIDTH streams watch the
  * keys instead; one Put is in flight, and lasts until its last event has come. The program prints a line when it begins, and
  * its figures as JSON after CALLS calls, after MILLISECONDS, or after SIGTERM. A failed call ends the program. */
 #include <arpa/inet.h>
@@ -83,7 +84,7 @@ static void flight_start(struct flight *flight)
         end = lockstep_wire_put_bytes(end, 2, range_end, (size_t)sprintf(range_end, "%.32s0", prefix));
     }
     struct grpc_client_call *call;
-    int rc = grpc_client_start(connections[number % port_count].codec,
+    int rc = grpc_client_start(connections[(number + number / port_count) % port_count].codec,
                                writes ? "/etcdserverpb.KV/Put" : "/etcdserverpb.KV/Range", 0, NULL, 0, flight, &call);
     if (rc == 0) rc = grpc_client_message(call, request, (size_t)(end - request));
     need(rc == 0, lockstep_error_text(rc));

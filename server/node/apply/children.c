@@ -26,7 +26,7 @@ enum {
     FAULTS_TO_GIVE_UP = 2, /* X8 */
 };
 
-/* Waking another process costs as much as applying dozens of commands. While no client waits for a child's answers, the
+/* Waking another process costs as much as applying dozens of commands. While no client waits for a child's answers or events, the
  * child is woken for new entries only this often. A query wakes the child at once. */
 #define CHILD_WAKE_NS (2 * NODE_MS)
 
@@ -646,8 +646,9 @@ static void child_free(struct child_private **place)
 
 static void child_wake_for_entries(struct apply *apply, struct child_private *c)
 {
-    if (!c->wake_due || (c->child.plan.answer_from == UINT64_MAX && apply->now_ns < c->woken_ns + CHILD_WAKE_NS))
-        return;
+    if (!c->wake_due) return;
+    bool is_awaited = c->child.plan.answer_from != UINT64_MAX || c->child.channel.board->watched; /* W8 */
+    if (!is_awaited && apply->now_ns < c->woken_ns + CHILD_WAKE_NS) return;
     c->wake_due = false;
     c->woken_ns = apply->now_ns;
     c->child.process->wake(c->child.process, RUNNER_MACHINE);

@@ -7,13 +7,14 @@
  * All watchers together are like one follower read that never ends. While there are any, the node asks the leader for a
  * read index twice a second. That tells the node of all skipped commands (W3), and that it is not isolated (W6).
  * Rules, worded in statemachine/README.md: W2 seen-when-finished; W3 never-taken-back; W4 rewritten-by-replay; W6
- * progress. */
+ * progress; W8 prompt-at-followers. */
 #include "server/node/requests/requests.h"
 
 enum { EVENTS_ITERATION_BYTES_MAX = 4 << 20 };
 
 #define EVENTS_ASK_NS   (500 * NODE_MS)
 #define EVENTS_RETRY_NS (20 * NODE_MS)
+#define EVENTS_QUIET_NS NODE_MS          /* W8: under load the commit index moves more often, with the next entries */
 #define EVENTS_FRESH_NS (2000 * NODE_MS) /* for so long a read index counts, and so does a watcher's last call */
 
 struct events_question {
@@ -28,6 +29,8 @@ struct node_events {
     log_position shown;                     /* watchers may read up to this command */
     struct events_question open, confirmed; /* confirmed: the newest question whose index the machine has applied */
     uint64_t watched_until_ns, retry_ns;
+    raft_index commit; /* W8: the commit index in the previous iteration */
+    uint64_t quiet_ns; /* W8: from this time on, a follower asks whether its newest entries are committed */
 };
 
 /* --- from the machine into the history --- */
@@ -95,13 +98,15 @@ static uint64_t events_deadline_ns(const struct requests *requests)
     const struct node_events *e = requests->events;
     if (!events_are_watched(requests) || e->open.asked_ns != 0) return UINT64_MAX;
     uint64_t due_ns = events_are_confirmed(requests) ? e->confirmed.asked_ns + EVENTS_ASK_NS : 0;
-    return due_ns > e->retry_ns ? due_ns : e->retry_ns;
+    if (due_ns < e->retry_ns) due_ns = e->retry_ns;
+    bool awaits_commit = !raft_is_leader(requests->raft) && raft_durable_index(requests->raft) > e->commit;
+    return awaits_commit && e->quiet_ns < due_ns ? e->quiet_ns : due_ns;
 }
 
 static void events_ask(struct requests *requests)
 {
     struct node_events *e = requests->events;
-    e->retry_ns = requests->now_ns + EVENTS_RETRY_NS;
+    e->retry_ns = e->quiet_ns = requests->now_ns + EVENTS_RETRY_NS;
     if (node_index_from(requests, NODE_ORIGIN_EVENTS, 0) != 0) return;
     e->open = (struct events_question){node_era(&requests->replication), requests->now_ns, UINT64_MAX};
     node_wake(requests, NODE_LOOP);
@@ -111,12 +116,15 @@ void node_events_index(struct requests *requests, const struct reply *answer)
 {
     requests->events->open.index = answer->index;
     if (answer->error != 0) requests->events->open.asked_ns = 0;
+    if (answer->error == 0) requests->events->quiet_ns = requests->now_ns + EVENTS_QUIET_NS;
 }
 
 void node_events_step(struct requests *requests)
 {
     struct node_events *e = requests->events;
     struct child *child = requests->machine->child;
+    if (e->commit != raft_commit_index(requests->raft)) e->quiet_ns = requests->now_ns + EVENTS_QUIET_NS;
+    e->commit = raft_commit_index(requests->raft);
     if (requests->now_ns >= events_deadline_ns(requests)) events_ask(requests);
     topics_expire(e->topics, requests->now_ns);
     if (node_state_differs(&requests->apply)) node_events_distrust(requests);

@@ -64,6 +64,20 @@ START_TEST(repeated_command_has_no_events) /* W1 */
 }
 END_TEST
 
+START_TEST(follower_shows_an_event_without_waiting_for_a_heartbeat) /* W8 */
+{
+    begin_watching((struct cluster_options){.nodes = 3});
+    const uint64_t heartbeat_ns = node_options_of(cluster_node(cluster, leader))->heartbeat_ns;
+    for (int i = 0; i < 8; i++) {
+        const size_t before = watchers[leader].count;
+        cluster_propose_to(cluster, leader, 0, 0, 0);
+        while (watchers[leader].count == before) watch_for(CLUSTER_MS);
+        watch_for(heartbeat_ns / 4);
+        ck_assert_uint_eq(watchers[follower].count, before + 2);
+    }
+}
+END_TEST
+
 START_TEST(refusal_by_a_key_is_not_shown_as_the_machines) /* SV11 */
 {
     const struct key_id key = key_id_of("", "7f3a", 4);
@@ -209,6 +223,7 @@ static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, NULL, finish);
     tcase_add_test(tests, repeated_command_has_no_events);
+    tcase_add_test(tests, follower_shows_an_event_without_waiting_for_a_heartbeat);
     tcase_add_test(tests, refusal_by_a_key_is_not_shown_as_the_machines);
     tcase_add_test(tests, event_of_a_command_that_hangs_is_not_seen);
     tcase_add_test(tests, skipped_command_has_no_events);
