@@ -14,6 +14,7 @@
 #include <assert.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
 
 #include <xxhash.h>
 
@@ -57,6 +58,13 @@ struct key_id key_id_of(const char *client, const void *text, size_t text_bytes)
     return (struct key_id){id.session | UINT64_C(1) << 63, id.seq | 1};
 }
 
+/* Zeroed memory whose pages the system provides on first use. calloc() does not promise that. NULL = out of memory. */
+static void *keys_table_map(size_t bytes)
+{
+    void *table = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    return table != MAP_FAILED ? table : NULL;
+}
+
 struct keys *keys_open(uint32_t keys_max, uint64_t kept_ns_min, uint64_t hash_key)
 {
     struct keys *keys = malloc(sizeof *keys);
@@ -69,8 +77,8 @@ struct keys *keys_open(uint32_t keys_max, uint64_t kept_ns_min, uint64_t hash_ke
                           .hash_key = hash_key,
                           .first = 1,
                           .end = 1,
-                          .slots = calloc(keys_max + 1, sizeof *keys->slots),
-                          .buckets = calloc(buckets, sizeof *keys->buckets),
+                          .slots = keys_table_map((keys_max + 1) * sizeof *keys->slots),
+                          .buckets = keys_table_map(buckets * sizeof *keys->buckets),
                           .bucket_mask = buckets - 1};
     if (keys->slots != NULL && keys->buckets != NULL) return keys;
     keys_close(keys);
@@ -80,8 +88,8 @@ struct keys *keys_open(uint32_t keys_max, uint64_t kept_ns_min, uint64_t hash_ke
 void keys_close(struct keys *keys)
 {
     if (keys == NULL) return;
-    free(keys->slots);
-    free(keys->buckets);
+    if (keys->slots != NULL) (void)munmap(keys->slots, (keys->keys_max + 1) * sizeof *keys->slots);
+    if (keys->buckets != NULL) (void)munmap(keys->buckets, (keys->bucket_mask + 1) * sizeof *keys->buckets);
     free(keys);
 }
 
