@@ -337,7 +337,7 @@ void etcd_leases_expire(struct etcd *etcd);
     X(QUERY, "Lease/LeaseTimeToLive", etcd_serve_time_to_live, "/v3/lease/timetolive /v3/kv/lease/timetolive")         \
     X(QUERY, "Lease/LeaseLeases", etcd_serve_leases, "/v3/lease/leases /v3/kv/lease/leases")                           \
     X(NODE_QUERY, "Cluster/MemberList", etcd_serve_members, "/v3/cluster/member/list")                                 \
-    X(NODE_QUERY, "Maintenance/Alarm", etcd_serve_alarm, "/v3/maintenance/alarm")                                      \
+    X(QUERY, "Maintenance/Alarm", etcd_serve_alarm, "/v3/maintenance/alarm")                                           \
     X(NODE_QUERY, "Maintenance/Status", etcd_serve_status, "/v3/maintenance/status")                                   \
     X(NODE_QUERY, "Maintenance/Defragment", etcd_serve_defragment, "/v3/maintenance/defragment")                       \
     X(QUERY, "Http/Health", etcd_serve_health, "/health")                                                              \

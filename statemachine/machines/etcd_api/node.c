@@ -88,11 +88,12 @@ void etcd_serve_status(struct etcd *etcd, struct lockstep_bytes bytes)
     }
 }
 
-/* There is no alarm to list or to end: a full store takes commands again as soon as keys are deleted. */
+/* There is no alarm to list or to end: a full store takes commands again as soon as keys are deleted.
+ * As in etcd, the revision in the header is linearizable. */
 void etcd_serve_alarm(struct etcd *etcd, struct lockstep_bytes bytes)
 {
-    struct etcd_message node;
-    if (etcd_node_read(etcd, bytes, &node)) etcd_write_header(etcd, etcd->head.revision, node.numbers[NODE_ID]);
+    struct etcd_message request;
+    if (etcd_read(etcd, bytes, "", &request)) etcd_write_header(etcd, etcd->head.revision, 0);
 }
 
 /* The map has nothing to defragment. etcd's response is empty too. */
