@@ -188,16 +188,16 @@ class Faults(Case):
         """Plant faults in the real history."""
         put = next(call for call in calls if call.method == "KV/Put" and call.response)
         read = next(call for call in calls if call.request == ALL and call.response and call.response.kvs)
-        at = next(i for i, (_, events) in enumerate(watch.responses) if events)
-        before, after = watch.responses[:at], watch.responses[at:]
+        # Progress responses come at random places, and would decide which check meets a planted fault first.
+        whole = [(revision, events) for revision, events in watch.responses if events]
         for rule, more_calls, responses in [
-            ("V7: two writes", [dataclasses.replace(put)], before + after),
-            ("V7: after revision", [dataclasses.replace(read, request={"key": b"z"})], before + after),
-            ("V8", [dataclasses.replace(read, began=time.monotonic(), ended=time.monotonic())], before + after),
-            ("V9: .* instead of", [], before + after[1:]),
-            ("V9: .* instead of", [], before + after[:1] + after),
-            ("V9: .* is said to be", [], before + [(last_revision, [])] + after),
-            ("V9: .*} lacks", [], before),
+            ("V7: two writes", [dataclasses.replace(put)], whole),
+            ("V7: after revision", [dataclasses.replace(read, request={"key": b"z"})], whole),
+            ("V8", [dataclasses.replace(read, began=time.monotonic(), ended=time.monotonic())], whole),
+            ("V9: .* instead of", [], whole[1:]),
+            ("V9: .* instead of", [], whole[:1] + whole),
+            ("V9: .* is said to be", [], [(last_revision, [])] + whole),
+            ("V9: .*} lacks", [], []),
         ]:
             with self.assertRaisesRegex(Violation, "^" + rule):
                 judge(calls + more_calls, [watch, Watch(ALL, responses)], last_revision)
