@@ -128,6 +128,18 @@ static void invocation_fail_pipeline(struct call *call)
                 "the leader could not answer a command; call again. Any unanswered message may have been applied");
 }
 
+/* End a call whose newest message exceeds the client's memory. SV10: an earlier command may be in the node. */
+static void invocation_fail_memory(struct invocation *invocation)
+{
+    struct call *call = invocation->call;
+    if (invocation->kind == LOCKSTEP_METHOD_COMMAND && (call->work != WORK_NONE || invocation->may_be_applied))
+        call_finish(call, GRPC_UNAVAILABLE,
+                    "this client has used up its memory in the node; send less at a time. Any unanswered message may "
+                    "have been applied");
+    else
+        call_fail_quota(call, QUOTA_MEMORY);
+}
+
 /* SV11: whether the cluster surely remembers the command's key, if an earlier copy was applied. */
 static bool invocation_may_repeat(const struct invocation *invocation)
 {
@@ -501,7 +513,7 @@ static void invocation_message_came(struct call *call, const uint8_t *bytes, siz
                                              ? pool_take(&call->connection->budget, message_bytes)
                                              : NULL;
     if (message == NULL) {
-        call_fail_quota(call, QUOTA_MEMORY);
+        invocation_fail_memory(invocation);
         return;
     }
     message->request_bytes = n;

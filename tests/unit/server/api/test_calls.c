@@ -324,6 +324,22 @@ START_TEST(pipelined_stream_ends_rather_than_change_its_order) /* SV10 */
 }
 END_TEST
 
+START_TEST(stream_that_exceeds_its_clients_memory_does_not_deny_a_command_in_the_node) /* SV10 */
+{
+    const bool is_answered = _i == 1;
+    struct client_call *call = start(0, COUNTER "AddEach", true);
+    fake_answer(&rig.node, is_answered, 0);
+    rig_settle(&rig);
+    struct pool *memory = &LIST_FIRST(&rig.api->connections)->quota->memory;
+    memory->bytes_max = memory->bytes / 7 * 8;
+    ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)"y", 1), 0);
+    RIG_RUN_UNTIL(&rig, call->ends == 1);
+    ck_assert_int_eq(call->status, is_answered ? GRPC_RESOURCE_EXHAUSTED : GRPC_UNAVAILABLE);
+    ck_assert_str_eq(call->outcome, is_answered ? "not-appended" : "");
+    fake_answer(&rig.node, !is_answered, 0);
+}
+END_TEST
+
 START_TEST(large_response_does_not_stop_the_streams_of_its_connection)
 {
     static uint8_t part[STEP_CHUNK_BYTES_MAX];
@@ -525,6 +541,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, stream_of_commands_has_one_command_in_the_node);
     tcase_add_test(tests, pipelined_stream_has_many_commands_in_the_node);
     tcase_add_loop_test(tests, pipelined_stream_ends_rather_than_change_its_order, 0, 2);
+    tcase_add_loop_test(tests, stream_that_exceeds_its_clients_memory_does_not_deny_a_command_in_the_node, 0, 2);
     tcase_add_test(tests, large_response_does_not_stop_the_streams_of_its_connection);
     tcase_add_test(tests, stream_gets_a_step_for_its_events_and_once_a_second);
     tcase_add_test(tests, stream_whose_client_does_not_read_gets_no_step);
