@@ -14,8 +14,9 @@ class Issuer:
     def __init__(self, folder):
         self.folder = pathlib.Path(folder)
         self.folder.mkdir(parents=True, exist_ok=True)
-        self._make("root", "root", [], "basicConstraints=critical,CA:true")
-        self._make("ca", "issuing", self._signer("root"), "basicConstraints=critical,CA:true")
+        is_ca = ["basicConstraints=critical,CA:true", "keyUsage=critical,keyCertSign,cRLSign"]
+        self._make("root", "root", [], *is_ca)
+        self._make("ca", "issuing", self._signer("root"), *is_ca)
 
     def _signer(self, name):
         return ["-CA", f"{name}.pem", "-CAkey", f"{name}.key"]

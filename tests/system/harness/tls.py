@@ -23,7 +23,7 @@ class Identity:
 
     def ssl(self, protocols=("http/1.1",)):
         context = ssl.create_default_context(cafile=self.ca)
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | ssl.VERIFY_X509_STRICT  # the defaults since Python 3.13
         context.set_alpn_protocols(protocols)
         if self.name:
             context.load_cert_chain(self.certificate, self.key)
