@@ -30,10 +30,10 @@ enum { STEPPED_IS_CLEARING = 1, STEPPED_REVISION = 2 };
 
 enum {
     PAGE_KEYS_FIRST = 16, /* etcd limits a page by its keys, not by its bytes; so the limit adapts to the values */
-    PAGE_KEYS_MAX = 8192,
+    PAGE_KEYS_MAX = 500,  /* as in Kubernetes; etcd builds a whole page in memory, even if large values follow */
     PAGE_BYTES_WANTED = 2 << 20,
     STEP_BYTES = 128 << 10, /* a larger key with its value is a step of its own */
-    LONG_KEY_BYTES = 2048,  /* so is a key that the machine may refuse, so that the error can name the key */
+    LONG_KEY_BYTES = 2000,  /* so is a key that the machine may refuse, so that the error can name the key */
     STEP_LEASES_MAX = 256,
     IMPORT_TIMEOUT_MS = 30000,
 };

@@ -60,6 +60,7 @@ struct etcd {
     int status; /* 0, or the first refusal */
     const char *why;
     uint64_t visits;         /* a measure of the time that reads have taken */
+    uint64_t sort_work;      /* the same for sorting */
     bool is_new_incarnation; /* ET9: no command or tick of this incarnation has come before */
 
     /* Only in a command or a tick. */
@@ -97,6 +98,7 @@ enum etcd_error {
     ETCD_REPLY_TOO_LARGE,
     ETCD_RESPONSE_TOO_LARGE,
     ETCD_TOO_MUCH_WORK,
+    ETCD_TOO_MUCH_SORTING,
     ETCD_TOO_MANY_COPIES,
     ETCD_NO_MEMORY,
     ETCD_IMPORTING,

@@ -7,6 +7,7 @@
 #define TICK_NS            (ETCD_SECOND_NS / 2)
 #define CLOCK_STEP_NS_MAX  ETCD_SECOND_NS
 #define JUMP_REVISIONS_MIN 1000000 /* a second's worth: a larger jump would run ahead of the time */
+#define RESERVE_DIVISOR    128     /* ET6: live data leaves this part of the quota free */
 
 static const uint8_t head_table = ETCD_HEAD;
 static const struct lockstep_bytes head_key = {&head_table, 1};
@@ -40,6 +41,7 @@ static void etcd_begin(struct etcd *etcd, struct lockstep_state *state)
         etcd_revision_jump(etcd, head->revision); /* ET9 */
         etcd->is_new_incarnation = true;
         head->term = 0;
+        head->import_run = 0; /* ET10: some steps of an import may be lost */
     }
     head->cluster_id = command->cluster_id;
     if (state->call != NULL) return;
@@ -55,16 +57,15 @@ static void etcd_begin(struct etcd *etcd, struct lockstep_state *state)
  * After an operator has lowered the quota, each command frees only a bounded part of the excess. */
 static void etcd_keep_limits(struct etcd *etcd)
 {
-    const uint64_t quota_bytes = etcd->before.quota_bytes, history_bytes_max = etcd_history_bytes_max(etcd);
+    const uint64_t quota_bytes = etcd->before.quota_bytes;
     const uint64_t live_bytes = lockstep_usage(etcd->state).bytes - etcd->head.history_bytes;
-    if (live_bytes > etcd->before.bytes - etcd->history_bytes_before && live_bytes > quota_bytes - history_bytes_max) {
+    const uint64_t free_bytes = quota_bytes - MIN(live_bytes, quota_bytes);
+    if (live_bytes > etcd->before.bytes - etcd->history_bytes_before && free_bytes <= quota_bytes / RESERVE_DIVISOR) {
         (void)etcd_refuse(etcd, ETCD_NO_SPACE);
         return;
     }
-    for (unsigned count = 0;; count++) {
-        uint64_t bytes = live_bytes + etcd->head.history_bytes;
-        if (etcd->head.history_bytes <= history_bytes_max && bytes <= quota_bytes) return;
-        if (count >= ETCD_TICK_CHANGES_MAX && bytes <= etcd->before.bytes) return;
+    for (unsigned count = 0; etcd->head.history_bytes > MIN(etcd_history_bytes_max(etcd), free_bytes / 2); count++) {
+        if (count >= ETCD_TICK_CHANGES_MAX && live_bytes + etcd->head.history_bytes <= etcd->before.bytes) return;
         if (!etcd_free_oldest(etcd, INT64_MAX)) return;
     }
 }

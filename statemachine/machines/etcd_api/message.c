@@ -41,6 +41,8 @@ static const struct {
                                  "etcd-api: the response would exceed 256 MiB; read in pages, with a limit"},
     [ETCD_TOO_MUCH_WORK] = {LOCKSTEP_GRPC_RESOURCE_EXHAUSTED,
                             "etcd-api: the Txn reads too many keys, so nothing was changed; use smaller ranges"},
+    [ETCD_TOO_MUCH_SORTING] = {LOCKSTEP_GRPC_RESOURCE_EXHAUSTED,
+                               "etcd-api: there is too much to sort; use a smaller range or limit, or sort by key"},
     [ETCD_TOO_MANY_COPIES] = {LOCKSTEP_GRPC_RESOURCE_EXHAUSTED,
                               "etcd-api: the Txn rewrites too many bytes with ignore_value, so nothing was changed; "
                               "use several transactions"},
@@ -51,7 +53,8 @@ static const struct {
                         "etcd-api: the store is not empty, or has been written to; import into a new cluster"},
     [ETCD_IMPORT_OF_ITSELF] = {LOCKSTEP_GRPC_INVALID_ARGUMENT, "etcd-api: --from names this cluster itself; name etcd"},
     [ETCD_IMPORT_REPLACED] = {LOCKSTEP_GRPC_FAILED_PRECONDITION,
-                              "etcd-api: another import has replaced this one; see whether that one has failed"},
+                              "etcd-api: another import has replaced this one, or the cluster was restored or "
+                              "recovered; if no other import runs, start again"},
 };
 _Static_assert(sizeof errors / sizeof *errors == ETCD_ERROR_COUNT, "an error has no row");
 

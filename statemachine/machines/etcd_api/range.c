@@ -21,6 +21,7 @@ enum {
 enum { RESPONSE_VERSIONS = 2, RESPONSE_MORE, RESPONSE_COUNT };
 enum { ORDER_NONE, ORDER_ASCEND, ORDER_DESCEND };
 enum { TARGET_KEY, TARGET_NUMBER, TARGET_CREATED, TARGET_MODIFIED, TARGET_VALUE };
+enum { SORT_WORK_MAX = 16 << 20, SORT_WORK_BYTES = 1024 };
 
 /* --- sorting --- */
 
@@ -55,9 +56,13 @@ static void etcd_heap_replace_root(struct etcd_heap *heap, struct etcd_sorted el
     elements[at] = element;
 }
 
-static void etcd_heap_offer(struct etcd_heap *heap, struct etcd_sorted element)
+/* An element costs a few comparisons for each level of the heap, now and in etcd_heap_sort(). */
+static void etcd_heap_offer(struct etcd *etcd, struct etcd_heap *heap, struct etcd_sorted element)
 {
     struct etcd_sorted *elements = heap->elements;
+    const uint64_t levels = 64 - (unsigned)__builtin_clzll(heap->capacity);
+    etcd->sort_work += levels * (1 + element.text.count / SORT_WORK_BYTES);
+    if (etcd->sort_work > SORT_WORK_MAX) (void)etcd_refuse(etcd, ETCD_TOO_MUCH_SORTING);
     if (heap->count == heap->capacity) {
         if (etcd_heap_is_before(heap, &element, &elements[0])) etcd_heap_replace_root(heap, element);
         return;
@@ -175,7 +180,8 @@ static int64_t etcd_range_sorted(struct etcd *etcd, const int64_t *options, stru
     etcd_scan_begin(etcd, &scan, span, revision, false);
     while ((sorts_all || wanted <= limit) && etcd_scan_next(etcd, &scan, &version))
         if (etcd_range_wants(options, &version))
-            etcd_heap_offer(&heap, etcd_sorted_of(&version, options[RANGE_TARGET], wanted++));
+            etcd_heap_offer(etcd, &heap, etcd_sorted_of(&version, options[RANGE_TARGET], wanted++));
+    if (etcd->status != 0) return 0;
     for (size_t i = 0, sorted = etcd_heap_sort(&heap); i < sorted && etcd->status == 0; i++) {
         etcd_version_read(etcd, heap.elements[i].stored, &version);
         etcd_range_write(etcd, options, &version);

@@ -333,6 +333,16 @@ START_TEST(a_txn_that_reads_or_returns_too_much_changes_nothing)
 }
 END_TEST
 
+START_TEST(sorting_has_a_limit_of_its_own)
+{
+    fill(60000, "");
+    for (int i = 0; i < 24; i++) WRITE("2:{1:{" ALL_KEYS " 3:4096 5:1 6:3 8:1}}");
+    ck_assert_ptr_nonnull(strstr(TRY("Txn", " "), "too much to sort"));
+    for (int i = 0; i < 24; i++) WRITE("2:{1:{" ALL_KEYS " 3:1 5:1 6:3 8:1}}");
+    CALL("Txn", " ");
+}
+END_TEST
+
 /* The machine's limit of work shows the cost: each of these Txns would exceed that limit if its Ranges visited the keys. */
 START_TEST(a_limit_or_a_count_does_not_visit_the_range)
 {
@@ -537,6 +547,16 @@ START_TEST(without_compaction_the_history_keeps_to_a_quarter_of_the_quota)
 }
 END_TEST
 
+START_TEST(the_history_leaves_half_of_the_free_space)
+{
+    etcd_inside_set_quota(&etcd, 400000);
+    fill(3, "2:*100000");
+    for (int i = 0; i < 1000; i++) CALL("Put", "1:'a' 2:*1000");
+    ck_assert_uint_gt(etcd_inside_totals(&etcd).bytes, 349000);
+    ck_assert_uint_lt(etcd_inside_totals(&etcd).bytes, 351500);
+}
+END_TEST
+
 /* Run with the quota as it was, and after an operator has lowered the quota far below the usage. */
 START_TEST(a_full_store_refuses_only_what_adds_live_data)
 {
@@ -546,15 +566,16 @@ START_TEST(a_full_store_refuses_only_what_adds_live_data)
     int count = 0;
     while (TRY("Put", "1:'k%03d' 2:*1000 3:%d", count, 1 + count % 2)[0] == 0) count++;
     ck_assert_str_eq(etcd.why, NO_SPACE);
-    ck_assert_int_eq(count, 256); /* three quarters of the quota */
-    for (int i = 0; i < 200; i++) CALL("Put", "1:'k200' 2:*990 6:1");
+    const struct application_totals full = etcd_inside_totals(&etcd);
+    ck_assert_uint_gt(full.bytes + full.margin_bytes, full.quota_bytes); /* so the alert quota_reached is raised */
+    for (int i = 0; i < 200; i++) CALL("Put", "1:'k200' 2:*200 6:1");
     const int64_t newest = revision();
     CALL("Compact", "1:%" PRId64, newest);
     if (_i == 1) etcd_inside_set_quota(&etcd, 1000);
     CALL("LeaseKeepAlive", "1:1");
     CALL("DeleteRange", "1:'k000' 2:'k010'");
     (void)etcd_inside_wait(&etcd, 5000);
-    ck_assert_int_eq(key_count(), 123);
+    ck_assert_int_eq(key_count(), (count - 10) / 2);
     ck_assert_str_eq(TRY("LeaseGrant", "1:9"), _i == 1 ? NO_SPACE : "");
     CALL("LeaseRevoke", "1:2");
     CALL("Put", "1:'a'");
@@ -775,6 +796,16 @@ START_TEST(a_new_import_clears_the_previous_one_in_steps_and_shuts_it_out)
 }
 END_TEST
 
+START_TEST(an_import_cannot_go_on_in_a_restored_store)
+{
+    CALL("Step", "1:1 " BEGIN " 3:{1:'a' 2:1 3:1 4:1}");
+    etcd.direct.cluster_id++;
+    ck_assert_ptr_nonnull(strstr(TRY("Step", "1:1 5:1"), "restored"));
+    CALL("Step", "1:2 " BEGIN " 3:{1:'b' 2:1 3:1 4:1} 5:1");
+    ck_assert_str_eq(keys(), "b@1");
+}
+END_TEST
+
 START_TEST(imported_leases_run_only_after_the_import)
 {
     CALL("Step", "1:1 " BEGIN " 3:{1:'a' 2:1 3:1 4:1 6:5} 3:{1:'b' 2:2 3:2 4:1 6:6} 4:{2:5 3:2 4:60} 4:{2:6 3:-1}");
@@ -837,6 +868,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, every_method_refuses_garbage);
     tcase_add_test(tests, a_txn_has_limits_of_depth_and_of_operations);
     tcase_add_test(tests, a_txn_that_reads_or_returns_too_much_changes_nothing);
+    tcase_add_test(tests, sorting_has_a_limit_of_its_own);
     tcase_add_test(tests, a_limit_or_a_count_does_not_visit_the_range);
     tcase_add_test(tests, a_step_ends_between_two_revisions);
     tcase_add_test(tests, only_a_watch_that_asks_for_fragments_gets_a_revision_in_parts);
@@ -850,6 +882,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_compaction_counts_at_once_but_spares_open_watches);
     tcase_add_test(tests, each_compaction_has_its_grace_and_then_is_freed_in_steps);
     tcase_add_test(tests, without_compaction_the_history_keeps_to_a_quarter_of_the_quota);
+    tcase_add_test(tests, the_history_leaves_half_of_the_free_space);
     tcase_add_loop_test(tests, a_full_store_refuses_only_what_adds_live_data, 0, 2);
     tcase_add_test(tests, above_the_quota_a_deletion_frees_as_much_history_as_it_needs);
     tcase_add_test(tests, a_txn_cannot_copy_the_whole_store);
@@ -862,6 +895,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, even_an_empty_store_notices_another_cluster_id);
     tcase_add_test(tests, every_step_of_an_import_may_come_twice_or_late);
     tcase_add_test(tests, a_new_import_clears_the_previous_one_in_steps_and_shuts_it_out);
+    tcase_add_test(tests, an_import_cannot_go_on_in_a_restored_store);
     tcase_add_test(tests, imported_leases_run_only_after_the_import);
     tcase_add_test(tests, two_imports_of_one_etcd_share_no_revision);
     tcase_add_test(tests, a_store_that_has_had_a_key_or_has_a_lease_takes_no_import);
