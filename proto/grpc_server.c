@@ -56,6 +56,7 @@ struct grpc_call {
     bool half_closed; /* the client sends no more messages */
     bool deferred;    /* nghttp2 waits for server_call_resume() */
     bool was_full;    /* the owner waits for call_writable */
+    bool is_paced;    /* the owner asks grpc_call_is_full(), so a few replies need no space in the connection */
     bool is_post, is_grpc, timeout_bad, path_long, has_key;
     bool delivered; /* the owner has received a message */
     uint8_t path_bytes, encoding_bytes, key_bytes;
@@ -490,10 +491,16 @@ static bool server_reply_may_wait(struct grpc_call *call, size_t bytes)
     return false;
 }
 
+/* One large reply fills the connection. That must not stop the other streams, which may renew leases. */
+static bool server_has_few_replies(const struct grpc_call *call)
+{
+    return call->outbox.bytes < call->conn->limits.call_send_bytes_max / 8;
+}
+
 bool grpc_call_is_full(struct grpc_call *call)
 {
-    /* One large reply fills the connection. That must not stop the other streams, which may renew leases. */
-    return call->outbox.bytes >= call->conn->limits.call_send_bytes_max / 8 && !server_reply_may_wait(call, 0);
+    call->is_paced = true;
+    return !server_has_few_replies(call) && !server_reply_may_wait(call, 0);
 }
 
 int grpc_call_claim(struct grpc_call *call, size_t bytes_max, uint8_t **ret)
@@ -698,11 +705,13 @@ int grpc_conn_receive(struct grpc_conn *conn, const uint8_t *bytes, size_t n)
 /* The callback may finish calls. The list stays valid, because calls are freed only inside nghttp2. */
 static void server_tell_writable(struct grpc_conn *conn)
 {
-    if (!conn->call_full || conn->queued_bytes > conn->limits.conn_send_bytes_max / 2) return;
+    if (!conn->call_full) return;
+    const bool conn_has_space = conn->queued_bytes <= conn->limits.conn_send_bytes_max / 2;
     bool left = false;
     for (struct grpc_call *call = conn->calls; call != NULL; call = call->next) {
         if (!call->was_full || !call->opened) continue;
-        if (call->outbox.bytes > conn->limits.call_send_bytes_max / 2) {
+        if (conn_has_space ? call->outbox.bytes > conn->limits.call_send_bytes_max / 2
+                           : !call->is_paced || !server_has_few_replies(call)) {
             left = true;
             continue;
         }

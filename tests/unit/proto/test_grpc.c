@@ -276,6 +276,33 @@ START_TEST(a_server_is_full_and_then_writable_again)
 }
 END_TEST
 
+START_TEST(a_stream_that_was_read_is_writable_while_another_fills_the_connection)
+{
+    set_up();
+    pair.echo = false;
+    pair.client_hold = true;
+    pair_start(&pair, 0, "/unread");
+    pair_start(&pair, 1, "/read");
+    ck_assert(pair_run(&pair));
+    struct pool_budget budget = {.pool = &pair.pool, .bytes_max = SIZE_MAX};
+    for (unsigned i = 0; i < 2; i++) {
+        enum { REPLY_BYTES = 40000 };
+        struct grpc_outbox replies = {0};
+        uint8_t *to;
+        for (unsigned count = i == 0 ? 400 : 1; count > 0; count--) {
+            ck_assert_int_eq(grpc_outbox_claim(&replies, &budget, REPLY_BYTES, &to), 0);
+            memset(to, 0, REPLY_BYTES);
+            grpc_outbox_commit(&replies, REPLY_BYTES);
+        }
+        grpc_call_send(pair.at_server[i].served, &replies);
+        ck_assert(grpc_call_is_full(pair.at_server[i].served));
+    }
+    ck_assert(pair_run(&pair));
+    ck_assert(pair.at_server[0].writables == 0 && pair.at_server[1].writables == 1);
+    pair_close(&pair);
+}
+END_TEST
+
 START_TEST(a_client_is_full_and_then_writable_again)
 {
     pair_init(&pair);
@@ -474,6 +501,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_client_stops_when_the_server_gives_no_credit_back);
     tcase_add_test(tests, empty_messages_use_up_the_credit_too);
     tcase_add_test(tests, a_server_is_full_and_then_writable_again);
+    tcase_add_test(tests, a_stream_that_was_read_is_writable_while_another_fills_the_connection);
     tcase_add_test(tests, a_client_is_full_and_then_writable_again);
     tcase_add_test(tests, a_cancelled_call_is_cancelled_at_the_server);
     tcase_add_test(tests, calls_over_the_servers_limit_wait_at_the_client);
