@@ -8,12 +8,14 @@
 #include "proto/transcode.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include <google/protobuf/any.pb.h>
 #include <google/protobuf/descriptor.pb.h>
 #include <google/protobuf/dynamic_message.h>
 #include <google/protobuf/io/zero_copy_stream_impl_lite.h>
+#include <google/protobuf/struct.pb.h>
 #include <google/protobuf/util/json_util.h>
 #include <google/protobuf/util/type_resolver_util.h>
 
@@ -24,7 +26,7 @@ namespace pb = google::protobuf;
 enum {
     FILES_MAX = 1024,
     JSON_DEPTH_MAX = 100,
-    ANY_DEPTH_MAX = 4,            /* the printer copies the message for each level */
+    ANY_DEPTH_MAX = 4,            /* the parser and the printer copy the message for each level */
     PARSED_BYTES_MAX = 128 << 20, /* two bytes of input can become a large object */
 };
 
@@ -162,25 +164,82 @@ static void transcode_return(transcoder *transcoder, std::string &result, transc
     *ret = {(const uint8_t *)transcoder->result.data(), transcoder->result.size()};
 }
 
-/* The library limits only the depth of objects, and needs half a minute for 30,000 nested arrays. It also accepts
- * strings in single quotes. */
-static void transcode_check_depth(const std::string &json)
+/* The library limits only the depth of objects, and needs half a minute for 30,000 nested arrays, and a second for 90
+ * levels of Any. It also accepts strings in single quotes. */
+static void transcode_check_depth(const transcoder *transcoder, const std::string &json)
 {
+    struct level {
+        bool is_any;
+        int inner_any_depth;
+    };
+    std::vector<level> levels(1);
+    std::string last_string;
     char quote = 0;
-    int depth = 0;
     for (size_t i = 0; i < json.size(); i++) {
         const char c = json[i];
-        if (quote != 0 && c == '\\')
-            i++;
-        else if (quote != 0)
-            quote = c == quote ? 0 : quote;
-        else if (c == '"' || c == '\'')
+        if (quote != 0 && c == quote) {
+            quote = 0;
+        } else if (quote != 0) {
+            last_string += c;
+            i += c == '\\';
+        } else if (c == '"' || c == '\'') {
             quote = c;
-        else if (c == ']' || c == '}')
-            depth--;
-        else if ((c == '[' || c == '{') && ++depth > JSON_DEPTH_MAX)
-            throw transcode_error{LOCKSTEP_EINVAL, "the JSON is nested more than 100 levels deep"};
+            last_string.clear();
+        } else if (c == ':') { /* an escape could hide any character of the key */
+            levels.back().is_any |= last_string == "@type" || last_string.find('\\') != std::string::npos;
+            last_string.clear();
+        } else if (c == '[' || c == '{') {
+            if (levels.size() > JSON_DEPTH_MAX)
+                throw transcode_error{LOCKSTEP_EINVAL, "the JSON is nested more than 100 levels deep"};
+            levels.emplace_back();
+        } else if ((c == ']' || c == '}') && levels.size() > 1) {
+            const int any_depth = levels.back().inner_any_depth + levels.back().is_any;
+            if (transcoder->imports_any && any_depth > ANY_DEPTH_MAX)
+                throw transcode_error{LOCKSTEP_EINVAL, "google.protobuf.Any is nested more than 4 levels deep"};
+            levels.pop_back();
+            levels.back().inner_any_depth = std::max(levels.back().inner_any_depth, any_depth);
+        }
     }
+}
+
+static void transcode_check_enums(const transcoder *transcoder, const pb::Descriptor *type, const pb::Value &json);
+
+static void transcode_check_field_enums(const transcoder *transcoder, const pb::FieldDescriptor *field,
+                                        const pb::Value &json)
+{
+    const std::string &text = json.string_value();
+    if (json.has_list_value()) {
+        for (const pb::Value &element : json.list_value().values())
+            transcode_check_field_enums(transcoder, field, element);
+    } else if (field->is_map()) {
+        for (const auto &pair : json.struct_value().fields())
+            transcode_check_field_enums(transcoder, field->message_type()->map_value(), pair.second);
+    } else if (field->message_type() != nullptr) {
+        transcode_check_enums(transcoder, field->message_type(), json);
+    } else if (field->enum_type() != nullptr && json.has_string_value()) {
+        char *end;
+        const int number = (int)strtol(text.c_str(), &end, 10);
+        const bool is_number = !text.empty() && *end == 0;
+        if ((is_number ? field->enum_type()->FindValueByNumber(number) : field->enum_type()->FindValueByName(text)) ==
+            nullptr)
+            throw transcode_error{LOCKSTEP_EINVAL, field->name() + ": \"" + text + "\" is no value of " +
+                                                       field->enum_type()->full_name()};
+    }
+}
+
+/* Refuse a misspelt value of an enum. The library drops such a value whenever it ignores unknown fields. */
+static void transcode_check_enums(const transcoder *transcoder, const pb::Descriptor *type, const pb::Value &json)
+{
+    const auto &members = json.struct_value().fields();
+    if (type->well_known_type() == pb::Descriptor::WELLKNOWNTYPE_ANY && members.count("@type") != 0) {
+        const std::string &url = members.at("@type").string_value();
+        type = transcoder->pool.FindMessageTypeByName(url.substr(url.rfind('/') + 1));
+    }
+    if (type == nullptr || type->well_known_type() != pb::Descriptor::WELLKNOWNTYPE_UNSPECIFIED) return;
+    for (const auto &[name, value] : members)
+        for (int i = 0; i < type->field_count(); i++)
+            if (name == type->field(i)->name() || name == type->field(i)->json_name())
+                transcode_check_field_enums(transcoder, type->field(i), value);
 }
 
 static int transcode_to_protobuf(transcoder *transcoder, transcode_bytes type, transcode_bytes json,
@@ -188,12 +247,16 @@ static int transcode_to_protobuf(transcoder *transcoder, transcode_bytes type, t
 {
     return transcode_guard(why, [&] {
         const std::string url = transcode_url(type), text = json.count > 0 ? transcode_text(json) : "{}";
-        transcode_check_depth(text);
+        transcode_check_depth(transcoder, text);
         std::string message;
         pb::util::JsonParseOptions options;
-        /* The option for unknown fields also hides a misspelt value of an enum, so the first attempt is strict. */
+        /* Most requests have no unknown field, so the first attempt is strict and needs no check of its enums. */
         auto status = pb::util::JsonToBinaryString(transcoder->resolver.get(), url, text, &message, options);
         if (status.message().ends_with("Cannot find field.")) {
+            pb::Value parsed;
+            if (!pb::util::JsonStringToMessage(text, &parsed).ok()) /* very deep, or with a repeated key */
+                throw transcode_error{LOCKSTEP_EINVAL, std::string(status.message())};
+            transcode_check_enums(transcoder, transcoder->pool.FindMessageTypeByName(transcode_text(type)), parsed);
             options.ignore_unknown_fields = true;
             message.clear();
             status = pb::util::JsonToBinaryString(transcoder->resolver.get(), url, text, &message, options);

@@ -83,6 +83,9 @@ START_TEST(json_follows_the_conventions_of_grpc_gateway)
         {"{\"leaseId\": 9007199254740993}", "{\"lease_id\":\"9007199254740993\"}"},
         {"{\"lease_id\":\"0\",\"name\":null,\"maybe\":0}", "{\"maybe\":0}"},
         {"{\"color\":1,\"key\":\"_w\"}", "{\"key\":\"/w==\",\"color\":\"RED\"}"},
+        {"{\"color\":\"RED\",\"inner\":{\"color\":\"1\"},\"x\":1}",
+         "{\"inner\":{\"color\":\"RED\"},\"color\":\"RED\"}"},
+        {"{\"leaseId\":9223372036854775807,\"unknown\":1}", "{\"lease_id\":\"9223372036854775807\"}"},
         {"{\"unknown\":[{}],\"name\":\"a\\nb\"}", "{\"name\":\"a\\nb\"}"},
         {"{\"any\":{\"@type\":\"type.googleapis.com/shapes.Shape\",\"flag\":true}}",
          "{\"any\":{\"@type\":\"type.googleapis.com/shapes.Shape\",\"flag\":true}}"},
@@ -106,6 +109,9 @@ START_TEST(bad_json_is_refused_with_the_name_of_its_field)
     static const char *const rows[][2] = {
         {"{\"inner\":{\"lease_id\":\"x\"}}", "inner.lease_id"},
         {"{\"color\":\"REDD\"}", "color"},
+        {"{\"color\":\"REDD\",\"unknown\":1}", "color"},
+        {"{\"parts\":[{\"named\":{\"a\":{\"color\":\"REDD\"}}}],\"unknown\":1}", "color"},
+        {"{\"any\":{\"@type\":\"type.googleapis.com/shapes.Shape\",\"color\":\"REDD\"},\"unknown\":1}", "color"},
         {"{\"flag\":true,\"ratio\":1}", "ratio"},
         {"{\"name\":\"\xff\"}", "UTF-8"},
         {"{}{}", ""},
@@ -135,6 +141,20 @@ START_TEST(deep_json_is_refused)
     char *end = stpcpy((char *)space, "{\"name\":\"\\\"");
     strcpy((char *)memset(end, '[', 200) + 200, "\"}");
     ck_assert_int_eq(to_protobuf((char *)space), 0);
+}
+END_TEST
+
+START_TEST(json_may_nest_any_four_levels_deep)
+{
+    static const char *const keys[] = {"\"@type\"", "'@\\u0074ype' "};
+    for (int depth = 4; depth <= 5; depth++) {
+        char *end = stpcpy((char *)space, "{");
+        for (int i = 0; i < depth; i++) end = stpcpy(end, "\"any\":{");
+        end = stpcpy(end, "\"name\":\"@type\"");
+        for (int i = 0; i < depth; i++) end += sprintf(end, ",%s:\"type.googleapis.com/shapes.Shape\"}", keys[i % 2]);
+        strcpy(end, "}");
+        ck_assert_msg(to_protobuf((char *)space) == (depth == 4 ? 0 : LOCKSTEP_EINVAL), "%d: %s", depth, why);
+    }
 }
 END_TEST
 
@@ -214,6 +234,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, json_follows_the_conventions_of_grpc_gateway);
     tcase_add_test(tests, scattered_and_repeated_parts_of_a_field_are_joined);
     tcase_add_test(tests, bad_json_is_refused_with_the_name_of_its_field);
+    tcase_add_test(tests, json_may_nest_any_four_levels_deep);
     tcase_add_test(tests, a_deep_message_is_refused);
     tcase_add_test(tests, a_message_that_is_deep_by_any_is_refused);
     tcase_add_test(tests, garbage_is_refused_without_a_line_on_stderr);
