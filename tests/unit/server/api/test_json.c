@@ -121,6 +121,17 @@ START_TEST(pipelined_calls_are_answered_in_order_even_after_a_half_close)
 }
 END_TEST
 
+START_TEST(unknown_outcome_does_not_look_like_a_refusal)
+{
+    int fd = begin(POST("/v1/propose", ""));
+    await_asked(1);
+    fake_answer(&rig.node, 1, LOCKSTEP_EUNKNOWN);
+    RIG_IDLE_UNTIL(&rig, has_come(fd, "outcome is unknown"));
+    ck_assert(has_come(fd, "HTTP/1.1 503") && !has_come(fd, "lockstep-outcome"));
+    close(fd);
+}
+END_TEST
+
 START_TEST(each_request_is_asked_for_its_body_once)
 {
     int fd = rig_connect(&rig);
@@ -326,6 +337,7 @@ static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_test(tests, pipelined_calls_are_answered_in_order_even_after_a_half_close);
+    tcase_add_test(tests, unknown_outcome_does_not_look_like_a_refusal);
     tcase_add_test(tests, each_request_is_asked_for_its_body_once);
     tcase_add_test(tests, a_waiting_call_is_neither_silent_nor_idle_and_ends_at_its_deadline);
     tcase_add_test(tests, a_stream_counts_for_its_client_until_the_client_leaves);
