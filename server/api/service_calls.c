@@ -182,6 +182,12 @@ static int invocation_propose(struct invocation *invocation, const struct invoca
                                          .payload = message->bytes,
                                          .payload_bytes =
                                              (uint32_t)(invocation->path_bytes + 1 + message->request_bytes)};
+    const struct service_method *method;
+    if (invocation->streams_requests && /* F7: the stream may be older than the active version */
+        invocation_find(invocation_api(invocation), (struct grpc_text){invocation->path, invocation->path_bytes},
+                        &method) &&
+        method != NULL)
+        invocation->needs_operate = method->needs_operate;
     if (invocation->needs_operate && admission_check_operator(call) != 0) return LOCKSTEP_EDENIED;
     uint32_t work = work_try(call, WORK_CALL, command.payload_bytes);
     if (work == WORK_NONE) return LOCKSTEP_EFULL;

@@ -571,6 +571,23 @@ START_TEST(a_stream_ends_when_its_method_is_taken_away) /* F5, F10 */
 }
 END_TEST
 
+START_TEST(an_open_stream_needs_operate_once_an_upgrade_asks_for_that) /* F7 */
+{
+    struct service_table *service = serve_counter();
+    struct client *client = client_open(&rig, 0);
+    ann.permissions = PERMISSION_WRITE;
+    rig.node.auto_answer = true;
+    client_call(client, 0, COUNTER "AddEach", "", 0, true);
+    RIG_RUN_UNTIL(&rig, client->calls[0].messages == 1);
+    service->methods[1].needs_operate = true;
+    ck_assert_int_eq(grpc_client_message(client->calls[0].call, (const uint8_t *)"y", 1), 0);
+    RIG_RUN_UNTIL(&rig, client->calls[0].ends + client->calls[0].messages == 2);
+    expect_lack(&client->calls[0], "operate");
+    rig.node.service = NULL;
+    free(service);
+}
+END_TEST
+
 START_TEST(plain_text_has_permissions_only_while_it_is_accepted) /* F4 */
 {
     struct client *named = client_open(&rig, 0);
@@ -728,6 +745,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, a_permission_for_methods_allows_only_those, 0,
                         2 * sizeof method_requests / sizeof *method_requests);
     tcase_add_test(tests, a_stream_ends_when_its_method_is_taken_away);
+    tcase_add_test(tests, an_open_stream_needs_operate_once_an_upgrade_asks_for_that);
     tcase_add_test(tests, plain_text_has_permissions_only_while_it_is_accepted);
     tcase_add_test(tests, a_lost_permission_ends_only_the_open_calls_that_need_it);
     tcase_add_test(tests, a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed);
