@@ -8,7 +8,7 @@ from google.protobuf import descriptor_pb2, message_factory
 from harness import process, settings
 from harness.api import CALL_SECONDS, trailers
 from harness.case import Case, main
-from harness.cluster import until
+from harness.cluster import STEADY
 
 SUPPORT = settings.BUILD / "tests/support"
 FILES = descriptor_pb2.FileDescriptorSet.FromString((SUPPORT / "service_machine.pb").read_bytes()).file
@@ -38,9 +38,9 @@ class Counter:
 
 
 class Calls(Case):
-    def begin(self, nodes=3, **options):
-        self.nodes = self.cluster(nodes=nodes, machine=str(SUPPORT / "service_machine_1.so"), **options).start()
-        self.leader = self.nodes.settled()
+    def begin(self, nodes=3, sections=(), **options):
+        self.nodes = self.cluster(nodes=nodes, machine=str(SUPPORT / "service_machine_1.so"), sections=STEADY | dict(sections), **options)
+        self.leader = self.nodes.start().ready()
         self.node = self.nodes.followers(self.leader)[0] if nodes > 1 else self.leader
         self.counter = Counter(self, self.node)
 
@@ -106,7 +106,7 @@ class Calls(Case):
         self.assertEqual(code, 0, errors)
         self.leader.kill()
         self.leader.start()
-        self.nodes.settled()
+        self.nodes.ready()
         self.assertEqual(call("Add", number=1).number, 6)
         self.assertEqual(call("Add", "", 5, "a").number, 5)
         self.fails(Status.NOT_FOUND, "nö", call, "Add", "refuse", 5, "b")
@@ -137,7 +137,7 @@ class Calls(Case):
         self.fails(Status.UNAVAILABLE, "", next, totals)
         self.assertEqual(self.counter.call("Node").text, self.node.name)
         others[0].start()
-        until(lambda: self.node.status_now().leader, settings.timeout(30), lambda: "no leader")
+        self.nodes.ready()
         self.assertEqual(self.counter.call("Add", number=1).number, 1)
 
     def test_the_command_line_names_the_method_of_a_call(self):

@@ -89,7 +89,7 @@ class Etcdctl(Case):
         self.assertEqual({member["name"]: member["clientURLs"] for member in members},
                          {node.name: [f"{scheme}://{node.client_endpoint}"] for node in self.nodes.nodes})
         ids = {member["name"]: member["ID"] for member in members}
-        leader = self.nodes.settled()
+        leader = self.nodes.ready()
         statuses = {row["Endpoint"]: row["Status"] for row in json.loads(self.etcdctl("endpoint", "status", "-w", "json"))}
         self.assertEqual({endpoint: (status["header"]["member_id"], status["leader"]) for endpoint, status in statuses.items()},
                          {node.client_endpoint: (ids[node.name], ids[leader.name]) for node in self.nodes.nodes})
@@ -105,6 +105,7 @@ class Etcdctl(Case):
     def test_keys_watches_leases_locks_elections_and_members_work(self):
         cluster = self.cluster(machine="etcd-api")
         cluster.start_steady()
+        cluster.ready()
         self.connect(cluster)
         self.check_all("http")
 
@@ -112,6 +113,7 @@ class Etcdctl(Case):
         cluster = self.cluster(machine="etcd-api", tls=True)
         writer, reader = cluster.grant("writer", ["read", "write"]), cluster.grant("reader", ["read"])
         cluster.start_steady()
+        cluster.ready()
         self.connect(cluster, writer)
         self.check_all("https")
         self.connect(cluster, reader)
@@ -127,7 +129,7 @@ class Libraries(Case):
     def lose_the_leader(self, connect, watch, time_to_live):
         """The Python libraries know one address. So the program at the lost node goes on with a client for another node.
         watch(client, prefix, **options) returns a queue of the changes, each as key and revision."""
-        leader = self.nodes.settled()
+        leader = self.nodes.ready()
         lost, kept, other = map(connect, [leader, *self.nodes.followers(leader)])
         lock = kept.lock("job", ttl=600)
         self.assertTrue(lock.acquire())

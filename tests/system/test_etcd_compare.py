@@ -160,7 +160,8 @@ class Comparison(Case):
     def start_ours(self):
         """Return the endpoints for gRPC and for JSON: a follower and the leader."""
         cluster = self.cluster(machine="etcd-api")
-        leader = cluster.start_steady()
+        cluster.start_steady()
+        leader = cluster.ready()
         return cluster.followers(leader)[0].client_endpoint, leader.client_endpoint
 
     def same(self, what, theirs, ours):

@@ -9,12 +9,14 @@ import grpc
 
 from harness import etcd, process, settings
 from harness.case import Case, main
+from harness.cluster import STEADY
 from harness.ports import free_port
 from harness.waiting import until
 from test_guide import GuideCase, steps
 
 ALL = {"key": b"\0", "range_end": b"\0"}
-FAST = ["--heartbeat-interval=10", "--election-timeout=100"]  # a single etcd waits for an election timeout at its start
+# A single etcd waits for an election timeout at its start, and fails a request that a busy disk delays.
+FAST = ["--heartbeat-interval=10", "--election-timeout=100", "--unsafe-no-fsync"]
 
 
 class Relay(grpc.GenericRpcHandler):
@@ -48,7 +50,7 @@ class Base(Case):
         self.nodes = self.cluster(machine="etcd-api", **{"nodes": 1, **options}).start()
         flags = [*FAST, *flags, *(["--tls-max-version=TLS1.2"] if settings.FULL else [])]
         self.etcd = self.closing(etcd.Etcd(f"{self.directory}/etcd", "3.5" if settings.FULL else None, flags=flags))
-        until(lambda: all(node.readyz()[0] == 200 for node in self.nodes.nodes), settings.timeout(30), self.nodes.tails)
+        self.nodes.ready()
         self.source = self.closing(etcd.Client(self.etcd.endpoint))
         self.target = self.closing(etcd.Client(self.nodes.endpoints()[-1], self.nodes.identity))
 
@@ -117,7 +119,7 @@ class Import(Base):
         self.refuse(5, "is not empty", self.etcd.endpoint)
 
     def test_an_import_that_failed_is_run_again(self):
-        self.start(nodes=3)
+        self.start(nodes=3, sections=STEADY)
         self.fill(300)
         relay = Relay(self.source)
         self.addCleanup(relay.server.stop, None)

@@ -17,7 +17,8 @@ VARYING = re.compile(ID.pattern + r"|\([0-9a-f]{12}\)|(payment|closed_ns)=[1-9]\
 # On a slow host, a client sends its crashing command again, and that copy is skipped, too.
 VARYING_WITH_UPGRADES = re.compile(VARYING.pattern + r"|position \d+, and the same bytes up to position \d+| +\d+\.0(?=  )"
                                    r"|(seed|position|command|--from|--cluster-id) \w*\d\w*|n[123]\b|[\d,.]+ (m?s|[KM]iB)\b")
-PROGRESS = re.compile(r"^([\d.]+ m?s|lockstep: [\w ]+: still trying): .*\n", re.MULTILINE)  # of a command that takes over a second
+PROGRESS = re.compile(  # of a command that takes over a second
+    r"^(([\d.]+ m?s|lockstep: [\w ]+: still trying): .*|lockstep: import etcd: [\d,]+ of [\d,]+ keys)\n", re.MULTILINE)
 REFUSAL = re.compile(r"code \d+[):]|the dry run failed|was skipped:")
 
 
@@ -47,6 +48,7 @@ class GuideCase(Case):
         super().setUp()
         self.environment = {"TREE": str(settings.SOURCE), "PATH": f"{settings.BUILD}:{os.environ['PATH']}",
                             "LOCKSTEP_RAFT_ELECTION_TIMEOUT": f"{settings.timeout(5)}s"}  # the leader outlasts a stall of the host
+        self.environment.update(ETCDCTL_DIAL_TIMEOUT=f"{settings.timeout(30)}s", ETCDCTL_COMMAND_TIMEOUT=f"{settings.timeout(30)}s")
         self.local, self.port = None, ports.free_base()  # of the next cluster
 
     def with_own_ports(self, shown_steps):
@@ -211,7 +213,6 @@ class ServiceWithGrpcurl(Service):
 class Etcd(GuideCase):
     def test_the_guide_shows_what_etcdctl_and_curl_get(self):
         local, (export, _), *others = self.with_own_ports(steps("docs/etcd.md", "etcdctl and curl"))
-        self.environment.update(ETCDCTL_DIAL_TIMEOUT=f"{settings.timeout(30)}s", ETCDCTL_COMMAND_TIMEOUT=f"{settings.timeout(30)}s")
         self.follow([local, *((f"{export}; {command}", shown) for command, shown in others)])
         self.stop_local()
 

@@ -7,6 +7,7 @@ import pathlib
 
 from harness import process, settings
 from harness.case import Case, main
+from harness.cluster import STEADY
 
 SUPPORT = settings.BUILD / "tests/support"
 COUNTER = "/test.v1.Counter/"
@@ -14,8 +15,8 @@ COUNTER = "/test.v1.Counter/"
 
 class Json(Case):
     def begin(self, nodes=1, machine=SUPPORT / "service_machine_1.so"):
-        self.nodes = self.cluster(nodes=nodes, machine=str(machine)).start()
-        self.leader = self.nodes.settled()
+        self.nodes = self.cluster(nodes=nodes, machine=str(machine), sections=STEADY).start()
+        self.leader = self.nodes.ready()
         self.node = self.nodes.followers(self.leader)[0] if nodes > 1 else self.leader
         self.connection = self.connect()
 
@@ -102,7 +103,7 @@ class Json(Case):
     def test_a_call_needs_its_permission_for_as_long_as_it_runs(self):  # F3, F5, F10
         nodes = self.cluster(nodes=1, tls=True, machine=str(SUPPORT / "service_machine_1.so"))
         ann, till = nodes.grant("ann", ["read"]), nodes.grant("till", [f"write:{COUNTER}Add"])
-        self.node = nodes.start().settled()
+        self.node = nodes.start().ready()
         self.fails(401, 16, "requires TLS", "/total", connection=self.connect())
         self.connection = self.connect(till)
         self.assertEqual(self.ask("/v2/add").read().strip(), b"{}")

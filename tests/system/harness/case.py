@@ -13,7 +13,6 @@ from harness import settings
 from harness.cluster import Cluster
 from harness.history import judge
 from harness.load import Load
-from harness.waiting import until
 
 
 def say(text):
@@ -85,8 +84,7 @@ class SharedCase(Case):
             kind.addClassCleanup(kind.shared.close)
             kind.shared.start_steady()
         self.nodes = kind.shared
-        self.leader = self.nodes.settled()
-        until(lambda: all(node.readyz()[0] == 200 for node in self.nodes.nodes), settings.timeout(30), self.nodes.tails)
+        self.leader = self.nodes.ready()
         self.follower = self.nodes.followers(self.leader)[0]
         self.addCleanup(lambda: say(self.nodes.tails()) if self.failed() else None)
 

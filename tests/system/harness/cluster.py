@@ -330,6 +330,11 @@ class Cluster:
             return next((n for n, s in seen if s.role == "leader"), None)
         return until(find, settings.timeout(seconds), lambda: f"a leader that every node names\n{self.tails()}")
 
+    def ready(self):
+        """Return the leader, once every running node is ready, and so has a machine that has caught up."""
+        until(lambda: self.check_alive() or all(node.readyz()[0] == 200 for node in self.running()), settings.timeout(30), self.tails)
+        return self.settled()
+
     def followers(self, leader):
         return [n for n in self.running() if n is not leader]
 
