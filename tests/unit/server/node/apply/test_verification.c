@@ -258,7 +258,7 @@ START_TEST(crash_or_hang_in_a_spooled_snapshot_costs_no_command) /* X8, X9 */
     begin_with((struct cluster_options){.spools_from = CLUSTER_V1});
     fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .how = _i == 0 ? CLUSTER_CRASHES : CLUSTER_LOOPS});
     for (unsigned i = 0; i < 3; i++) {
-        propose_many(cluster, leader, 200, 1);
+        propose_many(cluster, leader_of(cluster), 200, 1); /* a leader whose machine hangs may hand over */
         cluster_run(cluster, _i == 0 ? SECOND : 40 * SECOND);
     }
     expect_words(warnings_of(leader), "failed twice in a snapshot call");
