@@ -165,7 +165,8 @@ struct node_owner {
      *                          surely not applied
      * ENOTFOUND, EWINDOW, EREPLIED
      *                          the session refused this copy of the command (sessions_judge()). An earlier copy may
-     *                          have been applied; with EREPLIED one surely was.
+     *                          have been applied; with EREPLIED one surely was. A forwarded command also gets EREPLIED
+     *                          if the leader has had no space for its reply.
      * A command with an idempotency key may get the errors of sessions_judge_key(). */
     void (*proposed)(void *context, uint64_t tag, const struct reply *outcome);
     /* The errors: EMACHINE (X8: the body is the reason, as a text),

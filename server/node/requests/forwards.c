@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* forwards.c - what a follower asks of the leader over the peer link: it forwards commands and queries, and asks
  * for the index that its own reads have to wait for.
- * Thread: loop. Owns: the table of forwards that wait for the leader's answer.
+ * Thread: loop. Owns: the table of forwards that wait for the leader's answer, and the leader's answers that wait for
+ * space in the transport.
  *   request  {id u64, kind u8, zero u8, client_bytes u16, command_kind u16, zero u16, session u64, seq u64, entity u64,
  *             min_index u64}, the client's name as in an entry, and the payload
  *   reply    {id u64, error i32, code i32, index u64, position u64} and the machine's reply; for FORWARD_INDEX, `position` holds
@@ -10,12 +11,17 @@
  * If no answer can come any more, a command's outcome is unknown; a query ends with an error and may be repeated, since reading
  * twice does no harm. This happens at once when the connection that carries the answers ends, or when another node becomes
  * leader. If a request or an answer was lost, it happens after NODE_FORWARD_TIMEOUT_NS. */
+#include <stdlib.h>
 #include <string.h>
+#include <sys/queue.h>
 
 #include "server/node/requests/requests.h"
 
 #define NODE_FORWARD_TIMEOUT_NS (15000 * NODE_MS) /* longer than any default deadline, so the client has given up */
 #define NODE_FORWARD_SWEEP_NS   (100 * NODE_MS)
+
+/* For each peer. Beyond this, answers lose their bodies. Only a peer that has stopped reading reaches twice as much. */
+enum { FORWARD_BACKLOG_BYTES_MAX = 64 << 20 };
 
 enum {
     FORWARD_COMMAND = 1,
@@ -59,6 +65,20 @@ struct node_forward_slot {
     uint8_t peer;
 };
 
+/* An answer for which the transport has had no space. */
+struct forward_unsent {
+    STAILQ_ENTRY(forward_unsent) link;
+    struct forward_reply head;
+    size_t body_bytes;
+    uint8_t body[];
+};
+
+/* The unsent answers to one peer. They keep their order, which a pipelined stream needs. */
+struct forward_backlog {
+    STAILQ_HEAD(, forward_unsent) answers;
+    size_t bytes;
+};
+
 struct node_forwards {
     struct node_forward_slot table[NODE_FORWARDS_MAX];
     uint32_t count;    /* slots in use */
@@ -66,6 +86,7 @@ struct node_forwards {
     uint64_t sweep_ns; /* when to look for requests that have waited too long */
     /* At the leader, by peer and request id: the place of a forwarded query, so that the peer can cancel the query. */
     uint32_t places[RAFT_MEMBERS_MAX][NODE_FORWARDS_MAX];
+    struct forward_backlog backlogs[RAFT_MEMBERS_MAX];
 };
 
 /* Take a free slot. Ids count up, and a slot's place is its id modulo the table's size, so that a reply finds it at
@@ -178,14 +199,56 @@ int node_forward_index(struct requests *requests, uint64_t ticket)
     return forward_send(requests, &request, NULL, 0, ticket);
 }
 
-void node_forward_answer(struct requests *requests, uint8_t origin, uint64_t id, const struct reply *answer)
+/* false = the transport has no space. A peer without a connection has given up its forwards, and needs no answer. */
+static bool forward_answer_send(struct requests *requests, unsigned peer, const struct forward_reply *head,
+                                const uint8_t *body, size_t body_bytes)
 {
+    return node_send(&requests->replication, peer, MESSAGE_FORWARD_REPLY, head, sizeof *head, body, body_bytes) !=
+           LOCKSTEP_EFULL;
+}
+
+/* false = the backlog would exceed bytes_max, or there is no memory. */
+static bool forward_backlog_add(struct forward_backlog *backlog, size_t bytes_max, const struct forward_reply *head,
+                                const uint8_t *body, size_t body_bytes)
+{
+    const size_t bytes = sizeof(struct forward_unsent) + body_bytes;
+    struct forward_unsent *unsent = backlog->bytes + bytes <= bytes_max ? malloc(bytes) : NULL;
+    if (unsent == NULL) return false;
+    *unsent = (struct forward_unsent){.head = *head, .body_bytes = body_bytes};
+    if (body_bytes > 0) memcpy(unsent->body, body, body_bytes);
+    STAILQ_INSERT_TAIL(&backlog->answers, unsent, link);
+    backlog->bytes += bytes;
+    return true;
+}
+
+static void forward_backlog_pop(struct forward_backlog *backlog)
+{
+    struct forward_unsent *unsent = STAILQ_FIRST(&backlog->answers);
+    STAILQ_REMOVE_HEAD(&backlog->answers, link);
+    backlog->bytes -= sizeof *unsent + unsent->body_bytes;
+    free(unsent);
+}
+
+static void forward_backlog_send(struct requests *requests, unsigned peer)
+{
+    struct forward_backlog *backlog = &requests->forwards->backlogs[peer];
+    for (const struct forward_unsent *unsent;
+         (unsent = STAILQ_FIRST(&backlog->answers)) != NULL &&
+         forward_answer_send(requests, peer, &unsent->head, unsent->body, unsent->body_bytes);)
+        forward_backlog_pop(backlog);
+}
+
+void node_forward_answer(struct requests *requests, uint8_t origin, uint64_t id, bool is_command,
+                         const struct reply *answer)
+{
+    struct forward_backlog *backlog = &requests->forwards->backlogs[origin];
     struct forward_reply head = {
         .id = id, .error = answer->error, .code = answer->code, .index = answer->index, .position = answer->position};
-    /* If the transport has no space, the answer is lost. The asking node then gives up after its own timeout, and a
-     * command's outcome is unknown there. */
-    (void)node_send(&requests->replication, origin, MESSAGE_FORWARD_REPLY, &head, sizeof head, answer->body,
-                    answer->body_bytes);
+    if (backlog->bytes == 0 && forward_answer_send(requests, origin, &head, answer->body, answer->body_bytes)) return;
+    if (forward_backlog_add(backlog, FORWARD_BACKLOG_BYTES_MAX, &head, answer->body, answer->body_bytes)) return;
+    if (head.error == 0 && answer->body_bytes > 0 && is_command) head.error = LOCKSTEP_EREPLIED;
+    if (head.error == 0 && answer->body_bytes > 0) head = (struct forward_reply){.id = id, .error = LOCKSTEP_EFULL};
+    (void)forward_backlog_add(backlog, 2 * FORWARD_BACKLOG_BYTES_MAX, &head, NULL, 0);
 }
 
 /* Copy a request and its name. Returns false if the request is malformed, or has fields that this version does not know. */
@@ -247,7 +310,9 @@ void node_forward_request_message(struct requests *requests, const struct transp
         requests->counters.frames_refused++;
         return;
     }
-    if (rc != 0) node_forward_answer(requests, (uint8_t)message->peer, request.id, &(struct reply){.error = rc});
+    if (rc != 0)
+        node_forward_answer(requests, (uint8_t)message->peer, request.id, request.kind == FORWARD_COMMAND,
+                            &(struct reply){.error = rc});
 }
 
 void node_forward_reply_message(struct requests *requests, const struct transport_message *message)
@@ -287,6 +352,7 @@ void node_forwards_hangup(struct requests *requests, unsigned peer)
 
 void node_forwards_step(struct requests *requests)
 {
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) forward_backlog_send(requests, peer);
     if (requests->now_ns < requests->forwards->sweep_ns) return;
     requests->forwards->sweep_ns = requests->now_ns + NODE_FORWARD_SWEEP_NS;
     for (uint32_t i = 0; requests->forwards->count > 0 && i < NODE_FORWARDS_MAX; i++) {
@@ -296,23 +362,39 @@ void node_forwards_step(struct requests *requests)
     }
 }
 
+static bool forwards_have_backlog(const struct requests *requests)
+{
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        if (requests->forwards->backlogs[peer].bytes > 0) return true;
+    return false;
+}
+
 bool node_forwards_idle(const struct requests *requests)
 {
-    return requests->forwards->count == 0;
+    return requests->forwards->count == 0 && !forwards_have_backlog(requests);
 }
 
 static uint64_t forwards_deadline_ns(const struct requests *requests)
 {
-    return node_forwards_idle(requests) ? UINT64_MAX : requests->forwards->sweep_ns;
+    if (forwards_have_backlog(requests)) return requests->now_ns + NODE_MS; /* the transport does not announce space */
+    return requests->forwards->count == 0 ? UINT64_MAX : requests->forwards->sweep_ns;
 }
 
 static int forwards_open(struct requests *requests)
 {
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) STAILQ_INIT(&requests->forwards->backlogs[peer].answers);
     /* Begin with a random id: the leader may still answer requests of this node's previous process, and those ids must
      * not match (T59). */
     requests->forwards->id = requests->env.random(requests->env.context);
     return 0;
 }
 
+static void forwards_close(struct requests *requests)
+{
+    for (struct forward_backlog *backlog = requests->forwards->backlogs;
+         backlog < requests->forwards->backlogs + RAFT_MEMBERS_MAX; backlog++)
+        while (backlog->bytes > 0) forward_backlog_pop(backlog);
+}
+
 const struct requests_module node_forwards_module = {NODE_STATE(forwards), .open = forwards_open,
-                                                     .deadline_ns = forwards_deadline_ns};
+                                                     .close = forwards_close, .deadline_ns = forwards_deadline_ns};

@@ -144,7 +144,7 @@ static void proposal_settle(struct requests *requests, const struct node_pending
     else if (pending->origin == NODE_ORIGIN_TICKS)
         node_ticks_answer(requests, outcome);
     else
-        node_forward_answer(requests, pending->origin, pending->tag, outcome);
+        node_forward_answer(requests, pending->origin, pending->tag, true, outcome);
 }
 
 static struct node_pending *pending_at(struct requests *requests, log_position position)

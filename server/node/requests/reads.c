@@ -116,7 +116,7 @@ static void read_settle(struct requests *requests, uint32_t query, const struct 
     else if (slot.origin == NODE_ORIGIN_BACKUPS)
         node_backups_index(requests, slot.tag, answer);
     else
-        node_forward_answer(requests, slot.origin, slot.tag, answer);
+        node_forward_answer(requests, slot.origin, slot.tag, false, answer);
 }
 
 /* --- the queues --- */

@@ -75,7 +75,7 @@ int node_forward_index(struct requests *requests, uint64_t ticket);
 /* Cancel a query of this node that was forwarded. place: its slot in the table. Returns false if the leader cannot
  * be told now. */
 bool node_forward_cancel(struct requests *requests, uint32_t place);
-/* Whether no request waits for the leader. */
+/* Whether no request waits for the leader, and no answer for the transport. */
 bool node_forwards_idle(const struct requests *requests);
 /* End all requests that wait for the previous leader. */
 void node_forwards_leader_changed(struct requests *requests);
@@ -84,8 +84,10 @@ void node_forwards_hangup(struct requests *requests, unsigned number);
 
 void node_forward_request_message(struct requests *requests, const struct transport_message *message);
 void node_forward_reply_message(struct requests *requests, const struct transport_message *message);
-/* At the leader: answer the request `id` of the peer `origin`. */
-void node_forward_answer(struct requests *requests, uint8_t origin, uint64_t id, const struct reply *answer);
+/* At the leader: answer the request `id` of the peer `origin`. The answer is copied, and waits while the transport is
+ * full. If 64 MiB wait already, a command gets EREPLIED instead of its reply, and a query EFULL. */
+void node_forward_answer(struct requests *requests, uint8_t origin, uint64_t id, bool is_command,
+                         const struct reply *answer);
 
 /* --- proposals.c: the leader's way into the log. */
 /* The header of a command, for the log or for the leader. */

@@ -18,7 +18,7 @@ if not threads_alone
   foreach layer, names : {
       'replication': ['disk', 'fetch', 'leases', 'limits', 'provisional_peers'],
       'apply': ['events', 'faults', 'lag', 'reports', 'snapshot', 'verification', 'versions'],
-      'requests': ['backups', 'clocks', 'observers', 'sessions', 'ticks'],
+      'requests': ['backups', 'clocks', 'forwards', 'observers', 'sessions', 'ticks'],
       'membership': ['bootstrap', 'copies', 'members', 'moves', 'repair', 'restarts'],
       'health': ['cluster', 'log_lines', 'measures', 'problems']}
     foreach name : names
