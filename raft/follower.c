@@ -154,6 +154,7 @@ int raft_handle_heartbeat(struct raft *r, const struct raft_message *m)
     if (h->match_index >= r->log.base_index &&
         (h->match_index > r->log.last_index || raft_log_term_at(&r->log, h->match_index) != h->match_term))
         return LOCKSTEP_EPROTO;
+    if (raft_follow_contradicts_install(r, h->match_index)) return LOCKSTEP_EPROTO;
     raft_follow_validate(r, h->match_index);
     raft_follow_commit(r, h->commit);
     r->ack.due = true;

@@ -159,6 +159,11 @@ uint64_t raft_election_deadline(const struct raft *r);
 /* Follows the sender of m. The message's term is not below ours. Returns EPROTO if this term has another leader. */
 int raft_follow(struct raft *r, const struct raft_message *m);
 void raft_follow_round(struct raft *r, uint64_t round);
+/* Whether a match at `index` would keep the entry that the snapshot being installed replaces (T14). */
+static inline bool raft_follow_contradicts_install(const struct raft *r, raft_index index)
+{
+    return r->installing != 0 && index >= r->installing;
+}
 /* This term's leader has shown that our log matches up to `index`. */
 void raft_follow_validate(struct raft *r, raft_index index);
 void raft_follow_commit(struct raft *r, raft_index leader_commit);

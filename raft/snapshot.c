@@ -68,6 +68,7 @@ int raft_handle_install_snapshot(struct raft *r, const struct raft_message *m, s
     int rc = raft_follow(r, m);
     if (rc == 0) rc = log_holds_entry(r, s->index, s->term, &held);
     if (rc != 0) return rc;
+    if (held && raft_follow_contradicts_install(r, s->index)) return LOCKSTEP_EPROTO;
     raft_follow_round(r, s->round);
     if (r->install_commit < s->commit) r->install_commit = s->commit;
     if (held) {

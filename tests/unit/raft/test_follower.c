@@ -347,6 +347,24 @@ START_TEST(a_snapshot_takes_the_logs_place_only_when_its_term_is_durable) /* R1 
 }
 END_TEST
 
+START_TEST(a_leader_that_contradicts_the_snapshot_being_installed_is_reported) /* T14 */
+{
+    open_with(TERMS(1, 1, 1), 1, 2);
+    announce_snapshot(2, 5);
+    struct raft_event event = {.type = RAFT_EVENT_INSTALL, .as.install = {.index = 2, .term = 2}};
+    ck_assert_int_eq(cores_step(core, &event, false), 0);
+    ck_assert_int_eq(heartbeat(2, 1, 1, 3, 1), 0);
+    ck_assert_int_eq(heartbeat(2, 2, 1, 3, 1), LOCKSTEP_EPROTO);
+    struct raft_message m = {.type = RAFT_INSTALL_SNAPSHOT,
+                             .from = 2,
+                             .to = 1,
+                             .term = 2,
+                             .as.install = {.index = 3, .term = 1, .commit = 3}};
+    ck_assert_int_eq(cores_inject(core, &m, NULL, 0), LOCKSTEP_EPROTO);
+    cores_close(c);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_test(tests, an_ack_is_held_until_the_term_and_the_entry_are_durable);
@@ -362,6 +380,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_full_ring_still_hears_its_leader);
     tcase_add_test(tests, a_leader_that_contradicts_itself_is_reported);
     tcase_add_test(tests, a_leader_that_knows_of_acked_entries_that_are_gone_is_believed);
+    tcase_add_test(tests, a_leader_that_contradicts_the_snapshot_being_installed_is_reported);
     tcase_add_test(tests, malformed_appends_are_refused_whole);
     tcase_add_test(tests, appends_of_an_old_term_change_nothing);
     tcase_add_test(tests, an_append_that_begins_below_the_base_is_taken_from_where_it_counts);
