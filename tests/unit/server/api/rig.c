@@ -148,7 +148,8 @@ int rig_connect(struct rig *rig)
     if (rig->by_own_socket) return fd;
     struct sockaddr_in from = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK + rig->host)};
     if (rig->host != 0) ck_assert_int_eq(bind(fd, (struct sockaddr *)&from, sizeof from), 0);
-    ck_assert_int_eq(connect(fd, (struct sockaddr *)&address, sizeof address), 0);
+    /* libFuzzer's timer sends signals. */
+    ck_assert_int_eq(TEMP_FAILURE_RETRY(connect(fd, (struct sockaddr *)&address, sizeof address)), 0);
     ck_assert_int_eq(fcntl(fd, F_SETFL, O_NONBLOCK), 0);
     const int on = 1;
     ck_assert_int_eq(setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on), 0);
