@@ -566,16 +566,18 @@ START_TEST(a_full_store_refuses_only_what_adds_live_data)
     int count = 0;
     while (TRY("Put", "1:'k%03d' 2:*1000 3:%d", count, 1 + count % 2)[0] == 0) count++;
     ck_assert_str_eq(etcd.why, NO_SPACE);
+    ck_assert_int_eq(count, 339); /* 127/128 of the quota, at about 1,170 bytes a key */
     const struct application_totals full = etcd_inside_totals(&etcd);
     ck_assert_uint_gt(full.bytes + full.margin_bytes, full.quota_bytes); /* so the alert quota_reached is raised */
-    for (int i = 0; i < 200; i++) CALL("Put", "1:'k200' 2:*200 6:1");
+    for (int i = 0; i < 200; i++) CALL("Put", "1:'k200' 2:*990 6:1");
+    for (int i = 0; i < 3; i++) CALL("Put", "1:'k200' 2:*200 6:1"); /* small, so that some history stays to compact */
     const int64_t newest = revision();
     CALL("Compact", "1:%" PRId64, newest);
     if (_i == 1) etcd_inside_set_quota(&etcd, 1000);
     CALL("LeaseKeepAlive", "1:1");
     CALL("DeleteRange", "1:'k000' 2:'k010'");
     (void)etcd_inside_wait(&etcd, 5000);
-    ck_assert_int_eq(key_count(), (count - 10) / 2);
+    ck_assert_int_eq(key_count(), 164);
     ck_assert_str_eq(TRY("LeaseGrant", "1:9"), _i == 1 ? NO_SPACE : "");
     CALL("LeaseRevoke", "1:2");
     CALL("Put", "1:'a'");
