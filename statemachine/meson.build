@@ -15,7 +15,7 @@ subdir('entities')
 subdir('managed')
 lib_statemachine = static_library('statemachine', 'runner.c', 'runner_calls.c', 'runner_events.c', 'runner_snapshot.c', 'channel.c',
   'confinement.c', 'history.c', 'keys.c', 'mailbox.c', 'metrics.c', 'name_log.c', 'plugin.c', 'prefix_tree.c', 'sessions.c', 'spool.c',
-  'service_table.c', 'step.c', 'topics.c', entities_sources, managed_sources,
+  'service_table.c', 'step.c', 'topics.c', 'tree.c', entities_sources, managed_sources,
   c_args: '-DLOCKSTEP_MACHINES_DIRECTORY="' + machines_directory + '"',
   dependencies: [dep_storage, dep_xxhash, dep_threads, dep_dl, dep_seccomp], include_directories: inc)
 dep_statemachine = declare_dependency(include_directories: inc, link_with: lib_statemachine,

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* cells.c - see cells.h.
- * Owns: the pages, the index and the timers.
+ * Owns: the pages, the hash table and the timers.
  *
  * - A timer is only a word in its cell. Each shelf knows the earliest timer of each page.
  * - During a snapshot, each page is copied once, by the thread that needs the page first: the machine's thread before a change,
@@ -18,15 +18,15 @@
 #include "base/assert.h"
 #include "base/buffer.h"
 #include "lockstep/errors.h"
-#include "statemachine/entities/index.h"
+#include "statemachine/entities/hash_table.h"
 
 enum {
     SHELVES = 128,
-    NUMBER_BITS = INDEX_PLACE_BITS - 7, /* a place is the shelf's number, then the cell's number on the shelf */
-    SMALL_CELL_BYTES_MAX = 1024,        /* a page has 64 small cells, or 4 large cells */
-    INDEX_BYTES = 16,                   /* for each cell, roughly */
-    LOCKS = 32,                         /* so that the two threads rarely want the same lock */
-    CURSOR_HALF_BITS = (INDEX_HASH_BITS + 1) / 2,
+    NUMBER_BITS = HASH_TABLE_PLACE_BITS - 7, /* a place is the shelf's number, then the cell's number on the shelf */
+    SMALL_CELL_BYTES_MAX = 1024,             /* a page has 64 small cells, or 4 large cells */
+    HASH_TABLE_BYTES = 16,                   /* for each cell, roughly */
+    LOCKS = 32,                              /* so that the two threads rarely want the same lock */
+    CURSOR_HALF_BITS = (HASH_TABLE_HASH_BITS + 1) / 2,
     CURSOR_ROUNDS = 8,
 };
 static_assert(sizeof(struct cell) == 16, "no padding is hashed or written");
@@ -49,7 +49,7 @@ struct shelf {
 struct cells {
     struct shelf shelves[SHELVES];
     struct timers timers; /* an item for each shelf */
-    struct index index;
+    struct hash_table table;
     struct {
         uint64_t addresses[XXH3_SECRET_DEFAULT_SIZE / 8], cursors[XXH3_SECRET_DEFAULT_SIZE / 8];
     } secrets;
@@ -273,14 +273,15 @@ void cells_change_all(struct cells *cells, uint64_t (*change)(void *context, con
 uint64_t cells_address_hash(const struct cells *cells, uint8_t type, const char *key, size_t key_bytes)
 {
     uint64_t hash = XXH3_64bits_withSecret(key, key_bytes, cells->secrets.addresses, sizeof cells->secrets.addresses);
-    return (hash ^ cells->seeds[type]) >> (64 - INDEX_HASH_BITS);
+    return (hash ^ cells->seeds[type]) >> (64 - HASH_TABLE_HASH_BITS);
 }
 
 struct spot cells_find(const struct cells *cells, uint8_t type, const char *key, size_t key_bytes)
 {
     lk_assert(key_bytes <= UINT8_MAX);
     struct spot spot = {NULL, key, type, (uint8_t)key_bytes, cells_address_hash(cells, type, key, key_bytes), 0};
-    for (uint32_t nth = 0; spot.cell == NULL && (spot.place = index_place(&cells->index, spot.hash, nth)) != 0; nth++) {
+    for (uint32_t nth = 0; spot.cell == NULL && (spot.place = hash_table_place(&cells->table, spot.hash, nth)) != 0;
+         nth++) {
         const struct cell *cell = cells_at(cells, spot.place);
         /* Y1: equal hashes do not make equal addresses */
         if (cell->type == type && cell->key_bytes == key_bytes && memcmp(cell_key(cell), key, key_bytes) == 0)
@@ -292,8 +293,8 @@ struct spot cells_find(const struct cells *cells, uint8_t type, const char *key,
 void cells_prefetch(const struct cells *cells, uint64_t *hashes, size_t count)
 {
     uint64_t *places = hashes;
-    for (size_t i = 0; i < count; i++) index_prefetch(&cells->index, hashes[i]);
-    for (size_t i = 0; i < count; i++) places[i] = index_place(&cells->index, hashes[i], 0);
+    for (size_t i = 0; i < count; i++) hash_table_prefetch(&cells->table, hashes[i]);
+    for (size_t i = 0; i < count; i++) places[i] = hash_table_place(&cells->table, hashes[i], 0);
     for (size_t i = 0; i < count; i++) {
         if (places[i] == 0) continue;
         const char *cell = (const char *)cells_at(cells, places[i]);
@@ -322,9 +323,10 @@ uint64_t cells_walk(const struct cells *cells, uint64_t from, bool (*visit)(void
     bool goes_on = true;
     const uint64_t zero = cursor_permute(cells, 0, false); /* so that the cursor 0 stands for the hash 0 */
     if (from >> 2 * CURSOR_HALF_BITS != 0) return 0;
-    for (uint64_t hash = cursor_permute(cells, from ^ zero, true), place; index_seek(&cells->index, &hash); hash++) {
+    for (uint64_t hash = cursor_permute(cells, from ^ zero, true), place; hash_table_seek(&cells->table, &hash);
+         hash++) {
         if (!goes_on) return cursor_permute(cells, hash, false) ^ zero;
-        for (uint32_t nth = 0; (place = index_place(&cells->index, hash, nth)) != 0; nth++)
+        for (uint32_t nth = 0; (place = hash_table_place(&cells->table, hash, nth)) != 0; nth++)
             goes_on &= visit(context, cells_at(cells, place));
     }
     return 0;
@@ -344,7 +346,7 @@ static void cells_account_size(struct cells *cells, uint8_t type, uint32_t bytes
 {
     cells->counts[type] += (uint64_t)sign;
     cells->total += (uint64_t)sign;
-    cells->used_bytes += (uint64_t)sign * (bytes + INDEX_BYTES);
+    cells->used_bytes += (uint64_t)sign * (bytes + HASH_TABLE_BYTES);
 }
 
 /* Call this before the cell at this spot changes. */
@@ -400,10 +402,10 @@ void cells_remove(struct cells *cells, const struct spot *spot)
     struct cell *cell = cells_unfreeze(cells, spot->place), *last = cells_unfreeze(cells, last_place);
     cells_account(cells, cell, -1);
     cells_account_size(cells, cell->type, shelf->cell_bytes, -1);
-    index_remove(&cells->index, spot->hash, spot->place);
+    hash_table_remove(&cells->table, spot->hash, spot->place);
     if (cell != last) {
-        index_move(&cells->index, cells_address_hash(cells, last->type, cell_key(last), last->key_bytes), last_place,
-                   spot->place);
+        hash_table_move(&cells->table, cells_address_hash(cells, last->type, cell_key(last), last->key_bytes),
+                        last_place, spot->place);
         cells_set_due(cells, spot->place, cell, last->due_ns);
         memcpy(cell, last, shelf->cell_bytes);
     }
@@ -426,7 +428,7 @@ void cells_put(struct cells *cells, const struct spot *spot, struct cell head, c
     } else {
         cells_remove(cells, spot);
         place = cells_append(cells, bytes);
-        cells->failed |= place == 0 || !index_add(&cells->index, spot->hash, place);
+        cells->failed |= place == 0 || !hash_table_add(&cells->table, spot->hash, place);
         if (cells->failed) return;
         cells_account_size(cells, head.type, bytes, 1);
     }
@@ -542,7 +544,7 @@ void cells_close(struct cells *cells)
         free(shelf->timers.tree);
     }
     free(cells->timers.tree);
-    index_close(&cells->index);
+    hash_table_close(&cells->table);
     for (unsigned i = 0; i < LOCKS; i++) pthread_mutex_destroy(&cells->locks[i]);
     free(cells);
 }

@@ -70,7 +70,7 @@ uint64_t cells_total(const struct cells *cells);
 uint64_t cells_count(const struct cells *cells, uint8_t type);
 uint64_t cells_count_in_phase(const struct cells *cells, uint8_t type, uint8_t phase);
 uint64_t cells_count_stopped(const struct cells *cells, uint8_t type);
-/* The sum of cell_bytes(), and 16 bytes for each cell's share of the index. Equal states give equal sums. */
+/* The sum of cell_bytes(), and 16 bytes for each cell's share of the hash table. Equal states give equal sums. */
 uint64_t cells_used_bytes(const struct cells *cells);
 struct lockstep_hash cells_hash(const struct cells *cells);
 

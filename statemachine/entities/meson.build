@@ -3,7 +3,7 @@ entities_sources = files(
   'cells.c',
   'entities.c',
   'entity.c',
-  'index.c',
+  'hash_table.c',
   'jobs.c',
   'json.c',
   'dead_letters.c',

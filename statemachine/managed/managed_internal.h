@@ -6,7 +6,7 @@
 #include "base/buffer.h"
 #include "lockstep/service.h"
 #include "statemachine/managed/managed.h"
-#include "statemachine/managed/tree.h"
+#include "statemachine/tree.h"
 
 enum { SCRATCH_INLINE_BYTES = 64 << 10 };
 

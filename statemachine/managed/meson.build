@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-managed_sources = files('call.c', 'managed.c', 'operator.c', 'snapshot.c', 'tree.c')
+managed_sources = files('call.c', 'managed.c', 'operator.c', 'snapshot.c')

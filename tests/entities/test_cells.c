@@ -10,7 +10,7 @@
 #include "base/random.h"
 #include "lockstep/errors.h"
 #include "statemachine/entities/cells.h"
-#include "statemachine/entities/index.h"
+#include "statemachine/entities/hash_table.h"
 #include "tests/support/unit.h"
 
 enum { KEYS = 3000 };
@@ -204,8 +204,8 @@ START_TEST(keys_that_collide_under_one_secret_spread_under_another) /* M10 */
     uint64_t first = 0;
     for (uint32_t number = 0, found = 0; found < 65; number++) {
         memcpy(key, &number, sizeof number);
-        if (cells_address_hash(cells, 0, key, key_bytes) >> INDEX_TAG_BITS != 0) continue;
-        uint64_t place = cells_address_hash(other, 0, key, key_bytes) >> INDEX_TAG_BITS;
+        if (cells_address_hash(cells, 0, key, key_bytes) >> HASH_TABLE_TAG_BITS != 0) continue;
+        uint64_t place = cells_address_hash(other, 0, key, key_bytes) >> HASH_TABLE_TAG_BITS;
         if (found++ == 0)
             first = place;
         else
@@ -238,21 +238,22 @@ END_TEST
 START_TEST(shard_grows_and_shrinks_whatever_its_hashes_are)
 {
     static uint64_t hashes[KEYS];
-    struct index *index = calloc(1, sizeof *index);
+    struct hash_table *table = calloc(1, sizeof *table);
     for (unsigned i = 0; i < KEYS; i++) {
-        hashes[i] = (UINT64_C(1) << INDEX_HASH_BITS) - 1 - random_below(&source, _i == 0 ? 1 << INDEX_TAG_BITS : 5000);
-        lk_assert(index_add(index, hashes[i], i + 1));
+        hashes[i] = (UINT64_C(1) << HASH_TABLE_HASH_BITS) - 1 -
+                    random_below(&source, _i == 0 ? 1 << HASH_TABLE_TAG_BITS : 5000);
+        lk_assert(hash_table_add(table, hashes[i], i + 1));
     }
     for (unsigned i = 0; i < KEYS; i++) {
         uint64_t place;
-        for (uint32_t nth = 0; (place = index_place(index, hashes[i], nth)) != i + 1; nth++)
+        for (uint32_t nth = 0; (place = hash_table_place(table, hashes[i], nth)) != i + 1; nth++)
             lk_assert(place > i && hashes[place - 1] == hashes[i]);
-        index_remove(index, hashes[i], place);
+        hash_table_remove(table, hashes[i], place);
     }
-    ck_assert(!index_seek(index, &(uint64_t){0}));
-    ck_assert_uint_lt(index->shards[INDEX_SHARDS - 1].capacity, 100);
-    index_close(index);
-    free(index);
+    ck_assert(!hash_table_seek(table, &(uint64_t){0}));
+    ck_assert_uint_lt(table->shards[HASH_TABLE_SHARDS - 1].capacity, 100);
+    hash_table_close(table);
+    free(table);
 }
 END_TEST
 

@@ -6,7 +6,7 @@
  * - A change goes down once. On the way it splits full nodes or refills small nodes, so it never has to come back up for that.
  * - A node that is older than the freeze is never written. The change works on a copy, and the original is retired.
  * Source: Rodeh, "B-trees, shadowing, and clones" (2008); Bayer and Unterauer, "Prefix B-trees" (1977). */
-#include "statemachine/managed/tree.h"
+#include "statemachine/tree.h"
 
 #include <endian.h>
 #include <stdlib.h>

@@ -1,24 +1,24 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* index.c - see index.h. An entry lies at its home or after it, with no free entry in between. Nothing wraps around. */
-#include "statemachine/entities/index.h"
+/* hash_table.c - see hash_table.h. An entry lies at its home or after it, with no free entry in between. Nothing wraps around. */
+#include "statemachine/entities/hash_table.h"
 
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/assert.h"
 
-#define PLACE_MASK ((UINT64_C(1) << INDEX_PLACE_BITS) - 1)
+#define PLACE_MASK ((UINT64_C(1) << HASH_TABLE_PLACE_BITS) - 1)
 enum { SPARE_ENTRIES = 8 };
 
 static uint32_t shard_home(uint32_t homes, uint64_t entry)
 {
-    return (uint32_t)((entry >> INDEX_PLACE_BITS) * homes >> INDEX_TAG_BITS);
+    return (uint32_t)((entry >> HASH_TABLE_PLACE_BITS) * homes >> HASH_TABLE_TAG_BITS);
 }
 
 /* The first entry with this hash, or the entry at which the hash would be inserted. */
 static uint64_t *shard_search(const struct shard *shard, uint64_t hash)
 {
-    uint64_t lowest = hash << INDEX_PLACE_BITS, *at = &shard->entries[shard_home(shard->homes, lowest)];
+    uint64_t lowest = hash << HASH_TABLE_PLACE_BITS, *at = &shard->entries[shard_home(shard->homes, lowest)];
     while (*at != 0 && *at < lowest) at++;
     return at;
 }
@@ -55,54 +55,54 @@ static bool shard_resize(struct shard *shard)
     return true;
 }
 
-uint64_t index_place(const struct index *index, uint64_t hash, uint32_t nth)
+uint64_t hash_table_place(const struct hash_table *table, uint64_t hash, uint32_t nth)
 {
-    const struct shard *shard = &index->shards[hash >> INDEX_TAG_BITS];
+    const struct shard *shard = &table->shards[hash >> HASH_TABLE_TAG_BITS];
     uint64_t entry = shard->count != 0 ? shard_search(shard, hash)[nth] : 0;
-    return (entry & ~PLACE_MASK) == hash << INDEX_PLACE_BITS ? entry & PLACE_MASK : 0;
+    return (entry & ~PLACE_MASK) == hash << HASH_TABLE_PLACE_BITS ? entry & PLACE_MASK : 0;
 }
 
-bool index_seek(const struct index *index, uint64_t *hash)
+bool hash_table_seek(const struct hash_table *table, uint64_t *hash)
 {
-    for (uint64_t from = *hash, i = from >> INDEX_TAG_BITS; i < INDEX_SHARDS; i++, from = 0) {
-        const struct shard *shard = &index->shards[i];
+    for (uint64_t from = *hash, i = from >> HASH_TABLE_TAG_BITS; i < HASH_TABLE_SHARDS; i++, from = 0) {
+        const struct shard *shard = &table->shards[i];
         if (shard->count == 0) continue;
         for (const uint64_t *at = shard_search(shard, from); at < shard->entries + shard->capacity; at++) {
             if (*at == 0) continue;
-            *hash = i << INDEX_TAG_BITS | *at >> INDEX_PLACE_BITS;
+            *hash = i << HASH_TABLE_TAG_BITS | *at >> HASH_TABLE_PLACE_BITS;
             return true;
         }
     }
     return false;
 }
 
-void index_prefetch(const struct index *index, uint64_t hash)
+void hash_table_prefetch(const struct hash_table *table, uint64_t hash)
 {
-    const struct shard *shard = &index->shards[hash >> INDEX_TAG_BITS];
-    if (shard->count != 0) __builtin_prefetch(&shard->entries[shard_home(shard->homes, hash << INDEX_PLACE_BITS)]);
+    const struct shard *shard = &table->shards[hash >> HASH_TABLE_TAG_BITS];
+    if (shard->count != 0) __builtin_prefetch(&shard->entries[shard_home(shard->homes, hash << HASH_TABLE_PLACE_BITS)]);
 }
 
-bool index_add(struct index *index, uint64_t hash, uint64_t place)
+bool hash_table_add(struct hash_table *table, uint64_t hash, uint64_t place)
 {
-    struct shard *shard = &index->shards[hash >> INDEX_TAG_BITS];
+    struct shard *shard = &table->shards[hash >> HASH_TABLE_TAG_BITS];
     bool is_full = shard->count >= shard->homes - shard->homes / 6 || shard->entries[shard->capacity - 2] != 0;
     if (is_full && !shard_resize(shard)) return false;
     uint64_t *at = shard_search(shard, hash), *end = at;
     while (*end != 0) end++;
     memmove(at + 1, at, (size_t)(end - at) * sizeof *at);
-    *at = hash << INDEX_PLACE_BITS | place;
+    *at = hash << HASH_TABLE_PLACE_BITS | place;
     shard->count++;
     return true;
 }
 
-void index_move(struct index *index, uint64_t hash, uint64_t place, uint64_t new_place)
+void hash_table_move(struct hash_table *table, uint64_t hash, uint64_t place, uint64_t new_place)
 {
-    *shard_entry(&index->shards[hash >> INDEX_TAG_BITS], hash, place) = hash << INDEX_PLACE_BITS | new_place;
+    *shard_entry(&table->shards[hash >> HASH_TABLE_TAG_BITS], hash, place) = hash << HASH_TABLE_PLACE_BITS | new_place;
 }
 
-void index_remove(struct index *index, uint64_t hash, uint64_t place)
+void hash_table_remove(struct hash_table *table, uint64_t hash, uint64_t place)
 {
-    struct shard *shard = &index->shards[hash >> INDEX_TAG_BITS];
+    struct shard *shard = &table->shards[hash >> HASH_TABLE_TAG_BITS];
     uint64_t *at = shard_entry(shard, hash, place);
     for (; at[1] != 0 && shard_home(shard->homes, at[1]) <= at - shard->entries; at++) at[0] = at[1];
     *at = 0;
@@ -110,7 +110,7 @@ void index_remove(struct index *index, uint64_t hash, uint64_t place)
     if (shard->count + SPARE_ENTRIES < shard->homes / 4) (void)shard_resize(shard); /* the large table works, too */
 }
 
-void index_close(struct index *index)
+void hash_table_close(struct hash_table *table)
 {
-    for (unsigned i = 0; i < INDEX_SHARDS; i++) free(index->shards[i].entries);
+    for (unsigned i = 0; i < HASH_TABLE_SHARDS; i++) free(table->shards[i].entries);
 }

@@ -2,9 +2,9 @@
 /* tree.h - an ordered map in memory: a B+tree that can be frozen in constant time, and keeps its hash up to date.
  * Every operation takes logarithmic time. An operation that runs out of memory returns false, and leaves the contents as they were.
  * Thread: the machine's, except tree_frozen_each().
- * Rules, worded in README.md: MS3 valid-for-the-call; MS4 hash-of-pairs. */
-#ifndef LOCKSTEP_STATEMACHINE_MANAGED_TREE_H
-#define LOCKSTEP_STATEMACHINE_MANAGED_TREE_H
+ * Rules, worded in managed/README.md: MS3 valid-for-the-call; MS4 hash-of-pairs. */
+#ifndef LOCKSTEP_STATEMACHINE_TREE_H
+#define LOCKSTEP_STATEMACHINE_TREE_H
 
 #include "lockstep/state.h"
 
