@@ -25,6 +25,7 @@ struct watching {
     struct follow follow; /* must be first: the callback gets a pointer to this member */
     struct lockstep_client *client;
     const char *name, *until;
+    char shown[WHY_BYTES]; /* the name, for a message */
     bool exact;
     bool was_seen, reached, has_ended; /* --until: the entity has existed, is in a wanted phase, or has ended */
 };
@@ -170,23 +171,23 @@ static int watching_check_phases(struct watching *w)
 /* Show the entity, and let the watch begin right after the state that was read. */
 static int watching_look(struct watching *w)
 {
-    char query[sizeof ".show " + LOCKSTEP_EVENT_NAME_BYTES_MAX];
+    char query[sizeof ".show " + ADDRESS_ENCODED_BYTES];
     struct word reply, line;
     struct entity_line entity;
     uint64_t position = 0;
     bool exists = false;
-    snprintf(query, sizeof query, ".show %s", w->name);
+    snprintf(query, sizeof query, ".show %s", entity_text_address(w->name).text);
     int rc = watching_query(w, query, "", &reply);
     if (rc != EXIT_OK) return rc;
     while (entity_text_next_line(&reply, &line) && !entity_text_read_number(line, "position", &position))
         exists = entity_line_read(line, &entity);
     if (!exists && w->was_seen)
         return cli_fail(w->follow.cli, EXIT_REFUSED, "watch", "", "%s has ended, and its last phase is no longer kept",
-                        w->name);
+                        w->shown);
     if (exists)
         watching_show(w, NULL, &entity);
     else
-        fprintf(stderr, "lockstep: watch: %s does not exist yet; waiting\n", w->name);
+        fprintf(stderr, "lockstep: watch: %s does not exist yet; waiting\n", w->shown);
     /* The position is that of the machine's last command, which may be gone. But this linearizable query also reflects all
      * commands before the oldest position that a member has named before. */
     w->follow.start.position = position < w->follow.failure.position ? w->follow.failure.position : position + 1;
@@ -201,18 +202,19 @@ static int watching_until(struct watching *w)
     while (rc == EXIT_OK && (rc = watching_look(w)) == EXIT_OK) {
         watching_follow(w);
         if (w->follow.failure.error != LOCKSTEP_EGONE || !follow_goes_on(&w->follow)) break;
-        fprintf(stderr, "lockstep: watch: %s; looking at %s again\n", w->follow.failure_text, w->name);
+        fprintf(stderr, "lockstep: watch: %s; looking at %s again\n", w->follow.failure_text, w->shown);
     }
     if (rc != EXIT_OK || w->reached) return rc;
     if (w->has_ended)
-        return cli_fail(cli, EXIT_REFUSED, "watch", "", "%s has ended without becoming %s", w->name, w->until);
+        return cli_fail(cli, EXIT_REFUSED, "watch", "", "%s has ended without becoming %s", w->shown, w->until);
     if (w->follow.failure.error != 0) return cli_fail_result(cli, "watch", &w->follow.failure);
-    return cli_fail(cli, EXIT_NOT_READY, "watch", "", "%s has not become %s yet", w->name, w->until);
+    return cli_fail(cli, EXIT_NOT_READY, "watch", "", "%s has not become %s yet", w->shown, w->until);
 }
 
 static int watching_run(struct cli *cli)
 {
     struct watching w = {.name = cli->word_count > 0 ? cli->words[0] : "", .until = cli->values[UNTIL]};
+    why_say(w.shown, "%s", w.name);
     w.exact = cli->values[EXACT] != NULL || w.until != NULL;
     if (strlen(w.name) > LOCKSTEP_EVENT_NAME_BYTES_MAX)
         return cli_fail(cli, EXIT_USAGE, "watch", "", "the name of an event has at most 1024 bytes");

@@ -20,16 +20,37 @@ static char *draft_allocate(size_t input_bytes, char *why)
     return text;
 }
 
+struct encoded_address entity_text_address(const char *plain)
+{
+    struct encoded_address encoded;
+    struct address address;
+    address_set(&address, word_of(plain));
+    *format_address(encoded.text, &address) = 0;
+    return encoded;
+}
+
 /* A command that is being written. */
 struct draft {
     char *text, *end;
     bool has_fields;
 };
 
+/* Only an address has a '/' before any '='. Returns false if the word is no address. */
+static bool draft_add_address(struct draft *draft, const char *word, bool is_quoted, char *why)
+{
+    char plain[4 * ADDRESS_BYTES];
+    struct scan scan = scan_of(word, strlen(word), why);
+    if (is_quoted && scan_string(&scan, plain, sizeof plain) && scan_is_at_end(&scan)) word = plain;
+    if (draft->has_fields || word[strcspn(word, "/={\"" BLANKS)] != '/') return false;
+    draft->end += sprintf(draft->end, "%s%s", draft->end > draft->text ? " " : "", entity_text_address(word).text);
+    return true;
+}
+
 /* is_quoted: a value that begins with a quote is a JSON string already. */
 static bool draft_add(struct draft *draft, const char *word, bool is_quoted, char *why)
 {
     size_t name_bytes = strcspn(word, "={\"" BLANKS);
+    if (draft_add_address(draft, word, is_quoted, why)) return true;
     if (word[name_bytes] != '=') {
         if (draft->has_fields)
             return why_say(why, "'%.60s' is not NAME=VALUE; put a value with blanks in double quotes", word);
@@ -126,18 +147,20 @@ bool entity_text_next_line(struct word *rest, struct word *ret_line)
 bool entity_line_read_event(struct word name, struct word content, struct entity_line *ret)
 {
     struct scan scan = word_scan(content);
-    ret->address = name;
+    address_set(&ret->address, name);
     ret->phase = scan_word(&scan);
     ret->condition = scan_word(&scan);
-    return (word_is(ret->condition, "running") || word_is(ret->condition, "stopped") ||
+    return ret->address.bytes == name.bytes &&
+           (word_is(ret->condition, "running") || word_is(ret->condition, "stopped") ||
             word_is(ret->condition, "ended")) &&
            word_read_number(scan_word(&scan), &ret->due_ns) && fields_read(&scan, &ret->fields);
 }
 
 bool entity_line_read(struct word line, struct entity_line *ret)
 {
-    struct word address = word_split(&line, ' ');
-    return entity_line_read_event(address, line, ret);
+    struct address address;
+    return address_decode(&address, word_split(&line, ' ')) &&
+           entity_line_read_event(address_text(&address), line, ret);
 }
 
 bool dead_letter_line_read(struct word line, struct dead_letter_line *ret)
@@ -147,8 +170,8 @@ bool dead_letter_line_read(struct word line, struct dead_letter_line *ret)
     ret->id = scan_word(&scan);
     if (!word_read_number(scan_word(&scan), &ret->count)) return false;
     ret->kind = scan_word(&scan);
-    ret->from = scan_word(&scan);
-    ret->to = scan_word(&scan);
+    if (!address_decode(&ret->from, scan_word(&scan)) || !address_decode(&ret->to, scan_word(&scan))) return false;
+    if (word_is(address_text(&ret->from), "-")) address_set(&ret->from, word_of(""));
     if (!word_read_number(scan_word(&scan), &ret->code)) return false;
     (void)scan_is_at_end(&scan);
     const struct word text = {scan.at, (size_t)(scan.end - scan.at)};
@@ -164,7 +187,7 @@ bool job_line_read(struct word line, struct job_line *ret)
     struct scan scan = word_scan(line);
     ret->id = scan_word(&scan);
     if (!word_read_number(scan_word(&scan), &ret->attempt)) return false;
-    ret->address = scan_word(&scan);
+    if (!address_decode(&ret->address, scan_word(&scan))) return false;
     ret->message = scan_word(&scan);
     return fields_read(&scan, &ret->fields);
 }
@@ -177,7 +200,7 @@ bool listed_job_read(struct word line, struct listed_job *ret)
     ret->state = scan_word(&scan);
     if (!word_read_number(scan_word(&scan), &ret->job.attempt) || !word_read_number(scan_word(&scan), &ret->since_ns))
         return false;
-    ret->job.address = scan_word(&scan);
+    if (!address_decode(&ret->job.address, scan_word(&scan))) return false;
     ret->job.message = scan_word(&scan);
     return fields_read(&scan, &ret->job.fields);
 }
@@ -216,6 +239,12 @@ static void word_print(FILE *to, const char *before, struct word word)
     show_reply(to, true, (const uint8_t *)word.text, word.bytes);
 }
 
+static void address_print(FILE *to, const char *before, const struct address *address)
+{
+    fputs(before, to);
+    show_word(to, (const uint8_t *)address->text, address->bytes);
+}
+
 /* A list loses its brackets. A text loses its quotes if it has no blank and no escape. */
 static struct word value_shortened(struct word value)
 {
@@ -250,7 +279,7 @@ struct span_text entity_text_span(uint64_t ns)
 
 void entity_line_print(FILE *to, const struct entity_line *entity, uint64_t now_ns)
 {
-    word_print(to, "", entity->address);
+    address_print(to, "", &entity->address);
     word_print(to, "  ", entity->phase);
     if (!word_is(entity->condition, "running")) word_print(to, ", ", entity->condition);
     if (!word_is(entity->fields, "{}")) fputc(' ', to);
@@ -272,7 +301,7 @@ void pair_line_print(FILE *to, const struct pair_line *pair)
 void job_line_print(FILE *to, const struct job_line *job)
 {
     word_print(to, "job ", job->id);
-    word_print(to, " of ", job->address);
+    address_print(to, " of ", &job->address);
     word_print(to, ": ", job->message);
     entity_text_print_fields(to, job->fields);
 }
@@ -286,8 +315,8 @@ void dead_letter_line_print(FILE *to, const struct dead_letter_line *dead_letter
         word_print(to, " ", dead_letter->kind);
     word_print(to, " ", dead_letter->message);
     entity_text_print_fields(to, dead_letter->fields);
-    if (!word_is(dead_letter->from, "-")) word_print(to, " from ", dead_letter->from);
-    word_print(to, " to ", dead_letter->to);
+    if (dead_letter->from.bytes != 0) address_print(to, " from ", &dead_letter->from);
+    address_print(to, " to ", &dead_letter->to);
     word_print(to, ": ", dead_letter->why);
 }
 
@@ -298,7 +327,7 @@ void json_word(struct json *json, const char *key, struct word word)
 
 void entity_line_json(struct json *json, const struct entity_line *entity)
 {
-    json_word(json, "address", entity->address);
+    json_word(json, "address", address_text(&entity->address));
     json_word(json, "phase", entity->phase);
     json_word(json, "condition", entity->condition);
     json_number(json, "due_ns", entity->due_ns);
@@ -309,7 +338,7 @@ void job_line_json(struct json *json, const struct job_line *job)
 {
     json_word(json, "job", job->id);
     json_number(json, "attempt", job->attempt);
-    json_word(json, "address", job->address);
+    json_word(json, "address", address_text(&job->address));
     json_word(json, "message", job->message);
     json_verbatim(json, "fields", job->fields.text, job->fields.bytes);
 }
@@ -319,11 +348,11 @@ void dead_letter_line_json(struct json *json, const struct dead_letter_line *dea
     json_word(json, "dead_letter", dead_letter->id);
     json_number(json, "count", dead_letter->count);
     json_word(json, "kind", dead_letter->kind);
-    if (word_is(dead_letter->from, "-"))
+    if (dead_letter->from.bytes == 0)
         json_null(json, "from");
     else
-        json_word(json, "from", dead_letter->from);
-    json_word(json, "to", dead_letter->to);
+        json_word(json, "from", address_text(&dead_letter->from));
+    json_word(json, "to", address_text(&dead_letter->to));
     json_word(json, "message", dead_letter->message);
     json_verbatim(json, "fields", dead_letter->fields.text, dead_letter->fields.bytes);
     json_number(json, "code", dead_letter->code);

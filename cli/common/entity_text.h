@@ -3,42 +3,51 @@
  *
  *     order/42 place {"note":"a gift","items":[1,2]}          order/42 place note="a gift" items=1,2
  *
- * No layout is needed, because the machine also takes numbers and lists as strings. All text that is read here is untrusted.
+ * People read and write plain addresses. No layout is needed, because the machine also takes numbers and lists as strings. All text that is read here is untrusted.
  * Thread: main. */
 #ifndef LOCKSTEP_CLI_COMMON_ENTITY_TEXT_H
 #define LOCKSTEP_CLI_COMMON_ENTITY_TEXT_H
 
 #include "cli/common/output.h"
-#include "statemachine/entities/json.h"
+#include "statemachine/entities/address.h"
 #include "statemachine/managed/managed.h"
 
 #define WORD_WHOLE(word) (int)(word).bytes, (word).text /* for "%.*s" */
 
 /* --- commands --- */
 
-/* Make a command from the words of a shell: plain words, then NAME=VALUE for each field, or a JSON object.
+/* A plain address, or TYPE/PREFIX, as a command has it. */
+struct encoded_address {
+    char text[ADDRESS_ENCODED_BYTES];
+};
+struct encoded_address entity_text_address(const char *plain);
+
+/* Make a command from the words of a shell: plain words and addresses, then NAME=VALUE for each field, or a JSON object.
  * Returns text from malloc, or NULL after writing the reason to `why`. */
 char *entity_text_from_words(const char *const *words, int count, char why[WHY_BYTES]);
-/* The same for a line. A value with blanks is written as a JSON string. */
+/* The same for a line. An address or a value with blanks is written as a JSON string. */
 char *entity_text_from_line(const char *line, char why[WHY_BYTES]);
 
-/* --- replies and events; the words point into the text that was read --- */
+/* --- replies and events; the words point into the text that was read, and addresses are plain --- */
 
 struct entity_line {
-    struct word address, phase;
+    struct address address;
+    struct word phase;
     struct word condition; /* running, stopped or ended */
     uint64_t due_ns;       /* 0 = no timer */
     struct word fields;    /* a JSON object */
 };
 
 struct dead_letter_line {
-    struct word id, kind, from, to, why;
+    struct word id, kind, why;
+    struct address from, to;     /* from.bytes: 0 = no entity sent the message */
     struct word message, fields; /* an answer that has not this form is all in `message`, and the fields are {} */
     uint64_t count, code;
 };
 
 struct job_line {
-    struct word id, address, message, fields;
+    struct word id, message, fields;
+    struct address address;
     uint64_t attempt;
 };
 

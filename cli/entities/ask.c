@@ -7,9 +7,9 @@
 static int ask_send(struct entity_client *entities, void *command)
 {
     const struct cli *cli = entities->cli;
-    char what[200];
+    char what[WHY_BYTES];
     struct word phase, answer;
-    snprintf(what, sizeof what, "%.140s %.40s", cli->words[0], cli->words[1]);
+    why_say(what, "%s %.40s", cli->words[0], cli->words[1]);
     int rc = entity_call(entities, cli->words[1][0] == '.' ? ENTITY_OPERATION : ENTITY_COMMAND, what, "%s",
                          (const char *)command);
     if (rc != EXIT_OK) return rc;

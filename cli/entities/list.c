@@ -38,7 +38,7 @@ static bool list_print_entity(const struct cli *cli, struct word line)
 static int show_entity(struct entity_client *entities, void *context)
 {
     (void)context;
-    int rc = entity_call(entities, ENTITY_QUERY, "show", "%s", entities->cli->words[0]);
+    int rc = entity_call(entities, ENTITY_QUERY, "show", "%s", entity_text_address(entities->cli->words[0]).text);
     if (rc != EXIT_OK) return rc;
     return list_print_entity(entities->cli, entities->reply) ? EXIT_OK : entity_fail_reply(entities);
 }
@@ -106,8 +106,8 @@ static int list_entities(struct entity_client *entities, void *count_max)
     do {
         int rc = entity_call(entities, ENTITY_QUERY, "list",
                              ".list %s {\"from\":%" PRIu64 ",\"stopped\":%d,\"phase\":\"%s\"}",
-                             cli->word_count > 0 ? cli->words[0] : "", from, cli->values[STOPPED] != NULL,
-                             cli->values[PHASE] != NULL ? cli->values[PHASE] : "");
+                             entity_text_address(cli->word_count > 0 ? cli->words[0] : "").text, from,
+                             cli->values[STOPPED] != NULL, cli->values[PHASE] != NULL ? cli->values[PHASE] : "");
         if (rc != EXIT_OK) return rc;
         struct word line = word_of("");
         while (entity_text_next_line(&entities->reply, &line) && list_print_entity(cli, line))

@@ -44,7 +44,7 @@ static bool program_export_job(const struct job_line *job)
     snprintf(attempt, sizeof attempt, "%" PRIu64, job->attempt);
     return program_export("JOB_", word_of("ID"), job->id) &&
            program_export("JOB_", word_of("ATTEMPT"), word_of(attempt)) &&
-           program_export("JOB_", word_of("ENTITY"), job->address) &&
+           program_export("JOB_", word_of("ENTITY"), address_text(&job->address)) &&
            program_export("JOB_", word_of("MESSAGE"), job->message) &&
            program_export("JOB_", word_of("FIELDS"), job->fields);
 }

@@ -386,9 +386,9 @@ static bool probe_addresses(struct rerun *r)
         char text[2 * WHY_BYTES];
         for (struct kit_message event; kit_message_take(&events, &event);) {
             if (!word_is(event.head, ".dead-letter") || !dead_letter_line_read(event.body, &dead_letter)) continue;
-            if (dead_letter.code != LOCKSTEP_MALFORMED || word_is(dead_letter.from, "-")) continue;
-            snprintf(text, sizeof text, "a message of %.*s can never arrive: %.*s", WORD_WHOLE(dead_letter.from),
-                     WORD_WHOLE(dead_letter.why));
+            if (dead_letter.code != LOCKSTEP_MALFORMED || dead_letter.from.bytes == 0) continue;
+            snprintf(text, sizeof text, "a message of %.*s can never arrive: %.*s",
+                     WORD_SHOWN(address_text(&dead_letter.from)), WORD_WHOLE(dead_letter.why));
             return rerun_report(r, at, text);
         }
     }
@@ -401,8 +401,9 @@ static bool probe_cycles(struct rerun *r)
         struct dead_letter_line dead_letter;
         char text[3 * WHY_BYTES];
         if (!exchange_find_cycle(&r->exchanges[at], &dead_letter)) continue;
-        snprintf(text, sizeof text, "%.*s still sends `%.*s` to %.*s: %.*s", WORD_WHOLE(dead_letter.from),
-                 WORD_WHOLE(dead_letter.message), WORD_WHOLE(dead_letter.to), WORD_WHOLE(dead_letter.why));
+        snprintf(text, sizeof text, "%.*s still sends `%.*s` to %.*s: %.*s",
+                 WORD_SHOWN(address_text(&dead_letter.from)), WORD_WHOLE(dead_letter.message),
+                 WORD_SHOWN(address_text(&dead_letter.to)), WORD_WHOLE(dead_letter.why));
         return rerun_report(r, at, text);
     }
     return true;

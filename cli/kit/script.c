@@ -116,7 +116,7 @@ struct generator {
 bool machine_under_test_locate(const struct machine_under_test *machine, const struct entity_line *entity,
                                uint32_t *ret_type, uint32_t *ret_phase)
 {
-    struct word key = entity->address, name = word_split(&key, '/');
+    struct word name = address_type(&entity->address);
     for (uint32_t t = 0; t < machine->info.type_count; t++) {
         const struct type_info *type = &machine->info.types[t];
         for (uint32_t phase = 0; word_is(name, type->name) && phase < type->phase_count; phase++) {

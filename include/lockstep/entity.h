@@ -22,13 +22,13 @@
 enum {
     LOCKSTEP_TYPES_MAX = 64,
     LOCKSTEP_PHASES_MAX = 64,
-    LOCKSTEP_KEY_BYTES_MAX = 100,
+    LOCKSTEP_KEY_BYTES_MAX = 200,
     /* The messages and jobs that one turn may send, and the size of their records. */
     LOCKSTEP_MESSAGES_MAX = 10000,
     LOCKSTEP_MESSAGES_BYTES_MAX = 4 << 20
 };
 
-/* A key has 1 to 100 of a-z A-Z 0-9 - _ . : @ + /. The number 42 and the text "42" are the same key. */
+/* A key is any UTF-8 text of 1 to 200 bytes. The number 42 and the text "42" are the same key. */
 struct lockstep_address {
     const char *type;
     const char *text; /* the key; NULL = the key is `number`. Always set in an address that lockstep provides. */

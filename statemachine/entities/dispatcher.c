@@ -42,8 +42,11 @@ void *dispatcher_post(struct entities *e, struct envelope *envelope, const void 
     uint32_t bytes = envelope->layout->bytes;
     envelope->record_at = buffer_count(&dispatcher->records);
     uint8_t *copy = buffer_claim(&dispatcher->records, bytes + 1); /* an empty record has an address, too */
-    dispatcher->failed |= copy == NULL || !buffer_append(&dispatcher->envelopes, envelope, sizeof *envelope);
+    void *place = buffer_claim(&dispatcher->envelopes, sizeof *envelope);
+    dispatcher->failed |= copy == NULL || place == NULL;
     if (dispatcher->failed) return NULL;
+    envelope_copy(place, envelope);
+    buffer_commit(&dispatcher->envelopes, sizeof *envelope);
     if (bytes != 0) memcpy(copy, record, bytes);
     buffer_commit(&dispatcher->records, bytes);
     dispatcher->count++;
@@ -163,7 +166,8 @@ void dispatcher_drain(struct entities *e, bool may_deliver)
         size_t count;
         struct envelope *queued = dispatcher_queued(dispatcher, &count);
         if (dispatcher->mix_seed != 0) dispatcher_mix(e, queued, count);
-        struct envelope envelope = queued[0];
+        struct envelope envelope;
+        envelope_copy(&envelope, queued);
         buffer_consume(&dispatcher->envelopes, sizeof envelope);
         memcpy(&e->message, buffer_bytes(&dispatcher->records) + envelope.record_at, envelope.layout->bytes);
         if (envelope.kind == ENVELOPE_JOB)

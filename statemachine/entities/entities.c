@@ -31,9 +31,8 @@ static int32_t entities_refuse_to_client(struct entities *e, struct word name)
 /* Y9: a client's message. A refusal goes to the client, so it needs no return and no dead letter. */
 static int32_t entities_ask(struct entities *e, struct scan *scan)
 {
-    struct envelope envelope; /* not zeroed, because the addresses are large */
-    envelope.code = envelope.from.bytes = 0;
-    envelope.incarnation = 0;
+    struct envelope envelope;
+    envelope_begin(&envelope, LOCKSTEP_MESSAGE, NULL);
     int32_t code = address_read(e, scan_word(scan), &envelope.to);
     envelope.kind = !scan_is_at_end(scan) && *scan->at == '.' ? ENVELOPE_CONTROL : LOCKSTEP_MESSAGE;
     if (code == 0) code = message_read(e, scan, &envelope);
@@ -142,12 +141,17 @@ static struct entities_scope scope_named(enum entities_reach reach, struct word 
 
 static struct entities_scope verbs_scope(const struct verb *verbs, struct scan scan)
 {
-    struct word name, key;
+    struct word name, id;
+    struct address address;
     const struct verb *verb = verbs_find(verbs, &scan, &name);
     enum entities_reach reach = verb != NULL ? verb->reach : REACH_ALL;
     if (reach == REACH_ALL || reach == REACH_NOTHING) return (struct entities_scope){.reach = reach};
     name = scan_word(&scan);
-    if (reach != REACH_QUEUE) address_split(name, &name, &key); /* TYPE/KEY or QUEUE/ID */
+    if (reach == REACH_OWN_JOB) address_split(name, &name, &id);
+    if (reach == REACH_TYPE) {
+        (void)address_decode(&address, name); /* the machine refuses a wrong escape */
+        name = address_type(&address);
+    }
     return scope_named(reach, name);
 }
 
@@ -183,7 +187,8 @@ static void entities_serve(struct entities *e, const struct verb *verbs, const u
                         (size_t)(e->reply_end - e->reply));
 }
 
-/* Fetch the entities of the next commands from memory together. Returns the number of those commands. */
+/* Fetch the entities of the next commands from memory together. Returns the number of those commands.
+ * An address is decoded only if it has an escape, because that copy would slow all other commands. */
 static size_t entities_look_ahead(const struct entities *e, struct lockstep_batch *batch)
 {
     struct lockstep_payload payloads[LOOK_AHEAD];
@@ -191,8 +196,10 @@ static size_t entities_look_ahead(const struct entities *e, struct lockstep_batc
     size_t count = LOCKSTEP_HAS(batch, peek) ? batch->peek(batch, payloads, LOOK_AHEAD) : 0;
     for (size_t i = 0; i < count; i++) {
         struct scan scan = scan_of(payloads[i].bytes, payloads[i].count, NULL);
-        struct word type, key;
-        address_split(scan_word(&scan), &type, &key);
+        struct word text = scan_word(&scan), type, key;
+        struct address decoded;
+        if (word_before(text, '%').bytes < text.bytes && address_decode(&decoded, text)) text = address_text(&decoded);
+        address_split(text, &type, &key);
         hashes[i] = cells_address_hash(e->cells, types_find(e, type), key.text, key.bytes);
     }
     if (count > 0) cells_prefetch(e->cells, hashes, count);

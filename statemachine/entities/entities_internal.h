@@ -7,12 +7,12 @@
 #include <string.h>
 
 #include "base/buffer.h"
+#include "statemachine/entities/address.h"
 #include "statemachine/entities/cells.h"
 #include "statemachine/entities/entities.h"
 #include "statemachine/entities/json.h"
 
 enum {
-    ADDRESS_BYTES = LOCKSTEP_WORD_BYTES + LOCKSTEP_KEY_BYTES_MAX + 1,
     REPLY_BYTES_FULL = 256 << 10, /* a reply of this size takes no further line */
     LAYOUTS_REMEMBERED = 61,
     CLIENT_NAME_BYTES = 64,           /* with the final zero */
@@ -47,13 +47,6 @@ struct type {
     uint64_t quiet_until_ns;                                 /* no fault is logged before this log time; not state */
 };
 
-struct address {
-    uint8_t bytes;  /* of the text; 0 = nobody: a client, a worker or a timer */
-    uint8_t key_at; /* where the key begins in the text */
-    uint8_t type;   /* may be TYPE_UNKNOWN */
-    char text[ADDRESS_BYTES];
-};
-
 /* The kinds of envelopes after those of enum lockstep_rule_kind. */
 enum { ENVELOPE_CONTROL = LOCKSTEP_FAULT + 1, ENVELOPE_ANSWER, ENVELOPE_JOB };
 
@@ -69,7 +62,7 @@ struct envelope {
      * message. 0 = none. An envelope holds one reference to that entity's incarnation (senders.c) until
      * dispatcher_settle(). */
     uint64_t incarnation;
-    struct address from, to; /* to.text of an ENVELOPE_JOB is the queue's name */
+    struct address from, to; /* must be last; to.text of an ENVELOPE_JOB is the queue's name */
 };
 
 /* Memory for any record, aligned for a handler. */
@@ -197,12 +190,11 @@ void type_name_messages(const struct type *type, uint32_t phase, char *why);
 extern const struct lockstep_layout layout_of_timer, layout_of_fault, layout_of_resume, layout_of_restart,
     layout_of_end;
 
-bool key_is_valid(struct word key);
-/* Split TYPE/KEY. Without a '/' the key is empty. */
-void address_split(struct word text, struct word *ret_type, struct word *ret_key);
-/* Y1. These accept an unknown type. */
+/* Y1: from a plain key, or from a percent-encoded text. These accept an unknown type. */
 int32_t address_make(struct entities *e, struct word type, struct word key, struct address *ret);
 int32_t address_read(struct entities *e, struct word text, struct address *ret);
+/* The same for TYPE/PREFIX, either of which may be any bytes, or none. */
+int32_t address_read_prefix(struct entities *e, struct word text, struct address *ret);
 int32_t address_check_type(struct entities *e, const struct address *address);
 void address_of_cell(const struct entities *e, const struct cell *cell, struct address *ret);
 /* Read "NAME {FIELDS}" into envelope->layout and e->message, for the envelope's kind and receiver. */
@@ -226,14 +218,21 @@ static inline uint32_t envelope_rule_kind(const struct envelope *envelope)
     return envelope->kind == ENVELOPE_ANSWER ? LOCKSTEP_MESSAGE : envelope->kind;
 }
 
-static inline struct word address_text(const struct address *address)
+/* An envelope from nobody to nobody. Addresses are large, so this and envelope_copy() touch only the bytes that count. */
+static inline void envelope_begin(struct envelope *envelope, uint32_t kind, const struct lockstep_layout *layout)
 {
-    return (struct word){address->text, address->bytes};
+    memset(envelope, 0, offsetof(struct envelope, from));
+    envelope->kind = kind;
+    envelope->layout = layout;
+    envelope->from.bytes = envelope->to.bytes = 0;
+    envelope->from.text[0] = envelope->to.text[0] = 0;
 }
 
-static inline struct word address_key(const struct address *address)
+static inline void envelope_copy(struct envelope *to, const struct envelope *from)
 {
-    return (struct word){address->text + address->key_at, (size_t)(address->bytes - address->key_at)};
+    memcpy(to, from, offsetof(struct envelope, from));
+    address_copy(&to->from, &from->from);
+    address_copy(&to->to, &from->to);
 }
 
 /* --- entity.c --- */

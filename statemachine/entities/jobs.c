@@ -231,7 +231,7 @@ void jobs_add(struct entities *e, const struct envelope *envelope)
 {
     struct job job = {.number = system_cell_new_number(e, SYSTEM_CELL_JOB),
                       .head = {.incarnation = envelope->incarnation, .made_ms = e->time_ns / LOCKSTEP_MILLISECONDS(1)}};
-    char *message = stpcpy(stpcpy(e->text, envelope->from.text), " ");
+    char *message = format_word(format_address(e->text, &envelope->from), " ");
     job.text = word_between(e->text, format_message(message, envelope->layout, &e->message));
     queue_find(e, envelope->to.text, &job.queue);
     queue_create(e, &job.queue);

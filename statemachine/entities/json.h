@@ -25,7 +25,15 @@ struct word {
     const char *text;
     size_t bytes; /* 0 = the text has no more words */
 };
-#define WORD_SHOWN(word) (int)((word).bytes < 60 ? (word).bytes : 60), (word).text /* for "%.*s" */
+
+/* For "%.*s": at most 60 bytes, which end between two characters. */
+#define WORD_SHOWN(word) word_shown_bytes(word), (word).text
+static inline int word_shown_bytes(struct word word)
+{
+    size_t bytes = word.bytes < 60 ? word.bytes : 60;
+    while (bytes > 57 && bytes < word.bytes && (word.text[bytes] & 0xc0) == 0x80) bytes--;
+    return (int)bytes;
+}
 
 static inline struct word word_of(const char *text)
 {

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 entities_sources = files(
+  'address.c',
   'cells.c',
   'entities.c',
   'entity.c',

@@ -13,26 +13,6 @@ const struct lockstep_layout layout_of_resume = {.name = ".resume"};
 const struct lockstep_layout layout_of_restart = {.name = ".restart"};
 const struct lockstep_layout layout_of_end = {.name = ".end"};
 
-bool key_is_valid(struct word key)
-{
-    for (size_t i = 0; i < key.bytes; i++) {
-        char c = key.text[i];
-        if (!(c >= '0' && c <= '9') && !(c >= 'a' && c <= 'z') && !(c >= 'A' && c <= 'Z') &&
-            (c == 0 || strchr("-_.:@+/", c) == NULL))
-            return false;
-    }
-    return key.bytes >= 1 && key.bytes <= LOCKSTEP_KEY_BYTES_MAX;
-}
-
-void address_split(struct word text, struct word *ret_type, struct word *ret_key)
-{
-    size_t slash = 0;
-    while (slash < text.bytes && text.text[slash] != '/') slash++;
-    size_t key_at = slash < text.bytes ? slash + 1 : slash;
-    *ret_type = (struct word){text.text, slash};
-    *ret_key = (struct word){text.text + key_at, text.bytes - key_at};
-}
-
 static void address_join(uint8_t number, struct word type, struct word key, struct address *ret)
 {
     char *to = ret->text;
@@ -45,22 +25,38 @@ static void address_join(uint8_t number, struct word type, struct word key, stru
     ret->bytes = (uint8_t)(to - ret->text);
 }
 
+/* An unknown type only has to fit, so that the refusal can name the types that exist. */
+static int32_t address_check_parts(struct entities *e, uint8_t number, struct word type, struct word key)
+{
+    const char *flaw = key_flaw(key);
+    if (number == TYPE_UNKNOWN && (type.bytes >= LOCKSTEP_WORD_BYTES || key_flaw(type) != NULL))
+        flaw = "a type has " NAME_FORM;
+    if (flaw == NULL) return 0;
+    return REFUSE(e, LOCKSTEP_MALFORMED, "`%.*s%s%.*s` is not TYPE/KEY: %s", WORD_SHOWN(type), key.bytes > 0 ? "/" : "",
+                  WORD_SHOWN(key), flaw);
+}
+
 int32_t address_make(struct entities *e, struct word type, struct word key, struct address *ret)
 {
     uint8_t number = types_find(e, type);
-    if (!key_is_valid(key) || (number == TYPE_UNKNOWN && (type.bytes >= LOCKSTEP_WORD_BYTES || !key_is_valid(type))))
-        return REFUSE(e, LOCKSTEP_MALFORMED,
-                      "`%.*s%s%.*s` is no address; write TYPE/KEY, with a key of 1 to 100 of a-z A-Z 0-9 - _ . : @ + /",
-                      WORD_SHOWN(type), key.bytes > 0 ? "/" : "", WORD_SHOWN(key));
-    address_join(number, type, key, ret);
+    int32_t code = address_check_parts(e, number, type, key);
+    if (code == 0) address_join(number, type, key, ret);
+    return code;
+}
+
+int32_t address_read_prefix(struct entities *e, struct word text, struct address *ret)
+{
+    if (!address_decode(ret, text))
+        return REFUSE(e, LOCKSTEP_MALFORMED, "`%.*s` has a %% without two hex digits; write a %% of the key as %%25",
+                      WORD_SHOWN(text));
+    ret->type = types_find(e, address_type(ret));
     return 0;
 }
 
 int32_t address_read(struct entities *e, struct word text, struct address *ret)
 {
-    struct word type, key;
-    address_split(text, &type, &key);
-    return address_make(e, type, key, ret);
+    int32_t code = address_read_prefix(e, text, ret);
+    return code != 0 ? code : address_check_parts(e, ret->type, address_type(ret), address_key(ret));
 }
 
 void address_read_kept(struct entities *e, struct word text, struct address *ret)
@@ -72,8 +68,7 @@ void address_read_kept(struct entities *e, struct word text, struct address *ret
 
 int32_t address_check_type(struct entities *e, const struct address *address)
 {
-    return address->type != TYPE_UNKNOWN ? 0
-                                         : types_refuse_unknown(e, (struct word){address->text, address->key_at - 1u});
+    return address->type != TYPE_UNKNOWN ? 0 : types_refuse_unknown(e, address_type(address));
 }
 
 void address_of_cell(const struct entities *e, const struct cell *cell, struct address *ret)
@@ -144,9 +139,10 @@ static const char *const envelope_kinds[] = {
 
 char *envelope_format(char *to, const struct envelope *envelope, int32_t code, struct word message)
 {
-    to += sprintf(to, "%s %s %s %" PRId32 " ", envelope_kinds[envelope->kind],
-                  envelope->from.bytes != 0 ? envelope->from.text : "-", envelope->to.text,
-                  envelope->kind == LOCKSTEP_RETURN ? envelope->code : code);
+    to = format_word(format_word(to, envelope_kinds[envelope->kind]), " ");
+    to = envelope->from.bytes != 0 ? format_address(to, &envelope->from) : format_word(to, "-");
+    to = format_address(format_word(to, " "), &envelope->to);
+    to += sprintf(to, " %" PRId32 " ", envelope->kind == LOCKSTEP_RETURN ? envelope->code : code);
     return mempcpy(to, message.text, message.bytes);
 }
 
@@ -154,7 +150,8 @@ struct word envelope_read(struct entities *e, struct word text, uint64_t incarna
 {
     struct scan scan = scan_of(text.text, text.bytes, e->why);
     struct word kind = scan_word(&scan);
-    *ret = (struct envelope){.kind = LOCKSTEP_MESSAGE, .incarnation = incarnation};
+    envelope_begin(ret, LOCKSTEP_MESSAGE, NULL);
+    ret->incarnation = incarnation;
     while (ret->kind < ENVELOPE_ANSWER && !word_is(kind, envelope_kinds[ret->kind])) ret->kind++;
     address_read_kept(e, scan_word(&scan), &ret->from);
     address_read_kept(e, scan_word(&scan), &ret->to);

@@ -14,7 +14,7 @@ static void queries_format_entity(struct entities *e, const struct cell *cell)
     struct address address;
     address_of_cell(e, cell, &address);
     entity_load(e, cell->type, cell);
-    e->reply_end = entity_format(e, format_word(format_word(e->reply_end, address.text), " "), cell);
+    e->reply_end = entity_format(e, format_word(format_address(e->reply_end, &address), " "), cell);
 }
 
 int32_t queries_entity(struct entities *e, struct scan *scan)
@@ -91,10 +91,11 @@ static int32_t listing_check_phase(struct entities *e, const struct type *type, 
 int32_t queries_list(struct entities *e, struct scan *scan)
 {
     struct listing listing = {.e = e};
-    struct word type;
-    address_split(scan_word(scan), &type, &listing.prefix);
-    listing.type = types_find(e, type);
-    if (listing.type == TYPE_UNKNOWN && type.bytes > 0) return types_refuse_unknown(e, type);
+    struct address start;
+    if (address_read_prefix(e, scan_word(scan), &start) != 0) return LOCKSTEP_MALFORMED;
+    if (address_type(&start).bytes > 0 && address_check_type(e, &start) != 0) return LOCKSTEP_MALFORMED;
+    listing.type = start.type;
+    listing.prefix = address_key(&start);
     if (!scan_record(scan, &selection_layout, &listing.wanted)) return LOCKSTEP_MALFORMED;
     if (listing.type != TYPE_UNKNOWN && listing_check_phase(e, &e->types[listing.type], listing.wanted.phase) != 0)
         return LOCKSTEP_MALFORMED;

@@ -15,9 +15,17 @@ bool why_say(char *why, const char *format, ...)
     va_start(arguments, format);
     vsnprintf(text, sizeof text, format, arguments);
     va_end(arguments);
-    for (char *at = text; *at != 0; at++)
-        if ((unsigned char)*at < ' ') *at = ' ';
-    strcpy(why, text);
+    const uint8_t *begin = (const uint8_t *)text, *end = begin + strlen(text);
+    for (const uint8_t *at = begin; at < end;) {
+        size_t count = text_utf8_bytes(at, (size_t)(end - at));
+        if (count == 0 && at - begin > WHY_BYTES - 5) break; /* the last character was truncated */
+        if (count == 0 || *at < ' ' || *at == 0x7f || (*at == 0xc2 && at[1] < 0xa0))
+            *why++ = count == 0 ? '?' : ' ';
+        else
+            why = mempcpy(why, at, count);
+        at += count > 0 ? count : 1;
+    }
+    *why = 0;
     return false;
 }
 

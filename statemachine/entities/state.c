@@ -168,14 +168,15 @@ static bool restore_put(struct entities *e, const struct cell *old, uint8_t type
 static bool restore_entity(struct entities *e, const struct migration *m, const struct cell *old)
 {
     if (m->obstacle[0] != 0) return why_say(e->why, "%s", m->obstacle);
-    if (!key_is_valid((struct word){cell_key(old), old->key_bytes}) || old->phase >= LOCKSTEP_PHASES_MAX ||
-        old->condition > CONDITION_OVERDUE || old->record_bytes > m->old.record.bytes)
+    const struct word key = {cell_key(old), old->key_bytes};
+    if (key_flaw(key) != NULL || old->phase >= LOCKSTEP_PHASES_MAX || old->condition > CONDITION_OVERDUE ||
+        old->record_bytes > m->old.record.bytes)
         return why_say(e->why, STATE_CORRUPT);
     const struct type *type = &e->types[m->type];
     if (m->phases[old->phase] == type->phase_count)
         return why_say(
             e->why, "the phase %.32s is missing, but %s/%.*s is in it; keep the phase until all entities have left it",
-            m->old.phases[old->phase], m->old.type, old->key_bytes, cell_key(old));
+            m->old.phases[old->phase], m->old.type, WORD_SHOWN(key));
     struct record_capacity *stored = m->keeps_fields ? &e->converted : &e->record;
     memset(stored, 0, m->old.record.bytes);
     memcpy(stored, cell_record(old), old->record_bytes);

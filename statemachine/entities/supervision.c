@@ -35,12 +35,13 @@ static void supervision_escalate(struct entities *e, const struct envelope *fail
 
 static void supervision_report(struct entities *e, struct type *type, const struct envelope *failed)
 {
-    char line[2 * WHY_BYTES];
+    char line[2 * WHY_BYTES], address[WHY_BYTES];
     if (e->is_dry_run) return;
     type->faults++;
     if (e->time_ns < type->quiet_until_ns) return;
     type->quiet_until_ns = e->time_ns + LOCKSTEP_SECONDS(10);
-    snprintf(line, sizeof line, "fault of %s at %s: %s", failed->to.text, failed->layout->name, e->why);
+    why_say(address, "%.*s", WORD_SHOWN(address_text(&failed->to)));
+    snprintf(line, sizeof line, "fault of %.60s at %s: %s", address, failed->layout->name, e->why);
     e->host->log(e->host->context, line);
 }
 

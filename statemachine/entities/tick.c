@@ -66,7 +66,8 @@ static void tick_keep_timer(struct entities *e, struct envelope *envelope, int32
 
 static void tick_entity(struct entities *e, const struct cell *cell, bool is_blamed)
 {
-    struct envelope envelope = {.kind = LOCKSTEP_TIMER, .layout = &layout_of_timer};
+    struct envelope envelope;
+    envelope_begin(&envelope, LOCKSTEP_TIMER, &layout_of_timer);
     address_of_cell(e, cell, &envelope.to);
     strcpy((char *)&e->message, e->types[cell->type].behaviour->phases[cell->phase]);
     if (cell->condition != CONDITION_RUNNING) {

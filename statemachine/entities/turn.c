@@ -44,7 +44,7 @@ static void turn_post(struct entities *e, struct envelope *envelope, const void 
                    "a turn may send 10,000 messages and jobs with 4 MiB in all; go on with a message to itself");
         return;
     }
-    envelope->from = e->turn.envelope->to;
+    address_copy(&envelope->from, &e->turn.envelope->to);
     void *copy = dispatcher_post(e, envelope, message);
     if (copy != NULL && !record_clean(envelope->layout, copy, e->why)) turn_fail(e, e->why);
 }
@@ -52,7 +52,8 @@ static void turn_post(struct entities *e, struct envelope *envelope, const void 
 static void turn_post_to(struct entities *e, uint32_t kind, const struct lockstep_address *to,
                          const struct lockstep_layout *layout, const void *message)
 {
-    struct envelope envelope = {.kind = kind, .layout = layout};
+    struct envelope envelope;
+    envelope_begin(&envelope, kind, layout);
     char digits[20];
     struct word key = to->text != NULL ? (struct word){to->text, strnlen(to->text, LOCKSTEP_KEY_BYTES_MAX + 1)}
                                        : (struct word){digits, (size_t)(format_number(digits, to->number) - digits)};
@@ -75,10 +76,11 @@ static void turn_job(struct lockstep_turn *handle, const char *queue, const stru
                      const void *message)
 {
     struct entities *e = turn_machine(handle);
-    struct envelope envelope = {.kind = ENVELOPE_JOB, .layout = layout};
+    struct envelope envelope;
+    envelope_begin(&envelope, ENVELOPE_JOB, layout);
     if (!name_is_valid(queue)) turn_fail(e, "the name of a queue must have " NAME_FORM);
     if (!turn_accepts(e, layout, message)) return;
-    strcpy(envelope.to.text, queue);
+    address_set(&envelope.to, word_of(queue));
     turn_post(e, &envelope, message);
 }
 

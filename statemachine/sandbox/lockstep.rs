@@ -174,8 +174,16 @@ extern "C" {
     fn strlen(text: *const u8) -> usize;
 }
 
-/// Longer than any valid name or key, so that truncation never makes a wrong name valid.
-type Name = Text<112>;
+/// These are longer than any valid name or key, so that truncation never makes a wrong one valid.
+type Name = Text<40>;
+struct Key { text: Text<208>, has_zero: bool }
+
+impl Write for Key {
+    fn write_str(&mut self, more: &str) -> fmt::Result {
+        self.has_zero |= more.as_bytes().contains(&0);
+        self.text.write_str(more)
+    }
+}
 
 impl Turn {
     /// The name in the certificate of the client whose command caused the turn; "" if there is none.
@@ -183,9 +191,12 @@ impl Turn {
         unsafe { text_at(self.client) }
     }
 
+    #[track_caller]
     pub fn tell<M: Record>(&self, type_name: &str, key: impl Display, message: M) {
-        let (type_name, key) = (Name::new(type_name), Name::new(key));
-        let to = Address { type_name: type_name.0.as_ptr(), key: key.0.as_ptr(), number: 0 };
+        let (type_name, mut written) = (Name::new(type_name), Key { text: Text([0; 208]), has_zero: false });
+        let _ = write!(written, "{key}");
+        assert!(!written.has_zero, "the key has the character U+0000"); // C would end the key there
+        let to = Address { type_name: type_name.0.as_ptr(), key: written.text.0.as_ptr(), number: 0 };
         unsafe { tell(self, &to, M::LAYOUT, &message as *const M as _) }
     }
 

@@ -7,8 +7,8 @@
 #include "tests/entities/zoo.h"
 #include "tests/support/unit.h"
 
-static const char *const names[] = {"text",    "turns",    "messages", "timers",  "supervision", "jobs",  "upgrades",
-                                    "waiting", "identity", "quota",    "answers", "outages",     "owners"};
+static const char *const names[] = {"text",    "turns",    "messages", "timers",  "supervision", "jobs",   "upgrades",
+                                    "waiting", "identity", "quota",    "answers", "outages",     "owners", "keys"};
 
 START_TEST(transcript_is_true)
 {

@@ -33,9 +33,16 @@ fn greet(turn: &Turn, parent: &mut Parent, _: &Wake) -> Outcome {
     Ok(parent.heard = Text::new(turn.client()))
 }
 
+records! { Baptize = "baptize" { cats: u8, last: u8 } }
+
+fn baptize(turn: &Turn, _: &mut Parent, name: &Baptize) -> Outcome {
+    Ok(turn.tell("child", format_args!("{:猫<1$}{2}", "", name.cats as usize, name.last as char), Poke { at: 0 }))
+}
+
 const PARENT: Behaviour = behaviour!(Parent, ["calm"], [
     on(0, &pass, 0),
     on(0, &greet, 0),
+    on(0, &baptize, 0),
     on_return(0, &returned, 0),
     on_fault(0, &supervise, 0),
 ]).count_max(1);

@@ -34,10 +34,21 @@ START_TEST(a_line_has_quoted_values_or_a_json_object)
 }
 END_TEST
 
+START_TEST(people_write_plain_addresses)
+{
+    const char *words[] = {"a/x=1 {50%}\n", "put", "path=b/c d"};
+    command_check(entity_text_from_words(words, 3, why), "a/x=1%20%7B50%25}%0A put {\"path\":\"b/c d\"}");
+    command_check(entity_text_from_line("\"a/x \\\" y\\n\" put", why), "a/x%20\"%20y%0A put");
+    command_check(entity_text_from_line(".show a/50%", why), ".show a/50%25");
+}
+END_TEST
+
 START_TEST(an_entity_is_printed_with_its_condition_fields_and_timer)
 {
     static const char *const cases[][2] = {
         {"a/1 new running 0 {}", "a/1  new"},
+        {"a/%7Bé%25 new running 0 {}", "a/{é%  new"},
+        {"a/x%20y%0A%1B\xc2\x9b new running 0 {}", "\"a/x y\\n\\x1b\\xc2\\x9b\"  new"},
         {"a/1 on stopped 5 {\"n\":-1,\"l\":[1,2]}", "a/1  on, stopped  n=-1 l=1,2  timer due"},
         {"a/1 on running 888000000000 {\"s\":\"x\",\"t\":\"x, }\"}", "a/1  on  s=x t=\"x, }\"  timer in 14m48s"},
         {"a/1 on running 90000000000000 {\"s\":\"\xc2\x9b\"}", "a/1  on  s=\\xc2\\x9b  timer in 1d1h"},
@@ -58,6 +69,7 @@ START_TEST(a_dead_letter_is_printed_with_its_count_and_an_answer_may_be_any_text
 {
     static const char *const cases[][2] = {
         {"7 1 message a/1 b/2 1002 put {\"n\":1}\tno", "dead letter 7: put n=1 from a/1 to b/2: no"},
+        {"7 1 message a/- b/%09 1002 put {}\tno", "dead letter 7: put from a/- to \"b/\\t\": no"},
         {"8 1200 timer - b/2 1002 .timer {}\tno", "dead letter 8, 1,200 times: .timer to b/2: no"},
         {"9 1 answer - b/2 1001 paid {\"n\": \x1b\tno", "dead letter 9: answer paid {\"n\": \\x1b to b/2: no"},
     };
@@ -88,6 +100,7 @@ static void add(TCase *tests)
 {
     tcase_add_test(tests, the_value_of_a_shell_word_is_taken_as_it_is);
     tcase_add_test(tests, a_line_has_quoted_values_or_a_json_object);
+    tcase_add_test(tests, people_write_plain_addresses);
     tcase_add_test(tests, an_entity_is_printed_with_its_condition_fields_and_timer);
     tcase_add_test(tests, a_dead_letter_is_printed_with_its_count_and_an_answer_may_be_any_text);
     tcase_add_test(tests, a_line_that_is_truncated_is_not_read);
