@@ -291,6 +291,16 @@ static void answer_command(struct runner *runner, const struct reply *answer)
     runner_events_add_command(runner, answer);
 }
 
+/* Y34. The machine never sees a skipped command, so the runner keeps the key of such a command. */
+static bool command_key_is_for_machine(const struct runner *runner)
+{
+    const struct lockstep_command *command = &runner->run.command;
+    return session_is_key(command->session) && entities_definition(&runner->table) != NULL &&
+           command->kind == COMMAND_MACHINE && command->entity != ENTITY_CALL &&
+           entities_keep_key_of(command->payload, command->payload_bytes) &&
+           !sessions_have_key(runner->sessions, (struct key_id){command->session, command->seq});
+}
+
 /* Why the machine must not give this answer; NULL = the answer is allowed. */
 static const char *answer_fault(enum lockstep_outcome outcome, int32_t code, const void *bytes, size_t bytes_count)
 {
@@ -330,7 +340,8 @@ static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome
         .body = bytes,
         .body_bytes = (uint32_t)bytes_count,
     };
-    if (run->command.session != 0) sessions_answered(runner->sessions, run->command.session, run->command.seq, &answer);
+    if (run->command.session != 0 && !command_key_is_for_machine(runner))
+        sessions_answered(runner->sessions, run->command.session, run->command.seq, &answer);
     answer_command(runner, &answer);
 }
 
@@ -385,7 +396,7 @@ static void skip_command(struct runner *runner, struct reply *ret)
 /* M1, SV11: whether to apply the command now. If not, *ret is its answer. */
 static bool command_is_new(struct runner *runner, const struct lockstep_command *command, struct reply *ret)
 {
-    if (command->session == 0) return true;
+    if (command->session == 0 || command_key_is_for_machine(runner)) return true;
     if (!session_is_key(command->session))
         return sessions_judge(runner->sessions, command->session, command->client, command->seq, ret);
     return sessions_judge_key(runner->sessions, (struct key_id){command->session, command->seq}, command->payload,

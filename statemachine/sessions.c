@@ -720,6 +720,11 @@ bool sessions_judge_key(struct sessions *sessions, struct key_id id, const void 
     return false;
 }
 
+bool sessions_have_key(const struct sessions *sessions, struct key_id id)
+{
+    return keys_find(sessions->keys, id) != NULL;
+}
+
 void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq, const struct reply *answer)
 {
     lk_assert(answer->error == 0 || answer->error == LOCKSTEP_ESKIPPED);

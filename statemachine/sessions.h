@@ -89,6 +89,7 @@ bool sessions_judge(struct sessions *sessions, uint64_t session, const char *cli
  * ESKIPPED  as above */
 bool sessions_judge_key(struct sessions *sessions, struct key_id id, const void *request, size_t request_bytes,
                         struct reply *ret);
+bool sessions_have_key(const struct sessions *sessions, struct key_id id);
 /* Keep the machine's answer to the command that one of these has just accepted. answer->error must be 0
  * or ESKIPPED. The reply is copied. Session 0: nothing is kept, but a skipped command is counted. */
 void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq, const struct reply *answer);

@@ -11,6 +11,7 @@ static const struct {
     [LOCKSTEP_TIMER] = {"timer", "after ", " style=dashed"},
     [LOCKSTEP_RETURN] = {"return", "returned ", " color=firebrick fontcolor=firebrick"},
     [LOCKSTEP_FAULT] = {"fault", "fault", " color=firebrick fontcolor=firebrick"},
+    [LOCKSTEP_QUERY] = {"query", "query ", " style=dotted"},
 };
 
 static const char *graph_phase(const struct type_info *type, uint32_t phase)

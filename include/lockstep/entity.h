@@ -25,7 +25,8 @@ enum {
     LOCKSTEP_KEY_BYTES_MAX = 200,
     /* The messages and jobs that one turn may send, and the size of their records. */
     LOCKSTEP_MESSAGES_MAX = 10000,
-    LOCKSTEP_MESSAGES_BYTES_MAX = 4 << 20
+    LOCKSTEP_MESSAGES_BYTES_MAX = 4 << 20,
+    LOCKSTEP_PENDING_REPLIES_MAX = 2048 /* of one entity */
 };
 
 /* A key is any UTF-8 text of 1 to 200 bytes. The number 42 and the text "42" are the same key. */
@@ -52,7 +53,13 @@ struct lockstep_turn;
  * Returns 0: done; 1 to 999: refused with this code; any other number: a fault. The pointers end with the call. */
 typedef int lockstep_handler(struct lockstep_turn *turn, void *record, const void *message);
 
-enum lockstep_rule_kind { LOCKSTEP_MESSAGE = 1, LOCKSTEP_TIMER = 2, LOCKSTEP_RETURN = 3, LOCKSTEP_FAULT = 4 };
+enum lockstep_rule_kind {
+    LOCKSTEP_MESSAGE = 1,
+    LOCKSTEP_TIMER = 2,
+    LOCKSTEP_RETURN = 3,
+    LOCKSTEP_FAULT = 4,
+    LOCKSTEP_QUERY = 5
+};
 
 #define LOCKSTEP_ANY  0xfffeu /* as a rule's phase: every phase that has no rule of its own for the message */
 #define LOCKSTEP_SAME 0xffffu /* as a rule's next phase: the phase does not change */
@@ -63,6 +70,8 @@ struct lockstep_rule {
     const struct lockstep_layout *message; /* NULL for a timer and a fault */
     lockstep_handler *handler;             /* NULL = the rule only changes the phase */
     uint64_t after_ns;
+    const struct lockstep_layout *answer; /* of the reply to a client; NULL = any layout, or none */
+    uint32_t is_internal;                 /* not 0: clients may not send the message */
 };
 
 /* The message of LOCKSTEP_ON_FAULT. turn->sender is the entity that has stopped. */
@@ -73,14 +82,20 @@ struct lockstep_fault {
 
 /* clang-format off */
 /* In this phase, on this message, call the handler; then be in the next phase. */
-#define LOCKSTEP_ON(phase, message, handler, next) {LOCKSTEP_MESSAGE, phase, next, &message##_layout, handler, 0}
+#define LOCKSTEP_ON(phase, message, handler, next) {LOCKSTEP_MESSAGE, phase, next, &message##_layout, handler, 0, NULL, 0}
+/* The same, and the client's reply has a record of the layout `answer`. The schema of the HTTP API shows that layout. */
+#define LOCKSTEP_ON_REQUEST(phase, message, handler, next, answer) {LOCKSTEP_MESSAGE, phase, next, &message##_layout, handler, 0, &answer##_layout, 0}
+/* The same as LOCKSTEP_ON, but only entities, the workers of this entity's jobs, and operators may send the message. */
+#define LOCKSTEP_ON_INTERNAL(phase, message, handler, next) {LOCKSTEP_MESSAGE, phase, next, &message##_layout, handler, 0, NULL, 1}
+/* A query, which is not written to the log. The handler may only answer or refuse; its changes to the record are discarded. */
+#define LOCKSTEP_ON_QUERY(phase, message, handler, answer) {LOCKSTEP_QUERY, phase, LOCKSTEP_SAME, &message##_layout, handler, 0, &answer##_layout, 0}
 /* A message or a job of this entity could not be handled, and comes back. Without such a rule it becomes a dead letter. */
-#define LOCKSTEP_ON_RETURN(phase, message, handler, next) {LOCKSTEP_RETURN, phase, next, &message##_layout, handler, 0}
+#define LOCKSTEP_ON_RETURN(phase, message, handler, next) {LOCKSTEP_RETURN, phase, next, &message##_layout, handler, 0, NULL, 0}
 /* An entity that has this entity as its supervisor has stopped. */
-#define LOCKSTEP_ON_FAULT(phase, handler, next) {LOCKSTEP_FAULT, phase, next, NULL, handler, 0}
+#define LOCKSTEP_ON_FAULT(phase, handler, next) {LOCKSTEP_FAULT, phase, next, NULL, handler, 0, NULL, 0}
 /* The entity has been in this phase for so long. The timer repeats while the entity stays in the phase. With a duration of
  * 0, only lockstep_timer_at() starts the timer. */
-#define LOCKSTEP_AFTER(duration_ns, phase, handler, next) {LOCKSTEP_TIMER, phase, next, NULL, handler, duration_ns}
+#define LOCKSTEP_AFTER(duration_ns, phase, handler, next) {LOCKSTEP_TIMER, phase, next, NULL, handler, duration_ns, NULL, 0}
 
 #define LOCKSTEP_MILLISECONDS(n) ((uint64_t)(n) * 1000000)
 #define LOCKSTEP_SECONDS(n)      (LOCKSTEP_MILLISECONDS(n) * 1000)
@@ -101,6 +116,8 @@ struct lockstep_behaviour {
     /* An upgrade is refused if a field with data is missing, unless one of these lists names the field. Both may be NULL. */
     const char *renamed; /* "fine->fee, name->title": the values move to the new name */
     const char *dropped; /* "note, colour": the values are erased */
+    /* The orders in which entities can be listed, such as "key, phase, customer, phase+cents". May be NULL. */
+    const char *indexes;
 };
 
 struct lockstep_entities {
@@ -132,6 +149,10 @@ struct lockstep_turn_calls {
     void (*timer_at)(struct lockstep_turn *turn, uint64_t time_ns);
     void (*end)(struct lockstep_turn *turn);
     void (*decide)(struct lockstep_turn *turn, const char *type, uint32_t strategy);
+    uint64_t (*defer)(struct lockstep_turn *turn, uint64_t timeout_ns);
+    void (*answer_deferred)(struct lockstep_turn *turn, uint64_t number, const struct lockstep_layout *layout,
+                            const void *message);
+    void (*refuse_deferred)(struct lockstep_turn *turn, uint64_t number, int32_t code, const char *why);
 };
 
 struct lockstep_turn {
@@ -186,6 +207,31 @@ static inline int lockstep_refuse(struct lockstep_turn *turn, int32_t code, cons
 static inline int lockstep_fail(struct lockstep_turn *turn, const char *why)
 {
     return lockstep_refuse(turn, -1, why);
+}
+
+/* Do not reply to the client now: this turn or a later turn of this entity replies by the returned number. Keep the number in the
+ * record, or send it along in messages. The client waits, also across a change of leader.
+ * timeout_ns  1 ms to 24 hours of log time. The client then learns that the outcome is unknown.
+ * Returns a number below 2^53, or 0 if no client has sent this turn's message. The turn is refused if the entity has
+ * LOCKSTEP_PENDING_REPLIES_MAX pending replies. If the entity ends or restarts, its clients are told so.
+ * Source: gen_server:reply/2 of Erlang. */
+static inline uint64_t lockstep_defer(struct lockstep_turn *turn, uint64_t timeout_ns)
+{
+    return turn->calls->defer(turn, timeout_ns);
+}
+
+/* Give a deferred reply: the phase after this turn, and this record. The number 0 does nothing. If no client waits for the
+ * number any more, the reply becomes a dead letter, and the turn still counts. */
+static inline void lockstep_answer_deferred(struct lockstep_turn *turn, uint64_t number,
+                                            const struct lockstep_layout *layout, const void *message)
+{
+    turn->calls->answer_deferred(turn, number, layout, message);
+}
+
+/* The same with a refusal, whose code is 1 to 999. Nothing is undone, so the handler must return 0. */
+static inline void lockstep_refuse_deferred(struct lockstep_turn *turn, uint64_t number, int32_t code, const char *why)
+{
+    turn->calls->refuse_deferred(turn, number, code, why);
 }
 
 /* Go to this phase instead of the rule's next phase. */
@@ -245,6 +291,8 @@ template <typename Record> const Record *lockstep_temporary(const Record &record
     lockstep_tell(turn, LOCKSTEP_ADDRESS(type, key), LOCKSTEP_RECORD(message, __VA_ARGS__))
 #define LOCKSTEP_JOB(turn, queue, message, ...) lockstep_job(turn, queue, LOCKSTEP_RECORD(message, __VA_ARGS__))
 #define LOCKSTEP_ANSWER(turn, message, ...)     lockstep_answer(turn, LOCKSTEP_RECORD(message, __VA_ARGS__))
+#define LOCKSTEP_ANSWER_DEFERRED(turn, number, message, ...) \
+    lockstep_answer_deferred(turn, number, LOCKSTEP_RECORD(message, __VA_ARGS__))
 /* clang-format on */
 
 #endif

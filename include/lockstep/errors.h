@@ -56,7 +56,13 @@ enum lockstep_refusal {
     LOCKSTEP_TOO_MANY = 1005,   /* the limit of entities of a type, or of messages, is reached */
     LOCKSTEP_BAD_SIZE = 1006,   /* a key, a value, a reply or an event is beyond its limits */
     LOCKSTEP_OVER_QUOTA = 1007, /* the command would add to a state that has reached its quota */
-    LOCKSTEP_READ_ONLY = 1008   /* a query has tried to change the state, or to emit an event */
+    LOCKSTEP_READ_ONLY = 1008,  /* a query has tried to change the state, or to emit an event */
+    /* The next three are no refusals: the command was applied, and its handler has deferred the reply. */
+    LOCKSTEP_PENDING = 1009,    /* the text is a query that gives the reply */
+    LOCKSTEP_NO_REPLY = 1010,   /* the reply did not come in time, or is no longer kept: the outcome is unknown */
+    LOCKSTEP_ENDED = 1011,      /* the entity has ended or restarted before it replied */
+    LOCKSTEP_KEY_REUSED = 1012, /* the idempotency key was used for another message */
+    LOCKSTEP_INTERNAL = 1013    /* clients may not send this message */
 };
 
 /* The text of an error code, for people. Never NULL; the string is static. Any thread. */

@@ -24,7 +24,7 @@ static struct envelope *dispatcher_queued(const struct dispatcher *dispatcher, s
 
 void dispatcher_begin(struct entities *e)
 {
-    if (e->dispatcher.count != 0) buffer_clear(&e->dispatcher.records);
+    if (buffer_count(&e->dispatcher.records) != 0) buffer_clear(&e->dispatcher.records);
     e->dispatcher.count = e->turns = e->steps = 0;
     e->dispatcher.cause.messages = 0;
     e->begun_bytes = usage_bytes(e);
@@ -63,6 +63,21 @@ void dispatcher_withdraw(struct entities *e, size_t count)
     buffer_truncate(&dispatcher->records, envelopes[kept].record_at);
     buffer_truncate(&dispatcher->envelopes, kept * sizeof *envelopes);
     dispatcher->count = count;
+}
+
+void dispatcher_sift(struct entities *e, size_t count,
+                     bool (*takes)(struct entities *e, const struct envelope *envelope, const void *record))
+{
+    struct dispatcher *dispatcher = &e->dispatcher;
+    size_t queued;
+    if (dispatcher->count == count) return;
+    struct envelope *envelopes = dispatcher_queued(dispatcher, &queued);
+    size_t kept = queued - (dispatcher->count - count);
+    for (size_t i = kept; i < queued; i++)
+        if (!takes(e, &envelopes[i], buffer_bytes(&dispatcher->records) + envelopes[i].record_at))
+            envelopes[kept++] = envelopes[i];
+    buffer_truncate(&dispatcher->envelopes, kept * sizeof *envelopes);
+    dispatcher->count -= queued - kept;
 }
 
 /* Whether the message is a job, or the sender has a rule for its return in any phase. The return's own turn looks at
@@ -145,6 +160,15 @@ static void dispatcher_deliver(struct entities *e, const struct envelope *envelo
         dead_letters_add(e, envelope, code, message_format(e, envelope->layout));
 }
 
+/* Y32 */
+static void dispatcher_keep_late_reply(struct entities *e, const struct envelope *reply)
+{
+    why_say(e->why,
+            "no client waits for the reply %" PRIu64 ": it is late or repeated, or its number is not this entity's",
+            reply->reply_number);
+    dead_letters_add(e, reply, LOCKSTEP_NO_REPLY, message_format(e, reply->layout));
+}
+
 /* Y7: choose a pair of entities at random, and move the pair's first message to the front. */
 static void dispatcher_mix(const struct entities *e, struct envelope *queued, size_t count)
 {
@@ -172,6 +196,8 @@ void dispatcher_drain(struct entities *e, bool may_deliver)
         memcpy(&e->message, buffer_bytes(&dispatcher->records) + envelope.record_at, envelope.layout->bytes);
         if (envelope.kind == ENVELOPE_JOB)
             jobs_add(e, &envelope);
+        else if (envelope.kind == ENVELOPE_REPLY)
+            dispatcher_keep_late_reply(e, &envelope);
         else if (dispatcher_check_total(e) != 0)
             dead_letters_add(e, &envelope, LOCKSTEP_TOO_MANY, message_format(e, envelope.layout));
         else if (!may_deliver || !dispatcher_has_budget(e) || sender_has_waiting(e, &envelope.from))

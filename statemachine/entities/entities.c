@@ -29,21 +29,34 @@ static int32_t entities_refuse_to_client(struct entities *e, struct word name)
 }
 
 /* Y9: a client's message. A refusal goes to the client, so it needs no return and no dead letter. */
+static int32_t request_run(struct entities *e, struct scan *scan, struct envelope *envelope)
+{
+    envelope->kind = !scan_is_at_end(scan) && *scan->at == '.' ? ENVELOPE_CONTROL : LOCKSTEP_MESSAGE;
+    int32_t code = message_read(e, scan, envelope);
+    if (code == 0 && envelope->kind == ENVELOPE_CONTROL && !e->is_for_operator)
+        code = entities_refuse_to_client(e, word_of(envelope->layout->name));
+    if (code == 0) code = turn_take(e, envelope);
+    if (code != 0) return code;
+    if (e->request.pending.number != 0) {
+        dispatcher_drain(e, true);
+        return replies_conclude(e);
+    }
+    e->reply_end = turn_format_reply(e, e->reply_end, e->turn.answer, &e->answer);
+    return 0;
+}
+
 static int32_t entities_ask(struct entities *e, struct scan *scan)
 {
     struct envelope envelope;
     envelope_begin(&envelope, LOCKSTEP_MESSAGE, NULL);
+    bool has_key = e->command->session >> 63 != 0; /* Y34; see struct lockstep_command */
     int32_t code = address_read(e, scan_word(scan), &envelope.to);
-    envelope.kind = !scan_is_at_end(scan) && *scan->at == '.' ? ENVELOPE_CONTROL : LOCKSTEP_MESSAGE;
-    if (code == 0) code = message_read(e, scan, &envelope);
-    if (code == 0 && envelope.kind == ENVELOPE_CONTROL && !e->is_for_operator)
-        code = entities_refuse_to_client(e, word_of(envelope.layout->name));
-    if (code == 0) code = turn_take(e, &envelope);
-    if (code != 0) return code;
-    e->reply_end = format_word(e->reply_end, e->types[envelope.to.type].behaviour->phases[e->turn.next_phase]);
-    if (e->turn.answer != NULL)
-        e->reply_end = format_record(format_word(e->reply_end, " "), e->turn.answer, &e->answer);
-    return 0;
+    if (code != 0 || (has_key && kept_recall_key(e, &envelope.to, &code))) return code;
+    e->request.envelope = &envelope;
+    code = request_run(e, scan, &envelope);
+    e->request = (struct request){0};
+    if (has_key) kept_add_key(e, &envelope.to, code);
+    return code;
 }
 
 /* A client asks this to learn whether the machine consists of entities. */
@@ -78,22 +91,24 @@ static const struct verb query_verbs[] = {
     {".dead-letters",   dead_letters_list,     REACH_ALL,     false, VERB_PASSES},
     {".waiting",   waiting_list,     REACH_ALL,     false, VERB_PASSES},
     {".usage",     usage_describe,   REACH_ALL,     false, VERB_PASSES},
+    {".reply",     replies_query,    REACH_TYPE,    false, VERB_PASSES},
     {".engine",    entities_identify, REACH_NOTHING, false, VERB_PASSES},
     {NULL,         queries_entity,   REACH_TYPE,    false, VERB_PASSES},
 };
 /* clang-format on */
 
-struct request {
+struct verb_call {
     const struct verb *verb;
     struct scan scan;
 };
 
 static void verb_dry_run(struct entities *e, const void *context)
 {
-    struct request request = *(const struct request *)context;
-    (void)request.verb->run(e, &request.scan);
+    struct verb_call call = *(const struct verb_call *)context;
+    (void)call.verb->run(e, &call.scan);
     dispatcher_drain(e, true);
     e->reply_end = e->reply;
+    e->has_refusal_text = false;
 }
 
 static int32_t verb_admit(struct entities *e, const struct verb *verb, struct scan *scan)
@@ -102,7 +117,7 @@ static int32_t verb_admit(struct entities *e, const struct verb *verb, struct sc
                           ? usage_is_above_quota(e)
                           : verb->growing == VERB_DEFERRED_ABOVE_TWICE && usage_is_above_twice(e);
     e->defers_answer = false;
-    if (is_limited && usage_would_grow(e, verb_dry_run, &(struct request){verb, *scan})) {
+    if (is_limited && usage_would_grow(e, verb_dry_run, &(struct verb_call){verb, *scan})) {
         if (verb->growing == VERB_REFUSED_ABOVE_QUOTA) return usage_refuse(e);
         e->defers_answer = true;
     }
@@ -160,6 +175,12 @@ struct entities_scope entities_command_scope(const uint8_t *text, size_t bytes)
     return verbs_scope(command_verbs, scan_of(bytes > 0 ? (const char *)text : "", bytes, NULL));
 }
 
+bool entities_keep_key_of(const uint8_t *command, size_t bytes)
+{
+    struct scan scan = scan_of(bytes > 0 ? (const char *)command : "", bytes, NULL);
+    return !scan_is_at_end(&scan) && *scan.at != '.';
+}
+
 struct entities_scope entities_query_scope(const uint8_t *text, size_t bytes)
 {
     return verbs_scope(query_verbs, scan_of(bytes > 0 ? (const char *)text : "", bytes, NULL));
@@ -179,8 +200,9 @@ static void entities_serve(struct entities *e, const struct verb *verbs, const u
                            struct lockstep_replies *replies)
 {
     e->reply_end = e->reply;
+    e->has_refusal_text = false;
     int32_t code = verbs_run(e, verbs, scan_of(text, bytes, e->why));
-    if (code != 0) e->reply_end = format_word(e->reply, e->why);
+    if (code != 0 && !e->has_refusal_text) e->reply_end = format_word(e->reply, e->why);
     dispatcher_drain(e, true);
     if (!entities_have_failed(e))
         replies->answer(replies, code == 0 ? LOCKSTEP_OK : LOCKSTEP_REJECT, code, e->reply,
@@ -214,10 +236,12 @@ static int entities_apply(void *machine, struct lockstep_batch *batch, struct lo
     e->events = LOCKSTEP_HAS(replies, event) ? replies : NULL;
     for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;) {
         fetched = fetched > 1 ? fetched - 1 : entities_look_ahead(e, batch);
+        e->command = command;
         e->position = command->position;
         uint64_t old_ns = e->time_ns;
         e->time_ns = command->time_ns;
         e->resumed_ns = command->resumed_ns;
+        if (e->time_ns < old_ns || e->resumed_ns > old_ns) kept_pause(e, old_ns);
         if (e->time_ns < old_ns) tick_rewind(e, old_ns);
         e->client = LOCKSTEP_HAS(command, client) ? command->client : "";
         e->is_for_operator = command->entity == LOCKSTEP_ENTITY_OPERATOR;
@@ -235,18 +259,21 @@ static int entities_apply(void *machine, struct lockstep_batch *batch, struct lo
 static int entities_query(void *machine, uint64_t entity, const uint8_t *query, size_t bytes,
                           struct lockstep_replies *replies)
 {
+    struct entities *e = machine;
     (void)entity;
-    entities_serve(machine, query_verbs, query, bytes, replies);
+    e->client = LOCKSTEP_HAS(replies, client) ? replies->client : "";
+    entities_serve(e, query_verbs, query, bytes, replies);
     return 0;
 }
 
 static struct lockstep_hash entities_hash(void *machine)
 {
     const struct entities *e = machine;
-    struct lockstep_hash cells = cells_hash(e->cells), system_cells = cells_hash(e->system_cells);
+    struct lockstep_hash cells = cells_hash(e->cells), system_cells = cells_hash(e->system_cells),
+                         kept = cells_hash(e->kept_cells);
     XXH128_hash_t ledger = XXH3_128bits(&e->ledger, sizeof e->ledger);
-    return (struct lockstep_hash){cells.low + system_cells.low + ledger.low64,
-                                  cells.high + system_cells.high + ledger.high64};
+    return (struct lockstep_hash){cells.low + system_cells.low + kept.low + ledger.low64,
+                                  cells.high + system_cells.high + kept.high + ledger.high64};
 }
 
 static uint64_t entities_due_ns(void *machine)
@@ -263,6 +290,7 @@ static void entities_close(void *machine)
     buffer_close(&e->dispatcher.records);
     cells_close(e->cells);
     cells_close(e->system_cells);
+    cells_close(e->kept_cells);
     free(e);
 }
 
@@ -277,8 +305,9 @@ static int entities_open(const struct lockstep_host *host, void **ret_machine)
     buffer_open(&e->dispatcher.records, INT32_MAX);
     e->cells = cells_open(host->secret);
     e->system_cells = cells_open(host->secret);
+    e->kept_cells = cells_open(host->secret);
     e->ledger.limits = (struct limits){.turns = TURNS_MAX, .messages = CAUSE_MESSAGES_DEFAULT};
-    if (e->cells == NULL || e->system_cells == NULL) {
+    if (e->cells == NULL || e->system_cells == NULL || e->kept_cells == NULL) {
         entities_close(e);
         return LOCKSTEP_ENOMEM;
     }
@@ -317,7 +346,8 @@ void entities_example(const struct lockstep_entities *definition, char *ret, siz
 {
     enum { FIELDS_SHOWN = 5 };
     const struct lockstep_rule *rule = definition->behaviours[0]->rules;
-    while (rule->kind != 0 && (rule->kind != LOCKSTEP_MESSAGE || (rule->phase != 0 && rule->phase != LOCKSTEP_ANY)))
+    while (rule->kind != 0 &&
+           (rule->kind != LOCKSTEP_MESSAGE || rule->is_internal || (rule->phase != 0 && rule->phase != LOCKSTEP_ANY)))
         rule++;
     ret[0] = 0;
     if (rule->kind == 0) return;

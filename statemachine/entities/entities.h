@@ -34,6 +34,9 @@ struct entities_scope entities_query_scope(const uint8_t *text, size_t bytes);
 /* The scope of all events whose names have this prefix. exact  the prefix is the whole name */
 struct entities_scope entities_events_scope(const uint8_t *prefix, size_t bytes, bool exact);
 
+/* Y34: whether the machine itself keeps the idempotency key of this command, in place of the runner. Any thread. */
+bool entities_keep_key_of(const uint8_t *command, size_t bytes);
+
 /* O8: the figures of this open machine, between two commands. Linear in the number of phases and queues. */
 void entities_report(const void *machine, struct application *ret);
 

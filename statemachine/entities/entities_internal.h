@@ -32,6 +32,9 @@ enum {
     SYSTEM_CELL_CAUSE,
     SYSTEM_CELL_SENDER,
     SYSTEM_CELL_WORKER,
+    SYSTEM_CELL_PENDING, /* this and the later types have no numbers */
+    KEPT_CELL_RESULT,
+    KEPT_CELL_KEY,
     TYPE_UNKNOWN
 };
 
@@ -48,14 +51,15 @@ struct type {
 };
 
 /* The kinds of envelopes after those of enum lockstep_rule_kind. */
-enum { ENVELOPE_CONTROL = LOCKSTEP_FAULT + 1, ENVELOPE_ANSWER, ENVELOPE_JOB };
+enum { ENVELOPE_CONTROL = LOCKSTEP_QUERY + 1, ENVELOPE_REPLY, ENVELOPE_ANSWER, ENVELOPE_JOB };
 
 #define INCARNATION_ENDED UINT64_MAX /* the entity had ended or restarted before the message was kept */
 
 /* A message without its record. */
 struct envelope {
     uint32_t kind;
-    int32_t code; /* of the refusal, in a LOCKSTEP_RETURN */
+    int32_t code;          /* of the refusal, in a LOCKSTEP_RETURN or an ENVELOPE_REPLY */
+    uint64_t reply_number; /* only of an ENVELOPE_REPLY */
     const struct lockstep_layout *layout;
     size_t record_at; /* in dispatcher.records */
     /* Y25: of the sender of a job, or of a message that can come back. For other kinds, of the only entity that may get the
@@ -70,6 +74,26 @@ struct record_capacity {
     uint64_t words[LOCKSTEP_RECORD_BYTES_MAX / 8];
 };
 
+/* The record of an ENVELOPE_REPLY that has a code. */
+struct refusal {
+    int32_t code;
+    char why[WHY_BYTES];
+};
+
+/* Y32: a deferred reply for which a client waits. */
+struct pending {
+    uint64_t number;
+    uint64_t deadline_ns;    /* 0 = the reply is settled */
+    uint32_t client, answer; /* hashes of the names of the client, and of the answer that its rule declares or 0 */
+};
+
+/* The message of the client whose command is being applied. */
+struct request {
+    const struct envelope *envelope; /* NULL = the command is no such message */
+    struct pending pending;          /* all zero unless the handler has deferred the reply */
+    int32_t code;                    /* of a deferred reply that is settled; its text is in entities.reply */
+};
+
 /* The effects that a handler has asked for, besides its messages. */
 struct turn {
     struct lockstep_turn handle; /* must be first: the handler gets a pointer to this member */
@@ -77,6 +101,8 @@ struct turn {
     size_t queued_count, queued_bytes; /* before the turn */
     uint32_t next_phase;
     bool ends, sets_timer;
+    bool has_replies;        /* the handler has deferred a reply, or has given a deferred reply */
+    struct pending deferred; /* all zero = none */
     uint64_t timer_ns;
     int32_t code;                         /* not 0: a call of the handler has failed, and so does the turn */
     const struct lockstep_layout *answer; /* of entities.answer; NULL = the handler gave none */
@@ -115,7 +141,9 @@ struct ledger {
         uint64_t quota; /* in bytes; 0 = no operator has set one */
         uint64_t turns, messages;
     } limits;
-    uint64_t last_numbers[TYPE_UNKNOWN - SYSTEM_CELL_FIRST]; /* by the type of system cell */
+    uint64_t last_numbers[SYSTEM_CELL_PENDING - SYSTEM_CELL_FIRST]; /* by the type of system cell */
+    uint64_t last_reply, pending_replies;
+    uint64_t kept_lag_ns; /* Y33: log time minus the clock of the kept replies, modulo 2^64 */
     struct list queues, dead_letters, waiting;
     uint64_t failed_jobs, dead_letter_copies, configured_queues;
     uint64_t caused, settled; /* Y27: messages, jobs and failed timers */
@@ -134,14 +162,16 @@ struct entities {
     const struct lockstep_layout *checked_layouts[LAYOUTS_REMEMBERED];
     uint64_t tick_ns; /* of the last tick; only decides when the next tick comes */
 
-    /* The state: the entities, the machine's own data, and the newest command's place in the log. */
-    struct cells *cells, *system_cells;
+    /* The state: the entities, the machine's own data, the kept replies, and the newest command's place in the log. */
+    struct cells *cells, *system_cells, *kept_cells;
     struct ledger ledger;
     uint64_t position, time_ns, resumed_ns;
 
     /* For the present command or query. */
     struct lockstep_replies *events; /* NULL = the runner takes no events */
+    const struct lockstep_command *command;
     const char *client;
+    struct request request;
     char dead_letter_client[CLIENT_NAME_BYTES]; /* `client` points here during .again */
     struct dispatcher dispatcher;
     bool is_for_operator;  /* the command names LOCKSTEP_ENTITY_OPERATOR */
@@ -151,11 +181,14 @@ struct entities {
     uint32_t turns, steps; /* that were taken; steps are counted only in the sandbox */
     char why[WHY_BYTES];
     char *reply_end;
+    bool has_refusal_text; /* `reply` is the text of a refusal, too, in place of `why` */
+    size_t pending_count;
     /* Scratch memory, which is not zeroed. */
     struct record_capacity message, converted, record, answer;
+    struct pending pending[LOCKSTEP_PENDING_REPLIES_MAX]; /* only for replies.c */
     char text[CELL_BYTES_MAX];        /* the job or message that is being handled; turns leave this alone */
     char line[CELL_BYTES_MAX];        /* an event, or a system cell's new text */
-    char system_cell[CELL_BYTES_MAX]; /* only for system_cells.c */
+    char system_cell[CELL_BYTES_MAX]; /* only for system_cells.c and kept.c */
     char reply[REPLY_BYTES_FULL + CELL_BYTES_MAX];
 };
 
@@ -165,7 +198,8 @@ struct entities {
 /* Whether memory has run out. The state must then be thrown away. */
 static inline bool entities_have_failed(const struct entities *e)
 {
-    return e->dispatcher.failed || cells_have_failed(e->cells) || cells_have_failed(e->system_cells);
+    return e->dispatcher.failed || cells_have_failed(e->cells) || cells_have_failed(e->system_cells) ||
+           cells_have_failed(e->kept_cells);
 }
 
 /* A command or a query that begins with a '.'. The function gets the text after that word, and adds to the reply. */
@@ -181,8 +215,9 @@ uint32_t type_phase(const struct type *type, const char *name);
 /* The rule for a message of this kind and layout in this phase; NULL = there is none. */
 const struct lockstep_rule *type_rule(const struct type *type, uint32_t phase, uint32_t kind,
                                       const struct lockstep_layout *layout);
-/* Add the names of the messages that the type takes in this phase, or in LOCKSTEP_ANY, to a reason. */
-void type_name_messages(const struct type *type, uint32_t phase, char *why);
+/* Add to `why` the names of the messages or queries that the envelope's receiver takes from its sender in this phase, or in
+ * LOCKSTEP_ANY. */
+void type_name_messages(struct entities *e, const struct envelope *envelope, uint32_t phase);
 
 /* --- message.c --- */
 
@@ -216,6 +251,12 @@ void address_read_kept(struct entities *e, struct word text, struct address *ret
 static inline uint32_t envelope_rule_kind(const struct envelope *envelope)
 {
     return envelope->kind == ENVELOPE_ANSWER ? LOCKSTEP_MESSAGE : envelope->kind;
+}
+
+/* Y35: whether the sender is a client that may not use internal rules. */
+static inline bool envelope_is_external(const struct entities *e, const struct envelope *envelope)
+{
+    return envelope == e->request.envelope && !e->is_for_operator;
 }
 
 /* An envelope from nobody to nobody. Addresses are large, so this and envelope_copy() touch only the bytes that count. */
@@ -256,6 +297,43 @@ int32_t entity_check_space(struct entities *e, const struct spot *spot);
 
 /* Let the receiver handle e->message. On success e->turn has the phase and the answer. New messages stay in the queue. */
 int32_t turn_take(struct entities *e, const struct envelope *envelope);
+/* Y9: write "PHASE" or "PHASE {ANSWER}" for e->turn. layout: NULL = there is no answer. */
+char *turn_format_reply(const struct entities *e, char *to, const struct lockstep_layout *layout, const void *answer);
+int32_t turn_refuse_answer(struct entities *e, const struct lockstep_layout *given,
+                           const struct lockstep_layout *declared);
+
+/* --- replies.c --- */
+
+/* In a turn: fill e->turn.deferred. */
+int32_t replies_defer(struct entities *e, uint64_t timeout_ns);
+/* For a turn with has_replies: check its replies, and directly afterwards give those for which a client waits. */
+int32_t replies_check(struct entities *e);
+void replies_commit(struct entities *e);
+/* The messages of a request with a deferred reply are handled. Write the command's reply, and return its code. */
+int32_t replies_conclude(struct entities *e);
+/* The entity ends or restarts. */
+void replies_end(struct entities *e, const struct address *address);
+/* The timer of a SYSTEM_CELL_PENDING has fired. */
+void replies_timer(struct entities *e, const struct cell *cell);
+/* Y28: let each reply in such a cell keep the time that it had left. Returns the cell's timer. */
+uint64_t replies_rewind(const struct entities *e, uint64_t old_ns, char *record, size_t bytes);
+verb_function replies_query;
+
+/* --- kept.c --- */
+
+/* Keep a reply. check  a hash that kept_find() must be given again */
+void kept_add(struct entities *e, uint8_t type, struct word key, uint32_t check, int32_t code, struct word text);
+/* With KEPT_FOUND, the kept text has become the reply. KEPT_OTHER: the reply was kept with another check. */
+enum kept_match { KEPT_NONE, KEPT_OTHER, KEPT_FOUND };
+enum kept_match kept_find(struct entities *e, uint8_t type, struct word key, uint32_t check, int32_t *ret_code);
+/* Y34, for a command with an idempotency key: answer it if the key is known, or keep its present reply. */
+bool kept_recall_key(struct entities *e, const struct address *address, int32_t *ret_code);
+void kept_add_key(struct entities *e, const struct address *address, int32_t code);
+/* An outage or a rewind lies between the previous command at `old_ns` and this command. */
+void kept_pause(struct entities *e, uint64_t old_ns);
+/* When kept_forget() has work; NEVER = there is none. */
+uint64_t kept_due_ns(const struct entities *e);
+void kept_forget(struct entities *e);
 
 /* --- supervision.c --- */
 
@@ -287,6 +365,9 @@ void *dispatcher_post(struct entities *e, struct envelope *envelope, const void 
 /* Y3: take back, or make final, all messages since the queue had this count. They have one sender. */
 void dispatcher_withdraw(struct entities *e, size_t count);
 void dispatcher_commit(struct entities *e, size_t count, bool sender_ends);
+/* Show each of those messages to `takes`, and remove the messages for which it returns true. */
+void dispatcher_sift(struct entities *e, size_t count,
+                     bool (*takes)(struct entities *e, const struct envelope *envelope, const void *record));
 /* Y27: so many copies of this message were handled, or dropped by a person. */
 void dispatcher_settle(struct entities *e, const struct envelope *envelope, uint64_t copies);
 /* Y8: the envelope in which a failed message returns. false = the message cannot return. */
@@ -373,11 +454,14 @@ verb_function jobs_take, jobs_keep, jobs_done, jobs_fail, jobs_retry, jobs_disca
 struct usage {
     uint64_t bytes, quota, entities, jobs, failed_jobs, dead_letters, waiting_messages, turns, messages, caused,
         settled;
+    uint64_t pending_replies, kept_replies;
 };
 struct usage usage_read(const struct entities *e);
 uint64_t usage_bytes(const struct entities *e);
 bool usage_is_above_quota(const struct entities *e);
 bool usage_is_above_twice(const struct entities *e);
+/* Y33: whether the kept replies take more than their part of the quota. */
+bool usage_keeps_too_much(const struct entities *e);
 /* Y26: do some work without events, and undo it. Returns whether the work adds bytes without making the entities fewer. */
 bool usage_would_grow(struct entities *e, void (*work)(struct entities *e, const void *context), const void *context);
 /* Y5: whether the command or tick may take more memory. In a dry run, the copies for undoing it count, too. */

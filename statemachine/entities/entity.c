@@ -55,6 +55,7 @@ void entity_remove(struct entities *e, const struct address *address, const stru
     struct cell head = {.due_ns = NEVER, .type = spot->type, .phase = phase};
     cells_remove(e->cells, spot);
     sender_end(e, address);
+    replies_end(e, address);
     if (e->events != NULL) entity_announce(e, address, entity_format_as(e, e->line, &head, " ended "));
 }
 

@@ -92,6 +92,7 @@ static const struct lockstep_layout *message_layout(const struct type *type, uin
 int32_t message_read(struct entities *e, struct scan *scan, struct envelope *envelope)
 {
     if (address_check_type(e, &envelope->to) != 0) return LOCKSTEP_MALFORMED;
+    if (envelope->kind == ENVELOPE_REPLY) return REFUSE(e, LOCKSTEP_NO_RULE, "no client waits for this reply; drop it");
     const struct type *type = &e->types[envelope->to.type];
     struct word name = scan_word(scan);
     envelope->layout = message_layout(type, envelope_rule_kind(envelope), name);
@@ -101,8 +102,9 @@ int32_t message_read(struct entities *e, struct scan *scan, struct envelope *env
     if (envelope->kind == LOCKSTEP_RETURN)
         return REFUSE(e, LOCKSTEP_NO_RULE, "%s has no rule for a returned `%.*s`", type->behaviour->type,
                       WORD_SHOWN(name));
-    why_say(e->why, "%s has no message `%.*s`; it takes", type->behaviour->type, WORD_SHOWN(name));
-    type_name_messages(type, LOCKSTEP_ANY, e->why);
+    why_say(e->why, "%s has no %s `%.*s`; it takes", type->behaviour->type,
+            envelope->kind == LOCKSTEP_QUERY ? "query" : "message", WORD_SHOWN(name));
+    type_name_messages(e, envelope, LOCKSTEP_ANY);
     return scan->is_kept ? LOCKSTEP_NO_RULE : LOCKSTEP_MALFORMED;
 }
 
@@ -135,6 +137,7 @@ struct word message_format(struct entities *e, const struct lockstep_layout *lay
 static const char *const envelope_kinds[] = {
     [LOCKSTEP_MESSAGE] = "message", [LOCKSTEP_TIMER] = "timer",     [LOCKSTEP_RETURN] = "returned",
     [LOCKSTEP_FAULT] = "fault",     [ENVELOPE_CONTROL] = "control", [ENVELOPE_ANSWER] = "answer",
+    [LOCKSTEP_QUERY] = "query",     [ENVELOPE_REPLY] = "reply",
 };
 
 char *envelope_format(char *to, const struct envelope *envelope, int32_t code, struct word message)

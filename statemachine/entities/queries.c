@@ -17,22 +17,39 @@ static void queries_format_entity(struct entities *e, const struct cell *cell)
     e->reply_end = entity_format(e, format_word(format_address(e->reply_end, &address), " "), cell);
 }
 
-int32_t queries_entity(struct entities *e, struct scan *scan)
+/* Y36 */
+static int32_t queries_run_rule(struct entities *e, const struct address *address, struct scan *scan)
+{
+    struct envelope envelope = {.kind = LOCKSTEP_QUERY, .to = *address};
+    dispatcher_begin(e);
+    int32_t code = message_read(e, scan, &envelope);
+    if (code == 0) code = turn_take(e, &envelope);
+    if (code == 0) e->reply_end = turn_format_reply(e, e->reply_end, e->turn.answer, &e->answer);
+    return code;
+}
+
+static int32_t queries_address(struct entities *e, struct scan *scan, bool may_run_rule)
 {
     struct address address;
     if (address_read(e, scan_word(scan), &address) != 0 || address_check_type(e, &address) != 0)
         return LOCKSTEP_MALFORMED;
     if (!scan_is_at_end(scan))
-        return REFUSE(e, LOCKSTEP_MALFORMED, "a query has only an address; send a message as a command");
+        return may_run_rule ? queries_run_rule(e, &address, scan)
+                            : REFUSE(e, LOCKSTEP_MALFORMED, ".show takes only an address");
     const struct cell *cell = entity_find(e, &address).cell;
     if (cell == NULL) return REFUSE(e, LOCKSTEP_ABSENT, "%s does not exist", address.text);
     queries_format_entity(e, cell);
     return 0;
 }
 
+int32_t queries_entity(struct entities *e, struct scan *scan)
+{
+    return queries_address(e, scan, true);
+}
+
 int32_t queries_show(struct entities *e, struct scan *scan)
 {
-    int32_t code = queries_entity(e, scan);
+    int32_t code = queries_address(e, scan, false);
     e->reply_end += sprintf(e->reply_end, "%s{\"position\":%" PRIu64 "}", code == 0 ? "\n" : "", e->position);
     return code != LOCKSTEP_ABSENT ? code : 0;
 }

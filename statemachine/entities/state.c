@@ -2,7 +2,7 @@
 /* state.c - writes snapshots of the entities, and restores them into the same or another version.
  * Thread: the machine's, except entities_snapshot_write().
  *
- *   a snapshot   struct state_head · a struct schema for each type · the entities and the system cells, each of
+ *   a snapshot   struct state_head · a struct schema for each type · the entities, the system cells and the kept replies, each of
  *                cell_bytes()
  *
  * Every upgrade passes through a restore (U3), so records are converted here, and a running machine knows a single version.
@@ -32,7 +32,7 @@ struct schema {
     uint64_t timed_phases; /* a bit for each phase whose timer starts by itself */
     struct lockstep_layout record;
 };
-static_assert(sizeof(struct state_head) == 264 && sizeof(struct schema) == 3280, "no padding is written");
+static_assert(sizeof(struct state_head) == 288 && sizeof(struct schema) == 3280, "no padding is written");
 
 /* --- writing --- */
 
@@ -41,9 +41,9 @@ int entities_snapshot_begin(void *machine, void **ret_snapshot)
     struct entities *e = machine;
     struct state_head *head = malloc(sizeof *head);
     if (head == NULL) return LOCKSTEP_ENOMEM;
-    *head = (struct state_head){
-        STATE_MAGIC, ENTITIES_VERSION, e->type_count, cells_freeze(e->cells) + cells_freeze(e->system_cells),
-        e->position, e->time_ns,       e->ledger};
+    uint64_t cell_count = cells_freeze(e->cells) + cells_freeze(e->system_cells) + cells_freeze(e->kept_cells);
+    *head = (struct state_head){STATE_MAGIC, ENTITIES_VERSION, e->type_count, cell_count,
+                                e->position, e->time_ns,       e->ledger};
     *ret_snapshot = head;
     return 0;
 }
@@ -66,6 +66,7 @@ int entities_snapshot_write(void *machine, void *snapshot, struct lockstep_write
     for (uint8_t i = 0; rc == 0 && i < e->type_count; i++) rc = schema_write(&e->types[i], writer);
     if (rc == 0) rc = cells_write(e->cells, writer);
     if (rc == 0) rc = cells_write(e->system_cells, writer);
+    if (rc == 0) rc = cells_write(e->kept_cells, writer);
     lk_assert(rc != LOCKSTEP_ECORRUPT); /* N5: memory was overwritten, so start again from the previous snapshot */
     return rc;
 }
@@ -75,6 +76,7 @@ void entities_snapshot_end(void *machine, void *snapshot)
     struct entities *e = machine;
     cells_thaw(e->cells);
     cells_thaw(e->system_cells);
+    cells_thaw(e->kept_cells);
     free(snapshot);
 }
 
@@ -158,7 +160,9 @@ static struct cell migration_head(const struct entities *e, const struct migrati
 
 static bool restore_put(struct entities *e, const struct cell *old, uint8_t type, struct cell head, const void *record)
 {
-    struct cells *cells = type < SYSTEM_CELL_FIRST ? e->cells : e->system_cells;
+    struct cells *cells = type < SYSTEM_CELL_FIRST  ? e->cells
+                          : type < KEPT_CELL_RESULT ? e->system_cells
+                                                    : e->kept_cells;
     struct spot spot = cells_find(cells, type, cell_key(old), old->key_bytes);
     if (spot.cell != NULL) return why_say(e->why, STATE_CORRUPT);
     cells_put(cells, &spot, head, record);
@@ -187,6 +191,17 @@ static bool restore_entity(struct entities *e, const struct migration *m, const 
     return restore_put(e, old, m->type, head, &e->converted);
 }
 
+static bool restore_accepts_system_cell(const struct cell *cell)
+{
+    switch (cell->type) {
+    case SYSTEM_CELL_JOB: return cell->key_bytes == sizeof(uint64_t);
+    case SYSTEM_CELL_PENDING: return cell->key_bytes < ADDRESS_BYTES;
+    case KEPT_CELL_RESULT:
+    case KEPT_CELL_KEY: return true;
+    default: return cell->type > SYSTEM_CELL_JOB && cell->type < TYPE_UNKNOWN && cell->due_ns == NEVER;
+    }
+}
+
 static bool restore_cell(struct entities *e, struct restoring *r)
 {
     struct cell *cell = r->cell;
@@ -194,10 +209,8 @@ static bool restore_cell(struct entities *e, struct restoring *r)
     if (cell->record_bytes > LINE_BYTES_MAX) return why_say(e->why, STATE_CORRUPT);
     if (!restore_bytes(e, r, cell + 1, cell_bytes(cell) - sizeof *cell)) return false;
     if (cell->type < r->head.type_count) return restore_entity(e, &r->migrations[cell->type], cell);
-    bool is_sound = cell->type == SYSTEM_CELL_JOB
-                        ? cell->key_bytes == sizeof(uint64_t)
-                        : cell->type > SYSTEM_CELL_JOB && cell->type < TYPE_UNKNOWN && cell->due_ns == NEVER;
-    return is_sound ? restore_put(e, cell, cell->type, *cell, cell_record(cell)) : why_say(e->why, STATE_CORRUPT);
+    return restore_accepts_system_cell(cell) ? restore_put(e, cell, cell->type, *cell, cell_record(cell))
+                                             : why_say(e->why, STATE_CORRUPT);
 }
 
 static bool restore_all(struct entities *e, struct restoring *r)

@@ -8,6 +8,7 @@
 static void supervision_restart(struct entities *e, const struct address *address, const struct spot *spot)
 {
     sender_end(e, address);
+    replies_end(e, address);
     entity_load(e, spot->type, NULL);
     entity_store(e, address, spot, (struct cell){.due_ns = entity_timer_ns(e, spot->type, 0)});
 }
@@ -61,7 +62,8 @@ int32_t supervision_control(struct entities *e, const struct envelope *envelope,
     struct cell head = *spot->cell;
     if (head.condition == CONDITION_RUNNING)
         return REFUSE(e, LOCKSTEP_NO_RULE, "it is not stopped, so only its own rules can change it");
-    e->turn = (struct turn){.next_phase = envelope->layout == &layout_of_restart ? 0 : head.phase};
+    e->turn =
+        (struct turn){.envelope = envelope, .next_phase = envelope->layout == &layout_of_restart ? 0 : head.phase};
     entity_load(e, spot->type, spot->cell);
     if (envelope->layout == &layout_of_restart) {
         supervision_restart(e, &envelope->to, spot);

@@ -39,7 +39,8 @@ static struct work tick_next(const struct entities *e)
 
 uint64_t tick_due_ns(const struct entities *e)
 {
-    return tick_next(e).due_ns;
+    uint64_t work_ns = tick_next(e).due_ns, kept_ns = kept_due_ns(e);
+    return work_ns < kept_ns ? work_ns : kept_ns;
 }
 
 static bool tick_find_work(const struct entities *e, struct work *ret)
@@ -119,12 +120,15 @@ static void tick_message(struct entities *e, bool is_blamed)
 
 static void tick_do(struct entities *e, struct work work, bool is_blamed)
 {
-    if (work.timers == NULL)
+    const struct cell *cell = work.timers != NULL ? cells_earliest(work.timers) : NULL;
+    if (cell == NULL)
         tick_message(e, is_blamed);
-    else if (work.timers == e->system_cells)
-        jobs_timer(e, cells_earliest(e->system_cells), is_blamed);
+    else if (work.timers == e->cells)
+        tick_entity(e, cell, is_blamed);
+    else if (cell->type == SYSTEM_CELL_JOB)
+        jobs_timer(e, cell, is_blamed);
     else
-        tick_entity(e, cells_earliest(e->cells), is_blamed);
+        replies_timer(e, cell);
     dispatcher_drain(e, e->ledger.search.ticks_left == 0);
 }
 
@@ -157,6 +161,7 @@ void tick_run(struct entities *e, bool follows_skip)
 {
     struct work work;
     e->tick_ns = e->time_ns;
+    kept_forget(e);
     if (e->ledger.search.ticks_left != 0 || follows_skip) {
         tick_search(e, follows_skip);
         return;
@@ -193,6 +198,7 @@ static uint64_t rewind_entity(void *context, const struct cell *cell, char *reco
 static uint64_t rewind_system_cell(void *context, const struct cell *cell, char *record)
 {
     const struct rewind *rewind = context;
+    if (cell->type == SYSTEM_CELL_PENDING) return replies_rewind(rewind->e, rewind->old_ns, record, cell->record_bytes);
     if (cell->type == SYSTEM_CELL_JOB) jobs_rewind(rewind->e, record, cell->record_bytes);
     if (cell->type == SYSTEM_CELL_WAITING) waiting_rewind(rewind->e, record, cell->record_bytes);
     return rewind_timer_ns(rewind, cell->due_ns, 0);

@@ -5,7 +5,8 @@
  *                                                                        └─ refused, or a fault: withdraw its messages
  *
  * The handler's arguments are input. The first wrong call sets turn.code, and later calls do nothing.
- * Rules, worded in README.md: Y2 first-message; Y3 all-or-nothing; Y4 three-results; Y11 timer-of-the-phase. */
+ * Rules, worded in README.md: Y2 first-message; Y3 all-or-nothing; Y4 three-results; Y11 timer-of-the-phase;
+ * Y35 internal-rules; Y36 query-rules. */
 #include "statemachine/entities/entities_internal.h"
 
 /* --- the functions that a handler calls --- */
@@ -84,10 +85,19 @@ static void turn_job(struct lockstep_turn *handle, const char *queue, const stru
     turn_post(e, &envelope, message);
 }
 
+int32_t turn_refuse_answer(struct entities *e, const struct lockstep_layout *given,
+                           const struct lockstep_layout *declared)
+{
+    return REFUSE(e, LOCKSTEP_FAULTED, "the answer is a `%s`, but the client's rule declares `%s`", given->name,
+                  declared->name);
+}
+
 static void turn_answer(struct lockstep_turn *handle, const struct lockstep_layout *layout, const void *message)
 {
     struct entities *e = turn_machine(handle);
     if (!turn_accepts(e, layout, message)) return;
+    const struct lockstep_layout *declared = e->turn.handle.rule->answer;
+    if (declared != NULL && !layout_equal(layout, declared)) e->turn.code = turn_refuse_answer(e, layout, declared);
     e->turn.answer = layout;
     if (layout->bytes != 0) memcpy(&e->answer, message, layout->bytes);
     if (!record_clean(layout, &e->answer, e->why)) turn_fail(e, e->why);
@@ -131,6 +141,45 @@ static void turn_decide(struct lockstep_turn *handle, const char *type, uint32_t
                  strategy == LOCKSTEP_RESUME ? &layout_of_resume : &layout_of_restart, NULL);
 }
 
+static uint64_t turn_defer(struct lockstep_turn *handle, uint64_t timeout_ns)
+{
+    struct entities *e = turn_machine(handle);
+    if (timeout_ns < LOCKSTEP_MILLISECONDS(1) || timeout_ns > LOCKSTEP_HOURS(24))
+        turn_fail(e, "lockstep_defer() takes 1 ms to 24 hours; write a duration such as LOCKSTEP_SECONDS(30)");
+    if (e->turn.envelope->kind == LOCKSTEP_QUERY) turn_fail(e, "a query cannot defer its reply");
+    if (e->turn.code != 0 || e->turn.envelope != e->request.envelope) return 0;
+    e->turn.has_replies = true;
+    e->turn.code = replies_defer(e, timeout_ns);
+    return e->turn.deferred.number;
+}
+
+static void turn_post_reply(struct entities *e, uint64_t number, int32_t code, const struct lockstep_layout *layout,
+                            const void *record)
+{
+    if (!turn_accepts(e, layout, record) || number == 0) return;
+    struct envelope reply = {
+        .kind = ENVELOPE_REPLY, .code = code, .reply_number = number, .layout = layout, .to = e->turn.envelope->to};
+    e->turn.has_replies = true;
+    turn_post(e, &reply, record);
+}
+
+static void turn_answer_deferred(struct lockstep_turn *handle, uint64_t number, const struct lockstep_layout *layout,
+                                 const void *message)
+{
+    turn_post_reply(turn_machine(handle), number, 0, layout, message);
+}
+
+LOCKSTEP_LAYOUT(refusal, code, why);
+
+static void turn_refuse_deferred(struct lockstep_turn *handle, uint64_t number, int32_t code, const char *why)
+{
+    struct entities *e = turn_machine(handle);
+    struct refusal refusal = {.code = code};
+    if (code <= 0 || code >= LOCKSTEP_NO_RULE) turn_fail(e, "lockstep_refuse_deferred() takes a code of 1 to 999");
+    why_say(refusal.why, "%.*s", WHY_BYTES - 1, why != NULL ? why : "");
+    turn_post_reply(e, number, code, &refusal_layout, &refusal);
+}
+
 static const struct lockstep_turn_calls turn_calls = {
     .size = sizeof turn_calls,
     .tell = turn_tell,
@@ -141,6 +190,9 @@ static const struct lockstep_turn_calls turn_calls = {
     .timer_at = turn_timer_at,
     .end = turn_end,
     .decide = turn_decide,
+    .defer = turn_defer,
+    .answer_deferred = turn_answer_deferred,
+    .refuse_deferred = turn_refuse_deferred,
 };
 
 /* --- the turn --- */
@@ -167,14 +219,16 @@ static int32_t turn_find_rule(struct entities *e, const struct envelope *envelop
     if (envelope->kind == LOCKSTEP_TIMER && strcmp((const char *)&e->message, phase_name) != 0)
         return REFUSE(e, LOCKSTEP_NO_RULE, "it is %s, and the timer belongs to another phase", phase_name);
     *ret = type_rule(type, phase, envelope_rule_kind(envelope), envelope->layout);
+    if (*ret != NULL && (*ret)->is_internal && envelope_is_external(e, envelope))
+        return REFUSE(e, LOCKSTEP_INTERNAL, "only entities, workers and operators send this message");
     if (*ret != NULL) return entity_check_space(e, spot);
-    if (envelope_rule_kind(envelope) != LOCKSTEP_MESSAGE)
+    if (envelope_rule_kind(envelope) != LOCKSTEP_MESSAGE && envelope->kind != LOCKSTEP_QUERY)
         return REFUSE(e, LOCKSTEP_NO_RULE, "it is %s, and has no rule for that in this phase", phase_name);
     if (spot->cell != NULL)
         why_say(e->why, "it is %s, and takes", phase_name);
     else
         why_say(e->why, "it does not exist, and begins with");
-    type_name_messages(type, phase, e->why);
+    type_name_messages(e, envelope, phase);
     return LOCKSTEP_NO_RULE;
 }
 
@@ -209,7 +263,27 @@ static int32_t turn_judge(struct entities *e, const struct type *type, int resul
     if (turn->sets_timer && turn->timer_ns != NEVER && type->timers[turn->next_phase] == NULL)
         return REFUSE(e, LOCKSTEP_FAULTED, "lockstep_timer_at() needs a rule LOCKSTEP_AFTER for the phase %s",
                       type->behaviour->phases[turn->next_phase]);
-    return record_clean(type->behaviour->record, &e->record, e->why) ? 0 : LOCKSTEP_FAULTED;
+    if (turn->deferred.number != 0 && turn->answer != NULL)
+        return REFUSE(e, LOCKSTEP_FAULTED, "after lockstep_defer(), answer with LOCKSTEP_ANSWER_DEFERRED");
+    if (!record_clean(type->behaviour->record, &e->record, e->why)) return LOCKSTEP_FAULTED;
+    return turn->has_replies ? replies_check(e) : 0;
+}
+
+/* Y36: the code of a query whose turn has this code. */
+static int32_t turn_end_query(struct entities *e, int32_t code)
+{
+    const struct turn *turn = &e->turn;
+    bool has_effects = e->dispatcher.count != turn->queued_count || turn->ends || turn->sets_timer ||
+                       turn->next_phase != turn->handle.phase;
+    dispatcher_withdraw(e, turn->queued_count);
+    return code == 0 && has_effects ? REFUSE(e, LOCKSTEP_READ_ONLY, "the handler of a query may only answer or refuse")
+                                    : code;
+}
+
+char *turn_format_reply(const struct entities *e, char *to, const struct lockstep_layout *layout, const void *answer)
+{
+    to = format_word(to, e->types[e->turn.envelope->to.type].behaviour->phases[e->turn.next_phase]);
+    return layout != NULL ? format_record(format_word(to, " "), layout, answer) : to;
 }
 
 static int32_t turn_call(struct entities *e, const struct envelope *envelope, const struct spot *spot,
@@ -240,7 +314,9 @@ static int32_t turn_call(struct entities *e, const struct envelope *envelope, co
     int result = rule->handler != NULL ? rule->handler(&e->turn.handle, &e->record, message) : 0;
     e->steps = e->turn.handle.steps;
     if (e->turn.next_phase == LOCKSTEP_SAME) e->turn.next_phase = phase;
-    return turn_judge(e, &e->types[spot->type], result);
+    int32_t code = turn_judge(e, &e->types[spot->type], result);
+    if (e->turn.answer == NULL && (e->turn.answer = rule->answer) != NULL) memset(&e->answer, 0, rule->answer->bytes);
+    return code;
 }
 
 /* Y11: the entity's timer after a turn that was done. */
@@ -263,16 +339,19 @@ int32_t turn_take(struct entities *e, const struct envelope *envelope)
         return REFUSE(e, LOCKSTEP_ABSENT, "it has ended or restarted since"); /* Y25 */
     struct spot spot = entity_find(e, &envelope->to);
     if (envelope->kind == ENVELOPE_CONTROL) return supervision_control(e, envelope, &spot);
+    if (envelope->kind == LOCKSTEP_QUERY && spot.cell == NULL) return REFUSE(e, LOCKSTEP_ABSENT, "it does not exist");
     int32_t code = turn_find_rule(e, envelope, &spot, &rule);
     if (code == 0) code = turn_message(e, envelope, rule, &message);
     if (code != 0) return code;
 
     code = turn_call(e, envelope, &spot, rule, message);
+    if (envelope->kind == LOCKSTEP_QUERY) return turn_end_query(e, code);
     if (code != 0) dispatcher_withdraw(e, e->turn.queued_count);
     if (code == LOCKSTEP_FAULTED) supervision_fault(e, envelope, &spot);
     if (code != 0) return code;
 
     uint8_t phase = (uint8_t)e->turn.next_phase;
+    if (e->turn.has_replies) replies_commit(e);
     dispatcher_commit(e, e->turn.queued_count, e->turn.ends);
     if (e->turn.ends)
         entity_remove(e, &envelope->to, &spot, phase);

@@ -12,7 +12,7 @@ static uint32_t behaviour_phase_count(const struct lockstep_behaviour *behaviour
 
 static bool rule_has_message(const struct lockstep_rule *rule)
 {
-    return rule->kind == LOCKSTEP_MESSAGE || rule->kind == LOCKSTEP_RETURN;
+    return rule->kind == LOCKSTEP_MESSAGE || rule->kind == LOCKSTEP_RETURN || rule->kind == LOCKSTEP_QUERY;
 }
 
 static bool rule_is_for(const struct lockstep_rule *rule, uint32_t kind, const struct lockstep_layout *layout)
@@ -38,13 +38,21 @@ static bool phases_check(const struct lockstep_behaviour *behaviour, char *why)
     return true;
 }
 
+static bool rules_answer_alike(const struct lockstep_rule *a, const struct lockstep_rule *b)
+{
+    if (a->answer == NULL || b->answer == NULL) return a->answer == b->answer;
+    return strcmp(a->answer->name, b->answer->name) == 0 && layout_equal(a->answer, b->answer);
+}
+
 static bool rule_check(const struct lockstep_behaviour *behaviour, const struct lockstep_rule *rule, char *why)
 {
     uint32_t phases = behaviour_phase_count(behaviour);
-    if (rule->kind > LOCKSTEP_FAULT) return why_say(why, "this is no rule; end the rules with {0}");
+    if (rule->kind > LOCKSTEP_QUERY) return why_say(why, "this is no rule; end the rules with {0}");
     if ((rule->phase >= phases && rule->phase != LOCKSTEP_ANY) || (rule->next >= phases && rule->next != LOCKSTEP_SAME))
         return why_say(why, "it names an unknown phase; `phases` has %u names", phases);
     if (rule_has_message(rule) && !layout_check(rule->message, why)) return false;
+    if ((rule->answer != NULL || rule->kind == LOCKSTEP_QUERY) && !layout_check(rule->answer, why)) return false;
+    if (rule->kind == LOCKSTEP_QUERY && rule->handler == NULL) return why_say(why, "a query needs a handler");
     if (rule->after_ns > INT64_MAX || (rule->after_ns != 0 && rule->after_ns < LOCKSTEP_MILLISECONDS(1)))
         return why_say(why, "a timer takes 1 ms to 290 years; write a duration such as LOCKSTEP_SECONDS(5)");
     for (const struct lockstep_rule *other = behaviour->rules; other < rule; other++) {
@@ -53,6 +61,9 @@ static bool rule_check(const struct lockstep_behaviour *behaviour, const struct 
             return why_say(why, "rule %td is for the same case; remove one of the two", other - behaviour->rules + 1);
         if (rule_has_message(rule) && !layout_equal(other->message, rule->message))
             return why_say(why, "two different structs are named %s", rule->message->name);
+        if (!rule->is_internal && !other->is_internal && !rules_answer_alike(other, rule))
+            return why_say(why, "rule %td declares another answer to the same message; declare the same in all phases",
+                           other - behaviour->rules + 1);
     }
     return true;
 }
@@ -157,19 +168,22 @@ const struct lockstep_rule *type_rule(const struct type *type, uint32_t phase, u
     return general;
 }
 
-static bool rule_counts_in(const struct lockstep_rule *rule, uint32_t phase)
+static bool rule_is_offered(const struct entities *e, const struct lockstep_rule *rule, const struct envelope *envelope,
+                            uint32_t phase)
 {
-    return phase == LOCKSTEP_ANY || rule->phase == LOCKSTEP_ANY || rule->phase == phase;
+    return rule->kind == envelope_rule_kind(envelope) && !(rule->is_internal && envelope_is_external(e, envelope)) &&
+           (phase == LOCKSTEP_ANY || rule->phase == LOCKSTEP_ANY || rule->phase == phase);
 }
 
-void type_name_messages(const struct type *type, uint32_t phase, char *why)
+void type_name_messages(struct entities *e, const struct envelope *envelope, uint32_t phase)
 {
+    const struct lockstep_rule *rules = e->types[envelope->to.type].behaviour->rules;
     unsigned count = 0;
-    for (const struct lockstep_rule *rule = type->behaviour->rules; rule->kind != 0; rule++) {
-        if (rule->kind != LOCKSTEP_MESSAGE || !rule_counts_in(rule, phase)) continue;
-        const struct lockstep_rule *first = type->behaviour->rules;
-        while (!rule_counts_in(first, phase) || !rule_is_for(first, LOCKSTEP_MESSAGE, rule->message)) first++;
-        if (first == rule) text_append(why, WHY_BYTES, "%s %s", count++ > 0 ? "," : "", rule->message->name);
+    for (const struct lockstep_rule *rule = rules; rule->kind != 0; rule++) {
+        if (!rule_has_message(rule) || !rule_is_offered(e, rule, envelope, phase)) continue;
+        const struct lockstep_rule *first = rules;
+        while (!rule_is_offered(e, first, envelope, phase) || !rule_is_for(first, rule->kind, rule->message)) first++;
+        if (first == rule) text_append(e->why, WHY_BYTES, "%s %s", count++ > 0 ? "," : "", rule->message->name);
     }
-    if (count == 0) text_append(why, WHY_BYTES, " no message");
+    if (count == 0) text_append(e->why, WHY_BYTES, envelope->kind == LOCKSTEP_QUERY ? " no query" : " no message");
 }

@@ -13,7 +13,7 @@ enum { BYTES_SMALL = 1 << 20 }; /* every machine has so much to spare, whatever 
 
 uint64_t usage_bytes(const struct entities *e)
 {
-    return cells_used_bytes(e->cells) + cells_used_bytes(e->system_cells);
+    return cells_used_bytes(e->cells) + cells_used_bytes(e->system_cells) + cells_used_bytes(e->kept_cells);
 }
 
 /* A shelf that is full ends the machine. So the quota in force is at most the size at which a store has QUOTA_CELLS cells. */
@@ -21,7 +21,7 @@ static uint64_t usage_quota_bytes(const struct entities *e)
 {
     enum { QUOTA_CELLS = SHELF_CELLS_MAX / 16 * 7 };
     uint64_t quota = e->ledger.limits.quota != 0 ? e->ledger.limits.quota : e->host->first_quota_bytes;
-    uint64_t cells = MAX(cells_total(e->cells), cells_total(e->system_cells));
+    uint64_t cells = MAX(cells_total(e->cells), cells_total(e->system_cells) + cells_total(e->kept_cells));
     return cells < QUOTA_CELLS / 2 ? quota : MIN(quota, usage_bytes(e) / cells * QUOTA_CELLS);
 }
 
@@ -35,21 +35,31 @@ bool usage_is_above_twice(const struct entities *e)
     return usage_bytes(e) / 2 > usage_quota_bytes(e);
 }
 
+bool usage_keeps_too_much(const struct entities *e)
+{
+    return cells_used_bytes(e->kept_cells) > usage_quota_bytes(e) / 8;
+}
+
 bool usage_would_grow(struct entities *e, void (*work)(struct entities *e, const void *context), const void *context)
 {
     struct ledger ledger = e->ledger;
     struct lockstep_replies *events = e->events;
     uint64_t bytes = usage_bytes(e), entities = cells_total(e->cells);
+    uint64_t kept_bytes = cells_used_bytes(e->kept_cells);
+    bool may_keep = !usage_keeps_too_much(e);
     uint32_t turns = e->turns, steps = e->steps;
     size_t queued_count = e->dispatcher.count, queued_bytes = buffer_count(&e->dispatcher.records);
     e->events = NULL;
     e->is_dry_run = true;
     cells_begin_undo(e->cells);
     cells_begin_undo(e->system_cells);
+    cells_begin_undo(e->kept_cells);
     work(e, context);
+    if (may_keep) bytes += cells_used_bytes(e->kept_cells) - kept_bytes; /* Y33 */
     bool grows = usage_bytes(e) > bytes && cells_total(e->cells) >= entities;
     cells_undo(e->cells);
     cells_undo(e->system_cells);
+    cells_undo(e->kept_cells);
     e->is_dry_run = false;
     e->events = events;
     e->ledger = ledger;
@@ -100,11 +110,13 @@ struct usage usage_read(const struct entities *e)
         .messages = ledger->limits.messages,
         .caused = ledger->caused,
         .settled = ledger->settled,
+        .pending_replies = ledger->pending_replies,
+        .kept_replies = cells_total(e->kept_cells),
     };
 }
 
 LOCKSTEP_LAYOUT(usage, bytes, quota, entities, jobs, failed_jobs, dead_letters, waiting_messages, turns, messages,
-                caused, settled);
+                caused, settled, pending_replies, kept_replies);
 
 int32_t usage_describe(struct entities *e, struct scan *scan)
 {

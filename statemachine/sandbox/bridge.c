@@ -16,12 +16,13 @@ struct guest_address {
 struct guest_rule {
     uint32_t kind, phase, next, message, handler;
     uint64_t after_ns;
+    uint32_t answer, is_internal;
 };
 
 struct guest_behaviour {
     uint32_t size, type, record, phases, rules, on_fault, supervisor;
     uint64_t count_max;
-    uint32_t renamed, dropped;
+    uint32_t renamed, dropped, indexes;
 };
 
 struct guest_entities {
@@ -132,6 +133,22 @@ void IMPORTED(decide, uint32_t turn, uint32_t type, uint32_t strategy)
     lockstep_decide(bridge_call(), bridge_text(type), strategy);
 }
 
+uint64_t IMPORTED(defer, uint32_t turn, uint64_t timeout_ns)
+{
+    return lockstep_defer(bridge_call(), timeout_ns);
+}
+
+void IMPORTED(answer_deferred, uint32_t turn, uint64_t number, uint32_t layout_at, uint32_t message)
+{
+    const struct lockstep_layout *layout = bridge_layout(layout_at);
+    lockstep_answer_deferred(bridge_call(), number, layout, bridge_message(layout, message));
+}
+
+void IMPORTED(refuse_deferred, uint32_t turn, uint64_t number, uint32_t code, uint32_t why)
+{
+    lockstep_refuse_deferred(bridge_call(), number, (int32_t)code, bridge_text(why));
+}
+
 uint32_t IMPORTED(allocate, uint64_t bytes)
 {
     return sandbox_allocate(bytes);
@@ -221,10 +238,16 @@ static const struct lockstep_rule *bridge_rules(uint32_t address, const struct l
         struct guest_rule rule = GUEST_READ(struct guest_rule, address);
         size_t i = count++;
         rules[i].kind = rule.kind;
-        if (rule.kind == 0 || rule.kind > LOCKSTEP_FAULT) return &rules[first];
+        if (rule.kind == 0 || rule.kind > LOCKSTEP_QUERY) return &rules[first];
         const struct lockstep_layout *message = bridge_layout(rule.message);
-        rules[i] = (struct lockstep_rule){
-            rule.kind, rule.phase, rule.next, message, rule.handler != 0 ? bridge_turn : NULL, rule.after_ns};
+        rules[i] = (struct lockstep_rule){rule.kind,
+                                          rule.phase,
+                                          rule.next,
+                                          message,
+                                          rule.handler != 0 ? bridge_turn : NULL,
+                                          rule.after_ns,
+                                          bridge_layout(rule.answer),
+                                          rule.is_internal};
         routes[i] =
             (struct route){address, rule.handler, bridge_layout_bytes(record),
                            rule.kind == LOCKSTEP_FAULT ? sizeof(struct lockstep_fault) : bridge_layout_bytes(message)};
@@ -254,6 +277,7 @@ static const struct lockstep_behaviour *bridge_behaviour(uint32_t address, size_
         .count_max = behaviour.count_max,
         .renamed = bridge_text(behaviour.renamed),
         .dropped = bridge_text(behaviour.dropped),
+        .indexes = bridge_text(behaviour.indexes),
     };
     return &behaviours[type];
 }

@@ -167,6 +167,9 @@ extern "C" {
     fn timer_at(turn: &Turn, time_ns: u64);
     fn end(turn: &Turn);
     fn decide(turn: &Turn, type_name: &Name, strategy: Strategy);
+    fn defer(turn: &Turn, timeout_ns: u64) -> u64;
+    fn answer_deferred(turn: &Turn, number: u64, layout: &Layout, message: *const u8);
+    fn refuse_deferred(turn: &Turn, number: u64, code: i32, why: &Text<256>);
     fn fault(why: &Text<256>) -> !;
 }
 
@@ -213,6 +216,18 @@ impl Turn {
         Err(code)
     }
 
+    pub fn defer(&self, timeout: Duration) -> u64 {
+        unsafe { defer(self, u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX)) }
+    }
+
+    pub fn answer_deferred<M: Record>(&self, number: u64, message: M) {
+        unsafe { answer_deferred(self, number, M::LAYOUT, &message as *const M as _) }
+    }
+
+    pub fn refuse_deferred(&self, number: u64, code: i32, why: impl Display) {
+        unsafe { refuse_deferred(self, number, code, &Text::new(why)) }
+    }
+
     pub fn become_phase(&self, phase: u32) { unsafe { r#become(self, phase) } }
     pub fn timer_at(&self, time_ns: u64) { unsafe { timer_at(self, time_ns) } }
     pub fn end(&self) { unsafe { end(self) } }
@@ -250,6 +265,8 @@ pub struct Rule<R> {
     adapter: *const (),
     handler: *const (),
     after_ns: u64,
+    answer: *const Layout,
+    is_internal: u32,
     record: PhantomData<R>,
 }
 
@@ -266,8 +283,13 @@ impl<R> Rule<R> {
 
     const fn new<M, H: Handler<R, M>>(kind: u32, phase: u32, message: *const Layout, handler: &H, next: u32) -> Self {
         let (adapter, handler) = (adapter::<R, M, H> as *const (), handler as *const H as *const ());
-        Self { kind, phase, next, message, adapter, handler, after_ns: 0, record: PhantomData }
+        Self { kind, phase, next, message, adapter, handler, after_ns: 0, answer: null(), is_internal: 0, record: PhantomData }
     }
+
+    /// As LOCKSTEP_ON_REQUEST: `on(NEW, &place, PLACED).answers::<Receipt>()`
+    pub const fn answers<A: Record>(self) -> Self { Self { answer: A::LAYOUT, ..self } }
+    /// As LOCKSTEP_ON_INTERNAL.
+    pub const fn internal(self) -> Self { Self { is_internal: 1, ..self } }
 }
 
 /// The handler of a rule that only changes the phase: `on(PAID, &nothing::<_, Ship>, SHIPPED)`
@@ -291,6 +313,11 @@ pub const fn on_fault<R>(phase: u32, handler: &'static impl Handler<R, Fault>, n
     Rule::new(4, phase, null(), handler, next)
 }
 
+/// The rule needs an answer: `on_query(ANY, &total).answers::<Total>()`
+pub const fn on_query<R, M: Record>(phase: u32, handler: &'static impl Handler<R, M>) -> Rule<R> {
+    Rule::new(5, phase, M::LAYOUT, handler, SAME)
+}
+
 /// A type of entities, made by `behaviour!`.
 #[repr(C)]
 pub struct Behaviour {
@@ -304,6 +331,7 @@ pub struct Behaviour {
     count_max: u64,
     renamed: *const u8,
     dropped: *const u8,
+    indexes: *const u8,
 }
 
 impl Behaviour {
@@ -320,6 +348,7 @@ impl Behaviour {
             count_max: 0,
             renamed: null(),
             dropped: null(),
+            indexes: null(),
         }
     }
 
@@ -328,6 +357,7 @@ impl Behaviour {
     /// For upgrades, as in entity.h: `.renamed("fine->fee\0").dropped("note\0")`.
     pub const fn renamed(self, list: &'static str) -> Self { Self { renamed: Self::c_list(list), ..self } }
     pub const fn dropped(self, list: &'static str) -> Self { Self { dropped: Self::c_list(list), ..self } }
+    pub const fn indexes(self, list: &'static str) -> Self { Self { indexes: Self::c_list(list), ..self } }
 
     const fn c_list(list: &'static str) -> *const u8 {
         assert!(matches!(list.as_bytes(), [.., 0]), "end the list with \\0");

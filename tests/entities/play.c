@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/assert.h"
+#include "statemachine/entities/json.h"
 #include "tests/entities/zoo.h"
 
 static struct direct machines[2], *machine, *twin;
@@ -141,14 +142,25 @@ static void step_ramble(const char *id, size_t bytes)
     print_reply();
 }
 
-/* Y29: a query that is limited to a type shows no line about another type. */
+/* Y29: a query that is limited to a type shows no line about another type. The replies of handlers begin with a phase, and
+ * name no type. */
 static void check_scope(const char *query, size_t bytes)
 {
     const struct entities_scope scope = entities_query_scope((const uint8_t *)query, bytes);
+    struct scan scan = scan_of(query, bytes, NULL);
+    struct word first = scan_word(&scan);
+    if (word_is(first, ".reply") || (first.bytes > 0 && first.text[0] != '.' && !scan_is_at_end(&scan))) return;
     size_t length = strlen(scope.name);
     const char *line = scope.reach == REACH_TYPE && machine->code == 0 ? (const char *)machine->reply : "";
     for (; *line != 0 && *line != '{'; line += strcspn(line, "\n"), line += *line != 0)
         lk_assert(strncmp(line, scope.name, length) == 0 && (line[length] == '/' || line[length] == ' '));
+}
+
+/* A refusal changes nothing, unless supervision follows, the refusal is a deferred reply, or it is kept for a key. */
+static bool is_without_effect(void)
+{
+    return machine->code != 0 && machine->code != LOCKSTEP_FAULTED && machine->code != ZOO_DEFERRED_CODE &&
+           machine->code != LOCKSTEP_PENDING && machine->code != LOCKSTEP_ENDED && machine->key == 0;
 }
 
 static void step_as(const char *text)
@@ -168,12 +180,12 @@ static void step(const char *line, size_t bytes)
     machine->entity = line[0] == '!' ? LOCKSTEP_ENTITY_OPERATOR : 0;
     if (bytes >= 2 && (line[0] == '>' || line[0] == '!' || line[0] == '?')) {
         (line[0] != '?' ? direct_apply : direct_query)(machine, line + 2, bytes - 2);
-        if (line[0] == '?' || (machine->code != 0 && machine->code != LOCKSTEP_FAULTED))
-            lk_assert(direct_hash(machine).low == before);
+        if (line[0] == '?' || is_without_effect()) lk_assert(direct_hash(machine).low == before);
         if (line[0] == '?') check_scope(line + 2, bytes - 2);
         print_reply();
     }
     if (strcmp(verb, "as") == 0) step_as(text);
+    if (strcmp(verb, "key") == 0) machine->key = number;
     if (strcmp(verb, "tick") == 0) step_tick(LOCKSTEP_TICK, number);
     if (strcmp(verb, "skipped") == 0) step_tick(LOCKSTEP_TICK_AFTER_SKIP, number);
     if (strcmp(verb, "outage") == 0) step_resume(machine->time_ns + LOCKSTEP_SECONDS(number));

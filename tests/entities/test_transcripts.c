@@ -7,8 +7,9 @@
 #include "tests/entities/zoo.h"
 #include "tests/support/unit.h"
 
-static const char *const names[] = {"text",    "turns",    "messages", "timers",  "supervision", "jobs",   "upgrades",
-                                    "waiting", "identity", "quota",    "answers", "outages",     "owners", "keys"};
+static const char *const names[] = {"text",     "turns",   "messages", "timers",      "supervision", "jobs",
+                                    "upgrades", "waiting", "identity", "quota",       "answers",     "outages",
+                                    "owners",   "keys",    "replies",  "idempotency", "rules"};
 
 START_TEST(transcript_is_true)
 {
@@ -32,10 +33,27 @@ START_TEST(a_job_remembers_its_last_64_takers) /* Y30 */
 }
 END_TEST
 
+START_TEST(an_entity_with_all_its_pending_replies_refuses_the_next_request) /* Y32 */
+{
+    static struct direct machine;
+    const struct lockstep_machine table = entities_machine(&zoo_versions[0]);
+    direct_open(&machine, &table);
+    for (int i = 0; i < LOCKSTEP_PENDING_REPLIES_MAX; i++)
+        ck_assert_int_eq(direct_say(&machine, "cat/1 act {\"as\":\"defer\"}"), LOCKSTEP_PENDING);
+    ck_assert_int_eq(direct_say(&machine, "cat/1 act {\"as\":\"defer\"}"), LOCKSTEP_TOO_MANY);
+    ck_assert_int_eq(direct_say(&machine, "cat/2 act {\"as\":\"defer\"}"), LOCKSTEP_PENDING);
+    ck_assert_int_eq(direct_say(&machine, "cat/1 act {\"as\":\"end\"}"), 0);
+    ck_assert_int_eq(direct_ask(&machine, ".usage"), 0);
+    ck_assert_ptr_nonnull(strstr((const char *)machine.reply, "\"pending_replies\":1,\"kept_replies\":2048"));
+    direct_close(&machine);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_loop_test(tests, transcript_is_true, 0, sizeof names / sizeof names[0]);
     tcase_add_test(tests, a_job_remembers_its_last_64_takers);
+    tcase_add_test(tests, an_entity_with_all_its_pending_replies_refuses_the_next_request);
 }
 
 int main(void)

@@ -42,13 +42,26 @@ static void animal_send(struct lockstep_turn *turn, const struct act *act)
         LOCKSTEP_TELL(turn, "cat", (uint64_t)i % 2, feed, .n = i / 2);
 }
 
+/* For `defer`, the timeout is a minute. The number takes the place of act->n, also in the messages of this turn. */
+static void animal_reply(struct lockstep_turn *turn, struct animal *animal, struct act *act)
+{
+    if (strstr(act->as, "defer")) animal->n = act->n = (int32_t)lockstep_defer(turn, LOCKSTEP_MINUTES(1));
+    if (strstr(act->as, "hasty")) (void)lockstep_defer(turn, 0);
+    uint64_t number = (uint64_t)(strstr(act->as, "own") ? animal->n : act->n);
+    if (strstr(act->as, "grant")) LOCKSTEP_ANSWER_DEFERRED(turn, number, seen, .number = number, .key = "granted");
+    if (strstr(act->as, "wrong")) LOCKSTEP_ANSWER_DEFERRED(turn, number, feed, .n = 1);
+    if (strstr(act->as, "deny")) lockstep_refuse_deferred(turn, number, ZOO_DEFERRED_CODE, "sold out");
+    if (strstr(act->as, "zero")) lockstep_refuse_deferred(turn, number, 0, NULL);
+}
+
 /* Do each action that act->as names. */
 static int animal_act(struct lockstep_turn *turn, void *record, const void *message)
 {
     struct animal *animal = record;
-    const struct act *act = message;
+    struct act copy = *(const struct act *)message, *act = &copy;
     struct seen seen = {.number = turn->self.number};
     snprintf(seen.key, sizeof seen.key, "%s", turn->self.text);
+    animal_reply(turn, animal, act);
     animal_send(turn, act);
     if (strstr(act->as, "count")) animal->n = animal->n % 1000000 + 1;
     if (strstr(act->as, "code")) animal->n = turn->code;
@@ -58,6 +71,7 @@ static int animal_act(struct lockstep_turn *turn, void *record, const void *mess
     if (strstr(act->as, "litter")) animal->plan[20] = 'x';
     if (strstr(act->as, "overrun")) memset(animal->plan, 'x', sizeof animal->plan);
     if (strstr(act->as, "answer")) lockstep_answer(turn, &seen_layout, &seen);
+    if (strstr(act->as, "mumble")) LOCKSTEP_ANSWER(turn, feed, .n = 1);
     if (strstr(act->as, "sleep")) lockstep_become(turn, ASLEEP);
     if (strstr(act->as, "alert")) lockstep_become(turn, ALERT);
     if (strstr(act->as, "stray")) lockstep_become(turn, 3);
@@ -101,6 +115,14 @@ static const struct lockstep_rule animal_rules[] = {
     {0},
 };
 
+static const struct lockstep_rule owl_rules[] = {
+    LOCKSTEP_ON_REQUEST(LOCKSTEP_ANY, act, animal_act, LOCKSTEP_SAME, seen),
+    LOCKSTEP_ON_QUERY(AWAKE, act, animal_act, seen),
+    LOCKSTEP_ON_INTERNAL(AWAKE, feed, animal_feed, AWAKE),
+    LOCKSTEP_AFTER(LOCKSTEP_MINUTES(1), ASLEEP, animal_follow_plan, AWAKE),
+    {0},
+};
+
 static int box_fill(struct lockstep_turn *turn, void *record, const void *message)
 {
     memcpy(record, message, turn->rule->message->bytes);
@@ -114,6 +136,7 @@ static const struct lockstep_behaviour
     cat = ANIMAL("cat", .rules = animal_rules),
     dog = ANIMAL("dog", .rules = animal_rules + CAT_RULES, .on_fault = LOCKSTEP_RESTART, .count_max = 2),
     fox = ANIMAL("fox", .rules = animal_rules + CAT_RULES, .on_fault = LOCKSTEP_STOP),
+    owl = ANIMAL("owl", .rules = owl_rules, .on_fault = LOCKSTEP_STOP),
     cub = ANIMAL("cub", .rules = animal_rules + CAT_RULES, .on_fault = LOCKSTEP_ESCALATE, .supervisor = "cat");
 
 struct box { uint64_t big; int64_t low; char text[13]; int8_t tiny; int16_t list[5]; };
@@ -134,8 +157,8 @@ static const struct lockstep_behaviour
                RULES(LOCKSTEP_ON(LOCKSTEP_ANY, box, box_fill, 1), LOCKSTEP_ON(LOCKSTEP_ANY, wake, NULL, 2),
                      LOCKSTEP_ON(2, wake, NULL, 0), LOCKSTEP_AFTER(LOCKSTEP_SECONDS(50), 2, NULL, 0))),
     wider_box = TYPE("box", wider_layout, PHASES("new", "open", "full"), .dropped = "lower, low",
-                     RULES({LOCKSTEP_MESSAGE, 0, 1, &short_act, box_fill, 0}, LOCKSTEP_AFTER(LOCKSTEP_SECONDS(5), 2, NULL, 1))),
-    renamed_box = TYPE("box", renamed_layout, PHASES("open", "full"), RULES({LOCKSTEP_MESSAGE, 0, 1, &renamed_act, box_fill, 0}),
+                     RULES({LOCKSTEP_MESSAGE, 0, 1, &short_act, box_fill, 0, NULL, 0}, LOCKSTEP_AFTER(LOCKSTEP_SECONDS(5), 2, NULL, 1))),
+    renamed_box = TYPE("box", renamed_layout, PHASES("open", "full"), RULES({LOCKSTEP_MESSAGE, 0, 1, &renamed_act, box_fill, 0, NULL, 0}),
                        .renamed = "added->extra, big->huge, n->extra", .dropped = "list tiny text lower"),
     narrower_box = TYPE("box", narrower_layout, PHASES("empty", "full", "open"), RULES({0})),
     box_without_full = TYPE("box", box_layout, PHASES("empty", "open"), RULES({0}));
@@ -143,8 +166,8 @@ static const struct lockstep_behaviour
 #define VERSION(text, ...) {sizeof(struct lockstep_entities), LOCKSTEP_ENTITIES_ABI, "zoo", text, \
                             (const struct lockstep_behaviour *const[]){__VA_ARGS__, NULL}}
 const struct lockstep_entities zoo_versions[ZOO_VERSIONS] = {
-    VERSION("0", &cat, &dog, &fox, &cub, &box),
-    VERSION("1", &wider_box, &cub, &fox, &dog, &cat),
+    VERSION("0", &cat, &dog, &fox, &cub, &box, &owl),
+    VERSION("1", &wider_box, &cub, &fox, &dog, &cat, &owl),
     VERSION("2", &cat, &dog, &fox, &cub, &narrower_box),
     VERSION("3", &cat, &dog, &fox, &cub, &box_without_full),
     VERSION("4", &cat, &dog, &fox, &cub),

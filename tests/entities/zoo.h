@@ -10,6 +10,7 @@
 
 /* Version 0 is the default version. The others differ in the type `box`; see zoo.c. */
 enum { ZOO_VERSIONS = 6 };
+enum { ZOO_DEFERRED_CODE = 555 }; /* with which an animal refuses a deferred reply */
 extern const struct lockstep_entities zoo_versions[ZOO_VERSIONS];
 
 /* Run the steps of a transcript (README.md) on a new machine, and write the transcript with the real results to `out`.

@@ -92,6 +92,8 @@ static void apply_kind(struct direct *direct, enum lockstep_kind kind, const voi
         .term = direct->term,
         .cluster_id = direct->cluster_id,
         .method = direct->method,
+        .session = direct->key != 0 ? UINT64_C(1) << 63 : 0,
+        .seq = direct->key,
         .client = direct->client != NULL ? direct->client : "",
         .time_ns = direct->time_ns != 0 ? direct->time_ns : direct->position * 1000,
         .resumed_ns = direct->resumed_ns,

@@ -21,6 +21,7 @@ struct direct {
     uint64_t term, cluster_id, method; /* of the next commands; the term begins at 1 */
     const char *client;                /* of the next commands and queries; NULL = no name */
     uint64_t entity;                   /* of the next commands and queries */
+    uint64_t key;                      /* the idempotency key of the next commands; 0 = none */
     const char *written_by;            /* the version that wrote the next snapshot to restore; NULL = unknown */
 
     /* The last answer. */

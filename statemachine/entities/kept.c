@@ -1,0 +1,109 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* kept.c - replies that a client may ask for again: the reply for an idempotency key, and the result of a deferred reply.
+ *
+ * A kept reply is a cell of a store of its own: a struct kept_head and the reply's text. The cell's timer is the time at
+ * which the reply is forgotten, on a clock that stands still during outages and rewinds.
+ * Rules, worded in README.md: Y33 kept-replies; Y34 once-by-key. */
+#include <assert.h>
+#include <sys/param.h>
+#include <xxhash.h>
+
+#include "statemachine/entities/entities_internal.h"
+
+#define KEPT_NS      LOCKSTEP_HOURS(1)
+#define KEPT_NS_MIN  LOCKSTEP_MINUTES(1)
+#define KEPT_STEP_NS LOCKSTEP_SECONDS(1) /* the replies of one step are forgotten together, so that ticks are rare */
+
+enum { KEPT_FORGOTTEN_MAX = 4096 }; /* by one tick */
+
+struct kept_head {
+    uint32_t check;
+    int32_t code;
+};
+
+void kept_add(struct entities *e, uint8_t type, struct word key, uint32_t check, int32_t code, struct word text)
+{
+    uint64_t clock_ns = e->time_ns - e->ledger.kept_lag_ns;
+    struct cell head = {.due_ns = clock_ns - clock_ns % KEPT_STEP_NS + KEPT_STEP_NS + KEPT_NS,
+                        .record_bytes = (uint32_t)(sizeof(struct kept_head) + text.bytes)};
+    memcpy(mempcpy(e->system_cell, &(struct kept_head){check, code}, sizeof(struct kept_head)), text.text, text.bytes);
+    struct spot spot = cells_find(e->kept_cells, type, key.text, key.bytes);
+    cells_put(e->kept_cells, &spot, head, e->system_cell);
+}
+
+enum kept_match kept_find(struct entities *e, uint8_t type, struct word key, uint32_t check, int32_t *ret_code)
+{
+    struct kept_head head;
+    const struct cell *cell = cells_find(e->kept_cells, type, key.text, key.bytes).cell;
+    if (cell == NULL || cell->record_bytes < sizeof head) return KEPT_NONE;
+    memcpy(&head, cell_record(cell), sizeof head);
+    if (head.check != check) return KEPT_OTHER;
+    e->reply_end = mempcpy(e->reply, cell_record(cell) + sizeof head, cell->record_bytes - sizeof head);
+    e->has_refusal_text = true;
+    *ret_code = head.code >= 0 ? head.code : LOCKSTEP_FAULTED; /* a snapshot is input */
+    return KEPT_FOUND;
+}
+
+/* --- forgetting --- */
+
+void kept_pause(struct entities *e, uint64_t old_ns)
+{
+    uint64_t resumed_ns = MIN(e->resumed_ns, e->time_ns);
+    e->ledger.kept_lag_ns += (e->time_ns < old_ns ? e->time_ns : MAX(resumed_ns, old_ns)) - old_ns;
+    if (cells_total(e->kept_cells) == 0) e->ledger.kept_lag_ns = 0;
+}
+
+uint64_t kept_due_ns(const struct entities *e)
+{
+    uint64_t due_ns = cells_due_ns(e->kept_cells);
+    if (due_ns == NEVER) return NEVER;
+    uint64_t left_ns = due_ns - MIN(due_ns, e->time_ns - e->ledger.kept_lag_ns);
+    if (usage_keeps_too_much(e)) left_ns -= MIN(left_ns, KEPT_NS - KEPT_NS_MIN);
+    return e->time_ns + left_ns;
+}
+
+void kept_forget(struct entities *e)
+{
+    for (unsigned i = 0; i < KEPT_FORGOTTEN_MAX && kept_due_ns(e) <= e->time_ns && !entities_have_failed(e); i++) {
+        const struct cell *cell = cells_earliest(e->kept_cells);
+        char key[UINT8_MAX];
+        struct spot spot =
+            cells_find(e->kept_cells, cell->type, memcpy(key, cell_key(cell), cell->key_bytes), cell->key_bytes);
+        cells_remove(e->kept_cells, &spot);
+    }
+}
+
+/* --- idempotency keys --- */
+
+/* The partition key, and then the id of the command's idempotency key. */
+static struct word kept_key_of(const struct entities *e, const struct address *address, char ret[UINT8_MAX])
+{
+    static_assert(LOCKSTEP_KEY_BYTES_MAX + 2 * sizeof(uint64_t) <= UINT8_MAX, "the key of a cell");
+    struct word partition = word_before(address_key(address), '/');
+    const uint64_t id[] = {e->command->session, e->command->seq};
+    return word_between(ret, mempcpy(mempcpy(ret, partition.text, partition.bytes), id, sizeof id));
+}
+
+static uint32_t kept_check_of(const struct lockstep_command *command)
+{
+    return (uint32_t)XXH3_64bits(command->payload, command->payload_bytes);
+}
+
+bool kept_recall_key(struct entities *e, const struct address *address, int32_t *ret_code)
+{
+    char key[UINT8_MAX];
+    enum kept_match match =
+        kept_find(e, KEPT_CELL_KEY, kept_key_of(e, address, key), kept_check_of(e->command), ret_code);
+    if (match == KEPT_OTHER)
+        *ret_code =
+            REFUSE(e, LOCKSTEP_KEY_REUSED,
+                   "this idempotency key was used for another message; repeat that message exactly, or take a new key");
+    return match != KEPT_NONE;
+}
+
+void kept_add_key(struct entities *e, const struct address *address, int32_t code)
+{
+    char key[UINT8_MAX];
+    struct word text = code != 0 && !e->has_refusal_text ? word_of(e->why) : word_between(e->reply, e->reply_end);
+    kept_add(e, KEPT_CELL_KEY, kept_key_of(e, address, key), kept_check_of(e->command), code, text);
+}
