@@ -231,6 +231,18 @@ bool entity_text_read_number(struct word fields, const char *name, uint64_t *ret
     return false;
 }
 
+/* `.list` has a text as its cursor, and the other lists have a number. */
+bool entity_text_read_next(struct word line, char ret_argument[NEXT_PAGE_BYTES])
+{
+    struct scan scan = word_scan(line);
+    struct word name, value;
+    if (!scan_any_field(&scan, &name, &value) || !word_is(name, "next") || value.bytes == 0) return false;
+    ret_argument[0] = 0;
+    return word_is(value, "0") || word_is(value, "\"\"") ||
+           snprintf(ret_argument, NEXT_PAGE_BYTES, "\"%s\":%.*s", value.text[0] == '"' ? "page" : "from",
+                    WORD_WHOLE(value)) < NEXT_PAGE_BYTES;
+}
+
 /* --- printing --- */
 
 static void word_print(FILE *to, const char *before, struct word word)

@@ -77,8 +77,13 @@ bool listed_job_read(struct word line, struct listed_job *ret);
 bool pair_line_read(struct word line, struct pair_line *ret);
 /* A word, and perhaps fields: the reply `open {"balance":70}`. Missing fields are read as {}. */
 bool entity_text_read_reply(struct word reply, struct word *ret_word, struct word *ret_fields);
-/* A number in an object such as {"next":7}. */
+/* A number in an object such as {"left":7}. */
 bool entity_text_read_number(struct word fields, const char *name, uint64_t *ret);
+
+/* The last line of a page of any list. ret_argument: the JSON member that asks for the next page, such as "page":"02af";
+ * "" = the list has ended. */
+enum { NEXT_PAGE_BYTES = 2048 };
+bool entity_text_read_next(struct word line, char ret_argument[NEXT_PAGE_BYTES]);
 
 /* --- printing; no function ends the line --- */
 

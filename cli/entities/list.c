@@ -7,10 +7,16 @@
 #include "cli/entities/entity_client.h"
 #include "cli/common/prose.h"
 
-enum { PHASE, STOPPED, COUNT, TYPES };
+enum { VALUE_BYTES_MAX = 1000 }; /* of a flag; more than an indexed text can have */
+enum { PHASE, STOPPED, BY, EQUAL, FROM, BELOW, REVERSE, COUNT, TYPES };
 static const struct cli_flag flags[] = {
     [PHASE] = {"phase", "NAME", "only entities in this phase"},
     [STOPPED] = {"stopped", NULL, "only entities that were stopped after a fault"},
+    [BY] = {"by", "FIELD", "list in the order of this field, or of the key; needs an index"},
+    [EQUAL] = {"equal", "VALUE", "only entities with this value of --by"},
+    [FROM] = {"from", "VALUE", "only entities with this value, or a higher value"},
+    [BELOW] = {"below", "VALUE", "only entities with a lower value"},
+    [REVERSE] = {"reverse", NULL, "begin with the highest value"},
     [COUNT] = {"count", "N", "list at most N entities"},
     [TYPES] = {"types", NULL, "list the types instead, with their phases and numbers of entities"},
     {NULL, NULL, NULL},
@@ -98,22 +104,34 @@ static int list_types(struct entity_client *entities, void *context)
     return EXIT_OK;
 }
 
+/* Write the flags as JSON members, each with a comma after it. The machine takes a value of any kind as a string. */
+static void list_format_arguments(const struct cli *cli, char *to)
+{
+    for (int flag = PHASE; flag <= REVERSE; flag++) {
+        if (cli->values[flag] == NULL) continue;
+        to += sprintf(to, "\"%s\":", flag == BELOW ? "to" : flags[flag].name);
+        to = format_word(format_string(to, flags[flag].value != NULL ? cli->values[flag] : "true"), ",");
+    }
+    *to = 0;
+}
+
 /* Y18: each page ends with the place where the next page begins. */
-static int list_entities(struct entity_client *entities, void *count_max)
+static int list_entities(struct entity_client *entities, void *context)
 {
     const struct cli *cli = entities->cli;
-    uint64_t from = 0, count = 0;
+    char arguments[COUNT * (6 * VALUE_BYTES_MAX + 32)], next[NEXT_PAGE_BYTES] = "";
+    uint64_t count = 0, count_max = *(const uint64_t *)context;
+    list_format_arguments(cli, arguments);
     do {
-        int rc = entity_call(entities, ENTITY_QUERY, "list",
-                             ".list %s {\"from\":%" PRIu64 ",\"stopped\":%d,\"phase\":\"%s\"}",
-                             entity_text_address(cli->word_count > 0 ? cli->words[0] : "").text, from,
-                             cli->values[STOPPED] != NULL, cli->values[PHASE] != NULL ? cli->values[PHASE] : "");
+        int rc = entity_call(entities, ENTITY_QUERY, "list", ".list %s {%s\"count\":%" PRIu64 "%s%s}",
+                             entity_text_address(cli->word_count > 0 ? cli->words[0] : "").text, arguments,
+                             count_max - count, next[0] != 0 ? "," : "", next);
         if (rc != EXIT_OK) return rc;
         struct word line = word_of("");
         while (entity_text_next_line(&entities->reply, &line) && list_print_entity(cli, line))
-            if (++count == *(const uint64_t *)count_max) return EXIT_OK;
-        if (!entity_text_read_number(line, "next", &from)) return entity_fail_reply(entities);
-    } while (from != 0 && !ferror(stdout));
+            if (++count == count_max) return EXIT_OK;
+        if (!entity_text_read_next(line, next)) return entity_fail_reply(entities);
+    } while (next[0] != 0 && !ferror(stdout));
     if (count == 0 && !cli->json) fputs("no such entities\n", stderr);
     return EXIT_OK;
 }
@@ -127,8 +145,15 @@ static int list_command_run(struct cli *cli)
     if (values[PHASE] != NULL && !name_is_valid(values[PHASE]))
         return cli_fail(cli, EXIT_USAGE, "--phase", "'lockstep list --types' names the phases",
                         "'%.60s' is not a valid name", values[PHASE]);
+    bool selects = cli->word_count > 0;
+    for (int flag = PHASE; flag < TYPES; flag++) {
+        selects |= values[flag] != NULL;
+        if (values[flag] != NULL && strlen(values[flag]) > VALUE_BYTES_MAX)
+            return cli_fail(cli, EXIT_USAGE, "list", "no index holds so long a value", "--%s has more than %d bytes",
+                            flags[flag].name, VALUE_BYTES_MAX);
+    }
     if (values[TYPES] == NULL) return entity_client_run(cli, list_entities, &count_max);
-    if (cli->word_count > 0 || values[PHASE] != NULL || values[STOPPED] != NULL || values[COUNT] != NULL)
+    if (selects)
         return cli_fail(cli, EXIT_USAGE, "--types", "omit the other arguments", "it always counts all entities");
     return entity_client_run(cli, list_types, NULL);
 }
@@ -137,11 +162,14 @@ const struct command command_list = {
     .name = "list",
     .words = "[TYPE[/PREFIX]]",
     .words_max = 1,
-    .text = "list all entities, or those of a type or a phase",
+    .text = "list entities by type, phase, key or the value of a field",
     .details = "  lockstep list order --phase paid\n"
                "  lockstep list line/42/\n"
-               "The entities are listed in no particular order. The list is not a snapshot, but an entity that "
-               "exists throughout is listed exactly once. Listing scans all entities, even if few match.\n",
+               "  lockstep list order --by customer --equal 7\n"
+               "  lockstep list order --by cents --from 1000 --below 5000 --reverse --count 10\n"
+               "An order or a range needs an index, which the type's behaviour declares in .indexes. Without a fitting "
+               "index, listing scans all entities, and their order is arbitrary. The list is not a snapshot, but an "
+               "entity that matches throughout and keeps its value of --by is listed exactly once.\n",
     .talks = true,
     .flags = flags,
     .run = list_command_run,

@@ -63,6 +63,9 @@ static void state_usage_print(struct word reply, const struct state_usage *usage
 {
     printf("%-18s %s of %s (%.0f %%)\n", "state", show_bytes(usage->bytes), show_bytes(usage->quota_bytes),
            100.0 * (double)usage->bytes / (double)usage->quota_bytes);
+    uint64_t index_bytes;
+    if (entity_text_read_number(reply, "index_bytes", &index_bytes) && index_bytes > 0)
+        printf("%-18s %s\n", "of that, indexes", show_bytes(index_bytes));
     for (size_t i = 0; i < sizeof state_counts / sizeof *state_counts; i++) {
         uint64_t count;
         if (entity_text_read_number(reply, state_counts[i].field, &count))

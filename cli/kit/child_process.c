@@ -444,16 +444,15 @@ bool child_process_query(struct child_process *child, struct word query)
 
 bool child_process_list(struct child_process *child, const char *query, const char *fields, struct buffer *to)
 {
-    uint64_t from = 0;
+    char next[NEXT_PAGE_BYTES] = "";
     do {
-        char text[256];
-        snprintf(text, sizeof text, "%s {%s\"from\":%" PRIu64 "}", query, fields, from);
+        char text[256 + sizeof next];
+        snprintf(text, sizeof text, "%s {%s%s%s}", query, fields, fields[0] != 0 && next[0] != 0 ? "," : "", next);
         if (!child_process_query(child, word_of(text))) return false;
-        from = 0;
+        next[0] = 0;
         for (struct word rest = kit_message_first(child->answer).head, line; entity_text_next_line(&rest, &line);)
-            if (rest.bytes > 0 || !entity_text_read_number(line, "next", &from))
-                kit_print(to, "%.*s\n", WORD_WHOLE(line));
-    } while (from != 0);
+            if (rest.bytes > 0 || !entity_text_read_next(line, next)) kit_print(to, "%.*s\n", WORD_WHOLE(line));
+    } while (next[0] != 0);
     return true;
 }
 

@@ -165,7 +165,7 @@ enum {
     CHILD_STEP_CONTINUES,
     CHILD_STEP_WAITS /* for the prefix in the head */
 };
-/* For entities: add the lines of all pages of a list to the buffer. fields: "" or JSON members, each with a comma after it. */
+/* For entities: add the lines of all pages of a list to the buffer. fields: "" or JSON members. */
 bool child_process_list(struct child_process *child, const char *query, const char *fields, struct buffer *to);
 /* For entities: a member of the reply to `.usage`; 0 after a failure. */
 uint64_t child_process_usage(struct child_process *child, const char *name);

@@ -61,7 +61,7 @@ static void limits_count_jobs(struct limits_run *run, struct word queue)
     char query[2 * LOCKSTEP_WORD_BYTES];
     snprintf(query, sizeof query, ".jobs %.*s", WORD_WHOLE(queue));
     run->listed.jobs += limits_count(run, query, "");
-    run->listed.failed_jobs += limits_count(run, query, "\"failed\":1,");
+    run->listed.failed_jobs += limits_count(run, query, "\"failed\":1");
 }
 
 /* A worker takes a job and dies. */

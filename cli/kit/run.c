@@ -92,7 +92,7 @@ static void prompt_print_pairs(struct word lines)
 
 static bool prompt_is_list_end(struct word line)
 {
-    return word_is(line, "{\"next\":0}");
+    return word_is(line, "{\"next\":0}") || word_is(line, "{\"next\":\"\"}");
 }
 
 static void prompt_print_exchange(const struct exchange *exchange, bool has_entities)

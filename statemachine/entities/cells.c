@@ -303,6 +303,14 @@ void cells_prefetch(const struct cells *cells, uint64_t *hashes, size_t count)
     }
 }
 
+void cells_each(const struct cells *cells, uint8_t type, void (*visit)(void *context, const struct cell *cell),
+                void *context)
+{
+    for (const struct shelf *shelf = cells->shelves; shelf < cells->shelves + SHELVES; shelf++)
+        for (uint32_t number = 0; number < shelf->count; number++)
+            if (shelf_cell(shelf, number)->type == type) visit(context, shelf_cell(shelf, number));
+}
+
 /* A secret permutation of the numbers with 2 * CURSOR_HALF_BITS bits, or its inverse: a Feistel network. */
 static uint64_t cursor_permute(const struct cells *cells, uint64_t number, bool is_inverse)
 {

@@ -81,6 +81,9 @@ const struct cell *cells_earliest(const struct cells *cells);
 void cells_change_all(struct cells *cells, uint64_t (*change)(void *context, const struct cell *cell, char *record),
                       void *context);
 
+/* Visit all cells of a type, in the order in which they lie in memory. Takes time for all cells of all types. */
+void cells_each(const struct cells *cells, uint8_t type, void (*visit)(void *context, const struct cell *cell),
+                void *context);
 /* Visit cells in the order of their hashes, beginning at the cursor `from`; 0 = at the first. Once `visit` has returned false,
  * only cells with the same hash follow. Returns the cursor at which to go on; 0 = all cells were visited. A cursor is an
  * encrypted hash, so a client may see it. */

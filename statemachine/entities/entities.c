@@ -83,7 +83,7 @@ static const struct verb command_verbs[] = {
 };
 static const struct verb query_verbs[] = {
     {".show",      queries_show,     REACH_TYPE,    false, VERB_PASSES},
-    {".list",      queries_list,     REACH_TYPE,    false, VERB_PASSES},
+    {".list",      listing_reply,    REACH_TYPE,    false, VERB_PASSES},
     {".types",     queries_types,    REACH_TYPE,    false, VERB_PASSES},
     {".queue",     queues_describe,  REACH_QUEUE,   false, VERB_PASSES},
     {".queues",    queues_list,      REACH_ALL,     false, VERB_PASSES},
@@ -288,6 +288,7 @@ static void entities_close(void *machine)
     struct entities *e = machine;
     buffer_close(&e->dispatcher.envelopes);
     buffer_close(&e->dispatcher.records);
+    indexes_close(e);
     cells_close(e->cells);
     cells_close(e->system_cells);
     cells_close(e->kept_cells);
@@ -307,11 +308,10 @@ static int entities_open(const struct lockstep_host *host, void **ret_machine)
     e->system_cells = cells_open(host->secret);
     e->kept_cells = cells_open(host->secret);
     e->ledger.limits = (struct limits){.turns = TURNS_MAX, .messages = CAUSE_MESSAGES_DEFAULT};
-    if (e->cells == NULL || e->system_cells == NULL || e->kept_cells == NULL) {
+    if (e->cells == NULL || e->system_cells == NULL || e->kept_cells == NULL || !types_prepare(e, host->definition)) {
         entities_close(e);
         return LOCKSTEP_ENOMEM;
     }
-    types_prepare(e, host->definition);
     *ret_machine = e;
     return 0;
 }

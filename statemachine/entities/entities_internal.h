@@ -15,6 +15,7 @@
 enum {
     REPLY_BYTES_FULL = 256 << 10, /* a reply of this size takes no further line */
     LAYOUTS_REMEMBERED = 61,
+    INDEXES_MAX = 8,                  /* of a type */
     CLIENT_NAME_BYTES = 64,           /* with the final zero */
     TURNS_MAX = 10000,                /* of a command or a tick */
     CAUSE_MESSAGES_DEFAULT = 1000000, /* that a command or a timer may cause in all */
@@ -41,13 +42,22 @@ enum {
 /* An entity's cell.condition. The timer of an OVERDUE entity fired while the entity was stopped. */
 enum condition { CONDITION_RUNNING, CONDITION_STOPPED, CONDITION_OVERDUE };
 
+/* An order in which the entities of a type can be listed. */
+struct index {
+    char by[2 * LOCKSTEP_WORD_BYTES]; /* "key", or the name of a field */
+    bool has_phase;                   /* each phase has an order of its own */
+    struct lockstep_field field;      /* all 0 in an index by key */
+    struct tree *tree;
+};
+
 /* A behaviour, prepared for turns. */
 struct type {
     const struct lockstep_behaviour *behaviour;
-    uint32_t phase_count;
+    uint32_t phase_count, index_count;
     const struct lockstep_rule *timers[LOCKSTEP_PHASES_MAX]; /* by phase; NULL = the phase has no timer */
     uint64_t faults;                                         /* since the machine was opened; not state */
     uint64_t quiet_until_ns;                                 /* no fault is logged before this log time; not state */
+    struct index indexes[INDEXES_MAX];
 };
 
 /* The kinds of envelopes after those of enum lockstep_rule_kind. */
@@ -167,6 +177,10 @@ struct entities {
     struct ledger ledger;
     uint64_t position, time_ns, resumed_ns;
 
+    /* Y37: the indexes follow from the cells. */
+    uint64_t index_bytes;
+    bool indexes_have_failed; /* out of memory */
+
     /* For the present command or query. */
     struct lockstep_replies *events; /* NULL = the runner takes no events */
     const struct lockstep_command *command;
@@ -198,8 +212,8 @@ struct entities {
 /* Whether memory has run out. The state must then be thrown away. */
 static inline bool entities_have_failed(const struct entities *e)
 {
-    return e->dispatcher.failed || cells_have_failed(e->cells) || cells_have_failed(e->system_cells) ||
-           cells_have_failed(e->kept_cells);
+    return e->dispatcher.failed || e->indexes_have_failed || cells_have_failed(e->cells) ||
+           cells_have_failed(e->system_cells) || cells_have_failed(e->kept_cells);
 }
 
 /* A command or a query that begins with a '.'. The function gets the text after that word, and adds to the reply. */
@@ -207,8 +221,8 @@ typedef int32_t verb_function(struct entities *e, struct scan *scan);
 
 /* --- types.c --- */
 
-void types_prepare(struct entities *e, const struct lockstep_entities *definition);
-uint8_t types_find(const struct entities *e, struct word name); /* may return TYPE_UNKNOWN */
+bool types_prepare(struct entities *e, const struct lockstep_entities *definition); /* false = out of memory */
+uint8_t types_find(const struct entities *e, struct word name);                     /* may return TYPE_UNKNOWN */
 int32_t types_refuse_unknown(struct entities *e, struct word name);
 /* The number of a phase; phase_count = there is none. */
 uint32_t type_phase(const struct type *type, const char *name);
@@ -292,6 +306,18 @@ uint64_t entity_timer_ns(const struct entities *e, uint8_t type, uint32_t phase)
 uint64_t entity_repeat_ns(const struct entities *e, const struct cell *cell);
 /* Refuses if the spot is empty, and its type has reached its limit. */
 int32_t entity_check_space(struct entities *e, const struct spot *spot);
+
+/* --- indexes.c --- */
+
+/* Read the behaviour's `indexes`, without trees. false = the list has a mistake. */
+bool indexes_read(const struct lockstep_behaviour *behaviour, struct index ret[INDEXES_MAX], uint32_t *ret_count,
+                  char *why);
+/* Give each type its indexes, which are empty; and fill them from the cells after a restore. false = out of memory. */
+bool indexes_open(struct entities *e);
+bool indexes_build(struct entities *e);
+void indexes_close(struct entities *e);
+/* Call this before the cell at this spot is replaced by `head` and e->record. head: NULL = before the cell is removed. */
+void indexes_update(struct entities *e, const struct spot *spot, const struct cell *head);
 
 /* --- turn.c --- */
 
@@ -452,8 +478,8 @@ verb_function jobs_take, jobs_keep, jobs_done, jobs_fail, jobs_retry, jobs_disca
 
 /* The reply to .usage; docs/commands.md describes the members. */
 struct usage {
-    uint64_t bytes, quota, entities, jobs, failed_jobs, dead_letters, waiting_messages, turns, messages, caused,
-        settled;
+    uint64_t bytes, index_bytes, quota, entities, jobs, failed_jobs, dead_letters, waiting_messages, turns, messages,
+        caused, settled;
     uint64_t pending_replies, kept_replies;
 };
 struct usage usage_read(const struct entities *e);
@@ -475,7 +501,13 @@ verb_function usage_describe, usage_set_limits;
 
 /* --- queries.c --- */
 
-verb_function queries_entity, queries_show, queries_list, queries_types;
+/* Add an entity's line to the reply, without a newline. Overwrites e->record. */
+void queries_format_entity(struct entities *e, const struct cell *cell);
+verb_function queries_entity, queries_show, queries_types;
+
+/* --- listing.c --- */
+
+verb_function listing_reply;
 
 /* --- system_cells.c: cells for the machine's own use --- */
 

@@ -46,6 +46,7 @@ void entity_store(struct entities *e, const struct address *address, const struc
     if (spot->cell != NULL && memcmp(spot->cell, &head, sizeof head) == 0 &&
         memcmp(cell_record(spot->cell), &e->record, head.record_bytes) == 0)
         return;
+    if (e->types[spot->type].index_count > 0) indexes_update(e, spot, &head);
     cells_put(e->cells, spot, head, &e->record);
     if (e->events != NULL) entity_announce(e, address, entity_format(e, e->line, &head));
 }
@@ -53,6 +54,7 @@ void entity_store(struct entities *e, const struct address *address, const struc
 void entity_remove(struct entities *e, const struct address *address, const struct spot *spot, uint8_t phase)
 {
     struct cell head = {.due_ns = NEVER, .type = spot->type, .phase = phase};
+    indexes_update(e, spot, NULL);
     cells_remove(e->cells, spot);
     sender_end(e, address);
     replies_end(e, address);

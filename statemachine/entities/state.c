@@ -227,7 +227,7 @@ static bool restore_all(struct entities *e, struct restoring *r)
         if (!restore_bytes(e, r, &m->old, sizeof m->old) || !migration_plan(e, m)) return false;
     for (uint64_t i = 0; i < r->head.cell_count; i++)
         if (!restore_cell(e, r)) return false;
-    return true;
+    return indexes_build(e) || why_say(e->why, "out of memory");
 }
 
 int entities_restore(void *machine, struct lockstep_reader *reader)

@@ -77,7 +77,7 @@ static bool behaviour_check(const struct lockstep_behaviour *behaviour, char *wh
     if (behaviour->on_fault > LOCKSTEP_ESCALATE) return why_say(why, "`on_fault` is not an enum lockstep_strategy");
     if ((behaviour->on_fault == LOCKSTEP_ESCALATE) != (behaviour->supervisor != NULL))
         return why_say(why, "`supervisor` and `on_fault = LOCKSTEP_ESCALATE` need each other");
-    return true;
+    return indexes_read(behaviour, (struct index[INDEXES_MAX]){0}, &(uint32_t){0}, why);
 }
 
 /* The number of the first behaviour of this type, or that of the list's end. */
@@ -123,7 +123,7 @@ bool entities_check(const struct lockstep_entities *definition, char *why)
 
 /* --- searches --- */
 
-void types_prepare(struct entities *e, const struct lockstep_entities *definition)
+bool types_prepare(struct entities *e, const struct lockstep_entities *definition)
 {
     for (; definition->behaviours[e->type_count] != NULL; e->type_count++) {
         struct type *type = &e->types[e->type_count];
@@ -133,6 +133,7 @@ void types_prepare(struct entities *e, const struct lockstep_entities *definitio
             type->timers[phase] = type_rule(type, phase, LOCKSTEP_TIMER, &layout_of_timer);
         cells_name_type(e->cells, e->type_count, type->behaviour->type);
     }
+    return indexes_open(e);
 }
 
 uint8_t types_find(const struct entities *e, struct word name)

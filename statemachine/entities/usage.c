@@ -13,7 +13,8 @@ enum { BYTES_SMALL = 1 << 20 }; /* every machine has so much to spare, whatever 
 
 uint64_t usage_bytes(const struct entities *e)
 {
-    return cells_used_bytes(e->cells) + cells_used_bytes(e->system_cells) + cells_used_bytes(e->kept_cells);
+    return cells_used_bytes(e->cells) + cells_used_bytes(e->system_cells) + cells_used_bytes(e->kept_cells) +
+           e->index_bytes;
 }
 
 /* A shelf that is full ends the machine. So the quota in force is at most the size at which a store has QUOTA_CELLS cells. */
@@ -44,7 +45,7 @@ bool usage_would_grow(struct entities *e, void (*work)(struct entities *e, const
 {
     struct ledger ledger = e->ledger;
     struct lockstep_replies *events = e->events;
-    uint64_t bytes = usage_bytes(e), entities = cells_total(e->cells);
+    uint64_t bytes = usage_bytes(e), index_bytes = e->index_bytes, entities = cells_total(e->cells);
     uint64_t kept_bytes = cells_used_bytes(e->kept_cells);
     bool may_keep = !usage_keeps_too_much(e);
     uint32_t turns = e->turns, steps = e->steps;
@@ -63,6 +64,7 @@ bool usage_would_grow(struct entities *e, void (*work)(struct entities *e, const
     e->is_dry_run = false;
     e->events = events;
     e->ledger = ledger;
+    e->index_bytes = index_bytes;
     e->turns = turns;
     e->steps = steps;
     e->dispatcher.count = queued_count;
@@ -100,6 +102,7 @@ struct usage usage_read(const struct entities *e)
     const struct ledger *ledger = &e->ledger;
     return (struct usage){
         .bytes = usage_bytes(e),
+        .index_bytes = e->index_bytes,
         .quota = usage_quota_bytes(e),
         .entities = cells_total(e->cells),
         .jobs = cells_count(e->system_cells, SYSTEM_CELL_JOB) - ledger->failed_jobs,
@@ -115,8 +118,8 @@ struct usage usage_read(const struct entities *e)
     };
 }
 
-LOCKSTEP_LAYOUT(usage, bytes, quota, entities, jobs, failed_jobs, dead_letters, waiting_messages, turns, messages,
-                caused, settled, pending_replies, kept_replies);
+LOCKSTEP_LAYOUT(usage, bytes, index_bytes, quota, entities, jobs, failed_jobs, dead_letters, waiting_messages, turns,
+                messages, caused, settled, pending_replies, kept_replies);
 
 int32_t usage_describe(struct entities *e, struct scan *scan)
 {

@@ -9,7 +9,7 @@
 
 static const char *const names[] = {"text",     "turns",   "messages", "timers",      "supervision", "jobs",
                                     "upgrades", "waiting", "identity", "quota",       "answers",     "outages",
-                                    "owners",   "keys",    "replies",  "idempotency", "rules"};
+                                    "owners",   "keys",    "replies",  "idempotency", "rules",       "lists"};
 
 START_TEST(transcript_is_true)
 {

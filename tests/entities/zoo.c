@@ -153,10 +153,10 @@ static const struct lockstep_layout short_act = {"act", 4, 1, {{"n", LOCKSTEP_SI
 #define PHASES(...) .phases = (const char *const[]){__VA_ARGS__, NULL}
 #define RULES(...) .rules = (const struct lockstep_rule[]){__VA_ARGS__, {0}}
 static const struct lockstep_behaviour
-    box = TYPE("box", box_layout, PHASES("empty", "full", "open"),
+    box = TYPE("box", box_layout, PHASES("empty", "full", "open"), .indexes = "key, phase, big, tiny, text, phase+low",
                RULES(LOCKSTEP_ON(LOCKSTEP_ANY, box, box_fill, 1), LOCKSTEP_ON(LOCKSTEP_ANY, wake, NULL, 2),
                      LOCKSTEP_ON(2, wake, NULL, 0), LOCKSTEP_AFTER(LOCKSTEP_SECONDS(50), 2, NULL, 0))),
-    wider_box = TYPE("box", wider_layout, PHASES("new", "open", "full"), .dropped = "lower, low",
+    wider_box = TYPE("box", wider_layout, PHASES("new", "open", "full"), .dropped = "lower, low", .indexes = "phase+key tiny added",
                      RULES({LOCKSTEP_MESSAGE, 0, 1, &short_act, box_fill, 0, NULL, 0}, LOCKSTEP_AFTER(LOCKSTEP_SECONDS(5), 2, NULL, 1))),
     renamed_box = TYPE("box", renamed_layout, PHASES("open", "full"), RULES({LOCKSTEP_MESSAGE, 0, 1, &renamed_act, box_fill, 0, NULL, 0}),
                        .renamed = "added->extra, big->huge, n->extra", .dropped = "list tiny text lower"),

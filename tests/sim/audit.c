@@ -96,18 +96,20 @@ static void audit_add_line(struct audit_sum *sum, enum audit_list list, char *li
 static struct audit_sum audit_add_up(const struct audit *audit, enum audit_list list, const char *start)
 {
     struct audit_sum sum = {0};
-    int64_t from = 0;
+    const char *name = list == LIST_ENTITIES ? "page" : "from", *none = list == LIST_ENTITIES ? "\"\"" : "0";
+    char next[64];
+    strcpy(next, none);
     do {
-        char query[96];
-        snprintf(query, sizeof query, "%s\"from\":%" PRId64 "}", audit_lists[list].query, from);
+        char query[160];
+        snprintf(query, sizeof query, "%s\"%s\":%s}", audit_lists[list].query, name, next);
         char *rest = audit_ask(audit, query);
         while (*rest != '{') {
             char *line = strsep(&rest, "\n");
             if (list == LIST_ENTITIES) audit_entity(audit, line);
             if (has_start(line, start)) audit_add_line(&sum, list, line);
         }
-        from = number_after(rest, "\"next\":");
-    } while (from != 0);
+        if (sscanf(rest, "{\"next\":%63[^}]", next) != 1) break;
+    } while (strcmp(next, none) != 0);
     return sum;
 }
 

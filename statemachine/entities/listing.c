@@ -1,0 +1,347 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* listing.c - the query .list: reads its arguments, chooses an index or a scan, and replies with one page.
+ *
+ *   a cursor   in hex: enum cursor_kind · the last place that the page before has looked at · a checksum
+ *
+ * The checksum also covers the arguments, so it tells the cursor of another list. It keeps no secret: any place is only a bound
+ * within the client's own list. A place in an index is an entry without its phase, because an upgrade can renumber phases.
+ * Rules, worded in README.md: Y18 listed-once; Y38 order-of-an-index. */
+#include <math.h>
+#include <stdlib.h>
+#include <xxhash.h>
+
+#include "base/assert.h"
+#include "base/text.h"
+#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/index_entry.h"
+#include "statemachine/tree.h"
+
+enum {
+    LIST_CELLS_MAX = 4096,
+    CURSOR_CHECK_BYTES = 4,
+    CURSOR_BYTES_MAX = INDEX_ENTRY_BYTES_MAX + CURSOR_CHECK_BYTES, /* the kind takes the place of the phase */
+};
+
+enum cursor_kind { CURSOR_NONE, CURSOR_OF_SCAN, CURSOR_OF_INDEX };
+
+enum argument { BY, EQUAL, FROM, TO, PHASE, REVERSE, STOPPED, COUNT, PAGE, ARGUMENTS };
+static const char *const argument_names[ARGUMENTS] = {"by",      "equal",   "from",  "to",  "phase",
+                                                      "reverse", "stopped", "count", "page"};
+
+struct listing {
+    struct entities *e;
+    uint8_t type; /* TYPE_UNKNOWN = all */
+    struct word prefix;
+    /* The arguments without their quotes; "" = not given. Only `equal` can be given as an empty text. */
+    char arguments[ARGUMENTS][2 * CURSOR_BYTES_MAX + 1];
+    bool has_equal, is_reverse, wants_stopped;
+    uint64_t count_max;
+    const struct index *index; /* NULL = a scan */
+    struct cursor {
+        enum cursor_kind kind;
+        size_t bytes;
+        uint8_t place[INDEX_ENTRY_BYTES_MAX - 1];
+    } cursor; /* where this page begins, and in the end where the next page begins */
+    uint32_t visited, listed;
+};
+
+/* --- arguments --- */
+
+/* A string loses its quotes. A number, true and false stay as they are spelled. */
+static bool argument_unquote(struct word value, char *to, uint32_t capacity)
+{
+    struct scan scan = scan_of(value.text, value.bytes, NULL);
+    if (value.bytes > 0 && value.text[0] == '"') return scan_string(&scan, to, capacity);
+    struct word bare = scan_word(&scan);
+    if (bare.bytes == 0 || bare.bytes >= capacity || !scan_is_at_end(&scan)) return false;
+    *(char *)mempcpy(to, bare.text, bare.bytes) = 0;
+    return word_is(bare, "true") || word_is(bare, "false") || strspn(to, "0123456789+-.eE") == bare.bytes;
+}
+
+static bool argument_read_bool(const char *text, bool *ret)
+{
+    *ret = strcmp(text, "true") == 0 || strcmp(text, "1") == 0;
+    return *ret || strcmp(text, "false") == 0 || strcmp(text, "0") == 0;
+}
+
+static bool listing_read_flag(struct listing *listing, enum argument argument, bool *ret)
+{
+    return listing->arguments[argument][0] == 0 || argument_read_bool(listing->arguments[argument], ret) ||
+           why_say(listing->e->why, "`%s` takes true or false", argument_names[argument]);
+}
+
+static bool listing_refuse_argument(char *why, struct word name)
+{
+    why_say(why, ".list has no argument `%.*s`; it has", WORD_SHOWN(name));
+    for (enum argument i = 0; i < ARGUMENTS; i++)
+        text_append(why, WHY_BYTES, "%s %s", i > 0 ? "," : "", argument_names[i]);
+    return false;
+}
+
+/* No layout describes the arguments, because the kind of three of them depends on `by`. */
+static bool listing_read_arguments(struct listing *listing, struct scan *scan)
+{
+    char *why = listing->e->why;
+    bool is_given[ARGUMENTS] = {false};
+    struct scan whole = *scan;
+    if (!scan_is_at_end(&whole) && !scan_any_record(&whole))
+        return why_say(why, "write the arguments of .list as a JSON object");
+    for (struct word name, value; scan_any_field(scan, &name, &value);) {
+        enum argument i = 0;
+        while (i < ARGUMENTS && !word_is(name, argument_names[i])) i++;
+        if (i == ARGUMENTS) return listing_refuse_argument(why, name);
+        if (is_given[i]) return why_say(why, "`%s` is given twice", argument_names[i]);
+        if (!argument_unquote(value, listing->arguments[i], sizeof listing->arguments[i]))
+            return why_say(why, "`%s` is too long, or is no string, number, true or false", argument_names[i]);
+        is_given[i] = true;
+    }
+    listing->has_equal = is_given[EQUAL];
+    if (listing->arguments[COUNT][0] != 0 && !text_parse_u64(listing->arguments[COUNT], &listing->count_max))
+        return why_say(why, "`count` takes a whole number");
+    if (listing->has_equal && (listing->arguments[FROM][0] != 0 || listing->arguments[TO][0] != 0))
+        return why_say(why, "give `equal`, or `from` and `to`, but not both");
+    return listing_read_flag(listing, REVERSE, &listing->is_reverse) &&
+           listing_read_flag(listing, STOPPED, &listing->wants_stopped);
+}
+
+static bool listing_check_phase(const struct listing *listing)
+{
+    const char *phase = listing->arguments[PHASE];
+    if (phase[0] == 0 || listing->type == TYPE_UNKNOWN) return true;
+    const struct type *type = &listing->e->types[listing->type];
+    if (type_phase(type, phase) < type->phase_count) return true;
+    why_say(listing->e->why, "%s has no phase %.60s; it has", type->behaviour->type, phase);
+    for (uint32_t i = 0; i < type->phase_count; i++)
+        text_append(listing->e->why, WHY_BYTES, "%s %s", i > 0 ? "," : "", type->behaviour->phases[i]);
+    return false;
+}
+
+/* --- the choice of an index --- */
+
+static bool listing_needs_order(const struct listing *listing)
+{
+    return listing->arguments[BY][0] != 0 || listing->has_equal || listing->arguments[FROM][0] != 0 ||
+           listing->arguments[TO][0] != 0 || listing->is_reverse;
+}
+
+/* Y18: without `by`, only the key may decide the order, because an entity never moves in that order. */
+static bool listing_choose_index(struct listing *listing)
+{
+    char *why = listing->e->why;
+    const char *by = listing->arguments[BY][0] != 0 ? listing->arguments[BY] : "key";
+    if (listing->type == TYPE_UNKNOWN)
+        return !listing_needs_order(listing) || why_say(why, "only the list of one type has an order; name a type");
+    const struct type *type = &listing->e->types[listing->type];
+    bool has_phase = listing->arguments[PHASE][0] != 0, lacks_phase = false;
+    for (const struct index *index = type->indexes; index < type->indexes + type->index_count; index++) {
+        if (strcmp(index->by, by) != 0) continue;
+        lacks_phase |= index->has_phase && !has_phase;
+        if (index->has_phase ? has_phase : listing->index == NULL) listing->index = index;
+    }
+    if (listing->index != NULL || !listing_needs_order(listing)) return true;
+    if (lacks_phase)
+        return why_say(why, "%s has an index by %s only within a phase; give a phase, or add %s to its .indexes",
+                       type->behaviour->type, by, by);
+    why_say(why, "%s has no index by %.60s; add one to its .indexes, and upgrade", type->behaviour->type, by);
+    if (type->index_count > 0) text_append(why, WHY_BYTES, "; it has %s", type->behaviour->indexes);
+    return false;
+}
+
+/* --- cursors --- */
+
+static uint32_t cursor_checksum(const struct listing *listing, const uint8_t *cursor, size_t bytes)
+{
+    uint32_t kind = listing->index != NULL ? listing->index->field.kind : 0;
+    const uint8_t flags[] = {listing->has_equal, listing->is_reverse, listing->wants_stopped,
+                             (uint8_t)(kind == LOCKSTEP_SIGNED ? LOCKSTEP_UNSIGNED : kind)};
+    const char *type = listing->type != TYPE_UNKNOWN ? listing->e->types[listing->type].behaviour->type : "";
+    uint64_t sum = XXH3_64bits(cursor, bytes);
+    sum = XXH3_64bits_withSeed(flags, sizeof flags, sum);
+    sum = XXH3_64bits_withSeed(type, strlen(type), sum);
+    sum = XXH3_64bits_withSeed(listing->prefix.text, listing->prefix.bytes, sum);
+    for (enum argument i = BY; i <= PHASE; i++)
+        sum = XXH3_64bits_withSeed(listing->arguments[i], strlen(listing->arguments[i]) + 1, sum);
+    return (uint32_t)sum;
+}
+
+static char *cursor_format(char *to, const struct listing *listing)
+{
+    uint8_t bytes[CURSOR_BYTES_MAX];
+    if (listing->cursor.kind == CURSOR_NONE) return to;
+    bytes[0] = (uint8_t)listing->cursor.kind;
+    memcpy(bytes + 1, listing->cursor.place, listing->cursor.bytes);
+    uint32_t sum = cursor_checksum(listing, bytes, 1 + listing->cursor.bytes);
+    return text_write_hex(text_write_hex(to, bytes, 1 + listing->cursor.bytes), &sum, sizeof sum);
+}
+
+/* A scan goes on as a scan, also if an upgrade has added an index meanwhile. */
+static bool cursor_read(struct listing *listing)
+{
+    const char *text = listing->arguments[PAGE];
+    uint8_t bytes[CURSOR_BYTES_MAX];
+    size_t digits = strlen(text), summed = digits / 2 - CURSOR_CHECK_BYTES;
+    if (digits == 0) return true;
+    if (digits / 2 <= 1 + CURSOR_CHECK_BYTES || !text_parse_hex(text, digits, bytes) ||
+        memcmp(bytes + summed, &(uint32_t){cursor_checksum(listing, bytes, summed)}, CURSOR_CHECK_BYTES) != 0)
+        return why_say(listing->e->why, "`page` is no cursor of this list; pass the `next` of the page before, and "
+                                        "change no argument but `count`");
+    listing->cursor.kind = bytes[0] == CURSOR_OF_SCAN ? CURSOR_OF_SCAN : CURSOR_OF_INDEX;
+    listing->cursor.bytes = summed - 1;
+    memcpy(listing->cursor.place, bytes + 1, summed - 1);
+    if (listing->cursor.kind == CURSOR_OF_SCAN && !listing_needs_order(listing)) listing->index = NULL;
+    return (listing->cursor.kind == CURSOR_OF_INDEX) == (listing->index != NULL) ||
+           why_say(listing->e->why, "an upgrade has removed the index of this cursor; begin the list again");
+}
+
+/* --- a page --- */
+
+static bool listing_wants(const struct listing *listing, const struct cell *cell)
+{
+    const char *phase = listing->arguments[PHASE];
+    if (listing->type != TYPE_UNKNOWN && cell->type != listing->type) return false;
+    if (cell->key_bytes < listing->prefix.bytes ||
+        memcmp(cell_key(cell), listing->prefix.text, listing->prefix.bytes) != 0)
+        return false;
+    if (listing->wants_stopped && cell->condition == CONDITION_RUNNING) return false;
+    return phase[0] == 0 || strcmp(phase, listing->e->types[cell->type].behaviour->phases[cell->phase]) == 0;
+}
+
+/* A page ends when the reply is half full. The other half is for entities with the same hash as the last entity of a scan. */
+static bool listing_visit(void *context, const struct cell *cell)
+{
+    struct listing *listing = context;
+    struct entities *e = listing->e;
+    if (listing_wants(listing, cell) && e->reply_end - e->reply < REPLY_BYTES_FULL) {
+        queries_format_entity(e, cell);
+        *e->reply_end++ = '\n';
+        listing->listed++;
+    }
+    return ++listing->visited < LIST_CELLS_MAX && (listing->count_max == 0 || listing->listed < listing->count_max) &&
+           e->reply_end - e->reply < REPLY_BYTES_FULL / 2;
+}
+
+static void listing_scan(struct listing *listing)
+{
+    uint64_t place;
+    memcpy(&place, listing->cursor.place, sizeof place);
+    place = cells_walk(listing->e->cells, place, listing_visit, listing);
+    listing->cursor = (struct cursor){place != 0 ? CURSOR_OF_SCAN : CURSOR_NONE, sizeof place, {0}};
+    memcpy(listing->cursor.place, &place, sizeof place);
+}
+
+/* --- a page of an index --- */
+
+/* A bound may be any value of the field's kind, also one that the field is too small for. NULL = the text is no such value. */
+static uint8_t *bound_write_value(uint8_t *to, uint32_t kind, const char *text)
+{
+    bool is_negative = text[0] == '-';
+    uint64_t number;
+    if (kind == 0) return strlen(text) <= LOCKSTEP_KEY_BYTES_MAX ? index_entry_write_key(to, word_of(text)) : NULL;
+    if (kind == LOCKSTEP_TEXT)
+        return strlen(text) < INDEX_TEXT_BYTES_MAX ? index_entry_write_text(to, word_of(text)) : NULL;
+    if (!text_parse_u64(text + is_negative, &number) || (is_negative && number > UINT64_C(1) << 63)) return NULL;
+    return index_entry_write_number(to, is_negative ? -number : number, is_negative && number != 0);
+}
+
+/* The entries of a list have the prefix `equal`, and lie in from <= entry < to. Each begins with the phase if the index has one. */
+struct bounds {
+    uint8_t bytes[TO + 1][INDEX_ENTRY_BYTES_MAX];
+    size_t counts[TO + 1];
+};
+
+static bool listing_write_bounds(const struct listing *listing, uint8_t phase, struct bounds *ret)
+{
+    static const char *const forms[] = {[0] = "a key",
+                                        [LOCKSTEP_UNSIGNED] = "a whole number",
+                                        [LOCKSTEP_SIGNED] = "a whole number",
+                                        [LOCKSTEP_TEXT] = "a text of up to 511 bytes"};
+    const struct index *index = listing->index;
+    for (enum argument i = EQUAL; i <= TO; i++) {
+        bool is_given = i == EQUAL ? listing->has_equal : listing->arguments[i][0] != 0;
+        uint8_t *end = ret->bytes[i] + index->has_phase;
+        ret->bytes[i][0] = phase;
+        if (is_given && (end = bound_write_value(end, index->field.kind, listing->arguments[i])) == NULL)
+            return why_say(listing->e->why, "in a list by %s, `%s` takes %s", index->by, argument_names[i],
+                           forms[index->field.kind]);
+        ret->counts[i] = is_given || i == EQUAL ? (size_t)(end - ret->bytes[i]) : 0;
+    }
+    if (listing->has_equal &&
+        index->field.kind == 0) { /* longer keys have the same prefix, so end the range before them */
+        *(uint8_t *)mempcpy(ret->bytes[TO], ret->bytes[EQUAL], ret->counts[EQUAL]) = 0;
+        ret->counts[TO] = ret->counts[EQUAL] + 1;
+    }
+    return true;
+}
+
+static const struct cell *listing_find_cell(const struct listing *listing, const struct pair *entry)
+{
+    const struct index *index = listing->index;
+    const uint8_t *at = entry->bytes + index->has_phase;
+    if (index->field.kind != 0) at += index_entry_value_bytes(at, index->field.kind == LOCKSTEP_TEXT);
+    char text[LOCKSTEP_KEY_BYTES_MAX];
+    struct word key = index_entry_read_key(at, entry->bytes + entry->key_bytes, text);
+    const struct cell *cell = cells_find(listing->e->cells, listing->type, key.text, key.bytes).cell;
+    lk_assert(cell != NULL);
+    return cell;
+}
+
+/* Visit the entries after range->key. Returns false if the page is full, and a further entry waits. */
+static bool listing_walk_range(struct listing *listing, struct lockstep_range *range, bool *has_space)
+{
+    for (const struct pair *entry; (entry = tree_next(listing->index->tree, range)) != NULL;) {
+        if (!*has_space) return false;
+        *has_space = listing_visit(listing, listing_find_cell(listing, entry));
+        range->key = pair_key(entry);
+    }
+    return true;
+}
+
+static bool listing_walk_index(struct listing *listing)
+{
+    const struct index *index = listing->index;
+    struct cursor *cursor = &listing->cursor;
+    struct bounds bounds;
+    uint8_t last[INDEX_ENTRY_BYTES_MAX] = {
+        (uint8_t)type_phase(&listing->e->types[listing->type], listing->arguments[PHASE])};
+    if (!listing_write_bounds(listing, last[0], &bounds)) return false;
+    memcpy(last + index->has_phase, cursor->place, cursor->bytes);
+    struct lockstep_range range = {.from = {bounds.bytes[FROM], bounds.counts[FROM]},
+                                   .to = {bounds.bytes[TO], bounds.counts[TO]},
+                                   .reverse = listing->is_reverse,
+                                   .key = {last, cursor->kind != CURSOR_NONE ? index->has_phase + cursor->bytes : 0}};
+    /* The prefix of keys narrows the range if the key comes next in the entries. Otherwise it only filters. */
+    struct word prefix = (index->field.kind == 0) != listing->has_equal ? listing->prefix : word_of("");
+    bool has_space = true, has_ended = true;
+    for (unsigned i = 0, count = index_entry_count_ranges(prefix); i < count && has_ended; i++) {
+        uint8_t *begin = bounds.bytes[EQUAL];
+        uint8_t *end =
+            index_entry_write_prefix(begin + bounds.counts[EQUAL], prefix, range.reverse ? count - 1 - i : i);
+        range.prefix = (struct lockstep_bytes){begin, (size_t)(end - begin)};
+        has_ended = listing_walk_range(listing, &range, &has_space);
+    }
+    *cursor = (struct cursor){CURSOR_NONE, 0, {0}};
+    if (has_ended) return true;
+    cursor->kind = CURSOR_OF_INDEX;
+    cursor->bytes = range.key.count - index->has_phase;
+    memcpy(cursor->place, (const uint8_t *)range.key.at + index->has_phase, cursor->bytes);
+    return true;
+}
+
+int32_t listing_reply(struct entities *e, struct scan *scan)
+{
+    struct address start;
+    if (address_read_prefix(e, scan_word(scan), &start) != 0) return LOCKSTEP_MALFORMED;
+    if (address_type(&start).bytes > 0 && address_check_type(e, &start) != 0) return LOCKSTEP_MALFORMED;
+    if (address_key(&start).bytes > LOCKSTEP_KEY_BYTES_MAX)
+        return REFUSE(e, LOCKSTEP_MALFORMED, "the prefix is longer than any key");
+    struct listing listing = {.e = e, .type = start.type, .prefix = address_key(&start)};
+    if (!listing_read_arguments(&listing, scan) || !listing_check_phase(&listing) || !listing_choose_index(&listing) ||
+        !cursor_read(&listing))
+        return LOCKSTEP_MALFORMED;
+    if (listing.index == NULL)
+        listing_scan(&listing);
+    else if (!listing_walk_index(&listing))
+        return LOCKSTEP_MALFORMED;
+    e->reply_end = format_word(cursor_format(format_word(e->reply_end, "{\"next\":\""), &listing), "\"}");
+    return 0;
+}
