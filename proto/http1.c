@@ -92,7 +92,7 @@ static bool take_line(struct text *head, struct text *ret)
 struct head {
     int minor; /* x in HTTP/1.x */
     unsigned hosts, lengths;
-    bool close, keep_alive, encoded, expects, expects_other, has_origin;
+    bool close, keep_alive, encoded, expects, expects_other, has_origin, refuses_to_wait;
     size_t length;
     struct text host, key, timeout;
 };
@@ -178,6 +178,8 @@ static int http1_parse_header(struct text line, struct head *head)
         head->has_origin = true;
     else if (http1_word_equals(name, "grpc-timeout"))
         head->timeout = value;
+    else if (http1_word_equals(name, "lockstep-wait"))
+        head->refuses_to_wait = http1_word_equals(value, "no");
     return 0;
 }
 
@@ -217,6 +219,7 @@ int http1_parse(const uint8_t *bytes, size_t n, struct http1_request *ret, size_
     request.idempotency_key = (struct grpc_text){head.key.at, head.key.bytes};
     request.grpc_timeout = (struct grpc_text){head.timeout.at, head.timeout.bytes};
     request.has_origin = head.has_origin;
+    request.refuses_to_wait = head.refuses_to_wait;
     request.takes_chunks = head.minor > 0;
     request.keep_alive = !head.close && (head.minor > 0 || head.keep_alive);
     *ret = request;
@@ -252,6 +255,7 @@ const char *http1_reason(int status)
 {
     switch (status) {
     case 200: return "OK";
+    case 202: return "Accepted";
     case 400: return "Bad Request";
     case 401: return "Unauthorized";
     case 403: return "Forbidden";

@@ -43,6 +43,7 @@ struct http1_request {
     size_t body_bytes;
     struct grpc_text idempotency_key, grpc_timeout; /* the values of these headers; `at` is NULL without the header */
     bool has_origin;                                /* a web page has caused the request */
+    bool refuses_to_wait;                           /* the header Lockstep-Wait is "no" */
     bool takes_chunks;                              /* false: HTTP/1.0 */
     bool keep_alive;
 };

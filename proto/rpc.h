@@ -37,7 +37,8 @@ enum { PERMISSIONS_ALL = 2 * PERMISSION_BACKUP - 1 };
     X(RPC_PROPOSE, method_propose, "/lockstep.v1.Lockstep/Propose", PERMISSION_WRITE, RPC_FORWARDED)                   \
     X(RPC_PROPOSE_STREAM, method_propose_stream, "/lockstep.v1.Lockstep/ProposeStream", PERMISSION_WRITE,              \
       RPC_STREAMING | RPC_FORWARDED)                                                                                   \
-    X(RPC_QUERY, method_query, "/lockstep.v1.Lockstep/Query", PERMISSION_READ, RPC_FORWARDED | RPC_IDEMPOTENT)         \
+    X(RPC_QUERY, method_query, "/lockstep.v1.Lockstep/Query", PERMISSION_READ | PERMISSION_WRITE,                      \
+      RPC_FORWARDED | RPC_IDEMPOTENT)                                                                                  \
     X(RPC_WATCH, method_watch, "/lockstep.v1.Lockstep/Watch", PERMISSION_READ | PERMISSION_TAIL, RPC_STREAMING)        \
     X(RPC_LOCATE, method_locate, "/lockstep.v1.Lockstep/Locate", PERMISSION_READ | PERMISSION_WRITE | PERMISSION_TAIL, \
       RPC_IDEMPOTENT)                                                                                                  \

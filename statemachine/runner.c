@@ -600,6 +600,7 @@ static void run_query(struct runner *runner, const struct query_record *record, 
     if (rc != 0 || !query->answered || query->failed) return;
     ret->error = 0;
     ret->code = query->code;
+    ret->position = runner->base.index != 0 ? runner->base.next_position - 1 : 0;
     ret->body = place + sizeof(struct answer_record);
     ret->body_bytes = query->reply_bytes;
 }

@@ -172,21 +172,45 @@ int admission_check_operator(struct call *call)
     return admission_deny_request(call, access_permission_name(PERMISSION_OPERATE), "");
 }
 
-int admission_check_request(struct call *call, uint64_t entity, const uint8_t *text, size_t bytes)
+static int admission_check_entity(struct call *call, uint64_t entity)
 {
-    enum permission permission = call->permission;
     if (entity == ENTITY_CALL) return LOCKSTEP_EINVAL; /* or a client could forge a cursor */
-    if (entity == LOCKSTEP_ENTITY_OPERATOR && admission_check_operator(call) != 0) return LOCKSTEP_EDENIED;
-    if ((call->unlimited_permissions & permission) != 0) return 0;
-    return admission_check_scope(call, permission,
-                                 permission == PERMISSION_WRITE ? entities_command_scope(text, bytes)
-                                                                : entities_query_scope(text, bytes));
+    return entity == LOCKSTEP_ENTITY_OPERATOR ? admission_check_operator(call) : 0;
+}
+
+int admission_check_reply(struct call *call, const uint8_t *text, size_t bytes)
+{
+    const struct connection *connection = call->connection;
+    const struct api *api = connection->api;
+    const struct entities_scope scope = entities_query_scope(text, bytes);
+    const enum node_machine_kind kind = node_machine_kind_of(api->node);
+    if ((call->unlimited_permissions & PERMISSION_READ) != 0) return 0;
+    if (kind == NODE_MACHINE_NOT_STARTED) return LOCKSTEP_EUNAVAILABLE;
+    bool may_write =
+        (call->unlimited_permissions & PERMISSION_WRITE) != 0 ||
+        (connection->tls != NULL && scope.reach == REACH_TYPE &&
+         access_row_has(access_row_of(api->options.access, tls_other(connection->tls)), "write", scope.name));
+    return may_write && kind == NODE_MACHINE_ENTITIES ? 0 : admission_check_scope(call, PERMISSION_READ, scope);
+}
+
+int admission_check_query(struct call *call, const struct query_request *request)
+{
+    int rc = admission_check_entity(call, request->entity);
+    if (rc != 0) return rc;
+    if (reply_is_asked_by(request->query, request->query_bytes))
+        return admission_check_reply(call, request->query, request->query_bytes);
+    call->permission = PERMISSION_READ; /* for F5 */
+    if ((call->unlimited_permissions & PERMISSION_READ) != 0) return 0;
+    return admission_check_scope(call, PERMISSION_READ, entities_query_scope(request->query, request->query_bytes));
 }
 
 int admission_check_command(struct call *call, const struct propose_request *request)
 {
     if (session_is_key(request->session)) return LOCKSTEP_EINVAL; /* or a client could get another client's reply */
-    return admission_check_request(call, request->entity, request->command, request->command_bytes);
+    int rc = admission_check_entity(call, request->entity);
+    if (rc != 0 || (call->unlimited_permissions & PERMISSION_WRITE) != 0) return rc;
+    return admission_check_scope(call, PERMISSION_WRITE,
+                                 entities_command_scope(request->command, request->command_bytes));
 }
 
 int admission_check_method(struct call *call)

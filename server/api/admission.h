@@ -14,6 +14,7 @@ struct connection;
 struct api;
 struct history_cursor;
 struct propose_request;
+struct query_request;
 
 struct admission {
     uint32_t handshakes;     /* running */
@@ -52,11 +53,13 @@ unsigned admission_permissions(const struct connection *connection);
 struct admission_denial admission_deny(struct connection *connection, const char *path, enum permission permission);
 /* The connection's permissions that have no limit. */
 unsigned admission_unlimited_permissions(const struct connection *connection);
-/* F3, F10: check a command or a query, depending on the call's RPC, or the request of a Watch. Returns 0; EDENIED, which
+/* F3, F10: check a query, a command, or the request of a Watch. Returns 0; EDENIED, which
  * is recorded, and which call_fail() explains; or EUNAVAILABLE: the kind of the machine is not known yet. */
-int admission_check_request(struct call *call, uint64_t entity, const uint8_t *text, size_t bytes);
+int admission_check_query(struct call *call, const struct query_request *request);
 int admission_check_command(struct call *call, const struct propose_request *request);
 int admission_check_watch(struct call *call, const struct history_cursor *cursor);
+/* The same for the query of a deferred reply, which `write` allows as well as `read`. */
+int admission_check_reply(struct call *call, const uint8_t *text, size_t bytes);
 /* The same for a call of the machine's service. */
 int admission_check_method(struct call *call);
 /* The same for the permission `operate`, which some requests need besides `read` or `write`. */

@@ -762,7 +762,7 @@ static void on_tick(uv_timer_t *timer)
     struct api *api = timer->data;
     uint64_t now_ns = api_now_ns(api);
     service_tick(api, now_ns);
-    invocations_retry(api);
+    calls_retry(api);
     api->watchers.tick_ns = now_ns;
     api->changed |= !LIST_EMPTY(&api->watches); /* a leader may become writable without a change of role */
     pool_release(&api->pool, RELEASE_BYTES_PER_TICK);
@@ -820,6 +820,7 @@ static void on_queried(void *api, uint64_t tag, const struct reply *answer)
     if (call != NULL && kind == WORK_OUTCOME) outcome_answered(call, answer);
     if (call != NULL && kind == WORK_QUERY) query_answered(call, answer);
     if (call != NULL && kind == WORK_STEP) invocation_stepped(call, answer);
+    if (call != NULL && kind == WORK_REPLY) waiter_answered(call, answer);
 }
 
 static void on_query_chunk(void *api, uint64_t tag, const struct reply *answer)
@@ -949,6 +950,8 @@ int api_open(const struct api_options *options, struct api **ret, char *why, siz
     TAILQ_INIT(&api->waiting);
     TAILQ_INIT(&api->invocations.ready);
     TAILQ_INIT(&api->invocations.delayed);
+    TAILQ_INIT(&api->waiters.ready);
+    TAILQ_INIT(&api->waiters.delayed);
     buffer_open(&api->invocations.query, API_POOL_BYTES_MAX);
     buffer_open(&api->invocations.status, API_POOL_BYTES_MAX);
     audit_open(api);
@@ -1005,14 +1008,16 @@ void api_flush(struct api *api)
     if (api->changed) {
         api->changed = false;
         health_tell(api);
-        invocations_retry(api);
+        calls_retry(api);
     }
     invocations_serve(api);
+    bool waiters_wait = waiters_serve(api);
     connections_serve(api);
     bool offered = ports_catch_up(api);
     api->begun_ns = 0; /* the next read starts the time for reading */
     unidentified_assign_slots(api);
-    if (quotas_are_due(&api->quotas) || watchers_wait || offered || !TAILQ_EMPTY(&api->invocations.ready))
+    if (quotas_are_due(&api->quotas) || watchers_wait || waiters_wait || offered ||
+        !TAILQ_EMPTY(&api->invocations.ready))
         uv_idle_start(&api->busy, on_busy);
     else
         uv_idle_stop(&api->busy);
@@ -1042,7 +1047,7 @@ uint32_t api_connection_count(const struct api *api)
 
 bool api_drained(const struct api *api)
 {
-    if (api->works_waiting > 0 || quotas_are_due(&api->quotas)) return false;
+    if (api->works_waiting > 0 || api->waiters.count > 0 || quotas_are_due(&api->quotas)) return false;
     for (const struct connection *c = LIST_FIRST(&api->connections); c != NULL; c = LIST_NEXT(c, link))
         if (has_output(c)) return false;
     return true;

@@ -267,13 +267,20 @@ bool exchange_is_full(const struct connection *connection)
     return connection->exchange->responses.bytes > 0;
 }
 
+static int exchange_status_of_code(const struct api *api, int32_t code)
+{
+    if (code == 0) return 200;
+    if (node_machine_kind_of(api->node) == NODE_MACHINE_PLAIN) return 409;
+    return code == LOCKSTEP_PENDING ? 202 : code == LOCKSTEP_NO_REPLY ? 504 : 409;
+}
+
 void exchange_reply(struct call *call, const struct reply *reply)
 {
     struct exchange *exchange = call->connection->exchange;
     snprintf(exchange->headers, sizeof exchange->headers,
              "lockstep-code: %" PRId32 "\r\nlockstep-index: %" PRIu64 "\r\n", reply->code, reply->index);
-    if (exchange_write(exchange, reply->code == 0 ? 200 : 409, "application/octet-stream", reply->body,
-                       reply->body_bytes))
+    if (exchange_write(exchange, exchange_status_of_code(call->connection->api, reply->code),
+                       "application/octet-stream", reply->body, reply->body_bytes))
         call_finish(call, GRPC_OK, "");
     else
         exchange_fail_response(exchange, LOCKSTEP_ENOMEM, "this client has used up its memory");
@@ -289,6 +296,8 @@ void exchange_advance(struct connection *connection)
         if (call != NULL && exchange->responses.bytes == 0) call->method->writable(call);
     } else if (connection->http_call == NULL) {
         exchange_conclude(exchange);
+    } else if (connection->http_call->waiter != NULL && connection->half_closed) {
+        waiter_give_up(connection->http_call, GRPC_CANCELLED, "the client has closed the connection");
     } else if (exchange_streams(exchange) && connection->half_closed) {
         exchange_fail(exchange, GRPC_CANCELLED, "the client has closed the connection", false);
     } else if (exchange->has_begun && !exchange->has_head && !exchange_write(exchange, 200, EXCHANGE_JSON, NULL, 0)) {
@@ -327,6 +336,7 @@ static struct call *exchange_call_open(struct exchange *exchange, const struct h
     } else {
         call_open(connection, NULL, &request);
     }
+    if (connection->http_call != NULL) connection->http_call->may_wait = !http->refuses_to_wait;
     connection->has_called |= connection->http_call != NULL;
     return connection->http_call;
 }

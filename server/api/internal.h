@@ -55,6 +55,9 @@ struct method;
 struct batch;
 struct exchange;
 struct invocation;
+struct waiter;
+
+TAILQ_HEAD(call_queue, call);
 
 /* api.c has the diagram. */
 enum connection_kind {
@@ -140,8 +143,9 @@ enum work_kind {
     WORK_BATCH,
     WORK_QUERY,
     WORK_OUTCOME,
-    WORK_CALL, /* a command of the machine's service */
-    WORK_STEP, /* a step of its query */
+    WORK_CALL,  /* a command of the machine's service */
+    WORK_STEP,  /* a step of its query */
+    WORK_REPLY, /* the query of a waiter */
     WORK_TRANSFER,
     WORK_REWIND,
     WORK_BACKUP,
@@ -173,7 +177,10 @@ struct call {
     struct key_id key;          /* SV11; zero: the call has no idempotency key */
     bool asked;                 /* the first message has come */
     bool unary;
-    bool may_forward;
+    bool may_forward, may_wait;
+    bool has_default_deadline;
+    struct call_queue *queue; /* of an invocation or a waiter that is ready or delayed; NULL: none */
+    TAILQ_ENTRY(call) queue_link;
     unsigned unlimited_permissions; /* of the client, so that no command needs a search in [access] */
     struct admission_denial
         *denial; /* why a request was refused with EDENIED; NULL: none was, or there was no memory */
@@ -194,7 +201,8 @@ struct call {
     /* 0, or the error that ends this call: nothing more is proposed, and the call ends when the node has answered */
     int ending;
     struct invocation *invocation; /* a call of the machine's service */
-    struct watcher *watcher;       /* Watch, or an invocation that waits for an event */
+    struct waiter *waiter;         /* Propose or Query that waits for a deferred reply */
+    struct watcher *watcher;       /* Watch; or an invocation or a waiter that sleeps until an event */
                                    /* Watch of grpc.health.v1 */
     LIST_ENTRY(call) watch_link;
     char *service; /* the name; NULL: not chosen yet */
@@ -235,8 +243,15 @@ struct watchers {
 
 /* The calls of the machine's service. */
 struct invocations {
-    TAILQ_HEAD(invocation_queue, invocation) ready, delayed; /* go on in this iteration; after the next tick */
-    struct buffer query, status;                             /* scratch memory for a step */
+    struct call_queue ready, delayed; /* go on in this iteration; after the next tick */
+    struct buffer query, status;      /* scratch memory for a step */
+};
+
+/* The calls that wait for deferred replies. */
+struct waiters {
+    struct call_queue ready, delayed; /* ask as soon as they may; after the next tick */
+    uint32_t count;
+    uint32_t asking; /* those whose query is in the node */
 };
 
 LIST_HEAD(call_list, call);
@@ -264,10 +279,11 @@ struct api {
     uint32_t call_count;
     struct work *works;
     uint32_t work_free, work_count;
-    uint32_t works_waiting;               /* works whose call is still open */
-    TAILQ_HEAD(call_queue, call) waiting; /* streams that wait for space in the node, the oldest first */
+    uint32_t works_waiting;    /* works whose call is still open */
+    struct call_queue waiting; /* streams that wait for space in the node, the oldest first */
     struct watchers watchers;
     struct invocations invocations;
+    struct waiters waiters;
     struct json_thread *json; /* NULL before the first call with JSON */
     struct call_list watches;
     uint8_t health[3];          /* the last status sent to watchers, by service */
@@ -374,6 +390,12 @@ void work_free(struct api *api, uint32_t work);
  * answer arrives in time; at least half of the time left, and never 0. A duration and not a time, because the node
  * has its own clock. */
 uint64_t call_left_ns(const struct call *call, unsigned answer_ms);
+/* Give a call without a deadline of its own the longest deadline. */
+void call_lift_default_deadline(struct call *call);
+/* Move the call to the end of this queue; NULL: into no queue. */
+void call_enqueue(struct call *call, struct call_queue *queue);
+/* SV4: let the delayed invocations and waiters try again. */
+void calls_retry(struct api *api);
 /* End the call. The pointer is invalid afterwards. */
 void call_finish(struct call *call, enum grpc_status status, const char *message);
 void call_finish_with(struct call *call, enum grpc_status status, const char *message, const struct grpc_pair *pairs,
@@ -435,8 +457,20 @@ void invocation_applied(struct call *call, const struct reply *outcome);
 void invocation_chunk_came(struct call *call, const struct reply *answer);
 void invocation_stepped(struct call *call, const struct reply *answer);
 void invocation_wake(struct call *call); /* SV7: the stream needs a step */
-void invocations_retry(struct api *api); /* SV4: the waiting calls try again */
 void invocations_serve(struct api *api); /* let the ready calls go on, within the iteration's budget */
+
+/* service_replies.c */
+/* SV16: if this answer to Propose or Query is pending, keep the call open, or end it. propose_answered() or query_answered()
+ * gets the result later. Returns false if the answer is for the client as it is. */
+bool waiter_begin(struct call *call, const struct reply *answer);
+void waiter_wake(struct call *call); /* SV7: the reply may have come */
+void waiter_answered(struct call *call, const struct reply *answer);
+bool waiters_serve(struct api *api); /* Let the ready waiters ask. Returns whether more could ask at once. */
+/* SV17: end the call of a waiter without the reply. why  a clause such as "this node is stopping" */
+void waiter_give_up(struct call *call, enum grpc_status status, const char *why);
+/* `review` and `end` of struct method. They do nothing if the call has no waiter. */
+void waiter_review(struct call *call);
+void waiter_end(struct call *call);
 
 /* service_sessions.c */
 void session_answered(struct call *call, const struct reply *outcome);
@@ -476,6 +510,9 @@ void overview_write_whole(struct api *api, struct buffer *to);
 /* service_watch.c */
 /* Give the call a watcher from this cursor on; the prefix is copied. false = there is no space. */
 bool watcher_open(struct call *call, struct history_cursor cursor);
+/* SV7: the same for an invocation or a waiter, which is woken by the first event, by any doubt about the events, or by the
+ * first timed visit after pause_ms. */
+bool watcher_sleep(struct call *call, struct history_cursor cursor, unsigned pause_ms);
 void watcher_end(struct call *call);  /* does nothing if the call has no watcher */
 bool watchers_serve(struct api *api); /* Make the visits of one iteration. Returns whether work is left. */
 

@@ -314,6 +314,8 @@ static void client_metrics(struct api *api, struct buffer *to)
           api->unidentified.count);
     gauge(to, "client_connections", "Open client connections.", api->connection_count);
     gauge(to, "client_calls", "Open gRPC calls.", api->call_count);
+    gauge(to, "client_calls_awaiting_replies", "Open calls that wait for the deferred reply of an entity.",
+          api->waiters.count);
     gauge(to, "client_memory_bytes", "Memory that clients hold.", api->pool.bytes);
     counter(to, "client_connections_total", "Client connections accepted.", c->accepted);
     counter(to, "client_connections_refused_total", "Client connections over the limit.", c->refused);

@@ -17,7 +17,7 @@ enum { QUOTA_CLIENT_BYTES = 64 };
 
 enum quota_kind {
     QUOTA_CONNECTIONS,
-    QUOTA_STREAMS, /* streaming calls, which include watchers */
+    QUOTA_STREAMS, /* streaming calls, which include watchers; and calls that wait for deferred replies */
     QUOTA_COMMANDS,
     QUOTA_COMMAND_BYTES,
     QUOTA_QUERIES,

@@ -30,7 +30,7 @@ bool has_reached_limit(const struct connection *connection)
 
 static bool is_query(enum work_kind kind)
 {
-    return kind == WORK_QUERY || kind == WORK_OUTCOME || kind == WORK_STEP;
+    return kind == WORK_QUERY || kind == WORK_OUTCOME || kind == WORK_STEP || kind == WORK_REPLY;
 }
 
 uint32_t work_take(struct api *api, enum work_kind kind, struct call *call)
@@ -130,11 +130,35 @@ static struct call_list *tick_of(struct api *api, uint64_t deadline_ns)
     return &api->calls[deadline_ns / API_TICK_NS % API_TICKS_AHEAD_MAX];
 }
 
+void call_lift_default_deadline(struct call *call)
+{
+    if (!call->has_default_deadline) return;
+    call->has_default_deadline = false;
+    LIST_REMOVE(call, tick_link);
+    call->deadline_ns += (uint64_t)(API_DEADLINE_MAX_MS - API_DEADLINE_DEFAULT_MS) * API_MS;
+    LIST_INSERT_HEAD(tick_of(call->connection->api, call->deadline_ns), call, tick_link);
+}
+
+void call_enqueue(struct call *call, struct call_queue *queue)
+{
+    if (call->queue != NULL) TAILQ_REMOVE(call->queue, call, queue_link);
+    if (queue != NULL) TAILQ_INSERT_TAIL(queue, call, queue_link);
+    call->queue = queue;
+}
+
+void calls_retry(struct api *api)
+{
+    struct call *call;
+    while ((call = TAILQ_FIRST(&api->invocations.delayed)) != NULL) call_enqueue(call, &api->invocations.ready);
+    while ((call = TAILQ_FIRST(&api->waiters.delayed)) != NULL) call_enqueue(call, &api->waiters.ready);
+}
+
 static void service_call_free(struct call *call)
 {
     struct api *api = call->connection->api;
     if (call->method->end != NULL) call->method->end(call);
     if (call->work != WORK_NONE) work_abandon(api, call->work);
+    call_enqueue(call, NULL);
     if (call->deadline_ns != UINT64_MAX) LIST_REMOVE(call, tick_link);
     api->call_count--;
     if (!call->unary) call->connection->quota->used[QUOTA_STREAMS]--;
@@ -443,7 +467,9 @@ void call_fail_key(struct call *call)
  * unknown. */
 static void call_deadline_passed(struct call *call)
 {
-    if (call->asked)
+    if (call->waiter != NULL)
+        waiter_give_up(call, GRPC_DEADLINE_EXCEEDED, "the deadline has passed");
+    else if (call->asked)
         call_finish_with(call, GRPC_DEADLINE_EXCEEDED, "the deadline passed before the outcome was known", NULL, 0);
     else
         call_finish_with(call, GRPC_DEADLINE_EXCEEDED, "the deadline passed before the request was complete",
@@ -474,12 +500,11 @@ static bool rpc_find(struct grpc_text path, enum rpc *ret)
     return false;
 }
 
-/* Whether the call's metadata contain `lockstep-forward: value`. */
-static bool says_forward(const struct grpc_request *request, const char *value)
+/* Whether the call's metadata contain `name: value`. */
+static bool request_says(const struct grpc_request *request, const char *name, const char *value)
 {
     for (size_t i = 0; i < request->pair_count; i++)
-        if (grpc_text_equals(request->pairs[i].name, "lockstep-forward") &&
-            grpc_text_equals(request->pairs[i].value, value))
+        if (grpc_text_equals(request->pairs[i].name, name) && grpc_text_equals(request->pairs[i].value, value))
             return true;
     return false;
 }
@@ -571,7 +596,10 @@ void call_open(struct connection *connection, struct grpc_call *grpc, const stru
                           .unlimited_permissions = unlimited_permissions,
                           .deadline_ns = deadline_of(api, unary, request->timeout_ns),
                           .work = WORK_NONE,
-                          .may_forward = unary ? !says_forward(request, "no") : says_forward(request, "yes"),
+                          .may_forward = unary ? !request_says(request, "lockstep-forward", "no")
+                                               : request_says(request, "lockstep-forward", "yes"),
+                          .may_wait = !request_says(request, "lockstep-wait", "no"),
+                          .has_default_deadline = unary && request->timeout_ns == 0,
                           .watch_status = -1};
     if (call->deadline_ns != UINT64_MAX) LIST_INSERT_HEAD(tick_of(api, call->deadline_ns), call, tick_link);
     api->call_count++;

@@ -40,8 +40,6 @@ struct invocation {
     struct call *call;
     enum lockstep_method_kind kind; /* 0: the machine has not started, so the method is not known yet */
     bool streams_requests, streams_responses, needs_operate, is_pipelined;
-    struct invocation_queue *queue; /* READY or DELAYED; NULL: neither */
-    TAILQ_ENTRY(invocation) link;
     uint64_t delayed_until_ns; /* SV4: when to give up; 0: the last attempt was not refused */
     STAILQ_HEAD(, invocation_message) messages;
     size_t message_count;   /* of all that have come */
@@ -71,17 +69,9 @@ static struct api *invocation_api(const struct invocation *invocation)
     return invocation->call->connection->api;
 }
 
-/* queue  NULL: none */
-static void invocation_enqueue(struct invocation *invocation, struct invocation_queue *queue)
-{
-    if (invocation->queue != NULL) TAILQ_REMOVE(invocation->queue, invocation, link);
-    if (queue != NULL) TAILQ_INSERT_TAIL(queue, invocation, link);
-    invocation->queue = queue;
-}
-
 static void invocation_make_ready(struct invocation *invocation)
 {
-    if (invocation->queue == NULL) invocation_enqueue(invocation, &invocation_api(invocation)->invocations.ready);
+    if (invocation->call->queue == NULL) call_enqueue(invocation->call, &invocation_api(invocation)->invocations.ready);
 }
 
 /* --- the end of a call --- */
@@ -162,7 +152,7 @@ static void invocation_delay(struct invocation *invocation, const struct reply *
         invocation->delayed_until_ns =
             now_ns + MIN((uint64_t)INVOCATION_WAIT_MS * API_MS, call_left_ns(invocation->call, 2 * API_TICK_MS));
     if (may_pass && !api->stopping && now_ns < invocation->delayed_until_ns)
-        invocation_enqueue(invocation, &api->invocations.delayed);
+        call_enqueue(invocation->call, &api->invocations.delayed);
     else
         invocation_fail(invocation, reply);
 }
@@ -287,7 +277,7 @@ static bool invocation_resolve(struct invocation *invocation)
 static size_t invocation_advance(struct invocation *invocation)
 {
     struct call *call = invocation->call;
-    if (invocation->queue != NULL) return 0;
+    if (call->queue != NULL) return 0;
     if (call->work != WORK_NONE) return invocation_propose_ahead(invocation);
     if (invocation->kind == 0 && !invocation_resolve(invocation)) return 0;
     if (call->key.seq != 0 && invocation->kind == LOCKSTEP_METHOD_COMMAND && invocation->streams_requests) {
@@ -318,19 +308,13 @@ static size_t invocation_advance(struct invocation *invocation)
     return bytes;
 }
 
-void invocations_retry(struct api *api)
-{
-    for (struct invocation *invocation; (invocation = TAILQ_FIRST(&api->invocations.delayed)) != NULL;)
-        invocation_enqueue(invocation, &api->invocations.ready);
-}
-
 void invocations_serve(struct api *api)
 {
-    struct invocation *invocation;
+    struct call *call;
     for (size_t bytes = 0;
-         bytes < INVOCATIONS_ITERATION_BYTES && (invocation = TAILQ_FIRST(&api->invocations.ready)) != NULL;) {
-        invocation_enqueue(invocation, NULL);
-        bytes += INVOCATION_BYTES_MIN + invocation_advance(invocation);
+         bytes < INVOCATIONS_ITERATION_BYTES && (call = TAILQ_FIRST(&api->invocations.ready)) != NULL;) {
+        call_enqueue(call, NULL);
+        bytes += INVOCATION_BYTES_MIN + invocation_advance(call->invocation);
     }
 }
 
@@ -434,7 +418,7 @@ static bool invocation_await_step(struct invocation *invocation, const struct st
     invocation->origin = last->origin;
     invocation->is_step_due = last->next == STEP_NEXT_AT_ONCE;
     const struct history_cursor events = {.prefix = {last->text.at, last->text.count}, .position = last->position + 1};
-    return last->next != STEP_NEXT_AFTER_EVENT || watcher_open(invocation->call, events); /* SV7 */
+    return last->next != STEP_NEXT_AFTER_EVENT || watcher_sleep(invocation->call, events, 0); /* SV7 */
 }
 
 void invocation_stepped(struct call *call, const struct reply *answer)
@@ -547,7 +531,6 @@ static void invocation_end(struct call *call)
     struct invocation *invocation = call->invocation;
     if (invocation == NULL) return;
     watcher_end(call);
-    invocation_enqueue(invocation, NULL);
     while (!STAILQ_EMPTY(&invocation->messages)) invocation_drop_message(invocation);
     grpc_outbox_close(&invocation->responses);
     pool_give(&call->connection->budget, invocation->cursor);

@@ -45,6 +45,7 @@ void propose_answered(struct call *call, const struct reply *outcome)
         call_fail_reply(call, outcome, "the command");
         return;
     }
+    if (waiter_begin(call, outcome)) return;
     if (call->grpc == NULL) {
         exchange_reply(call, outcome);
         return;
@@ -78,7 +79,7 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
         call_fail(call, LOCKSTEP_EINVAL, "the request");
         return;
     }
-    int rc = admission_check_request(call, request.entity, request.query, request.query_bytes);
+    int rc = admission_check_query(call, &request);
     if (rc != 0) {
         call_fail(call, rc, "the query");
         return;
@@ -125,6 +126,7 @@ void query_answered(struct call *call, const struct reply *answer)
         call_fail_reply(call, answer, "the query");
         return;
     }
+    if (waiter_begin(call, answer)) return;
     if (call->grpc == NULL) {
         exchange_reply(call, answer);
         return;
@@ -136,5 +138,5 @@ void query_answered(struct call *call, const struct reply *answer)
     call_finish(call, GRPC_OK, "");
 }
 
-const struct method method_propose = {.message = propose_message};
-const struct method method_query = {.message = query_message};
+const struct method method_propose = {.message = propose_message, .end = waiter_end, .review = waiter_review};
+const struct method method_query = {.message = query_message, .end = waiter_end, .review = waiter_review};

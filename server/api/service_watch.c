@@ -32,6 +32,7 @@ struct watcher {
     uint64_t cluster_id;
     uint64_t told_ns;       /* when the last response was queued, or the call began */
     uint64_t due_ns, epoch; /* the next timed visit is at this time, or when watchers.epoch differs */
+    uint64_t wake_ns;       /* of watcher_sleep(): earlier timed visits do not wake the call */
     bool greeted;           /* a response was queued */
     bool blocked;           /* the connection has no space */
     uint8_t prefix[];
@@ -217,13 +218,19 @@ static struct watcher *watchers_first_due(const struct watchers *all)
     return NULL;
 }
 
-/* SV7: a stream of the machine's service gets a step for an event, for a gap in the history, and at a timed visit. */
-static void watcher_visit_for_step(struct watcher *watcher, const struct node_watch_view *view, bool is_timed,
-                                   int64_t *budget)
+/* SV7: a sleeping call is woken by an event and by a gap in the history. A timed visit wakes it after its pause, or if the
+ * node may have missed events. */
+static void watcher_visit_sleeper(struct api *api, struct watcher *watcher, const struct node_watch_view *view,
+                                  bool is_timed, int64_t *budget)
 {
     struct history_item item;
-    if (is_timed || topics_next(view->topics, &watcher->subscriber, view->last, budget, &item) != 0)
-        invocation_wake(watcher->call);
+    bool is_due =
+        is_timed ? api_now_ns(api) >= watcher->wake_ns || !view->is_current || watcher->epoch != api->watchers.epoch
+                 : topics_next(view->topics, &watcher->subscriber, view->last, budget, &item) != 0;
+    if (is_due)
+        (watcher->call->waiter != NULL ? waiter_wake : invocation_wake)(watcher->call);
+    else if (is_timed)
+        watcher_schedule(api, watcher);
     else
         topics_wait(view->topics, &watcher->subscriber, view->last);
 }
@@ -232,8 +239,8 @@ static void watcher_serve(struct api *api, struct watcher *watcher, const struct
                           int64_t *budget)
 {
     *budget -= WATCH_VISIT_BYTES_MIN;
-    if (watcher->call->invocation != NULL) {
-        watcher_visit_for_step(watcher, view, is_timed, budget);
+    if (watcher->call->invocation != NULL || watcher->call->waiter != NULL) {
+        watcher_visit_sleeper(api, watcher, view, is_timed, budget);
         return;
     }
     if (is_timed) watcher_schedule(api, watcher);
@@ -288,6 +295,13 @@ bool watcher_open(struct call *call, struct history_cursor cursor)
     TAILQ_INSERT_TAIL(&api->watchers.queues[cursor.commands], watcher, link);
     watcher_schedule(api, watcher);
     api->watchers.count++;
+    return true;
+}
+
+bool watcher_sleep(struct call *call, struct history_cursor cursor, unsigned pause_ms)
+{
+    if (!watcher_open(call, cursor)) return false;
+    call->watcher->wake_ns = call->watcher->told_ns + (uint64_t)pause_ms * API_MS;
     return true;
 }
 

@@ -253,7 +253,7 @@ START_TEST(each_rpc_needs_exactly_its_permission_before_any_message) /* F3 */
                                         [RPC_OPEN_SESSION] = "write",
                                         [RPC_KEEP_ALIVE] = "write",
                                         [RPC_CLOSE_SESSION] = "write",
-                                        [RPC_QUERY] = "read",
+                                        [RPC_QUERY] = "read or write",
                                         [RPC_WATCH] = "read or tail",
                                         [RPC_OUTCOME] = "read",
                                         [RPC_LOCATE] = "read or write or tail",
@@ -455,6 +455,18 @@ START_TEST(a_limited_permission_needs_a_machine_of_entities) /* F10 */
     ck_assert_ptr_nonnull(strstr(call->message, "no entity types"));
     rig.node.status.runner.started = false;
     ck_assert_int_eq(call_with_text(client, 1, RPC_QUERY, "order/1", "")->status, GRPC_UNAVAILABLE);
+}
+END_TEST
+
+START_TEST(write_allows_the_query_of_a_deferred_reply_and_no_other) /* SV16 */
+{
+    struct client *client = client_open(&rig, 0);
+    limit_ann();
+    ann.permissions = PERMISSION_WRITE;
+    ck_assert_uint_eq(call_with_text(client, 0, RPC_QUERY, ".reply user/1 7", "")->messages, 1);
+    expect_lack(call_with_text(client, 1, RPC_QUERY, "user/1", ""), "read:user");
+    rig.node.status.runner.has_entities = false;
+    expect_lack(call_with_text(client, 2, RPC_QUERY, ".reply user/1 7", ""), "read");
 }
 END_TEST
 
@@ -744,6 +756,7 @@ static void add(TCase *tests)
                         sizeof limited_requests / sizeof *limited_requests);
     tcase_add_test(tests, every_request_reaches_the_node_with_the_name_of_its_client);
     tcase_add_test(tests, a_limited_permission_needs_a_machine_of_entities);
+    tcase_add_test(tests, write_allows_the_query_of_a_deferred_reply_and_no_other);
     tcase_add_test(tests, watching_commands_and_watching_events_are_two_permissions);
     tcase_add_test(tests, a_narrowed_permission_reaches_open_watches_and_streams);
     tcase_add_loop_test(tests, a_permission_for_methods_allows_only_those, 0,
