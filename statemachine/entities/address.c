@@ -13,53 +13,48 @@ const char *key_flaw(struct word key)
 {
     if (key.bytes == 0) return "the key is empty";
     if (key.bytes > LOCKSTEP_KEY_BYTES_MAX) return "the key has more than 200 bytes";
-    for (const uint8_t *at = (const uint8_t *)key.text, *end = at + key.bytes; at < end;) {
-        size_t count = *at < 0x80 ? *at != 0 : text_utf8_bytes(at, (size_t)(end - at));
-        if (count == 0) return *at == 0 ? "the key has the character U+0000" : "the key is not UTF-8";
-        at += count;
+    for (const uint8_t *at = (const uint8_t *)key.text, *end = at + key.bytes; at < end; at++) {
+        if (*at > 0 && *at < 0x80) continue;
+        if (*at == 0) return "the key has the character U+0000";
+        size_t count = text_utf8_bytes(at, (size_t)(end - at));
+        if (count == 0) return "the key is not UTF-8";
+        at += count - 1;
     }
     return NULL;
 }
 
 void address_split(struct word text, struct word *ret_type, struct word *ret_key)
 {
-    size_t slash = 0;
-    while (slash < text.bytes && text.text[slash] != '/') slash++;
-    size_t key_at = slash < text.bytes ? slash + 1 : slash;
-    *ret_type = (struct word){text.text, slash};
-    *ret_key = (struct word){text.text + key_at, text.bytes - key_at};
-}
-
-static void address_end(struct address *address, char *end)
-{
-    struct word type, key;
-    address_split(word_between(address->text, end), &type, &key);
-    *end = 0;
-    address->bytes = (uint8_t)(end - address->text);
-    address->key_at = (uint8_t)(key.text - address->text);
+    const char *slash = memchr(text.text, '/', text.bytes), *end = text.text + text.bytes;
+    *ret_type = word_between(text.text, slash != NULL ? slash : end);
+    *ret_key = word_between(slash != NULL ? slash + 1 : end, end);
 }
 
 void address_set(struct address *address, struct word plain)
 {
-    address_end(address,
-                mempcpy(address->text, plain.text, plain.bytes < ADDRESS_BYTES ? plain.bytes : ADDRESS_BYTES - 1));
+    struct word type, key;
+    if (plain.bytes >= ADDRESS_BYTES) plain.bytes = ADDRESS_BYTES - 1;
+    address_split(plain, &type, &key);
+    address->bytes = (uint8_t)plain.bytes;
+    address->key_at = (uint8_t)(key.text - plain.text);
+    *(char *)mempcpy(address->text, plain.text, plain.bytes) = 0;
 }
 
 bool address_decode(struct address *address, struct word text)
 {
-    const char *at = text.text, *end = at + text.bytes;
-    char *to = address->text;
+    char plain[ADDRESS_BYTES], *to = plain;
     bool is_sound = true;
-    for (; at < end && to < address->text + ADDRESS_BYTES - 1; to++) {
-        *to = *at++;
-        if (*to != '%') continue;
-        uint8_t byte;
-        bool is_escape = end - at >= 2 && text_parse_hex(at, 2, &byte);
-        if (is_escape) *to = (char)byte;
-        at += is_escape ? 2 : 0;
-        is_sound &= is_escape;
+    if (memchr(text.text, '%', text.bytes) != NULL) {
+        for (const char *at = text.text, *end = at + text.bytes; at < end && to < plain + sizeof plain; at++) {
+            uint8_t byte;
+            bool is_escape = *at == '%' && end - at > 2 && text_parse_hex(at + 1, 2, &byte);
+            is_sound &= is_escape || *at != '%';
+            *to++ = is_escape ? (char)byte : *at;
+            if (is_escape) at += 2;
+        }
+        text = word_between(plain, to);
     }
-    address_end(address, to);
+    address_set(address, text);
     return is_sound;
 }
 
