@@ -108,6 +108,7 @@ if grpc_python_plugin.found()
       'service_guide': ['test_guide.py', ['Service'], 300],
       'entities_shop': ['test_shop.py', [], 400],
       'service_stubs': ['test_stubs.py', [], 300],
+      'node_package': ['test_node_package.py', [], 300],
       'examples': ['test_examples.py', [], 300],
       'tls_clients': ['test_tls_clients.py', ['Refusals', 'Renewal', 'Commands'], 400],
       'sessions': ['test_sessions.py', [], 400],

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Installs the programs in JavaScript with their dependencies: the client of examples/node, the browser's driver, a client of etcd."""
+import contextlib
 import fcntl
 import filecmp
 import os
@@ -11,6 +12,25 @@ from harness import process, settings
 
 def example():
     return installed("examples/node", "proto")
+
+
+def package():
+    return installed("clients/node")
+
+
+def modules():
+    """A folder node_modules with the package. Programs below its parent find it by themselves."""
+    link = package().parent.parent / "node_modules" / "lockstep-client"
+    link.parent.mkdir(exist_ok=True)
+    with contextlib.suppress(FileExistsError):
+        link.symlink_to("../clients/node")
+    return link.parent
+
+
+def driver():
+    """The command that starts the package's driver for test_clients.py."""
+    installed("clients/node", "tests/system/clients")
+    return ["node", modules().parent / "tests/system/clients/driver.mjs"]
 
 
 def browser():
@@ -52,5 +72,6 @@ def install(tree):
 
 if __name__ == "__main__":  # before the tests, so that none of them waits for the network
     example()
+    package()
     browser()
     etcd_client()

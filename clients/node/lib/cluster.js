@@ -1,0 +1,196 @@
+// SPDX-License-Identifier: Apache-2.0
+// The connections to the nodes, the search for the leader, and the decision whether a request is sent again.
+// A request is sent only on a channel that is ready, so a failed connection never leaves an outcome unknown (K1). After that, only
+// the trailer `lockstep-outcome: not-appended` proves that an attempt is in no log.
+'use strict';
+
+const grpc = require('@grpc/grpc-js');
+const { Denied, HandshakeFailed, Invalid, ReplyGone, Skipped } = require('./errors');
+const { Identity } = require('./identity');
+const { Request } = require('./request');
+const { rpc } = require('./wire');
+
+const { status } = grpc;
+const CHANNEL = { 'grpc.enable_retries': 0, 'grpc.use_local_subchannel_pool': 1,
+  'grpc.initial_reconnect_backoff_ms': 100, 'grpc.max_reconnect_backoff_ms': 1000 };
+const DIAL_MS = 1000;
+const ATTEMPT_MS = 2000, ATTEMPT_MS_MAX = 16000; // a node that is silent for so long may hang; the time doubles
+const CLOSED = 'the client is closed';
+
+/** A connection carries 1,024 calls. Calls that stay open have connections of their own, so that they never hold up a command.
+ * @typedef {'calls' | 'replies' | 'watches'} Lane */
+
+class SessionEnded extends Error {}
+
+/** @type {(error: grpc.ServiceError, name: string) => string | undefined} */
+const trailer = (error, name) => error.metadata?.get(`lockstep-${name}`)[0]?.toString();
+
+/** The kind of error for a status that a repetition would get, too.
+ * @param {grpc.ServiceError} error */
+function finalKind(error) {
+  if (error.code === status.PERMISSION_DENIED) return Denied;
+  if (error.code === status.UNAUTHENTICATED) return HandshakeFailed; // we have sent plain text
+  const isFinal = [status.INVALID_ARGUMENT, status.UNIMPLEMENTED, status.OUT_OF_RANGE, status.NOT_FOUND].includes(error.code);
+  return isFinal || trailer(error, 'cause') === 'machine' ? Invalid : null;
+}
+
+class Cluster {
+  isClosed = false;
+  /** @type {Set<Request>} */
+  #requests = new Set();
+  /** @type {Map<string, grpc.Client>} */
+  #channels = new Map();
+  /** The channels with the previous certificate, which may still carry calls.
+   * @type {grpc.Client[]} */
+  #retired = [];
+  #named = ''; // the leader that a node has named last
+  #forwards = false; // the leader cannot be reached, so another node must forward the requests
+  #identity;
+
+  /** @param {string[]} endpoints @param {import('./api').ClientOptions} options */
+  constructor(endpoints, options) {
+    this.#identity = new Identity(options);
+    this.endpoints = endpoints;
+    this.current = endpoints[0]; // the leader, as far as this client knows
+    this.timeoutMs = options.timeoutMs ?? 10000;
+  }
+
+  /** @param {import('./api').CallOptions} options */
+  begin({ timeoutMs = this.timeoutMs, signal }) {
+    if (this.isClosed) throw new Invalid(CLOSED);
+    const request = new Request(timeoutMs, signal);
+    this.#requests.add(request);
+    return request;
+  }
+
+  /** @param {Request} request */
+  finish(request) {
+    this.#requests.delete(request);
+    request.end();
+  }
+
+  /** @type {<T>(options: import('./api').CallOptions, action: (request: Request) => Promise<T>) => Promise<T>} */
+  async within(options, action) {
+    const request = this.begin(options);
+    return action(request).finally(() => this.finish(request));
+  }
+
+  /** End all requests, and refuse new requests. */
+  interrupt() {
+    this.isClosed = true;
+    for (const request of this.#requests) request.end(CLOSED);
+  }
+
+  disconnect() {
+    for (const channel of [...this.#channels.values(), ...this.#retired]) channel.close();
+  }
+
+  /** @param {string} endpoint */
+  after(endpoint) {
+    return this.endpoints[(this.endpoints.indexOf(endpoint) + 1) % this.endpoints.length];
+  }
+
+  /** K3: new calls use renewed certificate files.
+   * @param {number} ageMs */
+  #renew(ageMs) {
+    if (!this.#identity.renew(ageMs)) return false;
+    for (const channel of this.#retired) channel.close();
+    this.#retired = [...this.#channels.values()];
+    this.#channels.clear();
+    return true;
+  }
+
+  /** A channel that has failed keeps dialling for the next attempt.
+   * @param {string} endpoint @param {Lane} lane @param {number} deadline */
+  async #dial(endpoint, lane, deadline) {
+    const name = `${lane} ${endpoint}`, client = this.#channels.get(name) ?? this.#identity.open(endpoint, CHANNEL);
+    this.#channels.set(name, client);
+    const { IDLE, CONNECTING, READY } = grpc.connectivityState, channel = client.getChannel();
+    for (;;) {
+      const state = channel.getConnectivityState(true);
+      if (state !== IDLE && state !== CONNECTING) return state === READY ? client : null;
+      if (await new Promise((resolve) => channel.watchConnectivityState(state, deadline, resolve))) return null;
+    }
+  }
+
+  /** Resolves to a channel that is ready, or to null. Throws HandshakeFailed if TLS keeps the request from all endpoints.
+   * @param {string} endpoint @param {Lane} lane @param {Request} request */
+  async connect(endpoint, lane, request) {
+    if (request.isOver) throw request.failure();
+    const deadline = Date.now() + DIAL_MS;
+    this.#renew(1000);
+    const channel = await request.wait(this.#dial(endpoint, lane, deadline));
+    if (channel || this.#renew(0)) {
+      request.failed.clear();
+      return channel;
+    }
+    const leftMs = deadline - Date.now();
+    request.failed.set(endpoint, leftMs > 0 ? await request.wait(this.#identity.diagnose(endpoint, leftMs)) : undefined);
+    const cause = [...request.failed].find(([, why]) => why)?.join(': TLS: ');
+    request.why = cause ?? `${endpoint}: cannot be reached`;
+    if (cause && !request.mayBeApplied && this.endpoints.every((listed) => request.failed.has(listed))) throw new HandshakeFailed(cause);
+    return null;
+  }
+
+  /** One attempt. Resolves to the response or the error; to neither if nothing was sent.
+   * @param {string} endpoint @param {Lane} lane @param {ReturnType<rpc>} call @param {grpc.Metadata} metadata @param {number} ms
+   * @param {Request} request @param {boolean} isCommand
+   * @returns {Promise<{response?: any, error?: grpc.ServiceError | null}>} */
+  async attempt(endpoint, lane, call, metadata, ms, request, isCommand = false) {
+    const channel = await this.connect(endpoint, lane, request);
+    if (!channel || request.isOver) return {};
+    const mayBeApplied = request.mayBeApplied;
+    request.mayBeApplied ||= isCommand;
+    /** @type {grpc.ClientUnaryCall | undefined} */
+    let running;
+    const [error, response] = await request.wait(new Promise((resolve) => {
+      running = channel.makeUnaryRequest(...call, metadata, { deadline: Date.now() + ms }, (...result) => resolve(result));
+    })).finally(() => request.isOver && running?.cancel());
+    if (!error) return { response };
+    request.why = `${endpoint}: ${error.details}`;
+    const isTooLarge = error.code === status.RESOURCE_EXHAUSTED && !trailer(error, 'retry-after-ms');
+    const isUnsent = trailer(error, 'outcome') === 'not-appended' || error.code === status.NOT_FOUND || error.code === status.UNIMPLEMENTED;
+    if (isUnsent) request.mayBeApplied = mayBeApplied;
+    return { error: Object.assign(error, isTooLarge && { code: status.INVALID_ARGUMENT }) };
+  }
+
+  /** Go to the named leader, or else to the next node, unless another request has left `endpoint` already.
+   * @param {string} endpoint @param {string} [leader] */
+  #leave(endpoint, leader) {
+    if (this.current !== endpoint) return;
+    if (leader && leader !== endpoint) this.current = this.#named = leader;
+    else this.current = this.after(endpoint);
+  }
+
+  /** Send a request until it is answered. A command must have a seq or an idempotency key, so that it is safe to repeat.
+   * @param {string} method @param {Record<string, unknown>} values @param {Request} request @param {Record<string, string>} headers */
+  async call(method, values, request, headers = {}) {
+    const call = rpc(method, values);
+    for (let pauseMs = 10, attemptMs = ATTEMPT_MS, lost = 0; ; pauseMs = Math.min(2 * pauseMs, 160)) {
+      const endpoint = this.current;
+      const metadata = new grpc.Metadata();
+      for (const [name, value] of Object.entries(headers)) metadata.set(name, value);
+      if (!this.#forwards) metadata.set('lockstep-forward', 'no'); // a follower names the leader instead
+      const { response, error } = await this.attempt(endpoint, 'calls', call, metadata, attemptMs, request, method === 'Propose');
+      if (response) return response;
+      const retryAfterMs = Number(error && trailer(error, 'retry-after-ms')) || 0;
+      if (error) {
+        if (trailer(error, 'outcome') === 'skipped') throw new Skipped(request.why);
+        if (error.code === status.ALREADY_EXISTS) throw new ReplyGone(request.why);
+        if (error.code === status.NOT_FOUND && values.session) throw new SessionEnded();
+        const Kind = finalKind(error);
+        if (Kind) throw request.failure(Kind);
+        const isLost = [status.UNAVAILABLE, status.ABORTED].includes(error.code) && trailer(error, 'outcome') !== 'not-appended';
+        if (method === 'Query' && isLost && ++lost === 2) request.end('two nodes were lost while they had this query: it may be what ends them');
+        if (error.code === status.DEADLINE_EXCEEDED) attemptMs = Math.min(2 * attemptMs, ATTEMPT_MS_MAX);
+      }
+      if (error?.code !== status.RESOURCE_EXHAUSTED) {
+        this.#forwards = !error && (this.#forwards || endpoint === this.#named);
+        this.#leave(endpoint, error ? trailer(error, 'leader') : undefined);
+      }
+      await request.sleep(retryAfterMs + pauseMs);
+    }
+  }
+}
+
+module.exports = { Cluster, SessionEnded, finalKind, trailer };

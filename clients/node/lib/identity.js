@@ -1,0 +1,143 @@
+// SPDX-License-Identifier: Apache-2.0
+// TLS: reads the certificate files, and finds out why a handshake fails. grpc-js hides the cause, so
+// diagnose() repeats the handshake with the module tls.
+'use strict';
+
+const { X509Certificate } = require('node:crypto');
+const fs = require('node:fs');
+const net = require('node:net');
+const tls = require('node:tls');
+const { isDeepStrictEqual } = require('node:util');
+const grpc = require('@grpc/grpc-js');
+
+const PREFACE = 'PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n';
+/** By the end of OpenSSL's name for the error.
+ * @type {Record<string, string>} */
+const CAUSES = {
+  WRONG_VERSION_NUMBER: 'the other end answered TLS with plain text; turn TLS on at both ends or at neither',
+  UNKNOWN_CA: "the other end does not trust the CA of our certificate ({}); make one with the cluster's CA",
+  CERTIFICATE_EXPIRED: "the other end refused our certificate ({}) as expired; renew it with 'lockstep cert'",
+  HANDSHAKE_FAILURE: 'the other end expects another cluster than our certificate names ({}); check the address',
+  BAD_CERTIFICATE: 'the other end refused our certificate ({}); check the clocks',
+  UNSUPPORTED_CERTIFICATE: "the other end refused our certificate ({}); list its certificate_name, or use 'lockstep cert client'",
+};
+
+/** @param {Buffer} bytes */
+function describe(bytes) {
+  const { subject, subjectAltName, validFrom, validTo } = new X509Certificate(bytes);
+  const name = subjectAltName?.match(/lockstep:[^,]*/)?.[0] ?? subjectAltName ?? subject;
+  const date = (/** @type {string} */ text) => `${new Date(text).toISOString().slice(0, 19).replace('T', ' ')} UTC`;
+  return `${name}, valid ${date(validFrom)} to ${date(validTo)}`;
+}
+
+/** Every CA of the file is trusted, also an intermediate CA. OpenSSL does so for a certificate that is followed by the
+ * trust setting "serverAuth"; the option allowPartialTrustChain would need Node.js 20.18.
+ * @param {Buffer} file */
+function anchors(file) {
+  const trust = Buffer.from('300c300a06082b06010505070301', 'hex');
+  return file.toString().match(/-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----/g)?.map((pem) => {
+    const lines = Buffer.concat([new X509Certificate(pem).raw, trust]).toString('base64').match(/.{1,64}/g) ?? [];
+    return ['-----BEGIN TRUSTED CERTIFICATE-----', ...lines, '-----END TRUSTED CERTIFICATE-----'].join('\n');
+  });
+}
+
+/** @param {string} endpoint */
+function split(endpoint) {
+  const [, host, port] = endpoint.match(/^\[?(.*?)\]?:(\d+)$/) ?? [];
+  return { host, port: Number(port) };
+}
+
+// The files of a client. A path that is not given comes from the environment. Without any file: plain text.
+class Identity {
+  /** @type {Map<string, Promise<string | undefined>>} */
+  diagnoses = new Map();
+  readAt = 0;
+
+  /** @param {import('./api').ClientOptions} options */
+  constructor({ ca = process.env.LOCKSTEP_CA, certificate = process.env.LOCKSTEP_CERTIFICATE, key = process.env.LOCKSTEP_KEY,
+    nodeUris = process.env.LOCKSTEP_NODE_URIS }) {
+    if ((certificate || key) && !(ca && certificate && key))
+      throw new Error('TLS: a certificate needs its key and the CA; name all three files');
+    if (nodeUris && !ca) throw new Error("TLS: the nodes' URIs need a CA file; name it");
+    this.ca = ca;
+    this.certificate = certificate;
+    this.key = key;
+    this.nodeUris = nodeUris;
+    try {
+      this.read();
+    } catch (error) {
+      throw new Error(`TLS: ${ca}, ${certificate} and ${key} cannot be used: ${/** @type {Error} */ (error).message}`);
+    }
+  }
+
+  read() {
+    this.readAt = performance.now();
+    const [ca, cert, key] = [this.ca, this.certificate, this.key].map((path) => (path ? fs.readFileSync(path) : undefined));
+    if (!ca || isDeepStrictEqual({ ca, cert, key }, this.content)) return false;
+    describe(ca); // throws if the file has no certificate, which createSecureContext() would accept
+    this.context = tls.createSecureContext({ ca: anchors(ca), cert, key });
+    this.content = { ca, cert, key };
+    return true;
+  }
+
+  /** Read the files if they were last read `ageMs` ago or earlier. Returns whether there is new content.
+   * @param {number} ageMs */
+  renew(ageMs) {
+    try {
+      return performance.now() >= this.readAt + ageMs && this.read();
+    } catch {
+      return false; // the files are half replaced, so the previous content stays
+    }
+  }
+
+  /** Returns an error unless the certificate has one of nodeUris or, without these, the dialled host. As in gRPC's other
+   * libraries, the common name counts only without alternative names. Node.js escapes a comma inside a name.
+   * @param {string} host @param {tls.PeerCertificate} certificate */
+  checkNode(host, certificate) {
+    const names = certificate.subjectaltname;
+    if (!this.nodeUris) return tls.checkServerIdentity(host, names ? { ...certificate, subject: { ...certificate.subject, CN: '' } } : certificate);
+    if (this.nodeUris.split(',').some((uri) => names?.split(', ').includes(`URI:${uri}`))) return undefined;
+    return new Error(`name mismatch: it has none of the URIs ${this.nodeUris}`);
+  }
+
+  /** @param {string} endpoint @param {grpc.ClientOptions} options */
+  open(endpoint, options) {
+    if (!this.context) return new grpc.Client(endpoint, grpc.credentials.createInsecure(), options);
+    // grpc-js would send an IP address as the server's name, which TLS forbids. The dialled host is still checked.
+    const { host } = split(endpoint);
+    /** @type {typeof tls.checkServerIdentity} */
+    const checkServerIdentity = (_, certificate) => this.checkNode(host, certificate);
+    return new grpc.Client(endpoint, grpc.credentials.createFromSecureContext(this.context, { checkServerIdentity }),
+      net.isIP(host) ? { ...options, 'grpc.ssl_target_name_override': 'lockstep' } : options);
+  }
+
+  /** Resolves to the reason why the handshake with this endpoint fails; to nothing if TLS is not the problem.
+   * All requests that wait for the endpoint share one handshake.
+   * @param {string} endpoint @param {number} timeout */
+  async diagnose(endpoint, timeout) {
+    if (this.ca && !this.diagnoses.has(endpoint))
+      this.diagnoses.set(endpoint, this.shakeHands(endpoint, timeout).finally(() => this.diagnoses.delete(endpoint)));
+    return this.diagnoses.get(endpoint);
+  }
+
+  /** @param {string} endpoint @param {number} timeout @returns {Promise<string | undefined>} */
+  shakeHands(endpoint, timeout) {
+    const socket = tls.connect({ ...split(endpoint), timeout, secureContext: this.context, ALPNProtocols: ['h2'],
+      checkServerIdentity: (host, certificate) => this.checkNode(host, certificate),
+      rejectUnauthorized: false }); // to see the refused certificate; no request uses this socket
+    return new Promise((resolve) => {
+      socket.on('secureConnect', () => { // in TLS 1.3, a refusal of our certificate arrives later, as an error
+        if (socket.authorized) return socket.write(PREFACE);
+        return resolve(`we do not trust the other end's certificate (${describe(socket.getPeerCertificate().raw)}) `
+          + `with the CA file ${this.ca}: ${socket.authorizationError}`);
+      });
+      socket.on('error', ({ code }) => {
+        const [, cause] = Object.entries(CAUSES).find(([end]) => code?.endsWith(end)) ?? [];
+        resolve(cause?.replace('{}', this.content?.cert ? describe(this.content.cert) : 'none'));
+      });
+      for (const event of ['data', 'timeout', 'close']) socket.on(event, () => resolve(undefined));
+    }).finally(() => socket.destroy());
+  }
+}
+
+module.exports = { Identity };

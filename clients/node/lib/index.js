@@ -1,0 +1,11 @@
+// SPDX-License-Identifier: Apache-2.0
+// The package's exports. They are spelt out, so that Node.js also finds them for `import`.
+'use strict';
+
+const { Client } = require('./client');
+const { Code, Denied, Gap, HandshakeFailed, Invalid, LockstepError, NotApplied, OutcomeUnknown, Refused, ReplyGone, Skipped,
+  Unavailable } = require('./errors');
+const { Worker } = require('./worker');
+
+module.exports = { Client, Code, Denied, Gap, HandshakeFailed, Invalid, LockstepError, NotApplied, OutcomeUnknown, Refused, ReplyGone,
+  Skipped, Unavailable, Worker };

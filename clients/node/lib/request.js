@@ -1,0 +1,68 @@
+// SPDX-License-Identifier: Apache-2.0
+// One call of the application, across all its attempts. A request ends at its deadline, when its signal aborts, or when the
+// client closes. All waiting goes through wait(), so each of these takes effect at once.
+'use strict';
+
+const { OutcomeUnknown, Unavailable } = require('./errors');
+
+const TIMER_MS_MAX = 2 ** 31 - 1; // setTimeout() fires at once for a longer time
+
+class Request {
+  mayBeApplied = false; // an attempt of a command may be in a log
+  isOver = false;
+  why = 'no endpoint has answered';
+  /** The endpoints that have failed since the last connection, each with its problem with TLS, if it has one.
+   * @type {Map<string, string | undefined>} */
+  failed = new Map();
+  onEnd = () => {};
+  #interrupt = () => {};
+  #timer;
+  #signal;
+  #abort = () => this.end('the call was aborted');
+
+  /** @param {number} timeoutMs @param {AbortSignal} [signal] */
+  constructor(timeoutMs, signal) {
+    if (!(timeoutMs > 0)) throw new RangeError(`timeoutMs must be above 0, and not ${timeoutMs}`);
+    this.#signal = signal;
+    signal?.addEventListener('abort', this.#abort);
+    if (timeoutMs <= TIMER_MS_MAX) this.#timer = setTimeout(() => this.end(), timeoutMs);
+    if (signal?.aborted) this.#abort();
+  }
+
+  clearDeadline() {
+    clearTimeout(this.#timer);
+  }
+
+  end(why = this.why) {
+    if (this.isOver) return;
+    this.isOver = true;
+    this.why = why;
+    this.clearDeadline();
+    this.#signal?.removeEventListener('abort', this.#abort);
+    this.#interrupt();
+    this.onEnd();
+  }
+
+  /** The error for a request that gives up. `Kind` applies only if no attempt can have taken effect.
+   * @param {new (message: string, options?: ErrorOptions) => Error} Kind */
+  failure(Kind = Unavailable) {
+    return new (this.mayBeApplied ? OutcomeUnknown : Kind)(this.why, this.#signal?.aborted ? { cause: this.#signal.reason } : {});
+  }
+
+  /** Like the promise, but throws failure() as soon as the request is over.
+   * @type {<T>(promise: Promise<T>) => Promise<T>} */
+  wait(promise) {
+    return new Promise((resolve, reject) => {
+      this.#interrupt = () => reject(this.failure());
+      if (this.isOver) this.#interrupt();
+      promise.finally(() => { this.#interrupt = () => {}; }).then(resolve, reject);
+    });
+  }
+
+  /** @param {number} ms */
+  sleep(ms) {
+    return this.wait(new Promise((resolve) => setTimeout(resolve, ms)));
+  }
+}
+
+module.exports = { Request };

@@ -1,0 +1,55 @@
+// SPDX-License-Identifier: Apache-2.0
+// What the package does without a cluster. tests/system/test_clients.py has the behaviours that need one.
+'use strict';
+
+const assert = require('node:assert/strict');
+const net = require('node:net');
+const { once } = require('node:events');
+const { test } = require('node:test');
+const { Client, Invalid, Unavailable, Worker } = require('lockstep-client');
+const text = require('../lib/text');
+const { rpc } = require('../lib/wire');
+
+test('a whole number is a bigint only beyond 2^53, and no text or double is taken for one', () => {
+  const record = { safe: 2 ** 53 - 1, list: [2n ** 53n, -(2n ** 63n), 2n ** 64n - 1n], text: '"\\ 18446744073709551615', double: 1e300,
+    nested: { fraction: 0.12345678901234568, yes: true } };
+  assert.deepEqual(text.parse(text.record(record)), record);
+  assert.deepEqual(text.parse('[12345678901234567890.0,1e+16]'), [12345678901234567890, 1e16]);
+});
+
+test('a value that would arrive as something else is not sent, and the error names its field', () => {
+  for (const value of [2 ** 53, -(2 ** 63), 2 ** 64, NaN, Infinity, null, new Date(), new Set([1]), [undefined], () => 1]) {
+    assert.throws(() => text.record({ lines: [{ cents: value }] }), /fields\.lines\[0\]\.cents/);
+  }
+  assert.equal(text.record({ cents: undefined }), '{}');
+});
+
+test('no address or name can add a word to a command', () => {
+  assert.equal(text.path('room/a b\n{%/é😀'), 'room/a%20b%0a%7b%25/é😀');
+  for (const address of ['.take payments', '.usage', 'a b/c', '', '/a', 'room/\ud800']) assert.throws(() => text.path(address), Invalid);
+  for (const name of ['say {}', 'say{', '(why)', '']) assert.throws(() => text.message(name), Invalid);
+});
+
+test('a response may have unknown fields and a negative code, but may not be truncated', () => {
+  const [, , decode] = rpc('Query', {});
+  const response = Buffer.from('0a026869' + '10ffffffffffffffffff01' + '19ffffffffffffffff' + '78ac02' + '7a0100' + '7d00000000', 'hex');
+  assert.deepEqual(decode(response), { reply: Buffer.from('hi'), code: -1, index: 2n ** 64n - 1n, clusterId: 0n });
+  assert.throws(() => decode(response.subarray(0, 3)), RangeError);
+});
+
+test('a signal or close() ends a call that waits for a silent node', async (t) => {
+  const server = net.createServer((socket) => t.after(() => socket.destroy())).listen(0, '127.0.0.1');
+  t.after(() => server.close());
+  await once(server, 'listening');
+  const client = new Client(`127.0.0.1:${/** @type {net.AddressInfo} */ (server.address()).port}`, { timeoutMs: Infinity });
+  const controller = new AbortController(), { signal } = controller;
+  const aborted = [client.ask('a/1', 'b', {}, { signal }), client.show('a/1', { signal }), client.watch('a', { signal })];
+  const closed = assert.rejects(client.ask('a/1', 'b'), Unavailable);
+  await once(server, 'connection');
+  controller.abort('enough');
+  await Promise.all(aborted.map((call) => assert.rejects(call, { name: 'Unavailable', cause: 'enough' })));
+  await client.close();
+  await closed;
+  await assert.rejects(client.show('a/1'), Invalid);
+  await assert.rejects(new Worker(client, 'payments', () => {}).run(), Invalid);
+});

@@ -1,0 +1,77 @@
+// SPDX-License-Identifier: Apache-2.0
+// The driver of clients/node for test_clients.py. README.md has the protocol.
+import { EventEmitter, on, once } from 'node:events';
+import readline from 'node:readline';
+import { Client, Worker } from 'lockstep-client';
+import text from '../../../clients/node/lib/text.js';
+
+const named = new Map(), workers = [];
+const ms = (seconds) => (seconds == null ? undefined : Math.round(1000 * seconds));
+const options = (request) => ({ timeoutMs: ms(request.timeout), idempotencyKey: request.idempotency_key });
+const entity = (found) => found && { address: found.address, phase: found.phase, record: found.record, stopped: found.stopped, ended: found.ended };
+const event = ({ name, data, position }) => ({ name: String(name), data: String(data), position });
+const keepWatch = (name, watch, convert) => void named.set(name, { watch, items: watch[Symbol.asyncIterator](), convert });
+
+const operations = {
+  open: ({ name, endpoints, timeout }) => void named.set(name, new Client(endpoints, { timeoutMs: ms(timeout) })),
+  close: ({ client }) => client.close(),
+  async propose({ client, command, ...request }) {
+    const { reply, position } = await client.propose(command, options(request));
+    return { reply: String(reply), position };
+  },
+  async query({ client, query, consistency, max_staleness: staleness, after, ...request }) {
+    const { reply, index, clusterId } = await client.query(query, { ...options(request), consistency, maxStalenessMs: ms(staleness),
+      after: after && { index: BigInt(after.index), clusterId: BigInt(after.cluster_id) } });
+    return { reply: String(reply), index, cluster_id: clusterId };
+  },
+  ask: ({ client, address, message, fields, ...request }) => client.ask(address, message, fields, options(request)),
+  read: ({ client, address, query, fields }) => client.read(address, query, fields),
+  show: async ({ client, address }) => entity(await client.show(address)),
+  async list({ client, type, limit, page_size: pageSize, ...selection }) {
+    const entities = [];
+    for await (const found of client.list(type, { ...selection, pageSize })) if (entities.push(entity(found)) === limit) break;
+    return entities;
+  },
+  watch: async ({ client, name, target }) => keepWatch(name, await client.watch(target), entity),
+  async watch_events({ client, name, prefix, exact, position }) {
+    const start = position == null ? undefined : { clusterId: 0n, position: BigInt(position), number: 0 };
+    keepWatch(name, await client.watchEvents(prefix, { exact, start }), event);
+  },
+  async next({ watch }) {
+    const { done, value } = await watch.items.next();
+    return done ? null : watch.convert(value);
+  },
+  unwatch: ({ watch }) => watch.watch.close(),
+  work({ client, name, queue, concurrency, lease }) {
+    const running = new Map(), begun = new EventEmitter();
+    const worker = new Worker(client, queue, ({ id, attempt, address, message, fields, signal }) => new Promise((resolve, reject) => {
+      running.set(id, { resolve, reject, signal });
+      begun.emit('job', { id, attempt, address, message, fields });
+    }), { concurrency, leaseMs: ms(lease), onError() {} });
+    named.set(name, { worker, running, jobs: on(begun, 'job') });
+    workers.push(worker);
+    return worker.run();
+  },
+  next_job: async ({ worker }) => (await worker.jobs.next()).value[0],
+  finish: ({ worker, job, answer, crash }) => (crash ? worker.running.get(job).reject(new Error(crash)) : worker.running.get(job).resolve(answer)),
+  async lost({ worker, job }) {
+    const { signal } = worker.running.get(job);
+    if (!signal.aborted) await once(signal, 'abort');
+  },
+  stop: ({ worker, grace }) => void worker.worker.stop(ms(grace)),
+};
+
+async function serve({ id, op, ...request }) {
+  try {
+    for (const kind of ['client', 'watch', 'worker']) request[kind] &&= named.get(request[kind]);
+    return { id, result: await operations[op](request) ?? null };
+  } catch (error) {
+    return { id, error: error.name, text: error.message, code: error.code, oldest: error.oldest };
+  }
+}
+
+const exact = (value) => JSON.stringify(value, (_, item) => (typeof item === 'bigint' ? { '': String(item) } : item)).replace(/\{"":"(-?\d+)"\}/g, '$1');
+
+process.on('SIGTERM', () => workers.forEach((worker) => worker.stop()));
+for await (const line of readline.createInterface({ input: process.stdin })) serve(text.parse(line)).then((answer) => console.log(exact(answer)));
+process.exit();
