@@ -2,6 +2,7 @@
 /* pumps.c - entities for test_entities.py. A pump does as its messages say, and its station supervises the pump.
  * VERSION 2 is repaired, and has other fields and another order of phases. VERSION 3 would lose data. */
 #include <signal.h>
+#include <string.h>
 
 #include "lockstep/entity.h"
 
@@ -52,10 +53,12 @@ static int pump_finish(struct lockstep_turn *turn, void *record, const void *mes
     return 0;
 }
 
-/* The queue has the name of the pump's key. */
+/* The queue has the name of the pump's key, up to a '/'. */
 static int pump_service(struct lockstep_turn *turn, void *record, const void *message)
 {
-    lockstep_job(turn, turn->self.text, &service_layout, message);
+    char queue[LOCKSTEP_KEY_BYTES_MAX + 1] = "";
+    memcpy(queue, turn->self.text, strcspn(turn->self.text, "/"));
+    lockstep_job(turn, queue, &service_layout, message);
     lockstep_answer(turn, &service_layout, message);
     return 0;
 }

@@ -106,6 +106,21 @@ class Commands(EntityCase):
         self.assertEqual(self.json("ask", "pump/ask", "set", REFUSED, code=5)["code"], 7)
         self.assertIn("to 2147483647 (code 1001)", self.lockstep("ask", "pump/ask", "set", "level=x", code=5))
 
+    def test_commands_take_and_show_plain_keys(self):  # Y1
+        key = "odd/Zoë = {50%}\n\x1b"
+        pump, shown = f"pump/{key}", r'"pump/odd/Zoë = {50%}\n\x1b"'
+        self.assertEqual(self.json("ask", pump, "service")["address"], pump)
+        self.assertEqual(self.json("show", pump)["address"], pump)
+        self.assertEqual([entity["address"] for entity in self.objects("list", "pump/odd/Zoë = {5")], [pump])
+        for words in (("show", pump), ("list", "pump/odd/"), ("watch", pump, "--until", "idle"), ("jobs", "odd")):
+            self.assertIn(shown, self.lockstep(*words))
+        self.lockstep("work", "odd", "--drain", "--exec", 'printf %s "$JOB_ENTITY" >entity; echo nonsense', directory=self.directory)
+        self.assertEqual(pathlib.Path(self.directory, "entity").read_text(), pump)
+        self.assertIn(f"to {shown}: ", self.lockstep("dead-letters"))
+        self.lockstep("dead-letters", "--drop", self.dead_letters_to(pump)[0]["dead_letter"])
+        self.assertNotIn("\x1b", self.lockstep("ask", pump, "set", REFUSED, code=5))
+        self.assertIn("the key has more than 200 bytes", self.lockstep("show", "pump/" + "ë" * 500, code=5))
+
     def test_wrong_arguments_are_named(self):
         for words, text in (("ask .take q", "not TYPE/KEY"), ("ask pump/1 set 5", "not NAME=VALUE"), ("show pump", "not TYPE/KEY"),
                             ("list pump --types", "omit the other"), ('list --phase a"', "not a valid name"), ("work q", "--exec"),
