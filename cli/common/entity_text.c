@@ -257,10 +257,16 @@ static void address_print(FILE *to, const char *before, const struct address *ad
     show_word(to, (const uint8_t *)address->text, address->bytes);
 }
 
-/* A list loses its brackets. A text loses its quotes if it has no blank and no escape. */
+struct word entity_text_bare_list(struct word value)
+{
+    if (value.bytes < 2 || value.text[0] != '[' || value.text[1] == '"' || value.text[1] == '{') return value;
+    return (struct word){value.text + 1, value.bytes - 2};
+}
+
+/* A text loses its quotes if it has no blank and no escape. */
 static struct word value_shortened(struct word value)
 {
-    if (value.bytes < 2 || (value.text[0] != '[' && value.text[0] != '"')) return value;
+    if (value.bytes < 2 || value.text[0] != '"') return entity_text_bare_list(value);
     if (memchr(value.text, ' ', value.bytes) != NULL || memchr(value.text, '\\', value.bytes) != NULL) return value;
     return (struct word){value.text + 1, value.bytes - 2};
 }

@@ -3,7 +3,7 @@
  *
  *     order/42 place {"note":"a gift","items":[1,2]}          order/42 place note="a gift" items=1,2
  *
- * People read and write plain addresses. No layout is needed, because the machine also takes numbers and lists as strings. All text that is read here is untrusted.
+ * People read and write plain addresses. No layout is needed, because the machine also takes every value as a string. All text that is read here is untrusted.
  * Thread: main. */
 #ifndef LOCKSTEP_CLI_COMMON_ENTITY_TEXT_H
 #define LOCKSTEP_CLI_COMMON_ENTITY_TEXT_H
@@ -93,6 +93,8 @@ struct span_text {
 };
 struct span_text entity_text_span(uint64_t ns);
 
+/* A list of numbers or of bools without its brackets. Any other JSON value stays as it is. */
+struct word entity_text_bare_list(struct word value);
 /* Print " NAME=VALUE" for each field. entity_text_from_line() reads that back. */
 void entity_text_print_fields(FILE *to, struct word fields);
 /* order/42  placed  customer=7 cents=1999  timer in 14m48s

@@ -23,16 +23,13 @@ static bool program_export(const char *prefix, struct word name, struct word val
            putenv(variable) == 0;
 }
 
-/* A text is exported without quotes and escapes, and a list without brackets. */
+/* A text is exported without quotes and escapes, and a list of numbers without brackets. */
 static bool program_export_field(struct word name, struct word value)
 {
     char text[LOCKSTEP_RECORD_BYTES_MAX];
     struct scan scan = scan_of(value.text, value.bytes, NULL);
-    if (scan_string(&scan, text, sizeof text))
-        value = word_of(text);
-    else if (value.bytes >= 2 && value.text[0] == '[')
-        value = (struct word){value.text + 1, value.bytes - 2};
-    return program_export("FIELD_", name, value);
+    return program_export("FIELD_", name,
+                          scan_string(&scan, text, sizeof text) ? word_of(text) : entity_text_bare_list(value));
 }
 
 static bool program_export_job(const struct job_line *job)

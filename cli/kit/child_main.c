@@ -200,12 +200,19 @@ static void child_main_do_work(void)
     while (runner_work(self.runner));
 }
 
+static struct lockstep_layout child_main_describe_layout(const struct lockstep_layout *layout, struct buffer *layouts)
+{
+    struct lockstep_layout copy = *layout, nested[LOCKSTEP_NESTED_MAX];
+    kit_append(layouts, word_between((char *)nested, (char *)layout_detach(&copy, nested)));
+    return copy;
+}
+
 static void child_main_describe_type(const struct lockstep_behaviour *behaviour, struct machine_info *info,
-                                     struct buffer *rules)
+                                     struct buffer *rules, struct buffer *layouts)
 {
     struct type_info *type = &info->types[info->type_count];
     strcpy(type->name, behaviour->type);
-    type->record = *behaviour->record;
+    type->record = child_main_describe_layout(behaviour->record, layouts);
     for (const char *const *phase = behaviour->phases; *phase != NULL; phase++)
         strcpy(type->phases[type->phase_count++], *phase);
     for (const struct lockstep_rule *rule = behaviour->rules; rule->kind != 0; rule++) {
@@ -214,7 +221,7 @@ static void child_main_describe_type(const struct lockstep_behaviour *behaviour,
                                  .phase = rule->phase,
                                  .next = rule->next,
                                  .after_ns = rule->after_ns};
-        if (rule->message != NULL) flat.message = *rule->message;
+        if (rule->message != NULL) flat.message = child_main_describe_layout(rule->message, layouts);
         kit_append(rules, BYTES_OF(flat));
     }
     info->type_count++;
@@ -241,19 +248,22 @@ static void child_main_do_describe(void)
                                 .has_convert = managed != NULL && managed->convert != NULL,
                                 .has_only_service =
                                     managed != NULL && managed->apply == NULL && managed->query == NULL};
-    struct buffer rules = {0};
+    struct buffer rules = {0}, layouts = {0};
     struct mailbox state = channel_at(self.board, &self.board->setup).state;
     strcpy(info.name, table->name);
     strcpy(info.version, table->version);
     if (self.plugin.foreign_library != NULL)
         snprintf(info.foreign_library, sizeof info.foreign_library, "%s", self.plugin.foreign_library);
     for (size_t i = 0; entities != NULL && entities->behaviours[i] != NULL; i++)
-        child_main_describe_type(entities->behaviours[i], &info, &rules);
+        child_main_describe_type(entities->behaviours[i], &info, &rules, &layouts);
+    info.layouts_bytes = buffer_count(&layouts);
     if (table->service != NULL) info.service_bytes = service_table_encode(table->service, service, why, sizeof why);
     child_main_send(&state, &info, sizeof info);
     child_main_send(&state, service, info.service_bytes);
+    child_main_send(&state, buffer_bytes(&layouts), info.layouts_bytes);
     child_main_send(&state, buffer_bytes(&rules), buffer_count(&rules));
     buffer_close(&rules);
+    buffer_close(&layouts);
 }
 
 void child_main(int argc, char **argv)

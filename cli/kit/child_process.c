@@ -497,6 +497,20 @@ static bool machine_under_test_read(struct machine_under_test *machine, const ch
            plugin_read(machine->path, &machine->file, why, why_capacity) == 0;
 }
 
+/* The nested layouts have come in this order. */
+static void machine_under_test_attach_layouts(struct machine_under_test *machine)
+{
+    if (buffer_count(&machine->layouts) == 0) return;
+    struct lockstep_layout *next = ITEMS(struct lockstep_layout, machine->layouts);
+    const struct lockstep_layout *end = next + ITEM_COUNT(struct lockstep_layout, machine->layouts);
+    for (uint32_t type = 0, i = 0; type < machine->info.type_count; type++) {
+        struct rule_info *rules = ITEMS(struct rule_info, machine->rules);
+        next = layout_attach(&machine->info.types[type].record, next, end);
+        for (; i < ITEM_COUNT(struct rule_info, machine->rules) && rules[i].type == type; i++)
+            next = layout_attach(&rules[i].message, next, end);
+    }
+}
+
 /* Take the child's description. The commands of the kit that need no JSON work without the transcoder. */
 static bool machine_under_test_learn(struct machine_under_test *machine, struct word description, char *why,
                                      size_t why_capacity)
@@ -505,7 +519,11 @@ static bool machine_under_test_learn(struct machine_under_test *machine, struct 
     memcpy(&machine->info, description.text, sizeof machine->info);
     const char *service = description.text + sizeof machine->info, *end = description.text + description.bytes;
     size_t service_bytes = MIN(machine->info.service_bytes, (size_t)(end - service));
-    kit_append(&machine->rules, (struct word){service + service_bytes, (size_t)(end - service) - service_bytes});
+    const char *layouts = service + service_bytes,
+               *rules = layouts + MIN(machine->info.layouts_bytes, (size_t)(end - layouts));
+    kit_append(&machine->layouts, word_between(layouts, rules));
+    kit_append(&machine->rules, word_between(rules, end));
+    machine_under_test_attach_layouts(machine);
     if (service_bytes == 0) return true;
     if (service_table_read((const uint8_t *)service, service_bytes, &machine->service, why, why_capacity) != 0)
         return false;
@@ -540,4 +558,5 @@ void machine_under_test_close(struct machine_under_test *machine)
     free(machine->service);
     free(machine->file.bytes);
     buffer_close(&machine->rules);
+    buffer_close(&machine->layouts);
 }

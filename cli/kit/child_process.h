@@ -21,7 +21,7 @@
 
 /* --- the machine under test: the file that a command of the kit works on --- */
 
-/* Behaviours without pointers. Unused bytes are zero. */
+/* Behaviours, whose only pointers lead to machine_under_test.layouts. Unused bytes are zero. */
 struct type_info {
     char name[LOCKSTEP_WORD_BYTES], phases[LOCKSTEP_PHASES_MAX][LOCKSTEP_WORD_BYTES];
     uint32_t phase_count;
@@ -40,6 +40,7 @@ struct machine_info {
     bool is_managed, has_convert;
     bool has_only_service; /* a managed machine without apply() and query() */
     size_t service_bytes;  /* of the encoded table; 0 = no service */
+    size_t layouts_bytes;  /* of the nested layouts, from layout_detach() */
     uint32_t type_count;   /* 0 = a managed or a plain machine */
     struct type_info types[LOCKSTEP_TYPES_MAX];
 };
@@ -49,6 +50,7 @@ struct machine_under_test {
     struct version_file file; /* read once, so a build that runs meanwhile changes nothing */
     struct machine_info info;
     struct buffer rules;           /* of struct rule_info */
+    struct buffer layouts;         /* that are nested in the records and the messages */
     uint64_t call_timeout_ns;      /* a call that takes longer counts as hanging */
     bool shows_output;             /* the machine's output and log lines go to standard error */
     struct service_table *service; /* NULL = none; then the members below are zero */
@@ -173,7 +175,7 @@ uint64_t child_process_usage(struct child_process *child, const char *name);
 /* --- between child_process.c and child_main.c --- */
 
 /* The kit sends a request as a byte. The process answers with a byte: 0 = done; 1 = it waits for a mailbox, and goes on
- * at any request. DESCRIBE writes struct machine_info, the service and each struct rule_info as if they were a
+ * at any request. DESCRIBE writes struct machine_info, the service, the nested layouts and each struct rule_info as if they were a
  * snapshot. */
 enum child_request { CHILD_LOAD, CHILD_DESCRIBE, CHILD_WORK, CHILD_WRITE, CHILD_CLOSE };
 

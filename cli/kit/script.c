@@ -156,19 +156,53 @@ static void generate_text(struct generator *g, uint32_t bytes_max)
         for (uint32_t i = 0; i < bytes_max; i++) kit_append(&g->line, word_of("x"));
 }
 
-static void generate_field(struct generator *g, const struct lockstep_field *field)
+static void generate_fields(struct generator *g, const struct lockstep_layout *layout, bool is_json);
+
+static void generate_item(struct generator *g, const struct lockstep_field *field, bool is_json)
 {
-    uint32_t capacity = field->bytes / field->item_bytes;
-    if (random_chance(g->random, 1, 10)) return; /* the field is 0 */
-    kit_print(&g->line, " %s=", field->name);
-    if (field->kind == LOCKSTEP_TEXT) {
-        generate_text(g, capacity - 1);
-        return;
-    }
-    uint64_t count = random_chance(g->random, 1, 10) ? GENERATED_ITEMS_MAX : random_between(g->random, 1, 3);
-    for (uint32_t i = 0; i < count && i < capacity; i++) {
-        if (i > 0) kit_append(&g->line, word_of(","));
+    switch (field->kind) {
+    case LOCKSTEP_TEXT:
+        kit_print(&g->line, "%s", is_json ? "\"" : "");
+        generate_text(g, field->item_bytes - 1);
+        kit_print(&g->line, "%s", is_json ? "\"" : "");
+        break;
+    case LOCKSTEP_BOOL: kit_print(&g->line, "%s", random_chance(g->random, 1, 2) ? "true" : "false"); break;
+    case LOCKSTEP_DOUBLE:
+        kit_print(&g->line, "%s", random_chance(g->random, 1, 5) ? "-" : "");
         generate_number(g, field);
+        kit_print(&g->line, ".%" PRIu64, random_below(g->random, 100));
+        break;
+    case LOCKSTEP_STRUCT:
+        kit_print(&g->line, "{");
+        generate_fields(g, field->layout, true);
+        kit_print(&g->line, "}");
+        break;
+    default: generate_number(g, field);
+    }
+}
+
+static void generate_list(struct generator *g, const struct lockstep_field *field, bool is_json)
+{
+    uint64_t count = random_chance(g->random, 1, 10) ? GENERATED_ITEMS_MAX : random_between(g->random, 1, 3);
+    if (is_json) kit_print(&g->line, "[");
+    for (uint32_t i = 0; i < count && i < field->items_max; i++) {
+        if (i > 0) kit_print(&g->line, ",");
+        generate_item(g, field, is_json);
+    }
+    if (is_json) kit_print(&g->line, "]");
+}
+
+/* The fields of a message are NAME=VALUE, and those of a nested struct are JSON. */
+static void generate_fields(struct generator *g, const struct lockstep_layout *layout, bool is_json)
+{
+    for (uint32_t i = 0, written = 0; i < layout->field_count; i++) {
+        const struct lockstep_field *field = &layout->fields[i];
+        if (random_chance(g->random, 1, 10) && !field->is_required) continue; /* the field is 0 */
+        if (is_json)
+            kit_print(&g->line, "%s\"%s\":", written++ > 0 ? "," : "", field->name);
+        else
+            kit_print(&g->line, " %s=", field->name);
+        (field->items_max != 0 ? generate_list : generate_item)(g, field, is_json || field->kind == LOCKSTEP_STRUCT);
     }
 }
 
@@ -205,7 +239,7 @@ static void generate_message(struct generator *g)
         if (exists && g->queue_count > 0 && random_chance(g->random, 1, 5))
             snprintf(address, sizeof address, ".work %s", g->queues[random_below(g->random, g->queue_count)]);
         kit_print(&g->line, "%s %s", address, message->name);
-        for (uint32_t i = 0; i < message->field_count; i++) generate_field(g, &message->fields[i]);
+        generate_fields(g, message, false);
     }
 }
 

@@ -6,7 +6,7 @@
 enum { NEW, OPEN, CLOSED };
 static const char *const phases[] = {"new", "open", "closed", NULL};
 
-/* The data of an entity. Fields are integers, texts (char name[24]) and lists (uint32_t items[8]), without padding. */
+/* The data of an entity. Fields are integers, bools, doubles, texts (char name[24]), lists and structs: see layout.h. */
 struct record {
     uint64_t total, closed_ns;
 };

@@ -352,9 +352,14 @@ void entities_example(const struct lockstep_entities *definition, char *ret, siz
     ret[0] = 0;
     if (rule->kind == 0) return;
     text_append(ret, capacity, "%s/1 %s", definition->behaviours[0]->type, rule->message->name);
-    for (uint32_t i = 0; i < rule->message->field_count && i < FIELDS_SHOWN; i++) {
+    for (uint32_t i = 0; i < rule->message->field_count; i++) {
         const struct lockstep_field *field = &rule->message->fields[i];
-        text_append(ret, capacity, " %s=%s", field->name, field->kind == LOCKSTEP_TEXT ? "a" : "1");
+        const char *value = field->kind == LOCKSTEP_STRUCT ? "{}"
+                            : field->kind == LOCKSTEP_TEXT ? "a"
+                            : field->kind == LOCKSTEP_BOOL ? "true"
+                                                           : "1";
+        if (field->is_required || (i < FIELDS_SHOWN && field->kind != LOCKSTEP_STRUCT))
+            text_append(ret, capacity, " %s=%s", field->name, value);
     }
 }
 

@@ -29,8 +29,8 @@ static bool index_find_field(const struct lockstep_layout *layout, struct index 
             text_append(why, WHY_BYTES, "%s %s", field > layout->fields ? "," : "", field->name);
         return false;
     }
-    if (field->kind != LOCKSTEP_TEXT && field->bytes != field->item_bytes)
-        return why_say(why, "a list has no order; take a number or a text");
+    if (field->items_max != 0) return why_say(why, "a list has no order; take a number or a text");
+    if (field->kind > LOCKSTEP_TEXT) return why_say(why, "take a whole number or a text");
     if (field->bytes > INDEX_TEXT_BYTES_MAX)
         return why_say(why, "an indexed text may have %d bytes, and this text has %u", INDEX_TEXT_BYTES_MAX,
                        field->bytes);

@@ -3,14 +3,17 @@
 #include "statemachine/entities/json.h"
 
 #include <inttypes.h>
+#include <math.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/text.h"
+#include "statemachine/entities/conversion.h"
 
-enum { HIGH_SURROGATE = 0xd800, LOW_SURROGATE = 0xdc00, SURROGATES = 0x400 };
+enum { HIGH_SURROGATE = 0xd800, LOW_SURROGATE = 0xdc00, SURROGATES = 0x400, WRONG_ESCAPE = 0x10000 };
+enum { DEPTH_MAX = 2 * (1 + LOCKSTEP_NESTED_MAX), QUOTES_MAX = 2 };
 
-/* --- reading --- */
+/* --- reading words and strings --- */
 
 uint64_t word_to_number(struct word word)
 {
@@ -22,192 +25,143 @@ uint64_t word_to_number(struct word word)
     return number;
 }
 
-/* Pass blanks, and this character if it comes next. */
+/* Pass blanks, and return whether this character comes next. */
+static inline bool scan_sees(struct scan *scan, char c)
+{
+    return !scan_is_at_end(scan) && *scan->at == c;
+}
+
+/* The same, and pass the character. */
 static inline bool scan_take(struct scan *scan, char c)
 {
-    if (scan_is_at_end(scan) || *scan->at != c) return false;
+    if (!scan_sees(scan, c)) return false;
     scan->at++;
     return true;
 }
 
-static bool scan_misses(const struct scan *scan, const char *expected)
+/* The same for true, false or null. */
+static inline bool scan_take_literal(struct scan *scan, const char *literal)
 {
-    return why_say(scan->why, "expected %s at byte %td", expected, scan->at - scan->begin + 1);
-}
-
-static uint64_t field_max(const struct lockstep_field *field)
-{
-    return UINT64_MAX >> (64 - 8 * field->item_bytes + (field->kind == LOCKSTEP_SIGNED));
-}
-
-/* Say which values the field takes. */
-static bool scan_misses_value(const struct scan *scan, const struct lockstep_field *field)
-{
-    char count[48] = "a whole number";
-    ptrdiff_t at = scan->at - scan->begin + 1;
-    if (field->kind == LOCKSTEP_TEXT)
-        return why_say(scan->why, "`%s` takes a string of up to %u bytes (at byte %td)", field->name, field->bytes - 1,
-                       at);
-    if (field->bytes > field->item_bytes)
-        snprintf(count, sizeof count, "a list of up to %u whole numbers", field->bytes / field->item_bytes);
-    return why_say(scan->why, "`%s` takes %s from %" PRId64 " to %" PRIu64 " (at byte %td)", field->name, count,
-                   field->kind == LOCKSTEP_SIGNED ? -(int64_t)field_max(field) - 1 : 0, field_max(field), at);
-}
-
-static bool scan_item(struct scan *scan, const struct lockstep_field *field, char *to)
-{
-    bool is_quoted = scan_take(scan, '"'), is_negative = field->kind == LOCKSTEP_SIGNED && scan_take(scan, '-');
-    const char *at = scan->at;
-    uint64_t value = 0;
-    for (; at < scan->end && *at >= '0' && *at <= '9'; at++)
-        if (__builtin_mul_overflow(value, 10, &value) || __builtin_add_overflow(value, *at - '0', &value)) return false;
-    if (at == scan->at || value > field_max(field) + is_negative || (at < scan->end && *at == '.')) return false;
-    scan->at = at;
-    if (is_negative) value = -value;
-    item_write(to, field->item_bytes, value);
-    return !is_quoted || scan_take(scan, '"');
-}
-
-static bool scan_list(struct scan *scan, const struct lockstep_field *field, char *to)
-{
-    char closer = scan_take(scan, '[') ? ']' : '"';
-    if (closer == '"' && !scan_take(scan, '"')) return scan_item(scan, field, to);
-    for (uint32_t at = 0; !scan_take(scan, closer); at += field->item_bytes)
-        if (at == field->bytes || (at > 0 && !scan_take(scan, ',')) || !scan_item(scan, field, to + at)) return false;
+    size_t bytes = strlen(literal);
+    if (!scan_sees(scan, literal[0]) || (size_t)(scan->end - scan->at) < bytes || memcmp(scan->at, literal, bytes) != 0)
+        return false;
+    scan->at += bytes;
     return true;
 }
 
-/* The UTF-16 unit of the escape that comes next; 0 = the escape is wrong. */
+static inline bool scan_decimal(struct scan *scan, struct decimal *ret)
+{
+    const char *end = scan_is_at_end(scan) ? NULL : decimal_read(scan->at, scan->end, ret);
+    if (end != NULL) scan->at = end;
+    return end != NULL;
+}
+
+static bool scan_misses(const struct scan *scan, const char *expected)
+{
+    return why_say(scan->why, "expected %s at byte %td%s", expected, scan->at - scan->begin + 1,
+                   scan->quotes > 0 ? " of a field's value" : "");
+}
+
+/* The UTF-16 unit of the escape that comes next, or WRONG_ESCAPE. */
 static uint32_t scan_escape(struct scan *scan)
 {
     static const char letters[] = "\"\\/bfnrt", meanings[] = "\"\\/\b\f\n\r\t",
                       digits[] = "0123456789abcdef0123456789ABCDEF";
-    if (scan->end - scan->at < 2 || *scan->at++ != '\\') return 0;
-    const char *letter = strchr(letters, *scan->at++);
+    if (scan->end - scan->at < 2 || *scan->at++ != '\\') return WRONG_ESCAPE;
+    const char *letter = memchr(letters, *scan->at++, sizeof letters - 1);
     if (letter != NULL) return (uint32_t)meanings[letter - letters];
-    if (scan->at[-1] != 'u' || scan->end - scan->at < 4) return 0;
+    if (scan->at[-1] != 'u' || scan->end - scan->at < 4) return WRONG_ESCAPE;
     uint32_t unit = 0;
     for (int i = 0; i < 4; i++) {
         const char *digit = memchr(digits, *scan->at++, sizeof digits - 1);
-        if (digit == NULL) return 0;
+        if (digit == NULL) return WRONG_ESCAPE;
         unit = unit << 4 | (uint32_t)(digit - digits) % 16;
     }
     return unit;
 }
 
-/* Read the next byte or escape of a string as UTF-8. Returns the number of bytes; 0 = the string is wrong. */
-static uint32_t scan_character(struct scan *scan, uint8_t ret[4])
+/* Read the next character of a string as UTF-8. Returns what is wrong with the character; NULL = nothing. */
+static const char *scan_character(struct scan *scan, char ret[4], size_t *ret_bytes)
 {
-    if (*scan->at != '\\') {
-        ret[0] = (uint8_t)*scan->at++;
-        return ret[0] >= ' ';
+    uint8_t first = (uint8_t)*scan->at;
+    if (first < ' ') return "a control character that is not escaped";
+    if (first != '\\') {
+        *ret_bytes = first < 0x80 ? 1 : text_utf8_bytes((const uint8_t *)scan->at, (size_t)(scan->end - scan->at));
+        for (size_t i = 0; i < *ret_bytes; i++) ret[i] = *scan->at++;
+        return *ret_bytes == 0 ? "bytes that are not UTF-8" : NULL;
     }
     uint32_t point = scan_escape(scan);
-    ret[0] = (uint8_t)point;
-    if (point < 0x80) return point != 0;
-    if (point - LOW_SURROGATE < SURROGATES) return point - LOW_SURROGATE - 0x80 < 0x80; /* a single byte */
-    if (point - HIGH_SURROGATE < SURROGATES) {
+    if (point == WRONG_ESCAPE) return "a wrong escape";
+    if (point == 0) return "the character U+0000, which no text can hold";
+    ret[0] = (char)point;
+    *ret_bytes = 1;
+    if (point - (LOW_SURROGATE + 0x80) < 0x80) return NULL; /* a single byte, from format_string() */
+    if (point - HIGH_SURROGATE < 2 * SURROGATES) {
         uint32_t low = scan_escape(scan) - LOW_SURROGATE;
-        if (low >= SURROGATES) return 0;
+        if (point >= LOW_SURROGATE || low >= SURROGATES) return "half of a surrogate pair";
         point = 0x10000 + (point - HIGH_SURROGATE) * SURROGATES + low;
     }
-    return (uint32_t)text_utf8_write((char *)ret, point);
+    *ret_bytes = text_utf8_write(ret, point);
+    return NULL;
 }
 
-bool scan_string(struct scan *scan, char *to, uint32_t capacity)
+/* ret_flaw  what is wrong inside the string; stays unchanged if the string is missing or too long */
+static bool scan_characters(struct scan *scan, char *to, uint32_t capacity, const char **ret_flaw)
 {
-    uint32_t used = 0;
+    size_t used = 0, count;
     if (!scan_take(scan, '"')) return false;
-    while (scan->at < scan->end && *scan->at != '"') {
-        uint8_t bytes[4];
-        uint32_t count = scan_character(scan, bytes);
-        if (count == 0 || used + count >= capacity) return false;
-        for (uint32_t i = 0; to != NULL && i < count; i++) to[used++] = (char)bytes[i];
+    while (scan->at == scan->end || *scan->at != '"') {
+        char bytes[4];
+        *ret_flaw = scan->at < scan->end ? scan_character(scan, bytes, &count) : "no closing quote";
+        if (*ret_flaw != NULL || used + count >= capacity) return false;
+        for (size_t i = 0; to != NULL && i < count; i++) to[used++] = bytes[i];
     }
     if (to != NULL) to[used] = 0;
     return scan_take(scan, '"');
 }
 
-/* Pass a value that format_record() has written. */
-static bool scan_pass_value(struct scan *scan)
+bool scan_string(struct scan *scan, char *to, uint32_t capacity)
 {
-    if (!scan_is_at_end(scan) && *scan->at == '"')
-        return scan_string(scan, NULL, UINT32_MAX) || scan_misses(scan, "a string");
-    const char *ends = scan_take(scan, '[') ? "]" : ",}";
-    while (scan->at < scan->end && strchr(ends, *scan->at) == NULL) scan->at++;
-    (void)scan_take(scan, ']');
-    return true;
+    return scan_characters(scan, to, capacity, &(const char *){NULL});
 }
 
-static bool scan_misses_field(const struct scan *scan, const struct lockstep_layout *layout, struct word name)
-{
-    why_say(scan->why, "`%s` has no field `%.*s`; it has%s", layout->name, WORD_SHOWN(name),
-            layout->field_count == 0 ? " no fields" : "");
-    for (uint32_t i = 0; i < layout->field_count; i++)
-        text_append(scan->why, WHY_BYTES, "%s %s", i > 0 ? "," : "", layout->fields[i].name);
-    return false;
-}
-
-/* A name needs no escapes, and may have none. */
+/* A name, as it is written. */
 static inline bool scan_name(struct scan *scan, struct word *ret)
 {
     if (!scan_take(scan, '"')) return false;
     const char *at = scan->at;
-    while (at < scan->end && *at != '"') at++;
-    *ret = (struct word){scan->at, (size_t)(at - scan->at)};
+    while (at < scan->end && *at != '"') at += *at == '\\' && at + 1 < scan->end ? 2 : 1;
+    *ret = word_between(scan->at, at);
     scan->at = at;
     return scan_take(scan, '"');
 }
 
-/* Y24: the number of the field that had this name before; field_count = there is none. */
-static uint32_t scan_renamed_field(const struct scan *scan, const struct lockstep_layout *layout, struct word name)
-{
-    char former[LOCKSTEP_WORD_BYTES];
-    uint32_t i = 0;
-    *(char *)mempcpy(former, name.text, name.bytes < sizeof former ? name.bytes : 0) = 0;
-    while (i < layout->field_count && !field_is_renamed(scan->renamed, former, layout->fields[i].name)) i++;
-    return i;
-}
+/* --- reading without a layout --- */
 
-/* Pass a value if it holds no data. */
-static bool scan_empty_value(struct scan *scan)
+/* Pass any value. Sets *has_data unless the value is null, or the JSON of a field whose bytes are all zero. */
+static bool scan_pass_value(struct scan *scan, unsigned depth, bool *has_data)
 {
-    if (scan_take(scan, '[')) return scan_take(scan, ']');
-    return scan_take(scan, '0') || scan_string(scan, (char[1]){0}, 1);
-}
-
-/* Read "name": value. seen: a bit for each field that has been read. */
-static bool scan_field(struct scan *scan, const struct lockstep_layout *layout, char *record, uint32_t *seen)
-{
-    struct word name;
-    if (!scan_name(scan, &name)) return scan_misses(scan, "a field's name in double quotes");
-    if (!scan_take(scan, ':')) return scan_misses(scan, "':'");
-    uint32_t i = 0;
-    while (i < layout->field_count && !word_is(name, layout->fields[i].name)) i++;
-    if (i == layout->field_count && scan->is_kept) i = scan_renamed_field(scan, layout, name);
-    if (i == layout->field_count)
-        return (scan->is_kept && scan_empty_value(scan)) || scan_misses_field(scan, layout, name);
-    if ((*seen >> i & 1) != 0) return why_say(scan->why, "`%s` is given twice", layout->fields[i].name);
-    *seen |= 1u << i;
-    const struct lockstep_field *field = &layout->fields[i];
-    char *to = record + field->offset;
-    bool is_read = field->kind == LOCKSTEP_TEXT       ? scan_string(scan, to, field->bytes)
-                   : field->bytes > field->item_bytes ? scan_list(scan, field, to)
-                                                      : scan_item(scan, field, to);
-    return is_read || scan_misses_value(scan, field);
-}
-
-bool scan_record(struct scan *scan, const struct lockstep_layout *layout, void *ret_record)
-{
-    uint32_t seen = 0;
-    memset(ret_record, 0, layout->bytes);
-    if (scan_is_at_end(scan)) return true;
-    if (!scan_take(scan, '{')) return scan_misses(scan, "the fields as a JSON object");
-    for (bool is_first = true; !scan_take(scan, '}'); is_first = false) {
-        if (!is_first && !scan_take(scan, ',')) return scan_misses(scan, "',' or '}'");
-        if (!scan_field(scan, layout, ret_record, &seen)) return false;
+    struct decimal decimal;
+    uint64_t whole;
+    if (scan_sees(scan, '"')) {
+        *has_data |= scan->end - scan->at > 1 && scan->at[1] != '"';
+        return scan_string(scan, NULL, UINT32_MAX);
     }
-    return scan_is_at_end(scan) || scan_misses(scan, "the end of the text");
+    if (scan_decimal(scan, &decimal)) {
+        *has_data |= !decimal_to_whole(&decimal, &whole) || whole != 0;
+        return true;
+    }
+    if (scan_take_literal(scan, "true")) return *has_data = true;
+    if (scan_take_literal(scan, "false") || scan_take_literal(scan, "null")) return true;
+    bool is_list = scan_take(scan, '[');
+    if (depth == DEPTH_MAX || (!is_list && !scan_take(scan, '{'))) return false;
+    for (bool is_first = true; !scan_take(scan, is_list ? ']' : '}'); is_first = false) {
+        *has_data |= is_list;
+        if (!is_first && !scan_take(scan, ',')) return false;
+        if (!is_list && !(scan_string(scan, NULL, UINT32_MAX) && scan_take(scan, ':'))) return false;
+        if (!scan_pass_value(scan, depth + 1, has_data)) return false;
+    }
+    return true;
 }
 
 bool scan_any_field(struct scan *scan, struct word *ret_name, struct word *ret_value)
@@ -215,29 +169,219 @@ bool scan_any_field(struct scan *scan, struct word *ret_name, struct word *ret_v
     if (!scan_take(scan, '{') && !scan_take(scan, ',')) return false;
     if (!scan_name(scan, ret_name) || !scan_take(scan, ':') || scan_is_at_end(scan)) return false;
     const char *value = scan->at;
-    if (!scan_pass_value(scan)) return false;
-    *ret_value = (struct word){value, (size_t)(scan->at - value)};
+    if (!scan_pass_value(scan, 1, &(bool){false})) return false;
+    *ret_value = word_between(value, scan->at);
     return true;
 }
 
 bool scan_any_record(struct scan *scan)
 {
-    struct word name, value;
-    struct scan inside = *scan;
-    if (!scan_take(&inside, '{')) return false;
-    while (scan_any_field(scan, &name, &value)) inside = *scan;
-    return scan_take(&inside, '}') && scan_is_at_end(&inside);
+    return scan_sees(scan, '{') && scan_pass_value(scan, 0, &(bool){false}) && scan_is_at_end(scan);
 }
 
-/* --- writing --- */
+/* --- reading by a layout --- */
 
-char *format_number(char *to, uint64_t number)
+/* The place in a record that the next value is for: a whole field, or an item of a list. */
+struct target {
+    const struct lockstep_field *field;
+    char *record; /* the struct that has the field */
+    struct path path;
+};
+
+static bool target_is_list(const struct target *target)
 {
-    char *end = to + 1;
-    for (uint64_t power = 10; end < to + 20 && number >= power; power *= 10) end++;
-    for (char *at = end; at > to; number /= 10) *--at = (char)('0' + number % 10);
-    return end;
+    return target->field->items_max != 0 && target->path.item == 0;
 }
+
+static char *target_item(const struct target *target)
+{
+    return target->record + field_item_offset(target->field, target->path.item - 1);
+}
+
+static uint64_t field_max(const struct lockstep_field *field)
+{
+    return UINT64_MAX >> (64 - 8 * field->item_bytes + (field->kind == LOCKSTEP_SIGNED));
+}
+
+/* Say which values the target takes. */
+static bool scan_misses_value(const struct scan *scan, const struct target *target)
+{
+    const struct lockstep_field *field = target->field;
+    char *why = scan->why;
+    why_say(why, "`%s` takes", path_format(&target->path).text);
+    if (target_is_list(target)) return why_say(why, "%s a list of up to %u items", why, field->items_max);
+    switch (field->kind) {
+    case LOCKSTEP_TEXT: return why_say(why, "%s a string of up to %u bytes", why, field->item_bytes - 1);
+    case LOCKSTEP_BOOL: return why_say(why, "%s true or false", why);
+    case LOCKSTEP_DOUBLE: return why_say(why, "%s a number from -1.7e308 to 1.7e308", why);
+    case LOCKSTEP_STRUCT: return why_say(why, "%s an object", why);
+    default:
+        return why_say(why, "%s a whole number from %" PRId64 " to %" PRIu64, why,
+                       field->kind == LOCKSTEP_SIGNED ? -(int64_t)field_max(field) - 1 : 0, field_max(field));
+    }
+}
+
+static bool scan_text(struct scan *scan, const struct target *target, char *to, uint32_t capacity)
+{
+    const char *flaw = NULL;
+    if (scan_characters(scan, to, capacity, &flaw)) return true;
+    return flaw != NULL ? why_say(scan->why, "the string for `%s` has %s", path_format(&target->path).text, flaw)
+                        : scan_misses_value(scan, target);
+}
+
+/* A bool, a double or an integer. Gives no reason. */
+static bool scan_scalar(struct scan *scan, const struct lockstep_field *field, char *to)
+{
+    struct decimal decimal;
+    uint64_t whole;
+    if (field->kind == LOCKSTEP_BOOL) {
+        *to = scan_take_literal(scan, "true") || (scan->quotes > 0 && scan_take(scan, '1'));
+        return *to != 0 || scan_take_literal(scan, "false") || (scan->quotes > 0 && scan_take(scan, '0'));
+    }
+    if (!scan_decimal(scan, &decimal)) return false;
+    if (field->kind == LOCKSTEP_DOUBLE) {
+        double number = decimal_to_double(&decimal);
+        memcpy(to, &number, sizeof number);
+        return isfinite(number);
+    }
+    uint64_t limit = !decimal.is_negative             ? field_max(field)
+                     : field->kind == LOCKSTEP_SIGNED ? field_max(field) + 1
+                                                      : 0;
+    if (!decimal_to_whole(&decimal, &whole) || whole > limit) return false;
+    item_write(to, field->item_bytes, decimal.is_negative ? -whole : whole);
+    return true;
+}
+
+static bool scan_value(struct scan *scan, const struct target *target);
+static bool scan_fields(struct scan *scan, const struct lockstep_layout *layout, char *record, const struct path *path);
+
+/* An item of the list of texts `red,green`. */
+static bool scan_bare_text(struct scan *scan, const struct target *target)
+{
+    struct word text = word_before(word_between(scan->at, scan->end), ',');
+    if (text.bytes >= target->field->item_bytes) return scan_misses_value(scan, target);
+    memcpy(target_item(target), text.text, text.bytes);
+    scan->at += text.bytes;
+    return true;
+}
+
+/* Inside a string, a list needs no brackets, and then its texts have no quotes. */
+static bool scan_list(struct scan *scan, const struct target *list)
+{
+    struct target item = *list;
+    bool is_bare = !scan_take(scan, '[');
+    if (is_bare && (scan->quotes == 0 || scan->at != scan->begin)) return scan_misses_value(scan, list);
+    while (is_bare ? !scan_is_at_end(scan) : !scan_take(scan, ']')) {
+        if (item.path.item > 0 && !scan_take(scan, ','))
+            return is_bare ? scan_misses_value(scan, &item) : scan_misses(scan, "',' or ']'");
+        if (item.path.item++ == list->field->items_max) return scan_misses_value(scan, list);
+        if (!(is_bare && list->field->kind == LOCKSTEP_TEXT ? scan_bare_text : scan_value)(scan, &item)) return false;
+    }
+    field_set_count(list->field, list->record, item.path.item);
+    return true;
+}
+
+/* A string in place of another value. Not inlined, so that only such a value needs the large stack frame. */
+__attribute__((noinline)) static bool scan_quoted_value(struct scan *scan, const struct target *target)
+{
+    char content[LINE_BYTES_MAX];
+    if (scan->quotes == QUOTES_MAX) return scan_misses_value(scan, target);
+    if (!scan_text(scan, target, content, sizeof content)) return false;
+    struct scan inside = *scan;
+    inside.begin = inside.at = content;
+    inside.end = content + strlen(content);
+    inside.quotes++;
+    return scan_value(&inside, target) && (scan_is_at_end(&inside) || scan_misses_value(scan, target));
+}
+
+static bool scan_value(struct scan *scan, const struct target *target)
+{
+    const struct lockstep_field *field = target->field;
+    bool is_list = target_is_list(target);
+    if (field->kind == LOCKSTEP_TEXT && !is_list)
+        return scan_text(scan, target, target_item(target), field->item_bytes);
+    if (scan_sees(scan, '"')) return scan_quoted_value(scan, target);
+    if (is_list) return scan_list(scan, target);
+    if (field->kind != LOCKSTEP_STRUCT)
+        return scan_scalar(scan, field, target_item(target)) || scan_misses_value(scan, target);
+    return scan_take(scan, '{') ? scan_fields(scan, field->layout, target_item(target), &target->path)
+                                : scan_misses_value(scan, target);
+}
+
+/* The field with this name from scan_name(), which may have escapes, or by Y24 be a former name. NULL = there is none. */
+static const struct lockstep_field *scan_find_field(const struct scan *scan, const struct lockstep_layout *layout,
+                                                    struct word name, const struct path *parent)
+{
+    const struct lockstep_field *field, *end = layout->fields + layout->field_count;
+    for (field = layout->fields; field < end; field++)
+        if (word_is(name, field->name)) return field;
+    char plain[LOCKSTEP_WORD_BYTES];
+    struct scan quoted = scan_of(name.text - 1, name.bytes + 2, NULL);
+    if (!scan_string(&quoted, plain, sizeof plain)) return NULL;
+    field = layout_field(layout, plain);
+    for (const struct lockstep_field *other = layout->fields; field == NULL && other < end; other++)
+        if (field_is_renamed(scan->renamed, parent, plain, other->name)) field = other;
+    return field;
+}
+
+static bool scan_unknown_field(struct scan *scan, const struct lockstep_layout *layout, struct word name,
+                               const struct path *parent)
+{
+    bool has_data = false;
+    if (scan->is_kept && scan_pass_value(scan, 1, &has_data) && !has_data) return true;
+    why_say(scan->why, "`%s` has no field `%.*s`; it has%s", parent != NULL ? path_format(parent).text : layout->name,
+            WORD_SHOWN(name), layout->field_count == 0 ? " no fields" : "");
+    for (uint32_t i = 0; i < layout->field_count; i++)
+        text_append(scan->why, WHY_BYTES, "%s %s", i > 0 ? "," : "", layout->fields[i].name);
+    return false;
+}
+
+/* given  a bit for each field that has a value */
+static bool scan_check_required(const struct scan *scan, const struct lockstep_layout *layout, uint32_t given,
+                                const struct path *parent)
+{
+    if (given + 1 == 1u << layout->field_count || scan->ignores_required) return true;
+    for (uint32_t i = 0; i < layout->field_count; i++)
+        if (layout->fields[i].is_required && (given >> i & 1) == 0)
+            return why_say(scan->why, "`%s` is required",
+                           path_format(&(struct path){parent, layout->fields[i].name, 0}).text);
+    return true;
+}
+
+/* Read an object after its '{'. */
+static bool scan_fields(struct scan *scan, const struct lockstep_layout *layout, char *record, const struct path *path)
+{
+    uint32_t named = 0, given = 0; /* a bit for each field */
+    for (bool is_first = true; !scan_take(scan, '}'); is_first = false) {
+        struct word name;
+        if (!is_first && !scan_take(scan, ',')) return scan_misses(scan, "',' or '}'");
+        if (!scan_name(scan, &name)) return scan_misses(scan, "a field's name in double quotes");
+        if (!scan_take(scan, ':')) return scan_misses(scan, "':'");
+        const struct lockstep_field *field = scan_find_field(scan, layout, name, path);
+        if (field == NULL && !scan_unknown_field(scan, layout, name, path)) return false;
+        if (field == NULL) continue;
+
+        const struct target target = {field, record, {path, field->name, 0}};
+        uint32_t bit = 1u << (field - layout->fields);
+        if ((named & bit) != 0) return why_say(scan->why, "`%s` is given twice", path_format(&target.path).text);
+        named |= bit;
+        if (scan_take_literal(scan, "null")) continue;
+        given |= bit;
+        if (!scan_value(scan, &target)) return false;
+    }
+    return scan_check_required(scan, layout, given, path);
+}
+
+bool scan_record(struct scan *scan, const struct lockstep_layout *layout, void *ret_record)
+{
+    memset(ret_record, 0, layout->bytes);
+    if (scan_is_at_end(scan)) return scan_check_required(scan, layout, 0, NULL);
+    if (!scan_take(scan, '{')) return scan_misses(scan, "the fields as a JSON object");
+    return scan_fields(scan, layout, ret_record, NULL) &&
+           (scan_is_at_end(scan) || scan_misses(scan, "the end of the text"));
+}
+
+/* --- writing; layout_check() knows how long each value can be --- */
 
 char *format_string(char *to, const char *text)
 {
@@ -255,9 +399,16 @@ char *format_string(char *to, const char *text)
     return to;
 }
 
-static char *format_item(char *to, const struct lockstep_field *field, const void *record, uint32_t at)
+static char *format_item(char *to, const struct lockstep_field *field, const char *record, uint32_t index)
 {
-    uint64_t value = field_item(field, record, at);
+    switch (field->kind) {
+    case LOCKSTEP_TEXT: return format_string(to, record + field_item_offset(field, index));
+    case LOCKSTEP_STRUCT: return format_record(to, field->layout, record + field_item_offset(field, index));
+    case LOCKSTEP_DOUBLE: return format_double(to, field_double(field, record, index));
+    case LOCKSTEP_BOOL: return format_word(to, field_item(field, record, index) != 0 ? "true" : "false");
+    default: break;
+    }
+    uint64_t value = field_item(field, record, index);
     if (field->kind == LOCKSTEP_UNSIGNED || value <= INT64_MAX) return format_number(to, value);
     *to++ = '-';
     return format_number(to, -value);
@@ -265,12 +416,11 @@ static char *format_item(char *to, const struct lockstep_field *field, const voi
 
 static char *format_value(char *to, const struct lockstep_field *field, const void *record)
 {
-    if (field->kind == LOCKSTEP_TEXT) return format_string(to, (const char *)record + field->offset);
-    if (field->bytes == field->item_bytes) return format_item(to, field, record, 0);
+    if (field->items_max == 0) return format_item(to, field, record, 0);
     *to++ = '[';
-    for (uint32_t at = 0, used = field_used_bytes(field, record); at < used; at += field->item_bytes) {
-        if (at > 0) *to++ = ',';
-        to = format_item(to, field, record, at);
+    for (uint32_t i = 0, count = field_count(field, record); i < count; i++) {
+        if (i > 0) *to++ = ',';
+        to = format_item(to, field, record, i);
     }
     *to++ = ']';
     return to;

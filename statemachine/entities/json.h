@@ -6,10 +6,11 @@
 
 #include <string.h>
 
+#include "statemachine/entities/decimal.h"
 #include "statemachine/entities/record.h"
 
-/* A record as JSON, with space for some words and a `why`. An escaped byte takes six bytes. */
-enum { LINE_BYTES_MAX = 6 * LOCKSTEP_RECORD_BYTES_MAX + 4096 };
+/* A record as JSON, with space for some words and a `why`. */
+enum { LINE_BYTES_MAX = RECORD_TEXT_BYTES_MAX + 3072 };
 
 /* Untrusted text, which need not end with a 0. A function that returns false has written the reason to `why`. */
 struct scan {
@@ -19,6 +20,8 @@ struct scan {
      * which may be NULL, and an unknown field is passed if it is 0 or empty. */
     bool is_kept;
     const char *renamed;
+    bool ignores_required;
+    uint8_t quotes; /* the text is the content of a string, inside so many strings */
 };
 
 struct word {
@@ -66,7 +69,7 @@ uint64_t word_to_number(struct word word);
 
 static inline struct scan scan_of(const void *text, size_t bytes, char *why)
 {
-    return (struct scan){text, text, (const char *)text + bytes, why, false, NULL};
+    return (struct scan){.begin = text, .at = text, .end = (const char *)text + bytes, .why = why};
 }
 
 /* Words are short, so the plain loops here are faster than calls into the C library. */
@@ -102,10 +105,10 @@ static inline bool word_is(struct word word, const char *name)
     return i == word.bytes && name[i] == 0;
 }
 
-/* Read the rest of the text: nothing, or an object. Missing fields are 0. A number or a list may also be written as a string,
- * such as "7" or "1,2,3", so a client need not know the layout. */
+/* Read the rest of the text: nothing, or an object. A field that is missing or null is 0. Any value may also be written as a
+ * string, such as "7", "true", "1,2,3" or a string with JSON in it, so a client need not know the layout. */
 bool scan_record(struct scan *scan, const struct lockstep_layout *layout, void *ret_record);
-/* For a client, which has no layout: the next field of an object that format_record() wrote. The value stays JSON. */
+/* For a client, which has no layout: the next field of an object. The value stays JSON. */
 bool scan_any_field(struct scan *scan, struct word *ret_name, struct word *ret_value);
 /* The same for all fields. Returns whether the rest of the text is such an object. Gives no reason. */
 bool scan_any_record(struct scan *scan);
@@ -114,7 +117,6 @@ bool scan_string(struct scan *scan, char *to, uint32_t capacity);
 
 /* These write no final 0, and return the end of their text. A byte that is not UTF-8 becomes \udc80 to \udcff, as in Python's
  * PEP 383; scan_record() reads that back. */
-char *format_number(char *to, uint64_t number);
 char *format_string(char *to, const char *text);
 char *format_record(char *to, const struct lockstep_layout *layout, const void *record);
 char *format_message(char *to, const struct lockstep_layout *layout, const void *record); /* the name, and the record */

@@ -2,6 +2,8 @@
 entities_sources = files(
   'address.c',
   'cells.c',
+  'conversion.c',
+  'decimal.c',
   'entities.c',
   'entity.c',
   'hash_table.c',

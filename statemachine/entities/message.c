@@ -5,10 +5,18 @@
 
 #include "statemachine/entities/entities_internal.h"
 
+#define PLAIN_FIELD(s, f) LOCKSTEP_FIELD(s, f, PLAIN, none, false)
+
+struct timer_message {
+    char phase[LOCKSTEP_WORD_BYTES];
+};
 const struct lockstep_layout layout_of_timer = {
-    ".timer", LOCKSTEP_WORD_BYTES, 1, {{"phase", LOCKSTEP_TEXT, 0, LOCKSTEP_WORD_BYTES, 1}}};
+    ".timer", sizeof(struct timer_message), 1, {PLAIN_FIELD(timer_message, phase)}};
 const struct lockstep_layout layout_of_fault = {
-    ".fault", sizeof(struct lockstep_fault), 2, {LOCKSTEP_F2(lockstep_fault, message, why)}};
+    ".fault",
+    sizeof(struct lockstep_fault),
+    2,
+    {PLAIN_FIELD(lockstep_fault, message), PLAIN_FIELD(lockstep_fault, why)}};
 const struct lockstep_layout layout_of_resume = {.name = ".resume"};
 const struct lockstep_layout layout_of_restart = {.name = ".restart"};
 const struct lockstep_layout layout_of_end = {.name = ".end"};
@@ -112,6 +120,7 @@ int32_t message_read_kept(struct entities *e, struct word message, struct envelo
 {
     struct scan scan = scan_of(message.text, message.bytes, e->why);
     scan.is_kept = true;
+    scan.ignores_required = envelope->kind != ENVELOPE_ANSWER; /* only a worker writes a kept text itself */
     if (envelope->to.type != TYPE_UNKNOWN) scan.renamed = e->types[envelope->to.type].behaviour->renamed;
     return message_read(e, &scan, envelope);
 }

@@ -2,6 +2,7 @@
 /* record.c - see record.h. Like all formats of lockstep, this file needs a little-endian processor. */
 #include "statemachine/entities/record.h"
 
+#include <math.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
@@ -39,7 +40,9 @@ bool name_is_valid(const char *text)
     return false;
 }
 
-static const struct lockstep_field *layout_field(const struct lockstep_layout *layout, const char *name)
+/* --- layouts --- */
+
+const struct lockstep_field *layout_field(const struct lockstep_layout *layout, const char *name)
 {
     for (uint32_t i = 0; i < layout->field_count; i++)
         if (strcmp(layout->fields[i].name, name) == 0) return &layout->fields[i];
@@ -49,158 +52,186 @@ static const struct lockstep_field *layout_field(const struct lockstep_layout *l
 static bool field_is_sound(const struct lockstep_field *field)
 {
     uint32_t item = field->item_bytes;
-    if (field->bytes == 0 || field->bytes > LOCKSTEP_RECORD_BYTES_MAX) return false;
-    if (field->kind == LOCKSTEP_TEXT) return item == 1;
-    return (field->kind == LOCKSTEP_UNSIGNED || field->kind == LOCKSTEP_SIGNED) &&
-           (item == 1 || item == 2 || item == 4 || item == 8) && field->bytes % item == 0;
-}
-
-/* Padding looks like a field that the layout omits, whose data would be lost. So propose a struct without padding. */
-static bool layout_refuse_padding(const struct lockstep_layout *layout, uint32_t named_bytes, char *why)
-{
-    uint32_t widest = 0;
-    why_say(why, "struct %s has padding, or its layout omits a field; without padding, both have the order",
-            layout->name);
-    for (uint32_t width = 8; width > 0; width /= 2) {
-        for (uint32_t i = 0; i < layout->field_count; i++) {
-            if (layout->fields[i].item_bytes != width) continue;
-            text_append(why, WHY_BYTES, "%s %s", widest != 0 ? "," : "", layout->fields[i].name);
-            if (widest == 0) widest = width;
-        }
+    uint64_t items_bytes = (uint64_t)field->items_max * item;
+    if (item == 0 || (field->kind == LOCKSTEP_STRUCT) != (field->layout != NULL)) return false;
+    if (field->items_max == 0 ? field->bytes != item : field->bytes < items_bytes + 4 || field->bytes > items_bytes + 8)
+        return false;
+    switch (field->kind) {
+    case LOCKSTEP_UNSIGNED:
+    case LOCKSTEP_SIGNED: return item == 1 || item == 2 || item == 4 || item == 8;
+    case LOCKSTEP_TEXT: return true;
+    case LOCKSTEP_BOOL: return item == sizeof(bool);
+    case LOCKSTEP_DOUBLE: return item == sizeof(double);
+    case LOCKSTEP_STRUCT: return item == field->layout->bytes;
+    default: return false;
     }
-    if (widest != 0 && named_bytes % widest != 0)
-        text_append(why, WHY_BYTES, ", and then a new `char spare[%u]`", widest - named_bytes % widest);
-    return false;
 }
 
-bool layout_check(const struct lockstep_layout *layout, char *why)
+/* nested  counts the nested layouts, which also ends a cycle */
+static bool layout_check_fields(const struct lockstep_layout *layout, uint32_t *nested, char *why)
 {
-    if (layout == NULL || layout->field_count > LOCKSTEP_FIELDS_MAX)
+    if (layout == NULL || layout->field_count > LOCKSTEP_FIELDS_MAX || (layout->field_count == 0 && layout->bytes != 0))
         return why_say(why, "a layout is missing; make it with LOCKSTEP_LAYOUT");
     const char *name = layout->name;
     if (!name_is_valid(name)) return why_say(why, "the name of struct %.32s must have " NAME_FORM, name);
     if (layout->bytes > LOCKSTEP_RECORD_BYTES_MAX)
         return why_say(why, "struct %s has %u bytes, and the limit is %d; divide the data among more entities", name,
                        layout->bytes, LOCKSTEP_RECORD_BYTES_MAX);
-    uint32_t end = 0;
-    bool has_gap = false;
+    uint64_t end = 0;
     for (const struct lockstep_field *field = layout->fields; field < layout->fields + layout->field_count; field++) {
         if (!name_is_valid(field->name))
             return why_say(why, "the name of %s.%.32s must have " NAME_FORM, name, field->name);
         if (layout_field(layout, field->name) != field) return why_say(why, "%s.%s is named twice", name, field->name);
-        if (!field_is_sound(field)) return why_say(why, "%s.%s is not a number, a list or a text", name, field->name);
-        has_gap |= field->offset != end;
-        end += field->bytes;
+        if (!field_is_sound(field) || field->offset < end || (uint64_t)field->offset + field->bytes > layout->bytes)
+            return why_say(why, "%s.%s has an impossible kind, size or place", name, field->name);
+        end = field->offset + field->bytes;
+        if (field->layout == NULL) continue;
+        if (++*nested > LOCKSTEP_NESTED_MAX)
+            return why_say(why, "with %s.%s, a record has more than %d nested structs", name, field->name,
+                           LOCKSTEP_NESTED_MAX);
+        if (!layout_check_fields(field->layout, nested, why)) return false;
     }
-    return (!has_gap && end == layout->bytes) || layout_refuse_padding(layout, end, why);
+    return true;
+}
+
+static uint32_t layout_text_bytes_max(const struct lockstep_layout *layout);
+
+static uint32_t item_text_bytes_max(const struct lockstep_field *field)
+{
+    switch (field->kind) {
+    case LOCKSTEP_TEXT: return 6 * (field->item_bytes - 1) + 2;
+    case LOCKSTEP_BOOL: return sizeof "false" - 1;
+    case LOCKSTEP_DOUBLE: return DOUBLE_TEXT_BYTES_MAX;
+    case LOCKSTEP_STRUCT: return layout_text_bytes_max(field->layout);
+    default: return 5 * field->item_bytes / 2 + 2; /* -128, -32768 and so on */
+    }
+}
+
+/* The most that format_record() writes. A list of structs repeats their names, so the size of a record does not bound this. */
+static uint32_t layout_text_bytes_max(const struct lockstep_layout *layout)
+{
+    uint32_t bytes = 2;
+    for (const struct lockstep_field *field = layout->fields; field < layout->fields + layout->field_count; field++) {
+        uint32_t item = item_text_bytes_max(field);
+        bytes += (uint32_t)strlen(field->name) + 4 + (field->items_max != 0 ? field->items_max * (item + 1) + 1 : item);
+    }
+    return bytes;
+}
+
+bool layout_check(const struct lockstep_layout *layout, char *why)
+{
+    if (!layout_check_fields(layout, &(uint32_t){0}, why)) return false;
+    uint32_t bytes = layout_text_bytes_max(layout);
+    return bytes <= RECORD_TEXT_BYTES_MAX ||
+           why_say(why, "struct %s can take %u bytes as JSON, and the limit is %d; shorten its lists of structs",
+                   layout->name, bytes, RECORD_TEXT_BYTES_MAX);
 }
 
 bool layout_equal(const struct lockstep_layout *a, const struct lockstep_layout *b)
 {
-    return a == b || (a->field_count == b->field_count &&
-                      memcmp(a->fields, b->fields, a->field_count * sizeof a->fields[0]) == 0);
+    if (a == b) return true;
+    if (a->bytes != b->bytes || a->field_count != b->field_count) return false;
+    for (const struct lockstep_field *x = a->fields, *y = b->fields; x < a->fields + a->field_count; x++, y++)
+        if (memcmp(x, y, offsetof(struct lockstep_field, layout)) != 0 || !layout_equal(x->layout, y->layout))
+            return false;
+    return true;
 }
 
-uint32_t field_used_bytes(const struct lockstep_field *field, const void *record)
+struct lockstep_layout *layout_detach(struct lockstep_layout *copy, struct lockstep_layout *nested)
 {
-    static const char zeros[8];
-    const char *bytes = (const char *)record + field->offset;
-    uint32_t used = field->bytes;
-    while (used >= sizeof zeros && memcmp(bytes + used - sizeof zeros, zeros, sizeof zeros) == 0)
-        used -= (uint32_t)sizeof zeros;
-    while (used > 0 && bytes[used - 1] == 0) used--;
-    return (used + field->item_bytes - 1) & ~(field->item_bytes - 1);
+    for (struct lockstep_field *field = copy->fields; field < copy->fields + copy->field_count; field++) {
+        if (field->layout == NULL) continue;
+        *nested = *field->layout;
+        field->layout = NULL;
+        nested = layout_detach(nested, nested + 1);
+    }
+    return nested;
+}
+
+struct lockstep_layout *layout_attach(struct lockstep_layout *copy, struct lockstep_layout *nested,
+                                      const struct lockstep_layout *end)
+{
+    for (uint32_t i = 0; i < copy->field_count && i < LOCKSTEP_FIELDS_MAX; i++) {
+        struct lockstep_field *field = &copy->fields[i];
+        field->layout = field->kind == LOCKSTEP_STRUCT && nested != end ? nested : NULL;
+        if (field->layout != NULL) nested = layout_attach(nested, nested + 1, end);
+    }
+    return nested;
+}
+
+/* --- records --- */
+
+struct path_text path_format(const struct path *path)
+{
+    struct path_text all = {""};
+    if (path == NULL) return all;
+    all = path_format(path->parent);
+    text_append(all.text, sizeof all.text, "%s%s", path->parent != NULL ? "." : "", path->name);
+    if (path->item != 0) text_append(all.text, sizeof all.text, "[%u]", path->item - 1);
+    return all;
+}
+
+static bool struct_clean(const struct lockstep_layout *layout, char *record, const struct path *parent, char *why);
+
+static bool item_clean(const struct lockstep_field *field, char *record, uint32_t index, const struct path *path,
+                       char *why)
+{
+    char *item = record + field_item_offset(field, index);
+    switch (field->kind) {
+    case LOCKSTEP_STRUCT: return struct_clean(field->layout, item, path, why);
+    case LOCKSTEP_BOOL:
+        return (uint8_t)*item <= 1 || why_say(why, "the bool %s is neither 0 nor 1", path_format(path).text);
+    case LOCKSTEP_DOUBLE:
+        return isfinite(field_double(field, record, index)) ||
+               why_say(why, "the double %s is NaN or infinite", path_format(path).text);
+    default: break;
+    }
+    size_t length = strnlen(item, field->item_bytes);
+    memset(item + length, 0, field->item_bytes - length);
+    return length < field->item_bytes || why_say(why, "the text %s does not end with a 0", path_format(path).text);
+}
+
+static bool struct_clean(const struct lockstep_layout *layout, char *record, const struct path *parent, char *why)
+{
+    uint32_t end = 0; /* of the bytes that are clean */
+    for (const struct lockstep_field *field = layout->fields; field < layout->fields + layout->field_count; field++) {
+        if (field->offset != end) memset(record + end, 0, field->offset - end);
+        end = field->offset + field->bytes;
+        if (field->kind <= LOCKSTEP_SIGNED && field->items_max == 0) continue;
+
+        struct path path = {parent, field->name, 0};
+        uint32_t count = field_count(field, record);
+        if (field->items_max != 0) {
+            if (count > field->items_max)
+                return why_say(why, "the list %s has the count %u, but a capacity of %u", path_format(&path).text,
+                               count, field->items_max);
+            uint32_t count_end = field->offset + (uint32_t)sizeof count;
+            memset(record + count_end, 0, field_item_offset(field, 0) - count_end);
+            end = field_item_offset(field, count);
+        }
+        for (uint32_t i = 0; i < count && field->kind > LOCKSTEP_SIGNED; i++) {
+            path.item += field->items_max != 0;
+            if (!item_clean(field, record, i, &path, why)) return false;
+        }
+    }
+    if (end != layout->bytes) memset(record + end, 0, layout->bytes - end);
+    return true;
 }
 
 bool record_clean(const struct lockstep_layout *layout, void *record, char *why)
 {
-    for (const struct lockstep_field *field = layout->fields; field < layout->fields + layout->field_count; field++) {
-        if (field->kind != LOCKSTEP_TEXT) continue;
-        char *text = (char *)record + field->offset;
-        size_t length = strnlen(text, field->bytes);
-        if (length == field->bytes)
-            return why_say(why, "the text %s.%s does not end with a 0", layout->name, field->name);
-        memset(text + length, 0, field->bytes - length);
-    }
-    return true;
+    return struct_clean(layout, record, &(struct path){NULL, layout->name, 0}, why);
 }
 
 uint32_t record_stored_bytes(const struct lockstep_layout *layout, const void *record)
 {
     if (layout->field_count == 0) return 0;
     const struct lockstep_field *last = &layout->fields[layout->field_count - 1];
-    return last->bytes > last->item_bytes ? last->offset + field_used_bytes(last, record) : layout->bytes;
-}
-
-/* How a change of a field could lose data; NULL = it cannot. */
-static const char *field_loss(const struct lockstep_field *from, const struct lockstep_field *to)
-{
-    if ((from->kind == LOCKSTEP_TEXT) != (to->kind == LOCKSTEP_TEXT)) return "changes between text and number";
-    if (to->bytes / to->item_bytes < from->bytes / from->item_bytes) return "becomes shorter";
-    if (from->kind == LOCKSTEP_SIGNED && to->kind == LOCKSTEP_UNSIGNED) return "loses its sign";
-    if (to->item_bytes < from->item_bytes) return "becomes narrower";
-    return to->item_bytes == from->item_bytes && to->kind != from->kind ? "gets a sign without becoming wider" : NULL;
-}
-
-/* Commas or spaces separate the items of the list, which may be NULL. */
-static bool names_include(const char *list, const char *item)
-{
-    while (list != NULL && *list != 0) {
-        size_t bytes = strcspn(list, ", ");
-        if (bytes == strlen(item) && memcmp(list, item, bytes) == 0) return true;
-        list += bytes + strspn(list + bytes, ", ");
+    const char *value = (const char *)record + last->offset;
+    if (last->items_max != 0) {
+        uint32_t count = field_count(last, record);
+        return count != 0 ? field_item_offset(last, count) : last->offset;
     }
-    return false;
-}
-
-bool field_is_renamed(const char *renamed, const char *former, const char *name)
-{
-    char item[2 * LOCKSTEP_WORD_BYTES + 1];
-    snprintf(item, sizeof item, "%.31s->%.31s", former, name);
-    return names_include(renamed, item);
-}
-
-/* The same name wins, so a rename that has happened has no further effect. */
-static const struct lockstep_field *conversion_source(const struct lockstep_layout *from, const char *name,
-                                                      const char *renamed)
-{
-    const struct lockstep_field *source = layout_field(from, name);
-    for (uint32_t i = 0; source == NULL && renamed != NULL && i < from->field_count; i++)
-        if (field_is_renamed(renamed, from->fields[i].name, name)) source = &from->fields[i];
-    return source;
-}
-
-bool conversion_plan(const struct lockstep_layout *from, const struct lockstep_layout *to, const char *renamed,
-                     struct conversion *ret, char *why)
-{
-    ret->to = to;
-    for (uint32_t i = 0; i < to->field_count; i++) {
-        ret->sources[i] = conversion_source(from, to->fields[i].name, renamed);
-        const char *loss = ret->sources[i] != NULL ? field_loss(ret->sources[i], &to->fields[i]) : NULL;
-        if (loss != NULL)
-            return why_say(why, "the field %s.%s %s, which could lose data; keep the field as it is, and add another",
-                           to->name, to->fields[i].name, loss);
-    }
-    return true;
-}
-
-bool conversion_forgets(const struct conversion *conversion, const struct lockstep_field *field, const char *dropped)
-{
-    for (uint32_t i = 0; i < conversion->to->field_count; i++)
-        if (conversion->sources[i] == field) return false;
-    return !names_include(dropped, field->name);
-}
-
-void conversion_run(const struct conversion *conversion, const void *from, void *to)
-{
-    memset(to, 0, conversion->to->bytes);
-    for (uint32_t i = 0; i < conversion->to->field_count; i++) {
-        const struct lockstep_field *source = conversion->sources[i], *field = &conversion->to->fields[i];
-        char *item = (char *)to + field->offset;
-        for (uint32_t at = 0, used = source != NULL ? field_used_bytes(source, from) : 0; at < used;
-             at += source->item_bytes) {
-            item_write(item, field->item_bytes, field_item(source, from, at));
-            item += field->item_bytes;
-        }
-    }
+    if (last->kind == LOCKSTEP_TEXT) return last->offset + (uint32_t)strlen(value);
+    return last->offset + (last->kind == LOCKSTEP_STRUCT ? record_stored_bytes(last->layout, value) : last->bytes);
 }

@@ -2,8 +2,8 @@
 /* state.c - writes snapshots of the entities, and restores them into the same or another version.
  * Thread: the machine's, except entities_snapshot_write().
  *
- *   a snapshot   struct state_head · a struct schema for each type · the entities, the system cells and the kept replies, each of
- *                cell_bytes()
+ *   a snapshot   struct state_head · for each type, a struct schema and its nested layouts · the entities, the
+ *                system cells and the kept replies, each of cell_bytes()
  *
  * Every upgrade passes through a restore (U3), so records are converted here, and a running machine knows a single version.
  * Rules, worded in README.md: Y23 equal-snapshots; Y24 by-field-names. */
@@ -13,6 +13,7 @@
 #include "base/assert.h"
 #include "base/formats.h"
 #include "lockstep/errors.h"
+#include "statemachine/entities/conversion.h"
 #include "statemachine/entities/entities_internal.h"
 
 enum { STATE_MAGIC = 0x4e45534c /* "LSEN" */ };
@@ -30,9 +31,10 @@ struct schema {
     char type[LOCKSTEP_WORD_BYTES];
     char phases[LOCKSTEP_PHASES_MAX][LOCKSTEP_WORD_BYTES];
     uint64_t timed_phases; /* a bit for each phase whose timer starts by itself */
-    struct lockstep_layout record;
+    uint64_t nested_count;
+    struct lockstep_layout record; /* from layout_detach() */
 };
-static_assert(sizeof(struct state_head) == 288 && sizeof(struct schema) == 3280, "no padding is written");
+static_assert(sizeof(struct state_head) == 288 && sizeof(struct schema) == 3672, "no padding is written");
 
 /* --- writing --- */
 
@@ -51,12 +53,16 @@ int entities_snapshot_begin(void *machine, void **ret_snapshot)
 static int schema_write(const struct type *type, struct lockstep_writer *writer)
 {
     struct schema schema = {.record = *type->behaviour->record};
+    struct lockstep_layout nested[LOCKSTEP_NESTED_MAX];
+    schema.nested_count = (uint64_t)(layout_detach(&schema.record, nested) - nested);
     strcpy(schema.type, type->behaviour->type);
     for (uint32_t i = 0; i < type->phase_count; i++) {
         strcpy(schema.phases[i], type->behaviour->phases[i]);
         schema.timed_phases |= (uint64_t)(type->timers[i] != NULL && type->timers[i]->after_ns != 0) << i;
     }
-    return writer->write(writer, &schema, sizeof schema);
+    int rc = writer->write(writer, &schema, sizeof schema);
+    return rc == 0 && schema.nested_count > 0 ? writer->write(writer, nested, schema.nested_count * sizeof nested[0])
+                                              : rc;
 }
 
 int entities_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
@@ -85,10 +91,10 @@ void entities_snapshot_end(void *machine, void *snapshot)
 /* How the entities of a type in the snapshot become entities of this version. */
 struct migration {
     struct schema old;
+    struct lockstep_layout nested[LOCKSTEP_NESTED_MAX];
     char obstacle[WHY_BYTES]; /* "" = none. An obstacle counts only if the type has entities. */
     uint8_t type, phases[LOCKSTEP_PHASES_MAX];
     bool keeps_fields;
-    bool forgets[LOCKSTEP_FIELDS_MAX]; /* by old field; such a field must be 0 in every entity */
     struct conversion conversion;
 };
 
@@ -107,42 +113,44 @@ static bool restore_bytes(struct entities *e, struct restoring *r, void *to, siz
     return true;
 }
 
-static bool migration_plan(struct entities *e, struct migration *m)
+static bool restore_schema(struct entities *e, struct restoring *r, struct migration *m)
 {
-    if (!name_is_valid(m->old.type) || !layout_check(&m->old.record, e->why)) return why_say(e->why, STATE_CORRUPT);
+    if (!restore_bytes(e, r, &m->old, sizeof m->old)) return false;
+    if (m->old.nested_count > LOCKSTEP_NESTED_MAX) return why_say(e->why, STATE_CORRUPT);
+    if (!restore_bytes(e, r, m->nested, m->old.nested_count * sizeof m->nested[0])) return false;
+    (void)layout_attach(&m->old.record, m->nested, m->nested + m->old.nested_count);
+    return (name_is_valid(m->old.type) && layout_check(&m->old.record, e->why)) || why_say(e->why, STATE_CORRUPT);
+}
+
+static void migration_plan(struct entities *e, struct migration *m)
+{
     m->obstacle[0] = 0;
     m->type = types_find(e, word_of(m->old.type));
     if (m->type == TYPE_UNKNOWN) {
         why_say(m->obstacle, "the type %s is missing, but has entities; keep the type until they have ended",
                 m->old.type);
-        return true;
+        return;
     }
     const struct type *type = &e->types[m->type];
     for (unsigned i = 0; i < LOCKSTEP_PHASES_MAX; i++)
         m->phases[i] =
             (uint8_t)(name_is_valid(m->old.phases[i]) ? type_phase(type, m->old.phases[i]) : type->phase_count);
     m->keeps_fields = layout_equal(&m->old.record, type->behaviour->record);
-    if (!conversion_plan(&m->old.record, type->behaviour->record, type->behaviour->renamed, &m->conversion,
-                         m->obstacle))
-        return true;
-    for (uint32_t i = 0; i < m->old.record.field_count; i++)
-        m->forgets[i] = conversion_forgets(&m->conversion, &m->old.record.fields[i], type->behaviour->dropped);
-    return true;
+    (void)conversion_plan(&m->old.record, type->behaviour->record, type->behaviour->renamed, type->behaviour->dropped,
+                          &m->conversion, m->obstacle);
 }
 
 /* Convert an old record into e->converted. */
 static bool migration_convert(struct entities *e, const struct migration *m, const void *record)
 {
-    for (uint32_t i = 0; i < m->old.record.field_count; i++) {
-        const struct lockstep_field *field = &m->old.record.fields[i];
-        if (m->forgets[i] && field_used_bytes(field, record) != 0)
-            return why_say(e->why,
-                           "the field %s.%s is missing, but holds data; add .renamed = \"%s->NEW\" or .dropped = "
-                           "\"%s\" to the behaviour",
-                           m->old.type, field->name, field->name, field->name);
-    }
-    conversion_run(&m->conversion, record, &e->converted);
-    return true;
+    struct path_text lost;
+    if (conversion_run(&m->conversion, record, &e->converted, &lost)) return true;
+    const char *dot = strrchr(lost.text, '.');
+    return why_say(e->why,
+                   "the field %s.%s is missing, but holds data; add .renamed = \"%s->%.*sNEW\" or .dropped = \"%s\" to "
+                   "the behaviour",
+                   m->old.type, lost.text, lost.text, dot != NULL ? (int)(dot + 1 - lost.text) : 0, lost.text,
+                   lost.text);
 }
 
 /* A running timer keeps its time. A timer that this version has added starts at the last command before the upgrade. */
@@ -223,8 +231,10 @@ static bool restore_all(struct entities *e, struct restoring *r)
     e->ledger = r->head.ledger;
     e->position = r->head.position;
     e->time_ns = r->head.time_ns;
-    for (struct migration *m = r->migrations; m < r->migrations + r->head.type_count; m++)
-        if (!restore_bytes(e, r, &m->old, sizeof m->old) || !migration_plan(e, m)) return false;
+    for (struct migration *m = r->migrations; m < r->migrations + r->head.type_count; m++) {
+        if (!restore_schema(e, r, m)) return false;
+        migration_plan(e, m);
+    }
     for (uint64_t i = 0; i < r->head.cell_count; i++)
         if (!restore_cell(e, r)) return false;
     return indexes_build(e) || why_say(e->why, "out of memory");

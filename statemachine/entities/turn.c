@@ -7,6 +7,7 @@
  * The handler's arguments are input. The first wrong call sets turn.code, and later calls do nothing.
  * Rules, worded in README.md: Y2 first-message; Y3 all-or-nothing; Y4 three-results; Y11 timer-of-the-phase;
  * Y35 internal-rules; Y36 query-rules. */
+#include "statemachine/entities/conversion.h"
 #include "statemachine/entities/entities_internal.h"
 
 /* --- the functions that a handler calls --- */
@@ -238,15 +239,12 @@ static int32_t turn_message(struct entities *e, const struct envelope *envelope,
 {
     const struct lockstep_layout *wanted = rule->kind == LOCKSTEP_FAULT ? &layout_of_fault : rule->message;
     struct conversion conversion;
+    struct path_text lost;
     *ret = rule->kind != LOCKSTEP_TIMER && wanted->bytes != 0 ? &e->message : NULL;
     if (*ret == NULL || layout_equal(envelope->layout, wanted)) return 0;
-    if (!conversion_plan(envelope->layout, wanted, NULL, &conversion, e->why)) return LOCKSTEP_MALFORMED;
-    for (uint32_t i = 0; i < envelope->layout->field_count; i++) {
-        const struct lockstep_field *field = &envelope->layout->fields[i];
-        if (conversion_forgets(&conversion, field, NULL) && field_used_bytes(field, &e->message) != 0)
-            return REFUSE(e, LOCKSTEP_MALFORMED, "its `%s` has no field `%s`", wanted->name, field->name);
-    }
-    conversion_run(&conversion, &e->message, &e->converted);
+    if (!conversion_plan(envelope->layout, wanted, NULL, NULL, &conversion, e->why)) return LOCKSTEP_MALFORMED;
+    if (!conversion_run(&conversion, &e->message, &e->converted, &lost))
+        return REFUSE(e, LOCKSTEP_MALFORMED, "its `%s` has no field `%s`", wanted->name, lost.text);
     *ret = &e->converted;
     return 0;
 }

@@ -2,15 +2,27 @@
 /* bridge.c - makes the guest look like any plugin of entities: exports a copy of the guest's tables in which every handler
  * is bridge_turn(), and passes the guest's calls on to lockstep.
  * Every number from the guest is input. No address of this process may reach the guest, because replicas differ in them. */
+#include <stdlib.h>
+
 #include "lockstep/entity.h"
 #include "statemachine/sandbox/runtime.h"
 
-enum { RULES_MAX = 16384, CALL_STEPS = 20 };
+enum { RULES_MAX = 16384, CALL_STEPS = 20, LAYOUT_CHAINS = 251 };
 
 /* The structs of entity.h with pointers of 32 bits. guest.c checks their sizes. */
 struct guest_address {
     uint32_t type, text;
     uint64_t number;
+};
+
+struct guest_field {
+    char before_layout[offsetof(struct lockstep_field, layout)];
+    uint32_t layout;
+};
+
+struct guest_layout {
+    char before_fields[offsetof(struct lockstep_layout, fields)];
+    struct guest_field fields[LOCKSTEP_FIELDS_MAX];
 };
 
 struct guest_rule {
@@ -62,13 +74,45 @@ static const char *bridge_text(uint32_t address)
 }
 
 /* lockstep keeps a layout's address beyond the turn, and checks most layouts only once. */
+static bool bridge_is_static_layout(uint32_t address)
+{
+    return address >= NULL_BYTES && (uint64_t)address + sizeof(struct guest_layout) <= sandbox.constant_end &&
+           address % _Alignof(struct guest_layout) == 0;
+}
+
+/* A layout is translated at its first use, and stays. Replicas differ in which turn that is, so it costs no steps, and
+ * cannot be a fault. */
+static const struct lockstep_layout *bridge_translate_layout(uint32_t address)
+{
+    static struct translation {
+        struct translation *next;
+        uint32_t address;
+        struct lockstep_layout layout;
+    } * chains[LAYOUT_CHAINS];
+    struct translation **link = &chains[address % LAYOUT_CHAINS];
+    while (*link != NULL && (*link)->address != address) link = &(*link)->next;
+    if (*link != NULL) return &(*link)->layout;
+
+    if ((*link = calloc(1, sizeof **link)) == NULL) abort();
+    (*link)->address = address;
+    struct lockstep_layout *layout = &(*link)->layout;
+    const struct guest_layout *guest = (const struct guest_layout *)(sandbox_memory + address);
+    memcpy(layout, guest, sizeof guest->before_fields);
+    for (uint32_t i = 0; i < layout->field_count && i < LOCKSTEP_FIELDS_MAX; i++) {
+        const struct guest_field *field = &guest->fields[i];
+        memcpy(&layout->fields[i], field, sizeof field->before_layout);
+        if (layout->fields[i].kind == LOCKSTEP_STRUCT && bridge_is_static_layout(field->layout))
+            layout->fields[i].layout = bridge_translate_layout(field->layout);
+    }
+    return layout;
+}
+
 static const struct lockstep_layout *bridge_layout(uint32_t address)
 {
     if (address == 0) return NULL;
-    const struct lockstep_layout *layout = sandbox_readable(address, sizeof *layout);
-    if (address + sizeof *layout > sandbox.constant_end || address % _Alignof(struct lockstep_layout) != 0)
-        sandbox_fault("a layout that is not static");
-    return layout;
+    (void)sandbox_readable(address, sizeof(struct guest_layout));
+    if (!bridge_is_static_layout(address)) sandbox_fault("a layout that is not static");
+    return bridge_translate_layout(address);
 }
 
 static const void *bridge_message(const struct lockstep_layout *layout, uint32_t address)

@@ -7,7 +7,8 @@
 
 use core::fmt::{self, Display, Write};
 use core::marker::PhantomData;
-use core::mem::size_of;
+use core::mem::{align_of, size_of};
+use core::ops::{Deref, DerefMut};
 use core::ptr::null;
 use core::time::Duration;
 
@@ -51,28 +52,98 @@ unsafe fn text_at<'a>(at: *const u8) -> &'a str {
     core::str::from_utf8(bytes).unwrap_or("")
 }
 
-/// The types of fields: integers, arrays of integers, and texts.
-pub trait Value {
-    /// The enum lockstep_field_kind, and the size of an item.
-    const SHAPE: (u32, usize);
+/// A list of up to N items. It is used like a slice.
+#[derive(Clone, Copy)]
+#[repr(C)]
+pub struct List<T, const N: usize> { count: usize, items: [T; N] }
+
+impl<T: Item, const N: usize> List<T, N> {
+    /// Panics if there are more than N items.
+    pub fn new(items: &[T]) -> Self {
+        let mut list = Self::ZERO;
+        items.iter().for_each(|&item| list.push(item));
+        list
+    }
+
+    pub fn is_full(&self) -> bool { self.count == N }
+    pub fn truncate(&mut self, count: usize) { self.count = self.count.min(count) }
+
+    /// Panics if the list is full.
+    pub fn push(&mut self, item: T) {
+        assert!(!self.is_full(), "the list is full");
+        self.items[self.count] = item;
+        self.count += 1;
+    }
+
+    /// The later items move up.
+    pub fn remove(&mut self, index: usize) -> T {
+        let item = self[index];
+        self.copy_within(index + 1.., index);
+        self.count -= 1;
+        item
+    }
 }
+
+impl<T, const N: usize> Deref for List<T, N> {
+    type Target = [T];
+    fn deref(&self) -> &[T] { &self.items[..self.count] }
+}
+
+impl<T, const N: usize> DerefMut for List<T, N> {
+    fn deref_mut(&mut self) -> &mut [T] { &mut self.items[..self.count] }
+}
+
+/// The types of fields: integers, `bool`, `f64`, `Text`, the structs of `records!`, and a `List` of any of these.
+pub trait Value: Copy {
+    /// The value of a field that nobody has set: `Order { cents: 5, ..Order::ZERO }`.
+    const ZERO: Self;
+    #[doc(hidden)]
+    const KIND: u32; // enum lockstep_field_kind
+    #[doc(hidden)]
+    const ITEMS: (usize, usize) = (size_of::<Self>(), 0); // item_bytes and items_max
+    #[doc(hidden)]
+    const NESTED: Option<&'static Layout> = None;
+}
+
+/// A value that is no list.
+pub trait Item: Value {}
 
 macro_rules! values {
-    ($kind:literal: $($integer:ty),*) => {$(
-        impl Value for $integer { const SHAPE: (u32, usize) = ($kind, size_of::<$integer>()); }
-        impl<const N: usize> Value for [$integer; N] { const SHAPE: (u32, usize) = <$integer>::SHAPE; }
+    ($kind:literal, $zero:literal: $($value:ty),*) => {$(
+        impl Item for $value {}
+        impl Value for $value { const ZERO: Self = $zero; const KIND: u32 = $kind; }
     )*};
 }
-values!(1: u8, u16, u32, u64);
-values!(2: i8, i16, i32, i64);
+values!(1, 0: u8, u16, u32, u64);
+values!(2, 0: i8, i16, i32, i64);
+values!(4, false: bool);
+values!(5, 0.0: f64);
 
+impl<const N: usize> Item for Text<N> {}
 impl<const N: usize> Value for Text<N> {
-    const SHAPE: (u32, usize) = (3, 1);
+    const ZERO: Self = Self([0; N]);
+    const KIND: u32 = 3;
+}
+
+impl<T: Item, const N: usize> Value for List<T, N> {
+    const ZERO: Self = Self { count: 0, items: [T::ZERO; N] };
+    const KIND: u32 = T::KIND;
+    const ITEMS: (usize, usize) = (size_of::<T>(), N);
+    const NESTED: Option<&'static Layout> = T::NESTED;
 }
 
 #[derive(Clone, Copy)]
 #[repr(C)]
-struct Field { name: [u8; 32], kind: u32, offset: usize, bytes: usize, item_bytes: usize }
+struct Field {
+    name: [u8; 32],
+    kind: u32,
+    offset: usize,
+    bytes: usize,
+    item_bytes: usize,
+    items_max: usize,
+    is_required: u32,
+    layout: Option<&'static Layout>,
+}
 
 #[doc(hidden)]
 #[repr(C)]
@@ -88,18 +159,29 @@ const fn word(text: &str) -> [u8; 32] {
     bytes
 }
 
+impl Field {
+    const fn of<V: Value>(name: &str, offset: usize) -> Self {
+        let (bytes, (item_bytes, items_max)) = (size_of::<V>(), V::ITEMS);
+        Self { name: word(name), kind: V::KIND, offset, bytes, item_bytes, items_max, is_required: 0, layout: V::NESTED }
+    }
+}
+
 impl Layout {
     pub const fn of<R>(name: &str) -> Self {
-        let unused = Field { name: [0; 32], kind: 0, offset: 0, bytes: 0, item_bytes: 0 };
-        Self { name: word(name), bytes: size_of::<R>(), field_count: 0, fields: [unused; 24] }
+        Self { name: word(name), bytes: size_of::<R>(), field_count: 0, fields: [Field::of::<Text<0>>("", 0); 24] }
     }
 
-    /// Add a field directly after the last field. lockstep refuses a struct with padding, because the sizes differ then.
+    /// Add a field after the last field, where `#[repr(C)]` puts it.
     pub const fn with<V: Value>(mut self, name: &str) -> Self {
-        let last = self.fields[self.field_count.saturating_sub(1)];
-        let (offset, (kind, item_bytes)) = (last.offset + last.bytes, V::SHAPE);
-        self.fields[self.field_count] = Field { name: word(name), kind, offset, bytes: size_of::<V>(), item_bytes };
+        assert!(self.field_count < 24, "a struct has at most 24 fields; move some into a nested struct");
+        let (last, align) = (self.fields[self.field_count.saturating_sub(1)], align_of::<V>());
+        self.fields[self.field_count] = Field::of::<V>(name, (last.offset + last.bytes + align - 1) / align * align);
         self.field_count += 1;
+        self
+    }
+
+    pub const fn required(mut self) -> Self {
+        self.fields[self.field_count - 1].is_required = 1;
         self
     }
 }
@@ -109,15 +191,23 @@ pub trait Record {
     const LAYOUT: &'static Layout;
 }
 
-/// Define records and messages with their names: `records! { Place = "place" { cents: u64 } Ship = "ship" {} }`
+/// Define records and messages with their names:
+/// `records! { Place = "place" { #[required] cents: u64, tags: List<Text<24>, 5> } Ship = "ship" {} }`
 #[macro_export]
 macro_rules! records {
-    ($($record:ident = $name:literal { $($field:ident: $value:ty),* $(,)? })*) => {$(
+    ($($record:ident = $name:literal { $($(#[$marker:ident])? $field:ident: $value:ty),* $(,)? })*) => {$(
         #[derive(Clone, Copy)]
         #[repr(C)]
         pub struct $record { $(pub $field: $value),* }
         impl $crate::Record for $record {
-            const LAYOUT: &'static $crate::Layout = &$crate::Layout::of::<$record>($name)$(.with::<$value>(stringify!($field)))*;
+            const LAYOUT: &'static $crate::Layout =
+                &$crate::Layout::of::<$record>($name)$(.with::<$value>(stringify!($field))$(.$marker())?)*;
+        }
+        impl $crate::Item for $record {}
+        impl $crate::Value for $record {
+            const ZERO: Self = Self { $($field: $crate::Value::ZERO),* };
+            const KIND: u32 = 6;
+            const NESTED: Option<&'static $crate::Layout> = Some(<Self as $crate::Record>::LAYOUT);
         }
     )*};
 }

@@ -4,7 +4,7 @@
 
 /* clang-format off */
 struct meter { uint64_t sum, low, high; };             LOCKSTEP_LAYOUT(meter, sum, low, high);
-struct panel { uint64_t sum, rest[6], last; };         LOCKSTEP_LAYOUT(panel, sum, rest, last);
+struct panel { uint64_t sum, a, b, c, d, e, f, last; }; LOCKSTEP_LAYOUT(panel, sum, a, b, c, d, e, f, last);
 struct add { uint64_t n; };                            LOCKSTEP_LAYOUT(add, n);
 struct pass { uint64_t to; };                          LOCKSTEP_LAYOUT(pass, to);
 struct spin { uint64_t rounds; };                      LOCKSTEP_LAYOUT(spin, rounds);

@@ -2,14 +2,19 @@
 /* test_types.c - an author's mistakes are named when the plugin is loaded, or when the upgrade is tried. */
 #include <string.h>
 
+#include "statemachine/entities/conversion.h"
 #include "tests/entities/zoo.h"
 #include "tests/support/unit.h"
 
 /* clang-format off */
 struct sound { uint32_t a; };             LOCKSTEP_LAYOUT(sound, a);
-struct gap { uint8_t a; uint32_t b; };    LOCKSTEP_LAYOUT(gap, a, b);
-struct tail { uint32_t a; uint8_t b; };   LOCKSTEP_LAYOUT(tail, a, b);
-struct huge { uint8_t a[16001]; };        LOCKSTEP_LAYOUT(huge, a);
+#define FIELD(...) {"f", __VA_ARGS__}
+static const struct lockstep_layout
+    huge_layout = {"huge", 16001, 1, {FIELD(LOCKSTEP_TEXT, 0, 16001, 16001, 0, 0, NULL)}},
+    outside_layout = {"outside", 4, 1, {FIELD(LOCKSTEP_SIGNED, 0xfffffffe, 4, 4, 0, 0, NULL)}},
+    cycle_layout = {"cycle", 4, 1, {FIELD(LOCKSTEP_STRUCT, 0, 4, 4, 0, 0, &cycle_layout)}};
+struct flag { bool is_set; };                               LOCKSTEP_LAYOUT(flag, is_set);
+struct wordy { LOCKSTEP_LIST(struct flag, 6000) flags; };   LOCKSTEP_LAYOUT(wordy, STRUCT_LIST(flags, flag));
 
 #define RULES(...) .rules = (const struct lockstep_rule[]){__VA_ARGS__, {0}}
 #define PHASES(...) .phases = (const char *const[]){__VA_ARGS__, NULL}
@@ -17,14 +22,15 @@ static const struct {
     struct lockstep_behaviour behaviour; /* missing members are filled in */
     const char *why;
 } mistakes[] = {
-    {{.record = &gap_layout}, "type t: struct gap has padding, or its layout omits a field"},
-    {{.record = &tail_layout}, "the order a, b, and then a new `char spare[3]`"},
+    {{.record = &outside_layout}, "type t: outside.f has an impossible kind, size or place"},
+    {{.record = &cycle_layout}, "with cycle.f, a record has more than 31 nested structs"},
+    {{.record = &wordy_layout}, "struct wordy can take 108012 bytes as JSON"},
     {{.record = &huge_layout}, "the limit is 16000"},
     {{.type = "a:b"}, "the type of behaviour 2 must have"},
     {{.type = "dog"}, "two types are named dog"},
     {{PHASES("a", "a")}, "two phases are named a"},
     {{PHASES("a b")}, "the name of phase 0"},
-    {{RULES(LOCKSTEP_ON(0, gap, NULL, 0))}, "rule 1: struct gap has padding"},
+    {{RULES(LOCKSTEP_ON(0, outside, NULL, 0))}, "rule 1: outside.f has"},
     {{RULES(LOCKSTEP_ON(3, sound, NULL, 0))}, "rule 1: it names an unknown phase"},
     {{RULES(LOCKSTEP_ON(0, sound, NULL, LOCKSTEP_ANY))}, "rule 1: it names an unknown phase"},
     {{RULES(LOCKSTEP_ON(0, sound, NULL, 0), LOCKSTEP_ON(0, sound, NULL, 1))}, "rule 2: rule 1 is for the same case"},
@@ -36,7 +42,7 @@ static const struct {
     {{.on_fault = LOCKSTEP_ESCALATE, .supervisor = "t", RULES(LOCKSTEP_ON_FAULT(0, NULL, 0))}, "form a cycle"},
 };
 
-/* Changes of a list of two 16-bit numbers. */
+/* Changes of a list of two items of two bytes. */
 static const struct {
     uint32_t from, to, item_bytes, items;
     const char *why; /* "" = the change is allowed */
@@ -47,7 +53,12 @@ static const struct {
     {LOCKSTEP_SIGNED, LOCKSTEP_UNSIGNED, 8, 2, "loses its sign"},
     {LOCKSTEP_SIGNED, LOCKSTEP_SIGNED, 8, 1, "becomes shorter"},
     {LOCKSTEP_SIGNED, LOCKSTEP_SIGNED, 1, 8, "becomes narrower"},
-    {LOCKSTEP_SIGNED, LOCKSTEP_TEXT, 1, 8, "between text and number"},
+    {LOCKSTEP_SIGNED, LOCKSTEP_DOUBLE, 8, 2, ""},
+    {LOCKSTEP_SIGNED, LOCKSTEP_SIGNED, 8, 0, "between a list and a single value"},
+    {LOCKSTEP_SIGNED, LOCKSTEP_TEXT, 4, 8, "changes its kind"},
+    {LOCKSTEP_UNSIGNED, LOCKSTEP_BOOL, 1, 2, "changes its kind"},
+    {LOCKSTEP_TEXT, LOCKSTEP_TEXT, 3, 2, ""},
+    {LOCKSTEP_TEXT, LOCKSTEP_TEXT, 1, 4, "becomes shorter"},
 };
 /* clang-format on */
 
@@ -72,24 +83,25 @@ END_TEST
 START_TEST(field_may_change_only_if_every_value_fits)
 {
     char why[WHY_BYTES] = "";
-    uint32_t bytes = changes[_i].items * changes[_i].item_bytes;
-    const struct lockstep_layout from = {"r", 4, 1, {{"f", changes[_i].from, 0, 4, 2}}};
-    const struct lockstep_layout to = {"r", bytes, 1, {{"f", changes[_i].to, 0, bytes, changes[_i].item_bytes}}};
+    uint32_t items = changes[_i].items, item = changes[_i].item_bytes, bytes = items != 0 ? 4 + items * item : item;
+    const struct lockstep_layout from = {"r", 8, 1, {FIELD(changes[_i].from, 0, 8, 2, 2, 0, NULL)}};
+    const struct lockstep_layout to = {"r", bytes, 1, {FIELD(changes[_i].to, 0, bytes, item, items, 0, NULL)}};
     struct conversion conversion;
-    ck_assert(conversion_plan(&from, &to, NULL, &conversion, why) == (changes[_i].why[0] == 0));
+    ck_assert(conversion_plan(&from, &to, NULL, NULL, &conversion, why) == (changes[_i].why[0] == 0));
     ck_assert_msg(strstr(why, changes[_i].why) != NULL, "%s", why);
 }
 END_TEST
 
 struct cart {
-    uint32_t total, items[200];
+    uint32_t total;
+    LOCKSTEP_LIST(uint32_t, 200) items;
 };
-LOCKSTEP_LAYOUT(cart, total, items);
+LOCKSTEP_LAYOUT(cart, total, LIST(items));
 
 START_TEST(last_list_is_stored_up_to_its_last_item)
 {
     ck_assert_uint_eq(record_stored_bytes(&cart_layout, &(struct cart){0}), 4);
-    ck_assert_uint_eq(record_stored_bytes(&cart_layout, &(struct cart){.items[2] = 1}), 16);
+    ck_assert_uint_eq(record_stored_bytes(&cart_layout, &(struct cart){.items.count = 3}), 20);
 }
 END_TEST
 

@@ -12,12 +12,12 @@ struct animal { int32_t n; char plan[28]; };               LOCKSTEP_LAYOUT(anima
 struct act { int32_t n; char as[32], then[28], to[16]; };  LOCKSTEP_LAYOUT(act, n, as, then, to);
 struct feed { int32_t n; };                                LOCKSTEP_LAYOUT(feed, n);
 struct seen { uint64_t number; char key[24]; };            LOCKSTEP_LAYOUT(seen, number, key);
-struct padded { uint8_t a; uint32_t b; };                  LOCKSTEP_LAYOUT(padded, a, b);
 struct heavy { char text[16000]; };                        LOCKSTEP_LAYOUT(heavy, text);
 LOCKSTEP_LAYOUT_EMPTY(wake);
+static const struct lockstep_layout unsound = {"unsound", 4, 1, {{"n", LOCKSTEP_SIGNED, 0, 8, 8, 0, 0, NULL}}};
 /* As another source file might define `feed`. */
-static const struct lockstep_layout narrow_feed = {"feed", 1, 1, {{"n", LOCKSTEP_SIGNED, 0, 1, 1}}};
-static const struct lockstep_layout other_feed = {"feed", 4, 1, {{"m", LOCKSTEP_SIGNED, 0, 4, 4}}};
+static const struct lockstep_layout narrow_feed = {"feed", 1, 1, {{"n", LOCKSTEP_SIGNED, 0, 1, 1, 0, 0, NULL}}};
+static const struct lockstep_layout other_feed = {"feed", 4, 1, {{"m", LOCKSTEP_SIGNED, 0, 4, 4, 0, 0, NULL}}};
 /* clang-format on */
 
 static void animal_send(struct lockstep_turn *turn, const struct act *act)
@@ -33,7 +33,7 @@ static void animal_send(struct lockstep_turn *turn, const struct act *act)
     if (strstr(act->as, "other")) lockstep_tell(turn, to, &other_feed, &act->n);
     if (strstr(act->as, "feed")) lockstep_tell(turn, to, &feed_layout, &act->n);
     if (strstr(act->as, "twice")) lockstep_tell(turn, turn->sender, &act_layout, act);
-    if (strstr(act->as, "padded")) LOCKSTEP_TELL(turn, "cat", 1, padded, 0);
+    if (strstr(act->as, "unsound")) lockstep_tell(turn, turn->self, &unsound, act);
     if (strstr(act->as, "job")) LOCKSTEP_JOB(turn, "keepers", feed, .n = act->n);
     for (int i = 0; i < act->n && i < 5000 && strstr(act->as, "herd"); i++)
         lockstep_tell(turn, lockstep_address_number(type, (uint64_t)i), &act_layout, &next);
@@ -139,16 +139,16 @@ static const struct lockstep_behaviour
     owl = ANIMAL("owl", .rules = owl_rules, .on_fault = LOCKSTEP_STOP),
     cub = ANIMAL("cub", .rules = animal_rules + CAT_RULES, .on_fault = LOCKSTEP_ESCALATE, .supervisor = "cat");
 
-struct box { uint64_t big; int64_t low; char text[13]; int8_t tiny; int16_t list[5]; };
-struct wider { int32_t added, list[6], tiny; char text[16]; uint64_t big; };
+struct box { uint64_t big; int64_t low; char text[13]; int8_t tiny; LOCKSTEP_LIST(int16_t, 5) list; };
+struct wider { int32_t added; LOCKSTEP_LIST(int32_t, 6) list; int32_t tiny; char text[16]; uint64_t big; };
 struct narrower { uint32_t big; };
-LOCKSTEP_LAYOUT(box, big, low, text, tiny, list);
-LOCKSTEP_LAYOUT(wider, added, list, tiny, text, big);
+LOCKSTEP_LAYOUT(box, big, low, text, tiny, LIST(list));
+LOCKSTEP_LAYOUT(wider, added, LIST(list), tiny, text, big);
 LOCKSTEP_LAYOUT(narrower, big);
 struct renamed { int64_t extra; uint64_t huge; };
 LOCKSTEP_LAYOUT(renamed, extra, huge);
-static const struct lockstep_layout short_act = {"act", 4, 1, {{"n", LOCKSTEP_SIGNED, 0, 4, 4}}},
-                                    renamed_act = {"act", 8, 1, {{"extra", LOCKSTEP_SIGNED, 0, 8, 8}}};
+static const struct lockstep_layout short_act = {"act", 4, 1, {{"n", LOCKSTEP_SIGNED, 0, 4, 4, 0, 0, NULL}}},
+                                    renamed_act = {"act", 8, 1, {{"extra", LOCKSTEP_SIGNED, 0, 8, 8, 0, 0, NULL}}};
 
 #define PHASES(...) .phases = (const char *const[]){__VA_ARGS__, NULL}
 #define RULES(...) .rules = (const struct lockstep_rule[]){__VA_ARGS__, {0}}

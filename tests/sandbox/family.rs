@@ -5,9 +5,10 @@ use lockstep::*;
 
 records! {
     Parent = "parent" { code: i32, heard: Text<12> }
-    Child = "child" { list: [i16; 2] }
-    Poke = "poke" { at: u8 }
+    Child = "child" { is_poked: bool, list: List<i16, 2>, toys: List<Toy, 2> }
+    Poke = "poke" { #[required] at: u8 }
     Wake = "wake" {}
+    Toy = "toy" { name: Text<5>, weight: f64 }
 }
 
 fn pass(turn: &Turn, _: &mut Parent, poke: &Poke) -> Outcome {
@@ -24,7 +25,10 @@ fn supervise(turn: &Turn, parent: &mut Parent, fault: &Fault) -> Outcome {
 }
 
 fn poke(turn: &Turn, child: &mut Child, poke: &Poke) -> Outcome {
+    child.list = List::new(&[0, 0]);
     child.list[poke.at as usize] -= 1;
+    child.toys = List::new(&[Toy::ZERO, Toy { name: Text::new("ball"), weight: 0.25 }]);
+    child.is_poked = child.toys.remove(0).weight == 0.0;
     turn.become_phase(1);
     Ok(turn.timer_at(turn.time_ns + 5))
 }

@@ -4,8 +4,10 @@
 
 #include <vector>
 
-struct child { int16_t list[2]; }; LOCKSTEP_LAYOUT(child, list);
-struct poke { uint8_t at; };       LOCKSTEP_LAYOUT(poke, at);
+struct toy { bool is_new; double weight; }; LOCKSTEP_LAYOUT(toy, is_new, weight);
+struct child { LOCKSTEP_LIST(int16_t, 2) list; LOCKSTEP_LIST(toy, 3) toys; };
+LOCKSTEP_LAYOUT(child, LIST(list), STRUCT_LIST(toys, toy));
+struct poke { uint8_t at; };       LOCKSTEP_LAYOUT(poke, REQUIRED(at));
 LOCKSTEP_LAYOUT_EMPTY(wake);
 
 static const std::vector<int16_t> prices = {-5, -7};
@@ -18,7 +20,8 @@ struct shelf {
 
 static int child_poke(lockstep_turn *turn, void *record, const void *message)
 {
-    static_cast<child *>(record)->list[1] = prices.at(shelf()(shelf()[static_cast<const poke *>(message)->at]));
+    int16_t price = prices.at(shelf()(shelf()[static_cast<const poke *>(message)->at]));
+    *static_cast<child *>(record) = {.list = {2, {price, 0}}, .toys = {1, {{true, 0.25}}}};
     LOCKSTEP_TELL(turn, "child", 0, wake, 0);
     LOCKSTEP_TELL(turn, "child", "twin", wake, 0);
     return 0;

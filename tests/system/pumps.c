@@ -23,7 +23,8 @@ LOCKSTEP_LAYOUT(pump, level, dropped, runs);
 #endif
 struct set { int32_t level; };                                 LOCKSTEP_LAYOUT(set, level);
 struct run { uint32_t ms; };                                   LOCKSTEP_LAYOUT(run, ms);
-struct service { uint64_t parts[3]; char note[40]; };          LOCKSTEP_LAYOUT(service, parts, note);
+struct service { LOCKSTEP_LIST(uint64_t, 3) parts; char note[40]; };
+LOCKSTEP_LAYOUT(service, LIST(parts), note);
 struct station { uint32_t strategy; };                         LOCKSTEP_LAYOUT(station, strategy);
 /* clang-format on */
 

@@ -20,10 +20,12 @@ enum { OVERDRAFT_CENTS = 2000, PAYEES = 12, SAVINGS_MAX = 4, ACCOUNTS = 6 };
 #define SAVING_NS LOCKSTEP_MILLISECONDS(300 * VERSION)
 
 /* clang-format off */
+typedef LOCKSTEP_LIST(uint32_t, ACCOUNTS) serials;
 #if VERSION == 1
 enum { OPEN, FROZEN, SAVING };
-struct account { int64_t cents; uint64_t due; uint32_t early, overtaken, savings, dropped, sent, padding, received[ACCOUNTS], payees[PAYEES]; };
-LOCKSTEP_LAYOUT(account, cents, due, early, overtaken, savings, dropped, sent, padding, received, payees);
+struct payee { uint32_t key; bool is_odd; };                      LOCKSTEP_LAYOUT(payee, key, is_odd);
+struct account { int64_t cents; uint64_t due; uint32_t early, overtaken, savings, dropped, sent; serials received; LOCKSTEP_LIST(struct payee, PAYEES) payees; };
+LOCKSTEP_LAYOUT(account, cents, due, early, overtaken, savings, dropped, sent, LIST(received), STRUCT_LIST(payees, payee));
 struct deposit { int64_t sum, tip; uint64_t serial, born; };      LOCKSTEP_LAYOUT(deposit, sum, tip, serial, born);
 #define NOTE dropped
 #define SUM sum
@@ -31,10 +33,11 @@ struct deposit { int64_t sum, tip; uint64_t serial, born; };      LOCKSTEP_LAYOU
 #define RENAMED "amount->sum"
 #else
 enum { OPEN, SAVING, FROZEN };
-struct account { uint64_t due; uint32_t payees[PAYEES]; int64_t cents; uint32_t savings, overtaken, early, added[2], sent, received[ACCOUNTS]; };
-LOCKSTEP_LAYOUT(account, due, payees, cents, savings, overtaken, early, added, sent, received);
+struct payee { bool is_odd; uint32_t key; };                      LOCKSTEP_LAYOUT(payee, is_odd, key);
+struct account { uint64_t due; LOCKSTEP_LIST(struct payee, PAYEES) payees; int64_t cents; uint32_t savings, overtaken, early, added, sent; serials received; };
+LOCKSTEP_LAYOUT(account, due, STRUCT_LIST(payees, payee), cents, savings, overtaken, early, added, sent, LIST(received));
 struct deposit { uint64_t born, serial; int64_t amount; };        LOCKSTEP_LAYOUT(deposit, born, serial, amount);
-#define NOTE added[1]
+#define NOTE added
 #define SUM amount
 #define TIP amount
 #define RENAMED "sum->amount"
@@ -76,7 +79,8 @@ static void account_send(struct lockstep_turn *turn, struct account *account, co
 static void account_check_order(const struct lockstep_turn *turn, struct account *account, uint64_t serial)
 {
     if (serial == 0 || turn->resumed_ns % 2 == 1) return;
-    uint32_t *received = &account->received[turn->sender.number % ACCOUNTS];
+    uint32_t sender = (uint32_t)(turn->sender.number % ACCOUNTS), *received = &account->received.items[sender];
+    if (sender >= account->received.count) account->received.count = sender + 1;
     account->overtaken += serial <= *received;
     *received = (uint32_t)serial;
 }
@@ -87,7 +91,8 @@ static int account_pay(struct lockstep_turn *turn, void *record, const void *mes
     const struct pay *pay = message;
     for (uint32_t i = 0; i <= pay->more; i++) account_send(turn, account, pay->type, pay->to + i, pay->cents);
     /* The length of this list changes, so the record moves between pages. */
-    for (uint32_t i = 0; i < PAYEES; i++) account->payees[i] = i <= turn->position % PAYEES ? pay->to : 0;
+    account->payees.count = 1 + (uint32_t)(turn->position % PAYEES);
+    for (uint32_t i = 0; i < PAYEES; i++) account->payees.items[i] = (struct payee){.key = pay->to, .is_odd = i % 2};
     account->NOTE++;
     LOCKSTEP_ANSWER(turn, refund, .cents = account->cents);
     return account->cents >= -OVERDRAFT_CENTS ? 0 : lockstep_refuse(turn, 1, "the account has too little money");
@@ -98,10 +103,10 @@ static int account_deposit(struct lockstep_turn *turn, void *record, const void 
 {
     struct account *account = record;
     const struct deposit *deposit = message;
-    int64_t cents = deposit_cents(deposit), half = account->payees[0] != 0 ? cents / 2 : 0;
+    int64_t cents = deposit_cents(deposit), half = account->payees.items[0].key != 0 ? cents / 2 : 0;
     account_check_order(turn, account, deposit->serial);
     account->cents += cents;
-    if (half != 0) account_send(turn, account, "account", account->payees[0], half);
+    if (half != 0) account_send(turn, account, "account", account->payees.items[0].key, half);
     return cents % 13 == 0 ? -1 : 0;
 }
 
