@@ -44,9 +44,9 @@ enum condition { CONDITION_RUNNING, CONDITION_STOPPED, CONDITION_OVERDUE };
 
 /* An order in which the entities of a type can be listed. */
 struct index {
-    char by[2 * LOCKSTEP_WORD_BYTES]; /* "key", or the name of a field */
+    char by[4 * LOCKSTEP_WORD_BYTES]; /* "key", or the path of a field */
     bool has_phase;                   /* each phase has an order of its own */
-    struct lockstep_field field;      /* all 0 in an index by key */
+    struct lockstep_field field;      /* with its offset in the whole record; all 0 in an index by key */
     struct tree *tree;
 };
 

@@ -19,22 +19,35 @@ enum { ENTRY_OVERHEAD_BYTES = 48 }; /* an entry's share of the tree and of mallo
 
 /* --- declarations --- */
 
-static bool index_find_field(const struct lockstep_layout *layout, struct index *index, char *why)
+static bool index_refuse_field(const struct lockstep_layout *layout, char *why)
 {
+    why_say(why, "%s has no such field; write key, phase, FIELD or phase+FIELD; the fields are", layout->name);
+    for (uint32_t i = 0; i < layout->field_count; i++)
+        text_append(why, WHY_BYTES, "%s %s", i > 0 ? "," : "", layout->fields[i].name);
+    return false;
+}
+
+/* Follow a path such as address.town. The offset in *ret counts from the beginning of this layout. */
+static bool index_find_field(const struct lockstep_layout *layout, struct word path, struct lockstep_field *ret,
+                             char *why)
+{
+    struct word name = word_split(&path, '.');
     const struct lockstep_field *field = layout->fields, *end = field + layout->field_count;
-    while (field < end && strcmp(field->name, index->by) != 0) field++;
-    if (field == end) {
-        why_say(why, "%s has no such field; write key, phase, FIELD or phase+FIELD; the fields are", layout->name);
-        for (field = layout->fields; field < end; field++)
-            text_append(why, WHY_BYTES, "%s %s", field > layout->fields ? "," : "", field->name);
-        return false;
+    while (field < end && !word_is(name, field->name)) field++;
+    if (field == end) return index_refuse_field(layout, why);
+    if (field->items_max != 0) return why_say(why, "%s is a list, and an index needs a single value", field->name);
+    if (field->kind == LOCKSTEP_STRUCT) {
+        if (path.bytes == 0)
+            return why_say(why, "%s is a struct; name a field of it, as in %s.FIELD", field->name, field->name);
+        if (!index_find_field(field->layout, path, ret, why)) return false;
+        ret->offset += field->offset;
+        return true;
     }
-    if (field->items_max != 0) return why_say(why, "a list has no order; take a number or a text");
-    if (field->kind > LOCKSTEP_TEXT) return why_say(why, "take a whole number or a text");
+    if (name.text[name.bytes] == '.') return why_say(why, "%s is no struct", field->name);
     if (field->bytes > INDEX_TEXT_BYTES_MAX)
-        return why_say(why, "an indexed text may have %d bytes, and this text has %u", INDEX_TEXT_BYTES_MAX,
+        return why_say(why, "an indexed text may have %d bytes, and %s has %u", INDEX_TEXT_BYTES_MAX, field->name,
                        field->bytes);
-    index->field = *field;
+    *ret = *field;
     return true;
 }
 
@@ -46,8 +59,9 @@ static bool index_read(const struct lockstep_layout *layout, struct word item, s
     if (ret->has_phase)
         by = first.bytes < item.bytes ? word_between(first.text + first.bytes + 1, item.text + item.bytes)
                                       : word_of("key");
-    if (by.bytes < sizeof ret->by) memcpy(ret->by, by.text, by.bytes);
-    return word_is(by, "key") || index_find_field(layout, ret, why);
+    if (by.bytes >= sizeof ret->by) return why_say(why, "its name may have %zu bytes", sizeof ret->by - 1);
+    memcpy(ret->by, by.text, by.bytes);
+    return word_is(by, "key") || index_find_field(layout, word_of(ret->by), &ret->field, why);
 }
 
 bool indexes_read(const struct lockstep_behaviour *behaviour, struct index ret[INDEXES_MAX], uint32_t *ret_count,
@@ -91,17 +105,16 @@ struct index_entry {
     uint8_t at[INDEX_ENTRY_BYTES_MAX];
 };
 
-/* Y21: the bytes after the stored part of a record are 0. */
+/* bytes  of the record as it is stored. Y21: a text at its end is stored without its 0. */
 static uint8_t *index_write_value(uint8_t *to, const struct lockstep_field *field, const char *record, size_t bytes)
 {
-    struct word stored = bytes > field->offset
-                             ? (struct word){record + field->offset, MIN(bytes - field->offset, field->bytes)}
-                             : word_of("");
-    if (field->kind == LOCKSTEP_TEXT) return index_entry_write_text(to, word_before(stored, 0));
-    uint64_t number = 0, sign = UINT64_C(1) << (8 * field->bytes - 1);
-    memcpy(&number, stored.text, stored.bytes);
-    bool is_negative = field->kind == LOCKSTEP_SIGNED && number >= sign;
-    return index_entry_write_number(to, is_negative ? number | -sign : number, is_negative);
+    lk_assert(field->offset + (field->kind != LOCKSTEP_TEXT ? field->bytes : 0) <= bytes);
+    const char *text = record + field->offset;
+    if (field->kind == LOCKSTEP_TEXT)
+        return index_entry_write_text(to, (struct word){text, strnlen(text, bytes - field->offset)});
+    if (field->kind == LOCKSTEP_DOUBLE) return index_entry_write_double(to, field_double(field, record, 0));
+    uint64_t number = field_item(field, record, 0);
+    return index_entry_write_number(to, number, field->kind == LOCKSTEP_SIGNED && number > INT64_MAX);
 }
 
 /* Write an entry up to its key. head: NULL = there is no entity. */

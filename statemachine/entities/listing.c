@@ -6,8 +6,6 @@
  * The checksum also covers the arguments, so it tells the cursor of another list. It keeps no secret: any place is only a bound
  * within the client's own list. A place in an index is an entry without its phase, because an upgrade can renumber phases.
  * Rules, worded in README.md: Y18 listed-once; Y38 order-of-an-index. */
-#include <math.h>
-#include <stdlib.h>
 #include <xxhash.h>
 
 #include "base/assert.h"
@@ -47,15 +45,14 @@ struct listing {
 
 /* --- arguments --- */
 
-/* A string loses its quotes. A number, true and false stay as they are spelled. */
+/* A string loses its quotes. A number, true and false stay as they are spelled. value: valid JSON. */
 static bool argument_unquote(struct word value, char *to, uint32_t capacity)
 {
     struct scan scan = scan_of(value.text, value.bytes, NULL);
-    if (value.bytes > 0 && value.text[0] == '"') return scan_string(&scan, to, capacity);
-    struct word bare = scan_word(&scan);
-    if (bare.bytes == 0 || bare.bytes >= capacity || !scan_is_at_end(&scan)) return false;
-    *(char *)mempcpy(to, bare.text, bare.bytes) = 0;
-    return word_is(bare, "true") || word_is(bare, "false") || strspn(to, "0123456789+-.eE") == bare.bytes;
+    if (value.text[0] == '"') return scan_string(&scan, to, capacity);
+    if (value.text[0] == '[' || value.text[0] == '{' || word_is(value, "null") || value.bytes >= capacity) return false;
+    *(char *)mempcpy(to, value.text, value.bytes) = 0;
+    return true;
 }
 
 static bool argument_read_bool(const char *text, bool *ret)
@@ -91,9 +88,10 @@ static bool listing_read_arguments(struct listing *listing, struct scan *scan)
         while (i < ARGUMENTS && !word_is(name, argument_names[i])) i++;
         if (i == ARGUMENTS) return listing_refuse_argument(why, name);
         if (is_given[i]) return why_say(why, "`%s` is given twice", argument_names[i]);
+        is_given[i] = true;
+        if (i != EQUAL && word_is(value, "null")) continue;
         if (!argument_unquote(value, listing->arguments[i], sizeof listing->arguments[i]))
             return why_say(why, "`%s` is too long, or is no string, number, true or false", argument_names[i]);
-        is_given[i] = true;
     }
     listing->has_equal = is_given[EQUAL];
     if (listing->arguments[COUNT][0] != 0 && !text_parse_u64(listing->arguments[COUNT], &listing->count_max))
@@ -234,13 +232,18 @@ static void listing_scan(struct listing *listing)
 /* A bound may be any value of the field's kind, also one that the field is too small for. NULL = the text is no such value. */
 static uint8_t *bound_write_value(uint8_t *to, uint32_t kind, const char *text)
 {
-    bool is_negative = text[0] == '-';
-    uint64_t number;
-    if (kind == 0) return strlen(text) <= LOCKSTEP_KEY_BYTES_MAX ? index_entry_write_key(to, word_of(text)) : NULL;
-    if (kind == LOCKSTEP_TEXT)
-        return strlen(text) < INDEX_TEXT_BYTES_MAX ? index_entry_write_text(to, word_of(text)) : NULL;
-    if (!text_parse_u64(text + is_negative, &number) || (is_negative && number > UINT64_C(1) << 63)) return NULL;
-    return index_entry_write_number(to, is_negative ? -number : number, is_negative && number != 0);
+    struct word word = word_of(text);
+    struct decimal decimal;
+    uint64_t whole;
+    bool is_true;
+    if (kind == 0) return word.bytes <= LOCKSTEP_KEY_BYTES_MAX ? index_entry_write_key(to, word) : NULL;
+    if (kind == LOCKSTEP_TEXT) return word.bytes < INDEX_TEXT_BYTES_MAX ? index_entry_write_text(to, word) : NULL;
+    if (kind == LOCKSTEP_BOOL)
+        return argument_read_bool(text, &is_true) ? index_entry_write_number(to, is_true, false) : NULL;
+    if (decimal_read(text, text + word.bytes, &decimal) != text + word.bytes) return NULL;
+    if (kind == LOCKSTEP_DOUBLE) return index_entry_write_double(to, decimal_to_double(&decimal));
+    if (!decimal_to_whole(&decimal, &whole) || (decimal.is_negative && whole > UINT64_C(1) << 63)) return NULL;
+    return index_entry_write_number(to, decimal.is_negative ? -whole : whole, decimal.is_negative && whole != 0);
 }
 
 /* The entries of a list have the prefix `equal`, and lie in from <= entry < to. Each begins with the phase if the index has one. */
@@ -254,7 +257,9 @@ static bool listing_write_bounds(const struct listing *listing, uint8_t phase, s
     static const char *const forms[] = {[0] = "a key",
                                         [LOCKSTEP_UNSIGNED] = "a whole number",
                                         [LOCKSTEP_SIGNED] = "a whole number",
-                                        [LOCKSTEP_TEXT] = "a text of up to 511 bytes"};
+                                        [LOCKSTEP_TEXT] = "a text of up to 511 bytes",
+                                        [LOCKSTEP_BOOL] = "true or false",
+                                        [LOCKSTEP_DOUBLE] = "a number"};
     const struct index *index = listing->index;
     for (enum argument i = EQUAL; i <= TO; i++) {
         bool is_given = i == EQUAL ? listing->has_equal : listing->arguments[i][0] != 0;

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* meters.c - entities for the benchmark: `meter` has a record of 24 bytes, `panel` of 64 bytes. */
+/* meters.c - entities for the benchmark: `meter` has a record of 24 bytes, `panel` of 64 bytes.
+ * The other types are meters with one index or none. */
 #include "lockstep/entity.h"
 
 /* clang-format off */
@@ -68,4 +69,15 @@ static const struct lockstep_behaviour meter = {
     .size = sizeof meter, .type = "meter", .record = &meter_layout, .phases = phases, .rules = rules};
 static const struct lockstep_behaviour panel = {
     .size = sizeof panel, .type = "panel", .record = &panel_layout, .phases = phases, .rules = rules};
-LOCKSTEP_ENTITIES("meters", "1", &meter, &panel);
+#define INDEXED(name, list)                                                                                            \
+    static const struct lockstep_behaviour name = {.size = sizeof name,                                                \
+                                                   .type = #name,                                                      \
+                                                   .record = &meter_layout,                                            \
+                                                   .phases = phases,                                                   \
+                                                   .rules = rules,                                                     \
+                                                   .indexes = list}
+INDEXED(by_none, NULL);
+INDEXED(by_key, "key");
+INDEXED(by_phase, "phase");
+INDEXED(by_sum, "sum");
+LOCKSTEP_ENTITIES("meters", "1", &meter, &panel, &by_none, &by_key, &by_phase, &by_sum);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* turns.c - memory and speed of entities or of kv in one process, without a runner. tests/bench/{entities,managed} make the tables.
- * bench_turns FILE.so meter|panel|kv|kv64 COUNT prints lines "NAME VALUE". Times are processor times. Events are computed, and
+ * bench_turns FILE.so meter|panel|by_INDEX|kv|kv64 COUNT prints lines "NAME VALUE". Times are processor times. Events are computed, and
  * then dropped. kv has short, rising keys and values of 24 bytes; kv64 has scattered keys of 16 bytes and values of 64. */
 #include <inttypes.h>
 #include <pthread.h>
@@ -16,7 +16,7 @@
 #include "statemachine/managed/managed.h"
 #include "statemachine/plugin.h"
 
-enum { BATCH = 1000, MEASURED = 1000000 };
+enum { BATCH = 1000, MEASURED = 1000000, LOOKUPS = 10000, SUMS = 1000000000 };
 enum load { CREATE, CHANGE, PASS, ARM, GAUGE, GET, APPEND, DELETE };
 
 static struct plugin plugin;
@@ -92,6 +92,11 @@ static double apply_s(size_t first)
     return took;
 }
 
+static bool type_measures_an_index(void)
+{
+    return strncmp(type, "by_", 3) == 0;
+}
+
 static int command_text(char *to, enum load load, uint64_t key)
 {
     if (strcmp(type, "kv") == 0) return sprintf(to, "put %" PRIu64 " %024" PRIu64, key, command.position);
@@ -99,6 +104,8 @@ static int command_text(char *to, enum load load, uint64_t key)
     if (load == GET || load == DELETE) return sprintf(to, "%s %016" PRIx64, load == GET ? "get" : "del", scattered);
     if (load == APPEND) return sprintf(to, "append log %064" PRIu64, command.position);
     if (strcmp(type, "kv64") == 0) return sprintf(to, "put %016" PRIx64 " %064" PRIu64, scattered, command.position);
+    if (type_measures_an_index() && load != ARM) /* each turn moves its entity to a random place in the order of sums */
+        return sprintf(to, "%s/%" PRIu64 " add {\"n\":%" PRIu64 "}", type, key, random_below(&source, SUMS));
     if (load == PASS)
         return sprintf(to, "%s/%" PRIu64 " pass {\"to\":%" PRIu64 "}", type, key, random_below(&source, count));
     return sprintf(to, "%s/%" PRIu64 " %s", type, key, load == ARM ? "arm" : load == GAUGE ? "gauge" : "add {\"n\":1}");
@@ -157,6 +164,72 @@ static void measure_jobs(void)
         took_us += apply_s(0) * 1e6;
     }
     printf("job_us %f\n", took_us / MEASURED);
+}
+
+/* --- lists --- */
+
+static char cursor[64];
+static uint64_t listed;
+
+static void answer_page(struct lockstep_replies *to, enum lockstep_outcome outcome, int32_t code, const void *bytes,
+                        size_t size)
+{
+    const char *line = bytes, *end = line + size;
+    (void)to, (void)code;
+    lk_assert(outcome == LOCKSTEP_OK);
+    for (; *line != '{'; listed++) line = (const char *)memchr(line, '\n', (size_t)(end - line)) + 1;
+    line += strlen("{\"next\":");
+    snprintf(cursor, sizeof cursor, "%.*s", (int)(end - 1 - line), line);
+}
+
+static double list_s(const char *arguments)
+{
+    char text[256];
+    int bytes = sprintf(text, ".list %s {%s}", type, arguments);
+    struct lockstep_replies page = {.size = sizeof page, .answer = answer_page};
+    double start = seconds();
+    lk_assert(plugin.machine.query(machine, 0, (const uint8_t *)text, (size_t)bytes, &page) == 0);
+    return seconds() - start;
+}
+
+/* Without an index, finding the only entity in a phase takes all pages of a scan. */
+static void measure_scan(void)
+{
+    char arguments[128];
+    double took = 0;
+    strcpy(cursor, "\"\"");
+    do {
+        sprintf(arguments, "\"phase\":\"armed\",\"page\":%s", cursor);
+        took += list_s(arguments);
+    } while (strcmp(cursor, "\"\"") != 0);
+    lk_assert(listed == 1);
+    printf("armed_us %f\n", took * 1e6);
+}
+
+/* A page that begins at a random place of the index. */
+static void measure_lookups(const char *name, unsigned page_count)
+{
+    bool is_by_sum = strcmp(type, "by_sum") == 0;
+    char arguments[128];
+    double took = 0, slowest = 0;
+    for (unsigned i = 0; i < LOOKUPS; i++) {
+        sprintf(arguments, "%s,\"from\":%" PRIu64 ",\"count\":%u", is_by_sum ? "\"by\":\"sum\"" : "\"phase\":\"idle\"",
+                random_below(&source, is_by_sum ? SUMS : count), page_count);
+        double one = list_s(arguments);
+        took += one;
+        if (one > slowest) slowest = one;
+    }
+    printf("%s_us %f\n%s_slowest_us %f\n", name, took * 1e6 / LOOKUPS, name, slowest * 1e6);
+}
+
+static void measure_lists(void)
+{
+    payloads[BATCH - 1].count = (size_t)command_text((char *)payloads[BATCH - 1].bytes, ARM, count);
+    (void)apply_s(BATCH - 1);
+    if (strcmp(type, "by_none") == 0 || strcmp(type, "by_phase") == 0) measure_scan();
+    if (strcmp(type, "by_none") == 0) return;
+    measure_lookups("lookup", 1);
+    measure_lookups("page", 100);
 }
 
 /* --- a snapshot, into memory --- */
@@ -228,7 +301,7 @@ static void measure_restore(void)
 
 int main(int argc, char **argv)
 {
-    char why[1024] = "usage: bench_turns FILE.so meter|panel|kv|kv64 COUNT, with a multiple of 1000 as COUNT";
+    char why[1024] = "usage: bench_turns FILE.so meter|panel|by_INDEX|kv|kv64 COUNT, with a multiple of 1000 as COUNT";
     struct version_file file;
     count = argc == 4 ? strtoull(argv[3], NULL, 10) : 0;
     if (count == 0 || count % BATCH != 0 || plugin_read(argv[1], &file, why, sizeof why) != 0 ||
@@ -247,7 +320,9 @@ int main(int argc, char **argv)
 
     double turn_us = run_us(CHANGE, MEASURED, count);
     printf("turn_us %f\ncached_us %f\n", turn_us, run_us(CHANGE, MEASURED, 100));
-    if (plugin.machine.due_ns != NULL) {
+    if (type_measures_an_index()) {
+        measure_lists();
+    } else if (plugin.machine.due_ns != NULL) {
         printf("message_us %f\n", run_us(PASS, MEASURED, count) - turn_us);
         batch.peek = peek;
         printf("ahead_us %f\n", run_us(CHANGE, MEASURED, count));

@@ -32,6 +32,17 @@ static void print_reply(void)
         fprintf(output, "%s%s\n", machine->code != 0 ? " " : "  ", line);
 }
 
+/* Y37: indexes that were built from the cells equal those that the turns have kept. */
+static void check_twin_indexes(void)
+{
+    static const char *const queries[] = {".usage", ".list box", ".list box {\"phase\":\"open\"}",
+                                          ".list box {\"by\":\"tiny\"}", ".list box {\"by\":\"text\"}"};
+    for (size_t i = 0; i < sizeof queries / sizeof queries[0]; i++) {
+        lk_assert(direct_ask(machine, queries[i]) == direct_ask(twin, queries[i]));
+        lk_assert(strcmp((const char *)machine->reply, (const char *)twin->reply) == 0);
+    }
+}
+
 /* Restore the machine's state into the twin, as this version. */
 static bool twin_restore(const struct lockstep_machine *table)
 {
@@ -44,6 +55,7 @@ static bool twin_restore(const struct lockstep_machine *table)
         uint8_t *twin_bytes = direct_snapshot(twin, &twin_count);
         lk_assert(twin_count == count && memcmp(twin_bytes, bytes, count) == 0);
         lk_assert(direct_hash(twin).low == direct_hash(machine).low);
+        check_twin_indexes();
         free(twin_bytes);
     }
     free(bytes);

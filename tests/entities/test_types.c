@@ -15,6 +15,8 @@ static const struct lockstep_layout
     cycle_layout = {"cycle", 4, 1, {FIELD(LOCKSTEP_STRUCT, 0, 4, 4, 0, 0, &cycle_layout)}};
 struct flag { bool is_set; };                               LOCKSTEP_LAYOUT(flag, is_set);
 struct wordy { LOCKSTEP_LIST(struct flag, 6000) flags; };   LOCKSTEP_LAYOUT(wordy, STRUCT_LIST(flags, flag));
+struct indexed { uint8_t a, b, c; struct sound inner; LOCKSTEP_LIST(struct sound, 2) many; char essay[513]; };
+LOCKSTEP_LAYOUT(indexed, a, b, c, STRUCT(inner, sound), STRUCT_LIST(many, sound), essay);
 
 #define RULES(...) .rules = (const struct lockstep_rule[]){__VA_ARGS__, {0}}
 #define PHASES(...) .phases = (const char *const[]){__VA_ARGS__, NULL}
@@ -36,6 +38,16 @@ static const struct {
     {{RULES(LOCKSTEP_ON(0, sound, NULL, 0), LOCKSTEP_ON(0, sound, NULL, 1))}, "rule 2: rule 1 is for the same case"},
     {{RULES(LOCKSTEP_AFTER(0, 0, NULL, 0), LOCKSTEP_AFTER(0, 0, NULL, 1))}, "rule 2: rule 1 is for the same case"},
     {{RULES(LOCKSTEP_AFTER(15, 0, NULL, 0))}, "a timer takes 1 ms"},
+    {{.indexes = "key, plans"}, "index `plans`: animal has no such field; write key, phase, FIELD or phase+FIELD; the fields are n, plan"},
+    {{.indexes = "n+plan"}, "index `n+plan`: animal has no such field"},
+    {{.indexes = "n.a"}, "index `n.a`: n is no struct"},
+    {{.record = &indexed_layout, .indexes = "inner"}, "inner is a struct; name a field of it, as in inner.FIELD"},
+    {{.record = &indexed_layout, .indexes = "inner.b"}, "index `inner.b`: sound has no such field"},
+    {{.record = &indexed_layout, .indexes = "many.a"}, "many is a list, and an index needs a single value"},
+    {{.record = &indexed_layout, .indexes = "essay"}, "an indexed text may have 512 bytes, and essay has 513"},
+    {{.record = &indexed_layout, .indexes = "key phase a b c phase+a phase+b phase+c inner.a"}, "more than 8 indexes"},
+    {{.indexes = "phase+"}, "index `phase+`: animal has no such field"},
+    {{.indexes = "phase, n, phase+key"}, "index `phase+key`: an earlier index is the same"},
     {{.on_fault = LOCKSTEP_ESCALATE}, "need each other"},
     {{.on_fault = LOCKSTEP_ESCALATE, .supervisor = "elk"}, "the supervisor elk is no type"},
     {{.on_fault = LOCKSTEP_ESCALATE, .supervisor = "dog"}, "needs a rule LOCKSTEP_ON_FAULT"},

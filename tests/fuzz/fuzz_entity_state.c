@@ -54,6 +54,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
         direct_tick(&machine, LOCKSTEP_TICK);
         run_commands();
         (void)direct_ask(&machine, ".list");
+        (void)direct_ask(&machine, ".list box {\"by\":\"tiny\"}");
         (void)direct_ask(&machine, ".dead-letters");
         (void)direct_ask(&machine, ".waiting");
         (void)direct_ask(&machine, ".queues");
