@@ -1,0 +1,288 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* tickets.c - a ticket shop. A visitor's cart holds tickets for a while, and buys them if the payment succeeds.
+ *
+ *     client ─ reserve ─> cart/ada ─ hold ─> ticket/a1        client ─ pay ─> cart/ada ─ charge ─> a worker
+ *            <─ reply ──           <─ held ─                         <─ reply           <─ charged ─
+ */
+#include <lockstep/entity.h>
+#include <stdbool.h>
+#include <string.h>
+
+enum { CART_SEATS_MAX = 4, WAITERS_MAX = 100 };
+enum { TAKEN = 1, NO_SUCH_SEAT, CART_IS_FULL, DECLINED, NOT_THE_HOLDER, TOO_MANY_WAITERS, INVALID };
+
+/* clang-format off */
+/* The records of the entities. `reply` is the number of a deferred reply. */
+struct ticket { uint32_t cents, hold_seconds; };
+struct item   { char seat[8]; uint32_t cents; };
+struct cart   { uint64_t reply; LOCKSTEP_LIST(struct item, CART_SEATS_MAX) items; };
+struct waiter { uint64_t reply, until_ns; };
+struct lock   { uint64_t token; LOCKSTEP_LIST(struct waiter, WAITERS_MAX) waiters; };
+LOCKSTEP_LAYOUT(ticket, cents, hold_seconds);
+LOCKSTEP_LAYOUT(item, seat, cents);
+LOCKSTEP_LAYOUT(cart, reply, STRUCT_LIST(items, item));
+LOCKSTEP_LAYOUT(waiter, reply, until_ns);
+LOCKSTEP_LAYOUT(lock, token, STRUCT_LIST(waiters, waiter));
+
+/* Messages from clients, and their answers. */
+struct stock   { uint32_t cents, hold_seconds; };  LOCKSTEP_LAYOUT(stock, REQUIRED(cents), REQUIRED(hold_seconds));
+struct reserve { char seat[8]; };                  LOCKSTEP_LAYOUT(reserve, REQUIRED(seat));
+struct pay     { char card[24]; };                 LOCKSTEP_LAYOUT(pay, REQUIRED(card));
+struct release { uint64_t token; };                LOCKSTEP_LAYOUT(release, REQUIRED(token));
+struct bill    { uint32_t tickets, cents; };       LOCKSTEP_LAYOUT(bill, tickets, cents);
+struct receipt { uint64_t payment; };              LOCKSTEP_LAYOUT(receipt, payment);
+struct grant   { uint64_t token; };                LOCKSTEP_LAYOUT(grant, token);
+LOCKSTEP_LAYOUT_EMPTY(cancel);
+LOCKSTEP_LAYOUT_EMPTY(total);
+LOCKSTEP_LAYOUT_EMPTY(acquire);
+
+/* Messages between a cart and a ticket. */
+struct hold { uint64_t reply; };                                LOCKSTEP_LAYOUT(hold, reply);
+struct held { uint64_t reply; uint32_t cents, hold_seconds; };  LOCKSTEP_LAYOUT(held, reply, cents, hold_seconds);
+LOCKSTEP_LAYOUT_EMPTY(unhold);
+LOCKSTEP_LAYOUT_EMPTY(sell);
+
+/* Jobs for the workers, and their answers. */
+struct charge   { uint32_t cents; char card[24]; };  LOCKSTEP_LAYOUT(charge, cents, card);
+struct charged  { uint64_t payment; };               LOCKSTEP_LAYOUT(charged, payment);
+struct declined { char why[80]; };                   LOCKSTEP_LAYOUT(declined, why);
+LOCKSTEP_LAYOUT_EMPTY(print);
+/* clang-format on */
+
+/* --- ticket/SEAT --- */
+
+enum { UNLISTED, FREE, HELD, SOLD };
+static const char *const ticket_phases[] = {"unlisted", "free", "held", "sold", NULL};
+
+static int ticket_stock(struct lockstep_turn *turn, void *record, const void *message)
+{
+    const struct stock *stock = message;
+    if (stock->cents > 1000000) return lockstep_refuse(turn, INVALID, "a ticket costs 10,000.00 at most");
+    *(struct ticket *)record = (struct ticket){stock->cents, stock->hold_seconds};
+    return 0;
+}
+
+/* A refused message goes back to the cart, with the code. */
+static int ticket_hold(struct lockstep_turn *turn, void *record, const void *message)
+{
+    const struct ticket *ticket = record;
+    const struct hold *hold = message;
+    if (turn->phase != FREE) return turn->phase == UNLISTED ? NO_SUCH_SEAT : TAKEN;
+    LOCKSTEP_TELL(turn, "cart", turn->sender.text, held, hold->reply, ticket->cents, ticket->hold_seconds);
+    return 0;
+}
+
+static int ticket_sell(struct lockstep_turn *turn, void *record, const void *message)
+{
+    (void)record, (void)message;
+    LOCKSTEP_JOB(turn, "printing", print, 0);
+    return 0;
+}
+
+/* clang-format off */
+static const struct lockstep_rule ticket_rules[] = {
+    /*                   in phase      on message  call          next phase */
+    LOCKSTEP_ON(         UNLISTED,     stock,      ticket_stock, FREE),
+    LOCKSTEP_ON_INTERNAL(LOCKSTEP_ANY, hold,       ticket_hold,  HELD),
+    LOCKSTEP_ON_INTERNAL(HELD,         unhold,     NULL,         FREE),
+    LOCKSTEP_ON_INTERNAL(HELD,         sell,       ticket_sell,  SOLD),
+    {0},
+};
+/* clang-format on */
+
+static const struct lockstep_behaviour ticket = {.size = sizeof ticket,
+                                                 .type = "ticket",
+                                                 .record = &ticket_layout,
+                                                 .phases = ticket_phases,
+                                                 .rules = ticket_rules,
+                                                 .indexes = "key, phase+cents"};
+
+/* --- cart/VISITOR --- */
+
+enum { EMPTY, HOLDING, PAYING };
+static const char *const cart_phases[] = {"empty", "holding", "paying", NULL};
+
+static struct bill cart_bill(const struct cart *cart)
+{
+    struct bill bill = {.tickets = cart->items.count};
+    for (uint32_t i = 0; i < cart->items.count; i++) bill.cents += cart->items.items[i].cents;
+    return bill;
+}
+
+static int cart_total(struct lockstep_turn *turn, void *record, const void *message)
+{
+    struct bill bill = cart_bill(record);
+    (void)message;
+    lockstep_answer(turn, &bill_layout, &bill);
+    return 0;
+}
+
+/* Only the ticket knows whether it is free. So the reply's number travels there and back. */
+static int cart_reserve(struct lockstep_turn *turn, void *record, const void *message)
+{
+    const struct reserve *reserve = message;
+    (void)record;
+    if (reserve->seat[0] == 0) return lockstep_refuse(turn, NO_SUCH_SEAT, "there is no such seat");
+    LOCKSTEP_TELL(turn, "ticket", reserve->seat, hold, .reply = lockstep_defer(turn, LOCKSTEP_SECONDS(30)));
+    return 0;
+}
+
+static int cart_not_held(struct lockstep_turn *turn, void *record, const void *message)
+{
+    const struct hold *hold = message;
+    (void)record;
+    lockstep_refuse_deferred(turn, hold->reply, turn->code == TAKEN ? TAKEN : NO_SUCH_SEAT,
+                             turn->code == TAKEN ? "somebody else has this seat" : "there is no such seat");
+    return 0;
+}
+
+/* The first ticket starts the reservation's timer. */
+static int cart_held(struct lockstep_turn *turn, void *record, const void *message)
+{
+    struct cart *cart = record;
+    const struct held *held = message;
+    if (turn->phase == PAYING || cart->items.count == CART_SEATS_MAX) {
+        LOCKSTEP_TELL(turn, "ticket", turn->sender.text, unhold, 0);
+        lockstep_refuse_deferred(turn, held->reply, CART_IS_FULL, "the cart takes no more tickets");
+        return 0;
+    }
+    struct item *item = &cart->items.items[cart->items.count++];
+    strcpy(item->seat, turn->sender.text);
+    item->cents = held->cents;
+    lockstep_become(turn, HOLDING);
+    if (turn->phase == EMPTY) lockstep_timer_at(turn, turn->time_ns + LOCKSTEP_SECONDS(held->hold_seconds));
+    struct bill bill = cart_bill(cart);
+    lockstep_answer_deferred(turn, held->reply, &bill_layout, &bill);
+    return 0;
+}
+
+/* Send each ticket this message, and empty the cart. */
+static int cart_empty(struct lockstep_turn *turn, struct cart *cart, const struct lockstep_layout *message)
+{
+    for (uint32_t i = 0; i < cart->items.count; i++)
+        lockstep_tell(turn, lockstep_address_text("ticket", cart->items.items[i].seat), message, NULL);
+    *cart = (struct cart){0};
+    return 0;
+}
+
+static int cart_cancel(struct lockstep_turn *turn, void *record, const void *message)
+{
+    (void)message;
+    return cart_empty(turn, record, &unhold_layout);
+}
+
+/* The client waits for the worker. The reservation cannot expire meanwhile, because `paying` has no timer. */
+static int cart_pay(struct lockstep_turn *turn, void *record, const void *message)
+{
+    struct cart *cart = record;
+    struct charge charge = {.cents = cart_bill(cart).cents};
+    strcpy(charge.card, ((const struct pay *)message)->card);
+    lockstep_job(turn, "payments", &charge_layout, &charge);
+    cart->reply = lockstep_defer(turn, LOCKSTEP_HOURS(2));
+    return 0;
+}
+
+static int cart_charged(struct lockstep_turn *turn, void *record, const void *message)
+{
+    struct cart *cart = record;
+    LOCKSTEP_ANSWER_DEFERRED(turn, cart->reply, receipt, .payment = ((const struct charged *)message)->payment);
+    return cart_empty(turn, cart, &sell_layout);
+}
+
+/* The card is declined, or the job has failed in all its attempts. The visitor gets a minute to try another card. */
+static int cart_not_charged(struct lockstep_turn *turn, void *record, const void *message)
+{
+    struct cart *cart = record;
+    bool has_failed = turn->rule->kind == LOCKSTEP_RETURN;
+    lockstep_refuse_deferred(turn, cart->reply, DECLINED,
+                             has_failed ? "the payment service fails" : ((const struct declined *)message)->why);
+    cart->reply = 0;
+    return 0;
+}
+
+/* clang-format off */
+static const struct lockstep_rule cart_rules[] = {
+    /*                   in phase      on message  call              next phase     answer */
+    LOCKSTEP_ON_REQUEST( EMPTY,        reserve,    cart_reserve,     EMPTY,         bill),
+    LOCKSTEP_ON_REQUEST( HOLDING,      reserve,    cart_reserve,     HOLDING,       bill),
+    LOCKSTEP_ON_INTERNAL(LOCKSTEP_ANY, held,       cart_held,        LOCKSTEP_SAME),
+    LOCKSTEP_ON_RETURN(  LOCKSTEP_ANY, hold,       cart_not_held,    LOCKSTEP_SAME),
+    LOCKSTEP_ON(         HOLDING,      cancel,     cart_cancel,      EMPTY),
+    LOCKSTEP_AFTER(LOCKSTEP_MINUTES(1), HOLDING,   cart_cancel,      EMPTY),
+    LOCKSTEP_ON_REQUEST( HOLDING,      pay,        cart_pay,         PAYING,        receipt),
+    LOCKSTEP_ON_INTERNAL(PAYING,       charged,    cart_charged,     EMPTY),
+    LOCKSTEP_ON_INTERNAL(PAYING,       declined,   cart_not_charged, HOLDING),
+    LOCKSTEP_ON_RETURN(  PAYING,       charge,     cart_not_charged, HOLDING),
+    LOCKSTEP_ON_QUERY(   LOCKSTEP_ANY, total,      cart_total,                      bill),
+    {0},
+};
+/* clang-format on */
+
+static const struct lockstep_behaviour cart = {
+    .size = sizeof cart, .type = "cart", .record = &cart_layout, .phases = cart_phases, .rules = cart_rules};
+
+/* --- lock/NAME: a lease with a fencing token. Each grant has a higher token, so the guarded device can refuse a holder
+ * whose lease has ended. Source: Kleppmann, "How to do distributed locking" (2016). --- */
+
+#define LEASE_NS LOCKSTEP_SECONDS(10)
+#define WAIT_NS  LOCKSTEP_MINUTES(1)
+
+enum { OPEN, LOCKED };
+static const char *const lock_phases[] = {"open", "locked", NULL};
+
+/* Grant the lock to the first client that still waits. */
+static int lock_pass_on(struct lockstep_turn *turn, struct lock *lock)
+{
+    while (lock->waiters.count > 0) {
+        struct waiter first = lock->waiters.items[0];
+        memmove(lock->waiters.items, lock->waiters.items + 1, --lock->waiters.count * sizeof first);
+        if (first.until_ns < turn->time_ns) continue;
+        LOCKSTEP_ANSWER_DEFERRED(turn, first.reply, grant, .token = ++lock->token);
+        lockstep_become(turn, LOCKED);
+        lockstep_timer_at(turn, turn->time_ns + LEASE_NS);
+        break;
+    }
+    return 0;
+}
+
+static int lock_acquire(struct lockstep_turn *turn, void *record, const void *message)
+{
+    struct lock *lock = record;
+    (void)message;
+    if (lock->waiters.count == WAITERS_MAX) return lockstep_refuse(turn, TOO_MANY_WAITERS, "too many clients wait");
+    lock->waiters.items[lock->waiters.count++] =
+        (struct waiter){lockstep_defer(turn, WAIT_NS), turn->time_ns + WAIT_NS};
+    return turn->phase == OPEN ? lock_pass_on(turn, lock) : 0;
+}
+
+static int lock_release(struct lockstep_turn *turn, void *record, const void *message)
+{
+    struct lock *lock = record;
+    if (((const struct release *)message)->token != lock->token)
+        return lockstep_refuse(turn, NOT_THE_HOLDER, "the lease of this token has ended");
+    return lock_pass_on(turn, lock);
+}
+
+/* After an outage, the holder gets its whole lease again. */
+static int lock_expire(struct lockstep_turn *turn, void *record, const void *message)
+{
+    (void)message;
+    if (turn->resumed_ns + LEASE_NS <= turn->time_ns) return lock_pass_on(turn, record);
+    lockstep_become(turn, LOCKED);
+    lockstep_timer_at(turn, turn->resumed_ns + LEASE_NS);
+    return 0;
+}
+
+/* clang-format off */
+static const struct lockstep_rule lock_rules[] = {
+    LOCKSTEP_ON_REQUEST(LOCKSTEP_ANY, acquire, lock_acquire, LOCKSTEP_SAME, grant),
+    LOCKSTEP_ON(        LOCKED,       release, lock_release, OPEN),
+    LOCKSTEP_AFTER(0,   LOCKED,                lock_expire,  OPEN),
+    {0},
+};
+/* clang-format on */
+
+static const struct lockstep_behaviour lock = {
+    .size = sizeof lock, .type = "lock", .record = &lock_layout, .phases = lock_phases, .rules = lock_rules};
+
+LOCKSTEP_ENTITIES("tickets", "1", &ticket, &cart, &lock);
