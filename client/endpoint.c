@@ -63,7 +63,7 @@ static struct endpoint *least_used(struct lockstep_client *client)
     struct endpoint *ret = NULL;
     for (uint32_t i = 0; i < client->endpoint_count; i++) {
         struct endpoint *endpoint = &client->endpoints[i];
-        bool used = endpoint->state != ENDPOINT_IDLE || endpoint->owed > 0;
+        bool used = endpoint->state != ENDPOINT_IDLE || endpoint->owed + endpoint->awaiting > 0;
         if (endpoint->listed || used || endpoint == client->leader_hint) continue;
         if (ret == NULL || endpoint->dialled_ns < ret->dialled_ns) ret = endpoint;
     }

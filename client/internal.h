@@ -49,6 +49,11 @@ enum {
     CLIENT_QUIET_MS = 1000,       /* a connection that owes answers and is silent for so long is avoided */
     /* how many commands of a session may run at the same time, even if the cluster allows more */
     CLIENT_WINDOW_MAX = 1024,
+    /* C7: a call waits at a node for a deferred reply for so long, and is then made again. So a hanging node is noticed. */
+    CLIENT_AWAIT_MS = 3000,
+    /* So many such calls and watches leave half of a connection's calls to commands. Further replies are polled. */
+    CLIENT_AWAITING_MAX = 512,
+    CLIENT_POLL_MS_MAX = 1000,
     CLIENT_GOODBYE_MS = 1000, /* deadline of CloseSession; nobody waits for the answer */
     CLIENT_STREAM_MESSAGES_MAX = 4096,
     CLIENT_STREAM_COMMANDS_MAX = 16384, /* the most that a server accepts in a message */
@@ -78,6 +83,7 @@ struct endpoint {
     struct grpc_client *codec; /* in states GREETING and READY */
     uint64_t dialled_ns;
     uint32_t owed;           /* how many answers the server owes, for calls and stream messages */
+    uint32_t awaiting;       /* calls that wait for deferred replies; the server may be silent about them */
     uint64_t heard_ns;       /* when bytes last arrived, or when the first owed answer was requested */
     uint64_t failed_ns;      /* when the last dial failed; 0 = never */
     uint64_t retry_ns;       /* no dial before this time */
@@ -130,12 +136,21 @@ struct operation {
     bool broken;    /* the server sent a second answer, or there was no memory for the answer */
     int last_error; /* of the last attempt; 0 = none failed yet */
     uint32_t retry_after_ms;
+    /* C7: the first answer was pending, and `request` is now the query for the reply. */
+    bool is_pending;
+    bool awaits; /* the running call counts in at->awaiting, and not in at->owed */
+    struct {
+        uint64_t index, position, cluster_id; /* position 0 = the operation began as a query */
+        enum lockstep_durability durability;
+    } first;
+    uint32_t key_bytes; /* 0 = the proposal has no idempotency key */
     union {
         lockstep_result_callback *result;
         lockstep_status_callback *status;
     } callback;
     void *context;
     uint8_t small[192];
+    char key[LOCKSTEP_IDEMPOTENCY_KEY_BYTES_MAX];
 };
 
 struct operation_list {
@@ -288,6 +303,7 @@ void endpoint_close(struct endpoint *endpoint);
 struct attempt {
     int error;
     bool not_appended; /* the server's trailer says that nothing was appended */
+    bool is_pending;   /* the server's trailer says that the entity has not replied yet */
     uint64_t position; /* with ESKIPPED; for a watch, the oldest position */
     uint32_t retry_after_ms;
     struct grpc_text leader; /* the leader's address from the trailer; empty = none */

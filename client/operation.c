@@ -5,6 +5,7 @@
  *   UNNUMBERED -> WAITING [operation_number] -> SENT [operation_place] -> free [operation_end]
  *                                                -> SLEEPING [attempt_failed] -> WAITING [operation_step]
  *                                                -> UNNUMBERED [number_again]
+ *                                                -> SLEEPING, as the query for a deferred reply [operation_await_reply]
  *   any state -> free at its deadline [operation_step]
  *
  * attempt_judge() alone decides whether a request is sent again (C1 and C2 in client.h). */
@@ -174,6 +175,25 @@ int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request
     return rc;
 }
 
+/* The call of a SENT operation has ended. */
+static void attempt_close(struct operation *operation)
+{
+    if (operation->awaits)
+        operation->at->awaiting--;
+    else
+        endpoint_paid(operation->at, 1);
+    operation->call = NULL;
+}
+
+/* Give the proposal's place in the session's window to the next proposal. */
+static void operation_leave_window(struct operation *operation)
+{
+    if (!operation->numbers_itself || operation->seq == 0) return;
+    operation->numbers_itself = false;
+    session_seq_ended(&operation->client->session, operation->session, operation->seq);
+    operation_number(operation->client);
+}
+
 /* Remove the operation from all lists and from the heap. operation_release() frees its memory later. */
 static void operation_retire(struct operation *operation)
 {
@@ -182,16 +202,14 @@ static void operation_retire(struct operation *operation)
     if (operation->state == OPERATION_UNNUMBERED) operation_list_take(&client->unnumbered, operation);
     if (operation->state == OPERATION_WAITING) operation_list_take(&client->waiting, operation);
     if (operation->state == OPERATION_SENT) {
-        endpoint_paid(operation->at, 1);
         if (operation->call != NULL) grpc_client_cancel(operation->call);
+        attempt_close(operation);
     }
     operation->state = OPERATION_FREE;
     heap_remove(client, operation);
     client->running--;
     client->internal -= operation->internal;
-    if (!operation->numbers_itself || operation->seq == 0) return;
-    session_seq_ended(&client->session, operation->session, operation->seq);
-    operation_number(client);
+    operation_leave_window(operation);
 }
 
 static void drop_answer(struct operation *operation)
@@ -235,11 +253,37 @@ static bool appends(const struct operation *operation)
 }
 
 /* Whether the request may be sent again although an earlier copy may have been handled: yes if the request appends
- * nothing, or if the cluster recognises a copy by its seq. */
+ * nothing, or if the cluster recognises a copy by its seq or its key. */
 static bool is_repeatable(const struct operation *operation)
 {
-    if (appends(operation)) return operation->session != 0 && operation->seq != 0;
+    if (appends(operation)) return operation->key_bytes > 0 || (operation->session != 0 && operation->seq != 0);
     return rpc_is(operation->rpc, RPC_IDEMPOTENT);
+}
+
+/* C7: give the result of a proposal with a deferred reply the place of its command. */
+static void result_take_first(struct lockstep_result *result, const struct operation *operation)
+{
+    result->index = operation->first.index;
+    result->position = operation->first.position;
+    result->cluster_id = operation->first.cluster_id;
+    result->durability = operation->first.durability;
+}
+
+/* C7: the command stays applied, unless the cluster was restored. The application gets the query, to wait on with. */
+static void result_fail_pending(struct lockstep_result *result, const struct operation *operation)
+{
+    struct query_request request;
+    int rc = query_request_read(operation->request, operation->request_bytes, &request);
+    lk_assert(rc == 0);
+    result->fate = result->error == LOCKSTEP_ENOTFOUND ? LOCKSTEP_UNKNOWN : LOCKSTEP_APPLIED;
+    if (result->fate == LOCKSTEP_UNKNOWN) {
+        result->text = "the cluster was restored or recovered while the reply was pending";
+        return;
+    }
+    result_take_first(result, operation);
+    result->code = LOCKSTEP_PENDING;
+    result->reply = request.query;
+    result->reply_bytes = request.query_bytes;
 }
 
 static void end_failed(struct operation *operation, int error, bool may_be_appended, const char *text)
@@ -254,6 +298,7 @@ static void end_failed(struct operation *operation, int error, bool may_be_appen
         .text = text,
         .retry_after_ms = operation->retry_after_ms,
     };
+    if (operation->is_pending) result_fail_pending(&result, operation);
     operation_end(operation, &result, NULL);
 }
 
@@ -309,15 +354,31 @@ static void check_silence_later(struct operation *operation, uint64_t now_ns)
     heap_move(operation->client, operation->heap_at, operation);
 }
 
+/* Write the metadata of the next attempt, and return their count. */
+static size_t attempt_metadata(const struct operation *operation, struct grpc_pair ret[GRPC_PAIRS_MAX])
+{
+    size_t count = 0;
+    if (rpc_is(operation->rpc, RPC_FORWARDED) && !client_may_be_forwarded(operation->client))
+        ret[count++] = (struct grpc_pair){{"lockstep-forward", 16}, {"no", 2}};
+    if ((operation->rpc == RPC_PROPOSE || operation->rpc == RPC_QUERY) && !operation->awaits)
+        ret[count++] = (struct grpc_pair){{"lockstep-wait", 13}, {"no", 2}};
+    if (appends(operation) && operation->key_bytes > 0)
+        ret[count++] = (struct grpc_pair){{"idempotency-key", 15}, {operation->key, operation->key_bytes}};
+    return count;
+}
+
 /* WAITING -> SENT. If the codec returns an error, nothing was started. */
 static int attempt(struct operation *operation, struct endpoint *endpoint, uint64_t now_ns)
 {
-    static const struct grpc_pair no_forward = {{"lockstep-forward", 16}, {"no", 2}};
-    size_t pairs = rpc_is(operation->rpc, RPC_FORWARDED) && !client_may_be_forwarded(operation->client) ? 1 : 0;
+    struct lockstep_client *client = operation->client;
+    struct grpc_pair pairs[GRPC_PAIRS_MAX];
     struct grpc_client_call *call;
     const char *path = operation->path != NULL ? operation->path : rpc_path(operation->rpc);
-    int rc =
-        grpc_client_start(endpoint->codec, path, operation->deadline_ns - now_ns, &no_forward, pairs, operation, &call);
+    uint64_t timeout_ns = operation->deadline_ns - now_ns;
+    operation->awaits = operation->is_pending && endpoint->awaiting + client->watch_count < CLIENT_AWAITING_MAX;
+    if (operation->awaits && timeout_ns > CLIENT_AWAIT_MS * CLIENT_MS_NS) timeout_ns = CLIENT_AWAIT_MS * CLIENT_MS_NS;
+    int rc = grpc_client_start(endpoint->codec, path, timeout_ns, pairs, attempt_metadata(operation, pairs), operation,
+                               &call);
     if (rc != 0) return rc;
     rc = grpc_client_message(call, operation->request, operation->request_bytes);
     if (rc != 0) {
@@ -325,17 +386,21 @@ static int attempt(struct operation *operation, struct endpoint *endpoint, uint6
         return rc;
     }
     grpc_client_half_close(call);
-    operation_list_take(&operation->client->waiting, operation);
+    operation_list_take(&client->waiting, operation);
     operation->call = call;
     operation->at = endpoint;
     operation->state = OPERATION_SENT;
     operation->attempts++;
-    endpoint_owe(endpoint, now_ns);
-    if (is_repeatable(operation)) {
-        /* Each attempt accepts twice as much silence as the attempt before: the cluster may only be slow. */
-        operation->quiet_ms = operation->quiet_ms == 0 ? operation->client->quiet_ms : 2 * operation->quiet_ms;
-        check_silence_later(operation, now_ns);
-    }
+    if (operation->awaits)
+        endpoint->awaiting++;
+    else
+        endpoint_owe(endpoint, now_ns);
+    if (!is_repeatable(operation)) return 0;
+    if (operation->is_pending)
+        operation->quiet_ms = CLIENT_AWAIT_MS + client->quiet_ms;
+    else /* Each attempt accepts twice as much silence as the attempt before: the cluster may only be slow. */
+        operation->quiet_ms = operation->quiet_ms == 0 ? client->quiet_ms : 2 * operation->quiet_ms;
+    check_silence_later(operation, now_ns);
     return 0;
 }
 
@@ -387,7 +452,7 @@ static void attempt_failed(struct operation *operation, const struct attempt *fa
 /* The operation is SENT and has had no answer for quiet_ms. */
 static void is_overdue(struct operation *operation, uint64_t now_ns)
 {
-    if (!endpoint_is_quiet(operation->at, now_ns, operation->quiet_ms)) {
+    if (!operation->awaits && !endpoint_is_quiet(operation->at, now_ns, operation->quiet_ms)) {
         check_silence_later(operation, now_ns);
         return;
     }
@@ -404,6 +469,12 @@ static void operation_deadline_passed(struct operation *operation)
 {
     struct lockstep_client *client = operation->client;
     char text[LOCKSTEP_TEXT_BYTES_MAX];
+    if (operation->is_pending) {
+        snprintf(text, sizeof text, "the command was applied, but its reply has not come within %" PRIu32 " ms",
+                 operation->deadline_ms);
+        end_failed(operation, LOCKSTEP_ETIMEDOUT, true, text);
+        return;
+    }
     if (operation->state == OPERATION_SENT) {
         snprintf(text, sizeof text, "no answer within %" PRIu32 " ms", operation->deadline_ms);
         snprintf(operation->at->cause, sizeof operation->at->cause, "%s", text);
@@ -487,6 +558,7 @@ void attempt_read(const struct grpc_client_result *result, struct attempt *ret)
         const struct grpc_pair *pair = &result->pairs[i];
         if (grpc_text_equals(pair->name, "lockstep-outcome")) {
             ret->not_appended = grpc_text_equals(pair->value, "not-appended");
+            ret->is_pending = grpc_text_equals(pair->value, "pending");
             skipped = grpc_text_equals(pair->value, "skipped");
         } else if (grpc_text_equals(pair->name, "lockstep-position")) {
             ret->position = trailer_number(pair->value, UINT64_MAX / 10);
@@ -535,8 +607,7 @@ static void number_again(struct operation *operation, const struct attempt *fail
         return;
     }
     drop_answer(operation);
-    endpoint_paid(operation->at, 1);
-    operation->call = NULL;
+    attempt_close(operation);
     operation->request_bytes -= MESSAGE_NUMBER_BYTES;
     operation->session = operation->seq = 0;
     operation->due_ns = operation->deadline_ns;
@@ -579,7 +650,8 @@ static struct retry_plan attempt_judge(const struct operation *operation, const 
     /* The node cannot serve now, but does not say that nothing was appended: it may have appended the command. */
     if (passing && plan.may_be_applied) plan.error = LOCKSTEP_EUNKNOWN;
     if (is_repeatable(operation)) {
-        plan.again = passing || failed->error == LOCKSTEP_EUNKNOWN;
+        plan.again = passing || failed->error == LOCKSTEP_EUNKNOWN ||
+                     (operation->is_pending && failed->error == LOCKSTEP_ETIMEDOUT);
     } else {
         bool undone = from_server || !rpc_is(operation->rpc, RPC_AT_MOST_ONCE);
         plan.again = passing && !plan.may_be_applied && undone;
@@ -592,8 +664,7 @@ static void try_again(struct operation *operation, const struct attempt *failed,
 {
     struct lockstep_client *client = operation->client;
     drop_answer(operation); /* the call may have failed after an answer had arrived */
-    endpoint_paid(operation->at, 1);
-    operation->call = NULL;
+    attempt_close(operation);
     uint64_t now_ns = client_now_ns();
     if (operation->last_error == LOCKSTEP_EFULL) {
         uint32_t ms = failed->retry_after_ms;
@@ -618,7 +689,7 @@ static void try_again(struct operation *operation, const struct attempt *failed,
 static void attempt_failed(struct operation *operation, const struct attempt *failed, bool from_server)
 {
     bool of_session = is_of_session(operation, from_server);
-    if (of_session && failed->error == LOCKSTEP_EEXIST) {
+    if ((of_session || operation->key_bytes > 0) && failed->error == LOCKSTEP_EEXIST) {
         end_settled(operation, failed, LOCKSTEP_EREPLIED, LOCKSTEP_APPLIED);
         return;
     }
@@ -675,6 +746,44 @@ static int read_answer(const struct operation *operation, struct lockstep_result
     }
 }
 
+/* SENT -> SLEEPING. C7: the node works, and the reply is still pending. */
+static void operation_ask_again(struct operation *operation, uint32_t pause_ms)
+{
+    drop_answer(operation);
+    attempt_close(operation);
+    operation->pause_ms = pause_ms < CLIENT_POLL_MS_MAX ? pause_ms : CLIENT_POLL_MS_MAX;
+    sleep_until(operation, client_now_ns() + operation->pause_ms * CLIENT_MS_NS);
+}
+
+/* C7: the operation goes on as the query that this pending answer holds. */
+static void operation_await_reply(struct operation *operation, struct lockstep_result *pending)
+{
+    struct pool_budget *requests = &operation->client->requests;
+    const struct lockstep_query query = {.query = pending->reply,
+                                         .query_bytes = pending->reply_bytes,
+                                         .consistency = LOCKSTEP_FOLLOWER,
+                                         .min_index = pending->index,
+                                         .cluster_id = pending->cluster_id};
+    uint8_t *request = pool_take(requests, message_query_bytes(&query));
+    if (request == NULL) {
+        pending->error = LOCKSTEP_ENOMEM;
+        pending->text = "the command was applied, but there is no memory to wait for its reply";
+        operation_end(operation, pending, NULL);
+        return;
+    }
+    pool_give(requests, operation->request);
+    operation->request = request;
+    operation->request_bytes = (uint32_t)message_query_write(request, &query);
+    operation->rpc = RPC_QUERY;
+    operation->is_pending = operation->may_be_applied = true;
+    operation->first.index = pending->index;
+    operation->first.position = pending->position;
+    operation->first.cluster_id = pending->cluster_id;
+    operation->first.durability = pending->durability;
+    operation_ask_again(operation, 0);
+    operation_leave_window(operation);
+}
+
 void operation_call_end(struct operation *operation, const struct grpc_client_result *call_result)
 {
     lk_assert(operation->state == OPERATION_SENT);
@@ -690,12 +799,16 @@ void operation_call_end(struct operation *operation, const struct grpc_client_re
     bool lost = !call_result->from_server && !call_result->untouched;
     /* a node that forwarded the request lost the connection to the leader */
     lost |= call_result->status == GRPC_ABORTED;
-    if (lost && operation->rpc == RPC_QUERY && ++operation->losses == QUERY_LOSSES_MAX) {
+    if (lost && operation->rpc == RPC_QUERY && !operation->is_pending && ++operation->losses == QUERY_LOSSES_MAX) {
         attempt.error = LOCKSTEP_ECLOSED; /* not sent again */
         snprintf(
             attempt.text, sizeof attempt.text,
             "two nodes were lost while they ran this query, and it may have crashed them. It is not sent to another "
             "node; look at the nodes' logs before you repeat it");
+    }
+    if (operation->is_pending && attempt.is_pending && attempt.error == LOCKSTEP_ETIMEDOUT) {
+        operation_ask_again(operation, 0);
+        return;
     }
     if (attempt.error != 0) {
         attempt_failed(operation, &attempt, call_result->from_server);
@@ -713,7 +826,13 @@ void operation_call_end(struct operation *operation, const struct grpc_client_re
     result.session = operation->session;
     result.seq = operation->seq;
     if (operation->numbers_itself) session_touched(&operation->client->session, operation->session);
-    operation_end(operation, &result, &status);
+    if (operation->first.position != 0) result_take_first(&result, operation);
+    if (operation->rpc == RPC_OUTCOME || !reply_is_pending(result.code, result.reply, result.reply_bytes))
+        operation_end(operation, &result, &status);
+    else if (operation->is_pending)
+        operation_ask_again(operation, CLIENT_RETRY_MS_MIN + 2 * operation->pause_ms);
+    else
+        operation_await_reply(operation, &result);
 }
 
 static int operation_start_raw(struct lockstep_client *client, enum rpc rpc, const char *path, const uint8_t *request,
@@ -758,11 +877,22 @@ int operation_locate(struct lockstep_client *client, uint32_t deadline_ms, locks
 
 /* --- the functions of client.h --- */
 
+/* gRPC's metadata are printable ASCII, and lose the blanks at their ends. */
+static bool proposal_key_is_valid(const struct lockstep_proposal *proposal)
+{
+    const char *key = proposal->idempotency_key;
+    size_t bytes = 0;
+    while (key[bytes] > ' ' && key[bytes] <= '~') bytes++;
+    return bytes > 0 && bytes <= LOCKSTEP_IDEMPOTENCY_KEY_BYTES_MAX && key[bytes] == 0 && proposal->session == 0;
+}
+
 int lockstep_propose(struct lockstep_client *client, const struct lockstep_proposal *proposal,
                      lockstep_result_callback *callback, void *context)
 {
     struct operation *operation;
-    bool numbers_itself = !client->options.no_session && proposal->session == 0;
+    const char *key = proposal->idempotency_key;
+    if (key != NULL && !proposal_key_is_valid(proposal)) return LOCKSTEP_EINVAL;
+    bool numbers_itself = !client->options.no_session && proposal->session == 0 && key == NULL;
     size_t bytes = message_proposal_bytes(proposal);
     int rc = operation_start(client, RPC_PROPOSE, bytes + (numbers_itself ? MESSAGE_NUMBER_BYTES : 0),
                              proposal->deadline_ms, &operation);
@@ -772,6 +902,8 @@ int lockstep_propose(struct lockstep_client *client, const struct lockstep_propo
     operation->context = context;
     operation->session = proposal->session;
     operation->seq = proposal->session != 0 ? proposal->seq : 0;
+    operation->key_bytes = key != NULL ? (uint32_t)strlen(key) : 0;
+    if (key != NULL) memcpy(operation->key, key, operation->key_bytes);
     if (!numbers_itself) return 0;
     operation->numbers_itself = true;
     operation->request_bytes = (uint32_t)bytes;

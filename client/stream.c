@@ -298,8 +298,9 @@ int lockstep_stream_send(struct lockstep_stream *stream, const struct lockstep_p
 {
     if (count == 0 || count > stream->options.commands_max) return LOCKSTEP_EINVAL;
     uint64_t session = stream->in_session ? stream->session.id : 0, first_seq = stream->session.next_seq;
-    for (uint32_t i = 0; stream->in_session && i < count; i++)
-        if (proposals[i].session != 0) return LOCKSTEP_EINVAL;
+    for (uint32_t i = 0; i < count; i++)
+        if ((stream->in_session && proposals[i].session != 0) || proposals[i].idempotency_key != NULL)
+            return LOCKSTEP_EINVAL;
     if (!takes(stream, count)) return LOCKSTEP_EFULL;
     size_t bytes = message_proposals_bytes(proposals, count, session, first_seq);
     if (bytes > LOCKSTEP_MESSAGE_BYTES_MAX) return LOCKSTEP_ETOOBIG;

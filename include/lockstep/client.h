@@ -22,6 +22,11 @@
  * sent again. Queries, status and health calls change nothing, so they are repeated freely. The exception: after two
  * connections ended during the same query, no third node gets that query, because the query may be crashing the nodes.
  *
+ * Deferred replies. An entity may reply to a command later. The proposal then waits for that reply until its deadline, at any
+ * node, and no longer counts in the session's window. If the proposal fails meanwhile, its fate is LOCKSTEP_APPLIED, its code is
+ * LOCKSTEP_PENDING, and its reply is a query. Streams and lockstep_outcome() do not wait, and give that code and query
+ * with error 0. Pass the query to lockstep_query(), with the result's index and cluster_id, to wait for the reply.
+ *
  * Streams. A stream has its own session. After the loss of its server, a stream sends all unanswered commands
  * again, in order, to the new leader. Without a session, a stream repeats nothing, because later commands may be in
  * the log already, and reports each unanswered command with its fate.
@@ -60,6 +65,7 @@ enum {
     LOCKSTEP_MEMBERS_MAX = 16,
     LOCKSTEP_WATCHES_MAX = 1000, /* of a client; a connection carries 1,024 calls, and commands need some of them */
     LOCKSTEP_TEXT_BYTES_MAX = 256,
+    LOCKSTEP_IDEMPOTENCY_KEY_BYTES_MAX = 128,
     LOCKSTEP_MESSAGE_BYTES_MAX = 4 << 20, /* of a gRPC message */
 };
 
@@ -145,6 +151,9 @@ struct lockstep_proposal {
     uint64_t entity;      /* 0 = the machine itself */
     uint32_t deadline_ms; /* 0 = the client's default */
     uint32_t reserved;
+    /* NULL, or 1 to 128 printable ASCII characters without blanks, in place of a session. Proposals with the same key are applied
+     * once, also if different processes send them (docs/limits.md). Not for streams. */
+    const char *idempotency_key;
 };
 
 enum lockstep_consistency {
@@ -187,7 +196,7 @@ struct lockstep_result {
      * The library never repeats a request after the last three errors, and a stream goes on. */
     int error;
     enum lockstep_fate fate; /* also set when error is not 0 */
-    int32_t code;            /* when error is 0: 0 = done; else the machine refused, with this code */
+    int32_t code;            /* when error is 0: 0 = done; else the machine refused, but see LOCKSTEP_PENDING */
     enum lockstep_durability durability;
     uint64_t index, position; /* when error is 0 */
     uint64_t cluster_id;      /* when error is 0: the cluster that index and position belong to */
@@ -203,7 +212,7 @@ typedef void lockstep_result_callback(void *context, const struct lockstep_resul
 
 /* Start a proposal or a query. The bytes are copied before the call returns.
  * Errors  EFULL: operations_max or memory_bytes_max is reached, call poll first; ETOOBIG; EINVAL: an unknown
- *         consistency, or a min_index without its cluster_id. After an error nothing was started, and the
+ *         consistency, a min_index without its cluster_id, or a wrong idempotency key. After an error nothing was started, and the
  *         callback is not called.
  * Allocates until the memory pools have grown to the load. */
 int lockstep_propose(struct lockstep_client *client, const struct lockstep_proposal *proposal,
@@ -259,7 +268,7 @@ const char *lockstep_stream_endpoint(const struct lockstep_stream *stream);
  * count   1 to commands_max. The deadline_ms of a single proposal is ignored
  * tag     passed to answered()
  * Errors  EFULL: no space now, call poll first; ETOOBIG: the message is over 4 MiB; EINVAL: wrong count, or a proposal
- *         sets a session although the stream has one. After an error nothing was sent. */
+ *         sets an idempotency key, or a session although the stream has one. After an error nothing was sent. */
 int lockstep_stream_send(struct lockstep_stream *stream, const struct lockstep_proposal *proposals, uint32_t count,
                          uint64_t tag);
 

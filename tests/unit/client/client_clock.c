@@ -18,7 +18,7 @@ void client_clock_silence(bool (*is_silent)(const struct lockstep_client *client
 static bool waits_for_a_server(const struct lockstep_client *client)
 {
     for (const struct endpoint *e = client->endpoints; e < client->endpoints + client->endpoint_count; e++)
-        if (e->state == ENDPOINT_DIALLING || e->state == ENDPOINT_GREETING || e->owed > 0) return true;
+        if (e->state == ENDPOINT_DIALLING || e->state == ENDPOINT_GREETING || e->owed + e->awaiting > 0) return true;
     return false;
 }
 

@@ -13,6 +13,7 @@ use gRPC, because a late copy of a repeated query could undo a later order. The 
     expiry MS (of sessions) · cluster ID (the id in the status; 0: not bootstrapped yet) · hints: counts the new addresses
     again (the cluster begins another incarnation with a new id and no sessions, and positions start again)
     mortal: the port of an extra node that closes each connection at the first call (seen mortal: counts these calls)
+    reply X: gives a deferred reply
     seen X, applied X: how often command X arrived, was applied · totals (of sessions)
 
 The first word of a command selects the outcome:
@@ -27,7 +28,9 @@ The first word of a command selects the outcome:
     invalid          INVALID_ARGUMENT, surely not appended
     skipped          the first copy is answered ABORTED; the second is skipped at position 5,000,000,000
     quarantined      INVALID_ARGUMENT because of the machine, surely not appended
-and in a session, where a command is applied once,
+    defer X          applied, with a pending reply. The query `.reply X` gives that reply after the order `reply X`.
+                     Before, it waits; "restless" ends with the deadline of an attempt, and "shaky" fails in turn in four ways
+and in a session or with an idempotency key, where a command is applied once,
     lost1 X          applied; the first copy is answered ABORTED
     gone1 X          the first copy is not appended, and answered ABORTED
     hang1 X          applied; the first copy is never answered
@@ -67,6 +70,7 @@ rpc = importlib.import_module("lockstep.v1.lockstep_pb2_grpc")
 NOT_APPENDED = ("lockstep-outcome", "not-appended")
 BY_MACHINE = ("lockstep-cause", "machine")
 WINDOW = 8
+PENDING = 1009
 
 
 class Cluster:
@@ -79,6 +83,8 @@ class Cluster:
         self.position = 0
         self.seen = {}
         self.applied = {}
+        self.replied = set()
+        self.keys = {}  # idempotency key -> response
         self.sessions = {}  # id -> {seq: response}
         self.sessions_max = 1000
         self.refusals = 1000000
@@ -195,6 +201,15 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
             self.refuse(context, grpc.StatusCode.INVALID_ARGUMENT, "no such thing: 100% ä", NOT_APPENDED)
         if hangs or word in (b"hang", b"later"):
             self.hang(context)
+        metadata = dict(context.invocation_metadata())
+        if word == b"defer" and metadata.get("lockstep-wait") == "no":
+            return self.cluster.append(b".reply " + rest, PENDING, request)
+        if (key := metadata.get("idempotency-key")) and not request.session:
+            if key not in self.cluster.keys:
+                self.cluster.keys[key] = self.cluster.append(b"once", 0, request)
+            if word == b"lost1" and before == 0:
+                self.refuse(context, grpc.StatusCode.ABORTED, "leadership was lost")
+            return self.cluster.keys[key]
         if word == b"reject":
             return self.cluster.append(b"refused", int(rest), request)
         return self.cluster.append(rest if led else b"forwarded " + rest, 0, request)
@@ -306,10 +321,26 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
             self.refuse(context, grpc.StatusCode.INTERNAL, "a crash", BY_MACHINE)
         if request.min_index and request.cluster_id not in (0, self.cluster.cluster_id):
             self.refuse(context, grpc.StatusCode.NOT_FOUND, "min_index is of another cluster")
+        if request.query.startswith(b".reply "):
+            return self.deferred_reply(request, context)
         if request.consistency == pb.CONSISTENCY_LINEARIZABLE:
             self.lead_or_refuse(context)
             return pb.QueryResponse(reply=b"linearizable", index=7, cluster_id=self.cluster.cluster_id)
         return pb.QueryResponse(reply=b"local", index=7, cluster_id=self.cluster.cluster_id)
+
+    def deferred_reply(self, request, context):
+        name = request.query.split()[1]
+        before = self.cluster.see(request.query)
+        waits = dict(context.invocation_metadata()).get("lockstep-wait") != "no"
+        if name == b"shaky" and before < 4:
+            codes = grpc.StatusCode
+            self.refuse(context, (codes.ABORTED, codes.ABORTED, codes.UNAVAILABLE, codes.DEADLINE_EXCEEDED)[before], "no")
+        if name == b"restless" and before < 3:
+            self.refuse(context, grpc.StatusCode.DEADLINE_EXCEEDED, "no reply yet", ("lockstep-outcome", "pending"))
+        while waits and name not in self.cluster.replied and context.is_active():
+            time.sleep(0.005)
+        code, reply = (0, b"at node %d" % self.number) if name in self.cluster.replied else (PENDING, request.query)
+        return pb.QueryResponse(code=code, reply=reply, index=1 << 20, cluster_id=self.cluster.cluster_id)
 
     def Watch(self, request, context):
         if not self.leads():
@@ -399,6 +430,8 @@ def obey(order):
         cluster.cluster_id = int(rest)
     elif word == "again":
         cluster.begin_again()
+    elif word == "reply":
+        cluster.replied.add(rest.encode())
     elif word == "mortal":
         return mortal()
     elif word == "hints":

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "client/internal.h"
 #include "tests/support/unit.h"
 #include "tests/unit/client/fake.h"
 
@@ -108,6 +109,96 @@ START_TEST(a_connection_that_breaks_loses_nothing)
     ck_assert_int_eq(lockstep_propose_wait(client, &proposal, &result), 0);
     ck_assert_int_eq(applied("hang1 break"), 1);
     tell("start 1");
+}
+END_TEST
+
+START_TEST(a_proposal_with_an_idempotency_key_is_repeated_without_a_session)
+{
+    struct lockstep_proposal proposal = {.command = "lost1 key", .command_bytes = 9, .idempotency_key = "k-1"};
+    struct lockstep_result result;
+    for (int i = 0; i < 2; i++) {
+        lockstep_propose_wait(client, &proposal, &result);
+        check_reply(result, "once");
+    }
+    ck_assert(result.session == 0 && seen("lost1 key") == 3 && applied("lost1 key") == 1);
+    static const char *const wrong[] = {"", "a b", "a\r\n", "\xc3\xa4"};
+    for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++) {
+        proposal.idempotency_key = wrong[i];
+        ck_assert_int_eq(lockstep_propose_wait(client, &proposal, &result), LOCKSTEP_EINVAL);
+    }
+}
+END_TEST
+
+static void count_reply(void *count, const struct lockstep_result *result)
+{
+    expect(result->error == 0 && result->code == 0, "a deferred reply", result->code, result->text);
+    ++*(int *)count;
+}
+
+START_TEST(proposals_that_wait_for_replies_hold_neither_the_window_nor_the_connection) /* C7 */
+{
+    const struct lockstep_proposal proposal = {.command = "defer many", .command_bytes = 10, .deadline_ms = 3600000};
+    int ended = 0;
+    check_reply(propose(client, "echo warm", 0), "warm");
+    struct endpoint *leader = &client->endpoints[client->current];
+    leader->awaiting = CLIENT_AWAITING_MAX - WINDOW - 1;
+    for (int i = 0; i < 2 * WINDOW; i++) ck_assert_int_eq(lockstep_propose(client, &proposal, count_reply, &ended), 0);
+    POLL_UNTIL(client, seen(".reply many") >= 2 * WINDOW);
+    check_reply(propose(client, "echo next", 0), "next");
+    ck_assert_uint_eq(leader->awaiting, CLIENT_AWAITING_MAX);
+    ck_assert_int_eq(ended, 0);
+    leader->awaiting = WINDOW + 1;
+    tell("reply many");
+    POLL_UNTIL(client, ended == 2 * WINDOW);
+}
+END_TEST
+
+START_TEST(the_query_for_a_reply_is_repeated_and_its_command_is_not) /* C7 */
+{
+    tell("reply restless");
+    check_reply(propose(client, "defer restless", 0), "at node 0");
+    tell("reply shaky");
+    struct lockstep_result result = propose(client, "defer shaky", 0);
+    ck_assert(result.error == 0 && result.code == 0);
+    ck_assert_uint_eq(result.index, result.position + 100); /* the command's, as the fake cluster counts */
+    ck_assert(seen("defer shaky") == 1 && seen(".reply shaky") == 5);
+}
+END_TEST
+
+static bool awaits_reply(const struct lockstep_client *waiting)
+{
+    return waiting->heap_count > 0 && waiting->heap[0]->is_pending;
+}
+
+START_TEST(a_reply_that_is_too_late_leaves_the_command_applied_and_can_be_asked_for) /* C7 */
+{
+    client_clock_silence(awaits_reply);
+    struct lockstep_result result = propose(client, "defer late", 0);
+    client_clock_silence(NULL);
+    ck_assert(result.error == LOCKSTEP_ETIMEDOUT && result.fate == LOCKSTEP_APPLIED && result.code == LOCKSTEP_PENDING);
+    ck_assert_mem_eq(result.reply, ".reply late", result.reply_bytes);
+    tell("reply late");
+    ck_assert_int_eq(query(client, ".reply late", LOCKSTEP_FOLLOWER).code, 0);
+}
+END_TEST
+
+static void keep_result(void *kept, const struct lockstep_result *result)
+{
+    *(struct lockstep_result *)kept = *result;
+}
+
+START_TEST(a_restore_makes_the_fate_of_a_pending_command_unknown) /* C7 */
+{
+    const struct lockstep_proposal proposal = {.command = "defer restored", .command_bytes = 14};
+    struct lockstep_result result = {0};
+    ck_assert_int_eq(lockstep_propose(client, &proposal, keep_result, &result), 0);
+    POLL_UNTIL(client, seen(".reply restored") > 0);
+    tell("again");
+    tell("stop 0");
+    POLL_UNTIL(client, result.fate != 0);
+    tell("start 0");
+    ck_assert(result.error == LOCKSTEP_ENOTFOUND && result.fate == LOCKSTEP_UNKNOWN);
+    ck_assert_int_eq(seen("defer restored"), 1);
 }
 END_TEST
 
@@ -458,6 +549,11 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_node_that_hangs_is_left_for_another_try);
     tcase_add_test(tests, unknown_is_left_for_the_deadline);
     tcase_add_test(tests, a_connection_that_breaks_loses_nothing);
+    tcase_add_test(tests, a_proposal_with_an_idempotency_key_is_repeated_without_a_session);
+    tcase_add_test(tests, proposals_that_wait_for_replies_hold_neither_the_window_nor_the_connection);
+    tcase_add_test(tests, the_query_for_a_reply_is_repeated_and_its_command_is_not);
+    tcase_add_test(tests, a_reply_that_is_too_late_leaves_the_command_applied_and_can_be_asked_for);
+    tcase_add_test(tests, a_restore_makes_the_fate_of_a_pending_command_unknown);
     tcase_add_test(tests, an_index_from_an_earlier_incarnation_is_refused);
     tcase_add_test(tests, a_session_that_ended_is_replaced_for_what_surely_was_not_applied);
     tcase_add_test(tests, a_session_that_ended_is_told_to_what_may_have_been_applied);
