@@ -31,4 +31,7 @@ void client_endpoint_learn(struct lockstep_client *client, const char *address);
 /* Send the next calls to the next endpoint that works. Returns the number of endpoints. */
 uint32_t client_endpoint_leave(struct lockstep_client *client);
 
+/* Whether a proposal may have this idempotency key. */
+bool client_key_is_valid(const char *key);
+
 #endif

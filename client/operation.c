@@ -13,6 +13,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/assert.h"
 #include "client/call.h"
@@ -751,7 +752,7 @@ static void operation_ask_again(struct operation *operation, uint32_t pause_ms)
 {
     drop_answer(operation);
     attempt_close(operation);
-    operation->pause_ms = pause_ms < CLIENT_POLL_MS_MAX ? pause_ms : CLIENT_POLL_MS_MAX;
+    operation->pause_ms = MIN(pause_ms, CLIENT_POLL_MS_MAX);
     sleep_until(operation, client_now_ns() + operation->pause_ms * CLIENT_MS_NS);
 }
 
@@ -780,6 +781,8 @@ static void operation_await_reply(struct operation *operation, struct lockstep_r
     operation->first.position = pending->position;
     operation->first.cluster_id = pending->cluster_id;
     operation->first.durability = pending->durability;
+    operation->deadline_ms = MAX(operation->deadline_ms, operation->client->options.reply_deadline_ms);
+    operation->deadline_ns = operation->started_ns + operation->deadline_ms * CLIENT_MS_NS;
     operation_ask_again(operation, 0);
     operation_leave_window(operation);
 }
@@ -878,12 +881,11 @@ int operation_locate(struct lockstep_client *client, uint32_t deadline_ms, locks
 /* --- the functions of client.h --- */
 
 /* gRPC's metadata are printable ASCII, and lose the blanks at their ends. */
-static bool proposal_key_is_valid(const struct lockstep_proposal *proposal)
+bool client_key_is_valid(const char *key)
 {
-    const char *key = proposal->idempotency_key;
     size_t bytes = 0;
     while (key[bytes] > ' ' && key[bytes] <= '~') bytes++;
-    return bytes > 0 && bytes <= LOCKSTEP_IDEMPOTENCY_KEY_BYTES_MAX && key[bytes] == 0 && proposal->session == 0;
+    return bytes > 0 && bytes <= LOCKSTEP_IDEMPOTENCY_KEY_BYTES_MAX && key[bytes] == 0;
 }
 
 int lockstep_propose(struct lockstep_client *client, const struct lockstep_proposal *proposal,
@@ -891,7 +893,7 @@ int lockstep_propose(struct lockstep_client *client, const struct lockstep_propo
 {
     struct operation *operation;
     const char *key = proposal->idempotency_key;
-    if (key != NULL && !proposal_key_is_valid(proposal)) return LOCKSTEP_EINVAL;
+    if (key != NULL && (!client_key_is_valid(key) || proposal->session != 0)) return LOCKSTEP_EINVAL;
     bool numbers_itself = !client->options.no_session && proposal->session == 0 && key == NULL;
     size_t bytes = message_proposal_bytes(proposal);
     int rc = operation_start(client, RPC_PROPOSE, bytes + (numbers_itself ? MESSAGE_NUMBER_BYTES : 0),

@@ -41,7 +41,7 @@ struct application {
         uint64_t margin_bytes; /* with less free space than this, the quota counts as reached */
         /* Only for entities: */
         uint64_t jobs, failed_jobs; /* also of the queues that are left out */
-        uint64_t dead_letters, waiting_messages;
+        uint64_t dead_letters, waiting_messages, pending_replies;
         uint64_t oldest_message_ns; /* since when the first of those messages waits; 0 = none does */
         uint64_t type_count, queue_count, queues_left_out;
     } totals;

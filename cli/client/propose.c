@@ -17,10 +17,11 @@
 #include "cli/common/cli.h"
 #include "cli/common/output.h"
 
-enum { ENTITY, NO_SESSION };
+enum { ENTITY, NO_SESSION, KEY };
 static const struct cli_flag flags[] = {
     [ENTITY] = {"entity", "N", "the entity that the command is for; 0 is the machine itself"},
     [NO_SESSION] = {"no-session", NULL, "saves a round trip; a command with an unknown outcome is not sent again"},
+    [KEY] = {"idempotency-key", "KEY", CLI_KEY_HELP},
     {NULL, NULL, NULL},
 };
 
@@ -32,14 +33,15 @@ static void propose_print_json(const struct lockstep_result *result, uint64_t li
     json_object(&json, NULL);
     if (line > 0) json_number(&json, "line", line);
     json_text(&json, "outcome", fates[result->fate]);
-    if (result->error == 0) {
+    if (result->error == 0 || result->code == LOCKSTEP_PENDING) {
         json_signed(&json, "code", result->code);
         json_bytes(&json, "reply", result->reply, result->reply_bytes);
         json_number(&json, "index", result->index);
         json_number(&json, "position", result->position);
         json_id(&json, "cluster_id", result->cluster_id);
         json_text(&json, "durability", levels[result->durability]);
-    } else {
+    }
+    if (result->error != 0) {
         json_text(&json, "error", cli_error_name(result->error));
         json_text(&json, "text", result->text);
         if (result->fate == LOCKSTEP_SKIPPED) json_number(&json, "position", result->position);
@@ -75,21 +77,19 @@ static void propose_ended(void *context, const struct lockstep_result *result)
     } else if (result->error != 0) {
         run->exit_code = cli_fail_result(run->cli, "propose", result);
     } else if (result->code != 0) {
-        fprintf(stderr, "lockstep: propose: the machine refused with code %d%s", result->code,
-                result->reply_bytes > 0 ? ": " : "");
-        show_reply(stderr, true, result->reply, result->reply_bytes);
-        fputc('\n', stderr);
+        (void)cli_fail_code("propose", result);
     } else {
         print_reply(run->cli, result);
     }
 }
 
-static int propose_words(const struct cli *cli, struct lockstep_client *client, uint64_t entity)
+static int propose_words(const struct cli *cli, struct lockstep_client *client, uint64_t entity, const char *key)
 {
     char *text = cli_join_words(cli);
     if (text == NULL) return cli_fail(cli, EXIT_FAILED, "propose", "", "out of memory");
     struct propose_run run = {.cli = cli};
-    struct lockstep_proposal proposal = {.command = text, .command_bytes = strlen(text), .entity = entity};
+    struct lockstep_proposal proposal = {
+        .command = text, .command_bytes = strlen(text), .entity = entity, .idempotency_key = key};
     int started = lockstep_propose(client, &proposal, propose_ended, &run);
     if (started == 0)
         cli_wait(cli, client);
@@ -147,16 +147,18 @@ static void line_ended(struct lines *lines, const struct lockstep_result *result
         return;
     }
     lines->applied++;
-    if (result->code != 0) {
-        lines->refused++;
-        if (lines->exit_code == EXIT_OK) lines->exit_code = EXIT_REFUSED;
-    }
+    int code = cli_exit_of(result);
+    lines->refused += code == EXIT_REFUSED;
+    if (lines->exit_code == EXIT_OK || code == EXIT_UNKNOWN) lines->exit_code = code;
     if (lines->cli->json) return;
     if (result->code == 0) {
         print_reply(lines->cli, result);
         return;
     }
-    printf("refused %d: ", result->code);
+    if (code == EXIT_UNKNOWN)
+        fputs(result->code == LOCKSTEP_PENDING ? "pending: " : "no reply: ", stdout);
+    else
+        printf("refused %d: ", result->code);
     show_reply(stdout, lines->cli->terminal, result->reply, result->reply_bytes);
     fputc('\n', stdout);
 }
@@ -307,15 +309,21 @@ static int propose_run(struct cli *cli)
 {
     uint64_t entity = 0;
     int rc = cli_number(cli, ENTITY, 0, UINT64_MAX, &entity);
+    const char *key = NULL;
+    bool reads_lines = cli->word_count == 1 && strcmp(cli->words[0], "-") == 0;
+    if (rc == EXIT_OK) rc = cli_key(cli, KEY, &key);
     if (rc != EXIT_OK) return rc;
+    if (key != NULL && reads_lines)
+        return cli_fail(cli, EXIT_USAGE, "--idempotency-key", "give the command as an argument",
+                        "a key belongs to one command");
     struct lockstep_client *client;
     cli->no_session = cli->values[NO_SESSION] != NULL;
     rc = cli_connect(cli, &client);
     if (rc != EXIT_OK) return rc;
-    if (cli->word_count == 1 && strcmp(cli->words[0], "-") == 0)
+    if (reads_lines)
         rc = propose_lines(cli, client, entity);
     else
-        rc = propose_words(cli, client, entity);
+        rc = propose_words(cli, client, entity, key);
     lockstep_client_close(client);
     return rc;
 }
@@ -336,6 +344,8 @@ const struct command command_propose = {
                "order. Sending stops at the first line that is not applied, and the error names that line.\n"
                "A command whose outcome is unknown is retried until --timeout. The client session ensures that it is "
                "applied only once.\n"
+               "A single command waits for an entity's deferred reply, as with 'lockstep ask'. Lines do not wait: they "
+               "print 'pending:' with a query that gives the reply, and the exit code is 6.\n"
                "A command that breaks the machine is skipped and not retried; the following lines are still sent.\n"
                "Exit: 5 if the machine refuses or the command is skipped, 6 if the outcome is still unknown at "
                "--timeout.\n",

@@ -49,10 +49,7 @@ static void query_ended(void *context, const struct lockstep_result *result)
         return;
     }
     if (result->code != 0) {
-        fprintf(stderr, "lockstep: query: the machine refused with code %d%s", result->code,
-                result->reply_bytes > 0 ? ": " : "");
-        show_reply(stderr, true, result->reply, result->reply_bytes);
-        fputc('\n', stderr);
+        (void)cli_fail_code("query", result);
         return;
     }
     if (result->reply_bytes == 0) { /* an empty list has no line */

@@ -11,10 +11,12 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/reply.h"
 #include "base/text.h"
 #include "cli/common/cli.h"
 #include "cli/common/explain.h"
 #include "cli/common/output.h"
+#include "client/call.h"
 
 /* --- errors --- */
 
@@ -75,9 +77,22 @@ int cli_error_exit(int error)
 
 int cli_exit_of(const struct lockstep_result *result)
 {
+    if (reply_is_pending(result->code, result->reply, result->reply_bytes)) return EXIT_UNKNOWN;
+    if (result->error == 0 && (result->code == LOCKSTEP_NO_REPLY || result->code == LOCKSTEP_ENDED))
+        return EXIT_UNKNOWN;
     if (result->error == 0) return result->code == 0 ? EXIT_OK : EXIT_REFUSED;
     if (result->fate == LOCKSTEP_UNKNOWN) return EXIT_UNKNOWN;
     return cli_error_exit(result->error);
+}
+
+int cli_fail_code(const char *what, const struct lockstep_result *result)
+{
+    int code = cli_exit_of(result);
+    fprintf(stderr, "lockstep: %s: the machine %s with code %d%s", what,
+            code == EXIT_REFUSED ? "refused" : "gave no reply,", result->code, result->reply_bytes > 0 ? ": " : "");
+    show_reply(stderr, true, result->reply, result->reply_bytes);
+    fputc('\n', stderr);
+    return code;
 }
 
 int cli_fail_result(const struct cli *cli, const char *what, const struct lockstep_result *result)
@@ -95,10 +110,30 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
     if (result->error == LOCKSTEP_EGONE)
         advice = "read the state again and resume from there; limits.events says how much a node keeps";
     if (code == EXIT_UNKNOWN) advice = "it may have been applied: check before you send it again";
+    char query[1024];
+    if (reply_is_pending(result->code, result->reply, result->reply_bytes)) {
+        strcpy(query, "do not send it again; wait on with: lockstep query '");
+        for (size_t i = 0; i < result->reply_bytes; i++) /* a key may have any byte percent-encoded */
+            text_append(query, sizeof query, result->reply[i] == '\'' || result->reply[i] < ' ' ? "%%%02X" : "%c",
+                        result->reply[i]);
+        text_append(query, sizeof query, "'");
+        advice = query;
+    }
     return error_print(cli, code, cli_error_name(result->error), what, advice, result->text);
 }
 
 /* --- values of flags --- */
+
+int cli_key(const struct cli *cli, int flag, const char **ret)
+{
+    const char *key = cli->values[flag];
+    if (key != NULL && !client_key_is_valid(key))
+        return cli_fail(cli, EXIT_USAGE, "--idempotency-key",
+                        "write 1 to 128 printable ASCII characters without blanks", "'%.60s' is no idempotency key",
+                        key);
+    *ret = key;
+    return EXIT_OK;
+}
 
 int cli_number(const struct cli *cli, int flag, uint64_t min, uint64_t max, uint64_t *ret)
 {
@@ -230,8 +265,11 @@ bool cli_is_shut_out(int error)
 
 int cli_connect(const struct cli *cli, struct lockstep_client **ret)
 {
-    struct lockstep_client_options options = {
-        .size = sizeof options, .endpoints = cli->to, .deadline_ms = cli->timeout_ms, .no_session = cli->no_session};
+    struct lockstep_client_options options = {.size = sizeof options,
+                                              .endpoints = cli->to,
+                                              .deadline_ms = cli->timeout_ms,
+                                              .no_session = cli->no_session,
+                                              .reply_deadline_ms = cli->timeout_ms == 0 ? CLI_REPLY_TIMEOUT_MS : 0};
     char why[1024];
     int rc = lockstep_client_open(&options, ret, why, sizeof why);
     return rc == 0 ? EXIT_OK : cli_fail_open(cli, rc, why);

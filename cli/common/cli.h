@@ -24,6 +24,7 @@ enum {
 };
 
 enum { CLI_COMMANDS_MAX = 96, CLI_FLAGS_MAX = 16, CLI_OVERRIDES_MAX = 64 };
+enum { CLI_REPLY_TIMEOUT_MS = 600000 }; /* for a deferred reply, without --timeout */
 
 struct cli_flag {
     const char *name;  /* without the dashes; NULL ends a list of flags */
@@ -151,6 +152,8 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
 /* The exit code for an error, by the table in errors.h, and for the whole result of an operation. */
 int cli_error_exit(int error);
 int cli_exit_of(const struct lockstep_result *result);
+/* Write the error for an answer with a code of the machine. Returns the exit code. */
+int cli_fail_code(const char *what, const struct lockstep_result *result);
 /* The error's stable name for scripts: "EUNKNOWN" for LOCKSTEP_EUNKNOWN. */
 const char *cli_error_name(int error);
 
@@ -159,7 +162,9 @@ const char *cli_error_name(int error);
 /* Read the value of a flag as a number, size or duration. *ret stays unchanged if the flag was not given.
  * ret  EXIT_OK, or EXIT_USAGE after writing the error */
 int cli_number(const struct cli *cli, int flag, uint64_t min, uint64_t max, uint64_t *ret);
-int cli_id(const struct cli *cli, int flag, uint64_t *ret); /* 16 hexadecimal digits */
+int cli_id(const struct cli *cli, int flag, uint64_t *ret);     /* 16 hexadecimal digits */
+int cli_key(const struct cli *cli, int flag, const char **ret); /* an idempotency key */
+#define CLI_KEY_HELP "a repetition with the same key is not applied again, and gets the first reply"
 int cli_bytes(const struct cli *cli, int flag, uint64_t min, uint64_t max, uint64_t *ret);
 int cli_duration(const struct cli *cli, int flag, uint64_t min_ns, uint64_t max_ns, uint64_t *ret_ns);
 

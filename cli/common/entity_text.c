@@ -329,12 +329,13 @@ void dead_letter_line_print(FILE *to, const struct dead_letter_line *dead_letter
     word_print(to, "dead letter ", dead_letter->id);
     if (dead_letter->count > 1) fprintf(to, ", %s times", show_count(dead_letter->count));
     fputc(':', to);
-    if (word_is(dead_letter->kind, "returned") || word_is(dead_letter->kind, "answer"))
+    bool is_reply = word_is(dead_letter->kind, "reply"); /* its receiver is a client */
+    if (is_reply || word_is(dead_letter->kind, "returned") || word_is(dead_letter->kind, "answer"))
         word_print(to, " ", dead_letter->kind);
     word_print(to, " ", dead_letter->message);
     entity_text_print_fields(to, dead_letter->fields);
-    if (dead_letter->from.bytes != 0) address_print(to, " from ", &dead_letter->from);
-    address_print(to, " to ", &dead_letter->to);
+    if (dead_letter->from.bytes != 0 && !is_reply) address_print(to, " from ", &dead_letter->from);
+    address_print(to, is_reply ? " of " : " to ", &dead_letter->to);
     word_print(to, ": ", dead_letter->why);
 }
 

@@ -5,6 +5,7 @@
 
 #include <assert.h>
 #include <ctype.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/text.h"
@@ -128,6 +129,21 @@ static const struct refusal_text {
      "See 'lockstep state usage'. Delete data, or run 'lockstep state quota SIZE'."},
     {"1008", "a query may only read", "A query has tried to change the state, or to emit an event. It changed nothing.",
      "Send the request with 'lockstep propose', or repair the machine's query()."},
+    {"1009", "the reply is pending",
+     "The command was applied, and the entity has deferred its reply. The text is a query that gives the reply.",
+     "Send that query with 'lockstep query', which waits. Do not send the command again."},
+    {"1010", "no reply in time",
+     "The command was applied, but the entity has not replied within its timeout, or the reply is no longer kept.",
+     "The work may still happen. 'lockstep show' tells the entity's state."},
+    {"1011", "the entity ended before it replied",
+     "The command was applied, but the entity has ended or restarted without a reply.",
+     "Look at the entity and at 'lockstep dead-letters' before you send the command again."},
+    {"1012", "the idempotency key was used before",
+     "The key belongs to another message. This message has changed nothing.",
+     "Repeat the first message exactly, or take a new key."},
+    {"1013", "the message is not for clients",
+     "Only entities, workers and operators may send the message of an internal rule.",
+     "An operator sends it with 'lockstep ask --operator'."},
 };
 
 static const struct exit_text {
@@ -172,7 +188,7 @@ static const struct {
 } kinds[] = {
     [EXPLAIN_PROBLEM] = {"problem", "Problems of a cluster:"},
     [EXPLAIN_ERROR] = {"error", "Errors of a request:"},
-    [EXPLAIN_REFUSAL] = {"refusal", "Codes with which lockstep refuses a request (1 to 999 are the machine's own):"},
+    [EXPLAIN_REFUSAL] = {"refusal", "Codes of a refusal or a missing reply (1 to 999 are the machine's own):"},
     [EXPLAIN_EXIT] = {"exit", "Exit codes:"},
 };
 
@@ -196,7 +212,9 @@ bool explanation_at(int index, struct explanation *ret)
             e->by_itself};
     } else if (index < ALL_CODES - EXIT_CODES) {
         const struct refusal_text *r = &refusal_texts[index - PROBLEM_CODES - ERROR_CODES];
-        *ret = (struct explanation){EXPLAIN_REFUSAL, r->code, "", EXIT_REFUSED, r->summary, r->meaning, r->to_do, ""};
+        int code = atoi(r->code),
+            exit_code = code >= LOCKSTEP_PENDING && code <= LOCKSTEP_ENDED ? EXIT_UNKNOWN : EXIT_REFUSED;
+        *ret = (struct explanation){EXPLAIN_REFUSAL, r->code, "", exit_code, r->summary, r->meaning, r->to_do, ""};
     } else if (index < ALL_CODES) {
         int exit_code = index - (ALL_CODES - EXIT_CODES);
         const struct exit_text *x = &exit_texts[exit_code];
@@ -233,7 +251,9 @@ static void explain_print(const struct explanation *e)
 {
     if (e->kind == EXPLAIN_PROBLEM) printf("%s: a problem of level %s\n", e->code, e->level);
     if (e->kind == EXPLAIN_ERROR) printf("%s: an error, usually with exit code %d\n", e->code, e->exit_code);
-    if (e->kind == EXPLAIN_REFUSAL) printf("%s: a refusal, with exit code %d\n", e->code, e->exit_code);
+    if (e->kind == EXPLAIN_REFUSAL)
+        printf("%s: %s, with exit code %d\n", e->code, e->exit_code == EXIT_REFUSED ? "a refusal" : "a missing reply",
+               e->exit_code);
     if (e->kind == EXPLAIN_EXIT) printf("%s: exit code %d\n", e->code, e->exit_code);
     explain_section("What it means", e->meaning);
     explain_section("What happens automatically", e->by_itself);

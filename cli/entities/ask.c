@@ -4,14 +4,28 @@
 
 #include "cli/entities/entity_client.h"
 
-static int ask_send(struct entity_client *entities, void *command)
+enum { OPERATOR, KEY };
+static const struct cli_flag flags[] = {
+    [OPERATOR] = {"operator", NULL, "as an operator, who may send the messages of internal rules"},
+    [KEY] = {"idempotency-key", "KEY", CLI_KEY_HELP},
+    {NULL, NULL, NULL},
+};
+
+struct question {
+    enum entity_call_kind kind;
+    const char *key;
+    char *text;
+};
+
+static int ask_send(struct entity_client *entities, void *context)
 {
+    const struct question *question = context;
     const struct cli *cli = entities->cli;
     char what[WHY_BYTES];
     struct word phase, answer;
     why_say(what, "%s %.40s", cli->words[0], cli->words[1]);
-    int rc = entity_call(entities, cli->words[1][0] == '.' ? ENTITY_OPERATION : ENTITY_COMMAND, what, "%s",
-                         (const char *)command);
+    entities->key = question->key;
+    int rc = entity_call(entities, question->kind, what, "%s", question->text);
     if (rc != EXIT_OK) return rc;
     if (!entity_text_read_reply(entities->reply, &phase, &answer)) return entity_fail_reply(entities);
     if (!cli->json) {
@@ -26,25 +40,35 @@ static int ask_send(struct entity_client *entities, void *command)
     json_word(&json, "phase", phase);
     json_verbatim(&json, "answer", answer.text, answer.bytes);
     json_number(&json, "index", entities->result.index);
-    json_number(&json, "position", entities->result.position);
+    if (question->kind != ENTITY_QUERY) json_number(&json, "position", entities->result.position);
     json_id(&json, "cluster_id", entities->result.cluster_id);
     json_end(&json);
     return EXIT_OK;
 }
 
-static int ask_run(struct cli *cli)
+int entity_ask(const struct cli *cli, enum entity_call_kind kind, const char *key)
 {
-    static const char example[] = "write it like 'lockstep ask order/42 place cents=1999'";
+    const char *name = cli->command->name;
+    const char *example = kind == ENTITY_QUERY ? "write it like 'lockstep show cart/ada total currency=eur'"
+                                               : "write it like 'lockstep ask order/42 place cents=1999'";
     char why[WHY_BYTES];
     if (strchr(cli->words[0], '/') == NULL || cli->words[0][0] == '.')
-        return cli_fail(cli, EXIT_USAGE, "ask", example, "'%.60s' is not TYPE/KEY", cli->words[0]);
+        return cli_fail(cli, EXIT_USAGE, name, example, "'%.60s' is not TYPE/KEY", cli->words[0]);
     if (cli->word_count > 2 && strpbrk(cli->words[2], "={") == NULL)
-        return cli_fail(cli, EXIT_USAGE, "ask", example, "'%.60s' is not NAME=VALUE", cli->words[2]);
-    char *command = entity_text_from_words(cli->words, cli->word_count, why);
-    if (command == NULL) return cli_fail(cli, EXIT_USAGE, "ask", "", "%s", why);
-    int rc = entity_client_run(cli, ask_send, command);
-    free(command);
+        return cli_fail(cli, EXIT_USAGE, name, example, "'%.60s' is not NAME=VALUE", cli->words[2]);
+    struct question question = {kind, key, entity_text_from_words(cli->words, cli->word_count, why)};
+    if (question.text == NULL) return cli_fail(cli, EXIT_USAGE, name, "", "%s", why);
+    int rc = entity_client_run(cli, ask_send, &question);
+    free(question.text);
     return rc;
+}
+
+static int ask_run(struct cli *cli)
+{
+    const char *key;
+    bool is_operator = cli->values[OPERATOR] != NULL || cli->words[1][0] == '.';
+    int rc = cli_key(cli, KEY, &key);
+    return rc == EXIT_OK ? entity_ask(cli, is_operator ? ENTITY_OPERATION : ENTITY_COMMAND, key) : rc;
 }
 
 const struct command command_ask = {
@@ -56,12 +80,15 @@ const struct command command_ask = {
     .details = "The message's fields follow as NAME=VALUE, or as a JSON object. Missing fields are 0.\n"
                "  lockstep ask order/42 place customer=7 items=3,5,8 note=\"a gift\"\n"
                "  lockstep ask order/42 place '{\"customer\": 7}'\n"
-               "Prints the entity's phase after the message, and the fields of its answer.\n"
+               "Prints the entity's phase after the message, and the fields of its answer. If the entity defers its "
+               "reply, the command waits: until --timeout, and without that flag for up to 10 minutes.\n"
                "An entity that was stopped after a fault accepts only these messages, from an operator:\n"
                "  .resume    continue with the current record\n"
                "  .restart   start over in the first phase, with an empty record\n"
                "  .end       remove the entity\n"
-               "Exit: 5 if the message is refused, 6 if the outcome is still unknown at --timeout.\n",
+               "Exit: 5 if the message is refused, 6 if the outcome is still unknown at --timeout, or the entity has "
+               "given no reply.\n",
     .talks = true,
+    .flags = flags,
     .run = ask_run,
 };

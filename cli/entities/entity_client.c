@@ -7,12 +7,17 @@
 #include <stdarg.h>
 #include <stdlib.h>
 
+#include "base/text.h"
+#include "cli/common/explain.h"
 #include "lockstep/entity.h"
 #include "lockstep/machine.h"
 
 static void entity_call_wait(struct entity_client *entities, enum entity_call_kind kind, struct word text)
 {
-    struct lockstep_proposal proposal = {.command = text.text, .command_bytes = text.bytes, .entity = entities->entity};
+    struct lockstep_proposal proposal = {.command = text.text,
+                                         .command_bytes = text.bytes,
+                                         .entity = entities->entity,
+                                         .idempotency_key = entities->key};
     struct lockstep_query query = {.query = text.text, .query_bytes = text.bytes, .entity = entities->entity};
     if (kind == ENTITY_OPERATION) proposal.entity = LOCKSTEP_ENTITY_OPERATOR;
     if (kind != ENTITY_QUERY)
@@ -31,17 +36,19 @@ static int entity_fail_call(const struct entity_client *entities, const char *wh
     if (end != NULL && entities->result.code == LOCKSTEP_MALFORMED) why.bytes = (size_t)(end - why.text);
     fprintf(stderr, "lockstep: %s: ", what);
     show_reply(stderr, true, (const uint8_t *)why.text, why.bytes);
-    fprintf(stderr, " (code %" PRId32 ")\n", entities->result.code);
-    if (!entities->cli->json) return EXIT_REFUSED;
+    fprintf(stderr, " (code %" PRId32 ")%s\n", entities->result.code,
+            entities->result.code == LOCKSTEP_INTERNAL ? TEXT_ADVICE_BREAK "an operator adds --operator" : "");
+    int rc = cli_exit_of(&entities->result);
+    if (!entities->cli->json) return rc;
     struct json json = json_to(stdout);
     json_object(&json, NULL);
-    json_text(&json, "error", "refused");
+    json_text(&json, "error", explain_exit_name(rc));
     json_text(&json, "what", what);
     json_word(&json, "text", why);
     json_signed(&json, "code", entities->result.code);
-    json_number(&json, "exit", EXIT_REFUSED);
+    json_number(&json, "exit", (uint64_t)rc);
     json_end(&json);
-    return EXIT_REFUSED;
+    return rc;
 }
 
 int entity_call(struct entity_client *entities, enum entity_call_kind kind, const char *what, const char *format, ...)

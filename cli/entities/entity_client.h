@@ -11,6 +11,7 @@ struct entity_client {
     const struct cli *cli;
     struct lockstep_client *client;
     uint64_t entity; /* of all calls; 0 = the machine itself */
+    const char *key; /* the idempotency key of the next command; NULL = none */
     /* The end of the last call; valid until the next call. */
     struct lockstep_result result;
     struct word reply;
@@ -25,6 +26,9 @@ int entity_client_run(const struct cli *cli, int (*run)(struct entity_client *en
 /* Send a text and wait. A refusal is an error, too; `what` begins its line. what: NULL = write no error. */
 int entity_call(struct entity_client *entities, enum entity_call_kind kind, const char *what, const char *format, ...)
     __attribute__((format(printf, 4, 5)));
+
+/* Run `ask` or `show`: send the words ADDRESS NAME FIELD=VALUE..., and print the phase and the answer. key: may be NULL. */
+int entity_ask(const struct cli *cli, enum entity_call_kind kind, const char *key);
 
 /* A list in pages, whose lines begin with an id. The machine begins such a list again if the next item has gone. */
 struct entity_list {

@@ -51,6 +51,7 @@ static int show_entity(struct entity_client *entities, void *context)
 
 static int show_run(struct cli *cli)
 {
+    if (cli->word_count > 1) return entity_ask(cli, ENTITY_QUERY, NULL);
     if (strchr(cli->words[0], '/') == NULL || cli->words[0][0] == '.')
         return cli_fail(cli, EXIT_USAGE, "show", "'lockstep list' prints many entities", "'%.60s' is not TYPE/KEY",
                         cli->words[0]);
@@ -59,13 +60,15 @@ static int show_run(struct cli *cli)
 
 const struct command command_show = {
     .name = "show",
-    .words = "ADDRESS",
+    .words = "ADDRESS [QUERY...]",
     .words_min = 1,
-    .words_max = 1,
+    .words_max = 1000,
     .text = "show an entity's phase, record and timer",
     .details = "The read is linearizable: it shows every message that was answered before.\n"
                "  lockstep show order/42\n"
-               "Exit: 5 if the entity does not exist.\n",
+               "With the name of a query rule and its fields, prints the phase and that rule's answer instead.\n"
+               "  lockstep show cart/ada total currency=eur\n"
+               "Exit: 5 if the entity does not exist, or refuses the query.\n",
     .talks = true,
     .run = show_run,
 };

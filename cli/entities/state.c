@@ -29,6 +29,8 @@ static const struct {
     {"failed_jobs", "failed jobs"},
     {"dead_letters", "dead letters"},
     {"waiting_messages", "waiting messages"},
+    {"pending_replies", "pending replies"},
+    {"kept_replies", "kept replies"},
     {"turns", "limit of turns"},
     {"messages", "limit of messages"},
 };

@@ -92,6 +92,8 @@ struct lockstep_client_options {
     /* For nodes whose certificates name no host: URIs with commas, such as SPIFFE ids. A node must have one of them.
      * NULL = $LOCKSTEP_NODE_URIS; "" = none. */
     const char *node_uris;
+    /* If an entity defers its reply, a shorter deadline of the operation is replaced by this one. 0 = the deadline stays */
+    uint32_t reply_deadline_ms;
 };
 
 /* Make a client. This call does not connect yet.

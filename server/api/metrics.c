@@ -233,6 +233,7 @@ static void application_metrics(const struct overview_application *application, 
     line_of_seconds(to, "gauge", "app_oldest_message_seconds",
                     "How long the first of those messages has waited; 0 = none does.",
                     application->messages.age_ms * API_MS);
+    gauge(to, "app_pending_replies", "Replies that entities have deferred and not given yet.", totals->pending_replies);
     gauge(to, "app_queues_left_out", "Queues that have no metrics of their own, because there are too many.",
           totals->queues_left_out);
     job_queue_metrics(application, to);

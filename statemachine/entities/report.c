@@ -86,6 +86,7 @@ void entities_report(const void *machine, struct application *ret)
         .failed_jobs = usage.failed_jobs,
         .dead_letters = usage.dead_letters,
         .waiting_messages = usage.waiting_messages,
+        .pending_replies = usage.pending_replies,
         .oldest_message_ns = usage.waiting_messages > 0 ? waiting_since_ns(e) : 0,
         .timer_ns = tick_timer_ns(e),
         .type_count = e->type_count,

@@ -172,8 +172,11 @@ static bool awaits_reply(const struct lockstep_client *waiting)
 
 START_TEST(a_reply_that_is_too_late_leaves_the_command_applied_and_can_be_asked_for) /* C7 */
 {
+    uint64_t begin_ms = clock_now_ms();
+    client->options.reply_deadline_ms = 2 * LOCKSTEP_DEADLINE_MS_DEFAULT;
     client_clock_silence(awaits_reply);
     struct lockstep_result result = propose(client, "defer late", 0);
+    ck_assert_uint_ge(clock_now_ms() - begin_ms, 2 * LOCKSTEP_DEADLINE_MS_DEFAULT);
     client_clock_silence(NULL);
     ck_assert(result.error == LOCKSTEP_ETIMEDOUT && result.fate == LOCKSTEP_APPLIED && result.code == LOCKSTEP_PENDING);
     ck_assert_mem_eq(result.reply, ".reply late", result.reply_bytes);
