@@ -220,7 +220,9 @@ static void child_main_describe_type(const struct lockstep_behaviour *behaviour,
                                  .kind = rule->kind,
                                  .phase = rule->phase,
                                  .next = rule->next,
+                                 .is_internal = rule->is_internal != 0,
                                  .after_ns = rule->after_ns};
+        if (rule->answer != NULL) strcpy(flat.answer, rule->answer->name);
         if (rule->message != NULL) flat.message = child_main_describe_layout(rule->message, layouts);
         kit_append(rules, BYTES_OF(flat));
     }

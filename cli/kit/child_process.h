@@ -30,6 +30,8 @@ struct type_info {
 
 struct rule_info {
     uint32_t type, kind, phase, next;
+    bool is_internal;
+    char answer[LOCKSTEP_WORD_BYTES]; /* the name of the declared answer; "" = none */
     uint64_t after_ns;
     struct lockstep_layout message;
 };

@@ -26,7 +26,8 @@ static uint32_t graph_target(const struct rule_info *rule)
 
 static bool graph_shares_arrow(const struct rule_info *a, const struct rule_info *b)
 {
-    return a->type == b->type && a->kind == b->kind && a->phase == b->phase && graph_target(a) == graph_target(b);
+    return a->type == b->type && a->kind == b->kind && a->is_internal == b->is_internal && a->phase == b->phase &&
+           graph_target(a) == graph_target(b);
 }
 
 /* The first rule of an arrow prints the arrow, with a line for each of its rules. */
@@ -39,10 +40,11 @@ static void graph_print_arrow(const struct type_info *type, const struct rule_in
            graph_phase(type, graph_target(rule)));
     for (size_t i = at; i < count; i++)
         if (graph_shares_arrow(&rules[i], rule))
-            printf("%s%s%s", i > at ? "\\n" : "", arrow_kinds[rule->kind].label, rules[i].message.name);
+            printf("%s%s%s%s%s", i > at ? "\\n" : "", arrow_kinds[rule->kind].label, rules[i].message.name,
+                   rules[i].answer[0] != 0 ? ": " : "", rules[i].answer);
     if (rule->kind == LOCKSTEP_TIMER)
         fputs(rule->after_ns != 0 ? text_write_duration(rule->after_ns).text : "a set time", stdout);
-    printf("\"%s]\n", arrow_kinds[rule->kind].style);
+    printf("\"%s]\n", rule->is_internal ? " color=gray40 fontcolor=gray40" : arrow_kinds[rule->kind].style);
 }
 
 static void graph_print_type(const struct machine_under_test *machine, uint32_t index)
@@ -86,6 +88,8 @@ static void graph_print_json(const struct machine_under_test *machine)
         json_text(&json, "phase", graph_phase(type, rule->phase));
         json_text(&json, "kind", arrow_kinds[rule->kind].name);
         if (rule->message.name[0] != 0) json_text(&json, "message", rule->message.name);
+        if (rule->answer[0] != 0) json_text(&json, "answer", rule->answer);
+        if (rule->is_internal) json_bool(&json, "internal", true);
         if (rule->kind == LOCKSTEP_TIMER) json_number(&json, "after_ns", rule->after_ns);
         json_text(&json, "next", graph_phase(type, graph_target(rule)));
         json_end(&json);
@@ -111,7 +115,8 @@ const struct command command_machine_graph = {
     .words_max = 1,
     .text = "draw the phases and rules of entities, as text for Graphviz",
     .details = "  lockstep machine graph shop.so | dot -Tsvg > shop.svg\n"
-               "The first phase is bold, timers are dashed, returned messages and faults are red. The picture shows\n"
+               "The first phase is bold, timers are dashed, queries dotted, internal messages gray, returned messages\n"
+               "and faults red. A declared answer follows its message after a colon. The picture shows\n"
                "only the rules, so a handler's lockstep_become() has no arrow. -o json prints a line for each rule.\n",
     .run = graph_run,
 };

@@ -131,7 +131,8 @@ static void result_mask(const struct rerun *r, size_t at, struct kit_message *re
 {
     bool keeps_records = versions_share_records(&r->recorded->info, &r->machine->info);
     struct word payload = word_of_buffer(&r->exchanges[at].payload);
-    if (result->number >= LOCKSTEP_NO_RULE || r->exchanges[at].kind == EXCHANGE_QUERY ||
+    if (result->number >= LOCKSTEP_NO_RULE ||
+        (r->exchanges[at].kind == EXCHANGE_QUERY && r->exchanges[at].deferred_by == 0) ||
         word_is(word_split(&payload, ' '), ".done"))
         result->head = NO_BYTES;
     for (struct kit_message event; keeps_records && kit_message_take(&result->body, &event);)
@@ -372,9 +373,13 @@ static bool probe_responses(struct rerun *r)
 
 static bool probe_faults(struct rerun *r)
 {
-    for (size_t at = 0; at < r->count; at++)
-        if (r->exchanges[at].state.faulty_type[0] != 0)
-            return rerun_report_fault(r, at, r->exchanges[at].state.faulty_type, exchange_result(&r->exchanges[at]));
+    for (size_t at = 0; at < r->count; at++) {
+        const struct exchange *exchange = &r->exchanges[at];
+        const struct kit_message result = exchange_result(exchange);
+        if (exchange->state.faulty_type[0] != 0) return rerun_report_fault(r, at, exchange->state.faulty_type, result);
+        if (exchange->kind == EXCHANGE_QUERY && result.number == LOCKSTEP_FAULTED)
+            return rerun_report_fault(r, at, "a query", result);
+    }
     return true;
 }
 

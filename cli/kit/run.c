@@ -61,6 +61,7 @@ static void prompt_print_event(struct kit_message event, bool has_entities, uint
     struct entity_line entity;
     struct dead_letter_line dead_letter;
     struct word queue = event.head;
+    if (has_entities && event_reply_number(event) != 0) return; /* the reply itself follows */
     fputs("  * ", stdout);
     if (has_entities && entity_line_read_event(event.head, event.body, &entity)) {
         entity_line_print(stdout, &entity, now_ns);
@@ -103,6 +104,8 @@ static void prompt_print_exchange(const struct exchange *exchange, bool has_enti
         printf("tick at %s\n", text_write_duration(exchange->stamp.time_ns - SCRIPT_START_NS).text);
     } else if (result.number == CHILD_UNANSWERED) {
         puts("the machine does not answer this query");
+    } else if (has_entities && exchange_is_pending(exchange)) {
+        puts("pending: the reply comes later");
     } else if (result.number == 0 && result.head.bytes == 0) {
         puts(has_entities && word_is(verb, ".take") ? "no job waits" : "ok");
     } else if (result.number == 0 && exchange->kind == EXCHANGE_QUERY && exchange->entity != 0 &&
@@ -113,12 +116,24 @@ static void prompt_print_exchange(const struct exchange *exchange, bool has_enti
         for (struct word line; entity_text_next_line(&result.head, &line);)
             if (!prompt_is_list_end(line)) prompt_print_entities(verb, line, exchange->stamp.time_ns);
     } else {
-        if (result.number != 0) printf("refused (code %d): ", result.number);
+        bool is_unknown = has_entities && (result.number == LOCKSTEP_NO_REPLY || result.number == LOCKSTEP_ENDED);
+        if (result.number != 0) printf("%s (code %d): ", is_unknown ? "unknown" : "refused", result.number);
         prompt_print_bytes(result.head);
         putchar('\n');
     }
     for (struct kit_message event; kit_message_take(&result.body, &event);)
         prompt_print_event(event, has_entities, exchange->stamp.time_ns);
+}
+
+/* Begin the line of a deferred reply with the address and the message of its command. */
+static void prompt_print_deferring(const struct exchange *command)
+{
+    struct scan scan = scan_of((const char *)buffer_bytes(&command->payload), buffer_count(&command->payload), NULL);
+    fputs("reply to ", stdout);
+    prompt_print_bytes(scan_word(&scan));
+    putchar(' ');
+    prompt_print_bytes(scan_word(&scan));
+    fputs(": ", stdout);
 }
 
 static void prompt_print_call(const struct machine_under_test *machine, const struct service_method *method,
@@ -133,18 +148,22 @@ static void prompt_print_call(const struct machine_under_test *machine, const st
         prompt_print_event(event, false, 0);
 }
 
-/* responses  a line of JSON for each response of a call; NULL = the exchange is no call */
-static void prompt_print_json(const struct exchange *exchange, uint64_t line_number, const struct buffer *responses)
+/* responses  a line of JSON for each response of a call; NULL = the exchange is no call
+ * deferring  the command whose deferred reply the exchange has, or NULL */
+static void prompt_print_json(const struct exchange *exchange, const struct exchange *deferring, uint64_t line_number,
+                              const struct buffer *responses)
 {
     struct kit_message result = exchange_result(exchange);
     struct json json = json_to(stdout);
     json_object(&json, NULL);
     json_number(&json, "line", line_number);
     json_text(&json, "kind",
-              exchange->kind == EXCHANGE_QUERY  ? "query"
-              : exchange->kind >= LOCKSTEP_TICK ? "tick"
-                                                : "command");
+              deferring != NULL                  ? "reply"
+              : exchange->kind == EXCHANGE_QUERY ? "query"
+              : exchange->kind >= LOCKSTEP_TICK  ? "tick"
+                                                 : "command");
     json_number(&json, "position", exchange->stamp.position);
+    if (deferring != NULL) json_number(&json, "command_position", deferring->stamp.position);
     json_number(&json, "time_ns", exchange->stamp.time_ns);
     json_signed(&json, "code", result.number);
     if (responses == NULL || result.number != 0) json_word(&json, "reply", result.head);
@@ -166,14 +185,18 @@ static void prompt_print_json(const struct exchange *exchange, uint64_t line_num
 }
 
 /* Print an exchange. Returns the mistake that the machine has made in it, or NULL. */
-static const char *prompt_print(const struct cli *cli, const struct machine_under_test *machine,
+static const char *prompt_print(const struct cli *cli, const struct script_runner *runner,
                                 const struct exchange *exchange, unsigned line_number, char why[WHY_BYTES])
 {
+    const struct machine_under_test *machine = runner->machine;
+    const struct exchange *deferring =
+        exchange->deferred_by != 0 ? &ITEMS(struct exchange, runner->history)[exchange->deferred_by - 1] : NULL;
     const struct service_method *method = exchange_method(machine, exchange);
     struct buffer responses = {0};
     bool is_right = method == NULL || call_responses_write(machine, method, exchange_result(exchange), &responses, why);
+    if (!cli->json && deferring != NULL) prompt_print_deferring(deferring);
     if (cli->json)
-        prompt_print_json(exchange, line_number, method != NULL ? &responses : NULL);
+        prompt_print_json(exchange, deferring, line_number, method != NULL ? &responses : NULL);
     else if (method != NULL)
         prompt_print_call(machine, method, exchange);
     else
@@ -195,7 +218,7 @@ static int prompt_run_line(const struct cli *cli, struct script_runner *runner, 
     bool is_alive = script_runner_run_line(runner, line);
     for (; shown < ITEM_COUNT(struct exchange, runner->history); shown++) {
         const struct exchange *exchange = &ITEMS(struct exchange, runner->history)[shown];
-        const char *found = prompt_print(cli, runner->machine, exchange, number, why);
+        const char *found = prompt_print(cli, runner, exchange, number, why);
         if (mistake == NULL) mistake = found;
     }
     fflush(stdout);

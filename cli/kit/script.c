@@ -206,20 +206,21 @@ static void generate_fields(struct generator *g, const struct lockstep_layout *l
     }
 }
 
-/* A message that the type takes in this phase, or in any phase for LOCKSTEP_ANY. NULL = there is none. */
-static const struct lockstep_layout *generate_choice(struct generator *g, uint32_t type, uint32_t phase)
+/* A rule of this kind that the type has in this phase, or in any phase for LOCKSTEP_ANY. NULL = there is none. */
+static const struct rule_info *generate_choice(struct generator *g, uint32_t type, uint32_t kind, uint32_t phase)
 {
-    const struct lockstep_layout *chosen = NULL;
+    const struct rule_info *chosen = NULL;
     for (size_t i = 0, fitting = 0; i < ITEM_COUNT(struct rule_info, g->machine->rules); i++) {
         const struct rule_info *rule = &ITEMS(struct rule_info, g->machine->rules)[i];
-        bool fits = rule->type == type && rule->kind == LOCKSTEP_MESSAGE &&
+        bool fits = rule->type == type && rule->kind == kind &&
                     (rule->phase == phase || rule->phase == LOCKSTEP_ANY || phase == LOCKSTEP_ANY);
-        if (fits && random_chance(g->random, 1, ++fitting)) chosen = &rule->message;
+        if (fits && random_chance(g->random, 1, ++fitting)) chosen = rule;
     }
     return chosen;
 }
 
-/* A line about an entity: mostly a message, sometimes a worker's answer or a query. */
+/* A line about an entity: mostly a message, sometimes a worker's answer or a query. Y35: only a worker sends an
+ * internal message. */
 static void generate_message(struct generator *g)
 {
     uint32_t type = (uint32_t)random_below(g->random, g->machine->info.type_count), phase = 0;
@@ -229,18 +230,24 @@ static void generate_message(struct generator *g)
     bool exists = child_process_query(&g->runner.child, word_of(address)) &&
                   entity_line_read(kit_message_first(g->runner.child.answer).head, &entity) &&
                   machine_under_test_locate(g->machine, &entity, &type, &phase);
-    const struct lockstep_layout *message =
-        generate_choice(g, type, random_chance(g->random, 1, 10) ? LOCKSTEP_ANY : phase);
+    const struct rule_info *rule =
+        generate_choice(g, type, LOCKSTEP_MESSAGE, random_chance(g->random, 1, 10) ? LOCKSTEP_ANY : phase);
+    bool may_work = exists && g->queue_count > 0;
     if (exists && word_is(entity.condition, "stopped")) {
         kit_print(&g->line, "! %s .resume", address);
-    } else if (message == NULL || random_chance(g->random, 1, 20)) {
-        kit_print(&g->line, "? %s", address);
-    } else {
-        if (exists && g->queue_count > 0 && random_chance(g->random, 1, 5))
-            snprintf(address, sizeof address, ".work %s", g->queues[random_below(g->random, g->queue_count)]);
-        kit_print(&g->line, "%s %s", address, message->name);
-        generate_fields(g, message, false);
+        return;
     }
+    if (rule == NULL || (rule->is_internal && !may_work) || random_chance(g->random, 1, 20)) {
+        kit_print(&g->line, "? %s", address);
+        rule = generate_choice(g, type, LOCKSTEP_QUERY, phase);
+    } else if (may_work && (rule->is_internal || random_chance(g->random, 1, 5))) {
+        kit_print(&g->line, ".work %s", g->queues[random_below(g->random, g->queue_count)]);
+    } else {
+        kit_print(&g->line, "%s", address);
+    }
+    if (rule == NULL) return;
+    kit_print(&g->line, " %s", rule->message.name);
+    generate_fields(g, &rule->message, false);
 }
 
 /* Go half of the way to the next timer, all of the way, or far beyond. */

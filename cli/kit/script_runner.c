@@ -5,6 +5,7 @@
 #include <ctype.h>
 #include <stdlib.h>
 
+#include "base/reply.h"
 #include "base/text.h"
 #include "cli/kit/calls.h"
 
@@ -150,6 +151,17 @@ struct kit_message exchange_result(const struct exchange *exchange)
     return kit_message_first(word_of_buffer(&exchange->result));
 }
 
+bool exchange_is_pending(const struct exchange *exchange)
+{
+    struct kit_message result = exchange_result(exchange);
+    return reply_is_pending(result.number, result.head.text, result.head.bytes);
+}
+
+uint64_t event_reply_number(struct kit_message event)
+{
+    return word_is(word_split(&event.head, '/'), ".reply") ? word_to_number(event.head) : 0;
+}
+
 bool exchange_find_cycle(const struct exchange *exchange, struct dead_letter_line *ret)
 {
     struct word events = exchange_result(exchange).body;
@@ -174,26 +186,63 @@ static void exchange_check_tick(struct exchange *exchange)
 
 /* --- running lines --- */
 
+/* Give the machine an exchange with this payload, and add the exchange to the history. */
+static bool script_runner_record(struct script_runner *runner, struct exchange *exchange, struct word payload)
+{
+    kit_append(&exchange->payload, payload);
+    if (!exchanges_send(&runner->child, exchange, 1)) {
+        buffer_close(&exchange->payload);
+        return false;
+    }
+    kit_append(&exchange->result, runner->child.answer);
+    exchange->state = runner->child.state;
+    if (runner->machine->info.is_managed && exchange->kind >= LOCKSTEP_TICK) exchange_check_tick(exchange);
+    if (exchange->state.report.mistake == MISTAKE_TICK) runner->ticks_left = 0; /* such ticks have no end */
+    kit_append(&runner->history, BYTES_OF(*exchange));
+    return true;
+}
+
+/* The place in the history of the command whose deferred reply has this number, plus 1; 0 = there is none. */
+static size_t script_runner_find_deferring(const struct script_runner *runner, uint64_t number)
+{
+    for (size_t at = ITEM_COUNT(struct exchange, runner->history); at > 0; at--) {
+        const struct exchange *exchange = &ITEMS(struct exchange, runner->history)[at - 1];
+        struct word query = exchange_result(exchange).head;
+        if (exchange->kind != LOCKSTEP_FROM_CLIENT || !exchange_is_pending(exchange)) continue;
+        (void)word_split(&query, ' '); /* .reply ADDRESS NUMBER */
+        (void)word_split(&query, ' ');
+        if (word_to_number(query) == number) return at;
+    }
+    return 0;
+}
+
+/* Ask for each deferred reply that these events announce, as its waiting client would. */
+static bool script_runner_fetch_replies(struct script_runner *runner, struct word events)
+{
+    for (struct kit_message event; kit_message_take(&events, &event);) {
+        uint64_t number = event_reply_number(event);
+        size_t deferred_by = number != 0 ? script_runner_find_deferring(runner, number) : 0;
+        if (deferred_by == 0) continue;
+        const struct exchange *command = &ITEMS(struct exchange, runner->history)[deferred_by - 1];
+        struct exchange query = {.kind = EXCHANGE_QUERY, .stamp = runner->now, .deferred_by = deferred_by};
+        strcpy(query.client, command->client);
+        if (!script_runner_record(runner, &query, exchange_result(command).head)) return false;
+    }
+    return true;
+}
+
 static bool script_runner_submit_for(struct script_runner *runner, int32_t kind, uint64_t entity, struct word payload)
 {
     runner->now.position += kind != EXCHANGE_QUERY;
     struct exchange exchange = {.kind = kind, .entity = entity, .stamp = runner->now};
     if (kind == LOCKSTEP_FROM_CLIENT || kind == EXCHANGE_QUERY) strcpy(exchange.client, runner->client);
-    kit_append(&exchange.payload, payload);
-    if (!exchanges_send(&runner->child, &exchange, 1)) {
-        buffer_close(&exchange.payload);
-        return false;
-    }
-    kit_append(&exchange.result, runner->child.answer);
-    exchange.state = runner->child.state;
-    if (runner->machine->info.is_managed && kind >= LOCKSTEP_TICK) exchange_check_tick(&exchange);
-    if (exchange.state.report.mistake == MISTAKE_TICK) runner->ticks_left = 0; /* such ticks have no end */
-    kit_append(&runner->history, BYTES_OF(exchange));
-    if (runner->machine->info.type_count > 0 && exchange_find_cycle(&exchange, &(struct dead_letter_line){0})) {
+    if (!script_runner_record(runner, &exchange, payload)) return false;
+    if (runner->machine->info.type_count == 0) return true;
+    if (exchange_find_cycle(&exchange, &(struct dead_letter_line){0})) {
         runner->has_cycle = true;
         runner->ticks_left = 0; /* a timer may begin the cycle again and again */
     }
-    return true;
+    return script_runner_fetch_replies(runner, exchange_result(&exchange).body);
 }
 
 static bool script_runner_submit(struct script_runner *runner, int32_t kind, struct word payload)
@@ -255,9 +304,10 @@ static bool script_runner_work(struct script_runner *runner, struct word reply)
     struct word queue = word_split(&reply, ' ');
     struct buffer take = {0}, done = {0};
     struct job_line job;
+    const size_t at = ITEM_COUNT(struct exchange, runner->history);
     kit_print(&take, ".take %.*s", WORD_WHOLE(queue));
     bool is_alive = script_runner_submit(runner, LOCKSTEP_FROM_CLIENT, word_of_buffer(&take));
-    if (is_alive && job_line_read(kit_message_first(runner->child.answer).head, &job)) {
+    if (is_alive && job_line_read(exchange_result(&ITEMS(struct exchange, runner->history)[at]).head, &job)) {
         kit_print(&done, ".done %.*s %.*s", WORD_WHOLE(job.id), WORD_WHOLE(reply));
         is_alive = script_runner_submit(runner, LOCKSTEP_FROM_CLIENT, word_of_buffer(&done));
     }

@@ -29,6 +29,7 @@
     "For entities:\n"                                                                                                  \
     "  ADDRESS MESSAGE NAME=VALUE...\n"                                                                                \
     "  ? ADDRESS          also .list .dead-letters .jobs QUEUE .usage\n"                                               \
+    "  ? ADDRESS QUERY NAME=VALUE...\n"                                                                                \
     "  .work QUEUE REPLY  answer the oldest job with MESSAGE NAME=VALUE...\n"
 #define LINES_HELP LINES_HELP_COMMON LINES_HELP_MANAGED LINES_HELP_SERVICE LINES_HELP_ENTITIES
 
@@ -40,6 +41,7 @@ struct exchange {
     uint64_t entity; /* 0, LOCKSTEP_ENTITY_OPERATOR or ENTITY_CALL */
     char client[COMMAND_CLIENT_BYTES_MAX];
     struct child_stamp stamp;
+    size_t deferred_by; /* of the query for a deferred reply: the place of its command in the history, plus 1; else 0 */
     struct buffer payload, result;
     struct child_state state;
 };
@@ -81,6 +83,10 @@ bool line_truncate_call(const struct machine_under_test *machine, struct buffer 
 bool exchanges_send(struct child_process *child, const struct exchange *first, size_t count);
 /* The code, the reply as head, and the events as body. */
 struct kit_message exchange_result(const struct exchange *exchange);
+/* Whether the exchange's reply is deferred. */
+bool exchange_is_pending(const struct exchange *exchange);
+/* The number in the name of an event that announces a deferred reply; 0 = it is another event. */
+uint64_t event_reply_number(struct kit_message event);
 /* Find a dead letter that has ended a cycle. */
 bool exchange_find_cycle(const struct exchange *exchange, struct dead_letter_line *ret);
 

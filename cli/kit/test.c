@@ -140,9 +140,9 @@ static void test_count(struct machine_test *test, const struct exchange *exchang
     struct entity_line entity;
     uint32_t type, phase;
     test->commands += exchange->kind == LOCKSTEP_FROM_CLIENT;
-    test->refusals += exchange->kind == LOCKSTEP_FROM_CLIENT && result.number != 0;
+    test->refusals += exchange->kind == LOCKSTEP_FROM_CLIENT && result.number != 0 && !exchange_is_pending(exchange);
     test->ticks += exchange->kind == LOCKSTEP_TICK;
-    test->queries += exchange->kind == EXCHANGE_QUERY;
+    test->queries += exchange->kind == EXCHANGE_QUERY && exchange->deferred_by == 0;
     const struct service_method *method = exchange_method(&test->machine, exchange);
     if (method != NULL) test->has_answered[method - test->machine.service->methods] |= result.number == 0;
     if (exchange->kind == EXCHANGE_QUERY && exchange->entity == 0) {

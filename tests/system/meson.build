@@ -26,6 +26,7 @@ if grpc_python_plugin.found()
     'verifier': ['test_verifier.py', [], 30],
     'kill_3': ['test_kill.py', ['KillsOfThree'], 300],
     'entities_commands': ['test_entities.py', ['Commands'], 300],
+    'entities_replies': ['test_replies.py', [], 300],
     'entities_status': ['test_entities.py', ['Status'], 300],
     'etcd_compare': ['test_etcd_compare.py', ['Short'], 300],
     'managed': ['test_managed.py', [], 300],

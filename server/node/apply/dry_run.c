@@ -174,6 +174,8 @@ static void dry_run_describe(const struct apply *apply, const struct child *chil
     text_append(line, DRY_RUN_LINE_BYTES, "%s %s ", apply->options.plugin->name, child->version.text);
     if (reply->error != 0)
         text_append(line, DRY_RUN_LINE_BYTES, "says: %s", lockstep_error_text(reply->error));
+    else if (reply_is_pending(reply->code, reply->body, reply->body_bytes))
+        text_append(line, DRY_RUN_LINE_BYTES, "defers its reply");
     else if (reply->code != 0)
         text_append(line, DRY_RUN_LINE_BYTES, "refuses it (%d: %s)", reply->code, body);
     else if (is_call)
@@ -201,8 +203,11 @@ static void dry_run_note_difference(struct apply *apply, const struct runner_ans
     text_append(t->lines, sizeof t->lines, "%s\n", line);
 }
 
-static bool dry_run_replies_equal(const struct reply *a, const struct reply *b)
+/* The number of a deferred reply depends on the replies before it, and means nothing to a client. */
+static bool dry_run_replies_equal(const struct node_dry_run *t, const struct reply *a, const struct reply *b)
 {
+    if (t->is_try && reply_is_pending(a->code, a->body, a->body_bytes))
+        return reply_is_pending(b->code, b->body, b->body_bytes);
     return a->error == b->error && a->code == b->code && a->body_bytes == b->body_bytes &&
            memcmp(a->body, b->body, a->body_bytes) == 0;
 }
@@ -217,7 +222,7 @@ static void dry_run_compare(struct apply *apply)
            channel_peek_answer(&b->channel, &newer)) {
         bytes += DRY_RUN_ANSWER_BYTES_MIN + old.reply.body_bytes;
         t->commands++;
-        if (!dry_run_replies_equal(&old.reply, &newer.reply)) dry_run_note_difference(apply, &old, &newer);
+        if (!dry_run_replies_equal(t, &old.reply, &newer.reply)) dry_run_note_difference(apply, &old, &newer);
         mailbox_pass(&a->channel.answers);
         mailbox_pass(&b->channel.answers);
     }
