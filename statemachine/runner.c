@@ -697,6 +697,8 @@ static void runner_start(struct runner *runner)
         runner->opened = rc == 0;
         if (runner->opened && managed_definition(&runner->table) != NULL)
             managed_show_progress(runner->machine, &runner->board->call_progress);
+        if (runner->opened && entities_definition(&runner->table) != NULL)
+            entities_show_progress(runner->machine, &runner->board->call_progress);
         runner_calls_start(runner);
         runner_enter(runner, CALL_NONE);
     }

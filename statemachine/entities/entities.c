@@ -363,6 +363,11 @@ void entities_example(const struct lockstep_entities *definition, char *ret, siz
     }
 }
 
+void entities_show_progress(void *machine, _Atomic uint64_t *counter)
+{
+    ((struct entities *)machine)->progress = counter;
+}
+
 void entities_mix(void *machine, uint64_t seed)
 {
     ((struct entities *)machine)->dispatcher.mix_seed = seed;

@@ -43,6 +43,9 @@ void entities_report(const void *machine, struct application *ret);
 /* Write words for `lockstep ask` that begin an entity of the first type, such as "order/1 place cents=1". "" = there are none. */
 void entities_example(const struct lockstep_entities *definition, char *ret, size_t capacity);
 
+/* X9: from now on, this open machine raises the counter while a restore builds indexes. */
+void entities_show_progress(void *machine, _Atomic uint64_t *counter);
+
 /* For an author's tests: from now on this open machine delivers messages in any order that Y7 allows. The order depends only
  * on the seed and on the command's position. Seed 0 = the default order. */
 void entities_mix(void *machine, uint64_t seed);

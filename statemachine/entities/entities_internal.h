@@ -179,7 +179,8 @@ struct entities {
 
     /* Y37: the indexes follow from the cells. */
     uint64_t index_bytes;
-    bool indexes_have_failed; /* out of memory */
+    bool indexes_have_failed;   /* out of memory */
+    _Atomic uint64_t *progress; /* of building them; NULL = nobody watches */
 
     /* For the present command or query. */
     struct lockstep_replies *events; /* NULL = the runner takes no events */

@@ -6,6 +6,7 @@
  * - No list is read during a dry run. So a dry run changes only the size, and leaves the trees alone.
  * Rule, worded in README.md: Y37 index-equals-scan. */
 #include <endian.h>
+#include <stdatomic.h>
 #include <stdlib.h>
 #include <sys/param.h>
 
@@ -174,15 +175,16 @@ void indexes_update(struct entities *e, const struct spot *spot, const struct ce
     const struct word key = {spot->key, spot->key_bytes};
     for (uint32_t i = 0; i < type->index_count && !entities_have_failed(e); i++) {
         const struct index *index = &type->indexes[i];
-        struct index_entry old, new;
-        index_begin_entry(index, spot->cell, spot->cell != NULL ? cell_record(spot->cell) : NULL, &old);
-        index_begin_entry(index, head, &e->record, &new);
-        if (spot->cell != NULL && head != NULL && old.bytes == new.bytes &&memcmp(old.at, new.at, old.bytes) == 0)
+        struct index_entry before, after;
+        index_begin_entry(index, spot->cell, spot->cell != NULL ? cell_record(spot->cell) : NULL, &before);
+        index_begin_entry(index, head, &e->record, &after);
+        if (spot->cell != NULL && head != NULL && before.bytes == after.bytes &&
+            memcmp(before.at, after.at, before.bytes) == 0)
             continue;
-        index_end_entry(&old, key);
-        index_end_entry(&new, key);
-        if (spot->cell != NULL) index_remove(e, index, &old);
-        if (head != NULL) index_add(e, index, &new);
+        index_end_entry(&before, key);
+        index_end_entry(&after, key);
+        if (spot->cell != NULL) index_remove(e, index, &before);
+        if (head != NULL) index_add(e, index, &after);
     }
 }
 
@@ -202,14 +204,23 @@ struct index_build {
     size_t count;
 };
 
-static int sorted_entry_compare(const void *left, const void *right)
+/* X9: no bytes of the snapshot move any more, and the node must not take a long build for a hang. */
+static void index_build_progresses(const struct index_build *build)
+{
+    _Atomic uint64_t *counter = build->e->progress;
+    if (counter != NULL)
+        atomic_store_explicit(counter, atomic_load_explicit(counter, memory_order_relaxed) + 1, memory_order_relaxed);
+}
+
+static int sorted_entry_compare(const void *left, const void *right, void *build)
 {
     const struct sorted_entry *a = left, *b = right;
+    index_build_progresses(build);
     return (a->head > b->head) - (a->head < b->head);
 }
 
 /* Sort entries whose bytes before `depth` are equal. No entry ends with a 0, so entries differ also when filled up with zeros. */
-static void sorted_entries_sort(struct sorted_entry *entries, size_t count, size_t depth)
+static void index_build_sort(struct index_build *build, struct sorted_entry *entries, size_t count, size_t depth)
 {
     for (struct sorted_entry *entry = entries; entry < entries + count; entry++) {
         uint64_t head = 0;
@@ -217,10 +228,10 @@ static void sorted_entries_sort(struct sorted_entry *entries, size_t count, size
         if (bytes > depth) memcpy(&head, entry->pair->bytes + depth, MIN(bytes - depth, sizeof head));
         entry->head = be64toh(head);
     }
-    qsort(entries, count, sizeof *entries, sorted_entry_compare);
+    qsort_r(entries, count, sizeof *entries, sorted_entry_compare, build);
     for (size_t first = 0, end; first < count; first = end) {
         for (end = first + 1; end < count && entries[end].head == entries[first].head;) end++;
-        if (end - first > 1) sorted_entries_sort(entries + first, end - first, depth + sizeof entries->head);
+        if (end - first > 1) index_build_sort(build, entries + first, end - first, depth + sizeof entries->head);
     }
 }
 
@@ -233,6 +244,7 @@ static void index_build_visit(void *context, const struct cell *cell)
     build->e->index_bytes += entry.bytes + ENTRY_OVERHEAD_BYTES;
     struct pair *pair = index_allocate_entry(build->e, &entry);
     if (pair != NULL) build->entries[build->count++].pair = pair;
+    index_build_progresses(build);
 }
 
 static bool index_build(struct entities *e, uint8_t type, const struct index *index)
@@ -241,10 +253,11 @@ static bool index_build(struct entities *e, uint8_t type, const struct index *in
     struct index_build build = {e, index, malloc(cells_count(e->cells, type) * sizeof *build.entries), 0};
     if (build.entries == NULL) return false;
     cells_each(e->cells, type, index_build_visit, &build);
-    sorted_entries_sort(build.entries, build.count, 0);
+    index_build_sort(&build, build.entries, build.count, 0);
     for (size_t i = 0; i < build.count; i++) {
         if (i + PREFETCHED < build.count) __builtin_prefetch(build.entries[i + PREFETCHED].pair);
         index_insert(e, index, build.entries[i].pair);
+        index_build_progresses(&build);
     }
     free(build.entries);
     return !e->indexes_have_failed;

@@ -351,17 +351,17 @@ static void step_control(void)
 /* With the same indexes and records, the usage must be the same. */
 static void step_restore(bool changes_indexes, bool widens)
 {
-    struct version *old = version, *new = &versions[old == versions];
+    struct version *old = version, *next = &versions[old == versions];
     size_t bytes;
     uint8_t *snapshot = direct_snapshot(&old->machine, &bytes);
-    memcpy(new, old, offsetof(struct version, item));
-    if (changes_indexes) version_choose(new);
+    memcpy(next, old, offsetof(struct version, item));
+    if (changes_indexes) version_choose(next);
     is_wide |= widens;
-    version_open(new);
-    ck_assert_msg(direct_restore(&new->machine, snapshot, bytes, SIZE_MAX) == 0, "%s", (char *)new->machine.reply);
-    new->machine.time_ns = old->machine.time_ns;
+    version_open(next);
+    ck_assert_msg(direct_restore(&next->machine, snapshot, bytes, SIZE_MAX) == 0, "%s", (char *)next->machine.reply);
+    next->machine.time_ns = old->machine.time_ns;
     const char *usage = ask(".usage");
-    version = new;
+    version = next;
     if (!changes_indexes && !widens) ck_assert_str_eq(usage, ask(".usage"));
     direct_close(&old->machine);
     free(snapshot);
@@ -465,11 +465,30 @@ START_TEST(the_longest_text_and_key_fit_into_a_cursor)
 }
 END_TEST
 
+START_TEST(building_an_index_counts_as_progress) /* X9 */
+{
+    _Atomic uint64_t progress = 0;
+    size_t bytes;
+    open_with("key");
+    ck_assert_int_eq(direct_say(&version->machine, "item/1 order"), 0);
+    uint8_t *snapshot = direct_snapshot(&version->machine, &bytes);
+    direct_close(&version->machine);
+
+    open_with("key");
+    entities_show_progress(version->machine.machine, &progress);
+    ck_assert_int_eq(direct_restore(&version->machine, snapshot, bytes, SIZE_MAX), 0);
+    ck_assert_uint_gt(progress, 0);
+    direct_close(&version->machine);
+    free(snapshot);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_test(tests, indexes_equal_a_scan_after_any_mix_of_turns_restores_and_upgrades);
     tcase_add_test(tests, an_index_finds_one_among_many_at_once_and_a_filter_has_bounded_pages);
     tcase_add_test(tests, the_longest_text_and_key_fit_into_a_cursor);
+    tcase_add_test(tests, building_an_index_counts_as_progress);
 }
 
 int main(void)
