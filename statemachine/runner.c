@@ -291,14 +291,12 @@ static void answer_command(struct runner *runner, const struct reply *answer)
     runner_events_add_command(runner, answer);
 }
 
-/* Y34. The machine never sees a skipped command, so the runner keeps the key of such a command. */
-static bool command_key_is_for_machine(const struct runner *runner)
+/* SV11: whether the sessions take the current command's key as new. If not, *ret is the command's answer. */
+static bool command_judge_key(struct runner *runner, struct reply *ret)
 {
     const struct lockstep_command *command = &runner->run.command;
-    return session_is_key(command->session) && entities_definition(&runner->table) != NULL &&
-           command->kind == COMMAND_MACHINE && command->entity != ENTITY_CALL &&
-           entities_keep_key_of(command->payload, command->payload_bytes) &&
-           !sessions_have_key(runner->sessions, (struct key_id){command->session, command->seq});
+    return sessions_judge_key(runner->sessions, (struct key_id){command->session, command->seq}, command->payload,
+                              command->payload_bytes, ret);
 }
 
 /* Why the machine must not give this answer; NULL = the answer is allowed. */
@@ -340,7 +338,8 @@ static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome
         .body = bytes,
         .body_bytes = (uint32_t)bytes_count,
     };
-    if (run->command.session != 0 && !command_key_is_for_machine(runner))
+    /* Y34: a full state keeps no refusal for the quota. The sessions do, so that no late copy of the command is applied. */
+    if (!run->machine_keeps_key || (code == LOCKSTEP_OVER_QUOTA && command_judge_key(runner, &(struct reply){0})))
         sessions_answered(runner->sessions, run->command.session, run->command.seq, &answer);
     answer_command(runner, &answer);
 }
@@ -393,14 +392,33 @@ static void skip_command(struct runner *runner, struct reply *ret)
                           .body_bytes = sizeof(struct machine_fault)};
 }
 
+/* Y34. A skipped command may repeat a message that was applied. If it does not, the sessions keep its key. */
+static bool command_has_new_key(struct runner *runner, const struct lockstep_command *command, struct reply *ret)
+{
+    struct entities_answer first;
+    int key = runner->env.recall_key != NULL && command->entity != ENTITY_CALL
+                  ? runner->env.recall_key(runner->machine, command, &first)
+                  : ENTITIES_KEY_NOT_KEPT;
+    if (key == ENTITIES_KEY_REPEATED) {
+        *ret = (struct reply){.code = first.code,
+                              .index = first.index,
+                              .position = first.position,
+                              .body = first.reply.bytes,
+                              .body_bytes = (uint32_t)first.reply.count};
+        return false;
+    }
+    runner->run.machine_keeps_key =
+        key == ENTITIES_KEY_NEW && command->kind != COMMAND_SKIPPED &&
+        !sessions_have_key(runner->sessions, (struct key_id){command->session, command->seq});
+    return runner->run.machine_keeps_key || command_judge_key(runner, ret);
+}
+
 /* M1, SV11: whether to apply the command now. If not, *ret is its answer. */
 static bool command_is_new(struct runner *runner, const struct lockstep_command *command, struct reply *ret)
 {
-    if (command->session == 0 || command_key_is_for_machine(runner)) return true;
-    if (!session_is_key(command->session))
-        return sessions_judge(runner->sessions, command->session, command->client, command->seq, ret);
-    return sessions_judge_key(runner->sessions, (struct key_id){command->session, command->seq}, command->payload,
-                              command->payload_bytes, ret);
+    if (command->session == 0) return true;
+    if (session_is_key(command->session)) return command_has_new_key(runner, command, ret);
+    return sessions_judge(runner->sessions, command->session, command->client, command->seq, ret);
 }
 
 /* M1: handle a command that is not for the machine: a session command, a copy of an applied command, a skipped
@@ -409,6 +427,7 @@ static bool apply_in_runner(struct runner *runner)
 {
     const struct lockstep_command *command = &runner->run.command;
     struct reply answer = {.index = command->index, .position = command->position};
+    runner->run.machine_keeps_key = false;
     switch (command->kind) {
     case COMMAND_MACHINE:
     case COMMAND_SKIPPED:
@@ -763,6 +782,7 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
     runner->setup = runner->board->setup;
     runner->channel = channel_at(memory, &runner->setup);
     runner->env = *env;
+    if (entities_definition(table) != NULL) runner->env.recall_key = entities_recall_key;
     runner->table = *table;
     if (runner->setup.without_hash) runner->table.hash = NULL;
     pthread_mutex_init(&runner->lines_lock, NULL);

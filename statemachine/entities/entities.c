@@ -51,11 +51,12 @@ static int32_t entities_ask(struct entities *e, struct scan *scan)
     envelope_begin(&envelope, LOCKSTEP_MESSAGE, NULL);
     bool has_key = e->command->session >> 63 != 0; /* Y34; see struct lockstep_command */
     int32_t code = address_read(e, scan_word(scan), &envelope.to);
-    if (code != 0 || (has_key && kept_recall_key(e, &envelope.to, &code))) return code;
+    if (code == 0 && has_key) code = kept_check_key(e, &envelope.to);
+    if (code != 0) return code;
     e->request.envelope = &envelope;
     code = request_run(e, scan, &envelope);
-    e->request = (struct request){0};
     if (has_key) kept_add_key(e, &envelope.to, code);
+    e->request = (struct request){0};
     return code;
 }
 
@@ -173,12 +174,6 @@ static struct entities_scope verbs_scope(const struct verb *verbs, struct scan s
 struct entities_scope entities_command_scope(const uint8_t *text, size_t bytes)
 {
     return verbs_scope(command_verbs, scan_of(bytes > 0 ? (const char *)text : "", bytes, NULL));
-}
-
-bool entities_keep_key_of(const uint8_t *command, size_t bytes)
-{
-    struct scan scan = scan_of(bytes > 0 ? (const char *)command : "", bytes, NULL);
-    return !scan_is_at_end(&scan) && *scan.at != '.';
 }
 
 struct entities_scope entities_query_scope(const uint8_t *text, size_t bytes)

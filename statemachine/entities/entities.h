@@ -34,8 +34,22 @@ struct entities_scope entities_query_scope(const uint8_t *text, size_t bytes);
 /* The scope of all events whose names have this prefix. exact  the prefix is the whole name */
 struct entities_scope entities_events_scope(const uint8_t *prefix, size_t bytes, bool exact);
 
-/* Y34: whether the machine itself keeps the idempotency key of this command, in place of the runner. Any thread. */
-bool entities_keep_key_of(const uint8_t *command, size_t bytes);
+/* The first answer to a message. The reply is valid until the next command. */
+struct entities_answer {
+    uint64_t index, position;
+    int32_t code;
+    struct lockstep_payload reply;
+};
+
+enum entities_key {
+    ENTITIES_KEY_NOT_KEPT, /* the command is no message to an entity */
+    ENTITIES_KEY_NEW,      /* the machine keeps the key if it gets the command, unless the quota refuses the command */
+    ENTITIES_KEY_REPEATED, /* the machine must not get the command; *ret is the answer */
+};
+
+/* Y34: look up the idempotency key of a command in this open machine, between two commands. Returns an enum entities_key.
+ * Runs no handler. O(1). */
+int entities_recall_key(void *machine, const struct lockstep_command *command, struct entities_answer *ret);
 
 /* O8: the figures of this open machine, between two commands. Linear in the number of phases and queues. */
 void entities_report(const void *machine, struct application *ret);

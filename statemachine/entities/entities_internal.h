@@ -348,13 +348,12 @@ verb_function replies_query;
 
 /* --- kept.c --- */
 
-/* Keep a reply. check  a hash that kept_find() must be given again */
-void kept_add(struct entities *e, uint8_t type, struct word key, uint32_t check, int32_t code, struct word text);
-/* With KEPT_FOUND, the kept text has become the reply. KEPT_OTHER: the reply was kept with another check. */
-enum kept_match { KEPT_NONE, KEPT_OTHER, KEPT_FOUND };
-enum kept_match kept_find(struct entities *e, uint8_t type, struct word key, uint32_t check, int32_t *ret_code);
-/* Y34, for a command with an idempotency key: answer it if the key is known, or keep its present reply. */
-bool kept_recall_key(struct entities *e, const struct address *address, int32_t *ret_code);
+/* Keep the result of a deferred reply. client  the check for kept_find() */
+void kept_add_result(struct entities *e, struct word key, uint32_t client, int32_t code, struct word text);
+/* false = no reply is kept, or one with another check. */
+bool kept_find(const struct entities *e, uint8_t type, struct word key, uint32_t check, struct entities_answer *ret);
+/* Y34, for a message with an idempotency key that is no repetition: refuse a key that is in use; keep the present reply. */
+int32_t kept_check_key(struct entities *e, const struct address *address);
 void kept_add_key(struct entities *e, const struct address *address, int32_t code);
 /* An outage or a rewind lies between the previous command at `old_ns` and this command. */
 void kept_pause(struct entities *e, uint64_t old_ns);

@@ -19,29 +19,45 @@ enum { KEPT_FORGOTTEN_MAX = 4096 }; /* by one tick */
 struct kept_head {
     uint32_t check;
     int32_t code;
+    uint64_t index, position; /* of the command; stored only for a key */
 };
 
-void kept_add(struct entities *e, uint8_t type, struct word key, uint32_t check, int32_t code, struct word text)
+static size_t kept_head_bytes(uint8_t type)
 {
-    uint64_t clock_ns = e->time_ns - e->ledger.kept_lag_ns;
-    struct cell head = {.due_ns = clock_ns - clock_ns % KEPT_STEP_NS + KEPT_STEP_NS + KEPT_NS,
-                        .record_bytes = (uint32_t)(sizeof(struct kept_head) + text.bytes)};
-    memcpy(mempcpy(e->system_cell, &(struct kept_head){check, code}, sizeof(struct kept_head)), text.text, text.bytes);
-    struct spot spot = cells_find(e->kept_cells, type, key.text, key.bytes);
-    cells_put(e->kept_cells, &spot, head, e->system_cell);
+    return type == KEPT_CELL_KEY ? sizeof(struct kept_head) : offsetof(struct kept_head, index);
 }
 
-enum kept_match kept_find(struct entities *e, uint8_t type, struct word key, uint32_t check, int32_t *ret_code)
+/* The reply's hour begins at `from_ns`. */
+static void kept_store(struct entities *e, uint8_t type, struct word key, struct kept_head head, struct word text,
+                       uint64_t from_ns)
 {
-    struct kept_head head;
+    uint64_t clock_ns = from_ns - e->ledger.kept_lag_ns;
+    struct cell cell = {.due_ns = clock_ns - clock_ns % KEPT_STEP_NS + KEPT_STEP_NS + KEPT_NS,
+                        .record_bytes = (uint32_t)(kept_head_bytes(type) + text.bytes)};
+    memcpy(mempcpy(e->system_cell, &head, kept_head_bytes(type)), text.text, text.bytes);
+    struct spot spot = cells_find(e->kept_cells, type, key.text, key.bytes);
+    cells_put(e->kept_cells, &spot, cell, e->system_cell);
+}
+
+void kept_add_result(struct entities *e, struct word key, uint32_t client, int32_t code, struct word text)
+{
+    kept_store(e, KEPT_CELL_RESULT, key, (struct kept_head){.check = client, .code = code}, text, e->time_ns);
+}
+
+bool kept_find(const struct entities *e, uint8_t type, struct word key, uint32_t check, struct entities_answer *ret)
+{
+    struct kept_head head = {0};
+    const size_t head_bytes = kept_head_bytes(type);
     const struct cell *cell = cells_find(e->kept_cells, type, key.text, key.bytes).cell;
-    if (cell == NULL || cell->record_bytes < sizeof head) return KEPT_NONE;
-    memcpy(&head, cell_record(cell), sizeof head);
-    if (head.check != check) return KEPT_OTHER;
-    e->reply_end = mempcpy(e->reply, cell_record(cell) + sizeof head, cell->record_bytes - sizeof head);
-    e->has_refusal_text = true;
-    *ret_code = head.code >= 0 ? head.code : LOCKSTEP_FAULTED; /* a snapshot is input */
-    return KEPT_FOUND;
+    if (cell == NULL || cell->record_bytes < head_bytes) return false;
+    memcpy(&head, cell_record(cell), head_bytes);
+    if (head.check != check) return false;
+    *ret = (struct entities_answer){
+        .index = head.index,
+        .position = head.position,
+        .code = head.code >= 0 ? head.code : LOCKSTEP_FAULTED, /* a snapshot is input */
+        .reply = {(const uint8_t *)cell_record(cell) + head_bytes, cell->record_bytes - head_bytes}};
+    return true;
 }
 
 /* --- forgetting --- */
@@ -76,11 +92,12 @@ void kept_forget(struct entities *e)
 /* --- idempotency keys --- */
 
 /* The partition key, and then the id of the command's idempotency key. */
-static struct word kept_key_of(const struct entities *e, const struct address *address, char ret[UINT8_MAX])
+static struct word kept_key_of(const struct lockstep_command *command, const struct address *address,
+                               char ret[UINT8_MAX])
 {
     static_assert(LOCKSTEP_KEY_BYTES_MAX + 2 * sizeof(uint64_t) <= UINT8_MAX, "the key of a cell");
     struct word partition = word_before(address_key(address), '/');
-    const uint64_t id[] = {e->command->session, e->command->seq};
+    const uint64_t id[] = {command->session, command->seq};
     return word_between(ret, mempcpy(mempcpy(ret, partition.text, partition.bytes), id, sizeof id));
 }
 
@@ -89,21 +106,35 @@ static uint32_t kept_check_of(const struct lockstep_command *command)
     return (uint32_t)XXH3_64bits(command->payload, command->payload_bytes);
 }
 
-bool kept_recall_key(struct entities *e, const struct address *address, int32_t *ret_code)
+int entities_recall_key(void *machine, const struct lockstep_command *command, struct entities_answer *ret)
 {
+    struct entities *e = machine;
+    struct scan scan = scan_of(command->payload, command->payload_bytes, e->why);
+    struct address address;
     char key[UINT8_MAX];
-    enum kept_match match =
-        kept_find(e, KEPT_CELL_KEY, kept_key_of(e, address, key), kept_check_of(e->command), ret_code);
-    if (match == KEPT_OTHER)
-        *ret_code =
-            REFUSE(e, LOCKSTEP_KEY_REUSED,
-                   "this idempotency key was used for another message; repeat that message exactly, or take a new key");
-    return match != KEPT_NONE;
+    if (scan_is_at_end(&scan) || *scan.at == '.' || address_read(e, scan_word(&scan), &address) != 0)
+        return ENTITIES_KEY_NOT_KEPT;
+    return kept_find(e, KEPT_CELL_KEY, kept_key_of(command, &address, key), kept_check_of(command), ret)
+               ? ENTITIES_KEY_REPEATED
+               : ENTITIES_KEY_NEW;
 }
 
+int32_t kept_check_key(struct entities *e, const struct address *address)
+{
+    char bytes[UINT8_MAX];
+    struct word key = kept_key_of(e->command, address, bytes);
+    if (cells_find(e->kept_cells, KEPT_CELL_KEY, key.text, key.bytes).cell == NULL) return 0;
+    return REFUSE(e, LOCKSTEP_KEY_REUSED,
+                  "this idempotency key was used for another message; repeat that message exactly, or take a new key");
+}
+
+/* A client may repeat its message for as long as it waits, so the key of a pending reply is kept from the deadline on. */
 void kept_add_key(struct entities *e, const struct address *address, int32_t code)
 {
+    const struct lockstep_command *command = e->command;
     char key[UINT8_MAX];
     struct word text = code != 0 && !e->has_refusal_text ? word_of(e->why) : word_between(e->reply, e->reply_end);
-    kept_add(e, KEPT_CELL_KEY, kept_key_of(e, address, key), kept_check_of(e->command), code, text);
+    kept_store(e, KEPT_CELL_KEY, kept_key_of(command, address, key),
+               (struct kept_head){kept_check_of(command), code, command->index, command->position}, text,
+               MAX(e->time_ns, e->request.pending.deadline_ns));
 }

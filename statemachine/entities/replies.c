@@ -93,7 +93,7 @@ static void pending_settle(struct entities *e, const struct address *address, st
         return;
     }
     e->ledger.pending_replies--;
-    kept_add(e, KEPT_CELL_RESULT, replies_result_key(address, pending->number, key), pending->client, code, text);
+    kept_add_result(e, replies_result_key(address, pending->number, key), pending->client, code, text);
     if (e->events != NULL)
         e->events->event(e->events, name, (size_t)sprintf(name, ".reply/%" PRIu64, pending->number), "", 0);
 }
@@ -223,8 +223,12 @@ int32_t replies_query(struct entities *e, struct scan *scan)
     if (code != 0) return code;
     if (number == 0 || !scan_is_at_end(scan)) return REFUSE(e, LOCKSTEP_MALFORMED, "write .reply ADDRESS NUMBER");
     uint32_t client = replies_hash(e->client);
-    if (kept_find(e, KEPT_CELL_RESULT, replies_result_key(&address, number, key), client, &code) == KEPT_FOUND)
-        return code;
+    struct entities_answer result;
+    if (kept_find(e, KEPT_CELL_RESULT, replies_result_key(&address, number, key), client, &result)) {
+        e->reply_end = mempcpy(e->reply, result.reply.bytes, result.reply.count);
+        e->has_refusal_text = true;
+        return result.code;
+    }
     pending_load(e, &address);
     const struct pending *pending = pending_find(e, &address, number);
     if (pending != NULL && pending->client == client) return replies_say_pending(e, &address, number);

@@ -175,6 +175,21 @@ static bool is_without_effect(void)
            machine->code != LOCKSTEP_PENDING && machine->code != LOCKSTEP_ENDED && machine->key == 0;
 }
 
+/* Y34: answer a repetition as the runner does. */
+static void apply_once(struct direct *direct, const void *payload, size_t bytes)
+{
+    const struct lockstep_command command = {
+        .session = UINT64_C(1) << 63, .seq = direct->key, .payload = payload, .payload_bytes = bytes};
+    struct entities_answer first;
+    if (direct->key == 0 || entities_recall_key(direct->machine, &command, &first) != ENTITIES_KEY_REPEATED) {
+        direct_apply(direct, payload, bytes);
+        return;
+    }
+    direct->code = first.code;
+    direct->reply_bytes = first.reply.count;
+    *(char *)mempcpy(direct->reply, first.reply.bytes, first.reply.count) = 0;
+}
+
 static void step_as(const char *text)
 {
     static char client[24];
@@ -191,7 +206,7 @@ static void step(const char *line, size_t bytes)
     machine->replies.event = print_event;
     machine->entity = line[0] == '!' ? LOCKSTEP_ENTITY_OPERATOR : 0;
     if (bytes >= 2 && (line[0] == '>' || line[0] == '!' || line[0] == '?')) {
-        (line[0] != '?' ? direct_apply : direct_query)(machine, line + 2, bytes - 2);
+        (line[0] != '?' ? apply_once : direct_query)(machine, line + 2, bytes - 2);
         if (line[0] == '?' || is_without_effect()) lk_assert(direct_hash(machine).low == before);
         if (line[0] == '?') check_scope(line + 2, bytes - 2);
         print_reply();

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "lockstep/errors.h"
+#include "statemachine/entities/entities.h"
 
 static struct runner_rig rig;
 
@@ -409,6 +410,68 @@ START_TEST(a_skipped_command_counts_as_seen_in_its_session)
 }
 END_TEST
 
+/* Run entities that every message `flip` takes to their other phase. */
+static void start_switches(void)
+{
+    static const struct lockstep_layout flip_layout = {.name = "flip"};
+    static const char *const phases[] = {"off", "on", NULL};
+    static const struct lockstep_rule rules[] = {LOCKSTEP_ON(0, flip, NULL, 1), LOCKSTEP_ON(1, flip, NULL, 0), {0}};
+    static const struct lockstep_behaviour type = {sizeof type, "switch", &flip_layout, phases, .rules = rules};
+    static const struct lockstep_behaviour *const types[] = {&type, NULL};
+    static const struct lockstep_entities switches = {sizeof switches, LOCKSTEP_ENTITIES_ABI, "switches", "1", types};
+    rig_open(&rig);
+    rig.machine = entities_machine(&switches);
+    rig.setup.constants.first_quota_bytes = 1 << 20;
+    rig_start(&rig);
+    rig.channel.board->answer_from = 1;
+}
+
+START_TEST(a_repeated_message_to_an_entity_gets_the_first_answer_even_if_it_is_skipped) /* Y34, X7 */
+{
+    const struct key_id applied = key_id_of("", "a", 1), skipped = key_id_of("", "b", 1);
+    start_switches();
+    put(0, applied.session, applied.seq, "switch/1 flip");
+    rig_skip(&rig, put(0, applied.session, applied.seq, "switch/1 flip"), applied.session, applied.seq);
+    put(0, applied.session, applied.seq, "switch/1 flip");
+    run();
+    for (log_position position = 1; position <= 3; position++) expect(position, 0, 1, "on");
+    rig_skip(&rig, put(0, skipped.session, skipped.seq, "switch/1 flip"), skipped.session, skipped.seq);
+    put(0, skipped.session, skipped.seq, "switch/1 flip");
+    put(0, 0, 0, "switch/1 flip");
+    run();
+    expect_skipped(4, 4);
+    expect_skipped(5, 4);
+    expect(6, 0, 6, "off");
+    rig_close(&rig);
+}
+END_TEST
+
+static void put_quota(const char *command)
+{
+    rig.entity = LOCKSTEP_ENTITY_OPERATOR;
+    put(0, 0, 0, command);
+    rig.entity = 0;
+}
+
+START_TEST(a_late_copy_of_a_message_that_the_quota_has_refused_is_not_applied) /* Y34 */
+{
+    const struct key_id key = key_id_of("", "a", 1);
+    const int32_t codes[] = {0, 0, LOCKSTEP_OVER_QUOTA, 0, LOCKSTEP_OVER_QUOTA};
+    start_switches();
+    put(0, 0, 0, "switch/1 flip");
+    put_quota(".limits {\"quota\":1}");
+    put(0, key.session, key.seq, "switch/2 flip");
+    put_quota(".limits {\"quota\":99999}");
+    put(0, key.session, key.seq, "switch/2 flip");
+    run();
+    for (size_t i = 0; i < sizeof codes / sizeof *codes; i++) {
+        ck_assert(rig_answer(&rig, &answer));
+        ck_assert_int_eq(answer.reply.code, codes[i]);
+    }
+    rig_close(&rig);
+}
+END_TEST
+
 START_TEST(a_skipped_command_is_not_called_applied_after_its_reply_was_dropped) /* E3 */
 {
     start();
@@ -496,6 +559,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_skipped_command_counts_as_seen_in_its_session);
     tcase_add_test(tests, sessions_without_a_name_count_for_the_address_in_the_opening_command);
     tcase_add_test(tests, a_skip_covers_later_commands_with_the_same_bytes_up_to_its_last_position);
+    tcase_add_test(tests, a_repeated_message_to_an_entity_gets_the_first_answer_even_if_it_is_skipped);
+    tcase_add_test(tests, a_late_copy_of_a_message_that_the_quota_has_refused_is_not_applied);
     tcase_add_test(tests, a_skipped_command_is_not_called_applied_after_its_reply_was_dropped);
     tcase_add_test(tests, a_skip_changes_neither_a_session_command_nor_the_answer_to_an_applied_command);
 }
