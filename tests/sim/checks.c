@@ -533,6 +533,7 @@ void checks_forget_from(struct world *world, log_position position)
             ++*map_find(&truth->attempts, applied->payload_hash); /* may still be in the log */
         *applied = (struct command_applied){0};
     }
+    transfers_forget_from(world, position);
     free(truth->queries.pairs);
     truth->queries = (struct map){0};
 }
@@ -900,6 +901,19 @@ static void check_tick(struct world *world, const struct lockstep_command *tick)
                            (unsigned long long)tick->position);
 }
 
+/* Y33: whether this is a very late copy of a message whose idempotency key the entities may have forgotten. */
+static bool key_may_be_forgotten(const struct world *world, const struct lockstep_command *command,
+                                 uint64_t payload_hash)
+{
+    if (!session_is_key(command->session) || command->entity == ENTITY_CALL) return false;
+    for (log_position position = command->position - 1; position > 0; position--) {
+        const struct command_applied *first = ITEM(world->truth->applied, position, struct command_applied);
+        if (first->there && first->payload_hash == payload_hash)
+            return command->time_ns >= first->time_ns + SIM_KEPT_NS;
+    }
+    return false;
+}
+
 void checks_applied(struct member *m, const struct lockstep_command *command, int outcome, int32_t code,
                     const void *reply, size_t reply_bytes)
 {
@@ -942,6 +956,7 @@ void checks_applied(struct member *m, const struct lockstep_command *command, in
     *applied = here;
     if (here.is_tick) check_tick(world, command);
     int64_t left = (int64_t)*map_find(&truth->attempts, payload_hash) - !here.is_tick; /* no client asks for a tick */
+    if (left < 0 && key_may_be_forgotten(world, command, payload_hash)) left = 0;
     if (left < 0)
         world_violated(world, "A8: the command at position %llu was never asked for, or is in the log too often",
                        (unsigned long long)position);

@@ -40,7 +40,7 @@ struct call {
     int32_t code;
     raft_index index;
     log_position position;
-    uint8_t reply[WORKLOAD_REPLY_BYTES_MAX];
+    uint8_t reply[WORKLOAD_REPLY_BYTES_MAX + 1]; /* with a final 0 */
     uint32_t reply_bytes;
 };
 
@@ -106,9 +106,14 @@ static uint64_t travel(struct world *world)
     return world->now_ns + random_between(&world->random, plan->delay_ns_min, plan->delay_ns_max);
 }
 
+const char *clients_name(const struct world *world)
+{
+    return world->plan.clients % 2 == 0 ? "billing" : "";
+}
+
 void clients_open(struct world *world)
 {
-    workload_reset(world->workload);
+    workload_reset(world->workload, world->plan.has_transfers);
     for (unsigned c = 0; c < world->plan.clients; c++) {
         world->clients[c].state = CLIENT_RESTS;
         world->clients[c].node = (unsigned)random_below(&world->random, world->plan.nodes);
@@ -196,6 +201,18 @@ static void call(struct world *world, struct client *client)
     client->due_ns = c->timeout_ns;
 }
 
+/* SV11: a key is surely kept only as long as the runner's table has never been full. */
+static void operation_take_key(struct world *world, struct operation *operation)
+{
+    uint64_t *count = &world->counts[COUNT_KEYS];
+    if (!world->plan.evicts_keys && *count == world->plan.sessions.keys_max) return;
+    const struct key_id id = key_id_of(NULL, count, sizeof *count);
+    ++*count;
+    operation->session = id.session;
+    operation->seq = id.seq;
+    operation->is_repeated = !world->plan.evicts_keys;
+}
+
 /* SV2: make the operation a call of the witness's service, if the command then still fits. */
 static void operation_make_call(struct world *world, struct operation *operation)
 {
@@ -209,15 +226,14 @@ static void operation_make_call(struct world *world, struct operation *operation
     memcpy(what->payload, SIM_APPLY_PATH, sizeof SIM_APPLY_PATH);
     what->payload_bytes += sizeof SIM_APPLY_PATH;
     operation->is_call = true;
-    /* SV11: a key is surely kept only as long as the table has never been full. */
-    uint64_t *count = &world->counts[COUNT_KEYS];
-    if (random_chance(&world->random, 1, 4) || (!world->plan.evicts_keys && *count == world->plan.sessions.keys_max))
-        return;
-    const struct key_id id = key_id_of(NULL, count, sizeof *count);
-    ++*count;
-    operation->session = id.session;
-    operation->seq = id.seq;
-    operation->is_repeated = !world->plan.evicts_keys;
+    if (!random_chance(&world->random, 1, 4)) operation_take_key(world, operation);
+}
+
+/* Y34: half of the transfers, and a few other commands, have an idempotency key. */
+static bool operation_wants_key(struct world *world, const struct workload_operation *what)
+{
+    return workload_has_transfers(world->workload) && !what->query && !what->is_of_operator &&
+           random_chance(&world->random, 1, what->is_transfer ? 2 : 16);
 }
 
 static void begin(struct world *world, struct client *client)
@@ -237,12 +253,14 @@ static void begin(struct world *world, struct client *client)
     } else if (client->has_sessions && random_chance(&world->random, 1, 16)) {
         operation->kind = random_chance(&world->random, 1, 3) ? COMMAND_SESSION_CLOSE : COMMAND_SESSION_KEEP;
         operation->session = client->session;
-    } else {
+    } else if (!transfers_make_query(world, &operation->what)) {
         uint32_t number =
             client->operation + world->incarnations * WORKLOAD_WINDOW; /* no key of an older incarnation */
         workload_make(world->workload, &world->random, &world->plan, number, &operation->what);
         if (world->plan.has_service && (client - world->clients) % 2 == 0) operation_make_call(world, operation);
-        if (!operation->is_call && client->has_sessions && !operation->what.query && !operation->what.is_of_operator) {
+        if (!operation->is_call && operation_wants_key(world, &operation->what)) operation_take_key(world, operation);
+        if (!operation->is_call && operation->session == 0 && client->has_sessions && !operation->what.query &&
+            !operation->what.is_of_operator) {
             operation->session = client->session;
             operation->seq = ++client->seq;
             operation->is_repeated = true;
@@ -290,6 +308,7 @@ static void end(struct world *world, struct client *client, bool known, bool non
             client->seq = 0;
         }
         world->counts[COUNT_OVER_QUOTA] += c->code == LOCKSTEP_OVER_QUOTA;
+        if (c->code == LOCKSTEP_PENDING && operation->what.is_transfer) transfers_await(world, (const char *)c->reply);
         workload_understand(world->workload, &operation->what, c->code, c->reply, c->reply_bytes);
         /* Each incarnation has its own keys, and histories are judged by key. So an operation that began in an older
          * incarnation and ended in this one enters no history as known. */
@@ -318,7 +337,10 @@ static void hear(struct world *world, struct client *client)
     bool again = operation->what.query || operation->is_repeated;
     /* A session that was refused for lack of space shows progress too, because the command was applied. */
     if (c->error == LOCKSTEP_EFULL && c->position != 0) world->newest_known_call_ns = operation->called_ns;
-    if (c->error == 0) {
+    if (c->error == 0 && operation->what.is_transfer && operation->is_repeated && !late &&
+        random_chance(&world->random, 1, 3)) {
+        back_off(world, client, true); /* the answer is lost on its way */
+    } else if (c->error == 0) {
         end(world, client, true, false);
     } else if (c->error == LOCKSTEP_ESKIPPED || c->error == LOCKSTEP_EMACHINE) {
         end(world, client, false, true);
@@ -391,8 +413,10 @@ static void answered(struct world *world, uint32_t number, int error, int32_t co
     c->code = code;
     c->index = index;
     c->position = position;
-    c->reply_bytes = reply_bytes < sizeof c->reply ? reply_bytes : (uint32_t)sizeof c->reply;
+    c->reply_bytes = reply_bytes < WORKLOAD_REPLY_BYTES_MAX ? reply_bytes : WORKLOAD_REPLY_BYTES_MAX;
     if (c->reply_bytes > 0) memcpy(c->reply, reply, c->reply_bytes);
+    uint64_t reply_number = world->operations[c->operation].what.reply_number;
+    if (error == 0 && reply_number != 0) transfers_answered(world, reply_number, code, (const char *)c->reply);
     struct client *client = &world->clients[c->client];
     if (client->state != CLIENT_WAITS || client->call != number) return; /* the client gave up this call */
     client->state = CLIENT_HEARS;
@@ -585,7 +609,7 @@ void clients_arrive(struct world *world, struct member *m)
     c->arrived_ns = world->now_ns;
     trace_event(&world->trace, world->now_ns, m->i, TRACE_ASK, c->client, number, what->query, operation->command_hash);
     bool forward = random_chance(&world->random, world->plan.forward_per_1000, 1000);
-    const char *name = world->plan.clients % 2 == 0 ? "billing" : NULL; /* one name, so that any client may end a job */
+    const char *name = clients_name(world)[0] != 0 ? clients_name(world) : NULL;
     if (operation_has_seq(operation) && number % THIEF_CALLS == 0) thief_arrive(m, operation, number);
     int rc;
     if (c->outcome) {

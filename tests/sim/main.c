@@ -306,13 +306,24 @@ static void summary(uint64_t real_us)
         [COUNT_UNREADABLE] = "unreadable",
         [COUNT_SENT_AGAIN] = "sent again",
         [COUNT_DROPPED] = "dropped",
+        [COUNT_INDEXED_ROWS] = "entities listed by an index",
+        [COUNT_REPLIES_AT_ONCE] = "results within their command",
+        [COUNT_REPLIES_LATER] = "in a later command or tick",
+        [COUNT_REPLIES_BY_JOBS] = "after a job",
+        [COUNT_REPLIES_TIMED_OUT] = "by the deadline",
+        [COUNT_REPLIES_ENDED] = "by an end or a restart",
+        [COUNT_REPLIES_LATE] = "late replies",
+        [COUNT_RESULTS_FETCHED] = "results fetched",
+        [COUNT_CONVERTED_PENDING] = "converted states with pending replies",
+        [COUNT_RECALLED_KEYS] = "repetitions known by the entities' keys",
     };
     static_assert(sizeof names / sizeof names[0] == COUNTS, "every count needs a name");
     for (unsigned i = 0; i < (runs_accounts() ? COUNTS : COUNT_WAITED); i++)
         printf("%s %" PRIu64 " %s",
-               i == 0              ? "machines:"
-               : i == COUNT_WAITED ? "\naccounts:"
-                                   : ",",
+               i == 0                       ? "machines:"
+               : i == COUNT_WAITED          ? "\naccounts:"
+               : i == COUNT_REPLIES_AT_ONCE ? "\ntransfers:"
+                                            : ",",
                (uint64_t)shared->counts[i], names[i]);
     printf("\n");
 }
@@ -329,11 +340,13 @@ static bool memory_is_idle(void)
 /* The same for the limits that the accounts must meet. */
 static bool limits_are_idle(void)
 {
-    enum { SEEDS_MIN = 40, UPGRADE_SEEDS_MIN = 400 };
+    enum { SEEDS_MIN = 40, RARE_SEEDS_MIN = 400 };
     bool idle = false;
     if (!runs_accounts() || options.second == NULL || shared->done < SEEDS_MIN) return false;
-    for (unsigned i = COUNT_OVER_QUOTA; i < COUNTS; i++)
-        idle |= shared->counts[i] == 0 && (i != COUNT_CONVERTED_WAITING || shared->done >= UPGRADE_SEEDS_MIN);
+    for (unsigned i = COUNT_OVER_QUOTA; i < COUNTS; i++) {
+        bool is_rare = i == COUNT_CONVERTED_WAITING || i >= COUNT_REPLIES_AT_ONCE;
+        idle |= shared->counts[i] == 0 && (!is_rare || shared->done >= RARE_SEEDS_MIN);
+    }
     if (idle) printf("a count of the accounts is 0: nothing can be said of that case\n");
     return idle;
 }

@@ -280,6 +280,8 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
     plan->has_service = random_chance(&r, 1, 3);
     plan->evicts_keys = plan->has_service && random_chance(&r, 1, 4);
     if (plan->has_service) plan->sessions.keys_max = plan->evicts_keys ? (uint32_t)spread(&r, 2, 64) : 2048;
+    plan->has_transfers = random_chance(&r, 1, 2);
+    if (plan->has_transfers && !plan->has_service) plan->sessions.keys_max = 2048;
 }
 
 void plan_print(const struct sim_plan *plan, FILE *to)
@@ -301,6 +303,7 @@ void plan_print(const struct sim_plan *plan, FILE *to)
         plan->sessions.expiry_ns / SIM_MS, plan->has_keeper ? " kept" : "", plan->safety_ns / SIM_S,
         plan->faults_from_bootstrap ? " from bootstrap" : "", plan->hears + 1, plan->keeps_flag ? " bootstrap" : "");
     if (plan->has_service) fprintf(to, " service keys=%u", plan->sessions.keys_max);
+    if (plan->has_transfers) fprintf(to, " transfers");
     if (plan->grow_ns != 0) fprintf(to, " larger from %" PRIu64 "s", plan->grow_ns / SIM_S);
     if (plan->troubles_machine)
         fprintf(to, " call_timeout=%" PRIu64 "ms%s%s%s", plan->call_timeout_ns / SIM_MS,

@@ -90,9 +90,10 @@ struct sim_plan {
     uint32_t forward_per_1000; /* of the requests that reach a follower */
     uint32_t sessions_per_100; /* of the clients, those that have sessions */
     struct session_limits sessions;
-    bool has_service; /* the witness has a service: half of the clients call it, and there are streams */
-    bool evicts_keys; /* sessions.keys_max is small, so clients do not rely on their idempotency keys */
-    bool has_keeper;  /* a client that only keeps its session alive */
+    bool has_service;   /* the witness has a service: half of the clients call it, and there are streams */
+    bool evicts_keys;   /* sessions.keys_max is small, so clients do not rely on their idempotency keys */
+    bool has_transfers; /* clients of the accounts ask for transfers, whose replies are deferred */
+    bool has_keeper;    /* a client that only keeps its session alive */
     uint64_t client_timeout_ns;
     /* Nodes of one host share memory. */
     bool shares_memory; /* false: no node shares memory */

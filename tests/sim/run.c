@@ -7,7 +7,7 @@
  *   lag        in a quarter of the seeds, a follower's machine is slow
  *   release    in some of the seeds that trouble the machine, the operator rolls back a bad release under load
  *   promise    in a fifth of the seeds, voters are taken away to test may_fail; then the histories are judged
- *   drain      for the accounts, the limits are lifted, and no message may wait any longer
+ *   drain      for the accounts, the limits are lifted, and no message and no caller may wait any longer
  *   anew       if the cluster has outgrown the first file, that file's nodes are emptied and restart with it
  *   outage     with durability "memory", in half of the seeds instead: all hosts go down, and nothing may be deleted */
 #include <string.h>
@@ -226,8 +226,18 @@ static void run_drain(struct world *world)
     }; /* each has a second of ticks; after a skip, 4,096 ticks may deliver a message each (Y12) */
     phase(world, "drain", 9);
     workload_repeat(world->workload, AUDIT_LAST_LINE);
-    for (unsigned i = 0; i < ATTEMPTS && !world->accounts.is_drained; i++) run_until_progress(world, "the nodes");
-    if (!world->accounts.is_drained) world_violated(world, "A26: messages still wait, though the limits were lifted");
+    for (unsigned i = 0; i < ATTEMPTS && !world->accounts.is_drained; i++) {
+        const uint64_t pause_end_ns = world->now_ns + (i > 0 ? 50 * SIM_MS : 0); /* so that all deadlines pass */
+        while (world_step(world, pause_end_ns)) {
+        }
+        run_until_progress(world, "the nodes");
+    }
+    if (!world->accounts.is_drained)
+        world_violated(world, "A26: messages or replies still wait, though the limits were lifted");
+    for (size_t left = ATTEMPTS + 2 * world->transfers.awaited_count; world->transfers.awaited_count > 0; left--) {
+        if (left == 0) world_violated(world, "L11: a client still waits for its result");
+        run_until_progress(world, "the nodes");
+    }
 }
 
 /* I2: no second cluster is bootstrapped if one emptied node hears of the existing cluster. That node must be a member,

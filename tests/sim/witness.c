@@ -126,7 +126,7 @@ static void witness_audit(const struct witness *w, bool reads_lists)
 {
     void *frozen;
     if (!witness_compares_snapshots(w) || !witness_counts(w, w->state.position)) return;
-    if (reads_lists) audit_accounts(&w->audit, w->state.dropped_cents, w->state.conversions != 0);
+    if (reads_lists) audit_accounts(&w->audit, w->state.position, w->state.dropped_cents, w->state.conversions != 0);
     if (w->is_frozen || w->inner_table->snapshot_begin(w->inner, &frozen) != 0) return;
     (void)witness_write(w, &w->state, frozen, NULL);
     w->inner_table->snapshot_end(w->inner, frozen);
@@ -233,6 +233,7 @@ static const struct lockstep_command *witness_unwrap(struct witness *w, const st
     w->logged.payload = buffer_bytes(&w->logged_payload);
     w->logged.payload_bytes = buffer_count(&w->logged_payload);
     w->inner_command.kind = LOCKSTEP_FROM_CLIENT;
+    if (session_is_key(command->session)) w->inner_command.session = w->inner_command.seq = 0; /* the runner keeps it */
     return &w->inner_command;
 }
 
@@ -273,7 +274,7 @@ static void answer(struct lockstep_replies *replies, enum lockstep_outcome outco
     struct witness *w = of_replies(replies);
     if (w->command != NULL) checks_applied(w->m, w->command, (int)outcome, code, bytes, count);
     w->command = NULL;
-    w->audit.command.code = code;
+    audit_answered(&w->audit, code, bytes, count);
     w->outer_replies->answer(w->outer_replies, outcome, code, bytes, count);
 }
 
@@ -302,6 +303,16 @@ static int witness_apply(void *machine, struct lockstep_batch *batch, struct loc
     witness_check_state(w);
     if (w->state.position / AUDIT_EVERY != before / AUDIT_EVERY) witness_audit(w, w->state.position > known);
     return witness_fail_command(w->failure, replies);
+}
+
+/* Y34 */
+static int witness_recall_key(void *machine, const struct lockstep_command *command, struct entities_answer *ret)
+{
+    const struct witness *w = machine;
+    int key = entities_recall_key(w->inner, command, ret);
+    w->m->world->counts[COUNT_RECALLED_KEYS] +=
+        key == ENTITIES_KEY_REPEATED && command->position > checks_applied_last(w->m->world);
+    return key;
 }
 
 static void query_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
@@ -536,5 +547,8 @@ void witness_open(struct world *world)
         world->tables[version] = table;
         world->files[version] = sim_plugin_file(contents[version], &table);
     }
-    for (unsigned i = 0; i < world->plan.nodes; i++) world->members[i].host.load = witness_load;
+    for (unsigned i = 0; i < world->plan.nodes; i++) {
+        world->members[i].host.load = witness_load;
+        world->members[i].host.recall_key = entities_definition(inner) != NULL ? witness_recall_key : NULL;
+    }
 }

@@ -30,8 +30,8 @@ static const struct {
 enum { TOLD_KINDS = sizeof told_kinds / sizeof told_kinds[0] };
 
 struct workload {
-    bool kv;
-    struct lines commands, queries;
+    bool kv, has_transfers;
+    struct lines commands, queries, transfers;
     char text[LINE_BYTES_MAX];
     char told[TOLD_KINDS][TOLD_WORDS][WORKLOAD_REPLY_BYTES_MAX + 1];
     unsigned told_counts[TOLD_KINDS];
@@ -73,6 +73,16 @@ static const char *const accounts_commands[] = {
     "! .limits {\"quota\":{500..5000},\"turns\":{1..2}}",
     "! .limits {\"quota\":200000,\"messages\":1000}",
     "! .limits {\"quota\":200000,\"turns\":10000}",
+    NULL,
+};
+/* An account confirms at once, an escrow by its timer, and a courier when a worker has answered. */
+#define TRANSFER "teller/{1..2} transfer {\"ticket\":{id},\"cents\":{1..19},"
+static const char *const accounts_transfers[] = {
+    TRANSFER "\"type\":\"account\",\"to\":{1..6},\"timeout_ms\":{1..999}}",
+    TRANSFER "\"type\":\"escrow\",\"to\":{1..20},\"timeout_ms\":{1..1999}}",
+    TRANSFER "\"type\":\"courier\",\"to\":{1..2},\"timeout_ms\":{1..9999}}",
+    ".take statements {\"lease_ms\":{1..999}}",
+    ".done {job} printed {\"job\":\"{job}\"}",
     NULL,
 };
 static const char *const accounts_queries[] = {
@@ -158,6 +168,7 @@ struct workload *workload_open(const char *machine, const char *commands_path, c
     } else if (strcmp(machine, "sim-accounts") == 0) {
         lines_add_all(&workload->commands, accounts_commands);
         lines_add_all(&workload->queries, accounts_queries);
+        lines_add_all(&workload->transfers, accounts_transfers);
     } else if (strcmp(machine, "sim-locks") == 0) {
         lines_add_all(&workload->commands, locks_commands);
         lines_add(&workload->queries, "count");
@@ -179,11 +190,18 @@ void workload_close(struct workload *workload)
     if (workload == NULL) return;
     lines_close(&workload->commands);
     lines_close(&workload->queries);
+    lines_close(&workload->transfers);
     free(workload);
 }
 
-void workload_reset(struct workload *workload)
+bool workload_has_transfers(const struct workload *workload)
 {
+    return workload->has_transfers;
+}
+
+void workload_reset(struct workload *workload, bool has_transfers)
+{
+    workload->has_transfers = has_transfers && workload->transfers.count > 0;
     memset(workload->told, 0, sizeof workload->told);
     memset(workload->told_counts, 0, sizeof workload->told_counts);
     workload->only_line = NULL;
@@ -347,8 +365,13 @@ void workload_make(struct workload *workload, struct random *r, const struct sim
     op->query = random_chance(r, plan->query_per_1000, 1000) && workload->only_line == NULL;
     if (!workload->kv && op->query && workload->queries.count == 0 && workload->commands.count > 0) op->query = false;
     if (op->query) read_make(r, op);
+    bool is_for_transfers =
+        workload->has_transfers && !op->query && workload->only_line == NULL && random_chance(r, 1, 3);
     if (workload->kv && !random_chance(r, 1, 8))
         kv_make(workload, r, plan, number, op);
+    else if (is_for_transfers)
+        any_make(workload, r, &workload->transfers, number, op);
     else
         any_make(workload, r, op->query ? &workload->queries : &workload->commands, number, op);
+    op->is_transfer = is_for_transfers && op->payload[0] != '.';
 }

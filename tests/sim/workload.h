@@ -33,6 +33,8 @@ struct workload_operation {
     uint8_t *payload; /* owned by the operation; NULL after the operation has ended */
     uint32_t payload_bytes;
     bool query, is_of_operator;
+    bool is_transfer;                  /* a command whose reply is deferred */
+    uint64_t reply_number;             /* not 0: the query for the result of such a command */
     enum node_consistency consistency; /* for queries only, like the next three fields */
     uint64_t max_staleness_ns;         /* BOUNDED_STALE */
     bool has_min_index;                /* the query must see every entry that is known when it is sent */
@@ -46,8 +48,9 @@ struct workload_operation {
 struct workload *workload_open(const char *machine, const char *commands_path, const char *queries_path, char *why,
                                size_t why_capacity);
 void workload_close(struct workload *workload); /* takes NULL */
-/* Forget the replies of the previous run. */
-void workload_reset(struct workload *workload);
+/* Forget the replies of the previous run. has_transfers  as in the plan */
+void workload_reset(struct workload *workload, bool has_transfers);
+bool workload_has_transfers(const struct workload *workload); /* only for sim-accounts */
 /* From now on, every operation is this command. The line is not copied. */
 void workload_repeat(struct workload *workload, const char *line);
 /* Make the operation with this number. Allocates its payload. */

@@ -119,6 +119,7 @@ void world_close(struct world *world)
     sim_links_close(world->links);
     sim_net_close(world->net);
     clients_close(world);
+    transfers_close(world);
     free(world->machine_changes);
     truth_close(world->truth);
 }

@@ -19,6 +19,8 @@
  *   checks.c           the rules that must hold after every step
  *   machine_changes.c  checks versions and skipped commands
  *   audit.c            checks the money, the quota and the timers of machines/accounts.c
+ *   transfers.c        checks the deferred replies of that machine, and lets clients wait for them
+ *   lists.c            compares the indexes of that machine with a scan
  *   leases.c           checks the promises that reads by lease rely on
  *   run.c              one seed: bootstrap, safety phase, liveness phase, end
  *
@@ -54,6 +56,7 @@ struct world;
 struct truth;
 struct observers;
 struct workload;
+struct workload_operation;
 
 /* The state that the checks have seen of a node's current process; zeroed at each start. */
 struct seen {
@@ -300,6 +303,17 @@ enum count {
     COUNT_UNREADABLE,
     COUNT_SENT_AGAIN,
     COUNT_DROPPED,
+    COUNT_INDEXED_ROWS,
+    /* Only in the seeds with transfers. */
+    COUNT_REPLIES_AT_ONCE,
+    COUNT_REPLIES_LATER,
+    COUNT_REPLIES_BY_JOBS,
+    COUNT_REPLIES_TIMED_OUT,
+    COUNT_REPLIES_ENDED,
+    COUNT_REPLIES_LATE,
+    COUNT_RESULTS_FETCHED,
+    COUNT_CONVERTED_PENDING,
+    COUNT_RECALLED_KEYS,
     COUNTS,
 };
 
@@ -323,8 +337,13 @@ struct world {
     struct workload *workload;
     struct {
         bool is_audited;
-        bool is_drained; /* the limits were lifted, and then no message waited */
+        bool is_drained; /* the limits were lifted, and then no message waited, and no reply was pending */
     } accounts;
+    struct transfers {
+        struct transfer *list; /* by rising numbers of their replies */
+        struct awaited *awaited;
+        size_t count, awaited_count;
+    } transfers;
 
     struct keeper keeper;
     struct watcher watchers[SIM_WATCHERS_MAX];
@@ -503,10 +522,21 @@ void clients_new_incarnation(struct world *world);
  * pause for a while. */
 void clients_start_anew(struct world *world, unsigned half);
 struct node_owner clients_owner(struct member *m);
+const char *clients_name(const struct world *world); /* one name, so that any client may end a job; "" = none */
 /* Judge all histories. */
 void clients_judge(struct world *world);
 /* Whether no client has an operation or a step under way. */
 bool clients_idle(const struct world *world);
+
+/* transfers.c */
+#define SIM_KEPT_NS (60 * SIM_S) /* Y33: entities keep results and idempotency keys at least so long */
+void transfers_close(struct world *world);
+void transfers_forget_from(struct world *world, log_position position); /* as checks_forget_from() */
+/* A client was told to send this query. Any client may do so, because all have the same name. */
+void transfers_await(struct world *world, const char *query);
+/* Now and then, make the operation such a query. Allocates its payload. */
+bool transfers_make_query(struct world *world, struct workload_operation *ret);
+void transfers_answered(struct world *world, uint64_t number, int32_t code, const char *text);
 
 /* clocks.c */
 void clocks_move(struct member *m, int64_t by_ns); /* step the wall clock */

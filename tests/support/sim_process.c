@@ -102,8 +102,12 @@ static uint64_t env_spent_ns(void *context)
 
 static void process_load(struct sim_process *process)
 {
-    const struct runner_env env = {
-        .context = process, .wake_node = env_wake_node, .wake = env_wake, .wait = env_wait, .now_ns = env_spent_ns};
+    const struct runner_env env = {.context = process,
+                                   .wake_node = env_wake_node,
+                                   .wake = env_wake,
+                                   .wait = env_wait,
+                                   .now_ns = env_spent_ns,
+                                   .recall_key = process->host->recall_key};
     struct channel_board *board = process->face.memory;
     struct version_file file = {.bytes = NULL};
     int rc = version_file_read(sim_disk(process->host->disk), process->directory, &board->setup.file, &file);

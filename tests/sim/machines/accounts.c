@@ -6,14 +6,20 @@
  *   early   counts the timers that fired before that time
  *   overtaken  counts the deposits that came after a later deposit of the same sender, or twice
  *   strays  counts the answers and returned messages that belong to an earlier entity at the same address
+ * tests/sim/transfers.c reads these fields in the events:
+ *   reply   is the number of a deferred reply: of a teller's last turn, or of the last transfer that another entity has received
+ *   ticket  is the client's name for that transfer
+ *   step    says what a teller's last turn has done; see accounts.h
  * Handlers change their record and send messages before they refuse or fail, so a turn that is half undone changes the sum.
- * The file is built twice. Each version can restore the state of the other, but types, phases and fields have other places.
+ * The file is built twice. Each version can restore the state of the other, but types, phases and fields have other places, and the indexes differ.
  * The money of a deposit has another name in each version, and only version 1 can read a tip. */
 #include <stdbool.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "lockstep/entity.h"
+#include "tests/sim/machines/accounts.h"
 
 enum { OVERDRAFT_CENTS = 2000, PAYEES = 12, SAVINGS_MAX = 4, ACCOUNTS = 6 };
 #define FROZEN_NS LOCKSTEP_MILLISECONDS(500 * VERSION)
@@ -24,9 +30,11 @@ typedef LOCKSTEP_LIST(uint32_t, ACCOUNTS) serials;
 #if VERSION == 1
 enum { OPEN, FROZEN, SAVING };
 struct payee { uint32_t key; bool is_odd; };                      LOCKSTEP_LAYOUT(payee, key, is_odd);
-struct account { int64_t cents; uint64_t due; uint32_t early, overtaken, savings, dropped, sent; serials received; LOCKSTEP_LIST(struct payee, PAYEES) payees; };
-LOCKSTEP_LAYOUT(account, cents, due, early, overtaken, savings, dropped, sent, LIST(received), STRUCT_LIST(payees, payee));
-struct deposit { int64_t sum, tip; uint64_t serial, born; };      LOCKSTEP_LAYOUT(deposit, sum, tip, serial, born);
+struct account { int64_t cents; uint64_t due, reply; uint32_t early, overtaken, savings, dropped, sent; serials received; LOCKSTEP_LIST(struct payee, PAYEES) payees; };
+LOCKSTEP_LAYOUT(account, cents, due, reply, early, overtaken, savings, dropped, sent, LIST(received), STRUCT_LIST(payees, payee));
+struct deposit { int64_t sum, tip; uint64_t serial, born, ticket, reply; };
+LOCKSTEP_LAYOUT(deposit, sum, tip, serial, born, ticket, reply);
+struct teller { uint64_t turns, ticket, step, reply; };           LOCKSTEP_LAYOUT(teller, turns, ticket, step, reply);
 #define NOTE dropped
 #define SUM sum
 #define TIP tip
@@ -34,22 +42,29 @@ struct deposit { int64_t sum, tip; uint64_t serial, born; };      LOCKSTEP_LAYOU
 #else
 enum { OPEN, SAVING, FROZEN };
 struct payee { bool is_odd; uint32_t key; };                      LOCKSTEP_LAYOUT(payee, is_odd, key);
-struct account { uint64_t due; LOCKSTEP_LIST(struct payee, PAYEES) payees; int64_t cents; uint32_t savings, overtaken, early, added, sent; serials received; };
-LOCKSTEP_LAYOUT(account, due, STRUCT_LIST(payees, payee), cents, savings, overtaken, early, added, sent, LIST(received));
-struct deposit { uint64_t born, serial; int64_t amount; };        LOCKSTEP_LAYOUT(deposit, born, serial, amount);
+struct account { uint64_t reply, due; LOCKSTEP_LIST(struct payee, PAYEES) payees; int64_t cents; uint32_t savings, overtaken, early, added, sent; serials received; };
+LOCKSTEP_LAYOUT(account, reply, due, STRUCT_LIST(payees, payee), cents, savings, overtaken, early, added, sent, LIST(received));
+struct deposit { uint64_t reply, ticket, born, serial; int64_t amount; };
+LOCKSTEP_LAYOUT(deposit, reply, ticket, born, serial, amount);
+struct teller { uint64_t reply, step, ticket, turns; };           LOCKSTEP_LAYOUT(teller, reply, step, ticket, turns);
 #define NOTE added
 #define SUM amount
 #define TIP amount
 #define RENAMED "sum->amount"
 #endif
 enum { EMPTY, FULL };
-struct escrow { int64_t cents; uint64_t due, early, owner; };     LOCKSTEP_LAYOUT(escrow, cents, due, early, owner);
+struct escrow { int64_t cents; uint64_t due, early, owner, ticket, reply; };
+LOCKSTEP_LAYOUT(escrow, cents, due, early, owner, ticket, reply);
+struct courier { uint64_t born, strays, owner, ticket, reply; };  LOCKSTEP_LAYOUT(courier, born, strays, owner, ticket, reply);
 struct vault { int64_t cents; };                                  LOCKSTEP_LAYOUT(vault, cents);
-struct courier { uint64_t born, strays; };                        LOCKSTEP_LAYOUT(courier, born, strays);
 struct pay { int64_t cents; uint32_t to, more; char type[8]; };   LOCKSTEP_LAYOUT(pay, cents, to, more, type);
 struct refund { int64_t cents; };                                 LOCKSTEP_LAYOUT(refund, cents);
 struct print { uint64_t born; };                                  LOCKSTEP_LAYOUT(print, born);
 struct printed { char job[48]; };                                 LOCKSTEP_LAYOUT(printed, job);
+struct transfer { int64_t cents; uint64_t ticket; uint32_t to, timeout_ms; char type[8]; };
+LOCKSTEP_LAYOUT(transfer, cents, ticket, to, timeout_ms, type);
+struct confirm { uint64_t ticket, reply; };                       LOCKSTEP_LAYOUT(confirm, ticket, reply);
+struct receipt { uint64_t ticket; };                              LOCKSTEP_LAYOUT(receipt, ticket);
 LOCKSTEP_LAYOUT_EMPTY(freeze);  LOCKSTEP_LAYOUT_EMPTY(save);      LOCKSTEP_LAYOUT_EMPTY(release);
 /* clang-format on */
 
@@ -61,6 +76,11 @@ static bool is_early(const struct lockstep_turn *turn, uint64_t due_ns)
 static int64_t deposit_cents(const struct deposit *deposit)
 {
     return deposit->SUM + (VERSION == 1 ? deposit->TIP : 0);
+}
+
+static void deposit_confirm(struct lockstep_turn *turn, uint64_t teller, uint64_t ticket, uint64_t reply)
+{
+    if (reply != 0) LOCKSTEP_TELL(turn, "teller", teller, confirm, .ticket = ticket, .reply = reply);
 }
 
 /* --- accounts --- */
@@ -106,6 +126,8 @@ static int account_deposit(struct lockstep_turn *turn, void *record, const void 
     int64_t cents = deposit_cents(deposit), half = account->payees.items[0].key != 0 ? cents / 2 : 0;
     account_check_order(turn, account, deposit->serial);
     account->cents += cents;
+    account->reply = deposit->reply;
+    deposit_confirm(turn, turn->sender.number, deposit->ticket, deposit->reply);
     if (half != 0) account_send(turn, account, "account", account->payees.items[0].key, half);
     return cents % 13 == 0 ? -1 : 0;
 }
@@ -186,7 +208,10 @@ static const struct lockstep_rule account_rules[] = {
 static int escrow_hold(struct lockstep_turn *turn, void *record, const void *message)
 {
     struct escrow *escrow = record;
-    escrow->cents = deposit_cents(message);
+    const struct deposit *deposit = message;
+    escrow->cents = deposit_cents(deposit);
+    escrow->ticket = deposit->ticket;
+    escrow->reply = deposit->reply;
     escrow->owner = turn->sender.number;
     escrow->due = turn->time_ns + LOCKSTEP_MILLISECONDS(50 * escrow->cents);
     lockstep_timer_at(turn, escrow->due);
@@ -200,6 +225,7 @@ static int escrow_release(struct lockstep_turn *turn, void *record, const void *
     escrow->early += is_early(turn, escrow->due);
     if (escrow->early != 0) return 0; /* the audit must see the record */
     LOCKSTEP_TELL(turn, "account", escrow->owner, refund, .cents = escrow->cents);
+    deposit_confirm(turn, escrow->owner, escrow->ticket, escrow->reply);
     lockstep_end(turn);
     return 0;
 }
@@ -239,9 +265,13 @@ static const struct lockstep_rule vault_rules[] = {
 static int courier_carry(struct lockstep_turn *turn, void *record, const void *message)
 {
     struct courier *courier = record;
+    const struct deposit *deposit = message;
     if (courier->born == 0) courier->born = turn->time_ns;
+    if (deposit->reply != 0)
+        *courier =
+            (struct courier){courier->born, courier->strays, turn->sender.number, deposit->ticket, deposit->reply};
     LOCKSTEP_JOB(turn, "statements", print, .born = courier->born);
-    LOCKSTEP_TELL(turn, "account", turn->self.number, deposit, .SUM = deposit_cents(message) - 1,
+    LOCKSTEP_TELL(turn, "account", turn->self.number, deposit, .SUM = deposit_cents(deposit) - 1,
                   .born = courier->born);
     return 0;
 }
@@ -266,11 +296,13 @@ static int courier_print_returned(struct lockstep_turn *turn, void *record, cons
     return courier_refund(turn, courier, ((const struct print *)message)->born == courier->born, 1);
 }
 
-/* The answer names its job, whose id ends with the time at which the job was made. */
+/* The answer names its job, whose id ends with the time at which the job was made. Each answer confirms the newest
+ * transfer, so a transfer may be confirmed several times, or never. */
 static int courier_printed(struct lockstep_turn *turn, void *record, const void *message)
 {
     struct courier *courier = record;
     uint64_t made_ms = strtoull(strchr(((const struct printed *)message)->job, '-') + 1, NULL, 10);
+    deposit_confirm(turn, courier->owner, courier->ticket, courier->reply);
     return courier_refund(turn, courier, courier->born != 0 && made_ms >= courier->born / LOCKSTEP_MILLISECONDS(1), 1);
 }
 
@@ -294,25 +326,76 @@ static const struct lockstep_rule courier_rules[] = {
     {0},
 };
 
+/* --- a teller sends money of the account with its key, and replies when the receiver has confirmed or the money is back --- */
+
+static void teller_note(struct teller *teller, enum teller_step step, uint64_t ticket, uint64_t reply)
+{
+    *teller = (struct teller){.turns = teller->turns + 1, .step = step, .ticket = ticket, .reply = reply};
+}
+
+static int teller_transfer(struct lockstep_turn *turn, void *record, const void *message)
+{
+    const struct transfer *transfer = message;
+    uint64_t reply = lockstep_defer(turn, LOCKSTEP_MILLISECONDS(transfer->timeout_ms));
+    teller_note(record, TELLER_DEFERRED, transfer->ticket, reply);
+    LOCKSTEP_TELL(turn, "account", turn->self.number, refund, .cents = -transfer->cents);
+    LOCKSTEP_TELL(turn, transfer->type, transfer->to, deposit, .SUM = transfer->cents, .ticket = transfer->ticket,
+                  .reply = reply);
+    return turn->position % 17 != 0 ? 0 : lockstep_refuse(turn, TELLER_CLOSED, "the counter is closed");
+}
+
+/* After its answer, the turn may be refused, or the teller may restart or end. */
+static int teller_confirm(struct lockstep_turn *turn, void *record, const void *message)
+{
+    const struct confirm *confirm = message;
+    teller_note(record, TELLER_ANSWERED, confirm->ticket, confirm->reply);
+    LOCKSTEP_ANSWER_DEFERRED(turn, confirm->reply, receipt, .ticket = confirm->ticket);
+    if (turn->position % 29 == 0) lockstep_end(turn);
+    if (turn->position % 31 == 0) return lockstep_fail(turn, "the drawer is stuck");
+    return turn->position % 11 != 0 ? 0 : lockstep_refuse(turn, TELLER_CLOSED, "the counter is closed");
+}
+
+static int teller_returned(struct lockstep_turn *turn, void *record, const void *message)
+{
+    const struct deposit *deposit = message;
+    char why[64];
+    teller_note(record, TELLER_REFUSED, deposit->ticket, deposit->reply);
+    LOCKSTEP_TELL(turn, "account", turn->self.number, refund, .cents = deposit_cents(deposit));
+    snprintf(why, sizeof why, TELLER_WHY_RETURNED, deposit->ticket);
+    lockstep_refuse_deferred(turn, deposit->reply, TELLER_RETURNED, why);
+    return 0;
+}
+
+static const struct lockstep_rule teller_rules[] = {
+    LOCKSTEP_ON_REQUEST(LOCKSTEP_ANY, transfer, teller_transfer, FULL, receipt),
+    LOCKSTEP_ON_INTERNAL(LOCKSTEP_ANY, confirm, teller_confirm, FULL),
+    LOCKSTEP_ON_RETURN(LOCKSTEP_ANY, deposit, teller_returned, FULL),
+    {0},
+};
+
 static const char *const account_phases[4] = {[OPEN] = "open", [FROZEN] = "frozen", [SAVING] = "saving"};
 static const char *const box_phases[] = {"empty", "full", NULL};
 /* clang-format off */
 static const struct lockstep_behaviour accounts = {
     .size = sizeof accounts, .type = "account", .record = &account_layout, .phases = account_phases, .rules = account_rules,
-    .renamed = RENAMED, .dropped = VERSION == 1 ? "added" : "dropped"};
+    .renamed = RENAMED, .dropped = VERSION == 1 ? "added" : "dropped",
+    .indexes = VERSION == 1 ? "key, cents, phase+savings" : "phase, cents, phase+due"};
 static const struct lockstep_behaviour escrows = {
     .size = sizeof escrows, .type = "escrow", .record = &escrow_layout, .phases = box_phases, .rules = escrow_rules,
-    .renamed = RENAMED, .count_max = 70};
+    .renamed = RENAMED, .count_max = 70, .indexes = VERSION == 1 ? "cents, phase+owner" : "key, due"};
 static const struct lockstep_behaviour vaults = {
     .size = sizeof vaults, .type = "vault", .record = &vault_layout, .phases = box_phases, .rules = vault_rules,
-    .renamed = RENAMED, .on_fault = LOCKSTEP_ESCALATE, .supervisor = "account"};
+    .renamed = RENAMED, .on_fault = LOCKSTEP_ESCALATE, .supervisor = "account", .indexes = VERSION == 1 ? NULL : "phase"};
 static const struct lockstep_behaviour couriers = {
     .size = sizeof couriers, .type = "courier", .record = &courier_layout, .phases = box_phases, .rules = courier_rules,
+    .renamed = RENAMED, .on_fault = LOCKSTEP_RESTART, .indexes = "phase+born"};
+static const struct lockstep_behaviour tellers = {
+    .size = sizeof tellers, .type = "teller", .record = &teller_layout, .phases = box_phases, .rules = teller_rules,
     .renamed = RENAMED, .on_fault = LOCKSTEP_RESTART};
 /* clang-format on */
 
 #if VERSION == 1
-LOCKSTEP_ENTITIES("sim-accounts", "1", &accounts, &escrows, &vaults, &couriers);
+LOCKSTEP_ENTITIES("sim-accounts", "1", &accounts, &escrows, &vaults, &couriers, &tellers);
 #else
-LOCKSTEP_ENTITIES("sim-accounts", "2", &vaults, &couriers, &accounts, &escrows);
+LOCKSTEP_ENTITIES("sim-accounts", "2", &vaults, &tellers, &couriers, &accounts, &escrows);
 #endif
