@@ -92,6 +92,7 @@ struct command {
     X(command_machine_check)                                                                                           \
     X(command_machine_test)                                                                                            \
     X(command_machine_graph)                                                                                           \
+    X(command_machine_schema)                                                                                          \
     X(command_machine_try)                                                                                             \
     X(command_machine_upgrade)                                                                                         \
     X(command_machine_store)                                                                                           \

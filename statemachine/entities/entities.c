@@ -86,6 +86,7 @@ static const struct verb query_verbs[] = {
     {".show",      queries_show,     REACH_TYPE,    false, VERB_PASSES},
     {".list",      listing_reply,    REACH_TYPE,    false, VERB_PASSES},
     {".types",     queries_types,    REACH_TYPE,    false, VERB_PASSES},
+    {".schema",    schema_describe,  REACH_TYPE,    false, VERB_PASSES},
     {".queue",     queues_describe,  REACH_QUEUE,   false, VERB_PASSES},
     {".queues",    queues_list,      REACH_ALL,     false, VERB_PASSES},
     {".jobs",      jobs_list,        REACH_QUEUE,   false, VERB_PASSES},
@@ -199,9 +200,12 @@ static void entities_serve(struct entities *e, const struct verb *verbs, const u
     int32_t code = verbs_run(e, verbs, scan_of(text, bytes, e->why));
     if (code != 0 && !e->has_refusal_text) e->reply_end = format_word(e->reply, e->why);
     dispatcher_drain(e, true);
+    struct word reply = word_between(e->reply, e->reply_end);
+    if (e->long_reply.memory != NULL)
+        reply = (struct word){(const char *)buffer_bytes(&e->long_reply), buffer_count(&e->long_reply)};
     if (!entities_have_failed(e))
-        replies->answer(replies, code == 0 ? LOCKSTEP_OK : LOCKSTEP_REJECT, code, e->reply,
-                        (size_t)(e->reply_end - e->reply));
+        replies->answer(replies, code == 0 ? LOCKSTEP_OK : LOCKSTEP_REJECT, code, reply.text, reply.bytes);
+    if (e->long_reply.memory != NULL) buffer_close(&e->long_reply);
 }
 
 /* Fetch the entities of the next commands from memory together. Returns the number of those commands.

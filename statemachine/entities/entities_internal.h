@@ -196,7 +196,8 @@ struct entities {
     uint32_t turns, steps; /* that were taken; steps are counted only in the sandbox */
     char why[WHY_BYTES];
     char *reply_end;
-    bool has_refusal_text; /* `reply` is the text of a refusal, too, in place of `why` */
+    struct buffer long_reply; /* takes the place of `reply` while it is open */
+    bool has_refusal_text;    /* `reply` is the text of a refusal, too, in place of `why` */
     size_t pending_count;
     /* Scratch memory, which is not zeroed. */
     struct record_capacity message, converted, record, answer;
@@ -508,6 +509,10 @@ verb_function queries_entity, queries_show, queries_types;
 /* --- listing.c --- */
 
 verb_function listing_reply;
+
+/* --- schema.c --- */
+
+verb_function schema_describe;
 
 /* --- system_cells.c: cells for the machine's own use --- */
 

@@ -22,6 +22,7 @@ entities_sources = files(
   'record.c',
   'replies.c',
   'report.c',
+  'schema.c',
   'senders.c',
   'state.c',
   'supervision.c',

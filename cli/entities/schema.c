@@ -1,0 +1,68 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* schema.c - `machine schema`: prints the OpenAPI document of a cluster's entities, or of a file's. Thread: main. */
+#include "cli/entities/entity_client.h"
+#include "cli/kit/child_process.h"
+
+enum { FLAG_TYPE };
+
+static const struct cli_flag schema_flags[] = {
+    [FLAG_TYPE] = {"type", "TYPE", "describe only this type"},
+    {NULL, NULL, NULL},
+};
+
+static int schema_print(struct word document)
+{
+    printf("%.*s\n", (int)document.bytes, document.text);
+    return EXIT_OK;
+}
+
+static int schema_of_cluster(struct entity_client *entities, void *query)
+{
+    int rc = entity_call(entities, ENTITY_QUERY, entities->cli->command->name, "%s", (const char *)query);
+    return rc == EXIT_OK ? schema_print(entities->reply) : rc;
+}
+
+static int schema_of_machine(const struct cli *cli, const struct machine_under_test *machine, const char *query)
+{
+    static struct child_process child; /* large */
+    if (machine->info.type_count == 0)
+        return cli_fail(cli, EXIT_USAGE, machine->path, "only entities have a schema", "this is a %s machine",
+                        machine->info.is_managed ? "managed" : "plain");
+    bool has_answered =
+        child_process_start(&child, machine, (struct child_setup){0}) && child_process_query(&child, word_of(query));
+    struct kit_message answer = kit_message_first(child.answer);
+    int rc = !has_answered ? cli_fail(cli, EXIT_FAILED, machine->path, "", "%s", child.failure)
+             : answer.number != 0
+                 ? cli_fail(cli, EXIT_REFUSED, machine->path, "", "%.*s", (int)answer.head.bytes, answer.head.text)
+                 : schema_print(answer.head);
+    child_process_stop(&child);
+    return rc;
+}
+
+static int schema_run(struct cli *cli)
+{
+    const char *type = cli->values[FLAG_TYPE];
+    char query[sizeof ".schema " + LOCKSTEP_WORD_BYTES];
+    if (type != NULL && !name_is_valid(type))
+        return cli_fail(cli, EXIT_USAGE, "--type", "", "the name of a type has " NAME_FORM);
+    snprintf(query, sizeof query, ".schema %s", type != NULL ? type : "");
+    if (cli->word_count == 0) return entity_client_run(cli, schema_of_cluster, query);
+    struct machine_under_test machine;
+    int rc = machine_under_test_open(&machine, cli, cli->words[0]);
+    if (rc == EXIT_OK) rc = schema_of_machine(cli, &machine, query);
+    machine_under_test_close(&machine);
+    return rc;
+}
+
+const struct command command_machine_schema = {
+    .name = "machine schema",
+    .words = "[FILE.so]",
+    .words_max = 1,
+    .text = "print the HTTP API of entities as an OpenAPI document",
+    .details = "  lockstep machine schema shop.so > openapi.json\n"
+               "Without a file, the document is that of the cluster's active version, as at /v1/openapi.json. "
+               "A generator makes a typed client of it. The output is JSON also without -o json.\n",
+    .talks = true,
+    .flags = schema_flags,
+    .run = schema_run,
+};
