@@ -94,7 +94,7 @@ struct head {
     unsigned hosts, lengths;
     bool close, keep_alive, encoded, expects, expects_other, has_origin, refuses_to_wait;
     size_t length;
-    struct text host, key, timeout;
+    struct text host, key, timeout, last_event_id;
 };
 
 static int parse_request_line(struct text line, struct head *head, struct http1_request *ret)
@@ -178,6 +178,8 @@ static int http1_parse_header(struct text line, struct head *head)
         head->has_origin = true;
     else if (http1_word_equals(name, "grpc-timeout"))
         head->timeout = value;
+    else if (http1_word_equals(name, "last-event-id"))
+        head->last_event_id = value;
     else if (http1_word_equals(name, "lockstep-wait"))
         head->refuses_to_wait = http1_word_equals(value, "no");
     return 0;
@@ -218,6 +220,7 @@ int http1_parse(const uint8_t *bytes, size_t n, struct http1_request *ret, size_
     request.body_bytes = head.length;
     request.idempotency_key = (struct grpc_text){head.key.at, head.key.bytes};
     request.grpc_timeout = (struct grpc_text){head.timeout.at, head.timeout.bytes};
+    request.last_event_id = (struct grpc_text){head.last_event_id.at, head.last_event_id.bytes};
     request.has_origin = head.has_origin;
     request.refuses_to_wait = head.refuses_to_wait;
     request.takes_chunks = head.minor > 0;
@@ -262,8 +265,10 @@ const char *http1_reason(int status)
     case 404: return "Not Found";
     case 405: return "Method Not Allowed";
     case 409: return "Conflict";
+    case 410: return "Gone";
     case 413: return "Content Too Large";
     case 417: return "Expectation Failed";
+    case 422: return "Unprocessable Content";
     case 429: return "Too Many Requests";
     case 431: return "Request Header Fields Too Large";
     case 499: return "Client Closed Request";
@@ -272,6 +277,7 @@ const char *http1_reason(int status)
     case 503: return "Service Unavailable";
     case 504: return "Gateway Timeout";
     case 505: return "HTTP Version Not Supported";
+    case 507: return "Insufficient Storage";
     default: return "Unknown";
     }
 }

@@ -41,10 +41,11 @@ struct http1_request {
     size_t host_bytes;
     const uint8_t *body;
     size_t body_bytes;
-    struct grpc_text idempotency_key, grpc_timeout; /* the values of these headers; `at` is NULL without the header */
-    bool has_origin;                                /* a web page has caused the request */
-    bool refuses_to_wait;                           /* the header Lockstep-Wait is "no" */
-    bool takes_chunks;                              /* false: HTTP/1.0 */
+    /* The values of these headers. `at` is NULL without the header. */
+    struct grpc_text idempotency_key, grpc_timeout, last_event_id;
+    bool has_origin;      /* a web page has caused the request */
+    bool refuses_to_wait; /* the header Lockstep-Wait is "no" */
+    bool takes_chunks;    /* false: HTTP/1.0 */
     bool keep_alive;
 };
 

@@ -72,6 +72,7 @@ void api_handle_closed(struct api *api)
     arena_close(&api->unpack);
     buffer_close(&api->invocations.query);
     buffer_close(&api->invocations.status);
+    buffer_close(&api->exchange_text);
     free(api->works);
     free(api);
 }
@@ -954,6 +955,7 @@ int api_open(const struct api_options *options, struct api **ret, char *why, siz
     TAILQ_INIT(&api->waiters.delayed);
     buffer_open(&api->invocations.query, API_POOL_BYTES_MAX);
     buffer_open(&api->invocations.status, API_POOL_BYTES_MAX);
+    buffer_open(&api->exchange_text, api->options.http_body_bytes_max);
     audit_open(api);
     pool_open(&api->pool, API_POOL_BYTES_MAX);
     api->work_count = options->proposals_max + options->queries_max +
@@ -1004,7 +1006,7 @@ void api_flush(struct api *api)
 {
     if (api->node == NULL) return;
     stream_propose_waiting(api);
-    bool watchers_wait = watchers_serve(api);
+    watchers_serve(api);
     if (api->changed) {
         api->changed = false;
         health_tell(api);
@@ -1016,7 +1018,7 @@ void api_flush(struct api *api)
     bool offered = ports_catch_up(api);
     api->begun_ns = 0; /* the next read starts the time for reading */
     unidentified_assign_slots(api);
-    if (quotas_are_due(&api->quotas) || watchers_wait || waiters_wait || offered ||
+    if (quotas_are_due(&api->quotas) || watchers_are_due(api) || waiters_wait || offered ||
         !TAILQ_EMPTY(&api->invocations.ready))
         uv_idle_start(&api->busy, on_busy);
     else

@@ -113,6 +113,7 @@ static void http_serve(struct connection *connection, struct http1_request *requ
         http_refuse(ret, 404, "this path is unknown; GET has these paths:");
         for (size_t i = 0; i < HTTP_ROUTES; i++) buffer_print(&ret->body, "  %s\n", http_routes[i].path);
         buffer_print(&ret->body, "the client port takes POST for /v1/propose, /v1/query and the machine's methods\n");
+        buffer_print(&ret->body, "for entities, it has /v1/entities/TYPE, /v1/events/TYPE and /v1/openapi.json\n");
     } else if (request->method == HTTP1_POST) {
         http_refuse(ret, 405, "use GET or HEAD");
     } else if (route->permission != 0 && (admission_permissions(connection) & route->permission) == 0) {

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* http_calls.c - HTTP/1.1 requests that are calls: the methods of the machine's service as JSON, /v1/propose and /v1/query.
- * Thread: loop. Owns: a connection's exchange, from the request to the end of its answer.
+ * http_entities.c adds the paths of entities. Thread: loop. Owns: a connection's exchange, from the request to the end of its answer.
  *
  *   request ─> struct call ─> JSON thread ─> the method ─> responses ─> JSON thread ─> connection.http ─> socket
  *
@@ -14,27 +14,9 @@
 
 #include "base/json.h"
 #include "base/text.h"
-#include "server/api/internal.h"
+#include "server/api/exchange.h"
 
 enum { EXCHANGE_ERROR_BYTES_MAX = 8192 };
-
-#define EXCHANGE_JSON "application/json"
-
-struct exchange {
-    struct connection *connection;
-    struct json_job job; /* `input` is NULL unless the job is submitted */
-    enum json_form form; /* of the responses */
-    struct grpc_outbox responses;
-    bool keep_alive, omits_body;
-    bool has_begun; /* the stream has had a step, so its head is due */
-    bool has_head;  /* the head is written */
-
-    /* The outcome, once the call has ended. */
-    enum grpc_status status;
-    int http_status;
-    char message[API_ERROR_TEXT_BYTES_MAX];
-    char headers[HTTP1_RESPONSE_HEAD_BYTES_MAX / 2]; /* gRPC's trailers */
-};
 
 static bool exchange_streams(const struct exchange *exchange)
 {
@@ -48,6 +30,7 @@ static void exchange_free(struct exchange *exchange)
     grpc_outbox_close(&exchange->responses);
     json_method_release(&exchange->job.method);
     pool_give(budget, exchange->job.input);
+    pool_give(budget, exchange->entities.request);
     pool_give(budget, exchange);
 }
 
@@ -64,9 +47,15 @@ void exchange_finish(struct connection *connection, enum grpc_status status, con
     for (const struct grpc_pair *pair = pairs; pair_count-- > 0; pair++) {
         char value[96];
         text_printable(value, sizeof value, pair->value.at, pair->value.bytes);
+        if (grpc_text_equals(pair->name, "lockstep-outcome")) {
+            /* HE2: this would be true only of the last copy. */
+            if (exchange->entities.retry.may_be_applied && strcmp(value, "not-appended") == 0) continue;
+            text_printable(exchange->outcome, sizeof exchange->outcome, pair->value.at, pair->value.bytes);
+        }
         text_append(exchange->headers, sizeof exchange->headers, "%.*s: %s\r\n", (int)pair->name.bytes, pair->name.at,
                     value);
     }
+    if (exchange->is_for_entities) entity_exchange_finish(exchange);
     if (status != GRPC_OK && !exchange_streams(exchange)) grpc_outbox_close(&exchange->responses);
     connection_touch(connection);
 }
@@ -81,14 +70,13 @@ static void exchange_fail(struct exchange *exchange, enum grpc_status status, co
     exchange_finish(connection, status, message, &call_not_appended, is_untouched);
 }
 
-/* Refuse a request with an HTTP status that gRPC's status does not imply. */
-static void exchange_refuse(struct exchange *exchange, int http_status, enum grpc_status status, const char *message)
+void exchange_refuse(struct exchange *exchange, int http_status, enum grpc_status status, const char *message)
 {
     exchange_fail(exchange, status, message, true);
     exchange->http_status = http_status;
 }
 
-static void exchange_fail_response(struct exchange *exchange, int error, const char *why)
+void exchange_fail_response(struct exchange *exchange, int error, const char *why)
 {
     char text[API_ERROR_TEXT_BYTES_MAX];
     if (error == LOCKSTEP_ETOOBIG)
@@ -101,8 +89,7 @@ static void exchange_fail_response(struct exchange *exchange, int error, const c
 
 /* --- output --- */
 
-/* Make these bytes the connection's output, after the head if that is still due. Returns false without memory. */
-static bool exchange_write(struct exchange *exchange, int status, const char *content_type, const void *bytes, size_t n)
+bool exchange_write(struct exchange *exchange, int status, const char *content_type, const void *bytes, size_t n)
 {
     struct connection *connection = exchange->connection;
     char headers[sizeof exchange->headers + sizeof HTTP_PRIVATE_HEADERS];
@@ -156,7 +143,8 @@ static void exchange_conclude(struct exchange *exchange)
     bool is_chunked = exchange->form == JSON_CHUNKS && (exchange->has_head || exchange->status == GRPC_OK);
     buffer_open(&error, EXCHANGE_ERROR_BYTES_MAX);
     buffer_open(&rest, EXCHANGE_ERROR_BYTES_MAX);
-    if (exchange->status != GRPC_OK) exchange_error_print(exchange, &error);
+    if (exchange->status != GRPC_OK)
+        (exchange->is_for_entities ? entity_exchange_error_print : exchange_error_print)(exchange, &error);
     const int n = (int)buffer_count(&error);
     if (n > 0 && is_chunked) buffer_print(&rest, "%x\r\n", (unsigned)n);
     if (n > 0) buffer_print(&rest, "%.*s%s", n, (const char *)buffer_bytes(&error), is_chunked ? "\r\n" : "");
@@ -277,6 +265,10 @@ static int exchange_status_of_code(const struct api *api, int32_t code)
 void exchange_reply(struct call *call, const struct reply *reply)
 {
     struct exchange *exchange = call->connection->exchange;
+    if (exchange->is_for_entities) {
+        entity_exchange_reply(exchange, reply);
+        return;
+    }
     snprintf(exchange->headers, sizeof exchange->headers,
              "lockstep-code: %" PRId32 "\r\nlockstep-index: %" PRIu64 "\r\n", reply->code, reply->index);
     if (exchange_write(exchange, exchange_status_of_code(call->connection->api, reply->code),
@@ -289,7 +281,8 @@ void exchange_reply(struct call *call, const struct reply *reply)
 void exchange_advance(struct connection *connection)
 {
     struct exchange *exchange = connection->exchange;
-    if (exchange->job.input != NULL) return;
+    if (exchange->is_for_entities) entity_exchange_advance(exchange);
+    if (exchange->job.input != NULL || connection->http.bytes != NULL) return;
     if (exchange->responses.bytes > 0) {
         exchange_submit_responses(exchange);
         struct call *call = connection->http_call;
@@ -322,8 +315,7 @@ void exchange_close(struct connection *connection)
 
 /* --- requests --- */
 
-/* Open the call. Returns NULL if the call was refused. */
-static struct call *exchange_call_open(struct exchange *exchange, const struct http1_request *http, const char *path)
+struct call *exchange_call_open(struct exchange *exchange, const struct http1_request *http, const char *path)
 {
     struct connection *connection = exchange->connection;
     struct grpc_request request = {.path = grpc_text(path), .idempotency_key = http->idempotency_key};
@@ -341,28 +333,32 @@ static struct call *exchange_call_open(struct exchange *exchange, const struct h
     return connection->http_call;
 }
 
+uint8_t *exchange_encode(struct call *call, enum rpc rpc, const struct query_request *query, size_t *ret_bytes)
+{
+    const struct propose_request command = {
+        .command = query->query, .command_bytes = query->query_bytes, .entity = query->entity};
+    *ret_bytes = rpc == RPC_PROPOSE ? propose_request_bytes(&command) : query_request_bytes(query);
+    uint8_t *message = pool_take(&call->connection->budget, *ret_bytes);
+    if (message == NULL)
+        call_fail_quota(call, QUOTA_MEMORY);
+    else
+        (void)(rpc == RPC_PROPOSE ? propose_request_put(message, &command) : query_request_put(message, query));
+    return message;
+}
+
 static void exchange_begin_plain(struct exchange *exchange, const struct http1_request *request, enum rpc rpc)
 {
-    struct pool_budget *budget = &exchange->connection->budget;
-    uint64_t entity = 0;
-    if (!http1_query_number(request, "entity", &entity)) {
+    struct query_request query = {.query = request->body, .query_bytes = request->body_bytes};
+    size_t bytes;
+    if (!http1_query_number(request, "entity", &query.entity)) {
         exchange_fail(exchange, GRPC_INVALID_ARGUMENT, "entity must be a decimal number", true);
         return;
     }
     struct call *call = exchange_call_open(exchange, request, rpc_path(rpc));
-    if (call == NULL) return;
-    const struct propose_request command = {
-        .command = request->body, .command_bytes = request->body_bytes, .entity = entity};
-    const struct query_request query = {.query = request->body, .query_bytes = request->body_bytes, .entity = entity};
-    size_t n = rpc == RPC_PROPOSE ? propose_request_bytes(&command) : query_request_bytes(&query);
-    uint8_t *message = pool_take(budget, n);
-    if (message == NULL) {
-        call_fail_quota(call, QUOTA_MEMORY);
-        return;
-    }
-    (void)(rpc == RPC_PROPOSE ? propose_request_put(message, &command) : query_request_put(message, &query));
-    call_take_request(call, message, n);
-    pool_give(budget, message);
+    uint8_t *message = call != NULL ? exchange_encode(call, rpc, &query, &bytes) : NULL;
+    if (message == NULL) return;
+    call_take_request(call, message, bytes);
+    pool_give(&exchange->connection->budget, message);
 }
 
 static void exchange_thread_closed(void *api)
@@ -404,6 +400,8 @@ static void exchange_begin(struct exchange *exchange, const struct http1_request
     } else if (target->kind == EXCHANGE_TOO_EARLY) {
         exchange_fail(exchange, GRPC_UNAVAILABLE,
                       "this node's machine is not ready, so its paths are not known yet; try again", true);
+    } else if (target->kind == EXCHANGE_ENTITIES) {
+        entity_exchange_begin(exchange, request);
     } else if (target->kind == EXCHANGE_UNKNOWN) {
         exchange_refuse(exchange, 404, GRPC_UNIMPLEMENTED, "no method has this path; write /PACKAGE.SERVICE/METHOD");
     } else if (request->method != HTTP1_POST && !(request->method == HTTP1_GET ? takes_get : takes_head)) {
@@ -424,10 +422,14 @@ struct exchange_target exchange_target_of(const struct api *api, const struct ht
     const struct service_method *method =
         service_table_find(node_service(api->node), (struct lockstep_bytes){path.at, path.bytes}, true);
     if (method != NULL) return (struct exchange_target){EXCHANGE_METHOD, method};
+    bool is_for_entities = resource_has_path(request);
+    if (is_for_entities && node_machine_kind_of(api->node) == NODE_MACHINE_ENTITIES)
+        return (struct exchange_target){EXCHANGE_ENTITIES, NULL};
     /* SV5: a node that lags may run an older version. A mistyped GET still gets the list of paths. */
     bool is_early = request->method == HTTP1_POST ? invocation_find(api, path, &method)
                                                   : node_machine_kind_of(api->node) == NODE_MACHINE_NOT_STARTED;
-    return (struct exchange_target){is_early ? EXCHANGE_TOO_EARLY : EXCHANGE_UNKNOWN, NULL};
+    if (is_early) return (struct exchange_target){EXCHANGE_TOO_EARLY, NULL};
+    return (struct exchange_target){is_for_entities ? EXCHANGE_ENTITIES : EXCHANGE_UNKNOWN, NULL};
 }
 
 bool exchange_open(struct connection *connection, const struct http1_request *request,
@@ -440,6 +442,7 @@ bool exchange_open(struct connection *connection, const struct http1_request *re
                                           .json_bytes_max = connection->api->options.http_body_bytes_max,
                                           .done = exchange_job_done},
                                   .form = JSON_RESPONSE,
+                                  .is_for_entities = target->kind != EXCHANGE_METHOD && resource_has_path(request),
                                   .keep_alive = request->keep_alive,
                                   .omits_body = request->method == HTTP1_HEAD};
     connection->exchange = exchange;

@@ -11,6 +11,7 @@
 #include "base/buffer.h"
 #include "proto/grpc_server.h"
 #include "proto/http1.h"
+#include "proto/lockstep.pb-c.h"
 #include "proto/messages.h"
 #include "proto/rpc.h"
 #include "proto/unpack.h"
@@ -241,7 +242,7 @@ struct watchers {
     bool is_current;  /* the node's view in the previous iteration */
 };
 
-/* The calls of the machine's service. */
+/* The calls of the machine's service. Exchanges for entities wait in the same queues (SV4). */
 struct invocations {
     struct call_queue ready, delayed; /* go on in this iteration; after the next tick */
     struct buffer query, status;      /* scratch memory for a step */
@@ -284,7 +285,8 @@ struct api {
     struct watchers watchers;
     struct invocations invocations;
     struct waiters waiters;
-    struct json_thread *json; /* NULL before the first call with JSON */
+    struct buffer exchange_text; /* scratch memory of http_entities.c */
+    struct json_thread *json;    /* NULL before the first call with JSON */
     struct call_list watches;
     uint8_t health[3];          /* the last status sent to watchers, by service */
     uint64_t health_table_hash; /* of the machine's service at that time */
@@ -339,7 +341,14 @@ size_t http_send(struct connection *connection, uint8_t *to, size_t capacity);
 /* http_calls.c */
 /* The meaning of a path that has no route in http.c. */
 struct exchange_target {
-    enum { EXCHANGE_METHOD, EXCHANGE_PROPOSE, EXCHANGE_QUERY, EXCHANGE_UNKNOWN, EXCHANGE_TOO_EARLY } kind;
+    enum {
+        EXCHANGE_METHOD,
+        EXCHANGE_PROPOSE,
+        EXCHANGE_QUERY,
+        EXCHANGE_ENTITIES,
+        EXCHANGE_UNKNOWN,
+        EXCHANGE_TOO_EARLY
+    } kind;
     const struct service_method *method;
 };
 struct exchange_target exchange_target_of(const struct api *api, const struct http1_request *request);
@@ -359,6 +368,26 @@ void exchange_finish(struct connection *connection, enum grpc_status status, con
                      const struct grpc_pair *pairs, size_t pair_count);
 /* End a call of Propose or Query with the machine's reply as the body. */
 void exchange_reply(struct call *call, const struct reply *reply);
+
+/* http_entities.c */
+/* SV4: the call of an exchange has failed. Returns true if it stays open, and entity_exchange_ask() will follow. */
+bool entity_exchange_delay(struct call *call, const struct reply *reply);
+/* Give the node the exchange's command or query. May end the call. Returns about how many bytes were copied. */
+size_t entity_exchange_ask(struct call *call);
+/* Send a watcher's response as server-sent events. Errors as grpc_call_claim(). */
+int entity_exchange_send_events(struct call *call, const Lockstep__V1__WatchResponse *response);
+
+/* retry.c */
+/* The attempts at one command or query. Zero before the first attempt. */
+struct retry {
+    uint64_t until_ns;   /* when to give up; 0: no attempt has failed */
+    uint64_t began_ns;   /* when the node got the first copy that may be applied */
+    bool may_be_applied; /* the outcome of an earlier copy is unknown */
+};
+/* Call this before each attempt. false = the outcome is unknown, and the cluster may have forgotten the call's key. */
+bool retry_may_propose(struct retry *retry, const struct call *call);
+/* An attempt has failed. Returns whether a later attempt can help, and can do no harm. */
+bool retry_may_wait(struct retry *retry, const struct call *call, const struct reply *reply);
 
 /* service.c */
 extern const struct grpc_pair call_not_appended;
@@ -513,8 +542,11 @@ bool watcher_open(struct call *call, struct history_cursor cursor);
 /* SV7: the same for an invocation or a waiter, which is woken by the first event, by any doubt about the events, or by the
  * first timed visit after pause_ms. */
 bool watcher_sleep(struct call *call, struct history_cursor cursor, unsigned pause_ms);
-void watcher_end(struct call *call);  /* does nothing if the call has no watcher */
-bool watchers_serve(struct api *api); /* Make the visits of one iteration. Returns whether work is left. */
+void watcher_end(struct call *call); /* does nothing if the call has no watcher */
+/* Begin a call of Watch with these events. May end the call. cluster_id  of the cursor's position; 0 = not checked */
+void watcher_begin(struct call *call, struct history_cursor cursor, uint64_t cluster_id);
+void watchers_serve(struct api *api);   /* make the visits of one iteration */
+bool watchers_are_due(struct api *api); /* whether work is left for the next iteration */
 
 /* service_health.c */
 void health_tell(struct api *api);

@@ -396,6 +396,7 @@ void call_fail(struct call *call, int error, const char *what)
 
 void call_fail_reply(struct call *call, const struct reply *reply, const char *what)
 {
+    if (call->grpc == NULL && entity_exchange_delay(call, reply)) return;
     int error = reply->error;
     struct api *api = call->connection->api;
     char text[API_ERROR_TEXT_BYTES_MAX], retry[16], position[24];

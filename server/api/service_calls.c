@@ -19,7 +19,6 @@
 #include "statemachine/step.h"
 
 enum {
-    INVOCATION_WAIT_MS = 3000,
     INVOCATION_STALENESS_MS = 2000,
     INVOCATION_AHEAD_MAX = 255,
     /* Work is counted in bytes of requests. */
@@ -40,12 +39,11 @@ struct invocation {
     struct call *call;
     enum lockstep_method_kind kind; /* 0: the machine has not started, so the method is not known yet */
     bool streams_requests, streams_responses, needs_operate, is_pipelined;
-    uint64_t delayed_until_ns; /* SV4: when to give up; 0: the last attempt was not refused */
+    struct retry retry; /* of the present command or step */
     STAILQ_HEAD(, invocation_message) messages;
     size_t message_count;   /* of all that have come */
     bool has_asked_message; /* the command or step in the node has the first of `messages` */
-    bool may_be_applied;    /* SV11: the outcome of an earlier copy of the command is unknown */
-    uint64_t began_ns;      /* when the node got the first copy of the command, or the first step */
+    uint64_t began_ns;      /* when the node got the first step */
 
     /* SV10: call.work is the first message's command. The next messages may be in the node as well, and are then "ahead". */
     unsigned ahead_count;
@@ -98,7 +96,7 @@ static void invocation_fail(struct invocation *invocation, const struct reply *r
 {
     struct call *call = invocation->call;
     struct reply told = *reply;
-    if (told.error == LOCKSTEP_EUNKNOWN || (invocation->may_be_applied && error_is_not_appended(told.error))) {
+    if (told.error == LOCKSTEP_EUNKNOWN || (invocation->retry.may_be_applied && error_is_not_appended(told.error))) {
         call_finish(call, GRPC_UNAVAILABLE,
                     "the leader was lost, and the call may have been applied; repeat it only if it has an "
                     "idempotency-key, or does no harm twice");
@@ -122,7 +120,7 @@ static void invocation_fail_pipeline(struct call *call)
 static void invocation_fail_memory(struct invocation *invocation)
 {
     struct call *call = invocation->call;
-    if (invocation->kind == LOCKSTEP_METHOD_COMMAND && (call->work != WORK_NONE || invocation->may_be_applied))
+    if (invocation->kind == LOCKSTEP_METHOD_COMMAND && (call->work != WORK_NONE || invocation->retry.may_be_applied))
         call_finish(call, GRPC_UNAVAILABLE,
                     "this client has used up its memory in the node; send less at a time. Any unanswered message may "
                     "have been applied");
@@ -130,29 +128,11 @@ static void invocation_fail_memory(struct invocation *invocation)
         call_fail_quota(call, QUOTA_MEMORY);
 }
 
-/* SV11: whether the cluster surely remembers the command's key, if an earlier copy was applied. */
-static bool invocation_may_repeat(const struct invocation *invocation)
-{
-    const struct api *api = invocation_api(invocation);
-    return invocation->call->key.seq != 0 && invocation->kind == LOCKSTEP_METHOD_COMMAND &&
-           api_now_ns(api) - invocation->began_ns < node_sessions(api->node)->expiry_ns / 2;
-}
-
 /* SV4: try again later if that can help, and can do no harm. */
 static void invocation_delay(struct invocation *invocation, const struct reply *reply)
 {
-    struct api *api = invocation_api(invocation);
-    uint64_t now_ns = api_now_ns(api);
-    invocation->may_be_applied |= reply->error == LOCKSTEP_EUNKNOWN;
-    /* A full table of keys is noticed only after the log, so further copies would add to the load. */
-    bool may_pass = reply->error == LOCKSTEP_ENOTLEADER || reply->error == LOCKSTEP_EUNAVAILABLE ||
-                    (reply->error == LOCKSTEP_EFULL && reply->code != SESSIONS_CODE_KEY) ||
-                    (reply->error == LOCKSTEP_EUNKNOWN && invocation_may_repeat(invocation));
-    if (invocation->delayed_until_ns == 0)
-        invocation->delayed_until_ns =
-            now_ns + MIN((uint64_t)INVOCATION_WAIT_MS * API_MS, call_left_ns(invocation->call, 2 * API_TICK_MS));
-    if (may_pass && !api->stopping && now_ns < invocation->delayed_until_ns)
-        call_enqueue(invocation->call, &api->invocations.delayed);
+    if (retry_may_wait(&invocation->retry, invocation->call, reply))
+        call_enqueue(invocation->call, &invocation_api(invocation)->invocations.delayed);
     else
         invocation_fail(invocation, reply);
 }
@@ -162,9 +142,7 @@ static void invocation_delay(struct invocation *invocation, const struct reply *
 static int invocation_propose(struct invocation *invocation, const struct invocation_message *message)
 {
     struct call *call = invocation->call;
-    if (invocation->may_be_applied && !invocation_may_repeat(invocation)) return LOCKSTEP_EUNKNOWN;
-    if (!invocation->may_be_applied && call->key.seq != 0)
-        invocation->began_ns = api_now_ns(invocation_api(invocation));
+    if (!retry_may_propose(&invocation->retry, call)) return LOCKSTEP_EUNKNOWN;
     const struct node_command command = {.session = call->key.session,
                                          .seq = call->key.seq,
                                          .entity = ENTITY_CALL,
@@ -314,7 +292,8 @@ void invocations_serve(struct api *api)
     for (size_t bytes = 0;
          bytes < INVOCATIONS_ITERATION_BYTES && (call = TAILQ_FIRST(&api->invocations.ready)) != NULL;) {
         call_enqueue(call, NULL);
-        bytes += INVOCATION_BYTES_MIN + invocation_advance(call->invocation);
+        bytes += INVOCATION_BYTES_MIN +
+                 (call->invocation != NULL ? invocation_advance(call->invocation) : entity_exchange_ask(call));
     }
 }
 
@@ -352,7 +331,7 @@ static void invocation_go_on(struct invocation *invocation)
         first->work = WORK_NONE;
         invocation->ahead_count--;
     }
-    invocation->delayed_until_ns = 0;
+    invocation->retry.until_ns = 0;
     invocation_make_ready(invocation);
 }
 

@@ -126,6 +126,14 @@ static void watcher_schedule(struct api *api, struct watcher *watcher)
     TAILQ_INSERT_TAIL(&api->watchers.queues[commands], watcher, link);
 }
 
+static int watch_send_message(struct call *call, const Lockstep__V1__WatchResponse *response)
+{
+    uint8_t *to;
+    int rc = grpc_call_claim(call->grpc, protobuf_c_message_get_packed_size(&response->base), &to);
+    if (rc == 0) grpc_call_commit(call->grpc, protobuf_c_message_pack(&response->base, to));
+    return rc;
+}
+
 /* Queue a response. Errors as grpc_call_claim(). */
 static int watcher_send(struct api *api, struct watcher *watcher, struct watch_batch *batch)
 {
@@ -138,10 +146,9 @@ static int watcher_send(struct api *api, struct watcher *watcher, struct watch_b
     response.next = &next;
     response.events = batch->list;
     response.n_events = batch->count;
-    uint8_t *to;
-    int rc = grpc_call_claim(watcher->call->grpc, protobuf_c_message_get_packed_size(&response.base), &to);
+    int rc = watcher->call->grpc != NULL ? watch_send_message(watcher->call, &response)
+                                         : entity_exchange_send_events(watcher->call, &response);
     if (rc != 0) return rc;
-    grpc_call_commit(watcher->call->grpc, protobuf_c_message_pack(&response.base, to));
     connection_touch(watcher->call->connection);
     watcher->told_ns = api_now_ns(api);
     watcher_schedule(api, watcher);
@@ -249,10 +256,10 @@ static void watcher_serve(struct api *api, struct watcher *watcher, const struct
 }
 
 /* Searches, events and bookmarks have a budget each, so that none of them starves. */
-bool watchers_serve(struct api *api)
+void watchers_serve(struct api *api)
 {
     struct watchers *all = &api->watchers;
-    if (all->count == 0) return false;
+    if (all->count == 0) return;
     const struct node_watch_view view = node_watch_view(api->node);
     if (view.is_current && !all->is_current) all->epoch++;
     all->is_current = view.is_current;
@@ -263,7 +270,12 @@ bool watchers_serve(struct api *api)
     struct watcher *due;
     for (int64_t budget = WATCH_ITERATION_BYTES / 2; budget > 0 && (due = watchers_first_due(all)) != NULL;)
         watcher_serve(api, due, &view, true, &budget);
-    return topics_are_busy(view.topics) || watchers_first_due(all) != NULL;
+}
+
+bool watchers_are_due(struct api *api)
+{
+    return api->watchers.count > 0 &&
+           (topics_are_busy(node_watch_view(api->node).topics) || watchers_first_due(&api->watchers) != NULL);
 }
 
 /* --- the call --- */
@@ -305,19 +317,13 @@ bool watcher_sleep(struct call *call, struct history_cursor cursor, unsigned pau
     return true;
 }
 
-static void watcher_begin(struct call *call, const Lockstep__V1__WatchRequest *request,
-                          const Lockstep__V1__Bookmark *start)
+void watcher_begin(struct call *call, struct history_cursor cursor, uint64_t cluster_id)
 {
-    const struct history_cursor cursor = {.commands = request->commands,
-                                          .exact = request->exact,
-                                          .prefix = {request->prefix.data, request->prefix.len},
-                                          .position = start->position,
-                                          .number = start->number};
     int rc = admission_check_watch(call, &cursor);
     if (rc != 0)
         call_fail(call, rc, "the watch");
     else if (watcher_open(call, cursor))
-        call->watcher->cluster_id = start->cluster_id;
+        call->watcher->cluster_id = cluster_id;
     else
         call_fail_full(call, "this node has no space for another watcher; ask another node");
 }
@@ -328,6 +334,11 @@ static void watcher_message(struct call *call, const uint8_t *bytes, size_t n)
     const Lockstep__V1__WatchRequest *request = call_request(call, &lockstep__v1__watch_request__descriptor, bytes, n);
     if (request == NULL) return;
     const Lockstep__V1__Bookmark *start = request->start != NULL ? request->start : &now;
+    const struct history_cursor cursor = {.commands = request->commands,
+                                          .exact = request->exact,
+                                          .prefix = {request->prefix.data, request->prefix.len},
+                                          .position = start->position,
+                                          .number = start->number};
     if (call->watcher != NULL)
         call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message");
     else if (request->prefix.len > LOCKSTEP_EVENT_NAME_BYTES_MAX)
@@ -337,7 +348,7 @@ static void watcher_message(struct call *call, const uint8_t *bytes, size_t n)
     else if (start->position == 0 && start->number != 0)
         call_finish(call, GRPC_INVALID_ARGUMENT, "a number needs a position");
     else
-        watcher_begin(call, request, start);
+        watcher_begin(call, cursor, start->cluster_id);
 }
 
 static void watcher_writable(struct call *call)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_http_calls.c - sends the input to an API server with a service. The fake node answers with the input's end, so that
+/* fuzz_http_calls.c - sends the input to an API server with a service and entities. The fake node answers with the input's end, so that
  * the responses are hostile, too. Every call must end, and the server checks that a closed connection holds no memory. */
 #include <sched.h>
 #include <string.h>
@@ -8,6 +8,8 @@
 #include <unistd.h>
 
 #include "server/api/internal.h"
+#include "server/api/resource.h"
+#include "statemachine/entities/entities.h"
 #include "statemachine/step.h"
 #include "tests/unit/server/api/rig.h"
 
@@ -35,7 +37,9 @@ static void server_open(void)
     rig_init(&rig);
     lk_assert(service_table_make(lockstep_machine.service, &table, why, sizeof why) == 0);
     rig.node.service = table;
-    rig.node.status.runner.started = true;
+    rig.node.status.runner.started = rig.node.status.runner.has_entities = true;
+    rig.node.status.identity.bootstrap.cluster_id = 1;
+    rig.node.view = (struct node_watch_view){.topics = topics_open(1 << 16), .is_current = true};
     rig_open(&rig);
 }
 
@@ -62,7 +66,28 @@ static void node_answer(const uint8_t *bytes, size_t count)
 static bool server_is_busy(void)
 {
     const struct connection *connection = LIST_FIRST(&rig.api->connections);
-    return connection != NULL && connection->exchange != NULL;
+    if (connection == NULL || connection->exchange == NULL) return false;
+    return connection->http_call == NULL || connection->http_call->method != &method_watch; /* events have no end */
+}
+
+/* HE1: the machine's own reader finds the type that the path names. The fake node has neither refusals nor events. */
+static void resource_check(const uint8_t *bytes, size_t count, struct word reply)
+{
+    struct http1_request request;
+    struct resource resource;
+    struct buffer text;
+    char why[WHY_BYTES];
+    if (http1_parse(bytes, count, &request, &(size_t){0}) != 200 || !resource_has_path(&request)) return;
+    buffer_open(&text, 1 << 20);
+    if (resource_read(&request, &resource, &text, why) == 0 && resource.type[0] != 0) {
+        const struct entities_scope scope =
+            (resource.kind == RESOURCE_MESSAGE ? entities_command_scope : entities_query_scope)(buffer_bytes(&text),
+                                                                                                buffer_count(&text));
+        lk_assert(scope.reach == REACH_TYPE && strcmp(scope.name, resource.type) == 0);
+        (void)resource_read_refusal(&resource, LOCKSTEP_MALFORMED, reply, &(const char *){NULL}, why);
+        resource_write_event(reply, reply, resource.start, &text);
+    }
+    buffer_close(&text);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
@@ -72,6 +97,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     if (rig.api == NULL) server_open();
     /* The last byte says how many bytes before it are the machine's answer. */
     size_t reply_bytes = MIN(bytes[count - 1], count - 1), request_bytes = count - 1 - reply_bytes;
+    resource_check(bytes, request_bytes, (struct word){(const char *)bytes + request_bytes, reply_bytes});
     int fd = rig_connect(&rig);
     (void)send(fd, bytes, request_bytes, MSG_NOSIGNAL);
     for (int quiet = 0; quiet < 4; quiet++) {

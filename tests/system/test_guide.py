@@ -119,6 +119,12 @@ class Guide(GuideCase):
         for quoted in code_blocks("docs/entities.md", "c"):
             self.assertIn(quoted, sources)
 
+    def test_the_guide_shows_what_curl_gets_from_entities(self):
+        self.environment["no_proxy"] = "*"
+        self.varying = re.compile(VARYING.pattern + r"|\d{4}-[\d-]+T[\d:.]+Z|id: \S+")
+        self.follow(self.with_own_ports(steps("docs/http.md", "Entities")))
+        self.stop_local()
+
     def test_the_guide_shows_what_happens_at_a_limit(self):
         self.follow(steps("docs/limits.md"))
         self.stop_local()

@@ -41,6 +41,10 @@ def etcd_client():
     return installed("tests/system/etcd_client")
 
 
+def openapi():
+    return installed("tests/system/openapi")
+
+
 def copy_if_changed(source, target):
     """Copying truncates the target first, and another test may be running that file."""
     if not (os.path.exists(target) and filecmp.cmp(source, target, shallow=False)):
@@ -75,3 +79,4 @@ if __name__ == "__main__":  # before the tests, so that none of them waits for t
     package()
     browser()
     etcd_client()
+    openapi()

@@ -36,7 +36,7 @@ test('server_process', executable('test_server_process', 'test_server.c', depend
   depends: machine_kv, suite: 'unit', env: process_env, timeout: 120)
 api_rig = static_library('api_rig', 'api/rig.c', 'api/fake_node.c', '../../../server/node/common/problems.c',
   dependencies: [dep_api, dep_unit])
-foreach name : ['access', 'calls', 'http', 'machine', 'quotas', 'replies', 'requests', 'stream', 'watch']
+foreach name : ['access', 'calls', 'entities', 'http', 'machine', 'quotas', 'replies', 'requests', 'stream', 'watch']
   test('server_api_' + name, executable('test_server_api_' + name, 'api/test_' + name + '.c', link_with: api_rig,
     dependencies: [dep_api, dep_certificates, dep_clock, dep_service_machine, dep_unit]), suite: 'unit', env: test_env, timeout: 120)
 endforeach

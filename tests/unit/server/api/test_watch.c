@@ -96,7 +96,7 @@ START_TEST(client_that_does_not_read_holds_little_memory_and_is_told_of_its_gap)
     }
     for (struct connection *c = LIST_FIRST(&rig.api->connections); c != NULL; c = LIST_NEXT(c, link))
         ck_assert_uint_le(grpc_conn_queued_bytes(c->grpc), API_CALL_SEND_BYTES_MAX);
-    RIG_IDLE_UNTIL(&rig, !watchers_serve(rig.api)); /* the loop may sleep */
+    RIG_IDLE_UNTIL(&rig, !watchers_are_due(rig.api)); /* the loop may sleep */
     slow->deaf = false;
     RIG_IDLE_UNTIL(&rig, slow_call->ends == 1);
     ck_assert_int_eq(slow_call->status, GRPC_OUT_OF_RANGE);

@@ -1,0 +1,255 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* http_entities.c - exchanges for /v1/entities, /v1/events and /v1/openapi.json. resource.c translates their texts.
+ * Thread: loop. Owns: the part `entities` of an exchange.
+ *
+ *   request ─> Propose or Query ─┬─> JSON
+ *                 ^     │        └─> for events: the entity's state, then a second call, Watch ─> events
+ *                 └─────┘ next tick (SV4)
+ *
+ *   - These are ordinary calls, so permissions, quotas, idempotency keys and deferred replies need no code here.
+ *   - A watcher sends only while the connection has no output. So a client that does not read holds a single batch.
+ * Rules, worded in README.md: HE2 outcome-is-told; HE3 state-then-changes. */
+#include <stdio.h>
+#include <sys/param.h>
+
+#include "base/json.h"
+#include "base/text.h"
+#include "server/api/exchange.h"
+
+#define EVENT_STREAM "text/event-stream"
+#define NO_MEMORY    "this client has used up its memory"
+#define UNKNOWN_FORM "the machine's reply has an unknown form"
+
+/* Of a fixed width, so that the size can be filled in later. */
+#define CHUNK_HEAD "%08x\r\n"
+enum { CHUNK_HEAD_BYTES = 10 };
+
+static struct word word_of_bytes(const uint8_t *bytes, size_t count)
+{
+    return count > 0 ? (struct word){(const char *)bytes, count} : word_of("");
+}
+
+/* Scratch memory for a text, valid until the handler returns. */
+static struct buffer *entity_exchange_text(const struct exchange *exchange)
+{
+    buffer_clear(&exchange->connection->api->exchange_text);
+    return &exchange->connection->api->exchange_text;
+}
+
+/* --- asking the node --- */
+
+size_t entity_exchange_ask(struct call *call)
+{
+    struct entity_exchange *entities = &call->connection->exchange->entities;
+    if (retry_may_propose(&entities->retry, call))
+        call_take_request(call, entities->request, entities->request_bytes);
+    else
+        call_fail(call, LOCKSTEP_EUNKNOWN, "the command");
+    return entities->request_bytes;
+}
+
+bool entity_exchange_delay(struct call *call, const struct reply *reply)
+{
+    struct entity_exchange *entities = &call->connection->exchange->entities;
+    /* SV17: the command of a waiter is applied. */
+    if (entities->request == NULL || call->waiter != NULL || call->method == &method_watch) return false;
+    if (!retry_may_wait(&entities->retry, call, reply)) return false;
+    call_enqueue(call, &call->connection->api->invocations.delayed);
+    return true;
+}
+
+void entity_exchange_begin(struct exchange *exchange, const struct http1_request *request)
+{
+    struct entity_exchange *entities = &exchange->entities;
+    struct node *node = exchange->connection->api->node;
+    struct buffer *text = entity_exchange_text(exchange);
+    char why[WHY_BYTES] = "this machine has no entities; use its service, or /v1/propose and /v1/query";
+    int status = node_machine_kind_of(node) == NODE_MACHINE_ENTITIES
+                     ? resource_read(request, &entities->resource, text, why)
+                     : 404;
+    if (status != 0) {
+        exchange_refuse(exchange, status, GRPC_INVALID_ARGUMENT, why);
+        if (status == 405)
+            text_append(exchange->headers, sizeof exchange->headers, "Allow: %s\r\n", entities->resource.methods);
+        return;
+    }
+    if (entities->resource.kind == RESOURCE_EVENTS) {
+        exchange->form = request->takes_chunks ? JSON_CHUNKS : JSON_LINES;
+        entities->oldest_position = history_oldest(topics_history(node_watch_view(node).topics));
+    }
+    enum rpc rpc = entities->resource.kind == RESOURCE_MESSAGE ? RPC_PROPOSE : RPC_QUERY;
+    struct call *call = exchange_call_open(exchange, request, rpc_path(rpc));
+    if (call == NULL) return;
+    call->may_wait = true; /* no path gives a pending reply later */
+    const struct query_request query = {
+        .query = buffer_bytes(text), .query_bytes = buffer_count(text), .consistency = NODE_FOLLOWER /* as in SV3 */};
+    if (text->incomplete)
+        call_fail(call, LOCKSTEP_EFULL, "the request");
+    else if ((entities->request = exchange_encode(call, rpc, &query, &entities->request_bytes)) != NULL)
+        (void)entity_exchange_ask(call);
+}
+
+/* --- events --- */
+
+static struct buffer *entity_exchange_begin_chunk(const struct exchange *exchange)
+{
+    struct buffer *text = entity_exchange_text(exchange);
+    if (exchange->form == JSON_CHUNKS) buffer_print(text, CHUNK_HEAD, 0u);
+    return text;
+}
+
+/* Fill in the chunk's size, and send the chunk. Returns false without memory. */
+static bool entity_exchange_send_chunk(struct exchange *exchange, struct buffer *text)
+{
+    char head[CHUNK_HEAD_BYTES + 1];
+    if (exchange->form == JSON_CHUNKS && !text->incomplete) {
+        snprintf(head, sizeof head, CHUNK_HEAD, (unsigned)(buffer_count(text) - CHUNK_HEAD_BYTES));
+        memcpy(text->memory, head, CHUNK_HEAD_BYTES);
+        buffer_print(text, "\r\n");
+    }
+    return !text->incomplete && exchange_write(exchange, 200, EVENT_STREAM, buffer_bytes(text), buffer_count(text));
+}
+
+/* HE3: the watcher begins right after the state that the query has seen. The entities have had no command between that
+ * position and the oldest in the history, if the history began later. */
+static void entity_exchange_take_state(struct exchange *exchange, struct word reply)
+{
+    struct entity_exchange *entities = &exchange->entities;
+    const struct resource *resource = &entities->resource;
+    struct resource_bookmark next = {.cluster_id = node_cluster_id(exchange->connection->api->node)};
+    if (!resource_read_position(reply, &next.position)) {
+        exchange_fail_response(exchange, LOCKSTEP_EPROTO, UNKNOWN_FORM);
+        return;
+    }
+    next.position = MAX(next.position, entities->oldest_position);
+    entities->next = resource->start.position != 0 ? resource->start : next;
+    if (resource->start.position == 0 && resource->has_key) {
+        struct buffer *text = entity_exchange_begin_chunk(exchange);
+        resource_write_state(resource, reply, next, text);
+        if (!entity_exchange_send_chunk(exchange, text)) {
+            exchange_fail_response(exchange, LOCKSTEP_ENOMEM, NO_MEMORY);
+            return;
+        }
+    }
+    entities->is_watch_due = true;
+    call_finish(exchange->connection->http_call, GRPC_OK, "");
+}
+
+static void entity_exchange_watch(struct exchange *exchange)
+{
+    const struct entity_exchange *entities = &exchange->entities;
+    const struct address *address = &entities->resource.address;
+    const struct history_cursor cursor = {.exact = entities->resource.has_key,
+                                          .prefix = {(const uint8_t *)address->text, address->bytes},
+                                          .position = entities->next.position,
+                                          .number = entities->next.number};
+    struct call *call = exchange_call_open(exchange, &(struct http1_request){0}, rpc_path(RPC_WATCH));
+    if (call != NULL) watcher_begin(call, cursor, entities->next.cluster_id);
+}
+
+int entity_exchange_send_events(struct call *call, const Lockstep__V1__WatchResponse *response)
+{
+    struct exchange *exchange = call->connection->exchange;
+    struct entity_exchange *entities = &exchange->entities;
+    const struct resource_bookmark next = {response->next->cluster_id, response->next->position,
+                                           response->next->number};
+    entities->is_blocked = call->connection->http.bytes != NULL;
+    if (entities->is_blocked) return LOCKSTEP_EFULL;
+    struct buffer *text = entity_exchange_begin_chunk(exchange);
+    for (size_t i = 0; i < response->n_events; i++) {
+        const Lockstep__V1__Event *event = response->events[i];
+        entities->next = (struct resource_bookmark){next.cluster_id, event->position, event->number + 1};
+        resource_write_event(word_of_bytes(event->name.data, event->name.len),
+                             word_of_bytes(event->data.data, event->data.len), entities->next, text);
+    }
+    if (response->n_events == 0) {
+        bool is_known = exchange->has_head && next.position == entities->next.position;
+        resource_write_progress(is_known ? NULL : &next, text);
+        entities->next = next;
+    }
+    return entity_exchange_send_chunk(exchange, text) ? 0 : LOCKSTEP_ENOMEM;
+}
+
+void entity_exchange_advance(struct exchange *exchange)
+{
+    struct entity_exchange *entities = &exchange->entities;
+    struct call *call = exchange->connection->http_call;
+    if (entities->is_watch_due) entity_exchange_watch(exchange);
+    if (entities->is_blocked && call != NULL) call->method->writable(call);
+    entities->is_watch_due = entities->is_blocked = false;
+    /* After any other status an EventSource would never try again, and would forget its bookmark. */
+    bool is_passing = exchange->http_status == 503 || exchange->http_status == 429;
+    if (is_passing && entities->resource.start.position != 0 && !exchange->has_head)
+        (void)exchange_write(exchange, 200, EVENT_STREAM, NULL, 0);
+}
+
+/* --- the end of the call --- */
+
+static void entity_exchange_refuse(struct exchange *exchange, int32_t code, struct word reply)
+{
+    const char *outcome;
+    char why[WHY_BYTES];
+    int status = resource_read_refusal(&exchange->entities.resource, code, reply, &outcome, why);
+    const struct grpc_pair pair = {grpc_text("lockstep-outcome"), grpc_text(outcome != NULL ? outcome : "")};
+    call_finish_with(exchange->connection->http_call, GRPC_ABORTED, why, &pair, outcome != NULL);
+    exchange->http_status = status;
+    exchange->entities.code = code;
+}
+
+void entity_exchange_reply(struct exchange *exchange, const struct reply *reply)
+{
+    const struct resource *resource = &exchange->entities.resource;
+    const struct word body = word_of_bytes(reply->body, reply->body_bytes);
+    struct buffer *text = entity_exchange_text(exchange);
+    if (reply->code != 0)
+        entity_exchange_refuse(exchange, reply->code, body);
+    else if (resource->kind == RESOURCE_EVENTS)
+        entity_exchange_take_state(exchange, body);
+    else if (!resource_write_reply(resource, body, text) && !text->incomplete)
+        exchange_fail_response(exchange, LOCKSTEP_EPROTO, UNKNOWN_FORM);
+    else if (text->incomplete || !exchange_write(exchange, 200, EXCHANGE_JSON, buffer_bytes(text), buffer_count(text)))
+        exchange_fail_response(exchange, LOCKSTEP_ENOMEM, NO_MEMORY);
+    else
+        call_finish(exchange->connection->http_call, GRPC_OK, "");
+}
+
+static bool entity_exchange_is_uncertain(const struct exchange *exchange)
+{
+    return exchange->entities.resource.kind == RESOURCE_MESSAGE &&
+           (exchange->outcome[0] == 0 || strcmp(exchange->outcome, "pending") == 0);
+}
+
+/* HE2: choose the status for an error of the node. */
+void entity_exchange_finish(struct exchange *exchange)
+{
+    if (exchange->status == GRPC_OK) return;
+    if (entity_exchange_is_uncertain(exchange))
+        exchange->http_status = 504;
+    else if (exchange->status == GRPC_FAILED_PRECONDITION || exchange->status == GRPC_DEADLINE_EXCEEDED)
+        exchange->http_status = 503;
+    else if (exchange->status == GRPC_OUT_OF_RANGE || exchange->status == GRPC_NOT_FOUND) /* a gap in the events */
+        exchange->http_status = 410;
+    else if (exchange->status == GRPC_ABORTED) /* the command was skipped */
+        exchange->http_status = 500;
+}
+
+void entity_exchange_error_print(const struct exchange *exchange, struct buffer *to)
+{
+    const struct entity_exchange *entities = &exchange->entities;
+    struct json json = json_to_buffer(to);
+    const char *outcome = exchange->outcome[0] != 0                ? exchange->outcome
+                          : entity_exchange_is_uncertain(exchange) ? "unknown"
+                                                                   : "not-appended";
+    bool is_about_repetition = exchange->outcome[0] == 0 && entities->retry.may_be_applied && entities->code == 0;
+    if (exchange->has_head) buffer_print(to, "event: error\ndata: ");
+    json_object(&json, NULL);
+    json_text(&json, "message",
+              is_about_repetition ? "the leader was lost, and the message may have been handled; repeat the request "
+                                    "only if it has an Idempotency-Key, or does no harm twice"
+                                  : exchange->message);
+    json_text(&json, "outcome", outcome);
+    if (entities->code != 0) json_signed(&json, "code", entities->code);
+    if (exchange->has_head) json_number(&json, "status", (uint64_t)exchange->http_status);
+    json_end(&json);
+    if (exchange->has_head) buffer_print(to, "\n");
+}
