@@ -32,7 +32,7 @@ export class Client {
   /** Read the state of any machine. Throws `Refused` or a kind of `NotApplied`. */
   query(query: string | Uint8Array, options?: QueryOptions): Promise<Result>;
 
-  /** Follow the events of any machine whose names begin with the prefix. A client takes 1,000 watches. */
+  /** Follow the events of any machine whose names begin with the prefix. */
   watchEvents(prefix?: string | Uint8Array, options?: EventOptions): Promise<Watch<Event>>;
 
   /** End all calls and watches, and close the session and the connections. Stop the client's workers first. */

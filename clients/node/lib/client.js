@@ -18,7 +18,6 @@ const CONSISTENCIES = ['linearizable', 'local', 'follower', 'bounded-stale']; //
 const OPERATOR = 2n ** 64n - 1n;
 const PENDING = 1009, NO_REPLY = 1010;
 const REPLY_ATTEMPT_MS = 5000; // a deferred reply is then awaited at the next node, because this node may hang
-const WATCHES_MAX = 1000; // a connection carries 1,024 calls
 const NO_WAIT = { 'lockstep-wait': 'no' }; // a command that waits for its reply would keep its place in the session's window
 
 /** @param {{code: number, reply: Buffer}} response */
@@ -43,8 +42,6 @@ class Client {
   #session;
   /** @type {Promise<void> | undefined} */
   #opening;
-  /** @type {Set<object>} */
-  #watches = new Set();
   #cluster;
 
   /** @param {string | string[]} endpoints @param {api.ClientOptions} options */
@@ -101,9 +98,10 @@ class Client {
    * @param {api.Applied} pending @param {unknown} entity @param {Request} request */
   async #deferredReply({ reply: query, index: minIndex, clusterId }, entity, request) {
     const call = rpc('Query', { query, entity, minIndex, clusterId, consistency: CONSISTENCIES.indexOf('follower') });
+    const lane = this.#cluster.laneFor(request);
     for (let endpoint = this.#cluster.current; ; endpoint = this.#cluster.after(endpoint)) {
       request.why = 'the command was applied, but its reply has not come';
-      const { response, error } = await this.#cluster.attempt(endpoint, 'replies', call, new grpc.Metadata(), REPLY_ATTEMPT_MS, request);
+      const { response, error } = await this.#cluster.attempt(endpoint, lane, call, new grpc.Metadata(), REPLY_ATTEMPT_MS, request);
       if (response && !isPending(response)) return { code: response.code, reply: response.reply };
       if (error && finalKind(error)) throw request.failure();
       await request.sleep(50);
@@ -120,18 +118,8 @@ class Client {
   }
 
   /** @type {api.Client['watchEvents']} */
-  watchEvents(prefix = '', options = {}) {
-    return this.#openWatch(prefix, options, (event) => event);
-  }
-
-  /** @type {<T>(prefix: string | Uint8Array, options: api.EventOptions, convert: (event: api.Event) => T | null) => Promise<Watch<T>>} */
-  async #openWatch(prefix, options, convert) {
-    if (this.#watches.size >= WATCHES_MAX) throw new Invalid(`this client has ${WATCHES_MAX} watches; close one, or open another client`);
-    const watch = new Watch(this.#cluster, bytes(prefix), options, convert);
-    this.#watches.add(watch);
-    watch.onClose = () => this.#watches.delete(watch);
-    await watch.open();
-    return watch;
+  async watchEvents(prefix = '', options = {}) {
+    return new Watch(this.#cluster, bytes(prefix), options, (event) => event).open();
   }
 
   // --- entities ---
@@ -180,8 +168,8 @@ class Client {
   async watch(target, options = {}) {
     const exact = text.path(target).includes('/');
     let shownPosition = 0n;
-    const watch = await this.#openWatch(exact ? target : `${target}/`, { ...options, exact, commands: false },
-      ({ position, name, data }) => (position > shownPosition ? text.readState(String(name), String(data)) : null));
+    const watch = await new Watch(this.#cluster, exact ? target : `${target}/`, { ...options, exact, commands: false },
+      ({ position, name, data }) => (position > shownPosition ? text.readState(String(name), String(data)) : null)).open();
     if (!exact || options.start) return watch;
     const shown = await this.#showAt(target, options).catch((error) => {
       watch.close();

@@ -16,9 +16,7 @@ const CHANNEL = { 'grpc.enable_retries': 0, 'grpc.use_local_subchannel_pool': 1,
 const DIAL_MS = 1000;
 const ATTEMPT_MS = 2000, ATTEMPT_MS_MAX = 16000; // a node that is silent for so long may hang; the time doubles
 const CLOSED = 'the client is closed';
-
-/** A connection carries 1,024 calls. Calls that stay open have connections of their own, so that they never hold up a command.
- * @typedef {'calls' | 'replies' | 'watches'} Lane */
+const LANE_CALLS_MAX = 1000; // a connection carries 1,024 calls
 
 class SessionEnded extends Error {}
 
@@ -43,6 +41,9 @@ class Cluster {
   /** The channels with the previous certificate, which may still carry calls.
    * @type {grpc.Client[]} */
   #retired = [];
+  /** A lane is a set of connections, one for each node. Lane 0 is for commands and queries. Watches and deferred replies stay open,
+   * so they fill the other lanes, and never hold up a command. These are the numbers of calls in each lane. */
+  #lanes = [Infinity];
   #named = ''; // the leader that a node has named last
   #forwards = false; // the leader cannot be reached, so another node must forward the requests
   #identity;
@@ -60,19 +61,24 @@ class Cluster {
     if (this.isClosed) throw new Invalid(CLOSED);
     const request = new Request(timeoutMs, signal);
     this.#requests.add(request);
+    request.whenOver(() => this.#requests.delete(request));
     return request;
-  }
-
-  /** @param {Request} request */
-  finish(request) {
-    this.#requests.delete(request);
-    request.end();
   }
 
   /** @type {<T>(options: import('./api').CallOptions, action: (request: Request) => Promise<T>) => Promise<T>} */
   async within(options, action) {
     const request = this.begin(options);
-    return action(request).finally(() => this.finish(request));
+    return action(request).finally(() => request.end());
+  }
+
+  /** The lane for a request that stays open. The request has its place there until it ends.
+   * @param {Request} request */
+  laneFor(request) {
+    if (this.#lanes.every((calls) => calls >= LANE_CALLS_MAX)) this.#lanes.push(0);
+    const lane = this.#lanes.findIndex((calls) => calls < LANE_CALLS_MAX);
+    this.#lanes[lane]++;
+    request.whenOver(() => this.#lanes[lane]--);
+    return lane;
   }
 
   /** End all requests, and refuse new requests. */
@@ -101,7 +107,7 @@ class Cluster {
   }
 
   /** A channel that has failed keeps dialling for the next attempt.
-   * @param {string} endpoint @param {Lane} lane @param {number} deadline */
+   * @param {string} endpoint @param {number} lane @param {number} deadline */
   async #dial(endpoint, lane, deadline) {
     const name = `${lane} ${endpoint}`, client = this.#channels.get(name) ?? this.#identity.open(endpoint, CHANNEL);
     this.#channels.set(name, client);
@@ -114,7 +120,7 @@ class Cluster {
   }
 
   /** Resolves to a channel that is ready, or to null. Throws HandshakeFailed if TLS keeps the request from all endpoints.
-   * @param {string} endpoint @param {Lane} lane @param {Request} request */
+   * @param {string} endpoint @param {number} lane @param {Request} request */
   async connect(endpoint, lane, request) {
     if (request.isOver) throw request.failure();
     const deadline = Date.now() + DIAL_MS;
@@ -133,7 +139,7 @@ class Cluster {
   }
 
   /** One attempt. Resolves to the response or the error; to neither if nothing was sent.
-   * @param {string} endpoint @param {Lane} lane @param {ReturnType<rpc>} call @param {grpc.Metadata} metadata @param {number} ms
+   * @param {string} endpoint @param {number} lane @param {ReturnType<rpc>} call @param {grpc.Metadata} metadata @param {number} ms
    * @param {Request} request @param {boolean} isCommand
    * @returns {Promise<{response?: any, error?: grpc.ServiceError | null}>} */
   async attempt(endpoint, lane, call, metadata, ms, request, isCommand = false) {
@@ -171,7 +177,7 @@ class Cluster {
       const metadata = new grpc.Metadata();
       for (const [name, value] of Object.entries(headers)) metadata.set(name, value);
       if (!this.#forwards) metadata.set('lockstep-forward', 'no'); // a follower names the leader instead
-      const { response, error } = await this.attempt(endpoint, 'calls', call, metadata, attemptMs, request, method === 'Propose');
+      const { response, error } = await this.attempt(endpoint, 0, call, metadata, attemptMs, request, method === 'Propose');
       if (response) return response;
       const retryAfterMs = Number(error && trailer(error, 'retry-after-ms')) || 0;
       if (error) {

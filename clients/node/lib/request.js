@@ -14,7 +14,8 @@ class Request {
   /** The endpoints that have failed since the last connection, each with its problem with TLS, if it has one.
    * @type {Map<string, string | undefined>} */
   failed = new Map();
-  onEnd = () => {};
+  /** @type {(() => void)[]} */
+  #cleanUps = [];
   #interrupt = () => {};
   #timer;
   #signal;
@@ -40,7 +41,13 @@ class Request {
     this.clearDeadline();
     this.#signal?.removeEventListener('abort', this.#abort);
     this.#interrupt();
-    this.onEnd();
+    for (const cleanUp of this.#cleanUps) cleanUp();
+  }
+
+  /** @param {() => void} cleanUp */
+  whenOver(cleanUp) {
+    if (this.isOver) cleanUp();
+    else this.#cleanUps.push(cleanUp);
   }
 
   /** The error for a request that gives up. `Kind` applies only if no attempt can have taken effect.

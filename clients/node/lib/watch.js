@@ -25,13 +25,13 @@ class Watch {
   #next;
   #cluster;
   #request;
+  #lane;
   #values;
   #endpoint;
   #convert;
   /** What the application gets before the events.
    * @type {T[]} */
   first = [];
-  onClose = () => {};
 
   /** `convert` makes an item of an event, or returns null to leave the event out.
    * @param {import('./cluster').Cluster} cluster @param {string | Uint8Array} prefix @param {api.EventOptions} options
@@ -43,7 +43,8 @@ class Watch {
     this.#convert = convert;
     this.bookmark = this.#next = options.start ?? { clusterId: 0n, position: 0n, number: 0 };
     this.#request = cluster.begin(options);
-    this.#request.onEnd = () => this.close();
+    this.#request.whenOver(() => this.#call?.cancel());
+    this.#lane = cluster.laneFor(this.#request);
   }
 
   /** Resolves when a node serves the watch. From then on the watch outlasts every outage. */
@@ -53,12 +54,11 @@ class Watch {
       throw error;
     });
     this.#request.clearDeadline();
+    return this;
   }
 
   close() {
-    this.#cluster.finish(this.#request);
-    this.#call?.cancel();
-    this.onClose();
+    this.#request.end();
   }
 
   async* [Symbol.asyncIterator]() {
@@ -86,7 +86,7 @@ class Watch {
    * @returns {Promise<{response?: any, error?: grpc.ServiceError}>} */
   async #attempt() {
     if (!this.#call) {
-      const channel = await this.#cluster.connect(this.#endpoint, 'watches', this.#request);
+      const channel = await this.#cluster.connect(this.#endpoint, this.#lane, this.#request);
       if (!channel || this.#request.isOver) return {};
       this.#call = channel.makeServerStreamRequest(...rpc('Watch', { ...this.#values, start: this.#next }));
       this.#responses = this.#call.on('error', () => {})[Symbol.asyncIterator](); // the iterator reports the error
