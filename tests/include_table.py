@@ -92,7 +92,7 @@ NODE_NEVER = ("uv.h", "pthread.h", "nghttp2/")
 
 LINES_MAX = 1200
 SOURCES = (".c", ".cc", ".h", ".proto", ".py", ".sh", ".js", "meson.build", "meson_options.txt")
-NOT_TEXT = ("tests/fuzz/corpus/", "docs/page.png")  # inputs of parsers, and the README's screenshot
+NOT_TEXT = ("tests/fuzz/corpus/", "docs/page.png", "docs/tickets.png")  # inputs of parsers, and screenshots
 
 # Split up, so that this file does not find itself.
 FORBIDDEN = [

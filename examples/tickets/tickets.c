@@ -13,12 +13,12 @@ enum { TAKEN = 1, NO_SUCH_SEAT, CART_IS_FULL, DECLINED, NOT_THE_HOLDER, TOO_MANY
 
 /* clang-format off */
 /* The records of the entities. `reply` is the number of a deferred reply. */
-struct ticket { uint32_t cents, hold_seconds; };
+struct ticket { uint32_t cents, hold_seconds; uint64_t token; char visitor[40]; };
 struct item   { char seat[8]; uint32_t cents; };
 struct cart   { uint64_t reply; LOCKSTEP_LIST(struct item, CART_SEATS_MAX) items; };
 struct waiter { uint64_t reply, until_ns; };
 struct lock   { uint64_t token; LOCKSTEP_LIST(struct waiter, WAITERS_MAX) waiters; };
-LOCKSTEP_LAYOUT(ticket, cents, hold_seconds);
+LOCKSTEP_LAYOUT(ticket, cents, hold_seconds, token, visitor);
 LOCKSTEP_LAYOUT(item, seat, cents);
 LOCKSTEP_LAYOUT(cart, reply, STRUCT_LIST(items, item));
 LOCKSTEP_LAYOUT(waiter, reply, until_ns);
@@ -46,6 +46,7 @@ LOCKSTEP_LAYOUT_EMPTY(sell);
 struct charge   { uint32_t cents; char card[24]; };  LOCKSTEP_LAYOUT(charge, cents, card);
 struct charged  { uint64_t payment; };               LOCKSTEP_LAYOUT(charged, payment);
 struct declined { char why[80]; };                   LOCKSTEP_LAYOUT(declined, why);
+struct printed  { uint64_t token; };                 LOCKSTEP_LAYOUT(printed, token);
 LOCKSTEP_LAYOUT_EMPTY(print);
 /* clang-format on */
 
@@ -58,17 +59,26 @@ static int ticket_stock(struct lockstep_turn *turn, void *record, const void *me
 {
     const struct stock *stock = message;
     if (stock->cents > 1000000) return lockstep_refuse(turn, INVALID, "a ticket costs 10,000.00 at most");
-    *(struct ticket *)record = (struct ticket){stock->cents, stock->hold_seconds};
+    *(struct ticket *)record = (struct ticket){.cents = stock->cents, .hold_seconds = stock->hold_seconds};
     return 0;
 }
 
 /* A refused message goes back to the cart, with the code. */
 static int ticket_hold(struct lockstep_turn *turn, void *record, const void *message)
 {
-    const struct ticket *ticket = record;
+    struct ticket *ticket = record;
     const struct hold *hold = message;
     if (turn->phase != FREE) return turn->phase == UNLISTED ? NO_SUCH_SEAT : TAKEN;
+    if (strlen(turn->sender.text) >= sizeof ticket->visitor) return INVALID;
+    strcpy(ticket->visitor, turn->sender.text);
     LOCKSTEP_TELL(turn, "cart", turn->sender.text, held, hold->reply, ticket->cents, ticket->hold_seconds);
+    return 0;
+}
+
+static int ticket_free(struct lockstep_turn *turn, void *record, const void *message)
+{
+    (void)turn, (void)message;
+    ((struct ticket *)record)->visitor[0] = 0;
     return 0;
 }
 
@@ -79,13 +89,22 @@ static int ticket_sell(struct lockstep_turn *turn, void *record, const void *mes
     return 0;
 }
 
+static int ticket_done(struct lockstep_turn *turn, void *record, const void *message)
+{
+    (void)turn;
+    ((struct ticket *)record)->token = ((const struct printed *)message)->token;
+    return 0;
+}
+
 /* clang-format off */
 static const struct lockstep_rule ticket_rules[] = {
     /*                   in phase      on message  call          next phase */
     LOCKSTEP_ON(         UNLISTED,     stock,      ticket_stock, FREE),
+    LOCKSTEP_ON(         FREE,         stock,      ticket_stock, FREE),
     LOCKSTEP_ON_INTERNAL(LOCKSTEP_ANY, hold,       ticket_hold,  HELD),
-    LOCKSTEP_ON_INTERNAL(HELD,         unhold,     NULL,         FREE),
+    LOCKSTEP_ON_INTERNAL(HELD,         unhold,     ticket_free,  FREE),
     LOCKSTEP_ON_INTERNAL(HELD,         sell,       ticket_sell,  SOLD),
+    LOCKSTEP_ON_INTERNAL(SOLD,         printed,    ticket_done,  SOLD),
     {0},
 };
 /* clang-format on */

@@ -54,6 +54,7 @@ if grpc_python_plugin.found()
       'shared_memory_where_not': ['test_shared_memory.py', ['WhereNot'], 300],
       'sandbox': ['test_sandbox.py', [], 300],
       'page': ['test_page.py', ['Views'], 400],
+      'tickets': ['test_tickets.py', [], 400],
       'page_outages': ['test_page.py', ['Outages'], 400],
       'grpc_without_quorum': ['test_grpc.py', ['WithoutQuorum'], 300],
       'status': ['test_status.py', ['RealNodes'], 300],

@@ -15,6 +15,7 @@ const browser = await puppeteer.launch({
          '--no-sandbox'], // the sandbox refuses root and many containers, and this browser sees only our page
 });
 const faults = [];
+const tabs = new Map();
 let page = null;
 
 // Each address gets a new tab, so that a late request of the previous page is not blamed on this one.
@@ -74,6 +75,13 @@ const actions = {
     await resize(WIDE);
     return (await page.goto(url)).status();
   },
+  // Keeps the present tab as `from`, and goes to the tab `to`. `open` then fills a new tab.
+  async switchTab(from, to) {
+    page = tabs.set(from, page).get(to);
+    await page?.bringToFront();
+  },
+  texts: selector => page.$$eval(selector, elements => elements.map(element => element.innerText.replace(/\s+/g, ' '))),
+  fill: (selector, text) => page.$eval(selector, (input, value) => { input.value = value; }, text),
   view: () => page.evaluate(view),
   click: selector => page.click(selector),
   press: key => page.keyboard.press(key),

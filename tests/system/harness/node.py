@@ -27,10 +27,15 @@ def modules():
     return link.parent
 
 
+def program(folder):
+    """A copy of the folder, whose programs can import the package."""
+    installed("clients/node", folder)
+    return modules().parent / folder
+
+
 def driver():
     """The command that starts the package's driver for test_clients.py."""
-    installed("clients/node", "tests/system/clients")
-    return ["node", modules().parent / "tests/system/clients/driver.mjs"]
+    return ["node", program("tests/system/clients") / "driver.mjs"]
 
 
 def browser():
