@@ -32,6 +32,7 @@ HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 README = HERE / "README.md"
 HARMLESS = HERE / "harmless" / "words.patch"
+CLIENT_TEST = "tests/unit/client/test_client_sessions"
 ACCOUNTS = ["tests/sim/accounts1.so", "tests/sim/accounts2.so"]
 NOT_COPIED = {".git", "build", "install", "node_modules", "__pycache__"}
 
@@ -112,6 +113,10 @@ def find_by_fuzzing(build, seeds, program):
     return find_by_unit(build, seeds, program, corpus, "40")  # as few mutations as any target gets in the tests
 
 
+def find_by_client(build, seeds, _):
+    return find_by_unit(build, seeds, CLIENT_TEST, HERE.parent / "unit/client/fake_cluster.py", HERE.parent.parent / "proto")
+
+
 def find_by_transcript(build, seeds, name):
     code, said = run([build / "tests/scenario/scenario", HERE.parent / "scenario" / f"{name}.txt"], 60)
     if code == 0:
@@ -135,6 +140,7 @@ FINDERS = {
     "powercut": Finder(["tests/powercut/powercut", "tests/powercut/recorder.so"], find_by_power_cuts),
     "transcript": Finder(["tests/scenario/scenario"], find_by_transcript),
     "unit": Finder([], find_by_unit),
+    "client": Finder([CLIENT_TEST], find_by_client),
     "fuzz": Finder([], find_by_fuzzing),
     "explore": Finder(["tests/explore/explore"], find_by_exploration),
     "ring": Finder(["tests/explore/ring"], find_by_ring),

@@ -103,7 +103,7 @@ class Commands(EntityCase):
 
     def test_other_numbers_of_replies_are_no_difference_between_versions(self):
         self.lockstep("propose", "-", stdin=b"gate/try knock\ngate/try enter\n", code=6)
-        self.lockstep("machine", "try", build(GATES, f"{self.directory}/wasteful.so", "-DWASTEFUL"))
+        self.assertEqual(self.json("machine", "try", build(GATES, f"{self.directory}/wasteful.so", "-DWASTEFUL"))["differences"], 0)
 
 
 class Kit(KitCase):

@@ -35,7 +35,8 @@ void fake_start(const char *script, const char *protos)
         close(out[0]);
         char nodes[8];
         snprintf(nodes, sizeof nodes, "%d", NODES);
-        execl("/usr/bin/python3", "python3", script, protos, nodes, (char *)NULL);
+        /* Python finds its modules by argv[0], so a bare name could mean another installation in PATH. */
+        execl("/usr/bin/python3", "/usr/bin/python3", script, protos, nodes, (char *)NULL);
         _exit(127);
     }
     close(in[0]);

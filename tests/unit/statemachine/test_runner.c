@@ -457,6 +457,22 @@ END_TEST
 
 /* --- queries --- */
 
+START_TEST(a_query_tells_the_position_of_the_last_command) /* SV16 */
+{
+    struct runner_answer answer;
+    start_world();
+    entry(&rig, "ea");
+    entry(&rig, "eb");
+    rig_give(&rig, 2);
+    ask(2, "count");
+    rig_run(&rig);
+    ck_assert(rig_answer(&rig, &answer));
+    ck_assert_uint_eq(answer.position, 0);
+    ck_assert_uint_eq(answer.reply.position, 2);
+    rig_close(&rig);
+}
+END_TEST
+
 START_TEST(a_query_waits_for_its_index_and_the_others_wait_behind_it) /* T48 */
 {
     start_world();
@@ -1068,6 +1084,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_follower_applies_though_nobody_takes_answers);
     tcase_add_test(tests, nothing_is_allocated_after_open);
     tcase_add_test(tests, a_long_run_wakes_the_loop_before_its_end);
+    tcase_add_test(tests, a_query_tells_the_position_of_the_last_command);
     tcase_add_test(tests, a_query_waits_for_its_index_and_the_others_wait_behind_it);
     tcase_add_test(tests, a_query_of_a_committed_index_is_answered_in_the_step_that_applies_it);
     tcase_add_test(tests, a_query_that_fails_fails_alone);
