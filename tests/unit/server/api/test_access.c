@@ -462,11 +462,32 @@ START_TEST(write_allows_the_query_of_a_deferred_reply_and_no_other) /* SV16 */
 {
     struct client *client = client_open(&rig, 0);
     limit_ann();
+    strcpy(ann.limited[0], "read:other"); /* in place of read:order */
+    ck_assert_uint_eq(call_with_text(client, 3, RPC_QUERY, ".reply order/1 7", "")->messages, 1);
+    expect_lack(call_with_text(client, 4, RPC_QUERY, ".reply user/1 7", ""), "read:user");
     ann.permissions = PERMISSION_WRITE;
     ck_assert_uint_eq(call_with_text(client, 0, RPC_QUERY, ".reply user/1 7", "")->messages, 1);
     expect_lack(call_with_text(client, 1, RPC_QUERY, "user/1", ""), "read:user");
     rig.node.status.runner.has_entities = false;
     expect_lack(call_with_text(client, 2, RPC_QUERY, ".reply user/1 7", ""), "read");
+}
+END_TEST
+
+START_TEST(a_narrowed_permission_reaches_a_call_that_waits_for_its_reply) /* F5, SV17 */
+{
+    static const char command[] = "\n\x08user/1 x", pending[] = ".reply user/1 7";
+    struct client *client = client_open(&rig, 0);
+    rig.node.status.runner.started = rig.node.status.runner.has_entities = true;
+    client_call(client, 0, rpc_path(RPC_PROPOSE), command, sizeof command - 1, false);
+    RIG_RUN_UNTIL(&rig, rig.node.asked_count == 1);
+    const struct reply answer = {
+        .code = LOCKSTEP_PENDING, .position = 1, .body = (const uint8_t *)pending, .body_bytes = sizeof pending - 1};
+    rig.node.owner.proposed(rig.node.owner.context, rig.node.asked[rig.node.answered_count++].tag, &answer);
+    limit_ann();
+    table.generation++;
+    RIG_RUN_UNTIL(&rig, client->calls[0].ends > 0);
+    expect_lack(&client->calls[0], "read:user");
+    ck_assert_str_eq(client->calls[0].outcome, "");
 }
 END_TEST
 
@@ -757,6 +778,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, every_request_reaches_the_node_with_the_name_of_its_client);
     tcase_add_test(tests, a_limited_permission_needs_a_machine_of_entities);
     tcase_add_test(tests, write_allows_the_query_of_a_deferred_reply_and_no_other);
+    tcase_add_test(tests, a_narrowed_permission_reaches_a_call_that_waits_for_its_reply);
     tcase_add_test(tests, watching_commands_and_watching_events_are_two_permissions);
     tcase_add_test(tests, a_narrowed_permission_reaches_open_watches_and_streams);
     tcase_add_loop_test(tests, a_permission_for_methods_allows_only_those, 0,
