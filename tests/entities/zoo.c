@@ -66,6 +66,7 @@ static int animal_act(struct lockstep_turn *turn, void *record, const void *mess
     if (strstr(act->as, "count")) animal->n = animal->n % 1000000 + 1;
     if (strstr(act->as, "code")) animal->n = turn->code;
     if (strstr(act->as, "resumed")) animal->n = (int32_t)(turn->resumed_ns / LOCKSTEP_SECONDS(1) % 1000000);
+    if (strstr(act->as, "outage")) seen.number = turn->resumed_ns / LOCKSTEP_SECONDS(1);
     if (strstr(act->as, "plan")) strcpy(animal->plan, act->then);
     if (strstr(act->as, "who")) snprintf(animal->plan, sizeof animal->plan, "%s", turn->client);
     if (strstr(act->as, "litter")) animal->plan[20] = 'x';
