@@ -3,23 +3,12 @@
 import json
 import pathlib
 
-from harness import node, process, settings
+from harness import process, settings
 from harness.case import Case, main
+from harness.clients import open_clients
 from harness.issuer import Issuer
 from harness.tls import ALL_PERMISSIONS
 from harness.waiting import until
-
-PYTHON = """
-import sys, lockstep_client
-try:
-    lockstep_client.Client([sys.argv[1]], 3600).propose(b"put a 1")
-except lockstep_client.HandshakeFailed as error:
-    sys.exit(str(error))
-"""
-NODE = """
-new (require('./client').Client)([process.argv[1]], 3600000).propose('put a 1').then(
-  () => process.exit(0), (error) => { console.error(error.message); process.exit(1); });
-"""
 
 
 def with_name(text, name, certificate_name):
@@ -48,12 +37,13 @@ class IssuerCase(Case):
 
 class Clients(IssuerCase):
     def check_all(self, identity, to, refusal=None, uris=""):
-        environment = {**identity.environment(), "LOCKSTEP_NODE_URIS": uris, "PYTHONPATH": str(settings.SOURCE / "examples/python")}
-        for command in ([settings.PROGRAM, "propose", "put a 1", "--timeout", "1h", "--to"], ["/usr/bin/python3", "-B", "-c", PYTHON],
-                        ["node", "-e", NODE]):
-            code, _, errors = process.run([*command, to], settings.timeout(60), environment, node.example())
-            self.assertEqual(code == 0, refusal is None, f"{command[0]}: {errors}")
-            self.assertRegex(errors, refusal or "^", command[0])
+        environment = {**identity.environment(), "LOCKSTEP_NODE_URIS": uris}
+        code, _, errors = process.run([settings.PROGRAM, "propose", "put a 1", "--timeout", "1h", "--to", to], settings.timeout(60), environment)
+        self.assertEqual(code == 0, refusal is None, errors)
+        self.assertRegex(errors, refusal or "^")
+        for client in open_clients(self, [to], environment, timeout=3600):
+            failure = client.start("propose", command="put a 1").exception(settings.timeout(60))
+            self.assertRegex(str(failure), f"^HandshakeFailed: .*({refusal})" if refusal else "^None$", client.driver.language)
 
     def test_every_client_checks_the_host_or_the_uri_under_an_intermediate_ca(self):
         cluster = self.company(1).start()

@@ -21,9 +21,9 @@ import urllib.request
 import grpc
 
 from harness import network, ports, privileges, process, settings
-from harness import node as node_client
 from harness.api import CALL_SECONDS, pb, trailers
 from harness.case import Case, main, say
+from harness.clients import Failure, open_clients
 from harness.cluster import Cluster, until
 
 BANK, FAULTY = settings.SOURCE / "examples/bank/bank.c", settings.SOURCE / "tests/system/faulty.c"
@@ -344,13 +344,10 @@ class FaultyCommands(SharedFaulty):
                 index = node.write(b"more").index
                 self.wait(lambda: node.write(b"more") and node.status_now().snapshot_index >= index)
 
-    def test_the_example_clients_do_not_repeat_a_skipped_command(self):
-        to = self.leader.client_endpoint
-        python = f"import lockstep_client; lockstep_client.Client(['{to}'], 60).propose(b'null from python')"
-        node = f"new (require('./client').Client)(['{to}'], 60000).propose('null from node')"
-        for command, directory in ((["/usr/bin/python3", "-c", python], settings.SOURCE / "examples/python"),
-                                   (["node", "-e", node], node_client.example())):
-            self.assertRegex(process.run(command, seconds=90, directory=directory)[2], f"Skipped.*{SEGV}")
+    def test_the_client_packages_do_not_repeat_a_skipped_command(self):
+        for client in open_clients(self, [self.leader.client_endpoint]):
+            with self.assertRaisesRegex(Failure, f"^Skipped.*{SEGV}"):
+                client.propose(command=f"null from {client.driver.language}")
 
     def test_the_operator_must_confirm_the_skip_of_a_command_that_was_answered(self):  # X5
         self.wait_snapshots()

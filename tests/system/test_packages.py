@@ -199,7 +199,7 @@ class Installed(Case):
     def serve_libraries(self):
         names = ("liblockstep-client1", "liblockstep-dev", "python3-lockstep")
         self.debian.install("gcc", "libc6-dev", "pkg-config", *(f"/packages/{package(name).name}" for name in names))
-        self.assertIn("the cluster says: 1", self.sh("python3 /usr/share/doc/python3-lockstep/examples/example.py"))
+        self.assertIn("reply=b'1'", self.sh("""python3 -c 'import lockstep.v1.lockstep_pb2_grpc; print(lockstep.Client().propose("incr visits 1"))'"""))
         (self.debian.root / "srv/ask.c").write_text(CLIENT)
         self.assertEqual(self.sh("cd /srv; cc ask.c -o ask $(pkg-config --cflags --libs lockstep-client); ./ask"), "")
         self.assertEqual(self.sh("lockstep query get from"), "C")

@@ -1,24 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Checks exactly-once with the clients that users get. Increments are resent while leaders are killed, paused and
+"""Checks exactly-once on the wire and with the command line. Increments are resent while leaders are killed, paused and
 restarted, and each acknowledged increment must count once (M1; T59, T60). Each worker has a separate counter, so the
 reply to the n-th increment must be n. A lost or repeated increment shows at once.
 """
-import json
 import os
 import subprocess
-import sys
 import threading
 import time
 
 import grpc
 
-from harness import node, process, settings
+from harness import process, settings
 from harness.api import CALL_SECONDS, again, pb, trailers
 from harness.case import Case, main, say
+from harness.clients import Failure, open_clients
 from harness.cluster import until
 
 ROUNDS = settings.by_length(1, 2, 20)
-EXAMPLES = settings.SOURCE / "examples"
 
 
 def call(method, request):
@@ -157,57 +155,6 @@ class Sessions(Case):
         repeated = leader.status_now().counters.commands_repeated
         say(f"{sum(map(len, counted.values()))} increments, {repeated} copies were dropped")
 
-    def test_python(self):
-        sys.path.insert(0, str(EXAMPLES / "python"))
-        self.addCleanup(sys.path.remove, str(EXAMPLES / "python"))
-        import lockstep_client
-        counted = {f"python{i}": [] for i in range(4)}
-        errors, stopped = [], threading.Event()
-
-        def work(name):
-            endpoints = self.nodes.endpoints()
-            client = lockstep_client.Client(endpoints, timeout=60.0)
-            try:
-                while not stopped.is_set():
-                    counted[name].append(int(client.propose(f"incr {name} 1".encode()).reply))
-            except Exception as error:  # any exception fails the test
-                errors.append(f"{name}: {error!r}")
-            finally:
-                client.close()
-
-        threads = [threading.Thread(target=work, args=[name], daemon=True) for name in counted]
-        for thread in threads:
-            thread.start()
-        try:
-            self.kill_leaders(lambda: sum(map(len, counted.values())))
-        finally:
-            stopped.set()
-            for thread in threads:
-                thread.join(settings.timeout(90))
-        self.assertEqual(errors, [])
-        self.judge_counters(counted)
-
-    def test_node(self):
-        tree = node.example()
-        output = os.path.join(self.directory, "counting.out")
-        with open(output, "wb") as out, subprocess.Popen(
-                ["node", settings.SOURCE / "tests" / "system" / "counting.js", tree / "client.js",
-                 ",".join(self.nodes.endpoints()), "4"], cwd=tree, stdin=subprocess.PIPE, stdout=out) as client:
-            self.addCleanup(process.end, client)
-
-            def said():
-                with open(output, encoding="utf-8") as file:
-                    return [json.loads(line) for line in file.read().splitlines(keepends=True) if line.endswith("\n")]
-
-            def progress():
-                return max([0, *(line["done"] for line in said() if "done" in line)])
-            self.kill_leaders(progress)
-            client.stdin.close()
-            self.assertEqual(client.wait(settings.timeout(90)), 0)
-        workers = said()[-1]["workers"]
-        self.assertEqual([w["errors"] for w in workers], [[]] * 4)
-        self.judge_counters({f"node{i}": worker["replies"] for i, worker in enumerate(workers)})
-
     def test_a_stream_of_the_program(self):
         """`lockstep propose -`: the C client's stream keeps the order while leaders fail."""
         output = os.path.join(self.directory, "propose.out")
@@ -239,21 +186,17 @@ class Incarnations(Case):
     """A cluster begins a new incarnation while old clients still run. New sessions open at the old sessions' positions."""
     OTHERS = 8
 
-    def setUp(self):
-        super().setUp()
-        sys.path.insert(0, str(EXAMPLES / "python"))
-        self.addCleanup(sys.path.remove, str(EXAMPLES / "python"))
-
     def lockstep(self, *words):
         code, _, errors = process.run([settings.PROGRAM, *words], seconds=settings.timeout(60))
         self.assertEqual(code, 0, errors)
 
     def live_on(self, cluster, begin_again):
-        import lockstep_client
-        client = lockstep_client.Client(cluster.endpoints(), timeout=60.0)
-        self.addCleanup(client.close)
-        before = [client.propose(b"put before %d" % number) for number in range(3)][-1]
-        old = client.session.session
+        clients = open_clients(self, cluster.endpoints())
+        for client in clients:
+            client.propose(command="put before 0")
+        stub = cluster.settled().client.lockstep
+        old = call(stub.OpenSession, pb.OpenSessionRequest()).session
+        before = [call(stub.Propose, pb.ProposeRequest(command=b"put before %d" % seq, session=old, seq=seq)) for seq in (1, 2, 3)][-1]
         output, errors = (os.path.join(self.directory, f"stream.{name}") for name in ("out", "err"))
         with open(output, "wb") as out, open(errors, "wb") as err:
             stream = subprocess.Popen([settings.PROGRAM, "propose", "-", "--timeout", "60s", "--to", ",".join(cluster.endpoints())],
@@ -283,11 +226,12 @@ class Incarnations(Case):
             self.assertEqual(caught.exception.code(), grpc.StatusCode.NOT_FOUND, caught.exception.details())
         self.assertEqual(leader.read(b"get visits").reply, b"%d" % (8 * self.OTHERS))
 
-        try:
-            client.propose(b"put payment 100")
-            self.assertEqual(leader.read(b"get payment").reply, b"100")
-        except lockstep_client.OutcomeUnknown:
-            pass  # an attempt was lost with the old cluster
+        for client in clients:
+            try:
+                client.propose(command=f"put payment {client.driver.language}")
+                self.assertEqual(leader.read(b"get payment").reply.decode(), client.driver.language)
+            except Failure as failure:
+                self.assertEqual(failure.kind, "OutcomeUnknown")  # an attempt was lost with the old cluster
         stream.communicate(b"put payment 200\n", settings.timeout(90))  # may have exited during the outage
         with open(errors, encoding="utf-8") as file:
             self.assertEqual(stream.returncode == 0, leader.read(b"get payment").reply == b"200", file.read())

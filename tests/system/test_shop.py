@@ -8,7 +8,7 @@ import signal
 import time
 from concurrent import futures
 
-from harness import node, process, settings
+from harness import clients, node, process, settings
 from harness.case import main, say
 from harness.waiting import until
 from test_entities import EntityCase
@@ -24,15 +24,15 @@ HURRY = "if (order->cents % 10 == 0) lockstep_timer_at(turn, turn->time_ns + LOC
 # The example's workers. Each notes a job in the file `attempts` and pays. At the first attempt for an order whose price is a
 # multiple of $FATAL, the worker is killed before it answers.
 PYTHON = """
-import os, worker
+import lockstep, os, worker
 def pay(job):
     with open("attempts", "a") as file:
-        file.write(f"{job.id} {job.entity} {job.message} python\\n")
+        file.write(f"{job.id} {job.address} {job.message} python\\n")
     answer = worker.pay(job)
     if job.attempt == 1 and job.fields.get("cents", 1) % int(os.environ["FATAL"]) == 0:
         os.kill(os.getpid(), 9)
     return answer
-worker.work(worker.Client(os.environ["LOCKSTEP_ENDPOINTS"].split(",")), "payments", pay, lease_ms=2000)
+lockstep.Worker(lockstep.Client(), "payments", pay, concurrency=4, lease=2).run()
 """
 NODE = """
 const { Client } = require('./client'), worker = require('./worker');
@@ -49,27 +49,14 @@ echo "$JOB_ID $JOB_ENTITY $JOB_MESSAGE sh" >>attempts
 if [ $JOB_ATTEMPT = 1 ] && [ $((${FIELD_cents:-1} % FATAL)) = 0 ]; then kill -9 $PPID; fi
 """
 WORKERS = {"sh": [settings.PROGRAM, "work", "payments", "--lease", "2s", "--timeout", "60s", "--exec", SHELL],
-           "python": ["/usr/bin/python3", "-c", PYTHON], "node": ["node", "-e", NODE]}
-
-
-# Workers that finish each job, but whose answers the cluster cannot take: of a newer version, no JSON, too long.
-AWKWARD = {"python": ["/usr/bin/python3", "-c", """
-import os, worker
-answers = [("charged", {"fee": 3}), ("charged", {1, 2}), ("charged", {"note": "x" * 2000}), ("charged", {"note": "x" * 200000})]
-worker.work(worker.Client(os.environ["LOCKSTEP_ENDPOINTS"].split(",")), "payments", lambda job: answers[job.fields["cents"] - 1])
-"""], "node": ["node", "-e", """
-const { Client } = require('./client'), worker = require('./worker');
-const answers = [{ fee: 3 }, { payment: 1n }, { note: 'x'.repeat(2000) }, { note: 'x'.repeat(200000) }];
-worker.work(new Client(process.env.LOCKSTEP_ENDPOINTS.split(',')), 'payments', async (job) => ['charged', answers[job.fields.cents - 1]]);
-"""]}
+           "python": [*clients.PYTHON, "-c", PYTHON], "node": ["node", "-e", NODE]}
 
 
 class Shop(EntityCase):
     def setUp(self):
         super().setUp()
         self.shop = shutil.copytree(EXAMPLES / "shop", pathlib.Path(self.directory, "shop"))
-        for file in ("python/lockstep_client.py", "python/lockstep_tls.py", "python/lockstep_stubs.py",
-                     "node/client.js", "node/identity.js"):
+        for file in ("node/client.js", "node/identity.js"):
             shutil.copy(EXAMPLES / file, self.shop)
         (self.shop / "proto").symlink_to(settings.SOURCE / "proto")
         (self.shop / "node_modules").symlink_to(node.example() / "node_modules")
@@ -86,9 +73,9 @@ class Shop(EntityCase):
     def command(self, *words, to=None):
         return super().command(*words, to=",".join(self.nodes.endpoints()))
 
-    def start_worker(self, kind, fatal, commands=WORKERS):
+    def start_worker(self, kind, fatal):
         environment = {"FATAL": str(fatal), "LOCKSTEP_ENDPOINTS": ",".join(self.nodes.endpoints())}
-        self.workers[kind] = process.start(commands[kind], self.shop / f"{kind}.log", environment, self.shop)
+        self.workers[kind] = process.start(WORKERS[kind], self.shop / f"{kind}.log", environment, self.shop)
         self.addCleanup(process.end, self.workers[kind])
         return self.workers[kind]
 
@@ -140,17 +127,6 @@ class Shop(EntityCase):
         self.assertGreaterEqual(len(attempts) - len(jobs), len(WORKERS))
         say(f"orders {dict(collections.Counter(order['phase'] for order in orders))}; {len(jobs)} payments and refunds in "
             f"{len(attempts)} attempts {dict(collections.Counter(attempt[3] for attempt in attempts))}")
-
-    def test_finished_work_is_not_repeated_for_an_answer_that_cannot_be_taken(self):  # Y17
-        self.start(nodes=1, sections={"limits": {"command": "1KiB"}})
-        self.lockstep("jobs", "payments", "--attempts", "1")
-        for kind in AWKWARD:
-            self.propose_all(f'order/{kind}{cents} place {{"customer":7,"cents":{cents}}}' for cents in (1, 2, 3, 4))
-            worker = self.start_worker(kind, fatal=0, commands=AWKWARD)
-            self.wait(lambda: self.json("jobs")["jobs"] == 0, 60)
-            process.end(worker)
-        self.assertEqual(self.json("jobs")["failed"], 0)
-        self.assertEqual([dead_letter["kind"] for dead_letter in self.objects("dead-letters")], ["answer"] * 8)
 
     def test_each_order_has_one_right_end_and_one_payment(self):  # Y11, Y16, Y17
         self.start(sections={"storage": {"snapshot_after": "4MiB"}})

@@ -1,38 +1,29 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The rules K1 to K4 of client/README.md, for the C library, the command line, and the clients of examples/."""
+"""The rules K1 to K4 of client/README.md, for the C library, the command line, and the packages of clients/."""
 import copy
 import json
 import pathlib
 import re
-import shutil
 import signal
 import subprocess
-import sys
 import threading
 import time
 import urllib.request
 from concurrent import futures
 
-from harness import node, ports, process, settings
+from harness import ports, process, settings
 from harness.case import Case, main, say
+from harness.clients import Failure, open_clients
 from harness.tls import Authority
 from harness.waiting import until
 from test_machine import build
 
 EXAMPLES = settings.SOURCE / "examples"
-sys.path.insert(0, str(EXAMPLES / "python"))
-import lockstep_client  # noqa: E402
 
 DEAD = "127.0.0.1:1"
 FOR_EVER_S = 3600  # a client that retried until this deadline would hang its test
 LONG_TIMEOUT = "--timeout", f"{FOR_EVER_S}s"
 DATE = r"20\d\d-\d\d-\d\d \d\d:\d\d:\d\d UTC"
-NODE_REFUSED = """
-const client = new (require('./client').Client)(process.argv[1].split(','), 3600000);
-Promise.all(['propose', 'query', 'watch'].map((call) => client[call]('get a').then(
-  () => 'served', (error) => `${error.constructor.name}: ${error.message}`,
-))).then((texts) => { console.log(JSON.stringify(texts)); process.exit(); });
-"""
 
 
 def lockstep(identity, to, *words, stdin=b""):
@@ -90,22 +81,14 @@ class Refusals(ClientCase):
         self.assertRegex(self.spawn([settings.IN_FLIGHT, to, *files(identity)]).stdout.readline(),
                          f"^{'permission denied' if denied else 'the TLS handshake failed'}.*{sentence}")
 
-    def check_python(self, identity, to, sentence, error):
-        client = lockstep_client.Client(to.split(","), FOR_EVER_S, *files(identity))
-        for call in (client.propose, client.query, client.watch):
-            with self.assertRaisesRegex(getattr(lockstep_client, error), sentence) as caught:
-                call(b"get a")
-        say(f"python: {caught.exception}")
-        client.close()
-
-    def check_node(self, identity, to, sentence, error):
-        code, out, err = process.run(["node", "-e", NODE_REFUSED, to], settings.timeout(60), identity and identity.environment(),
-                                     node.example())
-        self.assertEqual((code, err), (0, ""))
-        texts = json.loads(out)
-        for text in texts:
-            self.assertRegex(text, f"^{error}: .*{sentence}")
-        say(f"node: {texts[0]}")
+    def check_packages(self, identity, to, sentence, error):
+        for client in open_clients(self, to.split(","), identity and identity.environment(), FOR_EVER_S):
+            for call in (client.start("propose", command="get a"), client.start("query", query="get a"),
+                         client.start("watch_events", name="watch", prefix="a")):
+                with self.assertRaisesRegex(Failure, f"^{error}: .*{sentence}", msg=client.driver.language) as caught:
+                    call.result(settings.timeout(60))
+            say(f"{client.driver.language}: {caught.exception}")
+            client.driver.end()
 
     def test_every_client_names_each_cause_without_waiting_for_its_deadline(self):
         cluster = self.cluster(nodes=1, tls=True)
@@ -126,37 +109,33 @@ class Refusals(ClientCase):
             with self.subTest(cause):
                 denied = cause == "no permissions"
                 self.check_c(identity, f"{DEAD},{to}", sentence, denied)
-                for check in (self.check_python, self.check_node):
-                    check(identity, f"{DEAD},{to}", sentence, "Denied" if denied else "HandshakeFailed")
+                self.check_packages(identity, f"{DEAD},{to}", sentence, "Denied" if denied else "HandshakeFailed")
         with self.subTest("a host that the node's certificate does not name"):
-            for check in (self.check_python, self.check_node):
-                check(cluster.identity, secure.replace("127.0.0.1", "0.0.0.0"), "(mismatch|ALTNAME)", "HandshakeFailed")
+            self.check_packages(cluster.identity, secure.replace("127.0.0.1", "0.0.0.0"), "(mismatch|ALTNAME)", "HandshakeFailed")
         with self.subTest("another endpoint works"):
-            for command in ([settings.PROGRAM, "propose", "put a 1", *LONG_TIMEOUT, "--to"], ["node", node.example() / "example.js"],
-                            ["/usr/bin/python3", EXAMPLES / "python" / "example.py"]):
-                self.finish(self.spawn([*command, f"{plain},{secure}"], cluster.identity))
+            self.succeed(cluster.identity, f"{plain},{secure}", "propose", "put a 1")
+            for client in open_clients(self, [plain, secure], cluster.identity.environment()):
+                client.propose(command="put a 1")
 
 
 class Renewal(ClientCase):
-    def count_in_python(self, identity, to, stopped):
-        client, count = lockstep_client.Client(to.split(","), FOR_EVER_S, *files(identity)), 0
+    def count(self, client, stopped):
+        count = 0
         while not stopped.wait(0.05):
             count += 1
-            self.assertEqual(int(client.propose(b"incr python 1").reply), count)
-        client.close()
-        return count
+            self.assertEqual(int(client.propose(command=f"incr {client.driver.language} 1")["reply"]), count)
+        return f"{client.driver.language}: {count} commands"
 
     def test_no_call_fails_while_the_ca_and_all_certificates_are_replaced(self):
-        client_js = node.example() / "client.js"
         cluster = self.cluster(nodes=1, tls=True)
         app, stopped = cluster.grant("app", ["read", "write"]), threading.Event()
         server = cluster.start().settled()
         to = server.client_endpoint
         in_c = self.spawn([settings.IN_FLIGHT, to, *files(app)])
-        in_node = self.spawn(["node", settings.SOURCE / "tests" / "system" / "counting.js", client_js, to, 2, 50], app)
         unnumbered = self.spawn([settings.PROGRAM, "propose", "-", "--no-session", *LONG_TIMEOUT, "--to", to], app)
         watch = self.spawn([settings.PROGRAM, "watch", "last", "--count", "2", "--from", "1", *LONG_TIMEOUT, "--to", to], app)
-        in_python = self.enterContext(futures.ThreadPoolExecutor()).submit(self.count_in_python, app, to, stopped)
+        pool = self.enterContext(futures.ThreadPoolExecutor())
+        in_packages = [pool.submit(self.count, client, stopped) for client in open_clients(self, [to], app.environment())]
         self.addCleanup(stopped.set)
 
         def count_a_line():
@@ -167,7 +146,7 @@ class Renewal(ClientCase):
         self.assertEqual(in_c.stdout.readline(), "ready\n")
         self.succeed(app, to, "propose", "put last.but.one 1")
         self.assertIn("last.but.one", watch.stdout.readline())
-        until(lambda: all(server.read(b"get " + key).code == 0 for key in (b"python", b"node0")), settings.timeout(60), "all clients count")
+        until(lambda: all(server.read(b"get " + key).code == 0 for key in (b"python", b"node")), settings.timeout(60), "all clients count")
 
         def reload(count):
             server.popen.send_signal(signal.SIGHUP)
@@ -188,9 +167,8 @@ class Renewal(ClientCase):
         self.assertRegex(self.finish(watch), r"\A[^\n]*\blast(?!\.)[^\n]*\n\Z")
         self.finish(unnumbered)
         say("C: {} commands, the longest wait {} ms".format(*self.finish(in_c).split()))
-        say(f"python: {in_python.result()} commands")
-        for worker in json.loads(self.finish(in_node).splitlines()[-1])["workers"]:
-            self.assertEqual(worker, {"errors": [], "replies": list(range(1, len(worker["replies"]) + 1))})
+        for counting in in_packages:
+            say(counting.result())
 
 
 class Commands(ClientCase):
@@ -210,12 +188,22 @@ class Commands(ClientCase):
         for words in (work, ["propose", "-"], ["status"]):
             code, _, err = lockstep(reader, to, *words, stdin=b"x\n")
             self.assertEqual((code, err.count("lacks the permission")), (5, 1), err)
-        shop = shutil.copytree(EXAMPLES / "shop", cluster.directory / "shop")
-        (shop / "client.js").symlink_to(node.example() / "client.js")
-        for worker in (["node", "worker.js"], ["env", f"PYTHONPATH={EXAMPLES / 'python'}", "/usr/bin/python3", "worker.py"]):
-            code, _, err = process.run([*worker, to], settings.timeout(60), reader.environment(), shop)
-            self.assertEqual((code, err.count('reader lacks the permission "write"')), (1, 1), err)
+        for client in open_clients(self, cluster.endpoints(), reader.environment()):
+            with self.assertRaisesRegex(Failure, '^Denied: .*reader lacks the permission "write"'):
+                client.open_worker("payments").ended.result(settings.timeout(60))
         self.assertEqual(self.succeed(app, to, *work).count("-> charged"), 2)
+
+    def test_the_permission_for_a_queue_suffices_for_the_workers_of_the_packages(self):
+        cluster = self.cluster(nodes=1, tls=True, machine=build(EXAMPLES / "shop" / "order.c", pathlib.Path(self.directory, "order.so")))
+        payer = cluster.grant("payer", ["work:payments"])
+        server = cluster.start().settled()
+        for client in open_clients(self, cluster.endpoints(), payer.environment()):
+            order, worker = f"order/{client.driver.language}".encode(), client.open_worker("payments")
+            server.write(order + b' place {"cents":1}')
+            worker.finish(job=worker.next_job()["id"], answer=["charged", {}])
+            worker.stop()
+            worker.ended.result(settings.timeout(60))
+            self.assertIn(b" paid ", server.read(order).reply)
 
     def test_local_prints_the_page_and_the_variables_that_a_shell_needs(self):
         for flags in (["--tls", "--nodes", 1, "--port", ports.free_base()], []):  # the directory remembers TLS

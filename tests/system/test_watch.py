@@ -9,15 +9,14 @@ import re
 import signal
 import subprocess
 import sys
-import types
 from concurrent import futures
 
 import grpc
 
 from harness import network, process, settings
-from harness import node as node_client
 from harness.api import pb, trailers
 from harness.case import Case, main
+from harness.clients import Failure, open_clients, start_drivers
 from harness.cluster import until
 from lockstep.v1 import lockstep_pb2_grpc as rpc
 from test_machine import FAULTY, build
@@ -52,17 +51,22 @@ class WatchCase(Case):
 
 
 class Clients(WatchCase):
-    def clients(self, members, prefix):
-        """Each client watches from position 1. The C client learns the other members by itself."""
-        examples = [",".join(member.client_endpoint for member in members), prefix, "1", "0"]
-        return {"c": [settings.PROGRAM, "watch", prefix, "--from", "1", "--to", members[0].client_endpoint],
-                "python": [sys.executable, settings.SOURCE / "examples/python/watch.py", *examples],
-                "node": ["node", node_client.example() / "watch.js", *examples]}
+    def in_c(self, prefix):
+        """All watches here begin at position 1. The C client learns the other members by itself."""
+        return [settings.PROGRAM, "watch", prefix, "--from", "1", "--to", self.nodes.nodes[0].client_endpoint]
 
-    def test_each_event_comes_once_although_members_die_and_hang(self):  # W1, W6
+    def first_data(self, client, prefix):
+        return client.open_watch("watch_events", prefix=prefix, position=1).next()["data"]
+
+    def check_first(self, clients):
+        self.wait_for("put first", self.spawn("c", self.in_c("key"))[1])
+        for client in clients:
+            self.assertEqual(self.first_data(client, "key"), "put first")
+
+    def test_each_event_comes_once_although_members_die_and_hang(self):  # W1, W6; the packages are in test_clients.py
         self.begin()
         first, second, third = self.nodes.nodes
-        outputs = [self.spawn(name, command)[1] for name, command in self.clients(self.nodes.nodes, "count").items()]
+        _, output = self.spawn("c", self.in_c("count"))
 
         def count_on():
             for _ in range(10):
@@ -74,61 +78,32 @@ class Clients(WatchCase):
             count_on()
             trouble()
             count = count_on()
-            for output in outputs:
-                self.wait_for(f"put {count}\n", output)
-        for output in outputs:
-            seen = [int(line.split()[-1]) for line in output.read_text().splitlines() if " put " in line]
-            self.assertEqual(seen, list(range(1, count + 1)), output.name)
+            self.wait_for(f"put {count}\n", output)
+        seen = [int(line.split()[-1]) for line in output.read_text().splitlines() if " put " in line]
+        self.assertEqual(seen, list(range(1, count + 1)))
 
     def test_position_is_gone_only_when_no_member_keeps_it(self):  # W1
         self.nodes = self.cluster(nodes=2, sections={"limits": {"events": "1MiB"}})
         self.nodes["n1"].environment["LOCKSTEP_LIMITS_EVENTS"] = "64KiB"
-        leader = self.nodes.start().settled()
+        leader, clients = self.nodes.start().settled(), open_clients(self, self.nodes.endpoints())
         for command in (b"put key first", b"put large " + b"x" * 100000):
             leader.write(command)
-        for name, command in self.clients(self.nodes.nodes, "key").items():
-            self.wait_for("put first", self.spawn(name, command)[1])
-        last = leader.write(b"put large " + b"x" * 1000000).position
+        self.check_first(clients)
+        gone = f"the oldest position is {leader.write(b'put large ' + b'x' * 1000000).position + 1}"
         self.nodes.wait_equal()
         # A member may keep the event for the prefix above, if a client came before the event (W7).
-        for name, command in self.clients(self.nodes.nodes, "ke").items():
-            code, out, errors = process.run(command, seconds=settings.timeout(30))
-            self.assertEqual((code, out), (5 if name == "c" else 1, ""), errors)
-            self.assertIn(f"the oldest position is {last + 1}", errors)
+        code, out, errors = process.run(self.in_c("ke"), seconds=settings.timeout(30))
+        self.assertEqual((code, out), (5, ""), errors)
+        self.assertIn(gone, errors)
+        for client in clients:
+            with self.assertRaisesRegex(Failure, f"^Gap: .*{gone}"):
+                self.first_data(client, "ke")
 
     def test_bookmark_of_a_quiet_key_outlives_the_history(self):  # W7
         self.begin(events="64KiB", nodes=1)
         for command in (b"put large " + b"x" * 100000, b"put key first"):
             self.leader.write(command)
-        for name, command in self.clients(self.nodes.nodes, "key").items():
-            self.wait_for("put first", self.spawn(name, command)[1])
-
-    def test_client_refuses_the_watch_that_would_block_its_commands(self):
-        self.begin(nodes=1)
-        python = """
-import sys, lockstep_client
-client = lockstep_client.Client([sys.argv[1]], timeout=600)
-lockstep_client.WATCHES_MAX = 2  # this client opens one watch after the other
-watches = [client.watch(b"a", exact=True) for _ in range(2)]
-try:
-    client.watch()
-except lockstep_client.Error as error:
-    print(error)
-client.propose(b"put ab 1"), client.propose(b"put a 2")
-print(next(watches[0]).data.decode())
-client.close()"""
-        node = """(async () => {
-const client = new (require('./client').Client)([process.argv[1]], 600000);
-const watches = await Promise.all(Array.from({ length: 1000 }, () => client.watch('a', null, false, true)));
-await client.watch().catch((error) => console.log(error.message));
-await client.propose('put ab 1'); await client.propose('put a 2');
-for await (const event of watches[0]) { console.log(String(event.data)); process.exit(0); }
-})()"""
-        for folder, command in ((settings.SOURCE / "examples/python", [sys.executable, "-B", "-c", python]),
-                                (node_client.example(), ["node", "-e", node])):
-            _, out, errors = process.run(["env", "-C", folder, *command, self.leader.client_endpoint],
-                                         seconds=settings.timeout(100))
-            self.assertRegex(out, r"^this client has \d+ watches; close one, or open another client\nput 2\n$", errors)
+        self.check_first(open_clients(self, self.nodes.endpoints()))
 
     def test_client_waits_for_the_member_that_keeps_its_position(self):  # W1
         class Member(rpc.LockstepServicer):
@@ -141,15 +116,15 @@ for await (const event of watches[0]) { console.log(String(event.data)); process
                     context.abort(self.refusals.pop(), "refused")
                 yield pb.WatchResponse(events=[pb.Event(position=1, data=b"kept")], next=pb.Bookmark(position=2))
 
-        for name in ("python", "node"):
-            members = []
+        for driver in start_drivers(self.addCleanup):
+            endpoints = []
             for member in (Member(*[grpc.StatusCode.OUT_OF_RANGE] * 1000), Member(grpc.StatusCode.UNAVAILABLE)):
                 server = grpc.server(futures.ThreadPoolExecutor(2))
                 rpc.add_LockstepServicer_to_server(member, server)
-                members.append(types.SimpleNamespace(client_endpoint=f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"))
+                endpoints.append(f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}")
                 server.start()
                 self.addCleanup(server.stop, None)
-            self.wait_for("kept", self.spawn(name, self.clients(members, "key")[name])[1])
+            self.assertEqual(self.first_data(driver.open(endpoints), "key"), "kept")
 
 
 class LargeAndSkipped(WatchCase):

@@ -1,15 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""TLS for lockstep_client.py: reads the certificate files, and finds out why a handshake fails. grpcio hides the cause,
-so diagnose() repeats the handshake with the module ssl."""
+"""Reads the certificate files, and finds out why a handshake fails. grpcio hides the cause, so diagnose() repeats the handshake
+with the module ssl. find_node_uri() and diagnose() block, and any thread may call them."""
 import os
 import pathlib
 import re
 import socket
 import ssl
 import time
+from typing import Any
 
-import grpc
+import grpc.aio
 
+Path = str | os.PathLike[str] | None
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 CAUSES = {  # by the end of OpenSSL's name for the error
     "WRONG_VERSION_NUMBER": "the other end answered TLS with plain text; turn TLS on at both ends or at neither",
@@ -21,38 +23,38 @@ CAUSES = {  # by the end of OpenSSL's name for the error
 }
 
 
-def describe(pem):
+def describe(pem: str) -> str:
     """Return a certificate's name and dates, for messages only. The standard library has no parser, so this searches."""
-    der = ssl.PEM_cert_to_DER_cert(re.search(f"{ssl.PEM_HEADER}.*?{ssl.PEM_FOOTER}", pem, re.S)[0])
+    der = ssl.PEM_cert_to_DER_cert(re.findall("-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", pem, re.S)[0])
     at = der.find(b"lockstep://")
     name = der[at:at + der[at - 1]].decode(errors="replace") if at > 0 else "no lockstep name"
     dates = re.findall(r"(?:\x17\x0d|\x18\x0f(\d\d))" + r"(\d\d)" * 6 + "Z", der.decode("latin-1"))[:2]
     return f"{name}, valid " + " to ".join("{}{}-{}-{} {}:{}:{} UTC".format(century or 20, *rest) for century, *rest in dates)
 
 
-def address_of(endpoint):
+def address_of(endpoint: str) -> tuple[str, int]:
     host, _, port = endpoint.rpartition(":")
-    return host.strip("[]"), port
+    return host.strip("[]"), int(port)
 
 
 class Identity:
     """The files of a client. A path that is None comes from the environment. Without any file: plain text."""
 
-    def __init__(self, ca=None, certificate=None, key=None, node_uris=None):
+    def __init__(self, ca: Path, certificate: Path, key: Path, node_uris: str | None) -> None:
         given = {"LOCKSTEP_CA": ca, "LOCKSTEP_CERTIFICATE": certificate, "LOCKSTEP_KEY": key}
-        self.ca, self.certificate, self.key = (os.environ.get(name) if path is None else path for name, path in given.items())
+        self.ca, self.certificate, self.key = (os.environ.get(name) if path is None else os.fspath(path) for name, path in given.items())
         if (self.certificate or self.key) and not (self.ca and self.certificate and self.key):
             raise ValueError("TLS: a certificate needs its key and the CA; name all three files")
-        self.node_uris = os.environ.get("LOCKSTEP_NODE_URIS") if node_uris is None else node_uris
+        self.node_uris = os.environ.get("LOCKSTEP_NODE_URIS", "") if node_uris is None else node_uris
         if self.node_uris and not self.ca:
             raise ValueError("TLS: the nodes' URIs need a CA file; name it")
-        self.content, self.context, self.read_at = (None, None, None), None, 0.0
+        self.content: tuple[bytes | None, ...] = (None, None, None)
         try:
             self._read()
         except OSError as error:
             raise ValueError(f"TLS: {self.ca}, {self.certificate} and {self.key} cannot be used: {error}") from None
 
-    def _read(self):
+    def _read(self) -> bool:
         self.read_at = time.monotonic()
         content = tuple(pathlib.Path(path).read_bytes() if path else None for path in (self.ca, self.key, self.certificate))
         if content == self.content:
@@ -67,48 +69,49 @@ class Identity:
         self.content, self.context = content, context
         return True
 
-    def renew(self, age):
+    def renew(self, age: float) -> bool:
         """Read the files if they were last read `age` seconds ago or earlier. Returns whether there is new content."""
         try:
             return time.monotonic() >= self.read_at + age and self._read()
         except OSError:
             return False  # the files are half replaced, so the previous content stays
 
-    def channel(self, endpoint, options, seconds):
-        """Return a new channel; None if there are node_uris, and the endpoint shows none of them now."""
-        if not self.ca:
-            return grpc.insecure_channel(endpoint, options)
-        if self.node_uris:
-            # grpcio can expect only one name, so a first handshake finds the node's URI. The brackets keep grpcio from
-            # taking the URI's colon for the beginning of a port.
-            try:
-                with self._connect(endpoint, seconds) as secure:
-                    uri = self._node_uri(secure)
-            except OSError:
-                return None
-            options = [*options, ("grpc.ssl_target_name_override", f"[{uri}]"), ("grpc.default_authority", address_of(endpoint)[0])]
-        return grpc.secure_channel(endpoint, grpc.ssl_channel_credentials(*self.content), options)
+    def find_node_uri(self, endpoint: str, seconds: float) -> str | None:
+        """Return the one of node_uris that the endpoint shows now. grpcio can expect only one name, so this handshake comes first."""
+        try:
+            with self._connect(endpoint, seconds) as secure:
+                return self._node_uri(secure)
+        except OSError:
+            return None
 
-    def diagnose(self, endpoint, seconds):
+    def channel(self, endpoint: str, options: list[tuple[str, int | str]], node_uri: str | None) -> grpc.aio.Channel:
+        if not self.ca:
+            return grpc.aio.insecure_channel(endpoint, options)
+        if node_uri:  # the brackets keep grpcio from taking the URI's colon for the beginning of a port
+            options = [*options, ("grpc.ssl_target_name_override", f"[{node_uri}]"), ("grpc.default_authority", address_of(endpoint)[0])]
+        return grpc.aio.secure_channel(endpoint, grpc.ssl_channel_credentials(*self.content), options)
+
+    def diagnose(self, endpoint: str, seconds: float) -> str | None:
         """Return why the handshake with this endpoint fails; None if TLS is not the problem."""
         try:
             return self._shake_hands(endpoint, seconds) if self.ca else None
         except OSError:
             return None
 
-    def _connect(self, endpoint, seconds):
+    def _connect(self, endpoint: str, seconds: float) -> ssl.SSLSocket:
         with socket.create_connection(address_of(endpoint), seconds) as plain:
             return self.context.wrap_socket(plain, server_hostname=address_of(endpoint)[0])
 
-    def _node_uri(self, secure):
-        for kind, name in secure.getpeercert().get("subjectAltName", ()):
+    def _node_uri(self, secure: ssl.SSLSocket) -> str:
+        certificate: Any = secure.getpeercert()
+        for kind, name in certificate.get("subjectAltName", ()):
             if kind == "URI" and name in self.node_uris.split(","):
-                return name
+                return str(name)
         error = ssl.SSLCertVerificationError()
         error.verify_message = f"name mismatch: it has none of the URIs {self.node_uris}"
         raise error
 
-    def _shake_hands(self, endpoint, seconds):
+    def _shake_hands(self, endpoint: str, seconds: float) -> str | None:
         try:
             with self._connect(endpoint, seconds) as secure:
                 if self.node_uris:
@@ -122,5 +125,5 @@ class Identity:
             theirs = describe(ssl.get_server_certificate(address_of(endpoint), timeout=seconds))
             return f"we do not trust the other end's certificate ({theirs}) with the CA file {self.ca}: {error.verify_message}"
         except ssl.SSLError as error:
-            ours = describe(self.content[2].decode(errors="replace")) if self.certificate else "none"
+            ours = describe(self.content[2].decode(errors="replace")) if self.content[2] else "none"
             return next((text.format(ours) for name, text in CAUSES.items() if str(error.reason).endswith(name)), None)

@@ -1,0 +1,294 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Commands and queries, on the package's loop: finds the leader, repeats requests, and keeps the session.
+Every request here is safe to repeat, because a command has a session and a number, or an idempotency key. An attempt was surely not
+applied only if it has the trailer `lockstep-outcome: not-appended`, or was refused as invalid, or its session had ended."""
+import asyncio
+import atexit
+import contextlib
+import dataclasses
+import time
+import weakref
+from collections.abc import AsyncIterator
+
+import grpc.aio
+from grpc import StatusCode
+
+from . import _loop, _wire
+from ._connections import Connection, Connections, Unreachable
+from ._errors import (Denied, HandshakeFailed, Invalid, LockstepError, NotApplied, OutcomeUnknown, Refused, ReplyGone, Skipped,
+                      Unavailable)
+from ._tls import Identity
+from ._wire import Result
+
+SERVICE = "/lockstep.v1.Lockstep/"
+COMMAND_BYTES_MAX = (4 << 20) - 64
+ATTEMPT_SECONDS, ATTEMPT_SECONDS_MAX = 2.0, 16.0  # a silent node may hang; each further attempt may take twice as long
+PAUSE_SECONDS, PAUSE_SECONDS_MAX = 0.005, 0.16  # between attempts
+FORWARD_SECONDS = 30.0  # how long followers forward requests after the leader could not be dialled
+PENDING, NO_REPLY = 1009, 1010  # LOCKSTEP_PENDING and LOCKSTEP_NO_REPLY
+
+
+class Stale(Invalid):
+    """NOT_FOUND: the session has ended, or an index belongs to another cluster."""
+
+
+FINAL: dict[StatusCode, type[NotApplied]] = {
+    StatusCode.INVALID_ARGUMENT: Invalid,
+    StatusCode.OUT_OF_RANGE: Invalid,
+    StatusCode.UNIMPLEMENTED: Invalid,
+    StatusCode.NOT_FOUND: Stale,
+    StatusCode.PERMISSION_DENIED: Denied,  # K2
+    StatusCode.UNAUTHENTICATED: HandshakeFailed,  # we have sent plain text
+}
+
+
+def trailers_of(error: grpc.aio.AioRpcError) -> dict[str, str]:
+    return {name: value for name, value in error.trailing_metadata() or ()}
+
+
+class Route:
+    """The node that is asked next. Concurrent requests may share a route."""
+
+    def __init__(self, endpoints: list[str], current: str) -> None:
+        self.endpoints, self.current = endpoints, current
+        self._turn = 0
+        self._named = ""  # the leader that a node has named last
+        self._forward_until = 0.0
+
+    def may_forward(self) -> bool:
+        return time.monotonic() < self._forward_until
+
+    def leave(self, endpoint: str, leader: str = "", is_unreachable: bool = False) -> None:
+        """Go to the leader that the endpoint has named, or else to the next endpoint."""
+        if endpoint != self.current:
+            return  # another request has moved on already
+        if not is_unreachable:
+            self._forward_until = 0.0
+        elif endpoint == self._named:  # for example behind a forwarded port
+            self._forward_until = time.monotonic() + FORWARD_SECONDS
+        if leader and leader != endpoint:
+            self.current = self._named = leader
+        else:
+            self._turn = self.endpoints.index(endpoint) + 1 if endpoint in self.endpoints else self._turn + 1
+            self.current = self.endpoints[self._turn % len(self.endpoints)]
+
+
+class Attempts:
+    """The attempts to send one request so far."""
+
+    def __init__(self, route: Route) -> None:
+        self.route = route
+        self.is_unsure = False  # the request is a command, and an attempt may have been appended
+        self.why = "no node has answered in time"
+        self.seconds = ATTEMPT_SECONDS
+        self.lost = 0  # how many nodes were lost while they had the request
+        self.tls_causes: dict[str, str | None] = {}  # of the endpoints that could not be dialled since the last connection
+        self._pause = PAUSE_SECONDS
+
+    def note_unreachable(self, endpoint: str, error: Unreachable) -> None:
+        """K1: raises HandshakeFailed once all endpoints have failed, if TLS is a cause."""
+        self.tls_causes[endpoint] = error.tls_cause
+        cause = next((f"{where}: TLS: {why}" for where, why in self.tls_causes.items() if why), None)
+        self.why = cause or f"{endpoint}: cannot be reached"
+        if cause and self.tls_causes.keys() >= set(self.route.endpoints) and not self.is_unsure:
+            raise HandshakeFailed(cause) from None
+        self.route.leave(endpoint, is_unreachable=True)
+
+    async def pause(self) -> None:
+        await asyncio.sleep(self._pause)
+        self._pause = min(self._pause * 2, PAUSE_SECONDS_MAX)
+
+
+class Session:
+    def __init__(self, response: bytes) -> None:
+        self.id, self.expiry, self.window = _wire.open_session_response(response)
+        self.seq = 0
+        self.running: dict[int, asyncio.Event] = {}  # by seq; set when the command has ended
+        self.used = time.monotonic()
+
+
+class Cluster:
+    def __init__(self, endpoints: list[str], identity: Identity) -> None:
+        self.connections = Connections(identity)
+        self.is_closed = False
+        self._route = Route(endpoints, endpoints[0])  # leads to the leader
+        self._session: Session | None = None
+        self._numbering = asyncio.Lock()  # commands get their numbers in the order of their calls
+        self._deadlines: set[asyncio.Timeout] = set()
+        _clusters.add(self)
+
+    def own_route(self) -> Route:
+        """A route for a request that any node serves."""
+        return Route(self._route.endpoints, self._route.current)
+
+    @contextlib.asynccontextmanager
+    async def deadline(self, attempts: Attempts, seconds: float | None) -> AsyncIterator[None]:
+        """End the block after so many seconds, or when the client closes. The exception says what became of the request."""
+        if self.is_closed:
+            raise Invalid("the client is closed")
+        try:
+            async with asyncio.timeout(seconds) as deadline:
+                self._deadlines.add(deadline)
+                try:
+                    yield
+                finally:
+                    self._deadlines.remove(deadline)
+        except TimeoutError:
+            why, failure = ("the client is closed", Invalid) if self.is_closed else (attempts.why, Unavailable)
+            raise (OutcomeUnknown(why) if attempts.is_unsure else failure(why)) from None
+        except NotApplied as error:
+            if attempts.is_unsure and not isinstance(error, Skipped):
+                raise OutcomeUnknown(str(error)) from None
+            raise
+
+    @_loop.on_loop
+    async def propose(self, command: bytes, idempotency_key: str | None, seconds: float) -> Result:
+        if len(command) > COMMAND_BYTES_MAX:
+            raise Invalid(f"the command is over the limit of {COMMAND_BYTES_MAX} bytes; send a smaller one")
+        attempts = Attempts(self._route)
+        async with self.deadline(attempts, seconds):
+            if idempotency_key is None:
+                response = await self._propose_in_session(command, attempts)
+            else:
+                response = await self._send("Propose", _wire.propose_request(command), attempts, ("idempotency-key", idempotency_key))
+            code, result = _wire.propose_response(response)
+            if code == PENDING and result.reply.startswith(b".reply "):
+                attempts.is_unsure, attempts.why = True, "the command was applied, but its reply has not come in time"
+                code, result = await self._await_reply(result)
+        return _accepted(code, result)
+
+    @_loop.on_loop
+    async def query(self, request: bytes, seconds: float) -> Result:
+        attempts = Attempts(self._route)
+        async with self.deadline(attempts, seconds):
+            return _accepted(*_wire.query_response(await self._send("Query", request, attempts)))
+
+    @_loop.on_loop
+    async def close(self) -> None:
+        for deadline in self._deadlines:
+            if not deadline.expired():
+                deadline.reschedule(0)
+        session, self._session, self.is_closed = self._session, None, True
+        if session:
+            with contextlib.suppress(LockstepError, TimeoutError):  # the session will expire
+                async with asyncio.timeout(1.0):
+                    await self._send("CloseSession", _wire.session_request(session.id), Attempts(self._route))
+        self.connections.retire_all()
+
+    async def _await_reply(self, pending: Result) -> tuple[int, Result]:
+        """A deferred reply is state, so any node can wait for it. The command no longer takes a place in the session's window."""
+        request = _wire.query_request(pending.reply, "follower", after=pending)
+        attempts = Attempts(self.own_route())
+        while True:
+            code, result = _wire.query_response(await self._send("Query", request, attempts, is_wait=True))
+            if code == NO_REPLY:
+                raise OutcomeUnknown(result.reply.decode(errors="replace"))
+            if code != PENDING:
+                return code, dataclasses.replace(pending, reply=result.reply, index=result.index)
+            await attempts.pause()
+
+    async def _propose_in_session(self, command: bytes, attempts: Attempts) -> bytes:
+        while True:
+            async with self._numbering:
+                session = self._session or await self._open_session(attempts)
+                if oldest := session.running.get(session.seq + 1 - session.window):  # C5
+                    await oldest.wait()
+                seq = session.seq = session.seq + 1
+                session.running[seq] = asyncio.Event()
+            try:
+                response = await self._send("Propose", _wire.propose_request(command, session.id, seq), attempts)
+                session.used = time.monotonic()
+                return response
+            except Stale:
+                self._forget(session)
+                if attempts.is_unsure:
+                    raise
+            finally:
+                session.running.pop(seq).set()
+
+    async def _open_session(self, attempts: Attempts) -> Session:
+        """A repetition may open two sessions, which is harmless: the unused session expires."""
+        self._session = Session(await self._send("OpenSession", b"", attempts))
+        _loop.spawn(self._keep_alive(self._session))
+        return self._session
+
+    def _forget(self, session: Session) -> None:
+        if self._session is session:
+            self._session = None
+
+    async def _keep_alive(self, session: Session) -> None:
+        while self._session is session:
+            if (rest := session.used + session.expiry / 3 - time.monotonic()) > 0:
+                await asyncio.sleep(rest)
+                continue
+            attempts = Attempts(self._route)
+            try:
+                async with self.deadline(attempts, None):
+                    await self._send("KeepAlive", _wire.session_request(session.id), attempts)
+            except Stale:
+                self._forget(session)
+            except LockstepError:
+                pass  # the next command meets the same error, and reports it
+            session.used = time.monotonic()
+
+    async def _send(self, method: str, request: bytes, attempts: Attempts, *metadata: tuple[str, str], is_wait: bool = False) -> bytes:
+        """Repeat the request until a node answers it, or refuses it for good. The caller has the deadline."""
+        route = attempts.route
+        while True:
+            endpoint, was_unsure = route.current, attempts.is_unsure
+            try:
+                async with self.connections.to(endpoint) as connection:
+                    attempts.tls_causes.clear()
+                    attempts.is_unsure |= method == "Propose"
+                    headers = (*metadata, ("lockstep-wait", "yes" if is_wait else "no"),
+                               ("lockstep-forward", "yes" if route.may_forward() else "no"))
+                    response: bytes = await connection.channel.unary_unary(SERVICE + method)(request, timeout=attempts.seconds, metadata=headers)
+                    return response
+            except Unreachable as error:
+                attempts.note_unreachable(endpoint, error)
+            except grpc.aio.AioRpcError as error:
+                trailers = trailers_of(error)
+                if trailers.get("lockstep-outcome") == "not-appended" or FINAL.get(error.code()) in (Invalid, Stale):
+                    attempts.is_unsure = was_unsure
+                await _recover(error, trailers, endpoint, connection, attempts)
+                if method == "Query" and not is_wait and attempts.lost == 2:
+                    raise Unavailable("two nodes were lost while they had this query: it may be what ends them") from None
+            await attempts.pause()
+
+
+async def _recover(error: grpc.aio.AioRpcError, trailers: dict[str, str], endpoint: str, connection: Connection, attempts: Attempts) -> None:
+    """Prepare the attempt after a failed one, or raise the error that every further attempt would get."""
+    status, outcome = error.code(), trailers.get("lockstep-outcome")
+    attempts.why = f"{endpoint}: {error.details()}"
+    if outcome == "skipped":
+        raise Skipped(attempts.why) from None
+    if status == StatusCode.ALREADY_EXISTS:
+        raise ReplyGone(attempts.why) from None
+    if "lockstep-retry-after-ms" in trailers:
+        return await asyncio.sleep(int(trailers["lockstep-retry-after-ms"]) / 1000)
+    is_too_large = status == StatusCode.RESOURCE_EXHAUSTED
+    if status in FINAL or is_too_large or trailers.get("lockstep-cause") == "machine":
+        raise FINAL.get(status, Invalid)(attempts.why) from None
+    if status == StatusCode.DEADLINE_EXCEEDED:
+        attempts.seconds = min(attempts.seconds * 2, ATTEMPT_SECONDS_MAX)
+    elif outcome is None:
+        attempts.lost += 1
+        connection.retire()
+    attempts.route.leave(endpoint, trailers.get("lockstep-leader", ""))
+
+
+def _accepted(code: int, result: Result) -> Result:
+    if code != 0:
+        raise Refused(code, result.reply.decode(errors="replace"))
+    return result
+
+
+_clusters: weakref.WeakSet[Cluster] = weakref.WeakSet()
+
+
+@atexit.register
+def _close_all() -> None:
+    """A short program need not close its clients: their sessions end with it."""
+    if _loop.is_running():
+        for cluster in list(_clusters):
+            _loop.wait(cluster.close())

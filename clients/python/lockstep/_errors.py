@@ -1,0 +1,62 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The exceptions. The class of each says what became of the command."""
+
+
+class LockstepError(Exception):
+    """The base of all exceptions of this package."""
+
+
+class Refused(LockstepError):
+    """The machine has refused the request. The codes 1 to 999 of entities are those of your handlers."""
+
+    def __init__(self, code: int, reason: str) -> None:
+        super().__init__(code, reason)
+        self.code, self.reason = code, reason
+
+    def __str__(self) -> str:
+        return f"{self.reason} (code {self.code})"
+
+
+class OutcomeUnknown(LockstepError):
+    """The command may have been applied, or be applied later; or it was applied, and its deferred reply has not come."""
+
+
+class ReplyGone(LockstepError):
+    """The command was applied once, but the cluster no longer keeps the reply."""
+
+
+class Gap(LockstepError):
+    """No node keeps the next event of a watch. `oldest` is the oldest position that is kept, or 0 if the cluster was restored."""
+
+    def __init__(self, oldest: int) -> None:
+        super().__init__(oldest)
+        self.oldest = oldest
+
+    def __str__(self) -> str:
+        if self.oldest == 0:
+            return "the events are of another cluster, or the cluster was restored or recovered"
+        return f"the events are no longer kept; the oldest position is {self.oldest}"
+
+
+class NotApplied(LockstepError):
+    """The command was surely not applied, and never will be; or the query was not answered."""
+
+
+class Unavailable(NotApplied):
+    """No node has taken the request in time. It is safe to try again."""
+
+
+class Invalid(NotApplied, ValueError):
+    """The request is malformed or too large, or the client is closed. Another try would fail, too."""
+
+
+class Denied(NotApplied):
+    """The name in the client's certificate lacks a permission."""
+
+
+class HandshakeFailed(NotApplied):
+    """No endpoint can be used, and TLS is a cause."""
+
+
+class Skipped(NotApplied):
+    """The command breaks the machine, so no replica applies it. Do not send it again."""

@@ -1,0 +1,499 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The behaviours that every client package has; clients/README.md says how they are run. TLS is in test_tls_clients.py, the gaps of
+watches in test_watch.py, and a command that breaks the machine in test_machine.py."""
+import contextlib
+import itertools
+import json
+import pathlib
+import shutil
+import signal
+import tempfile
+import threading
+from concurrent import futures
+
+import grpc
+
+from harness import process, settings
+from harness.api import pb, rpc
+from harness.case import Case, main
+from harness.clients import SECONDS, Failure, behaviour, start_drivers
+from harness.cluster import Cluster
+from harness.waiting import until
+from test_machine import build
+
+DEAD = "127.0.0.1:1"
+HIGH, LOW = 2**64 - 1, -2**63
+BEYOND_A_CONNECTION = 1100  # a connection carries 1,024 calls, and a session's window has as many commands
+ROUNDS = settings.by_length(1, 1, 10)
+ODD_KEYS = ["a b", "{x}", "100%", "%41", "ü/ß/", "日本語", "😀", "line\nbreak", "line\u2028break", '"\\', "\x7f", "?#&+", "é" * 90]
+numbers = itertools.count()
+
+
+def results(pending):
+    return [future.result(SECONDS) for future in pending]
+
+
+class ClientsCase(Case):
+    @classmethod
+    def setUpClass(cls):
+        cls.drivers = start_drivers(cls.addClassCleanup)
+
+    def connect(self, endpoints):
+        self.clients = [driver.open(endpoints) for driver in self.drivers]
+        for client in self.clients:
+            client.own = f"{client.driver.language}{next(numbers)}"  # for its keys and its queue
+            client.box = f"box/{client.own}"
+            self.addCleanup(client.close)
+
+    @contextlib.contextmanager
+    def fails(self, kind, text="", code=None):
+        with self.assertRaisesRegex(Failure, f"^{kind}: .*{text}") as caught:
+            yield
+        self.assertEqual(caught.exception.code, code)
+
+    def wait(self, condition):
+        return until(condition, SECONDS, f"the condition in line {condition.__code__.co_firstlineno}")
+
+
+class SharedCluster(ClientsCase):
+    """The tests of a class share three nodes."""
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        settings.TEMPORARY.mkdir(parents=True, exist_ok=True)
+        directory = pathlib.Path(tempfile.mkdtemp(prefix=f"{cls.__name__}-", dir=settings.TEMPORARY))
+        cls.addClassCleanup(shutil.rmtree, directory, ignore_errors=True)
+        machine = build(settings.SOURCE / "tests/system/clients/machine.c", directory / "boxes.so")
+        cls.nodes = Cluster(directory, machine=machine, sections={"limits": {"command": "1KiB"}})
+        cls.nodes.machine_may_fail = False
+        cls.addClassCleanup(cls.nodes.close)
+
+    def setUp(self):
+        super().setUp()
+        self.nodes.start().ready()
+        self.connect(self.nodes.endpoints())
+
+    def kill_leader(self):
+        self.nodes.leader().kill()
+
+    def pause(self, *nodes):
+        for node in nodes:
+            node.pause()
+            self.addCleanup(node.resume)
+
+    def resume(self):
+        for node in self.nodes.running():
+            node.resume()
+
+
+class Entities(SharedCluster):
+    @behaviour
+    def test_a_message_gets_its_phase_and_answer_or_a_refusal_with_its_code(self, client):
+        self.assertIsNone(client.show(address=client.box))
+        self.assertEqual(client.ask(address=client.box, message="add"), {"phase": "open", "answer": {"count": 1}})
+        self.assertEqual(client.read(address=client.box, query="times", fields={"factor": 3}), {"phase": "open", "answer": {"count": 3}})
+        with self.fails("Refused", "no factor", code=7):
+            client.read(address=client.box, query="times")
+        with self.fails("Refused", code=1000):
+            client.ask(address=client.box, message="release")
+        self.assertEqual(client.ask(address=client.box, message="end"), {"phase": "open", "answer": {}})
+
+    @behaviour
+    def test_no_number_is_rounded_and_no_text_is_changed(self, client):
+        watch = client.open_watch("watch", target=client.box)
+        for fields in ({"high": HIGH, "low": LOW, "text": '"\\ {\n\u2028😀 9007199254740993'}, {"high": 2**53 + 1, "low": -1, "text": ""}):
+            self.assertEqual(client.ask(address=client.box, message="set", fields=fields)["answer"], fields)
+            for entity in (client.show(address=client.box), watch.next()):
+                self.assertEqual(entity["record"], {**fields, "count": 0, "reply": 0})
+
+    @behaviour
+    def test_a_key_is_any_text(self, client):
+        addresses = [f"{client.box}/{key}" for key in ODD_KEYS]
+        for address in addresses:
+            watch = client.open_watch("watch", target=address)
+            self.assertEqual(client.ask(address=address, message="add")["answer"], {"count": 1})
+            self.assertEqual([client.show(address=address)["address"], watch.next()["address"]], [address] * 2)
+        self.assertCountEqual([entity["address"] for entity in client.list(type=f"{client.box}/")], addresses)
+        self.assertEqual([entity["address"] for entity in client.list(type=f"{client.box}/a ")], addresses[:1])
+
+    @behaviour
+    def test_no_argument_becomes_another_command(self, client):
+        for address, message in ((".take", "payments"), ("box", "add"), ("box/", "add"), (client.box, "add {}"), (client.box, ""),
+                                 (f"{client.box}\0", "add"), (f"{client.box}\ud800", "add"), (client.box + "x" * 200, "add")):
+            with self.assertRaisesRegex(Failure, "^Invalid|^Refused") as caught:
+                client.ask(address=address, message=message)
+            self.assertIn(caught.exception.code, (None, 1001))
+        with self.fails("Invalid", "over the limit"):
+            client.ask(address=client.box, message="set", fields={"text": "x" * 2000})
+        self.assertEqual(client.list(type=client.box), [])
+
+    @behaviour
+    def test_calls_with_one_idempotency_key_are_applied_once(self, client):
+        other = client.driver.open(self.nodes.endpoints())
+        for caller in (client, other):
+            self.assertEqual(caller.ask(address=client.box, message="add", idempotency_key=client.own)["answer"], {"count": 1})
+        other.close()
+        with self.fails("Refused", code=1012):
+            client.ask(address=client.box, message="end", idempotency_key=client.own)
+
+    @behaviour
+    def test_a_list_goes_through_all_pages_in_the_order_of_an_index(self, client):
+        def listed(**options):
+            return [entity["record"]["high"] for entity in client.list(page_size=4, **options)]
+        last = HIGH - 100 * self.drivers.index(client.driver)
+        values = list(range(last - 25, last))
+        results([client.start("ask", address=f"{kind}/{client.own}/{value}", message="set", fields={"high": value})
+                 for kind in ("box", "crate") for value in values])
+        self.assertCountEqual(listed(type=f"{client.box}/"), values)
+        self.assertEqual(listed(type=f"crate/{client.own}/", by="key", limit=9), values[:9])
+        self.assertEqual(listed(type="crate", by="high", reverse=True, **{"from": values[2], "to": values[20]}), values[19:1:-1])
+        self.assertEqual(listed(type="crate", by="high", equal=values[7]), values[7:8])
+
+    @behaviour
+    def test_a_watch_of_an_entity_begins_with_its_state_and_misses_no_change(self, client):
+        client.ask(address=client.box, message="add")
+        adding = [client.start("ask", address=client.box, message="add") for _ in range(50)]
+        watch = client.open_watch("watch", target=client.box)
+        results(adding)
+        client.ask(address=f"{client.box}0", message="add")
+        client.ask(address=client.box, message="end")
+        counts = [entity["record"]["count"] for entity in itertools.takewhile(lambda entity: not entity["ended"], iter(watch.next, None))]
+        self.assertEqual(counts, list(range(counts[0], 52)))
+        waiting = watch.start("next")
+        watch.unwatch()
+        self.assertIsNone(waiting.result(SECONDS))
+
+    @behaviour
+    def test_a_deferred_reply_may_be_a_refusal_or_never_come(self, client):
+        for message, fields, code in (("release", {"code": 9}, 9), ("end", {}, 1011)):
+            held = client.start("ask", address=client.box, message="hold")
+            self.wait(lambda: client.list(type=client.box, phase="held"))
+            client.ask(address=client.box, message=message, fields=fields)
+            with self.fails("Refused", code=code):
+                held.result(SECONDS)
+        with self.fails("OutcomeUnknown"):
+            client.ask(address=client.box, message="hold", fields={"timeout_ms": 1})
+
+    @behaviour
+    def test_closing_ends_calls_and_watches(self, client):
+        held, waiting = client.start("ask", address=client.box, message="hold"), client.open_watch("watch", target="crate/none").start("next")
+        self.wait(lambda: client.show(address=client.box))
+        client.close()
+        with self.fails("OutcomeUnknown"):
+            held.result(SECONDS)
+        self.assertIsNone(waiting.result(SECONDS))
+        with self.fails("Invalid", "closed"):
+            client.ask(address=client.box, message="add")
+
+    @behaviour
+    def test_the_leader_is_found_through_a_follower(self, client):
+        other = client.driver.open([DEAD, *(node.client_endpoint for node in self.nodes.followers(self.nodes.leader()))])
+        self.assertEqual(other.ask(address=client.box, message="add")["answer"], {"count": 1})
+        other.close()
+
+
+class Faults(SharedCluster):
+    @behaviour
+    def test_each_command_and_each_event_comes_once_although_leaders_die_and_hang(self, client):  # M1, W1, W6
+        def add():
+            while not is_stopped.is_set():
+                counts.append(client.ask(address=client.box, message="add")["answer"]["count"])
+
+        def go_on():
+            goal = len(counts) + 20
+            self.wait(lambda: len(counts) >= goal or any(adder.done() for adder in adders))
+        counts, is_stopped, pool = [], threading.Event(), futures.ThreadPoolExecutor(4)
+        self.addCleanup(is_stopped.set)
+        client.ask(address=client.box, message="set")
+        watch = client.open_watch("watch", target=client.box)
+        adders = [pool.submit(add) for _ in range(4)]
+        for _ in range(ROUNDS):
+            for fault in (self.kill_leader, lambda: self.nodes.start().ready(), lambda: self.pause(self.nodes.leader()), self.resume):
+                go_on()
+                yield fault
+        is_stopped.set()
+        results(adders)
+        self.assertEqual(sorted(counts), list(range(1, len(counts) + 1)))
+        self.assertEqual([watch.next()["record"]["count"] for _ in range(len(counts) + 1)], list(range(len(counts) + 1)))
+
+    @behaviour
+    def test_pending_replies_outlive_the_leader_and_hold_up_no_command(self, client):
+        addresses = [f"{client.box}/{number}" for number in range(BEYOND_A_CONNECTION)]
+        held = [client.start("ask", address=address, message="hold") for address in addresses]
+        until(lambda: len(client.list(type=f"{client.box}/")) == len(addresses), SECONDS, "all are held", pause=0.3)
+        self.assertEqual(client.ask(address=client.box, message="add")["answer"], {"count": 1})
+        yield self.kill_leader
+        self.assertFalse(any(future.done() for future in held))
+        results([client.start("ask", address=address, message="release") for address in addresses])
+        self.assertEqual(results(held), [{"phase": "open", "answer": {"count": 1}}] * len(addresses))
+
+    @behaviour
+    def test_a_command_is_unknown_if_it_was_sent_and_else_unavailable(self, client):
+        def was_sent():  # on a slow host the time may be over before that
+            with self.assertRaisesRegex(Failure, "^OutcomeUnknown|^Unavailable") as caught:
+                client.ask(address=client.box, message="add", timeout=0.3)
+            return caught.exception.kind == "OutcomeUnknown"
+        nowhere = client.driver.open([DEAD], timeout=0.2)
+        with self.fails("Unavailable"):
+            nowhere.ask(address=client.box, message="add", idempotency_key="a")
+        nowhere.close()
+        client.ask(address=client.box, message="add")
+        yield lambda: self.pause(*self.nodes.nodes)
+        self.wait(was_sent)
+        with self.fails("Unavailable"):
+            client.query(query=client.box, timeout=0.1)
+        yield self.resume
+        self.assertIn(client.ask(address=client.box, message="add")["answer"]["count"], (2, 3))
+
+
+class Workers(SharedCluster):
+    def order(self, client, *keys):
+        for key in keys:
+            client.ask(address=f"{client.box}/{key}", message="order", fields={"queue": client.own})
+
+    def work(self, client, **options):
+        worker = client.open_worker(client.own, **options)
+        self.addCleanup(lambda: (worker.stop(grace=0), worker.ended.result(SECONDS)))
+        return worker
+
+    def queue(self, client):
+        return json.loads(client.query(query=f".queue {client.own}")["reply"])
+
+    def jobs(self, client):
+        return client.query(query=f".jobs {client.own}")["reply"]
+
+    @behaviour
+    def test_each_free_place_is_filled_while_other_jobs_still_run(self, client):
+        worker = self.work(client, concurrency=2)
+        self.order(client, "slow ü", *range(4))
+        slow = worker.next_job()
+        self.assertEqual(slow, {"id": slow["id"], "attempt": 1, "address": f"{client.box}/slow ü", "message": "times", "fields": {"factor": HIGH}})
+        for waiting in (3, 2, 1, 0):
+            job = worker.next_job()
+            self.assertEqual(self.queue(client)["waiting"], waiting)
+            worker.finish(job=job["id"])
+        worker.finish(job=slow["id"], answer=["set", {"high": HIGH}])
+        self.wait(lambda: self.queue(client)["jobs"] == 0)
+        self.assertEqual(client.show(address=slow["address"])["record"]["high"], HIGH)
+
+    @behaviour
+    def test_a_lease_is_renewed_and_the_handler_learns_of_its_loss(self, client):
+        self.order(client, 1)
+        worker = self.work(client, concurrency=2, lease=1)
+        job = worker.next_job()
+        request = pb.WatchRequest(prefix=f".keep {client.own}/{job['id']} ".encode(), commands=True)
+        call = self.nodes.leader().client.lockstep.Watch(request, timeout=SECONDS)
+        renewals = (event for response in call for event in response.events if event.command.code == 0)
+        self.assertEqual(len(list(itertools.islice(renewals, 2))), 2)
+        call.cancel()
+        client.propose(command=f".done {job['id']}")
+        worker.lost(job=job["id"])
+        worker.finish(job=job["id"], answer=["add", {}])
+
+    @behaviour
+    def test_a_crashed_handler_is_reported_and_its_job_runs_again(self, client):
+        self.order(client, 1)
+        worker = self.work(client)
+        first = worker.next_job()
+        worker.finish(job=first["id"], crash="no\npower " + "é" * 200)
+        self.assertEqual(worker.next_job(), {**first, "attempt": 2})
+        self.assertRegex(self.jobs(client), "\t.*power éé")
+
+    @behaviour
+    def test_a_job_that_comes_again_while_it_runs_is_not_begun_twice(self, client):
+        self.order(client, 1)
+        worker = self.work(client, concurrency=2)
+        job = worker.next_job()
+        client.propose(command=f'.fail {job["id"]} {{"attempt":1}}')
+        self.wait(lambda: " taken 2 " in self.jobs(client))
+        self.order(client, 2)
+        self.assertEqual(worker.next_job()["address"], f"{client.box}/2")
+
+    @behaviour
+    def test_finished_work_is_not_repeated_for_an_answer_that_cannot_be_taken(self, client):  # Y17
+        answers = [["set", {"unknown": 3}], ["no name", {}], ["set", {"text": "x" * 2000}], ["set", {"text": "x" * 200000}]]
+        self.order(client, *range(len(answers)))
+        worker = self.work(client)
+        for answer in answers:
+            worker.finish(job=worker.next_job()["id"], answer=answer)
+        self.wait(lambda: self.queue(client)["jobs"] == 0)
+        self.assertEqual(client.query(query=".dead-letters")["reply"].count(f" {client.box}/"), len(answers))
+
+    @behaviour
+    def test_sigterm_lets_jobs_finish_and_takes_no_more(self, client):
+        self.order(client, 1, 2)
+        worker = self.work(client)
+        job = worker.next_job()
+        client.driver.popen.send_signal(signal.SIGTERM)
+        self.assertEqual(self.queue(client)["waiting"], 1)
+        worker.finish(job=job["id"], answer=["add", {}])
+        worker.ended.result(SECONDS)
+        self.assertEqual(client.show(address=job["address"])["record"]["count"], 1)
+        self.assertRegex(self.jobs(client), f"^\\S+ waiting 0 \\d+ {client.box}/2 ")
+
+    @behaviour
+    def test_a_job_that_outlasts_the_grace_is_given_back(self, client):
+        self.order(client, 1)
+        worker = self.work(client)
+        job = worker.next_job()
+        worker.stop(grace=0.05)
+        worker.lost(job=job["id"])
+        worker.ended.result(SECONDS)
+        self.assertRegex(self.jobs(client), f"^{job['id']} (paused|waiting) 1 ")
+
+    @behaviour
+    def test_an_answer_is_kept_through_an_outage(self, client):
+        self.order(client, 1)
+        hasty = client.driver.open(self.nodes.endpoints(), timeout=1)
+        hasty.own = client.own
+        self.addCleanup(hasty.close)
+        worker = self.work(hasty, lease=5)
+        job = worker.next_job()
+        yield lambda: [node.kill() for node in self.nodes.nodes]
+        worker.finish(job=job["id"], answer=["add", {}])
+        with self.fails("Unavailable"):  # by now the worker's first call has failed, too
+            client.query(query=client.box, timeout=1.2)
+        yield self.nodes.start
+        self.wait(lambda: client.show(address=job["address"])["record"]["count"] == 1)
+        self.order(client, 2)
+        self.assertEqual(worker.next_job()["address"], f"{client.box}/2")
+
+
+class OtherClusters(ClientsCase):
+    def test_a_follower_forwards_if_the_leader_cannot_be_reached(self):
+        cluster = self.cluster(nodes=2)
+        config = cluster.config.read_text()
+        for number, member in enumerate(cluster.nodes, 1):
+            config = config.replace(f'client = "{member.client_endpoint}"', f'client = "127.0.0.1:{number}"')
+            member.environment["LOCKSTEP_LISTEN_CLIENT"] = member.client_endpoint
+        cluster.config.write_text(config)
+        self.connect([cluster.followers(cluster.start().settled())[0].client_endpoint])
+        for count, client in enumerate(self.clients, 1):
+            self.assertEqual(client.propose(command="incr visits 1")["reply"], str(count))
+            self.assertEqual(client.query(query="get visits")["reply"], str(count))
+
+    def test_a_session_that_has_expired_is_replaced(self):  # C5
+        server = self.cluster(nodes=1, sections={"limits": {"session_expiry": "500ms"}}).start().settled()
+        self.connect([server.client_endpoint])
+        for client in self.clients:
+            client.propose(command="incr visits 1")
+            client.driver.popen.send_signal(signal.SIGSTOP)
+            self.addCleanup(client.driver.popen.send_signal, signal.SIGCONT)
+            self.wait(lambda: process.is_stopped(client.driver.popen.pid))
+        self.wait(lambda: server.write(b"put time 1") and "\nlockstep_sessions 0\n" in server.get("/metrics")[1])
+        for count, client in enumerate(self.clients, len(self.clients) + 1):
+            client.driver.popen.send_signal(signal.SIGCONT)
+            self.assertEqual(client.propose(command="incr visits 1")["reply"], str(count))
+
+    def test_watches_hold_up_no_command(self):
+        self.connect([self.cluster(nodes=1).start().settled().client_endpoint])
+        for client in self.clients:
+            watches = [client.driver.new("watch") for _ in range(BEYOND_A_CONNECTION)]
+            opening = [client.start("watch_events", name=watch.name, prefix=f"{client.own}{number}", exact=True) for number, watch in enumerate(watches)]
+            failures = [future.exception(SECONDS) for future in opening]
+            self.assertLessEqual({failure.kind for failure in failures if failure}, {"Invalid"})  # a client may limit its watches
+            number = failures.index(None)
+            client.propose(command=f"put {client.own}{number}x 1")
+            client.propose(command=f"put {client.own}{number} 2")
+            self.assertEqual(watches[number].next()["data"], "put 2")
+            client.close()
+
+
+class FakeNode(rpc.LockstepServicer):
+    """Notes the requests, and fails calls with the statuses in `script`, as no healthy cluster would."""
+
+    def __init__(self):
+        self.script, self.requests, self.sessions = [], [], itertools.count(1)
+        self.is_kept, self.is_closed = threading.Event(), threading.Event()
+
+    def _serve(self, request, context):
+        self.requests.append(request)
+        if self.script:
+            status, *trailers = self.script.pop(0)
+            context.set_trailing_metadata(trailers)
+            context.abort(status, "not today")
+
+    def OpenSession(self, request, context):
+        return pb.OpenSessionResponse(session=next(self.sessions), expiry_ms=300, window=8)
+
+    def KeepAlive(self, request, context):
+        self.is_kept.set()
+        return pb.KeepAliveResponse()
+
+    def CloseSession(self, request, context):
+        self.is_closed.set()
+        return pb.CloseSessionResponse()
+
+    def Propose(self, request, context):
+        self._serve(request, context)
+        return pb.ProposeResponse(position=HIGH)
+
+    def Query(self, request, context):
+        self._serve(request, context)
+        return pb.QueryResponse(index=7, cluster_id=HIGH)
+
+
+class Protocol(ClientsCase):
+    def setUp(self):
+        super().setUp()
+        self.clients = []
+        for driver in self.drivers:
+            fake, server = FakeNode(), grpc.server(futures.ThreadPoolExecutor(4))
+            rpc.add_LockstepServicer_to_server(fake, server)
+            port = server.add_insecure_port("127.0.0.1:0")
+            server.start()
+            self.addCleanup(server.stop, 0)
+            self.clients.append(client := driver.open([f"127.0.0.1:{port}"]))
+            self.addCleanup(client.close)
+            client.fake = fake
+
+    @behaviour
+    def test_an_idle_session_is_kept_alive_and_closed_with_its_client(self, client):  # C5
+        self.assertEqual(client.propose(command="a")["position"], HIGH)
+        self.assertTrue(client.fake.is_kept.wait(SECONDS))
+        client.close()
+        self.assertTrue(client.fake.is_closed.wait(SECONDS))
+
+    @behaviour
+    def test_only_a_command_that_was_surely_not_applied_moves_to_a_new_session(self, client):
+        client.fake.script = [(grpc.StatusCode.RESOURCE_EXHAUSTED, ("lockstep-outcome", "not-appended"), ("lockstep-retry-after-ms", "1")),
+                              (grpc.StatusCode.NOT_FOUND,)]
+        client.propose(command="a")
+        client.fake.script = [(grpc.StatusCode.ABORTED,), (grpc.StatusCode.NOT_FOUND,)]
+        with self.fails("OutcomeUnknown"):
+            client.propose(command="b")
+        self.assertEqual([(request.session, request.seq) for request in client.fake.requests], [(1, 1), (1, 1), (2, 1), (2, 2), (2, 2)])
+        client.fake.script = [(grpc.StatusCode.ALREADY_EXISTS,)]
+        with self.fails("ReplyGone"):
+            client.propose(command="c")
+
+    @behaviour
+    def test_no_command_is_sent_beyond_the_window(self, client):  # C5
+        def serve(request, context):
+            if request.seq == 1:
+                is_first_let_go.wait(SECONDS)
+            seen.append(request.seq)
+        seen, is_first_let_go, client.fake._serve = [], threading.Event(), serve
+        pending = [client.start("propose", command="a") for _ in range(20)]
+        self.wait(lambda: len(set(seen)) >= 7)
+        is_first_let_go.set()
+        results(pending)
+        self.assertEqual(set(seen[:seen.index(1)]), set(range(2, 9)))
+
+    @behaviour
+    def test_a_query_carries_its_bounds(self, client):  # C6
+        first = client.query(query="a")
+        client.query(query="a", consistency="bounded-stale", max_staleness=0.75, after={name: first[name] for name in ("index", "cluster_id")})
+        self.assertEqual(client.fake.requests[-1], pb.QueryRequest(query=b"a", consistency=pb.CONSISTENCY_BOUNDED_STALE, max_staleness_ms=750,
+                                                                   min_index=7, cluster_id=HIGH))
+
+    @behaviour
+    def test_a_query_that_may_end_nodes_is_not_sent_to_a_third(self, client):
+        client.fake.script = [(grpc.StatusCode.UNAVAILABLE,)] * 2
+        with self.assertRaisesRegex(Failure, "two nodes were lost while they had this query"):
+            client.query(query="a")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,39 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The command line behind a forwarded port. test_clients.py has the same for the client packages."""
+import re
+
+from harness import process, settings
+from harness.case import Case, main
+from harness.cluster import until
+
+
+class BehindAForwardedPort(Case):
+    """The client can reach one follower, but none of the addresses that the cluster advertises."""
+
+    def setUp(self):
+        super().setUp()
+        cluster = self.cluster(nodes=3)
+        config = cluster.config.read_text()
+        for number, member in enumerate(cluster.nodes, 1):
+            config = config.replace(f'client = "{member.client_endpoint}"', f'client = "127.0.0.1:{number}"')
+            member.environment["LOCKSTEP_LISTEN_CLIENT"] = member.client_endpoint
+        cluster.config.write_text(config)
+        cluster.start()
+        self.follower = cluster.followers(cluster.settled())[0]
+
+    def test_a_stream_is_forwarded_in_order(self):
+        lines = "".join(f"append log {number}.\n" for number in range(300)) + "get log\n"
+        code, out, err = process.run([settings.PROGRAM, "propose", "-", "--to", self.follower.client_endpoint],
+                                     seconds=settings.timeout(30), stdin=lines.encode())
+        self.assertEqual(code, 0, err)
+        self.assertEqual(out.splitlines()[-1], "".join(f"{number}." for number in range(300)))
+
+    def test_status_shows_what_the_follower_knows(self):
+        wanted = r"(?m)^n\d has led for .*\. Any 1 of the 3 nodes may fail"
+        command = [settings.PROGRAM, "status", "--to", self.follower.client_endpoint]
+        found = until(lambda: (done := process.run(command))[0] == 0 and re.search(wanted, done[1]), settings.timeout(30), wanted)
+        self.assertNotIn("does not answer", found.string)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,86 @@
+# SPDX-License-Identifier: Apache-2.0
+"""clients/python as a user gets it: installed by pip without a network, checked by mypy, and used as its README says."""
+import pathlib
+import re
+import shutil
+import urllib.error
+import urllib.request
+
+from harness import ports, process, settings
+from harness.case import Case, main
+from harness.waiting import until
+from test_machine import build
+
+PACKAGE = settings.SOURCE / "clients/python"
+SHOP = settings.SOURCE / "examples/shop"
+
+MISTAKEN = """
+import lockstep
+lockstep.Client().ask("order/1", "place", timeout="1")
+lockstep.Client().show("order/1").phase
+next(lockstep.Client().watch("order")).data
+"""
+# The clients are made before a fork, share a package with the program's own stubs, serve several loops, and are never closed.
+LIFE = """
+import asyncio, contextlib, os, lockstep
+from lockstep.v1 import lockstep_pb2
+client, shared = lockstep.Client(), lockstep.AsyncClient()
+if os.fork() != 0:
+    os._exit(os.waitstatus_to_exitcode(os.wait()[1]))
+watch = asyncio.run(shared.watch("order/late"))
+for waiting in (lambda: watch.next(timeout=0.01), lambda: asyncio.wait_for(anext(watch), 0.01)):
+    with contextlib.suppress(TimeoutError):
+        asyncio.run(waiting())
+client.ask("order/late", "place", {"cents": 1})
+print(asyncio.run(watch.next()).phase)
+client.ask("order/late", "cancel")
+print(next(client.watch("order/late", start=watch.bookmark)).phase)
+print(next(client.watch_events("order/late", start=watch.bookmark, commands=True)).command.effect)
+"""
+
+
+class Package(Case):
+    def succeed(self, *command, **options):
+        code, out, errors = process.run(command, settings.timeout(60), **options)
+        self.assertEqual((code, errors), (0, ""), out)
+        return out
+
+    def setUp(self):
+        super().setUp()
+        self.folder = pathlib.Path(self.directory)
+        self.python, self.service = self.folder / "venv/bin/python", self.folder / "service.py"
+        self.service.write_text(re.search(r"```python\n(.*?)```", (PACKAGE / "README.md").read_text(), re.S)[1])
+        self.succeed("/usr/bin/python3", "-m", "venv", "--system-site-packages", "--without-pip", self.folder / "venv")
+        copy = shutil.copytree(PACKAGE, self.folder / "copy")  # pip builds in the source folder
+        code, out, errors = process.run([self.python, "-m", "pip", "install", "--no-index", "--no-build-isolation", copy], settings.timeout(60))
+        self.assertEqual(code, 0, out + errors)
+
+    def check_types(self):
+        mypy = "/usr/bin/python3", "-m", "mypy", "--cache-dir", self.folder / "cache"
+        self.succeed(*mypy, "lockstep", SHOP / "worker.py", self.service, directory=PACKAGE)
+        _, out, _ = process.run([*mypy, "--python-executable", self.python, "-c", MISTAKEN], settings.timeout(60), directory=self.folder)
+        self.assertEqual(re.findall(r":(\d): error.*\[(.*)\]$", out, re.M), [("3", "arg-type"), ("4", "union-attr"), ("5", "attr-defined")], out)
+
+    def check_service(self, environment):
+        def request(data=None):
+            return urllib.request.urlopen(f"http://127.0.0.1:{port}/caf%C3%A9", data, settings.timeout(30))
+        port, log = ports.free_port(), self.folder / "service.log"
+        self.addCleanup(process.end, process.start([self.python, self.service, port], log, environment))
+        until(lambda: process.run(["curl", "-sI", f"http://127.0.0.1:{port}"])[0] == 0, settings.timeout(30), log.read_text)
+        with request() as events, request(b'{"cents":5}') as placed:
+            self.assertEqual((placed.read(), events.readline()), (b'{"phase": "placed"}', b'data: "placed"\n'))
+        with self.assertRaisesRegex(urllib.error.HTTPError, "409"):
+            request(b"{}")
+
+    def test_the_installed_package_is_typed_and_does_what_its_guide_shows(self):
+        server = self.cluster(nodes=1, machine=build(SHOP / "order.c", self.folder / "order.so")).start().settled()
+        environment = {"LOCKSTEP_ENDPOINTS": server.client_endpoint}
+        self.succeed(self.python, "-m", "doctest", PACKAGE / "README.md", environment=environment, directory=self.folder)
+        self.check_service(environment)
+        own_stubs = {"PYTHONPATH": str(settings.BUILD / "tests/system/stubs")}
+        self.assertEqual(self.succeed(self.python, "-c", LIFE, environment=environment | own_stubs, directory=self.folder), "placed\ncancelled\napplied\n")
+        self.check_types()
+
+
+if __name__ == "__main__":
+    main()
