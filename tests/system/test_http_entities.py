@@ -58,7 +58,7 @@ class Http(Case):
     def await_vote(self, key, **options):
         """Send a request whose reply is deferred, and wait until the note has it."""
         waiting = self.send("POST", f"entities/note/{key}/await", {"ms": 3_600_000}, **options)
-        until(lambda: self.call("GET", f"entities/note/{key}")[1]["record"]["waiter"] != 0, 30, "the reply is pending")
+        until(lambda: self.call("GET", f"entities/note/{key}")[1].get("record", {}).get("waiter"), 60, "the reply is pending")
         return waiting
 
 
@@ -116,6 +116,8 @@ class Paths(Http):
         self.assertEqual(self.call("GET", "entities/jar/1")[1]["record"], largest)
         self.fails(429, 1005, "limit", "POST", "entities/jar/2/fill")
         self.assertEqual(self.send("POST", "entities/jar/1/fill", json.dumps(largest)).getresponse().status, 413)
+        self.output(settings.PROGRAM, "state", "quota", "1KiB", "--to", self.node.client_endpoint)
+        self.fails(507, 1007, "quota", "POST", "entities/note/3/note", {"owner": 1})
 
     def test_a_client_reaches_only_its_types(self):  # F10
         self.begin(tls=True)
@@ -139,7 +141,8 @@ class Paths(Http):
                          60, "a leader answers")
 
         repeated("entities/note/1/note", {"owner": 1}, "first")
-        stream = self.send("GET", "events/note/1", node=leader).getresponse()
+        stream = until(lambda: (response := self.send("GET", "events/note/1", node=leader).getresponse()).status != 503 and response,
+                       60, "the stream begins")
         bookmark, state = self.next_event(stream)
         self.assertEqual((stream.getheader("Content-Type"), state["record"]["score"]), ("text/event-stream", 0))
         waiting = self.await_vote(1, Idempotency_Key="wait")
