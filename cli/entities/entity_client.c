@@ -30,10 +30,7 @@ static void entity_call_wait(struct entity_client *entities, enum entity_call_ki
 static int entity_fail_call(const struct entity_client *entities, const char *what)
 {
     if (entities->result.error != 0) return cli_fail_result(entities->cli, what, &entities->result);
-    static const char place[] = " (at byte "; /* in a text that the user has never seen */
-    struct word why = entities->reply;
-    const char *end = memmem(why.text, why.bytes, place, strlen(place));
-    if (end != NULL && entities->result.code == LOCKSTEP_MALFORMED) why.bytes = (size_t)(end - why.text);
+    const struct word why = entities->reply;
     fprintf(stderr, "lockstep: %s: ", what);
     show_reply(stderr, true, (const uint8_t *)why.text, why.bytes);
     fprintf(stderr, " (code %" PRId32 ")%s\n", entities->result.code,

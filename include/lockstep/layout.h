@@ -5,7 +5,7 @@
  *     LOCKSTEP_LAYOUT(line, cents, is_gift, name);     defines line_layout
  *     LOCKSTEP_LAYOUT_EMPTY(cancel);                   defines cancel_layout, for a message without fields
  *
- * Name all fields, in their order. A wrong layout does not compile.
+ * Write a layout outside functions, and name all fields in their order. A wrong layout does not compile.
  *
  *     in the struct                                    in the layout
  *     uint64_t id; bool is_new; double weight;         id, is_new, weight          any integer of stdint.h
@@ -58,7 +58,7 @@ struct lockstep_layout {
 };
 
 /* clang-format off */
-/* The type of a list, whose first `count` items count. To assign one list to another, give both the same typedef. */
+/* The type of a list: `count` says how many of the `items` are in use. To assign one list to another, give both the same typedef. */
 #define LOCKSTEP_LIST(type, items_max)       struct { uint32_t count; type items[items_max]; }
 #define LOCKSTEP_TEXT_LIST(bytes, items_max) struct { uint32_t count; char items[items_max][bytes]; }
 
@@ -82,10 +82,12 @@ struct lockstep_layout {
 
 #define LOCKSTEP_DEFINE(s, count, ...) LOCKSTEP_DEFINE_PARSED(s, count, __VA_ARGS__)
 #define LOCKSTEP_DEFINE_PARSED(s, count, nothing, ...) \
+    LOCKSTEP_CHECKS_BEGIN(s) \
     LOCKSTEP_EACH(LOCKSTEP_CHECK_TYPE, LOCKSTEP_SKIP, s, __VA_ARGS__) \
     LOCKSTEP_CHECK_FIRST(s, __VA_ARGS__, ~) \
     LOCKSTEP_CHECK_ORDER(s, __VA_ARGS__) \
     LOCKSTEP_ASSERT(sizeof(struct s) <= LOCKSTEP_RECORD_BYTES_MAX, "struct " #s " has more than 16,000 bytes") \
+    LOCKSTEP_CHECKS_END \
     __attribute__((unused)) static const struct lockstep_layout s##_layout = \
         {#s, sizeof(struct s), count, {LOCKSTEP_EACH(LOCKSTEP_DESCRIBE, LOCKSTEP_SKIP, s, __VA_ARGS__)}}
 
@@ -117,7 +119,8 @@ struct lockstep_layout {
     LOCKSTEP_ASSERT(LOCKSTEP_IS(m, struct nested), path " is marked as STRUCT, but is no struct " #nested)
 #define LOCKSTEP_CHECK_ANY_LIST(path, m) \
     LOCKSTEP_ASSERT(LOCKSTEP_IS_STRUCT(m), path " is marked as a list, but is no LOCKSTEP_LIST") \
-    LOCKSTEP_ASSERT(LOCKSTEP_IS(m.count, uint32_t) && sizeof m - sizeof m.items <= 8, path " is marked as a list, but is no LOCKSTEP_LIST")
+    LOCKSTEP_ASSERT(LOCKSTEP_IS(m.count, uint32_t) && offsetof(__typeof__(m), count) == 0 && LOCKSTEP_HAS_TWO_FIELDS(m), \
+                    path " is marked as a list, but is no LOCKSTEP_LIST")
 #define LOCKSTEP_CHECK_LIST(path, f, m, nested) LOCKSTEP_CHECK_ANY_LIST(path, m) \
     LOCKSTEP_ASSERT(LOCKSTEP_KIND(m.items[0]), path " must hold integers of stdint.h, bools, doubles or texts; for structs, write STRUCT_LIST(" f ", NAME)")
 #define LOCKSTEP_CHECK_STRUCT_LIST(path, f, m, nested) LOCKSTEP_CHECK_ANY_LIST(path, m) \
@@ -145,21 +148,28 @@ template <typename Item, size_t N> inline constexpr bool lockstep_is_array<Item[
 #define LOCKSTEP_IS(m, type)  lockstep_is<__typeof__(m), type>
 #define LOCKSTEP_IS_ARRAY(m)  lockstep_is_array<__typeof__(m)>
 #define LOCKSTEP_IS_STRUCT(m) __is_class(__typeof__(m))
-#define LOCKSTEP_BRACES(...)  {},
+#define LOCKSTEP_CHECKS_BEGIN(s)
+#define LOCKSTEP_CHECKS_END
+#define LOCKSTEP_HAS_ONLY(type, ...) \
+    ([]<typename Type>(Type *) { return !requires { Type{__VA_ARGS__ {}}; }; }(static_cast<type *>(nullptr)))
+#define LOCKSTEP_HAS_TWO_FIELDS(m) LOCKSTEP_HAS_ONLY(__typeof__(m), {}, {},)
+#define LOCKSTEP_BRACES(...)       {},
 #define LOCKSTEP_CHECK_ORDER(s, ...) \
     LOCKSTEP_EACH(LOCKSTEP_CHECK_NEXT, LOCKSTEP_SKIP, s, __VA_ARGS__) \
-    LOCKSTEP_ASSERT([]<typename Record>(Record *) { return !requires { Record{LOCKSTEP_EACH(LOCKSTEP_BRACES, LOCKSTEP_SKIP, s, __VA_ARGS__) {}}; }; } \
-                    (static_cast<struct s *>(nullptr)), "struct " #s " has a field that its layout omits")
+    LOCKSTEP_ASSERT(LOCKSTEP_HAS_ONLY(struct s, LOCKSTEP_EACH(LOCKSTEP_BRACES, LOCKSTEP_SKIP, s, __VA_ARGS__)), \
+                    "struct " #s " has a field that its layout omits")
 #else
 #define LOCKSTEP_ASSERT(condition, why) _Static_assert(LOCKSTEP_QUIET(condition), why);
 #define LOCKSTEP_IS(m, type)  __builtin_types_compatible_p(__typeof__(m), type)
 #define LOCKSTEP_IS_ARRAY(m)  (!LOCKSTEP_IS(m, __typeof__(1 ? m : m)) && __builtin_classify_type(m) == __builtin_classify_type(""))
 #define LOCKSTEP_IS_STRUCT(m) (__builtin_classify_type(m) == __builtin_classify_type(*(struct lockstep_field *)0))
-#define LOCKSTEP_CHECK_ORDER(s, ...) \
+#define LOCKSTEP_CHECKS_BEGIN(s) \
     _Pragma("GCC diagnostic push") _Pragma("GCC diagnostic ignored \"-Wmissing-braces\"") LOCKSTEP_ALLOW_ZEROS \
     _Pragma("GCC diagnostic ignored \"-Wmissing-field-initializers\"") \
-    __attribute__((unused)) static inline void s##_layout_check(void) { LOCKSTEP_EACH(LOCKSTEP_CHECK_NEXT, LOCKSTEP_CHECK_REST, s, __VA_ARGS__) } \
-    _Pragma("GCC diagnostic pop")
+    __attribute__((unused)) static inline void s##_layout_check(void) {
+#define LOCKSTEP_CHECKS_END } _Pragma("GCC diagnostic pop")
+#define LOCKSTEP_HAS_TWO_FIELDS(m)   (sizeof((__typeof__(m)[]){[0].count = 0, {0}, 0}) > sizeof m)
+#define LOCKSTEP_CHECK_ORDER(s, ...) LOCKSTEP_EACH(LOCKSTEP_CHECK_NEXT, LOCKSTEP_CHECK_REST, s, __VA_ARGS__)
 /* After a zero for this field and for each later field of the layout, one more zero must begin the array's second struct. */
 #define LOCKSTEP_CHECK_REST(s, field, ...) \
     LOCKSTEP_ASSERT(__extension__ sizeof((struct s[]){[0].LOCKSTEP_NAME field = LOCKSTEP_ZEROS(field, __VA_ARGS__) 0}) > sizeof(struct s), \

@@ -39,11 +39,6 @@ struct planner {
     char *why;
 };
 
-static bool field_is_integer(const struct lockstep_field *field)
-{
-    return field->kind == LOCKSTEP_UNSIGNED || field->kind == LOCKSTEP_SIGNED;
-}
-
 /* How a change of a field could lose data; NULL = it cannot. */
 static const char *field_loss(const struct lockstep_field *from, const struct lockstep_field *to)
 {

@@ -21,7 +21,7 @@ enum {
     LEASE_MS_RESUMED_AGAIN = 300000, /* after further outages, so that a long lease ends although leaders change */
     TAKERS_MAX = 64,                 /* different names that a job remembers */
     TAKERS_BYTES = TAKERS_MAX * CLIENT_NAME_BYTES + 1,
-    ANSWER_BYTES_KEPT = 6 * LOCKSTEP_RECORD_BYTES_MAX,
+    ANSWER_BYTES_KEPT = LOCKSTEP_WORD_BYTES + RECORD_TEXT_BYTES_MAX,
 };
 
 enum job_state { JOB_WAITING, JOB_TAKEN, JOB_PAUSED, JOB_FAILED, JOB_STATES };

@@ -112,6 +112,11 @@ static bool scan_characters(struct scan *scan, char *to, uint32_t capacity, cons
     if (!scan_take(scan, '"')) return false;
     while (scan->at == scan->end || *scan->at != '"') {
         char bytes[4];
+        if (scan->at < scan->end && (signed char)*scan->at >= ' ' && *scan->at != '\\' && to != NULL &&
+            used + 1 < capacity) {
+            to[used++] = *scan->at++; /* the usual character */
+            continue;
+        }
         *ret_flaw = scan->at < scan->end ? scan_character(scan, bytes, &count) : "no closing quote";
         if (*ret_flaw != NULL || used + count >= capacity) return false;
         for (size_t i = 0; to != NULL && i < count; i++) to[used++] = bytes[i];
@@ -252,6 +257,21 @@ static bool scan_scalar(struct scan *scan, const struct lockstep_field *field, c
     return true;
 }
 
+/* A shortcut for the usual value: up to 19 plain digits that fit an integer field. false = nothing was read. */
+static inline bool scan_digits(struct scan *scan, const struct lockstep_field *field, char *record)
+{
+    const char *at = scan->at;
+    uint64_t whole = 0;
+    if (!field_is_integer(field) || field->items_max != 0) return false;
+    for (; at < scan->end && *at >= '0' && *at <= '9'; at++) whole = whole * 10 + (uint64_t)(*at - '0');
+    if (at == scan->at || at - scan->at > 19 || at == scan->end || (*at != ',' && *at != '}') ||
+        whole > field_max(field))
+        return false;
+    item_write(record + field->offset, field->item_bytes, whole);
+    scan->at = at;
+    return true;
+}
+
 static bool scan_value(struct scan *scan, const struct target *target);
 static bool scan_fields(struct scan *scan, const struct lockstep_layout *layout, char *record, const struct path *path);
 
@@ -365,9 +385,11 @@ static bool scan_fields(struct scan *scan, const struct lockstep_layout *layout,
         uint32_t bit = 1u << (field - layout->fields);
         if ((named & bit) != 0) return why_say(scan->why, "`%s` is given twice", path_format(&target.path).text);
         named |= bit;
-        if (scan_take_literal(scan, "null")) continue;
+        if (!scan_digits(scan, field, record)) {
+            if (scan_take_literal(scan, "null")) continue;
+            if (!scan_value(scan, &target)) return false;
+        }
         given |= bit;
-        if (!scan_value(scan, &target)) return false;
     }
     return scan_check_required(scan, layout, given, path);
 }
@@ -399,6 +421,14 @@ char *format_string(char *to, const char *text)
     return to;
 }
 
+static inline char *format_integer(char *to, const struct lockstep_field *field, const void *record, uint32_t index)
+{
+    uint64_t value = field_item(field, record, index);
+    if (field->kind == LOCKSTEP_UNSIGNED || value <= INT64_MAX) return format_number(to, value);
+    *to++ = '-';
+    return format_number(to, -value);
+}
+
 static char *format_item(char *to, const struct lockstep_field *field, const char *record, uint32_t index)
 {
     switch (field->kind) {
@@ -406,17 +436,14 @@ static char *format_item(char *to, const struct lockstep_field *field, const cha
     case LOCKSTEP_STRUCT: return format_record(to, field->layout, record + field_item_offset(field, index));
     case LOCKSTEP_DOUBLE: return format_double(to, field_double(field, record, index));
     case LOCKSTEP_BOOL: return format_word(to, field_item(field, record, index) != 0 ? "true" : "false");
-    default: break;
+    default: return format_integer(to, field, record, index);
     }
-    uint64_t value = field_item(field, record, index);
-    if (field->kind == LOCKSTEP_UNSIGNED || value <= INT64_MAX) return format_number(to, value);
-    *to++ = '-';
-    return format_number(to, -value);
 }
 
 static char *format_value(char *to, const struct lockstep_field *field, const void *record)
 {
-    if (field->items_max == 0) return format_item(to, field, record, 0);
+    if (field->items_max == 0)
+        return field_is_integer(field) ? format_integer(to, field, record, 0) : format_item(to, field, record, 0);
     *to++ = '[';
     for (uint32_t i = 0, count = field_count(field, record); i < count; i++) {
         if (i > 0) *to++ = ',';

@@ -197,7 +197,7 @@ static bool struct_clean(const struct lockstep_layout *layout, char *record, con
     for (const struct lockstep_field *field = layout->fields; field < layout->fields + layout->field_count; field++) {
         if (field->offset != end) memset(record + end, 0, field->offset - end);
         end = field->offset + field->bytes;
-        if (field->kind <= LOCKSTEP_SIGNED && field->items_max == 0) continue;
+        if (field_is_integer(field) && field->items_max == 0) continue;
 
         struct path path = {parent, field->name, 0};
         uint32_t count = field_count(field, record);
@@ -209,7 +209,7 @@ static bool struct_clean(const struct lockstep_layout *layout, char *record, con
             memset(record + count_end, 0, field_item_offset(field, 0) - count_end);
             end = field_item_offset(field, count);
         }
-        for (uint32_t i = 0; i < count && field->kind > LOCKSTEP_SIGNED; i++) {
+        for (uint32_t i = 0; i < count && !field_is_integer(field); i++) {
             path.item += field->items_max != 0;
             if (!item_clean(field, record, i, &path, why)) return false;
         }
@@ -220,7 +220,10 @@ static bool struct_clean(const struct lockstep_layout *layout, char *record, con
 
 bool record_clean(const struct lockstep_layout *layout, void *record, char *why)
 {
-    return struct_clean(layout, record, &(struct path){NULL, layout->name, 0}, why);
+    uint32_t integer_bytes = 0; /* most records are only integers without padding */
+    for (const struct lockstep_field *field = layout->fields; field < layout->fields + layout->field_count; field++)
+        if (field_is_integer(field)) integer_bytes += field->item_bytes;
+    return integer_bytes == layout->bytes || struct_clean(layout, record, &(struct path){NULL, layout->name, 0}, why);
 }
 
 uint32_t record_stored_bytes(const struct lockstep_layout *layout, const void *record)

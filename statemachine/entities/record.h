@@ -41,6 +41,12 @@ struct lockstep_layout *layout_attach(struct lockstep_layout *copy, struct locks
 
 /* --- values --- */
 
+/* Whether the values of a field are integers. */
+static inline bool field_is_integer(const struct lockstep_field *field)
+{
+    return field->kind <= LOCKSTEP_SIGNED;
+}
+
 /* The values of a field in a record: one, or the items of a list. */
 static inline uint32_t field_count(const struct lockstep_field *field, const void *record)
 {
@@ -57,8 +63,8 @@ static inline void field_set_count(const struct lockstep_field *field, void *rec
 /* Where a value lies in the record. Before the items of a list lie 4 bytes, or 8 for wide items, and after them up to 3. */
 static inline uint32_t field_item_offset(const struct lockstep_field *field, uint32_t index)
 {
-    uint32_t count_bytes = (field->bytes - field->items_max * field->item_bytes) & ~3u;
-    return field->offset + (field->items_max != 0 ? count_bytes + index * field->item_bytes : 0);
+    if (field->items_max == 0) return field->offset;
+    return field->offset + ((field->bytes - field->items_max * field->item_bytes) & ~3u) + index * field->item_bytes;
 }
 
 /* An integer, a bool or the bits of a double. A signed integer is extended to 64 bits. */

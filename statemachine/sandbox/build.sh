@@ -102,12 +102,20 @@ generate_messages() {
 # ---- compile_MODE_LANGUAGE SOURCE -o OBJECT ----
 
 # The groups of errors also contain warnings that a correct source can have. Each compiler has its own names for those.
+# One mistake in a layout fails many of its checks, deep inside macros. So a source with layouts shows only its first error.
 compile() {
     case $("$1" --version) in
-    *clang*) harmless=-Wno-error=incompatible-pointer-types-discards-qualifiers ;;
-    *) harmless='-Wno-error=format-truncation -Wno-error=format-overflow -Wno-error=format-zero-length' ;;
+    *clang*)
+        harmless=-Wno-error=incompatible-pointer-types-discards-qualifiers
+        brief=-fmacro-backtrace-limit=1
+        ;;
+    *)
+        harmless='-Wno-error=format-truncation -Wno-error=format-overflow -Wno-error=format-zero-length'
+        brief=-ftrack-macro-expansion=0
+        ;;
     esac
-    "$@" -c -Wall -Werror=date-time -Werror=return-type -Werror=format $harmless \
+    if grep -Eq 'LOCKSTEP_(LAYOUT|ENTITIES)' -- "$source"; then brief="$brief -Wfatal-errors"; else brief=; fi
+    "$@" -c -Wall -Werror=date-time -Werror=return-type -Werror=format $harmless $brief \
         -I"$work" -ffile-prefix-map="$PWD"=. -ffile-prefix-map="$work"=. $flags
 }
 

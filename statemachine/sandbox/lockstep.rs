@@ -205,7 +205,7 @@ macro_rules! records {
         }
         impl $crate::Item for $record {}
         impl $crate::Value for $record {
-            const ZERO: Self = Self { $($field: $crate::Value::ZERO),* };
+            const ZERO: Self = unsafe { core::mem::transmute([0u8; core::mem::size_of::<$record>()]) };
             const KIND: u32 = 6;
             const NESTED: Option<&'static $crate::Layout> = Some(<Self as $crate::Record>::LAYOUT);
         }

@@ -7,9 +7,10 @@
 #include "tests/entities/zoo.h"
 #include "tests/support/unit.h"
 
-static const char *const names[] = {"text",     "turns",   "messages", "timers",      "supervision", "jobs",
-                                    "upgrades", "waiting", "identity", "quota",       "answers",     "outages",
-                                    "owners",   "keys",    "replies",  "idempotency", "rules",       "lists"};
+static const char *const names[] = {"text",        "records",     "turns",    "messages", "timers",
+                                    "supervision", "jobs",        "upgrades", "waiting",  "identity",
+                                    "quota",       "answers",     "outages",  "owners",   "keys",
+                                    "replies",     "idempotency", "rules",    "lists"};
 
 START_TEST(transcript_is_true)
 {

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_types.c - an author's mistakes are named when the plugin is loaded, or when the upgrade is tried. */
+#include <stdlib.h>
 #include <string.h>
 
 #include "statemachine/entities/conversion.h"
@@ -117,10 +118,29 @@ START_TEST(last_list_is_stored_up_to_its_last_item)
 }
 END_TEST
 
+/* The snapshot of an empty zoo ends with the nested layouts of its last type. */
+START_TEST(snapshot_with_an_unsound_nested_layout_is_refused)
+{
+    static struct direct machine;
+    const struct lockstep_machine table = entities_machine(&zoo_versions[0]);
+    size_t bytes;
+    direct_open(&machine, &table);
+    uint8_t *snapshot = direct_snapshot(&machine, &bytes);
+    struct lockstep_layout *egg = (struct lockstep_layout *)(void *)(snapshot + bytes) - 1;
+    ck_assert_str_eq(egg->name, "egg");
+    uint32_t *const numbers[] = {&egg->bytes, &egg->field_count, &egg->fields[0].kind, &egg->fields[2].items_max};
+    *numbers[_i] = LOCKSTEP_STRUCT;
+    ck_assert_int_ne(direct_restore(&machine, snapshot, bytes, SIZE_MAX), 0);
+    direct_close(&machine);
+    free(snapshot);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_loop_test(tests, mistake_in_a_behaviour_is_named, 0, sizeof mistakes / sizeof mistakes[0]);
     tcase_add_loop_test(tests, field_may_change_only_if_every_value_fits, 0, sizeof changes / sizeof changes[0]);
+    tcase_add_loop_test(tests, snapshot_with_an_unsound_nested_layout_is_refused, 0, 4);
     tcase_add_test(tests, last_list_is_stored_up_to_its_last_item);
 }
 

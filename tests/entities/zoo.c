@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* zoo.c - animals do whatever a message says, and differ in their supervision. A box has a field of every kind. */
+/* zoo.c - animals do whatever a message says, and differ in their supervision. A box has flat fields,
+ * and a nest has nested ones. */
 #include "tests/entities/zoo.h"
 
 #include <string.h>
@@ -131,6 +132,30 @@ static int box_fill(struct lockstep_turn *turn, void *record, const void *messag
 }
 
 /* clang-format off */
+struct egg { bool is_warm; uint32_t grams; LOCKSTEP_LIST(int8_t, 3) spots; char name[5]; };
+struct nest { bool is_high; double weight; struct egg best; LOCKSTEP_TEXT_LIST(6, 2) tags; LOCKSTEP_LIST(bool, 2) flags;
+              LOCKSTEP_LIST(double, 9) sizes; LOCKSTEP_LIST(struct egg, 3) eggs; };
+LOCKSTEP_LAYOUT(egg, is_warm, REQUIRED(grams), LIST(spots), name);
+LOCKSTEP_LAYOUT(nest, is_high, weight, STRUCT(best, egg), LIST(tags), LIST(flags), LIST(sizes), STRUCT_LIST(eggs, egg));
+/* clang-format on */
+
+static int nest_act(struct lockstep_turn *turn, void *record, const void *message)
+{
+    struct nest *nest = record;
+    const struct act *act = message;
+    if (strstr(act->as, "padding")) ((char *)nest)[1] = ((char *)&nest->eggs.items[0])[1] = 'x';
+    if (strstr(act->as, "unused")) nest->sizes.items[8] = nest->eggs.items[0].spots.items[2] = 1;
+    if (strstr(act->as, "ends")) nest->tags.items[0][5] = nest->eggs.items[0].name[4] = 'x';
+    if (strstr(act->as, "count")) nest->eggs.items[0].spots.count = (uint32_t)act->n;
+    if (strstr(act->as, "bool")) memset(&nest->flags.items[1], 2, 1);
+    if (strstr(act->as, "divide")) nest->weight /= nest->sizes.items[8];
+    if (strstr(act->as, "overrun")) memset(nest->best.name, 'x', sizeof nest->best.name);
+    if (strstr(act->as, "tell")) lockstep_tell(turn, turn->self, &nest_layout, nest);
+    if (strstr(act->as, "job")) lockstep_job(turn, "keepers", &egg_layout, &nest->best);
+    return 0;
+}
+
+/* clang-format off */
 #define TYPE(name, layout, ...) {.size = sizeof(struct lockstep_behaviour), .type = name, .record = &layout, __VA_ARGS__}
 #define ANIMAL(name, ...) TYPE(name, animal_layout, .phases = animal_phases, __VA_ARGS__)
 static const struct lockstep_behaviour
@@ -164,13 +189,37 @@ static const struct lockstep_behaviour
     narrower_box = TYPE("box", narrower_layout, PHASES("empty", "full", "open"), RULES({0})),
     box_without_full = TYPE("box", box_layout, PHASES("empty", "open"), RULES({0}));
 
+struct chick { char name[9]; LOCKSTEP_LIST(int64_t, 4) dots; double grams; uint8_t age; };
+struct brood { LOCKSTEP_LIST(struct chick, 4) chicks; struct chick best; LOCKSTEP_TEXT_LIST(8, 3) tags; };
+struct bare_egg { uint32_t grams; };
+struct bare_nest { LOCKSTEP_LIST(struct bare_egg, 3) eggs; };
+struct small_egg { uint8_t grams; };
+struct small_nest { struct small_egg best; };
+LOCKSTEP_LAYOUT(chick, name, LIST(dots), grams, REQUIRED(age));
+LOCKSTEP_LAYOUT(brood, STRUCT_LIST(chicks, chick), STRUCT(best, chick), LIST(tags));
+LOCKSTEP_LAYOUT(bare_egg, grams);
+LOCKSTEP_LAYOUT(bare_nest, STRUCT_LIST(eggs, bare_egg));
+LOCKSTEP_LAYOUT(small_egg, grams);
+LOCKSTEP_LAYOUT(small_nest, STRUCT(best, small_egg));
+static const struct lockstep_layout brood_as_nest_layout = {"nest", sizeof(struct brood), 2,
+    {LOCKSTEP_FIELD(brood, chicks, STRUCT_LIST, chick, false), LOCKSTEP_FIELD(brood, best, STRUCT, chick, false)}};
+
+static const struct lockstep_behaviour
+    nest = TYPE("nest", nest_layout, PHASES("open", "closed"),
+                RULES(LOCKSTEP_ON(0, nest, box_fill, 0), LOCKSTEP_ON(0, egg, NULL, 0), LOCKSTEP_ON(0, wake, NULL, 1),
+                      LOCKSTEP_ON(LOCKSTEP_ANY, act, nest_act, LOCKSTEP_SAME))),
+    brood_nest = TYPE("nest", brood_layout, PHASES("open", "closed"), RULES(LOCKSTEP_ON(LOCKSTEP_ANY, brood_as_nest, box_fill, 0)),
+                      .renamed = "eggs->chicks, chicks.spots->chicks.dots", .dropped = "is_high weight flags sizes chicks.is_warm"),
+    small_nest = TYPE("nest", small_nest_layout, PHASES("open", "closed"), RULES({0})),
+    bare_nest = TYPE("nest", bare_nest_layout, PHASES("open", "closed"), RULES({0}), .dropped = "is_high weight best tags flags sizes");
+
 #define VERSION(text, ...) {sizeof(struct lockstep_entities), LOCKSTEP_ENTITIES_ABI, "zoo", text, \
                             (const struct lockstep_behaviour *const[]){__VA_ARGS__, NULL}}
 const struct lockstep_entities zoo_versions[ZOO_VERSIONS] = {
-    VERSION("0", &cat, &dog, &fox, &cub, &box, &owl),
-    VERSION("1", &wider_box, &cub, &fox, &dog, &cat, &owl),
-    VERSION("2", &cat, &dog, &fox, &cub, &narrower_box),
-    VERSION("3", &cat, &dog, &fox, &cub, &box_without_full),
+    VERSION("0", &cat, &dog, &fox, &cub, &box, &owl, &nest),
+    VERSION("1", &wider_box, &cub, &fox, &dog, &cat, &owl, &brood_nest),
+    VERSION("2", &cat, &dog, &fox, &cub, &narrower_box, &small_nest),
+    VERSION("3", &cat, &dog, &fox, &cub, &box_without_full, &bare_nest),
     VERSION("4", &cat, &dog, &fox, &cub),
     VERSION("5", &cat, &dog, &fox, &cub, &renamed_box),
 };

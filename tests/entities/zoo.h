@@ -8,7 +8,7 @@
 #include "statemachine/entities/entities.h"
 #include "tests/support/direct.h"
 
-/* Version 0 is the default version. The others differ in the type `box`; see zoo.c. */
+/* Version 0 is the default version. The others differ in the types `box` and `nest`; see zoo.c. */
 enum { ZOO_VERSIONS = 6 };
 enum { ZOO_DEFERRED_CODE = 555 }; /* with which an animal refuses a deferred reply */
 extern const struct lockstep_entities zoo_versions[ZOO_VERSIONS];

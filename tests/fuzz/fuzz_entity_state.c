@@ -15,6 +15,7 @@ static const char *const commands[] = {
     "cat/1 act {\"as\":\"job plan\",\"then\":\"job\"}",
     "cub/1 act {\"as\":\"fail\"}",
     "box/1 box {\"text\":\"a\",\"list\":[1,2]}",
+    "nest/1 nest {\"weight\":1.5,\"tags\":[\"a\"],\"eggs\":[{\"is_warm\":true,\"grams\":1,\"spots\":[1]}]}",
     ".take keepers",
     ".fail 1-0 {\"attempt\":1}",
     ".again 1",

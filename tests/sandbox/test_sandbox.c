@@ -101,8 +101,8 @@ END_TEST
 
 START_TEST(transcripts_of_native_entities_hold_in_the_sandbox)
 {
-    static const char *const names[] = {"text",        "turns", "messages", "timers",
-                                        "supervision", "jobs",  "upgrades", "outages"};
+    static const char *const names[] = {"text", "turns",    "messages", "timers", "supervision",
+                                        "jobs", "upgrades", "outages",  "records"};
     struct lockstep_machine zoo = build_and_load("tests/sandbox/zoo.c");
     for (size_t i = 0; i < sizeof names / sizeof names[0]; i++)
         transcript_check(&zoo, SOURCE "/tests/entities", names[i]);

@@ -53,6 +53,7 @@ if grpc_python_plugin.found()
       'kill_5': ['test_kill.py', ['KillsOfFive', 'TwoOfFive'], 400],
       'shared_memory_where_not': ['test_shared_memory.py', ['WhereNot'], 300],
       'sandbox': ['test_sandbox.py', [], 300],
+      'records': ['test_records.py', [], 300],
       'page': ['test_page.py', ['Views'], 400],
       'tickets': ['test_tickets.py', [], 400],
       'page_outages': ['test_page.py', ['Outages'], 400],

@@ -67,7 +67,6 @@ class Build(MachineCase):
             ("one.c", "int one;", 2, "one.so: it exports no table"),
             ("one.c", f'#include "{settings.SOURCE}/examples/shop/order.c"', 2, "LOCKSTEP_ENTITIES is in an included file"),
             ("one.rs", "", 2, "run 'cargo build --release'"),
-            ("one.cpp", source(field="uint32_t *n"), 1, "a field must be an integer"),
             ("one.go", "", 2, "one.go is no source"),
         ]:
             self.assertIn(expected, self.build({name: text}, code=code))

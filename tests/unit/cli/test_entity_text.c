@@ -50,6 +50,8 @@ START_TEST(an_entity_is_printed_with_its_condition_fields_and_timer)
         {"a/%7Bé%25 new running 0 {}", "a/{é%  new"},
         {"a/x%20y%0A%1B\xc2\x9b new running 0 {}", "\"a/x y\\n\\x1b\\xc2\\x9b\"  new"},
         {"a/1 on stopped 5 {\"n\":-1,\"l\":[1,2]}", "a/1  on, stopped  n=-1 l=1,2  timer due"},
+        {"a/1 on running 0 {\"b\":[true],\"d\":1.5,\"t\":[\"x,]\"],\"s\":{\"l\":[{\"t\":\"} \"}]}}",
+         "a/1  on  b=true d=1.5 t=[\"x,]\"] s={\"l\":[{\"t\":\"} \"}]}"},
         {"a/1 on running 888000000000 {\"s\":\"x\",\"t\":\"x, }\"}", "a/1  on  s=x t=\"x, }\"  timer in 14m48s"},
         {"a/1 on running 90000000000000 {\"s\":\"\xc2\x9b\"}", "a/1  on  s=\\xc2\\x9b  timer in 1d1h"},
     };
