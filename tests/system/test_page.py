@@ -5,6 +5,7 @@ import math
 import re
 import subprocess
 import types
+import urllib.parse
 
 from harness import privileges, settings
 from harness.browser import Browser
@@ -12,7 +13,7 @@ from harness.case import Case, main
 from harness.cluster import Node, until
 from harness.ports import free_port
 from test_entities import pumps
-from test_machine import start_faulty, switched_on
+from test_machine import build, start_faulty, switched_on
 
 SCREENSHOTS = settings.BUILD / "screenshots"
 SILENT = ["unreachable", "", "", "", "", ""]
@@ -21,6 +22,10 @@ HOSTILE = "javascript:alert(1)//\"'><img src=//evil.example/ onerror=alert(1)></
 
 def page_of(node):
     return f"http://{node.client_endpoint}/"
+
+
+def shipments(directory):
+    return build(settings.SOURCE / "tests/system/shipments.c", f"{directory}/shipments.so")
 
 
 def with_hostile_texts(value):
@@ -154,7 +159,7 @@ class Views(PageCase):
         self.assertEqual(self.see_health("one-idle-node").nodes["n1"][:3], ["leader", "up to date", "only replica"])
         cluster.leader().write(b"put a b")
         view = self.see(lambda view: "Keys: 1" in view.text and "66 B of a quota" in view.text, "managed")
-        self.assertNotRegex(view.text, "Dead letters|Waiting messages")
+        self.assertNotRegex(view.text, "Dead letters|Waiting messages|Look up")
 
     def test_queues_and_entities_are_shown_and_stuck_work_is_a_problem(self):  # O8, O9
         node = self.cluster(name="pumps", nodes=1, machine=pumps(self.directory, 1), sections={"runner": {"stuck_after": "1s"}}).start().leader()
@@ -166,6 +171,61 @@ class Views(PageCase):
         self.assertEqual((view.level, view.application["repairs"][:2]), ("warn", ["2", "2"]))
         self.assertEqual(view.application["pump"], ["3", "0", "2 idle, 1 running"])
         self.assertIn("lockstep jobs repairs", view.problems[0])
+
+    def look_up(self, type_name, key):
+        self.browser.do("fill", "#type", type_name)
+        self.browser.do("fill", "#key", key)
+        self.browser.do("click", "#lookup button")
+
+    def test_an_entity_is_looked_up_and_followed_through_its_phases(self):  # O5
+        node = self.cluster(name="post", nodes=1, machine=shipments(self.directory)).start().leader()
+        key = f"Zoë 50% ?#&+ {HOSTILE}"
+        address = "shipment/" + urllib.parse.quote(key)
+        record = {"tracking": 2**64 - 1, "kg": 1.5, "to": {"name": HOSTILE, "zip": 0}, "stops": [500, 0],
+                  "items": [{"name": "lamp", "cents": -2**63}, {"name": "42", "cents": 7}]}
+        for command in (f"{address} shipment {json.dumps(record)}", "shipment/2 shipment", "depot/north flood"):
+            node.write(command.encode())
+        self.open(node)
+        view = self.see(lambda view: view.phases.get("announced") == ["2"])
+        self.assertEqual((len(view.phases), view.phases["on_the_road"], view.current, len(view.arrows)), (11, ["0", "scan"], [], 15))
+        for arrow in ("announced to new: after 3 d", "at_pickup_point to returning: miss, at a set time", "any phase to lost: lose",
+                      "in_customs to returning: returned inspect"):
+            self.assertIn(arrow, view.arrows)
+
+        self.look_up("shipment", key)
+        view = self.see(lambda view: view.current == ["announced"], "entity")
+        self.assertRegex(view.entity, f"^shipment/{re.escape(key)} Phase announced Timer in [23] days, at .* tracking ")
+        self.assertIn(f"tracking {2**64 - 1} kg 1.5 is_fragile false note empty to name {HOSTILE} zip 0 stops 500 0 "
+                      f"items name lamp cents {-2**63} name 42 cents 7", view.entity)
+        self.assertEqual(view.images, 0)
+        node.write(f"{address} collect".encode())
+        self.see(lambda view: view.current == ["collected"] and view.phases["collected"] == ["1"] and "Timer none" in view.entity)
+
+        for absent, reason in (("3", "shipment/3 does not exist"), ("x" * 201, "200 bytes"), ("..", "cannot ask for this key")):
+            self.look_up("shipment", absent)
+            self.assertEqual(self.see(lambda view: reason in view.entity).current, [])
+        self.browser.do("back")
+        self.see(lambda view: "200 bytes" in view.entity)
+
+        self.look_up("depot", "north")
+        view = self.see(lambda view: "depot/north Phase open, stopped after a fault" in view.entity, "entity-with-one-phase")
+        self.assertEqual((view.phases, view.arrows), ({"open": ["1", "flood", "after 90 min"]}, []))
+
+    def test_entities_are_only_for_those_who_may_read(self):  # O6
+        cluster = self.cluster(name="post", nodes=1, machine=shipments(self.directory))
+        cluster.identity = cluster.secure()
+        watcher, port = cluster.grant("watcher", ["monitor"]), free_port()
+        cluster["n1"].environment["LOCKSTEP_LISTEN_MONITOR"] = f"127.0.0.1:{port}"
+        node = cluster.start().leader()
+        node.write(b"shipment/1 shipment")
+        link = f"http://127.0.0.1:{port}/#type=shipment&key=1"
+        self.browser.do("open", link)
+        self.assertEqual(self.see(lambda view: "This port shows only figures" in view.entity, "entities-at-the-monitor-port").phases, {})
+
+        status, denial = node.get("/v1/entities/shipment/1", watcher)  # the browser has no certificate
+        self.assertEqual(status, 403)
+        self.browser.do("open", link, None, denial)
+        self.see(lambda view: 'only to those who may read them: client watcher lacks the permission "read' in view.entity)
 
     def test_pointer_and_keys_choose_a_second_in_all_charts(self):
         node = self.cluster(name="invented-history", nodes=1).start().leader()

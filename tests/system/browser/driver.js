@@ -19,7 +19,7 @@ const tabs = new Map();
 let page = null;
 
 // Each address gets a new tab, so that a late request of the previous page is not blamed on this one.
-async function openTab(origin, forged) {
+async function openTab(origin, forged, denial) {
   const tab = await browser.newPage();
   tab.setDefaultTimeout(120000);
   tab.on('pageerror', error => faults.push(`script error: ${error.stack}`));
@@ -30,6 +30,7 @@ async function openTab(origin, forged) {
     const url = new URL(request.url());
     if (url.protocol !== 'data:' && url.origin !== origin) faults.push(`a request elsewhere: ${url}`);
     if (forged && url.pathname === '/status.json') request.respond({ body: JSON.stringify(forged) });
+    else if (denial && url.pathname.startsWith('/v1/')) request.respond({ status: 403, contentType: 'application/json', body: denial });
     else request.continue();
   });
   await tab.setRequestInterception(true);
@@ -47,10 +48,14 @@ function view() {
     problems: texts('#health li'),
     nodes: Object.fromEntries(all('#nodes tbody tr').map(row => [texts('b', row)[0], texts('td', row)])),
     application: Object.fromEntries(all('#application tbody tr').map(row => [texts('b', row)[0], texts('td', row)])),
+    entity: texts('#entity')[0],
+    phases: Object.fromEntries(all('.phase').map(box => all('text', box).map(text => text.textContent)).map(([name, ...rest]) => [name, rest])),
+    current: all('.phase.first .name').map(name => name.textContent),
+    arrows: all('.arrow title').map(title => title.textContent),
     red: texts('td.bad'),
     links: all('main a').map(link => link.href),
     captions: texts('figcaption'),
-    seconds: all('path[d^=M]')[0]?.getAttribute('d').match(/[ML]/g).length ?? 0,
+    seconds: all('#charts path[d^=M]')[0]?.getAttribute('d').match(/[ML]/g).length ?? 0,
     changes: all('figure:first-child .change').length,
     events: texts('#events li'),
     stale: all('.stale').length > 0,
@@ -65,13 +70,21 @@ function overflowing() {
     .map(box => box.id || box.tagName);
 }
 
+// Runs in the page. The boxes and labels of the diagram of phases that cover another, or are smaller than their text.
+function colliding() {
+  const groups = [...document.querySelectorAll('.phase, .arrow')], frameOf = group => group.querySelector('rect').getBBox();
+  const meet = (a, b) => a.x < b.x + b.width && b.x < a.x + a.width && a.y < b.y + b.height && b.y < a.y + a.height;
+  return groups.filter(group => groups.some(other => other !== group && meet(frameOf(group), frameOf(other))) ||
+    [...group.querySelectorAll('text')].some(text => text.getBBox().width > frameOf(group).width + 2)).map(group => group.textContent);
+}
+
 const resize = width => page.setViewport({ width, height: 800 });
 
 const actions = {
-  // With an answer, the page gets that object instead of the node's status.json.
-  async open(url, answer = null) {
+  // With an answer, the page gets that object instead of the node's status.json. With a denial, /v1/ refuses with that body.
+  async open(url, answer = null, denial = null) {
     await page?.close();
-    page = await openTab(new URL(url).origin, answer);
+    page = await openTab(new URL(url).origin, answer, denial);
     await resize(WIDE);
     return (await page.goto(url)).status();
   },
@@ -84,12 +97,15 @@ const actions = {
   fill: (selector, text) => page.$eval(selector, (input, value) => { input.value = value; }, text),
   view: () => page.evaluate(view),
   click: selector => page.click(selector),
+  fill: (selector, value) => page.locator(selector).fill(value),
+  back: async () => void await page.goBack(),
   press: key => page.keyboard.press(key),
   // Looks for overflows at both widths. With a stem, also writes screenshots.
   async layOut(stem) {
     for (const width of [NARROW, WIDE]) {
       await resize(width);
       for (const name of await page.evaluate(overflowing)) faults.push(`${name} overflows at ${width} px`);
+      for (const text of await page.evaluate(colliding)) faults.push(`'${text}' collides at ${width} px`);
       for (const value of stem ? ['light', 'dark'] : []) {
         await page.emulateMediaFeatures([{ name: 'prefers-color-scheme', value }]);
         await page.screenshot({ path: `${stem}-${width}-${value}.png`, fullPage: true, optimizeForSpeed: true });
