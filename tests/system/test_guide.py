@@ -125,6 +125,12 @@ class Guide(GuideCase):
         self.follow(self.with_own_ports(steps("docs/http.md", "Entities")))
         self.stop_local()
 
+    def test_the_guide_shows_how_a_later_turn_replies(self):
+        self.follow(steps("docs/replies.md"))
+        self.stop_local()
+        for quoted in code_blocks("docs/replies.md", "c"):
+            self.assertIn(quoted, (settings.SOURCE / "examples/tickets/tickets.c").read_text())
+
     def test_the_guide_shows_what_happens_at_a_limit(self):
         self.follow(steps("docs/limits.md"))
         self.stop_local()
