@@ -17,9 +17,8 @@ struct entity_exchange {
     int32_t code; /* of the machine's refusal; 0 = there is none */
 
     /* Events. */
-    uint64_t oldest_position;      /* in the history, before the query */
     struct resource_bookmark next; /* where the watcher begins; later the last bookmark that was sent */
-    bool is_watch_due, is_blocked;
+    bool is_blocked;               /* the watcher waits until the output is sent */
 };
 
 struct exchange {
@@ -55,7 +54,10 @@ void exchange_refuse(struct exchange *exchange, int http_status, enum grpc_statu
 /* End a call that has run, but whose response cannot be sent. */
 void exchange_fail_response(struct exchange *exchange, int error, const char *why);
 
-/* http_entities.c: what the functions of the same names in http_calls.c do for entities. */
+/* http_entities.c */
+/* resource_read() for an exchange. The text is in api.exchange_text. */
+int entity_exchange_read(struct exchange *exchange, const struct http1_request *request, char *why);
+/* These do for entities what the functions of the same names in http_calls.c do. */
 void entity_exchange_begin(struct exchange *exchange, const struct http1_request *request);
 void entity_exchange_reply(struct exchange *exchange, const struct reply *reply);
 void entity_exchange_finish(struct exchange *exchange);

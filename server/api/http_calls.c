@@ -259,7 +259,7 @@ static int exchange_status_of_code(const struct api *api, int32_t code)
 {
     if (code == 0) return 200;
     if (node_machine_kind_of(api->node) == NODE_MACHINE_PLAIN) return 409;
-    return code == LOCKSTEP_PENDING ? 202 : code == LOCKSTEP_NO_REPLY ? 504 : 409;
+    return code == LOCKSTEP_PENDING ? 202 : code == LOCKSTEP_NO_REPLY ? 504 : code == LOCKSTEP_ENDED ? 410 : 409;
 }
 
 void exchange_reply(struct call *call, const struct reply *reply)
@@ -398,6 +398,8 @@ static void exchange_begin(struct exchange *exchange, const struct http1_request
     } else if (http_is_rebound(exchange->connection, request)) {
         exchange_fail(exchange, GRPC_PERMISSION_DENIED, HTTP_REBOUND_TEXT, true);
     } else if (target->kind == EXCHANGE_TOO_EARLY) {
+        /* HE3: a resumed stream gets this error as an event. */
+        if (exchange->is_for_entities) (void)entity_exchange_read(exchange, request, (char[WHY_BYTES]){0});
         exchange_fail(exchange, GRPC_UNAVAILABLE,
                       "this node's machine is not ready, so its paths are not known yet; try again", true);
     } else if (target->kind == EXCHANGE_ENTITIES) {

@@ -18,7 +18,6 @@
 
 #define EVENT_STREAM "text/event-stream"
 #define NO_MEMORY    "this client has used up its memory"
-#define UNKNOWN_FORM "the machine's reply has an unknown form"
 
 /* Of a fixed width, so that the size can be filled in later. */
 #define CHUNK_HEAD "%08x\r\n"
@@ -58,24 +57,27 @@ bool entity_exchange_delay(struct call *call, const struct reply *reply)
     return true;
 }
 
+int entity_exchange_read(struct exchange *exchange, const struct http1_request *request, char *why)
+{
+    struct resource *resource = &exchange->entities.resource;
+    int status = resource_read(request, resource, entity_exchange_text(exchange), why);
+    if (resource->kind == RESOURCE_EVENTS) exchange->form = request->takes_chunks ? JSON_CHUNKS : JSON_LINES;
+    return status;
+}
+
 void entity_exchange_begin(struct exchange *exchange, const struct http1_request *request)
 {
     struct entity_exchange *entities = &exchange->entities;
-    struct node *node = exchange->connection->api->node;
-    struct buffer *text = entity_exchange_text(exchange);
+    const struct api *api = exchange->connection->api;
+    const struct buffer *text = &api->exchange_text;
     char why[WHY_BYTES] = "this machine has no entities; use its service, or /v1/propose and /v1/query";
-    int status = node_machine_kind_of(node) == NODE_MACHINE_ENTITIES
-                     ? resource_read(request, &entities->resource, text, why)
-                     : 404;
+    bool has_entities = node_machine_kind_of(api->node) == NODE_MACHINE_ENTITIES;
+    int status = has_entities ? entity_exchange_read(exchange, request, why) : 404;
     if (status != 0) {
         exchange_refuse(exchange, status, GRPC_INVALID_ARGUMENT, why);
         if (status == 405)
             text_append(exchange->headers, sizeof exchange->headers, "Allow: %s\r\n", entities->resource.methods);
         return;
-    }
-    if (entities->resource.kind == RESOURCE_EVENTS) {
-        exchange->form = request->takes_chunks ? JSON_CHUNKS : JSON_LINES;
-        entities->oldest_position = history_oldest(topics_history(node_watch_view(node).topics));
     }
     enum rpc rpc = entities->resource.kind == RESOURCE_MESSAGE ? RPC_PROPOSE : RPC_QUERY;
     struct call *call = exchange_call_open(exchange, request, rpc_path(rpc));
@@ -110,37 +112,26 @@ static bool entity_exchange_send_chunk(struct exchange *exchange, struct buffer 
     return !text->incomplete && exchange_write(exchange, 200, EVENT_STREAM, buffer_bytes(text), buffer_count(text));
 }
 
-/* HE3: the watcher begins right after the state that the query has seen. The entities have had no command between that
- * position and the oldest in the history, if the history began later. */
-static void entity_exchange_take_state(struct exchange *exchange, struct word reply)
+/* HE3: the watcher begins right after the state that the query has seen. Its call opens at once, because F5 and F6 end only
+ * open calls.
+ * position  of the last command before the query */
+static void entity_exchange_watch(struct exchange *exchange, struct word reply, log_position position)
 {
     struct entity_exchange *entities = &exchange->entities;
     const struct resource *resource = &entities->resource;
-    struct resource_bookmark next = {.cluster_id = node_cluster_id(exchange->connection->api->node)};
-    if (!resource_read_position(reply, &next.position)) {
-        exchange_fail_response(exchange, LOCKSTEP_EPROTO, UNKNOWN_FORM);
-        return;
-    }
-    next.position = MAX(next.position, entities->oldest_position);
-    entities->next = resource->start.position != 0 ? resource->start : next;
+    const struct resource_bookmark now = {node_cluster_id(exchange->connection->api->node), position + 1, 0};
+    entities->next = resource->start.position != 0 ? resource->start : now;
     if (resource->start.position == 0 && resource->has_key) {
         struct buffer *text = entity_exchange_begin_chunk(exchange);
-        resource_write_state(resource, reply, next, text);
+        resource_write_state(resource, reply, now, text);
         if (!entity_exchange_send_chunk(exchange, text)) {
             exchange_fail_response(exchange, LOCKSTEP_ENOMEM, NO_MEMORY);
             return;
         }
     }
-    entities->is_watch_due = true;
     call_finish(exchange->connection->http_call, GRPC_OK, "");
-}
-
-static void entity_exchange_watch(struct exchange *exchange)
-{
-    const struct entity_exchange *entities = &exchange->entities;
-    const struct address *address = &entities->resource.address;
-    const struct history_cursor cursor = {.exact = entities->resource.has_key,
-                                          .prefix = {(const uint8_t *)address->text, address->bytes},
+    const struct history_cursor cursor = {.exact = resource->has_key,
+                                          .prefix = {(const uint8_t *)resource->address.text, resource->address.bytes},
                                           .position = entities->next.position,
                                           .number = entities->next.number};
     struct call *call = exchange_call_open(exchange, &(struct http1_request){0}, rpc_path(RPC_WATCH));
@@ -174,9 +165,8 @@ void entity_exchange_advance(struct exchange *exchange)
 {
     struct entity_exchange *entities = &exchange->entities;
     struct call *call = exchange->connection->http_call;
-    if (entities->is_watch_due) entity_exchange_watch(exchange);
     if (entities->is_blocked && call != NULL) call->method->writable(call);
-    entities->is_watch_due = entities->is_blocked = false;
+    entities->is_blocked = false;
     /* After any other status an EventSource would never try again, and would forget its bookmark. */
     bool is_passing = exchange->http_status == 503 || exchange->http_status == 429;
     if (is_passing && entities->resource.start.position != 0 && !exchange->has_head)
@@ -204,9 +194,9 @@ void entity_exchange_reply(struct exchange *exchange, const struct reply *reply)
     if (reply->code != 0)
         entity_exchange_refuse(exchange, reply->code, body);
     else if (resource->kind == RESOURCE_EVENTS)
-        entity_exchange_take_state(exchange, body);
+        entity_exchange_watch(exchange, body, reply->position);
     else if (!resource_write_reply(resource, body, text) && !text->incomplete)
-        exchange_fail_response(exchange, LOCKSTEP_EPROTO, UNKNOWN_FORM);
+        exchange_fail_response(exchange, LOCKSTEP_EPROTO, "the machine's reply has an unknown form");
     else if (text->incomplete || !exchange_write(exchange, 200, EXCHANGE_JSON, buffer_bytes(text), buffer_count(text)))
         exchange_fail_response(exchange, LOCKSTEP_ENOMEM, NO_MEMORY);
     else

@@ -186,7 +186,7 @@ static int resource_write_text(const struct http1_request *request, struct resou
         return resource_refuse_parameters(parameters, why);
     case RESOURCE_EVENTS:
         resource_write_address(resource, ".show ", text);
-        if (!resource->has_key) buffer_print(text, "-"); /* any key gives the position */
+        if (!resource->has_key) buffer_print(text, "-"); /* any key checks the type */
         return resource_read_start(request, resource, why);
     case RESOURCE_LIST: return resource_write_list(resource, parameters, text, why);
     default: return resource_write_schema(resource, parameters, text, why);
@@ -389,15 +389,6 @@ int resource_read_refusal(const struct resource *resource, int32_t code, struct 
 }
 
 /* --- events --- */
-
-bool resource_read_position(struct word reply, uint64_t *ret)
-{
-    struct word line = word_split(&reply, '\n');
-    if (reply.bytes > 0) line = reply;
-    if (!word_take(&line, "{\"position\":")) return false;
-    *ret = word_to_number(word_before(line, '}')) + 1;
-    return *ret != 0;
-}
 
 static void resource_write_id(struct resource_bookmark next, struct buffer *to)
 {

@@ -40,7 +40,7 @@ struct resource {
 bool resource_has_path(const struct http1_request *request);
 
 /* Read a request with such a path, and add the machine's command or query to `text`. For events that is a query which
- * checks the names and tells a position.
+ * checks the names and shows the entity.
  * Returns 0, or the HTTP status of a refusal, with the reason in `why`, of WHY_BYTES. */
 int resource_read(const struct http1_request *request, struct resource *ret, struct buffer *text, char *why);
 
@@ -54,9 +54,7 @@ int resource_read_refusal(const struct resource *resource, int32_t code, struct 
 
 /* --- server-sent events. Source: the HTML Standard, section 9.2. --- */
 
-/* Read the position after the reply to the query for events. false = the reply has an unknown form. */
-bool resource_read_position(struct word reply, uint64_t *ret);
-/* Add an event with the entity that this reply shows. */
+/* Add an event with the entity that this reply to `.show` has. */
 void resource_write_state(const struct resource *resource, struct word reply, struct resource_bookmark next,
                           struct buffer *to);
 /* Add an event of the machine. */

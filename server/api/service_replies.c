@@ -88,7 +88,9 @@ static void waiter_sleep(struct call *call, log_position position)
     int bytes = snprintf(name, sizeof name, ".reply/%.*s", (int)(end - number), (const char *)number);
     const struct history_cursor event = {
         .exact = true, .prefix = {(const uint8_t *)name, (size_t)bytes}, .position = position + 1};
-    if (!watcher_sleep(call, event, WAITER_CHECK_MS))
+    if (call->connection->api->stopping)
+        waiter_fail(call, LOCKSTEP_EUNAVAILABLE);
+    else if (!watcher_sleep(call, event, WAITER_CHECK_MS))
         waiter_give_up(call, GRPC_UNAVAILABLE, "this node has no space for another waiting call");
 }
 
@@ -120,8 +122,6 @@ bool waiter_begin(struct call *call, const struct reply *answer)
     connection_touch(connection); /* a client of HTTP/1.1 may have closed its side already */
     if (++connection->quota->used[QUOTA_STREAMS] > quota_limit(api, QUOTA_STREAMS))
         waiter_give_up(call, GRPC_UNAVAILABLE, quota_refusal(connection, QUOTA_STREAMS).text);
-    else if (api->stopping)
-        waiter_fail(call, LOCKSTEP_EUNAVAILABLE);
     else
         waiter_sleep(call, answer->position);
     return true;

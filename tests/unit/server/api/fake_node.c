@@ -261,7 +261,7 @@ static void answer_one(struct node *node, int error)
         node->owner.transferred(node->owner.context, asked->tag, error);
     } else if (asked->is_query) {
         uint32_t n = asked->query.query_bytes;
-        struct reply answer = {.error = error, .index = 5};
+        struct reply answer = {.error = error, .index = 5, .position = node->position};
         if (error == 0) answer.body = asked->bytes, answer.body_bytes = n < 64 ? n : 64;
         if (error == 0 && node->reply != NULL) answer.body = node->reply, answer.body_bytes = node->reply_bytes;
         node->owner.queried(node->owner.context, asked->tag, &answer);

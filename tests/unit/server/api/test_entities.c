@@ -230,6 +230,7 @@ START_TEST(stream_of_an_entity_has_its_state_and_then_each_later_change) /* HE3 
     add_event("order/42", "placed running 0 {}");
     add_event("order/42", "paid running 0 {}");
     add_event("order/420", "other running 0 {}");
+    rig.node.position = 2;
     answer_next(0, "order/42 placed running 0 {}\n{\"position\":2}");
     add_event("order/42", "shipped ended 0 {}");
     EXPECT("\"ended\":true");
@@ -244,9 +245,9 @@ END_TEST
 
 START_TEST(stream_begins_although_the_last_change_is_older_than_the_history)
 {
-    topics_rewind(rig.node.view.topics, 10);
-    rig.node.view.last = 9;
     put(REQUEST("GET /v1/events/order/42", ""));
+    topics_rewind(rig.node.view.topics, 10); /* the node has installed a snapshot to answer the query */
+    rig.node.view.last = rig.node.position = 9;
     answer_next(0, "{\"position\":2}");
     add_event("order/42", "placed running 0 {}");
     EXPECT(ORDER("42", "placed"));
@@ -278,6 +279,26 @@ START_TEST(gap_is_told_but_a_passing_error_lets_an_event_source_try_again) /* W1
     put(RESUME("10-0"));
     EXPECT("\"status\":503}\n\n\r\n0\r\n\r\n");
     ck_assert(has_come("HTTP/1.1 200") && has_come("event: error\ndata: {"));
+}
+END_TEST
+
+START_TEST(event_source_tries_again_at_a_node_whose_machine_has_not_started) /* HE3 */
+{
+    rig.node.status.runner.started = false;
+    put(RESUME("10-0"));
+    EXPECT("is not ready");
+    ck_assert_msg(has_come("HTTP/1.1 200") && has_come("event: error\ndata: {"), "%s", answer);
+    EXPECT("\"status\":503}\n\n\r\n0\r\n\r\n");
+}
+END_TEST
+
+/* A client can delay the sending of the state. A certificate that expires meanwhile must find a call to end. */
+START_TEST(stream_has_a_call_while_its_state_is_unsent) /* F6 */
+{
+    put(REQUEST("GET /v1/events/order/42", ""));
+    answer_next(0, "{\"position\":0}");
+    const struct connection *connection = LIST_FIRST(&rig.api->connections);
+    ck_assert(connection->http.bytes != NULL && connection->http_call != NULL);
 }
 END_TEST
 
@@ -318,6 +339,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, stream_begins_although_the_last_change_is_older_than_the_history);
     tcase_add_test(tests, stream_of_a_type_resumes_after_its_id);
     tcase_add_test(tests, gap_is_told_but_a_passing_error_lets_an_event_source_try_again);
+    tcase_add_test(tests, event_source_tries_again_at_a_node_whose_machine_has_not_started);
+    tcase_add_test(tests, stream_has_a_call_while_its_state_is_unsent);
     tcase_add_test(tests, client_that_does_not_read_holds_one_batch_and_is_told_of_its_gap);
 }
 

@@ -228,6 +228,16 @@ START_TEST(node_that_stops_tells_its_waiting_calls) /* SV17 */
 }
 END_TEST
 
+START_TEST(call_does_not_go_back_to_sleep_in_a_node_that_stops) /* SV17 */
+{
+    struct client_call *call = defer(0);
+    RIG_RUN_UNTIL(&rig, open_count() == 1);
+    api_stop(rig.api);
+    answer(LOCKSTEP_PENDING, PENDING);
+    expect_given_up(call, GRPC_UNAVAILABLE, "stopping");
+}
+END_TEST
+
 START_TEST(restored_cluster_leaves_the_outcome_unknown) /* SV17 */
 {
     struct client_call *call = defer(0);
@@ -309,6 +319,16 @@ START_TEST(http_request_waits_until_its_client_leaves)
 }
 END_TEST
 
+START_TEST(entity_that_ends_without_a_reply_has_not_refused)
+{
+    int fd = defer_by_http("");
+    add_event(".reply/7");
+    rig_settle(&rig);
+    answer(LOCKSTEP_ENDED, "it has ended");
+    expect_status_line(fd, "HTTP/1.1 410");
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, begin, finish);
@@ -320,10 +340,12 @@ static void add(TCase *tests)
     tcase_add_test(tests, call_without_a_deadline_waits_for_ten_minutes);
     tcase_add_test(tests, call_outlasts_an_election_but_not_an_isolation);
     tcase_add_test(tests, node_that_stops_tells_its_waiting_calls);
+    tcase_add_test(tests, call_does_not_go_back_to_sleep_in_a_node_that_stops);
     tcase_add_test(tests, restored_cluster_leaves_the_outcome_unknown);
     tcase_add_test(tests, call_beyond_the_quota_or_the_watchers_is_told_that_its_command_was_applied);
     tcase_add_test(tests, many_calls_that_wake_together_leave_the_queries_to_other_clients);
     tcase_add_test(tests, http_request_waits_until_its_client_leaves);
+    tcase_add_test(tests, entity_that_ends_without_a_reply_has_not_refused);
 }
 
 int main(void)
