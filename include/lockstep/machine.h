@@ -136,8 +136,8 @@ struct lockstep_replies {
     uint32_t size;
     uint32_t reserved;
     /* Answer the query, or the command that batch->next returned last.
-     * code   with OK: 0. With REJECT: a code of the machine's choice, 1 or more. With POISON and FATAL: any
-     *        number, for the log
+     * code   with OK: 0. With REJECT: a code of the machine's choice, 1 or more; but clients take 1009 to 1011
+     *        for an unknown outcome (lockstep/errors.h). With POISON and FATAL: any number, for the log
      * An OK with a code, or a REJECT without, counts as FATAL. After POISON or FATAL, next returns NULL. */
     void (*answer)(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code, const void *bytes,
                    size_t count);
