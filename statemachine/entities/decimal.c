@@ -79,14 +79,6 @@ double decimal_to_double(const struct decimal *decimal)
 
 /* --- writing --- */
 
-char *format_number(char *to, uint64_t number)
-{
-    char *end = to + 1;
-    for (uint64_t power = 10; end < to + 20 && number >= power; power *= 10) end++;
-    for (char *at = end; at > to; number /= 10) *--at = (char)('0' + number % 10);
-    return end;
-}
-
 /* digits * 10^exponent */
 struct scaled {
     uint64_t digits;

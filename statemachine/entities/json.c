@@ -18,10 +18,13 @@ enum { DEPTH_MAX = 2 * (1 + LOCKSTEP_NESTED_MAX), QUOTES_MAX = 2 };
 uint64_t word_to_number(struct word word)
 {
     uint64_t number = 0;
-    for (const char *at = word.text; at < word.text + word.bytes; at++)
-        if (*at < '0' || *at > '9' || __builtin_mul_overflow(number, 10, &number) ||
-            __builtin_add_overflow(number, *at - '0', &number) || number == 0)
-            return 0;
+    if (word.bytes == 0 || word.bytes > 20 || word.text[0] == '0') return 0;
+    if (word.bytes == 20 && memcmp(word.text, "18446744073709551615", 20) > 0) return 0;
+    for (const char *at = word.text; at < word.text + word.bytes; at++) {
+        unsigned digit = (unsigned)*at - '0';
+        if (digit > 9) return 0;
+        number = number * 10 + digit;
+    }
     return number;
 }
 
@@ -440,10 +443,10 @@ static char *format_item(char *to, const struct lockstep_field *field, const cha
     }
 }
 
-static char *format_value(char *to, const struct lockstep_field *field, const void *record)
+/* Not inlined, so that the loop over plain integers in format_record() keeps its values in registers. */
+__attribute__((noinline)) static char *format_value(char *to, const struct lockstep_field *field, const void *record)
 {
-    if (field->items_max == 0)
-        return field_is_integer(field) ? format_integer(to, field, record, 0) : format_item(to, field, record, 0);
+    if (field->items_max == 0) return format_item(to, field, record, 0);
     *to++ = '[';
     for (uint32_t i = 0, count = field_count(field, record); i < count; i++) {
         if (i > 0) *to++ = ',';
@@ -456,11 +459,13 @@ static char *format_value(char *to, const struct lockstep_field *field, const vo
 char *format_record(char *to, const struct lockstep_layout *layout, const void *record)
 {
     *to++ = '{';
-    for (uint32_t i = 0; i < layout->field_count; i++) {
-        if (i > 0) *to++ = ',';
+    for (const struct lockstep_field *field = layout->fields, *end = field + layout->field_count; field < end;
+         field++) {
+        if (field > layout->fields) *to++ = ',';
         *to++ = '"';
-        to = mempcpy(format_word(to, layout->fields[i].name), "\":", 2);
-        to = format_value(to, &layout->fields[i], record);
+        to = mempcpy(format_word(to, field->name), "\":", 2);
+        bool is_plain = field->items_max == 0 && field_is_integer(field);
+        to = is_plain ? format_integer(to, field, record, 0) : format_value(to, field, record);
     }
     *to++ = '}';
     return to;

@@ -71,11 +71,13 @@ static inline uint32_t field_item_offset(const struct lockstep_field *field, uin
 static inline uint64_t field_item(const struct lockstep_field *field, const void *record, uint32_t index)
 {
     const uint8_t *item = (const uint8_t *)record + field_item_offset(field, index);
-    uint64_t value = field->kind == LOCKSTEP_SIGNED && item[field->item_bytes - 1] >= 0x80 ? UINT64_MAX : 0;
-    if (field->item_bytes == sizeof value)
+    uint64_t value;
+    if (field->item_bytes == sizeof value) {
         memcpy(&value, item, sizeof value);
-    else
-        for (uint32_t i = field->item_bytes; i > 0; i--) value = value << 8 | item[i - 1];
+        return value;
+    }
+    value = field->kind == LOCKSTEP_SIGNED && item[field->item_bytes - 1] >= 0x80 ? UINT64_MAX : 0;
+    for (uint32_t i = field->item_bytes; i > 0; i--) value = value << 8 | item[i - 1];
     return value;
 }
 

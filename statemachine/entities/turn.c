@@ -233,20 +233,26 @@ static int32_t turn_find_rule(struct entities *e, const struct envelope *envelop
     return LOCKSTEP_NO_RULE;
 }
 
+/* Write e->message to e->converted. Not inlined, because its large stack frame would slow every turn. */
+__attribute__((noinline)) static int32_t turn_convert(struct entities *e, const struct lockstep_layout *given,
+                                                      const struct lockstep_layout *wanted)
+{
+    struct conversion conversion;
+    struct path_text lost;
+    if (!conversion_plan(given, wanted, NULL, NULL, &conversion, e->why)) return LOCKSTEP_MALFORMED;
+    if (conversion_run(&conversion, &e->message, &e->converted, &lost)) return 0;
+    return REFUSE(e, LOCKSTEP_MALFORMED, "its `%s` has no field `%s`", wanted->name, lost.text);
+}
+
 /* The message as the rule's handler expects it. Two source files may define different structs of the same name. */
 static int32_t turn_message(struct entities *e, const struct envelope *envelope, const struct lockstep_rule *rule,
                             const void **ret)
 {
     const struct lockstep_layout *wanted = rule->kind == LOCKSTEP_FAULT ? &layout_of_fault : rule->message;
-    struct conversion conversion;
-    struct path_text lost;
     *ret = rule->kind != LOCKSTEP_TIMER && wanted->bytes != 0 ? &e->message : NULL;
-    if (*ret == NULL || layout_equal(envelope->layout, wanted)) return 0;
-    if (!conversion_plan(envelope->layout, wanted, NULL, NULL, &conversion, e->why)) return LOCKSTEP_MALFORMED;
-    if (!conversion_run(&conversion, &e->message, &e->converted, &lost))
-        return REFUSE(e, LOCKSTEP_MALFORMED, "its `%s` has no field `%s`", wanted->name, lost.text);
+    if (*ret == NULL || envelope->layout == wanted || layout_equal(envelope->layout, wanted)) return 0;
     *ret = &e->converted;
-    return 0;
+    return turn_convert(e, envelope->layout, wanted);
 }
 
 /* Y4: the code of a turn whose handler has returned `result`. */
