@@ -905,7 +905,8 @@ static void check_tick(struct world *world, const struct lockstep_command *tick)
 static bool key_may_be_forgotten(const struct world *world, const struct lockstep_command *command,
                                  uint64_t payload_hash)
 {
-    if (!session_is_key(command->session) || command->entity == ENTITY_CALL) return false;
+    if (!workload_has_transfers(world->workload) || !session_is_key(command->session) || command->entity == ENTITY_CALL)
+        return false;
     for (log_position position = command->position - 1; position > 0; position--) {
         const struct command_applied *first = ITEM(world->truth->applied, position, struct command_applied);
         if (first->there && first->payload_hash == payload_hash)
