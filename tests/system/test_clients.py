@@ -292,6 +292,16 @@ class Workers(SharedCluster):
         worker.finish(job=job["id"], answer=["add", {}])
 
     @behaviour
+    def test_a_handler_that_gives_up_after_the_loss_does_not_end_its_job(self, client):
+        self.order(client, 1)
+        worker = self.work(client, lease=1)
+        job = worker.next_job()
+        client.start("propose", command=f'.fail {job["id"]} {{"attempt":1}}').exception(SECONDS)  # unless the lease has ended by itself
+        worker.lost(job=job["id"])
+        worker.finish(job=job["id"])
+        self.assertEqual(worker.next_job(), {**job, "attempt": 2})
+
+    @behaviour
     def test_a_crashed_handler_is_reported_and_its_job_runs_again(self, client):
         self.order(client, 1)
         worker = self.work(client)
@@ -321,16 +331,16 @@ class Workers(SharedCluster):
         self.assertEqual(client.query(query=".dead-letters")["reply"].count(f" {client.box}/"), len(answers))
 
     @behaviour
-    def test_sigterm_lets_jobs_finish_and_takes_no_more(self, client):
+    def test_stop_and_sigterm_let_jobs_finish_and_no_more_are_taken(self, client):
         self.order(client, 1, 2)
-        worker = self.work(client)
-        job = worker.next_job()
-        client.driver.popen.send_signal(signal.SIGTERM)
-        self.assertEqual(self.queue(client)["waiting"], 1)
-        worker.finish(job=job["id"], answer=["add", {}])
-        worker.ended.result(SECONDS)
-        self.assertEqual(client.show(address=job["address"])["record"]["count"], 1)
-        self.assertRegex(self.jobs(client), f"^\\S+ waiting 0 \\d+ {client.box}/2 ")
+        for waiting, stop in ((1, lambda: worker.stop()), (0, lambda: client.driver.popen.send_signal(signal.SIGTERM))):
+            worker = self.work(client)
+            job = worker.next_job()
+            stop()
+            worker.finish(job=job["id"], answer=["add", {}])
+            worker.ended.result(SECONDS)
+            self.assertEqual(client.show(address=job["address"])["record"]["count"], 1)
+            self.assertEqual(self.jobs(client).count(" waiting 0 "), waiting)
 
     @behaviour
     def test_a_job_that_outlasts_the_grace_is_given_back(self, client):

@@ -36,6 +36,18 @@ print(asyncio.run(watch.next()).phase)
 client.ask("order/late", "cancel")
 print(next(client.watch("order/late", start=watch.bookmark)).phase)
 print(next(client.watch_events("order/late", start=watch.bookmark, commands=True)).command.effect)
+try:
+    client.watch("oder")
+except lockstep.Invalid as error:
+    print(error)
+async def cancel_worker():
+    async def handle(job):
+        running.cancel()
+        await job.lost.wait()
+    running = asyncio.create_task(lockstep.AsyncWorker(shared, "payments", handle, concurrency=1).run())
+    await asyncio.wait([running])
+asyncio.run(cancel_worker())
+print(client.query(".jobs payments").reply.count(b"the worker was stopped"))
 """
 
 
@@ -78,7 +90,8 @@ class Package(Case):
         self.succeed(self.python, "-m", "doctest", PACKAGE / "README.md", environment=environment, directory=self.folder)
         self.check_service(environment)
         own_stubs = {"PYTHONPATH": str(settings.BUILD / "tests/system/stubs")}
-        self.assertEqual(self.succeed(self.python, "-c", LIFE, environment=environment | own_stubs, directory=self.folder), "placed\ncancelled\napplied\n")
+        out = self.succeed(self.python, "-c", LIFE, environment=environment | own_stubs, directory=self.folder)
+        self.assertEqual(out.splitlines(), ["placed", "cancelled", "applied", "there is no type oder", "1"])
         self.check_types()
 
 

@@ -150,8 +150,9 @@ class AsyncClient:
         start  the bookmark of an earlier watch; the present state is then left out"""
         is_one = "/" in target and not prefix
         written = _entities.write_address(target) if is_one else _entities.write_prefix(target)
-        if not is_one:
-            await self.query(f".types {written.partition('/')[0]}")  # a mistyped type is refused, and not watched in vain
+        type_name = target.partition("/")[0]
+        if not is_one and not (await self.query(f".types {type_name}")).reply:
+            raise Invalid(f"there is no type {type_name}")
         stream = Stream(self._cluster, utf8(target if "/" in target else f"{target}/"), start, commands=False, exact=is_one)
         await stream.open(self.timeout)
         watch = AsyncWatch(stream, _entities.read_event)

@@ -41,7 +41,9 @@ class Connection:
     async def _dial(self, identity: Identity, endpoint: str) -> None:
         try:
             if not await self._connect(identity, endpoint):
-                self.failure = Unreachable(await in_thread(lambda: identity.diagnose(endpoint, DIAL_SECONDS)) if identity.ca else None)
+                has_dialled = self.channel is not None
+                cause = await in_thread(lambda: identity.diagnose(endpoint, DIAL_SECONDS, has_dialled)) if identity.ca else None
+                self.failure = Unreachable(cause)
         finally:
             self.is_dialled.set()
 

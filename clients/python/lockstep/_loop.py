@@ -7,11 +7,12 @@ import functools
 import os
 import threading
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
+from concurrent import futures
 from typing import Any, ParamSpec, TypeVar
 
 P = ParamSpec("P")
 T = TypeVar("T")
+SIGNAL_SECONDS = 0.25  # A signal that reaches another thread, or comes just before a wait, is handled only when the wait ends.
 
 _lock = threading.Lock()
 _loop: asyncio.AbstractEventLoop | None = None
@@ -38,6 +39,8 @@ def wait(coroutine: Coroutine[Any, Any, T]) -> T:
     """Run the coroutine on the package's loop, and block until it has ended."""
     future = asyncio.run_coroutine_threadsafe(coroutine, get())
     try:
+        while threading.current_thread() is threading.main_thread() and not future.done():
+            futures.wait([future], SIGNAL_SECONDS)
         return future.result()
     finally:
         future.cancel()  # after a KeyboardInterrupt
@@ -63,7 +66,7 @@ def spawn(coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
 
 async def in_thread(function: Callable[[], T]) -> T:
     """Like asyncio.to_thread(), but without a limit of threads, and the process does not wait for the thread when it exits."""
-    future: Future[T] = Future()
+    future: futures.Future[T] = futures.Future()
     future.set_running_or_notify_cancel()
 
     def run() -> None:

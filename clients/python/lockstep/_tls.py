@@ -13,6 +13,7 @@ import grpc.aio
 
 Path = str | os.PathLike[str] | None
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+NO_URIS = f"grpcio {grpc.__version__} cannot check a node by its URI; add the host to the node's certificate, and omit node_uris"
 CAUSES = {  # by the end of OpenSSL's name for the error
     "WRONG_VERSION_NUMBER": "the other end answered TLS with plain text; turn TLS on at both ends or at neither",
     "UNKNOWN_CA": "the other end does not trust the CA of our certificate ({}); make one with the cluster's CA",
@@ -91,10 +92,10 @@ class Identity:
             options = [*options, ("grpc.ssl_target_name_override", f"[{node_uri}]"), ("grpc.default_authority", address_of(endpoint)[0])]
         return grpc.aio.secure_channel(endpoint, grpc.ssl_channel_credentials(*self.content), options)
 
-    def diagnose(self, endpoint: str, seconds: float) -> str | None:
+    def diagnose(self, endpoint: str, seconds: float, has_grpc_failed: bool) -> str | None:
         """Return why the handshake with this endpoint fails; None if TLS is not the problem."""
         try:
-            return self._shake_hands(endpoint, seconds) if self.ca else None
+            return self._shake_hands(endpoint, seconds, has_grpc_failed)
         except OSError:
             return None
 
@@ -111,7 +112,7 @@ class Identity:
         error.verify_message = f"name mismatch: it has none of the URIs {self.node_uris}"
         raise error
 
-    def _shake_hands(self, endpoint: str, seconds: float) -> str | None:
+    def _shake_hands(self, endpoint: str, seconds: float, has_grpc_failed: bool) -> str | None:
         try:
             with self._connect(endpoint, seconds) as secure:
                 if self.node_uris:
@@ -120,7 +121,7 @@ class Identity:
                     secure.sendall(PREFACE)
                 finally:
                     secure.recv(1)  # in TLS 1.3, a refusal of our certificate arrives after the handshake
-                return None
+                return NO_URIS if self.node_uris and has_grpc_failed else None
         except ssl.SSLCertVerificationError as error:
             theirs = describe(ssl.get_server_certificate(address_of(endpoint), timeout=seconds))
             return f"we do not trust the other end's certificate ({theirs}) with the CA file {self.ca}: {error.verify_message}"
