@@ -35,13 +35,13 @@ def pay(job):
 lockstep.Worker(lockstep.Client(), "payments", pay, concurrency=4, lease=2).run()
 """
 NODE = """
-const { Client } = require('./client'), worker = require('./worker');
-worker.work(new Client(process.env.LOCKSTEP_ENDPOINTS.split(',')), 'payments', async (job) => {
-  fs.appendFileSync('attempts', `${job.id} ${job.entity} ${job.message} node\\n`);
+const { Client, Worker } = require('lockstep-client'), worker = require('./worker');
+new Worker(new Client(), 'payments', async (job) => {
+  fs.appendFileSync('attempts', `${job.id} ${job.address} ${job.message} node\\n`);
   const answer = await worker.pay(job);
   if (job.attempt === 1 && job.fields.cents % process.env.FATAL === 0) process.kill(process.pid, 9);
   return answer;
-}, { leaseMs: 2000 });
+}, { leaseMs: 2000 }).run();
 """
 SHELL = """
 echo "$JOB_ID $JOB_ENTITY $JOB_MESSAGE sh" >>attempts
@@ -56,10 +56,7 @@ class Shop(EntityCase):
     def setUp(self):
         super().setUp()
         self.shop = shutil.copytree(EXAMPLES / "shop", pathlib.Path(self.directory, "shop"))
-        for file in ("node/client.js", "node/identity.js"):
-            shutil.copy(EXAMPLES / file, self.shop)
-        (self.shop / "proto").symlink_to(settings.SOURCE / "proto")
-        (self.shop / "node_modules").symlink_to(node.example() / "node_modules")
+        (self.shop / "node_modules").symlink_to(node.modules())
         source = self.shop / "order.c"
         source.write_text(source.read_text().replace(PLACING, PLACING + HURRY))
         self.machine = build(source, self.shop / "order.so")

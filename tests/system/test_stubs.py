@@ -43,7 +43,7 @@ class Bank(Case):
     def setUp(self):
         super().setUp()
         self.folder = pathlib.Path(shutil.copytree(settings.SOURCE / "examples" / "service", f"{self.directory}/service"))
-        (self.folder / "node_modules").symlink_to(node.example() / "node_modules")
+        (self.folder / "node_modules").symlink_to(node.package() / "node_modules")
         self.command("make", f"LOCKSTEP={settings.PROGRAM}")
         self.command("protoc", "--python_out=.", "--grpc_out=.", f"--plugin=protoc-gen-grpc={shutil.which('grpc_python_plugin')}", "bank.proto")
         sys.path.insert(0, str(self.folder))

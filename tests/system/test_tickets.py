@@ -130,12 +130,24 @@ class Tickets(Case):
         self.assertEqual(len({ticket["fields"]["token"] for ticket in tickets}), len(SEATS), "each holder of the lock has its own token")
         self.assertEqual(self.lockstep("dead-letters", "-o", "json"), "")
 
+    def check_the_fence(self):
+        def acquire():
+            return int(re.search(r"token=(\d+)", self.lockstep("ask", "lock/other", "acquire"))[1])
+        first = acquire()
+        self.run_lockstep("ask", "lock/other", "release", f"token={first}")
+        second = acquire()
+        self.assertEqual(self.run_lockstep("ask", "lock/other", "release", f"token={first}")[0], 5)
+        late = f"import {{ printer }} from './outside.js'; await printer.print({second}); await printer.print({first});"
+        errors = process.run(["node", "--input-type=module", "-e", late], directory=node.program("examples/tickets"))[2]
+        self.assertIn(f"has seen the token {second}, and refuses {first}", errors)
+
     def test_one_of_two_visitors_gets_the_last_ticket_while_the_leader_is_killed(self):
         self.sell_all_seats_but_the_last()
         self.be(self.race_while_the_leader_dies())
         self.pay_with_the_second_card()
         self.let_a_reservation_expire()
         self.check_the_books()
+        self.check_the_fence()
         for body, status in (("{", 400), ("null", 400), (" " * 2000, 400), ('{"seat":7}', 409), ('{"seat":"Z9"}', 409)):
             self.assertEqual(self.post("eve/reserve", body)[0], status, body)
         self.assertEqual(self.post("eve/charged", "{}")[0], 404)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Installs the programs in JavaScript with their dependencies: the client of examples/node, the browser's driver, a client of etcd."""
+"""Installs the programs in JavaScript with their dependencies: clients/node, the browser's driver, a client of etcd."""
 import contextlib
 import fcntl
 import filecmp
@@ -8,10 +8,6 @@ import shutil
 import unittest
 
 from harness import process, settings
-
-
-def example():
-    return installed("examples/node", "proto")
 
 
 def package():
@@ -80,7 +76,6 @@ def install(tree):
 
 
 if __name__ == "__main__":  # before the tests, so that none of them waits for the network
-    example()
     package()
     browser()
     etcd_client()
