@@ -165,6 +165,12 @@ class Entities(SharedCluster):
         self.assertIsNone(waiting.result(SECONDS))
 
     @behaviour
+    def test_a_watch_of_an_unknown_type_does_not_begin(self, client):
+        for target in ("boxes", "boxes/1"):
+            with self.assertRaisesRegex(Failure, "^(Invalid|Refused): .*there is no type boxes"):
+                client.open_watch("watch", target=target)
+
+    @behaviour
     def test_a_deferred_reply_may_be_a_refusal_or_never_come(self, client):
         for message, fields, code in (("release", {"code": 9}, 9), ("end", {}, 1011)):
             held = client.start("ask", address=client.box, message="hold")

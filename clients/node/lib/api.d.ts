@@ -191,7 +191,7 @@ export class Worker<F = Fields> {
   stop(graceMs?: number): Promise<void>;
 }
 
-/** Returns the message for the job's entity, or nothing. After an exception the job is offered again later. */
+/** Returns the message for the job's entity, or nothing. After an exception or another result, the job is offered again later. */
 export type Handler<F = Fields> = (job: Job<F>) => Answer | void | Promise<Answer | void>;
 export type Answer = [message: string, fields?: object];
 

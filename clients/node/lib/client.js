@@ -167,6 +167,7 @@ class Client {
    * @type {api.Client['watch']} */
   async watch(target, options = {}) {
     const exact = text.path(target).includes('/');
+    if (!exact) await this.page(target, { ...options, pageSize: 1 }); // a mistyped type is refused, and not watched in vain
     let shownPosition = 0n;
     const watch = await new Watch(this.#cluster, exact ? target : `${target}/`, { ...options, exact, commands: false },
       ({ position, name, data }) => (position > shownPosition ? text.readState(String(name), String(data)) : null)).open();

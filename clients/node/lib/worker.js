@@ -29,6 +29,9 @@ const describe = (error) => (error instanceof Error ? error.message : typeof err
 /** @param {unknown} error */
 const isTransient = (error) => error instanceof Unavailable || error instanceof OutcomeUnknown;
 
+/** @param {unknown} value */
+const isAnswer = (value) => Array.isArray(value) && typeof value[0] === 'string' && value.length <= 2;
+
 /** @template F @implements {api.Worker<F>} */
 class Worker {
   /** @type {Map<string, Task>} */
@@ -192,6 +195,7 @@ class Worker {
       try {
         answer = await this.#handler({ ...job, signal: task.lease.signal });
         if (answer == null) task.lease.signal.throwIfAborted(); // the handler has given up
+        else if (!isAnswer(answer)) throw new TypeError(`a handler returns [message, fields] or nothing, and not ${inspect(answer)}`);
       } catch (error) {
         if (!this.#tasks.has(job.id)) return;
         this.#report(`the job ${job.id} of ${job.address} has failed`, error);
@@ -238,7 +242,6 @@ class Worker {
   async #answer(job, answer) {
     let written = '', why;
     try {
-      if (answer != null && !Array.isArray(answer)) throw new TypeError('a handler returns [message, fields], or nothing');
       written = answer ? text.message(...answer) : '';
       why = await this.#send('.done', job, written);
     } catch (error) {

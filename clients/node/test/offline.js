@@ -53,3 +53,17 @@ test('a signal or close() ends a call that waits for a silent node', async (t) =
   await assert.rejects(client.show('a/1'), Invalid);
   await assert.rejects(new Worker(client, 'payments', () => {}).run(), Invalid);
 });
+
+test('a handler that returns something else than an answer has failed', async () => {
+  const commands = /** @type {string[]} */ ([]);
+  const client = /** @type {any} */ ({
+    query: async () => ({ reply: '{"waiting":1}' }),
+    async propose(/** @type {string} */ command) {
+      if (commands.push(command) === 2) worker.stop();
+      return { reply: '1-2 1 order/7 charge {}' };
+    },
+  });
+  const worker = new Worker(client, 'payments', () => /** @type {any} */ ('charged'), { concurrency: 1, onError() {} });
+  await worker.run();
+  assert.match(commands[1], /^\.fail payments\/1-2 .*returns \[message, fields\] or nothing, and not 'charged'/);
+});
