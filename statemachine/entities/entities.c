@@ -49,7 +49,7 @@ static int32_t entities_ask(struct entities *e, struct scan *scan)
 {
     struct envelope envelope;
     envelope_begin(&envelope, LOCKSTEP_MESSAGE, NULL);
-    bool has_key = e->command->session >> 63 != 0; /* Y34; see struct lockstep_command */
+    bool has_key = kept_id_of(e->command).high != 0;
     int32_t code = address_read(e, scan_word(scan), &envelope.to);
     if (code == 0 && has_key) code = kept_check_key(e, &envelope.to);
     if (code != 0) return code;

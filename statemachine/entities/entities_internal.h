@@ -90,11 +90,17 @@ struct refusal {
     char why[WHY_BYTES];
 };
 
+/* Y34: the id of a command's idempotency key. All zero = the command has no key. */
+struct kept_id {
+    uint64_t high, low;
+};
+
 /* Y32: a deferred reply for which a client waits. */
 struct pending {
     uint64_t number;
     uint64_t deadline_ns;    /* 0 = the reply is settled */
     uint32_t client, answer; /* hashes of the names of the client, and of the answer that its rule declares or 0 */
+    struct kept_id key;
 };
 
 /* The message of the client whose command is being applied. */
@@ -353,9 +359,12 @@ verb_function replies_query;
 void kept_add_result(struct entities *e, struct word key, uint32_t client, int32_t code, struct word text);
 /* false = no reply is kept, or one with another check. */
 bool kept_find(const struct entities *e, uint8_t type, struct word key, uint32_t check, struct entities_answer *ret);
+struct kept_id kept_id_of(const struct lockstep_command *command);
 /* Y34, for a message with an idempotency key that is no repetition: refuse a key that is in use; keep the present reply. */
 int32_t kept_check_key(struct entities *e, const struct address *address);
 void kept_add_key(struct entities *e, const struct address *address, int32_t code);
+/* The key of a pending reply has no timer. Start that timer, because the result has come. Takes the id of no key. */
+void kept_start_key_timer(struct entities *e, const struct address *address, struct kept_id id);
 /* An outage or a rewind lies between the previous command at `old_ns` and this command. */
 void kept_pause(struct entities *e, uint64_t old_ns);
 /* When kept_forget() has work; NEVER = there is none. */

@@ -2,7 +2,8 @@
 /* kept.c - replies that a client may ask for again: the reply for an idempotency key, and the result of a deferred reply.
  *
  * A kept reply is a cell of a store of its own: a struct kept_head and the reply's text. The cell's timer is the time at
- * which the reply is forgotten, on a clock that stands still during outages and rewinds.
+ * which the reply is forgotten, on a clock that stands still during outages and rewinds. A client may repeat its message for as
+ * long as it waits, so the key of a pending reply has no timer until the result has come.
  * Rules, worded in README.md: Y33 kept-replies; Y34 once-by-key. */
 #include <assert.h>
 #include <sys/param.h>
@@ -27,12 +28,16 @@ static size_t kept_head_bytes(uint8_t type)
     return type == KEPT_CELL_KEY ? sizeof(struct kept_head) : offsetof(struct kept_head, index);
 }
 
-/* The reply's hour begins at `from_ns`. */
-static void kept_store(struct entities *e, uint8_t type, struct word key, struct kept_head head, struct word text,
-                       uint64_t from_ns)
+/* The timer of a reply whose hour begins now. */
+static uint64_t kept_timer_ns(const struct entities *e)
 {
-    uint64_t clock_ns = from_ns - e->ledger.kept_lag_ns;
-    struct cell cell = {.due_ns = clock_ns - clock_ns % KEPT_STEP_NS + KEPT_STEP_NS + KEPT_NS,
+    uint64_t clock_ns = e->time_ns - e->ledger.kept_lag_ns;
+    return clock_ns - clock_ns % KEPT_STEP_NS + KEPT_STEP_NS + KEPT_NS;
+}
+
+static void kept_store(struct entities *e, uint8_t type, struct word key, struct kept_head head, struct word text)
+{
+    struct cell cell = {.due_ns = head.code == LOCKSTEP_PENDING ? NEVER : kept_timer_ns(e),
                         .record_bytes = (uint32_t)(kept_head_bytes(type) + text.bytes)};
     memcpy(mempcpy(e->system_cell, &head, kept_head_bytes(type)), text.text, text.bytes);
     struct spot spot = cells_find(e->kept_cells, type, key.text, key.bytes);
@@ -41,7 +46,7 @@ static void kept_store(struct entities *e, uint8_t type, struct word key, struct
 
 void kept_add_result(struct entities *e, struct word key, uint32_t client, int32_t code, struct word text)
 {
-    kept_store(e, KEPT_CELL_RESULT, key, (struct kept_head){.check = client, .code = code}, text, e->time_ns);
+    kept_store(e, KEPT_CELL_RESULT, key, (struct kept_head){.check = client, .code = code}, text);
 }
 
 bool kept_find(const struct entities *e, uint8_t type, struct word key, uint32_t check, struct entities_answer *ret)
@@ -91,14 +96,18 @@ void kept_forget(struct entities *e)
 
 /* --- idempotency keys --- */
 
-/* The partition key, and then the id of the command's idempotency key. */
-static struct word kept_key_of(const struct lockstep_command *command, const struct address *address,
-                               char ret[UINT8_MAX])
+/* struct lockstep_command describes the highest bit of `session`. */
+struct kept_id kept_id_of(const struct lockstep_command *command)
 {
-    static_assert(LOCKSTEP_KEY_BYTES_MAX + 2 * sizeof(uint64_t) <= UINT8_MAX, "the key of a cell");
+    return command->session >> 63 != 0 ? (struct kept_id){command->session, command->seq} : (struct kept_id){0, 0};
+}
+
+/* The partition key, and then the id of the idempotency key. */
+static struct word kept_key_of(const struct address *address, struct kept_id id, char ret[UINT8_MAX])
+{
+    static_assert(LOCKSTEP_KEY_BYTES_MAX + sizeof id <= UINT8_MAX, "the key of a cell");
     struct word partition = word_before(address_key(address), '/');
-    const uint64_t id[] = {command->session, command->seq};
-    return word_between(ret, mempcpy(mempcpy(ret, partition.text, partition.bytes), id, sizeof id));
+    return word_between(ret, mempcpy(mempcpy(ret, partition.text, partition.bytes), &id, sizeof id));
 }
 
 static uint32_t kept_check_of(const struct lockstep_command *command)
@@ -114,7 +123,7 @@ int entities_recall_key(void *machine, const struct lockstep_command *command, s
     char key[UINT8_MAX];
     if (scan_is_at_end(&scan) || *scan.at == '.' || address_read(e, scan_word(&scan), &address) != 0)
         return ENTITIES_KEY_NOT_KEPT;
-    return kept_find(e, KEPT_CELL_KEY, kept_key_of(command, &address, key), kept_check_of(command), ret)
+    return kept_find(e, KEPT_CELL_KEY, kept_key_of(&address, kept_id_of(command), key), kept_check_of(command), ret)
                ? ENTITIES_KEY_REPEATED
                : ENTITIES_KEY_NEW;
 }
@@ -122,19 +131,28 @@ int entities_recall_key(void *machine, const struct lockstep_command *command, s
 int32_t kept_check_key(struct entities *e, const struct address *address)
 {
     char bytes[UINT8_MAX];
-    struct word key = kept_key_of(e->command, address, bytes);
+    struct word key = kept_key_of(address, kept_id_of(e->command), bytes);
     if (cells_find(e->kept_cells, KEPT_CELL_KEY, key.text, key.bytes).cell == NULL) return 0;
     return REFUSE(e, LOCKSTEP_KEY_REUSED,
                   "this idempotency key was used for another message; repeat that message exactly, or take a new key");
 }
 
-/* A client may repeat its message for as long as it waits, so the key of a pending reply is kept from the deadline on. */
 void kept_add_key(struct entities *e, const struct address *address, int32_t code)
 {
     const struct lockstep_command *command = e->command;
     char key[UINT8_MAX];
     struct word text = code != 0 && !e->has_refusal_text ? word_of(e->why) : word_between(e->reply, e->reply_end);
-    kept_store(e, KEPT_CELL_KEY, kept_key_of(command, address, key),
-               (struct kept_head){kept_check_of(command), code, command->index, command->position}, text,
-               MAX(e->time_ns, e->request.pending.deadline_ns));
+    kept_store(e, KEPT_CELL_KEY, kept_key_of(address, kept_id_of(command), key),
+               (struct kept_head){kept_check_of(command), code, command->index, command->position}, text);
+}
+
+void kept_start_key_timer(struct entities *e, const struct address *address, struct kept_id id)
+{
+    char bytes[UINT8_MAX];
+    if (id.high == 0) return;
+    struct word key = kept_key_of(address, id, bytes);
+    struct spot spot = cells_find(e->kept_cells, KEPT_CELL_KEY, key.text, key.bytes);
+    if (spot.cell == NULL) return;
+    struct cell cell = {.due_ns = kept_timer_ns(e), .record_bytes = spot.cell->record_bytes};
+    cells_put(e->kept_cells, &spot, cell, memcpy(e->system_cell, cell_record(spot.cell), cell.record_bytes));
 }

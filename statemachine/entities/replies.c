@@ -19,7 +19,8 @@
 
 #include "statemachine/entities/entities_internal.h"
 
-static_assert(sizeof(struct pending) == 24, "no padding is stored");
+static_assert(sizeof(struct pending) == 40, "no padding is stored");
+static_assert(LOCKSTEP_PENDING_REPLIES_MAX * sizeof(struct pending) <= LINE_BYTES_MAX, "a restore takes the cell");
 
 static uint32_t replies_hash(const char *name)
 {
@@ -93,6 +94,8 @@ static void pending_settle(struct entities *e, const struct address *address, st
         return;
     }
     e->ledger.pending_replies--;
+    e->turns++; /* Y5: one timer or turn can give thousands of results */
+    kept_start_key_timer(e, address, pending->key);
     kept_add_result(e, replies_result_key(address, pending->number, key), pending->client, code, text);
     if (e->events != NULL)
         e->events->event(e->events, name, (size_t)sprintf(name, ".reply/%" PRIu64, pending->number), "", 0);
@@ -113,7 +116,8 @@ int32_t replies_defer(struct entities *e, uint64_t timeout_ns)
                                         /* after a timer with the same duration, whose turn may still reply */
                                         .deadline_ns = e->time_ns + timeout_ns + 1,
                                         .client = replies_hash(e->client),
-                                        .answer = answer != NULL ? replies_hash(answer->name) : 0};
+                                        .answer = answer != NULL ? replies_hash(answer->name) : 0,
+                                        .key = kept_id_of(e->command)};
     return 0;
 }
 
@@ -125,10 +129,14 @@ static bool reply_check(struct entities *e, const struct envelope *reply, const 
     const struct pending *pending = reply->reply_number == e->turn.deferred.number
                                         ? &e->turn.deferred
                                         : pending_find(e, &reply->to, reply->reply_number);
-    if (pending == NULL || pending->answer == 0 || pending->answer == replies_hash(reply->layout->name)) return false;
-    for (const struct lockstep_rule *rule = e->types[reply->to.type].behaviour->rules; rule->kind != 0; rule++)
-        if (rule->answer != NULL && replies_hash(rule->answer->name) == pending->answer)
-            e->turn.code = turn_refuse_answer(e, reply->layout, rule->answer);
+    if (pending == NULL || pending->answer == 0) return false;
+    const struct lockstep_layout *declared = NULL;
+    for (const struct lockstep_rule *rule = e->types[reply->to.type].behaviour->rules; rule->kind != 0; rule++) {
+        if (rule->answer == NULL || replies_hash(rule->answer->name) != pending->answer) continue;
+        if (layout_equal(rule->answer, reply->layout)) return false;
+        declared = rule->answer;
+    }
+    if (declared != NULL) e->turn.code = turn_refuse_answer(e, reply->layout, declared);
     return false;
 }
 

@@ -89,6 +89,9 @@ static void turn_job(struct lockstep_turn *handle, const char *queue, const stru
 int32_t turn_refuse_answer(struct entities *e, const struct lockstep_layout *given,
                            const struct lockstep_layout *declared)
 {
+    if (strcmp(given->name, declared->name) == 0)
+        return REFUSE(e, LOCKSTEP_FAULTED, "the answer has other fields than the `%s` of the client's rule",
+                      given->name);
     return REFUSE(e, LOCKSTEP_FAULTED, "the answer is a `%s`, but the client's rule declares `%s`", given->name,
                   declared->name);
 }

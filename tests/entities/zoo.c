@@ -16,9 +16,10 @@ struct seen { uint64_t number; char key[24]; };            LOCKSTEP_LAYOUT(seen,
 struct heavy { char text[16000]; };                        LOCKSTEP_LAYOUT(heavy, text);
 LOCKSTEP_LAYOUT_EMPTY(wake);
 static const struct lockstep_layout unsound = {"unsound", 4, 1, {{"n", LOCKSTEP_SIGNED, 0, 8, 8, 0, 0, NULL}}};
-/* As another source file might define `feed`. */
+/* As another source file might define `feed` and `seen`. */
 static const struct lockstep_layout narrow_feed = {"feed", 1, 1, {{"n", LOCKSTEP_SIGNED, 0, 1, 1, 0, 0, NULL}}};
 static const struct lockstep_layout other_feed = {"feed", 4, 1, {{"m", LOCKSTEP_SIGNED, 0, 4, 4, 0, 0, NULL}}};
+static const struct lockstep_layout other_seen = {"seen", 4, 1, {{"n", LOCKSTEP_SIGNED, 0, 4, 4, 0, 0, NULL}}};
 /* clang-format on */
 
 static void animal_send(struct lockstep_turn *turn, const struct act *act)
@@ -43,14 +44,17 @@ static void animal_send(struct lockstep_turn *turn, const struct act *act)
         LOCKSTEP_TELL(turn, "cat", (uint64_t)i % 2, feed, .n = i / 2);
 }
 
-/* For `defer`, the timeout is a minute. The number takes the place of act->n, also in the messages of this turn. */
+/* For `defer`, the timeout is a minute, or a day if `patient`. The number takes the place of act->n, also in the messages of
+ * this turn. */
 static void animal_reply(struct lockstep_turn *turn, struct animal *animal, struct act *act)
 {
-    if (strstr(act->as, "defer")) animal->n = act->n = (int32_t)lockstep_defer(turn, LOCKSTEP_MINUTES(1));
+    uint64_t timeout_ns = strstr(act->as, "patient") ? LOCKSTEP_HOURS(24) : LOCKSTEP_MINUTES(1);
+    if (strstr(act->as, "defer")) animal->n = act->n = (int32_t)lockstep_defer(turn, timeout_ns);
     if (strstr(act->as, "hasty")) (void)lockstep_defer(turn, 0);
     uint64_t number = (uint64_t)(strstr(act->as, "own") ? animal->n : act->n);
     if (strstr(act->as, "grant")) LOCKSTEP_ANSWER_DEFERRED(turn, number, seen, .number = number, .key = "granted");
     if (strstr(act->as, "wrong")) LOCKSTEP_ANSWER_DEFERRED(turn, number, feed, .n = 1);
+    if (strstr(act->as, "alien")) lockstep_answer_deferred(turn, number, &other_seen, &act->n);
     if (strstr(act->as, "deny")) lockstep_refuse_deferred(turn, number, ZOO_DEFERRED_CODE, "sold out");
     if (strstr(act->as, "zero")) lockstep_refuse_deferred(turn, number, 0, NULL);
 }
