@@ -2,7 +2,7 @@
 /* state.c - writes snapshots of the entities, and restores them into the same or another version.
  * Thread: the machine's, except entities_snapshot_write().
  *
- *   a snapshot   struct state_head · for each type, a struct schema and its nested layouts · the entities, the
+ *   a snapshot   struct state_head · for each type, a struct stored_type and its nested layouts · the entities, the
  *                system cells and the kept replies, each of cell_bytes()
  *
  * Every upgrade passes through a restore (U3), so records are converted here, and a running machine knows a single version.
@@ -27,14 +27,14 @@ struct state_head {
 };
 
 /* The facts about a type that a later version needs. */
-struct schema {
+struct stored_type {
     char type[LOCKSTEP_WORD_BYTES];
     char phases[LOCKSTEP_PHASES_MAX][LOCKSTEP_WORD_BYTES];
     uint64_t timed_phases; /* a bit for each phase whose timer starts by itself */
     uint64_t nested_count;
     struct lockstep_layout record; /* from layout_detach() */
 };
-static_assert(sizeof(struct state_head) == 296 && sizeof(struct schema) == 3672, "no padding is written");
+static_assert(sizeof(struct state_head) == 296 && sizeof(struct stored_type) == 3672, "no padding is written");
 
 /* --- writing --- */
 
@@ -50,18 +50,18 @@ int entities_snapshot_begin(void *machine, void **ret_snapshot)
     return 0;
 }
 
-static int schema_write(const struct type *type, struct lockstep_writer *writer)
+static int stored_type_write(const struct type *type, struct lockstep_writer *writer)
 {
-    struct schema schema = {.record = *type->behaviour->record};
+    struct stored_type stored = {.record = *type->behaviour->record};
     struct lockstep_layout nested[LOCKSTEP_NESTED_MAX];
-    schema.nested_count = (uint64_t)(layout_detach(&schema.record, nested) - nested);
-    strcpy(schema.type, type->behaviour->type);
+    stored.nested_count = (uint64_t)(layout_detach(&stored.record, nested) - nested);
+    strcpy(stored.type, type->behaviour->type);
     for (uint32_t i = 0; i < type->phase_count; i++) {
-        strcpy(schema.phases[i], type->behaviour->phases[i]);
-        schema.timed_phases |= (uint64_t)(type->timers[i] != NULL && type->timers[i]->after_ns != 0) << i;
+        strcpy(stored.phases[i], type->behaviour->phases[i]);
+        stored.timed_phases |= (uint64_t)(type->timers[i] != NULL && type->timers[i]->after_ns != 0) << i;
     }
-    int rc = writer->write(writer, &schema, sizeof schema);
-    return rc == 0 && schema.nested_count > 0 ? writer->write(writer, nested, schema.nested_count * sizeof nested[0])
+    int rc = writer->write(writer, &stored, sizeof stored);
+    return rc == 0 && stored.nested_count > 0 ? writer->write(writer, nested, stored.nested_count * sizeof nested[0])
                                               : rc;
 }
 
@@ -69,7 +69,7 @@ int entities_snapshot_write(void *machine, void *snapshot, struct lockstep_write
 {
     struct entities *e = machine;
     int rc = writer->write(writer, snapshot, sizeof(struct state_head));
-    for (uint8_t i = 0; rc == 0 && i < e->type_count; i++) rc = schema_write(&e->types[i], writer);
+    for (uint8_t i = 0; rc == 0 && i < e->type_count; i++) rc = stored_type_write(&e->types[i], writer);
     if (rc == 0) rc = cells_write(e->cells, writer);
     if (rc == 0) rc = cells_write(e->system_cells, writer);
     if (rc == 0) rc = cells_write(e->kept_cells, writer);
@@ -90,7 +90,7 @@ void entities_snapshot_end(void *machine, void *snapshot)
 
 /* How the entities of a type in the snapshot become entities of this version. */
 struct migration {
-    struct schema old;
+    struct stored_type old;
     struct lockstep_layout nested[LOCKSTEP_NESTED_MAX];
     char obstacle[WHY_BYTES]; /* "" = none. An obstacle counts only if the type has entities. */
     uint8_t type, phases[LOCKSTEP_PHASES_MAX];
@@ -113,7 +113,7 @@ static bool restore_bytes(struct entities *e, struct restoring *r, void *to, siz
     return true;
 }
 
-static bool restore_schema(struct entities *e, struct restoring *r, struct migration *m)
+static bool restore_type(struct entities *e, struct restoring *r, struct migration *m)
 {
     if (!restore_bytes(e, r, &m->old, sizeof m->old)) return false;
     if (m->old.nested_count > LOCKSTEP_NESTED_MAX) return why_say(e->why, STATE_CORRUPT);
@@ -233,7 +233,7 @@ static bool restore_all(struct entities *e, struct restoring *r)
     e->time_ns = r->head.time_ns;
     e->resumed_ns = r->head.resumed_ns;
     for (struct migration *m = r->migrations; m < r->migrations + r->head.type_count; m++) {
-        if (!restore_schema(e, r, m)) return false;
+        if (!restore_type(e, r, m)) return false;
         migration_plan(e, m);
     }
     for (uint64_t i = 0; i < r->head.cell_count; i++)
