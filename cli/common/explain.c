@@ -112,7 +112,7 @@ static const struct refusal_text {
     {"1000", "no rule for this message", "The entity does not take this message in its present phase.",
      "'lockstep show' tells the entity's phase."},
     {"1001", "malformed request",
-     "The text is wrong, names an unknown type, message or field, or is a query for a machine without queries.",
+     "The text is wrong, names an unknown field, or is a query for a machine without queries.",
      "Correct the request. The reply says what is wrong."},
     {"1002", "the handler or the query failed", "An entity's handler, or a query of a managed machine, had a fault.",
      "Repair the machine. The reply has the reason."},
@@ -144,6 +144,9 @@ static const struct refusal_text {
     {"1013", "the message is not for clients",
      "Only entities, workers and operators may send the message of an internal rule.",
      "An operator sends it with 'lockstep ask --operator'."},
+    {"1014", "no such type, message or query",
+     "The active machine has no such type, or the type has no such message or query in any phase.",
+     "Correct the name. The reply lists the names that exist."},
 };
 
 static const struct exit_text {

@@ -391,7 +391,8 @@ static bool probe_addresses(struct rerun *r)
         char text[2 * WHY_BYTES];
         for (struct kit_message event; kit_message_take(&events, &event);) {
             if (!word_is(event.head, ".dead-letter") || !dead_letter_line_read(event.body, &dead_letter)) continue;
-            if (dead_letter.code != LOCKSTEP_MALFORMED || dead_letter.from.bytes == 0) continue;
+            if (dead_letter.code != LOCKSTEP_MALFORMED && dead_letter.code != LOCKSTEP_NO_SUCH_NAME) continue;
+            if (dead_letter.from.bytes == 0) continue;
             snprintf(text, sizeof text, "a message of %.*s can never arrive: %.*s",
                      WORD_SHOWN(address_text(&dead_letter.from)), WORD_WHOLE(dead_letter.why));
             return rerun_report(r, at, text);

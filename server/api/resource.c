@@ -348,14 +348,6 @@ bool resource_write_reply(const struct resource *resource, struct word reply, st
 
 /* --- refusals --- */
 
-/* The code LOCKSTEP_MALFORMED is for wrong fields, and also for unknown names. No handler can refuse with that code. */
-static bool resource_is_unknown(const struct resource *resource, struct word why)
-{
-    if (word_take(&why, "there is no type ")) return true;
-    return word_take(&why, resource->type) &&
-           (word_take(&why, " has no message ") || word_take(&why, " has no query "));
-}
-
 /* The machine's "expected ':' at byte 30" counts in a command that the client has never seen. Count in the body. */
 static void resource_mend_place(const struct resource *resource, char *why)
 {
@@ -373,8 +365,9 @@ int resource_read_refusal(const struct resource *resource, int32_t code, struct 
     if (code == LOCKSTEP_MALFORMED) resource_mend_place(resource, ret_message);
     *ret_outcome = code == LOCKSTEP_NO_REPLY || code == LOCKSTEP_ENDED ? NULL : "refused";
     switch (code) {
-    case LOCKSTEP_MALFORMED: return resource_is_unknown(resource, reply) ? 404 : 400;
+    case LOCKSTEP_MALFORMED: return 400;
     case LOCKSTEP_INTERNAL: return 403;
+    case LOCKSTEP_NO_SUCH_NAME:
     case LOCKSTEP_ABSENT: return 404;
     case LOCKSTEP_ENDED: return 410;
     case LOCKSTEP_KEY_REUSED: return 422;

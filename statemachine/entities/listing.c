@@ -336,7 +336,7 @@ int32_t listing_reply(struct entities *e, struct scan *scan)
 {
     struct address start;
     if (address_read_prefix(e, scan_word(scan), &start) != 0) return LOCKSTEP_MALFORMED;
-    if (address_type(&start).bytes > 0 && address_check_type(e, &start) != 0) return LOCKSTEP_MALFORMED;
+    if (address_type(&start).bytes > 0 && address_check_type(e, &start) != 0) return LOCKSTEP_NO_SUCH_NAME;
     if (address_key(&start).bytes > LOCKSTEP_KEY_BYTES_MAX)
         return REFUSE(e, LOCKSTEP_MALFORMED, "the prefix is longer than any key");
     struct listing listing = {.e = e, .type = start.type, .prefix = address_key(&start)};

@@ -99,7 +99,7 @@ static const struct lockstep_layout *message_layout(const struct type *type, uin
 
 int32_t message_read(struct entities *e, struct scan *scan, struct envelope *envelope)
 {
-    if (address_check_type(e, &envelope->to) != 0) return LOCKSTEP_MALFORMED;
+    if (address_check_type(e, &envelope->to) != 0) return LOCKSTEP_NO_SUCH_NAME;
     if (envelope->kind == ENVELOPE_REPLY) return REFUSE(e, LOCKSTEP_NO_RULE, "no client waits for this reply; drop it");
     const struct type *type = &e->types[envelope->to.type];
     struct word name = scan_word(scan);
@@ -113,7 +113,8 @@ int32_t message_read(struct entities *e, struct scan *scan, struct envelope *env
     why_say(e->why, "%s has no %s `%.*s`; it takes", type->behaviour->type,
             envelope->kind == LOCKSTEP_QUERY ? "query" : "message", WORD_SHOWN(name));
     type_name_messages(e, envelope, LOCKSTEP_ANY);
-    return scan->is_kept ? LOCKSTEP_NO_RULE : LOCKSTEP_MALFORMED;
+    if (scan->is_kept) return LOCKSTEP_NO_RULE;
+    return name.bytes > 0 ? LOCKSTEP_NO_SUCH_NAME : LOCKSTEP_MALFORMED;
 }
 
 int32_t message_read_kept(struct entities *e, struct word message, struct envelope *envelope)

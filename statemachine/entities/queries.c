@@ -27,8 +27,8 @@ static int32_t queries_run_rule(struct entities *e, const struct address *addres
 static int32_t queries_address(struct entities *e, struct scan *scan, bool may_run_rule)
 {
     struct address address;
-    if (address_read(e, scan_word(scan), &address) != 0 || address_check_type(e, &address) != 0)
-        return LOCKSTEP_MALFORMED;
+    if (address_read(e, scan_word(scan), &address) != 0) return LOCKSTEP_MALFORMED;
+    if (address_check_type(e, &address) != 0) return LOCKSTEP_NO_SUCH_NAME;
     if (!scan_is_at_end(scan))
         return may_run_rule ? queries_run_rule(e, &address, scan)
                             : REFUSE(e, LOCKSTEP_MALFORMED, ".show takes only an address");

@@ -340,7 +340,7 @@ int32_t turn_take(struct entities *e, const struct envelope *envelope)
     const struct lockstep_rule *rule = NULL;
     const void *message = NULL;
     e->turns++;
-    if (address_check_type(e, &envelope->to) != 0) return LOCKSTEP_MALFORMED;
+    if (address_check_type(e, &envelope->to) != 0) return LOCKSTEP_NO_SUCH_NAME;
     if (envelope->kind != LOCKSTEP_MESSAGE && envelope->incarnation != 0 &&
         !sender_is_present(e, &envelope->to, envelope->incarnation))
         return REFUSE(e, LOCKSTEP_ABSENT, "it has ended or restarted since"); /* Y25 */

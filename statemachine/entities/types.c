@@ -148,7 +148,7 @@ int32_t types_refuse_unknown(struct entities *e, struct word name)
     why_say(e->why, "there is no type %.*s; the types are", WORD_SHOWN(name));
     for (uint8_t i = 0; i < e->type_count; i++)
         text_append(e->why, WHY_BYTES, "%s %s", i > 0 ? "," : "", e->types[i].behaviour->type);
-    return LOCKSTEP_MALFORMED;
+    return LOCKSTEP_NO_SUCH_NAME;
 }
 
 uint32_t type_phase(const struct type *type, const char *name)

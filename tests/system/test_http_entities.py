@@ -94,9 +94,9 @@ class Paths(Http):
         self.fails(400, 1001, "no phase", "GET", "entities/note?phase=closed")
         self.fails(403, 1013, "", "POST", "entities/note/../audit")
         for path in "entities/nope", "entities/nope/1", "entities/nope/1/scale", "events/nope", "openapi.json?type=nope":
-            self.fails(404, 1001, "the types are note, jar", "GET", path)
-        self.fails(404, 1001, "no message", "POST", "entities/note/../nope")
-        self.fails(404, 1001, "no query", "GET", "entities/note/../vote")
+            self.fails(404, 1014, "the types are note, jar", "GET", path)
+        self.fails(404, 1014, "no message", "POST", "entities/note/../nope")
+        self.fails(404, 1014, "no query", "GET", "entities/note/../vote")
         self.fails(404, 1004, "does not exist", "GET", "entities/note/.")
         self.fails(409, 7, "a vote needs points", "POST", "entities/note/../vote", {"points": 0})
         self.fails(409, 1000, "it is open", "POST", "entities/note/../note", {"owner": 1})

@@ -35,6 +35,6 @@ class Gap extends LockstepError {
 
 /** @type {typeof import('./api').Code} */
 const Code = Object.freeze({ NO_RULE: 1000, MALFORMED: 1001, FAULTED: 1002, STOPPED: 1003, ABSENT: 1004, TOO_MANY: 1005,
-  OVER_QUOTA: 1007, ENDED: 1011, KEY_REUSED: 1012, INTERNAL: 1013 });
+  OVER_QUOTA: 1007, ENDED: 1011, KEY_REUSED: 1012, INTERNAL: 1013, NO_SUCH_NAME: 1014 });
 
 module.exports = { Code, Denied, Gap, HandshakeFailed, LockstepError, NotApplied, OutcomeUnknown, Refused, Invalid, ReplyGone, Skipped, Unavailable };
