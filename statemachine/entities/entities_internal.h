@@ -159,7 +159,6 @@ struct ledger {
     } limits;
     uint64_t last_numbers[SYSTEM_CELL_PENDING - SYSTEM_CELL_FIRST]; /* by the type of system cell */
     uint64_t last_reply, pending_replies;
-    uint64_t kept_lag_ns; /* Y33: log time minus the clock of the kept replies, modulo 2^64 */
     struct list queues, dead_letters, waiting;
     uint64_t failed_jobs, dead_letter_copies, configured_queues;
     uint64_t caused, settled; /* Y27: messages, jobs and failed timers */
@@ -182,6 +181,8 @@ struct entities {
     struct cells *cells, *system_cells, *kept_cells;
     struct ledger ledger;
     uint64_t position, time_ns, resumed_ns;
+    /* Y33: log time minus the clock of the kept replies, modulo 2^64. Like log time, this is not hashed. */
+    uint64_t kept_lag_ns;
 
     /* Y37: the indexes follow from the cells. */
     uint64_t index_bytes;

@@ -31,7 +31,7 @@ static size_t kept_head_bytes(uint8_t type)
 /* The timer of a reply whose hour begins now. */
 static uint64_t kept_timer_ns(const struct entities *e)
 {
-    uint64_t clock_ns = e->time_ns - e->ledger.kept_lag_ns;
+    uint64_t clock_ns = e->time_ns - e->kept_lag_ns;
     return clock_ns - clock_ns % KEPT_STEP_NS + KEPT_STEP_NS + KEPT_NS;
 }
 
@@ -70,15 +70,15 @@ bool kept_find(const struct entities *e, uint8_t type, struct word key, uint32_t
 void kept_pause(struct entities *e, uint64_t old_ns)
 {
     uint64_t resumed_ns = MIN(e->resumed_ns, e->time_ns);
-    e->ledger.kept_lag_ns += (e->time_ns < old_ns ? e->time_ns : MAX(resumed_ns, old_ns)) - old_ns;
-    if (cells_total(e->kept_cells) == 0) e->ledger.kept_lag_ns = 0;
+    e->kept_lag_ns += (e->time_ns < old_ns ? e->time_ns : MAX(resumed_ns, old_ns)) - old_ns;
+    if (cells_total(e->kept_cells) == 0) e->kept_lag_ns = 0;
 }
 
 uint64_t kept_due_ns(const struct entities *e)
 {
     uint64_t due_ns = cells_due_ns(e->kept_cells);
     if (due_ns == NEVER) return NEVER;
-    uint64_t left_ns = due_ns - MIN(due_ns, e->time_ns - e->ledger.kept_lag_ns);
+    uint64_t left_ns = due_ns - MIN(due_ns, e->time_ns - e->kept_lag_ns);
     if (usage_keeps_too_much(e)) left_ns -= MIN(left_ns, KEPT_NS - KEPT_NS_MIN);
     return e->time_ns + left_ns;
 }

@@ -22,7 +22,7 @@ enum { STATE_MAGIC = 0x4e45534c /* "LSEN" */ };
 struct state_head {
     uint32_t magic;
     uint16_t version, type_count;
-    uint64_t cell_count, position, time_ns, resumed_ns;
+    uint64_t cell_count, position, time_ns, resumed_ns, kept_lag_ns;
     struct ledger ledger;
 };
 
@@ -45,7 +45,7 @@ int entities_snapshot_begin(void *machine, void **ret_snapshot)
     if (head == NULL) return LOCKSTEP_ENOMEM;
     uint64_t cell_count = cells_freeze(e->cells) + cells_freeze(e->system_cells) + cells_freeze(e->kept_cells);
     *head = (struct state_head){STATE_MAGIC, ENTITIES_VERSION, e->type_count, cell_count,
-                                e->position, e->time_ns,       e->resumed_ns, e->ledger};
+                                e->position, e->time_ns,       e->resumed_ns, e->kept_lag_ns, e->ledger};
     *ret_snapshot = head;
     return 0;
 }
@@ -232,6 +232,7 @@ static bool restore_all(struct entities *e, struct restoring *r)
     e->position = r->head.position;
     e->time_ns = r->head.time_ns;
     e->resumed_ns = r->head.resumed_ns;
+    e->kept_lag_ns = r->head.kept_lag_ns;
     for (struct migration *m = r->migrations; m < r->migrations + r->head.type_count; m++) {
         if (!restore_type(e, r, m)) return false;
         migration_plan(e, m);

@@ -195,7 +195,6 @@ int64_t audit_begin(struct audit *audit, const struct lockstep_command *command,
                                 .time_ns = command->time_ns,
                                 .usage = audit_read_usage(audit),
                                 .hash = audit->table->hash(audit->machine)};
-    c->may_pause = c->usage.kept_replies != 0 && (!c->is_first || command->resumed_ns >= checks_applied_time_ns(world));
     strcpy(c->text, text);
     struct audit_sum dropped = audit_find_dropped(audit, text);
     if (c->is_first) world->counts[COUNT_DROPPED] += (uint64_t)dropped.items;
@@ -246,7 +245,7 @@ static void audit_check_quota(const struct audit *audit, const struct audit_usag
     struct lockstep_hash hash = audit->table->hash(audit->machine);
     bool is_limited = c->usage.bytes > c->usage.quota &&
                       (c->kind == AUDIT_MESSAGE || c->kind == AUDIT_CONFIGURE || c->kind == AUDIT_AGAIN);
-    bool has_effect = c->events != 0 || (memcmp(&hash, &c->hash, sizeof hash) != 0 && !c->may_pause);
+    bool has_effect = c->events != 0 || memcmp(&hash, &c->hash, sizeof hash) != 0;
     const char *wrong = NULL;
     if (c->code == LOCKSTEP_OVER_QUOTA && has_effect) wrong = "is refused for the quota, and has had an effect";
     if (c->code == LOCKSTEP_OVER_QUOTA && !is_limited) wrong = "is refused for the quota, and had to pass";

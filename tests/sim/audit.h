@@ -27,7 +27,6 @@ struct audit {
     struct audit_command {
         bool is_open, is_first; /* is_first: no other replica has applied the command */
         enum { AUDIT_TICK, AUDIT_MESSAGE, AUDIT_CONFIGURE, AUDIT_ANSWER, AUDIT_AGAIN, AUDIT_OTHER } kind;
-        bool may_pause; /* Y33: the command may follow an outage, which changes the clock of the kept replies */
         log_position position;
         uint64_t time_ns;
         int32_t code;
