@@ -220,7 +220,7 @@ static void child_main_describe_type(const struct lockstep_behaviour *behaviour,
                                  .kind = rule->kind,
                                  .phase = rule->phase,
                                  .next = rule->next,
-                                 .is_internal = rule->is_internal != 0,
+                                 .access = (uint8_t)rule->access,
                                  .after_ns = rule->after_ns};
         if (rule->answer != NULL) strcpy(flat.answer, rule->answer->name);
         if (rule->message != NULL) flat.message = child_main_describe_layout(rule->message, layouts);

@@ -30,7 +30,7 @@ struct type_info {
 
 struct rule_info {
     uint32_t type, kind, phase, next;
-    bool is_internal;
+    uint8_t access;                   /* enum lockstep_access */
     char answer[LOCKSTEP_WORD_BYTES]; /* the name of the declared answer; "" = none */
     uint64_t after_ns;
     struct lockstep_layout message;

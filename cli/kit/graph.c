@@ -26,7 +26,7 @@ static uint32_t graph_target(const struct rule_info *rule)
 
 static bool graph_shares_arrow(const struct rule_info *a, const struct rule_info *b)
 {
-    return a->type == b->type && a->kind == b->kind && a->is_internal == b->is_internal && a->phase == b->phase &&
+    return a->type == b->type && a->kind == b->kind && a->access == b->access && a->phase == b->phase &&
            graph_target(a) == graph_target(b);
 }
 
@@ -44,7 +44,8 @@ static void graph_print_arrow(const struct type_info *type, const struct rule_in
                    rules[i].answer[0] != 0 ? ": " : "", rules[i].answer);
     if (rule->kind == LOCKSTEP_TIMER)
         fputs(rule->after_ns != 0 ? text_write_duration(rule->after_ns).text : "a set time", stdout);
-    printf("\"%s]\n", rule->is_internal ? " color=gray40 fontcolor=gray40" : arrow_kinds[rule->kind].style);
+    printf("\"%s]\n",
+           rule->access != LOCKSTEP_PUBLIC ? " color=gray40 fontcolor=gray40" : arrow_kinds[rule->kind].style);
 }
 
 static void graph_print_type(const struct machine_under_test *machine, uint32_t index)
@@ -89,7 +90,7 @@ static void graph_print_json(const struct machine_under_test *machine)
         json_text(&json, "kind", arrow_kinds[rule->kind].name);
         if (rule->message.name[0] != 0) json_text(&json, "message", rule->message.name);
         if (rule->answer[0] != 0) json_text(&json, "answer", rule->answer);
-        if (rule->is_internal) json_bool(&json, "internal", true);
+        if (rule->access != LOCKSTEP_PUBLIC) json_bool(&json, "internal", true);
         if (rule->kind == LOCKSTEP_TIMER) json_number(&json, "after_ns", rule->after_ns);
         json_text(&json, "next", graph_phase(type, graph_target(rule)));
         json_end(&json);

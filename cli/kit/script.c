@@ -237,10 +237,11 @@ static void generate_message(struct generator *g)
         kit_print(&g->line, "! %s .resume", address);
         return;
     }
-    if (rule == NULL || (rule->is_internal && !may_work) || random_chance(g->random, 1, 20)) {
+    if (rule == NULL || rule->access > (may_work ? LOCKSTEP_WORKERS : LOCKSTEP_PUBLIC) ||
+        random_chance(g->random, 1, 20)) {
         kit_print(&g->line, "? %s", address);
         rule = generate_choice(g, type, LOCKSTEP_QUERY, phase);
-    } else if (may_work && (rule->is_internal || random_chance(g->random, 1, 5))) {
+    } else if (may_work && (rule->access == LOCKSTEP_WORKERS || random_chance(g->random, 1, 5))) {
         kit_print(&g->line, ".work %s", g->queues[random_below(g->random, g->queue_count)]);
     } else {
         kit_print(&g->line, "%s", address);

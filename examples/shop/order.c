@@ -67,13 +67,13 @@ static int order_ship(struct lockstep_turn *turn, void *record, const void *mess
 static const struct lockstep_rule order_rules[] = {
     /*                   in phase   on message  call           next phase */
     LOCKSTEP_ON(         NEW,       place,      order_place,   PLACED),
-    LOCKSTEP_ON_INTERNAL(PLACED,    charged,    order_charged, PAID), /* from the worker, never from a client */
-    LOCKSTEP_ON_INTERNAL(PLACED,    declined,   NULL,          CANCELLED),
+    LOCKSTEP_ON_WORKER(  PLACED,    charged,    order_charged, PAID),
+    LOCKSTEP_ON_WORKER(  PLACED,    declined,   NULL,          CANCELLED),
     LOCKSTEP_ON(         PLACED,    cancel,     NULL,          CANCELLED),
     LOCKSTEP_ON(         PAID,      ship,       order_ship,    SHIPPED),
     LOCKSTEP_ON(         PAID,      cancel,     order_refund,  CANCELLED),
-    LOCKSTEP_ON_INTERNAL(CANCELLED, charged,    order_charged, CANCELLED),
-    LOCKSTEP_ON_INTERNAL(CANCELLED, declined,   NULL,          CANCELLED),
+    LOCKSTEP_ON_WORKER(  CANCELLED, charged,    order_charged, CANCELLED),
+    LOCKSTEP_ON_WORKER(  CANCELLED, declined,   NULL,          CANCELLED),
     LOCKSTEP_AFTER(LOCKSTEP_MINUTES(15), PLACED, NULL, CANCELLED),
     {0},
 };

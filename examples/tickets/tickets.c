@@ -104,7 +104,7 @@ static const struct lockstep_rule ticket_rules[] = {
     LOCKSTEP_ON_INTERNAL(LOCKSTEP_ANY, hold,       ticket_hold,  HELD),
     LOCKSTEP_ON_INTERNAL(HELD,         unhold,     ticket_free,  FREE),
     LOCKSTEP_ON_INTERNAL(HELD,         sell,       ticket_sell,  SOLD),
-    LOCKSTEP_ON_INTERNAL(SOLD,         printed,    ticket_done,  SOLD),
+    LOCKSTEP_ON_WORKER(  SOLD,         printed,    ticket_done,  SOLD),
     {0},
 };
 /* clang-format on */
@@ -229,8 +229,8 @@ static const struct lockstep_rule cart_rules[] = {
     LOCKSTEP_ON(         HOLDING,      cancel,     cart_cancel,      EMPTY),
     LOCKSTEP_AFTER(LOCKSTEP_MINUTES(1), HOLDING,   cart_cancel,      EMPTY),
     LOCKSTEP_ON_REQUEST( HOLDING,      pay,        cart_pay,         PAYING,        receipt),
-    LOCKSTEP_ON_INTERNAL(PAYING,       charged,    cart_charged,     EMPTY),
-    LOCKSTEP_ON_INTERNAL(PAYING,       declined,   cart_not_charged, HOLDING),
+    LOCKSTEP_ON_WORKER(  PAYING,       charged,    cart_charged,     EMPTY),
+    LOCKSTEP_ON_WORKER(  PAYING,       declined,   cart_not_charged, HOLDING),
     LOCKSTEP_ON_RETURN(  PAYING,       charge,     cart_not_charged, HOLDING),
     LOCKSTEP_ON_QUERY(   LOCKSTEP_ANY, total,      cart_total,                      bill),
     {0},

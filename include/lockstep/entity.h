@@ -61,6 +61,9 @@ enum lockstep_rule_kind {
     LOCKSTEP_QUERY = 5
 };
 
+/* Who may send a rule's message. Entities and operators always may. */
+enum lockstep_access { LOCKSTEP_PUBLIC = 0, LOCKSTEP_WORKERS = 1, LOCKSTEP_ENTITIES_ONLY = 2 };
+
 #define LOCKSTEP_ANY  0xfffeu /* as a rule's phase: every phase that has no rule of its own for the message */
 #define LOCKSTEP_SAME 0xffffu /* as a rule's next phase: the phase does not change */
 
@@ -71,7 +74,7 @@ struct lockstep_rule {
     lockstep_handler *handler;             /* NULL = the rule only changes the phase */
     uint64_t after_ns;
     const struct lockstep_layout *answer; /* of the reply to a client; NULL = any layout, or none */
-    uint32_t is_internal;                 /* not 0: clients may not send the message */
+    uint32_t access;                      /* enum lockstep_access */
 };
 
 /* The message of LOCKSTEP_ON_FAULT. turn->sender is the entity that has stopped. */
@@ -85,8 +88,10 @@ struct lockstep_fault {
 #define LOCKSTEP_ON(phase, message, handler, next) {LOCKSTEP_MESSAGE, phase, next, &message##_layout, handler, 0, NULL, 0}
 /* The same, and the client's reply has a record of the layout `answer`. The schema of the HTTP API shows that layout. */
 #define LOCKSTEP_ON_REQUEST(phase, message, handler, next, answer) {LOCKSTEP_MESSAGE, phase, next, &message##_layout, handler, 0, &answer##_layout, 0}
-/* The same as LOCKSTEP_ON, but only entities, the workers of this entity's jobs, and operators may send the message. */
-#define LOCKSTEP_ON_INTERNAL(phase, message, handler, next) {LOCKSTEP_MESSAGE, phase, next, &message##_layout, handler, 0, NULL, 1}
+/* The same as LOCKSTEP_ON, but no client and no worker may send the message. */
+#define LOCKSTEP_ON_INTERNAL(phase, message, handler, next) {LOCKSTEP_MESSAGE, phase, next, &message##_layout, handler, 0, NULL, LOCKSTEP_ENTITIES_ONLY}
+/* The same, but a worker may send the message as its answer to a job of this entity. */
+#define LOCKSTEP_ON_WORKER(phase, message, handler, next) {LOCKSTEP_MESSAGE, phase, next, &message##_layout, handler, 0, NULL, LOCKSTEP_WORKERS}
 /* A query, which is not written to the log. The handler may only answer or refuse; its changes to the record are discarded. */
 #define LOCKSTEP_ON_QUERY(phase, message, handler, answer) {LOCKSTEP_QUERY, phase, LOCKSTEP_SAME, &message##_layout, handler, 0, &answer##_layout, 0}
 /* A message or a job of this entity could not be handled, and comes back. Without such a rule it becomes a dead letter. */

@@ -345,8 +345,8 @@ void entities_example(const struct lockstep_entities *definition, char *ret, siz
 {
     enum { FIELDS_SHOWN = 5 };
     const struct lockstep_rule *rule = definition->behaviours[0]->rules;
-    while (rule->kind != 0 &&
-           (rule->kind != LOCKSTEP_MESSAGE || rule->is_internal || (rule->phase != 0 && rule->phase != LOCKSTEP_ANY)))
+    while (rule->kind != 0 && (rule->kind != LOCKSTEP_MESSAGE || rule->access != LOCKSTEP_PUBLIC ||
+                               (rule->phase != 0 && rule->phase != LOCKSTEP_ANY)))
         rule++;
     ret[0] = 0;
     if (rule->kind == 0) return;

@@ -276,10 +276,11 @@ static inline uint32_t envelope_rule_kind(const struct envelope *envelope)
     return envelope->kind == ENVELOPE_ANSWER ? LOCKSTEP_MESSAGE : envelope->kind;
 }
 
-/* Y35: whether the sender is a client that may not use internal rules. */
-static inline bool envelope_is_external(const struct entities *e, const struct envelope *envelope)
+/* Y35: the most private rules that the sender may use. */
+static inline enum lockstep_access envelope_access(const struct entities *e, const struct envelope *envelope)
 {
-    return envelope == e->request.envelope && !e->is_for_operator;
+    if (envelope->kind == ENVELOPE_ANSWER) return LOCKSTEP_WORKERS;
+    return envelope == e->request.envelope && !e->is_for_operator ? LOCKSTEP_PUBLIC : LOCKSTEP_ENTITIES_ONLY;
 }
 
 /* An envelope from nobody to nobody. Addresses are large, so this and envelope_copy() touch only the bytes that count. */

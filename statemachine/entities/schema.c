@@ -153,9 +153,11 @@ static void schema_put_component(struct schema *schema, struct component compone
 /* Whether this is the first rule by which a client reaches its message or query. All those rules declare the same answer. */
 static bool rule_begins_path(const struct lockstep_behaviour *behaviour, const struct lockstep_rule *rule)
 {
-    if ((rule->kind != LOCKSTEP_MESSAGE && rule->kind != LOCKSTEP_QUERY) || rule->is_internal) return false;
+    if ((rule->kind != LOCKSTEP_MESSAGE && rule->kind != LOCKSTEP_QUERY) || rule->access != LOCKSTEP_PUBLIC)
+        return false;
     for (const struct lockstep_rule *other = behaviour->rules; other < rule; other++)
-        if (other->kind == rule->kind && !other->is_internal && strcmp(other->message->name, rule->message->name) == 0)
+        if (other->kind == rule->kind && other->access == LOCKSTEP_PUBLIC &&
+            strcmp(other->message->name, rule->message->name) == 0)
             return false;
     return true;
 }
@@ -381,7 +383,7 @@ static void schema_put_type(struct schema *schema, const struct type *type)
             schema_put(schema, "'after_ms':%" PRIu64 ",", rule->after_ns / LOCKSTEP_MILLISECONDS(1));
         else if (rule->kind != LOCKSTEP_FAULT)
             schema_put(schema, "'message':'%s',", rule->message->name);
-        schema_put(schema, "%s},", rule->is_internal ? "'internal':true" : "");
+        schema_put(schema, "%s},", rule->access != LOCKSTEP_PUBLIC ? "'internal':true" : "");
     }
     schema_put(schema, "]},");
 }

@@ -44,8 +44,8 @@ int entities_snapshot_begin(void *machine, void **ret_snapshot)
     struct state_head *head = malloc(sizeof *head);
     if (head == NULL) return LOCKSTEP_ENOMEM;
     uint64_t cell_count = cells_freeze(e->cells) + cells_freeze(e->system_cells) + cells_freeze(e->kept_cells);
-    *head = (struct state_head){STATE_MAGIC, ENTITIES_VERSION, e->type_count, cell_count,
-                                e->position, e->time_ns,       e->resumed_ns, e->kept_lag_ns, e->ledger};
+    *head = (struct state_head){STATE_MAGIC, ENTITIES_VERSION, e->type_count,  cell_count, e->position,
+                                e->time_ns,  e->resumed_ns,    e->kept_lag_ns, e->ledger};
     *ret_snapshot = head;
     return 0;
 }

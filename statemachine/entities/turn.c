@@ -223,8 +223,9 @@ static int32_t turn_find_rule(struct entities *e, const struct envelope *envelop
     if (envelope->kind == LOCKSTEP_TIMER && strcmp((const char *)&e->message, phase_name) != 0)
         return REFUSE(e, LOCKSTEP_NO_RULE, "it is %s, and the timer belongs to another phase", phase_name);
     *ret = type_rule(type, phase, envelope_rule_kind(envelope), envelope->layout);
-    if (*ret != NULL && (*ret)->is_internal && envelope_is_external(e, envelope))
-        return REFUSE(e, LOCKSTEP_INTERNAL, "only entities, workers and operators send this message");
+    if (*ret != NULL && (*ret)->access > envelope_access(e, envelope))
+        return REFUSE(e, LOCKSTEP_INTERNAL, "only entities%s and operators send this message",
+                      (*ret)->access == LOCKSTEP_WORKERS ? ", workers" : "");
     if (*ret != NULL) return entity_check_space(e, spot);
     if (envelope_rule_kind(envelope) != LOCKSTEP_MESSAGE && envelope->kind != LOCKSTEP_QUERY)
         return REFUSE(e, LOCKSTEP_NO_RULE, "it is %s, and has no rule for that in this phase", phase_name);

@@ -52,6 +52,8 @@ static bool rule_check(const struct lockstep_behaviour *behaviour, const struct 
         return why_say(why, "it names an unknown phase; `phases` has %u names", phases);
     if (rule_has_message(rule) && !layout_check(rule->message, why)) return false;
     if ((rule->answer != NULL || rule->kind == LOCKSTEP_QUERY) && !layout_check(rule->answer, why)) return false;
+    if (rule->access > (rule->kind == LOCKSTEP_MESSAGE ? LOCKSTEP_ENTITIES_ONLY : LOCKSTEP_PUBLIC))
+        return why_say(why, "`access` is only for a message, and is an enum lockstep_access");
     if (rule->kind == LOCKSTEP_QUERY && rule->handler == NULL) return why_say(why, "a query needs a handler");
     if (rule->after_ns > INT64_MAX || (rule->after_ns != 0 && rule->after_ns < LOCKSTEP_MILLISECONDS(1)))
         return why_say(why, "a timer takes 1 ms to 290 years; write a duration such as LOCKSTEP_SECONDS(5)");
@@ -61,7 +63,7 @@ static bool rule_check(const struct lockstep_behaviour *behaviour, const struct 
             return why_say(why, "rule %td is for the same case; remove one of the two", other - behaviour->rules + 1);
         if (rule_has_message(rule) && !layout_equal(other->message, rule->message))
             return why_say(why, "two different structs are named %s", rule->message->name);
-        if (!rule->is_internal && !other->is_internal && !rules_answer_alike(other, rule))
+        if (rule->access == LOCKSTEP_PUBLIC && other->access == LOCKSTEP_PUBLIC && !rules_answer_alike(other, rule))
             return why_say(why, "rule %td declares another answer to the same message; declare the same in all phases",
                            other - behaviour->rules + 1);
     }
@@ -172,7 +174,7 @@ const struct lockstep_rule *type_rule(const struct type *type, uint32_t phase, u
 static bool rule_is_offered(const struct entities *e, const struct lockstep_rule *rule, const struct envelope *envelope,
                             uint32_t phase)
 {
-    return rule->kind == envelope_rule_kind(envelope) && !(rule->is_internal && envelope_is_external(e, envelope)) &&
+    return rule->kind == envelope_rule_kind(envelope) && rule->access <= envelope_access(e, envelope) &&
            (phase == LOCKSTEP_ANY || rule->phase == LOCKSTEP_ANY || rule->phase == phase);
 }
 

@@ -28,7 +28,7 @@ struct guest_layout {
 struct guest_rule {
     uint32_t kind, phase, next, message, handler;
     uint64_t after_ns;
-    uint32_t answer, is_internal;
+    uint32_t answer, access;
 };
 
 struct guest_behaviour {
@@ -291,7 +291,7 @@ static const struct lockstep_rule *bridge_rules(uint32_t address, const struct l
                                           rule.handler != 0 ? bridge_turn : NULL,
                                           rule.after_ns,
                                           bridge_layout(rule.answer),
-                                          rule.is_internal};
+                                          rule.access};
         routes[i] =
             (struct route){address, rule.handler, bridge_layout_bytes(record),
                            rule.kind == LOCKSTEP_FAULT ? sizeof(struct lockstep_fault) : bridge_layout_bytes(message)};

@@ -356,7 +356,7 @@ pub struct Rule<R> {
     handler: *const (),
     after_ns: u64,
     answer: *const Layout,
-    is_internal: u32,
+    access: u32,
     record: PhantomData<R>,
 }
 
@@ -373,13 +373,15 @@ impl<R> Rule<R> {
 
     const fn new<M, H: Handler<R, M>>(kind: u32, phase: u32, message: *const Layout, handler: &H, next: u32) -> Self {
         let (adapter, handler) = (adapter::<R, M, H> as *const (), handler as *const H as *const ());
-        Self { kind, phase, next, message, adapter, handler, after_ns: 0, answer: null(), is_internal: 0, record: PhantomData }
+        Self { kind, phase, next, message, adapter, handler, after_ns: 0, answer: null(), access: 0, record: PhantomData }
     }
 
     /// As LOCKSTEP_ON_REQUEST: `on(NEW, &place, PLACED).answers::<Receipt>()`
     pub const fn answers<A: Record>(self) -> Self { Self { answer: A::LAYOUT, ..self } }
     /// As LOCKSTEP_ON_INTERNAL.
-    pub const fn internal(self) -> Self { Self { is_internal: 1, ..self } }
+    pub const fn internal(self) -> Self { Self { access: 2, ..self } }
+    /// As LOCKSTEP_ON_WORKER.
+    pub const fn from_worker(self) -> Self { Self { access: 1, ..self } }
 }
 
 /// The handler of a rule that only changes the phase: `on(PAID, &nothing::<_, Ship>, SHIPPED)`

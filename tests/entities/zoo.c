@@ -124,7 +124,8 @@ static const struct lockstep_rule animal_rules[] = {
 static const struct lockstep_rule owl_rules[] = {
     LOCKSTEP_ON_REQUEST(LOCKSTEP_ANY, act, animal_act, LOCKSTEP_SAME, seen),
     LOCKSTEP_ON_QUERY(AWAKE, act, animal_act, seen),
-    LOCKSTEP_ON_INTERNAL(AWAKE, feed, animal_feed, AWAKE),
+    LOCKSTEP_ON_WORKER(AWAKE, feed, animal_feed, AWAKE),
+    LOCKSTEP_ON_INTERNAL(AWAKE, wake, NULL, AWAKE),
     LOCKSTEP_AFTER(LOCKSTEP_MINUTES(1), ASLEEP, animal_follow_plan, AWAKE),
     {0},
 };

@@ -62,7 +62,7 @@ static int gate_count(struct lockstep_turn *turn, void *record, const void *mess
 static const struct lockstep_rule rules[] = {
     LOCKSTEP_ON_REQUEST(SHUT, enter, gate_enter, ASKED, pass),
     LOCKSTEP_ON(SHUT, knock, gate_knock, SHUT),
-    LOCKSTEP_ON_INTERNAL(ASKED, unlock, gate_unlock, SHUT),
+    LOCKSTEP_ON_WORKER(ASKED, unlock, gate_unlock, SHUT),
     LOCKSTEP_ON(ASKED, deny, gate_deny, SHUT),
     LOCKSTEP_ON(ASKED, demolish, gate_demolish, SHUT),
     LOCKSTEP_ON_QUERY(LOCKSTEP_ANY, count, gate_count, pass),

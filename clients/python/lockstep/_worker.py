@@ -6,6 +6,7 @@ cannot take becomes a dead letter. An idle worker only reads, so the log does no
 import abc
 import asyncio
 import contextlib
+import inspect
 import json
 import logging
 import signal
@@ -222,7 +223,7 @@ class _Worker(abc.ABC, Generic[J]):
 
     async def _answer(self, job: J, answer: Answer) -> None:
         """A text after a remark in brackets becomes a dead letter. If that text is a message, an operator can send it again."""
-        texts = [f"(not taken) {_shortened(repr(answer), DEAD_LETTER_BYTES)}"]
+        texts = [f"(a handler must return a message and its fields as a tuple, or None) {_shortened(repr(answer), DEAD_LETTER_BYTES)}"]
         with contextlib.suppress(TypeError, ValueError):
             message, fields = answer or ("", None)
             text = "" if answer is None else f"{_entities.write_name(message)} {_entities.write_fields(fields)}"
@@ -257,6 +258,8 @@ class Worker(_Worker[Job]):
     lease: how many seconds a job stays with this worker if the worker dies. The worker renews it while the handler runs."""
 
     def __init__(self, client: Client, queue: str, handler: Callable[[Job], Answer], *, concurrency: int = 16, lease: float = 30.0) -> None:
+        if inspect.iscoroutinefunction(handler):
+            raise TypeError("an `async def` handler needs an AsyncWorker")
         super().__init__(client._async, queue, Job, concurrency, lease)
         self._handler = handler
 
