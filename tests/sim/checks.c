@@ -17,6 +17,7 @@
 #include "lockstep/client.h"
 #include "server/node/layers.h"
 #include "storage/table.h"
+#include "tests/sim/workload.h"
 #include "tests/sim/world.h"
 
 enum { CORE_CHECK_EVERY = 16 };
