@@ -129,6 +129,10 @@ class Kit(KitCase):
             build(self.file("faulty.c"), self.file("faulty.so"))
             self.assertRegex(self.run_machine_test("faulty.so --rounds 50", 1)["failure"]["lines"][-1], line)
 
+    def test_the_ticket_shop_passes_all_checks(self):
+        build(settings.SOURCE / "examples/tickets/tickets.c", self.file("tickets.so"))
+        self.run_machine_test("tickets.so --rounds 2", 0)
+
     def test_graph_marks_answers_queries_and_internal_rules(self):
         out = self.machine("graph gates.so")
         for arrow in ['[label="enter: pass"]', '[label="unlock" color=gray40', '[label="deny\\ndemolish"]', '[label="query count: pass" style=dotted']:
