@@ -646,8 +646,8 @@ class Versions(BankCase):
 
 class Metrics(MachineCase):
     def test_entities_are_counted_through_an_upgrade_and_a_tick(self):
-        first, second = (build(settings.SOURCE / "tests/sim/machines/accounts.c", f"{self.directory}/{n}.so", f"-DVERSION={n}")
-                         for n in (1, 2))
+        first, second = (build(settings.SOURCE / "tests/sim/machines/accounts.c", f"{self.directory}/{n}.so", f"-DVERSION={n}",
+                               "-I", settings.SOURCE) for n in (1, 2))
         self.nodes = self.cluster(machine=str(first)).start()
         follower = self.nodes.followers(self.nodes.settled())[0]
         self.lockstep("propose", 'account/1 pay {"type":"account","to":2,"cents":13}')  # the deposit is a fault

@@ -59,7 +59,7 @@ class Program(unittest.TestCase):
     def test_help_of_a_noun_lists_its_commands(self):
         for noun, verbs in (("member", ("list", "add", "promote", "remove", "replace", "move")), ("log", ("inspect", "verify")),
                             ("backup", ("create", "follow", "list", "verify", "restore")),
-                            ("machine", ("new", "build", "run", "check", "test", "graph",
+                            ("machine", ("new", "build", "run", "check", "test", "graph", "schema",
                                          "try", "upgrade", "store", "versions", "skipped", "skip"))):
             code, out, err = run("help", noun)
             self.assertEqual((code, err), (0, ""))

@@ -244,7 +244,7 @@ struct grpc_client_call *client_call(struct client *client, unsigned index, cons
 
 const char *rig_http(struct rig *rig, const char *request, bool *ret_closed)
 {
-    static char answer[65536];
+    static char answer[131072];
     size_t used = 0;
     int fd = rig_connect(rig);
     ck_assert_int_eq(send(fd, request, strlen(request), MSG_NOSIGNAL), (ssize_t)strlen(request));
