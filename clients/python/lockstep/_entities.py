@@ -88,8 +88,8 @@ def read_reply(reply: bytes) -> Reply:
 
 
 def _read_state(address: str, state: str) -> Entity:
-    phase, life, due_ns, record = state.split(" ", 3)
-    return Entity(address, phase, json.loads(record), int(due_ns) or None, life == "stopped", life == "ended")
+    phase, condition, due_ns, record = state.split(" ", 3)
+    return Entity(address, phase, json.loads(record), int(due_ns) or None, condition == "stopped", condition == "ended")
 
 
 def read_entity(line: str) -> Entity:
