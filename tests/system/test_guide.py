@@ -122,7 +122,11 @@ class Guide(GuideCase):
     def test_the_guide_shows_what_curl_gets_from_entities(self):
         self.environment["no_proxy"] = "*"
         self.varying = re.compile(VARYING.pattern + r"|\d{4}-[\d-]+T[\d:.]+Z|id: \S+")
-        self.follow(self.with_own_ports(steps("docs/http.md", "Entities")))
+        build, local, *requests = self.with_own_ports(steps("docs/http.md", "Entities"))
+        readyz = ["curl", "-fs", "--fail-early", f"127.0.0.1:[{self.port}-{self.port + 2}]/readyz"]
+        self.follow([build, local])
+        until(lambda: process.run(readyz)[0] == 0, settings.timeout(30), "all nodes are ready")  # curl does not repeat a request
+        self.follow(requests)
         self.stop_local()
 
     def test_the_guide_shows_how_a_later_turn_replies(self):

@@ -13,6 +13,7 @@ from harness.waiting import until
 from test_machine import build
 
 SOURCE = settings.SOURCE / "tests/system/openapi"
+SECONDS = settings.timeout(60)
 
 
 class Http(Case):
@@ -21,12 +22,12 @@ class Http(Case):
         self.nodes = self.cluster(nodes=nodes, machine=self.machine, **options)
 
     def send(self, method, path, body=None, node=None, identity=None, **headers):
-        endpoint, seconds = (node or self.node).client_endpoint, settings.timeout(60)
-        connection = (http.client.HTTPSConnection(endpoint, timeout=seconds, context=identity.ssl()) if identity
-                      else http.client.HTTPConnection(endpoint, timeout=seconds))
+        endpoint = (node or self.node).client_endpoint
+        connection = (http.client.HTTPSConnection(endpoint, timeout=SECONDS, context=identity.ssl()) if identity
+                      else http.client.HTTPConnection(endpoint, timeout=SECONDS))
         self.addCleanup(connection.close)
         connection.request(method, "/v1/" + path, json.dumps(body, separators=",:") if isinstance(body, dict) else body,
-                           {"Grpc-Timeout": f"{int(seconds)}S", **{name.replace("_", "-"): value for name, value in headers.items()}})
+                           {"Grpc-Timeout": f"{SECONDS}S", **{name.replace("_", "-"): value for name, value in headers.items()}})
         return connection
 
     def call(self, *arguments, **options):
@@ -58,7 +59,7 @@ class Http(Case):
     def await_vote(self, key, **options):
         """Send a request whose reply is deferred, and wait until the note has it."""
         waiting = self.send("POST", f"entities/note/{key}/await", {"ms": 3_600_000}, **options)
-        until(lambda: self.call("GET", f"entities/note/{key}")[1].get("record", {}).get("waiter"), 60, "the reply is pending")
+        until(lambda: self.call("GET", f"entities/note/{key}")[1].get("record", {}).get("waiter"), SECONDS, "the reply is pending")
         return waiting
 
 
@@ -131,18 +132,18 @@ class Paths(Http):
         self.assertEqual(self.fails(403, None, '"write:note"', "POST", "entities/note/1/erase", identity=ann), "not-appended")
 
     def test_events_and_a_deferred_reply_outlive_the_leader(self):  # HE3, SV4
-        self.begin(nodes=3)
+        self.begin(nodes=3, sections=STEADY)
         leader = self.nodes.start().ready()
         self.node, other = self.nodes.followers(leader)
 
         def repeated(path, body, key):
             """As a caller does whose node is slow to find a leader."""
             return until(lambda: (result := self.call("POST", path, body, Idempotency_Key=key))[0] not in (503, 504) and result,
-                         60, "a leader answers")
+                         SECONDS, "a leader answers")
 
         repeated("entities/note/1/note", {"owner": 1}, "first")
         stream = until(lambda: (response := self.send("GET", "events/note/1", node=leader).getresponse()).status != 503 and response,
-                       60, "the stream begins")
+                       SECONDS, "the stream begins")
         bookmark, state = self.next_event(stream)
         self.assertEqual((stream.getheader("Content-Type"), state["record"]["score"]), ("text/event-stream", 0))
         waiting = self.await_vote(1, Idempotency_Key="wait")
@@ -158,7 +159,7 @@ class Paths(Http):
             def resumed():
                 found, data = self.next_event(self.send("GET", "events/note/1", node=node, Last_Event_ID=bookmark).getresponse())
                 return data.get("status") != 503 and (found, data["record"]["score"])
-            bookmark, found = until(resumed, 60, "the stream goes on")
+            bookmark, found = until(resumed, SECONDS, "the stream goes on")
             self.assertEqual(found, score)
 
 

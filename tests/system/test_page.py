@@ -175,7 +175,7 @@ class Views(PageCase):
     def look_up(self, type_name, key):
         self.browser.do("fill", "#type", type_name)
         self.browser.do("fill", "#key", key)
-        self.browser.do("click", "#lookup button")
+        self.browser.do("press", "Enter")  # a click would miss the button if a new problem moved it
 
     def test_an_entity_is_looked_up_and_followed_through_its_phases(self):  # O5
         node = self.cluster(name="post", nodes=1, machine=shipments(self.directory)).start().leader()
@@ -208,7 +208,7 @@ class Views(PageCase):
         self.see(lambda view: "200 bytes" in view.entity)
 
         self.look_up("depot", "north")
-        view = self.see(lambda view: "depot/north Phase open, stopped after a fault" in view.entity, "entity-with-one-phase")
+        view = self.see(lambda view: "depot/north Phase open, stopped after a fault" in view.entity and view.phases, "entity-with-one-phase")
         self.assertEqual((view.phases, view.arrows), ({"open": ["1", "flood", "after 90 min"]}, []))
 
     def test_entities_are_only_for_those_who_may_read(self):  # O6

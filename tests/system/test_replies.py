@@ -28,7 +28,7 @@ class Failover(EntityCase):
     def test_every_kind_of_caller_gets_its_reply_though_the_leader_is_killed(self):  # SV16, SV17, C7
         self.nodes = self.cluster(machine=build(GATES, f"{self.directory}/gates.so"))
         self.nodes.start_steady()
-        leader = self.nodes.leader()
+        leader = self.nodes.ready()  # the plain calls below are not repeated
         follower, other = self.nodes.followers(leader)
         at_leader, at_follower = enter(leader, 1, "one"), enter(follower, 2, "two")
         curl = self.background(["curl", "-sS", "--noproxy", "*", "-d", "gate/3 enter", "-H", "Idempotency-Key: three",

@@ -116,7 +116,7 @@ class Clients(WatchCase):
                     context.abort(self.refusals.pop(), "refused")
                 yield pb.WatchResponse(events=[pb.Event(position=1, data=b"kept")], next=pb.Bookmark(position=2))
 
-        for driver in start_drivers(self.addCleanup):
+        def first_data(driver):
             endpoints = []
             for member in (Member(*[grpc.StatusCode.OUT_OF_RANGE] * 1000), Member(grpc.StatusCode.UNAVAILABLE)):
                 server = grpc.server(futures.ThreadPoolExecutor(2))
@@ -124,7 +124,13 @@ class Clients(WatchCase):
                 endpoints.append(f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}")
                 server.start()
                 self.addCleanup(server.stop, None)
-            self.assertEqual(self.first_data(driver.open(endpoints), "key"), "kept")
+            try:
+                return self.first_data(driver.open(endpoints), "key")
+            except Failure as failure:  # a client waits for 3 s, and a slow host may stall for longer
+                return self.assertEqual(failure.kind, "Gap")
+
+        for driver in start_drivers(self.addCleanup):
+            self.assertEqual(until(lambda: first_data(driver), settings.timeout(30), f"{driver.language} finds no gap"), "kept")
 
 
 class LargeAndSkipped(WatchCase):

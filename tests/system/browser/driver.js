@@ -94,7 +94,6 @@ const actions = {
     await page?.bringToFront();
   },
   texts: selector => page.$$eval(selector, elements => elements.map(element => element.innerText.replace(/\s+/g, ' '))),
-  fill: (selector, text) => page.$eval(selector, (input, value) => { input.value = value; }, text),
   view: () => page.evaluate(view),
   click: selector => page.click(selector),
   fill: (selector, value) => page.locator(selector).fill(value),

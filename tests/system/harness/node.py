@@ -71,7 +71,7 @@ def installed(program, *needs):
 
 def install(tree):
     """Install from npm's registry, once per build folder. No test itself needs a network beyond loopback."""
-    code, _, err = process.run(["npm", "ci", "--no-audit", "--no-fund", "--ignore-scripts"], seconds=600, directory=tree)
+    code, _, err = process.run(["npm", "ci", "--include=dev", "--no-audit", "--no-fund", "--ignore-scripts"], seconds=600, directory=tree)
     assert code == 0, f"`npm ci` failed in {tree}: {err}"
 
 
