@@ -37,6 +37,13 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
     if (!work_await(call, work, rc)) call_fail(call, rc, "the command");
 }
 
+/* The connection has no space for the answer. Without the trailer, clients would take the request for too large. */
+static void fail_unread(struct call *call, const char *message)
+{
+    static const struct grpc_pair retry = {{"lockstep-retry-after-ms", 23}, {"100", 3}};
+    call_finish_with(call, GRPC_RESOURCE_EXHAUSTED, message, &retry, 1);
+}
+
 void propose_answered(struct call *call, const struct reply *outcome)
 {
     struct api *api = call->connection->api;
@@ -53,7 +60,7 @@ void propose_answered(struct call *call, const struct reply *outcome)
     struct propose_response response = {
         .reply = *outcome, .durability = api_durability(api), .cluster_id = node_cluster_id(api->node)};
     if (grpc_call_claim(call->grpc, propose_response_bytes(&response), &to) != 0) {
-        call_finish(call, GRPC_RESOURCE_EXHAUSTED, "applied, but too many answers wait on this connection; read them");
+        fail_unread(call, "applied, but too many answers wait on this connection; read them");
         return;
     }
     grpc_call_commit(call->grpc, (size_t)(propose_response_put(to, &response) - to));
@@ -132,8 +139,11 @@ void query_answered(struct call *call, const struct reply *answer)
         return;
     }
     struct query_response response = {.reply = *answer, .cluster_id = node_cluster_id(api->node)};
-    uint8_t *to = call_claim(call, query_response_bytes(&response));
-    if (to == NULL) return;
+    uint8_t *to;
+    if (grpc_call_claim(call->grpc, query_response_bytes(&response), &to) != 0) {
+        fail_unread(call, "too many answers wait on this connection; read them");
+        return;
+    }
     grpc_call_commit(call->grpc, (size_t)(query_response_put(to, &response) - to));
     call_finish(call, GRPC_OK, "");
 }
