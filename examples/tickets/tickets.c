@@ -5,7 +5,6 @@
  *            <─ reply ──           <─ held ─                         <─ reply           <─ charged ─
  */
 #include <lockstep/entity.h>
-#include <stdbool.h>
 #include <string.h>
 
 enum { CART_SEATS_MAX = 4, WAITERS_MAX = 100 };
@@ -208,13 +207,12 @@ static int cart_charged(struct lockstep_turn *turn, void *record, const void *me
     return cart_empty(turn, cart, &sell_layout);
 }
 
-/* The card is declined, or the job has failed in all its attempts. The visitor gets a minute to try another card. */
-static int cart_not_charged(struct lockstep_turn *turn, void *record, const void *message)
+/* The visitor gets a minute to try another card. A job that has failed in all its attempts is different: one attempt
+ * may have charged the card. So no rule takes that job back, and the cart waits for `lockstep jobs --retry`. */
+static int cart_declined(struct lockstep_turn *turn, void *record, const void *message)
 {
     struct cart *cart = record;
-    bool has_failed = turn->rule->kind == LOCKSTEP_RETURN;
-    lockstep_refuse_deferred(turn, cart->reply, DECLINED,
-                             has_failed ? "the payment service fails" : ((const struct declined *)message)->why);
+    lockstep_refuse_deferred(turn, cart->reply, DECLINED, ((const struct declined *)message)->why);
     cart->reply = 0;
     return 0;
 }
@@ -230,8 +228,7 @@ static const struct lockstep_rule cart_rules[] = {
     LOCKSTEP_AFTER(LOCKSTEP_MINUTES(1), HOLDING,   cart_cancel,      EMPTY),
     LOCKSTEP_ON_REQUEST( HOLDING,      pay,        cart_pay,         PAYING,        receipt),
     LOCKSTEP_ON_WORKER(  PAYING,       charged,    cart_charged,     EMPTY),
-    LOCKSTEP_ON_WORKER(  PAYING,       declined,   cart_not_charged, HOLDING),
-    LOCKSTEP_ON_RETURN(  PAYING,       charge,     cart_not_charged, HOLDING),
+    LOCKSTEP_ON_WORKER(  PAYING,       declined,   cart_declined,    HOLDING),
     LOCKSTEP_ON_QUERY(   LOCKSTEP_ANY, total,      cart_total,                      bill),
     {0},
 };

@@ -133,6 +133,12 @@ class Kit(KitCase):
         build(settings.SOURCE / "examples/tickets/tickets.c", self.file("tickets.so"))
         self.run_machine_test("tickets.so --rounds 2", 0)
 
+    def test_the_ticket_shop_takes_no_second_payment_while_the_first_may_have_been_made(self):
+        build(settings.SOURCE / "examples/tickets/tickets.c", self.file("tickets.so"))
+        out = self.machine("run tickets.so", lines='! .configure payments {"attempts":1}\nticket/a1 stock cents=5 hold_seconds=600\n'
+                           "cart/ada reserve seat=a1\ncart/ada pay card=1\n.take payments\n+ 31s\ncart/ada pay card=2\n")
+        self.assertRegex(out, r"card=2\nrefused \(code 1000\)")
+
     def test_graph_marks_answers_queries_and_internal_rules(self):
         out = self.machine("graph gates.so")
         for arrow in ['[label="enter: pass"]', '[label="unlock" color=gray40', '[label="deny\\ndemolish"]', '[label="query count: pass" style=dotted']:

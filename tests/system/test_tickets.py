@@ -148,7 +148,8 @@ class Tickets(Case):
         self.let_a_reservation_expire()
         self.check_the_books()
         self.check_the_fence()
-        for body, status in (("{", 400), ("null", 400), (" " * 2000, 400), ('{"seat":7}', 409), ('{"seat":"Z9"}', 409)):
+        for body, status in (("{", 400), ("null", 400), (" " * 2000, 400), ('{"seat":7}', 409), ('{"seat":"Z9"}', 409),
+                             ('{"seat":"\\udc80"}', 409), ('{"__proto__":{"seat":"F6"}}', 409), ('{"seat":1e999}', 400), ("[" * 500 + "]" * 500, 400)):
             self.assertEqual(self.post("eve/reserve", body)[0], status, body)
         self.assertEqual(self.post("eve/charged", "{}")[0], 404)
 
