@@ -7,6 +7,7 @@ import json
 import pathlib
 import shutil
 import signal
+import socket
 import tempfile
 import threading
 from concurrent import futures
@@ -108,6 +109,22 @@ class Entities(SharedCluster):
                 self.assertEqual(entity["record"], {**fields, "count": 0, "reply": 0})
 
     @behaviour
+    def test_bools_doubles_structs_and_lists_arrive_as_they_were_sent(self, client):
+        address, empty = f"pallet/{client.own}", {"serial": 0, "kg": 0, "is_fragile": False}
+        full = {"__proto__": {"serial": LOW, "kg": 0.1 + 0.2, "is_fragile": True}, "numbers": [0, 2**53 - 1, 2**53 + 1, HIGH],
+                "weights": [-2.5, 3.0, 5e-324, 1e-7, 1234567890123456.5, 1.7976931348623157e308],
+                "labels": ["", '{"":"9007199254740993"}', "a,b\\", "no UTF-8: \udc80"], "parts": [empty, {**empty, "serial": -2**53 - 1}]}
+        bare = {"__proto__": empty, "numbers": [], "weights": [], "labels": [], "parts": []}
+        watch = client.open_watch("watch", target=address)
+        for fields, expected in ((full, full), ({}, bare)):
+            answer = client.ask(address=address, message="pallet", fields=fields)["answer"]
+            for record in (answer, client.show(address=address)["record"], watch.next()["record"]):
+                self.assertEqual(record, expected)
+                self.assertIs(record["__proto__"]["is_fragile"], expected is full)
+        with self.fails("Refused", r"parts\[0\]\.serial", code=1001):
+            client.ask(address=address, message="pallet", fields={"parts": [{"serial": 0.5}]})
+
+    @behaviour
     def test_a_key_is_any_text(self, client):
         addresses = [f"{client.box}/{key}" for key in ODD_KEYS]
         for address in addresses:
@@ -126,6 +143,8 @@ class Entities(SharedCluster):
             self.assertIn(caught.exception.code, (None, 1001))
         with self.fails("Invalid", "over the limit"):
             client.ask(address=client.box, message="set", fields={"text": "x" * 2000})
+        with self.fails("Invalid"):
+            client.propose(command=f"{client.box}\ud800 add")
         self.assertEqual(client.list(type=client.box), [])
 
     @behaviour
@@ -165,6 +184,18 @@ class Entities(SharedCluster):
         self.assertIsNone(waiting.result(SECONDS))
 
     @behaviour
+    def test_the_bookmark_of_a_watch_is_after_the_state_that_it_has_shown(self, client):
+        client.ask(address=client.box, message="add")
+        for _ in range(5):
+            adding = [client.start("ask", address=client.box, message="add") for _ in range(10)]
+            first = client.driver.new("watch")
+            adding.append(client.start("watch", name=first.name, target=client.box))
+            results(adding + [client.start("ask", address=client.box, message="add") for _ in range(10)])
+            shown = first.next()["record"]["count"]
+            client.ask(address=client.box, message="add")
+            self.assertEqual(client.open_watch("watch", target=client.box, resume=first.name).next()["record"]["count"], shown + 1)
+
+    @behaviour
     def test_a_watch_of_an_unknown_type_does_not_begin(self, client):
         for target in ("boxes", "boxes/1"):
             with self.assertRaisesRegex(Failure, "^(Invalid|Refused): .*there is no type boxes"):
@@ -180,6 +211,13 @@ class Entities(SharedCluster):
                 held.result(SECONDS)
         with self.fails("OutcomeUnknown"):
             client.ask(address=client.box, message="hold", fields={"timeout_ms": 1})
+
+    @behaviour
+    def test_the_index_of_a_deferred_reply_includes_the_turn_that_replied(self, client):  # C6
+        held = client.start("propose", command=f"{client.box} hold")
+        self.wait(lambda: client.show(address=client.box))
+        released = client.propose(command=f"{client.box} release")
+        self.assertGreaterEqual(held.result(SECONDS)["index"], released["index"])
 
     @behaviour
     def test_closing_ends_calls_and_watches(self, client):
@@ -318,6 +356,16 @@ class Workers(SharedCluster):
         self.assertRegex(self.jobs(client), "\t.*power éé")
 
     @behaviour
+    def test_a_handler_that_returns_no_answer_but_another_value_has_failed(self, client):
+        values = ["add", {"high": 1}, False]
+        self.order(client, *range(len(values)))
+        worker = self.work(client, concurrency=len(values))
+        for job, value in [(worker.next_job(), value) for value in values]:
+            worker.finish(job=job["id"], answer=value)
+        self.wait(lambda: self.jobs(client).count("a handler returns ") == len(values) or self.queue(client)["jobs"] < len(values))
+        self.assertEqual(self.queue(client)["jobs"], len(values))
+
+    @behaviour
     def test_a_job_that_comes_again_while_it_runs_is_not_begun_twice(self, client):
         self.order(client, 1)
         worker = self.work(client, concurrency=2)
@@ -403,6 +451,16 @@ class OtherClusters(ClientsCase):
             client.driver.popen.send_signal(signal.SIGCONT)
             self.assertEqual(client.propose(command="incr visits 1")["reply"], str(count))
 
+    def test_large_answers_wait_for_space_on_their_connection(self):
+        self.connect([self.cluster(nodes=1).start().settled().client_endpoint])
+        value = "x" * 1_000_000
+        for client in self.clients[1:]:  # Python's two clients differ only in how they wait
+            client.propose(command=f"put large {value}")
+            for op, text in (("query", {"query": "get large"}), ("propose", {"command": "get large"})):
+                self.assertEqual({result["reply"] for result in results([client.start(op, **text) for _ in range(30)])}, {value})
+            with self.fails("Invalid", "limit"):
+                client.propose(command=f"put large {value * 5}")
+
     def test_watches_hold_up_no_command(self):
         self.connect([self.cluster(nodes=1).start().settled().client_endpoint])
         for client in self.clients:
@@ -449,6 +507,36 @@ class FakeNode(rpc.LockstepServicer):
     def Query(self, request, context):
         self._serve(request, context)
         return pb.QueryResponse(index=7, cluster_id=HIGH)
+
+
+class Relay:
+    """Passes connections on to an endpoint. After forget(), the present connections stay open and silent, as behind a router that has lost them."""
+
+    def __init__(self, target):
+        self.listener, self.target, self.sockets, self.forgotten = socket.create_server(("127.0.0.1", 0)), target.split(":"), [], []
+        self.endpoint = f"127.0.0.1:{self.listener.getsockname()[1]}"
+        threading.Thread(target=self._accept, daemon=True).start()
+
+    def _accept(self):
+        with contextlib.suppress(OSError):
+            while True:
+                pair = [self.listener.accept()[0], socket.create_connection(self.target)]
+                self.sockets += pair
+                for ends in (pair, pair[::-1]):
+                    threading.Thread(target=self._pass_on, args=ends, daemon=True).start()
+
+    def _pass_on(self, source, target):
+        with contextlib.suppress(OSError):
+            while (data := source.recv(65536)) and source not in self.forgotten:
+                target.sendall(data)
+
+    def forget(self):
+        self.forgotten = list(self.sockets)
+
+    def close(self):
+        for end in (self.listener, *self.sockets):
+            with end, contextlib.suppress(OSError):
+                end.shutdown(socket.SHUT_RDWR)
 
 
 class Protocol(ClientsCase):
@@ -501,6 +589,15 @@ class Protocol(ClientsCase):
         is_first_let_go.set()
         results(pending)
         self.assertEqual(set(seen[:seen.index(1)]), set(range(2, 9)))
+
+    @behaviour
+    def test_a_connection_that_has_fallen_silent_is_replaced(self, client):
+        relay = self.enterContext(contextlib.closing(Relay(client.endpoint)))
+        other = client.driver.open([relay.endpoint])
+        other.query(query="a")
+        relay.forget()
+        other.propose(command="a")
+        other.close()
 
     @behaviour
     def test_a_query_carries_its_bounds(self, client):  # C6

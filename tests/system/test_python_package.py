@@ -49,6 +49,29 @@ async def cancel_worker():
 asyncio.run(cancel_worker())
 print(client.query(".jobs payments").reply.count(b"the worker was stopped"))
 """
+# A job comes again before its worker knows that the failure was taken. Then one signal stops both workers.
+WORKERS = """
+import asyncio, logging, signal, lockstep
+logging.disable()
+failed, has_come_again = [], asyncio.Event()
+class Slow(lockstep.AsyncClient):
+    async def propose(self, command):
+        result = await super().propose(command)
+        if command.startswith(".fail"):
+            await has_come_again.wait()
+        return result
+async def handle(job):
+    if not failed:
+        failed.append(job.id)
+        raise OSError("no power")
+    if job.id in failed:
+        has_come_again.set()
+        signal.raise_signal(signal.SIGTERM)
+async def main():
+    await asyncio.gather(*(lockstep.AsyncWorker(Slow(), queue, handle).run() for queue in ("payments", "refunds")))
+asyncio.run(main())
+print(signal.getsignal(signal.SIGTERM).name)
+"""
 
 
 class Package(Case):
@@ -92,6 +115,7 @@ class Package(Case):
         own_stubs = {"PYTHONPATH": str(settings.BUILD / "tests/system/stubs")}
         out = self.succeed(self.python, "-c", LIFE, environment=environment | own_stubs, directory=self.folder)
         self.assertEqual(out.splitlines(), ["placed", "cancelled", "applied", "there is no type oder", "1"])
+        self.assertEqual(self.succeed(self.python, "-c", WORKERS, environment=environment, directory=self.folder), "SIG_DFL\n")
         self.check_types()
 
 

@@ -33,6 +33,7 @@ function accepted({ code, ...result }) {
 /** @param {string | Uint8Array} value */
 function bytes(value) {
   if (typeof value !== 'string' && !(value instanceof Uint8Array)) throw new Invalid('a command or a query is a string or a Uint8Array');
+  if (typeof value === 'string' && text.LONE_SURROGATE.test(value)) throw new Invalid('a text is not valid Unicode: it has a lone surrogate');
   return Buffer.from(value);
 }
 
@@ -102,7 +103,7 @@ class Client {
     for (let endpoint = this.#cluster.current; ; endpoint = this.#cluster.after(endpoint)) {
       request.why = 'the command was applied, but its reply has not come';
       const { response, error } = await this.#cluster.attempt(endpoint, lane, call, new grpc.Metadata(), REPLY_ATTEMPT_MS, request);
-      if (response && !isPending(response)) return { code: response.code, reply: response.reply };
+      if (response && !isPending(response)) return { code: response.code, reply: response.reply, index: response.index };
       if (error && finalKind(error)) throw request.failure();
       await request.sleep(50);
     }
@@ -168,16 +169,14 @@ class Client {
   async watch(target, options = {}) {
     const exact = text.path(target).includes('/');
     if (!exact) await this.page(target, { ...options, pageSize: 1 }); // a mistyped type is refused, and not watched in vain
-    let shownPosition = 0n;
     const watch = await new Watch(this.#cluster, exact ? target : `${target}/`, { ...options, exact, commands: false },
-      ({ position, name, data }) => (position > shownPosition ? text.readState(String(name), String(data)) : null)).open();
+      ({ name, data }) => text.readState(String(name), String(data))).open();
     if (!exact || options.start) return watch;
     const shown = await this.#showAt(target, options).catch((error) => {
       watch.close();
       throw error;
     });
-    shownPosition = BigInt(shown.position);
-    watch.first = shown.entities;
+    watch.beginWith(shown.entities, BigInt(shown.position));
     return watch;
   }
 }

@@ -12,7 +12,9 @@ const { rpc } = require('./wire');
 
 const { status } = grpc;
 const CHANNEL = { 'grpc.enable_retries': 0, 'grpc.use_local_subchannel_pool': 1,
-  'grpc.initial_reconnect_backoff_ms': 100, 'grpc.max_reconnect_backoff_ms': 1000 };
+  'grpc.initial_reconnect_backoff_ms': 100, 'grpc.max_reconnect_backoff_ms': 1000,
+  // TCP would keep a connection that a router has lost for a quarter of an hour.
+  'grpc.keepalive_time_ms': 5000, 'grpc.keepalive_timeout_ms': 5000 };
 const DIAL_MS = 1000;
 const ATTEMPT_MS = 2000, ATTEMPT_MS_MAX = 16000; // a node that is silent for so long may hang; the time doubles
 const CLOSED = 'the client is closed';

@@ -113,4 +113,4 @@ function readJob(line) {
   return { id, attempt: Number(attempt), ...split(decodeURIComponent(address)), message: name, fields };
 }
 
-module.exports = { lines, message, parse, path, readEntities, readJob, readReply, readState, record, word };
+module.exports = { LONE_SURROGATE, lines, message, parse, path, readEntities, readJob, readReply, readState, record, word };

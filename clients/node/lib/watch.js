@@ -23,6 +23,9 @@ class Watch {
   /** The place after the last response.
    * @type {api.Bookmark} */
   #next;
+  /** The place after the last event that was taken.
+   * @type {api.Bookmark} */
+  #taken;
   #cluster;
   #request;
   #lane;
@@ -31,17 +34,18 @@ class Watch {
   #convert;
   /** What the application gets before the events.
    * @type {T[]} */
-  first = [];
+  #first = [];
+  #floor = 0n; // the events before this position are older than #first
 
-  /** `convert` makes an item of an event, or returns null to leave the event out.
+  /** `convert` makes an item of an event.
    * @param {import('./cluster').Cluster} cluster @param {string | Uint8Array} prefix @param {api.EventOptions} options
-   * @param {(event: api.Event) => T | null} convert */
+   * @param {(event: api.Event) => T} convert */
   constructor(cluster, prefix, options, convert) {
     this.#cluster = cluster;
     this.#values = { prefix, exact: options.exact, commands: options.commands };
     this.#endpoint = cluster.endpoints[0];
     this.#convert = convert;
-    this.bookmark = this.#next = options.start ?? { clusterId: 0n, position: 0n, number: 0 };
+    this.#taken = this.#next = options.start ?? { clusterId: 0n, position: 0n, number: 0 };
     this.#request = cluster.begin(options);
     this.#request.whenOver(() => this.#call?.cancel());
     this.#lane = cluster.laneFor(this.#request);
@@ -57,21 +61,31 @@ class Watch {
     return this;
   }
 
+  /** Give these items in place of the events up to this position.
+   * @param {T[]} items @param {bigint} position */
+  beginWith(items, position) {
+    this.#first = items;
+    this.#floor = position + 1n;
+  }
+
+  get bookmark() {
+    return this.#taken.position < this.#floor ? { ...this.#taken, position: this.#floor, number: 0 } : this.#taken;
+  }
+
   close() {
     this.#request.end();
   }
 
   async* [Symbol.asyncIterator]() {
     try {
-      yield* this.first.splice(0);
+      yield* this.#first.splice(0);
       while (!this.#request.isOver) {
         const event = this.#events.pop();
         if (event) {
-          this.bookmark = { clusterId: this.#next.clusterId, position: event.position, number: event.number + 1 };
-          const item = this.#convert(event);
-          if (item !== null) yield item;
+          this.#taken = { clusterId: this.#next.clusterId, position: event.position, number: event.number + 1 };
+          if (event.position >= this.#floor) yield this.#convert(event);
         } else {
-          this.bookmark = this.#next;
+          this.#taken = this.#next;
           await this.#receive();
         }
       }
@@ -107,7 +121,7 @@ class Watch {
       if (response?.next) {
         this.#events = response.events.reverse();
         this.#next = response.next;
-        if (this.#events.length === 0) this.bookmark = this.#next;
+        if (this.#events.length === 0) this.#taken = this.#next;
         return;
       }
       if (error) request.why = `${this.#endpoint}: ${error.details}`;

@@ -19,6 +19,10 @@ OPTIONS: list[tuple[str, int | str]] = [
     ("grpc.enable_http_proxy", 0),
     ("grpc.max_receive_message_length", -1),
     ("grpc.use_local_subchannel_pool", 1),  # else all channels to a node would share one connection
+    ("grpc.keepalive_time_ms", 5000),  # TCP would keep a connection that a router has lost for a quarter of an hour
+    ("grpc.keepalive_timeout_ms", 5000),
+    ("grpc.http2.ping_timeout_ms", 5000),  # the same, for newer releases of grpcio
+    ("grpc.http2.max_pings_without_data", 0),
 ]
 
 

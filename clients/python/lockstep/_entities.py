@@ -68,9 +68,10 @@ def write_address(address: str) -> str:
 
 def write_fields(fields: Fields | None) -> str:
     try:
-        return json.dumps({**(fields or {})}, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+        text = json.dumps({**(fields or {})}, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
     except (TypeError, ValueError) as error:
         raise Invalid(f"the fields are not a JSON object: {error}") from None
+    return text.encode(errors="backslashreplace").decode()  # a record's byte that is not UTF-8 was read as \udc80 to \udcff
 
 
 def write_message(address: str, message: str, fields: Fields | None) -> bytes:

@@ -14,7 +14,7 @@ import threading
 import urllib.parse
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
-from typing import Any, Generic, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar
 
 from . import _entities, _loop
 from ._blocking import Client
@@ -25,6 +25,7 @@ from ._errors import Invalid, LockstepError, OutcomeUnknown, Refused, ReplyGone,
 Answer = tuple[str, Fields] | None  # a message for the job's entity, with its fields
 LOOK_SECONDS = 1.0  # the queue's event only brings the next look forward, so a missed event loses no job
 RETRY_SECONDS = 0.2
+GRACE_SECONDS = 25.0
 WHY_BYTES_MAX = 199
 DEAD_LETTER_BYTES = 640  # fits into the lowest limits.command
 
@@ -61,6 +62,8 @@ def _shortened(text: str, bytes_max: int) -> str:
 
 class _Worker(abc.ABC, Generic[J]):
     """All but stop() runs on one event loop."""
+    _signalled: ClassVar[set["_Worker[Any]"]] = set()  # a signal has one handler, but the main thread may run several workers
+    _earlier_handlers: ClassVar[dict[int, Any]] = {}
 
     def __init__(self, client: AsyncClient, queue: str, job_class: type[J], concurrency: int, lease: float) -> None:
         if concurrency < 1 or not 1 <= lease <= 86400:
@@ -68,14 +71,14 @@ class _Worker(abc.ABC, Generic[J]):
         self._client, self._queue = client, _entities.write_name(queue)
         self._concurrency, self._lease_ms = concurrency, int(lease * 1000)
         self._job_class: type[J] = job_class
-        self._jobs: dict[str, J] = {}  # by id, until they are reported
+        self._jobs: dict[str, J] = {}  # by id, until their answers are taken or their handlers have failed
         self._loop: asyncio.AbstractEventLoop | None = None
         self._is_stopping = False
         self._is_woken, self._is_overdue = asyncio.Event(), asyncio.Event()
         self._is_cut_off = False
         self._failure: LockstepError | None = None
 
-    def stop(self, grace: float = 25.0) -> None:
+    def stop(self, grace: float = GRACE_SECONDS) -> None:
         """Take no more jobs, and let run() return when the running jobs are reported. Jobs that still run after `grace` seconds
         are given back to the queue. Returns at once; any thread and any signal handler may call this."""
         self._is_stopping = True
@@ -89,13 +92,21 @@ class _Worker(abc.ABC, Generic[J]):
 
     @contextlib.contextmanager
     def _stopped_by_signals(self, is_wanted: bool) -> Iterator[None]:
-        numbers = (signal.SIGINT, signal.SIGTERM) if is_wanted and threading.current_thread() is threading.main_thread() else ()
-        before = [signal.signal(number, lambda *_: self.stop(0) if self._is_stopping else self.stop()) for number in numbers]
+        def stop_all(*_: object) -> None:
+            for worker in self._signalled:
+                worker.stop(0 if worker._is_stopping else GRACE_SECONDS)
+        if not is_wanted or threading.current_thread() is not threading.main_thread():
+            yield
+            return
+        self._signalled.add(self)
+        for number in (signal.SIGINT, signal.SIGTERM):
+            self._earlier_handlers.setdefault(number, signal.signal(number, stop_all) or signal.SIG_DFL)
         try:
             yield
         finally:
-            for number, handler in zip(numbers, before):
-                signal.signal(number, signal.SIG_DFL if handler is None else handler)
+            self._signalled.remove(self)
+            while self._earlier_handlers and not self._signalled:
+                signal.signal(*self._earlier_handlers.popitem())
 
     async def _run(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -171,7 +182,7 @@ class _Worker(abc.ABC, Generic[J]):
     # --- doing a job ---
 
     async def _do(self, job: J) -> None:
-        handling = asyncio.create_task(self._handle(job))
+        handling = asyncio.create_task(self._get_answer(job))
         overdue, keeping = asyncio.create_task(self._is_overdue.wait()), asyncio.create_task(self._keep(job))
         try:
             await asyncio.wait([handling, overdue], return_when=asyncio.FIRST_COMPLETED)
@@ -184,8 +195,18 @@ class _Worker(abc.ABC, Generic[J]):
         finally:
             for task in (handling, overdue, keeping):
                 task.cancel()
+            self._release(job)
+
+    def _release(self, job: J) -> None:
+        if self._jobs.get(job.id) is job:
             del self._jobs[job.id]
             self._is_woken.set()
+
+    async def _get_answer(self, job: J) -> Answer:
+        match answer := await self._handle(job):
+            case None | (str(), _):
+                return answer
+        raise TypeError(f"a handler returns (message, fields) or None, and not {answer!r}")
 
     async def _keep(self, job: J) -> None:
         """A handler that has lost its lease may go on, because its answer can still be the first."""
@@ -217,13 +238,14 @@ class _Worker(abc.ABC, Generic[J]):
             await self._answer(job, handling.result())
 
     async def _fail(self, job: J, why: str) -> None:
+        self._release(job)  # if the job comes again before the cluster has answered, its handler must run again
         fields = _entities.write_fields({"attempt": job.attempt, "why": _shortened(why, WHY_BYTES_MAX)})
         with contextlib.suppress(Refused):  # the job is no longer this worker's
             await self._tell(f".fail {self._queue}/{job.id} {fields}")
 
     async def _answer(self, job: J, answer: Answer) -> None:
         """A text after a remark in brackets becomes a dead letter. If that text is a message, an operator can send it again."""
-        texts = [f"(a handler must return a message and its fields as a tuple, or None) {_shortened(repr(answer), DEAD_LETTER_BYTES)}"]
+        texts = [f"(not taken) {_shortened(repr(answer), DEAD_LETTER_BYTES)}"]
         with contextlib.suppress(TypeError, ValueError):
             message, fields = answer or ("", None)
             text = "" if answer is None else f"{_entities.write_name(message)} {_entities.write_fields(fields)}"
@@ -254,7 +276,7 @@ class _Worker(abc.ABC, Generic[J]):
 
 class Worker(_Worker[Job]):
     """Runs handler(job) on a thread for each job of the queue, at most `concurrency` at a time. The handler returns
-    (message, fields) for the job's entity, or None. After an exception the job is offered again later.
+    (message, fields) for the job's entity, or None. After an exception or another result, the job is offered again later.
     lease: how many seconds a job stays with this worker if the worker dies. The worker renews it while the handler runs."""
 
     def __init__(self, client: Client, queue: str, handler: Callable[[Job], Answer], *, concurrency: int = 16, lease: float = 30.0) -> None:

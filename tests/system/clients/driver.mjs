@@ -16,8 +16,8 @@ const operations = {
   open: ({ name, endpoints, timeout }) => void named.set(name, new Client(endpoints, { timeoutMs: ms(timeout) })),
   close: ({ client }) => client.close(),
   async propose({ client, command, ...request }) {
-    const { reply, position } = await client.propose(command, options(request));
-    return { reply: String(reply), position };
+    const { reply, index, position } = await client.propose(command, options(request));
+    return { reply: String(reply), index, position };
   },
   async query({ client, query, consistency, max_staleness: staleness, after, ...request }) {
     const { reply, index, clusterId } = await client.query(query, { ...options(request), consistency, maxStalenessMs: ms(staleness),
@@ -32,7 +32,7 @@ const operations = {
     for await (const found of client.list(type, { ...selection, pageSize })) if (entities.push(entity(found)) === limit) break;
     return entities;
   },
-  watch: async ({ client, name, target }) => keepWatch(name, await client.watch(target), entity),
+  watch: async ({ client, name, target, resume }) => keepWatch(name, await client.watch(target, { start: named.get(resume)?.watch.bookmark }), entity),
   async watch_events({ client, name, prefix, exact, position }) {
     const start = position == null ? undefined : { clusterId: 0n, position: BigInt(position), number: 0 };
     keepWatch(name, await client.watchEvents(prefix, { exact, start }), event);

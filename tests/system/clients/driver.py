@@ -62,8 +62,8 @@ def op_list(client, type, limit=None, **options):
     return collect() if IS_ASYNC else list(itertools.islice(listing, limit))
 
 
-def op_watch(client, name, target):
-    opened[name] = settled(client.watch(target))
+def op_watch(client, name, target, resume=None):
+    opened[name] = settled(client.watch(target, start=resume and opened[resume].bookmark))
 
 
 def op_watch_events(client, name, position=None, **options):

@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* machine.c - the entities of test_clients.py: a box counts, keeps values, defers a reply, and asks for jobs. */
+/* machine.c - the entities of test_clients.py: a box counts, keeps values, defers a reply, and asks for jobs.
+ * A pallet has every other kind of field. */
+#include <stdbool.h>
 #include <string.h>
 
 #include "lockstep/entity.h"
@@ -14,6 +16,17 @@ struct release { int32_t code; };                                               
 struct order { char queue[32]; };                                                LOCKSTEP_LAYOUT(order, queue);
 LOCKSTEP_LAYOUT_EMPTY(add);
 LOCKSTEP_LAYOUT_EMPTY(end);
+
+struct part { int64_t serial; double kg; bool is_fragile; };
+LOCKSTEP_LAYOUT(part, serial, kg, is_fragile);
+struct pallet {
+    struct part __proto__; /* in JavaScript, an assignment to this name would change the record's prototype */
+    LOCKSTEP_LIST(uint64_t, 4) numbers;
+    LOCKSTEP_LIST(double, 8) weights;
+    LOCKSTEP_TEXT_LIST(32, 4) labels;
+    LOCKSTEP_LIST(struct part, 4) parts;
+};
+LOCKSTEP_LAYOUT(pallet, STRUCT(__proto__, part), LIST(numbers), LIST(weights), LIST(labels), STRUCT_LIST(parts, part));
 /* clang-format on */
 
 enum { OPEN, HELD };
@@ -107,4 +120,16 @@ static const struct lockstep_behaviour crate = {.size = sizeof crate,
                                                 .rules = box_rules,
                                                 .indexes = "key, high"};
 
-LOCKSTEP_ENTITIES("boxes", "1", &box, &crate);
+static int pallet_replace(struct lockstep_turn *turn, void *record, const void *message)
+{
+    memcpy(record, message, sizeof(struct pallet));
+    lockstep_answer(turn, &pallet_layout, record);
+    return 0;
+}
+
+static const struct lockstep_rule pallet_rules[] = {LOCKSTEP_ON(OPEN, pallet, pallet_replace, OPEN), {0}};
+
+static const struct lockstep_behaviour pallet = {
+    .size = sizeof pallet, .type = "pallet", .record = &pallet_layout, .phases = box_phases, .rules = pallet_rules};
+
+LOCKSTEP_ENTITIES("boxes", "1", &box, &crate, &pallet);
