@@ -116,6 +116,14 @@ class Refusals(ClientCase):
             self.succeed(cluster.identity, f"{plain},{secure}", "propose", "put a 1")
             for client in open_clients(self, [plain, secure], cluster.identity.environment()):
                 client.propose(command="put a 1")
+        with self.subTest("another endpoint is only slow"):
+            clients = open_clients(self, [plain, secure], cluster.identity.environment())
+            cluster.nodes[0].pause()
+            calls = [client.start("propose", command="put a 2") for client in clients]
+            time.sleep(2.5)  # longer than a client waits for one dial
+            cluster.nodes[0].resume()
+            for call in calls:
+                call.result(settings.timeout(60))
 
 
 class Renewal(ClientCase):

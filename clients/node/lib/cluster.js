@@ -133,7 +133,8 @@ class Cluster {
       return channel;
     }
     const leftMs = deadline - Date.now();
-    request.failed.set(endpoint, leftMs > 0 ? await request.wait(this.#identity.diagnose(endpoint, leftMs)) : undefined);
+    // A dial that is only slow goes on, and may still succeed.
+    if (leftMs > 0) request.failed.set(endpoint, await request.wait(this.#identity.diagnose(endpoint, leftMs)));
     const cause = [...request.failed].find(([, why]) => why)?.join(': TLS: ');
     request.why = cause ?? `${endpoint}: cannot be reached`;
     if (cause && !request.mayBeApplied && this.endpoints.every((listed) => request.failed.has(listed))) throw new HandshakeFailed(cause);

@@ -87,7 +87,8 @@ class Attempts:
 
     def note_unreachable(self, endpoint: str, error: Unreachable) -> None:
         """K1: raises HandshakeFailed once all endpoints have failed, if TLS is a cause."""
-        self.tls_causes[endpoint] = error.tls_cause
+        if not error.is_slow:
+            self.tls_causes[endpoint] = error.tls_cause
         cause = next((f"{where}: TLS: {why}" for where, why in self.tls_causes.items() if why), None)
         self.why = cause or f"{endpoint}: cannot be reached"
         if cause and self.tls_causes.keys() >= set(self.route.endpoints) and not self.is_unsure:

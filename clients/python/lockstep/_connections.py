@@ -27,10 +27,10 @@ OPTIONS: list[tuple[str, int | str]] = [
 
 
 class Unreachable(Exception):
-    """Nothing was sent. tls_cause is None unless TLS is the problem."""
+    """Nothing was sent. tls_cause is None unless TLS is the problem. is_slow: the dial goes on, and may still succeed."""
 
-    def __init__(self, tls_cause: str | None = None) -> None:
-        self.tls_cause = tls_cause
+    def __init__(self, tls_cause: str | None = None, *, is_slow: bool = False) -> None:
+        self.tls_cause, self.is_slow = tls_cause, is_slow
 
 
 class Connection:
@@ -99,7 +99,7 @@ class Connections:
                 connection.retire()
                 raise Unreachable(None if self._renew(age=0) else connection.failure.tls_cause)
             if not connection.is_dialled.is_set():
-                raise Unreachable()
+                raise Unreachable(is_slow=True)
             yield connection
         finally:
             connection.calls -= 1
