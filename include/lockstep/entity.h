@@ -16,7 +16,7 @@
 #include "lockstep/errors.h"
 #include "lockstep/layout.h"
 
-#define LOCKSTEP_ENTITIES_ABI    1
+#define LOCKSTEP_ENTITIES_ABI    2
 #define LOCKSTEP_ENTITIES_SYMBOL "lockstep_entities"
 
 enum {

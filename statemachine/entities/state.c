@@ -226,7 +226,9 @@ static bool restore_all(struct entities *e, struct restoring *r)
     if (!restore_bytes(e, r, &r->head, sizeof r->head) || r->head.magic != STATE_MAGIC ||
         r->head.type_count > LOCKSTEP_TYPES_MAX)
         return why_say(e->why, "the state is not a state of entities");
-    if (!FORMAT_IS_READ(ENTITIES, r->head.version)) return why_say(e->why, "a newer lockstep wrote the state");
+    if (!FORMAT_IS_READ(ENTITIES, r->head.version))
+        return why_say(e->why, "%s lockstep wrote the state",
+                       r->head.version > ENTITIES_VERSION ? "a newer" : "an older");
     if (r->head.ledger.limits.turns == 0) return why_say(e->why, STATE_CORRUPT);
     e->ledger = r->head.ledger;
     e->position = r->head.position;

@@ -479,7 +479,7 @@ unsafe impl Sync for Entities {}
 
 impl Entities {
     pub const fn new(name: &'static str, version: &'static str, all: &'static [Option<&'static Behaviour>]) -> Self {
-        Self { size: size_of::<Self>(), abi: 1, name: name.as_ptr(), version: version.as_ptr(), all: all.as_ptr() }
+        Self { size: size_of::<Self>(), abi: 2, name: name.as_ptr(), version: version.as_ptr(), all: all.as_ptr() }
     }
 }
 

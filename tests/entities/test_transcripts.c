@@ -50,11 +50,27 @@ START_TEST(an_entity_with_all_its_pending_replies_refuses_the_next_request) /* Y
 }
 END_TEST
 
+START_TEST(a_state_of_an_earlier_format_is_refused_by_name)
+{
+    static struct direct machine;
+    const struct lockstep_machine table = entities_machine(&zoo_versions[0]);
+    size_t count;
+    direct_open(&machine, &table);
+    uint8_t *bytes = direct_snapshot(&machine, &count);
+    bytes[sizeof(uint32_t)]--; /* the version follows the magic number */
+    ck_assert_int_ne(direct_restore(&machine, bytes, count, count), 0);
+    ck_assert_str_eq((const char *)machine.reply, "an older lockstep wrote the state");
+    free(bytes);
+    direct_close(&machine);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_loop_test(tests, transcript_is_true, 0, sizeof names / sizeof names[0]);
     tcase_add_test(tests, a_job_remembers_its_last_64_takers);
     tcase_add_test(tests, an_entity_with_all_its_pending_replies_refuses_the_next_request);
+    tcase_add_test(tests, a_state_of_an_earlier_format_is_refused_by_name);
 }
 
 int main(void)
