@@ -481,6 +481,7 @@ class FakeNode(rpc.LockstepServicer):
     def __init__(self):
         self.script, self.requests, self.sessions = [], [], itertools.count(1)
         self.is_kept, self.is_closed = threading.Event(), threading.Event()
+        self.answer = pb.ProposeResponse(position=HIGH)
 
     def _serve(self, request, context):
         self.requests.append(request)
@@ -502,7 +503,7 @@ class FakeNode(rpc.LockstepServicer):
 
     def Propose(self, request, context):
         self._serve(request, context)
-        return pb.ProposeResponse(position=HIGH)
+        return self.answer
 
     def Query(self, request, context):
         self._serve(request, context)
@@ -598,6 +599,18 @@ class Protocol(ClientsCase):
         relay.forget()
         other.propose(command="a")
         other.close()
+
+    @behaviour
+    def test_a_deferred_reply_is_asked_for_less_and_less_often(self, client):
+        def serve(request, context):
+            if isinstance(request, pb.QueryRequest):
+                seconds.append(context.time_remaining())
+            if 1 <= len(seconds) <= 3:
+                context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, "no reply yet")
+        seconds, client.fake._serve = [], serve
+        client.fake.answer = pb.ProposeResponse(code=1009, reply=b".reply a/b 1")
+        client.propose(command="a")
+        self.assertGreater(max(seconds), 6, "the deadlines of the attempts do not grow")
 
     @behaviour
     def test_a_query_carries_its_bounds(self, client):  # C6

@@ -17,7 +17,9 @@ const LOCAL = '127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403'; // the nodes of `l
 const CONSISTENCIES = ['linearizable', 'local', 'follower', 'bounded-stale']; // in the order of lockstep.proto
 const OPERATOR = 2n ** 64n - 1n;
 const PENDING = 1009, NO_REPLY = 1010;
-const REPLY_ATTEMPT_MS = 5000; // a deferred reply is then awaited at the next node, because this node may hang
+// After an attempt, a deferred reply is awaited at the next node, because this node may hang. The time doubles, so that
+// thousands of waiting calls do not keep the process busy.
+const REPLY_ATTEMPT_MS = 5000, REPLY_ATTEMPT_MS_MAX = 80000;
 const NO_WAIT = { 'lockstep-wait': 'no' }; // a command that waits for its reply would keep its place in the session's window
 
 /** @param {{code: number, reply: Buffer}} response */
@@ -100,11 +102,12 @@ class Client {
   async #deferredReply({ reply: query, index: minIndex, clusterId }, entity, request) {
     const call = rpc('Query', { query, entity, minIndex, clusterId, consistency: CONSISTENCIES.indexOf('follower') });
     const lane = this.#cluster.laneFor(request);
-    for (let endpoint = this.#cluster.current; ; endpoint = this.#cluster.after(endpoint)) {
+    for (let endpoint = this.#cluster.current, attemptMs = REPLY_ATTEMPT_MS; ; endpoint = this.#cluster.after(endpoint)) {
       request.why = 'the command was applied, but its reply has not come';
-      const { response, error } = await this.#cluster.attempt(endpoint, lane, call, new grpc.Metadata(), REPLY_ATTEMPT_MS, request);
+      const { response, error } = await this.#cluster.attempt(endpoint, lane, call, new grpc.Metadata(), attemptMs, request);
       if (response && !isPending(response)) return { code: response.code, reply: response.reply, index: response.index };
       if (error && finalKind(error)) throw request.failure();
+      if (error?.code === grpc.status.DEADLINE_EXCEEDED) attemptMs = Math.min(2 * attemptMs, REPLY_ATTEMPT_MS_MAX);
       await request.sleep(50);
     }
   }
