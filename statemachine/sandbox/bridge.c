@@ -84,11 +84,12 @@ static bool bridge_is_static_layout(uint32_t address)
  * cannot be a fault. */
 static const struct lockstep_layout *bridge_translate_layout(uint32_t address)
 {
-    static struct translation {
+    struct translation {
         struct translation *next;
         uint32_t address;
         struct lockstep_layout layout;
-    } * chains[LAYOUT_CHAINS];
+    };
+    static struct translation *chains[LAYOUT_CHAINS];
     struct translation **link = &chains[address % LAYOUT_CHAINS];
     while (*link != NULL && (*link)->address != address) link = &(*link)->next;
     if (*link != NULL) return &(*link)->layout;
