@@ -613,6 +613,15 @@ class Protocol(ClientsCase):
         self.assertGreater(max(seconds), 6, "the deadlines of the attempts do not grow")
 
     @behaviour
+    def test_a_restore_while_a_reply_is_pending_is_named(self, client):
+        def serve(request, context):
+            if isinstance(request, pb.QueryRequest):
+                context.abort(grpc.StatusCode.NOT_FOUND, "read without min_index")
+        client.fake._serve, client.fake.answer = serve, pb.ProposeResponse(code=1009, reply=b".reply a/b 1")
+        with self.assertRaisesRegex(Failure, "^OutcomeUnknown: the cluster was restored"):
+            client.propose(command="a")
+
+    @behaviour
     def test_a_query_carries_its_bounds(self, client):  # C6
         first = client.query(query="a")
         client.query(query="a", consistency="bounded-stale", max_staleness=0.75, after={name: first[name] for name in ("index", "cluster_id")})

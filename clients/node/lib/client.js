@@ -102,10 +102,11 @@ class Client {
   async #deferredReply({ reply: query, index: minIndex, clusterId }, entity, request) {
     const call = rpc('Query', { query, entity, minIndex, clusterId, consistency: CONSISTENCIES.indexOf('follower') });
     const lane = this.#cluster.laneFor(request);
+    request.isPending = true;
     for (let endpoint = this.#cluster.current, attemptMs = REPLY_ATTEMPT_MS; ; endpoint = this.#cluster.after(endpoint)) {
-      request.why = 'the command was applied, but its reply has not come';
       const { response, error } = await this.#cluster.attempt(endpoint, lane, call, new grpc.Metadata(), attemptMs, request);
       if (response && !isPending(response)) return { code: response.code, reply: response.reply, index: response.index };
+      if (error?.code === grpc.status.NOT_FOUND) throw new OutcomeUnknown('the cluster was restored or recovered while the reply was pending');
       if (error && finalKind(error)) throw request.failure();
       if (error?.code === grpc.status.DEADLINE_EXCEEDED) attemptMs = Math.min(2 * attemptMs, REPLY_ATTEMPT_MS_MAX);
       await request.sleep(50);

@@ -9,6 +9,7 @@ const TIMER_MS_MAX = 2 ** 31 - 1; // setTimeout() fires at once for a longer tim
 
 class Request {
   mayBeApplied = false; // an attempt of a command may be in a log
+  isPending = false; // the command was applied, and only its reply is missing; errors of later attempts are not about the command
   isOver = false;
   why = 'no endpoint has answered';
   /** The endpoints that have failed since the last connection, each with its problem with TLS, if it has one.
@@ -53,7 +54,8 @@ class Request {
   /** The error for a request that gives up. `Kind` applies only if no attempt can have taken effect.
    * @param {new (message: string, options?: ErrorOptions) => Error} Kind */
   failure(Kind = Unavailable) {
-    return new (this.mayBeApplied ? OutcomeUnknown : Kind)(this.why, this.#signal?.aborted ? { cause: this.#signal.reason } : {});
+    const why = this.isPending ? 'the command was applied, but its reply has not come' : this.why;
+    return new (this.mayBeApplied ? OutcomeUnknown : Kind)(why, this.#signal?.aborted ? { cause: this.#signal.reason } : {});
   }
 
   /** Like the promise, but throws failure() as soon as the request is over.

@@ -155,7 +155,10 @@ class Cluster:
             code, result = _wire.propose_response(response)
             if code == PENDING and result.reply.startswith(b".reply "):
                 attempts.is_unsure, attempts.why = True, "the command was applied, but its reply has not come in time"
-                code, result = await self._await_reply(result)
+                try:
+                    code, result = await self._await_reply(result)
+                except Stale:
+                    raise OutcomeUnknown("the cluster was restored or recovered while the reply was pending") from None
         return _accepted(code, result)
 
     @_loop.on_loop
