@@ -236,6 +236,10 @@ static void run_drain(struct world *world)
         world_violated(world, "A26: messages or replies still wait, though the limits were lifted");
     for (size_t left = ATTEMPTS + 2 * world->transfers.awaited_count; world->transfers.awaited_count > 0; left--) {
         if (left == 0) world_violated(world, "L11: a client still waits for its result");
+        /* A query at which an injected fault has ended the machine is refused for a minute. The last attempts outlast that. */
+        const uint64_t pause_end_ns = world->now_ns + (left <= 100 ? SIM_S : 0);
+        while (world_step(world, pause_end_ns)) {
+        }
         run_until_progress(world, "the nodes");
     }
 }
