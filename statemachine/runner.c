@@ -339,7 +339,7 @@ static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome
         .body_bytes = (uint32_t)bytes_count,
     };
     /* Y34: a full state keeps no refusal for the quota. The sessions do, so that no late copy of the command is applied. */
-    if (!run->machine_keeps_key || (code == LOCKSTEP_OVER_QUOTA && command_judge_key(runner, &(struct reply){0})))
+    if (!run->leaves_key || (code == LOCKSTEP_OVER_QUOTA && command_judge_key(runner, &(struct reply){0})))
         sessions_answered(runner->sessions, run->command.session, run->command.seq, &answer);
     answer_command(runner, &answer);
 }
@@ -392,7 +392,8 @@ static void skip_command(struct runner *runner, struct reply *ret)
                           .body_bytes = sizeof(struct machine_fault)};
 }
 
-/* Y34. A skipped command may repeat a message that was applied. If it does not, the sessions keep its key. */
+/* Y34. A skipped command may repeat a message that was applied. If it does not, the sessions keep its key
+ * if they have space. */
 static bool command_has_new_key(struct runner *runner, const struct lockstep_command *command, struct reply *ret)
 {
     struct entities_answer first;
@@ -407,10 +408,10 @@ static bool command_has_new_key(struct runner *runner, const struct lockstep_com
                               .body_bytes = (uint32_t)first.reply.count};
         return false;
     }
-    runner->run.machine_keeps_key =
-        key == ENTITIES_KEY_NEW && command->kind != COMMAND_SKIPPED &&
-        !sessions_have_key(runner->sessions, (struct key_id){command->session, command->seq});
-    return runner->run.machine_keeps_key || command_judge_key(runner, ret);
+    if (key != ENTITIES_KEY_NEW || sessions_have_key(runner->sessions, (struct key_id){command->session, command->seq}))
+        return command_judge_key(runner, ret);
+    runner->run.leaves_key = command->kind != COMMAND_SKIPPED || !command_judge_key(runner, ret);
+    return true;
 }
 
 /* M1, SV11: whether to apply the command now. If not, *ret is its answer. */
@@ -427,7 +428,7 @@ static bool apply_in_runner(struct runner *runner)
 {
     const struct lockstep_command *command = &runner->run.command;
     struct reply answer = {.index = command->index, .position = command->position};
-    runner->run.machine_keeps_key = false;
+    runner->run.leaves_key = false;
     switch (command->kind) {
     case COMMAND_MACHINE:
     case COMMAND_SKIPPED:
@@ -436,7 +437,7 @@ static bool apply_in_runner(struct runner *runner)
                 skip_command(runner, &answer);
             else if (command->entity != ENTITY_CALL || runner_call_stage(runner, &answer))
                 return false;
-            sessions_answered(runner->sessions, command->session, command->seq, &answer);
+            sessions_answered(runner->sessions, runner->run.leaves_key ? 0 : command->session, command->seq, &answer);
         } else if (answer.error == 0 || answer.error == LOCKSTEP_EREPLIED) {
             board_count(&runner->board->repeated);
         }

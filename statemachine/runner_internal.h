@@ -55,8 +55,8 @@ struct run {
     struct lockstep_command command;
     struct lockstep_command call; /* for ENTITY_CALL: the command as the machine sees it */
     enum command_state state;
-    bool machine_keeps_key; /* Y34: in place of the sessions */
-    uint8_t *answer;        /* space for the answer in the queue `answers`; NULL = no answer is wanted */
+    bool leaves_key; /* Y34: the sessions do not keep the idempotency key of this command */
+    uint8_t *answer; /* space for the answer in the queue `answers`; NULL = no answer is wanted */
     size_t answer_bytes;
     uint32_t event_count;
     bool ended;         /* batch->next has returned NULL */

@@ -446,6 +446,20 @@ START_TEST(a_repeated_message_to_an_entity_gets_the_first_answer_even_if_it_is_s
 }
 END_TEST
 
+START_TEST(a_skipped_message_is_called_skipped_even_if_the_table_of_keys_is_full) /* Y34, X7 */
+{
+    start_switches();
+    for (log_position position = 1; position <= rig.setup.sessions.keys_max + 1; position++) {
+        const struct key_id key = key_id_of("", &position, sizeof position);
+        rig_skip(&rig, put(0, key.session, key.seq, "switch/1 flip"), key.session, key.seq);
+        run();
+        expect_skipped(position, position);
+    }
+    ck_assert_uint_eq(rig.channel.board->skipped, rig.setup.sessions.keys_max + 1);
+    rig_close(&rig);
+}
+END_TEST
+
 static void put_quota(const char *command)
 {
     rig.entity = LOCKSTEP_ENTITY_OPERATOR;
@@ -560,6 +574,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, sessions_without_a_name_count_for_the_address_in_the_opening_command);
     tcase_add_test(tests, a_skip_covers_later_commands_with_the_same_bytes_up_to_its_last_position);
     tcase_add_test(tests, a_repeated_message_to_an_entity_gets_the_first_answer_even_if_it_is_skipped);
+    tcase_add_test(tests, a_skipped_message_is_called_skipped_even_if_the_table_of_keys_is_full);
     tcase_add_test(tests, a_late_copy_of_a_message_that_the_quota_has_refused_is_not_applied);
     tcase_add_test(tests, a_skipped_command_is_not_called_applied_after_its_reply_was_dropped);
     tcase_add_test(tests, a_skip_changes_neither_a_session_command_nor_the_answer_to_an_applied_command);
