@@ -164,10 +164,24 @@ static struct audit_usage audit_read_usage(const struct audit *audit)
     };
 }
 
+/* The command's words, with one blank after each. A garbled command may have any control character for a blank. */
+static void audit_read_words(const struct lockstep_command *command, char *ret, size_t capacity)
+{
+    size_t count = 0;
+    for (size_t i = 0; i <= command->payload_bytes && count + 1 < capacity; i++) {
+        if (i < command->payload_bytes && command->payload[i] > ' ')
+            ret[count++] = (char)command->payload[i];
+        else if (count > 0 && ret[count - 1] != ' ')
+            ret[count++] = ' ';
+    }
+    ret[count] = 0;
+}
+
 /* The money in the dead letter or in the jobs that the command names for deletion. The text ends with a blank. */
 static struct audit_sum audit_find_dropped(const struct audit *audit, const char *text)
 {
-    const char *id = strchr(text, ' ') + 1;
+    const char *blank = strchr(text, ' '), *id = blank != NULL ? blank + 1 : "";
+    if (id[0] == 0) return (struct audit_sum){0};
     if (audit_has_start(text, ".drop ")) return audit_add_up(audit, LIST_DEAD_LETTERS, id);
     if (!audit_has_start(text, ".discard ")) return (struct audit_sum){0};
     if (audit_has_start(id, "statements ")) return audit_add_up(audit, LIST_FAILED_JOBS, "");
@@ -181,8 +195,7 @@ int64_t audit_begin(struct audit *audit, const struct lockstep_command *command,
     struct world *world = audit->m->world;
     char text[sizeof c->text];
     if (strcmp(audit->table->name, AUDIT_MACHINE) != 0) return 0;
-    snprintf(text, sizeof text, "%.*s ", (int)command->payload_bytes,
-             command->payload_bytes > 0 ? (const char *)command->payload : "");
+    audit_read_words(command, text, sizeof text);
     *c = (struct audit_command){.is_open = true,
                                 .is_first = counts && command->position > checks_applied_last(world),
                                 .kind = command_is_tick(command->kind)         ? AUDIT_TICK
