@@ -42,19 +42,22 @@ void address_set(struct address *address, struct word plain)
 
 bool address_decode(struct address *address, struct word text)
 {
-    char plain[ADDRESS_BYTES], *to = plain;
+    size_t bytes = 0, key_at = 0;
     bool is_sound = true;
-    if (memchr(text.text, '%', text.bytes) != NULL) {
-        for (const char *at = text.text, *end = at + text.bytes; at < end && to < plain + sizeof plain; at++) {
+    for (const char *at = text.text, *end = at + text.bytes; at < end && bytes < ADDRESS_BYTES - 1; at++) {
+        char plain = *at;
+        if (plain == '%') {
             uint8_t byte;
-            bool is_escape = *at == '%' && end - at > 2 && text_parse_hex(at + 1, 2, &byte);
-            is_sound &= is_escape || *at != '%';
-            *to++ = is_escape ? (char)byte : *at;
-            if (is_escape) at += 2;
+            bool is_escape = end - at > 2 && text_parse_hex(at + 1, 2, &byte);
+            is_sound &= is_escape;
+            if (is_escape) plain = (char)byte, at += 2;
         }
-        text = word_between(plain, to);
+        address->text[bytes++] = plain;
+        if (plain == '/' && key_at == 0) key_at = bytes;
     }
-    address_set(address, text);
+    address->text[bytes] = 0;
+    address->bytes = (uint8_t)bytes;
+    address->key_at = (uint8_t)(key_at != 0 ? key_at : bytes);
     return is_sound;
 }
 

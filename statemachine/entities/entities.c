@@ -136,12 +136,12 @@ static const struct verb *verbs_find(const struct verb *verbs, struct scan *scan
     return verb->name != NULL || !has_verb ? verb : NULL;
 }
 
-static int32_t verbs_run(struct entities *e, const struct verb *verbs, struct scan scan)
+static int32_t verbs_run(struct entities *e, const struct verb *verbs, struct scan *scan)
 {
     struct word name;
-    const struct verb *verb = verbs_find(verbs, &scan, &name);
+    const struct verb *verb = verbs_find(verbs, scan, &name);
     if (verb != NULL && verb->needs_operator && !e->is_for_operator) return entities_refuse_to_client(e, name);
-    if (verb != NULL) return verb_admit(e, verb, &scan);
+    if (verb != NULL) return verb_admit(e, verb, scan);
     why_say(e->why, "there is no `%.*s` here; begin with an address", WORD_SHOWN(name));
     for (verb = verbs; verb->name != NULL; verb++) text_append(e->why, WHY_BYTES, ", %s", verb->name);
     return LOCKSTEP_MALFORMED;
@@ -197,7 +197,8 @@ static void entities_serve(struct entities *e, const struct verb *verbs, const u
 {
     e->reply_end = e->reply;
     e->has_refusal_text = false;
-    int32_t code = verbs_run(e, verbs, scan_of(text, bytes, e->why));
+    struct scan scan = scan_of(text, bytes, e->why);
+    int32_t code = verbs_run(e, verbs, &scan);
     if (code != 0 && !e->has_refusal_text) e->reply_end = format_word(e->reply, e->why);
     dispatcher_drain(e, true);
     struct word reply = word_between(e->reply, e->reply_end);

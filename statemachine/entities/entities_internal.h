@@ -116,7 +116,7 @@ struct turn {
     const struct envelope *envelope;
     size_t queued_count, queued_bytes; /* before the turn */
     uint32_t next_phase;
-    bool ends, sets_timer;
+    bool ends, sets_timer;   /* a turn begins with zeros from here on */
     bool has_replies;        /* the handler has deferred a reply, or has given a deferred reply */
     struct pending deferred; /* all zero = none */
     uint64_t timer_ns;

@@ -43,8 +43,9 @@ void entity_store(struct entities *e, const struct address *address, const struc
     head.type = spot->type;
     head.key_bytes = spot->key_bytes;
     head.record_bytes = record_stored_bytes(e->types[spot->type].behaviour->record, &e->record);
-    if (spot->cell != NULL && memcmp(spot->cell, &head, sizeof head) == 0 &&
-        memcmp(cell_record(spot->cell), &e->record, head.record_bytes) == 0)
+    if (spot->cell != NULL && spot->cell->record_bytes == head.record_bytes &&
+        memcmp(cell_record(spot->cell), &e->record, head.record_bytes) == 0 &&
+        memcmp(spot->cell, &head, sizeof head) == 0)
         return;
     if (e->types[spot->type].index_count > 0) indexes_update(e, spot, &head);
     cells_put(e->cells, spot, head, &e->record);

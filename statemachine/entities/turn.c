@@ -299,24 +299,24 @@ static int32_t turn_call(struct entities *e, const struct envelope *envelope, co
 {
     char sender_type[LOCKSTEP_WORD_BYTES];
     uint32_t phase = spot->cell != NULL ? spot->cell->phase : 0;
-    e->turn = (struct turn){
-        .handle = {.size = sizeof e->turn.handle,
-                   .phase = phase,
-                   .calls = &turn_calls,
-                   .rule = rule,
-                   .self = address_for_handler(e, &envelope->to, sender_type),
-                   .sender = address_for_handler(e, &envelope->from, sender_type),
-                   .time_ns = e->time_ns,
-                   .position = e->position,
-                   .code = envelope->code,
-                   .steps = e->steps,
-                   .client = e->client,
-                   .resumed_ns = e->resumed_ns},
-        .envelope = envelope,
-        .queued_count = e->dispatcher.count,
-        .queued_bytes = buffer_count(&e->dispatcher.records),
-        .next_phase = rule->next,
-    };
+    e->turn.handle = (struct lockstep_turn){.size = sizeof e->turn.handle,
+                                            .phase = phase,
+                                            .calls = &turn_calls,
+                                            .rule = rule,
+                                            .self = address_for_handler(e, &envelope->to, sender_type),
+                                            .sender = address_for_handler(e, &envelope->from, sender_type),
+                                            .time_ns = e->time_ns,
+                                            .position = e->position,
+                                            .code = envelope->code,
+                                            .steps = e->steps,
+                                            .client = e->client,
+                                            .resumed_ns = e->resumed_ns};
+    e->turn.envelope = envelope;
+    e->turn.queued_count = e->dispatcher.count;
+    e->turn.queued_bytes = buffer_count(&e->dispatcher.records);
+    e->turn.next_phase = rule->next;
+    /* One assignment of the whole turn would clear it with `rep stos`, which is slow to start. */
+    memset(&e->turn.ends, 0, sizeof e->turn - offsetof(struct turn, ends));
     e->why[0] = 0;
     entity_load(e, spot->type, spot->cell);
     int result = rule->handler != NULL ? rule->handler(&e->turn.handle, &e->record, message) : 0;
