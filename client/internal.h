@@ -54,6 +54,7 @@ enum {
     /* So many such calls and watches leave half of a connection's calls to commands. Further replies are polled. */
     CLIENT_AWAITING_MAX = 512,
     CLIENT_POLL_MS_MAX = 1000,
+    CLIENT_KEY_MS = 30000,    /* half of the minute for which even a full cluster keeps an idempotency key */
     CLIENT_GOODBYE_MS = 1000, /* deadline of CloseSession; nobody waits for the answer */
     CLIENT_STREAM_MESSAGES_MAX = 4096,
     CLIENT_STREAM_COMMANDS_MAX = 16384, /* the most that a server accepts in a message */
@@ -129,6 +130,7 @@ struct operation {
     uint64_t session, seq; /* of a proposal; 0 = none, or not numbered yet */
     bool numbers_itself;   /* the library chose session and seq; they are the last bytes of the request */
     bool may_be_applied;   /* an earlier attempt may have appended the command */
+    uint64_t sent_ns;      /* when the first such attempt began; if there is none, the last attempt */
     uint32_t quiet_ms;     /* give up an attempt after this much silence on the connection; 0 = never */
     uint8_t *answer;       /* the encoded answer; points to `small` if the answer fits there */
     uint32_t answer_bytes;

@@ -8,7 +8,7 @@
  *                                                -> SLEEPING, as the query for a deferred reply [operation_await_reply]
  *   any state -> free at its deadline [operation_step]
  *
- * attempt_judge() alone decides whether a request is sent again (C1 and C2 in client.h). */
+ * attempt_judge() and operation_outlives_key() decide whether a request is sent again (C1 and C2 in client.h). */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -392,6 +392,7 @@ static int attempt(struct operation *operation, struct endpoint *endpoint, uint6
     operation->at = endpoint;
     operation->state = OPERATION_SENT;
     operation->attempts++;
+    if (!operation->may_be_applied) operation->sent_ns = now_ns;
     if (operation->awaits)
         endpoint->awaiting++;
     else
@@ -426,6 +427,13 @@ static void end_unreachable(struct lockstep_client *client)
         end_failed(operation, endpoint_all_failed_error(client), false, lockstep_client_trouble(client));
 }
 
+/* C2: another attempt could apply the command a second time. */
+static bool operation_outlives_key(const struct operation *operation, uint64_t now_ns)
+{
+    return appends(operation) && operation->key_bytes > 0 && operation->may_be_applied &&
+           now_ns >= operation->sent_ns + CLIENT_KEY_MS * CLIENT_MS_NS;
+}
+
 void operation_place(struct lockstep_client *client, uint64_t now_ns)
 {
     client->fresh = false;
@@ -433,6 +441,11 @@ void operation_place(struct lockstep_client *client, uint64_t now_ns)
         struct endpoint *endpoint = endpoint_choose(client, now_ns);
         struct operation *operation = client->waiting.first; /* read after endpoint_choose(), which may run callbacks */
         if (endpoint == NULL || operation == NULL) break;
+        if (operation_outlives_key(operation, now_ns)) {
+            end_failed(operation, LOCKSTEP_EUNKNOWN, true,
+                       "no answer within 30 s; the command is not sent again, because the cluster may forget its key");
+            continue;
+        }
         int rc = attempt(operation, endpoint, now_ns);
         if (rc == LOCKSTEP_ECLOSED) {
             endpoint_drain(endpoint); /* endpoint_step() closes the connection when its calls have ended */

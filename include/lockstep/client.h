@@ -18,8 +18,9 @@
  * Retries. The library opens a session and numbers the commands. The cluster applies each command once, however
  * often the library sends it. After a failure the library sends the command again with the same number, also to a
  * new leader, until the deadline. So a proposal ends with fate UNKNOWN only at the deadline, when the client is
- * closed, or when the session has ended. Without a session (no_session), a command with an unknown outcome is never
- * sent again. Queries, status and health calls change nothing, so they are repeated freely. The exception: after two
+ * closed, or when the session has ended or its idempotency key may be forgotten. Without a session (no_session), a
+ * command with an unknown outcome is never sent again.
+ * Queries, status and health calls change nothing, so they are repeated freely. The exception: after two
  * connections ended during the same query, no third node gets that query, because the query may be crashing the nodes.
  *
  * Deferred replies. An entity may reply to a command later. The proposal then waits for that reply until its deadline, at any
@@ -154,7 +155,8 @@ struct lockstep_proposal {
     uint32_t deadline_ms; /* 0 = the client's default */
     uint32_t reserved;
     /* NULL, or 1 to 128 printable ASCII characters without blanks, in place of a session. Proposals with the same key are applied
-     * once, also if different processes send them (docs/limits.md). Not for streams. */
+     * once, also if different processes send them (docs/limits.md). The library repeats such a proposal for at most 30 s
+     * after an attempt of unknown fate, because a cluster may forget a key after a minute. Not for streams. */
     const char *idempotency_key;
 };
 

@@ -579,6 +579,21 @@ class Protocol(ClientsCase):
             client.propose(command="c")
 
     @behaviour
+    def test_an_unknown_command_is_not_repeated_once_its_key_may_be_forgotten(self, client):  # C2
+        def serve(request, context):
+            if script := scripts[request.command]:
+                status, *trailers = script.pop(0)
+                context.set_trailing_metadata(trailers)
+                context.abort(status, "not today")
+        lost = (grpc.StatusCode.ABORTED,)
+        pause = (grpc.StatusCode.RESOURCE_EXHAUSTED, ("lockstep-outcome", "not-appended"), ("lockstep-retry-after-ms", "30100"))
+        scripts, client.fake._serve = {b"unknown": [lost, pause], b"unsent": [pause, lost], b"numbered": [lost, pause]}, serve
+        others = [client.start("propose", command="unsent", idempotency_key="a"), client.start("propose", command="numbered")]
+        with self.fails("OutcomeUnknown", "may forget its key"):
+            client.propose(command="unknown", idempotency_key="b")
+        results(others)
+
+    @behaviour
     def test_no_command_is_sent_beyond_the_window(self, client):  # C5
         def serve(request, context):
             if request.seq == 1:

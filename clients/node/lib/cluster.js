@@ -149,7 +149,7 @@ class Cluster {
     const channel = await this.connect(endpoint, lane, request);
     if (!channel || request.isOver) return {};
     const mayBeApplied = request.mayBeApplied;
-    request.mayBeApplied ||= isCommand;
+    if (isCommand) request.noteCommand(metadata.get('idempotency-key').length > 0);
     /** @type {grpc.ClientUnaryCall | undefined} */
     let running;
     const [error, response] = await request.wait(new Promise((resolve) => {

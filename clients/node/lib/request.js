@@ -6,6 +6,7 @@
 const { OutcomeUnknown, Unavailable } = require('./errors');
 
 const TIMER_MS_MAX = 2 ** 31 - 1; // setTimeout() fires at once for a longer time
+const KEY_MS = 30000; // half of the minute for which even a full cluster keeps an idempotency key
 
 class Request {
   mayBeApplied = false; // an attempt of a command may be in a log
@@ -18,6 +19,7 @@ class Request {
   /** @type {(() => void)[]} */
   #cleanUps = [];
   #interrupt = () => {};
+  #sentAt = 0; // when the first attempt began that may be in a log; if there is none, the last attempt
   #timer;
   #signal;
   #abort = () => this.end('the call was aborted');
@@ -33,6 +35,16 @@ class Request {
 
   clearDeadline() {
     clearTimeout(this.#timer);
+  }
+
+  /** C2: throws OutcomeUnknown if this attempt could apply the command a second time.
+   * @param {boolean} hasKey */
+  noteCommand(hasKey) {
+    if (!this.mayBeApplied) this.#sentAt = performance.now();
+    this.mayBeApplied = true;
+    if (hasKey && performance.now() >= this.#sentAt + KEY_MS) {
+      throw new OutcomeUnknown('no answer within 30 s; the command is not sent again, because the cluster may forget its key');
+    }
   }
 
   end(why = this.why) {

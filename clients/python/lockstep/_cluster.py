@@ -25,6 +25,7 @@ COMMAND_BYTES_MAX = (4 << 20) - 64
 ATTEMPT_SECONDS, ATTEMPT_SECONDS_MAX = 2.0, 16.0  # a silent node may hang; each further attempt may take twice as long
 PAUSE_SECONDS, PAUSE_SECONDS_MAX = 0.005, 0.16  # between attempts
 FORWARD_SECONDS = 30.0  # how long followers forward requests after the leader could not be dialled
+KEY_SECONDS = 30.0  # half of the minute for which even a full cluster keeps an idempotency key
 PENDING, NO_REPLY = 1009, 1010  # LOCKSTEP_PENDING and LOCKSTEP_NO_REPLY
 
 
@@ -79,11 +80,19 @@ class Attempts:
     def __init__(self, route: Route) -> None:
         self.route = route
         self.is_unsure = False  # the request is a command, and an attempt may have been appended
+        self.sent = 0.0  # when the first such attempt began; if there is none, the last attempt
         self.why = "no node has answered in time"
         self.seconds = ATTEMPT_SECONDS
         self.lost = 0  # how many nodes were lost while they had the request
         self.tls_causes: dict[str, str | None] = {}  # of the endpoints that could not be dialled since the last connection
         self._pause = PAUSE_SECONDS
+
+    def note_command(self, has_key: bool) -> None:
+        """C2: raises OutcomeUnknown if this attempt could apply the command a second time."""
+        if not self.is_unsure:
+            self.is_unsure, self.sent = True, time.monotonic()
+        elif has_key and time.monotonic() >= self.sent + KEY_SECONDS:
+            raise OutcomeUnknown("no answer within 30 s; the command is not sent again, because the cluster may forget its key")
 
     def note_unreachable(self, endpoint: str, error: Unreachable) -> None:
         """K1: raises HandshakeFailed once all endpoints have failed, if TLS is a cause."""
@@ -243,7 +252,8 @@ class Cluster:
             try:
                 async with self.connections.to(endpoint) as connection:
                     attempts.tls_causes.clear()
-                    attempts.is_unsure |= method == "Propose"
+                    if method == "Propose":
+                        attempts.note_command(has_key="idempotency-key" in dict(metadata))
                     headers = (*metadata, ("lockstep-wait", "yes" if is_wait else "no"),
                                ("lockstep-forward", "yes" if route.may_forward() else "no"))
                     response: bytes = await connection.channel.unary_unary(SERVICE + method)(request, timeout=attempts.seconds, metadata=headers)

@@ -129,6 +129,20 @@ START_TEST(a_proposal_with_an_idempotency_key_is_repeated_without_a_session)
 }
 END_TEST
 
+START_TEST(an_unknown_proposal_is_not_repeated_once_its_key_may_be_forgotten) /* C2 */
+{
+    struct lockstep_proposal proposal = {
+        .command = "lost key", .command_bytes = 8, .idempotency_key = "k-2", .deadline_ms = 120000};
+    struct lockstep_result result;
+    uint64_t begin_ms = clock_now_ms();
+    ck_assert_int_eq(lockstep_propose_wait(client, &proposal, &result), LOCKSTEP_EUNKNOWN);
+    ck_assert_int_eq(result.fate, LOCKSTEP_UNKNOWN);
+    ck_assert_ptr_nonnull(strstr(result.text, "may forget its key"));
+    ck_assert_uint_ge(clock_now_ms() - begin_ms, 30000);
+    ck_assert_uint_lt(clock_now_ms() - begin_ms, 60000);
+}
+END_TEST
+
 static void count_reply(void *count, const struct lockstep_result *result)
 {
     expect(result->error == 0 && result->code == 0, "a deferred reply", result->code, result->text);
@@ -553,6 +567,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, unknown_is_left_for_the_deadline);
     tcase_add_test(tests, a_connection_that_breaks_loses_nothing);
     tcase_add_test(tests, a_proposal_with_an_idempotency_key_is_repeated_without_a_session);
+    tcase_add_test(tests, an_unknown_proposal_is_not_repeated_once_its_key_may_be_forgotten);
     tcase_add_test(tests, proposals_that_wait_for_replies_hold_neither_the_window_nor_the_connection);
     tcase_add_test(tests, the_query_for_a_reply_is_repeated_and_its_command_is_not);
     tcase_add_test(tests, a_reply_that_is_too_late_leaves_the_command_applied_and_can_be_asked_for);
