@@ -247,9 +247,11 @@ static void warn_of_claims(const struct replication *replication, struct node_st
     if (!node_claims_are_open(replication)) return;
     unsigned leader = node_peer_of(replication, replication->leader);
     if (leader != RAFT_MEMBERS_MAX && node_peer_may_lead(replication, leader)) return;
+    const struct storage_configuration *known = node_configuration_known(replication);
     for (const struct peer_claim *c = replication->peers->claims; c < replication->peers->claims + RAFT_MEMBERS_MAX;
          c++)
-        if (replication->now_ns < c->ends_ns)
+        if (replication->now_ns < c->ends_ns &&
+            (known == NULL || !configuration_has_name(&known->configuration, c->name)))
             text_append(names[c->was_removed], sizeof names[0], "%s%s", names[c->was_removed][0] != 0 ? "," : "",
                         c->name);
     if (names[0][0] != 0)

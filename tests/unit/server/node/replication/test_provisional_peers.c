@@ -221,6 +221,7 @@ START_TEST(a_node_whose_file_lacks_the_new_leader_says_so_and_finds_back)
     cluster_kill(cluster, 2);
     ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 3), 0);
     hand_over("n4", 3);
+    const raft_index added = status_of(cluster, 3).configuration_index;
     third_hears_only_fourth(true);
     restart(2);
     propose_some(cluster, 10);
@@ -228,6 +229,9 @@ START_TEST(a_node_whose_file_lacks_the_new_leader_says_so_and_finds_back)
     ck_assert(warns(2, "refuses n4, which its log and file lack"));
     if (_i == 0) {
         third_hears_only_fourth(false); /* n1 and n2 confirm n4 */
+        for (unsigned ms = 0; ms < 5000 && status_of(cluster, 2).configuration_index < added; ms++)
+            cluster_run(cluster, CLUSTER_MS);
+        ck_assert(!warns(2, "")); /* at once: the log has n4 now */
     } else {
         cluster_list(cluster, 4);
         restart(2);
