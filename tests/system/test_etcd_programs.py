@@ -126,6 +126,8 @@ class Database:
 
     def wait_until_it_is(self, role):
         until(lambda: get(f"http://{self.api}/{role}")[0] == 200, SECONDS, f"{self.name} is the {role}")
+        if role == "primary":  # Patroni says so once it has the leader key, before PostgreSQL takes writes
+            until(lambda: self.sql("select pg_is_in_recovery()") == "f\n", SECONDS, f"{self.name} is promoted")
 
     def sql(self, statement):
         return process.run([self.programs / "psql", "-XAt", "-h", "127.0.0.1", "-p", self.port, "-U", "postgres", "-c", statement], SECONDS)[1]
