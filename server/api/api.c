@@ -1050,6 +1050,7 @@ uint32_t api_connection_count(const struct api *api)
 bool api_drained(const struct api *api)
 {
     if (api->works_waiting > 0 || api->waiters.count > 0 || quotas_are_due(&api->quotas)) return false;
+    if (uv_is_active((const uv_handle_t *)&api->busy)) return false; /* api_flush() has left work */
     for (const struct connection *c = LIST_FIRST(&api->connections); c != NULL; c = LIST_NEXT(c, link))
         if (has_output(c)) return false;
     return true;

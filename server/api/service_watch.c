@@ -225,8 +225,8 @@ static struct watcher *watchers_first_due(const struct watchers *all)
     return NULL;
 }
 
-/* SV7: a sleeping call is woken by an event and by a gap in the history. A timed visit wakes it after its pause, or if the
- * node may have missed events. */
+/* SV7: a sleeping call is woken by an event, by a gap in the history, and by the node's stop. A timed visit wakes it after
+ * its pause, or if the node may have missed events. */
 static void watcher_visit_sleeper(struct api *api, struct watcher *watcher, const struct node_watch_view *view,
                                   bool is_timed, int64_t *budget)
 {
@@ -234,7 +234,7 @@ static void watcher_visit_sleeper(struct api *api, struct watcher *watcher, cons
     bool is_due =
         is_timed ? api_now_ns(api) >= watcher->wake_ns || !view->is_current || watcher->epoch != api->watchers.epoch
                  : topics_next(view->topics, &watcher->subscriber, view->last, budget, &item) != 0;
-    if (is_due)
+    if (is_due || api->stopping)
         (watcher->call->waiter != NULL ? waiter_wake : invocation_wake)(watcher->call);
     else if (is_timed)
         watcher_schedule(api, watcher);

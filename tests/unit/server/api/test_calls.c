@@ -435,16 +435,32 @@ START_TEST(response_beyond_the_memory_of_its_client_costs_one_error) /* SV9 */
 }
 END_TEST
 
-START_TEST(stop_ends_streams_and_waiting_calls)
+START_TEST(stop_ends_a_stream_that_sleeps_or_is_about_to)
 {
+    const struct step_chunk sleep = {.next = STEP_NEXT_AFTER_EVENT};
     struct client_call *stream = start(0, COUNTER "Follow", false);
-    give((struct step_chunk){.next = STEP_NEXT_AFTER_EVENT});
-    rig.node.refuse = LOCKSTEP_EUNAVAILABLE;
-    struct client_call *waiting = start(1, COUNTER "Add", false);
+    if (_i == 0) give(sleep);
     api_stop(rig.api);
     rig_settle(&rig);
+    if (_i == 1) give(sleep);
     ck_assert(stream->status == GRPC_UNAVAILABLE && stream->from_server);
-    ck_assert_str_eq(waiting->outcome, "not-appended");
+}
+END_TEST
+
+START_TEST(stop_answers_more_waiting_calls_than_an_iteration_takes)
+{
+    enum { CALLS = 32 };
+    static const uint8_t request[64 << 10];
+    rig.node.refuse = LOCKSTEP_EUNAVAILABLE;
+    for (unsigned i = 0; i < CALLS; i++) client_call(client, i, COUNTER "Add", request, sizeof request, false);
+    struct client_call *last = start(CALLS, COUNTER "Unknown", false);
+    RIG_IDLE_UNTIL(&rig, last->ends == 1 && api_drained(rig.api));
+    api_stop(rig.api);
+    do api_flush(rig.api);
+    while (!api_drained(rig.api));
+    ck_assert_uint_eq(rig.api->call_count, 0);
+    RIG_IDLE_UNTIL(&rig, client->calls[CALLS - 1].ends == 1);
+    ck_assert_str_eq(client->calls[CALLS - 1].outcome, "not-appended");
 }
 END_TEST
 
@@ -547,7 +563,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, stream_whose_client_does_not_read_gets_no_step);
     tcase_add_test(tests, chunks_of_a_machine_that_starts_again_are_replaced);
     tcase_add_test(tests, response_beyond_the_memory_of_its_client_costs_one_error);
-    tcase_add_test(tests, stop_ends_streams_and_waiting_calls);
+    tcase_add_loop_test(tests, stop_ends_a_stream_that_sleeps_or_is_about_to, 0, 2);
+    tcase_add_test(tests, stop_answers_more_waiting_calls_than_an_iteration_takes);
     tcase_add_test(tests, reflection_gives_the_machines_files_with_their_imports);
     tcase_add_test(tests, health_follows_the_services_of_the_active_version);
 }
