@@ -60,6 +60,7 @@ struct channel channel_at(void *memory, const struct runner_setup *setup)
     channel.lines = channel_mailbox(&channel.board->lines, &next, LINES_BYTES);
     channel.service = next;
     channel.inbox.warm_bytes = channel.answers.warm_bytes = channel.events.warm_bytes = WARM_BYTES;
+    channel.queries.warm_bytes = WARM_BYTES;
     return channel;
 }
 

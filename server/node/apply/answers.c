@@ -89,7 +89,7 @@ static struct command_mark query_mark(const struct query_record *record, const u
     return (struct command_mark){.hash = channel_request_hash(hash, "", step.request.at, step.request.count)};
 }
 
-static void queries_give(struct apply *apply)
+void node_queries_give(struct apply *apply)
 {
     struct node_answers *a = apply->answers;
     struct child *child = apply->machine->child;
@@ -112,6 +112,14 @@ static void queries_give(struct apply *apply)
     if (a->given.position != before) child->process->wake(child->process, RUNNER_MACHINE);
 }
 
+/* Begin an empty mailbox at the start of its memory. */
+static void queries_reset(struct node_answers *a)
+{
+    memset(&a->counters, 0, sizeof a->counters);
+    a->added = a->given = a->open =
+        (struct mailbox){.counters = &a->counters, .bytes = a->added.bytes, .capacity = a->added.capacity};
+}
+
 int node_queries_add(struct apply *apply, uint32_t tag, const struct query_record *record, const uint8_t *bytes,
                      uint32_t count)
 {
@@ -120,6 +128,7 @@ int node_queries_add(struct apply *apply, uint32_t tag, const struct query_recor
         quarantine_has(apply, &a->queries, query_mark(record, bytes, count)))
         return LOCKSTEP_EMACHINE;
     if (sizeof *record + count > mailbox_record_bytes_max(a->added.capacity)) return LOCKSTEP_ETOOBIG;
+    if (a->open.position == a->added.position) queries_reset(a); /* so that few pages of the mailbox are used */
     uint8_t *place = mailbox_claim(&a->added, sizeof *record + count);
     if (place == NULL) return LOCKSTEP_EFULL;
     memcpy(place, record, sizeof *record);
@@ -127,7 +136,6 @@ int node_queries_add(struct apply *apply, uint32_t tag, const struct query_recor
     lk_assert(tag < CHANNEL_TAGS_MAX);
     a->abandoned[tag] = false;
     mailbox_publish(&a->added, tag, sizeof *record + count);
-    queries_give(apply);
     return 0;
 }
 
@@ -222,7 +230,7 @@ void node_answers_step(struct apply *apply)
         while (queries_answer(apply, &(struct reply){.error = LOCKSTEP_EUNAVAILABLE})) continue;
         node_queries_rewind(apply);
     }
-    queries_give(apply);
+    node_queries_give(apply);
 }
 
 static void answers_close(struct apply *apply)
@@ -234,9 +242,9 @@ static int answers_open(struct apply *apply)
 {
     struct node_answers *a = apply->answers;
     /* The queue is large and need not be zeroed. */
-    a->added = a->given = a->open = (struct mailbox){.counters = &a->counters,
-                                                     .bytes = malloc(apply->options.queries_bytes),
-                                                     .capacity = apply->options.queries_bytes};
+    a->added =
+        (struct mailbox){.bytes = malloc(apply->options.queries_bytes), .capacity = apply->options.queries_bytes};
+    queries_reset(a);
     return a->added.bytes != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 

@@ -78,6 +78,8 @@ static inline bool node_machine_is_late(const struct apply *apply)
  * Errors  EFULL: retry later; ETOOBIG; EMACHINE: a query with these bytes broke the machine within the last minute. */
 int node_queries_add(struct apply *apply, uint32_t tag, const struct query_record *record, const uint8_t *bytes,
                      uint32_t count);
+/* Pass the added queries to the machine, with a single wake-up. node_answers_step() does that too. */
+void node_queries_give(struct apply *apply);
 /* H8: nobody waits for this open query. If it has not begun, its answer is EUNAVAILABLE. */
 void node_queries_abandon(struct apply *apply, uint32_t tag);
 /* The machine's process was closed: give the open queries to the next process. */

@@ -230,6 +230,8 @@ static void queue_release(struct requests *requests, struct node_read_queue *q, 
         q->head += read_record_bytes(read->bytes);
         read_release(requests, read, ready ? 0 : go_there ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE, index);
     }
+    if (q->head == q->tail) q->head = q->tail = q->ticketed = 0; /* so that few pages of the queue are used */
+    node_queries_give(&requests->apply);
 }
 
 /* Choose the queue that a query joins first. NODE_READ_QUEUES: none, the query only waits for its min_index and
@@ -423,6 +425,7 @@ static void reads_unpark(struct requests *requests)
     }
     (void)read_queue_at(requests, q, &q->head);
     if (q->tail - q->head > r->parked_bytes + reads_capacity(requests) / 2) parked_compact(requests);
+    node_queries_give(&requests->apply);
 }
 
 void node_reads_step(struct requests *requests)
