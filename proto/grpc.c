@@ -2,20 +2,7 @@
 /* grpc.c - the text forms of gRPC, see grpc.h. */
 #include "proto/grpc.h"
 
-#include <string.h>
-
 #include "lockstep/errors.h"
-
-struct grpc_text grpc_text(const char *terminated)
-{
-    return (struct grpc_text){terminated, strlen(terminated)};
-}
-
-bool grpc_text_equals(struct grpc_text text, const char *terminated)
-{
-    size_t bytes = strlen(terminated);
-    return text.bytes == bytes && (bytes == 0 || memcmp(text.at, terminated, bytes) == 0);
-}
 
 const char *grpc_status_name(int status)
 {

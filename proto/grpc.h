@@ -8,6 +8,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <string.h>
 
 enum grpc_status {
     GRPC_OK = 0,
@@ -49,8 +50,17 @@ struct grpc_pair {
     struct grpc_text value;
 };
 
-struct grpc_text grpc_text(const char *terminated);
-bool grpc_text_equals(struct grpc_text text, const char *terminated);
+/* Inline, so that the compiler knows the length of a literal. */
+static inline struct grpc_text grpc_text(const char *terminated)
+{
+    return (struct grpc_text){terminated, strlen(terminated)};
+}
+
+static inline bool grpc_text_equals(struct grpc_text text, const char *terminated)
+{
+    size_t bytes = strlen(terminated);
+    return text.bytes == bytes && (bytes == 0 || memcmp(text.at, terminated, bytes) == 0);
+}
 
 /* For example "UNAVAILABLE" for 14. "UNKNOWN" for codes that gRPC does not define. */
 const char *grpc_status_name(int status);

@@ -3,7 +3,7 @@
  * the calls.
  *
  * A call is answered in one of three ways:
- *     replies:       HEADERS [grpc_call_commit] -> DATA [read_replies] -> trailers [submit_trailers]
+ *     replies:       HEADERS [submit_headers] -> DATA [read_replies] -> trailers [submit_trailers]
  *     no replies:    trailers only [submit_only_trailers]
  *     not gRPC:      an HTTP status [server_call_refuse]
  * The last DATA sets EOF without END_STREAM, and the trailers are submitted at that moment, so that they cannot
@@ -18,6 +18,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
+#include <sys/queue.h>
 
 #include <nghttp2/nghttp2.h>
 
@@ -41,6 +42,7 @@ enum {
 /* Progress of a call's answer. */
 enum call_answer {
     ANSWER_NONE,     /* nothing submitted */
+    ANSWER_READY,    /* the call has replies, and waits in grpc_conn.ready */
     ANSWER_MESSAGES, /* HEADERS submitted, DATA provider attached */
     ANSWER_ENDED,    /* trailers (or a refusal) submitted */
 };
@@ -48,6 +50,7 @@ enum call_answer {
 struct grpc_call {
     struct grpc_conn *conn;
     struct grpc_call *previous, *next;
+    TAILQ_ENTRY(grpc_call) ready_link;
     void *user;
     int32_t stream;
     enum call_answer answer;
@@ -75,7 +78,8 @@ struct grpc_call {
     char key[GRPC_KEY_BYTES_MAX];
 };
 
-/* The frame that is being received. The client's preface counts as the first payload. */
+/* The frame that is being received. The client's preface counts as a payload, and so does a run of frames that
+ * need no look. */
 struct incoming_frame {
     uint8_t header[FRAME_HEADER_BYTES];
     size_t header_bytes; /* received so far */
@@ -91,9 +95,10 @@ struct grpc_conn {
     struct pool_budget messages; /* received and waiting messages */
     nghttp2_mem mem;
     nghttp2_session *session;
-    struct grpc_call *calls;  /* includes finished calls that still send */
-    struct grpc_call *recent; /* call of the previous frame, because frames of a call come in groups */
-    uint32_t call_count;      /* calls that are open for the owner */
+    struct grpc_call *calls;       /* includes finished calls that still send */
+    struct grpc_call *recent;      /* call of the previous frame, because frames of a call come in groups */
+    TAILQ_HEAD(, grpc_call) ready; /* calls whose HEADERS the next grpc_conn_send() submits */
+    uint32_t call_count;           /* calls that are open for the owner */
     size_t queued_bytes;
     size_t headers_bytes_left; /* decompressed headers that may still arrive */
     struct incoming_frame incoming;
@@ -175,7 +180,7 @@ static void end_answer(struct grpc_call *call, enum grpc_status status, const st
         submit_only_trailers(call, status, pairs);
         return;
     }
-    lk_assert(call->answer == ANSWER_MESSAGES);
+    lk_assert(call->answer != ANSWER_ENDED);
     call->status = status;
     if (pairs->count > 0) {
         call->trailers = pool_take(&conn->protocol, sizeof *pairs);
@@ -427,6 +432,7 @@ static void server_call_free(struct grpc_call *call)
     struct grpc_conn *conn = call->conn;
     lk_assert(conn->queued_bytes >= call->outbox.bytes);
     conn->queued_bytes -= call->outbox.bytes;
+    if (call->answer == ANSWER_READY) TAILQ_REMOVE(&conn->ready, call, ready_link);
     grpc_inbox_close(&call->inbox, &conn->messages);
     grpc_outbox_close(&call->outbox);
     pool_give(&conn->protocol, call->metadata);
@@ -473,6 +479,16 @@ static ssize_t read_replies(nghttp2_session *session, int32_t stream, uint8_t *t
     return NGHTTP2_ERR_DEFERRED;
 }
 
+static void submit_headers(struct grpc_call *call)
+{
+    struct grpc_conn *conn = call->conn;
+    nghttp2_nv nv[] = {grpc_nv_static(":status", "200"), grpc_nv_static("content-type", CONTENT_TYPE)};
+    nghttp2_data_provider provider = {.source.ptr = call, .read_callback = read_replies};
+    TAILQ_REMOVE(&conn->ready, call, ready_link);
+    call->answer = ANSWER_MESSAGES;
+    server_submitted(conn, nghttp2_submit_response(conn->session, call->stream, nv, 2, &provider));
+}
+
 static bool server_reply_fits(const struct grpc_call *call, size_t bytes)
 {
     const struct grpc_conn *conn = call->conn;
@@ -516,10 +532,8 @@ static void server_call_queued(struct grpc_call *call, size_t bytes)
     lk_assert(call->opened);
     conn->queued_bytes += bytes;
     if (call->answer == ANSWER_NONE) {
-        nghttp2_nv nv[] = {grpc_nv_static(":status", "200"), grpc_nv_static("content-type", CONTENT_TYPE)};
-        nghttp2_data_provider provider = {.source.ptr = call, .read_callback = read_replies};
-        call->answer = ANSWER_MESSAGES;
-        server_submitted(conn, nghttp2_submit_response(conn->session, call->stream, nv, 2, &provider));
+        call->answer = ANSWER_READY;
+        TAILQ_INSERT_TAIL(&conn->ready, call, ready_link);
     } else {
         server_call_resume(call);
     }
@@ -624,6 +638,7 @@ int grpc_conn_open(struct pool *pool, const struct grpc_conn_limits *limits, con
         .incoming = {.payload_bytes_left = NGHTTP2_CLIENT_MAGIC_LEN},
         .protocol = {.pool = pool, .bytes_max = GRPC_CONN_BYTES + (size_t)limits->calls_max * GRPC_CALL_BYTES},
         .messages = {.pool = pool, .bytes_max = limits->messages_bytes_max}};
+    TAILQ_INIT(&conn->ready);
     if (server_session_open(conn) != 0) goto fail;
     const nghttp2_settings_entry settings[] = {
         {NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS, limits->calls_max},
@@ -655,6 +670,11 @@ void grpc_conn_close(struct grpc_conn *conn)
     free(conn);
 }
 
+static size_t frame_payload_bytes(const uint8_t *header)
+{
+    return (size_t)(header[0] << 16 | header[1] << 8 | header[2]);
+}
+
 /* gRPC's C core (Python, C++, Ruby) may reset a call whose headers it never sent, if the call is cancelled or its
  * deadline passes at once (grpc/grpc#19655). RFC 9113, 6.4 makes that an error of the connection, so nghttp2 would end
  * all other calls of the client, with unknown outcomes. nghttp2 has no option for this, so the frame is left out. */
@@ -664,17 +684,28 @@ static void incoming_frame_begin(struct grpc_conn *conn)
     const uint8_t *h = frame->header;
     int32_t stream = (h[5] & 0x7f) << 24 | h[6] << 16 | h[7] << 8 | h[8];
     frame->header_bytes = 0;
-    frame->payload_bytes_left = (size_t)(h[0] << 16 | h[1] << 8 | h[2]);
+    frame->payload_bytes_left = frame_payload_bytes(h);
     frame->ignored = h[3] == NGHTTP2_RST_STREAM && frame->payload_bytes_left == RESET_PAYLOAD_BYTES &&
                      stream > nghttp2_session_get_last_proc_stream_id(conn->session);
 }
 
-/* Pass the bytes to nghttp2, frame by frame. Returns nghttp2's error, or a number that is not negative. */
+/* The size of the frames that begin in these bytes, up to the first reset or incomplete header. May exceed n. */
+static size_t incoming_frames_span(const uint8_t *bytes, size_t n)
+{
+    size_t at = 0;
+    while (at + FRAME_HEADER_BYTES <= n && bytes[at + 3] != NGHTTP2_RST_STREAM)
+        at += FRAME_HEADER_BYTES + frame_payload_bytes(bytes + at);
+    return at;
+}
+
+/* Pass the bytes to nghttp2, except for ignored frames. Returns nghttp2's error, or a number that is not negative. */
 static ssize_t incoming_frames_pass(struct grpc_conn *conn, const uint8_t *bytes, size_t n)
 {
     struct incoming_frame *frame = &conn->incoming;
     ssize_t rc = 0;
     for (size_t count; n > 0 && rc >= 0; bytes += count, n -= count) {
+        if (frame->payload_bytes_left == 0 && frame->header_bytes == 0)
+            *frame = (struct incoming_frame){.payload_bytes_left = incoming_frames_span(bytes, n)};
         if (frame->payload_bytes_left > 0) {
             count = MIN(n, frame->payload_bytes_left);
             frame->payload_bytes_left -= count;
@@ -722,9 +753,15 @@ static void server_tell_writable(struct grpc_conn *conn)
     conn->call_full = left;
 }
 
+/* nghttp2 gets one answer at a time. So it uses the same few blocks of memory for each answer, and has no queue of
+ * streams to sort. When `to` is full, nghttp2 gets all other answers and decides their order. */
 size_t grpc_conn_send(struct grpc_conn *conn, uint8_t *to, size_t capacity)
 {
-    size_t used = grpc_session_send(conn->session, &conn->rest, to, capacity, &conn->failed);
+    size_t used = 0;
+    do {
+        if (!TAILQ_EMPTY(&conn->ready)) submit_headers(TAILQ_FIRST(&conn->ready));
+        used += grpc_session_send(conn->session, &conn->rest, to + used, capacity - used, &conn->failed);
+    } while (!TAILQ_EMPTY(&conn->ready));
     if (used > 0) server_tell_writable(conn);
     return used;
 }

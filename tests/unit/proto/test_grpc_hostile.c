@@ -414,6 +414,26 @@ START_TEST(a_reset_of_a_call_that_never_began_disturbs_no_other_call)
 }
 END_TEST
 
+START_TEST(a_reset_takes_an_unsent_answer_away_and_leaves_the_others)
+{
+    size_t n;
+    set_up();
+    pair.echo = true;
+    for (uint32_t stream = 1; stream <= 5; stream += 2) {
+        request(stream, 0, (struct request){0});
+        frame(DATA, END_STREAM, stream, "\0\0\0\0\3abc", 8);
+    }
+    frame(RST_STREAM, 0, 3, "\0\0\0\x08", 4);
+    ck_assert_int_eq(feed(), 0);
+    listen_to_server();
+    ck_assert_uint_eq(frame_said(DATA, 0, &n)[8], 1);
+    ck_assert_uint_eq(frame_said(DATA, 1, &n)[8], 5);
+    ck_assert_ptr_null(frame_said(DATA, 2, &n));
+    ck_assert_uint_eq(grpc_conn_queued_bytes(pair.server), 0);
+    pair_close(&pair);
+}
+END_TEST
+
 START_TEST(more_calls_than_allowed_are_refused)
 {
     pair_init(&pair);
@@ -551,6 +571,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_continuation_flood_ends_the_connection);
     tcase_add_test(tests, a_rapid_reset_ends_the_connection);
     tcase_add_test(tests, a_reset_of_a_call_that_never_began_disturbs_no_other_call);
+    tcase_add_test(tests, a_reset_takes_an_unsent_answer_away_and_leaves_the_others);
     tcase_add_test(tests, more_calls_than_allowed_are_refused);
     tcase_add_test(tests, a_deaf_client_is_bounded);
     tcase_add_test(tests, unfinished_messages_are_bounded_by_the_budget);
