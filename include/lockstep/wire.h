@@ -45,6 +45,10 @@ static inline struct lockstep_wire lockstep_wire_of(const void *bytes, size_t co
 /* Read a varint, for example of a packed field. false = truncated, or over 64 bits. */
 static inline bool lockstep_wire_take_varint(struct lockstep_wire *wire, uint64_t *ret)
 {
+    if (wire->at != wire->end && *wire->at < 0x80) { /* most tags and lengths */
+        *ret = *wire->at++;
+        return true;
+    }
     uint64_t value = 0;
     for (unsigned shift = 0; shift < 70 && wire->at != wire->end; shift += 7) {
         uint8_t byte = *wire->at++;
@@ -57,12 +61,13 @@ static inline bool lockstep_wire_take_varint(struct lockstep_wire *wire, uint64_
     return false;
 }
 
-/* Read a little-endian number of `count` bytes. false = truncated. */
+/* Read a little-endian number of `count` bytes, at most 8. false = truncated. */
 static inline bool lockstep_wire_take_fixed(struct lockstep_wire *wire, unsigned count, uint64_t *ret)
 {
     if ((size_t)(wire->end - wire->at) < count) return false;
     *ret = 0;
-    for (unsigned i = 0; i < count; i++) *ret |= (uint64_t)*wire->at++ << 8 * i;
+    memcpy(ret, wire->at, count); /* lockstep runs only on little-endian hosts */
+    wire->at += count;
     return true;
 }
 
@@ -131,7 +136,7 @@ static inline uint8_t *lockstep_wire_put_fixed64(uint8_t *to, uint32_t number, u
 {
     if (value == 0) return to;
     to = lockstep_wire_put_varint(to, number << 3 | LOCKSTEP_WIRE_FIXED64);
-    for (int i = 0; i < 8; i++) to[i] = (uint8_t)(value >> 8 * i);
+    memcpy(to, &value, 8);
     return to + 8;
 }
 

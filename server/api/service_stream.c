@@ -82,11 +82,12 @@ static bool result_add(struct batch *batch, const struct propose_result *result)
 {
     static const char left_out[] = "applied; its reply is left out, for the answer would be over 4 MiB: send fewer "
                                    "commands in a message";
-    struct propose_result bare = *result;
+    struct propose_result bare;
     size_t needed = batch->results_bytes + propose_stream_response_item_bytes(result);
     lk_assert(batch->results_left > 0);
     batch->results_left--;
     if (needed + (size_t)batch->results_left * BARE_RESULT_BYTES_MAX > ANSWER_BYTES_MAX) {
+        bare = *result;
         bare.response.reply.body_bytes = 0;
         static_assert(sizeof left_out - 1 <= REFUSED_TEXT_BYTES, "as any other text");
         bare.error = left_out;
