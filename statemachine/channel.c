@@ -34,6 +34,7 @@ void channel_prepare(void *memory, const struct runner_setup *setup)
 {
     *(struct channel_board *)memory = (struct channel_board){.setup = *setup,
                                                              .answer_from = UINT64_MAX,
+                                                             .outcomes_from = UINT64_MAX,
                                                              .session_due_ns = UINT64_MAX,
                                                              .tick_due_ns = UINT64_MAX,
                                                              .call = CALL_LOAD};

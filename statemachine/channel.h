@@ -124,6 +124,8 @@ struct channel_board {
     /* The runner applies and answers nothing, because it writes the snapshot of this entry. The runner sets the word,
      * and the node resets it to 0. */
     _Atomic raft_index paused_index;
+    /* W9: the commands of earlier entries go into `events` with their bytes, and later commands only as outcomes. */
+    _Atomic raft_index outcomes_from;
     _Atomic uint32_t watched;          /* wake the node for new events */
     _Atomic uint32_t application_step; /* enum application_step; the runner writes it, too */
     struct runner_setup setup;
@@ -163,7 +165,8 @@ enum record_type {
     RECORD_CHUNK,       /* the same for a partial reply, after which the query is still open (SV9) */
     RECORD_LINE,
     RECORD_EVENT,   /* struct event_record, the name, then the content */
-    RECORD_COMMAND, /* struct command_record, the payload, the client's name, the reply; one for every position */
+    RECORD_COMMAND, /* struct command_record, the payload, the client's name, the reply */
+    RECORD_OUTCOME, /* struct outcome_record, the reply. Every position has either this record or a RECORD_COMMAND */
 };
 
 struct state_begin {
@@ -206,6 +209,14 @@ struct command_record {
     uint8_t client_bytes; /* without a final zero */
     int16_t error;        /* as in struct runner_answer; EREPLIED for every repetition of an applied command */
     int32_t code;
+};
+
+/* W9: the short form of a command_record. The node takes the rest from its ring. */
+struct outcome_record {
+    struct event_record head; /* without a name */
+    raft_index index;
+    uint32_t offset; /* of the command's header in the entry */
+    int32_t result;  /* the error of a command_record if there is one, and otherwise its code */
 };
 
 enum { EVENT_RECORD_BYTES_MAX = sizeof(struct command_record) + ENTRY_BYTES_MAX + LOCKSTEP_REPLY_BYTES_MAX };

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* runner_events.c - writes the machine's events, and each command with its answer, into the mailbox `events`.
+/* runner_events.c - writes the machine's events, and the outcome of each command, into the mailbox `events`.
  * Thread: the machine's.
  * A record is published at once, because the events of one command may be larger than the mailbox. The node hides the
  * records until their command is finished (W2 in README.md). */
@@ -30,7 +30,7 @@ static inline void events_put(struct runner *runner, enum record_type type, cons
     if (!runner->setup.keeps_events) return;
     while ((place = events_claim(runner, bytes)) == NULL) runner->env.wait(runner->env.context, RUNNER_MACHINE);
     memcpy(place, head, head_bytes);
-    memcpy(place + head_bytes, name.bytes, name.count);
+    if (name.count > 0) memcpy(place + head_bytes, name.bytes, name.count);
     if (content.count > 0) memcpy(place + head_bytes + name.count, content.bytes, content.count);
     mailbox_publish(&runner->channel.events, type, bytes);
 }
@@ -63,6 +63,18 @@ void runner_events_add_command(struct runner *runner, const struct reply *answer
     const struct lockstep_command *command = &runner->run.command;
     bool is_marked = command->kind == COMMAND_SKIPPED; /* the mark has replaced kind and entity */
     bool is_repeated = answer->error == 0 && answer->position != command->position;
+    int error = is_repeated ? LOCKSTEP_EREPLIED : answer->error;
+    const struct lockstep_payload reply = {answer->body, is_repeated ? 0 : answer->body_bytes};
+    if (!is_marked && command->index >= runner->board->outcomes_from) { /* W9: the node's ring has the rest */
+        const struct outcome_record outcome = {
+            .head.position = command->position,
+            .index = command->index,
+            .offset = (uint32_t)(command->payload - runner->run.entry) - COMMAND_HEADER_BYTES,
+            .result = error != 0 ? error : answer->code,
+        };
+        events_put(runner, RECORD_OUTCOME, &outcome, sizeof outcome, (struct lockstep_payload){NULL, 0}, reply);
+        return;
+    }
     const struct command_record record = {
         .head = {.position = command->position, .name_bytes = (uint32_t)command->payload_bytes},
         .index = command->index,
@@ -73,11 +85,10 @@ void runner_events_add_command(struct runner *runner, const struct reply *answer
         .entity = is_marked ? 0 : command->entity,
         .kind = (uint8_t)(is_marked ? COMMAND_MACHINE : command->kind),
         .client_bytes = (uint8_t)(command->client[0] != 0 ? strlen(command->client) : 0),
-        .error = (int16_t)(is_repeated ? LOCKSTEP_EREPLIED : answer->error),
-        .code = is_repeated || answer->error != 0 ? 0 : answer->code,
+        .error = (int16_t)error,
+        .code = error != 0 ? 0 : answer->code,
     };
     /* In the entry, too, the name follows the payload. */
     events_put(runner, RECORD_COMMAND, &record, sizeof record,
-               (struct lockstep_payload){command->payload, command->payload_bytes + record.client_bytes},
-               (struct lockstep_payload){answer->body, is_repeated ? 0 : answer->body_bytes});
+               (struct lockstep_payload){command->payload, command->payload_bytes + record.client_bytes}, reply);
 }

@@ -476,7 +476,8 @@ int topics_next(struct topics *topics, struct subscriber *subscriber, log_positi
 
 bool topics_may_have_lost(const struct topics *topics, const struct subscriber *subscriber)
 {
-    return subscriber_is_before_topic(subscriber) && subscriber->cursor.position < history_oldest(topics->history);
+    return subscriber_is_before_topic(subscriber) &&
+           subscriber->cursor.position < history_oldest(topics->history, subscriber->cursor.commands);
 }
 
 void topics_wait(struct topics *topics, struct subscriber *subscriber, log_position last)
@@ -505,13 +506,31 @@ void topics_wake(struct topics *topics, struct subscriber *subscriber)
 
 /* --- writing --- */
 
+bool topics_want_commands(const struct topics *topics)
+{
+    return topics->prefixes[true] != NULL || topics->whole_names[true] != NULL;
+}
+
+/* W9: a command has left the ring before its outcome came. Any topic of commands may have wanted that command. */
+static void topics_lose_command(struct topics *topics, struct event_place place, size_t *spent_bytes)
+{
+    for (struct topic *topic = TAILQ_FIRST(&topics->by_age); topic != NULL; topic = TAILQ_NEXT(topic, age_link)) {
+        if (topic->tree == &topics->prefixes[true] || topic->tree == &topics->whole_names[true])
+            topic_append(topics, topic, place, NULL);
+        *spent_bytes += TOPIC_APPEND_BYTES;
+    }
+}
+
 bool topics_add(struct topics *topics, const struct mailbox_record *record, size_t *spent_bytes)
 {
     if (!history_add(topics->history, record)) return false;
-    bool is_command = record->type == RECORD_COMMAND;
-    if (is_command && topics->prefixes[true] == NULL && topics->whole_names[true] == NULL) return true;
+    bool is_command = record->type != RECORD_EVENT;
+    if (is_command && !topics_want_commands(topics)) return true;
     struct history_item item;
-    history_last_added(topics->history, &item);
+    if (!history_last_added(topics->history, &item)) {
+        topics_lose_command(topics, item_place(&item), spent_bytes);
+        return true;
+    }
     if (!is_command) name_log_add(topics->names, item_place(&item), item.name);
 
     struct topic_match match = topics_match_begin(topics, is_command, item.name);
@@ -546,7 +565,7 @@ const struct history *topics_history(const struct topics *topics)
     return topics->history;
 }
 
-struct topics *topics_open(uint64_t history_bytes)
+struct topics *topics_open(uint64_t history_bytes, const struct history_ring *ring)
 {
     struct topics *topics = calloc(1, sizeof *topics);
     if (topics == NULL) return NULL;
@@ -555,7 +574,7 @@ struct topics *topics_open(uint64_t history_bytes)
     TAILQ_INIT(&topics->ready);
     TAILQ_INIT(&topics->queued);
     TAILQ_INIT(&topics->searched);
-    topics->history = history_open(history_bytes);
+    topics->history = history_open(history_bytes, ring);
     topics->names = name_log_open(history_bytes / 4);
     if (topics->history != NULL && topics->names != NULL) return topics;
     topics_close(topics);

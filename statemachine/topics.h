@@ -41,10 +41,12 @@ struct subscriber {
     LIST_ENTRY(subscriber) topic_link;
 };
 
-/* history_bytes: as for history_open(). The log of names takes a quarter of that size more. NULL = out of memory. */
-struct topics *topics_open(uint64_t history_bytes);
+/* As history_open(). The log of names takes a quarter of history_bytes more. */
+struct topics *topics_open(uint64_t history_bytes, const struct history_ring *ring);
 void topics_close(struct topics *topics); /* takes NULL; the subscribers become invalid */
 const struct history *topics_history(const struct topics *topics);
+/* Whether there is a topic of commands. It outlives its last subscriber by TOPIC_KEEP_SECONDS or more. */
+bool topics_want_commands(const struct topics *topics);
 
 /* As history_rewind() and history_add(). A matching record is copied with malloc(); if that fails, the subscribers
  * read the history. *spent_bytes rises with each matching topic, as if that topic were a small record. */

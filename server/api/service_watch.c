@@ -252,7 +252,9 @@ static void watcher_serve(struct api *api, struct watcher *watcher, const struct
     }
     if (is_timed) watcher_schedule(api, watcher);
     int error = watcher_visit(api, watcher, view, is_timed, budget);
-    if (error != 0) watcher_fail(api, watcher, error, history_oldest(topics_history(view->topics)));
+    if (error == 0) return;
+    watcher_fail(api, watcher, error,
+                 history_oldest(topics_history(view->topics), watcher->subscriber.cursor.commands));
 }
 
 /* Searches, events and bookmarks have a budget each, so that none of them starves. */

@@ -39,7 +39,7 @@ static void server_open(void)
     rig.node.service = table;
     rig.node.status.runner.started = rig.node.status.runner.has_entities = true;
     rig.node.status.identity.bootstrap.cluster_id = 1;
-    rig.node.view = (struct node_watch_view){.topics = topics_open(1 << 16), .is_current = true};
+    rig.node.view = (struct node_watch_view){.topics = topics_open(1 << 16, NULL), .is_current = true};
     rig_open(&rig);
 }
 

@@ -111,7 +111,8 @@ static bool watcher_read(struct world *world, struct watcher *w)
     trace_event(&world->trace, world->now_ns, m->i, TRACE_WATCHED, (uint64_t)(w - world->watchers),
                 w->subscriber.cursor.position, w->subscriber.cursor.number, view.last, (uint64_t)(int64_t)rc);
     watcher_pass(world, w, w->subscriber.cursor.position);
-    if (rc == LOCKSTEP_EGONE) watcher_begin_at(world, w, history_oldest(topics_history(view.topics)));
+    if (rc == LOCKSTEP_EGONE)
+        watcher_begin_at(world, w, history_oldest(topics_history(view.topics), w->subscriber.cursor.commands));
     return view.is_current;
 }
 

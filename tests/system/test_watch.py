@@ -40,6 +40,11 @@ class WatchCase(Case):
     def records(self, *words):
         return [json.loads(line) for line in self.lockstep(*words, "-o", "json").splitlines()]
 
+    def flood(self, **fields):
+        """Commands without events, whose outcomes overwrite a history of 64 KiB."""
+        request = pb.ProposeStreamRequest(commands=[pb.ProposeRequest(command=b"x", **fields)] * 500)
+        list(self.leader.client.lockstep.ProposeStream(iter([request] * 4), timeout=settings.timeout(30)))
+
     def spawn(self, name, command):
         output = pathlib.Path(self.directory) / name
         popen = process.start(command, output)
@@ -89,7 +94,7 @@ class Clients(WatchCase):
         for command in (b"put key first", b"put large " + b"x" * 100000):
             leader.write(command)
         self.check_first(clients)
-        gone = f"the oldest position is {leader.write(b'put large ' + b'x' * 1000000).position + 1}"
+        gone = f"the oldest position is {leader.write(b'put large ' + b'x' * (1 << 20)).position + 1}"
         self.nodes.wait_equal()
         # A member may keep the event for the prefix above, if a client came before the event (W7).
         code, out, errors = process.run(self.in_c("ke"), seconds=settings.timeout(30))
@@ -178,8 +183,7 @@ class Commands(WatchCase):
         self.begin(settings.SOURCE / "examples/shop/order.c", events="64KiB", nodes=1)
         self.leader.write(b'order/420 place {"customer":7,"cents":1}')
         session = self.leader.client.lockstep.OpenSession(pb.OpenSessionRequest(), timeout=settings.timeout(30)).session
-        for _ in range(2):  # the machine does not see the repetition, which pushes the position of `.show` out of the history
-            self.leader.write(b"x" * 100000, session=session, seq=1)
+        self.flood(session=session, seq=1)  # the machine sees no repetition, so the position of `.show` leaves the history
         popen, output = self.spawn("until", self.command("watch", "order/42", "--until", "paid,cancelled"))
         self.wait_for("order/42 does not exist yet", output)
         for command in (b"order/420 cancel", b'order/42 place {"customer":7,"cents":1}', b"order/42 cancel"):
@@ -213,8 +217,7 @@ class Commands(WatchCase):
     def test_until_ends_with_its_entity(self):
         self.begin(settings.SOURCE / "tests/sandbox/zoo.c", events="64KiB", nodes=1)
         for last, code, words in ((b'{"as":"end"}', 5, "has ended without becoming asleep"),
-                                  (b'{"as":"sleep end"}', 0, "asleep"),
-                                  (b'{"as":"end"}' + b" " * 100000, 5, "ended without becoming")):
+                                  (b'{"as":"sleep end"}', 0, "asleep")):
             self.leader.write(b"cat/1 act")
             popen, output = self.spawn(words, self.command("watch", "cat/1", "--until", "asleep"))
             self.wait_for("awake", output)
@@ -230,7 +233,8 @@ class Commands(WatchCase):
         popen.send_signal(signal.SIGSTOP)
         self.leader.kill()  # the node forgets the watcher
         self.leader.start()
-        self.nodes.settled().write(b'cat/1 act {"as":"end"}' + b" " * 100000)
+        self.nodes.settled().write(b'cat/1 act {"as":"end"}')
+        self.flood()
         popen.send_signal(signal.SIGCONT)
         self.assertEqual(popen.wait(settings.timeout(30)), 5)
         self.assertRegex(output.read_text(), "looking at cat/1 again\n.*its last phase is no longer kept")

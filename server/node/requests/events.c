@@ -7,7 +7,9 @@
  * All watchers together are like one follower read that never ends. While there are any, the node asks the leader for a
  * read index twice a second. That tells the node of all skipped commands (W3), and that it is not isolated (W6).
  * Rules, worded in statemachine/README.md: W2 seen-when-finished; W3 never-taken-back; W4 rewritten-by-replay; W6
- * progress; W8 prompt-at-followers. */
+ * progress; W8 prompt-at-followers; W9 commands-from-the-ring. */
+#include <string.h>
+
 #include "server/node/requests/requests.h"
 
 enum { EVENTS_ITERATION_BYTES_MAX = 4 << 20 };
@@ -52,6 +54,30 @@ static void events_begin(struct node_events *e, struct child *child)
     if (e->shown > e->finished) e->shown = e->finished;
     child->writes_history = true;
     e->distrusted = false;
+}
+
+static const uint8_t *events_ring_entry(const void *context, raft_index index)
+{
+    const struct requests *requests = context;
+    struct ring_slot slot;
+    return ring_find(requests->ring, index, &slot) == 0 ? ring_at(requests->ring, slot.pos) : NULL;
+}
+
+static log_position events_ring_first_position(const void *context)
+{
+    const struct requests *requests = context;
+    const uint8_t *entry = events_ring_entry(requests, ring_first_index(requests->ring));
+    struct entry_header header;
+    if (entry == NULL) return ring_last(requests->ring).next_position;
+    memcpy(&header, entry, sizeof header);
+    return header.first_position;
+}
+
+/* W9: the runner copies the commands that somebody watches, and those that the ring no longer has. */
+static void events_choose_copies(const struct requests *requests, struct channel_board *board)
+{
+    raft_index from = topics_want_commands(requests->events->topics) ? UINT64_MAX : ring_first_index(requests->ring);
+    if (board->outcomes_from != from) board->outcomes_from = from;
 }
 
 static void events_collect(struct requests *requests, struct child *child)
@@ -134,6 +160,7 @@ void node_events_step(struct requests *requests)
         child->channel.board->watched = events_are_watched(requests);
         node_wake(requests, NODE_LOOP); /* the machine may have finished a command without seeing the word */
     }
+    events_choose_copies(requests, child->channel.board);
     events_collect(requests, child);
     if (e->open.asked_ns != 0 && child->status.applied_index >= e->open.index) {
         e->confirmed = e->open;
@@ -163,7 +190,8 @@ static void events_close(struct requests *requests)
 
 static int events_open(struct requests *requests)
 {
-    requests->events->topics = topics_open(requests->options.events_bytes);
+    const struct history_ring ring = {events_ring_entry, events_ring_first_position, requests};
+    requests->events->topics = topics_open(requests->options.events_bytes, &ring);
     return requests->events->topics != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 

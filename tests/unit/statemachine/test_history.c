@@ -14,7 +14,7 @@ static uint8_t bytes[2 * CAPACITY];
 
 static void begin(void)
 {
-    history = history_open(CAPACITY);
+    history = history_open(CAPACITY, NULL);
 }
 
 static void finish(void)
@@ -83,8 +83,8 @@ START_TEST(reader_gets_each_event_once_or_is_told_of_the_gap) /* W1 */
         int rc;
         while ((rc = read_and_check(&cursor, &expected, &budget)) == 1) events++;
         if (rc == 0) continue;
-        ck_assert_uint_lt(cursor.position, history_oldest(history));
-        cursor = (struct history_cursor){.position = history_oldest(history)};
+        ck_assert_uint_lt(cursor.position, history_oldest(history, false));
+        cursor = (struct history_cursor){.position = history_oldest(history, false)};
         expected = (struct event_record){.position = cursor.position};
         gaps++;
     }
@@ -97,7 +97,7 @@ START_TEST(nearly_the_whole_capacity_is_kept)
     enum { RECORD_BYTES = 32, COUNT = CAPACITY / RECORD_BYTES };
     for (log_position position = 1; position <= 3 * COUNT; position++)
         add_record(RECORD_EVENT, (struct event_record){position, 0, 1}, RECORD_BYTES - 8);
-    ck_assert_uint_ge(history_newest(history) - history_oldest(history), COUNT - COUNT / 100);
+    ck_assert_uint_ge(history_newest(history) - history_oldest(history, false), COUNT - COUNT / 100);
 }
 END_TEST
 

@@ -31,7 +31,7 @@ static void (*check_item)(struct reader *reader, const struct history_item *item
 
 static void topics_test_begin(void)
 {
-    topics = topics_open(CAPACITY);
+    topics = topics_open(CAPACITY, NULL);
     memset(readers, 0, sizeof readers);
     next = (struct event_place){1, 0};
     spent_bytes = 0;
@@ -219,7 +219,7 @@ START_TEST(old_bookmarks_share_a_search_in_the_names) /* W5, W7 */
     emit_others(1000);
     emit_event("cart/2", 10);
     emit_others(10);
-    ck_assert_uint_gt(history_oldest(topics_history(topics)), 1);
+    ck_assert_uint_gt(history_oldest(topics_history(topics), false), 1);
     for (unsigned i = 0; i < MANY; i++) {
         snprintf(name, sizeof name, "cart/%u", i);
         reader_begin(i, name, true, (struct event_place){1, 1});
@@ -373,6 +373,45 @@ START_TEST(index_finds_exactly_the_keys_with_which_a_text_begins)
 }
 END_TEST
 
+/* A ring that holds only entry 7, with the command "put" at position 1. */
+static const uint8_t *ring_entry(const void *context, raft_index index)
+{
+    static uint8_t entry[ENTRY_HEADER_BYTES + COMMAND_HEADER_BYTES + 8];
+    const struct command_header command = {.bytes = 3, .client_bytes = 4, .seq = 9};
+    (void)context;
+    command_write_named(entry + ENTRY_HEADER_BYTES, &command, "put", "ann");
+    entry_seal(entry, &(struct entry_header){.bytes = sizeof entry, .count = 1, .index = 7, .first_position = 1});
+    return index == 7 ? entry : NULL;
+}
+
+static log_position ring_first_position(const void *context)
+{
+    (void)context;
+    return 1;
+}
+
+START_TEST(outcome_is_completed_from_the_ring_or_is_a_gap) /* W1, W9, X1 */
+{
+    static const struct outcome_record outcomes[] = {
+        {{.position = 1}, 7, ENTRY_HEADER_BYTES, 4},
+        {{.position = 1}, 6, ENTRY_HEADER_BYTES, 4}, /* the entry has left the ring */
+        {{.position = 1}, 7, UINT32_MAX, 4},
+        {{.position = 1}, 7, 0, 4}, /* the bytes there give a length beyond the entry */
+    };
+    struct subscriber subscriber = {.cursor = {.commands = true, .prefix = {(const uint8_t *)"p", 1}, .position = 1}};
+    struct history_item item;
+    topics_close(topics);
+    topics = topics_open(CAPACITY, &(struct history_ring){ring_entry, ring_first_position, NULL});
+    ck_assert(topics_subscribe(topics, &subscriber));
+    const struct mailbox_record record = {RECORD_OUTCOME, sizeof *outcomes, (const uint8_t *)&outcomes[_i]};
+    ck_assert(topics_add(topics, &record, &matched_bytes));
+    ck_assert_int_eq(topics_next(topics, &subscriber, 1, &(int64_t){1024}, &item), _i == 0 ? 1 : LOCKSTEP_EGONE);
+    if (_i != 0) return;
+    ck_assert(item.record.index == 7 && item.record.seq == 9 && item.record.code == 4 && item.content.count == 0);
+    ck_assert(item.name.count == 3 && item.client.count == 3 && memcmp(item.client.bytes, "ann", 3) == 0);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, topics_test_begin, topics_test_end);
@@ -386,6 +425,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, later_bookmarks_do_not_slow_a_search_down);
     tcase_add_test(tests, each_matching_topic_counts_as_work);
     tcase_add_test(tests, subscriber_gets_each_event_once_or_is_told_of_the_gap);
+    tcase_add_loop_test(tests, outcome_is_completed_from_the_ring_or_is_a_gap, 0, 4);
     tcase_add_test(tests, index_finds_exactly_the_keys_with_which_a_text_begins);
 }
 

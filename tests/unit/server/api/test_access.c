@@ -48,7 +48,7 @@ static void set_up(void)
     rig.options.audit_folder = certificates.folder;
     rig.options.log = log_count;
     rig.options.handshake_ns_max = rig.options.silence_ns_max = UINT64_MAX;
-    topics = topics_open(1 << 20);
+    topics = topics_open(1 << 20, NULL);
     rig.node.status.identity.bootstrap.cluster_id = 77;
     rig.node.view = (struct node_watch_view){.topics = topics, .is_current = true};
     rig_open(&rig);

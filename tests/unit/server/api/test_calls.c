@@ -21,7 +21,7 @@ static void begin(void)
     rig_init(&rig);
     rig_open(&rig);
     ck_assert_int_eq(service_table_make(lockstep_machine.service, &service, why, sizeof why), 0);
-    topics = topics_open(1 << 16);
+    topics = topics_open(1 << 16, NULL);
     rig.node.service = service;
     rig.node.status.runner.started = true;
     rig.node.view = (struct node_watch_view){.topics = topics, .is_current = true};

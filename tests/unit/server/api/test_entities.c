@@ -120,7 +120,7 @@ static void set_up(void)
     rig_init(&rig);
     rig.node.status.runner.started = rig.node.status.runner.has_entities = true;
     rig.node.status.identity.bootstrap.cluster_id = 0x4d;
-    rig.node.view = (struct node_watch_view){.topics = topics_open(16 << 20), .is_current = true};
+    rig.node.view = (struct node_watch_view){.topics = topics_open(16 << 20, NULL), .is_current = true};
     rig_open(&rig);
     fd = rig_connect(&rig);
 }

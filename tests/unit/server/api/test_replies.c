@@ -30,7 +30,7 @@ static void begin(void)
     rig_init(&rig);
     rig.options.proposals_max = rig.options.queries_max = 4096;
     rig_open(&rig);
-    topics = topics_open(1 << 16);
+    topics = topics_open(1 << 16, NULL);
     rig.node.status.runner.started = rig.node.status.runner.has_entities = true;
     rig.node.status.identity.bootstrap.cluster_id = CLUSTER_ID;
     rig.node.view = (struct node_watch_view){.topics = topics, .is_current = true};

@@ -14,7 +14,7 @@ static void begin(void)
 {
     rig_init(&rig);
     rig_open(&rig);
-    topics = topics_open(CAPACITY);
+    topics = topics_open(CAPACITY, NULL);
     rig.node.status.identity.bootstrap.cluster_id = CLUSTER_ID;
     rig.node.view = (struct node_watch_view){.topics = topics, .is_current = true};
 }

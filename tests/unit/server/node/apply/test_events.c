@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_events.c - W1 to W6 on whole simulated nodes. Each node has a watcher of the events from position 1. */
+/* test_events.c - W1 to W9 on whole simulated nodes. Each node has a watcher of the events from position 1. */
 #include "tests/unit/server/node/machines.h"
 
 static struct watcher {
@@ -52,6 +52,50 @@ static int recorded_error(unsigned i, log_position position)
     ck_assert(item.record.error == 0 || item.record.code == 0); /* only the machine's codes are shown */
     return item.record.error;
 }
+
+/* Read node i's commands from position 1 on. Returns their number, or an error. */
+static int commands_read(unsigned i)
+{
+    const struct node_watch_view view = node_watch_view(cluster_node(cluster, i));
+    struct history_cursor cursor = {.commands = true, .position = 1};
+    struct history_item item;
+    int rc, count = 0;
+    while ((rc = history_next(topics_history(view.topics), &cursor, view.last, &(int64_t){INT64_MAX}, &item)) == 1)
+        count += item.name.count == 500;
+    return rc < 0 ? rc : count;
+}
+
+START_TEST(command_that_nobody_watches_is_kept_only_in_the_ring) /* W9 */
+{
+    /* The history holds about 190 whole commands, or 1,250 outcomes. The ring holds about 950 commands. */
+    begin_with((struct cluster_options){.nodes = 1, .events_bytes = 128 << 10});
+    watchers[0] = (struct watcher){.cursor.position = 1};
+    propose_many(cluster, 0, 500, 10);
+    watch_for(SECOND / 5);
+    ck_assert_int_eq(commands_read(0), 501);
+    propose_many(cluster, 0, 600, 10);
+    watch_for(SECOND / 5);
+    ck_assert_int_eq(commands_read(0), LOCKSTEP_EGONE);
+    const struct history *history = topics_history(node_watch_view(cluster_node(cluster, 0)).topics);
+    ck_assert_uint_eq(history_oldest(history, false), 1);
+    ck_assert_int_eq(recorded_error(0, history_oldest(history, true)), 0);
+}
+END_TEST
+
+START_TEST(command_is_copied_if_it_is_watched_or_has_left_the_ring) /* W9 */
+{
+    struct subscriber subscriber = {.cursor = {.commands = true, .position = 1}};
+    begin_watching((struct cluster_options){.nodes = 1, .snapshot_after_bytes = KEEPS_LOG});
+    if (_i == 0) ck_assert(topics_subscribe(node_watch_view(cluster_node(cluster, 0)).topics, &subscriber));
+    if (_i == 0) cluster_machine_kill(cluster, 0); /* the first command came before the subscriber */
+    watch_for(SECOND / 5);
+    propose_many(cluster, 0, 1100, 10);
+    watch_for(SECOND / 5);
+    if (_i == 1) cluster_machine_kill(cluster, 0);
+    watch_for(SECOND);
+    ck_assert_int_eq(commands_read(0), 1101);
+}
+END_TEST
 
 START_TEST(repeated_command_has_no_events) /* W1 */
 {
@@ -222,6 +266,8 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, NULL, finish);
+    tcase_add_test(tests, command_that_nobody_watches_is_kept_only_in_the_ring);
+    tcase_add_loop_test(tests, command_is_copied_if_it_is_watched_or_has_left_the_ring, 0, 2);
     tcase_add_test(tests, repeated_command_has_no_events);
     tcase_add_test(tests, follower_shows_an_event_without_waiting_for_a_heartbeat);
     tcase_add_test(tests, refusal_by_a_key_is_not_shown_as_the_machines);
