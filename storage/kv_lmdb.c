@@ -60,6 +60,9 @@ struct kv_map {
     struct kv_txn write; /* the only write transaction */
     uint8_t *zeros;
     uint64_t grown_bytes; /* size of the file that is certainly flushed */
+    uint8_t *mapping;     /* where LMDB has mapped the file */
+    uint64_t map_bytes;   /* the mapping has at least this size */
+    bool has_erased;      /* in the present write transaction */
 };
 
 static int from_mdb(int rc)
@@ -103,6 +106,33 @@ static int tables_open(struct kv_map *map, bool create)
         }
     }
     return mdb_txn_commit(txn);
+}
+
+/* The offset in the file of a value that lies in the map. The page under a value contains its own number; a large value
+ * starts on its first page. UINT64_MAX = the page is corrupt. */
+static uint64_t value_offset(const struct kv_map *map, const void *value)
+{
+    uint64_t in_page = (uint64_t)(uintptr_t)value & (map->page_bytes - 1), page;
+    memcpy(&page, (const uint8_t *)value - in_page, sizeof page);
+    return page < map->file_bytes / map->page_bytes ? page * map->page_bytes + in_page : UINT64_MAX;
+}
+
+/* LMDB does not tell the address of its map. The record of the first table does, whose page kv_lmdb_check() has checked. */
+static int mapping_find(struct kv_map *map)
+{
+    char name[16];
+    MDB_txn *txn = NULL;
+    MDB_dbi names;
+    MDB_val value;
+    table_name(0, name);
+    int rc = mdb_txn_begin(map->env, NULL, MDB_RDONLY, &txn);
+    if (rc != 0) return rc;
+    rc = mdb_dbi_open(txn, NULL, 0, &names);
+    if (rc == 0) rc = mdb_get(txn, names, &(MDB_val){strlen(name), name}, &value);
+    if (rc == 0 && value_offset(map, value.mv_data) == UINT64_MAX) rc = MDB_CORRUPTED;
+    if (rc == 0) map->mapping = (uint8_t *)value.mv_data - value_offset(map, value.mv_data);
+    mdb_txn_abort(txn);
+    return rc;
 }
 
 /* Make data.mdb-lock a link to a file in memory. If that fails, LMDB creates its lock file on the disk.
@@ -262,6 +292,7 @@ static int lmdb_open(void *context, const char *directory, enum kv_mode mode, ui
     if (read_only) map_bytes = map->file_bytes;
     int mdb_rc = env_open(path, read_only ? MDB_RDONLY | MDB_NOLOCK : 0, map_bytes, tables, &map->env);
     if (mdb_rc == 0) mdb_rc = tables_open(map, false);
+    if (mdb_rc == 0) mdb_rc = mapping_find(map);
     if (mdb_rc != 0) {
         rc = from_mdb(mdb_rc);
         if (!refused_space(mdb_rc, path, map_bytes, why, why_capacity))
@@ -269,6 +300,7 @@ static int lmdb_open(void *context, const char *directory, enum kv_mode mode, ui
                      mdb_strerror(mdb_rc), map_bytes);
         goto fail;
     }
+    map->map_bytes = map_bytes;
     *ret = map;
     return 0;
 fail:
@@ -285,6 +317,7 @@ static int lmdb_begin_write(struct kv_map *map, struct kv_txn **ret)
         return from_mdb(rc);
     }
     map->write.map = map;
+    map->has_erased = false;
     *ret = &map->write;
     return 0;
 }
@@ -352,6 +385,7 @@ static int lmdb_get(struct kv_txn *txn, uint32_t table, uint64_t key, const void
 static int lmdb_erase(struct kv_txn *txn, uint32_t table, uint64_t key)
 {
     MDB_val k = key_val(&key);
+    txn->map->has_erased = true;
     return from_mdb(mdb_del(txn->txn, txn->map->dbi[table], &k, NULL));
 }
 
@@ -434,6 +468,9 @@ static int lmdb_commit(struct kv_txn *txn)
     /* When the space ends in the middle of a write, the write is short. LMDB calls that EIO, but no system call failed. */
     rc = error == EIO && errno == 0 ? LOCKSTEP_ENOSPC : from_mdb(error);
     txn_end(txn);
+    /* Erasing reads each value's first page, and the kernel maps the neighbours with it, so the whole log would become
+     * resident. This call only unmaps the pages: they stay in the page cache, and readers' pointers stay valid. */
+    if (rc == 0 && map->has_erased) (void)madvise(map->mapping, map->map_bytes, MADV_DONTNEED);
     return rc == LOCKSTEP_ENOSPC && !is_as_before(map) ? LOCKSTEP_EIO : rc;
 }
 
@@ -517,14 +554,9 @@ static uint64_t lmdb_file_bytes(struct kv_map *map)
     return fstat(map->fd, &status) == 0 ? (uint64_t)status.st_size : 0;
 }
 
-/* The page under a value contains its own number; a large value starts on its first page. */
 static uint64_t lmdb_offset_of(struct kv_txn *txn, const void *value)
 {
-    const struct kv_map *map = txn->map;
-    uint64_t in_page = (uint64_t)(uintptr_t)value & (map->page_bytes - 1), page;
-    memcpy(&page, (const uint8_t *)value - in_page, sizeof page);
-    if (page >= map->file_bytes / map->page_bytes) return UINT64_MAX; /* the page is corrupt */
-    return page * map->page_bytes + in_page;
+    return value_offset(txn->map, value);
 }
 
 const struct kv *kv_lmdb(void)

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_kv_lmdb_check.c - corrupt pages of data.mdb are reported before LMDB uses them; an intact file passes. */
 #include <fcntl.h>
+#include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -74,6 +75,36 @@ START_TEST(whole_map_is_taken_whatever_was_done_to_it)
         kv_lmdb()->close(map);
         unlink(path);
     }
+}
+END_TEST
+
+/* How much of data.mdb is resident in this process. */
+static unsigned long resident_kib(void)
+{
+    char line[512];
+    unsigned long kib = ULONG_MAX;
+    FILE *maps = fopen("/proc/self/smaps", "r");
+    while (fgets(line, sizeof line, maps) != NULL && strstr(line, "/data.mdb\n") == NULL) continue;
+    while (fgets(line, sizeof line, maps) != NULL && sscanf(line, "Rss: %lu", &kib) != 1) continue;
+    fclose(maps);
+    return kib;
+}
+
+START_TEST(erased_values_do_not_stay_resident)
+{
+    const struct kv *kv = kv_lmdb();
+    struct kv_map *map = NULL;
+    struct kv_txn *txn = NULL;
+    ck_assert_int_eq(open_map(&map), 0);
+    ck_assert_int_eq(kv->grow(map, MAP_BYTES / 8, 0), 0);
+    ck_assert_int_eq(kv->begin_write(map, &txn), 0);
+    for (uint64_t key = 0; key < 100; key++) ck_assert_int_eq(kv->put(txn, 1, key, value_bytes, VALUE_BYTES_MAX), 0);
+    ck_assert_int_eq(kv->commit(txn), 0);
+    ck_assert_int_eq(kv->begin_write(map, &txn), 0);
+    for (uint64_t key = 0; key < 100; key++) ck_assert_int_eq(kv->erase(txn, 1, key), 0);
+    ck_assert_int_eq(kv->commit(txn), 0);
+    ck_assert_uint_eq(resident_kib(), 0);
+    kv->close(map);
 }
 END_TEST
 
@@ -273,6 +304,7 @@ static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, setup, teardown);
     tcase_add_test(tests, whole_map_is_taken_whatever_was_done_to_it);
+    tcase_add_test(tests, erased_values_do_not_stay_resident);
     tcase_add_test(tests, deep_map_is_taken);
     tcase_add_test(tests, no_flipped_bit_sends_a_reader_or_a_writer_astray);
     tcase_add_test(tests, no_corruption_sends_a_reader_or_a_writer_astray);
