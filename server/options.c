@@ -131,7 +131,7 @@ static const struct setting settings[] = {
     {"limits.keys", KIND_COUNT, FIELD(node.sessions.keys_max), 1, KEYS_MAX, "1048576",
      "The maximum number of idempotency keys that are remembered. If more are used within an hour, the oldest are "
      "forgotten early, but none within limits.session_expiry. Fixed when the cluster is bootstrapped."},
-    {"limits.events", KIND_BYTES, FIELD(node.events_bytes), 64 * KIB, TIB, "64MiB",
+    {"limits.events", KIND_BYTES, FIELD(node.events_bytes), 64 * KIB, TIB, "32MiB",
      "Memory for the newest events and results of commands, which watchers read.", .is_power_of_two = true},
     {"storage.map", KIND_BYTES, FIELD(node.map_bytes), TIB / 64, 64 * TIB, "1TiB",
      "The address space for the LMDB file that holds the log. This reserves neither memory nor disk space, and the log "
