@@ -4,6 +4,7 @@ limited to TLS 1.2 like its early releases."""
 import concurrent.futures
 import json
 import pathlib
+import re
 
 import grpc
 
@@ -198,6 +199,22 @@ class Bench(Case):
         self.assertEqual(code, 0, errors)
         for row in ("Put, 1 in flight", "Range, 64 in flight", "one key", "list of", "memory after"):
             self.assertRegex(out, rf"{row}[^|]*\|[^|]+\| [\d,.]+ \| [\d,.]+ \|")
+
+
+class PerformancePage(Case):
+    def test_the_benchmarks_replace_every_table_and_nothing_else(self):
+        tree, page = pathlib.Path(self.directory), "docs/performance.md"
+        (tree / "docs").mkdir()
+        (tree / "README.md").touch()
+        empty = re.sub(r"(?s)(<!-- bench: (?!end)\w+ -->\n).*?(?=<!-- bench: end)", r"\1", (settings.SOURCE / page).read_text())
+        (tree / page).write_text(empty)
+        code, _, errors = process.run([settings.SOURCE / "tests/bench/run", "--compare", "--scale", "--minutes", "0.01", "--length", "0.01",
+                                       "--rounds", "1", "--dir", tree, "--tree", tree], settings.timeout(140),
+                                      {"LOCKSTEP_BUILD": str(settings.BUILD)})
+        self.assertEqual(code, 0, errors)
+        filled = re.subn(r"(?s)(<!-- bench: (?!end)\w+ -->\n)[^<]*\d \|[^<]*", r"\1", (tree / page).read_text())
+        self.assertEqual(filled, (empty, empty.count("<!-- bench: end")))
+        self.assertIn("leader frozen", (tree / "docs/speed.svg").read_text())
 
 
 if __name__ == "__main__":

@@ -1,0 +1,464 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* load.c - one client for the machine kv and for etcd's API, so that both get the same keys and values at the same price.
+ *
+ *   bench_load kv|etcd put|batch|get|list|watch PORT,... [NAME=VALUE...]
+ *
+ * `width` requests are in flight, and take turns among the keys and, in another order, the connections to 127.0.0.1.
+ *   put, get  a unary call. The commands of kv have sessions, and all reads are linearizable.
+ *   batch     many puts: a message of ProposeStream for kv, and a transaction for etcd
+ *   list      etcd only: one Range of all keys
+ *   watch     etcd only: `width` streams watch the keys; one Put is in flight, and lasts until its last event has come
+ * The program prints a line when it begins, and its figures as JSON when it has ended. SIGTERM ends it early.
+ * A failed call ends the program with an error. */
+#include <arpa/inet.h>
+#include <errno.h>
+#include <inttypes.h>
+#include <netinet/tcp.h>
+#include <poll.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/epoll.h>
+#include <sys/prctl.h>
+#include <time.h>
+
+#include "base/histogram.h"
+#include "lockstep/wire.h"
+#include "proto/grpc_client.h"
+
+enum { PORTS_MAX = 8, STREAMS_PER_CONNECTION = 100, EVENTS_MAX = 256, SECOND_NS = 1000000000, SILENCE_MS_MAX = 60000 };
+enum { PREFIX_BYTES_MAX = 32, KEY_DIGITS = 8, VALUE_BYTES_MAX = 1 << 20, IO_BYTES = 256 << 10 };
+enum { WATCH_CREATED = 3, WATCH_CANCELED = 4, WATCH_EVENTS = 11, RANGE_KVS = 2, KV_CODE = 2, KV_APPLIED = 1 };
+enum mode { MODE_PUT, MODE_BATCH, MODE_GET, MODE_LIST, MODE_WATCH, MODES };
+
+static const struct {
+    const char *name, *kv_path, *etcd_path;
+} modes[MODES] = {
+    [MODE_PUT] = {"put", "/lockstep.v1.Lockstep/Propose", "/etcdserverpb.KV/Put"},
+    [MODE_BATCH] = {"batch", "/lockstep.v1.Lockstep/ProposeStream", "/etcdserverpb.KV/Txn"},
+    [MODE_GET] = {"get", "/lockstep.v1.Lockstep/Query", "/etcdserverpb.KV/Range"},
+    [MODE_LIST] = {"list", NULL, "/etcdserverpb.KV/Range"},
+    [MODE_WATCH] = {"watch", NULL, "/etcdserverpb.KV/Put"},
+};
+
+static const char *prefix = "small";
+static uint64_t key_count = 10000, value_bytes = 64, width = 1, batch = 1, connections_per_port = 1, stride = 1;
+static uint64_t requests_max = UINT64_MAX, duration_ms = 3600000, rate, victim, victim_signal;
+
+static const struct {
+    const char *name;
+    uint64_t *value;
+} settings[] = {
+    {"keys", &key_count},
+    {"stride", &stride}, /* from one key to the next; a large prime scatters the keys */
+    {"bytes", &value_bytes},
+    {"width", &width},
+    {"batch", &batch}, /* puts in a request of the mode `batch` */
+    {"connections", &connections_per_port},
+    {"requests", &requests_max},
+    {"ms", &duration_ms},
+    /* Requests a second: an open loop. A latency begins when its request was due, so a stall counts for every request
+     * that it delays. */
+    {"rate", &rate},
+    /* A failover: send this process the signal, ignore failed calls, and end at the first success. */
+    {"victim", &victim},
+    {"signal", &victim_signal},
+};
+
+struct flight {
+    uint64_t began_ns;
+    uint64_t awaited;    /* the answer, and the events */
+    struct flight *next; /* among the idle flights, or in the order of a stream */
+};
+
+struct connection {
+    int fd;
+    bool is_blocked, is_listed;
+    struct connection *next_listed;
+    struct grpc_client *codec;
+    uint64_t session, seq;
+    struct grpc_client_call *stream;
+    struct flight *oldest, *newest; /* on the stream */
+    size_t out_at, out_end;
+    uint8_t out[IO_BYTES];
+};
+
+static bool is_kv, has_begun;
+static enum mode mode;
+static struct connection *connections, *listed; /* listed: the connections that may have bytes to write */
+static struct flight *flights, *idle;
+static uint64_t connection_count, calling_count; /* the streams of `watch` have the connections after calling_count */
+static uint64_t began_ns, started, finished, prepared, key_number;
+static uint8_t *values; /* random characters, twice as many as a value can have */
+static size_t key_bytes;
+static struct histogram latency;
+static int epoll_fd;
+static volatile sig_atomic_t is_stopped;
+
+static uint64_t now_ns(void)
+{
+    struct timespec now;
+    clock_gettime(CLOCK_MONOTONIC, &now);
+    return (uint64_t)now.tv_sec * SECOND_NS + (uint64_t)now.tv_nsec;
+}
+
+static void need(bool holds, const char *what)
+{
+    if (holds) return;
+    fprintf(stderr, "bench_load: %s\n", what);
+    exit(1);
+}
+
+static void need_success(int rc)
+{
+    if (rc != 0) need(false, lockstep_error_text(rc));
+}
+
+/* --- requests --- */
+
+static uint8_t *key_put(uint8_t *to)
+{
+    uint64_t number = key_number++ * stride % key_count;
+    to = mempcpy(to, prefix, key_bytes - 1 - KEY_DIGITS);
+    *to++ = '/';
+    for (int i = KEY_DIGITS - 1; i >= 0; i--, number /= 10) to[i] = (uint8_t)('0' + number % 10);
+    return to + KEY_DIGITS;
+}
+
+static const uint8_t *value_next(void)
+{
+    return values + key_number * 7919 % VALUE_BYTES_MAX;
+}
+
+static uint8_t *kv_request_put(uint8_t *to, struct connection *connection)
+{
+    if (mode == MODE_GET) return key_put(mempcpy(lockstep_wire_put_head(to, 1, 4 + key_bytes), "get ", 4));
+    size_t command_bytes = 4 + key_bytes + 1 + value_bytes;
+    if (mode == MODE_BATCH)
+        to = lockstep_wire_put_head(to, 1,
+                                    lockstep_wire_bytes_bytes(command_bytes) + 2 * lockstep_wire_fixed64_bytes(1));
+    to = key_put(mempcpy(lockstep_wire_put_head(to, 1, command_bytes), "put ", 4));
+    *to++ = ' ';
+    to = mempcpy(to, value_next(), value_bytes);
+    if (connection->session == 0) return to;
+    return lockstep_wire_put_fixed64(lockstep_wire_put_fixed64(to, 2, connection->session), 3, ++connection->seq);
+}
+
+static uint8_t *etcd_request_put(uint8_t *to)
+{
+    size_t put_bytes = lockstep_wire_bytes_bytes(key_bytes) + lockstep_wire_bytes_bytes(value_bytes);
+    if (mode == MODE_BATCH) /* TxnRequest.success, and in it RequestOp.request_put */
+        to = lockstep_wire_put_head(lockstep_wire_put_head(to, 2, lockstep_wire_bytes_bytes(put_bytes)), 2, put_bytes);
+    if (mode == MODE_LIST) key_number = 0;
+    to = key_put(lockstep_wire_put_head(to, 1, key_bytes));
+    if (mode == MODE_GET) return to;
+    if (mode != MODE_LIST) return lockstep_wire_put_bytes(to, 2, value_next(), value_bytes);
+    char range_end[PREFIX_BYTES_MAX + 2];
+    return lockstep_wire_put_bytes(to, 2, range_end, (size_t)sprintf(range_end, "%s0", prefix));
+}
+
+static void connection_list(struct connection *connection)
+{
+    if (connection->is_listed) return;
+    connection->is_listed = true;
+    connection->next_listed = listed;
+    listed = connection;
+}
+
+static struct grpc_client_call *call_start(struct connection *connection, const char *path, struct flight *flight)
+{
+    struct grpc_client_call *call;
+    need_success(grpc_client_start(connection->codec, path, 0, NULL, 0, flight, &call));
+    connection_list(connection);
+    return call;
+}
+
+static void flight_start(struct flight *flight, uint64_t due_ns)
+{
+    /* A flight stays with its stream, so that no session exceeds its window. */
+    uint64_t number = started++, key = key_number % key_count;
+    uint64_t turn = mode == MODE_BATCH ? (uint64_t)(flight - flights) : number + number / calling_count;
+    struct connection *connection = &connections[turn % calling_count];
+    *flight =
+        (struct flight){due_ns, 1 + (mode == MODE_WATCH ? width / key_count + (key < width % key_count) : 0), NULL};
+    struct grpc_client_call *call = connection->stream;
+    if (call == NULL) {
+        call = call_start(connection, is_kv ? modes[mode].kv_path : modes[mode].etcd_path, flight);
+    } else {
+        *(connection->oldest == NULL ? &connection->oldest : &connection->newest->next) = flight;
+        connection->newest = flight;
+        connection_list(connection);
+    }
+    uint8_t *request;
+    need_success(grpc_client_claim(call, batch * (value_bytes + 4 * PREFIX_BYTES_MAX), &request));
+    uint8_t *end = request;
+    for (uint64_t i = 0; i < batch; i++) end = is_kv ? kv_request_put(end, connection) : etcd_request_put(end);
+    grpc_client_commit(call, (size_t)(end - request));
+    if (connection->stream == NULL) grpc_client_half_close(call);
+}
+
+static uint64_t next_due_ns(void)
+{
+    return rate == 0 ? now_ns() : began_ns + started * SECOND_NS / rate;
+}
+
+static bool has_more(void)
+{
+    return started == 0 || (started < requests_max && !is_stopped && next_due_ns() < began_ns + duration_ms * 1000000);
+}
+
+static void flights_start(void)
+{
+    for (uint64_t due_ns; idle != NULL && has_more() && (due_ns = next_due_ns(), due_ns <= now_ns());) {
+        struct flight *flight = idle;
+        idle = flight->next;
+        flight_start(flight, due_ns);
+    }
+}
+
+static void flight_rest(struct flight *flight)
+{
+    flight->next = idle;
+    idle = flight;
+}
+
+/* --- answers --- */
+
+static void flight_advance(struct flight *flight)
+{
+    need(flight != NULL && flight->awaited > 0, "an answer or an event has come that no request has caused");
+    if (--flight->awaited > 0) return;
+    histogram_add(&latency, now_ns() - flight->began_ns, 1);
+    finished++;
+    flight_rest(flight);
+}
+
+/* The last field with this number; all zero if the message has no such field. */
+static struct lockstep_wire_field field_find(const uint8_t *bytes, size_t count, uint32_t number)
+{
+    struct lockstep_wire_field found = {0}, field;
+    for (struct lockstep_wire wire = lockstep_wire_of(bytes, count); lockstep_wire_next(&wire, &field) == 1;)
+        if (field.number == number) found = field;
+    return found;
+}
+
+static void kv_message_came(struct connection *connection, const uint8_t *bytes, size_t count)
+{
+    if (!has_begun) {
+        connection->session = field_find(bytes, count, 1).value;
+    } else if (mode != MODE_BATCH) {
+        need(field_find(bytes, count, KV_CODE).value == 0, "kv has refused a request");
+    } else {
+        struct lockstep_wire_field result;
+        for (struct lockstep_wire wire = lockstep_wire_of(bytes, count); lockstep_wire_next(&wire, &result) == 1;)
+            need(field_find(result.bytes, result.count, 1).value == KV_APPLIED, "a command was not applied");
+        struct flight *flight = connection->oldest;
+        if (flight != NULL) connection->oldest = flight->next;
+        flight_advance(flight);
+    }
+}
+
+static void etcd_message_came(bool is_watch, const uint8_t *bytes, size_t count)
+{
+    uint64_t kvs = 0;
+    struct lockstep_wire wire = lockstep_wire_of(bytes, count);
+    for (struct lockstep_wire_field field; lockstep_wire_next(&wire, &field) == 1;) {
+        kvs += field.number == RANGE_KVS;
+        if (!is_watch) continue;
+        need(field.number != WATCH_CANCELED, "a watch was cancelled");
+        prepared += field.number == WATCH_CREATED;
+        if (field.number == WATCH_EVENTS) flight_advance(&flights[0]);
+    }
+    if (mode == MODE_GET || mode == MODE_LIST) need(kvs == (mode == MODE_LIST ? key_count : 1), "keys are missing");
+}
+
+static void message_came(void *owner, struct grpc_client_call *call, const uint8_t *bytes, size_t count)
+{
+    if (is_kv)
+        kv_message_came(owner, bytes, count);
+    else
+        etcd_message_came(grpc_client_user(call) == NULL, bytes, count);
+    grpc_client_consumed(call, count);
+}
+
+static void call_ended(void *owner, struct grpc_client_call *call, const struct grpc_client_result *result)
+{
+    (void)owner;
+    if (result->status == GRPC_OK) {
+        if (has_begun)
+            flight_advance(grpc_client_user(call));
+        else
+            prepared++;
+        return;
+    }
+    if (victim == 0)
+        fprintf(stderr, "%s: %.*s\n", grpc_status_name(result->status), (int)result->message.bytes, result->message.at);
+    need(victim != 0, "a call has failed");
+    flight_rest(grpc_client_user(call));
+}
+
+/* --- connections --- */
+
+static void connection_poll_for(struct connection *connection, int operation, bool is_blocked)
+{
+    struct epoll_event event = {.events = EPOLLIN | (is_blocked ? EPOLLOUT : 0u), .data.ptr = connection};
+    need(epoll_ctl(epoll_fd, operation, connection->fd, &event) == 0, "epoll_ctl has failed");
+    connection->is_blocked = is_blocked;
+}
+
+static void connection_write(struct connection *connection)
+{
+    while (connection->out_at < connection->out_end || grpc_client_wants_write(connection->codec)) {
+        if (connection->out_at == connection->out_end) {
+            connection->out_at = 0;
+            connection->out_end = grpc_client_send(connection->codec, connection->out, IO_BYTES);
+            if (connection->out_end == 0) break;
+        }
+        ssize_t sent = send(connection->fd, connection->out + connection->out_at,
+                            connection->out_end - connection->out_at, MSG_DONTWAIT | MSG_NOSIGNAL);
+        need(sent > 0 || errno == EAGAIN, "a connection is broken");
+        if (sent < 0) break;
+        connection->out_at += (size_t)sent;
+    }
+    bool is_blocked = connection->out_at < connection->out_end;
+    if (is_blocked != connection->is_blocked) connection_poll_for(connection, EPOLL_CTL_MOD, is_blocked);
+}
+
+/* Write, wait for an answer or for the next request of an open loop, and read. */
+static void connections_step(void)
+{
+    static uint8_t in[IO_BYTES];
+    struct epoll_event events[EVENTS_MAX];
+    for (; listed != NULL; listed = listed->next_listed) {
+        listed->is_listed = false;
+        connection_write(listed);
+    }
+    bool is_paced = rate != 0 && has_begun && idle != NULL && has_more();
+    if (is_paced) { /* epoll_wait() counts whole milliseconds */
+        int64_t wait_ns = (int64_t)(next_due_ns() - now_ns());
+        if (wait_ns > 0) (void)ppoll(&(struct pollfd){epoll_fd, POLLIN, 0}, 1, &(struct timespec){0, wait_ns}, NULL);
+    }
+    int count = epoll_wait(epoll_fd, events, EVENTS_MAX, is_paced ? 0 : SILENCE_MS_MAX);
+    need(count != 0 || is_paced, "the servers are silent");
+    for (int i = 0; i < count; i++) {
+        struct connection *connection = events[i].data.ptr;
+        connection_list(connection);
+        ssize_t received = recv(connection->fd, in, sizeof in, MSG_DONTWAIT);
+        if (received < 0 && errno == EAGAIN) continue;
+        need(received > 0 && grpc_client_receive(connection->codec, in, (size_t)received) == 0,
+             "a connection is broken");
+    }
+}
+
+static void connection_open(struct connection *connection, struct pool *pool, uint16_t port)
+{
+    static const struct grpc_client_ops ops = {.call_message = message_came, .call_end = call_ended};
+    static const struct grpc_client_limits limits = {.message_bytes_max = 500 << 20,
+                                                     .call_window_bytes = 16 << 20,
+                                                     .call_send_bytes_max = 64 << 20,
+                                                     .messages_bytes_max = 1 << 30};
+    const struct sockaddr_in address = {AF_INET, htons(port), {htonl(INADDR_LOOPBACK)}, {0}};
+    const int on = 1;
+    connection->fd = socket(AF_INET, SOCK_STREAM, 0);
+    need(connect(connection->fd, (const struct sockaddr *)&address, sizeof address) == 0, "a port cannot be reached");
+    (void)setsockopt(connection->fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
+    need_success(grpc_client_open(pool, &limits, &ops, connection, "127.0.0.1", &connection->codec));
+    connection_poll_for(connection, EPOLL_CTL_ADD, false);
+    connection_list(connection);
+    while (!grpc_client_greeted(connection->codec)) connections_step();
+}
+
+static void session_open(struct connection *connection)
+{
+    struct grpc_client_call *call = call_start(connection, "/lockstep.v1.Lockstep/OpenSession", NULL);
+    need_success(grpc_client_message(call, (const uint8_t *)"", 0));
+    grpc_client_half_close(call);
+}
+
+static void watch_open(struct connection *connection)
+{
+    uint8_t request[2 * PREFIX_BYTES_MAX];
+    uint8_t *end = lockstep_wire_put_head(request, 1, lockstep_wire_bytes_bytes(key_bytes));
+    end = key_put(lockstep_wire_put_head(end, 1, key_bytes));
+    need_success(grpc_client_message(call_start(connection, "/etcdserverpb.Watch/Watch", NULL), request,
+                                     (size_t)(end - request)));
+}
+
+static void connections_open(char *port_list)
+{
+    static struct pool pool;
+    uint16_t ports[PORTS_MAX];
+    uint64_t port_count = 0, watch_count = mode == MODE_WATCH ? width : 0;
+    for (char *port; port_count < PORTS_MAX && (port = strsep(&port_list, ",")) != NULL;)
+        ports[port_count++] = (uint16_t)atoi(port);
+    connection_count = calling_count = port_count * connections_per_port;
+    while ((connection_count - calling_count) * STREAMS_PER_CONNECTION < watch_count) connection_count += port_count;
+    connections = calloc(connection_count, sizeof *connections);
+    need(connections != NULL, "out of memory");
+    pool_open(&pool, (size_t)4 << 30);
+    epoll_fd = epoll_create1(0);
+    uint64_t session_count = is_kv && mode != MODE_GET && victim == 0 ? calling_count : 0;
+    for (uint64_t i = 0; i < connection_count; i++) {
+        connection_open(&connections[i], &pool, ports[i % port_count]);
+        if (i < session_count) session_open(&connections[i]);
+    }
+    for (uint64_t i = 0; i < watch_count; i++)
+        watch_open(&connections[calling_count + i % (connection_count - calling_count)]);
+    while (prepared < session_count + watch_count) connections_step();
+    for (uint64_t i = 0; is_kv && mode == MODE_BATCH && i < calling_count; i++)
+        connections[i].stream = call_start(&connections[i], modes[mode].kv_path, NULL);
+}
+
+/* --- the program --- */
+
+static void setting_read(char *text)
+{
+    const char *name = strsep(&text, "=");
+    size_t i = 0, count = sizeof settings / sizeof *settings;
+    while (i < count && strcmp(name, settings[i].name) != 0) i++;
+    need(text != NULL && (i < count || strcmp(name, "prefix") == 0), "a setting is unknown");
+    if (i < count)
+        *settings[i].value = strtoull(text, NULL, 10);
+    else
+        prefix = text;
+}
+
+static void stop(int signal_number)
+{
+    (void)signal_number;
+    is_stopped = true;
+}
+
+int main(int argc, char **argv)
+{
+    need(argc >= 4, "usage: kv|etcd put|batch|get|list|watch PORT,... [NAME=VALUE...]");
+    is_kv = strcmp(argv[1], "kv") == 0;
+    while (mode < MODES && strcmp(argv[2], modes[mode].name) != 0) mode++;
+    need(mode < MODES && (!is_kv || modes[mode].kv_path != NULL), "the mode is unknown");
+    for (int i = 4; i < argc; i++) setting_read(argv[i]);
+    need(key_count > 0 && width > 0 && connections_per_port > 0 && value_bytes <= VALUE_BYTES_MAX &&
+             strlen(prefix) <= PREFIX_BYTES_MAX && (batch == 1 || mode == MODE_BATCH),
+         "a setting is out of range");
+    key_bytes = strlen(prefix) + 1 + KEY_DIGITS;
+    values = malloc(2 * VALUE_BYTES_MAX);
+    flights = calloc(width, sizeof *flights);
+    need(values != NULL && flights != NULL, "out of memory");
+    for (size_t i = 0; i < 2 * VALUE_BYTES_MAX; i++) values[i] = (uint8_t)('0' + random() % 64);
+    for (uint64_t i = mode == MODE_WATCH ? 1 : width; i-- > 0;) flight_rest(&flights[i]);
+    signal(SIGTERM, stop);
+    (void)prctl(PR_SET_TIMERSLACK, 1);
+    setlinebuf(stdout);
+    connections_open(argv[3]);
+
+    puts("begun");
+    has_begun = true;
+    began_ns = now_ns();
+    if (victim != 0) need(kill((pid_t)victim, (int)victim_signal) == 0, "the victim cannot be signalled");
+    for (flights_start(); victim != 0 ? finished == 0 : finished < started || has_more(); flights_start())
+        connections_step();
+    printf("{\"count\": %" PRIu64 ", \"ns\": %" PRIu64 ", \"p50_ns\": %" PRIu64 ", \"p99_ns\": %" PRIu64
+           ", \"max_ns\": %" PRIu64 "}\n",
+           finished * batch, now_ns() - began_ns, histogram_quantile(&latency, 1, 2),
+           histogram_quantile(&latency, 99, 100), (uint64_t)latency.max_ns);
+    return 0;
+}

@@ -1,0 +1,165 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Running clusters of lockstep and of etcd, and the load on them (load.c), for the scripts `run` and `etcd`."""
+import collections
+import contextlib
+import json
+import os
+import pathlib
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "system"))
+from harness import etcd, process, settings  # noqa: E402
+from harness.cluster import Cluster, until  # noqa: E402
+
+# Under full load a node of a small host may be silent for a second, and an election would fail the calls in flight.
+ELECTION_MS = 10_000
+
+
+class Servers(contextlib.ExitStack):
+    """A running cluster in a folder of its own. members: the processes of each member, by its client endpoint."""
+    api, members = "etcd", {}
+
+    def __init__(self, parent, *arguments, **more):
+        super().__init__()
+        self.directory = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory(dir=parent, prefix="lockstep-bench.")))
+        try:
+            self.start(*arguments, **more)
+            endpoints = self.members if self.api == "etcd" else ()
+            self.clients = [self.enter_context(contextlib.closing(etcd.Client(endpoint))) for endpoint in endpoints]
+            self.leader = until(self.find_leader, settings.timeout(30), "a leader")
+        except BaseException:
+            self.close()
+            raise
+
+    def find_leader(self):
+        statuses = (client.call("Maintenance/Status") for client in self.clients)
+        return next((endpoint for endpoint, status in zip(self.members, statuses) if status.leader == status.header.member_id), None)
+
+    def cpu_ns(self):
+        """By member. The clock's number is that of clock_getcpuclockid(3), which Python lacks."""
+        return {member: sum(time.clock_gettime_ns(~pid << 3 | 2) for pid in pids) for member, pids in self.members.items()}
+
+    def mib_per_member(self, *fields):
+        """A proportional size counts a page that several processes share only once."""
+        files = (pathlib.Path(f"/proc/{pid}/smaps_rollup") for pids in self.members.values() for pid in pids)
+        lines = (line.split() for file in files for line in file.read_text().splitlines())
+        return sum(int(words[1]) for words in lines if words[0][:-1] in fields) / 1024 / len(self.members)
+
+    def disk_mib_per_member(self):
+        return int(process.run(["du", "-sm", self.directory])[1].split()[0]) / len(self.members)
+
+    def compact(self, **fields):
+        """Let a server of etcd's API forget the old versions of its keys."""
+        if self.clients:
+            self.clients[0].call("KV/Compact", 120, revision=self.clients[0].call("KV/Range", key=b"k").header.revision, **fields)
+
+
+class Lockstep(Servers):
+    def start(self, machine="kv", nodes=3, program=settings.PROGRAM, environment=None, election_ms=ELECTION_MS, **sections):
+        self.api = "kv" if machine == "kv" else "etcd"
+        self.cluster = self.enter_context(contextlib.closing(Cluster(self.directory, nodes, machine)))
+        self.cluster.sections = {"raft": {"bootstrap_wait": "0s", "election_timeout": f"{election_ms}ms"}, **sections}
+        self.cluster.write_config()
+        for node in self.cluster.nodes:
+            node.program, node.environment = program, environment
+        self.cluster.start().ready()
+        self.members = {node.client_endpoint: [node.pid, *process.machines(node.data)] for node in self.cluster.nodes}
+
+    def find_leader(self):
+        return self.cluster.settled().client_endpoint
+
+    def bury_leader(self):
+        next(node for node in self.cluster.nodes if node.client_endpoint == self.leader).close()
+
+
+class Etcd(Servers):
+    def start(self, version, flags=()):
+        cluster = self.enter_context(contextlib.closing(etcd.Etcd(self.directory, version, members=3, flags=flags)))
+        self.members = {endpoint: [popen.pid] for endpoint, popen in zip(cluster.endpoints, cluster.popens)}
+
+    def bury_leader(self):
+        """close() does not ask whether a member still runs."""
+
+
+def etcd_name(version):
+    return "etcd " + subprocess.check_output([etcd.program(version), "--version"], text=True).split()[2]
+
+
+class Load:
+    """A run of bench_load that has begun. to: the endpoints; None = the leader. words: the settings of load.c."""
+
+    def __init__(self, servers, mode, to=None, **words):
+        ports = ",".join(endpoint.rpartition(":")[2] for endpoint in to or [servers.leader])
+        command = [settings.BUILD / "tests/bench/bench_load", servers.api, mode, ports, *(f"{k}={v}" for k, v in words.items())]
+        self.servers, self.before = servers, servers.cpu_ns()
+        self.popen = subprocess.Popen(process.dies_with_us(command), stdout=subprocess.PIPE)
+        self.popen.stdout.readline()
+        if "victim" not in words:
+            self.before = servers.cpu_ns()
+
+    def wait(self):
+        """Return what bench_load has printed."""
+        line = self.popen.stdout.readline()
+        if not line:
+            sys.exit(f"{' '.join(self.popen.args[4:])}: exit {self.popen.wait()}")
+        return json.loads(line)
+
+    def result(self):
+        """Return the rate a second, and times in us. The processor times are for one command."""
+        with self.popen:
+            found = self.wait()
+            cpu = {member: (ns - self.before[member]) / 1e3 / found["count"] for member, ns in self.servers.cpu_ns().items()}
+        return {"rate": found["count"] * 1e9 / found["ns"], **{key: found[f"{key}_ns"] / 1e3 for key in ("p50", "p99", "max")},
+                "cpu": sum(cpu.values()), "leader": cpu.pop(self.servers.leader), "follower": sum(cpu.values()) / max(len(cpu), 1)}
+
+
+def in_turns(rounds, rows, systems):
+    """Call each function of `rows` with each of `systems`, and return the medians as result[row][system][figure].
+    The systems take turns, so that a slow moment of the host affects all of them."""
+    results = collections.defaultdict(lambda: collections.defaultdict(list))
+    for number in range(rounds):
+        for row, measure in rows.items():
+            print(f"round {number + 1} of {rounds}: {row}", file=sys.stderr)
+            for name in reversed(systems) if number % 2 else systems:
+                results[row][name].append(measure(systems[name]))
+    return {row: {name: {figure: statistics.median(run[figure] for run in runs) for figure in runs[0]}
+                  for name, runs in by_system.items()} for row, by_system in results.items()}
+
+
+def number_text(value):
+    """Three significant digits at most, because no figure is more exact."""
+    value = float(f"{value:.3g}")
+    return format(value, ",.0f" if value >= 100 else ".1f" if value >= 1 else ".2f")
+
+
+def table(head, rows):
+    lines = [[cell if isinstance(cell, str) else number_text(cell) for cell in row] for row in (head, *rows)]
+    first, *others = ("| " + " | ".join(line) + " |\n" for line in lines)
+    return first + "|---" * len(head) + "|\n" + "".join(others)
+
+
+def winner(ours, theirs, more_is_better):
+    """The cell that says whether lockstep or etcd is better."""
+    name = "lockstep" if (ours > theirs) == more_is_better else "**etcd**"
+    return f"{name}, {max(ours, theirs) / min(ours, theirs):.1f} times" if min(ours, theirs) > 0 else ""
+
+
+def host_text(directory):
+    """The kind of this host, and its time for a flush of 4 KiB."""
+    took_ns = []
+    with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
+        file.write(bytes(200 * 4096))
+        os.fsync(file.fileno())
+        for page in range(200):
+            began_ns = time.monotonic_ns()
+            os.pwrite(file.fileno(), b"x" * 4096, page * 4096)
+            os.fdatasync(file.fileno())
+            took_ns.append(time.monotonic_ns() - began_ns)
+    virtual = " virtual" if " hypervisor" in pathlib.Path("/proc/cpuinfo").read_text() else ""
+    file_system = process.run(["findmnt", "--noheadings", "--output", "FSTYPE", "--target", directory])[1].split()[-1]
+    return (f"{len(os.sched_getaffinity(0))}{virtual} processors ({os.uname().machine}), {file_system}, "
+            f"a flush takes {statistics.median(took_ns) / 1e6:.2f} ms")
