@@ -73,10 +73,11 @@ HOMES = {
     "xxhash.h": ["statemachine/"],
     "zstd": ["storage/compress.c"],
     "seccomp.h": ["statemachine/confinement.c"],
-    "dlfcn.h": ["statemachine/plugin.c", "proto/transcode_load.c", "tests/support/tsan_close.c"],
+    "dlfcn.h": ["statemachine/plugin.c", "proto/transcode_load.c", "tests/support/tsan_close.c", "tests/bench/baton.c"],
     "elf.h": ["statemachine/plugin.c", "cli/kit/check.c"],
     "link.h": ["statemachine/plugin.c", "tests/sim/copies.c"],
     "check.h": ["tests/"],
+    "valgrind/": ["tests/bench/baton.c"],
     "sanitizer/": ["base/", "tests/"],
 }
 

@@ -32,6 +32,7 @@ class Node:
         self.data = cluster.directory / name
         self.output = cluster.directory / f"{name}.log"
         self.program, self.environment = settings.PROGRAM, {}
+        self.wrapper = ()  # a command that runs the program, such as valgrind
         self.config = cluster.config  # a node that joins later has a separate file
         self.popen = None
         self._client = None
@@ -60,7 +61,7 @@ class Node:
         """bootstrap: whether to pass --bootstrap; None = only if no node of the cluster has a log."""
         assert self.popen is None, f"{self.name} runs already"
         word = ["--bootstrap"] if (not self.cluster.has_log() if bootstrap is None else bootstrap) else []
-        command = [self.program, "serve", "--config", self.config, "--node", self.name, *word, *arguments]
+        command = [*self.wrapper, self.program, "serve", "--config", self.config, "--node", self.name, *word, *arguments]
         self.popen = process.start(command, self.output, self.environment, prefix=self.prefix)
 
     @property
