@@ -5,14 +5,16 @@
  *   FOLLOWER, PRECANDIDATE, CANDIDATE -> PRECANDIDATE: a voter heard no leader for a timeout, or its leader hung up and
  *                                                      sent nothing more [pre_vote_start]
  *   PRECANDIDATE -> CANDIDATE: a majority would vote for this node [raft_campaign]
+ *   PRECANDIDATE -> FOLLOWER: in a failover, a voter with an earlier turn asks [give_up_turn]
  *   FOLLOWER -> CANDIDATE: the leader hands over [raft_campaign, transfer]
  *   CANDIDATE -> LEADER: a majority has voted for this node, and its own vote is durable [become_leader]
  *   LEADER -> FOLLOWER: no majority heard for a timeout [check_quorum]
  *   any -> FOLLOWER: a higher term, or a message from this term's leader [raft_become_follower]
  *
  * - A node votes once in a term and keeps this vote when its role changes or a pre-vote starts (T1).
- * - A pre-vote changes nothing on the asked node (T6) and compares logs like a vote (T8, T9). Pre-vote messages contain
- *   the durable term and leave at once. A refusal with a higher term raises the candidate's term (T3).
+ * - A pre-vote changes no term and no vote on the asked node, and outside a failover no timer (T6). It compares logs
+ *   like a vote (T8, T9). Pre-vote messages contain the durable term and leave at once. A refusal with a higher term
+ *   raises the candidate's term (T3).
  * - R7: a vote leaves when it is durable. A candidate counts its own vote, and asks for others, only when that vote is
  *   durable. A repeated request is answered again (T10).
  * - A leader refuses, and so does a node that heard a leader within the shortest timeout. So a node that was isolated
@@ -21,12 +23,15 @@
  * - With lease reads, this refusal is a promise to the leader that was heard last. The promise lasts for the shortest
  *   timeout by our clock, even after a hang-up. A starting node makes the promise to nobody in particular, for a
  *   longest timeout or for raft_start.promise_ns, if that is longer.
- * - A hang-up is only a hint that the leader died. So this node stops refusing and starts a pre-vote earlier. If only
- *   this node lost its connection, all other nodes still refuse.
+ * - A hang-up is only a hint that the leader died. It begins a failover, which lasts until a leader is heard, at most
+ *   for the shortest timeout. In a failover this node stops refusing, and the voters campaign in turns. If only this
+ *   node lost its connection, all other nodes still refuse.
  * - Requests count even if the sender is no known voter, because the sender may have joined without our knowledge
  *   (T11). Answers count only from voters of our configuration (T12).
  * Source: thesis 3.4, 4.2.3, 9.6; etcd raft. */
 #include "raft/internal.h"
+
+enum { TURNS_PER_HEARTBEAT = 16 };
 
 /* The election restriction (paper 5.4.1; thesis 3.6.1): whether the candidate's log is at least as up-to-date as
  * ours. */
@@ -43,24 +48,30 @@ static bool has_promised_others(const struct raft *r, raft_member asker)
     return r->now_ns < r->promise_ns && asker != r->promised_to;
 }
 
+static bool is_failover(const struct raft *r)
+{
+    return r->now_ns < r->failover_end_ns;
+}
+
 static bool has_leader_apart_from(const struct raft *r, raft_member asker)
 {
     if (r->role == RAFT_LEADER || has_promised_others(r, asker)) return true;
-    if (r->leader == 0 || r->leader == asker || r->leader_hung_up) return false;
+    if (r->leader == 0 || r->leader == asker || is_failover(r)) return false;
     return r->now_ns - r->contact_ns < r->options.election_timeout_ns_min;
 }
 
-static uint8_t own_priority(const struct raft *r)
+static uint8_t priority_of(const struct raft *r, raft_member id)
 {
-    uint32_t i = raft_configuration_find(&r->configuration, r->options.self);
+    uint32_t i = raft_configuration_find(&r->configuration, id);
     return i < r->configuration.count ? r->configuration.members[i].priority : 0;
 }
 
 /* Whether any voter has a higher priority than this node. */
 static bool is_outranked(const struct raft *r)
 {
+    uint8_t ours = priority_of(r, r->options.self);
     for (uint32_t i = 0; i < r->configuration.count; i++)
-        if (r->configuration.members[i].role != RAFT_LEARNER && r->configuration.members[i].priority > own_priority(r))
+        if (r->configuration.members[i].role != RAFT_LEARNER && r->configuration.members[i].priority > ours)
             return true;
     return false;
 }
@@ -103,6 +114,17 @@ bool raft_may_campaign(const struct raft *r)
            !r->abstains && !r->declines_leadership && voter && raft_log_has_space(&r->log, r->hard_state.term + 1);
 }
 
+static uint64_t turn_ns(const struct raft *r)
+{
+    return 1 + r->options.heartbeat_ns / TURNS_PER_HEARTBEAT;
+}
+
+/* In a failover, the voters notice the hang-up at different times, so requests are repeated in every turn. */
+static void ask_again_later(struct raft *r)
+{
+    r->ask_again_ns = r->now_ns + (is_failover(r) ? turn_ns(r) : r->options.heartbeat_ns);
+}
+
 static void ask_all_voters(struct raft *r)
 {
     for (uint32_t i = 0; i < r->configuration.count; i++) {
@@ -110,7 +132,7 @@ static void ask_all_voters(struct raft *r)
             r->configuration.members[i].role != RAFT_LEARNER && r->configuration.members[i].id != r->options.self;
         r->members[i].vote = ask ? VOTE_ASK : VOTE_NOT_ASKED;
     }
-    r->ask_again_ns = r->now_ns + r->options.heartbeat_ns;
+    ask_again_later(r);
 }
 
 static void grant_own_vote(struct raft *r)
@@ -193,6 +215,46 @@ static void pre_vote_start(struct raft *r)
     count_votes(r);
 }
 
+/* Returns how many voters campaign before `id` in a failover. They go by priority, then in the configuration's order
+ * from the lost leader on. */
+static uint32_t turn_of(const struct raft *r, raft_member id)
+{
+    const struct raft_configuration *c = &r->configuration;
+    uint32_t leader = raft_configuration_find(c, r->hung_up), voters_before = 0;
+    uint8_t priority = priority_of(r, id);
+    bool is_after = false;
+    for (uint32_t k = 1; k <= c->count; k++) {
+        uint32_t i = (leader + k) % c->count;
+        if (c->members[i].id == id) is_after = true;
+        if (c->members[i].role == RAFT_LEARNER || i == leader) continue;
+        if (c->members[i].priority > priority || (c->members[i].priority == priority && !is_after)) voters_before++;
+    }
+    return voters_before;
+}
+
+/* Brings the next pre-vote forward to this voter's turn. The first turn begins after pause_ns. */
+static void await_turn(struct raft *r, uint64_t pause_ns)
+{
+    uint64_t due_ns = r->now_ns + pause_ns + turn_of(r, r->options.self) * turn_ns(r);
+    if (due_ns < r->election_deadline_ns) r->election_deadline_ns = due_ns;
+}
+
+/* Another voter campaigns, and a second campaign would split the votes. */
+static void give_up_turn(struct raft *r)
+{
+    if (r->role == RAFT_PRECANDIDATE) set_role(r, RAFT_FOLLOWER, 0);
+    restart_election_timer(r);
+}
+
+/* Whether so many voters have refused that this candidate cannot win without the lost leader. */
+static bool is_defeated(const struct raft *r)
+{
+    uint64_t may_grant[RAFT_MEMBERS_MAX];
+    for (uint32_t i = 0; i < r->configuration.count; i++)
+        may_grant[i] = r->members[i].vote != VOTE_REFUSED && r->configuration.members[i].id != r->hung_up;
+    return raft_quorum_reached(&r->configuration, may_grant) == 0;
+}
+
 /* Queues an answer with the durable term. A granted vote must be durable; a granted pre-vote promises nothing. */
 static void answer_vote_request(struct raft *r, const struct raft_message *m, enum raft_message_type type, bool granted)
 {
@@ -203,12 +265,15 @@ static void answer_vote_request(struct raft *r, const struct raft_message *m, en
     raft_reply(r, &out);
 }
 
-/* Handles PreVote (thesis 9.6): tells whether this node would grant its vote, and changes nothing. */
+/* Handles PreVote (thesis 9.6): tells whether this node would grant its vote. In a failover, a node that would
+ * leaves the election to the asker. Of two precandidates that would vote for each other, the earlier turn goes on. */
 void raft_handle_pre_vote(struct raft *r, const struct raft_message *m)
 {
     bool granted = m->as.vote.campaign_term > r->hard_state.term && is_up_to_date(r, &m->as.vote) &&
                    !has_leader_apart_from(r, m->from) && !r->abstains;
     answer_vote_request(r, m, RAFT_PRE_VOTE_RESPONSE, granted);
+    if (!granted || !is_failover(r)) return;
+    if (r->role != RAFT_PRECANDIDATE || turn_of(r, m->from) < turn_of(r, r->options.self)) give_up_turn(r);
 }
 
 /* Handles RequestVote (paper 5.2, 5.4.1 and figure 2; thesis 3.4): grants one vote per term, to a candidate whose log
@@ -219,6 +284,7 @@ void raft_handle_request_vote(struct raft *r, const struct raft_message *m)
     if (m->term > r->hard_state.term) {
         if (!m->as.vote.transfer && has_leader_apart_from(r, m->from)) return;
         raft_become_follower(r, m->term, 0);
+        if (is_failover(r)) give_up_turn(r); /* a majority would vote for the candidate, even if this node does not */
     }
     bool may =
         m->term == r->hard_state.term && (r->hard_state.vote == m->from || (r->hard_state.vote == 0 && r->leader == 0));
@@ -251,6 +317,8 @@ void raft_handle_vote_response(struct raft *r, const struct raft_message *m)
     uint32_t i = raft_configuration_find(&r->configuration, m->from);
     if (i == r->configuration.count) return;
     r->members[i].vote = m->as.vote_response.granted ? VOTE_GRANTED : VOTE_REFUSED;
+    /* The votes are split, or a rival has won and is heard within the pause. */
+    if (!pre && is_failover(r) && is_defeated(r)) await_turn(r, turn_ns(r));
     count_votes(r);
 }
 
@@ -268,7 +336,7 @@ void raft_election_far_term(struct raft *r, raft_member from)
 void raft_election_hear_leader(struct raft *r)
 {
     r->contact_ns = r->now_ns;
-    r->leader_hung_up = false;
+    r->failover_end_ns = 0;
     uint64_t promise_ns = r->options.lease_ns != 0 ? r->now_ns + r->options.election_timeout_ns_min : 0;
     if (r->promise_ns < promise_ns) r->promise_ns = promise_ns;
     r->promised_to = r->leader;
@@ -277,32 +345,13 @@ void raft_election_hear_leader(struct raft *r)
     restart_election_timer(r);
 }
 
-/* Returns how long this voter waits with its pre-vote after the leader's hang-up. The voters ask one after another, by
- * priority, then in the configuration's order from the leader on. So they do not split their votes. The first voter
- * waits, too, until all have noticed the hang-up. */
-static uint64_t turn_after_hangup_ns(const struct raft *r)
-{
-    const struct raft_configuration *c = &r->configuration;
-    uint32_t leader = raft_configuration_find(c, r->leader), voters_before = 0;
-    bool is_after_self = false;
-    for (uint32_t k = 1; k <= c->count; k++) {
-        uint32_t i = (leader + k) % c->count;
-        if (c->members[i].id == r->options.self) is_after_self = true;
-        if (c->members[i].role == RAFT_LEARNER || i == leader || c->members[i].id == r->options.self) continue;
-        if (c->members[i].priority > own_priority(r) || (c->members[i].priority == own_priority(r) && !is_after_self))
-            voters_before++;
-    }
-    return (1 + 2 * voters_before) * r->options.heartbeat_ns / 8;
-}
-
 void raft_election_hangup(struct raft *r, raft_member from)
 {
     if (r->role != RAFT_FOLLOWER || r->leader == 0 || r->leader != from) return;
     if (r->options.lease_ns != 0) return; /* the leader may be alive and rely on our promise for lease reads */
-    r->leader_hung_up = true;
-    if (!raft_may_campaign(r)) return;
-    uint64_t turn_ns = r->now_ns + turn_after_hangup_ns(r);
-    if (turn_ns < r->election_deadline_ns) r->election_deadline_ns = turn_ns;
+    r->hung_up = from;
+    r->failover_end_ns = r->now_ns + r->options.election_timeout_ns_min;
+    if (raft_may_campaign(r)) await_turn(r, 0);
 }
 
 /* CheckQuorum: a leader without answers from a majority steps down, because there may be a newer leader (thesis
@@ -339,7 +388,7 @@ void raft_election_time(struct raft *r)
             if (r->members[i].vote == VOTE_ASKED ||
                 (r->members[i].vote == VOTE_REFUSED && r->role == RAFT_PRECANDIDATE))
                 r->members[i].vote = VOTE_ASK;
-        r->ask_again_ns = r->now_ns + r->options.heartbeat_ns;
+        ask_again_later(r);
     }
 }
 

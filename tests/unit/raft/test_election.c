@@ -241,6 +241,8 @@ START_TEST(who_was_hung_up_on_by_its_leader_refuses_no_longer_and_asks_soon) /* 
     inject(prevote(2, 1, 9, 1));
     ck_assert(pre_vote_granted(2));
     ck_assert_uint_eq(cores_status(c, 1).leader, 3); /* the leader may be heard again */
+    inject(heartbeat(3, 1));
+    hang_up(1, 3); /* this time, no other voter asks first */
     ck_assert_uint_le(cores_core(c, 1)->deadline_ns, c->now_ns + 30 * MS);
     c->now_ns = cores_core(c, 1)->deadline_ns;
     cores_time(cores_core(c, 1));
