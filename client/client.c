@@ -155,6 +155,7 @@ static void client_iterate(struct lockstep_client *client)
 {
     uint64_t now_ns = client_now_ns();
     for (uint32_t i = 0; i < client->endpoint_count; i++) endpoint_step(&client->endpoints[i], now_ns);
+    search_step(client, now_ns);
     /* A callback of stream_step() may close any stream except s. */
     for (struct lockstep_stream *s = client->streams; s != NULL; s = s->next) stream_step(s, now_ns);
     watches_step(client, now_ns);
@@ -168,6 +169,7 @@ static uint64_t deadline_ns(const struct lockstep_client *client)
 {
     if (client->fresh) return 0;
     uint64_t deadline = watches_deadline_ns(client);
+    if (search_deadline_ns(client) < deadline) deadline = search_deadline_ns(client);
     if (client->heap_count > 0 && client->heap[0]->due_ns < deadline) deadline = client->heap[0]->due_ns;
     if (client->waiting.first != NULL && client->choose_again_ns < deadline) deadline = client->choose_again_ns;
     for (uint32_t i = 0; i < client->endpoint_count; i++) {

@@ -116,7 +116,6 @@ int endpoint_add(struct lockstep_client *client, const char *address, bool liste
 
 static void call_message(void *owner, struct grpc_client_call *call, const uint8_t *bytes, size_t n)
 {
-    (void)owner;
     enum call_owner *user = grpc_client_user(call);
     if (*user == CALL_OPERATION) {
         operation_answer((struct operation *)user, bytes, n);
@@ -124,6 +123,9 @@ static void call_message(void *owner, struct grpc_client_call *call, const uint8
     } else if (*user == CALL_WATCH) {
         grpc_client_consumed(call, n);
         watch_answer((struct lockstep_watch *)user, bytes, n);
+    } else if (*user == CALL_LOCATE) {
+        grpc_client_consumed(call, n);
+        search_answer(owner, bytes, n);
     } else if (*user == CALL_NOBODY) {
         grpc_client_consumed(call, n);
     } else {
@@ -135,7 +137,7 @@ static void call_message(void *owner, struct grpc_client_call *call, const uint8
 
 static void call_end(void *owner, struct grpc_client_call *call, const struct grpc_client_result *result)
 {
-    (void)owner;
+    struct endpoint *endpoint = owner;
     enum call_owner *user = grpc_client_user(call);
     if (*user == CALL_OPERATION)
         operation_call_end((struct operation *)user, result);
@@ -143,6 +145,8 @@ static void call_end(void *owner, struct grpc_client_call *call, const struct gr
         stream_call_end((struct lockstep_stream *)user, result);
     else if (*user == CALL_WATCH)
         watch_call_end((struct lockstep_watch *)user, result);
+    else if (*user == CALL_LOCATE)
+        endpoint->locate = LOCATE_NONE;
 }
 
 void endpoint_drain(struct endpoint *endpoint)
@@ -180,6 +184,7 @@ void endpoint_close(struct endpoint *endpoint)
     endpoint->codec = NULL;
     endpoint->state = ENDPOINT_IDLE;
     endpoint->draining = false;
+    endpoint->locate = LOCATE_NONE;
     tls_socket_close(&endpoint->socket);
     if (endpoint->socket.fd >= 0) close(endpoint->socket.fd); /* close() also removes the socket from the epoll set */
     endpoint->socket.fd = -1;
@@ -302,7 +307,7 @@ static void resolved(struct endpoint *endpoint, uint64_t now_ns)
     lookup_drop(lookup);
 }
 
-static void endpoint_dial(struct endpoint *endpoint, uint64_t now_ns)
+void endpoint_dial(struct endpoint *endpoint, uint64_t now_ns)
 {
     lk_assert(endpoint->state == ENDPOINT_IDLE);
     endpoint->state = ENDPOINT_RESOLVING;
@@ -433,6 +438,7 @@ void endpoint_pass(struct endpoint *endpoint, struct grpc_text leader)
         if (endpoint_add(client, address, false, &to, why, sizeof why) == 0 && to != endpoint) {
             client->leader_hint = to;
             client->current = (uint32_t)(to - client->endpoints);
+            search_presume(to);
             return;
         }
     }

@@ -4,6 +4,7 @@
  * endpoint.c   addresses and connections; chooses the endpoint for the next call
  * identity.c   the files for TLS
  * resolve.c    looks up host names in a separate thread
+ * search.c     looks for a new leader while the leader is silent
  * session.c    sessions, and the numbers of commands
  * operation.c  a request with one answer: attempts, retries, deadlines, results
  * stream.c     many commands in a message, on a long call
@@ -46,6 +47,7 @@ enum {
     CLIENT_FORWARD_FAILURES = 6, /* after so many failed dials of the leader (about 600 ms), a follower may forward */
     CLIENT_FORWARD_LATE_GREETINGS = 3, /* or after so many late greetings, which take as long as six timeouts */
     CLIENT_REDIRECTS_AT_ONCE = 2, /* redirects followed without a pause; more redirects mean that the nodes disagree */
+    CLIENT_SEARCH_MS = 200,       /* C8: by default, no election ends sooner after a leader has frozen */
     CLIENT_QUIET_MS = 1000,       /* a connection that owes answers and is silent for so long is avoided */
     /* how many commands of a session may run at the same time, even if the cluster allows more */
     CLIENT_WINDOW_MAX = 1024,
@@ -70,6 +72,8 @@ enum endpoint_state {
     ENDPOINT_READY,     /* accepts calls -> IDLE [endpoint_fail] */
 };
 
+enum locate_state { LOCATE_NONE, LOCATE_WANTED, LOCATE_SENT };
+
 struct endpoint {
     struct lockstep_client *client;
     char address[LOCKSTEP_ENDPOINT_BYTES_MAX]; /* HOST:PORT, as given */
@@ -83,20 +87,29 @@ struct endpoint {
     struct lookup *lookup;     /* the running lookup. In state IDLE: a lookup that took longer than its dial */
     struct grpc_client *codec; /* in states GREETING and READY */
     uint64_t dialled_ns;
-    uint32_t owed;           /* how many answers the server owes, for calls and stream messages */
-    uint32_t awaiting;       /* calls that wait for deferred replies; the server may be silent about them */
-    uint64_t heard_ns;       /* when bytes last arrived, or when the first owed answer was requested */
-    uint64_t failed_ns;      /* when the last dial failed; 0 = never */
-    uint64_t retry_ns;       /* no dial before this time */
-    uint32_t failures;       /* failed dials in a row */
-    uint32_t late_greetings; /* those of them that connected, but got no greeting in time */
-    uint8_t *out;            /* CLIENT_IO_BYTES; the socket has not yet taken the bytes from out_at to out_end */
+    uint32_t owed;            /* how many answers the server owes, for calls and stream messages */
+    uint32_t awaiting;        /* calls that wait for deferred replies; the server may be silent about them */
+    uint64_t heard_ns;        /* when bytes last arrived, or when the first owed answer was requested */
+    uint64_t failed_ns;       /* when the last dial failed; 0 = never */
+    uint64_t retry_ns;        /* no dial before this time */
+    uint32_t failures;        /* failed dials in a row */
+    uint32_t late_greetings;  /* those of them that connected, but got no greeting in time */
+    enum locate_state locate; /* the search's call */
+    uint64_t member_id;       /* from the last answer to that call; 0 = not known */
+    uint8_t *out;             /* CLIENT_IO_BYTES; the socket has not yet taken the bytes from out_at to out_end */
     size_t out_at, out_end;
     char cause[CLIENT_WHY_BYTES_MAX]; /* the current problem, for people. "" = none is known */
 };
 
 /* The user pointer of a codec's call points to this value. It is the first member of an operation, a stream and a watch. */
-enum call_owner { CALL_OPERATION = 1, CALL_STREAM = 2, CALL_NOBODY = 3, CALL_WATCH = 4 };
+enum call_owner { CALL_OPERATION = 1, CALL_STREAM = 2, CALL_NOBODY = 3, CALL_WATCH = 4, CALL_LOCATE = 5 };
+
+struct leader_search {
+    struct endpoint *presumed; /* the leader, as far as this client knows; NULL = none yet */
+    uint64_t next_ns;          /* the next endpoint is not asked before this time */
+    uint32_t turn;             /* selects that endpoint */
+    bool may_follow;           /* a named leader is asked at once, but once in a pause: nodes may name each other */
+};
 
 /* --- operations --- */
 
@@ -116,6 +129,7 @@ struct operation {
     const char *path; /* of a method outside proto/rpc.h; NULL = the path of `rpc` */
     bool raw;         /* the result's reply is the encoded response */
     bool internal;    /* the library needs it for work that it has accepted, so the limits for new work do not apply */
+    bool is_for_leader; /* C8: the request follows the leader */
     enum operation_state state;
     uint64_t started_ns, deadline_ns;
     uint64_t due_ns; /* the key in client->heap: when operation_step() must look at this operation next */
@@ -237,7 +251,8 @@ struct lockstep_client {
     uint32_t current;                   /* index of the endpoint for the next call */
     uint64_t choose_again_ns;           /* while operations wait: when endpoint_choose() should run again */
     const struct endpoint *leader_hint; /* the leader that a redirect named last; NULL = none yet */
-    bool prefers_own_sockets;           /* U8: of the nodes that own_user runs */
+    struct leader_search search;
+    bool prefers_own_sockets; /* U8: of the nodes that own_user runs */
     uid_t own_user;
     struct endpoint endpoints[LOCKSTEP_ENDPOINTS_MAX];
     struct client_session session; /* for proposals outside of streams */
@@ -272,6 +287,8 @@ int endpoint_add(struct lockstep_client *client, const char *address, bool liste
                  size_t why_capacity);
 /* Choose a READY endpoint for the next call; dial endpoints if necessary. NULL = wait. */
 struct endpoint *endpoint_choose(struct lockstep_client *client, uint64_t now_ns);
+/* Begin to connect. The endpoint is IDLE. */
+void endpoint_dial(struct endpoint *endpoint, uint64_t now_ns);
 /* This endpoint does not lead or cannot serve now: use the leader for the next call. If the leader is not known (""),
  * use the next endpoint. */
 void endpoint_pass(struct endpoint *endpoint, struct grpc_text leader);
@@ -300,6 +317,15 @@ void endpoint_step(struct endpoint *endpoint, uint64_t now_ns);
 /* When endpoint_step() or endpoint_write() must run next even if no socket event arrives; UINT64_MAX = never. */
 uint64_t endpoint_deadline_ns(const struct endpoint *endpoint);
 void endpoint_close(struct endpoint *endpoint);
+
+/* This endpoint gets a request for the leader, or was named as leader. A running search goes on regardless, because
+ * requests still wait for its result. */
+void search_presume(struct endpoint *leader);
+/* Ask other endpoints for the leader, if the presumed leader is silent. */
+void search_step(struct lockstep_client *client, uint64_t now_ns);
+uint64_t search_deadline_ns(const struct lockstep_client *client);
+/* This endpoint has answered the search's Locate call. */
+void search_answer(struct endpoint *endpoint, const uint8_t *bytes, size_t n);
 
 /* The result of a call that ended. */
 struct attempt {
@@ -331,6 +357,8 @@ void operation_drop(struct operation *operation);
 void operation_place(struct lockstep_client *client, uint64_t now_ns);
 /* Handle the ends of pauses and deadlines. */
 void operation_step(struct lockstep_client *client, uint64_t now_ns);
+/* C8: end the pauses of requests for the leader, and repeat those that wait at other endpoints, if that is safe. */
+void operation_leader_found(const struct endpoint *leader, uint64_t now_ns);
 void operation_answer(struct operation *operation, const uint8_t *bytes, size_t n);
 void operation_call_end(struct operation *operation, const struct grpc_client_result *result);
 /* Number the waiting proposals, as far as the session's window allows. */
@@ -358,6 +386,8 @@ void session_seq_ended(struct client_session *session, uint64_t id, uint64_t seq
 
 void stream_step(struct lockstep_stream *stream, uint64_t now_ns);
 uint64_t stream_deadline_ns(const struct lockstep_stream *stream);
+/* C8: go on at this leader, unless that would leave the outcome of a message unknown. */
+void stream_leader_found(struct lockstep_stream *stream, const struct endpoint *leader);
 void stream_answer(struct lockstep_stream *stream, const uint8_t *bytes, size_t n);
 void stream_call_end(struct lockstep_stream *stream, const struct grpc_client_result *result);
 /* The cluster refused to open a session for this stream. */

@@ -152,6 +152,7 @@ static int operation_admit(struct lockstep_client *client, enum rpc rpc, size_t 
     operation->client = client;
     operation->rpc = rpc;
     operation->internal = internal;
+    operation->is_for_leader = rpc_is(rpc, RPC_FORWARDED);
     operation->request = request;
     operation->request_bytes = (uint32_t)request_bytes;
     operation->started_ns = now_ns;
@@ -392,6 +393,7 @@ static int attempt(struct operation *operation, struct endpoint *endpoint, uint6
     operation->at = endpoint;
     operation->state = OPERATION_SENT;
     operation->attempts++;
+    if (operation->is_for_leader) search_presume(endpoint);
     if (!operation->may_be_applied) operation->sent_ns = now_ns;
     if (operation->awaits)
         endpoint->awaiting++;
@@ -462,6 +464,30 @@ void operation_place(struct lockstep_client *client, uint64_t now_ns)
 }
 
 static void attempt_failed(struct operation *operation, const struct attempt *failed, bool from_server);
+
+/* SENT -> SLEEPING. Like any attempt without an answer, this attempt may have appended the command (C1). */
+static void attempt_abandon(struct operation *operation)
+{
+    grpc_client_cancel(operation->call);
+    drop_answer(operation);
+    attempt_close(operation);
+    operation->may_be_applied = operation->may_be_applied || appends(operation);
+    operation->last_error = LOCKSTEP_EUNKNOWN;
+    operation->state = OPERATION_SLEEPING;
+}
+
+void operation_leader_found(const struct endpoint *leader, uint64_t now_ns)
+{
+    struct lockstep_client *client = leader->client;
+    for (uint32_t i = 0; i < client->heap_count; i++) {
+        struct operation *o = client->heap[i];
+        if (!o->is_for_leader || now_ns + CLIENT_LAST_ATTEMPT_MS * CLIENT_MS_NS > o->deadline_ns) continue;
+        if (o->state == OPERATION_SENT && o->at != leader && is_repeatable(o)) attempt_abandon(o);
+        if (o->state != OPERATION_SLEEPING) continue;
+        o->due_ns = 0;
+        heap_move(client, i, o); /* only upwards, so the loop misses no operation */
+    }
+}
 
 /* The operation is SENT and has had no answer for quiet_ms. */
 static void is_overdue(struct operation *operation, uint64_t now_ns)
@@ -789,6 +815,7 @@ static void operation_await_reply(struct operation *operation, struct lockstep_r
     operation->request = request;
     operation->request_bytes = (uint32_t)message_query_write(request, &query);
     operation->rpc = RPC_QUERY;
+    operation->is_for_leader = false;
     operation->is_pending = operation->may_be_applied = true;
     operation->first.index = pending->index;
     operation->first.position = pending->position;
@@ -953,6 +980,7 @@ int lockstep_query(struct lockstep_client *client, const struct lockstep_query *
     int rc = operation_start(client, RPC_QUERY, message_query_bytes(query), query->deadline_ms, &operation);
     if (rc != 0) return rc;
     message_query_write(operation->request, query);
+    operation->is_for_leader = query->consistency == LOCKSTEP_LINEARIZABLE;
     operation->callback.result = callback;
     operation->context = context;
     return 0;

@@ -160,6 +160,7 @@ static void open_call(struct lockstep_stream *stream, struct endpoint *endpoint,
     stream->pause_ms = 0;
     stream->call = call;
     stream->at = endpoint;
+    search_presume(endpoint);
 }
 
 /* Send the messages that the current call does not have yet, in order, as many as the call accepts. */
@@ -230,6 +231,15 @@ static bool stream_give_up(struct lockstep_stream *stream, uint64_t now_ns)
     return true;
 }
 
+void stream_leader_found(struct lockstep_stream *stream, const struct endpoint *leader)
+{
+    if (stream->state == STREAM_SEEKING) stream->seek_ns = 0;
+    if (stream->state != STREAM_OPEN || stream->at == leader) return;
+    if (!stream->in_session && stream->message_count > 0) return;
+    grpc_client_cancel(stream->call);
+    lose(stream, LOCKSTEP_EUNKNOWN, LOCKSTEP_UNKNOWN, "nothing was heard, and another node leads", true);
+}
+
 /* K3: the endpoint can get a new connection only after all calls have left the old connection. */
 static void stream_leave_draining(struct lockstep_stream *stream)
 {
@@ -251,6 +261,7 @@ void stream_step(struct lockstep_stream *stream, uint64_t now_ns)
         stream->seek_ns = now_ns + CLIENT_RETRY_MS_MIN * CLIENT_MS_NS; /* out of memory */
         return;
     }
+    stream->asking->is_for_leader = true;
     stream->state = STREAM_ASKING;
 }
 

@@ -20,6 +20,7 @@
  * new leader, until the deadline. So a proposal ends with fate UNKNOWN only at the deadline, when the client is
  * closed, or when the session has ended or its idempotency key may be forgotten. Without a session (no_session), a
  * command with an unknown outcome is never sent again.
+ * While the leader is silent, the library asks the other nodes, and moves as soon as another node leads.
  * Queries, status and health calls change nothing, so they are repeated freely. The exception: after two
  * connections ended during the same query, no third node gets that query, because the query may be crashing the nodes.
  *

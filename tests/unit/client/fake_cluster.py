@@ -366,6 +366,10 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
                                voter=True, connected=True, match=11, note="")
         return status
 
+    def Locate(self, request, context):
+        self.cluster.see(b"Locate")
+        return self.Status(request, context)
+
     def TransferLeader(self, request, context):
         if not self.leads():
             self.refuse(context, grpc.StatusCode.FAILED_PRECONDITION, "not the leader",

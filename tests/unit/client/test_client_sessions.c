@@ -466,6 +466,94 @@ START_TEST(a_streams_message_that_is_late_is_unknown_and_the_others_go_on)
 }
 END_TEST
 
+static void keep_error(void *context, const struct lockstep_result *result)
+{
+    *(int *)context = result->error;
+}
+
+/* Node 0 leads, and gets a command that it does not answer. *ret is 1 until the proposal ends. */
+static void propose_to_silence(const char *command, int *ret)
+{
+    struct lockstep_proposal proposal = {.command = command, .command_bytes = strlen(command)};
+    tell("leader 0");
+    *ret = 1;
+    ck_assert_int_eq(lockstep_propose(client, &proposal, keep_error, ret), 0);
+    POLL_UNTIL(client, seen(command) == 1);
+}
+
+static bool is_searching(void)
+{
+    for (uint32_t i = 0; i < client->endpoint_count; i++)
+        if (client->endpoints[i].locate != LOCATE_NONE) return true;
+    return search_deadline_ns(client) <= client_now_ns();
+}
+
+/* Less than CLIENT_QUIET_MS pass, and every question of the search is answered. */
+static void stay_silent(void)
+{
+    for (int ms = 0; ms < 900; ms += 10) {
+        clock_advance_ms(10);
+        POLL_UNTIL(client, !is_searching());
+    }
+}
+
+START_TEST(calls_and_streams_leave_a_silent_leader_as_soon_as_another_node_leads) /* C8 */
+{
+    struct stream_test t;
+    int error;
+    tell("leader 0");
+    stream_open(&t, 0);
+    send_two(&t, 0, "hang1 f1", "echo f2");
+    POLL_UNTIL(client, applied("hang1 f1") == 1);
+    propose_to_silence("hang1 f3", &error);
+    tell("leader 2");
+    stay_silent();
+    POLL_UNTIL(client, error != 1 && t.next_tag == 1);
+    ck_assert_int_eq(error, 0);
+    ck_assert_int_eq(t.applied, 2);
+    ck_assert_int_eq(applied("hang1 f1") + applied("echo f2") + applied("hang1 f3"), 3);
+    lockstep_stream_close(t.stream);
+    tell("leader 0");
+}
+END_TEST
+
+START_TEST(a_slow_leader_is_not_left_and_the_others_are_seldom_asked) /* C8 */
+{
+    static int error;
+    int before = seen("Locate");
+    propose_to_silence("hang slow", &error);
+    stay_silent();
+    ck_assert_int_eq(client->heap[0]->attempts, 1);
+    ck_assert_int_gt(seen("Locate") - before, 0);
+    ck_assert_int_le(seen("Locate") - before, 13);
+}
+END_TEST
+
+START_TEST(a_slow_leader_with_two_addresses_gets_one_more_copy_at_most) /* C8 */
+{
+    static int error;
+    tell("hint 127.1:%d", fake.ports[0]);
+    propose_to_silence("hang twice", &error);
+    stay_silent();
+    tell("hint ");
+    ck_assert_int_le(client->heap[0]->attempts, 2);
+}
+END_TEST
+
+START_TEST(a_command_without_a_session_is_not_sent_to_the_new_leader) /* C2, C8 */
+{
+    static int error;
+    lockstep_client_close(client);
+    client = client_of(fake.all);
+    propose_to_silence("hang alone", &error);
+    tell("leader 2");
+    stay_silent();
+    tell("leader 0");
+    ck_assert_int_eq(client->current, 2);
+    ck_assert_int_eq(client->heap[0]->attempts, 1);
+}
+END_TEST
+
 START_TEST(a_stream_whose_session_ended_says_so_and_goes_on_in_another) /* C5 */
 {
     struct stream_test t;
@@ -583,6 +671,10 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_stream_sends_again_what_was_unanswered_when_it_lost_its_server);
     tcase_add_test(tests, a_stream_survives_the_death_of_its_node_with_every_command_applied_once);
     tcase_add_test(tests, a_streams_message_that_is_late_is_unknown_and_the_others_go_on);
+    tcase_add_test(tests, calls_and_streams_leave_a_silent_leader_as_soon_as_another_node_leads);
+    tcase_add_test(tests, a_slow_leader_is_not_left_and_the_others_are_seldom_asked);
+    tcase_add_test(tests, a_slow_leader_with_two_addresses_gets_one_more_copy_at_most);
+    tcase_add_test(tests, a_command_without_a_session_is_not_sent_to_the_new_leader);
     tcase_add_test(tests, a_stream_whose_session_ended_says_so_and_goes_on_in_another);
     tcase_add_test(tests, a_stream_that_is_refused_a_session_says_so_and_goes_on_when_it_gets_one);
     tcase_add_test(tests, a_closed_stream_says_goodbye);
