@@ -481,7 +481,7 @@ class FakeNode(rpc.LockstepServicer):
     def __init__(self):
         self.script, self.requests, self.sessions = [], [], itertools.count(1)
         self.is_kept, self.is_closed = threading.Event(), threading.Event()
-        self.answer = pb.ProposeResponse(position=HIGH)
+        self.answer, self.located = pb.ProposeResponse(position=HIGH), pb.StatusResponse()
 
     def _serve(self, request, context):
         self.requests.append(request)
@@ -489,6 +489,9 @@ class FakeNode(rpc.LockstepServicer):
             status, *trailers = self.script.pop(0)
             context.set_trailing_metadata(trailers)
             context.abort(status, "not today")
+
+    def Locate(self, request, context):
+        return self.located
 
     def OpenSession(self, request, context):
         return pb.OpenSessionResponse(session=next(self.sessions), expiry_ms=300, window=8)
@@ -541,15 +544,19 @@ class Relay:
 
 
 class Protocol(ClientsCase):
+    def start_fake(self):
+        fake, server = FakeNode(), grpc.server(futures.ThreadPoolExecutor(4))
+        rpc.add_LockstepServicer_to_server(fake, server)
+        endpoint = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+        server.start()
+        self.addCleanup(server.stop, 0)
+        return fake, endpoint
+
     def setUp(self):
         super().setUp()
         self.clients = []
         for driver in self.drivers:
-            fake, server = FakeNode(), grpc.server(futures.ThreadPoolExecutor(4))
-            rpc.add_LockstepServicer_to_server(fake, server)
-            endpoint = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
-            server.start()
-            self.addCleanup(server.stop, 0)
+            fake, endpoint = self.start_fake()
             self.clients.append(client := driver.open([endpoint]))
             self.addCleanup(client.close)
             client.fake, client.endpoint = fake, endpoint
@@ -614,6 +621,22 @@ class Protocol(ClientsCase):
         relay.forget()
         other.propose(command="a")
         other.close()
+
+    @behaviour
+    def test_a_silent_leader_is_left_for_the_leader_that_another_node_names(self, client):  # C8
+        def hang(request, context):
+            has_ended = threading.Event()
+            if context.add_callback(has_ended.set):
+                has_ended.wait(SECONDS)
+            context.abort(grpc.StatusCode.UNAVAILABLE, "too late")
+        (silent, silent_at), (follower, follower_at) = self.start_fake(), self.start_fake()
+        silent._serve = follower._serve = hang  # so only Locate leads to the leader
+        follower.located = pb.StatusResponse(member_id=2, role="follower", leader_client=client.endpoint)
+        client.fake.located = pb.StatusResponse(member_id=3, role="leader")
+        other = client.driver.open([silent_at, follower_at])
+        other.propose(command="a")
+        other.close()
+        self.assertEqual({request.seq for request in client.fake.requests}, {1})
 
     @behaviour
     def test_a_deferred_reply_is_asked_for_less_and_less_often(self, client):

@@ -8,6 +8,7 @@ const grpc = require('@grpc/grpc-js');
 const { Denied, HandshakeFailed, Invalid, ReplyGone, Skipped } = require('./errors');
 const { Identity } = require('./identity');
 const { Request } = require('./request');
+const { Search } = require('./search');
 const { rpc } = require('./wire');
 
 const { status } = grpc;
@@ -49,10 +50,13 @@ class Cluster {
   #named = ''; // the leader that a node has named last
   #forwards = false; // the leader cannot be reached, so another node must forward the requests
   #identity;
+  #search;
 
   /** @param {string[]} endpoints @param {import('./api').ClientOptions} options */
   constructor(endpoints, options) {
     this.#identity = new Identity(options);
+    this.#search = new Search(endpoints, (endpoint) => this.within({}, async (request) =>
+      (await this.attempt(endpoint, 0, rpc('Locate', {}), new grpc.Metadata(), ATTEMPT_MS, request)).response));
     this.endpoints = endpoints;
     this.current = endpoints[0]; // the leader, as far as this client knows
     this.timeoutMs = options.timeoutMs ?? 10000;
@@ -150,11 +154,9 @@ class Cluster {
     if (!channel || request.isOver) return {};
     const mayBeApplied = request.mayBeApplied;
     if (isCommand) request.noteCommand(metadata.get('idempotency-key').length > 0);
-    /** @type {grpc.ClientUnaryCall | undefined} */
-    let running;
     const [error, response] = await request.wait(new Promise((resolve) => {
-      running = channel.makeUnaryRequest(...call, metadata, { deadline: Date.now() + ms }, (...result) => resolve(result));
-    })).finally(() => request.isOver && running?.cancel());
+      request.running = channel.makeUnaryRequest(...call, metadata, { deadline: Date.now() + ms }, (...result) => resolve(result));
+    })).finally(() => request.isOver && request.running?.cancel());
     if (!error) return { response };
     request.why = `${endpoint}: ${error.details}`;
     const isTooLarge = error.code === status.RESOURCE_EXHAUSTED && !trailer(error, 'retry-after-ms');
@@ -180,7 +182,11 @@ class Cluster {
       const metadata = new grpc.Metadata();
       for (const [name, value] of Object.entries(headers)) metadata.set(name, value);
       if (!this.#forwards) metadata.set('lockstep-forward', 'no'); // a follower names the leader instead
-      const { response, error } = await this.attempt(endpoint, 0, call, metadata, attemptMs, request, method === 'Propose');
+      const unwatch = this.#search.watch(endpoint, (leader) => {
+        this.current = this.#named = leader;
+        request.running?.cancel();
+      });
+      const { response, error } = await this.attempt(endpoint, 0, call, metadata, attemptMs, request, method === 'Propose').finally(unwatch);
       if (response) return response;
       const retryAfterMs = Number(error && trailer(error, 'retry-after-ms')) || 0;
       if (error) {

@@ -13,6 +13,9 @@ class Request {
   isPending = false; // the command was applied, and only its reply is missing; errors of later attempts are not about the command
   isOver = false;
   why = 'no endpoint has answered';
+  /** The call of the last attempt.
+   * @type {import('@grpc/grpc-js').ClientUnaryCall | undefined} */
+  running;
   /** The endpoints that have failed since the last connection, each with its problem with TLS, if it has one.
    * @type {Map<string, string | undefined>} */
   failed = new Map();

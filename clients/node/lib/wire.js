@@ -27,6 +27,7 @@ const METHODS = {
   Watch: [
     { 1: ['prefix', 'bytes'], 2: ['start', BOOKMARK], 3: ['commands', 'bool'], 4: ['exact', 'bool'] },
     { 1: ['events', [EVENT]], 2: ['next', BOOKMARK] }],
+  Locate: [{}, { 4: ['memberId', 'fixed64'], 5: ['role', 'string'], 8: ['leaderClient', 'string'] }],
   OpenSession: [{}, { 1: ['session', 'fixed64'], 2: ['expiryMs', 'fixed64'], 3: ['window', 'int32'] }],
   KeepAlive: [{ 1: ['session', 'fixed64'] }, {}],
   CloseSession: [{ 1: ['session', 'fixed64'] }, {}],

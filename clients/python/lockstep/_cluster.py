@@ -17,6 +17,7 @@ from . import _loop, _wire
 from ._connections import Connection, Connections, Unreachable
 from ._errors import (Denied, HandshakeFailed, Invalid, LockstepError, NotApplied, OutcomeUnknown, Refused, ReplyGone, Skipped,
                       Unavailable)
+from ._search import Search
 from ._tls import Identity
 from ._wire import Result
 
@@ -58,6 +59,10 @@ class Route:
 
     def may_forward(self) -> bool:
         return time.monotonic() < self._forward_until
+
+    def follow(self, leader: str) -> None:
+        self.current = self._named = leader
+        self._forward_until = 0.0
 
     def leave(self, endpoint: str, leader: str = "", is_unreachable: bool = False) -> None:
         """Go to the leader that the endpoint has named, or else to the next endpoint."""
@@ -122,6 +127,7 @@ class Cluster:
         self.connections = Connections(identity)
         self.is_closed = False
         self._route = Route(endpoints, endpoints[0])  # leads to the leader
+        self._search = Search(self.connections, endpoints, self._route.follow)
         self._session: Session | None = None
         self._numbering = asyncio.Lock()  # commands get their numbers in the order of their calls
         self._deadlines: set[asyncio.Timeout] = set()
@@ -249,8 +255,9 @@ class Cluster:
         route = attempts.route
         while True:
             endpoint, was_unsure = route.current, attempts.is_unsure
+            watched = contextlib.nullcontext() if is_wait else self._search.attempt(endpoint)
             try:
-                async with self.connections.to(endpoint) as connection:
+                async with watched, self.connections.to(endpoint) as connection:
                     attempts.tls_causes.clear()
                     if method == "Propose":
                         attempts.note_command(has_key="idempotency-key" in dict(metadata))
@@ -258,6 +265,8 @@ class Cluster:
                                ("lockstep-forward", "yes" if route.may_forward() else "no"))
                     response: bytes = await connection.channel.unary_unary(SERVICE + method)(request, timeout=attempts.seconds, metadata=headers)
                     return response
+            except TimeoutError:
+                continue  # at the new leader
             except Unreachable as error:
                 attempts.note_unreachable(endpoint, error)
             except grpc.aio.AioRpcError as error:

@@ -149,6 +149,12 @@ def open_session_response(message: bytes) -> tuple[int, float, int]:
     return fields.number(1), fields.number(2) / 1000, fields.number(3)
 
 
+def locate_response(message: bytes) -> tuple[int, str, str]:
+    """Return the node's member id, its role, and the leader's address."""
+    fields = _Fields(message)
+    return fields.number(4), fields.one(5).decode(), fields.one(8).decode()
+
+
 def watch_request(start: Bookmark, prefix: bytes, commands: bool, exact: bool) -> bytes:
     bookmark = _fixed64(1, start.cluster_id) + _fixed64(2, start.position) + _number(3, start.number)
     return _bytes(1, prefix) + _bytes(2, bookmark) + _number(3, commands) + _number(4, exact)
