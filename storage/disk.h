@@ -33,6 +33,9 @@ struct disk {
     int (*pwritev)(struct disk_file *file, const struct iovec *parts, int count, uint64_t offset);
     int (*flush)(struct disk_file *file, bool metadata); /* fdatasync, or fsync with metadata */
     int (*drop_cache)(struct disk_file *file);           /* of clean pages: the next read uses the disk */
+    /* From now on, the caller only writes and flushes, in whole pages of 4 KiB. The writes may then go past the page
+     * cache, which makes a flush cheaper. They still need the flush. */
+    void (*bypass_cache)(struct disk_file *file);
     /* Allocate space for the file's first `bytes`, so that writes there never run out of space. Size and content do not
      * change. ENOSPC. Returns 0 also if the file system cannot allocate ahead. */
     int (*reserve)(struct disk_file *file, uint64_t bytes);

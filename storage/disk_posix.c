@@ -15,6 +15,7 @@
 #include <string.h>
 #include <sys/file.h>
 #include <sys/ioctl.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 #include <sys/statfs.h>
 #include <sys/uio.h>
@@ -22,8 +23,11 @@
 
 #include "lockstep/errors.h"
 
+enum { DIRECT_BYTES = 1 << 20, DIRECT_ALIGNMENT = 4096 };
+
 struct disk_file {
     int fd;
+    uint8_t *direct; /* O_DIRECT needs aligned memory: DIRECT_BYTES. NULL = writes go to the page cache */
 };
 
 static int from_errno(int error)
@@ -63,7 +67,7 @@ static int posix_disk_open(void *context, const char *path, int flags, struct di
     int mode = O_CLOEXEC | ((flags & DISK_READ_ONLY) != 0 ? O_RDONLY : O_RDWR);
     if ((flags & DISK_CREATE) != 0) mode |= O_CREAT;
     if ((flags & DISK_EXCLUSIVE) != 0) mode |= O_EXCL;
-    struct disk_file *file = malloc(sizeof *file);
+    struct disk_file *file = calloc(1, sizeof *file);
     if (file == NULL) return LOCKSTEP_ENOMEM;
     file->fd = open(path, mode, 0600);
     if (file->fd < 0) {
@@ -87,6 +91,7 @@ static void posix_disk_close(struct disk_file *file)
 {
     if (file == NULL) return;
     close(file->fd);
+    free(file->direct);
     free(file);
 }
 
@@ -112,7 +117,7 @@ static int posix_disk_pread(struct disk_file *file, void *to, size_t bytes, uint
     return 0;
 }
 
-static int posix_disk_pwritev(struct disk_file *file, const struct iovec *parts, int count, uint64_t offset)
+static int write_all(struct disk_file *file, const struct iovec *parts, int count, uint64_t offset)
 {
     enum { PARTS_A_CALL = 64 };
     struct iovec now[PARTS_A_CALL];
@@ -148,6 +153,46 @@ static int posix_disk_pwritev(struct disk_file *file, const struct iovec *parts,
     return 0;
 }
 
+/* Gather the parts in the aligned memory, and write that whenever it is full. */
+static int write_direct(struct disk_file *file, const struct iovec *parts, int count, uint64_t offset)
+{
+    struct iovec gathered = {.iov_base = file->direct};
+    for (int i = 0; i < count; i++) {
+        for (size_t done = 0, bytes; done < parts[i].iov_len; done += bytes) {
+            bytes = MIN(parts[i].iov_len - done, DIRECT_BYTES - gathered.iov_len);
+            memcpy(file->direct + gathered.iov_len, (const uint8_t *)parts[i].iov_base + done, bytes);
+            gathered.iov_len += bytes;
+            if (gathered.iov_len < DIRECT_BYTES) continue;
+            int rc = write_all(file, &gathered, 1, offset);
+            if (rc != 0) return rc;
+            offset += DIRECT_BYTES;
+            gathered.iov_len = 0;
+        }
+    }
+    return write_all(file, &gathered, 1, offset);
+}
+
+/* Turn O_DIRECT on or off. It stays off without memory, and on a file system that does not offer it. */
+static void direct_set(struct disk_file *file, bool on)
+{
+    int flags = fcntl(file->fd, F_GETFL);
+    free(file->direct);
+    file->direct = on ? aligned_alloc(DIRECT_ALIGNMENT, DIRECT_BYTES) : NULL;
+    if (fcntl(file->fd, F_SETFL, file->direct != NULL ? flags | O_DIRECT : flags & ~O_DIRECT) == 0) return;
+    free(file->direct);
+    file->direct = NULL;
+}
+
+static int posix_disk_pwritev(struct disk_file *file, const struct iovec *parts, int count, uint64_t offset)
+{
+    if (file->direct != NULL) {
+        int rc = write_direct(file, parts, count, offset);
+        if (rc != LOCKSTEP_EINVAL) return rc;
+        direct_set(file, false); /* the disk has larger sectors, or a full disk took only a part of a page */
+    }
+    return write_all(file, parts, count, offset);
+}
+
 static int posix_disk_flush(struct disk_file *file, bool metadata)
 {
     int rc = metadata ? fsync(file->fd) : fdatasync(file->fd);
@@ -158,6 +203,12 @@ static int posix_disk_drop_cache(struct disk_file *file)
 {
     int error = posix_fadvise(file->fd, 0, 0, POSIX_FADV_DONTNEED);
     return error == 0 ? 0 : from_errno(error);
+}
+
+static void posix_disk_bypass_cache(struct disk_file *file)
+{
+    (void)posix_disk_drop_cache(file); /* or else each write would have to drop its own pages first */
+    direct_set(file, true);
 }
 
 static int posix_disk_reserve(struct disk_file *file, uint64_t bytes)
@@ -282,6 +333,7 @@ const struct disk *disk_posix(void)
                                      .pwritev = posix_disk_pwritev,
                                      .flush = posix_disk_flush,
                                      .drop_cache = posix_disk_drop_cache,
+                                     .bypass_cache = posix_disk_bypass_cache,
                                      .reserve = posix_disk_reserve,
                                      .rename = posix_disk_rename,
                                      .unlink = posix_disk_unlink,

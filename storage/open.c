@@ -814,6 +814,7 @@ static int open_steps(struct opening *o, struct storage_recovered *ret)
     if (rc == 0 && o->boot.boot != o->next.boot) rc = boot_store(o, o->has_table ? s->table.boot : 0);
     if (rc != 0) return rc;
     journal_start(&s->journal, &s->shape, &o->recovery.end, o->boot.boot);
+    if (options->level == DURABILITY_LEVEL_FSYNC) s->disk->bypass_cache(s->journal.file);
     rc = opening_relocate(o); /* flushed at every durability level, because data.mdb will rely on these frames */
     s->journal.unflushed = options->level != DURABILITY_LEVEL_FSYNC;
     if (rc == 0) rc = boot_commit(o);

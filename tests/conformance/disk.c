@@ -125,6 +125,25 @@ START_TEST(flush_and_drop_keep_what_was_written)
 }
 END_TEST
 
+START_TEST(writes_past_the_cache_arrive_whole_from_any_memory)
+{
+    enum { PAGE = 4096, BYTES = (2 << 20) + 3 * PAGE };
+    static uint8_t bytes[1 + BYTES], read[BYTES + 5];
+    for (size_t i = 0; i < sizeof bytes; i++) bytes[i] = (uint8_t)(i % 251);
+    const struct iovec parts[] = {{bytes + 1, 99}, {bytes, 0}, {bytes + 100, BYTES - 99}};
+    open_new("f");
+    disk->bypass_cache(file);
+    ck_assert_int_eq(disk->pwritev(file, parts, 3, PAGE), 0);
+    write_text("hello", PAGE + BYTES); /* as on a disk whose sectors are larger than a page */
+    ck_assert_int_eq(disk->flush(file, false), 0);
+    disk->close(file);
+    ck_assert_int_eq(disk->open(disk->context, path_of("f"), DISK_READ_ONLY, &file), 0);
+    ck_assert_uint_eq(read_some(read, sizeof read, PAGE), sizeof read);
+    ck_assert(memcmp(read, bytes + 1, BYTES) == 0);
+    ck_assert_mem_eq(read + BYTES, "hello", 5);
+}
+END_TEST
+
 START_TEST(reserved_space_changes_neither_size_nor_content)
 {
     char text[16];
@@ -239,6 +258,7 @@ void conformance_disk_add(TCase *tests)
     tcase_add_test(tests, what_is_written_is_read_and_gaps_are_zero);
     tcase_add_test(tests, parts_are_written_in_order_empty_ones_too);
     tcase_add_test(tests, flush_and_drop_keep_what_was_written);
+    tcase_add_test(tests, writes_past_the_cache_arrive_whole_from_any_memory);
     tcase_add_test(tests, reserved_space_changes_neither_size_nor_content);
     tcase_add_test(tests, renamed_file_replaces_the_other);
     tcase_add_test(tests, unlinked_file_is_gone);

@@ -315,6 +315,12 @@ static int disk_flush(struct disk_file *file, bool metadata)
 }
 
 /* Drop only clean pages. Dirty sectors stay; sectors that a failed flush left are read from the medium again. */
+/* A write past the page cache may still sit in the disk's own cache, so a power cut treats it like any other write. */
+static void disk_bypass_cache(struct disk_file *file)
+{
+    (void)file;
+}
+
 static int disk_drop_cache(struct disk_file *file)
 {
     struct inode *inode = file->inode;
@@ -447,6 +453,7 @@ struct sim_disk *sim_disk_open(uint64_t seed)
         .pwritev = disk_pwritev,
         .flush = disk_flush,
         .drop_cache = disk_drop_cache,
+        .bypass_cache = disk_bypass_cache,
         .reserve = disk_reserve,
         .rename = disk_rename,
         .unlink = disk_unlink,
