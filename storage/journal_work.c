@@ -2,7 +2,7 @@
 /* journal_work.c - the journal thread: all queued requests become one frame, with a single write and a single flush.
  * Thread: journal. Owns: the journal file, the batch, and the summaries of frames[] until it publishes them.
  * J1  Each flush writes a frame. Entries are written straight from the ring, where the loop's pin holds them.
- * J2  1 ms after the last frame, a flush marker records that the frame was flushed.
+ * J2  5 ms after the last frame, a flush marker records that the frame was flushed.
  * J5  A frame never overwrites a frame that is not reclaimed; requests wait in the queue instead.
  * J8  If there is no space for a frame, the whole frame is written again later, to the same place. It counts once a
  *     flush after all its bytes has succeeded. */
@@ -12,7 +12,7 @@
 #include "lockstep/errors.h"
 #include "storage/state.h"
 
-static const uint64_t MARKER_DELAY_NS = 1000000;
+static const uint64_t MARKER_DELAY_NS = 5000000;
 
 void storage_fail(struct storage *storage, int error, const char *why)
 {

@@ -169,7 +169,7 @@ void storage_reclaim(struct storage *storage);
 int storage_failed(const struct storage *storage, const char **why);
 
 /* The work of the two threads: handle all queued requests, then return the ns after which to call again without a
- * wake-up (for example for the flush marker after 1 ms idle). UINT64_MAX = only after a wake-up. */
+ * wake-up (for example for the flush marker after 5 ms idle). UINT64_MAX = only after a wake-up. */
 uint64_t storage_journal_work(struct storage *storage, uint64_t now_ns);
 uint64_t storage_log_work(struct storage *storage, uint64_t now_ns);
 /* Move the committed entries to data.mdb, as far as there is space. The journal does not tell that its newest entries

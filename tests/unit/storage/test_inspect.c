@@ -96,7 +96,7 @@ static void setup(void)
         storage_commit(store.storage, i);
         store_run_log(&store, 1000000000);
     }
-    store_run_journal(&store, 2000000); /* a marker records that all frames were flushed */
+    store_run_journal(&store, 5000000); /* a marker records that all frames were flushed */
     ck_assert_uint_eq(storage_stored(store.storage), STORED);
     store_close(&store);
 }

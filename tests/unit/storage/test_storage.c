@@ -427,10 +427,12 @@ START_TEST(marker_follows_after_an_idle_moment) /* J2 */
     struct storage_status before, after;
     storage_status_read(store.storage, &before);
     append_durable(1, 1, 64);
-    store_run_journal(&store, 999999);
+    store_run_journal(&store, 4999999);
     storage_status_read(store.storage, &after);
     ck_assert_uint_eq(after.frames - before.frames, 1);
-    store_run_journal(&store, 2000000);
+    store_run_journal(&store, 5000000);
+    storage_status_read(store.storage, &after);
+    ck_assert_uint_eq(after.frames - before.frames, 2);
     store_run_journal(&store, 100000000);
     storage_status_read(store.storage, &after);
     ck_assert_uint_eq(after.frames - before.frames, 2); /* a single marker, not one per ms */
