@@ -20,6 +20,9 @@
 
 enum { SLEEP_MS_MAX = 3600 * 1000 };
 
+/* While the loop writes the journal, the journal's thread looks this often, and stands in for a write that is older. */
+static const uint64_t STAND_IN_NS = 5000000;
+
 struct loop {
     uv_loop_t uv;
     uv_prepare_t prepare;
@@ -30,10 +33,18 @@ struct loop {
     struct loop_owner owner;
     struct node_env env;
     struct threads *threads;
+    threads_work *work;
+    void *work_context;
     struct processes *processes;
     struct diagnostics *log;
     unsigned stops;
     _Atomic bool asleep, woken;
+
+    pthread_mutex_t running; /* held by the thread that is the loop; also protects the next line */
+    bool ending, journal_due, is_stand_in;
+    pthread_mutex_t journal; /* held by the thread that does the journal's work; also protects the next line */
+    bool is_watched;         /* the journal's thread will wake up within STAND_IN_NS */
+    _Atomic uint64_t writing_since_ns; /* 0 = the caller of loop_run() does not write the journal */
 };
 
 static _Thread_local const struct loop *own; /* the loop that runs on this thread */
@@ -65,10 +76,15 @@ static uint64_t env_random(void *context)
 static void env_wake(void *context, enum node_thread thread)
 {
     struct loop *loop = context;
+    if (thread == NODE_JOURNAL && loop == own) { /* after the iteration, so that the peers hear of the entries first */
+        loop->journal_due = true;
+        return;
+    }
     if (thread != NODE_LOOP) {
         if (loop->threads != NULL) threads_wake(loop->threads, thread);
         return;
     }
+    if (loop == own && loop->woken) return; /* each command wakes the loop, so spare the locked instruction */
     bool was_woken = atomic_exchange(&loop->woken, true);
     if (!was_woken && loop != own && atomic_load(&loop->asleep)) (void)uv_async_send(&loop->doorbell);
 }
@@ -93,6 +109,83 @@ static int env_process_start(void *context, const char *directory, const struct 
     return processes_start(loop->processes, directory, setup, ret);
 }
 
+/* --- the journal's work, on either thread --- */
+
+/* Do the journal's work on the thread of loop_run(), outside of libuv, so that another thread may run libuv meanwhile. */
+static void journal_write_here(struct loop *loop)
+{
+    loop->journal_due = false;
+    if (pthread_mutex_trylock(&loop->journal) != 0) {
+        threads_wake(loop->threads, NODE_JOURNAL);
+        return;
+    }
+    if (!loop->is_watched) threads_wake(loop->threads, NODE_JOURNAL);
+    loop->is_watched = true;
+    own = NULL;
+    loop->writing_since_ns = env_now_ns(loop);
+    pthread_mutex_unlock(&loop->running);
+    (void)loop->work(loop->work_context, NODE_JOURNAL); /* the watching thread does what is due later */
+    pthread_mutex_unlock(&loop->journal);
+    loop->writing_since_ns = 0;
+    if (pthread_mutex_trylock(&loop->running) != 0) {
+        (void)uv_async_send(&loop->doorbell);
+        pthread_mutex_lock(&loop->running);
+    }
+    own = loop;
+}
+
+/* Run the loop on the journal's thread, if a write keeps the other thread. Returns whether that happened. */
+static bool loop_stand_in(struct loop *loop)
+{
+    uint64_t since_ns = loop->writing_since_ns;
+    if (since_ns == 0 || env_now_ns(loop) - since_ns < STAND_IN_NS || pthread_mutex_trylock(&loop->running) != 0)
+        return false;
+    bool runs = loop->is_stand_in = !loop->ending;
+    own = loop;
+    if (runs) (void)uv_run(&loop->uv, UV_RUN_DEFAULT);
+    own = NULL;
+    loop->is_stand_in = false;
+    pthread_mutex_unlock(&loop->running);
+    return runs;
+}
+
+/* The kernel leaves signals to the first thread, even while that thread waits for a disk. Another thread takes them in
+ * the moment in which it unblocks them. */
+static void signals_take(void)
+{
+    sigset_t none, blocked;
+    (void)sigemptyset(&none);
+    (void)pthread_sigmask(SIG_SETMASK, &none, &blocked);
+    (void)pthread_sigmask(SIG_SETMASK, &blocked, NULL);
+}
+
+static uint64_t loop_thread_work(void *context, enum node_thread which)
+{
+    struct loop *loop = context;
+    if (which != NODE_JOURNAL) return loop->work(loop->work_context, which);
+    if (pthread_mutex_trylock(&loop->journal) != 0) return loop_stand_in(loop) ? 0 : STAND_IN_NS;
+    uint64_t ns = loop->work(loop->work_context, which);
+    loop->is_watched = ns <= STAND_IN_NS;
+    pthread_mutex_unlock(&loop->journal);
+    return ns;
+}
+
+/* After an iteration: leave libuv if this thread has something else to do. */
+static void journal_dispatch(struct loop *loop)
+{
+    if (loop->is_stand_in) {
+        signals_take();
+        if (loop->writing_since_ns == 0) uv_stop(&loop->uv);
+    }
+    if (!loop->journal_due || loop->threads == NULL) return;
+    loop->journal_due =
+        !loop->is_stand_in && loop->owner.journal_is_quick != NULL && loop->owner.journal_is_quick(loop->owner.context);
+    if (loop->journal_due)
+        uv_stop(&loop->uv);
+    else
+        threads_wake(loop->threads, NODE_JOURNAL);
+}
+
 /* --- the round --- */
 
 static void nothing(uv_timer_t *timer)
@@ -106,6 +199,8 @@ static void before_sleep(uv_prepare_t *prepare)
     (void)atomic_exchange(&loop->woken, false); /* this iteration sees all that was queued before the wake-up */
     processes_awake(loop->processes);
     uint64_t deadline = loop->owner.iterate(loop->owner.context);
+    journal_dispatch(loop);
+    if (loop->journal_due) return; /* libuv does not sleep, so nobody needs to ring */
     uint64_t now = env_now_ns(loop), ms = 0;
     if (deadline > now) ms = (deadline - now + 999999) / 1000000;
     if (ms > SLEEP_MS_MAX) ms = SLEEP_MS_MAX;
@@ -151,6 +246,7 @@ int loop_open(struct diagnostics *log, struct loop **ret)
     (void)uv_signal_init(&loop->uv, &loop->interrupt);
     loop->prepare.data = loop->check.data = loop->terminate.data = loop->interrupt.data = loop;
     loop->log = log;
+    loop->running = loop->journal = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;
     loop->env = (struct node_env){
         .context = loop,
         .now_ns = env_now_ns,
@@ -184,9 +280,17 @@ const struct node_env *loop_env(struct loop *loop)
     return &loop->env;
 }
 
-struct threads **loop_threads(struct loop *loop)
+int loop_threads_open(struct loop *loop, threads_work *work, void *context)
 {
-    return &loop->threads;
+    loop->work = work;
+    loop->work_context = context;
+    return threads_open(loop_thread_work, loop, &loop->threads);
+}
+
+void loop_threads_close(struct loop *loop)
+{
+    threads_close(loop->threads);
+    loop->threads = NULL;
 }
 
 void loop_run(struct loop *loop, const struct loop_owner *owner)
@@ -196,9 +300,14 @@ void loop_run(struct loop *loop, const struct loop_owner *owner)
     (void)uv_check_start(&loop->check, after_sleep);
     (void)uv_signal_start(&loop->terminate, signalled, SIGTERM);
     (void)uv_signal_start(&loop->interrupt, signalled, SIGINT);
+    pthread_mutex_lock(&loop->running);
     own = loop;
-    (void)uv_run(&loop->uv, UV_RUN_DEFAULT);
+    for (loop->ending = false; !loop->ending;) {
+        (void)uv_run(&loop->uv, UV_RUN_DEFAULT);
+        if (loop->journal_due && loop->threads != NULL) journal_write_here(loop);
+    }
     own = NULL;
+    pthread_mutex_unlock(&loop->running);
     (void)uv_prepare_stop(&loop->prepare);
     (void)uv_check_stop(&loop->check);
     atomic_store(&loop->asleep, false);
@@ -206,6 +315,7 @@ void loop_run(struct loop *loop, const struct loop_owner *owner)
 
 void loop_end(struct loop *loop)
 {
+    loop->ending = true;
     uv_stop(&loop->uv);
 }
 

@@ -2,7 +2,10 @@
 /* loop.h - the real node_env, and the libuv loop that drives a node.
  * Each round of the loop runs the sockets' callbacks, which queue their input, then an iteration of the node. Then the
  * loop sleeps until the iteration's deadline, an event or a wake-up.
- * Thread: the thread that calls loop_run() is the loop's. wake and log of the env may be called from any thread. */
+ * On a quick disk, the loop writes the journal itself between two iterations, which saves two hand-overs between
+ * threads. If such a write hangs, the journal's thread stands in: it runs the loop until the write returns.
+ * Thread: "the loop" is the thread that calls loop_run(), or its stand-in; never both. wake and log of the env may be
+ * called from any thread. */
 #ifndef LOCKSTEP_SERVER_LOOP_H
 #define LOCKSTEP_SERVER_LOOP_H
 
@@ -21,6 +24,8 @@ struct loop_owner {
     uint64_t (*iterate)(void *context);
     /* SIGTERM or SIGINT came, for the count-th time since the start. An iteration follows. */
     void (*stop)(void *context, unsigned count);
+    /* An iteration has woken NODE_JOURNAL. True: the loop does that thread's work itself. NULL: never. */
+    bool (*journal_is_quick)(void *context);
 };
 
 /* Allocates. ENOMEM, EIO (no epoll, no eventfd). */
@@ -30,9 +35,9 @@ struct processes *loop_processes(struct loop *loop);
 /* Valid until loop_close. Wake-ups for other threads are dropped until the threads run: each thread begins by looking
  * for work. */
 const struct node_env *loop_env(struct loop *loop);
-/* Where the env finds the threads to wake. Pass this to threads_open() as ret, so that the threads can wake each other
- * from the start. */
-struct threads **loop_threads(struct loop *loop);
+/* Start and end the threads that the env wakes; see threads.h. Closing is harmless if they do not run. */
+int loop_threads_open(struct loop *loop, threads_work *work, void *context);
+void loop_threads_close(struct loop *loop);
 
 /* Run iterations until loop_end(). */
 void loop_run(struct loop *loop, const struct loop_owner *owner);

@@ -222,6 +222,11 @@ static uint64_t begin_recover(void *context)
     return server->recover_id;
 }
 
+static bool server_journal_is_quick(void *context)
+{
+    return node_journal_is_quick(((struct server *)context)->node);
+}
+
 static uint64_t server_thread_work(void *context, enum node_thread thread)
 {
     return node_work(context, thread);
@@ -401,7 +406,7 @@ static int parts_open(struct server *server, char *why, size_t why_capacity)
     if (rc != 0) return rc;
     node_attach(server->node, server->transport);
     server_host_tell(server);
-    rc = threads_open(server_thread_work, server->node, loop_threads(server->loop));
+    rc = loop_threads_open(server->loop, server_thread_work, server->node);
     if (rc != 0) (void)snprintf(why, why_capacity, "threads: the system refused to start another thread");
     if (rc == 0) api_attach(server->api, server->node);
     return rc;
@@ -410,10 +415,7 @@ static int parts_open(struct server *server, char *why, size_t why_capacity)
 /* Close everything but the log. Takes modules that were not opened. */
 static void parts_close(struct server *server)
 {
-    if (server->loop != NULL) {
-        threads_close(*loop_threads(server->loop));
-        *loop_threads(server->loop) = NULL;
-    }
+    if (server->loop != NULL) loop_threads_close(server->loop);
     if (server->stopping) node_finish(server->node);
     if (server->transport != NULL) server->transport->ops->close(server->transport);
     api_close(server->api);
@@ -521,7 +523,10 @@ int server_run(const struct server_options *options)
         options->listen_client, options->listen_peer, server->plugin.name, server->plugin.version, o->data_directory);
 
     notify_open(&server->notify, server->log);
-    const struct loop_owner owner = {.context = server, .iterate = server_iterate, .stop = server_stop_signal};
+    const struct loop_owner owner = {.context = server,
+                                     .iterate = server_iterate,
+                                     .stop = server_stop_signal,
+                                     .journal_is_quick = server_journal_is_quick};
     for (;;) {
         loop_run(server->loop, &owner);
         if (server->recover_id == 0 || server->signalled) break;

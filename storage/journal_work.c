@@ -1,18 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* journal_work.c - the journal thread: all queued requests become one frame, with a single write and a single flush.
- * Thread: journal. Owns: the journal file, the batch, and the summaries of frames[] until it publishes them.
+ * Thread: journal, or the loop in its place (server/loop.h). Owns: the journal file, the batch, and the summaries of frames[] until it publishes them.
  * J1  Each flush writes a frame. Entries are written straight from the ring, where the loop's pin holds them.
  * J2  5 ms after the last frame, a flush marker records that the frame was flushed.
  * J5  A frame never overwrites a frame that is not reclaimed; requests wait in the queue instead.
  * J8  If there is no space for a frame, the whole frame is written again later, to the same place. It counts once a
  *     flush after all its bytes has succeeded. */
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
 #include "storage/state.h"
 
 static const uint64_t MARKER_DELAY_NS = 5000000;
+static const uint64_t FRAME_NS_COUNTED_MAX = 2000000; /* so that the mean soon forgets a single very slow flush */
 
 void storage_fail(struct storage *storage, int error, const char *why)
 {
@@ -254,8 +256,18 @@ static int frame_write_timed(struct storage *s)
     if (s->flush_times == NULL) return storage_frame_write(s);
     uint64_t began_ns = s->clock_ns(s->wake_context);
     int rc = storage_frame_write(s);
-    if (rc == 0) histogram_add(s->flush_times, s->clock_ns(s->wake_context) - began_ns, 1);
-    return rc;
+    if (rc != 0) return rc;
+    uint64_t took_ns = s->clock_ns(s->wake_context) - began_ns;
+    histogram_add(s->flush_times, took_ns, 1);
+    uint64_t mean_ns = atomic_load_explicit(&s->frame_mean_ns, memory_order_relaxed);
+    mean_ns += MIN(took_ns, FRAME_NS_COUNTED_MAX) / 8 - mean_ns / 8;
+    atomic_store_explicit(&s->frame_mean_ns, mean_ns, memory_order_relaxed);
+    return 0;
+}
+
+uint64_t storage_frame_mean_ns(const struct storage *s)
+{
+    return atomic_load_explicit(&s->frame_mean_ns, memory_order_relaxed);
 }
 
 uint64_t storage_journal_work(struct storage *s, uint64_t now_ns)

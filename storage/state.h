@@ -181,6 +181,7 @@ struct storage {
     _Atomic uint64_t frames_flushed;    /* seq of the newest summary in frames[] */
     _Atomic uint64_t journal_end;       /* an LSN */
     _Atomic uint64_t taken_space_bytes; /* part of submitted_space_bytes that journal_end already includes */
+    _Atomic uint64_t frame_mean_ns;     /* how long the newest frames took to write and flush */
     _Atomic bool journal_waits;         /* until `reclaimed` grows */
     _Atomic bool journal_full;          /* the disk had no space for the last frame */
     struct frame_summary *frames;       /* the summary of frame seq is at seq % frame_capacity */

@@ -325,6 +325,15 @@ void node_drain(struct node *node)
     node->in_iteration = false;
 }
 
+/* A follower has little else to do during a flush. A leader has clients to serve, so it only makes writes that cost no
+ * more than waking a thread. */
+bool node_journal_is_quick(const struct node *node)
+{
+    enum { FOLLOWER_NS_MAX = 500000, LEADER_NS_MAX = 50000 };
+    return node_is_operational(node) &&
+           storage_frame_mean_ns(node->storage) < (raft_is_leader(node->raft) ? LEADER_NS_MAX : FOLLOWER_NS_MAX);
+}
+
 uint64_t node_work(struct node *node, enum node_thread thread)
 {
     /* acquire: pairs with the release store in node_become_operational() */

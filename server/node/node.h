@@ -221,6 +221,8 @@ uint64_t node_deadline_ns(const struct node *node);
  * Returns the time in ns until the next call is due even without a wake-up; 0 = call again at once, UINT64_MAX =
  * only after a wake-up. */
 uint64_t node_work(struct node *node, enum node_thread thread);
+/* Whether the loop gains by calling node_work(NODE_JOURNAL) itself, instead of waking that thread. */
+bool node_journal_is_quick(const struct node *node);
 
 struct node_command {
     uint16_t kind; /* enum command_kind */

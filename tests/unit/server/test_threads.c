@@ -363,13 +363,99 @@ START_TEST(a_pause_takes_its_time_and_says_when_the_threads_end)
     struct iterations t = iterations_open(log);
     static struct pauses p = {.shortest_ns = UINT64_MAX};
     p.env = t.env;
-    ck_assert_int_eq(threads_open(pause_until_the_end, &p, loop_threads(t.loop)), 0);
+    ck_assert_int_eq(loop_threads_open(t.loop, pause_until_the_end, &p), 0);
     while (atomic_load(&p.count) < 3) sleep_ms(1);
-    threads_close(*loop_threads(t.loop));
+    loop_threads_close(t.loop);
     ck_assert(p.ended);
     ck_assert_uint_ge(p.shortest_ns, 2000000);
     loop_close(t.loop);
     diagnostics_close(log);
+}
+END_TEST
+
+/* A node whose every iteration has something for the journal. */
+struct writes {
+    struct loop *loop;
+    pthread_t first_thread;
+    bool is_quick;
+    uint64_t end_at;
+    _Atomic bool hangs; /* a write by the first thread does not return */
+    _Atomic uint64_t asked, written, by_loop;
+    uint64_t stood_in, stops; /* not atomic: only one thread at a time may be the loop */
+};
+
+static bool writes_are_quick(void *context)
+{
+    return ((struct writes *)context)->is_quick;
+}
+
+static uint64_t writes_work(void *context, enum node_thread thread)
+{
+    struct writes *w = context;
+    const struct node_env *env = loop_env(w->loop);
+    sigset_t all, before;
+    if (thread != NODE_JOURNAL) return UINT64_MAX;
+    if (pthread_equal(pthread_self(), w->first_thread)) {
+        w->by_loop++;
+        sigfillset(&all);
+        pthread_sigmask(SIG_SETMASK, &all, &before); /* like a thread that waits for a disk */
+        while (w->hangs) sleep_ms(1);
+        pthread_sigmask(SIG_SETMASK, &before, NULL);
+    }
+    w->written = w->asked;
+    env->wake(env->context, NODE_LOOP);
+    return UINT64_MAX;
+}
+
+static uint64_t writes_iterate(void *context)
+{
+    struct writes *w = context;
+    const struct node_env *env = loop_env(w->loop);
+    bool is_stand_in = !pthread_equal(pthread_self(), w->first_thread);
+    if (is_stand_in && w->hangs && ++w->stood_in == 3) kill(getpid(), SIGTERM);
+    if (w->written < w->asked) return w->hangs ? env->now_ns(env->context) + 1000000 : UINT64_MAX;
+    if (w->asked >= w->end_at && !w->hangs && !is_stand_in) loop_end(w->loop);
+    w->asked++;
+    env->wake(env->context, NODE_JOURNAL); /* if this wake-up is lost, the test times out */
+    return UINT64_MAX;
+}
+
+static void writes_stop(void *context, unsigned count)
+{
+    struct writes *w = context;
+    w->stops = count;
+    w->hangs = false;
+}
+
+static void writes_run(struct writes *w)
+{
+    struct diagnostics *log = quiet_log();
+    w->first_thread = pthread_self();
+    w->end_at = unit_rounds(2000);
+    ck_assert_int_eq(loop_open(log, &w->loop), 0);
+    ck_assert_int_eq(loop_threads_open(w->loop, writes_work, w), 0);
+    loop_run(w->loop, &(struct loop_owner){w, writes_iterate, writes_stop, writes_are_quick});
+    loop_threads_close(w->loop);
+    loop_close(w->loop);
+    diagnostics_close(log);
+}
+
+START_TEST(the_loop_writes_the_journal_itself_only_if_the_disk_is_quick)
+{
+    struct writes quick = {.is_quick = true}, slow = {.is_quick = false};
+    writes_run(&quick);
+    writes_run(&slow);
+    ck_assert_uint_gt(quick.by_loop, 0);
+    ck_assert_uint_eq(slow.by_loop, 0);
+}
+END_TEST
+
+START_TEST(iterations_and_signals_go_on_while_the_loops_own_write_hangs)
+{
+    struct writes w = {.is_quick = true, .hangs = true};
+    writes_run(&w);
+    ck_assert_uint_ge(w.stood_in, 3);
+    ck_assert_uint_eq(w.stops, 1);
 }
 END_TEST
 
@@ -564,6 +650,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, another_thread_may_reuse_a_pipe_descriptor_that_libuv_has_closed);
     tcase_add_test(tests, clocks_and_randomness_are_real);
     tcase_add_test(tests, a_pause_takes_its_time_and_says_when_the_threads_end);
+    tcase_add_test(tests, the_loop_writes_the_journal_itself_only_if_the_disk_is_quick);
+    tcase_add_test(tests, iterations_and_signals_go_on_while_the_loops_own_write_hangs);
     tcase_add_test(tests, line_has_time_level_node_module_and_text);
     tcase_add_test(tests, long_line_is_truncated_and_stays_one_line);
     tcase_add_test(tests, the_last_lines_are_kept_but_none_of_the_machine);
