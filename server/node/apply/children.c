@@ -28,7 +28,7 @@ enum {
 
 /* Waking another process costs as much as applying dozens of commands. While no client waits for a child's answers or events, the
  * child is woken for new entries only this often. A query wakes the child at once. */
-#define CHILD_WAKE_NS (2 * NODE_MS)
+#define CHILD_WAKE_NS (10 * NODE_MS)
 
 enum child_job { JOB_NONE, JOB_HEAD, JOB_STATE, JOB_ENTRIES };
 enum child_step { STEP_HEAD, STEP_FILE, STEP_STATE, STEP_ENTRIES };
