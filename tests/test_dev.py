@@ -51,9 +51,9 @@ class Dev(unittest.TestCase):
         code, output = self.dev("build")
         self.assertEqual((code, output.splitlines()[1:]), (2, ["  library  lmdb                 (in Debian: liblmdb-dev)"]))
 
-    def test_only_the_tests_turn_warnings_into_errors(self):
-        self.assertEqual(self.dev("build"), (0, "meson setup -Dtests=disabled -Dwerror=false build\n"))
-        self.assertIn("-Dwerror=true", self.dev("test", results=[PASSED])[1])
+    def test_only_the_tests_turn_warnings_into_errors_and_link_without_optimising(self):
+        self.assertEqual(self.dev("build"), (0, "meson setup -Dtests=disabled -Dwerror=false -Db_lto=true build\n"))
+        self.assertIn("-Dwerror=true -Db_lto=false", self.dev("test", results=[PASSED])[1])
 
     def test_a_skipped_test_is_reported_with_its_reason(self):
         code, output = self.dev("test", results=[PASSED, SKIPPED])
