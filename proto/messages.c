@@ -8,6 +8,9 @@
 
 #define FIELD(number, type) ((uint32_t)(number) << 3 | (uint32_t)(type))
 
+/* For the functions that run for each command of a stream: a field then costs no call, and stays in registers. */
+#define FLAT __attribute__((flatten))
+
 static uint32_t key(const struct lockstep_wire_field *field)
 {
     return field->number << 3 | (uint32_t)field->type;
@@ -24,7 +27,7 @@ static int32_t int32_in(uint64_t value)
     return (int32_t)(uint32_t)value;
 }
 
-int propose_request_read(const uint8_t *bytes, size_t count, struct propose_request *ret)
+FLAT int propose_request_read(const uint8_t *bytes, size_t count, struct propose_request *ret)
 {
     struct lockstep_wire wire = lockstep_wire_of(bytes, count);
     struct lockstep_wire_field field;
@@ -68,7 +71,7 @@ static int next_item(struct lockstep_wire *wire, struct lockstep_wire_field *fie
     return rc;
 }
 
-int propose_stream_request_next(struct lockstep_wire *wire, struct propose_request *ret)
+FLAT int propose_stream_request_next(struct lockstep_wire *wire, struct propose_request *ret)
 {
     struct lockstep_wire_field field;
     int rc = next_item(wire, &field);
@@ -172,7 +175,7 @@ size_t propose_result_bytes(const struct propose_result *result)
     return bytes + lockstep_wire_head_bytes(response) + response;
 }
 
-size_t propose_stream_response_item_bytes(const struct propose_result *result)
+FLAT size_t propose_stream_response_item_bytes(const struct propose_result *result)
 {
     size_t bytes = propose_result_bytes(result);
     return lockstep_wire_head_bytes(bytes) + bytes;
@@ -190,7 +193,7 @@ uint8_t *propose_result_put(uint8_t *to, const struct propose_result *result)
     return lockstep_wire_put_uint(to, 5, result->quarantined);
 }
 
-uint8_t *propose_stream_response_item_put(uint8_t *to, const struct propose_result *result)
+FLAT uint8_t *propose_stream_response_item_put(uint8_t *to, const struct propose_result *result)
 {
     return propose_result_put(lockstep_wire_put_head(to, 1, propose_result_bytes(result)), result);
 }
