@@ -51,6 +51,17 @@ class BadDisks(Case):
             load.wait_acknowledged(100)
         self.judge(cluster, load)
 
+    def test_a_follower_whose_flush_hangs_says_so_and_comes_back(self):
+        cluster = self.make()
+        with self.load(cluster) as load:
+            load.wait_acknowledged(100)
+            node = cluster.followers(cluster.leader())[0]
+            with bad_disk(node, "HANG"):  # on a quick disk, this flush is the loop's own
+                until(lambda: "does not complete a write" in node.readyz()[1], settings.timeout(60), node.tail)
+                load.wait_acknowledged(100)
+            until(lambda: node.readyz()[0] == 200, settings.timeout(60), node.tail)
+        self.judge(cluster, load)
+
     def test_a_failed_flush_or_write_ends_the_node_and_nothing_acknowledged_is_lost(self):
         cluster = self.make()
         with self.load(cluster) as load:

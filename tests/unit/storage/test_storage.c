@@ -318,6 +318,27 @@ START_TEST(nothing_is_read_before_it_was_flushed_and_dropped_from_the_cache) /* 
 }
 END_TEST
 
+static int bypasses;
+
+static void noting_bypass(struct disk_file *file)
+{
+    bypasses++;
+    disk_posix()->bypass_cache(file);
+}
+
+START_TEST(only_a_journal_that_is_flushed_bypasses_the_page_cache)
+{
+    noting_disk = *disk_posix();
+    noting_disk.bypass_cache = noting_bypass;
+    store.options.disk = &noting_disk;
+    store.options.level = _i == 0 ? DURABILITY_LEVEL_FSYNC : DURABILITY_LEVEL_OS;
+    bypasses = 0;
+    open_store();
+    append_durable(2, 1, 100);
+    ck_assert_int_eq(bypasses, _i == 0);
+}
+END_TEST
+
 START_TEST(journal_goes_round_many_times)
 {
     open_store();
@@ -720,6 +741,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, live_entries_are_written_again_when_they_hold_the_journal);
     tcase_add_test(tests, refused_entry_wakes_the_log_thread_until_there_is_space);
     tcase_add_test(tests, live_tail_that_fills_the_journal_is_not_relocated_for_ever);
+    tcase_add_loop_test(tests, only_a_journal_that_is_flushed_bypasses_the_page_cache, 0, 2);
     tcase_add_test(tests, marker_follows_after_an_idle_moment);
     tcase_add_test(tests, ring_made_smaller_than_the_live_tail_holds_it_all_the_same);
     tcase_add_test(tests, journal_under_four_rings_is_refused);
