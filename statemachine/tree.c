@@ -485,6 +485,20 @@ bool tree_put(struct tree *tree, struct pair *pair, struct pair **ret_old)
     return true;
 }
 
+bool tree_append(struct tree *tree, struct pair *pair)
+{
+    struct tree_node *leaf = tree->root;
+    struct pair *none;
+    lk_assert(tree->frozen == NULL);
+    while (!leaf->is_leaf) leaf = leaf->children[leaf->count - 1];
+    if (leaf->count == SLOTS_MAX) return tree_put(tree, pair, &none);
+    for (struct tree_node *node = tree->root; node != leaf; node = node->children[node->count - 1]) node->total++;
+    tree_slot_insert(leaf, leaf->count, pair);
+    leaf->total++;
+    tree_totals_add(&tree->totals, pair);
+    return true;
+}
+
 /* The node may be written, and can spare a slot. */
 static bool tree_node_remove(struct tree *tree, struct tree_node *node, struct lockstep_bytes key,
                              struct pair **ret_old)

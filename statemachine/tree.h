@@ -63,6 +63,8 @@ uint64_t tree_count(const struct tree *tree, const struct lockstep_range *range)
  * ret_old  the pair that has left the tree, or NULL. The caller owns that pair, and hands it to tree_put() or tree_release(). */
 bool tree_put(struct tree *tree, struct pair *pair, struct pair **ret_old);
 bool tree_remove(struct tree *tree, struct lockstep_bytes key, struct pair **ret_old);
+/* Like tree_put(), but without a search: the key must come after all keys of the tree. The tree must not be frozen. */
+bool tree_append(struct tree *tree, struct pair *pair);
 /* Free a pair that has left the tree, as soon as the frozen state does not need it. Takes NULL. false = the caller keeps the pair. */
 bool tree_release(struct tree *tree, struct pair *pair);
 

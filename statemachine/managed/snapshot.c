@@ -99,7 +99,7 @@ static int managed_read(struct lockstep_reader *reader, void *to, size_t bytes)
 /* last_key  the key that was read before; becomes the key of this pair */
 static int managed_read_pair(struct lockstep_reader *reader, struct tree *tree, struct lockstep_bytes *last_key)
 {
-    struct pair sizes, *replaced;
+    struct pair sizes;
     int rc = managed_read(reader, &sizes, sizeof sizes);
     if (rc != 0) return rc;
     if (sizes.key_bytes > LOCKSTEP_STATE_KEY_BYTES_MAX || sizes.value_bytes > LOCKSTEP_STATE_VALUE_BYTES_MAX)
@@ -109,7 +109,7 @@ static int managed_read_pair(struct lockstep_reader *reader, struct tree *tree, 
     rc = managed_read(reader, pair->bytes, pair_bytes(pair) - sizeof *pair);
     if (rc == 0 && tree_compare_keys(*last_key, pair_key(pair)) >= 0)
         rc = managed_explain(reader, LOCKSTEP_ECORRUPT, "the keys in the snapshot are out of order");
-    if (rc == 0 && !tree_put(tree, pair, &replaced)) rc = LOCKSTEP_ENOMEM;
+    if (rc == 0 && !tree_append(tree, pair)) rc = LOCKSTEP_ENOMEM;
     if (rc == 0)
         *last_key = pair_key(pair);
     else
