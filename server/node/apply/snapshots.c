@@ -23,6 +23,7 @@
 /* N1: applying may take so many times as long as the snapshots. A replica waits as long again for the leader's marker,
  * and at least for a short replay: a part of the interval that is not worth a snapshot of its own. */
 enum { WORK_PER_COST = 4, WORK_PER_SHORT_REPLAY = 20 };
+enum { TIME_PER_IDLE_WORK = 1000 }; /* N1: an idle machine may still apply a few ticks and KeepAlives */
 enum { HOLD_MAX = 4, SINK_BYTES = 8 * CHANNEL_STATE_BYTES_MAX };
 /* How often the newest snapshot is read to find corruption. Corruption that is not found before the process ends costs
  * a cluster of one node its state; any other node has to wait until the others have sent the state again. */
@@ -76,6 +77,7 @@ struct node_snapshots {
     struct mailbox sink; /* the loop's end of taking.records */
     _Atomic int step;    /* enum taking_step */
     uint64_t began_ns, cost_ns;
+    uint64_t idle_since_ns, idle_apply_ns; /* when the machine has last worked, and its apply_ns then */
     bool abort_due;
     struct node_logged logged;
     struct node_taking taking;
@@ -418,6 +420,20 @@ static bool snapshots_schedule(struct apply *apply, struct child *child)
     return is_due;
 }
 
+/* N1: whether the machine has been idle for an interval, and a restart would spend much of its time on a replay. Each
+ * replica decides this by itself, so a machine without hash() is left out: its snapshots must be compared (N5). */
+static bool snapshots_suit_idle_machine(struct apply *apply, const struct child *child)
+{
+    struct node_snapshots *s = apply->snapshots;
+    uint64_t work_ns = apply->options.snapshot_work_ns, apply_ns = child->status.apply_ns;
+    if (work_ns == 0 || !child->status.has_state_hash) return false;
+    bool is_idle = apply_ns - s->idle_apply_ns <= work_ns / TIME_PER_IDLE_WORK;
+    if (is_idle && apply->now_ns - s->idle_since_ns < work_ns) return false;
+    s->idle_since_ns = apply->now_ns;
+    s->idle_apply_ns = apply_ns;
+    return is_idle && apply_ns >= child->saved_ns + MAX(work_ns / WORK_PER_SHORT_REPLAY, s->cost_ns / WORK_PER_COST);
+}
+
 void node_snapshots_step(struct apply *apply)
 {
     struct storage_status status;
@@ -445,6 +461,7 @@ bool node_snapshots_plan(struct apply *apply, uint64_t kept_bytes, bool is_held)
         !needed && !node_snapshots_busy(apply) && !node_install_runs(apply) && node_machine_may_snapshot(apply);
     bool pauses = snapshots_need_pause(apply);
     bool needs_marker = snapshots_schedule(apply, child);
+    if (snapshots_suit_idle_machine(apply, child) && allowed && !pauses) (void)node_snapshot_want(apply);
     if (child->channel.board->snapshot_pauses != pauses) child->channel.board->snapshot_pauses = pauses;
     if (child->channel.board->snapshot_allowed != allowed) child->channel.board->snapshot_allowed = allowed;
     return needs_marker;

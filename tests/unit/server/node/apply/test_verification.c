@@ -421,6 +421,18 @@ START_TEST(clean_stop_takes_a_snapshot_if_that_spares_a_replay)
 }
 END_TEST
 
+START_TEST(idle_replicas_take_a_snapshot_if_that_spares_a_replay)
+{
+    begin_slowly();
+    work_for(_i == 0 ? 100 * CLUSTER_MS : 2 * SECOND);
+    cluster_run(cluster, 4 * SECOND);
+    ck_assert_uint_eq(snapshot_of(leader), 0);
+    cluster_run(cluster, 2 * SECOND);
+    raft_index commit = status_of(cluster, leader).raft.commit;
+    for (unsigned i = 0; i < node_count; i++) ck_assert_uint_eq(snapshot_of(i), _i == 0 ? 0 : commit);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, NULL, finish);
@@ -450,6 +462,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, crashing_command_costs_one_replay_of_one_interval);
     tcase_add_test(tests, second_crashing_query_costs_no_replay);
     tcase_add_loop_test(tests, short_replay_is_saved_before_the_suspect_only_after_a_lack_of_memory, 0, 3);
+    tcase_add_loop_test(tests, idle_replicas_take_a_snapshot_if_that_spares_a_replay, 0, 2);
     tcase_add_loop_test(tests, clean_stop_takes_a_snapshot_if_that_spares_a_replay, 0, 2);
 }
 
