@@ -71,6 +71,7 @@ HOMES = {
     "openssl/": ["proto/tls_internal.h", "storage/version_file.c"],
     "isa-l": ["base/crc32c.c"],
     "xxhash.h": ["statemachine/"],
+    "xxh_x86dispatch.h": ["statemachine/"],
     "zstd": ["storage/compress.c"],
     "seccomp.h": ["statemachine/confinement.c"],
     "dlfcn.h": ["statemachine/plugin.c", "proto/transcode_load.c", "tests/support/tsan_close.c", "tests/bench/baton.c"],
