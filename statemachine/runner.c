@@ -18,6 +18,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#define XXH_INLINE_ALL
 #include <xxhash.h>
 
 #include "statemachine/entities/entities.h"
@@ -173,6 +174,12 @@ static bool enter_entry(struct runner *runner)
         return false;
     }
     sessions_entry(runner->sessions, (header->flags & ENTRY_RESUMES) != 0, header->time_ns);
+    run->command.size = sizeof run->command;
+    run->command.index = header->index;
+    run->command.term = header->term;
+    run->command.time_ns = header->time_ns;
+    run->command.resumed_ns = sessions_resumed_ns(runner->sessions);
+    run->command.cluster_id = runner->cluster_id;
     run->in_entry = true;
     return true;
 }
@@ -227,8 +234,9 @@ static bool reserve_command(struct runner *runner)
 
 /* --- apply, and the functions that the machine calls --- */
 
-/* M6, H2: add a reply to the reply hash. */
-static void fold_reply(struct runner *runner, int32_t code, const void *bytes, size_t bytes_count)
+/* M6, H2: add a reply to the reply hash. Inlined, the hash of a record of fixed size needs no branch. */
+__attribute__((flatten)) static void fold_reply(struct runner *runner, int32_t code, const void *bytes,
+                                                size_t bytes_count)
 {
     struct {
         struct lockstep_hash before;
@@ -492,22 +500,14 @@ static bool stage_command(struct runner *runner)
         struct command_view view;
         bool found = entry_cursor_next(&run->cursor, &view);
         lk_assert(found);
-        run->command = (struct lockstep_command){
-            .size = sizeof run->command,
-            .kind = view.header.kind,
-            .index = run->header.index,
-            .position = view.position,
-            .term = run->header.term,
-            .time_ns = run->header.time_ns,
-            .session = view.header.session,
-            .seq = view.header.seq,
-            .entity = view.header.entity,
-            .payload = view.payload,
-            .payload_bytes = view.header.bytes,
-            .client = view.client,
-            .resumed_ns = sessions_resumed_ns(runner->sessions),
-            .cluster_id = runner->cluster_id,
-        };
+        run->command.kind = view.header.kind;
+        run->command.position = view.position;
+        run->command.session = view.header.session;
+        run->command.seq = view.header.seq;
+        run->command.entity = view.header.entity;
+        run->command.payload = view.payload;
+        run->command.payload_bytes = view.header.bytes;
+        run->command.client = view.client;
     } while (apply_in_runner(runner));
     run->state = COMMAND_STAGED;
     run->event_count = 0;

@@ -303,7 +303,8 @@ static uint32_t *session_bucket_of(const struct sessions *s, uint64_t id)
 
 static uint32_t session_slot_of(const struct sessions *s, uint64_t id)
 {
-    uint32_t slot = *session_bucket_of(s, id) - 1; /* an empty bucket, 0, becomes NONE */
+    if (s->newest != NONE && s->slots[s->newest].id == id) return s->newest; /* a batch is mostly of one session */
+    uint32_t slot = *session_bucket_of(s, id) - 1;                           /* an empty bucket, 0, becomes NONE */
     while (slot != NONE && s->slots[slot].id != id) slot = s->slots[slot].next;
     return slot;
 }
