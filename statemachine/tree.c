@@ -107,6 +107,10 @@ static inline uint64_t key_head(struct lockstep_bytes key, size_t offset)
 /* Below 0 = the key comes before all keys with the node's prefix; 0 = the key has the prefix. */
 static inline int tree_node_compare_prefix(const struct tree_node *node, struct lockstep_bytes key)
 {
+    if (node->prefix_bytes < sizeof(uint64_t) && key.count >= sizeof(uint64_t)) { /* a single word tells a match */
+        uint64_t difference = key_head(key, 0) ^ key_head((struct lockstep_bytes){node->prefix, sizeof(uint64_t)}, 0);
+        if (difference <= UINT64_MAX >> 8 * node->prefix_bytes) return 0;
+    }
     return tree_compare_keys((struct lockstep_bytes){key.at, MIN(key.count, node->prefix_bytes)},
                              (struct lockstep_bytes){node->prefix, node->prefix_bytes});
 }
