@@ -98,6 +98,7 @@ struct frozen {
     uint32_t slot;      /* the next session to write; NONE = all are written */
     uint64_t next, end; /* offsets of the replies that are still to write */
     uint64_t reply_count;
+    uint64_t needless_end;  /* the offset of the first needed reply, or `end` */
     log_position keys_from; /* the replies of keys before this position are needless */
     uint8_t *bytes, *session_to, *reply_to;
 };
@@ -116,7 +117,8 @@ struct sessions {
     uint32_t *buckets; /* slot + 1; 0 = the bucket is empty */
     uint32_t bucket_mask;
     uint8_t *replies;
-    uint64_t first, end; /* offsets of the oldest reply and of the ring's end */
+    uint64_t first, end;   /* offsets of the oldest reply and of the ring's end */
+    uint64_t needless_end; /* no client can ever ask for a reply before this offset; a freeze begins here */
     uint64_t *reply_buckets;
     uint64_t reply_bucket_mask;
     struct lockstep_hash hash;
@@ -824,8 +826,8 @@ int sessions_freeze(struct sessions *sessions)
     frozen->keys_from = keys_first_position(sessions->keys);
     frozen->reply_to = frozen->bytes + sessions_bytes + keys_bytes;
     frozen->slot = sessions->oldest;
-    frozen->next = sessions->first;
-    frozen->end = sessions->end;
+    frozen->next = sessions->needless_end > sessions->first ? sessions->needless_end : sessions->first;
+    frozen->end = frozen->needless_end = sessions->end;
     sessions->frozen = frozen;
     return 0;
 }
@@ -872,7 +874,7 @@ static void frozen_replies(const struct sessions *s, struct frozen *frozen, uint
         memset(frozen->reply_to + capacity - 8, 0, bytes > 0 ? 8 : 0); /* the padding after the reply must be zero */
         memcpy(frozen->reply_to + sizeof reply, at(s, offset) + sizeof reply, bytes);
         frozen->reply_to += capacity;
-        frozen->reply_count++;
+        if (frozen->reply_count++ == 0) frozen->needless_end = offset;
     }
 }
 
@@ -902,6 +904,7 @@ uint8_t *sessions_thaw(struct sessions *sessions, uint64_t *ret_bytes)
     uint8_t *bytes = frozen->bytes;
     memcpy(bytes + offsetof(struct state_header, reply_count), &frozen->reply_count, sizeof frozen->reply_count);
     *ret_bytes = (uint64_t)(frozen->reply_to - bytes);
+    sessions->needless_end = frozen->needless_end;
     frozen->bytes = NULL;
     sessions_frozen_free(frozen);
     sessions->frozen = NULL;

@@ -490,6 +490,22 @@ START_TEST(a_step_of_a_frozen_state_writes_no_more_than_was_asked_for)
 }
 END_TEST
 
+START_TEST(a_freeze_skips_the_replies_that_the_previous_freeze_found_needless)
+{
+    ck_assert_int_eq(sessions_begin(table, 1, "ann", ""), 0);
+    for (uint64_t seq = 1; seq <= 80; seq++) ck_assert(apply(1, seq, 100 + seq, ""));
+    uint64_t expected_bytes, bytes;
+    uint8_t *expected = written(table, &expected_bytes);
+    ck_assert_int_eq(sessions_freeze(table), 0);
+    ck_assert(sessions_freeze_step(table, expected_bytes));
+    uint8_t *found = sessions_thaw(table, &bytes);
+    ck_assert_uint_eq(bytes, expected_bytes);
+    ck_assert_mem_eq(found, expected, bytes);
+    free(found);
+    free(expected);
+}
+END_TEST
+
 START_TEST(a_table_with_other_limits_or_of_a_newer_version_is_not_read)
 {
     ck_assert_int_eq(sessions_begin(table, 1, "ann", ""), 0);
@@ -732,6 +748,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, sessions_count_for_a_whole_name_or_else_for_an_address);
     tcase_add_test(tests, what_was_frozen_is_what_is_written_whatever_happens_meanwhile);
     tcase_add_test(tests, a_step_of_a_frozen_state_writes_no_more_than_was_asked_for);
+    tcase_add_test(tests, a_freeze_skips_the_replies_that_the_previous_freeze_found_needless);
     tcase_add_test(tests, a_table_with_other_limits_or_of_a_newer_version_is_not_read);
     tcase_add_test(tests, corrupt_bytes_are_refused_or_make_a_table_that_works);
     tcase_add_test(tests, whatever_happens_the_table_says_what_a_model_says_that_forgets_nothing);
