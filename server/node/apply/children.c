@@ -27,7 +27,7 @@ enum {
 };
 
 /* Waking another process costs as much as applying dozens of commands. While no client waits for a child's answers or events, the
- * child is woken for new entries only this often. A query wakes the child at once. */
+ * child is woken for new entries only this often. */
 #define CHILD_WAKE_NS (10 * NODE_MS)
 
 enum child_job { JOB_NONE, JOB_HEAD, JOB_STATE, JOB_ENTRIES };
@@ -647,7 +647,9 @@ static void child_free(struct child_private **place)
 static void child_wake_for_entries(struct apply *apply, struct child_private *c)
 {
     if (!c->wake_due) return;
-    bool is_awaited = c->child.plan.answer_from != UINT64_MAX || c->child.channel.board->watched; /* W8 */
+    const struct channel_board *board = c->child.channel.board;
+    bool is_awaited = c->child.plan.answer_from != UINT64_MAX || board->watched || /* W8 */
+                      board->queries.head != board->queries.tail;
     if (!is_awaited && apply->now_ns < c->woken_ns + CHILD_WAKE_NS) return;
     c->wake_due = false;
     c->woken_ns = apply->now_ns;
