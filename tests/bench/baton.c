@@ -124,10 +124,12 @@ int pthread_create(pthread_t *thread, const pthread_attr_t *attributes, void *(*
 /* A node starts its machine from /proc/self/exe, which would be valgrind. Only readlink() gives the node's program. */
 int execvp(const char *file, char *const arguments[])
 {
-    char program[4096] = "", new_place[16];
+    char program[4096], new_place[16];
     if (strcmp(file, "/proc/self/exe") != 0) return REAL(execvp)(file, arguments);
     snprintf(new_place, sizeof new_place, "%u", circle->place_count++);
-    if (setenv("BATON_PLACE", new_place, 1) != 0 || readlink(file, program, sizeof program - 1) < 0) abort();
+    ssize_t bytes = readlink(file, program, sizeof program - 1);
+    if (bytes < 0 || setenv("BATON_PLACE", new_place, 1) != 0) abort();
+    program[bytes] = 0;
     return REAL(execvp)(program, arguments);
 }
 
