@@ -4,7 +4,7 @@
  *
  * Of all threads of all these processes, only the thread that has the baton runs. A thread that would sleep hands the
  * baton to the next thread, in a fixed circle, and goes on when it has the baton again and its reason to sleep has ended.
- * The clock and the random numbers depend only on that order, so no result depends on the host's speed or load.
+ * The clock depends only on that order, so no result depends on the host's speed or load.
  * callgrind counts instructions and system calls, and this file adds up the bytes that memcpy() and memmove() copy.
  * A thread that sleeps in a call which this file does not replace keeps the baton, and the run hangs. */
 #include <dlfcn.h>
@@ -22,7 +22,6 @@
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/mman.h>
-#include <sys/random.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 #include <valgrind/callgrind.h>
@@ -38,11 +37,11 @@ enum { PLACES_MAX = 256, SECOND_NS = 1000000000 };
 /* The clock advances with each look at it, with each turn in which a thread works, and with each circle without work. */
 enum { LOOK_NS = 100, TURN_NS = 10000, IDLE_CIRCLE_NS = 1000000 };
 
-/* In the file that BATON names. The driver writes the first two fields, and gives each program its BATON_PLACE. */
+/* In the file that BATON names. The driver also writes the first three fields, and gives each program its BATON_PLACE. */
 static struct circle {
     uint32_t place_count;
     uint32_t phase; /* callgrind writes a file at the end of each phase but the first */
-    uint64_t now_ns, random;
+    uint64_t now_ns;
     _Atomic uint32_t holder;
     uint32_t idle_turns;
     _Atomic uint32_t turns[PLACES_MAX]; /* how often each place has got the baton; a futex */
@@ -176,7 +175,7 @@ long syscall(long number, ...)
     return REAL(syscall)(number, words[0], words[1], words[2], words[3], words[4], words[5]);
 }
 
-/* --- time, chance and copies --- */
+/* --- time and copies --- */
 
 int clock_gettime(clockid_t clock, struct timespec *ret)
 {
@@ -184,16 +183,6 @@ int clock_gettime(clockid_t clock, struct timespec *ret)
     circle->now_ns += LOOK_NS;
     *ret = (struct timespec){start_s + (time_t)(circle->now_ns / SECOND_NS), (long)(circle->now_ns % SECOND_NS)};
     return 0;
-}
-
-ssize_t getrandom(void *to, size_t bytes, unsigned flags)
-{
-    (void)flags;
-    for (size_t i = 0; i < bytes; i++) {
-        circle->random = circle->random * UINT64_C(6364136223846793005) + 1;
-        ((uint8_t *)to)[i] = (uint8_t)(circle->random >> 56);
-    }
-    return (ssize_t)bytes;
 }
 
 /* O_DIRECT seems to work on every file system, so that the journal's copy is counted on every host. */
