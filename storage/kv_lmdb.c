@@ -60,7 +60,7 @@ struct kv_map {
     struct kv_txn write; /* the only write transaction */
     uint8_t *zeros;
     uint64_t grown_bytes; /* size of the file that is certainly flushed */
-    uint8_t *mapping;     /* where LMDB has mapped the file */
+    uint8_t *mapping;     /* where LMDB has mapped the file; NULL = not known */
     uint64_t map_bytes;   /* the mapping has at least this size */
     bool has_erased;      /* in the present write transaction */
 };
@@ -292,7 +292,8 @@ static int lmdb_open(void *context, const char *directory, enum kv_mode mode, ui
     if (read_only) map_bytes = map->file_bytes;
     int mdb_rc = env_open(path, read_only ? MDB_RDONLY | MDB_NOLOCK : 0, map_bytes, tables, &map->env);
     if (mdb_rc == 0) mdb_rc = tables_open(map, false);
-    if (mdb_rc == 0) mdb_rc = mapping_find(map);
+    /* A file from a host with larger pages may be mapped at an address that is no multiple of its page size. */
+    if (mdb_rc == 0 && map->page_bytes <= (uint64_t)sysconf(_SC_PAGESIZE)) mdb_rc = mapping_find(map);
     if (mdb_rc != 0) {
         rc = from_mdb(mdb_rc);
         if (!refused_space(mdb_rc, path, map_bytes, why, why_capacity))
@@ -470,7 +471,7 @@ static int lmdb_commit(struct kv_txn *txn)
     txn_end(txn);
     /* Erasing reads each value's first page, and the kernel maps the neighbours with it, so the whole log would become
      * resident. This call only unmaps the pages: they stay in the page cache, and readers' pointers stay valid. */
-    if (rc == 0 && map->has_erased) (void)madvise(map->mapping, map->map_bytes, MADV_DONTNEED);
+    if (rc == 0 && map->has_erased && map->mapping != NULL) (void)madvise(map->mapping, map->map_bytes, MADV_DONTNEED);
     return rc == LOCKSTEP_ENOSPC && !is_as_before(map) ? LOCKSTEP_EIO : rc;
 }
 
