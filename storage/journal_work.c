@@ -14,7 +14,6 @@
 #include "storage/state.h"
 
 static const uint64_t MARKER_DELAY_NS = 5000000;
-static const uint64_t FRAME_NS_COUNTED_MAX = 2000000; /* so that the mean soon forgets a single very slow flush */
 
 void storage_fail(struct storage *storage, int error, const char *why)
 {
@@ -260,7 +259,7 @@ static int frame_write_timed(struct storage *s)
     uint64_t took_ns = s->clock_ns(s->wake_context) - began_ns;
     histogram_add(s->flush_times, took_ns, 1);
     uint64_t mean_ns = atomic_load_explicit(&s->frame_mean_ns, memory_order_relaxed);
-    mean_ns += MIN(took_ns, FRAME_NS_COUNTED_MAX) / 8 - mean_ns / 8;
+    mean_ns += MIN(took_ns, STORAGE_SLOW_FRAME_NS) / 8 - mean_ns / 8;
     atomic_store_explicit(&s->frame_mean_ns, mean_ns, memory_order_relaxed);
     return 0;
 }

@@ -883,6 +883,7 @@ int storage_open(const struct storage_options *options, struct storage **ret, st
     o.storage->wake = options->wake;
     o.storage->wake_context = options->wake_context;
     o.storage->flush_times = options->flush_times;
+    o.storage->frame_mean_ns = STORAGE_SLOW_FRAME_NS;
     o.storage->clock_ns = options->clock_ns;
     o.storage->chunk_bytes = options->chunk_bytes != 0 ? options->chunk_bytes : SNAPSHOT_CHUNK_BYTES;
     o.storage->keep_bytes = options->keep_bytes;

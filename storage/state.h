@@ -38,6 +38,7 @@ enum {
     STORAGE_KEPT_BACK_BYTES = 2 * (STORAGE_TRANSACTION_BYTES_FULL + STORAGE_GROW_SLACK_BYTES),
 };
 
+#define STORAGE_SLOW_FRAME_NS  2000000ull /* no frame counts more, so the mean soon forgets a single very slow flush */
 #define STORAGE_STALL_RETRY_NS 1000000000ull /* after ENOSPC, try again this much later */
 
 /* Loop to journal thread. A part of a persist or of a relocation: a contiguous range of the ring, small enough for a

@@ -171,8 +171,8 @@ int storage_failed(const struct storage *storage, const char **why);
 /* The work of the two threads: handle all queued requests, then return the ns after which to call again without a
  * wake-up (for example for the flush marker after 5 ms idle). UINT64_MAX = only after a wake-up. */
 uint64_t storage_journal_work(struct storage *storage, uint64_t now_ns);
-/* How long the last eight or so frames took to write and flush, each counted as at most 2 ms. 0 without the option
- * flush_times. Any thread. */
+/* How long the last eight or so frames took to write and flush, each counted as at most 2 ms. 2 ms at first, and
+ * always without the option flush_times. Any thread. */
 uint64_t storage_frame_mean_ns(const struct storage *storage);
 uint64_t storage_log_work(struct storage *storage, uint64_t now_ns);
 /* Move the committed entries to data.mdb, as far as there is space. The journal does not tell that its newest entries

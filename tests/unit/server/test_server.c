@@ -5,6 +5,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <glob.h>
+#include <glob.h>
 #include <netinet/in.h>
 #include <signal.h>
 #include <stdio.h>
@@ -219,6 +220,19 @@ START_TEST(single_node_is_bootstrapped_leads_and_exits_0_on_sigterm)
 }
 END_TEST
 
+/* The node's child process, or 0. It belongs to the thread that was the loop when the child was started. */
+static int child_of(pid_t node)
+{
+    char pattern[64];
+    glob_t paths = {0};
+    int child = 0;
+    snprintf(pattern, sizeof pattern, "/proc/%d/task/*/children", (int)node);
+    (void)glob(pattern, 0, NULL, &paths);
+    for (size_t i = 0; i < paths.gl_pathc && child == 0; i++) child = atoi(file_text(paths.gl_pathv[i]));
+    globfree(&paths);
+    return child;
+}
+
 /* Wait until the node's machine has set up its process, and return that process. */
 static pid_t machine_of(pid_t node)
 {
@@ -227,8 +241,7 @@ static pid_t machine_of(pid_t node)
     for (uint64_t end_s = unit_real_seconds() + UNIT_WAIT_SECONDS;
          (machine == 0 || score != halfway) && unit_real_seconds() <= end_s;) {
         sleep_ms(1);
-        snprintf(path, sizeof path, "/proc/%d/task/%d/children", (int)node, (int)node);
-        machine = atoi(file_text(path));
+        machine = child_of(node);
         snprintf(path, sizeof path, "/proc/%d/oom_score_adj", machine);
         score = atoi(file_text(path));
     }
