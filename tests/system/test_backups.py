@@ -51,7 +51,7 @@ class Single(BackupCase):
     def test_a_follower_gives_a_backup_to_a_client_with_the_permission(self):
         cluster = self.cluster(tls=True, sections={"storage": {"snapshot_after": "3MiB"}})
         keeper, writer = cluster.grant("keeper", ["backup"]), cluster.grant("writer", ["read", "write", "operate", "monitor"])
-        leader = cluster.start().settled()
+        leader = cluster.start().ready()  # a machine that is still starting postpones its snapshot to the next entry
         source = cluster.followers(leader)[0]
         values = [self.random.randbytes(350_000).hex().encode() for _ in range(7)]  # several answers, which end within entries
         for number, value in enumerate(values):
