@@ -753,7 +753,7 @@ static void server_tell_writable(struct grpc_conn *conn)
     conn->call_full = left;
 }
 
-/* nghttp2 gets one answer at a time. So it uses the same few blocks of memory for each answer, and has no queue of
+/* nghttp2 gets one answer at a time. So it uses the same few allocations for each answer, and has no queue of
  * streams to sort. When `to` is full, nghttp2 gets all other answers and decides their order. */
 size_t grpc_conn_send(struct grpc_conn *conn, uint8_t *to, size_t capacity)
 {

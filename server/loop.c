@@ -20,7 +20,7 @@
 
 enum { SLEEP_MS_MAX = 3600 * 1000 };
 
-/* While the loop writes the journal, the journal's thread looks this often, and stands in for a write that is older. */
+/* While the loop writes the journal, the journal's thread looks this often, and runs the loop if a write is older. */
 static const uint64_t STAND_IN_NS = 5000000;
 
 struct loop {

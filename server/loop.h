@@ -3,7 +3,7 @@
  * Each round of the loop runs the sockets' callbacks, which queue their input, then an iteration of the node. Then the
  * loop sleeps until the iteration's deadline, an event or a wake-up.
  * On a quick disk, the loop writes the journal itself between two iterations, which saves two hand-overs between
- * threads. If such a write hangs, the journal's thread stands in: it runs the loop until the write returns.
+ * threads. If such a write hangs, the journal's thread is a stand-in: it runs the loop until the write returns.
  * Thread: "the loop" is the thread that calls loop_run(), or its stand-in; never both. wake and log of the env may be
  * called from any thread. */
 #ifndef LOCKSTEP_SERVER_LOOP_H
