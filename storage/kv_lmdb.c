@@ -36,8 +36,7 @@
 
 enum {
     TABLES_MAX = 64,
-    GROW_STEP_BYTES_MIN = 1 << 20,
-    GROW_STEP_BYTES_MAX = 16 << 20,
+    GROW_STEP_BYTES = 1 << 20, /* small, because the journal's flushes wait while the disk writes a step */
     LEFT_FREE_BYTES = 1 << 20, /* on the disk, for the small files: a node must start on a full disk, too */
 };
 
@@ -258,7 +257,7 @@ static int lmdb_open(void *context, const char *directory, enum kv_mode mode, ui
     lk_assert(tables <= TABLES_MAX);
     char path[STORAGE_PATH_BYTES_MAX];
     struct kv_map *map = calloc(1, sizeof *map);
-    if (map != NULL) map->zeros = calloc(1, GROW_STEP_BYTES_MIN);
+    if (map != NULL) map->zeros = calloc(1, GROW_STEP_BYTES);
     if (map == NULL || map->zeros == NULL) {
         snprintf(why, why_capacity, "%s: out of memory; free some", directory);
         free(map);
@@ -500,14 +499,11 @@ static int lmdb_grow(struct kv_map *map, uint64_t bytes, uint64_t left_bytes)
     if (rc != 0) return rc;
     if (map->grown_bytes >= used + bytes) return 0;
     uint64_t size = map->grown_bytes > used ? map->grown_bytes : used; /* bytes after this point are not flushed */
-    /* Steps grow with the file: a first start does not wait long, and a busy node seldom flushes. */
-    uint64_t step = used < GROW_STEP_BYTES_MIN ? GROW_STEP_BYTES_MIN : used;
-    if (step > GROW_STEP_BYTES_MAX) step = GROW_STEP_BYTES_MAX;
-    uint64_t end = used + bytes + step;
+    uint64_t end = used + bytes + GROW_STEP_BYTES;
     if (end > map_bytes) end = map_bytes;
     if (end < used + bytes) return LOCKSTEP_ENOSPC; /* the reserved address space is full */
     while (size < end) {
-        uint64_t now = end - size < GROW_STEP_BYTES_MIN ? end - size : GROW_STEP_BYTES_MIN;
+        uint64_t now = end - size < GROW_STEP_BYTES ? end - size : GROW_STEP_BYTES;
         rc = may_take(map, now, left_bytes);
         if (rc != 0) break;
         ssize_t n = pwrite(map->fd, map->zeros, now, (off_t)size);

@@ -49,6 +49,25 @@ START_TEST(file_is_grown_ahead_and_the_map_bounds_it) /* J6 */
 }
 END_TEST
 
+START_TEST(a_large_file_grows_in_small_steps) /* the journal's flushes wait for a step */
+{
+    static uint8_t value[8 << 20];
+    char directory[256], why[512];
+    struct kv_map *map = NULL;
+    struct kv_txn *txn = NULL;
+    const struct kv *kv = conformance_kv_begin(directory);
+    ck_assert_int_eq(kv->open(kv->context, directory, KV_CREATE, 64 << 20, 2, &map, why, sizeof why), 0);
+    ck_assert_int_eq(kv->begin_write(map, &txn), 0);
+    ck_assert_int_eq(kv->put(txn, 0, 1, value, sizeof value), 0);
+    ck_assert_int_eq(kv->commit(txn), 0);
+    uint64_t before_bytes = kv->file_bytes(map);
+    ck_assert_int_eq(kv->grow(map, 4096, 0), 0);
+    ck_assert_uint_lt(kv->file_bytes(map) - before_bytes, 2 << 20);
+    kv->close(map);
+    conformance_kv_end();
+}
+END_TEST
+
 START_TEST(full_map_is_said_and_nothing_is_lost) /* T57 */
 {
     enum { VALUE = 100000 };
@@ -98,6 +117,7 @@ END_TEST
 static void add_lmdb(TCase *tests)
 {
     tcase_add_test(tests, file_is_grown_ahead_and_the_map_bounds_it);
+    tcase_add_test(tests, a_large_file_grows_in_small_steps);
     tcase_add_test(tests, full_map_is_said_and_nothing_is_lost);
     tcase_add_test(tests, map_without_address_space_says_what_to_lower);
 }
