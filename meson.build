@@ -22,6 +22,7 @@ add_project_arguments(cc.get_supported_arguments(
     '-Wpointer-arith', '-Wwrite-strings', '-Wundef', '-Wvla', '-Wformat=2', '-Wimplicit-fallthrough',
     '-Wno-gnu-zero-variadic-macro-arguments'),   # check's macros expand to ", ##__VA_ARGS__"
   language: 'c')
+add_project_arguments(cc.get_supported_arguments('-mprfchw'), language: 'c')   # else x86 prefetches only to read
 add_project_arguments('-fno-omit-frame-pointer', '-Wconversion', language: 'cpp')
 
 inc = include_directories('.', 'include')

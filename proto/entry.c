@@ -10,6 +10,7 @@
 
 #include "base/assert.h"
 #include "base/crc32c.h"
+#include "base/prefetch.h"
 #include "lockstep/errors.h"
 
 static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__,
@@ -175,6 +176,7 @@ bool entry_cursor_next(struct entry_cursor *cursor, struct command_view *ret)
     ret->client = ret->header.client_bytes != 0 ? (const char *)ret->payload + ret->header.bytes : "";
     ret->position = cursor->position++;
     cursor->at += bytes;
+    prefetch_to_read(cursor->at);
     return true;
 }
 

@@ -12,6 +12,7 @@
 #include <sys/param.h>
 
 #include "base/assert.h"
+#include "base/prefetch.h"
 #include "lockstep/errors.h"
 
 enum {
@@ -139,6 +140,7 @@ bool history_add(struct history *history, const struct mailbox_record *record)
 
     history_move_marks(history, head.position, history_record_bytes(record->count));
     struct history_record *copy = history_at(history, history->tail);
+    prefetch_to_write(copy);
     *copy = (struct history_record){record->type, record->count, head};
     memcpy(copy + 1, record->bytes + sizeof head, record->count - sizeof head);
     history->tail += history_record_bytes(record->count);

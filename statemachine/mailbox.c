@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/assert.h"
+#include "base/prefetch.h"
 
 /* In place of a record's header, this value means: continue at the beginning of the memory. */
 static const uint64_t GAP = UINT64_MAX;
@@ -66,6 +67,7 @@ void mailbox_publish(struct mailbox *box, uint32_t type, uint64_t bytes)
     if (box->open != box->position) atomic_store_explicit(record_header(box, box->position), GAP, memory_order_relaxed);
     atomic_store_explicit(record_header(box, box->open), (uint64_t)type << 32 | bytes, memory_order_relaxed);
     box->position = box->open + record_bytes(bytes);
+    prefetch_to_write(record_header(box, box->position));
     /* release: pairs with the acquire in mailbox_peek(). A single store publishes gap and record, so a gap is never
      * the last thing in the queue. */
     atomic_store_explicit(&box->counters->tail, box->position, memory_order_release);
@@ -92,6 +94,7 @@ bool mailbox_peek(struct mailbox *box, struct mailbox_record *ret)
                                    .count = (uint32_t)header,
                                    .bytes = (const uint8_t *)(record_header(box, at) + 1)};
     box->open = at + record_bytes(ret->count);
+    if (box->seen - at > PREFETCH_AHEAD_BYTES) prefetch_to_read(ret->bytes);
     box->broken = box->seen - box->position > box->capacity || box->open > box->seen ||
                   record_bytes(ret->count) > mailbox_to_end(box, at);
     return !box->broken;

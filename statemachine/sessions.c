@@ -30,6 +30,7 @@
 
 #include "base/assert.h"
 #include "base/formats.h"
+#include "base/prefetch.h"
 #include "lockstep/errors.h"
 #include "proto/entry.h"
 
@@ -635,6 +636,8 @@ static void reply_put(struct sessions *s, struct kept_reply *header, const uint8
     uint64_t *bucket = reply_bucket_of(s, header->session, header->seq);
     fill_to(s, offset);
     advance(s, offset + reply_capacity(header->bytes));
+    prefetch_to_write(at(s, offset));
+    prefetch_to_write(bucket);
     header->older = *bucket;
     *bucket = offset;
     memcpy(at(s, offset), header, sizeof *header);
@@ -860,6 +863,7 @@ static void frozen_replies(const struct sessions *s, struct frozen *frozen, uint
     while (frozen->next < to && frozen->next < frozen->end) {
         struct kept_reply reply;
         uint64_t offset = frozen->next;
+        prefetch_to_read(at(s, offset));
         memcpy(&reply.older, at(s, offset), sizeof reply.older);
         if ((reply.older & FILL) != 0) {
             frozen->next += reply.older & ~FILL;

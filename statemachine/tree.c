@@ -18,14 +18,14 @@
 
 #include "base/assert.h"
 #include "base/buffer.h"
+#include "base/prefetch.h"
 
 enum {
     SLOTS_MAX = 32,
     SLOTS_MIN = SLOTS_MAX / 4, /* of every node but the root */
     PREFIX_BYTES_MAX = 64,
-    FREES_PER_CHANGE = 16,     /* more than a change can retire */
-    ALLOCATION_BYTES_MIN = 32, /* of malloc */
-    CACHE_LINE_BYTES = 64,
+    FREES_PER_CHANGE = 16,                      /* more than a change can retire */
+    ALLOCATION_BYTES_MIN = 32,                  /* of malloc */
     PAIR_PREFETCH_BYTES = 3 * CACHE_LINE_BYTES, /* a pair of 88 bytes can lie on three lines */
 };
 
