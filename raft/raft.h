@@ -354,6 +354,9 @@ void raft_take(struct raft *r, uint64_t now_ns, struct raft_effects *ret);
 
 /* How many more disk writes may start now. */
 uint32_t raft_persist_capacity(const struct raft *r);
+/* Whether these members and this node are a majority of the voters; under joint consensus, of both sets of voters. */
+bool raft_is_quorum_with(const struct raft *r, const raft_member *others, uint32_t count);
+
 /* Cheap reads, for use in every iteration. */
 bool raft_is_leader(const struct raft *r);
 bool raft_is_transferring(const struct raft *r);             /* this leader is handing over and accepts no proposals */

@@ -11,7 +11,7 @@
  * ring's epoch. While it does, the leader sends this follower neither entries nor heartbeats. If the follower stops
  * reading too early, the rest is lost as on a network, and Raft repeats it over TCP.
  *
- * Rules S1 to S8: proto/README.md and transport/README.md. In this file:
+ * Rules S1 to S9: proto/README.md and transport/README.md. In this file:
  * S2  An ack counts only under the ring's present epoch.
  * S4  There are no locks. When a process dies, the link reports the lost connection; when a process is stopped,
  *     Raft's timers notice.
@@ -20,6 +20,7 @@
  *     follower and never waits.
  * S7  The ring changes first, then sleepers are rung (doorbells_ring_all). A node that goes to sleep says so first and
  *     then checks for news (sleep_begin).
+ * S9  Only as many followers as a majority needs are woken for each entry (reader_delay_ns).
  *
  * Why a filter: bootstrap messages, votes, forwards, snapshots and old entries need a network transport in any case,
  * which can take over at any moment without negotiation. */
@@ -29,6 +30,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "base/assert.h"
@@ -51,7 +53,8 @@ struct reader {
     int page_fd;
     struct ring_ack acked; /* newest ack that was handed to the node */
     bool served;           /* an ack was handed to the node in this iteration */
-    uint64_t rung;
+    bool is_owed;          /* our ring has changed since woken_ns */
+    uint64_t woken_ns, rung;
     struct transport_question question; /* of an observer; ticket 0 = none is open */
     bool taken;                         /* the question was handed to the node */
 };
@@ -92,6 +95,7 @@ struct local {
     unsigned observer_next; /* observer whose question is looked for first */
 
     uint64_t look_ns, listen_ns; /* next time to look for peers, and to try to listen */
+    uint64_t flush_within_ns;    /* S9: until the first doorbell that was put off */
     bool listening, listen_told, unfit;
 
     bool in_iteration, asleep;
@@ -340,10 +344,9 @@ static void listen_again(struct local *local, uint64_t now)
                       : "the system has no local socket for this node: peers on this host use TCP");
 }
 
-static void local_connect(struct local *local, struct ring *ring)
+static void local_connect(struct local *local, struct ring *ring, uint64_t now)
 {
     struct transport_peer_status status;
-    uint64_t now = local->link->ops->now_ns(local->link);
     if (now < local->look_ns || local->unfit) return;
     local->look_ns = now + LOCAL_LOOK_MS * UINT64_C(1000000);
     if (local->handshake.cluster_id == 0) return; /* the cluster is not bootstrapped yet */
@@ -558,10 +561,32 @@ static bool reader_needs_doorbell(const struct reader *reader, const struct ring
     return (now->tail != before->tail || now->beat != before->beat) && reader_follows(reader, now->epoch);
 }
 
+/* Whether reader a has acknowledged more than reader b. Their order in the table decides a tie. */
+static bool reader_is_ahead(const struct reader *a, const struct reader *b)
+{
+    if (a->acked.durable != b->acked.durable) return a->acked.durable > b->acked.durable;
+    return a->acked.round != b->acked.round ? a->acked.round > b->acked.round : a < b;
+}
+
+/* S9: for how long the doorbell of a reader may be put off, because the followers ahead of it make a majority.
+ * Source: the "thrifty" mode of Moraru and others, "There is more consensus in egalitarian parliaments" (2013). */
+static uint64_t reader_delay_ns(const struct local *local, unsigned index, uint64_t epoch, uint64_t now_ns)
+{
+    const struct reader *reader = &local->readers[index];
+    raft_member ahead[RAFT_MEMBERS_MAX];
+    uint32_t count = 0;
+    uint64_t passed_ns = now_ns - reader->woken_ns;
+    if (passed_ns >= LOCAL_SPARE_NS || !reader_follows(reader, epoch) || local->owner.can_spare == NULL) return 0;
+    for (const struct reader *other = local->readers; other < local->readers + RAFT_MEMBERS_MAX; other++)
+        if (reader_follows(other, epoch) && reader_is_ahead(other, reader)) ahead[count++] = other->member;
+    return local->owner.can_spare(local->owner.context, index, ahead, count) ? LOCAL_SPARE_NS - passed_ns : 0;
+}
+
 /* S7: our changes are visible now. Ring every process that needs them and sleeps. */
-static void doorbells_ring_all(struct local *local)
+static void doorbells_ring_all(struct local *local, uint64_t now_ns)
 {
     struct ring_view view;
+    local->flush_within_ns = UINT64_MAX;
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
         struct source *source = &local->sources[i];
         source->settled = source->last;
@@ -573,7 +598,15 @@ static void doorbells_ring_all(struct local *local)
     if (local->own == NULL || ring_reader_look(local->own, &view) != 0) return;
     for (unsigned i = 0; i < READERS_MAX; i++) {
         struct reader *reader = &local->readers[i];
-        if (reader->connection == NO_CONNECTION || !reader_needs_doorbell(reader, &local->seen, &view)) continue;
+        if (reader->connection == NO_CONNECTION) continue;
+        if (!reader->is_owed && !reader_needs_doorbell(reader, &local->seen, &view)) continue;
+        uint64_t delay_ns = reader_delay_ns(local, i, view.epoch, now_ns);
+        reader->is_owed = delay_ns > 0;
+        if (reader->is_owed) {
+            local->flush_within_ns = MIN(local->flush_within_ns, delay_ns);
+            continue;
+        }
+        reader->woken_ns = now_ns;
         doorbell_ring_if_asleep(local, reader->connection, &reader->page->sleeps, &reader->rung,
                                 i < RAFT_MEMBERS_MAX ? &local->counters[i] : &local->of_observers);
     }
@@ -650,16 +683,22 @@ static void local_flush(struct transport *t)
     struct ring *ring = local_ring(local);
     local->inner->ops->flush(local->inner);
     if (ring == NULL) return; /* the cluster is not bootstrapped yet */
-    local_connect(local, ring);
+    uint64_t now_ns = local->link->ops->now_ns(local->link);
+    local_connect(local, ring, now_ns);
     if (local->beat_due && ring_epoch(ring) == local->beat_epoch) ring_beat(ring, local->beat_round);
     local->beat_due = false;
-    doorbells_ring_all(local);
+    doorbells_ring_all(local, now_ns);
     connections_end_marked(local);
     /* If the node has left messages unread, it starts another iteration by itself and sleeps after that. */
     if (local->exhausted) sleep_begin(local, ring);
     local->in_iteration = local->exhausted = false;
     local->pulls = 0;
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) local->readers[i].served = false;
+}
+
+static uint64_t local_flush_within_ns(const struct transport *t)
+{
+    return ((const struct local *)t)->flush_within_ns;
 }
 
 static int local_peer_set(struct transport *t, unsigned peer, const char *name, const char *address)
@@ -791,6 +830,7 @@ static const struct transport_ops local_ops = {
     .next = local_next,
     .consume = local_consume,
     .flush = local_flush,
+    .flush_within_ns = local_flush_within_ns,
     .peer_set = local_peer_set,
     .handshake_set = local_handshake_set,
     .peer_status = local_peer_status,
@@ -816,6 +856,7 @@ int local_open(const struct local_options *options, struct transport **ret)
     local->owner = options->owner;
     local->handshake = options->handshake;
     local->self = options->self;
+    local->flush_within_ns = UINT64_MAX;
     local->spin_ns = options->spin_ns;
     local->inner_has_tls = options->inner_has_tls;
     local->report_context = options->report_context;

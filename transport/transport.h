@@ -160,6 +160,8 @@ struct transport_ops {
     void (*consume)(struct transport *t);
     /* Write the messages that were queued. Called once, at the end of each iteration. */
     void (*flush)(struct transport *t);
+    /* The next flush must come at most so many ns after the last; UINT64_MAX = it may come at any time. May be NULL. */
+    uint64_t (*flush_within_ns)(const struct transport *t);
     /* Assign a number to a peer, or free it with an empty name. Connections and queued messages of the previous peer
      * are dropped. Nothing happens if name and address are unchanged. A peer with an empty address is not dialled.
      * Both strings are copied. Must not be called between next() and consume().
@@ -202,6 +204,9 @@ struct transport_owner {
                            char reason[TRANSPORT_REASON_BYTES_MAX]);
     /* A connection with this peer has opened, in either direction, and has not carried a message yet. May be NULL. */
     void (*connected)(void *context, unsigned peer);
+    /* S9: whether no client waits for this peer, as long as the other members in the list answer at once. May be NULL:
+     * every peer is needed. */
+    bool (*can_spare)(void *context, unsigned peer, const raft_member *others, uint32_t count);
     /* P3: the cluster's secret and its size; NULL = not known yet. May be NULL. */
     const void *(*secret)(void *context, size_t *ret_bytes);
     /* Get the facts that the owner remembers about the peer with this handshake. May be NULL: nothing is remembered. */

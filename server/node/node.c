@@ -163,6 +163,13 @@ static void owner_connected(void *context, unsigned peer)
     node_era_connected(&node->replication, peer);
 }
 
+static bool owner_can_spare(void *context, unsigned peer, const raft_member *others, uint32_t count)
+{
+    struct node *node = context;
+    return node_is_operational(node) && !raft_is_transferring(node->raft) &&
+           !node_peer_serves_reads(&node->requests, peer) && raft_is_quorum_with(node->raft, others, count);
+}
+
 static void owner_peer_known(void *context, const struct transport_handshake *handshake, struct transport_known *ret)
 {
     struct node *node = context;
@@ -190,6 +197,7 @@ struct transport_owner node_transport_owner(struct node *node)
                                     .ring = owner_ring,
                                     .handshake_check = owner_handshake_check,
                                     .connected = owner_connected,
+                                    .can_spare = owner_can_spare,
                                     .secret = owner_secret,
                                     .peer_known = owner_peer_known,
                                     .self_known = owner_self_known};

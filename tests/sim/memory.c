@@ -94,6 +94,12 @@ static void watch_flush(struct transport *t)
     watch_of(t)->inner->ops->flush(watch_of(t)->inner);
 }
 
+static uint64_t watch_flush_within_ns(const struct transport *t)
+{
+    const struct transport *inner = ((const struct watch *)t)->inner;
+    return inner->ops->flush_within_ns(inner);
+}
+
 static int watch_peer_set(struct transport *t, unsigned peer, const char *name, const char *address)
 {
     return watch_of(t)->inner->ops->peer_set(watch_of(t)->inner, peer, name, address);
@@ -143,6 +149,7 @@ static const struct transport_ops watch_ops = {
     .next = watch_next,
     .consume = watch_consume,
     .flush = watch_flush,
+    .flush_within_ns = watch_flush_within_ns,
     .peer_set = watch_peer_set,
     .handshake_set = watch_handshake_set,
     .peer_status = watch_peer_status,

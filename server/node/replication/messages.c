@@ -228,6 +228,14 @@ void node_messages_send(struct replication *replication, const struct raft_effec
     }
 }
 
+static uint64_t messages_deadline_ns(const struct replication *replication)
+{
+    const struct transport *transport = replication->transport;
+    if (transport == NULL || transport->ops->flush_within_ns == NULL) return UINT64_MAX;
+    uint64_t within_ns = transport->ops->flush_within_ns(transport);
+    return within_ns != UINT64_MAX ? replication->now_ns + within_ns : UINT64_MAX;
+}
+
 static void messages_close(struct replication *replication)
 {
     free(replication->messages);
@@ -239,4 +247,5 @@ static int messages_open(struct replication *replication)
     return replication->messages != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 
-const struct replication_module node_messages_module = {.open = messages_open, .close = messages_close};
+const struct replication_module node_messages_module = {
+    .open = messages_open, .close = messages_close, .deadline_ns = messages_deadline_ns};

@@ -21,6 +21,7 @@
 #include "server/node/requests/requests.h"
 
 #define NODE_READ_WAIT_NS (10000 * NODE_MS) /* for min_index, unless the query has its own timeout */
+#define NODE_SERVES_NS    (1000 * NODE_MS)  /* a member with watchers asks for an index twice in this time */
 
 enum node_query_state { NODE_QUERY_FREE, NODE_QUERY_WAITING, NODE_QUERY_CANCELLED, NODE_QUERY_RUNNING };
 
@@ -66,6 +67,7 @@ struct node_reads {
     uint64_t parked_due_ns;   /* the earliest deadline of a parked query */
     /* Total size of the queries that are still parked. The queue also holds records of queries that have left it. */
     uint64_t parked_bytes;
+    uint64_t serves_until_ns[RAFT_MEMBERS_MAX]; /* by peer: for so long its last request for an index counts */
 };
 
 enum { INDEX_HEARTBEATS = 2 /* heartbeats without an answer before the leader is asked again */ };
@@ -312,7 +314,13 @@ int node_query_from(struct requests *requests, const struct node_query *query, u
 int node_index_from(struct requests *requests, uint8_t origin, uint64_t tag)
 {
     const struct node_query query = {.consistency = origin < RAFT_MEMBERS_MAX ? NODE_LINEARIZABLE : NODE_FOLLOWER};
+    if (origin < RAFT_MEMBERS_MAX) requests->reads->serves_until_ns[origin] = requests->now_ns + NODE_SERVES_NS;
     return query_take(requests, &query, true, origin, tag);
+}
+
+bool node_peer_serves_reads(const struct requests *requests, unsigned peer)
+{
+    return requests->now_ns < requests->reads->serves_until_ns[peer];
 }
 
 /* --- the step --- */

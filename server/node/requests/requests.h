@@ -125,6 +125,8 @@ uint64_t node_proposals_waiting(const struct requests *requests);
 /* --- reads.c: queries that wait until the state is fresh enough. */
 /* As node_query(), but never forwards. origin: the peer that gets the answer, or NODE_ORIGIN_HERE. */
 int node_query_from(struct requests *requests, const struct node_query *query, uint8_t origin, uint64_t tag);
+/* Whether this peer has asked for an index within the last second, so it has readers or watchers of its own. */
+bool node_peer_serves_reads(const struct requests *requests, unsigned peer);
 /* A follower, events.c or backups.c asks for the index that the leader has committed. The answer's index is the result. */
 int node_index_from(struct requests *requests, uint8_t origin, uint64_t tag);
 /* The leader's answer to the request with this ticket, or an error. term: the leader's term when it answered. */

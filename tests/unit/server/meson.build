@@ -16,7 +16,7 @@ test('server_apply_hang', executable('test_server_apply_hang', 'node/apply/test_
 if not threads_alone
   node_tests = {'node': 'node/test_node.c'}
   foreach layer, names : {
-      'replication': ['disk', 'fetch', 'leases', 'limits', 'provisional_peers'],
+      'replication': ['disk', 'fetch', 'leases', 'limits', 'provisional_peers', 'wakeups'],
       'apply': ['events', 'faults', 'lag', 'reports', 'snapshot', 'verification', 'versions'],
       'requests': ['backups', 'clocks', 'forwards', 'observers', 'sessions', 'ticks'],
       'membership': ['bootstrap', 'copies', 'members', 'moves', 'repair', 'restarts'],

@@ -287,6 +287,12 @@ static void owner_wake(void *context)
     node->wakes++;
 }
 
+static bool owner_can_spare(void *context, unsigned peer, const raft_member *others, uint32_t count)
+{
+    for (uint32_t i = 0; i < count; i++) ck_assert_uint_ne(others[i], rig_member(peer));
+    return ((struct rig_node *)context)->spares_followers && count > 0;
+}
+
 static struct ring *owner_ring(void *context)
 {
     struct rig_node *node = context;
@@ -322,7 +328,7 @@ void rig_open(void)
             node->status[j] = (struct transport_peer_status){
                 .connected_in = true, .connected_out = true, .member_id = rig_member(j), .boot = 10 + j};
         const struct local_options local = {
-            .owner = {.context = node, .wake = owner_wake, .ring = owner_ring},
+            .owner = {.context = node, .wake = owner_wake, .ring = owner_ring, .can_spare = owner_can_spare},
             .inner = &node->inner,
             .link = &node->link,
             .handshake = {.cluster_id = RIG_CLUSTER, .member_id = rig_member(i), .boot = 10 + i},

@@ -683,6 +683,49 @@ START_TEST(a_doorbell_that_the_system_had_no_memory_for_is_rung_by_what_moves_ne
 }
 END_TEST
 
+static uint64_t leader_flush_within_ns(void)
+{
+    return rig[0].transport->ops->flush_within_ns(rig[0].transport);
+}
+
+/* Entry 4 wakes both followers. Entry 5 follows 500 ns later, and its doorbell for node 2 is put off. */
+static void spare_second_follower(void)
+{
+    rig_follow(3);
+    rig[0].spares_followers = true;
+    rig_now_ns += LOCAL_SPARE_NS;
+    rig_publish(0, 1, 8);
+    rig_step(0);
+    for (unsigned node = 1; node < RIG_NODES; node++) rig_step(node);
+    rig_now_ns += 500;
+    rig_publish(0, 1, 8);
+    rig_step(0);
+    ck_assert_uint_eq(doorbells_at(1), 2);
+    ck_assert_uint_eq(doorbells_at(2), 1);
+}
+
+START_TEST(a_spared_follower_is_rung_by_the_timer) /* S9 */
+{
+    spare_second_follower();
+    ck_assert_uint_eq(leader_flush_within_ns(), LOCAL_SPARE_NS - 500);
+    rig_now_ns += leader_flush_within_ns();
+    rig_step(0);
+    ck_assert_uint_eq(doorbells_at(2), 2);
+    ck_assert_uint_eq(leader_flush_within_ns(), UINT64_MAX);
+}
+END_TEST
+
+START_TEST(a_spared_follower_is_rung_as_soon_as_the_majority_needs_it) /* S9 */
+{
+    spare_second_follower();
+    if (_i == 0) rig_node_close(1);
+    if (_i == 1) rig_ack(2, 0, 1, 4, 4, 0); /* node 1 lags with its flushes */
+    if (_i == 2) rig_ack(2, 0, 1, 4, 0, 1); /* or with its read rounds */
+    rig_step(0);
+    ck_assert_uint_eq(doorbells_at(2), 2);
+}
+END_TEST
+
 START_TEST(a_commit_alone_wakes_nobody)
 {
     rig_follow(3);
@@ -1114,6 +1157,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, who_sleeps_is_rung_once_and_who_is_awake_is_not);
     tcase_add_test(tests, a_beat_wakes_who_sleeps);
     tcase_add_test(tests, a_doorbell_that_the_system_had_no_memory_for_is_rung_by_what_moves_next);
+    tcase_add_test(tests, a_spared_follower_is_rung_by_the_timer);
+    tcase_add_loop_test(tests, a_spared_follower_is_rung_as_soon_as_the_majority_needs_it, 0, 3);
     tcase_add_test(tests, a_commit_alone_wakes_nobody);
     tcase_add_test(tests, an_ack_rings_the_leader_if_it_sleeps);
     tcase_add_test(tests, a_change_of_epoch_rings_those_who_followed_and_nobody_else);

@@ -1,0 +1,67 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_wakeups.c - which followers and threads a leader need not wake (S9). */
+#include "server/node/layers.h"
+#include "tests/unit/server/node/machines.h"
+
+static raft_member member_id_of(unsigned i)
+{
+    return cluster_node(cluster, i)->identity.member_id;
+}
+
+static bool follower_can_be_spared_for(raft_member substitute)
+{
+    struct node *node = cluster_node(cluster, leader);
+    unsigned peer = node_peer_of(&node->replication, member_id_of(follower));
+    return node_transport_owner(node).can_spare(node, peer, &substitute, 1);
+}
+
+START_TEST(only_another_voter_replaces_a_follower)
+{
+    begin();
+    ck_assert(follower_can_be_spared_for(member_id_of(other)));
+    ck_assert(!follower_can_be_spared_for(member_id_of(leader)));
+    ck_assert(!follower_can_be_spared_for(12345));
+}
+END_TEST
+
+START_TEST(a_follower_is_not_spared_while_it_serves_reads)
+{
+    begin();
+    cluster_query(cluster, follower, NODE_FOLLOWER, false);
+    cluster_run(cluster, SECOND / 2);
+    ck_assert(!follower_can_be_spared_for(member_id_of(other)));
+    cluster_run(cluster, SECOND);
+    ck_assert(follower_can_be_spared_for(member_id_of(other)));
+}
+END_TEST
+
+static uint64_t flush_within_7_ns(const struct transport *transport)
+{
+    (void)transport;
+    return 7;
+}
+
+START_TEST(the_node_wakes_up_for_a_doorbell_that_was_put_off)
+{
+    static struct transport_ops ops;
+    begin();
+    struct node *node = cluster_node(cluster, leader);
+    ops = *node->transport->ops;
+    ops.flush_within_ns = flush_within_7_ns;
+    node->transport->ops = &ops;
+    ck_assert_uint_le(node_deadline_ns(node), node->now_ns + 7);
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_checked_fixture(tests, NULL, finish);
+    tcase_add_test(tests, only_another_voter_replaces_a_follower);
+    tcase_add_test(tests, a_follower_is_not_spared_while_it_serves_reads);
+    tcase_add_test(tests, the_node_wakes_up_for_a_doorbell_that_was_put_off);
+}
+
+int main(void)
+{
+    return unit_main("node wake-ups", add);
+}
