@@ -333,13 +333,15 @@ void node_drain(struct node *node)
     node->in_iteration = false;
 }
 
-/* A follower has little else to do during a flush. A leader has clients to serve, so it only makes writes that cost no
- * more than waking a thread. */
+/* A follower has little else to do during a flush, and so has a leader with a single command. A leader with more requests
+ * only makes writes that cost no more than waking a thread. */
 bool node_journal_is_quick(const struct node *node)
 {
-    enum { FOLLOWER_NS_MAX = 500000, LEADER_NS_MAX = 50000 };
-    return node_is_operational(node) &&
-           storage_frame_mean_ns(node->storage) < (raft_is_leader(node->raft) ? LEADER_NS_MAX : FOLLOWER_NS_MAX);
+    enum { IDLE_NS_MAX = 500000, BUSY_NS_MAX = 50000 };
+    if (!node_is_operational(node)) return false;
+    bool is_busy = raft_is_leader(node->raft) &&
+                   (node_proposals_waiting(&node->requests) > 1 || node_reads_waiting(&node->requests) > 0);
+    return storage_frame_mean_ns(node->storage) < (is_busy ? BUSY_NS_MAX : IDLE_NS_MAX);
 }
 
 uint64_t node_work(struct node *node, enum node_thread thread)

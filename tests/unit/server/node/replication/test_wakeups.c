@@ -53,12 +53,29 @@ START_TEST(the_node_wakes_up_for_a_doorbell_that_was_put_off)
 }
 END_TEST
 
+START_TEST(a_leader_flushes_on_its_loop_only_for_a_single_request)
+{
+    begin();
+    struct node *node = cluster_node(cluster, leader);
+    while (storage_frame_mean_ns(node->storage) > 400000) { /* the estimate begins high, and falls with each flush */
+        cluster_propose(cluster, leader, false);
+        cluster_run(cluster, 100 * CLUSTER_MS);
+    }
+    cluster_propose(cluster, leader, false);
+    ck_assert(node_journal_is_quick(node));
+    if (_i == 0) cluster_propose(cluster, leader, false);
+    if (_i == 1) cluster_query(cluster, leader, NODE_LINEARIZABLE, false);
+    ck_assert(!node_journal_is_quick(node));
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, NULL, finish);
     tcase_add_test(tests, only_another_voter_replaces_a_follower);
     tcase_add_test(tests, a_follower_is_not_spared_while_it_serves_reads);
     tcase_add_test(tests, the_node_wakes_up_for_a_doorbell_that_was_put_off);
+    tcase_add_loop_test(tests, a_leader_flushes_on_its_loop_only_for_a_single_request, 0, 2);
 }
 
 int main(void)
