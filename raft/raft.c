@@ -305,14 +305,6 @@ bool raft_is_leader(const struct raft *r)
     return r->role == RAFT_LEADER;
 }
 
-bool raft_is_quorum_with(const struct raft *r, const raft_member *others, uint32_t count)
-{
-    uint64_t is_included[RAFT_MEMBERS_MAX + 1] = {0}; /* the last place takes the nodes that are not members */
-    is_included[raft_configuration_find(&r->configuration, r->options.self)] = 1;
-    for (uint32_t i = 0; i < count; i++) is_included[raft_configuration_find(&r->configuration, others[i])] = 1;
-    return raft_quorum_reached(&r->configuration, is_included) != 0;
-}
-
 bool raft_is_transferring(const struct raft *r)
 {
     return r->role == RAFT_LEADER && r->transfer.target != 0;

@@ -354,8 +354,10 @@ void raft_take(struct raft *r, uint64_t now_ns, struct raft_effects *ret);
 
 /* How many more disk writes may start now. */
 uint32_t raft_persist_capacity(const struct raft *r);
-/* Whether these members and this node are a majority of the voters; under joint consensus, of both sets of voters. */
-bool raft_is_quorum_with(const struct raft *r, const raft_member *others, uint32_t count);
+/* Whether member `id` may get its entries a little later, because this leader and the `count` other members make a
+ * majority. The leader does not count while its own disk lags. A member of lower priority than `id` does not count,
+ * because its longer log would win an election. False during a transfer of leadership. Safety does not depend on this. */
+bool raft_can_spare(const struct raft *r, raft_member id, const raft_member *others, uint32_t count);
 
 /* Cheap reads, for use in every iteration. */
 bool raft_is_leader(const struct raft *r);

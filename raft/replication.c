@@ -120,6 +120,20 @@ void raft_advance_commit_index(struct raft *r)
     r->commit_index = reached;
 }
 
+bool raft_can_spare(const struct raft *r, raft_member id, const raft_member *others, uint32_t count)
+{
+    const struct raft_configuration *c = &r->configuration;
+    uint32_t spared = raft_configuration_find(c, id);
+    uint64_t answers[RAFT_MEMBERS_MAX];
+    if (r->role != RAFT_LEADER || r->transfer.target != 0 || spared == c->count) return false;
+    for (uint32_t i = 0; i < c->count; i++) answers[i] = is_self(r, i) && r->persists.durable_index >= r->commit_index;
+    for (uint32_t k = 0; k < count; k++) {
+        uint32_t i = raft_configuration_find(c, others[k]);
+        if (i < c->count && c->members[i].priority >= c->members[spared].priority) answers[i] = 1;
+    }
+    return raft_quorum_reached(c, answers) != 0;
+}
+
 /* Handles AppendEntriesResponse (paper 5.3; thesis 3.5): updates the peer's match index and next index, and then the
  * commit index. */
 int raft_handle_append_entries_response(struct raft *r, const struct raft_message *m)

@@ -579,7 +579,8 @@ static uint64_t reader_delay_ns(const struct local *local, unsigned index, uint6
     if (passed_ns >= LOCAL_SPARE_NS || !reader_follows(reader, epoch) || local->owner.can_spare == NULL) return 0;
     for (const struct reader *other = local->readers; other < local->readers + RAFT_MEMBERS_MAX; other++)
         if (reader_follows(other, epoch) && reader_is_ahead(other, reader)) ahead[count++] = other->member;
-    return local->owner.can_spare(local->owner.context, index, ahead, count) ? LOCAL_SPARE_NS - passed_ns : 0;
+    bool is_spared = local->owner.can_spare(local->owner.context, index, reader->member, ahead, count);
+    return is_spared ? LOCAL_SPARE_NS - passed_ns : 0;
 }
 
 /* S7: our changes are visible now. Ring every process that needs them and sleeps. */

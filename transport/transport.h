@@ -204,9 +204,9 @@ struct transport_owner {
                            char reason[TRANSPORT_REASON_BYTES_MAX]);
     /* A connection with this peer has opened, in either direction, and has not carried a message yet. May be NULL. */
     void (*connected)(void *context, unsigned peer);
-    /* S9: whether no client waits for this peer, as long as the other members in the list answer at once. May be NULL:
+    /* S9: whether this peer, the member `id`, may be woken later if the members in the list are woken at once. May be NULL:
      * every peer is needed. */
-    bool (*can_spare)(void *context, unsigned peer, const raft_member *others, uint32_t count);
+    bool (*can_spare)(void *context, unsigned peer, raft_member id, const raft_member *others, uint32_t count);
     /* P3: the cluster's secret and its size; NULL = not known yet. May be NULL. */
     const void *(*secret)(void *context, size_t *ret_bytes);
     /* Get the facts that the owner remembers about the peer with this handshake. May be NULL: nothing is remembered. */

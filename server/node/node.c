@@ -163,11 +163,11 @@ static void owner_connected(void *context, unsigned peer)
     node_era_connected(&node->replication, peer);
 }
 
-static bool owner_can_spare(void *context, unsigned peer, const raft_member *others, uint32_t count)
+static bool owner_can_spare(void *context, unsigned peer, raft_member id, const raft_member *others, uint32_t count)
 {
     struct node *node = context;
-    return node_is_operational(node) && !raft_is_transferring(node->raft) &&
-           !node_peer_serves_reads(&node->requests, peer) && raft_is_quorum_with(node->raft, others, count);
+    return node_is_operational(node) && !node_peer_serves_reads(&node->requests, peer) &&
+           raft_can_spare(node->raft, id, others, count);
 }
 
 static void owner_peer_known(void *context, const struct transport_handshake *handshake, struct transport_known *ret)

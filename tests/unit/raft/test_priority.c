@@ -64,6 +64,20 @@ START_TEST(a_learner_of_high_priority_delays_nobody)
 }
 END_TEST
 
+START_TEST(the_preferred_successor_is_never_spared) /* S9 */
+{
+    open_started(3, 9, 5);
+    cores_elect(c, 1);
+    cores_pass(c, 61 * MS, true);
+    const struct raft *leader = cores_core(c, 1)->raft;
+    ck_assert(!raft_can_spare(leader, 2, (raft_member[]){3}, 1));
+    ck_assert(raft_can_spare(leader, 3, (raft_member[]){2}, 1));
+    ck_assert_int_eq(cores_transfer(cores_core(c, 1), 3), 0);
+    ck_assert(!raft_can_spare(leader, 3, (raft_member[]){2}, 1));
+    cores_close(c);
+}
+END_TEST
+
 START_TEST(followers_of_a_dead_leader_ask_by_priority)
 {
     open_started(5, 0, 0);
@@ -213,6 +227,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, the_highest_priority_campaigns_before_all_others);
     tcase_add_test(tests, a_dead_preferred_member_costs_one_timeout_at_most);
     tcase_add_test(tests, a_learner_of_high_priority_delays_nobody);
+    tcase_add_test(tests, the_preferred_successor_is_never_spared);
     tcase_add_test(tests, followers_of_a_dead_leader_ask_by_priority);
     tcase_add_test(tests, a_leader_chooses_no_member_that_it_is_told_to_avoid);
     tcase_add_test(tests, a_leader_hands_over_to_a_voter_of_higher_priority_after_a_while);

@@ -287,9 +287,10 @@ static void owner_wake(void *context)
     node->wakes++;
 }
 
-static bool owner_can_spare(void *context, unsigned peer, const raft_member *others, uint32_t count)
+static bool owner_can_spare(void *context, unsigned peer, raft_member id, const raft_member *others, uint32_t count)
 {
-    for (uint32_t i = 0; i < count; i++) ck_assert_uint_ne(others[i], rig_member(peer));
+    ck_assert_uint_eq(id, rig_member(peer));
+    for (uint32_t i = 0; i < count; i++) ck_assert_uint_ne(others[i], id);
     return ((struct rig_node *)context)->spares_followers && count > 0;
 }
 

@@ -12,7 +12,7 @@ static bool follower_can_be_spared_for(raft_member substitute)
 {
     struct node *node = cluster_node(cluster, leader);
     unsigned peer = node_peer_of(&node->replication, member_id_of(follower));
-    return node_transport_owner(node).can_spare(node, peer, &substitute, 1);
+    return node_transport_owner(node).can_spare(node, peer, member_id_of(follower), &substitute, 1);
 }
 
 START_TEST(only_another_voter_replaces_a_follower)
@@ -32,6 +32,18 @@ START_TEST(a_follower_is_not_spared_while_it_serves_reads)
     ck_assert(!follower_can_be_spared_for(member_id_of(other)));
     cluster_run(cluster, SECOND);
     ck_assert(follower_can_be_spared_for(member_id_of(other)));
+}
+END_TEST
+
+START_TEST(no_follower_is_spared_while_the_leaders_disk_lags)
+{
+    begin();
+    cluster_disk_delay(cluster, leader, SECOND / 2);
+    cluster_propose(cluster, leader, false); /* after this flush, the disk is busy */
+    cluster_run(cluster, 10 * CLUSTER_MS);
+    uint32_t command = cluster_propose(cluster, leader, false);
+    run_until(cluster_proposal(cluster, command)->state == PROPOSAL_APPLIED, SECOND);
+    ck_assert(!follower_can_be_spared_for(member_id_of(other)));
 }
 END_TEST
 
@@ -74,6 +86,7 @@ static void add(TCase *tests)
     tcase_add_checked_fixture(tests, NULL, finish);
     tcase_add_test(tests, only_another_voter_replaces_a_follower);
     tcase_add_test(tests, a_follower_is_not_spared_while_it_serves_reads);
+    tcase_add_test(tests, no_follower_is_spared_while_the_leaders_disk_lags);
     tcase_add_test(tests, the_node_wakes_up_for_a_doorbell_that_was_put_off);
     tcase_add_loop_test(tests, a_leader_flushes_on_its_loop_only_for_a_single_request, 0, 2);
 }
