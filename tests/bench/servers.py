@@ -161,5 +161,6 @@ def host_text(directory):
             took_ns.append(time.monotonic_ns() - began_ns)
     virtual = " virtual" if " hypervisor" in pathlib.Path("/proc/cpuinfo").read_text() else ""
     file_system = process.run(["findmnt", "--noheadings", "--output", "FSTYPE", "--target", directory])[1].split()[-1]
-    return (f"{len(os.sched_getaffinity(0))}{virtual} processors ({os.uname().machine}), {file_system}, "
+    count = len(os.sched_getaffinity(0))
+    return (f"{count}{virtual} processor{'s' * (count > 1)} ({os.uname().machine}), {file_system}, "
             f"a flush takes {statistics.median(took_ns) / 1e6:.2f} ms")
