@@ -94,6 +94,14 @@ static void managed_ask_due(struct managed *managed)
     managed->due_ns = managed->busy_tick_ns != 0 ? MAX(due_ns, managed->busy_tick_ns + 1) : due_ns;
 }
 
+/* MS12. glibc keeps freed chunks in an unsorted list, and malloc_trim() visits each. A request that no cache can
+ * serve moves up to 10,000 chunks to the bins for their sizes, and malloc_trim() skips the bins of small chunks. */
+static void managed_sort_free_chunks(void)
+{
+    void *volatile page = malloc(4096);
+    free(page);
+}
+
 /* MS12. free() alone returns only the end of the heap. */
 static void managed_return_memory(struct managed *managed)
 {
@@ -108,6 +116,7 @@ static int managed_apply(void *machine, struct lockstep_batch *batch, struct loc
     struct managed *managed = machine;
     struct managed_call *call = &managed->call;
     struct lockstep_replies *events = LOCKSTEP_HAS(replies, event) ? replies : NULL;
+    if (managed_usage_bytes(managed) < managed->peak_bytes) managed_sort_free_chunks();
     for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;) {
         const struct lockstep_bytes payload = {command->payload, command->payload_bytes};
         int result;

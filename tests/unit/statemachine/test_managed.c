@@ -11,6 +11,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/assert.h"
 #include "tests/support/direct.h"
 #include "tests/support/heap.h"
 #include "tests/support/unit.h"
@@ -467,6 +468,31 @@ START_TEST(memory_goes_back_when_the_map_has_shrunk) /* MS12 */
 }
 END_TEST
 
+static unsigned unsorted_free_chunks(void)
+{
+    static char text[65536];
+    unsigned count = 0;
+    FILE *file = fmemopen(text, sizeof text, "w");
+    setbuf(file, NULL);
+    (void)malloc_info(0, file);
+    fclose(file);
+    const char *line = strstr(text, "<unsorted");
+    if (line != NULL) ck_assert_int_eq(sscanf(strstr(line, "count="), "count=\"%u", &count), 1);
+    return count;
+}
+
+START_TEST(deletes_pile_up_no_work_for_the_return_of_memory) /* MS12 */
+{
+    says("fill 60000 *200", 0, "");
+    for (unsigned i = 0; i < 60000; i += 2) {
+        char command[32];
+        snprintf(command, sizeof command, "delete key%u", i);
+        lk_assert(direct_say(&machine, command) == 0); /* check's own assertions allocate memory */
+    }
+    ck_assert_uint_lt(unsorted_free_chunks(), 100);
+}
+END_TEST
+
 START_TEST(above_the_quota_only_growth_is_refused)
 {
     says("put a 11, put b 22, put c 33", 0, "");
@@ -743,6 +769,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, due_ns_changes_nothing_and_its_failure_is_logged);
     tcase_add_test(tests, the_quota_refuses_a_command_that_ends_above_it);
     tcase_add_test(tests, memory_goes_back_when_the_map_has_shrunk);
+    tcase_add_test(tests, deletes_pile_up_no_work_for_the_return_of_memory);
     tcase_add_test(tests, above_the_quota_only_growth_is_refused);
     tcase_add_test(tests, a_tick_may_add_data_up_to_twice_the_quota);
     tcase_add_test(tests, the_quota_is_in_the_hash_and_in_the_snapshot);
