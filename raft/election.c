@@ -23,9 +23,9 @@
  * - With lease reads, this refusal is a promise to the leader that was heard last. The promise lasts for the shortest
  *   timeout by our clock, even after a hang-up. A starting node makes the promise to nobody in particular, for a
  *   longest timeout or for raft_start.promise_ns, if that is longer.
- * - A hang-up is only a hint that the leader died. It begins a failover, which lasts until a leader is heard, at most
- *   for the shortest timeout. In a failover this node stops refusing, and the voters campaign in turns. If only this
- *   node lost its connection, all other nodes still refuse.
+ * - A failover begins when the leader hangs up, or has been silent for the shortest timeout. It lasts until a leader is
+ *   heard, at most for the shortest timeout. In a failover this node stops refusing, and the voters campaign in turns.
+ *   If only this node lost its leader, all other nodes still refuse.
  * - Requests count even if the sender is no known voter, because the sender may have joined without our knowledge
  *   (T11). Answers count only from voters of our configuration (T12).
  * Source: thesis 3.4, 4.2.3, 9.6; etcd raft. */
@@ -45,19 +45,20 @@ static bool is_up_to_date(const struct raft *r, const struct raft_request_vote *
 /* Whether a promise for lease reads forbids a vote for `asker`. Only time ends a promise. */
 static bool has_promised_others(const struct raft *r, raft_member asker)
 {
-    return r->now_ns < r->promise_ns && asker != r->promised_to;
+    return r->now_ns < r->promise_ns && asker != r->last_leader;
 }
 
 static bool is_failover(const struct raft *r)
 {
-    return r->now_ns < r->failover_end_ns;
+    return r->last_leader != 0 && r->now_ns >= r->failover_ns &&
+           r->now_ns - r->failover_ns < r->options.election_timeout_ns_min;
 }
 
 static bool has_leader_apart_from(const struct raft *r, raft_member asker)
 {
     if (r->role == RAFT_LEADER || has_promised_others(r, asker)) return true;
-    if (r->leader == 0 || r->leader == asker || is_failover(r)) return false;
-    return r->now_ns - r->contact_ns < r->options.election_timeout_ns_min;
+    if (r->leader == 0 || r->leader == asker) return false;
+    return r->now_ns < r->failover_ns;
 }
 
 static uint8_t priority_of(const struct raft *r, raft_member id)
@@ -119,7 +120,7 @@ static uint64_t turn_ns(const struct raft *r)
     return 1 + r->options.heartbeat_ns / TURNS_PER_HEARTBEAT;
 }
 
-/* In a failover, the voters notice the hang-up at different times, so requests are repeated in every turn. */
+/* In a failover, the voters notice the leader's loss at different times, so requests are repeated in every turn. */
 static void ask_again_later(struct raft *r)
 {
     r->ask_again_ns = r->now_ns + (is_failover(r) ? turn_ns(r) : r->options.heartbeat_ns);
@@ -220,7 +221,7 @@ static void pre_vote_start(struct raft *r)
 static uint32_t turn_of(const struct raft *r, raft_member id)
 {
     const struct raft_configuration *c = &r->configuration;
-    uint32_t leader = raft_configuration_find(c, r->hung_up), voters_before = 0;
+    uint32_t leader = raft_configuration_find(c, r->last_leader), voters_before = 0;
     uint8_t priority = priority_of(r, id);
     bool is_after = false;
     for (uint32_t k = 1; k <= c->count; k++) {
@@ -251,7 +252,7 @@ static bool is_defeated(const struct raft *r)
 {
     uint64_t may_grant[RAFT_MEMBERS_MAX];
     for (uint32_t i = 0; i < r->configuration.count; i++)
-        may_grant[i] = r->members[i].vote != VOTE_REFUSED && r->configuration.members[i].id != r->hung_up;
+        may_grant[i] = r->members[i].vote != VOTE_REFUSED && r->configuration.members[i].id != r->last_leader;
     return raft_quorum_reached(&r->configuration, may_grant) == 0;
 }
 
@@ -335,22 +336,20 @@ void raft_election_far_term(struct raft *r, raft_member from)
 
 void raft_election_hear_leader(struct raft *r)
 {
-    r->contact_ns = r->now_ns;
-    r->failover_end_ns = 0;
+    r->failover_ns = r->now_ns + r->options.election_timeout_ns_min;
     uint64_t promise_ns = r->options.lease_ns != 0 ? r->now_ns + r->options.election_timeout_ns_min : 0;
     if (r->promise_ns < promise_ns) r->promise_ns = promise_ns;
-    r->promised_to = r->leader;
+    r->last_leader = r->leader;
     if (r->grant_to != r->leader)
         r->grant_to = 0; /* a vote that still waits for the disk is for a loser of this term */
-    restart_election_timer(r);
+    r->election_deadline_ns = r->failover_ns + turn_of(r, r->options.self) * turn_ns(r);
 }
 
 void raft_election_hangup(struct raft *r, raft_member from)
 {
     if (r->role != RAFT_FOLLOWER || r->leader == 0 || r->leader != from) return;
     if (r->options.lease_ns != 0) return; /* the leader may be alive and rely on our promise for lease reads */
-    r->hung_up = from;
-    r->failover_end_ns = r->now_ns + r->options.election_timeout_ns_min;
+    r->failover_ns = r->now_ns;
     if (raft_may_campaign(r)) await_turn(r, 0);
 }
 

@@ -79,11 +79,9 @@ struct raft {
     enum raft_role role;
     struct raft_hard_state hard_state; /* current; only persists.durable may be promised to peers */
     raft_member leader;
-    uint64_t contact_ns;      /* when the leader was last heard, append headers included */
-    raft_member hung_up;      /* the leader whose connection ended last */
-    uint64_t failover_end_ns; /* that hang-up counts until this time; 0 = a leader was heard since */
-    uint64_t promise_ns;      /* R5, lease reads: until this time, this node votes only for promised_to */
-    raft_member promised_to;
+    raft_member last_leader;       /* the leader that was heard last, append headers included; 0 = none yet */
+    uint64_t failover_ns;          /* when last_leader counts as lost: at its hang-up, or after the shortest timeout */
+    uint64_t promise_ns;           /* R5, lease reads: until this time, this node votes only for last_leader */
     uint64_t election_deadline_ns; /* when a follower or candidate starts the next campaign */
     uint64_t ask_again_ns;         /* when a candidate repeats unanswered requests */
     bool campaign_transfer;        /* the leader asked for this campaign */

@@ -76,7 +76,7 @@ struct raft_term_run {
 
 struct raft_options {
     raft_member self;
-    uint64_t election_timeout_ns_min; /* each timeout is drawn from [min, 2 * min) */
+    uint64_t election_timeout_ns_min; /* a leader may be silent so long; other timeouts are in [min, 2 * min) */
     uint64_t heartbeat_ns;
     uint64_t append_bytes_max;          /* the entries of one AppendEntries; a single larger entry is sent, too */
     uint64_t append_inflight_bytes_max; /* sent to one peer and not acknowledged yet */

@@ -144,14 +144,14 @@ static void normalise(void)
     lk_assert(raft->now_ns >= NOW_NS);
     raft->now_ns = NOW_NS;
     memset(&raft->random, 0x5a, sizeof raft->random);
-    bool fresh = options.lease && raft->contact_ns + raft->options.election_timeout_ns_min > NOW_NS + elapsed;
-    raft->contact_ns = fresh ? NOW_NS : 0;
+    bool fresh = options.lease && raft->failover_ns > NOW_NS + elapsed;
+    raft->failover_ns = fresh ? NOW_NS + raft->options.election_timeout_ns_min : 0;
     raft->election_deadline_ns = NOW_NS + raft->options.election_timeout_ns_min;
     raft->ask_again_ns = NOW_NS + raft->options.heartbeat_ns;
     raft->heartbeat_due_ns = NOW_NS + raft->options.heartbeat_ns;
     raft->quorum_due_ns = NOW_NS + raft->options.election_timeout_ns_min;
     if (raft->transfer.target != 0) raft->transfer.deadline_ns = NOW_NS + raft->options.election_timeout_ns_min;
-    raft->promise_ns = raft->promised_to = 0; /* only lease reads use these, and they depend on time */
+    raft->promise_ns = raft->last_leader = 0; /* only leases and failover turns use these; both need a clock */
     memset(raft->reads.sent_ns, 0, sizeof raft->reads.sent_ns);
     raft->append_entries_inflight_max = 0;
     for (uint32_t i = 0; i < RAFT_MEMBERS_MAX; i++) {
@@ -203,7 +203,7 @@ static void note_view(uint32_t state)
             raft->role != RAFT_LEADER && raft_may_campaign(raft) && raft->hard_state.term < options.terms_max,
         .may_propose = raft_may_propose(raft, 1) && member.last < options.entries_max,
         .may_transfer = raft_lead_established(raft) && raft->transfer.target == 0,
-        .is_fresh = raft->role == RAFT_FOLLOWER && raft->leader != 0 && raft->contact_ns == NOW_NS,
+        .is_fresh = raft->role == RAFT_FOLLOWER && raft->leader != 0 && raft->failover_ns > NOW_NS,
         .reads = raft->reads.newest > 0,
     };
     memcpy(v->log, member.log, sizeof v->log);
@@ -593,7 +593,6 @@ static void member_start(void)
         from.configuration_index = i;
     }
     raft = raft_open(raft, &raft_options, &from, NOW_NS);
-    raft->contact_ns = 0;
     member_take(&(struct raft_result){0}, false);
 }
 
@@ -644,7 +643,7 @@ static void run_event(struct local_event local)
         break;
     case LOCAL_CRASH: crash(local.argument); break;
     case LOCAL_TIMEOUT: member_time_out(); break;
-    case LOCAL_STALE: raft->contact_ns = 0; break;
+    case LOCAL_STALE: raft->failover_ns = 0; break;
     case LOCAL_HEARTBEAT:
         silence();
         raft->heartbeat_due_ns = NOW_NS;

@@ -272,6 +272,24 @@ START_TEST(followers_of_a_dead_leader_ask_in_turn_and_do_not_split_their_votes) 
 }
 END_TEST
 
+START_TEST(a_silent_leader_is_replaced_after_the_shortest_timeout_and_no_earlier)
+{
+    for (raft_member dead = 1; dead <= 5; dead++) {
+        raft_member next = dead % 5 + 1;
+        open_started(5, 5);
+        cores_elect(c, dead);
+        raft_term term = cores_status(c, dead).term;
+        cores_crash(c, dead, 0);
+        cores_pass(c, 299 * MS, true);
+        ck_assert_uint_eq(cores_status(c, next).leader, dead);
+        cores_pass(c, 2 * MS, true);
+        ck_assert_uint_eq(cores_leader(c), next);
+        ck_assert_uint_eq(cores_status(c, next).term, term + 1);
+        cores_close(c);
+    }
+}
+END_TEST
+
 START_TEST(when_the_first_follower_in_turn_cannot_win_the_next_one_does)
 {
     open_started(5, 5);
@@ -706,6 +724,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, the_frame_header_of_a_large_append_counts_as_contact);
     tcase_add_test(tests, who_was_hung_up_on_by_its_leader_refuses_no_longer_and_asks_soon);
     tcase_add_test(tests, followers_of_a_dead_leader_ask_in_turn_and_do_not_split_their_votes);
+    tcase_add_test(tests, a_silent_leader_is_replaced_after_the_shortest_timeout_and_no_earlier);
     tcase_add_test(tests, when_the_first_follower_in_turn_cannot_win_the_next_one_does);
     tcase_add_test(tests, a_hang_up_makes_no_learner_and_no_leader_campaign);
     tcase_add_test(tests, a_leader_that_asks_for_a_pre_vote_leads_no_more);
