@@ -43,7 +43,7 @@ static bool is_transfer(const struct world *world, raft_term term)
 
 void leases_said(struct world *world, unsigned from, const struct raft_message *message)
 {
-    if (!world->plan.lease_reads) return;
+    if (!world->plan.lease_reads || world->plan.seeks_stale_read) return;
     switch (message->type) {
     case RAFT_APPEND_ENTRIES: note_round(world, from, message, message->as.append.round); break;
     case RAFT_HEARTBEAT: note_round(world, from, message, message->as.heartbeat.round); break;

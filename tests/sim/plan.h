@@ -76,6 +76,7 @@ struct sim_plan {
     uint64_t fault_ns[FAULTS];                                     /* by enum plan_fault: mean time between faults */
     uint64_t fault_length_ns_max; /* of pauses, partitions, slowness; and until a restart */
     uint32_t drift_ppm_max;       /* of a node's clock; leases allow 5 % */
+    bool seeks_stale_read;        /* the clocks drift too much for leases on purpose, so A13 cannot hold */
     int64_t clock_error_ns;       /* a minority of the listed nodes starts with wall clocks that are wrong by so much */
     bool lease_reads;
     bool keeps_flag; /* every start has --bootstrap, as in a service file; false: only before the bootstrap */

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_lease.c - test_lease MACHINE.so: the canary of reads by lease (R5).
  * If clocks drift by more than the 5 % that leases tolerate, an isolated leader answers with stale state. Some seed
- * must detect that (L3, L4). Seeds in which a voter breaks the lease promise first (A13) say nothing about reads, and
- * are skipped. The detecting seeds must pass with drift within the bound, and also with large drift when reads use a
- * round. This shows that the failure comes from leases with too much drift. */
+ * must detect that (L3, L4). Such clocks also break the promises of voters, so A13 must not end the run first.
+ * Seeds must pass with drift within the bound, and also with large drift when reads use a round. This shows that the
+ * failure comes from leases with too much drift. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -41,6 +41,7 @@ static void plan_make(struct sim_plan *plan, uint64_t seed, uint32_t drift_ppm, 
     plan->forward_per_1000 = 0;
     plan->lease_reads = leases;
     plan->drift_ppm_max = drift_ppm;
+    plan->seeks_stale_read = leases && drift_ppm > BEARABLE_PPM;
     plan->shares_memory = false; /* otherwise an isolated node still hears peers on the same host */
     plan->observers = 0;
 }
@@ -76,11 +77,6 @@ static bool is_stale_read(const char *said)
     return strstr(said, "L3: query") != NULL || strstr(said, "L4: ") != NULL;
 }
 
-static bool is_broken_promise(const char *said)
-{
-    return strstr(said, "A13: ") != NULL;
-}
-
 int main(int argc, char **argv)
 {
     static char said[65536], why[2048];
@@ -104,7 +100,7 @@ int main(int argc, char **argv)
         if (is_stale_read(said)) {
             printf("found at seed %llu: %s", (unsigned long long)seed, said);
             found++;
-        } else if (!is_broken_promise(said)) {
+        } else {
             printf("seed %llu, leases, wild clocks: %s\n", (unsigned long long)seed, said);
             failed++;
         }
