@@ -50,7 +50,7 @@ static bool has_promised_others(const struct raft *r, raft_member asker)
 
 static bool is_failover(const struct raft *r)
 {
-    return r->last_leader != 0 && r->now_ns >= r->failover_ns &&
+    return r->failover_ns != 0 && r->now_ns >= r->failover_ns &&
            r->now_ns - r->failover_ns < r->options.election_timeout_ns_min;
 }
 
@@ -240,11 +240,13 @@ static void await_turn(struct raft *r, uint64_t pause_ns)
     if (due_ns < r->election_deadline_ns) r->election_deadline_ns = due_ns;
 }
 
-/* Another voter campaigns, and a second campaign would split the votes. */
+/* Another voter campaigns, and a second campaign would split the votes. The new timeout counts from the start of the
+ * failover, or a voter that hears no answers would postpone it with each repeated request. */
 static void give_up_turn(struct raft *r)
 {
     if (r->role == RAFT_PRECANDIDATE) set_role(r, RAFT_FOLLOWER, 0);
     restart_election_timer(r);
+    r->election_deadline_ns -= r->now_ns - r->failover_ns;
 }
 
 /* Whether so many voters have refused that this candidate cannot win without the lost leader. */
@@ -318,6 +320,7 @@ void raft_handle_vote_response(struct raft *r, const struct raft_message *m)
     uint32_t i = raft_configuration_find(&r->configuration, m->from);
     if (i == r->configuration.count) return;
     r->members[i].vote = m->as.vote_response.granted ? VOTE_GRANTED : VOTE_REFUSED;
+    if (m->from == r->last_leader && m->as.vote_response.granted) r->failover_ns = 0; /* it is back, and may vote */
     /* The votes are split, or a rival has won and is heard within the pause. */
     if (!pre && is_failover(r) && is_defeated(r)) await_turn(r, turn_ns(r));
     count_votes(r);

@@ -80,7 +80,7 @@ struct raft {
     struct raft_hard_state hard_state; /* current; only persists.durable may be promised to peers */
     raft_member leader;
     raft_member last_leader;       /* the leader that was heard last, append headers included; 0 = none yet */
-    uint64_t failover_ns;          /* when last_leader counts as lost: at its hang-up, or after the shortest timeout */
+    uint64_t failover_ns;          /* when last_leader counts as lost, by hang-up or silence; 0 = no failover */
     uint64_t promise_ns;           /* R5, lease reads: until this time, this node votes only for last_leader */
     uint64_t election_deadline_ns; /* when a follower or candidate starts the next campaign */
     uint64_t ask_again_ns;         /* when a candidate repeats unanswered requests */

@@ -290,6 +290,38 @@ START_TEST(a_silent_leader_is_replaced_after_the_shortest_timeout_and_no_earlier
 }
 END_TEST
 
+START_TEST(repeated_pre_votes_postpone_a_turn_by_one_timeout_in_all)
+{
+    open_started(5, 1);
+    inject(heartbeat(3, 1));
+    flush();
+    uint64_t failover_ns = c->now_ns + 300 * MS;
+    for (c->now_ns = failover_ns; c->now_ns < failover_ns + 300 * MS; c->now_ns += 4 * MS) {
+        inject(prevote(4, 1, 0, 0));
+        ck_assert(pre_vote_granted(4));
+        ck_assert_uint_ge(cores_core(c, 1)->deadline_ns, failover_ns + 300 * MS);
+        ck_assert_uint_lt(cores_core(c, 1)->deadline_ns, failover_ns + 600 * MS);
+    }
+    cores_close(c);
+}
+END_TEST
+
+START_TEST(a_candidate_waits_for_the_vote_of_a_lost_leader_that_is_back)
+{
+    open_started(3, 1);
+    inject(heartbeat(3, 1));
+    flush();
+    cores_pass(c, 301 * MS, true);
+    inject(answer(RAFT_PRE_VOTE_RESPONSE, 3, 1, 2, true));
+    flush();
+    inject(answer(RAFT_REQUEST_VOTE_RESPONSE, 2, 2, 2, false));
+    cores_pass(c, 40 * MS, true);
+    inject(answer(RAFT_REQUEST_VOTE_RESPONSE, 3, 2, 2, true));
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_LEADER);
+    cores_close(c);
+}
+END_TEST
+
 START_TEST(when_the_first_follower_in_turn_cannot_win_the_next_one_does)
 {
     open_started(5, 5);
@@ -725,6 +757,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, who_was_hung_up_on_by_its_leader_refuses_no_longer_and_asks_soon);
     tcase_add_test(tests, followers_of_a_dead_leader_ask_in_turn_and_do_not_split_their_votes);
     tcase_add_test(tests, a_silent_leader_is_replaced_after_the_shortest_timeout_and_no_earlier);
+    tcase_add_test(tests, repeated_pre_votes_postpone_a_turn_by_one_timeout_in_all);
+    tcase_add_test(tests, a_candidate_waits_for_the_vote_of_a_lost_leader_that_is_back);
     tcase_add_test(tests, when_the_first_follower_in_turn_cannot_win_the_next_one_does);
     tcase_add_test(tests, a_hang_up_makes_no_learner_and_no_leader_campaign);
     tcase_add_test(tests, a_leader_that_asks_for_a_pre_vote_leads_no_more);
