@@ -167,10 +167,11 @@ int sim_host_start(struct sim_host *host, const struct node_options *options, co
     struct transport_handshake handshake;
     node_transport_handshake(host->node, &handshake);
     host->transport = sim_net_attach(host->site->net, host->end, &transport_owner, &handshake);
-    /* As with TCP, only the listed peers have a number at first, and a node does not dial itself. */
+    /* Like the server, dial the members of the log, and those of the file only if the node has no log yet. */
+    const struct node_member_options *members = node_options_of(host->node)->members;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
-        if (peer >= options->member_count || peer == options->self)
-            (void)host->transport->ops->peer_set(host->transport, peer, "", "");
+        (void)host->transport->ops->peer_set(host->transport, peer, peer == options->self ? "" : members[peer].name,
+                                             members[peer].peer);
     return 0;
 }
 

@@ -79,6 +79,32 @@ START_TEST(copy_of_the_running_member_that_lacks_what_it_acked_ends)
 }
 END_TEST
 
+/* I4: the copy dials only the members of its log. It hears the newer member n4 when it has waited for a leader. */
+START_TEST(copy_ends_when_it_hears_a_newer_member_that_knows_a_later_start)
+{
+    struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = 4, .listed = 3, .seed = unit_seed(6)});
+    unsigned victim = (leader_of(cluster) + 1) % 3;
+    cluster_crash(cluster, victim);
+    cluster_copy(cluster, victim);
+    ck_assert(cluster_start(cluster, victim));
+    int number = cluster_change_kind(cluster, leader_of(cluster), NODE_CHANGE_ADD, 3, 20 * SECOND);
+    ck_assert_int_eq(cluster_change_wait(cluster, number, 20 * SECOND), 0);
+    cluster_run(cluster, SECOND);
+    for (unsigned i = 0; i < 3; i++) cluster_crash(cluster, i);
+    cluster_put_back(cluster, victim);
+    cluster_list(cluster, 4);
+    ck_assert_msg(cluster_start(cluster, victim), "%s", cluster_why(cluster));
+    struct transport *transport = cluster_node(cluster, victim)->transport;
+    struct transport_peer_status fourth;
+    transport->ops->peer_status(transport, 3, &fourth);
+    ck_assert_str_eq(fourth.reason, "");
+    cluster_run(cluster, 3 * SECOND);
+    ck_assert(!cluster_runs(cluster, victim));
+    ck_assert_msg(strstr(cluster_why(cluster), "older copy") != NULL, "%s", cluster_why(cluster));
+    cluster_close(cluster);
+}
+END_TEST
+
 START_TEST(member_goes_on_whoever_sends_a_handshake_in_its_name)
 {
     struct cluster *cluster = start(3);
@@ -165,6 +191,7 @@ static void add(TCase *tests)
 {
     tcase_add_test(tests, copy_from_before_the_last_start_ends_at_each_start);
     tcase_add_test(tests, copy_of_the_running_member_that_lacks_what_it_acked_ends);
+    tcase_add_test(tests, copy_ends_when_it_hears_a_newer_member_that_knows_a_later_start);
     tcase_add_test(tests, member_goes_on_whoever_sends_a_handshake_in_its_name);
     tcase_add_test(tests, member_ends_by_what_it_held_and_not_by_less);
     tcase_add_test(tests, member_ends_at_a_strangers_word_and_is_taken_again);
