@@ -38,15 +38,16 @@ enum { PLACES_MAX = 256, SECOND_NS = 1000000000 };
 enum { LOOK_NS = 100, TURN_NS = 10000, IDLE_CIRCLE_NS = 1000000 };
 
 /* In the file that BATON names. The driver also writes the first three fields, and gives each program its BATON_PLACE. */
-static struct circle {
+struct circle {
     uint32_t place_count;
     uint32_t phase; /* callgrind writes a file at the end of each phase but the first */
     uint64_t now_ns;
     _Atomic uint32_t holder;
     uint32_t idle_turns;
     _Atomic uint32_t turns[PLACES_MAX]; /* how often each place has got the baton; a futex */
-} * circle;
+};
 
+static struct circle *circle;
 static _Thread_local uint32_t place;
 static uint32_t phase;
 static uint64_t copied_bytes;
