@@ -191,8 +191,11 @@ bool node_raft_message(struct replication *replication, const struct transport_m
     if (count > 0)
         event.as.message.space_bytes = space_for_append(replication, &message->as.append, received->body_bytes);
     const struct raft_result result = node_step(replication, event);
-    if (message->from == replication->leader && node_peer_at(replication, received->peer)->kind == NODE_PEER_MEMBER)
+    if (message->from == replication->leader && node_peer_at(replication, received->peer)->kind == NODE_PEER_MEMBER) {
         node_peers_led(replication);
+        if (message->type == RAFT_APPEND_ENTRIES || message->type == RAFT_HEARTBEAT)
+            node_peer_leads(replication, received->peer);
+    }
     if (result.error == LOCKSTEP_EINVAL) replication->counters.frames_refused++;
     if (result.far_term) node_peer_term_refused(replication, received);
     if (result.error == LOCKSTEP_EPROTO) safety_lost(replication, received);

@@ -280,6 +280,7 @@ static void peers_assign(struct replication *replication, unsigned number, enum 
     struct node_peer *s = &replication->peers->table[number];
     if (s->kind != kind || s->id != id) replication->changed = true;
     if (s->id != id) s->boot_seen = s->acked = s->handshake_number = s->far_term = 0;
+    if (strcmp(options->peer, address) != 0) s->dials_second = false;
     s->kind = (uint8_t)kind;
     s->id = id;
     snprintf(options->name, sizeof options->name, "%s", name);
@@ -404,22 +405,44 @@ static const char *listed_peer(const struct replication *replication, unsigned p
     return listed != NULL ? listed->peer : "";
 }
 
-/* Choose which address of a member to dial. If the member does not answer at the address in the configuration and this
- * node's file has a different one, both are tried in turns until the member itself says which is right. Without this,
+void node_peer_leads(struct replication *replication, unsigned peer)
+{
+    replication->peers->table[peer].has_led = true;
+}
+
+static bool leads_from_elsewhere(const struct replication *replication, unsigned peer)
+{
+    const struct node_peer *s = &replication->peers->table[peer];
+    return s->id == replication->leader && s->has_led && s->said_peer[0] != 0 &&
+           strcmp(s->said_peer, replication->options.members[peer].peer) != 0;
+}
+
+/* Where this member may run, if not at the address in the configuration; "" = nowhere. The leader is believed, because
+ * this node may lack the entry that has moved it. For other members only this node's file counts, so that a copy of a
+ * directory at another address gets no votes. */
+static const char *second_address(const struct replication *replication, unsigned peer)
+{
+    if (leads_from_elsewhere(replication, peer)) return replication->peers->table[peer].said_peer;
+    return listed_peer(replication, peer);
+}
+
+/* Choose which address of a member to dial. If the member does not answer at the address in the configuration and has a
+ * second address, both are tried in turns; the file's only until the member itself says which is right. Without this,
  * a cluster that moved as a whole, with all its files changed, could never elect a leader to commit the new addresses. */
 static void dial_in_turns(struct replication *replication, unsigned number, const struct transport_peer_status *peer)
 {
     struct node_peer *s = &replication->peers->table[number];
-    const char *listed = listed_peer(replication, number);
-    bool differs = listed[0] != 0 && strcmp(listed, replication->options.members[number].peer) != 0, next = false;
+    const char *second = second_address(replication, number);
+    bool differs = second[0] != 0 && strcmp(second, replication->options.members[number].peer) != 0, next = false;
     if (peer->connected_out) s->dial_ns = replication->now_ns;
     if (differs && peer->connected_out) return;
-    if (differs && s->said_peer[0] != 0)
-        next = strcmp(s->said_peer, listed) == 0;
-    else if (differs)
-        next = replication->now_ns - s->dial_ns < NODE_DIAL_TURN_NS ? s->dials_listed : !s->dials_listed;
-    if (next == s->dials_listed) return;
-    s->dials_listed = next;
+    bool has_said = s->said_peer[0] != 0;
+    if (differs && has_said && strcmp(s->said_peer, listed_peer(replication, number)) == 0)
+        next = true;
+    else if (differs && (!has_said || leads_from_elsewhere(replication, number)))
+        next = replication->now_ns - s->dial_ns < NODE_DIAL_TURN_NS ? s->dials_second : !s->dials_second;
+    if (next == s->dials_second) return;
+    s->dials_second = next;
     s->dial_ns = replication->now_ns;
     node_peers_update(replication);
 }
@@ -451,7 +474,7 @@ static const char *address_to_dial(const struct replication *replication, unsign
     const struct node_peer *table = replication->peers->table;
     const char *address = replication->options.members[number].peer;
     if (table[number].kind != NODE_PEER_MEMBER || known == NULL) return address;
-    if (table[number].dials_listed) address = listed_peer(replication, number);
+    if (table[number].dials_second) address = second_address(replication, number);
     for (unsigned other = 0; other < RAFT_MEMBERS_MAX; other++) {
         bool comes_first = other == replication->options.self || table[other].kind == NODE_PEER_JOINING;
         if (comes_first && strcmp(replication->options.members[other].peer, address) == 0) return "";
@@ -784,6 +807,7 @@ int node_handshake_check(struct replication *replication, unsigned *peer, const 
             handshake->name, (unsigned long long)handshake->member_id, (unsigned long long)known);
     if (is_judged) rc = start_check(replication, *peer, handshake, dialled, reason);
     if (rc == 0 && is_judged) {
+        if (strcmp(s->said_peer, handshake->address) != 0) s->has_led = false; /* it may be a copy of the leader */
         memcpy(s->said_client, handshake->client, sizeof s->said_client);
         memcpy(s->said_peer, handshake->address, sizeof s->said_peer);
     }

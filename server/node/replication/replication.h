@@ -326,10 +326,9 @@ struct node_peer {
     char said_client[NODE_ADDRESS_BYTES_MAX], said_peer[NODE_ADDRESS_BYTES_MAX];
     char named_leader[CONFIGURATION_NAME_BYTES_MAX]; /* I4, LISTED: the leader by this peer's last answer; "" = none */
     bool move_advised; /* a log line has said that the cluster knows other addresses of this member */
-    /* The member is dialled at the address in this node's configuration file, not at the one in the cluster's
-     * configuration. */
-    bool dials_listed;
-    uint64_t dial_ns; /* when the member was last connected, or when dials_listed last changed */
+    bool has_led;      /* the member has led this node from said_peer */
+    bool dials_second; /* the member is dialled at its second address (peers.c), not at the configuration's */
+    uint64_t dial_ns;  /* when the member was last connected, or when dials_second last changed */
 };
 
 const struct node_peer *node_peer_at(const struct replication *replication, unsigned number);
@@ -351,6 +350,8 @@ bool node_peer_is_proven(const struct replication *replication, unsigned number)
 bool node_peer_may_lead(const struct replication *replication, unsigned number);
 /* I4: a member has sent a message as the leader of this node. */
 void node_peers_led(struct replication *replication);
+/* I1: this peer has sent entries or a heartbeat, and is the leader of this node. */
+void node_peer_leads(struct replication *replication, unsigned peer);
 /* I4: a peer has sent its committed configuration. If the peer is a member that was asked, the names in it may be
  * provisional peers until a member leads this node, or the peer is removed. */
 void node_peers_vouch(struct replication *replication, const struct transport_message *message,

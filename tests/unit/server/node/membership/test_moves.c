@@ -21,6 +21,15 @@ static bool warns(struct cluster *cluster, unsigned i, const char *text)
     return false;
 }
 
+static bool is_connected(struct cluster *cluster, unsigned i, unsigned other)
+{
+    const struct node_member_options *members = node_options_of(cluster_node(cluster, i))->members;
+    const struct node_options *theirs = node_options_of(cluster_node(cluster, other));
+    unsigned peer = 0;
+    while (strcmp(members[peer].name, theirs->members[theirs->self].name) != 0) peer++;
+    return status_of(cluster, i).members[peer].connected;
+}
+
 START_TEST(member_at_another_address_is_out_until_it_is_moved)
 {
     struct cluster *cluster = start(3, 3, 50);
@@ -114,6 +123,46 @@ START_TEST(lone_node_moves_itself_and_its_learner_finds_it)
 }
 END_TEST
 
+START_TEST(member_that_missed_the_move_of_its_leader_catches_up)
+{
+    struct cluster *cluster = start(5, 5, 55);
+    unsigned moved = (leader_of(cluster) + 1) % 5, absent = (moved + 1) % 5;
+    char name[8];
+    snprintf(name, sizeof name, "n%u", moved + 1);
+    cluster_crash(cluster, absent);
+    restart_at(cluster, moved, 9); /* the other nodes' files keep the old address */
+    ck_assert_int_eq(change(cluster, NODE_CHANGE_MOVE, moved), 0);
+    cluster_run(cluster, 2 * SECOND);
+    ck_assert_int_eq(cluster_transfer(cluster, leader_of(cluster), name), 0);
+    cluster_run(cluster, SECOND);
+    ck_assert(cluster_start(cluster, absent));
+    propose_some(cluster, 5);
+    for (unsigned ms = 0; ms < 5000 && !is_connected(cluster, absent, moved); ms++) cluster_run(cluster, CLUSTER_MS);
+    for (unsigned ms = 0; ms < 500; ms++, cluster_run(cluster, CLUSTER_MS)) /* the entry of the move cuts nothing */
+        ck_assert(is_connected(cluster, absent, moved));
+    ck_assert(cluster_run_until_level(cluster, SECOND));
+    ck_assert_uint_eq(leader_of(cluster), moved);
+    cluster_close(cluster);
+}
+END_TEST
+
+START_TEST(copy_of_the_leader_at_another_address_is_not_dialled)
+{
+    struct cluster *cluster =
+        cluster_open(&(struct cluster_options){.nodes = 3, .seed = unit_seed(56), .lease_reads = 7});
+    for (unsigned i = 0; i < 3; i++) { /* the followers believe in a dead leader for longer than a turn of dialling */
+        cluster_election_timeout(cluster, i, 3 * SECOND);
+        ck_assert(cluster_start(cluster, i));
+    }
+    unsigned leader = leader_of(cluster);
+    cluster_run(cluster, SECOND);
+    restart_at(cluster, leader, 9);
+    for (unsigned k = 0; k < 40; k++, cluster_run(cluster, 100 * CLUSTER_MS))
+        ck_assert(!is_connected(cluster, (leader + 1) % 3, leader));
+    cluster_close(cluster);
+}
+END_TEST
+
 START_TEST(emptied_node_is_replaced_under_its_name_at_a_new_address_and_keeps_its_priority)
 {
     struct cluster *cluster = start(4, 3, 53);
@@ -184,6 +233,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, cluster_that_moved_as_a_whole_elects_a_leader_by_its_files);
     tcase_add_test(tests, member_is_moved_while_it_is_down_and_never_to_where_it_is_not);
     tcase_add_test(tests, lone_node_moves_itself_and_its_learner_finds_it);
+    tcase_add_test(tests, member_that_missed_the_move_of_its_leader_catches_up);
+    tcase_add_test(tests, copy_of_the_leader_at_another_address_is_not_dialled);
     tcase_add_test(tests, emptied_node_is_replaced_under_its_name_at_a_new_address_and_keeps_its_priority);
     tcase_add_test(tests, old_directory_that_comes_back_during_its_replacement_is_dialled_again);
 }
