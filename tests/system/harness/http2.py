@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Hand-made HTTP/2 frames over a plain socket, just enough to break the protocol."""
+import ctypes
 import socket
 import struct
 import time
@@ -47,6 +48,10 @@ def call(stream, path, data, *fields):
     return head if data is None else head + frame(DATA, END_STREAM, stream, data)
 
 
+# Python 3.13 leaves the error of a broken socket in OpenSSL's queue, and would raise it again for the next socket that waits.
+forget_tls_errors = ctypes.CDLL("libcrypto.so.3").ERR_clear_error
+
+
 class Connection:
     def __init__(self, host, port, seconds=settings.timeout(30)):
         self.socket = socket.create_connection((host, port), seconds)
@@ -57,6 +62,7 @@ class Connection:
 
     def send(self, data):
         """Return False if the server has closed the connection or the send timed out."""
+        forget_tls_errors()
         try:
             self.socket.sendall(data)
             return True
@@ -65,6 +71,7 @@ class Connection:
 
     def read_until_close(self, seconds, enough=lambda data: False):
         """Read until the server closes, enough(data) is true, or the time is over. Return (data, closed)."""
+        forget_tls_errors()
         end, data = time.monotonic() + seconds, b""
         while not enough(data) and (left := end - time.monotonic()) > 0:
             self.socket.settimeout(left)
