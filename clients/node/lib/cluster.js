@@ -112,7 +112,7 @@ class Cluster {
     return true;
   }
 
-  /** A channel that has failed keeps dialling for the next attempt.
+  /** Resolves to null if the channel has failed, and to undefined at the deadline. It keeps dialling for the next attempt.
    * @param {string} endpoint @param {number} lane @param {number} deadline */
   async #dial(endpoint, lane, deadline) {
     const name = `${lane} ${endpoint}`, client = this.#channels.get(name) ?? this.#identity.open(endpoint, CHANNEL);
@@ -121,7 +121,7 @@ class Cluster {
     for (;;) {
       const state = channel.getConnectivityState(true);
       if (state !== IDLE && state !== CONNECTING) return state === READY ? client : null;
-      if (await new Promise((resolve) => channel.watchConnectivityState(state, deadline, resolve))) return null;
+      if (await new Promise((resolve) => channel.watchConnectivityState(state, deadline, resolve))) return undefined;
     }
   }
 
@@ -134,11 +134,11 @@ class Cluster {
     const channel = await request.wait(this.#dial(endpoint, lane, deadline));
     if (channel || this.#renew(0)) {
       request.failed.clear();
-      return channel;
+      return channel ?? null;
     }
     const leftMs = deadline - Date.now();
-    // A dial that is only slow goes on, and may still succeed.
-    if (leftMs > 0) request.failed.set(endpoint, await request.wait(this.#identity.diagnose(endpoint, leftMs)));
+    // A dial that is only slow goes on, and may still succeed. The clock cannot tell: a timer may fire a millisecond early.
+    if (channel === null && leftMs > 0) request.failed.set(endpoint, await request.wait(this.#identity.diagnose(endpoint, leftMs)));
     const cause = [...request.failed].find(([, why]) => why)?.join(': TLS: ');
     request.why = cause ?? `${endpoint}: cannot be reached`;
     if (cause && !request.mayBeApplied && this.endpoints.every((listed) => request.failed.has(listed))) throw new HandshakeFailed(cause);
