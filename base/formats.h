@@ -23,7 +23,7 @@ enum {
     FORMAT(BOOTSTRAP, 1, 1),      /* storage/identity.c */
     FORMAT(SNAPSHOT_STATE, 1, 1), /* statemachine/runner_snapshot.c */
     FORMAT(SESSIONS, 3, 3),       /* statemachine/sessions.c, statemachine/keys.c */
-    FORMAT(ENTITIES, 3, 3),       /* statemachine/entities/state.c */
+    FORMAT(ENTITIES, 4, 4),       /* statemachine/entities/state.c */
     FORMAT(MANAGED, 1, 1),        /* statemachine/managed/snapshot.c */
 
     /* Between running processes. PEER_PROTOCOL covers the fields and bodies of all peer messages. */

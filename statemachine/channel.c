@@ -9,6 +9,7 @@
 #include <xxhash.h>
 
 #include "base/crc32c.h"
+#include "base/shard_map.h"
 #include "statemachine/entities/record.h"
 
 enum {
@@ -140,10 +141,16 @@ void channel_application_take(struct channel *channel, struct application *ret)
     *totals = from->totals;
     if (totals->queue_count > APPLICATION_QUEUES_MAX) totals->queue_count = 0;
     if (totals->type_count > LOCKSTEP_TYPES_MAX) totals->type_count = 0;
+    if (totals->map_row_count > APPLICATION_SHARDS_MAX) totals->map_row_count = 0;
+    memcpy(ret->map_rows, from->map_rows, totals->map_row_count * sizeof *ret->map_rows);
     memcpy(ret->queues, from->queues, totals->queue_count * sizeof *ret->queues);
     memcpy(ret->types, from->types, totals->type_count * sizeof *ret->types);
     channel->board->application_step = APPLICATION_TAKEN;
     for (size_t i = 0; i < totals->queue_count; i++) channel_clean_name(ret->queues[i].name);
+    for (struct application_map_row *row = ret->map_rows; row < ret->map_rows + totals->map_row_count; row++) {
+        row->endpoints[sizeof row->endpoints - 1] = 0;
+        if (!shard_endpoints_are_valid(row->endpoints, strlen(row->endpoints))) row->endpoints[0] = 0;
+    }
     for (struct application_type *type = ret->types; type < ret->types + totals->type_count; type++) {
         channel_clean_name(type->name);
         if (type->phase_count > LOCKSTEP_PHASES_MAX) type->phase_count = 0;
@@ -252,6 +259,7 @@ void channel_status_read(const struct channel *channel, struct runner_status *re
         .skipped = board->skipped,
         .sessions = (uint32_t)board->session_count,
         .keys = (uint32_t)board->key_count,
+        .shards = (uint32_t)board->shards,
         .session_due_ns = board->session_due_ns,
         .tick_due_ns = board->tick_due_ns,
         .snapshot_interval = board->snapshot_interval,

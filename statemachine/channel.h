@@ -14,6 +14,7 @@
 #ifndef LOCKSTEP_STATEMACHINE_CHANNEL_H
 #define LOCKSTEP_STATEMACHINE_CHANNEL_H
 
+#include "base/bucket.h"
 #include "base/reply.h"
 #include "proto/entry.h"
 #include "statemachine/application.h"
@@ -138,6 +139,8 @@ struct channel_board {
     char why[CHANNEL_TEXT_BYTES_MAX];
     _Atomic raft_index applied_index;
     _Atomic uint64_t queries_run, batches, session_count, key_count, session_due_ns, tick_due_ns;
+    _Atomic uint64_t shards; /* entities_publish_shards() writes these two */
+    _Atomic uint32_t tenures[BUCKETS];
     _Atomic uint64_t snapshot_interval, apply_ns;
     struct hash_board hashes, checkpoint, replayed;
     _Atomic uint64_t writer_steps;  /* odd while the writer's thread is in the machine */
@@ -302,6 +305,7 @@ struct runner_status {
     uint64_t skipped;  /* commands that were skipped since the first entry of the log */
     uint32_t sessions; /* open sessions */
     uint32_t keys;     /* remembered idempotency keys */
+    uint32_t shards;   /* the highest number of a shard that the machine knows; 0 = the cluster is no shard */
     /* the log time at which the next session expires if nothing touches it; UINT64_MAX = there is none */
     uint64_t session_due_ns;
     uint64_t tick_due_ns;       /* M9: the result of the machine's due_ns(); UINT64_MAX = never */

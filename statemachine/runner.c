@@ -128,6 +128,8 @@ static void runner_publish_due(struct runner *runner)
     uint64_t due_ns = runner->table.due_ns(runner->machine);
     if (due_ns != runner->board->tick_due_ns && runner->board->answer_from != UINT64_MAX) runner->unannounced++;
     board_set(&runner->board->tick_due_ns, due_ns);
+    if (entities_definition(&runner->table) != NULL)
+        entities_publish_shards(runner->machine, &runner->board->shards, runner->board->tenures);
 }
 
 void runner_stop(struct runner *runner, enum fault_cause cause, int detail, const char *why)
@@ -347,6 +349,9 @@ static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome
         .body_bytes = (uint32_t)bytes_count,
     };
     /* Y34: a full state keeps no refusal for the quota. The sessions do, so that no late copy of the command is applied. */
+    /* SH8: a shard keeps no key for a command that it has sent elsewhere, because the bucket may come here. */
+    if ((code == LOCKSTEP_MOVED || code == LOCKSTEP_FENCED) && runner->env.recall_key != NULL)
+        run->leaves_key |= session_is_key(run->command.session);
     if (!run->leaves_key || (code == LOCKSTEP_OVER_QUOTA && command_judge_key(runner, &(struct reply){0})))
         sessions_answered(runner->sessions, run->command.session, run->command.seq, &answer);
     answer_command(runner, &answer);
@@ -613,6 +618,7 @@ static void run_query(struct runner *runner, const struct query_record *record, 
                                 .answer = place};
     ret->error = LOCKSTEP_EINVAL;
     if (runner->table.query == NULL) return;
+    if (entities_definition(&runner->table) != NULL) entities_tell_cluster(runner->machine, runner->cluster_id);
     runner_enter(runner, CALL_QUERY);
     int rc = runner->table.query(runner->machine, record->entity, bytes, count, &query->face);
     runner_enter(runner, CALL_NONE);
@@ -751,7 +757,10 @@ static void runner_describe_application(struct runner *runner)
     struct application *to = runner->channel.application;
     uint64_t began_ns = runner_clock_ns(runner);
     to->totals = (struct application_totals){0};
-    if (entities_definition(&runner->table) != NULL) entities_report(runner->machine, to);
+    if (entities_definition(&runner->table) != NULL) {
+        entities_tell_cluster(runner->machine, runner->cluster_id);
+        entities_report(runner->machine, to);
+    }
     if (managed_definition(&runner->table) != NULL) managed_report(runner->machine, to);
     to->totals.time_ns = runner->base.time_ns;
     to->totals.spent_ns = runner_clock_ns(runner) - began_ns;

@@ -58,12 +58,14 @@ enum lockstep_refusal {
     LOCKSTEP_OVER_QUOTA = 1007, /* the command would add to a state that has reached its quota */
     LOCKSTEP_READ_ONLY = 1008,  /* a query has tried to change the state, or to emit an event */
     /* The next three are no refusals: the command was applied, and its handler has deferred the reply. */
-    LOCKSTEP_PENDING = 1009,     /* the text is a query that gives the reply */
-    LOCKSTEP_NO_REPLY = 1010,    /* the reply did not come in time, or is no longer kept: the outcome is unknown */
-    LOCKSTEP_ENDED = 1011,       /* the entity has ended or restarted before it replied */
-    LOCKSTEP_KEY_REUSED = 1012,  /* the idempotency key was used for another message */
-    LOCKSTEP_INTERNAL = 1013,    /* clients may not send this message */
-    LOCKSTEP_NO_SUCH_NAME = 1014 /* there is no such type, or the type has no such message or query */
+    LOCKSTEP_PENDING = 1009,      /* the text is a query that gives the reply */
+    LOCKSTEP_NO_REPLY = 1010,     /* the reply did not come in time, or is no longer kept: the outcome is unknown */
+    LOCKSTEP_ENDED = 1011,        /* the entity has ended or restarted before it replied */
+    LOCKSTEP_KEY_REUSED = 1012,   /* the idempotency key was used for another message */
+    LOCKSTEP_INTERNAL = 1013,     /* clients may not send this message */
+    LOCKSTEP_NO_SUCH_NAME = 1014, /* there is no such type, or the type has no such message or query */
+    LOCKSTEP_MOVED = 1015,        /* another shard has the entity; the text names that shard, and nothing was done */
+    LOCKSTEP_FENCED = 1016        /* the shard was restored, and waits for an operator */
 };
 
 /* The text of an error code, for people. Never NULL; the string is static. Any thread. */

@@ -51,6 +51,10 @@ extern "C" {
 
 /* Commands and queries for this entity need the permission `operate`, so a machine may let them change its limits. */
 #define LOCKSTEP_ENTITY_OPERATOR UINT64_MAX
+/* The same with the permission `shard`, for the relays between shards of entities. */
+#define LOCKSTEP_ENTITY_RELAY (UINT64_MAX - 2)
+/* Needs no permission. A client has sent the request here because of a shard map, so entities that are no shard refuse it. */
+#define LOCKSTEP_ENTITY_ROUTED (UINT64_MAX - 3)
 
 #define LOCKSTEP_SECRET_BYTES        32
 #define LOCKSTEP_QUOTA_BYTES_DEFAULT (UINT64_C(2) << 30)

@@ -8,6 +8,7 @@
 #ifndef LOCKSTEP_STATEMACHINE_ENTITIES_ADDRESS_H
 #define LOCKSTEP_STATEMACHINE_ENTITIES_ADDRESS_H
 
+#include "base/bucket.h"
 #include "lockstep/entity.h"
 #include "statemachine/entities/json.h"
 
@@ -44,6 +45,12 @@ static inline struct word address_text(const struct address *address)
 static inline struct word address_key(const struct address *address)
 {
     return (struct word){address->text + address->key_at, (size_t)(address->bytes - address->key_at)};
+}
+
+static inline uint32_t address_bucket(const struct address *address)
+{
+    struct word key = address_key(address);
+    return bucket_of_key(key.text, key.bytes <= address->bytes ? key.bytes : 0); /* a chunk may lack an address */
 }
 
 static inline struct word address_type(const struct address *address)

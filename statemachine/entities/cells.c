@@ -11,6 +11,7 @@
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #define XXH_INLINE_ALL
 #include <xxhash.h>
@@ -18,7 +19,6 @@
 #include "base/assert.h"
 #include "base/buffer.h"
 #include "lockstep/errors.h"
-#include "statemachine/entities/hash_table.h"
 
 enum {
     SHELVES = 128,
@@ -50,6 +50,7 @@ struct cells {
     struct shelf shelves[SHELVES];
     struct timers timers; /* an item for each shelf */
     struct hash_table table;
+    cell_bucket_function *bucket_of;
     struct {
         uint64_t addresses[XXH3_SECRET_DEFAULT_SIZE / 8], cursors[XXH3_SECRET_DEFAULT_SIZE / 8];
     } secrets;
@@ -273,7 +274,9 @@ void cells_change_all(struct cells *cells, uint64_t (*change)(void *context, con
 uint64_t cells_address_hash(const struct cells *cells, uint8_t type, const char *key, size_t key_bytes)
 {
     uint64_t hash = XXH3_64bits_withSecret(key, key_bytes, cells->secrets.addresses, sizeof cells->secrets.addresses);
-    return (hash ^ cells->seeds[type]) >> (64 - HASH_TABLE_HASH_BITS);
+    uint64_t bucket = cells->bucket_of == NULL ? bucket_of_key(key, key_bytes) : cells->bucket_of(type, key, key_bytes);
+    if (bucket == BUCKET_NONE) bucket = BUCKETS + hash % BUCKETS;
+    return bucket << HASH_TABLE_TAG_BITS | (hash ^ cells->seeds[type]) >> (64 - HASH_TABLE_TAG_BITS);
 }
 
 struct spot cells_find(const struct cells *cells, uint8_t type, const char *key, size_t key_bytes)
@@ -311,6 +314,24 @@ void cells_each(const struct cells *cells, uint8_t type, void (*visit)(void *con
             if (shelf_cell(shelf, number)->type == type) visit(context, shelf_cell(shelf, number));
 }
 
+struct sampling {
+    const struct cells *cells;
+    void (*visit)(void *context, const struct cell *cell);
+    void *context;
+};
+
+static void sampling_visit(void *context, uint64_t place)
+{
+    const struct sampling *sampling = context;
+    sampling->visit(sampling->context, cells_at(sampling->cells, place));
+}
+
+void cells_sample(const struct cells *cells, uint32_t bucket, uint32_t count,
+                  void (*visit)(void *context, const struct cell *cell), void *context)
+{
+    hash_table_sample(&cells->table, bucket, count, sampling_visit, &(struct sampling){cells, visit, context});
+}
+
 /* A secret permutation of the numbers with 2 * CURSOR_HALF_BITS bits, or its inverse: a Feistel network. */
 static uint64_t cursor_permute(const struct cells *cells, uint64_t number, bool is_inverse)
 {
@@ -325,19 +346,39 @@ static uint64_t cursor_permute(const struct cells *cells, uint64_t number, bool 
     return halves[1] << CURSOR_HALF_BITS | halves[0];
 }
 
-uint64_t cells_walk(const struct cells *cells, uint64_t from, bool (*visit)(void *context, const struct cell *cell),
-                    void *context)
+/* The cursor 0 stands for the hash 0. */
+static uint64_t cursor_of_hash(const struct cells *cells, uint64_t hash)
+{
+    return cursor_permute(cells, hash, false) ^ cursor_permute(cells, 0, false);
+}
+
+static uint64_t cursor_to_hash(const struct cells *cells, uint64_t cursor)
+{
+    if (cursor >> 2 * CURSOR_HALF_BITS != 0) return UINT64_MAX;
+    return cursor_permute(cells, cursor ^ cursor_permute(cells, 0, false), true);
+}
+
+uint64_t cells_cursor_of(const struct cells *cells, uint32_t bucket)
+{
+    return cursor_of_hash(cells, (uint64_t)(bucket % BUCKETS) << HASH_TABLE_TAG_BITS);
+}
+
+uint32_t cells_cursor_bucket(const struct cells *cells, uint64_t cursor)
+{
+    return (uint32_t)MIN(cursor_to_hash(cells, cursor) >> HASH_TABLE_TAG_BITS, BUCKET_NONE);
+}
+
+uint64_t cells_walk(const struct cells *cells, uint64_t from, uint32_t end,
+                    bool (*visit)(void *context, const struct cell *cell), void *context)
 {
     bool goes_on = true;
-    const uint64_t zero = cursor_permute(cells, 0, false); /* so that the cursor 0 stands for the hash 0 */
-    if (from >> 2 * CURSOR_HALF_BITS != 0) return 0;
-    for (uint64_t hash = cursor_permute(cells, from ^ zero, true), place; hash_table_seek(&cells->table, &hash);
-         hash++) {
-        if (!goes_on) return cursor_permute(cells, hash, false) ^ zero;
+    for (uint64_t hash = cursor_to_hash(cells, from), place;
+         hash_table_seek(&cells->table, &hash) && hash >> HASH_TABLE_TAG_BITS < end; hash++) {
+        if (!goes_on) return cursor_of_hash(cells, hash);
         for (uint32_t nth = 0; (place = hash_table_place(&cells->table, hash, nth)) != 0; nth++)
             goes_on &= visit(context, cells_at(cells, place));
     }
-    return 0;
+    return cells_cursor_of(cells, end);
 }
 
 /* --- changing --- */
@@ -505,6 +546,11 @@ uint64_t cells_count_stopped(const struct cells *cells, uint8_t type)
     return cells->stopped_counts[type];
 }
 
+uint32_t cells_count_in_bucket(const struct cells *cells, uint32_t bucket)
+{
+    return cells->table.subtables[bucket].count;
+}
+
 uint64_t cells_used_bytes(const struct cells *cells)
 {
     return cells->used_bytes;
@@ -521,20 +567,22 @@ void cells_name_type(struct cells *cells, uint8_t type, const char *name)
 }
 
 /* XXH3_generateSecret() is no stable part of its library, and all builds must compute the same cursors. */
-static void cells_derive_secrets(struct cells *cells, const uint8_t secret[LOCKSTEP_SECRET_BYTES])
+void cells_change_secret(struct cells *cells, const uint8_t secret[LOCKSTEP_SECRET_BYTES])
 {
+    lk_assert(cells->total == 0);
     for (uint64_t i = 0; i < sizeof cells->secrets.addresses / sizeof(uint64_t); i++) {
         cells->secrets.addresses[i] = XXH3_64bits_withSeed(secret, LOCKSTEP_SECRET_BYTES, 2 * i);
         cells->secrets.cursors[i] = XXH3_64bits_withSeed(secret, LOCKSTEP_SECRET_BYTES, 2 * i + 1);
     }
-    for (uint64_t type = 0; type < CELL_TYPES; type++) cells->seeds[type] = XXH3_64bits(&type, sizeof type);
 }
 
-struct cells *cells_open(const uint8_t secret[LOCKSTEP_SECRET_BYTES])
+struct cells *cells_open(const uint8_t secret[LOCKSTEP_SECRET_BYTES], cell_bucket_function *bucket_of)
 {
     struct cells *cells = calloc(1, sizeof *cells);
     if (cells == NULL) return NULL;
-    cells_derive_secrets(cells, secret);
+    cells->bucket_of = bucket_of;
+    cells_change_secret(cells, secret);
+    for (uint64_t type = 0; type < CELL_TYPES; type++) cells->seeds[type] = XXH3_64bits(&type, sizeof type);
     for (unsigned i = 0; i < LOCKS; i++) pthread_mutex_init(&cells->locks[i], NULL);
     if (timers_grow(&cells->timers, SHELVES)) return cells;
     cells_close(cells);

@@ -8,6 +8,7 @@
 #define LOCKSTEP_STATEMACHINE_ENTITIES_CELLS_H
 
 #include "lockstep/machine.h"
+#include "statemachine/entities/hash_table.h"
 #include "statemachine/entities/timers.h"
 
 enum { CELL_BYTES_MAX = 128 << 10, CELL_TYPES = 256, CELL_PHASES = 64, SHELF_CELLS_MAX = 1 << 29 };
@@ -42,11 +43,23 @@ struct spot {
     uint64_t hash, place;
 };
 
+/* Only for a cell that belongs to a bucket. */
+static inline uint32_t spot_bucket(const struct spot *spot)
+{
+    return (uint32_t)(spot->hash >> HASH_TABLE_TAG_BITS);
+}
+
 struct cells;
 
-/* The secret decides the hashes of addresses, and so the order of a walk. Nothing else depends on it. NULL = out of memory. */
-struct cells *cells_open(const uint8_t secret[LOCKSTEP_SECRET_BYTES]);
+/* The bucket of the cell with this type and key, which may be any bytes; BUCKET_NONE = the cell belongs to no bucket. */
+typedef uint32_t cell_bucket_function(uint8_t type, const char *key, size_t key_bytes);
+
+/* The secret decides the hashes of addresses, and so the order of a walk within a bucket. NULL = out of memory.
+ * bucket_of  NULL = the keys are those of entities */
+struct cells *cells_open(const uint8_t secret[LOCKSTEP_SECRET_BYTES], cell_bucket_function *bucket_of);
 void cells_close(struct cells *cells); /* takes NULL */
+/* Only while there is no cell. */
+void cells_change_secret(struct cells *cells, const uint8_t secret[LOCKSTEP_SECRET_BYTES]);
 /* Hash the addresses of a type by this name, so that the order of hashes outlives an upgrade. Call this first. */
 void cells_name_type(struct cells *cells, uint8_t type, const char *name);
 
@@ -70,6 +83,7 @@ uint64_t cells_total(const struct cells *cells);
 uint64_t cells_count(const struct cells *cells, uint8_t type);
 uint64_t cells_count_in_phase(const struct cells *cells, uint8_t type, uint8_t phase);
 uint64_t cells_count_stopped(const struct cells *cells, uint8_t type);
+uint32_t cells_count_in_bucket(const struct cells *cells, uint32_t bucket);
 /* The sum of cell_bytes(), and 16 bytes for each cell's share of the hash table. Equal states give equal sums. */
 uint64_t cells_used_bytes(const struct cells *cells);
 struct lockstep_hash cells_hash(const struct cells *cells);
@@ -84,11 +98,18 @@ void cells_change_all(struct cells *cells, uint64_t (*change)(void *context, con
 /* Visit all cells of a type, in the order in which they lie in memory. Takes time for all cells of all types. */
 void cells_each(const struct cells *cells, uint8_t type, void (*visit)(void *context, const struct cell *cell),
                 void *context);
-/* Visit cells in the order of their hashes, beginning at the cursor `from`; 0 = at the first. Once `visit` has returned false,
+/* Visit about `count` cells of a bucket, or all of them. All replicas visit the same cells, but not in the same order. */
+void cells_sample(const struct cells *cells, uint32_t bucket, uint32_t count,
+                  void (*visit)(void *context, const struct cell *cell), void *context);
+/* Visit cells by buckets, and then by hashes, beginning at the cursor `from`; 0 = at the first. Once `visit` has returned false,
  * only cells with the same hash follow. Returns the cursor at which to go on; 0 = all cells were visited. A cursor is an
- * encrypted hash, so a client may see it. */
-uint64_t cells_walk(const struct cells *cells, uint64_t from, bool (*visit)(void *context, const struct cell *cell),
-                    void *context);
+ * encrypted hash, so a client may see it.
+ * end  the walk ends before this bucket, and then returns cells_cursor_of() that bucket */
+uint64_t cells_walk(const struct cells *cells, uint64_t from, uint32_t end,
+                    bool (*visit)(void *context, const struct cell *cell), void *context);
+/* The cursor at which a bucket begins, or 0 for BUCKETS; and the bucket of a cursor, or BUCKET_NONE. */
+uint64_t cells_cursor_of(const struct cells *cells, uint32_t bucket);
+uint32_t cells_cursor_bucket(const struct cells *cells, uint64_t cursor);
 
 /* Load the cells with these hashes into the processor's cache, so that their misses overlap. Overwrites the hashes. */
 uint64_t cells_address_hash(const struct cells *cells, uint8_t type, const char *key, size_t key_bytes);

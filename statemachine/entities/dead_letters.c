@@ -63,11 +63,10 @@ static bool dead_letter_find_equal(struct entities *e, struct dead_letter *dead_
     return true;
 }
 
-void dead_letters_add(struct entities *e, const struct envelope *envelope, int32_t code, struct word message)
+/* Keep so many copies of a text outside e->text. Returns their id. */
+static uint64_t dead_letter_insert(struct entities *e, struct word text, uint64_t incarnation, uint64_t copies)
 {
-    char *end = stpcpy(stpcpy(envelope_format(e->line, envelope, code, message), "\t"), e->why);
-    if (e->client[0] != 0) end = stpcpy(end + 1, e->client);
-    struct dead_letter dead_letter = {.head.incarnation = envelope->incarnation, .text = word_between(e->line, end)};
+    struct dead_letter dead_letter = {.head.incarnation = incarnation, .text = text};
     if (!dead_letter_find_equal(e, &dead_letter)) {
         dead_letter.number = system_cell_new_number(e, SYSTEM_CELL_DEAD_LETTER);
         dead_letter.head.links =
@@ -75,11 +74,19 @@ void dead_letters_add(struct entities *e, const struct envelope *envelope, int32
         system_cell_write(e, SYSTEM_CELL_DEAD_LETTER_HASH, NUMBER_KEY(dead_letter_hash(&dead_letter)),
                           &dead_letter.number, sizeof dead_letter.number);
     }
-    dead_letter.head.copies++;
-    e->ledger.dead_letter_copies++;
+    dead_letter.head.copies += copies;
+    e->ledger.dead_letter_copies += copies;
     dead_letter_store(e, &dead_letter);
+    return dead_letter.number;
+}
+
+void dead_letters_add(struct entities *e, const struct envelope *envelope, int32_t code, struct word message)
+{
+    char *end = stpcpy(stpcpy(envelope_format(e->line, envelope, code, message), "\t"), e->why);
+    if (e->client[0] != 0) end = stpcpy(end + 1, e->client);
+    uint64_t number = dead_letter_insert(e, word_between(e->line, end), envelope->incarnation, 1);
     if (e->events == NULL) return;
-    end = dead_letter_format(e, e->line, dead_letter.number);
+    end = dead_letter_format(e, e->line, number);
     e->events->event(e->events, ".dead-letter", strlen(".dead-letter"), e->line, (size_t)(end - e->line));
 }
 
@@ -88,16 +95,18 @@ static int32_t dead_letter_find(struct entities *e, struct scan *command, struct
                                 struct envelope *ret_envelope, struct word *ret_message)
 {
     struct word id = scan_word(command);
+    int32_t code = shards_check_dead_letter(e, word_to_number(id));
+    if (code == 0) code = shards_check_fence(e);
+    if (code != 0) return code;
     if (!dead_letter_load(e, word_to_number(id), ret))
         return REFUSE(e, LOCKSTEP_ABSENT, "there is no dead letter %.*s", WORD_SHOWN(id));
     *ret_message = envelope_read(e, word_before(ret->text, '\t'), ret->head.incarnation, ret_envelope);
-    return 0;
+    if (bucket_is_served(e, address_bucket(&ret_envelope->to))) return 0;
+    return REFUSE(e, LOCKSTEP_ABSENT, "dead letter %.*s is moving to another shard, and gets a new id", WORD_SHOWN(id));
 }
 
-static void dead_letter_settle(struct entities *e, struct dead_letter *dead_letter, const struct envelope *envelope,
-                               uint64_t copies)
+static void dead_letter_remove_copies(struct entities *e, struct dead_letter *dead_letter, uint64_t copies)
 {
-    dispatcher_settle(e, envelope, copies);
     e->ledger.dead_letter_copies -= copies;
     dead_letter->head.copies -= copies;
     if (dead_letter->head.copies != 0) {
@@ -109,14 +118,45 @@ static void dead_letter_settle(struct entities *e, struct dead_letter *dead_lett
     system_cell_remove(e, SYSTEM_CELL_DEAD_LETTER_HASH, NUMBER_KEY(dead_letter_hash(dead_letter)));
 }
 
+static void dead_letter_settle(struct entities *e, struct dead_letter *dead_letter, const struct envelope *envelope,
+                               uint64_t copies)
+{
+    dispatcher_settle(e, envelope, copies);
+    dead_letter_remove_copies(e, dead_letter, copies);
+}
+
+char *dead_letters_pack(struct entities *e, char *to, uint64_t number, uint32_t bucket)
+{
+    struct dead_letter dead_letter;
+    struct envelope envelope;
+    (void)dead_letter_load(e, number, &dead_letter);
+    (void)envelope_read(e, dead_letter.text, 0, &envelope);
+    if (address_bucket(&envelope.to) != bucket) return NULL;
+    to =
+        mempcpy(mempcpy(to, &dead_letter.head, sizeof dead_letter.head), dead_letter.text.text, dead_letter.text.bytes);
+    e->ledger.settled += dead_letter.head.copies;
+    dead_letter_remove_copies(e, &dead_letter, dead_letter.head.copies);
+    return to;
+}
+
+void dead_letters_unpack(struct entities *e, struct word item)
+{
+    struct dead_letter_head head;
+    if (item.bytes < sizeof head) return;
+    memcpy(&head, item.text, sizeof head);
+    (void)dead_letter_insert(e, word_between(item.text + sizeof head, item.text + item.bytes), head.incarnation,
+                             head.copies);
+    e->ledger.caused += head.copies;
+}
+
 /* Y14: the rest of the command runs under the name of the client that caused the dead letter. That client may have
  * chosen the text, so the text must not get the operator's name. */
 static void dead_letter_restore_client(struct entities *e, const struct dead_letter *dead_letter)
 {
     struct word name = dead_letter->text;
     (void)word_split(&name, 0);
-    snprintf(e->dead_letter_client, sizeof e->dead_letter_client, "%.*s", (int)name.bytes, name.text);
-    e->client = e->dead_letter_client;
+    snprintf(e->kept_client, sizeof e->kept_client, "%.*s", (int)name.bytes, name.text);
+    e->client = e->kept_client;
 }
 
 /* The dead letter stays if its message fails again. Y11: the missed periods of a timer count once. */

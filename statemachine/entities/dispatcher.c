@@ -26,7 +26,7 @@ void dispatcher_begin(struct entities *e)
 {
     if (buffer_count(&e->dispatcher.records) != 0) buffer_clear(&e->dispatcher.records);
     e->dispatcher.count = e->turns = e->steps = 0;
-    e->dispatcher.cause.messages = 0;
+    cause_end(&e->dispatcher.cause);
     e->begun_bytes = usage_bytes(e);
 }
 
@@ -121,9 +121,14 @@ void dispatcher_settle(struct entities *e, const struct envelope *envelope, uint
                        copies);
 }
 
-bool envelope_make_return(const struct entities *e, const struct envelope *envelope, int32_t code, struct envelope *ret)
+/* Y8: the envelope in which a failed message returns. false = the message cannot return. Only the sender's own shard knows
+ * whether the sender has ended since. */
+static bool envelope_make_return(const struct entities *e, const struct envelope *envelope, int32_t code,
+                                 struct envelope *ret)
 {
-    if (envelope->kind != LOCKSTEP_MESSAGE || envelope->incarnation == 0 ||
+    if (envelope->kind != LOCKSTEP_MESSAGE || envelope->incarnation == 0 || envelope->incarnation == INCARNATION_ENDED)
+        return false;
+    if (bucket_is_served(e, address_bucket(&envelope->from)) &&
         !sender_is_present(e, &envelope->from, envelope->incarnation))
         return false;
     *ret = (struct envelope){.kind = LOCKSTEP_RETURN,
@@ -135,7 +140,8 @@ bool envelope_make_return(const struct entities *e, const struct envelope *envel
     return true;
 }
 
-int32_t dispatcher_check_total(struct entities *e)
+/* Refuses if the present cause has led to too many messages. */
+static int32_t dispatcher_check_total(struct entities *e)
 {
     if (e->dispatcher.cause.messages >= CAUSE_FILLED_STATE)
         return REFUSE(e, LOCKSTEP_TOO_MANY,
@@ -158,6 +164,33 @@ static void dispatcher_deliver(struct entities *e, const struct envelope *envelo
         (void)dispatcher_post(e, &back, &e->message);
     else
         dead_letters_add(e, envelope, code, message_format(e, envelope->layout));
+}
+
+/* Y7: keep a message that is not handled now. It leaves for another shard only after its sender's waiting messages. */
+static void dispatcher_keep(struct entities *e, const struct envelope *envelope, struct word message)
+{
+    if (e->shards != NULL && !sender_has_waiting(e, &envelope->from) && outbox_must_take(e, envelope))
+        outbox_add(e, envelope, message);
+    else
+        waiting_add(e, envelope, message);
+}
+
+/* A message goes back as text, because the sender's layout may hold more than the receiver's. */
+void dispatcher_deliver_kept(struct entities *e, struct envelope *envelope, struct word message, bool is_blamed)
+{
+    struct envelope back;
+    int32_t code = is_blamed
+                       ? REFUSE(e, LOCKSTEP_FAULTED, "this message broke the machine; see `lockstep machine skipped`")
+                       : dispatcher_check_total(e);
+    bool may_return = code == 0;
+    if (code == 0) code = message_read_kept(e, message, envelope);
+    if (code == 0) code = turn_take(e, envelope);
+    if (code == 0)
+        dispatcher_settle(e, envelope, 1);
+    else if (may_return && envelope_make_return(e, envelope, code, &back))
+        dispatcher_keep(e, &back, message);
+    else
+        dead_letters_add(e, envelope, code, message);
 }
 
 /* Y32 */
@@ -198,6 +231,8 @@ void dispatcher_drain(struct entities *e, bool may_deliver)
             jobs_add(e, &envelope);
         else if (envelope.kind == ENVELOPE_REPLY)
             dispatcher_keep_late_reply(e, &envelope);
+        else if (e->shards != NULL && outbox_must_take(e, &envelope))
+            dispatcher_keep(e, &envelope, message_format(e, envelope.layout));
         else if (dispatcher_check_total(e) != 0)
             dead_letters_add(e, &envelope, LOCKSTEP_TOO_MANY, message_format(e, envelope.layout));
         else if (!may_deliver || !dispatcher_has_budget(e) || sender_has_waiting(e, &envelope.from))

@@ -11,10 +11,11 @@
 enum { LOOK_AHEAD = 16 };
 
 struct verb {
-    const char *name; /* NULL in the last row, which is for a text that begins with an address */
+    const char *name; /* empty in the first row, which is for a text that begins with an address */
     verb_function *run;
     enum entities_reach reach; /* Y29: the word after the verb names the type or the queue */
-    bool needs_operator;       /* Y31 */
+    /* Y31. People do not type the verbs for shards, so a refusal does not suggest those. */
+    enum { FOR_ALL, FOR_OPERATORS, FOR_SHARD_READERS, FOR_SHARD_OPERATORS, FOR_RELAYS } senders;
     /* Y26: what happens to a command that would add to the state. */
     enum { VERB_PASSES, VERB_REFUSED_ABOVE_QUOTA, VERB_DEFERRED_ABOVE_TWICE } growing;
 };
@@ -51,6 +52,7 @@ static int32_t entities_ask(struct entities *e, struct scan *scan)
     envelope_begin(&envelope, LOCKSTEP_MESSAGE, NULL);
     bool has_key = kept_id_of(e->command).high != 0;
     int32_t code = address_read(e, scan_word(scan), &envelope.to);
+    if (code == 0) code = address_check_served(e, &envelope.to);
     if (code == 0 && has_key) code = kept_check_key(e, &envelope.to);
     if (code != 0) return code;
     e->request.envelope = &envelope;
@@ -70,32 +72,57 @@ static int32_t entities_identify(struct entities *e, struct scan *scan)
 
 /* clang-format off */
 static const struct verb command_verbs[] = {
-    {".take",      jobs_take,        REACH_QUEUE,   false, VERB_PASSES},
-    {".keep",      jobs_keep,        REACH_OWN_JOB, false, VERB_PASSES},
-    {".done",      jobs_done,        REACH_OWN_JOB, false, VERB_DEFERRED_ABOVE_TWICE},
-    {".fail",      jobs_fail,        REACH_OWN_JOB, false, VERB_PASSES},
-    {".retry",     jobs_retry,       REACH_ALL,     true,  VERB_PASSES},
-    {".discard",   jobs_discard,     REACH_ALL,     true,  VERB_PASSES},
-    {".configure", queues_configure, REACH_ALL,     true,  VERB_REFUSED_ABOVE_QUOTA},
-    {".again",     dead_letters_again,    REACH_ALL,     true,  VERB_REFUSED_ABOVE_QUOTA},
-    {".drop",      dead_letters_drop,     REACH_ALL,     true,  VERB_PASSES},
-    {".limits",    usage_set_limits, REACH_ALL,     true,  VERB_PASSES},
-    {NULL,         entities_ask,     REACH_TYPE,    false, VERB_REFUSED_ABOVE_QUOTA},
+    {"",                 entities_ask,            REACH_TYPE,    FOR_ALL,             VERB_REFUSED_ABOVE_QUOTA},
+    {".take",            jobs_take,               REACH_QUEUE,   FOR_ALL,             VERB_PASSES},
+    {".keep",            jobs_keep,               REACH_OWN_JOB, FOR_ALL,             VERB_PASSES},
+    {".done",            jobs_done,               REACH_OWN_JOB, FOR_ALL,             VERB_DEFERRED_ABOVE_TWICE},
+    {".fail",            jobs_fail,               REACH_OWN_JOB, FOR_ALL,             VERB_PASSES},
+    {".retry",           jobs_retry,              REACH_ALL,     FOR_OPERATORS,       VERB_PASSES},
+    {".discard",         jobs_discard,            REACH_ALL,     FOR_OPERATORS,       VERB_PASSES},
+    {".configure",       queues_configure,        REACH_ALL,     FOR_OPERATORS,       VERB_REFUSED_ABOVE_QUOTA},
+    {".again",           dead_letters_again,      REACH_ALL,     FOR_OPERATORS,       VERB_REFUSED_ABOVE_QUOTA},
+    {".drop",            dead_letters_drop,       REACH_ALL,     FOR_OPERATORS,       VERB_PASSES},
+    {".limits",          usage_set_limits,        REACH_ALL,     FOR_OPERATORS,       VERB_PASSES},
+    {".deliver",         outbox_deliver,          REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
+    {".deliver-broken",  outbox_deliver_broken,   REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
+    {".confirm",         outbox_confirm,          REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
+    {".import",          moves_import,            REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
+    {".import-broken",   moves_import_broken,     REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
+    {".settle",          moves_settle,            REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
+    {".learn",           shards_learn,            REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
+    {".join",            shards_join,             REACH_ALL,     FOR_SHARD_OPERATORS, VERB_PASSES},
+    {".give",            moves_give,              REACH_ALL,     FOR_SHARD_OPERATORS, VERB_PASSES},
+    {".pause",           shards_pause,            REACH_ALL,     FOR_SHARD_OPERATORS, VERB_PASSES},
+    {".unpause",         shards_resume,           REACH_ALL,     FOR_SHARD_OPERATORS, VERB_PASSES},
+    {".assign",          moves_assign,            REACH_ALL,     FOR_SHARD_OPERATORS, VERB_PASSES},
+    {".raise",           outbox_raise_counts,     REACH_ALL,     FOR_SHARD_OPERATORS, VERB_PASSES},
+    {0},
 };
 static const struct verb query_verbs[] = {
-    {".show",      queries_show,     REACH_TYPE,    false, VERB_PASSES},
-    {".list",      listing_reply,    REACH_TYPE,    false, VERB_PASSES},
-    {".types",     queries_types,    REACH_TYPE,    false, VERB_PASSES},
-    {".schema",    schema_describe,  REACH_TYPE,    false, VERB_PASSES},
-    {".queue",     queues_describe,  REACH_QUEUE,   false, VERB_PASSES},
-    {".queues",    queues_list,      REACH_ALL,     false, VERB_PASSES},
-    {".jobs",      jobs_list,        REACH_QUEUE,   false, VERB_PASSES},
-    {".dead-letters",   dead_letters_list,     REACH_ALL,     false, VERB_PASSES},
-    {".waiting",   waiting_list,     REACH_ALL,     false, VERB_PASSES},
-    {".usage",     usage_describe,   REACH_ALL,     false, VERB_PASSES},
-    {".reply",     replies_query,    REACH_TYPE,    false, VERB_PASSES},
-    {".engine",    entities_identify, REACH_NOTHING, false, VERB_PASSES},
-    {NULL,         queries_entity,   REACH_TYPE,    false, VERB_PASSES},
+    {"",                 queries_entity,          REACH_TYPE,    FOR_ALL,             VERB_PASSES},
+    {".show",            queries_show,            REACH_TYPE,    FOR_ALL,             VERB_PASSES},
+    {".list",            listing_reply,           REACH_TYPE,    FOR_ALL,             VERB_PASSES},
+    {".types",           queries_types,           REACH_TYPE,    FOR_ALL,             VERB_PASSES},
+    {".schema",          schema_describe,         REACH_TYPE,    FOR_ALL,             VERB_PASSES},
+    {".queue",           queues_describe,         REACH_QUEUE,   FOR_ALL,             VERB_PASSES},
+    {".queues",          queues_list,             REACH_ALL,     FOR_ALL,             VERB_PASSES},
+    {".jobs",            jobs_list,               REACH_QUEUE,   FOR_ALL,             VERB_PASSES},
+    {".dead-letters",    dead_letters_list,       REACH_ALL,     FOR_ALL,             VERB_PASSES},
+    {".waiting",         waiting_list,            REACH_ALL,     FOR_ALL,             VERB_PASSES},
+    {".usage",           usage_describe,          REACH_ALL,     FOR_ALL,             VERB_PASSES},
+    {".reply",           replies_query,           REACH_TYPE,    FOR_ALL,             VERB_PASSES},
+    {".engine",          entities_identify,       REACH_NOTHING, FOR_ALL,             VERB_PASSES},
+    {".shards",          shards_describe_map,     REACH_NOTHING, FOR_SHARD_READERS,   VERB_PASSES},
+    {".shard",           shards_describe,         REACH_ALL,     FOR_SHARD_READERS,   VERB_PASSES},
+    {".buckets",         shards_list_buckets,     REACH_ALL,     FOR_SHARD_READERS,   VERB_PASSES},
+    {".counts",          outbox_list_counts,      REACH_ALL,     FOR_SHARD_READERS,   VERB_PASSES},
+    {".secret",          shards_tell_secret,      REACH_ALL,     FOR_SHARD_OPERATORS, VERB_PASSES},
+    {".tasks",           shards_list_tasks,       REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
+    {".outbox",          outbox_read,             REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
+    {".chunk",           moves_read_chunk,        REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
+    {".gossip",          shards_gossip,           REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
+    {".news",            shards_news,             REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
+    {0},
 };
 /* clang-format on */
 
@@ -132,18 +159,28 @@ static const struct verb *verbs_find(const struct verb *verbs, struct scan *scan
     bool has_verb = !scan_is_at_end(scan) && *scan->at == '.';
     *ret_name = has_verb ? scan_word(scan) : word_of("");
     const struct verb *verb = verbs;
-    while (verb->name != NULL && !(has_verb && word_is(*ret_name, verb->name))) verb++;
-    return verb->name != NULL || !has_verb ? verb : NULL;
+    while (has_verb && verb->name != NULL && !word_is(*ret_name, verb->name)) verb++;
+    return verb->name != NULL ? verb : NULL;
+}
+
+static bool verb_is_allowed(const struct entities *e, const struct verb *verb)
+{
+    if (verb->senders == FOR_ALL || verb->senders == FOR_SHARD_READERS) return true;
+    return verb->senders == FOR_RELAYS ? e->is_for_relay : e->is_for_operator;
 }
 
 static int32_t verbs_run(struct entities *e, const struct verb *verbs, struct scan *scan)
 {
     struct word name;
+    if (e->is_routed && e->shards == NULL) /* SH2 */
+        return REFUSE(e, LOCKSTEP_FENCED,
+                      "shard maps name this address, but this cluster is no shard; see `lockstep shard list`");
     const struct verb *verb = verbs_find(verbs, scan, &name);
-    if (verb != NULL && verb->needs_operator && !e->is_for_operator) return entities_refuse_to_client(e, name);
+    if (verb != NULL && !verb_is_allowed(e, verb)) return entities_refuse_to_client(e, name);
     if (verb != NULL) return verb_admit(e, verb, scan);
     why_say(e->why, "there is no `%.*s` here; begin with an address", WORD_SHOWN(name));
-    for (verb = verbs; verb->name != NULL; verb++) text_append(e->why, WHY_BYTES, ", %s", verb->name);
+    for (verb = verbs + 1; verb->name != NULL && verb->senders <= FOR_OPERATORS; verb++)
+        text_append(e->why, WHY_BYTES, ", %s", verb->name);
     return LOCKSTEP_MALFORMED;
 }
 
@@ -228,6 +265,13 @@ static size_t entities_look_ahead(const struct entities *e, struct lockstep_batc
     return count;
 }
 
+static void entities_set_sender(struct entities *e, uint64_t entity)
+{
+    e->is_for_operator = entity == LOCKSTEP_ENTITY_OPERATOR;
+    e->is_for_relay = e->is_for_operator || entity == LOCKSTEP_ENTITY_RELAY;
+    e->is_routed = entity == LOCKSTEP_ENTITY_ROUTED;
+}
+
 static int entities_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
 {
     static const char no_memory[] = "out of memory";
@@ -244,7 +288,8 @@ static int entities_apply(void *machine, struct lockstep_batch *batch, struct lo
         if (e->time_ns < old_ns || e->resumed_ns > old_ns) kept_pause(e, old_ns);
         if (e->time_ns < old_ns) tick_rewind(e, old_ns);
         e->client = LOCKSTEP_HAS(command, client) ? command->client : "";
-        e->is_for_operator = command->entity == LOCKSTEP_ENTITY_OPERATOR;
+        e->cluster_id = command->cluster_id;
+        entities_set_sender(e, command->entity);
         dispatcher_begin(e);
         if (command->kind == LOCKSTEP_FROM_CLIENT)
             entities_serve(e, command_verbs, command->payload, command->payload_bytes, replies);
@@ -260,7 +305,7 @@ static int entities_query(void *machine, uint64_t entity, const uint8_t *query, 
                           struct lockstep_replies *replies)
 {
     struct entities *e = machine;
-    (void)entity;
+    entities_set_sender(e, entity);
     e->client = LOCKSTEP_HAS(replies, client) ? replies->client : "";
     entities_serve(e, query_verbs, query, bytes, replies);
     return 0;
@@ -292,6 +337,7 @@ static void entities_close(void *machine)
     cells_close(e->cells);
     cells_close(e->system_cells);
     cells_close(e->kept_cells);
+    free(e->shards);
     free(e);
 }
 
@@ -304,9 +350,12 @@ static int entities_open(const struct lockstep_host *host, void **ret_machine)
     e->host = host;
     buffer_open(&e->dispatcher.envelopes, INT32_MAX); /* Y5 sets the limits */
     buffer_open(&e->dispatcher.records, INT32_MAX);
-    e->cells = cells_open(host->secret);
-    e->system_cells = cells_open(host->secret);
-    e->kept_cells = cells_open(host->secret);
+    for (size_t at = 0; at < sizeof e->order_secret; at += sizeof(uint64_t))
+        memcpy(e->order_secret + at, &(uint64_t){XXH3_64bits_withSeed(host->secret, LOCKSTEP_SECRET_BYTES, ~at)},
+               sizeof(uint64_t));
+    e->cells = cells_open(e->order_secret, NULL);
+    e->system_cells = cells_open(host->secret, system_cell_bucket);
+    e->kept_cells = cells_open(host->secret, system_cell_bucket);
     e->ledger.limits = (struct limits){.turns = TURNS_MAX, .messages = CAUSE_MESSAGES_DEFAULT};
     if (e->cells == NULL || e->system_cells == NULL || e->kept_cells == NULL || !types_prepare(e, host->definition)) {
         entities_close(e);
@@ -366,6 +415,11 @@ void entities_example(const struct lockstep_entities *definition, char *ret, siz
 void entities_show_progress(void *machine, _Atomic uint64_t *counter)
 {
     ((struct entities *)machine)->progress = counter;
+}
+
+void entities_tell_cluster(void *machine, uint64_t cluster_id)
+{
+    ((struct entities *)machine)->cluster_id = cluster_id;
 }
 
 void entities_mix(void *machine, uint64_t seed)

@@ -34,6 +34,11 @@ struct entities_scope entities_query_scope(const uint8_t *text, size_t bytes);
 /* The scope of all events whose names have this prefix. exact  the prefix is the whole name */
 struct entities_scope entities_events_scope(const uint8_t *prefix, size_t bytes, bool exact);
 
+/* SH11: after .list and this mark, which no JSON has, comes the page that other shards have gathered. A client that cannot carry
+ * such a page sends GATHER_NOTHING. */
+#define GATHER_MARK    '\x1e'
+#define GATHER_NOTHING "none"
+
 /* The first answer to a message. The reply is valid until the next command. */
 struct entities_answer {
     uint64_t index, position;
@@ -60,8 +65,18 @@ void entities_example(const struct lockstep_entities *definition, char *ret, siz
 /* X9: from now on, this open machine raises the counter while a restore builds indexes. */
 void entities_show_progress(void *machine, _Atomic uint64_t *counter);
 
+/* SH9: the cluster has this id now. A command tells the id itself, so call this before a query or a report. */
+void entities_tell_cluster(void *machine, uint64_t cluster_id);
+
+/* If this open machine is a shard, write what has changed since the last call, for other threads to read.
+ * last     the highest number of a shard that the machine knows
+ * tenures  for each bucket: 1 + its epoch if the bucket is served, and otherwise 0 */
+void entities_publish_shards(void *machine, _Atomic uint64_t *last, _Atomic uint32_t *tenures);
+
 /* For an author's tests: from now on this open machine delivers messages in any order that Y7 allows. The order depends only
  * on the seed and on the command's position. Seed 0 = the default order. */
 void entities_mix(void *machine, uint64_t seed);
+/* For an author's tests: if this open machine is a shard, then from now on each message between buckets goes through the outbox. */
+void entities_delay(void *machine);
 
 #endif

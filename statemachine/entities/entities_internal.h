@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "base/buffer.h"
+#include "base/shard_map.h"
 #include "statemachine/entities/address.h"
 #include "statemachine/entities/cells.h"
 #include "statemachine/entities/entities.h"
@@ -23,7 +24,7 @@ enum {
 
 /* The types of system cells, after the author's types. These numbers are part of a snapshot. */
 enum {
-    SYSTEM_CELL_FIRST = 240,
+    SYSTEM_CELL_FIRST = 224,
     SYSTEM_CELL_JOB = SYSTEM_CELL_FIRST,
     SYSTEM_CELL_QUEUE,
     SYSTEM_CELL_QUEUE_NAME,
@@ -33,7 +34,13 @@ enum {
     SYSTEM_CELL_CAUSE,
     SYSTEM_CELL_SENDER,
     SYSTEM_CELL_WORKER,
-    SYSTEM_CELL_PENDING, /* this and the later types have no numbers */
+    SYSTEM_CELL_PENDING, /* this and the later types have no counter in the ledger */
+    SYSTEM_CELL_SHARD,
+    SYSTEM_CELL_BUCKET,
+    SYSTEM_CELL_CHUNK,
+    SYSTEM_CELL_OUTBOX,
+    SYSTEM_CELL_SENT,
+    SYSTEM_CELL_HANDLED,
     KEPT_CELL_RESULT,
     KEPT_CELL_KEY,
     TYPE_UNKNOWN
@@ -127,12 +134,21 @@ struct turn {
 /* The command or timer that messages stem from. It is a system cell only while some of them wait. */
 struct cause {
     uint64_t messages; /* and jobs that the cause has led to */
-    uint64_t number;   /* of the system cell. 0 = there is none, and the members below have no meaning */
+    /* SH6: of a delivery, an estimate of the messages that its cascade has on all shards; and `messages` at its arrival. */
+    uint64_t breadth, arrived;
+    uint64_t cascade; /* the same on all shards; 0 until a message leaves for another shard */
+    uint64_t number;  /* of the system cell. 0 = there is none, and the members below have no meaning */
     uint64_t waiting, waiting_bytes;
     char client[CLIENT_NAME_BYTES];
 };
 
+enum { CASCADES_ENDED = 7 };
 #define CAUSE_FILLED_STATE (UINT64_C(1) << 63) /* in cause.messages: beyond every total */
+
+static inline void cause_end(struct cause *cause)
+{
+    cause->messages = cause->breadth = cause->arrived = cause->cascade = cause->number = 0;
+}
 
 /* The dispatcher's queue of messages. It is empty between commands. */
 struct dispatcher {
@@ -167,6 +183,65 @@ struct ledger {
         uint64_t ticks_left; /* 0 = no tick has been skipped lately */
         uint64_t suspect;    /* tick_mark() of the work that the next tick does */
     } search;
+    /* All zero = the cluster is no shard. */
+    struct membership {
+        uint64_t number, group; /* as in struct shard_map */
+        uint64_t cluster_id;    /* SH9: with any other id the shard is fenced */
+        uint64_t is_paused, outbox_bytes;
+        uint64_t ended[CASCADES_ENDED];        /* SH6: the latest cascades whose messages become dead letters */
+        uint8_t secret[LOCKSTEP_SECRET_BYTES]; /* that of shard 1; all zero in shard 1 itself */
+    } shard;
+};
+
+enum bucket_state {
+    BUCKET_AWAY, /* chunks that are left are deleted by ticks */
+    BUCKET_SERVED,
+    BUCKET_PACKING,
+    BUCKET_OFFERED,
+    BUCKET_RECEIVING,
+    BUCKET_UNPACKING,
+    BUCKET_STATES
+};
+
+/* Why a shard has not taken a bucket. */
+enum decline {
+    DECLINE_NONE,
+    DECLINE_VERSION,
+    DECLINE_CORRUPT,
+    DECLINE_QUOTA,
+    DECLINE_SKIPPED,
+    DECLINE_CLOCK,
+    DECLINES
+};
+
+/* SH2: a shard's record of a bucket, which is a system cell. */
+struct bucket {
+    uint64_t epoch; /* the last that this shard has given, taken, declined or begun to receive */
+    struct bucket_owner hint;
+    uint64_t time_ns;                /* of the last change of `state` */
+    uint64_t cursor;                 /* while packing: the next cell of a list */
+    uint64_t bytes, sum, layouts;    /* of the chunks: their size, their hash, and state_layouts() of their writer */
+    uint32_t chunk_first, chunk_end; /* the chunks that exist */
+    uint32_t peer;                   /* the other shard of the last move; 0 = none */
+    uint8_t state, stage, decline;
+    uint8_t is_held; /* SH9: an operator has assigned the bucket, and has not yet resumed the shard */
+};
+
+enum { ITEM_BYTES_MAX = LINE_BYTES_MAX + 8192, CHUNK_BYTES_MAX = 112 << 10 };
+
+/* What a shard keeps besides its cells, from which all of this follows. */
+struct shards {
+    struct bucket buckets[BUCKETS];
+    bool is_published;   /* by entities_publish_shards(), since the last change */
+    bool delays_all;     /* see entities_delay() */
+    uint32_t busy_count; /* of the buckets with work for moves_step() */
+    struct outbox {
+        uint64_t pairs[BUCKETS][BUCKETS / 64]; /* by the receiving bucket: a bit for each bucket with messages for it */
+        uint32_t pair_counts[BUCKETS];
+        uint64_t since_ns[BUCKETS]; /* the first of those messages, or the last confirmation; only for people */
+    } outbox;
+    struct shard_map map;
+    char chunk[CHUNK_BYTES_MAX], item[ITEM_BYTES_MAX]; /* scratch memory of chunks.c */
 };
 
 struct entities {
@@ -184,9 +259,13 @@ struct entities {
     /* Y33: log time minus the clock of the kept replies, modulo 2^64. Like log time, this is not hashed. */
     uint64_t kept_lag_ns;
 
+    struct shards *shards;                       /* NULL = the cluster is no shard */
+    uint64_t cluster_id;                         /* of the newest command, or as the runner has told it */
+    uint8_t order_secret[LOCKSTEP_SECRET_BYTES]; /* Y18: made from the cluster's secret, which so stays here */
+    bool has_failed;                             /* out of memory, outside the cells and the dispatcher */
+
     /* Y37: the indexes follow from the cells. */
     uint64_t index_bytes;
-    bool indexes_have_failed;   /* out of memory */
     _Atomic uint64_t *progress; /* of building them; NULL = nobody watches */
 
     /* For the present command or query. */
@@ -194,9 +273,11 @@ struct entities {
     const struct lockstep_command *command;
     const char *client;
     struct request request;
-    char dead_letter_client[CLIENT_NAME_BYTES]; /* `client` points here during .again */
+    char kept_client[CLIENT_NAME_BYTES]; /* `client` points here during .again and .deliver */
     struct dispatcher dispatcher;
     bool is_for_operator;  /* the command names LOCKSTEP_ENTITY_OPERATOR */
+    bool is_for_relay;     /* the request names LOCKSTEP_ENTITY_RELAY, or is an operator's */
+    bool is_routed;        /* the request names LOCKSTEP_ENTITY_ROUTED */
     bool defers_answer;    /* Y26: a worker's answer becomes a waiting message */
     uint64_t begun_bytes;  /* the usage before the command */
     bool is_dry_run;       /* all changes will be undone */
@@ -221,8 +302,14 @@ struct entities {
 /* Whether memory has run out. The state must then be thrown away. */
 static inline bool entities_have_failed(const struct entities *e)
 {
-    return e->dispatcher.failed || e->indexes_have_failed || cells_have_failed(e->cells) ||
-           cells_have_failed(e->system_cells) || cells_have_failed(e->kept_cells);
+    return e->dispatcher.failed || e->has_failed || cells_have_failed(e->cells) || cells_have_failed(e->system_cells) ||
+           cells_have_failed(e->kept_cells);
+}
+
+/* The store for the cells of a type. */
+static inline struct cells *entities_store_of(const struct entities *e, uint8_t type)
+{
+    return type < SYSTEM_CELL_FIRST ? e->cells : type < KEPT_CELL_RESULT ? e->system_cells : e->kept_cells;
 }
 
 /* A command or a query that begins with a '.'. The function gets the text after that word, and adds to the reply. */
@@ -267,6 +354,12 @@ struct word message_format(struct entities *e, const struct lockstep_layout *lay
 char *envelope_format(char *to, const struct envelope *envelope, int32_t code, struct word message);
 /* Read such a text up to its message, and return the message. */
 struct word envelope_read(struct entities *e, struct word text, uint64_t incarnation, struct envelope *ret);
+/* Write "INCARNATION CAUSED BREADTH CASCADE ENVELOPE", a tab and the client's name: a message with all that another shard needs.
+ * caused  the messages that the message's cause has led to */
+char *message_format_carried(struct entities *e, char *to, const struct envelope *envelope, uint64_t caused,
+                             struct word message);
+/* Read such a text, which is input, and make its client and its cause the present ones. false = the text is no message. */
+bool message_read_carried(struct entities *e, struct word text, struct envelope *ret, struct word *ret_message);
 /* Read an address from a system cell. Any other text gives nobody's address, of an unknown type. */
 void address_read_kept(struct entities *e, struct word text, struct address *ret);
 
@@ -353,6 +446,8 @@ void replies_end(struct entities *e, const struct address *address);
 void replies_timer(struct entities *e, const struct cell *cell);
 /* Y28: let each reply in such a cell keep the time that it had left. Returns the cell's timer. */
 uint64_t replies_rewind(const struct entities *e, uint64_t old_ns, char *record, size_t bytes);
+/* The record of a SYSTEM_CELL_PENDING arrives in the shard (1), or leaves the shard (-1). */
+void replies_account(struct entities *e, const char *record, size_t bytes, int sign);
 verb_function replies_query;
 
 /* --- kept.c --- */
@@ -372,6 +467,9 @@ void kept_pause(struct entities *e, uint64_t old_ns);
 /* When kept_forget() has work; NEVER = there is none. */
 uint64_t kept_due_ns(const struct entities *e);
 void kept_forget(struct entities *e);
+/* For a move: from the timer of a kept cell to the time that the cell has left, and back. */
+uint64_t kept_time_left_ns(const struct entities *e, uint64_t due_ns);
+void kept_unpack(const struct entities *e, struct cell *cell, char *record);
 
 /* --- supervision.c --- */
 
@@ -392,6 +490,8 @@ bool sender_is_present(const struct entities *e, const struct address *address, 
 /* Y7: while a message from an address waits, all later messages from that address wait, too. change: 1 or -1. */
 void sender_count_waiting(struct entities *e, const struct address *address, int change);
 bool sender_has_waiting(const struct entities *e, const struct address *address);
+/* Take over the incarnation from the key and the record of another shard's cell. */
+void sender_unpack(struct entities *e, struct word key, struct word record);
 
 /* --- dispatcher.c --- */
 
@@ -408,11 +508,9 @@ void dispatcher_sift(struct entities *e, size_t count,
                      bool (*takes)(struct entities *e, const struct envelope *envelope, const void *record));
 /* Y27: so many copies of this message were handled, or dropped by a person. */
 void dispatcher_settle(struct entities *e, const struct envelope *envelope, uint64_t copies);
-/* Y8: the envelope in which a failed message returns. false = the message cannot return. */
-bool envelope_make_return(const struct entities *e, const struct envelope *envelope, int32_t code,
-                          struct envelope *ret);
-/* Refuses if the present cause has led to too many messages. */
-int32_t dispatcher_check_total(struct entities *e);
+/* Y8: handle a message that was kept as text, outside e->line. dispatcher_drain() must follow.
+ * is_blamed  the message has broken the machine, so no handler may run for it */
+void dispatcher_deliver_kept(struct entities *e, struct envelope *envelope, struct word message, bool is_blamed);
 /* Empty the queue, which ends the present cause. may_deliver: false = all messages wait. */
 void dispatcher_drain(struct entities *e, bool may_deliver);
 
@@ -420,6 +518,8 @@ void dispatcher_drain(struct entities *e, bool may_deliver);
 
 /* Keep a message of the present cause for a later tick. message: "NAME {FIELDS}", outside e->line. */
 void waiting_add(struct entities *e, const struct envelope *envelope, struct word message);
+/* SH6: if the cause has filled the state, remember its cascade; if its cascade is remembered, the cause ends too. */
+void cause_match_cascade(struct entities *e, struct cause *cause);
 /* Store the present cause if it has waiting messages, or forget it. */
 void waiting_leave_cause(struct entities *e);
 /* Since when the oldest message waits; NEVER = no message waits. */
@@ -432,6 +532,10 @@ void waiting_rewind(const struct entities *e, char *record, size_t bytes); /* Y2
 /* Handle the oldest message. dispatcher_drain() must follow. is_blamed: the message has broken the machine, so no
  * handler may run. */
 void waiting_deliver_first(struct entities *e, bool is_blamed);
+/* For a move: if the message with this number belongs to the bucket, remove it, write it to `to`, and return the end. Otherwise
+ * return NULL. The second function adds such a message to the end of the list. */
+char *waiting_pack(struct entities *e, char *to, uint64_t number, uint32_t bucket);
+void waiting_unpack(struct entities *e, struct word item, uint32_t bucket);
 verb_function waiting_list;
 
 /* --- tick.c --- */
@@ -442,12 +546,17 @@ uint64_t tick_due_ns(const struct entities *e);
 uint64_t tick_timer_ns(const struct entities *e);
 /* Y28: log time has fallen from `old_ns` to e->time_ns. O(cells). */
 void tick_rewind(struct entities *e, uint64_t old_ns);
+/* The same for one cell, whose record may change. Returns the cell's timer. */
+uint64_t tick_rewind_cell(const struct entities *e, uint64_t old_ns, const struct cell *head, char *record);
 void tick_run(struct entities *e, bool follows_skip);
 
 /* --- dead_letters.c --- */
 
 /* Keep a message, with the reason in `why`. message: "NAME {FIELDS}", outside e->line. Overwrites e->text. */
 void dead_letters_add(struct entities *e, const struct envelope *envelope, int32_t code, struct word message);
+/* As waiting_pack() and waiting_unpack(). A dead letter belongs to the bucket of its receiver, and gets a new id. */
+char *dead_letters_pack(struct entities *e, char *to, uint64_t number, uint32_t bucket);
+void dead_letters_unpack(struct entities *e, struct word item);
 verb_function dead_letters_again, dead_letters_drop, dead_letters_list;
 
 /* --- queues.c --- */
@@ -484,6 +593,10 @@ void jobs_timer(struct entities *e, const struct cell *cell, bool is_blamed);
 /* Since when the oldest open job of a queue is open; 0 = the queue has none. */
 uint64_t jobs_oldest_ns(const struct entities *e, const struct job_queue *queue);
 void jobs_rewind(const struct entities *e, char *record, size_t bytes); /* Y28 */
+/* For a move: remove the job with this key, and write the head and the record of its item. false = there is no such job.
+ * The second function adds such a job to the end of its queue. */
+bool jobs_pack(struct entities *e, const char *key, struct cell *ret_head, char *to);
+void jobs_unpack(struct entities *e, const char *key, uint64_t due_ns, struct word item);
 verb_function jobs_take, jobs_keep, jobs_done, jobs_fail, jobs_retry, jobs_discard, jobs_list;
 
 /* --- usage.c --- */
@@ -505,9 +618,13 @@ bool usage_would_grow(struct entities *e, void (*work)(struct entities *e, const
 /* Y5: whether the command or tick may take more memory. In a dry run, the copies for undoing it count, too. */
 bool usage_has_budget(const struct entities *e);
 /* Y26: whether the waiting messages of a single cause have filled the state by themselves. */
-bool usage_is_too_much_for_one(const struct entities *e, uint64_t bytes);
+bool usage_is_too_much_for_one(const struct entities *e, uint64_t bytes, uint64_t breadth);
 /* Y26: whether more waiting messages may become dead letters, which are larger. */
 bool usage_can_take_dead_letters(const struct entities *e);
+/* Whether the state stays within its quota with so many bytes more. */
+bool usage_can_take(const struct entities *e, uint64_t bytes);
+/* SH6: whether messages from other shards may no longer add to the state. */
+bool usage_holds_deliveries(const struct entities *e);
 int32_t usage_refuse(struct entities *e);
 verb_function usage_describe, usage_set_limits;
 
@@ -521,6 +638,116 @@ verb_function queries_entity, queries_show, queries_types;
 
 verb_function listing_reply;
 
+/* --- gather.c --- */
+
+enum { GATHER_PLACE_BYTES_MAX = 4096 };
+
+/* A shard's step in gathering a page. */
+struct gather {
+    bool is_reverse; /* the caller sets these two */
+    uint64_t count_max;
+    struct word bound, lines; /* of the page so far */
+    uint8_t covered[BUCKETS / 8];
+    bool own[BUCKETS]; /* the buckets that this step covers */
+    uint32_t own_count;
+    uint32_t missing; /* a bucket that is left for a later step; BUCKET_NONE = none is */
+};
+
+/* page  the page so far, which is input; may be empty. false = the text is no page. */
+bool gather_begin(struct entities *e, struct gather *gather, struct word page);
+/* The reply has a line with its place for each own entity, up to own_bound. Merge those lines into the page. Returns 0 if the
+ * reply is now the finished page, without places; or the refusal that sends the query on.
+ * query  the text after ".list" */
+int32_t gather_end(struct entities *e, struct gather *gather, struct word query, struct word own_bound,
+                   char ret_bound[GATHER_PLACE_BYTES_MAX + 1]);
+
+/* --- shards.c. Unless a function says otherwise, it needs e->shards. --- */
+
+/* SH9. Takes a cluster that is no shard. */
+static inline bool shards_are_fenced(const struct entities *e)
+{
+    return e->shards != NULL && e->cluster_id != e->ledger.shard.cluster_id;
+}
+
+/* Whether the entities of this bucket may take turns here. Takes a cluster that is no shard. */
+static inline bool bucket_is_served(const struct entities *e, uint32_t number)
+{
+    if (e->shards == NULL) return true;
+    const struct bucket *bucket = &e->shards->buckets[number];
+    return bucket->state == BUCKET_SERVED && !bucket->is_held && !shards_are_fenced(e);
+}
+
+/* Write the refusal for a bucket that is not served: LOCKSTEP_MOVED with the hint, or LOCKSTEP_FENCED. */
+int32_t shards_refuse_bucket(struct entities *e, uint32_t number);
+
+/* Refuses unless the entity's bucket is served. Takes a cluster that is no shard. */
+static inline int32_t address_check_served(struct entities *e, const struct address *address)
+{
+    if (e->shards == NULL) return 0;
+    uint32_t number = address_bucket(address);
+    return bucket_is_served(e, number) ? 0 : shards_refuse_bucket(e, number);
+}
+
+/* M8, for a bucket: nobody could renew a lease during the bucket's move. Takes a cluster that is no shard. */
+static inline uint64_t bucket_resumed_ns(const struct entities *e, uint32_t number)
+{
+    uint64_t arrived_ns = e->shards != NULL ? e->shards->buckets[number].time_ns : 0;
+    return arrived_ns > e->resumed_ns && arrived_ns <= e->time_ns ? arrived_ns : e->resumed_ns;
+}
+
+void bucket_store(struct entities *e, uint32_t number, const struct bucket *bucket);
+uint32_t shards_first_busy(const struct entities *e);
+/* Take this hint if its epoch is higher, and its shard is known. */
+void shards_hint(struct entities *e, uint32_t number, struct bucket_owner owner);
+const struct shard *shards_find(const struct entities *e, uint64_t number); /* NULL = not known */
+void shards_wake_relay(struct entities *e);
+/* Write a verb and the origin of a relay's command; and read and check that origin after the verb. */
+char *shards_format_origin(const struct entities *e, char *to, const char *verb);
+int32_t shards_read_origin(struct entities *e, struct scan *scan, uint32_t *ret_shard);
+/* The next functions take a cluster that is no shard. They refuse: if the shard is fenced; if another shard has the dead letter
+ * with this id; if the cluster is no shard; and if it is no shard, or is fenced or paused. */
+int32_t shards_check_fence(struct entities *e);
+int32_t shards_check_dead_letter(struct entities *e, uint64_t number);
+int32_t shards_check_member(struct entities *e);
+int32_t shards_check_running(struct entities *e);
+/* In a restore: after the ledger, and after the cells. false = the cells are corrupt, or memory has run out. */
+void shards_share_order(struct entities *e);
+bool shards_restore(struct entities *e);
+struct application_shard shards_report(const struct entities *e);
+verb_function shards_join, shards_learn, shards_pause, shards_resume, shards_describe, shards_describe_map,
+    shards_list_buckets, shards_tell_secret, shards_list_tasks, shards_gossip, shards_news;
+
+/* --- outbox.c. These functions need e->shards. --- */
+
+/* SH4: whether this message of a served bucket must go through the outbox. */
+bool outbox_must_take(const struct entities *e, const struct envelope *envelope);
+/* message  "NAME {FIELDS}", outside e->line */
+void outbox_add(struct entities *e, const struct envelope *envelope, struct word message);
+/* A cell of any type arrives in the shard (1), or leaves the shard (-1). */
+void outbox_account(struct entities *e, const struct cell *head, const char *key, const void *record, int sign);
+void outbox_restore(struct entities *e);
+verb_function outbox_read, outbox_deliver, outbox_deliver_broken, outbox_confirm, outbox_list_counts,
+    outbox_raise_counts;
+
+/* --- moves.c --- */
+
+extern const char *const decline_names[DECLINES];
+/* Do the next step of a move. Needs e->shards->busy_count > 0. */
+void moves_step(struct entities *e);
+verb_function moves_give, moves_read_chunk, moves_import, moves_import_broken, moves_settle, moves_assign;
+
+/* --- chunks.c. These functions need e->shards, and change a bucket that their caller stores. --- */
+
+/* One step each. They return true when nothing is left to do. */
+bool chunks_pack(struct entities *e, uint32_t number, struct bucket *bucket);
+bool chunks_unpack(struct entities *e, uint32_t number, struct bucket *bucket);
+bool chunks_drop(struct entities *e, uint32_t number, struct bucket *bucket);
+/* Empty = there is no such chunk. Valid until the next change of any cell. */
+struct word chunks_find(const struct entities *e, uint32_t bucket, uint32_t index);
+/* Whether another shard's chunk can be unpacked into this bucket. */
+bool chunks_are_sound(struct entities *e, uint32_t bucket, struct word chunk);
+void chunks_append(struct entities *e, uint32_t number, struct bucket *bucket, struct word chunk);
+
 /* --- schema.c --- */
 
 verb_function schema_describe;
@@ -531,6 +758,11 @@ verb_function schema_describe;
 #define NUMBER_KEY(number) ((struct word){(const char *)&(const uint64_t){number}, sizeof(uint64_t)})
 /* A number above 0 that no system cell of this type has had. */
 uint64_t system_cell_new_number(struct entities *e, uint8_t type);
+/* The same for a cell of a bucket, which is then the remainder of the number by BUCKETS. */
+uint64_t system_cell_new_number_in(struct entities *e, uint8_t type, uint32_t bucket);
+cell_bucket_function system_cell_bucket;
+/* Whether a system cell or a kept reply with this head, which is input, may be stored. */
+bool system_cell_is_sound(const struct cell *head);
 /* Copy a system cell; the rest of `bytes` becomes 0. false = there is no such cell. */
 bool system_cell_read(const struct entities *e, uint8_t type, struct word key, void *to, size_t bytes);
 void system_cell_write(struct entities *e, uint8_t type, struct word key, const void *from, size_t bytes);
@@ -555,6 +787,8 @@ int32_t list_query(struct entities *e, struct scan *scan, const struct list *lis
 
 /* --- state.c: the functions of struct lockstep_machine for snapshots --- */
 
+/* A hash of the types, phases and layouts. Two versions with equal hashes store an entity in the same bytes. */
+uint64_t state_layouts(const struct entities *e);
 int entities_snapshot_begin(void *machine, void **ret_snapshot);
 int entities_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer);
 void entities_snapshot_end(void *machine, void *snapshot);

@@ -18,18 +18,31 @@ void entity_load(struct entities *e, uint8_t type, const struct cell *cell)
     if (cell != NULL) memcpy(&e->record, cell_record(cell), cell->record_bytes);
 }
 
-static char *entity_format_as(const struct entities *e, char *to, const struct cell *head, const char *condition)
+static char *entity_format_as(const struct entities *e, char *to, const struct cell *head, const char *condition,
+                              uint64_t epoch)
 {
     const struct lockstep_behaviour *behaviour = e->types[head->type].behaviour;
     to = format_word(format_word(to, behaviour->phases[head->phase]), condition);
     to = format_number(to, head->due_ns != NEVER ? head->due_ns : 0);
     *to++ = ' ';
+    if (epoch != 0) to = format_word(format_number(to, epoch), " ");
     return format_record(to, behaviour->record, &e->record);
+}
+
+static const char *entity_condition(const struct cell *head)
+{
+    return head->condition == CONDITION_RUNNING ? " running " : " stopped ";
 }
 
 char *entity_format(const struct entities *e, char *to, const struct cell *head)
 {
-    return entity_format_as(e, to, head, head->condition == CONDITION_RUNNING ? " running " : " stopped ");
+    return entity_format_as(e, to, head, entity_condition(head), 0);
+}
+
+/* SH12: an event names the epoch of a bucket that has moved. */
+static uint64_t entity_epoch(const struct entities *e, const struct spot *spot)
+{
+    return e->shards != NULL ? e->shards->buckets[spot_bucket(spot)].epoch : 0;
 }
 
 /* The event is in e->line. */
@@ -49,7 +62,9 @@ void entity_store(struct entities *e, const struct address *address, const struc
         return;
     if (e->types[spot->type].index_count > 0) indexes_update(e, spot, &head);
     cells_put(e->cells, spot, head, &e->record);
-    if (e->events != NULL) entity_announce(e, address, entity_format(e, e->line, &head));
+    if (e->events != NULL)
+        entity_announce(e, address,
+                        entity_format_as(e, e->line, &head, entity_condition(&head), entity_epoch(e, spot)));
 }
 
 void entity_remove(struct entities *e, const struct address *address, const struct spot *spot, uint8_t phase)
@@ -59,7 +74,8 @@ void entity_remove(struct entities *e, const struct address *address, const stru
     cells_remove(e->cells, spot);
     sender_end(e, address);
     replies_end(e, address);
-    if (e->events != NULL) entity_announce(e, address, entity_format_as(e, e->line, &head, " ended "));
+    if (e->events != NULL)
+        entity_announce(e, address, entity_format_as(e, e->line, &head, " ended ", entity_epoch(e, spot)));
 }
 
 uint64_t entity_timer_ns(const struct entities *e, uint8_t type, uint32_t phase)

@@ -138,7 +138,7 @@ static struct pair *index_allocate_entry(struct entities *e, const struct index_
 {
     struct pair *pair = pair_allocate(entry->bytes, 0);
     if (pair != NULL) memcpy(pair->bytes, entry->at, entry->bytes);
-    e->indexes_have_failed |= pair == NULL;
+    e->has_failed |= pair == NULL;
     return pair;
 }
 
@@ -147,7 +147,7 @@ static void index_insert(struct entities *e, const struct index *index, struct p
 {
     struct pair *old = NULL;
     if (pair != NULL && !tree_put(index->tree, pair, &old)) {
-        e->indexes_have_failed = true;
+        e->has_failed = true;
         free(pair);
     }
     lk_assert(old == NULL);
@@ -260,7 +260,7 @@ static bool index_build(struct entities *e, uint8_t type, const struct index *in
         index_build_progresses(&build);
     }
     free(build.entries);
-    return !e->indexes_have_failed;
+    return !e->has_failed;
 }
 
 bool indexes_build(struct entities *e)

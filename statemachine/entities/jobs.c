@@ -75,10 +75,19 @@ static bool job_load(struct entities *e, uint64_t number, struct job *ret)
     return is_found;
 }
 
-/* Y17: NUMBER-MILLISECONDS. A cluster that is restored uses numbers a second time, but at a later time. */
+/* Y17: COUNT-MILLISECONDS-BUCKET. A cluster that is restored uses counts a second time, but at a later time. */
 static char *job_format_id(char *to, const struct job *job)
 {
-    return format_number(format_word(format_number(to, job->number), "-"), job->head.made_ms);
+    to = format_number(format_word(format_number(to, job->number / BUCKETS), "-"), job->head.made_ms);
+    return format_number(format_word(to, "-"), job->number % BUCKETS);
+}
+
+/* The number that an id names, if the id has the right form. */
+static uint64_t job_number_of(struct word id)
+{
+    uint64_t count = word_to_number(word_split(&id, '-'));
+    (void)word_split(&id, '-');
+    return count * BUCKETS + word_to_number(id);
 }
 
 static int32_t job_refuse_absent(struct entities *e, struct word id)
@@ -88,8 +97,9 @@ static int32_t job_refuse_absent(struct entities *e, struct word id)
 
 static int32_t job_find(struct entities *e, struct word id, struct job *ret)
 {
-    char own[48];
-    bool is_found = job_load(e, word_to_number(word_before(id, '-')), ret);
+    char own[64];
+    if (!bucket_is_served(e, job_number_of(id) % BUCKETS)) return shards_refuse_bucket(e, job_number_of(id) % BUCKETS);
+    bool is_found = job_load(e, job_number_of(id), ret);
     *job_format_id(own, ret) = 0;
     if (!is_found || !word_is(id, own)) return job_refuse_absent(e, id);
     queue_load(e, ret->head.queue, &ret->queue);
@@ -229,7 +239,7 @@ void jobs_rewind(const struct entities *e, char *record, size_t bytes)
 
 void jobs_add(struct entities *e, const struct envelope *envelope)
 {
-    struct job job = {.number = system_cell_new_number(e, SYSTEM_CELL_JOB),
+    struct job job = {.number = system_cell_new_number_in(e, SYSTEM_CELL_JOB, address_bucket(&envelope->from)),
                       .head = {.incarnation = envelope->incarnation, .made_ms = e->time_ns / LOCKSTEP_MILLISECONDS(1)}};
     char *message = format_word(format_address(e->text, &envelope->from), " ");
     job.text = word_between(e->text, format_message(message, envelope->layout, &e->message));
@@ -270,7 +280,7 @@ void jobs_timer(struct entities *e, const struct cell *cell, bool is_blamed)
     uint64_t number;
     memcpy(&number, cell_key(cell), sizeof number);
     (void)job_load(e, number, &job);
-    uint64_t resumed_end_ns = e->resumed_ns + LOCKSTEP_MILLISECONDS(job.head.lease_ms);
+    uint64_t resumed_end_ns = bucket_resumed_ns(e, number % BUCKETS) + LOCKSTEP_MILLISECONDS(job.head.lease_ms);
     if (job.head.state == JOB_TAKEN && resumed_end_ns > e->time_ns) { /* Y16: the lease restarted after an outage */
         if (job.head.lease_ms > LEASE_MS_RESUMED_AGAIN) job.head.lease_ms = LEASE_MS_RESUMED_AGAIN;
         job_store(e, &job, JOB_TAKEN, resumed_end_ns);
@@ -283,6 +293,56 @@ void jobs_timer(struct entities *e, const struct cell *cell, bool is_blamed)
     else
         job_give_up(e, &job, !is_blamed);
     queue_store(e, &job.queue);
+}
+
+/* --- for moves: an item is a struct job_head, the queue's name, the takers with a final zero, and the job's text --- */
+
+bool jobs_pack(struct entities *e, const char *key, struct cell *ret_head, char *to)
+{
+    char scratch[TAKERS_BYTES];
+    struct job job;
+    memcpy(&job.number, key, sizeof job.number);
+    const struct cell *cell = cells_find(e->system_cells, SYSTEM_CELL_JOB, key, sizeof job.number).cell;
+    if (cell == NULL) {
+        system_cell_remove(e, SYSTEM_CELL_WORKER, NUMBER_KEY(job.number));
+        return false;
+    }
+    *ret_head = *cell;
+    (void)job_load(e, job.number, &job);
+    queue_load(e, job.head.queue, &job.queue);
+    char *end = mempcpy(mempcpy(to, &job.head, sizeof job.head), job.queue.name, sizeof job.queue.name);
+    end = mempcpy(stpcpy(end, job_takers(e, &job, scratch).text) + 1, job.text.text, job.text.bytes);
+    ret_head->record_bytes = (uint32_t)(end - to);
+    job_remove(e, &job);
+    queue_store(e, &job.queue);
+    e->ledger.settled++;
+    return true;
+}
+
+void jobs_unpack(struct entities *e, const char *key, uint64_t due_ns, struct word item)
+{
+    struct job job;
+    const char *name = item.text + sizeof job.head;
+    memcpy(&job.number, key, sizeof job.number);
+    if (item.bytes < sizeof job.head + LOCKSTEP_WORD_BYTES || !name_is_valid(name) || job_load(e, job.number, &job))
+        return;
+    job.text = word_between(name + LOCKSTEP_WORD_BYTES, item.text + item.bytes);
+    struct word takers = word_split(&job.text, 0);
+    if (takers.bytes >= TAKERS_BYTES || job.text.bytes > LINE_BYTES_MAX - sizeof job.head) return;
+    memcpy(&job.head, item.text, sizeof job.head);
+    const uint64_t since_ns = job.head.since_ns;
+    queue_find(e, name, &job.queue);
+    queue_create(e, &job.queue);
+    job.head.queue = job.queue.number;
+    job_enlist(e, &job, job.head.state % JOB_STATES);
+    if (since_ns < job.head.since_ns) job.head.since_ns = since_ns;
+    if (job.head.state == JOB_WAITING)
+        job_offer(e, &job);
+    else
+        job_store(e, &job, job.head.state, job.head.state != JOB_FAILED ? due_ns : NEVER);
+    if (takers.bytes > 1) system_cell_write(e, SYSTEM_CELL_WORKER, NUMBER_KEY(job.number), takers.text, takers.bytes);
+    queue_store(e, &job.queue);
+    e->ledger.caused++;
 }
 
 /* --- for workers --- */
@@ -298,7 +358,7 @@ int32_t jobs_take(struct entities *e, struct scan *scan)
     struct job job;
     struct take take;
     if (queue_scan(e, scan, &job.queue) != 0 || !scan_record(scan, &take_layout, &take)) return LOCKSTEP_MALFORMED;
-    if (job.queue.waiting.first == 0) return 0;
+    if (job.queue.waiting.first == 0 || shards_are_fenced(e)) return shards_check_fence(e);
     for (uint32_t i = 0; i < (take.count != 0 ? take.count : 1) && i < COMMAND_JOBS_MAX; i++) {
         if (e->reply_end - e->reply >= REPLY_BYTES_FULL || !job_load(e, job.queue.waiting.first, &job)) break;
         job_leave_waiting(e, &job);
@@ -437,6 +497,7 @@ static int32_t jobs_act(struct entities *e, struct scan *scan, void (*act)(struc
     bool is_job = word_before(id, '-').bytes != id.bytes;
     uint64_t count = 0, count_max;
     int32_t code = message_read_count(&rest, &count_max);
+    if (code == 0) code = shards_check_fence(e);
     if (code == 0) code = is_job ? job_find(e, id, &job) : queue_scan(e, scan, &job.queue);
     if (code != 0) return code;
     if (is_job && act == job_retry && job.head.state != JOB_FAILED)

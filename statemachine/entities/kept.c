@@ -76,9 +76,8 @@ void kept_pause(struct entities *e, uint64_t old_ns)
 
 uint64_t kept_due_ns(const struct entities *e)
 {
-    uint64_t due_ns = cells_due_ns(e->kept_cells);
-    if (due_ns == NEVER) return NEVER;
-    uint64_t left_ns = due_ns - MIN(due_ns, e->time_ns - e->kept_lag_ns);
+    uint64_t left_ns = kept_time_left_ns(e, cells_due_ns(e->kept_cells));
+    if (left_ns == NEVER) return NEVER;
     if (usage_keeps_too_much(e)) left_ns -= MIN(left_ns, KEPT_NS - KEPT_NS_MIN);
     return e->time_ns + left_ns;
 }
@@ -92,6 +91,20 @@ void kept_forget(struct entities *e)
             cells_find(e->kept_cells, cell->type, memcpy(key, cell_key(cell), cell->key_bytes), cell->key_bytes);
         cells_remove(e->kept_cells, &spot);
     }
+}
+
+uint64_t kept_time_left_ns(const struct entities *e, uint64_t due_ns)
+{
+    return due_ns != NEVER ? due_ns - MIN(due_ns, e->time_ns - e->kept_lag_ns) : NEVER;
+}
+
+void kept_unpack(const struct entities *e, struct cell *cell, char *record)
+{
+    uint64_t due_ns = e->time_ns - e->kept_lag_ns + MIN(cell->due_ns, KEPT_NS + KEPT_STEP_NS);
+    if (cell->due_ns != NEVER) cell->due_ns = due_ns - due_ns % KEPT_STEP_NS + KEPT_STEP_NS;
+    const uint64_t place[] = {e->command->index, e->command->position}; /* that of the giver's log means nothing here */
+    if (cell->type == KEPT_CELL_KEY && cell->record_bytes >= sizeof(struct kept_head))
+        memcpy(record + offsetof(struct kept_head, index), place, sizeof place);
 }
 
 /* --- idempotency keys --- */

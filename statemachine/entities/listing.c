@@ -6,6 +6,8 @@
  * The checksum also covers the arguments, so it tells the cursor of another list. It keeps no secret: any place is only a bound
  * within the client's own list. A place in an index is an entry without its phase, because an upgrade can renumber phases.
  * Rules, worded in README.md: Y18 listed-once; Y38 order-of-an-index. */
+#include <stdio.h>
+#include <assert.h>
 #include <xxhash.h>
 
 #include "base/assert.h"
@@ -41,6 +43,7 @@ struct listing {
         uint8_t place[INDEX_ENTRY_BYTES_MAX - 1];
     } cursor; /* where this page begins, and in the end where the next page begins */
     uint32_t visited, listed;
+    struct gather *gather; /* NULL = this shard has all entities of the list */
 };
 
 /* --- arguments --- */
@@ -218,13 +221,29 @@ static bool listing_visit(void *context, const struct cell *cell)
            e->reply_end - e->reply < REPLY_BYTES_FULL / 2;
 }
 
-static void listing_scan(struct listing *listing)
+/* The bucket of all keys with the list's prefix; BUCKET_NONE = the prefix has no whole partition key. */
+static uint32_t listing_bucket(const struct listing *listing)
 {
-    uint64_t place;
-    memcpy(&place, listing->cursor.place, sizeof place);
-    place = cells_walk(listing->e->cells, place, listing_visit, listing);
+    const struct word prefix = listing->prefix;
+    return word_before(prefix, '/').bytes < prefix.bytes ? bucket_of_key(prefix.text, prefix.bytes) : BUCKET_NONE;
+}
+
+/* SH11: a page ends before the first bucket that another shard has. */
+static int32_t listing_scan(struct listing *listing)
+{
+    struct entities *e = listing->e;
+    const struct cells *cells = e->cells;
+    uint32_t only = listing_bucket(listing), end = only != BUCKET_NONE ? only + 1 : BUCKETS;
+    uint64_t place = cells_cursor_of(cells, only);
+    if (listing->cursor.kind != CURSOR_NONE) memcpy(&place, listing->cursor.place, sizeof place);
+    uint32_t first = cells_cursor_bucket(cells, place), served = first;
+    while (served < end && bucket_is_served(e, served)) served++;
+    if (served == first && first < end) return shards_refuse_bucket(e, first);
+    place = cells_walk(cells, place, served < end ? served : end, listing_visit, listing);
+    if (only != BUCKET_NONE && cells_cursor_bucket(cells, place) != only) place = 0;
     listing->cursor = (struct cursor){place != 0 ? CURSOR_OF_SCAN : CURSOR_NONE, sizeof place, {0}};
     memcpy(listing->cursor.place, &place, sizeof place);
+    return 0;
 }
 
 /* --- a page of an index --- */
@@ -290,12 +309,26 @@ static const struct cell *listing_find_cell(const struct listing *listing, const
     return cell;
 }
 
+/* For gather.c, a line begins with its place. */
+static bool listing_visit_entry(struct listing *listing, const struct pair *entry)
+{
+    struct entities *e = listing->e;
+    const struct cell *cell = listing_find_cell(listing, entry);
+    const bool has_phase = listing->index->has_phase;
+    if (listing->gather == NULL) return listing_visit(listing, cell);
+    if (!listing->gather->own[bucket_of_key(cell_key(cell), cell->key_bytes)] || !listing_wants(listing, cell))
+        return ++listing->visited < LIST_CELLS_MAX;
+    e->reply_end =
+        format_word(text_write_hex(e->reply_end, entry->bytes + has_phase, entry->key_bytes - has_phase), " ");
+    return listing_visit(listing, cell);
+}
+
 /* Visit the entries after range->key. Returns false if the page is full, and a further entry waits. */
 static bool listing_walk_range(struct listing *listing, struct lockstep_range *range, bool *has_space)
 {
     for (const struct pair *entry; (entry = tree_next(listing->index->tree, range)) != NULL;) {
         if (!*has_space) return false;
-        *has_space = listing_visit(listing, listing_find_cell(listing, entry));
+        *has_space = listing_visit_entry(listing, entry);
         range->key = pair_key(entry);
     }
     return true;
@@ -332,9 +365,42 @@ static bool listing_walk_index(struct listing *listing)
     return true;
 }
 
+/* SH11: one shard's step for a page of an index. */
+static int32_t listing_gather(struct listing *listing, struct word query, struct word page)
+{
+    static_assert(2 * sizeof listing->cursor.place <= GATHER_PLACE_BYTES_MAX, "a place fits");
+    struct cursor *cursor = &listing->cursor;
+    struct gather gather = {.is_reverse = listing->is_reverse, .count_max = listing->count_max};
+    char own[GATHER_PLACE_BYTES_MAX], bound[GATHER_PLACE_BYTES_MAX + 1];
+    listing->gather = &gather;
+    bool is_walked = gather_begin(listing->e, &gather, page) && listing_walk_index(listing);
+    listing->gather = NULL;
+    if (!is_walked) return LOCKSTEP_MALFORMED;
+    struct word own_bound = cursor->kind != CURSOR_NONE
+                                ? word_between(own, text_write_hex(own, cursor->place, cursor->bytes))
+                                : word_of("-");
+    int32_t code = gather_end(listing->e, &gather, query, own_bound, bound);
+    cursor->bytes = strlen(bound) / 2;
+    bool has_bound = cursor->bytes > 0 && cursor->bytes <= sizeof cursor->place &&
+                     text_parse_hex(bound, 2 * cursor->bytes, cursor->place);
+    cursor->kind = has_bound ? CURSOR_OF_INDEX : CURSOR_NONE;
+    return code;
+}
+
+static int32_t listing_read_index(struct listing *listing, struct word query, struct word page)
+{
+    struct entities *e = listing->e;
+    uint32_t only = listing_bucket(listing);
+    if (only != BUCKET_NONE && !bucket_is_served(e, only)) return shards_refuse_bucket(e, only);
+    if (only == BUCKET_NONE && e->shards != NULL) return listing_gather(listing, query, page);
+    return listing_walk_index(listing) ? 0 : LOCKSTEP_MALFORMED;
+}
+
 int32_t listing_reply(struct entities *e, struct scan *scan)
 {
     struct address start;
+    struct word page = scan_rest(scan), query = word_split(&page, GATHER_MARK);
+    scan->end = query.text + query.bytes;
     if (address_read_prefix(e, scan_word(scan), &start) != 0) return LOCKSTEP_MALFORMED;
     if (address_type(&start).bytes > 0 && address_check_type(e, &start) != 0) return LOCKSTEP_NO_SUCH_NAME;
     if (address_key(&start).bytes > LOCKSTEP_KEY_BYTES_MAX)
@@ -343,10 +409,21 @@ int32_t listing_reply(struct entities *e, struct scan *scan)
     if (!listing_read_arguments(&listing, scan) || !listing_check_phase(&listing) || !listing_choose_index(&listing) ||
         !cursor_read(&listing))
         return LOCKSTEP_MALFORMED;
-    if (listing.index == NULL)
-        listing_scan(&listing);
-    else if (!listing_walk_index(&listing))
-        return LOCKSTEP_MALFORMED;
+    bool needs_gathering = e->shards != NULL && listing.index != NULL && listing_bucket(&listing) == BUCKET_NONE;
+    if (needs_gathering && word_is(page, GATHER_NOTHING)) {
+        if (listing_needs_order(&listing) || listing.cursor.kind == CURSOR_OF_INDEX)
+            return REFUSE(e, LOCKSTEP_MALFORMED,
+                          "over HTTP, a list of several shards has no order; give a prefix such as "
+                          "42/, or use a client library or `lockstep list`");
+        listing.index = NULL;
+    }
+    int32_t code = listing.index == NULL ? listing_scan(&listing) : listing_read_index(&listing, query, page);
+    /* During an upgrade, only the shard before may have had an index. Then all shards must scan. */
+    if (code == LOCKSTEP_MOVED && listing.index == NULL && page.bytes > strlen(GATHER_NOTHING) &&
+        query.bytes < REPLY_BYTES_FULL)
+        e->reply_end +=
+            sprintf(e->reply_end, "\n.list %.*s%c" GATHER_NOTHING, (int)query.bytes, query.text, GATHER_MARK);
+    if (code != 0) return code;
     e->reply_end = format_word(cursor_format(format_word(e->reply_end, "{\"next\":\""), &listing), "\"}");
     return 0;
 }

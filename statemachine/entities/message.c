@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* message.c - reads addresses and messages from text, and writes the text in which a message is kept. */
-#include <inttypes.h>
-#include <stdio.h>
+#include <sys/param.h>
 
 #include "statemachine/entities/entities_internal.h"
 
@@ -155,7 +154,8 @@ char *envelope_format(char *to, const struct envelope *envelope, int32_t code, s
     to = format_word(format_word(to, envelope_kinds[envelope->kind]), " ");
     to = envelope->from.bytes != 0 ? format_address(to, &envelope->from) : format_word(to, "-");
     to = format_address(format_word(to, " "), &envelope->to);
-    to += sprintf(to, " %" PRId32 " ", envelope->kind == LOCKSTEP_RETURN ? envelope->code : code);
+    to = format_number(format_word(to, " "), (uint32_t)(envelope->kind == LOCKSTEP_RETURN ? envelope->code : code));
+    to = format_word(to, " ");
     return mempcpy(to, message.text, message.bytes);
 }
 
@@ -171,4 +171,34 @@ struct word envelope_read(struct entities *e, struct word text, uint64_t incarna
     uint16_t code = (uint16_t)word_to_number(scan_word(&scan));
     if (ret->kind == LOCKSTEP_RETURN) ret->code = code;
     return scan_rest(&scan);
+}
+
+char *message_format_carried(struct entities *e, char *to, const struct envelope *envelope, uint64_t caused,
+                             struct word message)
+{
+    to = format_word(format_number(format_word(format_number(to, envelope->incarnation), " "), caused), " ");
+    /* Source: Knuth, "Estimating the efficiency of backtrack programs" (1975): the product of the branchings on one path. */
+    struct cause *cause = &e->dispatcher.cause;
+    const uint64_t branches = MIN(MAX(cause->messages - cause->arrived, 1), UINT32_MAX);
+    to = format_word(format_number(to, MIN(MAX(cause->breadth, 1) * branches, UINT32_MAX)), " ");
+    if (cause->cascade == 0) cause->cascade = e->ledger.caused * (SHARDS_MAX + 1) + e->ledger.shard.number;
+    to = format_word(format_number(to, cause->cascade), " ");
+    return format_word(format_word(envelope_format(to, envelope, 0, message), "\t"), e->client);
+}
+
+bool message_read_carried(struct entities *e, struct word text, struct envelope *ret, struct word *ret_message)
+{
+    uint64_t incarnation = word_to_number(word_split(&text, ' ')), caused = word_to_number(word_split(&text, ' '));
+    uint64_t breadth = word_to_number(word_split(&text, ' ')), cascade = word_to_number(word_split(&text, ' '));
+    *ret_message = envelope_read(e, word_split(&text, '\t'), incarnation, ret);
+    if (ret->to.bytes == 0 || ret_message->bytes > LOCKSTEP_WORD_BYTES + RECORD_TEXT_BYTES_MAX ||
+        word_before(*ret_message, 0).bytes != ret_message->bytes || text.bytes >= sizeof e->kept_client)
+        return false;
+    *(char *)mempcpy(e->kept_client, text.text, text.bytes) = 0;
+    e->client = e->kept_client;
+    e->dispatcher.cause.messages = e->dispatcher.cause.arrived = MIN(caused, CAUSE_FILLED_STATE);
+    e->dispatcher.cause.breadth = MIN(breadth, UINT32_MAX);
+    e->dispatcher.cause.cascade = cascade;
+    cause_match_cascade(e, &e->dispatcher.cause);
+    return true;
 }

@@ -24,29 +24,37 @@ static int32_t queries_run_rule(struct entities *e, const struct address *addres
     return code;
 }
 
-static int32_t queries_address(struct entities *e, struct scan *scan, bool may_run_rule)
+static int32_t queries_address(struct entities *e, struct scan *scan, bool may_run_rule, struct address *address)
 {
-    struct address address;
-    if (address_read(e, scan_word(scan), &address) != 0) return LOCKSTEP_MALFORMED;
-    if (address_check_type(e, &address) != 0) return LOCKSTEP_NO_SUCH_NAME;
+    if (address_read(e, scan_word(scan), address) != 0) return LOCKSTEP_MALFORMED;
+    if (address_check_type(e, address) != 0) return LOCKSTEP_NO_SUCH_NAME;
+    int32_t code = address_check_served(e, address);
+    if (code != 0) return code;
     if (!scan_is_at_end(scan))
-        return may_run_rule ? queries_run_rule(e, &address, scan)
+        return may_run_rule ? queries_run_rule(e, address, scan)
                             : REFUSE(e, LOCKSTEP_MALFORMED, ".show takes only an address");
-    const struct cell *cell = entity_find(e, &address).cell;
-    if (cell == NULL) return REFUSE(e, LOCKSTEP_ABSENT, "%s does not exist", address.text);
+    const struct cell *cell = entity_find(e, address).cell;
+    if (cell == NULL) return REFUSE(e, LOCKSTEP_ABSENT, "%s does not exist", address->text);
     queries_format_entity(e, cell);
     return 0;
 }
 
 int32_t queries_entity(struct entities *e, struct scan *scan)
 {
-    return queries_address(e, scan, true);
+    struct address address;
+    return queries_address(e, scan, true, &address);
 }
 
 int32_t queries_show(struct entities *e, struct scan *scan)
 {
-    int32_t code = queries_address(e, scan, false);
-    e->reply_end += sprintf(e->reply_end, "%s{\"position\":%" PRIu64 "}", code == 0 ? "\n" : "", e->position);
+    struct address address;
+    int32_t code = queries_address(e, scan, false, &address);
+    if (code == LOCKSTEP_MOVED) return code;
+    e->reply_end += sprintf(e->reply_end, "%s{\"position\":%" PRIu64, code == 0 ? "\n" : "", e->position);
+    if (e->shards != NULL && (code == 0 || code == LOCKSTEP_ABSENT))
+        e->reply_end +=
+            sprintf(e->reply_end, ",\"epoch\":%" PRIu64, e->shards->buckets[address_bucket(&address)].epoch);
+    *e->reply_end++ = '}';
     return code != LOCKSTEP_ABSENT ? code : 0;
 }
 

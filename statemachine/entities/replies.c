@@ -82,11 +82,18 @@ static struct pending *pending_find(struct entities *e, const struct address *ad
     return pending != NULL && pending->deadline_ns != 0 ? pending : NULL;
 }
 
+/* Wake the calls that wait for this reply. */
+static void pending_announce(struct entities *e, uint64_t number)
+{
+    char name[32];
+    if (e->events != NULL) e->events->event(e->events, name, (size_t)sprintf(name, ".reply/%" PRIu64, number), "", 0);
+}
+
 /* Give the client its result. */
 static void pending_settle(struct entities *e, const struct address *address, struct pending *pending, int32_t code,
                            struct word text)
 {
-    char key[UINT8_MAX], name[32];
+    char key[UINT8_MAX];
     pending->deadline_ns = 0;
     if (pending == &e->request.pending) {
         e->request.code = code;
@@ -97,8 +104,7 @@ static void pending_settle(struct entities *e, const struct address *address, st
     e->turns++; /* Y5: one timer or turn can give thousands of results */
     kept_start_key_timer(e, address, pending->key);
     kept_add_result(e, replies_result_key(address, pending->number, key), pending->client, code, text);
-    if (e->events != NULL)
-        e->events->event(e->events, name, (size_t)sprintf(name, ".reply/%" PRIu64, pending->number), "", 0);
+    pending_announce(e, pending->number);
 }
 
 /* --- in a turn --- */
@@ -222,12 +228,22 @@ uint64_t replies_rewind(const struct entities *e, uint64_t old_ns, char *record,
     return due_ns;
 }
 
+void replies_account(struct entities *e, const char *record, size_t bytes, int sign)
+{
+    for (struct pending pending; bytes >= sizeof pending; record += sizeof pending, bytes -= sizeof pending) {
+        memcpy(&pending, record, sizeof pending);
+        e->ledger.pending_replies += (uint64_t)sign;
+        if (sign < 0) pending_announce(e, pending.number); /* a waiting call learns where to ask now */
+    }
+}
+
 int32_t replies_query(struct entities *e, struct scan *scan)
 {
     struct address address;
     char key[UINT8_MAX];
     int32_t code = address_read(e, scan_word(scan), &address);
     uint64_t number = word_to_number(scan_word(scan));
+    if (code == 0) code = address_check_served(e, &address);
     if (code != 0) return code;
     if (number == 0 || !scan_is_at_end(scan)) return REFUSE(e, LOCKSTEP_MALFORMED, "write .reply ADDRESS NUMBER");
     uint32_t client = replies_hash(e->client);

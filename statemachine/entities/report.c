@@ -75,6 +75,23 @@ static void report_queues(const struct entities *e, struct application *ret)
     ret->totals.queues_left_out = e->ledger.queues.count - count;
 }
 
+static void report_map(const struct shard_map *map, struct application *ret)
+{
+    struct application_totals *totals = &ret->totals;
+    totals->group = map->group;
+    totals->shard_status = map->shards[map->self].status;
+    for (uint32_t number = 1; number <= map->last && totals->map_row_count < APPLICATION_SHARDS_MAX; number++) {
+        const struct shard *shard = &map->shards[number];
+        if (shard->status == SHARD_UNKNOWN || shard->status == SHARD_REMOVED) continue;
+        struct application_map_row *row = &ret->map_rows[totals->map_row_count++];
+        *row = (struct application_map_row){.number = number};
+        for (uint32_t bucket = 0; bucket < BUCKETS; bucket++) row->buckets += map->owners[bucket].shard == number;
+        size_t bytes = strnlen(shard->endpoints, sizeof row->endpoints - 1);
+        while (bytes > 0 && shard->endpoints[bytes] != 0 && shard->endpoints[bytes] != ',') bytes--;
+        memcpy(row->endpoints, shard->endpoints, bytes);
+    }
+}
+
 void entities_report(const void *machine, struct application *ret)
 {
     const struct entities *e = machine;
@@ -90,7 +107,9 @@ void entities_report(const void *machine, struct application *ret)
         .oldest_message_ns = usage.waiting_messages > 0 ? waiting_since_ns(e) : 0,
         .timer_ns = tick_timer_ns(e),
         .type_count = e->type_count,
+        .shard = shards_report(e),
     };
     for (uint8_t i = 0; i < e->type_count; i++) report_type(e, i, &ret->types[i]);
     report_queues(e, ret);
+    if (e->shards != NULL) report_map(&e->shards->map, ret);
 }

@@ -67,3 +67,14 @@ bool sender_has_waiting(const struct entities *e, const struct address *address)
 {
     return e->ledger.waiting.count != 0 && sender_read(e, address).waiting != 0;
 }
+
+/* The waiting messages have been counted as they arrived. */
+void sender_unpack(struct entities *e, struct word key, struct word record)
+{
+    struct address address;
+    struct sender sender = {0};
+    address_set(&address, key);
+    memcpy(&sender, record.text, record.bytes < sizeof sender ? record.bytes : sizeof sender);
+    sender.waiting = sender_read(e, &address).waiting;
+    sender_write(e, &address, sender);
+}

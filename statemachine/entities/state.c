@@ -9,6 +9,7 @@
  * Rules, worded in README.md: Y23 equal-snapshots; Y24 by-field-names. */
 #include <assert.h>
 #include <stdlib.h>
+#include <xxhash.h>
 
 #include "base/assert.h"
 #include "base/formats.h"
@@ -34,7 +35,7 @@ struct stored_type {
     uint64_t nested_count;
     struct lockstep_layout record; /* from layout_detach() */
 };
-static_assert(sizeof(struct state_head) == 296 && sizeof(struct stored_type) == 3672, "no padding is written");
+static_assert(sizeof(struct state_head) == 424 && sizeof(struct stored_type) == 3672, "no padding is written");
 
 /* --- writing --- */
 
@@ -63,6 +64,25 @@ static int stored_type_write(const struct type *type, struct lockstep_writer *wr
     int rc = writer->write(writer, &stored, sizeof stored);
     return rc == 0 && stored.nested_count > 0 ? writer->write(writer, nested, stored.nested_count * sizeof nested[0])
                                               : rc;
+}
+
+struct hashing {
+    struct lockstep_writer writer; /* must be first */
+    uint64_t hash;
+};
+
+static int hashing_write(struct lockstep_writer *writer, const void *bytes, size_t count)
+{
+    struct hashing *hashing = (struct hashing *)(void *)writer;
+    hashing->hash = XXH3_64bits_withSeed(bytes, count, hashing->hash);
+    return 0;
+}
+
+uint64_t state_layouts(const struct entities *e)
+{
+    struct hashing hashing = {.writer.write = hashing_write};
+    for (uint8_t i = 0; i < e->type_count; i++) (void)stored_type_write(&e->types[i], &hashing.writer);
+    return hashing.hash;
 }
 
 int entities_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
@@ -168,9 +188,7 @@ static struct cell migration_head(const struct entities *e, const struct migrati
 
 static bool restore_put(struct entities *e, const struct cell *old, uint8_t type, struct cell head, const void *record)
 {
-    struct cells *cells = type < SYSTEM_CELL_FIRST  ? e->cells
-                          : type < KEPT_CELL_RESULT ? e->system_cells
-                                                    : e->kept_cells;
+    struct cells *cells = entities_store_of(e, type);
     struct spot spot = cells_find(cells, type, cell_key(old), old->key_bytes);
     if (spot.cell != NULL) return why_say(e->why, STATE_CORRUPT);
     cells_put(cells, &spot, head, record);
@@ -199,26 +217,31 @@ static bool restore_entity(struct entities *e, const struct migration *m, const 
     return restore_put(e, old, m->type, head, &e->converted);
 }
 
-static bool restore_accepts_system_cell(const struct cell *cell)
-{
-    switch (cell->type) {
-    case SYSTEM_CELL_JOB: return cell->key_bytes == sizeof(uint64_t);
-    case SYSTEM_CELL_PENDING: return cell->key_bytes < ADDRESS_BYTES;
-    case KEPT_CELL_RESULT:
-    case KEPT_CELL_KEY: return true;
-    default: return cell->type > SYSTEM_CELL_JOB && cell->type < TYPE_UNKNOWN && cell->due_ns == NEVER;
-    }
-}
-
 static bool restore_cell(struct entities *e, struct restoring *r)
 {
     struct cell *cell = r->cell;
     if (!restore_bytes(e, r, cell, sizeof *cell)) return false;
-    if (cell->record_bytes > LINE_BYTES_MAX) return why_say(e->why, STATE_CORRUPT);
+    if (cell->record_bytes > (cell->type == SYSTEM_CELL_CHUNK ? CHUNK_BYTES_MAX : LINE_BYTES_MAX))
+        return why_say(e->why, STATE_CORRUPT);
     if (!restore_bytes(e, r, cell + 1, cell_bytes(cell) - sizeof *cell)) return false;
     if (cell->type < r->head.type_count) return restore_entity(e, &r->migrations[cell->type], cell);
-    return restore_accepts_system_cell(cell) ? restore_put(e, cell, cell->type, *cell, cell_record(cell))
-                                             : why_say(e->why, STATE_CORRUPT);
+    return system_cell_is_sound(cell) ? restore_put(e, cell, cell->type, *cell, cell_record(cell))
+                                      : why_say(e->why, STATE_CORRUPT);
+}
+
+/* SH7: the entities in chunks are not converted. A receiver that has not yet decided declines the bucket instead. */
+static bool restore_shard(struct entities *e)
+{
+    if (!shards_restore(e)) return why_say(e->why, e->has_failed ? "out of memory" : STATE_CORRUPT);
+    const uint64_t layouts = state_layouts(e);
+    for (uint32_t number = 0; e->shards != NULL && number < BUCKETS; number++) {
+        const struct bucket *bucket = &e->shards->buckets[number];
+        bool is_owned = bucket->state != BUCKET_AWAY && bucket->state != BUCKET_RECEIVING;
+        if (is_owned && bucket->state != BUCKET_SERVED && bucket->layouts != layouts)
+            return why_say(e->why, "bucket %u is moving, and this version has other records; upgrade after the move",
+                           number);
+    }
+    return true;
 }
 
 static bool restore_all(struct entities *e, struct restoring *r)
@@ -235,13 +258,14 @@ static bool restore_all(struct entities *e, struct restoring *r)
     e->time_ns = r->head.time_ns;
     e->resumed_ns = r->head.resumed_ns;
     e->kept_lag_ns = r->head.kept_lag_ns;
+    shards_share_order(e);
     for (struct migration *m = r->migrations; m < r->migrations + r->head.type_count; m++) {
         if (!restore_type(e, r, m)) return false;
         migration_plan(e, m);
     }
     for (uint64_t i = 0; i < r->head.cell_count; i++)
         if (!restore_cell(e, r)) return false;
-    return indexes_build(e) || why_say(e->why, "out of memory");
+    return restore_shard(e) && (indexes_build(e) || why_say(e->why, "out of memory"));
 }
 
 int entities_restore(void *machine, struct lockstep_reader *reader)

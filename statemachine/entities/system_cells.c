@@ -4,12 +4,55 @@
  * nowhere. */
 #include <inttypes.h>
 #include <stdio.h>
+#include <sys/param.h>
 
 #include "statemachine/entities/entities_internal.h"
 
 uint64_t system_cell_new_number(struct entities *e, uint8_t type)
 {
     return ++e->ledger.last_numbers[type - SYSTEM_CELL_FIRST];
+}
+
+uint64_t system_cell_new_number_in(struct entities *e, uint8_t type, uint32_t bucket)
+{
+    return system_cell_new_number(e, type) * BUCKETS + bucket;
+}
+
+static uint32_t bucket_of_address_text(const char *text, size_t bytes)
+{
+    const char *slash = memchr(text, '/', bytes);
+    return slash != NULL ? bucket_of_key(slash + 1, (size_t)(text + bytes - slash - 1)) : BUCKET_NONE;
+}
+
+uint32_t system_cell_bucket(uint8_t type, const char *key, size_t key_bytes)
+{
+    uint64_t number;
+    switch (type) {
+    case SYSTEM_CELL_JOB:
+    case SYSTEM_CELL_WORKER:
+    case SYSTEM_CELL_OUTBOX:
+    case SYSTEM_CELL_SENT:
+    case SYSTEM_CELL_HANDLED:
+        if (key_bytes != sizeof number) return BUCKET_NONE;
+        memcpy(&number, key, sizeof number);
+        return number % BUCKETS;
+    case SYSTEM_CELL_SENDER:
+    case SYSTEM_CELL_PENDING: return bucket_of_address_text(key, key_bytes);
+    case KEPT_CELL_RESULT: return bucket_of_address_text(key, key_bytes - MIN(key_bytes, sizeof number));
+    case KEPT_CELL_KEY: return bucket_of_key(key, key_bytes - MIN(key_bytes, sizeof(struct kept_id)));
+    default: return BUCKET_NONE;
+    }
+}
+
+bool system_cell_is_sound(const struct cell *head)
+{
+    switch (head->type) {
+    case SYSTEM_CELL_JOB: return head->key_bytes == sizeof(uint64_t);
+    case SYSTEM_CELL_PENDING: return head->key_bytes < ADDRESS_BYTES;
+    case KEPT_CELL_RESULT:
+    case KEPT_CELL_KEY: return true;
+    default: return head->type > SYSTEM_CELL_JOB && head->type < TYPE_UNKNOWN && head->due_ns == NEVER;
+    }
 }
 
 static struct spot system_cell_find(const struct entities *e, uint8_t type, struct word key)

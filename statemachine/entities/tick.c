@@ -29,16 +29,28 @@ uint64_t tick_timer_ns(const struct entities *e)
     return tick_next_timer(e).due_ns;
 }
 
+static uint32_t work_bucket(const struct entities *e, struct work work)
+{
+    if (work.timers == NULL) return e->ledger.waiting.first % BUCKETS;
+    const struct cell *cell = cells_earliest(work.timers);
+    return work.timers == e->cells ? bucket_of_key(cell_key(cell), cell->key_bytes)
+                                   : system_cell_bucket(cell->type, cell_key(cell), cell->key_bytes) % BUCKETS;
+}
+
+/* SH7: while the oldest work is that of a bucket that is being packed or unpacked, all work waits. */
 static struct work tick_next(const struct entities *e)
 {
     struct work next = tick_next_timer(e);
     uint64_t message_ns = waiting_since_ns(e);
     if (message_ns < e->ledger.waiting_due_ns && usage_is_above_twice(e)) message_ns = e->ledger.waiting_due_ns;
-    return message_ns < next.due_ns ? (struct work){NULL, message_ns} : next;
+    if (message_ns < next.due_ns) next = (struct work){NULL, message_ns};
+    if (e->shards != NULL && next.due_ns != NEVER && !bucket_is_served(e, work_bucket(e, next))) next.due_ns = NEVER;
+    return next;
 }
 
 uint64_t tick_due_ns(const struct entities *e)
 {
+    if (e->shards != NULL && e->shards->busy_count > 0) return e->time_ns;
     uint64_t work_ns = tick_next(e).due_ns, kept_ns = kept_due_ns(e);
     return work_ns < kept_ns ? work_ns : kept_ns;
 }
@@ -162,6 +174,7 @@ void tick_run(struct entities *e, bool follows_skip)
     struct work work;
     e->tick_ns = e->time_ns;
     kept_forget(e);
+    if (e->shards != NULL && e->shards->busy_count > 0) moves_step(e);
     if (e->ledger.search.ticks_left != 0 || follows_skip) {
         tick_search(e, follows_skip);
         return;
@@ -202,6 +215,12 @@ static uint64_t rewind_system_cell(void *context, const struct cell *cell, char 
     if (cell->type == SYSTEM_CELL_JOB) jobs_rewind(rewind->e, record, cell->record_bytes);
     if (cell->type == SYSTEM_CELL_WAITING) waiting_rewind(rewind->e, record, cell->record_bytes);
     return rewind_timer_ns(rewind, cell->due_ns, 0);
+}
+
+uint64_t tick_rewind_cell(const struct entities *e, uint64_t old_ns, const struct cell *head, char *record)
+{
+    return (head->type < SYSTEM_CELL_FIRST ? rewind_entity : rewind_system_cell)(&(struct rewind){e, old_ns}, head,
+                                                                                 record);
 }
 
 void tick_rewind(struct entities *e, uint64_t old_ns)

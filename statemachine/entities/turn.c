@@ -310,7 +310,7 @@ static int32_t turn_call(struct entities *e, const struct envelope *envelope, co
                                             .code = envelope->code,
                                             .steps = e->steps,
                                             .client = e->client,
-                                            .resumed_ns = e->resumed_ns};
+                                            .resumed_ns = bucket_resumed_ns(e, spot_bucket(spot))};
     e->turn.envelope = envelope;
     e->turn.queued_count = e->dispatcher.count;
     e->turn.queued_bytes = buffer_count(&e->dispatcher.records);

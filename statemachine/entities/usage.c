@@ -79,14 +79,29 @@ bool usage_has_budget(const struct entities *e)
     return bytes < e->begun_bytes + BYTES_SMALL || bytes < e->begun_bytes + BYTES_SMALL + usage_quota_bytes(e) / 8;
 }
 
-bool usage_is_too_much_for_one(const struct entities *e, uint64_t bytes)
+/* A cascade has several generations of messages at a time, so its breadth gets a margin. */
+bool usage_is_too_much_for_one(const struct entities *e, uint64_t bytes, uint64_t breadth)
 {
+    if (breadth > 1 && __builtin_mul_overflow(bytes, MIN(breadth, UINT32_MAX) * 16, &bytes)) return true;
     return bytes > BYTES_SMALL && bytes > usage_quota_bytes(e) / 2;
 }
 
 bool usage_can_take_dead_letters(const struct entities *e)
 {
-    return usage_bytes(e) < BYTES_SMALL || usage_bytes(e) / 3 < usage_quota_bytes(e);
+    uint64_t bytes = usage_bytes(e) - MIN(usage_bytes(e), e->ledger.shard.outbox_bytes);
+    return bytes < BYTES_SMALL || bytes / 3 < usage_quota_bytes(e);
+}
+
+bool usage_can_take(const struct entities *e, uint64_t bytes)
+{
+    return usage_bytes(e) + bytes <= usage_quota_bytes(e);
+}
+
+/* Only other shards can empty the outbox. So it counts against a higher limit, and full shards do not block each other. */
+bool usage_holds_deliveries(const struct entities *e)
+{
+    uint64_t bytes = usage_bytes(e), quota = usage_quota_bytes(e);
+    return bytes / 3 > quota || (bytes - MIN(bytes, e->ledger.shard.outbox_bytes)) / 2 > quota;
 }
 
 int32_t usage_refuse(struct entities *e)

@@ -20,21 +20,37 @@ static uint64_t waiting_size(struct word text)
     return sizeof(struct cell) + sizeof(uint64_t) + sizeof(struct waiting_head) + text.bytes;
 }
 
+static uint32_t waiting_bucket(const struct envelope *envelope)
+{
+    return address_bucket(envelope->from.bytes != 0 ? &envelope->from : &envelope->to);
+}
+
 void waiting_add(struct entities *e, const struct envelope *envelope, struct word message)
 {
     struct cause *cause = &e->dispatcher.cause;
     if (cause->number == 0) {
-        *cause = (struct cause){.number = system_cell_new_number(e, SYSTEM_CELL_CAUSE), .messages = cause->messages};
+        *cause = (struct cause){.number = system_cell_new_number(e, SYSTEM_CELL_CAUSE),
+                                .messages = cause->messages,
+                                .breadth = cause->breadth,
+                                .arrived = cause->arrived,
+                                .cascade = cause->cascade};
         snprintf(cause->client, sizeof cause->client, "%s", e->client);
     }
     cause->waiting++;
-    uint64_t number = system_cell_new_number(e, SYSTEM_CELL_WAITING);
+    uint64_t number = system_cell_new_number_in(e, SYSTEM_CELL_WAITING, waiting_bucket(envelope));
     struct waiting_head head = {list_append(e, &e->ledger.waiting, SYSTEM_CELL_WAITING, 0, number), e->time_ns,
                                 cause->number, envelope->incarnation};
     char *end = envelope_format(e->line, envelope, 0, message);
     system_cell_store(e, SYSTEM_CELL_WAITING, number, &head, sizeof head, word_between(e->line, end), NEVER);
     cause->waiting_bytes += waiting_size(word_between(e->line, end));
     sender_count_waiting(e, &envelope->from, 1);
+}
+
+void cause_match_cascade(struct entities *e, struct cause *cause)
+{
+    uint64_t *ended = &e->ledger.shard.ended[cause->cascade % CASCADES_ENDED];
+    if (cause->cascade != 0 && cause->messages >= CAUSE_FILLED_STATE) *ended = cause->cascade;
+    if (cause->cascade != 0 && cause->cascade == *ended) cause->messages = CAUSE_FILLED_STATE;
 }
 
 void waiting_leave_cause(struct entities *e)
@@ -45,7 +61,7 @@ void waiting_leave_cause(struct entities *e)
                           offsetof(struct cause, client) + strlen(cause->client));
     else if (cause->number != 0)
         system_cell_remove(e, SYSTEM_CELL_CAUSE, NUMBER_KEY(cause->number));
-    cause->number = cause->messages = 0;
+    cause_end(cause);
 }
 
 void waiting_rewind(const struct entities *e, char *record, size_t bytes)
@@ -81,25 +97,26 @@ bool waiting_ends_first_cause(struct entities *e)
     struct cause cause;
     (void)system_cell_read(e, SYSTEM_CELL_WAITING, NUMBER_KEY(e->ledger.waiting.first), &head, sizeof head);
     (void)system_cell_read(e, SYSTEM_CELL_CAUSE, NUMBER_KEY(head.cause), &cause, sizeof cause);
+    cause_match_cascade(e, &cause);
     if (cause.messages > e->ledger.limits.messages || cause.messages >= CAUSE_FILLED_STATE) return true;
-    if (!usage_is_too_much_for_one(e, cause.waiting_bytes)) return false;
+    if (!usage_is_too_much_for_one(e, cause.waiting_bytes, cause.breadth)) return false;
     cause.messages = CAUSE_FILLED_STATE;
     system_cell_write(e, SYSTEM_CELL_CAUSE, NUMBER_KEY(head.cause), &cause, sizeof cause);
     return true;
 }
 
-/* Take the first message out of the state, and make its cause the present cause. Returns the message, which is in e->text. */
-static struct word waiting_take(struct entities *e, struct envelope *ret)
+/* Take a message out of the state, and make its cause the present cause. Returns the message, which is in e->text. */
+static struct word waiting_take(struct entities *e, uint64_t number, struct envelope *ret)
 {
     struct cause *cause = &e->dispatcher.cause;
     struct waiting_head head;
     struct word text;
-    uint64_t number = e->ledger.waiting.first;
     (void)system_cell_load(e, SYSTEM_CELL_WAITING, number, &head, sizeof head, &text);
     list_remove(e, &e->ledger.waiting, SYSTEM_CELL_WAITING, 0, head.links);
     system_cell_remove(e, SYSTEM_CELL_WAITING, NUMBER_KEY(number));
     (void)system_cell_read(e, SYSTEM_CELL_CAUSE, NUMBER_KEY(head.cause), cause, sizeof *cause);
     cause->client[sizeof cause->client - 1] = 0;
+    cause_match_cascade(e, cause);
     struct word message = envelope_read(e, text, head.incarnation, ret);
     cause->waiting--;
     cause->waiting_bytes -= waiting_size(text);
@@ -107,32 +124,40 @@ static struct word waiting_take(struct entities *e, struct envelope *ret)
     return message;
 }
 
-/* Y8. A message goes back as text, because the sender's layout may hold more than the receiver's. */
-static void waiting_deliver(struct entities *e, struct envelope *envelope, struct word message)
-{
-    struct envelope back;
-    int32_t code = message_read_kept(e, message, envelope);
-    if (code == 0) code = turn_take(e, envelope);
-    if (code == 0)
-        dispatcher_settle(e, envelope, 1);
-    else if (envelope_make_return(e, envelope, code, &back))
-        waiting_add(e, &back, message);
-    else
-        dead_letters_add(e, envelope, code, message);
-}
-
 void waiting_deliver_first(struct entities *e, bool is_blamed)
 {
     struct envelope envelope;
-    struct word message = waiting_take(e, &envelope);
+    struct word message = waiting_take(e, e->ledger.waiting.first, &envelope);
     e->client = e->dispatcher.cause.client;
-    int32_t code = is_blamed
-                       ? REFUSE(e, LOCKSTEP_FAULTED, "this message broke the machine; see `lockstep machine skipped`")
-                       : dispatcher_check_total(e);
-    if (code != 0)
-        dead_letters_add(e, &envelope, code, message);
+    if (e->shards != NULL && outbox_must_take(e, &envelope))
+        outbox_add(e, &envelope, message);
     else
-        waiting_deliver(e, &envelope, message);
+        dispatcher_deliver_kept(e, &envelope, message, is_blamed);
+}
+
+char *waiting_pack(struct entities *e, char *to, uint64_t number, uint32_t bucket)
+{
+    struct envelope envelope;
+    if (number % BUCKETS != bucket) return NULL;
+    struct word message = waiting_take(e, number, &envelope);
+    e->client = e->dispatcher.cause.client;
+    to = message_format_carried(e, to, &envelope, e->dispatcher.cause.messages, message);
+    waiting_leave_cause(e);
+    e->client = "";
+    e->ledger.settled++;
+    return to;
+}
+
+void waiting_unpack(struct entities *e, struct word item, uint32_t bucket)
+{
+    struct envelope envelope;
+    struct word message;
+    if (message_read_carried(e, item, &envelope, &message) && waiting_bucket(&envelope) == bucket) {
+        waiting_add(e, &envelope, message);
+        e->ledger.caused++;
+    }
+    waiting_leave_cause(e);
+    e->client = "";
 }
 
 static char *waiting_format(struct entities *e, char *to, uint64_t number)

@@ -34,7 +34,7 @@ static struct spot find(const struct cells *in, uint64_t number)
 
 static void setup(void)
 {
-    cells = cells_open(secret);
+    cells = cells_open(secret, NULL);
     for (unsigned type = 0; type < CELL_TYPES; type++) cells_name_type(cells, (uint8_t)type, ""); /* Y1: equal hashes */
     memset(models, 0, sizeof models);
     random_seed(&source, unit_seed(1));
@@ -129,7 +129,7 @@ static void *write_all(void *argument)
 
 static struct cells *restore(const struct buffer *bytes)
 {
-    struct cells *restored = cells_open(other_secret);
+    struct cells *restored = cells_open(other_secret, NULL);
     for (size_t at = 0; at < buffer_count(bytes);) {
         const struct cell *cell = (const void *)(buffer_bytes(bytes) + at);
         struct spot spot = find(restored, number_of(cell));
@@ -142,7 +142,7 @@ static struct cells *restore(const struct buffer *bytes)
 /* Y22, Y23. The twin is restored in each round, and is written at rest. */
 START_TEST(snapshot_beside_changes_equals_that_of_a_restored_twin)
 {
-    struct cells *twin = cells_open(secret);
+    struct cells *twin = cells_open(secret, NULL);
     change(twin, 100, 0);
     for (uint64_t round = 0; round < unit_rounds(100); round++) {
         bool fails = round % 5 == 4;
@@ -189,23 +189,29 @@ static bool visit(void *context, const struct cell *cell)
 START_TEST(walk_between_changes_visits_each_lasting_cell_once)
 {
     change(NULL, 30 * KEYS, 0);
-    for (uint64_t next = 0; (next = cells_walk(cells, next, visit, NULL)) != 0;) change(NULL, 10, 50);
+    for (uint64_t next = 0; (next = cells_walk(cells, next, BUCKETS, visit, NULL)) != 0;) change(NULL, 10, 50);
     for (unsigned i = 0; i < KEYS; i++)
         lk_assert(models[i].visits == 1 || (models[i].visits == 0 && models[i].was_absent));
 }
 END_TEST
 
+/* The key's home in a subtable with 512 homes. */
+static uint64_t home_of(const struct cells *in, const char *key, size_t key_bytes)
+{
+    return (cells_address_hash(in, 0, key, key_bytes) >> (HASH_TABLE_TAG_BITS - 9)) % 512;
+}
+
 START_TEST(keys_that_collide_under_one_secret_spread_under_another) /* M10 */
 {
-    struct cells *other = cells_open(other_secret);
+    struct cells *other = cells_open(other_secret, NULL);
     char key[UINT8_MAX] = "";
     const size_t key_bytes = (size_t[]){4, 12, 23, 200, UINT8_MAX}[_i]; /* XXH3 has other code for each */
     unsigned shared = 0;
     uint64_t first = 0;
     for (uint32_t number = 0, found = 0; found < 65; number++) {
         memcpy(key, &number, sizeof number);
-        if (cells_address_hash(cells, 0, key, key_bytes) >> HASH_TABLE_TAG_BITS != 0) continue;
-        uint64_t place = cells_address_hash(other, 0, key, key_bytes) >> HASH_TABLE_TAG_BITS;
+        if (home_of(cells, key, key_bytes) != 0) continue;
+        uint64_t place = home_of(other, key, key_bytes);
         if (found++ == 0)
             first = place;
         else
@@ -226,16 +232,16 @@ START_TEST(cursors_do_not_show_the_hashes) /* M10: the hashes rise, and the curs
 {
     unsigned pages = 0, rises = 0;
     change(NULL, 30 * KEYS, 0);
-    for (uint64_t from = 0, next; (next = cells_walk(cells, from, visit_one, NULL)) != 0; from = next, pages++)
+    for (uint64_t from = 0, next; (next = cells_walk(cells, from, BUCKETS, visit_one, NULL)) != 0; from = next, pages++)
         rises += next > from;
     ck_assert_uint_gt(rises, pages / 3);
     ck_assert_uint_lt(rises, pages / 3 * 2);
-    ck_assert_uint_eq(cells_walk(cells, UINT64_MAX, visit_one, NULL), 0);
+    ck_assert_uint_eq(cells_walk(cells, UINT64_MAX, BUCKETS, visit_one, NULL), 0);
 }
 END_TEST
 
-/* All hashes fall into the last shard: spread over that shard, or crowded at its very end. */
-START_TEST(shard_grows_and_shrinks_whatever_its_hashes_are)
+/* All hashes fall into the last subtable: spread over that subtable, or crowded at its very end. */
+START_TEST(subtable_grows_and_shrinks_whatever_its_hashes_are)
 {
     static uint64_t hashes[KEYS];
     struct hash_table *table = calloc(1, sizeof *table);
@@ -251,7 +257,7 @@ START_TEST(shard_grows_and_shrinks_whatever_its_hashes_are)
         hash_table_remove(table, hashes[i], place);
     }
     ck_assert(!hash_table_seek(table, &(uint64_t){0}));
-    ck_assert_uint_lt(table->shards[HASH_TABLE_SHARDS - 1].capacity, 100);
+    ck_assert_uint_lt(table->subtables[HASH_TABLE_SUBTABLES - 1].capacity, 100);
     hash_table_close(table);
     free(table);
 }
@@ -266,7 +272,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, keys_that_collide_under_one_secret_spread_under_another, 0, 5);
     tcase_add_test(tests, cursors_do_not_show_the_hashes);
     tcase_add_test(tests, walk_between_changes_visits_each_lasting_cell_once);
-    tcase_add_loop_test(tests, shard_grows_and_shrinks_whatever_its_hashes_are, 0, 2);
+    tcase_add_loop_test(tests, subtable_grows_and_shrinks_whatever_its_hashes_are, 0, 2);
 }
 
 int main(void)

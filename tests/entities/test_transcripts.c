@@ -24,12 +24,12 @@ START_TEST(a_job_remembers_its_last_64_takers) /* Y30 */
     size_t bytes;
     char *to = stpcpy(steps, "! .configure keepers {\"attempts\":100}\n> cat/1 act {\"as\":\"job\"}\n");
     for (int i = 0; i < 65; i++) to += sprintf(to, "as w%d\nneglect 1\n", i);
-    to = stpcpy(to, "as w0\n> .done 1-100000\nas w1\n> .done 1-100000\n? .jobs keepers\n");
+    to = stpcpy(to, "as w0\n> .done 1-100000-53\nas w1\n> .done 1-100000-53\n? .jobs keepers\n");
     FILE *out = open_memstream(&results, &bytes);
     zoo_play_on(NULL, steps, (size_t)(to - steps), out);
     fclose(out);
-    ck_assert_ptr_nonnull(strstr(results, "as w0\n> .done 1-100000\n  1004: there is no job"));
-    ck_assert_ptr_nonnull(strstr(results, "as w1\n> .done 1-100000\n? .jobs keepers\n  {\"next\":0}"));
+    ck_assert_ptr_nonnull(strstr(results, "as w0\n> .done 1-100000-53\n  1004: there is no job"));
+    ck_assert_ptr_nonnull(strstr(results, "as w1\n> .done 1-100000-53\n? .jobs keepers\n  {\"next\":0}"));
     free(results);
 }
 END_TEST
