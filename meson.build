@@ -56,6 +56,7 @@ subdir('transport')
 subdir('statemachine')
 subdir('server')
 subdir('client')
+subdir('shards')
 subdir('cli')
 subdir('rust')
 

@@ -31,7 +31,7 @@ BELOW_NODE = ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/",
 
 # folder: prefixes of what it may include, besides itself. The list of error codes is for everybody.
 FOR_ALL = ["lockstep/errors.h", "lockstep/wire.h"]
-BELOW_CLI = ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/", "server/", "client/"]
+BELOW_CLI = ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/", "server/", "client/", "shards/"]
 FOLDERS = {
     "include/lockstep": [],
     "base": ["lockstep/"],
@@ -51,11 +51,12 @@ FOLDERS = {
                      "server/node/common/telemetry.h", "server/node/health/overview.h", "server/node/common/problems.h"],
     "server": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"],
     "client": ["lockstep/", "base/", "proto/"],
+    "shards": ["lockstep/", "base/"],
     "cli/common": BELOW_CLI,
     "cli/local": BELOW_CLI + ["cli/common/"],
     "cli/kit": BELOW_CLI + ["cli/common/", "cli/local/local_cluster.h"],
     **{f"cli/{subject}": BELOW_CLI + ["cli/common/", "cli/kit/"] for subject in ("entities", "cluster", "data")},
-    **{f"cli/{subject}": BELOW_CLI + ["cli/common/"] for subject in ("client", "node", "help")},
+    **{f"cli/{subject}": BELOW_CLI + ["cli/common/"] for subject in ("client", "node", "help", "shards")},
     "cli": BELOW_CLI,
     "examples": ["lockstep/"],
     "tests": [""],

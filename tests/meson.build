@@ -18,6 +18,7 @@ threads_alone = get_option('b_sanitize') == 'thread'
 
 subdir('unit')
 subdir('entities')
+subdir('shards')
 if not threads_alone
   subdir('sandbox')
   subdir('scenario')
