@@ -259,6 +259,7 @@ const char *http1_reason(int status)
     switch (status) {
     case 200: return "OK";
     case 202: return "Accepted";
+    case 307: return "Temporary Redirect";
     case 400: return "Bad Request";
     case 401: return "Unauthorized";
     case 403: return "Forbidden";
@@ -282,15 +283,17 @@ const char *http1_reason(int status)
     }
 }
 
-size_t http1_response_head(char *to, int status, const char *content_type, const char *headers, size_t body_bytes,
-                           bool keep_alive)
+size_t http1_response_head(char *to, int status, const char *content_type, const char *headers, const char *location,
+                           size_t body_bytes, bool keep_alive)
 {
     char length[48] = "";
     if (body_bytes == HTTP1_CHUNKED) strcpy(length, "Transfer-Encoding: chunked\r\n");
     if (body_bytes < HTTP1_UNTIL_CLOSE) snprintf(length, sizeof length, "Content-Length: %zu\r\n", body_bytes);
-    int used = snprintf(to, HTTP1_RESPONSE_HEAD_BYTES_MAX, "HTTP/1.1 %d %s\r\nContent-Type: %s\r\n%s%s%s\r\n", status,
-                        http1_reason(status), content_type, length, headers, keep_alive ? "" : "Connection: close\r\n");
+    const size_t capacity = HTTP1_RESPONSE_HEAD_BYTES_MAX + strlen(location);
+    int used = snprintf(to, capacity, "HTTP/1.1 %d %s%s%s\r\nContent-Type: %s\r\n%s%s%s\r\n", status,
+                        http1_reason(status), location[0] != 0 ? "\r\nLocation: " : "", location, content_type, length,
+                        headers, keep_alive ? "" : "Connection: close\r\n");
     lk_assert(used > 0);
-    lk_assert(used < HTTP1_RESPONSE_HEAD_BYTES_MAX);
+    lk_assert((size_t)used < capacity);
     return (size_t)used;
 }

@@ -65,12 +65,13 @@ bool http1_query_number(const struct http1_request *request, const char *name, u
 bool http1_host_is_public(const struct http1_request *request);
 
 /* Write the head of a response. The body follows, except after a HEAD request.
- * to          HTTP1_RESPONSE_HEAD_BYTES_MAX bytes
+ * to          HTTP1_RESPONSE_HEAD_BYTES_MAX bytes, and as many more as `location` has
  * headers     further lines, each with its CR LF
+ * location    of a redirect; "" = there is none
  * body_bytes  may be HTTP1_CHUNKED, or HTTP1_UNTIL_CLOSE without keep_alive
  * Returns the number of bytes written. */
-size_t http1_response_head(char *to, int status, const char *content_type, const char *headers, size_t body_bytes,
-                           bool keep_alive);
+size_t http1_response_head(char *to, int status, const char *content_type, const char *headers, const char *location,
+                           size_t body_bytes, bool keep_alive);
 
 /* For example "Not Found" for 404. Static text, never NULL. */
 const char *http1_reason(int status);

@@ -28,8 +28,9 @@ enum permission {
     PERMISSION_TAIL = 32,
     PERMISSION_DEPLOY = 64,
     PERMISSION_BACKUP = 128,
+    PERMISSION_SHARD = 256,
 };
-enum { PERMISSIONS_ALL = 2 * PERMISSION_BACKUP - 1 };
+enum { PERMISSIONS_ALL = 2 * PERMISSION_SHARD - 1 };
 
 /* X(name, handler, path, permission, flags). A file of server/api defines the handler: `const struct method
  * method_...`. If a row has several permissions, any of them opens the call. */

@@ -89,8 +89,9 @@ enum tls_mode { TLS_OFF, TLS_ACCEPT, TLS_PREFER, TLS_REQUIRE };
 struct tls_policy {
     struct tls_context *context;
     enum tls_mode peers, clients;
-    int64_t expires_s, ca_expires_s; /* of the node's certificate, and of the CA that signed the certificate */
-    int64_t warn_s, ca_warn_s;       /* F9: from when on these dates are near */
+    int64_t expires_s, ca_expires_s;       /* of the node's certificate, and of the CA that signed the certificate */
+    int64_t warn_s, ca_warn_s;             /* F9: from when on these dates are near */
+    int64_t relay_expires_s, relay_warn_s; /* of the certificate for a shard's relay; 0 = there is none */
 };
 
 /* --- connections --- */

@@ -50,6 +50,7 @@ struct credentials {
     struct tls_policy policy;
     struct access access;
     struct credentials_source sources[SOURCES];
+    struct credentials_source relay; /* only its paths and stamps: the relay reads the files itself */
     uint64_t look_ns, generation;
 };
 
@@ -162,11 +163,22 @@ static bool credentials_source_changed(struct credentials_source *source)
     return changed;
 }
 
+static void credentials_read_relay_dates(struct credentials *credentials)
+{
+    struct certificate_file file;
+    char why[TLS_WHY_BYTES_MAX];
+    struct tls_policy *policy = &credentials->policy;
+    bool is_read = certificate_file_read(credentials->relay.paths[0], &file, why) == 0;
+    policy->relay_expires_s = is_read ? file.certificates[0].expires_s : 0;
+    policy->relay_warn_s = is_read ? certificate_warn_s(file.certificates[0].begins_s, policy->relay_expires_s) : 0;
+}
+
 uint64_t credentials_look(struct credentials *credentials, struct diagnostics *log, bool forced, uint64_t now_ns)
 {
     if (credentials == NULL) return UINT64_MAX;
     if (!forced && now_ns < credentials->look_ns) return credentials->look_ns;
     credentials->look_ns = now_ns + LOOK_NS;
+    if (credentials_source_changed(&credentials->relay)) credentials_read_relay_dates(credentials);
     for (unsigned i = 0; i < SOURCES; i++) {
         struct credentials_source *source = &credentials->sources[i];
         if (credentials_source_changed(source)) source->read_ns = credentials->look_ns;
@@ -224,6 +236,7 @@ int credentials_open(const struct server_options *options, struct credentials **
     *credentials = (struct credentials){
         .options = options,
         .policy = {.peers = tls->peers, .clients = tls->clients},
+        .relay = {.paths = {tls->relay_certificate}},
         .sources = {
             /* first, because the map says whose certificate this node has */
             {.name = "permissions", .read = credentials_read_access, .paths = {options->config_path}},

@@ -180,6 +180,10 @@ static const struct setting settings[] = {
     {"tls.key", KIND_TEXT, FIELD(tls.key), 0, 0, "tls/{node}.key", "The file with the certificate's private key."},
     {"tls.crl", KIND_TEXT, FIELD(tls.crl), 0, 0, "tls/ca.crl",
      "The certificate revocation list. If this key is not set, the file is ca.crl next to tls.ca, and may be missing."},
+    {"tls.relay_certificate", KIND_TEXT, FIELD(tls.relay_certificate), 0, 0, "tls/relay.pem",
+     "Only for a shard: the client certificate of its relay. All shards must grant that client the permissions read, "
+     "write and shard."},
+    {"tls.relay_key", KIND_TEXT, FIELD(tls.relay_key), 0, 0, "tls/relay.key", "The file with that certificate's key."},
     {"tls.peers", KIND_TLS_MODE, FIELD(tls.peers), 0, 0, "require",
      "mTLS between members. accept and prefer also allow plain text, for turning TLS on in a running cluster."},
     {"tls.clients", KIND_TLS_MODE, FIELD(tls.clients), 0, 0, "require",

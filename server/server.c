@@ -36,6 +36,7 @@
 #include "server/loop.h"
 #include "server/notify.h"
 #include "server/crash_loop.h"
+#include "server/relay_process.h"
 #include "server/system.h"
 #include "transport/local.h"
 #include "transport/local_unix.h"
@@ -59,6 +60,7 @@ struct server {
     struct api *api;
     struct node *node;
     struct transport *transport;
+    struct relay_process relay;
     bool journal_folder_made; /* this start created the journal's folder */
     bool stopping, signalled;
     uint64_t stop_deadline_ns;
@@ -183,7 +185,8 @@ static uint64_t server_iterate(void *context)
     const uint64_t looks_ns[] = {
         server->host_due_ns, crash_loop_look(&server->crash_loop, server->node, now_ns),
         credentials_look(server->credentials, server->log, atomic_exchange(&reload_asked, false), now_ns),
-        notify_look(&server->notify, server->node, now_ns)};
+        notify_look(&server->notify, server->node, now_ns),
+        relay_process_look(&server->relay, &server->options, server->node, server->log, now_ns)};
     for (size_t i = 0; i < sizeof looks_ns / sizeof *looks_ns; i++) deadline = MIN(deadline, looks_ns[i]);
     if (!server->stopping && node_removed(server->node)) {
         diagnostics_line(server->log, NODE_LOG_WARN, "server",
@@ -415,6 +418,7 @@ static int parts_open(struct server *server, char *why, size_t why_capacity)
 /* Close everything but the log. Takes modules that were not opened. */
 static void parts_close(struct server *server)
 {
+    relay_process_stop(&server->relay);
     if (server->loop != NULL) loop_threads_close(server->loop);
     if (server->stopping) node_finish(server->node);
     if (server->transport != NULL) server->transport->ops->close(server->transport);

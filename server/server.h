@@ -17,6 +17,7 @@ enum { SERVER_EXIT_OK = 0, SERVER_EXIT_FAILED = 1, SERVER_EXIT_USAGE = 2, SERVER
 struct server_tls_options {
     bool on; /* the file has [tls], or a flag or the environment sets a key of [tls] */
     char ca[4096], certificate[4096], key[4096], crl[4096];
+    char relay_certificate[4096], relay_key[4096];
     bool needs_crl; /* tls.crl is set, so its file must exist */
     enum tls_mode peers, clients;
 };

@@ -175,6 +175,8 @@ int admission_check_operator(struct call *call)
 static int admission_check_entity(struct call *call, uint64_t entity)
 {
     if (entity == ENTITY_CALL) return LOCKSTEP_EINVAL; /* or a client could forge a cursor */
+    if (entity == LOCKSTEP_ENTITY_RELAY && (admission_permissions(call->connection) & PERMISSION_SHARD) == 0)
+        return admission_deny_request(call, access_permission_name(PERMISSION_SHARD), "");
     return entity == LOCKSTEP_ENTITY_OPERATOR ? admission_check_operator(call) : 0;
 }
 
@@ -330,6 +332,10 @@ size_t admission_warnings(void *context, struct node_owner_warning ret[NODE_OWNE
                                       "renew it with 'lockstep cert node', or see why its issuer has not", &ret[count]);
     count += admission_expiry_warning("the CA", tls->ca_warn_s, tls->ca_expires_s,
                                       "replace it with 'lockstep cert ca --rotate'", &ret[count]);
+    if (tls->relay_expires_s != 0 && node_shards(api->node) != 0)
+        count += admission_expiry_warning(
+            "the certificate of this node's relay", tls->relay_warn_s, tls->relay_expires_s,
+            "renew it with 'lockstep cert client', or see why its issuer has not", &ret[count]);
     if (time(NULL) >= tls_context_revocations(tls->context)->outdated_s) /* TL6 */
         ret[count++] = (struct node_owner_warning){
             PROBLEM_CRL_OUTDATED, "this node's revocation list is outdated; get the current list from the CA"};

@@ -14,9 +14,11 @@ struct entity_exchange {
     uint8_t *request; /* of Propose or Query, while the node may be asked again; memory of the pool */
     size_t request_bytes;
     struct retry retry;
-    int32_t code; /* of the machine's refusal; 0 = there is none */
+    int32_t code;   /* of the machine's refusal; 0 = there is none */
+    char *location; /* at a shard: the request's target, and then the URL of its redirect; memory of the pool */
 
     /* Events. */
+    uint32_t tenure;               /* of the entity's bucket, when the watcher began */
     struct resource_bookmark next; /* where the watcher begins; later the last bookmark that was sent */
     bool is_blocked;               /* the watcher waits until the output is sent */
 };

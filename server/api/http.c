@@ -139,7 +139,7 @@ static bool http_keep(struct connection *connection, const struct http1_request 
     size_t body_bytes = request->method == HTTP1_HEAD ? 0 : buffer_count(&response->body);
     uint8_t *bytes = pool_take(&connection->budget, HTTP1_RESPONSE_HEAD_BYTES_MAX + body_bytes);
     if (bytes == NULL) return false;
-    size_t head_bytes = http1_response_head((char *)bytes, response->status, response->content_type, http_headers,
+    size_t head_bytes = http1_response_head((char *)bytes, response->status, response->content_type, http_headers, "",
                                             buffer_count(&response->body), request->keep_alive);
     memcpy(bytes + head_bytes, buffer_bytes(&response->body), body_bytes);
     connection->http = (struct http_output){.bytes = bytes, .end = head_bytes + body_bytes};

@@ -31,6 +31,7 @@ static void exchange_free(struct exchange *exchange)
     json_method_release(&exchange->job.method);
     pool_give(budget, exchange->job.input);
     pool_give(budget, exchange->entities.request);
+    pool_give(budget, exchange->entities.location);
     pool_give(budget, exchange);
 }
 
@@ -93,7 +94,8 @@ bool exchange_write(struct exchange *exchange, int status, const char *content_t
 {
     struct connection *connection = exchange->connection;
     char headers[sizeof exchange->headers + sizeof HTTP_PRIVATE_HEADERS];
-    uint8_t *to = pool_take(&connection->budget, HTTP1_RESPONSE_HEAD_BYTES_MAX + n);
+    const char *location = status == 307 ? exchange->entities.location : "";
+    uint8_t *to = pool_take(&connection->budget, HTTP1_RESPONSE_HEAD_BYTES_MAX + strlen(location) + n);
     if (to == NULL) return false;
     size_t end = 0;
     if (!exchange->has_head) {
@@ -102,7 +104,8 @@ bool exchange_write(struct exchange *exchange, int status, const char *content_t
                                                                          : HTTP1_UNTIL_CLOSE;
         exchange->keep_alive &= body_bytes != HTTP1_UNTIL_CLOSE && !connection->api->stopping;
         snprintf(headers, sizeof headers, HTTP_PRIVATE_HEADERS "%s", exchange->headers);
-        end = http1_response_head((char *)to, status, content_type, headers, body_bytes, exchange->keep_alive);
+        end =
+            http1_response_head((char *)to, status, content_type, headers, location, body_bytes, exchange->keep_alive);
         exchange->has_head = true;
     }
     if (n > 0 && !exchange->omits_body) {

@@ -13,8 +13,12 @@
 #include <sys/param.h>
 
 #include "base/json.h"
+#include "base/shard_map.h"
 #include "base/text.h"
 #include "server/api/exchange.h"
+#include "statemachine/entities/entities.h"
+
+enum { ORIGIN_BYTES = 288 }; /* https://HOST:PORT */
 
 #define EVENT_STREAM "text/event-stream"
 #define NO_MEMORY    "this client has used up its memory"
@@ -68,8 +72,8 @@ int entity_exchange_read(struct exchange *exchange, const struct http1_request *
 void entity_exchange_begin(struct exchange *exchange, const struct http1_request *request)
 {
     struct entity_exchange *entities = &exchange->entities;
-    const struct api *api = exchange->connection->api;
-    const struct buffer *text = &api->exchange_text;
+    struct api *api = exchange->connection->api;
+    struct buffer *text = &api->exchange_text;
     char why[WHY_BYTES] = "this machine has no entities; use its service, or /v1/propose and /v1/query";
     bool has_entities = node_machine_kind_of(api->node) == NODE_MACHINE_ENTITIES;
     int status = has_entities ? entity_exchange_read(exchange, request, why) : 404;
@@ -79,6 +83,16 @@ void entity_exchange_begin(struct exchange *exchange, const struct http1_request
             text_append(exchange->headers, sizeof exchange->headers, "Allow: %s\r\n", entities->resource.methods);
         return;
     }
+    if (node_shards(api->node) != 0)
+        entities->location = (char *)pool_take(&exchange->connection->budget,
+                                               ORIGIN_BYTES + request->path_bytes + request->query_bytes + 2);
+    if (entities->location != NULL) {
+        char *end = mempcpy(entities->location, request->path, request->path_bytes);
+        if (request->query_bytes > 0) end = mempcpy(stpcpy(end, "?"), request->query, request->query_bytes);
+        *end = 0;
+    }
+    if (entities->resource.kind == RESOURCE_LIST && node_shards(api->node) != 0)
+        buffer_print(text, "%c" GATHER_NOTHING, GATHER_MARK);
     enum rpc rpc = entities->resource.kind == RESOURCE_MESSAGE ? RPC_PROPOSE : RPC_QUERY;
     struct call *call = exchange_call_open(exchange, request, rpc_path(rpc));
     if (call == NULL) return;
@@ -112,6 +126,12 @@ static bool entity_exchange_send_chunk(struct exchange *exchange, struct buffer 
     return !text->incomplete && exchange_write(exchange, 200, EVENT_STREAM, buffer_bytes(text), buffer_count(text));
 }
 
+/* HE4: this is added to the cluster id in the bookmarks of one entity, which may have been elsewhere in between. */
+static uint64_t entity_exchange_epoch(const struct entity_exchange *entities)
+{
+    return entities->resource.has_key ? MAX(entities->tenure, 1) - 1 : 0;
+}
+
 /* HE3: the watcher begins right after the state that the query has seen. Its call opens at once, because F5 and F6 end only
  * open calls.
  * position  of the last command before the query */
@@ -119,9 +139,14 @@ static void entity_exchange_watch(struct exchange *exchange, struct word reply, 
 {
     struct entity_exchange *entities = &exchange->entities;
     const struct resource *resource = &entities->resource;
-    const struct resource_bookmark now = {node_cluster_id(exchange->connection->api->node), position + 1, 0};
-    entities->next = resource->start.position != 0 ? resource->start : now;
-    if (resource->start.position == 0 && resource->has_key) {
+    const struct node *node = exchange->connection->api->node;
+    entities->tenure = node_bucket_tenure(node, address_bucket(&resource->address));
+    const struct resource_bookmark now = {node_cluster_id(node) + entity_exchange_epoch(entities), position + 1, 0};
+    /* HE4: a bookmark of another shard or epoch comes from a client that has followed its entity here. */
+    bool has_followed = resource->has_key && node_shards(node) != 0 && resource->start.cluster_id != now.cluster_id;
+    bool goes_on = resource->start.position != 0 && !has_followed;
+    entities->next = goes_on ? resource->start : now;
+    if (!goes_on && resource->has_key) {
         struct buffer *text = entity_exchange_begin_chunk(exchange);
         resource_write_state(resource, reply, now, text);
         if (!entity_exchange_send_chunk(exchange, text)) {
@@ -135,17 +160,29 @@ static void entity_exchange_watch(struct exchange *exchange, struct word reply, 
                                           .position = entities->next.position,
                                           .number = entities->next.number};
     struct call *call = exchange_call_open(exchange, &(struct http1_request){0}, rpc_path(RPC_WATCH));
-    if (call != NULL) watcher_begin(call, cursor, entities->next.cluster_id);
+    if (call != NULL) watcher_begin(call, cursor, entities->next.cluster_id - entity_exchange_epoch(entities));
+}
+
+/* The tenure 1 is that of every bucket when its cluster becomes a shard. */
+static bool entity_exchange_keeps_entity(const struct exchange *exchange)
+{
+    const struct entity_exchange *entities = &exchange->entities;
+    return node_bucket_tenure(exchange->connection->api->node, address_bucket(&entities->resource.address)) ==
+           MAX(entities->tenure, 1);
 }
 
 int entity_exchange_send_events(struct call *call, const Lockstep__V1__WatchResponse *response)
 {
     struct exchange *exchange = call->connection->exchange;
     struct entity_exchange *entities = &exchange->entities;
-    const struct resource_bookmark next = {response->next->cluster_id, response->next->position,
-                                           response->next->number};
+    const struct resource_bookmark next = {response->next->cluster_id + entity_exchange_epoch(entities),
+                                           response->next->position, response->next->number};
     entities->is_blocked = call->connection->http.bytes != NULL;
     if (entities->is_blocked) return LOCKSTEP_EFULL;
+    /* HE4: the stream ends after the last event of an entity that has moved. The client comes again, and is redirected. */
+    if (response->n_events == 0 && response->shards != 0 && entities->resource.has_key && exchange->has_head &&
+        !entity_exchange_keeps_entity(exchange))
+        return LOCKSTEP_EUNAVAILABLE;
     struct buffer *text = entity_exchange_begin_chunk(exchange);
     for (size_t i = 0; i < response->n_events; i++) {
         const Lockstep__V1__Event *event = response->events[i];
@@ -186,11 +223,37 @@ static void entity_exchange_refuse(struct exchange *exchange, int32_t code, stru
     exchange->entities.code = code;
 }
 
+/* HE4: wait while the bucket moves, and then send the client to a member of its shard. Returns false if that is not possible. */
+static bool entity_exchange_redirect(struct exchange *exchange, const struct reply *reply)
+{
+    struct connection *connection = exchange->connection;
+    struct redirect redirect;
+    if (!redirect_read(reply->code, reply->body, reply->body_bytes, &redirect)) return false;
+    if (redirect.is_moving && connection->http_call->waiter == NULL)
+        return entity_exchange_delay(connection->http_call, &(struct reply){.error = LOCKSTEP_EUNAVAILABLE});
+    char origin[ORIGIN_BYTES], *location = exchange->entities.location;
+    if (location == NULL) return false;
+    /* Each request gets another member, so a client that tries again passes a member that is down. */
+    struct word rest = word_of(redirect.endpoints), endpoint = rest;
+    for (uint64_t turn = connection->api->redirects++ % 60 + 1; turn > 0; turn--) {
+        if (rest.bytes == 0) rest = word_of(redirect.endpoints);
+        endpoint = word_split(&rest, ',');
+    }
+    entity_exchange_refuse(exchange, reply->code, word_before(word_of_bytes(reply->body, reply->body_bytes), '\n'));
+    exchange->http_status = 307;
+    snprintf(origin, sizeof origin, "%s://%.*s", connection->tls != NULL ? "https" : "http", (int)endpoint.bytes,
+             endpoint.text);
+    memmove(location + strlen(origin), location, strlen(location) + 1);
+    memcpy(location, origin, strlen(origin));
+    return true;
+}
+
 void entity_exchange_reply(struct exchange *exchange, const struct reply *reply)
 {
     const struct resource *resource = &exchange->entities.resource;
     const struct word body = word_of_bytes(reply->body, reply->body_bytes);
     struct buffer *text = entity_exchange_text(exchange);
+    if (reply->code == LOCKSTEP_MOVED && entity_exchange_redirect(exchange, reply)) return;
     if (reply->code != 0)
         entity_exchange_refuse(exchange, reply->code, body);
     else if (resource->kind == RESOURCE_EVENTS)

@@ -285,6 +285,7 @@ struct api {
     struct watchers watchers;
     struct invocations invocations;
     struct waiters waiters;
+    uint64_t redirects;          /* to other shards, over HTTP */
     struct buffer exchange_text; /* scratch memory of http_entities.c */
     struct json_thread *json;    /* NULL before the first call with JSON */
     struct call_list watches;

@@ -7,6 +7,7 @@
 #include <string.h>
 #include <time.h>
 
+#include "base/shard_map.h"
 #include "server/api/internal.h"
 #include "server/node/common/telemetry.h"
 #include "server/node/health/overview.h"
@@ -213,6 +214,30 @@ static void job_queue_metrics(const struct overview_application *application, st
     }
 }
 
+static void shard_metrics(const struct overview_application *application, struct buffer *to)
+{
+    const struct application_shard *shard = &application->figures->totals.shard;
+    if (shard->number == 0) return;
+    metric_head(to, "gauge", "shard_info",
+                "The number of this shard, and an id that all shards of an application have.");
+    buffer_print(to, "lockstep_shard_info{application_id=\"%016" PRIx64 "\",shard=\"%" PRIu64 "\"} 1\n",
+                 application->figures->totals.group, shard->number);
+    gauge(to, "shard_known_shards", "Shards that this shard knows.", shard->shards);
+    gauge(to, "shard_buckets", "Buckets that this shard serves, of 1,024; 0 while it is fenced.",
+          shard->mode == SHARD_FENCED ? 0 : shard->buckets);
+    gauge(to, "shard_paused", "1 while the messages between shards are held.", shard->mode == SHARD_PAUSED);
+    gauge(to, "shard_fenced", "1 while this shard waits for a rejoin.", shard->mode == SHARD_FENCED);
+    gauge(to, "shard_moves", "Buckets that are leaving this shard, or arriving.", shard->moves);
+    line_of_seconds(to, "gauge", "shard_move_seconds",
+                    "How long the oldest of those moves has waited; 0 = there is none.",
+                    application->move.age_ms * API_MS);
+    gauge(to, "shard_outbox_messages", "Messages that other shards have not confirmed.", shard->outbox_messages);
+    gauge(to, "shard_outbox_bytes", "Bytes of those messages.", shard->outbox_bytes);
+    line_of_seconds(to, "gauge", "shard_outbox_stalled_seconds",
+                    "For how long some bucket has confirmed none of its messages; 0 = no message waits.",
+                    application->outbox.age_ms * API_MS);
+}
+
 /* O8: the figures of a built-in machine. Only entities get names that begin with app_. They never call host->metric,
  * so no name occurs twice. */
 static void application_metrics(const struct overview_application *application, struct buffer *to)
@@ -236,6 +261,7 @@ static void application_metrics(const struct overview_application *application, 
     gauge(to, "app_pending_replies", "Replies that entities have deferred and not given yet.", totals->pending_replies);
     gauge(to, "app_queues_left_out", "Queues that have no metrics of their own, because there are too many.",
           totals->queues_left_out);
+    shard_metrics(application, to);
     job_queue_metrics(application, to);
     entity_metrics(application->figures, to);
 }

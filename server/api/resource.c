@@ -291,7 +291,7 @@ static void resource_write_timer(struct json *json, uint64_t due_ns)
 }
 
 /* address  with the plain key
- * state    PHASE running|stopped|ended DUE_NS {FIELDS} */
+ * state    PHASE running|stopped|ended DUE_NS [EPOCH] {FIELDS} */
 static void resource_write_entity(struct json *json, struct word address, struct word state)
 {
     json_object(json, NULL);
@@ -302,6 +302,8 @@ static void resource_write_entity(struct json *json, struct word address, struct
     json_bool(json, "stopped", word_is(condition, "stopped"));
     if (word_is(condition, "ended")) json_bool(json, "ended", true);
     resource_write_timer(json, word_to_number(word_split(&state, ' ')));
+    if (word_before(state, ' ').bytes < state.bytes && state.text[0] != '{')
+        json_number(json, "epoch", word_to_number(word_split(&state, ' ')));
     resource_write_record(json, "record", state);
     json_end(json);
 }
@@ -375,6 +377,8 @@ int resource_read_refusal(const struct resource *resource, int32_t code, struct 
     case LOCKSTEP_FAULTED:
     case LOCKSTEP_BAD_SIZE:
     case LOCKSTEP_READ_ONLY: return 500;
+    case LOCKSTEP_MOVED:
+    case LOCKSTEP_FENCED: return 503;
     case LOCKSTEP_OVER_QUOTA: return 507;
     case LOCKSTEP_NO_REPLY: return 504;
     default: return 409;

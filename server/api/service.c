@@ -337,6 +337,14 @@ static const char *error_text(struct api *api, int error, const char *what, char
     }
 }
 
+/* SH8: at a shard, a reply that is gone may have been a redirect. The client must hear neither "applied" nor "try again". */
+static const struct reply *reply_as_told(const struct api *api, const struct reply *reply)
+{
+    static const struct reply unknown = {.error = LOCKSTEP_EWINDOW, .code = LOCKSTEP_MOVED};
+    if (reply->error != LOCKSTEP_EREPLIED || node_shards(api->node) == 0) return reply;
+    return reply->position == 0 || reply->code >= LOCKSTEP_MOVED ? &unknown : reply;
+}
+
 /* Like error_text(), with the reason from the reply's body. A forwarded reply's body came over the network. */
 static const char *reply_error_text(struct api *api, const struct reply *reply, const char *what,
                                     char scratch[API_ERROR_TEXT_BYTES_MAX])
@@ -347,6 +355,8 @@ static const char *reply_error_text(struct api *api, const struct reply *reply, 
     if (reply->error == LOCKSTEP_EFULL && reply->code == SESSIONS_CODE_KEY)
         return "the cluster remembers as many idempotency keys as limits.keys allows, and all are recent; try again "
                "later";
+    if (reply->error == LOCKSTEP_EWINDOW && reply->code == LOCKSTEP_MOVED)
+        return "the outcome is unknown: the reply is no longer kept, and may have been a redirect to another shard";
     if (reply->error == LOCKSTEP_EREPLIED && reply->code != 0) {
         snprintf(scratch, API_ERROR_TEXT_BYTES_MAX,
                  "the machine refused the command with code %" PRId32 "; its reply is no longer kept", reply->code);
@@ -377,6 +387,7 @@ static enum grpc_status error_status(const struct api *api, int error)
 struct propose_result outcome_result(struct api *api, const struct reply *outcome,
                                      char scratch[API_ERROR_TEXT_BYTES_MAX])
 {
+    outcome = reply_as_told(api, outcome);
     struct propose_result result = {
         .outcome = error_outcome(outcome->error),
         .response = {.reply = *outcome, .durability = api_durability(api), .cluster_id = node_cluster_id(api->node)}};
@@ -397,8 +408,9 @@ void call_fail(struct call *call, int error, const char *what)
 void call_fail_reply(struct call *call, const struct reply *reply, const char *what)
 {
     if (call->grpc == NULL && entity_exchange_delay(call, reply)) return;
-    int error = reply->error;
     struct api *api = call->connection->api;
+    reply = reply_as_told(api, reply);
+    int error = reply->error;
     char text[API_ERROR_TEXT_BYTES_MAX], retry[16], position[24];
     struct grpc_pair pairs[3];
     size_t count = 0;

@@ -95,6 +95,7 @@ static void locate_message(struct call *call, const uint8_t *bytes, size_t n)
     Lockstep__V1__MemberStatus members[RAFT_MEMBERS_MAX], *member_pointers[RAFT_MEMBERS_MAX];
     node_status_read(api->node, &api->status);
     response.cluster_id = node_cluster_id(api->node);
+    response.shards = node_shards(api->node);
     response.member_id = api->status.identity.member_id;
     response.role = response_text(role_text(&api->status));
     response.members = member_pointers;
@@ -130,6 +131,7 @@ bool api_status_write(struct api *api, struct buffer *to)
     uint8_t state_hash[16], reply_hash[16];
     response.cluster = response_text(options->cluster);
     response.cluster_id = node_cluster_id(api->node);
+    response.shards = node_shards(api->node);
     response.name = response_text(options->members[options->self].name);
     response.member_id = status->identity.member_id;
     response.role = response_text(role_text(status));

@@ -4,6 +4,7 @@
  * directly into the bytes to send. */
 #include <stdio.h>
 
+#include "base/shard_map.h"
 #include "server/api/internal.h"
 
 static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
@@ -78,6 +79,17 @@ static void fail_other_cluster(struct call *call, uint64_t cluster_id)
     call_finish(call, GRPC_NOT_FOUND, text);
 }
 
+/* SH8: an index of another shard means nothing here. A linearizable read reflects at least as much, and is redirected if need be.
+ * For a bucket of this shard, another cluster id still tells of a restore. */
+static void query_forget_other_shard(const struct node *node, struct query_request *request)
+{
+    if (request->min_index == 0 || node_shards(node) == 0 || request->cluster_id == node_cluster_id(node)) return;
+    uint32_t bucket = bucket_of_request(request->query, request->query_bytes);
+    if (bucket != BUCKET_NONE && node_bucket_tenure(node, bucket) != 0) return;
+    request->min_index = request->cluster_id = 0;
+    if (request->consistency != NODE_LINEARIZABLE) request->consistency = NODE_FOLLOWER;
+}
+
 static void query_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct api *api = call->connection->api;
@@ -93,6 +105,7 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
     }
     uint32_t work = work_admit(call, WORK_QUERY, request.query_bytes);
     if (work == WORK_NONE) return;
+    query_forget_other_shard(api->node, &request);
     struct node_query query = {.entity = request.entity,
                                .client = quota_name(call->connection->quota),
                                .consistency = (enum node_consistency)request.consistency,

@@ -8,6 +8,7 @@
 #include <sys/param.h>
 #include <time.h>
 
+#include "base/shard_map.h"
 #include "base/text.h"
 #include "proto/json.h"
 #include "proto/lockstep.pb-c.h"
@@ -27,6 +28,8 @@ enum { VIEW_PHASES_MAX = LOCKSTEP_TYPES_MAX * LOCKSTEP_PHASES_MAX };
 
 struct view_application {
     Lockstep__V1__Application message;
+    Lockstep__V1__Shard shard;
+    Lockstep__V1__MappedShard map[APPLICATION_SHARDS_MAX], *map_list[APPLICATION_SHARDS_MAX];
     Lockstep__V1__JobQueue queues[APPLICATION_QUEUES_MAX], *queue_list[APPLICATION_QUEUES_MAX];
     Lockstep__V1__EntityType types[LOCKSTEP_TYPES_MAX], *type_list[LOCKSTEP_TYPES_MAX];
     Lockstep__V1__EntityPhase phases[VIEW_PHASES_MAX], *phase_list[VIEW_PHASES_MAX];
@@ -361,6 +364,32 @@ static void view_queues(struct view *view, bool with_problem)
     }
 }
 
+static void view_shard(struct view *view, const struct application *figures)
+{
+    const struct tls_policy *tls = view->api->options.tls;
+    const struct application_shard *from = &figures->totals.shard;
+    const uint64_t mode = from->mode % SHARD_MODES, status = figures->totals.shard_status % SHARD_STATUSES;
+    Lockstep__V1__Shard *to = view->application.message.shard = &view->application.shard;
+    lockstep__v1__shard__init(to);
+    to->number = (uint32_t)from->number;
+    to->shards = (uint32_t)from->shards;
+    to->mode = response_text(mode == SHARD_SERVING && status > SHARD_ACTIVE ? shard_status_names[status]
+                                                                            : shard_mode_names[mode]);
+    to->buckets = (uint32_t)from->buckets;
+    to->moves = (uint32_t)from->moves;
+    to->outbox_messages = from->outbox_messages;
+    to->outbox_bytes = from->outbox_bytes;
+    to->tls_required = tls != NULL && tls->clients == TLS_REQUIRE;
+    for (to->map = view->application.map_list; to->n_map < figures->totals.map_row_count; to->n_map++) {
+        const struct application_map_row *row = &figures->map_rows[to->n_map];
+        Lockstep__V1__MappedShard *shard = to->map[to->n_map] = &view->application.map[to->n_map];
+        lockstep__v1__mapped_shard__init(shard);
+        shard->number = row->number;
+        shard->buckets = row->buckets;
+        shard->endpoints = response_text(row->endpoints);
+    }
+}
+
 static void view_application(struct view *view)
 {
     const struct overview_application *from = &view->overview->application;
@@ -377,6 +406,7 @@ static void view_application(struct view *view)
     to->dead_letters = totals->dead_letters;
     to->waiting_messages = totals->waiting_messages;
     if (totals->waiting_messages > 0) to->oldest_message_ms = view_time_ms(view, from->messages.age_ms);
+    if (totals->shard.number != 0) view_shard(view, from->figures);
     to->queues = view->application.queue_list;
     to->queues_left_out = totals->queues_left_out;
     view_queues(view, true);

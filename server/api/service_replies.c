@@ -11,7 +11,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "server/api/internal.h"
+#include "server/api/exchange.h"
 
 enum {
     WAITERS_ASKING_MAX = 256, /* queries in the node, so that a flood of wake-ups leaves the capacity to clients */
@@ -164,6 +164,13 @@ bool waiters_serve(struct api *api)
     return false;
 }
 
+/* HE4: an idempotency key moves with its entity, so a repetition at the other shard goes on waiting there. */
+static bool waiter_may_be_redirected(const struct call *call, const struct reply *answer)
+{
+    return answer->code == LOCKSTEP_MOVED && call->key.session != 0 && call->grpc == NULL &&
+           call->connection->exchange->is_for_entities;
+}
+
 void waiter_answered(struct call *call, const struct reply *answer)
 {
     const struct waiter *waiter = call->waiter;
@@ -172,6 +179,10 @@ void waiter_answered(struct call *call, const struct reply *answer)
         waiter_fail(call, answer->error);
     } else if (reply_is_pending(answer->code, answer->body, answer->body_bytes)) {
         waiter_sleep(call, answer->position);
+    } else if (answer->code >= LOCKSTEP_MOVED && call->method != &method_query &&
+               !waiter_may_be_redirected(call, answer)) {
+        /* SV17: as the answer to a command, this refusal would say that nothing was applied. */
+        waiter_give_up(call, GRPC_UNAVAILABLE, "its entity is no longer served by this shard");
     } else if (call->method == &method_query) {
         query_answered(call, answer);
     } else {

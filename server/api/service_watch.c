@@ -144,6 +144,7 @@ static int watcher_send(struct api *api, struct watcher *watcher, struct watch_b
     next.position = cursor->position;
     next.number = cursor->number;
     response.next = &next;
+    response.shards = node_shards(api->node);
     response.events = batch->list;
     response.n_events = batch->count;
     int rc = watcher->call->grpc != NULL ? watch_send_message(watcher->call, &response)

@@ -58,6 +58,22 @@ enum node_machine_kind node_machine_kind_of(const struct node *node)
     return node->machine->kind;
 }
 
+uint32_t node_shards(const struct node *node)
+{
+    return node_machine_status(&node->apply)->shards;
+}
+
+uint32_t node_bucket_tenure(const struct node *node, uint32_t bucket)
+{
+    const struct child *child = node->machine->child;
+    return child_runs(child) ? child->channel.board->tenures[bucket] : 0;
+}
+
+bool node_is_leading(const struct node *node)
+{
+    return raft_is_leader(node->replication.raft);
+}
+
 const struct service_table *node_service(const struct node *node)
 {
     return node->machine->service;

@@ -38,7 +38,7 @@ enum {
     NODE_WARNING_BYTES = 512,
     NODE_WARNING_OWN = RAFT_MEMBERS_MAX,
     NODE_SOURCE_BYTES_MAX = 160, /* of the text that says where a machine's file comes from */
-    NODE_OWNER_WARNINGS_MAX = 5,
+    NODE_OWNER_WARNINGS_MAX = 6,
     NODE_FORWARDS_MAX = 4096, /* commands and queries of a follower that wait for the leader's answer */
     /* The map of data.mdb has this many times the size of the entries that are kept after a snapshot, because it
      * must never become full. */
@@ -362,6 +362,11 @@ bool node_machine_refuses(const struct node *node);
 /* The kind of the machine that has started here last. */
 enum node_machine_kind { NODE_MACHINE_NOT_STARTED, NODE_MACHINE_PLAIN, NODE_MACHINE_ENTITIES };
 enum node_machine_kind node_machine_kind_of(const struct node *node);
+/* The highest number of a shard that the running machine knows; 0 = the cluster is no shard. */
+uint32_t node_shards(const struct node *node);
+/* A number that changes when the bucket leaves this shard or comes back; 0 = the machine is no shard, or does not serve it. */
+uint32_t node_bucket_tenure(const struct node *node, uint32_t bucket);
+bool node_is_leading(const struct node *node);
 /* The service of that machine, valid until the next iteration; NULL = it has none. */
 const struct service_table *node_service(const struct node *node);
 /* Whether the machine has applied all that was committed before this process started. */

@@ -390,10 +390,12 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "The certificate of NODE or its CA expires soon.",
             .advice = "Renew the certificate.",
             .command = "lockstep cert node NODE",
-            .meaning = "The node's certificate or the CA expires soon, or has expired. Members and clients refuse an "
+            .meaning = "The node's certificate, that of its shard's relay, or the CA expires soon, or has expired. "
+                       "Members and clients refuse an "
                        "expired certificate.",
             .by_itself = "Lockstep does not renew certificates. The node loads new files without a restart.",
-            .to_do = "Run `lockstep cert node` and copy the files to the node. For the CA, run `lockstep cert ca "
+            .to_do = "Run `lockstep cert node` and copy the files to the node. For a relay, run `lockstep cert "
+                     "client`. For the CA, run `lockstep cert ca "
                      "--rotate`. If a program such as cert-manager renews the certificate, see why it has not.",
         },
     [PROBLEM_TLS_OPTIONAL] =
@@ -634,6 +636,61 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "The messages are kept, and are delivered in order.",
             .to_do = "Fix the other problems first. Then look for entities that send messages in a cycle, or lower "
                      "the load.",
+        },
+    [PROBLEM_SHARD_FENCED] =
+        {
+            .code = "shard_fenced",
+            .level = LEVEL_BAD,
+            .cell = "shard fenced",
+            .sentence = "This shard serves no entity, because it was restored or recovered.",
+            .advice = "When all shards run, compare them and let this shard serve again.",
+            .command = "lockstep shard rejoin",
+            .meaning = "A restored shard may have buckets that other shards have taken since, and may lack messages "
+                       "that it has confirmed.",
+            .by_itself = "Nothing. Other shards keep their messages for this shard.",
+            .to_do = "Restore every shard that you mean to restore. Then rejoin, and read the differences before you "
+                     "accept them.",
+        },
+    [PROBLEM_SHARDS_PAUSED] =
+        {
+            .code = "shards_paused",
+            .level = LEVEL_WARN,
+            .cell = "shards paused",
+            .sentence = "Messages between shards are held, because an operator has paused the shards.",
+            .advice = "End the pause when the backups are made.",
+            .command = "lockstep shard resume",
+            .meaning = "A pause lets the backups of all shards fit together. Clients are served, but no message "
+                       "reaches another shard, and no bucket moves.",
+            .by_itself = "Nothing: a pause never ends by itself. The held messages count for the quota.",
+            .to_do = "Make the backups, and resume. If a rejoin was interrupted, run that again.",
+        },
+    [PROBLEM_OUTBOX_STUCK] =
+        {
+            .code = "outbox_stuck",
+            .level = LEVEL_WARN,
+            .cell = "outbox stuck",
+            .sentence = "Another shard has not confirmed this shard's messages for a long time.",
+            .advice = "Look for a shard that is down, full or fenced.",
+            .command = "lockstep shard list",
+            .meaning = "For 10 s, some bucket has confirmed none of the messages that wait for it. Its shard does not "
+                       "work or is above twice its quota, or the relay cannot connect.",
+            .by_itself = "The messages are kept, and are delivered in order. They count for the quota.",
+            .to_do = "Repair that shard, or raise its quota. If all shards are well, read the lines of the relay in "
+                     "this leader's log: with TLS it needs tls.relay_certificate and its permissions.",
+        },
+    [PROBLEM_MOVE_STUCK] =
+        {
+            .code = "move_stuck",
+            .level = LEVEL_WARN,
+            .cell = "move stuck",
+            .sentence = "A bucket has been moving between two shards for a long time.",
+            .advice = "Look for a shard that is down, paused or fenced.",
+            .command = "lockstep shard list",
+            .meaning = "A move has not ended within 10 s. The entities of its bucket take no command meanwhile.",
+            .by_itself = "The move ends when both shards work. No timeout decides it, so no entity has two owners.",
+            .to_do = "Repair the other shard. If it is lost, restore it and rejoin. If all shards are well, read the "
+                     "lines of the relay in the log of the giving shard's leader: with TLS it needs "
+                     "tls.relay_certificate and its permissions.",
         },
     [PROBLEM_TIMERS_LATE] =
         {

@@ -12,6 +12,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/shard_map.h"
 #include "base/text.h"
 #include "server/node/health/health.h"
 
@@ -403,11 +404,32 @@ static void alerts_quota(struct health *health, const struct application_totals 
                      used.text, quota.text);
 }
 
+static void alerts_shard(struct health *health, const struct overview_application *application)
+{
+    const struct application_shard *shard = &application->figures->totals.shard;
+    if (shard->mode == SHARD_FENCED)
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_SHARD_FENCED, 0,
+                     "This shard was restored or recovered, and serves no entity");
+    if (shard->mode == SHARD_PAUSED)
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_SHARDS_PAUSED, 0,
+                     "The shards are paused, and %s for other shards",
+                     alerts_amount(shard->outbox_messages, "message waits", "messages wait").text);
+    if (shard->mode != SHARD_SERVING) return;
+    if (application->outbox.is_stuck)
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_OUTBOX_STUCK, 0, "%s for other shards, some for %s",
+                     alerts_amount(shard->outbox_messages, "message waits", "messages wait").text,
+                     text_about_duration(application->outbox.age_ms).text);
+    if (application->move.is_stuck)
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_MOVE_STUCK, 0, "A bucket has been moving for %s",
+                     text_about_duration(application->move.age_ms).text);
+}
+
 static void alerts_application(struct health *health, const struct overview_application *application)
 {
     if (application->figures == NULL) return;
     const struct application_totals *totals = &application->figures->totals;
     alerts_quota(health, totals);
+    alerts_shard(health, application);
     alerts_failed_jobs(health, application->figures);
     alerts_old_jobs(health, application);
     alerts_stopped_entities(health, application->figures);

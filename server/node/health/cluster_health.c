@@ -309,6 +309,9 @@ static void headline_working(const struct health *health, struct overview *o)
     for (unsigned i = 0; i < o->problem_count; i++) count += o->problems[i].level > LEVEL_INFO;
     headline_set(o, count > 0 ? LEVEL_WARN : LEVEL_OK, count > 0 ? "Working, with a problem" : "Working normally", "");
     if (count > 1) snprintf(o->headline, sizeof o->headline, "Working, with %u problems", count);
+    for (unsigned i = 0; i < o->problem_count; i++)
+        if (o->problems[i].code == PROBLEM_SHARD_FENCED)
+            headline_set(o, LEVEL_WARN, "Fenced, and serves no entity", "");
     if (o->nodes[o->leader].is_heard &&
         (cluster_health_state(health, node_cluster_leader(health))->codes >> PROBLEM_APPLY_LAG_HIGH & 1))
         headline_set(o, LEVEL_WARN, "Commands are delayed", "");

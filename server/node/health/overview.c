@@ -12,6 +12,7 @@
 #define OVERVIEW_UPDATE_NS       (240 * NODE_MS) /* peers.c asks for an iteration every 250 ms */
 #define APPLICATION_PAUSE_NS_MIN (100 * NODE_MS)
 #define APPLICATION_PAUSE_NS_MAX (10000 * NODE_MS)
+enum { SHARD_STUCK_MS = 10000 };            /* a message or a move takes milliseconds, and an election a second */
 enum { APPLICATION_PAUSE_PER_SPENT = 100 }; /* so a machine with very many queues spends 1 % of its time on figures */
 
 /* The node asks only after the machine has applied something, so an idle machine is never woken. */
@@ -99,6 +100,10 @@ static void application_describe(const struct health *health, struct overview_ap
     uint64_t now_ns = application_now_ns(health);
     ret->timers = application_wait(health, now_ns, figures->totals.timer_ns);
     ret->messages = application_wait(health, now_ns, figures->totals.oldest_message_ns);
+    ret->outbox = application_wait(health, now_ns, figures->totals.shard.outbox_ns);
+    ret->move = application_wait(health, now_ns, figures->totals.shard.move_ns);
+    ret->outbox.is_stuck |= ret->outbox.age_ms >= SHARD_STUCK_MS;
+    ret->move.is_stuck |= ret->move.age_ms >= SHARD_STUCK_MS;
     for (size_t i = 0; i < figures->totals.queue_count; i++)
         ret->queues[i] = application_wait(health, now_ns, figures->queues[i].oldest_ns);
 }

@@ -78,6 +78,7 @@ struct overview_application {
     const struct application *figures;                   /* NULL = the machine has none, or has not started yet */
     struct overview_wait timers;                         /* by how much the next timer is overdue */
     struct overview_wait messages;                       /* of the oldest waiting message */
+    struct overview_wait outbox, move;                   /* of a shard */
     struct overview_wait queues[APPLICATION_QUEUES_MAX]; /* of the oldest open job in each of figures->queues */
 };
 

@@ -157,7 +157,7 @@ END_TEST
 START_TEST(a_response_head_is_written)
 {
     char head[HTTP1_RESPONSE_HEAD_BYTES_MAX];
-    size_t n = http1_response_head(head, 404, "text/plain", "Allow: GET\r\n", 3, false);
+    size_t n = http1_response_head(head, 404, "text/plain", "Allow: GET\r\n", "", 3, false);
     const char *expected = "HTTP/1.1 404 Not Found\r\nContent-Type: text/plain\r\nContent-Length: 3\r\n"
                            "Allow: GET\r\nConnection: close\r\n\r\n";
     ck_assert_uint_eq(n, strlen(expected));

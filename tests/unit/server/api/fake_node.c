@@ -127,6 +127,17 @@ int node_machine_overview(const struct node *node, struct node_machine_overview 
     return node->refuse;
 }
 
+uint32_t node_bucket_tenure(const struct node *node, uint32_t bucket)
+{
+    (void)node, (void)bucket;
+    return 0;
+}
+
+uint32_t node_shards(const struct node *node)
+{
+    return node->status.runner.shards;
+}
+
 enum node_machine_kind node_machine_kind_of(const struct node *node)
 {
     if (!node->status.runner.started) return NODE_MACHINE_NOT_STARTED;

@@ -248,6 +248,8 @@ START_TEST(what_became_of_a_command_is_told)
     ck_assert_int_eq(seen(0)->status, GRPC_NOT_FOUND);
     outcome_of((struct reply){.error = LOCKSTEP_EWINDOW});
     ck_assert_int_eq(seen(0)->status, GRPC_OUT_OF_RANGE);
+    rig.node.status.runner.shards = 2; /* SH8: the reply that is gone may have been a redirect */
+    ck_assert_uint_eq(outcome_of((struct reply){.error = LOCKSTEP_EREPLIED}).outcome, PROPOSE_UNKNOWN);
     rig_close(&rig);
 }
 END_TEST

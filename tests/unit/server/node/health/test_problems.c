@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* O3: a simulated cluster meets every problem of the table, shows it, and gets rid of it. */
+#include "base/shard_map.h"
 #include "server/node/layers.h"
 #include "tests/unit/server/node/overviews.h"
 
@@ -472,6 +473,39 @@ static void messages_left_waiting(bool on)
     if (on) let_work_age(PROBLEM_MESSAGES_STUCK);
 }
 
+static void shard_restored(bool on)
+{
+    figures_begin()->totals.shard = (struct application_shard){.number = 2, .mode = on ? SHARD_FENCED : SHARD_SERVING};
+    figures_publish();
+}
+
+static void shards_held(bool on)
+{
+    figures_begin()->totals.shard =
+        (struct application_shard){.number = 2, .mode = on ? SHARD_PAUSED : SHARD_SERVING, .outbox_messages = 1200};
+    figures_publish();
+}
+
+static void messages_unconfirmed(bool on)
+{
+    struct application *f = figures_begin();
+    f->totals.shard =
+        (struct application_shard){.number = 2, .outbox_messages = on, .outbox_ns = on ? f->totals.time_ns : 0};
+    figures_publish();
+    if (on) sleep_through(5 * SECOND);
+    figures_publish();
+    if (on) ck_assert_ptr_null(shown(other, PROBLEM_OUTBOX_STUCK));
+}
+
+static void bucket_not_taken(bool on)
+{
+    struct application *f = figures_begin();
+    f->totals.shard = (struct application_shard){.number = 2, .moves = on, .move_ns = on ? f->totals.time_ns : 0};
+    figures_publish();
+    if (on) sleep_through(5 * SECOND);
+    figures_publish();
+}
+
 static void timers_overdue(bool on)
 {
     struct application *f = figures_begin();
@@ -548,6 +582,11 @@ static const struct {
     [PROBLEM_JOBS_STUCK] = {no_worker, LEVEL_WARN, 1,
                             "payments --exec PROGRAM`, or see why the jobs do not finish.|lockstep jobs payments"},
     [PROBLEM_MESSAGES_STUCK] = {messages_left_waiting, LEVEL_WARN, 1, "3,904 messages wait, the oldest for 5 min.|"},
+    [PROBLEM_SHARD_FENCED] = {shard_restored, LEVEL_WARN, 1, "serve again.|lockstep shard rejoin"},
+    [PROBLEM_SHARDS_PAUSED] = {shards_held, LEVEL_WARN, 1,
+                               "The shards are paused, and 1,200 messages wait for other shards.|"},
+    [PROBLEM_OUTBOX_STUCK] = {messages_unconfirmed, LEVEL_WARN, 1, "1 message waits for other shards"},
+    [PROBLEM_MOVE_STUCK] = {bucket_not_taken, LEVEL_WARN, 1, "A bucket has been moving for 1"},
     [PROBLEM_TIMERS_LATE] = {timers_overdue, LEVEL_WARN, 1, "Timers fire 5 min late.|"},
     [PROBLEM_DEAD_LETTERS] = {messages_undelivered, LEVEL_WARN, 1, "or drop it.|lockstep dead-letters"},
     [PROBLEM_ENTITIES_STOPPED] = {entity_faulted, LEVEL_WARN, 1, ".restart or .end.|lockstep list order --stopped"},

@@ -1,0 +1,96 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* relay_process.c - see relay_process.h. Owns: the child process. */
+#include "server/relay_process.h"
+
+#include <errno.h>
+#include <signal.h>
+#include <spawn.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#define RELAY_LOOK_NS    UINT64_C(100000000)
+#define RELAY_RESTART_NS (100 * RELAY_LOOK_NS) /* after a relay has ended by itself, which is a wrong setting */
+
+void relay_process_stop(struct relay_process *relay)
+{
+    if (relay->pid != 0) {
+        (void)kill(relay->pid, SIGKILL);
+        (void)waitpid(relay->pid, NULL, 0);
+    }
+    *relay = (struct relay_process){0};
+}
+
+static bool relay_process_has_tls(const struct server_tls_options *tls)
+{
+    return tls->on && (tls->clients == TLS_REQUIRE || access(tls->relay_certificate, F_OK) == 0);
+}
+
+/* A node starts without these files, because its cluster may never become a shard. */
+static bool relay_process_has_files(struct relay_process *relay, const struct server_tls_options *tls,
+                                    struct diagnostics *log)
+{
+    const char *path = access(tls->relay_certificate, R_OK) != 0 ? tls->relay_certificate : tls->relay_key;
+    int error = relay_process_has_tls(tls) && access(path, R_OK) != 0 ? errno : 0;
+    if (error != 0 && !relay->lacks_file)
+        diagnostics_format(
+            log, NODE_LOG_WARN, "relay",
+            "nothing reaches other shards, because the relay cannot read %.300s: %s; make its files with "
+            "'lockstep cert client relay', or set tls.relay_certificate and tls.relay_key",
+            path, strerror(error));
+    relay->lacks_file = error != 0;
+    return error == 0;
+}
+
+/* /proc/self/exe is this very build. Empty paths keep the relay from taking a client's files from the environment. */
+static int relay_process_start(struct relay_process *relay, const struct server_options *options,
+                               const struct node *node)
+{
+    const struct node_options *members = node_options_of(node);
+    const struct server_tls_options *tls = &options->tls;
+    bool has_tls = relay_process_has_tls(tls);
+    char pid[16];
+    snprintf(pid, sizeof pid, "%d", (int)getpid());
+    /* clang-format off */
+    const char *arguments[] = {"lockstep", "shard", "relay", "--parent", pid,
+                               "--to", members->members[members->self].client,
+                               "--ca", has_tls ? tls->ca : "",
+                               "--certificate", has_tls ? tls->relay_certificate : "",
+                               "--key", has_tls ? tls->relay_key : "",
+                               "--crl", has_tls && access(tls->crl, F_OK) == 0 ? tls->crl : "", NULL};
+    /* clang-format on */
+    posix_spawn_file_actions_t actions;
+    int error = posix_spawn_file_actions_init(&actions);
+    if (error != 0) return error;
+    error = posix_spawn_file_actions_addclosefrom_np(&actions, STDERR_FILENO + 1);
+    if (error == 0)
+        error =
+            posix_spawn(&relay->pid, "/proc/self/exe", &actions, NULL, (char *const *)(uintptr_t)arguments, environ);
+    (void)posix_spawn_file_actions_destroy(&actions);
+    return error;
+}
+
+uint64_t relay_process_look(struct relay_process *relay, const struct server_options *options, const struct node *node,
+                            struct diagnostics *log, uint64_t now_ns)
+{
+    int status, error;
+    if (node_shards(node) == 0 || !node_is_leading(node)) {
+        relay_process_stop(relay);
+        return UINT64_MAX;
+    }
+    if (now_ns < relay->look_ns) return relay->look_ns;
+    relay->look_ns = now_ns + RELAY_LOOK_NS;
+    if (relay->pid != 0 && waitpid(relay->pid, &status, WNOHANG) == relay->pid) {
+        diagnostics_format(log, NODE_LOG_WARN, "relay", "the relay has ended with %s %d, and is started again",
+                           WIFEXITED(status) ? "exit code" : "signal",
+                           WIFEXITED(status) ? WEXITSTATUS(status) : WTERMSIG(status));
+        relay->pid = 0;
+        if (WIFEXITED(status)) relay->look_ns = now_ns + RELAY_RESTART_NS;
+    } else if (relay->pid == 0 && relay_process_has_files(relay, &options->tls, log) &&
+               (error = relay_process_start(relay, options, node)) != 0) {
+        diagnostics_format(log, NODE_LOG_WARN, "relay", "the relay cannot be started: %s", strerror(error));
+        *relay = (struct relay_process){.look_ns = now_ns + RELAY_RESTART_NS};
+    }
+    return relay->look_ns;
+}

@@ -1,0 +1,25 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* relay_process.h - keeps the child process `lockstep shard relay` running while the node leads a shard (SH5).
+ * Thread: loop. */
+#ifndef LOCKSTEP_SERVER_RELAY_PROCESS_H
+#define LOCKSTEP_SERVER_RELAY_PROCESS_H
+
+#include <sys/types.h>
+
+#include "server/diagnostics.h"
+#include "server/server.h"
+
+/* All zero = no relay runs. */
+struct relay_process {
+    pid_t pid;
+    uint64_t look_ns; /* the next look at a running relay, or the earliest start */
+    bool lacks_file;  /* the log has said so */
+};
+
+/* Call this in every iteration. Returns when to call it again. */
+uint64_t relay_process_look(struct relay_process *relay, const struct server_options *options, const struct node *node,
+                            struct diagnostics *log, uint64_t now_ns);
+/* Kill the relay, if one runs. A relay has no state, so it needs no orderly end. */
+void relay_process_stop(struct relay_process *relay);
+
+#endif
