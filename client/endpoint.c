@@ -478,6 +478,7 @@ struct endpoint *endpoint_choose(struct lockstep_client *client, uint64_t now_ns
             /* Read first: the server may have closed an idle connection or sent GOAWAY, and a command sent
              * now would be lost. */
             if (endpoint->owed == 0) read_socket(endpoint, now_ns);
+            if (endpoint->state == ENDPOINT_IDLE) again_ns = now_ns; /* the next choice dials again */
             if (endpoint->state != ENDPOINT_READY || endpoint->draining) break;
             if (endpoint_is_quiet(endpoint, now_ns, client->quiet_ms)) {
                 if (quiet == NULL) quiet = endpoint;

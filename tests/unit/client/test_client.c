@@ -299,6 +299,17 @@ START_TEST(proposal_finds_the_new_leader_when_the_old_one_died)
 }
 END_TEST
 
+START_TEST(an_idle_connection_that_the_only_node_has_closed_is_dialled_again)
+{
+    struct lockstep_client *client = client_of_node(0);
+    int connection = unit_next_descriptor();
+    check_reply(query(client, "state", LOCKSTEP_LOCAL), "local");
+    ck_assert_int_eq(shutdown(connection, SHUT_RD), 0); /* as after kill -9, there is no GOAWAY */
+    check_reply(query(client, "state", LOCKSTEP_LOCAL), "local");
+    lockstep_client_close(client);
+}
+END_TEST
+
 START_TEST(proposal_on_a_connection_that_breaks_is_unknown_and_not_repeated) /* C1, C2 */
 {
     struct lockstep_client *client = client_of(fake.all);
@@ -991,6 +1002,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, closing_ends_what_runs_with_its_fate);
     tcase_add_test(tests, operations_over_the_limit_are_refused_at_once);
     tcase_add_test(tests, proposal_finds_the_new_leader_when_the_old_one_died);
+    tcase_add_test(tests, an_idle_connection_that_the_only_node_has_closed_is_dialled_again);
     tcase_add_test(tests, proposal_on_a_connection_that_breaks_is_unknown_and_not_repeated);
     tcase_add_test(tests, follower_forwards_when_the_leader_it_names_cannot_be_reached);
     tcase_add_test(tests, leader_hint_that_is_no_address_is_passed_over);
