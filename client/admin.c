@@ -87,6 +87,7 @@ static void status_copy(const Lockstep__V1__StatusResponse *from, struct lockste
     COPY_TEXT(ret->machine_version, from->machine_version);
     COPY_TEXT(ret->version, from->version);
     COPY_TEXT(ret->change, from->change);
+    ret->shards = from->shards;
     ret->state_hash_bytes = status_copy_hash(from->state_hash, ret->state_hash);
     ret->reply_hash_bytes = status_copy_hash(from->reply_hash, ret->reply_hash);
     if (from->machine_sha256.len == sizeof ret->machine_sha256)

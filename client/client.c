@@ -72,14 +72,10 @@ static int client_identify(struct lockstep_client *client, char *why, size_t why
     return rc;
 }
 
-int lockstep_client_open(const struct lockstep_client_options *options, struct lockstep_client **ret, char *why,
-                         size_t why_capacity)
+/* root  NULL = the new client is a root */
+static int client_open_one(struct lockstep_client *root, const struct lockstep_client_options *options,
+                           struct lockstep_client **ret, char *why, size_t why_capacity)
 {
-    char unused[CLIENT_WHY_BYTES_MAX];
-    if (why == NULL) {
-        why = unused;
-        why_capacity = sizeof unused;
-    }
     struct lockstep_client *client = calloc(1, sizeof *client);
     if (client == NULL) {
         say_no_memory(sizeof *client, why, why_capacity);
@@ -95,6 +91,7 @@ int lockstep_client_open(const struct lockstep_client_options *options, struct l
 
     pool_open(&client->pool, o->memory_bytes_max);
     client->requests = (struct pool_budget){.pool = &client->pool, .bytes_max = o->memory_bytes_max};
+    client->root = root;
     client->epoll_fd = -1;
     client->dial_ms = o->deadline_ms / 12; /* C4 */
     if (client->dial_ms < CLIENT_DIAL_MS) client->dial_ms = CLIENT_DIAL_MS;
@@ -111,7 +108,7 @@ int lockstep_client_open(const struct lockstep_client_options *options, struct l
         say_no_memory(CLIENT_IO_BYTES + CLIENT_UNPACK_BYTES, why, why_capacity);
         goto fail;
     }
-    client->epoll_fd = epoll_create1(EPOLL_CLOEXEC);
+    client->epoll_fd = root != NULL ? root->epoll_fd : epoll_create1(EPOLL_CLOEXEC);
     if (client->epoll_fd < 0) {
         snprintf(why, why_capacity,
                  "epoll_create1: %s; close what is not needed, or raise the limit of open files (ulimit -n)",
@@ -121,18 +118,52 @@ int lockstep_client_open(const struct lockstep_client_options *options, struct l
     *ret = client;
     return 0;
 fail:
-    lockstep_client_close(client);
+    client_close_one(client);
     return rc;
+}
+
+int lockstep_client_open(const struct lockstep_client_options *options, struct lockstep_client **ret, char *why,
+                         size_t why_capacity)
+{
+    char unused[CLIENT_WHY_BYTES_MAX];
+    return client_open_one(NULL, options, ret, why != NULL ? why : unused, why != NULL ? why_capacity : sizeof unused);
+}
+
+int client_open_for_shard(struct lockstep_client *root, const char *endpoints, struct lockstep_client **ret)
+{
+    char why[CLIENT_WHY_BYTES_MAX];
+    const struct client_identity *identity = &root->identity;
+    struct lockstep_client_options options = root->options;
+    options.size = sizeof options;
+    options.endpoints = endpoints;
+    options.ca = identity->ca;
+    options.certificate = identity->certificate;
+    options.key = identity->key;
+    options.crl = identity->crl;
+    options.node_uris = identity->node_uris;
+    return client_open_one(root, &options, ret, why, sizeof why);
+}
+
+void client_learn_endpoints(struct lockstep_client *client, const char *endpoints)
+{
+    char why[CLIENT_WHY_BYTES_MAX];
+    if (endpoints[0] != 0) (void)add_listed(client, endpoints, why, sizeof why);
 }
 
 void lockstep_client_close(struct lockstep_client *client)
 {
     if (client == NULL) return;
-    lk_assert(!client->polling);
+    lk_assert(!client->polling && client->root == NULL);
     client->polling = true; /* a callback that runs now cannot poll, nor start an operation */
+    client_close_one(client);
+}
+
+void client_close_one(struct lockstep_client *client)
+{
     client->closing = true;
     while (client->streams != NULL) lockstep_stream_close(client->streams);
     while (client->watches != NULL) lockstep_watch_close(client->watches);
+    if (client->root == NULL) shards_close(client);
     session_close(&client->session);
     operation_close_all(client);
     for (uint32_t i = 0; i < client->endpoint_count; i++) endpoint_write(&client->endpoints[i]);
@@ -143,7 +174,8 @@ void lockstep_client_close(struct lockstep_client *client)
     lk_assert(client->running == 0);
     operation_free_all(client);
     pool_close(&client->pool);
-    if (client->epoll_fd >= 0) close(client->epoll_fd);
+    if (client->epoll_fd >= 0 && client->root == NULL) close(client->epoll_fd);
+    free(client->routes);
     client_identity_close(&client->identity);
     arena_close(&client->unpacked);
     free(client->kept.reply);
@@ -151,9 +183,8 @@ void lockstep_client_close(struct lockstep_client *client)
     free(client);
 }
 
-static void client_iterate(struct lockstep_client *client)
+static void client_iterate_one(struct lockstep_client *client, uint64_t now_ns)
 {
-    uint64_t now_ns = client_now_ns();
     for (uint32_t i = 0; i < client->endpoint_count; i++) endpoint_step(&client->endpoints[i], now_ns);
     search_step(client, now_ns);
     /* A callback of stream_step() may close any stream except s. */
@@ -162,6 +193,23 @@ static void client_iterate(struct lockstep_client *client)
     operation_step(client, now_ns);
     operation_place(client, now_ns);
     for (uint32_t i = 0; i < client->endpoint_count; i++) endpoint_write(&client->endpoints[i]);
+}
+
+/* Returns whether a callback has run since the previous call. */
+static bool client_iterate(struct lockstep_client *root)
+{
+    uint64_t now_ns = client_now_ns();
+    bool told = false;
+    if (root->routes != NULL) shards_step(root, now_ns);
+    for (struct lockstep_client *client = root; client != NULL; client = client->next_shard) {
+        client_iterate_one(client, client == root ? now_ns : client_now_ns());
+        told |= client->told;
+        client->told = false;
+    }
+    /* The commands of a stream end at other clients. */
+    for (struct lockstep_stream *s = root->routes != NULL ? root->streams : NULL; s != NULL; s = s->next)
+        if (s->routed != NULL) routed_step(s->routed);
+    return told || root->told;
 }
 
 /* When the next iteration is due if no socket event arrives. */
@@ -187,7 +235,12 @@ static uint64_t deadline_ns(const struct lockstep_client *client)
 
 int lockstep_client_timeout_ms(const struct lockstep_client *client)
 {
-    uint64_t deadline = deadline_ns(client);
+    if (client->root != NULL) client = client->root;
+    uint64_t deadline = client->routes != NULL ? shards_deadline_ns(client) : UINT64_MAX;
+    for (; client != NULL; client = client->next_shard) {
+        uint64_t due_ns = deadline_ns(client);
+        if (due_ns < deadline) deadline = due_ns;
+    }
     if (deadline == UINT64_MAX) return -1;
     if (deadline == 0) return 0;
     uint64_t now_ns = client_now_ns();
@@ -199,12 +252,13 @@ int lockstep_client_timeout_ms(const struct lockstep_client *client)
 int lockstep_client_poll(struct lockstep_client *client, int timeout_ms)
 {
     enum { EVENTS = 32 };
+    client = client_root(client);
     lk_assert(!client->polling);
     client->polling = true;
     client->told = false;
-    client_iterate(client);
+    bool told = client_iterate(client);
     int wait_ms = lockstep_client_timeout_ms(client);
-    if (client->told)
+    if (told)
         wait_ms = 0; /* do not wait: this event may be all that the application was waiting for */
     else if (wait_ms < 0 || (timeout_ms >= 0 && timeout_ms < wait_ms))
         wait_ms = timeout_ms;
@@ -215,7 +269,7 @@ int lockstep_client_poll(struct lockstep_client *client, int timeout_ms)
         return LOCKSTEP_EIO;
     }
     for (int i = 0; i < count; i++) endpoint_ready(events[i].data.ptr, events[i].events);
-    client_iterate(client);
+    (void)client_iterate(client);
     client->polling = false;
     return 0;
 }
@@ -227,20 +281,25 @@ int lockstep_client_fd(const struct lockstep_client *client)
 
 uint32_t lockstep_client_running(const struct lockstep_client *client)
 {
-    return client->running - client->internal;
+    uint32_t running = client->running - client->internal;
+    for (const struct lockstep_client *shard = client->root == NULL ? client->next_shard : NULL; shard != NULL;
+         shard = shard->next_shard)
+        running += shard->running - shard->internal;
+    return running;
 }
 
 const char *lockstep_client_trouble(struct lockstep_client *client)
 {
     const char *previous = "";
     client->trouble[0] = 0;
-    for (uint32_t i = 0; i < client->endpoint_count; i++) {
-        const struct endpoint *e = &client->endpoints[i];
-        if (e->cause[0] == 0) continue;
-        bool repeats = e->handshake_failed && strcmp(e->cause, previous) == 0; /* these sentences are long */
-        text_append(client->trouble, sizeof client->trouble, "%s%s: %s", previous[0] != 0 ? "; " : "", e->address,
-                    repeats ? "the same" : e->cause);
-        previous = e->cause;
-    }
+    for (const struct lockstep_client *c = client; c != NULL; c = client->root == NULL ? c->next_shard : NULL)
+        for (uint32_t i = 0; i < c->endpoint_count; i++) {
+            const struct endpoint *e = &c->endpoints[i];
+            if (e->cause[0] == 0) continue;
+            bool repeats = e->handshake_failed && strcmp(e->cause, previous) == 0; /* these sentences are long */
+            text_append(client->trouble, sizeof client->trouble, "%s%s: %s", previous[0] != 0 ? "; " : "", e->address,
+                        repeats ? "the same" : e->cause);
+            previous = e->cause;
+        }
     return client->trouble;
 }

@@ -7,7 +7,8 @@
  * search.c     looks for a new leader while the leader is silent
  * session.c    sessions, and the numbers of commands
  * operation.c  a request with one answer: attempts, retries, deadlines, results
- * stream.c     many commands in a message, on a long call
+ * shards.c     the map of shards, and a client for each
+ * stream.c     many commands in a message, on a long call; stream_shards.c: the same across shards
  * watch.c      events on a long call, which goes on at another member
  * message.c    writes and reads the messages of the data path
  * admin.c      the rare calls: status, transfer, recover, member change, health
@@ -20,9 +21,11 @@
 #include <sys/socket.h>
 
 #include "base/arena.h"
+#include "base/shard_map.h"
 #include "client/identity.h"
 #include "client/resolve.h"
 #include "lockstep/client.h"
+#include "lockstep/machine.h"
 #include "proto/grpc_client.h"
 #include "proto/pool.h"
 #include "proto/rpc.h"
@@ -160,6 +163,12 @@ struct operation {
         enum lockstep_durability durability;
     } first;
     uint32_t key_bytes; /* 0 = the proposal has no idempotency key */
+    /* C9 */
+    bool is_routed;                        /* the operation may go to another shard */
+    enum lockstep_consistency consistency; /* of a query */
+    bool leaves_reply;                     /* a pending answer ends the operation */
+    uint32_t hops, detours; /* redirects in a row; and how often the operation has left a shard that has failed */
+    uint32_t failed_shard;  /* the last such shard */
     union {
         lockstep_result_callback *result;
         lockstep_status_callback *status;
@@ -201,6 +210,7 @@ enum stream_state {
     STREAM_ASKING,  /* a status operation is running -> OPEN, SEEKING [found] */
     STREAM_OPEN,    /* a ProposeStream call is running -> SEEKING [stream_call_end] */
     STREAM_DENIED,  /* the client lacks the permission; final [lose] */
+    STREAM_ROUTED,  /* `routed` does all work; final [stream_step] */
 };
 
 struct stream_message {
@@ -232,12 +242,29 @@ struct lockstep_stream {
     uint32_t quiet_ms;                     /* give up the call after this much silence */
     struct stream_message *messages;       /* ring of options.messages_max messages */
     struct lockstep_result *results;       /* space for options.commands_max results */
+    struct routed_stream *routed; /* NULL = the cluster is not known to be a shard; otherwise it gets all answers */
+};
+
+/* --- shards --- */
+
+struct shard_routes {
+    struct shard_map map; /* `self` is the root's shard */
+    struct lockstep_client *clients[SHARDS_MAX + 1];
+    bool wants_map, is_asking;
+    uint64_t ask_ns;                      /* the map is not asked for before this time */
+    int error;                            /* of the last request for the map */
+    const struct lockstep_client *failed; /* got that request, if it has failed */
+    uint32_t turn;                        /* selects the shard that is asked next */
 };
 
 /* --- the client --- */
 
 struct lockstep_client {
     struct lockstep_client_options options;
+    struct lockstep_client *root;       /* NULL = this is the application's client */
+    struct lockstep_client *next_shard; /* the root, and then the clients of shards, are a list */
+    struct shard_routes *routes;        /* only of a root; NULL = no shard is known */
+    uint32_t shard;                     /* 0 for a root */
     struct client_identity identity;
     int epoll_fd;
     bool polling; /* lk_asserts that no callback calls lockstep_client_poll() */
@@ -277,6 +304,43 @@ struct lockstep_client {
 };
 
 uint64_t client_now_ns(void);
+
+static inline struct lockstep_client *client_root(struct lockstep_client *client)
+{
+    return client->root != NULL ? client->root : client;
+}
+
+/* C9: the entity with which this client sends a request. */
+static inline uint64_t client_entity(const struct lockstep_client *client, uint64_t entity)
+{
+    return entity == 0 && client->root != NULL ? LOCKSTEP_ENTITY_ROUTED : entity;
+}
+
+/* Open a client with the root's options and epoll set; and close such a client, or a root without shards. */
+int client_open_for_shard(struct lockstep_client *root, const char *endpoints, struct lockstep_client **ret);
+void client_close_one(struct lockstep_client *client);
+/* Add those of the endpoints that are new, as far as there is space. */
+void client_learn_endpoints(struct lockstep_client *client, const char *endpoints);
+/* lockstep_propose(). is_of_stream: a pending answer is the result, and the stream's limits hold instead of the client's */
+int client_propose(struct lockstep_client *client, const struct lockstep_proposal *proposal, bool is_of_stream,
+                   lockstep_result_callback *callback, void *context);
+
+/* The root's routes, which the first call makes. NULL = out of memory, or the root is closing. */
+struct shard_routes *shards_routes(struct lockstep_client *root);
+/* The client of a shard. endpoints: NULL = those of the map. Returns NULL if the client cannot be opened. */
+struct lockstep_client *shards_client(struct lockstep_client *root, uint32_t number, const char *endpoints);
+/* The next two need root->routes. The client for a command or a query; and that of any other active shard, or NULL. */
+struct lockstep_client *shards_choose(struct lockstep_client *root, const void *text, size_t bytes);
+struct lockstep_client *shards_other(struct lockstep_client *root, const struct lockstep_client *failed);
+bool shards_have_cluster(const struct lockstep_client *root, uint64_t cluster_id);
+/* Whether the first request for the map has not ended yet. */
+bool shards_await_map(const struct lockstep_client *root);
+/* Let shards_step() ask for the map, once. */
+void shards_want_map(struct lockstep_client *root);
+void shards_step(struct lockstep_client *root, uint64_t now_ns);
+uint64_t shards_deadline_ns(const struct lockstep_client *root);
+void shards_close(struct lockstep_client *root); /* closes the clients of the shards */
+
 /* Whether a new request leaves enough memory to send the accepted requests and to receive their answers. */
 bool client_has_memory(const struct lockstep_client *client);
 
@@ -351,6 +415,9 @@ int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request
 /* Ask any node for its ids, its role, the leader and the members' addresses. Needs no permission to monitor (K4). */
 int operation_locate(struct lockstep_client *client, uint32_t deadline_ms, lockstep_status_callback *callback,
                      void *context, struct operation **ret);
+/* Start a query at this very client. internal: as in struct operation */
+int operation_query(struct lockstep_client *client, const struct lockstep_query *query, bool internal,
+                    lockstep_result_callback *callback, void *context, struct operation **ret);
 /* End the operation without calling its callback. */
 void operation_drop(struct operation *operation);
 /* Send the waiting operations on the chosen endpoint. */
@@ -392,6 +459,20 @@ void stream_answer(struct lockstep_stream *stream, const uint8_t *bytes, size_t 
 void stream_call_end(struct lockstep_stream *stream, const struct grpc_client_result *result);
 /* The cluster refused to open a session for this stream. */
 void stream_refused(struct lockstep_stream *stream, int error, const char *text);
+
+struct routed_stream *routed_open(struct lockstep_stream *stream); /* NULL = out of memory */
+/* Take over a message that the stream's own call has answered. false = out of memory. */
+bool routed_adopt(struct routed_stream *routed, const struct stream_message *answered,
+                  const struct lockstep_result *results);
+/* The stream's own call has no message left: begin to send. */
+void routed_start(struct routed_stream *routed);
+/* How many messages of so many commands routed_send() would take. */
+uint32_t routed_capacity(const struct routed_stream *routed, uint32_t count);
+int routed_send(struct routed_stream *routed, const struct lockstep_proposal *proposals, uint32_t count, uint64_t tag);
+/* When routed_step() has a message to answer, or commands to send. */
+uint64_t routed_deadline_ns(const struct routed_stream *routed);
+void routed_step(struct routed_stream *routed);
+void routed_close(struct routed_stream *routed); /* answers all messages; takes NULL */
 
 void watches_step(struct lockstep_client *client, uint64_t now_ns);
 uint64_t watches_deadline_ns(const struct lockstep_client *client);

@@ -6,7 +6,7 @@
  *                                                -> SLEEPING [attempt_failed] -> WAITING [operation_step]
  *                                                -> UNNUMBERED [number_again]
  *                                                -> SLEEPING, as the query for a deferred reply [operation_await_reply]
- *   any state -> free at its deadline [operation_step]
+ *   any state -> free at its deadline [operation_step] · a new operation of another shard's client [operation_move]
  *
  * attempt_judge() and operation_outlives_key() decide whether a request is sent again (C1 and C2 in client.h). */
 #include <inttypes.h>
@@ -21,7 +21,7 @@
 #include "proto/messages.h"
 
 /* After so many lost connections a query is not sent again (C2): it may crash every node that runs it. */
-enum { QUERY_LOSSES_MAX = 2 };
+enum { QUERY_LOSSES_MAX = 2, DETOURS_MAX = 3, MOVE_PAUSE_MS_MAX = 32 };
 
 /* --- the heap of due times: heap[0] is the earliest --- */
 
@@ -288,8 +288,125 @@ static void result_fail_pending(struct lockstep_result *result, const struct ope
     result->reply_bytes = request.query_bytes;
 }
 
+/* --- shards --- */
+
+static void sleep_until(struct operation *operation, uint64_t due_ns);
+
+/* The query for another shard. An index means nothing there, and a linearizable read reflects at least as much. */
+static struct lockstep_query query_for_other_shard(struct lockstep_query query)
+{
+    if (query.min_index != 0 && query.consistency != LOCKSTEP_LINEARIZABLE) query.consistency = LOCKSTEP_FOLLOWER;
+    query.min_index = query.cluster_id = 0;
+    return query;
+}
+
+static int operation_copy_request(const struct operation *old, struct lockstep_client *to,
+                                  const struct redirect *redirect, struct operation **ret)
+{
+    struct query_request request;
+    if (old->rpc == RPC_PROPOSE) {
+        struct propose_request sent;
+        lk_assert(propose_request_read(old->request, old->request_bytes, &sent) == 0);
+        const struct lockstep_proposal proposal = {
+            .command = sent.command, .command_bytes = sent.command_bytes, .entity = client_entity(to, sent.entity)};
+        int rc =
+            operation_admit(to, RPC_PROPOSE, message_proposal_bytes(&proposal) + MESSAGE_NUMBER_BYTES, 0, true, ret);
+        if (rc == 0) (*ret)->request_bytes = (uint32_t)message_proposal_write((*ret)->request, &proposal);
+        return rc;
+    }
+    lk_assert(query_request_read(old->request, old->request_bytes, &request) == 0);
+    bool is_replaced = redirect != NULL && redirect->query_bytes > 0;
+    const struct lockstep_query query = query_for_other_shard(
+        (struct lockstep_query){.query = is_replaced ? (const void *)redirect->query : request.query,
+                                .query_bytes = is_replaced ? redirect->query_bytes : request.query_bytes,
+                                .entity = request.entity,
+                                .consistency = old->consistency,
+                                .min_index = request.min_index,
+                                .max_staleness_ms = request.max_staleness_ms});
+    return operation_query(to, &query, true, NULL, NULL, ret);
+}
+
+/* C9: go on as a new operation of another client, after a pause. The old shard has certainly not applied the command, unless
+ * the command has a key, which moves with its bucket. redirect: may be NULL. Returns the new operation; NULL = the old one stays. */
+static struct operation *operation_move(struct operation *old, struct lockstep_client *to,
+                                        const struct redirect *redirect, uint32_t pause_ms)
+{
+    struct operation *new;
+    if (to == NULL || operation_copy_request(old, to, redirect, &new) != 0) return NULL;
+    new->internal = old->internal; /* the limits were for the old operation */
+    to->internal -= !old->internal;
+    new->is_routed = true;
+    new->numbers_itself = old->numbers_itself;
+    new->leaves_reply = old->leaves_reply;
+    new->may_be_applied = old->may_be_applied && (old->key_bytes > 0 || old->is_pending);
+    new->sent_ns = old->sent_ns;
+    new->deadline_ms = old->deadline_ms;
+    new->deadline_ns = old->deadline_ns;
+    new->is_pending = old->is_pending;
+    new->first = old->first;
+    new->hops = redirect != NULL && redirect->query_bytes == 0 ? old->hops + 1 : 1;
+    new->detours = old->detours;
+    new->failed_shard = old->failed_shard;
+    new->callback = old->callback;
+    new->context = old->context;
+    memcpy(new->key, old->key, new->key_bytes = old->key_bytes);
+    operation_list_take(&to->waiting, new);
+    sleep_until(new, client_now_ns() + pause_ms * CLIENT_MS_NS);
+    operation_drop(old);
+    return new;
+}
+
+/* The first redirects are followed at once. More mean that the bucket is on its way. */
+static bool operation_follow(struct operation *operation, const struct redirect *redirect)
+{
+    struct lockstep_client *root = client_root(operation->client);
+    struct lockstep_client *to = shards_client(root, redirect->shard, redirect->endpoints);
+    uint32_t hops = redirect->query_bytes > 0 ? 0 : operation->hops;
+    if (to == NULL) return false;
+    if (redirect->bucket != BUCKET_NONE) {
+        struct bucket_owner *owner = &root->routes->map.owners[redirect->bucket];
+        if (owner->shard == 0 || (redirect->epoch > owner->epoch && hops == 0)) shards_want_map(root);
+        *owner = (struct bucket_owner){redirect->epoch, redirect->shard};
+    }
+    if (redirect->shard == operation->failed_shard) operation->detours = DETOURS_MAX;
+    return operation_move(operation, to, redirect, hops == 0 ? 0 : MIN(1u << MIN(hops, 8u), MOVE_PAUSE_MS_MAX)) != NULL;
+}
+
+/* Whether every shard redirects this request, or answers it alike. */
+static bool operation_is_for_any_shard(const struct operation *operation)
+{
+    struct query_request query;
+    struct propose_request proposal;
+    if (operation->hops > 0) return true;
+    if (appends(operation))
+        return propose_request_read(operation->request, operation->request_bytes, &proposal) == 0 &&
+               bucket_of_request(proposal.command, proposal.command_bytes) != BUCKET_NONE;
+    return query_request_read(operation->request, operation->request_bytes, &query) == 0 &&
+           (bucket_of_request(query.query, query.query_bytes) != BUCKET_NONE ||
+            (query.query_bytes >= 5 && memcmp(query.query, ".list", 5) == 0));
+}
+
+/* The shard may have been removed, or restored at other addresses. Another shard knows that. */
+static bool operation_take_detour(struct operation *operation)
+{
+    struct lockstep_client *failed = operation->client, *root = client_root(failed);
+    bool is_settled = !operation->may_be_applied || operation->key_bytes > 0 || operation->is_pending;
+    if (root->routes == NULL || !operation->is_routed || operation->detours >= DETOURS_MAX || !is_settled ||
+        !operation_is_for_any_shard(operation))
+        return false;
+    shards_want_map(root);
+    struct operation *new = operation_move(operation, shards_other(root, failed), NULL, 0);
+    if (new == NULL) return false;
+    new->detours++;
+    if (new->failed_shard == 0) new->failed_shard = failed == root ? root->routes->map.self : failed->shard;
+    return true;
+}
+
 static void end_failed(struct operation *operation, int error, bool may_be_appended, const char *text)
 {
+    if (error == LOCKSTEP_EUNREACHABLE && !may_be_appended && client_now_ns() < operation->deadline_ns &&
+        operation_take_detour(operation))
+        return;
     bool unknown = appends(operation) && (may_be_appended || operation->may_be_applied);
     struct lockstep_result result = {
         .error = error,
@@ -521,6 +638,12 @@ static void operation_deadline_passed(struct operation *operation)
         end_failed(operation, LOCKSTEP_ETIMEDOUT, true, text);
         return;
     }
+    if (operation->state == OPERATION_SLEEPING && operation->hops > 0 && operation->attempts == 0) {
+        snprintf(text, sizeof text, "the entity is moving between shards, and has not arrived within %" PRIu32 " ms",
+                 operation->deadline_ms);
+        end_failed(operation, LOCKSTEP_EUNAVAILABLE, false, text);
+        return;
+    }
     int error = operation->last_error;
     if (operation->state == OPERATION_UNNUMBERED) {
         const struct operation *asking = client->session.asking;
@@ -551,7 +674,9 @@ void operation_step(struct lockstep_client *client, uint64_t now_ns)
         } else if (operation->state == OPERATION_SLEEPING) {
             operation->due_ns = operation->deadline_ns;
             heap_move(client, 0, operation);
-            wait_for_connection(client, operation);
+            bool needs_number = operation->numbers_itself && operation->seq == 0; /* it comes from another shard */
+            (needs_number ? wait_for_session : wait_for_connection)(client, operation);
+            if (needs_number) operation_number(client);
         } else {
             lk_assert(operation->state == OPERATION_SENT);
             is_overdue(operation, now_ns);
@@ -816,6 +941,7 @@ static void operation_await_reply(struct operation *operation, struct lockstep_r
     operation->request_bytes = (uint32_t)message_query_write(request, &query);
     operation->rpc = RPC_QUERY;
     operation->is_for_leader = false;
+    operation->consistency = query.consistency;
     operation->is_pending = operation->may_be_applied = true;
     operation->first.index = pending->index;
     operation->first.position = pending->position;
@@ -825,6 +951,23 @@ static void operation_await_reply(struct operation *operation, struct lockstep_r
     operation->deadline_ns = operation->started_ns + operation->deadline_ms * CLIENT_MS_NS;
     operation_ask_again(operation, 0);
     operation_leave_window(operation);
+}
+
+/* Returns false if the answer is no refusal of a shard. Otherwise the operation has moved, or has ended. */
+static bool operation_leave_shard(struct operation *operation, const struct lockstep_result *result)
+{
+    struct redirect redirect;
+    char text[LOCKSTEP_TEXT_BYTES_MAX];
+    bool is_moved = redirect_read(result->code, result->reply, result->reply_bytes, &redirect);
+    bool is_fenced =
+        result->code == LOCKSTEP_FENCED && result->reply_bytes > 6 && memcmp(result->reply, "shard ", 6) == 0;
+    if (!is_moved && !is_fenced) return false;
+    if (operation->key_bytes == 0 && !operation->is_pending) operation->may_be_applied = false;
+    snprintf(text, sizeof text, "%s%.*s", is_moved ? "no client could be opened for this: " : "",
+             (int)MIN(result->reply_bytes, 200), (const char *)result->reply);
+    if (!(is_moved ? operation_follow(operation, &redirect) : operation_take_detour(operation)))
+        end_failed(operation, LOCKSTEP_EUNAVAILABLE, false, text);
+    return true;
 }
 
 void operation_call_end(struct operation *operation, const struct grpc_client_result *call_result)
@@ -869,8 +1012,10 @@ void operation_call_end(struct operation *operation, const struct grpc_client_re
     result.session = operation->session;
     result.seq = operation->seq;
     if (operation->numbers_itself) session_touched(&operation->client->session, operation->session);
+    if (result.code >= LOCKSTEP_MOVED && operation->is_routed && operation_leave_shard(operation, &result)) return;
     if (operation->first.position != 0) result_take_first(&result, operation);
-    if (operation->rpc == RPC_OUTCOME || !reply_is_pending(result.code, result.reply, result.reply_bytes))
+    if (operation->rpc == RPC_OUTCOME || operation->leaves_reply ||
+        !reply_is_pending(result.code, result.reply, result.reply_bytes))
         operation_end(operation, &result, &status);
     else if (operation->is_pending)
         operation_ask_again(operation, CLIENT_RETRY_MS_MIN + 2 * operation->pause_ms);
@@ -931,17 +1076,29 @@ bool client_key_is_valid(const char *key)
 int lockstep_propose(struct lockstep_client *client, const struct lockstep_proposal *proposal,
                      lockstep_result_callback *callback, void *context)
 {
+    return client_propose(client, proposal, false, callback, context);
+}
+
+int client_propose(struct lockstep_client *client, const struct lockstep_proposal *proposal, bool is_of_stream,
+                   lockstep_result_callback *callback, void *context)
+{
     struct operation *operation;
+    bool is_routed = client->root == NULL && proposal->session == 0;
+    if (is_routed && client->routes != NULL) client = shards_choose(client, proposal->command, proposal->command_bytes);
     const char *key = proposal->idempotency_key;
     if (key != NULL && (!client_key_is_valid(key) || proposal->session != 0)) return LOCKSTEP_EINVAL;
     bool numbers_itself = !client->options.no_session && proposal->session == 0 && key == NULL;
-    size_t bytes = message_proposal_bytes(proposal);
-    int rc = operation_start(client, RPC_PROPOSE, bytes + (numbers_itself ? MESSAGE_NUMBER_BYTES : 0),
-                             proposal->deadline_ms, &operation);
+    struct lockstep_proposal sent = *proposal;
+    sent.entity = client_entity(client, sent.entity);
+    size_t bytes = message_proposal_bytes(&sent);
+    int rc = operation_admit(client, RPC_PROPOSE, bytes + (numbers_itself ? MESSAGE_NUMBER_BYTES : 0),
+                             proposal->deadline_ms, is_of_stream, &operation);
     if (rc != 0) return rc;
-    message_proposal_write(operation->request, proposal);
+    message_proposal_write(operation->request, &sent);
     operation->callback.result = callback;
     operation->context = context;
+    operation->is_routed = is_routed;
+    operation->leaves_reply = is_of_stream;
     operation->session = proposal->session;
     operation->seq = proposal->session != 0 ? proposal->seq : 0;
     operation->key_bytes = key != NULL ? (uint32_t)strlen(key) : 0;
@@ -977,11 +1134,27 @@ int lockstep_query(struct lockstep_client *client, const struct lockstep_query *
     if ((unsigned)query->consistency > LOCKSTEP_BOUNDED_STALE) return LOCKSTEP_EINVAL;
     if (query->min_index != 0 && query->cluster_id == 0) return LOCKSTEP_EINVAL; /* C6 */
     struct operation *operation;
-    int rc = operation_start(client, RPC_QUERY, message_query_bytes(query), query->deadline_ms, &operation);
+    struct lockstep_client *to =
+        client->routes != NULL ? shards_choose(client, query->query, query->query_bytes) : client;
+    bool is_of_other_shard = query->min_index != 0 && to != client && shards_have_cluster(client, query->cluster_id) &&
+                             client->routes->map.shards[to->shard].cluster_id != query->cluster_id;
+    const struct lockstep_query sent = is_of_other_shard ? query_for_other_shard(*query) : *query;
+    int rc = operation_query(to, &sent, false, callback, context, &operation);
+    if (rc == 0) operation->is_routed = client->root == NULL;
+    return rc;
+}
+
+int operation_query(struct lockstep_client *client, const struct lockstep_query *query, bool internal,
+                    lockstep_result_callback *callback, void *context, struct operation **ret)
+{
+    struct lockstep_query sent = *query;
+    sent.entity = client_entity(client, sent.entity);
+    int rc = operation_admit(client, RPC_QUERY, message_query_bytes(&sent), query->deadline_ms, internal, ret);
     if (rc != 0) return rc;
-    message_query_write(operation->request, query);
-    operation->is_for_leader = query->consistency == LOCKSTEP_LINEARIZABLE;
-    operation->callback.result = callback;
-    operation->context = context;
+    message_query_write((*ret)->request, &sent);
+    (*ret)->is_for_leader = query->consistency == LOCKSTEP_LINEARIZABLE;
+    (*ret)->consistency = query->consistency;
+    (*ret)->callback.result = callback;
+    (*ret)->context = context;
     return 0;
 }

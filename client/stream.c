@@ -76,13 +76,14 @@ static void end_message(struct lockstep_stream *stream)
         stream->sent_count--;
         endpoint_paid(stream->at, 1);
     }
-    pool_give(&stream->client->requests, message.bytes);
     for (uint32_t i = 0; i < message.count; i++) {
         stream->results[i].session = message.session;
         stream->results[i].seq = message.session != 0 ? message.first_seq + i : 0;
     }
+    bool is_adopted = stream->routed != NULL && routed_adopt(stream->routed, &message, stream->results);
+    pool_give(&stream->client->requests, message.bytes);
     stream->client->told = true;
-    stream->options.answered(stream->options.context, message.tag, stream->results, message.count);
+    if (!is_adopted) stream->options.answered(stream->options.context, message.tag, stream->results, message.count);
 }
 
 /* End the oldest message with the same error for all its commands. The stream must not be open, so that the callback
@@ -130,6 +131,7 @@ void lockstep_stream_close(struct lockstep_stream *stream)
     stream->state = STREAM_SEEKING;
     stream->seek_ns = UINT64_MAX;
     while (stream->message_count > 0) fail_message(stream, LOCKSTEP_ECLOSED, LOCKSTEP_UNKNOWN, "the stream was closed");
+    routed_close(stream->routed);
     session_close(&stream->session);
     if (stream->previous != NULL)
         stream->previous->next = stream->next;
@@ -139,6 +141,27 @@ void lockstep_stream_close(struct lockstep_stream *stream)
     free(stream->messages);
     free(stream->results);
     free(stream);
+}
+
+/* --- shards --- */
+
+static void stream_notice_shards(struct lockstep_stream *stream)
+{
+    if (stream->routed != NULL || stream->client->root != NULL) return;
+    stream->routed = routed_open(stream);
+    shards_want_map(stream->client);
+    stream->client->fresh = true;
+}
+
+/* C10: once the stream's own call has no message left, the stream needs neither that call nor its session. */
+static void stream_begin_routing(struct lockstep_stream *stream)
+{
+    if (stream->state == STREAM_ASKING) operation_drop(stream->asking);
+    if (stream->state == STREAM_OPEN) grpc_client_cancel(stream->call);
+    session_close(&stream->session);
+    stream->state = STREAM_ROUTED;
+    stream->client->told = true;
+    routed_start(stream->routed);
 }
 
 /* --- finding the leader --- */
@@ -186,6 +209,7 @@ static void found(void *context, const struct lockstep_result *result, const str
         lose(stream, result->error, LOCKSTEP_NOT_APPENDED, result->text, false);
         return;
     }
+    if (status->shards != 0) stream_notice_shards(stream);
     if (strcmp(status->role, "leader") == 0) {
         open_call(stream, endpoint, true);
         return;
@@ -251,7 +275,11 @@ static void stream_leave_draining(struct lockstep_stream *stream)
 
 void stream_step(struct lockstep_stream *stream, uint64_t now_ns)
 {
-    if (stream->state == STREAM_DENIED) return;
+    if (stream->routed != NULL && stream->message_count == 0 && stream->state < STREAM_DENIED &&
+        !shards_await_map(stream->client))
+        stream_begin_routing(stream);
+    if (stream->routed != NULL) routed_step(stream->routed);
+    if (stream->state >= STREAM_DENIED) return;
     if (stream->in_session) session_step(&stream->session, true, now_ns);
     if (stream_give_up(stream, now_ns)) return;
     stream_leave_draining(stream);
@@ -267,7 +295,9 @@ void stream_step(struct lockstep_stream *stream, uint64_t now_ns)
 
 uint64_t stream_deadline_ns(const struct lockstep_stream *stream)
 {
-    if (stream->state == STREAM_DENIED) return UINT64_MAX;
+    if (stream->routed != NULL && (stream->state == STREAM_ROUTED || routed_deadline_ns(stream->routed) == 0))
+        return routed_deadline_ns(stream->routed);
+    if (stream->state >= STREAM_DENIED) return UINT64_MAX;
     uint64_t deadline_ns = stream->state == STREAM_SEEKING ? stream->seek_ns : UINT64_MAX;
     uint64_t session_ns = stream->in_session ? session_deadline_ns(&stream->session, true) : UINT64_MAX;
     if (session_ns < deadline_ns) deadline_ns = session_ns;
@@ -292,6 +322,7 @@ static bool takes(const struct lockstep_stream *stream, uint32_t count)
 
 uint32_t lockstep_stream_capacity(const struct lockstep_stream *stream)
 {
+    if (stream->routed != NULL) return routed_capacity(stream->routed, stream->options.commands_max);
     if (!takes(stream, stream->options.commands_max)) return 0;
     uint32_t capacity = stream->options.messages_max - stream->message_count;
     if (!stream->in_session) return capacity;
@@ -301,6 +332,7 @@ uint32_t lockstep_stream_capacity(const struct lockstep_stream *stream)
 
 const char *lockstep_stream_endpoint(const struct lockstep_stream *stream)
 {
+    if (stream->state == STREAM_ROUTED) return stream->client->endpoints[stream->client->current].address;
     return stream->state == STREAM_OPEN ? stream->at->address : "";
 }
 
@@ -312,6 +344,7 @@ int lockstep_stream_send(struct lockstep_stream *stream, const struct lockstep_p
     for (uint32_t i = 0; i < count; i++)
         if ((stream->in_session && proposals[i].session != 0) || proposals[i].idempotency_key != NULL)
             return LOCKSTEP_EINVAL;
+    if (stream->routed != NULL) return routed_send(stream->routed, proposals, count, tag);
     if (!takes(stream, count)) return LOCKSTEP_EFULL;
     size_t bytes = message_proposals_bytes(proposals, count, session, first_seq);
     if (bytes > LOCKSTEP_MESSAGE_BYTES_MAX) return LOCKSTEP_ETOOBIG;
@@ -374,6 +407,7 @@ void stream_answer(struct lockstep_stream *stream, const uint8_t *bytes, size_t 
     struct stream_message message = {0};
     if (stream->sent_count > 0) message = *message_at(stream, 0);
     struct result_texts texts;
+    struct redirect redirect;
     if (stream->sent_count == 0 || message_results_read(bytes, n, stream->results, message.count, &texts) != 0) {
         grpc_client_cancel(stream->call);
         lose(stream, LOCKSTEP_EPROTO, LOCKSTEP_UNKNOWN, "the answer is not a valid lockstep.v1 message", false);
@@ -387,6 +421,10 @@ void stream_answer(struct lockstep_stream *stream, const uint8_t *bytes, size_t 
         /* C1: the cluster may have applied an earlier copy, before it quarantined these bytes. */
         if (stream->results[i].error == LOCKSTEP_EQUARANTINED && message.attempts > 1)
             stream->results[i].fate = LOCKSTEP_UNKNOWN;
+        const struct lockstep_result *result = &stream->results[i];
+        if (result->code == LOCKSTEP_MOVED &&
+            redirect_read(result->code, result->reply, result->reply_bytes, &redirect))
+            stream_notice_shards(stream);
         if (open == NULL && is_open(&stream->results[i])) open = &stream->results[i];
         gone = gone || stream->results[i].error == LOCKSTEP_ENOTFOUND;
     }

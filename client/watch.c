@@ -4,7 +4,8 @@
  *
  *   pause -> ask any member for its status -> call Watch there -> pause, and pass to the next endpoint
  *
- * The status request finds a member that answers, and tells the addresses of the other members. */
+ * The status request finds a member that answers, and tells the addresses of the other members.
+ * If the cluster is a shard, the watch *spreads*: it makes no call itself, and has a *branch* at the client of each shard. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -35,7 +36,15 @@ struct lockstep_watch {
     uint64_t gone_endpoints; /* a bit for each endpoint that has answered OUT_OF_RANGE */
     uint64_t gone_ns;        /* the time of the first such answer */
     struct attempt gone;     /* the answer with the oldest position */
+    /* Of a watch that spreads: */
+    bool spreads, has_ended;
+    bool has_begun;                  /* also of a branch: the application has been told of progress */
+    uint32_t shards;                 /* the highest number that a member has named */
+    struct lockstep_watch *branches; /* a list, by `sibling` */
+    struct lockstep_watch *trunk;    /* of a branch; NULL for every other watch */
+    struct lockstep_watch *sibling;
     uint8_t prefix[WATCH_PREFIX_BYTES_MAX];
+    struct lockstep_bookmark starts[]; /* options.start_count of them */
 };
 
 int lockstep_watch_open(struct lockstep_client *client, const struct lockstep_watch_options *options,
@@ -47,7 +56,8 @@ int lockstep_watch_open(struct lockstep_client *client, const struct lockstep_wa
     if (o.event == NULL || o.ended == NULL || o.prefix_bytes > WATCH_PREFIX_BYTES_MAX) return LOCKSTEP_EINVAL;
     if (o.deadline_ms == 0) o.deadline_ms = client->options.deadline_ms;
     if (client->watch_count == LOCKSTEP_WATCHES_MAX) return LOCKSTEP_EFULL;
-    struct lockstep_watch *watch = malloc(sizeof *watch);
+    if (o.start_count > SHARDS_MAX) return LOCKSTEP_EINVAL;
+    struct lockstep_watch *watch = malloc(sizeof *watch + o.start_count * sizeof *o.starts);
     if (watch == NULL) return LOCKSTEP_ENOMEM;
     *watch = (struct lockstep_watch){.owner = CALL_WATCH,
                                      .client = client,
@@ -55,6 +65,8 @@ int lockstep_watch_open(struct lockstep_client *client, const struct lockstep_wa
                                      .options = o,
                                      .give_up_ns = client_now_ns() + o.deadline_ms * CLIENT_MS_NS};
     if (o.prefix_bytes > 0) memcpy(watch->prefix, o.prefix, o.prefix_bytes);
+    if (o.start_count > 0) memcpy(watch->starts, o.starts, o.start_count * sizeof *o.starts);
+    if (o.start_count > 0) watch->options.start = o.starts[0];
     client->watch_count++;
     *ret = client->watches = watch;
     return 0;
@@ -63,6 +75,11 @@ int lockstep_watch_open(struct lockstep_client *client, const struct lockstep_wa
 void lockstep_watch_close(struct lockstep_watch *watch)
 {
     if (watch == NULL) return;
+    while (watch->branches != NULL) {
+        struct lockstep_watch *branch = watch->branches;
+        watch->branches = branch->sibling;
+        lockstep_watch_close(branch);
+    }
     struct lockstep_watch **link = &watch->client->watches;
     while (*link != watch) link = &(*link)->next;
     *link = watch->next;
@@ -77,12 +94,17 @@ void lockstep_watch_close(struct lockstep_watch *watch)
 static void watch_finish(struct lockstep_watch *watch, int error, const char *text)
 {
     watch->due_ns = UINT64_MAX;
-    watch->client->told = true;
+    watch->has_ended = watch->client->told = true;
     watch->options.ended(watch->options.context, &(struct lockstep_result){.error = error,
                                                                            .fate = LOCKSTEP_NOT_APPENDED,
                                                                            .position = watch->gone.position,
                                                                            .endpoint = "",
                                                                            .text = text});
+}
+
+static bool watch_is_at_removed_shard(const struct lockstep_watch *branch)
+{
+    return branch->client->root->routes->map.shards[branch->client->shard].status == SHARD_REMOVED;
 }
 
 static void watch_pause(struct lockstep_watch *watch, int error, const char *text)
@@ -91,7 +113,11 @@ static void watch_pause(struct lockstep_watch *watch, int error, const char *tex
     bool has_tried_all = ++watch->failures > watch->client->endpoint_count;
     watch->due_ns = now_ns + (has_tried_all ? CLIENT_RETRY_MS_MAX : CLIENT_RETRY_MS_MIN) * CLIENT_MS_NS;
     bool is_final = error == LOCKSTEP_EHANDSHAKE || error == LOCKSTEP_EDENIED; /* K1, K2 */
-    if (is_final || now_ns >= watch->give_up_ns) watch_finish(watch, error, text);
+    if (watch->trunk != NULL && has_tried_all) shards_want_map(watch->trunk->client);
+    if (watch->trunk != NULL && has_tried_all && watch_is_at_removed_shard(watch))
+        watch->due_ns = UINT64_MAX;
+    else if (is_final || now_ns >= watch->give_up_ns)
+        watch_finish(watch, error, text);
 }
 
 /* The member does not serve this watch: go to the next member. */
@@ -130,6 +156,115 @@ void watch_call_end(struct lockstep_watch *watch, const struct grpc_client_resul
         watch_finish(watch, attempt.error, attempt.text);
     else
         watch_move(watch, LOCKSTEP_EUNAVAILABLE, attempt.text);
+}
+
+/* --- shards --- */
+
+static void branch_event(void *context, const struct lockstep_event *event)
+{
+    const struct lockstep_watch *trunk = context;
+    if (!trunk->has_ended) trunk->options.event(trunk->options.context, event);
+}
+
+/* The first progress promises that no later command is missed, so it waits for all branches. */
+static void branch_progress(void *context, const struct lockstep_bookmark *next)
+{
+    struct lockstep_watch *trunk = context;
+    const bool had_begun = trunk->has_begun;
+    for (const struct lockstep_watch *branch = trunk->branches; !had_begun && branch != NULL; branch = branch->sibling)
+        if (!branch->has_begun && !watch_is_at_removed_shard(branch)) return;
+    trunk->has_begun = true;
+    if (trunk->has_ended || trunk->options.progress == NULL) return;
+    if (had_begun) trunk->options.progress(trunk->options.context, next);
+    for (const struct lockstep_watch *branch = trunk->branches; !had_begun && branch != NULL; branch = branch->sibling)
+        if (branch->has_begun) trunk->options.progress(trunk->options.context, &branch->options.start);
+}
+
+static void branch_ended(void *context, const struct lockstep_result *result)
+{
+    struct lockstep_watch *trunk = context;
+    trunk->gone.position = result->position;
+    if (!trunk->has_ended) watch_finish(trunk, result->error, result->text);
+}
+
+/* Where the watch begins at the shard with this id. Without a bookmark, a shard that is new to the watch gives all its events. */
+static bool watch_find_start(const struct lockstep_watch *trunk, uint64_t cluster_id, struct lockstep_bookmark *ret)
+{
+    const struct lockstep_bookmark *start = &trunk->options.start;
+    *ret = (struct lockstep_bookmark){.position = start->position != 0 || trunk->has_begun};
+    for (uint32_t i = 0; i < trunk->options.start_count; i++)
+        if (trunk->starts[i].cluster_id == cluster_id) *ret = trunk->starts[i];
+    if (start->cluster_id == cluster_id) *ret = *start;
+    return ret->cluster_id != 0;
+}
+
+static int watch_add_branch(struct lockstep_watch *trunk, uint32_t number)
+{
+    const struct shard *shard = &trunk->client->routes->map.shards[number];
+    struct lockstep_watch_options options = {.size = sizeof options,
+                                             .deadline_ms = trunk->options.deadline_ms,
+                                             .prefix = trunk->prefix,
+                                             .prefix_bytes = trunk->options.prefix_bytes,
+                                             .exact = trunk->options.exact,
+                                             .context = trunk,
+                                             .event = branch_event,
+                                             .progress = branch_progress,
+                                             .ended = branch_ended};
+    struct lockstep_watch *branch = trunk->branches;
+    while (branch != NULL && branch->client->shard != number) branch = branch->sibling;
+    bool has_bookmark = watch_find_start(trunk, shard->cluster_id, &options.start);
+    if (branch != NULL || shard->status == SHARD_UNKNOWN || (shard->status == SHARD_REMOVED && !has_bookmark)) return 0;
+    struct lockstep_client *client = shards_client(trunk->client, number, NULL);
+    int rc = client != NULL ? lockstep_watch_open(client, &options, &branch) : LOCKSTEP_ENOMEM;
+    if (rc != 0) return rc;
+    if (trunk->has_begun || shard->status == SHARD_REMOVED) branch->give_up_ns = UINT64_MAX;
+    branch->trunk = trunk;
+    branch->sibling = trunk->branches;
+    trunk->branches = branch;
+    return 0;
+}
+
+static bool watch_knows_its_clusters(const struct lockstep_watch *trunk)
+{
+    for (uint32_t i = 0; i < trunk->options.start_count; i++)
+        if (!shards_have_cluster(trunk->client, trunk->starts[i].cluster_id)) return false;
+    return trunk->options.start.cluster_id == 0 || shards_have_cluster(trunk->client, trunk->options.start.cluster_id);
+}
+
+/* Give each shard of the map a branch, and ask for the map until it has all shards. */
+static void watch_spread(struct lockstep_watch *trunk, uint64_t now_ns)
+{
+    const struct shard_routes *routes = shards_routes(trunk->client);
+    int rc = routes != NULL ? 0 : LOCKSTEP_ENOMEM;
+    bool is_complete = rc == 0 && routes->map.last >= trunk->shards;
+    trunk->due_ns = is_complete ? UINT64_MAX : now_ns + CLIENT_RETRY_MS_MIN * CLIENT_MS_NS;
+    if (is_complete && trunk->branches == NULL && !watch_knows_its_clusters(trunk)) {
+        watch_finish(trunk, LOCKSTEP_ENOTFOUND, "a bookmark belongs to no shard; that shard was restored or recovered");
+        return;
+    }
+    for (uint32_t number = 1; is_complete && rc == 0 && number <= routes->map.last; number++)
+        rc = watch_add_branch(trunk, number);
+    if (rc == 0 && !is_complete) {
+        shards_want_map(trunk->client);
+        if (routes->error == LOCKSTEP_EDENIED) rc = routes->error;
+        if (trunk->branches == NULL && now_ns >= trunk->give_up_ns) rc = LOCKSTEP_EUNAVAILABLE;
+    }
+    if (rc != 0) watch_finish(trunk, rc, lockstep_error_text(rc));
+}
+
+/* A member has named so many shards. Returns whether the watch has left its own call. */
+static bool watch_notice_shards(struct lockstep_watch *watch, uint32_t shards)
+{
+    struct lockstep_watch *trunk = watch->trunk != NULL ? watch->trunk : watch;
+    if (shards <= trunk->shards || shards > SHARDS_MAX || trunk->client->root != NULL || trunk->options.commands ||
+        trunk->options.one_shard || trunk->has_ended)
+        return false;
+    trunk->shards = shards;
+    trunk->spreads = true;
+    trunk->due_ns = 0;
+    if (trunk->call != NULL) grpc_client_cancel(trunk->call);
+    trunk->call = NULL;
+    return watch == trunk;
 }
 
 /* --- responses --- */
@@ -191,6 +326,8 @@ void watch_answer(struct lockstep_watch *watch, const uint8_t *bytes, size_t n)
         watch_move(watch, LOCKSTEP_EPROTO, "protocol: the response to Watch is malformed");
         return;
     }
+    if (response->shards != 0 && watch_notice_shards(watch, response->shards)) return; /* a branch gets these events */
+    watch->has_begun = true;
     o->start = (struct lockstep_bookmark){response->next->cluster_id, response->next->position, response->next->number};
     watch->give_up_ns = UINT64_MAX;
     watch->failures = 0;
@@ -234,6 +371,7 @@ static void watch_found(void *context, const struct lockstep_result *result, con
         watch_pause(watch, result->error, result->text);
         return;
     }
+    if (watch_notice_shards(watch, status->shards)) return;
     for (uint32_t i = 0; i < status->member_count; i++) {
         struct endpoint *learnt;
         char why[CLIENT_WHY_BYTES_MAX];
@@ -257,7 +395,9 @@ void watches_step(struct lockstep_client *client, uint64_t now_ns)
         if (watch->call != NULL && watch->at->draining) /* K3: let the connection end */
             watch_move(watch, LOCKSTEP_EUNAVAILABLE, "the node ends this connection");
         if (now_ns < watch->due_ns) continue;
-        if (watch->call != NULL && watch->quiet_periods + 1 < WATCH_QUIET_PERIODS && now_ns < watch->give_up_ns)
+        if (watch->spreads)
+            watch_spread(watch, now_ns);
+        else if (watch->call != NULL && watch->quiet_periods + 1 < WATCH_QUIET_PERIODS && now_ns < watch->give_up_ns)
             watch_await_response(watch, watch->quiet_periods + 1);
         else if (watch->call != NULL)
             watch_move(watch, LOCKSTEP_ETIMEDOUT, "no response to the watch in time: the node hangs, or has no leader");

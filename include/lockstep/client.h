@@ -43,6 +43,11 @@
  * restored from a backup, or recovered from a surviving node, has a new cluster_id and may have lost acknowledged
  * commands. Such a cluster refuses older sessions and indexes with ENOTFOUND.
  *
+ * Shards. Entities may be spread over several clusters (docs/shards.md). Name the endpoints of one of them. The library sends each
+ * proposal and query for an entity or a job to the right shard, in a session of that shard, and waits while the entity moves.
+ * A stream keeps the order of the commands for each partition key, and a watch follows all shards. Other requests, and proposals
+ * with a session of the application, go to the named cluster. The limits in the options hold for each shard.
+ *
  * Functions return 0 or an error of errors.h. Nothing that a server sends can abort the program. Strings are UTF-8 and
  * end with a zero byte. */
 #ifndef LOCKSTEP_CLIENT_H
@@ -128,6 +133,13 @@ uint32_t lockstep_client_running(const struct lockstep_client *client);
 /* The current problems of each endpoint, such as "HOST:PORT: connect: Connection refused; HOST:PORT: no leader". "" =
  * none. Valid until the next call on this client. */
 const char *lockstep_client_trouble(struct lockstep_client *client);
+
+/* The client for one shard, for requests such as `.take` that concern a whole shard. It follows no redirect. It belongs to
+ * `client`, and is polled and closed with `client`. Call lockstep_client_shards_wait() first.
+ * nth         counted from 0, without removed shards
+ * ret_number  the shard's number; may be NULL
+ * Returns NULL after the last shard, or without memory. For a cluster that is no shard, 0 gives `client` and the number 0. */
+struct lockstep_client *lockstep_client_shard(struct lockstep_client *client, uint32_t nth, uint32_t *ret_number);
 
 /* --- proposals and queries --- */
 
@@ -345,6 +357,7 @@ struct lockstep_status {
     uint64_t observer_lag_bytes; /* bytes of the ring that the slowest observer has not read yet */
     uint64_t observer_lapped;    /* how often an observer was too slow for the ring and had to read the log */
     uint8_t machine_sha256[32];  /* of the version that runs; all zero = not known */
+    uint32_t shards;             /* the highest number of a shard that the node knows; 0 = the cluster is no shard */
 };
 
 /* status is NULL if result->error is not 0. result->endpoint names the node that answered. To ask a certain node, open
@@ -552,6 +565,12 @@ struct lockstep_watch_options {
      * EDENIED, EHANDSHAKE  see lockstep_client_options
      * Before the first call of progress(), also the errors of a query that finds no member. */
     void (*ended)(void *context, const struct lockstep_result *result);
+    /* In place of `start`, for shards: the last bookmark of each cluster id, as event() and progress() give them; copied. A
+     * shard without a bookmark gives all its events. Each shard's events come in order, but after a move an entity's events
+     * from two shards can overtake each other; the higher epoch in the data is the later one. */
+    const struct lockstep_bookmark *starts;
+    uint32_t start_count;
+    bool one_shard; /* follow only the cluster of the client's endpoints, as a watch of commands does */
 };
 
 /* Open a watch; lockstep_client_poll() runs its callbacks.
@@ -573,6 +592,8 @@ int lockstep_outcome_wait(struct lockstep_client *client, uint64_t session, uint
                           struct lockstep_result *ret);
 int lockstep_query_wait(struct lockstep_client *client, const struct lockstep_query *query,
                         struct lockstep_result *ret);
+/* Read which shards there are now. Only for a machine of entities. */
+int lockstep_client_shards_wait(struct lockstep_client *client, struct lockstep_result *ret);
 int lockstep_status_wait(struct lockstep_client *client, uint32_t deadline_ms, struct lockstep_result *ret,
                          struct lockstep_status *ret_status);
 int lockstep_transfer_wait(struct lockstep_client *client, const char *target, uint32_t deadline_ms,
