@@ -92,6 +92,7 @@ static int wrap_apply(void *machine, struct lockstep_batch *batch, struct lockst
 {
     self.batch = batch;
     if (entities_definition(table) != NULL) entities_mix(machine, self.page->setup.mix_seed);
+    if (self.page->setup.delays_messages) entities_delay(machine);
     poison_fill_stack();
     return table->apply(machine, &(struct lockstep_batch){batch->size, 0, wrap_next, wrap_peek}, replies);
 }
@@ -196,8 +197,11 @@ static void child_main_do_work(void)
         if (rc != 0) child_main_give_up(CAUSE_PROCESS, rc, "");
         if (self.page->setup.poison_seed != 0) poison_scatter_heap();
     }
-    do poison_fill_stack();
-    while (runner_work(self.runner));
+    do {
+        poison_fill_stack();
+        /* The kit needs the figures after the last step. */
+        if (self.board->application_step == APPLICATION_READY) self.board->application_step = APPLICATION_WANTED;
+    } while (runner_work(self.runner));
 }
 
 static struct lockstep_layout child_main_describe_layout(const struct lockstep_layout *layout, struct buffer *layouts)

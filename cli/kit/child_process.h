@@ -55,6 +55,7 @@ struct machine_under_test {
     struct buffer layouts;         /* that are nested in the records and the messages */
     uint64_t call_timeout_ns;      /* a call that takes longer counts as hanging */
     bool shows_output;             /* the machine's output and log lines go to standard error */
+    bool has_intended_faults;      /* the author has skipped the probe `faults` */
     struct service_table *service; /* NULL = none; then the members below are zero */
     const struct transcode_module *transcode;
     struct transcoder *transcoder; /* NULL = see the failure */
@@ -76,6 +77,7 @@ struct child_setup {
     uint64_t poison_seed;    /* not 0: fill unused memory with other bytes, and scatter the heap */
     uint64_t read_bytes_max; /* of a single read from a snapshot; 0 = no limit */
     uint64_t mix_seed;       /* see entities_mix(); may be changed in the page between calls */
+    bool delays_messages;    /* see entities_delay(); may be set in the page between calls */
     bool has_wrong_clock;    /* the machine's clock_gettime() is far ahead, and runs fast */
     bool is_unwrapped;       /* for a real log: none of the above, no limit of memory, and commands keep their index */
 };

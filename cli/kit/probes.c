@@ -7,6 +7,7 @@
 #include "base/crc32c.h"
 #include "base/text.h"
 #include "cli/kit/calls.h"
+#include "cli/kit/delays.h"
 
 enum { SAMPLES_MAX = 8, FROZEN_EXCHANGES = 16, EXCERPT_COLUMNS_BEFORE = 60 };
 
@@ -314,15 +315,10 @@ static bool rerun_omits(const struct rerun *r, size_t at)
     return r->exchanges[at].kind == EXCHANGE_QUERY && at + 1 < r->count && r->origins[at].draw % 4 != 0;
 }
 
-static bool rerun_report_fault(struct rerun *r, size_t at, const char *type, struct kit_message result)
+static bool rerun_report_fault(struct rerun *r, size_t at, const char *type)
 {
-    struct word why = result.number == LOCKSTEP_FAULTED ? result.head : word_of("its message went back to the sender");
-    struct dead_letter_line dead_letter;
-    char text[2 * WHY_BYTES];
-    for (struct kit_message event; result.number == 0 && kit_message_take(&result.body, &event);)
-        if (dead_letter_line_read(event.body, &dead_letter) && dead_letter.code == LOCKSTEP_FAULTED)
-            why = dead_letter.why;
-    snprintf(text, sizeof text, "a handler of %s has a fault: %.*s", type, WORD_WHOLE(why));
+    char text[2 * WHY_BYTES] = "";
+    exchange_explain_fault(&r->exchanges[at], type, text, sizeof text);
     return rerun_report(r, at, text);
 }
 
@@ -376,9 +372,9 @@ static bool probe_faults(struct rerun *r)
     for (size_t at = 0; at < r->count; at++) {
         const struct exchange *exchange = &r->exchanges[at];
         const struct kit_message result = exchange_result(exchange);
-        if (exchange->state.faulty_type[0] != 0) return rerun_report_fault(r, at, exchange->state.faulty_type, result);
+        if (exchange->state.faulty_type[0] != 0) return rerun_report_fault(r, at, exchange->state.faulty_type);
         if (exchange->kind == EXCHANGE_QUERY && result.number == LOCKSTEP_FAULTED)
-            return rerun_report_fault(r, at, "a query", result);
+            return rerun_report_fault(r, at, "a query");
     }
     return true;
 }
@@ -516,6 +512,11 @@ static bool probe_limits(struct rerun *r)
     return false;
 }
 
+static bool probe_delays(struct rerun *r)
+{
+    return delays_are_tolerated(r->recording, r->violation);
+}
+
 /* The new version takes over, and must only survive. */
 static bool probe_upgrade(struct rerun *r)
 {
@@ -632,6 +633,11 @@ const struct probe probes[] = {
      "After a large command, messages wait while other commands and timers come first. A job can fail, and come back.\n"
      "A handler must tolerate both. 'lockstep machine run' has the default limits, so it may not show this failure.",
      NEEDS_ENTITIES, probe_limits},
+    {"delays", "with delayed messages between partition keys",
+     "With shards, a message to another partition key can arrive after the reply, and after later commands and "
+     "timers.\n"
+     "Let the handlers tolerate that, or give both entities the same key up to the first /.",
+     NEEDS_ENTITIES, probe_delays},
     {"upgrade", "upgraded from the old version", "The new version cannot go on from a state of the old version.",
      NEEDS_OLD | NEEDS_SNAPSHOTS, probe_upgrade},
     {"upgrade", "converted in two processes",

@@ -162,6 +162,17 @@ uint64_t event_reply_number(struct kit_message event)
     return word_is(word_split(&event.head, '/'), ".reply") ? word_to_number(event.head) : 0;
 }
 
+void exchange_explain_fault(const struct exchange *exchange, const char *type, char *text, size_t capacity)
+{
+    struct kit_message result = exchange_result(exchange);
+    struct word why = result.number == LOCKSTEP_FAULTED ? result.head : word_of("its message went back to the sender");
+    struct dead_letter_line dead_letter;
+    for (struct kit_message event; result.number == 0 && kit_message_take(&result.body, &event);)
+        if (dead_letter_line_read(event.body, &dead_letter) && dead_letter.code == LOCKSTEP_FAULTED)
+            why = dead_letter.why;
+    text_append(text, capacity, "a handler of %s has a fault: %.*s", type, WORD_WHOLE(why));
+}
+
 bool exchange_find_cycle(const struct exchange *exchange, struct dead_letter_line *ret)
 {
     struct word events = exchange_result(exchange).body;
@@ -335,6 +346,12 @@ bool script_runner_run_line(struct script_runner *runner, const char *text)
     buffer_close(&line.payload);
     return is_alive && script_runner_deliver(runner) &&
            script_runner_wait(runner, line.duration_ns, line.kind == LINE_JUMP);
+}
+
+bool script_runner_operate(struct script_runner *runner, struct word command)
+{
+    return script_runner_submit_for(runner, LOCKSTEP_FROM_CLIENT, LOCKSTEP_ENTITY_OPERATOR, command) &&
+           script_runner_deliver(runner);
 }
 
 bool script_runner_restart(struct script_runner *runner)

@@ -65,6 +65,8 @@ bool script_runner_open(struct script_runner *runner, const struct machine_under
 bool script_runner_open_test(struct script_runner *runner, const struct machine_under_test *machine);
 /* A line that does not pass line_check() does nothing. */
 bool script_runner_run_line(struct script_runner *runner, const char *line);
+/* Like a line that begins with `!`, but the command is sent as it is. */
+bool script_runner_operate(struct script_runner *runner, struct word command);
 /* Start again after a failure, and apply the history. So the failed command is skipped, as in a cluster (X5). */
 bool script_runner_restart(struct script_runner *runner);
 void script_runner_close(struct script_runner *runner);
@@ -87,6 +89,8 @@ struct kit_message exchange_result(const struct exchange *exchange);
 bool exchange_is_pending(const struct exchange *exchange);
 /* The number in the name of an event that announces a deferred reply; 0 = it is another event. */
 uint64_t event_reply_number(struct kit_message event);
+/* A handler of this type has had a fault in the exchange. Add a sentence with the reason to the text. */
+void exchange_explain_fault(const struct exchange *exchange, const char *type, char *text, size_t capacity);
 /* Find a dead letter that has ended a cycle. */
 bool exchange_find_cycle(const struct exchange *exchange, struct dead_letter_line *ret);
 

@@ -7,13 +7,14 @@
 #include "base/text.h"
 #include "cli/kit/calls.h"
 #include "cli/kit/check.h"
+#include "cli/kit/delays.h"
 #include "cli/kit/shrink.h"
 #include "cli/kit/simulate.h"
 
 enum { FLAG_FROM, FLAG_ROUNDS, FLAG_LENGTH, FLAG_SKIP, FLAG_SIMULATE, FLAG_CALL_TIMEOUT, FLAG_SEED };
 #define SKIP_NAMES                                                                                                     \
     "pointers, queries, ticks, responses, faults, addresses, cycles, processes, batches, snapshots, order, limits, "   \
-    "upgrade, answers, symbols"
+    "delays, upgrade, answers, symbols"
 
 struct machine_test {
     const struct cli *cli;
@@ -30,8 +31,9 @@ struct machine_test {
     uint64_t own_queries, own_answers; /* without the queries that lockstep answers for an operator */
     struct limits_counts limits;
     struct buffer first_dead_letter;
-    uint64_t phases_seen[LOCKSTEP_TYPES_MAX]; /* a bit for each phase */
-    bool has_answered[LOCKSTEP_METHODS_MAX];  /* without a refusal */
+    struct buffer dead_letter_examples, delayed_dead_letters; /* see dead_letter_examples_add() */
+    uint64_t phases_seen[LOCKSTEP_TYPES_MAX];                 /* a bit for each phase */
+    bool has_answered[LOCKSTEP_METHODS_MAX];                  /* without a refusal */
 };
 
 /* --- arguments --- */
@@ -49,6 +51,7 @@ static int test_choose_probes(struct machine_test *test)
             return cli_fail(cli, EXIT_USAGE, "--skip", "choose from " SKIP_NAMES, "'%.*s' cannot be skipped",
                             WORD_SHOWN(name));
         test->skips_symbols |= named == 0;
+        test->machine.has_intended_faults |= word_is(name, "faults");
         skipped |= named;
     }
     for (unsigned i = 0; probes[i].name != NULL; i++) {
@@ -103,6 +106,8 @@ static int test_open(struct machine_test *test, const struct cli *cli)
 static void test_close(struct machine_test *test)
 {
     buffer_close(&test->first_dead_letter);
+    buffer_close(&test->dead_letter_examples);
+    buffer_close(&test->delayed_dead_letters);
     buffer_close(&test->failure.lines);
     script_close(&test->script);
     script_close(&test->patterns);
@@ -152,6 +157,8 @@ static void test_count(struct machine_test *test, const struct exchange *exchang
     for (struct kit_message event; kit_message_take(&result.body, &event);) {
         if (test_counts_dead_letter(test, event) && test->dead_letters++ == 0)
             kit_append(&test->first_dead_letter, event.body);
+        if (word_is(event.head, ".dead-letter"))
+            (void)dead_letter_examples_add(&test->dead_letter_examples, event.body);
         if (entity_line_read_event(event.head, event.body, &entity) &&
             machine_under_test_locate(&test->machine, &entity, &type, &phase))
             test->phases_seen[type] |= UINT64_C(1) << phase;
@@ -165,6 +172,7 @@ static void test_rounds(struct machine_test *test, struct machine_under_test *re
         struct recording recording;
         test_record(test, recorded, round % 2 == 0, &recording);
         recording.limits_counts = &test->limits;
+        recording.delayed_dead_letters = &test->delayed_dead_letters;
         /* With entities, the first exchange is the kit's own. */
         for (size_t i = recorded->info.type_count > 0; i < ITEM_COUNT(struct exchange, recording.runner.history); i++)
             test_count(test, &ITEMS(struct exchange, recording.runner.history)[i]);
@@ -207,6 +215,23 @@ static void test_print_unreached(const struct machine_test *test, struct json *j
     }
 }
 
+/* Name each sort of dead letter that has appeared only with delays. */
+static void test_print_delayed(const struct machine_test *test)
+{
+    struct buffer known = {0};
+    struct word rest = word_of_buffer(&test->delayed_dead_letters);
+    struct dead_letter_line dead_letter;
+    kit_append(&known, word_of_buffer(&test->dead_letter_examples));
+    for (struct kit_message example; kit_message_take(&rest, &example);) {
+        if (!dead_letter_examples_add(&known, example.body)) continue;
+        (void)dead_letter_line_read(example.body, &dead_letter);
+        printf("warning: only with delayed messages: ");
+        dead_letter_line_print(stdout, &dead_letter);
+        putchar('\n');
+    }
+    buffer_close(&known);
+}
+
 static void test_print_failure(const struct machine_test *test)
 {
     const struct failure *f = &test->failure;
@@ -224,7 +249,10 @@ static void test_print_failure(const struct machine_test *test)
     puts(f->probe->advice);
     if (upgrade->cause != NULL) printf("Likely cause: %s.\n", upgrade->cause);
     printf("'lockstep machine run' %s. To repeat this test, add --seed %" PRIu64 "\n",
-           upgrade->has_happened ? "makes no upgrade, so it cannot show this" : "takes these lines", test->seed);
+           upgrade->has_happened                   ? "makes no upgrade, so it cannot show this"
+           : strcmp(f->probe->name, "delays") == 0 ? "delays no message, so it cannot show this"
+                                                   : "takes these lines",
+           test->seed);
 }
 
 static void test_print_limits(const struct limits_counts *c)
@@ -273,6 +301,7 @@ static void test_print_success(const struct machine_test *test)
         dead_letter_line_print(stdout, &dead_letter);
         putchar('\n');
     }
+    test_print_delayed(test);
     test_print_unreached(test, NULL);
 }
 

@@ -96,7 +96,7 @@ class Commands(KitCase):
         self.assertEqual(out.count("refused (code 7)"), 1, out)
         self.assertIn("name of a client", self.machine("run machine.so", 2, "@ ? mark\n"))
         self.build("entities")
-        job = "1-1735689600000"
+        job = "1-1735689600000-53"
         out = self.machine("run entities.so", lines=f"poll/1 start\n@ann .take thanks\n@bob .done {job}\n@ann .done {job}\n")
         self.assertIn(f"> @bob .done {job}\nrefused (code 1004)", out)
         self.assertIn(f"> @ann .done {job}\nok", out)
@@ -292,6 +292,23 @@ class Mistakes(KitCase):
                     ("cycle", "cycles", "voter/3", 1), ("hasty", "limits", "signal 6", 8)]:
             self.finds("entities.so", *row)
         self.finds("entities.so", "order", "order", "an entity differs", 20)  # the order also depends on the position
+
+    def test_a_fault_in_the_first_tick_after_an_outage_is_found(self):
+        self.build("entities")
+        self.finds("entities.so -", "timer fault", "faults", "too late", 2, rounds=1, lines="poll/1 start\n++ 2h\n")
+
+    def test_only_delays_show_that_a_timer_relies_on_a_message_to_another_partition_key(self):
+        self.build("entities")
+        self.finds("entities.so", "prompt", "delays", "is still delayed, a handler of poll has a fault: no votes", 3)
+        self.finds("entities.so", "hasty", "delays", "is still delayed, apply() ended with signal 6", 3, skip="symbols,limits")
+        words, far, near = "entities.so - --rounds 8", "poll/7 start\n+ 2h\n", "poll/1 start\n+ 2h\n"
+        first, again = (self.run_machine_test(words, 1, "prompt", seed=1, lines=far) for _ in range(2))
+        self.assertEqual(first, again)
+        self.run_machine_test(words, 0, "prompt", lines=near)  # voter/1 answers at once
+        for probe in "delays", "faults":
+            self.run_machine_test(words, 0, "prompt", skip=f"symbols,{probe}", lines=far)
+        self.assertRegex(self.machine(f"test {words} --length 10 --skip symbols --seed 1", 0, far),
+                         "warning: only with delayed messages: dead letter .* vote")
 
     def test_versions_are_compared(self):
         self.build("entities")
