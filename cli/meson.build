@@ -3,7 +3,8 @@ subdir('kit')
 
 # All but main.c is a library, so that the tests can link it.
 lib_cli = static_library('cli',
-  'common/admin.c', 'common/arguments.c', 'common/entity_text.c', 'common/explain.c', 'common/output.c', 'common/prose.c',
+  'common/admin.c', 'common/arguments.c', 'common/entity_text.c', 'common/explain.c', 'common/group_client.c',
+  'common/output.c', 'common/prose.c',
   'local/bench.c', 'local/bench_load.c', 'local/local.c', 'local/local_cluster.c',
   kit_sources,
   'client/follow.c', 'client/propose.c', 'client/query.c', 'client/tail.c', 'client/watch.c',
@@ -11,14 +12,15 @@ lib_cli = static_library('cli',
   'entities/schema.c', 'entities/state.c', 'entities/work.c', 'entities/work_program.c',
   'cluster/machine.c', 'cluster/machine_show.c', 'cluster/member.c', 'cluster/screen.c', 'cluster/status.c',
   'cluster/status_application.c', 'cluster/support.c', 'cluster/top.c',
+  'shards/shard.c', 'shards/shard_list.c', 'shards/shard_relay.c',
   'node/cert.c', 'node/config.c', 'node/serve.c',
   'data/backup.c', 'data/backup_client.c', 'data/backup_continuous.c', 'data/backup_replay.c', 'data/import_etcd.c', 'data/log.c',
   'data/offline.c', 'data/recover.c', 'data/recover_online.c', 'data/snapshot.c',
   'help/complete.c', 'help/help.c', 'help/manual.c',
   c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
-  dependencies: [dep_server, dep_client], include_directories: inc)
+  dependencies: [dep_server, dep_client, dep_shards], include_directories: inc)
 cli_sources = files('main.c')
-dep_cli = declare_dependency(include_directories: inc, link_with: lib_cli, dependencies: [dep_server, dep_client])
+dep_cli = declare_dependency(include_directories: inc, link_with: lib_cli, dependencies: [dep_server, dep_client, dep_shards])
 
 install_data('completion/lockstep.bash', rename: 'lockstep', install_dir: get_option('datadir') / 'bash-completion/completions')
 install_data('completion/lockstep.zsh', rename: '_lockstep', install_dir: get_option('datadir') / 'zsh/vendor-completions')

@@ -195,7 +195,9 @@ void follow_watch(struct follow *follow, struct lockstep_client *client, struct 
         bool is_quiet = cli_now_ns() - (follow->heard_ns != 0 ? follow->heard_ns : begun_ns) > FOLLOW_QUIET_NS;
         const char *trouble = is_quiet && follow->said[0] == 0 ? lockstep_client_trouble(client) : "";
         follow_wait(follow, trouble, lockstep_client_fd(client), lockstep_client_timeout_ms(client));
+        bool was_heard = follow->heard_ns != 0;
         rc = lockstep_client_poll(client, 0);
+        if (!was_heard && follow->heard_ns != 0 && follow->begun != NULL) follow->begun(follow);
     }
     if (rc != 0) follow_failed(follow, &(struct lockstep_result){.error = rc, .text = lockstep_error_text(rc)});
     lockstep_watch_close(watch);

@@ -20,7 +20,8 @@ struct follow {
     int exit_if_blocked;
 
     /* For follow_watch(). */
-    uint64_t heard_ns; /* of the last response; 0 = none has come */
+    void (*begun)(struct follow *follow); /* NULL, or called once, when no later event can be missed */
+    uint64_t heard_ns;                    /* of the last response; 0 = none has come */
     struct lockstep_result failure;
     char failure_text[1024];
 };

@@ -112,6 +112,7 @@ struct lines {
     bool stopped; /* send no more lines */
     int exit_code;
     uint64_t sent, answered, applied, refused; /* numbers of lines */
+    uint64_t unnamed;                          /* the first of the failed lines since the last applied line; 0 = none */
     uint64_t heard_ns;                         /* time of the last answer or send */
     int lost_error;
     char lost_text[1024];
@@ -144,8 +145,14 @@ static void line_ended(struct lines *lines, const struct lockstep_result *result
                                          : "it was definitely not applied");
         }
         lines->stopped = true;
+        lines->unnamed = lines->unnamed != 0 ? lines->unnamed : line;
         return;
     }
+    if (lines->unnamed != 0) /* with shards, the lines for other partition keys go on */
+        fprintf(stderr,
+                "lockstep: propose: lines %" PRIu64 " to %" PRIu64 " have failed, but line %" PRIu64 " is applied\n",
+                lines->unnamed, line - 1, line);
+    lines->unnamed = 0;
     lines->applied++;
     int code = cli_exit_of(result);
     lines->refused += code == EXIT_REFUSED;
@@ -341,7 +348,8 @@ const struct command command_propose = {
                "'lockstep help kv' lists the commands of kv.\n"
                "For entities use 'lockstep ask', or give the command as a single argument.\n"
                "With - as the command, commands are read from standard input, one per line, and applied in that "
-               "order. Sending stops at the first line that is not applied, and the error names that line.\n"
+               "order; with shards, in the order of each partition key. Sending stops at the first line that is not "
+               "applied, and the error names that line.\n"
                "A command whose outcome is unknown is retried until --timeout. The client session ensures that it is "
                "applied only once.\n"
                "A single command waits for an entity's deferred reply, as with 'lockstep ask'. Lines do not wait: they "

@@ -27,6 +27,8 @@ struct watching {
     const char *name, *until;
     char shown[WHY_BYTES]; /* the name, for a message */
     bool exact;
+    uint64_t epoch;                    /* --until: the highest of the entity's events */
+    int exit_code;                     /* of a look during the watch */
     bool was_seen, reached, has_ended; /* --until: the entity has existed, is in a wanted phase, or has ended */
 };
 
@@ -118,7 +120,10 @@ static void watching_event_came(void *context, const struct lockstep_event *even
                       data = {(const char *)event->data, event->data_bytes};
     struct entity_line entity;
     if (!follow_goes_on(&w->follow)) return;
-    watching_show(w, event, entity_line_read_event(name, data, &entity) ? &entity : NULL);
+    bool is_entity = entity_line_read_event(name, data, &entity);
+    if (is_entity && w->until != NULL && entity.epoch < w->epoch) return; /* the entity's new shard was faster */
+    if (is_entity) w->epoch = entity.epoch;
+    watching_show(w, event, is_entity ? &entity : NULL);
 }
 
 static void watching_follow(struct watching *w)
@@ -172,7 +177,7 @@ static int watching_check_phases(struct watching *w)
 static int watching_look(struct watching *w)
 {
     char query[sizeof ".show " + ADDRESS_ENCODED_BYTES];
-    struct word reply, line;
+    struct word reply, line = word_of("");
     struct entity_line entity;
     uint64_t position = 0;
     bool exists = false;
@@ -181,9 +186,11 @@ static int watching_look(struct watching *w)
     if (rc != EXIT_OK) return rc;
     while (entity_text_next_line(&reply, &line) && !entity_text_read_number(line, "position", &position))
         exists = entity_line_read(line, &entity);
+    (void)entity_text_read_number(line, "epoch", &w->epoch);
     if (!exists && w->was_seen)
         return cli_fail(w->follow.cli, EXIT_REFUSED, "watch", "", "%s has ended, and its last phase is no longer kept",
                         w->shown);
+    if (!follow_goes_on(&w->follow)) return EXIT_OK;
     if (exists)
         watching_show(w, NULL, &entity);
     else
@@ -194,13 +201,33 @@ static int watching_look(struct watching *w)
     return EXIT_OK;
 }
 
+static void watching_look_now(struct follow *follow)
+{
+    struct watching *w = (struct watching *)(void *)follow;
+    w->exit_code = watching_look(w);
+    if (w->exit_code != EXIT_OK) follow->left = 0;
+}
+
+/* The position of one shard says nothing about the others. So with shards the watch begins first, and the look follows. */
+static int watching_look_and_follow(struct watching *w)
+{
+    struct lockstep_result result;
+    uint32_t first_shard = 0;
+    if (lockstep_client_shards_wait(w->client, &result) != 0) return cli_fail_result(w->follow.cli, "watch", &result);
+    (void)lockstep_client_shard(w->client, 0, &first_shard);
+    w->follow.begun = first_shard != 0 ? watching_look_now : NULL;
+    w->follow.start = (struct lockstep_bookmark){0};
+    w->exit_code = first_shard != 0 ? EXIT_OK : watching_look(w);
+    if (w->exit_code == EXIT_OK) watching_follow(w);
+    return w->exit_code;
+}
+
 static int watching_until(struct watching *w)
 {
     const struct cli *cli = w->follow.cli;
     w->follow.exit_if_blocked = EXIT_NOT_READY; /* a script takes 0 to mean that the phase was reached */
     int rc = watching_check_phases(w);
-    while (rc == EXIT_OK && (rc = watching_look(w)) == EXIT_OK) {
-        watching_follow(w);
+    while (rc == EXIT_OK && (rc = watching_look_and_follow(w)) == EXIT_OK) {
         if (w->follow.failure.error != LOCKSTEP_EGONE || !follow_goes_on(&w->follow)) break;
         fprintf(stderr, "lockstep: watch: %s; looking at %s again\n", w->follow.failure_text, w->shown);
     }

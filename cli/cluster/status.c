@@ -63,7 +63,10 @@ int status_print_json(const struct cli *cli, const ProtobufCMessage *message)
 const char *status_headline(const Lockstep__V1__OverviewResponse *overview)
 {
     static char line[STATUS_TEXT_BYTES];
-    char *headline = line + snprintf(line, sizeof line, "%.63s: ", overview->cluster->name);
+    char shard[24] = "";
+    if (overview->application != NULL && overview->application->shard != NULL)
+        snprintf(shard, sizeof shard, ", shard %" PRIu32, overview->application->shard->number);
+    char *headline = line + snprintf(line, sizeof line, "%.63s%s: ", overview->cluster->name, shard);
     snprintf(headline, sizeof line - (size_t)(headline - line), "%s", overview->health->text);
     headline[0] = (char)tolower((unsigned char)headline[0]);
     return line;

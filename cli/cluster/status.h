@@ -18,7 +18,7 @@ bool status_is_whole(const Lockstep__V1__OverviewResponse *overview);
 /* Print a line of JSON, as /status.json does. ret  EXIT_OK, or the exit code after writing the error */
 int status_print_json(const struct cli *cli, const ProtobufCMessage *message);
 
-/* "demo: working normally". Valid until the next call. */
+/* "demo: working normally", or "demo, shard 2: working normally". Valid until the next call. */
 const char *status_headline(const Lockstep__V1__OverviewResponse *overview);
 /* Begin a node's row with two cells: the leader's mark, and the name. */
 void status_row(struct table *table, const Lockstep__V1__OverviewResponse *overview,
@@ -30,7 +30,7 @@ void status_print_positions(const Lockstep__V1__OverviewResponse *overview, FILE
 
 /* The size of the state and its quota, in sentences. Valid until the next call. */
 const char *status_usage(const Lockstep__V1__Application *application);
-/* Print quota, keys, entities and queues, if the machine has them. */
+/* Print shards, quota, keys, entities and queues, if the machine has them. */
 void status_print_application(const Lockstep__V1__OverviewResponse *overview, bool is_wide);
 
 #endif

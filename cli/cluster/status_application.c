@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* status_application.c - the part of `lockstep status` that shows the application: quota, keys, entities and queues. */
+/* status_application.c - the part of `lockstep status` that shows the application: shards, quota, keys, entities and queues. */
 #include <inttypes.h>
 #include <string.h>
 #include <sys/param.h>
@@ -8,7 +8,7 @@
 #include "cli/common/prose.h"
 #include "cli/cluster/status.h"
 
-enum { ROWS_SHOWN = 10 }; /* of types, and of queues, without --wide */
+enum { ROWS_SHOWN = 10 }; /* of shards, of types, and of queues, without --wide */
 
 static void status_print_left_out(size_t count, const char *noun, const char *where)
 {
@@ -17,7 +17,7 @@ static void status_print_left_out(size_t count, const char *noun, const char *wh
 
 const char *status_usage(const Lockstep__V1__Application *application)
 {
-    static char text[256];
+    static char text[384];
     char keys[64] = "";
     if (application->managed)
         snprintf(keys, sizeof keys, "has %s key%s and ", text_write_count(application->keys).text,
@@ -78,9 +78,33 @@ static void status_print_queues(const Lockstep__V1__OverviewResponse *overview, 
     status_print_left_out(application->n_queues - count + application->queues_left_out, "queue", ": lockstep jobs");
 }
 
+static void status_print_shards(const Lockstep__V1__Shard *shard, bool is_wide)
+{
+    char text[256] = "";
+    size_t count = is_wide ? shard->n_map : MIN(shard->n_map, ROWS_SHOWN);
+    text_append(text, sizeof text, "This shard is %.16s. It has %s of the 1,024 buckets.", shard->mode,
+                text_write_count(shard->buckets).text);
+    if (shard->moves > 0) text_append(text, sizeof text, " Moving buckets: %s.", text_write_count(shard->moves).text);
+    if (shard->outbox_messages > 0)
+        text_append(text, sizeof text, " Messages for other shards: %s.",
+                    text_write_count(shard->outbox_messages).text);
+    text_append(text, sizeof text, " For the health of all shards, run 'lockstep shard list'.");
+    putchar('\n');
+    prose_print_beside("", 0, text);
+    printf("\n   SHARD  BUCKETS  ENDPOINTS\n");
+    for (size_t i = 0; i < count; i++) {
+        char endpoints[256];
+        text_printable(endpoints, sizeof endpoints, shard->map[i]->endpoints, strlen(shard->map[i]->endpoints));
+        printf("   %-5" PRIu32 "  %-7s  %s\n", shard->map[i]->number, text_write_count(shard->map[i]->buckets).text,
+               endpoints);
+    }
+    status_print_left_out(shard->shards - MIN(shard->shards, count), "shard", "");
+}
+
 void status_print_application(const Lockstep__V1__OverviewResponse *overview, bool is_wide)
 {
     if (overview->application == NULL) return;
+    if (overview->application->shard != NULL) status_print_shards(overview->application->shard, is_wide);
     putchar('\n');
     prose_print_beside("", 0, status_usage(overview->application));
     status_print_types(overview->application, is_wide);

@@ -107,6 +107,14 @@ struct command {
     X(command_member_remove)                                                                                           \
     X(command_member_replace)                                                                                          \
     X(command_member_move)                                                                                             \
+    X(command_shard_list)                                                                                              \
+    X(command_shard_add)                                                                                               \
+    X(command_shard_rebalance)                                                                                         \
+    X(command_shard_remove)                                                                                            \
+    X(command_shard_pause)                                                                                             \
+    X(command_shard_resume)                                                                                            \
+    X(command_shard_rejoin)                                                                                            \
+    X(command_shard_relay)                                                                                             \
     X(command_cluster_finalize_upgrade)                                                                                \
     X(command_cert_ca)                                                                                                 \
     X(command_cert_node)                                                                                               \

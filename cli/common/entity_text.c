@@ -144,6 +144,13 @@ bool entity_text_next_line(struct word *rest, struct word *ret_line)
     return true;
 }
 
+static bool entity_epoch_read(struct scan *scan, uint64_t *ret)
+{
+    struct word word = scan_word(scan);
+    *ret = 0;
+    return word.bytes == 0 || word_read_number(word, ret);
+}
+
 bool entity_line_read_event(struct word name, struct word content, struct entity_line *ret)
 {
     struct scan scan = word_scan(content);
@@ -153,7 +160,8 @@ bool entity_line_read_event(struct word name, struct word content, struct entity
     return ret->address.bytes == name.bytes &&
            (word_is(ret->condition, "running") || word_is(ret->condition, "stopped") ||
             word_is(ret->condition, "ended")) &&
-           word_read_number(scan_word(&scan), &ret->due_ns) && fields_read(&scan, &ret->fields);
+           word_read_number(scan_word(&scan), &ret->due_ns) && entity_epoch_read(&scan, &ret->epoch) &&
+           fields_read(&scan, &ret->fields);
 }
 
 bool entity_line_read(struct word line, struct entity_line *ret)
@@ -350,6 +358,7 @@ void entity_line_json(struct json *json, const struct entity_line *entity)
     json_word(json, "phase", entity->phase);
     json_word(json, "condition", entity->condition);
     json_number(json, "due_ns", entity->due_ns);
+    if (entity->epoch != 0) json_number(json, "epoch", entity->epoch);
     json_verbatim(json, "fields", entity->fields.text, entity->fields.bytes);
 }
 

@@ -35,6 +35,7 @@ struct entity_line {
     struct word phase;
     struct word condition; /* running, stopped or ended */
     uint64_t due_ns;       /* 0 = no timer */
+    uint64_t epoch;        /* only of an event, and only if the entity's bucket has moved */
     struct word fields;    /* a JSON object */
 };
 
@@ -100,7 +101,7 @@ void entity_text_print_fields(FILE *to, struct word fields);
 /* order/42  placed  customer=7 cents=1999  timer in 14m48s
  * now_ns  the time since 1970 from which the timer is counted */
 void entity_line_print(FILE *to, const struct entity_line *entity, uint64_t now_ns);
-/* job 3-1766740000000 of order/42: charge cents=1999 */
+/* job 3-1766740000000-354 of order/42: charge cents=1999 */
 void job_line_print(FILE *to, const struct job_line *job);
 /* dead letter 6, 3 times: charged payment=5150 from order/42 to customer/7: there is no type customer */
 void dead_letter_line_print(FILE *to, const struct dead_letter_line *dead_letter);

@@ -147,6 +147,13 @@ static const struct refusal_text {
     {"1014", "no such type, message or query",
      "The active machine has no such type, or the type has no such message or query in any phase.",
      "Correct the name. The reply lists the names that exist."},
+    {"1015", "another shard has the entity", "The entity's bucket is in another shard, or is moving. Nothing was done.",
+     "Send the request to the shard that the reply names. The client libraries and this program do that by "
+     "themselves."},
+    {"1016", "the shard is fenced or paused",
+     "The shard was restored or recovered, and serves no entity. During a pause, a move is refused in the same way. "
+     "Nothing was done.",
+     "Run 'lockstep shard rejoin' for a fenced shard, or 'lockstep shard resume' to end a pause."},
 };
 
 static const struct exit_text {

@@ -1,8 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* dead_letters.c - `lockstep dead-letters`: prints the dead letters, sends them again, or drops them. */
 #include <inttypes.h>
+#include <stdlib.h>
 
 #include "base/buffer.h"
+#include "base/shard_map.h"
 #include "base/text.h"
 #include "cli/entities/entity_client.h"
 #include "lockstep/entity.h"
@@ -146,7 +148,9 @@ static void dead_letters_add_commands(struct dead_letters_batch *batch, struct l
     }
 }
 
-static int dead_letters_settle_listed(struct entity_client *entities, int flag, struct listed_dead_letters *all)
+/* shard  the number of the client's shard; 0 = the cluster is no shard */
+static int dead_letters_settle_listed(struct entity_client *entities, struct lockstep_client *client, uint32_t shard,
+                                      int flag, struct listed_dead_letters *all)
 {
     static struct dead_letters_batch batch;
     batch = (struct dead_letters_batch){.entities = entities, .all = all, .flag = flag};
@@ -155,11 +159,12 @@ static int dead_letters_settle_listed(struct entity_client *entities, int flag, 
                                                     .deadline_ms = entities->cli->timeout_ms,
                                                     .context = &batch,
                                                     .answered = dead_letters_answered};
-    if (lockstep_stream_open(entities->client, &options, &batch.stream) != 0)
+    if (lockstep_stream_open(client, &options, &batch.stream) != 0)
         return cli_fail(entities->cli, EXIT_FAILED, "dead-letters", "", "out of memory");
     struct listed_dead_letter *items = (void *)all->dead_letters.memory;
     for (size_t i = 0; i < buffer_count(&all->dead_letters) / sizeof *items; i++)
-        dead_letters_add_commands(&batch, &items[i]);
+        if (shard == 0 || strtoull(items[i].id, NULL, 10) / DEAD_LETTERS_OF_A_SHARD + 1 == shard)
+            dead_letters_add_commands(&batch, &items[i]);
     dead_letters_flush(&batch);
     lockstep_stream_close(batch.stream);
     return batch.exit_code;
@@ -193,7 +198,11 @@ static int dead_letters_settle_all(struct entity_client *entities, void *context
     if (rc == EXIT_OK && all.is_full) rc = cli_fail(cli, EXIT_FAILED, "dead-letters", "", "out of memory");
     if (rc == EXIT_OK && flag == DROP && all.count > 0)
         rc = entity_confirm_drop(entities, CONFIRM, all.count, "dead letters");
-    if (rc == EXIT_OK && all.count > 0) rc = dead_letters_settle_listed(entities, flag, &all);
+    struct lockstep_client *client;
+    for (uint32_t nth = 0, shard;
+         rc == EXIT_OK && all.count > 0 && (client = lockstep_client_shard(entities->client, nth, &shard)) != NULL;
+         nth++)
+        rc = dead_letters_settle_listed(entities, client, shard, flag, &all);
     buffer_close(&all.dead_letters);
     if (rc != EXIT_OK) return rc;
     dead_letters_print_settled(cli, flag, &all);

@@ -19,11 +19,12 @@ static void entity_call_wait(struct entity_client *entities, enum entity_call_ki
                                          .entity = entities->entity,
                                          .idempotency_key = entities->key};
     struct lockstep_query query = {.query = text.text, .query_bytes = text.bytes, .entity = entities->entity};
+    struct lockstep_client *client = entities->shard != NULL ? entities->shard : entities->client;
     if (kind == ENTITY_OPERATION) proposal.entity = LOCKSTEP_ENTITY_OPERATOR;
     if (kind != ENTITY_QUERY)
-        (void)lockstep_propose_wait(entities->client, &proposal, &entities->result);
+        (void)lockstep_propose_wait(client, &proposal, &entities->result);
     else
-        (void)lockstep_query_wait(entities->client, &query, &entities->result);
+        (void)lockstep_query_wait(client, &query, &entities->result);
 }
 
 /* A refusal is written like every error, and has the machine's code besides. */
@@ -68,6 +69,12 @@ int entity_call(struct entity_client *entities, enum entity_call_kind kind, cons
     return rc == EXIT_OK || what == NULL ? rc : entity_fail_call(entities, what);
 }
 
+bool entity_client_visit(struct entity_client *entities, uint32_t nth)
+{
+    entities->shard = lockstep_client_shard(entities->client, nth, NULL);
+    return entities->shard != NULL;
+}
+
 int entity_fail_reply(const struct entity_client *entities)
 {
     return cli_fail(entities->cli, EXIT_FAILED, entities->cli->command->name, "use the same lockstep as the nodes",
@@ -94,7 +101,7 @@ static int entity_list_visit(struct entity_list *list, struct word line, void **
     return EXIT_OK;
 }
 
-int entity_list_read(struct entity_list *list)
+static int entity_list_read_shard(struct entity_list *list)
 {
     struct entity_client *entities = list->entities;
     void *ids = NULL;
@@ -109,6 +116,14 @@ int entity_list_read(struct entity_list *list)
         if (rc == EXIT_OK && !entity_text_read_number(line, "next", &from)) rc = entity_fail_reply(entities);
     } while (rc == EXIT_OK && from != 0 && !ferror(stdout));
     tdestroy(ids, free);
+    return rc;
+}
+
+int entity_list_read(struct entity_list *list)
+{
+    int rc = EXIT_OK;
+    for (uint32_t nth = 0; entity_client_visit(list->entities, nth); nth++)
+        if (rc == EXIT_OK) rc = entity_list_read_shard(list);
     return rc;
 }
 
@@ -131,7 +146,9 @@ static int entity_client_check(struct entity_client *entities)
     const char *what = entities->cli->command->name;
     int rc = entity_call(entities, ENTITY_QUERY, NULL, ".engine");
     if (entities->result.error != 0) return entity_fail_call(entities, what);
-    if (rc == EXIT_OK && word_is(entities->reply, "entities")) return EXIT_OK;
+    if (rc == EXIT_OK && word_is(entities->reply, "entities"))
+        return lockstep_client_shards_wait(entities->client, &entities->result) == 0 ? EXIT_OK
+                                                                                     : entity_fail_call(entities, what);
     return cli_fail(
         entities->cli, EXIT_REFUSED, what,
         "use 'lockstep propose' and 'lockstep query', or 'lockstep state list' for the keys of a managed machine",

@@ -1,7 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* jobs.c - `lockstep jobs`: prints queues and their jobs, retries or drops failed jobs, and configures a queue. */
 #include <inttypes.h>
+#include <search.h>
+#include <stdlib.h>
 
+#include "base/shard_map.h"
 #include "cli/entities/entity_client.h"
 #include "lockstep/entity.h"
 
@@ -82,21 +85,60 @@ static void queue_line_print(const struct cli *cli, const struct queue_line *que
            show_count(queue->attempts), backoff);
 }
 
+/* Add a shard's part of a queue. */
+static void queue_line_add(struct queue_line *sum, const struct queue_line *part)
+{
+    if (part->jobs > 0 && (sum->jobs == 0 || part->oldest_ns < sum->oldest_ns)) sum->oldest_ns = part->oldest_ns;
+    sum->jobs += part->jobs;
+    sum->waiting += part->waiting;
+    sum->failed += part->failed;
+}
+
+struct named_queue {
+    char name[LOCKSTEP_WORD_BYTES]; /* must be first, for the comparison */
+    struct queue_line line;
+    struct named_queue *next;
+};
+
+/* The queues of all shards, by name and in their order. */
+struct named_queues {
+    void *tree;
+    struct named_queue *first, **end;
+};
+
+static int named_queue_compare(const void *one, const void *other)
+{
+    return strcmp(one, other);
+}
+
 static bool jobs_visit_queue(struct entity_list *list, struct word line)
 {
-    struct queue_line queue;
+    struct named_queues *all = list->context;
     struct word name = word_split(&line, ' ');
-    if (!queue_line_read(name, line, &queue)) return false;
-    queue_line_print(list->entities->cli, &queue, list->count == 0);
-    return true;
+    struct named_queue *queue = calloc(1, sizeof *queue), **found = NULL;
+    if (queue != NULL && name.bytes < sizeof queue->name &&
+        queue_line_read((struct word){memcpy(queue->name, name.text, name.bytes), name.bytes}, line, &queue->line))
+        found = tsearch(queue, &all->tree, named_queue_compare);
+    if (found != NULL && *found == queue) {
+        *all->end = queue;
+        all->end = &queue->next;
+        return true;
+    }
+    if (found != NULL) queue_line_add(&(*found)->line, &queue->line);
+    free(queue);
+    return found != NULL;
 }
 
 static int jobs_list_queues(struct entity_client *entities, void *context)
 {
-    struct entity_list list = {.entities = entities, .query = ".queues", .visit = jobs_visit_queue};
+    struct named_queues all = {.end = &all.first};
+    struct entity_list list = {.entities = entities, .query = ".queues", .visit = jobs_visit_queue, .context = &all};
     (void)context;
     int rc = entity_list_read(&list);
+    for (const struct named_queue *queue = all.first; rc == EXIT_OK && queue != NULL; queue = queue->next)
+        queue_line_print(entities->cli, &queue->line, queue == all.first);
     if (rc == EXIT_OK && list.count == 0 && !entities->cli->json) fputs("no queue has jobs\n", stderr);
+    tdestroy(all.tree, free);
     return rc;
 }
 
@@ -109,15 +151,19 @@ static int jobs_configure_queue(struct entity_client *entities, void *context)
 {
     const struct queue_settings *settings = context;
     const char *name = entities->cli->words[0];
-    struct queue_line queue;
-    int rc = entity_call(entities, ENTITY_OPERATION, "jobs",
-                         ".configure %s {\"attempts\":%" PRIu64 ",\"backoff_ms\":%" PRIu64
-                         ",\"backoff_max_ms\":%" PRIu64 "}",
-                         name, settings->attempts, settings->backoff_ns / LOCKSTEP_MILLISECONDS(1),
-                         settings->backoff_max_ns / LOCKSTEP_MILLISECONDS(1));
-    if (rc != EXIT_OK) return rc;
-    if (!queue_line_read(word_of(name), entities->reply, &queue)) return entity_fail_reply(entities);
-    queue_line_print(entities->cli, &queue, true);
+    struct queue_line queue, sum = {0};
+    for (uint32_t nth = 0; entity_client_visit(entities, nth); nth++) {
+        int rc = entity_call(entities, ENTITY_OPERATION, "jobs",
+                             ".configure %s {\"attempts\":%" PRIu64 ",\"backoff_ms\":%" PRIu64
+                             ",\"backoff_max_ms\":%" PRIu64 "}",
+                             name, settings->attempts, settings->backoff_ns / LOCKSTEP_MILLISECONDS(1),
+                             settings->backoff_max_ns / LOCKSTEP_MILLISECONDS(1));
+        if (rc != EXIT_OK) return rc;
+        if (!queue_line_read(word_of(name), entities->reply, &queue)) return entity_fail_reply(entities);
+        queue_line_add(&queue, &sum);
+        sum = queue;
+    }
+    queue_line_print(entities->cli, &sum, true);
     return EXIT_OK;
 }
 
@@ -149,11 +195,17 @@ static bool jobs_visit_job(struct entity_list *list, struct word line)
     return true;
 }
 
-/* Returns the exit code. */
-static int jobs_count_failed(struct entity_client *entities, const char *queue, uint64_t *ret)
+/* ret_each  the number for each shard. Returns the exit code. */
+static int jobs_count_failed(struct entity_client *entities, const char *queue, uint64_t ret_each[SHARDS_MAX],
+                             uint64_t *ret)
 {
-    int rc = entity_call(entities, ENTITY_QUERY, "jobs", ".queue %s", queue);
-    return rc != EXIT_OK || entity_text_read_number(entities->reply, "failed", ret) ? rc : entity_fail_reply(entities);
+    *ret = 0;
+    for (uint32_t nth = 0; entity_client_visit(entities, nth); *ret += ret_each[nth++]) {
+        int rc = entity_call(entities, ENTITY_QUERY, "jobs", ".queue %s", queue);
+        if (rc != EXIT_OK) return rc;
+        if (!entity_text_read_number(entities->reply, "failed", &ret_each[nth])) return entity_fail_reply(entities);
+    }
+    return EXIT_OK;
 }
 
 static int jobs_list_queue(struct entity_client *entities, void *context)
@@ -171,7 +223,7 @@ static int jobs_list_queue(struct entity_client *entities, void *context)
     if (rc != EXIT_OK || cli->json) return rc;
     fflush(stdout);
     if (list.count == 0) fprintf(stderr, "the queue %s has no %s jobs\n", queue, lists_failed ? "failed" : "open");
-    if (!lists_failed) rc = jobs_count_failed(entities, queue, &failed);
+    if (!lists_failed) rc = jobs_count_failed(entities, queue, (uint64_t[SHARDS_MAX]){0}, &failed);
     if (failed > 0) fprintf(stderr, "failed jobs: %s; see 'lockstep jobs %s --failed'\n", show_count(failed), queue);
     return rc;
 }
@@ -206,23 +258,34 @@ static void jobs_print_settled(const struct cli *cli, int flag, uint64_t count, 
 
 /* A command takes only the oldest failed jobs. The number at the beginning ends the loop, because jobs may fail again
  * as fast as they are retried, and nobody has confirmed that later jobs are dropped. */
+static int jobs_settle_some(struct entity_client *entities, int flag, uint64_t wanted, uint64_t *total,
+                            uint64_t *total_left)
+{
+    uint64_t count = 0, left = wanted;
+    for (uint64_t settled = 1; settled > 0 && left > 0 && count < wanted; count += settled) {
+        int rc = entity_call(entities, ENTITY_OPERATION, "jobs", "%s %s {\"count\":%" PRIu64 "}",
+                             flag == RETRY ? ".retry" : ".discard", entities->cli->values[flag], wanted - count);
+        if (rc != EXIT_OK) return rc;
+        if (!entity_text_read_number(entities->reply, "count", &settled) ||
+            !entity_text_read_number(entities->reply, "left", &left))
+            return entity_fail_reply(entities);
+    }
+    *total += count;
+    *total_left += left;
+    return EXIT_OK;
+}
+
 static int jobs_settle(struct entity_client *entities, void *context)
 {
     const struct cli *cli = entities->cli;
     int flag = *(const int *)context;
-    const char *target = cli->values[flag];
-    uint64_t wanted = 1, count = 0;
-    int rc = jobs_is_id(target) ? EXIT_OK : jobs_count_failed(entities, target, &wanted);
-    if (rc == EXIT_OK && flag == DROP && !jobs_is_id(target) && wanted > 0)
-        rc = entity_confirm_drop(entities, CONFIRM, wanted, "failed jobs");
-    uint64_t left = wanted;
-    for (uint64_t settled = 1; rc == EXIT_OK && settled > 0 && left > 0 && count < wanted; count += settled) {
-        rc = entity_call(entities, ENTITY_OPERATION, "jobs", "%s %s {\"count\":%" PRIu64 "}",
-                         flag == RETRY ? ".retry" : ".discard", target, wanted - count);
-        if (rc == EXIT_OK && !(entity_text_read_number(entities->reply, "count", &settled) &&
-                               entity_text_read_number(entities->reply, "left", &left)))
-            rc = entity_fail_reply(entities);
-    }
+    const bool is_id = jobs_is_id(cli->values[flag]);
+    uint64_t each[SHARDS_MAX] = {0}, wanted = 0, count = 0, left = 0;
+    int rc = is_id ? jobs_settle_some(entities, flag, 1, &count, &left)
+                   : jobs_count_failed(entities, cli->values[flag], each, &wanted);
+    if (rc == EXIT_OK && flag == DROP && wanted > 0) rc = entity_confirm_drop(entities, CONFIRM, wanted, "failed jobs");
+    for (uint32_t nth = 0; rc == EXIT_OK && !is_id && entity_client_visit(entities, nth); nth++)
+        rc = jobs_settle_some(entities, flag, each[nth], &count, &left);
     if (rc == EXIT_OK) jobs_print_settled(cli, flag, count, left);
     return rc;
 }

@@ -76,10 +76,12 @@ const struct command command_show = {
 /* --- list --- */
 
 /* The line is: TYPE COUNT PHASE... */
-static void list_print_type(const struct cli *cli, struct word line)
+static void list_print_type(const struct cli *cli, struct word line, uint64_t entities)
 {
+    char digits[20];
     struct scan scan = scan_of(line.text, line.bytes, NULL);
-    struct word type = scan_word(&scan), count = scan_word(&scan);
+    struct word type = scan_word(&scan), count = word_between(digits, format_number(digits, entities));
+    (void)scan_word(&scan);
     if (!cli->json) {
         char left[128], *phases = strndup(scan.at, (size_t)(scan.end - scan.at));
         int bytes = snprintf(left, sizeof left, "%-16.*s %9.*s", WORD_WHOLE(type), WORD_WHOLE(count));
@@ -97,13 +99,28 @@ static void list_print_type(const struct cli *cli, struct word line)
     json_end(&json);
 }
 
+/* The types are those of the last shard. */
 static int list_types(struct entity_client *entities, void *context)
 {
+    struct type_count {
+        char name[LOCKSTEP_WORD_BYTES];
+        uint64_t entities;
+    } counts[2 * LOCKSTEP_TYPES_MAX] = {0}, *const end = counts + 2 * LOCKSTEP_TYPES_MAX - 1;
     (void)context;
-    int rc = entity_call(entities, ENTITY_QUERY, "list", ".types");
-    if (rc != EXIT_OK) return rc;
-    if (!entities->cli->json) printf("%-16s %9s  %s\n", "TYPE", "ENTITIES", "PHASES");
-    for (struct word line; entity_text_next_line(&entities->reply, &line);) list_print_type(entities->cli, line);
+    for (uint32_t nth = 0; entity_client_visit(entities, nth); nth++) {
+        const bool is_last = lockstep_client_shard(entities->client, nth + 1, NULL) == NULL;
+        int rc = entity_call(entities, ENTITY_QUERY, "list", ".types");
+        if (rc != EXIT_OK) return rc;
+        if (is_last && !entities->cli->json) printf("%-16s %9s  %s\n", "TYPE", "ENTITIES", "PHASES");
+        for (struct word line; entity_text_next_line(&entities->reply, &line);) {
+            struct word rest = line, name = word_split(&rest, ' ');
+            struct type_count *count = counts;
+            while (count < end && count->name[0] != 0 && !word_is(name, count->name)) count++;
+            snprintf(count->name, sizeof count->name, "%.*s", WORD_SHOWN(name));
+            count->entities += word_to_number(word_before(rest, ' '));
+            if (is_last) list_print_type(entities->cli, line, count->entities);
+        }
+    }
     return EXIT_OK;
 }
 

@@ -11,12 +11,13 @@
 #include <sys/signalfd.h>
 #include <unistd.h>
 
+#include "base/shard_map.h"
 #include "base/text.h"
 #include "cli/entities/entity_client.h"
 #include "cli/entities/work_program.h"
 #include "lockstep/entity.h"
 
-enum { WORK_PARALLEL_MAX = 256, WORK_ROUND_MS = 100, WORK_LOOK_MS = 1000, FAIL_WHY_BYTES = 200 };
+enum { WORK_PARALLEL_MAX = 256, WORK_ROUND_MS = 100, WORK_LOOK_MS = 1000, WORK_AVOID_MS = 10000, FAIL_WHY_BYTES = 200 };
 
 /* How much of an output is kept as a dead letter. The second size fits into the lowest limits.command. */
 enum { DEAD_LETTER_BYTES_MAX = 90000, DEAD_LETTER_BYTES_SHORT = 640 };
@@ -52,9 +53,11 @@ struct work {
     bool may_not_list_queues; /* the permission of the worker is limited to its queue */
     bool is_denied;           /* running programs may finish, but their results cannot be reported */
     uint64_t parallel, lease_ns, limit_ns;
-    uint64_t jobs_left;  /* that may still be taken; 0 = the worker ends with its last task */
-    uint64_t look_ns;    /* when the queue is looked at next */
-    uint64_t unanswered; /* calls since the last answer of the cluster */
+    uint64_t jobs_left;                    /* that may still be taken; 0 = the worker ends with its last task */
+    uint64_t look_ns;                      /* when the queue is looked at next */
+    uint64_t unanswered;                   /* calls since the last answer of the cluster */
+    uint32_t turn;                         /* selects the shard that is looked at first */
+    uint64_t avoided_until_ns[SHARDS_MAX]; /* a shard that does not answer must not hold up the jobs of others */
     int signals_fd, interruptions, exit_code;
     uint32_t task_count;
     struct task *tasks[WORK_PARALLEL_MAX];
@@ -74,6 +77,7 @@ static bool work_was_answered(struct work *work)
                     result->error == LOCKSTEP_EINVAL; /* such as an answer over limits.command */
     bool is_unreachable = result->error != 0 && !is_final;
     if (is_final) work->entities->reply = word_of(result->text);
+    if (result->code == LOCKSTEP_FENCED) return false;
     if (result->error == LOCKSTEP_EDENIED) { /* K2 */
         if (!work->is_denied) work_give_up(work, cli_fail_result(work->cli, "work", result));
         work->is_denied = true;
@@ -368,25 +372,51 @@ static void work_name_other_queues(struct work *work)
                 names);
 }
 
+/* Take jobs from the shard that entity_client_visit() has chosen. *jobs rises by its open jobs, or by 1 if it does not answer. */
+static int work_look_at_shard(struct work *work, uint64_t *jobs)
+{
+    struct entity_client *entities = work->entities;
+    uint64_t open = 1, waiting = 0;
+    (void)entity_call(entities, ENTITY_QUERY, NULL, ".queue %s", work->cli->words[0]);
+    bool is_answered = work_was_answered(work);
+    if (is_answered && (!entity_text_read_number(entities->reply, "jobs", &open) ||
+                        !entity_text_read_number(entities->reply, "waiting", &waiting)))
+        return entity_fail_reply(entities);
+    *jobs += open;
+    work->has_seen_jobs |= is_answered && open > 0;
+    return waiting > 0 ? work_take_jobs(work) : EXIT_OK;
+}
+
+/* Each look begins at another shard, so that no shard's jobs wait for ever. */
 static int work_look(struct work *work)
 {
     struct entity_client *entities = work->entities;
-    uint64_t jobs, waiting;
+    uint64_t jobs = 0;
+    uint32_t shards = 0;
+    int rc = EXIT_OK;
     if (!work->is_watching) work_watch_queue(work);
     work->look_ns = cli_now_ns() + LOCKSTEP_MILLISECONDS(WORK_LOOK_MS);
-    (void)entity_call(entities, ENTITY_QUERY, NULL, ".queue %s", work->cli->words[0]);
-    if (!work_was_answered(work)) return EXIT_OK;
-    if (!entity_text_read_number(entities->reply, "jobs", &jobs) ||
-        !entity_text_read_number(entities->reply, "waiting", &waiting))
-        return entity_fail_reply(entities);
-    work->has_seen_jobs |= jobs > 0;
+    while (entity_client_visit(entities, shards)) shards++; /* the watch keeps the map up to date */
+    work->turn++;
+    for (uint32_t i = 0; rc == EXIT_OK && i < shards && work_capacity(work) > 0; i++) {
+        uint32_t nth = (work->turn + i) % shards;
+        if (shards > 1 && cli_now_ns() < work->avoided_until_ns[nth]) {
+            jobs++;
+            continue;
+        }
+        (void)entity_client_visit(entities, nth);
+        rc = work_look_at_shard(work, &jobs);
+        if (work->unanswered > 0) work->avoided_until_ns[nth] = cli_now_ns() + LOCKSTEP_MILLISECONDS(WORK_AVOID_MS);
+    }
+    entities->shard = NULL;
+    if (rc != EXIT_OK || jobs > 0) return rc;
     if (!work->has_seen_jobs && !work->has_named_queues) work_name_other_queues(work);
-    if (jobs == 0 && work->cli->values[DRAIN] != NULL) {
+    if (work->cli->values[DRAIN] != NULL) {
         work->jobs_left = 0;
         if (!work->has_seen_jobs && !work->has_named_queues && !work->cli->json)
             fprintf(stderr, "the queue %s has no jobs\n", work->cli->words[0]);
     }
-    return waiting > 0 ? work_take_jobs(work) : EXIT_OK;
+    return EXIT_OK;
 }
 
 /* --- the loop --- */

@@ -72,7 +72,7 @@ static int make_commands(struct connection *connection)
     connection->commands = malloc(bytes * o->batch + 1);
     connection->proposals = calloc(o->batch, sizeof connection->proposals[0]);
     if (connection->commands == NULL || connection->proposals == NULL) return LOCKSTEP_ENOMEM;
-    random_seed(&connection->digits, connection->number);
+    random_seed(&connection->digits, (uint64_t)getpid() << 32 | connection->number); /* several clients differ */
     for (uint32_t i = 0; i < o->batch; i++) {
         uint8_t *command = connection->commands + i * bytes;
         connection->proposals[i] = (struct lockstep_proposal){.command = command, .command_bytes = bytes};

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* local.c - `lockstep local`: a cluster of real processes on this host, in the foreground.
+/* local.c - `lockstep local`: a cluster of real processes on this host, or several as shards, in the foreground.
  * Thread: main. A node that ends is started again after 2 s, unless its exit code says that a restart cannot help (2
  * or 7). On Ctrl-C or SIGTERM, every node gets SIGTERM and time to stop in order. */
 #include <inttypes.h>
@@ -10,19 +10,43 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/signalfd.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/text.h"
 #include "cli/common/admin.h"
+#include "cli/common/group_client.h"
 #include "cli/local/local_cluster.h"
 #include "cli/common/output.h"
 #include "statemachine/confinement.h"
 #include "statemachine/plugin.h"
 
-enum { LOCAL_WRITABLE_MS = 30000, LOCAL_STOP_MS = 12000, LOCAL_ASK_MS = 2000 };
+enum { LOCAL_WRITABLE_MS = 30000, LOCAL_STOP_MS = 12000, LOCAL_ASK_MS = 2000, LOCAL_SHARDS_MAX = 16 };
 
-enum { NODES, DIR, MACHINE, SUBSTITUTE_FOR, PORT, DURABILITY, TLS, NO_RESTART };
+/* The first cluster is in the directory itself, so it can get shards later. Each further one is in a folder shardN there. */
+struct local {
+    uint32_t count;
+    struct local_cluster clusters[LOCAL_SHARDS_MAX];
+};
+
+/* The name of a node for people: n2, or shard3/n2. */
+struct node_title {
+    char text[32];
+};
+
+static struct node_title local_title(const struct local_cluster *cluster, const struct cluster_node *node)
+{
+    struct node_title title;
+    title.text[0] = 0;
+    if (cluster->shard > 1) text_append(title.text, sizeof title.text, "shard%" PRIu32 "/", cluster->shard);
+    text_append(title.text, sizeof title.text, "%s", node->name);
+    return title;
+}
+
+enum { NODES, SHARDS, DIR, MACHINE, SUBSTITUTE_FOR, PORT, DURABILITY, TLS, NO_RESTART };
 static const struct cli_flag flags[] = {
     [NODES] = {"nodes", "N", "the number of nodes, 1 to 16; default: 3"},
+    [SHARDS] = {"shards", "N", "for entities: so many clusters, 1 to 16, as shards; their ports follow each other"},
     [DIR] = {"dir", "DIR", "the directory for data and logs; default: ./lockstep-data"},
     [MACHINE] = {"machine", "NAME|FILE.so", "the state machine; default: kv"},
     [SUBSTITUTE_FOR] = {"substitute-for", "SHA256",
@@ -37,12 +61,13 @@ static const struct cli_flag flags[] = {
     {NULL, NULL, NULL},
 };
 
-static void event(const struct cli *cli, const char *what, const struct cluster_node *node)
+static void event(const struct local_cluster *cluster, const char *what, const struct cluster_node *node)
 {
     struct json json = json_to(stdout);
     json_object(&json, NULL);
     json_text(&json, "event", what);
     json_text(&json, "node", node->name);
+    if (cluster->shard != 0) json_number(&json, "shard", cluster->shard);
     if (node->pid != 0) {
         json_number(&json, "pid", (uint64_t)node->pid);
         json_text(&json, "client", node->client);
@@ -52,7 +77,6 @@ static void event(const struct cli *cli, const char *what, const struct cluster_
         json_signed(&json, "exit_code", node->exit_code);
     }
     json_end(&json);
-    (void)cli;
 }
 
 static int local_start_node(const struct cli *cli, struct local_cluster *cluster, uint32_t at)
@@ -61,9 +85,10 @@ static int local_start_node(const struct cli *cli, struct local_cluster *cluster
     struct cluster_node *node = &cluster->nodes[at];
     if (rc != 0) return cli_fail(cli, EXIT_FAILED, node->name, "", "cannot be started: %s", lockstep_error_text(rc));
     if (cli->json)
-        event(cli, "started", node);
+        event(cluster, "started", node);
     else
-        printf("  %-4s %-16s pid %-8d log %s\n", node->name, node->client, (int)node->pid, node->log);
+        printf("  %-*s %-16s pid %-8d log %s\n", cluster->shard != 0 ? 10 : 4, local_title(cluster, node).text,
+               node->client, (int)node->pid, node->log);
     return EXIT_OK;
 }
 
@@ -163,7 +188,7 @@ static void print_ready(const struct cli *cli, const struct local_cluster *clust
     if (strcmp(cluster->nodes[0].client, "127.0.0.1:7401") != 0)
         printf("  export LOCKSTEP_ENDPOINTS=%s\n", cluster->endpoints);
     if (cluster->tls) print_tls_export();
-    printf("  %s status\n", cli->program);
+    printf("  %s %s\n", cli->program, cluster->shard != 0 ? "shard list" : "status");
     print_first_commands(cli, cluster);
     printf("  kill -9 %d        # %s leads: another one takes over\n", (int)cluster->nodes[leader].pid,
            cluster->nodes[leader].name);
@@ -175,15 +200,15 @@ static void print_end(const struct cli *cli, const struct local_cluster *cluster
 {
     const struct cluster_node *node = &cluster->nodes[at];
     if (cli->json) {
-        event(cli, "ended", node);
+        event(cluster, "ended", node);
         return;
     }
     char words[512];
     cluster_last_words(cluster, at, words, sizeof words);
     if (node->exit_code < 0)
-        printf("%s was ended by signal %d%s\n", node->name, -node->exit_code, next);
+        printf("%s was ended by signal %d%s\n", local_title(cluster, node).text, -node->exit_code, next);
     else
-        printf("%s ended with exit code %d%s: %s\n", node->name, node->exit_code, next, words);
+        printf("%s ended with exit code %d%s: %s\n", local_title(cluster, node).text, node->exit_code, next, words);
     fflush(stdout);
 }
 
@@ -193,31 +218,41 @@ static bool is_hopeless(const struct cluster_node *node)
     return node->exit_code == EXIT_USAGE || node->exit_code == EXIT_DIVERGED;
 }
 
-static int local_watch(const struct cli *cli, struct local_cluster *cluster, int signals)
+/* Report the nodes that have ended, and start those that are due. *alive rises by the nodes that run or will run. */
+static int local_tend(const struct cli *cli, struct local_cluster *cluster, bool is_due[CLUSTER_NODES_MAX],
+                      uint32_t *alive)
 {
-    bool restart = cli->values[NO_RESTART] == NULL;
-    bool is_due[CLUSTER_NODES_MAX] = {false}; /* to be started again */
+    for (int gone = cluster_reap(cluster); gone >= 0; gone = cluster_reap(cluster)) {
+        /* A node that exits with 0 was stopped by the user or removed from the cluster: leave it stopped. */
+        bool in_order = cluster->nodes[gone].exit_code == EXIT_OK;
+        is_due[gone] = cli->values[NO_RESTART] == NULL && !in_order && !is_hopeless(&cluster->nodes[gone]);
+        print_end(cli, cluster, (uint32_t)gone, is_due[gone] ? ", restarts in 2 s" : ", stays down");
+    }
+    for (uint32_t i = 0; i < cluster->count; i++) {
+        if (is_due[i] && cli_now_ns() >= cluster->nodes[i].ended_ns + CLUSTER_RESTART_MS * 1000000ull) {
+            is_due[i] = false;
+            int rc = local_start_node(cli, cluster, i);
+            if (rc != EXIT_OK) return rc;
+            fflush(stdout);
+        }
+        if (is_due[i] || cluster->nodes[i].pid != 0) ++*alive;
+    }
+    return EXIT_OK;
+}
+
+static int local_watch(const struct cli *cli, struct local *local, int signals)
+{
+    bool is_due[LOCAL_SHARDS_MAX][CLUSTER_NODES_MAX] = {{false}}; /* to be started again */
     for (;;) {
         struct pollfd fd = {.fd = signals, .events = POLLIN};
         (void)poll(&fd, 1, 100);
         struct signalfd_siginfo info;
         while (read(signals, &info, sizeof info) == (ssize_t)sizeof info)
             if (info.ssi_signo != SIGCHLD) return EXIT_OK;
-        for (int gone = cluster_reap(cluster); gone >= 0; gone = cluster_reap(cluster)) {
-            /* A node that exits with 0 was stopped by the user or removed from the cluster: leave it stopped. */
-            bool in_order = cluster->nodes[gone].exit_code == EXIT_OK;
-            is_due[gone] = restart && !in_order && !is_hopeless(&cluster->nodes[gone]);
-            print_end(cli, cluster, (uint32_t)gone, is_due[gone] ? ", restarts in 2 s" : ", stays down");
-        }
         uint32_t alive = 0;
-        for (uint32_t i = 0; i < cluster->count; i++) {
-            if (is_due[i] && cli_now_ns() >= cluster->nodes[i].ended_ns + CLUSTER_RESTART_MS * 1000000ull) {
-                is_due[i] = false;
-                int rc = local_start_node(cli, cluster, i);
-                if (rc != EXIT_OK) return rc;
-                fflush(stdout);
-            }
-            if (is_due[i] || cluster->nodes[i].pid != 0) alive++;
+        for (uint32_t i = 0; i < local->count; i++) {
+            int rc = local_tend(cli, &local->clusters[i], is_due[i], &alive);
+            if (rc != EXIT_OK) return rc;
         }
         if (alive == 0) return cli_fail(cli, EXIT_FAILED, "local", "their logs say why", "no node is running any more");
     }
@@ -231,34 +266,100 @@ static int local_exit_code(const struct local_cluster *cluster)
     return EXIT_FAILED;
 }
 
-static int run_cluster(const struct cli *cli, struct local_cluster *cluster, int signals)
+/* Add the clusters that are no shards yet, and give them their buckets. */
+static int local_join(const struct cli *cli, const struct local *local)
 {
+    struct group_client *client;
+    const char *first = local->clusters[0].endpoints;
+    int rc = group_client_open(cli, first, &client);
+    const uint32_t known = rc == EXIT_OK ? client->group.map.last : 0;
+    for (uint32_t i = 1, number; rc == EXIT_OK && i < local->count; i++)
+        if (i >= known || client->group.members[i + 1].error == LOCKSTEP_EFOREIGN)
+            rc = group_client_add(client, first, local->clusters[i].endpoints, &number);
+    if (rc == EXIT_OK && known < local->count) rc = group_client_exit(client, group_rebalance(&client->group));
+    group_client_close(client);
+    return rc;
+}
+
+static int local_serve(const struct cli *cli, struct local *local, int signals)
+{
+    struct local_cluster *first = local->clusters, *end = first + local->count;
+    if (!cli->json && local->count > 1) printf("%" PRIu32 " shards of ", local->count);
     if (!cli->json)
-        printf("%" PRIu32 " %s on this host, machine %s, in %s%s\n", cluster->count,
-               cluster->count == 1 ? "node" : "nodes", cluster->machine, cluster->directory,
-               cluster->was_there ? ", reusing the existing data" : "");
-    for (uint32_t i = 0; i < cluster->count; i++) {
-        int rc = local_start_node(cli, cluster, i);
-        if (rc != EXIT_OK) return rc;
-    }
+        printf("%" PRIu32 " %s on this host, machine %s, in %s%s\n", first->count, first->count == 1 ? "node" : "nodes",
+               first->machine, first->directory, first->was_there ? ", reusing the existing data" : "");
+    for (struct local_cluster *cluster = first; cluster < end; cluster++)
+        for (uint32_t i = 0; i < cluster->count; i++) {
+            int rc = local_start_node(cli, cluster, i);
+            if (rc != EXIT_OK) return rc;
+        }
     fflush(stdout);
     uint64_t began_ns = cli_now_ns();
     char why[CLUSTER_WHY_BYTES_MAX];
-    uint32_t leader;
-    int rc = cluster_wait_writable(cluster, LOCAL_WRITABLE_MS, &leader, why);
-    if (rc == LOCKSTEP_ETIMEDOUT && cluster_interrupted()) return EXIT_OK;
-    if (rc == LOCKSTEP_EIO) return cli_fail(cli, local_exit_code(cluster), "local", "", "%s", why);
-    if (rc != 0) return cli_fail(cli, EXIT_NOT_READY, "local", "", "%s", why);
+    uint32_t leader = 0;
+    for (struct local_cluster *cluster = end; cluster-- > first;) {
+        int rc = cluster_wait_writable(cluster, LOCAL_WRITABLE_MS, &leader, why);
+        if (rc == LOCKSTEP_ETIMEDOUT && cluster_interrupted()) return EXIT_OK;
+        if (rc == LOCKSTEP_EIO) return cli_fail(cli, local_exit_code(cluster), "local", "", "%s", why);
+        if (rc != 0) return cli_fail(cli, EXIT_NOT_READY, "local", "", "%s", why);
+    }
+    int rc = local->count > 1 ? local_join(cli, local) : EXIT_OK;
+    if (rc != EXIT_OK) return rc;
     uint64_t took_ns = cli_now_ns() - began_ns;
-    if (cluster->was_there && cluster->substitute_for == NULL && !cli->json) print_inactive_file(cli, cluster, leader);
-    print_ready(cli, cluster, leader, took_ns);
-    return local_watch(cli, cluster, signals);
+    if (first->was_there && first->substitute_for == NULL && !cli->json) print_inactive_file(cli, first, leader);
+    print_ready(cli, first, leader, took_ns);
+    return local_watch(cli, local, signals);
+}
+
+/* Open the next cluster like the first one. With TLS all shards share one folder of certificates. */
+static int local_open_shard(struct local *local, struct cluster_options options, const char *directory,
+                            char why[CLUSTER_WHY_BYTES_MAX])
+{
+    struct local_cluster *first = local->clusters, *cluster = &local->clusters[local->count];
+    char link[sizeof first->directory + 32];
+    const uint32_t port = (uint32_t)atoi(strrchr(first->nodes[0].client, ':') + 1);
+    if ((local->count + 1) * first->count > CLUSTER_PEER_PORTS)
+        return text_fail(LOCKSTEP_EINVAL, why, CLUSTER_WHY_BYTES_MAX, "all shards may have 100 nodes; ask for fewer");
+    options.directory = directory;
+    if (access(directory, F_OK) != 0 || rmdir(directory) == 0) {
+        options.machine = first->machine;
+        options.nodes = first->count;
+        options.tls = first->tls;
+        options.port = port + local->count * first->count;
+        snprintf(link, sizeof link, "%s/tls", directory);
+        if (first->tls && mkdir(directory, 0777) == 0) (void)!symlink("../tls", link);
+    } else {
+        options.port = 0;
+    }
+    int rc = cluster_open(&options, cluster, why);
+    first->shard = 1;
+    cluster->shard = local->count + 1;
+    local->count += rc == 0;
+    return rc;
+}
+
+static int local_open_all(struct local *local, const struct cluster_options *options, uint64_t shards,
+                          char why[CLUSTER_WHY_BYTES_MAX])
+{
+    char directory[sizeof local->clusters[0].directory + 16];
+    int rc = cluster_open(options, &local->clusters[0], why);
+    for (local->count = 1; rc == 0 && local->count < LOCAL_SHARDS_MAX;) {
+        snprintf(directory, sizeof directory, "%s/shard%" PRIu32, local->clusters[0].directory, local->count + 1);
+        if (local->count >= shards && access(directory, F_OK) != 0) break;
+        if (shards != 0 && local->count >= shards)
+            return text_fail(LOCKSTEP_EINVAL, why, CLUSTER_WHY_BYTES_MAX,
+                             "%.800s exists; omit --shards, or run 'lockstep shard remove' and delete that folder",
+                             directory);
+        rc = local_open_shard(local, *options, directory, why);
+    }
+    return rc;
 }
 
 static int local_run(struct cli *cli)
 {
-    uint64_t nodes = 0, port = 0;
+    uint64_t nodes = 0, shards = 0, port = 0;
     int rc = cli_number(cli, NODES, 1, CLUSTER_NODES_MAX, &nodes);
+    if (rc == EXIT_OK) rc = cli_number(cli, SHARDS, 1, LOCAL_SHARDS_MAX, &shards);
     if (rc == EXIT_OK) rc = cli_number(cli, PORT, 1024, 65535 - CLUSTER_MONITOR_PORTS - CLUSTER_NODES_MAX, &port);
     if (rc != EXIT_OK) return rc;
     struct cluster_options options = {
@@ -271,20 +372,22 @@ static int local_run(struct cli *cli)
         .port = (uint32_t)port,
         .tls = cli->values[TLS] != NULL,
     };
-    static struct local_cluster cluster; /* large */
+    static struct local local; /* large */
     char why[CLUSTER_WHY_BYTES_MAX];
-    rc = cluster_open(&options, &cluster, why);
+    rc = local_open_all(&local, &options, shards, why);
     if (rc == LOCKSTEP_EINVAL || rc == LOCKSTEP_EEXIST) return cli_fail(cli, EXIT_USAGE, "local", "", "%s", why);
     if (rc != 0) return cli_fail(cli, EXIT_FAILED, "local", "", "%s", why);
 
     int signals = cli_signals_open();
     if (signals < 0) return cli_fail(cli, EXIT_FAILED, "local", "", "signalfd() failed");
-    rc = run_cluster(cli, &cluster, signals);
-    if (!cli->json) printf("stopping %s\n", cluster.count == 1 ? "the node" : "all nodes");
+    rc = local_serve(cli, &local, signals);
+    if (!cli->json) printf("stopping %s\n", local.count * local.clusters[0].count == 1 ? "the node" : "all nodes");
     fflush(stdout);
-    int stopped = cluster_stop(&cluster, -1, LOCAL_STOP_MS);
+    bool is_late = false;
+    for (uint32_t i = 0; i < local.count; i++)
+        is_late |= cluster_stop(&local.clusters[i], -1, LOCAL_STOP_MS) == LOCKSTEP_ETIMEDOUT;
     close(signals);
-    if (rc == EXIT_OK && stopped == LOCKSTEP_ETIMEDOUT)
+    if (rc == EXIT_OK && is_late)
         rc = cli_fail(cli, EXIT_FAILED, "local", "check the logs", "a node did not stop in time and was killed");
     return rc;
 }
@@ -297,6 +400,7 @@ const struct command command_local = {
                "with this process. The directory's lockstep.toml is an ordinary configuration file.\n"
                "After a restart with a rebuilt machine file, 'lockstep machine upgrade --configured' switches to "
                "it; earlier commands keep their effects.\n"
+               "A higher --shards than before adds shards, and moves buckets to them.\n"
                "Exit: 2 if a port is in use, or the flags do not match the cluster in the directory.\n",
     .flags = flags,
     .run = local_run,

@@ -115,7 +115,7 @@ static int check_ports(const struct local_cluster *cluster, char why[CLUSTER_WHY
 
 /* --- TLS --- */
 
-/* Make the CA unless it exists, and make or renew the certificates of the nodes and of the client admin. */
+/* Make the CA unless it exists, and make or renew the certificates of the nodes and of the clients admin and relay. */
 static int cluster_certify(const struct local_cluster *cluster, const char *name, char why[CLUSTER_WHY_BYTES_MAX])
 {
     char folder[sizeof cluster->directory + 8];
@@ -124,6 +124,8 @@ static int cluster_certify(const struct local_cluster *cluster, const char *name
     if (rc != 0 && rc != LOCKSTEP_EEXIST) return rc;
     struct certificate_request request = {.folder = folder, .kind = HOLDER_CLIENT, .name = "admin"};
     rc = certificate_make(&request, why);
+    request.name = "relay";
+    if (rc == 0) rc = certificate_make(&request, why);
     request.kind = HOLDER_NODE;
     for (uint32_t i = 0; rc == 0 && i < cluster->count; i++) {
         request.name = cluster->nodes[i].name;
@@ -181,7 +183,7 @@ static int write_config(const struct local_cluster *cluster, const struct cluste
     }
     if (cluster->tls)
         fputs("\n[tls]\n\n[access]\nadmin = [\"monitor\", \"read\", \"write\", \"tail\", \"operate\", \"recover\", "
-              "\"backup\", \"deploy\"]\n",
+              "\"backup\", \"deploy\"]\nrelay = [\"read\", \"write\", \"shard\"]\n",
               file);
     bool written = ferror(file) == 0;
     if (fclose(file) == 0 && written && rename(path, cluster->config) == 0) return 0;

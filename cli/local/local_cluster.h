@@ -54,6 +54,7 @@ struct local_cluster {
     const char *substitute_for, *executable;
     bool was_there; /* the directory already had a cluster */
     bool tls;
+    uint32_t shard; /* for the caller; 0 = the cluster is alone */
     uint32_t count;
     struct cluster_node nodes[CLUSTER_NODES_MAX];
     char endpoints[CLUSTER_NODES_MAX * 32]; /* of all nodes, comma-separated, for a client */

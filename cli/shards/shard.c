@@ -1,0 +1,257 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* shard.c - `lockstep shard add`, `rebalance`, `remove`, `pause`, `resume` and `rejoin`. shards/group.h does the work. */
+#include <inttypes.h>
+
+#include "base/text.h"
+#include "cli/common/group_client.h"
+#include "cli/common/output.h"
+
+#define MOVE_TIMEOUT "10s for a request, 60s for a move"
+
+static int shard_run(const struct cli *cli, int (*run)(struct group_client *client))
+{
+    struct group_client *client;
+    int rc = group_client_open(cli, NULL, &client);
+    if (rc == EXIT_OK) rc = run(client);
+    group_client_close(client);
+    return rc;
+}
+
+static void shard_print_outcome(const struct cli *cli, const char *outcome, const char *sentence)
+{
+    struct json json = json_to(stdout);
+    if (!cli->json) {
+        puts(sentence);
+        return;
+    }
+    json_object(&json, NULL);
+    json_text(&json, "outcome", outcome);
+    json_end(&json);
+}
+
+/* --- add --- */
+
+static int shard_add(struct group_client *client)
+{
+    const struct cli *cli = client->cli;
+    const uint32_t last = client->group.map.last;
+    uint32_t number;
+    int rc = group_client_add(client, group_client_endpoints(cli), cli->words[0], &number);
+    if (rc != EXIT_OK) return rc;
+    const char *endpoints = client->group.map.shards[number].endpoints;
+    if (cli->json) {
+        struct json json = json_to(stdout);
+        json_object(&json, NULL);
+        json_number(&json, "shard", number);
+        json_text(&json, "endpoints", endpoints);
+        json_end(&json);
+        return EXIT_OK;
+    }
+    printf("shard %" PRIu32 " is at %s\n", number, endpoints);
+    if (number > last) printf("it has no buckets until you run '%s shard rebalance'\n", cli->program);
+    return EXIT_OK;
+}
+
+static int shard_add_run(struct cli *cli)
+{
+    return shard_run(cli, shard_add);
+}
+
+const struct command command_shard_add = {
+    .name = "shard add",
+    .words = "HOST:PORT",
+    .words_min = 1,
+    .words_max = 1,
+    .text = "make an empty cluster a further shard of the entities",
+    .details =
+        "  lockstep shard add 10.0.0.7:7401\n"
+        "HOST:PORT is a member of an empty cluster that runs the same machine. The cluster of --to becomes shard 1 "
+        "if it is no shard yet. The new shard gets the settings of the queues and the limits, but keeps its quota.\n"
+        "Run the command again after you have changed a shard's members, so that all learn their addresses.\n"
+        "Exit: 5 if the cluster has entities, runs another machine, or is a shard of another application.\n",
+    .talks = true,
+    .run = shard_add_run,
+};
+
+/* --- rebalance and remove --- */
+
+static int shard_print_moves(struct group_client *client, int error)
+{
+    const struct group_progress *progress = &client->progress;
+    const uint64_t took_ns = cli_now_ns() - client->began_ns;
+    int rc = group_client_exit(client, error);
+    if (rc != EXIT_OK) return rc;
+    if (client->cli->json) {
+        struct json json = json_to(stdout);
+        json_object(&json, NULL);
+        json_number(&json, "buckets", progress->moved);
+        json_number(&json, "entities", progress->entities);
+        json_decimal(&json, "seconds", (double)took_ns / 1e9, 3);
+        json_decimal(&json, "longest_move_ms", (double)client->longest_move_ns / 1e6, 1);
+        json_end(&json);
+    } else if (progress->moved == 0) {
+        puts("no bucket had to move");
+    } else {
+        printf("moved %s of 1,024 buckets with %s entities in %s", show_count(progress->moved),
+               show_count(progress->entities), show_duration(took_ns));
+        printf("; the longest took %s\n", show_duration(client->longest_move_ns));
+    }
+    return EXIT_OK;
+}
+
+static int shard_rebalance(struct group_client *client)
+{
+    return shard_print_moves(client, group_rebalance(&client->group));
+}
+
+static int shard_rebalance_run(struct cli *cli)
+{
+    return shard_run(cli, shard_rebalance);
+}
+
+const struct command command_shard_rebalance = {
+    .name = "shard rebalance",
+    .words = "",
+    .text = "move buckets until all shards have equal shares",
+    .details = "Buckets move a few at a time, while the application runs. A command for a moving bucket waits. If this "
+               "command is interrupted, the current move ends by itself; run the command again for the rest.\n"
+               "Exit: 5 if a shard declines a bucket, 3 if a move has not ended within --timeout.\n",
+    .talks = true,
+    .timeout = MOVE_TIMEOUT,
+    .run = shard_rebalance_run,
+};
+
+static int shard_remove(struct group_client *client)
+{
+    const struct cli *cli = client->cli;
+    uint64_t number;
+    if (!text_parse_u64(cli->words[0], &number) || number > SHARDS_MAX)
+        return cli_fail(cli, EXIT_USAGE, "shard remove", "'lockstep shard list' shows the numbers",
+                        "'%.60s' is not the number of a shard", cli->words[0]);
+    int rc = shard_print_moves(client, group_remove(&client->group, (uint32_t)number));
+    if (rc == EXIT_OK && !cli->json)
+        printf("shard %" PRIu64 " is removed; stop its nodes once no client names them as its endpoints\n", number);
+    return rc;
+}
+
+static int shard_remove_run(struct cli *cli)
+{
+    return shard_run(cli, shard_remove);
+}
+
+const struct command command_shard_remove = {
+    .name = "shard remove",
+    .words = "NUMBER",
+    .words_min = 1,
+    .words_max = 1,
+    .text = "move all buckets off a shard, and remove the shard",
+    .details = "The other shards get equal shares of its buckets. If this command is interrupted, the shard is "
+               "'leaving'; run the command again. A removed shard only redirects clients.\n"
+               "Exit: as for 'lockstep shard rebalance'.\n",
+    .talks = true,
+    .timeout = MOVE_TIMEOUT,
+    .run = shard_remove_run,
+};
+
+/* --- pause, resume and rejoin --- */
+
+static int shard_pause(struct group_client *client)
+{
+    const struct group *group = &client->group;
+    int rc = group_client_exit(client, group_pause(&client->group));
+    if (rc == EXIT_OK && !client->cli->json) printf("%5s  %12s  %s\n", "SHARD", "POSITION", "ENDPOINTS");
+    for (uint32_t number = 1; rc == EXIT_OK && number <= group->map.last; number++) {
+        struct json json = json_to(stdout);
+        if (!group_has(group, number)) continue;
+        if (!client->cli->json) {
+            printf("%5" PRIu32 "  %12" PRIu64 "  %s\n", number, group->members[number].position,
+                   group->map.shards[number].endpoints);
+            continue;
+        }
+        json_object(&json, NULL);
+        json_number(&json, "shard", number);
+        json_number(&json, "position", group->members[number].position);
+        json_text(&json, "endpoints", group->map.shards[number].endpoints);
+        json_end(&json);
+    }
+    if (rc == EXIT_OK && !client->cli->json)
+        printf("back up each shard, and then run '%s shard resume'\n", client->cli->program);
+    return rc;
+}
+
+static int shard_pause_run(struct cli *cli)
+{
+    return shard_run(cli, shard_pause);
+}
+
+const struct command command_shard_pause = {
+    .name = "shard pause",
+    .words = "",
+    .text = "hold the messages between shards, for a consistent backup",
+    .details =
+        "Clients go on, but messages to other shards wait, and no bucket moves. Backups of all shards that end "
+        "between the printed positions and 'lockstep shard resume' fit together. With continuous backups, resume "
+        "at once, and restore each shard to its position. A pause never ends by itself.\n",
+    .talks = true,
+    .run = shard_pause_run,
+};
+
+static int shard_resume(struct group_client *client)
+{
+    int rc = group_client_exit(client, group_resume(&client->group));
+    if (rc == EXIT_OK) shard_print_outcome(client->cli, "resumed", "messages between shards flow again");
+    return rc;
+}
+
+static int shard_resume_run(struct cli *cli)
+{
+    return shard_run(cli, shard_resume);
+}
+
+const struct command command_shard_resume = {
+    .name = "shard resume",
+    .words = "",
+    .text = "end the pause of the shards",
+    .details = "Exit: 5 if a shard was restored; 'lockstep shard rejoin' ends the pause then.\n",
+    .talks = true,
+    .run = shard_resume_run,
+};
+
+enum { CONFIRM };
+static const struct cli_flag rejoin_flags[] = {
+    [CONFIRM] = {"confirm", "CLUSTER", "accept all differences, without a question; the name of the cluster of --to"},
+    {NULL, NULL, NULL},
+};
+
+static int shard_rejoin(struct group_client *client)
+{
+    int error = 0;
+    client->confirm_flag = CONFIRM;
+    for (int i = 0; error == 0 && i < client->cli->word_count; i++)
+        error = group_locate(&client->group, client->cli->words[i]);
+    int rc = group_client_exit(client, error != 0 ? error : group_rejoin(&client->group));
+    if (rc == EXIT_OK) shard_print_outcome(client->cli, "rejoined", "the shards fit together, and all of them serve");
+    return rc;
+}
+
+static int shard_rejoin_run(struct cli *cli)
+{
+    return shard_run(cli, shard_rejoin);
+}
+
+const struct command command_shard_rejoin = {
+    .name = "shard rejoin",
+    .words = "[ENDPOINTS...]",
+    .words_max = SHARDS_MAX,
+    .text = "let restored or recovered shards serve again",
+    .details =
+        "A restored shard serves nothing until this command has compared all shards. It pauses them, shows each "
+        "bucket and the messages that are lost, asks whether you accept that, and resumes them. Backups from one "
+        "'lockstep shard pause' have no differences.\n"
+        "A lost shard for which 'lockstep shard remove' has failed is given up, with all its entities.\n"
+        "For each shard that is at new addresses, give its ENDPOINTS as HOST:PORT,HOST:PORT,...\n"
+        "Exit: 5 if a difference was not accepted. The shards then stay paused.\n",
+    .talks = true,
+    .flags = rejoin_flags,
+    .run = shard_rejoin_run,
+};

@@ -1,0 +1,188 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* shard_list.c - `lockstep shard list`: a line for each shard, or for each of the largest buckets. */
+#include <inttypes.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#include "base/text.h"
+#include "cli/common/admin.h"
+#include "cli/common/entity_text.h"
+#include "cli/common/group_client.h"
+#include "cli/common/output.h"
+
+enum { RATE_MS = 300, BUCKETS_SHOWN = 20 };
+
+enum { BUCKETS_FLAG };
+static const struct cli_flag flags[] = {
+    [BUCKETS_FLAG] = {"buckets", NULL, "list the 20 largest buckets instead; with -o json, all buckets"},
+    {NULL, NULL, NULL},
+};
+
+struct shard_row {
+    int error;
+    uint64_t position, read_ns; /* of the first look */
+    uint64_t buckets, moves, entities, bytes, outbox, rate;
+    char leader[LOCKSTEP_NAME_BYTES_MAX], health[LOCKSTEP_TEXT_BYTES_MAX];
+};
+
+static int shard_row_read_numbers(struct group *group, uint32_t number, struct shard_row *row)
+{
+    int error = group_call(group, number, GROUP_QUERY, ".shard");
+    (void)entity_text_read_number(word_of(group->answer.text), "buckets", &row->buckets);
+    (void)entity_text_read_number(word_of(group->answer.text), "moves", &row->moves);
+    (void)entity_text_read_number(word_of(group->answer.text), "outbox_messages", &row->outbox);
+    if (error == 0) error = group_call(group, number, GROUP_QUERY, ".usage");
+    (void)entity_text_read_number(word_of(group->answer.text), "entities", &row->entities);
+    (void)entity_text_read_number(word_of(group->answer.text), "bytes", &row->bytes);
+    return error;
+}
+
+/* The codes of the problems, which `lockstep explain` knows. */
+static void shard_row_read_problems(struct group_client *client, const char *endpoints, struct shard_row *row)
+{
+    const Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
+    struct admin_failure failure;
+    Lockstep__V1__OverviewResponse *overview =
+        admin_ask(client->cli, group_client_link(client, endpoints), RPC_OVERVIEW, &request.base,
+                  &lockstep__v1__overview_response__descriptor, &failure);
+    row->health[0] = 0;
+    for (size_t i = 0; overview != NULL && i < overview->n_problems; i++) {
+        const Lockstep__V1__Problem *problem = overview->problems[i];
+        if (strcmp(problem->level, "info") != 0 && strstr(row->health, problem->code) == NULL)
+            text_append(row->health, sizeof row->health, "%s%s", row->health[0] != 0 ? ", " : "", problem->code);
+    }
+    if (row->health[0] == 0) strcpy(row->health, overview != NULL ? "ok" : "unknown");
+    admin_free(overview);
+}
+
+/* The second call gives the rate. */
+static void shard_row_read(struct group_client *client, uint32_t number, struct shard_row *row)
+{
+    static struct lockstep_status status; /* large */
+    struct group *group = &client->group;
+    const struct shard *shard = &group->map.shards[number];
+    const enum shard_mode mode = group->members[number].mode;
+    if (row->error == 0) row->error = group->members[number].error;
+    if (row->error == 0) row->error = shard_row_read_numbers(group, number, row);
+    if (row->error == 0) row->error = group_client_status(client, shard->endpoints, &status);
+    if (row->error != 0) {
+        const char *health = row->error == LOCKSTEP_EFOREIGN  ? "another cluster answers"
+                             : row->error == LOCKSTEP_EDENIED ? "permission denied"
+                                                              : "unavailable";
+        snprintf(row->health, sizeof row->health, "%s", health);
+        return;
+    }
+    if (row->read_ns != 0 && status.applied_position >= row->position)
+        row->rate = (status.applied_position - row->position) * 1000000 / ((cli_now_ns() - row->read_ns) / 1000);
+    row->position = status.applied_position;
+    row->read_ns = cli_now_ns();
+    snprintf(row->leader, sizeof row->leader, "%s", status.leader);
+    if (mode == SHARD_SERVING && shard->status == SHARD_ACTIVE)
+        shard_row_read_problems(client, shard->endpoints, row);
+    else
+        snprintf(row->health, sizeof row->health, "%s",
+                 mode != SHARD_SERVING ? shard_mode_names[mode] : shard_status_names[shard->status]);
+}
+
+static void shard_row_print(const struct cli *cli, const struct shard *shard, uint32_t number,
+                            const struct shard_row *row)
+{
+    struct json json = json_to(stdout);
+    if (!cli->json && row->error != 0) {
+        printf("%5" PRIu32 "  %7s  %13s  %10s  %9s  %-6s  %s\n", number, "-", "-", "-", "-", "-", row->health);
+    } else if (!cli->json) {
+        printf("%5" PRIu32 "  %7s  %13s", number, show_count(row->buckets), show_count(row->entities));
+        printf("  %10s  %9s  %-6s  %s\n", show_count(row->rate), show_count(row->outbox), row->leader, row->health);
+    } else {
+        json_object(&json, NULL);
+        json_number(&json, "shard", number);
+        json_text(&json, "endpoints", shard->endpoints);
+        json_id(&json, "cluster_id", shard->cluster_id);
+        json_text(&json, "health", row->health);
+        json_text(&json, "leader", row->leader);
+        json_number(&json, "buckets", row->buckets);
+        json_number(&json, "moves", row->moves);
+        json_number(&json, "entities", row->entities);
+        json_number(&json, "bytes", row->bytes);
+        json_number(&json, "commands_per_second", row->rate);
+        json_number(&json, "outbox", row->outbox);
+        json_end(&json);
+    }
+}
+
+static int shard_list_shards(struct group_client *client)
+{
+    static struct shard_row rows[SHARDS_MAX + 1];
+    const struct group *group = &client->group;
+    int rc = EXIT_OK;
+    for (int look = 0; look < 2; look++) {
+        if (look > 0) (void)usleep(RATE_MS * 1000);
+        for (uint32_t number = 1; number <= group->map.last; number++)
+            if (group_has(group, number)) shard_row_read(client, number, &rows[number]);
+    }
+    if (!client->cli->json) puts("SHARD  BUCKETS       ENTITIES  COMMANDS/S     OUTBOX  LEADER  HEALTH");
+    for (uint32_t number = 1; number <= group->map.last; number++) {
+        if (!group_has(group, number)) continue;
+        shard_row_print(client->cli, &group->map.shards[number], number, &rows[number]);
+        if (rows[number].error != 0 || group->members[number].mode == SHARD_FENCED) rc = EXIT_NOT_READY;
+    }
+    return rc;
+}
+
+static int shard_compare_buckets(const void *left, const void *right, void *context)
+{
+    const struct group_bucket *buckets = context;
+    const uint32_t a = *(const uint32_t *)left, b = *(const uint32_t *)right;
+    return buckets[a].entities != buckets[b].entities ? (buckets[a].entities < buckets[b].entities ? 1 : -1)
+                                                      : (int)a - (int)b;
+}
+
+static int shard_list_buckets(struct group_client *client)
+{
+    uint32_t order[BUCKETS];
+    int rc = group_client_exit(client, group_survey(&client->group));
+    if (rc != EXIT_OK) return rc;
+    for (uint32_t number = 0; number < BUCKETS; number++) order[number] = number;
+    qsort_r(order, BUCKETS, sizeof *order, shard_compare_buckets, client->group.buckets);
+    if (!client->cli->json) puts("BUCKET  SHARD  EPOCH       ENTITIES");
+    for (uint32_t i = 0; i < (client->cli->json ? BUCKETS : BUCKETS_SHOWN); i++) {
+        const struct group_bucket *bucket = &client->group.buckets[order[i]];
+        struct json json = json_to(stdout);
+        if (!client->cli->json) {
+            printf("%6" PRIu32 "  %5" PRIu32 "  %5" PRIu64 "  %13s%s\n", order[i], bucket->holder, bucket->epoch,
+                   show_count(bucket->entities), bucket->is_moving ? "  moving" : "");
+            continue;
+        }
+        json_object(&json, NULL);
+        json_number(&json, "bucket", order[i]);
+        json_number(&json, "shard", bucket->holder);
+        json_number(&json, "epoch", bucket->epoch);
+        json_number(&json, "entities", bucket->entities);
+        json_bool(&json, "moving", bucket->is_moving);
+        json_end(&json);
+    }
+    return EXIT_OK;
+}
+
+static int shard_list_run(struct cli *cli)
+{
+    struct group_client *client;
+    int rc = group_client_open(cli, NULL, &client);
+    if (rc == EXIT_OK && client->group.map.last == 0)
+        rc = group_client_exit(client, group_check_members(&client->group));
+    if (rc == EXIT_OK) rc = cli->values[BUCKETS_FLAG] != NULL ? shard_list_buckets(client) : shard_list_shards(client);
+    group_client_close(client);
+    return rc;
+}
+
+const struct command command_shard_list = {
+    .name = "shard list",
+    .words = "",
+    .text = "list the shards with their buckets, load and health",
+    .details = "OUTBOX counts the messages that other shards have not confirmed yet. 'lockstep status --to' with the "
+               "endpoints of a shard, which -o json shows, says more about its health.\n"
+               "Exit: 3 if a shard does not serve, 5 if the cluster is no shard.\n",
+    .talks = true,
+    .flags = flags,
+    .run = shard_list_run,
+};

@@ -1,0 +1,195 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* shard_relay.c - `lockstep shard relay`: the connections and the clock for shards/relay.h.
+ * Thread: main. Owns: a client for the home shard, and one for each other shard. */
+#include <inttypes.h>
+#include <poll.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+#include <sys/prctl.h>
+#include <unistd.h>
+
+#include "cli/common/group_client.h"
+#include "lockstep/machine.h"
+#include "shards/relay.h"
+
+#define QUIET_NS   UINT64_C(60000000000) /* between two complaints about one shard */
+#define TROUBLE_NS UINT64_C(3000000000)  /* longer than an election */
+
+enum { RELAY_DEADLINE_MS = 5000 };
+
+enum { PARENT };
+static const struct cli_flag flags[] = {
+    [PARENT] = {"parent", "PID", "end with this process, which has started the relay"},
+    {NULL, NULL, NULL},
+};
+
+static struct {
+    struct relay *relay;
+    struct lockstep_watch *watch;
+    bool watches;
+    uint32_t last; /* the highest shard with a client */
+    struct relay_link {
+        struct lockstep_client *client;
+        char *endpoints;
+        uint64_t failing_ns, said_ns;      /* 0 = the last request has not failed; nothing was said */
+    } links[SHARDS_MAX + 1];               /* 0 = home */
+    struct relay_link *lanes[RELAY_LANES]; /* that has the lane's request */
+} carrier;
+
+static void carrier_answered(void *context, const struct lockstep_result *result)
+{
+    struct relay_link **lane = context, *link = *lane;
+    const uint64_t now_ns = cli_now_ns();
+    relay_answered(carrier.relay, (uint32_t)(lane - carrier.lanes), result, now_ns);
+    /* A pause and a fence are the operator's own doing. */
+    if (result->error == 0 && (result->code == 0 || result->code == LOCKSTEP_FENCED)) {
+        link->failing_ns = 0;
+    } else if (link->failing_ns == 0) {
+        link->failing_ns = now_ns;
+    } else if (now_ns - link->failing_ns > TROUBLE_NS && (link->said_ns == 0 || now_ns - link->said_ns > QUIET_NS)) {
+        link->said_ns = now_ns;
+        fprintf(stderr, "lockstep: shard relay: still trying %s: %s%.*s\n", link->endpoints, result->text,
+                (int)MIN(result->reply_bytes, 200), result->reply_bytes > 0 ? (const char *)result->reply : "");
+    }
+}
+
+/* With a session, the library leaves a frozen leader at once. Returns 0, or an error with its reason in `why`. */
+static int carrier_connect(struct relay_link *link, const char *endpoints, char *why, size_t why_capacity)
+{
+    if (link->client != NULL && strcmp(link->endpoints, endpoints) == 0) return 0;
+    char *copy = strdup(endpoints); /* closing ends requests, and so changes the relay's texts */
+    const struct lockstep_client_options options = {
+        .size = sizeof options, .endpoints = copy, .deadline_ms = RELAY_DEADLINE_MS};
+    snprintf(why, why_capacity, "out of memory");
+    if (copy == NULL) return LOCKSTEP_ENOMEM;
+    lockstep_client_close(link->client);
+    free(link->endpoints);
+    link->client = NULL;
+    link->endpoints = copy;
+    return lockstep_client_open(&options, &link->client, why, why_capacity);
+}
+
+static void carrier_send(const struct relay_request *request)
+{
+    char why[1024] = "";
+    struct relay_link **lane = &carrier.lanes[request->lane], *link = *lane = &carrier.links[request->shard];
+    int rc = request->shard != 0 ? carrier_connect(link, request->endpoints, why, sizeof why) : 0;
+    carrier.last = MAX(carrier.last, request->shard);
+    if (rc == 0 && request->is_query)
+        rc = lockstep_query(link->client,
+                            &(struct lockstep_query){
+                                .query = request->text, .query_bytes = request->bytes, .entity = LOCKSTEP_ENTITY_RELAY},
+                            carrier_answered, lane);
+    else if (rc == 0)
+        rc = lockstep_propose(link->client,
+                              &(struct lockstep_proposal){.command = request->text,
+                                                          .command_bytes = request->bytes,
+                                                          .entity = LOCKSTEP_ENTITY_RELAY},
+                              carrier_answered, lane);
+    if (rc != 0)
+        carrier_answered(
+            lane, &(struct lockstep_result){.error = rc, .text = link->client == NULL ? why : lockstep_error_text(rc)});
+}
+
+static void carrier_woken(void *context, const struct lockstep_event *event)
+{
+    (void)context, (void)event;
+    relay_wake(carrier.relay);
+}
+
+static void carrier_watch_ended(void *context, const struct lockstep_result *result)
+{
+    (void)context, (void)result;
+    carrier.watches = false;
+}
+
+/* An event before the watch has begun is missed, so its first progress counts as one. */
+static void carrier_watch_progressed(void *context, const struct lockstep_bookmark *next)
+{
+    bool *has_begun = context;
+    (void)next;
+    if (!*has_begun) relay_wake(carrier.relay);
+    *has_begun = true;
+}
+
+static void carrier_watch(uint64_t now_ns)
+{
+    static uint64_t next_ns;
+    static bool has_begun;
+    if (carrier.watches || now_ns < next_ns) return;
+    const struct lockstep_watch_options options = {.size = sizeof options,
+                                                   .prefix = RELAY_EVENT,
+                                                   .prefix_bytes = strlen(RELAY_EVENT),
+                                                   .exact = true,
+                                                   .one_shard = true,
+                                                   .context = &has_begun,
+                                                   .event = carrier_woken,
+                                                   .progress = carrier_watch_progressed,
+                                                   .ended = carrier_watch_ended};
+    lockstep_watch_close(carrier.watch);
+    carrier.watch = NULL;
+    has_begun = false;
+    next_ns = now_ns + TROUBLE_NS / 10;
+    carrier.watches = lockstep_watch_open(carrier.links[0].client, &options, &carrier.watch) == 0;
+}
+
+/* Wait for the clients, and poll those that have work. Returns false at a signal. */
+static bool carrier_wait(int signals)
+{
+    static struct pollfd fds[SHARDS_MAX + 2];
+    const uint64_t now_ns = cli_now_ns(), due_ns = relay_due_ns(carrier.relay);
+    int wait_ms = (int)MIN(due_ns > now_ns ? (due_ns - now_ns) / 1000000 + 1 : 0, 1000);
+    for (uint32_t i = 0; i <= carrier.last; i++) {
+        const struct lockstep_client *client = carrier.links[i].client;
+        int timeout_ms = client != NULL ? lockstep_client_timeout_ms(client) : -1;
+        fds[i] = (struct pollfd){.fd = client != NULL ? lockstep_client_fd(client) : -1, .events = POLLIN};
+        if (timeout_ms >= 0 && timeout_ms < wait_ms) wait_ms = timeout_ms;
+    }
+    fds[carrier.last + 1] = (struct pollfd){.fd = signals, .events = POLLIN};
+    (void)poll(fds, carrier.last + 2, wait_ms);
+    for (uint32_t i = 0; i <= carrier.last; i++)
+        if (fds[i].fd >= 0 && (fds[i].revents != 0 || lockstep_client_timeout_ms(carrier.links[i].client) == 0))
+            (void)lockstep_client_poll(carrier.links[i].client, 0);
+    return fds[carrier.last + 1].revents == 0;
+}
+
+static int shard_relay_run(struct cli *cli)
+{
+    char why[1024];
+    struct relay_request request;
+    uint64_t parent = 0;
+    int rc = cli_number(cli, PARENT, 1, INT32_MAX, &parent);
+    if (rc != EXIT_OK) return rc;
+    if (parent != 0 && (prctl(PR_SET_PDEATHSIG, SIGKILL) != 0 || getppid() != (pid_t)parent)) return EXIT_FAILED;
+    int error = carrier_connect(&carrier.links[0], group_client_endpoints(cli), why, sizeof why),
+        signals = cli_signals_open();
+    carrier.relay = relay_open();
+    if (error != 0)
+        rc = cli_fail_open(cli, error, why);
+    else if (carrier.relay == NULL || signals < 0)
+        rc = cli_fail(cli, EXIT_FAILED, "shard relay", "", "out of memory");
+    for (bool goes_on = rc == EXIT_OK; goes_on; goes_on = carrier_wait(signals)) {
+        carrier_watch(cli_now_ns());
+        while (relay_next(carrier.relay, cli_now_ns(), &request)) carrier_send(&request);
+    }
+    for (uint32_t i = 0; i <= carrier.last; i++) {
+        lockstep_client_close(carrier.links[i].client);
+        free(carrier.links[i].endpoints);
+    }
+    relay_close(carrier.relay);
+    return rc;
+}
+
+const struct command command_shard_relay = {
+    .name = "shard relay",
+    .words = "",
+    .text = "carry a shard's messages and buckets to other shards",
+    .details = "The leader of each shard runs this command by itself, so you need not. A relay has no state, and any "
+               "number of relays may run. With TLS it needs the permissions read, write and shard at all shards.\n",
+    .talks = true,
+    .flags = flags,
+    .run = shard_relay_run,
+};
