@@ -1,10 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 // The interface of the package, with its contracts. README.md is the guide. `npm test` compares this file with the code.
 
-/** A client of one cluster. It connects when it is first used, finds the leader, and serves any number of concurrent calls. */
+/** A client of one cluster, and of all its shards. It connects when it is first used, finds the leader, and serves any number of concurrent calls. */
 export class Client {
   /** @param endpoints `HOST:PORT` of some nodes, as a list or with commas. Default: `$LOCKSTEP_ENDPOINTS`, or the nodes of `lockstep local`. */
   constructor(endpoints?: string | string[], options?: ClientOptions);
+
+  /** The numbers of the shards that this client has heard of; empty if the cluster is no shard. */
+  readonly shards: number[];
 
   /** Send a message to an entity, such as `order/42`. The message is handled once. A deferred reply is awaited, also across a
    * change of leader. Throws `Refused`, a kind of `NotApplied`, `OutcomeUnknown` or `ReplyGone`. */
@@ -62,6 +65,8 @@ export interface CommandOptions extends CallOptions {
   idempotencyKey?: string;
   /** Send as an operator, as `.resume` and `.retry` must be sent. This needs the permission `operate`. */
   operator?: boolean;
+  /** With shards: send it to this one of `Client.shards`, and throw `Unavailable` in place of following a redirect. */
+  shard?: number;
 }
 
 export interface QueryOptions extends CallOptions {
@@ -72,6 +77,8 @@ export interface QueryOptions extends CallOptions {
   /** An earlier result. The query sees a state that is at least as new. Throws `Invalid` if the cluster was restored since. */
   after?: Pick<Result, 'index' | 'clusterId'>;
   operator?: boolean;
+  /** As for a command. */
+  shard?: number;
 }
 
 export interface ListOptions extends QueryOptions {
@@ -124,6 +131,8 @@ export interface Entity<R = Fields> {
   type: string;
   key: string;
   phase: string;
+  /** Only in a watch, of an entity that has moved between shards: the higher epoch tells the later of two events. */
+  epoch?: number;
   record: R;
   /** The entity is stopped after a fault. */
   stopped: boolean;
@@ -155,6 +164,10 @@ export interface Bookmark {
   clusterId: bigint;
   position: bigint;
   number: number;
+  /** With shards: the place in each further shard. */
+  others?: Bookmark[];
+  /** In a watch of one entity that has moved: the epoch of the last item. */
+  epoch?: number;
 }
 
 export interface Event {
@@ -169,7 +182,8 @@ export interface Event {
 }
 
 /** Items for one `for await`, each once and in order, across all failures of nodes. The loop throws `Gap` rather than leave an
- * item out. It ends when the watch is closed, and leaving the loop closes the watch. */
+ * item out. It ends when the watch is closed, and leaving the loop closes the watch.
+ * With shards, each shard's items are in order. A watch of one entity leaves out a change that a later change has overtaken. */
 export interface Watch<T> extends AsyncIterable<T> {
   /** The place after the last item that was taken. */
   readonly bookmark: Bookmark;

@@ -3,14 +3,16 @@
 'use strict';
 
 const grpc = require('@grpc/grpc-js');
-const { Cluster, finalKind } = require('./cluster');
+const { FOREIGN_INDEX, finalKind } = require('./cluster');
 const { Invalid, OutcomeUnknown, Refused } = require('./errors');
 const { Session } = require('./session');
+const { Shards } = require('./shards');
 const text = require('./text');
 const { Watch } = require('./watch');
 const { rpc } = require('./wire');
 
 /** @import * as api from './api' */
+/** @import { Cluster } from './cluster' */
 /** @import { Request } from './request' */
 
 const LOCAL = '127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403'; // the nodes of `lockstep local`
@@ -41,11 +43,9 @@ function bytes(value) {
 
 /** @implements {api.Client} */
 class Client {
-  /** @type {Session | undefined} */
-  #session;
-  /** @type {Promise<void> | undefined} */
-  #opening;
-  #cluster;
+  /** @type {Map<Cluster, {session?: Session, opening?: Promise<void>}>} */
+  #sessions = new Map();
+  #shards;
 
   /** @param {string | string[]} endpoints @param {api.ClientOptions} options */
   constructor(endpoints = process.env.LOCKSTEP_ENDPOINTS || LOCAL, options = {}) {
@@ -53,14 +53,19 @@ class Client {
     if (!Array.isArray(list) || list.length === 0 || !list.every((endpoint) => /^\S+:\d+$/.test(endpoint) && !endpoint.includes('/'))) {
       throw new TypeError(`the endpoints must be a list of HOST:PORT, and not ${JSON.stringify(endpoints)}`);
     }
-    this.#cluster = new Cluster([...new Set(list)], options);
+    this.#shards = new Shards([...new Set(list)], options);
+  }
+
+  get shards() {
+    return this.#shards.numbers;
   }
 
   async close() {
-    if (this.#cluster.isClosed) return;
-    this.#cluster.interrupt();
-    await this.#session?.close();
-    this.#cluster.disconnect();
+    if (this.#shards.home.isClosed) return;
+    const { clusters } = this.#shards;
+    for (const cluster of clusters) cluster.interrupt();
+    await Promise.all([...this.#sessions.values()].map(({ session }) => session?.close()));
+    for (const cluster of clusters) cluster.disconnect();
   }
 
   // --- any machine ---
@@ -71,41 +76,52 @@ class Client {
     if (key !== undefined && !(typeof key === 'string' && /^(?! )[ -~]{1,128}(?<! )$/.test(key))) {
       throw new Invalid('an idempotency key has 1 to 128 printable ASCII characters, and no space at either end');
     }
-    return this.#cluster.within(options, async (request) => {
-      let response = key && await this.#cluster.call('Propose', values, request, { ...NO_WAIT, 'idempotency-key': key });
-      while (!response) response = await (await this.#liveSession(request)).propose(values, request, NO_WAIT);
-      if (isPending(response)) Object.assign(response, await this.#deferredReply(response, values.entity, request));
-      return accepted(response);
-    });
+    /** @type {api.Applied & {code: number} | undefined} */
+    let pending;
+    const shards = this.#shards;
+    return accepted(await shards.home.within(options, (request) => shards.route(values.command, options.shard, request, async (cluster) => {
+      if (pending) return this.#deferredReply(cluster, pending, false, values.entity, request);
+      let answer = key && await cluster.call('Propose', values, request, { ...NO_WAIT, 'idempotency-key': key });
+      while (!answer) answer = await (await this.#liveSession(cluster, request)).propose(values, request, NO_WAIT);
+      if (!isPending(answer)) return answer;
+      pending = answer; // if the entity moves, its next shard has the reply
+      return this.#deferredReply(cluster, answer, true, values.entity, request);
+    })));
   }
 
   /** One request opens the session, and the others wait for it. If that request gives up, the next one tries.
-   * @param {Request} request */
-  async #liveSession(request) {
-    while (!this.#session || this.#session.hasEnded) {
-      if (this.#opening) {
+   * @param {Cluster} cluster @param {Request} request */
+  async #liveSession(cluster, request) {
+    const own = this.#sessions.get(cluster) ?? {};
+    this.#sessions.set(cluster, own);
+    while (!own.session || own.session.hasEnded) {
+      if (own.opening) {
         request.why = 'no node has opened a session';
-        await request.wait(this.#opening);
+        await request.wait(own.opening);
       } else {
-        const opened = this.#cluster.call('OpenSession', {}, request).then((response) => {
-          this.#session = new Session(this.#cluster, response);
-        }).finally(() => { this.#opening = undefined; });
-        this.#opening = opened.catch(() => {});
+        const opened = cluster.call('OpenSession', {}, request).then((response) => {
+          own.session = new Session(cluster, response);
+        }).finally(() => { own.opening = undefined; });
+        own.opening = opened.catch(() => {});
         await opened;
       }
     }
-    return this.#session;
+    return own.session;
   }
 
   /** The command was applied, and its reply is the query for the result. Any node answers that query once the result is there.
-   * @param {api.Applied} pending @param {unknown} entity @param {Request} request */
-  async #deferredReply({ reply: query, index: minIndex, clusterId }, entity, request) {
-    const call = rpc('Query', { query, entity, minIndex, clusterId, consistency: CONSISTENCIES.indexOf('follower') });
-    const lane = this.#cluster.laneFor(request);
+   * @param {Cluster} cluster @param {api.Applied} pending @param {boolean} isOrigin  this cluster has just given `pending`
+   * @param {unknown} entity @param {Request} request */
+  async #deferredReply(cluster, pending, isOrigin, entity, request) {
+    const floor = isOrigin && { minIndex: pending.index, clusterId: pending.clusterId };
+    const call = rpc('Query', { query: pending.reply, entity: entity || cluster.entity, ...floor, consistency: CONSISTENCIES.indexOf('follower') });
+    const lane = cluster.laneFor(request);
     request.isPending = true;
-    for (let endpoint = this.#cluster.current, attemptMs = REPLY_ATTEMPT_MS; ; endpoint = this.#cluster.after(endpoint)) {
-      const { response, error } = await this.#cluster.attempt(endpoint, lane, call, new grpc.Metadata(), attemptMs, request);
-      if (response && !isPending(response)) return { code: response.code, reply: response.reply, index: response.index };
+    for (let endpoint = cluster.current, attemptMs = REPLY_ATTEMPT_MS; ; endpoint = cluster.after(endpoint)) {
+      const { response, error } = await cluster.attempt(endpoint, lane, call, new grpc.Metadata(), attemptMs, request);
+      if (response && !isPending(response)) {
+        return { ...pending, code: response.code, reply: response.reply, index: (response.clusterId === pending.clusterId ? response : pending).index };
+      }
       if (error?.code === grpc.status.NOT_FOUND) throw new OutcomeUnknown('the cluster was restored or recovered while the reply was pending');
       if (error && finalKind(error)) throw request.failure();
       if (error?.code === grpc.status.DEADLINE_EXCEEDED) attemptMs = Math.min(2 * attemptMs, REPLY_ATTEMPT_MS_MAX);
@@ -119,12 +135,23 @@ class Client {
     if (consistency < 0) throw new Invalid(`the consistency must be one of ${CONSISTENCIES.join(', ')}`);
     const values = { query: bytes(query), entity: options.operator && OPERATOR, consistency, maxStalenessMs: options.maxStalenessMs,
       minIndex: options.after?.index, clusterId: options.after?.clusterId };
-    return accepted(await this.#cluster.within(options, (request) => this.#cluster.call('Query', values, request)));
+    const shards = this.#shards, origin = () => options.after && shards.find(options.after.clusterId)?.cluster;
+    return accepted(await shards.home.within(options, (request) => shards.route(values.query, options.shard, request, async (cluster, sent) => {
+      try {
+        if ((origin() ?? cluster) === cluster) return await cluster.call('Query', { ...values, query: sent }, request);
+      } catch (error) {
+        if (error instanceof Invalid && error.cause === FOREIGN_INDEX && await shards.exist(request)) await shards.readMap(request);
+        else throw error;
+        if (!origin()) throw error;
+      }
+      // An index means nothing to another shard, and a linearizable read reflects at least as much.
+      return cluster.call('Query', { query: sent, entity: values.entity }, request);
+    })));
   }
 
   /** @type {api.Client['watchEvents']} */
   async watchEvents(prefix = '', options = {}) {
-    return new Watch(this.#cluster, bytes(prefix), options, (event) => event).open();
+    return new Watch(this.#shards, bytes(prefix), options, (event) => event).open();
   }
 
   // --- entities ---
@@ -146,7 +173,8 @@ class Client {
 
   /** @param {string} address @param {api.QueryOptions} [options] */
   async #showAt(address, options) {
-    return text.readEntities((await this.query(`.show ${text.path(address)}`, options)).reply);
+    const { reply, clusterId } = await this.query(`.show ${text.path(address)}`, options);
+    return { ...text.readEntities(reply), clusterId };
   }
 
   /** @type {api.Client['page']} */
@@ -173,14 +201,14 @@ class Client {
   async watch(target, options = {}) {
     const exact = text.path(target).includes('/');
     if (!exact) await this.page(target, { ...options, pageSize: 1 }); // a mistyped type is refused, and not watched in vain
-    const watch = await new Watch(this.#cluster, exact ? target : `${target}/`, { ...options, exact, commands: false },
-      ({ name, data }) => text.readState(String(name), String(data))).open();
+    const watch = await new Watch(this.#shards, exact ? target : `${target}/`, { ...options, exact, commands: false },
+      ({ name, data }) => text.readState(String(name), String(data)), exact).open();
     if (!exact || options.start) return watch;
     const shown = await this.#showAt(target, options).catch((error) => {
       watch.close();
       throw error;
     });
-    watch.beginWith(shown.entities, BigInt(shown.position));
+    watch.beginWith(shown.entities, shown.clusterId, BigInt(shown.position), shown.epoch ?? 0);
     return watch;
   }
 }

@@ -20,8 +20,11 @@ const DIAL_MS = 1000;
 const ATTEMPT_MS = 2000, ATTEMPT_MS_MAX = 16000; // a node that is silent for so long may hang; the time doubles
 const CLOSED = 'the client is closed';
 const LANE_CALLS_MAX = 1000; // a connection carries 1,024 calls
+const FOREIGN_INDEX = 'the index belongs to another cluster';
 
 class SessionEnded extends Error {}
+/** No node of a shard can be reached. It may have been removed, or restored elsewhere, and other shards know that. */
+class Detour extends Error {}
 
 /** @type {(error: grpc.ServiceError, name: string) => string | undefined} */
 const trailer = (error, name) => error.metadata?.get(`lockstep-${name}`)[0]?.toString();
@@ -47,19 +50,29 @@ class Cluster {
   /** A lane is a set of connections, one for each node. Lane 0 is for commands and queries. Watches and deferred replies stay open,
    * so they fill the other lanes, and never hold up a command. These are the numbers of calls in each lane. */
   #lanes = [Infinity];
+  /** @type {WeakMap<Request, number>} */
+  #laneOf = new WeakMap();
   #named = ''; // the leader that a node has named last
   #forwards = false; // the leader cannot be reached, so another node must forward the requests
   #identity;
   #search;
 
-  /** @param {string[]} endpoints @param {import('./api').ClientOptions} options */
-  constructor(endpoints, options) {
+  /** @param {string[]} endpoints @param {import('./api').ClientOptions} options
+   * @param {bigint} [entity]  of the commands and queries that name none */
+  constructor(endpoints, options, entity) {
+    this.entity = entity;
     this.#identity = new Identity(options);
     this.#search = new Search(endpoints, (endpoint) => this.within({}, async (request) =>
       (await this.attempt(endpoint, 0, rpc('Locate', {}), new grpc.Metadata(), ATTEMPT_MS, request)).response));
     this.endpoints = endpoints;
     this.current = endpoints[0]; // the leader, as far as this client knows
     this.timeoutMs = options.timeoutMs ?? 10000;
+  }
+
+  /** @param {string[]} endpoints */
+  setEndpoints(endpoints) {
+    this.endpoints.splice(0, Infinity, ...endpoints); // the search shares the list
+    if (!endpoints.includes(this.current)) [this.current] = endpoints;
   }
 
   /** @param {import('./api').CallOptions} options */
@@ -80,9 +93,12 @@ class Cluster {
   /** The lane for a request that stays open. The request has its place there until it ends.
    * @param {Request} request */
   laneFor(request) {
+    const own = this.#laneOf.get(request); // a deferred reply comes again and again while its entity moves
+    if (own) return own;
     if (this.#lanes.every((calls) => calls >= LANE_CALLS_MAX)) this.#lanes.push(0);
     const lane = this.#lanes.findIndex((calls) => calls < LANE_CALLS_MAX);
     this.#lanes[lane]++;
+    this.#laneOf.set(request, lane);
     request.whenOver(() => this.#lanes[lane]--);
     return lane;
   }
@@ -134,6 +150,7 @@ class Cluster {
     const channel = await request.wait(this.#dial(endpoint, lane, deadline));
     if (channel || this.#renew(0)) {
       request.failed.clear();
+      request.unreachable.clear();
       return channel ?? null;
     }
     const leftMs = deadline - Date.now();
@@ -142,6 +159,11 @@ class Cluster {
     const cause = [...request.failed].find(([, why]) => why)?.join(': TLS: ');
     request.why = cause ?? `${endpoint}: cannot be reached`;
     if (cause && !request.mayBeApplied && this.endpoints.every((listed) => request.failed.has(listed))) throw new HandshakeFailed(cause);
+    request.unreachable.add(endpoint);
+    if (request.mayLeave && request.isSafeElsewhere && this.endpoints.every((listed) => request.unreachable.has(listed))) {
+      request.unreachable.clear();
+      throw new Detour();
+    }
     return null;
   }
 
@@ -176,7 +198,7 @@ class Cluster {
   /** Send a request until it is answered. A command must have a seq or an idempotency key, so that it is safe to repeat.
    * @param {string} method @param {Record<string, unknown>} values @param {Request} request @param {Record<string, string>} headers */
   async call(method, values, request, headers = {}) {
-    const call = rpc(method, values);
+    const call = rpc(method, { ...values, entity: values.entity || this.entity });
     for (let pauseMs = 10, attemptMs = ATTEMPT_MS, lost = 0; ; pauseMs = Math.min(2 * pauseMs, 160)) {
       const endpoint = this.current;
       const metadata = new grpc.Metadata();
@@ -193,6 +215,7 @@ class Cluster {
         if (trailer(error, 'outcome') === 'skipped') throw new Skipped(request.why);
         if (error.code === status.ALREADY_EXISTS) throw new ReplyGone(request.why);
         if (error.code === status.NOT_FOUND && values.session) throw new SessionEnded();
+        if (error.code === status.NOT_FOUND && values.minIndex) throw new Invalid(request.why, { cause: FOREIGN_INDEX });
         const Kind = finalKind(error);
         if (Kind) throw request.failure(Kind);
         const isLost = [status.UNAVAILABLE, status.ABORTED].includes(error.code) && trailer(error, 'outcome') !== 'not-appended';
@@ -208,4 +231,4 @@ class Cluster {
   }
 }
 
-module.exports = { Cluster, SessionEnded, finalKind, trailer };
+module.exports = { Cluster, Detour, FOREIGN_INDEX, SessionEnded, finalKind, trailer };

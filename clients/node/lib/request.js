@@ -11,6 +11,10 @@ const KEY_MS = 30000; // half of the minute for which even a full cluster keeps 
 class Request {
   mayBeApplied = false; // an attempt of a command may be in a log
   isPending = false; // the command was applied, and only its reply is missing; errors of later attempts are not about the command
+  mayLeave = false; // for another shard, if no node can be reached
+  /** The endpoints that could not be reached since the last connection.
+   * @type {Set<string>} */
+  unreachable = new Set();
   isOver = false;
   why = 'no endpoint has answered';
   /** The call of the last attempt.
@@ -23,6 +27,8 @@ class Request {
   #cleanUps = [];
   #interrupt = () => {};
   #sentAt = 0; // when the first attempt began that may be in a log; if there is none, the last attempt
+  #hasKey = false;
+  #wasUnsure = false; // before the last attempt
   #timer;
   #signal;
   #abort = () => this.end('the call was aborted');
@@ -43,11 +49,22 @@ class Request {
   /** C2: throws OutcomeUnknown if this attempt could apply the command a second time.
    * @param {boolean} hasKey */
   noteCommand(hasKey) {
+    [this.#hasKey, this.#wasUnsure] = [hasKey, this.mayBeApplied];
     if (!this.mayBeApplied) this.#sentAt = performance.now();
     this.mayBeApplied = true;
     if (hasKey && performance.now() >= this.#sentAt + KEY_MS) {
       throw new OutcomeUnknown('no answer within 30 s; the command is not sent again, because the cluster may forget its key');
     }
+  }
+
+  /** Whether no other shard would apply the command a second time. */
+  get isSafeElsewhere() {
+    return !this.mayBeApplied || this.#hasKey || this.isPending;
+  }
+
+  /** C9: a shard does not serve the entity. In a session that holds for all copies, but a key may have moved with the entity. */
+  noteRefusal() {
+    this.mayBeApplied = this.isPending || (this.#hasKey && this.#wasUnsure);
   }
 
   end(why = this.why) {

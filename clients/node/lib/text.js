@@ -84,13 +84,16 @@ function readReply(reply) {
   return { phase, answer };
 }
 
-/** PHASE running|stopped|ended DUE_NS {FIELDS}
+/** PHASE running|stopped|ended DUE_NS [EPOCH] {FIELDS}
  * @type {(address: string, state: string) => api.Entity<any>} */
 function readState(address, state) {
-  const [[phase, condition, dueNs], fields] = readLine(state, 3);
+  const [[phase, condition, dueNs, epoch], fields] = readLine(state, /^\S+ \S+ \d+ \d/.test(state) ? 4 : 3);
   return { ...split(address), phase, stopped: condition === 'stopped', ended: condition === 'ended',
-    timerNs: BigInt(dueNs) || null, record: fields };
+    timerNs: BigInt(dueNs) || null, record: fields, ...(epoch ? { epoch: Number(epoch) } : {}) };
 }
+
+/** @param {Buffer} state */
+const readEpoch = (state) => Number(/^\S+ \S+ \d+ (\d+)/.exec(String(state))?.[1] ?? 0);
 
 /** ADDRESS PHASE running|stopped DUE_NS {FIELDS}
  * @param {string} line */
@@ -100,7 +103,7 @@ function readEntity(line) {
 }
 
 /** Lines of entities, and then a record about them.
- * @param {Buffer} reply @returns {{entities: api.Entity<any>[], position: api.Whole, next: string}} */
+ * @param {Buffer} reply @returns {{entities: api.Entity<any>[], position: api.Whole, epoch?: number, next: string}} */
 function readEntities(reply) {
   const all = lines(reply);
   return { entities: all.slice(0, -1).map(readEntity), ...parse(all[all.length - 1]) };
@@ -113,4 +116,4 @@ function readJob(line) {
   return { id, attempt: Number(attempt), ...split(decodeURIComponent(address)), message: name, fields };
 }
 
-module.exports = { LONE_SURROGATE, lines, message, parse, path, readEntities, readJob, readReply, readState, record, word };
+module.exports = { LONE_SURROGATE, lines, message, parse, path, readEntities, readEpoch, readJob, readReply, readState, record, word };

@@ -26,8 +26,8 @@ const METHODS = {
     { 1: ['reply', 'bytes'], 2: ['code', 'int32'], 3: ['index', 'fixed64'], 4: ['clusterId', 'fixed64'] }],
   Watch: [
     { 1: ['prefix', 'bytes'], 2: ['start', BOOKMARK], 3: ['commands', 'bool'], 4: ['exact', 'bool'] },
-    { 1: ['events', [EVENT]], 2: ['next', BOOKMARK] }],
-  Locate: [{}, { 4: ['memberId', 'fixed64'], 5: ['role', 'string'], 8: ['leaderClient', 'string'] }],
+    { 1: ['events', [EVENT]], 2: ['next', BOOKMARK], 3: ['shards', 'int32'] }],
+  Locate: [{}, { 4: ['memberId', 'fixed64'], 5: ['role', 'string'], 8: ['leaderClient', 'string'], 39: ['shards', 'int32'] }],
   OpenSession: [{}, { 1: ['session', 'fixed64'], 2: ['expiryMs', 'fixed64'], 3: ['window', 'int32'] }],
   KeepAlive: [{ 1: ['session', 'fixed64'] }, {}],
   CloseSession: [{ 1: ['session', 'fixed64'] }, {}],

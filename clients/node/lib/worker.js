@@ -17,6 +17,7 @@ const text = require('./text');
 
 const LOOK_MS = 1000; // the queue's event only brings the next look forward, so a missed event loses no job
 const RETRY_MS = 200;
+const SHARD_MS = 2000; // a shard that does not answer holds up the jobs of the others only so long
 const TAKE_MAX = 1024, WHY_BYTES = 199;
 const DEAD_LETTER_BYTES = [90000, 640]; // the second size fits into the lowest limits.command
 
@@ -43,9 +44,13 @@ class Worker {
   #fatal;
   #stopping = new AbortController();
   #graceEndsAt = Infinity;
-  #isAnswered = true; // the cluster has answered the last look at the queue
   #isWoken = false;
   #interrupt = () => {};
+  /** The shards that have not answered the last look at the queue, each with the time until which it is left out, so that it
+   * does not hold up the jobs of others. `undefined` stands for a cluster that is no shard.
+   * @type {Map<number | undefined, number>} */
+  #unanswered = new Map();
+  #turn = 0;
   #client;
   #queue;
   #handler;
@@ -135,19 +140,32 @@ class Worker {
   /** Resolves to whether more jobs may be waiting. The jobs of a lost reply are offered again when their leases end.
    * @param {number} count @param {boolean} hasMore */
   async #take(count, hasMore) {
+    const { shards } = this.#client; // the watch of the queue keeps this list
+    if (shards.length === 0) return await this.#takeFrom(undefined, count, hasMore) === count;
+    const first = this.#turn++ % shards.length; // so that no shard's jobs wait for ever
+    for (const shard of [...shards.slice(first), ...shards.slice(0, first)]) {
+      const mayAsk = count > 0 && !this.#stopping.signal.aborted && performance.now() >= (this.#unanswered.get(shard) ?? 0);
+      if (mayAsk) count -= await this.#takeFrom(shard, count, false);
+    }
+    return count === 0;
+  }
+
+  /** Resolves to the number of jobs that were taken.
+   * @param {number | undefined} shard @param {number} count @param {boolean} hasMore */
+  async #takeFrom(shard, count, hasMore) {
     try {
-      const look = () => this.#client.query(`.queue ${this.#queue}`, { signal: this.#stopping.signal });
+      const look = () => this.#client.query(`.queue ${this.#queue}`, { signal: this.#stopping.signal, shard, timeoutMs: shard && SHARD_MS });
       const hasJobs = hasMore || text.parse(String((await look()).reply)).waiting > 0;
-      const taken = hasJobs && await this.#client.propose(`.take ${this.#queue} ${text.record({ count, lease_ms: this.#leaseMs })}`);
+      const taken = hasJobs && await this.#client.propose(`.take ${this.#queue} ${text.record({ count, lease_ms: this.#leaseMs })}`, { shard });
       const jobs = taken ? text.lines(taken.reply).map(text.readJob) : [];
-      this.#isAnswered = true;
+      this.#unanswered.delete(shard);
       for (const job of jobs) this.#begin(job);
-      return jobs.length === count;
+      return jobs.length;
     } catch (error) {
       if (!isTransient(error) && !(error instanceof ReplyGone)) this.#die(error);
-      else if (this.#isAnswered && !this.#stopping.signal.aborted) this.#report('still trying', error);
-      this.#isAnswered = false;
-      return false;
+      else if (!this.#unanswered.has(shard) && !this.#stopping.signal.aborted) this.#report('still trying', error);
+      this.#unanswered.set(shard, performance.now() + 2 * SHARD_MS);
+      return 0;
     }
   }
 

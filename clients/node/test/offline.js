@@ -57,6 +57,7 @@ test('a signal or close() ends a call that waits for a silent node', async (t) =
 test('a handler that returns something else than an answer has failed', async () => {
   const commands = /** @type {string[]} */ ([]);
   const client = /** @type {any} */ ({
+    shards: [],
     query: async () => ({ reply: '{"waiting":1}' }),
     async propose(/** @type {string} */ command) {
       if (commands.push(command) === 2) worker.stop();

@@ -88,7 +88,7 @@ def _listing(method: Callable[Concatenate[AsyncClient, P], AsyncListing]) -> Cal
 
 
 class Client:
-    """A client of one cluster. All threads of a program may share it, with any number of calls in flight."""
+    """A client of one cluster, and of all its shards. All threads of a program may share it, with any number of calls in flight."""
 
     def __init__(self, endpoints: str | Iterable[str] | None = None, *, timeout: float = 10.0, ca: Path = None, certificate: Path = None,
                  key: Path = None, node_uris: str | None = None) -> None:

@@ -1,16 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 """The client for asyncio. It has the logic of the blocking client, too."""
+import dataclasses
 import os
 import re
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any, Generic, Self, TypeVar
 
-from . import _entities, _wire
-from ._cluster import Cluster
+from . import _entities
 from ._entities import Entity, Fields, Page, Reply
 from ._errors import Invalid
-from ._stream import Stream
+from ._shards import Shards
+from ._stream import Streams
 from ._tls import Identity, Path
 from ._wire import Bookmark, Consistency, Event, Result, utf8
 
@@ -20,35 +21,46 @@ LOCAL_ENDPOINTS = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403"
 
 class AsyncWatch(Generic[T]):
     """Events or entities, in order and each once, for one reader. The watch waits through outages, and goes on at another node
-    if its node fails. It raises Gap if events are lost. A cancelled wait loses nothing."""
+    if its node fails. It raises Gap if events are lost. A cancelled wait loses nothing.
+    With shards, each shard's items are in order. A watch of one entity leaves out a change that a later change has overtaken."""
 
-    def __init__(self, stream: Stream, convert: Callable[[Event], T]) -> None:
-        self._stream, self._convert = stream, convert
+    def __init__(self, streams: Streams, convert: Callable[[Event], T], epoch: int | None = None) -> None:
+        self._streams, self._convert = streams, convert
         self._present: list[T] = []  # comes before the events
-        self._floor = Bookmark(0, 0)  # earlier events are older than _present
-        self._finalizer = weakref.finalize(self, stream.close)
+        self._floor = Bookmark(0, 0)  # earlier events of this cluster are older than _present
+        self._epoch = epoch  # of the last item, in a watch of one entity
+        self._turn = 0
+        self._finalizer = weakref.finalize(self, streams.close)
 
     @property
     def bookmark(self) -> Bookmark:
         """The place after the last item that was taken. Another watch can `start` there."""
-        place = self._stream.next
-        if self._stream.events:
-            event = self._stream.events[0]
-            place = Bookmark(self._stream.next.cluster_id, event.position, event.number)
-        return max(place, self._floor)
+        places = [stream.bookmark for stream in list(self._streams.streams)]
+        first, *others = (max(place, self._floor) if place.cluster_id == self._floor.cluster_id else place for place in places)
+        return dataclasses.replace(first, others=tuple(others), epoch=self._epoch or 0)
 
     async def next(self, timeout: float | None = None) -> T | None:
         """Return the next item; None if the watch or its client is closed. After TimeoutError the watch goes on."""
-        while (item := self._take()) is None and await self._stream.wait(timeout):
+        while (item := self._take()) is None and await self._streams.wait(timeout):
             pass
         return item
 
     def _take(self) -> T | None:
         if self._present:
             return self._present.pop()
-        while self._finalizer.alive and self._stream.events:
-            if (event := self._stream.events.popleft()).position >= self._floor.position:
-                return self._convert(event)
+        while self._finalizer.alive and (ready := [stream for stream in list(self._streams.streams) if stream.events]):
+            self._turn += 1
+            stream = ready[self._turn % len(ready)]
+            if self._epoch is not None:  # SH12: after a move, the entity's old shard may be slower than its new shard
+                stream = min(ready, key=lambda stream: _entities.read_epoch(stream.events[0]))
+            event = stream.events.popleft()
+            if stream.next.cluster_id == self._floor.cluster_id and event.position < self._floor.position:
+                continue
+            if self._epoch is not None:
+                if (epoch := _entities.read_epoch(event)) < self._epoch:
+                    continue
+                self._epoch = epoch
+            return self._convert(event)
         return None
 
     def close(self) -> None:
@@ -96,7 +108,7 @@ class AsyncListing:
 
 
 class AsyncClient:
-    """A client of one cluster. All tasks, loops and threads of a program may share it, with any number of calls in flight."""
+    """A client of one cluster, and of all its shards. All tasks, loops and threads of a program may share it, with any number of calls in flight."""
 
     def __init__(self, endpoints: str | Iterable[str] | None = None, *, timeout: float = 10.0, ca: Path = None, certificate: Path = None,
                  key: Path = None, node_uris: str | None = None) -> None:
@@ -111,7 +123,7 @@ class AsyncClient:
         if not listed or not all(re.fullmatch(r"[^/\s]+:\d{1,5}", endpoint) for endpoint in listed):
             raise ValueError(f"the endpoints must have the form HOST:PORT, but are {listed}")
         self.timeout = timeout
-        self._cluster = Cluster(list(dict.fromkeys(listed)), Identity(ca, certificate, key, node_uris))
+        self._shards = Shards(list(dict.fromkeys(listed)), lambda: Identity(ca, certificate, key, node_uris))
 
     # --- entities ---
 
@@ -153,13 +165,14 @@ class AsyncClient:
         type_name = target.partition("/")[0]
         if not is_one and not (await self.query(f".types {type_name}")).reply:
             raise Invalid(f"there is no type {type_name}")
-        stream = Stream(self._cluster, utf8(target if "/" in target else f"{target}/"), start, commands=False, exact=is_one)
-        await stream.open(self.timeout)
-        watch = AsyncWatch(stream, _entities.read_event)
+        streams = Streams(self._shards, utf8(target if "/" in target else f"{target}/"), start, commands=False, exact=is_one)
+        await streams.open(self.timeout)
+        watch = AsyncWatch(streams, _entities.read_event, (start.epoch if start else 0) if is_one else None)
         if is_one and start is None:
             shown = await self.query(f".show {written}")
             watch._present, end = _entities.read_entities(shown.reply)
             watch._floor = Bookmark(shown.cluster_id, end["position"] + 1)
+            watch._epoch = end.get("epoch", 0)
         return watch
 
     # --- any machine ---
@@ -169,28 +182,27 @@ class AsyncClient:
         calls with the same key, from any process: they get the first reply."""
         if idempotency_key is not None and not re.fullmatch(r"(?! )[ -~]{1,128}(?<! )", idempotency_key):
             raise Invalid("an idempotency key has 1 to 128 printable ASCII characters, and no space at its ends")
-        return await self._cluster.propose(utf8(command), idempotency_key, self.timeout if timeout is None else timeout)
+        return await self._shards.propose(utf8(command), idempotency_key, self.timeout if timeout is None else timeout)
 
     async def query(self, query: str | bytes, *, consistency: Consistency = "linearizable", max_staleness: float = 0,
                     after: Result | None = None, timeout: float | None = None) -> Result:
         """Read the machine's state.
         max_staleness  for "bounded-stale", in seconds
         after          an earlier result; the query sees a state that is at least as new, even at a node that lags"""
-        request = _wire.query_request(utf8(query), consistency, max_staleness, after)
-        return await self._cluster.query(request, self.timeout if timeout is None else timeout)
+        return await self._shards.query(utf8(query), consistency, max_staleness, after, self.timeout if timeout is None else timeout)
 
     async def watch_events(self, prefix: str | bytes = b"", *, exact: bool = False, start: Bookmark | None = None,
                            commands: bool = False) -> AsyncWatch[Event]:
         """Follow the events whose names begin with the prefix, from now on or from `start`.
         exact     the prefix is a whole name
         commands  follow the commands that begin with the prefix instead; needs the permission `tail`"""
-        stream = Stream(self._cluster, utf8(prefix), start, commands, exact)
-        await stream.open(self.timeout)
-        return AsyncWatch(stream, lambda event: event)
+        streams = Streams(self._shards, utf8(prefix), start, commands, exact)
+        await streams.open(self.timeout)
+        return AsyncWatch(streams, lambda event: event)
 
     async def close(self) -> None:
         """End the session, the watches, and the calls in flight."""
-        await self._cluster.close()
+        await self._shards.close()
 
     async def __aenter__(self) -> Self:
         return self

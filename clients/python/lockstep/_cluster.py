@@ -27,11 +27,19 @@ ATTEMPT_SECONDS, ATTEMPT_SECONDS_MAX = 2.0, 16.0  # a silent node may hang; each
 PAUSE_SECONDS, PAUSE_SECONDS_MAX = 0.005, 0.16  # between attempts
 FORWARD_SECONDS = 30.0  # how long followers forward requests after the leader could not be dialled
 KEY_SECONDS = 30.0  # half of the minute for which even a full cluster keeps an idempotency key
-PENDING, NO_REPLY = 1009, 1010  # LOCKSTEP_PENDING and LOCKSTEP_NO_REPLY
+PENDING, NO_REPLY, MOVED, FENCED = 1009, 1010, 1015, 1016  # LOCKSTEP_PENDING and so on
 
 
 class Stale(Invalid):
     """NOT_FOUND: the session has ended, or an index belongs to another cluster."""
+
+
+class Elsewhere(Exception):
+    """Another shard must get the request. Without a redirect, this shard is fenced or cannot be reached: it may have been removed,
+    or restored at other addresses, and the other shards know that."""
+
+    def __init__(self, redirect: bytes = b"") -> None:
+        self.redirect = redirect
 
 
 FINAL: dict[StatusCode, type[NotApplied]] = {
@@ -80,10 +88,15 @@ class Route:
 
 
 class Attempts:
-    """The attempts to send one request so far."""
+    """The attempts to send one request so far, at all shards."""
 
-    def __init__(self, route: Route) -> None:
+    def __init__(self, route: Route, may_leave: bool = False, key: str | None = None) -> None:
         self.route = route
+        self.may_leave = may_leave  # for another shard, if no node can be reached
+        self.key = key  # a command's idempotency key
+        self.pending: Result | None = None  # the answer of a command that was applied, and whose reply is deferred
+        self.unreachable: set[str] = set()  # since the last connection
+        self.was_unsure = False  # before the last attempt
         self.is_unsure = False  # the request is a command, and an attempt may have been appended
         self.sent = 0.0  # when the first such attempt began; if there is none, the last attempt
         self.why = "no node has answered in time"
@@ -92,11 +105,11 @@ class Attempts:
         self.tls_causes: dict[str, str | None] = {}  # of the endpoints that could not be dialled since the last connection
         self._pause = PAUSE_SECONDS
 
-    def note_command(self, has_key: bool) -> None:
+    def note_command(self) -> None:
         """C2: raises OutcomeUnknown if this attempt could apply the command a second time."""
         if not self.is_unsure:
             self.is_unsure, self.sent = True, time.monotonic()
-        elif has_key and time.monotonic() >= self.sent + KEY_SECONDS:
+        elif self.key and time.monotonic() >= self.sent + KEY_SECONDS:
             raise OutcomeUnknown("no answer within 30 s; the command is not sent again, because the cluster may forget its key")
 
     def note_unreachable(self, endpoint: str, error: Unreachable) -> None:
@@ -108,6 +121,21 @@ class Attempts:
         if cause and self.tls_causes.keys() >= set(self.route.endpoints) and not self.is_unsure:
             raise HandshakeFailed(cause) from None
         self.route.leave(endpoint, is_unreachable=True)
+        self.unreachable.add(endpoint)
+        if self.may_leave and self.unreachable >= set(self.route.endpoints) and (self.key or not self.is_unsure):
+            self.unreachable.clear()
+            raise Elsewhere from None
+
+    def accept(self, code: int, result: Result) -> Result:
+        """C9: in a session, a shard's refusal holds for all copies of the command. But a key may have moved with its entity."""
+        if code in (MOVED, FENCED) and result.reply.startswith(b"shard "):
+            self.is_unsure = bool(self.pending or self.key and self.was_unsure)
+            if code == FENCED:
+                self.why = result.reply.decode(errors="replace")
+            raise Elsewhere(result.reply if code == MOVED else b"")
+        if code != 0:
+            raise Refused(code, result.reply.decode(errors="replace"))
+        return result
 
     async def pause(self) -> None:
         await asyncio.sleep(self._pause)
@@ -123,7 +151,8 @@ class Session:
 
 
 class Cluster:
-    def __init__(self, endpoints: list[str], identity: Identity) -> None:
+    def __init__(self, endpoints: list[str], identity: Identity, is_shard: bool = False) -> None:
+        self._is_shard = is_shard  # according to a map
         self.connections = Connections(identity)
         self.is_closed = False
         self._route = Route(endpoints, endpoints[0])  # leads to the leader
@@ -132,6 +161,11 @@ class Cluster:
         self._numbering = asyncio.Lock()  # commands get their numbers in the order of their calls
         self._deadlines: set[asyncio.Timeout] = set()
         _clusters.add(self)
+
+    def set_endpoints(self, endpoints: list[str]) -> None:
+        self._route.endpoints[:] = endpoints  # the search and all routes share the list
+        if self._route.current not in endpoints:
+            self._route.current = endpoints[0]
 
     def own_route(self) -> Route:
         """A route for a request that any node serves."""
@@ -157,30 +191,31 @@ class Cluster:
                 raise OutcomeUnknown(str(error)) from None
             raise
 
-    @_loop.on_loop
-    async def propose(self, command: bytes, idempotency_key: str | None, seconds: float) -> Result:
+    async def propose(self, command: bytes, attempts: Attempts) -> Result:
+        """The caller has the deadline, as for query() and last_shard()."""
         if len(command) > COMMAND_BYTES_MAX:
             raise Invalid(f"the command is over the limit of {COMMAND_BYTES_MAX} bytes; send a smaller one")
-        attempts = Attempts(self._route)
-        async with self.deadline(attempts, seconds):
-            if idempotency_key is None:
-                response = await self._propose_in_session(command, attempts)
-            else:
-                response = await self._send("Propose", _wire.propose_request(command), attempts, ("idempotency-key", idempotency_key))
-            code, result = _wire.propose_response(response)
-            if code == PENDING and result.reply.startswith(b".reply "):
-                attempts.is_unsure, attempts.why = True, "the command was applied, but its reply has not come in time"
-                try:
-                    code, result = await self._await_reply(result)
-                except Stale:
-                    raise OutcomeUnknown("the cluster was restored or recovered while the reply was pending") from None
-        return _accepted(code, result)
+        attempts.route = self._route
+        if attempts.pending:
+            return await self._await_reply(attempts.pending, None, attempts)
+        if attempts.key is None:
+            response = await self._propose_in_session(command, attempts)
+        else:
+            response = await self._send("Propose", _wire.propose_request(command), attempts, ("idempotency-key", attempts.key))
+        code, result = _wire.propose_response(response)
+        if code != PENDING or not result.reply.startswith(b".reply "):
+            return attempts.accept(code, result)
+        attempts.pending = result
+        return await self._await_reply(result, result, attempts)
 
-    @_loop.on_loop
-    async def query(self, request: bytes, seconds: float) -> Result:
-        attempts = Attempts(self._route)
-        async with self.deadline(attempts, seconds):
-            return _accepted(*_wire.query_response(await self._send("Query", request, attempts)))
+    async def query(self, request: bytes, attempts: Attempts) -> Result:
+        attempts.route = self._route
+        return attempts.accept(*_wire.query_response(await self._send("Query", request, attempts)))
+
+    async def last_shard(self, attempts: Attempts) -> int:
+        """The highest number of a shard, or 0 if this cluster is no shard. The machine is not asked, so it may be of any kind."""
+        attempts.route = self.own_route()
+        return _wire.locate_response(await self._send("Locate", b"", attempts))[3]
 
     @_loop.on_loop
     async def close(self) -> None:
@@ -194,16 +229,21 @@ class Cluster:
                     await self._send("CloseSession", _wire.session_request(session.id), Attempts(self._route))
         self.connections.retire_all()
 
-    async def _await_reply(self, pending: Result) -> tuple[int, Result]:
+    async def _await_reply(self, pending: Result, after: Result | None, command: Attempts) -> Result:
         """A deferred reply is state, so any node can wait for it. The command no longer takes a place in the session's window."""
-        request = _wire.query_request(pending.reply, "follower", after=pending)
-        attempts = Attempts(self.own_route())
+        command.why = "the command was applied, but its reply has not come in time"
+        request = _wire.query_request(pending.reply, "follower", after=after)
+        attempts = Attempts(self.own_route(), command.may_leave)
         while True:
-            code, result = _wire.query_response(await self._send("Query", request, attempts, is_wait=True))
+            try:
+                code, result = _wire.query_response(await self._send("Query", request, attempts, is_wait=True))
+            except Stale:
+                raise OutcomeUnknown("the cluster was restored or recovered while the reply was pending") from None
             if code == NO_REPLY:
                 raise OutcomeUnknown(result.reply.decode(errors="replace"))
             if code != PENDING:
-                return code, dataclasses.replace(pending, reply=result.reply, index=result.index)
+                index = result.index if result.cluster_id == pending.cluster_id else pending.index
+                return command.accept(code, dataclasses.replace(pending, reply=result.reply, index=index))
             await attempts.pause()
 
     async def _propose_in_session(self, command: bytes, attempts: Attempts) -> bytes:
@@ -253,14 +293,17 @@ class Cluster:
     async def _send(self, method: str, request: bytes, attempts: Attempts, *metadata: tuple[str, str], is_wait: bool = False) -> bytes:
         """Repeat the request until a node answers it, or refuses it for good. The caller has the deadline."""
         route = attempts.route
+        if self._is_shard:
+            request += _wire.routed(method)
         while True:
-            endpoint, was_unsure = route.current, attempts.is_unsure
+            endpoint, attempts.was_unsure = route.current, attempts.is_unsure
             watched = contextlib.nullcontext() if is_wait else self._search.attempt(endpoint)
             try:
                 async with watched, self.connections.to(endpoint) as connection:
                     attempts.tls_causes.clear()
+                    attempts.unreachable.clear()
                     if method == "Propose":
-                        attempts.note_command(has_key="idempotency-key" in dict(metadata))
+                        attempts.note_command()
                     headers = (*metadata, ("lockstep-wait", "yes" if is_wait else "no"),
                                ("lockstep-forward", "yes" if route.may_forward() else "no"))
                     response: bytes = await connection.channel.unary_unary(SERVICE + method)(request, timeout=attempts.seconds, metadata=headers)
@@ -272,7 +315,7 @@ class Cluster:
             except grpc.aio.AioRpcError as error:
                 trailers = trailers_of(error)
                 if trailers.get("lockstep-outcome") == "not-appended" or FINAL.get(error.code()) in (Invalid, Stale):
-                    attempts.is_unsure = was_unsure
+                    attempts.is_unsure = attempts.was_unsure
                 await _recover(error, trailers, endpoint, connection, attempts)
                 if method == "Query" and not is_wait and attempts.lost == 2:
                     raise Unavailable("two nodes were lost while they had this query: it may be what ends them") from None
@@ -298,12 +341,6 @@ async def _recover(error: grpc.aio.AioRpcError, trailers: dict[str, str], endpoi
         attempts.lost += 1
         connection.retire()
     attempts.route.leave(endpoint, trailers.get("lockstep-leader", ""))
-
-
-def _accepted(code: int, result: Result) -> Result:
-    if code != 0:
-        raise Refused(code, result.reply.decode(errors="replace"))
-    return result
 
 
 _clusters: weakref.WeakSet[Cluster] = weakref.WeakSet()

@@ -4,7 +4,7 @@ import json
 import re
 import urllib.parse
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from ._errors import Invalid
@@ -23,13 +23,15 @@ class Reply:
 
 @dataclass(frozen=True)
 class Entity:
-    """timer_ns is the time of the entity's timer since 1970, or None. Only a watch shows an entity that has ended."""
+    """timer_ns is the time of the entity's timer since 1970, or None. Only a watch shows an entity that has ended.
+    In a watch of shards, the higher `epoch` tells the later of two events of an entity that has moved."""
     address: str
     phase: str
     record: dict[str, Any]
     timer_ns: int | None
     stopped: bool
     ended: bool
+    epoch: int = field(default=0, repr=False, compare=False)
 
     @property
     def type(self) -> str:
@@ -89,8 +91,10 @@ def read_reply(reply: bytes) -> Reply:
 
 
 def _read_state(address: str, state: str) -> Entity:
-    phase, condition, due_ns, record = state.split(" ", 3)
-    return Entity(address, phase, json.loads(record), int(due_ns) or None, condition == "stopped", condition == "ended")
+    head, brace, record = state.partition("{")
+    phase, condition, due_ns, *epoch = head.split()
+    return Entity(address, phase, json.loads(brace + record), int(due_ns) or None, condition == "stopped", condition == "ended",
+                  int(epoch[0]) if epoch else 0)
 
 
 def read_entity(line: str) -> Entity:
@@ -100,6 +104,10 @@ def read_entity(line: str) -> Entity:
 
 def read_event(event: Event) -> Entity:
     return _read_state(event.name.decode(), event.data.decode(errors="replace"))
+
+
+def read_epoch(event: Event) -> int:
+    return int(found[1]) if (found := re.match(rb"\S+ \S+ \d+ (\d+)", event.data)) else 0
 
 
 def read_entities(reply: bytes) -> tuple[list[Entity], dict[str, Any]]:

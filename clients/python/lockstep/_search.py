@@ -61,7 +61,7 @@ class Search:
             return
         finally:
             self._asked.remove(endpoint)
-        self._members[endpoint], role, named = _wire.locate_response(response)
+        self._members[endpoint], role, named, _ = _wire.locate_response(response)
         if role == "leader":
             self._leave_for(endpoint)
         elif may_follow and named not in ("", silent):

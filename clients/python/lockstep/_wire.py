@@ -23,10 +23,13 @@ class Result:
 
 @dataclass(frozen=True, order=True)
 class Bookmark:
-    """A place among the events: before the event with this number of the command at this position."""
+    """A place among the events: before the event with this number of the command at this position.
+    With shards, `others` has the place in each further shard, and `epoch` is that of a single watched entity."""
     cluster_id: int
     position: int
     number: int = 0
+    others: "tuple[Bookmark, ...]" = ()
+    epoch: int = 0
 
 
 @dataclass(frozen=True)
@@ -121,6 +124,11 @@ def propose_request(command: bytes, session: int = 0, seq: int = 0) -> bytes:
     return _bytes(1, command) + _fixed64(2, session) + _fixed64(3, seq)
 
 
+def routed(method: str) -> bytes:
+    """C9: the end of a request that a shard map has led to its cluster. A cluster that is no shard refuses such a request."""
+    return _fixed64(4 if method == "Propose" else 2, 2**64 - 4) if method in ("Propose", "Query") else b""
+
+
 def propose_response(message: bytes) -> tuple[int, Result]:
     fields = _Fields(message)
     return fields.signed(2), Result(fields.one(1), fields.number(3), fields.number(4), fields.number(6))
@@ -149,10 +157,10 @@ def open_session_response(message: bytes) -> tuple[int, float, int]:
     return fields.number(1), fields.number(2) / 1000, fields.number(3)
 
 
-def locate_response(message: bytes) -> tuple[int, str, str]:
-    """Return the node's member id, its role, and the leader's address."""
+def locate_response(message: bytes) -> tuple[int, str, str, int]:
+    """Return the node's member id, its role, the leader's address, and the highest number of a shard."""
     fields = _Fields(message)
-    return fields.number(4), fields.one(5).decode(), fields.one(8).decode()
+    return fields.number(4), fields.one(5).decode(), fields.one(8).decode(), fields.number(39)
 
 
 def watch_request(start: Bookmark, prefix: bytes, commands: bool, exact: bool) -> bytes:
@@ -169,7 +177,8 @@ def _event(fields: _Fields) -> Event:
     return Event(fields.one(3), fields.one(4), fields.number(1), fields.number(2), command)
 
 
-def watch_response(message: bytes) -> tuple[list[Event], Bookmark]:
+def watch_response(message: bytes) -> tuple[list[Event], Bookmark, int]:
+    """Return the events, the place after them, and the highest number of a shard."""
     fields = _Fields(message)
     after = _Fields(fields.one(2))
-    return [_event(_Fields(event)) for event in fields.repeated(1)], Bookmark(after.number(1), after.number(2), after.number(3))
+    return [_event(_Fields(event)) for event in fields.repeated(1)], Bookmark(after.number(1), after.number(2), after.number(3)), fields.number(3)

@@ -11,8 +11,9 @@ import json
 import logging
 import signal
 import threading
+import time
 import urllib.parse
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Generic, TypeVar
 
@@ -23,6 +24,7 @@ from ._entities import ABSENT, Fields
 from ._errors import Invalid, LockstepError, OutcomeUnknown, Refused, ReplyGone, Skipped, Unavailable
 
 Answer = tuple[str, Fields] | None  # a message for the job's entity, with its fields
+SHARD_SECONDS = 2.0  # for the answer of one of several shards; longer than an election
 LOOK_SECONDS = 1.0  # the queue's event only brings the next look forward, so a missed event loses no job
 RETRY_SECONDS = 0.2
 GRACE_SECONDS = 25.0
@@ -76,6 +78,8 @@ class _Worker(abc.ABC, Generic[J]):
         self._is_stopping = False
         self._is_woken, self._is_overdue = asyncio.Event(), asyncio.Event()
         self._is_cut_off = False
+        self._turn = 0
+        self._avoided_until: dict[int, float] = {}  # a shard that does not answer must not hold up the jobs of others
         self._failure: LockstepError | None = None
 
     def stop(self, grace: float = GRACE_SECONDS) -> None:
@@ -115,7 +119,7 @@ class _Worker(abc.ABC, Generic[J]):
             async with asyncio.TaskGroup() as tasks:
                 while not self._is_stopping:
                     self._is_woken.clear()
-                    for job in await self._take():
+                    async for job in self._take():
                         tasks.create_task(self._do(job))
                     with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout(LOOK_SECONDS):
@@ -149,18 +153,33 @@ class _Worker(abc.ABC, Generic[J]):
                         self._is_woken.set()
             await asyncio.sleep(LOOK_SECONDS)
 
-    async def _take(self) -> list[J]:
-        """Take jobs for the free places. Jobs in a lost reply return when their leases end."""
+    async def _take(self) -> AsyncIterator[J]:
+        """Take jobs for the free places. Each look begins at another shard. The watch of the queue keeps the list of shards."""
+        numbers = self._client._shards.numbers()
+        self._avoided_until = {shard: until for shard, until in self._avoided_until.items() if shard in numbers}
+        self._turn = (self._turn + 1) % len(numbers)
+        for shard in numbers[self._turn:] + numbers[:self._turn]:
+            if len(numbers) == 1 or time.monotonic() >= self._avoided_until.get(shard, 0):
+                for job in await self._take_from(shard):
+                    yield job
+
+    async def _take_from(self, shard: int) -> list[J]:
+        """Jobs in a lost reply return when their leases end."""
+        shards, seconds = self._client._shards, self._client.timeout
         try:
             if len(self._jobs) == self._concurrency:
                 return []
-            waiting = json.loads((await self._client.query(f".queue {self._queue}")).reply)["waiting"]
-            self._note_outage(None)
+            queue = await shards.query(f".queue {self._queue}".encode(), "linearizable", 0, None, min(seconds, SHARD_SECONDS) if shard else seconds, shard)
+            waiting = json.loads(queue.reply)["waiting"]
+            if self._avoided_until.keys() <= {shard}:
+                self._note_outage(None)
+            self._avoided_until.pop(shard, None)
             if waiting == 0 or self._is_stopping:
                 return []
             wanted = {"count": min(self._concurrency - len(self._jobs), 1024), "lease_ms": self._lease_ms}
-            lines = _entities.read_lines((await self._client.propose(f".take {self._queue} {json.dumps(wanted)}")).reply)
+            lines = _entities.read_lines((await shards.propose(f".take {self._queue} {json.dumps(wanted)}".encode(), None, seconds, shard)).reply)
         except (Unavailable, OutcomeUnknown, ReplyGone) as error:
+            self._avoided_until[shard] = time.monotonic() + 2 * SHARD_SECONDS
             self._note_outage(error)
             return []
         except LockstepError as error:
