@@ -111,3 +111,73 @@ tests:
   promql_expr_test:
   - {expr: *firing, eval_time: 28h}
   - {expr: *firing, eval_time: 30h, exp_samples: [{labels: '{alertname="LockstepBackupOld"}', value: 1}]}
+
+- name: a shard that is down, and later fenced, leaves buckets unserved; another application is not blamed
+  interval: 1m
+  input_series:
+  - {series: 'lockstep_cluster_works{job="lockstep-1", instance="a"}', values: 1x30}
+  - {series: 'lockstep_shard_info{job="lockstep-1", instance="a", application_id="shop", shard="1"}', values: 1x30}
+  - {series: 'lockstep_shard_buckets{job="lockstep-1", instance="a"}', values: 600x30}
+  - {series: 'lockstep_problem{job="lockstep-1", instance="a", code="outbox_stuck"}', values: 0x10 1x19}
+  - {series: 'lockstep_node_info{job="lockstep-1", instance="a", node="n1"}', values: 1x30}
+  - {series: 'lockstep_cluster_works{job="lockstep-1", instance="b"}', values: 1x30}
+  - {series: 'lockstep_shard_info{job="lockstep-1", instance="b", application_id="shop", shard="1"}', values: 1x30}
+  - {series: 'lockstep_shard_buckets{job="lockstep-1", instance="b"}', values: 600x30}
+  - {series: 'lockstep_problem{job="lockstep-1", instance="b", code="outbox_stuck"}', values: 0x10 1x19}
+  - {series: 'lockstep_cluster_works{job="lockstep-2", instance="c"}', values: 1x10 0x9 1x9}
+  - {series: 'lockstep_shard_info{job="lockstep-2", instance="c", application_id="shop", shard="2"}', values: 1x30}
+  - {series: 'lockstep_shard_buckets{job="lockstep-2", instance="c"}', values: 424x20 0x9}
+  - {series: 'lockstep_problem{job="lockstep-2", instance="c", code="shard_fenced"}', values: 0x20 1x9}
+  - {series: 'lockstep_cluster_works{job="lockstep-bank", instance="x"}', values: 1x30}
+  - {series: 'lockstep_shard_info{job="lockstep-bank", instance="x", application_id="bank", shard="2"}', values: 1x30}
+  - {series: 'lockstep_shard_buckets{job="lockstep-bank", instance="x"}', values: 1024x30}
+  promql_expr_test:
+  - {expr: *firing, eval_time: 10m}
+  - expr: &firing_in_shards count by (alertname, job, application_id) (ALERTS{alertstate="firing"})
+    eval_time: 20m
+    exp_samples:
+    - {labels: '{alertname="LockstepUnavailable", job="lockstep-2"}', value: 1}
+    - {labels: '{alertname="LockstepShardStuck", job="lockstep-1"}', value: 1}
+    - {labels: '{alertname="LockstepBucketsUnserved", application_id="shop"}', value: 1}
+  - expr: *firing_in_shards
+    eval_time: 30m
+    exp_samples:
+    - {labels: '{alertname="LockstepShardFenced", job="lockstep-2"}', value: 1}
+    - {labels: '{alertname="LockstepShardStuck", job="lockstep-1"}', value: 1}
+    - {labels: '{alertname="LockstepBucketsUnserved", application_id="shop"}', value: 1}
+
+- name: a long rebalance and a short pause are quiet; a move that stops is not, and a long pause fires once
+  interval: 1m
+  input_series:
+  - {series: 'lockstep_cluster_works{job="lockstep-1", instance="a"}', values: 1x30}
+  - {series: 'lockstep_shard_info{job="lockstep-1", instance="a", application_id="shop", shard="1"}', values: 1x30}
+  - {series: 'lockstep_shard_buckets{job="lockstep-1", instance="a"}', values: 1008-16x15 768x15}
+  - {series: 'lockstep_problem{job="lockstep-1", instance="a", code="shards_paused"}', values: 0x15 1x15}
+  - {series: 'lockstep_cluster_works{job="lockstep-2", instance="c"}', values: 1x30}
+  - {series: 'lockstep_shard_info{job="lockstep-2", instance="c", application_id="shop", shard="2"}', values: 1x30}
+  - {series: 'lockstep_shard_buckets{job="lockstep-2", instance="c"}', values: 0+16x15 240x15}
+  - {series: 'lockstep_problem{job="lockstep-2", instance="c", code="shards_paused"}', values: 0x15 1x15}
+  promql_expr_test:
+  - {expr: *firing, eval_time: 18m}
+  - expr: *firing
+    eval_time: 30m
+    exp_samples:
+    - {labels: '{alertname="LockstepShardsPaused"}', value: 1}
+    - {labels: '{alertname="LockstepBucketsUnserved"}', value: 1}
+  alert_rule_test:
+  - alertname: LockstepBucketsUnserved
+    eval_time: 30m
+    exp_alerts:
+    - exp_labels: {application_id: shop, severity: critical}
+      exp_annotations:
+        summary: No shard serves 16 of the 1,024 buckets, so their entities take no commands.
+        description: Look for a shard that is down, fenced or not scraped, and for a stuck move. See `lockstep shard list`.
+
+- name: two shards in one job are named as a mistake
+  interval: 1m
+  input_series:
+  - {series: 'lockstep_cluster_works{job="lockstep", instance="a"}', values: 1x10}
+  - {series: 'lockstep_shard_info{job="lockstep", instance="a", application_id="shop", shard="1"}', values: 1x10}
+  - {series: 'lockstep_shard_info{job="lockstep", instance="c", application_id="shop", shard="2"}', values: 1x10}
+  promql_expr_test:
+  - {expr: *firing, eval_time: 10m, exp_samples: [{labels: '{alertname="LockstepShardsInOneJob"}', value: 1}]}

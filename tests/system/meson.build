@@ -28,6 +28,7 @@ if grpc_python_plugin.found()
     'entities_commands': ['test_entities.py', ['Commands'], 300],
     'entities_replies': ['test_replies.py', [], 300],
     'entities_status': ['test_entities.py', ['Status'], 300],
+    'shards': ['test_shards.py', ['Commands', 'Replies', 'Backups'], 400],
     'etcd_compare': ['test_etcd_compare.py', ['Short'], 300],
     'managed': ['test_managed.py', [], 300],
     'calls': ['test_calls.py', [], 300],
@@ -56,6 +57,7 @@ if grpc_python_plugin.found()
       'records': ['test_records.py', [], 300],
       'page': ['test_page.py', ['Views'], 400],
       'tickets': ['test_tickets.py', [], 400],
+      'shards_tickets': ['test_shards.py', ['TicketShop'], 600],
       'page_outages': ['test_page.py', ['Outages'], 400],
       'grpc_without_quorum': ['test_grpc.py', ['WithoutQuorum'], 300],
       'status': ['test_status.py', ['RealNodes'], 300],
@@ -117,6 +119,7 @@ if grpc_python_plugin.found()
       'python_package': ['test_python_package.py', [], 300],
       'clients': ['test_clients.py', ['Entities', 'Protocol', 'OtherClusters'], 400],
       'clients_faults': ['test_clients.py', ['Faults', 'Workers'], 400],
+      'shard_clients': ['test_shard_clients.py', [], 400],
       'forwarded_port': ['test_forwarded_port.py', [], 300],
       'tls_clients': ['test_tls_clients.py', ['Refusals', 'Renewal', 'Commands'], 400],
       'sessions': ['test_sessions.py', [], 400],
@@ -129,6 +132,8 @@ if grpc_python_plugin.found()
       'watch_clients': ['test_watch.py', ['Clients', 'Commands', 'OtherHost'], 300],
       'etcd_import': ['test_etcd_import.py', ['Import', 'Guide'], 300],
       'etcd_bench': ['test_etcd_import.py', ['Bench'], 300],
+      'shard_operation': ['test_shard_operation.py', ['Problems', 'Relay', 'Local'], 400],
+      'shard_page': ['test_shard_operation.py', ['Page'], 400],
       'journal_dir': ['test_journal_dir.py', [], 300],
     }
   endif

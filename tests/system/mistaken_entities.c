@@ -57,8 +57,11 @@ static int poll_vote(struct lockstep_turn *turn, void *record, const void *messa
 
 static int poll_close(struct lockstep_turn *turn, void *record, const void *message)
 {
-    (void)turn, (void)record, (void)message;
+    const struct poll *poll = record;
+    (void)message;
     if (makes("timer")) abort();
+    if (makes("timer fault")) return lockstep_fail(turn, "too late");
+    if (makes("prompt") && poll->SUM == 0) return lockstep_fail(turn, "no votes"); /* the voters may be slow */
     if (makes("timed job")) LOCKSTEP_JOB(turn, "results", start, 0);
     return 0;
 }

@@ -19,6 +19,7 @@ from harness.api import pb, rpc
 from harness.case import Case, main
 from harness.clients import SECONDS, Failure, behaviour, start_drivers
 from harness.cluster import STEADY, Cluster
+from harness.shards import bucket_of
 from harness.waiting import until
 from test_machine import build
 
@@ -482,6 +483,7 @@ class FakeNode(rpc.LockstepServicer):
         self.script, self.requests, self.sessions = [], [], itertools.count(1)
         self.is_kept, self.is_closed = threading.Event(), threading.Event()
         self.answer, self.located = pb.ProposeResponse(position=HIGH), pb.StatusResponse()
+        self.reply, self.events = b"", []
 
     def _serve(self, request, context):
         self.requests.append(request)
@@ -509,8 +511,13 @@ class FakeNode(rpc.LockstepServicer):
         return self.answer
 
     def Query(self, request, context):
-        self._serve(request, context)
-        return pb.QueryResponse(index=7, cluster_id=HIGH)
+        if request.query != b".shards":
+            self._serve(request, context)
+        return pb.QueryResponse(reply=self.reply, index=7, cluster_id=HIGH)
+
+    def Watch(self, request, context):
+        events = [event for event in self.events if event.position >= request.start.position]
+        yield pb.WatchResponse(events=events, next=pb.Bookmark(cluster_id=HIGH, position=len(self.events) + 1))
 
 
 class Relay:
@@ -550,6 +557,7 @@ class Protocol(ClientsCase):
         endpoint = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
         server.start()
         self.addCleanup(server.stop, 0)
+        fake.server = server
         return fake, endpoint
 
     def setUp(self):
@@ -599,6 +607,56 @@ class Protocol(ClientsCase):
         with self.fails("OutcomeUnknown", "may forget its key"):
             client.propose(command="unknown", idempotency_key="b")
         results(others)
+
+    def redirect_to_new_fake(self, client):
+        other, endpoint = self.start_fake()
+        client.fake.answer = pb.ProposeResponse(code=1015, reply=f"shard 2 at {endpoint} has bucket {bucket_of('a/b')} in epoch 1".encode())
+        return other
+
+    @behaviour
+    def test_an_unknown_command_goes_to_another_shard_only_after_a_redirect(self, client):  # C9
+        def proposals(fake):
+            return [(request.session, request.seq) for request in fake.requests if isinstance(request, pb.ProposeRequest)]
+
+        def vanish(request, context):
+            other.server.stop(0)
+            context.abort(grpc.StatusCode.ABORTED, "gone")
+        other, client.fake.script = self.redirect_to_new_fake(client), [(grpc.StatusCode.ABORTED,)]
+        client.propose(command="a/b c")
+        self.assertEqual((proposals(client.fake), proposals(other)), ([(1, 1), (1, 1)], [(1, 1)]))
+        other._serve, client.fake.answer = vanish, pb.ProposeResponse()
+        with self.fails("OutcomeUnknown"):
+            client.propose(command="a/b c", timeout=settings.timeout(3))
+        self.assertEqual(len(proposals(client.fake)), 2)
+        client.propose(command="a/b c")  # this command was never sent to the shard that is gone
+        self.assertEqual(len(proposals(client.fake)), 3)
+
+    @behaviour
+    def test_a_redirect_settles_the_lost_attempts_of_a_session_but_not_those_of_a_key(self, client):  # C9
+        other = self.redirect_to_new_fake(client)
+        for options, failure in (({}, "Denied"), ({"idempotency_key": "a"}, "OutcomeUnknown")):
+            client.fake.script, other.script = [(grpc.StatusCode.ABORTED,)], [(grpc.StatusCode.PERMISSION_DENIED, ("lockstep-outcome", "not-appended"))]
+            with self.fails(failure):
+                (fresh := client.driver.open([client.endpoint])).propose(command="a/b c", **options)
+            fresh.close()
+
+    @behaviour
+    def test_a_fenced_shard_is_left_for_the_new_endpoints_that_another_shard_names(self, client):
+        old = self.redirect_to_new_fake(client)
+        client.propose(command="a/b c")
+        old.answer, new = pb.ProposeResponse(code=1016, reply=b"shard 2 was restored"), self.redirect_to_new_fake(client)
+        client.propose(command="a/b c")
+        self.assertEqual({(request.command, request.entity) for request in new.requests}, {(b"a/b c", 2**64 - 4)})
+
+    @behaviour
+    def test_no_change_of_an_entity_comes_after_a_change_of_a_later_epoch(self, client):  # SH12
+        client.fake.reply = b'{"position":0,"epoch":1}'
+        client.fake.events = [pb.Event(position=position, name=b"a/b", data=f"p{position} running 0 {epoch} {{}}".encode())
+                              for position, epoch in enumerate((0, 2, 1, 2), 1)]
+        watch = client.open_watch("watch", target="a/b")
+        self.assertEqual(watch.next()["phase"], "p2")
+        resumed = client.open_watch("watch", target="a/b", resume=watch.name)
+        self.assertEqual([watch.next()["phase"], resumed.next()["phase"]], ["p4"] * 2)
 
     @behaviour
     def test_no_command_is_sent_beyond_the_window(self, client):  # C5

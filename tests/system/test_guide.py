@@ -10,7 +10,7 @@ from harness.case import Case, main, say
 from harness.waiting import until
 
 STEP = re.compile(r"^\$ (?:build/)?(.*?)(?: +# .*)?\n((?:(?!\$ |```).*\n)*)", re.MULTILINE)
-ID = re.compile(r"\d+-\d{13}")  # of a job
+ID = re.compile(r"\d+-\d{13}-\d+")  # of a job
 # Ids, hashes, payments and times differ from run to run.
 VARYING = re.compile(ID.pattern + r"|\([0-9a-f]{12}\)|(payment|closed_ns)=[1-9]\d*|timer in \w+|failed \w+ ago")
 # So do the kit's seeds, and what an upgrade tells of nodes, their resources and the log.

@@ -15,7 +15,9 @@ import yaml
 from harness import network, ports, privileges, process, settings
 from harness.case import Case, main, say
 from harness.issuer import Issuer, project
+from harness.shards import bucket_of
 from harness.waiting import until
+from test_shard_operation import OPERATOR, PASS, runners, wait_for_baton
 
 DOCUMENTS = list(yaml.safe_load_all((settings.SOURCE / "dist/kubernetes.yaml").read_text()))
 CONFIG_MAP, STATEFUL_SET = (next(d for d in DOCUMENTS if d["kind"] == kind) for kind in ("ConfigMap", "StatefulSet"))
@@ -46,7 +48,28 @@ def environment_of(name):
     return {variable["name"]: variable.get("value", name) for variable in CONTAINER["env"]}
 
 
+def shard_of(file):
+    """The documents that kubernetes-shard.sh makes of a manifest, for the shard s2."""
+    code, out, errors = process.run([settings.SOURCE / "dist/kubernetes-shard.sh", "s2", settings.SOURCE / "dist" / file])
+    assert code == 0, errors
+    return list(yaml.safe_load_all(out))
+
+
 class Manifest(Case):
+    def test_a_further_shard_shares_no_object_pod_or_address_with_the_first(self):
+        for file in ("kubernetes.yaml", "kubernetes-tls.yaml", "kubernetes-backup.yaml"):
+            documents = shard_of(file)
+            self.assertEqual([flaw for d in documents for flaw in flaws(d, "V1" + d["kind"], d["kind"])], [])
+            self.assertEqual([d["metadata"]["name"][:11] for d in documents], ["lockstep-s2"] * (2 if "backup" in file else len(DOCUMENTS)))
+            shared = (r'lockstep:[\d.]+"|/lockstep[\w/.-]*|lockstep\.toml|"lockstep-client": "true"|CN:lockstep-\w+|lockstep-ops|issuer-name": "lockstep"|'
+                      r'common-name": "lockstep-(relay|backup)"')
+            self.assertNotRegex(re.sub(shared, "", json.dumps(documents)), "lockstep(?!-s2)")
+
+    def test_the_network_policy_lets_the_relays_of_other_shards_in(self):
+        policy, = (document["spec"] for document in shard_of("kubernetes.yaml") if document["kind"] == "NetworkPolicy")
+        clients, = (rule["from"][0]["podSelector"]["matchLabels"] for rule in policy["ingress"] if rule.get("ports") == [{"port": 7401}])
+        self.assertLessEqual(clients.items(), STATEFUL_SET["spec"]["template"]["metadata"]["labels"].items())
+
     def test_every_key_is_known_and_has_its_type(self):
         for document in DOCUMENTS:
             self.assertEqual(list(flaws(document, "V1" + document["kind"], document["kind"])), [])
@@ -77,31 +100,58 @@ class TlsManifest(Case):
         self.documents = list(yaml.safe_load_all((settings.SOURCE / "dist/kubernetes-tls.yaml").read_text()))
         self.by_kind = {document["kind"]: document for document in self.documents}
         self.node_pod, self.ops_pod = (self.by_kind[kind]["spec"]["template"]["spec"] for kind in ("StatefulSet", "Deployment"))
+        self.issuer, self.ports = Issuer(pathlib.Path(self.directory, "issuer")), {}
+        self.addCleanup(lambda: [say(log.read_text()) for log in pathlib.Path(self.directory).glob("*.log") if self.failed()])
 
     def test_it_is_the_plain_manifest_with_a_volume_for_each_pod(self):
         for document in self.documents:
             if not document["apiVersion"].startswith("cert-manager.io"):
                 self.assertEqual(list(flaws(document, "V1" + document["kind"], document["kind"])), [])
         self.assertEqual(self.ops_pod["containers"][0]["image"], CONTAINER["image"])
-        self.assertEqual(self.node_pod["containers"][0]["volumeMounts"].pop()["name"], "tls")
-        for pod in (self.node_pod, self.ops_pod):
+        self.assertEqual([self.node_pod["containers"][0]["volumeMounts"].pop()["name"] for _ in range(2)], ["relay", "tls"])
+        for pod in (self.node_pod, self.node_pod, self.ops_pod):
             attributes = pod["volumes"].pop()["csi"]["volumeAttributes"]
             self.assertEqual(attributes["csi.cert-manager.io/fs-group"], str(pod["securityContext"]["runAsGroup"]))
             self.assertEqual(attributes["csi.cert-manager.io/issuer-name"], self.by_kind["Issuer"]["metadata"]["name"])
         self.assertEqual([d["kind"] for d in DOCUMENTS if d not in self.documents], ["ConfigMap"])
 
     def mount(self, pod, name):
-        """Issue or renew the pod's certificate. Returns a function that moves the pod's paths to this host."""
-        attributes = {key.split("/")[1]: string.Template(value).substitute(POD_NAME=name, POD_NAMESPACE="shop")
-                      for key, value in pod["volumes"][-1]["csi"]["volumeAttributes"].items()}
-        usages = [word.replace(" auth", "Auth") for word in attributes["key-usages"].split(",") if word.endswith(" auth")]
-        hosts = [f"DNS:{host}" for host in attributes.get("dns-names", "").split(",") if host]
-        made = self.issuer.issue(name, *hosts, common_name=attributes["common-name"], usages=",".join(usages))
-        volume = pathlib.Path(self.directory, f"{name}-tls")
-        project(volume, {"ca.crt": made.ca.read_bytes(), "tls.crt": made.certificate.read_bytes(), "tls.key": made.key.read_bytes()})
-        path = pod["containers"][0]["volumeMounts"][-1]["mountPath"]
-        return lambda text: re.sub(r"lockstep-\d\.lockstep:\d+", lambda address: f"localhost:{self.ports[address[0]]}",
-                                   text.replace(path, str(volume)))
+        """Issue or renew the pod's certificates. Returns a function that moves the pod's paths to this host."""
+        folders = {}
+        for volume in (volume for volume in pod["volumes"] if "csi" in volume):
+            attributes = {key.split("/")[1]: string.Template(value).substitute(POD_NAME=name, POD_NAMESPACE="shop")
+                          for key, value in volume["csi"]["volumeAttributes"].items()}
+            usages = [word.replace(" auth", "Auth") for word in attributes["key-usages"].split(",") if word.endswith(" auth")]
+            hosts = [f"DNS:{host}" for host in attributes.get("dns-names", "").split(",") if host]
+            made = self.issuer.issue(name, *hosts, common_name=attributes["common-name"], usages=",".join(usages))
+            path, = (mount["mountPath"] for mount in pod["containers"][0]["volumeMounts"] if mount["name"] == volume["name"])
+            folders[path] = pathlib.Path(self.directory, f"{name}-{volume['name']}")
+            project(folders[path], {"ca.crt": made.ca.read_bytes(), "tls.crt": made.certificate.read_bytes(), "tls.key": made.key.read_bytes()})
+        return lambda text: re.sub(r"lockstep[\w-]*-\d\.lockstep[\w-]*:\d+", lambda address: f"localhost:{self.ports[address[0]]}",
+                                   re.sub("|".join(folders), lambda path: str(folders[path[0]]), text))
+
+    def run_nodes(self, documents, machine="kv"):
+        """Start the pods of the StatefulSet. Returns the text of the configuration."""
+        folder, by_kind = pathlib.Path(self.directory), {document["kind"]: document for document in documents}
+        text = by_kind["ConfigMap"]["data"]["lockstep.toml"].replace('"kv"', f'"{machine}"')
+        pods, spec = by_kind["StatefulSet"]["metadata"]["name"], by_kind["StatefulSet"]["spec"]
+        hosts = {f"{pods}-{number}": f"{pods}-{number}.{spec['serviceName']}" for number in range(spec["replicas"])}
+        self.ports.update({f"{host}:{port}": ports.free_port() for host in hosts.values() for port in (7401, 7501)})
+        for name, host in hosts.items():
+            project(folder / f"{name}-config", {"lockstep.toml": self.mount(spec["template"]["spec"], name)(text).encode()})
+            variables = {"LOCKSTEP_NODE": name, "STATE_DIRECTORY": str(folder / name), "LOCKSTEP_LIMITS_RING": "8MiB",
+                         "LOCKSTEP_STORAGE_JOURNAL": "32MiB", "LOCKSTEP_STORAGE_MAP": "16GiB"}
+            for kind, port in (("CLIENT", 7401), ("PEER", 7501)):
+                variables[f"LOCKSTEP_LISTEN_{kind}"] = f"127.0.0.1:{self.ports[f'{host}:{port}']}"
+            command = [settings.PROGRAM, "serve", "--config", folder / f"{name}-config/lockstep.toml"]
+            self.addCleanup(process.end, process.start(command, folder / f"{name}.log", variables))
+        return text
+
+    def ops_pod_runner(self):
+        """Returns a function that runs lockstep as kubectl exec would."""
+        moved = self.mount(self.ops_pod, "ops")
+        variables = {variable["name"]: moved(variable["value"]) for variable in self.ops_pod["containers"][0]["env"]}
+        return lambda *words: process.run([settings.PROGRAM, *words, "--timeout", "1h"], settings.timeout(120), variables)
 
     def run_backup_pod(self, folder):
         documents = list(yaml.safe_load_all((settings.SOURCE / "dist/kubernetes-backup.yaml").read_text()))
@@ -117,24 +167,8 @@ class TlsManifest(Case):
         until(lambda: process.run(verify)[0] == 0, settings.timeout(60), "the backup has the command", pause=0.1)
 
     def test_the_pods_know_each_other_and_follow_switched_links(self):
-        folder, text = pathlib.Path(self.directory), self.by_kind["ConfigMap"]["data"]["lockstep.toml"]
-        self.issuer = Issuer(folder / "issuer")
-        self.ports = {f"{name}.{SERVICE}:{port}": ports.free_port() for name in NAMES for port in (7401, 7501)}
-        self.addCleanup(lambda: [say(log.read_text()) for log in folder.glob("*.log") if self.failed()])
-        for name in NAMES:
-            project(folder / f"{name}-config", {"lockstep.toml": self.mount(self.node_pod, name)(text).encode()})
-            variables = {"LOCKSTEP_NODE": name, "STATE_DIRECTORY": str(folder / name), "LOCKSTEP_LIMITS_RING": "8MiB",
-                         "LOCKSTEP_STORAGE_JOURNAL": "32MiB", "LOCKSTEP_STORAGE_MAP": "16GiB"}
-            for kind, port in (("CLIENT", 7401), ("PEER", 7501)):
-                variables[f"LOCKSTEP_LISTEN_{kind}"] = f"127.0.0.1:{self.ports[f'{name}.{SERVICE}:{port}']}"
-            command = [settings.PROGRAM, "serve", "--config", folder / f"{name}-config/lockstep.toml"]
-            self.addCleanup(process.end, process.start(command, folder / f"{name}.log", variables))
-        moved = self.mount(self.ops_pod, "ops")
-        ops = {variable["name"]: moved(variable["value"]) for variable in self.ops_pod["containers"][0]["env"]}
-
-        def propose():
-            return process.run([settings.PROGRAM, "propose", "put a 1", "--timeout", "1h"], settings.timeout(120), ops)
-        code, _, errors = propose()
+        folder, text, run = pathlib.Path(self.directory), self.run_nodes(self.documents), self.ops_pod_runner()
+        code, _, errors = run("propose", "put a 1")
         self.assertEqual(code, 0, errors)
         self.run_backup_pod(folder)
         for name in NAMES:
@@ -143,7 +177,18 @@ class TlsManifest(Case):
         for log in (folder / f"{name}.log" for name in NAMES):
             until(lambda: all(f"{files} reloaded" in log.read_text() for files in ("certificates", "permissions")), settings.timeout(30),
                   log.read_text)
-        self.assertIn("refused our certificate", propose()[2])
+        self.assertIn("refused our certificate", run("propose", "put a 1")[2])
+
+    def test_the_relays_carry_a_bucket_and_a_message_to_a_further_shard(self):
+        machine = runners(self.directory)
+        for documents in (self.documents, shard_of("kubernetes-tls.yaml")):
+            self.run_nodes(documents, machine)
+        run, second = self.ops_pod_runner(), f"localhost:{self.ports['lockstep-s2-0.lockstep-s2:7401']}"
+        for words in (("list", "--to", second), ("list",), ("shard", "add", second),
+                      ("propose", f".give {bucket_of('runner/2')} 0 2", "--entity", OPERATOR), ("propose", "runner/1 " + PASS)):
+            code, _, errors = run(*words)
+            self.assertEqual(code, 0, errors)
+        wait_for_baton(run)
 
 
 class Image:

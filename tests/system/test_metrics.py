@@ -99,7 +99,8 @@ class Rules(Case):
         series, alerts, shared = ['lockstep_node_info{node="n2"}'], [], []
         for code, level, advice in problem_rows():
             series.append(f'lockstep_problem{{code="{code}"}}')
-            if code in ("no_leader", "member_unreachable", "jobs_stuck", "jobs_failed", "quota_reached", "quota_far_exceeded", "settings_differ"):
+            if code in ("no_leader", "member_unreachable", "jobs_stuck", "jobs_failed", "quota_reached", "quota_far_exceeded", "settings_differ",
+                        "shard_fenced", "shards_paused", "outbox_stuck", "move_stuck"):
                 self.assertIn(advice, (DIST / "alerts.yml").read_text())
             elif code in ("quota_near", "messages_stuck", "timers_late", "dead_letters", "entities_stopped"):
                 texts = {"summary": f"The application has the problem {code}.", "description": f"{advice} See `lockstep explain {code}`."}
@@ -156,9 +157,14 @@ class Scraped(Case):
         cluster = self.cluster(tls=True, machine=pumps(self.directory, 1), sections={"runner": {"stuck_after": "1s"}})
         cluster.grant("prometheus", ["monitor"])
         cluster.authority.node("n2", "--valid", "11m")  # less than a sixth, since the certificate began an hour ago
+        cluster.grant("relay", ["read", "write", "shard"])
         self.prometheus = Prometheus(cluster.start(), "1s")
         self.addCleanup(self.prometheus.close)
         leader = cluster.settled()
+        cluster_id = f"{leader.status_now().cluster_id:016x}"  # the only shard of its application, so that it has all metrics
+        joined = leader.write(f".join\nself 1 {cluster_id} serving\nshard 1 active 1 {cluster_id} {','.join(cluster.endpoints())}\n"
+                              "buckets 0 1023 1 0\n".encode(), entity=2**64 - 1)
+        self.assertEqual(joined.code, 0, joined.reply)
         self.prometheus.wait("count(lockstep_nodes_may_fail == 1) == 3")
         leader.write(b"pump/repairs service")
         leader.read(b"pump/repairs")

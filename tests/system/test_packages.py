@@ -123,7 +123,7 @@ class Installed(Case):
         self.debian.boot()
         for step in (self.refuse_to_start, self.start, self.show_manuals, self.confine, self.back_up, self.survive_kills,
                      self.upgrade, self.serve_libraries, self.serve_etcd_api, self.reboot, self.recover_alone, self.found_own_cluster,
-                     self.purge):
+                     self.run_shards, self.purge):
             say(step.__name__.replace("_", " "))
             step()
 
@@ -244,6 +244,29 @@ class Installed(Case):
         self.wait("cd /etc/lockstep/tls; lockstep propose open alice --ca ca.pem --certificate ops.pem --key ops.key")
         self.sh("rm -r /etc/systemd/system/lockstep@.service.d")
 
+    def run_shards(self):
+        """Two shards of one node each, with TLS, and a backup of the second. The relays run under the unit's restrictions."""
+        self.sh("systemctl stop lockstep@solo")
+        shutil.copy(settings.SOURCE / "tests/system/runners.c", self.debian.root / "srv")
+        self.sh("cd /etc/lockstep; cc -shared -fPIC /srv/runners.c -o runners.so; lockstep cert client relay; chown lockstep: tls/{relay,ops}.key")
+        ops = "export LOCKSTEP_CA=tls/ca.pem LOCKSTEP_CERTIFICATE=tls/ops.pem LOCKSTEP_KEY=tls/ops.key; ".replace("tls/", "/etc/lockstep/tls/")
+        for n in (1, 2):
+            (self.debian.root / f"etc/lockstep/s{n}.toml").write_text(SHARD.format(n=n))
+            self.sh(f"cd /etc/lockstep; lockstep cert node s{n}n1 --config s{n}.toml; chown lockstep: tls/s{n}n1.key; "
+                    f"echo CONFIG=/etc/lockstep/s{n}.toml >s{n}n1.env")
+            self.sh(by_hand("serve --bootstrap", f"s{n}n1").replace("lockstep.toml", f"s{n}.toml") + " & "
+                    f"curl --fail --retry 60 --retry-delay 1 --retry-all-errors 127.0.0.1:760{n}/readyz; kill $!; wait")
+            self.sh(f"systemctl start lockstep@s{n}n1")
+            self.wait(f"curl --fail --silent 127.0.0.1:760{n}/readyz")
+        self.sh(ops + "lockstep shard add 127.0.0.1:7402; lockstep shard rebalance")
+        self.sh(ops + "for key in $(seq 20); do lockstep ask runner/$key pass to=2; done")
+        self.wait(ops + """lockstep show runner/2 -o json | grep '"batons":20'""")
+
+        self.sh(ops + "env | grep LOCKSTEP_ >/etc/lockstep/backup2.env; echo LOCKSTEP_ENDPOINTS=127.0.0.1:7402 >>/etc/lockstep/backup2.env; "
+                "cp /lib/systemd/system/lockstep-backup.service /etc/systemd/system/lockstep-backup2.service; systemctl start lockstep-backup2")
+        self.wait("lockstep backup verify /var/lib/lockstep-backup2")
+        self.sh("systemctl stop lockstep-backup2; rm /etc/systemd/system/lockstep-backup2.service")
+
     def purge(self):
         self.assertIn("data stays in /var/lib/lockstep", self.sh("apt-get purge --yes lockstep"))
         self.sh("curl --silent 127.0.0.1:7601/livez", code=7)
@@ -263,6 +286,19 @@ journal_dir = "/srv/journals"
 [tls]
 [access]
 ops = ["write"]
+"""
+
+SHARD = """
+cluster = "bank"
+machine = "/etc/lockstep/runners.so"
+[node.s{n}n1]
+client = "127.0.0.1:740{n}"
+peer = "127.0.0.1:750{n}"
+listen_monitor = "127.0.0.1:760{n}"
+[tls]
+[access]
+ops = ["monitor", "read", "write", "operate", "backup"]
+relay = ["read", "write", "shard"]
 """
 
 CLIENT = """

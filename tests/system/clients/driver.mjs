@@ -8,7 +8,8 @@ import text from '../../../clients/node/lib/text.js';
 const named = new Map(), workers = [];
 const ms = (seconds) => (seconds == null ? undefined : Math.round(1000 * seconds));
 const options = (request) => ({ timeoutMs: ms(request.timeout), idempotencyKey: request.idempotency_key });
-const entity = (found) => found && { address: found.address, phase: found.phase, record: found.record, stopped: found.stopped, ended: found.ended };
+const entity = (found) => found && { address: found.address, phase: found.phase, record: found.record, stopped: found.stopped,
+  ended: found.ended, epoch: found.epoch ?? 0 };
 const event = ({ name, data, position }) => ({ name: String(name), data: String(data), position });
 const keepWatch = (name, watch, convert) => void named.set(name, { watch, items: watch[Symbol.asyncIterator](), convert });
 
@@ -16,8 +17,8 @@ const operations = {
   open: ({ name, endpoints, timeout }) => void named.set(name, new Client(endpoints, { timeoutMs: ms(timeout) })),
   close: ({ client }) => client.close(),
   async propose({ client, command, ...request }) {
-    const { reply, index, position } = await client.propose(command, options(request));
-    return { reply: String(reply), index, position };
+    const { reply, index, position, clusterId } = await client.propose(command, options(request));
+    return { reply: String(reply), index, position, cluster_id: clusterId };
   },
   async query({ client, query, consistency, max_staleness: staleness, after, ...request }) {
     const { reply, index, clusterId } = await client.query(query, { ...options(request), consistency, maxStalenessMs: ms(staleness),
