@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # Alert rules for Prometheus. Give each cluster a job of its own, with a name that begins with "lockstep".
+# Each shard is a cluster, and so has a job of its own, too.
 # A node reports its own problems. A dead node reports nothing, so the first four rules ask the others and Prometheus.
 groups:
 - name: lockstep
@@ -48,6 +49,7 @@ groups:
       lockstep_problem{code!~"no_leader|member_unreachable|jobs_stuck|jobs_failed",
                        code!~"quota_near|quota_reached|quota_far_exceeded|messages_stuck|timers_late|dead_letters|entities_stopped",
                        code!~"settings_changing|settings_differ",
+                       code!~"shard_fenced|shards_paused|outbox_stuck|move_stuck",
                        code!~"not_bootstrapped|needs_snapshot|config_drift|tls_optional|version_skew|upgrade_not_finalized"}
         * on (job, instance) group_left (node) lockstep_node_info == 1
     for: 1m
@@ -141,6 +143,55 @@ groups:
         {{- else if eq $code "dead_letters" -}} Read the reasons, then deliver each dead letter again, or drop it.
         {{- else if eq $code "entities_stopped" -}} Fix the machine, then send each entity .resume, .restart or .end.
         {{- end }} See `lockstep explain {{ $code }}`.
+
+  - alert: LockstepShardFenced
+    expr: max by (job) (lockstep_problem{code="shard_fenced"}) == 1
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: The shard was restored or recovered, and serves no entity.
+      description: When all shards run, compare them and let this shard serve again. See `lockstep explain shard_fenced`.
+
+  - alert: LockstepShardStuck
+    expr: max by (job, code) (lockstep_problem{code=~"outbox_stuck|move_stuck"}) == 1
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: 'The shard has the problem {{ $labels.code }}.'
+      description: >-
+        {{ $code := $labels.code }}
+        {{- if eq $code "outbox_stuck" -}} Look for a shard that is down, full or fenced.
+        {{- else -}} Look for a shard that is down, paused or fenced.
+        {{- end }} See `lockstep explain {{ $code }}`.
+
+  # These two rules fire once for all shards of an application. A short pause is a part of each backup.
+  - alert: LockstepShardsPaused
+    expr: max by (application_id) (lockstep_shard_info and on (job, instance) lockstep_problem{code="shards_paused"} == 1)
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: Messages between the shards have been held for 10 minutes.
+      description: End the pause when the backups are made. See `lockstep explain shards_paused`.
+
+  # No shard can see this by itself. A rebalance always has some buckets on their way, but not the same ones for long.
+  - alert: LockstepBucketsUnserved
+    expr: |
+      1024 - sum by (application_id) (max by (application_id, shard) (
+        lockstep_shard_info * on (job, instance) group_left () (lockstep_shard_buckets * lockstep_cluster_works))) > 0
+      unless on (application_id) (lockstep_shard_info and on (job, instance) changes(lockstep_shard_buckets[2m]) > 0)
+    for: 3m
+    labels: {severity: critical}
+    annotations:
+      summary: 'No shard serves {{ $value }} of the 1,024 buckets, so their entities take no commands.'
+      description: Look for a shard that is down, fenced or not scraped, and for a stuck move. See `lockstep shard list`.
+
+  - alert: LockstepShardsInOneJob
+    expr: count by (job) (group by (job, application_id, shard) (lockstep_shard_info)) > 1
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: One job scrapes {{ $value }} shards, so a shard that works hides the outage of another.
+      description: Give each shard a job of its own.
 
   - alert: LockstepSlowCommit
     expr: |

@@ -8,6 +8,7 @@
 # A new image does not change the machine's version. When the rollout is over, run
 #   kubectl exec deploy/lockstep-ops -- lockstep machine upgrade --configured
 # The members are recorded in the cluster's log, so changing `replicas` alone adds or removes no member.
+# kubernetes-shard.sh makes the manifest of a further shard from this file.
 #
 # The first three objects make a CA for this cluster. To use your company's issuer, remove them, and name it in the volumes.
 apiVersion: cert-manager.io/v1
@@ -65,6 +66,8 @@ data:
     ca = "/etc/lockstep-tls/ca.crt"
     certificate = "/etc/lockstep-tls/tls.crt"
     key = "/etc/lockstep-tls/tls.key"
+    relay_certificate = "/etc/lockstep-relay/tls.crt"
+    relay_key = "/etc/lockstep-relay/tls.key"
 
     # Add a table for each application, and give its pods a volume like that of lockstep-ops. No restart is needed.
     [access.ops]
@@ -74,6 +77,11 @@ data:
     [access.backup]
     certificate_name = "CN:lockstep-backup"
     permissions = ["backup"]
+
+    # Only shards have relays. A cluster that will never be one needs neither this table nor the volume `relay`.
+    [access.relay]
+    certificate_name = "CN:lockstep-relay"
+    permissions = ["read", "write", "shard"]
 ---
 # Gives each pod its name. The nodes must find each other before any of them can be ready.
 apiVersion: v1
@@ -143,7 +151,7 @@ spec:
     matchLabels: {app.kubernetes.io/name: lockstep}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: lockstep}
+      labels: {app.kubernetes.io/name: lockstep, lockstep-client: "true"} # a shard's relay is a client of the other shards
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false # their variables begin with LOCKSTEP_, like lockstep's settings
@@ -198,6 +206,7 @@ spec:
         - {name: data, mountPath: /var/lib/lockstep}
         - {name: config, mountPath: /etc/lockstep, readOnly: true}
         - {name: tls, mountPath: /etc/lockstep-tls, readOnly: true}
+        - {name: relay, mountPath: /etc/lockstep-relay, readOnly: true}
       volumes:
       - name: config
         configMap: {name: lockstep}
@@ -211,6 +220,16 @@ spec:
             # The first name says which node this is. The others are hosts that clients dial.
             csi.cert-manager.io/dns-names: ${POD_NAME}.lockstep,lockstep-client,lockstep-client.${POD_NAMESPACE}.svc,localhost
             csi.cert-manager.io/key-usages: digital signature,server auth,client auth
+            csi.cert-manager.io/duration: 168h
+            csi.cert-manager.io/fs-group: "10001"
+      - name: relay
+        csi:
+          driver: csi.cert-manager.io
+          readOnly: true
+          volumeAttributes:
+            csi.cert-manager.io/issuer-name: lockstep
+            csi.cert-manager.io/common-name: lockstep-relay
+            csi.cert-manager.io/key-usages: digital signature,client auth
             csi.cert-manager.io/duration: 168h
             csi.cert-manager.io/fs-group: "10001"
   volumeClaimTemplates:

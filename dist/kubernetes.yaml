@@ -4,6 +4,7 @@
 # A new image does not change the machine's version. When the rollout is over, run
 #   kubectl exec lockstep-0 -- lockstep machine upgrade --configured
 # The members are recorded in the cluster's log, so changing `replicas` alone adds or removes no member.
+# kubernetes-shard.sh makes the manifest of a further shard from this file.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -95,7 +96,7 @@ spec:
     matchLabels: {app.kubernetes.io/name: lockstep}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: lockstep}
+      labels: {app.kubernetes.io/name: lockstep, lockstep-client: "true"} # a shard's relay is a client of the other shards
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false # their variables begin with LOCKSTEP_, like lockstep's settings

@@ -13,3 +13,7 @@ scrape_configs:
   # For a client port with TLS: `lockstep cert client prometheus`, and prometheus = ["monitor"] under [access].
   # scheme: https
   # tls_config: {ca_file: tls/ca.pem, cert_file: tls/prometheus.pem, key_file: tls/prometheus.key}
+# Each further shard is a further job. This is shard 2 of `lockstep local --shards 2`:
+# - job_name: lockstep-shard2
+#   static_configs:
+#   - targets: ['127.0.0.1:7404', '127.0.0.1:7405', '127.0.0.1:7406']
