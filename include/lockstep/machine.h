@@ -55,6 +55,8 @@ extern "C" {
 #define LOCKSTEP_ENTITY_RELAY (UINT64_MAX - 2)
 /* Needs no permission. A client has sent the request here because of a shard map, so entities that are no shard refuse it. */
 #define LOCKSTEP_ENTITY_ROUTED (UINT64_MAX - 3)
+/* Plus an epoch, which is below 2^32: the same, and a shard refuses the request unless it serves the bucket in that epoch. */
+#define LOCKSTEP_ENTITY_IN_EPOCH (UINT64_C(0xfffffffe) << 32)
 
 #define LOCKSTEP_SECRET_BYTES        32
 #define LOCKSTEP_QUOTA_BYTES_DEFAULT (UINT64_C(2) << 30)

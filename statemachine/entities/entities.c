@@ -269,7 +269,8 @@ static void entities_set_sender(struct entities *e, uint64_t entity)
 {
     e->is_for_operator = entity == LOCKSTEP_ENTITY_OPERATOR;
     e->is_for_relay = e->is_for_operator || entity == LOCKSTEP_ENTITY_RELAY;
-    e->is_routed = entity == LOCKSTEP_ENTITY_ROUTED;
+    e->named_epoch = entity - LOCKSTEP_ENTITY_IN_EPOCH;
+    e->is_routed = entity == LOCKSTEP_ENTITY_ROUTED || e->named_epoch <= UINT32_MAX;
 }
 
 static int entities_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)

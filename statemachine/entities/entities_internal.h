@@ -277,7 +277,8 @@ struct entities {
     struct dispatcher dispatcher;
     bool is_for_operator;  /* the command names LOCKSTEP_ENTITY_OPERATOR */
     bool is_for_relay;     /* the request names LOCKSTEP_ENTITY_RELAY, or is an operator's */
-    bool is_routed;        /* the request names LOCKSTEP_ENTITY_ROUTED */
+    bool is_routed;        /* the request names LOCKSTEP_ENTITY_ROUTED, or an epoch */
+    uint64_t named_epoch;  /* by LOCKSTEP_ENTITY_IN_EPOCH; above UINT32_MAX = none */
     bool defers_answer;    /* Y26: a worker's answer becomes a waiting message */
     uint64_t begun_bytes;  /* the usage before the command */
     bool is_dry_run;       /* all changes will be undone */
@@ -680,12 +681,12 @@ static inline bool bucket_is_served(const struct entities *e, uint32_t number)
 /* Write the refusal for a bucket that is not served: LOCKSTEP_MOVED with the hint, or LOCKSTEP_FENCED. */
 int32_t shards_refuse_bucket(struct entities *e, uint32_t number);
 
-/* Refuses unless the entity's bucket is served. Takes a cluster that is no shard. */
+/* SH2, SH8: refuses unless the bucket is served, in the request's epoch if that names one. Takes a cluster that is no shard. */
+int32_t bucket_check_served(struct entities *e, uint32_t number);
+
 static inline int32_t address_check_served(struct entities *e, const struct address *address)
 {
-    if (e->shards == NULL) return 0;
-    uint32_t number = address_bucket(address);
-    return bucket_is_served(e, number) ? 0 : shards_refuse_bucket(e, number);
+    return e->shards != NULL ? bucket_check_served(e, address_bucket(address)) : 0;
 }
 
 /* M8, for a bucket: nobody could renew a lease during the bucket's move. Takes a cluster that is no shard. */

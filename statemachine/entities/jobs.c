@@ -98,7 +98,8 @@ static int32_t job_refuse_absent(struct entities *e, struct word id)
 static int32_t job_find(struct entities *e, struct word id, struct job *ret)
 {
     char own[64];
-    if (!bucket_is_served(e, job_number_of(id) % BUCKETS)) return shards_refuse_bucket(e, job_number_of(id) % BUCKETS);
+    int32_t code = bucket_check_served(e, job_number_of(id) % BUCKETS);
+    if (code != 0) return code;
     bool is_found = job_load(e, job_number_of(id), ret);
     *job_format_id(own, ret) = 0;
     if (!is_found || !word_is(id, own)) return job_refuse_absent(e, id);

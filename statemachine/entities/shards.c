@@ -142,8 +142,15 @@ int32_t shards_refuse_bucket(struct entities *e, uint32_t number)
     char thing[96];
     if (shards_are_fenced(e) || bucket->is_held) return shards_refuse_fenced(e);
     sprintf(thing, "bucket %" PRIu32 " in epoch %" PRIu64 "%s", number, bucket->hint.epoch,
-            bucket->state != BUCKET_AWAY ? REDIRECT_IS_MOVING : "");
+            bucket->state != BUCKET_AWAY && bucket->state != BUCKET_SERVED ? REDIRECT_IS_MOVING : "");
     return shards_redirect(e, bucket->hint.shard, thing);
+}
+
+int32_t bucket_check_served(struct entities *e, uint32_t number)
+{
+    if (e->shards == NULL) return 0;
+    bool is_in_epoch = e->named_epoch > UINT32_MAX || e->named_epoch == e->shards->buckets[number].epoch;
+    return is_in_epoch && bucket_is_served(e, number) ? 0 : shards_refuse_bucket(e, number);
 }
 
 int32_t shards_check_fence(struct entities *e)

@@ -335,6 +335,24 @@ START_TEST(a_bucket_with_a_changed_byte_is_declined) /* SH7 */
 }
 END_TEST
 
+static int32_t pad_in_epoch(uint32_t cluster, uint64_t epoch)
+{
+    return rig_request(cluster, false, LOCKSTEP_ENTITY_IN_EPOCH + epoch, 0, "pad/0 pad {}", 12);
+}
+
+START_TEST(a_request_that_names_an_epoch_stays_refused_when_its_bucket_comes_back) /* SH8 */
+{
+    OK(pad_in_epoch(0, 0));
+    ck_assert_int_eq(pad_in_epoch(2, 0), LOCKSTEP_FENCED);
+    move("pad/0", 2);
+    move("pad/0", 1);
+    ck_assert_int_eq(pad_in_epoch(0, 0), LOCKSTEP_MOVED);
+    HAS(rig_reply(), "shard 1 at c0 has bucket ");
+    ck_assert_str_eq(strstr(rig_reply(), "in epoch"), "in epoch 2");
+    OK(pad_in_epoch(0, 2));
+}
+END_TEST
+
 START_TEST(an_old_offer_does_not_bring_a_bucket_back) /* SH7 */
 {
     struct buffer text;
@@ -680,6 +698,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_given_bucket_takes_no_turn_and_time_does_not_fall_at_its_receiver);
     tcase_add_loop_test(tests, a_declined_bucket_is_whole_at_its_giver_again, 0, 3);
     tcase_add_test(tests, a_bucket_with_a_changed_byte_is_declined);
+    tcase_add_test(tests, a_request_that_names_an_epoch_stays_refused_when_its_bucket_comes_back);
     tcase_add_test(tests, an_old_offer_does_not_bring_a_bucket_back);
     tcase_add_test(tests, a_bucket_that_moves_while_a_page_is_gathered_is_listed_once);
     tcase_add_test(tests, a_list_works_while_only_some_shards_have_an_index);
