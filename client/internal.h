@@ -337,6 +337,8 @@ bool shards_have_cluster(const struct lockstep_client *root, uint64_t cluster_id
 bool shards_await_map(const struct lockstep_client *root);
 /* Let shards_step() ask for the map, once. */
 void shards_want_map(struct lockstep_client *root);
+/* Note the bucket's owner. is_first: the request's first redirect, so that other buckets may have moved as well. */
+void shards_take_redirect(struct lockstep_client *root, const struct redirect *redirect, bool is_first);
 void shards_step(struct lockstep_client *root, uint64_t now_ns);
 uint64_t shards_deadline_ns(const struct lockstep_client *root);
 void shards_close(struct lockstep_client *root); /* closes the clients of the shards */

@@ -363,11 +363,7 @@ static bool operation_follow(struct operation *operation, const struct redirect 
     struct lockstep_client *to = shards_client(root, redirect->shard, redirect->endpoints);
     uint32_t hops = redirect->query_bytes > 0 ? 0 : operation->hops;
     if (to == NULL) return false;
-    if (redirect->bucket != BUCKET_NONE) {
-        struct bucket_owner *owner = &root->routes->map.owners[redirect->bucket];
-        if (owner->shard == 0 || (redirect->epoch > owner->epoch && hops == 0)) shards_want_map(root);
-        *owner = (struct bucket_owner){redirect->epoch, redirect->shard};
-    }
+    shards_take_redirect(root, redirect, hops == 0);
     if (redirect->shard == operation->failed_shard) operation->detours = DETOURS_MAX;
     return operation_move(operation, to, redirect, hops == 0 ? 0 : MIN(1u << MIN(hops, 8u), MOVE_PAUSE_MS_MAX)) != NULL;
 }

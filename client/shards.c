@@ -85,6 +85,14 @@ static bool shards_take_map(struct lockstep_client *root, const struct lockstep_
     return is_map;
 }
 
+void shards_take_redirect(struct lockstep_client *root, const struct redirect *redirect, bool is_first)
+{
+    if (shards_client(root, redirect->shard, redirect->endpoints) == NULL || redirect->bucket == BUCKET_NONE) return;
+    struct bucket_owner *owner = &root->routes->map.owners[redirect->bucket];
+    if (owner->shard == 0 || (redirect->epoch > owner->epoch && is_first)) shards_want_map(root);
+    *owner = (struct bucket_owner){redirect->epoch, redirect->shard};
+}
+
 static void shards_map_came(void *context, const struct lockstep_result *result)
 {
     struct lockstep_client *asked = context, *root = client_root(asked);

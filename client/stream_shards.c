@@ -2,12 +2,14 @@
 /* stream_shards.c - a stream to a cluster that is one of several shards. Thread: the owner's. Owns: copies of the commands and
  * of their results.
  *
- * The commands of one bucket are sent one after the other, so no move changes their order; those of different buckets run side
- * by side. A command usually goes by a *lane*, which is a plain stream to one shard. If there is no such lane, or the shard refuses
- * the command, it becomes a proposal, which finds its shard by itself. Messages are answered in order.
+ * A command usually goes by a *lane*, which is a plain stream to one shard, and names its bucket's epoch. A shard that has served
+ * an epoch and then refuses it never serves it again. So once a command has run, the bucket's next commands may be in flight together:
+ * if one is redirected, all later ones are, too. The first of those becomes a proposal, which finds its shard by itself, and the others
+ * wait for it. So does a command without a lane. Messages are answered in order.
  * Rule, worded in README.md: C10 stream-order-by-bucket. */
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "client/internal.h"
 #include "proto/messages.h"
@@ -33,38 +35,58 @@ struct routed_message {
     struct routed_command commands[]; /* and then their bytes */
 };
 
+struct routed_queue {
+    struct routed_command *first, *last;
+};
+
 struct routed_lane {
     struct routed_stream *routed;
     struct routed_lane *next;
     struct lockstep_stream *stream;
-    uint64_t awaited_ns; /* until this time, commands wait for the stream to open */
-    struct routed_command *first, *unsent,
-        *last; /* the unanswered commands, of which the later ones are not sent yet */
+    uint64_t awaited_ns;              /* until this time, commands wait for the stream to open */
+    struct routed_queue sent, unsent; /* by next_in_lane */
+};
+
+/* While commands are in flight, their results only raise the state. */
+enum flow {
+    FLOW_PROBING, /* one command at a time */
+    FLOW_STEADY,  /* a command has run by this lane and in this epoch */
+    FLOW_REFUSED, /* when all are back, the first command is proposed */
+    FLOW_FAILED,  /* when all are back, the commands end: none may be applied in place of an earlier one */
+};
+
+struct routed_bucket {
+    struct routed_command *first, *unsent, *last; /* the commands without a final result */
+    uint32_t in_flight;                           /* given to `lane`; or one proposal, if `lane` is NULL */
+    enum flow flow;
+    struct routed_lane *lane;
+    uint64_t epoch;
 };
 
 /* Outlives its stream until the last proposal has ended. */
 struct routed_stream {
     struct lockstep_stream *stream; /* NULL = closed */
+    struct pool_budget *copies;     /* of the messages */
     struct routed_message *first, *last;
-    uint32_t message_count, command_count, running;
+    uint32_t message_count, command_count, lane_count, running;
     bool is_started, has_unsent;
     struct routed_lane *lanes;
-    struct {
-        struct routed_command *first, *last;
-    } buckets[BUCKET_NONE + 1];
+    struct routed_bucket buckets[BUCKET_NONE + 1];
 };
 
 struct routed_stream *routed_open(struct lockstep_stream *stream)
 {
     struct routed_stream *routed = calloc(1, sizeof *routed);
-    if (routed != NULL) routed->stream = stream;
+    if (routed == NULL) return NULL;
+    routed->stream = stream;
+    routed->copies = &stream->client->requests;
     return routed;
 }
 
 static void routed_message_free(struct routed_message *message)
 {
     for (uint32_t i = 0; i < message->count; i++) free(message->commands[i].kept);
-    free(message);
+    pool_give(message->routed->copies, message);
 }
 
 static void routed_free_if_unused(struct routed_stream *routed)
@@ -97,29 +119,45 @@ static void routed_keep_result(struct routed_command *command, const struct lock
         memcpy(command->kept + text_bytes + endpoint_bytes, result->reply, result->reply_bytes);
 }
 
-/* The first command of the bucket has its result. */
-static void routed_end_first(struct routed_stream *routed, uint32_t bucket)
+/* The result of the bucket's first command is final. */
+static struct routed_command *routed_end_first(struct routed_bucket *bucket)
 {
-    struct routed_command *command = routed->buckets[bucket].first;
-    routed->buckets[bucket].first = command->next;
+    struct routed_command *command = bucket->first;
+    bucket->first = command->next;
     command->message->open_count--;
+    return command;
 }
 
-static void routed_send_first(struct routed_stream *routed, uint32_t bucket, bool follows_failure);
+static bool result_may_have_run(const struct lockstep_result *result)
+{
+    if (result->error != 0) return result->fate != LOCKSTEP_NOT_APPENDED;
+    return result->code < LOCKSTEP_NO_RULE || (result->code >= LOCKSTEP_PENDING && result->code <= LOCKSTEP_ENDED);
+}
 
-/* After an outage, a later command must not be applied in place of an earlier one. Other errors concern only their command. */
-static bool routed_stops_bucket(int error)
+/* Other errors concern only their command. */
+static bool error_is_outage(int error)
 {
     return error != 0 && error != LOCKSTEP_ESKIPPED && error != LOCKSTEP_EQUARANTINED && error != LOCKSTEP_ETOOBIG &&
            error != LOCKSTEP_EDENIED && error != LOCKSTEP_EREPLIED;
 }
 
-static void routed_end_command(struct routed_command *command, const struct lockstep_result *result)
+/* A command in flight is back. If it may have run, the earlier commands that were refused stay refused. */
+static void routed_take_result(struct routed_bucket *bucket, struct routed_command *command,
+                               const struct lockstep_result *result)
 {
-    struct routed_stream *routed = command->message->routed;
+    const bool has_run = result_may_have_run(result);
+    enum flow flow = error_is_outage(result->error) ? FLOW_FAILED : FLOW_PROBING;
     routed_keep_result(command, result);
-    routed_end_first(routed, command->bucket);
-    routed_send_first(routed, command->bucket, routed_stops_bucket(result->error));
+    bucket->in_flight--;
+    if (bucket->lane != NULL && !has_run &&
+        (result->error != 0 || result->code == LOCKSTEP_MOVED || result->code == LOCKSTEP_FENCED ||
+         command != bucket->first))
+        flow = FLOW_REFUSED;
+    else
+        while (routed_end_first(bucket) != command) {
+        }
+    if (bucket->lane != NULL && has_run && result->error == 0) flow = FLOW_STEADY;
+    if (flow > bucket->flow) bucket->flow = flow;
 }
 
 static struct lockstep_result routed_not_sent(int error)
@@ -128,7 +166,14 @@ static struct lockstep_result routed_not_sent(int error)
         .error = error, .fate = LOCKSTEP_NOT_APPENDED, .endpoint = "", .text = lockstep_error_text(error)};
 }
 
-/* --- a command as a proposal --- */
+static void routed_send_bucket(struct routed_stream *routed, struct routed_bucket *bucket);
+
+static void routed_go_on(struct routed_command *command, const struct lockstep_result *result)
+{
+    struct routed_stream *routed = command->message->routed;
+    routed_take_result(&routed->buckets[command->bucket], command, result);
+    routed_send_bucket(routed, &routed->buckets[command->bucket]);
+}
 
 static void routed_proposal_ended(void *context, const struct lockstep_result *result)
 {
@@ -136,53 +181,45 @@ static void routed_proposal_ended(void *context, const struct lockstep_result *r
     struct routed_stream *routed = command->message->routed;
     routed->running--;
     if (routed->stream != NULL)
-        routed_end_command(command, result);
+        routed_go_on(command, result);
     else
         routed_free_if_unused(routed);
 }
 
-static int routed_try_proposal(struct routed_stream *routed, struct routed_command *command)
+/* --- lanes --- */
+
+static void routed_queue_add(struct routed_queue *queue, struct routed_command *command)
 {
-    int rc = client_propose(routed->stream->client, &command->proposal, true, routed_proposal_ended, command);
-    routed->running += rc == 0;
-    return rc;
+    command->next_in_lane = NULL;
+    *(queue->first != NULL ? &queue->last->next_in_lane : &queue->first) = command;
+    queue->last = command;
 }
 
-static void routed_propose(struct routed_stream *routed, struct routed_command *command)
+static struct routed_command *routed_queue_take(struct routed_queue *queue)
 {
-    const struct lockstep_result result = routed_not_sent(routed_try_proposal(routed, command));
-    if (result.error != 0) routed_end_command(command, &result);
-}
-
-/* --- a command in the lane of its shard --- */
-
-static struct routed_command *routed_lane_take(struct routed_lane *lane)
-{
-    struct routed_command *command = lane->first;
-    lane->first = command->next_in_lane;
-    if (lane->unsent == command) lane->unsent = lane->first;
+    struct routed_command *command = queue->first;
+    queue->first = command->next_in_lane;
     return command;
 }
 
 static void routed_lane_answered(void *context, uint64_t tag, const struct lockstep_result *results, uint32_t count)
 {
     struct routed_lane *lane = context;
+    struct redirect redirect;
     (void)tag;
-    for (uint32_t i = 0; i < count && lane->routed->is_started; i++) {
-        const struct lockstep_result result = results[i];
-        if (result.error != 0 ? result.fate == LOCKSTEP_NOT_APPENDED
-                              : result.code == LOCKSTEP_MOVED || result.code == LOCKSTEP_FENCED)
-            routed_propose(lane->routed, routed_lane_take(lane));
-        else
-            routed_end_command(routed_lane_take(lane), &result);
+    for (const struct lockstep_result *at = results; at < results + count && lane->routed->is_started; at++) {
+        if (at->error == 0 && redirect_read(at->code, at->reply, at->reply_bytes, &redirect))
+            shards_take_redirect(lane->routed->stream->client, &redirect, true);
+        routed_go_on(routed_queue_take(&lane->sent), at);
     }
 }
 
-/* The lane to the command's shard. NULL = the shard is not known, or its lane takes no command now. */
+/* The lane to the command's shard. NULL = the shard is not known, or its lane does not take this command now. */
 static struct routed_lane *routed_find_lane(struct routed_stream *routed, const struct routed_command *command)
 {
     struct lockstep_client *root = routed->stream->client;
-    if (root->routes == NULL || command->bucket == BUCKET_NONE || command->proposal.session != 0) return NULL;
+    if (root->routes == NULL || command->bucket == BUCKET_NONE) return NULL;
+    if (command->proposal.session != 0 || command->proposal.entity != 0) return NULL;
     const uint32_t shard = (uint32_t)root->routes->map.owners[command->bucket].shard;
     struct routed_lane *lane = routed->lanes;
     while (lane != NULL && lane->stream->client->shard != shard) lane = lane->next;
@@ -197,61 +234,92 @@ static struct routed_lane *routed_find_lane(struct routed_stream *routed, const 
                                                     .answered = routed_lane_answered};
     *lane = (struct routed_lane){
         .routed = routed, .next = routed->lanes, .awaited_ns = client_now_ns() + LANE_OPENING_MS * CLIENT_MS_NS};
-    if (lockstep_stream_open(client, &options, &lane->stream) == 0) return routed->lanes = lane;
-    free(lane);
-    return NULL;
+    if (lockstep_stream_open(client, &options, &lane->stream) != 0) {
+        free(lane);
+        return NULL;
+    }
+    routed->lane_count++;
+    return routed->lanes = lane;
+}
+
+/* Fill `ret` with the lane's next message, which ends before a command that must not be sent. Returns the count. */
+static uint32_t routed_lane_gather(const struct routed_lane *lane, struct lockstep_proposal *ret)
+{
+    const struct routed_command *command = lane->unsent.first;
+    uint32_t count = 0;
+    for (size_t bytes = 0; command != NULL && count < LANE_COMMANDS_MAX && bytes < LANE_BYTES; count++) {
+        const struct routed_bucket *bucket = &lane->routed->buckets[command->bucket];
+        if (bucket->flow > FLOW_STEADY) break;
+        ret[count] = command->proposal;
+        ret[count].entity = LOCKSTEP_ENTITY_IN_EPOCH + bucket->epoch;
+        bytes += command->proposal.command_bytes;
+        command = command->next_in_lane;
+    }
+    return count;
 }
 
 /* Commands wait only for a new lane, or for the answers to sent messages, which end by their deadline. */
 static void routed_lane_flush(struct routed_lane *lane)
 {
     struct lockstep_proposal proposals[LANE_COMMANDS_MAX];
-    while (lane->unsent != NULL) {
-        struct routed_command *after = lane->unsent;
-        uint32_t count = 0;
-        for (size_t bytes = 0; after != NULL && count < LANE_COMMANDS_MAX && bytes < LANE_BYTES;
-             after = after->next_in_lane)
-            bytes += (proposals[count++] = after->proposal).command_bytes;
-        for (uint32_t i = 0; i < count; i++)
-            proposals[i].entity = client_entity(lane->stream->client, proposals[i].entity);
-        if (lockstep_stream_send(lane->stream, proposals, count, 0) == 0)
-            lane->unsent = after;
-        else if (lane->stream->message_count == 0 && client_now_ns() >= lane->awaited_ns)
-            routed_propose(lane->routed, routed_lane_take(lane));
-        else
-            return;
+    while (lane->unsent.first != NULL && lane->stream->message_count < LANE_MESSAGES_MAX) {
+        uint32_t count = routed_lane_gather(lane, proposals);
+        if (count > 0 && lockstep_stream_send(lane->stream, proposals, count, 0) == 0) {
+            while (count-- > 0) routed_queue_add(&lane->sent, routed_queue_take(&lane->unsent));
+            continue;
+        }
+        if (count > 0 && (lane->stream->message_count > 0 || client_now_ns() < lane->awaited_ns)) return;
+        const struct lockstep_result result = routed_not_sent(LOCKSTEP_EUNAVAILABLE);
+        routed_go_on(routed_queue_take(&lane->unsent), &result);
     }
 }
 
-/* follows_failure: the bucket's commands are not sent, and end. */
-static void routed_send_first(struct routed_stream *routed, uint32_t bucket, bool follows_failure)
+/* --- buckets --- */
+
+/* Send the bucket's next command, or end it. false = it must wait for those in flight. */
+static bool routed_send_next(struct routed_stream *routed, struct routed_bucket *bucket)
 {
-    for (struct routed_command *command; (command = routed->buckets[bucket].first) != NULL;) {
-        struct routed_lane *lane = follows_failure ? NULL : routed_find_lane(routed, command);
-        if (lane != NULL) {
-            *(lane->first != NULL ? &lane->last->next_in_lane : &lane->first) = command;
-            lane->last = command;
-            if (lane->unsent == NULL) lane->unsent = command;
-            routed->has_unsent = true;
-            return;
-        }
-        const struct lockstep_result result =
-            routed_not_sent(follows_failure ? LOCKSTEP_EUNAVAILABLE : routed_try_proposal(routed, command));
-        if (result.error == 0) return;
-        routed_keep_result(command, &result);
-        routed_end_first(routed, bucket);
-        follows_failure = routed_stops_bucket(result.error);
+    struct lockstep_client *root = routed->stream->client;
+    struct routed_command *command = bucket->unsent;
+    struct routed_lane *lane = bucket->flow <= FLOW_STEADY ? routed_find_lane(routed, command) : NULL;
+    const uint64_t epoch = lane != NULL ? root->routes->map.owners[command->bucket].epoch : 0;
+    const bool is_steady = bucket->flow == FLOW_STEADY && lane == bucket->lane && epoch == bucket->epoch;
+    if (!is_steady && bucket->in_flight > 0) return false;
+    int rc = 0;
+    if (lane != NULL)
+        routed_queue_add(&lane->unsent, command);
+    else if (bucket->flow == FLOW_FAILED)
+        rc = LOCKSTEP_EUNAVAILABLE;
+    else if ((rc = client_propose(root, &command->proposal, true, routed_proposal_ended, command)) == 0)
+        routed->running++;
+    routed->has_unsent |= lane != NULL;
+    bucket->unsent = command->next;
+    bucket->in_flight++;
+    bucket->flow = is_steady ? FLOW_STEADY : FLOW_PROBING;
+    bucket->lane = lane;
+    bucket->epoch = epoch;
+    if (rc == 0) return true;
+    const struct lockstep_result result = routed_not_sent(rc);
+    routed_take_result(bucket, command, &result);
+    return true;
+}
+
+static void routed_send_bucket(struct routed_stream *routed, struct routed_bucket *bucket)
+{
+    if (bucket->in_flight == 0) bucket->unsent = bucket->first;
+    while (bucket->unsent != NULL && routed_send_next(routed, bucket)) {
     }
+    if (bucket->first == NULL && bucket->flow > FLOW_STEADY) bucket->flow = FLOW_PROBING;
 }
 
 static void routed_enqueue(struct routed_stream *routed, struct routed_command *command)
 {
-    const uint32_t bucket = command->bucket;
-    bool is_first = routed->buckets[bucket].first == NULL;
-    *(is_first ? &routed->buckets[bucket].first : &routed->buckets[bucket].last->next) = command;
-    routed->buckets[bucket].last = command;
+    struct routed_bucket *bucket = &routed->buckets[command->bucket];
+    *(bucket->first != NULL ? &bucket->last->next : &bucket->first) = command;
+    bucket->last = command;
+    if (bucket->unsent == NULL) bucket->unsent = command;
     command->message->open_count++;
-    if (is_first && routed->is_started) routed_send_first(routed, bucket, false);
+    if (routed->is_started) routed_send_bucket(routed, bucket);
 }
 
 /* --- messages --- */
@@ -259,7 +327,8 @@ static void routed_enqueue(struct routed_stream *routed, struct routed_command *
 static struct routed_message *routed_add_message(struct routed_stream *routed, uint32_t count, size_t bytes,
                                                  uint64_t tag)
 {
-    struct routed_message *message = calloc(1, sizeof *message + count * sizeof *message->commands + bytes);
+    struct routed_message *message =
+        pool_take(routed->copies, sizeof *message + count * sizeof *message->commands + bytes);
     if (message == NULL) return NULL;
     *message = (struct routed_message){.routed = routed, .tag = tag, .count = count};
     *(routed->first != NULL ? &routed->last->next : &routed->first) = message;
@@ -277,21 +346,20 @@ static struct routed_command *routed_set_command(struct routed_message *message,
     if (proposal.command_bytes > 0) proposal.command = memcpy(*end, proposal.command, proposal.command_bytes);
     *end += proposal.command_bytes;
     proposal.deadline_ms = message->routed->stream->options.deadline_ms;
-    command->message = message;
-    command->proposal = proposal;
-    command->bucket = bucket_of_request(proposal.command, proposal.command_bytes);
+    *command = (struct routed_command){.message = message,
+                                       .proposal = proposal,
+                                       .bucket = bucket_of_request(proposal.command, proposal.command_bytes)};
     return command;
 }
 
+/* The slowest shard holds up the answers. With twice the lanes' window, the other lanes stay full meanwhile. */
 uint32_t routed_capacity(const struct routed_stream *routed, uint32_t count)
 {
     const struct lockstep_stream_options *options = &routed->stream->options;
-    uint32_t commands_max = options->commands_max > CLIENT_WINDOW_MAX ? options->commands_max : CLIENT_WINDOW_MAX;
+    uint32_t commands_max = MAX(options->commands_max, 2 * CLIENT_WINDOW_MAX * MAX(routed->lane_count, 1));
     if (!routed->is_started || routed->message_count >= options->messages_max || routed->command_count > commands_max)
         return 0;
-    uint32_t by_commands = (commands_max - routed->command_count) / count;
-    return by_commands < options->messages_max - routed->message_count ? by_commands
-                                                                       : options->messages_max - routed->message_count;
+    return MIN((commands_max - routed->command_count) / count, options->messages_max - routed->message_count);
 }
 
 int routed_send(struct routed_stream *routed, const struct lockstep_proposal *proposals, uint32_t count, uint64_t tag)
@@ -330,7 +398,7 @@ bool routed_adopt(struct routed_stream *routed, const struct stream_message *ans
             routed_enqueue(routed, command);
         else
             while (command->bucket != BUCKET_NONE && routed->buckets[command->bucket].first != NULL)
-                routed_end_first(routed, command->bucket);
+                routed_end_first(&routed->buckets[command->bucket]);
     }
     return true;
 }
@@ -338,7 +406,7 @@ bool routed_adopt(struct routed_stream *routed, const struct stream_message *ans
 void routed_start(struct routed_stream *routed)
 {
     routed->is_started = true;
-    for (uint32_t bucket = 0; bucket <= BUCKET_NONE; bucket++) routed_send_first(routed, bucket, false);
+    for (uint32_t bucket = 0; bucket <= BUCKET_NONE; bucket++) routed_send_bucket(routed, &routed->buckets[bucket]);
 }
 
 static bool routed_has_answer(const struct routed_stream *routed)
@@ -350,7 +418,7 @@ uint64_t routed_deadline_ns(const struct routed_stream *routed)
 {
     uint64_t due_ns = routed->has_unsent || routed_has_answer(routed) ? 0 : UINT64_MAX;
     for (const struct routed_lane *lane = routed->lanes; lane != NULL; lane = lane->next)
-        if (lane->unsent != NULL && lane->stream->message_count == 0 && lane->awaited_ns < due_ns)
+        if (lane->unsent.first != NULL && lane->stream->message_count == 0 && lane->awaited_ns < due_ns)
             due_ns = lane->awaited_ns;
     return due_ns;
 }

@@ -158,24 +158,42 @@ class Commands(ShardsCase):
         self.assertEqual(self.shards.objects("dead-letters"), [])
 
     def test_a_stream_keeps_the_order_of_each_partition_key_while_its_bucket_moves(self):  # C10
-        stream, counts = self.start_at(1, "propose", "-"), itertools.count()
-        answers = []
-        reader = threading.Thread(target=lambda: answers.extend(stream.stdout))
-        reader.start()
-        for key, shard in [("a", 2), ("b", 1), ("a", 1), ("c", 2), ("b", 2), ("a", 2)]:
-            stream.stdin.write("".join(f'pump/{"abc"[n % 3]} service {{"parts":[{n}]}}\n' for n in itertools.islice(counts, 600)))
-            stream.stdin.flush()
-            self.shards.move(f"pump/{key}", shard)
-        stream.stdin.close()
+        stream, counts, ends = self.start_at(1, "propose", "-"), itertools.count(), threading.Event()
+
+        def write():
+            with stream.stdin:
+                while not ends.wait(0.002):
+                    stream.stdin.write("".join(f'pump/{"abc"[n % 3]} service {{"parts":[{n}]}}\n' for n in itertools.islice(counts, 6)))
+                    stream.stdin.flush()
+        with futures.ThreadPoolExecutor() as pool, contextlib.ExitStack() as stack:
+            stack.callback(ends.set)
+            pool.submit(write), pool.submit(stream.stdout.read)
+            for key, shard in [("a", 2), ("b", 1), ("a", 1), ("c", 2), ("b", 2), ("a", 2)]:
+                self.shards.move(f"pump/{key}", shard)
         self.assertEqual(stream.wait(settings.timeout(120)), 0)
-        reader.join()
+        count = next(counts)
         for first, key in enumerate("abc"):
-            self.assertEqual([job["fields"]["parts"][0] for job in self.shards.objects("jobs", key)], list(range(first, 3600, 3)))
+            self.assertEqual([job["fields"]["parts"][0] for job in self.shards.objects("jobs", key)], list(range(first, count, 3)))
+
+    def test_a_stream_has_many_commands_of_a_key_in_flight_and_names_their_epoch(self):  # C10, SH8
+        stream, node = self.start_at(1, "propose", "-"), self.shards[2]["n1"]
+        for epoch in 1, 3:
+            before = node.status_now()
+            stream.stdin.write('pump/b set {"level":1}\n' * 1000)
+            stream.stdin.flush()
+            for _ in range(1000):
+                stream.stdout.readline()
+            after = node.status_now()
+            self.assertLess(after.applied_index - before.applied_index, 500)
+            last, = self.shards.objects("tail", "--from", after.applied_position, "--cluster-id", f"{after.cluster_id:016x}", "--count", 1, shard=2)
+            self.assertEqual(int(last["entity"]), 2**64 - 2**33 + epoch)
+            self.shards.move("pump/b", 1)
+            self.shards.move("pump/b", 2)
 
     def test_a_stream_leaves_no_hole_in_the_commands_of_a_key_whose_shard_is_frozen(self):  # C10
-        first, *others = (f'pump/b service {{"parts":[{n}]}}\n' for n in range(1000))
+        first, *others = (f'pump/b service {{"parts":[{n}]}}\n' for n in range(1500))  # more than a session's window
         stream = self.background([settings.PROGRAM, "propose", "-", "--timeout", f"{settings.timeout(2)}s", "--to", self.shards[1].endpoints()[0]],
-                                 stderr=subprocess.PIPE)
+                                 stderr=subprocess.DEVNULL)
         stream.stdin.write(first)
         stream.stdin.flush()
         stream.stdout.readline()
@@ -184,7 +202,8 @@ class Commands(ShardsCase):
         stream.stdin.close()
         self.assertNotEqual(stream.wait(settings.timeout(60)), 0)
         self.shards[2]["n1"].resume()
-        self.assertIn([job["fields"]["parts"][0] for job in self.shards.objects("jobs", "b")], ([0], [0, 1]))
+        applied = [job["fields"]["parts"][0] for job in self.shards.objects("jobs", "b")]
+        self.assertEqual(applied, list(range(max(len(applied), 1))))
 
     def test_a_key_and_a_watch_follow_their_entity(self):  # SH1, SH12
         ask = ("ask", "pump/a", "service", "--idempotency-key", "once")

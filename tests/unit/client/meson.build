@@ -22,6 +22,11 @@ test('client_resolve', executable('test_client_resolve', 'test_resolve.c', depen
     link_args: '-Wl,--wrap=getaddrinfo'),
   suite: 'unit', env: test_env, timeout: 60)
 
+test('client_stream_shards', executable('test_client_stream_shards', 'test_stream_shards.c', dependencies: [dep_client, dep_unit],
+    link_args: ['-Wl,--wrap=lockstep_stream_open', '-Wl,--wrap=lockstep_stream_send', '-Wl,--wrap=lockstep_stream_close',
+      '-Wl,--wrap=client_propose']),
+  suite: 'unit', env: test_env, timeout: 120)
+
 test('client_tail', executable('test_client_tail', 'test_tail.c', dependencies: [dep_client_clock, dep_storage, dep_entries]),
   suite: 'unit', env: test_env, timeout: 120)
 

@@ -1,0 +1,262 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_stream_shards.c - a stream on simulated shards (C10). Its lanes and proposals are wrapped, so the seed decides when a
+ * command reaches its shard, when its answer comes back, and what has moved in between. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/random.h"
+#include "client/internal.h"
+#include "tests/support/unit.h"
+
+enum { SHARDS = 3, KEYS = 3, COMMANDS = 2000, MESSAGE_COMMANDS_MAX = 8 };
+
+/* Command N is "t/KEY N". Each key has a bucket of its own. */
+static struct key {
+    uint32_t bucket;
+    struct bucket_owner owner;
+    bool is_on_its_way;
+    int last_applied;
+    int first_allowed; /* the commands that were waiting in an outage must not be sent */
+} keys[KEYS];
+
+static struct command {
+    int key;
+    bool is_applied;
+    uint64_t entity;
+    struct lockstep_result result;
+    char reply[64];
+} commands[COMMANDS];
+
+static struct lane {
+    struct lockstep_stream stream;
+    int sent[COMMANDS], sent_count, served_count; /* the unanswered commands */
+    int sizes[COMMANDS];                          /* of their messages */
+} lanes[SHARDS + 1];
+
+static struct proposal {
+    lockstep_result_callback *callback; /* NULL = none */
+    void *context;
+    int command;
+} proposals[KEYS];
+
+static struct random chance;
+static struct lockstep_stream stream;
+static int accepted, answered, failed, most_in_a_lane;
+
+static int command_number(const struct lockstep_proposal *proposal)
+{
+    const int number = atoi((const char *)proposal->command + 4);
+    ck_assert_int_ge(number, keys[commands[number].key].first_allowed);
+    return number;
+}
+
+int __wrap_lockstep_stream_open(struct lockstep_client *, const struct lockstep_stream_options *,
+                                struct lockstep_stream **);
+int __wrap_lockstep_stream_send(struct lockstep_stream *, const struct lockstep_proposal *, uint32_t, uint64_t);
+void __wrap_lockstep_stream_close(struct lockstep_stream *);
+int __wrap_client_propose(struct lockstep_client *, const struct lockstep_proposal *, bool, lockstep_result_callback *,
+                          void *);
+
+int __wrap_lockstep_stream_open(struct lockstep_client *client, const struct lockstep_stream_options *options,
+                                struct lockstep_stream **ret)
+{
+    *ret = &lanes[client->shard].stream;
+    **ret = (struct lockstep_stream){.client = client, .options = *options, .state = STREAM_OPEN};
+    return 0;
+}
+
+int __wrap_lockstep_stream_send(struct lockstep_stream *to, const struct lockstep_proposal *sent, uint32_t count,
+                                uint64_t tag)
+{
+    struct lane *lane = &lanes[to->client->shard];
+    (void)tag;
+    if (to->state != STREAM_OPEN) return LOCKSTEP_EFULL;
+    for (uint32_t i = 0; i < count; i++)
+        commands[lane->sent[lane->sent_count++] = command_number(&sent[i])].entity = sent[i].entity;
+    lane->sizes[to->message_count++] = (int)count;
+    if (lane->sent_count > most_in_a_lane) most_in_a_lane = lane->sent_count;
+    return 0;
+}
+
+void __wrap_lockstep_stream_close(struct lockstep_stream *lane)
+{
+    (void)lane;
+}
+
+int __wrap_client_propose(struct lockstep_client *client, const struct lockstep_proposal *proposal, bool is_of_stream,
+                          lockstep_result_callback *callback, void *context)
+{
+    const int number = command_number(proposal);
+    (void)client;
+    ck_assert(is_of_stream && proposals[commands[number].key].callback == NULL);
+    proposals[commands[number].key] = (struct proposal){callback, context, number};
+    return 0;
+}
+
+/* Every seventh command is malformed, which a shard says without a look at the bucket. */
+static int32_t command_code(int number)
+{
+    return number % 7 == 0 ? LOCKSTEP_MALFORMED : 0;
+}
+
+static void command_serve(int number, bool is_at_owner)
+{
+    struct command *command = &commands[number];
+    struct key *key = &keys[command->key];
+    command->result =
+        (struct lockstep_result){.fate = LOCKSTEP_APPLIED, .code = command_code(number), .endpoint = "", .text = ""};
+    if (command->result.code != 0) return;
+    if (is_at_owner) {
+        ck_assert_int_gt(number, key->last_applied);
+        key->last_applied = number;
+        command->is_applied = true;
+        return;
+    }
+    command->result.code = LOCKSTEP_MOVED;
+    command->result.reply = (const uint8_t *)command->reply;
+    command->result.reply_bytes =
+        (size_t)sprintf(command->reply, "shard %" PRIu64 " at h:1 has bucket %" PRIu32 " in epoch %" PRIu64,
+                        key->owner.shard, key->bucket, key->owner.epoch);
+}
+
+static void lane_serve_next(struct lane *lane)
+{
+    if (lane->served_count == lane->sent_count) return;
+    const int number = lane->sent[lane->served_count++];
+    const struct key *key = &keys[commands[number].key];
+    const uint64_t entity = commands[number].entity;
+    command_serve(number,
+                  !key->is_on_its_way && lane == &lanes[key->owner.shard] &&
+                      (entity == LOCKSTEP_ENTITY_ROUTED || entity == LOCKSTEP_ENTITY_IN_EPOCH + key->owner.epoch));
+}
+
+/* is_late: the oldest message ends by its deadline, whatever has become of its commands. */
+static void lane_answer_next(struct lane *lane, bool is_late)
+{
+    static struct lockstep_result results[COMMANDS];
+    const struct lockstep_result late = {
+        .error = LOCKSTEP_ETIMEDOUT, .fate = LOCKSTEP_UNKNOWN, .endpoint = "", .text = ""};
+    const int count = lane->sizes[0];
+    if (lane->stream.message_count == 0 || (lane->served_count < count && !is_late)) return;
+    for (int i = 0; i < count; i++) results[i] = is_late ? late : commands[lane->sent[i]].result;
+    for (int i = 0; i < count && is_late; i++) keys[commands[lane->sent[i]].key].first_allowed = accepted;
+    memmove(lane->sizes, lane->sizes + 1, --lane->stream.message_count * sizeof(int));
+    memmove(lane->sent, lane->sent + count, (size_t)(lane->sent_count -= count) * sizeof(int));
+    lane->served_count = lane->served_count > count ? lane->served_count - count : 0;
+    lane->stream.options.answered(lane->stream.options.context, 0, results, (uint32_t)count);
+}
+
+static void proposal_end(int key)
+{
+    const struct proposal proposal = proposals[key];
+    if (proposal.callback == NULL || keys[key].is_on_its_way) return;
+    proposals[key].callback = NULL;
+    command_serve(proposal.command, true);
+    proposal.callback(proposal.context, &commands[proposal.command].result);
+}
+
+static void results_check(void *context, uint64_t tag, const struct lockstep_result *results, uint32_t count)
+{
+    (void)context;
+    ck_assert_int_eq((int)tag, answered);
+    for (const struct lockstep_result *result = results; result < results + count; result++, answered++) {
+        failed += result->error != 0 || result->code != command_code(answered);
+        if (result->fate != LOCKSTEP_UNKNOWN)
+            ck_assert(commands[answered].is_applied == (result->error == 0 && result->code == 0));
+    }
+}
+
+/* Returns how many commands the stream has taken. */
+static int send_some(int first)
+{
+    struct lockstep_proposal sent[MESSAGE_COMMANDS_MAX];
+    char texts[MESSAGE_COMMANDS_MAX][16];
+    const int count = (int)random_between(&chance, 1, MESSAGE_COMMANDS_MAX);
+    for (int i = 0; i < count && first + i < COMMANDS; i++) {
+        commands[first + i] = (struct command){.key = (int)random_below(&chance, KEYS)};
+        const int bytes = sprintf(texts[i], "t/%d %d", commands[first + i].key, first + i) + 1;
+        sent[i] = (struct lockstep_proposal){.command = texts[i], .command_bytes = (size_t)bytes};
+    }
+    const int taken = first + count <= COMMANDS ? count : COMMANDS - first;
+    return taken > 0 && routed_send(stream.routed, sent, (uint32_t)taken, (uint64_t)first) == 0 ? taken : 0;
+}
+
+static void take_a_step(bool has_outages)
+{
+    struct lane *lane = &lanes[random_between(&chance, 1, SHARDS)];
+    struct key *key = &keys[random_below(&chance, KEYS)];
+    const uint64_t roll = random_below(&chance, 100);
+    if (roll < 50) {
+        lane_serve_next(lane);
+    } else if (roll < 70) {
+        lane_answer_next(lane, has_outages && random_chance(&chance, 1, 30));
+    } else if (roll < 80) {
+        proposal_end((int)(key - keys));
+    } else if (roll < 86) {
+        stream.client->routes->map.owners[key->bucket] = key->owner;
+    } else if (roll < 92) {
+        key->is_on_its_way = false;
+    } else if (roll < 93 && !key->is_on_its_way) {
+        key->owner = (struct bucket_owner){key->owner.epoch + 1, random_between(&chance, 1, SHARDS)};
+        key->is_on_its_way = true;
+    } else if (roll > 96) {
+        lane->stream.state = has_outages && random_chance(&chance, 1, 10) ? STREAM_SEEKING : STREAM_OPEN;
+    }
+    if (routed_deadline_ns(stream.routed) == 0 || random_chance(&chance, 1, 4)) routed_step(stream.routed);
+}
+
+static void run_stream(bool has_outages)
+{
+    static struct lockstep_result results[MESSAGE_COMMANDS_MAX];
+    const struct lockstep_client_options options = {.size = sizeof options, .endpoints = "h:1"};
+    stream = (struct lockstep_stream){
+        .options = {.messages_max = 8, .commands_max = MESSAGE_COMMANDS_MAX, .answered = results_check},
+        .results = results};
+    ck_assert_int_eq(lockstep_client_open(&options, &stream.client, NULL, 0), 0);
+    for (uint32_t shard = 1; shard <= SHARDS; shard++)
+        ck_assert_ptr_nonnull(shards_client(stream.client, shard, "h:1"));
+    for (int key = 0; key < KEYS; key++)
+        keys[key] = (struct key){bucket_of_key(&"012"[key], 1), {.shard = 1}, .last_applied = -1};
+    routed_start(stream.routed = routed_open(&stream));
+    accepted = answered = failed = most_in_a_lane = 0;
+    for (int steps = 0; answered < COMMANDS; steps++) {
+        ck_assert_int_lt(steps, 1000 * COMMANDS);
+        if (random_chance(&chance, 1, 10)) accepted += send_some(accepted);
+        take_a_step(has_outages);
+    }
+    routed_close(stream.routed);
+    lockstep_client_close(stream.client);
+}
+
+START_TEST(no_move_fails_a_command_or_changes_the_order_of_a_key)
+{
+    random_seed(&chance, unit_seed(1));
+    for (uint64_t round = unit_rounds(50); round > 0; round--) {
+        run_stream(false);
+        ck_assert_int_eq(failed, 0);
+        ck_assert_int_gt(most_in_a_lane, KEYS);
+    }
+}
+END_TEST
+
+START_TEST(in_outages_each_result_is_true_and_no_command_overtakes_another)
+{
+    random_seed(&chance, unit_seed(1));
+    for (uint64_t round = unit_rounds(50); round > 0; round--) {
+        run_stream(true);
+        ck_assert_int_gt(failed, 0);
+    }
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_test(tests, no_move_fails_a_command_or_changes_the_order_of_a_key);
+    tcase_add_test(tests, in_outages_each_result_is_true_and_no_command_overtakes_another);
+}
+
+int main(void)
+{
+    return unit_main("a stream on shards", add);
+}
