@@ -144,7 +144,7 @@ static void packing_choose(void *context, const struct cell *cell)
     buffer_commit(&packing->chosen, sizeof *chosen);
 }
 
-/* Numbered cells come in the order of their numbers, so jobs keep their order. */
+/* Numbered cells come in the order of their numbers, so the jobs of one step keep their order. */
 static int chosen_cell_compare(const void *left, const void *right)
 {
     const struct chosen_cell *a = left, *b = right;

@@ -173,7 +173,8 @@ class Commands(ShardsCase):
         self.assertEqual(stream.wait(settings.timeout(120)), 0)
         count = next(counts)
         for first, key in enumerate("abc"):
-            self.assertEqual([job["fields"]["parts"][0] for job in self.shards.objects("jobs", key)], list(range(first, count, 3)))
+            jobs = sorted(self.shards.objects("jobs", key), key=lambda job: int(job["job"].split("-")[0]))  # as they were made
+            self.assertEqual([job["fields"]["parts"][0] for job in jobs], list(range(first, count, 3)))
 
     def test_a_stream_has_many_commands_of_a_key_in_flight_and_names_their_epoch(self):  # C10, SH8
         stream, node = self.start_at(1, "propose", "-"), self.shards[2]["n1"]
