@@ -13,6 +13,7 @@
 #include "lockstep/machine.h"
 
 enum { MOVE_TIMEOUT_MS = 60000, DRAW_MS = 100, LINE_MS = 5000, BAR_COLUMNS = 30, SHARD_COMMAND_BYTES = 255 << 10 };
+enum { QUERY_TRIES = 5 };
 
 const char *group_client_endpoints(const struct cli *cli)
 {
@@ -38,6 +39,15 @@ struct lockstep_client *group_client_link(struct group_client *client, const cha
     return NULL;
 }
 
+/* The library gives up a query that two lost nodes were running. These queries run no code of the machine's author. */
+static void group_client_query(struct lockstep_client *link, const struct lockstep_query *query,
+                               struct lockstep_result *ret)
+{
+    for (unsigned tries = 1; lockstep_query_wait(link, query, ret) == LOCKSTEP_ECLOSED && tries < QUERY_TRIES;
+         tries++) {
+    }
+}
+
 static int group_client_call(void *context, const char *endpoints, enum group_call_kind kind, const char *text,
                              struct group_answer *ret)
 {
@@ -50,8 +60,8 @@ static int group_client_call(void *context, const char *endpoints, enum group_ca
             link, &(struct lockstep_proposal){.command = text, .command_bytes = strlen(text), .entity = entity},
             result);
     else if (link != NULL)
-        (void)lockstep_query_wait(
-            link, &(struct lockstep_query){.query = text, .query_bytes = strlen(text), .entity = entity}, result);
+        group_client_query(link, &(struct lockstep_query){.query = text, .query_bytes = strlen(text), .entity = entity},
+                           result);
     free(client->reply);
     client->reply = result->error != 0
                         ? strdup(result->text)

@@ -16,6 +16,8 @@ import time
 import urllib.parse
 from concurrent import futures
 
+import grpc
+
 from harness import clients, process, settings
 from harness.case import main, say
 from harness.shards import Shards, relays_of
@@ -60,7 +62,7 @@ class TicketShop(ShardsCase):
 
     def kill_something(self):
         cluster = self.shards[self.random.choice(list(self.shards.clusters))]
-        leader = cluster.settled()
+        leader = cluster.ready()  # otherwise all three nodes may be replaying their logs, for as long as the kills go on
         victim = self.random.choice(["relay", "leader", "any"])
         self.kills[victim] += 1
         if victim == "relay":
@@ -251,6 +253,21 @@ class Commands(ShardsCase):
         self.shards[2].start().settled()
         self.assertIn("this cluster is no shard", self.shards.run("ask", "pump/b", "set")[2])
         self.assertEqual(self.shards.objects("list", "pump", shard=2), [])
+
+    def test_a_shard_command_goes_on_when_two_nodes_are_lost_during_its_query(self):
+        node, losses = self.enterContext(grpc.insecure_channel(self.shards[1].endpoints()[0])), iter(range(2))
+
+        def query(request, context):
+            if next(losses, None) is not None:
+                context.abort(grpc.StatusCode.ABORTED, "the leader was lost")
+            return node.unary_unary("/lockstep.v1.Lockstep/Query")(request)
+        server = grpc.server(futures.ThreadPoolExecutor(), [grpc.method_handlers_generic_handler(
+            "lockstep.v1.Lockstep", {"Query": grpc.unary_unary_rpc_method_handler(query)})])
+        port = server.add_insecure_port("127.0.0.1:0")
+        server.start()
+        self.addCleanup(server.stop, 0)
+        code, _, errors = process.run([settings.PROGRAM, "shard", "pause", "--to", f"127.0.0.1:{port}"], settings.timeout(60))
+        self.assertEqual(code, 0, errors)
 
     def test_a_cluster_that_does_not_fit_is_not_added(self):
         for name, options, why in [("other", {"machine": pumps(self.directory, 2)}, "start it with the same machine"),
