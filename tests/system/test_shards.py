@@ -188,8 +188,9 @@ class Commands(ShardsCase):
                 stream.stdout.readline()
             after = node.status_now()
             self.assertLess(after.applied_index - before.applied_index, 500)
-            last, = self.shards.objects("tail", "--from", after.applied_position, "--cluster-id", f"{after.cluster_id:016x}", "--count", 1, shard=2)
-            self.assertEqual(int(last["entity"]), 2**64 - 2**33 + epoch)
+            commands = self.shards.objects("tail", "--from", before.applied_position + 1, "--cluster-id", f"{after.cluster_id:016x}",
+                                           "--count", after.applied_position - before.applied_position, shard=2)
+            self.assertIn(2**64 - 2**33 + epoch, {int(command.get("entity", 0)) for command in commands})  # relays write there, too
             self.shards.move("pump/b", 1)
             self.shards.move("pump/b", 2)
 
