@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "lockstep/errors.h"
+#include "tests/support/unit.h"
 
 static char directory[256];
 static const struct disk *disk;
@@ -22,6 +23,8 @@ static void teardown(void)
     disk->close(file);
     conformance_disk_end();
 }
+
+TEST_FIXTURE(setup, teardown);
 
 static const char *path_of(const char *name)
 {
@@ -50,7 +53,7 @@ static size_t read_some(void *to, size_t bytes, uint64_t offset)
     return count;
 }
 
-START_TEST(missing_file_is_not_found)
+TEST(missing_file_is_not_found)
 {
     ck_assert_int_eq(disk->open(disk->context, path_of("none"), 0, &file), LOCKSTEP_ENOTFOUND);
     ck_assert_int_eq(disk->unlink(disk->context, path_of("none")), LOCKSTEP_ENOTFOUND);
@@ -59,9 +62,8 @@ START_TEST(missing_file_is_not_found)
     ck_assert_int_eq(disk->exists(disk->context, path_of("none"), &there), 0);
     ck_assert(!there);
 }
-END_TEST
 
-START_TEST(exclusive_create_refuses_what_is_there)
+TEST(exclusive_create_refuses_what_is_there)
 {
     open_new("f");
     struct disk_file *second = NULL;
@@ -72,9 +74,8 @@ START_TEST(exclusive_create_refuses_what_is_there)
     ck_assert_int_eq(disk->exists(disk->context, path_of("f"), &there), 0);
     ck_assert(there);
 }
-END_TEST
 
-START_TEST(what_is_written_is_read_and_gaps_are_zero)
+TEST(what_is_written_is_read_and_gaps_are_zero)
 {
     char bytes[64];
     uint64_t size = 0;
@@ -90,9 +91,8 @@ START_TEST(what_is_written_is_read_and_gaps_are_zero)
     ck_assert_uint_eq(read_some(bytes, 8, 25), 0);
     ck_assert_uint_eq(read_some(bytes, 8, 1000), 0);
 }
-END_TEST
 
-START_TEST(parts_are_written_in_order_empty_ones_too)
+TEST(parts_are_written_in_order_empty_ones_too)
 {
     enum { PARTS = 200 };
     struct iovec parts[PARTS];
@@ -110,9 +110,8 @@ START_TEST(parts_are_written_in_order_empty_ones_too)
     ck_assert_uint_eq(read_some(read, PARTS, 10), expected);
     ck_assert_mem_eq(read, bytes, expected);
 }
-END_TEST
 
-START_TEST(flush_and_drop_keep_what_was_written)
+TEST(flush_and_drop_keep_what_was_written)
 {
     char bytes[8];
     open_new("f");
@@ -123,9 +122,8 @@ START_TEST(flush_and_drop_keep_what_was_written)
     ck_assert_uint_eq(read_some(bytes, 8, 0), 5);
     ck_assert_mem_eq(bytes, "hello", 5);
 }
-END_TEST
 
-START_TEST(writes_past_the_cache_arrive_whole_from_any_memory)
+TEST(writes_past_the_cache_arrive_whole_from_any_memory)
 {
     enum { PAGE = 4096, BYTES = (2 << 20) + 3 * PAGE };
     static uint8_t bytes[1 + BYTES], read[BYTES + 5];
@@ -142,9 +140,8 @@ START_TEST(writes_past_the_cache_arrive_whole_from_any_memory)
     ck_assert(memcmp(read, bytes + 1, BYTES) == 0);
     ck_assert_mem_eq(read + BYTES, "hello", 5);
 }
-END_TEST
 
-START_TEST(reserved_space_changes_neither_size_nor_content)
+TEST(reserved_space_changes_neither_size_nor_content)
 {
     char text[16];
     uint64_t bytes = 0;
@@ -157,9 +154,8 @@ START_TEST(reserved_space_changes_neither_size_nor_content)
     ck_assert_uint_eq(read_some(text, sizeof text, 0), 5);
     ck_assert_mem_eq(text, "hello", 5);
 }
-END_TEST
 
-START_TEST(renamed_file_replaces_the_other)
+TEST(renamed_file_replaces_the_other)
 {
     char bytes[16];
     open_new("old");
@@ -176,18 +172,16 @@ START_TEST(renamed_file_replaces_the_other)
     ck_assert_uint_eq(read_some(bytes, 16, 0), 5);
     ck_assert_mem_eq(bytes, "newer", 5);
 }
-END_TEST
 
-START_TEST(unlinked_file_is_gone)
+TEST(unlinked_file_is_gone)
 {
     open_new("f");
     ck_assert_int_eq(disk->unlink(disk->context, path_of("f")), 0);
     struct disk_file *again = NULL;
     ck_assert_int_eq(disk->open(disk->context, path_of("f"), 0, &again), LOCKSTEP_ENOTFOUND);
 }
-END_TEST
 
-START_TEST(lock_is_held_until_close) /* I3 */
+TEST(lock_is_held_until_close) /* I3 */
 {
     struct disk_file *second = NULL;
     ck_assert_int_eq(disk->open(disk->context, path_of("lock"), DISK_CREATE | DISK_LOCK, &file), 0);
@@ -197,9 +191,8 @@ START_TEST(lock_is_held_until_close) /* I3 */
     ck_assert_int_eq(disk->open(disk->context, path_of("lock"), DISK_LOCK, &second), 0);
     disk->close(second);
 }
-END_TEST
 
-START_TEST(directory_is_made_once_and_may_be_there)
+TEST(directory_is_made_once_and_may_be_there)
 {
     ck_assert_int_eq(disk->make_directory(disk->context, path_of("sub")), 0);
     ck_assert_int_eq(disk->make_directory(disk->context, path_of("sub")), 0);
@@ -211,7 +204,6 @@ START_TEST(directory_is_made_once_and_may_be_there)
     ck_assert_int_eq(disk->unlink(disk->context, path_of("sub")), 0);
     ck_assert_int_eq(disk->unlink(disk->context, path_of("sub")), LOCKSTEP_ENOTFOUND);
 }
-END_TEST
 
 static void note(void *context, const char *name)
 {
@@ -219,7 +211,7 @@ static void note(void *context, const char *name)
     strcat(strcat(all, name), " ");
 }
 
-START_TEST(everything_in_a_directory_is_listed_once)
+TEST(everything_in_a_directory_is_listed_once)
 {
     char all[64] = "";
     open_new("f");
@@ -230,41 +222,19 @@ START_TEST(everything_in_a_directory_is_listed_once)
     ck_assert_int_eq(disk->list(disk->context, path_of("sub"), note, all), 0);
     ck_assert_str_eq(all, "");
 }
-END_TEST
 
-START_TEST(its_kind_can_be_asked)
+TEST(its_kind_can_be_asked)
 {
     char name[32] = "";
     ck_assert_int_eq(disk->file_system(disk->context, directory, name, sizeof name), 0);
     ck_assert_uint_gt(strlen(name), 0);
 }
-END_TEST
 
-START_TEST(the_host_was_started_once)
+TEST(the_host_was_started_once)
 {
     uint64_t one = 0, again = 0;
     ck_assert_int_eq(disk->host_boot(disk->context, &one), 0);
     ck_assert_int_eq(disk->host_boot(disk->context, &again), 0);
     ck_assert_uint_ne(one, 0);
     ck_assert_uint_eq(one, again);
-}
-END_TEST
-
-void conformance_disk_add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, missing_file_is_not_found);
-    tcase_add_test(tests, exclusive_create_refuses_what_is_there);
-    tcase_add_test(tests, what_is_written_is_read_and_gaps_are_zero);
-    tcase_add_test(tests, parts_are_written_in_order_empty_ones_too);
-    tcase_add_test(tests, flush_and_drop_keep_what_was_written);
-    tcase_add_test(tests, writes_past_the_cache_arrive_whole_from_any_memory);
-    tcase_add_test(tests, reserved_space_changes_neither_size_nor_content);
-    tcase_add_test(tests, renamed_file_replaces_the_other);
-    tcase_add_test(tests, unlinked_file_is_gone);
-    tcase_add_test(tests, lock_is_held_until_close);
-    tcase_add_test(tests, directory_is_made_once_and_may_be_there);
-    tcase_add_test(tests, everything_in_a_directory_is_listed_once);
-    tcase_add_test(tests, its_kind_can_be_asked);
-    tcase_add_test(tests, the_host_was_started_once);
 }

@@ -3,14 +3,10 @@
 #ifndef LOCKSTEP_TESTS_CONFORMANCE_DISK_H
 #define LOCKSTEP_TESTS_CONFORMANCE_DISK_H
 
-#include <check.h>
-
 #include "storage/disk.h"
 
 /* Each test program defines these. begin provides an empty directory before each test; end cleans up. */
 const struct disk *conformance_disk_begin(char directory[256]);
 void conformance_disk_end(void);
-
-void conformance_disk_add(TCase *tests);
 
 #endif

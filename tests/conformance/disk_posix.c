@@ -24,7 +24,7 @@ void conformance_disk_end(void)
 }
 
 /* A shortage of descriptors is temporary, whereas a disk error would stop the node. */
-START_TEST(want_of_descriptors_is_no_error_of_the_disk)
+TEST(want_of_descriptors_is_no_error_of_the_disk)
 {
     char path[256 + 8], directory[256];
     struct disk_file *file;
@@ -38,16 +38,4 @@ START_TEST(want_of_descriptors_is_no_error_of_the_disk)
     ck_assert_int_eq(setrlimit(RLIMIT_NOFILE, &files), 0);
     ck_assert_int_eq(rc, LOCKSTEP_ENOMEM);
     conformance_disk_end();
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    conformance_disk_add(tests);
-    tcase_add_test(tests, want_of_descriptors_is_no_error_of_the_disk);
-}
-
-int main(void)
-{
-    return unit_main("disk: posix", add);
 }

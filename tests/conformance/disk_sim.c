@@ -55,7 +55,7 @@ static void write_and_cut(uint64_t seed, char after[2])
     sim = NULL;
 }
 
-START_TEST(unflushed_sectors_are_kept_dropped_and_torn_as_the_seed_decides)
+TEST(unflushed_sectors_are_kept_dropped_and_torn_as_the_seed_decides)
 {
     unsigned seen = 0;
     for (uint64_t seed = 0; seed < 200; seed++) {
@@ -66,17 +66,4 @@ START_TEST(unflushed_sectors_are_kept_dropped_and_torn_as_the_seed_decides)
         seen |= 1u << ((after[0] == 'b') + 2 * (after[1] == 'b'));
     }
     ck_assert_uint_eq(seen, 15);
-}
-END_TEST
-
-static void add_power(TCase *tests)
-{
-    tcase_add_test(tests, unflushed_sectors_are_kept_dropped_and_torn_as_the_seed_decides);
-}
-
-int main(void)
-{
-    int suite = unit_main("disk: sim", conformance_disk_add);
-    int power = unit_main("disk: sim, power", add_power);
-    return suite != 0 ? suite : power;
 }

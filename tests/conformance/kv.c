@@ -33,6 +33,8 @@ static void teardown(void)
     conformance_kv_end();
 }
 
+TEST_FIXTURE(setup, teardown);
+
 static void put(uint32_t table, uint64_t key, const char *text)
 {
     struct kv_txn *txn = NULL;
@@ -55,7 +57,7 @@ static void expect(struct kv_txn *txn, uint32_t table, uint64_t key, const char 
     ck_assert_mem_eq(value, text, bytes);
 }
 
-START_TEST(missing_map_is_made_only_if_it_may_be)
+TEST(missing_map_is_made_only_if_it_may_be)
 {
     ck_assert_int_eq(kv->open(kv->context, directory, KV_WRITE, MAP_BYTES, TABLES, &map, why, sizeof why),
                      LOCKSTEP_ENOTFOUND);
@@ -67,9 +69,8 @@ START_TEST(missing_map_is_made_only_if_it_may_be)
     map = NULL;
     ck_assert_int_eq(kv->open(kv->context, directory, KV_WRITE, MAP_BYTES, TABLES, &map, why, sizeof why), 0);
 }
-END_TEST
 
-START_TEST(committed_values_survive_and_aborted_ones_do_not)
+TEST(committed_values_survive_and_aborted_ones_do_not)
 {
     struct kv_txn *txn = NULL;
     map_open();
@@ -87,9 +88,8 @@ START_TEST(committed_values_survive_and_aborted_ones_do_not)
     expect(txn, 0, 7, NULL); /* tables are independent */
     kv->abort(txn);
 }
-END_TEST
 
-START_TEST(reader_sees_one_state_until_it_renews)
+TEST(reader_sees_one_state_until_it_renews)
 {
     struct kv_txn *reader = NULL;
     map_open();
@@ -105,9 +105,8 @@ START_TEST(reader_sees_one_state_until_it_renews)
     expect(reader, 0, 2, "two");
     kv->abort(reader);
 }
-END_TEST
 
-START_TEST(keys_are_ordered_as_numbers)
+TEST(keys_are_ordered_as_numbers)
 {
     static const uint64_t keys[] = {UINT64_MAX, 256, 1, 255, 65536, 2};
     struct kv_txn *txn = NULL;
@@ -130,9 +129,8 @@ START_TEST(keys_are_ordered_as_numbers)
     ck_assert_int_eq(kv->seek(txn, 1, 0, &key), LOCKSTEP_ENOTFOUND);
     kv->abort(txn);
 }
-END_TEST
 
-START_TEST(erased_keys_are_gone)
+TEST(erased_keys_are_gone)
 {
     struct kv_txn *txn = NULL;
     map_open();
@@ -147,9 +145,8 @@ START_TEST(erased_keys_are_gone)
     expect(txn, 0, 2, "two");
     kv->abort(txn);
 }
-END_TEST
 
-START_TEST(growing_ahead_changes_nothing_that_is_read)
+TEST(growing_ahead_changes_nothing_that_is_read)
 {
     struct kv_txn *txn = NULL;
     map_open();
@@ -165,9 +162,8 @@ START_TEST(growing_ahead_changes_nothing_that_is_read)
     expect(txn, 0, 2, "two");
     kv->abort(txn);
 }
-END_TEST
 
-START_TEST(removed_map_is_gone_and_may_be_made_anew)
+TEST(removed_map_is_gone_and_may_be_made_anew)
 {
     struct kv_txn *txn = NULL;
     uint64_t key;
@@ -185,10 +181,9 @@ START_TEST(removed_map_is_gone_and_may_be_made_anew)
     ck_assert_int_eq(kv->first(txn, 0, &key), LOCKSTEP_ENOTFOUND);
     kv->abort(txn);
 }
-END_TEST
 
 /* Compares random operations with a plain array. Values span up to a few pages, which LMDB stores separately. */
-START_TEST(long_random_work_ends_as_it_should)
+TEST(long_random_work_ends_as_it_should)
 {
     enum { KEYS = 64, VALUE_MAX = 20000 };
     static uint8_t bytes[VALUE_MAX];
@@ -234,18 +229,4 @@ START_TEST(long_random_work_ends_as_it_should)
             map_open();
         }
     }
-}
-END_TEST
-
-void conformance_kv_add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, missing_map_is_made_only_if_it_may_be);
-    tcase_add_test(tests, committed_values_survive_and_aborted_ones_do_not);
-    tcase_add_test(tests, reader_sees_one_state_until_it_renews);
-    tcase_add_test(tests, keys_are_ordered_as_numbers);
-    tcase_add_test(tests, erased_keys_are_gone);
-    tcase_add_test(tests, growing_ahead_changes_nothing_that_is_read);
-    tcase_add_test(tests, removed_map_is_gone_and_may_be_made_anew);
-    tcase_add_test(tests, long_random_work_ends_as_it_should);
 }

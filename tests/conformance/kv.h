@@ -3,14 +3,10 @@
 #ifndef LOCKSTEP_TESTS_CONFORMANCE_KV_H
 #define LOCKSTEP_TESTS_CONFORMANCE_KV_H
 
-#include <check.h>
-
 #include "storage/kv.h"
 
 /* Each test program defines these. begin provides a place for a new map; end cleans up after the map is closed. */
 const struct kv *conformance_kv_begin(char directory[256]);
 void conformance_kv_end(void);
-
-void conformance_kv_add(TCase *tests);
 
 #endif

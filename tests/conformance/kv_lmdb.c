@@ -31,7 +31,7 @@ void conformance_kv_end(void)
     unit_folder_remove(at);
 }
 
-START_TEST(file_is_grown_ahead_and_the_map_bounds_it) /* J6 */
+TEST(file_is_grown_ahead_and_the_map_bounds_it) /* J6 */
 {
     char directory[256], why[512];
     struct kv_map *map = NULL;
@@ -47,9 +47,8 @@ START_TEST(file_is_grown_ahead_and_the_map_bounds_it) /* J6 */
     kv->close(map);
     conformance_kv_end();
 }
-END_TEST
 
-START_TEST(a_large_file_grows_in_small_steps) /* the journal's flushes wait for a step */
+TEST(a_large_file_grows_in_small_steps) /* the journal's flushes wait for a step */
 {
     static uint8_t value[8 << 20];
     char directory[256], why[512];
@@ -66,9 +65,8 @@ START_TEST(a_large_file_grows_in_small_steps) /* the journal's flushes wait for 
     kv->close(map);
     conformance_kv_end();
 }
-END_TEST
 
-START_TEST(full_map_is_said_and_nothing_is_lost) /* T57 */
+TEST(full_map_is_said_and_nothing_is_lost) /* T57 */
 {
     enum { VALUE = 100000 };
     static uint8_t bytes[VALUE];
@@ -94,9 +92,8 @@ START_TEST(full_map_is_said_and_nothing_is_lost) /* T57 */
     kv->close(map);
     conformance_kv_end();
 }
-END_TEST
 
-START_TEST(map_without_address_space_says_what_to_lower)
+TEST(map_without_address_space_says_what_to_lower)
 {
     static const uint64_t MORE_THAN_THERE_IS = UINT64_C(1) << 47;
     char directory[256], why[512];
@@ -111,20 +108,4 @@ START_TEST(map_without_address_space_says_what_to_lower)
                      LOCKSTEP_ENOMEM);
     ck_assert_ptr_nonnull(strstr(why, "lower storage.map"));
     conformance_kv_end();
-}
-END_TEST
-
-static void add_lmdb(TCase *tests)
-{
-    tcase_add_test(tests, file_is_grown_ahead_and_the_map_bounds_it);
-    tcase_add_test(tests, a_large_file_grows_in_small_steps);
-    tcase_add_test(tests, full_map_is_said_and_nothing_is_lost);
-    tcase_add_test(tests, map_without_address_space_says_what_to_lower);
-}
-
-int main(void)
-{
-    int suite = unit_main("kv: LMDB", conformance_kv_add);
-    int own = unit_main("kv: LMDB, its file", add_lmdb);
-    return suite != 0 ? suite : own;
 }

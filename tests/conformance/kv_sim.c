@@ -22,8 +22,3 @@ void conformance_kv_end(void)
     sim_kv_close(map);
     sim_disk_close(disk);
 }
-
-int main(void)
-{
-    return unit_main("kv: sim", conformance_kv_add);
-}

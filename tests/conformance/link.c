@@ -125,6 +125,8 @@ static void tear_down(void)
     }
 }
 
+TEST_FIXTURE(set_up, tear_down);
+
 static bool iteration_until(const unsigned *count, unsigned enough)
 {
     while (*count < enough && conformance_link_step()) {
@@ -178,7 +180,7 @@ static void connect_sides(void)
     ck_assert_uint_eq(sides[1].judged, 1);
 }
 
-START_TEST(who_dials_is_granted_memory_that_both_see)
+TEST(who_dials_is_granted_memory_that_both_see)
 {
     connect_sides();
     ck_assert_uint_eq(sides[1].handshake.kind, LOCAL_FOLLOWER);
@@ -199,9 +201,8 @@ START_TEST(who_dials_is_granted_memory_that_both_see)
     ck_assert_uint_gt(sides[0].wakes, 0);
     ck_assert_uint_gt(sides[1].wakes, 0);
 }
-END_TEST
 
-START_TEST(doorbells_go_both_ways_and_wake)
+TEST(doorbells_go_both_ways_and_wake)
 {
     connect_sides();
     iterate(3);
@@ -217,9 +218,8 @@ START_TEST(doorbells_go_both_ways_and_wake)
         ck_assert_uint_eq(to->packets, 0);
     }
 }
-END_TEST
 
-START_TEST(many_doorbells_at_once_are_as_good_as_one)
+TEST(many_doorbells_at_once_are_as_good_as_one)
 {
     connect_sides();
     iterate(3);
@@ -229,9 +229,8 @@ START_TEST(many_doorbells_at_once_are_as_good_as_one)
     iterate(3);
     ck_assert_uint_eq(sides[1].ended, 0);
 }
-END_TEST
 
-START_TEST(a_refusal_is_told_with_its_reason_and_is_no_connection)
+TEST(a_refusal_is_told_with_its_reason_and_is_no_connection)
 {
     unsigned connection, again;
     ck_assert_int_eq(listen_as(&sides[1], 2), 0);
@@ -246,9 +245,8 @@ START_TEST(a_refusal_is_told_with_its_reason_and_is_no_connection)
     ck_assert_uint_eq(again, connection); /* the refused connection's number is reused */
     ck_assert(iteration_until(&sides[0].granted, 1));
 }
-END_TEST
 
-START_TEST(nobody_there_is_known_at_once)
+TEST(nobody_there_is_known_at_once)
 {
     unsigned connection;
     ck_assert_int_eq(dial(&connection), LOCKSTEP_EUNREACHABLE);
@@ -258,9 +256,8 @@ START_TEST(nobody_there_is_known_at_once)
     ck_assert_int_eq(sides[1].link->ops->listen(sides[1].link, 0, 0), 0); /* stops listening */
     ck_assert_int_eq(dial(&connection), LOCKSTEP_EUNREACHABLE);
 }
-END_TEST
 
-START_TEST(a_name_that_somebody_has_is_an_answer_and_free_when_he_is_gone)
+TEST(a_name_that_somebody_has_is_an_answer_and_free_when_he_is_gone)
 {
     ck_assert_int_eq(listen_as(&sides[0], 2), 0);
     ck_assert_int_eq(listen_as(&sides[1], 2), LOCKSTEP_EEXIST);
@@ -269,9 +266,8 @@ START_TEST(a_name_that_somebody_has_is_an_answer_and_free_when_he_is_gone)
     iterate(3);
     ck_assert_int_eq(listen_as(&sides[1], 2), 0);
 }
-END_TEST
 
-START_TEST(who_stops_listening_before_it_has_read_a_handshake_is_gone_for_the_dialler)
+TEST(who_stops_listening_before_it_has_read_a_handshake_is_gone_for_the_dialler)
 {
     unsigned connection;
     ck_assert_int_eq(listen_as(&sides[1], 2), 0);
@@ -280,9 +276,8 @@ START_TEST(who_stops_listening_before_it_has_read_a_handshake_is_gone_for_the_di
     ck_assert(iteration_until(&sides[0].ended, 1));
     ck_assert_uint_eq(sides[1].judged, 0);
 }
-END_TEST
 
-START_TEST(who_is_granted_what_it_does_not_want_ends_it_and_the_other_side_hears)
+TEST(who_is_granted_what_it_does_not_want_ends_it_and_the_other_side_hears)
 {
     unsigned connection;
     ck_assert_int_eq(listen_as(&sides[1], 2), 0);
@@ -292,9 +287,8 @@ START_TEST(who_is_granted_what_it_does_not_want_ends_it_and_the_other_side_hears
     ck_assert_uint_eq(sides[0].ended, 0);
     ck_assert_uint_eq(sides[0].link->ops->refused(sides[0].link), 1);
 }
-END_TEST
 
-START_TEST(hang_up_is_told_to_the_side_that_stays_and_to_nobody_else)
+TEST_LOOP(hang_up_is_told_to_the_side_that_stays_and_to_nobody_else, 0, 2)
 {
     struct side *goes = &sides[_i], *stays = &sides[1 - _i];
     connect_sides();
@@ -304,9 +298,8 @@ START_TEST(hang_up_is_told_to_the_side_that_stays_and_to_nobody_else)
     ck_assert_uint_eq(goes->ended, 0);
     ck_assert_str_eq(stays->why, "it closed the connection");
 }
-END_TEST
 
-START_TEST(a_dialler_that_gives_up_is_no_connection_for_the_other_side)
+TEST(a_dialler_that_gives_up_is_no_connection_for_the_other_side)
 {
     unsigned connection;
     ck_assert_int_eq(listen_as(&sides[1], 2), 0);
@@ -318,18 +311,16 @@ START_TEST(a_dialler_that_gives_up_is_no_connection_for_the_other_side)
     ck_assert_uint_eq(sides[1].ended, sides[1].judged);
     ck_assert_uint_eq(sides[0].granted + sides[0].ended, 0);
 }
-END_TEST
 
-START_TEST(a_link_that_closes_hangs_up)
+TEST(a_link_that_closes_hangs_up)
 {
     connect_sides();
     sides[1].link->ops->close(sides[1].link);
     sides[1].link = NULL;
     ck_assert(iteration_until(&sides[0].ended, 1));
 }
-END_TEST
 
-START_TEST(packets_of_observers_are_handed_on_and_answered)
+TEST(packets_of_observers_are_handed_on_and_answered)
 {
     connect_sides();
     ck_assert_int_eq(sides[0].link->ops->send(sides[0].link, sides[0].connection, "blocks please", 13), 0);
@@ -347,9 +338,8 @@ START_TEST(packets_of_observers_are_handed_on_and_answered)
         rc = sides[1].link->ops->send(sides[1].link, sides[1].connection, large, sizeof large);
     ck_assert_int_eq(rc, LOCKSTEP_EFULL);
 }
-END_TEST
 
-START_TEST(a_packet_that_its_owner_refuses_ends_the_connection)
+TEST(a_packet_that_its_owner_refuses_ends_the_connection)
 {
     connect_sides();
     ck_assert_int_eq(sides[0].link->ops->send(sides[0].link, sides[0].connection, "??", 2), 0);
@@ -357,10 +347,9 @@ START_TEST(a_packet_that_its_owner_refuses_ends_the_connection)
     ck_assert(iteration_until(&sides[0].ended, 1));
     ck_assert_uint_eq(sides[1].link->ops->refused(sides[1].link), 1);
 }
-END_TEST
 
 /* Connection numbers are reused at once. */
-START_TEST(connections_that_come_and_go_leave_nothing_behind)
+TEST(connections_that_come_and_go_leave_nothing_behind)
 {
     ck_assert_int_eq(listen_as(&sides[1], 2), 0);
     uint64_t rounds = unit_rounds(300);
@@ -373,9 +362,8 @@ START_TEST(connections_that_come_and_go_leave_nothing_behind)
         ck_assert(iteration_until(&sides[1].ended, i + 1));
     }
 }
-END_TEST
 
-START_TEST(dialling_has_a_limit)
+TEST(dialling_has_a_limit)
 {
     unsigned connection, count = 0;
     int rc = 0;
@@ -386,25 +374,4 @@ START_TEST(dialling_has_a_limit)
     }
     ck_assert_int_eq(rc, LOCKSTEP_EFULL);
     ck_assert_uint_eq(count, LOCAL_CONNECTIONS_MAX);
-}
-END_TEST
-
-void conformance_link_add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_test(tests, who_dials_is_granted_memory_that_both_see);
-    tcase_add_test(tests, doorbells_go_both_ways_and_wake);
-    tcase_add_test(tests, many_doorbells_at_once_are_as_good_as_one);
-    tcase_add_test(tests, a_refusal_is_told_with_its_reason_and_is_no_connection);
-    tcase_add_test(tests, nobody_there_is_known_at_once);
-    tcase_add_test(tests, a_name_that_somebody_has_is_an_answer_and_free_when_he_is_gone);
-    tcase_add_test(tests, who_stops_listening_before_it_has_read_a_handshake_is_gone_for_the_dialler);
-    tcase_add_test(tests, who_is_granted_what_it_does_not_want_ends_it_and_the_other_side_hears);
-    tcase_add_loop_test(tests, hang_up_is_told_to_the_side_that_stays_and_to_nobody_else, 0, 2);
-    tcase_add_test(tests, a_dialler_that_gives_up_is_no_connection_for_the_other_side);
-    tcase_add_test(tests, a_link_that_closes_hangs_up);
-    tcase_add_test(tests, packets_of_observers_are_handed_on_and_answered);
-    tcase_add_test(tests, a_packet_that_its_owner_refuses_ends_the_connection);
-    tcase_add_test(tests, connections_that_come_and_go_leave_nothing_behind);
-    tcase_add_test(tests, dialling_has_a_limit);
 }

@@ -3,7 +3,6 @@
 #ifndef LOCKSTEP_TESTS_CONFORMANCE_LINK_H
 #define LOCKSTEP_TESTS_CONFORMANCE_LINK_H
 
-#include <check.h>
 #include <stdbool.h>
 
 #include "transport/local_link.h"
@@ -15,7 +14,5 @@ void conformance_link_end(struct local_link *links[2]);
 uint64_t conformance_link_cluster(void);
 /* Runs both links for a moment. Returns false once the test's time limit is reached. */
 bool conformance_link_step(void);
-
-void conformance_link_add(TCase *tests);
 
 #endif

@@ -139,7 +139,7 @@ static void iterate(unsigned count)
     while (count-- > 0) (void)conformance_link_step();
 }
 
-START_TEST(however_a_handshake_breaks_no_side_is_left_with_half_of_it)
+TEST(however_a_handshake_breaks_no_side_is_left_with_half_of_it)
 {
     const struct sim_link_faults faults = {
         .delay_ns_max = 50 * ITERATION_NS, .refused_per_1000 = 200, .late_per_1000 = 300, .hang_up_per_1000 = 300};
@@ -168,9 +168,8 @@ START_TEST(however_a_handshake_breaks_no_side_is_left_with_half_of_it)
     ck_assert_uint_gt(refused, 0);
     ck_assert_uint_gt(late, 0);
 }
-END_TEST
 
-START_TEST(a_doorbell_waits_for_a_paused_process)
+TEST(a_doorbell_waits_for_a_paused_process)
 {
     unsigned connection;
     faults_begin(1, &(struct sim_link_faults){.delay_ns_max = ITERATION_NS});
@@ -188,9 +187,8 @@ START_TEST(a_doorbell_waits_for_a_paused_process)
     ck_assert_uint_eq(sim_link_first_ns(links_now, 1), UINT64_MAX);
     faults_end();
 }
-END_TEST
 
-START_TEST(memory_that_is_taken_away_ends_connections_and_can_be_given_back)
+TEST(memory_that_is_taken_away_ends_connections_and_can_be_given_back)
 {
     unsigned connection;
     faults_begin(1, &(struct sim_link_faults){.delay_ns_max = ITERATION_NS});
@@ -209,9 +207,8 @@ START_TEST(memory_that_is_taken_away_ends_connections_and_can_be_given_back)
     }
     faults_end();
 }
-END_TEST
 
-START_TEST(who_lives_on_another_host_is_not_found)
+TEST(who_lives_on_another_host_is_not_found)
 {
     unsigned connection;
     faults_begin(1, &(struct sim_link_faults){0});
@@ -220,20 +217,4 @@ START_TEST(who_lives_on_another_host_is_not_found)
     ck_assert_int_eq(third->ops->listen(third, 5, 2), 0); /* each host has separate names */
     third->ops->close(third);
     faults_end();
-}
-END_TEST
-
-static void add_faults(TCase *tests)
-{
-    tcase_add_test(tests, however_a_handshake_breaks_no_side_is_left_with_half_of_it);
-    tcase_add_test(tests, a_doorbell_waits_for_a_paused_process);
-    tcase_add_test(tests, memory_that_is_taken_away_ends_connections_and_can_be_given_back);
-    tcase_add_test(tests, who_lives_on_another_host_is_not_found);
-}
-
-int main(void)
-{
-    int suite = unit_main("link: sim", conformance_link_add);
-    int faults = unit_main("link: sim, faults", add_faults);
-    return suite != 0 ? suite : faults;
 }

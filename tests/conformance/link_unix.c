@@ -34,8 +34,3 @@ bool conformance_link_step(void)
     clock_tick();
     return unit_real_seconds() <= end_s;
 }
-
-int main(void)
-{
-    return unit_main("link: unix", conformance_link_add);
-}

@@ -46,6 +46,8 @@ static void teardown(void)
     cells_close(cells);
 }
 
+TEST_FIXTURE(setup, teardown);
+
 /* Both types have the same seed, so each hash belongs to two cells. twin: gets the same changes; may be NULL. */
 static void change(struct cells *twin, unsigned count, uint64_t percent_removed)
 {
@@ -74,7 +76,7 @@ static unsigned number_of(const struct cell *cell)
     return 2 * (unsigned)atoi(memcpy(key, cell_key(cell), cell->key_bytes)) + cell->type;
 }
 
-START_TEST(cells_keep_their_records_and_give_up_their_timers_in_order)
+TEST(cells_keep_their_records_and_give_up_their_timers_in_order)
 {
     for (uint64_t round = 0; round < unit_rounds(50); round++) {
         unsigned timers = 0;
@@ -100,7 +102,6 @@ START_TEST(cells_keep_their_records_and_give_up_their_timers_in_order)
     change(NULL, 30 * KEYS, 100);
     ck_assert(cells_hash(cells).low == 0 && cells_hash(cells).high == 0 && cells_count(cells, 0) == 0);
 }
-END_TEST
 
 struct sink {
     struct lockstep_writer face;
@@ -140,7 +141,7 @@ static struct cells *restore(const struct buffer *bytes)
 }
 
 /* Y22, Y23. The twin is restored in each round, and is written at rest. */
-START_TEST(snapshot_beside_changes_equals_that_of_a_restored_twin)
+TEST(snapshot_beside_changes_equals_that_of_a_restored_twin)
 {
     struct cells *twin = cells_open(secret, NULL);
     change(twin, 100, 0);
@@ -167,9 +168,9 @@ START_TEST(snapshot_beside_changes_equals_that_of_a_restored_twin)
     }
     cells_close(twin);
 }
-END_TEST
 
-START_TEST(snapshot_of_overwritten_memory_is_refused) /* N5: any byte of a head, or of a key */
+/* N5: any byte of a head, or of a key */
+TEST_LOOP(snapshot_of_overwritten_memory_is_refused, 0, sizeof(struct cell) + 1)
 {
     change(NULL, 1000, 0);
     ((uint8_t *)(uintptr_t)cells_earliest(cells))[_i] ^= 0x10;
@@ -177,7 +178,6 @@ START_TEST(snapshot_of_overwritten_memory_is_refused) /* N5: any byte of a head,
     ck_assert_int_eq(cells_write(cells, &sink.face), LOCKSTEP_ECORRUPT);
     buffer_close(&sink.bytes);
 }
-END_TEST
 
 static bool visit(void *context, const struct cell *cell)
 {
@@ -186,14 +186,13 @@ static bool visit(void *context, const struct cell *cell)
     return random_chance(&source, 9, 10);
 }
 
-START_TEST(walk_between_changes_visits_each_lasting_cell_once)
+TEST(walk_between_changes_visits_each_lasting_cell_once)
 {
     change(NULL, 30 * KEYS, 0);
     for (uint64_t next = 0; (next = cells_walk(cells, next, BUCKETS, visit, NULL)) != 0;) change(NULL, 10, 50);
     for (unsigned i = 0; i < KEYS; i++)
         lk_assert(models[i].visits == 1 || (models[i].visits == 0 && models[i].was_absent));
 }
-END_TEST
 
 /* The key's home in a subtable with 512 homes. */
 static uint64_t home_of(const struct cells *in, const char *key, size_t key_bytes)
@@ -201,7 +200,7 @@ static uint64_t home_of(const struct cells *in, const char *key, size_t key_byte
     return (cells_address_hash(in, 0, key, key_bytes) >> (HASH_TABLE_TAG_BITS - 9)) % 512;
 }
 
-START_TEST(keys_that_collide_under_one_secret_spread_under_another) /* M10 */
+TEST_LOOP(keys_that_collide_under_one_secret_spread_under_another, 0, 5) /* M10 */
 {
     struct cells *other = cells_open(other_secret, NULL);
     char key[UINT8_MAX] = "";
@@ -220,7 +219,6 @@ START_TEST(keys_that_collide_under_one_secret_spread_under_another) /* M10 */
     ck_assert_uint_le(shared, 3);
     cells_close(other);
 }
-END_TEST
 
 static bool visit_one(void *context, const struct cell *cell)
 {
@@ -228,7 +226,7 @@ static bool visit_one(void *context, const struct cell *cell)
     return false;
 }
 
-START_TEST(cursors_do_not_show_the_hashes) /* M10: the hashes rise, and the cursors do so only by chance */
+TEST(cursors_do_not_show_the_hashes) /* M10: the hashes rise, and the cursors do so only by chance */
 {
     unsigned pages = 0, rises = 0;
     change(NULL, 30 * KEYS, 0);
@@ -238,10 +236,9 @@ START_TEST(cursors_do_not_show_the_hashes) /* M10: the hashes rise, and the curs
     ck_assert_uint_lt(rises, pages / 3 * 2);
     ck_assert_uint_eq(cells_walk(cells, UINT64_MAX, BUCKETS, visit_one, NULL), 0);
 }
-END_TEST
 
 /* All hashes fall into the last subtable: spread over that subtable, or crowded at its very end. */
-START_TEST(subtable_grows_and_shrinks_whatever_its_hashes_are)
+TEST_LOOP(subtable_grows_and_shrinks_whatever_its_hashes_are, 0, 2)
 {
     static uint64_t hashes[KEYS];
     struct hash_table *table = calloc(1, sizeof *table);
@@ -260,22 +257,4 @@ START_TEST(subtable_grows_and_shrinks_whatever_its_hashes_are)
     ck_assert_uint_lt(table->subtables[HASH_TABLE_SUBTABLES - 1].capacity, 100);
     hash_table_close(table);
     free(table);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, cells_keep_their_records_and_give_up_their_timers_in_order);
-    tcase_add_test(tests, snapshot_beside_changes_equals_that_of_a_restored_twin);
-    tcase_add_loop_test(tests, snapshot_of_overwritten_memory_is_refused, 0, sizeof(struct cell) + 1);
-    tcase_add_loop_test(tests, keys_that_collide_under_one_secret_spread_under_another, 0, 5);
-    tcase_add_test(tests, cursors_do_not_show_the_hashes);
-    tcase_add_test(tests, walk_between_changes_visits_each_lasting_cell_once);
-    tcase_add_loop_test(tests, subtable_grows_and_shrinks_whatever_its_hashes_are, 0, 2);
-}
-
-int main(void)
-{
-    return unit_main("cells", add);
 }

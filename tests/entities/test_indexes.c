@@ -375,7 +375,7 @@ static void step_time(bool rewinds)
     direct_tick(machine, LOCKSTEP_TICK);
 }
 
-START_TEST(indexes_equal_a_scan_after_any_mix_of_turns_restores_and_upgrades)
+TEST(indexes_equal_a_scan_after_any_mix_of_turns_restores_and_upgrades)
 {
     uint64_t steps = unit_rounds(2000), refused_for_quota = 0;
     random_seed(&source, unit_seed(29));
@@ -402,7 +402,6 @@ START_TEST(indexes_equal_a_scan_after_any_mix_of_turns_restores_and_upgrades)
     ck_assert_uint_gt(refused_for_quota, 0);
     direct_close(&version->machine);
 }
-END_TEST
 
 /* --- sizes --- */
 
@@ -420,7 +419,7 @@ static size_t count_lines(const char *reply)
     return count;
 }
 
-START_TEST(an_index_finds_one_among_many_at_once_and_a_filter_has_bounded_pages) /* Y18 */
+TEST(an_index_finds_one_among_many_at_once_and_a_filter_has_bounded_pages) /* Y18 */
 {
     char text[128];
     open_with("phase, key, small");
@@ -439,9 +438,8 @@ START_TEST(an_index_finds_one_among_many_at_once_and_a_filter_has_bounded_pages)
     ck_assert_uint_eq(count_lines(ask(text)), 1);
     direct_close(&version->machine);
 }
-END_TEST
 
-START_TEST(the_longest_text_and_key_fit_into_a_cursor)
+TEST(the_longest_text_and_key_fit_into_a_cursor)
 {
     char name[512] = "", key[LOCKSTEP_KEY_BYTES_MAX] = "", text[4096], cursor[2001];
     memset(name, 'n', sizeof name - 1);
@@ -463,9 +461,8 @@ START_TEST(the_longest_text_and_key_fit_into_a_cursor)
     ck_assert_int_eq(direct_ask(&version->machine, text), LOCKSTEP_MALFORMED);
     direct_close(&version->machine);
 }
-END_TEST
 
-START_TEST(building_an_index_counts_as_progress) /* X9 */
+TEST(building_an_index_counts_as_progress) /* X9 */
 {
     _Atomic uint64_t progress = 0;
     size_t bytes;
@@ -480,18 +477,4 @@ START_TEST(building_an_index_counts_as_progress) /* X9 */
     ck_assert_uint_gt(progress, 0);
     direct_close(&version->machine);
     free(snapshot);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, indexes_equal_a_scan_after_any_mix_of_turns_restores_and_upgrades);
-    tcase_add_test(tests, an_index_finds_one_among_many_at_once_and_a_filter_has_bounded_pages);
-    tcase_add_test(tests, the_longest_text_and_key_fit_into_a_cursor);
-    tcase_add_test(tests, building_an_index_counts_as_progress);
-}
-
-int main(void)
-{
-    return unit_main("indexes of entities", add);
 }

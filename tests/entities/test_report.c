@@ -23,6 +23,8 @@ static void finish(void)
     direct_close(&machine);
 }
 
+TEST_FIXTURE(NULL, finish);
+
 /* Apply a command, a second after the previous command. Returns the code. */
 __attribute__((format(printf, 1, 2))) static int32_t say(const char *format, ...)
 {
@@ -51,7 +53,7 @@ static const struct application_queue *listed(const char *name)
     return NULL;
 }
 
-START_TEST(figures_count_entities_jobs_and_messages)
+TEST(figures_count_entities_jobs_and_messages)
 {
     enum { CAT = 0, FOX = 2, ASLEEP = 1 };
     begin(&zoo_versions[0]);
@@ -80,7 +82,6 @@ START_TEST(figures_count_entities_jobs_and_messages)
     ck_assert_str_eq(figures.types[CAT].phases[ASLEEP].name, "asleep");
     ck_assert_uint_eq(figures.types[CAT].phases[ASLEEP].entities, 1);
 }
-END_TEST
 
 /* A desk gives a job to the queue that has the name of its key. */
 struct desk {
@@ -104,7 +105,7 @@ static const struct lockstep_behaviour *const desks[] = {&desk, NULL};
 static const struct lockstep_entities office = {sizeof office, LOCKSTEP_ENTITIES_ABI, "office", "1", desks};
 
 /* _i: 0 = one queue has a failed job; 1 = more queues have one than can be listed */
-START_TEST(too_many_queues_hide_neither_the_oldest_job_nor_all_failed_jobs)
+TEST_LOOP(too_many_queues_hide_neither_the_oldest_job_nor_all_failed_jobs, 0, 2)
 {
     enum { QUEUES = 5 * APPLICATION_QUEUES_MAX };
     begin(&office);
@@ -122,9 +123,8 @@ START_TEST(too_many_queues_hide_neither_the_oldest_job_nor_all_failed_jobs)
     ck_assert_ptr_eq(listed("zzz"), &figures.queues[APPLICATION_QUEUES_MAX - 1]);
     ck_assert_ptr_nonnull(listed(_i == 0 ? "q1279" : "q0000"));
 }
-END_TEST
 
-START_TEST(empty_queues_with_settings_are_limited_and_hide_no_job)
+TEST(empty_queues_with_settings_are_limited_and_hide_no_job)
 {
     begin(&office);
     for (int i = 0; i < 2048; i++) ck_assert_int_eq(say(".configure q%d {\"attempts\":2}", i), 0);
@@ -136,18 +136,4 @@ START_TEST(empty_queues_with_settings_are_limited_and_hide_no_job)
     entities_report(machine.machine, &figures);
     ck_assert_ptr_nonnull(listed("w0"));
     ck_assert_uint_eq(figures.totals.queues_left_out, 2048 + 3000 - APPLICATION_QUEUES_MAX);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, NULL, finish);
-    tcase_add_test(tests, figures_count_entities_jobs_and_messages);
-    tcase_add_test(tests, empty_queues_with_settings_are_limited_and_hide_no_job);
-    tcase_add_loop_test(tests, too_many_queues_hide_neither_the_oldest_job_nor_all_failed_jobs, 0, 2);
-}
-
-int main(void)
-{
-    return unit_main("figures of entities", add);
 }

@@ -52,7 +52,7 @@ static bool document_has(const char *text)
     return strstr((const char *)machine.reply, wanted) != NULL;
 }
 
-START_TEST(document_has_the_limits_of_fields_and_the_rules_of_types)
+TEST(document_has_the_limits_of_fields_and_the_rules_of_types)
 {
     const struct lockstep_rule few[] = {LOCKSTEP_ON(0, note, NULL, 1),
                                         LOCKSTEP_ON_INTERNAL(LOCKSTEP_ANY, poke, NULL, LOCKSTEP_SAME),
@@ -73,9 +73,8 @@ START_TEST(document_has_the_limits_of_fields_and_the_rules_of_types)
     ck_assert(document_has("'enum':['small','key']") && !document_has("/poke") && !document_has("t0"));
     ck_assert_ptr_nonnull(strstr((const char *)machine.reply, "\"title\":\"a'\\\"\""));
 }
-END_TEST
 
-START_TEST(different_structs_of_one_name_get_different_components)
+TEST(different_structs_of_one_name_get_different_components)
 {
     messages[0] = poke_layout;
     strcpy(messages[0].name, "note");
@@ -86,9 +85,8 @@ START_TEST(different_structs_of_one_name_get_different_components)
     ck_assert(document_has("'record':{'$ref':'#/components/schemas/note.2'}"));
     ck_assert(document_has("'note.2':{'type':'object','properties':{'small'"));
 }
-END_TEST
 
-START_TEST(all_64_types_with_40_messages_fit_and_more_are_described_by_type)
+TEST(all_64_types_with_40_messages_fit_and_more_are_described_by_type)
 {
     for (unsigned i = 0; i < MESSAGES_MAX; i++) {
         messages[i] = note_layout;
@@ -99,17 +97,4 @@ START_TEST(all_64_types_with_40_messages_fit_and_more_are_described_by_type)
     ck_assert_int_eq(describe(LOCKSTEP_TYPES_MAX, ".schema t63"), 0);
     rules[40].kind = 0;
     ck_assert_int_eq(describe(LOCKSTEP_TYPES_MAX, ".schema"), 0);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, document_has_the_limits_of_fields_and_the_rules_of_types);
-    tcase_add_test(tests, different_structs_of_one_name_get_different_components);
-    tcase_add_test(tests, all_64_types_with_40_messages_fit_and_more_are_described_by_type);
-}
-
-int main(void)
-{
-    return unit_main("schema", add);
 }

@@ -12,13 +12,12 @@ static const char *const names[] = {"text",        "records",     "turns",    "m
                                     "quota",       "answers",     "outages",  "owners",   "keys",
                                     "replies",     "idempotency", "rules",    "lists"};
 
-START_TEST(transcript_is_true)
+TEST_LOOP(transcript_is_true, 0, sizeof names / sizeof names[0])
 {
     transcript_check(NULL, TRANSCRIPTS, names[_i]);
 }
-END_TEST
 
-START_TEST(a_job_remembers_its_last_64_takers) /* Y30 */
+TEST(a_job_remembers_its_last_64_takers) /* Y30 */
 {
     char steps[4096], *results;
     size_t bytes;
@@ -32,9 +31,8 @@ START_TEST(a_job_remembers_its_last_64_takers) /* Y30 */
     ck_assert_ptr_nonnull(strstr(results, "as w1\n> .done 1-100000-53\n? .jobs keepers\n  {\"next\":0}"));
     free(results);
 }
-END_TEST
 
-START_TEST(an_entity_with_all_its_pending_replies_refuses_the_next_request) /* Y32 */
+TEST(an_entity_with_all_its_pending_replies_refuses_the_next_request) /* Y32 */
 {
     static struct direct machine;
     const struct lockstep_machine table = entities_machine(&zoo_versions[0]);
@@ -48,9 +46,8 @@ START_TEST(an_entity_with_all_its_pending_replies_refuses_the_next_request) /* Y
     ck_assert_ptr_nonnull(strstr((const char *)machine.reply, "\"pending_replies\":1,\"kept_replies\":2048"));
     direct_close(&machine);
 }
-END_TEST
 
-START_TEST(a_state_of_an_earlier_format_is_refused_by_name)
+TEST(a_state_of_an_earlier_format_is_refused_by_name)
 {
     static struct direct machine;
     const struct lockstep_machine table = entities_machine(&zoo_versions[0]);
@@ -62,18 +59,4 @@ START_TEST(a_state_of_an_earlier_format_is_refused_by_name)
     ck_assert_str_eq((const char *)machine.reply, "an older lockstep wrote the state");
     free(bytes);
     direct_close(&machine);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_loop_test(tests, transcript_is_true, 0, sizeof names / sizeof names[0]);
-    tcase_add_test(tests, a_job_remembers_its_last_64_takers);
-    tcase_add_test(tests, an_entity_with_all_its_pending_replies_refuses_the_next_request);
-    tcase_add_test(tests, a_state_of_an_earlier_format_is_refused_by_name);
-}
-
-int main(void)
-{
-    return unit_main("entities", add);
 }

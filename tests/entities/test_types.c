@@ -75,7 +75,7 @@ static const struct {
 };
 /* clang-format on */
 
-START_TEST(mistake_in_a_behaviour_is_named)
+TEST_LOOP(mistake_in_a_behaviour_is_named, 0, sizeof mistakes / sizeof mistakes[0])
 {
     char why[WHY_BYTES] = "";
     struct lockstep_entities zoo = zoo_versions[_i % ZOO_VERSIONS];
@@ -91,9 +91,8 @@ START_TEST(mistake_in_a_behaviour_is_named)
     ck_assert(!entities_check(&zoo, why));
     ck_assert_msg(strstr(why, mistakes[_i].why) != NULL, "%s", why);
 }
-END_TEST
 
-START_TEST(field_may_change_only_if_every_value_fits)
+TEST_LOOP(field_may_change_only_if_every_value_fits, 0, sizeof changes / sizeof changes[0])
 {
     char why[WHY_BYTES] = "";
     uint32_t items = changes[_i].items, item = changes[_i].item_bytes, bytes = items != 0 ? 4 + items * item : item;
@@ -103,7 +102,6 @@ START_TEST(field_may_change_only_if_every_value_fits)
     ck_assert(conversion_plan(&from, &to, NULL, NULL, &conversion, why) == (changes[_i].why[0] == 0));
     ck_assert_msg(strstr(why, changes[_i].why) != NULL, "%s", why);
 }
-END_TEST
 
 struct cart {
     uint32_t total;
@@ -111,15 +109,14 @@ struct cart {
 };
 LOCKSTEP_LAYOUT(cart, total, LIST(items));
 
-START_TEST(last_list_is_stored_up_to_its_last_item)
+TEST(last_list_is_stored_up_to_its_last_item)
 {
     ck_assert_uint_eq(record_stored_bytes(&cart_layout, &(struct cart){0}), 4);
     ck_assert_uint_eq(record_stored_bytes(&cart_layout, &(struct cart){.items.count = 3}), 20);
 }
-END_TEST
 
 /* The snapshot of an empty zoo ends with the nested layouts of its last type. */
-START_TEST(snapshot_with_an_unsound_nested_layout_is_refused)
+TEST_LOOP(snapshot_with_an_unsound_nested_layout_is_refused, 0, 4)
 {
     static struct direct machine;
     const struct lockstep_machine table = entities_machine(&zoo_versions[0]);
@@ -133,18 +130,4 @@ START_TEST(snapshot_with_an_unsound_nested_layout_is_refused)
     ck_assert_int_ne(direct_restore(&machine, snapshot, bytes, SIZE_MAX), 0);
     direct_close(&machine);
     free(snapshot);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_loop_test(tests, mistake_in_a_behaviour_is_named, 0, sizeof mistakes / sizeof mistakes[0]);
-    tcase_add_loop_test(tests, field_may_change_only_if_every_value_fits, 0, sizeof changes / sizeof changes[0]);
-    tcase_add_loop_test(tests, snapshot_with_an_unsound_nested_layout_is_refused, 0, 4);
-    tcase_add_test(tests, last_list_is_stored_up_to_its_last_item);
-}
-
-int main(void)
-{
-    return unit_main("types of entities", add);
 }

@@ -1,49 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_sandbox.c - builds entities with `lockstep machine build`, and runs them in this process (Y15).
- * Without an argument the entities are in C; with the argument `languages` they are in C++ and Rust. */
+/* test_sandbox.c - entities in C that misbehave in the sandbox (Y15). */
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/random.h"
-#include "statemachine/plugin.h"
 #include "tests/entities/zoo.h"
+#include "tests/sandbox/builder.h"
 #include "tests/support/unit.h"
 
-static char folder[] = "/tmp/lockstep-sandbox-XXXXXX";
-
-/* Returns whether the build has succeeded. The result is built.so in the folder. */
-static bool build(const char *arguments, char *output, size_t output_bytes)
-{
-    char command[8192];
-    snprintf(command, sizeof command,
-             "cd '%s' && '%s/lockstep' machine build --flags '-I. -Werror' --out %s/built.so %s 2>&1", SOURCE, BUILD,
-             folder, arguments);
-    FILE *pipe = popen(command, "r");
-    if (pipe == NULL) abort();
-    output[fread(output, 1, output_bytes - 1, pipe)] = 0;
-    while (fgetc(pipe) != EOF) continue;
-    return pclose(pipe) == 0;
-}
-
-/* Each call loads a new copy of the plugin, at another address. */
-static struct lockstep_machine build_and_load(const char *arguments)
-{
-    static const char *built = "";
-    char path[64], text[2048];
-    struct version_file file;
-    struct plugin plugin;
-    if (strcmp(built, arguments) != 0) ck_assert_msg(build(arguments, text, sizeof text), "%s", text);
-    built = arguments;
-    snprintf(path, sizeof path, "%s/built.so", folder);
-    ck_assert_msg(plugin_read(path, &file, text, sizeof text) == 0, "%s", text);
-    ck_assert_msg(plugin_load(&file, path, NULL, &plugin, text, sizeof text) == 0, "%s", text);
-    free((void *)file.bytes);
-    return plugin.machine;
-}
-
-START_TEST(each_bad_behaviour_costs_one_message_and_no_signal)
+TEST(each_bad_behaviour_costs_one_message_and_no_signal)
 {
     sigset_t blocked, before; /* a blocked signal from the processor ends the process, despite any handler */
     sigemptyset(&blocked);
@@ -54,7 +21,6 @@ START_TEST(each_bad_behaviour_costs_one_message_and_no_signal)
     transcript_check(&vandals, SOURCE "/tests/sandbox", "vandal");
     sigprocmask(SIG_SETMASK, &before, NULL);
 }
-END_TEST
 
 /* Most pointers are near an edge of the memory: the beginning of the static data, the stack's limit, or the record. */
 static void misbehave_at_random(struct direct *machine, struct random *random, uint64_t record_at)
@@ -72,7 +38,7 @@ static void misbehave_at_random(struct direct *machine, struct random *random, u
     ck_assert_msg(code == 0 || code == LOCKSTEP_FAULTED, "%s: %s", command, machine->reply);
 }
 
-START_TEST(restored_replica_sees_the_same_memory_as_one_that_has_misbehaved)
+TEST(restored_replica_sees_the_same_memory_as_one_that_has_misbehaved)
 {
     static struct direct old, restored;
     struct lockstep_machine old_table = build_and_load("tests/sandbox/vandal.c");
@@ -97,75 +63,8 @@ START_TEST(restored_replica_sees_the_same_memory_as_one_that_has_misbehaved)
     }
     direct_close(&old);
 }
-END_TEST
 
-START_TEST(transcripts_of_native_entities_hold_in_the_sandbox)
+int main(void)
 {
-    static const char *const names[] = {"text", "turns",    "messages", "timers", "supervision",
-                                        "jobs", "upgrades", "outages",  "records"};
-    struct lockstep_machine zoo = build_and_load("tests/sandbox/zoo.c");
-    for (size_t i = 0; i < sizeof names / sizeof names[0]; i++)
-        transcript_check(&zoo, SOURCE "/tests/entities", names[i]);
-}
-END_TEST
-
-static const struct {
-    const char *arguments, *transcript;
-} languages[] = {
-    {"examples/languages/seat.cpp", "seat"},
-    {"examples/languages/seat.cpp --native", "seat"},
-    {"examples/languages/seat.rs --flags -Dwarnings", "seat"},
-    {"tests/sandbox/siblings.cpp", "siblings"},
-    {"tests/sandbox/family.rs --flags -Dwarnings", "family"},
-};
-
-START_TEST(entities_work_in_other_languages)
-{
-    struct lockstep_machine machine = build_and_load(languages[_i].arguments);
-    transcript_check(&machine, SOURCE "/tests/sandbox", languages[_i].transcript);
-}
-END_TEST
-
-START_TEST(a_turn_knows_the_name_of_its_client)
-{
-    static struct direct direct;
-    struct lockstep_machine family = build_and_load("tests/sandbox/family.rs --flags -Dwarnings");
-    direct_open(&direct, &family);
-    direct.client = _i == 0 ? "billing" : "";
-    ck_assert_int_eq(direct_say(&direct, "parent/1 wake"), 0);
-    ck_assert_int_eq(direct_ask(&direct, "parent/1"), 0);
-    ck_assert_msg(strstr((char *)direct.reply, _i == 0 ? "\"heard\":\"billing\"" : "\"heard\":\"\"") != NULL, "%s",
-                  direct.reply);
-    direct_close(&direct);
-}
-END_TEST
-
-static void add_c(TCase *tests)
-{
-    tcase_add_test(tests, each_bad_behaviour_costs_one_message_and_no_signal);
-    tcase_add_test(tests, restored_replica_sees_the_same_memory_as_one_that_has_misbehaved);
-    if (getenv("LOCKSTEP_SHORT") != NULL) return; /* the other test spends its time in compilers */
-    tcase_add_test(tests, transcripts_of_native_entities_hold_in_the_sandbox);
-}
-
-static void add_languages(TCase *tests)
-{
-    tcase_add_loop_test(tests, entities_work_in_other_languages, 0, sizeof languages / sizeof languages[0]);
-    tcase_add_loop_test(tests, a_turn_knows_the_name_of_its_client, 0, 2);
-}
-
-int main(int argc, char **argv)
-{
-    char output[2048];
-    bool is_c = argc < 2 || strcmp(argv[1], "languages") != 0;
-    if (mkdtemp(folder) == NULL) abort();
-    /* This build looks for its tools, and then ends at once at the wrong flag. */
-    (void)build(is_c ? "tests/sandbox/vandal.c --flags --wrong"
-                     : "tests/sandbox/siblings.cpp tests/sandbox/family.rs --flags --wrong",
-                output, sizeof output);
-    bool is_skipped = strstr(output, "build are missing") != NULL;
-    if (is_skipped) printf("skipped: %s", output);
-    int code = is_skipped ? 77 : unit_main("sandbox", is_c ? add_c : add_languages);
-    unit_folder_remove(folder);
-    return code;
+    return builder_run("tests/sandbox/vandal.c");
 }

@@ -80,9 +80,11 @@ static void two_shards(void)
     move("purse/1", 2);
 }
 
+TEST_FIXTURE(two_shards, rig_close);
+
 /* --- owners and messages --- */
 
-START_TEST(a_request_for_another_shards_bucket_is_redirected_and_changes_nothing) /* SH2 */
+TEST(a_request_for_another_shards_bucket_is_redirected_and_changes_nothing) /* SH2 */
 {
     const char *const requests[] = {"> purse/1 pay {}", "> pad/1/7 pad {}", "? purse/1", "? .show pad/1/x",
                                     "? .reply purse/1 5"};
@@ -93,16 +95,14 @@ START_TEST(a_request_for_another_shards_bucket_is_redirected_and_changes_nothing
     ck_assert_int_eq(number_at(0, ".usage", "entities"), 0);
     ck_assert_int_eq(rig_send(1, "> purse/0 pay {}"), LOCKSTEP_MOVED);
 }
-END_TEST
 
-START_TEST(a_cluster_that_is_no_shard_refuses_what_a_shard_map_has_led_to_it) /* SH2 */
+TEST(a_cluster_that_is_no_shard_refuses_what_a_shard_map_has_led_to_it) /* SH2 */
 {
     ck_assert_int_eq(rig_request(2, false, LOCKSTEP_ENTITY_ROUTED, 0, "pad/1 pad {}", 12), LOCKSTEP_FENCED);
     OK(rig_request(1, false, LOCKSTEP_ENTITY_ROUTED, 0, "pad/1 pad {}", 12));
 }
-END_TEST
 
-START_TEST(a_message_within_a_shard_is_handled_at_once_and_one_to_another_shard_waits_for_a_relay) /* SH4 */
+TEST(a_message_within_a_shard_is_handled_at_once_and_one_to_another_shard_waits_for_a_relay) /* SH4 */
 {
     rig.holds_relays = true;
     OK(PAY(0, 2, WAY_PLAIN));
@@ -115,9 +115,8 @@ START_TEST(a_message_within_a_shard_is_handled_at_once_and_one_to_another_shard_
     rig_settle();
     ck_assert_int_eq(cents_of(1), 5);
 }
-END_TEST
 
-START_TEST(a_repeated_batch_is_handled_once_and_a_message_after_a_gap_is_not_handled) /* SH3 */
+TEST(a_repeated_batch_is_handled_once_and_a_message_after_a_gap_is_not_handled) /* SH3 */
 {
     rig.holds_relays = true;
     OK(PAY(0, 1, WAY_PLAIN));
@@ -129,9 +128,8 @@ START_TEST(a_repeated_batch_is_handled_once_and_a_message_after_a_gap_is_not_han
     ck_assert_int_eq(cents_of(1), 10);
     free(batch);
 }
-END_TEST
 
-START_TEST(a_message_does_not_overtake_the_outbox_when_its_receiver_has_moved_here) /* SH4 */
+TEST(a_message_does_not_overtake_the_outbox_when_its_receiver_has_moved_here) /* SH4 */
 {
     struct buffer text;
     buffer_open(&text, 1 << 20);
@@ -150,18 +148,16 @@ START_TEST(a_message_does_not_overtake_the_outbox_when_its_receiver_has_moved_he
     ck_assert_int_eq(rig_number("mistakes"), 0);
     buffer_close(&text);
 }
-END_TEST
 
-START_TEST(a_cycle_of_messages_between_shards_ends_in_a_dead_letter) /* SH3 */
+TEST(a_cycle_of_messages_between_shards_ends_in_a_dead_letter) /* SH3 */
 {
     for (uint32_t i = 0; i < 2; i++) OK(rig_send(i, "! .limits {\"messages\":200}"));
     OK(rig_send(0, "> purse/0 ball {}"));
     rig_settle();
     ck_assert_int_eq(number_at(0, ".usage", "dead_letters") + number_at(1, ".usage", "dead_letters"), 1);
 }
-END_TEST
 
-START_TEST(a_message_that_breaks_the_machine_becomes_a_dead_letter_and_the_others_arrive) /* SH5 */
+TEST(a_message_that_breaks_the_machine_becomes_a_dead_letter_and_the_others_arrive) /* SH5 */
 {
     rig.has_poison = true;
     OK(PAY(0, 1, WAY_PLAIN));
@@ -175,9 +171,8 @@ START_TEST(a_message_that_breaks_the_machine_becomes_a_dead_letter_and_the_other
     OK(rig_route(0, 0, "! .drop %" PRIu64, id));
     ck_assert_int_eq(number_at(1, ".usage", "dead_letters"), 0);
 }
-END_TEST
 
-START_TEST(shards_whose_outboxes_fill_their_quotas_refuse_clients_and_still_deliver_to_each_other) /* SH6 */
+TEST(shards_whose_outboxes_fill_their_quotas_refuse_clients_and_still_deliver_to_each_other) /* SH6 */
 {
     uint32_t made[2] = {0};
     rig.holds_relays = true;
@@ -191,9 +186,8 @@ START_TEST(shards_whose_outboxes_fill_their_quotas_refuse_clients_and_still_deli
     ck_assert_int_eq(cents_of(0), 0);
     ck_assert_int_eq(cents_of(1), 0);
 }
-END_TEST
 
-START_TEST(a_shard_far_above_its_quota_leaves_growing_messages_in_the_senders_outbox) /* SH6 */
+TEST(a_shard_far_above_its_quota_leaves_growing_messages_in_the_senders_outbox) /* SH6 */
 {
     OK(rig_route(0, 0, "> purse/1 fill {\"count\":1000}"));
     OK(rig_send(1, "! .limits {\"quota\":%" PRId64 "}", number_at(1, ".usage", "bytes") / 4));
@@ -204,9 +198,8 @@ START_TEST(a_shard_far_above_its_quota_leaves_growing_messages_in_the_senders_ou
     rig_settle();
     ck_assert_int_eq(number_at(1, ".usage", "jobs"), 1);
 }
-END_TEST
 
-START_TEST(a_cycle_that_grows_until_the_shards_are_full_ends_in_dead_letters) /* SH6 */
+TEST(a_cycle_that_grows_until_the_shards_are_full_ends_in_dead_letters) /* SH6 */
 {
     for (uint32_t i = 0; i < 2; i++) OK(rig_send(i, "! .limits {\"quota\":400000}"));
     OK(rig_send(0, "> purse/0 rumour {}"));
@@ -214,9 +207,8 @@ START_TEST(a_cycle_that_grows_until_the_shards_are_full_ends_in_dead_letters) /*
     ck_assert_int_gt(number_at(0, ".usage", "dead_letters") + number_at(1, ".usage", "dead_letters"), 0);
     OK(PAY(0, 1, WAY_PLAIN));
 }
-END_TEST
 
-START_TEST(a_client_cannot_act_as_a_relay_and_a_relay_not_as_an_operator) /* SH5 */
+TEST(a_client_cannot_act_as_a_relay_and_a_relay_not_as_an_operator) /* SH5 */
 {
     const char *const of_relays[] = {".deliver 2 101", ".confirm 2 101", ".import 2 101", ".settle 2 101", ".learn"};
     const char *const of_operators[] = {".join", ".give 0 0 2", ".pause", ".unpause", ".assign 0 9 2", ".raise"};
@@ -232,11 +224,10 @@ START_TEST(a_client_cannot_act_as_a_relay_and_a_relay_not_as_an_operator) /* SH5
     ck_assert_int_ne(rig_send(0, "? .chunk 0 0 0"), 0);
     ck_assert_int_ne(rig_send(0, "? .secret"), 0);
 }
-END_TEST
 
 /* --- moves --- */
 
-START_TEST(a_bucket_takes_along_its_timers_jobs_keys_replies_and_dead_letters) /* SH1 */
+TEST(a_bucket_takes_along_its_timers_jobs_keys_replies_and_dead_letters) /* SH1 */
 {
     char job[48], reply[64];
     OK(PAY(0, 0, WAY_TIMER));
@@ -262,9 +253,8 @@ START_TEST(a_bucket_takes_along_its_timers_jobs_keys_replies_and_dead_letters) /
     steps(50);
     ck_assert_int_eq(cents_of(0), -1);
 }
-END_TEST
 
-START_TEST(a_repeated_key_names_a_place_in_the_log_of_its_new_shard) /* SH1 */
+TEST(a_repeated_key_names_a_place_in_the_log_of_its_new_shard) /* SH1 */
 {
     const char text[] = "pad/0 pad {}";
     const struct lockstep_command command = {
@@ -276,9 +266,8 @@ START_TEST(a_repeated_key_names_a_place_in_the_log_of_its_new_shard) /* SH1 */
     ck_assert_int_eq(entities_recall_key(rig.clusters[1].machine.machine, &command, &first), ENTITIES_KEY_REPEATED);
     ck_assert_uint_le(first.index, rig.clusters[1].machine.position);
 }
-END_TEST
 
-START_TEST(a_given_bucket_takes_no_turn_and_time_does_not_fall_at_its_receiver) /* SH7 */
+TEST(a_given_bucket_takes_no_turn_and_time_does_not_fall_at_its_receiver) /* SH7 */
 {
     rig.clusters[0].skew_ns = 100 * (int64_t)RIG_MS;
     OK(PAY(0, 0, WAY_TIMER));
@@ -292,7 +281,6 @@ START_TEST(a_given_bucket_takes_no_turn_and_time_does_not_fall_at_its_receiver) 
     ck_assert_int_eq(cents_of(0), 0);
     ck_assert_int_eq(rig_number("mistakes"), 0);
 }
-END_TEST
 
 static void check_declined(const char *reason)
 {
@@ -304,7 +292,7 @@ static void check_declined(const char *reason)
     ck_assert_int_eq(number_at(1, ".usage", "entities"), 0);
 }
 
-START_TEST(a_declined_bucket_is_whole_at_its_giver_again) /* SH7 */
+TEST_LOOP(a_declined_bucket_is_whole_at_its_giver_again, 0, 3) /* SH7 */
 {
     static const char *const reasons[] = {"version", "quota", "clock"};
     OK(rig_send(0, "> purse/0 fill {\"count\":3000}"));
@@ -315,9 +303,8 @@ START_TEST(a_declined_bucket_is_whole_at_its_giver_again) /* SH7 */
     check_declined(reasons[_i]);
     if (_i != 1) FAILS(group_rebalance(rig_group()), reasons[_i]);
 }
-END_TEST
 
-START_TEST(a_bucket_with_a_changed_byte_is_declined) /* SH7 */
+TEST(a_bucket_with_a_changed_byte_is_declined) /* SH7 */
 {
     struct buffer text;
     buffer_open(&text, 1 << 20);
@@ -333,14 +320,13 @@ START_TEST(a_bucket_with_a_changed_byte_is_declined) /* SH7 */
     check_declined("corrupt");
     buffer_close(&text);
 }
-END_TEST
 
 static int32_t pad_in_epoch(uint32_t cluster, uint64_t epoch)
 {
     return rig_request(cluster, false, LOCKSTEP_ENTITY_IN_EPOCH + epoch, 0, "pad/0 pad {}", 12);
 }
 
-START_TEST(a_request_that_names_an_epoch_stays_refused_when_its_bucket_comes_back) /* SH8 */
+TEST(a_request_that_names_an_epoch_stays_refused_when_its_bucket_comes_back) /* SH8 */
 {
     OK(pad_in_epoch(0, 0));
     ck_assert_int_eq(pad_in_epoch(2, 0), LOCKSTEP_FENCED);
@@ -351,9 +337,8 @@ START_TEST(a_request_that_names_an_epoch_stays_refused_when_its_bucket_comes_bac
     ck_assert_str_eq(strstr(rig_reply(), "in epoch"), "in epoch 2");
     OK(pad_in_epoch(0, 2));
 }
-END_TEST
 
-START_TEST(an_old_offer_does_not_bring_a_bucket_back) /* SH7 */
+TEST(an_old_offer_does_not_bring_a_bucket_back) /* SH7 */
 {
     struct buffer text;
     buffer_open(&text, 1 << 20);
@@ -369,9 +354,8 @@ START_TEST(an_old_offer_does_not_bring_a_bucket_back) /* SH7 */
     ck_assert_int_eq(cents_of(0), -5);
     buffer_close(&text);
 }
-END_TEST
 
-START_TEST(a_bucket_that_moves_while_a_page_is_gathered_is_listed_once) /* SH11 */
+TEST(a_bucket_that_moves_while_a_page_is_gathered_is_listed_once) /* SH11 */
 {
     struct redirect redirect;
     OK(rig_send(0, "> pad/0 pad {}"));
@@ -383,17 +367,15 @@ START_TEST(a_bucket_that_moves_while_a_page_is_gathered_is_listed_once) /* SH11 
     ck_assert_str_eq(rig_reply(), "pad/0 open running 0 {\"count\":0,\"n\":0}\n{\"next\":\"\"}");
     free(query);
 }
-END_TEST
 
-START_TEST(a_list_works_while_only_some_shards_have_an_index) /* SH11 */
+TEST(a_list_works_while_only_some_shards_have_an_index) /* SH11 */
 {
     ck_assert(rig_upgrade(1, 2));
     OK(rig_route(0, 0, "? .list pad"));
     HAS(rig_reply(), "{\"next\":\"01"); /* the cursor of a scan */
 }
-END_TEST
 
-START_TEST(an_upgrade_to_other_records_waits_for_the_end_of_a_move) /* SH7 */
+TEST(an_upgrade_to_other_records_waits_for_the_end_of_a_move) /* SH7 */
 {
     OK(PAY(0, 2, WAY_PLAIN));
     OK(rig_give("purse/0", 2));
@@ -404,7 +386,6 @@ START_TEST(an_upgrade_to_other_records_waits_for_the_end_of_a_move) /* SH7 */
     move("purse/0", 1);
     ck_assert_int_eq(cents_of(0), -5);
 }
-END_TEST
 
 static char events[512];
 
@@ -417,7 +398,7 @@ static void note_event(struct lockstep_replies *replies, const void *name, size_
                  (const char *)bytes);
 }
 
-START_TEST(a_move_makes_no_event_and_later_events_name_the_epoch) /* SH12 */
+TEST(a_move_makes_no_event_and_later_events_name_the_epoch) /* SH12 */
 {
     OK(rig_send(0, "> pad/0 pad {\"n\":1}"));
     rig.clusters[1].machine.replies.event = note_event;
@@ -427,11 +408,10 @@ START_TEST(a_move_makes_no_event_and_later_events_name_the_epoch) /* SH12 */
     OK(rig_send(1, "> pad/0 pad {\"n\":2}"));
     HAS(events, " running 0 1 {");
 }
-END_TEST
 
 /* --- the operator --- */
 
-START_TEST(only_an_empty_cluster_of_no_other_application_is_added)
+TEST(only_an_empty_cluster_of_no_other_application_is_added)
 {
     uint32_t number;
     OK(rig_send(2, "> pad/1 pad {}"));
@@ -444,9 +424,8 @@ START_TEST(only_an_empty_cluster_of_no_other_application_is_added)
     FAILS(group_add(rig_group(), "c0", "c3", &number), "another application");
     ck_assert_int_eq(number_at(0, ".shard", "shards"), 2);
 }
-END_TEST
 
-START_TEST(a_new_shard_gets_the_limits_and_the_retries_of_queues)
+TEST(a_new_shard_gets_the_limits_and_the_retries_of_queues)
 {
     OK(rig_send(0, "! .configure books {\"attempts\":3}"));
     OK(rig_send(0, "! .limits {\"turns\":77}"));
@@ -454,9 +433,8 @@ START_TEST(a_new_shard_gets_the_limits_and_the_retries_of_queues)
     ck_assert_int_eq(number_at(2, ".queue books", "attempts"), 3);
     ck_assert_int_eq(number_at(2, ".usage", "turns"), 77);
 }
-END_TEST
 
-START_TEST(shards_get_equal_shares_and_a_removed_shard_only_redirects)
+TEST(shards_get_equal_shares_and_a_removed_shard_only_redirects)
 {
     rig_add(2);
     for (uint32_t purse = 0; purse < PURSES; purse++) OK(PAY(purse, 0, WAY_PLAIN));
@@ -473,9 +451,8 @@ START_TEST(shards_get_equal_shares_and_a_removed_shard_only_redirects)
     FAILS(group_remove(rig_group(), 3), "the last one");
     ck_assert_int_eq(number_at(2, ".shard", "buckets"), BUCKETS);
 }
-END_TEST
 
-START_TEST(a_lost_shard_with_buckets_is_given_up_only_by_a_rejoin_and_then_fences_itself)
+TEST(a_lost_shard_with_buckets_is_given_up_only_by_a_rejoin_and_then_fences_itself)
 {
     rig.clusters[1].is_down = true;
     FAILS(group_remove(rig_group(), 2), "start or restore shard 2");
@@ -490,9 +467,8 @@ START_TEST(a_lost_shard_with_buckets_is_given_up_only_by_a_rejoin_and_then_fence
     steps(3000);
     ck_assert_int_eq(rig_send(1, "? purse/1"), LOCKSTEP_FENCED);
 }
-END_TEST
 
-START_TEST(during_a_pause_clients_go_on_and_nothing_passes_between_shards) /* SH10 */
+TEST(during_a_pause_clients_go_on_and_nothing_passes_between_shards) /* SH10 */
 {
     OK(PAY(0, 1, WAY_PLAIN));
     char *batch = batch_for_shard_2();
@@ -507,11 +483,10 @@ START_TEST(during_a_pause_clients_go_on_and_nothing_passes_between_shards) /* SH
     ck_assert_int_eq(cents_of(1), 10);
     free(batch);
 }
-END_TEST
 
 /* --- restores --- */
 
-START_TEST(a_restored_shard_does_nothing_until_it_has_rejoined) /* SH9 */
+TEST(a_restored_shard_does_nothing_until_it_has_rejoined) /* SH9 */
 {
     OK(PAY(1, 1, WAY_TIMER));
     OK(PAY(1, 1, WAY_JOB));
@@ -529,9 +504,8 @@ START_TEST(a_restored_shard_does_nothing_until_it_has_rejoined) /* SH9 */
     rig_settle();
     ck_assert_int_eq(cents_of(0), 5);
 }
-END_TEST
 
-START_TEST(after_a_rejoin_the_commands_of_the_old_cluster_are_refused) /* SH9 */
+TEST(after_a_rejoin_the_commands_of_the_old_cluster_are_refused) /* SH9 */
 {
     struct backup backup = backup_take(0);
     OK(PAY(0, 1, WAY_PLAIN));
@@ -542,9 +516,8 @@ START_TEST(after_a_rejoin_the_commands_of_the_old_cluster_are_refused) /* SH9 */
     ck_assert_int_eq(cents_of(1), 0);
     free(batch);
 }
-END_TEST
 
-START_TEST(a_map_from_before_a_rejoin_leads_no_message_astray) /* SH9 */
+TEST(a_map_from_before_a_rejoin_leads_no_message_astray) /* SH9 */
 {
     struct backup backups[] = {backup_take(0), backup_take(1)};
     move("purse/2", 2);
@@ -558,9 +531,8 @@ START_TEST(a_map_from_before_a_rejoin_leads_no_message_astray) /* SH9 */
     ck_assert_int_eq(cents_of(2), 5);
     free(map);
 }
-END_TEST
 
-START_TEST(a_copy_of_running_shards_cannot_act_on_them) /* SH9 */
+TEST(a_copy_of_running_shards_cannot_act_on_them) /* SH9 */
 {
     struct backup backups[] = {backup_take(0), backup_take(1)};
     for (uint32_t i = 0; i < 2; i++) backup_restore(2 + i, backups[i]);
@@ -580,9 +552,8 @@ START_TEST(a_copy_of_running_shards_cannot_act_on_them) /* SH9 */
     OK(rig_send(3, "? purse/1"));
     ck_assert_int_eq(rig_number("cents"), 7);
 }
-END_TEST
 
-START_TEST(a_rejoin_shows_lost_and_forgotten_messages_and_then_messages_flow_again) /* SH9 */
+TEST(a_rejoin_shows_lost_and_forgotten_messages_and_then_messages_flow_again) /* SH9 */
 {
     struct backup backup = backup_take(1);
     OK(PAY(0, 1, WAY_BURST));
@@ -601,9 +572,8 @@ START_TEST(a_rejoin_shows_lost_and_forgotten_messages_and_then_messages_flow_aga
     ck_assert_int_eq(cents_of(0), -50 + 5 - 5 + 50);
     ck_assert_int_eq(cents_of(1), 5 - 50);
 }
-END_TEST
 
-START_TEST(a_rejoin_keeps_the_newest_copy_of_a_bucket_and_shows_a_lost_bucket) /* SH9 */
+TEST(a_rejoin_keeps_the_newest_copy_of_a_bucket_and_shows_a_lost_bucket) /* SH9 */
 {
     char lost[64];
     OK(PAY(1, 1, WAY_JOB));
@@ -620,7 +590,6 @@ START_TEST(a_rejoin_keeps_the_newest_copy_of_a_bucket_and_shows_a_lost_bucket) /
     ck_assert_int_eq(cents_of(2), 0);
     ck_assert_int_eq(number_at(1, ".usage", "entities") + rig_number("jobs"), 0);
 }
-END_TEST
 
 /* --- bad input --- */
 
@@ -647,7 +616,7 @@ static void send_a_garbled_command(void)
     buffer_close(&text);
 }
 
-START_TEST(a_page_so_far_that_is_too_large_is_refused) /* SH11 */
+TEST(a_page_so_far_that_is_too_large_is_refused) /* SH11 */
 {
     char covered[BUCKETS / 4 + 1] = "";
     memset(covered, '0', BUCKETS / 4);
@@ -657,9 +626,8 @@ START_TEST(a_page_so_far_that_is_too_large_is_refused) /* SH11 */
         rig_send(0, "? .list pad {\"by\":\"n\",\"count\":2000}%c%s -\nfe %*d", GATHER_MARK, covered, 255 << 10, 0),
         LOCKSTEP_BAD_SIZE);
 }
-END_TEST
 
-START_TEST(garbled_commands_break_no_machine_and_no_snapshot)
+TEST(garbled_commands_break_no_machine_and_no_snapshot)
 {
     char address[16];
     for (uint64_t seed = unit_seed(1), end = seed + unit_rounds(20); seed < end; seed++) {
@@ -676,50 +644,4 @@ START_TEST(garbled_commands_break_no_machine_and_no_snapshot)
             rig_step();
         }
     }
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, two_shards, rig_close);
-    tcase_add_test(tests, a_request_for_another_shards_bucket_is_redirected_and_changes_nothing);
-    tcase_add_test(tests, a_cluster_that_is_no_shard_refuses_what_a_shard_map_has_led_to_it);
-    tcase_add_test(tests, a_message_within_a_shard_is_handled_at_once_and_one_to_another_shard_waits_for_a_relay);
-    tcase_add_test(tests, a_repeated_batch_is_handled_once_and_a_message_after_a_gap_is_not_handled);
-    tcase_add_test(tests, a_message_does_not_overtake_the_outbox_when_its_receiver_has_moved_here);
-    tcase_add_test(tests, a_cycle_of_messages_between_shards_ends_in_a_dead_letter);
-    tcase_add_test(tests, a_message_that_breaks_the_machine_becomes_a_dead_letter_and_the_others_arrive);
-    tcase_add_test(tests, shards_whose_outboxes_fill_their_quotas_refuse_clients_and_still_deliver_to_each_other);
-    tcase_add_test(tests, a_shard_far_above_its_quota_leaves_growing_messages_in_the_senders_outbox);
-    tcase_add_test(tests, a_cycle_that_grows_until_the_shards_are_full_ends_in_dead_letters);
-    tcase_add_test(tests, a_client_cannot_act_as_a_relay_and_a_relay_not_as_an_operator);
-    tcase_add_test(tests, a_bucket_takes_along_its_timers_jobs_keys_replies_and_dead_letters);
-    tcase_add_test(tests, a_repeated_key_names_a_place_in_the_log_of_its_new_shard);
-    tcase_add_test(tests, a_given_bucket_takes_no_turn_and_time_does_not_fall_at_its_receiver);
-    tcase_add_loop_test(tests, a_declined_bucket_is_whole_at_its_giver_again, 0, 3);
-    tcase_add_test(tests, a_bucket_with_a_changed_byte_is_declined);
-    tcase_add_test(tests, a_request_that_names_an_epoch_stays_refused_when_its_bucket_comes_back);
-    tcase_add_test(tests, an_old_offer_does_not_bring_a_bucket_back);
-    tcase_add_test(tests, a_bucket_that_moves_while_a_page_is_gathered_is_listed_once);
-    tcase_add_test(tests, a_list_works_while_only_some_shards_have_an_index);
-    tcase_add_test(tests, an_upgrade_to_other_records_waits_for_the_end_of_a_move);
-    tcase_add_test(tests, a_move_makes_no_event_and_later_events_name_the_epoch);
-    tcase_add_test(tests, only_an_empty_cluster_of_no_other_application_is_added);
-    tcase_add_test(tests, a_new_shard_gets_the_limits_and_the_retries_of_queues);
-    tcase_add_test(tests, shards_get_equal_shares_and_a_removed_shard_only_redirects);
-    tcase_add_test(tests, a_lost_shard_with_buckets_is_given_up_only_by_a_rejoin_and_then_fences_itself);
-    tcase_add_test(tests, during_a_pause_clients_go_on_and_nothing_passes_between_shards);
-    tcase_add_test(tests, a_restored_shard_does_nothing_until_it_has_rejoined);
-    tcase_add_test(tests, after_a_rejoin_the_commands_of_the_old_cluster_are_refused);
-    tcase_add_test(tests, a_map_from_before_a_rejoin_leads_no_message_astray);
-    tcase_add_test(tests, a_copy_of_running_shards_cannot_act_on_them);
-    tcase_add_test(tests, a_rejoin_shows_lost_and_forgotten_messages_and_then_messages_flow_again);
-    tcase_add_test(tests, a_rejoin_keeps_the_newest_copy_of_a_bucket_and_shows_a_lost_bucket);
-    tcase_add_test(tests, a_page_so_far_that_is_too_large_is_refused);
-    tcase_add_test(tests, garbled_commands_break_no_machine_and_no_snapshot);
-}
-
-int main(void)
-{
-    return unit_main("rules of shards", add);
 }

@@ -290,21 +290,10 @@ static void simulate(uint64_t seed)
     rig_close();
 }
 
-START_TEST(the_sum_never_changes)
+TEST(the_sum_never_changes)
 {
     for (uint64_t seed = unit_seed(1), end = seed + unit_rounds(40); seed < end; seed++) {
         fprintf(stderr, "seed %" PRIu64 "\n", seed);
         simulate(seed);
     }
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, the_sum_never_changes);
-}
-
-int main(void)
-{
-    return unit_main("simulation of shards", add);
 }

@@ -3,6 +3,7 @@
 
 #include <arpa/inet.h>
 #include <dirent.h>
+#include <errno.h>
 #include <inttypes.h>
 #include <netinet/in.h>
 #include <stdbool.h>
@@ -16,13 +17,37 @@
 #include <time.h>
 #include <unistd.h>
 
-int unit_main(const char *suite_name, void (*add)(TCase *tests))
+static Suite *suite;
+
+/* Each file is one test case of check. The constructors of a file run one after the other. */
+static TCase *unit_case_of(const char *file)
 {
-    Suite *suite = suite_create(suite_name);
-    TCase *tests = tcase_create(suite_name);
+    static TCase *tests;
+    if (suite == NULL) suite = suite_create(program_invocation_short_name);
+    if (suite_tcase(suite, basename(file))) return tests;
+    tests = tcase_create(basename(file));
     tcase_set_timeout(tests, 0); /* meson's timeout is the bound; check's needs a fork */
-    add(tests);
     suite_add_tcase(suite, tests);
+    return tests;
+}
+
+void unit_add_test(const TTest *test, int first, int end)
+{
+    tcase_add_loop_test(unit_case_of(test->file), test, first, end);
+}
+
+void unit_add_fixture(const char *file, void (*setup)(void), void (*teardown)(void))
+{
+    tcase_add_checked_fixture(unit_case_of(file), setup, teardown);
+}
+
+__attribute__((weak)) int main(void)
+{
+    return unit_run();
+}
+
+int unit_run(void)
+{
     check_set_max_msg_size(2 * BUFSIZ); /* check truncates a message to BUFSIZ, but would refuse half of that */
     SRunner *runner = srunner_create(suite);
     srunner_set_fork_status(runner, CK_NOFORK);

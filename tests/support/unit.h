@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* unit.h - helpers for all unit tests: a main() in one line, seeds that replay, loops that scale.
+/* unit.h - helpers for all unit tests: tests that register themselves, seeds that replay, loops that scale.
  * Thread: the test's main thread. */
 #ifndef LOCKSTEP_TESTS_SUPPORT_UNIT_H
 #define LOCKSTEP_TESTS_SUPPORT_UNIT_H
@@ -10,6 +10,27 @@
 /* check writes the place of each passing assertion to a file, for the parent of a forked test. These tests do not fork,
  * and the system call costs more than most of the code under test. */
 #define _mark_point(file, line) ((void)0)
+
+/* Define a test: `TEST(name) { ... }`. The tests of a file run in the order of their lines. */
+#define TEST(name) TEST_LOOP(name, 0, 1)
+
+/* Define a test that runs once for each value of `_i` from `first` to `end` - 1. */
+#define TEST_LOOP(name, first, end)                                                                                    \
+    static void name(int _i);                                                                                          \
+    __attribute__((constructor)) static void name##_add(void)                                                          \
+    {                                                                                                                  \
+        static const TTest test = {#name, name, __FILE__, __LINE__};                                                   \
+        unit_add_test(&test, (int)(first), (int)(end));                                                                \
+    }                                                                                                                  \
+    static void name(__attribute__((unused)) int _i)
+
+/* Call `setup` before each test of this file, and `teardown` after each test that has passed. Either may be NULL. */
+#define TEST_FIXTURE(setup, teardown)                                                                                  \
+    __attribute__((constructor)) static void unit_fixture_add(void)                                                    \
+    {                                                                                                                  \
+        unit_add_fixture(__FILE__, setup, teardown);                                                                   \
+    }                                                                                                                  \
+    static void unit_fixture_add(void)
 
 /* How long a test waits for an event. The limit only ends a test that has failed, so no host is too slow for it. */
 enum { UNIT_WAIT_SECONDS = 100 };
@@ -24,10 +45,14 @@ enum { UNIT_WAIT_SECONDS = 100 };
 /* Real time, even in a program that runs on the clock of clock.h. */
 uint64_t unit_real_seconds(void);
 
-/* Run the tests that add() puts into one case: `int main(void) { return unit_main("raft log", add); }`.
- * Without the fork that check makes by default: sanitizers and debuggers see one process.
- * ret     EXIT_SUCCESS or EXIT_FAILURE */
-int unit_main(const char *suite_name, void (*add)(TCase *tests));
+/* Run every test of the program, without the fork that check makes by default: sanitizers and debuggers see one
+ * process. A program that has no main() of its own gets a main() that only calls this function.
+ * ret     EXIT_SUCCESS, or EXIT_FAILURE if a test has failed or none has run */
+int unit_run(void);
+
+/* Only the macros above call these functions, before main(). */
+void unit_add_test(const TTest *test, int first, int end);
+void unit_add_fixture(const char *file, void (*setup)(void), void (*teardown)(void));
 
 /* The seed of a randomised test: LOCKSTEP_SEED (decimal or 0x...) if set, otherwise `default_seed`. The seed is
  * printed, so that a failure can be replayed. It never comes from the clock: search for rare failures by changing the

@@ -11,15 +11,14 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-START_TEST(true_condition_is_evaluated_once_and_passes)
+TEST(true_condition_is_evaluated_once_and_passes)
 {
     int calls = 0;
     lk_assert(++calls == 1);
     ck_assert_int_eq(calls, 1);
 }
-END_TEST
 
-START_TEST(false_condition_names_file_line_and_expression_and_aborts)
+TEST(false_condition_names_file_line_and_expression_and_aborts)
 {
     int ends[2];
     ck_assert_int_eq(pipe(ends), 0);
@@ -42,16 +41,4 @@ START_TEST(false_condition_names_file_line_and_expression_and_aborts)
     ck_assert(WIFSIGNALED(status) && WTERMSIG(status) == SIGABRT);
     ck_assert_ptr_nonnull(strstr(text, "test_assert.c:"));
     ck_assert_ptr_nonnull(strstr(text, "assertion failed: 1 + 1 == 3\n"));
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, true_condition_is_evaluated_once_and_passes);
-    tcase_add_test(tests, false_condition_names_file_line_and_expression_and_aborts);
-}
-
-int main(void)
-{
-    return unit_main("base assert", add);
 }

@@ -28,7 +28,7 @@ static struct config *parse(const char *text)
     return config;
 }
 
-START_TEST(the_tree_keeps_values_in_the_order_in_which_they_were_written)
+TEST(the_tree_keeps_values_in_the_order_in_which_they_were_written)
 {
     struct config *config = parse(sample);
     const struct config_value *root = config_root(config);
@@ -52,7 +52,6 @@ START_TEST(the_tree_keeps_values_in_the_order_in_which_they_were_written)
     ck_assert_ptr_null(config_find(node, "n22"));
     config_close(config);
 }
-END_TEST
 
 static void check_place(struct config_place place, uint32_t line, uint32_t column)
 {
@@ -60,7 +59,7 @@ static void check_place(struct config_place place, uint32_t line, uint32_t colum
     ck_assert_uint_eq(place.column, column);
 }
 
-START_TEST(every_value_knows_its_line_and_column)
+TEST(every_value_knows_its_line_and_column)
 {
     struct config *config = parse(sample);
     const struct config_value *root = config_root(config);
@@ -77,9 +76,8 @@ START_TEST(every_value_knows_its_line_and_column)
     check_place(config_find(node, "größe")->place, 7, 11); /* characters, not bytes */
     config_close(config);
 }
-END_TEST
 
-START_TEST(reader_of_the_tree_complains_in_the_same_form)
+TEST(reader_of_the_tree_complains_in_the_same_form)
 {
     struct config *config = parse(sample);
     struct config_error error;
@@ -90,9 +88,8 @@ START_TEST(reader_of_the_tree_complains_in_the_same_form)
     ck_assert_str_eq(config_name(config), "sample.toml");
     config_close(config);
 }
-END_TEST
 
-START_TEST(file_is_read_and_one_that_cannot_be_read_is_named)
+TEST(file_is_read_and_one_that_cannot_be_read_is_named)
 {
     char path[] = "/tmp/lockstep-config-XXXXXX";
     int fd = mkstemp(path);
@@ -115,9 +112,8 @@ START_TEST(file_is_read_and_one_that_cannot_be_read_is_named)
     ck_assert_ptr_null(config);
     config_close(NULL);
 }
-END_TEST
 
-START_TEST(text_beyond_the_limit_is_refused_before_it_is_looked_at) /* G3 */
+TEST(text_beyond_the_limit_is_refused_before_it_is_looked_at) /* G3 */
 {
     char *text = malloc(CONFIG_BYTES_MAX + 1);
     ck_assert_ptr_nonnull(text);
@@ -130,10 +126,9 @@ START_TEST(text_beyond_the_limit_is_refused_before_it_is_looked_at) /* G3 */
     config_close(config);
     free(text);
 }
-END_TEST
 
 /* If the parser reserved too little memory for the tree, an assertion would end the test. */
-START_TEST(densest_texts_fit_the_memory_that_was_set_aside) /* G3 */
+TEST(densest_texts_fit_the_memory_that_was_set_aside) /* G3 */
 {
     static const struct {
         const char *begin, *repeat;
@@ -161,20 +156,4 @@ START_TEST(densest_texts_fit_the_memory_that_was_set_aside) /* G3 */
     ck_assert_int_eq(config_parse("dense", text, bytes, &config, &error), LOCKSTEP_EINVAL); /* [''] twice */
     ck_assert_int_eq(config_parse("dense", text + 5 * 10000, bytes - 5 * 10000, &config, &error), 0);
     config_close(config);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, the_tree_keeps_values_in_the_order_in_which_they_were_written);
-    tcase_add_test(tests, every_value_knows_its_line_and_column);
-    tcase_add_test(tests, reader_of_the_tree_complains_in_the_same_form);
-    tcase_add_test(tests, file_is_read_and_one_that_cannot_be_read_is_named);
-    tcase_add_test(tests, text_beyond_the_limit_is_refused_before_it_is_looked_at);
-    tcase_add_test(tests, densest_texts_fit_the_memory_that_was_set_aside);
-}
-
-int main(void)
-{
-    return unit_main("base config", add);
 }

@@ -21,7 +21,7 @@ static int socket_at(struct sockaddr_in *at, bool listens)
     return fd;
 }
 
-START_TEST(a_socket_that_reaches_itself_is_refused)
+TEST(a_socket_that_reaches_itself_is_refused)
 {
     struct sockaddr_in absent = {0};
     int fd = socket_at(&absent, false);
@@ -29,9 +29,8 @@ START_TEST(a_socket_that_reaches_itself_is_refused)
     ck_assert_int_eq(errno, ECONNREFUSED);
     close(fd);
 }
-END_TEST
 
-START_TEST(a_server_listens_beside_a_connection_that_has_its_port)
+TEST(a_server_listens_beside_a_connection_that_has_its_port)
 {
     struct sockaddr_in absent = {0}, other = {0};
     int listener = socket_at(&other, true), fd = socket_at(&absent, false);
@@ -39,16 +38,4 @@ START_TEST(a_server_listens_beside_a_connection_that_has_its_port)
     close(socket_at(&absent, true));
     close(fd);
     close(listener);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, a_socket_that_reaches_itself_is_refused);
-    tcase_add_test(tests, a_server_listens_beside_a_connection_that_has_its_port);
-}
-
-int main(void)
-{
-    return unit_main("base dial", add);
 }

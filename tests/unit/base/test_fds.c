@@ -23,7 +23,9 @@ static void tear_down(void)
     close(ends[1]);
 }
 
-START_TEST(a_packet_arrives_whole_with_its_descriptors)
+TEST_FIXTURE(set_up, tear_down);
+
+TEST(a_packet_arrives_whole_with_its_descriptors)
 {
     int pipe_ends[2], got[2] = {-1, -1};
     char text[16] = "";
@@ -40,17 +42,15 @@ START_TEST(a_packet_arrives_whole_with_its_descriptors)
         close(pipe_ends[i]);
     }
 }
-END_TEST
 
-START_TEST(nothing_there_is_no_wait_though_the_socket_would_block)
+TEST(nothing_there_is_no_wait_though_the_socket_would_block)
 {
     char text[4];
     ck_assert_int_eq(fcntl(ends[1], F_GETFL) & O_NONBLOCK, 0);
     ck_assert_int_eq(fds_receive(ends[1], text, sizeof text, NULL, 0), LOCKSTEP_EUNAVAILABLE);
 }
-END_TEST
 
-START_TEST(a_full_socket_is_an_answer_though_it_would_block)
+TEST(a_full_socket_is_an_answer_though_it_would_block)
 {
     unsigned sent = 0;
     int rc;
@@ -58,9 +58,8 @@ START_TEST(a_full_socket_is_an_answer_though_it_would_block)
     ck_assert_int_eq(rc, LOCKSTEP_EFULL);
     ck_assert_uint_gt(sent, 0);
 }
-END_TEST
 
-START_TEST(uninvited_descriptors_are_closed_and_the_packet_is_refused)
+TEST(uninvited_descriptors_are_closed_and_the_packet_is_refused)
 {
     char text[4];
     int got = -1, four[4] = {0, 1, 2, 0};
@@ -77,9 +76,8 @@ START_TEST(uninvited_descriptors_are_closed_and_the_packet_is_refused)
     ck_assert_int_eq(fds_receive(ends[1], text, sizeof text, four, 2), LOCKSTEP_EPROTO);
     ck_assert_int_eq(unit_next_descriptor(), before);
 }
-END_TEST
 
-START_TEST(more_descriptors_than_anybody_has_space_for_are_closed_too)
+TEST(more_descriptors_than_anybody_has_space_for_are_closed_too)
 {
     enum { MANY = 100 };
     union {
@@ -101,9 +99,8 @@ START_TEST(more_descriptors_than_anybody_has_space_for_are_closed_too)
     ck_assert_int_eq(fds_receive(ends[1], text, sizeof text, NULL, 0), LOCKSTEP_EPROTO);
     ck_assert_int_eq(unit_next_descriptor(), before);
 }
-END_TEST
 
-START_TEST(where_this_process_may_open_no_more_descriptors_the_other_side_is_not_blamed)
+TEST(where_this_process_may_open_no_more_descriptors_the_other_side_is_not_blamed)
 {
     struct rlimit before, low;
     char text[4];
@@ -121,9 +118,8 @@ START_TEST(where_this_process_may_open_no_more_descriptors_the_other_side_is_not
         ck_assert_int_eq(unit_next_descriptor(), first_free);
     }
 }
-END_TEST
 
-START_TEST(a_packet_larger_than_the_space_is_refused_and_the_next_one_is_whole)
+TEST(a_packet_larger_than_the_space_is_refused_and_the_next_one_is_whole)
 {
     char text[4] = "";
     ck_assert_int_eq(fds_send(ends[0], "too long", 8, NULL, 0), 0);
@@ -132,9 +128,8 @@ START_TEST(a_packet_larger_than_the_space_is_refused_and_the_next_one_is_whole)
     ck_assert_int_eq(fds_receive(ends[1], text, sizeof text, NULL, 0), 3);
     ck_assert_mem_eq(text, "fit", 3);
 }
-END_TEST
 
-START_TEST(the_other_side_is_gone_for_both_directions)
+TEST(the_other_side_is_gone_for_both_directions)
 {
     char text[4];
     ck_assert_int_eq(fds_send(ends[0], "last", 4, NULL, 0), 0);
@@ -144,15 +139,13 @@ START_TEST(the_other_side_is_gone_for_both_directions)
     ck_assert_int_eq(fds_receive(ends[1], text, sizeof text, NULL, 0), LOCKSTEP_ECLOSED);
     ck_assert_int_eq(fds_send(ends[1], "no", 2, NULL, 0), LOCKSTEP_ECLOSED);
 }
-END_TEST
 
-START_TEST(an_empty_packet_counts_as_an_end)
+TEST(an_empty_packet_counts_as_an_end)
 {
     char text[4];
     ck_assert_int_eq(send(ends[0], "", 0, 0), 0);
     ck_assert_int_eq(fds_receive(ends[1], text, sizeof text, NULL, 0), LOCKSTEP_ECLOSED);
 }
-END_TEST
 
 /* Only root could make a socket of another user, so this process pretends to be the other user. */
 static uid_t user_offset;
@@ -165,32 +158,11 @@ uid_t __wrap_geteuid(void)
     return __real_geteuid() + user_offset;
 }
 
-START_TEST(the_other_side_is_of_our_user_or_it_is_not)
+TEST(the_other_side_is_of_our_user_or_it_is_not)
 {
     ck_assert(fds_is_same_user(ends[0]));
     user_offset = 1;
     ck_assert(!fds_is_same_user(ends[0]));
     user_offset = 0;
     ck_assert(!fds_is_same_user(-1));
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_test(tests, a_packet_arrives_whole_with_its_descriptors);
-    tcase_add_test(tests, nothing_there_is_no_wait_though_the_socket_would_block);
-    tcase_add_test(tests, a_full_socket_is_an_answer_though_it_would_block);
-    tcase_add_test(tests, uninvited_descriptors_are_closed_and_the_packet_is_refused);
-    tcase_add_test(tests, more_descriptors_than_anybody_has_space_for_are_closed_too);
-    tcase_add_test(tests, where_this_process_may_open_no_more_descriptors_the_other_side_is_not_blamed);
-    tcase_add_test(tests, a_packet_larger_than_the_space_is_refused_and_the_next_one_is_whole);
-    tcase_add_test(tests, the_other_side_is_gone_for_both_directions);
-    tcase_add_test(tests, an_empty_packet_counts_as_an_end);
-    tcase_add_test(tests, the_other_side_is_of_our_user_or_it_is_not);
-}
-
-int main(void)
-{
-    return unit_main("fds", add);
 }

@@ -7,7 +7,7 @@
 
 #include <string.h>
 
-START_TEST(arena_blocks_are_aligned_and_apart)
+TEST(arena_blocks_are_aligned_and_apart)
 {
     struct arena arena;
     ck_assert(arena_open(&arena, 1000));
@@ -25,9 +25,8 @@ START_TEST(arena_blocks_are_aligned_and_apart)
     arena_close(&arena);
     arena_close(&arena);
 }
-END_TEST
 
-START_TEST(arena_refuses_what_exceeds_its_limit_and_gives_all_again_after_a_reset)
+TEST(arena_refuses_what_exceeds_its_limit_and_gives_all_again_after_a_reset)
 {
     struct arena arena;
     ck_assert(arena_open(&arena, 64));
@@ -42,9 +41,8 @@ START_TEST(arena_refuses_what_exceeds_its_limit_and_gives_all_again_after_a_rese
     }
     arena_close(&arena);
 }
-END_TEST
 
-START_TEST(buffer_refuses_what_exceeds_its_limit_and_stays_as_it_was)
+TEST(buffer_refuses_what_exceeds_its_limit_and_stays_as_it_was)
 {
     struct buffer buffer;
     buffer_open(&buffer, 10);
@@ -63,9 +61,8 @@ START_TEST(buffer_refuses_what_exceeds_its_limit_and_stays_as_it_was)
     buffer_close(&buffer);
     buffer_close(&buffer);
 }
-END_TEST
 
-START_TEST(buffer_bytes_leave_in_the_order_in_which_they_came)
+TEST(buffer_bytes_leave_in_the_order_in_which_they_came)
 {
     struct random r;
     random_seed(&r, unit_seed(0xb0f));
@@ -99,18 +96,4 @@ START_TEST(buffer_bytes_leave_in_the_order_in_which_they_came)
         consumed += (uint32_t)leave;
     }
     buffer_close(&buffer);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, arena_blocks_are_aligned_and_apart);
-    tcase_add_test(tests, arena_refuses_what_exceeds_its_limit_and_gives_all_again_after_a_reset);
-    tcase_add_test(tests, buffer_refuses_what_exceeds_its_limit_and_stays_as_it_was);
-    tcase_add_test(tests, buffer_bytes_leave_in_the_order_in_which_they_came);
-}
-
-int main(void)
-{
-    return unit_main("base memory", add);
 }

@@ -9,7 +9,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-START_TEST(an_error_is_split_at_its_first_free_semicolon)
+TEST(an_error_is_split_at_its_first_free_semicolon)
 {
     struct text_error parts = text_split_error("x is \"a; b\" (c; d); do this; or that");
     ck_assert_int_eq(parts.problem_bytes, 18);
@@ -18,9 +18,8 @@ START_TEST(an_error_is_split_at_its_first_free_semicolon)
     ck_assert_int_eq(parts.problem_bytes, 3);
     ck_assert_str_eq(parts.line_break, "");
 }
-END_TEST
 
-START_TEST(crc32c_has_the_standard_values) /* RFC 3720 B.4 and the usual check value */
+TEST(crc32c_has_the_standard_values) /* RFC 3720 B.4 and the usual check value */
 {
     uint8_t bytes[32];
     ck_assert_uint_eq(crc32c("123456789", 9), 0xe3069283);
@@ -31,9 +30,8 @@ START_TEST(crc32c_has_the_standard_values) /* RFC 3720 B.4 and the usual check v
     ck_assert_uint_eq(crc32c(bytes, sizeof bytes), 0x62a8ab43);
     ck_assert_uint_eq(crc32c_extend_by_table(0, "123456789", 9), 0xe3069283);
 }
-END_TEST
 
-START_TEST(crc32c_of_chunks_equals_crc32c_of_the_whole_and_the_table_agrees)
+TEST(crc32c_of_chunks_equals_crc32c_of_the_whole_and_the_table_agrees)
 {
     struct random r;
     random_seed(&r, unit_seed(0xc3c));
@@ -48,17 +46,15 @@ START_TEST(crc32c_of_chunks_equals_crc32c_of_the_whole_and_the_table_agrees)
         ck_assert_uint_eq(crc32c_extend_by_table(0, bytes + from, count), whole);
     }
 }
-END_TEST
 
-START_TEST(random_numbers_are_the_published_sequence) /* xoshiro256** from state 1, 2, 3, 4 */
+TEST(random_numbers_are_the_published_sequence) /* xoshiro256** from state 1, 2, 3, 4 */
 {
     struct random r = {{1, 2, 3, 4}};
     static const uint64_t expected[] = {11520, 0, 1509978240, 1215971899390074240};
     for (int i = 0; i < 4; i++) ck_assert_uint_eq(random_u64(&r), expected[i]);
 }
-END_TEST
 
-START_TEST(random_repeats_from_its_seed_and_differs_between_seeds)
+TEST(random_repeats_from_its_seed_and_differs_between_seeds)
 {
     struct random a, b, c;
     random_seed(&a, 0);
@@ -71,9 +67,8 @@ START_TEST(random_repeats_from_its_seed_and_differs_between_seeds)
     ck_assert_mem_eq(bytes_a, bytes_b, sizeof bytes_a);
     ck_assert_mem_ne(bytes_a, bytes_c, sizeof bytes_a);
 }
-END_TEST
 
-START_TEST(random_below_is_even_and_stays_below)
+TEST(random_below_is_even_and_stays_below)
 {
     struct random r;
     random_seed(&r, unit_seed(7));
@@ -89,9 +84,8 @@ START_TEST(random_below_is_even_and_stays_below)
     for (int i = 0; i < 10000; i++) low += random_below(&r, limit) < limit / 2;
     ck_assert(low > 4700 && low < 5300);
 }
-END_TEST
 
-START_TEST(random_between_reaches_both_ends)
+TEST(random_between_reaches_both_ends)
 {
     struct random r;
     random_seed(&r, 3);
@@ -108,9 +102,8 @@ START_TEST(random_between_reaches_both_ends)
     ck_assert(random_chance(&r, 1, 1));
     ck_assert(!random_chance(&r, 0, 1));
 }
-END_TEST
 
-START_TEST(a_time_needs_its_zone)
+TEST(a_time_needs_its_zone)
 {
     static const char *const bad[] = {"",
                                       "2001-09-09",
@@ -127,9 +120,8 @@ START_TEST(a_time_needs_its_zone)
     ck_assert_uint_eq(ns, UINT64_C(1000000000250000001));
     for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) ck_assert_msg(!text_parse_time(bad[i], &ns), "%s", bad[i]);
 }
-END_TEST
 
-START_TEST(sizes_and_durations_are_read_as_written)
+TEST(sizes_and_durations_are_read_as_written)
 {
     static const struct {
         const char *text;
@@ -167,9 +159,8 @@ START_TEST(sizes_and_durations_are_read_as_written)
     ck_assert(text_parse_u64("18446744073709551615", &value));
     ck_assert_uint_eq(value, UINT64_MAX);
 }
-END_TEST
 
-START_TEST(numbers_that_are_not_quite_right_are_refused_and_change_nothing)
+TEST(numbers_that_are_not_quite_right_are_refused_and_change_nothing)
 {
     static const char *const bad[] = {"",      "64",     "MiB",    "64MB",  "64mib", "64 MiB", " 64MiB",
                                       "-1MiB", "+1MiB",  "1.5MiB", "0x1B",  "1MiB ", "1MiBx",  "99999999999999999999B",
@@ -186,9 +177,8 @@ START_TEST(numbers_that_are_not_quite_right_are_refused_and_change_nothing)
     ck_assert(!text_parse_u64("", &value));
     ck_assert_uint_eq(value, 77);
 }
-END_TEST
 
-START_TEST(mistyped_word_finds_the_nearest_or_none)
+TEST(mistyped_word_finds_the_nearest_or_none)
 {
     static const char *const words[] = {"heartbeat", "election_timeout", "ring", "entry", "map"};
     static const char *const meant[][2] = {
@@ -214,9 +204,8 @@ START_TEST(mistyped_word_finds_the_nearest_or_none)
     ck_assert_pstr_eq(text_nearest("hea", words, 5, true), "heartbeat");
     ck_assert_ptr_null(text_nearest("hea", words, 5, false));
 }
-END_TEST
 
-START_TEST(names_need_no_quotes_anywhere)
+TEST(names_need_no_quotes_anywhere)
 {
     static const char *const good[] = {"n1", "_", "9", "eu-west.rack_7"};
     static const char *const bad[] = {"", ".n1", "-n1", "n 1", "n\"1", "n\\1", "n=1", "n\n1", "n\xc3\xa4", "n\x7f"};
@@ -228,9 +217,8 @@ START_TEST(names_need_no_quotes_anywhere)
     longest[63] = 'n';
     ck_assert(!text_is_name(longest));
 }
-END_TEST
 
-START_TEST(untrusted_bytes_become_a_printable_text_that_fits)
+TEST(untrusted_bytes_become_a_printable_text_that_fits)
 {
     char text[8];
     text_printable(text, sizeof text, " ~\0\n\x7f\xff", 6);
@@ -242,9 +230,8 @@ START_TEST(untrusted_bytes_become_a_printable_text_that_fits)
     text_printable(text, 1, "a", 1);
     ck_assert_str_eq(text, "");
 }
-END_TEST
 
-START_TEST(appended_text_is_truncated_where_the_space_ends)
+TEST(appended_text_is_truncated_where_the_space_ends)
 {
     static const char *const expected[] = {"0, ", "0, 1, ", "0, 1, 2", "0, 1, 2"};
     char text[8] = "";
@@ -253,9 +240,8 @@ START_TEST(appended_text_is_truncated_where_the_space_ends)
         ck_assert_str_eq(text, expected[i]);
     }
 }
-END_TEST
 
-START_TEST(duration_is_rounded_up_to_two_digits)
+TEST(duration_is_rounded_up_to_two_digits)
 {
     static const uint64_t rows[][2] = {{0, 0},
                                        {1, 100},
@@ -276,9 +262,8 @@ START_TEST(duration_is_rounded_up_to_two_digits)
     ck_assert_uint_eq(histogram_up_to(&durations, UINT64_MAX), 9);
     ck_assert_double_eq_tol(durations.sum_s, 2000.5, 0.001);
 }
-END_TEST
 
-START_TEST(quantile_is_interpolated_within_its_bucket)
+TEST(quantile_is_interpolated_within_its_bucket)
 {
     static struct histogram histogram;
     ck_assert_uint_eq(histogram_quantile(&histogram, 1, 2), 0);
@@ -287,9 +272,8 @@ START_TEST(quantile_is_interpolated_within_its_bucket)
     ck_assert_uint_eq(histogram_quantile(&histogram, 9, 10), 1125000);
     ck_assert_uint_eq(histogram_quantile(&histogram, 1, 1), 1250000);
 }
-END_TEST
 
-START_TEST(summary_has_the_quantiles_of_the_new_durations)
+TEST(summary_has_the_quantiles_of_the_new_durations)
 {
     static struct histogram durations;
     static struct histogram_seen seen;
@@ -300,9 +284,8 @@ START_TEST(summary_has_the_quantiles_of_the_new_durations)
     ck_assert_uint_eq(first.p99_ns, 99000000);
     ck_assert_uint_eq(second.count + second.p50_ns + second.p99_ns, 0);
 }
-END_TEST
 
-START_TEST(numbers_in_sentences_are_short)
+TEST(numbers_in_sentences_are_short)
 {
 #define expect_text(call, expected) ck_assert(strcmp((call).text, expected) == 0)
     expect_text(text_write_count(999), "999");
@@ -313,32 +296,4 @@ START_TEST(numbers_in_sentences_are_short)
     expect_text(text_about_duration(119999), "119 s");
     expect_text(text_about_duration(120000), "2 min");
     expect_text(text_about_duration(UINT64_C(9) * 86400000), "9 days");
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, an_error_is_split_at_its_first_free_semicolon);
-    tcase_add_test(tests, names_need_no_quotes_anywhere);
-    tcase_add_test(tests, untrusted_bytes_become_a_printable_text_that_fits);
-    tcase_add_test(tests, appended_text_is_truncated_where_the_space_ends);
-    tcase_add_test(tests, mistyped_word_finds_the_nearest_or_none);
-    tcase_add_test(tests, crc32c_has_the_standard_values);
-    tcase_add_test(tests, crc32c_of_chunks_equals_crc32c_of_the_whole_and_the_table_agrees);
-    tcase_add_test(tests, random_numbers_are_the_published_sequence);
-    tcase_add_test(tests, random_repeats_from_its_seed_and_differs_between_seeds);
-    tcase_add_test(tests, random_below_is_even_and_stays_below);
-    tcase_add_test(tests, random_between_reaches_both_ends);
-    tcase_add_test(tests, duration_is_rounded_up_to_two_digits);
-    tcase_add_test(tests, quantile_is_interpolated_within_its_bucket);
-    tcase_add_test(tests, summary_has_the_quantiles_of_the_new_durations);
-    tcase_add_test(tests, a_time_needs_its_zone);
-    tcase_add_test(tests, sizes_and_durations_are_read_as_written);
-    tcase_add_test(tests, numbers_that_are_not_quite_right_are_refused_and_change_nothing);
-    tcase_add_test(tests, numbers_in_sentences_are_short);
-}
-
-int main(void)
-{
-    return unit_main("base numbers", add);
 }

@@ -17,7 +17,7 @@ static struct record make(uint64_t producer, uint64_t number)
     return (struct record){producer, number, {number, number, number}};
 }
 
-START_TEST(spsc_gives_back_in_order_what_was_pushed_and_refuses_when_full)
+TEST(spsc_gives_back_in_order_what_was_pushed_and_refuses_when_full)
 {
     struct spsc queue;
     ck_assert(spsc_open(&queue, 5, sizeof(struct record))); /* rounded up to 8 */
@@ -38,9 +38,8 @@ START_TEST(spsc_gives_back_in_order_what_was_pushed_and_refuses_when_full)
     spsc_close(&queue);
     spsc_close(&queue); /* the first close zeroed the queue */
 }
-END_TEST
 
-START_TEST(mpsc_gives_back_in_order_what_was_pushed_and_refuses_when_full)
+TEST(mpsc_gives_back_in_order_what_was_pushed_and_refuses_when_full)
 {
     for (uint64_t capacity = 1; capacity <= 8; capacity *= 2) { /* 1 becomes 2 */
         struct mpsc queue;
@@ -60,9 +59,8 @@ START_TEST(mpsc_gives_back_in_order_what_was_pushed_and_refuses_when_full)
         mpsc_close(&queue);
     }
 }
-END_TEST
 
-START_TEST(records_of_any_size_come_back_whole)
+TEST(records_of_any_size_come_back_whole)
 {
     static const size_t sizes[] = {1, 3, 8, 20, 64, 1000};
     for (size_t s = 0; s < sizeof sizes / sizeof sizes[0]; s++) {
@@ -82,7 +80,6 @@ START_TEST(records_of_any_size_come_back_whole)
         mpsc_close(&many);
     }
 }
-END_TEST
 
 /* The host may have a single core, so producer and consumer yield when they have nothing to do. */
 struct spsc_run {
@@ -104,7 +101,7 @@ static void *spsc_produce(void *argument)
     return NULL;
 }
 
-START_TEST(spsc_space_that_the_producer_saw_is_kept_while_the_consumer_runs) /* Q3 */
+TEST(spsc_space_that_the_producer_saw_is_kept_while_the_consumer_runs) /* Q3 */
 {
     struct spsc_run run = {.count = unit_rounds(1000000)};
     ck_assert(spsc_open(&run.queue, 64, sizeof(struct record)));
@@ -124,7 +121,6 @@ START_TEST(spsc_space_that_the_producer_saw_is_kept_while_the_consumer_runs) /* 
     ck_assert_uint_eq(spsc_count(&run.queue), 0);
     spsc_close(&run.queue);
 }
-END_TEST
 
 enum { PRODUCERS = 4 };
 
@@ -155,7 +151,7 @@ static void *mpsc_produce(void *argument)
     return NULL;
 }
 
-START_TEST(mpsc_keeps_each_producers_order_and_loses_nothing) /* Q1 */
+TEST(mpsc_keeps_each_producers_order_and_loses_nothing) /* Q1 */
 {
     struct mpsc_run run = {.count_each = unit_rounds(200000)};
     ck_assert(mpsc_open(&run.queue, 16, sizeof(struct record)));
@@ -182,19 +178,4 @@ START_TEST(mpsc_keeps_each_producers_order_and_loses_nothing) /* Q1 */
     ck_assert(!mpsc_try_pop(&run.queue, &record));
     ck_assert_uint_gt(atomic_load(&run.refused), 0); /* the test did meet a full queue */
     mpsc_close(&run.queue);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, spsc_gives_back_in_order_what_was_pushed_and_refuses_when_full);
-    tcase_add_test(tests, mpsc_gives_back_in_order_what_was_pushed_and_refuses_when_full);
-    tcase_add_test(tests, records_of_any_size_come_back_whole);
-    tcase_add_test(tests, spsc_space_that_the_producer_saw_is_kept_while_the_consumer_runs);
-    tcase_add_test(tests, mpsc_keeps_each_producers_order_and_loses_nothing);
-}
-
-int main(void)
-{
-    return unit_main("base queue", add);
 }

@@ -13,7 +13,7 @@ static void command_check(char *command, const char *expected)
     free(command);
 }
 
-START_TEST(the_value_of_a_shell_word_is_taken_as_it_is)
+TEST(the_value_of_a_shell_word_is_taken_as_it_is)
 {
     const char *words[] = {"a/1", "put", "n=-7", "text=\"x\" =\n\xff", "empty=", "stray"};
     command_check(entity_text_from_words(words, 2, why), "a/1 put");
@@ -22,9 +22,8 @@ START_TEST(the_value_of_a_shell_word_is_taken_as_it_is)
     command_check(entity_text_from_words(words, 6, why), NULL);
     ck_assert_ptr_nonnull(strstr(why, "'stray' is not NAME=VALUE"));
 }
-END_TEST
 
-START_TEST(a_line_has_quoted_values_or_a_json_object)
+TEST(a_line_has_quoted_values_or_a_json_object)
 {
     command_check(entity_text_from_line(" \n", why), "");
     command_check(entity_text_from_line("put  a=\"x \\\" y\" b=1,2\r\n", why),
@@ -32,18 +31,16 @@ START_TEST(a_line_has_quoted_values_or_a_json_object)
     command_check(entity_text_from_line("put {\"a\": \"x=y\"}", why), "put {\"a\": \"x=y\"}");
     command_check(entity_text_from_line("put a=x y", why), NULL);
 }
-END_TEST
 
-START_TEST(people_write_plain_addresses)
+TEST(people_write_plain_addresses)
 {
     const char *words[] = {"a/x=1 {50%}\n", "put", "path=b/c d"};
     command_check(entity_text_from_words(words, 3, why), "a/x=1%20%7B50%25}%0A put {\"path\":\"b/c d\"}");
     command_check(entity_text_from_line("\"a/x \\\" y\\n\" put", why), "a/x%20\"%20y%0A put");
     command_check(entity_text_from_line(".show a/50%", why), ".show a/50%25");
 }
-END_TEST
 
-START_TEST(an_entity_is_printed_with_its_condition_fields_and_timer)
+TEST(an_entity_is_printed_with_its_condition_fields_and_timer)
 {
     static const char *const cases[][2] = {
         {"a/1 new running 0 {}", "a/1  new"},
@@ -65,9 +62,8 @@ START_TEST(an_entity_is_printed_with_its_condition_fields_and_timer)
         ck_assert_str_eq(printed, cases[i][1]);
     }
 }
-END_TEST
 
-START_TEST(a_dead_letter_is_printed_with_its_count_and_an_answer_may_be_any_text)
+TEST(a_dead_letter_is_printed_with_its_count_and_an_answer_may_be_any_text)
 {
     static const char *const cases[][2] = {
         {"7 1 message a/1 b/2 1002 put {\"n\":1}\tno", "dead letter 7: put n=1 from a/1 to b/2: no"},
@@ -86,29 +82,12 @@ START_TEST(a_dead_letter_is_printed_with_its_count_and_an_answer_may_be_any_text
     }
     ck_assert(!dead_letter_line_read(word_of("9 1 message - b/2 1001 paid {\tno"), &dead_letter));
 }
-END_TEST
 
-START_TEST(a_line_that_is_truncated_is_not_read)
+TEST(a_line_that_is_truncated_is_not_read)
 {
     static const char entity[] = "a/1 on running 7 {\"s\":\"}\",\"l\":[1]}", job[] = "3-1 2 a/1 charge {\"cents\":5}";
     for (size_t bytes = 0; bytes < sizeof entity; bytes++)
         ck_assert_int_eq(entity_line_read((struct word){entity, bytes}, &(struct entity_line){0}), entity[bytes] == 0);
     for (size_t bytes = 0; bytes < sizeof job; bytes++)
         ck_assert_int_eq(job_line_read((struct word){job, bytes}, &(struct job_line){0}), job[bytes] == 0);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, the_value_of_a_shell_word_is_taken_as_it_is);
-    tcase_add_test(tests, a_line_has_quoted_values_or_a_json_object);
-    tcase_add_test(tests, people_write_plain_addresses);
-    tcase_add_test(tests, an_entity_is_printed_with_its_condition_fields_and_timer);
-    tcase_add_test(tests, a_dead_letter_is_printed_with_its_count_and_an_answer_may_be_any_text);
-    tcase_add_test(tests, a_line_that_is_truncated_is_not_read);
-}
-
-int main(void)
-{
-    return unit_main("cli entity text", add);
 }

@@ -16,9 +16,11 @@
 #include "tests/support/unit.h"
 #include "tests/unit/client/fake.h"
 
+TEST_FIXTURE(NULL, callbacks_were_right);
+
 /* --- proposals --- */
 
-START_TEST(proposal_is_answered_with_reply_index_and_position)
+TEST(proposal_is_answered_with_reply_index_and_position)
 {
     struct lockstep_client *client = client_of(fake.all);
     struct lockstep_result first = propose(client, "echo a", 0);
@@ -32,9 +34,8 @@ START_TEST(proposal_is_answered_with_reply_index_and_position)
     ck_assert_uint_eq(second.index, second.position + 100);
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(refusal_of_the_machine_is_an_answer_with_its_code)
+TEST(refusal_of_the_machine_is_an_answer_with_its_code)
 {
     struct lockstep_client *client = client_of(fake.all);
     struct lockstep_result result = propose(client, "reject 42", 0);
@@ -43,9 +44,8 @@ START_TEST(refusal_of_the_machine_is_an_answer_with_its_code)
     ck_assert_int_eq(result.fate, LOCKSTEP_APPLIED);
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(proposal_sent_to_a_follower_goes_to_the_leader_it_names) /* C2; the leader was not in the list */
+TEST(proposal_sent_to_a_follower_goes_to_the_leader_it_names) /* C2; the leader was not in the list */
 {
     struct lockstep_client *client = client_of_node(1);
     struct lockstep_result result = propose(client, "echo redirected", 0);
@@ -56,27 +56,24 @@ START_TEST(proposal_sent_to_a_follower_goes_to_the_leader_it_names) /* C2; the l
     ck_assert_int_eq(seen("echo redirected"), 1);
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(refused_as_full_is_repeated_after_the_servers_pause) /* C2 */
+TEST(refused_as_full_is_repeated_after_the_servers_pause) /* C2 */
 {
     struct lockstep_client *client = client_of(fake.all);
     check_reply(propose(client, "full 3", 0), "3");
     ck_assert_int_eq(seen("full 3"), 4);
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(refused_as_unavailable_is_repeated_until_there_is_a_leader) /* C2 */
+TEST(refused_as_unavailable_is_repeated_until_there_is_a_leader) /* C2 */
 {
     struct lockstep_client *client = client_of(fake.all);
     check_reply(propose(client, "unavailable 4", 0), "4");
     ck_assert_int_eq(seen("unavailable 4"), 5);
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(proposal_ends_not_appended_when_the_deadline_comes_first) /* C1, C4 */
+TEST(proposal_ends_not_appended_when_the_deadline_comes_first) /* C1, C4 */
 {
     struct lockstep_client *client = client_of_node(0); /* any other node would answer "not the leader" */
     uint64_t begin_ms = clock_now_ms();
@@ -87,11 +84,10 @@ START_TEST(proposal_ends_not_appended_when_the_deadline_comes_first) /* C1, C4 *
     ck_assert_ptr_nonnull(strstr(result.text, "no leader is known"));
     lockstep_client_close(client);
 }
-END_TEST
 
 /* The server asks for a pause that ends 40 ms before the deadline. A new attempt would still be unanswered at the
  * deadline, and would change the proposal's fate from "not appended" to "unknown". */
-START_TEST(no_attempt_begins_just_before_the_deadline) /* C1 */
+TEST(no_attempt_begins_just_before_the_deadline) /* C1 */
 {
     struct lockstep_client *client = client_of(fake.all);
     uint64_t begin_ms = clock_now_ms();
@@ -102,9 +98,8 @@ START_TEST(no_attempt_begins_just_before_the_deadline) /* C1 */
     ck_assert_uint_eq(clock_now_ms() - begin_ms, 2000);
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(aborted_proposal_is_unknown_and_never_sent_again) /* C1, C2 */
+TEST(aborted_proposal_is_unknown_and_never_sent_again) /* C1, C2 */
 {
     struct lockstep_client *client = client_of(fake.all);
     struct lockstep_result result = propose(client, "lost 1", 0);
@@ -114,9 +109,8 @@ START_TEST(aborted_proposal_is_unknown_and_never_sent_again) /* C1, C2 */
     ck_assert_int_eq(seen("lost 1"), 1);
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(unavailable_without_the_trailer_is_unknown_and_never_sent_again) /* C1, C2 */
+TEST(unavailable_without_the_trailer_is_unknown_and_never_sent_again) /* C1, C2 */
 {
     struct lockstep_client *client = client_of(fake.all);
     struct lockstep_result result = propose(client, "unsaid 1", 0);
@@ -125,9 +119,8 @@ START_TEST(unavailable_without_the_trailer_is_unknown_and_never_sent_again) /* C
     ck_assert_int_eq(seen("unsaid 1"), 1);
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(unanswered_proposal_is_unknown_at_its_deadline) /* C1 */
+TEST(unanswered_proposal_is_unknown_at_its_deadline) /* C1 */
 {
     struct lockstep_client *client = client_of(fake.all);
     propose(client, "echo connect", 0);
@@ -137,9 +130,8 @@ START_TEST(unanswered_proposal_is_unknown_at_its_deadline) /* C1 */
     ck_assert_int_eq(result.fate, LOCKSTEP_UNKNOWN);
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(invalid_proposal_ends_at_once_with_the_servers_words)
+TEST(invalid_proposal_ends_at_once_with_the_servers_words)
 {
     struct lockstep_client *client = client_of(fake.all);
     struct lockstep_result result = propose(client, "invalid", 0);
@@ -149,9 +141,8 @@ START_TEST(invalid_proposal_ends_at_once_with_the_servers_words)
     ck_assert_int_eq(seen("invalid"), 1);
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(proposal_over_the_message_limit_is_refused_before_it_is_queued)
+TEST(proposal_over_the_message_limit_is_refused_before_it_is_queued)
 {
     struct lockstep_client *client = client_of(fake.all);
     char *big = calloc(1, LOCKSTEP_MESSAGE_BYTES_MAX);
@@ -162,7 +153,6 @@ START_TEST(proposal_over_the_message_limit_is_refused_before_it_is_queued)
     free(big);
     lockstep_client_close(client);
 }
-END_TEST
 
 struct count {
     int answered, unknown, not_appended, other;
@@ -183,7 +173,7 @@ static void count_result(void *context, const struct lockstep_result *result)
         count->other++;
 }
 
-START_TEST(many_proposals_run_at_once_and_each_ends_once)
+TEST(many_proposals_run_at_once_and_each_ends_once)
 {
     struct lockstep_client *client = client_of(fake.all);
     struct count count = {0};
@@ -200,9 +190,8 @@ START_TEST(many_proposals_run_at_once_and_each_ends_once)
     ck_assert_int_eq(count.answered, MANY);
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(client_runs_in_a_foreign_loop_by_descriptor_and_timeout)
+TEST(client_runs_in_a_foreign_loop_by_descriptor_and_timeout)
 {
     struct lockstep_client *client = client_of_node(2); /* this follower will redirect the client */
     struct count count = {0};
@@ -218,9 +207,8 @@ START_TEST(client_runs_in_a_foreign_loop_by_descriptor_and_timeout)
     ck_assert_int_eq(count.answered, 1);
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(closing_ends_what_runs_with_its_fate) /* C1: a sent call ends as unknown, a queued call as not appended */
+TEST(closing_ends_what_runs_with_its_fate) /* C1: a sent call ends as unknown, a queued call as not appended */
 {
     struct lockstep_client *client = client_of(fake.all);
     struct count count = {0};
@@ -233,9 +221,8 @@ START_TEST(closing_ends_what_runs_with_its_fate) /* C1: a sent call ends as unkn
     ck_assert_int_eq(count.unknown, 1);
     ck_assert_int_eq(count.not_appended, 1);
 }
-END_TEST
 
-START_TEST(operations_over_the_limit_are_refused_at_once)
+TEST(operations_over_the_limit_are_refused_at_once)
 {
     struct lockstep_client_options options = {
         .size = sizeof options, .no_session = true, .endpoints = fake.all, .operations_max = 2};
@@ -249,7 +236,6 @@ START_TEST(operations_over_the_limit_are_refused_at_once)
     lockstep_client_close(client);
     ck_assert_int_eq(count.not_appended, 2);
 }
-END_TEST
 
 /* --- failures of nodes --- */
 
@@ -285,7 +271,7 @@ static struct lockstep_stream *stream_of(struct lockstep_client *client, struct 
     return stream;
 }
 
-START_TEST(proposal_finds_the_new_leader_when_the_old_one_died)
+TEST(proposal_finds_the_new_leader_when_the_old_one_died)
 {
     struct lockstep_client *client = client_of(fake.all);
     propose(client, "echo before", 0);
@@ -297,9 +283,8 @@ START_TEST(proposal_finds_the_new_leader_when_the_old_one_died)
     tell("leader 0");
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(an_idle_connection_that_the_only_node_has_closed_is_dialled_again)
+TEST(an_idle_connection_that_the_only_node_has_closed_is_dialled_again)
 {
     struct lockstep_client *client = client_of_node(0);
     int connection = unit_next_descriptor();
@@ -308,9 +293,8 @@ START_TEST(an_idle_connection_that_the_only_node_has_closed_is_dialled_again)
     check_reply(query(client, "state", LOCKSTEP_LOCAL), "local");
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(proposal_on_a_connection_that_breaks_is_unknown_and_not_repeated) /* C1, C2 */
+TEST(proposal_on_a_connection_that_breaks_is_unknown_and_not_repeated) /* C1, C2 */
 {
     struct lockstep_client *client = client_of(fake.all);
     propose(client, "echo before", 0);
@@ -325,9 +309,8 @@ START_TEST(proposal_on_a_connection_that_breaks_is_unknown_and_not_repeated) /* 
     ck_assert_int_eq(seen("hang 3"), 1);
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(follower_forwards_when_the_leader_it_names_cannot_be_reached)
+TEST(follower_forwards_when_the_leader_it_names_cannot_be_reached)
 {
     tell("hint 127.0.0.1:1"); /* this port refuses connections */
     struct lockstep_client *client = client_of_node(1);
@@ -336,9 +319,8 @@ START_TEST(follower_forwards_when_the_leader_it_names_cannot_be_reached)
     tell("hint ");
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(leader_hint_that_is_no_address_is_passed_over)
+TEST(leader_hint_that_is_no_address_is_passed_over)
 {
     tell("hint nonsense");
     struct lockstep_client *client = client_of_node(1);
@@ -348,14 +330,13 @@ START_TEST(leader_hint_that_is_no_address_is_passed_over)
     tell("hint ");
     lockstep_client_close(client);
 }
-END_TEST
 
 static void keep_endpoint(void *context, const struct lockstep_result *result)
 {
     snprintf(context, LOCKSTEP_ENDPOINT_BYTES_MAX, "%s", result->endpoint);
 }
 
-START_TEST(addresses_that_nobody_uses_make_space_for_those_that_are_learnt) /* C2 */
+TEST(addresses_that_nobody_uses_make_space_for_those_that_are_learnt) /* C2 */
 {
     struct lockstep_client *client = client_of_node(1);
     struct count count = {0};
@@ -382,9 +363,8 @@ START_TEST(addresses_that_nobody_uses_make_space_for_those_that_are_learnt) /* C
     tell("leader 0");
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(a_node_that_goes_away_is_named_while_its_last_calls_run) /* C4 */
+TEST(a_node_that_goes_away_is_named_while_its_last_calls_run) /* C4 */
 {
     struct lockstep_client *client = client_of_node(0);
     struct count count = {0};
@@ -399,7 +379,6 @@ START_TEST(a_node_that_goes_away_is_named_while_its_last_calls_run) /* C4 */
     ck_assert_int_eq(count.unknown, 1);
     tell("start 0");
 }
-END_TEST
 
 /* Opens a listening socket and returns the port. */
 static int listen_on(int *ret_fd)
@@ -413,7 +392,7 @@ static int listen_on(int *ret_fd)
     return ntohs(address.sin_port);
 }
 
-START_TEST(refused_connections_are_named_one_by_one_in_under_a_second) /* C4 */
+TEST(refused_connections_are_named_one_by_one_in_under_a_second) /* C4 */
 {
     struct lockstep_client *client = client_of("127.0.0.1:1,127.0.0.1:2");
     uint64_t begin_ms = clock_now_ms();
@@ -425,10 +404,9 @@ START_TEST(refused_connections_are_named_one_by_one_in_under_a_second) /* C4 */
     ck_assert_ptr_nonnull(strstr(result.text, "127.0.0.1:2: connect: Connection refused"));
     lockstep_client_close(client);
 }
-END_TEST
 
 /* connect() to 255.255.255.255 fails at once, so the client never polls a socket. */
-START_TEST(what_fails_at_once_ends_the_poll_that_found_it)
+TEST(what_fails_at_once_ends_the_poll_that_found_it)
 {
     struct lockstep_client *client = client_of("255.255.255.255:7401");
     struct count count = {0};
@@ -440,7 +418,6 @@ START_TEST(what_fails_at_once_ends_the_poll_that_found_it)
     ck_assert_uint_eq(clock_now_ms(), begin_ms);
     lockstep_client_close(client);
 }
-END_TEST
 
 static bool only_the_first_endpoint_owes_a_greeting(const struct lockstep_client *client)
 {
@@ -448,7 +425,7 @@ static bool only_the_first_endpoint_owes_a_greeting(const struct lockstep_client
            (client->endpoint_count == 1 || client->endpoints[1].state == ENDPOINT_IDLE);
 }
 
-START_TEST(deaf_server_is_named_in_about_a_second_and_got_no_command) /* C1, C4 */
+TEST(deaf_server_is_named_in_about_a_second_and_got_no_command) /* C1, C4 */
 {
     int fd;
     char endpoint[32];
@@ -465,9 +442,8 @@ START_TEST(deaf_server_is_named_in_about_a_second_and_got_no_command) /* C1, C4 
     lockstep_client_close(client);
     close(fd);
 }
-END_TEST
 
-START_TEST(a_late_greeting_gives_the_next_greeting_more_time) /* C4 */
+TEST(a_late_greeting_gives_the_next_greeting_more_time) /* C4 */
 {
     int fd;
     char endpoint[32];
@@ -484,9 +460,8 @@ START_TEST(a_late_greeting_gives_the_next_greeting_more_time) /* C4 */
     lockstep_client_close(client);
     close(fd);
 }
-END_TEST
 
-START_TEST(a_long_deadline_gives_a_dial_more_time) /* C4 */
+TEST(a_long_deadline_gives_a_dial_more_time) /* C4 */
 {
     static const uint32_t deadline_and_dial_ms[][2] = {{0, 900}, {100, 900}, {60000, 5000}, {3600000, 10000}};
     for (size_t i = 0; i < sizeof deadline_and_dial_ms / sizeof deadline_and_dial_ms[0]; i++) {
@@ -497,9 +472,8 @@ START_TEST(a_long_deadline_gives_a_dial_more_time) /* C4 */
         lockstep_client_close(client);
     }
 }
-END_TEST
 
-START_TEST(server_of_another_protocol_is_named_and_got_no_command) /* C1, C4 */
+TEST(server_of_another_protocol_is_named_and_got_no_command) /* C1, C4 */
 {
     int fd;
     char endpoint[32];
@@ -522,9 +496,8 @@ START_TEST(server_of_another_protocol_is_named_and_got_no_command) /* C1, C4 */
     ck_assert_int_eq(count.not_appended, 1);
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(slow_endpoint_does_not_hold_up_a_good_one)
+TEST(slow_endpoint_does_not_hold_up_a_good_one)
 {
     int fd;
     char endpoints[64];
@@ -538,9 +511,8 @@ START_TEST(slow_endpoint_does_not_hold_up_a_good_one)
     lockstep_client_close(client);
     close(fd);
 }
-END_TEST
 
-START_TEST(endpoint_that_is_no_address_is_refused_with_the_form_it_should_have)
+TEST(endpoint_that_is_no_address_is_refused_with_the_form_it_should_have)
 {
     static const char *const wrong[] = {"localhost",  ":7401",    "host:",    "host:0",   "host:70000",
                                         "host:7401x", "::1:7401", "a:1,,b:2", "[::1:7401"};
@@ -554,9 +526,8 @@ START_TEST(endpoint_that_is_no_address_is_refused_with_the_form_it_should_have)
     }
     lockstep_client_close(client_of("[::1]:7401, host.example:1"));
 }
-END_TEST
 
-START_TEST(client_without_a_descriptor_says_what_to_raise)
+TEST(client_without_a_descriptor_says_what_to_raise)
 {
     struct rlimit before;
     ck_assert_int_eq(getrlimit(RLIMIT_NOFILE, &before), 0);
@@ -570,11 +541,10 @@ START_TEST(client_without_a_descriptor_says_what_to_raise)
     ck_assert_ptr_nonnull(strstr(why, "ulimit -n"));
     ck_assert_ptr_null(client);
 }
-END_TEST
 
 /* --- queries, status, transfer, health --- */
 
-START_TEST(linearizable_query_goes_to_the_leader_and_local_one_to_any_node)
+TEST(linearizable_query_goes_to_the_leader_and_local_one_to_any_node)
 {
     struct lockstep_client *client = client_of_node(1);
     check_reply(query(client, "state", LOCKSTEP_LOCAL), "local");
@@ -583,17 +553,15 @@ START_TEST(linearizable_query_goes_to_the_leader_and_local_one_to_any_node)
     ck_assert_uint_eq(result.index, 7);
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(query_is_repeated_even_when_the_server_does_not_say_why) /* C2: a query appends nothing */
+TEST(query_is_repeated_even_when_the_server_does_not_say_why) /* C2: a query appends nothing */
 {
     struct lockstep_client *client = client_of(fake.all);
     check_reply(query(client, "reset 1", LOCKSTEP_LOCAL), "local");
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(query_that_ends_its_node_is_sent_to_one_more_alone)
+TEST(query_that_ends_its_node_is_sent_to_one_more_alone)
 {
     char ports[3][16], endpoints[64];
     for (unsigned i = 0; i < 3; i++) ask("mortal", ports[i], sizeof ports[i]);
@@ -610,9 +578,8 @@ START_TEST(query_that_ends_its_node_is_sent_to_one_more_alone)
     ck_assert_int_eq(seen("lost leader"), 2);
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(status_is_read_whole)
+TEST(status_is_read_whole)
 {
     struct lockstep_client *client = client_of_node(2);
     struct lockstep_result result;
@@ -641,7 +608,6 @@ START_TEST(status_is_read_whole)
     ck_assert_uint_eq(strlen(status.warnings[1]), LOCKSTEP_TEXT_BYTES_MAX - 1); /* the text is truncated */
     lockstep_client_close(client);
 }
-END_TEST
 
 /* Runs the tail, which must not give up. Its pauses pass at once, but the deadline of its status request never comes. */
 static void tail_run_once(struct lockstep_tail *tail)
@@ -660,7 +626,7 @@ static void tail_says(struct lockstep_tail *tail, const char *text)
     UNIT_WAIT_UNTIL(strstr(lockstep_tail_text(tail), text) != NULL, tail_run_once(tail));
 }
 
-START_TEST(tail_restarts_its_timeout_for_a_node_that_was_not_ready_meanwhile)
+TEST(tail_restarts_its_timeout_for_a_node_that_was_not_ready_meanwhile)
 {
     static const uint32_t timeout_ms = 2000; /* how long a tail looks for a node that it has never found */
     char endpoint[32], why[256];
@@ -676,9 +642,8 @@ START_TEST(tail_restarts_its_timeout_for_a_node_that_was_not_ready_meanwhile)
     tail_says(tail, "shares no memory");
     lockstep_tail_close(tail);
 }
-END_TEST
 
-START_TEST(transfer_moves_the_leader_and_names_it)
+TEST(transfer_moves_the_leader_and_names_it)
 {
     struct lockstep_client *client = client_of_node(2);
     struct lockstep_result result;
@@ -690,9 +655,8 @@ START_TEST(transfer_moves_the_leader_and_names_it)
     ck_assert_str_eq(result.text, "no member is called 'n9'");
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(health_says_serving_not_serving_or_unknown_service)
+TEST(health_says_serving_not_serving_or_unknown_service)
 {
     struct lockstep_client *client = client_of_node(1);
     struct lockstep_result result;
@@ -703,9 +667,8 @@ START_TEST(health_says_serving_not_serving_or_unknown_service)
     ck_assert_int_eq(lockstep_health_wait(client, "other", 0, &result), LOCKSTEP_ENOTFOUND);
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(an_answer_whose_call_fails_after_all_is_dropped_and_asked_for_again) /* C2 */
+TEST(an_answer_whose_call_fails_after_all_is_dropped_and_asked_for_again) /* C2 */
 {
     struct lockstep_client *client = client_of_node(0);
     struct lockstep_result result;
@@ -713,7 +676,6 @@ START_TEST(an_answer_whose_call_fails_after_all_is_dropped_and_asked_for_again) 
     ck_assert_int_eq(result.code, 1);
     lockstep_client_close(client); /* asserts that all memory was returned */
 }
-END_TEST
 
 /* --- streams --- */
 
@@ -779,7 +741,7 @@ static void stream_test_close(struct stream_test *t)
     lockstep_client_close(t->client);
 }
 
-START_TEST(stream_finds_the_leader_before_it_takes_messages_and_answers_in_order)
+TEST(stream_finds_the_leader_before_it_takes_messages_and_answers_in_order)
 {
     struct stream_test t;
     stream_test_open(&t, 1, 0); /* a follower */
@@ -801,9 +763,8 @@ START_TEST(stream_finds_the_leader_before_it_takes_messages_and_answers_in_order
     ck_assert_int_eq(t.losses, 0);
     stream_test_close(&t);
 }
-END_TEST
 
-START_TEST(stream_takes_no_more_messages_than_its_window)
+TEST(stream_takes_no_more_messages_than_its_window)
 {
     struct stream_test t;
     stream_test_open(&t, 0, 0);
@@ -817,9 +778,8 @@ START_TEST(stream_takes_no_more_messages_than_its_window)
     ck_assert_int_eq(t.count.answered, 4);
     stream_test_close(&t);
 }
-END_TEST
 
-START_TEST(stream_tells_the_fate_of_each_command_of_a_message)
+TEST(stream_tells_the_fate_of_each_command_of_a_message)
 {
     struct stream_test t;
     stream_test_open(&t, 0, 0);
@@ -835,9 +795,8 @@ START_TEST(stream_tells_the_fate_of_each_command_of_a_message)
     ck_assert_int_eq(t.count.unknown, 1);
     stream_test_close(&t);
 }
-END_TEST
 
-START_TEST(stream_that_ends_leaves_its_messages_unknown_and_goes_to_the_new_leader) /* C3 */
+TEST(stream_that_ends_leaves_its_messages_unknown_and_goes_to_the_new_leader) /* C3 */
 {
     struct stream_test t;
     stream_test_open(&t, 0, 0);
@@ -860,9 +819,8 @@ START_TEST(stream_that_ends_leaves_its_messages_unknown_and_goes_to_the_new_lead
     stream_test_close(&t);
     tell("leader 0");
 }
-END_TEST
 
-START_TEST(stream_message_without_an_answer_is_unknown_at_the_deadline)
+TEST(stream_message_without_an_answer_is_unknown_at_the_deadline)
 {
     struct stream_test t;
     stream_test_open(&t, 0, 200);
@@ -875,9 +833,8 @@ START_TEST(stream_message_without_an_answer_is_unknown_at_the_deadline)
     until_space(&t, 4); /* the stream opens again */
     stream_test_close(&t);
 }
-END_TEST
 
-START_TEST(stream_answer_of_another_count_ends_the_call_as_unknown)
+TEST(stream_answer_of_another_count_ends_the_call_as_unknown)
 {
     struct stream_test t;
     stream_test_open(&t, 0, 0);
@@ -888,9 +845,8 @@ START_TEST(stream_answer_of_another_count_ends_the_call_as_unknown)
     ck_assert_int_eq(t.count.unknown, 1);
     stream_test_close(&t);
 }
-END_TEST
 
-START_TEST(stream_survives_the_death_of_its_node)
+TEST(stream_survives_the_death_of_its_node)
 {
     struct stream_test t;
     stream_test_open(&t, 0, 0);
@@ -914,9 +870,8 @@ START_TEST(stream_survives_the_death_of_its_node)
     tell("start 1");
     stream_test_close(&t);
 }
-END_TEST
 
-START_TEST(closing_a_stream_ends_its_messages)
+TEST(closing_a_stream_ends_its_messages)
 {
     struct stream_test t;
     stream_test_open(&t, 0, 0);
@@ -928,11 +883,10 @@ START_TEST(closing_a_stream_ends_its_messages)
     check_reply(result, "still here");
     lockstep_client_close(t.client);
 }
-END_TEST
 
 /* --- closing streams in a callback --- */
 
-START_TEST(a_stream_that_looks_for_its_leader_may_be_closed_when_another_one_finds_nobody)
+TEST(a_stream_that_looks_for_its_leader_may_be_closed_when_another_one_finds_nobody)
 {
     struct lockstep_client *client = client_of("127.0.0.1:1");
     struct pair pair = {0};
@@ -941,9 +895,8 @@ START_TEST(a_stream_that_looks_for_its_leader_may_be_closed_when_another_one_fin
     POLL_UNTIL(client, pair.losses >= 2);
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(a_stream_may_be_closed_when_another_one_has_no_answer_in_time)
+TEST(a_stream_may_be_closed_when_another_one_has_no_answer_in_time)
 {
     struct lockstep_client *client = client_of_node(0);
     struct pair pair = {0};
@@ -958,10 +911,9 @@ START_TEST(a_stream_may_be_closed_when_another_one_has_no_answer_in_time)
     POLL_UNTIL(client, lockstep_stream_capacity(pair.stream) > 0);
     lockstep_client_close(client);
 }
-END_TEST
 
 /* The end of an idle connection is noticed at the next use. Here the callback closes the stream that noticed. */
-START_TEST(a_stream_that_waits_for_a_connection_may_be_closed_when_another_one_loses_its_own)
+TEST(a_stream_that_waits_for_a_connection_may_be_closed_when_another_one_loses_its_own)
 {
     struct lockstep_client *client = client_of(fake.all);
     struct pair pair = {0};
@@ -980,63 +932,6 @@ START_TEST(a_stream_that_waits_for_a_connection_may_be_closed_when_another_one_l
     tell("leader 0");
     lockstep_client_close(client);
 }
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, NULL, callbacks_were_right);
-    tcase_add_test(tests, proposal_is_answered_with_reply_index_and_position);
-    tcase_add_test(tests, refusal_of_the_machine_is_an_answer_with_its_code);
-    tcase_add_test(tests, proposal_sent_to_a_follower_goes_to_the_leader_it_names);
-    tcase_add_test(tests, refused_as_full_is_repeated_after_the_servers_pause);
-    tcase_add_test(tests, refused_as_unavailable_is_repeated_until_there_is_a_leader);
-    tcase_add_test(tests, proposal_ends_not_appended_when_the_deadline_comes_first);
-    tcase_add_test(tests, no_attempt_begins_just_before_the_deadline);
-    tcase_add_test(tests, aborted_proposal_is_unknown_and_never_sent_again);
-    tcase_add_test(tests, unavailable_without_the_trailer_is_unknown_and_never_sent_again);
-    tcase_add_test(tests, unanswered_proposal_is_unknown_at_its_deadline);
-    tcase_add_test(tests, invalid_proposal_ends_at_once_with_the_servers_words);
-    tcase_add_test(tests, proposal_over_the_message_limit_is_refused_before_it_is_queued);
-    tcase_add_test(tests, many_proposals_run_at_once_and_each_ends_once);
-    tcase_add_test(tests, client_runs_in_a_foreign_loop_by_descriptor_and_timeout);
-    tcase_add_test(tests, closing_ends_what_runs_with_its_fate);
-    tcase_add_test(tests, operations_over_the_limit_are_refused_at_once);
-    tcase_add_test(tests, proposal_finds_the_new_leader_when_the_old_one_died);
-    tcase_add_test(tests, an_idle_connection_that_the_only_node_has_closed_is_dialled_again);
-    tcase_add_test(tests, proposal_on_a_connection_that_breaks_is_unknown_and_not_repeated);
-    tcase_add_test(tests, follower_forwards_when_the_leader_it_names_cannot_be_reached);
-    tcase_add_test(tests, leader_hint_that_is_no_address_is_passed_over);
-    tcase_add_test(tests, addresses_that_nobody_uses_make_space_for_those_that_are_learnt);
-    tcase_add_test(tests, a_node_that_goes_away_is_named_while_its_last_calls_run);
-    tcase_add_test(tests, refused_connections_are_named_one_by_one_in_under_a_second);
-    tcase_add_test(tests, what_fails_at_once_ends_the_poll_that_found_it);
-    tcase_add_test(tests, deaf_server_is_named_in_about_a_second_and_got_no_command);
-    tcase_add_test(tests, a_late_greeting_gives_the_next_greeting_more_time);
-    tcase_add_test(tests, a_long_deadline_gives_a_dial_more_time);
-    tcase_add_test(tests, server_of_another_protocol_is_named_and_got_no_command);
-    tcase_add_test(tests, slow_endpoint_does_not_hold_up_a_good_one);
-    tcase_add_test(tests, endpoint_that_is_no_address_is_refused_with_the_form_it_should_have);
-    tcase_add_test(tests, client_without_a_descriptor_says_what_to_raise);
-    tcase_add_test(tests, linearizable_query_goes_to_the_leader_and_local_one_to_any_node);
-    tcase_add_test(tests, query_is_repeated_even_when_the_server_does_not_say_why);
-    tcase_add_test(tests, query_that_ends_its_node_is_sent_to_one_more_alone);
-    tcase_add_test(tests, status_is_read_whole);
-    tcase_add_test(tests, tail_restarts_its_timeout_for_a_node_that_was_not_ready_meanwhile);
-    tcase_add_test(tests, transfer_moves_the_leader_and_names_it);
-    tcase_add_test(tests, health_says_serving_not_serving_or_unknown_service);
-    tcase_add_test(tests, an_answer_whose_call_fails_after_all_is_dropped_and_asked_for_again);
-    tcase_add_test(tests, stream_finds_the_leader_before_it_takes_messages_and_answers_in_order);
-    tcase_add_test(tests, stream_takes_no_more_messages_than_its_window);
-    tcase_add_test(tests, stream_tells_the_fate_of_each_command_of_a_message);
-    tcase_add_test(tests, stream_that_ends_leaves_its_messages_unknown_and_goes_to_the_new_leader);
-    tcase_add_test(tests, stream_message_without_an_answer_is_unknown_at_the_deadline);
-    tcase_add_test(tests, stream_answer_of_another_count_ends_the_call_as_unknown);
-    tcase_add_test(tests, stream_survives_the_death_of_its_node);
-    tcase_add_test(tests, closing_a_stream_ends_its_messages);
-    tcase_add_test(tests, a_stream_that_looks_for_its_leader_may_be_closed_when_another_one_finds_nobody);
-    tcase_add_test(tests, a_stream_may_be_closed_when_another_one_has_no_answer_in_time);
-    tcase_add_test(tests, a_stream_that_waits_for_a_connection_may_be_closed_when_another_one_loses_its_own);
-}
 
 int main(int argc, char **argv)
 {
@@ -1045,7 +940,7 @@ int main(int argc, char **argv)
         return 2;
     }
     fake_start(argv[1], argv[2]);
-    int rc = unit_main("client library", add);
+    int rc = unit_run();
     fake_stop();
     return rc;
 }

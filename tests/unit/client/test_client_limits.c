@@ -45,6 +45,8 @@ static void limits_close(void)
     lockstep_client_close(client);
 }
 
+TEST_FIXTURE(NULL, limits_close);
+
 static int limits_watch(const char *prefix, struct lockstep_watch **ret)
 {
     const struct lockstep_watch_options options = {.size = sizeof options,
@@ -63,7 +65,7 @@ static void limits_poll(void)
     ck_assert_int_eq(lockstep_client_poll(client, due_ms > 0 && due_ms <= CLIENT_RETRY_MS_MAX ? due_ms : 0), 0);
 }
 
-START_TEST(commands_that_fill_the_memory_are_all_applied)
+TEST(commands_that_fill_the_memory_are_all_applied)
 {
     static char command[100000] = "echo ";
     const struct lockstep_proposal proposal = {.command = command, .command_bytes = sizeof command};
@@ -74,9 +76,8 @@ START_TEST(commands_that_fill_the_memory_are_all_applied)
     ck_assert_uint_gt(accepted, 0);
     ck_assert_uint_eq(got.applied, accepted);
 }
-END_TEST
 
-START_TEST(watch_over_the_limit_is_refused)
+TEST(watch_over_the_limit_is_refused)
 {
     struct lockstep_watch *watch;
     limits_open((struct lockstep_client_options){0});
@@ -85,9 +86,8 @@ START_TEST(watch_over_the_limit_is_refused)
     lockstep_watch_close(watch);
     ck_assert_int_eq(limits_watch("0", &watch), 0);
 }
-END_TEST
 
-START_TEST(search_for_a_member_takes_no_space_from_commands)
+TEST(search_for_a_member_takes_no_space_from_commands)
 {
     struct lockstep_watch *watch;
     const struct lockstep_proposal proposal = {.command = "echo x", .command_bytes = 6};
@@ -96,9 +96,8 @@ START_TEST(search_for_a_member_takes_no_space_from_commands)
     ck_assert_int_eq(lockstep_client_poll(client, 0), 0);
     ck_assert_int_eq(lockstep_propose(client, &proposal, limits_answer_came, NULL), 0);
 }
-END_TEST
 
-START_TEST(watch_waits_for_the_member_that_keeps_its_events) /* W1 */
+TEST(watch_waits_for_the_member_that_keeps_its_events) /* W1 */
 {
     struct lockstep_watch *watch;
     limits_open((struct lockstep_client_options){0});
@@ -106,9 +105,8 @@ START_TEST(watch_waits_for_the_member_that_keeps_its_events) /* W1 */
     UNIT_WAIT_UNTIL(got.events + got.ends > 0, limits_poll());
     ck_assert_uint_eq(got.ends, 0);
 }
-END_TEST
 
-START_TEST(watch_does_not_wait_for_such_a_member_for_ever) /* W1 */
+TEST(watch_does_not_wait_for_such_a_member_for_ever) /* W1 */
 {
     struct lockstep_watch *watch;
     limits_open((struct lockstep_client_options){0});
@@ -116,9 +114,8 @@ START_TEST(watch_does_not_wait_for_such_a_member_for_ever) /* W1 */
     UNIT_WAIT_UNTIL(got.ends > 0, limits_poll());
     ck_assert_int_eq(got.error, LOCKSTEP_EGONE);
 }
-END_TEST
 
-START_TEST(pause_of_the_application_is_not_blamed_on_the_member)
+TEST(pause_of_the_application_is_not_blamed_on_the_member)
 {
     struct lockstep_watch *watch;
     limits_open((struct lockstep_client_options){0});
@@ -131,18 +128,6 @@ START_TEST(pause_of_the_application_is_not_blamed_on_the_member)
     }
     ck_assert_ptr_nonnull(strstr(lockstep_client_trouble(client), "no response to the watch"));
 }
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, NULL, limits_close);
-    tcase_add_test(tests, commands_that_fill_the_memory_are_all_applied);
-    tcase_add_test(tests, watch_over_the_limit_is_refused);
-    tcase_add_test(tests, search_for_a_member_takes_no_space_from_commands);
-    tcase_add_test(tests, watch_waits_for_the_member_that_keeps_its_events);
-    tcase_add_test(tests, watch_does_not_wait_for_such_a_member_for_ever);
-    tcase_add_test(tests, pause_of_the_application_is_not_blamed_on_the_member);
-}
 
 int main(int argc, char **argv)
 {
@@ -151,7 +136,7 @@ int main(int argc, char **argv)
         return 2;
     }
     fake_start(argv[1], argv[2]);
-    int rc = unit_main("client limits", add);
+    int rc = unit_run();
     fake_stop();
     return rc;
 }

@@ -27,6 +27,8 @@ static void tear_down(void)
     callbacks_were_right();
 }
 
+TEST_FIXTURE(set_up, tear_down);
+
 static void sessions_are(int *opened, int *kept, int *closed)
 {
     char text[64];
@@ -34,7 +36,7 @@ static void sessions_are(int *opened, int *kept, int *closed)
     ck_assert_int_eq(sscanf(text, "%d opened %d kept %d closed", opened, kept, closed), 3);
 }
 
-START_TEST(a_session_is_opened_for_the_first_proposal_and_serves_all)
+TEST(a_session_is_opened_for_the_first_proposal_and_serves_all)
 {
     int before, after, kept, closed;
     sessions_are(&before, &kept, &closed);
@@ -50,9 +52,8 @@ START_TEST(a_session_is_opened_for_the_first_proposal_and_serves_all)
     sessions_are(&after, &kept, &closed);
     ck_assert_int_eq(after, before + 1);
 }
-END_TEST
 
-START_TEST(what_is_unknown_is_sent_again_and_applied_once) /* C2, T59 */
+TEST(what_is_unknown_is_sent_again_and_applied_once) /* C2, T59 */
 {
     check_reply(propose(client, "lost1 x", 0), "once");
     ck_assert_int_eq(seen("lost1 x"), 2);
@@ -61,9 +62,8 @@ START_TEST(what_is_unknown_is_sent_again_and_applied_once) /* C2, T59 */
     ck_assert_int_eq(seen("gone1 x"), 2);
     ck_assert_int_eq(applied("gone1 x"), 1);
 }
-END_TEST
 
-START_TEST(a_node_that_hangs_is_left_for_another_try) /* before the proposal's deadline */
+TEST(a_node_that_hangs_is_left_for_another_try) /* before the proposal's deadline */
 {
     uint64_t begin_ms = clock_now_ms();
     expect_hang("hang1 x");
@@ -71,9 +71,8 @@ START_TEST(a_node_that_hangs_is_left_for_another_try) /* before the proposal's d
     ck_assert_int_eq(applied("hang1 x"), 1);
     ck_assert_uint_ge(clock_now_ms() - begin_ms, 900);
 }
-END_TEST
 
-START_TEST(unknown_is_left_for_the_deadline) /* C2 */
+TEST(unknown_is_left_for_the_deadline) /* C2 */
 {
     check_reply(propose(client, "echo a", 0), "a");
     struct lockstep_result result = propose(client, "lost", 700);
@@ -94,9 +93,8 @@ START_TEST(unknown_is_left_for_the_deadline) /* C2 */
     ck_assert_int_eq(lockstep_outcome_wait(client, 123456, 1, 0, &what), LOCKSTEP_ENOTFOUND);
     ck_assert_int_eq(lockstep_outcome_wait(client, 0, 1, 0, &what), LOCKSTEP_EINVAL);
 }
-END_TEST
 
-START_TEST(a_connection_that_breaks_loses_nothing)
+TEST(a_connection_that_breaks_loses_nothing)
 {
     check_reply(propose(client, "echo warm", 0), "warm");
     struct lockstep_proposal proposal = {.command = "hang1 break", .command_bytes = 11};
@@ -110,9 +108,8 @@ START_TEST(a_connection_that_breaks_loses_nothing)
     ck_assert_int_eq(applied("hang1 break"), 1);
     tell("start 1");
 }
-END_TEST
 
-START_TEST(a_proposal_with_an_idempotency_key_is_repeated_without_a_session)
+TEST(a_proposal_with_an_idempotency_key_is_repeated_without_a_session)
 {
     struct lockstep_proposal proposal = {.command = "lost1 key", .command_bytes = 9, .idempotency_key = "k-1"};
     struct lockstep_result result;
@@ -127,9 +124,8 @@ START_TEST(a_proposal_with_an_idempotency_key_is_repeated_without_a_session)
         ck_assert_int_eq(lockstep_propose_wait(client, &proposal, &result), LOCKSTEP_EINVAL);
     }
 }
-END_TEST
 
-START_TEST(an_unknown_proposal_is_not_repeated_once_its_key_may_be_forgotten) /* C2 */
+TEST(an_unknown_proposal_is_not_repeated_once_its_key_may_be_forgotten) /* C2 */
 {
     struct lockstep_proposal proposal = {
         .command = "lost key", .command_bytes = 8, .idempotency_key = "k-2", .deadline_ms = 120000};
@@ -141,7 +137,6 @@ START_TEST(an_unknown_proposal_is_not_repeated_once_its_key_may_be_forgotten) /*
     ck_assert_uint_ge(clock_now_ms() - begin_ms, 30000);
     ck_assert_uint_lt(clock_now_ms() - begin_ms, 60000);
 }
-END_TEST
 
 static void count_reply(void *count, const struct lockstep_result *result)
 {
@@ -149,7 +144,7 @@ static void count_reply(void *count, const struct lockstep_result *result)
     ++*(int *)count;
 }
 
-START_TEST(proposals_that_wait_for_replies_hold_neither_the_window_nor_the_connection) /* C7 */
+TEST(proposals_that_wait_for_replies_hold_neither_the_window_nor_the_connection) /* C7 */
 {
     const struct lockstep_proposal proposal = {.command = "defer many", .command_bytes = 10, .deadline_ms = 3600000};
     int ended = 0;
@@ -165,9 +160,8 @@ START_TEST(proposals_that_wait_for_replies_hold_neither_the_window_nor_the_conne
     tell("reply many");
     POLL_UNTIL(client, ended == 2 * WINDOW);
 }
-END_TEST
 
-START_TEST(the_query_for_a_reply_is_repeated_and_its_command_is_not) /* C7 */
+TEST(the_query_for_a_reply_is_repeated_and_its_command_is_not) /* C7 */
 {
     tell("reply restless");
     check_reply(propose(client, "defer restless", 0), "at node 0");
@@ -177,14 +171,13 @@ START_TEST(the_query_for_a_reply_is_repeated_and_its_command_is_not) /* C7 */
     ck_assert_uint_eq(result.index, result.position + 100); /* the command's, as the fake cluster counts */
     ck_assert(seen("defer shaky") == 1 && seen(".reply shaky") == 5);
 }
-END_TEST
 
 static bool awaits_reply(const struct lockstep_client *waiting)
 {
     return waiting->heap_count > 0 && waiting->heap[0]->is_pending;
 }
 
-START_TEST(a_reply_that_is_too_late_leaves_the_command_applied_and_can_be_asked_for) /* C7 */
+TEST(a_reply_that_is_too_late_leaves_the_command_applied_and_can_be_asked_for) /* C7 */
 {
     uint64_t begin_ms = clock_now_ms();
     client->options.reply_deadline_ms = 2 * LOCKSTEP_DEADLINE_MS_DEFAULT;
@@ -197,14 +190,13 @@ START_TEST(a_reply_that_is_too_late_leaves_the_command_applied_and_can_be_asked_
     tell("reply late");
     ck_assert_int_eq(query(client, ".reply late", LOCKSTEP_FOLLOWER).code, 0);
 }
-END_TEST
 
 static void keep_result(void *kept, const struct lockstep_result *result)
 {
     *(struct lockstep_result *)kept = *result;
 }
 
-START_TEST(a_restore_makes_the_fate_of_a_pending_command_unknown) /* C7 */
+TEST(a_restore_makes_the_fate_of_a_pending_command_unknown) /* C7 */
 {
     const struct lockstep_proposal proposal = {.command = "defer restored", .command_bytes = 14};
     struct lockstep_result result = {0};
@@ -217,7 +209,6 @@ START_TEST(a_restore_makes_the_fate_of_a_pending_command_unknown) /* C7 */
     ck_assert(result.error == LOCKSTEP_ENOTFOUND && result.fate == LOCKSTEP_UNKNOWN);
     ck_assert_int_eq(seen("defer restored"), 1);
 }
-END_TEST
 
 static int read_after(uint64_t index, uint64_t cluster_id)
 {
@@ -227,7 +218,7 @@ static int read_after(uint64_t index, uint64_t cluster_id)
     return lockstep_query_wait(client, &query, &result);
 }
 
-START_TEST(an_index_from_an_earlier_incarnation_is_refused)
+TEST(an_index_from_an_earlier_incarnation_is_refused)
 {
     struct lockstep_result old = propose(client, "echo a", 0);
     ck_assert_uint_ne(old.cluster_id, 0);
@@ -241,9 +232,8 @@ START_TEST(an_index_from_an_earlier_incarnation_is_refused)
     ck_assert_int_eq(read_after(new.index, new.cluster_id), 0);
     ck_assert_int_eq(read_after(old.index, old.cluster_id), LOCKSTEP_ENOTFOUND);
 }
-END_TEST
 
-START_TEST(a_session_that_ended_is_replaced_for_what_surely_was_not_applied) /* C5 */
+TEST(a_session_that_ended_is_replaced_for_what_surely_was_not_applied) /* C5 */
 {
     struct lockstep_result first = propose(client, "echo a", 0), second;
     uint64_t session = first.session;
@@ -254,9 +244,8 @@ START_TEST(a_session_that_ended_is_replaced_for_what_surely_was_not_applied) /* 
     ck_assert_int_eq(seen("expire x"), 2);
     ck_assert_int_eq(applied("expire x"), 1);
 }
-END_TEST
 
-START_TEST(a_session_that_ended_is_told_to_what_may_have_been_applied) /* C5: the session is not replaced silently */
+TEST(a_session_that_ended_is_told_to_what_may_have_been_applied) /* C5: the session is not replaced silently */
 {
     struct lockstep_result result = propose(client, "expire1 x", 0);
     ck_assert_int_eq(result.error, LOCKSTEP_ENOTFOUND);
@@ -264,9 +253,8 @@ START_TEST(a_session_that_ended_is_told_to_what_may_have_been_applied) /* C5: th
     ck_assert_int_eq(applied("expire1 x"), 1);
     check_reply(propose(client, "echo after", 0), "after");
 }
-END_TEST
 
-START_TEST(an_idle_session_is_kept) /* a keep-alive is sent after a third of the 600 ms expiry */
+TEST(an_idle_session_is_kept) /* a keep-alive is sent after a third of the 600 ms expiry */
 {
     int opened, before, after, closed;
     tell("expiry 600");
@@ -280,7 +268,6 @@ START_TEST(an_idle_session_is_kept) /* a keep-alive is sent after a third of the
     ck_assert_uint_eq(lockstep_client_running(client), 0); /* keep-alives do not count */
     ck_assert_uint_eq(propose(client, "echo b", 0).session, session);
 }
-END_TEST
 
 static void expect_no_session(void)
 {
@@ -289,23 +276,21 @@ static void expect_no_session(void)
     ck_assert_int_eq(result.error, LOCKSTEP_EFULL);
 }
 
-START_TEST(no_more_sessions_is_waited_for_and_told_at_the_deadline)
+TEST(no_more_sessions_is_waited_for_and_told_at_the_deadline)
 {
     tell("sessions 0");
     expect_no_session();
     tell("sessions 1000");
     check_reply(propose(client, "echo a", 0), "a");
 }
-END_TEST
 
-START_TEST(no_more_sessions_is_told_even_while_it_is_asked_again) /* the error is not a timeout */
+TEST(no_more_sessions_is_told_even_while_it_is_asked_again) /* the error is not a timeout */
 {
     tell("sessions 0");
     tell("refusals 1"); /* after one refusal, requests for a session get no answer */
     expect_hang("unanswered OpenSession");
     expect_no_session();
 }
-END_TEST
 
 struct window_test {
     int out, most, ended;
@@ -318,7 +303,7 @@ static void window_ended(void *context, const struct lockstep_result *result)
     t->ended++;
 }
 
-START_TEST(no_more_commands_run_than_the_window_holds) /* M1: seq s only when all at or below s - W are answered */
+TEST(no_more_commands_run_than_the_window_holds) /* M1: seq s only when all at or below s - W are answered */
 {
     struct window_test t = {0};
     struct lockstep_proposal proposal = {.command = "echo w", .command_bytes = 6};
@@ -329,9 +314,8 @@ START_TEST(no_more_commands_run_than_the_window_holds) /* M1: seq s only when al
     ck_assert_int_eq(applied("echo w"), 100);
     ck_assert_int_eq(applied("lost1 w"), 1);
 }
-END_TEST
 
-START_TEST(an_applications_own_numbers_are_repeated_as_well)
+TEST(an_applications_own_numbers_are_repeated_as_well)
 {
     struct lockstep_client *bare = client_with(fake.all, false);
     struct lockstep_result first = propose(client, "echo a", 0), result;
@@ -342,7 +326,6 @@ START_TEST(an_applications_own_numbers_are_repeated_as_well)
     ck_assert_int_eq(applied("lost1 own"), 1);
     lockstep_client_close(bare);
 }
-END_TEST
 
 /* --- streams --- */
 
@@ -399,7 +382,7 @@ static void send_two(struct stream_test *t, uint64_t tag, const char *first, con
     ck_assert_int_eq(lockstep_stream_send(t->stream, proposals, 2, tag), 0);
 }
 
-START_TEST(a_stream_sends_again_what_was_unanswered_when_it_lost_its_server) /* C3 */
+TEST(a_stream_sends_again_what_was_unanswered_when_it_lost_its_server) /* C3 */
 {
     struct stream_test t;
     stream_open(&t, 0);
@@ -416,9 +399,8 @@ START_TEST(a_stream_sends_again_what_was_unanswered_when_it_lost_its_server) /* 
     ck_assert_uint_eq(t.last_seq, 8);
     lockstep_stream_close(t.stream);
 }
-END_TEST
 
-START_TEST(a_stream_survives_the_death_of_its_node_with_every_command_applied_once) /* C3, T59 */
+TEST(a_stream_survives_the_death_of_its_node_with_every_command_applied_once) /* C3, T59 */
 {
     struct stream_test t;
     char command[32];
@@ -447,9 +429,8 @@ START_TEST(a_stream_survives_the_death_of_its_node_with_every_command_applied_on
     }
     ck_assert_int_eq(applied("echo d"), 60);
 }
-END_TEST
 
-START_TEST(a_streams_message_that_is_late_is_unknown_and_the_others_go_on)
+TEST(a_streams_message_that_is_late_is_unknown_and_the_others_go_on)
 {
     struct stream_test t;
     stream_open(&t, 1200);
@@ -464,7 +445,6 @@ START_TEST(a_streams_message_that_is_late_is_unknown_and_the_others_go_on)
     ck_assert_int_eq(t.applied, 2);
     lockstep_stream_close(t.stream);
 }
-END_TEST
 
 static void keep_error(void *context, const struct lockstep_result *result)
 {
@@ -497,7 +477,7 @@ static void stay_silent(void)
     }
 }
 
-START_TEST(calls_and_streams_leave_a_silent_leader_as_soon_as_another_node_leads) /* C8 */
+TEST(calls_and_streams_leave_a_silent_leader_as_soon_as_another_node_leads) /* C8 */
 {
     struct stream_test t;
     int error;
@@ -515,9 +495,8 @@ START_TEST(calls_and_streams_leave_a_silent_leader_as_soon_as_another_node_leads
     lockstep_stream_close(t.stream);
     tell("leader 0");
 }
-END_TEST
 
-START_TEST(a_slow_leader_is_not_left_and_the_others_are_seldom_asked) /* C8 */
+TEST(a_slow_leader_is_not_left_and_the_others_are_seldom_asked) /* C8 */
 {
     static int error;
     int before = seen("Locate");
@@ -527,9 +506,8 @@ START_TEST(a_slow_leader_is_not_left_and_the_others_are_seldom_asked) /* C8 */
     ck_assert_int_gt(seen("Locate") - before, 0);
     ck_assert_int_le(seen("Locate") - before, 13);
 }
-END_TEST
 
-START_TEST(a_slow_leader_with_two_addresses_gets_one_more_copy_at_most) /* C8 */
+TEST(a_slow_leader_with_two_addresses_gets_one_more_copy_at_most) /* C8 */
 {
     static int error;
     tell("hint 127.1:%d", fake.ports[0]);
@@ -538,9 +516,8 @@ START_TEST(a_slow_leader_with_two_addresses_gets_one_more_copy_at_most) /* C8 */
     tell("hint ");
     ck_assert_int_le(client->heap[0]->attempts, 2);
 }
-END_TEST
 
-START_TEST(a_command_without_a_session_is_not_sent_to_the_new_leader) /* C2, C8 */
+TEST(a_command_without_a_session_is_not_sent_to_the_new_leader) /* C2, C8 */
 {
     static int error;
     lockstep_client_close(client);
@@ -552,9 +529,8 @@ START_TEST(a_command_without_a_session_is_not_sent_to_the_new_leader) /* C2, C8 
     ck_assert_int_eq(client->current, 2);
     ck_assert_int_eq(client->heap[0]->attempts, 1);
 }
-END_TEST
 
-START_TEST(a_stream_whose_session_ended_says_so_and_goes_on_in_another) /* C5 */
+TEST(a_stream_whose_session_ended_says_so_and_goes_on_in_another) /* C5 */
 {
     struct stream_test t;
     stream_open(&t, 0);
@@ -569,9 +545,8 @@ START_TEST(a_stream_whose_session_ended_says_so_and_goes_on_in_another) /* C5 */
     ck_assert_uint_eq(t.last_seq, 2); /* counted in the new session */
     lockstep_stream_close(t.stream);
 }
-END_TEST
 
-START_TEST(a_stream_that_is_refused_a_session_says_so_and_goes_on_when_it_gets_one) /* C4 */
+TEST(a_stream_that_is_refused_a_session_says_so_and_goes_on_when_it_gets_one) /* C4 */
 {
     struct stream_test t;
     tell("sessions -1");
@@ -584,9 +559,8 @@ START_TEST(a_stream_that_is_refused_a_session_says_so_and_goes_on_when_it_gets_o
     ck_assert_int_eq(t.applied, 2);
     lockstep_stream_close(t.stream);
 }
-END_TEST
 
-START_TEST(a_closed_stream_says_goodbye)
+TEST(a_closed_stream_says_goodbye)
 {
     int opened, kept, before, after = 0;
     struct stream_test t;
@@ -598,9 +572,8 @@ START_TEST(a_closed_stream_says_goodbye)
     POLL_UNTIL(client, (sessions_are(&opened, &kept, &after), after > before));
     ck_assert_int_eq(after, before + 1);
 }
-END_TEST
 
-START_TEST(a_stream_keeps_to_its_sessions_window)
+TEST(a_stream_keeps_to_its_sessions_window)
 {
     struct stream_test t;
     stream_open(&t, 0);
@@ -613,9 +586,8 @@ START_TEST(a_stream_keeps_to_its_sessions_window)
     POLL_UNTIL(client, t.next_tag == 1);
     lockstep_stream_close(t.stream);
 }
-END_TEST
 
-START_TEST(requests_that_break_the_machine_are_not_repeated_and_free_the_window) /* X7, X8 */
+TEST(requests_that_break_the_machine_are_not_repeated_and_free_the_window) /* X7, X8 */
 {
     struct lockstep_result result = propose(client, "skipped", 0);
     ck_assert_int_eq(result.error, LOCKSTEP_ESKIPPED);
@@ -630,9 +602,8 @@ START_TEST(requests_that_break_the_machine_are_not_repeated_and_free_the_window)
     ck_assert_int_eq(query(client, "fault", LOCKSTEP_LOCAL).error, LOCKSTEP_EMACHINE);
     ck_assert_int_eq(seen("fault"), 1);
 }
-END_TEST
 
-START_TEST(a_streams_quarantined_command_is_not_appended_unless_it_was_sent_before) /* C1 */
+TEST(a_streams_quarantined_command_is_not_appended_unless_it_was_sent_before) /* C1 */
 {
     struct stream_test t;
     stream_open(&t, 0);
@@ -644,44 +615,6 @@ START_TEST(a_streams_quarantined_command_is_not_appended_unless_it_was_sent_befo
     ck_assert_int_eq(t.last_error, LOCKSTEP_EQUARANTINED);
     lockstep_stream_close(t.stream);
 }
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_test(tests, a_session_is_opened_for_the_first_proposal_and_serves_all);
-    tcase_add_test(tests, what_is_unknown_is_sent_again_and_applied_once);
-    tcase_add_test(tests, a_node_that_hangs_is_left_for_another_try);
-    tcase_add_test(tests, unknown_is_left_for_the_deadline);
-    tcase_add_test(tests, a_connection_that_breaks_loses_nothing);
-    tcase_add_test(tests, a_proposal_with_an_idempotency_key_is_repeated_without_a_session);
-    tcase_add_test(tests, an_unknown_proposal_is_not_repeated_once_its_key_may_be_forgotten);
-    tcase_add_test(tests, proposals_that_wait_for_replies_hold_neither_the_window_nor_the_connection);
-    tcase_add_test(tests, the_query_for_a_reply_is_repeated_and_its_command_is_not);
-    tcase_add_test(tests, a_reply_that_is_too_late_leaves_the_command_applied_and_can_be_asked_for);
-    tcase_add_test(tests, a_restore_makes_the_fate_of_a_pending_command_unknown);
-    tcase_add_test(tests, an_index_from_an_earlier_incarnation_is_refused);
-    tcase_add_test(tests, a_session_that_ended_is_replaced_for_what_surely_was_not_applied);
-    tcase_add_test(tests, a_session_that_ended_is_told_to_what_may_have_been_applied);
-    tcase_add_test(tests, an_idle_session_is_kept);
-    tcase_add_test(tests, no_more_sessions_is_waited_for_and_told_at_the_deadline);
-    tcase_add_test(tests, no_more_sessions_is_told_even_while_it_is_asked_again);
-    tcase_add_test(tests, no_more_commands_run_than_the_window_holds);
-    tcase_add_test(tests, an_applications_own_numbers_are_repeated_as_well);
-    tcase_add_test(tests, a_stream_sends_again_what_was_unanswered_when_it_lost_its_server);
-    tcase_add_test(tests, a_stream_survives_the_death_of_its_node_with_every_command_applied_once);
-    tcase_add_test(tests, a_streams_message_that_is_late_is_unknown_and_the_others_go_on);
-    tcase_add_test(tests, calls_and_streams_leave_a_silent_leader_as_soon_as_another_node_leads);
-    tcase_add_test(tests, a_slow_leader_is_not_left_and_the_others_are_seldom_asked);
-    tcase_add_test(tests, a_slow_leader_with_two_addresses_gets_one_more_copy_at_most);
-    tcase_add_test(tests, a_command_without_a_session_is_not_sent_to_the_new_leader);
-    tcase_add_test(tests, a_stream_whose_session_ended_says_so_and_goes_on_in_another);
-    tcase_add_test(tests, a_stream_that_is_refused_a_session_says_so_and_goes_on_when_it_gets_one);
-    tcase_add_test(tests, a_closed_stream_says_goodbye);
-    tcase_add_test(tests, a_stream_keeps_to_its_sessions_window);
-    tcase_add_test(tests, requests_that_break_the_machine_are_not_repeated_and_free_the_window);
-    tcase_add_test(tests, a_streams_quarantined_command_is_not_appended_unless_it_was_sent_before);
-}
 
 int main(int argc, char **argv)
 {
@@ -690,7 +623,7 @@ int main(int argc, char **argv)
         return 2;
     }
     fake_start(argv[1], argv[2]);
-    int rc = unit_main("client sessions", add);
+    int rc = unit_run();
     fake_stop();
     return rc;
 }

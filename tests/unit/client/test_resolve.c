@@ -33,6 +33,8 @@ static void setup(void)
     sem_init(&answered, 0, 0);
 }
 
+TEST_FIXTURE(setup, NULL);
+
 static void answer_lookup(void)
 {
     sem_post(&answer);
@@ -56,7 +58,7 @@ static struct lockstep_result propose(struct lockstep_client *client, uint32_t d
     return result;
 }
 
-START_TEST(resolver_that_hangs_holds_up_neither_poll_nor_deadline)
+TEST(resolver_that_hangs_holds_up_neither_poll_nor_deadline)
 {
     struct lockstep_client *client = client_of("node.hangs:1");
     struct lockstep_result result = propose(client, 100);
@@ -66,9 +68,8 @@ START_TEST(resolver_that_hangs_holds_up_neither_poll_nor_deadline)
     lockstep_client_close(client); /* while the lookup runs */
     answer_lookup();
 }
-END_TEST
 
-START_TEST(name_that_is_not_resolved_in_time_is_named_and_asked_for_once) /* C4 */
+TEST(name_that_is_not_resolved_in_time_is_named_and_asked_for_once) /* C4 */
 {
     struct lockstep_client *client = client_of("node.hangs:1,127.0.0.1:1");
     for (int i = 0; i < 2; i++) {
@@ -81,9 +82,8 @@ START_TEST(name_that_is_not_resolved_in_time_is_named_and_asked_for_once) /* C4 
     answer_lookup();
     ck_assert_int_eq(atomic_load(&lookups), 1);
 }
-END_TEST
 
-START_TEST(answer_that_comes_after_its_dial_serves_the_next)
+TEST(answer_that_comes_after_its_dial_serves_the_next)
 {
     struct lockstep_client *client = client_of("node.hangs:1");
     struct lockstep_result result = propose(client, 5000);
@@ -93,9 +93,8 @@ START_TEST(answer_that_comes_after_its_dial_serves_the_next)
     ck_assert_ptr_nonnull(strstr(result.text, "node.hangs:1: connect: Connection refused"));
     lockstep_client_close(client);
 }
-END_TEST
 
-START_TEST(unknown_name_is_named) /* C4 */
+TEST(unknown_name_is_named) /* C4 */
 {
     struct lockstep_client *client = client_of("node.invalid:7401");
     struct lockstep_result result;
@@ -103,19 +102,4 @@ START_TEST(unknown_name_is_named) /* C4 */
     ck_assert_int_eq(result.error, LOCKSTEP_EUNREACHABLE);
     ck_assert_ptr_nonnull(strstr(result.text, "node.invalid:7401: resolve: "));
     lockstep_client_close(client);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, setup, NULL);
-    tcase_add_test(tests, resolver_that_hangs_holds_up_neither_poll_nor_deadline);
-    tcase_add_test(tests, name_that_is_not_resolved_in_time_is_named_and_asked_for_once);
-    tcase_add_test(tests, answer_that_comes_after_its_dial_serves_the_next);
-    tcase_add_test(tests, unknown_name_is_named);
-}
-
-int main(void)
-{
-    return unit_main("client resolve", add);
 }

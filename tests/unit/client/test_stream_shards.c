@@ -229,7 +229,7 @@ static void run_stream(bool has_outages)
     lockstep_client_close(stream.client);
 }
 
-START_TEST(no_move_fails_a_command_or_changes_the_order_of_a_key)
+TEST(no_move_fails_a_command_or_changes_the_order_of_a_key)
 {
     random_seed(&chance, unit_seed(1));
     for (uint64_t round = unit_rounds(50); round > 0; round--) {
@@ -238,25 +238,12 @@ START_TEST(no_move_fails_a_command_or_changes_the_order_of_a_key)
         ck_assert_int_gt(most_in_a_lane, KEYS);
     }
 }
-END_TEST
 
-START_TEST(in_outages_each_result_is_true_and_no_command_overtakes_another)
+TEST(in_outages_each_result_is_true_and_no_command_overtakes_another)
 {
     random_seed(&chance, unit_seed(1));
     for (uint64_t round = unit_rounds(50); round > 0; round--) {
         run_stream(true);
         ck_assert_int_gt(failed, 0);
     }
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, no_move_fails_a_command_or_changes_the_order_of_a_key);
-    tcase_add_test(tests, in_outages_each_result_is_true_and_no_command_overtakes_another);
-}
-
-int main(void)
-{
-    return unit_main("a stream on shards", add);
 }

@@ -104,6 +104,8 @@ static void teardown(void)
     for (int i = 0; i < ENTRIES_MAX; i++) free(node.entries[i]);
 }
 
+TEST_FIXTURE(setup, teardown);
+
 /* Appends an entry with `commands` commands. The first payload word of each command is the command's position. */
 static raft_index append_sized(raft_term term, uint32_t commands, uint32_t payload)
 {
@@ -309,7 +311,7 @@ static struct lockstep_tail_status status(void)
 
 /* --- reading from the ring ---------------------------------------------------------------------------------------- */
 
-START_TEST(what_is_committed_is_handed_out_once_in_order_and_nothing_above_it) /* S3 */
+TEST(what_is_committed_is_handed_out_once_in_order_and_nothing_above_it) /* S3 */
 {
     append(), append();
     commit(1);
@@ -325,9 +327,8 @@ START_TEST(what_is_committed_is_handed_out_once_in_order_and_nothing_above_it) /
     ck_assert_uint_eq(status().commit_index, 40);
     ck_assert_uint_eq(status().lapped, 0);
 }
-END_TEST
 
-START_TEST(without_a_position_it_begins_after_what_is_committed)
+TEST(without_a_position_it_begins_after_what_is_committed)
 {
     for (int i = 0; i < 10; i++) append();
     commit(7);
@@ -338,18 +339,16 @@ START_TEST(without_a_position_it_begins_after_what_is_committed)
     expect(1 + 7 * COMMANDS, 10);
     ck_assert_uint_eq(node.asked, 0);
 }
-END_TEST
 
-START_TEST(a_position_in_the_middle_of_an_entry_is_the_first_that_comes)
+TEST(a_position_in_the_middle_of_an_entry_is_the_first_that_comes)
 {
     for (int i = 0; i < 10; i++) append();
     commit(10);
     tail_from(2 + 5 * COMMANDS);
     expect(2 + 5 * COMMANDS, 10);
 }
-END_TEST
 
-START_TEST(a_position_that_is_not_there_yet_is_waited_for)
+TEST(a_position_that_is_not_there_yet_is_waited_for)
 {
     append();
     commit(1);
@@ -360,9 +359,8 @@ START_TEST(a_position_that_is_not_there_yet_is_waited_for)
     commit(8);
     expect(3 + 4 * COMMANDS, 8);
 }
-END_TEST
 
-START_TEST(entries_that_were_truncated_are_never_seen_and_epochs_cost_nothing) /* S2, S3 */
+TEST(entries_that_were_truncated_are_never_seen_and_epochs_cost_nothing) /* S2, S3 */
 {
     tail_from(1);
     log_position first = 1;
@@ -382,9 +380,8 @@ START_TEST(entries_that_were_truncated_are_never_seen_and_epochs_cost_nothing) /
     expect(first, ring_last(node.ring).index);
     ck_assert_uint_eq(status().lapped, 0);
 }
-END_TEST
 
-START_TEST(who_sleeps_says_so_and_looks_once_more) /* S7 */
+TEST(who_sleeps_says_so_and_looks_once_more) /* S7 */
 {
     struct lockstep_tail_record record;
     tail_from(1);
@@ -405,9 +402,8 @@ START_TEST(who_sleeps_says_so_and_looks_once_more) /* S7 */
     ck_assert_int_eq(lockstep_tail_timeout_ms(tail), 1); /* a doorbell starts a 1 ms pause */
     ck_assert_uint_eq(ring_word_load(&node.page->sleeps) % 2, 0);
 }
-END_TEST
 
-START_TEST(it_tells_how_far_it_is)
+TEST(it_tells_how_far_it_is)
 {
     struct ring_status ring;
     for (int i = 0; i < 10; i++) append();
@@ -425,11 +421,10 @@ START_TEST(it_tells_how_far_it_is)
     expect(1 + 11 * COMMANDS, 12);
     ck_assert_uint_eq(ring_word_load(&node.page->position), ring.tail);
 }
-END_TEST
 
 /* --- reading from the log ----------------------------------------------------------------------------------------- */
 
-START_TEST(lapped_it_goes_on_from_the_log_and_then_from_the_ring) /* S1 */
+TEST(lapped_it_goes_on_from_the_log_and_then_from_the_ring) /* S1 */
 {
     struct lockstep_tail_record record;
     tail_from(1);
@@ -455,18 +450,16 @@ START_TEST(lapped_it_goes_on_from_the_log_and_then_from_the_ring) /* S1 */
     ck_assert_uint_gt(status().lapped, 1);
     ck_assert_uint_eq(ring_word_load(&node.page->lapped), 1); /* the new page counts only the new lap */
 }
-END_TEST
 
-START_TEST(it_may_begin_in_the_log)
+TEST(it_may_begin_in_the_log)
 {
     lap();
     raft_index last = ring_last(node.ring).index;
     tail_from(2);
     expect(2, last);
 }
-END_TEST
 
-START_TEST(an_entry_larger_than_a_packet_comes_in_parts)
+TEST(an_entry_larger_than_a_packet_comes_in_parts)
 {
     node_down();
     struct entry_base base = {.next_position = 1};
@@ -482,9 +475,8 @@ START_TEST(an_entry_larger_than_a_packet_comes_in_parts)
     expect(1, 3);
     ck_assert_uint_ge(node.asked, 8);
 }
-END_TEST
 
-START_TEST(a_position_that_is_compacted_is_refused_with_the_oldest_one)
+TEST(a_position_that_is_compacted_is_refused_with_the_oldest_one)
 {
     lap();
     node.compacted = 20;
@@ -496,9 +488,8 @@ START_TEST(a_position_that_is_compacted_is_refused_with_the_oldest_one)
     tail_from(1 + 20 * COMMANDS);
     expect(1 + 20 * COMMANDS, ring_last(node.ring).index);
 }
-END_TEST
 
-START_TEST(a_log_that_is_empty_begins_in_the_ring) /* a snapshot replaced the log */
+TEST(a_log_that_is_empty_begins_in_the_ring) /* a snapshot replaced the log */
 {
     node_down();
     node.compacted = node.stored = 50;
@@ -510,9 +501,8 @@ START_TEST(a_log_that_is_empty_begins_in_the_ring) /* a snapshot replaced the lo
     expect_end(LOCKSTEP_EGONE);
     ck_assert_uint_eq(status().oldest_position, 151);
 }
-END_TEST
 
-START_TEST(an_observer_that_slept_while_the_log_was_compacted_is_told_so)
+TEST(an_observer_that_slept_while_the_log_was_compacted_is_told_so)
 {
     tail_from(1);
     append();
@@ -523,9 +513,8 @@ START_TEST(an_observer_that_slept_while_the_log_was_compacted_is_told_so)
     expect_end(LOCKSTEP_EGONE);
     ck_assert_uint_eq(status().oldest_position, 1 + 20 * COMMANDS);
 }
-END_TEST
 
-START_TEST(compacted_entries_without_commands_that_are_wanted_lose_nothing) /* found by the simulator */
+TEST(compacted_entries_without_commands_that_are_wanted_lose_nothing) /* found by the simulator */
 {
     tail_from(1);
     append();
@@ -537,9 +526,8 @@ START_TEST(compacted_entries_without_commands_that_are_wanted_lose_nothing) /* f
     node.compacted = 3;
     expect(1 + COMMANDS, ring_last(node.ring).index);
 }
-END_TEST
 
-START_TEST(what_is_compacted_below_the_position_that_is_waited_for_loses_nothing)
+TEST(what_is_compacted_below_the_position_that_is_waited_for_loses_nothing)
 {
     append();
     commit(1);
@@ -550,9 +538,8 @@ START_TEST(what_is_compacted_below_the_position_that_is_waited_for_loses_nothing
     node.compacted = 10; /* the wanted position is in entry 11 */
     expect(2 + 10 * COMMANDS, ring_last(node.ring).index);
 }
-END_TEST
 
-START_TEST(what_is_compacted_of_entries_that_are_passed_over_loses_nothing)
+TEST(what_is_compacted_of_entries_that_are_passed_over_loses_nothing)
 {
     append();
     commit(1);
@@ -565,11 +552,10 @@ START_TEST(what_is_compacted_of_entries_that_are_passed_over_loses_nothing)
     node.compacted = 10;
     expect(2 + 10 * COMMANDS, ring_last(node.ring).index);
 }
-END_TEST
 
 /* --- reconnecting ------------------------------------------------------------------------------------------------- */
 
-START_TEST(after_a_restart_it_goes_on_after_what_it_handed_out)
+TEST(after_a_restart_it_goes_on_after_what_it_handed_out)
 {
     struct lockstep_tail_record record;
     tail_from(1);
@@ -591,9 +577,8 @@ START_TEST(after_a_restart_it_goes_on_after_what_it_handed_out)
     ck_assert_uint_eq(status().restarts, 1);
     ck_assert_uint_eq(status().boot, 2);
 }
-END_TEST
 
-START_TEST(a_hang_up_alone_costs_nothing)
+TEST(a_hang_up_alone_costs_nothing)
 {
     tail_from(1);
     for (raft_index i = 1; i <= 5; i++) {
@@ -603,9 +588,8 @@ START_TEST(a_hang_up_alone_costs_nothing)
         hang_up();
     }
 }
-END_TEST
 
-START_TEST(another_log_under_the_same_name_is_noticed)
+TEST(another_log_under_the_same_name_is_noticed)
 {
     tail_from(1);
     for (int i = 0; i < 5; i++) append();
@@ -617,28 +601,25 @@ START_TEST(another_log_under_the_same_name_is_noticed)
     commit(6);
     expect_end(LOCKSTEP_ECORRUPT);
 }
-END_TEST
 
 /* --- refusals and faulty nodes (S5) ------------------------------------------------------------------------------- */
 
-START_TEST(a_node_with_all_observers_that_it_takes_is_named)
+TEST(a_node_with_all_observers_that_it_takes_is_named)
 {
     node.refuses = LOCKSTEP_EFULL;
     tail_from(1);
     expect_end(LOCKSTEP_EFULL);
 }
-END_TEST
 
-START_TEST(another_version_is_named)
+TEST(another_version_is_named)
 {
     node.refuses = LOCKSTEP_EVERSION;
     tail_from(1);
     expect_end(LOCKSTEP_EVERSION);
 }
-END_TEST
 
 /* The ring must belong to the answering node and its current boot, and that node must be the wanted member. */
-START_TEST(a_ring_of_somebody_else_is_not_followed)
+TEST(a_ring_of_somebody_else_is_not_followed)
 {
     for (int kind = 0; kind < 6; kind++) {
         struct ring_options options = {.bytes = RING_BYTES,
@@ -667,9 +648,8 @@ START_TEST(a_ring_of_somebody_else_is_not_followed)
         node.says = before;
     }
 }
-END_TEST
 
-START_TEST(a_node_that_is_not_on_this_host_is_named_with_what_to_do)
+TEST(a_node_that_is_not_on_this_host_is_named_with_what_to_do)
 {
     const struct lockstep_tail_options options = {.size = sizeof options, .endpoint = NOWHERE, .deadline_ms = 50};
     struct lockstep_tail_record record;
@@ -682,9 +662,8 @@ START_TEST(a_node_that_is_not_on_this_host_is_named_with_what_to_do)
     ck_assert_int_eq(tail_open_member(&no_deadline, cluster_id, member_id + 1, &tail, why, sizeof why), 0);
     ck_assert_int_eq(lockstep_tail_next(tail, &record, -1), LOCKSTEP_EUNREACHABLE);
 }
-END_TEST
 
-START_TEST(a_port_where_nobody_listens_and_an_address_that_is_none_are_named)
+TEST(a_port_where_nobody_listens_and_an_address_that_is_none_are_named)
 {
     struct lockstep_tail_options options = {.size = sizeof options, .endpoint = "127.0.0.1:1"};
     struct lockstep_tail_record record;
@@ -700,9 +679,8 @@ START_TEST(a_port_where_nobody_listens_and_an_address_that_is_none_are_named)
     ck_assert_int_eq(lockstep_tail_open(&options, &tail, why, sizeof why), LOCKSTEP_EINVAL);
     ck_assert_str_ne(why, "");
 }
-END_TEST
 
-START_TEST(a_position_above_the_first_needs_the_id_of_its_cluster)
+TEST(a_position_above_the_first_needs_the_id_of_its_cluster)
 {
     struct lockstep_tail_options options = {.size = sizeof options, .endpoint = NOWHERE, .from_position = 2};
     char why[256] = "";
@@ -711,7 +689,6 @@ START_TEST(a_position_above_the_first_needs_the_id_of_its_cluster)
     options.cluster_id = cluster_id;
     ck_assert_int_eq(lockstep_tail_open(&options, &tail, why, sizeof why), 0);
 }
-END_TEST
 
 /* Prevents the process from opening more descriptors. Returns the old limit, which the caller restores. */
 static struct rlimit descriptors_end(void)
@@ -724,7 +701,7 @@ static struct rlimit descriptors_end(void)
     return before;
 }
 
-START_TEST(descriptors_of_ones_own_that_are_used_up_are_named_and_no_fault_of_the_node)
+TEST(descriptors_of_ones_own_that_are_used_up_are_named_and_no_fault_of_the_node)
 {
     struct lockstep_tail_record record;
     for (int greeted = 0; greeted < 2; greeted++) { /* 0: no space for the socket; 1: none for the node's fds */
@@ -743,9 +720,8 @@ START_TEST(descriptors_of_ones_own_that_are_used_up_are_named_and_no_fault_of_th
         hang_up();
     }
 }
-END_TEST
 
-START_TEST(a_corrupt_entry_is_never_handed_out)
+TEST(a_corrupt_entry_is_never_handed_out)
 {
     tail_from(1);
     append(), append();
@@ -756,9 +732,8 @@ START_TEST(a_corrupt_entry_is_never_handed_out)
     for (int i = 0; i < COMMANDS; i++) ck_assert_int_eq(next(&record), 0);
     expect_end(LOCKSTEP_ECORRUPT);
 }
-END_TEST
 
-START_TEST(a_log_that_tells_corrupt_entries_is_not_believed)
+TEST(a_log_that_tells_corrupt_entries_is_not_believed)
 {
     lap();
     for (unsigned at = 0; at < node.headers[1].bytes; at += 7) {
@@ -771,7 +746,6 @@ START_TEST(a_log_that_tells_corrupt_entries_is_not_believed)
         hang_up();
     }
 }
-END_TEST
 
 /* Returns the tail's next question and leaves the question unanswered. */
 static struct local_ask next_question(void)
@@ -789,7 +763,7 @@ static struct local_ask next_question(void)
     return question;
 }
 
-START_TEST(an_entry_that_ends_after_what_was_told_is_not_looked_for_there)
+TEST(an_entry_that_ends_after_what_was_told_is_not_looked_for_there)
 {
     enum { CAPACITY = LOCAL_ANSWER_BYTES_MAX - LOCAL_ANSWER_BYTES };
     struct lockstep_tail_record record;
@@ -812,9 +786,8 @@ START_TEST(an_entry_that_ends_after_what_was_told_is_not_looked_for_there)
     for (int i = 0; i < COMMANDS; i++) ck_assert_int_eq(next(&record), 0);
     expect_end(LOCKSTEP_ECORRUPT);
 }
-END_TEST
 
-START_TEST(answers_that_fit_no_question_end_it)
+TEST(answers_that_fit_no_question_end_it)
 {
     lap();
     for (int kind = 0; kind < 6; kind++) {
@@ -840,9 +813,8 @@ START_TEST(answers_that_fit_no_question_end_it)
         hang_up();
     }
 }
-END_TEST
 
-START_TEST(an_entry_that_the_node_has_otherwise_than_it_was_begun_ends_it)
+TEST(an_entry_that_the_node_has_otherwise_than_it_was_begun_ends_it)
 {
     lap();
     tail_from(1);
@@ -850,14 +822,13 @@ START_TEST(an_entry_that_the_node_has_otherwise_than_it_was_begun_ends_it)
     send_answer((struct local_answer){.number = question.number, .error = LOCKSTEP_EINVAL}, NULL, 0);
     expect_end(LOCKSTEP_ECORRUPT);
 }
-END_TEST
 
 static void on_alarm(int number)
 {
     (void)number;
 }
 
-START_TEST(a_signal_ends_the_waiting_so_that_its_owner_may_end)
+TEST(a_signal_ends_the_waiting_so_that_its_owner_may_end)
 {
     struct lockstep_tail_record record;
     const struct sigaction interrupts = {.sa_handler = on_alarm};
@@ -877,9 +848,8 @@ START_TEST(a_signal_ends_the_waiting_so_that_its_owner_may_end)
     commit(1);
     expect(1, 1);
 }
-END_TEST
 
-START_TEST(packets_that_nobody_asked_for_end_it_and_doorbells_without_end_the_connection)
+TEST(packets_that_nobody_asked_for_end_it_and_doorbells_without_end_the_connection)
 {
     struct lockstep_tail_record record;
     tail_from(1);
@@ -897,7 +867,6 @@ START_TEST(packets_that_nobody_asked_for_end_it_and_doorbells_without_end_the_co
     ck_assert_int_eq(fds_send(node.connection, "nonsense", 8, NULL, 0), 0);
     expect_end(LOCKSTEP_EPROTO);
 }
-END_TEST
 
 /* Returns a writable copy of the ring's memory. */
 static uint64_t *garbage_make(size_t *ret_words)
@@ -922,7 +891,7 @@ static void garbage_drop(uint64_t *garbage, size_t words)
     node.fake_fd = -1;
 }
 
-START_TEST(the_first_entry_has_to_be_the_one_that_was_looked_for) /* S5: there is no chain to check yet */
+TEST(the_first_entry_has_to_be_the_one_that_was_looked_for) /* S5: there is no chain to check yet */
 {
     enum { MAP = RING_SEGMENT_PAGE_BYTES / 8, MAP_SLOT = sizeof(struct ring_map_slot) / 8, POS = 2 };
     size_t words;
@@ -937,10 +906,9 @@ START_TEST(the_first_entry_has_to_be_the_one_that_was_looked_for) /* S5: there i
     expect_end(LOCKSTEP_ECORRUPT);
     garbage_drop(garbage, words);
 }
-END_TEST
 
 /* The ring gets random words. The tail may return only appended commands, in order from the first. */
-START_TEST(a_ring_of_garbage_leads_nowhere)
+TEST(a_ring_of_garbage_leads_nowhere)
 {
     enum { ENTRIES = 20, WORDS_OF_HEADER = 17, WORDS_OF_MAP = 4 * (ENTRIES + 2) };
     uint64_t seed = unit_seed(0x7a11);
@@ -977,50 +945,4 @@ START_TEST(a_ring_of_garbage_leads_nowhere)
         hang_up();
         garbage_drop(garbage, words);
     }
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, what_is_committed_is_handed_out_once_in_order_and_nothing_above_it);
-    tcase_add_test(tests, without_a_position_it_begins_after_what_is_committed);
-    tcase_add_test(tests, a_position_in_the_middle_of_an_entry_is_the_first_that_comes);
-    tcase_add_test(tests, a_position_that_is_not_there_yet_is_waited_for);
-    tcase_add_test(tests, entries_that_were_truncated_are_never_seen_and_epochs_cost_nothing);
-    tcase_add_test(tests, who_sleeps_says_so_and_looks_once_more);
-    tcase_add_test(tests, it_tells_how_far_it_is);
-    tcase_add_test(tests, lapped_it_goes_on_from_the_log_and_then_from_the_ring);
-    tcase_add_test(tests, it_may_begin_in_the_log);
-    tcase_add_test(tests, an_entry_larger_than_a_packet_comes_in_parts);
-    tcase_add_test(tests, a_position_that_is_compacted_is_refused_with_the_oldest_one);
-    tcase_add_test(tests, a_log_that_is_empty_begins_in_the_ring);
-    tcase_add_test(tests, an_observer_that_slept_while_the_log_was_compacted_is_told_so);
-    tcase_add_test(tests, compacted_entries_without_commands_that_are_wanted_lose_nothing);
-    tcase_add_test(tests, what_is_compacted_below_the_position_that_is_waited_for_loses_nothing);
-    tcase_add_test(tests, what_is_compacted_of_entries_that_are_passed_over_loses_nothing);
-    tcase_add_test(tests, after_a_restart_it_goes_on_after_what_it_handed_out);
-    tcase_add_test(tests, a_hang_up_alone_costs_nothing);
-    tcase_add_test(tests, another_log_under_the_same_name_is_noticed);
-    tcase_add_test(tests, a_node_with_all_observers_that_it_takes_is_named);
-    tcase_add_test(tests, another_version_is_named);
-    tcase_add_test(tests, a_ring_of_somebody_else_is_not_followed);
-    tcase_add_test(tests, a_node_that_is_not_on_this_host_is_named_with_what_to_do);
-    tcase_add_test(tests, a_port_where_nobody_listens_and_an_address_that_is_none_are_named);
-    tcase_add_test(tests, a_position_above_the_first_needs_the_id_of_its_cluster);
-    tcase_add_test(tests, descriptors_of_ones_own_that_are_used_up_are_named_and_no_fault_of_the_node);
-    tcase_add_test(tests, a_corrupt_entry_is_never_handed_out);
-    tcase_add_test(tests, a_log_that_tells_corrupt_entries_is_not_believed);
-    tcase_add_test(tests, an_entry_that_ends_after_what_was_told_is_not_looked_for_there);
-    tcase_add_test(tests, answers_that_fit_no_question_end_it);
-    tcase_add_test(tests, an_entry_that_the_node_has_otherwise_than_it_was_begun_ends_it);
-    tcase_add_test(tests, a_signal_ends_the_waiting_so_that_its_owner_may_end);
-    tcase_add_test(tests, packets_that_nobody_asked_for_end_it_and_doorbells_without_end_the_connection);
-    tcase_add_test(tests, the_first_entry_has_to_be_the_one_that_was_looked_for);
-    tcase_add_test(tests, a_ring_of_garbage_leads_nowhere);
-}
-
-int main(void)
-{
-    return unit_main("client tail", add);
 }

@@ -32,6 +32,8 @@ static void tear_down(void)
     X509_free(x509);
 }
 
+TEST_FIXTURE(set_up, tear_down);
+
 /* names  such as "CN:a DNS:b URI:c", where | stands for a NUL byte */
 static void names_give(const char *names)
 {
@@ -84,7 +86,7 @@ static const char *const holders[][2] = {
     {"URI:lockstep://demo/client/ops URI:lockstep://demo/node/n3", "but also another lockstep name"},
 };
 
-START_TEST(a_certificate_has_one_holder_or_none)
+TEST_LOOP(a_certificate_has_one_holder_or_none, 0, sizeof holders / sizeof *holders)
 {
     struct certificate found;
     names_give(holders[_i][0]);
@@ -94,9 +96,8 @@ START_TEST(a_certificate_has_one_holder_or_none)
         ck_assert_str_eq(found.holder.kind == HOLDER_NOBODY ? "nobody" : certificate_title(&found).text,
                          holders[_i][1]);
 }
-END_TEST
 
-START_TEST(a_doubtful_name_is_not_added)
+TEST(a_doubtful_name_is_not_added)
 {
     static const char *const wrong[][2] = {
         {"spiffe://corp/x", "does not say its kind"},
@@ -111,9 +112,8 @@ START_TEST(a_doubtful_name_is_not_added)
         ck_assert_msg(strstr(why, wrong[i][1]) != NULL, "%s", why);
     }
 }
-END_TEST
 
-START_TEST(a_client_checks_the_host_or_a_uri)
+TEST(a_client_checks_the_host_or_a_uri)
 {
     names_give("CN:n1");
     ck_assert(x509_has_host(x509, "n1"));
@@ -125,25 +125,9 @@ START_TEST(a_client_checks_the_host_or_a_uri)
     ck_assert(x509_has_uri(x509, "spiffe://corp/n3,spiffe://corp/n1"));
     ck_assert(!x509_has_uri(x509, "spiffe://corp/n2,spiffe://corp/n,spiffe://corp/n11,"));
 }
-END_TEST
 
-START_TEST(the_warning_scales_with_the_lifetime) /* F9 */
+TEST(the_warning_scales_with_the_lifetime) /* F9 */
 {
     ck_assert_int_eq(certificate_warn_s(0, 3600), 3000);
     ck_assert_int_eq(certificate_warn_s(0, 365 * CERTIFICATE_DAY_S), 351 * CERTIFICATE_DAY_S);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_loop_test(tests, a_certificate_has_one_holder_or_none, 0, sizeof holders / sizeof *holders);
-    tcase_add_test(tests, a_doubtful_name_is_not_added);
-    tcase_add_test(tests, a_client_checks_the_host_or_a_uri);
-    tcase_add_test(tests, the_warning_scales_with_the_lifetime);
-}
-
-int main(void)
-{
-    return unit_main("proto certificate map", add);
 }

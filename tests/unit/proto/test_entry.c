@@ -32,7 +32,7 @@ static void reseal(void)
     entry_seal(entry, &header);
 }
 
-START_TEST(header_bytes_are_where_the_format_says)
+TEST(header_bytes_are_where_the_format_says)
 {
     make(2, 5);
     uint32_t magic, bytes, count, previous_crc;
@@ -52,9 +52,8 @@ START_TEST(header_bytes_are_where_the_format_says)
     ck_assert_uint_eq(first_position, 41);
     ck_assert_uint_eq(previous_crc, 77);
 }
-END_TEST
 
-START_TEST(commands_are_walked_in_order_with_their_positions)
+TEST(commands_are_walked_in_order_with_their_positions)
 {
     make(3, 13);
     ck_assert_int_eq(check(), 0);
@@ -68,9 +67,8 @@ START_TEST(commands_are_walked_in_order_with_their_positions)
     }
     ck_assert(!entry_cursor_next(&cursor, &view));
 }
-END_TEST
 
-START_TEST(entry_is_read_at_an_odd_address)
+TEST(entry_is_read_at_an_odd_address)
 {
     make(3, 13);
     static uint8_t odd[4097];
@@ -84,9 +82,8 @@ START_TEST(entry_is_read_at_an_odd_address)
     while (entry_cursor_next(&cursor, &view)) count++;
     ck_assert_uint_eq(count, 3);
 }
-END_TEST
 
-START_TEST(empty_entry_is_good_and_has_no_commands)
+TEST(empty_entry_is_good_and_has_no_commands)
 {
     make(0, 0);
     ck_assert_uint_eq(header.bytes, ENTRY_HEADER_BYTES);
@@ -95,9 +92,8 @@ START_TEST(empty_entry_is_good_and_has_no_commands)
     struct command_view view;
     ck_assert(!entry_cursor_next(&cursor, &view));
 }
-END_TEST
 
-START_TEST(every_flipped_bit_is_found)
+TEST(every_flipped_bit_is_found)
 {
     make(2, 21);
     for (uint32_t bit = 0; bit < header.bytes * 8; bit++) {
@@ -107,17 +103,15 @@ START_TEST(every_flipped_bit_is_found)
     }
     ck_assert_int_eq(check(), 0);
 }
-END_TEST
 
-START_TEST(header_that_is_truncated_is_not_looked_at)
+TEST(header_that_is_truncated_is_not_looked_at)
 {
     make(1, 8);
     struct entry_header read;
     ck_assert_int_eq(entry_header_read(entry, ENTRY_HEADER_BYTES - 1, &read), LOCKSTEP_EINVAL);
 }
-END_TEST
 
-START_TEST(newer_version_is_told_from_corruption)
+TEST(newer_version_is_told_from_corruption)
 {
     make(1, 8);
     header.version = ENTRY_VERSION + 1;
@@ -126,9 +120,8 @@ START_TEST(newer_version_is_told_from_corruption)
     memcpy(entry + 4, &crc, 4);
     ck_assert_int_eq(check(), LOCKSTEP_EVERSION);
 }
-END_TEST
 
-START_TEST(hostile_lengths_are_refused)
+TEST(hostile_lengths_are_refused)
 {
     static const uint32_t lengths[] = {0, 63, 65, 72 + 1, ENTRY_BYTES_MAX + 8, UINT32_MAX};
     for (size_t i = 0; i < sizeof lengths / sizeof lengths[0]; i++) {
@@ -139,9 +132,8 @@ START_TEST(hostile_lengths_are_refused)
         ck_assert_int_eq(check(), LOCKSTEP_ECORRUPT);
     }
 }
-END_TEST
 
-START_TEST(commands_must_fill_the_body_exactly)
+TEST(commands_must_fill_the_body_exactly)
 {
     make(2, 8);
     header.count = 1; /* a command is left over */
@@ -154,9 +146,8 @@ START_TEST(commands_must_fill_the_body_exactly)
     reseal();
     ck_assert_int_eq(check(), LOCKSTEP_ECORRUPT);
 }
-END_TEST
 
-START_TEST(command_longer_than_the_body_is_refused)
+TEST(command_longer_than_the_body_is_refused)
 {
     static const uint32_t lengths[] = {9, 41, 4096, UINT32_MAX - 7, UINT32_MAX};
     for (size_t i = 0; i < sizeof lengths / sizeof lengths[0]; i++) {
@@ -166,18 +157,16 @@ START_TEST(command_longer_than_the_body_is_refused)
         ck_assert_int_eq(check(), LOCKSTEP_ECORRUPT);
     }
 }
-END_TEST
 
-START_TEST(padding_that_is_not_zero_is_refused)
+TEST(padding_that_is_not_zero_is_refused)
 {
     make(1, 5);
     entry[header.bytes - 1] = 1;
     reseal();
     ck_assert_int_eq(check(), LOCKSTEP_ECORRUPT);
 }
-END_TEST
 
-START_TEST(name_must_be_printable_and_end_within_its_command)
+TEST(name_must_be_printable_and_end_within_its_command)
 {
     static const char *const names[] = {"ops", "opsx", "o\ns", "o\0s"};
     make(1, 9);
@@ -188,18 +177,16 @@ START_TEST(name_must_be_printable_and_end_within_its_command)
         ck_assert_int_eq(check(), i == 0 ? 0 : LOCKSTEP_ECORRUPT);
     }
 }
-END_TEST
 
-START_TEST(term_entry_with_a_body_is_refused)
+TEST(term_entry_with_a_body_is_refused)
 {
     make(1, 5);
     header.type = ENTRY_TERM;
     reseal();
     ck_assert_int_eq(check(), LOCKSTEP_ECORRUPT);
 }
-END_TEST
 
-START_TEST(entry_follows_only_the_entry_it_names)
+TEST(entry_follows_only_the_entry_it_names)
 {
     make(2, 8);
     ck_assert_int_eq(entry_chain_check(&base, &header), 0);
@@ -224,9 +211,8 @@ START_TEST(entry_follows_only_the_entry_it_names)
     next.time_ns = base.time_ns; /* time need not advance */
     ck_assert_int_eq(entry_chain_check(&base, &next), 0);
 }
-END_TEST
 
-START_TEST(base_after_an_entry_is_what_the_next_one_follows)
+TEST(base_after_an_entry_is_what_the_next_one_follows)
 {
     make(4, 8);
     struct entry_base after = entry_base_after(&header);
@@ -237,29 +223,4 @@ START_TEST(base_after_an_entry_is_what_the_next_one_follows)
     struct entry_base moving = after;
     entries_make(next, &moving, 3, 1, 8, 9, &next_header);
     ck_assert_int_eq(entry_chain_check(&after, &next_header), 0);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, header_bytes_are_where_the_format_says);
-    tcase_add_test(tests, commands_are_walked_in_order_with_their_positions);
-    tcase_add_test(tests, entry_is_read_at_an_odd_address);
-    tcase_add_test(tests, empty_entry_is_good_and_has_no_commands);
-    tcase_add_test(tests, every_flipped_bit_is_found);
-    tcase_add_test(tests, header_that_is_truncated_is_not_looked_at);
-    tcase_add_test(tests, newer_version_is_told_from_corruption);
-    tcase_add_test(tests, hostile_lengths_are_refused);
-    tcase_add_test(tests, commands_must_fill_the_body_exactly);
-    tcase_add_test(tests, command_longer_than_the_body_is_refused);
-    tcase_add_test(tests, padding_that_is_not_zero_is_refused);
-    tcase_add_test(tests, name_must_be_printable_and_end_within_its_command);
-    tcase_add_test(tests, term_entry_with_a_body_is_refused);
-    tcase_add_test(tests, entry_follows_only_the_entry_it_names);
-    tcase_add_test(tests, base_after_an_entry_is_what_the_next_one_follows);
-}
-
-int main(void)
-{
-    return unit_main("proto entry", add);
 }

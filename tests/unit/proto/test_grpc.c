@@ -24,7 +24,7 @@ static uint8_t *pattern(size_t n, unsigned salt)
     return bytes;
 }
 
-START_TEST(a_unary_call_is_answered)
+TEST(a_unary_call_is_answered)
 {
     set_up();
     struct grpc_client_call *call = pair_start(&pair, 0, "/lockstep.v1.Lockstep/Propose");
@@ -44,9 +44,8 @@ START_TEST(a_unary_call_is_answered)
     ck_assert_uint_eq(grpc_client_call_count(pair.client), 0);
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(bytes_may_come_in_chunks_of_any_size)
+TEST(bytes_may_come_in_chunks_of_any_size)
 {
     for (size_t fragment = 1; fragment <= 40; fragment++) {
         set_up();
@@ -65,9 +64,8 @@ START_TEST(bytes_may_come_in_chunks_of_any_size)
         pair_close(&pair);
     }
 }
-END_TEST
 
-START_TEST(thousands_of_calls_leave_no_memory_behind)
+TEST(thousands_of_calls_leave_no_memory_behind)
 {
     set_up();
     size_t held = 0;
@@ -85,9 +83,8 @@ START_TEST(thousands_of_calls_leave_no_memory_behind)
     }
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(metadata_and_deadline_arrive)
+TEST(metadata_and_deadline_arrive)
 {
     set_up();
     const struct grpc_pair pairs[] = {{grpc_text("lockstep-forward"), grpc_text("no")},
@@ -104,9 +101,8 @@ START_TEST(metadata_and_deadline_arrive)
     ck_assert(!pair.at_client[0].from_server);
     ck_assert(!pair.at_client[0].untouched);
 }
-END_TEST
 
-START_TEST(a_status_without_messages_is_trailers_only)
+TEST(a_status_without_messages_is_trailers_only)
 {
     set_up();
     struct grpc_client_call *call = pair_start(&pair, 0, "/unknown");
@@ -119,9 +115,8 @@ START_TEST(a_status_without_messages_is_trailers_only)
     ck_assert_uint_eq(grpc_client_call_count(pair.client), 0);
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(trailers_and_message_arrive_after_the_replies)
+TEST(trailers_and_message_arrive_after_the_replies)
 {
     set_up();
     pair.echo = false;
@@ -140,9 +135,8 @@ START_TEST(trailers_and_message_arrive_after_the_replies)
     (void)call;
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(a_finish_after_the_replies_have_left_still_arrives)
+TEST(a_finish_after_the_replies_have_left_still_arrives)
 {
     set_up();
     pair.echo = false;
@@ -161,9 +155,8 @@ START_TEST(a_finish_after_the_replies_have_left_still_arrives)
     ck_assert_int_eq(pair.at_client[0].status, GRPC_OK);
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(messages_longer_than_the_window_pass)
+TEST(messages_longer_than_the_window_pass)
 {
     set_up();
     size_t sizes[] = {100 << 10, 200 << 10, (256 << 10) + 1, 1 << 20, 4 << 20};
@@ -182,10 +175,9 @@ START_TEST(messages_longer_than_the_window_pass)
     }
     pair_close(&pair);
 }
-END_TEST
 
 /* Credit is the back-pressure: the connection's window must not be used up by calls that wait for each other. */
-START_TEST(a_thousand_half_sent_messages_do_not_stop_each_other)
+TEST(a_thousand_half_sent_messages_do_not_stop_each_other)
 {
     set_up();
     enum { CALLS = 200, BYTES = 60000 }; /* 12 MB, three times the connection's window */
@@ -202,9 +194,8 @@ START_TEST(a_thousand_half_sent_messages_do_not_stop_each_other)
     free(bytes);
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(a_client_stops_when_the_server_gives_no_credit_back)
+TEST(a_client_stops_when_the_server_gives_no_credit_back)
 {
     set_up();
     pair.echo = false;
@@ -227,9 +218,8 @@ START_TEST(a_client_stops_when_the_server_gives_no_credit_back)
     free(bytes);
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(empty_messages_use_up_the_credit_too)
+TEST(empty_messages_use_up_the_credit_too)
 {
     enum { FITTING = (256 << 10) / GRPC_PREFIX_BYTES };
     set_up();
@@ -245,9 +235,8 @@ START_TEST(empty_messages_use_up_the_credit_too)
     ck_assert_uint_eq(pair.at_server[0].messages, FITTING + 100);
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(a_server_is_full_and_then_writable_again)
+TEST(a_server_is_full_and_then_writable_again)
 {
     set_up();
     pair.echo = false;
@@ -274,9 +263,8 @@ START_TEST(a_server_is_full_and_then_writable_again)
     free(bytes);
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(a_stream_that_was_read_is_writable_while_another_fills_the_connection)
+TEST(a_stream_that_was_read_is_writable_while_another_fills_the_connection)
 {
     set_up();
     pair.echo = false;
@@ -301,9 +289,8 @@ START_TEST(a_stream_that_was_read_is_writable_while_another_fills_the_connection
     ck_assert(pair.at_server[0].writables == 0 && pair.at_server[1].writables == 1);
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(a_client_is_full_and_then_writable_again)
+TEST(a_client_is_full_and_then_writable_again)
 {
     pair_init(&pair);
     pair.client_limits.call_send_bytes_max = 100000;
@@ -319,9 +306,8 @@ START_TEST(a_client_is_full_and_then_writable_again)
     free(bytes);
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(a_cancelled_call_is_cancelled_at_the_server)
+TEST(a_cancelled_call_is_cancelled_at_the_server)
 {
     set_up();
     pair.echo = false;
@@ -340,9 +326,8 @@ START_TEST(a_cancelled_call_is_cancelled_at_the_server)
     ck_assert_uint_eq(pair.opened, 1);
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(calls_over_the_servers_limit_wait_at_the_client)
+TEST(calls_over_the_servers_limit_wait_at_the_client)
 {
     pair_init(&pair);
     pair.server_limits.calls_max = 3;
@@ -354,9 +339,8 @@ START_TEST(calls_over_the_servers_limit_wait_at_the_client)
     ck_assert_int_eq(grpc_client_start(pair.client, "/stream", 0, NULL, 0, NULL, &call), LOCKSTEP_EFULL);
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(a_draining_server_finishes_what_it_has)
+TEST(a_draining_server_finishes_what_it_has)
 {
     set_up();
     pair.echo = false;
@@ -377,10 +361,9 @@ START_TEST(a_draining_server_finishes_what_it_has)
     ck_assert(grpc_client_finished(pair.client));
     pair_close(&pair);
 }
-END_TEST
 
 /* The server has not processed a call that crosses a GOAWAY, so the client may repeat the call. */
-START_TEST(a_call_after_a_goaway_is_untouched)
+TEST(a_call_after_a_goaway_is_untouched)
 {
     set_up();
     ck_assert(pair_run(&pair));
@@ -400,9 +383,8 @@ START_TEST(a_call_after_a_goaway_is_untouched)
     ck_assert_uint_eq(pair.opened, 0);
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(calls_that_never_left_are_untouched_when_the_connection_is_lost)
+TEST(calls_that_never_left_are_untouched_when_the_connection_is_lost)
 {
     set_up();
     pair_start(&pair, 0, "/echo");
@@ -412,9 +394,8 @@ START_TEST(calls_that_never_left_are_untouched_when_the_connection_is_lost)
     ck_assert(!pair.at_client[0].untouched);
     ck_assert(pair.at_client[1].untouched);
 }
-END_TEST
 
-START_TEST(an_answer_over_the_clients_limit_ends_its_call_alone)
+TEST(an_answer_over_the_clients_limit_ends_its_call_alone)
 {
     pair_init(&pair);
     pair.client_limits.message_bytes_max = 1000;
@@ -433,10 +414,9 @@ START_TEST(an_answer_over_the_clients_limit_ends_its_call_alone)
     free(bytes);
     pair_close(&pair);
 }
-END_TEST
 
 /* Checks GRPC_CONN_BYTES and GRPC_CALL_BYTES: all calls run at once, each with metadata, replies and trailers. */
-START_TEST(a_good_client_never_comes_to_the_protocols_bound)
+TEST(a_good_client_never_comes_to_the_protocols_bound)
 {
     enum { CALLS = 500 };
     pair_init(&pair);
@@ -465,9 +445,8 @@ START_TEST(a_good_client_never_comes_to_the_protocols_bound)
     for (unsigned i = 0; i < CALLS; i++) ck_assert_int_eq(pair.at_client[i].status, GRPC_ABORTED);
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(a_claim_is_filled_in_place)
+TEST(a_claim_is_filled_in_place)
 {
     set_up();
     pair.echo = false;
@@ -484,36 +463,4 @@ START_TEST(a_claim_is_filled_in_place)
     ck_assert_uint_eq(pair.at_client[0].last_bytes, 3);
     ck_assert_mem_eq(pair.at_client[0].last, "abc", 3);
     pair_close(&pair);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, a_unary_call_is_answered);
-    tcase_add_test(tests, bytes_may_come_in_chunks_of_any_size);
-    tcase_add_test(tests, thousands_of_calls_leave_no_memory_behind);
-    tcase_add_test(tests, metadata_and_deadline_arrive);
-    tcase_add_test(tests, a_status_without_messages_is_trailers_only);
-    tcase_add_test(tests, trailers_and_message_arrive_after_the_replies);
-    tcase_add_test(tests, a_finish_after_the_replies_have_left_still_arrives);
-    tcase_add_test(tests, messages_longer_than_the_window_pass);
-    tcase_add_test(tests, a_thousand_half_sent_messages_do_not_stop_each_other);
-    tcase_add_test(tests, a_client_stops_when_the_server_gives_no_credit_back);
-    tcase_add_test(tests, empty_messages_use_up_the_credit_too);
-    tcase_add_test(tests, a_server_is_full_and_then_writable_again);
-    tcase_add_test(tests, a_stream_that_was_read_is_writable_while_another_fills_the_connection);
-    tcase_add_test(tests, a_client_is_full_and_then_writable_again);
-    tcase_add_test(tests, a_cancelled_call_is_cancelled_at_the_server);
-    tcase_add_test(tests, calls_over_the_servers_limit_wait_at_the_client);
-    tcase_add_test(tests, a_draining_server_finishes_what_it_has);
-    tcase_add_test(tests, a_call_after_a_goaway_is_untouched);
-    tcase_add_test(tests, calls_that_never_left_are_untouched_when_the_connection_is_lost);
-    tcase_add_test(tests, an_answer_over_the_clients_limit_ends_its_call_alone);
-    tcase_add_test(tests, a_good_client_never_comes_to_the_protocols_bound);
-    tcase_add_test(tests, a_claim_is_filled_in_place);
-}
-
-int main(void)
-{
-    return unit_main("grpc", add);
 }

@@ -127,7 +127,7 @@ static const struct pair_call *status_of(struct request r, const void *data, siz
     return &pair.at_client[0];
 }
 
-START_TEST(garbage_closes_the_connection)
+TEST(garbage_closes_the_connection)
 {
     pair_init(&pair);
     pair_open(&pair);
@@ -148,9 +148,8 @@ START_TEST(garbage_closes_the_connection)
     ck_assert_uint_eq(pair.opened, 0);
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(another_content_type_is_415)
+TEST(another_content_type_is_415)
 {
     static const char *const refused[] = {"application/json", "application/grpc-web", "application/grpc+json",
                                           "text/plain"};
@@ -180,9 +179,8 @@ START_TEST(another_content_type_is_415)
         pair_close(&pair);
     }
 }
-END_TEST
 
-START_TEST(another_method_is_405)
+TEST(another_method_is_405)
 {
     set_up();
     request(1, END_STREAM, (struct request){.method = "GET"});
@@ -194,9 +192,8 @@ START_TEST(another_method_is_405)
     ck_assert_ptr_null(frame_said(RST_STREAM, 0, &n)); /* the request was complete */
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(a_message_over_the_limit_is_refused_by_its_length)
+TEST(a_message_over_the_limit_is_refused_by_its_length)
 {
     const struct pair_call *call = status_of((struct request){0},
                                              "\0\xff\xff\xff\xff"
@@ -211,9 +208,8 @@ START_TEST(a_message_over_the_limit_is_refused_by_its_length)
     ck_assert_int_eq(call->status, GRPC_RESOURCE_EXHAUSTED);
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(an_announced_message_costs_nothing_until_it_comes)
+TEST(an_announced_message_costs_nothing_until_it_comes)
 {
     set_up();
     for (uint32_t i = 0; i < 500; i++) {
@@ -229,9 +225,8 @@ START_TEST(an_announced_message_costs_nothing_until_it_comes)
     ck_assert_uint_lt(grpc_conn_held_bytes(pair.server), 2 << 20);
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(compressed_messages_are_refused_by_the_right_status)
+TEST(compressed_messages_are_refused_by_the_right_status)
 {
     const struct pair_call *call =
         status_of((struct request){.extra_name = "grpc-encoding", .extra_value = "gzip"}, "\1\0\0\0\1x", 6);
@@ -244,9 +239,8 @@ START_TEST(compressed_messages_are_refused_by_the_right_status)
     ck_assert_int_eq(call->status, GRPC_INTERNAL);
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(a_request_that_ends_inside_a_message_is_refused)
+TEST(a_request_that_ends_inside_a_message_is_refused)
 {
     set_up();
     request(1, 0, (struct request){0});
@@ -258,9 +252,8 @@ START_TEST(a_request_that_ends_inside_a_message_is_refused)
     ck_assert_uint_gt(said_bytes, 0);
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(a_bad_timeout_and_a_long_path_are_refused)
+TEST(a_bad_timeout_and_a_long_path_are_refused)
 {
     const struct pair_call *call =
         status_of((struct request){.extra_name = "grpc-timeout", .extra_value = "123456789m"}, "", 0);
@@ -274,9 +267,8 @@ START_TEST(a_bad_timeout_and_a_long_path_are_refused)
     ck_assert_int_eq(call->status, GRPC_UNIMPLEMENTED);
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(a_header_list_over_8_KiB_is_refused)
+TEST(a_header_list_over_8_KiB_is_refused)
 {
     pair_init(&pair);
     pair_open(&pair);
@@ -293,7 +285,6 @@ START_TEST(a_header_list_over_8_KiB_is_refused)
     free(value);
     pair_close(&pair);
 }
-END_TEST
 
 /* CVE-2024-28182: nghttp2's limit is a few CONTINUATION frames. */
 /* The first request adds a 2 KiB header to the HPACK table. Each reference to that header takes one byte. */
@@ -312,7 +303,7 @@ static int name_a_long_header(uint32_t stream, size_t times)
     return feed();
 }
 
-START_TEST(headers_far_longer_than_what_came_end_the_connection)
+TEST(headers_far_longer_than_what_came_end_the_connection)
 {
     set_up();
     for (uint32_t stream = 1; stream < 1001; stream += 2) { /* a token with each call is common */
@@ -331,9 +322,8 @@ START_TEST(headers_far_longer_than_what_came_end_the_connection)
     ck_assert_uint_eq(goaway[16], 11); /* ENHANCE_YOUR_CALM */
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(a_message_that_never_ends_ends_its_call)
+TEST(a_message_that_never_ends_ends_its_call)
 {
     set_up();
     request(1, 0, (struct request){0});
@@ -351,9 +341,8 @@ START_TEST(a_message_that_never_ends_ends_its_call)
     ck_assert_ptr_nonnull(frame_said(HEADERS, 0, &n));
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(a_continuation_flood_ends_the_connection)
+TEST(a_continuation_flood_ends_the_connection)
 {
     set_up();
     uint8_t block[1024];
@@ -366,10 +355,9 @@ START_TEST(a_continuation_flood_ends_the_connection)
     ck_assert_uint_eq(pair.opened, 0);
     pair_close(&pair);
 }
-END_TEST
 
 /* CVE-2023-44487: streams that are reset as soon as they are opened. */
-START_TEST(a_rapid_reset_ends_the_connection)
+TEST(a_rapid_reset_ends_the_connection)
 {
     pair_init(&pair);
     pair.server_limits.calls_max = 100;
@@ -386,10 +374,9 @@ START_TEST(a_rapid_reset_ends_the_connection)
     ck_assert_uint_gt(resets, 300); /* a good client may reset all calls at their deadlines */
     pair_close(&pair);
 }
-END_TEST
 
 /* A call is cancelled before its headers were sent, and its reset overtakes the headers of an earlier call. */
-START_TEST(a_reset_of_a_call_that_never_began_disturbs_no_other_call)
+TEST(a_reset_of_a_call_that_never_began_disturbs_no_other_call)
 {
     for (size_t fragment = 0; fragment < 16; fragment++) {
         set_up();
@@ -412,9 +399,8 @@ START_TEST(a_reset_of_a_call_that_never_began_disturbs_no_other_call)
         pair_close(&pair);
     }
 }
-END_TEST
 
-START_TEST(a_reset_takes_an_unsent_answer_away_and_leaves_the_others)
+TEST(a_reset_takes_an_unsent_answer_away_and_leaves_the_others)
 {
     size_t n;
     set_up();
@@ -432,9 +418,8 @@ START_TEST(a_reset_takes_an_unsent_answer_away_and_leaves_the_others)
     ck_assert_uint_eq(grpc_conn_queued_bytes(pair.server), 0);
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(more_calls_than_allowed_are_refused)
+TEST(more_calls_than_allowed_are_refused)
 {
     pair_init(&pair);
     pair.server_limits.calls_max = 10;
@@ -445,10 +430,9 @@ START_TEST(more_calls_than_allowed_are_refused)
     ck_assert_uint_eq(pair.opened, 10);
     pair_close(&pair);
 }
-END_TEST
 
 /* The client sends and never reads, so replies, settings and ping acks pile up in the server. */
-START_TEST(a_deaf_client_is_bounded)
+TEST(a_deaf_client_is_bounded)
 {
     pair_init(&pair);
     pair.echo = false;
@@ -480,10 +464,9 @@ START_TEST(a_deaf_client_is_bounded)
     pair_close(&pair);
     ck_assert_uint_eq(pair.at_server[0].cancels, 1);
 }
-END_TEST
 
 /* Many calls send partial messages. A call that would exceed the budget is refused; the connection stays open. */
-START_TEST(unfinished_messages_are_bounded_by_the_budget)
+TEST(unfinished_messages_are_bounded_by_the_budget)
 {
     pair_init(&pair);
     pair.server_limits.messages_bytes_max = 2 << 20;
@@ -502,9 +485,8 @@ START_TEST(unfinished_messages_are_bounded_by_the_budget)
     ck_assert_uint_le(grpc_conn_held_bytes(pair.server), (2 << 20) + GRPC_CONN_BYTES + 200 * GRPC_CALL_BYTES);
     pair_close(&pair);
 }
-END_TEST
 
-START_TEST(a_good_request_is_taken_at_every_byte_border_and_truncated_anywhere)
+TEST(a_good_request_is_taken_at_every_byte_border_and_truncated_anywhere)
 {
     uint8_t all[4096];
     out_bytes = 0;
@@ -527,10 +509,9 @@ START_TEST(a_good_request_is_taken_at_every_byte_border_and_truncated_anywhere)
         pair_close(&pair);
     }
 }
-END_TEST
 
 /* Changes random bytes of a valid conversation. The codec must not crash or leak memory. */
-START_TEST(changed_bytes_never_break_the_codec)
+TEST(changed_bytes_never_break_the_codec)
 {
     struct random random;
     random_seed(&random, unit_seed(0xedce));
@@ -552,34 +533,4 @@ START_TEST(changed_bytes_never_break_the_codec)
         pair_drop(&pair);
         pair_close(&pair);
     }
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, garbage_closes_the_connection);
-    tcase_add_test(tests, another_content_type_is_415);
-    tcase_add_test(tests, another_method_is_405);
-    tcase_add_test(tests, a_message_over_the_limit_is_refused_by_its_length);
-    tcase_add_test(tests, an_announced_message_costs_nothing_until_it_comes);
-    tcase_add_test(tests, compressed_messages_are_refused_by_the_right_status);
-    tcase_add_test(tests, a_request_that_ends_inside_a_message_is_refused);
-    tcase_add_test(tests, a_bad_timeout_and_a_long_path_are_refused);
-    tcase_add_test(tests, a_header_list_over_8_KiB_is_refused);
-    tcase_add_test(tests, headers_far_longer_than_what_came_end_the_connection);
-    tcase_add_test(tests, a_message_that_never_ends_ends_its_call);
-    tcase_add_test(tests, a_continuation_flood_ends_the_connection);
-    tcase_add_test(tests, a_rapid_reset_ends_the_connection);
-    tcase_add_test(tests, a_reset_of_a_call_that_never_began_disturbs_no_other_call);
-    tcase_add_test(tests, a_reset_takes_an_unsent_answer_away_and_leaves_the_others);
-    tcase_add_test(tests, more_calls_than_allowed_are_refused);
-    tcase_add_test(tests, a_deaf_client_is_bounded);
-    tcase_add_test(tests, unfinished_messages_are_bounded_by_the_budget);
-    tcase_add_test(tests, a_good_request_is_taken_at_every_byte_border_and_truncated_anywhere);
-    tcase_add_test(tests, changed_bytes_never_break_the_codec);
-}
-
-int main(void)
-{
-    return unit_main("grpc hostile", add);
 }

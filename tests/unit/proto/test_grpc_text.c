@@ -7,7 +7,7 @@
 #include "proto/pool.h"
 #include "tests/support/unit.h"
 
-START_TEST(a_status_message_is_percent_encoded)
+TEST(a_status_message_is_percent_encoded)
 {
     char to[64];
     size_t n = grpc_percent_encode(grpc_text("100% f\xc3\xbcr\n\x7f~ "), to, sizeof to);
@@ -18,18 +18,16 @@ START_TEST(a_status_message_is_percent_encoded)
     ck_assert_uint_eq(n, 13);
     ck_assert_mem_eq(to, "100% f\xc3\xbcr\n\x7f~ ", n);
 }
-END_TEST
 
-START_TEST(an_encoded_message_is_never_truncated_inside_an_escape)
+TEST(an_encoded_message_is_never_truncated_inside_an_escape)
 {
     char to[8];
     ck_assert_uint_eq(grpc_percent_encode(grpc_text("ab\xff\xff"), to, 7), 5);
     ck_assert_uint_eq(grpc_percent_encode(grpc_text("ab\xff\xff"), to, 8), 8);
     ck_assert_uint_eq(grpc_percent_encode(grpc_text("abc"), to, 0), 0);
 }
-END_TEST
 
-START_TEST(a_percent_sign_without_digits_stands_for_itself)
+TEST(a_percent_sign_without_digits_stands_for_itself)
 {
     char to[16];
     ck_assert_uint_eq(grpc_percent_decode(grpc_text("%zz%4"), to, sizeof to), 5);
@@ -37,7 +35,6 @@ START_TEST(a_percent_sign_without_digits_stands_for_itself)
     ck_assert_uint_eq(grpc_percent_decode(grpc_text("%41b"), to, 1), 1);
     ck_assert_mem_eq(to, "A", 1);
 }
-END_TEST
 
 static uint64_t timeout(const char *text)
 {
@@ -45,7 +42,7 @@ static uint64_t timeout(const char *text)
     return grpc_timeout_parse(grpc_text(text), &ns) == 0 ? ns : 77;
 }
 
-START_TEST(timeouts_are_digits_and_a_unit)
+TEST(timeouts_are_digits_and_a_unit)
 {
     ck_assert_uint_eq(timeout("1S"), 1000000000);
     ck_assert_uint_eq(timeout("10m"), 10000000);
@@ -57,9 +54,8 @@ START_TEST(timeouts_are_digits_and_a_unit)
     static const char *const refused[] = {"", "1", "S", "123456789S", "-1S", " 1S", "1s", "1.5S", "0x1S"};
     for (size_t i = 0; i < sizeof refused / sizeof refused[0]; i++) ck_assert_uint_eq(timeout(refused[i]), 77);
 }
-END_TEST
 
-START_TEST(a_formatted_timeout_is_never_shorter)
+TEST(a_formatted_timeout_is_never_shorter)
 {
     const uint64_t values[] = {0, 1, 99999999, 100000000, 99999999999, 99999999001, 1500000000, UINT64_MAX};
     for (size_t i = 0; i < sizeof values / sizeof values[0]; i++) {
@@ -72,9 +68,8 @@ START_TEST(a_formatted_timeout_is_never_shorter)
         ck_assert(back == UINT64_MAX || back - values[i] <= values[i] / 10000000 + 1);
     }
 }
-END_TEST
 
-START_TEST(a_full_pool_gives_back_no_more_than_it_has_to)
+TEST(a_full_pool_gives_back_no_more_than_it_has_to)
 {
     enum { BLOCKS = 16384 };
     static void *blocks[BLOCKS];
@@ -91,9 +86,8 @@ START_TEST(a_full_pool_gives_back_no_more_than_it_has_to)
     pool_give(&budget, large);
     pool_close(&pool);
 }
-END_TEST
 
-START_TEST(a_budget_and_a_pool_are_hard_bounds)
+TEST(a_budget_and_a_pool_are_hard_bounds)
 {
     struct pool pool;
     pool_open(&pool, 10000);
@@ -116,9 +110,8 @@ START_TEST(a_budget_and_a_pool_are_hard_bounds)
     pool_give(&two, c);
     pool_close(&pool);
 }
-END_TEST
 
-START_TEST(a_resized_block_keeps_its_bytes)
+TEST(a_resized_block_keeps_its_bytes)
 {
     struct pool pool;
     pool_open(&pool, 1 << 20);
@@ -132,22 +125,4 @@ START_TEST(a_resized_block_keeps_its_bytes)
     pool_give(&budget, block);
     ck_assert_uint_eq(budget.bytes, 0);
     pool_close(&pool);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, a_status_message_is_percent_encoded);
-    tcase_add_test(tests, an_encoded_message_is_never_truncated_inside_an_escape);
-    tcase_add_test(tests, a_percent_sign_without_digits_stands_for_itself);
-    tcase_add_test(tests, timeouts_are_digits_and_a_unit);
-    tcase_add_test(tests, a_formatted_timeout_is_never_shorter);
-    tcase_add_test(tests, a_budget_and_a_pool_are_hard_bounds);
-    tcase_add_test(tests, a_full_pool_gives_back_no_more_than_it_has_to);
-    tcase_add_test(tests, a_resized_block_keeps_its_bytes);
-}
-
-int main(void)
-{
-    return unit_main("grpc text", add);
 }

@@ -16,7 +16,7 @@ static int parse(const char *text)
 
 #define HOST "Host: a\r\n"
 
-START_TEST(a_request_is_parsed)
+TEST(a_request_is_parsed)
 {
     const char *text =
         "GET /metrics?x=1 HTTP/1.1\r\nhost: 127.0.0.1:7401\r\nUser-Agent: curl/7.88.1\r\nAccept: */*\r\n\r\n";
@@ -30,9 +30,8 @@ START_TEST(a_request_is_parsed)
     ck_assert_int_eq(parse("HEAD / HTTP/1.1\r\n" HOST "\r\n"), 200);
     ck_assert_int_eq((int)request.method, HTTP1_HEAD);
 }
-END_TEST
 
-START_TEST(every_beginning_of_a_request_is_incomplete)
+TEST(every_beginning_of_a_request_is_incomplete)
 {
     const char *text = "POST /x HTTP/1.1\r\n" HOST "Content-Length: 5\r\n\r\nhello";
     for (size_t n = 0; n < strlen(text); n++)
@@ -42,25 +41,22 @@ START_TEST(every_beginning_of_a_request_is_incomplete)
     ck_assert_uint_eq(request.body_bytes, 5);
     ck_assert_mem_eq(request.body, "hello", 5);
 }
-END_TEST
 
-START_TEST(a_client_that_expects_100_is_asked_for_its_body)
+TEST(a_client_that_expects_100_is_asked_for_its_body)
 {
 #define EXPECTING "Content-Length: 1\r\nExpect: 100-Continue\r\n\r\n"
     ck_assert_int_eq(parse("POST / HTTP/1.1\r\n" HOST EXPECTING), 100);
     ck_assert_int_eq(parse("POST / HTTP/1.1\r\n" HOST EXPECTING "a"), 200);
     ck_assert_int_eq(parse("POST / HTTP/1.0\r\n" EXPECTING), 0);
 }
-END_TEST
 
-START_TEST(a_post_without_a_length_has_no_body)
+TEST(a_post_without_a_length_has_no_body)
 {
     ck_assert_int_eq(parse("POST / HTTP/1.1\r\n" HOST "\r\nGET"), 200);
     ck_assert_uint_eq(request.body_bytes, 0);
 }
-END_TEST
 
-START_TEST(pipelined_requests_are_taken_one_by_one)
+TEST(pipelined_requests_are_taken_one_by_one)
 {
     const char *text = "GET /a HTTP/1.1\r\n" HOST "\r\nGET /b HTTP/1.1\r\n" HOST "\r\n";
     ck_assert_int_eq(parse(text), 200);
@@ -69,9 +65,8 @@ START_TEST(pipelined_requests_are_taken_one_by_one)
     ck_assert_int_eq(parse(text + used), 200);
     ck_assert_mem_eq(request.path, "/b", 2);
 }
-END_TEST
 
-START_TEST(keep_alive_is_as_the_version_and_the_connection_header_say)
+TEST(keep_alive_is_as_the_version_and_the_connection_header_say)
 {
     ck_assert_int_eq(parse("GET / HTTP/1.1\r\n" HOST "Connection: close\r\n\r\n"), 200);
     ck_assert(!request.keep_alive);
@@ -82,7 +77,6 @@ START_TEST(keep_alive_is_as_the_version_and_the_connection_header_say)
     ck_assert_int_eq(parse("GET / HTTP/1.0\r\nConnection: Keep-Alive\r\n\r\n"), 200);
     ck_assert(request.keep_alive);
 }
-END_TEST
 
 static const struct {
     const char *text;
@@ -123,15 +117,14 @@ static const struct {
     {"POST / HTTP/1.1\r\n" HOST "Content-Length: 1\r\nExpect: more\r\n\r\n", 417},
 };
 
-START_TEST(what_two_parsers_could_see_differently_is_refused)
+TEST(what_two_parsers_could_see_differently_is_refused)
 {
     for (size_t i = 0; i < sizeof refused / sizeof refused[0]; i++)
         ck_assert_msg(parse(refused[i].text) == refused[i].status, "%s", refused[i].text);
     ck_assert_int_eq(http1_parse((const uint8_t *)"GET /\0 HTTP/1.1\r\n" HOST "\r\n", 28, &request, &used), 400);
 }
-END_TEST
 
-START_TEST(a_head_over_8_KiB_is_refused_without_waiting_for_its_end)
+TEST(a_head_over_8_KiB_is_refused_without_waiting_for_its_end)
 {
     char *text = malloc(HTTP1_HEAD_BYTES_MAX);
     ck_assert_ptr_nonnull(text);
@@ -140,9 +133,8 @@ START_TEST(a_head_over_8_KiB_is_refused_without_waiting_for_its_end)
     ck_assert_int_eq(http1_parse((uint8_t *)text, HTTP1_HEAD_BYTES_MAX, &request, &used), 431);
     free(text);
 }
-END_TEST
 
-START_TEST(a_connection_is_told_by_its_first_bytes)
+TEST(a_connection_is_told_by_its_first_bytes)
 {
     const char *preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     for (size_t n = 0; n < 24; n++) ck_assert_int_eq((int)proto_sniff((const uint8_t *)preface, n), SNIFF_MORE);
@@ -152,9 +144,8 @@ START_TEST(a_connection_is_told_by_its_first_bytes)
     ck_assert_int_eq((int)proto_sniff((const uint8_t *)"PO", 2), SNIFF_HTTP1);
     ck_assert_int_eq((int)proto_sniff((const uint8_t *)"\x16", 1), SNIFF_HTTP1);
 }
-END_TEST
 
-START_TEST(a_response_head_is_written)
+TEST(a_response_head_is_written)
 {
     char head[HTTP1_RESPONSE_HEAD_BYTES_MAX];
     size_t n = http1_response_head(head, 404, "text/plain", "Allow: GET\r\n", "", 3, false);
@@ -163,7 +154,6 @@ START_TEST(a_response_head_is_written)
     ck_assert_uint_eq(n, strlen(expected));
     ck_assert_mem_eq(head, expected, n);
 }
-END_TEST
 
 static bool since_of(const char *text, uint64_t *ret)
 {
@@ -171,7 +161,7 @@ static bool since_of(const char *text, uint64_t *ret)
     return http1_query_number(&request, "since", ret);
 }
 
-START_TEST(a_number_is_read_from_the_query)
+TEST(a_number_is_read_from_the_query)
 {
     uint64_t since = 7;
     ck_assert(since_of("GET /&since=1 HTTP/1.0\r\n\r\n", &since));
@@ -183,9 +173,8 @@ START_TEST(a_number_is_read_from_the_query)
     ck_assert(since_of("GET /?a=1&since=42&b HTTP/1.0\r\n\r\n", &since));
     ck_assert_uint_eq(since, 42);
 }
-END_TEST
 
-START_TEST(public_host_names_are_told_from_addresses_and_local_names)
+TEST(public_host_names_are_told_from_addresses_and_local_names)
 {
     static const char *const local[] = {"",           "n1",     "localhost:1", "a.LOCALHOST", "host.docker.internal:1",
                                         "10.0.0.1:1", "[::1]:1"};
@@ -195,26 +184,4 @@ START_TEST(public_host_names_are_told_from_addresses_and_local_names)
         ck_assert(!http1_host_is_public(&(struct http1_request){.host = local[i], .host_bytes = strlen(local[i])}));
     for (size_t i = 0; i < sizeof public / sizeof *public; i++)
         ck_assert(http1_host_is_public(&(struct http1_request){.host = public[i], .host_bytes = strlen(public[i])}));
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, a_request_is_parsed);
-    tcase_add_test(tests, every_beginning_of_a_request_is_incomplete);
-    tcase_add_test(tests, a_client_that_expects_100_is_asked_for_its_body);
-    tcase_add_test(tests, a_post_without_a_length_has_no_body);
-    tcase_add_test(tests, pipelined_requests_are_taken_one_by_one);
-    tcase_add_test(tests, keep_alive_is_as_the_version_and_the_connection_header_say);
-    tcase_add_test(tests, what_two_parsers_could_see_differently_is_refused);
-    tcase_add_test(tests, a_head_over_8_KiB_is_refused_without_waiting_for_its_end);
-    tcase_add_test(tests, a_connection_is_told_by_its_first_bytes);
-    tcase_add_test(tests, a_response_head_is_written);
-    tcase_add_test(tests, a_number_is_read_from_the_query);
-    tcase_add_test(tests, public_host_names_are_told_from_addresses_and_local_names);
-}
-
-int main(void)
-{
-    return unit_main("http1", add);
 }

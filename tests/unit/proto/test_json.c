@@ -17,16 +17,15 @@ static void expect_json(const ProtobufCMessage *message, const char *expected)
     }
 }
 
-START_TEST(numbers_are_numbers_and_no_field_is_left_out)
+TEST(numbers_are_numbers_and_no_field_is_left_out)
 {
     Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
     request.history = true;
     request.since = UINT64_MAX;
     expect_json(&request.base, "{\"history\":true,\"since\":18446744073709551615,\"clients\":false}\n");
 }
-END_TEST
 
-START_TEST(messages_nest_and_any_text_becomes_a_valid_string)
+TEST(messages_nest_and_any_text_becomes_a_valid_string)
 {
     char hostile[] = "\"\\\n\033\xff\xc3\xa4", plain[] = "a", *notes[] = {hostile, plain};
     Lockstep__V1__ClusterHealth health = LOCKSTEP__V1__CLUSTER_HEALTH__INIT;
@@ -38,16 +37,4 @@ START_TEST(messages_nest_and_any_text_becomes_a_valid_string)
                 "{\"format\":0,\"time_ms\":0,\"node\":\"\",\"health\":{\"level\":\"\",\"text\":\"\",\"sentence\":\"\"},"
                 "\"cluster\":null,\"problems\":[],\"notes\":[\"\\\"\\\\\\n\\u001b\xef\xbf\xbd\xc3\xa4\",\"a\"],"
                 "\"nodes\":[],\"events\":[],\"history\":null,\"clients\":[],\"application\":null}\n");
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, numbers_are_numbers_and_no_field_is_left_out);
-    tcase_add_test(tests, messages_nest_and_any_text_becomes_a_valid_string);
-}
-
-int main(void)
-{
-    return unit_main("proto json", add);
 }

@@ -28,6 +28,8 @@ static void tear_down(void)
     close(dialler);
 }
 
+TEST_FIXTURE(set_up, tear_down);
+
 static void answer(const struct local_reply *reply, unsigned fd_count)
 {
     uint8_t packet[LOCAL_REPLY_BYTES];
@@ -46,7 +48,7 @@ static int greeted(struct local_reply *ret)
 
 /* --- greeted -------------------------------------------------------------------------------------------------------- */
 
-START_TEST(a_grant_is_a_reply_with_both_descriptors)
+TEST(a_grant_is_a_reply_with_both_descriptors)
 {
     struct local_reply reply;
     ck_assert_int_eq(greeted(&reply), LOCKSTEP_EUNAVAILABLE);
@@ -59,9 +61,8 @@ START_TEST(a_grant_is_a_reply_with_both_descriptors)
     ck_assert_uint_eq(reply.group, granted.group);
     ck_assert_int_eq(greeted(&reply), LOCKSTEP_EUNAVAILABLE); /* the reply is returned only once */
 }
-END_TEST
 
-START_TEST(a_refusal_says_why_and_brings_nothing)
+TEST(a_refusal_says_why_and_brings_nothing)
 {
     struct local_reply reply, refusal = {.error = LOCKSTEP_EFULL, .why = "there are 16 observers already"};
     answer(&refusal, 0);
@@ -69,9 +70,8 @@ START_TEST(a_refusal_says_why_and_brings_nothing)
     ck_assert_int_eq(reply.error, LOCKSTEP_EFULL);
     ck_assert_str_eq(reply.why, refusal.why);
 }
-END_TEST
 
-START_TEST(a_reply_with_other_descriptors_than_its_own_is_none) /* S5 */
+TEST(a_reply_with_other_descriptors_than_its_own_is_none) /* S5 */
 {
     struct local_reply reply;
     const struct local_reply refusal = {.error = LOCKSTEP_EFULL};
@@ -83,9 +83,8 @@ START_TEST(a_reply_with_other_descriptors_than_its_own_is_none) /* S5 */
     answer(&refusal, LOCAL_FDS);
     ck_assert_int_eq(greeted(&reply), LOCKSTEP_EPROTO);
 }
-END_TEST
 
-START_TEST(a_packet_that_is_no_reply_is_refused) /* S5: a wrong byte, a future version, a short packet */
+TEST(a_packet_that_is_no_reply_is_refused) /* S5: a wrong byte, a future version, a short packet */
 {
     uint8_t packet[LOCAL_REPLY_BYTES];
     struct local_reply reply;
@@ -99,15 +98,13 @@ START_TEST(a_packet_that_is_no_reply_is_refused) /* S5: a wrong byte, a future v
         ck_assert_int_gt(recv(dialler, packet, sizeof packet, MSG_DONTWAIT), 0); /* the packet is still queued */
     }
 }
-END_TEST
 
-START_TEST(who_hangs_up_without_a_reply_is_told_apart)
+TEST(who_hangs_up_without_a_reply_is_told_apart)
 {
     struct local_reply reply;
     ck_assert_int_eq(shutdown(node, SHUT_RDWR), 0);
     ck_assert_int_eq(greeted(&reply), LOCKSTEP_ECLOSED);
 }
-END_TEST
 
 /* --- dial ----------------------------------------------------------------------------------------------------------- */
 
@@ -129,7 +126,7 @@ static int listen_as_wanted(int backlog)
     return fd;
 }
 
-START_TEST(a_dial_arrives_as_its_handshake)
+TEST(a_dial_arrives_as_its_handshake)
 {
     uint8_t packet[LOCAL_REPLY_BYTES];
     struct local_handshake heard;
@@ -146,9 +143,8 @@ START_TEST(a_dial_arrives_as_its_handshake)
     close(fd);
     close(listener);
 }
-END_TEST
 
-START_TEST(where_nobody_listens_or_nobody_accepts_a_dial_waits_for_nothing)
+TEST(where_nobody_listens_or_nobody_accepts_a_dial_waits_for_nothing)
 {
     const struct local_handshake h = handshake();
     int free_before = unit_next_descriptor(), fd = -1, rc = 0, fds[16];
@@ -162,9 +158,8 @@ START_TEST(where_nobody_listens_or_nobody_accepts_a_dial_waits_for_nothing)
     ck_assert_int_eq(fd, -1);
     ck_assert_int_eq(unit_next_descriptor(), free_before);
 }
-END_TEST
 
-START_TEST(where_no_descriptor_is_free_errno_says_why)
+TEST(where_no_descriptor_is_free_errno_says_why)
 {
     const struct local_handshake h = handshake();
     struct rlimit before, low;
@@ -179,23 +174,4 @@ START_TEST(where_no_descriptor_is_free_errno_says_why)
     ck_assert_int_eq(rc, LOCKSTEP_ENOMEM);
     ck_assert_int_eq(number, EMFILE);
     close(listener);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_test(tests, a_grant_is_a_reply_with_both_descriptors);
-    tcase_add_test(tests, a_refusal_says_why_and_brings_nothing);
-    tcase_add_test(tests, a_reply_with_other_descriptors_than_its_own_is_none);
-    tcase_add_test(tests, a_packet_that_is_no_reply_is_refused);
-    tcase_add_test(tests, who_hangs_up_without_a_reply_is_told_apart);
-    tcase_add_test(tests, a_dial_arrives_as_its_handshake);
-    tcase_add_test(tests, where_nobody_listens_or_nobody_accepts_a_dial_waits_for_nothing);
-    tcase_add_test(tests, where_no_descriptor_is_free_errno_says_why);
-}
-
-int main(void)
-{
-    return unit_main("proto local_dial", add);
 }

@@ -37,6 +37,8 @@ static void teardown(void)
     ring = NULL;
 }
 
+TEST_FIXTURE(setup, teardown);
+
 static void append(raft_term term, uint32_t bytes)
 {
     uint8_t *at = NULL;
@@ -86,7 +88,7 @@ static void expect_entries(raft_index first, const struct ring_entries *entries)
 
 /* --- views and copies --------------------------------------------------------------------------------------------- */
 
-START_TEST(reader_knows_whose_ring_it_is)
+TEST(reader_knows_whose_ring_it_is)
 {
     struct ring_identity identity = ring_reader_identity(reader);
     ck_assert_uint_eq(identity.group, 3);
@@ -95,9 +97,8 @@ START_TEST(reader_knows_whose_ring_it_is)
     ck_assert_uint_eq(identity.boot, 7);
     ck_assert_uint_eq(identity.bytes, BYTES);
 }
-END_TEST
 
-START_TEST(published_entries_are_seen_and_copied_whole)
+TEST(published_entries_are_seen_and_copied_whole)
 {
     struct ring_view view = look();
     ck_assert_uint_ne(view.epoch, 0);
@@ -123,9 +124,8 @@ START_TEST(published_entries_are_seen_and_copied_whole)
     expect_entries(1, &entries);
     ck_assert_int_eq(copy(&view, 4, sizeof buffer, &entries), LOCKSTEP_ENOTFOUND);
 }
-END_TEST
 
-START_TEST(copy_takes_what_fits_and_ends_at_a_gap)
+TEST(copy_takes_what_fits_and_ends_at_a_gap)
 {
     append_many(4, 1024);
     ring_epoch_begin(ring);
@@ -146,9 +146,8 @@ START_TEST(copy_takes_what_fits_and_ends_at_a_gap)
     ck_assert_int_eq(copy(&view, 1, 1023, &entries), LOCKSTEP_ETOOBIG);
     ck_assert_uint_eq(entries.bytes, 1024);
 }
-END_TEST
 
-START_TEST(entry_across_the_end_of_memory_is_copied_in_one)
+TEST(entry_across_the_end_of_memory_is_copied_in_one)
 {
     append_many(4, 15000);
     store_all();
@@ -159,9 +158,8 @@ START_TEST(entry_across_the_end_of_memory_is_copied_in_one)
     ck_assert_uint_gt(entries.end, BYTES);
     expect_entries(5, &entries);
 }
-END_TEST
 
-START_TEST(heartbeats_are_seen_and_their_rounds_end_with_the_term)
+TEST(heartbeats_are_seen_and_their_rounds_end_with_the_term)
 {
     struct ring_view before = look();
     ring_beat(ring, 17);
@@ -176,11 +174,10 @@ START_TEST(heartbeats_are_seen_and_their_rounds_end_with_the_term)
     ring_epoch_end(ring, view.term + 1, true);
     ck_assert_uint_eq(look().round, 0);
 }
-END_TEST
 
 /* --- too late, or in the middle of a change ----------------------------------------------------------------------- */
 
-START_TEST(lapped_reader_is_told_so) /* S1 */
+TEST(lapped_reader_is_told_so) /* S1 */
 {
     append_many(64, 1024);
     store_all();
@@ -194,9 +191,8 @@ START_TEST(lapped_reader_is_told_so) /* S1 */
     ck_assert_int_eq(copy(&view, 3, 1024, &entries), 0);
     expect_entries(3, &entries);
 }
-END_TEST
 
-START_TEST(truncation_ends_what_was_seen_before_it) /* S3 */
+TEST(truncation_ends_what_was_seen_before_it) /* S3 */
 {
     append_many(3, 1024);
     struct ring_view view = look();
@@ -212,9 +208,8 @@ START_TEST(truncation_ends_what_was_seen_before_it) /* S3 */
     ck_assert_uint_eq(view.last_index, 2);
     ck_assert_int_eq(copy(&view, 3, 1024, &entries), LOCKSTEP_ENOTFOUND);
 }
-END_TEST
 
-START_TEST(published_again_is_found_at_its_new_place) /* R10 */
+TEST(published_again_is_found_at_its_new_place) /* R10 */
 {
     append_many(3, 1024);
     ring_commit(ring, 1);
@@ -234,9 +229,8 @@ START_TEST(published_again_is_found_at_its_new_place) /* R10 */
     ck_assert_uint_eq(entries.last, 3);
     expect_entries(2, &entries);
 }
-END_TEST
 
-START_TEST(restart_after_a_snapshot_leaves_nothing_of_before)
+TEST(restart_after_a_snapshot_leaves_nothing_of_before)
 {
     append_many(3, 1024);
     struct ring_view view = look();
@@ -251,9 +245,8 @@ START_TEST(restart_after_a_snapshot_leaves_nothing_of_before)
     ck_assert_uint_eq(view.commit, 100);
     ck_assert_int_eq(copy(&view, 100, 1024, &entries), LOCKSTEP_ELAPPED);
 }
-END_TEST
 
-START_TEST(epoch_that_stays_odd_holds_nobody) /* S4 */
+TEST(epoch_that_stays_odd_holds_nobody) /* S4 */
 {
     append_many(1, 1024);
     struct ring_view view = look(), other;
@@ -265,11 +258,10 @@ START_TEST(epoch_that_stays_odd_holds_nobody) /* S4 */
     ring_epoch_end(ring, 1, false);
     ck_assert_int_eq(ring_reader_look(reader, &other), 0);
 }
-END_TEST
 
 /* --- mapping ------------------------------------------------------------------------------------------------------ */
 
-START_TEST(nobody_who_is_handed_the_ring_can_write_to_it_or_take_its_memory)
+TEST(nobody_who_is_handed_the_ring_can_write_to_it_or_take_its_memory)
 {
     int fd = ring_fd(ring);
     char path[64];
@@ -293,7 +285,6 @@ START_TEST(nobody_who_is_handed_the_ring_can_write_to_it_or_take_its_memory)
     }
     append_many(1, 1024); /* the ring's owner can still write */
 }
-END_TEST
 
 /* A hostile writer's segment, which was mapped for writing before being sealed. */
 struct hostile {
@@ -343,7 +334,7 @@ static int open_with(const struct ring_segment *header, size_t bytes, int seals)
     return rc;
 }
 
-START_TEST(memory_that_could_go_away_is_not_mapped) /* S5: no SIGBUS */
+TEST(memory_that_could_go_away_is_not_mapped) /* S5: no SIGBUS */
 {
     const struct ring_segment header = good_header();
     size_t bytes = header.bytes_at + header.bytes;
@@ -372,9 +363,8 @@ START_TEST(memory_that_could_go_away_is_not_mapped) /* S5: no SIGBUS */
         ck_assert_int_eq(ring_reader_open(huge, &other), LOCKSTEP_EINVAL);
     if (huge >= 0) close(huge);
 }
-END_TEST
 
-START_TEST(segment_that_contradicts_itself_is_not_mapped) /* S5 */
+TEST(segment_that_contradicts_itself_is_not_mapped) /* S5 */
 {
     const struct ring_segment good = good_header();
     const size_t bytes = good.bytes_at + good.bytes;
@@ -404,9 +394,8 @@ START_TEST(segment_that_contradicts_itself_is_not_mapped) /* S5 */
     ck_assert_int_eq(open_with(&good, bytes + 4096, SEALS), LOCKSTEP_EINVAL);
     ck_assert_int_eq(open_with(&good, sizeof good, SEALS), LOCKSTEP_EINVAL);
 }
-END_TEST
 
-START_TEST(ring_larger_than_its_slots_can_be_counted_is_not_mapped) /* S5: 1 TiB caused a division by 0 */
+TEST(ring_larger_than_its_slots_can_be_counted_is_not_mapped) /* S5: 1 TiB caused a division by 0 */
 {
     struct ring_segment header = good_header();
     struct ring_reader *other = NULL;
@@ -420,9 +409,8 @@ START_TEST(ring_larger_than_its_slots_can_be_counted_is_not_mapped) /* S5: 1 TiB
     ck_assert_int_eq(ring_reader_open(fd, &other), LOCKSTEP_EINVAL);
     close(fd);
 }
-END_TEST
 
-START_TEST(numbers_that_cannot_be_are_refused) /* S5 */
+TEST(numbers_that_cannot_be_are_refused) /* S5 */
 {
     const struct ring_segment header = good_header();
     struct hostile h = hostile_make(&header, header.bytes_at + header.bytes, SEALS);
@@ -474,9 +462,8 @@ START_TEST(numbers_that_cannot_be_are_refused) /* S5 */
     ring_reader_close(other);
     hostile_end(&h);
 }
-END_TEST
 
-START_TEST(last_index_that_comes_after_its_tail_is_seen) /* found by `./dev ring`: a reader missed an entry */
+TEST(last_index_that_comes_after_its_tail_is_seen) /* found by `./dev ring`: a reader missed an entry */
 {
     const struct ring_segment header = good_header();
     struct hostile h = hostile_make(&header, header.bytes_at + header.bytes, SEALS);
@@ -491,9 +478,8 @@ START_TEST(last_index_that_comes_after_its_tail_is_seen) /* found by `./dev ring
     ring_reader_close(other);
     hostile_end(&h);
 }
-END_TEST
 
-START_TEST(longest_copy_stays_within_the_ring_and_the_buffer) /* S5 */
+TEST(longest_copy_stays_within_the_ring_and_the_buffer) /* S5 */
 {
     const struct ring_segment header = good_header();
     struct hostile h = hostile_make(&header, header.bytes_at + header.bytes, SEALS);
@@ -521,11 +507,10 @@ START_TEST(longest_copy_stays_within_the_ring_and_the_buffer) /* S5 */
     ring_reader_close(other);
     hostile_end(&h);
 }
-END_TEST
 
 /* --- a reader's slot ---------------------------------------------------------------------------------------------- */
 
-START_TEST(ack_counts_under_its_epoch_alone) /* S2 */
+TEST(ack_counts_under_its_epoch_alone) /* S2 */
 {
     const struct ring_reader_page *seen;
     struct ring_reader_page *slot;
@@ -547,9 +532,8 @@ START_TEST(ack_counts_under_its_epoch_alone) /* S2 */
     ring_reader_page_unmap(slot);
     ring_reader_page_unmap(seen);
 }
-END_TEST
 
-START_TEST(readers_page_is_sealed)
+TEST(readers_page_is_sealed)
 {
     const struct {
         off_t bytes;
@@ -568,9 +552,8 @@ START_TEST(readers_page_is_sealed)
         close(fd);
     }
 }
-END_TEST
 
-START_TEST(doorbell_is_rung_once_for_each_sleep) /* S7 */
+TEST(doorbell_is_rung_once_for_each_sleep) /* S7 */
 {
     const ring_word *sleeps = ring_reader_writer_sleeps(reader);
     uint64_t rung = 0;
@@ -583,35 +566,4 @@ START_TEST(doorbell_is_rung_once_for_each_sleep) /* S7 */
     ck_assert(!ring_sleeps_look(sleeps, &rung));
     ring_sleeps(ring, true);
     ck_assert(ring_sleeps_look(sleeps, &rung));
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, reader_knows_whose_ring_it_is);
-    tcase_add_test(tests, published_entries_are_seen_and_copied_whole);
-    tcase_add_test(tests, copy_takes_what_fits_and_ends_at_a_gap);
-    tcase_add_test(tests, entry_across_the_end_of_memory_is_copied_in_one);
-    tcase_add_test(tests, heartbeats_are_seen_and_their_rounds_end_with_the_term);
-    tcase_add_test(tests, lapped_reader_is_told_so);
-    tcase_add_test(tests, truncation_ends_what_was_seen_before_it);
-    tcase_add_test(tests, published_again_is_found_at_its_new_place);
-    tcase_add_test(tests, restart_after_a_snapshot_leaves_nothing_of_before);
-    tcase_add_test(tests, epoch_that_stays_odd_holds_nobody);
-    tcase_add_test(tests, nobody_who_is_handed_the_ring_can_write_to_it_or_take_its_memory);
-    tcase_add_test(tests, memory_that_could_go_away_is_not_mapped);
-    tcase_add_test(tests, segment_that_contradicts_itself_is_not_mapped);
-    tcase_add_test(tests, ring_larger_than_its_slots_can_be_counted_is_not_mapped);
-    tcase_add_test(tests, numbers_that_cannot_be_are_refused);
-    tcase_add_test(tests, last_index_that_comes_after_its_tail_is_seen);
-    tcase_add_test(tests, longest_copy_stays_within_the_ring_and_the_buffer);
-    tcase_add_test(tests, ack_counts_under_its_epoch_alone);
-    tcase_add_test(tests, readers_page_is_sealed);
-    tcase_add_test(tests, doorbell_is_rung_once_for_each_sleep);
-}
-
-int main(void)
-{
-    return unit_main("proto ring_reader", add);
 }

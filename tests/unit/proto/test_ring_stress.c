@@ -339,7 +339,7 @@ static void follower_close(struct follower *f)
     free(f);
 }
 
-START_TEST(readers_that_sleep_and_wake_see_one_log_and_miss_no_doorbell) /* S1, S2, S3, S7 */
+TEST(readers_that_sleep_and_wake_see_one_log_and_miss_no_doorbell) /* S1, S2, S3, S7 */
 {
     struct node node = {.sleeps = true, .term = 1};
     struct follower *followers[READERS];
@@ -370,7 +370,6 @@ START_TEST(readers_that_sleep_and_wake_see_one_log_and_miss_no_doorbell) /* S1, 
     ck_assert_uint_ge(atomic_load(&shared->acked), rounds * READERS);
     close_all();
 }
-END_TEST
 
 /* --- a hostile node ----------------------------------------------------------------------------------------------- */
 
@@ -409,7 +408,7 @@ static void *scribble(void *argument)
     return NULL;
 }
 
-START_TEST(numbers_that_change_under_the_check_lead_nowhere) /* S5 */
+TEST(numbers_that_change_under_the_check_lead_nowhere) /* S5 */
 {
     const uint32_t slot_count = ring_segment_slots(BYTES);
     const uint64_t bytes_at = ring_segment_bytes_at(slot_count);
@@ -453,7 +452,6 @@ START_TEST(numbers_that_change_under_the_check_lead_nowhere) /* S5 */
     munmap(scribbler.segment, ring_segment_map_bytes(bytes_at, BYTES));
     close_all();
 }
-END_TEST
 
 #if !defined(__SANITIZE_THREAD__)
 #if defined(__has_feature)
@@ -521,27 +519,12 @@ static void episode(struct random *random, uint64_t seed)
     close_all();
 }
 
-START_TEST(processes_that_are_killed_at_any_instruction_hold_nobody) /* S4, S6 */
+TEST(processes_that_are_killed_at_any_instruction_hold_nobody) /* S4, S6 */
 {
     struct random random;
     uint64_t seed = unit_seed(0xdead), rounds = unit_rounds(25);
     random_seed(&random, seed);
     for (uint64_t i = 0; i < rounds; i++) episode(&random, seed + i);
 }
-END_TEST
 
 #endif
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, readers_that_sleep_and_wake_see_one_log_and_miss_no_doorbell);
-    tcase_add_test(tests, numbers_that_change_under_the_check_lead_nowhere);
-#ifndef ONE_PROCESS
-    tcase_add_test(tests, processes_that_are_killed_at_any_instruction_hold_nobody);
-#endif
-}
-
-int main(void)
-{
-    return unit_main("proto ring_stress", add);
-}

@@ -34,6 +34,8 @@ static void tear_down(void)
     certificates_close(&made);
 }
 
+TEST_FIXTURE(set_up, tear_down);
+
 /* Dial `node`. The connection keeps the only reference to the dialler's context. */
 static void shake(enum holder_kind kind, const char *name, enum tls_role dials, enum tls_role accepts,
                   const char *expects)
@@ -50,7 +52,7 @@ static int port_takes(const void *bytes, size_t count)
     return tls_decrypt(port, &(struct tls_input){bytes, count}, plain, sizeof plain, &count);
 }
 
-START_TEST(only_the_exact_form_of_uri_names_a_holder)
+TEST(only_the_exact_form_of_uri_names_a_holder)
 {
     static const char *const wrong[] = {"",
                                         "lockstep://",
@@ -70,9 +72,8 @@ START_TEST(only_the_exact_form_of_uri_names_a_holder)
     ck_assert_int_eq(holder_parse(with_zero, sizeof with_zero - 1).kind, HOLDER_NOBODY);
     ck_assert_int_eq(holder_parse(with_zero, strlen(with_zero)).kind, HOLDER_NODE);
 }
-END_TEST
 
-START_TEST(both_ends_learn_the_name_and_a_client_may_be_nobody)
+TEST_LOOP(both_ends_learn_the_name_and_a_client_may_be_nobody, 0, 2)
 {
     shake(HOLDER_CLIENT, _i == 0 ? "billing" : NULL, TLS_CLIENT_DIALS, TLS_CLIENT_PORT, NULL);
     ck_assert(tls_is_ready(dialler) && tls_is_ready(port));
@@ -80,7 +81,6 @@ START_TEST(both_ends_learn_the_name_and_a_client_may_be_nobody)
     ck_assert_int_eq(tls_other(port)->kind, _i == 0 ? HOLDER_CLIENT : HOLDER_NOBODY);
     ck_assert_str_eq(tls_other(port)->name, _i == 0 ? "billing" : "");
 }
-END_TEST
 
 static const struct refusal {
     struct certificate_request own; /* of the dialler */
@@ -106,7 +106,7 @@ static const struct refusal {
     {{.kind = HOLDER_CLIENT, .name = "x"}, .is_client = true, .port_says = "peer port", "peer port"},
 };
 
-START_TEST(each_refusal_has_a_sentence_at_both_ends)
+TEST_LOOP(each_refusal_has_a_sentence_at_both_ends, 0, sizeof refusals / sizeof *refusals)
 {
     const struct refusal *r = &refusals[_i];
     if (r->has_new_ca) certificates_add(&made, (struct certificate_request){.kind = HOLDER_CA, .new_key = true});
@@ -118,18 +118,16 @@ START_TEST(each_refusal_has_a_sentence_at_both_ends)
     assert_says(tls_why(port), r->port_says);
     assert_says(tls_why(dialler), r->dialler_says);
 }
-END_TEST
 
-START_TEST(a_client_cannot_pose_as_a_server)
+TEST(a_client_cannot_pose_as_a_server)
 {
     tls_context_close(node);
     node = certificates_context(&made, HOLDER_CLIENT, "n2");
     shake(HOLDER_CLIENT, "billing", TLS_CLIENT_DIALS, TLS_CLIENT_PORT, NULL);
     assert_says(tls_why(dialler), "client n2 of cluster demo is not made for this use");
 }
-END_TEST
 
-START_TEST(a_connection_is_valid_until_expiry_or_the_retirement_of_the_ca)
+TEST(a_connection_is_valid_until_expiry_or_the_retirement_of_the_ca)
 {
     shake(HOLDER_CLIENT, "billing", TLS_CLIENT_DIALS, TLS_CLIENT_PORT, NULL);
     ck_assert(!tls_is_old(port, node));
@@ -146,7 +144,6 @@ START_TEST(a_connection_is_valid_until_expiry_or_the_retirement_of_the_ca)
     }
     assert_says(why, "no longer in our CA file");
 }
-END_TEST
 
 static void node_reload(void)
 {
@@ -165,7 +162,7 @@ static bool is_accepted(struct tls_context *context)
     return tls_is_ready(port);
 }
 
-START_TEST(a_revocation_ends_every_certificate_of_a_key_also_during_a_rotation) /* TL6 */
+TEST_LOOP(a_revocation_ends_every_certificate_of_a_key_also_during_a_rotation, 0, 2) /* TL6 */
 {
     struct tls_context *first = certificates_context(&made, HOLDER_CLIENT, "billing");
     struct tls_context *innocent = certificates_context(&made, HOLDER_CLIENT, "shop");
@@ -201,9 +198,8 @@ START_TEST(a_revocation_ends_every_certificate_of_a_key_also_during_a_rotation) 
     tls_context_close(innocent);
     tls_context_close(first);
 }
-END_TEST
 
-START_TEST(small_parts_share_a_record_and_a_goodbye_leaves_the_way_back_open)
+TEST(small_parts_share_a_record_and_a_goodbye_leaves_the_way_back_open)
 {
     shake(HOLDER_CLIENT, "billing", TLS_CLIENT_DIALS, TLS_CLIENT_PORT, NULL);
     char text[] = "abcde";
@@ -216,9 +212,8 @@ START_TEST(small_parts_share_a_record_and_a_goodbye_leaves_the_way_back_open)
     ck_assert_mem_eq(plain, text, 5);
     ck_assert_uint_eq(tls_encrypt(port, parts, 1, wire, sizeof wire, &taken), 2 + TLS_RECORD_OVERHEAD_BYTES);
 }
-END_TEST
 
-START_TEST(a_huge_handshake_is_refused)
+TEST(a_huge_handshake_is_refused)
 {
     static const uint8_t record[5 + TLS_RECORD_BYTES] = {0x16, 3, 1, 0x40, 0, /* a handshake of 64 KiB */ 1, 1, 0, 0};
     ck_assert_int_eq(tls_open(node, TLS_CLIENT_PORT, NULL, &port), 0);
@@ -226,9 +221,8 @@ START_TEST(a_huge_handshake_is_refused)
     ck_assert_int_eq(port_takes(record, sizeof record), LOCKSTEP_EHANDSHAKE);
     assert_says(tls_why(port), "over 32 KiB");
 }
-END_TEST
 
-START_TEST(tls_1_2_and_a_flood_of_key_updates_are_refused)
+TEST_LOOP(tls_1_2_and_a_flood_of_key_updates_are_refused, 0, 2)
 {
     SSL_CTX *context = SSL_CTX_new(TLS_client_method());
     if (_i == 0) SSL_CTX_set_max_proto_version(context, TLS1_2_VERSION);
@@ -247,10 +241,9 @@ START_TEST(tls_1_2_and_a_flood_of_key_updates_are_refused)
     SSL_free(ssl);
     SSL_CTX_free(context);
 }
-END_TEST
 
 /* With a sanitizer, mallinfo2() sees nothing. */
-START_TEST(an_idle_connection_holds_no_buffer)
+TEST_LOOP(an_idle_connection_holds_no_buffer, 0, 2)
 {
     shake(HOLDER_CLIENT, "billing", TLS_CLIENT_DIALS, TLS_CLIENT_PORT, NULL);
     const struct iovec part = {plain, _i == 0 ? 0 : 20000};
@@ -264,7 +257,6 @@ START_TEST(an_idle_connection_holds_no_buffer)
     printf("closing an idle connection frees %zu bytes\n", held);
     ck_assert_uint_lt(held, 24000);
 }
-END_TEST
 
 static void files_fail(const char *ca, const char *certificate, const char *key, const char *words)
 {
@@ -291,7 +283,7 @@ static void file_convert(const char *path, bool to_utf16)
     fclose(file);
 }
 
-START_TEST(files_from_windows_are_read_or_their_encoding_is_named)
+TEST(files_from_windows_are_read_or_their_encoding_is_named)
 {
     const struct tls_files f = certificates_files(&made, HOLDER_NODE, "n1");
     struct tls_context *context;
@@ -303,9 +295,8 @@ START_TEST(files_from_windows_are_read_or_their_encoding_is_named)
     file_convert(f.key, true);
     files_fail(f.ca, f.certificate, f.key, "n1.key: the text is in UTF-16");
 }
-END_TEST
 
-START_TEST(each_wrong_file_has_a_sentence)
+TEST(each_wrong_file_has_a_sentence)
 {
     const struct tls_files f = certificates_files(&made, HOLDER_NODE, "n1");
     files_fail("/nowhere", NULL, NULL, "/nowhere cannot be read");
@@ -320,27 +311,4 @@ START_TEST(each_wrong_file_has_a_sentence)
     files_fail(f.ca, f.certificate, f.key, "chmod 600");
     ck_assert_int_eq(truncate(f.ca, 300), 0);
     files_fail(f.ca, NULL, NULL, "incomplete");
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_test(tests, only_the_exact_form_of_uri_names_a_holder);
-    tcase_add_loop_test(tests, both_ends_learn_the_name_and_a_client_may_be_nobody, 0, 2);
-    tcase_add_loop_test(tests, each_refusal_has_a_sentence_at_both_ends, 0, sizeof refusals / sizeof *refusals);
-    tcase_add_test(tests, a_client_cannot_pose_as_a_server);
-    tcase_add_test(tests, a_connection_is_valid_until_expiry_or_the_retirement_of_the_ca);
-    tcase_add_loop_test(tests, a_revocation_ends_every_certificate_of_a_key_also_during_a_rotation, 0, 2);
-    tcase_add_test(tests, small_parts_share_a_record_and_a_goodbye_leaves_the_way_back_open);
-    tcase_add_test(tests, a_huge_handshake_is_refused);
-    tcase_add_loop_test(tests, tls_1_2_and_a_flood_of_key_updates_are_refused, 0, 2);
-    tcase_add_loop_test(tests, an_idle_connection_holds_no_buffer, 0, 2);
-    tcase_add_test(tests, files_from_windows_are_read_or_their_encoding_is_named);
-    tcase_add_test(tests, each_wrong_file_has_a_sentence);
-}
-
-int main(void)
-{
-    return unit_main("tls", add);
 }

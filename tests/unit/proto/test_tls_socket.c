@@ -34,6 +34,8 @@ static void tear_down(void)
     tls_context_close(client);
 }
 
+TEST_FIXTURE(set_up, tear_down);
+
 static void pair_open(struct tls_context *dials, enum tls_mode mode)
 {
     int fds[2];
@@ -61,7 +63,7 @@ static size_t any_size(struct random *random, size_t max)
     return random_between(random, 1, MIN(max, limit));
 }
 
-START_TEST(bytes_arrive_in_order_through_full_sockets_and_small_buffers)
+TEST_LOOP(bytes_arrive_in_order_through_full_sockets_and_small_buffers, 0, 3)
 {
     struct random random;
     random_seed(&random, unit_seed(1));
@@ -85,27 +87,24 @@ START_TEST(bytes_arrive_in_order_through_full_sockets_and_small_buffers)
     shutdown(dialler.fd, SHUT_WR);
     ck_assert_int_eq(tls_socket_receive(&port, received, 1), 0);
 }
-END_TEST
 
-START_TEST(plain_text_to_a_tls_port_is_explained_at_both_ends)
+TEST(plain_text_to_a_tls_port_is_explained_at_both_ends)
 {
     pair_open(NULL, TLS_REQUIRE);
     moved(tls_socket_send(&dialler, &(struct iovec){sent, 10}, 1));
     assert_fails(&port, tls_socket_receive(&port, received, 100), "the other end sent plain text");
     assert_fails(&dialler, tls_socket_receive(&dialler, received, 100), "the other end requires TLS");
 }
-END_TEST
 
-START_TEST(tls_to_a_plain_port_is_explained_at_both_ends)
+TEST(tls_to_a_plain_port_is_explained_at_both_ends)
 {
     pair_open(node, TLS_OFF);
     assert_fails(&port, tls_socket_receive(&port, received, 100), "has no [tls]");
     assert_fails(&dialler, tls_socket_receive(&dialler, received, 100), "answered TLS with plain text");
     ck_assert(tls_met_plain(dialler.tls));
 }
-END_TEST
 
-START_TEST(a_write_after_a_refusal_reports_the_refusal)
+TEST(a_write_after_a_refusal_reports_the_refusal)
 {
     pair_open(client, TLS_REQUIRE);
     moved(tls_socket_receive(&port, received, 100));
@@ -113,19 +112,4 @@ START_TEST(a_write_after_a_refusal_reports_the_refusal)
     assert_fails(&port, tls_socket_receive(&port, received, 100), "not a node");
     shutdown(port.fd, SHUT_RDWR);
     assert_fails(&dialler, tls_socket_send(&dialler, &(struct iovec){sent, 10}, 1), "refused our certificate");
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_loop_test(tests, bytes_arrive_in_order_through_full_sockets_and_small_buffers, 0, 3);
-    tcase_add_test(tests, plain_text_to_a_tls_port_is_explained_at_both_ends);
-    tcase_add_test(tests, tls_to_a_plain_port_is_explained_at_both_ends);
-    tcase_add_test(tests, a_write_after_a_refusal_reports_the_refusal);
-}
-
-int main(void)
-{
-    return unit_main("tls socket", add);
 }

@@ -35,6 +35,8 @@ static void close_shapes(void)
     module->close(transcoder);
 }
 
+TEST_FIXTURE(open_shapes, close_shapes);
+
 static struct transcode_bytes written(void)
 {
     return (struct transcode_bytes){front, (size_t)(space + sizeof space - front)};
@@ -76,7 +78,7 @@ static void assert_json(struct transcode_bytes message, const char *expected)
     free(text);
 }
 
-START_TEST(json_follows_the_conventions_of_grpc_gateway)
+TEST(json_follows_the_conventions_of_grpc_gateway)
 {
     static const char *const rows[][2] = {
         {"", "{}"},
@@ -96,15 +98,13 @@ START_TEST(json_follows_the_conventions_of_grpc_gateway)
         assert_json(result, rows[i][1]);
     }
 }
-END_TEST
 
-START_TEST(scattered_and_repeated_parts_of_a_field_are_joined)
+TEST(scattered_and_repeated_parts_of_a_field_are_joined)
 {
     assert_json(BYTES("\x30\x01\x10\x05\x30\x02\x10\x06"), "{\"lease_id\":\"6\",\"numbers\":[1,2]}");
 }
-END_TEST
 
-START_TEST(bad_json_is_refused_with_the_name_of_its_field)
+TEST(bad_json_is_refused_with_the_name_of_its_field)
 {
     static const char *const rows[][2] = {
         {"{\"inner\":{\"lease_id\":\"x\"}}", "inner.lease_id"},
@@ -124,9 +124,8 @@ START_TEST(bad_json_is_refused_with_the_name_of_its_field)
         ck_assert_msg(strstr(why, rows[i][1]) != NULL, "%s", why);
     }
 }
-END_TEST
 
-START_TEST(deep_json_is_refused)
+TEST(deep_json_is_refused)
 {
     static const char *const rows[][3] = {{"", "{\"inner\":", "}"}, {"{\"value\":", "[", "]"}, {"{'\"':", "[", "]"}};
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
@@ -142,9 +141,8 @@ START_TEST(deep_json_is_refused)
     strcpy((char *)memset(end, '[', 200) + 200, "\"}");
     ck_assert_int_eq(to_protobuf((char *)space), 0);
 }
-END_TEST
 
-START_TEST(json_may_nest_any_four_levels_deep)
+TEST(json_may_nest_any_four_levels_deep)
 {
     static const char *const keys[] = {"\"@type\"", "'@\\u0074ype' "};
     for (int depth = 4; depth <= 5; depth++) {
@@ -156,16 +154,14 @@ START_TEST(json_may_nest_any_four_levels_deep)
         ck_assert_msg(to_protobuf((char *)space) == (depth == 4 ? 0 : LOCKSTEP_EINVAL), "%d: %s", depth, why);
     }
 }
-END_TEST
 
-START_TEST(a_deep_message_is_refused)
+TEST(a_deep_message_is_refused)
 {
     for (int depth = 0; depth < 100000; depth++) wrap(BYTES("\x0a"));
     ck_assert_int_eq(to_json(written()), LOCKSTEP_EINVAL);
 }
-END_TEST
 
-START_TEST(a_message_that_is_deep_by_any_is_refused)
+TEST(a_message_that_is_deep_by_any_is_refused)
 {
     for (int depth = 1; depth <= 5; depth++) {
         prepend(BYTES("\x10\x01"));
@@ -175,9 +171,8 @@ START_TEST(a_message_that_is_deep_by_any_is_refused)
         ck_assert_int_eq(to_json(written()), depth < 5 ? 0 : LOCKSTEP_EINVAL);
     }
 }
-END_TEST
 
-START_TEST(garbage_is_refused_without_a_line_on_stderr)
+TEST(garbage_is_refused_without_a_line_on_stderr)
 {
     int saved = dup(STDERR_FILENO), capture = memfd_create("stderr", 0);
     dup2(capture, STDERR_FILENO);
@@ -189,9 +184,8 @@ START_TEST(garbage_is_refused_without_a_line_on_stderr)
     close(saved);
     close(capture);
 }
-END_TEST
 
-START_TEST(json_and_the_parsed_message_are_limited)
+TEST(json_and_the_parsed_message_are_limited)
 {
     ck_assert_int_eq(module->to_json(transcoder, BYTES("shapes.Shape"), BYTES("\x50\x01"), 13, &result, why), 0);
     ck_assert_int_eq(module->to_json(transcoder, BYTES("shapes.Shape"), BYTES("\x50\x01"), 12, &result, why),
@@ -201,9 +195,8 @@ START_TEST(json_and_the_parsed_message_are_limited)
                      LOCKSTEP_ETOOBIG);
     assert_json(BYTES(""), "{}");
 }
-END_TEST
 
-START_TEST(hostile_descriptors_are_refused)
+TEST(hostile_descriptors_are_refused)
 {
     const struct {
         struct transcode_bytes file;
@@ -225,25 +218,4 @@ START_TEST(hostile_descriptors_are_refused)
         ck_assert_msg(strstr(why, rows[i].why) != NULL, "%s", why);
     }
     ck_assert_int_eq(module->to_json(transcoder, BYTES("shapes.None"), BYTES(""), 99, &result, why), LOCKSTEP_EINVAL);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, open_shapes, close_shapes);
-    tcase_add_test(tests, json_follows_the_conventions_of_grpc_gateway);
-    tcase_add_test(tests, scattered_and_repeated_parts_of_a_field_are_joined);
-    tcase_add_test(tests, bad_json_is_refused_with_the_name_of_its_field);
-    tcase_add_test(tests, json_may_nest_any_four_levels_deep);
-    tcase_add_test(tests, a_deep_message_is_refused);
-    tcase_add_test(tests, a_message_that_is_deep_by_any_is_refused);
-    tcase_add_test(tests, garbage_is_refused_without_a_line_on_stderr);
-    tcase_add_test(tests, json_and_the_parsed_message_are_limited);
-    tcase_add_test(tests, hostile_descriptors_are_refused);
-    tcase_add_test(tests, deep_json_is_refused);
-}
-
-int main(void)
-{
-    return unit_main("transcode", add);
 }

@@ -16,7 +16,7 @@ static int next(const char *bytes, size_t n, struct lockstep_wire_field *ret)
     return lockstep_wire_next(&wire, ret);
 }
 
-START_TEST(fields_of_every_type_are_read)
+TEST(fields_of_every_type_are_read)
 {
     struct lockstep_wire_field field;
     ck_assert_int_eq(next("", 0, &field), 0);
@@ -34,9 +34,8 @@ START_TEST(fields_of_every_type_are_read)
     ck_assert_int_eq(next("\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01", 11, &field), 1);
     ck_assert_uint_eq(field.value, UINT64_MAX);
 }
-END_TEST
 
-START_TEST(malformed_fields_are_refused)
+TEST(malformed_fields_are_refused)
 {
     static const struct {
         const char *bytes;
@@ -62,9 +61,8 @@ START_TEST(malformed_fields_are_refused)
     for (size_t i = 0; i < sizeof malformed / sizeof malformed[0]; i++)
         ck_assert_msg(next(malformed[i].bytes, malformed[i].n, &field) == LOCKSTEP_EINVAL, "case %zu", i);
 }
-END_TEST
 
-START_TEST(varints_have_the_length_that_is_computed)
+TEST(varints_have_the_length_that_is_computed)
 {
     uint8_t bytes[LOCKSTEP_WIRE_VARINT_BYTES_MAX];
     for (unsigned bit = 0; bit < 64; bit++) {
@@ -75,7 +73,6 @@ START_TEST(varints_have_the_length_that_is_computed)
         }
     }
 }
-END_TEST
 
 static uint64_t numbers[] = {0, 1, 127, 128, UINT32_MAX, UINT64_MAX};
 enum { NUMBERS = sizeof numbers / sizeof numbers[0] };
@@ -90,7 +87,7 @@ static void *decode(const ProtobufCMessageDescriptor *type, const uint8_t *bytes
     return message;
 }
 
-START_TEST(a_propose_request_is_what_protobuf_says)
+TEST(a_propose_request_is_what_protobuf_says)
 {
     uint8_t bytes[512], again[512];
     struct propose_request read;
@@ -118,9 +115,8 @@ START_TEST(a_propose_request_is_what_protobuf_says)
     }
     arena_close(&arena);
 }
-END_TEST
 
-START_TEST(a_stream_message_carries_many)
+TEST(a_stream_message_carries_many)
 {
     uint8_t bytes[512], *to = bytes;
     ck_assert(arena_open(&arena, 1 << 16));
@@ -145,9 +141,8 @@ START_TEST(a_stream_message_carries_many)
     ck_assert_int_eq(propose_stream_request_next(&wire, &read), 0);
     arena_close(&arena);
 }
-END_TEST
 
-START_TEST(a_stream_response_carries_outcomes_in_order)
+TEST(a_stream_response_carries_outcomes_in_order)
 {
     uint8_t bytes[1024], *to = bytes;
     ck_assert(arena_open(&arena, 1 << 16));
@@ -191,9 +186,8 @@ START_TEST(a_stream_response_carries_outcomes_in_order)
     ck_assert_int_eq(propose_stream_response_next(&wire, &read), 0);
     arena_close(&arena);
 }
-END_TEST
 
-START_TEST(queries_are_what_protobuf_says)
+TEST(queries_are_what_protobuf_says)
 {
     uint8_t bytes[256];
     ck_assert(arena_open(&arena, 1 << 16));
@@ -232,9 +226,8 @@ START_TEST(queries_are_what_protobuf_says)
     ck_assert_uint_eq(answered->cluster_id, 5);
     arena_close(&arena);
 }
-END_TEST
 
-START_TEST(unknown_fields_are_skipped)
+TEST(unknown_fields_are_skipped)
 {
     struct propose_request read;
     /* field 20 as varint, field 1 as a varint instead of bytes, field 31 as bytes, then seq */
@@ -243,10 +236,9 @@ START_TEST(unknown_fields_are_skipped)
     ck_assert_uint_eq(read.seq, 9);
     ck_assert_uint_eq(read.command_bytes, 0);
 }
-END_TEST
 
 /* protobuf-c allocates about 60 bytes for each byte of this test's message. */
-START_TEST(a_decode_stops_at_its_byte_budget)
+TEST(a_decode_stops_at_its_byte_budget)
 {
     uint8_t *bytes = malloc(20000);
     ck_assert_ptr_nonnull(bytes);
@@ -257,9 +249,8 @@ START_TEST(a_decode_stops_at_its_byte_budget)
     arena_close(&arena);
     free(bytes);
 }
-END_TEST
 
-START_TEST(random_bytes_are_read_or_refused)
+TEST(random_bytes_are_read_or_refused)
 {
     struct random random;
     random_seed(&random, unit_seed(0x10c4));
@@ -278,24 +269,4 @@ START_TEST(random_bytes_are_read_or_refused)
         }
         free(exact);
     }
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, fields_of_every_type_are_read);
-    tcase_add_test(tests, malformed_fields_are_refused);
-    tcase_add_test(tests, varints_have_the_length_that_is_computed);
-    tcase_add_test(tests, a_propose_request_is_what_protobuf_says);
-    tcase_add_test(tests, a_stream_message_carries_many);
-    tcase_add_test(tests, a_stream_response_carries_outcomes_in_order);
-    tcase_add_test(tests, queries_are_what_protobuf_says);
-    tcase_add_test(tests, unknown_fields_are_skipped);
-    tcase_add_test(tests, a_decode_stops_at_its_byte_budget);
-    tcase_add_test(tests, random_bytes_are_read_or_refused);
-}
-
-int main(void)
-{
-    return unit_main("wire", add);
 }

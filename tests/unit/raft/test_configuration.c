@@ -15,7 +15,7 @@ static struct raft_configuration of(uint32_t count, const uint8_t *roles)
 }
 #define OF(...) of(sizeof((uint8_t[]){__VA_ARGS__}), (uint8_t[]){__VA_ARGS__})
 
-START_TEST(only_what_can_be_a_configuration_is_valid)
+TEST(only_what_can_be_a_configuration_is_valid)
 {
     struct raft_configuration c = OF(RAFT_VOTER, RAFT_LEARNER);
     ck_assert(raft_configuration_is_valid(&c));
@@ -41,9 +41,8 @@ START_TEST(only_what_can_be_a_configuration_is_valid)
     c.count = RAFT_MEMBERS_MAX + 1; /* untrusted input may have any count */
     ck_assert(!raft_configuration_is_valid(&c));
 }
-END_TEST
 
-START_TEST(a_joint_configuration_leads_to_its_new_voters) /* paper, section 6 */
+TEST(a_joint_configuration_leads_to_its_new_voters) /* paper, section 6 */
 {
     struct raft_configuration joint = OF(RAFT_VOTER, RAFT_LEAVING, RAFT_OUTGOING, RAFT_INCOMING, RAFT_LEARNER), left;
     joint.members[3].priority = 7;
@@ -60,9 +59,8 @@ START_TEST(a_joint_configuration_leads_to_its_new_voters) /* paper, section 6 */
     ck_assert(!raft_configuration_may_follow(&joint, &left));
     ck_assert(!raft_configuration_may_follow(&joint, &joint));
 }
-END_TEST
 
-START_TEST(order_and_place_of_members_mean_nothing)
+TEST(order_and_place_of_members_mean_nothing)
 {
     struct raft_configuration one = OF(RAFT_VOTER, RAFT_LEARNER), other = one;
     other.members[0] = one.members[1];
@@ -79,14 +77,13 @@ START_TEST(order_and_place_of_members_mean_nothing)
     other.count = 1;
     ck_assert(!raft_configuration_is_same(&one, &other));
 }
-END_TEST
 
 static bool follows(struct raft_configuration before, struct raft_configuration next)
 {
     return raft_configuration_may_follow(&before, &next);
 }
 
-START_TEST(without_a_joint_configuration_voters_stay) /* T30: not even a single voter may change */
+TEST(without_a_joint_configuration_voters_stay) /* T30: not even a single voter may change */
 {
     struct raft_configuration before = OF(RAFT_VOTER, RAFT_VOTER, RAFT_LEARNER);
     struct raft_configuration learners = OF(RAFT_VOTER, RAFT_VOTER, RAFT_LEARNER, RAFT_LEARNER);
@@ -102,7 +99,6 @@ START_TEST(without_a_joint_configuration_voters_stay) /* T30: not even a single 
     ck_assert(!follows(before, OF(RAFT_VOTER, RAFT_INCOMING))); /* member 11 was already a voter */
     ck_assert(!follows(before, OF(RAFT_VOTER, RAFT_VOTER, RAFT_LEAVING)));
 }
-END_TEST
 
 /* Whether `set` holds a majority of the old and of the new voters, counted independently of the core. */
 static bool is_quorum(const struct raft_configuration *c, uint32_t set)
@@ -130,7 +126,7 @@ static struct raft_configuration draw_configuration(struct random *random, uint3
     return c;
 }
 
-START_TEST(majorities_of_configurations_that_may_follow_each_other_meet) /* paper, section 6 */
+TEST(majorities_of_configurations_that_may_follow_each_other_meet) /* paper, section 6 */
 {
     struct random random;
     random_seed(&random, unit_seed(0x10e));
@@ -153,29 +149,12 @@ START_TEST(majorities_of_configurations_that_may_follow_each_other_meet) /* pape
     }
     ck_assert_uint_gt(followed, 50);
 }
-END_TEST
 
-START_TEST(while_joint_both_majorities_have_to_reach_a_value) /* T36, thesis 4.3 */
+TEST(while_joint_both_majorities_have_to_reach_a_value) /* T36, thesis 4.3 */
 {
     struct raft_configuration joint =
         OF(RAFT_VOTER, RAFT_LEAVING, RAFT_LEAVING, RAFT_INCOMING, RAFT_INCOMING, RAFT_LEARNER);
     ck_assert_uint_eq(raft_quorum_reached(&joint, (uint64_t[]){9, 8, 7, 2, 1, 99}), 2);
     ck_assert_uint_eq(raft_quorum_reached(&joint, (uint64_t[]){9, 1, 2, 7, 8, 99}), 2);
     ck_assert_uint_eq(raft_quorum_reached(&joint, (uint64_t[]){0, 5, 6, 7, 8, 99}), 5);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, only_what_can_be_a_configuration_is_valid);
-    tcase_add_test(tests, a_joint_configuration_leads_to_its_new_voters);
-    tcase_add_test(tests, order_and_place_of_members_mean_nothing);
-    tcase_add_test(tests, without_a_joint_configuration_voters_stay);
-    tcase_add_test(tests, majorities_of_configurations_that_may_follow_each_other_meet);
-    tcase_add_test(tests, while_joint_both_majorities_have_to_reach_a_value);
-}
-
-int main(void)
-{
-    return unit_main("raft configuration", add);
 }

@@ -80,7 +80,7 @@ static bool pre_vote_granted(raft_member to)
     return m->as.vote_response.granted;
 }
 
-START_TEST(timeouts_are_drawn_from_one_to_two_times_the_shortest_and_differ) /* thesis 3.4 */
+TEST(timeouts_are_drawn_from_one_to_two_times_the_shortest_and_differ) /* thesis 3.4 */
 {
     uint64_t least = UINT64_MAX, most = 0;
     for (uint64_t seed = 0; seed < 200; seed++) {
@@ -96,9 +96,8 @@ START_TEST(timeouts_are_drawn_from_one_to_two_times_the_shortest_and_differ) /* 
     ck_assert_uint_lt(least, 320 * MS);
     ck_assert_uint_gt(most, 580 * MS);
 }
-END_TEST
 
-START_TEST(a_grant_leaves_after_the_disk_and_survives_a_crash) /* R7, T7: votes persisted lazily */
+TEST(a_grant_leaves_after_the_disk_and_survives_a_crash) /* R7, T7: votes persisted lazily */
 {
     open_started(3, 1);
     inject(vote(2, 5, 0, 0));
@@ -116,9 +115,8 @@ START_TEST(a_grant_leaves_after_the_disk_and_survives_a_crash) /* R7, T7: votes 
     ck_assert(!granted(2));
     cores_close(c);
 }
-END_TEST
 
-START_TEST(one_vote_a_term_and_the_same_candidate_is_answered_again) /* T10 */
+TEST(one_vote_a_term_and_the_same_candidate_is_answered_again) /* T10 */
 {
     open_started(3, 1);
     inject(vote(2, 5, 0, 0));
@@ -133,9 +131,8 @@ START_TEST(one_vote_a_term_and_the_same_candidate_is_answered_again) /* T10 */
     ck_assert_uint_eq(cores_core(c, 1)->pending_count, 0); /* nothing new to write */
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_vote_outlives_the_pre_vote_of_the_same_term) /* T1 */
+TEST(a_vote_outlives_the_pre_vote_of_the_same_term) /* T1 */
 {
     open_started(3, 1);
     inject(vote(2, 5, 0, 0));
@@ -148,9 +145,8 @@ START_TEST(a_vote_outlives_the_pre_vote_of_the_same_term) /* T1 */
     ck_assert(!granted(3));
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_vote_outlives_stepping_down_in_the_same_term) /* T1 */
+TEST(a_vote_outlives_stepping_down_in_the_same_term) /* T1 */
 {
     open_started(3, 1);
     time_out();
@@ -164,9 +160,8 @@ START_TEST(a_vote_outlives_stepping_down_in_the_same_term) /* T1 */
     ck_assert(!granted(2));
     cores_close(c);
 }
-END_TEST
 
-START_TEST(entries_in_flight_to_the_disk_count_in_the_vote_check) /* R7 */
+TEST(entries_in_flight_to_the_disk_count_in_the_vote_check) /* R7 */
 {
     open_started(3, 1);
     struct raft_message append = {
@@ -179,9 +174,8 @@ START_TEST(entries_in_flight_to_the_disk_count_in_the_vote_check) /* R7 */
     ck_assert(!granted(3));
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_pre_vote_changes_nothing_where_it_is_asked) /* T6; T4: a granted pre-vote is no contact */
+TEST(a_pre_vote_changes_nothing_where_it_is_asked) /* T6; T4: a granted pre-vote is no contact */
 {
     open_started(3, 1);
     uint64_t deadline = cores_core(c, 1)->deadline_ns;
@@ -197,9 +191,8 @@ START_TEST(a_pre_vote_changes_nothing_where_it_is_asked) /* T6; T4: a granted pr
     ck_assert_uint_eq(cores_core(c, 1)->pending_count, 0);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(the_frame_header_of_a_large_append_counts_as_contact) /* R10 */
+TEST(the_frame_header_of_a_large_append_counts_as_contact) /* R10 */
 {
     open_started(3, 1);
     inject(heartbeat(2, 1));
@@ -220,7 +213,6 @@ START_TEST(the_frame_header_of_a_large_append_counts_as_contact) /* R10 */
     ck_assert_uint_eq(cores_core(c, 1)->deadline_ns, deadline);
     cores_close(c);
 }
-END_TEST
 
 static void hang_up(raft_member at, raft_member from)
 {
@@ -228,7 +220,7 @@ static void hang_up(raft_member at, raft_member from)
     cores_step(cores_core(c, at), &event, false);
 }
 
-START_TEST(who_was_hung_up_on_by_its_leader_refuses_no_longer_and_asks_soon) /* thesis 4.2.3, 9.6 */
+TEST(who_was_hung_up_on_by_its_leader_refuses_no_longer_and_asks_soon) /* thesis 4.2.3, 9.6 */
 {
     open_started(3, 1);
     inject(heartbeat(3, 1));
@@ -252,9 +244,8 @@ START_TEST(who_was_hung_up_on_by_its_leader_refuses_no_longer_and_asks_soon) /* 
     ck_assert_ptr_nonnull(cores_sent(c, 1, 3, RAFT_PRE_VOTE));
     cores_close(c);
 }
-END_TEST
 
-START_TEST(followers_of_a_dead_leader_ask_in_turn_and_do_not_split_their_votes) /* thesis 3.4 */
+TEST(followers_of_a_dead_leader_ask_in_turn_and_do_not_split_their_votes) /* thesis 3.4 */
 {
     for (raft_member dead = 1; dead <= 5; dead++) {
         open_started(5, 5);
@@ -270,9 +261,8 @@ START_TEST(followers_of_a_dead_leader_ask_in_turn_and_do_not_split_their_votes) 
         cores_close(c);
     }
 }
-END_TEST
 
-START_TEST(a_silent_leader_is_replaced_after_the_shortest_timeout_and_no_earlier)
+TEST(a_silent_leader_is_replaced_after_the_shortest_timeout_and_no_earlier)
 {
     for (raft_member dead = 1; dead <= 5; dead++) {
         raft_member next = dead % 5 + 1;
@@ -288,9 +278,8 @@ START_TEST(a_silent_leader_is_replaced_after_the_shortest_timeout_and_no_earlier
         cores_close(c);
     }
 }
-END_TEST
 
-START_TEST(repeated_pre_votes_postpone_a_turn_by_one_timeout_in_all)
+TEST(repeated_pre_votes_postpone_a_turn_by_one_timeout_in_all)
 {
     open_started(5, 1);
     inject(heartbeat(3, 1));
@@ -304,9 +293,8 @@ START_TEST(repeated_pre_votes_postpone_a_turn_by_one_timeout_in_all)
     }
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_candidate_waits_for_the_vote_of_a_lost_leader_that_is_back)
+TEST(a_candidate_waits_for_the_vote_of_a_lost_leader_that_is_back)
 {
     open_started(3, 1);
     inject(heartbeat(3, 1));
@@ -320,9 +308,8 @@ START_TEST(a_candidate_waits_for_the_vote_of_a_lost_leader_that_is_back)
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_LEADER);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(when_the_first_follower_in_turn_cannot_win_the_next_one_does)
+TEST(when_the_first_follower_in_turn_cannot_win_the_next_one_does)
 {
     open_started(5, 5);
     cores_elect(c, 5);
@@ -336,9 +323,8 @@ START_TEST(when_the_first_follower_in_turn_cannot_win_the_next_one_does)
     ck_assert_uint_eq(cores_leader(c), 2);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_hang_up_makes_no_learner_and_no_leader_campaign) /* T11 */
+TEST(a_hang_up_makes_no_learner_and_no_leader_campaign) /* T11 */
 {
     c = cores_open(4, 1, 1);
     cores_start_all(c);
@@ -350,9 +336,8 @@ START_TEST(a_hang_up_makes_no_learner_and_no_leader_campaign) /* T11 */
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_LEADER);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_leader_that_asks_for_a_pre_vote_leads_no_more) /* T4: otherwise the followers would refuse */
+TEST(a_leader_that_asks_for_a_pre_vote_leads_no_more) /* T4: otherwise the followers would refuse */
 {
     open_started(3, 1);
     inject(heartbeat(2, 1));
@@ -363,9 +348,8 @@ START_TEST(a_leader_that_asks_for_a_pre_vote_leads_no_more) /* T4: otherwise the
     ck_assert(!pre_vote_granted(3));
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_request_from_a_member_not_known_yet_is_judged_by_its_log) /* T11, T12 */
+TEST(a_request_from_a_member_not_known_yet_is_judged_by_its_log) /* T11, T12 */
 {
     open_started(3, 1);
     inject(vote(99, 1, 0, 0));
@@ -373,9 +357,8 @@ START_TEST(a_request_from_a_member_not_known_yet_is_judged_by_its_log) /* T11, T
     ck_assert(granted(99));
     cores_close(c);
 }
-END_TEST
 
-START_TEST(answers_from_outside_the_configuration_do_not_count) /* T12, I1 */
+TEST(answers_from_outside_the_configuration_do_not_count) /* T12, I1 */
 {
     open_started(3, 1);
     time_out();
@@ -389,9 +372,8 @@ START_TEST(answers_from_outside_the_configuration_do_not_count) /* T12, I1 */
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_LEADER);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(nobody_leads_before_its_own_vote_is_durable) /* R7; found by fuzz_raft */
+TEST(nobody_leads_before_its_own_vote_is_durable) /* R7; found by fuzz_raft */
 {
     open_started(3, 1);
     time_out();
@@ -404,9 +386,8 @@ START_TEST(nobody_leads_before_its_own_vote_is_durable) /* R7; found by fuzz_raf
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_LEADER);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(one_voter_answering_twice_is_one_vote)
+TEST(one_voter_answering_twice_is_one_vote)
 {
     open_started(5, 1);
     time_out();
@@ -419,7 +400,6 @@ START_TEST(one_voter_answering_twice_is_one_vote)
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_CANDIDATE);
     cores_close(c);
 }
-END_TEST
 
 /* Nothing but time passes until core 1 asks again. */
 static void ask_again(void)
@@ -430,7 +410,7 @@ static void ask_again(void)
     cores_time(cores_core(c, 1));
 }
 
-START_TEST(unanswered_requests_are_repeated_and_refused_votes_are_not)
+TEST(unanswered_requests_are_repeated_and_refused_votes_are_not)
 {
     open_started(5, 1);
     time_out();
@@ -446,9 +426,8 @@ START_TEST(unanswered_requests_are_repeated_and_refused_votes_are_not)
     ck_assert_ptr_nonnull(cores_sent(c, 1, 3, RAFT_REQUEST_VOTE));
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_refused_pre_vote_is_asked_for_again_soon) /* the peer may notice the leader's loss later */
+TEST(a_refused_pre_vote_is_asked_for_again_soon) /* the peer may notice the leader's loss later */
 {
     open_started(3, 1);
     time_out();
@@ -459,9 +438,8 @@ START_TEST(a_refused_pre_vote_is_asked_for_again_soon) /* the peer may notice th
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_CANDIDATE);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_candidate_whose_vote_times_out_asks_again_before_the_next_term) /* T10 */
+TEST(a_candidate_whose_vote_times_out_asks_again_before_the_next_term) /* T10 */
 {
     open_started(3, 1);
     time_out();
@@ -472,9 +450,8 @@ START_TEST(a_candidate_whose_vote_times_out_asks_again_before_the_next_term) /* 
     ck_assert_uint_eq(cores_status(c, 1).term, 1);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_leader_of_the_past_hears_of_the_newer_term) /* T3: otherwise both cores would wait forever */
+TEST(a_leader_of_the_past_hears_of_the_newer_term) /* T3: otherwise both cores would wait forever */
 {
     c = cores_open(3, 0, 1);
     cores_lay_log(c, 1, NULL, 0, 0, (struct raft_hard_state){.term = 9});
@@ -487,9 +464,8 @@ START_TEST(a_leader_of_the_past_hears_of_the_newer_term) /* T3: otherwise both c
     ck_assert_uint_eq(cores_status(c, 1).leader, 0);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_learner_never_campaigns_but_votes_when_asked) /* T11 */
+TEST(a_learner_never_campaigns_but_votes_when_asked) /* T11 */
 {
     c = cores_open(3, 1, 1);
     cores_start(c, 3);
@@ -511,9 +487,8 @@ START_TEST(a_learner_never_campaigns_but_votes_when_asked) /* T11 */
     ck_assert_int_eq(cores_status(c, 3).role, RAFT_FOLLOWER);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_learner_names_no_leader_that_it_does_not_hear)
+TEST(a_learner_names_no_leader_that_it_does_not_hear)
 {
     c = cores_open(3, 1, 1);
     cores_start_all(c);
@@ -527,9 +502,8 @@ START_TEST(a_learner_names_no_leader_that_it_does_not_hear)
     ck_assert_int_eq(cores_status(c, 3).role, RAFT_FOLLOWER);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_node_without_a_configuration_never_campaigns) /* before its bootstrap record is complete */
+TEST(a_node_without_a_configuration_never_campaigns) /* before its bootstrap record is complete */
 {
     c = cores_open(1, 0, 1);
     c->configuration.count = 0;
@@ -538,9 +512,8 @@ START_TEST(a_node_without_a_configuration_never_campaigns) /* before its bootstr
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_FOLLOWER);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(learners_do_not_keep_a_leader_in_office) /* T17 */
+TEST(learners_do_not_keep_a_leader_in_office) /* T17 */
 {
     c = cores_open(5, 2, 1);
     cores_start_all(c);
@@ -551,9 +524,8 @@ START_TEST(learners_do_not_keep_a_leader_in_office) /* T17 */
     ck_assert_int_ne(cores_status(c, 1).role, RAFT_LEADER);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_leader_that_hears_another_of_its_own_term_reports_it) /* T14 */
+TEST(a_leader_that_hears_another_of_its_own_term_reports_it) /* T14 */
 {
     open_started(3, 3);
     cores_elect(c, 1);
@@ -561,9 +533,8 @@ START_TEST(a_leader_that_hears_another_of_its_own_term_reports_it) /* T14 */
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_LEADER);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(nothing_is_promised_once_the_disk_has_failed) /* R8 */
+TEST(nothing_is_promised_once_the_disk_has_failed) /* R8 */
 {
     open_started(3, 3);
     cores_elect(c, 1);
@@ -583,9 +554,8 @@ START_TEST(nothing_is_promised_once_the_disk_has_failed) /* R8 */
     ck_assert_uint_eq(core->deadline_ns, UINT64_MAX);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_disk_that_fails_under_a_grant_keeps_it_for_ever) /* R8, R7 */
+TEST(a_disk_that_fails_under_a_grant_keeps_it_for_ever) /* R8, R7 */
 {
     open_started(3, 1);
     inject(vote(2, 5, 0, 0));
@@ -595,7 +565,6 @@ START_TEST(a_disk_that_fails_under_a_grant_keeps_it_for_ever) /* R8, R7 */
     ck_assert(!granted(2));
     cores_close(c);
 }
-END_TEST
 
 static void abstain(struct cores_core *core, bool abstains)
 {
@@ -603,7 +572,7 @@ static void abstain(struct cores_core *core, bool abstains)
     cores_step(core, &event, false);
 }
 
-START_TEST(who_abstains_stops_leading_and_the_others_elect_another) /* J7, J8 */
+TEST(who_abstains_stops_leading_and_the_others_elect_another) /* J7, J8 */
 {
     open_started(3, 3);
     cores_elect(c, 1);
@@ -626,9 +595,8 @@ START_TEST(who_abstains_stops_leading_and_the_others_elect_another) /* J7, J8 */
     ck_assert_uint_ne(cores_leader(c), 0);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(who_abstains_grants_nothing_not_even_what_is_on_its_way_to_the_disk) /* J7 */
+TEST(who_abstains_grants_nothing_not_even_what_is_on_its_way_to_the_disk) /* J7 */
 {
     open_started(3, 1);
     inject(vote(2, 5, 0, 0));
@@ -645,7 +613,6 @@ START_TEST(who_abstains_grants_nothing_not_even_what_is_on_its_way_to_the_disk) 
     ck_assert(granted(2));
     cores_close(c);
 }
-END_TEST
 
 static void decline_leadership(struct cores_core *core, bool declines_leadership)
 {
@@ -654,7 +621,7 @@ static void decline_leadership(struct cores_core *core, bool declines_leadership
     cores_step(core, &event, false);
 }
 
-START_TEST(a_leader_that_declines_leadership_steps_down_even_without_a_successor) /* M5 */
+TEST(a_leader_that_declines_leadership_steps_down_even_without_a_successor) /* M5 */
 {
     open_started(3, 3);
     cores_elect(c, 1);
@@ -667,9 +634,8 @@ START_TEST(a_leader_that_declines_leadership_steps_down_even_without_a_successor
     ck_assert_uint_eq(cores_leader(c), 1);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(no_election_begins_above_the_highest_term)
+TEST(no_election_begins_above_the_highest_term)
 {
     const raft_term highest = UINT64_MAX / 4, log[] = {1};
     c = cores_open(1, 0, 7);
@@ -684,9 +650,8 @@ START_TEST(no_election_begins_above_the_highest_term)
     ck_assert_uint_eq(cores_status(c, 1).term, highest);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(malformed_messages_are_refused_and_change_nothing)
+TEST(malformed_messages_are_refused_and_change_nothing)
 {
     open_started(3, 1);
     struct raft_message bad[] = {
@@ -720,9 +685,8 @@ START_TEST(malformed_messages_are_refused_and_change_nothing)
     }
     cores_close(c);
 }
-END_TEST
 
-START_TEST(cores_partitioned_in_one_direction_do_not_disturb_the_others) /* T5: the partial partition */
+TEST(cores_partitioned_in_one_direction_do_not_disturb_the_others) /* T5: the partial partition */
 {
     open_started(5, 5);
     cores_elect(c, 1);
@@ -741,51 +705,4 @@ START_TEST(cores_partitioned_in_one_direction_do_not_disturb_the_others) /* T5: 
     ck_assert_uint_eq(cores_status(c, 1).term, term);
     ck_assert_int_eq(cores_status(c, 5).role, RAFT_PRECANDIDATE);
     cores_close(c);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, timeouts_are_drawn_from_one_to_two_times_the_shortest_and_differ);
-    tcase_add_test(tests, a_grant_leaves_after_the_disk_and_survives_a_crash);
-    tcase_add_test(tests, one_vote_a_term_and_the_same_candidate_is_answered_again);
-    tcase_add_test(tests, a_vote_outlives_the_pre_vote_of_the_same_term);
-    tcase_add_test(tests, a_vote_outlives_stepping_down_in_the_same_term);
-    tcase_add_test(tests, entries_in_flight_to_the_disk_count_in_the_vote_check);
-    tcase_add_test(tests, a_pre_vote_changes_nothing_where_it_is_asked);
-    tcase_add_test(tests, the_frame_header_of_a_large_append_counts_as_contact);
-    tcase_add_test(tests, who_was_hung_up_on_by_its_leader_refuses_no_longer_and_asks_soon);
-    tcase_add_test(tests, followers_of_a_dead_leader_ask_in_turn_and_do_not_split_their_votes);
-    tcase_add_test(tests, a_silent_leader_is_replaced_after_the_shortest_timeout_and_no_earlier);
-    tcase_add_test(tests, repeated_pre_votes_postpone_a_turn_by_one_timeout_in_all);
-    tcase_add_test(tests, a_candidate_waits_for_the_vote_of_a_lost_leader_that_is_back);
-    tcase_add_test(tests, when_the_first_follower_in_turn_cannot_win_the_next_one_does);
-    tcase_add_test(tests, a_hang_up_makes_no_learner_and_no_leader_campaign);
-    tcase_add_test(tests, a_leader_that_asks_for_a_pre_vote_leads_no_more);
-    tcase_add_test(tests, a_request_from_a_member_not_known_yet_is_judged_by_its_log);
-    tcase_add_test(tests, answers_from_outside_the_configuration_do_not_count);
-    tcase_add_test(tests, nobody_leads_before_its_own_vote_is_durable);
-    tcase_add_test(tests, one_voter_answering_twice_is_one_vote);
-    tcase_add_test(tests, unanswered_requests_are_repeated_and_refused_votes_are_not);
-    tcase_add_test(tests, a_refused_pre_vote_is_asked_for_again_soon);
-    tcase_add_test(tests, a_candidate_whose_vote_times_out_asks_again_before_the_next_term);
-    tcase_add_test(tests, a_leader_of_the_past_hears_of_the_newer_term);
-    tcase_add_test(tests, a_learner_never_campaigns_but_votes_when_asked);
-    tcase_add_test(tests, a_learner_names_no_leader_that_it_does_not_hear);
-    tcase_add_test(tests, a_node_without_a_configuration_never_campaigns);
-    tcase_add_test(tests, learners_do_not_keep_a_leader_in_office);
-    tcase_add_test(tests, a_leader_that_hears_another_of_its_own_term_reports_it);
-    tcase_add_test(tests, nothing_is_promised_once_the_disk_has_failed);
-    tcase_add_test(tests, a_disk_that_fails_under_a_grant_keeps_it_for_ever);
-    tcase_add_test(tests, who_abstains_stops_leading_and_the_others_elect_another);
-    tcase_add_test(tests, a_leader_that_declines_leadership_steps_down_even_without_a_successor);
-    tcase_add_test(tests, who_abstains_grants_nothing_not_even_what_is_on_its_way_to_the_disk);
-    tcase_add_test(tests, no_election_begins_above_the_highest_term);
-    tcase_add_test(tests, malformed_messages_are_refused_and_change_nothing);
-    tcase_add_test(tests, cores_partitioned_in_one_direction_do_not_disturb_the_others);
-}
-
-int main(void)
-{
-    return unit_main("raft election", add);
 }

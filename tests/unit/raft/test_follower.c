@@ -67,7 +67,7 @@ static const struct raft_append_entries_response *ack(void)
 #define TERMS(...)                                                                                                     \
     (const raft_term[]){__VA_ARGS__}, (uint32_t)(sizeof((const raft_term[]){__VA_ARGS__}) / sizeof(raft_term))
 
-START_TEST(an_ack_is_held_until_the_term_and_the_entry_are_durable) /* R7 */
+TEST(an_ack_is_held_until_the_term_and_the_entry_are_durable) /* R7 */
 {
     open_with(TERMS(1), 0, 1);
     ck_assert_int_eq(append(2, 1, 1, TERMS(2, 2), 0), 0);
@@ -82,9 +82,8 @@ START_TEST(an_ack_is_held_until_the_term_and_the_entry_are_durable) /* R7 */
     ck_assert_uint_eq(ack()->durable_index, 4);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(an_ack_says_nothing_of_entries_that_this_leader_did_not_show) /* R2; T19, T21, ra 508 */
+TEST(an_ack_says_nothing_of_entries_that_this_leader_did_not_show) /* R2; T19, T21, ra 508 */
 {
     open_with(TERMS(1, 1, 1, 1, 1), 0, 1);
     ck_assert_int_eq(append(2, 1, 1, TERMS(1), 0), 0);
@@ -92,9 +91,8 @@ START_TEST(an_ack_says_nothing_of_entries_that_this_leader_did_not_show) /* R2; 
     ck_assert_uint_eq(ack()->durable_index, 2); /* 3..5 are durable here, and may be another leader's */
     cores_close(c);
 }
-END_TEST
 
-START_TEST(flushes_of_one_iteration_are_acked_once)
+TEST(flushes_of_one_iteration_are_acked_once)
 {
     open_with(TERMS(1), 0, 1);
     append(1, 1, 1, TERMS(1), 0);
@@ -106,9 +104,8 @@ START_TEST(flushes_of_one_iteration_are_acked_once)
     ck_assert_uint_eq(ack()->durable_index, 3);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_new_term_starts_with_nothing_validated) /* R2 */
+TEST(a_new_term_starts_with_nothing_validated) /* R2 */
 {
     open_with(TERMS(1, 1), 0, 1);
     append(1, 2, 1, TERMS(1), 0);
@@ -119,10 +116,9 @@ START_TEST(a_new_term_starts_with_nothing_validated) /* R2 */
     ck_assert_uint_eq(cores_status(c, 1).commit, 0); /* R3 */
     cores_close(c);
 }
-END_TEST
 
-START_TEST(
-    a_heartbeat_with_a_match_validates_and_commits_without_entries) /* R2, R3; T24: the commit hint is not lost */
+/* R2, R3; T24: the commit hint is not lost */
+TEST(a_heartbeat_with_a_match_validates_and_commits_without_entries)
 {
     open_with(TERMS(1, 1, 1), 0, 1);
     c->committed[1] = core->disk[1];
@@ -133,9 +129,8 @@ START_TEST(
     ck_assert_uint_eq(cores_status(c, 1).commit, 2); /* entry 3 is in the log but not validated */
     cores_close(c);
 }
-END_TEST
 
-START_TEST(commit_never_passes_what_this_message_showed) /* R3; T19 */
+TEST(commit_never_passes_what_this_message_showed) /* R3; T19 */
 {
     open_with(TERMS(1, 1, 1, 1), 0, 1);
     c->committed[1] = core->disk[1];
@@ -145,9 +140,8 @@ START_TEST(commit_never_passes_what_this_message_showed) /* R3; T19 */
     ck_assert_uint_eq(cores_status(c, 1).commit, 2);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_gap_is_refused_with_our_end_as_hint)
+TEST(a_gap_is_refused_with_our_end_as_hint)
 {
     open_with(TERMS(1, 1), 0, 2);
     ck_assert_int_eq(append(2, 7, 2, TERMS(2), 0), 0);
@@ -158,9 +152,8 @@ START_TEST(a_gap_is_refused_with_our_end_as_hint)
     ck_assert_uint_eq(ack()->durable_index, 0);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_mismatch_is_refused_with_the_last_term_that_may_agree) /* thesis 3.5; T27 */
+TEST(a_mismatch_is_refused_with_the_last_term_that_may_agree) /* thesis 3.5; T27 */
 {
     open_with(TERMS(1, 1, 4, 4, 4), 0, 6);
     ck_assert_int_eq(append(6, 5, 3, TERMS(6), 0), 0); /* the leader's entry 5 has term 3, so term 4 cannot match */
@@ -170,9 +163,8 @@ START_TEST(a_mismatch_is_refused_with_the_last_term_that_may_agree) /* thesis 3.
     ck_assert_uint_eq(cores_status(c, 1).last_index, 5);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_refusal_holds_when_its_gap_is_filled_in_the_same_iteration) /* the refused entry is still missing */
+TEST(a_refusal_holds_when_its_gap_is_filled_in_the_same_iteration) /* the refused entry is still missing */
 {
     open_with(TERMS(1), 0, 2);
     heartbeat(2, 0, 0, 0, 1);
@@ -192,9 +184,8 @@ START_TEST(a_refusal_holds_when_its_gap_is_filled_in_the_same_iteration) /* the 
     ck_assert_uint_eq(ack()->validated_index, 2);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_late_write_of_truncated_entries_is_not_acked) /* T22: etcd raft, append race */
+TEST(a_late_write_of_truncated_entries_is_not_acked) /* T22: etcd raft, append race */
 {
     open_with(TERMS(1), 0, 1);
     append(1, 1, 1, TERMS(1, 1), 0); /* persist 1: entries 2, 3 of term 1 */
@@ -207,9 +198,8 @@ START_TEST(a_late_write_of_truncated_entries_is_not_acked) /* T22: etcd raft, ap
     ck_assert_uint_eq(ack()->durable_index, 3);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_full_ring_still_hears_its_leader) /* R10 */
+TEST(a_full_ring_still_hears_its_leader) /* R10 */
 {
     open_with(TERMS(1), 0, 2);
     core->space_bytes = 0;
@@ -218,9 +208,8 @@ START_TEST(a_full_ring_still_hears_its_leader) /* R10 */
     ck_assert_uint_ge(core->deadline_ns, c->now_ns + 300 * MS);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_leader_that_contradicts_itself_is_reported) /* T14 */
+TEST(a_leader_that_contradicts_itself_is_reported) /* T14 */
 {
     open_with(TERMS(1), 0, 1);
     append(3, 1, 1, TERMS(2, 2), 0);
@@ -229,18 +218,16 @@ START_TEST(a_leader_that_contradicts_itself_is_reported) /* T14 */
     ck_assert_uint_eq(cores_status(c, 1).last_index, 3);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_leader_that_knows_of_acked_entries_that_are_gone_is_believed) /* T14: our disk lost acked entries */
+TEST(a_leader_that_knows_of_acked_entries_that_are_gone_is_believed) /* T14: our disk lost acked entries */
 {
     open_with(TERMS(1, 1), 0, 1);
     ck_assert_int_eq(heartbeat(1, 5, 1, 0, 1), LOCKSTEP_EPROTO);
     ck_assert_uint_eq(cores_status(c, 1).validated_index, 0);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(malformed_appends_are_refused_whole)
+TEST(malformed_appends_are_refused_whole)
 {
     open_with(TERMS(1), 0, 1);
     ck_assert_int_eq(append(3, 1, 1, TERMS(3, 2), 0), LOCKSTEP_EINVAL); /* terms fall */
@@ -256,9 +243,8 @@ START_TEST(malformed_appends_are_refused_whole)
     ck_assert_uint_eq(cores_status(c, 1).last_index, 1);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(appends_of_an_old_term_change_nothing)
+TEST(appends_of_an_old_term_change_nothing)
 {
     open_with(TERMS(1, 1), 0, 5);
     ck_assert_int_eq(append(4, 1, 1, TERMS(4), 2), 0);
@@ -269,9 +255,8 @@ START_TEST(appends_of_an_old_term_change_nothing)
     ck_assert_uint_eq(ack()->durable_index, 0);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(an_append_that_begins_below_the_base_is_taken_from_where_it_counts)
+TEST(an_append_that_begins_below_the_base_is_taken_from_where_it_counts)
 {
     static char memory_bytes[4 << 20] __attribute__((aligned(16)));
     static struct raft_effects fx;
@@ -307,7 +292,6 @@ START_TEST(an_append_that_begins_below_the_base_is_taken_from_where_it_counts)
     ck_assert_int_eq(result.error, LOCKSTEP_EPROTO);
     cores_close(c);
 }
-END_TEST
 
 static void announce_snapshot(raft_term term, raft_index commit)
 {
@@ -321,7 +305,7 @@ static void announce_snapshot(raft_term term, raft_index commit)
 }
 
 /* The donor may have gone on to a later term. The leader of our term must not get an ack for entries that it lacks. */
-START_TEST(a_snapshot_takes_the_logs_place_only_when_a_leader_has_committed_its_entry) /* R2 */
+TEST(a_snapshot_takes_the_logs_place_only_when_a_leader_has_committed_its_entry) /* R2 */
 {
     open_with((raft_term[]){1}, 1, 1, 1);
     announce_snapshot(1, 8);
@@ -331,9 +315,8 @@ START_TEST(a_snapshot_takes_the_logs_place_only_when_a_leader_has_committed_its_
     ck_assert_int_eq(cores_step(core, &event, false), 0);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_snapshot_takes_the_logs_place_only_when_its_term_is_durable) /* R1 */
+TEST(a_snapshot_takes_the_logs_place_only_when_its_term_is_durable) /* R1 */
 {
     open_with((raft_term[]){1}, 1, 1, 1);
     announce_snapshot(5, 9);
@@ -345,9 +328,8 @@ START_TEST(a_snapshot_takes_the_logs_place_only_when_its_term_is_durable) /* R1 
     ck_assert(cores_status(c, 1).installing);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_leader_that_contradicts_the_snapshot_being_installed_is_reported) /* T14 */
+TEST(a_leader_that_contradicts_the_snapshot_being_installed_is_reported) /* T14 */
 {
     open_with(TERMS(1, 1, 1), 1, 2);
     announce_snapshot(2, 5);
@@ -362,33 +344,4 @@ START_TEST(a_leader_that_contradicts_the_snapshot_being_installed_is_reported) /
                              .as.install = {.index = 3, .term = 1, .commit = 3}};
     ck_assert_int_eq(cores_inject(core, &m, NULL, 0), LOCKSTEP_EPROTO);
     cores_close(c);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, an_ack_is_held_until_the_term_and_the_entry_are_durable);
-    tcase_add_test(tests, an_ack_says_nothing_of_entries_that_this_leader_did_not_show);
-    tcase_add_test(tests, flushes_of_one_iteration_are_acked_once);
-    tcase_add_test(tests, a_new_term_starts_with_nothing_validated);
-    tcase_add_test(tests, a_heartbeat_with_a_match_validates_and_commits_without_entries);
-    tcase_add_test(tests, commit_never_passes_what_this_message_showed);
-    tcase_add_test(tests, a_gap_is_refused_with_our_end_as_hint);
-    tcase_add_test(tests, a_mismatch_is_refused_with_the_last_term_that_may_agree);
-    tcase_add_test(tests, a_refusal_holds_when_its_gap_is_filled_in_the_same_iteration);
-    tcase_add_test(tests, a_late_write_of_truncated_entries_is_not_acked);
-    tcase_add_test(tests, a_full_ring_still_hears_its_leader);
-    tcase_add_test(tests, a_leader_that_contradicts_itself_is_reported);
-    tcase_add_test(tests, a_leader_that_knows_of_acked_entries_that_are_gone_is_believed);
-    tcase_add_test(tests, a_leader_that_contradicts_the_snapshot_being_installed_is_reported);
-    tcase_add_test(tests, malformed_appends_are_refused_whole);
-    tcase_add_test(tests, appends_of_an_old_term_change_nothing);
-    tcase_add_test(tests, an_append_that_begins_below_the_base_is_taken_from_where_it_counts);
-    tcase_add_test(tests, a_snapshot_takes_the_logs_place_only_when_a_leader_has_committed_its_entry);
-    tcase_add_test(tests, a_snapshot_takes_the_logs_place_only_when_its_term_is_durable);
-}
-
-int main(void)
-{
-    return unit_main("raft follower", add);
 }

@@ -38,7 +38,7 @@ static void isolate(raft_member id, bool partitioned)
     for (uint32_t k = 0; k < c->count; k++) c->partitioned[id - 1][k] = c->partitioned[k][id - 1] = partitioned;
 }
 
-START_TEST(a_lease_counts_from_the_begin_of_the_round_and_ends)
+TEST(a_lease_counts_from_the_begin_of_the_round_and_ends)
 {
     open_led(3, 0);
     cores_pass(c, 61 * MS, false); /* a round leaves now */
@@ -53,9 +53,8 @@ START_TEST(a_lease_counts_from_the_begin_of_the_round_and_ends)
     ck_assert(!is_read_at_once());
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_lease_of_a_round_whose_time_is_forgotten_is_none)
+TEST(a_lease_of_a_round_whose_time_is_forgotten_is_none)
 {
     open_led_beating(3, 0, 3 * MS); /* more than 64 rounds begin within a lease */
     ck_assert(is_read_at_once());
@@ -65,9 +64,8 @@ START_TEST(a_lease_of_a_round_whose_time_is_forgotten_is_none)
     ck_assert(!is_read_at_once());
     cores_close(c);
 }
-END_TEST
 
-START_TEST(reads_that_wait_for_a_round_are_answered_by_a_lease_that_comes)
+TEST(reads_that_wait_for_a_round_are_answered_by_a_lease_that_comes)
 {
     open_led(3, 0);
     c->now_ns += 290 * MS;
@@ -77,9 +75,8 @@ START_TEST(reads_that_wait_for_a_round_are_answered_by_a_lease_that_comes)
     ck_assert_uint_eq(c->reads_answered, 2);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(learners_give_no_lease) /* T17 */
+TEST(learners_give_no_lease) /* T17 */
 {
     open_led(5, 2);
     isolate(2, true);
@@ -88,9 +85,8 @@ START_TEST(learners_give_no_lease) /* T17 */
     ck_assert(!is_read_at_once());
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_lease_in_a_joint_configuration_needs_both_majorities) /* T17 */
+TEST(a_lease_in_a_joint_configuration_needs_both_majorities) /* T17 */
 {
     open_led(5, 2);
     /* The voters change from 1, 2, 3 to 1, 4, 5. The test stays in the joint configuration. */
@@ -107,9 +103,8 @@ START_TEST(a_lease_in_a_joint_configuration_needs_both_majorities) /* T17 */
     ck_assert(!is_read_at_once());
     cores_close(c);
 }
-END_TEST
 
-START_TEST(no_lease_before_an_entry_of_the_own_term_is_committed) /* T46 */
+TEST(no_lease_before_an_entry_of_the_own_term_is_committed) /* T46 */
 {
     c = cores_open(3, 0, 3);
     c->options.lease_ns = 270 * MS;
@@ -118,9 +113,8 @@ START_TEST(no_lease_before_an_entry_of_the_own_term_is_committed) /* T46 */
     ck_assert(!is_read_at_once());
     cores_close(c);
 }
-END_TEST
 
-START_TEST(no_lease_read_once_a_successor_was_asked_for_in_this_term) /* T16 */
+TEST(no_lease_read_once_a_successor_was_asked_for_in_this_term) /* T16 */
 {
     open_led(3, 0);
     ck_assert(is_read_at_once());
@@ -135,9 +129,8 @@ START_TEST(no_lease_read_once_a_successor_was_asked_for_in_this_term) /* T16 */
     ck_assert_uint_eq(c->reads_refused, 0);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(no_lease_read_while_the_target_catches_up) /* T16 */
+TEST(no_lease_read_while_the_target_catches_up) /* T16 */
 {
     open_led(3, 0);
     c->partitioned[0][1] = true;
@@ -148,9 +141,8 @@ START_TEST(no_lease_read_while_the_target_catches_up) /* T16 */
     ck_assert(!is_read_at_once());
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_hangup_makes_no_candidate_of_who_has_promised)
+TEST(a_hangup_makes_no_candidate_of_who_has_promised)
 {
     open_led(3, 0);
     c->partitioned[0][2] = c->partitioned[2][0] = true; /* core 3 is isolated, so the lease depends on core 2 alone */
@@ -166,9 +158,8 @@ START_TEST(a_hangup_makes_no_candidate_of_who_has_promised)
     ck_assert_uint_ne(cores_leader(c), 1);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(who_hears_a_leader_votes_for_nobody_else_in_its_time) /* leases depend on this promise */
+TEST(who_hears_a_leader_votes_for_nobody_else_in_its_time) /* leases depend on this promise */
 {
     open_led(3, 0);
     cores_pass(c, 61 * MS, true);
@@ -197,9 +188,8 @@ START_TEST(who_hears_a_leader_votes_for_nobody_else_in_its_time) /* leases depen
     ck_assert_uint_eq(cores_status(c, 2).vote, 3);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(who_starts_grants_nothing_for_a_longest_election_timeout) /* an earlier promise may still hold */
+TEST(who_starts_grants_nothing_for_a_longest_election_timeout) /* an earlier promise may still hold */
 {
     open_led(3, 0);
     cores_crash(c, 2, RAFT_PERSISTS_MAX);
@@ -222,10 +212,9 @@ START_TEST(who_starts_grants_nothing_for_a_longest_election_timeout) /* an earli
     ck_assert(cores_sent(c, 2, 3, RAFT_PRE_VOTE_RESPONSE)->as.vote_response.granted);
     cores_close(c);
 }
-END_TEST
 
 /* Cores 2 and 3 restart with a shorter timeout. Their earlier promises to core 1 keep the original length. */
-START_TEST(who_starts_keeps_the_promise_of_the_process_before_it_whatever_the_setting_is_now)
+TEST(who_starts_keeps_the_promise_of_the_process_before_it_whatever_the_setting_is_now)
 {
     for (int leases = 0; leases < 2; leases++) {
         open_led(3, 0);
@@ -244,26 +233,4 @@ START_TEST(who_starts_keeps_the_promise_of_the_process_before_it_whatever_the_se
         ck_assert(raft_is_leader(cores_core(c, 2)->raft) || raft_is_leader(cores_core(c, 3)->raft));
         cores_close(c);
     }
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, a_lease_counts_from_the_begin_of_the_round_and_ends);
-    tcase_add_test(tests, a_lease_of_a_round_whose_time_is_forgotten_is_none);
-    tcase_add_test(tests, reads_that_wait_for_a_round_are_answered_by_a_lease_that_comes);
-    tcase_add_test(tests, learners_give_no_lease);
-    tcase_add_test(tests, a_lease_in_a_joint_configuration_needs_both_majorities);
-    tcase_add_test(tests, no_lease_before_an_entry_of_the_own_term_is_committed);
-    tcase_add_test(tests, no_lease_read_once_a_successor_was_asked_for_in_this_term);
-    tcase_add_test(tests, no_lease_read_while_the_target_catches_up);
-    tcase_add_test(tests, a_hangup_makes_no_candidate_of_who_has_promised);
-    tcase_add_test(tests, who_hears_a_leader_votes_for_nobody_else_in_its_time);
-    tcase_add_test(tests, who_starts_grants_nothing_for_a_longest_election_timeout);
-    tcase_add_test(tests, who_starts_keeps_the_promise_of_the_process_before_it_whatever_the_setting_is_now);
-}
-
-int main(void)
-{
-    return unit_main("raft lease", add);
 }

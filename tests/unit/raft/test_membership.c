@@ -64,7 +64,7 @@ static void flush(raft_member id)
     while (cores_core(c, id)->pending_count > 0) cores_disk_done(cores_core(c, id), false);
 }
 
-START_TEST(a_configuration_is_in_force_where_it_is_appended_and_not_when_committed) /* R6; T31: etcd 7625 */
+TEST(a_configuration_is_in_force_where_it_is_appended_and_not_when_committed) /* R6; T31: etcd 7625 */
 {
     open_led(3, 1);
     ck_assert_int_eq(cores_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_MAY);
@@ -83,9 +83,8 @@ START_TEST(a_configuration_is_in_force_where_it_is_appended_and_not_when_committ
     ck_assert_uint_eq(committed.count, 4);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(the_effects_say_that_the_configuration_changed_once)
+TEST(the_effects_say_that_the_configuration_changed_once)
 {
     open_led(3, 1);
     ck_assert(!lead->effects->configuration_changed);
@@ -95,7 +94,6 @@ START_TEST(the_effects_say_that_the_configuration_changed_once)
     ck_assert(!lead->effects->configuration_changed);
     cores_close(c);
 }
-END_TEST
 
 /* Core 1 is isolated and proposes to add learner 4. Then the other cores elect core 2. */
 static void open_with_lost_change(void)
@@ -110,7 +108,7 @@ static void open_with_lost_change(void)
     cores_elect(c, 2);
 }
 
-START_TEST(a_truncation_brings_the_configuration_before_back) /* R6; T31, T32 */
+TEST(a_truncation_brings_the_configuration_before_back) /* R6; T31, T32 */
 {
     open_with_lost_change();
     ck_assert_uint_eq(role(1, 4), RAFT_LEARNER);
@@ -120,9 +118,8 @@ START_TEST(a_truncation_brings_the_configuration_before_back) /* R6; T31, T32 */
     ck_assert_uint_eq(cores_status(c, 1).configuration_index, 0);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_truncation_goes_back_to_a_configuration_whose_entry_is_compacted) /* T32: canonical 250, 323 */
+TEST(a_truncation_goes_back_to_a_configuration_whose_entry_is_compacted) /* T32: canonical 250, 323 */
 {
     open_led(3, 2);
     add_learner(5);
@@ -147,9 +144,8 @@ START_TEST(a_truncation_goes_back_to_a_configuration_whose_entry_is_compacted) /
     ck_assert_uint_eq(cores_status(c, 1).configuration_index, before);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_new_leader_counts_by_the_configuration_that_it_found_uncommitted) /* T31: NuRaft 67 */
+TEST(a_new_leader_counts_by_the_configuration_that_it_found_uncommitted) /* T31: NuRaft 67 */
 {
     open_led(3, 2);
     add_learner(4);
@@ -168,9 +164,8 @@ START_TEST(a_new_leader_counts_by_the_configuration_that_it_found_uncommitted) /
     ck_assert_uint_eq(role(2, 4), RAFT_VOTER); /* T36: the joint configuration has ended */
     cores_close(c);
 }
-END_TEST
 
-START_TEST(no_change_before_an_entry_of_the_own_term_is_committed) /* T30: the bug of 2015 */
+TEST(no_change_before_an_entry_of_the_own_term_is_committed) /* T30: the bug of 2015 */
 {
     open_started(4, 1);
     c->propose_at_once = false;
@@ -187,9 +182,8 @@ START_TEST(no_change_before_an_entry_of_the_own_term_is_committed) /* T30: the b
     ck_assert_int_eq(cores_change_role(lead, 5, RAFT_LEARNER), RAFT_CHANGE_MAY);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(one_change_at_a_time_also_of_priorities) /* T30; T31: NuRaft 651 allowed two changes at once */
+TEST(one_change_at_a_time_also_of_priorities) /* T30; T31: NuRaft 651 allowed two changes at once */
 {
     open_led(3, 2);
     ck_assert_int_eq(cores_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_MAY);
@@ -202,9 +196,8 @@ START_TEST(one_change_at_a_time_also_of_priorities) /* T30; T31: NuRaft 651 allo
     ck_assert_int_eq(cores_change(lead, &target, false), RAFT_CHANGE_MAY);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(removals_at_two_leaders_at_once_never_make_two_majorities) /* T30: hydro 3192 */
+TEST(removals_at_two_leaders_at_once_never_make_two_majorities) /* T30: hydro 3192 */
 {
     open_led(4, 0);
     rest();
@@ -228,7 +221,6 @@ START_TEST(removals_at_two_leaders_at_once_never_make_two_majorities) /* T30: hy
     ck_assert(is_committed(leader));
     cores_close(c);
 }
-END_TEST
 
 /* Core 1 leads and stays in a committed joint configuration. The old voters are 1 2 3, the new voters 1 4 5. */
 static void open_joint(void)
@@ -244,7 +236,7 @@ static void open_joint(void)
     ck_assert(is_committed(1) && cores_status(c, 1).joint);
 }
 
-START_TEST(while_joint_a_leader_that_misses_one_majority_steps_down) /* T17: leases need both majorities */
+TEST(while_joint_a_leader_that_misses_one_majority_steps_down) /* T17: leases need both majorities */
 {
     for (raft_member down = 2; down <= 4; down += 2) {
         open_joint();
@@ -255,9 +247,8 @@ START_TEST(while_joint_a_leader_that_misses_one_majority_steps_down) /* T17: lea
         cores_close(c);
     }
 }
-END_TEST
 
-START_TEST(while_joint_a_read_needs_both_majorities) /* R5 */
+TEST(while_joint_a_read_needs_both_majorities) /* R5 */
 {
     for (raft_member down = 2; down <= 4; down += 2) {
         open_joint();
@@ -273,18 +264,16 @@ START_TEST(while_joint_a_read_needs_both_majorities) /* R5 */
         cores_close(c);
     }
 }
-END_TEST
 
-START_TEST(who_was_no_member_is_a_learner_first) /* T36: the phantom voter */
+TEST(who_was_no_member_is_a_learner_first) /* T36: the phantom voter */
 {
     open_led(3, 1);
     ck_assert_int_eq(cores_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_NO_LEARNER);
     ck_assert_uint_eq(cores_status(c, 1).configuration_index, 0);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(who_lags_or_is_silent_is_not_promoted_unless_forced) /* T36; thesis 4.2.1 */
+TEST(who_lags_or_is_silent_is_not_promoted_unless_forced) /* T36; thesis 4.2.1 */
 {
     open_led(3, 1);
     set_up(4, false);
@@ -312,9 +301,8 @@ START_TEST(who_lags_or_is_silent_is_not_promoted_unless_forced) /* T36; thesis 4
     ck_assert_int_eq(raft_change_plan(lead->raft, &target, true, &next, &about), RAFT_CHANGE_MAY);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_change_that_would_lose_the_quorum_is_refused_unless_forced)
+TEST(a_change_that_would_lose_the_quorum_is_refused_unless_forced)
 {
     open_led(3, 0);
     set_up(3, false);
@@ -329,9 +317,8 @@ START_TEST(a_change_that_would_lose_the_quorum_is_refused_unless_forced)
     ck_assert(is_committed(1) && !cores_status(c, 1).joint);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(what_cannot_be_a_target_is_refused)
+TEST(what_cannot_be_a_target_is_refused)
 {
     open_led(3, 4);
     struct raft_configuration target, next;
@@ -355,9 +342,8 @@ START_TEST(what_cannot_be_a_target_is_refused)
     ck_assert_int_eq(cores_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_NOT_YET); /* T15 */
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_smaller_quorum_commits_what_waited_for_the_larger) /* T28: NuRaft 488 */
+TEST(a_smaller_quorum_commits_what_waited_for_the_larger) /* T28: NuRaft 488 */
 {
     open_led(3, 0);
     rest();
@@ -381,9 +367,8 @@ START_TEST(a_smaller_quorum_commits_what_waited_for_the_larger) /* T28: NuRaft 4
     ck_assert_uint_eq(lead->commit, waits + 2);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_smaller_quorum_answers_reads_that_waited_for_the_larger) /* T28, R5 */
+TEST(a_smaller_quorum_answers_reads_that_waited_for_the_larger) /* T28, R5 */
 {
     open_led(3, 0);
     rest();
@@ -400,9 +385,8 @@ START_TEST(a_smaller_quorum_answers_reads_that_waited_for_the_larger) /* T28, R5
     ck_assert_uint_eq(lead->reads_ready, ticket);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_removed_leader_that_nobody_can_follow_stops_all_the_same) /* T35 */
+TEST(a_removed_leader_that_nobody_can_follow_stops_all_the_same) /* T35 */
 {
     open_led(2, 0);
     rest();
@@ -425,9 +409,8 @@ START_TEST(a_removed_leader_that_nobody_can_follow_stops_all_the_same) /* T35 */
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_FOLLOWER); /* core 1 does not campaign again */
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_removed_leader_whose_removal_is_not_committed_goes_on) /* T35: canonical 235 */
+TEST(a_removed_leader_whose_removal_is_not_committed_goes_on) /* T35: canonical 235 */
 {
     open_led(3, 0);
     rest();
@@ -445,9 +428,8 @@ START_TEST(a_removed_leader_whose_removal_is_not_committed_goes_on) /* T35: cano
     ck_assert(!raft_is_leader(lead->raft));
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_removed_leader_tries_to_hand_over_once) /* T35: then the other cores can elect a leader */
+TEST(a_removed_leader_tries_to_hand_over_once) /* T35: then the other cores can elect a leader */
 {
     open_led(3, 0);
     rest();
@@ -468,9 +450,8 @@ START_TEST(a_removed_leader_tries_to_hand_over_once) /* T35: then the other core
     ck_assert_uint_ne(cores_leader(c), 0);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_leader_that_becomes_a_learner_stops_too) /* T35: etcd-io/raft 1ebcc2d */
+TEST(a_leader_that_becomes_a_learner_stops_too) /* T35: etcd-io/raft 1ebcc2d */
 {
     open_led(3, 0);
     rest();
@@ -485,9 +466,8 @@ START_TEST(a_leader_that_becomes_a_learner_stops_too) /* T35: etcd-io/raft 1ebcc
     ck_assert_uint_eq(lead->last, cores_core(c, leader)->last);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(who_leaves_may_be_the_only_one_that_can_lead) /* thesis 4.2.2: only core 1 holds the entry */
+TEST(who_leaves_may_be_the_only_one_that_can_lead) /* thesis 4.2.2: only core 1 holds the entry */
 {
     open_led(2, 0);
     rest();
@@ -508,9 +488,8 @@ START_TEST(who_leaves_may_be_the_only_one_that_can_lead) /* thesis 4.2.2: only c
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_FOLLOWER);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(who_knows_that_it_was_removed_never_campaigns) /* T12 */
+TEST(who_knows_that_it_was_removed_never_campaigns) /* T12 */
 {
     open_led(3, 0);
     rest();
@@ -527,9 +506,8 @@ START_TEST(who_knows_that_it_was_removed_never_campaigns) /* T12 */
     ck_assert_uint_eq(cores_sent_count(c, 1, 2, RAFT_PRE_VOTE), 0);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(nothing_from_a_removed_member_counts) /* T12, T25, R11 */
+TEST(nothing_from_a_removed_member_counts) /* T12, T25, R11 */
 {
     open_led(3, 0);
     rest();
@@ -549,9 +527,8 @@ START_TEST(nothing_from_a_removed_member_counts) /* T12, T25, R11 */
     ck_assert_uint_lt(lead->commit, last);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_change_during_a_partition_loses_nothing) /* T37: redisraft 17, 28, 44 */
+TEST(a_change_during_a_partition_loses_nothing) /* T37: redisraft 17, 28, 44 */
 {
     open_led(5, 0);
     rest();
@@ -578,9 +555,8 @@ START_TEST(a_change_during_a_partition_loses_nothing) /* T37: redisraft 17, 28, 
     ck_assert_uint_ge(cores_core(c, leader)->commit, last);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(who_joins_after_a_compacted_log_gets_a_snapshot)
+TEST(who_joins_after_a_compacted_log_gets_a_snapshot)
 {
     open_led(3, 1);
     for (uint32_t i = 0; i < 10; i++) cores_propose(lead, 64, false);
@@ -595,9 +571,8 @@ START_TEST(who_joins_after_a_compacted_log_gets_a_snapshot)
     ck_assert_uint_eq(role(4, 4), RAFT_VOTER);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_load_that_was_asked_for_a_removed_member_is_dropped)
+TEST(a_load_that_was_asked_for_a_removed_member_is_dropped)
 {
     open_led(3, 1);
     add_learner(4);
@@ -620,9 +595,8 @@ START_TEST(a_load_that_was_asked_for_a_removed_member_is_dropped)
     cores_settle(c);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_configuration_passes_where_uncommitted_bytes_are_at_their_bound) /* R10: the reserve */
+TEST(a_configuration_passes_where_uncommitted_bytes_are_at_their_bound) /* R10: the reserve */
 {
     c = cores_open(4, 0, 11);
     cores_leave_out(c, 1);
@@ -638,9 +612,8 @@ START_TEST(a_configuration_passes_where_uncommitted_bytes_are_at_their_bound) /*
     ck_assert(is_committed(1));
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_leader_that_skips_the_joint_configuration_is_reported) /* T34: historical configurations, {n3} alone */
+TEST(a_leader_that_skips_the_joint_configuration_is_reported) /* T34: historical configurations, {n3} alone */
 {
     open_started(3, 0);
     struct raft_configuration alone = {.count = 1, .members = {{3, RAFT_VOTER, 0}}};
@@ -657,9 +630,8 @@ START_TEST(a_leader_that_skips_the_joint_configuration_is_reported) /* T34: hist
     ck_assert_int_eq(cores_inject(lead, &m, &entry, 1), LOCKSTEP_EINVAL);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_truncation_below_a_replaced_configuration_is_reported) /* T30, T14: such a configuration is committed */
+TEST(a_truncation_below_a_replaced_configuration_is_reported) /* T30, T14: such a configuration is committed */
 {
     open_started(3, 0);
     struct raft_configuration first = c->configuration, second = c->configuration;
@@ -695,9 +667,8 @@ START_TEST(a_truncation_below_a_replaced_configuration_is_reported) /* T30, T14:
     ck_assert_int_eq(cores_inject(lead, &m, &other, 1), LOCKSTEP_EPROTO);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(who_leaves_is_no_target_of_a_transfer) /* T15: a demoted target */
+TEST(who_leaves_is_no_target_of_a_transfer) /* T15: a demoted target */
 {
     open_joint();
     ck_assert_int_eq(cores_transfer(lead, 2), LOCKSTEP_ENOTFOUND);
@@ -705,44 +676,4 @@ START_TEST(who_leaves_is_no_target_of_a_transfer) /* T15: a demoted target */
     cores_settle(c);
     ck_assert_uint_eq(cores_leader(c), 4);
     cores_close(c);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, a_configuration_is_in_force_where_it_is_appended_and_not_when_committed);
-    tcase_add_test(tests, the_effects_say_that_the_configuration_changed_once);
-    tcase_add_test(tests, a_truncation_brings_the_configuration_before_back);
-    tcase_add_test(tests, a_truncation_goes_back_to_a_configuration_whose_entry_is_compacted);
-    tcase_add_test(tests, a_new_leader_counts_by_the_configuration_that_it_found_uncommitted);
-    tcase_add_test(tests, no_change_before_an_entry_of_the_own_term_is_committed);
-    tcase_add_test(tests, one_change_at_a_time_also_of_priorities);
-    tcase_add_test(tests, removals_at_two_leaders_at_once_never_make_two_majorities);
-    tcase_add_test(tests, while_joint_a_leader_that_misses_one_majority_steps_down);
-    tcase_add_test(tests, while_joint_a_read_needs_both_majorities);
-    tcase_add_test(tests, who_was_no_member_is_a_learner_first);
-    tcase_add_test(tests, who_lags_or_is_silent_is_not_promoted_unless_forced);
-    tcase_add_test(tests, a_change_that_would_lose_the_quorum_is_refused_unless_forced);
-    tcase_add_test(tests, what_cannot_be_a_target_is_refused);
-    tcase_add_test(tests, a_smaller_quorum_commits_what_waited_for_the_larger);
-    tcase_add_test(tests, a_smaller_quorum_answers_reads_that_waited_for_the_larger);
-    tcase_add_test(tests, a_removed_leader_whose_removal_is_not_committed_goes_on);
-    tcase_add_test(tests, a_removed_leader_tries_to_hand_over_once);
-    tcase_add_test(tests, a_removed_leader_that_nobody_can_follow_stops_all_the_same);
-    tcase_add_test(tests, a_leader_that_becomes_a_learner_stops_too);
-    tcase_add_test(tests, who_leaves_may_be_the_only_one_that_can_lead);
-    tcase_add_test(tests, who_knows_that_it_was_removed_never_campaigns);
-    tcase_add_test(tests, nothing_from_a_removed_member_counts);
-    tcase_add_test(tests, a_change_during_a_partition_loses_nothing);
-    tcase_add_test(tests, who_joins_after_a_compacted_log_gets_a_snapshot);
-    tcase_add_test(tests, a_load_that_was_asked_for_a_removed_member_is_dropped);
-    tcase_add_test(tests, a_configuration_passes_where_uncommitted_bytes_are_at_their_bound);
-    tcase_add_test(tests, a_leader_that_skips_the_joint_configuration_is_reported);
-    tcase_add_test(tests, a_truncation_below_a_replaced_configuration_is_reported);
-    tcase_add_test(tests, who_leaves_is_no_target_of_a_transfer);
-}
-
-int main(void)
-{
-    return unit_main("raft membership", add);
 }

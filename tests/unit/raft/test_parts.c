@@ -19,7 +19,7 @@ static struct raft_log *log_of(const raft_term *terms, uint32_t count, raft_inde
     return log;
 }
 
-START_TEST(every_index_has_its_term_and_none_outside)
+TEST(every_index_has_its_term_and_none_outside)
 {
     static const raft_term terms[] = {1, 1, 2, 5, 5, 5, 6};
     struct raft_log *log = log_of(terms, 7, 0, 0);
@@ -29,9 +29,8 @@ START_TEST(every_index_has_its_term_and_none_outside)
     ck_assert_uint_eq(log->run_count, 4);
     free(log);
 }
-END_TEST
 
-START_TEST(a_log_after_a_base_knows_the_bases_term_and_nothing_before)
+TEST(a_log_after_a_base_knows_the_bases_term_and_nothing_before)
 {
     static const raft_term terms[] = {4, 4, 7};
     struct raft_log *log = log_of(terms, 3, 10, 4);
@@ -42,9 +41,8 @@ START_TEST(a_log_after_a_base_knows_the_bases_term_and_nothing_before)
     ck_assert_uint_eq(raft_log_last_at_or_below(log, 9, 9), 9);
     free(log);
 }
-END_TEST
 
-START_TEST(a_truncation_forgets_exactly_what_is_at_and_above_it)
+TEST(a_truncation_forgets_exactly_what_is_at_and_above_it)
 {
     static const raft_term terms[] = {1, 1, 2, 2, 3};
     for (raft_index truncate_from = 1; truncate_from <= 5; truncate_from++) {
@@ -59,9 +57,8 @@ START_TEST(a_truncation_forgets_exactly_what_is_at_and_above_it)
         free(log);
     }
 }
-END_TEST
 
-START_TEST(term_runs_are_bounded_and_the_last_term_still_grows) /* bounded memory: 65,536 runs */
+TEST(term_runs_are_bounded_and_the_last_term_still_grows) /* bounded memory: 65,536 runs */
 {
     struct raft_log *log = log_of(NULL, 0, 0, 0);
     for (raft_term term = 1; term <= RAFT_TERM_RUNS_MAX; term++) {
@@ -76,9 +73,8 @@ START_TEST(term_runs_are_bounded_and_the_last_term_still_grows) /* bounded memor
     raft_log_check(log);
     free(log);
 }
-END_TEST
 
-START_TEST(the_best_place_to_agree_skips_whole_terms) /* thesis 3.5; T27 */
+TEST(the_best_place_to_agree_skips_whole_terms) /* thesis 3.5; T27 */
 {
     static const raft_term terms[] = {1, 1, 3, 3, 3, 5, 5};
     struct raft_log *log = log_of(terms, 7, 0, 0);
@@ -90,7 +86,6 @@ START_TEST(the_best_place_to_agree_skips_whole_terms) /* thesis 3.5; T27 */
     ck_assert_uint_eq(raft_log_last_at_or_below(log, 7, 0), 0);
     free(log);
 }
-END_TEST
 
 static struct raft_effects effects;
 static struct raft_persists persists;
@@ -107,7 +102,7 @@ static void open_persists(raft_index last)
     raft_persists_open(&persists, &(struct raft_start){.last_index = last, .hard_state = {.term = 1}});
 }
 
-START_TEST(one_persist_carries_all_that_is_new_and_nothing_else)
+TEST(one_persist_carries_all_that_is_new_and_nothing_else)
 {
     open_persists(4);
     ck_assert_uint_eq(hand_out(1, 0, 4), 0);
@@ -120,9 +115,8 @@ START_TEST(one_persist_carries_all_that_is_new_and_nothing_else)
     ck_assert_uint_eq(effects.persist_first, 0);
     ck_assert_uint_eq(hand_out(2, 3, 6), 0);
 }
-END_TEST
 
-START_TEST(a_completion_covers_all_persists_before_it_and_none_after) /* R2 */
+TEST(a_completion_covers_all_persists_before_it_and_none_after) /* R2 */
 {
     open_persists(0);
     hand_out(1, 0, 2);
@@ -136,9 +130,8 @@ START_TEST(a_completion_covers_all_persists_before_it_and_none_after) /* R2 */
     raft_persists_done(&persists, 3);
     ck_assert_uint_eq(persists.durable.term, 2);
 }
-END_TEST
 
-START_TEST(a_write_of_a_truncated_entry_that_completes_late_proves_nothing) /* R2, T22: the append race */
+TEST(a_write_of_a_truncated_entry_that_completes_late_proves_nothing) /* R2, T22: the append race */
 {
     open_persists(0);
     hand_out(1, 0, 5); /* seq 1: entries 1..5 of an old term */
@@ -149,9 +142,8 @@ START_TEST(a_write_of_a_truncated_entry_that_completes_late_proves_nothing) /* R
     raft_persists_done(&persists, 2);
     ck_assert_uint_eq(persists.durable_index, 4);
 }
-END_TEST
 
-START_TEST(a_truncation_lowers_the_durable_mark_too) /* R2, T21 */
+TEST(a_truncation_lowers_the_durable_mark_too) /* R2, T21 */
 {
     open_persists(9);
     raft_persists_truncate(&persists, 4);
@@ -159,9 +151,8 @@ START_TEST(a_truncation_lowers_the_durable_mark_too) /* R2, T21 */
     ck_assert_uint_eq(hand_out(2, 0, 4), 1);
     ck_assert_uint_eq(effects.persist_first, 4);
 }
-END_TEST
 
-START_TEST(of_two_truncations_the_lower_one_counts) /* R2 */
+TEST(of_two_truncations_the_lower_one_counts) /* R2 */
 {
     open_persists(0);
     hand_out(1, 0, 9);
@@ -176,9 +167,8 @@ START_TEST(of_two_truncations_the_lower_one_counts) /* R2 */
     raft_persists_done(&persists, 3);
     ck_assert_uint_eq(persists.durable_index, 6);
 }
-END_TEST
 
-START_TEST(a_full_queue_keeps_what_is_due_and_hands_it_out_merged_later)
+TEST(a_full_queue_keeps_what_is_due_and_hands_it_out_merged_later)
 {
     open_persists(0);
     for (raft_index i = 1; i <= RAFT_PERSISTS_MAX; i++) ck_assert_uint_eq(hand_out(1, 0, i), i);
@@ -190,9 +180,8 @@ START_TEST(a_full_queue_keeps_what_is_due_and_hands_it_out_merged_later)
     ck_assert_uint_eq(effects.persist_first, RAFT_PERSISTS_MAX + 1);
     ck_assert_uint_eq(effects.persist_last, 2001);
 }
-END_TEST
 
-START_TEST(a_quorum_is_more_than_half_for_every_size) /* T12: off by one for even sizes */
+TEST(a_quorum_is_more_than_half_for_every_size) /* T12: off by one for even sizes */
 {
     for (uint32_t voters = 1; voters <= RAFT_MEMBERS_MAX; voters++) {
         struct raft_configuration configuration = {.count = voters};
@@ -207,9 +196,8 @@ START_TEST(a_quorum_is_more_than_half_for_every_size) /* T12: off by one for eve
         }
     }
 }
-END_TEST
 
-START_TEST(a_quorum_takes_the_value_that_a_majority_has_reached)
+TEST(a_quorum_takes_the_value_that_a_majority_has_reached)
 {
     struct raft_configuration configuration = {.count = 5};
     for (uint32_t i = 0; i < 5; i++) {
@@ -220,9 +208,8 @@ START_TEST(a_quorum_takes_the_value_that_a_majority_has_reached)
     ck_assert_uint_eq(raft_quorum_reached(&configuration, (uint64_t[]){9, 9, 9, 0, 0}), 9);
     ck_assert_uint_eq(raft_quorum_reached(&configuration, (uint64_t[]){9, 9, 0, 0, 0}), 0);
 }
-END_TEST
 
-START_TEST(learners_and_an_empty_configuration_make_no_quorum) /* T17; a node before its bootstrap */
+TEST(learners_and_an_empty_configuration_make_no_quorum) /* T17; a node before its bootstrap */
 {
     struct raft_configuration configuration = {.count = 4,
                                                .members = {{.id = 1, .role = RAFT_VOTER},
@@ -235,7 +222,6 @@ START_TEST(learners_and_an_empty_configuration_make_no_quorum) /* T17; a node be
     ck_assert(!raft_configuration_is_voter(&configuration, 77));
     ck_assert(raft_configuration_is_voter(&configuration, 4));
 }
-END_TEST
 
 /* One peer, seen by a leader of term 2 with ten entries. */
 static const struct raft_options options = {
@@ -271,7 +257,7 @@ static void refuse(raft_index rejected, raft_index hint, raft_term hint_term)
     raft_progress_check(&peer, 10);
 }
 
-START_TEST(a_probe_is_one_entry_and_waits_for_its_answer)
+TEST(a_probe_is_one_entry_and_waits_for_its_answer)
 {
     open_peer(7);
     ck_assert_uint_eq(raft_progress_budget(&peer, &options), 1);
@@ -284,9 +270,8 @@ START_TEST(a_probe_is_one_entry_and_waits_for_its_answer)
     ck_assert_uint_eq(peer.next_index, 8); /* the peer holds entry 7, so sending continues before the flush */
     ck_assert_uint_eq(peer.match_index, 0);
 }
-END_TEST
 
-START_TEST(bytes_in_flight_are_bounded_and_freed_by_durable_acks_only)
+TEST(bytes_in_flight_are_bounded_and_freed_by_durable_acks_only)
 {
     open_peer(1);
     ack(0, 0, 0);
@@ -303,9 +288,8 @@ START_TEST(bytes_in_flight_are_bounded_and_freed_by_durable_acks_only)
     ack(5, 5, 0);
     ck_assert_uint_eq(peer.window_bytes, 0);
 }
-END_TEST
 
-START_TEST(the_window_counts_appends_too)
+TEST(the_window_counts_appends_too)
 {
     open_peer(1);
     ack(0, 0, 0);
@@ -315,9 +299,8 @@ START_TEST(the_window_counts_appends_too)
     }
     ck_assert(!raft_progress_may_send(&peer, 2000));
 }
-END_TEST
 
-START_TEST(an_old_or_repeated_ack_takes_nothing_back) /* T21 */
+TEST(an_old_or_repeated_ack_takes_nothing_back) /* T21 */
 {
     open_peer(1);
     ack(0, 0, 0);
@@ -328,9 +311,8 @@ START_TEST(an_old_or_repeated_ack_takes_nothing_back) /* T21 */
     ck_assert_uint_eq(peer.next_index, 6);
     ck_assert_uint_eq(peer.round, 3);
 }
-END_TEST
 
-START_TEST(a_refusal_of_what_is_acked_by_now_is_ignored) /* T20: a stale refusal must not roll back */
+TEST(a_refusal_of_what_is_acked_by_now_is_ignored) /* T20: a stale refusal must not roll back */
 {
     open_peer(1);
     ack(6, 6, 0);
@@ -339,9 +321,8 @@ START_TEST(a_refusal_of_what_is_acked_by_now_is_ignored) /* T20: a stale refusal
     ck_assert_uint_eq(peer.next_index, 7);
     ck_assert_uint_eq(peer.match_index, 6);
 }
-END_TEST
 
-START_TEST(a_refusal_answers_only_the_probe_that_is_out)
+TEST(a_refusal_answers_only_the_probe_that_is_out)
 {
     open_peer(9);
     raft_progress_sent(&peer, 9, 50);
@@ -354,18 +335,16 @@ START_TEST(a_refusal_answers_only_the_probe_that_is_out)
     ck_assert_uint_eq(peer.next_index, 6);
     ck_assert(peer.probe_sent);
 }
-END_TEST
 
-START_TEST(a_refusal_skips_the_terms_that_cannot_match) /* thesis 3.5; T27 */
+TEST(a_refusal_skips_the_terms_that_cannot_match) /* thesis 3.5; T27 */
 {
     open_peer(10);
     raft_progress_sent(&peer, 10, 50);
     refuse(9, 8, 1); /* the peer's entry 8 has term 1; our term 2 begins at entry 7 */
     ck_assert_uint_eq(peer.next_index, 7);
 }
-END_TEST
 
-START_TEST(a_lost_append_is_found_by_two_heartbeat_rounds) /* T24: one round of grace for reordering */
+TEST(a_lost_append_is_found_by_two_heartbeat_rounds) /* T24: one round of grace for reordering */
 {
     open_peer(1);
     ack(0, 0, 0);
@@ -378,9 +357,8 @@ START_TEST(a_lost_append_is_found_by_two_heartbeat_rounds) /* T24: one round of 
     ck_assert_uint_eq(peer.next_index, 1);
     ck_assert(raft_progress_may_send(&peer, 2000));
 }
-END_TEST
 
-START_TEST(the_first_word_after_a_long_silence_says_what_was_lost)
+TEST(the_first_word_after_a_long_silence_says_what_was_lost)
 {
     open_peer(1);
     ack(0, 0, 0);
@@ -392,9 +370,8 @@ START_TEST(the_first_word_after_a_long_silence_says_what_was_lost)
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_PROBE);
     ck_assert_uint_eq(peer.next_index, 3);
 }
-END_TEST
 
-START_TEST(a_silence_with_nothing_outstanding_changes_nothing)
+TEST(a_silence_with_nothing_outstanding_changes_nothing)
 {
     open_peer(1);
     ack(0, 0, 0);
@@ -404,9 +381,8 @@ START_TEST(a_silence_with_nothing_outstanding_changes_nothing)
     raft_progress_ack(&peer, &back, ten, &options, 9000);
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_REPLICATE);
 }
-END_TEST
 
-START_TEST(an_answer_to_a_heartbeat_does_not_send_a_probe_twice)
+TEST(an_answer_to_a_heartbeat_does_not_send_a_probe_twice)
 {
     open_peer(7);
     raft_progress_sent(&peer, 7, 50);
@@ -416,9 +392,8 @@ START_TEST(an_answer_to_a_heartbeat_does_not_send_a_probe_twice)
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_REPLICATE);
     ck_assert_uint_eq(peer.next_index, 8);
 }
-END_TEST
 
-START_TEST(a_slow_disk_is_not_taken_for_a_loss)
+TEST(a_slow_disk_is_not_taken_for_a_loss)
 {
     open_peer(1);
     ack(0, 0, 0);
@@ -428,9 +403,8 @@ START_TEST(a_slow_disk_is_not_taken_for_a_loss)
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_REPLICATE);
     ck_assert_uint_eq(peer.next_index, 5);
 }
-END_TEST
 
-START_TEST(entries_that_a_restart_forgot_are_sent_again)
+TEST(entries_that_a_restart_forgot_are_sent_again)
 {
     open_peer(1);
     ack(0, 0, 0);
@@ -441,9 +415,8 @@ START_TEST(entries_that_a_restart_forgot_are_sent_again)
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_PROBE);
     ck_assert_uint_eq(peer.next_index, 3);
 }
-END_TEST
 
-START_TEST(a_lost_probe_is_sent_again)
+TEST(a_lost_probe_is_sent_again)
 {
     open_peer(7);
     raft_progress_sent(&peer, 7, 50);
@@ -454,9 +427,8 @@ START_TEST(a_lost_probe_is_sent_again)
     ck_assert(raft_progress_may_send(&peer, 2000));
     ck_assert_uint_eq(peer.next_index, 7);
 }
-END_TEST
 
-START_TEST(a_full_peer_is_probed_with_back_off_until_it_takes_an_entry) /* R10 */
+TEST(a_full_peer_is_probed_with_back_off_until_it_takes_an_entry) /* R10 */
 {
     open_peer(1);
     ack(0, 0, 0);
@@ -483,45 +455,4 @@ START_TEST(a_full_peer_is_probed_with_back_off_until_it_takes_an_entry) /* R10 *
     ack(2, 3, 9);
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_REPLICATE);
     ck_assert_uint_eq(peer.backoff_ns, 0);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, every_index_has_its_term_and_none_outside);
-    tcase_add_test(tests, a_log_after_a_base_knows_the_bases_term_and_nothing_before);
-    tcase_add_test(tests, a_truncation_forgets_exactly_what_is_at_and_above_it);
-    tcase_add_test(tests, term_runs_are_bounded_and_the_last_term_still_grows);
-    tcase_add_test(tests, the_best_place_to_agree_skips_whole_terms);
-    tcase_add_test(tests, one_persist_carries_all_that_is_new_and_nothing_else);
-    tcase_add_test(tests, a_completion_covers_all_persists_before_it_and_none_after);
-    tcase_add_test(tests, a_write_of_a_truncated_entry_that_completes_late_proves_nothing);
-    tcase_add_test(tests, a_truncation_lowers_the_durable_mark_too);
-    tcase_add_test(tests, of_two_truncations_the_lower_one_counts);
-    tcase_add_test(tests, a_full_queue_keeps_what_is_due_and_hands_it_out_merged_later);
-    tcase_add_test(tests, a_quorum_is_more_than_half_for_every_size);
-    tcase_add_test(tests, a_quorum_takes_the_value_that_a_majority_has_reached);
-    tcase_add_test(tests, learners_and_an_empty_configuration_make_no_quorum);
-    tcase_add_test(tests, a_probe_is_one_entry_and_waits_for_its_answer);
-    tcase_add_test(tests, bytes_in_flight_are_bounded_and_freed_by_durable_acks_only);
-    tcase_add_test(tests, the_window_counts_appends_too);
-    tcase_add_test(tests, an_old_or_repeated_ack_takes_nothing_back);
-    tcase_add_test(tests, a_refusal_of_what_is_acked_by_now_is_ignored);
-    tcase_add_test(tests, a_refusal_answers_only_the_probe_that_is_out);
-    tcase_add_test(tests, a_refusal_skips_the_terms_that_cannot_match);
-    tcase_add_test(tests, a_lost_append_is_found_by_two_heartbeat_rounds);
-    tcase_add_test(tests, the_first_word_after_a_long_silence_says_what_was_lost);
-    tcase_add_test(tests, a_silence_with_nothing_outstanding_changes_nothing);
-    tcase_add_test(tests, an_answer_to_a_heartbeat_does_not_send_a_probe_twice);
-    tcase_add_test(tests, a_slow_disk_is_not_taken_for_a_loss);
-    tcase_add_test(tests, entries_that_a_restart_forgot_are_sent_again);
-    tcase_add_test(tests, a_lost_probe_is_sent_again);
-    tcase_add_test(tests, a_full_peer_is_probed_with_back_off_until_it_takes_an_entry);
-}
-
-int main(void)
-{
-    int rc = unit_main("raft parts", add);
-    free(ten);
-    return rc;
 }

@@ -21,7 +21,7 @@ static void set_up(raft_member id, bool up)
     for (uint32_t i = 0; i < c->count; i++) c->partitioned[i][id - 1] = c->partitioned[id - 1][i] = !up;
 }
 
-START_TEST(the_highest_priority_campaigns_before_all_others)
+TEST(the_highest_priority_campaigns_before_all_others)
 {
     for (uint64_t seed = 1; seed <= 50; seed++) {
         c = cores_open(5, 0, seed);
@@ -38,9 +38,8 @@ START_TEST(the_highest_priority_campaigns_before_all_others)
         cores_close(c);
     }
 }
-END_TEST
 
-START_TEST(a_dead_preferred_member_costs_one_timeout_at_most)
+TEST(a_dead_preferred_member_costs_one_timeout_at_most)
 {
     open_started(5, 9, 3);
     cores_crash(c, 1, 0);
@@ -49,9 +48,8 @@ START_TEST(a_dead_preferred_member_costs_one_timeout_at_most)
     ck_assert_uint_ge(cores_leader(c), 3);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_learner_of_high_priority_delays_nobody)
+TEST(a_learner_of_high_priority_delays_nobody)
 {
     c = cores_open(3, 1, 5);
     c->configuration.members[2].priority = 9;
@@ -62,9 +60,8 @@ START_TEST(a_learner_of_high_priority_delays_nobody)
     ck_assert_uint_eq(cores_leader(c), 1);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(the_preferred_successor_is_never_spared) /* S9 */
+TEST(the_preferred_successor_is_never_spared) /* S9 */
 {
     open_started(3, 9, 5);
     cores_elect(c, 1);
@@ -76,9 +73,8 @@ START_TEST(the_preferred_successor_is_never_spared) /* S9 */
     ck_assert(!raft_can_spare(leader, 3, (raft_member[]){2}, 1));
     cores_close(c);
 }
-END_TEST
 
-START_TEST(followers_of_a_dead_leader_ask_by_priority)
+TEST(followers_of_a_dead_leader_ask_by_priority)
 {
     open_started(5, 0, 0);
     struct raft_configuration target = c->configuration;
@@ -98,9 +94,8 @@ START_TEST(followers_of_a_dead_leader_ask_by_priority)
     ck_assert_uint_eq(cores_leader(c), 4);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_leader_chooses_no_member_that_it_is_told_to_avoid)
+TEST(a_leader_chooses_no_member_that_it_is_told_to_avoid)
 {
     const raft_member avoided[RAFT_MEMBERS_MAX] = {2};
     open_started(3, 0, 5);
@@ -113,9 +108,8 @@ START_TEST(a_leader_chooses_no_member_that_it_is_told_to_avoid)
     ck_assert_uint_eq(cores_leader(c), 3);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_leader_hands_over_to_a_voter_of_higher_priority_after_a_while)
+TEST(a_leader_hands_over_to_a_voter_of_higher_priority_after_a_while)
 {
     open_started(3, 0, 5);
     cores_elect(c, 1);
@@ -129,9 +123,8 @@ START_TEST(a_leader_hands_over_to_a_voter_of_higher_priority_after_a_while)
     ck_assert_uint_eq(cores_status(c, 2).term, term);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_preferred_member_that_comes_and_goes_is_not_handed_to)
+TEST(a_preferred_member_that_comes_and_goes_is_not_handed_to)
 {
     open_started(3, 0, 5);
     cores_elect(c, 1);
@@ -145,9 +138,8 @@ START_TEST(a_preferred_member_that_comes_and_goes_is_not_handed_to)
     ck_assert_uint_eq(cores_leader(c), 2);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_preferred_member_that_lags_is_not_handed_to)
+TEST(a_preferred_member_that_lags_is_not_handed_to)
 {
     open_started(3, 0, 5);
     cores_elect(c, 1);
@@ -162,9 +154,8 @@ START_TEST(a_preferred_member_that_lags_is_not_handed_to)
     ck_assert_uint_eq(cores_leader(c), 2);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(hand_overs_that_fail_are_tried_ever_more_rarely)
+TEST(hand_overs_that_fail_are_tried_ever_more_rarely)
 {
     open_started(3, 0, 5);
     cores_elect(c, 1);
@@ -188,9 +179,8 @@ START_TEST(hand_overs_that_fail_are_tried_ever_more_rarely)
     ck_assert_uint_le(tries, 6); /* at 3, 6, 12, 24, 48, 96 s */
     cores_close(c);
 }
-END_TEST
 
-START_TEST(nobody_hands_over_while_a_change_of_members_runs)
+TEST(nobody_hands_over_while_a_change_of_members_runs)
 {
     c = cores_open(4, 1, 5);
     c->configuration.members[1].priority = 5;
@@ -206,9 +196,8 @@ START_TEST(nobody_hands_over_while_a_change_of_members_runs)
     ck_assert_uint_eq(cores_leader(c), 2);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(among_equals_the_one_of_higher_priority_is_the_target_of_a_transfer)
+TEST(among_equals_the_one_of_higher_priority_is_the_target_of_a_transfer)
 {
     c = cores_open(4, 0, 5);
     c->configuration.members[2].priority = 5;
@@ -219,26 +208,4 @@ START_TEST(among_equals_the_one_of_higher_priority_is_the_target_of_a_transfer)
     cores_settle(c);
     ck_assert_uint_eq(cores_leader(c), 3);
     cores_close(c);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, the_highest_priority_campaigns_before_all_others);
-    tcase_add_test(tests, a_dead_preferred_member_costs_one_timeout_at_most);
-    tcase_add_test(tests, a_learner_of_high_priority_delays_nobody);
-    tcase_add_test(tests, the_preferred_successor_is_never_spared);
-    tcase_add_test(tests, followers_of_a_dead_leader_ask_by_priority);
-    tcase_add_test(tests, a_leader_chooses_no_member_that_it_is_told_to_avoid);
-    tcase_add_test(tests, a_leader_hands_over_to_a_voter_of_higher_priority_after_a_while);
-    tcase_add_test(tests, a_preferred_member_that_comes_and_goes_is_not_handed_to);
-    tcase_add_test(tests, a_preferred_member_that_lags_is_not_handed_to);
-    tcase_add_test(tests, hand_overs_that_fail_are_tried_ever_more_rarely);
-    tcase_add_test(tests, nobody_hands_over_while_a_change_of_members_runs);
-    tcase_add_test(tests, among_equals_the_one_of_higher_priority_is_the_target_of_a_transfer);
-}
-
-int main(void)
-{
-    return unit_main("raft priority", add);
 }

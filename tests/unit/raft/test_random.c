@@ -460,7 +460,7 @@ static void say_seed(int signal)
     (void)written;
 }
 
-START_TEST(cores_stay_safe_under_faults_and_go_on_after_them)
+TEST(cores_stay_safe_under_faults_and_go_on_after_them)
 {
     const char *one = getenv("LOCKSTEP_SEED"), *many = getenv("LOCKSTEP_SEEDS");
     uint64_t first = unit_seed(0x10ad);
@@ -493,15 +493,4 @@ START_TEST(cores_stay_safe_under_faults_and_go_on_after_them)
     ck_assert(seen.joints > 0 && seen.joints_inherited > 0 && seen.configurations_truncated > 0 && seen.retired > 0);
     ck_assert(seen.removed_prevotes > 0);
     for (int i = 0; i <= RAFT_CHANGE_LOSES_QUORUM; i++) ck_assert(seen.changes[i] > 0);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, cores_stay_safe_under_faults_and_go_on_after_them);
-}
-
-int main(void)
-{
-    return unit_main("raft random", add);
 }

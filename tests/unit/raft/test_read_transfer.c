@@ -23,7 +23,7 @@ static void open_leading_uncommitted(void)
     lead = cores_core(c, 1);
 }
 
-START_TEST(a_read_needs_a_majority_and_a_repeated_answer_is_one) /* T47: RedisLabs/raft 34 */
+TEST(a_read_needs_a_majority_and_a_repeated_answer_is_one) /* T47: RedisLabs/raft 34 */
 {
     open_led(5);
     uint64_t ticket;
@@ -38,9 +38,8 @@ START_TEST(a_read_needs_a_majority_and_a_repeated_answer_is_one) /* T47: RedisLa
     ck_assert_uint_eq(lead->reads_ready, ticket);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(learners_confirm_no_read) /* T17 */
+TEST(learners_confirm_no_read) /* T17 */
 {
     c = cores_open(4, 2, 1);
     cores_start_all(c);
@@ -53,9 +52,8 @@ START_TEST(learners_confirm_no_read) /* T17 */
     ck_assert_uint_lt(lead->reads_ready, ticket);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(no_read_before_an_entry_of_the_own_term_is_committed) /* R5; T46 */
+TEST(no_read_before_an_entry_of_the_own_term_is_committed) /* R5; T46 */
 {
     open_leading_uncommitted();
     uint64_t ticket;
@@ -68,9 +66,8 @@ START_TEST(no_read_before_an_entry_of_the_own_term_is_committed) /* R5; T46 */
     ck_assert_uint_eq(lead->effects->reads_index, 2);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_read_takes_the_commit_of_when_its_round_left) /* the read does not wait for later entries */
+TEST(a_read_takes_the_commit_of_when_its_round_left) /* the read does not wait for later entries */
 {
     open_led(3);
     uint64_t ticket;
@@ -85,9 +82,8 @@ START_TEST(a_read_takes_the_commit_of_when_its_round_left) /* the read does not 
     ck_assert_uint_eq(lead->effects->reads_index, commit);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_lost_round_is_made_good_by_the_next_heartbeat)
+TEST(a_lost_round_is_made_good_by_the_next_heartbeat)
 {
     open_led(3);
     uint64_t ticket;
@@ -97,9 +93,8 @@ START_TEST(a_lost_round_is_made_good_by_the_next_heartbeat)
     ck_assert_uint_eq(lead->reads_ready, ticket);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_deposed_leader_answers_no_read) /* T26, T47 */
+TEST(a_deposed_leader_answers_no_read) /* T26, T47 */
 {
     open_led(3);
     /* Cores 2 and 3 elect a new leader while core 1 receives nothing. */
@@ -124,9 +119,8 @@ START_TEST(a_deposed_leader_answers_no_read) /* T26, T47 */
     ck_assert_uint_eq(lead->reads_failed, ticket);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_single_voter_reads_at_once)
+TEST(a_single_voter_reads_at_once)
 {
     open_led(1);
     uint64_t ticket;
@@ -134,9 +128,8 @@ START_TEST(a_single_voter_reads_at_once)
     ck_assert_uint_eq(lead->reads_ready, ticket);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(the_ids_of_rounds_grow_also_from_term_to_term) /* R5, T47 */
+TEST(the_ids_of_rounds_grow_also_from_term_to_term) /* R5, T47 */
 {
     open_led(3);
     cores_read(lead, NULL);
@@ -151,9 +144,8 @@ START_TEST(the_ids_of_rounds_grow_also_from_term_to_term) /* R5, T47 */
     ck_assert_uint_gt(cores_sent(c, 1, 2, RAFT_HEARTBEAT)->as.heartbeat.round, before);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(leadership_goes_to_the_target_at_once_though_all_hear_the_old_leader) /* thesis 3.10; T15 */
+TEST(leadership_goes_to_the_target_at_once_though_all_hear_the_old_leader) /* thesis 3.10; T15 */
 {
     open_led(3);
     raft_term term = cores_status(c, 1).term;
@@ -164,7 +156,6 @@ START_TEST(leadership_goes_to_the_target_at_once_though_all_hear_the_old_leader)
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_FOLLOWER);
     cores_close(c);
 }
-END_TEST
 
 static int seen_done;
 static void watch_done(struct cores_core *core, const struct raft_result *result, const struct raft_effects *effects)
@@ -174,7 +165,7 @@ static void watch_done(struct cores_core *core, const struct raft_result *result
     if (effects->transfer_done != 0) seen_done = effects->transfer_done;
 }
 
-START_TEST(a_transfer_says_how_it_ended)
+TEST(a_transfer_says_how_it_ended)
 {
     open_led(3);
     c->watch = watch_done;
@@ -190,9 +181,8 @@ START_TEST(a_transfer_says_how_it_ended)
     ck_assert_int_eq(seen_done, -1);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(nothing_is_proposed_while_leadership_is_handed_over) /* T15: hashicorp 581 */
+TEST(nothing_is_proposed_while_leadership_is_handed_over) /* T15: hashicorp 581 */
 {
     open_led(3);
     cores_drop_all(c);
@@ -206,9 +196,8 @@ START_TEST(nothing_is_proposed_while_leadership_is_handed_over) /* T15: hashicor
     ck_assert_int_eq(result.error, LOCKSTEP_EUNAVAILABLE);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(leadership_is_not_handed_on_before_its_first_entry_is_committed)
+TEST(leadership_is_not_handed_on_before_its_first_entry_is_committed)
 {
     open_leading_uncommitted();
     ck_assert_int_eq(cores_transfer(lead, 2), LOCKSTEP_EUNAVAILABLE);
@@ -218,9 +207,8 @@ START_TEST(leadership_is_not_handed_on_before_its_first_entry_is_committed)
     ck_assert_int_eq(cores_transfer(lead, 2), 0);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_dead_target_wedges_nothing) /* T16 */
+TEST(a_dead_target_wedges_nothing) /* T16 */
 {
     open_led(3);
     cores_crash(c, 3, 0);
@@ -235,9 +223,8 @@ START_TEST(a_dead_target_wedges_nothing) /* T16 */
     ck_assert_uint_eq(cores_leader(c), 2);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(without_a_target_the_most_caught_up_voter_is_taken)
+TEST(without_a_target_the_most_caught_up_voter_is_taken)
 {
     open_led(3);
     cores_propose(lead, 100, false);
@@ -250,9 +237,8 @@ START_TEST(without_a_target_the_most_caught_up_voter_is_taken)
     ck_assert_uint_eq(cores_leader(c), 3);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(only_another_voter_can_be_a_target_and_one_transfer_runs_at_a_time) /* T15: demoted target */
+TEST(only_another_voter_can_be_a_target_and_one_transfer_runs_at_a_time) /* T15: demoted target */
 {
     c = cores_open(3, 1, 1);
     cores_start_all(c);
@@ -266,9 +252,8 @@ START_TEST(only_another_voter_can_be_a_target_and_one_transfer_runs_at_a_time) /
     ck_assert_int_eq(cores_transfer(lead, 2), LOCKSTEP_EUNAVAILABLE);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_transfer_to_anybody_finds_nobody_where_no_other_one_votes)
+TEST(a_transfer_to_anybody_finds_nobody_where_no_other_one_votes)
 {
     c = cores_open(2, 1, 1); /* one voter and one learner */
     cores_start_all(c);
@@ -276,9 +261,8 @@ START_TEST(a_transfer_to_anybody_finds_nobody_where_no_other_one_votes)
     ck_assert_int_eq(cores_transfer(cores_core(c, 1), 0), LOCKSTEP_ENOTFOUND);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(only_the_leader_can_ask_for_an_election) /* T11 */
+TEST(only_the_leader_can_ask_for_an_election) /* T11 */
 {
     open_led(3);
     struct raft_message m = {.type = RAFT_TIMEOUT_NOW, .from = 3, .to = 2, .term = cores_status(c, 1).term};
@@ -290,9 +274,8 @@ START_TEST(only_the_leader_can_ask_for_an_election) /* T11 */
     ck_assert_int_eq(cores_status(c, 2).role, RAFT_FOLLOWER);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(reads_go_on_while_leadership_is_handed_over) /* T16: by rounds, never by a lease */
+TEST(reads_go_on_while_leadership_is_handed_over) /* T16: by rounds, never by a lease */
 {
     open_led(3);
     cores_crash(c, 3, 0);
@@ -302,32 +285,4 @@ START_TEST(reads_go_on_while_leadership_is_handed_over) /* T16: by rounds, never
     cores_settle(c);
     ck_assert_uint_eq(lead->reads_ready, ticket);
     cores_close(c);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, a_read_needs_a_majority_and_a_repeated_answer_is_one);
-    tcase_add_test(tests, learners_confirm_no_read);
-    tcase_add_test(tests, no_read_before_an_entry_of_the_own_term_is_committed);
-    tcase_add_test(tests, a_read_takes_the_commit_of_when_its_round_left);
-    tcase_add_test(tests, a_lost_round_is_made_good_by_the_next_heartbeat);
-    tcase_add_test(tests, a_deposed_leader_answers_no_read);
-    tcase_add_test(tests, a_single_voter_reads_at_once);
-    tcase_add_test(tests, the_ids_of_rounds_grow_also_from_term_to_term);
-    tcase_add_test(tests, leadership_goes_to_the_target_at_once_though_all_hear_the_old_leader);
-    tcase_add_test(tests, a_transfer_says_how_it_ended);
-    tcase_add_test(tests, nothing_is_proposed_while_leadership_is_handed_over);
-    tcase_add_test(tests, leadership_is_not_handed_on_before_its_first_entry_is_committed);
-    tcase_add_test(tests, a_dead_target_wedges_nothing);
-    tcase_add_test(tests, without_a_target_the_most_caught_up_voter_is_taken);
-    tcase_add_test(tests, a_transfer_to_anybody_finds_nobody_where_no_other_one_votes);
-    tcase_add_test(tests, only_another_voter_can_be_a_target_and_one_transfer_runs_at_a_time);
-    tcase_add_test(tests, only_the_leader_can_ask_for_an_election);
-    tcase_add_test(tests, reads_go_on_while_leadership_is_handed_over);
-}
-
-int main(void)
-{
-    return unit_main("raft read and transfer", add);
 }

@@ -36,7 +36,7 @@ static void drop_to(raft_member to, enum raft_message_type type)
             i++;
 }
 
-START_TEST(nothing_but_heartbeats_leaves_before_the_terms_first_entry) /* T24; one round trip saved */
+TEST(nothing_but_heartbeats_leaves_before_the_terms_first_entry) /* T24; one round trip saved */
 {
     c = cores_open(3, 0, 1);
     c->propose_at_once = false;
@@ -56,9 +56,8 @@ START_TEST(nothing_but_heartbeats_leaves_before_the_terms_first_entry) /* T24; o
     ck_assert_ptr_nonnull(cores_sent(c, 1, 3, RAFT_APPEND_ENTRIES));
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_leaders_own_entry_counts_once_durable) /* T28 */
+TEST(a_leaders_own_entry_counts_once_durable) /* T28 */
 {
     open_led(3);
     propose(1, 100);
@@ -71,9 +70,8 @@ START_TEST(a_leaders_own_entry_counts_once_durable) /* T28 */
     ck_assert_uint_eq(cores_status(c, 1).commit, 2);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(appends_are_pipelined_and_carry_what_fits) /* thesis 10.2.1 */
+TEST(appends_are_pipelined_and_carry_what_fits) /* thesis 10.2.1 */
 {
     open_led(3);
     propose(40, 1000); /* four fit into one AppendEntries of 4,096 bytes */
@@ -83,9 +81,8 @@ START_TEST(appends_are_pipelined_and_carry_what_fits) /* thesis 10.2.1 */
     ck_assert_uint_eq(cores_status(c, 1).commit, 41);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(one_take_sends_a_bounded_number_of_appends)
+TEST(one_take_sends_a_bounded_number_of_appends)
 {
     open_led(3);
     propose(30, 3000);
@@ -94,9 +91,8 @@ START_TEST(one_take_sends_a_bounded_number_of_appends)
     ck_assert_uint_eq(cores_status(c, 1).commit, 31);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(bytes_in_flight_are_bounded_per_peer_and_one_large_entry_always_passes)
+TEST(bytes_in_flight_are_bounded_per_peer_and_one_large_entry_always_passes)
 {
     c = cores_open(3, 0, 3);
     c->options.append_inflight_bytes_max = 5000;
@@ -116,9 +112,8 @@ START_TEST(bytes_in_flight_are_bounded_per_peer_and_one_large_entry_always_passe
     ck_assert_uint_eq(cores_status(c, 1).commit, 13);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(uncommitted_bytes_are_bounded_but_a_term_always_gets_its_first_entry) /* R10 */
+TEST(uncommitted_bytes_are_bounded_but_a_term_always_gets_its_first_entry) /* R10 */
 {
     c = cores_open(3, 0, 3);
     c->options.uncommitted_bytes_max = 1000;
@@ -146,9 +141,8 @@ START_TEST(uncommitted_bytes_are_bounded_but_a_term_always_gets_its_first_entry)
     ck_assert(raft_may_propose(cores_core(c, 2)->raft, 900)); /* the commit reduced the uncommitted bytes */
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_new_leader_counts_what_it_inherited_as_uncommitted) /* R10 */
+TEST(a_new_leader_counts_what_it_inherited_as_uncommitted) /* R10 */
 {
     c = cores_open(3, 0, 1);
     c->options.uncommitted_bytes_max = 1000;
@@ -175,9 +169,8 @@ START_TEST(a_new_leader_counts_what_it_inherited_as_uncommitted) /* R10 */
     ck_assert(raft_may_propose(cores_core(c, 1)->raft, 1000));
     cores_close(c);
 }
-END_TEST
 
-START_TEST(heartbeats_leave_on_time_whatever_is_stuck) /* T24: redpanda 20801 */
+TEST(heartbeats_leave_on_time_whatever_is_stuck) /* T24: redpanda 20801 */
 {
     open_led(3);
     propose(30, 4000);
@@ -189,9 +182,8 @@ START_TEST(heartbeats_leave_on_time_whatever_is_stuck) /* T24: redpanda 20801 */
     }
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_load_that_fails_is_asked_again_later)
+TEST(a_load_that_fails_is_asked_again_later)
 {
     open_led(3);
     cores_crash(c, 3, 0);
@@ -210,9 +202,8 @@ START_TEST(a_load_that_fails_is_asked_again_later)
     ck_assert_uint_eq(cores_status(c, 3).last_index, 21);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_load_that_outlives_the_leadership_is_dropped)
+TEST(a_load_that_outlives_the_leadership_is_dropped)
 {
     open_led(3);
     cores_crash(c, 3, 0);
@@ -234,9 +225,8 @@ START_TEST(a_load_that_outlives_the_leadership_is_dropped)
     ck_assert_ptr_null(cores_sent(c, 1, 3, RAFT_APPEND_ENTRIES));
     cores_close(c);
 }
-END_TEST
 
-START_TEST(a_peer_that_needs_compacted_entries_is_told_to_fetch_a_snapshot) /* T27 */
+TEST(a_peer_that_needs_compacted_entries_is_told_to_fetch_a_snapshot) /* T27 */
 {
     static char memory[4 << 20] __attribute__((aligned(16)));
     static struct raft_effects fx;
@@ -294,9 +284,8 @@ START_TEST(a_peer_that_needs_compacted_entries_is_told_to_fetch_a_snapshot) /* T
     cores_core(c, 1)->last = 0;
     cores_close(c);
 }
-END_TEST
 
-START_TEST(acks_from_strangers_and_impossible_acks_commit_nothing) /* T12, T21, T25, I1 */
+TEST(acks_from_strangers_and_impossible_acks_commit_nothing) /* T12, T21, T25, I1 */
 {
     open_led(3);
     propose(1, 100);
@@ -319,9 +308,8 @@ START_TEST(acks_from_strangers_and_impossible_acks_commit_nothing) /* T12, T21, 
     ck_assert_uint_eq(cores_status(c, 1).commit, 1);
     cores_close(c);
 }
-END_TEST
 
-START_TEST(replies_to_many_strangers_close_the_iteration_before_they_overflow)
+TEST(replies_to_many_strangers_close_the_iteration_before_they_overflow)
 {
     open_led(3);
     struct raft_message m = {.type = RAFT_PRE_VOTE, .to = 1, .term = 5, .as.vote = {.campaign_term = 6}};
@@ -335,27 +323,4 @@ START_TEST(replies_to_many_strangers_close_the_iteration_before_they_overflow)
     for (raft_member from = 100; from < 200; from++) replies += cores_sent_count(c, 1, from, RAFT_PRE_VOTE_RESPONSE);
     ck_assert_uint_eq(replies, 100);
     cores_close(c);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, nothing_but_heartbeats_leaves_before_the_terms_first_entry);
-    tcase_add_test(tests, a_leaders_own_entry_counts_once_durable);
-    tcase_add_test(tests, appends_are_pipelined_and_carry_what_fits);
-    tcase_add_test(tests, one_take_sends_a_bounded_number_of_appends);
-    tcase_add_test(tests, bytes_in_flight_are_bounded_per_peer_and_one_large_entry_always_passes);
-    tcase_add_test(tests, uncommitted_bytes_are_bounded_but_a_term_always_gets_its_first_entry);
-    tcase_add_test(tests, a_new_leader_counts_what_it_inherited_as_uncommitted);
-    tcase_add_test(tests, heartbeats_leave_on_time_whatever_is_stuck);
-    tcase_add_test(tests, a_load_that_fails_is_asked_again_later);
-    tcase_add_test(tests, a_load_that_outlives_the_leadership_is_dropped);
-    tcase_add_test(tests, a_peer_that_needs_compacted_entries_is_told_to_fetch_a_snapshot);
-    tcase_add_test(tests, acks_from_strangers_and_impossible_acks_commit_nothing);
-    tcase_add_test(tests, replies_to_many_strangers_close_the_iteration_before_they_overflow);
-}
-
-int main(void)
-{
-    return unit_main("raft replication", add);
 }

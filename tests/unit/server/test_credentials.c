@@ -36,6 +36,8 @@ static void tear_down(void)
     certificates_close(&made);
 }
 
+TEST_FIXTURE(set_up, tear_down);
+
 static void configure(const char *text)
 {
     FILE *file = fopen(path, "w");
@@ -61,7 +63,7 @@ static unsigned permissions_of_ops(enum holder_kind kind)
     return access_permissions(credentials_access(credentials), &(struct holder){kind, "demo", "ops"});
 }
 
-START_TEST(a_wrong_start_is_refused_with_the_reason)
+TEST(a_wrong_start_is_refused_with_the_reason)
 {
     static const char *const wrong[][2] = {
         {NODE "listen_peer = '0.0.0.0:2'\n", "0.0.0.0:2 is not a loopback"},
@@ -96,9 +98,8 @@ START_TEST(a_wrong_start_is_refused_with_the_reason)
     ck_assert(starts("insecure = true\n" NODE "listen_peer = '0.0.0.0:2'\n"));
     ck_assert_ptr_null(credentials_policy(credentials));
 }
-END_TEST
 
-START_TEST(a_certificate_from_the_future_is_no_usage_error)
+TEST(a_certificate_from_the_future_is_no_usage_error)
 {
     certificates_add(&made, (struct certificate_request){.kind = HOLDER_NODE,
                                                          .name = "n1",
@@ -108,9 +109,8 @@ START_TEST(a_certificate_from_the_future_is_no_usage_error)
     ck_assert_int_eq(credentials_open(&options, &credentials, why, sizeof why), LOCKSTEP_EIO);
     ck_assert_ptr_nonnull(strstr(why, "check the clocks"));
 }
-END_TEST
 
-START_TEST(only_a_good_and_different_certificate_replaces_the_context)
+TEST(only_a_good_and_different_certificate_replaces_the_context)
 {
     ck_assert_msg(starts(SECURED "peers = 'prefer'\n"), "%s", why);
     const struct tls_policy *policy = credentials_policy(credentials), first = *policy;
@@ -128,9 +128,8 @@ START_TEST(only_a_good_and_different_certificate_replaces_the_context)
     }
     ck_assert_int_eq(policy->expires_s, first.expires_s + 5);
 }
-END_TEST
 
-START_TEST(a_revocation_list_may_appear_but_not_disappear) /* TL6 */
+TEST(a_revocation_list_may_appear_but_not_disappear) /* TL6 */
 {
     ck_assert(!starts(SECURED "crl = 'ca.crl'\n") && strstr(why, "ca.crl cannot be read") != NULL);
     ck_assert_msg(starts(SECURED), "%s", why);
@@ -147,9 +146,8 @@ START_TEST(a_revocation_list_may_appear_but_not_disappear) /* TL6 */
         ck_assert_uint_eq(tls_context_revocations(policy->context)->count, 1);
     }
 }
-END_TEST
 
-START_TEST(permissions_follow_a_settled_and_whole_file_even_beside_a_bad_key)
+TEST(permissions_follow_a_settled_and_whole_file_even_beside_a_bad_key)
 {
     ck_assert(starts(SECURED "[access]\nz = []\ny = []\nops = ['read', 'recover']\n"));
     ck_assert_uint_eq(permissions_of_ops(HOLDER_NODE), 0);
@@ -162,7 +160,6 @@ START_TEST(permissions_follow_a_settled_and_whole_file_even_beside_a_bad_key)
     look(1);
     ck_assert_uint_eq(permissions_of_ops(HOLDER_CLIENT), 0);
 }
-END_TEST
 
 #define OPS_IS(name) "[access.ops]\npermissions = ['read']\ncertificate_name = " name "\n"
 
@@ -175,7 +172,7 @@ static bool reload_is_refused(const char *text, const char *words)
     return strstr(refused[0], words) != NULL || strstr(refused[1], words) != NULL;
 }
 
-START_TEST(an_open_connection_loses_its_name_with_the_mapping) /* TL7 */
+TEST_LOOP(an_open_connection_loses_its_name_with_the_mapping, 0, 2) /* TL7 */
 {
     struct tls *dialler, *port;
     struct tls_context *client = certificates_context(&made, _i == 0 ? HOLDER_NOBODY : HOLDER_CLIENT, "ops");
@@ -194,9 +191,8 @@ START_TEST(an_open_connection_loses_its_name_with_the_mapping) /* TL7 */
     tls_close(port);
     tls_context_close(client);
 }
-END_TEST
 
-START_TEST(a_refused_reload_is_told_until_it_is_mended) /* TL4 */
+TEST(a_refused_reload_is_told_until_it_is_mended) /* TL4 */
 {
     ck_assert(starts(SECURED OPS_IS("'CN:ops'")));
     ck_assert(reload_is_refused(SECURED "[acess]\n", "previous permissions"));
@@ -207,9 +203,8 @@ START_TEST(a_refused_reload_is_told_until_it_is_mended) /* TL4 */
     ck_assert_int_eq(unlink(options.tls.key), 0);
     ck_assert(reload_is_refused(SECURED, "previous certificates"));
 }
-END_TEST
 
-START_TEST(a_bad_revocation_list_does_not_block_a_renewal) /* TL6 */
+TEST_LOOP(a_bad_revocation_list_does_not_block_a_renewal, 0, 2) /* TL6 */
 {
     certificates_files(&made, HOLDER_NODE, "n2");
     certificates_revoke(&made, "n2", false);
@@ -230,7 +225,6 @@ START_TEST(a_bad_revocation_list_does_not_block_a_renewal) /* TL6 */
     tls_close(port);
     tls_context_close(revoked);
 }
-END_TEST
 
 /* A bit for each setting whose digest differs after a start with this file. */
 static unsigned differences_from(const struct setting_digests *before, const char *text)
@@ -247,7 +241,7 @@ static unsigned differences_from(const struct setting_digests *before, const cha
 
 #define ROWS_AB "[access]\na = ['read', 'write']\nb = ['read']\n"
 
-START_TEST(digests_follow_the_meaning_of_the_files) /* O10 */
+TEST(digests_follow_the_meaning_of_the_files) /* O10 */
 {
     static const struct {
         const char *text;
@@ -275,24 +269,4 @@ START_TEST(digests_follow_the_meaning_of_the_files) /* O10 */
     ck_assert_uint_eq(differences_from(&first, SECURED "crl = 'ca.crl'\n" ROWS_AB), 1 << EQUAL_REVOCATIONS);
     certificates_add(&made, (struct certificate_request){.kind = HOLDER_CA, .new_key = true});
     ck_assert_uint_eq(differences_from(&first, SECURED ROWS_AB), 1 << EQUAL_CAS | 1 << EQUAL_REVOCATIONS);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_test(tests, a_wrong_start_is_refused_with_the_reason);
-    tcase_add_test(tests, a_certificate_from_the_future_is_no_usage_error);
-    tcase_add_test(tests, only_a_good_and_different_certificate_replaces_the_context);
-    tcase_add_test(tests, a_revocation_list_may_appear_but_not_disappear);
-    tcase_add_test(tests, permissions_follow_a_settled_and_whole_file_even_beside_a_bad_key);
-    tcase_add_loop_test(tests, an_open_connection_loses_its_name_with_the_mapping, 0, 2);
-    tcase_add_test(tests, a_refused_reload_is_told_until_it_is_mended);
-    tcase_add_loop_test(tests, a_bad_revocation_list_does_not_block_a_renewal, 0, 2);
-    tcase_add_test(tests, digests_follow_the_meaning_of_the_files);
-}
-
-int main(void)
-{
-    return unit_main("server credentials", add);
 }

@@ -27,6 +27,8 @@ static void tear_down(void)
     unlink(path);
 }
 
+TEST_FIXTURE(set_up, tear_down);
+
 #define HEAD "cluster = \"demo\"\nmachine = \"kv\"\n"
 #define NODES                                                                                                          \
     "[node.n1]\nclient = \"127.0.0.1:7401\"\npeer = \"127.0.0.1:7501\"\ndata = \"n1\"\n"                               \
@@ -48,7 +50,7 @@ static int read_text(const char *text)
     return read_with(text, "n1", NULL, 0);
 }
 
-START_TEST(defaults_are_as_documented)
+TEST(defaults_are_as_documented)
 {
     ck_assert_msg(read_text(HEAD NODES) == 0, "%s", why);
     ck_assert_str_eq(options.node.cluster, "demo");
@@ -86,9 +88,8 @@ START_TEST(defaults_are_as_documented)
     ck_assert_uint_eq(options.node.memory_bytes, (uint64_t)64 << 40);
     ck_assert(!options.node.stops_on_fault);
 }
-END_TEST
 
-START_TEST(each_node_reads_its_own_table_of_the_same_file)
+TEST(each_node_reads_its_own_table_of_the_same_file)
 {
     ck_assert_int_eq(read_with(HEAD NODES, "n2", NULL, 0), 0);
     ck_assert_uint_eq(options.node.self, 1);
@@ -98,9 +99,8 @@ START_TEST(each_node_reads_its_own_table_of_the_same_file)
     ck_assert_str_eq(options.node.members[1].client, "127.0.0.1:7402");
     ck_assert_str_eq(options.node.members[0].peer, "127.0.0.1:7501");
 }
-END_TEST
 
-START_TEST(all_keys_are_read)
+TEST(all_keys_are_read)
 {
     ck_assert_msg(
         read_text(
@@ -136,9 +136,8 @@ START_TEST(all_keys_are_read)
     ck_assert(options.node.stops_on_fault);
     ck_assert_str_eq(options.node.journal_directory, "/tmp/fast/n1"); /* nodes of one host do not share a journal */
 }
-END_TEST
 
-START_TEST(every_level_is_read)
+TEST(every_level_is_read)
 {
     static const struct {
         const char *text;
@@ -151,9 +150,8 @@ START_TEST(every_level_is_read)
         ck_assert_int_eq(options.node.level, levels[i].level);
     }
 }
-END_TEST
 
-START_TEST(flags_beat_environment_beats_file_beats_defaults)
+TEST(flags_beat_environment_beats_file_beats_defaults)
 {
     static const char text[] = HEAD NODES "[limits]\nring = \"16MiB\"\n";
     ck_assert_int_eq(read_text(text), 0);
@@ -175,9 +173,8 @@ START_TEST(flags_beat_environment_beats_file_beats_defaults)
     ck_assert_int_eq(read_with(text, "n1", flags, 2), 0);
     ck_assert_uint_eq(options.node.ring_bytes, 8 << 20);
 }
-END_TEST
 
-START_TEST(node_is_named_by_flag_environment_or_being_alone)
+TEST(node_is_named_by_flag_environment_or_being_alone)
 {
     ck_assert_int_eq(read_with(HEAD NODES, NULL, NULL, 0), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(why, "the file has several nodes; pass --node NAME, one of n1, n2"));
@@ -188,7 +185,6 @@ START_TEST(node_is_named_by_flag_environment_or_being_alone)
     ck_assert_int_eq(read_with(HEAD "[node.only]\nclient = \"a:1\"\npeer = \"a:2\"\ndata = \"d\"\n", NULL, NULL, 0), 0);
     ck_assert_str_eq(options.node.members[0].name, "only");
 }
-END_TEST
 
 /* --- errors --- */
 
@@ -212,7 +208,7 @@ static void fails_so(const struct error *errors, size_t count)
     }
 }
 
-START_TEST(unknown_keys_and_tables_are_named_with_the_nearest)
+TEST(unknown_keys_and_tables_are_named_with_the_nearest)
 {
     static const struct error errors[] = {
         {HEAD NODES "[limits]\nrnig = \"8MiB\"\n", ":14:1", "[limits] has no key \"rnig\"; did you mean \"ring\"?"},
@@ -229,9 +225,8 @@ START_TEST(unknown_keys_and_tables_are_named_with_the_nearest)
     };
     fails_so(errors, sizeof errors / sizeof *errors);
 }
-END_TEST
 
-START_TEST(wrong_values_are_named_with_what_to_write)
+TEST(wrong_values_are_named_with_what_to_write)
 {
     static const struct error errors[] = {
         {HEAD NODES "[limits]\nring = 64\n", ":14:8",
@@ -278,9 +273,8 @@ START_TEST(wrong_values_are_named_with_what_to_write)
     };
     fails_so(errors, sizeof errors / sizeof *errors);
 }
-END_TEST
 
-START_TEST(missing_things_are_named)
+TEST(missing_things_are_named)
 {
     static const struct error errors[] = {
         {"machine = \"kv\"\n" NODES, "", "no cluster; write cluster = \"NAME\" before the first table"},
@@ -298,9 +292,8 @@ START_TEST(missing_things_are_named)
     };
     fails_so(errors, sizeof errors / sizeof *errors);
 }
-END_TEST
 
-START_TEST(values_that_do_not_go_together_are_named)
+TEST(values_that_do_not_go_together_are_named)
 {
     static const struct error errors[] = {
         {HEAD NODES "[raft]\nheartbeat = \"300ms\"\n", ":14:13",
@@ -323,9 +316,8 @@ START_TEST(values_that_do_not_go_together_are_named)
     };
     fails_so(errors, sizeof errors / sizeof *errors);
 }
-END_TEST
 
-START_TEST(state_directory_counts_only_where_no_data_is_set)
+TEST(state_directory_counts_only_where_no_data_is_set)
 {
     static const char without[] = HEAD "[node.n1]\nclient = \"a:1\"\npeer = \"a:2\"\n";
     setenv("STATE_DIRECTORY", "/var/first:/var/second", 1);
@@ -339,9 +331,8 @@ START_TEST(state_directory_counts_only_where_no_data_is_set)
     ck_assert_int_eq(read_text(without), 0);
     ck_assert_str_eq(options.node.data_directory, "/var/own");
 }
-END_TEST
 
-START_TEST(seventeenth_node_is_refused)
+TEST(seventeenth_node_is_refused)
 {
     char text[4096] = HEAD;
     size_t at = strlen(text);
@@ -351,9 +342,8 @@ START_TEST(seventeenth_node_is_refused)
     ck_assert_int_eq(read_text(text), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(why, ":67:7: more than 16 nodes; a cluster has 1 to 16, usually 3 or 5"));
 }
-END_TEST
 
-START_TEST(environment_and_flags_are_named_as_the_place)
+TEST(environment_and_flags_are_named_as_the_place)
 {
     setenv("LOCKSTEP_LIMITS_RING", "12", 1);
     ck_assert_int_eq(read_text(HEAD NODES), LOCKSTEP_EINVAL);
@@ -369,9 +359,8 @@ START_TEST(environment_and_flags_are_named_as_the_place)
     ck_assert_str_eq(why, "--raft.heartbeat: raft.heartbeat 1s is not below raft.election_timeout 300ms; a fifth of it "
                           "is typical");
 }
-END_TEST
 
-START_TEST(a_setting_like_no_other_is_answered_by_all_there_are)
+TEST(a_setting_like_no_other_is_answered_by_all_there_are)
 {
     const struct server_override unknown = {"zzzzzzzzzz.qqqqqqqqqqqqq", "1"};
     ck_assert_int_eq(read_with(HEAD NODES, "n1", &unknown, 1), LOCKSTEP_EINVAL);
@@ -379,9 +368,8 @@ START_TEST(a_setting_like_no_other_is_answered_by_all_there_are)
         strstr(why, "--zzzzzzzzzz.qqqqqqqqqqqqq: there is no such setting; choose one of: cluster, machine, "), why);
     ck_assert_ptr_nonnull(strstr(why, ", listen_peer")); /* the last setting of the list */
 }
-END_TEST
 
-START_TEST(a_list_of_names_longer_than_its_space_ends_in_dots)
+TEST(a_list_of_names_longer_than_its_space_ends_in_dots)
 {
     char text[8192] = HEAD;
     size_t at = strlen(text);
@@ -392,39 +380,11 @@ START_TEST(a_list_of_names_longer_than_its_space_ends_in_dots)
     ck_assert_ptr_nonnull(strstr(why, "pass --node NAME, one of n000"));
     ck_assert_str_eq(why + strlen(why) - 5, ", ...");
 }
-END_TEST
 
-START_TEST(file_that_is_not_there_and_broken_toml_are_named)
+TEST(file_that_is_not_there_and_broken_toml_are_named)
 {
     ck_assert_int_eq(server_options_read("/nowhere/x.toml", "n1", NULL, 0, &options, why), LOCKSTEP_EIO);
     ck_assert_ptr_nonnull(strstr(why, "/nowhere/x.toml"));
     ck_assert_int_eq(read_text("cluster = \n"), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(why, ".toml:1:"));
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_test(tests, defaults_are_as_documented);
-    tcase_add_test(tests, each_node_reads_its_own_table_of_the_same_file);
-    tcase_add_test(tests, all_keys_are_read);
-    tcase_add_test(tests, every_level_is_read);
-    tcase_add_test(tests, flags_beat_environment_beats_file_beats_defaults);
-    tcase_add_test(tests, node_is_named_by_flag_environment_or_being_alone);
-    tcase_add_test(tests, unknown_keys_and_tables_are_named_with_the_nearest);
-    tcase_add_test(tests, wrong_values_are_named_with_what_to_write);
-    tcase_add_test(tests, missing_things_are_named);
-    tcase_add_test(tests, values_that_do_not_go_together_are_named);
-    tcase_add_test(tests, state_directory_counts_only_where_no_data_is_set);
-    tcase_add_test(tests, seventeenth_node_is_refused);
-    tcase_add_test(tests, environment_and_flags_are_named_as_the_place);
-    tcase_add_test(tests, a_setting_like_no_other_is_answered_by_all_there_are);
-    tcase_add_test(tests, a_list_of_names_longer_than_its_space_ends_in_dots);
-    tcase_add_test(tests, file_that_is_not_there_and_broken_toml_are_named);
-}
-
-int main(void)
-{
-    return unit_main("server options", add);
 }

@@ -151,6 +151,8 @@ static void tear_down(void)
     unit_folder_remove(folder);
 }
 
+TEST_FIXTURE(set_up, tear_down);
+
 /* A child that runs the server, stderr in folder/NAME. */
 static pid_t start(const char *name)
 {
@@ -206,7 +208,7 @@ static void ends_with(pid_t child, const char *name, int code, const char *words
     ck_assert_msg(strstr(said(name), words) != NULL, "\"%s\" not in: %s", words, said(name));
 }
 
-START_TEST(single_node_is_bootstrapped_leads_and_exits_0_on_sigterm)
+TEST(single_node_is_bootstrapped_leads_and_exits_0_on_sigterm)
 {
     pid_t child = start("log");
     wait_until_said("log", "leader=n1");
@@ -218,7 +220,6 @@ START_TEST(single_node_is_bootstrapped_leads_and_exits_0_on_sigterm)
     kill(child, SIGINT);
     ends_with(child, "again", 0, " info n1 server: stopped\n");
 }
-END_TEST
 
 /* The node's child process, or 0. It belongs to the thread that was the loop when the child was started. */
 static int child_of(pid_t node)
@@ -249,7 +250,7 @@ static pid_t machine_of(pid_t node)
     return machine;
 }
 
-START_TEST(node_outlives_its_machine_but_no_machine_outlives_its_node) /* X1 */
+TEST(node_outlives_its_machine_but_no_machine_outlives_its_node) /* X1 */
 {
     int status = 0;
     ck_assert_int_eq(prctl(PR_SET_CHILD_SUBREAPER, 1), 0); /* this process inherits the orphan */
@@ -263,9 +264,8 @@ START_TEST(node_outlives_its_machine_but_no_machine_outlives_its_node) /* X1 */
     ck_assert_int_eq(waitpid(machine, &status, 0), machine);
     ck_assert_int_eq(WTERMSIG(status), SIGKILL);
 }
-END_TEST
 
-START_TEST(clients_get_the_files_that_the_node_does_not_need)
+TEST(clients_get_the_files_that_the_node_does_not_need)
 {
     static const struct {
         rlim_t files;
@@ -283,9 +283,8 @@ START_TEST(clients_get_the_files_that_the_node_does_not_need)
     }
     files_max = 0;
 }
-END_TEST
 
-START_TEST(machine_that_is_nowhere_exits_1_and_creates_nothing)
+TEST(machine_that_is_nowhere_exits_1_and_creates_nothing)
 {
     char data[128];
     snprintf(options.machine, sizeof options.machine, "nosuch");
@@ -293,31 +292,27 @@ START_TEST(machine_that_is_nowhere_exits_1_and_creates_nothing)
     snprintf(data, sizeof data, "%s/n1", folder);
     ck_assert_int_eq(access(data, F_OK), -1);
 }
-END_TEST
 
-START_TEST(plugin_that_is_none_exits_2)
+TEST(plugin_that_is_none_exits_2)
 {
     snprintf(options.machine, sizeof options.machine, "%s/lockstep.toml", folder);
     ends_with(start("log"), "log", 2, "lockstep: plugin ");
 }
-END_TEST
 
-START_TEST(data_directory_that_cannot_be_made_exits_1)
+TEST(data_directory_that_cannot_be_made_exits_1)
 {
     snprintf(options.node.data_directory, sizeof options.node.data_directory, "%s/no/where", folder);
     ends_with(start("log"), "log", 1, "cannot be made: No such file or directory\n  make the folder above it");
 }
-END_TEST
 
-START_TEST(peer_port_in_use_exits_1)
+TEST(peer_port_in_use_exits_1)
 {
     int fd = unit_listen(atoi(strrchr(options.listen_peer, ':') + 1));
     ends_with(start("log"), "log", 1, "cannot listen: Address already in use");
     close(fd);
 }
-END_TEST
 
-START_TEST(second_process_on_a_directory_exits_1_and_the_first_goes_on)
+TEST(second_process_on_a_directory_exits_1_and_the_first_goes_on)
 {
     pid_t first = start("first");
     wait_until_said("first", "leader=n1");
@@ -327,9 +322,8 @@ START_TEST(second_process_on_a_directory_exits_1_and_the_first_goes_on)
     kill(first, SIGTERM);
     ends_with(first, "first", 0, "stopped");
 }
-END_TEST
 
-START_TEST(directory_of_another_node_exits_1)
+TEST(directory_of_another_node_exits_1)
 {
     pid_t child = start("log");
     wait_until_said("log", "leader=n1");
@@ -338,9 +332,8 @@ START_TEST(directory_of_another_node_exits_1)
     snprintf(options.node.members[0].name, sizeof options.node.members[0].name, "n7");
     ends_with(start("log"), "log", 1, "belongs to node 'n1', but this is node 'n7'");
 }
-END_TEST
 
-START_TEST(corrupt_identity_exits_7) /* both copies are corrupt */
+TEST(corrupt_identity_exits_7) /* both copies are corrupt */
 {
     char path[128];
     pid_t child = start("log");
@@ -358,7 +351,6 @@ START_TEST(corrupt_identity_exits_7) /* both copies are corrupt */
     close(fd);
     ends_with(start("log"), "log", 7, "both copies in its file 'identity' are corrupt");
 }
-END_TEST
 
 static pid_t thread_of(pid_t node, const char *name)
 {
@@ -375,33 +367,16 @@ static pid_t thread_of(pid_t node, const char *name)
 }
 
 /* Somebody has truncated a mapped file. The loop's thread may be in fork(), where TSan cannot take this signal. */
-START_TEST(bus_error_exits_7_with_a_sentence)
+TEST(bus_error_exits_7_with_a_sentence)
 {
     pid_t child = start("log");
     wait_until_said("log", "leader=n1");
     ck_assert_int_eq(tgkill(child, thread_of(child, "ls-log-lmdb"), SIGBUS), 0);
     ends_with(child, "log", 7, "lockstep: a mapped file could not be read (SIGBUS)");
 }
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_test(tests, single_node_is_bootstrapped_leads_and_exits_0_on_sigterm);
-    tcase_add_test(tests, node_outlives_its_machine_but_no_machine_outlives_its_node);
-    tcase_add_test(tests, clients_get_the_files_that_the_node_does_not_need);
-    tcase_add_test(tests, machine_that_is_nowhere_exits_1_and_creates_nothing);
-    tcase_add_test(tests, plugin_that_is_none_exits_2);
-    tcase_add_test(tests, data_directory_that_cannot_be_made_exits_1);
-    tcase_add_test(tests, peer_port_in_use_exits_1);
-    tcase_add_test(tests, second_process_on_a_directory_exits_1_and_the_first_goes_on);
-    tcase_add_test(tests, directory_of_another_node_exits_1);
-    tcase_add_test(tests, corrupt_identity_exits_7);
-    tcase_add_test(tests, bus_error_exits_7_with_a_sentence);
-}
 
 int main(int argc, char **argv)
 {
     machine_process_main(argc, argv);
-    return unit_main("server process", add);
+    return unit_run();
 }

@@ -43,16 +43,15 @@ static void sleep_ms(long ms)
 
 /* --- park --- */
 
-START_TEST(wake_before_sleep_makes_it_return_at_once)
+TEST(wake_before_sleep_makes_it_return_at_once)
 {
     struct park park;
     park_open(&park);
     park_wake(&park);
     park_sleep(&park, UINT64_MAX); /* a lost wake-up hangs here */
 }
-END_TEST
 
-START_TEST(sleep_ends_when_its_time_has_come)
+TEST(sleep_ends_when_its_time_has_come)
 {
     struct park park;
     park_open(&park);
@@ -60,7 +59,6 @@ START_TEST(sleep_ends_when_its_time_has_come)
     park_sleep(&park, 20000000);
     ck_assert_uint_ge(now_ns() - from, 19000000);
 }
-END_TEST
 
 struct ping {
     struct park here, there;
@@ -82,7 +80,7 @@ static void *answer(void *context)
     return NULL;
 }
 
-START_TEST(no_wake_up_is_lost_between_two_threads)
+TEST(no_wake_up_is_lost_between_two_threads)
 {
     static struct ping ping;
     pthread_t thread;
@@ -97,7 +95,6 @@ START_TEST(no_wake_up_is_lost_between_two_threads)
     }
     pthread_join(thread, NULL);
 }
-END_TEST
 
 /* --- threads --- */
 
@@ -113,7 +110,7 @@ static uint64_t count_calls(void *context, enum node_thread thread)
     return atomic_load(&workers->again_ns);
 }
 
-START_TEST(each_thread_runs_once_at_start_and_once_a_wake)
+TEST(each_thread_runs_once_at_start_and_once_a_wake)
 {
     static struct workers workers;
     struct threads *threads;
@@ -131,9 +128,8 @@ START_TEST(each_thread_runs_once_at_start_and_once_a_wake)
     ck_assert_uint_eq(atomic_load(&workers.calls[NODE_LOOP]), 0);
     threads_close(threads);
 }
-END_TEST
 
-START_TEST(thread_runs_again_after_the_time_it_asked_for)
+TEST(thread_runs_again_after_the_time_it_asked_for)
 {
     static struct workers workers;
     struct threads *threads;
@@ -146,7 +142,6 @@ START_TEST(thread_runs_again_after_the_time_it_asked_for)
     ck_assert_uint_ge(elapsed_ms, 9);
     ck_assert_uint_le(atomic_load(&workers.calls[NODE_JOURNAL]), elapsed_ms + 2);
 }
-END_TEST
 
 /* --- loop --- */
 
@@ -197,7 +192,7 @@ static void iterations_run(struct iterations *t)
     loop_run(t->loop, &(struct loop_owner){.context = t, .iterate = run_iteration, .stop = take_stop});
 }
 
-START_TEST(iteration_comes_at_its_deadline)
+TEST(iteration_comes_at_its_deadline)
 {
     struct diagnostics *log = quiet_log();
     struct iterations t = iterations_open(log);
@@ -209,9 +204,8 @@ START_TEST(iteration_comes_at_its_deadline)
     loop_close(t.loop);
     diagnostics_close(log);
 }
-END_TEST
 
-START_TEST(wake_within_an_iteration_makes_another_iteration)
+TEST(wake_within_an_iteration_makes_another_iteration)
 {
     struct diagnostics *log = quiet_log();
     struct iterations t = iterations_open(log);
@@ -222,7 +216,6 @@ START_TEST(wake_within_an_iteration_makes_another_iteration)
     loop_close(t.loop);
     diagnostics_close(log);
 }
-END_TEST
 
 struct asker {
     struct iterations *iterations;
@@ -244,7 +237,7 @@ static void ask(uv_async_t *reader)
     if (a->asked == 20) loop_end(a->iterations->loop);
 }
 
-START_TEST(what_a_callback_asks_for_costs_one_iteration)
+TEST(what_a_callback_asks_for_costs_one_iteration)
 {
     struct diagnostics *log = quiet_log();
     struct iterations t = iterations_open(log);
@@ -262,7 +255,6 @@ START_TEST(what_a_callback_asks_for_costs_one_iteration)
     loop_close(t.loop);
     diagnostics_close(log);
 }
-END_TEST
 
 struct knocker {
     const struct node_env *env;
@@ -297,7 +289,7 @@ static void no_stop(void *context, unsigned count)
     (void)count;
 }
 
-START_TEST(no_wake_up_of_the_loop_is_lost)
+TEST(no_wake_up_of_the_loop_is_lost)
 {
     struct diagnostics *log = quiet_log();
     struct knocker k = {.rounds = unit_rounds(20000)};
@@ -311,7 +303,6 @@ START_TEST(no_wake_up_of_the_loop_is_lost)
     loop_close(k.loop);
     diagnostics_close(log);
 }
-END_TEST
 
 static void *send_sigterm(void *context)
 {
@@ -323,7 +314,7 @@ static void *send_sigterm(void *context)
     return NULL;
 }
 
-START_TEST(sigterm_is_told_and_ends_nothing_by_itself)
+TEST(sigterm_is_told_and_ends_nothing_by_itself)
 {
     struct diagnostics *log = quiet_log();
     struct iterations t = iterations_open(log);
@@ -335,7 +326,6 @@ START_TEST(sigterm_is_told_and_ends_nothing_by_itself)
     loop_close(t.loop);
     diagnostics_close(log);
 }
-END_TEST
 
 struct pauses {
     const struct node_env *env;
@@ -357,7 +347,7 @@ static uint64_t pause_until_the_end(void *context, enum node_thread thread)
     return UINT64_MAX;
 }
 
-START_TEST(a_pause_takes_its_time_and_says_when_the_threads_end)
+TEST(a_pause_takes_its_time_and_says_when_the_threads_end)
 {
     struct diagnostics *log = quiet_log();
     struct iterations t = iterations_open(log);
@@ -371,7 +361,6 @@ START_TEST(a_pause_takes_its_time_and_says_when_the_threads_end)
     loop_close(t.loop);
     diagnostics_close(log);
 }
-END_TEST
 
 /* A node whose every iteration has something for the journal. */
 struct writes {
@@ -440,7 +429,7 @@ static void writes_run(struct writes *w)
     diagnostics_close(log);
 }
 
-START_TEST(the_loop_writes_the_journal_itself_only_if_the_disk_is_quick)
+TEST(the_loop_writes_the_journal_itself_only_if_the_disk_is_quick)
 {
     struct writes quick = {.is_quick = true}, slow = {.is_quick = false};
     writes_run(&quick);
@@ -448,16 +437,14 @@ START_TEST(the_loop_writes_the_journal_itself_only_if_the_disk_is_quick)
     ck_assert_uint_gt(quick.by_loop, 0);
     ck_assert_uint_eq(slow.by_loop, 0);
 }
-END_TEST
 
-START_TEST(iterations_and_signals_go_on_while_the_loops_own_write_hangs)
+TEST(iterations_and_signals_go_on_while_the_loops_own_write_hangs)
 {
     struct writes w = {.is_quick = true, .hangs = true};
     writes_run(&w);
     ck_assert_uint_ge(w.stood_in, 3);
     ck_assert_uint_eq(w.stops, 1);
 }
-END_TEST
 
 static void *open_when_told(void *context)
 {
@@ -469,7 +456,7 @@ static void *open_when_told(void *context)
 }
 
 /* Only the kernel orders the two threads. ThreadSanitizer reports a race unless tsan_close.c tells it of the close. */
-START_TEST(another_thread_may_reuse_a_pipe_descriptor_that_libuv_has_closed)
+TEST(another_thread_may_reuse_a_pipe_descriptor_that_libuv_has_closed)
 {
     struct diagnostics *log = quiet_log();
     struct iterations t = iterations_open(log);
@@ -490,9 +477,8 @@ START_TEST(another_thread_may_reuse_a_pipe_descriptor_that_libuv_has_closed)
     loop_close(t.loop);
     diagnostics_close(log);
 }
-END_TEST
 
-START_TEST(clocks_and_randomness_are_real)
+TEST(clocks_and_randomness_are_real)
 {
     struct diagnostics *log = quiet_log();
     struct iterations t = iterations_open(log);
@@ -504,7 +490,6 @@ START_TEST(clocks_and_randomness_are_real)
     loop_close(t.loop);
     diagnostics_close(log);
 }
-END_TEST
 
 /* --- log --- */
 
@@ -519,7 +504,7 @@ static void read_until(int fd, char *text, size_t capacity, const char *words)
     }
 }
 
-START_TEST(line_has_time_level_node_module_and_text)
+TEST(line_has_time_level_node_module_and_text)
 {
     int ends[2];
     char text[4096];
@@ -539,9 +524,8 @@ START_TEST(line_has_time_level_node_module_and_text)
     ck_assert_int_eq(strncmp(text + used, " info n2 node: elected: term=7\n", 31), 0);
     ck_assert_ptr_nonnull(strstr(text, " error n2 journal: a b [31m\n"));
 }
-END_TEST
 
-START_TEST(long_line_is_truncated_and_stays_one_line)
+TEST(long_line_is_truncated_and_stays_one_line)
 {
     int ends[2];
     char text[8192], line[3000];
@@ -558,9 +542,8 @@ START_TEST(long_line_is_truncated_and_stays_one_line)
     ck_assert_ptr_eq(strchr(text, '\n'), text + DIAGNOSTICS_LINE_BYTES_MAX);
     close(ends[0]);
 }
-END_TEST
 
-START_TEST(the_last_lines_are_kept_but_none_of_the_machine)
+TEST(the_last_lines_are_kept_but_none_of_the_machine)
 {
     int ends[2];
     char text[256];
@@ -583,7 +566,6 @@ START_TEST(the_last_lines_are_kept_but_none_of_the_machine)
     close(ends[0]);
     close(ends[1]);
 }
-END_TEST
 
 /* How often this thread has waited for anything. Unlike a duration, the count does not grow on a slow host. */
 static long waits_so_far(void)
@@ -593,7 +575,7 @@ static long waits_so_far(void)
     return usage.ru_nvcsw;
 }
 
-START_TEST(blocked_stderr_drops_lines_counts_them_and_stalls_nobody)
+TEST(blocked_stderr_drops_lines_counts_them_and_stalls_nobody)
 {
     int ends[2];
     char *text = calloc(1, 4 << 20);
@@ -616,9 +598,8 @@ START_TEST(blocked_stderr_drops_lines_counts_them_and_stalls_nobody)
     close(ends[1]);
     free(text);
 }
-END_TEST
 
-START_TEST(closing_a_log_that_nobody_reads_does_not_hang)
+TEST(closing_a_log_that_nobody_reads_does_not_hang)
 {
     int ends[2];
     struct diagnostics *log;
@@ -632,34 +613,4 @@ START_TEST(closing_a_log_that_nobody_reads_does_not_hang)
     read_until(ends[0], text, sizeof text, "0499\n"); /* let the writer thread end, so that nothing is leaked */
     close(ends[0]);
     close(ends[1]);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, wake_before_sleep_makes_it_return_at_once);
-    tcase_add_test(tests, sleep_ends_when_its_time_has_come);
-    tcase_add_test(tests, no_wake_up_is_lost_between_two_threads);
-    tcase_add_test(tests, each_thread_runs_once_at_start_and_once_a_wake);
-    tcase_add_test(tests, thread_runs_again_after_the_time_it_asked_for);
-    tcase_add_test(tests, iteration_comes_at_its_deadline);
-    tcase_add_test(tests, wake_within_an_iteration_makes_another_iteration);
-    tcase_add_test(tests, what_a_callback_asks_for_costs_one_iteration);
-    tcase_add_test(tests, no_wake_up_of_the_loop_is_lost);
-    tcase_add_test(tests, sigterm_is_told_and_ends_nothing_by_itself);
-    tcase_add_test(tests, another_thread_may_reuse_a_pipe_descriptor_that_libuv_has_closed);
-    tcase_add_test(tests, clocks_and_randomness_are_real);
-    tcase_add_test(tests, a_pause_takes_its_time_and_says_when_the_threads_end);
-    tcase_add_test(tests, the_loop_writes_the_journal_itself_only_if_the_disk_is_quick);
-    tcase_add_test(tests, iterations_and_signals_go_on_while_the_loops_own_write_hangs);
-    tcase_add_test(tests, line_has_time_level_node_module_and_text);
-    tcase_add_test(tests, long_line_is_truncated_and_stays_one_line);
-    tcase_add_test(tests, the_last_lines_are_kept_but_none_of_the_machine);
-    tcase_add_test(tests, blocked_stderr_drops_lines_counts_them_and_stalls_nobody);
-    tcase_add_test(tests, closing_a_log_that_nobody_reads_does_not_hang);
-}
-
-int main(void)
-{
-    return unit_main("server threads", add);
 }

@@ -24,11 +24,11 @@
 #include "statemachine/confinement.h"
 #include "tests/support/unit.h"
 
-static char folder[] = "/tmp/lockstep-confinement-XXXXXX", key[64];
+static char folder[64], key[80];
 
 static void key_make(void)
 {
-    ck_assert_ptr_nonnull(mkdtemp(folder));
+    ck_assert_ptr_nonnull(mkdtemp(strcpy(folder, "/tmp/lockstep-confinement-XXXXXX")));
     snprintf(key, sizeof key, "%s/key", folder);
     FILE *file = fopen(key, "w");
     ck_assert(file != NULL && fputs("secret", file) >= 0 && fclose(file) == 0);
@@ -38,6 +38,8 @@ static void key_remove(void)
 {
     ck_assert(unlink(key) == 0 && rmdir(folder) == 0);
 }
+
+TEST_FIXTURE(key_make, key_remove);
 
 /* Make the kernel look like a kernel without Landlock. */
 static bool landlock_hide(void)
@@ -123,11 +125,10 @@ static int reach_out(void)
     return 0;
 }
 
-START_TEST(a_machine_changes_no_file_and_reaches_no_process_even_without_landlock)
+TEST_LOOP(a_machine_changes_no_file_and_reaches_no_process_even_without_landlock, 0, 2)
 {
     confined_run(reach_out, _i == 1);
 }
-END_TEST
 
 static int read_secrets(void)
 {
@@ -151,11 +152,10 @@ static int read_key(void)
     return 0;
 }
 
-START_TEST(a_machine_reads_no_secret_unless_the_lack_of_landlock_is_reported)
+TEST(a_machine_reads_no_secret_unless_the_lack_of_landlock_is_reported)
 {
     confined_run(confinement_available() == CONFINEMENT_FULL ? read_secrets : read_key, false);
 }
-END_TEST
 
 static int read_output(void)
 {
@@ -164,11 +164,10 @@ static int read_output(void)
     return 0;
 }
 
-START_TEST(a_machine_does_not_read_the_pipe_of_the_node_s_output)
+TEST(a_machine_does_not_read_the_pipe_of_the_node_s_output)
 {
     confined_run(read_output, false);
 }
-END_TEST
 
 static int do_work(void)
 {
@@ -185,22 +184,7 @@ static int do_work(void)
     return 0;
 }
 
-START_TEST(a_machine_keeps_what_it_needs)
+TEST(a_machine_keeps_what_it_needs)
 {
     confined_run(do_work, false);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_unchecked_fixture(tests, key_make, key_remove);
-    tcase_add_loop_test(tests, a_machine_changes_no_file_and_reaches_no_process_even_without_landlock, 0, 2);
-    tcase_add_test(tests, a_machine_reads_no_secret_unless_the_lack_of_landlock_is_reported);
-    tcase_add_test(tests, a_machine_does_not_read_the_pipe_of_the_node_s_output);
-    tcase_add_test(tests, a_machine_keeps_what_it_needs);
-}
-
-int main(void)
-{
-    return unit_main("confinement", add);
 }

@@ -30,6 +30,8 @@ static void tear_down(void)
     etcd_inside_close(&etcd);
 }
 
+TEST_FIXTURE(set_up, tear_down);
+
 /* --- requests --- */
 
 #define APPEND(name, ...)                                                                                              \
@@ -244,7 +246,7 @@ static void model_check_watch(size_t from, size_t to, int start)
     ck_assert_str_eq(shown, expected);
 }
 
-START_TEST(every_revision_can_be_read_counted_and_watched)
+TEST(every_revision_can_be_read_counted_and_watched)
 {
     enum { COMPACTION = 50 };
     struct random random;
@@ -264,9 +266,8 @@ START_TEST(every_revision_can_be_read_counted_and_watched)
             model_check_watch(from, to, at + 1);
     }
 }
-END_TEST
 
-START_TEST(a_key_has_at_most_4000_bytes_and_a_bound_may_be_longer)
+TEST(a_key_has_at_most_4000_bytes_and_a_bound_may_be_longer)
 {
     const char *too_long = "etcd-api: a key may have at most 4000 bytes, and a zero byte counts twice";
     ck_assert_str_eq(TRY("Put", "1:*4001"), too_long);
@@ -287,9 +288,8 @@ START_TEST(a_key_has_at_most_4000_bytes_and_a_bound_may_be_longer)
     ck_assert_str_eq(watch("1:{1:*9000 3:1}"), "[0 created]");
     ck_assert_uint_eq(buffer_count(&etcd.prefix), LOCKSTEP_EVENT_NAME_BYTES_MAX);
 }
-END_TEST
 
-START_TEST(every_method_refuses_garbage)
+TEST(every_method_refuses_garbage)
 {
     for (uint32_t method = 0; method < etcd.table.service->method_count; method++) {
         ck_assert_int_eq(etcd_inside_call(&etcd, (int)method, lockstep_text("\x0a\x7f")),
@@ -298,9 +298,8 @@ START_TEST(every_method_refuses_garbage)
     }
     ck_assert_str_eq(TRY("Put", "1:'a' 2:*1600000"), "etcdserver: request is too large");
 }
-END_TEST
 
-START_TEST(a_txn_has_limits_of_depth_and_of_operations)
+TEST(a_txn_has_limits_of_depth_and_of_operations)
 {
     const char *too_many = "etcdserver: too many operations in txn request";
     for (int depth = 128; depth <= 129; depth++) {
@@ -316,9 +315,8 @@ START_TEST(a_txn_has_limits_of_depth_and_of_operations)
         ck_assert_str_eq(TRY("Txn", " "), nested == 63 ? "" : too_many);
     }
 }
-END_TEST
 
-START_TEST(a_txn_that_reads_or_returns_too_much_changes_nothing)
+TEST(a_txn_that_reads_or_returns_too_much_changes_nothing)
 {
     fill(20, "2:*1");
     for (int i = 0; i < 20; i++) CALL("Put", "1:'big%d' 2:*1000000", i);
@@ -331,9 +329,8 @@ START_TEST(a_txn_that_reads_or_returns_too_much_changes_nothing)
     CALL("Range", ALL_KEYS);
     ck_assert_uint_eq(count_of(response(0), 2), 40);
 }
-END_TEST
 
-START_TEST(sorting_has_a_limit_of_its_own)
+TEST(sorting_has_a_limit_of_its_own)
 {
     fill(60000, "");
     for (int i = 0; i < 24; i++) WRITE("2:{1:{" ALL_KEYS " 3:4096 5:1 6:3 8:1}}");
@@ -341,10 +338,9 @@ START_TEST(sorting_has_a_limit_of_its_own)
     for (int i = 0; i < 24; i++) WRITE("2:{1:{" ALL_KEYS " 3:1 5:1 6:3 8:1}}");
     CALL("Txn", " ");
 }
-END_TEST
 
 /* The machine's limit of work shows the cost: each of these Txns would exceed that limit if its Ranges visited the keys. */
-START_TEST(a_limit_or_a_count_does_not_visit_the_range)
+TEST(a_limit_or_a_count_does_not_visit_the_range)
 {
     fill(3000, "");
     const int64_t past = revision();
@@ -360,11 +356,10 @@ START_TEST(a_limit_or_a_count_does_not_visit_the_range)
         CALL("Txn", " ");
     }
 }
-END_TEST
 
 /* --- ET3, ET4: watches --- */
 
-START_TEST(a_step_ends_between_two_revisions)
+TEST(a_step_ends_between_two_revisions)
 {
     CALL("Txn", "2:{2:{1:'a' 2:*400000}} 2:{2:{1:'b' 2:*400000}} 2:{2:{1:'c' 2:*400000}}");
     CALL("Put", "1:'d' 2:*400000");
@@ -376,9 +371,8 @@ START_TEST(a_step_ends_between_two_revisions)
     ck_assert_str_eq(watch(""), "[0 +f@5]");
     ck_assert(waits_for(""));
 }
-END_TEST
 
-START_TEST(only_a_watch_that_asks_for_fragments_gets_a_revision_in_parts)
+TEST(only_a_watch_that_asks_for_fragments_gets_a_revision_in_parts)
 {
     CALL("Put", "1:'a' 2:*1000000");
     CALL("Put", "1:'b' 2:*1000000");
@@ -388,9 +382,8 @@ START_TEST(only_a_watch_that_asks_for_fragments_gets_a_revision_in_parts)
     ck_assert_str_eq(watch(""), "[0 -a@4<a@2 -b@4<b@3]");
     ck_assert_str_eq(watch(""), "[1 fragment -a@4<a@2][1 -b@4<b@3]");
 }
-END_TEST
 
-START_TEST(a_revision_that_no_step_can_send_cancels_its_watch_as_compacted)
+TEST(a_revision_that_no_step_can_send_cancels_its_watch_as_compacted)
 {
     for (int i = 0; i < 90; i++) CALL("Put", "1:'k%d' 2:*1500000", i);
     (void)watch("1:{" ALL_KEYS " 6:1}");
@@ -399,9 +392,8 @@ START_TEST(a_revision_that_no_step_can_send_cancels_its_watch_as_compacted)
     CALL("DeleteRange", "1:'k' 2:'l'");
     ck_assert_str_eq(watch(""), "[0 +a@92][0 cancelled compacted=94][1 91 events]");
 }
-END_TEST
 
-START_TEST(a_busy_watch_does_not_starve_the_others_of_its_stream)
+TEST(a_busy_watch_does_not_starve_the_others_of_its_stream)
 {
     (void)watch("1:{1:'a'}");
     (void)watch("1:{1:'b'}");
@@ -411,10 +403,9 @@ START_TEST(a_busy_watch_does_not_starve_the_others_of_its_stream)
     ck_assert_str_eq(watch(""), "[0 +a@3]");
     ck_assert_str_eq(watch(""), "[1 +b@2][0 +a@4]");
 }
-END_TEST
 
 /* A step that read every change for each of these watches would be full long before the last watch. */
-START_TEST(a_watch_of_few_keys_jumps_over_other_changes)
+TEST(a_watch_of_few_keys_jumps_over_other_changes)
 {
     for (int i = 0; i < 100; i++) CALL("Watch", "1:{1:'a%d/' 2:'a%d0'}", i, i);
     fill(3000, "");
@@ -422,7 +413,6 @@ START_TEST(a_watch_of_few_keys_jumps_over_other_changes)
     ck_assert_str_eq(watch(""), "[99 +a99/b@32]");
     ck_assert(waits_for("a"));
 }
-END_TEST
 
 static char event_names[2048];
 
@@ -433,7 +423,7 @@ static void note_event(struct lockstep_replies *replies, const void *name, size_
     strcat(strncat(event_names, name, name_bytes), " ");
 }
 
-START_TEST(each_change_wakes_the_streams_that_wait_for_its_prefix)
+TEST(each_change_wakes_the_streams_that_wait_for_its_prefix)
 {
     (void)watch("1:{1:'pods/a/' 2:'pods/a0'}");
     ck_assert(waits_for("pods/a/"));
@@ -450,9 +440,8 @@ START_TEST(each_change_wakes_the_streams_that_wait_for_its_prefix)
     CALL("Put", "1:*3000");
     ck_assert_uint_eq(strlen(event_names), strlen("a b b ") + LOCKSTEP_EVENT_NAME_BYTES_MAX + 1);
 }
-END_TEST
 
-START_TEST(a_full_cursor_refuses_only_the_new_watch)
+TEST(a_full_cursor_refuses_only_the_new_watch)
 {
     (void)watch("1:{1:'a'}");
     for (int i = 0; i < 65; i++) (void)watch("1:{1:*4000}");
@@ -463,9 +452,8 @@ START_TEST(a_full_cursor_refuses_only_the_new_watch)
     ck_assert_str_eq(watch("2:{1:7}"), "[7 cancelled][0 +a@2]");
     ck_assert_str_eq(watch("1:{1:*4000}"), "[66 created]");
 }
-END_TEST
 
-START_TEST(a_progress_request_is_answered_after_all_events)
+TEST(a_progress_request_is_answered_after_all_events)
 {
     ck_assert_str_eq(watch("3:{}"), "");
     (void)watch("1:{1:'a'}");
@@ -481,9 +469,8 @@ START_TEST(a_progress_request_is_answered_after_all_events)
     CALL("Put", "1:'b'");
     ck_assert_str_eq(watch("3:{}"), "[-1 progress=5]");
 }
-END_TEST
 
-START_TEST(a_quiet_watch_is_notified_of_progress_every_five_seconds)
+TEST(a_quiet_watch_is_notified_of_progress_every_five_seconds)
 {
     (void)watch("1:{1:'quiet' 4:1}");
     (void)watch("1:{1:'busy' 4:1}");
@@ -497,11 +484,10 @@ START_TEST(a_quiet_watch_is_notified_of_progress_every_five_seconds)
     etcd.step.age_ns = 9 * SECOND_NS;
     ck_assert_str_eq(watch(""), "[1 progress=2]");
 }
-END_TEST
 
 /* --- ET5, ET6: compaction and the limits --- */
 
-START_TEST(a_compaction_counts_at_once_but_spares_open_watches)
+TEST(a_compaction_counts_at_once_but_spares_open_watches)
 {
     (void)watch("1:{1:'a' 6:1}");
     for (int i = 0; i < 3; i++) CALL("Put", "1:'a'");
@@ -514,9 +500,8 @@ START_TEST(a_compaction_counts_at_once_but_spares_open_watches)
     ck_assert_str_eq(watch("1:{1:'a' 3:4 6:1}"), "[2 created][2 +a@4]");
     ck_assert_uint_eq(etcd_inside_wait(&etcd, 60000), 0);
 }
-END_TEST
 
-START_TEST(each_compaction_has_its_grace_and_then_is_freed_in_steps)
+TEST(each_compaction_has_its_grace_and_then_is_freed_in_steps)
 {
     (void)watch("1:{1:'a'}");
     CALL("Compact", "1:1");
@@ -533,9 +518,8 @@ START_TEST(each_compaction_has_its_grace_and_then_is_freed_in_steps)
     ck_assert_uint_eq(pair_count(), before - 3000);
     ck_assert_str_eq(watch(""), "[0 cancelled compacted=32]");
 }
-END_TEST
 
-START_TEST(without_compaction_the_history_keeps_to_a_quarter_of_the_quota)
+TEST(without_compaction_the_history_keeps_to_a_quarter_of_the_quota)
 {
     etcd_inside_set_quota(&etcd, 400000);
     for (int i = 0; i < 1000; i++) CALL("Put", "1:'a' 2:*1000");
@@ -545,9 +529,8 @@ START_TEST(without_compaction_the_history_keeps_to_a_quarter_of_the_quota)
     ck_assert_int_eq(number_of(field_of(response(0), 2), 3), 921);
     ck_assert_str_eq(TRY("Range", "1:'a' 4:900"), COMPACTED);
 }
-END_TEST
 
-START_TEST(the_history_leaves_half_of_the_free_space)
+TEST(the_history_leaves_half_of_the_free_space)
 {
     etcd_inside_set_quota(&etcd, 400000);
     fill(3, "2:*100000");
@@ -555,10 +538,9 @@ START_TEST(the_history_leaves_half_of_the_free_space)
     ck_assert_uint_gt(etcd_inside_totals(&etcd).bytes, 349000);
     ck_assert_uint_lt(etcd_inside_totals(&etcd).bytes, 351500);
 }
-END_TEST
 
 /* Run with the quota as it was, and after an operator has lowered the quota far below the usage. */
-START_TEST(a_full_store_refuses_only_what_adds_live_data)
+TEST_LOOP(a_full_store_refuses_only_what_adds_live_data, 0, 2)
 {
     etcd_inside_set_quota(&etcd, 400000);
     CALL("LeaseGrant", "1:5 2:1");
@@ -583,10 +565,9 @@ START_TEST(a_full_store_refuses_only_what_adds_live_data)
     CALL("Put", "1:'a'");
     ck_assert_uint_le(etcd_inside_totals(&etcd).bytes, etcd_inside_totals(&etcd).quota_bytes);
 }
-END_TEST
 
 /* A deletion adds more history than it removes live data, and lockstep refuses any growth above the quota. */
-START_TEST(above_the_quota_a_deletion_frees_as_much_history_as_it_needs)
+TEST(above_the_quota_a_deletion_frees_as_much_history_as_it_needs)
 {
     fill(20000, "");
     etcd_inside_set_quota(&etcd, 1500000);
@@ -596,9 +577,8 @@ START_TEST(above_the_quota_a_deletion_frees_as_much_history_as_it_needs)
     ck_assert_uint_eq(pair_count(), 1 + 18100);
     CALL("DeleteRange", "1:'k01900' 2:'k02000'");
 }
-END_TEST
 
-START_TEST(a_txn_cannot_copy_the_whole_store)
+TEST(a_txn_cannot_copy_the_whole_store)
 {
     etcd_inside_set_quota(&etcd, 400000);
     fill(20, "2:*10000");
@@ -606,9 +586,8 @@ START_TEST(a_txn_cannot_copy_the_whole_store)
     for (int i = 0; i < 20; i++) WRITE("2:{2:{1:'k%05d' 5:1}}", i);
     ck_assert_ptr_nonnull(strstr(TRY("Txn", " "), "too many bytes with ignore_value"));
 }
-END_TEST
 
-START_TEST(a_deletion_that_exceeds_the_history_is_compacted_at_once)
+TEST(a_deletion_that_exceeds_the_history_is_compacted_at_once)
 {
     etcd_inside_set_quota(&etcd, 800000);
     fill(5000, "");
@@ -624,11 +603,10 @@ START_TEST(a_deletion_that_exceeds_the_history_is_compacted_at_once)
     (void)etcd_inside_wait(&etcd, 1);
     ck_assert_uint_eq(pair_count(), 3);
 }
-END_TEST
 
 /* --- ET7: leases --- */
 
-START_TEST(a_lease_ends_at_its_deadline_and_takes_its_keys_in_one_revision)
+TEST(a_lease_ends_at_its_deadline_and_takes_its_keys_in_one_revision)
 {
     CALL("LeaseGrant", "1:1 2:5");
     ck_assert_int_eq(number_of(response(0), 3), 2);
@@ -646,9 +624,8 @@ START_TEST(a_lease_ends_at_its_deadline_and_takes_its_keys_in_one_revision)
     ck_assert_int_eq(time_to_live(5), -1);
     ck_assert_uint_eq(etcd_inside_wait(&etcd, 60000), 0);
 }
-END_TEST
 
-START_TEST(an_outage_ends_no_lease_and_an_election_renews_none)
+TEST(an_outage_ends_no_lease_and_an_election_renews_none)
 {
     CALL("LeaseGrant", "1:10 2:5");
     (void)etcd_inside_wait(&etcd, 3000);
@@ -667,9 +644,8 @@ START_TEST(an_outage_ends_no_lease_and_an_election_renews_none)
     (void)etcd_inside_wait(&etcd, 1);
     ck_assert_int_eq(time_to_live(5), -1);
 }
-END_TEST
 
-START_TEST(many_leases_end_in_bounded_steps_each_in_its_own_revision)
+TEST(many_leases_end_in_bounded_steps_each_in_its_own_revision)
 {
     for (int id = 1; id <= 1200; id++) {
         CALL("LeaseGrant", "1:2 2:%d", id);
@@ -681,11 +657,10 @@ START_TEST(many_leases_end_in_bounded_steps_each_in_its_own_revision)
     ck_assert_int_eq(key_count(), 0);
     ck_assert_int_eq(revision(), 1 + 2 * 1200);
 }
-END_TEST
 
 /* --- ET8, ET9: headers, the node, and incarnations --- */
 
-START_TEST(only_a_node_query_names_its_member)
+TEST(only_a_node_query_names_its_member)
 {
     /* A StatusResponse: this node is member 2 and has TLS, n1 leads, n2 is a learner, and n3 is not admitted yet. */
     static const char node[] = "\x21\2\0\0\0\0\0\0\0\x3a\2n1\xb0\2\1"
@@ -710,9 +685,8 @@ START_TEST(only_a_node_query_names_its_member)
     }
     ck_assert_str_eq(shown, " 1 learner=0  2 learner=1 https://h:1");
 }
-END_TEST
 
-START_TEST(another_cluster_id_moves_the_revision_and_compacts_the_past)
+TEST(another_cluster_id_moves_the_revision_and_compacts_the_past)
 {
     static const char *const cancelled[] = {"[0 created][0 cancelled compacted=1700000000000000]",
                                             "[0 created][0 cancelled compacted=1700000060000000]"};
@@ -744,15 +718,13 @@ START_TEST(another_cluster_id_moves_the_revision_and_compacts_the_past)
     CALL("Txn", " ");
     ck_assert_int_eq(revision(), 1700000120000000);
 }
-END_TEST
 
-START_TEST(even_an_empty_store_notices_another_cluster_id)
+TEST(even_an_empty_store_notices_another_cluster_id)
 {
     ck_assert_int_eq(revision(), 1);
     etcd.direct.cluster_id++;
     ck_assert_int_eq(revision(), 1700000000000000);
 }
-END_TEST
 
 /* --- ET10 --- */
 
@@ -767,7 +739,7 @@ static const char *keys(void)
     return shown;
 }
 
-START_TEST(every_step_of_an_import_may_come_twice_or_late)
+TEST(every_step_of_an_import_may_come_twice_or_late)
 {
     static const char *const steps[] = {BEGIN, "3:{1:'a' 2:7 3:9 4:2 6:5}", "4:{2:5 3:10 4:60}", "5:1"};
     for (size_t last = 0; last < 4; last++)
@@ -777,9 +749,8 @@ START_TEST(every_step_of_an_import_may_come_twice_or_late)
     for (size_t i = 0; i < 4; i++) CALL("Step", "1:1 %s", steps[i]);
     ck_assert_str_eq(keys(), "");
 }
-END_TEST
 
-START_TEST(a_new_import_clears_the_previous_one_in_steps_and_shuts_it_out)
+TEST(a_new_import_clears_the_previous_one_in_steps_and_shuts_it_out)
 {
     CALL("Step", "1:1 " BEGIN);
     for (int i = 0; i < 5000; i++) {
@@ -796,9 +767,8 @@ START_TEST(a_new_import_clears_the_previous_one_in_steps_and_shuts_it_out)
     CALL("LeaseLeases", " ");
     ck_assert_uint_eq(count_of(response(0), 2), 0);
 }
-END_TEST
 
-START_TEST(an_import_cannot_go_on_in_a_restored_store)
+TEST(an_import_cannot_go_on_in_a_restored_store)
 {
     CALL("Step", "1:1 " BEGIN " 3:{1:'a' 2:1 3:1 4:1}");
     etcd.direct.cluster_id++;
@@ -806,9 +776,8 @@ START_TEST(an_import_cannot_go_on_in_a_restored_store)
     CALL("Step", "1:2 " BEGIN " 3:{1:'b' 2:1 3:1 4:1} 5:1");
     ck_assert_str_eq(keys(), "b@1");
 }
-END_TEST
 
-START_TEST(imported_leases_run_only_after_the_import)
+TEST(imported_leases_run_only_after_the_import)
 {
     CALL("Step", "1:1 " BEGIN " 3:{1:'a' 2:1 3:1 4:1 6:5} 3:{1:'b' 2:2 3:2 4:1 6:6} 4:{2:5 3:2 4:60} 4:{2:6 3:-1}");
     ck_assert_uint_eq(etcd_inside_wait(&etcd, 60000), 0);
@@ -820,9 +789,8 @@ START_TEST(imported_leases_run_only_after_the_import)
     (void)etcd_inside_wait(&etcd, 200);
     ck_assert_str_eq(keys(), "");
 }
-END_TEST
 
-START_TEST(two_imports_of_one_etcd_share_no_revision)
+TEST(two_imports_of_one_etcd_share_no_revision)
 {
     CALL("Step", "1:1 " BEGIN " 5:1");
     const int64_t first = revision();
@@ -832,9 +800,8 @@ START_TEST(two_imports_of_one_etcd_share_no_revision)
     CALL("Step", "1:1 " BEGIN " 5:1");
     ck_assert_int_eq(revision(), first + 1000000);
 }
-END_TEST
 
-START_TEST(a_store_that_has_had_a_key_or_has_a_lease_takes_no_import)
+TEST(a_store_that_has_had_a_key_or_has_a_lease_takes_no_import)
 {
     CALL("LeaseGrant", "1:60 2:5");
     ck_assert_ptr_nonnull(strstr(TRY("Step", "1:1 " BEGIN), "not empty"));
@@ -842,9 +809,8 @@ START_TEST(a_store_that_has_had_a_key_or_has_a_lease_takes_no_import)
     CALL("LeaseRevoke", "1:5");
     ck_assert_ptr_nonnull(strstr(TRY("Step", "1:1 " BEGIN), "not empty"));
 }
-END_TEST
 
-START_TEST(an_import_refuses_what_no_etcd_has)
+TEST(an_import_refuses_what_no_etcd_has)
 {
     static const char *const fields[] = {"3:{2:1 3:1 4:1}",
                                          "3:{1:'a' 2:2 3:1 4:1}",
@@ -859,52 +825,4 @@ START_TEST(an_import_refuses_what_no_etcd_has)
         ck_assert_msg(etcd.status == LOCKSTEP_GRPC_INVALID_ARGUMENT, "%s", fields[i]);
     }
     CALL("Step", "1:1 3:{1:'a' 2:1 3:1 4:1 5:*1572863}");
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_test(tests, every_revision_can_be_read_counted_and_watched);
-    tcase_add_test(tests, a_key_has_at_most_4000_bytes_and_a_bound_may_be_longer);
-    tcase_add_test(tests, every_method_refuses_garbage);
-    tcase_add_test(tests, a_txn_has_limits_of_depth_and_of_operations);
-    tcase_add_test(tests, a_txn_that_reads_or_returns_too_much_changes_nothing);
-    tcase_add_test(tests, sorting_has_a_limit_of_its_own);
-    tcase_add_test(tests, a_limit_or_a_count_does_not_visit_the_range);
-    tcase_add_test(tests, a_step_ends_between_two_revisions);
-    tcase_add_test(tests, only_a_watch_that_asks_for_fragments_gets_a_revision_in_parts);
-    tcase_add_test(tests, a_revision_that_no_step_can_send_cancels_its_watch_as_compacted);
-    tcase_add_test(tests, a_busy_watch_does_not_starve_the_others_of_its_stream);
-    tcase_add_test(tests, a_watch_of_few_keys_jumps_over_other_changes);
-    tcase_add_test(tests, each_change_wakes_the_streams_that_wait_for_its_prefix);
-    tcase_add_test(tests, a_full_cursor_refuses_only_the_new_watch);
-    tcase_add_test(tests, a_progress_request_is_answered_after_all_events);
-    tcase_add_test(tests, a_quiet_watch_is_notified_of_progress_every_five_seconds);
-    tcase_add_test(tests, a_compaction_counts_at_once_but_spares_open_watches);
-    tcase_add_test(tests, each_compaction_has_its_grace_and_then_is_freed_in_steps);
-    tcase_add_test(tests, without_compaction_the_history_keeps_to_a_quarter_of_the_quota);
-    tcase_add_test(tests, the_history_leaves_half_of_the_free_space);
-    tcase_add_loop_test(tests, a_full_store_refuses_only_what_adds_live_data, 0, 2);
-    tcase_add_test(tests, above_the_quota_a_deletion_frees_as_much_history_as_it_needs);
-    tcase_add_test(tests, a_txn_cannot_copy_the_whole_store);
-    tcase_add_test(tests, a_deletion_that_exceeds_the_history_is_compacted_at_once);
-    tcase_add_test(tests, a_lease_ends_at_its_deadline_and_takes_its_keys_in_one_revision);
-    tcase_add_test(tests, an_outage_ends_no_lease_and_an_election_renews_none);
-    tcase_add_test(tests, many_leases_end_in_bounded_steps_each_in_its_own_revision);
-    tcase_add_test(tests, only_a_node_query_names_its_member);
-    tcase_add_test(tests, another_cluster_id_moves_the_revision_and_compacts_the_past);
-    tcase_add_test(tests, even_an_empty_store_notices_another_cluster_id);
-    tcase_add_test(tests, every_step_of_an_import_may_come_twice_or_late);
-    tcase_add_test(tests, a_new_import_clears_the_previous_one_in_steps_and_shuts_it_out);
-    tcase_add_test(tests, an_import_cannot_go_on_in_a_restored_store);
-    tcase_add_test(tests, imported_leases_run_only_after_the_import);
-    tcase_add_test(tests, two_imports_of_one_etcd_share_no_revision);
-    tcase_add_test(tests, a_store_that_has_had_a_key_or_has_a_lease_takes_no_import);
-    tcase_add_test(tests, an_import_refuses_what_no_etcd_has);
-}
-
-int main(void)
-{
-    return unit_main("etcd-api", add);
 }

@@ -22,6 +22,8 @@ static void finish(void)
     history_close(history);
 }
 
+TEST_FIXTURE(begin, finish);
+
 static bool add_record(uint32_t type, struct event_record head, uint32_t count)
 {
     memset(bytes, (uint8_t)(head.position + head.number), count < sizeof bytes ? count : 0);
@@ -66,7 +68,7 @@ static int read_and_check(struct history_cursor *cursor, struct event_record *ex
     return 1;
 }
 
-START_TEST(reader_gets_each_event_once_or_is_told_of_the_gap) /* W1 */
+TEST(reader_gets_each_event_once_or_is_told_of_the_gap) /* W1 */
 {
     struct random random;
     random_seed(&random, unit_seed(1));
@@ -90,18 +92,16 @@ START_TEST(reader_gets_each_event_once_or_is_told_of_the_gap) /* W1 */
     }
     ck_assert(gaps > 0 && events > gaps);
 }
-END_TEST
 
-START_TEST(nearly_the_whole_capacity_is_kept)
+TEST(nearly_the_whole_capacity_is_kept)
 {
     enum { RECORD_BYTES = 32, COUNT = CAPACITY / RECORD_BYTES };
     for (log_position position = 1; position <= 3 * COUNT; position++)
         add_record(RECORD_EVENT, (struct event_record){position, 0, 1}, RECORD_BYTES - 8);
     ck_assert_uint_ge(history_newest(history) - history_oldest(history, false), COUNT - COUNT / 100);
 }
-END_TEST
 
-START_TEST(malformed_record_is_refused) /* X1 */
+TEST(malformed_record_is_refused) /* X1 */
 {
     add_command(1);
     ck_assert(!add_record(RECORD_LINE, (struct event_record){2, 0, 1}, 100));
@@ -111,18 +111,4 @@ START_TEST(malformed_record_is_refused) /* X1 */
     ck_assert(!add_record(RECORD_COMMAND, (struct event_record){2, 0, 0}, sizeof(struct command_record) - 1));
     ck_assert(!add_record(RECORD_EVENT, (struct event_record){2, 0, 1}, EVENT_RECORD_BYTES_MAX + 1));
     ck_assert(add_record(RECORD_EVENT, (struct event_record){2, 0, 84}, 100));
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, begin, finish);
-    tcase_add_test(tests, reader_gets_each_event_once_or_is_told_of_the_gap);
-    tcase_add_test(tests, nearly_the_whole_capacity_is_kept);
-    tcase_add_test(tests, malformed_record_is_refused);
-}
-
-int main(void)
-{
-    return unit_main("history", add);
 }

@@ -42,6 +42,8 @@ static void tear_down(void)
     sessions_close(table);
 }
 
+TEST_FIXTURE(set_up, tear_down);
+
 static void pass(uint64_t ns)
 {
     sessions_entry(table, false, now_ns += ns);
@@ -80,7 +82,7 @@ static uint8_t *written(struct sessions *sessions, uint64_t *ret_bytes)
     return thawed(sessions, ret_bytes);
 }
 
-START_TEST(a_repetition_gets_the_first_answer)
+TEST(a_repetition_gets_the_first_answer)
 {
     ck_assert_int_eq(propose_with("a", "request", reply_of(9, 5)), APPLIED);
     ck_assert_int_eq(propose("b"), APPLIED);
@@ -92,18 +94,16 @@ START_TEST(a_repetition_gets_the_first_answer)
     ck_assert_mem_eq(answer.body, "reply", 5);
     ck_assert_uint_eq(sessions_key_count(table), 2);
 }
-END_TEST
 
-START_TEST(the_same_key_with_another_request_is_refused)
+TEST(the_same_key_with_another_request_is_refused)
 {
     ck_assert_int_eq(propose("a"), APPLIED);
     ck_assert_int_eq(propose_with("a", "other", reply_of(0, 0)), LOCKSTEP_EINVAL);
     ck_assert_int_eq(answer.code, SESSIONS_CODE_KEY);
     ck_assert_int_eq(propose("a"), 0);
 }
-END_TEST
 
-START_TEST(a_key_belongs_to_one_client_and_is_no_session)
+TEST(a_key_belongs_to_one_client_and_is_no_session)
 {
     const struct key_id id = key_id_of("ann", "a", 1);
     ck_assert(session_is_key(id.session));
@@ -115,9 +115,8 @@ START_TEST(a_key_belongs_to_one_client_and_is_no_session)
     ck_assert_int_eq(answer.error, LOCKSTEP_ENOTFOUND);
     ck_assert_int_eq(sessions_begin(table, id.session, "ann", ""), LOCKSTEP_EINVAL);
 }
-END_TEST
 
-START_TEST(a_key_is_kept_for_an_hour_without_outages_and_rewinds)
+TEST(a_key_is_kept_for_an_hour_without_outages_and_rewinds)
 {
     ck_assert_int_eq(propose("a"), APPLIED);
     pass(HOUR / 2);
@@ -130,9 +129,8 @@ START_TEST(a_key_is_kept_for_an_hour_without_outages_and_rewinds)
     ck_assert_uint_eq(sessions_hash(table).low, 0);
     ck_assert_int_eq(propose("a"), APPLIED);
 }
-END_TEST
 
-START_TEST(a_full_table_forgets_its_oldest_key_but_never_a_young_one)
+TEST(a_full_table_forgets_its_oldest_key_but_never_a_young_one)
 {
     ck_assert_int_eq(propose("a"), APPLIED);
     pass(SECOND);
@@ -148,9 +146,8 @@ START_TEST(a_full_table_forgets_its_oldest_key_but_never_a_young_one)
     ck_assert_int_eq(propose("b"), 0);
     ck_assert_int_eq(propose("a"), LOCKSTEP_EFULL);
 }
-END_TEST
 
-START_TEST(a_key_outlives_its_reply_and_the_incarnation)
+TEST(a_key_outlives_its_reply_and_the_incarnation)
 {
     ck_assert_int_eq(propose_with("refused", "request", reply_of(9, 5)), APPLIED);
     ck_assert_int_eq(propose_with("skipped", "request", (struct reply){.error = LOCKSTEP_ESKIPPED}), APPLIED);
@@ -167,18 +164,16 @@ START_TEST(a_key_outlives_its_reply_and_the_incarnation)
     ck_assert_uint_eq(answer.position, 1);
     ck_assert_int_eq(propose("skipped"), LOCKSTEP_ESKIPPED);
 }
-END_TEST
 
-START_TEST(a_key_that_is_used_anew_never_gets_the_reply_of_its_earlier_use)
+TEST(a_key_that_is_used_anew_never_gets_the_reply_of_its_earlier_use)
 {
     ck_assert_int_eq(propose("a"), APPLIED);
     pass(HOUR);
     ck_assert_int_eq(propose_with("a", "request", reply_of(0, 3000)), APPLIED); /* too long to keep */
     ck_assert_int_eq(propose("a"), LOCKSTEP_EREPLIED);
 }
-END_TEST
 
-START_TEST(corrupt_keys_are_refused)
+TEST(corrupt_keys_are_refused)
 {
     enum { KEYS_AT = 80 + 16 };
     ck_assert_int_eq(propose_with("a", "request", reply_of(0, 3000)), APPLIED);
@@ -206,7 +201,6 @@ START_TEST(corrupt_keys_are_refused)
     }
     free(state);
 }
-END_TEST
 
 /* Run random commands and entries on `table`. Returns a digest of the answers. */
 static uint64_t happen(struct random *random, uint64_t count)
@@ -223,7 +217,7 @@ static uint64_t happen(struct random *random, uint64_t count)
     return digest;
 }
 
-START_TEST(a_replica_from_a_snapshot_that_was_written_during_commands_goes_on_alike) /* E6 */
+TEST(a_replica_from_a_snapshot_that_was_written_during_commands_goes_on_alike) /* E6 */
 {
     struct random random;
     random_seed(&random, unit_seed(0x6b657973));
@@ -260,24 +254,4 @@ START_TEST(a_replica_from_a_snapshot_that_was_written_during_commands_goes_on_al
         sessions_close(table);
         table = original;
     }
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_test(tests, a_repetition_gets_the_first_answer);
-    tcase_add_test(tests, the_same_key_with_another_request_is_refused);
-    tcase_add_test(tests, a_key_belongs_to_one_client_and_is_no_session);
-    tcase_add_test(tests, a_key_is_kept_for_an_hour_without_outages_and_rewinds);
-    tcase_add_test(tests, a_full_table_forgets_its_oldest_key_but_never_a_young_one);
-    tcase_add_test(tests, a_key_outlives_its_reply_and_the_incarnation);
-    tcase_add_test(tests, a_key_that_is_used_anew_never_gets_the_reply_of_its_earlier_use);
-    tcase_add_test(tests, corrupt_keys_are_refused);
-    tcase_add_test(tests, a_replica_from_a_snapshot_that_was_written_during_commands_goes_on_alike);
-}
-
-int main(void)
-{
-    return unit_main("keys", add);
 }

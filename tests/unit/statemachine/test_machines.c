@@ -33,7 +33,7 @@ static bool hashes_equal(struct lockstep_hash a, struct lockstep_hash b)
 
 /* --- counter --- */
 
-START_TEST(counter_adds_and_tells)
+TEST(counter_adds_and_tells)
 {
     direct_open(&machine, &counter_plugin.machine);
     says("get", 0, "0");
@@ -43,9 +43,8 @@ START_TEST(counter_adds_and_tells)
     asked("get\n", 0, "-2");
     direct_close(&machine);
 }
-END_TEST
 
-START_TEST(counter_rejects_what_leaves_64_bits_and_stays_as_it_was)
+TEST(counter_rejects_what_leaves_64_bits_and_stays_as_it_was)
 {
     direct_open(&machine, &counter_plugin.machine);
     says("add 9223372036854775807", 0, "9223372036854775807");
@@ -59,9 +58,8 @@ START_TEST(counter_rejects_what_leaves_64_bits_and_stays_as_it_was)
     says("get", 0, "-9223372036854775808");
     direct_close(&machine);
 }
-END_TEST
 
-START_TEST(counter_rejects_what_is_no_number_or_no_command)
+TEST(counter_rejects_what_is_no_number_or_no_command)
 {
     direct_open(&machine, &counter_plugin.machine);
     says("add", 4, "syntax: add N | get");
@@ -76,9 +74,8 @@ START_TEST(counter_rejects_what_is_no_number_or_no_command)
     says("get", 0, "0");
     direct_close(&machine);
 }
-END_TEST
 
-START_TEST(counter_hash_follows_the_value)
+TEST(counter_hash_follows_the_value)
 {
     direct_open(&machine, &counter_plugin.machine);
     struct lockstep_hash zero = direct_hash(&machine);
@@ -88,11 +85,10 @@ START_TEST(counter_hash_follows_the_value)
     ck_assert(hashes_equal(zero, direct_hash(&machine)));
     direct_close(&machine);
 }
-END_TEST
 
 /* --- kv: text --- */
 
-START_TEST(kv_does_what_its_words_say)
+TEST(kv_does_what_its_words_say)
 {
     direct_open(&machine, &kv_plugin.machine);
     says("get a", 1, "no such key");
@@ -119,9 +115,8 @@ START_TEST(kv_does_what_its_words_say)
     says("get once", 0, "first");
     direct_close(&machine);
 }
-END_TEST
 
-START_TEST(kv_value_is_the_rest_of_the_line)
+TEST(kv_value_is_the_rest_of_the_line)
 {
     direct_open(&machine, &kv_plugin.machine);
     says("put k a b  c ", 0, "");
@@ -138,9 +133,8 @@ START_TEST(kv_value_is_the_rest_of_the_line)
     says("get   spaced  ", 0, "v");
     direct_close(&machine);
 }
-END_TEST
 
-START_TEST(kv_quotes_hold_spaces_and_escapes)
+TEST(kv_quotes_hold_spaces_and_escapes)
 {
     direct_open(&machine, &kv_plugin.machine);
     says("put \"a key\" \"a\\tvalue\\n\\\"\\\\\\x41\\x7a\"", 0, "");
@@ -159,9 +153,8 @@ START_TEST(kv_quotes_hold_spaces_and_escapes)
     ck_assert_mem_eq(machine.reply, "\0\xff", 2);
     direct_close(&machine);
 }
-END_TEST
 
-START_TEST(kv_rejects_bad_syntax_and_changes_nothing)
+TEST(kv_rejects_bad_syntax_and_changes_nothing)
 {
     direct_open(&machine, &kv_plugin.machine);
     direct_say(&machine, "put k v");
@@ -199,9 +192,8 @@ START_TEST(kv_rejects_bad_syntax_and_changes_nothing)
     says("get k", 0, "v");
     direct_close(&machine);
 }
-END_TEST
 
-START_TEST(kv_numbers_have_64_bits_and_nothing_else)
+TEST(kv_numbers_have_64_bits_and_nothing_else)
 {
     direct_open(&machine, &kv_plugin.machine);
     says("incr n 9223372036854775807", 0, "9223372036854775807");
@@ -221,7 +213,6 @@ START_TEST(kv_numbers_have_64_bits_and_nothing_else)
     says("incr n 1", 6, "out of range");
     direct_close(&machine);
 }
-END_TEST
 
 /* `prefix` and then `count` times c, as a command. Returns the code. */
 static int32_t say_long(const char *prefix, size_t count, char c, const char *suffix)
@@ -238,7 +229,7 @@ static int32_t say_long(const char *prefix, size_t count, char c, const char *su
 
 enum { VALUE_MAX = 1 << 20, KEY_MAX = 1024 };
 
-START_TEST(kv_bounds_keys_and_values)
+TEST(kv_bounds_keys_and_values)
 {
     direct_open(&machine, &kv_plugin.machine);
     ck_assert_int_eq(say_long("put ", KEY_MAX, 'k', " v"), 0);
@@ -261,9 +252,8 @@ START_TEST(kv_bounds_keys_and_values)
     ck_assert_uint_eq(machine.reply_bytes, VALUE_MAX);
     direct_close(&machine);
 }
-END_TEST
 
-START_TEST(kv_unquotes_a_key_and_two_values_of_full_length_at_once)
+TEST(kv_unquotes_a_key_and_two_values_of_full_length_at_once)
 {
     direct_open(&machine, &kv_plugin.machine);
     size_t capacity = KEY_MAX + 2 * (size_t)VALUE_MAX + 64;
@@ -289,7 +279,6 @@ START_TEST(kv_unquotes_a_key_and_two_values_of_full_length_at_once)
     ck_assert_int_eq(machine.reply[VALUE_MAX - 1], 'n');
     direct_close(&machine);
 }
-END_TEST
 
 /* --- kv: events, list and count --- */
 
@@ -304,7 +293,7 @@ static void note_event(struct lockstep_replies *replies, const void *name, size_
              (const char *)bytes);
 }
 
-START_TEST(kv_emits_an_event_for_each_change)
+TEST(kv_emits_an_event_for_each_change)
 {
     static const char *const commands[] = {"put a 1",   "create a 2", "create b 2", "cas a 0 3",
                                            "cas a 1 3", "incr a 4",   "append b x", "incr b 1",
@@ -315,9 +304,8 @@ START_TEST(kv_emits_an_event_for_each_change)
     ck_assert_str_eq(events, "a: put 1\nb: put 2\na: put 3\na: put 7\nb: append x\na: del\n");
     direct_close(&machine);
 }
-END_TEST
 
-START_TEST(kv_lists_and_counts_by_prefix)
+TEST(kv_lists_and_counts_by_prefix)
 {
     direct_open(&machine, &kv_plugin.machine);
     asked("list", 0, "");
@@ -345,7 +333,6 @@ START_TEST(kv_lists_and_counts_by_prefix)
     asked("list \"values\" limit 1", 0, "values1\n... 1 more: list \"values\" after values1 limit 1");
     direct_close(&machine);
 }
-END_TEST
 
 /* Follow the pages from this query on, and give each line to `other`, after "create ". So each key must come once, and all
  * quoting must read back. Returns the number of pages. */
@@ -379,7 +366,7 @@ static const struct {
     {7, 300000, "list \"\" values", 3},
 };
 
-START_TEST(kv_pages_lead_through_every_key_once_with_any_bytes)
+TEST_LOOP(kv_pages_lead_through_every_key_once_with_any_bytes, 0, sizeof pagings / sizeof *pagings)
 {
     char text[64];
     direct_open(&machine, &kv_plugin.machine);
@@ -393,9 +380,8 @@ START_TEST(kv_pages_lead_through_every_key_once_with_any_bytes)
     direct_close(&other);
     direct_close(&machine);
 }
-END_TEST
 
-START_TEST(kv_lists_a_value_that_fits_on_no_page_by_its_key_alone)
+TEST(kv_lists_a_value_that_fits_on_no_page_by_its_key_alone)
 {
     direct_open(&machine, &kv_plugin.machine);
     says("put a 1", 0, "");
@@ -406,9 +392,8 @@ START_TEST(kv_lists_a_value_that_fits_on_no_page_by_its_key_alone)
     asked("list \"\" after b values", 0, "c");
     direct_close(&machine);
 }
-END_TEST
 
-START_TEST(kv_has_space_for_the_longest_last_line_after_a_full_page)
+TEST(kv_has_space_for_the_longest_last_line_after_a_full_page)
 {
     char value[16];
     direct_open(&machine, &kv_plugin.machine);
@@ -423,11 +408,10 @@ START_TEST(kv_has_space_for_the_longest_last_line_after_a_full_page)
     ck_assert_ptr_nonnull(strstr((const char *)machine.reply, " more: list "));
     direct_close(&machine);
 }
-END_TEST
 
 /* --- kv: state --- */
 
-START_TEST(kv_hash_is_the_same_in_every_build) /* replicas may be built by other compilers */
+TEST(kv_hash_is_the_same_in_every_build) /* replicas may be built by other compilers */
 {
     direct_open(&machine, &kv_plugin.machine);
     direct_say(&machine, "put alpha 1");
@@ -437,7 +421,6 @@ START_TEST(kv_hash_is_the_same_in_every_build) /* replicas may be built by other
     ck_assert_uint_eq(direct_hash(&machine).high, UINT64_C(0x9bb468eb6481bc42));
     direct_close(&machine);
 }
-END_TEST
 
 /* --- snapshots --- */
 
@@ -466,7 +449,7 @@ static void check_corruption(const struct plugin *plugin, const uint8_t *bytes, 
     free(corrupt);
 }
 
-START_TEST(counter_comes_back_from_its_snapshot)
+TEST(counter_comes_back_from_its_snapshot)
 {
     size_t count = 0;
     direct_open(&machine, &counter_plugin.machine);
@@ -480,7 +463,6 @@ START_TEST(counter_comes_back_from_its_snapshot)
     free(bytes);
     direct_close(&machine);
 }
-END_TEST
 
 /* A frozen state that a separate thread writes out. */
 struct outgoing {
@@ -525,7 +507,7 @@ static void change_anything(struct random *random, unsigned keys)
     direct_say(&machine, text);
 }
 
-START_TEST(kv_state_that_is_frozen_stays_while_another_thread_writes_it_and_everything_changes)
+TEST(kv_state_that_is_frozen_stays_while_another_thread_writes_it_and_everything_changes)
 {
     struct random random;
     random_seed(&random, unit_seed(0xf7023));
@@ -560,31 +542,6 @@ START_TEST(kv_state_that_is_frozen_stays_while_another_thread_writes_it_and_ever
     }
     direct_close(&machine);
 }
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, counter_adds_and_tells);
-    tcase_add_test(tests, counter_rejects_what_leaves_64_bits_and_stays_as_it_was);
-    tcase_add_test(tests, counter_rejects_what_is_no_number_or_no_command);
-    tcase_add_test(tests, counter_hash_follows_the_value);
-    tcase_add_test(tests, kv_does_what_its_words_say);
-    tcase_add_test(tests, kv_value_is_the_rest_of_the_line);
-    tcase_add_test(tests, kv_quotes_hold_spaces_and_escapes);
-    tcase_add_test(tests, kv_rejects_bad_syntax_and_changes_nothing);
-    tcase_add_test(tests, kv_numbers_have_64_bits_and_nothing_else);
-    tcase_add_test(tests, kv_bounds_keys_and_values);
-    tcase_add_test(tests, kv_unquotes_a_key_and_two_values_of_full_length_at_once);
-    tcase_add_test(tests, kv_emits_an_event_for_each_change);
-    tcase_add_test(tests, kv_lists_and_counts_by_prefix);
-    tcase_add_loop_test(tests, kv_pages_lead_through_every_key_once_with_any_bytes, 0,
-                        sizeof pagings / sizeof *pagings);
-    tcase_add_test(tests, kv_lists_a_value_that_fits_on_no_page_by_its_key_alone);
-    tcase_add_test(tests, kv_has_space_for_the_longest_last_line_after_a_full_page);
-    tcase_add_test(tests, kv_hash_is_the_same_in_every_build);
-    tcase_add_test(tests, counter_comes_back_from_its_snapshot);
-    tcase_add_test(tests, kv_state_that_is_frozen_stays_while_another_thread_writes_it_and_everything_changes);
-}
 
 int main(int argc, char **argv)
 {
@@ -595,5 +552,5 @@ int main(int argc, char **argv)
         fprintf(stderr, "%s\n", why);
         return 2;
     }
-    return unit_main("machines", add);
+    return unit_run();
 }

@@ -54,7 +54,7 @@ static bool is_empty(void)
     return !mailbox_peek(&consumer, &record);
 }
 
-START_TEST(records_come_out_whole_and_in_order_whatever_their_lengths)
+TEST(records_come_out_whole_and_in_order_whatever_their_lengths)
 {
     static uint64_t lengths[1024];
     struct random random;
@@ -75,9 +75,8 @@ START_TEST(records_come_out_whole_and_in_order_whatever_their_lengths)
         }
     }
 }
-END_TEST
 
-START_TEST(a_full_mailbox_refuses_until_records_are_released)
+TEST(a_full_mailbox_refuses_until_records_are_released)
 {
     start(256);
     for (uint32_t i = 0; i < 8; i++) ck_assert(push(24, 24, i));
@@ -88,9 +87,8 @@ START_TEST(a_full_mailbox_refuses_until_records_are_released)
     ck_assert(mailbox_release(&consumer));
     ck_assert(push(0, 0, 99));
 }
-END_TEST
 
-START_TEST(the_longest_record_fits_after_every_gap)
+TEST(the_longest_record_fits_after_every_gap)
 {
     const uint64_t longest = mailbox_record_bytes_max(512);
     for (uint64_t before = 0; before < 512; before += 8) {
@@ -104,9 +102,8 @@ START_TEST(the_longest_record_fits_after_every_gap)
         ck_assert(is_empty());
     }
 }
-END_TEST
 
-START_TEST(a_claim_that_is_not_published_is_never_seen)
+TEST(a_claim_that_is_not_published_is_never_seen)
 {
     start(128);
     ck_assert(push(56, 56, 1));
@@ -120,9 +117,8 @@ START_TEST(a_claim_that_is_not_published_is_never_seen)
     ck_assert(push(56, 56, 3));
     pop(56, 3);
 }
-END_TEST
 
-START_TEST(a_refused_producer_is_woken_once_when_half_is_free)
+TEST(a_refused_producer_is_woken_once_when_half_is_free)
 {
     static const uint64_t claims[] = {24, 120}; /* for 120 bytes, half is just enough */
     start(256);
@@ -134,9 +130,8 @@ START_TEST(a_refused_producer_is_woken_once_when_half_is_free)
     ck_assert(push(120, 24, 1));
     ck_assert(!pop(24, 1)); /* the producer is not asleep */
 }
-END_TEST
 
-START_TEST(a_refused_producer_is_woken_by_the_last_release_when_a_gap_needs_all_space)
+TEST(a_refused_producer_is_woken_by_the_last_release_when_a_gap_needs_all_space)
 {
     start(256);
     ck_assert(push(88, 88, 1));    /* 0..96 */
@@ -146,9 +141,8 @@ START_TEST(a_refused_producer_is_woken_by_the_last_release_when_a_gap_needs_all_
     ck_assert(pop(88, 2));
     ck_assert(push(120, 120, 3));
 }
-END_TEST
 
-START_TEST(a_producer_leaves_the_warm_bytes_only_while_the_consumer_lags)
+TEST(a_producer_leaves_the_warm_bytes_only_while_the_consumer_lags)
 {
     start(4096);
     producer.warm_bytes = 256;
@@ -160,9 +154,8 @@ START_TEST(a_producer_leaves_the_warm_bytes_only_while_the_consumer_lags)
         pop(24, i);
     }
 }
-END_TEST
 
-START_TEST(an_impossible_length_or_tail_breaks_the_mailbox_for_good) /* B3 */
+TEST(an_impossible_length_or_tail_breaks_the_mailbox_for_good) /* B3 */
 {
     static const struct {
         uint64_t header, tail; /* the consumer is at 128 of 256 bytes */
@@ -186,7 +179,6 @@ START_TEST(an_impossible_length_or_tail_breaks_the_mailbox_for_good) /* B3 */
         ck_assert(is_empty());
     }
 }
-END_TEST
 
 static struct {
     sem_t producer, consumer; /* each is a doorbell */
@@ -206,7 +198,7 @@ static void *produce(void *argument)
     return argument;
 }
 
-START_TEST(two_threads_lose_no_record_and_no_wake_up)
+TEST(two_threads_lose_no_record_and_no_wake_up)
 {
     struct random lengths;
     pthread_t thread;
@@ -225,23 +217,4 @@ START_TEST(two_threads_lose_no_record_and_no_wake_up)
     ck_assert_uint_gt(threads.sleeps, 0);
     sem_destroy(&threads.producer);
     sem_destroy(&threads.consumer);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, records_come_out_whole_and_in_order_whatever_their_lengths);
-    tcase_add_test(tests, a_full_mailbox_refuses_until_records_are_released);
-    tcase_add_test(tests, the_longest_record_fits_after_every_gap);
-    tcase_add_test(tests, a_claim_that_is_not_published_is_never_seen);
-    tcase_add_test(tests, a_refused_producer_is_woken_once_when_half_is_free);
-    tcase_add_test(tests, a_refused_producer_is_woken_by_the_last_release_when_a_gap_needs_all_space);
-    tcase_add_test(tests, a_producer_leaves_the_warm_bytes_only_while_the_consumer_lags);
-    tcase_add_test(tests, an_impossible_length_or_tail_breaks_the_mailbox_for_good);
-    tcase_add_test(tests, two_threads_lose_no_record_and_no_wake_up);
-}
-
-int main(void)
-{
-    return unit_main("mailbox", add);
 }

@@ -143,6 +143,8 @@ static void teardown(void)
     direct_close(&machine);
 }
 
+TEST_FIXTURE(setup, teardown);
+
 #define says(command, expected_code, expected_reply)                                                                   \
     do {                                                                                                               \
         events[0] = 0;                                                                                                 \
@@ -206,31 +208,28 @@ static uint64_t due_ns(void)
 
 /* --- MS1 to MS3: calls --- */
 
-START_TEST(keys_are_ordered_as_by_memcmp_and_the_shorter_key_comes_first)
+TEST(keys_are_ordered_as_by_memcmp_and_the_shorter_key_comes_first)
 {
     says("put b 1, put \xff 2, put ab 3, put a 4, put B 5, put a\x01 6", 0, "");
     asked("list", 0, "B=5 a=4 a\x01=6 ab=3 b=1 \xff=2 ");
     asked("list a, count a", 0, "a=4 a\x01=6 ab=3 3");
 }
-END_TEST
 
-START_TEST(a_prefix_that_is_longer_than_any_key_finds_nothing)
+TEST(a_prefix_that_is_longer_than_any_key_finds_nothing)
 {
     says("put *4096 1, put y 2", 0, "");
     asked("count *4096, count *4097, count *9000, list *9000", 0, "100");
 }
-END_TEST
 
-START_TEST(a_call_reads_its_own_writes_and_its_events_come_in_order)
+TEST(a_call_reads_its_own_writes_and_its_events_come_in_order)
 {
     says("put a 1, emit one 1, get a, show, put a 2, put b 3, delete b, emit two, list", 0, "1a=2 ");
     ck_assert_str_eq(events, "one=1 two= ");
     says("list", 0, "a=2 ");
     ck_assert_str_eq(events, "");
 }
-END_TEST
 
-START_TEST(a_refusal_undoes_changes_and_events_and_replaces_the_reply)
+TEST(a_refusal_undoes_changes_and_events_and_replaces_the_reply)
 {
     says("put a 1, put b 2, put c 3", 0, "");
     struct lockstep_hash before = direct_hash(&machine);
@@ -242,24 +241,21 @@ START_TEST(a_refusal_undoes_changes_and_events_and_replaces_the_reply)
     says("list", 0, "a=1 b=2 c=3 ");
     ck_assert_str_eq(events, "");
 }
-END_TEST
 
-START_TEST(bytes_stay_valid_after_their_key_is_overwritten_or_deleted)
+TEST(bytes_stay_valid_after_their_key_is_overwritten_or_deleted)
 {
     says("put a first, put b second", 0, "");
     says("get a, put a other, put c third, show", 0, "first"); /* c would get the memory of a pair that was freed */
     says("get b, delete b, put d fourth, show", 0, "second");
 }
-END_TEST
 
-START_TEST(a_call_knows_its_client_and_its_time)
+TEST(a_call_knows_its_client_and_its_time)
 {
     machine.client = "alice";
     machine.time_ns = 42;
     says("client", 0, "alice at 42");
     asked("client", 0, "alice at 0");
 }
-END_TEST
 
 static const struct {
     const char *at_edge, *beyond, *reply;
@@ -277,7 +273,7 @@ static const struct {
     {"pad 1", "wide", "printf cannot format this text"},
 };
 
-START_TEST(a_call_beyond_a_limit_is_undone_and_refused_whatever_it_does_next)
+TEST_LOOP(a_call_beyond_a_limit_is_undone_and_refused_whatever_it_does_next, 0, sizeof limits / sizeof *limits)
 {
     char script[128];
     snprintf(script, sizeof script, "put a 1, emit e, %s, put b 2, put *5000, reply more, reject 4 mine",
@@ -288,9 +284,8 @@ START_TEST(a_call_beyond_a_limit_is_undone_and_refused_whatever_it_does_next)
     ck_assert_str_eq(events, "");
     ck_assert_int_eq(direct_say(&machine, limits[_i].at_edge), 0);
 }
-END_TEST
 
-START_TEST(formatted_text_is_whole_at_every_length)
+TEST(formatted_text_is_whole_at_every_length)
 {
     char script[32];
     for (size_t count = 250; count < 260; count++) {
@@ -300,9 +295,8 @@ START_TEST(formatted_text_is_whole_at_every_length)
         ck_assert_str_eq((const char *)machine.reply + count - 2, " 7");
     }
 }
-END_TEST
 
-START_TEST(a_query_changes_nothing)
+TEST(a_query_changes_nothing)
 {
     says("put a 1", 0, "");
     asked("put a 2", 1008, "only a command may call lockstep_put(); use `lockstep propose`");
@@ -313,9 +307,8 @@ START_TEST(a_query_changes_nothing)
     asked("list", 0, "a=1 ");
     ck_assert_str_eq(events, "");
 }
-END_TEST
 
-START_TEST(a_machine_with_only_apply_has_no_queries_and_no_timer_and_takes_any_map)
+TEST(a_machine_with_only_apply_has_no_queries_and_no_timer_and_takes_any_map)
 {
     says("put a 1", 0, "");
     ck_assert_int_eq(restart(&least, "1"), 0);
@@ -323,7 +316,6 @@ START_TEST(a_machine_with_only_apply_has_no_queries_and_no_timer_and_takes_any_m
     ck_assert(table.due_ns == NULL);
     says("list", 0, "a=1 ");
 }
-END_TEST
 
 static const struct {
     const char *script, *reply;
@@ -339,15 +331,14 @@ static const struct {
     {"put *0, starve 1, put a 1", "out of memory", LOCKSTEP_ENOMEM},
 };
 
-START_TEST(a_strange_result_or_a_lack_of_memory_is_a_fault)
+TEST_LOOP(a_strange_result_or_a_lack_of_memory_is_a_fault, 0, sizeof faults / sizeof *faults)
 {
     says(faults[_i].script, faults[_i].code, faults[_i].reply);
     ck_assert_int_eq(machine.outcome, LOCKSTEP_FATAL);
     ck_assert_str_eq(events, "");
 }
-END_TEST
 
-START_TEST(open_and_freeze_report_a_lack_of_memory_and_keep_none)
+TEST(open_and_freeze_report_a_lack_of_memory_and_keep_none)
 {
     const int64_t before_bytes = heap_bytes;
     void *result;
@@ -361,9 +352,8 @@ START_TEST(open_and_freeze_report_a_lack_of_memory_and_keep_none)
     ck_assert_int_eq(table.snapshot_begin(machine.machine, &result), LOCKSTEP_ENOMEM);
     ck_assert_int_eq(restart(&scripted, "2"), 0);
 }
-END_TEST
 
-START_TEST(a_large_call_leaves_no_memory_behind)
+TEST(a_large_call_leaves_no_memory_behind)
 {
     const int64_t before_bytes = heap_bytes;
     says(
@@ -371,11 +361,10 @@ START_TEST(a_large_call_leaves_no_memory_behind)
         1, "");
     ck_assert_int_lt(heap_bytes - before_bytes, 10000);
 }
-END_TEST
 
 /* --- ticks --- */
 
-START_TEST(a_tick_that_makes_progress_gets_the_next_tick_at_once)
+TEST(a_tick_that_makes_progress_gets_the_next_tick_at_once)
 {
     ck_assert_uint_eq(due_ns(), LOCKSTEP_NEVER);
     says("put due 500", 0, "");
@@ -390,9 +379,8 @@ START_TEST(a_tick_that_makes_progress_gets_the_next_tick_at_once)
     tick_at(5000, "delete due");
     ck_assert_uint_eq(due_ns(), LOCKSTEP_NEVER);
 }
-END_TEST
 
-START_TEST(a_refused_tick_is_undone_and_logged_once_until_a_tick_makes_progress)
+TEST(a_refused_tick_is_undone_and_logged_once_until_a_tick_makes_progress)
 {
     says("put due 500", 0, "");
     tick_at(600, "delete due, emit rang, reject 3 not now");
@@ -406,9 +394,8 @@ START_TEST(a_refused_tick_is_undone_and_logged_once_until_a_tick_makes_progress)
     tick_at(900, "reject 5 again");
     ck_assert_str_eq(logged, "tick() was refused with code 5, and is tried again: again\n");
 }
-END_TEST
 
-START_TEST(due_ns_runs_once_and_before_its_command_is_finished) /* so that a crash there is blamed on the command */
+TEST(due_ns_runs_once_and_before_its_command_is_finished) /* so that a crash there is blamed on the command */
 {
     due_script = "delete due";
     says("put due 500", 0, "");
@@ -416,9 +403,8 @@ START_TEST(due_ns_runs_once_and_before_its_command_is_finished) /* so that a cra
     due_script = "";
     ck_assert_uint_eq(due_ns(), 0);
 }
-END_TEST
 
-START_TEST(due_ns_changes_nothing_and_its_failure_is_logged)
+TEST(due_ns_changes_nothing_and_its_failure_is_logged)
 {
     due_script = "delete due";
     says("put due 500", 0, "");
@@ -426,11 +412,10 @@ START_TEST(due_ns_changes_nothing_and_its_failure_is_logged)
     ck_assert_ptr_nonnull(strstr(logged, "due_ns() was refused with code 1008"));
     asked("list", 0, "due=500 ");
 }
-END_TEST
 
 /* --- MS6: the quota --- */
 
-START_TEST(the_quota_refuses_a_command_that_ends_above_it)
+TEST(the_quota_refuses_a_command_that_ends_above_it)
 {
     machine.host.first_quota_bytes = 132;
     says("put a 1, put big *1000, delete big, put b 2", 0, "");
@@ -444,7 +429,6 @@ START_TEST(the_quota_refuses_a_command_that_ends_above_it)
     set_quota(133);
     says("put b 22, usage", 0, "133 of 133");
 }
-END_TEST
 
 /* Replaces the C library's function, whose effect a sanitizer's heap would hide. */
 static unsigned trims;
@@ -456,7 +440,7 @@ int malloc_trim(size_t pad)
     return 1;
 }
 
-START_TEST(memory_goes_back_when_the_map_has_shrunk) /* MS12 */
+TEST(memory_goes_back_when_the_map_has_shrunk) /* MS12 */
 {
     trims = 0;
     says("fill 20 *1000000", 0, "");
@@ -466,7 +450,6 @@ START_TEST(memory_goes_back_when_the_map_has_shrunk) /* MS12 */
     says("put a 1", 0, "");
     ck_assert_uint_eq(trims, 1);
 }
-END_TEST
 
 static unsigned unsorted_free_chunks(void)
 {
@@ -481,7 +464,7 @@ static unsigned unsorted_free_chunks(void)
     return count;
 }
 
-START_TEST(deletes_pile_up_no_work_for_the_return_of_memory) /* MS12 */
+TEST(deletes_pile_up_no_work_for_the_return_of_memory) /* MS12 */
 {
     says("fill 60000 *200", 0, "");
     for (unsigned i = 0; i < 60000; i += 2) {
@@ -491,9 +474,8 @@ START_TEST(deletes_pile_up_no_work_for_the_return_of_memory) /* MS12 */
     }
     ck_assert_uint_lt(unsorted_free_chunks(), 100);
 }
-END_TEST
 
-START_TEST(above_the_quota_only_growth_is_refused)
+TEST(above_the_quota_only_growth_is_refused)
 {
     says("put a 11, put b 22, put c 33", 0, "");
     set_quota(1);
@@ -505,9 +487,8 @@ START_TEST(above_the_quota_only_growth_is_refused)
     ck_assert_int_eq(restart(&scripted, "1"), 0);
     asked("list", 0, "a=5 d=66 from=1 ");
 }
-END_TEST
 
-START_TEST(a_tick_may_add_data_up_to_twice_the_quota)
+TEST(a_tick_may_add_data_up_to_twice_the_quota)
 {
     set_quota(66);
     says("put a 1", 0, "");
@@ -520,9 +501,8 @@ START_TEST(a_tick_may_add_data_up_to_twice_the_quota)
     tick_at(3000, "delete b, put c 3");
     asked("list", 0, "a=1 c=3 ");
 }
-END_TEST
 
-START_TEST(the_quota_is_in_the_hash_and_in_the_snapshot)
+TEST(the_quota_is_in_the_hash_and_in_the_snapshot)
 {
     struct lockstep_hash without = direct_hash(&machine);
     ck_assert_uint_eq(figures().quota_bytes, LOCKSTEP_QUOTA_BYTES_DEFAULT);
@@ -534,7 +514,6 @@ START_TEST(the_quota_is_in_the_hash_and_in_the_snapshot)
     ck_assert_uint_eq(figures().quota_bytes, 65);
     ck_assert_int_eq(direct_say(&machine, "put a 1"), 1007);
 }
-END_TEST
 
 /* --- MS4, MS5, MS7: hash, snapshots and upgrades --- */
 
@@ -547,7 +526,7 @@ static const uint8_t pinned[] = "LSMS\1\0\0\0"
                                 "\2\0\0\0\0\0\0\0bb";
 enum { PINNED_BYTES = sizeof pinned - 1 };
 
-START_TEST(hash_and_snapshot_depend_on_neither_history_nor_build) /* T44 */
+TEST(hash_and_snapshot_depend_on_neither_history_nor_build) /* T44 */
 {
     size_t count;
     says("fill 100, drain, put bb, put a other, put a one", 0, "");
@@ -558,16 +537,14 @@ START_TEST(hash_and_snapshot_depend_on_neither_history_nor_build) /* T44 */
     ck_assert(has_hash((struct lockstep_hash){0xe606944d61b7cc58, 0x81e63c857b7f0214}));
     free(bytes);
 }
-END_TEST
 
-START_TEST(the_hash_tells_where_a_key_ends)
+TEST(the_hash_tells_where_a_key_ends)
 {
     says("put a bc", 0, "");
     struct lockstep_hash before = direct_hash(&machine);
     says("delete a, put ab c", 0, "");
     ck_assert(!has_hash(before));
 }
-END_TEST
 
 static const struct {
     size_t at, count; /* the byte that is changed, and the length that is left */
@@ -587,7 +564,8 @@ static const struct {
     {0, PINNED_BYTES + 1, 'L', LOCKSTEP_ECORRUPT, "the snapshot does not match its hash"},
 };
 
-START_TEST(a_corrupt_or_foreign_snapshot_is_refused_with_the_reason_and_is_not_converted)
+TEST_LOOP(a_corrupt_or_foreign_snapshot_is_refused_with_the_reason_and_is_not_converted, 0,
+          sizeof corruptions / sizeof *corruptions)
 {
     uint8_t bytes[sizeof pinned];
     memcpy(bytes, pinned, sizeof bytes);
@@ -596,16 +574,14 @@ START_TEST(a_corrupt_or_foreign_snapshot_is_refused_with_the_reason_and_is_not_c
     ck_assert_int_eq(direct_restore(&machine, bytes, corruptions[_i].count, 5), corruptions[_i].error);
     ck_assert_str_eq((const char *)machine.reply, corruptions[_i].why);
 }
-END_TEST
 
-START_TEST(the_largest_pair_comes_back_from_a_snapshot)
+TEST(the_largest_pair_comes_back_from_a_snapshot)
 {
     says("put *4096 *2097152", 0, "");
     struct lockstep_hash before = direct_hash(&machine);
     ck_assert_int_eq(restart(&scripted, "2"), 0);
     ck_assert(has_hash(before));
 }
-END_TEST
 
 static unsigned writes_left;
 
@@ -616,7 +592,7 @@ static int write_until_full(struct lockstep_writer *writer, const void *bytes, s
     return --writes_left == 0 ? LOCKSTEP_EFULL : 0;
 }
 
-START_TEST(a_snapshot_stops_at_the_writers_error_and_only_one_is_open)
+TEST(a_snapshot_stops_at_the_writers_error_and_only_one_is_open)
 {
     struct lockstep_writer writer = {.size = sizeof writer, .write = write_until_full};
     says("fill 100 *100000", 0, "");
@@ -626,7 +602,6 @@ START_TEST(a_snapshot_stops_at_the_writers_error_and_only_one_is_open)
     ck_assert_int_eq(table.snapshot_write(machine.machine, frozen, &writer), LOCKSTEP_EFULL);
     table.snapshot_end(machine.machine, frozen);
 }
-END_TEST
 
 static int line_pipe[2];
 
@@ -636,7 +611,7 @@ static void pipe_line(void *context, const char *line)
     if (write(line_pipe[1], line, strlen(line)) < 0) _exit(1);
 }
 
-START_TEST(a_write_into_a_pair_ends_the_process_before_the_snapshot_is_complete)
+TEST_LOOP(a_write_into_a_pair_ends_the_process_before_the_snapshot_is_complete, 0, 2)
 {
     int status;
     says(_i == 0 ? "put a 1, get a, spoil" : "put a 1, get a, spoil, delete a", 0, "");
@@ -657,9 +632,8 @@ START_TEST(a_write_into_a_pair_ends_the_process_before_the_snapshot_is_complete)
     ck_assert_ptr_nonnull(strstr(line, "a machine must not write to the bytes that lockstep_get()"));
     close(line_pipe[0]);
 }
-END_TEST
 
-START_TEST(convert_runs_only_for_another_version_and_has_no_events)
+TEST(convert_runs_only_for_another_version_and_has_no_events)
 {
     says("put a 1", 0, "");
     convert_script = "delete a, put b 2, emit e";
@@ -670,9 +644,8 @@ START_TEST(convert_runs_only_for_another_version_and_has_no_events)
     says("list", 0, "b=2 from=3 ");
     ck_assert_str_eq(events, "");
 }
-END_TEST
 
-START_TEST(convert_refuses_an_upgrade_with_its_reason)
+TEST(convert_refuses_an_upgrade_with_its_reason)
 {
     convert_script = "reject 1 too old";
     ck_assert_int_eq(restart(&scripted, "0.9"), LOCKSTEP_EINVAL);
@@ -683,11 +656,10 @@ START_TEST(convert_refuses_an_upgrade_with_its_reason)
     convert_script = "starve 1, put a 1";
     ck_assert_int_eq(restart(&scripted, "1"), LOCKSTEP_ENOMEM);
 }
-END_TEST
 
 /* --- the memory of a frozen state --- */
 
-START_TEST(a_freeze_keeps_at_most_the_frozen_state_and_later_changes_free_that)
+TEST(a_freeze_keeps_at_most_the_frozen_state_and_later_changes_free_that)
 {
     const int64_t empty_bytes = heap_bytes;
     says("fill 2000 *100", 0, "");
@@ -702,9 +674,8 @@ START_TEST(a_freeze_keeps_at_most_the_frozen_state_and_later_changes_free_that)
     for (int i = 0; i < 200; i++) says("delete absent", 0, "");
     ck_assert_int_lt(heap_bytes - empty_bytes, state_bytes * 101 / 100);
 }
-END_TEST
 
-START_TEST(few_large_changes_do_not_pile_up_behind_the_many_small_pairs_of_an_earlier_freeze)
+TEST(few_large_changes_do_not_pile_up_behind_the_many_small_pairs_of_an_earlier_freeze)
 {
     const int64_t empty_bytes = heap_bytes;
     says("fill 2000, put large *1000000", 0, "");
@@ -716,9 +687,8 @@ START_TEST(few_large_changes_do_not_pile_up_behind_the_many_small_pairs_of_an_ea
         ck_assert_int_lt(heap_bytes - empty_bytes, state_bytes * 22 / 10);
     }
 }
-END_TEST
 
-START_TEST(a_value_that_grows_a_little_fits_into_the_memory_that_it_has_left)
+TEST(a_value_that_grows_a_little_fits_into_the_memory_that_it_has_left)
 {
     const int64_t empty_bytes = heap_bytes;
     says("put a *725000", 0, "");
@@ -727,11 +697,8 @@ START_TEST(a_value_that_grows_a_little_fits_into_the_memory_that_it_has_left)
     says("put a *750000", 0, "");
     ck_assert_int_lt(heap_bytes - empty_bytes, state_bytes + 10000);
 }
-END_TEST
 
-#define add_rows(test, rows) tcase_add_loop_test(tests, test, 0, sizeof rows / sizeof *rows)
-
-START_TEST(changes_count_as_progress_in_proportion_to_the_map) /* MS11 */
+TEST(changes_count_as_progress_in_proportion_to_the_map) /* MS11 */
 {
     static _Atomic uint64_t progress;
     says("fill 10 x", 0, "");
@@ -743,50 +710,4 @@ START_TEST(changes_count_as_progress_in_proportion_to_the_map) /* MS11 */
     progress = 0;
     says("drain, return 1", 1, "");
     ck_assert_uint_eq(progress, 3 * 1000); /* deleted, put back, released */
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, changes_count_as_progress_in_proportion_to_the_map);
-    tcase_add_test(tests, keys_are_ordered_as_by_memcmp_and_the_shorter_key_comes_first);
-    tcase_add_test(tests, a_prefix_that_is_longer_than_any_key_finds_nothing);
-    tcase_add_test(tests, a_call_reads_its_own_writes_and_its_events_come_in_order);
-    tcase_add_test(tests, a_refusal_undoes_changes_and_events_and_replaces_the_reply);
-    tcase_add_test(tests, bytes_stay_valid_after_their_key_is_overwritten_or_deleted);
-    tcase_add_test(tests, a_call_knows_its_client_and_its_time);
-    add_rows(a_call_beyond_a_limit_is_undone_and_refused_whatever_it_does_next, limits);
-    tcase_add_test(tests, formatted_text_is_whole_at_every_length);
-    tcase_add_test(tests, a_query_changes_nothing);
-    tcase_add_test(tests, a_machine_with_only_apply_has_no_queries_and_no_timer_and_takes_any_map);
-    add_rows(a_strange_result_or_a_lack_of_memory_is_a_fault, faults);
-    tcase_add_test(tests, open_and_freeze_report_a_lack_of_memory_and_keep_none);
-    tcase_add_test(tests, a_large_call_leaves_no_memory_behind);
-    tcase_add_test(tests, a_tick_that_makes_progress_gets_the_next_tick_at_once);
-    tcase_add_test(tests, a_refused_tick_is_undone_and_logged_once_until_a_tick_makes_progress);
-    tcase_add_test(tests, due_ns_runs_once_and_before_its_command_is_finished);
-    tcase_add_test(tests, due_ns_changes_nothing_and_its_failure_is_logged);
-    tcase_add_test(tests, the_quota_refuses_a_command_that_ends_above_it);
-    tcase_add_test(tests, memory_goes_back_when_the_map_has_shrunk);
-    tcase_add_test(tests, deletes_pile_up_no_work_for_the_return_of_memory);
-    tcase_add_test(tests, above_the_quota_only_growth_is_refused);
-    tcase_add_test(tests, a_tick_may_add_data_up_to_twice_the_quota);
-    tcase_add_test(tests, the_quota_is_in_the_hash_and_in_the_snapshot);
-    tcase_add_test(tests, hash_and_snapshot_depend_on_neither_history_nor_build);
-    tcase_add_test(tests, the_hash_tells_where_a_key_ends);
-    add_rows(a_corrupt_or_foreign_snapshot_is_refused_with_the_reason_and_is_not_converted, corruptions);
-    tcase_add_test(tests, the_largest_pair_comes_back_from_a_snapshot);
-    tcase_add_test(tests, a_snapshot_stops_at_the_writers_error_and_only_one_is_open);
-    tcase_add_loop_test(tests, a_write_into_a_pair_ends_the_process_before_the_snapshot_is_complete, 0, 2);
-    tcase_add_test(tests, convert_runs_only_for_another_version_and_has_no_events);
-    tcase_add_test(tests, convert_refuses_an_upgrade_with_its_reason);
-    tcase_add_test(tests, a_freeze_keeps_at_most_the_frozen_state_and_later_changes_free_that);
-    tcase_add_test(tests, few_large_changes_do_not_pile_up_behind_the_many_small_pairs_of_an_earlier_freeze);
-    tcase_add_test(tests, a_value_that_grows_a_little_fits_into_the_memory_that_it_has_left);
-}
-
-int main(void)
-{
-    return unit_main("managed", add);
 }

@@ -49,6 +49,8 @@ static void sized_close(void)
     direct_close(&machine);
 }
 
+TEST_FIXTURE(sized_open, sized_close);
+
 static int32_t operate(int32_t (*call)(struct direct *direct, const char *text), const char *text)
 {
     machine.entity = LOCKSTEP_ENTITY_OPERATOR;
@@ -70,7 +72,7 @@ static struct application_totals figures_now(void)
     return figures.totals;
 }
 
-START_TEST(usage_counts_keys_and_values_and_limits_sets_the_quota) /* MS6, MS8 */
+TEST(usage_counts_keys_and_values_and_limits_sets_the_quota) /* MS6, MS8 */
 {
     direct_say(&machine, "ab 10");
     expect_answer(".usage", "{\"bytes\":76,\"quota\":2147483648,\"keys\":1}");
@@ -80,9 +82,8 @@ START_TEST(usage_counts_keys_and_values_and_limits_sets_the_quota) /* MS6, MS8 *
     const struct application_totals figures = figures_now();
     ck_assert(figures.is_managed && figures.keys == 1 && figures.bytes == 76 && figures.quota_bytes == 100);
 }
-END_TEST
 
-START_TEST(pairs_are_listed_by_prefix_after_a_key_up_to_a_limit)
+TEST(pairs_are_listed_by_prefix_after_a_key_up_to_a_limit)
 {
     expect_answer(".pairs", "{\"left\":0}");
     direct_say(&machine, "a 0");
@@ -93,9 +94,8 @@ START_TEST(pairs_are_listed_by_prefix_after_a_key_up_to_a_limit)
     expect_answer(".pairs prefix=62 after=62", "62ff 2 7676\n{\"left\":0}");
     expect_answer(".pairs after=62FF", "{\"left\":0}");
 }
-END_TEST
 
-START_TEST(page_of_the_longest_keys_and_values_fits_into_a_reply)
+TEST(page_of_the_longest_keys_and_values_fits_into_a_reply)
 {
     char text[2 * LOCKSTEP_STATE_KEY_BYTES_MAX + 32];
     for (int i = 0; i < 250; i++) {
@@ -115,9 +115,8 @@ START_TEST(page_of_the_longest_keys_and_values_fits_into_a_reply)
     strcat(text, "00");
     ck_assert_int_eq(operate(direct_ask, text), LOCKSTEP_MALFORMED);
 }
-END_TEST
 
-START_TEST(page_has_at_most_10000_pairs)
+TEST(page_has_at_most_10000_pairs)
 {
     char text[32];
     for (int i = 0; i < 10003; i++) {
@@ -127,9 +126,8 @@ START_TEST(page_has_at_most_10000_pairs)
     ck_assert_int_eq(operate(direct_ask, ".pairs limit=20000"), 0);
     ck_assert_str_eq(strrchr((const char *)machine.reply, '\n'), "\n{\"left\":3}");
 }
-END_TEST
 
-START_TEST(malformed_requests_are_refused_and_change_nothing)
+TEST(malformed_requests_are_refused_and_change_nothing)
 {
     static const char *const queries[] = {"",
                                           "a 1",
@@ -160,9 +158,8 @@ START_TEST(malformed_requests_are_refused_and_change_nothing)
         ck_assert_msg(operate(direct_say, commands[i]) == LOCKSTEP_MALFORMED, "%s", commands[i]);
     expect_answer(".usage", "{\"bytes\":0,\"quota\":2147483648,\"keys\":0}");
 }
-END_TEST
 
-START_TEST(margin_is_a_hundredth_an_average_pair_or_the_refused_growth) /* MS10 */
+TEST(margin_is_a_hundredth_an_average_pair_or_the_refused_growth) /* MS10 */
 {
     operate(direct_say, ".limits {\"quota\":10000}");
     direct_say(&machine, "a 5");
@@ -175,7 +172,6 @@ START_TEST(margin_is_a_hundredth_an_average_pair_or_the_refused_growth) /* MS10 
     ck_assert_int_eq(direct_say(&machine, "c 135"), 0);
     ck_assert_uint_eq(figures_now().margin_bytes, 400);
 }
-END_TEST
 
 /* Apply a tick that achieves nothing, and return the time of the timer that `status` then gets. */
 static uint64_t timer_after_tick(uint64_t time_ns, uint64_t due_ns)
@@ -187,29 +183,11 @@ static uint64_t timer_after_tick(uint64_t time_ns, uint64_t due_ns)
     return figures_now().timer_ns;
 }
 
-START_TEST(timer_counts_from_its_time_or_from_the_command_that_has_made_it_due)
+TEST(timer_counts_from_its_time_or_from_the_command_that_has_made_it_due)
 {
     ck_assert_uint_eq(timer_after_tick(100, 500), 500);
     ck_assert_uint_eq(timer_after_tick(600, 500), 500);
     ck_assert_uint_eq(timer_after_tick(700, LOCKSTEP_NEVER), LOCKSTEP_NEVER);
     ck_assert_uint_eq(timer_after_tick(800, 0), 800);
     ck_assert_uint_eq(timer_after_tick(900, 1), 800);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, sized_open, sized_close);
-    tcase_add_test(tests, usage_counts_keys_and_values_and_limits_sets_the_quota);
-    tcase_add_test(tests, pairs_are_listed_by_prefix_after_a_key_up_to_a_limit);
-    tcase_add_test(tests, page_of_the_longest_keys_and_values_fits_into_a_reply);
-    tcase_add_test(tests, page_has_at_most_10000_pairs);
-    tcase_add_test(tests, malformed_requests_are_refused_and_change_nothing);
-    tcase_add_test(tests, margin_is_a_hundredth_an_average_pair_or_the_refused_growth);
-    tcase_add_test(tests, timer_counts_from_its_time_or_from_the_command_that_has_made_it_due);
-}
-
-int main(void)
-{
-    return unit_main("managed operator", add);
 }

@@ -22,7 +22,7 @@ static const char *fixture(const char *name)
     return path;
 }
 
-START_TEST(a_good_plugin_is_loaded_with_its_name_and_version)
+TEST(a_good_plugin_is_loaded_with_its_name_and_version)
 {
     struct plugin plugin;
     ck_assert_int_eq(load_plugin(fixture("good"), "fixture", &plugin, why, sizeof why), 0);
@@ -33,7 +33,6 @@ START_TEST(a_good_plugin_is_loaded_with_its_name_and_version)
     ck_assert(plugin.machine.migrate == NULL);
     ck_assert_int_eq(load_plugin(path, NULL, &plugin, why, sizeof why), 0); /* any name will do */
 }
-END_TEST
 
 static const struct refusal {
     const char *fixture;
@@ -65,7 +64,7 @@ static const struct refusal {
     {"unresolved", LOCKSTEP_EINVAL, {"cannot be loaded", "defined_nowhere"}}, /* RTLD_NOW: here, and not in apply */
 };
 
-START_TEST(a_bad_plugin_is_refused_with_the_reason)
+TEST(a_bad_plugin_is_refused_with_the_reason)
 {
     for (size_t i = 0; i < sizeof refusals / sizeof refusals[0]; i++) {
         struct plugin plugin;
@@ -79,9 +78,8 @@ START_TEST(a_bad_plugin_is_refused_with_the_reason)
         ck_assert_int_eq(plugin.machine.size, 0x5a5a5a5a); /* untouched */
     }
 }
-END_TEST
 
-START_TEST(another_machine_is_refused_with_both_names)
+TEST(another_machine_is_refused_with_both_names)
 {
     struct plugin plugin;
     int rc = load_plugin(fixture("good"), "bank", &plugin, why, sizeof why);
@@ -89,9 +87,8 @@ START_TEST(another_machine_is_refused_with_both_names)
     ck_assert_ptr_nonnull(strstr(why, "`fixture` version 7.1"));
     ck_assert_ptr_nonnull(strstr(why, "`bank` is expected"));
 }
-END_TEST
 
-START_TEST(an_older_table_is_taken_and_what_it_lacks_is_null)
+TEST(an_older_table_is_taken_and_what_it_lacks_is_null)
 {
     struct plugin plugin;
     ck_assert_int_eq(load_plugin(fixture("older"), NULL, &plugin, why, sizeof why), 0);
@@ -100,16 +97,14 @@ START_TEST(an_older_table_is_taken_and_what_it_lacks_is_null)
     ck_assert_int_eq(load_plugin(fixture("older_truncated"), NULL, &plugin, why, sizeof why), 0);
     ck_assert(plugin.machine.query == NULL); /* a partial member counts as missing */
 }
-END_TEST
 
-START_TEST(a_newer_table_of_the_same_abi_is_taken)
+TEST(a_newer_table_of_the_same_abi_is_taken)
 {
     struct plugin plugin;
     ck_assert_int_eq(load_plugin(fixture("newer"), NULL, &plugin, why, sizeof why), 0);
     ck_assert_uint_gt(plugin.machine.size, sizeof plugin.machine);
     ck_assert(plugin.machine.apply != NULL);
 }
-END_TEST
 
 static void write_text(const char *to, const char *text, size_t bytes)
 {
@@ -120,7 +115,7 @@ static void write_text(const char *to, const char *text, size_t bytes)
     ck_assert_int_eq(fclose(file), 0);
 }
 
-START_TEST(what_is_no_shared_object_is_refused)
+TEST(what_is_no_shared_object_is_refused)
 {
     struct plugin plugin;
     ck_assert_int_eq(load_plugin("/nowhere/bank.so", NULL, &plugin, why, sizeof why), LOCKSTEP_ENOTFOUND);
@@ -140,9 +135,8 @@ START_TEST(what_is_no_shared_object_is_refused)
     ck_assert_ptr_nonnull(strstr(why, "lockstep machine build"));
     unlink(file);
 }
-END_TEST
 
-START_TEST(a_build_over_the_file_of_a_running_plugin_changes_nothing)
+TEST(a_build_over_the_file_of_a_running_plugin_changes_nothing)
 {
     struct version_file good;
     struct plugin moving;
@@ -159,9 +153,8 @@ START_TEST(a_build_over_the_file_of_a_running_plugin_changes_nothing)
     unlink(path);
     free(good.bytes);
 }
-END_TEST
 
-START_TEST(each_load_has_static_variables_of_its_own)
+TEST(each_load_has_static_variables_of_its_own)
 {
     void *variables[2];
     for (unsigned i = 0; i < 2; i++) {
@@ -171,17 +164,15 @@ START_TEST(each_load_has_static_variables_of_its_own)
     }
     ck_assert_ptr_ne(variables[0], variables[1]);
 }
-END_TEST
 
-START_TEST(a_library_besides_those_of_c_is_named) /* U6 */
+TEST(a_library_besides_those_of_c_is_named) /* U6 */
 {
     struct plugin plugin;
     ck_assert_int_eq(load_plugin(fixture("foreign"), NULL, &plugin, why, sizeof why), 0);
     ck_assert_pstr_eq(plugin.foreign_library, "libresolv.so.2"); /* and not libm or libprotobuf-c, which come first */
 }
-END_TEST
 
-START_TEST(a_description_has_the_name_the_version_and_the_id_or_the_loaders_reason)
+TEST(a_description_has_the_name_the_version_and_the_id_or_the_loaders_reason)
 {
     struct plugin_file about;
     ck_assert_int_eq(plugin_describe(fixture("good"), true, &about, why, sizeof why), 0);
@@ -197,9 +188,8 @@ START_TEST(a_description_has_the_name_the_version_and_the_id_or_the_loaders_reas
     ck_assert_int_eq(plugin_describe(fixture("newer_abi"), true, &about, why, sizeof why), LOCKSTEP_EABI);
     ck_assert_ptr_nonnull(strstr(why, "built for ABI 2"));
 }
-END_TEST
 
-START_TEST(a_constructor_that_crashes_or_exits_does_not_end_the_describing_process) /* X1 */
+TEST(a_constructor_that_crashes_or_exits_does_not_end_the_describing_process) /* X1 */
 {
     static const char *const names[] = {"crashes", "exits"};
     for (unsigned i = 0; i < 2; i++) {
@@ -209,9 +199,8 @@ START_TEST(a_constructor_that_crashes_or_exits_does_not_end_the_describing_proce
         ck_assert_ptr_nonnull(strstr(why, "look at its constructors"));
     }
 }
-END_TEST
 
-START_TEST(a_machine_is_found_by_name_in_the_folder_of_the_environment)
+TEST(a_machine_is_found_by_name_in_the_folder_of_the_environment)
 {
     char found[4096];
     setenv("LOCKSTEP_MACHINES", fixtures, 1);
@@ -219,9 +208,8 @@ START_TEST(a_machine_is_found_by_name_in_the_folder_of_the_environment)
     ck_assert_str_eq(found, fixture("good"));
     unsetenv("LOCKSTEP_MACHINES");
 }
-END_TEST
 
-START_TEST(a_machine_is_found_by_path_relative_to_the_configuration)
+TEST(a_machine_is_found_by_path_relative_to_the_configuration)
 {
     char found[4096];
     ck_assert_int_eq(plugin_find("./fixture_good.so", fixtures, found, sizeof found, why, sizeof why), 0);
@@ -231,9 +219,8 @@ START_TEST(a_machine_is_found_by_path_relative_to_the_configuration)
     ck_assert_int_eq(plugin_find("./bank.so", "/base", found, sizeof found, why, sizeof why), LOCKSTEP_ENOTFOUND);
     ck_assert_ptr_nonnull(strstr(why, "/base/./bank.so"));
 }
-END_TEST
 
-START_TEST(a_machine_that_is_nowhere_is_refused_with_every_place)
+TEST(a_machine_that_is_nowhere_is_refused_with_every_place)
 {
     char found[4096];
     setenv("LOCKSTEP_MACHINES", "/from/environment", 1);
@@ -250,29 +237,10 @@ START_TEST(a_machine_that_is_nowhere_is_refused_with_every_place)
     ck_assert_ptr_nonnull(strstr(why, "lockstep/machines"));
     ck_assert_int_eq(plugin_find("", "/base", found, sizeof found, why, sizeof why), LOCKSTEP_EINVAL);
 }
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, a_good_plugin_is_loaded_with_its_name_and_version);
-    tcase_add_test(tests, a_bad_plugin_is_refused_with_the_reason);
-    tcase_add_test(tests, another_machine_is_refused_with_both_names);
-    tcase_add_test(tests, an_older_table_is_taken_and_what_it_lacks_is_null);
-    tcase_add_test(tests, a_newer_table_of_the_same_abi_is_taken);
-    tcase_add_test(tests, what_is_no_shared_object_is_refused);
-    tcase_add_test(tests, a_build_over_the_file_of_a_running_plugin_changes_nothing);
-    tcase_add_test(tests, each_load_has_static_variables_of_its_own);
-    tcase_add_test(tests, a_library_besides_those_of_c_is_named);
-    tcase_add_test(tests, a_description_has_the_name_the_version_and_the_id_or_the_loaders_reason);
-    tcase_add_test(tests, a_constructor_that_crashes_or_exits_does_not_end_the_describing_process);
-    tcase_add_test(tests, a_machine_is_found_by_name_in_the_folder_of_the_environment);
-    tcase_add_test(tests, a_machine_is_found_by_path_relative_to_the_configuration);
-    tcase_add_test(tests, a_machine_that_is_nowhere_is_refused_with_every_place);
-}
 
 int main(int argc, char **argv)
 {
     if (argc != 2) return 2;
     fixtures = argv[1];
-    return unit_main("plugin", add);
+    return unit_run();
 }

@@ -67,7 +67,7 @@ static bool hash_equal(struct lockstep_hash a, struct lockstep_hash b)
 
 /* --- applying --- */
 
-START_TEST(committed_commands_are_applied_in_order_each_with_its_place)
+TEST(committed_commands_are_applied_in_order_each_with_its_place)
 {
     start_world();
     rig.seq = 22; /* without a session, seq is only passed through */
@@ -102,9 +102,8 @@ START_TEST(committed_commands_are_applied_in_order_each_with_its_place)
     ck_assert_uint_eq(rig_status(&rig).batches, 2);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(payloads_are_read_where_they_lie)
+TEST(payloads_are_read_where_they_lie)
 {
     start_world();
     entry(&rig, "ea", "eb");
@@ -116,9 +115,8 @@ START_TEST(payloads_are_read_where_they_lie)
     }
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(entries_without_commands_pass_and_nothing_is_applied)
+TEST(entries_without_commands_pass_and_nothing_is_applied)
 {
     start_world();
     entry_empty(&rig, ENTRY_TERM);
@@ -134,9 +132,8 @@ START_TEST(entries_without_commands_pass_and_nothing_is_applied)
     ck_assert_uint_eq(rig_probe()->seen[0].position, 1);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(commands_inside_an_ignored_entry_take_their_positions_and_are_not_applied)
+TEST(commands_inside_an_ignored_entry_take_their_positions_and_are_not_applied)
 {
     start_world();
     entry_begin(&rig);
@@ -149,9 +146,8 @@ START_TEST(commands_inside_an_ignored_entry_take_their_positions_and_are_not_app
     ck_assert_uint_eq(rig_probe()->seen[0].position, 3);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(an_unknown_entry_parks_and_nothing_after_it_is_applied) /* T61 */
+TEST(an_unknown_entry_parks_and_nothing_after_it_is_applied) /* T61 */
 {
     start_world();
     entry(&rig, "ea");
@@ -180,9 +176,8 @@ START_TEST(an_unknown_entry_parks_and_nothing_after_it_is_applied) /* T61 */
     ck_assert_uint_eq(rig_probe()->applied, 1);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(an_unknown_entry_inside_a_run_ends_it)
+TEST(an_unknown_entry_inside_a_run_ends_it)
 {
     start_world();
     entry(&rig, "ea");
@@ -192,9 +187,8 @@ START_TEST(an_unknown_entry_inside_a_run_ends_it)
     ck_assert_uint_eq(rig_status(&rig).applied_index, 1);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_run_takes_no_further_entry_after_a_mebibyte)
+TEST(a_run_takes_no_further_entry_after_a_mebibyte)
 {
     static char payload[600000] = "n";
     start_world();
@@ -211,9 +205,8 @@ START_TEST(a_run_takes_no_further_entry_after_a_mebibyte)
     ck_assert_uint_eq(rig_status(&rig).batches, 3);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_missing_repeated_or_overwritten_entry_stops_the_machine) /* T62 */
+TEST(a_missing_repeated_or_overwritten_entry_stops_the_machine) /* T62 */
 {
     enum { MISSING, REPEATED, ENTRY_OVERWRITTEN, RECORD_OVERWRITTEN, CASES };
     for (unsigned i = 0; i < CASES; i++) {
@@ -234,11 +227,10 @@ START_TEST(a_missing_repeated_or_overwritten_entry_stops_the_machine) /* T62 */
         rig_close(&rig);
     }
 }
-END_TEST
 
 /* --- answers --- */
 
-START_TEST(commands_of_this_node_are_answered_in_order_and_others_are_not)
+TEST(commands_of_this_node_are_answered_in_order_and_others_are_not)
 {
     start_world();
     entry(&rig, "ea", "eb");
@@ -258,9 +250,8 @@ START_TEST(commands_of_this_node_are_answered_in_order_and_others_are_not)
     ck_assert_uint_eq(rig.node_wakes, 1);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(an_answer_carries_index_position_and_the_longest_reply)
+TEST(an_answer_carries_index_position_and_the_longest_reply)
 {
     start_world();
     char text[32];
@@ -277,9 +268,8 @@ START_TEST(an_answer_carries_index_position_and_the_longest_reply)
     ck_assert_int_eq(answer.reply.body[LOCKSTEP_REPLY_BYTES_MAX - 1], 'b');
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(in_a_dry_run_an_answer_carries_the_beginning_of_its_command)
+TEST(in_a_dry_run_an_answer_carries_the_beginning_of_its_command)
 {
     char text[100] = "";
     struct runner_answer answer;
@@ -298,7 +288,6 @@ START_TEST(in_a_dry_run_an_answer_carries_the_beginning_of_its_command)
     ck_assert_uint_eq(answer.echo_bytes, CHANNEL_ECHO_BYTES_MAX);
     rig_close(&rig);
 }
-END_TEST
 
 static int apply_and_look(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
 {
@@ -315,7 +304,7 @@ static int apply_and_look(void *machine, struct lockstep_batch *batch, struct lo
     return 0;
 }
 
-START_TEST(an_answer_is_published_only_when_the_machine_asks_for_the_next_command) /* H7 */
+TEST(an_answer_is_published_only_when_the_machine_asks_for_the_next_command) /* H7 */
 {
     rig_open(&rig);
     rig.machine.apply = apply_and_look;
@@ -326,9 +315,8 @@ START_TEST(an_answer_is_published_only_when_the_machine_asks_for_the_next_comman
     ck_assert_uint_eq(rig_status(&rig).applied_position, 2);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_full_answer_queue_stops_the_machine_inside_an_entry_and_the_node_wakes_it)
+TEST(a_full_answer_queue_stops_the_machine_inside_an_entry_and_the_node_wakes_it)
 {
     start_world();
     rig.channel.board->answer_from = 1;
@@ -376,7 +364,6 @@ START_TEST(a_full_answer_queue_stops_the_machine_inside_an_entry_and_the_node_wa
     for (unsigned i = 0; i < 10; i++) ck_assert_uint_eq(rig_probe()->seen[i].position, i + 1);
     rig_close(&rig);
 }
-END_TEST
 
 static void take_all_answers(void)
 {
@@ -384,7 +371,7 @@ static void take_all_answers(void)
     while (rig_answer(&rig, &answer)) ck_assert_uint_ne(answer.position, 0);
 }
 
-START_TEST(no_query_runs_inside_an_entry_though_there_is_space_for_its_answer) /* H1 */
+TEST(no_query_runs_inside_an_entry_though_there_is_space_for_its_answer) /* H1 */
 {
     start_world();
     rig.channel.board->answer_from = 1;
@@ -408,9 +395,8 @@ START_TEST(no_query_runs_inside_an_entry_though_there_is_space_for_its_answer) /
     ck_assert_mem_eq(answer.reply.body, "6", answer.reply.body_bytes);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_follower_applies_though_nobody_takes_answers)
+TEST(a_follower_applies_though_nobody_takes_answers)
 {
     start_world();
     for (unsigned i = 0; i < 50; i++) entry(&rig, "b2000000");
@@ -419,9 +405,8 @@ START_TEST(a_follower_applies_though_nobody_takes_answers)
     ck_assert_uint_eq(rig.node_wakes, 0);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(nothing_is_allocated_after_open) /* H5 */
+TEST(nothing_is_allocated_after_open) /* H5 */
 {
     rig_open(&rig);
     for (unsigned i = 0; i < 600; i++) entry(&rig, "ea", "rb");
@@ -441,9 +426,8 @@ START_TEST(nothing_is_allocated_after_open) /* H5 */
     ck_assert_uint_eq(before.hblkhd, after.hblkhd);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_long_run_wakes_the_loop_before_its_end)
+TEST(a_long_run_wakes_the_loop_before_its_end)
 {
     start_world();
     rig.channel.board->answer_from = 1;
@@ -453,11 +437,10 @@ START_TEST(a_long_run_wakes_the_loop_before_its_end)
     ck_assert_uint_eq(rig.node_wakes, 600 / 256 + 1);
     rig_close(&rig);
 }
-END_TEST
 
 /* --- queries --- */
 
-START_TEST(a_query_tells_the_position_of_the_last_command) /* SV16 */
+TEST(a_query_tells_the_position_of_the_last_command) /* SV16 */
 {
     struct runner_answer answer;
     start_world();
@@ -471,9 +454,8 @@ START_TEST(a_query_tells_the_position_of_the_last_command) /* SV16 */
     ck_assert_uint_eq(answer.reply.position, 2);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_query_waits_for_its_index_and_the_others_wait_behind_it) /* T48 */
+TEST(a_query_waits_for_its_index_and_the_others_wait_behind_it) /* T48 */
 {
     start_world();
     entry(&rig, "ea");
@@ -495,9 +477,8 @@ START_TEST(a_query_waits_for_its_index_and_the_others_wait_behind_it) /* T48 */
     ck_assert_uint_eq(rig_status(&rig).queries, 3);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_query_of_a_committed_index_is_answered_in_the_step_that_applies_it)
+TEST(a_query_of_a_committed_index_is_answered_in_the_step_that_applies_it)
 {
     start_world();
     entry(&rig, "ea");
@@ -507,9 +488,8 @@ START_TEST(a_query_of_a_committed_index_is_answered_in_the_step_that_applies_it)
     expect_query(0, 0, 1, "1");
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_query_that_fails_fails_alone)
+TEST(a_query_that_fails_fails_alone)
 {
     start_world();
     static const char *const failing[] = {"E", "2", "F", "n", "L"};
@@ -526,9 +506,8 @@ START_TEST(a_query_that_fails_fails_alone)
     ck_assert_uint_eq(rig_status(&rig).applied_index, 1);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_machine_without_query_says_so)
+TEST(a_machine_without_query_says_so)
 {
     rig_open(&rig);
     rig.machine.query = NULL;
@@ -538,9 +517,8 @@ START_TEST(a_machine_without_query_says_so)
     expect_query(LOCKSTEP_EINVAL, 0, 0, "");
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_full_query_queue_has_space_again_when_its_queries_are_answered)
+TEST(a_full_query_queue_has_space_again_when_its_queries_are_answered)
 {
     start_world();
     unsigned taken = 0;
@@ -552,9 +530,8 @@ START_TEST(a_full_query_queue_has_space_again_when_its_queries_are_answered)
     expect_no_answer();
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(queries_wait_for_space_for_their_answers)
+TEST(queries_wait_for_space_for_their_answers)
 {
     start_world();
     for (uint64_t i = 0; i < 9; i++) ask(0, "b");
@@ -572,9 +549,8 @@ START_TEST(queries_wait_for_space_for_their_answers)
     expect_no_answer();
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(queries_do_not_keep_commands_waiting)
+TEST(queries_do_not_keep_commands_waiting)
 {
     rig_open(&rig);
     rig.setup.queries_bytes = 1 << 20;
@@ -589,7 +565,6 @@ START_TEST(queries_do_not_keep_commands_waiting)
     ck_assert_uint_eq(rig_status(&rig).queries, 2000);
     rig_close(&rig);
 }
-END_TEST
 
 /* --- stopping --- */
 
@@ -615,7 +590,7 @@ static const struct breach {
     {"q", CAUSE_EARLY_RETURN, 0, ""},
 };
 
-START_TEST(fatal_and_each_breach_of_the_contract_stop_the_machine_for_good)
+TEST(fatal_and_each_breach_of_the_contract_stop_the_machine_for_good)
 {
     for (size_t i = 0; i < sizeof breaches / sizeof breaches[0]; i++) {
         start_world();
@@ -646,9 +621,8 @@ START_TEST(fatal_and_each_breach_of_the_contract_stop_the_machine_for_good)
         rig_close(&rig);
     }
 }
-END_TEST
 
-START_TEST(an_answer_without_a_command_stops_the_machine)
+TEST(an_answer_without_a_command_stops_the_machine)
 {
     start_world();
     entry(&rig, "ea", "a");
@@ -657,9 +631,8 @@ START_TEST(an_answer_without_a_command_stops_the_machine)
     ck_assert_str_eq(rig.channel.board->why, "it answered no command");
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(an_apply_that_fails_before_it_takes_a_command_names_the_first)
+TEST(an_apply_that_fails_before_it_takes_a_command_names_the_first)
 {
     start_world();
     entry(&rig, "ea");
@@ -672,9 +645,8 @@ START_TEST(an_apply_that_fails_before_it_takes_a_command_names_the_first)
     ck_assert_uint_eq(rig_status(&rig).call.at.position, 2);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_failure_after_the_batch_is_blamed_exactly_once_the_batch_is_suspected) /* X3 */
+TEST(a_failure_after_the_batch_is_blamed_exactly_once_the_batch_is_suspected) /* X3 */
 {
     start_world();
     entry(&rig, "ea");
@@ -705,9 +677,8 @@ START_TEST(a_failure_after_the_batch_is_blamed_exactly_once_the_batch_is_suspect
     expect_no_answer();
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(each_suspect_has_a_batch_of_its_own) /* X3 */
+TEST(each_suspect_has_a_batch_of_its_own) /* X3 */
 {
     static const log_position batch_ends[] = {2, 3, 4, 5, 7};
     rig_open(&rig);
@@ -724,7 +695,6 @@ START_TEST(each_suspect_has_a_batch_of_its_own) /* X3 */
     }
     rig_close(&rig);
 }
-END_TEST
 
 static int open_fails(const struct lockstep_host *host, void **ret_machine)
 {
@@ -734,7 +704,7 @@ static int open_fails(const struct lockstep_host *host, void **ret_machine)
     return -1;
 }
 
-START_TEST(a_machine_that_does_not_open_is_an_error_and_is_not_closed)
+TEST(a_machine_that_does_not_open_is_an_error_and_is_not_closed)
 {
     rig_open(&rig);
     rig.machine.open = open_fails;
@@ -744,9 +714,8 @@ START_TEST(a_machine_that_does_not_open_is_an_error_and_is_not_closed)
     ck_assert(!rig_status(&rig).started);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(session_limits_out_of_range_are_refused_before_the_machine_is_opened)
+TEST(session_limits_out_of_range_are_refused_before_the_machine_is_opened)
 {
     rig_open(&rig);
     rig.setup.sessions.window = 0;
@@ -754,9 +723,8 @@ START_TEST(session_limits_out_of_range_are_refused_before_the_machine_is_opened)
     ck_assert_ptr_null(rig.runner);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(the_machine_gets_the_constants_of_its_cluster) /* M10 */
+TEST(the_machine_gets_the_constants_of_its_cluster) /* M10 */
 {
     rig_open(&rig);
     rig.setup.constants = (struct machine_constants){5 << 20, {1, [LOCKSTEP_SECRET_BYTES - 1] = 2}};
@@ -767,9 +735,8 @@ START_TEST(the_machine_gets_the_constants_of_its_cluster) /* M10 */
     ck_assert_uint_eq(host->first_quota_bytes, 5 << 20);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_line_of_the_machine_reaches_the_log)
+TEST(a_line_of_the_machine_reaches_the_log)
 {
     start_world();
     rig_probe()->host->log(rig_probe()->host->context, "a line");
@@ -777,9 +744,8 @@ START_TEST(a_line_of_the_machine_reaches_the_log)
     ck_assert_uint_eq(rig.node_wakes, 1);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_long_line_is_truncated_and_a_line_without_space_is_dropped)
+TEST(a_long_line_is_truncated_and_a_line_without_space_is_dropped)
 {
     char line[2000] = "";
     memset(line, 'x', sizeof line - 1);
@@ -791,7 +757,6 @@ START_TEST(a_long_line_is_truncated_and_a_line_without_space_is_dropped)
     ck_assert_uint_lt(lines, 1000);
     rig_close(&rig);
 }
-END_TEST
 
 /* --- hashes --- */
 
@@ -828,7 +793,7 @@ static struct runner_status apply_history(uint64_t seed, struct random *way, boo
     return status;
 }
 
-START_TEST(hashes_do_not_depend_on_how_the_log_was_split_into_runs)
+TEST(hashes_do_not_depend_on_how_the_log_was_split_into_runs)
 {
     uint64_t seed = unit_seed(0x68617368);
     struct random way;
@@ -847,7 +812,6 @@ START_TEST(hashes_do_not_depend_on_how_the_log_was_split_into_runs)
     ck_assert(!hash_equal(other.state_hash, first.state_hash));
     ck_assert(!hash_equal(other.reply_hash, first.reply_hash));
 }
-END_TEST
 
 static struct lockstep_hash reply_hash_of(const char *first, const char *second)
 {
@@ -859,7 +823,7 @@ static struct lockstep_hash reply_hash_of(const char *first, const char *second)
     return hash;
 }
 
-START_TEST(the_reply_hash_sees_bytes_codes_and_order)
+TEST(the_reply_hash_sees_bytes_codes_and_order)
 {
     struct lockstep_hash hash = reply_hash_of("ea", "eb");
     ck_assert(hash_equal(hash, reply_hash_of("ea", "eb")));
@@ -869,9 +833,8 @@ START_TEST(the_reply_hash_sees_bytes_codes_and_order)
     ck_assert(!hash_equal(hash, reply_hash_of("ea", "ec")));
     ck_assert(hash_equal(reply_hash_of("n", "ea"), reply_hash_of("e", "ea"))); /* no answer counts as an empty OK */
 }
-END_TEST
 
-START_TEST(at_rest_the_hash_is_that_of_the_commit_index_however_it_was_reached)
+TEST(at_rest_the_hash_is_that_of_the_commit_index_however_it_was_reached)
 {
     for (unsigned way = 0; way < 3; way++) {
         start_world();
@@ -888,9 +851,8 @@ START_TEST(at_rest_the_hash_is_that_of_the_commit_index_however_it_was_reached)
         rig_close(&rig);
     }
 }
-END_TEST
 
-START_TEST(a_replica_that_never_rests_shows_multiples_of_1024)
+TEST(a_replica_that_never_rests_shows_multiples_of_1024)
 {
     start_world();
     for (unsigned i = 1; i <= 4000; i++) entry_empty(&rig, ENTRY_TERM);
@@ -904,9 +866,8 @@ START_TEST(a_replica_that_never_rests_shows_multiples_of_1024)
     ck_assert_uint_eq(rig_status(&rig).hash_index, 4000);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(the_first_entry_of_a_second_is_a_checkpoint_also_within_a_backlog) /* H3 */
+TEST(the_first_entry_of_a_second_is_a_checkpoint_also_within_a_backlog) /* H3 */
 {
     start_world();
     for (uint64_t i = 1; i <= 6; i++) {
@@ -920,9 +881,8 @@ START_TEST(the_first_entry_of_a_second_is_a_checkpoint_also_within_a_backlog) /*
     ck_assert_uint_eq(rig_status(&rig).checkpoint.state.high, 1 + 2 + 3 + 4); /* the probe adds up the positions */
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_machine_whose_hash_is_missing_or_switched_off_has_none) /* X8 */
+TEST(a_machine_whose_hash_is_missing_or_switched_off_has_none) /* X8 */
 {
     for (unsigned missing = 0; missing < 2; missing++) {
         rig_open(&rig);
@@ -937,7 +897,6 @@ START_TEST(a_machine_whose_hash_is_missing_or_switched_off_has_none) /* X8 */
         rig_close(&rig);
     }
 }
-END_TEST
 
 /* --- ticks and peek --- */
 
@@ -946,7 +905,7 @@ static uint64_t due_by_count(void *machine)
     return 100 + ((struct probe *)machine)->applied;
 }
 
-START_TEST(only_a_machine_with_due_ns_gets_ticks_and_its_due_time_is_published) /* M9 */
+TEST(only_a_machine_with_due_ns_gets_ticks_and_its_due_time_is_published) /* M9 */
 {
     for (unsigned has_timers = 0; has_timers < 2; has_timers++) {
         rig_open(&rig);
@@ -963,7 +922,6 @@ START_TEST(only_a_machine_with_due_ns_gets_ticks_and_its_due_time_is_published) 
         rig_close(&rig);
     }
 }
-END_TEST
 
 static char peeked[128];
 
@@ -981,7 +939,7 @@ static int apply_and_peek(void *machine, struct lockstep_batch *batch, struct lo
     return (int)batch->peek(batch, ahead, 2);
 }
 
-START_TEST(peek_shows_the_rest_of_an_entry_without_suspects_and_no_skipped_command)
+TEST(peek_shows_the_rest_of_an_entry_without_suspects_and_no_skipped_command)
 {
     rig_open(&rig);
     rig.machine.apply = apply_and_peek;
@@ -996,7 +954,6 @@ START_TEST(peek_shows_the_rest_of_an_entry_without_suspects_and_no_skipped_comma
     ck_assert(!rig_status(&rig).failed);
     rig_close(&rig);
 }
-END_TEST
 
 /* --- metrics --- */
 
@@ -1016,7 +973,7 @@ static const char *metrics_text(void)
     return text;
 }
 
-START_TEST(metrics_are_sorted_and_a_wrong_name_is_logged_once)
+TEST(metrics_are_sorted_and_a_wrong_name_is_logged_once)
 {
     static const char *const wrong[] = {"a b", "a\"", "a\n", "a_name_of_thirty_two_characters_", NULL};
     start_world();
@@ -1034,9 +991,8 @@ START_TEST(metrics_are_sorted_and_a_wrong_name_is_logged_once)
     ck_assert_str_eq(rig_line(&rig), "");
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_full_table_of_metrics_takes_only_new_values)
+TEST(a_full_table_of_metrics_takes_only_new_values)
 {
     char type[16];
     start_world();
@@ -1050,9 +1006,8 @@ START_TEST(a_full_table_of_metrics_takes_only_new_values)
     ck_assert_ptr_nonnull(strstr(rig_line(&rig), "\"256\" is not shown"));
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(an_overwritten_table_of_metrics_shows_no_wrong_or_repeated_key) /* X1 */
+TEST(an_overwritten_table_of_metrics_shows_no_wrong_or_repeated_key) /* X1 */
 {
     start_world();
     struct metric_table *table = rig.channel.metrics;
@@ -1062,60 +1017,4 @@ START_TEST(an_overwritten_table_of_metrics_shows_no_wrong_or_repeated_key) /* X1
     table->keys[5] = (struct metric_key){"a", "\"} 1"};
     ck_assert_str_eq(metrics_text(), " twice/x=0");
     rig_close(&rig);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, committed_commands_are_applied_in_order_each_with_its_place);
-    tcase_add_test(tests, payloads_are_read_where_they_lie);
-    tcase_add_test(tests, entries_without_commands_pass_and_nothing_is_applied);
-    tcase_add_test(tests, commands_inside_an_ignored_entry_take_their_positions_and_are_not_applied);
-    tcase_add_test(tests, an_unknown_entry_parks_and_nothing_after_it_is_applied);
-    tcase_add_test(tests, an_unknown_entry_inside_a_run_ends_it);
-    tcase_add_test(tests, a_run_takes_no_further_entry_after_a_mebibyte);
-    tcase_add_test(tests, a_missing_repeated_or_overwritten_entry_stops_the_machine);
-    tcase_add_test(tests, commands_of_this_node_are_answered_in_order_and_others_are_not);
-    tcase_add_test(tests, an_answer_carries_index_position_and_the_longest_reply);
-    tcase_add_test(tests, in_a_dry_run_an_answer_carries_the_beginning_of_its_command);
-    tcase_add_test(tests, an_answer_is_published_only_when_the_machine_asks_for_the_next_command);
-    tcase_add_test(tests, a_full_answer_queue_stops_the_machine_inside_an_entry_and_the_node_wakes_it);
-    tcase_add_test(tests, no_query_runs_inside_an_entry_though_there_is_space_for_its_answer);
-    tcase_add_test(tests, a_follower_applies_though_nobody_takes_answers);
-    tcase_add_test(tests, nothing_is_allocated_after_open);
-    tcase_add_test(tests, a_long_run_wakes_the_loop_before_its_end);
-    tcase_add_test(tests, a_query_tells_the_position_of_the_last_command);
-    tcase_add_test(tests, a_query_waits_for_its_index_and_the_others_wait_behind_it);
-    tcase_add_test(tests, a_query_of_a_committed_index_is_answered_in_the_step_that_applies_it);
-    tcase_add_test(tests, a_query_that_fails_fails_alone);
-    tcase_add_test(tests, a_machine_without_query_says_so);
-    tcase_add_test(tests, a_full_query_queue_has_space_again_when_its_queries_are_answered);
-    tcase_add_test(tests, queries_wait_for_space_for_their_answers);
-    tcase_add_test(tests, queries_do_not_keep_commands_waiting);
-    tcase_add_test(tests, fatal_and_each_breach_of_the_contract_stop_the_machine_for_good);
-    tcase_add_test(tests, an_answer_without_a_command_stops_the_machine);
-    tcase_add_test(tests, an_apply_that_fails_before_it_takes_a_command_names_the_first);
-    tcase_add_test(tests, a_failure_after_the_batch_is_blamed_exactly_once_the_batch_is_suspected);
-    tcase_add_test(tests, each_suspect_has_a_batch_of_its_own);
-    tcase_add_test(tests, a_machine_that_does_not_open_is_an_error_and_is_not_closed);
-    tcase_add_test(tests, session_limits_out_of_range_are_refused_before_the_machine_is_opened);
-    tcase_add_test(tests, the_machine_gets_the_constants_of_its_cluster);
-    tcase_add_test(tests, a_line_of_the_machine_reaches_the_log);
-    tcase_add_test(tests, a_long_line_is_truncated_and_a_line_without_space_is_dropped);
-    tcase_add_test(tests, hashes_do_not_depend_on_how_the_log_was_split_into_runs);
-    tcase_add_test(tests, the_reply_hash_sees_bytes_codes_and_order);
-    tcase_add_test(tests, at_rest_the_hash_is_that_of_the_commit_index_however_it_was_reached);
-    tcase_add_test(tests, a_replica_that_never_rests_shows_multiples_of_1024);
-    tcase_add_test(tests, the_first_entry_of_a_second_is_a_checkpoint_also_within_a_backlog);
-    tcase_add_test(tests, a_machine_whose_hash_is_missing_or_switched_off_has_none);
-    tcase_add_test(tests, only_a_machine_with_due_ns_gets_ticks_and_its_due_time_is_published);
-    tcase_add_test(tests, peek_shows_the_rest_of_an_entry_without_suspects_and_no_skipped_command);
-    tcase_add_test(tests, metrics_are_sorted_and_a_wrong_name_is_logged_once);
-    tcase_add_test(tests, a_full_table_of_metrics_takes_only_new_values);
-    tcase_add_test(tests, an_overwritten_table_of_metrics_shows_no_wrong_or_repeated_key);
-}
-
-int main(void)
-{
-    return unit_main("runner", add);
 }

@@ -25,6 +25,8 @@ static void finish(void)
     rig_close(&rig);
 }
 
+TEST_FIXTURE(begin, finish);
+
 /* Commit a call whose request has the number 1. */
 static void commit_call(const char *path)
 {
@@ -62,7 +64,7 @@ static struct step_chunk next_chunk(void)
     return chunk;
 }
 
-START_TEST(wrong_table_is_refused_with_the_name_of_its_method) /* SV1 */
+TEST(wrong_table_is_refused_with_the_name_of_its_method) /* SV1 */
 {
     static const struct {
         const char *path, *http_paths, *why;
@@ -92,9 +94,8 @@ START_TEST(wrong_table_is_refused_with_the_name_of_its_method) /* SV1 */
         ck_assert_msg(strstr(why, rows[i].why) != NULL, "%s", why);
     }
 }
-END_TEST
 
-START_TEST(only_a_command_of_the_applying_version_is_applied) /* SV2 */
+TEST(only_a_command_of_the_applying_version_is_applied) /* SV2 */
 {
     static const char *const paths[] = {COUNTER "Unserved", COUNTER "Get", "/add", "", COUNTER "Add"};
     for (size_t i = 0; i < 5; i++) {
@@ -106,9 +107,8 @@ START_TEST(only_a_command_of_the_applying_version_is_applied) /* SV2 */
     ck_assert_mem_eq(answer.reply.body, "\x10\x01", 2);
     ck_assert_uint_eq(rig_status(&rig).repeated, 0);
 }
-END_TEST
 
-START_TEST(cursor_of_another_cluster_id_is_refused) /* SV8 */
+TEST(cursor_of_another_cluster_id_is_refused) /* SV8 */
 {
     commit_call(COUNTER "Add");
     rig_run(&rig);
@@ -123,9 +123,8 @@ START_TEST(cursor_of_another_cluster_id_is_refused) /* SV8 */
     ask_step(COUNTER "Follow", "", 1, first.origin);
     ck_assert_int_eq(next_chunk().status, LOCKSTEP_GRPC_UNAVAILABLE);
 }
-END_TEST
 
-START_TEST(commands_run_between_the_chunks_of_a_response) /* SV9 */
+TEST(commands_run_between_the_chunks_of_a_response) /* SV9 */
 {
     ask_step(COUNTER "Get", "large", STEP_CHUNK_BYTES_MAX, 0);
     ask_step(COUNTER "Get", "", 0, 0);
@@ -138,9 +137,8 @@ START_TEST(commands_run_between_the_chunks_of_a_response) /* SV9 */
     ck_assert(!answer.reply.is_partial && answer.reply.index == 0);
     ck_assert_mem_eq(next_chunk().responses.at, "\0\0\0\0\2\x10\x01", 7);
 }
-END_TEST
 
-START_TEST(commands_run_between_slow_queries) /* H8 */
+TEST(commands_run_between_slow_queries) /* H8 */
 {
     finish();
     rig_open(&rig);
@@ -154,20 +152,4 @@ START_TEST(commands_run_between_slow_queries) /* H8 */
     commit_call(COUNTER "Add");
     (void)next_chunk();
     ck_assert(rig_answer(&rig, &answer) && answer.position == 1);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, begin, finish);
-    tcase_add_test(tests, wrong_table_is_refused_with_the_name_of_its_method);
-    tcase_add_test(tests, only_a_command_of_the_applying_version_is_applied);
-    tcase_add_test(tests, cursor_of_another_cluster_id_is_refused);
-    tcase_add_test(tests, commands_run_between_slow_queries);
-    tcase_add_test(tests, commands_run_between_the_chunks_of_a_response);
-}
-
-int main(void)
-{
-    return unit_main("runner calls", add);
 }

@@ -63,7 +63,7 @@ static void expect_open(log_position position, uint64_t id)
     ck_assert_mem_eq(answer.reply.body, &id, sizeof id);
 }
 
-START_TEST(a_command_with_a_key_reaches_the_machine_once) /* SV11 */
+TEST(a_command_with_a_key_reaches_the_machine_once) /* SV11 */
 {
     const struct key_id key = key_id_of("", "7f3a", 4);
     start();
@@ -79,9 +79,8 @@ START_TEST(a_command_with_a_key_reaches_the_machine_once) /* SV11 */
     ck_assert_uint_eq(rig_status(&rig).repeated, 1);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_repeated_command_reaches_the_machine_once_and_is_answered_alike) /* T59 */
+TEST(a_repeated_command_reaches_the_machine_once_and_is_answered_alike) /* T59 */
 {
     start();
     rig.channel.board->answer_from = 1;
@@ -113,9 +112,8 @@ START_TEST(a_repeated_command_reaches_the_machine_once_and_is_answered_alike) /*
     ck_assert_uint_eq(rig_status(&rig).applied_position, 7);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_machine_is_not_called_for_what_is_not_its)
+TEST(a_machine_is_not_called_for_what_is_not_its)
 {
     start();
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
@@ -129,9 +127,8 @@ START_TEST(a_machine_is_not_called_for_what_is_not_its)
     ck_assert_uint_eq(rig_status(&rig).applied_index, 5);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(refusals_of_sessions_are_told_and_are_no_ones_end)
+TEST(refusals_of_sessions_are_told_and_are_no_ones_end)
 {
     start();
     rig.channel.board->answer_from = 1;
@@ -166,9 +163,8 @@ START_TEST(refusals_of_sessions_are_told_and_are_no_ones_end)
     expect(27, LOCKSTEP_EFULL, 0, "");
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_session_ends_at_the_first_entry_that_is_late_also_an_empty_one) /* R9, T64 */
+TEST(a_session_ends_at_the_first_entry_that_is_late_also_an_empty_one) /* R9, T64 */
 {
     start();
     rig.channel.board->answer_from = 1;
@@ -200,9 +196,8 @@ START_TEST(a_session_ends_at_the_first_entry_that_is_late_also_an_empty_one) /* 
     expect(2, LOCKSTEP_ENOTFOUND, 0, "");
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_session_has_the_id_that_its_command_names) /* E1 */
+TEST(a_session_has_the_id_that_its_command_names) /* E1 */
 {
     const uint64_t id = session_id(0x123456789abcdef0, 1);
     start();
@@ -221,9 +216,8 @@ START_TEST(a_session_has_the_id_that_its_command_names) /* E1 */
     ck_assert_uint_eq(rig_status(&rig).sessions, 1);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(all_sessions_end_where_the_cluster_begins_another_incarnation) /* E7 */
+TEST(all_sessions_end_where_the_cluster_begins_another_incarnation) /* E7 */
 {
     rig_open(&rig);
     rig.setup.cluster_id = 7;
@@ -255,9 +249,8 @@ START_TEST(all_sessions_end_where_the_cluster_begins_another_incarnation) /* E7 
     ck_assert_uint_eq(rig_probe()->applied, 2);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_configuration_that_cannot_be_read_stops_the_machine)
+TEST(a_configuration_that_cannot_be_read_stops_the_machine)
 {
     start();
     entry_empty(&rig, ENTRY_CONFIGURATION);
@@ -266,9 +259,8 @@ START_TEST(a_configuration_that_cannot_be_read_stops_the_machine)
     ck_assert_uint_eq(rig_status(&rig).applied_index, 0);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(what_became_of_a_command_can_be_asked)
+TEST(what_became_of_a_command_can_be_asked)
 {
     start();
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
@@ -296,9 +288,8 @@ START_TEST(what_became_of_a_command_can_be_asked)
     ck_assert_int_eq(answer.reply.error, LOCKSTEP_ENOTFOUND);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_command_of_an_unknown_kind_is_never_passed_over) /* T61 */
+TEST(a_command_of_an_unknown_kind_is_never_passed_over) /* T61 */
 {
     start();
     put(0, 0, 0, "e");
@@ -310,7 +301,6 @@ START_TEST(a_command_of_an_unknown_kind_is_never_passed_over) /* T61 */
     ck_assert_uint_eq(rig_probe()->applied, 1);
     rig_close(&rig);
 }
-END_TEST
 
 static struct lockstep_hash reply_hash_of(uint64_t second_seq, uint64_t third_seq)
 {
@@ -325,7 +315,7 @@ static struct lockstep_hash reply_hash_of(uint64_t second_seq, uint64_t third_se
     return hash;
 }
 
-START_TEST(the_reply_hash_covers_the_table) /* M6 */
+TEST(the_reply_hash_covers_the_table) /* M6 */
 {
     struct lockstep_hash hash = reply_hash_of(2, 3), same = reply_hash_of(2, 3), other = reply_hash_of(3, 2);
     ck_assert_uint_eq(hash.low, same.low);
@@ -334,9 +324,8 @@ START_TEST(the_reply_hash_covers_the_table) /* M6 */
     other = reply_hash_of(2, 4);
     ck_assert_uint_ne(hash.low, other.low);
 }
-END_TEST
 
-START_TEST(a_run_that_ends_inside_an_entry_judges_no_command_twice)
+TEST(a_run_that_ends_inside_an_entry_judges_no_command_twice)
 {
     start();
     rig.channel.board->answer_from = 1;
@@ -358,7 +347,6 @@ START_TEST(a_run_that_ends_inside_an_entry_judges_no_command_twice)
     ck_assert_uint_eq(rig_probe()->applied, 8);
     rig_close(&rig);
 }
-END_TEST
 
 /* --- skipped commands (X7) --- */
 
@@ -374,7 +362,7 @@ static void expect_skipped(log_position position, log_position first)
     ck_assert_mem_eq(answer.reply.body, &rig_fault, sizeof rig_fault);
 }
 
-START_TEST(a_skipped_command_is_answered_with_the_fault_and_its_neighbours_are_applied)
+TEST(a_skipped_command_is_answered_with_the_fault_and_its_neighbours_are_applied)
 {
     start();
     rig.channel.board->answer_from = 1;
@@ -389,9 +377,8 @@ START_TEST(a_skipped_command_is_answered_with_the_fault_and_its_neighbours_are_a
     ck_assert_uint_eq(rig_probe()->seen[1].position, 4);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_skipped_command_counts_as_seen_in_its_session)
+TEST(a_skipped_command_counts_as_seen_in_its_session)
 {
     start();
     rig.channel.board->answer_from = 2;
@@ -408,7 +395,6 @@ START_TEST(a_skipped_command_counts_as_seen_in_its_session)
     expect_skipped(0, 2);
     rig_close(&rig);
 }
-END_TEST
 
 /* Run entities that every message `flip` takes to their other phase. */
 static void start_switches(void)
@@ -426,7 +412,7 @@ static void start_switches(void)
     rig.channel.board->answer_from = 1;
 }
 
-START_TEST(a_repeated_message_to_an_entity_gets_the_first_answer_even_if_it_is_skipped) /* Y34, X7 */
+TEST(a_repeated_message_to_an_entity_gets_the_first_answer_even_if_it_is_skipped) /* Y34, X7 */
 {
     const struct key_id applied = key_id_of("", "a", 1), skipped = key_id_of("", "b", 1);
     start_switches();
@@ -444,9 +430,8 @@ START_TEST(a_repeated_message_to_an_entity_gets_the_first_answer_even_if_it_is_s
     expect(6, 0, 6, "off");
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_skipped_message_is_called_skipped_even_if_the_table_of_keys_is_full) /* Y34, X7 */
+TEST(a_skipped_message_is_called_skipped_even_if_the_table_of_keys_is_full) /* Y34, X7 */
 {
     start_switches();
     for (log_position position = 1; position <= rig.setup.sessions.keys_max + 1; position++) {
@@ -458,7 +443,6 @@ START_TEST(a_skipped_message_is_called_skipped_even_if_the_table_of_keys_is_full
     ck_assert_uint_eq(rig.channel.board->skipped, rig.setup.sessions.keys_max + 1);
     rig_close(&rig);
 }
-END_TEST
 
 static void put_quota(const char *command)
 {
@@ -467,7 +451,7 @@ static void put_quota(const char *command)
     rig.entity = 0;
 }
 
-START_TEST(a_late_copy_of_a_message_that_the_quota_has_refused_is_not_applied) /* Y34 */
+TEST(a_late_copy_of_a_message_that_the_quota_has_refused_is_not_applied) /* Y34 */
 {
     const struct key_id key = key_id_of("", "a", 1);
     const int32_t codes[] = {0, 0, LOCKSTEP_OVER_QUOTA, 0, LOCKSTEP_OVER_QUOTA};
@@ -484,9 +468,8 @@ START_TEST(a_late_copy_of_a_message_that_the_quota_has_refused_is_not_applied) /
     }
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_skipped_command_is_not_called_applied_after_its_reply_was_dropped) /* E3 */
+TEST(a_skipped_command_is_not_called_applied_after_its_reply_was_dropped) /* E3 */
 {
     start();
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
@@ -502,9 +485,8 @@ START_TEST(a_skipped_command_is_not_called_applied_after_its_reply_was_dropped) 
     ck_assert_uint_eq(rig_status(&rig).skipped, 1);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(sessions_without_a_name_count_for_the_address_in_the_opening_command) /* E9 */
+TEST(sessions_without_a_name_count_for_the_address_in_the_opening_command) /* E9 */
 {
     static const char *const addresses[] = {"10.0.0.1", "10.0.0.11", "10.0.0.1"};
     start();
@@ -517,9 +499,8 @@ START_TEST(sessions_without_a_name_count_for_the_address_in_the_opening_command)
     }
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_skip_covers_later_commands_with_the_same_bytes_up_to_its_last_position)
+TEST(a_skip_covers_later_commands_with_the_same_bytes_up_to_its_last_position)
 {
     start();
     rig.channel.board->answer_from = 1;
@@ -537,9 +518,8 @@ START_TEST(a_skip_covers_later_commands_with_the_same_bytes_up_to_its_last_posit
     ck_assert_uint_eq(rig_status(&rig).skipped, 3);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_skip_changes_neither_a_session_command_nor_the_answer_to_an_applied_command)
+TEST(a_skip_changes_neither_a_session_command_nor_the_answer_to_an_applied_command)
 {
     start();
     rig.channel.board->answer_from = 1;
@@ -552,35 +532,4 @@ START_TEST(a_skip_changes_neither_a_session_command_nor_the_answer_to_an_applied
     expect(2, 0, 2, "one");
     expect(3, 0, 2, "one");
     rig_close(&rig);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, a_command_with_a_key_reaches_the_machine_once);
-    tcase_add_test(tests, a_repeated_command_reaches_the_machine_once_and_is_answered_alike);
-    tcase_add_test(tests, a_machine_is_not_called_for_what_is_not_its);
-    tcase_add_test(tests, refusals_of_sessions_are_told_and_are_no_ones_end);
-    tcase_add_test(tests, a_session_ends_at_the_first_entry_that_is_late_also_an_empty_one);
-    tcase_add_test(tests, a_session_has_the_id_that_its_command_names);
-    tcase_add_test(tests, all_sessions_end_where_the_cluster_begins_another_incarnation);
-    tcase_add_test(tests, a_configuration_that_cannot_be_read_stops_the_machine);
-    tcase_add_test(tests, what_became_of_a_command_can_be_asked);
-    tcase_add_test(tests, a_command_of_an_unknown_kind_is_never_passed_over);
-    tcase_add_test(tests, the_reply_hash_covers_the_table);
-    tcase_add_test(tests, a_run_that_ends_inside_an_entry_judges_no_command_twice);
-    tcase_add_test(tests, a_skipped_command_is_answered_with_the_fault_and_its_neighbours_are_applied);
-    tcase_add_test(tests, a_skipped_command_counts_as_seen_in_its_session);
-    tcase_add_test(tests, sessions_without_a_name_count_for_the_address_in_the_opening_command);
-    tcase_add_test(tests, a_skip_covers_later_commands_with_the_same_bytes_up_to_its_last_position);
-    tcase_add_test(tests, a_repeated_message_to_an_entity_gets_the_first_answer_even_if_it_is_skipped);
-    tcase_add_test(tests, a_skipped_message_is_called_skipped_even_if_the_table_of_keys_is_full);
-    tcase_add_test(tests, a_late_copy_of_a_message_that_the_quota_has_refused_is_not_applied);
-    tcase_add_test(tests, a_skipped_command_is_not_called_applied_after_its_reply_was_dropped);
-    tcase_add_test(tests, a_skip_changes_neither_a_session_command_nor_the_answer_to_an_applied_command);
-}
-
-int main(void)
-{
-    return unit_main("runner sessions", add);
 }

@@ -34,6 +34,8 @@ static void teardown(void)
     memset(&rig, 0, sizeof rig); /* after a failure, check runs the teardown twice */
 }
 
+TEST_FIXTURE(setup, teardown);
+
 /* Start with an empty state. after: the bytes between two snapshots. */
 static void start(uint64_t after)
 {
@@ -153,7 +155,7 @@ static struct reply expect_reply(const char *text)
 
 /* --- taking --- */
 
-START_TEST(a_snapshot_is_due_after_so_many_bytes_and_lies_at_the_end_of_an_entry)
+TEST(a_snapshot_is_due_after_so_many_bytes_and_lies_at_the_end_of_an_entry)
 {
     start(1500);
     fill(5);
@@ -168,9 +170,8 @@ START_TEST(a_snapshot_is_due_after_so_many_bytes_and_lies_at_the_end_of_an_entry
     fill(41);
     ck_assert_uint_eq(take(&first), 41); /* the next snapshot became due meanwhile */
 }
-END_TEST
 
-START_TEST(the_next_snapshot_waits_until_the_log_is_four_times_the_last_ones_size) /* thesis 5.1.2 */
+TEST(the_next_snapshot_waits_until_the_log_is_four_times_the_last_ones_size) /* thesis 5.1.2 */
 {
     start(100);
     fill(1);
@@ -188,9 +189,8 @@ START_TEST(the_next_snapshot_waits_until_the_log_is_four_times_the_last_ones_siz
     ck_assert(restore(&second));
     ck_assert_uint_eq(rig_status(&rig).snapshot_interval, 4 * second.count);
 }
-END_TEST
 
-START_TEST(the_next_snapshot_does_not_wait_for_more_than_the_log_has_space_for)
+TEST(the_next_snapshot_does_not_wait_for_more_than_the_log_has_space_for)
 {
     rig.setup.log_bytes_max = 101;
     start(100);
@@ -199,9 +199,8 @@ START_TEST(the_next_snapshot_does_not_wait_for_more_than_the_log_has_space_for)
     ck_assert_uint_gt(4 * first.count, 101);
     ck_assert_uint_eq(rig_status(&rig).snapshot_interval, 101);
 }
-END_TEST
 
-START_TEST(a_snapshot_is_due_at_the_first_entry_that_is_so_much_log_time_after_the_last_one) /* R9: log time */
+TEST(a_snapshot_is_due_at_the_first_entry_that_is_so_much_log_time_after_the_last_one) /* R9: log time */
 {
     rig.setup.snapshot_age_ns = 5000; /* each entry adds 1,000 ns */
     start(1 << 20);
@@ -214,9 +213,8 @@ START_TEST(a_snapshot_is_due_at_the_first_entry_that_is_so_much_log_time_after_t
     fill(20);
     ck_assert_uint_eq(take(&first), 11);
 }
-END_TEST
 
-START_TEST(replicas_take_the_same_snapshots_at_the_same_entries) /* T44 */
+TEST(replicas_take_the_same_snapshots_at_the_same_entries) /* T44 */
 {
     start(3000);
     for (unsigned i = 1; i <= 30; i++) fill(i); /* entry by entry */
@@ -227,9 +225,8 @@ START_TEST(replicas_take_the_same_snapshots_at_the_same_entries) /* T44 */
     ck_assert_uint_eq(first.count, second.count);
     ck_assert_mem_eq(first.at, second.at, first.count);
 }
-END_TEST
 
-START_TEST(nothing_is_taken_unless_it_is_allowed)
+TEST(nothing_is_taken_unless_it_is_allowed)
 {
     start(1);
     rig.channel.board->snapshot_allowed = false;
@@ -239,9 +236,8 @@ START_TEST(nothing_is_taken_unless_it_is_allowed)
     fill(11);
     ck_assert_uint_eq(take(&first), 11);
 }
-END_TEST
 
-START_TEST(a_wanted_snapshot_waits_until_the_frozen_state_is_written) /* T41 */
+TEST(a_wanted_snapshot_waits_until_the_frozen_state_is_written) /* T41 */
 {
     start(1);
     fill(3);
@@ -251,9 +247,8 @@ START_TEST(a_wanted_snapshot_waits_until_the_frozen_state_is_written) /* T41 */
     ck_assert_uint_eq(first.begin.purpose, STATE_FOR_DRY_RUN);
     ck_assert(!collect(&first));
 }
-END_TEST
 
-START_TEST(slow_commands_hold_a_snapshot_of_many_replies_back_for_one_entry)
+TEST(slow_commands_hold_a_snapshot_of_many_replies_back_for_one_entry)
 {
     static char put[8000] = "put key ";
     memset(put + strlen(put), 'x', sizeof put - 1 - strlen(put));
@@ -274,9 +269,8 @@ START_TEST(slow_commands_hold_a_snapshot_of_many_replies_back_for_one_entry)
     ck_assert_uint_eq(rig_status(&rig).applied_index, applied + 1);
     ck_assert_uint_eq(rig.wakes[RUNNER_WRITER], 1);
 }
-END_TEST
 
-START_TEST(a_machine_without_snapshots_takes_none_and_says_so)
+TEST(a_machine_without_snapshots_takes_none_and_says_so)
 {
     start(1);
     ck_assert(rig_status(&rig).can_snapshot);
@@ -288,7 +282,6 @@ START_TEST(a_machine_without_snapshots_takes_none_and_says_so)
     want(STATE_FOR_SUCCESSOR);
     ck_assert_uint_eq(collect(&first), RECORD_STATE_ABORT);
 }
-END_TEST
 
 static unsigned snapshot_begins;
 
@@ -302,7 +295,7 @@ static int write_fails_second(void *machine, void *snapshot, struct lockstep_wri
     return snapshot_begins == 2 ? -1 : kv_machine().snapshot_write(machine, snapshot, writer);
 }
 
-START_TEST(an_error_of_a_snapshot_call_ends_only_that_snapshot)
+TEST(an_error_of_a_snapshot_call_ends_only_that_snapshot)
 {
     rig.machine.snapshot_begin = begin_fails_first;
     rig.machine.snapshot_write = write_fails_second;
@@ -314,7 +307,6 @@ START_TEST(an_error_of_a_snapshot_call_ends_only_that_snapshot)
     fill(3);
     ck_assert_uint_eq(take(&first), 3);
 }
-END_TEST
 
 /* --- N6: a machine without snapshot_begin --- */
 
@@ -336,7 +328,7 @@ static void start_spooling(int (*write)(void *machine, void *snapshot, struct lo
     start(0);
 }
 
-START_TEST(commands_go_on_before_a_spooled_snapshot_is_written_and_do_not_show_in_it)
+TEST(commands_go_on_before_a_spooled_snapshot_is_written_and_do_not_show_in_it)
 {
     start(0);
     fill(5);
@@ -350,7 +342,6 @@ START_TEST(commands_go_on_before_a_spooled_snapshot_is_written_and_do_not_show_i
     ck_assert_uint_eq(second.count, first.count);
     ck_assert_mem_eq(second.at, first.at, first.count);
 }
-END_TEST
 
 static int spool_failures;
 
@@ -365,7 +356,7 @@ static int write_fails_twice(void *machine, void *snapshot, struct lockstep_writ
     return 0;
 }
 
-START_TEST(a_spooled_snapshot_that_fails_says_why_and_leaves_no_bytes_for_the_next)
+TEST(a_spooled_snapshot_that_fails_says_why_and_leaves_no_bytes_for_the_next)
 {
     static const char *const failures[] = {"snapshot_write() returned an error", "more than runner.memory"};
     spool_failures = 0;
@@ -380,7 +371,6 @@ START_TEST(a_spooled_snapshot_that_fails_says_why_and_leaves_no_bytes_for_the_ne
     take_now();
     ck_assert(restore(&first));
 }
-END_TEST
 
 static int write_and_watch_the_board(void *machine, void *snapshot, struct lockstep_writer *writer)
 {
@@ -396,7 +386,7 @@ static int write_and_watch_the_board(void *machine, void *snapshot, struct locks
     return 0;
 }
 
-START_TEST(spooling_wakes_the_node_first_and_shows_progress_for_every_64_kib) /* X9 */
+TEST(spooling_wakes_the_node_first_and_shows_progress_for_every_64_kib) /* X9 */
 {
     start_spooling(write_and_watch_the_board);
     entry(&rig, "put a 1");
@@ -405,7 +395,6 @@ START_TEST(spooling_wakes_the_node_first_and_shows_progress_for_every_64_kib) /*
     want(STATE_FOR_STORAGE);
     ck_assert_uint_eq(rig.wakes[RUNNER_WRITER], 1);
 }
-END_TEST
 
 static uint8_t spooled[2 * SPOOL_CHUNK_BYTES + 100];
 static size_t drained_bytes;
@@ -432,7 +421,7 @@ static uint64_t data_bytes(void)
     return (uint64_t)kib << 10;
 }
 
-START_TEST(a_spool_keeps_its_bytes_in_order_and_outside_the_machines_memory)
+TEST_LOOP(a_spool_keeps_its_bytes_in_order_and_outside_the_machines_memory, 0, 2)
 {
     struct spool spool = {0};
     for (size_t i = 0; i < sizeof spooled; i += 1021) spooled[i] = (uint8_t)(i / 1021);
@@ -445,11 +434,10 @@ START_TEST(a_spool_keeps_its_bytes_in_order_and_outside_the_machines_memory)
     spool_drain(&spool, &(struct lockstep_writer){.write = compare_with_spooled});
     ck_assert_uint_eq(drained_bytes, sizeof spooled);
 }
-END_TEST
 
 /* --- restoring --- */
 
-START_TEST(a_runner_that_starts_from_a_snapshot_goes_on_as_if_it_had_applied_all) /* T48, T51 */
+TEST(a_runner_that_starts_from_a_snapshot_goes_on_as_if_it_had_applied_all) /* T48, T51 */
 {
     start(3000);
     fill(60);
@@ -464,9 +452,8 @@ START_TEST(a_runner_that_starts_from_a_snapshot_goes_on_as_if_it_had_applied_all
         expect_same(expected);
     }
 }
-END_TEST
 
-START_TEST(no_query_is_answered_before_the_state_is_restored) /* N3, T40, T48 */
+TEST(no_query_is_answered_before_the_state_is_restored) /* N3, T40, T48 */
 {
     struct runner_answer answer;
     rig.setup.restores = true;
@@ -480,9 +467,8 @@ START_TEST(no_query_is_answered_before_the_state_is_restored) /* N3, T40, T48 */
     expect_fault(&rig, CAUSE_STATE, LOCKSTEP_ECORRUPT);
     ck_assert(!rig_answer(&rig, &answer));
 }
-END_TEST
 
-START_TEST(a_repeated_command_is_known_after_a_restore) /* M1, T59 */
+TEST(a_repeated_command_is_known_after_a_restore) /* M1, T59 */
 {
     start(0);
     session_begin();
@@ -498,9 +484,8 @@ START_TEST(a_repeated_command_is_known_after_a_restore) /* M1, T59 */
     ck_assert_uint_eq(expect_reply("3").position, 2);
     expect_reply("3"); /* and not 6 */
 }
-END_TEST
 
-START_TEST(a_skipped_command_is_known_after_a_restore_with_or_without_its_reply) /* X7 */
+TEST(a_skipped_command_is_known_after_a_restore_with_or_without_its_reply) /* X7 */
 {
     static char large[5011] = "put large ";
     memset(large + 10, 'x', 5000);
@@ -531,9 +516,8 @@ START_TEST(a_skipped_command_is_known_after_a_restore_with_or_without_its_reply)
     ck_assert_uint_eq(rig_status(&rig).skipped, 2);
     expect_same(expected);
 }
-END_TEST
 
-START_TEST(the_newest_configuration_goes_along) /* R6 */
+TEST(the_newest_configuration_goes_along) /* R6 */
 {
     struct entry_base base;
     struct runner_configuration configuration;
@@ -551,9 +535,8 @@ START_TEST(the_newest_configuration_goes_along) /* R6 */
     ck_assert_int_eq(runner_snapshot_peek(first.at, first.count, "bank", &base, &configuration), LOCKSTEP_EFOREIGN);
     ck_assert_int_eq(runner_snapshot_peek(first.at, 300, "kv", &base, &configuration), LOCKSTEP_ECORRUPT);
 }
-END_TEST
 
-START_TEST(a_snapshot_says_in_which_incarnation_it_was_taken) /* E7 */
+TEST(a_snapshot_says_in_which_incarnation_it_was_taken) /* E7 */
 {
     start(0);
     entry_configuration(&rig, 7);
@@ -567,9 +550,8 @@ START_TEST(a_snapshot_says_in_which_incarnation_it_was_taken) /* E7 */
     ck_assert_uint_eq(rig_status(&rig).sessions, 1);
     expect_same(expected);
 }
-END_TEST
 
-START_TEST(corrupt_foreign_and_newer_snapshots_are_refused) /* N4 */
+TEST(corrupt_foreign_and_newer_snapshots_are_refused) /* N4 */
 {
     start(0);
     fill(2);
@@ -595,7 +577,6 @@ START_TEST(corrupt_foreign_and_newer_snapshots_are_refused) /* N4 */
     restore(&first);
     expect_fault(&rig, CAUSE_STATE, LOCKSTEP_EINVAL);
 }
-END_TEST
 
 /* --- from one version to the next (U3) --- */
 
@@ -630,7 +611,7 @@ static void hand_over(log_position first_position)
     ck_assert(restore(&first));
 }
 
-START_TEST(a_successor_continues_exactly_at_the_end_of_its_predecessor)
+TEST(a_successor_continues_exactly_at_the_end_of_its_predecessor)
 {
     static const struct {
         log_position end, applied;
@@ -658,9 +639,8 @@ START_TEST(a_successor_continues_exactly_at_the_end_of_its_predecessor)
     run();
     expect_same(expected);
 }
-END_TEST
 
-START_TEST(a_runner_that_ends_before_an_entry_still_answers_queries)
+TEST(a_runner_that_ends_before_an_entry_still_answers_queries)
 {
     start(0);
     count_to_nine();
@@ -669,7 +649,6 @@ START_TEST(a_runner_that_ends_before_an_entry_still_answers_queries)
     rig_run(&rig);
     expect_reply("3");
 }
-END_TEST
 
 static void expect_state_is_hidden(void)
 {
@@ -681,7 +660,7 @@ static void expect_state_is_hidden(void)
     ck_assert_uint_eq(rig_status(&rig).hash_index, 0);
 }
 
-START_TEST(a_state_within_an_entry_is_not_queried_hashed_or_stored) /* H1 */
+TEST(a_state_within_an_entry_is_not_queried_hashed_or_stored) /* H1 */
 {
     start(0);
     count_to_nine();
@@ -693,7 +672,6 @@ START_TEST(a_state_within_an_entry_is_not_queried_hashed_or_stored) /* H1 */
     expect_reply("9");
     ck_assert_uint_eq(take(&second), 4);
 }
-END_TEST
 
 static int restore_only_from_old(void *machine, struct lockstep_reader *reader)
 {
@@ -701,7 +679,7 @@ static int restore_only_from_old(void *machine, struct lockstep_reader *reader)
     return strcmp(reader->version, "old") == 0 ? kv_machine().restore(machine, reader) : -5;
 }
 
-START_TEST(restore_learns_which_version_wrote_the_state_and_may_refuse)
+TEST(restore_learns_which_version_wrote_the_state_and_may_refuse)
 {
     start(0);
     fill(2);
@@ -714,7 +692,6 @@ START_TEST(restore_learns_which_version_wrote_the_state_and_may_refuse)
     expect_fault(&rig, CAUSE_RETURNED, -5);
     ck_assert_int_eq(rig.channel.board->fault.call, CALL_RESTORE);
 }
-END_TEST
 
 static struct lockstep_hash hash_of_next_version(void *machine)
 {
@@ -723,7 +700,7 @@ static struct lockstep_hash hash_of_next_version(void *machine)
     return hash;
 }
 
-START_TEST(the_restored_state_may_have_another_hash_only_if_another_version_wrote_it)
+TEST(the_restored_state_may_have_another_hash_only_if_another_version_wrote_it)
 {
     start(0);
     fill(2);
@@ -735,41 +712,4 @@ START_TEST(the_restored_state_may_have_another_hash_only_if_another_version_wrot
     rig.setup.converts = true;
     ck_assert(restore(&first));
     ck_assert((rig.channel.board->flags & RUNNER_HASH_COMPARED) == 0);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, a_snapshot_is_due_after_so_many_bytes_and_lies_at_the_end_of_an_entry);
-    tcase_add_test(tests, the_next_snapshot_waits_until_the_log_is_four_times_the_last_ones_size);
-    tcase_add_test(tests, the_next_snapshot_does_not_wait_for_more_than_the_log_has_space_for);
-    tcase_add_test(tests, a_snapshot_is_due_at_the_first_entry_that_is_so_much_log_time_after_the_last_one);
-    tcase_add_test(tests, replicas_take_the_same_snapshots_at_the_same_entries);
-    tcase_add_test(tests, nothing_is_taken_unless_it_is_allowed);
-    tcase_add_test(tests, a_wanted_snapshot_waits_until_the_frozen_state_is_written);
-    tcase_add_test(tests, slow_commands_hold_a_snapshot_of_many_replies_back_for_one_entry);
-    tcase_add_test(tests, a_machine_without_snapshots_takes_none_and_says_so);
-    tcase_add_test(tests, an_error_of_a_snapshot_call_ends_only_that_snapshot);
-    tcase_add_test(tests, commands_go_on_before_a_spooled_snapshot_is_written_and_do_not_show_in_it);
-    tcase_add_test(tests, a_spooled_snapshot_that_fails_says_why_and_leaves_no_bytes_for_the_next);
-    tcase_add_test(tests, spooling_wakes_the_node_first_and_shows_progress_for_every_64_kib);
-    tcase_add_loop_test(tests, a_spool_keeps_its_bytes_in_order_and_outside_the_machines_memory, 0, 2);
-    tcase_add_test(tests, a_runner_that_starts_from_a_snapshot_goes_on_as_if_it_had_applied_all);
-    tcase_add_test(tests, no_query_is_answered_before_the_state_is_restored);
-    tcase_add_test(tests, a_repeated_command_is_known_after_a_restore);
-    tcase_add_test(tests, a_skipped_command_is_known_after_a_restore_with_or_without_its_reply);
-    tcase_add_test(tests, the_newest_configuration_goes_along);
-    tcase_add_test(tests, a_snapshot_says_in_which_incarnation_it_was_taken);
-    tcase_add_test(tests, corrupt_foreign_and_newer_snapshots_are_refused);
-    tcase_add_test(tests, a_successor_continues_exactly_at_the_end_of_its_predecessor);
-    tcase_add_test(tests, a_runner_that_ends_before_an_entry_still_answers_queries);
-    tcase_add_test(tests, a_state_within_an_entry_is_not_queried_hashed_or_stored);
-    tcase_add_test(tests, restore_learns_which_version_wrote_the_state_and_may_refuse);
-    tcase_add_test(tests, the_restored_state_may_have_another_hash_only_if_another_version_wrote_it);
-}
-
-int main(void)
-{
-    return unit_main("runner snapshot", add);
 }

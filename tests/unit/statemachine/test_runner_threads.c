@@ -116,7 +116,7 @@ static struct runner_status apply_inline(uint64_t seed)
     return status;
 }
 
-START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one)
+TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one)
 {
     uint64_t seed = unit_seed(0x7477327468);
     entries_of_history = unit_rounds(4000);
@@ -180,7 +180,6 @@ START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one
     ck_assert_uint_gt(queries_answered, 0);
     rig_close(&rig);
 }
-END_TEST
 
 /* Write an entry that puts a value of nearly 1 MiB. prefix: "put" for kv, "n" for the probe. */
 static raft_index write_large_entry(const char *prefix)
@@ -193,7 +192,7 @@ static raft_index write_large_entry(const char *prefix)
     return entry_end(&rig, ENTRY_COMMANDS);
 }
 
-START_TEST(a_machine_that_hangs_shows_its_command_and_catches_up_behind_a_full_inbox) /* M4, X9, T60 */
+TEST(a_machine_that_hangs_shows_its_command_and_catches_up_behind_a_full_inbox) /* M4, X9, T60 */
 {
     rig_open(&rig);
     rig_start(&rig);
@@ -221,7 +220,6 @@ START_TEST(a_machine_that_hangs_shows_its_command_and_catches_up_behind_a_full_i
     ck_assert(!rig_answer(&rig, &answer));
     rig_close(&rig);
 }
-END_TEST
 
 /* Pass a record of a snapshot to the successor, as a node does. restore() may begin when the inbox is full. */
 static void forward_state(const struct mailbox_record *record)
@@ -234,7 +232,7 @@ static void forward_state(const struct mailbox_record *record)
     rig_wake(&successor, RUNNER_MACHINE);
 }
 
-START_TEST(a_snapshot_larger_than_the_mailboxes_streams_from_one_runner_into_another) /* U3 */
+TEST(a_snapshot_larger_than_the_mailboxes_streams_from_one_runner_into_another) /* U3 */
 {
     rig_open(&rig);
     rig_open(&successor);
@@ -277,17 +275,4 @@ START_TEST(a_snapshot_larger_than_the_mailboxes_streams_from_one_runner_into_ano
     ck_assert_mem_eq(&restored.state_hash, &frozen.state_hash, sizeof frozen.state_hash);
     rig_close(&rig);
     rig_close(&successor);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one);
-    tcase_add_test(tests, a_machine_that_hangs_shows_its_command_and_catches_up_behind_a_full_inbox);
-    tcase_add_test(tests, a_snapshot_larger_than_the_mailboxes_streams_from_one_runner_into_another);
-}
-
-int main(void)
-{
-    return unit_main("runner threads", add);
 }

@@ -5,7 +5,7 @@
 
 enum { CHOSEN = 64 };
 
-START_TEST(ids_and_seqs_that_collide_under_one_key_spread_under_another)
+TEST(ids_and_seqs_that_collide_under_one_key_spread_under_another)
 {
     const struct session_limits limits = {.window = 8, .sessions_max = 1024, .replies_bytes = 1 << 17, .expiry_ns = 1};
     struct sessions *known, *secret;
@@ -26,15 +26,4 @@ START_TEST(ids_and_seqs_that_collide_under_one_key_spread_under_another)
     ck_assert_uint_le(shared_seqs, 2);
     sessions_close(known);
     sessions_close(secret);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, ids_and_seqs_that_collide_under_one_key_spread_under_another);
-}
-
-int main(void)
-{
-    return unit_main("session buckets", add);
 }

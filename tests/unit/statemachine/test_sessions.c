@@ -38,6 +38,8 @@ static void tear_down(void)
     table = NULL;
 }
 
+TEST_FIXTURE(set_up, tear_down);
+
 /* Judge the command (session, seq) at `position`. Returns true if the command is new; `text` becomes its reply. */
 static bool apply(uint64_t session, uint64_t seq, log_position position, const char *text)
 {
@@ -62,7 +64,7 @@ static bool hash_equal(struct lockstep_hash a, struct lockstep_hash b)
     return a.low == b.low && a.high == b.high;
 }
 
-START_TEST(a_command_that_comes_again_is_not_applied_and_gets_the_first_ones_answer) /* T59 */
+TEST(a_command_that_comes_again_is_not_applied_and_gets_the_first_ones_answer) /* T59 */
 {
     ck_assert_int_eq(sessions_begin(table, 7, "ann", ""), 0);
     ck_assert(apply(7, 1, 20, "one"));
@@ -80,9 +82,8 @@ START_TEST(a_command_that_comes_again_is_not_applied_and_gets_the_first_ones_ans
     ck_assert_uint_eq(answer.position, 21);
     ck_assert_uint_eq(answer.body_bytes, 0);
 }
-END_TEST
 
-START_TEST(seqs_are_a_set_and_come_in_any_order) /* M1 */
+TEST(seqs_are_a_set_and_come_in_any_order) /* M1 */
 {
     ck_assert_int_eq(sessions_begin(table, 7, "ann", ""), 0);
     const uint64_t order[] = {5, 2, 8, 1, 3};
@@ -93,9 +94,8 @@ START_TEST(seqs_are_a_set_and_come_in_any_order) /* M1 */
     }
     ck_assert(apply(7, 4, 50, "x"));
 }
-END_TEST
 
-START_TEST(below_the_window_nothing_is_known_and_everything_refused) /* M1: at or below highest - W */
+TEST(below_the_window_nothing_is_known_and_everything_refused) /* M1: at or below highest - W */
 {
     ck_assert_int_eq(sessions_begin(table, 7, "ann", ""), 0);
     ck_assert(apply(7, 2, 20, "two"));
@@ -116,9 +116,8 @@ START_TEST(below_the_window_nothing_is_known_and_everything_refused) /* M1: at o
     ck_assert_int_eq(refusal(7, UINT64_MAX - 8), LOCKSTEP_EWINDOW);
     ck_assert(apply(7, UINT64_MAX - 7, 28, ""));
 }
-END_TEST
 
-START_TEST(the_largest_window_remembers_exactly_itself)
+TEST(the_largest_window_remembers_exactly_itself)
 {
     struct session_limits limits = small;
     limits.window = SESSIONS_WINDOW_MAX;
@@ -132,9 +131,8 @@ START_TEST(the_largest_window_remembers_exactly_itself)
         if (answer.error == 0) ck_assert_uint_eq(answer.position, 10 + seq);
     }
 }
-END_TEST
 
-START_TEST(a_session_that_never_was_or_is_no_more_is_told_so)
+TEST(a_session_that_never_was_or_is_no_more_is_told_so)
 {
     ck_assert_int_eq(refusal(7, 1), LOCKSTEP_ENOTFOUND);
     ck_assert_int_eq(sessions_keep(table, 7, "ann"), LOCKSTEP_ENOTFOUND);
@@ -148,9 +146,8 @@ START_TEST(a_session_that_never_was_or_is_no_more_is_told_so)
     ck_assert_int_eq(refusal(UINT64_MAX, 2), LOCKSTEP_ENOTFOUND);
     ck_assert(hash_equal(sessions_hash(table), (struct lockstep_hash){0, 0}));
 }
-END_TEST
 
-START_TEST(sessions_end_by_log_time_alone_and_the_one_touched_longest_ago_first) /* R9 */
+TEST(sessions_end_by_log_time_alone_and_the_one_touched_longest_ago_first) /* R9 */
 {
     ck_assert_uint_eq(sessions_due_ns(table), UINT64_MAX);
     for (uint64_t id = 1; id <= 3; id++) {
@@ -175,9 +172,8 @@ START_TEST(sessions_end_by_log_time_alone_and_the_one_touched_longest_ago_first)
     ck_assert_uint_eq(sessions_count(table), 0);
     ck_assert_uint_eq(sessions_due_ns(table), UINT64_MAX);
 }
-END_TEST
 
-START_TEST(a_terms_first_entry_touches_every_session_however_late_it_comes) /* T64 */
+TEST(a_terms_first_entry_touches_every_session_however_late_it_comes) /* T64 */
 {
     ck_assert_int_eq(sessions_begin(table, 1, "ann", ""), 0);
     sessions_entry(table, false, 30 * SECOND);
@@ -193,9 +189,8 @@ START_TEST(a_terms_first_entry_touches_every_session_however_late_it_comes) /* T
     sessions_entry(table, false, 1060 * SECOND); /* the same entry, entered again */
     ck_assert_uint_eq(sessions_count(table), 1);
 }
-END_TEST
 
-START_TEST(a_full_table_opens_no_session_and_ends_none_for_it)
+TEST(a_full_table_opens_no_session_and_ends_none_for_it)
 {
     for (uint64_t id = 1; id <= 4; id++) ck_assert_int_eq(sessions_begin(table, id, "ann", ""), 0);
     struct lockstep_hash before = sessions_hash(table);
@@ -207,9 +202,8 @@ START_TEST(a_full_table_opens_no_session_and_ends_none_for_it)
     for (uint64_t id = 1; id <= 7; id++)
         ck_assert_int_eq(sessions_keep(table, id, "ann"), id == 2 || id == 5 || id == 7 ? LOCKSTEP_ENOTFOUND : 0);
 }
-END_TEST
 
-START_TEST(a_session_has_an_id_that_no_other_cluster_gives) /* E1 */
+TEST(a_session_has_an_id_that_no_other_cluster_gives) /* E1 */
 {
     const uint64_t clusters[] = {0x8ad31085d77dff74, 0x111e4cd1ddfee9b9, 1, UINT64_MAX};
     for (unsigned i = 0; i < 4; i++) {
@@ -226,9 +220,8 @@ START_TEST(a_session_has_an_id_that_no_other_cluster_gives) /* E1 */
     ck_assert_int_eq(sessions_begin(table, 0, "ann", ""), LOCKSTEP_EINVAL);
     ck_assert_int_eq(sessions_begin(table, UINT64_C(1) << 63 | 5, "ann", ""), LOCKSTEP_EINVAL);
 }
-END_TEST
 
-START_TEST(all_sessions_end_at_once_and_others_take_their_places) /* E7 */
+TEST(all_sessions_end_at_once_and_others_take_their_places) /* E7 */
 {
     struct lockstep_hash none = sessions_hash(table);
     for (uint64_t id = 1; id <= 4; id++) ck_assert_int_eq(sessions_begin(table, id, "ann", ""), 0);
@@ -240,9 +233,8 @@ START_TEST(all_sessions_end_at_once_and_others_take_their_places) /* E7 */
     ck_assert_int_eq(refusal(3, 1), LOCKSTEP_ENOTFOUND);
     for (uint64_t id = 5; id <= 8; id++) ck_assert_int_eq(sessions_begin(table, id, "ann", ""), 0);
 }
-END_TEST
 
-START_TEST(a_command_stays_applied_once_when_its_reply_is_kept_no_more) /* E3 */
+TEST(a_command_stays_applied_once_when_its_reply_is_kept_no_more) /* E3 */
 {
     char text[1001];
     memset(text, 'x', 1000);
@@ -262,9 +254,8 @@ START_TEST(a_command_stays_applied_once_when_its_reply_is_kept_no_more) /* E3 */
     ck_assert_int_eq(refusal(1, 3), LOCKSTEP_EREPLIED);
     ck_assert_int_eq(refusal(1, 2), 0);
 }
-END_TEST
 
-START_TEST(looking_changes_nothing)
+TEST(looking_changes_nothing)
 {
     ck_assert_int_eq(sessions_begin(table, 1, "ann", ""), 0);
     ck_assert(apply(1, 10, 20, "ten"));
@@ -282,9 +273,8 @@ START_TEST(looking_changes_nothing)
     ck_assert(hash_equal(sessions_hash(table), before));
     ck_assert_uint_eq(sessions_due_ns(table), 61 * SECOND);
 }
-END_TEST
 
-START_TEST(the_hash_tells_states_apart)
+TEST(the_hash_tells_states_apart)
 {
     struct lockstep_hash seen[6];
     unsigned count = 0;
@@ -304,9 +294,8 @@ START_TEST(the_hash_tells_states_apart)
     for (unsigned i = 0; i < count; i++)
         for (unsigned k = 0; k < i; k++) ck_assert(!hash_equal(seen[i], seen[k]));
 }
-END_TEST
 
-START_TEST(limits_out_of_range_open_no_table)
+TEST(limits_out_of_range_open_no_table)
 {
     struct session_limits limits[7];
     for (int i = 0; i < 7; i++) limits[i] = small;
@@ -321,7 +310,6 @@ START_TEST(limits_out_of_range_open_no_table)
     for (int i = 0; i < 7; i++) ck_assert_int_eq(sessions_open(&limits[i], 1, &none), LOCKSTEP_EINVAL);
     ck_assert_ptr_null(none);
 }
-END_TEST
 
 /* --- the state as bytes --- */
 
@@ -351,7 +339,7 @@ static struct sessions *copy_of(struct sessions *sessions, const struct session_
     return copy;
 }
 
-START_TEST(an_empty_table_can_be_written_and_read)
+TEST(an_empty_table_can_be_written_and_read)
 {
     sessions_close(copy_of(table, &small));
     ck_assert_int_eq(sessions_begin(table, 1, "ann", ""), 0);
@@ -362,9 +350,8 @@ START_TEST(an_empty_table_can_be_written_and_read)
     ck_assert_int_eq(sessions_end(table, 1, "ann"), 0);
     sessions_close(copy_of(table, &small)); /* no reply is left, but the ring's end offset is kept */
 }
-END_TEST
 
-START_TEST(a_session_does_not_exist_for_another_client) /* E8 */
+TEST(a_session_does_not_exist_for_another_client) /* E8 */
 {
     static const char *const others[] = {"", "an", "anna", "Ann", "10.0.0.1"};
     ck_assert_int_eq(sessions_begin(table, 7, "ann", ""), 0);
@@ -390,9 +377,8 @@ START_TEST(a_session_does_not_exist_for_another_client) /* E8 */
     ck_assert(sessions_judge(copy, 7, "ann", 2, &answer));
     sessions_close(copy);
 }
-END_TEST
 
-START_TEST(sessions_count_for_a_whole_name_or_else_for_an_address) /* E9 */
+TEST(sessions_count_for_a_whole_name_or_else_for_an_address) /* E9 */
 {
     /* More owners than buckets. */
     static const char *const owners[][2] = {{"a", ""}, {"b", ""}, {"ab", ""}, {"", "a"}, {"", "b"}, {"", ""}};
@@ -419,7 +405,6 @@ START_TEST(sessions_count_for_a_whole_name_or_else_for_an_address) /* E9 */
         sessions_close(copy);
     }
 }
-END_TEST
 
 /* Run a random operation on a random session. */
 static void happen(struct random *random, log_position position)
@@ -444,7 +429,7 @@ static void happen(struct random *random, log_position position)
     }
 }
 
-START_TEST(what_was_frozen_is_what_is_written_whatever_happens_meanwhile) /* M1, T44 */
+TEST(what_was_frozen_is_what_is_written_whatever_happens_meanwhile) /* M1, T44 */
 {
     struct random random;
     random_seed(&random, unit_seed(0xf702e4));
@@ -469,9 +454,8 @@ START_TEST(what_was_frozen_is_what_is_written_whatever_happens_meanwhile) /* M1,
             &(struct session_limits){.window = 16, .sessions_max = 300, .replies_bytes = 1 << 15, .expiry_ns = 600}));
     }
 }
-END_TEST
 
-START_TEST(a_step_of_a_frozen_state_writes_no_more_than_was_asked_for)
+TEST(a_step_of_a_frozen_state_writes_no_more_than_was_asked_for)
 {
     char text[101];
     memset(text, 'x', 100);
@@ -488,9 +472,8 @@ START_TEST(a_step_of_a_frozen_state_writes_no_more_than_was_asked_for)
     ck_assert_int_eq(sessions_freeze(table), 0);
     tear_down(); /* closing also frees the frozen state */
 }
-END_TEST
 
-START_TEST(a_freeze_skips_the_replies_that_the_previous_freeze_found_needless)
+TEST(a_freeze_skips_the_replies_that_the_previous_freeze_found_needless)
 {
     ck_assert_int_eq(sessions_begin(table, 1, "ann", ""), 0);
     for (uint64_t seq = 1; seq <= 80; seq++) ck_assert(apply(1, seq, 100 + seq, ""));
@@ -504,9 +487,8 @@ START_TEST(a_freeze_skips_the_replies_that_the_previous_freeze_found_needless)
     free(found);
     free(expected);
 }
-END_TEST
 
-START_TEST(a_table_with_other_limits_or_of_a_newer_version_is_not_read)
+TEST(a_table_with_other_limits_or_of_a_newer_version_is_not_read)
 {
     ck_assert_int_eq(sessions_begin(table, 1, "ann", ""), 0);
     uint64_t bytes;
@@ -530,9 +512,8 @@ START_TEST(a_table_with_other_limits_or_of_a_newer_version_is_not_read)
     sessions_close(other);
     free(state);
 }
-END_TEST
 
-START_TEST(corrupt_bytes_are_refused_or_make_a_table_that_works)
+TEST(corrupt_bytes_are_refused_or_make_a_table_that_works)
 {
     struct random random;
     random_seed(&random, unit_seed(0x73657373));
@@ -567,7 +548,6 @@ START_TEST(corrupt_bytes_are_refused_or_make_a_table_that_works)
     }
     free(state);
 }
-END_TEST
 
 /* --- against a model that forgets nothing --- */
 
@@ -637,7 +617,7 @@ static uint8_t reply_byte(log_position position, uint64_t i)
     return (uint8_t)(position * 31 + i);
 }
 
-START_TEST(whatever_happens_the_table_says_what_a_model_says_that_forgets_nothing) /* M1 */
+TEST(whatever_happens_the_table_says_what_a_model_says_that_forgets_nothing) /* M1 */
 {
     struct random random;
     random_seed(&random, unit_seed(0x6d6f6465));
@@ -723,38 +703,4 @@ START_TEST(whatever_happens_the_table_says_what_a_model_says_that_forgets_nothin
         }
     }
     free(model.sessions);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_test(tests, a_command_that_comes_again_is_not_applied_and_gets_the_first_ones_answer);
-    tcase_add_test(tests, seqs_are_a_set_and_come_in_any_order);
-    tcase_add_test(tests, below_the_window_nothing_is_known_and_everything_refused);
-    tcase_add_test(tests, the_largest_window_remembers_exactly_itself);
-    tcase_add_test(tests, a_session_that_never_was_or_is_no_more_is_told_so);
-    tcase_add_test(tests, sessions_end_by_log_time_alone_and_the_one_touched_longest_ago_first);
-    tcase_add_test(tests, a_terms_first_entry_touches_every_session_however_late_it_comes);
-    tcase_add_test(tests, a_full_table_opens_no_session_and_ends_none_for_it);
-    tcase_add_test(tests, a_session_has_an_id_that_no_other_cluster_gives);
-    tcase_add_test(tests, all_sessions_end_at_once_and_others_take_their_places);
-    tcase_add_test(tests, a_command_stays_applied_once_when_its_reply_is_kept_no_more);
-    tcase_add_test(tests, looking_changes_nothing);
-    tcase_add_test(tests, the_hash_tells_states_apart);
-    tcase_add_test(tests, limits_out_of_range_open_no_table);
-    tcase_add_test(tests, an_empty_table_can_be_written_and_read);
-    tcase_add_test(tests, a_session_does_not_exist_for_another_client);
-    tcase_add_test(tests, sessions_count_for_a_whole_name_or_else_for_an_address);
-    tcase_add_test(tests, what_was_frozen_is_what_is_written_whatever_happens_meanwhile);
-    tcase_add_test(tests, a_step_of_a_frozen_state_writes_no_more_than_was_asked_for);
-    tcase_add_test(tests, a_freeze_skips_the_replies_that_the_previous_freeze_found_needless);
-    tcase_add_test(tests, a_table_with_other_limits_or_of_a_newer_version_is_not_read);
-    tcase_add_test(tests, corrupt_bytes_are_refused_or_make_a_table_that_works);
-    tcase_add_test(tests, whatever_happens_the_table_says_what_a_model_says_that_forgets_nothing);
-}
-
-int main(void)
-{
-    return unit_main("sessions", add);
 }

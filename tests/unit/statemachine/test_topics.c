@@ -43,6 +43,8 @@ static void topics_test_end(void)
     topics_close(topics);
 }
 
+TEST_FIXTURE(topics_test_begin, topics_test_end);
+
 static void emit_event(const char *name, size_t content_bytes)
 {
     static uint8_t bytes[2 << 20];
@@ -117,7 +119,7 @@ static void readers_settle(void)
 #define expect_events(reader, count)                                                                                   \
     ck_assert_int_eq((reader)->error != 0 ? (reader)->error : (int)(reader)->events, count)
 
-START_TEST(only_the_subscribers_of_an_event_are_woken) /* W5 */
+TEST(only_the_subscribers_of_an_event_are_woken) /* W5 */
 {
     struct reader *exact = reader_begin(0, "order/7", true, next), *prefix = reader_begin(1, "order/79", false, next);
     readers_settle();
@@ -126,9 +128,8 @@ START_TEST(only_the_subscribers_of_an_event_are_woken) /* W5 */
     ck_assert_uint_eq(exact->visits, 1);
     expect_events(prefix, 11);
 }
-END_TEST
 
-START_TEST(event_survives_a_command_that_overwrites_the_history) /* W7 */
+TEST(event_survives_a_command_that_overwrites_the_history) /* W7 */
 {
     struct reader *reader = reader_begin(0, "order/7", true, next), *quiet = reader_begin(1, "cart/", false, next);
     readers_settle();
@@ -143,9 +144,8 @@ START_TEST(event_survives_a_command_that_overwrites_the_history) /* W7 */
     expect_events(quiet, 0);
     ck_assert_uint_eq(quiet->subscriber.cursor.position, 2);
 }
-END_TEST
 
-START_TEST(topic_forgets_what_a_starting_machine_writes_anew) /* W4 */
+TEST_LOOP(topic_forgets_what_a_starting_machine_writes_anew, 0, 2) /* W4 */
 {
     struct reader *reader = reader_begin(0, "order/7", true, next);
     readers_settle();
@@ -157,9 +157,8 @@ START_TEST(topic_forgets_what_a_starting_machine_writes_anew) /* W4 */
     readers_settle();
     expect_events(reader, _i == 0 ? 0 : LOCKSTEP_EGONE);
 }
-END_TEST
 
-START_TEST(topic_waits_a_minute_for_its_subscriber_to_come_back) /* W7 */
+TEST_LOOP(topic_waits_a_minute_for_its_subscriber_to_come_back, 0, 2) /* W7 */
 {
     const struct event_place bookmark = next;
     topics_unsubscribe(topics, &reader_begin(0, "order/7", true, bookmark)->subscriber);
@@ -170,9 +169,8 @@ START_TEST(topic_waits_a_minute_for_its_subscriber_to_come_back) /* W7 */
     readers_settle();
     expect_events(reader, _i == 0 ? 1 : LOCKSTEP_EGONE);
 }
-END_TEST
 
-START_TEST(unused_topics_are_limited_and_push_out_no_used_topic)
+TEST(unused_topics_are_limited_and_push_out_no_used_topic)
 {
     const struct event_place bookmark = next;
     struct reader *used = reader_begin(0, "cart/", false, bookmark);
@@ -188,9 +186,8 @@ START_TEST(unused_topics_are_limited_and_push_out_no_used_topic)
     expect_events(oldest, LOCKSTEP_EGONE);
     expect_events(second, 0);
 }
-END_TEST
 
-START_TEST(largest_topics_lose_their_events_first) /* W7 */
+TEST(largest_topics_lose_their_events_first) /* W7 */
 {
     enum { LARGE = 2 * TOPICS_BYTES_MAX / TOPIC_BYTES_MAX };
     char name[NAME_BYTES];
@@ -209,9 +206,8 @@ START_TEST(largest_topics_lose_their_events_first) /* W7 */
     for (unsigned i = 0; i < LARGE; i++) kept += readers[i].events;
     ck_assert_uint_le(kept, TOPICS_BYTES_MAX >> 20);
 }
-END_TEST
 
-START_TEST(old_bookmarks_share_a_search_in_the_names) /* W5, W7 */
+TEST(old_bookmarks_share_a_search_in_the_names) /* W5, W7 */
 {
     char name[NAME_BYTES];
     emit_event("cart/0", 10);
@@ -228,9 +224,8 @@ START_TEST(old_bookmarks_share_a_search_in_the_names) /* W5, W7 */
     for (unsigned i = 0; i < MANY; i++) expect_events(&readers[i], i == 1 ? LOCKSTEP_EGONE : i == 2);
     ck_assert_int_lt(spent_bytes, 2 * CAPACITY);
 }
-END_TEST
 
-START_TEST(later_bookmarks_do_not_slow_a_search_down) /* W5 */
+TEST(later_bookmarks_do_not_slow_a_search_down) /* W5 */
 {
     emit_others(200);
     const struct event_place later = next;
@@ -241,9 +236,8 @@ START_TEST(later_bookmarks_do_not_slow_a_search_down) /* W5 */
     for (unsigned i = 0; i < MANY; i++) expect_events(&readers[i], i == 0 ? 0 : LOCKSTEP_EGONE);
     ck_assert_int_lt(spent_bytes, 2 * CAPACITY);
 }
-END_TEST
 
-START_TEST(each_matching_topic_counts_as_work) /* W5 */
+TEST(each_matching_topic_counts_as_work) /* W5 */
 {
     reader_begin(0, "a", false, next);
     reader_begin(1, "ab", false, next);
@@ -253,7 +247,6 @@ START_TEST(each_matching_topic_counts_as_work) /* W5 */
     emit_event("ab", 0);
     ck_assert(one_bytes > 0 && matched_bytes == 3 * one_bytes);
 }
-END_TEST
 
 /* --- random histories. The names of a command's events follow from its position. --- */
 
@@ -308,7 +301,7 @@ static void model_restart_reader(struct random *random, unsigned index)
     reader_begin(index, prefix, random_chance(random, 1, 2), (struct event_place){next.position - back, 0});
 }
 
-START_TEST(subscriber_gets_each_event_once_or_is_told_of_the_gap) /* W1, W4 */
+TEST(subscriber_gets_each_event_once_or_is_told_of_the_gap) /* W1, W4 */
 {
     enum { READERS = 12 };
     struct random random;
@@ -338,9 +331,8 @@ START_TEST(subscriber_gets_each_event_once_or_is_told_of_the_gap) /* W1, W4 */
             }
     }
 }
-END_TEST
 
-START_TEST(index_finds_exactly_the_keys_with_which_a_text_begins)
+TEST(index_finds_exactly_the_keys_with_which_a_text_begins)
 {
     enum { KEYS = 341 }; /* all texts of up to four of these letters, the shortest first */
     static const uint8_t letters[] = {0x00, 0x01, 0x10, 0xff};
@@ -371,7 +363,6 @@ START_TEST(index_finds_exactly_the_keys_with_which_a_text_begins)
         if (is_in[i]) prefix_tree_remove(&tree, keys[i]);
     ck_assert_ptr_null(tree);
 }
-END_TEST
 
 /* A ring that holds only entry 7, with the command "put" at position 1. */
 static const uint8_t *ring_entry(const void *context, raft_index index)
@@ -390,7 +381,7 @@ static log_position ring_first_position(const void *context)
     return 1;
 }
 
-START_TEST(outcome_is_completed_from_the_ring_or_is_a_gap) /* W1, W9, X1 */
+TEST_LOOP(outcome_is_completed_from_the_ring_or_is_a_gap, 0, 4) /* W1, W9, X1 */
 {
     static const struct outcome_record outcomes[] = {
         {{.position = 1}, 7, ENTRY_HEADER_BYTES, 4},
@@ -409,27 +400,4 @@ START_TEST(outcome_is_completed_from_the_ring_or_is_a_gap) /* W1, W9, X1 */
     if (_i != 0) return;
     ck_assert(item.record.index == 7 && item.record.seq == 9 && item.record.code == 4 && item.content.count == 0);
     ck_assert(item.name.count == 3 && item.client.count == 3 && memcmp(item.client.bytes, "ann", 3) == 0);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, topics_test_begin, topics_test_end);
-    tcase_add_test(tests, only_the_subscribers_of_an_event_are_woken);
-    tcase_add_test(tests, event_survives_a_command_that_overwrites_the_history);
-    tcase_add_loop_test(tests, topic_forgets_what_a_starting_machine_writes_anew, 0, 2);
-    tcase_add_loop_test(tests, topic_waits_a_minute_for_its_subscriber_to_come_back, 0, 2);
-    tcase_add_test(tests, unused_topics_are_limited_and_push_out_no_used_topic);
-    tcase_add_test(tests, largest_topics_lose_their_events_first);
-    tcase_add_test(tests, old_bookmarks_share_a_search_in_the_names);
-    tcase_add_test(tests, later_bookmarks_do_not_slow_a_search_down);
-    tcase_add_test(tests, each_matching_topic_counts_as_work);
-    tcase_add_test(tests, subscriber_gets_each_event_once_or_is_told_of_the_gap);
-    tcase_add_loop_test(tests, outcome_is_completed_from_the_ring_or_is_a_gap, 0, 4);
-    tcase_add_test(tests, index_finds_exactly_the_keys_with_which_a_text_begins);
-}
-
-int main(void)
-{
-    return unit_main("topics", add);
 }

@@ -45,7 +45,7 @@ static size_t compress_in_parts(struct random *random, size_t most_in, size_t mo
     return filled;
 }
 
-START_TEST(equal_bytes_in_give_equal_bytes_out_however_they_are_split)
+TEST(equal_bytes_in_give_equal_bytes_out_however_they_are_split)
 {
     struct random random;
     uint64_t seed = unit_seed(1);
@@ -67,9 +67,8 @@ START_TEST(equal_bytes_in_give_equal_bytes_out_however_they_are_split)
     ck_assert_mem_eq(back, content, BYTES);
     expand_close(stream);
 }
-END_TEST
 
-START_TEST(a_call_compresses_its_own_bytes_and_not_those_of_many_before)
+TEST(a_call_compresses_its_own_bytes_and_not_those_of_many_before)
 {
     struct compress *stream;
     struct expand *reads;
@@ -91,16 +90,4 @@ START_TEST(a_call_compresses_its_own_bytes_and_not_those_of_many_before)
     }
     compress_close(stream);
     expand_close(reads);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, equal_bytes_in_give_equal_bytes_out_however_they_are_split);
-    tcase_add_test(tests, a_call_compresses_its_own_bytes_and_not_those_of_many_before);
-}
-
-int main(void)
-{
-    return unit_main("storage compress", add);
 }

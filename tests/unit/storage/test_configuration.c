@@ -31,6 +31,8 @@ static void teardown(void)
     sim_disk_close(disk);
 }
 
+TEST_FIXTURE(setup, teardown);
+
 static void member_set(struct configuration *c, uint32_t i, raft_member id, uint8_t role)
 {
     struct configuration_member *m = &c->members[i];
@@ -55,7 +57,7 @@ static bool same(const struct configuration *a, const struct configuration *b)
     return count == configuration_write(b, b_bytes) && memcmp(a_bytes, b_bytes, count) == 0;
 }
 
-START_TEST(configuration_comes_back_from_its_bytes)
+TEST(configuration_comes_back_from_its_bytes)
 {
     struct configuration c = three(1), back;
     uint8_t bytes[CONFIGURATION_BYTES_MAX];
@@ -93,7 +95,6 @@ START_TEST(configuration_comes_back_from_its_bytes)
     ck_assert_ptr_null(configuration_find(&back, 4));
     ck_assert(same(&c, &back));
 }
-END_TEST
 
 static struct configuration with_skipped(uint64_t count)
 {
@@ -109,7 +110,7 @@ static struct configuration with_skipped(uint64_t count)
     return c;
 }
 
-START_TEST(configuration_stores_the_machines_record_without_its_unused_elements)
+TEST(configuration_stores_the_machines_record_without_its_unused_elements)
 {
     for (uint32_t skipped = 0; skipped <= SKIPPED_KEPT + 1; skipped++) {
         struct configuration c = with_skipped(skipped), back;
@@ -120,9 +121,8 @@ START_TEST(configuration_stores_the_machines_record_without_its_unused_elements)
         ck_assert_mem_eq(&back.machine, &c.machine, sizeof c.machine);
     }
 }
-END_TEST
 
-START_TEST(sixteen_members_and_the_newest_removed_names_fit)
+TEST(sixteen_members_and_the_newest_removed_names_fit)
 {
     struct configuration c = with_skipped(SKIPPED_KEPT), back;
     uint8_t bytes[CONFIGURATION_BYTES_MAX];
@@ -138,9 +138,8 @@ START_TEST(sixteen_members_and_the_newest_removed_names_fit)
     ck_assert(configuration_has_removed(&back, "x0") && configuration_has_removed(&back, "x32"));
     ck_assert(!configuration_has_removed(&back, "x5") && !configuration_has_removed(&back, "n1"));
 }
-END_TEST
 
-START_TEST(what_no_group_could_work_with_is_refused)
+TEST(what_no_group_could_work_with_is_refused)
 {
     static const struct {
         const char *what;
@@ -191,9 +190,8 @@ START_TEST(what_no_group_could_work_with_is_refused)
     memset(c.members[1].peer, 'x', sizeof c.members[1].peer); /* no final zero byte */
     ck_assert(!configuration_valid(&c));
 }
-END_TEST
 
-START_TEST(corrupt_bytes_are_refused)
+TEST(corrupt_bytes_are_refused)
 {
     struct configuration c = three(1), back;
     uint8_t bytes[CONFIGURATION_BYTES_MAX];
@@ -207,7 +205,6 @@ START_TEST(corrupt_bytes_are_refused)
         ck_assert_int_eq(configuration_read(bytes, less, &back), LOCKSTEP_ECORRUPT);
     ck_assert_int_eq(configuration_read(bytes, count, &back), 0);
 }
-END_TEST
 
 static void reseal(uint8_t *bytes, uint32_t count)
 {
@@ -215,7 +212,7 @@ static void reseal(uint8_t *bytes, uint32_t count)
     memcpy(bytes + 4, &crc, sizeof crc);
 }
 
-START_TEST(right_checksum_over_wrong_fields_is_refused)
+TEST(right_checksum_over_wrong_fields_is_refused)
 {
     struct configuration c = three(1), back;
     uint8_t bytes[CONFIGURATION_BYTES_MAX];
@@ -244,9 +241,8 @@ START_TEST(right_checksum_over_wrong_fields_is_refused)
         bytes[cases[i].at] = held;
     }
 }
-END_TEST
 
-START_TEST(a_machines_record_of_the_wrong_length_or_content_is_refused)
+TEST(a_machines_record_of_the_wrong_length_or_content_is_refused)
 {
     struct configuration c = with_skipped(2), back;
     uint8_t bytes[CONFIGURATION_BYTES_MAX] = {0};
@@ -261,7 +257,6 @@ START_TEST(a_machines_record_of_the_wrong_length_or_content_is_refused)
     reseal(bytes, right);
     ck_assert_int_eq(configuration_read(bytes, right, &back), LOCKSTEP_ECORRUPT);
 }
-END_TEST
 
 /* --- recovery ----------------------------------------------------------------------------------------------------- */
 
@@ -296,7 +291,7 @@ static void reopen(void)
     ck_assert_msg(store_open(&store) == 0, "%s", store.why);
 }
 
-START_TEST(configurations_of_the_live_tail_are_handed_out) /* R6, T31 */
+TEST(configurations_of_the_live_tail_are_handed_out) /* R6, T31 */
 {
     struct configuration a = three(10), b = three(20);
     ck_assert_int_eq(store_open(&store), 0);
@@ -313,9 +308,8 @@ START_TEST(configurations_of_the_live_tail_are_handed_out) /* R6, T31 */
     ck_assert(same(&store.recovered.configurations[0].configuration, &a));
     ck_assert(same(&store.recovered.configurations[1].configuration, &b));
 }
-END_TEST
 
-START_TEST(truncated_configuration_does_not_come_back) /* T31 */
+TEST(truncated_configuration_does_not_come_back) /* T31 */
 {
     struct configuration a = three(10), b = three(20);
     ck_assert_int_eq(store_open(&store), 0);
@@ -331,10 +325,9 @@ START_TEST(truncated_configuration_does_not_come_back) /* T31 */
     ck_assert_uint_eq(store.recovered.configurations[0].index, 1);
     ck_assert(same(&store.recovered.configurations[0].configuration, &a));
 }
-END_TEST
 
-START_TEST(
-    stored_configuration_stays_below_the_live_ones) /* T32: a truncation can go back to a configuration in data.mdb */
+/* T32: a truncation can go back to a configuration in data.mdb */
+TEST(stored_configuration_stays_below_the_live_ones)
 {
     struct configuration a = three(10), b = three(20), c = three(30);
     ck_assert_int_eq(store_open(&store), 0);
@@ -355,9 +348,8 @@ START_TEST(
     ck_assert_uint_eq(store.recovered.configurations[1].index, 4);
     ck_assert(same(&store.recovered.configurations[1].configuration, &c));
 }
-END_TEST
 
-START_TEST(corrupt_row_is_found_and_named) /* the map does not detect corruption */
+TEST(corrupt_row_is_found_and_named) /* the map does not detect corruption */
 {
     struct configuration a = three(10);
     ck_assert_int_eq(store_open(&store), 0);
@@ -370,26 +362,4 @@ START_TEST(corrupt_row_is_found_and_named) /* the map does not detect corruption
     sim_kv_value(kv, TABLE_CONFIGURATIONS, 1, &bytes)[50] ^= 1;
     ck_assert_int_eq(store_open(&store), LOCKSTEP_ECORRUPT);
     ck_assert_ptr_nonnull(strstr(store.why, "configuration of entry 1"));
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, configuration_comes_back_from_its_bytes);
-    tcase_add_test(tests, configuration_stores_the_machines_record_without_its_unused_elements);
-    tcase_add_test(tests, a_machines_record_of_the_wrong_length_or_content_is_refused);
-    tcase_add_test(tests, sixteen_members_and_the_newest_removed_names_fit);
-    tcase_add_test(tests, what_no_group_could_work_with_is_refused);
-    tcase_add_test(tests, corrupt_bytes_are_refused);
-    tcase_add_test(tests, right_checksum_over_wrong_fields_is_refused);
-    tcase_add_test(tests, configurations_of_the_live_tail_are_handed_out);
-    tcase_add_test(tests, truncated_configuration_does_not_come_back);
-    tcase_add_test(tests, stored_configuration_stays_below_the_live_ones);
-    tcase_add_test(tests, corrupt_row_is_found_and_named);
-}
-
-int main(void)
-{
-    return unit_main("storage configuration", add);
 }

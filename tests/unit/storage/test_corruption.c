@@ -37,6 +37,8 @@ static void teardown(void)
     sim_disk_close(disk);
 }
 
+TEST_FIXTURE(setup, teardown);
+
 static void open_store(void)
 {
     int rc = store_open(&store);
@@ -92,7 +94,7 @@ static void expect_refused(int rc, const char *with)
     ck_assert_msg(sim_disk_writes(disk) == writes, "something was written");
 }
 
-START_TEST(last_frame_that_nobody_saw_flushed_is_a_torn_tail) /* J2 */
+TEST(last_frame_that_nobody_saw_flushed_is_a_torn_tail) /* J2 */
 {
     struct frame_header header;
     open_store();
@@ -103,9 +105,8 @@ START_TEST(last_frame_that_nobody_saw_flushed_is_a_torn_tail) /* J2 */
     open_store();
     ck_assert_uint_eq(store.recovered.last.index, 2);
 }
-END_TEST
 
-START_TEST(same_frame_is_corruption_once_a_marker_says_it_was_flushed) /* J2 */
+TEST(same_frame_is_corruption_once_a_marker_says_it_was_flushed) /* J2 */
 {
     struct frame_header header;
     open_store();
@@ -119,9 +120,8 @@ START_TEST(same_frame_is_corruption_once_a_marker_says_it_was_flushed) /* J2 */
     open_store();
     ck_assert_uint_eq(store.recovered.last.index, 3);
 }
-END_TEST
 
-START_TEST(same_frame_is_corruption_once_the_next_one_was_written) /* J2 */
+TEST(same_frame_is_corruption_once_the_next_one_was_written) /* J2 */
 {
     struct frame_header header;
     open_store();
@@ -133,9 +133,8 @@ START_TEST(same_frame_is_corruption_once_the_next_one_was_written) /* J2 */
     flip(at + header.header_bytes + 200 + ENTRY_HEADER_BYTES, 1); /* in the second entry of 3, 4, 5 */
     expect_refused(LOCKSTEP_ECORRUPT, "entry 4 (of those up to 5)");
 }
-END_TEST
 
-START_TEST(frames_of_a_start_are_corruption_since_the_log_knows_they_were_flushed) /* J2, J3 */
+TEST(frames_of_a_start_are_corruption_since_the_log_knows_they_were_flushed) /* J2, J3 */
 {
     open_store();
     append_durable(3, 1, 100);
@@ -146,9 +145,8 @@ START_TEST(frames_of_a_start_are_corruption_since_the_log_knows_they_were_flushe
     flip(frame_at(2, &header) + 300, 1);
     expect_refused(LOCKSTEP_ECORRUPT, "entry 1 ");
 }
-END_TEST
 
-START_TEST(frame_with_a_lost_header_is_named_by_the_next_one) /* J1: the next frame repeats the group record */
+TEST(frame_with_a_lost_header_is_named_by_the_next_one) /* J1: the next frame repeats the group record */
 {
     struct frame_header header;
     open_store();
@@ -159,9 +157,8 @@ START_TEST(frame_with_a_lost_header_is_named_by_the_next_one) /* J1: the next fr
     flip(frame_at(2, &header) + 20, 0);
     expect_refused(LOCKSTEP_ECORRUPT, "entry 3 (of those up to 5)");
 }
-END_TEST
 
-START_TEST(one_corrupt_frame_loses_no_vote) /* J1 */
+TEST(one_corrupt_frame_loses_no_vote) /* J1 */
 {
     struct frame_header header;
     open_store();
@@ -177,9 +174,8 @@ START_TEST(one_corrupt_frame_loses_no_vote) /* J1 */
     ck_assert_uint_eq(store.recovered.hard_state.vote, 77);
     ck_assert_uint_eq(store.recovered.last.index, 1);
 }
-END_TEST
 
-START_TEST(two_corrupt_frames_in_a_row_are_refused) /* J1: I3 */
+TEST(two_corrupt_frames_in_a_row_are_refused) /* J1: I3 */
 {
     struct frame_header header;
     open_store();
@@ -193,9 +189,8 @@ START_TEST(two_corrupt_frames_in_a_row_are_refused) /* J1: I3 */
     flip(second + 100, 3);
     expect_refused(LOCKSTEP_ECORRUPT, "votes may be lost");
 }
-END_TEST
 
-START_TEST(corruption_in_an_entry_that_the_log_holds_is_passed) /* J2: except for entries that LMDB holds */
+TEST(corruption_in_an_entry_that_the_log_holds_is_passed) /* J2: except for entries that LMDB holds */
 {
     struct frame_header header;
     open_store();
@@ -213,9 +208,8 @@ START_TEST(corruption_in_an_entry_that_the_log_holds_is_passed) /* J2: except fo
     ck_assert_uint_eq(store.recovered.last.index, 4);
     ck_assert_uint_eq(store.recovered.stored, 3);
 }
-END_TEST
 
-START_TEST(corruption_in_a_live_entry_beside_stored_ones_is_named)
+TEST(corruption_in_a_live_entry_beside_stored_ones_is_named)
 {
     struct frame_header header;
     open_store();
@@ -227,9 +221,8 @@ START_TEST(corruption_in_a_live_entry_beside_stored_ones_is_named)
     flip(frame_at(1, &header) + header.header_bytes + 600 + 70, 1);
     expect_refused(LOCKSTEP_ECORRUPT, "entry 4 ");
 }
-END_TEST
 
-START_TEST(first_page_of_the_journal_is_checked)
+TEST(first_page_of_the_journal_is_checked)
 {
     open_store();
     append_durable(1, 1, 100);
@@ -241,9 +234,8 @@ START_TEST(first_page_of_the_journal_is_checked)
     }
     open_store();
 }
-END_TEST
 
-START_TEST(journal_of_another_directory_is_refused) /* I3 */
+TEST(journal_of_another_directory_is_refused) /* I3 */
 {
     open_store();
     store_close(&store);
@@ -263,7 +255,6 @@ START_TEST(journal_of_another_directory_is_refused) /* I3 */
     free(other);
     expect_refused(LOCKSTEP_EFOREIGN, "belongs to another directory");
 }
-END_TEST
 
 static void flip_value(uint32_t table, uint64_t key, size_t at)
 {
@@ -274,7 +265,7 @@ static void flip_value(uint32_t table, uint64_t key, size_t at)
     value[at] ^= 0x10;
 }
 
-START_TEST(corrupt_state_record_is_refused) /* I3: corrupt hard state = wiped */
+TEST(corrupt_state_record_is_refused) /* I3: corrupt hard state = wiped */
 {
     size_t bytes = 0;
     open_store();
@@ -288,9 +279,8 @@ START_TEST(corrupt_state_record_is_refused) /* I3: corrupt hard state = wiped */
     }
     open_store();
 }
-END_TEST
 
-START_TEST(corrupt_last_entry_of_the_log_is_named)
+TEST(corrupt_last_entry_of_the_log_is_named)
 {
     open_store();
     append_durable(3, 1, 100);
@@ -304,9 +294,8 @@ START_TEST(corrupt_last_entry_of_the_log_is_named)
     }
     open_store();
 }
-END_TEST
 
-START_TEST(entry_that_the_log_should_not_have_is_refused)
+TEST(entry_that_the_log_should_not_have_is_refused)
 {
     struct kv_map *map = NULL;
     struct kv_txn *txn = NULL;
@@ -323,9 +312,8 @@ START_TEST(entry_that_the_log_should_not_have_is_refused)
     door->close(map);
     expect_refused(LOCKSTEP_ECORRUPT, "entry 3 ");
 }
-END_TEST
 
-START_TEST(corrupt_term_run_is_refused)
+TEST(corrupt_term_run_is_refused)
 {
     open_store();
     append_durable(3, 1, 100);
@@ -339,9 +327,8 @@ START_TEST(corrupt_term_run_is_refused)
     }
     open_store();
 }
-END_TEST
 
-START_TEST(no_flipped_bit_in_the_journal_is_served_as_good_and_others_repair_it) /* T54, J7 */
+TEST(no_flipped_bit_in_the_journal_is_served_as_good_and_others_repair_it) /* T54, J7 */
 {
     struct frame_header header;
     uint64_t refused = 0, repaired = 0, harmless = 0;
@@ -383,9 +370,8 @@ START_TEST(no_flipped_bit_in_the_journal_is_served_as_good_and_others_repair_it)
     ck_assert_uint_gt(repaired, 0);
     ck_assert_uint_gt(harmless, 0); /* a marker, and the frame without content */
 }
-END_TEST
 
-START_TEST(a_start_that_misses_entries_names_the_one_before_it) /* I1: else the directory would look like a copy */
+TEST(a_start_that_misses_entries_names_the_one_before_it) /* I1: else the directory would look like a copy */
 {
     struct frame_header header;
     open_store();
@@ -401,7 +387,6 @@ START_TEST(a_start_that_misses_entries_names_the_one_before_it) /* I1: else the 
     ck_assert_uint_gt(store.recovered.missing_count, 0);
     ck_assert_uint_eq(store.recovered.boot, boot);
 }
-END_TEST
 
 /* Append, vote, truncate, commit and relocate at random; then flush everything and write a marker. Returns false if the
  * journal is full, or if a truncation found no space for new entries: no node makes such a truncation. */
@@ -455,7 +440,7 @@ static void random_corruption(struct random *dice, uint64_t journal_end)
     for (uint64_t k = 0; k < length; k++) file[at + k] ^= (uint8_t)(1 + random_below(dice, 255));
 }
 
-START_TEST(corruption_anywhere_is_harmless_repaired_or_refused) /* T53, T54, J7 */
+TEST(corruption_anywhere_is_harmless_repaired_or_refused) /* T53, T54, J7 */
 {
     uint64_t seed = unit_seed(0xda3a6e), refused = 0, repaired = 0, harmless = 0;
     for (uint64_t round = 0; round < unit_rounds(400); round++) {
@@ -499,7 +484,6 @@ START_TEST(corruption_anywhere_is_harmless_repaired_or_refused) /* T53, T54, J7 
     printf("refused %" PRIu64 ", repaired %" PRIu64 ", harmless %" PRIu64 "\n", refused, repaired, harmless);
     ck_assert_uint_gt(repaired, 0);
 }
-END_TEST
 
 /* Write hard states after the live entries until the log thread asks for a relocation. */
 static void fill_until_relocation_is_wanted(void)
@@ -517,7 +501,7 @@ static void fill_until_relocation_is_wanted(void)
     } /* The checkpoint first advances as far as possible */
 }
 
-START_TEST(half_a_relocation_takes_nothing_away) /* J5, J4: a copy of a held or stored entry truncates nothing */
+TEST(half_a_relocation_takes_nothing_away) /* J5, J4: a copy of a held or stored entry truncates nothing */
 {
     for (uint64_t operations = 0; operations < 10; operations++) { /* covers the relocation and earlier queued frames */
         open_store();
@@ -543,9 +527,8 @@ START_TEST(half_a_relocation_takes_nothing_away) /* J5, J4: a copy of a held or 
         setup();
     }
 }
-END_TEST
 
-START_TEST(relocation_makes_durable_what_was_published_again) /* R10 and J5 together */
+TEST(relocation_makes_durable_what_was_published_again) /* R10 and J5 together */
 {
     open_store();
     store.hard_state.term = 1;
@@ -560,9 +543,8 @@ START_TEST(relocation_makes_durable_what_was_published_again) /* R10 and J5 toge
     store_run_log(&store, 1000000000);
     ck_assert_uint_eq(storage_stored(store.storage), 4);
 }
-END_TEST
 
-START_TEST(relocation_waits_for_the_end_of_a_turn)
+TEST(relocation_waits_for_the_end_of_a_turn)
 {
     struct storage_status before, after;
     open_store();
@@ -583,9 +565,8 @@ START_TEST(relocation_waits_for_the_end_of_a_turn)
     storage_status_read(store.storage, &after);
     ck_assert_uint_eq(after.relocations, before.relocations + 1);
 }
-END_TEST
 
-START_TEST(failed_flush_is_final) /* R8, T52 */
+TEST(failed_flush_is_final) /* R8, T52 */
 {
     open_store();
     append_durable(1, 1, 100);
@@ -601,9 +582,8 @@ START_TEST(failed_flush_is_final) /* R8, T52 */
     store_run_journal(&store, 10000000);
     ck_assert_uint_lt(storage_persisted(store.storage), seq);
 }
-END_TEST
 
-START_TEST(space_of_the_journal_is_taken_at_the_start) /* J8, T55 */
+TEST(space_of_the_journal_is_taken_at_the_start) /* J8, T55 */
 {
     store.options.journal_bytes = 4 << 20;
     sim_disk_capacity(disk, 4 << 20);
@@ -621,7 +601,6 @@ START_TEST(space_of_the_journal_is_taken_at_the_start) /* J8, T55 */
     }
     ck_assert_int_eq(storage_failed(store.storage, NULL), 0);
 }
-END_TEST
 
 static bool journal_is_full(void)
 {
@@ -631,7 +610,7 @@ static bool journal_is_full(void)
     return status.journal_full;
 }
 
-START_TEST(journal_without_space_waits_and_goes_on) /* J8, T55: on a file system that cannot reserve space */
+TEST(journal_without_space_waits_and_goes_on) /* J8, T55: on a file system that cannot reserve space */
 {
     store.options.journal_bytes = 16 << 20;
     sim_disk_cannot_reserve(disk);
@@ -655,9 +634,8 @@ START_TEST(journal_without_space_waits_and_goes_on) /* J8, T55: on a file system
     open_store();
     ck_assert_uint_eq(store.recovered.hard_state.term, store.hard_state.term);
 }
-END_TEST
 
-START_TEST(frame_whose_flush_found_no_space_is_written_again) /* J8, R8: a second flush alone would write nothing */
+TEST(frame_whose_flush_found_no_space_is_written_again) /* J8, R8: a second flush alone would write nothing */
 {
     open_store();
     append_durable(2, 1, 100);
@@ -675,9 +653,8 @@ START_TEST(frame_whose_flush_found_no_space_is_written_again) /* J8, R8: a secon
     open_store();
     ck_assert_uint_eq(store.recovered.last.index, 3);
 }
-END_TEST
 
-START_TEST(full_map_stops_the_log_and_nothing_else) /* R8: only growing data.mdb may run out of space */
+TEST(full_map_stops_the_log_and_nothing_else) /* R8: only growing data.mdb may run out of space */
 {
     open_store();
     append_durable(2, 1, 3000);
@@ -700,9 +677,8 @@ START_TEST(full_map_stops_the_log_and_nothing_else) /* R8: only growing data.mdb
     storage_status_read(store.storage, &status);
     ck_assert(!status.log_stalled);
 }
-END_TEST
 
-START_TEST(frame_that_truncates_what_it_holds_may_be_the_first_one_read) /* J4 */
+TEST(frame_that_truncates_what_it_holds_may_be_the_first_one_read) /* J4 */
 {
     open_store();
     term_durable(1, 9);
@@ -724,9 +700,8 @@ START_TEST(frame_that_truncates_what_it_holds_may_be_the_first_one_read) /* J4 *
     open_store();
     ck_assert_uint_eq(store.recovered.last.crc, last.crc);
 }
-END_TEST
 
-START_TEST(what_a_shorter_log_truncated_does_not_come_back) /* J4, T50 */
+TEST(what_a_shorter_log_truncated_does_not_come_back) /* J4, T50 */
 {
     open_store();
     term_durable(1, 9);
@@ -741,43 +716,4 @@ START_TEST(what_a_shorter_log_truncated_does_not_come_back) /* J4, T50 */
     open_store();
     ck_assert_uint_eq(store.recovered.last.index, 4);
     ck_assert_uint_eq(store.recovered.last.crc, last.crc);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, frame_that_truncates_what_it_holds_may_be_the_first_one_read);
-    tcase_add_test(tests, what_a_shorter_log_truncated_does_not_come_back);
-    tcase_add_test(tests, last_frame_that_nobody_saw_flushed_is_a_torn_tail);
-    tcase_add_test(tests, same_frame_is_corruption_once_a_marker_says_it_was_flushed);
-    tcase_add_test(tests, same_frame_is_corruption_once_the_next_one_was_written);
-    tcase_add_test(tests, frames_of_a_start_are_corruption_since_the_log_knows_they_were_flushed);
-    tcase_add_test(tests, frame_with_a_lost_header_is_named_by_the_next_one);
-    tcase_add_test(tests, one_corrupt_frame_loses_no_vote);
-    tcase_add_test(tests, two_corrupt_frames_in_a_row_are_refused);
-    tcase_add_test(tests, corruption_in_an_entry_that_the_log_holds_is_passed);
-    tcase_add_test(tests, corruption_in_a_live_entry_beside_stored_ones_is_named);
-    tcase_add_test(tests, first_page_of_the_journal_is_checked);
-    tcase_add_test(tests, journal_of_another_directory_is_refused);
-    tcase_add_test(tests, corrupt_state_record_is_refused);
-    tcase_add_test(tests, corrupt_last_entry_of_the_log_is_named);
-    tcase_add_test(tests, entry_that_the_log_should_not_have_is_refused);
-    tcase_add_test(tests, corrupt_term_run_is_refused);
-    tcase_add_test(tests, no_flipped_bit_in_the_journal_is_served_as_good_and_others_repair_it);
-    tcase_add_test(tests, a_start_that_misses_entries_names_the_one_before_it);
-    tcase_add_test(tests, corruption_anywhere_is_harmless_repaired_or_refused);
-    tcase_add_test(tests, half_a_relocation_takes_nothing_away);
-    tcase_add_test(tests, relocation_makes_durable_what_was_published_again);
-    tcase_add_test(tests, relocation_waits_for_the_end_of_a_turn);
-    tcase_add_test(tests, failed_flush_is_final);
-    tcase_add_test(tests, space_of_the_journal_is_taken_at_the_start);
-    tcase_add_test(tests, journal_without_space_waits_and_goes_on);
-    tcase_add_test(tests, frame_whose_flush_found_no_space_is_written_again);
-    tcase_add_test(tests, full_map_stops_the_log_and_nothing_else);
-}
-
-int main(void)
-{
-    return unit_main("storage corruption", add);
 }

@@ -75,7 +75,7 @@ static void world_close(void)
     sim_disk_close(disk);
 }
 
-START_TEST(every_crash_leaves_a_prefix_with_all_that_was_acknowledged) /* J1 to J5, T49, T50, T52, T53 */
+TEST(every_crash_leaves_a_prefix_with_all_that_was_acknowledged) /* J1 to J5, T49, T50, T52, T53 */
 {
     uint64_t seed = unit_seed(0x5eed41), worlds = unit_rounds(60);
     if (worlds > 1 && worlds < 20) worlds = 20; /* fewer worlds may miss the cases counted below */
@@ -106,15 +106,4 @@ START_TEST(every_crash_leaves_a_prefix_with_all_that_was_acknowledged) /* J1 to 
     ck_assert_uint_gt(bases_moved, 0);
     ck_assert_uint_gt(exerciser.counts.installs, 0);
     ck_assert(exerciser.counts.resumed > 0 || worlds < 60); /* the same snapshot is seldom offered again */
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, every_crash_leaves_a_prefix_with_all_that_was_acknowledged);
-}
-
-int main(void)
-{
-    return unit_main("storage crash", add);
 }

@@ -51,6 +51,8 @@ static void teardown(void)
     unit_folder_remove(directory);
 }
 
+TEST_FIXTURE(setup, teardown);
+
 static bool log_stalled(void)
 {
     struct storage_status status;
@@ -91,7 +93,7 @@ static void snapshot(void)
     run();
 }
 
-START_TEST(promises_go_on_while_the_log_has_no_space) /* J8, T55 */
+TEST(promises_go_on_while_the_log_has_no_space) /* J8, T55 */
 {
     disk_limit(4 << 20);
     while (append(some_bytes())) continue;
@@ -122,9 +124,8 @@ START_TEST(promises_go_on_while_the_log_has_no_space) /* J8, T55 */
     ck_assert_uint_eq(storage_stored(store.storage), last);
     ck_assert(append(1000));
 }
-END_TEST
 
-START_TEST(what_compaction_gives_back_is_used_before_the_file_grows) /* J8: a disk that stays full */
+TEST(what_compaction_gives_back_is_used_before_the_file_grows) /* J8: a disk that stays full */
 {
     uint64_t taken = 0;
     store_persist(&store, 0, true);
@@ -153,10 +154,9 @@ START_TEST(what_compaction_gives_back_is_used_before_the_file_grows) /* J8: a di
     ck_assert(!log_stalled());
     ck_assert_uint_eq(storage_stored(store.storage), ring_last(store.ring).index);
 }
-END_TEST
 
-START_TEST(
-    snapshot_of_an_entry_that_the_log_has_no_space_for_takes_its_place) /* J8: else no space would ever be freed */
+/* J8: else no space would ever be freed */
+TEST(snapshot_of_an_entry_that_the_log_has_no_space_for_takes_its_place)
 {
     disk_limit(24 << 20);
     while (append(some_bytes())) continue;
@@ -179,9 +179,8 @@ START_TEST(
     ck_assert_uint_eq(store.recovered.base.crc, last.crc);
     ck_assert_uint_eq(store.recovered.last.index, end);
 }
-END_TEST
 
-START_TEST(small_transactions_go_on_at_once_where_a_large_one_has_no_space) /* J8 */
+TEST(small_transactions_go_on_at_once_where_a_large_one_has_no_space) /* J8 */
 {
     store_close(&store);
     store.options.ring_bytes = 8 << 20;
@@ -199,19 +198,4 @@ START_TEST(small_transactions_go_on_at_once_where_a_large_one_has_no_space) /* J
     storage_commit(store.storage, ring_last(store.ring).index);
     store_run_log(&store, 900000000); /* less than the second that a stalled log waits */
     ck_assert_uint_eq(storage_stored(store.storage), ring_last(store.ring).index);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, promises_go_on_while_the_log_has_no_space);
-    tcase_add_test(tests, snapshot_of_an_entry_that_the_log_has_no_space_for_takes_its_place);
-    tcase_add_test(tests, small_transactions_go_on_at_once_where_a_large_one_has_no_space);
-    tcase_add_test(tests, what_compaction_gives_back_is_used_before_the_file_grows);
-}
-
-int main(void)
-{
-    return unit_main("storage on a full disk", add);
 }

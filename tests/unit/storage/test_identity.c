@@ -32,6 +32,8 @@ static void teardown(void)
     unit_folder_remove(parent);
 }
 
+TEST_FIXTURE(setup, teardown);
+
 static int open_as(const char *name)
 {
     return identity_open(disk_posix(), path, name, 0xabcdef, &directory, &identity, why, sizeof why);
@@ -81,7 +83,7 @@ static void write_file(const uint8_t *from, size_t bytes)
     close(fd);
 }
 
-START_TEST(new_directory_is_fresh_and_keeps_its_member_id) /* I1 */
+TEST(new_directory_is_fresh_and_keeps_its_member_id) /* I1 */
 {
     ck_assert_int_eq(open_as("n1"), 0);
     ck_assert_int_eq(identity.state, IDENTITY_FRESH);
@@ -91,7 +93,6 @@ START_TEST(new_directory_is_fresh_and_keeps_its_member_id) /* I1 */
     ck_assert_int_eq(identity_open(disk_posix(), path, "n1", 0x999, &directory, &identity, why, sizeof why), 0);
     ck_assert_uint_eq(identity.member_id, 0xabcdef); /* the second random id is not used */
 }
-END_TEST
 
 /* The directories that were flushed on the real disk. */
 static char flushed[1024];
@@ -103,7 +104,7 @@ static int watch_flush_directory(void *context, const char *name)
     return disk_posix()->flush_directory(context, name);
 }
 
-START_TEST(names_are_flushed_before_anybody_hears_of_them) /* I1, J3; ./dev powercut found both */
+TEST(names_are_flushed_before_anybody_hears_of_them) /* I1, J3; ./dev powercut found both */
 {
     static struct disk disk; /* static, because teardown still uses the disk */
     char expected[400];
@@ -120,9 +121,8 @@ START_TEST(names_are_flushed_before_anybody_hears_of_them) /* I1, J3; ./dev powe
     snprintf(expected, sizeof expected, "%s;", path);
     ck_assert_str_eq(flushed, expected);
 }
-END_TEST
 
-START_TEST(bootstrap_is_pending_then_complete_and_survives) /* I2 */
+TEST(bootstrap_is_pending_then_complete_and_survives) /* I2 */
 {
     ck_assert_int_eq(open_as("n1"), 0);
     identity.state = IDENTITY_PENDING;
@@ -141,9 +141,8 @@ START_TEST(bootstrap_is_pending_then_complete_and_survives) /* I2 */
     ck_assert_str_eq(identity.bootstrap.configuration.members[2].name, "n3");
     ck_assert_str_eq(identity.bootstrap.machine, "kv");
 }
-END_TEST
 
-START_TEST(directory_in_use_is_refused) /* I3 */
+TEST(directory_in_use_is_refused) /* I3 */
 {
     ck_assert_int_eq(open_as("n1"), 0);
     struct identity_directory *second = NULL;
@@ -152,9 +151,8 @@ START_TEST(directory_in_use_is_refused) /* I3 */
     ck_assert_ptr_nonnull(strstr(why, path));
     ck_assert_ptr_nonnull(strstr(why, "in use by another process"));
 }
-END_TEST
 
-START_TEST(directory_of_another_node_is_refused) /* I3 */
+TEST(directory_of_another_node_is_refused) /* I3 */
 {
     ck_assert_int_eq(open_as("n1"), 0);
     identity_close(directory);
@@ -163,9 +161,8 @@ START_TEST(directory_of_another_node_is_refused) /* I3 */
     ck_assert_ptr_nonnull(strstr(why, "belongs to node 'n1'"));
     ck_assert_int_eq(open_as("n1"), 0); /* untouched */
 }
-END_TEST
 
-START_TEST(one_corrupt_copy_is_made_good_and_two_are_refused_untouched) /* I3 */
+TEST(one_corrupt_copy_is_made_good_and_two_are_refused_untouched) /* I3 */
 {
     ck_assert_int_eq(open_as("n1"), 0);
     identity.state = IDENTITY_PENDING;
@@ -199,9 +196,8 @@ START_TEST(one_corrupt_copy_is_made_good_and_two_are_refused_untouched) /* I3 */
     ck_assert_int_eq(open_as("n1"), LOCKSTEP_ECORRUPT);
     ck_assert_ptr_nonnull(strstr(why, "member replace"));
 }
-END_TEST
 
-START_TEST(wiped_identity_beside_a_log_is_refused) /* I3 */
+TEST(wiped_identity_beside_a_log_is_refused) /* I3 */
 {
     ck_assert_int_eq(open_as("n1"), 0);
     identity_close(directory);
@@ -214,9 +210,8 @@ START_TEST(wiped_identity_beside_a_log_is_refused) /* I3 */
     ck_assert_ptr_nonnull(strstr(why, "'identity' is gone"));
     ck_assert_int_ne(access(file_path, F_OK), 0);
 }
-END_TEST
 
-START_TEST(other_formats_are_refused_by_version_with_the_way_over) /* I3 */
+TEST(other_formats_are_refused_by_version_with_the_way_over) /* I3 */
 {
     static const struct {
         uint32_t format;
@@ -241,17 +236,15 @@ START_TEST(other_formats_are_refused_by_version_with_the_way_over) /* I3 */
         ck_assert_ptr_nonnull(strstr(why, others[i].advice));
     }
 }
-END_TEST
 
-START_TEST(directory_that_cannot_be_made_is_named)
+TEST(directory_that_cannot_be_made_is_named)
 {
     snprintf(path, sizeof path, "%s/missing/n1", parent);
     ck_assert_int_ne(open_as("n1"), 0);
     ck_assert_ptr_nonnull(strstr(why, path));
 }
-END_TEST
 
-START_TEST(bootstrap_record_travels_as_bytes)
+TEST(bootstrap_record_travels_as_bytes)
 {
     uint8_t bytes[BOOTSTRAP_RECORD_BYTES_MAX];
     struct bootstrap_record record = bootstrap(), read;
@@ -267,25 +260,4 @@ START_TEST(bootstrap_record_travels_as_bytes)
         ck_assert_int_eq(bootstrap_record_read(bytes, count, &read), LOCKSTEP_ECORRUPT);
         bytes[bit / 8] ^= (uint8_t)(1u << bit % 8);
     }
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, new_directory_is_fresh_and_keeps_its_member_id);
-    tcase_add_test(tests, names_are_flushed_before_anybody_hears_of_them);
-    tcase_add_test(tests, bootstrap_is_pending_then_complete_and_survives);
-    tcase_add_test(tests, directory_in_use_is_refused);
-    tcase_add_test(tests, directory_of_another_node_is_refused);
-    tcase_add_test(tests, one_corrupt_copy_is_made_good_and_two_are_refused_untouched);
-    tcase_add_test(tests, wiped_identity_beside_a_log_is_refused);
-    tcase_add_test(tests, other_formats_are_refused_by_version_with_the_way_over);
-    tcase_add_test(tests, directory_that_cannot_be_made_is_named);
-    tcase_add_test(tests, bootstrap_record_travels_as_bytes);
-}
-
-int main(void)
-{
-    return unit_main("storage identity", add);
 }

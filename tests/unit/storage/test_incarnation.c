@@ -71,7 +71,7 @@ static void open_or_fail(void)
 /* --- the configurations of a new incarnation
  * ----------------------------------------------------------------------------- */
 
-START_TEST(voters_leave_through_a_joint_configuration) /* R6 */
+TEST(voters_leave_through_a_joint_configuration) /* R6 */
 {
     struct configuration newest = three(), steps[INCARNATION_STEPS_MAX];
     const struct incarnation incarnation = next_incarnation();
@@ -86,9 +86,8 @@ START_TEST(voters_leave_through_a_joint_configuration) /* R6 */
         ck_assert_uint_eq(steps[i].incarnation, 2);
     }
 }
-END_TEST
 
-START_TEST(a_learner_becomes_the_voter)
+TEST(a_learner_becomes_the_voter)
 {
     struct configuration newest = three(), steps[INCARNATION_STEPS_MAX];
     const struct incarnation incarnation = next_incarnation();
@@ -97,9 +96,8 @@ START_TEST(a_learner_becomes_the_voter)
     ck_assert_int_eq(configuration_find(&steps[0], SELF)->role, CONFIGURATION_INCOMING);
     ck_assert_int_eq(steps[1].members[0].role, CONFIGURATION_VOTER);
 }
-END_TEST
 
-START_TEST(an_incarnation_is_newer_than_all_that_the_member_knows_of)
+TEST(an_incarnation_is_newer_than_all_that_the_member_knows_of)
 {
     struct configuration newest = three(), steps[INCARNATION_STEPS_MAX];
     struct incarnation incarnation = next_incarnation();
@@ -110,9 +108,8 @@ START_TEST(an_incarnation_is_newer_than_all_that_the_member_knows_of)
     ck_assert_uint_eq(incarnation_steps(&incarnation, &newest, steps), 2);
     ck_assert_uint_eq(steps[1].incarnation, 8);
 }
-END_TEST
 
-START_TEST(sixteen_voters_leave_no_space_for_another_one)
+TEST(sixteen_voters_leave_no_space_for_another_one)
 {
     struct configuration newest = three(), steps[INCARNATION_STEPS_MAX];
     struct incarnation incarnation = next_incarnation();
@@ -122,12 +119,11 @@ START_TEST(sixteen_voters_leave_no_space_for_another_one)
     incarnation.member.id = 1; /* one of the old members */
     ck_assert_uint_eq(incarnation_steps(&incarnation, &newest, steps), 2);
 }
-END_TEST
 
 /* --- the start of a new incarnation
  * -------------------------------------------------------------------------------------- */
 
-START_TEST(a_high_term_of_the_old_incarnation_does_not_outlive_it)
+TEST(a_high_term_of_the_old_incarnation_does_not_outlive_it)
 {
     const struct incarnation incarnation = next_incarnation();
     world_open(1, DURABILITY_LEVEL_FSYNC);
@@ -154,9 +150,8 @@ START_TEST(a_high_term_of_the_old_incarnation_does_not_outlive_it)
     }
     world_close();
 }
-END_TEST
 
-START_TEST(a_new_incarnation_finds_space_after_a_full_ring)
+TEST(a_new_incarnation_finds_space_after_a_full_ring)
 {
     const struct incarnation incarnation = next_incarnation();
     world_open(1, DURABILITY_LEVEL_FSYNC);
@@ -176,7 +171,6 @@ START_TEST(a_new_incarnation_finds_space_after_a_full_ring)
     ck_assert_uint_eq(store.recovered.last.index, last + 2);
     world_close();
 }
-END_TEST
 
 /* Run a process of the old incarnation up to a kill or a power cut. */
 static void live(void)
@@ -217,7 +211,7 @@ static void check_same_log(const struct exerciser_view *a, const struct exercise
         ck_assert_uint_eq(a->crcs[i], b->crcs[i]);
 }
 
-START_TEST(the_power_goes_while_an_incarnation_begins_and_it_has_begun_or_not)
+TEST(the_power_goes_while_an_incarnation_begins_and_it_has_begun_or_not)
 {
     static struct exerciser_view before, after;
     const struct incarnation incarnation = next_incarnation();
@@ -260,10 +254,9 @@ START_TEST(the_power_goes_while_an_incarnation_begins_and_it_has_begun_or_not)
     printf("begun %lu, not begun %lu\n", (unsigned long)begun, (unsigned long)not_begun);
     ck_assert(worlds < 20 || (begun > 0 && not_begun > 0));
 }
-END_TEST
 
 /* Durability "os": frames were written and not flushed, and the host went down. */
-START_TEST(after_a_power_cut_at_level_os_an_incarnation_begins_with_what_is_left)
+TEST(after_a_power_cut_at_level_os_an_incarnation_begins_with_what_is_left)
 {
     static struct exerciser_view after;
     const struct incarnation incarnation = next_incarnation();
@@ -297,11 +290,10 @@ START_TEST(after_a_power_cut_at_level_os_an_incarnation_begins_with_what_is_left
     printf("lost something in %lu\n", (unsigned long)lost);
     ck_assert(worlds < 20 || lost > 0);
 }
-END_TEST
 
 /* The process that begins the new incarnation fails while the host stays up. The remaining files must not open as a
  * member. */
-START_TEST(after_a_power_cut_at_level_os_no_member_comes_of_an_incarnation_that_did_not_begin)
+TEST(after_a_power_cut_at_level_os_no_member_comes_of_an_incarnation_that_did_not_begin)
 {
     const struct incarnation incarnation = next_incarnation();
     uint64_t seed = unit_seed(0x1105f), worlds = unit_rounds(200), begun = 0, not_begun = 0;
@@ -329,23 +321,4 @@ START_TEST(after_a_power_cut_at_level_os_no_member_comes_of_an_incarnation_that_
     }
     printf("begun %lu, not begun %lu\n", (unsigned long)begun, (unsigned long)not_begun);
     ck_assert(worlds < 20 || (begun > 0 && not_begun > 0));
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, voters_leave_through_a_joint_configuration);
-    tcase_add_test(tests, a_learner_becomes_the_voter);
-    tcase_add_test(tests, an_incarnation_is_newer_than_all_that_the_member_knows_of);
-    tcase_add_test(tests, sixteen_voters_leave_no_space_for_another_one);
-    tcase_add_test(tests, a_high_term_of_the_old_incarnation_does_not_outlive_it);
-    tcase_add_test(tests, a_new_incarnation_finds_space_after_a_full_ring);
-    tcase_add_test(tests, the_power_goes_while_an_incarnation_begins_and_it_has_begun_or_not);
-    tcase_add_test(tests, after_a_power_cut_at_level_os_an_incarnation_begins_with_what_is_left);
-    tcase_add_test(tests, after_a_power_cut_at_level_os_no_member_comes_of_an_incarnation_that_did_not_begin);
-}
-
-int main(void)
-{
-    return unit_main("storage incarnation", add);
 }

@@ -101,6 +101,8 @@ static void setup(void)
     store_close(&store);
 }
 
+TEST_FIXTURE(setup, teardown);
+
 static const struct inspect_view *look(void)
 {
     const struct inspect_options options = {.directory = directory, .disk = disk_posix(), .kv = kv_lmdb()};
@@ -194,7 +196,7 @@ static uint32_t fingerprint(void)
     return sum;
 }
 
-START_TEST(a_whole_directory_is_shown_as_the_next_start_finds_it)
+TEST(a_whole_directory_is_shown_as_the_next_start_finds_it)
 {
     uint32_t before = fingerprint();
     const struct inspect_view *v = look();
@@ -226,7 +228,6 @@ START_TEST(a_whole_directory_is_shown_as_the_next_start_finds_it)
     inspection = NULL;
     ck_assert_uint_eq(fingerprint(), before);
 }
-END_TEST
 
 static void count_frame(void *context, const struct inspect_frame *frame)
 {
@@ -234,16 +235,15 @@ static void count_frame(void *context, const struct inspect_frame *frame)
     *entries += frame->header.entry_count;
 }
 
-START_TEST(frames_are_those_that_the_next_start_replays)
+TEST(frames_are_those_that_the_next_start_replays)
 {
     uint64_t entries = 0;
     look();
     ck_assert_int_eq(inspect_frames(inspection, count_frame, &entries), 0);
     ck_assert_uint_eq(entries, ENTRIES - STORED);
 }
-END_TEST
 
-START_TEST(a_directory_in_use_is_refused_by_its_lock)
+TEST(a_directory_in_use_is_refused_by_its_lock)
 {
     struct identity_directory *own;
     struct identity there;
@@ -256,9 +256,8 @@ START_TEST(a_directory_in_use_is_refused_by_its_lock)
     inspect_close(inspection);
     look();
 }
-END_TEST
 
-START_TEST(a_folder_that_is_no_data_directory_stays_empty)
+TEST(a_folder_that_is_no_data_directory_stays_empty)
 {
     char other[64];
     snprintf(other, sizeof other, "/tmp/lockstep-inspect-XXXXXX");
@@ -267,9 +266,8 @@ START_TEST(a_folder_that_is_no_data_directory_stays_empty)
     ck_assert_int_eq(inspect_open(&options, &inspection, why, sizeof why), LOCKSTEP_ENOTFOUND);
     ck_assert_int_eq(rmdir(other), 0);
 }
-END_TEST
 
-START_TEST(a_corrupt_entry_in_the_log_is_named_with_its_place_and_others_are_read) /* T53 */
+TEST(a_corrupt_entry_in_the_log_is_named_with_its_place_and_others_are_read) /* T53 */
 {
     const uint8_t *entry;
     struct entry_header header;
@@ -286,9 +284,8 @@ START_TEST(a_corrupt_entry_in_the_log_is_named_with_its_place_and_others_are_rea
     ck_assert_int_eq(inspect_entry(inspection, 7, &entry, &header, NULL, NULL), LOCKSTEP_ECORRUPT);
     ck_assert_int_eq(inspect_entry(inspection, 8, &entry, &header, NULL, NULL), 0);
 }
-END_TEST
 
-START_TEST(every_corrupt_entry_is_named_not_the_first_alone)
+TEST(every_corrupt_entry_is_named_not_the_first_alone)
 {
     uint64_t offset[3];
     static const raft_index corrupt[] = {3, 4, STORED};
@@ -308,9 +305,8 @@ START_TEST(every_corrupt_entry_is_named_not_the_first_alone)
             if (issues[i].index == corrupt[k] && issues[i].offset == offset[k]) seen |= 1u << k;
     ck_assert_uint_eq(seen, 7);
 }
-END_TEST
 
-START_TEST(a_corrupt_frame_that_was_flushed_is_named_with_its_place) /* J2 */
+TEST(a_corrupt_frame_that_was_flushed_is_named_with_its_place) /* J2 */
 {
     const uint8_t *entry;
     struct entry_header header;
@@ -324,9 +320,8 @@ START_TEST(a_corrupt_frame_that_was_flushed_is_named_with_its_place) /* J2 */
     ck_assert(issue->offset <= offset && offset < issue->offset + 4096);
     ck_assert_ptr_nonnull(strstr(issue->text, "entry 37"));
 }
-END_TEST
 
-START_TEST(files_that_are_missing_are_named)
+TEST(files_that_are_missing_are_named)
 {
     static const char *const names[] = {"boot", "journal", "data.mdb"};
     for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
@@ -346,9 +341,8 @@ START_TEST(files_that_are_missing_are_named)
     look();
     check_whole();
 }
-END_TEST
 
-START_TEST(corruption_of_both_copies_of_small_files_is_named_and_the_log_is_still_read)
+TEST(corruption_of_both_copies_of_small_files_is_named_and_the_log_is_still_read)
 {
     static const char *const names[] = {"identity", "boot"};
     for (size_t copy = 0; copy < 2; copy++) {
@@ -363,7 +357,6 @@ START_TEST(corruption_of_both_copies_of_small_files_is_named_and_the_log_is_stil
     ck_assert(v->has_tail);
     ck_assert_uint_eq(v->last, ENTRIES);
 }
-END_TEST
 
 /* --- unknown formats ---------------------------------------------------------------------------------------------- */
 
@@ -390,43 +383,38 @@ static void check_refused(const char *file, unsigned format, unsigned known)
     ck_assert_int_eq(found(file, both)->error, LOCKSTEP_EVERSION);
 }
 
-START_TEST(a_newer_identity_is_refused_with_both_numbers)
+TEST(a_newer_identity_is_refused_with_both_numbers)
 {
     patch_file("identity", 0, 112 + 160 + CONFIGURATION_BYTES_MIN, 8, 9, 4);
     check_refused("identity", 9, STORAGE_VERSION);
 }
-END_TEST
 
-START_TEST(a_newer_bootstrap_record_is_refused_with_both_numbers)
+TEST(a_newer_bootstrap_record_is_refused_with_both_numbers)
 {
     patch_file("identity", 112, 160 + CONFIGURATION_BYTES_MIN, 8, 7, 4);
     patch_file("identity", 0, 112 + 160 + CONFIGURATION_BYTES_MIN, 0, 0, 0);
     check_refused("identity", 7, 1);
 }
-END_TEST
 
-START_TEST(a_newer_configuration_in_the_bootstrap_record_is_refused_with_both_numbers)
+TEST(a_newer_configuration_in_the_bootstrap_record_is_refused_with_both_numbers)
 {
     patch_file("identity", 112 + 160, CONFIGURATION_BYTES_MIN, 8, CONFIGURATION_VERSION + 1, 4);
     patch_file("identity", 112, 160 + CONFIGURATION_BYTES_MIN, 0, 0, 0);
     patch_file("identity", 0, 112 + 160 + CONFIGURATION_BYTES_MIN, 0, 0, 0);
     check_refused("identity", CONFIGURATION_VERSION + 1, CONFIGURATION_VERSION);
 }
-END_TEST
 
-START_TEST(a_newer_boot_counter_is_refused_with_both_numbers)
+TEST(a_newer_boot_counter_is_refused_with_both_numbers)
 {
     patch_file("boot", 0, RECORD_FILE_PAGE_BYTES, 8, 5, 4);
     check_refused("boot", 5, BOOT_VERSION);
 }
-END_TEST
 
-START_TEST(a_newer_journal_is_refused_with_both_numbers)
+TEST(a_newer_journal_is_refused_with_both_numbers)
 {
     patch_file("journal", 0, 4096, 8, 4, 4);
     check_refused("journal", 4, JOURNAL_VERSION);
 }
-END_TEST
 
 static void first_frame(void *context, const struct inspect_frame *frame)
 {
@@ -434,7 +422,7 @@ static void first_frame(void *context, const struct inspect_frame *frame)
     if (first->bytes == 0) *first = *frame;
 }
 
-START_TEST(a_newer_frame_is_refused_with_both_numbers)
+TEST(a_newer_frame_is_refused_with_both_numbers)
 {
     struct inspect_frame first = {0};
     look();
@@ -443,9 +431,8 @@ START_TEST(a_newer_frame_is_refused_with_both_numbers)
     patch_file("journal", first.offset, first.header.header_bytes, 8, 6, 2);
     check_refused("journal", 6, FRAME_VERSION);
 }
-END_TEST
 
-START_TEST(a_newer_entry_in_the_journal_is_refused_with_both_numbers)
+TEST(a_newer_entry_in_the_journal_is_refused_with_both_numbers)
 {
     const uint8_t *entry;
     struct entry_header header;
@@ -456,62 +443,27 @@ START_TEST(a_newer_entry_in_the_journal_is_refused_with_both_numbers)
     patch_file("journal", offset, ENTRY_HEADER_BYTES, 16, 3, 2);
     check_refused("journal", 3, ENTRY_VERSION);
 }
-END_TEST
 
-START_TEST(a_newer_state_record_is_refused_with_both_numbers)
+TEST(a_newer_state_record_is_refused_with_both_numbers)
 {
     patch_value(TABLE_STATE, 1, 8, 8, 4, 0);
     check_refused("data.mdb", 8, STORAGE_VERSION);
 }
-END_TEST
 
-START_TEST(an_older_state_record_is_refused_with_both_numbers) /* another layout, not corruption */
+TEST(an_older_state_record_is_refused_with_both_numbers) /* another layout, not corruption */
 {
     patch_value(TABLE_STATE, 1, 8, 1, 4, 0);
     check_refused("data.mdb", 1, STORAGE_VERSION);
 }
-END_TEST
 
-START_TEST(a_newer_entry_in_the_log_is_refused_with_both_numbers)
+TEST(a_newer_entry_in_the_log_is_refused_with_both_numbers)
 {
     patch_value(TABLE_ENTRIES, STORED, 16, 2, 2, ENTRY_HEADER_BYTES);
     check_refused("data.mdb", 2, ENTRY_VERSION);
 }
-END_TEST
 
-START_TEST(a_newer_configuration_in_the_log_is_refused_with_both_numbers)
+TEST(a_newer_configuration_in_the_log_is_refused_with_both_numbers)
 {
     patch_value(TABLE_CONFIGURATIONS, 20, 8, CONFIGURATION_VERSION + 1, 4, 0);
     check_refused("data.mdb", CONFIGURATION_VERSION + 1, CONFIGURATION_VERSION);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, a_whole_directory_is_shown_as_the_next_start_finds_it);
-    tcase_add_test(tests, frames_are_those_that_the_next_start_replays);
-    tcase_add_test(tests, a_directory_in_use_is_refused_by_its_lock);
-    tcase_add_test(tests, a_folder_that_is_no_data_directory_stays_empty);
-    tcase_add_test(tests, a_corrupt_entry_in_the_log_is_named_with_its_place_and_others_are_read);
-    tcase_add_test(tests, every_corrupt_entry_is_named_not_the_first_alone);
-    tcase_add_test(tests, a_corrupt_frame_that_was_flushed_is_named_with_its_place);
-    tcase_add_test(tests, files_that_are_missing_are_named);
-    tcase_add_test(tests, corruption_of_both_copies_of_small_files_is_named_and_the_log_is_still_read);
-    tcase_add_test(tests, a_newer_identity_is_refused_with_both_numbers);
-    tcase_add_test(tests, a_newer_bootstrap_record_is_refused_with_both_numbers);
-    tcase_add_test(tests, a_newer_configuration_in_the_bootstrap_record_is_refused_with_both_numbers);
-    tcase_add_test(tests, a_newer_boot_counter_is_refused_with_both_numbers);
-    tcase_add_test(tests, a_newer_journal_is_refused_with_both_numbers);
-    tcase_add_test(tests, a_newer_frame_is_refused_with_both_numbers);
-    tcase_add_test(tests, a_newer_entry_in_the_journal_is_refused_with_both_numbers);
-    tcase_add_test(tests, a_newer_state_record_is_refused_with_both_numbers);
-    tcase_add_test(tests, an_older_state_record_is_refused_with_both_numbers);
-    tcase_add_test(tests, a_newer_entry_in_the_log_is_refused_with_both_numbers);
-    tcase_add_test(tests, a_newer_configuration_in_the_log_is_refused_with_both_numbers);
-}
-
-int main(void)
-{
-    return unit_main("storage inspect", add);
 }

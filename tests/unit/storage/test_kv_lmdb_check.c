@@ -33,6 +33,8 @@ static void teardown(void)
     unit_folder_remove(directory);
 }
 
+TEST_FIXTURE(setup, teardown);
+
 static int open_map(struct kv_map **ret)
 {
     why[0] = 0;
@@ -57,7 +59,7 @@ static void random_transaction(struct kv_map *map, struct random *dice, uint64_t
     ck_assert_int_eq(kv->commit(txn), 0);
 }
 
-START_TEST(whole_map_is_taken_whatever_was_done_to_it)
+TEST(whole_map_is_taken_whatever_was_done_to_it)
 {
     uint64_t seed = unit_seed(0x1a9b), rounds = unit_rounds(60);
     struct random dice;
@@ -76,7 +78,6 @@ START_TEST(whole_map_is_taken_whatever_was_done_to_it)
         unlink(path);
     }
 }
-END_TEST
 
 /* How much of data.mdb is resident in this process. */
 static unsigned long resident_kib(void)
@@ -90,7 +91,7 @@ static unsigned long resident_kib(void)
     return kib;
 }
 
-START_TEST(erased_values_do_not_stay_resident)
+TEST(erased_values_do_not_stay_resident)
 {
     const struct kv *kv = kv_lmdb();
     struct kv_map *map = NULL;
@@ -106,9 +107,8 @@ START_TEST(erased_values_do_not_stay_resident)
     ck_assert_uint_eq(resident_kib(), 0);
     kv->close(map);
 }
-END_TEST
 
-START_TEST(deep_map_is_taken)
+TEST(deep_map_is_taken)
 {
     const struct kv *kv = kv_lmdb();
     struct kv_map *map = NULL;
@@ -125,7 +125,6 @@ START_TEST(deep_map_is_taken)
     ck_assert_msg(open_map(&map) == 0, "%s", why);
     kv->close(map);
 }
-END_TEST
 
 /* --- corruption --- */
 
@@ -240,7 +239,7 @@ static enum flip bit_flip(uint64_t bit, struct content good)
     return now.sum == good.sum ? FLIP_HARMLESS : FLIP_IN_CONTENT;
 }
 
-START_TEST(no_flipped_bit_sends_a_reader_or_a_writer_astray) /* T54 */
+TEST(no_flipped_bit_sends_a_reader_or_a_writer_astray) /* T54 */
 {
     small_map();
     struct content good;
@@ -260,9 +259,8 @@ START_TEST(no_flipped_bit_sends_a_reader_or_a_writer_astray) /* T54 */
     ck_assert_uint_eq(flips[FLIP_OLDER_MAP], 2); /* one bit in each meta page */
     close(fd);
 }
-END_TEST
 
-START_TEST(no_corruption_sends_a_reader_or_a_writer_astray) /* T54 */
+TEST(no_corruption_sends_a_reader_or_a_writer_astray) /* T54 */
 {
     small_map();
     uint64_t seed = unit_seed(0xdead), named = 0, rounds = unit_rounds(400);
@@ -297,20 +295,4 @@ START_TEST(no_corruption_sends_a_reader_or_a_writer_astray) /* T54 */
     printf("%lu of %lu corruptions named\n", (unsigned long)named, (unsigned long)rounds);
     ck_assert_uint_gt(named, 0);
     close(fd);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, whole_map_is_taken_whatever_was_done_to_it);
-    tcase_add_test(tests, erased_values_do_not_stay_resident);
-    tcase_add_test(tests, deep_map_is_taken);
-    tcase_add_test(tests, no_flipped_bit_sends_a_reader_or_a_writer_astray);
-    tcase_add_test(tests, no_corruption_sends_a_reader_or_a_writer_astray);
-}
-
-int main(void)
-{
-    return unit_main("LMDB's pages", add);
 }

@@ -44,6 +44,8 @@ static void teardown(void)
     sim_disk_close(disk);
 }
 
+TEST_FIXTURE(setup, teardown);
+
 /* Append ten entries and check that they are reported as persisted. */
 static void append_ten(void)
 {
@@ -62,7 +64,7 @@ static void check_ten(void)
     ck_assert_uint_eq(store.recovered.hard_state.vote, 9);
 }
 
-START_TEST(a_frame_is_one_write_and_no_flush)
+TEST_LOOP(a_frame_is_one_write_and_no_flush, 0, 2)
 {
     begin(_i);
     uint64_t before = sim_disk_operations(disk);
@@ -79,9 +81,8 @@ START_TEST(a_frame_is_one_write_and_no_flush)
     append_ten();
     ck_assert_uint_gt(sim_disk_operations(disk) - before, without_flush);
 }
-END_TEST
 
-START_TEST(a_killed_process_loses_nothing)
+TEST_LOOP(a_killed_process_loses_nothing, 0, 2)
 {
     begin(_i);
     append_ten();
@@ -91,9 +92,8 @@ START_TEST(a_killed_process_loses_nothing)
     open_store();
     check_ten();
 }
-END_TEST
 
-START_TEST(a_host_that_went_down_without_a_clean_stop_is_a_wiped_directory)
+TEST_LOOP(a_host_that_went_down_without_a_clean_stop_is_a_wiped_directory, 0, 2)
 {
     begin(_i);
     append_ten();
@@ -106,9 +106,8 @@ START_TEST(a_host_that_went_down_without_a_clean_stop_is_a_wiped_directory)
     ck_assert_ptr_nonnull(strstr(store.why, "member replace"));
     ck_assert_int_eq(store_open(&store), LOCKSTEP_ECORRUPT); /* the directory still counts as wiped */
 }
-END_TEST
 
-START_TEST(after_a_clean_stop_the_host_may_go_down)
+TEST_LOOP(after_a_clean_stop_the_host_may_go_down, 0, 2)
 {
     begin(_i);
     append_ten();
@@ -118,9 +117,8 @@ START_TEST(after_a_clean_stop_the_host_may_go_down)
     open_store();
     check_ten();
 }
-END_TEST
 
-START_TEST(a_clean_stop_counts_for_one_start_alone)
+TEST_LOOP(a_clean_stop_counts_for_one_start_alone, 0, 2)
 {
     begin(_i);
     append_ten();
@@ -131,9 +129,8 @@ START_TEST(a_clean_stop_counts_for_one_start_alone)
     sim_disk_power_on(disk);
     ck_assert_int_eq(store_open(&store), LOCKSTEP_ECORRUPT);
 }
-END_TEST
 
-START_TEST(a_stop_whose_flush_fails_is_not_clean)
+TEST_LOOP(a_stop_whose_flush_fails_is_not_clean, 0, 2)
 {
     begin(_i);
     append_ten();
@@ -145,9 +142,8 @@ START_TEST(a_stop_whose_flush_fails_is_not_clean)
     ck_assert_int_eq(boot_read(sim_disk(disk), "d", &boot), 0);
     ck_assert(!boot.clean);
 }
-END_TEST
 
-START_TEST(a_directory_whose_last_flush_failed_counts_as_wiped)
+TEST_LOOP(a_directory_whose_last_flush_failed_counts_as_wiped, 0, 2)
 {
     begin(_i);
     append_ten();
@@ -156,9 +152,8 @@ START_TEST(a_directory_whose_last_flush_failed_counts_as_wiped)
     ck_assert_int_eq(store_open(&store), LOCKSTEP_ECORRUPT);
     ck_assert(store.recovered.counts_as_wiped);
 }
-END_TEST
 
-START_TEST(the_longest_promise_is_remembered_until_it_is_over) /* R5 */
+TEST(the_longest_promise_is_remembered_until_it_is_over) /* R5 */
 {
     static const uint64_t promises[] = {5, 9, 3, 0};
     static const uint64_t longest[] = {5, 9, 9, 3}; /* the promise of 9 ends before the last start */
@@ -171,9 +166,8 @@ START_TEST(the_longest_promise_is_remembered_until_it_is_over) /* R5 */
         if (i == 2) ck_assert_int_eq(storage_promise_over(store.storage), 0);
     }
 }
-END_TEST
 
-START_TEST(a_first_start_starts_over_though_the_power_went_at_any_time)
+TEST_LOOP(a_first_start_starts_over_though_the_power_went_at_any_time, 0, 2)
 {
     static const enum durability_level levels[] = {DURABILITY_LEVEL_OS, DURABILITY_LEVEL_MEMORY};
     unsigned wiped = 0;
@@ -192,7 +186,6 @@ START_TEST(a_first_start_starts_over_though_the_power_went_at_any_time)
     }
     ck_assert_uint_le(wiped, 3); /* the last write, the rename, and the directory flush */
 }
-END_TEST
 
 /* Read the directory's identity. The caller releases the lock. */
 static struct identity_directory *open_identity(struct identity *ret)
@@ -217,7 +210,7 @@ static int remove_old_files(uint64_t operation)
     return rc;
 }
 
-START_TEST(the_files_of_a_replaced_member_are_removed_though_the_power_goes_at_any_time)
+TEST(the_files_of_a_replaced_member_are_removed_though_the_power_goes_at_any_time)
 {
     struct identity next = {.member_id = 0x99, .name = "n1", .state = IDENTITY_COMPLETE, .has_old_files = true};
     next.bootstrap.configuration = (struct configuration){
@@ -243,25 +236,4 @@ START_TEST(the_files_of_a_replaced_member_are_removed_though_the_power_goes_at_a
         teardown();
         setup();
     }
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_loop_test(tests, a_frame_is_one_write_and_no_flush, 0, 2);
-    tcase_add_loop_test(tests, a_first_start_starts_over_though_the_power_went_at_any_time, 0, 2);
-    tcase_add_test(tests, the_longest_promise_is_remembered_until_it_is_over);
-    tcase_add_loop_test(tests, a_killed_process_loses_nothing, 0, 2);
-    tcase_add_loop_test(tests, a_host_that_went_down_without_a_clean_stop_is_a_wiped_directory, 0, 2);
-    tcase_add_loop_test(tests, after_a_clean_stop_the_host_may_go_down, 0, 2);
-    tcase_add_loop_test(tests, a_clean_stop_counts_for_one_start_alone, 0, 2);
-    tcase_add_loop_test(tests, a_stop_whose_flush_fails_is_not_clean, 0, 2);
-    tcase_add_loop_test(tests, a_directory_whose_last_flush_failed_counts_as_wiped, 0, 2);
-    tcase_add_test(tests, the_files_of_a_replaced_member_are_removed_though_the_power_goes_at_any_time);
-}
-
-int main(void)
-{
-    return unit_main("storage levels", add);
 }

@@ -7,24 +7,22 @@
 #include "storage/machine_change.h"
 #include "tests/support/unit.h"
 
-START_TEST(the_start_of_an_entry_comes_before_its_commands)
+TEST(the_start_of_an_entry_comes_before_its_commands)
 {
     static const struct log_point rising[] = {{0, 0}, {4, 0}, {4, 7}, {4, 8}, {5, 0}, {5, UINT64_MAX}};
     for (int a = 0; a < 6; a++)
         for (int b = 0; b < 6; b++) ck_assert_int_eq(log_point_compare(rising[a], rising[b]), (a > b) - (a < b));
 }
-END_TEST
 
-START_TEST(a_place_is_passed_with_its_command_or_with_its_whole_entry)
+TEST(a_place_is_passed_with_its_command_or_with_its_whole_entry)
 {
     ck_assert(!log_point_is_passed((struct log_point){4, 7}, 3, 6));
     ck_assert(log_point_is_passed((struct log_point){4, 7}, 3, 7));
     ck_assert(!log_point_is_passed((struct log_point){4, 0}, 3, 6));
     ck_assert(log_point_is_passed((struct log_point){4, 0}, 4, 6));
 }
-END_TEST
 
-START_TEST(every_fault_has_a_text_even_with_unknown_numbers)
+TEST(every_fault_has_a_text_even_with_unknown_numbers)
 {
     static const struct {
         struct machine_fault fault;
@@ -46,9 +44,8 @@ START_TEST(every_fault_has_a_text_even_with_unknown_numbers)
             ck_assert_uint_lt(strlen(is.text), sizeof is.text - 1);
         }
 }
-END_TEST
 
-START_TEST(an_impossible_record_is_refused)
+TEST(an_impossible_record_is_refused)
 {
     static const struct {
         const char *what;
@@ -77,18 +74,4 @@ START_TEST(an_impossible_record_is_refused)
     struct machine_record endless = {.active_from = 1};
     memset(endless.active.text, 'x', sizeof endless.active.text);
     ck_assert(!machine_record_valid(&endless));
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, the_start_of_an_entry_comes_before_its_commands);
-    tcase_add_test(tests, a_place_is_passed_with_its_command_or_with_its_whole_entry);
-    tcase_add_test(tests, every_fault_has_a_text_even_with_unknown_numbers);
-    tcase_add_test(tests, an_impossible_record_is_refused);
-}
-
-int main(void)
-{
-    return unit_main("storage machine change", add);
 }

@@ -59,6 +59,8 @@ static void teardown(void)
     unit_folder_remove(folder);
 }
 
+TEST_FIXTURE(setup, teardown);
+
 static struct storage_options sizes(const char *directory)
 {
     return (struct storage_options){.directory = directory,
@@ -223,7 +225,7 @@ static void check_alone(const struct configuration *configuration, raft_member i
     ck_assert_uint_eq(configuration->incarnation, 2);
 }
 
-START_TEST(a_restored_directory_holds_all_that_was_committed_and_is_another_cluster)
+TEST(a_restored_directory_holds_all_that_was_committed_and_is_another_cluster)
 {
     for (int snapshot = 0; snapshot < 2; snapshot++) {
         char old[128], file[128], again[128];
@@ -259,9 +261,8 @@ START_TEST(a_restored_directory_holds_all_that_was_committed_and_is_another_clus
         inspect_close(after);
     }
 }
-END_TEST
 
-START_TEST(a_restore_makes_the_folder_of_the_journal_on_its_disk)
+TEST(a_restore_makes_the_folder_of_the_journal_on_its_disk)
 {
     char old[128], file[128], again[128], disk[128], journals[160];
     struct backup_summary summary;
@@ -284,9 +285,8 @@ START_TEST(a_restore_makes_the_folder_of_the_journal_on_its_disk)
     snprintf(disk, sizeof disk, "%.100s/journal", journals);
     ck_assert_int_eq(access(disk, F_OK), 0);
 }
-END_TEST
 
-START_TEST(the_members_in_a_backups_snapshot_are_those_who_leave) /* R6 */
+TEST(the_members_in_a_backups_snapshot_are_those_who_leave) /* R6 */
 {
     char old[128], file[128], again[128];
     struct backup_summary summary;
@@ -314,9 +314,8 @@ START_TEST(the_members_in_a_backups_snapshot_are_those_who_leave) /* R6 */
     ck_assert_ptr_nonnull(configuration_find(&there.configuration, 0x4444));
     inspect_close(after);
 }
-END_TEST
 
-START_TEST(a_directory_that_holds_a_node_is_not_restored_into)
+TEST(a_directory_that_holds_a_node_is_not_restored_into)
 {
     char old[128], file[128];
     struct backup_summary summary;
@@ -333,9 +332,8 @@ START_TEST(a_directory_that_holds_a_node_is_not_restored_into)
     ck_assert_uint_eq(inspect_view(inspection)->last, ENTRIES);
     inspect_close(inspection);
 }
-END_TEST
 
-START_TEST(a_directory_that_was_half_restored_is_refused_by_a_start_and_by_a_restore)
+TEST(a_directory_that_was_half_restored_is_refused_by_a_start_and_by_a_restore)
 {
     struct identity_directory *own;
     struct identity identity;
@@ -350,9 +348,8 @@ START_TEST(a_directory_that_was_half_restored_is_refused_by_a_start_and_by_a_res
                      LOCKSTEP_ECORRUPT);
     ck_assert_int_eq(identity_claim(disk_posix(), path_of("half"), &own, why, sizeof why), LOCKSTEP_EEXIST);
 }
-END_TEST
 
-START_TEST(a_survivor_goes_on_alone_with_all_that_it_has)
+TEST(a_survivor_goes_on_alone_with_all_that_it_has)
 {
     char old[128];
     struct restore_result result;
@@ -375,9 +372,8 @@ START_TEST(a_survivor_goes_on_alone_with_all_that_it_has)
     check_alone(&alone, SELF);
     inspect_close(inspection);
 }
-END_TEST
 
-START_TEST(without_flushes_what_restore_and_recover_wrote_still_outlives_the_host)
+TEST_LOOP(without_flushes_what_restore_and_recover_wrote_still_outlives_the_host, 0, 2)
 {
     static const enum durability_level levels[] = {DURABILITY_LEVEL_OS, DURABILITY_LEVEL_MEMORY};
     char old[128], file[128], again[128];
@@ -399,9 +395,8 @@ START_TEST(without_flushes_what_restore_and_recover_wrote_still_outlives_the_hos
     ck_assert_int_eq(boot_read(disk_posix(), old, &boot), 0);
     ck_assert(boot.clean);
 }
-END_TEST
 
-START_TEST(a_change_of_members_that_was_under_way_is_ended_first) /* R6 */
+TEST(a_change_of_members_that_was_under_way_is_ended_first) /* R6 */
 {
     char old[128];
     struct restore_result result;
@@ -425,7 +420,6 @@ START_TEST(a_change_of_members_that_was_under_way_is_ended_first) /* R6 */
     check_alone(&alone, SELF);
     inspect_close(inspection);
 }
-END_TEST
 
 /* --- reading a backup --------------------------------------------------------------------------------------------------- */
 
@@ -473,7 +467,7 @@ static uint8_t *backup_bytes(size_t *ret_count)
     return bytes;
 }
 
-START_TEST(a_backup_with_any_byte_changed_or_missing_is_refused_with_its_place)
+TEST(a_backup_with_any_byte_changed_or_missing_is_refused_with_its_place)
 {
     size_t count;
     uint8_t *bytes = backup_bytes(&count);
@@ -489,9 +483,8 @@ START_TEST(a_backup_with_any_byte_changed_or_missing_is_refused_with_its_place)
     ck_assert_int_eq(read_bytes(bytes, count + 1), LOCKSTEP_ECORRUPT);
     free(bytes);
 }
-END_TEST
 
-START_TEST(a_backup_of_another_format_is_refused_with_both_numbers)
+TEST(a_backup_of_another_format_is_refused_with_both_numbers)
 {
     size_t count;
     uint32_t head_bytes, version = 9;
@@ -504,9 +497,8 @@ START_TEST(a_backup_of_another_format_is_refused_with_both_numbers)
     ck_assert_ptr_nonnull(strstr(why, "(format 9, this one knows 3)"));
     free(bytes);
 }
-END_TEST
 
-START_TEST(a_corrupt_backup_makes_no_directory)
+TEST(a_corrupt_backup_makes_no_directory)
 {
     size_t count;
     char file[128], again[128];
@@ -521,9 +513,8 @@ START_TEST(a_corrupt_backup_makes_no_directory)
     ck_assert_int_eq(restore_file(&options, file, &summary, &result), LOCKSTEP_ECORRUPT);
     ck_assert_int_ne(stat(again, &status), 0);
 }
-END_TEST
 
-START_TEST(a_backup_that_cannot_get_its_name_leaves_nothing) /* so that the next backup can succeed */
+TEST(a_backup_that_cannot_get_its_name_leaves_nothing) /* so that the next backup can succeed */
 {
     char old[128];
     const enum sim_disk_full_at full[] = {SIM_DISK_FULL_AT_RENAME, SIM_DISK_FULL_AT_NAMES, SIM_DISK_FULL_NOWHERE};
@@ -547,7 +538,6 @@ START_TEST(a_backup_that_cannot_get_its_name_leaves_nothing) /* so that the next
     }
     sim_disk_close(disk);
 }
-END_TEST
 
 static int no_pread(struct disk_file *file, void *to, size_t bytes, uint64_t offset, size_t *ret_bytes)
 {
@@ -559,7 +549,7 @@ static int no_pread(struct disk_file *file, void *to, size_t bytes, uint64_t off
     return LOCKSTEP_EIO;
 }
 
-START_TEST(a_snapshot_that_cannot_be_read_is_not_called_a_file_that_cannot_be_written)
+TEST(a_snapshot_that_cannot_be_read_is_not_called_a_file_that_cannot_be_written)
 {
     char old[128];
     struct disk disk = *disk_posix();
@@ -576,9 +566,8 @@ START_TEST(a_snapshot_that_cannot_be_read_is_not_called_a_file_that_cannot_be_wr
     ck_assert_msg(strstr(why, "its snapshot cannot be read") != NULL && strstr(why, "another node") != NULL, "%s", why);
     inspect_close(inspection);
 }
-END_TEST
 
-START_TEST(a_corrupt_directory_is_not_backed_up)
+TEST(a_corrupt_directory_is_not_backed_up)
 {
     char old[128], file[128];
     struct backup_summary summary;
@@ -597,7 +586,6 @@ START_TEST(a_corrupt_directory_is_not_backed_up)
     inspect_close(inspection);
     ck_assert_int_ne(stat(file, &status), 0);
 }
-END_TEST
 
 /* --- the machine's versions --------------------------------------------------------------------------------------------- */
 
@@ -623,7 +611,7 @@ static struct machine_record upgraded_directory(const char *directory, raft_inde
     return later.machine;
 }
 
-START_TEST(restore_and_recover_keep_the_machines_record_and_files) /* U2 */
+TEST(restore_and_recover_keep_the_machines_record_and_files) /* U2 */
 {
     char directories[2][128];
     struct backup_summary summary;
@@ -649,9 +637,8 @@ START_TEST(restore_and_recover_keep_the_machines_record_and_files) /* U2 */
         inspect_close(inspection);
     }
 }
-END_TEST
 
-START_TEST(a_directory_from_which_no_machine_can_start_is_not_backed_up)
+TEST(a_directory_from_which_no_machine_can_start_is_not_backed_up)
 {
     static const char *const reasons[] = {".so is missing", ".so is corrupt", "has changed a command"};
     for (int i = 0; i < 3; i++) {
@@ -673,31 +660,4 @@ START_TEST(a_directory_from_which_no_machine_can_start_is_not_backed_up)
         if (i < 2) ck_assert(count == 1 && strstr(issue->text, reasons[i]) != NULL);
         inspect_close(inspection);
     }
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, a_restored_directory_holds_all_that_was_committed_and_is_another_cluster);
-    tcase_add_test(tests, a_restore_makes_the_folder_of_the_journal_on_its_disk);
-    tcase_add_test(tests, the_members_in_a_backups_snapshot_are_those_who_leave);
-    tcase_add_test(tests, a_directory_that_holds_a_node_is_not_restored_into);
-    tcase_add_test(tests, a_directory_that_was_half_restored_is_refused_by_a_start_and_by_a_restore);
-    tcase_add_test(tests, a_survivor_goes_on_alone_with_all_that_it_has);
-    tcase_add_loop_test(tests, without_flushes_what_restore_and_recover_wrote_still_outlives_the_host, 0, 2);
-    tcase_add_test(tests, a_change_of_members_that_was_under_way_is_ended_first);
-    tcase_add_test(tests, a_backup_with_any_byte_changed_or_missing_is_refused_with_its_place);
-    tcase_add_test(tests, a_backup_of_another_format_is_refused_with_both_numbers);
-    tcase_add_test(tests, a_corrupt_backup_makes_no_directory);
-    tcase_add_test(tests, a_backup_that_cannot_get_its_name_leaves_nothing);
-    tcase_add_test(tests, a_snapshot_that_cannot_be_read_is_not_called_a_file_that_cannot_be_written);
-    tcase_add_test(tests, a_corrupt_directory_is_not_backed_up);
-    tcase_add_test(tests, restore_and_recover_keep_the_machines_record_and_files);
-    tcase_add_test(tests, a_directory_from_which_no_machine_can_start_is_not_backed_up);
-}
-
-int main(void)
-{
-    return unit_main("storage restore", add);
 }

@@ -33,6 +33,8 @@ static void teardown(void)
     ring = NULL;
 }
 
+TEST_FIXTURE(setup, teardown);
+
 /* Append an entry with one command and a total size of `bytes`. Returns 0 or EFULL. */
 static int append(raft_term term, uint32_t bytes)
 {
@@ -74,7 +76,7 @@ static bool entry_is_whole(const struct ring_slot *slot)
            entry_body_check(entry, &header) == 0;
 }
 
-START_TEST(published_entry_is_found_whole)
+TEST(published_entry_is_found_whole)
 {
     append_many(3, 1024);
     struct ring_slot slot;
@@ -86,9 +88,8 @@ START_TEST(published_entry_is_found_whole)
     ck_assert_int_eq(ring_find(ring, 0, &slot), LOCKSTEP_ENOTFOUND);
     ck_assert_uint_eq(ring_last(ring).index, 3);
 }
-END_TEST
 
-START_TEST(claim_is_invisible_until_published)
+TEST(claim_is_invisible_until_published)
 {
     uint8_t *at;
     struct ring_status before, after;
@@ -102,9 +103,8 @@ START_TEST(claim_is_invisible_until_published)
     ck_assert_int_eq(ring_find(ring, 1, &slot), 0);
     ck_assert_uint_eq(slot.pos, before.tail);
 }
-END_TEST
 
-START_TEST(publish_takes_less_than_was_claimed)
+TEST(publish_takes_less_than_was_claimed)
 {
     uint8_t *at;
     struct entry_base base = ring_last(ring);
@@ -117,9 +117,8 @@ START_TEST(publish_takes_less_than_was_claimed)
     ring_status_read(ring, &status);
     ck_assert_uint_eq(status.tail, header.bytes);
 }
-END_TEST
 
-START_TEST(full_ring_refuses_until_entries_are_released)
+TEST(full_ring_refuses_until_entries_are_released)
 {
     append_many(64, 1024);
     ck_assert_int_eq(append(1, 1024), LOCKSTEP_EFULL);
@@ -129,9 +128,8 @@ START_TEST(full_ring_refuses_until_entries_are_released)
     ck_assert_int_eq(append(1, 2048), 0);
     ck_assert_int_eq(append(1, 1024), LOCKSTEP_EFULL);
 }
-END_TEST
 
-START_TEST(released_entries_stay_readable_until_the_space_is_needed)
+TEST(released_entries_stay_readable_until_the_space_is_needed)
 {
     append_many(32, 1024);
     store_up_to(32);
@@ -144,9 +142,8 @@ START_TEST(released_entries_stay_readable_until_the_space_is_needed)
     ck_assert_int_eq(ring_find(ring, 2, &slot), 0);
     ck_assert_uint_eq(ring_first_index(ring), 2);
 }
-END_TEST
 
-START_TEST(entry_across_the_end_of_memory_is_contiguous)
+TEST(entry_across_the_end_of_memory_is_contiguous)
 {
     append_many(4, 15000);
     store_up_to(4);
@@ -157,9 +154,8 @@ START_TEST(entry_across_the_end_of_memory_is_contiguous)
     ck_assert_uint_gt(slot.pos + slot.bytes, RING_BYTES);
     ck_assert(entry_is_whole(&slot));
 }
-END_TEST
 
-START_TEST(range_of_entries_is_batched_within_the_budget)
+TEST(range_of_entries_is_batched_within_the_budget)
 {
     append_many(8, 1024);
     raft_index last = 0;
@@ -171,9 +167,8 @@ START_TEST(range_of_entries_is_batched_within_the_budget)
     ck_assert_uint_eq(last, 8);
     ck_assert_uint_eq(ring_batch(ring, 9, 9, UINT64_MAX, &last), 0);
 }
-END_TEST
 
-START_TEST(range_stops_at_the_gap_that_a_truncation_left)
+TEST(range_stops_at_the_gap_that_a_truncation_left)
 {
     append_many(5, 1024);
     truncate_from(4);
@@ -184,9 +179,8 @@ START_TEST(range_stops_at_the_gap_that_a_truncation_left)
     ck_assert_uint_eq(ring_batch(ring, 4, 5, UINT64_MAX, &last), 2 * 1024);
     ck_assert_uint_eq(last, 5);
 }
-END_TEST
 
-START_TEST(truncated_entries_are_gone_and_their_place_is_not_used_twice)
+TEST(truncated_entries_are_gone_and_their_place_is_not_used_twice)
 {
     append_many(5, 1024);
     struct ring_slot before, after;
@@ -203,9 +197,8 @@ START_TEST(truncated_entries_are_gone_and_their_place_is_not_used_twice)
     ck_assert_uint_eq(after.term, 2);
     ck_assert_int_eq(memcmp(&header, ring_at(ring, before.pos), sizeof header), 0); /* intact for a late send */
 }
-END_TEST
 
-START_TEST(everything_uncommitted_may_be_truncated_even_if_older_entries_left_the_ring)
+TEST(everything_uncommitted_may_be_truncated_even_if_older_entries_left_the_ring)
 {
     append_many(4, 1024);
     store_up_to(4);
@@ -220,9 +213,8 @@ START_TEST(everything_uncommitted_may_be_truncated_even_if_older_entries_left_th
     ck_assert_uint_eq(status.live_bytes, 1024);
     ck_assert_uint_eq(status.dead_bytes, 0); /* no live entry precedes the truncated bytes, so the head passed them */
 }
-END_TEST
 
-START_TEST(space_that_was_promised_is_there_for_entries_of_any_size)
+TEST(space_that_was_promised_is_there_for_entries_of_any_size)
 {
     struct random random;
     random_seed(&random, unit_seed(0x40a3));
@@ -237,9 +229,8 @@ START_TEST(space_that_was_promised_is_there_for_entries_of_any_size)
         store_up_to(ring_last(ring).index);
     }
 }
-END_TEST
 
-START_TEST(pinned_bytes_are_not_reused)
+TEST(pinned_bytes_are_not_reused)
 {
     append_many(64, 1024);
     store_up_to(64);
@@ -252,9 +243,8 @@ START_TEST(pinned_bytes_are_not_reused)
     ring_unpin(ring, RING_PIN_LOG);
     ck_assert_int_eq(append(1, 1024), 0);
 }
-END_TEST
 
-START_TEST(pin_below_the_head_is_refused_and_the_old_one_stays)
+TEST(pin_below_the_head_is_refused_and_the_old_one_stays)
 {
     append_many(64, 1024);
     store_up_to(64);
@@ -267,9 +257,8 @@ START_TEST(pin_below_the_head_is_refused_and_the_old_one_stays)
     ck_assert_int_eq(ring_pin(ring, RING_PIN_PEER, 3072), 0); /* a pin can always move forward */
     ck_assert_int_eq(append(1, 1024), 0);
 }
-END_TEST
 
-START_TEST(space_that_was_promised_survives_a_later_pin)
+TEST(space_that_was_promised_survives_a_later_pin)
 {
     append_many(64, 1024);
     store_up_to(64);
@@ -279,9 +268,8 @@ START_TEST(space_that_was_promised_survives_a_later_pin)
     ck_assert_int_eq(ring_pin(ring, RING_PIN_LOG, slot.pos), LOCKSTEP_ELAPPED);
     append_many(4, 1024);
 }
-END_TEST
 
-START_TEST(index_map_bounds_the_entries_that_are_not_released)
+TEST(index_map_bounds_the_entries_that_are_not_released)
 {
     int count = 0;
     while (append(1, 96) == 0) count++;
@@ -291,9 +279,8 @@ START_TEST(index_map_bounds_the_entries_that_are_not_released)
     ck_assert_uint_eq(ring_space(ring, 4096), 64); /* one slot: space for one entry of the smallest size */
     ck_assert_int_eq(append(1, 96), 0);
 }
-END_TEST
 
-START_TEST(live_entries_move_after_dead_bytes) /* R10 */
+TEST(live_entries_move_after_dead_bytes) /* R10 */
 {
     append_many(8, 1024); /* entries 1..8 are never committed, so the head cannot advance */
     for (int i = 0; i < 100; i++) {
@@ -317,9 +304,8 @@ START_TEST(live_entries_move_after_dead_bytes) /* R10 */
     }
     ck_assert_uint_eq(ring_last(ring).index, 8);
 }
-END_TEST
 
-START_TEST(ring_goes_on_after_any_base)
+TEST(ring_goes_on_after_any_base)
 {
     const struct entry_base base = {.index = 1000, .term = 7, .crc = 99, .next_position = 5001, .time_ns = 12};
     ring_start(ring, &base);
@@ -329,9 +315,8 @@ START_TEST(ring_goes_on_after_any_base)
     ck_assert_int_eq(ring_find(ring, 1001, &slot), 0);
     ck_assert_int_eq(ring_find(ring, 1000, &slot), LOCKSTEP_ENOTFOUND);
 }
-END_TEST
 
-START_TEST(bad_sizes_are_refused)
+TEST(bad_sizes_are_refused)
 {
     struct ring *bad = NULL;
     ck_assert_int_eq(ring_open(&(struct ring_options){.bytes = 65535, .entry_bytes_max = 4096}, &bad), LOCKSTEP_EINVAL);
@@ -340,7 +325,6 @@ START_TEST(bad_sizes_are_refused)
                      LOCKSTEP_EINVAL);
     ck_assert_int_eq(ring_open(&(struct ring_options){.bytes = 65536, .entry_bytes_max = 8}, &bad), LOCKSTEP_EINVAL);
 }
-END_TEST
 
 /* --- readers on other threads ---------------------------------------------------------------------------------- */
 
@@ -383,7 +367,7 @@ static void on_signal(int number)
     (void)number;
 }
 
-START_TEST(memory_is_reserved_though_signals_come) /* older kernels undo an interrupted reservation */
+TEST(memory_is_reserved_though_signals_come) /* older kernels undo an interrupted reservation */
 {
     const struct ring_options large = {.bytes = 64 << 20, .entry_bytes_max = 4 << 20};
     const struct sigaction handled = {.sa_handler = on_signal};
@@ -399,9 +383,8 @@ START_TEST(memory_is_reserved_though_signals_come) /* older kernels undo an inte
     ck_assert_int_eq(setitimer(ITIMER_REAL, &never, NULL), 0);
     ck_assert_int_eq(sigaction(SIGALRM, &before, NULL), 0);
 }
-END_TEST
 
-START_TEST(readers_on_other_threads_see_whole_entries_or_none)
+TEST(readers_on_other_threads_see_whole_entries_or_none)
 {
     enum { READERS = 3 };
     struct reader readers[READERS] = {0};
@@ -434,35 +417,4 @@ START_TEST(readers_on_other_threads_see_whole_entries_or_none)
         ck_assert_uint_eq(readers[i].torn, 0);
     }
     ck_assert_uint_lt(full, rounds);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, published_entry_is_found_whole);
-    tcase_add_test(tests, claim_is_invisible_until_published);
-    tcase_add_test(tests, publish_takes_less_than_was_claimed);
-    tcase_add_test(tests, full_ring_refuses_until_entries_are_released);
-    tcase_add_test(tests, released_entries_stay_readable_until_the_space_is_needed);
-    tcase_add_test(tests, entry_across_the_end_of_memory_is_contiguous);
-    tcase_add_test(tests, range_of_entries_is_batched_within_the_budget);
-    tcase_add_test(tests, range_stops_at_the_gap_that_a_truncation_left);
-    tcase_add_test(tests, truncated_entries_are_gone_and_their_place_is_not_used_twice);
-    tcase_add_test(tests, everything_uncommitted_may_be_truncated_even_if_older_entries_left_the_ring);
-    tcase_add_test(tests, space_that_was_promised_is_there_for_entries_of_any_size);
-    tcase_add_test(tests, pinned_bytes_are_not_reused);
-    tcase_add_test(tests, pin_below_the_head_is_refused_and_the_old_one_stays);
-    tcase_add_test(tests, space_that_was_promised_survives_a_later_pin);
-    tcase_add_test(tests, index_map_bounds_the_entries_that_are_not_released);
-    tcase_add_test(tests, live_entries_move_after_dead_bytes);
-    tcase_add_test(tests, ring_goes_on_after_any_base);
-    tcase_add_test(tests, bad_sizes_are_refused);
-    tcase_add_test(tests, memory_is_reserved_though_signals_come);
-    tcase_add_test(tests, readers_on_other_threads_see_whole_entries_or_none);
-}
-
-int main(void)
-{
-    return unit_main("storage ring", add);
 }

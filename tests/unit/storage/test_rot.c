@@ -36,6 +36,8 @@ static void teardown(void)
     unit_folder_remove(directory);
 }
 
+TEST_FIXTURE(setup, teardown);
+
 static void append(int count, raft_term term, uint32_t payload_bytes)
 {
     raft_index first = ring_last(store.ring).index + 1;
@@ -166,7 +168,7 @@ static void flip_bits(struct file *file, const struct file *files, size_t file_c
     ck_assert(file->twice ? named + repaired == 0 : named + repaired > 0);
 }
 
-START_TEST(no_flipped_bit_of_any_file_is_served_as_good) /* T54, J7 */
+TEST(no_flipped_bit_of_any_file_is_served_as_good) /* T54, J7 */
 {
     struct file files[] = {{.name = "boot", .twice = true}, {.name = "journal"}, {.name = "data.mdb"}};
     const size_t count = sizeof files / sizeof files[0];
@@ -194,16 +196,4 @@ START_TEST(no_flipped_bit_of_any_file_is_served_as_good) /* T54, J7 */
         flip_bits(&files[i], files, count, seed * 7919 % step, step);
     }
     for (size_t i = 0; i < count; i++) free(files[i].bytes);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, no_flipped_bit_of_any_file_is_served_as_good);
-}
-
-int main(void)
-{
-    return unit_main("storage rot", add);
 }

@@ -59,6 +59,8 @@ static void teardown(void)
     unit_folder_remove(directory);
 }
 
+TEST_FIXTURE(setup, teardown);
+
 /* Append, commit and store `count` entries of about 400 bytes. */
 static void log_grow(int count, raft_term term)
 {
@@ -171,7 +173,7 @@ static int read_entry(raft_index index)
     return storage_read(reader, index, &entry, &header);
 }
 
-START_TEST(the_log_before_a_snapshot_is_compacted_but_for_a_tail) /* J5 */
+TEST(the_log_before_a_snapshot_is_compacted_but_for_a_tail) /* J5 */
 {
     log_grow(30, 1);
     struct entry_base base = ring_last(store.ring);
@@ -193,9 +195,8 @@ START_TEST(the_log_before_a_snapshot_is_compacted_but_for_a_tail) /* J5 */
     log_grow(3, 1);
     ck_assert_int_eq(read_entry(33), 0);
 }
-END_TEST
 
-START_TEST(entries_older_than_the_snapshot_by_so_much_go_however_few_they_are) /* J5 */
+TEST(entries_older_than_the_snapshot_by_so_much_go_however_few_they_are) /* J5 */
 {
     close_store();
     store.options.keep_bytes = 1 << 20;
@@ -222,9 +223,8 @@ START_TEST(entries_older_than_the_snapshot_by_so_much_go_however_few_they_are) /
     open_store();
     ck_assert_uint_eq(store.recovered.base.index, 27);
 }
-END_TEST
 
-START_TEST(a_snapshot_counts_only_when_the_log_holds_its_entry) /* T41, T43 */
+TEST(a_snapshot_counts_only_when_the_log_holds_its_entry) /* T41, T43 */
 {
     log_grow(5, 1);
     ck_assert(store_append(&store, 1, 300, 7));
@@ -240,9 +240,8 @@ START_TEST(a_snapshot_counts_only_when_the_log_holds_its_entry) /* T41, T43 */
     ck_assert_uint_eq(status().snapshot, 6);
     ck_assert(!storage_snapshot_busy(store.storage));
 }
-END_TEST
 
-START_TEST(a_newer_snapshot_takes_the_older_ones_place_and_its_file_goes)
+TEST(a_newer_snapshot_takes_the_older_ones_place_and_its_file_goes)
 {
     log_grow(10, 1);
     struct entry_base base = ring_last(store.ring);
@@ -260,9 +259,8 @@ START_TEST(a_newer_snapshot_takes_the_older_ones_place_and_its_file_goes)
     ck_assert_str_eq(files(), "snapshot-20 ");
     ck_assert_uint_eq(runs, 1); /* the run of term 1 lies below the base */
 }
-END_TEST
 
-START_TEST(a_snapshot_that_is_broken_off_leaves_nothing)
+TEST(a_snapshot_that_is_broken_off_leaves_nothing)
 {
     log_grow(10, 1);
     struct entry_base base = ring_last(store.ring);
@@ -277,7 +275,6 @@ START_TEST(a_snapshot_that_is_broken_off_leaves_nothing)
     take(&base, 100);
     ck_assert_uint_eq(status().snapshot, 10);
 }
-END_TEST
 
 static struct storage_snapshot offered(size_t bytes, raft_index index)
 {
@@ -300,7 +297,7 @@ static int offer(const struct storage_snapshot *is, uint64_t offset, size_t coun
     return storage_install_chunk(store.storage, is, offset, content + offset, count);
 }
 
-START_TEST(chunks_of_a_leaders_snapshot_outlive_a_restart) /* T40 */
+TEST(chunks_of_a_leaders_snapshot_outlive_a_restart) /* T40 */
 {
     log_grow(3, 1);
     struct storage_snapshot is = offered(10000, 40);
@@ -321,9 +318,8 @@ START_TEST(chunks_of_a_leaders_snapshot_outlive_a_restart) /* T40 */
     ck_assert_uint_eq(status().snapshot, 0); /* the log is unchanged */
     ck_assert_int_eq(read_entry(3), 0);
 }
-END_TEST
 
-START_TEST(half_a_chunk_is_asked_for_again) /* T40, T42: a crash during a write, or after an unflushed write */
+TEST(half_a_chunk_is_asked_for_again) /* T40, T42: a crash during a write, or after an unflushed write */
 {
     struct storage_snapshot is = offered(10000, 40);
     char path[512];
@@ -346,7 +342,6 @@ START_TEST(half_a_chunk_is_asked_for_again) /* T40, T42: a crash during a write,
     ck_assert_uint_eq(held().offset, 0);
     ck_assert_str_eq(files(), "");
 }
-END_TEST
 
 static void write_file(const char *name, const void *bytes, size_t count)
 {
@@ -358,7 +353,7 @@ static void write_file(const char *name, const void *bytes, size_t count)
     ck_assert_int_eq(fclose(file), 0);
 }
 
-START_TEST(what_a_crash_left_goes_at_the_next_start) /* J4, T43: only the state record's snapshot counts */
+TEST(what_a_crash_left_goes_at_the_next_start) /* J4, T43: only the state record's snapshot counts */
 {
     log_grow(30, 1);
     struct entry_base base = ring_last(store.ring);
@@ -373,9 +368,8 @@ START_TEST(what_a_crash_left_goes_at_the_next_start) /* J4, T43: only the state 
     ck_assert_str_eq(files(), "snapshot-30 snapshot-of-the-harbour ");
     check_taken(10000);
 }
-END_TEST
 
-START_TEST(a_snapshot_of_another_format_is_refused_with_both_numbers) /* the file stays unchanged */
+TEST(a_snapshot_of_another_format_is_refused_with_both_numbers) /* the file stays unchanged */
 {
     log_grow(30, 1);
     struct entry_base base = ring_last(store.ring);
@@ -413,9 +407,8 @@ START_TEST(a_snapshot_of_another_format_is_refused_with_both_numbers) /* the fil
         open_store();
     }
 }
-END_TEST
 
-START_TEST(a_snapshot_that_is_gone_is_named) /* T43: the older entries are gone, too */
+TEST(a_snapshot_that_is_gone_is_named) /* T43: the older entries are gone, too */
 {
     char path[512];
     log_grow(30, 1);
@@ -431,9 +424,8 @@ START_TEST(a_snapshot_that_is_gone_is_named) /* T43: the older entries are gone,
     ck_assert_msg(strstr(store.why, "snapshot-30 is corrupt or missing") != NULL, "%s", store.why);
     reader = NULL;
 }
-END_TEST
 
-START_TEST(a_corrupt_snapshot_covers_nothing_until_another_one_does) /* J7 */
+TEST(a_corrupt_snapshot_covers_nothing_until_another_one_does) /* J7 */
 {
     struct storage_snapshot is;
     struct random random;
@@ -475,9 +467,8 @@ START_TEST(a_corrupt_snapshot_covers_nothing_until_another_one_does) /* J7 */
     reopen();
     check_taken(50000);
 }
-END_TEST
 
-START_TEST(a_snapshot_with_another_checksum_is_thrown_away) /* T42 */
+TEST(a_snapshot_with_another_checksum_is_thrown_away) /* T42 */
 {
     struct storage_snapshot is = offered(5000, 40);
     is.checksum++;
@@ -490,9 +481,8 @@ START_TEST(a_snapshot_with_another_checksum_is_thrown_away) /* T42 */
     ck_assert_uint_eq(none.discarded, 1);
     ck_assert_int_eq(offer(&is, 0, 4096), 0); /* from the beginning */
 }
-END_TEST
 
-START_TEST(another_snapshot_starts_from_its_beginning)
+TEST(another_snapshot_starts_from_its_beginning)
 {
     struct storage_snapshot first = offered(10000, 40), second = offered(9000, 50);
     ck_assert_int_eq(offer(&first, 0, 4096), 0);
@@ -502,7 +492,6 @@ START_TEST(another_snapshot_starts_from_its_beginning)
     ck_assert_uint_eq(held().snapshot.base.index, 50);
     ck_assert_int_eq(offer(&first, 4096, 4096), LOCKSTEP_EEXIST);
 }
-END_TEST
 
 static void install_all(const struct storage_snapshot *is)
 {
@@ -522,7 +511,7 @@ static void install_all(const struct storage_snapshot *is)
     ck_assert_uint_eq(base.index, is->base.index);
 }
 
-START_TEST(an_install_leaves_an_empty_log_that_goes_on_after_it) /* J4, T38, T45 */
+TEST(an_install_leaves_an_empty_log_that_goes_on_after_it) /* J4, T38, T45 */
 {
     log_grow(20, 1);
     ck_assert(store_append(&store, 1, 300, 9)); /* not committed, durable: dead afterwards */
@@ -555,9 +544,8 @@ START_TEST(an_install_leaves_an_empty_log_that_goes_on_after_it) /* J4, T38, T45
     store.storage->kv->abort(txn);
     ck_assert_uint_eq(key, 41); /* the older entries are erased */
 }
-END_TEST
 
-START_TEST(a_snapshot_being_taken_while_another_is_installed_is_forgotten) /* T41 */
+TEST(a_snapshot_being_taken_while_another_is_installed_is_forgotten) /* T41 */
 {
     log_grow(10, 1);
     struct entry_base base = ring_last(store.ring);
@@ -571,9 +559,8 @@ START_TEST(a_snapshot_being_taken_while_another_is_installed_is_forgotten) /* T4
     ck_assert(!storage_snapshot_busy(store.storage));
     check_content(STORAGE_SNAPSHOT_NEWEST, 10000);
 }
-END_TEST
 
-START_TEST(the_configuration_of_an_install_is_the_newest_one) /* R6, T33 */
+TEST(the_configuration_of_an_install_is_the_newest_one) /* R6, T33 */
 {
     log_grow(3, 1);
     static struct storage_install_configuration with = {.index = 37};
@@ -596,9 +583,8 @@ START_TEST(the_configuration_of_an_install_is_the_newest_one) /* R6, T33 */
     ck_assert_uint_eq(store.recovered.configurations[0].index, 37);
     ck_assert_uint_eq(store.recovered.configurations[0].configuration.uncommitted_bytes_max, 77);
 }
-END_TEST
 
-START_TEST(figures_of_taking_and_installing) /* printed, not asserted */
+TEST(figures_of_taking_and_installing) /* printed, not asserted */
 {
     static uint8_t megabyte[1 << 20];
     uint64_t rounds = unit_rounds(16);
@@ -639,7 +625,6 @@ START_TEST(figures_of_taking_and_installing) /* printed, not asserted */
            (unsigned long)rounds, taken_ms, (double)rounds * 1e3 / taken_ms, installed_ms,
            (double)rounds * 1e3 / installed_ms);
 }
-END_TEST
 
 /* Open a separate storage on a simulated disk, with one entry in the journal. */
 static void open_with_an_entry(struct store *small, struct sim_disk *disk, struct sim_kv *kv, uint32_t chunk_bytes)
@@ -668,7 +653,7 @@ static void note_unflushed(void *context, enum sim_disk_operation_kind kind, uin
     if (between->unflushed > between->most) between->most = between->unflushed;
 }
 
-START_TEST(no_more_than_a_chunk_is_written_between_two_flushes)
+TEST(no_more_than_a_chunk_is_written_between_two_flushes)
 {
     struct sim_disk *disk = sim_disk_open(1);
     struct sim_kv *kv = sim_kv_open(disk);
@@ -703,9 +688,8 @@ START_TEST(no_more_than_a_chunk_is_written_between_two_flushes)
     sim_kv_close(kv);
     sim_disk_close(disk);
 }
-END_TEST
 
-START_TEST(no_space_ends_the_snapshot_and_nothing_else) /* J8, T43, T55 */
+TEST(no_space_ends_the_snapshot_and_nothing_else) /* J8, T43, T55 */
 {
     struct sim_disk *disk = sim_disk_open(1);
     struct sim_kv *kv = sim_kv_open(disk);
@@ -749,7 +733,6 @@ START_TEST(no_space_ends_the_snapshot_and_nothing_else) /* J8, T43, T55 */
     sim_kv_close(kv);
     sim_disk_close(disk);
 }
-END_TEST
 
 /* A separate storage on a simulated disk, with one stored entry. */
 struct simulated {
@@ -808,7 +791,7 @@ static void simulated_check(struct simulated *on, const struct storage_snapshot 
     storage_reader_close(its);
 }
 
-START_TEST(no_space_at_a_flush_throws_a_leaders_snapshot_away) /* R8: a second flush would not write the lost data */
+TEST(no_space_at_a_flush_throws_a_leaders_snapshot_away) /* R8: a second flush would not write the lost data */
 {
     for (uint64_t fails_at = 3; fails_at < 6; fails_at += 2) { /* the flush after chunk 4, and the final flush */
         struct simulated on;
@@ -825,7 +808,6 @@ START_TEST(no_space_at_a_flush_throws_a_leaders_snapshot_away) /* R8: a second f
         simulated_close(&on);
     }
 }
-END_TEST
 
 /* Make a directory with a corrupt snapshot of entry 30, a log from about 25, and durable entries up to 40 that are not
  * known to be committed. Open the directory so that another snapshot can replace the corrupt snapshot. */
@@ -867,7 +849,7 @@ static struct builder *open_corrupt(struct simulated *on, struct entry_base base
     return builder;
 }
 
-START_TEST(another_snapshot_takes_a_corrupt_ones_place_and_no_promise_is_lost) /* J7 */
+TEST(another_snapshot_takes_a_corrupt_ones_place_and_no_promise_is_lost) /* J7 */
 {
     static const struct {
         const char *what;
@@ -911,7 +893,6 @@ START_TEST(another_snapshot_takes_a_corrupt_ones_place_and_no_promise_is_lost) /
         simulated_close(&on);
     }
 }
-END_TEST
 
 static const struct disk *whole_disk;
 static bool chunks_unreadable;
@@ -922,7 +903,7 @@ static int read_but_no_chunk(struct disk_file *file, void *to, size_t bytes, uin
     return whole_disk->pread(file, to, bytes, offset, ret_bytes);
 }
 
-START_TEST(a_snapshot_that_the_disk_does_not_give_counts_as_corrupt) /* R8 covers writes, J7 covers reads */
+TEST(a_snapshot_that_the_disk_does_not_give_counts_as_corrupt) /* R8 covers writes, J7 covers reads */
 {
     struct simulated on;
     struct storage_reader *its;
@@ -961,9 +942,8 @@ START_TEST(a_snapshot_that_the_disk_does_not_give_counts_as_corrupt) /* R8 cover
     ck_assert_int_eq(store_open(&on.store), 0);
     simulated_close(&on);
 }
-END_TEST
 
-START_TEST(corrupt_entries_go_once_a_snapshot_covers_them) /* J7: even entries that the log would keep */
+TEST(corrupt_entries_go_once_a_snapshot_covers_them) /* J7: even entries that the log would keep */
 {
     struct simulated on;
     struct storage_reader *its;
@@ -1019,9 +999,8 @@ START_TEST(corrupt_entries_go_once_a_snapshot_covers_them) /* J7: even entries t
     ck_assert_uint_eq(on.store.recovered.base.index, 17);
     simulated_close(&on);
 }
-END_TEST
 
-START_TEST(an_install_that_finds_no_space_for_a_name_is_tried_again) /* J8, T43 */
+TEST(an_install_that_finds_no_space_for_a_name_is_tried_again) /* J8, T43 */
 {
     static struct storage_install_configuration none;
     const enum sim_disk_full_at full[] = {SIM_DISK_FULL_AT_RENAME, SIM_DISK_FULL_AT_NAMES};
@@ -1057,9 +1036,8 @@ START_TEST(an_install_that_finds_no_space_for_a_name_is_tried_again) /* J8, T43 
         simulated_close(&on);
     }
 }
-END_TEST
 
-START_TEST(a_snapshot_that_finds_no_space_for_its_name_is_told) /* J8 */
+TEST(a_snapshot_that_finds_no_space_for_its_name_is_told) /* J8 */
 {
     const enum sim_disk_full_at full[] = {SIM_DISK_FULL_AT_RENAME, SIM_DISK_FULL_AT_NAMES};
     for (unsigned i = 0; i < sizeof full / sizeof full[0]; i++) {
@@ -1082,9 +1060,8 @@ START_TEST(a_snapshot_that_finds_no_space_for_its_name_is_told) /* J8 */
         simulated_close(&on);
     }
 }
-END_TEST
 
-START_TEST(chunks_that_are_whole_and_do_not_expand_are_corruption) /* T42: a peer's data is checked before use */
+TEST(chunks_that_are_whole_and_do_not_expand_are_corruption) /* T42: a peer's data is checked before use */
 {
     struct storage_content *from;
     uint8_t to[4096];
@@ -1100,9 +1077,8 @@ START_TEST(chunks_that_are_whole_and_do_not_expand_are_corruption) /* T42: a pee
     ck_assert_uint_eq(count, 0);
     storage_content_close(from);
 }
-END_TEST
 
-START_TEST(a_corrupt_chunk_is_found_and_never_served) /* J7 */
+TEST(a_corrupt_chunk_is_found_and_never_served) /* J7 */
 {
     struct sim_disk *disk = sim_disk_open(1);
     struct sim_kv *kv = sim_kv_open(disk);
@@ -1133,42 +1109,4 @@ START_TEST(a_corrupt_chunk_is_found_and_never_served) /* J7 */
     store_close(&small);
     sim_kv_close(kv);
     sim_disk_close(disk);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, the_log_before_a_snapshot_is_compacted_but_for_a_tail);
-    tcase_add_test(tests, entries_older_than_the_snapshot_by_so_much_go_however_few_they_are);
-    tcase_add_test(tests, a_snapshot_counts_only_when_the_log_holds_its_entry);
-    tcase_add_test(tests, a_newer_snapshot_takes_the_older_ones_place_and_its_file_goes);
-    tcase_add_test(tests, a_snapshot_that_is_broken_off_leaves_nothing);
-    tcase_add_test(tests, chunks_of_a_leaders_snapshot_outlive_a_restart);
-    tcase_add_test(tests, half_a_chunk_is_asked_for_again);
-    tcase_add_test(tests, what_a_crash_left_goes_at_the_next_start);
-    tcase_add_test(tests, a_snapshot_of_another_format_is_refused_with_both_numbers);
-    tcase_add_test(tests, a_snapshot_that_is_gone_is_named);
-    tcase_add_test(tests, a_corrupt_snapshot_covers_nothing_until_another_one_does);
-    tcase_add_test(tests, another_snapshot_takes_a_corrupt_ones_place_and_no_promise_is_lost);
-    tcase_add_test(tests, a_snapshot_that_the_disk_does_not_give_counts_as_corrupt);
-    tcase_add_test(tests, corrupt_entries_go_once_a_snapshot_covers_them);
-    tcase_add_test(tests, a_snapshot_with_another_checksum_is_thrown_away);
-    tcase_add_test(tests, another_snapshot_starts_from_its_beginning);
-    tcase_add_test(tests, an_install_leaves_an_empty_log_that_goes_on_after_it);
-    tcase_add_test(tests, a_snapshot_being_taken_while_another_is_installed_is_forgotten);
-    tcase_add_test(tests, the_configuration_of_an_install_is_the_newest_one);
-    tcase_add_test(tests, figures_of_taking_and_installing);
-    tcase_add_test(tests, no_more_than_a_chunk_is_written_between_two_flushes);
-    tcase_add_test(tests, no_space_ends_the_snapshot_and_nothing_else);
-    tcase_add_test(tests, no_space_at_a_flush_throws_a_leaders_snapshot_away);
-    tcase_add_test(tests, an_install_that_finds_no_space_for_a_name_is_tried_again);
-    tcase_add_test(tests, a_snapshot_that_finds_no_space_for_its_name_is_told);
-    tcase_add_test(tests, chunks_that_are_whole_and_do_not_expand_are_corruption);
-    tcase_add_test(tests, a_corrupt_chunk_is_found_and_never_served);
-}
-
-int main(void)
-{
-    return unit_main("storage snapshot", add);
 }

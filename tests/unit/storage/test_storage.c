@@ -29,6 +29,8 @@ static void teardown(void)
     unit_folder_remove(directory);
 }
 
+TEST_FIXTURE(setup, teardown);
+
 static void open_store(void)
 {
     int rc = store_open(&store);
@@ -55,7 +57,7 @@ static void append_durable(int count, raft_term term, uint32_t payload_bytes)
     ck_assert_uint_eq(storage_persisted(store.storage), seq);
 }
 
-START_TEST(new_directory_starts_empty)
+TEST(new_directory_starts_empty)
 {
     open_store();
     ck_assert_uint_eq(boot_counter(store.recovered.boot), 1);
@@ -67,9 +69,8 @@ START_TEST(new_directory_starts_empty)
     ck_assert_uint_eq(boot_counter(store.recovered.boot), 2); /* I1, J3 */
     ck_assert_uint_eq(store.recovered.last.index, 0);
 }
-END_TEST
 
-START_TEST(nothing_is_durable_before_the_flush)
+TEST(nothing_is_durable_before_the_flush)
 {
     open_store();
     append(1, 1, 100);
@@ -78,9 +79,8 @@ START_TEST(nothing_is_durable_before_the_flush)
     store_run_journal(&store, 0);
     ck_assert_uint_eq(storage_persisted(store.storage), seq);
 }
-END_TEST
 
-START_TEST(entries_and_hard_state_come_back)
+TEST(entries_and_hard_state_come_back)
 {
     open_store();
     store.hard_state = (struct storage_hard_state){.term = 3, .vote = 77};
@@ -102,9 +102,8 @@ START_TEST(entries_and_hard_state_come_back)
     ck_assert_uint_eq(store.recovered.run_count, 2);
     ck_assert_uint_eq(store.recovered.runs[1].first_index, 6);
 }
-END_TEST
 
-START_TEST(everything_queued_becomes_one_frame) /* J1: group commit */
+TEST(everything_queued_becomes_one_frame) /* J1: group commit */
 {
     open_store();
     struct storage_status before, after;
@@ -119,9 +118,8 @@ START_TEST(everything_queued_becomes_one_frame) /* J1: group commit */
     ck_assert_uint_eq(after.entries - before.entries, 10);
     ck_assert_uint_eq(storage_persisted(store.storage), store.seq);
 }
-END_TEST
 
-START_TEST(committed_entries_move_to_the_log_and_stay_readable)
+TEST(committed_entries_move_to_the_log_and_stay_readable)
 {
     open_store();
     append_durable(6, 1, 700);
@@ -146,9 +144,8 @@ START_TEST(committed_entries_move_to_the_log_and_stay_readable)
     ck_assert_uint_eq(store.recovered.last.index, 6);
     ck_assert_uint_eq(ring_first_index(store.ring), 5); /* only the entries that LMDB lacks */
 }
-END_TEST
 
-START_TEST(entry_that_is_not_durable_here_does_not_move)
+TEST(entry_that_is_not_durable_here_does_not_move)
 {
     open_store();
     append(3, 1, 700);
@@ -160,9 +157,8 @@ START_TEST(entry_that_is_not_durable_here_does_not_move)
     store_run_log(&store, 1000000000);
     ck_assert_uint_eq(storage_stored(store.storage), 3);
 }
-END_TEST
 
-START_TEST(truncated_entries_do_not_come_back) /* T50 */
+TEST(truncated_entries_do_not_come_back) /* T50 */
 {
     open_store();
     append_durable(7, 1, 300);
@@ -172,10 +168,9 @@ START_TEST(truncated_entries_do_not_come_back) /* T50 */
     ck_assert_uint_eq(store.recovered.last.index, 5);
     ck_assert_uint_eq(store.recovered.last.term, 2);
 }
-END_TEST
 
-START_TEST(
-    truncated_entries_do_not_come_back_when_the_log_has_the_new_ones) /* T50: the truncation is at or below LMDB's last */
+/* T50: the truncation is at or below LMDB's last */
+TEST(truncated_entries_do_not_come_back_when_the_log_has_the_new_ones)
 {
     open_store();
     append_durable(7, 1, 300);
@@ -192,9 +187,8 @@ START_TEST(
     ck_assert_uint_eq(store.recovered.last.index, 7);
     ck_assert_uint_eq(store.recovered.last.term, 2);
 }
-END_TEST
 
-START_TEST(truncated_entries_do_not_come_back_from_the_frame_that_truncated_them) /* T50: old and new in one frame */
+TEST(truncated_entries_do_not_come_back_from_the_frame_that_truncated_them) /* T50: old and new in one frame */
 {
     open_store();
     append_durable(4, 1, 300);
@@ -212,9 +206,8 @@ START_TEST(truncated_entries_do_not_come_back_from_the_frame_that_truncated_them
     ck_assert_uint_eq(store.recovered.last.index, 6);
     ck_assert_uint_eq(store.recovered.last.term, 2);
 }
-END_TEST
 
-START_TEST(truncated_frames_are_reclaimed) /* J4: every entry is stored or dead */
+TEST(truncated_frames_are_reclaimed) /* J4: every entry is stored or dead */
 {
     open_store();
     append_durable(7, 1, 300);
@@ -226,9 +219,8 @@ START_TEST(truncated_frames_are_reclaimed) /* J4: every entry is stored or dead 
     storage_status_read(store.storage, &status);
     ck_assert_uint_eq(status.journal_used_bytes, 0);
 }
-END_TEST
 
-START_TEST(full_journal_refuses_entries_and_keeps_space_for_what_it_took) /* J5: each small entry takes a frame */
+TEST(full_journal_refuses_entries_and_keeps_space_for_what_it_took) /* J5: each small entry takes a frame */
 {
     open_store();
     raft_index count = 0;
@@ -246,9 +238,8 @@ START_TEST(full_journal_refuses_entries_and_keeps_space_for_what_it_took) /* J5:
     reopen();
     ck_assert_uint_eq(store.recovered.last.index, count + 4);
 }
-END_TEST
 
-START_TEST(hard_states_wait_rather_than_overwrite) /* J5: the log thread does not run */
+TEST(hard_states_wait_rather_than_overwrite) /* J5: the log thread does not run */
 {
     open_store();
     append_durable(2, 1, 100);
@@ -266,7 +257,6 @@ START_TEST(hard_states_wait_rather_than_overwrite) /* J5: the log thread does no
     ck_assert_uint_eq(store.recovered.hard_state.term, durable);
     ck_assert_uint_eq(store.recovered.last.index, 2);
 }
-END_TEST
 
 /* Wraps the real disk and counts the calls before the first read of the journal. */
 static struct disk noting_disk;
@@ -301,7 +291,7 @@ static int noting_open(void *context, const char *path, int flags, struct disk_f
     return rc;
 }
 
-START_TEST(nothing_is_read_before_it_was_flushed_and_dropped_from_the_cache) /* J3: cached does not mean durable */
+TEST(nothing_is_read_before_it_was_flushed_and_dropped_from_the_cache) /* J3: cached does not mean durable */
 {
     open_store();
     append_durable(2, 1, 100);
@@ -316,7 +306,6 @@ START_TEST(nothing_is_read_before_it_was_flushed_and_dropped_from_the_cache) /* 
     ck_assert_uint_eq(store.recovered.last.index, 2);
     ck_assert_int_gt(noted.reads, 0);
 }
-END_TEST
 
 static int bypasses;
 
@@ -326,7 +315,7 @@ static void noting_bypass(struct disk_file *file)
     disk_posix()->bypass_cache(file);
 }
 
-START_TEST(only_a_journal_that_is_flushed_bypasses_the_page_cache)
+TEST_LOOP(only_a_journal_that_is_flushed_bypasses_the_page_cache, 0, 2)
 {
     noting_disk = *disk_posix();
     noting_disk.bypass_cache = noting_bypass;
@@ -337,9 +326,8 @@ START_TEST(only_a_journal_that_is_flushed_bypasses_the_page_cache)
     append_durable(2, 1, 100);
     ck_assert_int_eq(bypasses, _i == 0);
 }
-END_TEST
 
-START_TEST(journal_goes_round_many_times)
+TEST(journal_goes_round_many_times)
 {
     open_store();
     for (int round = 0; round < 300; round++) {
@@ -354,9 +342,8 @@ START_TEST(journal_goes_round_many_times)
     }
     ck_assert_uint_eq(storage_stored(store.storage), 600);
 }
-END_TEST
 
-START_TEST(full_storage_refuses_and_goes_on_when_the_log_moves)
+TEST(full_storage_refuses_and_goes_on_when_the_log_moves)
 {
     open_store();
     int count = 0;
@@ -371,9 +358,8 @@ START_TEST(full_storage_refuses_and_goes_on_when_the_log_moves)
     store_run_log(&store, 1000000000);
     append_durable(4, 1, 3000);
 }
-END_TEST
 
-START_TEST(live_entries_are_written_again_when_they_hold_the_journal) /* J5 */
+TEST(live_entries_are_written_again_when_they_hold_the_journal) /* J5 */
 {
     open_store();
     append_durable(2, 1, 3000); /* never committed: the checkpoint cannot pass these entries without a relocation */
@@ -388,7 +374,6 @@ START_TEST(live_entries_are_written_again_when_they_hold_the_journal) /* J5 */
     ck_assert_uint_eq(store.recovered.last.index, 2);
     ck_assert_uint_eq(store.recovered.hard_state.term, 499);
 }
-END_TEST
 
 static bool log_woken;
 
@@ -399,7 +384,7 @@ static void note_wake(void *context, enum storage_thread thread)
 }
 
 /* Nothing is committed, nothing else is written: a new leader waits for space for its first entry. */
-START_TEST(refused_entry_wakes_the_log_thread_until_there_is_space) /* J5; found by tests/sim: seed 0x30e9b */
+TEST(refused_entry_wakes_the_log_thread_until_there_is_space) /* J5; found by tests/sim: seed 0x30e9b */
 {
     store.options.wake = note_wake;
     open_store();
@@ -418,9 +403,8 @@ START_TEST(refused_entry_wakes_the_log_thread_until_there_is_space) /* J5; found
     ck_assert(!log_woken); /* the wake-ups come to an end */
     append_durable(1, store.hard_state.term, 3000);
 }
-END_TEST
 
-START_TEST(live_tail_that_fills_the_journal_is_not_relocated_for_ever) /* J5 */
+TEST(live_tail_that_fills_the_journal_is_not_relocated_for_ever) /* J5 */
 {
     store.options.wake = note_wake;
     open_store();
@@ -439,9 +423,8 @@ START_TEST(live_tail_that_fills_the_journal_is_not_relocated_for_ever) /* J5 */
     storage_status_read(store.storage, &status);
     ck_assert_uint_le(status.relocations, 2);
 }
-END_TEST
 
-START_TEST(marker_follows_after_an_idle_moment) /* J2 */
+TEST(marker_follows_after_an_idle_moment) /* J2 */
 {
     open_store();
     store_run_journal(&store, 10000000);
@@ -458,9 +441,8 @@ START_TEST(marker_follows_after_an_idle_moment) /* J2 */
     storage_status_read(store.storage, &after);
     ck_assert_uint_eq(after.frames - before.frames, 2); /* a single marker, not one per ms */
 }
-END_TEST
 
-START_TEST(ring_made_smaller_than_the_live_tail_holds_it_all_the_same) /* J5 */
+TEST(ring_made_smaller_than_the_live_tail_holds_it_all_the_same) /* J5 */
 {
     store.options.ring_bytes = 4 * 65536;
     store.options.journal_bytes = 16 * 65536;
@@ -478,17 +460,15 @@ START_TEST(ring_made_smaller_than_the_live_tail_holds_it_all_the_same) /* J5 */
     ring_status_read(store.ring, &ring);
     ck_assert_uint_eq(ring.bytes, 65536);
 }
-END_TEST
 
-START_TEST(journal_under_four_rings_is_refused) /* J5 */
+TEST(journal_under_four_rings_is_refused) /* J5 */
 {
     store.options.journal_bytes = 3 * 65536;
     ck_assert_int_eq(store_open(&store), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(store.why, "smaller than 4 rings"));
 }
-END_TEST
 
-START_TEST(journal_may_grow_between_starts)
+TEST(journal_may_grow_between_starts)
 {
     open_store();
     for (int i = 0; i < 20; i++) {
@@ -508,9 +488,8 @@ START_TEST(journal_may_grow_between_starts)
     storage_status_read(store.storage, &status);
     ck_assert_uint_eq(status.journal_bytes, 64 * 65536);
 }
-END_TEST
 
-START_TEST(files_of_another_member_are_refused) /* I3 */
+TEST(files_of_another_member_are_refused) /* I3 */
 {
     open_store();
     append_durable(1, 1, 64);
@@ -522,7 +501,6 @@ START_TEST(files_of_another_member_are_refused) /* I3 */
     open_store();
     ck_assert_uint_eq(store.recovered.last.index, 1);
 }
-END_TEST
 
 static void move_file(const char *from, const char *to)
 {
@@ -532,7 +510,7 @@ static void move_file(const char *from, const char *to)
     ck_assert_int_eq(rename(from_path, to_path), 0);
 }
 
-START_TEST(lost_file_is_named_and_nothing_takes_its_place) /* I3: wiped */
+TEST(lost_file_is_named_and_nothing_takes_its_place) /* I3: wiped */
 {
     static const char *const files[] = {"data.mdb", "journal"};
     open_store();
@@ -551,10 +529,9 @@ START_TEST(lost_file_is_named_and_nothing_takes_its_place) /* I3: wiped */
     open_store();
     ck_assert_uint_eq(store.recovered.last.index, 2);
 }
-END_TEST
 
-START_TEST(
-    without_its_boot_counter_a_directory_is_new_or_lost) /* I3, J3: a first start writes `boot` before all others */
+/* I3, J3: a first start writes `boot` before all others */
+TEST(without_its_boot_counter_a_directory_is_new_or_lost)
 {
     static const char *const others[][2] = {{"data.mdb", "journal"}, {"journal", "data.mdb"}};
     char elsewhere[128], command[512];
@@ -585,7 +562,6 @@ START_TEST(
     snprintf(command, sizeof command, "rm -r %s", elsewhere);
     ck_assert_int_eq(system(command), 0);
 }
-END_TEST
 
 static char flushed_directories[1024];
 
@@ -596,7 +572,7 @@ static int note_flush_directory(void *context, const char *path)
     return disk_posix()->flush_directory(context, path);
 }
 
-START_TEST(name_of_a_journals_own_folder_is_durable_before_anything_is_promised) /* J3, I1 */
+TEST(name_of_a_journals_own_folder_is_durable_before_anything_is_promised) /* J3, I1 */
 {
     char elsewhere[128], above[160];
     struct disk disk = *disk_posix();
@@ -614,9 +590,8 @@ START_TEST(name_of_a_journals_own_folder_is_durable_before_anything_is_promised)
     snprintf(command, sizeof command, "rm -r %s", elsewhere);
     ck_assert_int_eq(system(command), 0);
 }
-END_TEST
 
-START_TEST(old_copy_of_one_file_beside_newer_ones_is_refused) /* I3: copied */
+TEST(old_copy_of_one_file_beside_newer_ones_is_refused) /* I3: copied */
 {
     open_store();
     append_durable(2, 1, 64);
@@ -630,9 +605,8 @@ START_TEST(old_copy_of_one_file_beside_newer_ones_is_refused) /* I3: copied */
     ck_assert_int_eq(store_open(&store), LOCKSTEP_ECORRUPT);
     ck_assert_ptr_nonnull(strstr(store.why, "different times"));
 }
-END_TEST
 
-START_TEST(truncated_map_is_named_not_a_signal)
+TEST(truncated_map_is_named_not_a_signal)
 {
     open_store();
     append_durable(2, 1, 3000);
@@ -648,9 +622,8 @@ START_TEST(truncated_map_is_named_not_a_signal)
         ck_assert_ptr_nonnull(strstr(store.why, "data.mdb"));
     }
 }
-END_TEST
 
-START_TEST(corrupt_entry_in_the_map_is_found_and_named) /* LMDB finds no corruption, so each read checks the entry */
+TEST(corrupt_entry_in_the_map_is_found_and_named) /* LMDB finds no corruption, so each read checks the entry */
 {
     open_store();
     append_durable(3, 1, 3000);
@@ -680,9 +653,8 @@ START_TEST(corrupt_entry_in_the_map_is_found_and_named) /* LMDB finds no corrupt
     ck_assert_int_eq(storage_read(reader, 3, &entry, &header), 0);
     storage_reader_close(reader);
 }
-END_TEST
 
-START_TEST(flipped_bit_in_the_age_of_the_map_takes_nothing_back) /* J3, T54: the older meta page counts then */
+TEST(flipped_bit_in_the_age_of_the_map_takes_nothing_back) /* J3, T54: the older meta page counts then */
 {
     enum { PAGE_BYTES = 4096, AGE_AT = 144, BIT = 2 /* a flip of any other bit is detected anyway */ };
     char path[128];
@@ -717,46 +689,4 @@ START_TEST(flipped_bit_in_the_age_of_the_map_takes_nothing_back) /* J3, T54: the
         store_close(&store);
     }
     ck_assert_int_gt(taken, 0);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, new_directory_starts_empty);
-    tcase_add_test(tests, nothing_is_durable_before_the_flush);
-    tcase_add_test(tests, entries_and_hard_state_come_back);
-    tcase_add_test(tests, everything_queued_becomes_one_frame);
-    tcase_add_test(tests, committed_entries_move_to_the_log_and_stay_readable);
-    tcase_add_test(tests, entry_that_is_not_durable_here_does_not_move);
-    tcase_add_test(tests, truncated_entries_do_not_come_back);
-    tcase_add_test(tests, truncated_entries_do_not_come_back_when_the_log_has_the_new_ones);
-    tcase_add_test(tests, truncated_entries_do_not_come_back_from_the_frame_that_truncated_them);
-    tcase_add_test(tests, truncated_frames_are_reclaimed);
-    tcase_add_test(tests, full_journal_refuses_entries_and_keeps_space_for_what_it_took);
-    tcase_add_test(tests, hard_states_wait_rather_than_overwrite);
-    tcase_add_test(tests, nothing_is_read_before_it_was_flushed_and_dropped_from_the_cache);
-    tcase_add_test(tests, journal_goes_round_many_times);
-    tcase_add_test(tests, full_storage_refuses_and_goes_on_when_the_log_moves);
-    tcase_add_test(tests, live_entries_are_written_again_when_they_hold_the_journal);
-    tcase_add_test(tests, refused_entry_wakes_the_log_thread_until_there_is_space);
-    tcase_add_test(tests, live_tail_that_fills_the_journal_is_not_relocated_for_ever);
-    tcase_add_loop_test(tests, only_a_journal_that_is_flushed_bypasses_the_page_cache, 0, 2);
-    tcase_add_test(tests, marker_follows_after_an_idle_moment);
-    tcase_add_test(tests, ring_made_smaller_than_the_live_tail_holds_it_all_the_same);
-    tcase_add_test(tests, journal_under_four_rings_is_refused);
-    tcase_add_test(tests, journal_may_grow_between_starts);
-    tcase_add_test(tests, files_of_another_member_are_refused);
-    tcase_add_test(tests, lost_file_is_named_and_nothing_takes_its_place);
-    tcase_add_test(tests, without_its_boot_counter_a_directory_is_new_or_lost);
-    tcase_add_test(tests, name_of_a_journals_own_folder_is_durable_before_anything_is_promised);
-    tcase_add_test(tests, old_copy_of_one_file_beside_newer_ones_is_refused);
-    tcase_add_test(tests, truncated_map_is_named_not_a_signal);
-    tcase_add_test(tests, corrupt_entry_in_the_map_is_found_and_named);
-    tcase_add_test(tests, flipped_bit_in_the_age_of_the_map_takes_nothing_back);
-}
-
-int main(void)
-{
-    return unit_main("storage", add);
 }

@@ -50,7 +50,7 @@ static void *reader_main(void *argument)
     return NULL;
 }
 
-START_TEST(all_threads_work_together)
+TEST(all_threads_work_together)
 {
     char directory[64];
     struct random random;
@@ -116,15 +116,4 @@ START_TEST(all_threads_work_together)
     ck_assert_uint_eq(store.recovered.last.crc, last.crc);
     store_close(&store);
     unit_folder_remove(directory);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, all_threads_work_together);
-}
-
-int main(void)
-{
-    return unit_main("storage threads", add);
 }

@@ -48,6 +48,8 @@ static void teardown(void)
     unit_folder_remove(parent);
 }
 
+TEST_FIXTURE(setup, teardown);
+
 static const char *path_of(const char *folder, const char *name)
 {
     static char path[256];
@@ -153,7 +155,7 @@ static void make_identity(void)
     identity_close(own);
 }
 
-START_TEST(files_of_different_starts_are_refused_in_every_combination)
+TEST(files_of_different_starts_are_refused_in_every_combination)
 {
     struct moment moments[MOMENTS];
     make_identity();
@@ -179,9 +181,8 @@ START_TEST(files_of_different_starts_are_refused_in_every_combination)
             }
     forget(moments, MOMENTS);
 }
-END_TEST
 
-START_TEST(a_journal_from_earlier_in_the_same_start_is_refused)
+TEST(a_journal_from_earlier_in_the_same_start_is_refused)
 {
     struct moment moments[2];
     make_identity();
@@ -195,9 +196,8 @@ START_TEST(a_journal_from_earlier_in_the_same_start_is_refused)
     check_refused("the journal as it was before the last entries");
     forget(moments, 2);
 }
-END_TEST
 
-START_TEST(a_data_mdb_from_earlier_in_the_same_start_loses_nothing_or_is_refused)
+TEST(a_data_mdb_from_earlier_in_the_same_start_loses_nothing_or_is_refused)
 {
     struct moment moments[3];
     make_identity();
@@ -217,9 +217,8 @@ START_TEST(a_data_mdb_from_earlier_in_the_same_start_loses_nothing_or_is_refused
     ck_assert_uint_eq(store.recovered.last.index, 6);
     forget(moments, 3);
 }
-END_TEST
 
-START_TEST(one_corrupt_frame_is_not_taken_for_an_older_journal) /* the newest frame; data.mdb has the same data */
+TEST(one_corrupt_frame_is_not_taken_for_an_older_journal) /* the newest frame; data.mdb has the same data */
 {
     struct moment moment;
     make_identity();
@@ -240,9 +239,8 @@ START_TEST(one_corrupt_frame_is_not_taken_for_an_older_journal) /* the newest fr
     ck_assert_uint_eq(store.recovered.last.index, 3);
     forget(&moment, 1);
 }
-END_TEST
 
-START_TEST(directory_that_is_known_to_be_an_older_copy_refuses_every_start)
+TEST(directory_that_is_known_to_be_an_older_copy_refuses_every_start)
 {
     make_identity();
     open_store();
@@ -257,7 +255,6 @@ START_TEST(directory_that_is_known_to_be_an_older_copy_refuses_every_start)
         ck_assert_msg(strstr(store.why, "older copy") != NULL, "%s", store.why);
     }
 }
-END_TEST
 
 /* --- journals of other directories -------------------------------------------------------------------------------- */
 
@@ -272,7 +269,7 @@ static int start_elsewhere(const char *data, const char *journal, uint64_t rando
     return rc;
 }
 
-START_TEST(the_second_try_of_a_first_start_leaves_the_journal_of_another_node_alone)
+TEST(the_second_try_of_a_first_start_leaves_the_journal_of_another_node_alone)
 {
     char own[128], others[128], data[128];
     snprintf(own, sizeof own, "%s/own", parent);
@@ -298,11 +295,10 @@ START_TEST(the_second_try_of_a_first_start_leaves_the_journal_of_another_node_al
     ck_assert_int_eq(mkdir(own, 0700), 0);
     ck_assert_int_eq(start_elsewhere(data, own, 0x333), 0);
 }
-END_TEST
 
 /* --- the starts --------------------------------------------------------------------------------------------------------------- */
 
-START_TEST(a_directory_knows_its_starts_and_no_others)
+TEST(a_directory_knows_its_starts_and_no_others)
 {
     struct boot boot = {0};
     uint64_t starts[3 * BOOT_EARLIER_MAX];
@@ -321,22 +317,4 @@ START_TEST(a_directory_knows_its_starts_and_no_others)
         ck_assert_int_eq(boot_knows(&boot, starts[i] ^ 1), !remembered); /* a very old start counts as known */
     }
     ck_assert(!boot_knows(&boot, newest + one));
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, files_of_different_starts_are_refused_in_every_combination);
-    tcase_add_test(tests, a_journal_from_earlier_in_the_same_start_is_refused);
-    tcase_add_test(tests, a_data_mdb_from_earlier_in_the_same_start_loses_nothing_or_is_refused);
-    tcase_add_test(tests, one_corrupt_frame_is_not_taken_for_an_older_journal);
-    tcase_add_test(tests, directory_that_is_known_to_be_an_older_copy_refuses_every_start);
-    tcase_add_test(tests, the_second_try_of_a_first_start_leaves_the_journal_of_another_node_alone);
-    tcase_add_test(tests, a_directory_knows_its_starts_and_no_others);
-}
-
-int main(void)
-{
-    return unit_main("storage times", add);
 }

@@ -25,6 +25,8 @@ static void teardown(void)
     sim_disk_close(sim);
 }
 
+TEST_FIXTURE(setup, teardown);
+
 static int file_store(void)
 {
     return version_file_store(sim_disk(sim), "d", &file);
@@ -53,7 +55,7 @@ static void power_cycle(void)
     sim_disk_power_on(sim);
 }
 
-START_TEST(a_version_is_named_by_its_sha256)
+TEST(a_version_is_named_by_its_sha256)
 {
     struct version_id id = version_id_of("abc", 3);
     struct version_hex hex = version_hex(&id);
@@ -62,9 +64,8 @@ START_TEST(a_version_is_named_by_its_sha256)
     ck_assert_int_eq(file_store(), LOCKSTEP_ECORRUPT);
     ck_assert_uint_eq(files_listed(), 0);
 }
-END_TEST
 
-START_TEST(a_power_cut_leaves_the_whole_file_or_none_and_a_stored_file_stays) /* U2 */
+TEST(a_power_cut_leaves_the_whole_file_or_none_and_a_stored_file_stays) /* U2 */
 {
     for (uint64_t seed = unit_seed(1), left = 20; left > 0; seed++, left--) {
         int stored = LOCKSTEP_EIO;
@@ -80,9 +81,8 @@ START_TEST(a_power_cut_leaves_the_whole_file_or_none_and_a_stored_file_stays) /*
         }
     }
 }
-END_TEST
 
-START_TEST(a_full_disk_refuses_a_new_file_but_not_a_stored_file)
+TEST(a_full_disk_refuses_a_new_file_but_not_a_stored_file)
 {
     uint64_t bytes;
     sim_disk_capacity(sim, sizeof content / 2);
@@ -94,9 +94,8 @@ START_TEST(a_full_disk_refuses_a_new_file_but_not_a_stored_file)
     sim_disk_capacity(sim, 0);
     ck_assert_int_eq(file_store(), 0);
 }
-END_TEST
 
-START_TEST(a_second_try_is_durable_wherever_the_first_found_the_disk_full)
+TEST(a_second_try_is_durable_wherever_the_first_found_the_disk_full)
 {
     static const enum sim_disk_full_at full[] = {SIM_DISK_FULL_AT_FLUSH, SIM_DISK_FULL_AT_RENAME,
                                                  SIM_DISK_FULL_AT_NAMES};
@@ -110,9 +109,8 @@ START_TEST(a_second_try_is_durable_wherever_the_first_found_the_disk_full)
         ck_assert_int_eq(file_read(), 0);
     }
 }
-END_TEST
 
-START_TEST(a_corrupt_file_is_noticed_and_replaced)
+TEST(a_corrupt_file_is_noticed_and_replaced)
 {
     char path[128];
     uint64_t bytes;
@@ -123,9 +121,8 @@ START_TEST(a_corrupt_file_is_noticed_and_replaced)
     ck_assert_int_eq(file_store(), 0);
     ck_assert_int_eq(file_read(), 0);
 }
-END_TEST
 
-START_TEST(a_chunk_ends_with_the_file)
+TEST(a_chunk_ends_with_the_file)
 {
     uint8_t chunk[100];
     size_t count;
@@ -136,18 +133,16 @@ START_TEST(a_chunk_ends_with_the_file)
     ck_assert_int_eq(version_file_chunk(sim_disk(sim), "d", &file.id, UINT64_MAX, chunk, 100, &count, &total), 0);
     ck_assert_uint_eq(count, 0);
 }
-END_TEST
 
-START_TEST(removed_files_are_not_listed)
+TEST(removed_files_are_not_listed)
 {
     ck_assert_int_eq(file_store(), 0);
     ck_assert_uint_eq(files_listed(), 1);
     for (int i = 0; i < 2; i++) ck_assert_int_eq(version_file_remove(sim_disk(sim), "d", &file.id), 0);
     ck_assert_uint_eq(files_listed(), 0);
 }
-END_TEST
 
-START_TEST(a_log_needs_the_versions_that_apply_some_of_its_entries)
+TEST(a_log_needs_the_versions_that_apply_some_of_its_entries)
 {
     /* Versions are letters. The machine changes are in the entries 10 and 20. */
     static const struct {
@@ -179,23 +174,4 @@ START_TEST(a_log_needs_the_versions_that_apply_some_of_its_entries)
         for (unsigned k = 0; k < needs.count; k++) needed[k] = (char)needs.of[k].version.id.sha256[0];
         ck_assert_msg(strcmp(needed, cases[i].needed) == 0 && needs.outdated == 0, "%s: %s", cases[i].what, needed);
     }
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, a_version_is_named_by_its_sha256);
-    tcase_add_test(tests, a_power_cut_leaves_the_whole_file_or_none_and_a_stored_file_stays);
-    tcase_add_test(tests, a_full_disk_refuses_a_new_file_but_not_a_stored_file);
-    tcase_add_test(tests, a_second_try_is_durable_wherever_the_first_found_the_disk_full);
-    tcase_add_test(tests, a_corrupt_file_is_noticed_and_replaced);
-    tcase_add_test(tests, a_chunk_ends_with_the_file);
-    tcase_add_test(tests, removed_files_are_not_listed);
-    tcase_add_test(tests, a_log_needs_the_versions_that_apply_some_of_its_entries);
-}
-
-int main(void)
-{
-    return unit_main("storage version file", add);
 }

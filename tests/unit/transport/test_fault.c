@@ -24,6 +24,8 @@ static void tear_down(void)
     ends_close(&ends);
 }
 
+TEST_FIXTURE(set_up, tear_down);
+
 static void report(void *context, const char *text)
 {
     (void)context;
@@ -93,7 +95,7 @@ static double seconds_until_arrival(unsigned peer, unsigned messages)
     return (double)(uv_hrtime() - from_ns) / 1e9;
 }
 
-START_TEST(without_rules_messages_pass_both_ways)
+TEST(without_rules_messages_pass_both_ways)
 {
     connect_with("");
     beat(0, 1, 10);
@@ -103,9 +105,8 @@ START_TEST(without_rules_messages_pass_both_ways)
     in_order(0, 10);
     in_order(1, 10);
 }
-END_TEST
 
-START_TEST(delay_out_holds_messages_in_order_for_its_time)
+TEST(delay_out_holds_messages_in_order_for_its_time)
 {
     connect_with("peer=n2, dir=out, delay=1s");
     uint64_t from_ns = uv_hrtime();
@@ -117,9 +118,8 @@ START_TEST(delay_out_holds_messages_in_order_for_its_time)
     ck_assert_uint_ge(uv_hrtime() - from_ns, UINT64_C(990000000));
     in_order(1, 100);
 }
-END_TEST
 
-START_TEST(delay_in_holds_what_comes)
+TEST(delay_in_holds_what_comes)
 {
     connect_with("peer=n2, dir=in, delay=50ms");
     beat(1, 0, 100);
@@ -127,9 +127,8 @@ START_TEST(delay_in_holds_what_comes)
     ck_assert_double_ge(seconds, 0.049);
     in_order(0, 100);
 }
-END_TEST
 
-START_TEST(delayed_entries_are_the_bytes_of_when_they_were_sent)
+TEST(delayed_entries_are_the_bytes_of_when_they_were_sent)
 {
     connect_with("delay=30ms");
     ck_assert_int_eq(end_publish(&ends.end[0], 20000), 0);
@@ -150,7 +149,6 @@ START_TEST(delayed_entries_are_the_bytes_of_when_they_were_sent)
     ck_assert_mem_eq(f->body, copy, 20096);
     free(copy);
 }
-END_TEST
 
 static bool has_dropped(struct ends *unused, const void *count)
 {
@@ -158,7 +156,7 @@ static bool has_dropped(struct ends *unused, const void *count)
     return end_status(&ends.end[0], 1).messages_dropped >= *(const unsigned *)count;
 }
 
-START_TEST(partition_loses_everything_and_is_not_noticed_by_the_sender)
+TEST(partition_loses_everything_and_is_not_noticed_by_the_sender)
 {
     connect_with("peer=n2, partition");
     beat(0, 1, 10);
@@ -170,9 +168,8 @@ START_TEST(partition_loses_everything_and_is_not_noticed_by_the_sender)
     ck_assert_uint_eq(end_status(&ends.end[0], 1).messages_dropped, 20);
     ck_assert(end_status(&ends.end[0], 1).connected_out);
 }
-END_TEST
 
-START_TEST(partition_in_one_direction_is_one_direction)
+TEST(partition_in_one_direction_is_one_direction)
 {
     connect_with("peer=n2, dir=in, partition");
     beat(1, 0, 10);
@@ -180,7 +177,6 @@ START_TEST(partition_in_one_direction_is_one_direction)
     ck_assert(arrive(1, 10));
     ck_assert_uint_eq(end_whole_messages(&ends.end[0]), 0);
 }
-END_TEST
 
 static bool has_lost_n2(struct ends *unused, const void *context)
 {
@@ -189,7 +185,7 @@ static bool has_lost_n2(struct ends *unused, const void *context)
     return !end_status(&ends.end[0], 1).connected_in;
 }
 
-START_TEST(partition_hides_a_hang_up)
+TEST(partition_hides_a_hang_up)
 {
     connect_with("peer=n2, dir=in, partition");
     end_close(&ends.end[1]);
@@ -197,9 +193,8 @@ START_TEST(partition_hides_a_hang_up)
     ends_run_ms(&ends, 20);
     ck_assert_uint_eq(ends.end[0].message_count, 0);
 }
-END_TEST
 
-START_TEST(hang_up_waits_behind_delayed_messages)
+TEST(hang_up_waits_behind_delayed_messages)
 {
     connect_with("peer=n2, dir=in, delay=50ms");
     beat(1, 0, 10);
@@ -210,9 +205,8 @@ START_TEST(hang_up_waits_behind_delayed_messages)
     for (unsigned i = 0; i < 10; i++) ck_assert_uint_eq(ends.end[0].messages[i].type, MESSAGE_RAFT);
     ck_assert_uint_eq(ends.end[0].messages[10].type, MESSAGE_HANGUP);
 }
-END_TEST
 
-START_TEST(loss_of_every_message_loses_no_hang_up)
+TEST(loss_of_every_message_loses_no_hang_up)
 {
     connect_with("peer=n2, dir=in, loss=100%");
     beat(1, 0, 10);
@@ -221,9 +215,8 @@ START_TEST(loss_of_every_message_loses_no_hang_up)
     ck_assert(arrive(0, 1));
     ck_assert_uint_eq(ends.end[0].messages[0].type, MESSAGE_HANGUP);
 }
-END_TEST
 
-START_TEST(loss_loses_about_its_share)
+TEST(loss_loses_about_its_share)
 {
     connect_with("dir=out, loss=25%");
     beat(0, 1, 2000);
@@ -231,9 +224,8 @@ START_TEST(loss_loses_about_its_share)
     ends_run_ms(&ends, 100);
     ck_assert_uint_lt(end_whole_messages(&ends.end[1]), 1700);
 }
-END_TEST
 
-START_TEST(duplicates_arrive_twice_in_both_directions)
+TEST(duplicates_arrive_twice_in_both_directions)
 {
     connect_with("duplicate=100%");
     beat(0, 1, 10);
@@ -244,9 +236,8 @@ START_TEST(duplicates_arrive_twice_in_both_directions)
         for (unsigned i = 0; i < 20; i++)
             ck_assert_uint_eq(ends.end[end].messages[i].message.as.heartbeat.round, i / 2);
 }
-END_TEST
 
-START_TEST(later_rule_replaces_the_behaviour_of_what_it_names)
+TEST(later_rule_replaces_the_behaviour_of_what_it_names)
 {
     connect_with("partition; peer=n2, dir=out, none");
     beat(0, 1, 5);
@@ -254,7 +245,6 @@ START_TEST(later_rule_replaces_the_behaviour_of_what_it_names)
     ck_assert(arrive(1, 5));
     ck_assert_uint_eq(end_whole_messages(&ends.end[0]), 0);
 }
-END_TEST
 
 static bool was_reported(struct ends *unused, const void *context)
 {
@@ -273,7 +263,7 @@ static void write_file(const char *path, const char *text)
     ck_assert_int_eq(rename(fresh, path), 0);
 }
 
-START_TEST(file_of_rules_is_read_again_when_it_changes)
+TEST(file_of_rules_is_read_again_when_it_changes)
 {
     char folder[] = "/tmp/lockstep-fault-XXXXXX", path[64], rules[80];
     ck_assert_ptr_nonnull(mkdtemp(folder));
@@ -302,9 +292,8 @@ START_TEST(file_of_rules_is_read_again_when_it_changes)
     ck_assert(arrive(1, 2));
     rmdir(folder);
 }
-END_TEST
 
-START_TEST(rules_with_an_error_are_refused_with_the_word)
+TEST(rules_with_an_error_are_refused_with_the_word)
 {
     static const char *const wrong[][2] = {
         {"peer=n9, partition", "\"peer=n9\""},
@@ -325,29 +314,4 @@ START_TEST(rules_with_an_error_are_refused_with_the_word)
         ck_assert_int_eq(fault_open(&o, &t, why, sizeof why), LOCKSTEP_EINVAL);
         ck_assert_msg(strstr(why, wrong[i][1]) != NULL, "%s: %s", wrong[i][0], why);
     }
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_test(tests, without_rules_messages_pass_both_ways);
-    tcase_add_test(tests, delay_out_holds_messages_in_order_for_its_time);
-    tcase_add_test(tests, delay_in_holds_what_comes);
-    tcase_add_test(tests, delayed_entries_are_the_bytes_of_when_they_were_sent);
-    tcase_add_test(tests, partition_loses_everything_and_is_not_noticed_by_the_sender);
-    tcase_add_test(tests, partition_in_one_direction_is_one_direction);
-    tcase_add_test(tests, partition_hides_a_hang_up);
-    tcase_add_test(tests, hang_up_waits_behind_delayed_messages);
-    tcase_add_test(tests, loss_of_every_message_loses_no_hang_up);
-    tcase_add_test(tests, loss_loses_about_its_share);
-    tcase_add_test(tests, duplicates_arrive_twice_in_both_directions);
-    tcase_add_test(tests, later_rule_replaces_the_behaviour_of_what_it_names);
-    tcase_add_test(tests, file_of_rules_is_read_again_when_it_changes);
-    tcase_add_test(tests, rules_with_an_error_are_refused_with_the_word);
-}
-
-int main(void)
-{
-    return unit_main("transport fault", add);
 }

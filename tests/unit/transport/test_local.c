@@ -17,9 +17,11 @@ static const uint64_t MS = UINT64_C(1000000);
 #define GOT(node)  rig[node].got, rig[node].got_count
 #define SENT(node) rig[node].sent, rig[node].sent_count
 
+TEST_FIXTURE(rig_open, rig_close);
+
 /* --- finding peers ------------------------------------------------------------------------------------------------ */
 
-START_TEST(peers_that_the_transport_beneath_knows_find_each_other)
+TEST(peers_that_the_transport_beneath_knows_find_each_other)
 {
     rig_settle();
     for (unsigned i = 0; i < RIG_NODES; i++)
@@ -28,9 +30,8 @@ START_TEST(peers_that_the_transport_beneath_knows_find_each_other)
     ck_assert_uint_eq(rig[0].listens, 1);
     ck_assert(!rig_status(0, 1).shared_memory);
 }
-END_TEST
 
-START_TEST(who_is_not_connected_beneath_is_neither_dialled_nor_granted)
+TEST(who_is_not_connected_beneath_is_neither_dialled_nor_granted)
 {
     rig[1].status[0].connected_in = false;  /* node 1 has no connection from node 0 yet */
     rig[0].status[2].connected_out = false; /* node 0 has no connection to node 2 */
@@ -46,9 +47,8 @@ START_TEST(who_is_not_connected_beneath_is_neither_dialled_nor_granted)
     ck_assert_uint_ne(rig_dialled(0, 1), LOCAL_CONNECTIONS_MAX);
     ck_assert_uint_ne(rig_dialled(0, 2), LOCAL_CONNECTIONS_MAX);
 }
-END_TEST
 
-START_TEST(with_tls_shared_memory_ends_with_the_connection_beneath) /* P4 */
+TEST(with_tls_shared_memory_ends_with_the_connection_beneath) /* P4 */
 {
     rig_close();
     rig_has_tls = true;
@@ -62,9 +62,8 @@ START_TEST(with_tls_shared_memory_ends_with_the_connection_beneath) /* P4 */
     ck_assert(!rig_status(0, 1).shared_memory);
     ck_assert(!rig_status(2, 0).shared_memory);
 }
-END_TEST
 
-START_TEST(another_member_id_or_start_than_beneath_is_refused)
+TEST(another_member_id_or_start_than_beneath_is_refused)
 {
     rig[1].status[0].boot = 99;                  /* node 1 knows a later start of node 0 */
     rig[1].status[2].member_id = rig_member(77); /* and another member under node 2's number */
@@ -73,9 +72,8 @@ START_TEST(another_member_id_or_start_than_beneath_is_refused)
     ck_assert_uint_eq(rig_dialled(2, 1), LOCAL_CONNECTIONS_MAX);
     ck_assert_ptr_nonnull(strstr(rig[0].report, "no such member is connected to this node"));
 }
-END_TEST
 
-START_TEST(another_cluster_member_start_or_group_is_refused)
+TEST(another_cluster_member_start_or_group_is_refused)
 {
     const struct local_handshake good = {.kind = LOCAL_FOLLOWER,
                                          .cluster_id = RIG_CLUSTER,
@@ -100,9 +98,8 @@ START_TEST(another_cluster_member_start_or_group_is_refused)
     }
     rig[0].link_owner.ended(rig[0].link_owner.context, 40, "");
 }
-END_TEST
 
-START_TEST(before_bootstrap_nobody_is_found_and_nothing_is_touched)
+TEST(before_bootstrap_nobody_is_found_and_nothing_is_touched)
 {
     for (unsigned i = 0; i < RIG_NODES; i++) {
         const struct transport_handshake starting = {.member_id = rig_member(i)};
@@ -121,9 +118,8 @@ START_TEST(before_bootstrap_nobody_is_found_and_nothing_is_touched)
     rig_settle();
     ck_assert_uint_ne(rig_dialled(0, 1), LOCAL_CONNECTIONS_MAX);
 }
-END_TEST
 
-START_TEST(a_name_that_is_taken_is_said_once_and_tried_again)
+TEST(a_name_that_is_taken_is_said_once_and_tried_again)
 {
     rig[0].listen_refused = true;
     rig_settle();
@@ -137,10 +133,9 @@ START_TEST(a_name_that_is_taken_is_said_once_and_tried_again)
     rig_settle();
     ck_assert_uint_ne(rig_dialled(1, 0), LOCAL_CONNECTIONS_MAX);
 }
-END_TEST
 
 /* This happens when a node gets a new member id with durability "memory", a number is reused, or a peer is removed. */
-START_TEST(a_number_that_goes_to_another_member_loses_its_connections)
+TEST(a_number_that_goes_to_another_member_loses_its_connections)
 {
     rig_follow(3);
     ck_assert_int_eq(rig[0].transport->ops->peer_set(rig[0].transport, 1, "=", ""), 0);
@@ -156,9 +151,8 @@ START_TEST(a_number_that_goes_to_another_member_loses_its_connections)
     ck_assert_uint_eq(rig_dialled(0, 1), LOCAL_CONNECTIONS_MAX);
     ck_assert(rig_status(0, 2).shared_memory); /* other peers are not affected */
 }
-END_TEST
 
-START_TEST(a_member_that_says_another_id_beneath_is_dialled_anew)
+TEST(a_member_that_says_another_id_beneath_is_dialled_anew)
 {
     rig_follow(3);
     rig[0].status[1].member_id = rig_member(1) + 0x100;
@@ -167,9 +161,8 @@ START_TEST(a_member_that_says_another_id_beneath_is_dialled_anew)
     ck_assert(!rig_status(0, 1).shared_memory);
     ck_assert_uint_eq(rig_dialled(1, 0), LOCAL_CONNECTIONS_MAX);
 }
-END_TEST
 
-START_TEST(another_identity_of_this_node_ends_everything)
+TEST(another_identity_of_this_node_ends_everything)
 {
     rig_follow(3);
     const struct transport_handshake other = {.cluster_id = RIG_CLUSTER, .member_id = rig_member(0), .boot = 11};
@@ -181,9 +174,8 @@ START_TEST(another_identity_of_this_node_ends_everything)
         ck_assert(!rig_status(i, 0).shared_memory);
     }
 }
-END_TEST
 
-START_TEST(a_peer_that_closes_and_one_that_is_closed_leave_the_others_alone)
+TEST(a_peer_that_closes_and_one_that_is_closed_leave_the_others_alone)
 {
     rig_follow(3);
     rig_node_close(2);
@@ -196,11 +188,10 @@ START_TEST(a_peer_that_closes_and_one_that_is_closed_leave_the_others_alone)
     rig_step(1);
     ck_assert(!rig_status(1, 0).shared_memory);
 }
-END_TEST
 
 /* --- following ------------------------------------------------------------------------------------------------------- */
 
-START_TEST(a_pull_begins_with_an_ack_that_matches_and_brings_what_lies_after)
+TEST(a_pull_begins_with_an_ack_that_matches_and_brings_what_lies_after)
 {
     rig_settle();
     rig_role(0, 5, true);
@@ -239,9 +230,8 @@ START_TEST(a_pull_begins_with_an_ack_that_matches_and_brings_what_lies_after)
     ck_assert_uint_eq(ack->message.as.ack.round, 3);
     ck_assert(rig_status(0, 1).shared_memory && rig_status(1, 0).shared_memory);
 }
-END_TEST
 
-START_TEST(acks_that_do_not_match_a_leading_ring_go_by_the_transport_beneath)
+TEST(acks_that_do_not_match_a_leading_ring_go_by_the_transport_beneath)
 {
     rig_settle();
     rig_role(0, 5, true);
@@ -264,9 +254,8 @@ START_TEST(acks_that_do_not_match_a_leading_ring_go_by_the_transport_beneath)
     rig_step(0);
     ck_assert_uint_eq(rig[0].got_count + rig[1].got_count, 0);
 }
-END_TEST
 
-START_TEST(the_leader_sends_nothing_that_its_reader_finds_in_memory)
+TEST(the_leader_sends_nothing_that_its_reader_finds_in_memory)
 {
     rig_follow(3);
     rig_publish(0, 1, 8);
@@ -284,9 +273,8 @@ START_TEST(the_leader_sends_nothing_that_its_reader_finds_in_memory)
     ck_assert_int_eq(rig_send(0, 1, &m, 0, 0), 0);
     ck_assert_uint_eq(rig[0].sent_count, 4);
 }
-END_TEST
 
-START_TEST(one_beat_an_iteration_tells_all_readers_of_a_round)
+TEST(one_beat_an_iteration_tells_all_readers_of_a_round)
 {
     rig_follow(3);
     ck_assert_int_eq(rig_heartbeat(0, 1, 1, 9), 0);
@@ -307,10 +295,9 @@ START_TEST(one_beat_an_iteration_tells_all_readers_of_a_round)
     ck_assert_uint_eq(rig_count(GOT(0), RAFT_APPEND_ENTRIES_RESPONSE), 2);
     ck_assert_uint_eq(rig[0].got[0].message.as.ack.round, 9);
 }
-END_TEST
 
 /* R5: an ack of a round must not wait for the disk after entries. */
-START_TEST(a_heartbeat_that_comes_with_entries_is_a_message_of_its_own)
+TEST(a_heartbeat_that_comes_with_entries_is_a_message_of_its_own)
 {
     rig_follow(3);
     rig_publish(0, 1, 8);
@@ -321,9 +308,8 @@ START_TEST(a_heartbeat_that_comes_with_entries_is_a_message_of_its_own)
     ck_assert_uint_eq(rig[1].got[0].message.type, RAFT_HEARTBEAT);
     ck_assert_uint_eq(rig[1].got[1].message.type, RAFT_APPEND_ENTRIES);
 }
-END_TEST
 
-START_TEST(a_commit_reaches_its_readers_without_a_message)
+TEST(a_commit_reaches_its_readers_without_a_message)
 {
     rig_follow(3);
     ring_commit(rig[0].ring, 2);
@@ -333,9 +319,8 @@ START_TEST(a_commit_reaches_its_readers_without_a_message)
     ck_assert_uint_eq(rig[1].got[0].message.as.heartbeat.commit, 2);
     ck_assert_uint_eq(rig[0].sent_count, 0);
 }
-END_TEST
 
-START_TEST(an_ack_that_says_nothing_new_is_not_said)
+TEST(an_ack_that_says_nothing_new_is_not_said)
 {
     rig_follow(3);
     rig_ack(1, 0, 1, 3, 2, 1);
@@ -347,9 +332,8 @@ START_TEST(an_ack_that_says_nothing_new_is_not_said)
     ck_assert_uint_eq(rig_count(GOT(0), RAFT_APPEND_ENTRIES_RESPONSE), 1);
     ck_assert_uint_eq(rig[1].sent_count, 0);
 }
-END_TEST
 
-START_TEST(entries_that_came_by_tcp_meanwhile_are_not_pulled_again)
+TEST(entries_that_came_by_tcp_meanwhile_are_not_pulled_again)
 {
     rig_settle();
     rig_role(0, 1, true);
@@ -360,9 +344,8 @@ START_TEST(entries_that_came_by_tcp_meanwhile_are_not_pulled_again)
     ck_assert_uint_eq(rig[1].got_count, 1);
     ck_assert_uint_eq(rig[1].got[0].message.as.append.prev_log_index, 5);
 }
-END_TEST
 
-START_TEST(large_entries_come_one_by_one_and_small_ones_together)
+TEST(large_entries_come_one_by_one_and_small_ones_together)
 {
     rig_follow(3);
     for (unsigned i = 0; i < 5; i++) rig_publish(0, 1, 100 << 10);
@@ -371,9 +354,8 @@ START_TEST(large_entries_come_one_by_one_and_small_ones_together)
     ck_assert_uint_eq(rig[1].got[0].message.as.append.last_index, 8);
     ck_assert_uint_gt(rig[1].got[0].body_bytes, 5 * (100 << 10));
 }
-END_TEST
 
-START_TEST(a_ring_that_moves_without_end_keeps_nobody_from_another_one) /* an old leader's or a hostile ring */
+TEST(a_ring_that_moves_without_end_keeps_nobody_from_another_one) /* an old leader's or a hostile ring */
 {
     rig_follow(1);
     rig_role(2, 2, true);
@@ -391,10 +373,9 @@ START_TEST(a_ring_that_moves_without_end_keeps_nobody_from_another_one) /* an ol
     ck_assert_uint_eq(of_the_new_leader, 1);
     ck_assert_uint_lt(messages, 16); /* the node's iteration still ends */
 }
-END_TEST
 
 /* Every entry arrives once, in order, and with the right predecessor. */
-START_TEST(entries_arrive_byte_for_byte_over_many_laps)
+TEST(entries_arrive_byte_for_byte_over_many_laps)
 {
     struct random r;
     random_seed(&r, unit_seed(0x4c4f43));
@@ -426,9 +407,8 @@ START_TEST(entries_arrive_byte_for_byte_over_many_laps)
     ck_assert(rig_status(0, 1).shared_memory);
     ck_assert_uint_eq(rig_status(0, 1).lapped, 0);
 }
-END_TEST
 
-START_TEST(lag_is_what_the_reader_has_not_read)
+TEST(lag_is_what_the_reader_has_not_read)
 {
     rig_follow(3);
     ck_assert_uint_eq(rig_status(0, 1).lag_bytes, 0);
@@ -443,7 +423,6 @@ START_TEST(lag_is_what_the_reader_has_not_read)
     ck_assert_uint_eq(rig_status(0, 1).lag_bytes, 0);
     ck_assert_uint_eq(rig_status(1, 0).lag_bytes, 0);
 }
-END_TEST
 
 /* --- falling back to the inner transport, and returning ----------------------------------------------------------- */
 
@@ -454,7 +433,7 @@ static bool goes_beneath(unsigned node, unsigned to, raft_term term)
     return rig[node].sent_count > before;
 }
 
-START_TEST(an_ack_that_refuses_goes_beneath_and_so_does_what_follows_until_one_that_matches)
+TEST(an_ack_that_refuses_goes_beneath_and_so_does_what_follows_until_one_that_matches)
 {
     for (unsigned full = 0; full < 2; full++) {
         rig_close();
@@ -478,10 +457,9 @@ START_TEST(an_ack_that_refuses_goes_beneath_and_so_does_what_follows_until_one_t
         ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND_ENTRIES), 1);
     }
 }
-END_TEST
 
 /* An entry that the node drops silently, for example because of corruption, must not count as delivered. */
-START_TEST(entries_that_the_node_did_not_take_are_the_transports_beneath_again)
+TEST(entries_that_the_node_did_not_take_are_the_transports_beneath_again)
 {
     rig_follow(3);
     rig_publish(0, 1, 8);
@@ -498,9 +476,8 @@ START_TEST(entries_that_the_node_did_not_take_are_the_transports_beneath_again)
     ck_assert_uint_eq(rig_count(SENT(1), RAFT_APPEND_ENTRIES_RESPONSE), 1);
     ck_assert(!goes_beneath(0, 1, 1));
 }
-END_TEST
 
-START_TEST(a_lapped_reader_goes_on_beneath_and_is_counted)
+TEST(a_lapped_reader_goes_on_beneath_and_is_counted)
 {
     rig_follow(3);
     for (unsigned i = 0; i < 40; i++) { /* more than the ring holds, while node 1 does not read */
@@ -521,10 +498,9 @@ START_TEST(a_lapped_reader_goes_on_beneath_and_is_counted)
     ck_assert(!goes_beneath(0, 1, 1));
     ck_assert_uint_eq(rig_status(0, 1).lapped, 1); /* as the follower reported */
 }
-END_TEST
 
 /* S2: no ack of a past epoch counts, even if the same node leads again. */
-START_TEST(a_leader_that_steps_down_and_leads_again_takes_no_old_ack)
+TEST(a_leader_that_steps_down_and_leads_again_takes_no_old_ack)
 {
     rig_follow(3);
     rig_ack(1, 0, 1, 3, 3, 4); /* in shared memory; the leader has not read the ack yet */
@@ -548,9 +524,8 @@ START_TEST(a_leader_that_steps_down_and_leads_again_takes_no_old_ack)
     ck_assert_uint_eq(rig_last(GOT(1), RAFT_APPEND_ENTRIES)->message.term, 3);
     ck_assert_uint_eq(rig_last(GOT(1), RAFT_APPEND_ENTRIES)->message.as.append.prev_log_term, 1);
 }
-END_TEST
 
-START_TEST(an_epoch_that_never_ends_makes_nobody_wait_or_spin)
+TEST(an_epoch_that_never_ends_makes_nobody_wait_or_spin)
 {
     rig_follow(3);
     ring_epoch_begin(rig[0].ring); /* and the process stops here (S4) */
@@ -560,9 +535,8 @@ START_TEST(an_epoch_that_never_ends_makes_nobody_wait_or_spin)
     ck_assert_uint_eq(rig[1].wakes, 0);
     ring_epoch_end(rig[0].ring, 1, true);
 }
-END_TEST
 
-START_TEST(a_follower_of_a_higher_term_says_so_beneath)
+TEST(a_follower_of_a_higher_term_says_so_beneath)
 {
     rig_follow(3);
     rig_ack(1, 0, 2, 0, 0, 0);
@@ -570,9 +544,8 @@ START_TEST(a_follower_of_a_higher_term_says_so_beneath)
     ck_assert(!rig_status(1, 0).shared_memory);
     ck_assert(goes_beneath(0, 1, 1));
 }
-END_TEST
 
-START_TEST(hang_up_of_a_reader_gives_its_leader_the_transport_beneath_back)
+TEST(hang_up_of_a_reader_gives_its_leader_the_transport_beneath_back)
 {
     rig_follow(3);
     rig_hang_up(1, rig_dialled(1, 0));
@@ -589,10 +562,9 @@ START_TEST(hang_up_of_a_reader_gives_its_leader_the_transport_beneath_back)
     ck_assert_uint_eq(rig_count(SENT(1), RAFT_APPEND_ENTRIES_RESPONSE), 1);
     ck_assert(!goes_beneath(0, 1, 1));
 }
-END_TEST
 
 /* A hang-up suggests that the leader died. Entries left in that leader's ring must not undo this hint. */
-START_TEST(nothing_is_pulled_after_a_hang_up_beneath)
+TEST(nothing_is_pulled_after_a_hang_up_beneath)
 {
     rig_follow(3);
     rig[1].come[rig[1].come_count++] =
@@ -606,9 +578,8 @@ START_TEST(nothing_is_pulled_after_a_hang_up_beneath)
     ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND_ENTRIES), 0);
     ck_assert_uint_eq(rig_dialled(1, 0), LOCAL_CONNECTIONS_MAX);
 }
-END_TEST
 
-START_TEST(messages_of_the_transport_beneath_are_handed_on_and_consumed_there)
+TEST(messages_of_the_transport_beneath_are_handed_on_and_consumed_there)
 {
     rig_follow(3);
     rig[1].come[rig[1].come_count++] = (struct transport_message){.peer = 2, .type = MESSAGE_FORWARD};
@@ -625,7 +596,6 @@ START_TEST(messages_of_the_transport_beneath_are_handed_on_and_consumed_there)
     ck_assert_int_eq(ops->send(rig[1].transport, &forward), 0);
     ck_assert_uint_eq(rig[1].sent[0].type, MESSAGE_FORWARD);
 }
-END_TEST
 
 /* --- doorbells
  * ---------------------------------------------------------------------------------------------------------- */
@@ -637,7 +607,7 @@ static unsigned doorbells_at(unsigned node)
     return doorbells;
 }
 
-START_TEST(who_sleeps_is_rung_once_and_who_is_awake_is_not)
+TEST(who_sleeps_is_rung_once_and_who_is_awake_is_not)
 {
     rig_follow(3);
     for (unsigned i = 0; i < 3; i++) { /* node 1 is asleep */
@@ -658,18 +628,16 @@ START_TEST(who_sleeps_is_rung_once_and_who_is_awake_is_not)
     ck_assert_uint_eq(doorbells_at(1), 2); /* node 1 was asleep again */
     ck_assert_uint_eq(doorbells_at(0), 0);
 }
-END_TEST
 
-START_TEST(a_beat_wakes_who_sleeps) /* else the follower would assume that there is no leader */
+TEST(a_beat_wakes_who_sleeps) /* else the follower would assume that there is no leader */
 {
     rig_follow(3);
     ck_assert_int_eq(rig_heartbeat(0, 1, 1, 5), 0);
     rig_step(0);
     ck_assert_uint_eq(doorbells_at(1), 1);
 }
-END_TEST
 
-START_TEST(a_doorbell_that_the_system_had_no_memory_for_is_rung_by_what_moves_next) /* S7 */
+TEST(a_doorbell_that_the_system_had_no_memory_for_is_rung_by_what_moves_next) /* S7 */
 {
     rig_follow(3);
     rig[0].doorbells_refused = true;
@@ -681,7 +649,6 @@ START_TEST(a_doorbell_that_the_system_had_no_memory_for_is_rung_by_what_moves_ne
     rig_step(0);
     ck_assert_uint_eq(doorbells_at(1), 1);
 }
-END_TEST
 
 static uint64_t leader_flush_within_ns(void)
 {
@@ -704,7 +671,7 @@ static void spare_second_follower(void)
     ck_assert_uint_eq(doorbells_at(2), 1);
 }
 
-START_TEST(a_spared_follower_is_rung_by_the_timer) /* S9 */
+TEST(a_spared_follower_is_rung_by_the_timer) /* S9 */
 {
     spare_second_follower();
     ck_assert_uint_eq(leader_flush_within_ns(), LOCAL_SPARE_NS - 500);
@@ -713,9 +680,8 @@ START_TEST(a_spared_follower_is_rung_by_the_timer) /* S9 */
     ck_assert_uint_eq(doorbells_at(2), 2);
     ck_assert_uint_eq(leader_flush_within_ns(), UINT64_MAX);
 }
-END_TEST
 
-START_TEST(a_spared_follower_is_rung_as_soon_as_the_majority_needs_it) /* S9 */
+TEST_LOOP(a_spared_follower_is_rung_as_soon_as_the_majority_needs_it, 0, 3) /* S9 */
 {
     spare_second_follower();
     if (_i == 0) rig_node_close(1);
@@ -724,18 +690,16 @@ START_TEST(a_spared_follower_is_rung_as_soon_as_the_majority_needs_it) /* S9 */
     rig_step(0);
     ck_assert_uint_eq(doorbells_at(2), 2);
 }
-END_TEST
 
-START_TEST(a_commit_alone_wakes_nobody)
+TEST(a_commit_alone_wakes_nobody)
 {
     rig_follow(3);
     ring_commit(rig[0].ring, 2);
     rig_step(0);
     ck_assert_uint_eq(doorbells_at(1) + doorbells_at(2), 0);
 }
-END_TEST
 
-START_TEST(an_ack_rings_the_leader_if_it_sleeps)
+TEST(an_ack_rings_the_leader_if_it_sleeps)
 {
     rig_follow(3);
     rig_step(0);
@@ -752,9 +716,8 @@ START_TEST(an_ack_rings_the_leader_if_it_sleeps)
     rig_step(1);
     ck_assert_uint_eq(doorbells_at(0), 2);
 }
-END_TEST
 
-START_TEST(a_change_of_epoch_rings_those_who_followed_and_nobody_else)
+TEST(a_change_of_epoch_rings_those_who_followed_and_nobody_else)
 {
     rig_follow(3);
     rig_role(0, 2, false);
@@ -767,19 +730,17 @@ START_TEST(a_change_of_epoch_rings_those_who_followed_and_nobody_else)
     rig_step(0);
     ck_assert_uint_eq(doorbells_at(1) + doorbells_at(2), 0);
 }
-END_TEST
 
-START_TEST(a_follower_rings_nobody_when_its_own_ring_moves)
+TEST(a_follower_rings_nobody_when_its_own_ring_moves)
 {
     rig_follow(3);
     rig_publish(2, 1, 8);
     rig_step(2);
     ck_assert_uint_eq(doorbells_at(0) + doorbells_at(1), 0);
 }
-END_TEST
 
 /* S7: no wake-up is lost between the last check and the sleep. */
-START_TEST(what_comes_between_the_look_and_the_sleep_wakes)
+TEST(what_comes_between_the_look_and_the_sleep_wakes)
 {
     struct transport_message message;
     rig_follow(3);
@@ -800,10 +761,9 @@ START_TEST(what_comes_between_the_look_and_the_sleep_wakes)
     rig[0].transport->ops->flush(rig[0].transport);
     ck_assert_uint_eq(rig[0].wakes, 1);
 }
-END_TEST
 
 /* When the core has no space, the node leaves messages unread and returns later. A wake-up would cause a busy loop. */
-START_TEST(a_node_that_leaves_messages_lying_is_not_woken_for_them)
+TEST(a_node_that_leaves_messages_lying_is_not_woken_for_them)
 {
     rig_follow(3);
     rig_publish(0, 1, 8);
@@ -819,7 +779,6 @@ START_TEST(a_node_that_leaves_messages_lying_is_not_woken_for_them)
     rig_step(1);
     ck_assert_uint_eq(rig_last(GOT(1), RAFT_APPEND_ENTRIES)->message.as.append.last_index, 6);
 }
-END_TEST
 
 static unsigned looks;
 
@@ -832,7 +791,7 @@ static void clock_ticks(void)
     }
 }
 
-START_TEST(who_spins_sees_what_comes_without_a_doorbell_and_sleeps_when_nothing_does)
+TEST(who_spins_sees_what_comes_without_a_doorbell_and_sleeps_when_nothing_does)
 {
     rig_close();
     rig_spin_ns = 20000;
@@ -856,7 +815,6 @@ START_TEST(who_spins_sees_what_comes_without_a_doorbell_and_sleeps_when_nothing_
     rig[0].transport->ops->flush(rig[0].transport);
     ck_assert_uint_eq(doorbells_at(1), 1);
 }
-END_TEST
 
 /* --- garbage (S5) --------------------------------------------------------------------------------------------------------- */
 
@@ -876,7 +834,7 @@ static unsigned unidentified(unsigned connection, struct ring_reader_page **ret_
     return connection;
 }
 
-START_TEST(a_page_full_of_garbage_makes_acks_for_the_core_to_refuse_and_nothing_else)
+TEST(a_page_full_of_garbage_makes_acks_for_the_core_to_refuse_and_nothing_else)
 {
     struct random r;
     struct ring_reader_page *page;
@@ -909,9 +867,8 @@ START_TEST(a_page_full_of_garbage_makes_acks_for_the_core_to_refuse_and_nothing_
     rig[0].link_owner.ended(rig[0].link_owner.context, connection, "");
     rig[0].connections[connection].used = false;
 }
-END_TEST
 
-START_TEST(a_grant_that_is_no_ring_or_another_ones_is_refused_and_its_descriptors_are_closed)
+TEST(a_grant_that_is_no_ring_or_another_ones_is_refused_and_its_descriptors_are_closed)
 {
     rig[0].listen_refused = true; /* node 0 accepts only connections that the test passes in */
     rig[0].status[2].connected_out = false;
@@ -954,19 +911,17 @@ START_TEST(a_grant_that_is_no_ring_or_another_ones_is_refused_and_its_descriptor
         ck_assert_int_eq(after, before);
     }
 }
-END_TEST
 
-START_TEST(whoever_is_handed_a_ring_cannot_write_it)
+TEST(whoever_is_handed_a_ring_cannot_write_it)
 {
     void *page = mmap(NULL, 4096, PROT_READ | PROT_WRITE, MAP_SHARED, ring_fd(rig[0].ring), 0);
     ck_assert_ptr_eq(page, MAP_FAILED);
     ck_assert_int_eq(errno, EPERM);
 }
-END_TEST
 
 /* --- observers --------------------------------------------------------------------------------------------------------- */
 
-START_TEST(observers_are_bounded_and_take_no_followers_place)
+TEST(observers_are_bounded_and_take_no_followers_place)
 {
     rig_settle();
     const struct local_handshake handshake = {
@@ -983,7 +938,6 @@ START_TEST(observers_are_bounded_and_take_no_followers_place)
     ck_assert(!goes_beneath(0, 1, 1));
     for (unsigned i = 0; i < LOCAL_OBSERVERS_MAX; i++) rig[0].link_owner.ended(rig[0].link_owner.context, 30 + i, "");
 }
-END_TEST
 
 /* Add an accepted observer connection that has no process at its other end. */
 static void observer_come(unsigned connection)
@@ -1003,7 +957,7 @@ static struct transport_observers observers(void)
     return o;
 }
 
-START_TEST(observers_are_counted_with_what_they_say_of_themselves)
+TEST(observers_are_counted_with_what_they_say_of_themselves)
 {
     const struct local_handshake handshake = {
         .kind = LOCAL_OBSERVER, .cluster_id = RIG_CLUSTER, .wanted_id = rig_member(0)};
@@ -1040,7 +994,6 @@ START_TEST(observers_are_counted_with_what_they_say_of_themselves)
     ck_assert_uint_eq(observers().lapped, 7);
     for (unsigned i = 0; i < 2; i++) ring_reader_page_unmap(pages[i]);
 }
-END_TEST
 
 static int observer_asks(unsigned connection, raft_index index)
 {
@@ -1057,7 +1010,7 @@ static raft_index asked(uint64_t *ret_ticket)
     return question.ask.index;
 }
 
-START_TEST(observers_have_one_question_each_and_turns) /* S6 */
+TEST(observers_have_one_question_each_and_turns) /* S6 */
 {
     uint64_t first, second, third;
     rig_settle();
@@ -1089,9 +1042,8 @@ START_TEST(observers_have_one_question_each_and_turns) /* S6 */
     rig[0].link_owner.ended(rig[0].link_owner.context, 30, "");
     rig[0].connections[30].used = false;
 }
-END_TEST
 
-START_TEST(packets_of_members_and_those_that_are_no_questions_are_nonsense)
+TEST(packets_of_members_and_those_that_are_no_questions_are_nonsense)
 {
     uint8_t packet[LOCAL_ASK_BYTES + 8] = {0};
     rig_settle();
@@ -1116,66 +1068,4 @@ START_TEST(packets_of_members_and_those_that_are_no_questions_are_nonsense)
         ck_assert_int_ne(rig[0].link_owner.packet(rig[0].link_owner.context, 30, packet, counts[i]), 0);
     rig[0].link_owner.ended(rig[0].link_owner.context, 30, "");
     rig[0].connections[30].used = false;
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, rig_open, rig_close);
-    tcase_add_test(tests, peers_that_the_transport_beneath_knows_find_each_other);
-    tcase_add_test(tests, who_is_not_connected_beneath_is_neither_dialled_nor_granted);
-    tcase_add_test(tests, with_tls_shared_memory_ends_with_the_connection_beneath);
-    tcase_add_test(tests, another_member_id_or_start_than_beneath_is_refused);
-    tcase_add_test(tests, another_cluster_member_start_or_group_is_refused);
-    tcase_add_test(tests, before_bootstrap_nobody_is_found_and_nothing_is_touched);
-    tcase_add_test(tests, a_name_that_is_taken_is_said_once_and_tried_again);
-    tcase_add_test(tests, a_number_that_goes_to_another_member_loses_its_connections);
-    tcase_add_test(tests, a_member_that_says_another_id_beneath_is_dialled_anew);
-    tcase_add_test(tests, another_identity_of_this_node_ends_everything);
-    tcase_add_test(tests, a_peer_that_closes_and_one_that_is_closed_leave_the_others_alone);
-    tcase_add_test(tests, a_pull_begins_with_an_ack_that_matches_and_brings_what_lies_after);
-    tcase_add_test(tests, acks_that_do_not_match_a_leading_ring_go_by_the_transport_beneath);
-    tcase_add_test(tests, the_leader_sends_nothing_that_its_reader_finds_in_memory);
-    tcase_add_test(tests, one_beat_an_iteration_tells_all_readers_of_a_round);
-    tcase_add_test(tests, a_heartbeat_that_comes_with_entries_is_a_message_of_its_own);
-    tcase_add_test(tests, a_commit_reaches_its_readers_without_a_message);
-    tcase_add_test(tests, an_ack_that_says_nothing_new_is_not_said);
-    tcase_add_test(tests, entries_that_came_by_tcp_meanwhile_are_not_pulled_again);
-    tcase_add_test(tests, large_entries_come_one_by_one_and_small_ones_together);
-    tcase_add_test(tests, a_ring_that_moves_without_end_keeps_nobody_from_another_one);
-    tcase_add_test(tests, entries_arrive_byte_for_byte_over_many_laps);
-    tcase_add_test(tests, lag_is_what_the_reader_has_not_read);
-    tcase_add_test(tests, an_ack_that_refuses_goes_beneath_and_so_does_what_follows_until_one_that_matches);
-    tcase_add_test(tests, entries_that_the_node_did_not_take_are_the_transports_beneath_again);
-    tcase_add_test(tests, a_lapped_reader_goes_on_beneath_and_is_counted);
-    tcase_add_test(tests, a_leader_that_steps_down_and_leads_again_takes_no_old_ack);
-    tcase_add_test(tests, an_epoch_that_never_ends_makes_nobody_wait_or_spin);
-    tcase_add_test(tests, a_follower_of_a_higher_term_says_so_beneath);
-    tcase_add_test(tests, hang_up_of_a_reader_gives_its_leader_the_transport_beneath_back);
-    tcase_add_test(tests, nothing_is_pulled_after_a_hang_up_beneath);
-    tcase_add_test(tests, messages_of_the_transport_beneath_are_handed_on_and_consumed_there);
-    tcase_add_test(tests, who_sleeps_is_rung_once_and_who_is_awake_is_not);
-    tcase_add_test(tests, a_beat_wakes_who_sleeps);
-    tcase_add_test(tests, a_doorbell_that_the_system_had_no_memory_for_is_rung_by_what_moves_next);
-    tcase_add_test(tests, a_spared_follower_is_rung_by_the_timer);
-    tcase_add_loop_test(tests, a_spared_follower_is_rung_as_soon_as_the_majority_needs_it, 0, 3);
-    tcase_add_test(tests, a_commit_alone_wakes_nobody);
-    tcase_add_test(tests, an_ack_rings_the_leader_if_it_sleeps);
-    tcase_add_test(tests, a_change_of_epoch_rings_those_who_followed_and_nobody_else);
-    tcase_add_test(tests, a_follower_rings_nobody_when_its_own_ring_moves);
-    tcase_add_test(tests, what_comes_between_the_look_and_the_sleep_wakes);
-    tcase_add_test(tests, a_node_that_leaves_messages_lying_is_not_woken_for_them);
-    tcase_add_test(tests, who_spins_sees_what_comes_without_a_doorbell_and_sleeps_when_nothing_does);
-    tcase_add_test(tests, a_page_full_of_garbage_makes_acks_for_the_core_to_refuse_and_nothing_else);
-    tcase_add_test(tests, a_grant_that_is_no_ring_or_another_ones_is_refused_and_its_descriptors_are_closed);
-    tcase_add_test(tests, whoever_is_handed_a_ring_cannot_write_it);
-    tcase_add_test(tests, observers_are_bounded_and_take_no_followers_place);
-    tcase_add_test(tests, observers_are_counted_with_what_they_say_of_themselves);
-    tcase_add_test(tests, observers_have_one_question_each_and_turns);
-    tcase_add_test(tests, packets_of_members_and_those_that_are_no_questions_are_nonsense);
-}
-
-int main(void)
-{
-    return unit_main("local", add);
 }

@@ -116,6 +116,8 @@ static void tear_down(void)
     ck_assert_int_eq(uv_loop_close(&loop), 0);
 }
 
+TEST_FIXTURE(set_up, tear_down);
+
 static void run_iterations(unsigned iterations)
 {
     for (; iterations > 0; iterations--, clock_tick()) uv_run(&loop, UV_RUN_NOWAIT);
@@ -201,7 +203,7 @@ static int listen_raw(void)
     return fd;
 }
 
-START_TEST(garbage_as_handshake_is_turned_away_and_the_owner_never_hears_of_it)
+TEST(garbage_as_handshake_is_turned_away_and_the_owner_never_hears_of_it)
 {
     uint8_t packets[4][LOCAL_HANDSHAKE_BYTES];
     const struct local_handshake h = handshake();
@@ -229,9 +231,8 @@ START_TEST(garbage_as_handshake_is_turned_away_and_the_owner_never_hears_of_it)
     ck_assert_uint_eq(sides[1].judged, 0);
     ck_assert_uint_eq(sides[1].ended, 0);
 }
-END_TEST
 
-START_TEST(descriptors_in_a_handshake_are_refused)
+TEST(descriptors_in_a_handshake_are_refused)
 {
     uint8_t packet[LOCAL_HANDSHAKE_BYTES];
     const struct local_handshake h = handshake();
@@ -243,19 +244,17 @@ START_TEST(descriptors_in_a_handshake_are_refused)
     ck_assert_uint_eq(sides[1].judged, 0);
     close(fd);
 }
-END_TEST
 
-START_TEST(who_says_nothing_is_turned_away_after_a_while)
+TEST(who_says_nothing_is_turned_away_after_a_while)
 {
     listen_as_2();
     int fd = dial_raw();
     ck_assert(run_until_refused(&sides[1], 1));
     close(fd);
 }
-END_TEST
 
 /* Both sides run in this process, so the jump of the clock pauses both. */
-START_TEST(a_process_that_was_paused_itself_waits_anew)
+TEST(a_process_that_was_paused_itself_waits_anew)
 {
     const struct local_handshake h = handshake();
     unsigned connection;
@@ -271,9 +270,8 @@ START_TEST(a_process_that_was_paused_itself_waits_anew)
     ck_assert(run_until(&sides[0].granted, 1));
     close(fd);
 }
-END_TEST
 
-START_TEST(many_unidentified_connections_crowd_each_other_out_and_a_member_still_gets_in)
+TEST(many_unidentified_connections_crowd_each_other_out_and_a_member_still_gets_in)
 {
     int fds[3 * LOCAL_UNIDENTIFIED_MAX];
     listen_as_2();
@@ -285,9 +283,8 @@ START_TEST(many_unidentified_connections_crowd_each_other_out_and_a_member_still
     ck_assert_uint_ge(sides[1].link->ops->refused(sides[1].link), 2 * LOCAL_UNIDENTIFIED_MAX - 1);
     for (unsigned i = 0; i < 3 * LOCAL_UNIDENTIFIED_MAX; i++) close(fds[i]);
 }
-END_TEST
 
-START_TEST(a_crowd_that_comes_right_after_a_member_does_not_displace_the_member)
+TEST(a_crowd_that_comes_right_after_a_member_does_not_displace_the_member)
 {
     int fds[3 * LOCAL_UNIDENTIFIED_MAX];
     const struct local_handshake h = handshake();
@@ -298,9 +295,8 @@ START_TEST(a_crowd_that_comes_right_after_a_member_does_not_displace_the_member)
     ck_assert(run_until(&sides[0].granted, 1));
     for (unsigned i = 0; i < 3 * LOCAL_UNIDENTIFIED_MAX; i++) close(fds[i]);
 }
-END_TEST
 
-START_TEST(where_no_descriptor_is_free_the_listener_rests_and_goes_on)
+TEST(where_no_descriptor_is_free_the_listener_rests_and_goes_on)
 {
     uint8_t packet[LOCAL_HANDSHAKE_BYTES];
     const struct local_handshake h = handshake();
@@ -324,9 +320,8 @@ START_TEST(where_no_descriptor_is_free_the_listener_rests_and_goes_on)
     ck_assert_uint_eq(sides[1].link->ops->refused(sides[1].link), 0);
     close(fd);
 }
-END_TEST
 
-START_TEST(a_flood_of_doorbells_ends_the_connection_and_a_few_do_not)
+TEST(a_flood_of_doorbells_ends_the_connection_and_a_few_do_not)
 {
     static const uint8_t doorbell = LOCAL_DOORBELL;
     int grant[LOCAL_FDS];
@@ -342,10 +337,9 @@ START_TEST(a_flood_of_doorbells_ends_the_connection_and_a_few_do_not)
     close(fd);
     grant_close(grant);
 }
-END_TEST
 
 /* S6: a peer cannot make our calls block by changing its own end. This is why a doorbell is not an eventfd. */
-START_TEST(a_peer_that_never_reads_its_doorbells_makes_nobody_wait)
+TEST(a_peer_that_never_reads_its_doorbells_makes_nobody_wait)
 {
     int grant[LOCAL_FDS];
     listen_as_2();
@@ -360,9 +354,8 @@ START_TEST(a_peer_that_never_reads_its_doorbells_makes_nobody_wait)
     ck_assert(run_until(&sides[1].ended, 1));
     grant_close(grant);
 }
-END_TEST
 
-START_TEST(descriptors_after_the_handshake_end_the_connection)
+TEST(descriptors_after_the_handshake_end_the_connection)
 {
     static const uint8_t doorbell = LOCAL_DOORBELL;
     int grant[LOCAL_FDS];
@@ -374,9 +367,8 @@ START_TEST(descriptors_after_the_handshake_end_the_connection)
     close(fd);
     grant_close(grant);
 }
-END_TEST
 
-START_TEST(an_answer_that_is_none_ends_the_dialling)
+TEST(an_answer_that_is_none_ends_the_dialling)
 {
     uint8_t packet[LOCAL_REPLY_BYTES];
     const struct local_handshake h = handshake();
@@ -398,9 +390,8 @@ START_TEST(an_answer_that_is_none_ends_the_dialling)
     ck_assert_uint_eq(sides[0].granted, 0);
     close(listener);
 }
-END_TEST
 
-START_TEST(a_grant_that_no_descriptor_is_free_for_is_no_fault_of_who_gave_it)
+TEST(a_grant_that_no_descriptor_is_free_for_is_no_fault_of_who_gave_it)
 {
     uint8_t packet[LOCAL_REPLY_BYTES];
     const struct local_handshake h = handshake();
@@ -425,9 +416,8 @@ START_TEST(a_grant_that_no_descriptor_is_free_for_is_no_fault_of_who_gave_it)
     close(fd);
     close(listener);
 }
-END_TEST
 
-START_TEST(a_handshake_that_nobody_answers_has_an_end)
+TEST(a_handshake_that_nobody_answers_has_an_end)
 {
     const struct local_handshake h = handshake();
     unsigned connection;
@@ -436,28 +426,4 @@ START_TEST(a_handshake_that_nobody_answers_has_an_end)
     ck_assert(run_until(&sides[0].ended, 1));
     ck_assert_str_eq(sides[0].why, "it does not answer");
     close(listener);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_test(tests, garbage_as_handshake_is_turned_away_and_the_owner_never_hears_of_it);
-    tcase_add_test(tests, descriptors_in_a_handshake_are_refused);
-    tcase_add_test(tests, who_says_nothing_is_turned_away_after_a_while);
-    tcase_add_test(tests, a_process_that_was_paused_itself_waits_anew);
-    tcase_add_test(tests, a_crowd_that_comes_right_after_a_member_does_not_displace_the_member);
-    tcase_add_test(tests, many_unidentified_connections_crowd_each_other_out_and_a_member_still_gets_in);
-    tcase_add_test(tests, where_no_descriptor_is_free_the_listener_rests_and_goes_on);
-    tcase_add_test(tests, a_flood_of_doorbells_ends_the_connection_and_a_few_do_not);
-    tcase_add_test(tests, a_peer_that_never_reads_its_doorbells_makes_nobody_wait);
-    tcase_add_test(tests, descriptors_after_the_handshake_end_the_connection);
-    tcase_add_test(tests, an_answer_that_is_none_ends_the_dialling);
-    tcase_add_test(tests, a_grant_that_no_descriptor_is_free_for_is_no_fault_of_who_gave_it);
-    tcase_add_test(tests, a_handshake_that_nobody_answers_has_an_end);
-}
-
-int main(void)
-{
-    return unit_main("local unix", add);
 }

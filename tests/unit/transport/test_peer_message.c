@@ -73,7 +73,7 @@ static struct raft_message random_message(struct random *r, uint8_t type)
     return m;
 }
 
-START_TEST(every_message_is_read_as_it_was_written)
+TEST(every_message_is_read_as_it_was_written)
 {
     struct random r;
     random_seed(&r, unit_seed(0x57495245));
@@ -86,9 +86,8 @@ START_TEST(every_message_is_read_as_it_was_written)
             ck_assert(messages_equal(&written, &read));
         }
 }
-END_TEST
 
-START_TEST(message_of_another_length_type_or_unknown_bit_is_refused)
+TEST(message_of_another_length_type_or_unknown_bit_is_refused)
 {
     struct random r;
     random_seed(&r, 1);
@@ -111,9 +110,8 @@ START_TEST(message_of_another_length_type_or_unknown_bit_is_refused)
         ck_assert_int_eq(peer_message_read(bytes, count, &read), LOCKSTEP_EPROTO);
     }
 }
-END_TEST
 
-START_TEST(handshake_and_reply_are_read_as_they_were_written)
+TEST(handshake_and_reply_are_read_as_they_were_written)
 {
     struct peer_handshake_reply read, written = {
                                           .accepted = true,
@@ -149,9 +147,8 @@ START_TEST(handshake_and_reply_are_read_as_they_were_written)
     ck_assert_int_eq(read.code, LOCKSTEP_EGONE);
     ck_assert_str_eq(read.known.leader, "n4");
 }
-END_TEST
 
-START_TEST(reply_that_contradicts_itself_is_refused) /* accepted with an error, refused without one, an error above 0 */
+TEST(reply_that_contradicts_itself_is_refused) /* accepted with an error, refused without one, an error above 0 */
 {
     static const struct peer_handshake_reply cases[] = {
         {.accepted = true, .code = LOCKSTEP_EGONE}, {.accepted = false, .code = 0}, {.accepted = false, .code = 3}};
@@ -162,9 +159,8 @@ START_TEST(reply_that_contradicts_itself_is_refused) /* accepted with an error, 
         ck_assert_int_eq(peer_handshake_reply_read(bytes, sizeof bytes, &read), LOCKSTEP_EPROTO);
     }
 }
-END_TEST
 
-START_TEST(names_that_do_not_end_or_hold_control_characters_are_refused) /* names appear in log lines */
+TEST(names_that_do_not_end_or_hold_control_characters_are_refused) /* names appear in log lines */
 {
     struct transport_handshake read, handshake = {.name = "n1"};
     uint8_t bytes[PEER_HANDSHAKE_BYTES];
@@ -179,19 +175,4 @@ START_TEST(names_that_do_not_end_or_hold_control_characters_are_refused) /* name
     ck_assert_int_eq(peer_handshake_read(bytes, sizeof bytes, &read), LOCKSTEP_EPROTO);
     memcpy(name, "n\0x", 4);
     ck_assert_int_eq(peer_handshake_read(bytes, sizeof bytes, &read), LOCKSTEP_EPROTO);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, every_message_is_read_as_it_was_written);
-    tcase_add_test(tests, message_of_another_length_type_or_unknown_bit_is_refused);
-    tcase_add_test(tests, handshake_and_reply_are_read_as_they_were_written);
-    tcase_add_test(tests, reply_that_contradicts_itself_is_refused);
-    tcase_add_test(tests, names_that_do_not_end_or_hold_control_characters_are_refused);
-}
-
-int main(void)
-{
-    return unit_main("transport wire", add);
 }

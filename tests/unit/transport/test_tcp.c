@@ -30,6 +30,8 @@ static void tear_down(void)
     ends_close(&ends);
 }
 
+TEST_FIXTURE(set_up, tear_down);
+
 struct expected {
     const struct end *end;
     unsigned messages;
@@ -54,7 +56,7 @@ static struct raft_message heartbeat(unsigned from, unsigned to, uint64_t round)
     return message;
 }
 
-START_TEST(both_ends_connect_and_know_each_others_member_id)
+TEST(both_ends_connect_and_know_each_others_member_id)
 {
     ends_connect(&ends);
     ck_assert_uint_eq(end_status(&ends.end[0], 1).member_id, end_member(1));
@@ -63,9 +65,8 @@ START_TEST(both_ends_connect_and_know_each_others_member_id)
     ck_assert_uint_gt(ends.end[0].wakes, 0);
     ck_assert_uint_eq(ends.end[0].connections[1], 2); /* one in each direction */
 }
-END_TEST
 
-START_TEST(messages_of_all_types_arrive_in_order_with_their_sender)
+TEST(messages_of_all_types_arrive_in_order_with_their_sender)
 {
     ends_connect(&ends);
     struct raft_message message = heartbeat(0, 1, 99);
@@ -91,17 +92,15 @@ START_TEST(messages_of_all_types_arrive_in_order_with_their_sender)
         ck_assert_uint_eq(f[i].member_id, end_member(0));
     }
 }
-END_TEST
 
-START_TEST(send_to_a_peer_that_is_not_connected_is_refused)
+TEST(send_to_a_peer_that_is_not_connected_is_refused)
 {
     end_open(&ends.end[0]);
     struct raft_message message = heartbeat(0, 1, 1);
     ck_assert_int_eq(end_send(&ends.end[0], 1, &message), LOCKSTEP_EUNREACHABLE);
 }
-END_TEST
 
-START_TEST(entries_sent_from_the_ring_arrive_byte_for_byte_over_many_wraps)
+TEST(entries_sent_from_the_ring_arrive_byte_for_byte_over_many_wraps)
 {
     struct random r;
     random_seed(&r, unit_seed(0x52494e47));
@@ -125,9 +124,8 @@ START_TEST(entries_sent_from_the_ring_arrive_byte_for_byte_over_many_wraps)
         ring_release(from->ring, from->last_index);
     }
 }
-END_TEST
 
-START_TEST(entries_sent_from_memory_are_idle_when_written)
+TEST(entries_sent_from_memory_are_idle_when_written)
 {
     ends_connect(&ends);
     struct transport *t = ends.end[0].transport;
@@ -147,7 +145,6 @@ START_TEST(entries_sent_from_memory_are_idle_when_written)
     ck_assert_mem_eq(f->body, entries, 1 << 20);
     free(entries);
 }
-END_TEST
 
 static bool is_queued(struct ends *unused, const void *context)
 {
@@ -159,7 +156,7 @@ static bool is_queued(struct ends *unused, const void *context)
 
 /* The peer takes no messages. The peer's buffer, the socket and our queue fill in turn; then a send returns EFULL. The
  * queued bytes stay pinned, so the ring refuses claims that would overwrite them. */
-START_TEST(queue_of_a_deaf_peer_is_bounded_and_pins_the_ring)
+TEST(queue_of_a_deaf_peer_is_bounded_and_pins_the_ring)
 {
     ends.queued_bytes_max = 512 << 10;
     ends_connect(&ends);
@@ -201,9 +198,8 @@ START_TEST(queue_of_a_deaf_peer_is_bounded_and_pins_the_ring)
     }
     ck_assert_int_eq(end_publish(from, 100 << 10), 0); /* written: nothing is pinned any more */
 }
-END_TEST
 
-START_TEST(one_entry_larger_than_the_queue_is_still_taken)
+TEST(one_entry_larger_than_the_queue_is_still_taken)
 {
     ends.queued_bytes_max = 1000;
     ends_connect(&ends);
@@ -213,9 +209,8 @@ START_TEST(one_entry_larger_than_the_queue_is_still_taken)
     ck_assert(arrive(&ends.end[1], 1));
     ck_assert_int_eq(end_append(&ends.end[0], 1, 1, 1), 0);
 }
-END_TEST
 
-START_TEST(large_message_is_announced_once_before_it_is_whole)
+TEST(large_message_is_announced_once_before_it_is_whole)
 {
     ends_connect(&ends);
     ends.end[1].deaf = true;
@@ -234,7 +229,6 @@ START_TEST(large_message_is_announced_once_before_it_is_whole)
     ck_assert_uint_eq(ends.end[1].messages[1].body_bytes, ENTRY_BYTES_MAX);
     free(entries);
 }
-END_TEST
 
 static bool not_connected(struct ends *unused, const void *context)
 {
@@ -257,7 +251,7 @@ static bool has_lost_n1(struct ends *unused, const void *context)
     return !end_status(&ends.end[1], 0).connected_in;
 }
 
-START_TEST(restarted_peer_is_dialled_again_and_the_queue_starts_empty)
+TEST(restarted_peer_is_dialled_again_and_the_queue_starts_empty)
 {
     ends_connect(&ends);
     end_close(&ends.end[1]);
@@ -272,10 +266,9 @@ START_TEST(restarted_peer_is_dialled_again_and_the_queue_starts_empty)
     ck_assert(arrive(&ends.end[1], 1));
     ck_assert_uint_eq(ends.end[1].messages[0].message.as.heartbeat.round, 5);
 }
-END_TEST
 
 /* The kernel of a stopped or hanging process acknowledges bytes until the buffer is full; then nothing moves. */
-START_TEST(peer_that_stops_reading_is_given_up_within_seconds)
+TEST(peer_that_stops_reading_is_given_up_within_seconds)
 {
     int listener = unit_listen(ends.end[1].port);
     fcntl(listener, F_SETFL, O_NONBLOCK);
@@ -308,9 +301,8 @@ START_TEST(peer_that_stops_reading_is_given_up_within_seconds)
     close(fd);
     close(listener);
 }
-END_TEST
 
-START_TEST(last_words_of_a_peer_that_closes_are_still_read) /* a leader hands over, then exits */
+TEST(last_words_of_a_peer_that_closes_are_still_read) /* a leader hands over, then exits */
 {
     ends_connect(&ends);
     struct raft_message message = {.type = RAFT_TIMEOUT_NOW, .from = end_member(0), .to = end_member(1), .term = 2};
@@ -323,7 +315,6 @@ START_TEST(last_words_of_a_peer_that_closes_are_still_read) /* a leader hands ov
     ck_assert(arrive(&ends.end[1], 1));
     ck_assert_uint_eq(ends.end[1].messages[0].message.type, RAFT_TIMEOUT_NOW);
 }
-END_TEST
 
 static unsigned hangups(const struct end *end)
 {
@@ -332,7 +323,7 @@ static unsigned hangups(const struct end *end)
     return count;
 }
 
-START_TEST(hang_up_of_a_peer_is_handed_out_once_after_its_last_message) /* the peer's process died */
+TEST(hang_up_of_a_peer_is_handed_out_once_after_its_last_message) /* the peer's process died */
 {
     ends_connect(&ends);
     ends.end[1].deaf = true;
@@ -357,7 +348,6 @@ START_TEST(hang_up_of_a_peer_is_handed_out_once_after_its_last_message) /* the p
     ck_assert(arrive(&ends.end[1], 102));
     ck_assert_uint_eq(ends.end[1].messages[101].type, MESSAGE_RAFT);
 }
-END_TEST
 
 static bool has_reason(struct ends *unused, const void *context)
 {
@@ -365,7 +355,7 @@ static bool has_reason(struct ends *unused, const void *context)
     return strstr(end_status(&ends.end[0], 1).reason, context) != NULL;
 }
 
-START_TEST(refused_handshake_is_answered_with_the_reason)
+TEST(refused_handshake_is_answered_with_the_reason)
 {
     ends.end[1].refuse = "n1 belongs to cluster \"other\"";
     end_open(&ends.end[0]);
@@ -374,9 +364,8 @@ START_TEST(refused_handshake_is_answered_with_the_reason)
     ck_assert(!end_status(&ends.end[0], 1).connected_out);
     ck_assert_uint_gt(ends.end[1].transport->ops->frames_refused(ends.end[1].transport), 0);
 }
-END_TEST
 
-START_TEST(dialler_judges_who_answers_too)
+TEST(dialler_judges_who_answers_too)
 {
     ends.end[0].refuse = "n2 is not what it was";
     end_open(&ends.end[0]);
@@ -384,9 +373,8 @@ START_TEST(dialler_judges_who_answers_too)
     ck_assert(ends_run(&ends, has_reason, "n2 is not what it was"));
     ck_assert(!end_status(&ends.end[0], 1).connected_out);
 }
-END_TEST
 
-START_TEST(address_where_another_node_answers_is_named)
+TEST(address_where_another_node_answers_is_named)
 {
     char why[256], third[64];
     struct tcp_options options = end_options(&ends.end[0]);
@@ -399,9 +387,8 @@ START_TEST(address_where_another_node_answers_is_named)
     ck_assert(ends_run(&ends, ends_connected, NULL));
     UNIT_WAIT_UNTIL(strstr(end_status(&ends.end[0], 2).reason, "answers as node n2, not n3"), ends_run_ms(&ends, 0));
 }
-END_TEST
 
-START_TEST(new_handshake_is_sent_on_new_connections)
+TEST(new_handshake_is_sent_on_new_connections)
 {
     ends_connect(&ends);
     struct transport_handshake handshake = end_options(&ends.end[0]).handshake;
@@ -411,7 +398,6 @@ START_TEST(new_handshake_is_sent_on_new_connections)
     ck_assert(ends_run(&ends, ends_connected, NULL));
     ck_assert_uint_eq(end_status(&ends.end[1], 0).member_id, 0x77);
 }
-END_TEST
 
 static bool lost_both_ways(struct ends *unused, const void *context)
 {
@@ -421,7 +407,7 @@ static bool lost_both_ways(struct ends *unused, const void *context)
     return !status.connected_in && !status.connected_out;
 }
 
-START_TEST(peers_come_and_go_while_it_runs) /* members are added and removed */
+TEST(peers_come_and_go_while_it_runs) /* members are added and removed */
 {
     ends_connect(&ends);
     struct transport *t = ends.end[0].transport;
@@ -443,9 +429,8 @@ START_TEST(peers_come_and_go_while_it_runs) /* members are added and removed */
     ck_assert(ends_run(&ends, ends_connected, NULL));
     ck_assert_int_eq(end_send(&ends.end[0], 1, &message), 0);
 }
-END_TEST
 
-START_TEST(peer_in_a_slot_that_was_never_used_is_dialled)
+TEST(peer_in_a_slot_that_was_never_used_is_dialled)
 {
     char why[256], address[64];
     struct tcp_options options = end_options(&ends.end[0]);
@@ -460,7 +445,6 @@ START_TEST(peer_in_a_slot_that_was_never_used_is_dialled)
     end_open(&ends.end[1]);
     ck_assert(ends_run(&ends, ends_connected, NULL));
 }
-END_TEST
 
 static bool refused_as_gone(struct ends *unused, const void *context)
 {
@@ -469,7 +453,7 @@ static bool refused_as_gone(struct ends *unused, const void *context)
     return end_status(&ends.end[0], 1).refused == LOCKSTEP_EFOREIGN;
 }
 
-START_TEST(code_of_a_refusal_is_told_and_forgotten_when_accepted)
+TEST(code_of_a_refusal_is_told_and_forgotten_when_accepted)
 {
     ends.end[1].refuse = "not now";
     end_open(&ends.end[0]);
@@ -479,7 +463,6 @@ START_TEST(code_of_a_refusal_is_told_and_forgotten_when_accepted)
     ck_assert(ends_run(&ends, ends_connected, NULL));
     ck_assert_int_eq(end_status(&ends.end[0], 1).refused, 0);
 }
-END_TEST
 
 /* --- unidentified connections --- */
 
@@ -524,7 +507,7 @@ static size_t handshake_message(uint8_t *message, const char *name)
     return PEER_HEADER_BYTES + PEER_HANDSHAKE_BYTES;
 }
 
-START_TEST(garbage_is_closed_and_counted)
+TEST(garbage_is_closed_and_counted)
 {
     ends_connect(&ends);
     closed_after("GET / HTTP/1.1\r\n\r\n", 18);
@@ -536,16 +519,14 @@ START_TEST(garbage_is_closed_and_counted)
         closed_after(noise, sizeof noise);
     }
 }
-END_TEST
 
-START_TEST(silent_unidentified_connection_is_closed_at_its_deadline)
+TEST(silent_unidentified_connection_is_closed_at_its_deadline)
 {
     ends_connect(&ends);
     closed_after(NULL, 0);
 }
-END_TEST
 
-START_TEST(handshake_with_hostile_lengths_or_corruption_is_closed_at_once)
+TEST(handshake_with_hostile_lengths_or_corruption_is_closed_at_once)
 {
     ends_connect(&ends);
     uint8_t message[2048];
@@ -564,9 +545,8 @@ START_TEST(handshake_with_hostile_lengths_or_corruption_is_closed_at_once)
     peer_header_seal(message, MESSAGE_HANDSHAKE, 0, PEER_HANDSHAKE_BYTES, 0, 0);
     closed_after(message, bytes);
 }
-END_TEST
 
-START_TEST(handshake_in_small_chunks_is_read)
+TEST(handshake_in_small_chunks_is_read)
 {
     ends_connect(&ends);
     uint8_t message[2048];
@@ -586,7 +566,6 @@ START_TEST(handshake_in_small_chunks_is_read)
     ck_assert_str_eq(reply.reason, "not one of us");
     close(s.fd);
 }
-END_TEST
 
 /* Send a handshake to n2 by hand, and read the answer. */
 static struct peer_handshake_reply answer_to(const struct transport_handshake *handshake)
@@ -607,7 +586,7 @@ static struct peer_handshake_reply answer_to(const struct transport_handshake *h
     return reply;
 }
 
-START_TEST(who_is_refused_hears_why_and_who_names_no_cluster_does_not_learn_its_id)
+TEST(who_is_refused_hears_why_and_who_names_no_cluster_does_not_learn_its_id)
 {
     static const struct transport_handshake nothing;
     struct transport_handshake handshake = {.protocol = 1, .cluster_id = 8, .member_id = 42, .name = "n1"};
@@ -625,7 +604,6 @@ START_TEST(who_is_refused_hears_why_and_who_names_no_cluster_does_not_learn_its_
     handshake.cluster_id = 7;
     ck_assert_uint_eq(answer_to(&handshake).handshake.cluster_id, 7);
 }
-END_TEST
 
 static bool has_refused_a_crowd(struct ends *unused, const void *context)
 {
@@ -634,7 +612,7 @@ static bool has_refused_a_crowd(struct ends *unused, const void *context)
     return refused() >= 100 - 32;
 }
 
-START_TEST(crowd_of_unidentified_connections_does_not_keep_a_member_out)
+TEST(crowd_of_unidentified_connections_does_not_keep_a_member_out)
 {
     end_open(&ends.end[1]);
     int crowd[100];
@@ -644,7 +622,6 @@ START_TEST(crowd_of_unidentified_connections_does_not_keep_a_member_out)
     ck_assert(ends_run(&ends, ends_connected, NULL));
     for (unsigned i = 0; i < 100; i++) close(crowd[i]);
 }
-END_TEST
 
 /* Connect a raw socket that sends a handshake as n1, and read the reply. */
 static struct unidentified impostor(void)
@@ -660,7 +637,7 @@ static struct unidentified impostor(void)
     return s;
 }
 
-START_TEST(second_connection_of_a_member_replaces_the_first)
+TEST(second_connection_of_a_member_replaces_the_first)
 {
     end_open(&ends.end[1]);
     struct unidentified first = impostor();
@@ -679,9 +656,8 @@ START_TEST(second_connection_of_a_member_replaces_the_first)
     close(first.fd);
     close(second.fd);
 }
-END_TEST
 
-START_TEST(message_of_a_newer_version_leaves_the_connection_open)
+TEST(message_of_a_newer_version_leaves_the_connection_open)
 {
     static const uint16_t types[] = {MESSAGE_TYPES, UINT16_MAX, 256 + MESSAGE_RAFT, MESSAGE_BOOTSTRAP};
     end_open(&ends.end[1]);
@@ -695,9 +671,8 @@ START_TEST(message_of_a_newer_version_leaves_the_connection_open)
     }
     close(newer.fd);
 }
-END_TEST
 
-START_TEST(corrupt_message_of_a_member_closes_its_connection_and_is_counted)
+TEST(corrupt_message_of_a_member_closes_its_connection_and_is_counted)
 {
     end_open(&ends.end[1]);
     uint8_t encoded[128];
@@ -720,9 +695,8 @@ START_TEST(corrupt_message_of_a_member_closes_its_connection_and_is_counted)
     }
     ck_assert_uint_eq(end_whole_messages(&ends.end[1]), 0);
 }
-END_TEST
 
-START_TEST(hang_up_in_the_middle_of_a_message_is_noticed_and_an_unread_one_ends_with_the_next_connection)
+TEST(hang_up_in_the_middle_of_a_message_is_noticed_and_an_unread_one_ends_with_the_next_connection)
 {
     end_open(&ends.end[1]);
     uint8_t encoded[128];
@@ -746,9 +720,8 @@ START_TEST(hang_up_in_the_middle_of_a_message_is_noticed_and_an_unread_one_ends_
     ck_assert_uint_eq(ends.end[1].message_count, 1);
     close(third.fd);
 }
-END_TEST
 
-START_TEST(a_hang_up_sent_as_a_message_is_refused) /* only the local transport creates hang-ups */
+TEST(a_hang_up_sent_as_a_message_is_refused) /* only the local transport creates hang-ups */
 {
     end_open(&ends.end[1]);
     struct unidentified s = impostor();
@@ -761,9 +734,8 @@ START_TEST(a_hang_up_sent_as_a_message_is_refused) /* only the local transport c
     ck_assert_uint_eq(ends.end[1].message_count, 0);
     close(s.fd);
 }
-END_TEST
 
-START_TEST(corrupt_body_of_a_forwarded_command_is_refused)
+TEST(corrupt_body_of_a_forwarded_command_is_refused)
 {
     end_open(&ends.end[1]);
     struct unidentified s = impostor();
@@ -775,11 +747,10 @@ START_TEST(corrupt_body_of_a_forwarded_command_is_refused)
     ck_assert_uint_eq(refused(), before + 1);
     close(s.fd);
 }
-END_TEST
 
 /* --- addresses --- */
 
-START_TEST(addresses_are_split_or_refused)
+TEST(addresses_are_split_or_refused)
 {
     char host[256], port[8];
     ck_assert(tcp_address_split("127.0.0.1:7501", host, port));
@@ -793,18 +764,16 @@ START_TEST(addresses_are_split_or_refused)
     for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++)
         ck_assert_msg(!tcp_address_split(wrong[i], host, port), "%s", wrong[i]);
 }
-END_TEST
 
-START_TEST(addresses_that_nobody_can_connect_to_are_known)
+TEST(addresses_that_nobody_can_connect_to_are_known)
 {
     const char *const any[] = {"0.0.0.0:7501", "[::]:7501", "0:7501", "[0:0::0]:7501"};
     const char *const own[] = {"127.0.0.1:7501", "[::1]:7501", "10.0.0.0:7501", "db-0.example.org:7501", "0.0.0.0"};
     for (size_t i = 0; i < sizeof any / sizeof *any; i++) ck_assert_msg(tcp_address_is_any(any[i]), "%s", any[i]);
     for (size_t i = 0; i < sizeof own / sizeof *own; i++) ck_assert_msg(!tcp_address_is_any(own[i]), "%s", own[i]);
 }
-END_TEST
 
-START_TEST(addresses_that_only_this_computer_reaches_are_known)
+TEST(addresses_that_only_this_computer_reaches_are_known)
 {
     const char *const near[] = {"127.0.0.1:7501", "127.255.3.9:7501", "[::1]:7501", "localhost:7501"};
     const char *const far[] = {"0.0.0.0:7501",
@@ -819,9 +788,8 @@ START_TEST(addresses_that_only_this_computer_reaches_are_known)
         ck_assert_msg(tcp_address_is_loopback(near[i]), "%s", near[i]);
     for (size_t i = 0; i < sizeof far / sizeof *far; i++) ck_assert_msg(!tcp_address_is_loopback(far[i]), "%s", far[i]);
 }
-END_TEST
 
-START_TEST(unidentified_connections_count_by_ipv4_address_or_by_ipv6_network) /* F11, P3 */
+TEST(unidentified_connections_count_by_ipv4_address_or_by_ipv6_network) /* F11, P3 */
 {
     static const char *const hosts_and_networks[][2] = {{"2001:db8:1:2:ffff:4:5:6", "2001:db8:1:2::"},
                                                         {"::ffff:192.0.2.7", "::ffff:192.0.2.7"}};
@@ -833,9 +801,8 @@ START_TEST(unidentified_connections_count_by_ipv4_address_or_by_ipv6_network) /*
         ck_assert_str_eq(inet_ntop(AF_INET6, &network, text, sizeof text), hosts_and_networks[i][1]);
     }
 }
-END_TEST
 
-START_TEST(address_in_use_and_bad_addresses_are_named)
+TEST(address_in_use_and_bad_addresses_are_named)
 {
     char why[256];
     struct transport *t;
@@ -848,9 +815,8 @@ START_TEST(address_in_use_and_bad_addresses_are_named)
     ck_assert_int_eq(tcp_open(&options, &t, why, sizeof why), LOCKSTEP_EINVAL);
     ck_assert_str_eq(why, "peer address nowhere of node n2: not HOST:PORT; write it like 127.0.0.1:7501");
 }
-END_TEST
 
-START_TEST(host_name_is_resolved_when_dialled)
+TEST(host_name_is_resolved_when_dialled)
 {
     char why[256], name[64];
     struct tcp_options options = end_options(&ends.end[0]);
@@ -859,53 +825,4 @@ START_TEST(host_name_is_resolved_when_dialled)
     ck_assert_int_eq(tcp_open(&options, &ends.end[0].transport, why, sizeof why), 0);
     end_open(&ends.end[1]);
     ck_assert(ends_run(&ends, ends_connected, NULL));
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_test(tests, both_ends_connect_and_know_each_others_member_id);
-    tcase_add_test(tests, messages_of_all_types_arrive_in_order_with_their_sender);
-    tcase_add_test(tests, send_to_a_peer_that_is_not_connected_is_refused);
-    tcase_add_test(tests, entries_sent_from_the_ring_arrive_byte_for_byte_over_many_wraps);
-    tcase_add_test(tests, entries_sent_from_memory_are_idle_when_written);
-    tcase_add_test(tests, queue_of_a_deaf_peer_is_bounded_and_pins_the_ring);
-    tcase_add_test(tests, one_entry_larger_than_the_queue_is_still_taken);
-    tcase_add_test(tests, large_message_is_announced_once_before_it_is_whole);
-    tcase_add_test(tests, restarted_peer_is_dialled_again_and_the_queue_starts_empty);
-    tcase_add_test(tests, peer_that_stops_reading_is_given_up_within_seconds);
-    tcase_add_test(tests, last_words_of_a_peer_that_closes_are_still_read);
-    tcase_add_test(tests, hang_up_of_a_peer_is_handed_out_once_after_its_last_message);
-    tcase_add_test(tests, refused_handshake_is_answered_with_the_reason);
-    tcase_add_test(tests, dialler_judges_who_answers_too);
-    tcase_add_test(tests, address_where_another_node_answers_is_named);
-    tcase_add_test(tests, new_handshake_is_sent_on_new_connections);
-    tcase_add_test(tests, garbage_is_closed_and_counted);
-    tcase_add_test(tests, silent_unidentified_connection_is_closed_at_its_deadline);
-    tcase_add_test(tests, peers_come_and_go_while_it_runs);
-    tcase_add_test(tests, peer_in_a_slot_that_was_never_used_is_dialled);
-    tcase_add_test(tests, code_of_a_refusal_is_told_and_forgotten_when_accepted);
-    tcase_add_test(tests, handshake_with_hostile_lengths_or_corruption_is_closed_at_once);
-    tcase_add_test(tests, handshake_in_small_chunks_is_read);
-    tcase_add_test(tests, who_is_refused_hears_why_and_who_names_no_cluster_does_not_learn_its_id);
-    tcase_add_test(tests, crowd_of_unidentified_connections_does_not_keep_a_member_out);
-    tcase_add_test(tests, second_connection_of_a_member_replaces_the_first);
-    tcase_add_test(tests, message_of_a_newer_version_leaves_the_connection_open);
-    tcase_add_test(tests, corrupt_message_of_a_member_closes_its_connection_and_is_counted);
-    tcase_add_test(tests,
-                   hang_up_in_the_middle_of_a_message_is_noticed_and_an_unread_one_ends_with_the_next_connection);
-    tcase_add_test(tests, a_hang_up_sent_as_a_message_is_refused);
-    tcase_add_test(tests, corrupt_body_of_a_forwarded_command_is_refused);
-    tcase_add_test(tests, addresses_are_split_or_refused);
-    tcase_add_test(tests, addresses_that_nobody_can_connect_to_are_known);
-    tcase_add_test(tests, addresses_that_only_this_computer_reaches_are_known);
-    tcase_add_test(tests, unidentified_connections_count_by_ipv4_address_or_by_ipv6_network);
-    tcase_add_test(tests, address_in_use_and_bad_addresses_are_named);
-    tcase_add_test(tests, host_name_is_resolved_when_dialled);
-}
-
-int main(void)
-{
-    return unit_main("transport tcp", add);
 }

@@ -38,6 +38,8 @@ static void tear_down(void)
     certificates_close(&certificates);
 }
 
+TEST_FIXTURE(set_up, tear_down);
+
 #define RUN_UNTIL(condition) UNIT_WAIT_UNTIL(condition, ends_run_ms(&ends, 0))
 
 static struct tcp *inside(struct end *end)
@@ -63,7 +65,7 @@ static bool is_renewed(struct end *end)
            !tls_is_old(peer->out->socket.tls, end->tls.context);
 }
 
-START_TEST(certificate_of_another_member_is_refused_in_both_directions) /* P1, P6 */
+TEST(certificate_of_another_member_is_refused_in_both_directions) /* P1, P6 */
 {
     load(n1, "n3");
     end_open(n1);
@@ -76,9 +78,8 @@ START_TEST(certificate_of_another_member_is_refused_in_both_directions) /* P1, P
     ck_assert_ptr_nonnull(line);
     ck_assert_ptr_null(strstr(strchr(line, '\n'), "the handshake names"));
 }
-END_TEST
 
-START_TEST(neighbouring_modes_connect) /* P2 */
+TEST_LOOP(neighbouring_modes_connect, 0, 16) /* P2 */
 {
     enum outcome { PLAIN, SECURE, REFUSED };
     static const enum outcome outcomes[4][4] = {
@@ -100,9 +101,8 @@ START_TEST(neighbouring_modes_connect) /* P2 */
     ck_assert_int_eq(outcome, outcomes[n1->tls.peers][n2->tls.peers]);
     ck_assert(says(n1, "plain text") == (outcome == REFUSED));
 }
-END_TEST
 
-START_TEST(bad_certificate_does_not_lead_to_plain_text) /* P2 */
+TEST(bad_certificate_does_not_lead_to_plain_text) /* P2 */
 {
     n1->tls.peers = n2->tls.peers = TLS_PREFER;
     load(n2, "n3");
@@ -111,7 +111,6 @@ START_TEST(bad_certificate_does_not_lead_to_plain_text) /* P2 */
     RUN_UNTIL(inside(n2)->refused >= 3 || other(n1)->out != NULL);
     ck_assert_ptr_null(other(n1)->out);
 }
-END_TEST
 
 /* Connect to n2 from 127.0.0.HOST. */
 static int dial_from(unsigned host)
@@ -150,7 +149,7 @@ static int unidentified_from(unsigned host)
     return fd;
 }
 
-START_TEST(flood_does_not_displace_the_tls_handshake_of_a_member) /* P3 */
+TEST_LOOP(flood_does_not_displace_the_tls_handshake_of_a_member, 0, 3) /* P3 */
 {
     static const struct {
         unsigned member_host, first_host, hosts;
@@ -171,9 +170,8 @@ START_TEST(flood_does_not_displace_the_tls_handshake_of_a_member) /* P3 */
     for (unsigned i = 0; i < sizeof flood / sizeof *flood; i++) close(flood[i]);
     close(member);
 }
-END_TEST
 
-START_TEST(flood_from_a_members_own_address_does_not_keep_the_member_out) /* P3 */
+TEST(flood_from_a_members_own_address_does_not_keep_the_member_out) /* P3 */
 {
     int flood[3 * UNIDENTIFIED_MAX];
     struct tls_context *outsider = certificates_context(&certificates, HOLDER_NODE, "n9");
@@ -197,9 +195,8 @@ START_TEST(flood_from_a_members_own_address_does_not_keep_the_member_out) /* P3 
     for (unsigned i = 0; i < sizeof flood / sizeof *flood; i++) close(flood[i]);
     tls_context_close(outsider);
 }
-END_TEST
 
-START_TEST(the_kernel_is_asked_to_keep_silent_connections) /* P3 */
+TEST(the_kernel_is_asked_to_keep_silent_connections) /* P3 */
 {
     int seconds = 0;
     ends_defer_accept = true;
@@ -208,9 +205,8 @@ START_TEST(the_kernel_is_asked_to_keep_silent_connections) /* P3 */
         getsockopt(inside(n2)->listen_fd, IPPROTO_TCP, TCP_DEFER_ACCEPT, &seconds, &(socklen_t){sizeof seconds}), 0);
     ck_assert_int_gt(seconds, 0);
 }
-END_TEST
 
-START_TEST(tls_handshakes_are_spread_over_iterations_and_a_member_comes_first) /* P3 */
+TEST(tls_handshakes_are_spread_over_iterations_and_a_member_comes_first) /* P3 */
 {
     enum { MEMBER = UNIDENTIFIED_MAX - 1 };
     int fds[UNIDENTIFIED_MAX];
@@ -229,9 +225,8 @@ START_TEST(tls_handshakes_are_spread_over_iterations_and_a_member_comes_first) /
     RUN_UNTIL(is_answered(fds[MEMBER - 1]));
     for (unsigned i = 0; i < UNIDENTIFIED_MAX; i++) close(fds[i]);
 }
-END_TEST
 
-START_TEST(failed_renewal_keeps_the_connection_until_the_certificate_is_distrusted) /* P4, P5 */
+TEST(failed_renewal_keeps_the_connection_until_the_certificate_is_distrusted) /* P4, P5 */
 {
     char why[TLS_WHY_BYTES_MAX];
     ends_connect(&ends);
@@ -249,9 +244,8 @@ START_TEST(failed_renewal_keeps_the_connection_until_the_certificate_is_distrust
     RUN_UNTIL(other(n1)->in == NULL && other(n1)->out == NULL);
     ck_assert_ptr_nonnull(strstr(n1->log, "n2 is disconnected: the certificate of node n2"));
 }
-END_TEST
 
-START_TEST(renewal_loses_no_message_and_the_node_notices_nothing) /* P5 */
+TEST_LOOP(renewal_loses_no_message_and_the_node_notices_nothing, 0, 2) /* P5 */
 {
     static uint8_t body[100001];
     struct end *reloaded = _i == 0 ? n1 : n2;
@@ -277,9 +271,8 @@ START_TEST(renewal_loses_no_message_and_the_node_notices_nothing) /* P5 */
     ck_assert_uint_eq(n1->message_count + n2->message_count, sent); /* no hang-up */
     ck_assert_uint_eq(n1->connections[1] + n2->connections[0], connections);
 }
-END_TEST
 
-START_TEST(input_that_waits_inside_tls_is_read_without_new_bytes)
+TEST(input_that_waits_inside_tls_is_read_without_new_bytes)
 {
     static uint8_t body[RECEIVE_BYTES / 8]; /* the last message ends just after a full buffer */
     ends_connect(&ends);
@@ -289,25 +282,4 @@ START_TEST(input_that_waits_inside_tls_is_read_without_new_bytes)
     n2->deaf = false;
     RUN_UNTIL(n2->message_count == 8);
     ck_assert_uint_eq(n2->messages[7].body_bytes, sizeof body);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_test(tests, certificate_of_another_member_is_refused_in_both_directions);
-    tcase_add_loop_test(tests, neighbouring_modes_connect, 0, 16);
-    tcase_add_test(tests, bad_certificate_does_not_lead_to_plain_text);
-    tcase_add_loop_test(tests, flood_does_not_displace_the_tls_handshake_of_a_member, 0, 3);
-    tcase_add_test(tests, flood_from_a_members_own_address_does_not_keep_the_member_out);
-    tcase_add_test(tests, the_kernel_is_asked_to_keep_silent_connections);
-    tcase_add_test(tests, tls_handshakes_are_spread_over_iterations_and_a_member_comes_first);
-    tcase_add_test(tests, failed_renewal_keeps_the_connection_until_the_certificate_is_distrusted);
-    tcase_add_loop_test(tests, renewal_loses_no_message_and_the_node_notices_nothing, 0, 2);
-    tcase_add_test(tests, input_that_waits_inside_tls_is_read_without_new_bytes);
-}
-
-int main(void)
-{
-    return unit_main("transport tcp tls", add);
 }

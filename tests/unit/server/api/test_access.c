@@ -63,6 +63,8 @@ static void tear_down(void)
     certificates_close(&certificates);
 }
 
+TEST_FIXTURE(set_up, tear_down);
+
 /* Make a unary call and wait for its end. request  NULL = empty */
 static const struct client_call *ask(struct client *client, enum rpc rpc, const ProtobufCMessage *request)
 {
@@ -147,7 +149,7 @@ static struct client *served_client_open(unsigned index)
     return client;
 }
 
-START_TEST(unidentified_connections_at_a_clients_address_neither_keep_it_out_nor_displace_it) /* F2, F11 */
+TEST_LOOP(unidentified_connections_at_a_clients_address_neither_keep_it_out_nor_displace_it, 0, STALLS) /* F2, F11 */
 {
     rig.api->options.connections_max = 2;
     rig.api->quotas.limits[QUOTA_CONNECTIONS] = 2;
@@ -161,9 +163,8 @@ START_TEST(unidentified_connections_at_a_clients_address_neither_keep_it_out_nor
     ck_assert(!idle->closed);
     crowd_leave();
 }
-END_TEST
 
-START_TEST(a_slot_is_given_for_a_whole_client_hello_and_taken_from_the_stalest_after_its_grace) /* F2 */
+TEST(a_slot_is_given_for_a_whole_client_hello_and_taken_from_the_stalest_after_its_grace) /* F2 */
 {
     const struct iovec hello = client_hello();
     const size_t half = hello.iov_len / 2;
@@ -181,9 +182,8 @@ START_TEST(a_slot_is_given_for_a_whole_client_hello_and_taken_from_the_stalest_a
     ck_assert_uint_eq(lines_with("refusals.log", "while other callers waited"), 1);
     crowd_leave();
 }
-END_TEST
 
-START_TEST(a_client_hello_that_is_completed_later_buys_no_time) /* F2 */
+TEST(a_client_hello_that_is_completed_later_buys_no_time) /* F2 */
 {
     const struct iovec hello = client_hello();
     const uint8_t *bytes = hello.iov_base;
@@ -203,9 +203,8 @@ START_TEST(a_client_hello_that_is_completed_later_buys_no_time) /* F2 */
     ck_assert(!was_closed(later));
     crowd_leave();
 }
-END_TEST
 
-START_TEST(a_crowd_at_one_address_neither_closes_nor_delays_a_caller_at_another) /* F2, F11 */
+TEST(a_crowd_at_one_address_neither_closes_nor_delays_a_caller_at_another) /* F2, F11 */
 {
     rig.api->options.connections_max = 10;
     rig.api->unidentified.slots = 1;
@@ -216,9 +215,8 @@ START_TEST(a_crowd_at_one_address_neither_closes_nor_delays_a_caller_at_another)
     ck_assert_uint_gt(rig.api->unidentified.count, 10); /* most of the crowd came earlier, and still waits */
     crowd_leave();
 }
-END_TEST
 
-START_TEST(a_late_handshake_is_ended) /* F2 */
+TEST(a_late_handshake_is_ended) /* F2 */
 {
     rig.api->options.handshake_ns_max = 1;
     int fd = crowd_add(STALL_HELLO, 0);
@@ -226,9 +224,8 @@ START_TEST(a_late_handshake_is_ended) /* F2 */
     ck_assert_uint_eq(lines_with("refusals.log", "did not finish the handshake in time"), 1);
     crowd_leave();
 }
-END_TEST
 
-START_TEST(an_unidentified_connection_that_opens_calls_without_end_is_closed_at_its_limit_of_memory) /* F2 */
+TEST(an_unidentified_connection_that_opens_calls_without_end_is_closed_at_its_limit_of_memory) /* F2 */
 {
     static uint8_t frames[9 + API_CALLS_MAX * 15] = {0, 0, 0, 4}; /* SETTINGS, then the HEADERS of each call */
     for (unsigned i = 0, stream = 1; i < API_CALLS_MAX; i++, stream += 2)
@@ -242,11 +239,10 @@ START_TEST(an_unidentified_connection_that_opens_calls_without_end_is_closed_at_
     ck_assert_uint_le(rig.api->pool.peak_bytes, 2 * UNIDENTIFIED_BYTES_MAX);
     crowd_leave();
 }
-END_TEST
 
 /* --- permissions --- */
 
-START_TEST(each_rpc_needs_exactly_its_permission_before_any_message) /* F3 */
+TEST_LOOP(each_rpc_needs_exactly_its_permission_before_any_message, 0, __builtin_popcount(PERMISSIONS_ALL)) /* F3 */
 {
     static const char *const needs[] = {[RPC_PROPOSE] = "write",
                                         [RPC_PROPOSE_STREAM] = "write",
@@ -290,9 +286,8 @@ START_TEST(each_rpc_needs_exactly_its_permission_before_any_message) /* F3 */
         ck_assert_str_eq(call->outcome, "not-appended");
     }
 }
-END_TEST
 
-START_TEST(the_operators_entity_needs_operate_on_every_way_in) /* F3, F7 */
+TEST_LOOP(the_operators_entity_needs_operate_on_every_way_in, 0, 3) /* F3, F7 */
 {
 #define ENTITY "\xff\xff\xff\xff\xff\xff\xff\xff"
     static const struct {
@@ -324,9 +319,8 @@ START_TEST(the_operators_entity_needs_operate_on_every_way_in) /* F3, F7 */
     ck_assert_int_eq(client->calls[1].status, GRPC_OK);
     ck_assert_uint_eq(lines_with("audit.log", "\"command\":\"x\""), ways[_i].rpc != RPC_QUERY);
 }
-END_TEST
 
-START_TEST(every_request_reaches_the_node_with_the_name_of_its_client) /* Z4, E8 */
+TEST(every_request_reaches_the_node_with_the_name_of_its_client) /* Z4, E8 */
 {
     static const enum rpc rpcs[] = {RPC_QUERY, RPC_OUTCOME, RPC_OPEN_SESSION, RPC_KEEP_ALIVE, RPC_CLOSE_SESSION};
     uint8_t request[32];
@@ -342,7 +336,6 @@ START_TEST(every_request_reaches_the_node_with_the_name_of_its_client) /* Z4, E8
     }
     fake_answer(&rig.node, rig.node.asked_count, 0);
 }
-END_TEST
 
 static void limit_ann(void)
 {
@@ -432,7 +425,8 @@ static void expect_lack(const struct client_call *call, const char *permission)
     ck_assert_msg(strstr(call->message, words) != NULL, "%s", call->message);
 }
 
-START_TEST(a_limited_permission_allows_only_its_type_or_queue) /* F10 */
+/* F10 */
+TEST_LOOP(a_limited_permission_allows_only_its_type_or_queue, 0, sizeof limited_requests / sizeof *limited_requests)
 {
     const struct limited_request *request = &limited_requests[_i];
     limit_ann();
@@ -443,9 +437,8 @@ START_TEST(a_limited_permission_allows_only_its_type_or_queue) /* F10 */
     else
         ck_assert_uint_eq(call->messages, 1);
 }
-END_TEST
 
-START_TEST(a_limited_permission_needs_a_machine_of_entities) /* F10 */
+TEST(a_limited_permission_needs_a_machine_of_entities) /* F10 */
 {
     limit_ann();
     struct client *client = client_open(&rig, 0);
@@ -456,9 +449,8 @@ START_TEST(a_limited_permission_needs_a_machine_of_entities) /* F10 */
     rig.node.status.runner.started = false;
     ck_assert_int_eq(call_with_text(client, 1, RPC_QUERY, "order/1", "")->status, GRPC_UNAVAILABLE);
 }
-END_TEST
 
-START_TEST(write_allows_the_query_of_a_deferred_reply_and_no_other) /* SV16 */
+TEST(write_allows_the_query_of_a_deferred_reply_and_no_other) /* SV16 */
 {
     struct client *client = client_open(&rig, 0);
     limit_ann();
@@ -471,9 +463,8 @@ START_TEST(write_allows_the_query_of_a_deferred_reply_and_no_other) /* SV16 */
     rig.node.status.runner.has_entities = false;
     expect_lack(call_with_text(client, 2, RPC_QUERY, ".reply user/1 7", ""), "read");
 }
-END_TEST
 
-START_TEST(a_narrowed_permission_reaches_a_call_that_waits_for_its_reply) /* F5, SV17 */
+TEST(a_narrowed_permission_reaches_a_call_that_waits_for_its_reply) /* F5, SV17 */
 {
     static const char command[] = "\n\x08user/1 x", pending[] = ".reply user/1 7";
     struct client *client = client_open(&rig, 0);
@@ -489,9 +480,8 @@ START_TEST(a_narrowed_permission_reaches_a_call_that_waits_for_its_reply) /* F5,
     expect_lack(&client->calls[0], "read:user");
     ck_assert_str_eq(client->calls[0].outcome, "");
 }
-END_TEST
 
-START_TEST(watching_commands_and_watching_events_are_two_permissions) /* F3 */
+TEST(watching_commands_and_watching_events_are_two_permissions) /* F3 */
 {
     struct client *client = client_open(&rig, 0);
     ann.permissions = PERMISSIONS_ALL & ~PERMISSION_TAIL;
@@ -500,9 +490,8 @@ START_TEST(watching_commands_and_watching_events_are_two_permissions) /* F3 */
     expect_lack(call_with_text(client, 1, RPC_WATCH, "", ""), "read");
     ck_assert_uint_eq(call_with_text(client, 2, RPC_WATCH, "", WATCH_COMMANDS)->ends, 0);
 }
-END_TEST
 
-START_TEST(a_narrowed_permission_reaches_open_watches_and_streams) /* F5, F10 */
+TEST(a_narrowed_permission_reaches_open_watches_and_streams) /* F5, F10 */
 {
     static const uint8_t command[] = "\n\x0a\n\x08user/1 x";
     struct client *client = client_open(&rig, 0);
@@ -522,7 +511,6 @@ START_TEST(a_narrowed_permission_reaches_open_watches_and_streams) /* F5, F10 */
     RIG_RUN_UNTIL(&rig, client->calls[3].ends > 0 || rig.node.asked_count > 1);
     expect_lack(&client->calls[3], "write:user");
 }
-END_TEST
 
 #define COUNTER "/test.v1.Counter/"
 
@@ -562,7 +550,7 @@ static const struct {
     {COUNTER "*", "/lockstep.v1.Lockstep/*", "/lockstep.v1.Lockstep/Query", "read"},
 };
 
-START_TEST(a_permission_for_methods_allows_only_those) /* F10 */
+TEST_LOOP(a_permission_for_methods_allows_only_those, 0, 2 * sizeof method_requests / sizeof *method_requests) /* F10 */
 {
     limit_ann_to(method_requests[_i / 2].write, method_requests[_i / 2].read);
     const char *path = method_requests[_i / 2].path, *lacks = method_requests[_i / 2].lacks;
@@ -584,9 +572,8 @@ START_TEST(a_permission_for_methods_allows_only_those) /* F10 */
     rig.node.service = NULL;
     free(service);
 }
-END_TEST
 
-START_TEST(a_stream_ends_when_its_method_is_taken_away) /* F5, F10 */
+TEST(a_stream_ends_when_its_method_is_taken_away) /* F5, F10 */
 {
     struct service_table *service = serve_counter();
     struct client *client = client_open(&rig, 0);
@@ -606,9 +593,8 @@ START_TEST(a_stream_ends_when_its_method_is_taken_away) /* F5, F10 */
     rig.node.service = NULL;
     free(service);
 }
-END_TEST
 
-START_TEST(an_open_stream_needs_operate_once_an_upgrade_asks_for_that) /* F7 */
+TEST(an_open_stream_needs_operate_once_an_upgrade_asks_for_that) /* F7 */
 {
     struct service_table *service = serve_counter();
     struct client *client = client_open(&rig, 0);
@@ -623,9 +609,8 @@ START_TEST(an_open_stream_needs_operate_once_an_upgrade_asks_for_that) /* F7 */
     rig.node.service = NULL;
     free(service);
 }
-END_TEST
 
-START_TEST(plain_text_has_permissions_only_while_it_is_accepted) /* F4 */
+TEST(plain_text_has_permissions_only_while_it_is_accepted) /* F4 */
 {
     struct client *named = client_open(&rig, 0);
     tls_context_close(rig.tls);
@@ -642,9 +627,8 @@ START_TEST(plain_text_has_permissions_only_while_it_is_accepted) /* F4 */
     RIG_RUN_UNTIL(&rig, named->closed); /* a client without permissions may not stay */
     ck_assert(!plain->closed);
 }
-END_TEST
 
-START_TEST(a_lost_permission_ends_only_the_open_calls_that_need_it) /* F5 */
+TEST(a_lost_permission_ends_only_the_open_calls_that_need_it) /* F5 */
 {
     static const uint8_t one_command[] = {0x0a, 3, 0x0a, 1, 'x'};
     struct client *client = client_open(&rig, 0);
@@ -661,9 +645,8 @@ START_TEST(a_lost_permission_ends_only_the_open_calls_that_need_it) /* F5 */
     ck_assert_str_eq(client->calls[2].outcome, "");
     fake_answer(&rig.node, 1, 0);
 }
-END_TEST
 
-START_TEST(a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed) /* F5, F6 */
+TEST(a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed) /* F5, F6 */
 {
     struct certificates next;
     struct client *client = client_open(&rig, 0);
@@ -682,9 +665,8 @@ START_TEST(a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed) /* F5, F6
     ck_assert_int_eq(client->calls[1].status, GRPC_UNAVAILABLE);
     ck_assert_ptr_nonnull(strstr(client->calls[1].message, "no longer in our CA file"));
 }
-END_TEST
 
-START_TEST(a_client_is_asked_to_leave_before_its_certificate_expires) /* F6 */
+TEST(a_client_is_asked_to_leave_before_its_certificate_expires) /* F6 */
 {
     const int64_t expires_s = time(NULL) + 3600;
     certificates_add(&certificates,
@@ -697,11 +679,10 @@ START_TEST(a_client_is_asked_to_leave_before_its_certificate_expires) /* F6 */
     LIST_FIRST(&rig.api->connections)->pass.renew_s -= 3000;
     RIG_RUN_UNTIL(&rig, client->drains == 1);
 }
-END_TEST
 
 /* --- audit --- */
 
-START_TEST(a_flood_of_refusals_is_counted_and_costs_no_line_of_an_operator) /* F8 */
+TEST(a_flood_of_refusals_is_counted_and_costs_no_line_of_an_operator) /* F8 */
 {
     struct client *client = client_open(&rig, 0);
     ann.permissions = PERMISSION_RECOVER;
@@ -713,9 +694,8 @@ START_TEST(a_flood_of_refusals_is_counted_and_costs_no_line_of_an_operator) /* F
     ck_assert_uint_eq(lines_with("audit.log", ""), 1);
     ck_assert_uint_eq(lines_with("audit.log", "Recover"), 1);
 }
-END_TEST
 
-START_TEST(an_operator_who_hangs_up_is_recorded) /* F7 */
+TEST(an_operator_who_hangs_up_is_recorded) /* F7 */
 {
     client_call(client_open(&rig, 0), 0, rpc_path(RPC_TRANSFER), "\n\003\xff\"\n", 5, false);
     RIG_RUN_UNTIL(&rig, rig.node.asked_count == 1);
@@ -723,9 +703,8 @@ START_TEST(an_operator_who_hangs_up_is_recorded) /* F7 */
     RIG_RUN_UNTIL(&rig, rig.api->call_count == 0);
     ck_assert_uint_eq(lines_with("audit.log", "{\"target\":\"\\u00ff\\\"\\u000a\"},\"outcome\":\"CANCELLED\""), 1);
 }
-END_TEST
 
-START_TEST(a_polled_action_gets_a_first_and_a_last_line_and_a_full_file_is_rotated) /* F7 */
+TEST(a_polled_action_gets_a_first_and_a_last_line_and_a_full_file_is_rotated) /* F7 */
 {
     Lockstep__V1__ChangeMachineRequest request = LOCKSTEP__V1__CHANGE_MACHINE_REQUEST__INIT;
     request.action = LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_SKIP;
@@ -739,9 +718,8 @@ START_TEST(a_polled_action_gets_a_first_and_a_last_line_and_a_full_file_is_rotat
     ck_assert_uint_eq(lines_with("audit.log", "\"result\":{\"done\":\"true\"}"), 1);
     ck_assert_uint_eq(lines_with("audit.log.1", "SKIP"), 1);
 }
-END_TEST
 
-START_TEST(a_hanging_audit_file_stops_only_operators_and_loses_no_line) /* F7 */
+TEST(a_hanging_audit_file_stops_only_operators_and_loses_no_line) /* F7 */
 {
     char name[2000] = "";
     unsigned served = 0;
@@ -757,45 +735,4 @@ START_TEST(a_hanging_audit_file_stops_only_operators_and_loses_no_line) /* F7 */
     unsigned written = lines_with("audit.log", "nnn...\"}"); /* the long name is truncated */
     ck_assert_uint_eq(written + lines_logged, served);
     close(reader);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_loop_test(tests, unidentified_connections_at_a_clients_address_neither_keep_it_out_nor_displace_it, 0,
-                        STALLS);
-    tcase_add_test(tests, a_slot_is_given_for_a_whole_client_hello_and_taken_from_the_stalest_after_its_grace);
-    tcase_add_test(tests, a_client_hello_that_is_completed_later_buys_no_time);
-    tcase_add_test(tests, a_crowd_at_one_address_neither_closes_nor_delays_a_caller_at_another);
-    tcase_add_test(tests, a_late_handshake_is_ended);
-    tcase_add_test(tests, an_unidentified_connection_that_opens_calls_without_end_is_closed_at_its_limit_of_memory);
-    tcase_add_loop_test(tests, each_rpc_needs_exactly_its_permission_before_any_message, 0,
-                        __builtin_popcount(PERMISSIONS_ALL));
-    tcase_add_loop_test(tests, the_operators_entity_needs_operate_on_every_way_in, 0, 3);
-    tcase_add_loop_test(tests, a_limited_permission_allows_only_its_type_or_queue, 0,
-                        sizeof limited_requests / sizeof *limited_requests);
-    tcase_add_test(tests, every_request_reaches_the_node_with_the_name_of_its_client);
-    tcase_add_test(tests, a_limited_permission_needs_a_machine_of_entities);
-    tcase_add_test(tests, write_allows_the_query_of_a_deferred_reply_and_no_other);
-    tcase_add_test(tests, a_narrowed_permission_reaches_a_call_that_waits_for_its_reply);
-    tcase_add_test(tests, watching_commands_and_watching_events_are_two_permissions);
-    tcase_add_test(tests, a_narrowed_permission_reaches_open_watches_and_streams);
-    tcase_add_loop_test(tests, a_permission_for_methods_allows_only_those, 0,
-                        2 * sizeof method_requests / sizeof *method_requests);
-    tcase_add_test(tests, a_stream_ends_when_its_method_is_taken_away);
-    tcase_add_test(tests, an_open_stream_needs_operate_once_an_upgrade_asks_for_that);
-    tcase_add_test(tests, plain_text_has_permissions_only_while_it_is_accepted);
-    tcase_add_test(tests, a_lost_permission_ends_only_the_open_calls_that_need_it);
-    tcase_add_test(tests, a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed);
-    tcase_add_test(tests, a_client_is_asked_to_leave_before_its_certificate_expires);
-    tcase_add_test(tests, a_flood_of_refusals_is_counted_and_costs_no_line_of_an_operator);
-    tcase_add_test(tests, an_operator_who_hangs_up_is_recorded);
-    tcase_add_test(tests, a_polled_action_gets_a_first_and_a_last_line_and_a_full_file_is_rotated);
-    tcase_add_test(tests, a_hanging_audit_file_stops_only_operators_and_loses_no_line);
-}
-
-int main(void)
-{
-    return unit_main("api access", add);
 }

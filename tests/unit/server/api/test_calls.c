@@ -36,6 +36,8 @@ static void finish(void)
     free(service);
 }
 
+TEST_FIXTURE(begin, finish);
+
 static struct client_call *start(unsigned index, const char *path, bool more)
 {
     client_call(client, index, path, "x", 1, more);
@@ -80,7 +82,7 @@ static void add_event(const char *name)
                          &(size_t){0}));
 }
 
-START_TEST(request_that_surely_did_nothing_waits_and_is_sent_again) /* SV4 */
+TEST_LOOP(request_that_surely_did_nothing_waits_and_is_sent_again, 0, 3) /* SV4 */
 {
     static const int errors[] = {LOCKSTEP_EUNAVAILABLE, LOCKSTEP_ENOTLEADER, LOCKSTEP_EFULL};
     rig.node.refuse = errors[_i];
@@ -97,9 +99,8 @@ START_TEST(request_that_surely_did_nothing_waits_and_is_sent_again) /* SV4 */
     rig_settle(&rig);
     ck_assert(call->ends == 1 && call->status == GRPC_OK && call->messages == 1);
 }
-END_TEST
 
-START_TEST(waiting_ends_with_a_status_that_clients_know) /* SV4, SV5 */
+TEST(waiting_ends_with_a_status_that_clients_know) /* SV4, SV5 */
 {
     rig.node.refuse = LOCKSTEP_ENOTLEADER;
     struct client_call *call = start(0, COUNTER "Add", false);
@@ -113,9 +114,8 @@ START_TEST(waiting_ends_with_a_status_that_clients_know) /* SV4, SV5 */
     ck_assert_int_eq(unary->status, GRPC_RESOURCE_EXHAUSTED);
     ck_assert_int_eq(stream->status, GRPC_UNAVAILABLE);
 }
-END_TEST
 
-START_TEST(command_with_an_unknown_outcome_is_not_sent_again) /* SV5 */
+TEST(command_with_an_unknown_outcome_is_not_sent_again) /* SV5 */
 {
     struct client_call *call = start(0, COUNTER "Add", false);
     fake_answer(&rig.node, 1, LOCKSTEP_EUNKNOWN);
@@ -124,7 +124,6 @@ START_TEST(command_with_an_unknown_outcome_is_not_sent_again) /* SV5 */
     ck_assert_int_eq(call->status, GRPC_UNAVAILABLE);
     ck_assert_str_eq(call->outcome, "");
 }
-END_TEST
 
 /* Start a call with `count` copies of the metadata idempotency-key. */
 static struct client_call *start_with_key(unsigned index, const char *path, const char *key, size_t count,
@@ -145,7 +144,7 @@ static void expect_key(const char *key)
     ck_assert(newest()->command.session == id.session && newest()->command.seq == id.seq);
 }
 
-START_TEST(command_with_a_key_is_sent_again_after_an_unknown_outcome) /* SV11 */
+TEST_LOOP(command_with_a_key_is_sent_again_after_an_unknown_outcome, 0, 2) /* SV11 */
 {
     struct client_call *call = start_with_key(0, COUNTER "Add", "7f3a", 1, "x");
     expect_key("7f3a");
@@ -158,9 +157,8 @@ START_TEST(command_with_a_key_is_sent_again_after_an_unknown_outcome) /* SV11 */
     ck_assert_int_eq(call->status, _i == 0 ? GRPC_OK : GRPC_UNAVAILABLE);
     ck_assert_str_eq(call->outcome, ""); /* never not-appended */
 }
-END_TEST
 
-START_TEST(command_is_not_sent_again_when_its_key_may_be_forgotten) /* SV11 */
+TEST(command_is_not_sent_again_when_its_key_may_be_forgotten) /* SV11 */
 {
     struct client_call *call = &client->calls[0];
     const struct grpc_pair key = {grpc_text("idempotency-key"), grpc_text("7f3a")};
@@ -173,7 +171,6 @@ START_TEST(command_is_not_sent_again_when_its_key_may_be_forgotten) /* SV11 */
     RIG_RUN_UNTIL(&rig, call->ends + open_count() > 0);
     ck_assert(call->ends == 1 && call->status == GRPC_UNAVAILABLE);
 }
-END_TEST
 
 static const struct {
     struct reply reply;
@@ -186,7 +183,8 @@ static const struct {
     {{.error = LOCKSTEP_EREPLIED, .code = GRPC_NOT_FOUND}, GRPC_NOT_FOUND, "no longer kept", "refused"},
 };
 
-START_TEST(answer_of_the_table_of_keys_says_what_became_of_the_command) /* SV11 */
+/* SV11 */
+TEST_LOOP(answer_of_the_table_of_keys_says_what_became_of_the_command, 0, sizeof key_answers / sizeof *key_answers)
 {
     struct client_call *call = start_with_key(0, COUNTER "Add", "7f3a", 1, "x");
     rig.node.answered_count++;
@@ -197,9 +195,8 @@ START_TEST(answer_of_the_table_of_keys_says_what_became_of_the_command) /* SV11 
     ck_assert_ptr_nonnull(strstr(call->message, key_answers[_i].words));
     ck_assert_str_eq(call->outcome, key_answers[_i].outcome);
 }
-END_TEST
 
-START_TEST(key_that_cannot_count_is_refused) /* SV11 */
+TEST(key_that_cannot_count_is_refused) /* SV11 */
 {
     static const char session_1[] = "\x11\1\1\1\1\1\1\1\1\x18\1", session_of_a_key[] = "\x11\1\1\1\1\1\1\1\x80\x18\1";
     char key[KEY_TEXT_BYTES_MAX + 2] = "", batch[32];
@@ -223,9 +220,8 @@ START_TEST(key_that_cannot_count_is_refused) /* SV11 */
     ck_assert_uint_eq(rig.node.asked_count, 3);
     fake_answer(&rig.node, 3, 0);
 }
-END_TEST
 
-START_TEST(path_is_unknown_only_when_the_machine_has_started) /* SV4, SV5 */
+TEST(path_is_unknown_only_when_the_machine_has_started) /* SV4, SV5 */
 {
     rig.node.service = NULL;
     rig.node.status.runner.started = false;
@@ -239,9 +235,8 @@ START_TEST(path_is_unknown_only_when_the_machine_has_started) /* SV4, SV5 */
     ck_assert_int_eq(known->status, GRPC_OK);
     ck_assert_int_eq(unknown->status, GRPC_UNIMPLEMENTED);
 }
-END_TEST
 
-START_TEST(refusal_ends_a_call_with_the_status_and_text_of_the_machine) /* SV5, SV10 */
+TEST_LOOP(refusal_ends_a_call_with_the_status_and_text_of_the_machine, 0, 2) /* SV5, SV10 */
 {
     struct client_call *call = start(0, _i == 0 ? COUNTER "AddEach" : COUNTER "Talk", true);
     const struct reply refusal = {.code = GRPC_NOT_FOUND, .body = (const uint8_t *)"no", .body_bytes = 2};
@@ -253,9 +248,8 @@ START_TEST(refusal_ends_a_call_with_the_status_and_text_of_the_machine) /* SV5, 
     ck_assert_str_eq(call->message, "no");
     ck_assert_str_eq(call->outcome, "refused");
 }
-END_TEST
 
-START_TEST(client_cannot_write_a_call_itself)
+TEST(client_cannot_write_a_call_itself)
 {
     uint8_t bytes[64];
     const struct query_request request = {.entity = ENTITY_CALL};
@@ -264,9 +258,8 @@ START_TEST(client_cannot_write_a_call_itself)
     ck_assert_int_eq(client->calls[0].status, GRPC_INVALID_ARGUMENT);
     ck_assert_uint_eq(rig.node.asked_count, 0);
 }
-END_TEST
 
-START_TEST(stream_of_commands_has_one_command_in_the_node) /* SV10 */
+TEST(stream_of_commands_has_one_command_in_the_node) /* SV10 */
 {
     struct client_call *call = start(0, COUNTER "AddEach", true);
     ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)"y", 1), 0);
@@ -279,7 +272,6 @@ START_TEST(stream_of_commands_has_one_command_in_the_node) /* SV10 */
     rig_settle(&rig);
     ck_assert(call->messages == 2 && call->ends == 1 && call->status == GRPC_OK);
 }
-END_TEST
 
 /* Start a pipelined stream with `count` messages. */
 static struct client_call *start_pipeline(unsigned count)
@@ -292,7 +284,7 @@ static struct client_call *start_pipeline(unsigned count)
     return call;
 }
 
-START_TEST(pipelined_stream_has_many_commands_in_the_node) /* SV10 */
+TEST(pipelined_stream_has_many_commands_in_the_node) /* SV10 */
 {
     const struct client_call *call = start_pipeline(300);
     const uint32_t count = open_count();
@@ -304,9 +296,8 @@ START_TEST(pipelined_stream_has_many_commands_in_the_node) /* SV10 */
     RIG_RUN_UNTIL(&rig, call->ends == 1);
     ck_assert(call->messages == 300 && call->status == GRPC_OK);
 }
-END_TEST
 
-START_TEST(pipelined_stream_ends_rather_than_change_its_order) /* SV10 */
+TEST_LOOP(pipelined_stream_ends_rather_than_change_its_order, 0, 2) /* SV10 */
 {
     const struct client_call *call = start_pipeline(3);
     struct fake_asked *asked = &rig.node.asked[rig.node.answered_count];
@@ -322,9 +313,8 @@ START_TEST(pipelined_stream_ends_rather_than_change_its_order) /* SV10 */
     ck_assert_uint_eq(rig.api->works_waiting, 0);
     fake_answer(&rig.node, 2, 0);
 }
-END_TEST
 
-START_TEST(stream_that_exceeds_its_clients_memory_does_not_deny_a_command_in_the_node) /* SV10 */
+TEST_LOOP(stream_that_exceeds_its_clients_memory_does_not_deny_a_command_in_the_node, 0, 2) /* SV10 */
 {
     const bool is_answered = _i == 1;
     struct client_call *call = start(0, COUNTER "AddEach", true);
@@ -338,9 +328,8 @@ START_TEST(stream_that_exceeds_its_clients_memory_does_not_deny_a_command_in_the
     ck_assert_str_eq(call->outcome, is_answered ? "not-appended" : "");
     fake_answer(&rig.node, !is_answered, 0);
 }
-END_TEST
 
-START_TEST(large_response_does_not_stop_the_streams_of_its_connection)
+TEST(large_response_does_not_stop_the_streams_of_its_connection)
 {
     static uint8_t part[STEP_CHUNK_BYTES_MAX];
     enum { TOTAL_BYTES = 2 * API_CONN_SEND_BYTES_MAX };
@@ -358,9 +347,8 @@ START_TEST(large_response_does_not_stop_the_streams_of_its_connection)
     rig_settle(&rig);
     ck_assert_uint_eq(open_count(), 1);
 }
-END_TEST
 
-START_TEST(stream_gets_a_step_for_its_events_and_once_a_second) /* SV7, SV8 */
+TEST(stream_gets_a_step_for_its_events_and_once_a_second) /* SV7, SV8 */
 {
     struct step_chunk asleep = {
         .next = STEP_NEXT_AFTER_EVENT, .cursor = {"cursor", 6}, .text = {"a", 1}, .position = 1};
@@ -389,9 +377,8 @@ START_TEST(stream_gets_a_step_for_its_events_and_once_a_second) /* SV7, SV8 */
     ck_assert_uint_eq(open_count(), 0);
     RIG_RUN_UNTIL(&rig, open_count() == 1);
 }
-END_TEST
 
-START_TEST(stream_whose_client_does_not_read_gets_no_step)
+TEST(stream_whose_client_does_not_read_gets_no_step)
 {
     static uint8_t response[STEP_CHUNK_BYTES_MAX] = {0, 0, 0x07, 0xff, 0xfb};
     struct client_call *call = start(0, COUNTER "Follow", false);
@@ -405,9 +392,8 @@ START_TEST(stream_whose_client_does_not_read_gets_no_step)
     client->deaf = false;
     RIG_IDLE_UNTIL(&rig, call->messages == steps && open_count() == 1);
 }
-END_TEST
 
-START_TEST(chunks_of_a_machine_that_starts_again_are_replaced) /* SV9 */
+TEST(chunks_of_a_machine_that_starts_again_are_replaced) /* SV9 */
 {
     struct client_call *call = start(0, COUNTER "Get", false);
     give((struct step_chunk){.total_bytes = 9, .responses = {"\0\0\0\0\4ol", 7}});
@@ -421,9 +407,8 @@ START_TEST(chunks_of_a_machine_that_starts_again_are_replaced) /* SV9 */
     give((struct step_chunk){.offset = 6, .total_bytes = 8, .responses = {"ew", 2}});
     ck_assert_int_eq(call->status, GRPC_INTERNAL);
 }
-END_TEST
 
-START_TEST(response_beyond_the_memory_of_its_client_costs_one_error) /* SV9 */
+TEST(response_beyond_the_memory_of_its_client_costs_one_error) /* SV9 */
 {
     enum { TOTAL_BYTES = 8 << 20 };
     struct client_call *call = start(0, COUNTER "Get", false);
@@ -433,9 +418,8 @@ START_TEST(response_beyond_the_memory_of_its_client_costs_one_error) /* SV9 */
     ck_assert_int_eq(call->status, GRPC_RESOURCE_EXHAUSTED);
     ck_assert(!client->closed);
 }
-END_TEST
 
-START_TEST(stop_ends_a_stream_that_sleeps_or_is_about_to)
+TEST_LOOP(stop_ends_a_stream_that_sleeps_or_is_about_to, 0, 2)
 {
     const struct step_chunk sleep = {.next = STEP_NEXT_AFTER_EVENT};
     struct client_call *stream = start(0, COUNTER "Follow", false);
@@ -445,9 +429,8 @@ START_TEST(stop_ends_a_stream_that_sleeps_or_is_about_to)
     if (_i == 1) give(sleep);
     ck_assert(stream->status == GRPC_UNAVAILABLE && stream->from_server);
 }
-END_TEST
 
-START_TEST(stop_answers_more_waiting_calls_than_an_iteration_takes)
+TEST(stop_answers_more_waiting_calls_than_an_iteration_takes)
 {
     enum { CALLS = 32 };
     static const uint8_t request[64 << 10];
@@ -462,7 +445,6 @@ START_TEST(stop_answers_more_waiting_calls_than_an_iteration_takes)
     RIG_IDLE_UNTIL(&rig, client->calls[CALLS - 1].ends == 1);
     ck_assert_str_eq(client->calls[CALLS - 1].outcome, "not-appended");
 }
-END_TEST
 
 /* --- reflection and health --- */
 
@@ -495,7 +477,7 @@ static const char *reflected(uint32_t ask, const char *what)
     return names;
 }
 
-START_TEST(reflection_gives_the_machines_files_with_their_imports) /* SV12 */
+TEST(reflection_gives_the_machines_files_with_their_imports) /* SV12 */
 {
     enum { FILE_NAMED = 3, SYMBOL = 4, SERVICES = 7 };
     static const uint8_t unserved[] = "\x32\x08\n\x06Unused";
@@ -520,9 +502,8 @@ START_TEST(reflection_gives_the_machines_files_with_their_imports) /* SV12 */
     ck_assert_str_eq(reflected(SYMBOL, "grpc.health.v1.Health"), "");
     ck_assert_ptr_null(strstr(reflected(SERVICES, ""), "Health"));
 }
-END_TEST
 
-START_TEST(health_follows_the_services_of_the_active_version) /* SV12 */
+TEST(health_follows_the_services_of_the_active_version) /* SV12 */
 {
     enum { SERVING = 1, NOT_SERVING = 2, SERVICE_UNKNOWN = 3 };
     static const char counter[] = "\n\x0ftest.v1.Counter", other[] = "\n\x0etest.v1.Counte";
@@ -537,39 +518,4 @@ START_TEST(health_follows_the_services_of_the_active_version) /* SV12 */
     RIG_RUN_UNTIL(&rig, watch->last[1] == NOT_SERVING);
     rig.node.service = NULL;
     RIG_RUN_UNTIL(&rig, watch->last[1] == SERVICE_UNKNOWN);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, begin, finish);
-    tcase_add_loop_test(tests, request_that_surely_did_nothing_waits_and_is_sent_again, 0, 3);
-    tcase_add_test(tests, waiting_ends_with_a_status_that_clients_know);
-    tcase_add_test(tests, command_with_an_unknown_outcome_is_not_sent_again);
-    tcase_add_loop_test(tests, command_with_a_key_is_sent_again_after_an_unknown_outcome, 0, 2);
-    tcase_add_test(tests, command_is_not_sent_again_when_its_key_may_be_forgotten);
-    tcase_add_loop_test(tests, answer_of_the_table_of_keys_says_what_became_of_the_command, 0,
-                        sizeof key_answers / sizeof *key_answers);
-    tcase_add_test(tests, key_that_cannot_count_is_refused);
-    tcase_add_test(tests, path_is_unknown_only_when_the_machine_has_started);
-    tcase_add_loop_test(tests, refusal_ends_a_call_with_the_status_and_text_of_the_machine, 0, 2);
-    tcase_add_test(tests, client_cannot_write_a_call_itself);
-    tcase_add_test(tests, stream_of_commands_has_one_command_in_the_node);
-    tcase_add_test(tests, pipelined_stream_has_many_commands_in_the_node);
-    tcase_add_loop_test(tests, pipelined_stream_ends_rather_than_change_its_order, 0, 2);
-    tcase_add_loop_test(tests, stream_that_exceeds_its_clients_memory_does_not_deny_a_command_in_the_node, 0, 2);
-    tcase_add_test(tests, large_response_does_not_stop_the_streams_of_its_connection);
-    tcase_add_test(tests, stream_gets_a_step_for_its_events_and_once_a_second);
-    tcase_add_test(tests, stream_whose_client_does_not_read_gets_no_step);
-    tcase_add_test(tests, chunks_of_a_machine_that_starts_again_are_replaced);
-    tcase_add_test(tests, response_beyond_the_memory_of_its_client_costs_one_error);
-    tcase_add_loop_test(tests, stop_ends_a_stream_that_sleeps_or_is_about_to, 0, 2);
-    tcase_add_test(tests, stop_answers_more_waiting_calls_than_an_iteration_takes);
-    tcase_add_test(tests, reflection_gives_the_machines_files_with_their_imports);
-    tcase_add_test(tests, health_follows_the_services_of_the_active_version);
-}
-
-int main(void)
-{
-    return unit_main("api calls", add);
 }

@@ -61,7 +61,7 @@ static const char *text_of(struct buffer *buffer)
     return (const char *)buffer_bytes(buffer);
 }
 
-START_TEST(no_part_of_a_url_becomes_another_verb_type_or_field) /* HE1 */
+TEST_LOOP(no_part_of_a_url_becomes_another_verb_type_or_field, 0, sizeof requests / sizeof *requests) /* HE1 */
 {
     char bytes[256], why[WHY_BYTES];
     struct http1_request request;
@@ -76,7 +76,6 @@ START_TEST(no_part_of_a_url_becomes_another_verb_type_or_field) /* HE1 */
         ck_assert_msg(strstr(why, requests[_i].text) != NULL, "%s", why);
     buffer_close(&text);
 }
-END_TEST
 
 static const struct {
     enum resource_kind kind;
@@ -99,7 +98,7 @@ static const struct {
     {RESOURCE_LIST, "{\"next\":\"\"}", "{\"entities\":[],\"next\":null}\n"},
 };
 
-START_TEST(reply_becomes_json_in_which_no_number_is_rounded)
+TEST_LOOP(reply_becomes_json_in_which_no_number_is_rounded, 0, sizeof replies / sizeof *replies)
 {
     struct buffer text;
     buffer_open(&text, 4096);
@@ -107,7 +106,6 @@ START_TEST(reply_becomes_json_in_which_no_number_is_rounded)
     ck_assert_str_eq(text_of(&text), replies[_i].json);
     buffer_close(&text);
 }
-END_TEST
 
 /* --- exchanges --- */
 
@@ -131,6 +129,8 @@ static void tear_down(void)
     rig_close(&rig);
     topics_close(rig.node.view.topics);
 }
+
+TEST_FIXTURE(set_up, tear_down);
 
 static void put(const char *text)
 {
@@ -168,16 +168,15 @@ static void add_event(const char *name, const char *content)
     ck_assert(topics_add(rig.node.view.topics, &record, &(size_t){0}));
 }
 
-START_TEST(machine_without_entities_has_no_such_paths)
+TEST(machine_without_entities_has_no_such_paths)
 {
     rig.node.status.runner.has_entities = false;
     put(REQUEST("GET /v1/openapi.json", ""));
     EXPECT("has no entities");
     ck_assert(has_come("HTTP/1.1 404") && rig.node.asked_count == 0);
 }
-END_TEST
 
-START_TEST(request_waits_for_a_leader) /* SV4 */
+TEST_LOOP(request_waits_for_a_leader, 0, 2) /* SV4 */
 {
     rig.node.refuse = LOCKSTEP_EUNAVAILABLE;
     put(_i == 0 ? PLACE("") : REQUEST("GET /v1/entities/order/42/total", ""));
@@ -187,18 +186,16 @@ START_TEST(request_waits_for_a_leader) /* SV4 */
     answer_next(0, "placed");
     EXPECT("\r\n\r\n{\"phase\":\"placed\"}\n");
 }
-END_TEST
 
-START_TEST(message_that_finds_no_leader_surely_did_nothing) /* HE2 */
+TEST(message_that_finds_no_leader_surely_did_nothing) /* HE2 */
 {
     rig.node.refuse = LOCKSTEP_ENOTLEADER;
     put(PLACE(""));
     EXPECT("\"outcome\":\"not-appended\"");
     ck_assert(has_come("HTTP/1.1 503"));
 }
-END_TEST
 
-START_TEST(message_with_an_unknown_outcome_is_repeated_only_with_a_key) /* SV11 */
+TEST(message_with_an_unknown_outcome_is_repeated_only_with_a_key) /* SV11 */
 {
     put(PLACE(KEY));
     answer_next(LOCKSTEP_EUNKNOWN, "");
@@ -211,9 +208,8 @@ START_TEST(message_with_an_unknown_outcome_is_repeated_only_with_a_key) /* SV11 
     EXPECT("\"outcome\":\"unknown\"");
     ck_assert(has_come("HTTP/1.1 504") && rig.node.asked_count == rig.node.answered_count);
 }
-END_TEST
 
-START_TEST(refused_repetition_leaves_the_outcome_unknown) /* HE2 */
+TEST(refused_repetition_leaves_the_outcome_unknown) /* HE2 */
 {
     put(PLACE(KEY));
     rig.node.refuse = LOCKSTEP_EUNAVAILABLE;
@@ -221,9 +217,8 @@ START_TEST(refused_repetition_leaves_the_outcome_unknown) /* HE2 */
     EXPECT("\"outcome\":");
     ck_assert_msg(has_come("HTTP/1.1 504") && has_come("\"unknown\"") && !has_come("not-appended"), "%s", answer);
 }
-END_TEST
 
-START_TEST(stream_of_an_entity_has_its_state_and_then_each_later_change) /* HE3 */
+TEST(stream_of_an_entity_has_its_state_and_then_each_later_change) /* HE3 */
 {
     add_event("order/42", "new running 0 {}");
     put(REQUEST("GET /v1/events/order/42", ""));
@@ -241,9 +236,8 @@ START_TEST(stream_of_an_entity_has_its_state_and_then_each_later_change) /* HE3 
     EXPECT(":\nid: " ID("7-0") "\n\n");
     EXPECT("\r\n:\n\n\r\n");
 }
-END_TEST
 
-START_TEST(stream_begins_although_the_last_change_is_older_than_the_history)
+TEST(stream_begins_although_the_last_change_is_older_than_the_history)
 {
     put(REQUEST("GET /v1/events/order/42", ""));
     topics_rewind(rig.node.view.topics, 10); /* the node has installed a snapshot to answer the query */
@@ -253,9 +247,8 @@ START_TEST(stream_begins_although_the_last_change_is_older_than_the_history)
     EXPECT(ORDER("42", "placed"));
     ck_assert(has_come("event: absent\ndata: {\"type\":\"order\",\"key\":\"42\"}\n\n"));
 }
-END_TEST
 
-START_TEST(stream_of_a_type_resumes_after_its_id)
+TEST(stream_of_a_type_resumes_after_its_id)
 {
     add_event("order/1", "seen running 0 {}");
     add_event("orders/1", "other running 0 {}");
@@ -264,9 +257,8 @@ START_TEST(stream_of_a_type_resumes_after_its_id)
     answer_next(0, "{\"position\":3}");
     EXPECT("\r\n\r\nid: " ID("3-1") "\ndata: " ORDER("2", "missed"));
 }
-END_TEST
 
-START_TEST(gap_is_told_but_a_passing_error_lets_an_event_source_try_again) /* W1 */
+TEST(gap_is_told_but_a_passing_error_lets_an_event_source_try_again) /* W1 */
 {
     topics_rewind(rig.node.view.topics, 10);
     rig.node.view.last = 9;
@@ -280,9 +272,8 @@ START_TEST(gap_is_told_but_a_passing_error_lets_an_event_source_try_again) /* W1
     EXPECT("\"status\":503}\n\n\r\n0\r\n\r\n");
     ck_assert(has_come("HTTP/1.1 200") && has_come("event: error\ndata: {"));
 }
-END_TEST
 
-START_TEST(event_source_tries_again_at_a_node_whose_machine_has_not_started) /* HE3 */
+TEST(event_source_tries_again_at_a_node_whose_machine_has_not_started) /* HE3 */
 {
     rig.node.status.runner.started = false;
     put(RESUME("10-0"));
@@ -290,17 +281,15 @@ START_TEST(event_source_tries_again_at_a_node_whose_machine_has_not_started) /* 
     ck_assert_msg(has_come("HTTP/1.1 200") && has_come("event: error\ndata: {"), "%s", answer);
     EXPECT("\"status\":503}\n\n\r\n0\r\n\r\n");
 }
-END_TEST
 
 /* A client can delay the sending of the state. A certificate that expires meanwhile must find a call to end. */
-START_TEST(stream_has_a_call_while_its_state_is_unsent) /* F6 */
+TEST(stream_has_a_call_while_its_state_is_unsent) /* F6 */
 {
     put(REQUEST("GET /v1/events/order/42", ""));
     answer_next(0, "{\"position\":0}");
     const struct connection *connection = LIST_FIRST(&rig.api->connections);
     ck_assert(connection->http.bytes != NULL && connection->http_call != NULL);
 }
-END_TEST
 
 static void forget_all_but_the_end(void)
 {
@@ -309,7 +298,7 @@ static void forget_all_but_the_end(void)
     rig_step(&rig);
 }
 
-START_TEST(client_that_does_not_read_holds_one_batch_and_is_told_of_its_gap) /* W5 */
+TEST(client_that_does_not_read_holds_one_batch_and_is_told_of_its_gap) /* W5 */
 {
     static char content[4000];
     memset(format_word(content, "placed running 0 "), '1', sizeof content - 32);
@@ -321,30 +310,4 @@ START_TEST(client_that_does_not_read_holds_one_batch_and_is_told_of_its_gap) /* 
     }
     ck_assert_uint_lt(LIST_FIRST(&rig.api->connections)->budget.bytes, 512 << 10);
     UNIT_WAIT_UNTIL(has_come("\"status\":410"), forget_all_but_the_end());
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_loop_test(tests, no_part_of_a_url_becomes_another_verb_type_or_field, 0,
-                        sizeof requests / sizeof *requests);
-    tcase_add_loop_test(tests, reply_becomes_json_in_which_no_number_is_rounded, 0, sizeof replies / sizeof *replies);
-    tcase_add_test(tests, machine_without_entities_has_no_such_paths);
-    tcase_add_loop_test(tests, request_waits_for_a_leader, 0, 2);
-    tcase_add_test(tests, message_that_finds_no_leader_surely_did_nothing);
-    tcase_add_test(tests, message_with_an_unknown_outcome_is_repeated_only_with_a_key);
-    tcase_add_test(tests, refused_repetition_leaves_the_outcome_unknown);
-    tcase_add_test(tests, stream_of_an_entity_has_its_state_and_then_each_later_change);
-    tcase_add_test(tests, stream_begins_although_the_last_change_is_older_than_the_history);
-    tcase_add_test(tests, stream_of_a_type_resumes_after_its_id);
-    tcase_add_test(tests, gap_is_told_but_a_passing_error_lets_an_event_source_try_again);
-    tcase_add_test(tests, event_source_tries_again_at_a_node_whose_machine_has_not_started);
-    tcase_add_test(tests, stream_has_a_call_while_its_state_is_unsent);
-    tcase_add_test(tests, client_that_does_not_read_holds_one_batch_and_is_told_of_its_gap);
-}
-
-int main(void)
-{
-    return unit_main("api entities", add);
 }

@@ -44,7 +44,7 @@ static struct client *only_client_open(void)
     return client;
 }
 
-START_TEST(an_answer_of_several_writes_is_complete_before_the_next_begins_or_the_connection_ends)
+TEST(an_answer_of_several_writes_is_complete_before_the_next_begins_or_the_connection_ends)
 {
     bool closed;
     ports_set_up();
@@ -54,9 +54,8 @@ START_TEST(an_answer_of_several_writes_is_complete_before_the_next_begins_or_the
     ck_assert(closed);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(the_page_comes_with_its_policy) /* O5 */
+TEST(the_page_comes_with_its_policy) /* O5 */
 {
     ports_set_up();
     answer_has(GET("/"), "\r\nContent-Security-Policy: default-src 'none'; connect-src 'self'; ");
@@ -64,9 +63,8 @@ START_TEST(the_page_comes_with_its_policy) /* O5 */
     answer_has(GET("/"), "; frame-ancestors 'none'\r\n");
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(an_answer_without_space_is_an_error_and_never_truncated)
+TEST(an_answer_without_space_is_an_error_and_never_truncated)
 {
     ports_set_up();
     rig.api->quotas.monitor.memory.bytes_max = 4096;
@@ -76,9 +74,8 @@ START_TEST(an_answer_without_space_is_an_error_and_never_truncated)
     answer_has(GET("/livez"), "HTTP/1.1 200");
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(history_wraps_around_and_an_unknown_since_gets_all_rows) /* O4 */
+TEST(history_wraps_around_and_an_unknown_since_gets_all_rows) /* O4 */
 {
     static const struct overview_row rows[OVERVIEW_ROWS_MAX] = {
         {.commands = 3}, [598] = {.commands = 1}, {.commands = 2}};
@@ -91,9 +88,8 @@ START_TEST(history_wraps_around_and_an_unknown_since_gets_all_rows) /* O4 */
     answer_has(GET("/status.json?since=1602"), "\"first\":1598,\"next\":1601,\"commands\":[1,2,3],");
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_loopback_port_tells_a_public_name_nothing) /* O5 */
+TEST_LOOP(a_loopback_port_tells_a_public_name_nothing, 0, 2) /* O5 */
 {
     ports_set_up();
     rig.port = _i == 0 ? client_port : monitor_port;
@@ -101,18 +97,16 @@ START_TEST(a_loopback_port_tells_a_public_name_nothing) /* O5 */
     answer_has("GET /livez HTTP/1.1\r\nHost: evil.example:7401\r\n\r\n", "HTTP/1.1 200");
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(the_monitor_port_speaks_neither_grpc_nor_tls) /* O6 */
+TEST(the_monitor_port_speaks_neither_grpc_nor_tls) /* O6 */
 {
     ports_set_up();
     answer_has("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "HTTP/1.1 505");
     answer_has("\x16\x03\x01", "HTTP/1.1 400");
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(probes_are_answered_when_clients_have_all_connections_and_memory) /* O6 */
+TEST(probes_are_answered_when_clients_have_all_connections_and_memory) /* O6 */
 {
     ports_set_up();
     const struct client *client = only_client_open();
@@ -121,9 +115,8 @@ START_TEST(probes_are_answered_when_clients_have_all_connections_and_memory) /* 
     ck_assert(!client->closed);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(unidentified_connections_on_the_monitor_port_keep_neither_probes_nor_clients_out) /* O6 */
+TEST(unidentified_connections_on_the_monitor_port_keep_neither_probes_nor_clients_out) /* O6 */
 {
     int fds[2 * API_MONITOR_CONNECTIONS_MAX];
     ports_set_up();
@@ -140,9 +133,8 @@ START_TEST(unidentified_connections_on_the_monitor_port_keep_neither_probes_nor_
     for (size_t i = 0; i < sizeof fds / sizeof *fds; i++) close(fds[i]);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_flood_from_another_host_does_not_disconnect_a_slow_probe) /* O6 */
+TEST(a_flood_from_another_host_does_not_disconnect_a_slow_probe) /* O6 */
 {
     int fds[2 * API_MONITOR_CONNECTIONS_MAX];
     char answer[16] = "";
@@ -162,9 +154,8 @@ START_TEST(a_flood_from_another_host_does_not_disconnect_a_slow_probe) /* O6 */
     close(probe);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_probe_on_a_full_client_port_is_answered_and_displaces_no_client) /* F11 */
+TEST(a_probe_on_a_full_client_port_is_answered_and_displaces_no_client) /* F11 */
 {
     ports_set_up();
     struct client *client = only_client_open();
@@ -177,9 +168,8 @@ START_TEST(a_probe_on_a_full_client_port_is_answered_and_displaces_no_client) /*
     answer_has(GET("/metrics"), "all connections are in use");
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_link_leads_to_the_monitor_port_if_others_can_reach_it) /* O6 */
+TEST(a_link_leads_to_the_monitor_port_if_others_can_reach_it) /* O6 */
 {
     static const struct {
         const char *client, *monitor, *page;
@@ -199,25 +189,4 @@ START_TEST(a_link_leads_to_the_monitor_port_if_others_can_reach_it) /* O6 */
         answer_has(GET("/status.json"), links[i].page);
     }
     rig_close(&rig);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, an_answer_of_several_writes_is_complete_before_the_next_begins_or_the_connection_ends);
-    tcase_add_test(tests, the_page_comes_with_its_policy);
-    tcase_add_test(tests, an_answer_without_space_is_an_error_and_never_truncated);
-    tcase_add_test(tests, history_wraps_around_and_an_unknown_since_gets_all_rows);
-    tcase_add_loop_test(tests, a_loopback_port_tells_a_public_name_nothing, 0, 2);
-    tcase_add_test(tests, the_monitor_port_speaks_neither_grpc_nor_tls);
-    tcase_add_test(tests, probes_are_answered_when_clients_have_all_connections_and_memory);
-    tcase_add_test(tests, unidentified_connections_on_the_monitor_port_keep_neither_probes_nor_clients_out);
-    tcase_add_test(tests, a_flood_from_another_host_does_not_disconnect_a_slow_probe);
-    tcase_add_test(tests, a_probe_on_a_full_client_port_is_answered_and_displaces_no_client);
-    tcase_add_test(tests, a_link_leads_to_the_monitor_port_if_others_can_reach_it);
-}
-
-int main(void)
-{
-    return unit_main("api_http", add);
 }

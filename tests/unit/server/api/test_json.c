@@ -73,6 +73,8 @@ static void tear_down(void)
     free(table);
 }
 
+TEST_FIXTURE(set_up, tear_down);
+
 static void put(int fd, const char *text)
 {
     ck_assert_int_eq(send(fd, text, strlen(text), MSG_NOSIGNAL), (ssize_t)strlen(text));
@@ -107,7 +109,7 @@ static void answer_next(void)
     fake_answer(&rig.node, 1, 0);
 }
 
-START_TEST(pipelined_calls_are_answered_in_order_even_after_a_half_close)
+TEST(pipelined_calls_are_answered_in_order_even_after_a_half_close)
 {
     int fd = begin(ADD POST("/v1/propose", "") "GET /livez HTTP/1.1\r\nHost: a\r\n\r\n");
     shutdown(fd, SHUT_WR);
@@ -119,9 +121,8 @@ START_TEST(pipelined_calls_are_answered_in_order_even_after_a_half_close)
     ck_assert(has_come(fd, "\r\n\r\n{\"number\":\"9\"}\nHTTP/1.1 200") && has_come(fd, "\r\n\r\n\x10\x09HTTP/1.1 200"));
     close(fd);
 }
-END_TEST
 
-START_TEST(unknown_outcome_does_not_look_like_a_refusal)
+TEST(unknown_outcome_does_not_look_like_a_refusal)
 {
     int fd = begin(POST("/v1/propose", ""));
     await_asked(1);
@@ -130,9 +131,8 @@ START_TEST(unknown_outcome_does_not_look_like_a_refusal)
     ck_assert(has_come(fd, "HTTP/1.1 503") && !has_come(fd, "lockstep-outcome"));
     close(fd);
 }
-END_TEST
 
-START_TEST(each_request_is_asked_for_its_body_once)
+TEST(each_request_is_asked_for_its_body_once)
 {
     int fd = rig_connect(&rig);
     for (int i = 0; i < 2; i++) {
@@ -147,9 +147,8 @@ START_TEST(each_request_is_asked_for_its_body_once)
     }
     close(fd);
 }
-END_TEST
 
-START_TEST(a_waiting_call_is_neither_silent_nor_idle_and_ends_at_its_deadline)
+TEST(a_waiting_call_is_neither_silent_nor_idle_and_ends_at_its_deadline)
 {
     int fd = begin(POST("/add", "Grpc-Timeout: 15S\r\n") "GET");
     await_asked(1);
@@ -158,9 +157,8 @@ START_TEST(a_waiting_call_is_neither_silent_nor_idle_and_ends_at_its_deadline)
     RIG_RUN_UNTIL(&rig, has_come(fd, "HTTP/1.1 504"));
     close(fd);
 }
-END_TEST
 
-START_TEST(a_stream_counts_for_its_client_until_the_client_leaves)
+TEST(a_stream_counts_for_its_client_until_the_client_leaves)
 {
     rig.api->quotas.limits[QUOTA_STREAMS] = 1;
     int fd = begin(FOLLOW), second = begin(FOLLOW);
@@ -171,7 +169,6 @@ START_TEST(a_stream_counts_for_its_client_until_the_client_leaves)
     ck_assert(rig.node.asked[0].cancelled);
     close(second);
 }
-END_TEST
 
 /* Answer the stream's step with these responses, and ask for another step. */
 static void step_answer(const void *responses, uint32_t n)
@@ -184,7 +181,7 @@ static void step_answer(const void *responses, uint32_t n)
     rig_settle(&rig);
 }
 
-START_TEST(each_response_is_a_chunk_and_a_corrupt_length_ends_the_stream)
+TEST(each_response_is_a_chunk_and_a_corrupt_length_ends_the_stream)
 {
     int fd = begin(FOLLOW);
     await_asked(1);
@@ -197,9 +194,8 @@ START_TEST(each_response_is_a_chunk_and_a_corrupt_length_ends_the_stream)
               has_come(fd, "corrupt"));
     close(fd);
 }
-END_TEST
 
-START_TEST(a_stream_that_is_not_read_gets_no_steps_and_is_closed)
+TEST(a_stream_that_is_not_read_gets_no_steps_and_is_closed)
 {
     static uint8_t response[9 + (1 << 19)] = "\0\0\x08\0\4\x0a\x80\x80\x20";
     memset(response + 9, 'a', 1 << 19);
@@ -215,9 +211,8 @@ START_TEST(a_stream_that_is_not_read_gets_no_steps_and_is_closed)
     RIG_RUN_UNTIL(&rig, rig.api->counters.closed_deaf == 1);
     close(fd);
 }
-END_TEST
 
-START_TEST(a_caller_may_be_idle_for_long_but_not_slow)
+TEST(a_caller_may_be_idle_for_long_but_not_slow)
 {
     int fd = begin(ADD);
     answer_next();
@@ -229,9 +224,8 @@ START_TEST(a_caller_may_be_idle_for_long_but_not_slow)
     RIG_RUN_UNTIL(&rig, rig.api->counters.closed_silent == 1);
     close(fd);
 }
-END_TEST
 
-START_TEST(a_stream_whose_client_fills_the_input_is_closed)
+TEST(a_stream_whose_client_fills_the_input_is_closed)
 {
     static char flood[API_HTTP_IN_BYTES_MAX + 1];
     int fd = begin(FOLLOW);
@@ -240,9 +234,8 @@ START_TEST(a_stream_whose_client_fills_the_input_is_closed)
     RIG_RUN_UNTIL(&rig, rig.api->call_count == 0);
     close(fd);
 }
-END_TEST
 
-START_TEST(jobs_outlive_their_table_and_their_connections)
+TEST(jobs_outlive_their_table_and_their_connections)
 {
     is_held = true;
     int running = begin(ADD);
@@ -270,9 +263,8 @@ START_TEST(jobs_outlive_their_table_and_their_connections)
     close(staying);
     close(later);
 }
-END_TEST
 
-START_TEST(large_responses_of_many_connections_all_arrive)
+TEST(large_responses_of_many_connections_all_arrive)
 {
     static uint8_t reply[60005] = "\x0a\xe0\xd4\x03"; /* a text of 60,000 bytes, each of which needs six in JSON */
     int fds[24];
@@ -289,9 +281,8 @@ START_TEST(large_responses_of_many_connections_all_arrive)
         close(fds[i]);
     }
 }
-END_TEST
 
-START_TEST(unusable_descriptors_cost_an_error)
+TEST(unusable_descriptors_cost_an_error)
 {
     memcpy(memmem(table->descriptors.at, table->descriptors.count, "proto3", 6), "proto9", 6);
     int fd = begin(ADD);
@@ -299,9 +290,8 @@ START_TEST(unusable_descriptors_cost_an_error)
     ck_assert(has_come(fd, "HTTP/1.1 500") && has_come(fd, "\r\nlockstep-outcome: not-appended\r\n"));
     close(fd);
 }
-END_TEST
 
-START_TEST(a_request_waits_for_a_machine_that_starts) /* SV4 */
+TEST(a_request_waits_for_a_machine_that_starts) /* SV4 */
 {
     rig.node.service = NULL;
     rig.node.status.runner.started = false;
@@ -314,9 +304,8 @@ START_TEST(a_request_waits_for_a_machine_that_starts) /* SV4 */
     await_asked(1);
     close(fd);
 }
-END_TEST
 
-START_TEST(a_stop_waits_for_the_answer)
+TEST(a_stop_waits_for_the_answer)
 {
     int fd = begin(ADD);
     await_asked(1);
@@ -330,29 +319,4 @@ START_TEST(a_stop_waits_for_the_answer)
     RIG_IDLE_UNTIL(&rig, api_drained(rig.api));
     ck_assert(has_come(fd, "Connection: close\r\n\r\n{\"number\":\"9\"}"));
     close(fd);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_test(tests, pipelined_calls_are_answered_in_order_even_after_a_half_close);
-    tcase_add_test(tests, unknown_outcome_does_not_look_like_a_refusal);
-    tcase_add_test(tests, each_request_is_asked_for_its_body_once);
-    tcase_add_test(tests, a_waiting_call_is_neither_silent_nor_idle_and_ends_at_its_deadline);
-    tcase_add_test(tests, a_stream_counts_for_its_client_until_the_client_leaves);
-    tcase_add_test(tests, each_response_is_a_chunk_and_a_corrupt_length_ends_the_stream);
-    tcase_add_test(tests, a_stream_that_is_not_read_gets_no_steps_and_is_closed);
-    tcase_add_test(tests, a_caller_may_be_idle_for_long_but_not_slow);
-    tcase_add_test(tests, a_stream_whose_client_fills_the_input_is_closed);
-    tcase_add_test(tests, jobs_outlive_their_table_and_their_connections);
-    tcase_add_test(tests, large_responses_of_many_connections_all_arrive);
-    tcase_add_test(tests, unusable_descriptors_cost_an_error);
-    tcase_add_test(tests, a_request_waits_for_a_machine_that_starts);
-    tcase_add_test(tests, a_stop_waits_for_the_answer);
-}
-
-int main(void)
-{
-    return unit_main("api_json", add);
 }

@@ -20,7 +20,7 @@ uid_t geteuid(void)
     return (uid_t)syscall(SYS_geteuid) + node_user_offset;
 }
 
-START_TEST(only_a_whole_request_about_the_machine_reaches_the_node)
+TEST(only_a_whole_request_about_the_machine_reaches_the_node)
 {
     static const struct {
         int action;
@@ -54,7 +54,6 @@ START_TEST(only_a_whole_request_about_the_machine_reaches_the_node)
     }
     rig_close(&rig);
 }
-END_TEST
 
 static int action_status(struct client *client, int action, uint64_t ticket)
 {
@@ -70,7 +69,7 @@ static int action_status(struct client *client, int action, uint64_t ticket)
     return client->calls[0].status;
 }
 
-START_TEST(plain_text_from_loopback_may_operate_but_brings_no_code) /* U8 */
+TEST(plain_text_from_loopback_may_operate_but_brings_no_code) /* U8 */
 {
     rig_init(&rig);
     rig_open(&rig);
@@ -81,7 +80,6 @@ START_TEST(plain_text_from_loopback_may_operate_but_brings_no_code) /* U8 */
     }
     rig_close(&rig);
 }
-END_TEST
 
 static void tries_count(void *context, enum node_log_level level, const char *module, const char *text)
 {
@@ -91,7 +89,7 @@ static void tries_count(void *context, enum node_log_level level, const char *mo
     tries_logged += strncmp(text, start, strlen(start)) == 0;
 }
 
-START_TEST(each_attempt_to_run_a_file_is_logged_once_with_its_user) /* U8 */
+TEST(each_attempt_to_run_a_file_is_logged_once_with_its_user) /* U8 */
 {
     rig_init(&rig);
     rig.options.log = tries_count;
@@ -102,9 +100,8 @@ START_TEST(each_attempt_to_run_a_file_is_logged_once_with_its_user) /* U8 */
     ck_assert_uint_eq(tries_logged, 2);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(the_unix_socket_closes_for_another_user) /* U8 */
+TEST(the_unix_socket_closes_for_another_user) /* U8 */
 {
     bool is_root = getuid() == 0;
     rig_init(&rig);
@@ -125,7 +122,6 @@ START_TEST(the_unix_socket_closes_for_another_user) /* U8 */
     close(fd);
     rig_close(&rig);
 }
-END_TEST
 
 static bool is_dialled(const char *host, uid_t user)
 {
@@ -135,7 +131,7 @@ static bool is_dialled(const char *host, uid_t user)
     return fd >= 0 && close(fd) == 0;
 }
 
-START_TEST(a_client_finds_the_socket_of_its_address_and_of_the_expected_user_only) /* U8 */
+TEST_LOOP(a_client_finds_the_socket_of_its_address_and_of_the_expected_user_only, 0, 2) /* U8 */
 {
     rig_init(&rig);
     if (_i == 1) snprintf(rig.address, sizeof rig.address, "0.0.0.0:%d", rig.port);
@@ -145,19 +141,4 @@ START_TEST(a_client_finds_the_socket_of_its_address_and_of_the_expected_user_onl
     ck_assert(is_dialled("127.0.0.2", getuid()) == (_i == 1));
     ck_assert(!is_dialled("203.0.113.9", getuid())); /* another computer; nothing is sent */
     rig_close(&rig);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, only_a_whole_request_about_the_machine_reaches_the_node);
-    tcase_add_test(tests, plain_text_from_loopback_may_operate_but_brings_no_code);
-    tcase_add_test(tests, each_attempt_to_run_a_file_is_logged_once_with_its_user);
-    tcase_add_test(tests, the_unix_socket_closes_for_another_user);
-    tcase_add_loop_test(tests, a_client_finds_the_socket_of_its_address_and_of_the_expected_user_only, 0, 2);
-}
-
-int main(void)
-{
-    return unit_main("api machine", add);
 }

@@ -63,7 +63,7 @@ static const struct {
     {QUOTA_STREAMS, 1, LOCKSTEP "ProposeStream", "1 streams and watchers"},
 };
 
-START_TEST(a_limit_counts_all_connections_of_a_client_and_no_others)
+TEST_LOOP(a_limit_counts_all_connections_of_a_client_and_no_others, 0, sizeof kinds / sizeof *kinds)
 {
     set_up();
     rig.api->quotas.limits[kinds[_i].kind] = kinds[_i].limit;
@@ -79,9 +79,8 @@ START_TEST(a_limit_counts_all_connections_of_a_client_and_no_others)
     ck_assert_int_eq(rig_metric(&rig, "client_over_quota_total"), 1);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_stream_waits_for_its_quota_which_a_closed_connection_still_uses)
+TEST_LOOP(a_stream_waits_for_its_quota_which_a_closed_connection_still_uses, 0, 2)
 {
     set_up();
     rig.api->quotas.limits[kinds[_i].kind] = kinds[_i].limit;
@@ -97,9 +96,8 @@ START_TEST(a_stream_waits_for_its_quota_which_a_closed_connection_still_uses)
     ck_assert_uint_eq(rig.node.asked_count - rig.node.answered_count, 1);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(the_session_of_a_client_without_a_name_counts_for_its_address) /* E9 */
+TEST(the_session_of_a_client_without_a_name_counts_for_its_address) /* E9 */
 {
     set_up();
     ask(honest, 0, LOCKSTEP "OpenSession");
@@ -111,9 +109,8 @@ START_TEST(the_session_of_a_client_without_a_name_counts_for_its_address) /* E9 
     answer_all();
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(streams_leave_space_for_the_same_clients_unary_calls)
+TEST(streams_leave_space_for_the_same_clients_unary_calls)
 {
     set_up();
     rig.api->quotas.limits[QUOTA_COMMANDS] = 8;
@@ -121,9 +118,8 @@ START_TEST(streams_leave_space_for_the_same_clients_unary_calls)
     ck_assert_uint_eq(ask(twin, 0, LOCKSTEP "Propose")->ends, 0);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(streams_yield_only_while_another_client_asks) /* Z6 */
+TEST_LOOP(streams_yield_only_while_another_client_asks, 0, 2) /* Z6 */
 {
     set_up();
     rig.api->quotas.limits[QUOTA_COMMANDS] = 8;
@@ -133,9 +129,8 @@ START_TEST(streams_yield_only_while_another_client_asks) /* Z6 */
     ck_assert_uint_eq(rig.node.asked_count - 2, _i == 0 ? 7 : 3);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(the_memory_of_a_clients_connections_has_a_common_limit)
+TEST(the_memory_of_a_clients_connections_has_a_common_limit)
 {
     set_up();
     struct pool_budget *budget = &TAILQ_FIRST(&rig.api->quotas.idle)->budget; /* of `greedy` */
@@ -148,9 +143,8 @@ START_TEST(the_memory_of_a_clients_connections_has_a_common_limit)
     ck_assert_uint_eq(ask(twin, 0, LOCKSTEP "Propose")->ends, 0);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_connection_over_the_quota_replaces_only_an_idle_one_of_the_same_client)
+TEST_LOOP(a_connection_over_the_quota_replaces_only_an_idle_one_of_the_same_client, 0, 2)
 {
     bool is_twin_busy = _i == 1;
     set_up();
@@ -162,9 +156,8 @@ START_TEST(a_connection_over_the_quota_replaces_only_an_idle_one_of_the_same_cli
     ck_assert(!greedy->closed && !honest->closed);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_full_table_closes_the_longest_idle_connection)
+TEST(a_full_table_closes_the_longest_idle_connection)
 {
     set_up();
     rig.api->options.connections_max = 3;
@@ -175,9 +168,8 @@ START_TEST(a_full_table_closes_the_longest_idle_connection)
     ck_assert_uint_eq(twin->drains, 1);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_named_connection_leaves_the_quota_of_its_address)
+TEST(a_named_connection_leaves_the_quota_of_its_address)
 {
     set_up();
     rig.api->quotas.limits[QUOTA_CONNECTIONS] = 2;
@@ -193,9 +185,8 @@ START_TEST(a_named_connection_leaves_the_quota_of_its_address)
     for (int i = 0; i < 3; i++) close(fds[i]);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(unidentified_connections_get_half_of_the_time_however_many_addresses_they_have) /* Z2 */
+TEST(unidentified_connections_get_half_of_the_time_however_many_addresses_they_have) /* Z2 */
 {
     int fds[30];
     int64_t spent_ns[2] = {0, 0};
@@ -217,7 +208,6 @@ START_TEST(unidentified_connections_get_half_of_the_time_however_many_addresses_
     for (int i = 0; i < 30; i++) close(fds[i]);
     rig_close(&rig);
 }
-END_TEST
 
 /* Replaces the C library's function, whose effect a sanitizer's heap would hide. */
 static unsigned trims;
@@ -229,7 +219,7 @@ int malloc_trim(size_t pad)
     return 1;
 }
 
-START_TEST(memory_of_a_burst_goes_back_to_the_system_while_the_streams_stay_open) /* Z7 */
+TEST(memory_of_a_burst_goes_back_to_the_system_while_the_streams_stay_open) /* Z7 */
 {
     static void *blocks[2000];
     set_up();
@@ -249,9 +239,8 @@ START_TEST(memory_of_a_burst_goes_back_to_the_system_while_the_streams_stay_open
     ck_assert_uint_eq(greedy->calls[0].ends, 0);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(memory_that_is_used_every_second_stays_in_the_pool) /* Z7 */
+TEST(memory_that_is_used_every_second_stays_in_the_pool) /* Z7 */
 {
     struct pool pool;
     struct pool_budget budget = {.pool = &pool, .bytes_max = 1 << 20};
@@ -266,9 +255,8 @@ START_TEST(memory_that_is_used_every_second_stays_in_the_pool) /* Z7 */
     }
     pool_close(&pool);
 }
-END_TEST
 
-START_TEST(clients_get_equal_time_however_many_connections_they_have)
+TEST(clients_get_equal_time_however_many_connections_they_have)
 {
     set_up();
     const struct quota *modest = LIST_FIRST(&rig.api->connections)->quota;
@@ -286,28 +274,4 @@ START_TEST(clients_get_equal_time_however_many_connections_they_have)
     ck_assert_int_gt(spent_ns[0], 480 * API_MS);
     ck_assert_int_gt(spent_ns[1], 480 * API_MS);
     rig_close(&rig);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_loop_test(tests, a_limit_counts_all_connections_of_a_client_and_no_others, 0,
-                        sizeof kinds / sizeof *kinds);
-    tcase_add_loop_test(tests, a_stream_waits_for_its_quota_which_a_closed_connection_still_uses, 0, 2);
-    tcase_add_test(tests, the_session_of_a_client_without_a_name_counts_for_its_address);
-    tcase_add_test(tests, streams_leave_space_for_the_same_clients_unary_calls);
-    tcase_add_loop_test(tests, streams_yield_only_while_another_client_asks, 0, 2);
-    tcase_add_test(tests, the_memory_of_a_clients_connections_has_a_common_limit);
-    tcase_add_loop_test(tests, a_connection_over_the_quota_replaces_only_an_idle_one_of_the_same_client, 0, 2);
-    tcase_add_test(tests, a_full_table_closes_the_longest_idle_connection);
-    tcase_add_test(tests, a_named_connection_leaves_the_quota_of_its_address);
-    tcase_add_test(tests, unidentified_connections_get_half_of_the_time_however_many_addresses_they_have);
-    tcase_add_test(tests, memory_of_a_burst_goes_back_to_the_system_while_the_streams_stay_open);
-    tcase_add_test(tests, memory_that_is_used_every_second_stays_in_the_pool);
-    tcase_add_test(tests, clients_get_equal_time_however_many_connections_they_have);
-}
-
-int main(void)
-{
-    return unit_main("api quotas", add);
 }

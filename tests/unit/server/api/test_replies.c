@@ -45,6 +45,8 @@ static void finish(void)
     topics_close(topics);
 }
 
+TEST_FIXTURE(begin, finish);
+
 static uint32_t open_count(void)
 {
     return rig.node.asked_count - rig.node.answered_count;
@@ -110,7 +112,7 @@ static void expect_given_up(const struct client_call *call, enum grpc_status sta
                   call->message);
 }
 
-START_TEST(call_sleeps_until_its_own_event_and_answers_with_the_place_of_its_command) /* SV16 */
+TEST(call_sleeps_until_its_own_event_and_answers_with_the_place_of_its_command) /* SV16 */
 {
     struct client_call *call = defer(0);
     add_event(".reply/70");
@@ -131,9 +133,8 @@ START_TEST(call_sleeps_until_its_own_event_and_answers_with_the_place_of_its_com
     ck_assert_mem_eq(reply.body, "sold out", reply.body_bytes);
     ck_assert_uint_eq(rig.api->waiters.count + rig.api->watchers.count, 0);
 }
-END_TEST
 
-START_TEST(event_that_came_before_the_pending_answer_is_not_missed) /* SV7 */
+TEST(event_that_came_before_the_pending_answer_is_not_missed) /* SV7 */
 {
     start(&client->calls[0], RPC_PROPOSE, 0, "yes");
     rig_settle(&rig);
@@ -142,9 +143,8 @@ START_TEST(event_that_came_before_the_pending_answer_is_not_missed) /* SV7 */
     answer(LOCKSTEP_PENDING, PENDING);
     ck_assert_uint_eq(open_count(), 1);
 }
-END_TEST
 
-START_TEST(query_waits_like_a_command)
+TEST(query_waits_like_a_command)
 {
     struct query_response response;
     struct client_call *call = defer_with(0, RPC_QUERY, 0, "yes");
@@ -154,9 +154,8 @@ START_TEST(query_waits_like_a_command)
     ck_assert_int_eq(query_response_read(call->last, call->last_bytes, &response), 0);
     ck_assert(response.reply.code == 0 && response.reply.body_bytes == 4);
 }
-END_TEST
 
-START_TEST(call_asks_again_whenever_its_event_may_be_lost) /* SV7 */
+TEST(call_asks_again_whenever_its_event_may_be_lost) /* SV7 */
 {
     struct client_call *call = defer(0);
     topics_rewind(topics, 100); /* a snapshot was installed */
@@ -175,17 +174,15 @@ START_TEST(call_asks_again_whenever_its_event_may_be_lost) /* SV7 */
     answer(0, "held");
     ck_assert_int_eq(reply_of(call).code, 0);
 }
-END_TEST
 
-START_TEST(pending_answer_is_passed_on_if_the_client_asks_for_that_or_the_machine_is_plain)
+TEST(pending_answer_is_passed_on_if_the_client_asks_for_that_or_the_machine_is_plain)
 {
     ck_assert_int_eq(reply_of(defer_with(0, RPC_PROPOSE, 0, "no")).code, LOCKSTEP_PENDING);
     rig.node.status.runner.has_entities = false;
     ck_assert_int_eq(reply_of(defer(1)).code, LOCKSTEP_PENDING);
 }
-END_TEST
 
-START_TEST(call_without_a_deadline_waits_for_ten_minutes)
+TEST(call_without_a_deadline_waits_for_ten_minutes)
 {
     struct client_call *patient = defer(0), *hasty = defer_with(1, RPC_PROPOSE, 500 * API_MS, "yes");
     RIG_RUN_UNTIL(&rig, hasty->ends == 1);
@@ -197,9 +194,8 @@ START_TEST(call_without_a_deadline_waits_for_ten_minutes)
     expect_given_up(patient, GRPC_DEADLINE_EXCEEDED, "deadline");
     ck_assert_uint_eq(rig.api->waiters.asking, 0);
 }
-END_TEST
 
-START_TEST(call_outlasts_an_election_but_not_an_isolation) /* SV17 */
+TEST(call_outlasts_an_election_but_not_an_isolation) /* SV17 */
 {
     struct client_call *call = defer(0);
     rig.node.view.is_current = false;
@@ -216,9 +212,8 @@ START_TEST(call_outlasts_an_election_but_not_an_isolation) /* SV17 */
     RIG_RUN_UNTIL(&rig, call->ends == 1);
     expect_given_up(call, GRPC_UNAVAILABLE, "no leader");
 }
-END_TEST
 
-START_TEST(node_that_stops_tells_its_waiting_calls) /* SV17 */
+TEST(node_that_stops_tells_its_waiting_calls) /* SV17 */
 {
     struct client_call *call = defer(0);
     api_stop(rig.api);
@@ -226,9 +221,8 @@ START_TEST(node_that_stops_tells_its_waiting_calls) /* SV17 */
     RIG_IDLE_UNTIL(&rig, call->ends == 1 && api_drained(rig.api));
     expect_given_up(call, GRPC_UNAVAILABLE, "stopping");
 }
-END_TEST
 
-START_TEST(call_does_not_go_back_to_sleep_in_a_node_that_stops) /* SV17 */
+TEST(call_does_not_go_back_to_sleep_in_a_node_that_stops) /* SV17 */
 {
     struct client_call *call = defer(0);
     RIG_RUN_UNTIL(&rig, open_count() == 1);
@@ -236,9 +230,8 @@ START_TEST(call_does_not_go_back_to_sleep_in_a_node_that_stops) /* SV17 */
     answer(LOCKSTEP_PENDING, PENDING);
     expect_given_up(call, GRPC_UNAVAILABLE, "stopping");
 }
-END_TEST
 
-START_TEST(restored_cluster_leaves_the_outcome_unknown) /* SV17 */
+TEST(restored_cluster_leaves_the_outcome_unknown) /* SV17 */
 {
     struct client_call *call = defer(0);
     rig.node.refuse = LOCKSTEP_ENOTFOUND;
@@ -247,9 +240,8 @@ START_TEST(restored_cluster_leaves_the_outcome_unknown) /* SV17 */
     ck_assert(call->ends == 1 && call->status == GRPC_UNAVAILABLE);
     ck_assert_str_eq(call->outcome, "");
 }
-END_TEST
 
-START_TEST(call_beyond_the_quota_or_the_watchers_is_told_that_its_command_was_applied) /* SV17 */
+TEST(call_beyond_the_quota_or_the_watchers_is_told_that_its_command_was_applied) /* SV17 */
 {
     rig.api->quotas.limits[QUOTA_STREAMS] = 1;
     struct client_call *first = defer(0);
@@ -263,9 +255,8 @@ START_TEST(call_beyond_the_quota_or_the_watchers_is_told_that_its_command_was_ap
     rig.api->watchers.count = 0;
     ck_assert_uint_eq(defer(3)->ends, 0);
 }
-END_TEST
 
-START_TEST(many_calls_that_wake_together_leave_the_queries_to_other_clients) /* SV16 */
+TEST(many_calls_that_wake_together_leave_the_queries_to_other_clients) /* SV16 */
 {
     enum { CALLS = 1000 };
     struct client_call *calls = &client->calls[0]; /* counts for all */
@@ -284,7 +275,6 @@ START_TEST(many_calls_that_wake_together_leave_the_queries_to_other_clients) /* 
     RIG_IDLE_UNTIL(&rig, calls->ends == CALLS);
     ck_assert_uint_eq(calls->messages, CALLS);
 }
-END_TEST
 
 /* Make a request by HTTP whose first answer is pending. Returns the socket. */
 static int defer_by_http(const char *header)
@@ -304,7 +294,7 @@ static void expect_status_line(int fd, const char *line)
     close(fd);
 }
 
-START_TEST(http_request_waits_until_its_client_leaves)
+TEST(http_request_waits_until_its_client_leaves)
 {
     expect_status_line(defer_by_http("Lockstep-Wait: no\r\n"), "HTTP/1.1 202 Accepted");
 
@@ -317,38 +307,12 @@ START_TEST(http_request_waits_until_its_client_leaves)
     answer(LOCKSTEP_NO_REPLY, "too late");
     expect_status_line(fd, "HTTP/1.1 504");
 }
-END_TEST
 
-START_TEST(entity_that_ends_without_a_reply_has_not_refused)
+TEST(entity_that_ends_without_a_reply_has_not_refused)
 {
     int fd = defer_by_http("");
     add_event(".reply/7");
     rig_settle(&rig);
     answer(LOCKSTEP_ENDED, "it has ended");
     expect_status_line(fd, "HTTP/1.1 410");
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, begin, finish);
-    tcase_add_test(tests, call_sleeps_until_its_own_event_and_answers_with_the_place_of_its_command);
-    tcase_add_test(tests, event_that_came_before_the_pending_answer_is_not_missed);
-    tcase_add_test(tests, query_waits_like_a_command);
-    tcase_add_test(tests, call_asks_again_whenever_its_event_may_be_lost);
-    tcase_add_test(tests, pending_answer_is_passed_on_if_the_client_asks_for_that_or_the_machine_is_plain);
-    tcase_add_test(tests, call_without_a_deadline_waits_for_ten_minutes);
-    tcase_add_test(tests, call_outlasts_an_election_but_not_an_isolation);
-    tcase_add_test(tests, node_that_stops_tells_its_waiting_calls);
-    tcase_add_test(tests, call_does_not_go_back_to_sleep_in_a_node_that_stops);
-    tcase_add_test(tests, restored_cluster_leaves_the_outcome_unknown);
-    tcase_add_test(tests, call_beyond_the_quota_or_the_watchers_is_told_that_its_command_was_applied);
-    tcase_add_test(tests, many_calls_that_wake_together_leave_the_queries_to_other_clients);
-    tcase_add_test(tests, http_request_waits_until_its_client_leaves);
-    tcase_add_test(tests, entity_that_ends_without_a_reply_has_not_refused);
-}
-
-int main(void)
-{
-    return unit_main("api replies", add);
 }

@@ -42,7 +42,7 @@ static void propose(unsigned index, const char *command)
     client_call(client, index, LOCKSTEP "Propose", bytes, propose_bytes(bytes, command), false);
 }
 
-START_TEST(a_command_is_proposed_and_its_outcome_answered)
+TEST(a_command_is_proposed_and_its_outcome_answered)
 {
     set_up();
     propose(0, "put k v");
@@ -70,9 +70,8 @@ START_TEST(a_command_is_proposed_and_its_outcome_answered)
     ck_assert(api_drained(rig.api));
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(forwarding_can_be_declined)
+TEST(forwarding_can_be_declined)
 {
     set_up();
     uint8_t bytes[64];
@@ -83,7 +82,6 @@ START_TEST(forwarding_can_be_declined)
     ck_assert(!rig.node.asked[0].may_forward);
     rig_close(&rig);
 }
-END_TEST
 
 static const struct {
     int error, status;
@@ -103,7 +101,7 @@ static const struct {
     {LOCKSTEP_EMACHINE, GRPC_INTERNAL, "", "", ""},
 };
 
-START_TEST(errors_are_told_by_status_and_trailers)
+TEST(errors_are_told_by_status_and_trailers)
 {
     set_up();
     rig.node.leader = 1;
@@ -129,9 +127,8 @@ START_TEST(errors_are_told_by_status_and_trailers)
     ck_assert_int_eq(seen(0)->status, GRPC_UNAVAILABLE);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_machines_refusal_is_an_answer)
+TEST(a_machines_refusal_is_an_answer)
 {
     set_up();
     propose(0, "x");
@@ -146,7 +143,6 @@ START_TEST(a_machines_refusal_is_an_answer)
     ck_assert_int_eq(response.reply.code, -3);
     rig_close(&rig);
 }
-END_TEST
 
 static void ask_about(const char *method, uint64_t session, uint64_t seq)
 {
@@ -165,7 +161,7 @@ static void propose_ends(struct reply outcome)
     rig_settle(&rig);
 }
 
-START_TEST(sessions_are_commands_of_their_own_kind) /* M1 */
+TEST(sessions_are_commands_of_their_own_kind) /* M1 */
 {
     set_up();
     client_call(client, 0, LOCKSTEP "OpenSession", "", 0, false);
@@ -208,7 +204,6 @@ START_TEST(sessions_are_commands_of_their_own_kind) /* M1 */
     ck_assert_str_eq(seen(0)->retry_after, "1000");
     rig_close(&rig);
 }
-END_TEST
 
 static struct propose_result outcome_of(struct reply answer)
 {
@@ -226,7 +221,7 @@ static struct propose_result outcome_of(struct reply answer)
     return result;
 }
 
-START_TEST(what_became_of_a_command_is_told)
+TEST(what_became_of_a_command_is_told)
 {
     set_up();
     struct propose_result result =
@@ -252,9 +247,8 @@ START_TEST(what_became_of_a_command_is_told)
     ck_assert_uint_eq(outcome_of((struct reply){.error = LOCKSTEP_EREPLIED}).outcome, PROPOSE_UNKNOWN);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(malformed_and_missing_and_second_messages_are_refused)
+TEST(malformed_and_missing_and_second_messages_are_refused)
 {
     set_up();
     client_call(client, 0, LOCKSTEP "Propose", "\x0a\x7f", 2, false);
@@ -278,9 +272,8 @@ START_TEST(malformed_and_missing_and_second_messages_are_refused)
     rig_settle(&rig);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_message_over_the_limit_was_surely_not_appended)
+TEST(a_message_over_the_limit_was_surely_not_appended)
 {
     set_up();
     uint8_t *bytes = calloc(1, (4 << 20) + 1);
@@ -293,9 +286,8 @@ START_TEST(a_message_over_the_limit_was_surely_not_appended)
     free(bytes);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(queries_are_asked_and_answered)
+TEST(queries_are_asked_and_answered)
 {
     set_up();
     uint8_t bytes[64];
@@ -336,9 +328,8 @@ START_TEST(queries_are_asked_and_answered)
     ck_assert_int_eq(seen(1)->status, GRPC_INVALID_ARGUMENT);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_query_about_another_clusters_index_is_told_both_ids)
+TEST(a_query_about_another_clusters_index_is_told_both_ids)
 {
     set_up();
     struct query_request request = {.min_index = 77, .cluster_id = 0xc1, .consistency = NODE_LOCAL};
@@ -353,9 +344,8 @@ START_TEST(a_query_about_another_clusters_index_is_told_both_ids)
         strstr(seen(0)->message, "of cluster 00000000000000c1, and this is cluster 00000000000000c2"));
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_query_of_little_time_has_half_of_it_to_wait)
+TEST(a_query_of_little_time_has_half_of_it_to_wait)
 {
     set_up();
     const uint64_t timeout_ns = 40000000; /* less than the API server's own ticks */
@@ -373,9 +363,8 @@ START_TEST(a_query_of_little_time_has_half_of_it_to_wait)
     ck_assert(seen(0)->from_server);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(status_tells_what_the_node_knows)
+TEST(status_tells_what_the_node_knows)
 {
     set_up();
     rig.node.status.observers = (struct transport_observers){.count = 2, .lag_bytes = 640, .lapped = 3};
@@ -405,9 +394,8 @@ START_TEST(status_tells_what_the_node_knows)
     lockstep__v1__status_response__free_unpacked(status, NULL);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(leadership_is_transferred_on_request)
+TEST(leadership_is_transferred_on_request)
 {
     set_up();
     client_call(client, 0, "/lockstep.v1.Admin/TransferLeader", "\x0a\x02n2", 4, false);
@@ -431,7 +419,6 @@ START_TEST(leadership_is_transferred_on_request)
     ck_assert_int_eq(seen(0)->status, GRPC_NOT_FOUND);
     rig_close(&rig);
 }
-END_TEST
 
 static void change_member(const Lockstep__V1__ChangeMemberRequest *request)
 {
@@ -441,7 +428,7 @@ static void change_member(const Lockstep__V1__ChangeMemberRequest *request)
     rig_settle(&rig);
 }
 
-START_TEST(change_of_members_is_answered_when_it_has_ended)
+TEST(change_of_members_is_answered_when_it_has_ended)
 {
     static char name[] = "n4", at[] = "127.0.0.1:7404", peer[] = "127.0.0.1:7504", quote[] = "n\"4",
                 any[] = "0.0.0.0:7404";
@@ -496,7 +483,6 @@ START_TEST(change_of_members_is_answered_when_it_has_ended)
     ck_assert_uint_eq(rig.node.asked_count, so_far);
     rig_close(&rig);
 }
-END_TEST
 
 static void recover(const char *cluster, uint64_t cluster_id, uint64_t member_id)
 {
@@ -507,7 +493,7 @@ static void recover(const char *cluster, uint64_t cluster_id, uint64_t member_id
     rig_settle(&rig);
 }
 
-START_TEST(recovery_begins_only_for_the_plan_that_was_confirmed)
+TEST(recovery_begins_only_for_the_plan_that_was_confirmed)
 {
     set_up();
     rig.node.status.identity.bootstrap.cluster_id = 42;
@@ -530,7 +516,6 @@ START_TEST(recovery_begins_only_for_the_plan_that_was_confirmed)
     ck_assert_mem_eq(seen(0)->last, "\x09\x67\x12\0\0\0\0\0\0", 9); /* the new cluster's id */
     rig_close(&rig);
 }
-END_TEST
 
 static int health(const char *service)
 {
@@ -541,7 +526,7 @@ static int health(const char *service)
     return seen(9)->status == GRPC_OK ? seen(9)->last[1] : -seen(9)->status;
 }
 
-START_TEST(health_tells_ready_and_leading_apart)
+TEST(health_tells_ready_and_leading_apart)
 {
     enum { SERVING = 1, NOT_SERVING = 2 };
     set_up();
@@ -557,9 +542,8 @@ START_TEST(health_tells_ready_and_leading_apart)
     ck_assert_int_eq(health(""), SERVING);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_health_watcher_is_told_every_change_once)
+TEST(a_health_watcher_is_told_every_change_once)
 {
     set_up();
     client_call(client, 0, "/grpc.health.v1.Health/Watch", "\x0a\x0flockstep.leader", 17, false);
@@ -591,14 +575,13 @@ START_TEST(a_health_watcher_is_told_every_change_once)
     ck_assert_uint_eq(seen(0)->messages, 3);
     rig_close(&rig);
 }
-END_TEST
 
 static bool last_has(unsigned index, const char *text)
 {
     return memmem(seen(index)->last, seen(index)->last_bytes, text, strlen(text)) != NULL;
 }
 
-START_TEST(reflection_tells_services_and_files)
+TEST(reflection_tells_services_and_files)
 {
     static const char *const versions[] = {"/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
                                            "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"};
@@ -642,9 +625,8 @@ START_TEST(reflection_tells_services_and_files)
         rig_close(&rig);
     }
 }
-END_TEST
 
-START_TEST(a_deadline_ends_the_wait_and_not_the_command)
+TEST(a_deadline_ends_the_wait_and_not_the_command)
 {
     set_up();
     uint8_t bytes[64];
@@ -664,9 +646,8 @@ START_TEST(a_deadline_ends_the_wait_and_not_the_command)
     rig_settle(&rig);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_unary_call_waits_ten_minutes_at_most)
+TEST(a_unary_call_waits_ten_minutes_at_most)
 {
     set_up();
     uint8_t bytes[64];
@@ -681,10 +662,9 @@ START_TEST(a_unary_call_waits_ten_minutes_at_most)
     ck_assert_uint_le(found->deadline_ns, api_now_ns(rig.api) + UINT64_C(600000000000));
     rig_close(&rig);
 }
-END_TEST
 
 /* Each tick checks only the list of calls whose deadlines fall into that tick. */
-START_TEST(a_call_is_looked_at_when_its_deadline_is_due)
+TEST(a_call_is_looked_at_when_its_deadline_is_due)
 {
     set_up();
     uint8_t bytes[64];
@@ -704,9 +684,8 @@ START_TEST(a_call_is_looked_at_when_its_deadline_is_due)
     ck_assert_uint_eq(ticks, 1); /* the stream has no deadline */
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_cancelled_call_and_a_lost_connection_leave_the_command)
+TEST(a_cancelled_call_and_a_lost_connection_leave_the_command)
 {
     set_up();
     propose(0, "x");
@@ -722,9 +701,8 @@ START_TEST(a_cancelled_call_and_a_lost_connection_leave_the_command)
     fake_answer(&rig.node, 2, 0);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_query_that_waits_is_cancelled_with_its_call)
+TEST(a_query_that_waits_is_cancelled_with_its_call)
 {
     set_up(); /* a connection's share: 16 queries */
     uint8_t bytes[16];
@@ -744,9 +722,8 @@ START_TEST(a_query_that_waits_is_cancelled_with_its_call)
     ck_assert(api_drained(rig.api));
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_query_that_runs_counts_until_it_is_answered)
+TEST(a_query_that_runs_counts_until_it_is_answered)
 {
     set_up();
     rig.node.queries_run = true;
@@ -765,9 +742,8 @@ START_TEST(a_query_that_runs_counts_until_it_is_answered)
     ck_assert_uint_eq(rig.node.asked_count, 1);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(proposals_are_bounded)
+TEST(proposals_are_bounded)
 {
     rig_init(&rig);
     rig.options.proposals_max = 16; /* a connection's share: 4 */
@@ -780,9 +756,8 @@ START_TEST(proposals_are_bounded)
     ck_assert_str_eq(seen(6)->outcome, "not-appended");
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_stopping_api_server_finishes_what_runs_and_says_goaway)
+TEST(a_stopping_api_server_finishes_what_runs_and_says_goaway)
 {
     set_up();
     propose(0, "x");
@@ -800,9 +775,8 @@ START_TEST(a_stopping_api_server_finishes_what_runs_and_says_goaway)
     ck_assert(client->closed);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(http_paths_are_served)
+TEST(http_paths_are_served)
 {
     bool closed;
     set_up();
@@ -842,9 +816,8 @@ START_TEST(http_paths_are_served)
     ck_assert_int_ge(rig_metric(&rig, "client_http_requests_total"), 8);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(no_name_ends_the_label_that_contains_it)
+TEST(no_name_ends_the_label_that_contains_it)
 {
     set_up();
     snprintf(rig.node.options.members[1].name, sizeof rig.node.options.members[1].name, "%s", "x\"} 1\\");
@@ -853,9 +826,8 @@ START_TEST(no_name_ends_the_label_that_contains_it)
     ck_assert_ptr_nonnull(strstr(text, "\nlockstep_peer_lag_bytes{peer=\"x\\\"} 1\\\\\"} "));
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_client_that_closes_its_side_after_the_request_gets_its_answer)
+TEST(a_client_that_closes_its_side_after_the_request_gets_its_answer)
 {
     static const char request[] = "GET /livez HTTP/1.1\r\nHost: a\r\n\r\n";
     char answer[1024];
@@ -872,9 +844,8 @@ START_TEST(a_client_that_closes_its_side_after_the_request_gets_its_answer)
     close(fd);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(garbage_is_refused_and_counted_and_nobody_else_notices)
+TEST(garbage_is_refused_and_counted_and_nobody_else_notices)
 {
     bool closed;
     set_up();
@@ -894,9 +865,8 @@ START_TEST(garbage_is_refused_and_counted_and_nobody_else_notices)
     ck_assert_int_eq(seen(0)->status, GRPC_OK);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(connections_over_the_limit_are_closed_and_counted)
+TEST(connections_over_the_limit_are_closed_and_counted)
 {
     rig_init(&rig);
     rig.options.connections_max = 2;
@@ -915,9 +885,8 @@ START_TEST(connections_over_the_limit_are_closed_and_counted)
     ck_assert_int_eq(rig_metric(&rig, "client_connections_refused_total"), 1);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(silent_and_idle_connections_are_closed)
+TEST(silent_and_idle_connections_are_closed)
 {
     rig_init(&rig);
     rig.options.silence_ns_max = 200000000;
@@ -944,9 +913,8 @@ START_TEST(silent_and_idle_connections_are_closed)
     close(slow);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_deaf_client_is_closed_and_the_others_go_on)
+TEST(a_deaf_client_is_closed_and_the_others_go_on)
 {
     rig_init(&rig);
     rig.options.stall_ns_max = 500000000;
@@ -975,7 +943,6 @@ START_TEST(a_deaf_client_is_closed_and_the_others_go_on)
     ck_assert_int_eq(seen(0)->status, GRPC_OK);
     rig_close(&rig);
 }
-END_TEST
 
 /* Both ends of a thousand connections are in this process, and the usual limit is 1024 descriptors. */
 static void allow_many_descriptors(void)
@@ -988,7 +955,7 @@ static void allow_many_descriptors(void)
     }
 }
 
-START_TEST(unfinished_headers_do_not_keep_a_connection_open)
+TEST(unfinished_headers_do_not_keep_a_connection_open)
 {
     static const char begun[] = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0" /* preface, SETTINGS */
                                 "\0\0\1\1\0\0\0\0\1\x83";                            /* HEADERS without END_HEADERS */
@@ -1005,9 +972,8 @@ START_TEST(unfinished_headers_do_not_keep_a_connection_open)
     close(fd);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_thousand_idle_connections_cost_little)
+TEST(a_thousand_idle_connections_cost_little)
 {
     allow_many_descriptors();
     enum { CONNECTIONS = 1000 };
@@ -1030,9 +996,8 @@ START_TEST(a_thousand_idle_connections_cost_little)
     for (int i = 0; i < CONNECTIONS; i++) close(fds[i]);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(connections_take_turns_when_time_is_short)
+TEST(connections_take_turns_when_time_is_short)
 {
     enum { MESSAGES = 30, BYTES = 4000 };
     static uint8_t command[BYTES], bytes[BYTES + 64];
@@ -1055,9 +1020,8 @@ START_TEST(connections_take_turns_when_time_is_short)
     ck_assert_uint_lt(place, MESSAGES / 2);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_client_that_never_stops_keeps_nobody_else_from_being_read)
+TEST(a_client_that_never_stops_keeps_nobody_else_from_being_read)
 {
     uint8_t bytes[64];
     rig_init(&rig);
@@ -1084,9 +1048,8 @@ START_TEST(a_client_that_never_stops_keeps_nobody_else_from_being_read)
     ck_assert(is_read);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(connections_that_come_or_go_at_once_take_several_iterations)
+TEST(connections_that_come_or_go_at_once_take_several_iterations)
 {
     enum { CONNECTIONS = 50 };
     int fds[CONNECTIONS];
@@ -1106,9 +1069,8 @@ START_TEST(connections_that_come_or_go_at_once_take_several_iterations)
     ck_assert_uint_eq(rig.api->unidentified.count, 0);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(an_http_answer_is_made_when_the_one_before_was_taken)
+TEST(an_http_answer_is_made_when_the_one_before_was_taken)
 {
     enum { REQUESTS = 2000 };
     static const char request[] = "GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n";
@@ -1126,9 +1088,8 @@ START_TEST(an_http_answer_is_made_when_the_one_before_was_taken)
     close(fd);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_taken_port_is_named)
+TEST(a_taken_port_is_named)
 {
     set_up();
     char why[256];
@@ -1141,54 +1102,4 @@ START_TEST(a_taken_port_is_named)
     ck_assert_int_eq(api_open(&options, &second, why, sizeof why), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(why, "HOST:PORT"));
     rig_close(&rig);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, a_command_is_proposed_and_its_outcome_answered);
-    tcase_add_test(tests, forwarding_can_be_declined);
-    tcase_add_test(tests, errors_are_told_by_status_and_trailers);
-    tcase_add_test(tests, a_machines_refusal_is_an_answer);
-    tcase_add_test(tests, sessions_are_commands_of_their_own_kind);
-    tcase_add_test(tests, what_became_of_a_command_is_told);
-    tcase_add_test(tests, malformed_and_missing_and_second_messages_are_refused);
-    tcase_add_test(tests, a_message_over_the_limit_was_surely_not_appended);
-    tcase_add_test(tests, queries_are_asked_and_answered);
-    tcase_add_test(tests, a_query_about_another_clusters_index_is_told_both_ids);
-    tcase_add_test(tests, a_query_of_little_time_has_half_of_it_to_wait);
-    tcase_add_test(tests, status_tells_what_the_node_knows);
-    tcase_add_test(tests, leadership_is_transferred_on_request);
-    tcase_add_test(tests, change_of_members_is_answered_when_it_has_ended);
-    tcase_add_test(tests, recovery_begins_only_for_the_plan_that_was_confirmed);
-    tcase_add_test(tests, health_tells_ready_and_leading_apart);
-    tcase_add_test(tests, a_health_watcher_is_told_every_change_once);
-    tcase_add_test(tests, reflection_tells_services_and_files);
-    tcase_add_test(tests, a_deadline_ends_the_wait_and_not_the_command);
-    tcase_add_test(tests, a_unary_call_waits_ten_minutes_at_most);
-    tcase_add_test(tests, a_call_is_looked_at_when_its_deadline_is_due);
-    tcase_add_test(tests, a_cancelled_call_and_a_lost_connection_leave_the_command);
-    tcase_add_test(tests, a_query_that_waits_is_cancelled_with_its_call);
-    tcase_add_test(tests, a_query_that_runs_counts_until_it_is_answered);
-    tcase_add_test(tests, proposals_are_bounded);
-    tcase_add_test(tests, a_stopping_api_server_finishes_what_runs_and_says_goaway);
-    tcase_add_test(tests, http_paths_are_served);
-    tcase_add_test(tests, no_name_ends_the_label_that_contains_it);
-    tcase_add_test(tests, a_client_that_closes_its_side_after_the_request_gets_its_answer);
-    tcase_add_test(tests, garbage_is_refused_and_counted_and_nobody_else_notices);
-    tcase_add_test(tests, connections_over_the_limit_are_closed_and_counted);
-    tcase_add_test(tests, silent_and_idle_connections_are_closed);
-    tcase_add_test(tests, unfinished_headers_do_not_keep_a_connection_open);
-    tcase_add_test(tests, a_deaf_client_is_closed_and_the_others_go_on);
-    tcase_add_test(tests, a_thousand_idle_connections_cost_little);
-    tcase_add_test(tests, connections_take_turns_when_time_is_short);
-    tcase_add_test(tests, a_client_that_never_stops_keeps_nobody_else_from_being_read);
-    tcase_add_test(tests, connections_that_come_or_go_at_once_take_several_iterations);
-    tcase_add_test(tests, an_http_answer_is_made_when_the_one_before_was_taken);
-    tcase_add_test(tests, a_taken_port_is_named);
-}
-
-int main(void)
-{
-    return unit_main("api", add);
 }

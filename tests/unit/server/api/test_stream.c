@@ -69,7 +69,7 @@ static unsigned result_count(void)
     return count;
 }
 
-START_TEST(messages_are_answered_in_the_order_sent_when_all_their_outcomes_are_known)
+TEST(messages_are_answered_in_the_order_sent_when_all_their_outcomes_are_known)
 {
     set_up();
     send_commands(1, 3);
@@ -98,9 +98,8 @@ START_TEST(messages_are_answered_in_the_order_sent_when_all_their_outcomes_are_k
     ck_assert_int_eq(seen()->status, GRPC_OK);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_half_closed_stream_ends_after_its_last_answer)
+TEST(a_half_closed_stream_ends_after_its_last_answer)
 {
     set_up();
     send_commands(1, 3);
@@ -113,9 +112,8 @@ START_TEST(a_half_closed_stream_ends_after_its_last_answer)
     ck_assert_int_eq(seen()->status, GRPC_OK);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(an_empty_message_has_an_empty_answer)
+TEST(an_empty_message_has_an_empty_answer)
 {
     set_up();
     ck_assert_int_eq(grpc_client_message(call, NULL, 0), 0);
@@ -125,10 +123,9 @@ START_TEST(an_empty_message_has_an_empty_answer)
     ck_assert_uint_eq(seen()->last_bytes, 0);
     rig_close(&rig);
 }
-END_TEST
 
 /* A full node does not fail a stream: the commands wait in order, and so does the client. */
-START_TEST(commands_wait_for_space_and_keep_their_order)
+TEST(commands_wait_for_space_and_keep_their_order)
 {
     set_up();
     rig.node.capacity = 4;
@@ -155,9 +152,8 @@ START_TEST(commands_wait_for_space_and_keep_their_order)
     ck_assert_uint_eq(result_count(), 3);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(commands_wait_while_leadership_is_handed_over)
+TEST(commands_wait_while_leadership_is_handed_over)
 {
     set_up();
     rig.node.refuse = LOCKSTEP_EUNAVAILABLE;
@@ -184,9 +180,8 @@ START_TEST(commands_wait_while_leadership_is_handed_over)
     ck_assert_str_eq(seen()->leader, "127.0.0.1:7402");
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(streams_that_wait_are_served_first_come_first_served)
+TEST(streams_that_wait_are_served_first_come_first_served)
 {
     set_up();
     struct client *other = client_open(&rig, 1);
@@ -208,9 +203,8 @@ START_TEST(streams_that_wait_are_served_first_come_first_served)
     ck_assert_uint_eq(rig.node.asked[2].command.seq, 101);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_client_that_sends_more_than_there_is_space_for_is_stopped_by_flow_control)
+TEST(a_client_that_sends_more_than_there_is_space_for_is_stopped_by_flow_control)
 {
     static uint8_t bytes[MESSAGE_BYTES_MAX];
     set_up();
@@ -223,9 +217,8 @@ START_TEST(a_client_that_sends_more_than_there_is_space_for_is_stopped_by_flow_c
     ck_assert_int_gt(held, 512 << 10);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(at_a_follower_a_stream_names_the_leader)
+TEST(at_a_follower_a_stream_names_the_leader)
 {
     set_up();
     rig.node.refuse = LOCKSTEP_ENOTLEADER;
@@ -240,10 +233,9 @@ START_TEST(at_a_follower_a_stream_names_the_leader)
     ck_assert_str_eq(seen()->outcome, "not-appended");
     rig_close(&rig);
 }
-END_TEST
 
 /* A command must not overtake an earlier forwarded command, or arrive when that command was lost. */
-START_TEST(a_stream_that_may_be_forwarded_has_one_command_out_at_a_time)
+TEST(a_stream_that_may_be_forwarded_has_one_command_out_at_a_time)
 {
     const struct grpc_pair forward = {grpc_text("lockstep-forward"), grpc_text("yes")};
     set_up();
@@ -264,10 +256,9 @@ START_TEST(a_stream_that_may_be_forwarded_has_one_command_out_at_a_time)
     ck_assert_uint_eq(seen()->messages, 2);
     rig_close(&rig);
 }
-END_TEST
 
 /* Sealed commands have an unknown outcome; the rest are not appended. The stream ends after reporting both kinds. */
-START_TEST(a_lost_leadership_ends_the_stream_after_every_outcome)
+TEST(a_lost_leadership_ends_the_stream_after_every_outcome)
 {
     set_up();
     send_commands(1, 3);
@@ -287,9 +278,8 @@ START_TEST(a_lost_leadership_ends_the_stream_after_every_outcome)
     ck_assert_str_eq(seen()->leader, "127.0.0.1:7402");
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(each_outcome_of_a_message_is_told)
+TEST(each_outcome_of_a_message_is_told)
 {
     set_up();
     send_commands(1, 3);
@@ -307,9 +297,8 @@ START_TEST(each_outcome_of_a_message_is_told)
     ck_assert_int_eq(seen()->status, GRPC_UNAVAILABLE);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(what_a_session_answers_is_a_result_and_the_stream_goes_on) /* M1 */
+TEST(what_a_session_answers_is_a_result_and_the_stream_goes_on) /* M1 */
 {
     set_up();
     send_commands(1, 4);
@@ -336,9 +325,8 @@ START_TEST(what_a_session_answers_is_a_result_and_the_stream_goes_on) /* M1 */
     ck_assert_uint_eq(seen()->ends, 0);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(many_streams_of_one_connection_leave_space_for_others)
+TEST(many_streams_of_one_connection_leave_space_for_others)
 {
     rig_init(&rig);
     rig.options.proposals_max = 64; /* a connection's share: 16 */
@@ -379,9 +367,8 @@ START_TEST(many_streams_of_one_connection_leave_space_for_others)
     ck_assert_uint_eq(other->calls[0].messages, 1);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(an_answer_stays_below_what_clients_take_and_says_which_replies_are_left_out)
+TEST(an_answer_stays_below_what_clients_take_and_says_which_replies_are_left_out)
 {
     set_up();
     uint8_t *reply = calloc(1, LOCKSTEP_REPLY_BYTES_MAX);
@@ -399,9 +386,8 @@ START_TEST(an_answer_stays_below_what_clients_take_and_says_which_replies_are_le
     free(reply);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_message_of_too_many_commands_is_refused_whole)
+TEST(a_message_of_too_many_commands_is_refused_whole)
 {
     set_up();
     enum { COUNT = 16385 };
@@ -417,9 +403,8 @@ START_TEST(a_message_of_too_many_commands_is_refused_whole)
     free(bytes);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(nothing_after_a_refused_command_is_proposed)
+TEST(nothing_after_a_refused_command_is_proposed)
 {
     set_up();
     rig.node.options.command_bytes_max = 2;
@@ -438,9 +423,8 @@ START_TEST(nothing_after_a_refused_command_is_proposed)
     ck_assert_int_eq(seen()->status, GRPC_INVALID_ARGUMENT);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_malformed_message_appends_nothing_and_ends_the_stream_after_the_others)
+TEST(a_malformed_message_appends_nothing_and_ends_the_stream_after_the_others)
 {
     set_up();
     send_commands(1, 2);
@@ -457,9 +441,8 @@ START_TEST(a_malformed_message_appends_nothing_and_ends_the_stream_after_the_oth
     ck_assert_int_eq(seen()->status, GRPC_INVALID_ARGUMENT);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_cancelled_stream_leaves_its_commands)
+TEST(a_cancelled_stream_leaves_its_commands)
 {
     set_up();
     rig.node.capacity = 2;
@@ -476,18 +459,16 @@ START_TEST(a_cancelled_stream_leaves_its_commands)
     ck_assert(api_drained(rig.api));
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_connection_that_closes_with_commands_out_leaves_nothing_behind)
+TEST(a_connection_that_closes_with_commands_out_leaves_nothing_behind)
 {
     set_up();
     send_commands(1, 3);
     rig_settle(&rig);
     rig_close(&rig); /* the pool asserts that all memory came back */
 }
-END_TEST
 
-START_TEST(a_busy_stream_stays_in_order)
+TEST(a_busy_stream_stays_in_order)
 {
     static uint8_t bytes[MESSAGE_BYTES_MAX];
     set_up();
@@ -502,9 +483,8 @@ START_TEST(a_busy_stream_stays_in_order)
     }
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(a_skipped_or_quarantined_command_fails_alone_and_in_its_place) /* X7 */
+TEST(a_skipped_or_quarantined_command_fails_alone_and_in_its_place) /* X7 */
 {
     static const uint32_t outcomes[] = {PROPOSE_SKIPPED, PROPOSE_NOT_APPENDED, PROPOSE_NOT_APPENDED, PROPOSE_APPLIED};
     set_up();
@@ -525,9 +505,8 @@ START_TEST(a_skipped_or_quarantined_command_fails_alone_and_in_its_place) /* X7 
     ck_assert_uint_eq(seen()->ends, 0);
     rig_close(&rig);
 }
-END_TEST
 
-START_TEST(at_a_halted_leader_commands_wait_only_behind_unanswered_commands) /* X4 */
+TEST(at_a_halted_leader_commands_wait_only_behind_unanswered_commands) /* X4 */
 {
     set_up();
     send_commands(1, 1);
@@ -547,36 +526,4 @@ START_TEST(at_a_halted_leader_commands_wait_only_behind_unanswered_commands) /* 
     ck_assert_int_eq(seen()->status, GRPC_UNAVAILABLE);
     ck_assert_ptr_nonnull(strstr(seen()->message, "machine has failed"));
     rig_close(&rig);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, messages_are_answered_in_the_order_sent_when_all_their_outcomes_are_known);
-    tcase_add_test(tests, a_half_closed_stream_ends_after_its_last_answer);
-    tcase_add_test(tests, an_empty_message_has_an_empty_answer);
-    tcase_add_test(tests, commands_wait_for_space_and_keep_their_order);
-    tcase_add_test(tests, commands_wait_while_leadership_is_handed_over);
-    tcase_add_test(tests, streams_that_wait_are_served_first_come_first_served);
-    tcase_add_test(tests, a_client_that_sends_more_than_there_is_space_for_is_stopped_by_flow_control);
-    tcase_add_test(tests, at_a_follower_a_stream_names_the_leader);
-    tcase_add_test(tests, a_stream_that_may_be_forwarded_has_one_command_out_at_a_time);
-    tcase_add_test(tests, a_lost_leadership_ends_the_stream_after_every_outcome);
-    tcase_add_test(tests, each_outcome_of_a_message_is_told);
-    tcase_add_test(tests, what_a_session_answers_is_a_result_and_the_stream_goes_on);
-    tcase_add_test(tests, many_streams_of_one_connection_leave_space_for_others);
-    tcase_add_test(tests, an_answer_stays_below_what_clients_take_and_says_which_replies_are_left_out);
-    tcase_add_test(tests, a_message_of_too_many_commands_is_refused_whole);
-    tcase_add_test(tests, nothing_after_a_refused_command_is_proposed);
-    tcase_add_test(tests, a_malformed_message_appends_nothing_and_ends_the_stream_after_the_others);
-    tcase_add_test(tests, a_cancelled_stream_leaves_its_commands);
-    tcase_add_test(tests, a_connection_that_closes_with_commands_out_leaves_nothing_behind);
-    tcase_add_test(tests, a_busy_stream_stays_in_order);
-    tcase_add_test(tests, a_skipped_or_quarantined_command_fails_alone_and_in_its_place);
-    tcase_add_test(tests, at_a_halted_leader_commands_wait_only_behind_unanswered_commands);
-}
-
-int main(void)
-{
-    return unit_main("stream", add);
 }

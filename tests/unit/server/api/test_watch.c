@@ -25,6 +25,8 @@ static void finish(void)
     topics_close(topics);
 }
 
+TEST_FIXTURE(begin, finish);
+
 /* Add commands with one event each, whose name is this byte. */
 static void add_named_events(unsigned count, uint8_t name)
 {
@@ -58,7 +60,7 @@ static struct client_call *watch(struct client *client, unsigned index, size_t p
     return &client->calls[index];
 }
 
-START_TEST(wrong_request_is_refused)
+TEST(wrong_request_is_refused)
 {
     struct client *client = client_open(&rig, 0);
     ck_assert_int_eq(watch(client, 0, 1025, 0, 0)->status, GRPC_INVALID_ARGUMENT);
@@ -66,9 +68,8 @@ START_TEST(wrong_request_is_refused)
     ck_assert_int_eq(watch(client, 2, 0, CLUSTER_ID + 1, 2)->status, GRPC_NOT_FOUND);
     ck_assert_uint_eq(watch(client, 3, 1024, CLUSTER_ID, 2)->messages, 1);
 }
-END_TEST
 
-START_TEST(watcher_without_events_hears_of_progress_until_the_node_is_isolated) /* W6 */
+TEST(watcher_without_events_hears_of_progress_until_the_node_is_isolated) /* W6 */
 {
     struct client_call *call = watch(client_open(&rig, 0), 0, 2, 0, 0);
     unsigned before = call->messages;
@@ -83,9 +84,8 @@ START_TEST(watcher_without_events_hears_of_progress_until_the_node_is_isolated) 
     RIG_RUN_UNTIL(&rig, call->ends == 1);
     ck_assert_int_eq(call->status, GRPC_UNAVAILABLE);
 }
-END_TEST
 
-START_TEST(client_that_does_not_read_holds_little_memory_and_is_told_of_its_gap) /* W5 */
+TEST(client_that_does_not_read_holds_little_memory_and_is_told_of_its_gap) /* W5 */
 {
     struct client *slow = client_open(&rig, 0);
     struct client_call *slow_call = watch(slow, 0, 1, 0, 0), *call = watch(client_open(&rig, 1), 0, 1, 0, 0);
@@ -102,9 +102,8 @@ START_TEST(client_that_does_not_read_holds_little_memory_and_is_told_of_its_gap)
     ck_assert_int_eq(slow_call->status, GRPC_OUT_OF_RANGE);
     ck_assert_uint_eq(call->ends, 0);
 }
-END_TEST
 
-START_TEST(watchers_share_the_budget_of_an_iteration) /* W5 */
+TEST(watchers_share_the_budget_of_an_iteration) /* W5 */
 {
     struct client *client = client_open(&rig, 0);
     for (unsigned i = 0; i < CLIENT_CALLS_MAX; i++) watch(client, i, 1, 0, 0);
@@ -116,9 +115,8 @@ START_TEST(watchers_share_the_budget_of_an_iteration) /* W5 */
     RIG_IDLE_UNTIL(&rig, client->calls[0].ends == 1);
     ck_assert_int_eq(client->calls[0].status, GRPC_UNAVAILABLE);
 }
-END_TEST
 
-START_TEST(watcher_that_does_not_read_for_a_while_is_not_disconnected_by_other_events) /* W7 */
+TEST(watcher_that_does_not_read_for_a_while_is_not_disconnected_by_other_events) /* W7 */
 {
     struct client *slow = client_open(&rig, 0);
     struct client_call *call = watch(slow, 0, 1, 0, 0);
@@ -131,9 +129,8 @@ START_TEST(watcher_that_does_not_read_for_a_while_is_not_disconnected_by_other_e
     RIG_IDLE_UNTIL(&rig, call->bytes >= 800 * (EVENT_BYTES - sizeof(struct event_record)) || call->ends > 0);
     ck_assert_uint_eq(call->ends, 0);
 }
-END_TEST
 
-START_TEST(old_bookmark_is_answered_only_if_no_event_was_lost) /* W1, W7 */
+TEST(old_bookmark_is_answered_only_if_no_event_was_lost) /* W1, W7 */
 {
     add_events(1);
     add_named_events(2 * CAPACITY / EVENT_BYTES, 1);
@@ -143,21 +140,4 @@ START_TEST(old_bookmark_is_answered_only_if_no_event_was_lost) /* W1, W7 */
     ck_assert_int_eq(lost->status, GRPC_OUT_OF_RANGE);
     ck_assert_uint_eq(lost->messages, 0);
     ck_assert_uint_eq(whole->ends, 0);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, begin, finish);
-    tcase_add_test(tests, wrong_request_is_refused);
-    tcase_add_test(tests, watcher_without_events_hears_of_progress_until_the_node_is_isolated);
-    tcase_add_test(tests, client_that_does_not_read_holds_little_memory_and_is_told_of_its_gap);
-    tcase_add_test(tests, watchers_share_the_budget_of_an_iteration);
-    tcase_add_test(tests, watcher_that_does_not_read_for_a_while_is_not_disconnected_by_other_events);
-    tcase_add_test(tests, old_bookmark_is_answered_only_if_no_event_was_lost);
-}
-
-int main(void)
-{
-    return unit_main("api watch", add);
 }

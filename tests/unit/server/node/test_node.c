@@ -23,7 +23,7 @@ static unsigned count_state(const struct cluster *cluster, enum cluster_proposal
     return count;
 }
 
-START_TEST(entries_grow_while_the_disk_is_busy) /* the entry is the unit: consensus and flushes are paid per entry */
+TEST(entries_grow_while_the_disk_is_busy) /* the entry is the unit: consensus and flushes are paid per entry */
 {
     struct cluster *cluster = start(3, 5);
     unsigned leader = leader_of(cluster);
@@ -43,9 +43,8 @@ START_TEST(entries_grow_while_the_disk_is_busy) /* the entry is the unit: consen
     ck_assert_uint_lt(flushes, entries);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_lone_command_waits_for_nothing) /* at low load an entry holds one command */
+TEST(a_lone_command_waits_for_nothing) /* at low load an entry holds one command */
 {
     struct cluster *cluster = start(3, 6);
     unsigned leader = leader_of(cluster);
@@ -60,9 +59,8 @@ START_TEST(a_lone_command_waits_for_nothing) /* at low load an entry holds one c
     ck_assert_uint_eq(after.counters.entries_appended - before.counters.entries_appended, 20);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(more_than_one_append_is_in_flight_over_a_slow_link) /* pipelining */
+TEST(more_than_one_append_is_in_flight_over_a_slow_link) /* pipelining */
 {
     struct cluster *cluster = start(3, 7);
     unsigned leader = leader_of(cluster);
@@ -79,9 +77,8 @@ START_TEST(more_than_one_append_is_in_flight_over_a_slow_link) /* pipelining */
     ck_assert_uint_eq(count_state(cluster, PROPOSAL_APPLIED), 100);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_follower_forwards_a_command_once_and_gets_its_reply)
+TEST(a_follower_forwards_a_command_once_and_gets_its_reply)
 {
     struct cluster *cluster = start(3, 8);
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
@@ -94,9 +91,8 @@ START_TEST(a_follower_forwards_a_command_once_and_gets_its_reply)
     ck_assert_uint_eq(cluster_proposal(cluster, p)->position, 1);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_forward_whose_leader_is_gone_has_an_unknown_outcome) /* T59 */
+TEST(a_forward_whose_leader_is_gone_has_an_unknown_outcome) /* T59 */
 {
     struct cluster *cluster = start(3, 9);
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
@@ -107,9 +103,8 @@ START_TEST(a_forward_whose_leader_is_gone_has_an_unknown_outcome) /* T59 */
     ck_assert_int_eq(cluster_proposal(cluster, p)->state, PROPOSAL_UNKNOWN);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_forward_is_settled_at_once_when_the_leader_hangs_up)
+TEST(a_forward_is_settled_at_once_when_the_leader_hangs_up)
 {
     struct cluster *cluster = start(3, 16);
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
@@ -125,9 +120,8 @@ START_TEST(a_forward_is_settled_at_once_when_the_leader_hangs_up)
     ck_assert_int_eq(cluster_query_result(cluster, q)->error, LOCKSTEP_ECLOSED); /* the query may be the cause */
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_reply_meant_for_the_process_before_a_restart_reaches_nobody) /* T59; a storm with seed 0x1424 found it */
+TEST(a_reply_meant_for_the_process_before_a_restart_reaches_nobody) /* T59; a storm with seed 0x1424 found it */
 {
     struct cluster *cluster = start(3, 17);
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3, third = (leader + 2) % 3;
@@ -151,9 +145,8 @@ START_TEST(a_reply_meant_for_the_process_before_a_restart_reaches_nobody) /* T59
     ck_assert_uint_eq(cluster_proposal(cluster, own)->position, 3);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_leader_whose_process_died_is_replaced_at_once) /* closed connections trigger the election */
+TEST(a_leader_whose_process_died_is_replaced_at_once) /* closed connections trigger the election */
 {
     for (uint64_t round = 0; round < unit_rounds(60); round++) {
         unsigned nodes = round % 3 == 2 ? 5 : 3;
@@ -168,9 +161,8 @@ START_TEST(a_leader_whose_process_died_is_replaced_at_once) /* closed connection
         cluster_close(cluster);
     }
 }
-END_TEST
 
-START_TEST(a_leader_that_is_isolated_hangs_up_on_nobody) /* only a timeout can detect a partition */
+TEST(a_leader_that_is_isolated_hangs_up_on_nobody) /* only a timeout can detect a partition */
 {
     struct cluster *cluster = start(3, 18);
     unsigned old = leader_of(cluster);
@@ -180,9 +172,8 @@ START_TEST(a_leader_that_is_isolated_hangs_up_on_nobody) /* only a timeout can d
     ck_assert_int_ge(cluster_run_until_writable(cluster, 2 * SECOND), 0);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_leader_that_one_follower_lost_leads_on) /* thesis 4.2.3; T5, T12 */
+TEST(a_leader_that_one_follower_lost_leads_on) /* thesis 4.2.3; T5, T12 */
 {
     for (uint64_t round = 0; round < unit_rounds(20); round++) {
         struct cluster *cluster = start(3, 1100 + round);
@@ -210,9 +201,8 @@ START_TEST(a_leader_that_one_follower_lost_leads_on) /* thesis 4.2.3; T5, T12 */
         cluster_close(cluster);
     }
 }
-END_TEST
 
-START_TEST(a_node_that_missed_more_than_the_ring_holds_catches_up_from_the_log)
+TEST(a_node_that_missed_more_than_the_ring_holds_catches_up_from_the_log)
 {
     struct cluster *cluster = nodes_start(
         &(struct cluster_options){.nodes = 3, .seed = unit_seed(11), .ring_bytes = 1 << 20, .payload_bytes = 4000});
@@ -229,11 +219,10 @@ START_TEST(a_node_that_missed_more_than_the_ring_holds_catches_up_from_the_log)
     ck_assert_uint_eq(cluster_applied_count(cluster, lagging), 1500);
     cluster_close(cluster);
 }
-END_TEST
 
 /* The old leader holds as many uncommitted bytes as R10 allows, and an entry of the smallest size must replace them. */
-START_TEST(
-    a_leader_that_was_isolated_with_as_much_as_it_may_append_follows_again) /* R10; found by tests/sim: seed 0xf6be5 */
+/* R10; found by tests/sim: seed 0xf6be5 */
+TEST(a_leader_that_was_isolated_with_as_much_as_it_may_append_follows_again)
 {
     struct cluster *cluster = nodes_start(
         &(struct cluster_options){.nodes = 3, .seed = unit_seed(21), .ring_bytes = 1 << 19, .payload_bytes = 1000});
@@ -259,10 +248,9 @@ START_TEST(
     ck_assert(cluster_run_until_level(cluster, 20 * SECOND));
     cluster_close(cluster);
 }
-END_TEST
 
 /* A lack of memory fails the start. A running node reads old entries for a peer without allocating more. */
-START_TEST(a_node_that_starts_has_all_that_it_needs_to_serve_a_peer_that_lags)
+TEST(a_node_that_starts_has_all_that_it_needs_to_serve_a_peer_that_lags)
 {
     struct cluster *cluster = nodes_start(
         &(struct cluster_options){.nodes = 3, .seed = unit_seed(18), .ring_bytes = 1 << 19, .payload_bytes = 4000});
@@ -289,9 +277,8 @@ START_TEST(a_node_that_starts_has_all_that_it_needs_to_serve_a_peer_that_lags)
     ck_assert_uint_eq(cluster_applied_count(cluster, lagging), cluster_applied_count(cluster, leader));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_leader_that_cannot_read_its_log_names_the_entry_and_goes) /* J7: no leading with a corrupt log */
+TEST(a_leader_that_cannot_read_its_log_names_the_entry_and_goes) /* J7: no leading with a corrupt log */
 {
     struct cluster *cluster = nodes_start(
         &(struct cluster_options){.nodes = 3, .seed = unit_seed(12), .ring_bytes = 1 << 20, .payload_bytes = 4000});
@@ -318,9 +305,8 @@ START_TEST(a_leader_that_cannot_read_its_log_names_the_entry_and_goes) /* J7: no
     ck_assert_uint_eq(cluster_applied_count(cluster, lagging), 1504);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_leader_that_is_isolated_says_unknown_and_acknowledges_nothing)
+TEST(a_leader_that_is_isolated_says_unknown_and_acknowledges_nothing)
 {
     struct cluster *cluster = start(3, 12);
     unsigned old = leader_of(cluster);
@@ -343,9 +329,8 @@ START_TEST(a_leader_that_is_isolated_says_unknown_and_acknowledges_nothing)
     ck_assert_uint_eq(cluster_applied_count(cluster, old), 50);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_linearizable_query_sees_what_was_acknowledged_before_it) /* R5 */
+TEST(a_linearizable_query_sees_what_was_acknowledged_before_it) /* R5 */
 {
     struct cluster *cluster = start(3, 13);
     unsigned leader = leader_of(cluster);
@@ -362,9 +347,8 @@ START_TEST(a_linearizable_query_sees_what_was_acknowledged_before_it) /* R5 */
     }
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_leader_without_a_quorum_answers_no_linearizable_query) /* R5, T46 */
+TEST(a_leader_without_a_quorum_answers_no_linearizable_query) /* R5, T46 */
 {
     struct cluster *cluster = start(3, 14);
     unsigned leader = leader_of(cluster);
@@ -378,9 +362,8 @@ START_TEST(a_leader_without_a_quorum_answers_no_linearizable_query) /* R5, T46 *
     ck_assert_int_eq(cluster_query_result(cluster, local)->error, 0);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_follower_read_sees_what_was_acknowledged_before_it) /* R5 */
+TEST(a_follower_read_sees_what_was_acknowledged_before_it) /* R5 */
 {
     struct cluster *cluster = start(3, 31);
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
@@ -399,7 +382,6 @@ START_TEST(a_follower_read_sees_what_was_acknowledged_before_it) /* R5 */
     ck_assert_int_eq(cluster_query_result(cluster, q)->error, 0);
     cluster_close(cluster);
 }
-END_TEST
 
 static void isolate(struct cluster *cluster, unsigned node)
 {
@@ -409,7 +391,7 @@ static void isolate(struct cluster *cluster, unsigned node)
     }
 }
 
-START_TEST(a_follower_read_joins_no_question_that_is_on_its_way) /* R5 */
+TEST(a_follower_read_joins_no_question_that_is_on_its_way) /* R5 */
 {
     struct cluster *cluster = start(3, 34);
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
@@ -426,9 +408,8 @@ START_TEST(a_follower_read_joins_no_question_that_is_on_its_way) /* R5 */
     }
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_follower_read_whose_question_is_lost_asks_again_after_two_heartbeats)
+TEST(a_follower_read_whose_question_is_lost_asks_again_after_two_heartbeats)
 {
     struct cluster *cluster = start(3, 36);
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
@@ -442,9 +423,8 @@ START_TEST(a_follower_read_whose_question_is_lost_asks_again_after_two_heartbeat
     ck_assert_int_eq(cluster_query_result(cluster, q)->error, 0);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_follower_that_hears_nothing_answers_no_follower_read)
+TEST(a_follower_that_hears_nothing_answers_no_follower_read)
 {
     struct cluster *cluster = start(3, 32);
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
@@ -463,9 +443,8 @@ START_TEST(a_follower_that_hears_nothing_answers_no_follower_read)
     ck_assert_uint_eq(cluster_query_result(cluster, q)->applied_count, 16);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_bounded_stale_read_is_answered_by_what_is_known_until_that_is_too_old)
+TEST(a_bounded_stale_read_is_answered_by_what_is_known_until_that_is_too_old)
 {
     struct cluster *cluster = start(3, 33);
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
@@ -489,12 +468,11 @@ START_TEST(a_bounded_stale_read_is_answered_by_what_is_known_until_that_is_too_o
     ck_assert_int_eq(cluster_query_result(cluster, q)->error, LOCKSTEP_EUNAVAILABLE);
     cluster_close(cluster);
 }
-END_TEST
 
 /* A message takes 100 ms. The leader picks the read index at 100 ms, a majority confirms at 300 ms, and the follower
  * has the answer at 400 ms. The index does not cover a command acknowledged in between. If the age counted from the
  * answer, reads could miss that command for longer than the bound. */
-START_TEST(the_age_of_what_is_known_counts_from_when_it_was_asked_for) /* R5 */
+TEST(the_age_of_what_is_known_counts_from_when_it_was_asked_for) /* R5 */
 {
     struct cluster *cluster = start(3, 35);
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
@@ -522,9 +500,8 @@ START_TEST(the_age_of_what_is_known_counts_from_when_it_was_asked_for) /* R5 */
     ck_assert_int_eq(cluster_query_result(cluster, q)->error, LOCKSTEP_EUNAVAILABLE);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_query_waits_for_its_min_index_until_its_deadline)
+TEST(a_query_waits_for_its_min_index_until_its_deadline)
 {
     struct cluster *cluster = start(3, 34);
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
@@ -559,9 +536,8 @@ START_TEST(a_query_waits_for_its_min_index_until_its_deadline)
     ck_assert_int_eq(cluster_query_result(cluster, q)->error, LOCKSTEP_ETIMEDOUT);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(long_answers_are_given_in_several_iterations)
+TEST(long_answers_are_given_in_several_iterations)
 {
     struct cluster *cluster = start(3, 36);
     const struct node_query longest = {.entity = 1,
@@ -577,9 +553,8 @@ START_TEST(long_answers_are_given_in_several_iterations)
     }
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(cancelled_queries_leave_their_space_to_others)
+TEST(cancelled_queries_leave_their_space_to_others)
 {
     enum {
         ROUNDS = 10,
@@ -616,9 +591,8 @@ START_TEST(cancelled_queries_leave_their_space_to_others)
     ck_assert(!cluster_query_result(cluster, waiting)->done);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(machine_does_not_run_a_query_that_was_cancelled_in_its_queue) /* H8 */
+TEST(machine_does_not_run_a_query_that_was_cancelled_in_its_queue) /* H8 */
 {
     struct cluster *cluster = start(1, 38);
     uint32_t place;
@@ -632,9 +606,8 @@ START_TEST(machine_does_not_run_a_query_that_was_cancelled_in_its_queue) /* H8 *
     }
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(cancelled_queries_go_at_the_leader_that_has_them_too)
+TEST(cancelled_queries_go_at_the_leader_that_has_them_too)
 {
     enum { QUERIES = 1024 }; /* the leader's limit */
     struct cluster *cluster = start(3, 37);
@@ -657,9 +630,8 @@ START_TEST(cancelled_queries_go_at_the_leader_that_has_them_too)
     ck_assert_int_eq(cluster_query_result(cluster, other)->error, 0);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_min_index_of_another_cluster_is_refused)
+TEST(a_min_index_of_another_cluster_is_refused)
 {
     struct cluster *cluster = start(3, 36);
     unsigned leader = leader_of(cluster);
@@ -680,9 +652,8 @@ START_TEST(a_min_index_of_another_cluster_is_refused)
     }
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_stopping_leader_finishes_its_work_and_hands_over)
+TEST(a_stopping_leader_finishes_its_work_and_hands_over)
 {
     struct cluster *cluster = start(3, 15);
     unsigned leader = leader_of(cluster);
@@ -697,9 +668,8 @@ START_TEST(a_stopping_leader_finishes_its_work_and_hands_over)
     ck_assert_int_ge(cluster_run_until_writable(cluster, 100 * CLUSTER_MS), 0);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_stopping_leader_that_nobody_could_take_over_from_waits_for_nobody)
+TEST(a_stopping_leader_that_nobody_could_take_over_from_waits_for_nobody)
 {
     struct cluster *cluster = start(1, 39);
     struct node *node = cluster_node(cluster, leader_of(cluster));
@@ -710,9 +680,8 @@ START_TEST(a_stopping_leader_that_nobody_could_take_over_from_waits_for_nobody)
     ck_assert_uint_eq(count_state(cluster, PROPOSAL_APPLIED), 100);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_stop_waits_until_what_came_before_it_is_on_this_disk)
+TEST(a_stop_waits_until_what_came_before_it_is_on_this_disk)
 {
     struct cluster *cluster = start(3, 26);
     unsigned leader = leader_of(cluster), slow = (leader + 1) % 3;
@@ -738,9 +707,8 @@ START_TEST(a_stop_waits_until_what_came_before_it_is_on_this_disk)
     ck_assert_uint_ge(status.raft.durable_index, last);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_stop_that_waits_for_its_disk_makes_no_iterations_for_nothing)
+TEST(a_stop_that_waits_for_its_disk_makes_no_iterations_for_nothing)
 {
     struct cluster *cluster = start(3, 38);
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
@@ -758,9 +726,8 @@ START_TEST(a_stop_that_waits_for_its_disk_makes_no_iterations_for_nothing)
     ck_assert(node_drained(cluster_node(cluster, follower)));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_leader_that_stops_before_its_term_is_established_hands_over_once_it_is)
+TEST(a_leader_that_stops_before_its_term_is_established_hands_over_once_it_is)
 {
     struct cluster *cluster = start(3, 18);
     for (unsigned i = 0; i < 3; i++) cluster_disk_delay(cluster, i, 50 * CLUSTER_MS);
@@ -785,9 +752,8 @@ START_TEST(a_leader_that_stops_before_its_term_is_established_hands_over_once_it
     ck_assert_int_ne(status.raft.role, RAFT_LEADER);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_transfer_succeeds_when_whom_it_names_leads)
+TEST(a_transfer_succeeds_when_whom_it_names_leads)
 {
     struct cluster *cluster = start(3, 36);
     unsigned leader = leader_of(cluster), target = (leader + 1) % 3;
@@ -802,10 +768,9 @@ START_TEST(a_transfer_succeeds_when_whom_it_names_leads)
     }
     cluster_close(cluster);
 }
-END_TEST
 
 /* The term still advances, but a third node becomes the leader. */
-START_TEST(a_transfer_fails_when_another_one_than_it_names_leads)
+TEST(a_transfer_fails_when_another_one_than_it_names_leads)
 {
     struct cluster *cluster = start(5, 37);
     unsigned leader = leader_of(cluster), target = (leader + 1) % 5;
@@ -821,50 +786,4 @@ START_TEST(a_transfer_fails_when_another_one_than_it_names_leads)
     ck_assert(other != leader && other != target);
     ck_assert_int_eq(cluster_transfer_result(cluster), LOCKSTEP_ETIMEDOUT);
     cluster_close(cluster);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, entries_grow_while_the_disk_is_busy);
-    tcase_add_test(tests, a_lone_command_waits_for_nothing);
-    tcase_add_test(tests, more_than_one_append_is_in_flight_over_a_slow_link);
-    tcase_add_test(tests, a_follower_forwards_a_command_once_and_gets_its_reply);
-    tcase_add_test(tests, a_forward_whose_leader_is_gone_has_an_unknown_outcome);
-    tcase_add_test(tests, a_forward_is_settled_at_once_when_the_leader_hangs_up);
-    tcase_add_test(tests, a_reply_meant_for_the_process_before_a_restart_reaches_nobody);
-    tcase_add_test(tests, a_leader_whose_process_died_is_replaced_at_once);
-    tcase_add_test(tests, a_leader_that_is_isolated_hangs_up_on_nobody);
-    tcase_add_test(tests, a_leader_that_one_follower_lost_leads_on);
-    tcase_add_test(tests, a_node_that_missed_more_than_the_ring_holds_catches_up_from_the_log);
-    tcase_add_test(tests, a_leader_that_was_isolated_with_as_much_as_it_may_append_follows_again);
-    tcase_add_test(tests, a_node_that_starts_has_all_that_it_needs_to_serve_a_peer_that_lags);
-    tcase_add_test(tests, a_leader_that_cannot_read_its_log_names_the_entry_and_goes);
-    tcase_add_test(tests, a_leader_that_is_isolated_says_unknown_and_acknowledges_nothing);
-    tcase_add_test(tests, a_linearizable_query_sees_what_was_acknowledged_before_it);
-    tcase_add_test(tests, a_leader_without_a_quorum_answers_no_linearizable_query);
-    tcase_add_test(tests, a_follower_read_sees_what_was_acknowledged_before_it);
-    tcase_add_test(tests, a_follower_read_joins_no_question_that_is_on_its_way);
-    tcase_add_test(tests, a_follower_read_whose_question_is_lost_asks_again_after_two_heartbeats);
-    tcase_add_test(tests, a_follower_that_hears_nothing_answers_no_follower_read);
-    tcase_add_test(tests, a_bounded_stale_read_is_answered_by_what_is_known_until_that_is_too_old);
-    tcase_add_test(tests, the_age_of_what_is_known_counts_from_when_it_was_asked_for);
-    tcase_add_test(tests, a_query_waits_for_its_min_index_until_its_deadline);
-    tcase_add_test(tests, long_answers_are_given_in_several_iterations);
-    tcase_add_test(tests, cancelled_queries_leave_their_space_to_others);
-    tcase_add_test(tests, machine_does_not_run_a_query_that_was_cancelled_in_its_queue);
-    tcase_add_test(tests, cancelled_queries_go_at_the_leader_that_has_them_too);
-    tcase_add_test(tests, a_min_index_of_another_cluster_is_refused);
-    tcase_add_test(tests, a_stopping_leader_finishes_its_work_and_hands_over);
-    tcase_add_test(tests, a_stopping_leader_that_nobody_could_take_over_from_waits_for_nobody);
-    tcase_add_test(tests, a_stop_waits_until_what_came_before_it_is_on_this_disk);
-    tcase_add_test(tests, a_stop_that_waits_for_its_disk_makes_no_iterations_for_nothing);
-    tcase_add_test(tests, a_leader_that_stops_before_its_term_is_established_hands_over_once_it_is);
-    tcase_add_test(tests, a_transfer_succeeds_when_whom_it_names_leads);
-    tcase_add_test(tests, a_transfer_fails_when_another_one_than_it_names_leads);
-}
-
-int main(void)
-{
-    return unit_main("node", add);
 }

@@ -65,7 +65,9 @@ static int commands_read(unsigned i)
     return rc < 0 ? rc : count;
 }
 
-START_TEST(command_that_nobody_watches_is_kept_only_in_the_ring) /* W9 */
+TEST_FIXTURE(NULL, finish);
+
+TEST(command_that_nobody_watches_is_kept_only_in_the_ring) /* W9 */
 {
     /* The history holds about 190 whole commands, or 1,250 outcomes. The ring holds about 950 commands. */
     begin_with((struct cluster_options){.nodes = 1, .events_bytes = 128 << 10});
@@ -80,9 +82,8 @@ START_TEST(command_that_nobody_watches_is_kept_only_in_the_ring) /* W9 */
     ck_assert_uint_eq(history_oldest(history, false), 1);
     ck_assert_int_eq(recorded_error(0, history_oldest(history, true)), 0);
 }
-END_TEST
 
-START_TEST(command_is_copied_if_it_is_watched_or_has_left_the_ring) /* W9 */
+TEST_LOOP(command_is_copied_if_it_is_watched_or_has_left_the_ring, 0, 2) /* W9 */
 {
     struct subscriber subscriber = {.cursor = {.commands = true, .position = 1}};
     begin_watching((struct cluster_options){.nodes = 1, .snapshot_after_bytes = KEEPS_LOG});
@@ -95,9 +96,8 @@ START_TEST(command_is_copied_if_it_is_watched_or_has_left_the_ring) /* W9 */
     watch_for(SECOND);
     ck_assert_int_eq(commands_read(0), 1101);
 }
-END_TEST
 
-START_TEST(repeated_command_has_no_events) /* W1 */
+TEST(repeated_command_has_no_events) /* W1 */
 {
     begin_watching((struct cluster_options){.nodes = 3});
     cluster_propose_again(cluster, cluster_propose_to(cluster, leader, 0, session_open(), 1), leader, false);
@@ -106,9 +106,8 @@ START_TEST(repeated_command_has_no_events) /* W1 */
     ck_assert_int_eq(recorded_error(follower, 3), 0);
     ck_assert_int_eq(recorded_error(follower, 4), LOCKSTEP_EREPLIED);
 }
-END_TEST
 
-START_TEST(follower_shows_an_event_without_waiting_for_a_heartbeat) /* W8 */
+TEST(follower_shows_an_event_without_waiting_for_a_heartbeat) /* W8 */
 {
     begin_watching((struct cluster_options){.nodes = 3});
     const uint64_t heartbeat_ns = node_options_of(cluster_node(cluster, leader))->heartbeat_ns;
@@ -120,9 +119,8 @@ START_TEST(follower_shows_an_event_without_waiting_for_a_heartbeat) /* W8 */
         ck_assert_uint_eq(watchers[follower].count, before + 2);
     }
 }
-END_TEST
 
-START_TEST(refusal_by_a_key_is_not_shown_as_the_machines) /* SV11 */
+TEST(refusal_by_a_key_is_not_shown_as_the_machines) /* SV11 */
 {
     const struct key_id key = key_id_of("", "7f3a", 4);
     begin_watching((struct cluster_options){.nodes = 3});
@@ -131,9 +129,8 @@ START_TEST(refusal_by_a_key_is_not_shown_as_the_machines) /* SV11 */
     ck_assert_int_eq(recorded_error(follower, 2), 0);
     ck_assert_int_eq(recorded_error(follower, 3), LOCKSTEP_EINVAL);
 }
-END_TEST
 
-START_TEST(event_of_a_command_that_hangs_is_not_seen) /* W2 */
+TEST(event_of_a_command_that_hangs_is_not_seen) /* W2 */
 {
     begin_watching((struct cluster_options){.nodes = 3});
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
@@ -143,9 +140,8 @@ START_TEST(event_of_a_command_that_hangs_is_not_seen) /* W2 */
     expect_seen("1.1.");
     ck_assert(!watchers[leader].is_current);
 }
-END_TEST
 
-START_TEST(skipped_command_has_no_events) /* W2, W4 */
+TEST(skipped_command_has_no_events) /* W2, W4 */
 {
     begin_watching((struct cluster_options){.nodes = 3});
     fault_everywhere(apply_crashes);
@@ -156,10 +152,9 @@ START_TEST(skipped_command_has_no_events) /* W2, W4 */
     expect_seen("1.1.1.");
     ck_assert_int_eq(recorded_error(follower, 3), LOCKSTEP_ESKIPPED);
 }
-END_TEST
 
 /* Many entries lie between the command and its machine change, so the returning member applies the command (X6). */
-START_TEST(member_that_missed_a_skip_shows_no_event_of_that_command) /* W3 */
+TEST_LOOP(member_that_missed_a_skip_shows_no_event_of_that_command, 0, 2) /* W3 */
 {
     begin_watching((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
     isolate(other, true);
@@ -183,9 +178,8 @@ START_TEST(member_that_missed_a_skip_shows_no_event_of_that_command) /* W3 */
     watch_for(3 * SECOND);
     for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(watchers[i].count, 2 * 901);
 }
-END_TEST
 
-START_TEST(history_outlives_the_process_of_the_machine) /* W4 */
+TEST(history_outlives_the_process_of_the_machine) /* W4 */
 {
     begin_watching((struct cluster_options){.nodes = 3});
     fill_log();
@@ -198,9 +192,8 @@ START_TEST(history_outlives_the_process_of_the_machine) /* W4 */
     watch_for(SECOND);
     for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(watchers[i].count, 2 * 1502);
 }
-END_TEST
 
-START_TEST(upgrade_leaves_no_gap) /* W4 */
+TEST(upgrade_leaves_no_gap) /* W4 */
 {
     begin_watching((struct cluster_options){.nodes = 3});
     propose_to(0);
@@ -209,9 +202,8 @@ START_TEST(upgrade_leaves_no_gap) /* W4 */
     watch_for(SECOND);
     expect_seen("1.1.2.");
 }
-END_TEST
 
-START_TEST(version_that_takes_over_within_an_entry_leaves_no_gap) /* W4 */
+TEST(version_that_takes_over_within_an_entry_leaves_no_gap) /* W4 */
 {
     begin_watching((struct cluster_options){.stops_on_fault = true});
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
@@ -221,9 +213,8 @@ START_TEST(version_that_takes_over_within_an_entry_leaves_no_gap) /* W4 */
     watch_for(SECOND);
     expect_seen("1.1.2.2.");
 }
-END_TEST
 
-START_TEST(installed_snapshot_is_a_gap_that_another_member_fills) /* W1, W4, W6 */
+TEST(installed_snapshot_is_a_gap_that_another_member_fills) /* W1, W4, W6 */
 {
     begin_watching((struct cluster_options){.nodes = 3});
     isolate(other, true);
@@ -240,9 +231,8 @@ START_TEST(installed_snapshot_is_a_gap_that_another_member_fills) /* W1, W4, W6 
     watcher_read(follower);
     ck_assert_uint_eq(watchers[follower].count, 2 * 1900);
 }
-END_TEST
 
-START_TEST(replica_that_differed_forgets_its_events) /* W4 */
+TEST(replica_that_differed_forgets_its_events) /* W4 */
 {
     begin_watching((struct cluster_options){.nodes = 3});
     cluster_machine_skew(cluster, other, 1);
@@ -252,37 +242,11 @@ START_TEST(replica_that_differed_forgets_its_events) /* W4 */
     watch_for(SECOND);
     ck_assert_int_eq(watchers[other].error, LOCKSTEP_EGONE);
 }
-END_TEST
 
-START_TEST(entry_with_more_events_than_the_mailbox_holds_loses_none)
+TEST(entry_with_more_events_than_the_mailbox_holds_loses_none)
 {
     begin_watching((struct cluster_options){.nodes = 1, .event_padding_bytes = 128 << 10});
     propose_many(cluster, 0, 200, 200);
     watch_for(SECOND);
     ck_assert_uint_eq(watchers[0].count, 2 * 201);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, NULL, finish);
-    tcase_add_test(tests, command_that_nobody_watches_is_kept_only_in_the_ring);
-    tcase_add_loop_test(tests, command_is_copied_if_it_is_watched_or_has_left_the_ring, 0, 2);
-    tcase_add_test(tests, repeated_command_has_no_events);
-    tcase_add_test(tests, follower_shows_an_event_without_waiting_for_a_heartbeat);
-    tcase_add_test(tests, refusal_by_a_key_is_not_shown_as_the_machines);
-    tcase_add_test(tests, event_of_a_command_that_hangs_is_not_seen);
-    tcase_add_test(tests, skipped_command_has_no_events);
-    tcase_add_loop_test(tests, member_that_missed_a_skip_shows_no_event_of_that_command, 0, 2);
-    tcase_add_test(tests, history_outlives_the_process_of_the_machine);
-    tcase_add_test(tests, upgrade_leaves_no_gap);
-    tcase_add_test(tests, version_that_takes_over_within_an_entry_leaves_no_gap);
-    tcase_add_test(tests, installed_snapshot_is_a_gap_that_another_member_fills);
-    tcase_add_test(tests, replica_that_differed_forgets_its_events);
-    tcase_add_test(tests, entry_with_more_events_than_the_mailbox_holds_loses_none);
-}
-
-int main(void)
-{
-    return unit_main("node events", add);
 }

@@ -20,7 +20,9 @@ static const struct cluster_options layouts[] = {
     {.version = CLUSTER_V1_PLAIN},
 };
 
-START_TEST(command_that_crashes_every_replica_costs_one_error) /* X3, X5 */
+TEST_FIXTURE(NULL, finish);
+
+TEST_LOOP(command_that_crashes_every_replica_costs_one_error, 0, ROWS(layouts)) /* X3, X5 */
 {
     begin_with(layouts[_i]);
     fault_everywhere(apply_crashes);
@@ -33,9 +35,8 @@ START_TEST(command_that_crashes_every_replica_costs_one_error) /* X3, X5 */
     ck_assert_uint_eq(skipped_count(), 1);
     ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 2); /* with the third start, the pause ends */
 }
-END_TEST
 
-START_TEST(several_faulty_commands_in_flight_cost_one_error_each) /* X5 */
+TEST(several_faulty_commands_in_flight_cost_one_error_each) /* X5 */
 {
     begin();
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_FAILS});
@@ -52,10 +53,9 @@ START_TEST(several_faulty_commands_in_flight_cost_one_error_each) /* X5 */
     expect_words(cluster_reason(cluster), "apply() returned -1");
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
 /* _i: 0 = 20 commands; 1 = 200 commands */
-START_TEST(faulty_commands_with_the_same_bytes_cost_as_much_as_one) /* X7 */
+TEST_LOOP(faulty_commands_with_the_same_bytes_cost_as_much_as_one, 0, 2) /* X7 */
 {
     unsigned count = _i ? 200 : 20;
     begin();
@@ -73,11 +73,10 @@ START_TEST(faulty_commands_with_the_same_bytes_cost_as_much_as_one) /* X7 */
     expect_healthy(CLUSTER_V1);
     ck_assert_uint_eq(skipped_count(), count);
 }
-END_TEST
 
 /* _i: the doubt. 0 = the commands are of an earlier term; 1 = a member is lost; 2 = a member is frozen; 3 = the commands
  * were answered */
-START_TEST(one_confirmation_covers_all_faulty_commands_in_the_log) /* X5 */
+TEST_LOOP(one_confirmation_covers_all_faulty_commands_in_the_log, 0, 4) /* X5 */
 {
     begin();
     if (_i != 3) fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
@@ -94,9 +93,8 @@ START_TEST(one_confirmation_covers_all_faulty_commands_in_the_log) /* X5 */
     expect_done(skip(2, true));
     run_until(skipped_count() == 5, SECOND);
 }
-END_TEST
 
-START_TEST(start_knows_more_skipped_commands_than_the_record_keeps) /* X6 */
+TEST(start_knows_more_skipped_commands_than_the_record_keeps) /* X6 */
 {
     begin_with((struct cluster_options){.nodes = 1, .snapshot_after_bytes = KEEPS_LOG});
     fault_everywhere(apply_crashes);
@@ -107,10 +105,9 @@ START_TEST(start_knows_more_skipped_commands_than_the_record_keeps) /* X6 */
     expect_healthy(CLUSTER_V1);
     ck_assert_uint_eq(status_of(cluster, 0).counters.machine_faults, 0);
 }
-END_TEST
 
 /* A second faulty command halts the replay before the first command's machine change. */
-START_TEST(no_snapshot_lies_between_a_command_and_its_machine_change) /* X6 */
+TEST(no_snapshot_lies_between_a_command_and_its_machine_change) /* X6 */
 {
     begin_with((struct cluster_options){.nodes = 1});
     cluster_files_full(cluster, 0, true); /* so that the log grows without a snapshot */
@@ -132,9 +129,8 @@ START_TEST(no_snapshot_lies_between_a_command_and_its_machine_change) /* X6 */
     expect_healthy(CLUSTER_V1);
     ck_assert_uint_ge(status_of(cluster, 0).storage.snapshot, status_of(cluster, 0).configuration_index);
 }
-END_TEST
 
-START_TEST(repetition_gets_the_same_error_and_the_same_bytes_are_refused_for_a_minute) /* X7 */
+TEST(repetition_gets_the_same_error_and_the_same_bytes_are_refused_for_a_minute) /* X7 */
 {
     begin();
     fault_everywhere(apply_crashes);
@@ -152,9 +148,8 @@ START_TEST(repetition_gets_the_same_error_and_the_same_bytes_are_refused_for_a_m
     cluster_run(cluster, 3 * SECOND);
     ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, plain, leader, true)).error, LOCKSTEP_ESKIPPED);
 }
-END_TEST
 
-START_TEST(a_request_that_broke_the_machine_is_refused_only_to_its_own_client) /* X7, X8 */
+TEST(a_request_that_broke_the_machine_is_refused_only_to_its_own_client) /* X7, X8 */
 {
     begin();
     fault_everywhere(apply_crashes);
@@ -171,9 +166,8 @@ START_TEST(a_request_that_broke_the_machine_is_refused_only_to_its_own_client) /
     query.client = "billing";
     ck_assert_int_eq(answer_of(cluster_query_with(cluster, leader, &query, false)), 0);
 }
-END_TEST
 
-START_TEST(repaired_version_gets_the_same_bytes_at_once) /* X7 */
+TEST(repaired_version_gets_the_same_bytes_at_once) /* X7 */
 {
     begin();
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
@@ -184,9 +178,8 @@ START_TEST(repaired_version_gets_the_same_bytes_at_once) /* X7 */
     ck_assert_int_eq(cluster_proposal(cluster, cluster_propose_again(cluster, command, leader, false))->state,
                      PROPOSAL_WAITING);
 }
-END_TEST
 
-START_TEST(endless_loop_costs_one_error_after_two_call_timeouts_and_no_session) /* X7, X9 */
+TEST(endless_loop_costs_one_error_after_two_call_timeouts_and_no_session) /* X7, X9 */
 {
     begin();
     uint64_t session = session_open();
@@ -200,9 +193,8 @@ START_TEST(endless_loop_costs_one_error_after_two_call_timeouts_and_no_session) 
     ck_assert_int_eq(outcome_of(waiting).state, PROPOSAL_APPLIED);
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
-START_TEST(call_timeout_counts_from_the_last_progress) /* X9, MS11 */
+TEST(call_timeout_counts_from_the_last_progress) /* X9, MS11 */
 {
     begin_with((struct cluster_options){.nodes = 1});
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
@@ -214,7 +206,6 @@ START_TEST(call_timeout_counts_from_the_last_progress) /* X9, MS11 */
     ck_assert(!status_of(cluster, leader).ready);
     run_until(status_of(cluster, leader).counters.machine_faults == 1, 15 * SECOND);
 }
-END_TEST
 
 /* --- a lack of memory --- */
 
@@ -230,7 +221,7 @@ static void expect_advice_of_memory(void)
 }
 
 /* _i: 0 = an allocation fails; 1 = the process is killed; 2 = as 0, but the leader crashes; 3 = only the leader lacks memory */
-START_TEST(full_memory_skips_nothing_and_the_command_is_applied_when_memory_is_back) /* X11 */
+TEST_LOOP(full_memory_skips_nothing_and_the_command_is_applied_when_memory_is_back, 0, 4) /* X11 */
 {
     begin();
     fault_everywhere(_i == 1   ? (struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_IS_KILLED}
@@ -247,10 +238,9 @@ START_TEST(full_memory_skips_nothing_and_the_command_is_applied_when_memory_is_b
     expect_healthy(CLUSTER_V1);
     ck_assert_uint_eq(skipped_count(), 0);
 }
-END_TEST
 
 /* _i: odd = the command was acknowledged, when the machines had more memory; 2, 3 = no allocation fails, and the kernel kills */
-START_TEST(command_that_takes_all_memory_is_skipped_unless_it_was_acknowledged) /* X11 */
+TEST_LOOP(command_that_takes_all_memory_is_skipped_unless_it_was_acknowledged, 0, 4) /* X11 */
 {
     const struct cluster_fault devours = {.call = CALL_APPLY,
                                           .how = _i < 2 ? CLUSTER_DEVOURS : CLUSTER_DEVOURS_UNTIL_KILLED};
@@ -265,10 +255,9 @@ START_TEST(command_that_takes_all_memory_is_skipped_unless_it_was_acknowledged) 
     expect_advice_of_memory();
     ck_assert_uint_eq(skipped_count(), 0);
 }
-END_TEST
 
 /* _i: 0 = by an upgrade; 1 = by a skip */
-START_TEST(operator_can_pass_a_command_for_which_no_memory_suffices) /* X11 */
+TEST_LOOP(operator_can_pass_a_command_for_which_no_memory_suffices, 0, 2) /* X11 */
 {
     begin();
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_NO_MEMORY, .version = CLUSTER_V1});
@@ -278,12 +267,11 @@ START_TEST(operator_can_pass_a_command_for_which_no_memory_suffices) /* X11 */
     expect_done(_i == 0 ? upgrade(CLUSTER_V2) : skip(2, true));
     ck_assert_int_eq(outcome_of(command).state, _i == 0 ? PROPOSAL_APPLIED : PROPOSAL_SKIPPED);
 }
-END_TEST
 
 /* --- when the leader must not decide --- */
 
 /* _i: 1 = the member's machine can apply the command */
-START_TEST(member_that_is_down_since_before_the_command_is_not_waited_for) /* X5 */
+TEST_LOOP(member_that_is_down_since_before_the_command_is_not_waited_for, 0, 2) /* X5 */
 {
     begin();
     cluster_crash(cluster, other);
@@ -298,10 +286,9 @@ START_TEST(member_that_is_down_since_before_the_command_is_not_waited_for) /* X5
     expect_healthy(CLUSTER_V1);
     for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(cluster_applied(cluster, i, 2), CLUSTER_NOTHING);
 }
-END_TEST
 
 /* _i: 0 = the member freezes before the command; 1 = it wakes up again before the command, and freezes with it */
-START_TEST(frozen_member_is_waited_for_only_if_it_may_have_the_command) /* X5 */
+TEST_LOOP(frozen_member_is_waited_for_only_if_it_may_have_the_command, 0, 2) /* X5 */
 {
     begin();
     cluster_pause(cluster, other, true);
@@ -316,9 +303,8 @@ START_TEST(frozen_member_is_waited_for_only_if_it_may_have_the_command) /* X5 */
     ck_assert_int_eq(outcome_of(faulty).state, PROPOSAL_SKIPPED);
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
-START_TEST(member_that_hears_the_leader_but_is_not_heard_gets_no_command) /* X5 */
+TEST(member_that_hears_the_leader_but_is_not_heard_gets_no_command) /* X5 */
 {
     begin();
     sim_net_partition(cluster_net(cluster), other, leader, true);
@@ -328,12 +314,11 @@ START_TEST(member_that_hears_the_leader_but_is_not_heard_gets_no_command) /* X5 
     cluster_run(cluster, SECOND);
     ck_assert_uint_eq(status_of(cluster, other).raft.last_index, last);
 }
-END_TEST
 
 /* A member that is not waited for may get a skipped command before the machine change, and has not promised.
  * _i: 0 = messages are lost, but the connections stay; 1 = the connections end; 2 = the term ends; 3 = like 0,
  * until the member counts as silent */
-START_TEST(read_from_before_a_new_connection_or_term_shows_no_later_entry) /* X5 */
+TEST_LOOP(read_from_before_a_new_connection_or_term_shows_no_later_entry, 0, 4) /* X5 */
 {
     begin();
     struct node_query query = {.consistency = NODE_FOLLOWER,
@@ -349,7 +334,6 @@ START_TEST(read_from_before_a_new_connection_or_term_shows_no_later_entry) /* X5
     ck_assert_int_eq(answer_of(read), _i == 0 ? 0 : LOCKSTEP_EUNAVAILABLE);
     ck_assert_int_eq(answer_of(cluster_query_with(cluster, other, &query, false)), 0);
 }
-END_TEST
 
 /* The member `other` gets the faulty command and is then isolated. Returns the proposal. */
 static uint32_t lose_member_after_command(void)
@@ -365,7 +349,7 @@ static uint32_t lose_member_after_command(void)
     return faulty;
 }
 
-START_TEST(operator_may_skip_without_a_member_that_reports_but_hears_nothing) /* X5 */
+TEST(operator_may_skip_without_a_member_that_reports_but_hears_nothing) /* X5 */
 {
     begin();
     uint32_t faulty = lose_member_after_command();
@@ -377,9 +361,8 @@ START_TEST(operator_may_skip_without_a_member_that_reports_but_hears_nothing) /*
     isolate(other, false);
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
-START_TEST(member_that_is_lost_after_the_command_is_waited_for) /* X5 */
+TEST(member_that_is_lost_after_the_command_is_waited_for) /* X5 */
 {
     begin();
     uint32_t faulty = lose_member_after_command();
@@ -387,10 +370,9 @@ START_TEST(member_that_is_lost_after_the_command_is_waited_for) /* X5 */
     ck_assert_int_eq(outcome_of(faulty).error, LOCKSTEP_ESKIPPED);
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
 /* The old incarnation may have skipped or answered the command; the survivor cannot know. */
-START_TEST(survivor_whose_log_ends_before_the_machine_change_waits_for_the_operator) /* X5 */
+TEST(survivor_whose_log_ends_before_the_machine_change_waits_for_the_operator) /* X5 */
 {
     begin();
     (void)lose_member_after_command();
@@ -403,10 +385,9 @@ START_TEST(survivor_whose_log_ends_before_the_machine_change_waits_for_the_opera
     expect_done(skip(2, true));
     ck_assert_int_eq(outcome_of(propose_to(0)).error, 0);
 }
-END_TEST
 
 /* _i: 1 = the member comes back as a new process, which cannot know what the old process has answered */
-START_TEST(operator_must_confirm_a_skip_if_a_member_is_lost_or_was_restarted) /* X5 */
+TEST_LOOP(operator_must_confirm_a_skip_if_a_member_is_lost_or_was_restarted, 0, 2) /* X5 */
 {
     begin();
     uint32_t faulty = lose_member_after_command();
@@ -421,10 +402,9 @@ START_TEST(operator_must_confirm_a_skip_if_a_member_is_lost_or_was_restarted) /*
     if (!_i) start_node(other);
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
 /* _i: bit 0 = the nodes restart, and not only the machines; bit 1 = the operator upgrades, and does not skip */
-START_TEST(answered_command_that_crashes_every_replay_waits_for_the_operator) /* X5 */
+TEST_LOOP(answered_command_that_crashes_every_replay_waits_for_the_operator, 0, 4) /* X5 */
 {
     const char *words = _i & 1 ? "a leader of an earlier term" : "has applied it before";
     begin();
@@ -449,9 +429,8 @@ START_TEST(answered_command_that_crashes_every_replay_waits_for_the_operator) /*
     expect_healthy(CLUSTER_V1);
     for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(cluster_applied(cluster, i, 2), _i & 2 ? 1 : CLUSTER_NOTHING);
 }
-END_TEST
 
-START_TEST(confirmation_of_an_upgrade_does_not_cover_a_place_where_the_machine_is_halted_later) /* X5 */
+TEST(confirmation_of_an_upgrade_does_not_cover_a_place_where_the_machine_is_halted_later) /* X5 */
 {
     begin_with((struct cluster_options){.nodes = 1, .snapshot_after_bytes = KEEPS_LOG});
     ck_assert_int_eq(outcome_of(propose_to(CLUSTER_FAULTY)).state, PROPOSAL_APPLIED);
@@ -462,10 +441,9 @@ START_TEST(confirmation_of_an_upgrade_does_not_cover_a_place_where_the_machine_i
     cluster_run(cluster, 55 * SECOND); /* the second try still hangs */
     expect_refusal(operate(0, request), "has applied it before");
 }
-END_TEST
 
 /* _i: 1 = the replica's snapshot contains the command */
-START_TEST(replica_that_has_applied_a_skipped_command_gives_its_state_up) /* X6 */
+TEST_LOOP(replica_that_has_applied_a_skipped_command_gives_its_state_up, 0, 2) /* X6 */
 {
     begin();
     cluster_machine_fault(cluster, other, (struct cluster_fault){.call = _i ? CALL_APPLY : CALL_NONE, .times = 1});
@@ -487,9 +465,8 @@ START_TEST(replica_that_has_applied_a_skipped_command_gives_its_state_up) /* X6 
     ck_assert_int_eq((int)status_of(cluster, other).counters.state_transfers, _i);
     for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(status_of(cluster, i).counters.state_differs, 0);
 }
-END_TEST
 
-START_TEST(cluster_that_stops_on_faults_refuses_requests_and_keeps_its_sessions_until_the_skip) /* X4, X7 */
+TEST(cluster_that_stops_on_faults_refuses_requests_and_keeps_its_sessions_until_the_skip) /* X4, X7 */
 {
     begin_with((struct cluster_options){.stops_on_fault = true});
     uint64_t session = session_open();
@@ -515,9 +492,8 @@ START_TEST(cluster_that_stops_on_faults_refuses_requests_and_keeps_its_sessions_
     expect_healthy(CLUSTER_V1);
     ck_assert_int_eq(outcome_of(cluster_propose_in(cluster, leader, false, session, 1)).state, PROPOSAL_APPLIED);
 }
-END_TEST
 
-START_TEST(leader_whose_machine_does_not_start_gives_way_to_a_voter_that_is_halted_at_the_command) /* X4 */
+TEST(leader_whose_machine_does_not_start_gives_way_to_a_voter_that_is_halted_at_the_command) /* X4 */
 {
     begin();
     fault_everywhere(apply_crashes);
@@ -529,9 +505,8 @@ START_TEST(leader_whose_machine_does_not_start_gives_way_to_a_voter_that_is_halt
     cluster_run(cluster, 3 * SECOND);
     expect_done(skip(2, true));
 }
-END_TEST
 
-START_TEST(operator_may_skip_when_the_other_voters_never_reach_the_command) /* X5 */
+TEST(operator_may_skip_when_the_other_voters_never_reach_the_command) /* X5 */
 {
     begin();
     fault_everywhere((struct cluster_fault){.call = CALL_OPEN});
@@ -544,9 +519,8 @@ START_TEST(operator_may_skip_when_the_other_voters_never_reach_the_command) /* X
     expect_done(skip(2, true));
     ck_assert_int_eq(outcome_of(command).state, PROPOSAL_SKIPPED);
 }
-END_TEST
 
-START_TEST(machine_that_starts_again_and_meets_a_corrupt_entry_gets_it_back_at_the_next_start) /* J7 */
+TEST(machine_that_starts_again_and_meets_a_corrupt_entry_gets_it_back_at_the_next_start) /* J7 */
 {
     begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
     fill_log();
@@ -557,9 +531,8 @@ START_TEST(machine_that_starts_again_and_meets_a_corrupt_entry_gets_it_back_at_t
     start_node(follower);
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
-START_TEST(halted_leader_gives_no_read_index) /* X4 */
+TEST(halted_leader_gives_no_read_index) /* X4 */
 {
     begin();
     cluster_machine_fault(cluster, leader, apply_crashes);
@@ -572,9 +545,8 @@ START_TEST(halted_leader_gives_no_read_index) /* X4 */
     run_until(cluster_query_result(cluster, query)->done, SECOND);
     ck_assert_int_eq(answer_of(query), LOCKSTEP_EUNAVAILABLE);
 }
-END_TEST
 
-START_TEST(repaired_version_takes_over_within_the_entry) /* X5 */
+TEST_LOOP(repaired_version_takes_over_within_the_entry, 0, 2) /* X5 */
 {
     begin_with((struct cluster_options){.stops_on_fault = true, .snapshot_after_bytes = _i ? KEEPS_LOG : 0});
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
@@ -589,7 +561,6 @@ START_TEST(repaired_version_takes_over_within_the_entry) /* X5 */
     ck_assert_int_eq(cluster_applied_by(cluster, follower, 2), CLUSTER_V1);
     ck_assert_int_eq(cluster_applied_by(cluster, follower, 3), CLUSTER_V2);
 }
-END_TEST
 
 /* The operator asks for this version while a faulty command arrives every millisecond. Returns the request's error. */
 static int upgrade_under_load(enum cluster_version version, bool confirmed)
@@ -606,7 +577,7 @@ static int upgrade_under_load(enum cluster_version version, bool confirmed)
 }
 
 /* _i: 0 = the release crashes; 1 = it hangs; 2 = it crashes, and a new leader is in doubt; 3 = it has no snapshots */
-START_TEST(bad_release_is_replaced_under_load_without_a_further_skip) /* U6 */
+TEST_LOOP(bad_release_is_replaced_under_load_without_a_further_skip, 0, 4) /* U6 */
 {
     enum cluster_version bad = _i == 3 ? CLUSTER_V1_PLAIN : CLUSTER_V2;
     begin_with((struct cluster_options){.version = _i == 3 ? bad : CLUSTER_V1});
@@ -624,9 +595,8 @@ START_TEST(bad_release_is_replaced_under_load_without_a_further_skip) /* U6 */
     expect_healthy(CLUSTER_V1);
     ck_assert_uint_eq(skipped_count(), skipped);
 }
-END_TEST
 
-START_TEST(dry_run_does_not_wait_for_the_snapshot_of_a_machine_that_has_failed_at_a_command) /* U6 */
+TEST(dry_run_does_not_wait_for_the_snapshot_of_a_machine_that_has_failed_at_a_command) /* U6 */
 {
     begin();
     cluster_machine_fault(cluster, other,
@@ -636,9 +606,8 @@ START_TEST(dry_run_does_not_wait_for_the_snapshot_of_a_machine_that_has_failed_a
     cluster_run(cluster, SECOND); /* the second try hangs */
     expect_done(upgrade(CLUSTER_V2));
 }
-END_TEST
 
-START_TEST(comparison_begins_again_if_the_active_version_fails_there_first) /* U6 */
+TEST(comparison_begins_again_if_the_active_version_fails_there_first) /* U6 */
 {
     begin_with((struct cluster_options){.version = CLUSTER_V1_PLAIN});
     ck_assert_int_eq(outcome_of(propose_to(CLUSTER_FAULTY)).state, PROPOSAL_APPLIED);
@@ -646,9 +615,8 @@ START_TEST(comparison_begins_again_if_the_active_version_fails_there_first) /* U
                           (struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1_PLAIN, .times = 1});
     expect_done(upgrade(CLUSTER_V1));
 }
-END_TEST
 
-START_TEST(upgrade_that_is_appended_after_a_faulty_command_begins_at_that_command) /* U6 */
+TEST(upgrade_that_is_appended_after_a_faulty_command_begins_at_that_command) /* U6 */
 {
     begin();
     struct node_machine_request request = request_for(leader, NODE_MACHINE_UPGRADE, CLUSTER_V2);
@@ -667,9 +635,8 @@ START_TEST(upgrade_that_is_appended_after_a_faulty_command_begins_at_that_comman
     ck_assert_int_eq(outcome_of(faulty).state, PROPOSAL_APPLIED);
     expect_healthy(CLUSTER_V2);
 }
-END_TEST
 
-START_TEST(repaired_version_replaces_a_halted_machine_without_snapshots) /* U6, X5 */
+TEST(repaired_version_replaces_a_halted_machine_without_snapshots) /* U6, X5 */
 {
     begin_with((struct cluster_options){.stops_on_fault = true, .version = CLUSTER_V1_PLAIN});
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1_PLAIN});
@@ -679,11 +646,10 @@ START_TEST(repaired_version_replaces_a_halted_machine_without_snapshots) /* U6, 
     ck_assert_int_eq(outcome_of(faulty).state, PROPOSAL_APPLIED);
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
 /* --- faults of some replicas --- */
 
-START_TEST(client_does_not_notice_a_single_crash) /* X3 */
+TEST(client_does_not_notice_a_single_crash) /* X3 */
 {
     begin();
     for (unsigned round = 0; round < 6; round++) {
@@ -695,10 +661,9 @@ START_TEST(client_does_not_notice_a_single_crash) /* X3 */
         ck_assert_uint_eq(status_of(cluster, victim).counters.state_transfers, 0);
     }
 }
-END_TEST
 
 /* _i: bit 0 = the leader crashes; bit 1 = a follower crashes */
-START_TEST(replica_that_always_crashes_takes_the_state_of_a_member_that_has_applied_the_command) /* D3, X4 */
+TEST_LOOP(replica_that_always_crashes_takes_the_state_of_a_member_that_has_applied_the_command, 1, 4) /* D3, X4 */
 {
     begin();
     uint32_t faulty = cluster_propose_to(cluster, leader, CLUSTER_FAULTY, session_open(), 1);
@@ -716,10 +681,9 @@ START_TEST(replica_that_always_crashes_takes_the_state_of_a_member_that_has_appl
     power_cut_everywhere();
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
 /* _i: the state transfer 0 = finds the disk full; 1 = hangs while it reads the state */
-START_TEST(install_of_the_leader_replaces_a_state_transfer) /* D3 */
+TEST_LOOP(install_of_the_leader_replaces_a_state_transfer, 0, 2) /* D3 */
 {
     begin();
     cluster_machine_fault(cluster, follower, apply_crashes);
@@ -743,12 +707,11 @@ START_TEST(install_of_the_leader_replaces_a_state_transfer) /* D3 */
     expect_healthy(CLUSTER_V1);
     ck_assert_uint_eq(status_of(cluster, follower).counters.state_transfers, 0);
 }
-END_TEST
 
 /* --- other calls --- */
 
 /* _i: bit 0 = restore(), and not open(); bit 1 = on all replicas */
-START_TEST(replica_whose_machine_does_not_start_halts_and_votes) /* X3, X4 */
+TEST_LOOP(replica_whose_machine_does_not_start_halts_and_votes, 0, 4) /* X3, X4 */
 {
     struct cluster_fault fault = {.call = _i & 1 ? CALL_RESTORE : CALL_OPEN};
     begin();
@@ -765,7 +728,6 @@ START_TEST(replica_whose_machine_does_not_start_halts_and_votes) /* X3, X4 */
     start_node(other);
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
 static const struct {
     struct cluster_fault fault;
@@ -776,7 +738,7 @@ static const struct {
     {{.call = CALL_SNAPSHOT, .in_writer = true}, "failed twice in a snapshot call"},
 };
 
-START_TEST(machine_goes_on_without_a_hash_or_a_snapshot_call_that_fails) /* X8 */
+TEST_LOOP(machine_goes_on_without_a_hash_or_a_snapshot_call_that_fails, 0, ROWS(optional_calls)) /* X8 */
 {
     begin();
     cluster_machine_fault(cluster, leader, optional_calls[_i].fault);
@@ -788,9 +750,8 @@ START_TEST(machine_goes_on_without_a_hash_or_a_snapshot_call_that_fails) /* X8 *
     ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 2);
     ck_assert_uint_eq(status_of(cluster, leader).counters.state_differs, 0);
 }
-END_TEST
 
-START_TEST(slow_snapshot_is_a_warning_and_is_not_blamed_for_a_crash_in_apply) /* X8, X9 */
+TEST(slow_snapshot_is_a_warning_and_is_not_blamed_for_a_crash_in_apply) /* X8, X9 */
 {
     begin();
     fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .in_writer = true, .how = CLUSTER_LOOPS});
@@ -803,9 +764,8 @@ START_TEST(slow_snapshot_is_a_warning_and_is_not_blamed_for_a_crash_in_apply) /*
     ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 2);
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
-START_TEST(query_that_crashes_fails_alone_and_is_refused_for_a_minute) /* X8 */
+TEST(query_that_crashes_fails_alone_and_is_refused_for_a_minute) /* X8 */
 {
     const struct node_query query = {.entity = CLUSTER_FAULTY};
     begin();
@@ -823,9 +783,8 @@ START_TEST(query_that_crashes_fails_alone_and_is_refused_for_a_minute) /* X8 */
     cluster_run(cluster, 2 * SECOND);
     ck_assert_int_eq(answer_of(cluster_query_with(cluster, leader, &query, false)), 0);
 }
-END_TEST
 
-START_TEST(garbage_in_any_word_of_the_board_neither_ends_nor_blocks_the_node) /* X1 */
+TEST(garbage_in_any_word_of_the_board_neither_ends_nor_blocks_the_node) /* X1 */
 {
     begin_with((struct cluster_options){.nodes = 1});
     for (size_t offset = 0; offset <= offsetof(struct channel_board, abandoned); offset += 8) {
@@ -843,60 +802,4 @@ START_TEST(garbage_in_any_word_of_the_board_neither_ends_nor_blocks_the_node) /*
         cluster_machine_kill(cluster, 0);
         expect_healthy(CLUSTER_V1);
     }
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, NULL, finish);
-    tcase_add_loop_test(tests, command_that_crashes_every_replica_costs_one_error, 0, ROWS(layouts));
-    tcase_add_test(tests, several_faulty_commands_in_flight_cost_one_error_each);
-    tcase_add_loop_test(tests, faulty_commands_with_the_same_bytes_cost_as_much_as_one, 0, 2);
-    tcase_add_loop_test(tests, one_confirmation_covers_all_faulty_commands_in_the_log, 0, 4);
-    tcase_add_test(tests, start_knows_more_skipped_commands_than_the_record_keeps);
-    tcase_add_test(tests, no_snapshot_lies_between_a_command_and_its_machine_change);
-    tcase_add_test(tests, repetition_gets_the_same_error_and_the_same_bytes_are_refused_for_a_minute);
-    tcase_add_test(tests, repaired_version_gets_the_same_bytes_at_once);
-    tcase_add_test(tests, a_request_that_broke_the_machine_is_refused_only_to_its_own_client);
-    tcase_add_test(tests, call_timeout_counts_from_the_last_progress);
-    tcase_add_test(tests, endless_loop_costs_one_error_after_two_call_timeouts_and_no_session);
-    tcase_add_loop_test(tests, full_memory_skips_nothing_and_the_command_is_applied_when_memory_is_back, 0, 4);
-    tcase_add_loop_test(tests, command_that_takes_all_memory_is_skipped_unless_it_was_acknowledged, 0, 4);
-    tcase_add_loop_test(tests, operator_can_pass_a_command_for_which_no_memory_suffices, 0, 2);
-    tcase_add_loop_test(tests, member_that_is_down_since_before_the_command_is_not_waited_for, 0, 2);
-    tcase_add_loop_test(tests, read_from_before_a_new_connection_or_term_shows_no_later_entry, 0, 4);
-    tcase_add_loop_test(tests, frozen_member_is_waited_for_only_if_it_may_have_the_command, 0, 2);
-    tcase_add_test(tests, member_that_hears_the_leader_but_is_not_heard_gets_no_command);
-    tcase_add_test(tests, survivor_whose_log_ends_before_the_machine_change_waits_for_the_operator);
-    tcase_add_test(tests, operator_may_skip_without_a_member_that_reports_but_hears_nothing);
-    tcase_add_test(tests, member_that_is_lost_after_the_command_is_waited_for);
-    tcase_add_loop_test(tests, operator_must_confirm_a_skip_if_a_member_is_lost_or_was_restarted, 0, 2);
-    tcase_add_loop_test(tests, answered_command_that_crashes_every_replay_waits_for_the_operator, 0, 4);
-    tcase_add_loop_test(tests, replica_that_has_applied_a_skipped_command_gives_its_state_up, 0, 2);
-    tcase_add_test(tests, cluster_that_stops_on_faults_refuses_requests_and_keeps_its_sessions_until_the_skip);
-    tcase_add_test(tests, leader_whose_machine_does_not_start_gives_way_to_a_voter_that_is_halted_at_the_command);
-    tcase_add_test(tests, operator_may_skip_when_the_other_voters_never_reach_the_command);
-    tcase_add_test(tests, machine_that_starts_again_and_meets_a_corrupt_entry_gets_it_back_at_the_next_start);
-    tcase_add_test(tests, halted_leader_gives_no_read_index);
-    tcase_add_loop_test(tests, repaired_version_takes_over_within_the_entry, 0, 2);
-    tcase_add_loop_test(tests, bad_release_is_replaced_under_load_without_a_further_skip, 0, 4);
-    tcase_add_test(tests, dry_run_does_not_wait_for_the_snapshot_of_a_machine_that_has_failed_at_a_command);
-    tcase_add_test(tests, comparison_begins_again_if_the_active_version_fails_there_first);
-    tcase_add_test(tests, confirmation_of_an_upgrade_does_not_cover_a_place_where_the_machine_is_halted_later);
-    tcase_add_test(tests, upgrade_that_is_appended_after_a_faulty_command_begins_at_that_command);
-    tcase_add_test(tests, repaired_version_replaces_a_halted_machine_without_snapshots);
-    tcase_add_test(tests, client_does_not_notice_a_single_crash);
-    tcase_add_loop_test(tests, replica_that_always_crashes_takes_the_state_of_a_member_that_has_applied_the_command, 1,
-                        4);
-    tcase_add_loop_test(tests, install_of_the_leader_replaces_a_state_transfer, 0, 2);
-    tcase_add_loop_test(tests, replica_whose_machine_does_not_start_halts_and_votes, 0, 4);
-    tcase_add_loop_test(tests, machine_goes_on_without_a_hash_or_a_snapshot_call_that_fails, 0, ROWS(optional_calls));
-    tcase_add_test(tests, slow_snapshot_is_a_warning_and_is_not_blamed_for_a_crash_in_apply);
-    tcase_add_test(tests, query_that_crashes_fails_alone_and_is_refused_for_a_minute);
-    tcase_add_test(tests, garbage_in_any_word_of_the_board_neither_ends_nor_blocks_the_node);
-}
-
-int main(void)
-{
-    return unit_main("node faults", add);
 }

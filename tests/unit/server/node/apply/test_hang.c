@@ -19,7 +19,7 @@ static raft_index commit_of(struct cluster *cluster, unsigned node)
     return status.raft.commit;
 }
 
-START_TEST(a_machine_that_hangs_for_ever_holds_up_nobody_and_goes_on_where_it_stopped) /* M4 */
+TEST(a_machine_that_hangs_for_ever_holds_up_nobody_and_goes_on_where_it_stopped) /* M4 */
 {
     for (unsigned leads = 0; leads < 2; leads++) { /* on a follower, on the leader */
         struct cluster *cluster = cluster_open(&(struct cluster_options){
@@ -45,9 +45,8 @@ START_TEST(a_machine_that_hangs_for_ever_holds_up_nobody_and_goes_on_where_it_st
         cluster_close(cluster);
     }
 }
-END_TEST
 
-START_TEST(a_leader_whose_machine_hangs_hands_over_only_to_a_member_that_applied_the_command) /* X9 */
+TEST_LOOP(a_leader_whose_machine_hangs_hands_over_only_to_a_member_that_applied_the_command, 1, 3) /* X9 */
 {
     struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = 3, .seed = unit_seed(0x4b)});
     unsigned leader = leader_of(cluster), able = (leader + (unsigned)_i) % 3;
@@ -71,9 +70,8 @@ START_TEST(a_leader_whose_machine_hangs_hands_over_only_to_a_member_that_applied
     ck_assert_int_eq(cluster_transfer(cluster, able, ""), LOCKSTEP_EUNAVAILABLE); /* both others hang */
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_host_that_was_paused_does_not_blame_its_machine) /* X9 */
+TEST(a_host_that_was_paused_does_not_blame_its_machine) /* X9 */
 {
     struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = 1, .seed = unit_seed(0x4c)});
     cluster_machine_hang(cluster, leader_of(cluster), true);
@@ -89,9 +87,8 @@ START_TEST(a_host_that_was_paused_does_not_blame_its_machine) /* X9 */
     ck_assert_uint_eq(status_of(cluster, 0).counters.machine_faults, 0);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_command_that_needs_six_seconds_everywhere_is_answered) /* X9 */
+TEST(a_command_that_needs_six_seconds_everywhere_is_answered) /* X9 */
 {
     struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = 3, .seed = unit_seed(0x4d)});
     cluster_propose(cluster, leader_of(cluster), false);
@@ -106,9 +103,8 @@ START_TEST(a_command_that_needs_six_seconds_everywhere_is_answered) /* X9 */
     }
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_replica_that_always_lags_is_compared) /* D1 */
+TEST(a_replica_that_always_lags_is_compared) /* D1 */
 {
     struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = 3, .seed = unit_seed(1)});
     unsigned leader = leader_of(cluster), slow = (leader + 1) % 3;
@@ -121,19 +117,4 @@ START_TEST(a_replica_that_always_lags_is_compared) /* D1 */
         cluster_run(cluster, SECOND);
     }
     cluster_close(cluster);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, a_replica_that_always_lags_is_compared);
-    tcase_add_test(tests, a_command_that_needs_six_seconds_everywhere_is_answered);
-    tcase_add_loop_test(tests, a_leader_whose_machine_hangs_hands_over_only_to_a_member_that_applied_the_command, 1, 3);
-    tcase_add_test(tests, a_host_that_was_paused_does_not_blame_its_machine);
-    tcase_add_test(tests, a_machine_that_hangs_for_ever_holds_up_nobody_and_goes_on_where_it_stopped);
-}
-
-int main(void)
-{
-    return unit_main("node hang", add);
 }

@@ -25,7 +25,9 @@ static void expect_commands_wait(const char *cause)
     expect_words(warnings_of(leader), cause);
 }
 
-START_TEST(lag_is_the_wait_of_the_oldest_entry_and_decides_readiness)
+TEST_FIXTURE(NULL, finish);
+
+TEST(lag_is_the_wait_of_the_oldest_entry_and_decides_readiness)
 {
     begin();
     cluster_run(cluster, 10 * SECOND);
@@ -43,12 +45,11 @@ START_TEST(lag_is_the_wait_of_the_oldest_entry_and_decides_readiness)
     ck_assert_double_eq(lag_s(follower), 0);
     ck_assert_str_eq(view(leader)->headline, "Working normally");
 }
-END_TEST
 
 enum { STOPS, IS_KILLED, IS_ASKED, DISK_IS_FULL, IS_REMOVED, DEPARTURES };
 
 /* _i: bit 0 = which follower lags; the other bits = why the leader leaves */
-START_TEST(successor_of_a_leader_is_the_voter_that_does_not_lag)
+TEST_LOOP(successor_of_a_leader_is_the_voter_that_does_not_lag, 0, 2 * DEPARTURES)
 {
     begin();
     unsigned lagging = _i & 1 ? follower : other, level = _i & 1 ? other : follower;
@@ -69,9 +70,8 @@ START_TEST(successor_of_a_leader_is_the_voter_that_does_not_lag)
     run_until(status_of(cluster, level).raft.role == RAFT_LEADER, _i / 2 == IS_KILLED ? SECOND : 200 * CLUSTER_MS);
     ck_assert_uint_eq(status_of(cluster, lagging).counters.elections, 0);
 }
-END_TEST
 
-START_TEST(follower_whose_machine_hangs_lets_the_other_campaign_first) /* X9; _i: which follower */
+TEST_LOOP(follower_whose_machine_hangs_lets_the_other_campaign_first, 0, 2) /* X9; _i: which follower */
 {
     begin();
     unsigned hanging = _i ? follower : other, level = _i ? other : follower;
@@ -82,9 +82,8 @@ START_TEST(follower_whose_machine_hangs_lets_the_other_campaign_first) /* X9; _i
     run_until(status_of(cluster, level).raft.role == RAFT_LEADER, SECOND);
     ck_assert_uint_eq(status_of(cluster, hanging).counters.elections, 0);
 }
-END_TEST
 
-START_TEST(only_a_leader_that_must_leave_hands_over_to_a_voter_that_lags)
+TEST(only_a_leader_that_must_leave_hands_over_to_a_voter_that_lags)
 {
     begin();
     slow_down(follower);
@@ -97,9 +96,8 @@ START_TEST(only_a_leader_that_must_leave_hands_over_to_a_voter_that_lags)
     run_until(node_drained(cluster_node(cluster, leader)), 200 * CLUSTER_MS);
     ck_assert_uint_ne(leader_of(cluster), leader);
 }
-END_TEST
 
-START_TEST(leader_that_lags_gives_way_to_a_level_voter)
+TEST(leader_that_lags_gives_way_to_a_level_voter)
 {
     begin();
     slow_down(leader);
@@ -107,9 +105,8 @@ START_TEST(leader_that_lags_gives_way_to_a_level_voter)
     trickle(9); /* 3 s for the first command, 1 s for a report, 5 s until the timeout */
     ck_assert_uint_eq(leader_of(cluster), other);
 }
-END_TEST
 
-START_TEST(leader_stays_while_all_machines_are_overloaded)
+TEST(leader_stays_while_all_machines_are_overloaded)
 {
     begin();
     raft_term before = term();
@@ -120,9 +117,8 @@ START_TEST(leader_stays_while_all_machines_are_overloaded)
     ck_assert_uint_eq(term(), before);
     expect_commands_wait("its machine has not finished the committed commands");
 }
-END_TEST
 
-START_TEST(status_says_that_commands_wait_for_a_replay)
+TEST(status_says_that_commands_wait_for_a_replay)
 {
     begin();
     trickle(10);
@@ -136,9 +132,8 @@ START_TEST(status_says_that_commands_wait_for_a_replay)
     ck_assert(!status_of(cluster, leader).ready);
     run_until(view(other)->level == LEVEL_OK, 10 * SECOND);
 }
-END_TEST
 
-START_TEST(status_says_that_commands_wait_for_their_commit)
+TEST(status_says_that_commands_wait_for_their_commit)
 {
     begin();
     raft_term before = term();
@@ -150,9 +145,8 @@ START_TEST(status_says_that_commands_wait_for_their_commit)
     expect_commands_wait("no majority has stored the commands");
     ck_assert_uint_eq(term(), before);
 }
-END_TEST
 
-START_TEST(status_says_that_commands_wait_for_another_version)
+TEST(status_says_that_commands_wait_for_another_version)
 {
     begin();
     fault_everywhere((struct cluster_fault){.call = CALL_RESTORE, .how = CLUSTER_LOOPS, .spares_dry_runs = true});
@@ -163,9 +157,8 @@ START_TEST(status_says_that_commands_wait_for_another_version)
     }
     expect_commands_wait("is being upgraded");
 }
-END_TEST
 
-START_TEST(leader_stays_while_its_own_upgrade_holds_commands_back)
+TEST(leader_stays_while_its_own_upgrade_holds_commands_back)
 {
     begin_with((struct cluster_options){.version = CLUSTER_V1_PLAIN});
     raft_term before = term();
@@ -175,25 +168,4 @@ START_TEST(leader_stays_while_its_own_upgrade_holds_commands_back)
     ck_assert_int_eq(operate(leader, request), LOCKSTEP_ETIMEDOUT);
     ck_assert(cluster_node(cluster, leader)->holds_commands);
     ck_assert_uint_eq(term(), before);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, NULL, finish);
-    tcase_add_test(tests, lag_is_the_wait_of_the_oldest_entry_and_decides_readiness);
-    tcase_add_loop_test(tests, successor_of_a_leader_is_the_voter_that_does_not_lag, 0, 2 * DEPARTURES);
-    tcase_add_loop_test(tests, follower_whose_machine_hangs_lets_the_other_campaign_first, 0, 2);
-    tcase_add_test(tests, only_a_leader_that_must_leave_hands_over_to_a_voter_that_lags);
-    tcase_add_test(tests, leader_that_lags_gives_way_to_a_level_voter);
-    tcase_add_test(tests, leader_stays_while_all_machines_are_overloaded);
-    tcase_add_test(tests, leader_stays_while_its_own_upgrade_holds_commands_back);
-    tcase_add_test(tests, status_says_that_commands_wait_for_a_replay);
-    tcase_add_test(tests, status_says_that_commands_wait_for_their_commit);
-    tcase_add_test(tests, status_says_that_commands_wait_for_another_version);
-}
-
-int main(void)
-{
-    return unit_main("node lag", add);
 }

@@ -28,8 +28,10 @@ static void expect_repaired(unsigned odd, uint64_t state_transfers)
     }
 }
 
+TEST_FIXTURE(NULL, finish);
+
 /* _i: bit 0 = the replica follows; bit 1 = the cluster never rests. A full disk delays the repair. */
-START_TEST(replica_that_differs_from_the_majority_is_not_ready_within_seconds) /* D2 */
+TEST_LOOP(replica_that_differs_from_the_majority_is_not_ready_within_seconds, 0, 4) /* D2 */
 {
     begin();
     unsigned odd = _i & 1 ? follower : leader;
@@ -48,9 +50,8 @@ START_TEST(replica_that_differs_from_the_majority_is_not_ready_within_seconds) /
     cluster_files_full(cluster, odd, false);
     expect_repaired(odd, 1);
 }
-END_TEST
 
-START_TEST(leader_that_differs_hands_over_keeps_the_evidence_and_takes_a_state) /* D2, D3 */
+TEST(leader_that_differs_hands_over_keeps_the_evidence_and_takes_a_state) /* D2, D3 */
 {
     char name[64];
     uint64_t bytes;
@@ -71,9 +72,8 @@ START_TEST(leader_that_differs_hands_over_keeps_the_evidence_and_takes_a_state) 
     ck_assert_ptr_nonnull(cluster_file(cluster, leader, name, &bytes));
     ck_assert_uint_gt(bytes, 0);
 }
-END_TEST
 
-START_TEST(only_the_newest_three_folders_of_evidence_stay) /* D2 */
+TEST(only_the_newest_three_folders_of_evidence_stay) /* D2 */
 {
     raft_index indexes[4];
     char name[64];
@@ -91,9 +91,8 @@ START_TEST(only_the_newest_three_folders_of_evidence_stay) /* D2 */
         ck_assert_msg((cluster_file(cluster, follower, name, &bytes) != NULL) == (k >= 2), "%s", name);
     }
 }
-END_TEST
 
-START_TEST(replica_that_differs_again_within_an_hour_stays_stopped) /* D4 */
+TEST(replica_that_differs_again_within_an_hour_stays_stopped) /* D4 */
 {
     begin();
     make_differ(follower);
@@ -109,27 +108,24 @@ START_TEST(replica_that_differs_again_within_an_hour_stays_stopped) /* D4 */
     restart_with(follower, CLUSTER_V1, false);
     expect_repaired(follower, 0);
 }
-END_TEST
 
-START_TEST(replica_without_snapshots_that_differs_applies_the_log_again)
+TEST(replica_without_snapshots_that_differs_applies_the_log_again)
 {
     begin_with((struct cluster_options){.version = CLUSTER_V1_PLAIN});
     make_differ(follower);
     ck_assert_uint_eq(status_of(cluster, follower).counters.state_differs, 1);
     expect_repaired(follower, 0);
 }
-END_TEST
 
-START_TEST(replicas_that_all_differ_warn_and_stay_ready) /* D2 */
+TEST_LOOP(replicas_that_all_differ_warn_and_stay_ready, 2, 4) /* D2 */
 {
     begin_with((struct cluster_options){.nodes = (unsigned)_i});
     for (unsigned i = 0; i < node_count; i++) cluster_machine_skew(cluster, i, i);
     make_differ(1);
     for (unsigned i = 0; i < node_count; i++) expect_alarm_only(i, "no majority agrees");
 }
-END_TEST
 
-START_TEST(member_that_agreed_before_the_difference_began_makes_no_majority)
+TEST(member_that_agreed_before_the_difference_began_makes_no_majority)
 {
     begin();
     propose_to(0); /* a checkpoint at which all three agree */
@@ -139,9 +135,8 @@ START_TEST(member_that_agreed_before_the_difference_began_makes_no_majority)
     expect_alarm_only(leader, "no majority agrees");
     expect_alarm_only(follower, "no majority agrees");
 }
-END_TEST
 
-START_TEST(machine_that_starts_after_the_last_checkpoint_is_compared_in_an_idle_cluster) /* D1 */
+TEST(machine_that_starts_after_the_last_checkpoint_is_compared_in_an_idle_cluster) /* D1 */
 {
     begin();
     for (unsigned i = 0; i < 12; i++) {
@@ -158,10 +153,9 @@ START_TEST(machine_that_starts_after_the_last_checkpoint_is_compared_in_an_idle_
     make_differ(follower);
     ck_assert_uint_eq(status_of(cluster, follower).counters.state_transfers, 1);
 }
-END_TEST
 
 /* The member without a hash takes no snapshots either, so asking that member would cost 5 s. */
-START_TEST(state_comes_from_the_majority_and_not_from_a_member_without_a_hash) /* D3 */
+TEST_LOOP(state_comes_from_the_majority_and_not_from_a_member_without_a_hash, 0, 3) /* D3 */
 {
     begin_with((struct cluster_options){.nodes = 5});
     unsigned odd = leader == 4 ? 3 : 4;
@@ -173,7 +167,6 @@ START_TEST(state_comes_from_the_majority_and_not_from_a_member_without_a_hash) /
     make_differ(odd);
     ck_assert_uint_eq(status_of(cluster, odd).counters.state_transfers, 1);
 }
-END_TEST
 
 /* --- D5: a replay that differs --- */
 
@@ -202,7 +195,7 @@ static bool replay_alarm(unsigned i)
 }
 
 /* _i: 0 = the machines restart; 1 = the nodes restart; 2 = the machines restart, and only the state differs */
-START_TEST(majority_whose_replay_differs_takes_the_state_of_the_member_that_has_not_restarted)
+TEST_LOOP(majority_whose_replay_differs_takes_the_state_of_the_member_that_has_not_restarted, 0, 3)
 {
     begin();
     answer_by_the_clock(_i != 2);
@@ -219,10 +212,9 @@ START_TEST(majority_whose_replay_differs_takes_the_state_of_the_member_that_has_
     }
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
 /* _i: 0 = the machines restart; 1 = the nodes restart; 2 = a later command crashes the machines, and is skipped */
-START_TEST(replays_that_all_differ_alike_raise_a_lasting_alarm_and_go_on)
+TEST_LOOP(replays_that_all_differ_alike_raise_a_lasting_alarm_and_go_on, 0, 3)
 {
     begin();
     answer_by_the_clock(true);
@@ -236,10 +228,9 @@ START_TEST(replays_that_all_differ_alike_raise_a_lasting_alarm_and_go_on)
     make_differ(follower); /* the replicas count for a majority again */
     ck_assert_uint_eq(status_of(cluster, follower).counters.state_transfers, 1);
 }
-END_TEST
 
 /* _i: 0 = the leader has the state of the given answer; 1 = it cannot give that state, so the late member does */
-START_TEST(replica_that_has_copied_a_state_does_not_help_a_late_member_to_a_majority)
+TEST_LOOP(replica_that_has_copied_a_state_does_not_help_a_late_member_to_a_majority, 0, 2)
 {
     begin();
     cluster_kill(cluster, other);
@@ -256,9 +247,8 @@ START_TEST(replica_that_has_copied_a_state_does_not_help_a_late_member_to_a_majo
     ck_assert(status_of(cluster, leader).runner.reply_hash.low == first.reply_hash.low);
     expect_words(warnings_of(leader), "no majority agrees");
 }
-END_TEST
 
-START_TEST(member_without_a_state_hash_does_not_give_replays_their_votes_back)
+TEST(member_without_a_state_hash_does_not_give_replays_their_votes_back)
 {
     begin();
     cluster_machine_fault(cluster, other, (struct cluster_fault){.call = CALL_HASH});
@@ -271,9 +261,8 @@ START_TEST(member_without_a_state_hash_does_not_give_replays_their_votes_back)
     cluster_run(cluster, 5 * SECOND);
     ck_assert_uint_ne(node_replay_abstains(&cluster_node(cluster, leader)->apply), 0);
 }
-END_TEST
 
-START_TEST(replicas_go_on_when_the_last_member_with_the_old_state_restarts)
+TEST(replicas_go_on_when_the_last_member_with_the_old_state_restarts)
 {
     begin();
     answer_by_the_clock(true);
@@ -286,9 +275,8 @@ START_TEST(replicas_go_on_when_the_last_member_with_the_old_state_restarts)
     cluster_files_full(cluster, other, false);
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
-START_TEST(replicas_go_on_when_the_last_member_with_the_old_state_reports_but_hears_nothing)
+TEST(replicas_go_on_when_the_last_member_with_the_old_state_reports_but_hears_nothing)
 {
     begin();
     answer_by_the_clock(true);
@@ -299,10 +287,9 @@ START_TEST(replicas_go_on_when_the_last_member_with_the_old_state_reports_but_he
     run_until(status_of(cluster, leader).ready && status_of(cluster, follower).ready, MINUTE);
     ck_assert_int_eq(outcome_of(propose_to(0)).error, 0);
 }
-END_TEST
 
 /* The third member lags, so its newest hashes are those of checkpoints that the slow replays pass. */
-START_TEST(replay_has_no_vote_before_it_is_compared)
+TEST(replay_has_no_vote_before_it_is_compared)
 {
     begin();
     answer_by_the_clock(true);
@@ -320,9 +307,8 @@ START_TEST(replay_has_no_vote_before_it_is_compared)
         ck_assert(!status_of(cluster, other).state_differs);
     }
 }
-END_TEST
 
-START_TEST(hash_that_covers_an_address_stops_no_replica_after_a_replay) /* D2 */
+TEST(hash_that_covers_an_address_stops_no_replica_after_a_replay) /* D2 */
 {
     begin();
     for (unsigned i = 0; i < 3; i++) cluster_machine_skew(cluster, i, i + 1);
@@ -333,33 +319,4 @@ START_TEST(hash_that_covers_an_address_stops_no_replica_after_a_replay) /* D2 */
         ck_assert(status_of(cluster, follower).ready);
     }
     ck_assert(replay_alarm(follower));
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, NULL, finish);
-    tcase_add_loop_test(tests, replica_that_differs_from_the_majority_is_not_ready_within_seconds, 0, 4);
-    tcase_add_test(tests, leader_that_differs_hands_over_keeps_the_evidence_and_takes_a_state);
-    tcase_add_test(tests, only_the_newest_three_folders_of_evidence_stay);
-    tcase_add_test(tests, replica_that_differs_again_within_an_hour_stays_stopped);
-    tcase_add_test(tests, replica_without_snapshots_that_differs_applies_the_log_again);
-    tcase_add_loop_test(tests, replicas_that_all_differ_warn_and_stay_ready, 2, 4);
-    tcase_add_loop_test(tests, majority_whose_replay_differs_takes_the_state_of_the_member_that_has_not_restarted, 0,
-                        3);
-    tcase_add_loop_test(tests, replays_that_all_differ_alike_raise_a_lasting_alarm_and_go_on, 0, 3);
-    tcase_add_loop_test(tests, replica_that_has_copied_a_state_does_not_help_a_late_member_to_a_majority, 0, 2);
-    tcase_add_test(tests, member_without_a_state_hash_does_not_give_replays_their_votes_back);
-    tcase_add_test(tests, replicas_go_on_when_the_last_member_with_the_old_state_restarts);
-    tcase_add_test(tests, replicas_go_on_when_the_last_member_with_the_old_state_reports_but_hears_nothing);
-    tcase_add_test(tests, replay_has_no_vote_before_it_is_compared);
-    tcase_add_test(tests, hash_that_covers_an_address_stops_no_replica_after_a_replay);
-    tcase_add_test(tests, member_that_agreed_before_the_difference_began_makes_no_majority);
-    tcase_add_test(tests, machine_that_starts_after_the_last_checkpoint_is_compared_in_an_idle_cluster);
-    tcase_add_loop_test(tests, state_comes_from_the_majority_and_not_from_a_member_without_a_hash, 0, 3);
-}
-
-int main(void)
-{
-    return unit_main("node reports", add);
 }

@@ -32,7 +32,7 @@ static void check_level(struct cluster *cluster)
     cluster_check(cluster);
 }
 
-START_TEST(logs_are_compacted_after_snapshots_and_restarts_start_from_them) /* J5, T48, T51 */
+TEST(logs_are_compacted_after_snapshots_and_restarts_start_from_them) /* J5, T48, T51 */
 {
     struct cluster *cluster = start(3, 0x51);
     unsigned leader = leader_of(cluster);
@@ -54,9 +54,8 @@ START_TEST(logs_are_compacted_after_snapshots_and_restarts_start_from_them) /* J
     for (unsigned i = 0; i < 3; i++) ck_assert_uint_ge(cluster_applied_count(cluster, i), 1500);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_follower_behind_a_dropped_log_comes_back_by_an_install_while_commands_go_on) /* T27, T39 */
+TEST(a_follower_behind_a_dropped_log_comes_back_by_an_install_while_commands_go_on) /* T27, T39 */
 {
     struct cluster *cluster = start(3, 0x52);
     unsigned leader = leader_of(cluster), away = (leader + 1) % 3;
@@ -79,9 +78,8 @@ START_TEST(a_follower_behind_a_dropped_log_comes_back_by_an_install_while_comman
     check_level(cluster);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_snapshots_writer_rests_as_long_as_it_works)
+TEST(a_snapshots_writer_rests_as_long_as_it_works)
 {
     struct cluster *cluster = start(3, 0x61);
     unsigned leader = leader_of(cluster);
@@ -100,9 +98,8 @@ START_TEST(a_snapshots_writer_rests_as_long_as_it_works)
     for (unsigned i = 0; i < 3; i++) ck_assert_uint_gt(status_of(cluster, i).storage.snapshot, 0);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_node_that_ends_gives_its_snapshot_up_and_takes_one_when_it_runs_again)
+TEST(a_node_that_ends_gives_its_snapshot_up_and_takes_one_when_it_runs_again)
 {
     struct cluster *cluster = start(3, 0x62);
     unsigned leader = leader_of(cluster), ends = (leader + 1) % 3;
@@ -120,7 +117,6 @@ START_TEST(a_node_that_ends_gives_its_snapshot_up_and_takes_one_when_it_runs_aga
     ck_assert_uint_gt(status_of(cluster, ends).storage.snapshot, 0);
     cluster_close(cluster);
 }
-END_TEST
 
 /* Run until the leader knows that this peer holds more than `held` bytes of the snapshot.
  * Returns the bytes held, or 0 if the peer caught up first. */
@@ -135,7 +131,7 @@ static uint64_t run_until_more_is_held(struct cluster *cluster, unsigned leader,
     return 0;
 }
 
-START_TEST(an_install_goes_on_where_it_was_after_the_follower_crashed) /* resume; T40 */
+TEST(an_install_goes_on_where_it_was_after_the_follower_crashed) /* resume; T40 */
 {
     uint64_t resumed = 0;
     for (uint64_t round = 0; round < unit_rounds(4); round++) {
@@ -157,9 +153,8 @@ START_TEST(an_install_goes_on_where_it_was_after_the_follower_crashed) /* resume
     printf("crashes with part of a snapshot held: %" PRIu64 "\n", resumed);
     ck_assert_uint_gt(resumed, 0);
 }
-END_TEST
 
-START_TEST(another_leader_in_the_middle_takes_the_install_over) /* T39, T63 */
+TEST(another_leader_in_the_middle_takes_the_install_over) /* T39, T63 */
 {
     for (uint64_t round = 0; round < unit_rounds(4); round++) {
         struct cluster *cluster = start(5, 0x530 + round);
@@ -178,10 +173,9 @@ START_TEST(another_leader_in_the_middle_takes_the_install_over) /* T39, T63 */
         cluster_close(cluster);
     }
 }
-END_TEST
 
 /* _i: the follower 0 = is isolated in the middle of the chunks; 1 = restores for a long time */
-START_TEST(the_leader_keeps_its_snapshot_for_a_follower_until_that_has_installed_it) /* T63 */
+TEST_LOOP(the_leader_keeps_its_snapshot_for_a_follower_until_that_has_installed_it, 0, 2) /* T63 */
 {
     struct cluster *cluster = start(3, 0x54);
     unsigned leader = leader_of(cluster), away = (leader + 1) % 3;
@@ -208,9 +202,8 @@ START_TEST(the_leader_keeps_its_snapshot_for_a_follower_until_that_has_installed
     ck_assert_uint_gt(status_of(cluster, leader).storage.snapshot, kept);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(the_leader_keeps_no_snapshot_for_a_follower_that_fails_to_install_it) /* N1 */
+TEST(the_leader_keeps_no_snapshot_for_a_follower_that_fails_to_install_it) /* N1 */
 {
     struct cluster *cluster = start(3, 0x55);
     unsigned leader = leader_of(cluster), away = (leader + 1) % 3;
@@ -229,9 +222,8 @@ START_TEST(the_leader_keeps_no_snapshot_for_a_follower_that_fails_to_install_it)
     check_level(cluster);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(installs_survive_loss_partitions_and_crashes_on_every_side)
+TEST(installs_survive_loss_partitions_and_crashes_on_every_side)
 {
     uint64_t installs = 0;
     for (uint64_t round = 0; round < unit_rounds(6); round++) {
@@ -269,7 +261,6 @@ START_TEST(installs_survive_loss_partitions_and_crashes_on_every_side)
     printf("installs: %" PRIu64 "\n", installs);
     ck_assert_uint_gt(installs, 0);
 }
-END_TEST
 
 /* Run until a new snapshot has replaced the corrupt data of node i, and check that the status reports the repair. */
 static void run_until_healed(struct cluster *cluster, unsigned i, const char *what)
@@ -291,7 +282,7 @@ static void run_until_healed(struct cluster *cluster, unsigned i, const char *wh
     ck_assert_uint_eq(status.storage.corrupt_entry, 0);
 }
 
-START_TEST(a_leader_whose_snapshot_is_corrupt_takes_a_new_one_and_leads_on) /* J7 */
+TEST(a_leader_whose_snapshot_is_corrupt_takes_a_new_one_and_leads_on) /* J7 */
 {
     struct cluster *cluster = start(3, 0x70);
     unsigned leader = leader_of(cluster), away = (leader + 1) % 3;
@@ -311,9 +302,8 @@ START_TEST(a_leader_whose_snapshot_is_corrupt_takes_a_new_one_and_leads_on) /* J
     check_level(cluster);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_corrupt_snapshot_is_found_before_anybody_needs_it) /* also if the new snapshot has the same index */
+TEST(a_corrupt_snapshot_is_found_before_anybody_needs_it) /* also if the new snapshot has the same index */
 {
     struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = 1,
                                                                     .seed = unit_seed(0x71),
@@ -334,9 +324,8 @@ START_TEST(a_corrupt_snapshot_is_found_before_anybody_needs_it) /* also if the n
     ck_assert_uint_eq(cluster_applied_count(cluster, leader), 1500);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_node_that_stops_leaves_a_snapshot_that_is_whole) /* J7 */
+TEST(a_node_that_stops_leaves_a_snapshot_that_is_whole) /* J7 */
 {
     struct cluster *cluster = start(3, 0x72);
     unsigned leader = leader_of(cluster), away = (leader + 1) % 3;
@@ -354,9 +343,8 @@ START_TEST(a_node_that_stops_leaves_a_snapshot_that_is_whole) /* J7 */
     ck_assert_uint_eq(status_of(cluster, leader).storage.corrupt_snapshot, 0);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_corrupt_entry_of_the_log_is_compacted_by_a_new_snapshot) /* J7: the leader has its state, and leads on */
+TEST(a_corrupt_entry_of_the_log_is_compacted_by_a_new_snapshot) /* J7: the leader has its state, and leads on */
 {
     struct cluster *cluster = start(3, 0x73);
     unsigned leader = leader_of(cluster), away = (leader + 1) % 3;
@@ -383,27 +371,4 @@ START_TEST(a_corrupt_entry_of_the_log_is_compacted_by_a_new_snapshot) /* J7: the
     check_level(cluster);
     ck_assert_uint_eq(cluster_applied_count(cluster, away), 1520);
     cluster_close(cluster);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, a_leader_whose_snapshot_is_corrupt_takes_a_new_one_and_leads_on);
-    tcase_add_test(tests, a_corrupt_snapshot_is_found_before_anybody_needs_it);
-    tcase_add_test(tests, a_node_that_stops_leaves_a_snapshot_that_is_whole);
-    tcase_add_test(tests, a_corrupt_entry_of_the_log_is_compacted_by_a_new_snapshot);
-    tcase_add_test(tests, logs_are_compacted_after_snapshots_and_restarts_start_from_them);
-    tcase_add_test(tests, a_follower_behind_a_dropped_log_comes_back_by_an_install_while_commands_go_on);
-    tcase_add_test(tests, a_snapshots_writer_rests_as_long_as_it_works);
-    tcase_add_test(tests, a_node_that_ends_gives_its_snapshot_up_and_takes_one_when_it_runs_again);
-    tcase_add_test(tests, an_install_goes_on_where_it_was_after_the_follower_crashed);
-    tcase_add_test(tests, another_leader_in_the_middle_takes_the_install_over);
-    tcase_add_loop_test(tests, the_leader_keeps_its_snapshot_for_a_follower_until_that_has_installed_it, 0, 2);
-    tcase_add_test(tests, the_leader_keeps_no_snapshot_for_a_follower_that_fails_to_install_it);
-    tcase_add_test(tests, installs_survive_loss_partitions_and_crashes_on_every_side);
-}
-
-int main(void)
-{
-    return unit_main("node snapshot", add);
 }

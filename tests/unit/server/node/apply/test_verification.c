@@ -25,9 +25,11 @@ static raft_index snapshot_of(unsigned i)
     return status_of(cluster, i).storage.snapshot;
 }
 
+TEST_FIXTURE(NULL, finish);
+
 /* --- N5 --- */
 
-START_TEST(snapshot_that_cannot_be_restored_replaces_neither_log_nor_snapshot)
+TEST_LOOP(snapshot_that_cannot_be_restored_replaces_neither_log_nor_snapshot, 0, 2)
 {
     begin();
     fill_log();
@@ -46,9 +48,10 @@ START_TEST(snapshot_that_cannot_be_restored_replaces_neither_log_nor_snapshot)
     ck_assert_uint_gt(snapshot_of(leader), before.snapshot);
     ck_assert_str_eq(warnings_of(leader), "");
 }
-END_TEST
 
-START_TEST(snapshot_that_contradicts_the_log_does_not_come_into_force) /* X1 */
+/* X1 */
+TEST_LOOP(snapshot_that_contradicts_the_log_does_not_come_into_force, CLUSTER_FORGES_MEMBERS,
+          CLUSTER_FORGES_LATER_INDEX + 1)
 {
     struct cluster_fault forgery = {.call = CALL_SNAPSHOT, .how = (unsigned)_i};
     begin();
@@ -70,9 +73,8 @@ START_TEST(snapshot_that_contradicts_the_log_does_not_come_into_force) /* X1 */
     ck_assert_uint_gt(snapshot_of(leader), before);
     expect_healthy(CLUSTER_V2);
 }
-END_TEST
 
-START_TEST(snapshot_call_that_returns_an_error_is_a_warning)
+TEST_LOOP(snapshot_call_that_returns_an_error_is_a_warning, 0, 2)
 {
     begin();
     fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .how = CLUSTER_FAILS, .in_writer = _i});
@@ -84,9 +86,8 @@ START_TEST(snapshot_call_that_returns_an_error_is_a_warning)
     fill_log();
     ck_assert_str_eq(warnings_of(leader), "");
 }
-END_TEST
 
-START_TEST(verifier_that_is_killed_causes_no_pause)
+TEST(verifier_that_is_killed_causes_no_pause)
 {
     begin_with((struct cluster_options){.nodes = 1});
     fault_everywhere((struct cluster_fault){.call = CALL_RESTORE, .how = CLUSTER_LOOPS, .times = 1});
@@ -99,7 +100,6 @@ START_TEST(verifier_that_is_killed_causes_no_pause)
     ck_assert_str_eq(warnings_of(leader),
                      ""); /* after a snapshot with a pause, the machine would count as not frozen */
 }
-END_TEST
 
 static const struct cluster_options not_frozen[] = {
     {.nodes = 3, .is_not_frozen = true, .writer_delay_ns = 5 * CLUSTER_MS},
@@ -107,7 +107,7 @@ static const struct cluster_options not_frozen[] = {
     {.nodes = 1, .is_not_frozen = true, .writer_delay_ns = 5 * CLUSTER_MS, .has_no_hash = true},
 };
 
-START_TEST(machine_that_forgets_to_freeze_gets_good_snapshots_with_a_pause)
+TEST_LOOP(machine_that_forgets_to_freeze_gets_good_snapshots_with_a_pause, 0, ROWS(not_frozen))
 {
     begin_with(not_frozen[_i]);
     propose_many(cluster, leader, 200, 1);
@@ -117,9 +117,8 @@ START_TEST(machine_that_forgets_to_freeze_gets_good_snapshots_with_a_pause)
     power_cut_everywhere();
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
-START_TEST(machine_that_forgets_to_freeze_is_tried_with_its_stored_snapshot) /* U6 */
+TEST(machine_that_forgets_to_freeze_is_tried_with_its_stored_snapshot) /* U6 */
 {
     begin_with(not_frozen[0]);
     propose_many(cluster, leader, 200, 1);
@@ -127,9 +126,8 @@ START_TEST(machine_that_forgets_to_freeze_is_tried_with_its_stored_snapshot) /* 
     upgrade_ask(CLUSTER_V2);
     run_until(node_machine_change_index(&cluster_node(cluster, leader)->apply) != 0, SECOND);
 }
-END_TEST
 
-START_TEST(pause_that_expires_is_not_repeated_for_ever)
+TEST(pause_that_expires_is_not_repeated_for_ever)
 {
     begin_with((struct cluster_options){.nodes = 1, .has_no_hash = true, .writer_delay_ns = 31 * SECOND});
     propose_many(cluster, leader, 200, 1);
@@ -137,9 +135,8 @@ START_TEST(pause_that_expires_is_not_repeated_for_ever)
     expect_words(warnings_of(leader), "the machine has no hash(), and wrote nothing");
     ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
 }
-END_TEST
 
-START_TEST(replica_that_differs_gives_up_its_evidence_if_the_snapshot_hangs) /* D2, X9 */
+TEST(replica_that_differs_gives_up_its_evidence_if_the_snapshot_hangs) /* D2, X9 */
 {
     begin();
     cluster_machine_fault(
@@ -149,9 +146,8 @@ START_TEST(replica_that_differs_gives_up_its_evidence_if_the_snapshot_hangs) /* 
     propose_to(0);
     run_until(status_of(cluster, follower).counters.state_transfers == 1, MINUTE);
 }
-END_TEST
 
-START_TEST(leader_without_a_hash_relies_on_the_equal_snapshot_of_a_follower)
+TEST(leader_without_a_hash_relies_on_the_equal_snapshot_of_a_follower)
 {
     begin_with((struct cluster_options){.has_no_hash = true});
     propose_many(cluster, leader, 200, 1);
@@ -160,12 +156,11 @@ START_TEST(leader_without_a_hash_relies_on_the_equal_snapshot_of_a_follower)
     ck_assert_uint_eq(snapshot_of(leader), snapshot_of(follower));
     ck_assert_uint_eq(restored(status_of(cluster, leader)), 0);
 }
-END_TEST
 
 static const struct cluster_fault forgets = {
     .call = CALL_SNAPSHOT, .how = CLUSTER_FORGETS, .in_writer = true, .version = CLUSTER_V1};
 
-START_TEST(snapshot_without_a_hash_is_rejected_if_the_other_members_have_other_bytes)
+TEST_LOOP(snapshot_without_a_hash_is_rejected_if_the_other_members_have_other_bytes, 0, 2)
 {
     begin_with((struct cluster_options){.has_no_hash = true});
     unsigned wrong = _i == 0 ? follower : other;
@@ -175,9 +170,8 @@ START_TEST(snapshot_without_a_hash_is_rejected_if_the_other_members_have_other_b
     for (unsigned i = 0; i < node_count; i++) ck_assert_int_eq(snapshot_of(i) == 0, i == wrong);
     expect_words(warnings_of(wrong), "another member has written other bytes");
 }
-END_TEST
 
-START_TEST(snapshots_without_a_hash_that_no_member_shares_keep_their_pace)
+TEST(snapshots_without_a_hash_that_no_member_shares_keep_their_pace)
 {
     begin_with((struct cluster_options){.has_no_hash = true, .snapshot_work_ns = 5 * SECOND});
     cluster_kill(cluster, other);
@@ -188,11 +182,10 @@ START_TEST(snapshots_without_a_hash_that_no_member_shares_keep_their_pace)
         run_until(snapshot_of(leader) > before, 4 * SECOND);
     }
 }
-END_TEST
 
 /* _i: 0 = no snapshot was due yet; 1 = one was rejected, and the machine is halted, so it writes none for the dry
  * run */
-START_TEST(upgrade_from_a_version_whose_snapshots_lose_state_is_refused) /* U6 */
+TEST_LOOP(upgrade_from_a_version_whose_snapshots_lose_state_is_refused, 0, 2) /* U6 */
 {
     begin_with((struct cluster_options){.stops_on_fault = true});
     fault_everywhere(forgets);
@@ -213,9 +206,8 @@ START_TEST(upgrade_from_a_version_whose_snapshots_lose_state_is_refused) /* U6 *
     expect_done(upgrade(CLUSTER_V2));
     expect_healthy(CLUSTER_V2);
 }
-END_TEST
 
-START_TEST(member_that_writes_later_needs_no_second_process)
+TEST(member_that_writes_later_needs_no_second_process)
 {
     begin();
     cluster_pause(cluster, follower, true);
@@ -227,9 +219,8 @@ START_TEST(member_that_writes_later_needs_no_second_process)
     ck_assert_uint_ge(sum_of(restored), 1);
     ck_assert_uint_eq(sum_of(rejected), 0);
 }
-END_TEST
 
-START_TEST(upgrade_to_a_version_that_cannot_read_its_own_snapshot_is_refused) /* U6 */
+TEST_LOOP(upgrade_to_a_version_that_cannot_read_its_own_snapshot_is_refused, 0, 2) /* U6 */
 {
     begin_with((struct cluster_options){.version = _i == 0 ? CLUSTER_V1 : CLUSTER_V1_PLAIN});
     enum cluster_version next = _i == 0 ? CLUSTER_V2 : CLUSTER_V1;
@@ -238,11 +229,10 @@ START_TEST(upgrade_to_a_version_that_cannot_read_its_own_snapshot_is_refused) /*
     expect_refusal(upgrade(next), "the file cannot read its own snapshot");
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
 /* --- N6 --- */
 
-START_TEST(spooled_snapshot_without_a_hash_needs_no_pause)
+TEST(spooled_snapshot_without_a_hash_needs_no_pause)
 {
     begin_with((struct cluster_options){.nodes = 1, .spools_from = CLUSTER_V1, .has_no_hash = true});
     propose_many(cluster, leader, 200, 1);
@@ -251,9 +241,8 @@ START_TEST(spooled_snapshot_without_a_hash_needs_no_pause)
     power_cut_everywhere();
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
-START_TEST(crash_or_hang_in_a_spooled_snapshot_costs_no_command) /* X8, X9 */
+TEST_LOOP(crash_or_hang_in_a_spooled_snapshot_costs_no_command, 0, 2) /* X8, X9 */
 {
     begin_with((struct cluster_options){.spools_from = CLUSTER_V1});
     fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .how = _i == 0 ? CLUSTER_CRASHES : CLUSTER_LOOPS});
@@ -266,9 +255,8 @@ START_TEST(crash_or_hang_in_a_spooled_snapshot_costs_no_command) /* X8, X9 */
     for (uint32_t p = 0; p < cluster_proposal_count(cluster); p++)
         ck_assert_int_eq(outcome_of(p).state, PROPOSAL_APPLIED);
 }
-END_TEST
 
-START_TEST(crash_in_a_spooled_snapshot_is_forgiven_after_a_good_snapshot) /* X8 */
+TEST(crash_in_a_spooled_snapshot_is_forgiven_after_a_good_snapshot) /* X8 */
 {
     begin_with((struct cluster_options){.nodes = 1, .spools_from = CLUSTER_V1});
     for (unsigned i = 1; i <= 2; i++) {
@@ -279,9 +267,8 @@ START_TEST(crash_in_a_spooled_snapshot_is_forgiven_after_a_good_snapshot) /* X8 
     }
     ck_assert_str_eq(warnings_of(leader), "");
 }
-END_TEST
 
-START_TEST(time_of_spooling_counts_as_the_cost_of_a_snapshot) /* N1 */
+TEST(time_of_spooling_counts_as_the_cost_of_a_snapshot) /* N1 */
 {
     begin_with((struct cluster_options){
         .nodes = 1, .spools_from = CLUSTER_V1, .spool_ns = 2 * SECOND, .snapshot_work_ns = 5 * SECOND});
@@ -290,9 +277,8 @@ START_TEST(time_of_spooling_counts_as_the_cost_of_a_snapshot) /* N1 */
     /* A simulated host also starts the second process that much later. */
     ck_assert_uint_ge(node_snapshot_cost_ns(&cluster_node(cluster, leader)->apply), 2 * SECOND + 2 * SECOND);
 }
-END_TEST
 
-START_TEST(version_that_spools_is_not_blamed_for_a_pause_that_its_predecessor_owes)
+TEST(version_that_spools_is_not_blamed_for_a_pause_that_its_predecessor_owes)
 {
     begin_with((struct cluster_options){.nodes = 1, .spools_from = CLUSTER_V2});
     fault_everywhere((struct cluster_fault){.call = CALL_RESTORE, .how = CLUSTER_LOOPS, .times = 1});
@@ -307,7 +293,6 @@ START_TEST(version_that_spools_is_not_blamed_for_a_pause_that_its_predecessor_ow
     expect_done(upgrade(CLUSTER_V3));
     expect_healthy(CLUSTER_V3);
 }
-END_TEST
 
 /* --- N1: a command takes 10 ms, and has too few bytes to cause a snapshot --- */
 
@@ -335,7 +320,7 @@ static uint64_t pause_for_a_crash(void)
     return cluster_wall_ns(cluster) - began_ns;
 }
 
-START_TEST(all_replicas_take_a_snapshot_at_the_leaders_marker)
+TEST(all_replicas_take_a_snapshot_at_the_leaders_marker)
 {
     begin_slowly();
     work_for(4500 * CLUSTER_MS);
@@ -347,9 +332,8 @@ START_TEST(all_replicas_take_a_snapshot_at_the_leaders_marker)
     cluster_run(cluster, 8 * SECOND);
     ck_assert_uint_eq(status_of(cluster, leader).raft.commit, last);
 }
-END_TEST
 
-START_TEST(replica_takes_a_snapshot_by_itself_when_the_marker_is_far_back_in_the_queue)
+TEST(replica_takes_a_snapshot_by_itself_when_the_marker_is_far_back_in_the_queue)
 {
     begin_slowly();
     raft_index first = status_of(cluster, leader).raft.last_index;
@@ -362,9 +346,8 @@ START_TEST(replica_takes_a_snapshot_by_itself_when_the_marker_is_far_back_in_the
     ck_assert_uint_ne(snapshot_of(follower), 0);
     ck_assert_uint_le(snapshot_of(follower), first + 12); /* an entry is half a second of work */
 }
-END_TEST
 
-START_TEST(log_time_advances_while_the_machine_works_through_a_queue) /* M8 */
+TEST(log_time_advances_while_the_machine_works_through_a_queue) /* M8 */
 {
     begin_with((struct cluster_options){.nodes = 1, .command_ns = CLUSTER_MS / 10, .snapshot_after_bytes = KEEPS_LOG});
     propose_many(cluster, leader, 20000, 20); /* 2 s of work in 1 s */
@@ -373,17 +356,15 @@ START_TEST(log_time_advances_while_the_machine_works_through_a_queue) /* M8 */
     ck_assert(node_machine_is_late(&cluster_node(cluster, leader)->apply));
     ck_assert_uint_gt(node_proposals_log_ns(&cluster_node(cluster, leader)->requests), before_ns);
 }
-END_TEST
 
-START_TEST(crashing_command_costs_one_replay_of_one_interval)
+TEST(crashing_command_costs_one_replay_of_one_interval)
 {
     begin_slowly();
     work_for(19 * SECOND);
     ck_assert_uint_lt(pause_for_a_crash(), 5 * SECOND);
 }
-END_TEST
 
-START_TEST(second_crashing_query_costs_no_replay)
+TEST(second_crashing_query_costs_no_replay)
 {
     const struct node_query query = {.entity = CLUSTER_FAULTY};
     begin_slowly();
@@ -394,10 +375,9 @@ START_TEST(second_crashing_query_costs_no_replay)
     run_until(snapshot_of(leader) != 0, 10 * SECOND);
     ck_assert_uint_eq(snapshot_of(leader), commit);
 }
-END_TEST
 
 /* _i: 0 = the machine crashes; 1 = an allocation fails; 2 = the process is killed */
-START_TEST(short_replay_is_saved_before_the_suspect_only_after_a_lack_of_memory) /* X3 */
+TEST_LOOP(short_replay_is_saved_before_the_suspect_only_after_a_lack_of_memory, 0, 3) /* X3 */
 {
     const struct cluster_fault faults[] = {
         apply_crashes, {.call = CALL_APPLY, .how = CLUSTER_NO_MEMORY}, {.call = CALL_APPLY, .how = CLUSTER_IS_KILLED}};
@@ -409,9 +389,8 @@ START_TEST(short_replay_is_saved_before_the_suspect_only_after_a_lack_of_memory)
     run_until(snapshot_of(follower) != 0, MINUTE); /* at the latest by a state transfer */
     ck_assert_uint_eq(snapshot_of(follower), _i == 0 ? before + 1 : before);
 }
-END_TEST
 
-START_TEST(clean_stop_takes_a_snapshot_if_that_spares_a_replay)
+TEST_LOOP(clean_stop_takes_a_snapshot_if_that_spares_a_replay, 0, 2)
 {
     begin_slowly();
     work_for(_i == 0 ? 100 * CLUSTER_MS : 2 * SECOND);
@@ -419,9 +398,8 @@ START_TEST(clean_stop_takes_a_snapshot_if_that_spares_a_replay)
     run_until(node_drained(cluster_node(cluster, leader)), SECOND);
     ck_assert_int_eq(snapshot_of(leader) != 0, _i);
 }
-END_TEST
 
-START_TEST(idle_replicas_take_a_snapshot_if_that_spares_a_replay)
+TEST_LOOP(idle_replicas_take_a_snapshot_if_that_spares_a_replay, 0, 2)
 {
     begin_slowly();
     work_for(_i == 0 ? 100 * CLUSTER_MS : 2 * SECOND);
@@ -430,43 +408,4 @@ START_TEST(idle_replicas_take_a_snapshot_if_that_spares_a_replay)
     cluster_run(cluster, 2 * SECOND);
     raft_index commit = status_of(cluster, leader).raft.commit;
     for (unsigned i = 0; i < node_count; i++) ck_assert_uint_eq(snapshot_of(i), _i == 0 ? 0 : commit);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, NULL, finish);
-    tcase_add_loop_test(tests, snapshot_that_cannot_be_restored_replaces_neither_log_nor_snapshot, 0, 2);
-    tcase_add_loop_test(tests, machine_that_forgets_to_freeze_gets_good_snapshots_with_a_pause, 0, ROWS(not_frozen));
-    tcase_add_loop_test(tests, snapshot_call_that_returns_an_error_is_a_warning, 0, 2);
-    tcase_add_loop_test(tests, snapshot_that_contradicts_the_log_does_not_come_into_force, CLUSTER_FORGES_MEMBERS,
-                        CLUSTER_FORGES_LATER_INDEX + 1);
-    tcase_add_test(tests, verifier_that_is_killed_causes_no_pause);
-    tcase_add_test(tests, leader_without_a_hash_relies_on_the_equal_snapshot_of_a_follower);
-    tcase_add_test(tests, machine_that_forgets_to_freeze_is_tried_with_its_stored_snapshot);
-    tcase_add_test(tests, pause_that_expires_is_not_repeated_for_ever);
-    tcase_add_test(tests, replica_that_differs_gives_up_its_evidence_if_the_snapshot_hangs);
-    tcase_add_test(tests, log_time_advances_while_the_machine_works_through_a_queue);
-    tcase_add_loop_test(tests, snapshot_without_a_hash_is_rejected_if_the_other_members_have_other_bytes, 0, 2);
-    tcase_add_loop_test(tests, upgrade_from_a_version_whose_snapshots_lose_state_is_refused, 0, 2);
-    tcase_add_test(tests, snapshots_without_a_hash_that_no_member_shares_keep_their_pace);
-    tcase_add_test(tests, member_that_writes_later_needs_no_second_process);
-    tcase_add_loop_test(tests, upgrade_to_a_version_that_cannot_read_its_own_snapshot_is_refused, 0, 2);
-    tcase_add_test(tests, spooled_snapshot_without_a_hash_needs_no_pause);
-    tcase_add_loop_test(tests, crash_or_hang_in_a_spooled_snapshot_costs_no_command, 0, 2);
-    tcase_add_test(tests, crash_in_a_spooled_snapshot_is_forgiven_after_a_good_snapshot);
-    tcase_add_test(tests, time_of_spooling_counts_as_the_cost_of_a_snapshot);
-    tcase_add_test(tests, version_that_spools_is_not_blamed_for_a_pause_that_its_predecessor_owes);
-    tcase_add_test(tests, all_replicas_take_a_snapshot_at_the_leaders_marker);
-    tcase_add_test(tests, replica_takes_a_snapshot_by_itself_when_the_marker_is_far_back_in_the_queue);
-    tcase_add_test(tests, crashing_command_costs_one_replay_of_one_interval);
-    tcase_add_test(tests, second_crashing_query_costs_no_replay);
-    tcase_add_loop_test(tests, short_replay_is_saved_before_the_suspect_only_after_a_lack_of_memory, 0, 3);
-    tcase_add_loop_test(tests, idle_replicas_take_a_snapshot_if_that_spares_a_replay, 0, 2);
-    tcase_add_loop_test(tests, clean_stop_takes_a_snapshot_if_that_spares_a_replay, 0, 2);
-}
-
-int main(void)
-{
-    return unit_main("node verification", add);
 }

@@ -22,10 +22,12 @@ static struct machine_record record_at(unsigned i)
 static const struct cluster_fault v2_does_not_start = {
     .call = CALL_RESTORE, .version = CLUSTER_V2, .spares_dry_runs = true};
 
+TEST_FIXTURE(NULL, finish);
+
 /* --- upgrades --- */
 
 /* _i: bit 0 = a power cut, and not a kill; bit 1 = each start applies the whole log */
-START_TEST(refused_command_stays_refused_under_a_version_that_allows_it) /* U1 */
+TEST_LOOP(refused_command_stays_refused_under_a_version_that_allows_it, 0, 4) /* U1 */
 {
     begin_with((struct cluster_options){.snapshot_after_bytes = _i & 2 ? KEEPS_LOG : 0});
     uint32_t refused = cluster_propose_to(cluster, leader, CLUSTER_OVERDRAFT, session_open(), 1);
@@ -44,9 +46,8 @@ START_TEST(refused_command_stays_refused_under_a_version_that_allows_it) /* U1 *
     ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, refused, leader, true)).code, 4);
     ck_assert_int_eq(outcome_of(propose_to(CLUSTER_OVERDRAFT)).code, 0);
 }
-END_TEST
 
-START_TEST(upgrade_and_way_back_under_load_cost_no_command_and_raise_no_alarm) /* U3 */
+TEST_LOOP(upgrade_and_way_back_under_load_cost_no_command_and_raise_no_alarm, 1, 4) /* U3 */
 {
     begin_with((struct cluster_options){.nodes = (unsigned)_i});
     for (unsigned back = 0; back < 2; back++) {
@@ -62,9 +63,8 @@ START_TEST(upgrade_and_way_back_under_load_cost_no_command_and_raise_no_alarm) /
         ck_assert_uint_eq(status_of(cluster, i).counters.machine_faults, 0);
     }
 }
-END_TEST
 
-START_TEST(old_version_answers_local_queries_while_commands_wait_for_its_successor) /* U3 */
+TEST(old_version_answers_local_queries_while_commands_wait_for_its_successor) /* U3 */
 {
     begin();
     fault_everywhere(
@@ -80,9 +80,8 @@ START_TEST(old_version_answers_local_queries_while_commands_wait_for_its_success
     ck_assert_int_eq(answer_of(newest), 0);
     expect_healthy(CLUSTER_V2);
 }
-END_TEST
 
-START_TEST(dry_run_that_fails_on_one_member_changes_nothing) /* U6 */
+TEST(dry_run_that_fails_on_one_member_changes_nothing) /* U6 */
 {
     static const struct {
         struct cluster_fault fault;
@@ -110,19 +109,17 @@ START_TEST(dry_run_that_fails_on_one_member_changes_nothing) /* U6 */
     cluster_files_full(cluster, follower, false);
     expect_done(upgrade(CLUSTER_V3));
 }
-END_TEST
 
-START_TEST(version_is_named_only_when_a_majority_has_stored_it) /* U2 */
+TEST(version_is_named_only_when_a_majority_has_stored_it) /* U2 */
 {
     begin();
     upgrade_ask(CLUSTER_V2);
     run_until(status_of(cluster, leader).configuration_index != 0, SECOND);
     ck_assert(file_at(follower, CLUSTER_V2) != NULL || file_at(other, CLUSTER_V2) != NULL);
 }
-END_TEST
 
 /* _i: 0 = the process crashes; 1 = the disk has no space for the file */
-START_TEST(replica_that_cannot_start_the_new_version_is_halted_until_it_can) /* U4 */
+TEST_LOOP(replica_that_cannot_start_the_new_version_is_halted_until_it_can, 0, 2) /* U4 */
 {
     begin();
     isolate(follower, true);
@@ -140,9 +137,8 @@ START_TEST(replica_that_cannot_start_the_new_version_is_halted_until_it_can) /* 
     cluster_files_full(cluster, follower, false);
     expect_healthy(CLUSTER_V2);
 }
-END_TEST
 
-START_TEST(leader_that_cannot_start_the_new_version_hands_over) /* U4, X4 */
+TEST(leader_that_cannot_start_the_new_version_hands_over) /* U4, X4 */
 {
     begin();
     cluster_machine_fault(cluster, leader, v2_does_not_start);
@@ -153,9 +149,8 @@ START_TEST(leader_that_cannot_start_the_new_version_hands_over) /* U4, X4 */
     cluster_machine_fault(cluster, leader, no_fault);
     expect_healthy(CLUSTER_V2);
 }
-END_TEST
 
-START_TEST(version_that_starts_nowhere_is_taken_back_at_the_same_position) /* X5 */
+TEST_LOOP(version_that_starts_nowhere_is_taken_back_at_the_same_position, 0, 2) /* X5 */
 {
     begin_with((struct cluster_options){.snapshot_after_bytes = _i ? KEEPS_LOG : 0});
     fault_everywhere(v2_does_not_start);
@@ -170,9 +165,8 @@ START_TEST(version_that_starts_nowhere_is_taken_back_at_the_same_position) /* X5
     for (log_position position = 1; position <= cluster_applied_count(cluster, 0); position++)
         ck_assert_int_eq(cluster_applied_by(cluster, 0, position), CLUSTER_V1);
 }
-END_TEST
 
-START_TEST(upgrade_does_not_wait_for_a_member_that_reports_but_hears_nothing) /* U6 */
+TEST(upgrade_does_not_wait_for_a_member_that_reports_but_hears_nothing) /* U6 */
 {
     begin();
     sim_net_partition(cluster_net(cluster), leader, follower, true);
@@ -180,9 +174,8 @@ START_TEST(upgrade_does_not_wait_for_a_member_that_reports_but_hears_nothing) /*
     isolate(follower, false);
     expect_healthy(CLUSTER_V2);
 }
-END_TEST
 
-START_TEST(version_that_starts_nowhere_is_taken_back_also_after_a_later_skip) /* X5 */
+TEST(version_that_starts_nowhere_is_taken_back_also_after_a_later_skip) /* X5 */
 {
     begin();
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
@@ -200,10 +193,9 @@ START_TEST(version_that_starts_nowhere_is_taken_back_also_after_a_later_skip) /*
     ck_assert_int_eq(outcome_of(faulty).error, LOCKSTEP_ESKIPPED);
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
 /* _i: the leader dies 0 = in the dry run; when the machine change is 1 = appended, 2 = at a follower, 3 = committed */
-START_TEST(upgrade_can_be_repeated_whenever_the_leader_dies) /* U1 */
+TEST_LOOP(upgrade_can_be_repeated_whenever_the_leader_dies, 0, 4) /* U1 */
 {
     begin();
     upgrade_ask(CLUSTER_V2);
@@ -224,9 +216,8 @@ START_TEST(upgrade_can_be_repeated_whenever_the_leader_dies) /* U1 */
     expect_healthy(CLUSTER_V2);
     ck_assert_uint_eq(record_at(leader).newest.previous, 0); /* the log has a single machine change */
 }
-END_TEST
 
-START_TEST(of_two_upgrades_at_once_the_first_wins) /* U1 */
+TEST(of_two_upgrades_at_once_the_first_wins) /* U1 */
 {
     begin();
     struct node_machine_request second = request_for(leader, NODE_MACHINE_UPGRADE, CLUSTER_V3);
@@ -235,12 +226,11 @@ START_TEST(of_two_upgrades_at_once_the_first_wins) /* U1 */
     expect_done(operate(leader, first));
     expect_healthy(CLUSTER_V2);
 }
-END_TEST
 
 /* --- files --- */
 
 /* _i: 1 = the other members have deleted version 2 meanwhile */
-START_TEST(node_that_missed_several_upgrades_fetches_the_files_or_else_a_state) /* U5 */
+TEST_LOOP(node_that_missed_several_upgrades_fetches_the_files_or_else_a_state, 0, 2) /* U5 */
 {
     begin();
     cluster_crash(cluster, follower);
@@ -256,9 +246,8 @@ START_TEST(node_that_missed_several_upgrades_fetches_the_files_or_else_a_state) 
     ck_assert_int_eq(file_at(follower, CLUSTER_V2) == NULL, _i);
     ck_assert_int_eq((int)status_of(cluster, follower).counters.state_transfers, _i);
 }
-END_TEST
 
-START_TEST(way_back_fetches_a_previous_file_that_is_corrupt) /* U5 */
+TEST(way_back_fetches_a_previous_file_that_is_corrupt) /* U5 */
 {
     begin();
     expect_done(upgrade(CLUSTER_V2));
@@ -267,9 +256,8 @@ START_TEST(way_back_fetches_a_previous_file_that_is_corrupt) /* U5 */
     expect_done(upgrade(CLUSTER_V2));
     expect_healthy(CLUSTER_V2);
 }
-END_TEST
 
-START_TEST(file_is_deleted_after_an_hour_unless_a_start_needs_it) /* U2 */
+TEST_LOOP(file_is_deleted_after_an_hour_unless_a_start_needs_it, 0, 2) /* U2 */
 {
     begin_with((struct cluster_options){.nodes = 1, .snapshot_after_bytes = _i ? KEEPS_LOG : 0});
     expect_done(upgrade(CLUSTER_V2));
@@ -283,9 +271,8 @@ START_TEST(file_is_deleted_after_an_hour_unless_a_start_needs_it) /* U2 */
     power_cut_everywhere();
     expect_healthy(CLUSTER_V3);
 }
-END_TEST
 
-START_TEST(snapshot_of_a_new_version_replaces_the_log_only_after_that_version_has_read_it) /* U5 */
+TEST(snapshot_of_a_new_version_replaces_the_log_only_after_that_version_has_read_it) /* U5 */
 {
     begin();
     raft_index last = status_of(cluster, follower).raft.last_index;
@@ -303,9 +290,8 @@ START_TEST(snapshot_of_a_new_version_replaces_the_log_only_after_that_version_ha
     expect_healthy(CLUSTER_V2);
     ck_assert_uint_eq(status_of(cluster, follower).storage.installs, 1);
 }
-END_TEST
 
-START_TEST(files_that_may_not_travel_are_stored_by_the_operator) /* U8 */
+TEST(files_that_may_not_travel_are_stored_by_the_operator) /* U8 */
 {
     begin_with((struct cluster_options){.files_stay = true});
     cluster_crash(cluster, other);
@@ -322,10 +308,9 @@ START_TEST(files_that_may_not_travel_are_stored_by_the_operator) /* U8 */
     run_until(!is_halted(other), SECOND);
     expect_healthy(CLUSTER_V2);
 }
-END_TEST
 
 /* _i: which other member's copy is corrupt, too */
-START_TEST(corrupt_file_is_replaced_by_an_intact_copy) /* U5 */
+TEST_LOOP(corrupt_file_is_replaced_by_an_intact_copy, 0, 2) /* U5 */
 {
     begin();
     expect_done(upgrade(CLUSTER_V2));
@@ -335,9 +320,8 @@ START_TEST(corrupt_file_is_replaced_by_an_intact_copy) /* U5 */
     expect_healthy(CLUSTER_V2);
     ck_assert_uint_ne(file_at(follower, CLUSTER_V2)[0], 0);
 }
-END_TEST
 
-START_TEST(upgrade_does_not_fail_because_a_disk_was_full_earlier)
+TEST(upgrade_does_not_fail_because_a_disk_was_full_earlier)
 {
     begin();
     const struct version_file *file = cluster_version_file(cluster, CLUSTER_V2);
@@ -353,7 +337,6 @@ START_TEST(upgrade_does_not_fail_because_a_disk_was_full_earlier)
     cluster_run(cluster, 5 * SECOND);
     expect_done(upgrade(CLUSTER_V2));
 }
-END_TEST
 
 /* --- the configured file --- */
 
@@ -364,7 +347,7 @@ static int upgrade_to_configured(void)
                    (struct node_machine_request){.action = NODE_MACHINE_CONFIGURED, .ticket = ++ticket});
 }
 
-START_TEST(configured_file_is_not_advised_after_an_upgrade_has_replaced_it) /* U1 */
+TEST(configured_file_is_not_advised_after_an_upgrade_has_replaced_it) /* U1 */
 {
     begin();
     expect_done(upgrade(CLUSTER_V2));
@@ -376,9 +359,8 @@ START_TEST(configured_file_is_not_advised_after_an_upgrade_has_replaced_it) /* U
     expect_healthy(CLUSTER_V3);
     ck_assert(!status_of(cluster, 1).may_upgrade);
 }
-END_TEST
 
-START_TEST(configured_file_becomes_active_on_request_when_all_members_have_it) /* U1 */
+TEST(configured_file_becomes_active_on_request_when_all_members_have_it) /* U1 */
 {
     begin_with((struct cluster_options){.files_stay = true});
     ck_assert(!status_of(cluster, 0).may_upgrade);
@@ -405,9 +387,8 @@ START_TEST(configured_file_becomes_active_on_request_when_all_members_have_it) /
     expect_done(upgrade_to_configured());
     expect_words(result.text, "is already active");
 }
-END_TEST
 
-START_TEST(new_member_needs_only_the_configured_file_after_an_upgrade_to_it) /* U5 */
+TEST(new_member_needs_only_the_configured_file_after_an_upgrade_to_it) /* U5 */
 {
     begin_with((struct cluster_options){.files_stay = true});
     for (unsigned i = 0; i < 3; i++) restart_with(i, CLUSTER_V2, false);
@@ -421,9 +402,8 @@ START_TEST(new_member_needs_only_the_configured_file_after_an_upgrade_to_it) /* 
     ck_assert_int_eq(cluster_change_wait(cluster, change, 20 * SECOND), 0);
     expect_healthy(CLUSTER_V2);
 }
-END_TEST
 
-START_TEST(withdrawn_version_does_not_come_back_with_a_restart_and_is_no_problem) /* U1 */
+TEST(withdrawn_version_does_not_come_back_with_a_restart_and_is_no_problem) /* U1 */
 {
     begin();
     expect_done(upgrade(CLUSTER_V2));
@@ -433,10 +413,9 @@ START_TEST(withdrawn_version_does_not_come_back_with_a_restart_and_is_no_problem
     expect_healthy(CLUSTER_V1);
     for (unsigned i = 0; i < 3; i++) ck_assert_str_eq(warnings_of(i), "");
 }
-END_TEST
 
 /* _i: 0 = each member is restarted; 1 = each member is replaced */
-START_TEST(old_configured_file_does_not_come_back_after_an_upgrade) /* U1 */
+TEST_LOOP(old_configured_file_does_not_come_back_after_an_upgrade, 0, 2) /* U1 */
 {
     begin();
     expect_done(upgrade(CLUSTER_V2));
@@ -453,18 +432,16 @@ START_TEST(old_configured_file_does_not_come_back_after_an_upgrade) /* U1 */
         expect_healthy(CLUSTER_V2);
     }
 }
-END_TEST
 
-START_TEST(dry_run_fails_if_the_running_version_crashes_in_its_snapshot) /* U6 */
+TEST(dry_run_fails_if_the_running_version_crashes_in_its_snapshot) /* U6 */
 {
     begin();
     fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .version = CLUSTER_V1, .in_writer = true});
     expect_refusal(upgrade(CLUSTER_V2), "nothing has changed");
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
-START_TEST(dry_run_fails_if_the_running_version_hangs_in_its_snapshot) /* U6, X9 */
+TEST(dry_run_fails_if_the_running_version_hangs_in_its_snapshot) /* U6, X9 */
 {
     begin();
     fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .how = CLUSTER_LOOPS, .in_writer = true});
@@ -473,9 +450,8 @@ START_TEST(dry_run_fails_if_the_running_version_hangs_in_its_snapshot) /* U6, X9
     expect_refusal(operate(leader, request), "writes nothing in snapshot_write()");
     ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 0);
 }
-END_TEST
 
-START_TEST(configured_file_still_substitutes_when_it_has_become_active) /* U7 */
+TEST(configured_file_still_substitutes_when_it_has_become_active) /* U7 */
 {
     begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
     fault_everywhere((struct cluster_fault){.call = CALL_OPEN, .version = CLUSTER_V1});
@@ -484,17 +460,15 @@ START_TEST(configured_file_still_substitutes_when_it_has_become_active) /* U7 */
     power_cut_everywhere();
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
-START_TEST(configured_file_with_another_text_substitutes_for_nothing) /* U7 */
+TEST(configured_file_with_another_text_substitutes_for_nothing) /* U7 */
 {
     begin();
     restart_with(follower, CLUSTER_V2, true);
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
-START_TEST(configured_file_substitutes_only_for_the_named_version) /* U7 */
+TEST(configured_file_substitutes_only_for_the_named_version) /* U7 */
 {
     begin();
     expect_done(upgrade(CLUSTER_V2));
@@ -505,9 +479,8 @@ START_TEST(configured_file_substitutes_only_for_the_named_version) /* U7 */
     expect_healthy(CLUSTER_V1);
     ck_assert_uint_eq(status_of(cluster, follower).counters.machine_faults, 0);
 }
-END_TEST
 
-START_TEST(snapshot_waits_for_a_file_that_may_not_travel) /* U5, U8 */
+TEST(snapshot_waits_for_a_file_that_may_not_travel) /* U5, U8 */
 {
     begin_with((struct cluster_options){.files_stay = true});
     cluster_kill(cluster, follower);
@@ -521,9 +494,8 @@ START_TEST(snapshot_waits_for_a_file_that_may_not_travel) /* U5, U8 */
     expect_done(store(follower, CLUSTER_V2));
     expect_healthy(CLUSTER_V2);
 }
-END_TEST
 
-START_TEST(configured_file_substitutes_for_a_version_that_cannot_hand_its_state_over) /* U7 */
+TEST(configured_file_substitutes_for_a_version_that_cannot_hand_its_state_over) /* U7 */
 {
     begin();
     fault_everywhere((struct cluster_fault){.call = CALL_OPEN, .version = CLUSTER_V1});
@@ -539,11 +511,10 @@ START_TEST(configured_file_substitutes_for_a_version_that_cannot_hand_its_state_
     for (unsigned i = 0; i < 3; i++) restart_with(i, CLUSTER_V1_MENDED, false);
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
 /* --- comparing answers --- */
 
-START_TEST(try_names_the_answers_that_differ_and_changes_nothing)
+TEST(try_names_the_answers_that_differ_and_changes_nothing)
 {
     begin();
     propose_to(CLUSTER_OVERDRAFT);
@@ -565,9 +536,8 @@ START_TEST(try_names_the_answers_that_differ_and_changes_nothing)
     expect_healthy(CLUSTER_V1);
     ck_assert_uint_eq(status_of(cluster, follower).counters.machine_faults, 0);
 }
-END_TEST
 
-START_TEST(machine_without_snapshots_is_replaced_only_by_a_version_with_the_same_answers) /* U6 */
+TEST(machine_without_snapshots_is_replaced_only_by_a_version_with_the_same_answers) /* U6 */
 {
     begin_with((struct cluster_options){.version = CLUSTER_V1_PLAIN});
     fill_log();
@@ -590,7 +560,6 @@ START_TEST(machine_without_snapshots_is_replaced_only_by_a_version_with_the_same
     expect_done(upgrade(CLUSTER_V2));
     expect_healthy(CLUSTER_V2);
 }
-END_TEST
 
 /* --- format levels --- */
 
@@ -603,7 +572,7 @@ static void restart_with_build(unsigned i, uint32_t format_level)
     expect_healthy(CLUSTER_V1);
 }
 
-START_TEST(level_is_raised_only_when_all_members_answer_and_read_it) /* U10 */
+TEST(level_is_raised_only_when_all_members_answer_and_read_it) /* U10 */
 {
     const struct node_change_request add = {
         .kind = NODE_CHANGE_ADD, .name = "n4", .client = "n4:1", .peer = "3:2", .timeout_ns = SECOND};
@@ -634,9 +603,8 @@ START_TEST(level_is_raised_only_when_all_members_answer_and_read_it) /* U10 */
     expect_healthy(CLUSTER_V2);
     for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(status_of(cluster, i).format_level, NEXT_LEVEL);
 }
-END_TEST
 
-START_TEST(old_build_neither_starts_nor_joins_after_the_raise) /* U9 */
+TEST(old_build_neither_starts_nor_joins_after_the_raise) /* U9 */
 {
     begin();
     for (unsigned i = 0; i < 3; i++) restart_with_build(i, NEXT_LEVEL);
@@ -654,58 +622,10 @@ START_TEST(old_build_neither_starts_nor_joins_after_the_raise) /* U9 */
     ck_assert_int_ne(cluster_change_wait(cluster, change, 20 * SECOND), 0);
     ck_assert(cluster_runs(cluster, follower) && !status_of(cluster, follower).operational);
 }
-END_TEST
 
-START_TEST(operator_reads_why_restore_has_failed)
+TEST(operator_reads_why_restore_has_failed)
 {
     begin();
     cluster_machine_fault(cluster, follower, (struct cluster_fault){.call = CALL_RESTORE, .how = CLUSTER_FAILS});
     expect_refusal(upgrade(CLUSTER_V2), "the field?cents is missing");
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, NULL, finish);
-    tcase_add_loop_test(tests, refused_command_stays_refused_under_a_version_that_allows_it, 0, 4);
-    tcase_add_loop_test(tests, upgrade_and_way_back_under_load_cost_no_command_and_raise_no_alarm, 1, 4);
-    tcase_add_test(tests, old_version_answers_local_queries_while_commands_wait_for_its_successor);
-    tcase_add_test(tests, dry_run_that_fails_on_one_member_changes_nothing);
-    tcase_add_test(tests, version_is_named_only_when_a_majority_has_stored_it);
-    tcase_add_loop_test(tests, replica_that_cannot_start_the_new_version_is_halted_until_it_can, 0, 2);
-    tcase_add_test(tests, leader_that_cannot_start_the_new_version_hands_over);
-    tcase_add_loop_test(tests, version_that_starts_nowhere_is_taken_back_at_the_same_position, 0, 2);
-    tcase_add_test(tests, upgrade_does_not_wait_for_a_member_that_reports_but_hears_nothing);
-    tcase_add_test(tests, version_that_starts_nowhere_is_taken_back_also_after_a_later_skip);
-    tcase_add_loop_test(tests, upgrade_can_be_repeated_whenever_the_leader_dies, 0, 4);
-    tcase_add_test(tests, of_two_upgrades_at_once_the_first_wins);
-    tcase_add_loop_test(tests, node_that_missed_several_upgrades_fetches_the_files_or_else_a_state, 0, 2);
-    tcase_add_test(tests, way_back_fetches_a_previous_file_that_is_corrupt);
-    tcase_add_loop_test(tests, file_is_deleted_after_an_hour_unless_a_start_needs_it, 0, 2);
-    tcase_add_test(tests, snapshot_of_a_new_version_replaces_the_log_only_after_that_version_has_read_it);
-    tcase_add_test(tests, files_that_may_not_travel_are_stored_by_the_operator);
-    tcase_add_loop_test(tests, corrupt_file_is_replaced_by_an_intact_copy, 0, 2);
-    tcase_add_test(tests, configured_file_is_not_advised_after_an_upgrade_has_replaced_it);
-    tcase_add_test(tests, configured_file_becomes_active_on_request_when_all_members_have_it);
-    tcase_add_test(tests, new_member_needs_only_the_configured_file_after_an_upgrade_to_it);
-    tcase_add_test(tests, upgrade_does_not_fail_because_a_disk_was_full_earlier);
-    tcase_add_test(tests, withdrawn_version_does_not_come_back_with_a_restart_and_is_no_problem);
-    tcase_add_loop_test(tests, old_configured_file_does_not_come_back_after_an_upgrade, 0, 2);
-    tcase_add_test(tests, dry_run_fails_if_the_running_version_crashes_in_its_snapshot);
-    tcase_add_test(tests, dry_run_fails_if_the_running_version_hangs_in_its_snapshot);
-    tcase_add_test(tests, configured_file_still_substitutes_when_it_has_become_active);
-    tcase_add_test(tests, configured_file_with_another_text_substitutes_for_nothing);
-    tcase_add_test(tests, configured_file_substitutes_only_for_the_named_version);
-    tcase_add_test(tests, snapshot_waits_for_a_file_that_may_not_travel);
-    tcase_add_test(tests, configured_file_substitutes_for_a_version_that_cannot_hand_its_state_over);
-    tcase_add_test(tests, try_names_the_answers_that_differ_and_changes_nothing);
-    tcase_add_test(tests, machine_without_snapshots_is_replaced_only_by_a_version_with_the_same_answers);
-    tcase_add_test(tests, level_is_raised_only_when_all_members_answer_and_read_it);
-    tcase_add_test(tests, old_build_neither_starts_nor_joins_after_the_raise);
-    tcase_add_test(tests, operator_reads_why_restore_has_failed);
-}
-
-int main(void)
-{
-    return unit_main("node versions", add);
 }

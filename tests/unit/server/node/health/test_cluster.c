@@ -21,7 +21,9 @@ static const char *events_of(unsigned i)
     return text;
 }
 
-START_TEST(healthy_cluster_has_never_had_a_problem)
+TEST_FIXTURE(NULL, finish);
+
+TEST_LOOP(healthy_cluster_has_never_had_a_problem, 1, 6)
 {
     static const char *const promises[] = {"",
                                            "It is the only voter",
@@ -39,7 +41,6 @@ START_TEST(healthy_cluster_has_never_had_a_problem)
         ck_assert_msg(o->event_count == 1, "%s", events_of(i)); /* the first leader */
     }
 }
-END_TEST
 
 enum { NO_HARM, STOPPED, EMPTIED, FLUSH_HANGS, HEARS_NOBODY, IS_NOT_HEARD, MACHINES_WAIT, HARMS };
 
@@ -61,7 +62,7 @@ static void harm_follower(int harm)
     }
 }
 
-START_TEST(commands_go_on_without_may_fail_voters_and_not_without_one_more)
+TEST_LOOP(commands_go_on_without_may_fail_voters_and_not_without_one_more, 0, HARMS)
 {
     begin_with((struct cluster_options){.nodes = 5});
     harm_follower(_i);
@@ -75,9 +76,8 @@ START_TEST(commands_go_on_without_may_fail_voters_and_not_without_one_more)
     ck_assert(!commands_go_on());
     ck_assert_int_eq(view((other + 2) % 5)->level, LEVEL_BAD);
 }
-END_TEST
 
-START_TEST(followers_that_do_not_hear_each_other_need_their_leader)
+TEST(followers_that_do_not_hear_each_other_need_their_leader)
 {
     begin();
     sim_net_partition(cluster_net(cluster), follower, other, true);
@@ -89,7 +89,6 @@ START_TEST(followers_that_do_not_hear_each_other_need_their_leader)
     expect_words(shown(other, PROBLEM_NO_LEADER)->text, "1 of 3 voters is available, 2 are needed.");
     expect_words(view(other)->sentence, "it is isolated");
 }
-END_TEST
 
 /* Two voters, and the learner n3. */
 static void begin_with_learner(void)
@@ -105,7 +104,7 @@ static void begin_with_learner(void)
     trickle(2);
 }
 
-START_TEST(learner_does_not_count_and_joint_configuration_counts_its_weaker_side) /* R6 */
+TEST(learner_does_not_count_and_joint_configuration_counts_its_weaker_side) /* R6 */
 {
     begin_with_learner();
     ck_assert(view(leader)->node_count == 3 && view(leader)->voters == 2 && view(leader)->may_fail == 0);
@@ -119,9 +118,8 @@ START_TEST(learner_does_not_count_and_joint_configuration_counts_its_weaker_side
     }
     expect_words(events_of(leader), "n3 is admitted.\nn3 is a voter now.\nn3 (member ");
 }
-END_TEST
 
-START_TEST(leader_without_a_majority_of_disks_is_not_ready)
+TEST(leader_without_a_majority_of_disks_is_not_ready)
 {
     begin();
     cluster_log_full(cluster, follower, true);
@@ -131,9 +129,8 @@ START_TEST(leader_without_a_majority_of_disks_is_not_ready)
     expect_words(view(other)->sentence, "1 of 3 voters can store commands, and 2 are needed.");
     ck_assert(!status_of(cluster, leader).ready);
 }
-END_TEST
 
-START_TEST(node_without_a_cluster_names_the_nodes_that_it_waits_for)
+TEST(node_without_a_cluster_names_the_nodes_that_it_waits_for)
 {
     cluster = cluster_open(&(struct cluster_options){.nodes = 4, .seed = unit_seed(1)});
     start_node(0);
@@ -142,10 +139,9 @@ START_TEST(node_without_a_cluster_names_the_nodes_that_it_waits_for)
     cluster_run(cluster, 5 * SECOND);
     ck_assert_str_eq(view(0)->headline, "Waiting for n2 and n4");
 }
-END_TEST
 
 /* _i: the node catches up 0 = from the log, 1 = from a snapshot */
-START_TEST(restarted_node_is_ready_only_when_it_has_caught_up)
+TEST_LOOP(restarted_node_is_ready_only_when_it_has_caught_up, 0, 2)
 {
     begin_with((struct cluster_options){.snapshot_after_bytes = _i == 0 ? KEEPS_LOG : 0});
     cluster_kill(cluster, follower);
@@ -156,10 +152,9 @@ START_TEST(restarted_node_is_ready_only_when_it_has_caught_up)
     ck_assert_uint_ge(status_of(cluster, follower).runner.applied_index, commit);
     ck_assert_uint_ge(status_of(cluster, follower).raft.durable_index, commit);
 }
-END_TEST
 
 /* _i: the partitioned link leads 0 = to the leader, 1 = to the other follower, 2 = from the other follower */
-START_TEST(restarted_node_is_ready_only_when_it_is_linked_with_the_others)
+TEST_LOOP(restarted_node_is_ready_only_when_it_is_linked_with_the_others, 0, 3)
 {
     begin();
     unsigned from = _i == 2 ? other : follower, to = _i == 0 ? leader : _i == 1 ? other : follower;
@@ -179,9 +174,8 @@ START_TEST(restarted_node_is_ready_only_when_it_is_linked_with_the_others)
     ck_assert(status_of(cluster, follower).ready == (_i != 0));
     ck_assert(status_of(cluster, other).ready);
 }
-END_TEST
 
-START_TEST(harmed_member_does_not_keep_a_restarted_node_from_being_ready)
+TEST_LOOP(harmed_member_does_not_keep_a_restarted_node_from_being_ready, 0, 4)
 {
     static const int harms[] = {STOPPED, EMPTIED, FLUSH_HANGS, IS_NOT_HEARD};
     begin_with((struct cluster_options){.nodes = 5});
@@ -191,9 +185,8 @@ START_TEST(harmed_member_does_not_keep_a_restarted_node_from_being_ready)
     start_node(other);
     run_until(status_of(cluster, other).ready, 5 * SECOND);
 }
-END_TEST
 
-START_TEST(partition_between_a_voter_and_a_learner_keeps_neither_from_being_ready)
+TEST_LOOP(partition_between_a_voter_and_a_learner_keeps_neither_from_being_ready, 0, 2)
 {
     begin_with_learner();
     unsigned voter = 1 - leader, learner = 2;
@@ -203,9 +196,8 @@ START_TEST(partition_between_a_voter_and_a_learner_keeps_neither_from_being_read
     start_node(restarted);
     run_until(status_of(cluster, restarted).ready, 10 * SECOND);
 }
-END_TEST
 
-START_TEST(beginning_and_end_of_a_problem_are_reported_at_once)
+TEST(beginning_and_end_of_a_problem_are_reported_at_once)
 {
     begin();
     for (unsigned round = 1; round <= 4; round++) {
@@ -214,9 +206,8 @@ START_TEST(beginning_and_end_of_a_problem_are_reported_at_once)
         ck_assert_uint_eq(view(other)->problem_count, round % 2);
     }
 }
-END_TEST
 
-START_TEST(ages_survive_a_restart_of_the_asked_node_and_ignore_wall_clocks)
+TEST(ages_survive_a_restart_of_the_asked_node_and_ignore_wall_clocks)
 {
     begin();
     cluster_wall_clock(cluster, follower, (int64_t)HOUR);
@@ -227,9 +218,8 @@ START_TEST(ages_survive_a_restart_of_the_asked_node_and_ignore_wall_clocks)
     ck_assert_uint_gt(view(other)->leader_ms, 21000);
     ck_assert_uint_le(view(leader)->nodes[other].figures.running_ms, 2000);
 }
-END_TEST
 
-START_TEST(events_tell_why_the_leader_changed)
+TEST(events_tell_why_the_leader_changed)
 {
     begin();
     cluster_pause(cluster, leader, true);
@@ -242,9 +232,8 @@ START_TEST(events_tell_why_the_leader_changed)
     expect_words(events_of(next), "answers again, after ");
     ck_assert_msg(strstr(events_of(leader), "does not answer") == NULL, "%s", events_of(leader));
 }
-END_TEST
 
-START_TEST(events_blame_only_the_replica_that_differs)
+TEST(events_blame_only_the_replica_that_differs)
 {
     char words[32];
     begin();
@@ -261,9 +250,8 @@ START_TEST(events_blame_only_the_replica_that_differs)
         ck_assert_msg(strstr(events_of(i), "no majority") == NULL, "%s", events_of(i));
     }
 }
-END_TEST
 
-START_TEST(history_has_a_row_for_each_of_the_last_600_seconds)
+TEST(history_has_a_row_for_each_of_the_last_600_seconds)
 {
     begin();
     sleep_through(HOUR);
@@ -276,7 +264,6 @@ START_TEST(history_has_a_row_for_each_of_the_last_600_seconds)
     ck_assert(row->commands > 990 && row->commands < 1010 && row->commit_p50_us > 0);
     ck_assert_uint_eq(row->leader, status_of(cluster, other).raft.term);
 }
-END_TEST
 
 static void report_garbled(uint8_t *body, size_t *bytes)
 {
@@ -293,7 +280,7 @@ static void expect_printable(const char *text)
         if (*text < ' ' || *text > '~') ck_abort_msg("byte %d", *text);
 }
 
-START_TEST(hostile_report_yields_only_printable_text_and_plain_commands)
+TEST(hostile_report_yields_only_printable_text_and_plain_commands)
 {
     static const struct node_owner_warning warning = {PROBLEM_ADDRESS_DIFFERS, "run: lockstep member move $(reboot)"};
     begin();
@@ -313,9 +300,8 @@ START_TEST(hostile_report_yields_only_printable_text_and_plain_commands)
     }
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
-START_TEST(problems_are_found_after_the_fields_of_a_newer_build)
+TEST(problems_are_found_after_the_fields_of_a_newer_build)
 {
     static struct report_body got;
     const struct {
@@ -327,32 +313,4 @@ START_TEST(problems_are_found_after_the_fields_of_a_newer_build)
     ck_assert(report_body_read((const uint8_t *)&sent, sizeof sent, &got));
     ck_assert_str_eq(got.problems[0].line, "found");
     ck_assert(!report_body_read((const uint8_t *)&sent, sizeof sent - 1, &got));
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, NULL, finish);
-    tcase_add_loop_test(tests, healthy_cluster_has_never_had_a_problem, 1, 6);
-    tcase_add_loop_test(tests, commands_go_on_without_may_fail_voters_and_not_without_one_more, 0, HARMS);
-    tcase_add_test(tests, followers_that_do_not_hear_each_other_need_their_leader);
-    tcase_add_test(tests, learner_does_not_count_and_joint_configuration_counts_its_weaker_side);
-    tcase_add_test(tests, leader_without_a_majority_of_disks_is_not_ready);
-    tcase_add_test(tests, node_without_a_cluster_names_the_nodes_that_it_waits_for);
-    tcase_add_loop_test(tests, restarted_node_is_ready_only_when_it_has_caught_up, 0, 2);
-    tcase_add_loop_test(tests, restarted_node_is_ready_only_when_it_is_linked_with_the_others, 0, 3);
-    tcase_add_loop_test(tests, harmed_member_does_not_keep_a_restarted_node_from_being_ready, 0, 4);
-    tcase_add_loop_test(tests, partition_between_a_voter_and_a_learner_keeps_neither_from_being_ready, 0, 2);
-    tcase_add_test(tests, beginning_and_end_of_a_problem_are_reported_at_once);
-    tcase_add_test(tests, ages_survive_a_restart_of_the_asked_node_and_ignore_wall_clocks);
-    tcase_add_test(tests, events_tell_why_the_leader_changed);
-    tcase_add_test(tests, events_blame_only_the_replica_that_differs);
-    tcase_add_test(tests, history_has_a_row_for_each_of_the_last_600_seconds);
-    tcase_add_test(tests, hostile_report_yields_only_printable_text_and_plain_commands);
-    tcase_add_test(tests, problems_are_found_after_the_fields_of_a_newer_build);
-}
-
-int main(void)
-{
-    return unit_main("node health", add);
 }

@@ -29,6 +29,8 @@ static void tear_down(void)
     free(lines);
 }
 
+TEST_FIXTURE(set_up, tear_down);
+
 /* Whether node `writer` has logged a line that contains "BEFOREnSUBJECT AFTER". */
 static bool has_logged(unsigned writer, const char *before, unsigned subject, const char *after)
 {
@@ -44,7 +46,7 @@ static bool has_logged(unsigned writer, const char *before, unsigned subject, co
     return false;
 }
 
-START_TEST(the_leader_logs_that_a_member_is_lost_and_that_it_is_back)
+TEST(the_leader_logs_that_a_member_is_lost_and_that_it_is_back)
 {
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
     cluster_kill(cluster, follower);
@@ -55,9 +57,8 @@ START_TEST(the_leader_logs_that_a_member_is_lost_and_that_it_is_back)
     cluster_run(cluster, 2 * SECOND);
     ck_assert(has_logged(leader, "member ", follower, "is back: after_ms="));
 }
-END_TEST
 
-START_TEST(both_ends_of_a_transfer_log_it)
+TEST(both_ends_of_a_transfer_log_it)
 {
     unsigned leader = leader_of(cluster), target = (leader + 1) % 3;
     char name[16];
@@ -67,9 +68,8 @@ START_TEST(both_ends_of_a_transfer_log_it)
     ck_assert(has_logged(leader, "leader=none: ", leader, "handed leadership over"));
     ck_assert(has_logged(target, "leader=none: ", leader, "handed leadership over"));
 }
-END_TEST
 
-START_TEST(a_follower_logs_whether_the_leader_was_killed_or_silent)
+TEST_LOOP(a_follower_logs_whether_the_leader_was_killed_or_silent, 0, 2)
 {
     unsigned leader = leader_of(cluster);
     const char *why = _i == 0 ? "ended its connection" : "was silent for an election timeout";
@@ -80,18 +80,4 @@ START_TEST(a_follower_logs_whether_the_leader_was_killed_or_silent)
     cluster_run(cluster, 2 * SECOND);
     ck_assert(has_logged((leader + 1) % 3, "leader=none: ", leader, why) ||
               has_logged((leader + 2) % 3, "leader=none: ", leader, why));
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_test(tests, the_leader_logs_that_a_member_is_lost_and_that_it_is_back);
-    tcase_add_test(tests, both_ends_of_a_transfer_log_it);
-    tcase_add_loop_test(tests, a_follower_logs_whether_the_leader_was_killed_or_silent, 0, 2);
-}
-
-int main(void)
-{
-    return unit_main("node log", add);
 }

@@ -15,7 +15,9 @@ static struct node_gauges gauges(void)
     return node_gauges_read(cluster_node(cluster, leader));
 }
 
-START_TEST(stages_tell_the_leaders_disk_from_the_majority)
+TEST_FIXTURE(NULL, finish);
+
+TEST(stages_tell_the_leaders_disk_from_the_majority)
 {
     begin();
     for (unsigned i = 0; i < 3; i++) cluster_disk_delay(cluster, i, (i == leader ? 80 : 20) * CLUSTER_MS);
@@ -28,9 +30,8 @@ START_TEST(stages_tell_the_leaders_disk_from_the_majority)
         ck_assert_uint_eq(commands_above(stage, 50), stage == NODE_STAGE_DURABLE ? 7 : 0);
     }
 }
-END_TEST
 
-START_TEST(commands_of_a_lost_leadership_are_not_counted_as_committed)
+TEST(commands_of_a_lost_leadership_are_not_counted_as_committed)
 {
     begin();
     isolate(leader, true);
@@ -41,9 +42,8 @@ START_TEST(commands_of_a_lost_leadership_are_not_counted_as_committed)
     ck_assert_uint_eq(commands_above(NODE_STAGE_COMMITTED, 10), 0);
     ck_assert_uint_eq(commands_above(NODE_STAGE_ANSWERED, 10), 0);
 }
-END_TEST
 
-START_TEST(call_that_does_not_return_shows_in_gauges_and_stages)
+TEST(call_that_does_not_return_shows_in_gauges_and_stages)
 {
     begin();
     cluster_machine_fault(cluster, leader,
@@ -64,9 +64,8 @@ START_TEST(call_that_does_not_return_shows_in_gauges_and_stages)
     ck_assert_uint_eq(commands_above(NODE_STAGE_APPLIED, 500), 3);
     ck_assert_uint_eq(status_of(cluster, leader).counters.machine_starts, 2);
 }
-END_TEST
 
-START_TEST(overview_has_the_rate_of_the_leader_and_the_lag_of_a_follower)
+TEST(overview_has_the_rate_of_the_leader_and_the_lag_of_a_follower)
 {
     begin();
     cluster_machine_fault(cluster, follower, (struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
@@ -80,9 +79,8 @@ START_TEST(overview_has_the_rate_of_the_leader_and_the_lag_of_a_follower)
     ck_assert_double_eq_tol((double)o->nodes[follower].figures.apply_lag_us, 5e6, 2e5);
     ck_assert_uint_lt(o->nodes[other].figures.apply_lag_us, 1000);
 }
-END_TEST
 
-START_TEST(replayed_commands_are_no_load)
+TEST(replayed_commands_are_no_load)
 {
     begin();
     for (unsigned k = 0; k < 20; k++) propose_to(0);
@@ -101,9 +99,8 @@ START_TEST(replayed_commands_are_no_load)
     ck_assert_uint_eq(status_of(cluster, leader).counters.commands_applied, applied + 1);
     ck_assert_uint_eq(status_of(cluster, follower).counters.commands_applied, 1);
 }
-END_TEST
 
-START_TEST(fullest_queue_is_found_and_is_at_most_full)
+TEST(fullest_queue_is_found_and_is_at_most_full)
 {
     begin();
     for (unsigned k = 0; k < 8; k++) session_open();
@@ -113,9 +110,8 @@ START_TEST(fullest_queue_is_found_and_is_at_most_full)
     ck_assert_str_eq(node_queue_names[gauges().fullest], "connections");
     ck_assert_double_eq(gauges().queues[NODE_QUEUE_CONNECTIONS].ratio, 1);
 }
-END_TEST
 
-START_TEST(gap_of_a_mailbox_does_not_count_as_unread)
+TEST(gap_of_a_mailbox_does_not_count_as_unread)
 {
     static uint64_t memory[512];
     static struct mailbox_counters counters;
@@ -128,22 +124,4 @@ START_TEST(gap_of_a_mailbox_does_not_count_as_unread)
         mailbox_pass(&consumer);
         (void)mailbox_release(&consumer);
     }
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, NULL, finish);
-    tcase_add_test(tests, stages_tell_the_leaders_disk_from_the_majority);
-    tcase_add_test(tests, commands_of_a_lost_leadership_are_not_counted_as_committed);
-    tcase_add_test(tests, call_that_does_not_return_shows_in_gauges_and_stages);
-    tcase_add_test(tests, overview_has_the_rate_of_the_leader_and_the_lag_of_a_follower);
-    tcase_add_test(tests, replayed_commands_are_no_load);
-    tcase_add_test(tests, fullest_queue_is_found_and_is_at_most_full);
-    tcase_add_test(tests, gap_of_a_mailbox_does_not_count_as_unread);
-}
-
-int main(void)
-{
-    return unit_main("node measures", add);
 }

@@ -609,7 +609,9 @@ static void expect_said(const struct overview_problem *problem, const char *patt
     expect_words(said, words);
 }
 
-START_TEST(every_problem_is_shown_and_ends)
+TEST_FIXTURE(NULL, finish);
+
+TEST_LOOP(every_problem_is_shown_and_ends, 0, PROBLEM_CODES)
 {
     enum problem_code code = (enum problem_code)_i;
     const struct problem_kind *kind = &problem_kinds[code];
@@ -632,9 +634,8 @@ START_TEST(every_problem_is_shown_and_ends)
                       status_of(cluster, i).ready,
                   MINUTE);
 }
-END_TEST
 
-START_TEST(stuck_work_leaves_every_node_ready) /* O9 */
+TEST(stuck_work_leaves_every_node_ready) /* O9 */
 {
     begin();
     struct application *f = figures_begin();
@@ -648,9 +649,8 @@ START_TEST(stuck_work_leaves_every_node_ready) /* O9 */
         ck_assert(status_of(cluster, i).ready);
     }
 }
-END_TEST
 
-START_TEST(state_that_moves_around_its_quota_is_one_problem)
+TEST(state_that_moves_around_its_quota_is_one_problem)
 {
     static const struct {
         uint64_t kib;
@@ -663,9 +663,8 @@ START_TEST(state_that_moves_around_its_quota_is_one_problem)
         ck_assert_ptr_nonnull(shown(other, steps[i].is_reached ? PROBLEM_QUOTA_REACHED : PROBLEM_QUOTA_NEAR));
     }
 }
-END_TEST
 
-START_TEST(managed_state_reaches_its_quota_within_the_margin_and_no_timer_waits) /* MS10 */
+TEST(managed_state_reaches_its_quota_within_the_margin_and_no_timer_waits) /* MS10 */
 {
     static const struct {
         uint64_t mib;
@@ -682,9 +681,8 @@ START_TEST(managed_state_reaches_its_quota_within_the_margin_and_no_timer_waits)
         ck_assert_ptr_nonnull(shown(other, steps[i].code));
     }
 }
-END_TEST
 
-START_TEST(overwritten_figures_show_no_wrong_name_and_no_impossible_count) /* X1 */
+TEST_LOOP(overwritten_figures_show_no_wrong_name_and_no_impossible_count, 0, 2) /* X1 */
 {
     begin();
     memset(&figures, '"', sizeof figures);
@@ -696,20 +694,4 @@ START_TEST(overwritten_figures_show_no_wrong_name_and_no_impossible_count) /* X1
     ck_assert_str_eq(shown_figures->queues[0].name, "_");
     ck_assert_str_eq(shown_figures->types[0].name, "_");
     ck_assert_uint_eq(shown_figures->types[0].phase_count, 0);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, NULL, finish);
-    tcase_add_loop_test(tests, every_problem_is_shown_and_ends, 0, PROBLEM_CODES);
-    tcase_add_test(tests, stuck_work_leaves_every_node_ready);
-    tcase_add_test(tests, state_that_moves_around_its_quota_is_one_problem);
-    tcase_add_test(tests, managed_state_reaches_its_quota_within_the_margin_and_no_timer_waits);
-    tcase_add_loop_test(tests, overwritten_figures_show_no_wrong_name_and_no_impossible_count, 0, 2);
-}
-
-int main(void)
-{
-    return unit_main("node problems", add);
 }

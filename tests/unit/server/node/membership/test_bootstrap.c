@@ -55,7 +55,7 @@ static struct machine_constants constants_of(struct cluster *cluster, unsigned i
     return status_of(cluster, i).identity.bootstrap.configuration.constants;
 }
 
-START_TEST(all_members_share_a_secret_that_no_other_cluster_has) /* M10 */
+TEST(all_members_share_a_secret_that_no_other_cluster_has) /* M10 */
 {
     struct cluster *cluster = start_grown(3, 2, 1);
     const struct machine_constants first = constants_of(cluster, 0), added = constants_of(cluster, 2);
@@ -68,9 +68,8 @@ START_TEST(all_members_share_a_secret_that_no_other_cluster_has) /* M10 */
     for (size_t at = 0; at < sizeof first.secret; at += 8) ck_assert_mem_ne(first.secret + at, other.secret + at, 8);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(three_nodes_are_bootstrapped_once_and_elect_a_leader) /* I2 */
+TEST(three_nodes_are_bootstrapped_once_and_elect_a_leader) /* I2 */
 {
     struct cluster *cluster = start(3, 1);
     unsigned leader = leader_of(cluster);
@@ -84,9 +83,8 @@ START_TEST(three_nodes_are_bootstrapped_once_and_elect_a_leader) /* I2 */
     ck_assert(a.ready);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(without_a_bootstrap_wait_a_new_cluster_is_writable_before_any_election_timeout)
+TEST(without_a_bootstrap_wait_a_new_cluster_is_writable_before_any_election_timeout)
 {
     struct cluster *cluster =
         cluster_open(&(struct cluster_options){.nodes = 3, .seed = unit_seed(2), .bootstraps_at_once = true});
@@ -94,9 +92,8 @@ START_TEST(without_a_bootstrap_wait_a_new_cluster_is_writable_before_any_electio
     ck_assert_int_eq(cluster_run_until_writable(cluster, 290 * CLUSTER_MS), 0);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(no_cluster_is_bootstrapped_while_a_listed_node_is_missing) /* I2: all listed nodes are asked */
+TEST(no_cluster_is_bootstrapped_while_a_listed_node_is_missing) /* I2: all listed nodes are asked */
 {
     struct cluster *cluster = cluster_open(&(struct cluster_options){.nodes = 3, .seed = unit_seed(2)});
     ck_assert(cluster_start(cluster, 0));
@@ -106,9 +103,8 @@ START_TEST(no_cluster_is_bootstrapped_while_a_listed_node_is_missing) /* I2: all
     leader_of(cluster);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(bootstrap_survives_a_crash_of_any_node_at_any_moment) /* I2 */
+TEST(bootstrap_survives_a_crash_of_any_node_at_any_moment) /* I2 */
 {
     for (uint64_t round = 0; round < unit_rounds(60); round++) {
         struct cluster *cluster = cluster_open(&(struct cluster_options){.nodes = 3, .seed = unit_seed(100) + round});
@@ -123,9 +119,8 @@ START_TEST(bootstrap_survives_a_crash_of_any_node_at_any_moment) /* I2 */
         cluster_close(cluster);
     }
 }
-END_TEST
 
-START_TEST(a_wiped_node_is_no_voter_and_is_told_so) /* I2, T52 */
+TEST(a_wiped_node_is_no_voter_and_is_told_so) /* I2, T52 */
 {
     struct cluster *cluster = start(3, 3);
     unsigned leader = leader_of(cluster), victim = (leader + 1) % 3;
@@ -145,9 +140,8 @@ START_TEST(a_wiped_node_is_no_voter_and_is_told_so) /* I2, T52 */
     ck_assert_int_eq(cluster_run_until_writable(cluster, 3 * SECOND), -1);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(listed_nodes_bootstrap_a_cluster_without_the_flag_once_they_have_listened)
+TEST(listed_nodes_bootstrap_a_cluster_without_the_flag_once_they_have_listened)
 {
     struct cluster *cluster = cluster_open(&(struct cluster_options){.nodes = 3, .seed = unit_seed(4)});
     cluster_bootstrap(cluster, false);
@@ -158,9 +152,8 @@ START_TEST(listed_nodes_bootstrap_a_cluster_without_the_flag_once_they_have_list
     ck_assert_int_ge(cluster_run_until_writable(cluster, 2 * SECOND), 0);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(node_that_is_listed_alone_bootstraps_a_cluster_only_with_the_flag)
+TEST(node_that_is_listed_alone_bootstraps_a_cluster_only_with_the_flag)
 {
     struct cluster *cluster = cluster_open(&(struct cluster_options){.nodes = 1, .seed = unit_seed(5)});
     cluster_bootstrap(cluster, false);
@@ -174,10 +167,9 @@ START_TEST(node_that_is_listed_alone_bootstraps_a_cluster_only_with_the_flag)
     ck_assert_int_eq(cluster_run_until_writable(cluster, 5 * SECOND), 0);
     cluster_close(cluster);
 }
-END_TEST
 
 /* This holds even if a service file keeps --bootstrap: the members contact the node before it bootstraps a cluster. */
-START_TEST(emptied_first_node_of_a_cluster_that_grew_from_one_is_not_admitted)
+TEST(emptied_first_node_of_a_cluster_that_grew_from_one_is_not_admitted)
 {
     for (int word = 0; word < 2; word++) {
         struct cluster *cluster = start_grown(3, 1, 6);
@@ -196,9 +188,8 @@ START_TEST(emptied_first_node_of_a_cluster_that_grew_from_one_is_not_admitted)
         cluster_close(cluster);
     }
 }
-END_TEST
 
-START_TEST(node_that_has_heard_of_an_existing_cluster_never_bootstraps_one)
+TEST(node_that_has_heard_of_an_existing_cluster_never_bootstraps_one)
 {
     struct cluster *cluster = start_grown(3, 1, 30);
     empty(cluster, 0);
@@ -213,9 +204,8 @@ START_TEST(node_that_has_heard_of_an_existing_cluster_never_bootstraps_one)
     check_says(cluster, 0, "If that cluster is permanently lost, empty the data directory");
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(emptied_nodes_of_the_first_file_bootstrap_no_cluster_beside_the_one_that_outgrew_it)
+TEST(emptied_nodes_of_the_first_file_bootstrap_no_cluster_beside_the_one_that_outgrew_it)
 {
     /* With 3 of 7 nodes emptied the cluster goes on. With 3 of 5 it stalls, and no new cluster is bootstrapped. */
     for (unsigned nodes = 5; nodes <= 7; nodes += 2) {
@@ -228,9 +218,8 @@ START_TEST(emptied_nodes_of_the_first_file_bootstrap_no_cluster_beside_the_one_t
         cluster_close(cluster);
     }
 }
-END_TEST
 
-START_TEST(one_emptied_node_that_hears_of_the_existing_cluster_is_enough)
+TEST(one_emptied_node_that_hears_of_the_existing_cluster_is_enough)
 {
     struct cluster *cluster = start_grown(7, 3, 20);
     for (unsigned i = 0; i < 3; i++) empty(cluster, i);
@@ -245,26 +234,4 @@ START_TEST(one_emptied_node_that_hears_of_the_existing_cluster_is_enough)
         for (unsigned i = 0; i < 3; i++) empty(cluster, i);
     }
     cluster_close(cluster);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, all_members_share_a_secret_that_no_other_cluster_has);
-    tcase_add_test(tests, three_nodes_are_bootstrapped_once_and_elect_a_leader);
-    tcase_add_test(tests, without_a_bootstrap_wait_a_new_cluster_is_writable_before_any_election_timeout);
-    tcase_add_test(tests, no_cluster_is_bootstrapped_while_a_listed_node_is_missing);
-    tcase_add_test(tests, bootstrap_survives_a_crash_of_any_node_at_any_moment);
-    tcase_add_test(tests, a_wiped_node_is_no_voter_and_is_told_so);
-    tcase_add_test(tests, listed_nodes_bootstrap_a_cluster_without_the_flag_once_they_have_listened);
-    tcase_add_test(tests, node_that_is_listed_alone_bootstraps_a_cluster_only_with_the_flag);
-    tcase_add_test(tests, emptied_first_node_of_a_cluster_that_grew_from_one_is_not_admitted);
-    tcase_add_test(tests, node_that_has_heard_of_an_existing_cluster_never_bootstraps_one);
-    tcase_add_test(tests, emptied_nodes_of_the_first_file_bootstrap_no_cluster_beside_the_one_that_outgrew_it);
-    tcase_add_test(tests, one_emptied_node_that_hears_of_the_existing_cluster_is_enough);
-}
-
-int main(void)
-{
-    return unit_main("bootstrap", add);
 }

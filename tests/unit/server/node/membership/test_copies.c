@@ -34,7 +34,7 @@ static void check_ends(struct cluster *cluster, unsigned i, const char *words)
     ck_assert_ptr_nonnull(strstr(cluster_why(cluster), "member replace"));
 }
 
-START_TEST(copy_from_before_the_last_start_ends_at_each_start)
+TEST(copy_from_before_the_last_start_ends_at_each_start)
 {
     struct cluster *cluster = start(1);
     unsigned victim = (leader_of(cluster) + 1) % 3;
@@ -53,9 +53,8 @@ START_TEST(copy_from_before_the_last_start_ends_at_each_start)
     propose_some(cluster, 5);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(copy_of_the_running_member_that_lacks_what_it_acked_ends)
+TEST(copy_of_the_running_member_that_lacks_what_it_acked_ends)
 {
     for (int deposed = 0; deposed < 2; deposed++) {
         struct cluster *cluster = start(2);
@@ -77,10 +76,9 @@ START_TEST(copy_of_the_running_member_that_lacks_what_it_acked_ends)
         cluster_close(cluster);
     }
 }
-END_TEST
 
 /* I4: the copy dials only the members of its log. It hears the newer member n4 when it has waited for a leader. */
-START_TEST(copy_ends_when_it_hears_a_newer_member_that_knows_a_later_start)
+TEST(copy_ends_when_it_hears_a_newer_member_that_knows_a_later_start)
 {
     struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = 4, .listed = 3, .seed = unit_seed(6)});
     unsigned victim = (leader_of(cluster) + 1) % 3;
@@ -103,9 +101,8 @@ START_TEST(copy_ends_when_it_hears_a_newer_member_that_knows_a_later_start)
     ck_assert_msg(strstr(cluster_why(cluster), "older copy") != NULL, "%s", cluster_why(cluster));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(member_goes_on_whoever_sends_a_handshake_in_its_name)
+TEST(member_goes_on_whoever_sends_a_handshake_in_its_name)
 {
     struct cluster *cluster = start(3);
     unsigned member = (leader_of(cluster) + 1) % 3, peer = (leader_of(cluster) + 2) % 3;
@@ -141,9 +138,8 @@ START_TEST(member_goes_on_whoever_sends_a_handshake_in_its_name)
     ck_assert(cluster_runs(cluster, member));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(member_ends_by_what_it_held_and_not_by_less)
+TEST(member_ends_by_what_it_held_and_not_by_less)
 {
     struct cluster *cluster = start(4);
     unsigned leader = leader_of(cluster);
@@ -168,9 +164,8 @@ START_TEST(member_ends_by_what_it_held_and_not_by_less)
     ck_assert(!cluster_runs(cluster, leader));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(member_ends_at_a_strangers_word_and_is_taken_again)
+TEST(member_ends_at_a_strangers_word_and_is_taken_again)
 {
     struct cluster *cluster = start(5);
     unsigned leader = leader_of(cluster);
@@ -184,20 +179,4 @@ START_TEST(member_ends_at_a_strangers_word_and_is_taken_again)
     ck_assert_msg(cluster_start(cluster, leader), "%s", cluster_why(cluster));
     propose_some(cluster, 5);
     cluster_close(cluster);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, copy_from_before_the_last_start_ends_at_each_start);
-    tcase_add_test(tests, copy_of_the_running_member_that_lacks_what_it_acked_ends);
-    tcase_add_test(tests, copy_ends_when_it_hears_a_newer_member_that_knows_a_later_start);
-    tcase_add_test(tests, member_goes_on_whoever_sends_a_handshake_in_its_name);
-    tcase_add_test(tests, member_ends_by_what_it_held_and_not_by_less);
-    tcase_add_test(tests, member_ends_at_a_strangers_word_and_is_taken_again);
-}
-
-int main(void)
-{
-    return unit_main("copies", add);
 }

@@ -9,7 +9,7 @@
 
 enum { COMPACT_AFTER_BYTES = 20000 };
 
-START_TEST(new_node_waits_and_does_not_bootstrap) /* I2 */
+TEST(new_node_waits_and_does_not_bootstrap) /* I2 */
 {
     struct cluster *cluster = start(4, 3, 1);
     cluster_run(cluster, 2 * SECOND);
@@ -20,9 +20,8 @@ START_TEST(new_node_waits_and_does_not_bootstrap) /* I2 */
     ck_assert_uint_eq(role_of(cluster, 3), 0);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(added_node_learns_catches_up_and_votes) /* T36: learner first */
+TEST(added_node_learns_catches_up_and_votes) /* T36: learner first */
 {
     struct cluster *cluster = start(4, 3, 2);
     propose_some(cluster, 200);
@@ -41,9 +40,8 @@ START_TEST(added_node_learns_catches_up_and_votes) /* T36: learner first */
     propose_some(cluster, 10);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(learner_holds_the_log_and_counts_for_nothing)
+TEST(learner_holds_the_log_and_counts_for_nothing)
 {
     struct cluster *cluster = start(4, 3, 3);
     struct node_change_request request = {.kind = NODE_CHANGE_ADD,
@@ -71,9 +69,8 @@ START_TEST(learner_holds_the_log_and_counts_for_nothing)
     ck_assert_uint_eq(role_of(cluster, 3), CONFIGURATION_VOTER);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_learner_that_goes_on_alone_leads_while_members_are_added) /* the learner's log ends before its admission */
+TEST(a_learner_that_goes_on_alone_leads_while_members_are_added) /* the learner's log ends before its admission */
 {
     struct cluster *cluster = start(4, 3, 3);
     propose_some(cluster, 200);
@@ -108,9 +105,8 @@ START_TEST(a_learner_that_goes_on_alone_leads_while_members_are_added) /* the le
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(asking_for_what_is_so_already_succeeds_and_changes_nothing)
+TEST(asking_for_what_is_so_already_succeeds_and_changes_nothing)
 {
     struct cluster *cluster = start(4, 3, 4);
     ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 3), 0);
@@ -120,9 +116,8 @@ START_TEST(asking_for_what_is_so_already_succeeds_and_changes_nothing)
     ck_assert_uint_eq(status_of(cluster, leader_of(cluster)).configuration_index, index);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(grows_from_three_to_five_and_shrinks_again)
+TEST(grows_from_three_to_five_and_shrinks_again)
 {
     struct cluster *cluster = start(5, 3, 5);
     for (unsigned i = 3; i < 5; i++) {
@@ -143,9 +138,8 @@ START_TEST(grows_from_three_to_five_and_shrinks_again)
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(one_node_becomes_three_and_one_again) /* T28 */
+TEST(one_node_becomes_three_and_one_again) /* T28 */
 {
     struct cluster *cluster = start(3, 1, 18);
     propose_some(cluster, 20);
@@ -161,9 +155,8 @@ START_TEST(one_node_becomes_three_and_one_again) /* T28 */
     ck_assert_ptr_nonnull(strstr(why_of(cluster, number), "at least one voter"));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(removed_leader_hands_over_when_that_is_committed) /* T35 */
+TEST(removed_leader_hands_over_when_that_is_committed) /* T35 */
 {
     struct cluster *cluster = start(3, 3, 6);
     unsigned leader = leader_of(cluster);
@@ -177,9 +170,8 @@ START_TEST(removed_leader_hands_over_when_that_is_committed) /* T35 */
     ck_assert_uint_eq(role_of(cluster, leader), 0);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(removed_node_that_comes_back_disturbs_nobody_and_is_told) /* T12 */
+TEST(removed_node_that_comes_back_disturbs_nobody_and_is_told) /* T12 */
 {
     struct cluster *cluster = start(4, 4, 7);
     unsigned leader = leader_of(cluster), victim = (leader + 1) % 4;
@@ -200,9 +192,8 @@ START_TEST(removed_node_that_comes_back_disturbs_nobody_and_is_told) /* T12 */
     ck_assert_uint_eq(status_of(cluster, leader).raft.term, term);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(removed_and_added_again_it_is_somebody_else) /* T25, T34, R11: ids are never used again */
+TEST(removed_and_added_again_it_is_somebody_else) /* T25, T34, R11: ids are never used again */
 {
     struct cluster *cluster = start(3, 3, 8);
     unsigned victim = (leader_of(cluster) + 1) % 3;
@@ -226,9 +217,8 @@ START_TEST(removed_and_added_again_it_is_somebody_else) /* T25, T34, R11: ids ar
     ck_assert_uint_eq(role_of(cluster, victim), CONFIGURATION_VOTER);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(wiped_node_is_replaced_under_its_name) /* I2, T52 */
+TEST(wiped_node_is_replaced_under_its_name) /* I2, T52 */
 {
     struct cluster *cluster = start(3, 3, 9);
     unsigned victim = (leader_of(cluster) + 1) % 3;
@@ -248,9 +238,8 @@ START_TEST(wiped_node_is_replaced_under_its_name) /* I2, T52 */
     ck_assert_uint_eq(voters, 3);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(node_that_runs_with_the_directory_that_is_to_go_is_not_replaced)
+TEST(node_that_runs_with_the_directory_that_is_to_go_is_not_replaced)
 {
     struct cluster *cluster = start(3, 3, 31);
     unsigned leader = leader_of(cluster), still = (leader + 1) % 3;
@@ -274,10 +263,9 @@ START_TEST(node_that_runs_with_the_directory_that_is_to_go_is_not_replaced)
     ck_assert_uint_eq(role_of(cluster, still), CONFIGURATION_VOTER);
     cluster_close(cluster);
 }
-END_TEST
 
 /* `other` misses the final configuration, which the new node has. The two nodes need each other for a majority. */
-START_TEST(replacement_is_answered_by_who_knows_the_joint_configuration_only) /* found by tests/sim: seed 0x312a3 */
+TEST(replacement_is_answered_by_who_knows_the_joint_configuration_only) /* found by tests/sim: seed 0x312a3 */
 {
     struct cluster *cluster = start(3, 3, 30);
     unsigned leader = leader_of(cluster), victim = (leader + 1) % 3, other = (leader + 2) % 3;
@@ -301,9 +289,8 @@ START_TEST(replacement_is_answered_by_who_knows_the_joint_configuration_only) /*
     propose_some(cluster, 10);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(silent_voter_is_removed_by_force_only)
+TEST(silent_voter_is_removed_by_force_only)
 {
     struct cluster *cluster = start(3, 3, 10);
     unsigned leader = leader_of(cluster), victim = (leader + 1) % 3;
@@ -319,9 +306,8 @@ START_TEST(silent_voter_is_removed_by_force_only)
     propose_some(cluster, 5);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(change_that_would_lose_the_quorum_is_refused_also_by_force) /* T36 */
+TEST(change_that_would_lose_the_quorum_is_refused_also_by_force) /* T36 */
 {
     struct cluster *cluster = start(3, 3, 11);
     unsigned leader = leader_of(cluster), dead = (leader + 1) % 3, alive = (leader + 2) % 3;
@@ -338,9 +324,8 @@ START_TEST(change_that_would_lose_the_quorum_is_refused_also_by_force) /* T36 */
     propose_some(cluster, 5);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(what_cannot_be_is_refused_with_the_reason)
+TEST(what_cannot_be_is_refused_with_the_reason)
 {
     struct cluster *cluster = start(3, 3, 12);
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
@@ -357,9 +342,8 @@ START_TEST(what_cannot_be_is_refused_with_the_reason)
     ck_assert_int_eq(cluster_change_kind(cluster, follower, NODE_CHANGE_REMOVE, 0, SECOND), LOCKSTEP_ENOTLEADER);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(nobody_there_is_told_and_nothing_appended)
+TEST(nobody_there_is_told_and_nothing_appended)
 {
     struct cluster *cluster = start(4, 3, 13);
     cluster_crash(cluster, 3);
@@ -373,9 +357,8 @@ START_TEST(nobody_there_is_told_and_nothing_appended)
     ck_assert_uint_eq(role_of(cluster, 3), 0);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(two_changes_at_once_are_one_after_the_other) /* T30 */
+TEST(two_changes_at_once_are_one_after_the_other) /* T30 */
 {
     struct cluster *cluster = start(5, 3, 14);
     unsigned leader = leader_of(cluster);
@@ -389,9 +372,8 @@ START_TEST(two_changes_at_once_are_one_after_the_other) /* T30 */
     ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 4), 0);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(change_goes_on_after_its_leader_died_at_any_moment) /* T30, T31, T35, T36, T37 */
+TEST(change_goes_on_after_its_leader_died_at_any_moment) /* T30, T31, T35, T36, T37 */
 {
     for (unsigned round = 0; round < unit_rounds(12); round++) {
         struct cluster *cluster = start(4, 3, 0x200 + round);
@@ -419,9 +401,8 @@ START_TEST(change_goes_on_after_its_leader_died_at_any_moment) /* T30, T31, T35,
         cluster_close(cluster);
     }
 }
-END_TEST
 
-START_TEST(change_in_a_partition_loses_nothing_that_was_acknowledged) /* T37 */
+TEST(change_in_a_partition_loses_nothing_that_was_acknowledged) /* T37 */
 {
     for (unsigned round = 0; round < unit_rounds(6); round++) {
         struct cluster *cluster = start(4, 3, 0x300 + round);
@@ -448,9 +429,8 @@ START_TEST(change_in_a_partition_loses_nothing_that_was_acknowledged) /* T37 */
         cluster_close(cluster);
     }
 }
-END_TEST
 
-START_TEST(members_and_addresses_come_from_the_log_after_a_restart) /* R6 */
+TEST(members_and_addresses_come_from_the_log_after_a_restart) /* R6 */
 {
     struct cluster *cluster = start(4, 3, 15);
     ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 3), 0);
@@ -466,9 +446,8 @@ START_TEST(members_and_addresses_come_from_the_log_after_a_restart) /* R6 */
     ck_assert(said);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(node_that_slept_through_many_changes_finds_back) /* T35: members and leaders have changed meanwhile */
+TEST(node_that_slept_through_many_changes_finds_back) /* T35: members and leaders have changed meanwhile */
 {
     struct cluster *cluster = start(6, 3, 16);
     propose_some(cluster, 10);
@@ -485,9 +464,8 @@ START_TEST(node_that_slept_through_many_changes_finds_back) /* T35: members and 
     ck_assert_uint_eq(cluster_applied_count(cluster, 2), 20);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(member_that_slept_behind_a_compacted_log_goes_by_the_members_of_the_snapshot) /* T33, R6 */
+TEST(member_that_slept_behind_a_compacted_log_goes_by_the_members_of_the_snapshot) /* T33, R6 */
 {
     struct cluster *cluster = start_compacting(4, 3, 26, COMPACT_AFTER_BYTES);
     unsigned gone = (leader_of(cluster) + 1) % 3;
@@ -504,9 +482,8 @@ START_TEST(member_that_slept_behind_a_compacted_log_goes_by_the_members_of_the_s
     ck_assert_uint_eq(status.configuration_index, leader.configuration_index);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(newcomer_after_a_compacted_log_gets_the_members_with_the_snapshot) /* T33, T35, R6 */
+TEST(newcomer_after_a_compacted_log_gets_the_members_with_the_snapshot) /* T33, T35, R6 */
 {
     struct cluster *cluster = start_compacting(5, 3, 17, COMPACT_AFTER_BYTES);
     propose_some(cluster, 400);
@@ -530,11 +507,10 @@ START_TEST(newcomer_after_a_compacted_log_gets_the_members_with_the_snapshot) /*
     for (unsigned i = 0; i < 5; i++) ck_assert_uint_eq(role_of(cluster, i), CONFIGURATION_VOTER);
     cluster_close(cluster);
 }
-END_TEST
 
 /* --- a stranger on the network sends arbitrary messages --- */
 
-START_TEST(bootstrap_messages_of_any_bytes_change_nothing) /* I2: outside data is checked, then used */
+TEST(bootstrap_messages_of_any_bytes_change_nothing) /* I2: outside data is checked, then used */
 {
     struct cluster *cluster = start(4, 3, 19);
     struct random *random = cluster_random(cluster);
@@ -576,9 +552,8 @@ START_TEST(bootstrap_messages_of_any_bytes_change_nothing) /* I2: outside data i
     ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 3), 0);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(handshake_of_nobody_and_of_too_many_takes_no_members_place)
+TEST(handshake_of_nobody_and_of_too_many_takes_no_members_place)
 {
     struct cluster *cluster = start(4, 3, 20);
     for (unsigned i = 0; i < 9; i++)
@@ -611,9 +586,8 @@ START_TEST(handshake_of_nobody_and_of_too_many_takes_no_members_place)
     }
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_stranger_is_told_nothing_and_gets_no_members_connection) /* I1 */
+TEST(a_stranger_is_told_nothing_and_gets_no_members_connection) /* I1 */
 {
     struct cluster *cluster = start(3, 3, 41);
     struct transport_handshake known, handshake;
@@ -649,9 +623,8 @@ START_TEST(a_stranger_is_told_nothing_and_gets_no_members_connection) /* I1 */
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(who_names_no_cluster_may_ask_for_its_record_and_nothing_else) /* I1 */
+TEST(who_names_no_cluster_may_ask_for_its_record_and_nothing_else) /* I1 */
 {
     struct cluster *cluster = start(3, 3, 43);
     struct transport_handshake handshake;
@@ -678,9 +651,8 @@ START_TEST(who_names_no_cluster_may_ask_for_its_record_and_nothing_else) /* I1 *
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(uncommitted_configuration_admits_nobody_and_is_undone_also_after_a_restart) /* R6, R11; T32 */
+TEST(uncommitted_configuration_admits_nobody_and_is_undone_also_after_a_restart) /* R6, R11; T32 */
 {
     struct cluster *cluster = start(4, 3, 24);
     unsigned lonely = leader_of(cluster);
@@ -716,9 +688,8 @@ START_TEST(uncommitted_configuration_admits_nobody_and_is_undone_also_after_a_re
     ck_assert(!status_of(cluster, 3).operational);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(learner_that_lost_its_directory_is_removed_by_its_id_and_replaced_again)
+TEST(learner_that_lost_its_directory_is_removed_by_its_id_and_replaced_again)
 {
     struct cluster *cluster = start(3, 3, 23);
     unsigned victim = (leader_of(cluster) + 1) % 3;
@@ -744,9 +715,8 @@ START_TEST(learner_that_lost_its_directory_is_removed_by_its_id_and_replaced_aga
     ck_assert_uint_eq(status_of(cluster, leader_of(cluster)).raft.peer_count, 2);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(learner_is_replaced_by_a_learner)
+TEST(learner_is_replaced_by_a_learner)
 {
     struct cluster *cluster = start(5, 3, 21);
     struct node_change_request add = {.kind = NODE_CHANGE_ADD,
@@ -771,9 +741,8 @@ START_TEST(learner_is_replaced_by_a_learner)
     ck_assert_uint_eq(role_of(cluster, 4), CONFIGURATION_LEARNER);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(what_was_done_is_done_when_it_is_asked_for_again)
+TEST(what_was_done_is_done_when_it_is_asked_for_again)
 {
     struct cluster *cluster = start(5, 3, 22);
     unsigned victim = (leader_of(cluster) + 1) % 3;
@@ -801,7 +770,6 @@ START_TEST(what_was_done_is_done_when_it_is_asked_for_again)
     }
     cluster_close(cluster);
 }
-END_TEST
 
 /* Ask the leader for a random change, which may be invalid. */
 static void ask_for_something(struct cluster *cluster, struct random *random)
@@ -838,7 +806,7 @@ static void hurt_something(struct cluster *cluster, struct random *random, bool 
     }
 }
 
-START_TEST(any_changes_under_any_faults_lose_nothing_and_end) /* every step checks the acknowledged commands */
+TEST(any_changes_under_any_faults_lose_nothing_and_end) /* every step checks the acknowledged commands */
 {
     unsigned changes = 0;
     /* The few rounds of the short form may all refuse their changes. */
@@ -879,9 +847,8 @@ START_TEST(any_changes_under_any_faults_lose_nothing_and_end) /* every step chec
     }
     if (getenv("LOCKSTEP_SEED") == NULL) ck_assert_uint_gt(changes, 0); /* with a fixed seed all rounds are the same */
 }
-END_TEST
 
-START_TEST(leadership_is_handed_over_between_the_two_halves_of_a_change) /* found by tests/sim: seed 0x19058 */
+TEST(leadership_is_handed_over_between_the_two_halves_of_a_change) /* found by tests/sim: seed 0x19058 */
 {
     struct cluster *cluster = start(4, 3, 17);
     unsigned leader = leader_of(cluster);
@@ -898,9 +865,8 @@ START_TEST(leadership_is_handed_over_between_the_two_halves_of_a_change) /* foun
     ck_assert_uint_eq(role_of(cluster, 3), CONFIGURATION_VOTER);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_term_that_is_too_far_ahead_is_refused_and_reported) /* R12 */
+TEST(a_term_that_is_too_far_ahead_is_refused_and_reported) /* R12 */
 {
     struct cluster *cluster = start(3, 3, 40);
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3, other = (leader + 2) % 3;
@@ -923,49 +889,4 @@ START_TEST(a_term_that_is_too_far_ahead_is_refused_and_reported) /* R12 */
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
     ck_assert_uint_lt(status_of(cluster, leader).raft.term, before.raft.term + 10);
     cluster_close(cluster);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, new_node_waits_and_does_not_bootstrap);
-    tcase_add_test(tests, added_node_learns_catches_up_and_votes);
-    tcase_add_test(tests, learner_holds_the_log_and_counts_for_nothing);
-    tcase_add_test(tests, a_learner_that_goes_on_alone_leads_while_members_are_added);
-    tcase_add_test(tests, asking_for_what_is_so_already_succeeds_and_changes_nothing);
-    tcase_add_test(tests, grows_from_three_to_five_and_shrinks_again);
-    tcase_add_test(tests, one_node_becomes_three_and_one_again);
-    tcase_add_test(tests, removed_leader_hands_over_when_that_is_committed);
-    tcase_add_test(tests, removed_node_that_comes_back_disturbs_nobody_and_is_told);
-    tcase_add_test(tests, removed_and_added_again_it_is_somebody_else);
-    tcase_add_test(tests, wiped_node_is_replaced_under_its_name);
-    tcase_add_test(tests, node_that_runs_with_the_directory_that_is_to_go_is_not_replaced);
-    tcase_add_test(tests, replacement_is_answered_by_who_knows_the_joint_configuration_only);
-    tcase_add_test(tests, silent_voter_is_removed_by_force_only);
-    tcase_add_test(tests, change_that_would_lose_the_quorum_is_refused_also_by_force);
-    tcase_add_test(tests, what_cannot_be_is_refused_with_the_reason);
-    tcase_add_test(tests, leadership_is_handed_over_between_the_two_halves_of_a_change);
-    tcase_add_test(tests, nobody_there_is_told_and_nothing_appended);
-    tcase_add_test(tests, two_changes_at_once_are_one_after_the_other);
-    tcase_add_test(tests, change_goes_on_after_its_leader_died_at_any_moment);
-    tcase_add_test(tests, change_in_a_partition_loses_nothing_that_was_acknowledged);
-    tcase_add_test(tests, member_that_slept_behind_a_compacted_log_goes_by_the_members_of_the_snapshot);
-    tcase_add_test(tests, newcomer_after_a_compacted_log_gets_the_members_with_the_snapshot);
-    tcase_add_test(tests, bootstrap_messages_of_any_bytes_change_nothing);
-    tcase_add_test(tests, handshake_of_nobody_and_of_too_many_takes_no_members_place);
-    tcase_add_test(tests, a_stranger_is_told_nothing_and_gets_no_members_connection);
-    tcase_add_test(tests, who_names_no_cluster_may_ask_for_its_record_and_nothing_else);
-    tcase_add_test(tests, uncommitted_configuration_admits_nobody_and_is_undone_also_after_a_restart);
-    tcase_add_test(tests, learner_that_lost_its_directory_is_removed_by_its_id_and_replaced_again);
-    tcase_add_test(tests, learner_is_replaced_by_a_learner);
-    tcase_add_test(tests, what_was_done_is_done_when_it_is_asked_for_again);
-    tcase_add_test(tests, any_changes_under_any_faults_lose_nothing_and_end);
-    tcase_add_test(tests, members_and_addresses_come_from_the_log_after_a_restart);
-    tcase_add_test(tests, node_that_slept_through_many_changes_finds_back);
-    tcase_add_test(tests, a_term_that_is_too_far_ahead_is_refused_and_reported);
-}
-
-int main(void)
-{
-    return unit_main("members", add);
 }

@@ -30,7 +30,7 @@ static bool is_connected(struct cluster *cluster, unsigned i, unsigned other)
     return status_of(cluster, i).members[peer].connected;
 }
 
-START_TEST(member_at_another_address_is_out_until_it_is_moved)
+TEST(member_at_another_address_is_out_until_it_is_moved)
 {
     struct cluster *cluster = start(3, 3, 50);
     unsigned ports[3] = {2, 2, 2};
@@ -58,9 +58,8 @@ START_TEST(member_at_another_address_is_out_until_it_is_moved)
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(cluster_that_moved_as_a_whole_elects_a_leader_by_its_files)
+TEST(cluster_that_moved_as_a_whole_elects_a_leader_by_its_files)
 {
     for (unsigned nodes = 2; nodes < 4; nodes++) {
         struct cluster *cluster = start(nodes, nodes, 54);
@@ -75,9 +74,8 @@ START_TEST(cluster_that_moved_as_a_whole_elects_a_leader_by_its_files)
         cluster_close(cluster);
     }
 }
-END_TEST
 
-START_TEST(member_is_moved_while_it_is_down_and_never_to_where_it_is_not)
+TEST(member_is_moved_while_it_is_down_and_never_to_where_it_is_not)
 {
     struct cluster *cluster = start(3, 3, 51);
     unsigned leader = leader_of(cluster), i = (leader + 1) % 3, other = (leader + 2) % 3;
@@ -102,9 +100,8 @@ START_TEST(member_is_moved_while_it_is_down_and_never_to_where_it_is_not)
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(lone_node_moves_itself_and_its_learner_finds_it)
+TEST(lone_node_moves_itself_and_its_learner_finds_it)
 {
     struct cluster *cluster = start(2, 1, 52);
     struct node_change_request add = {.kind = NODE_CHANGE_ADD,
@@ -121,9 +118,8 @@ START_TEST(lone_node_moves_itself_and_its_learner_finds_it)
     ck_assert(cluster_run_until_level(cluster, 10 * SECOND));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(member_that_missed_the_move_of_its_leader_catches_up)
+TEST(member_that_missed_the_move_of_its_leader_catches_up)
 {
     struct cluster *cluster = start(5, 5, 55);
     unsigned moved = (leader_of(cluster) + 1) % 5, absent = (moved + 1) % 5;
@@ -144,9 +140,8 @@ START_TEST(member_that_missed_the_move_of_its_leader_catches_up)
     ck_assert_uint_eq(leader_of(cluster), moved);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(copy_of_the_leader_at_another_address_is_not_dialled)
+TEST(copy_of_the_leader_at_another_address_is_not_dialled)
 {
     struct cluster *cluster =
         cluster_open(&(struct cluster_options){.nodes = 3, .seed = unit_seed(56), .lease_reads = 7});
@@ -161,9 +156,8 @@ START_TEST(copy_of_the_leader_at_another_address_is_not_dialled)
         ck_assert(!is_connected(cluster, (leader + 1) % 3, leader));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(emptied_node_is_replaced_under_its_name_at_a_new_address_and_keeps_its_priority)
+TEST(emptied_node_is_replaced_under_its_name_at_a_new_address_and_keeps_its_priority)
 {
     struct cluster *cluster = start(4, 3, 53);
     struct node_change_request add = {.kind = NODE_CHANGE_ADD,
@@ -197,11 +191,10 @@ START_TEST(emptied_node_is_replaced_under_its_name_at_a_new_address_and_keeps_it
     }
     cluster_close(cluster);
 }
-END_TEST
 
 /* The replacement is lost while it is a learner, and the old directory comes back at the same address. The old member
  * is still a voter, so it forms a majority with the leader. */
-START_TEST(old_directory_that_comes_back_during_its_replacement_is_dialled_again)
+TEST(old_directory_that_comes_back_during_its_replacement_is_dialled_again)
 {
     struct cluster *cluster = start(3, 3, 6);
     unsigned leader = leader_of(cluster), back = (leader + 1) % 3, other = (leader + 2) % 3;
@@ -224,22 +217,4 @@ START_TEST(old_directory_that_comes_back_during_its_replacement_is_dialled_again
     cluster_run(cluster, SECOND);
     ck_assert_int_eq(cluster_proposal(cluster, proposal)->state, PROPOSAL_APPLIED);
     cluster_close(cluster);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, member_at_another_address_is_out_until_it_is_moved);
-    tcase_add_test(tests, cluster_that_moved_as_a_whole_elects_a_leader_by_its_files);
-    tcase_add_test(tests, member_is_moved_while_it_is_down_and_never_to_where_it_is_not);
-    tcase_add_test(tests, lone_node_moves_itself_and_its_learner_finds_it);
-    tcase_add_test(tests, member_that_missed_the_move_of_its_leader_catches_up);
-    tcase_add_test(tests, copy_of_the_leader_at_another_address_is_not_dialled);
-    tcase_add_test(tests, emptied_node_is_replaced_under_its_name_at_a_new_address_and_keeps_its_priority);
-    tcase_add_test(tests, old_directory_that_comes_back_during_its_replacement_is_dialled_again);
-}
-
-int main(void)
-{
-    return unit_main("moves", add);
 }

@@ -23,7 +23,7 @@ static void propose(struct cluster *cluster, unsigned count)
     cluster_run(cluster, 100 * CLUSTER_MS);
 }
 
-START_TEST(corrupt_entry_of_the_log_comes_back_from_another_node) /* J7 */
+TEST(corrupt_entry_of_the_log_comes_back_from_another_node) /* J7 */
 {
     struct cluster *cluster = start(unit_seed(41));
     propose(cluster, 200);
@@ -45,10 +45,9 @@ START_TEST(corrupt_entry_of_the_log_comes_back_from_another_node) /* J7 */
     ck_assert(status_of(cluster, hurt).operational); /* at once: nothing is missing any more */
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(
-    corrupt_entry_comes_back_in_a_later_incarnation_of_the_cluster) /* the cluster id is in the log, which is unreadable */
+/* the cluster id is in the log, which is unreadable */
+TEST(corrupt_entry_comes_back_in_a_later_incarnation_of_the_cluster)
 {
     struct cluster *cluster = start(unit_seed(43));
     propose(cluster, 50);
@@ -70,9 +69,8 @@ START_TEST(
     ck_assert_uint_eq(cluster_applied_count(cluster, 0), cluster_applied_count(cluster, 1));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(who_waits_for_an_entry_neither_votes_nor_leads) /* J7 */
+TEST(who_waits_for_an_entry_neither_votes_nor_leads) /* J7 */
 {
     struct cluster *cluster = start(unit_seed(42));
     propose(cluster, 50);
@@ -90,7 +88,6 @@ START_TEST(who_waits_for_an_entry_neither_votes_nor_leads) /* J7 */
     cluster_check(cluster);
     cluster_close(cluster);
 }
-END_TEST
 
 static struct cluster *start_with_snapshots(unsigned nodes, uint64_t seed)
 {
@@ -106,7 +103,7 @@ static bool run_until_operational(struct cluster *cluster, unsigned i)
     return cluster_runs(cluster, i) && status_of(cluster, i).operational;
 }
 
-START_TEST(corrupt_snapshot_comes_back_from_another_node) /* J7: the peers have compacted their logs meanwhile */
+TEST(corrupt_snapshot_comes_back_from_another_node) /* J7: the peers have compacted their logs meanwhile */
 {
     struct cluster *cluster = start_with_snapshots(3, 43);
     unsigned leader = leader_of(cluster), hurt = (leader + 1) % 3;
@@ -130,11 +127,10 @@ START_TEST(corrupt_snapshot_comes_back_from_another_node) /* J7: the peers have 
     ck_assert(status_of(cluster, hurt).operational);
     cluster_close(cluster);
 }
-END_TEST
 
 /* The corrupt nodes hold the newest entry. Their logs begin after the third node's snapshot, so that node must take
  * a new snapshot. */
-START_TEST(a_majority_with_corrupt_snapshots_keeps_what_it_acknowledged) /* J7 */
+TEST(a_majority_with_corrupt_snapshots_keeps_what_it_acknowledged) /* J7 */
 {
     for (uint64_t round = 0; round < unit_rounds(4); round++) {
         struct cluster *cluster = start_with_snapshots(3, 44 + round);
@@ -162,9 +158,8 @@ START_TEST(a_majority_with_corrupt_snapshots_keeps_what_it_acknowledged) /* J7 *
         cluster_close(cluster);
     }
 }
-END_TEST
 
-START_TEST(who_has_a_corrupt_snapshot_and_is_alone_is_told_what_to_do)
+TEST(who_has_a_corrupt_snapshot_and_is_alone_is_told_what_to_do)
 {
     struct cluster *cluster = start_with_snapshots(1, 48);
     propose_many(cluster, leader_of(cluster), 800, 4);
@@ -178,9 +173,8 @@ START_TEST(who_has_a_corrupt_snapshot_and_is_alone_is_told_what_to_do)
                   cluster_why(cluster));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_full_disk_is_named_when_it_keeps_a_corrupt_snapshot_from_being_repaired)
+TEST(a_full_disk_is_named_when_it_keeps_a_corrupt_snapshot_from_being_repaired)
 {
     struct cluster *cluster = start_with_snapshots(3, 49);
     unsigned leader = leader_of(cluster), hurt = (leader + 1) % 3;
@@ -196,9 +190,8 @@ START_TEST(a_full_disk_is_named_when_it_keeps_a_corrupt_snapshot_from_being_repa
     ck_assert(run_until_operational(cluster, hurt));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(repair_of_a_snapshot_survives_crashes_on_both_sides) /* J7, T40 */
+TEST(repair_of_a_snapshot_survives_crashes_on_both_sides) /* J7, T40 */
 {
     uint64_t resumed = 0;
     for (uint64_t round = 0; round < unit_rounds(10); round++) {
@@ -229,7 +222,6 @@ START_TEST(repair_of_a_snapshot_survives_crashes_on_both_sides) /* J7, T40 */
     printf("starts of a node without a snapshot: %" PRIu64 "\n", resumed);
     ck_assert_uint_gt(resumed, 0);
 }
-END_TEST
 
 /* Corrupt a random place in the journal's frames, before the first page that was never written. */
 static void corrupt_journal(struct cluster *cluster, unsigned i, struct random *dice)
@@ -243,7 +235,7 @@ static void corrupt_journal(struct cluster *cluster, unsigned i, struct random *
     for (uint64_t k = 0; k < length; k++) file[at + k] ^= (uint8_t)(1 + random_below(dice, 255));
 }
 
-START_TEST(corruption_on_a_minority_is_repaired_or_named) /* J7 */
+TEST(corruption_on_a_minority_is_repaired_or_named) /* J7 */
 {
     uint64_t seed = unit_seed(0x3a37), named = 0, waited = 0, rounds = unit_rounds(60);
     for (uint64_t round = 0; round < rounds; round++) {
@@ -276,23 +268,4 @@ START_TEST(corruption_on_a_minority_is_repaired_or_named) /* J7 */
     printf("%lu corruptions: %lu repaired by the others, %lu named\n", (unsigned long)rounds, (unsigned long)waited,
            (unsigned long)named);
     if (rounds >= 60) ck_assert_uint_gt(waited, 0); /* in a short run all corruption may be harmless */
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, corrupt_entry_of_the_log_comes_back_from_another_node);
-    tcase_add_test(tests, corrupt_entry_comes_back_in_a_later_incarnation_of_the_cluster);
-    tcase_add_test(tests, who_waits_for_an_entry_neither_votes_nor_leads);
-    tcase_add_test(tests, corrupt_snapshot_comes_back_from_another_node);
-    tcase_add_test(tests, a_majority_with_corrupt_snapshots_keeps_what_it_acknowledged);
-    tcase_add_test(tests, who_has_a_corrupt_snapshot_and_is_alone_is_told_what_to_do);
-    tcase_add_test(tests, a_full_disk_is_named_when_it_keeps_a_corrupt_snapshot_from_being_repaired);
-    tcase_add_test(tests, repair_of_a_snapshot_survives_crashes_on_both_sides);
-    tcase_add_test(tests, corruption_on_a_minority_is_repaired_or_named);
-}
-
-int main(void)
-{
-    return unit_main("node repair", add);
 }

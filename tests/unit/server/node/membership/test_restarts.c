@@ -83,7 +83,7 @@ static void restart_process(struct cluster *cluster, unsigned i)
     ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
 }
 
-START_TEST(killed_processes_go_on_as_the_members_that_they_were)
+TEST(killed_processes_go_on_as_the_members_that_they_were)
 {
     struct cluster *cluster = start(3, 11);
     raft_member before[3];
@@ -102,9 +102,8 @@ START_TEST(killed_processes_go_on_as_the_members_that_they_were)
     }
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(restarted_node_takes_its_own_place_as_a_new_member)
+TEST(restarted_node_takes_its_own_place_as_a_new_member)
 {
     struct cluster *cluster = start(3, 1);
     propose_some(cluster, 100);
@@ -117,9 +116,8 @@ START_TEST(restarted_node_takes_its_own_place_as_a_new_member)
     ck_assert_uint_eq(cluster_applied_count(cluster, victim), 100);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(restarted_leader_takes_its_own_place_as_a_new_member)
+TEST(restarted_leader_takes_its_own_place_as_a_new_member)
 {
     struct cluster *cluster = start(3, 2);
     propose_some(cluster, 100);
@@ -130,9 +128,8 @@ START_TEST(restarted_leader_takes_its_own_place_as_a_new_member)
     for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(cluster_applied_count(cluster, i), 120);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_minority_that_restarts_at_once_is_replaced_one_by_one)
+TEST(a_minority_that_restarts_at_once_is_replaced_one_by_one)
 {
     struct cluster *cluster = start(5, 3);
     propose_some(cluster, 50);
@@ -143,10 +140,9 @@ START_TEST(a_minority_that_restarts_at_once_is_replaced_one_by_one)
     for (unsigned i = 0; i < 5; i++) ck_assert_uint_eq(cluster_applied_count(cluster, i), 50);
     cluster_close(cluster);
 }
-END_TEST
 
 /* At any moment of a node's replacement, its host or any process may restart, and the leader may change. */
-START_TEST(any_restarts_lose_nothing_while_a_majority_lives)
+TEST(any_restarts_lose_nothing_while_a_majority_lives)
 {
     uint64_t seed = unit_seed(4);
     for (uint64_t round = 0; round < unit_rounds(8); round++) {
@@ -182,9 +178,8 @@ START_TEST(any_restarts_lose_nothing_while_a_majority_lives)
         cluster_close(cluster);
     }
 }
-END_TEST
 
-START_TEST(restarted_learner_is_a_learner_again)
+TEST(restarted_learner_is_a_learner_again)
 {
     struct cluster *cluster = start_with((struct cluster_options){.nodes = 4, .listed = 3, .seed = 5});
     struct node_change_request request = {.kind = NODE_CHANGE_ADD,
@@ -211,9 +206,8 @@ START_TEST(restarted_learner_is_a_learner_again)
     ck_assert(cluster_run_until_level(cluster, 10 * SECOND));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(who_asks_for_the_replacement_that_runs_hears_its_end)
+TEST(who_asks_for_the_replacement_that_runs_hears_its_end)
 {
     struct cluster *cluster = start(3, 6);
     propose_some(cluster, 50);
@@ -226,7 +220,6 @@ START_TEST(who_asks_for_the_replacement_that_runs_hears_its_end)
     check_whole(cluster, 3);
     cluster_close(cluster);
 }
-END_TEST
 
 /* Check that the directory of node i still belongs to member `id`. */
 static void check_kept(struct cluster *cluster, unsigned i, raft_member id)
@@ -238,7 +231,7 @@ static void check_kept(struct cluster *cluster, unsigned i, raft_member id)
     ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
 }
 
-START_TEST(without_a_majority_nothing_goes_on_and_nothing_is_deleted)
+TEST(without_a_majority_nothing_goes_on_and_nothing_is_deleted)
 {
     struct cluster *cluster = start(3, 7);
     raft_member before[3];
@@ -260,9 +253,8 @@ START_TEST(without_a_majority_nothing_goes_on_and_nothing_is_deleted)
     }
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_node_may_go_on_alone_only_while_it_hears_neither_a_leader_nor_a_majority)
+TEST(a_node_may_go_on_alone_only_while_it_hears_neither_a_leader_nor_a_majority)
 {
     struct cluster *cluster = start(3, 10);
     char text[NODE_WHY_BYTES_MAX];
@@ -284,9 +276,8 @@ START_TEST(a_node_may_go_on_alone_only_while_it_hears_neither_a_leader_nor_a_maj
     ck_assert_ptr_nonnull(strstr(text, "no member that runs"));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(when_all_hosts_went_down_no_other_cluster_is_bootstrapped_and_nothing_is_deleted)
+TEST(when_all_hosts_went_down_no_other_cluster_is_bootstrapped_and_nothing_is_deleted)
 {
     struct cluster *cluster = start(3, 8);
     raft_member before[3];
@@ -302,9 +293,8 @@ START_TEST(when_all_hosts_went_down_no_other_cluster_is_bootstrapped_and_nothing
     check_kept(cluster, 2, before[2]);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(at_other_levels_nobody_is_replaced_unasked)
+TEST(at_other_levels_nobody_is_replaced_unasked)
 {
     struct cluster_options options = {.nodes = 3, .seed = unit_seed(9)};
     struct cluster *cluster = cluster_open(&options);
@@ -317,25 +307,4 @@ START_TEST(at_other_levels_nobody_is_replaced_unasked)
     ck_assert_uint_eq(status_of(cluster, leader_of(cluster)).configuration_index, 0);
     ck_assert_ptr_nonnull(strstr(status_of(cluster, victim).not_ready, "lockstep member replace"));
     cluster_close(cluster);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, killed_processes_go_on_as_the_members_that_they_were);
-    tcase_add_test(tests, restarted_node_takes_its_own_place_as_a_new_member);
-    tcase_add_test(tests, restarted_leader_takes_its_own_place_as_a_new_member);
-    tcase_add_test(tests, a_minority_that_restarts_at_once_is_replaced_one_by_one);
-    tcase_add_test(tests, any_restarts_lose_nothing_while_a_majority_lives);
-    tcase_add_test(tests, restarted_learner_is_a_learner_again);
-    tcase_add_test(tests, who_asks_for_the_replacement_that_runs_hears_its_end);
-    tcase_add_test(tests, without_a_majority_nothing_goes_on_and_nothing_is_deleted);
-    tcase_add_test(tests, a_node_may_go_on_alone_only_while_it_hears_neither_a_leader_nor_a_majority);
-    tcase_add_test(tests, when_all_hosts_went_down_no_other_cluster_is_bootstrapped_and_nothing_is_deleted);
-    tcase_add_test(tests, at_other_levels_nobody_is_replaced_unasked);
-}
-
-int main(void)
-{
-    return unit_main("restarts", add);
 }

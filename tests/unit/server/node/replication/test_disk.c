@@ -50,7 +50,7 @@ static void disk_stops(struct cluster *cluster, unsigned i, uint64_t ns)
     cluster_disk_delay(cluster, i, 100000);
 }
 
-START_TEST(leader_whose_flush_does_not_return_gives_leadership_up_and_comes_back) /* J8 */
+TEST(leader_whose_flush_does_not_return_gives_leadership_up_and_comes_back) /* J8 */
 {
     struct cluster *cluster = start(3, 31);
     unsigned old = leader_of(cluster);
@@ -72,9 +72,8 @@ START_TEST(leader_whose_flush_does_not_return_gives_leadership_up_and_comes_back
     cluster_check(cluster);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(leader_that_nobody_can_replace_stops_all_the_same) /* J8: no command could be committed */
+TEST(leader_that_nobody_can_replace_stops_all_the_same) /* J8: no command could be committed */
 {
     struct cluster *cluster = start(1, 32);
     ck_assert_uint_eq(propose(cluster, 5), 5);
@@ -88,9 +87,8 @@ START_TEST(leader_that_nobody_can_replace_stops_all_the_same) /* J8: no command 
     ck_assert_uint_eq(cluster_applied_count(cluster, 0), 12);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_command_during_a_handover_is_refused_as_such_and_counts_as_none_that_found_no_space)
+TEST(a_command_during_a_handover_is_refused_as_such_and_counts_as_none_that_found_no_space)
 {
     struct cluster *cluster = start(3, 36);
     unsigned leader = leader_of(cluster);
@@ -111,9 +109,8 @@ START_TEST(a_command_during_a_handover_is_refused_as_such_and_counts_as_none_tha
     ck_assert_uint_eq(status.counters.rejected_full, 0);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(leader_with_a_full_disk_hands_over_to_who_has_space) /* J8, T55 */
+TEST(leader_with_a_full_disk_hands_over_to_who_has_space) /* J8, T55 */
 {
     struct cluster *cluster = start(3, 33);
     unsigned old = leader_of(cluster), other = (old + 1) % 3;
@@ -137,9 +134,8 @@ START_TEST(leader_with_a_full_disk_hands_over_to_who_has_space) /* J8, T55 */
     cluster_check(cluster);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(full_disk_that_has_a_little_space_now_and_then_counts_as_full) /* J8: nothing flaps under load */
+TEST(full_disk_that_has_a_little_space_now_and_then_counts_as_full) /* J8: nothing flaps under load */
 {
     struct cluster *cluster = start(1, 37);
     ck_assert_uint_eq(propose(cluster, 20), 20);
@@ -156,7 +152,6 @@ START_TEST(full_disk_that_has_a_little_space_now_and_then_counts_as_full) /* J8:
     ck_assert_str_eq(not_ready(cluster, 0), "");
     cluster_close(cluster);
 }
-END_TEST
 
 static bool loop_was_woken;
 
@@ -168,7 +163,7 @@ static void wake_note(void *context, enum node_thread thread)
 
 /* A stream repeats its command after every iteration. If the refusal asked for an iteration, the loop would never
  * sleep. */
-START_TEST(command_that_a_full_disk_refuses_lets_the_loop_sleep)
+TEST(command_that_a_full_disk_refuses_lets_the_loop_sleep)
 {
     static const uint8_t payload[8000];
     const struct node_command command = {.payload = payload, .payload_bytes = sizeof payload, .waits = true};
@@ -183,9 +178,8 @@ START_TEST(command_that_a_full_disk_refuses_lets_the_loop_sleep)
     node->env = env;
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(all_disks_full_refuse_commands_answer_queries_elect_and_go_on_with_space) /* J8, T55 */
+TEST(all_disks_full_refuse_commands_answer_queries_elect_and_go_on_with_space) /* J8, T55 */
 {
     struct cluster *cluster = start(3, 34);
     ck_assert_uint_eq(propose(cluster, 20), 20);
@@ -215,21 +209,4 @@ START_TEST(all_disks_full_refuse_commands_answer_queries_elect_and_go_on_with_sp
     for (unsigned i = 0; i < 3; i++) ck_assert_str_eq(not_ready(cluster, i), "");
     cluster_check(cluster);
     cluster_close(cluster);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, leader_whose_flush_does_not_return_gives_leadership_up_and_comes_back);
-    tcase_add_test(tests, leader_that_nobody_can_replace_stops_all_the_same);
-    tcase_add_test(tests, a_command_during_a_handover_is_refused_as_such_and_counts_as_none_that_found_no_space);
-    tcase_add_test(tests, leader_with_a_full_disk_hands_over_to_who_has_space);
-    tcase_add_test(tests, full_disk_that_has_a_little_space_now_and_then_counts_as_full);
-    tcase_add_test(tests, command_that_a_full_disk_refuses_lets_the_loop_sleep);
-    tcase_add_test(tests, all_disks_full_refuse_commands_answer_queries_elect_and_go_on_with_space);
-}
-
-int main(void)
-{
-    return unit_main("node on a bad disk", add);
 }

@@ -132,7 +132,7 @@ static raft_index read_backwards(struct asker *a, unsigned node, raft_index last
     return 0;
 }
 
-START_TEST(any_member_gives_any_entry_by_its_name_also_without_a_leader) /* J7 */
+TEST(any_member_gives_any_entry_by_its_name_also_without_a_leader) /* J7 */
 {
     struct asker *a = ask_as_a_member(1, 0);
     struct node_status status;
@@ -148,9 +148,8 @@ START_TEST(any_member_gives_any_entry_by_its_name_also_without_a_leader) /* J7 *
     ck_assert_uint_eq(node_leader(cluster_node(a->cluster, 1)), RAFT_MEMBERS_MAX);
     asker_close(a);
 }
-END_TEST
 
-START_TEST(entry_that_is_not_held_under_that_name_is_said_to_be_missing)
+TEST(entry_that_is_not_held_under_that_name_is_said_to_be_missing)
 {
     struct asker *a = ask_as_a_member(2, 10000);
     struct node_status status;
@@ -172,9 +171,8 @@ START_TEST(entry_that_is_not_held_under_that_name_is_said_to_be_missing)
     ck_assert(cluster_runs(a->cluster, 0));
     asker_close(a);
 }
-END_TEST
 
-START_TEST(snapshot_is_given_from_where_the_asker_is_or_else_from_its_beginning) /* T40, T42 */
+TEST(snapshot_is_given_from_where_the_asker_is_or_else_from_its_beginning) /* T40, T42 */
 {
     struct asker *a = ask_as_a_member(8, 10000);
     struct fetch_request request = {.kind = FETCH_SNAPSHOT, .needed = 1};
@@ -198,9 +196,8 @@ START_TEST(snapshot_is_given_from_where_the_asker_is_or_else_from_its_beginning)
     }
     asker_close(a);
 }
-END_TEST
 
-START_TEST(file_is_given_only_where_files_may_travel) /* U8 */
+TEST(file_is_given_only_where_files_may_travel) /* U8 */
 {
     struct asker *a = ask_as_a_member(9, 0);
     const struct version_file *file = cluster_version_file(a->cluster, CLUSTER_V1);
@@ -212,10 +209,9 @@ START_TEST(file_is_given_only_where_files_may_travel) /* U8 */
     ck_assert_uint_eq(ask_for(a, 0, request), 0);
     asker_close(a);
 }
-END_TEST
 
 /* Each copy of a request brings a copy of the chunk, which would fill a slow link. */
-START_TEST(request_to_a_silent_member_is_repeated_after_growing_pauses)
+TEST(request_to_a_silent_member_is_repeated_after_growing_pauses)
 {
     struct asker *a = ask_as_a_member(10, 0);
     const struct fetch_request request = {.kind = FETCH_ENTRY, .index = 1};
@@ -232,10 +228,9 @@ START_TEST(request_to_a_silent_member_is_repeated_after_growing_pauses)
     ck_assert_uint_le(copies, 8);
     asker_close(a);
 }
-END_TEST
 
 /* A follower skips an entry if index and term match its own entry. Here the next entry would then break the chain. */
-START_TEST(leader_with_another_entry_of_the_same_index_and_term_is_the_proof_of_corruption)
+TEST(leader_with_another_entry_of_the_same_index_and_term_is_the_proof_of_corruption)
 {
     struct asker *a = ask_as_a_member(4, 0);
     struct node_status status;
@@ -282,7 +277,6 @@ START_TEST(leader_with_another_entry_of_the_same_index_and_term_is_the_proof_of_
     ck_assert_msg(strstr(cluster_why(a->cluster), "safety is lost") != NULL, "%s", cluster_why(a->cluster));
     asker_close(a);
 }
-END_TEST
 
 /* Start three nodes. One node is down and needs data that has left the leader's ring: old entries.
  * Returns the leader's load for this node. */
@@ -301,7 +295,7 @@ static struct node_load *load_for_lagging_node(uint64_t seed, struct cluster **r
 
 /* The leader is idle, so no other work gives it an iteration before the next heartbeat. Found by tests/sim: seed
  * 0x5f6018b */
-START_TEST(load_begins_as_soon_as_the_core_asks_for_it)
+TEST(load_begins_as_soon_as_the_core_asks_for_it)
 {
     struct cluster *cluster;
     unsigned lagging;
@@ -314,10 +308,9 @@ START_TEST(load_begins_as_soon_as_the_core_asks_for_it)
     ck_assert_uint_eq(cluster_applied_count(cluster, lagging), 500);
     cluster_close(cluster);
 }
-END_TEST
 
 /* Entries are still being read when a new leadership begins, so the new request is dropped. */
-START_TEST(load_that_found_another_one_running_is_asked_for_again)
+TEST(load_that_found_another_one_running_is_asked_for_again)
 {
     struct cluster *cluster;
     unsigned lagging;
@@ -333,9 +326,8 @@ START_TEST(load_that_found_another_one_running_is_asked_for_again)
     ck_assert_uint_eq(cluster_applied_count(cluster, lagging), 500);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(forwarded_request_that_says_more_than_is_known_here_is_refused)
+TEST(forwarded_request_that_says_more_than_is_known_here_is_refused)
 {
     struct asker *a = ask_as_a_member(6, 0);
     uint64_t refused = cluster_node(a->cluster, 0)->counters.frames_refused;
@@ -351,10 +343,9 @@ START_TEST(forwarded_request_that_says_more_than_is_known_here_is_refused)
     ck_assert_uint_eq(cluster_node(a->cluster, 0)->counters.frames_refused, refused + 3);
     asker_close(a);
 }
-END_TEST
 
 /* The test acts as the leader and commits an entry of a type that only a later version knows. */
-START_TEST(node_with_an_entry_of_an_unknown_type_votes_and_does_not_lead) /* M5 */
+TEST(node_with_an_entry_of_an_unknown_type_votes_and_does_not_lead) /* M5 */
 {
     struct asker *a = ask_as_a_member(7, 0);
     struct node_status status;
@@ -402,9 +393,8 @@ START_TEST(node_with_an_entry_of_an_unknown_type_votes_and_does_not_lead) /* M5 
     ck_assert_int_ne(status.raft.role, RAFT_LEADER);
     asker_close(a);
 }
-END_TEST
 
-START_TEST(malformed_questions_are_counted_and_many_are_answered_one_by_one)
+TEST(malformed_questions_are_counted_and_many_are_answered_one_by_one)
 {
     struct asker *a = ask_as_a_member(3, 0);
     uint64_t refused = cluster_node(a->cluster, 0)->counters.frames_refused;
@@ -429,25 +419,4 @@ START_TEST(malformed_questions_are_counted_and_many_are_answered_one_by_one)
     ck_assert(answers >= 1 && answers <= 100); /* newer requests replace older requests */
     ck_assert_uint_eq(ask(a, 0, 7, 1), 0);
     asker_close(a);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, any_member_gives_any_entry_by_its_name_also_without_a_leader);
-    tcase_add_test(tests, entry_that_is_not_held_under_that_name_is_said_to_be_missing);
-    tcase_add_test(tests, snapshot_is_given_from_where_the_asker_is_or_else_from_its_beginning);
-    tcase_add_test(tests, file_is_given_only_where_files_may_travel);
-    tcase_add_test(tests, request_to_a_silent_member_is_repeated_after_growing_pauses);
-    tcase_add_test(tests, leader_with_another_entry_of_the_same_index_and_term_is_the_proof_of_corruption);
-    tcase_add_test(tests, load_begins_as_soon_as_the_core_asks_for_it);
-    tcase_add_test(tests, load_that_found_another_one_running_is_asked_for_again);
-    tcase_add_test(tests, forwarded_request_that_says_more_than_is_known_here_is_refused);
-    tcase_add_test(tests, node_with_an_entry_of_an_unknown_type_votes_and_does_not_lead);
-    tcase_add_test(tests, malformed_questions_are_counted_and_many_are_answered_one_by_one);
-}
-
-int main(void)
-{
-    return unit_main("node entries", add);
 }

@@ -30,7 +30,7 @@ static const struct cluster_query *read_within_a_millisecond(struct cluster *clu
     return cluster_query_result(cluster, q);
 }
 
-START_TEST(a_leader_with_a_lease_answers_reads_without_a_round)
+TEST(a_leader_with_a_lease_answers_reads_without_a_round)
 {
     struct cluster *cluster = start(unit_seed(1), ALL);
     unsigned leader = lead(cluster);
@@ -45,9 +45,8 @@ START_TEST(a_leader_with_a_lease_answers_reads_without_a_round)
     ck_assert(!read->done || read->error != 0);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_follower_reads_what_was_just_acknowledged_without_a_heartbeat)
+TEST(a_follower_reads_what_was_just_acknowledged_without_a_heartbeat)
 {
     struct cluster *cluster = start(unit_seed(7), 7);
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
@@ -63,9 +62,8 @@ START_TEST(a_follower_reads_what_was_just_acknowledged_without_a_heartbeat)
     }
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_leader_without_a_lease_asks_a_majority_for_every_read)
+TEST(a_leader_without_a_lease_asks_a_majority_for_every_read)
 {
     struct cluster *cluster = start(unit_seed(2), 0);
     unsigned leader = lead(cluster);
@@ -73,7 +71,6 @@ START_TEST(a_leader_without_a_lease_asks_a_majority_for_every_read)
     ck_assert(!read_within_a_millisecond(cluster, leader)->done);
     cluster_close(cluster);
 }
-END_TEST
 
 static uint64_t newest_acknowledged(const struct cluster *cluster, uint32_t *seen, uint64_t newest)
 {
@@ -120,23 +117,21 @@ static unsigned count_stale_reads(uint64_t seed, int leader_percent, int voters_
     return stale;
 }
 
-START_TEST(a_leader_that_was_isolated_reads_nothing_old_by_its_lease) /* T17 */
+TEST(a_leader_that_was_isolated_reads_nothing_old_by_its_lease) /* T17 */
 {
     uint64_t seed = unit_seed(10);
     for (uint64_t k = 0; k < unit_rounds(4); k++) ck_assert_uint_eq(count_stale_reads(seed + k, 0, 0, 0), 0);
 }
-END_TEST
 
 /* R5: a promise counts from a clock reading taken after the leader's message arrived. */
-START_TEST(no_read_is_old_though_voters_are_stopped_in_the_middle_of_an_iteration)
+TEST(no_read_is_old_though_voters_are_stopped_in_the_middle_of_an_iteration)
 {
     uint64_t seed = unit_seed(200);
     for (uint64_t k = 0; k < unit_rounds(8); k++)
         ck_assert_uint_eq(count_stale_reads(seed + k, 0, 0, 200 * CLUSTER_MS), 0);
 }
-END_TEST
 
-START_TEST(no_read_is_old_while_clocks_drift_within_the_bound) /* T17: by 5 %, in whichever direction */
+TEST(no_read_is_old_while_clocks_drift_within_the_bound) /* T17: by 5 %, in whichever direction */
 {
     uint64_t seed = unit_seed(100);
     for (uint64_t k = 0; k < unit_rounds(4); k++) {
@@ -145,20 +140,18 @@ START_TEST(no_read_is_old_while_clocks_drift_within_the_bound) /* T17: by 5 %, i
         ck_assert_uint_eq(count_stale_reads(~seed - k, 5, -5, 0), 0);
     }
 }
-END_TEST
 
-START_TEST(
-    old_reads_are_seen_here_when_clocks_drift_beyond_the_bound) /* proves that the tests above can detect stale reads */
+/* proves that the tests above can detect stale reads */
+TEST(old_reads_are_seen_here_when_clocks_drift_beyond_the_bound)
 {
     uint64_t seed = unit_seed(300);
     unsigned stale = 0;
     for (uint64_t k = 0; k < 4; k++) stale += count_stale_reads(seed + k, -40, 5, 0);
     ck_assert_uint_gt(stale, 0);
 }
-END_TEST
 
 /* Both followers restart with a shorter timeout. They must not elect a leader while the old lease is valid. */
-START_TEST(a_lease_holds_though_its_voters_start_with_a_shorter_timeout)
+TEST(a_lease_holds_though_its_voters_start_with_a_shorter_timeout)
 {
     struct cluster *cluster =
         cluster_open(&(struct cluster_options){.nodes = 3, .seed = unit_seed(5), .lease_reads = ALL});
@@ -190,7 +183,6 @@ START_TEST(a_lease_holds_though_its_voters_start_with_a_shorter_timeout)
     ck_assert_int_ge(cluster_run_until_writable(cluster, 3 * SECOND), 0);
     cluster_close(cluster);
 }
-END_TEST
 
 /* Node 3 refuses node 1, and says so. */
 static void expect_no_bootstrap(struct cluster_options options, const char *why)
@@ -206,45 +198,22 @@ static void expect_no_bootstrap(struct cluster_options options, const char *why)
     cluster_close(cluster);
 }
 
-START_TEST(nodes_that_differ_in_lease_reads_refuse_each_other)
+TEST(nodes_that_differ_in_lease_reads_refuse_each_other)
 {
     expect_no_bootstrap((struct cluster_options){.lease_reads = 3},
                         "n1 has raft.lease_reads on, the other node has not");
 }
-END_TEST
 
-START_TEST(with_leases_nodes_that_differ_in_their_election_timeout_refuse_each_other)
+TEST(with_leases_nodes_that_differ_in_their_election_timeout_refuse_each_other)
 {
     expect_no_bootstrap((struct cluster_options){.lease_reads = ALL, .longer_timeouts = 4},
                         "n1 has an election timeout of 300 ms, the other node has not");
 }
-END_TEST
 
-START_TEST(without_leases_every_node_may_have_its_own_election_timeout)
+TEST(without_leases_every_node_may_have_its_own_election_timeout)
 {
     struct cluster *cluster =
         nodes_start(&(struct cluster_options){.nodes = 3, .seed = unit_seed(4), .longer_timeouts = 4});
     lead(cluster);
     cluster_close(cluster);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, a_leader_with_a_lease_answers_reads_without_a_round);
-    tcase_add_test(tests, a_follower_reads_what_was_just_acknowledged_without_a_heartbeat);
-    tcase_add_test(tests, a_leader_without_a_lease_asks_a_majority_for_every_read);
-    tcase_add_test(tests, a_leader_that_was_isolated_reads_nothing_old_by_its_lease);
-    tcase_add_test(tests, no_read_is_old_though_voters_are_stopped_in_the_middle_of_an_iteration);
-    tcase_add_test(tests, no_read_is_old_while_clocks_drift_within_the_bound);
-    tcase_add_test(tests, old_reads_are_seen_here_when_clocks_drift_beyond_the_bound);
-    tcase_add_test(tests, a_lease_holds_though_its_voters_start_with_a_shorter_timeout);
-    tcase_add_test(tests, nodes_that_differ_in_lease_reads_refuse_each_other);
-    tcase_add_test(tests, with_leases_nodes_that_differ_in_their_election_timeout_refuse_each_other);
-    tcase_add_test(tests, without_leases_every_node_may_have_its_own_election_timeout);
-}
-
-int main(void)
-{
-    return unit_main("server node leases", add);
 }

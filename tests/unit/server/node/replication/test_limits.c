@@ -56,7 +56,7 @@ static void restart(struct cluster *cluster, unsigned i, uint64_t ring_bytes)
     cluster_run(cluster, 2 * SECOND);
 }
 
-START_TEST(larger_commands_are_taken_after_the_last_restart_of_a_rolling_one)
+TEST(larger_commands_are_taken_after_the_last_restart_of_a_rolling_one)
 {
     struct cluster *cluster = start(3, 3, 0, 1);
     for (unsigned i = 0; i < 3; i++) {
@@ -68,9 +68,8 @@ START_TEST(larger_commands_are_taken_after_the_last_restart_of_a_rolling_one)
     for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(status_of(cluster, i).warning_count, 0);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(cluster_is_bootstrapped_with_what_its_smallest_ring_holds)
+TEST(cluster_is_bootstrapped_with_what_its_smallest_ring_holds)
 {
     for (unsigned small = 0; small < 3; small++) {
         struct cluster *cluster = start(3, 3, 7 & ~(1u << small), 2);
@@ -91,9 +90,8 @@ START_TEST(cluster_is_bootstrapped_with_what_its_smallest_ring_holds)
         cluster_close(cluster);
     }
 }
-END_TEST
 
-START_TEST(node_whose_ring_became_too_small_does_not_start_and_changes_nothing)
+TEST(node_whose_ring_became_too_small_does_not_start_and_changes_nothing)
 {
     for (int grown = 0; grown < 2; grown++) { /* the size is agreed at bootstrap, or later and only in the log */
         struct cluster *cluster = start(3, 3, grown ? 0 : 7, 3);
@@ -117,9 +115,8 @@ START_TEST(node_whose_ring_became_too_small_does_not_start_and_changes_nothing)
         cluster_close(cluster);
     }
 }
-END_TEST
 
-START_TEST(node_with_too_small_a_ring_is_not_admitted)
+TEST(node_with_too_small_a_ring_is_not_admitted)
 {
     struct cluster *cluster = start(4, 3, 7, 4);
     raft_index index = status_of(cluster, leader_of(cluster)).configuration_index;
@@ -135,10 +132,9 @@ START_TEST(node_with_too_small_a_ring_is_not_admitted)
     check_takes(cluster, LARGE);
     cluster_close(cluster);
 }
-END_TEST
 
 /* The leader relies on an outdated ring size, as if the member had just restarted with a smaller ring. */
-START_TEST(member_that_cannot_hold_what_was_agreed_ends_with_words)
+TEST(member_that_cannot_hold_what_was_agreed_ends_with_words)
 {
     struct cluster *cluster = start(3, 3, 0, 5);
     const unsigned small = 2;
@@ -159,19 +155,4 @@ START_TEST(member_that_cannot_hold_what_was_agreed_ends_with_words)
     ck_assert_msg(cluster_start(cluster, small), "%s", cluster_why(cluster));
     check_takes(cluster, LARGE);
     cluster_close(cluster);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, larger_commands_are_taken_after_the_last_restart_of_a_rolling_one);
-    tcase_add_test(tests, cluster_is_bootstrapped_with_what_its_smallest_ring_holds);
-    tcase_add_test(tests, node_whose_ring_became_too_small_does_not_start_and_changes_nothing);
-    tcase_add_test(tests, node_with_too_small_a_ring_is_not_admitted);
-    tcase_add_test(tests, member_that_cannot_hold_what_was_agreed_ends_with_words);
-}
-
-int main(void)
-{
-    return unit_main("node limits", add);
 }

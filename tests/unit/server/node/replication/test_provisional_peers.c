@@ -74,7 +74,7 @@ static bool warns(unsigned i, const char *words)
     return false;
 }
 
-START_TEST(a_removed_name_is_refused_after_compaction_and_restart_although_the_file_has_it)
+TEST(a_removed_name_is_refused_after_compaction_and_restart_although_the_file_has_it)
 {
     begin(4, 4);
     struct transport_handshake handshake = fourth_is_removed();
@@ -93,9 +93,8 @@ START_TEST(a_removed_name_is_refused_after_compaction_and_restart_although_the_f
     ck_assert_int_eq(greet(cluster, 0, &handshake, reason), LOCKSTEP_EDENIED);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(recover_removes_the_other_names)
+TEST(recover_removes_the_other_names)
 {
     begin(3, 3);
     struct transport_handshake handshake;
@@ -109,7 +108,6 @@ START_TEST(recover_removes_the_other_names)
     ck_assert_int_eq(greet(cluster, 0, &handshake, reason), LOCKSTEP_EDENIED);
     cluster_close(cluster);
 }
-END_TEST
 
 static unsigned answers_to_provisional;
 
@@ -128,7 +126,7 @@ static int says_gone(void *context, unsigned *peer, const struct transport_hands
     return *peer == RAFT_MEMBERS_MAX ? LOCKSTEP_EGONE : 0;
 }
 
-START_TEST(a_provisional_peer_may_only_lead_and_only_while_no_member_does)
+TEST(a_provisional_peer_may_only_lead_and_only_while_no_member_does)
 {
     begin(4, 4);
     const struct transport_handshake handshake = fourth_is_removed(); /* the bootstrap record names its id */
@@ -174,9 +172,8 @@ START_TEST(a_provisional_peer_may_only_lead_and_only_while_no_member_does)
     sim_net_detach(cluster_net(cluster), 3);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(only_a_member_confirms_a_name)
+TEST(only_a_member_confirms_a_name)
 {
     begin(3, 3);
     struct transport_handshake handshake;
@@ -198,9 +195,8 @@ START_TEST(only_a_member_confirms_a_name)
     }
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_node_that_is_being_added_cannot_end_the_leader_by_its_answer)
+TEST(a_node_that_is_being_added_cannot_end_the_leader_by_its_answer)
 {
     begin(3, 3);
     struct node *node = cluster_node(cluster, leader_of(cluster));
@@ -213,9 +209,8 @@ START_TEST(a_node_that_is_being_added_cannot_end_the_leader_by_its_answer)
     for (unsigned i = 0; i < 3; i++) ck_assert(cluster_runs(cluster, i));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_node_whose_file_lacks_the_new_leader_says_so_and_finds_back)
+TEST_LOOP(a_node_whose_file_lacks_the_new_leader_says_so_and_finds_back, 0, 2)
 {
     begin(4, 3);
     cluster_kill(cluster, 2);
@@ -240,9 +235,8 @@ START_TEST(a_node_whose_file_lacks_the_new_leader_says_so_and_finds_back)
     ck_assert(!warns(2, ""));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_name_that_came_back_leads_a_node_that_missed_it) /* 0: replaced; else: removed, and added again */
+TEST_LOOP(a_name_that_came_back_leads_a_node_that_missed_it, 0, 3) /* 0: replaced; else: removed, and added again */
 {
     begin(5, 5);
     if (_i == 0)
@@ -269,7 +263,6 @@ START_TEST(a_name_that_came_back_leads_a_node_that_missed_it) /* 0: replaced; el
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
     cluster_close(cluster);
 }
-END_TEST
 
 /* A member confirms n9, and then n9 sends a handshake. Returns the answer to that handshake. */
 static int greet_after_vouch(unsigned member, const struct storage_configuration *forged)
@@ -287,7 +280,7 @@ static int greet_after_vouch(unsigned member, const struct storage_configuration
     return greet(cluster, 0, &handshake, reason);
 }
 
-START_TEST(a_confirmation_counts_only_if_asked_for_and_only_until_a_member_leads)
+TEST(a_confirmation_counts_only_if_asked_for_and_only_until_a_member_leads)
 {
     begin(3, 3);
     struct storage_configuration forged = *node_configuration(&cluster_node(cluster, 0)->replication);
@@ -306,9 +299,8 @@ START_TEST(a_confirmation_counts_only_if_asked_for_and_only_until_a_member_leads
     ck_assert_int_eq(greet_after_vouch(2, NULL), LOCKSTEP_EDENIED);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(an_empty_node_joins_a_leader_that_a_node_of_its_file_names)
+TEST(an_empty_node_joins_a_leader_that_a_node_of_its_file_names)
 {
     begin(5, 3);
     ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 3), 0);
@@ -325,9 +317,8 @@ START_TEST(an_empty_node_joins_a_leader_that_a_node_of_its_file_names)
     ck_assert_int_eq(cluster_change_wait(cluster, number, 20 * SECOND), 0);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(at_level_memory_a_leader_that_the_file_lacks_replaces_a_node) /* 1: the directory is gone, too */
+TEST_LOOP(at_level_memory_a_leader_that_the_file_lacks_replaces_a_node, 0, 2) /* 1: the directory is gone, too */
 {
     begin_at(DURABILITY_LEVEL_MEMORY, 4, 3);
     ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 3), 0);
@@ -340,7 +331,6 @@ START_TEST(at_level_memory_a_leader_that_the_file_lacks_replaces_a_node) /* 1: t
     ck_assert(status_of(cluster, 0).operational);
     cluster_close(cluster);
 }
-END_TEST
 
 /* All hosts go down, and only n1 starts again. Its file lists n4. */
 static void first_is_left_alone(void)
@@ -351,7 +341,7 @@ static void first_is_left_alone(void)
     restart(0);
 }
 
-START_TEST(a_removed_name_stays_removed_after_the_host_went_down)
+TEST(a_removed_name_stays_removed_after_the_host_went_down)
 {
     begin_at(DURABILITY_LEVEL_MEMORY, 4, 4);
     struct transport_handshake handshake = fourth_is_removed();
@@ -365,9 +355,8 @@ START_TEST(a_removed_name_stays_removed_after_the_host_went_down)
     ck_assert_int_eq(greet(cluster, 0, &handshake, reason), 0);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_listed_name_without_the_secret_cannot_make_a_node_delete_its_log)
+TEST(a_listed_name_without_the_secret_cannot_make_a_node_delete_its_log)
 {
     begin_at(DURABILITY_LEVEL_MEMORY, 4, 3);
     struct bootstrap_record record = status_of(cluster, 0).identity.bootstrap;
@@ -384,26 +373,4 @@ START_TEST(a_listed_name_without_the_secret_cannot_make_a_node_delete_its_log)
         ck_assert(node_bootstrap_is_again(&node->membership) == !has_secret);
     }
     cluster_close(cluster);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, a_removed_name_is_refused_after_compaction_and_restart_although_the_file_has_it);
-    tcase_add_test(tests, recover_removes_the_other_names);
-    tcase_add_test(tests, a_provisional_peer_may_only_lead_and_only_while_no_member_does);
-    tcase_add_test(tests, only_a_member_confirms_a_name);
-    tcase_add_test(tests, a_node_that_is_being_added_cannot_end_the_leader_by_its_answer);
-    tcase_add_loop_test(tests, a_node_whose_file_lacks_the_new_leader_says_so_and_finds_back, 0, 2);
-    tcase_add_loop_test(tests, a_name_that_came_back_leads_a_node_that_missed_it, 0, 3);
-    tcase_add_test(tests, a_confirmation_counts_only_if_asked_for_and_only_until_a_member_leads);
-    tcase_add_test(tests, an_empty_node_joins_a_leader_that_a_node_of_its_file_names);
-    tcase_add_loop_test(tests, at_level_memory_a_leader_that_the_file_lacks_replaces_a_node, 0, 2);
-    tcase_add_test(tests, a_removed_name_stays_removed_after_the_host_went_down);
-    tcase_add_test(tests, a_listed_name_without_the_secret_cannot_make_a_node_delete_its_log);
-}
-
-int main(void)
-{
-    return unit_main("provisional peers", add);
 }

@@ -15,16 +15,17 @@ static bool follower_can_be_spared_for(raft_member substitute)
     return node_transport_owner(node).can_spare(node, peer, member_id_of(follower), &substitute, 1);
 }
 
-START_TEST(only_another_voter_replaces_a_follower)
+TEST_FIXTURE(NULL, finish);
+
+TEST(only_another_voter_replaces_a_follower)
 {
     begin();
     ck_assert(follower_can_be_spared_for(member_id_of(other)));
     ck_assert(!follower_can_be_spared_for(member_id_of(leader)));
     ck_assert(!follower_can_be_spared_for(12345));
 }
-END_TEST
 
-START_TEST(a_follower_is_not_spared_while_it_serves_reads)
+TEST(a_follower_is_not_spared_while_it_serves_reads)
 {
     begin();
     cluster_query(cluster, follower, NODE_FOLLOWER, false);
@@ -33,9 +34,8 @@ START_TEST(a_follower_is_not_spared_while_it_serves_reads)
     cluster_run(cluster, SECOND);
     ck_assert(follower_can_be_spared_for(member_id_of(other)));
 }
-END_TEST
 
-START_TEST(no_follower_is_spared_while_the_leaders_disk_lags)
+TEST(no_follower_is_spared_while_the_leaders_disk_lags)
 {
     begin();
     cluster_disk_delay(cluster, leader, SECOND / 2);
@@ -45,7 +45,6 @@ START_TEST(no_follower_is_spared_while_the_leaders_disk_lags)
     run_until(cluster_proposal(cluster, command)->state == PROPOSAL_APPLIED, SECOND);
     ck_assert(!follower_can_be_spared_for(member_id_of(other)));
 }
-END_TEST
 
 static uint64_t flush_within_7_ns(const struct transport *transport)
 {
@@ -53,7 +52,7 @@ static uint64_t flush_within_7_ns(const struct transport *transport)
     return 7;
 }
 
-START_TEST(the_node_wakes_up_for_a_doorbell_that_was_put_off)
+TEST(the_node_wakes_up_for_a_doorbell_that_was_put_off)
 {
     static struct transport_ops ops;
     begin();
@@ -63,9 +62,8 @@ START_TEST(the_node_wakes_up_for_a_doorbell_that_was_put_off)
     node->transport->ops = &ops;
     ck_assert_uint_le(node_deadline_ns(node), node->now_ns + 7);
 }
-END_TEST
 
-START_TEST(a_leader_flushes_on_its_loop_only_for_a_single_request)
+TEST_LOOP(a_leader_flushes_on_its_loop_only_for_a_single_request, 0, 2)
 {
     begin();
     struct node *node = cluster_node(cluster, leader);
@@ -78,20 +76,4 @@ START_TEST(a_leader_flushes_on_its_loop_only_for_a_single_request)
     if (_i == 0) cluster_propose(cluster, leader, false);
     if (_i == 1) cluster_query(cluster, leader, NODE_LINEARIZABLE, false);
     ck_assert(!node_journal_is_quick(node));
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, NULL, finish);
-    tcase_add_test(tests, only_another_voter_replaces_a_follower);
-    tcase_add_test(tests, a_follower_is_not_spared_while_it_serves_reads);
-    tcase_add_test(tests, no_follower_is_spared_while_the_leaders_disk_lags);
-    tcase_add_test(tests, the_node_wakes_up_for_a_doorbell_that_was_put_off);
-    tcase_add_loop_test(tests, a_leader_flushes_on_its_loop_only_for_a_single_request, 0, 2);
-}
-
-int main(void)
-{
-    return unit_main("node wake-ups", add);
 }

@@ -91,6 +91,8 @@ static void tear_down(void)
     finish();
 }
 
+TEST_FIXTURE(set_up, tear_down);
+
 static int follow_round(void)
 {
     int rc = follow != NULL ? 0 : backup_follow_open(&options, &follow, why, sizeof why);
@@ -197,7 +199,7 @@ static void let_hold_end(void)
 
 /* --- a single backup --- */
 
-START_TEST(a_backup_has_every_acknowledged_command_even_from_a_member_that_lags)
+TEST(a_backup_has_every_acknowledged_command_even_from_a_member_that_lags)
 {
     begin();
     fill_log();
@@ -210,7 +212,6 @@ START_TEST(a_backup_has_every_acknowledged_command_even_from_a_member_that_lags)
     expect_restored("f/stale", the_end, last - 1);
     expect_restored("f/fresh", the_end, last);
 }
-END_TEST
 
 static void load_during_backup(const struct backup_request *request, bool for_bases)
 {
@@ -220,7 +221,7 @@ static void load_during_backup(const struct backup_request *request, bool for_ba
     events[FOLLOW_BEGINS] += request->part == BACKUP_HEAD;
 }
 
-START_TEST(a_member_keeps_its_snapshot_and_its_log_for_a_backup)
+TEST(a_member_keeps_its_snapshot_and_its_log_for_a_backup)
 {
     begin();
     fill_log();
@@ -230,7 +231,6 @@ START_TEST(a_member_keeps_its_snapshot_and_its_log_for_a_backup)
     ck_assert_uint_eq(events[FOLLOW_BEGINS], 1);
     expect_restored("f/one", the_end, last);
 }
-END_TEST
 
 static void replace_snapshot_once(const struct backup_request *request, bool for_bases)
 {
@@ -240,7 +240,7 @@ static void replace_snapshot_once(const struct backup_request *request, bool for
     fill_log(); /* more than a member keeps for a backup */
 }
 
-START_TEST(a_backup_that_is_too_slow_begins_again_and_does_not_fill_the_disk)
+TEST(a_backup_that_is_too_slow_begins_again_and_does_not_fill_the_disk)
 {
     begin();
     fill_log();
@@ -249,9 +249,8 @@ START_TEST(a_backup_that_is_too_slow_begins_again_and_does_not_fill_the_disk)
     expect_restored("f/one", the_end, last_position());
     ck_assert_uint_lt(status_of(cluster, 0).storage.log_bytes, 8 * (64 << 10));
 }
-END_TEST
 
-START_TEST(every_member_knows_the_age_of_the_newest_backup)
+TEST(every_member_knows_the_age_of_the_newest_backup)
 {
     begin();
     ck_assert_uint_eq(node_overview(cluster_node(cluster, other))->backups.newest_ms, 0);
@@ -270,7 +269,6 @@ START_TEST(every_member_knows_the_age_of_the_newest_backup)
     expect_ok(follow_round());
     run_until(node_overview(cluster_node(cluster, other))->backups.continuous_ms != 0, 3 * SECOND);
 }
-END_TEST
 
 /* --- going back --- */
 
@@ -288,7 +286,7 @@ static log_position skip_some(void)
     return last_position() - 4;
 }
 
-START_TEST(a_restore_ends_at_any_position_and_a_skipped_command_stays_skipped)
+TEST(a_restore_ends_at_any_position_and_a_skipped_command_stays_skipped)
 {
     begin();
     expect_ok(follow_round());
@@ -304,9 +302,8 @@ START_TEST(a_restore_ends_at_any_position_and_a_skipped_command_stays_skipped)
     ck_assert_int_eq(plan_for("b", position(last_position() + 1)), LOCKSTEP_EGONE);
     expect_words(why, "the log ends");
 }
-END_TEST
 
-START_TEST(a_restore_to_the_last_command_before_an_upgrade_has_the_old_version)
+TEST(a_restore_to_the_last_command_before_an_upgrade_has_the_old_version)
 {
     options.base_every_ns = SECOND;
     begin();
@@ -322,9 +319,8 @@ START_TEST(a_restore_to_the_last_command_before_an_upgrade_has_the_old_version)
                            &cluster_version_file(cluster, CLUSTER_V1)->id));
     expect_restored("b", position(before + 1), before + 1);
 }
-END_TEST
 
-START_TEST(a_repaired_version_that_took_over_at_a_command_applies_it_again)
+TEST(a_repaired_version_that_took_over_at_a_command_applies_it_again)
 {
     begin_with((struct cluster_options){.stops_on_fault = true});
     expect_ok(follow_round());
@@ -338,9 +334,8 @@ START_TEST(a_repaired_version_that_took_over_at_a_command_applies_it_again)
     ck_assert_int_eq(cluster_applied_by(cluster, leader_of(cluster), 2), CLUSTER_V2);
     for (log_position p = 1; p <= 3; p++) expect_restored("b", position(p), p);
 }
-END_TEST
 
-START_TEST(a_time_leads_to_the_last_command_that_is_not_later)
+TEST(a_time_leads_to_the_last_command_that_is_not_later)
 {
     uint64_t times_ns[4];
     log_position positions[4];
@@ -361,11 +356,10 @@ START_TEST(a_time_leads_to_the_last_command_that_is_not_later)
     }
     ck_assert_int_eq(plan_for("b", (struct backup_until){BACKUP_UNTIL_TIME, too_early_ns}), LOCKSTEP_EGONE);
 }
-END_TEST
 
 /* --- the continuous backup --- */
 
-START_TEST(all_members_keep_more_log_for_a_continuous_backup_and_a_gap_is_told)
+TEST(all_members_keep_more_log_for_a_continuous_backup_and_a_gap_is_told)
 {
     begin();
     for (int i = 0; i < 2; i++) write_and_follow();
@@ -399,9 +393,8 @@ START_TEST(all_members_keep_more_log_for_a_continuous_backup_and_a_gap_is_told)
     ck_assert_int_eq(plan_for("b", (struct backup_until){BACKUP_UNTIL_TIME, within_ns}), LOCKSTEP_EGONE);
     expect_words(why, "in a gap");
 }
-END_TEST
 
-START_TEST(files_expire_by_both_clocks_and_the_kept_time_stays_whole)
+TEST(files_expire_by_both_clocks_and_the_kept_time_stays_whole)
 {
     struct archive_range range;
     options.base_every_ns = SECOND;
@@ -426,7 +419,6 @@ START_TEST(files_expire_by_both_clocks_and_the_kept_time_stays_whole)
     ck_assert_uint_lt(range.bases, events[FOLLOW_BASE]);
     expect_restored("b", position(range.from.next_position), range.from.next_position);
 }
-END_TEST
 
 static size_t incarnation_count(struct archive_path *ret_first)
 {
@@ -438,7 +430,7 @@ static size_t incarnation_count(struct archive_path *ret_first)
     return count;
 }
 
-START_TEST(each_incarnation_has_its_folder_and_another_cluster_is_refused)
+TEST(each_incarnation_has_its_folder_and_another_cluster_is_refused)
 {
     struct archive_path first;
     options.keep_ns = 20 * SECOND;
@@ -467,7 +459,6 @@ START_TEST(each_incarnation_has_its_folder_and_another_cluster_is_refused)
     cluster = old;
     expect_restored("b", the_end, last_position());
 }
-END_TEST
 
 static void corrupt(struct archive_path path, uint64_t quarters)
 {
@@ -476,7 +467,7 @@ static void corrupt(struct archive_path path, uint64_t quarters)
     file[bytes * quarters / 4] ^= 0x10;
 }
 
-START_TEST(a_corrupt_base_gives_way_and_a_corrupt_log_file_is_named)
+TEST(a_corrupt_base_gives_way_and_a_corrupt_log_file_is_named)
 {
     options.base_every_ns = SECOND;
     begin();
@@ -503,9 +494,8 @@ START_TEST(a_corrupt_base_gives_way_and_a_corrupt_log_file_is_named)
     ck_assert_uint_eq(events[FOLLOW_CORRUPT], 2);
     expect_restored("b", the_end, last_position());
 }
-END_TEST
 
-START_TEST(a_corrupt_file_that_a_restore_leaves_out_is_not_passed_over_in_silence)
+TEST(a_corrupt_file_that_a_restore_leaves_out_is_not_passed_over_in_silence)
 {
     begin();
     expect_ok(follow_round());
@@ -529,9 +519,8 @@ START_TEST(a_corrupt_file_that_a_restore_leaves_out_is_not_passed_over_in_silenc
     corrupt(base, 0);
     ck_assert_int_ne(plan_for("b", the_end), 0);
 }
-END_TEST
 
-START_TEST(an_upgrade_from_the_beginning_of_the_log_is_undone)
+TEST(an_upgrade_from_the_beginning_of_the_log_is_undone)
 {
     begin_with((struct cluster_options){.version = CLUSTER_V1_PLAIN});
     expect_ok(follow_round());
@@ -543,9 +532,8 @@ START_TEST(an_upgrade_from_the_beginning_of_the_log_is_undone)
         version_same(&plan.summary.versions.of[0].version.id, &cluster_version_file(cluster, CLUSTER_V1_PLAIN)->id));
     expect_restored("b", the_end, last_position());
 }
-END_TEST
 
-START_TEST(a_full_disk_gets_space_from_expired_files_also_after_a_gap)
+TEST(a_full_disk_gets_space_from_expired_files_also_after_a_gap)
 {
     options.base_every_ns = SECOND;
     begin();
@@ -564,9 +552,8 @@ START_TEST(a_full_disk_gets_space_from_expired_files_also_after_a_gap)
     ck_assert_uint_eq(events[FOLLOW_GAP], 1);
     ck_assert_uint_eq(ARCHIVE_COUNT(struct archive_base, archive_now()->bases), 1);
 }
-END_TEST
 
-START_TEST(no_base_expires_for_a_corrupt_one)
+TEST(no_base_expires_for_a_corrupt_one)
 {
     options.base_every_ns = SECOND;
     options.keep_ns = 50 * SECOND;
@@ -585,14 +572,13 @@ START_TEST(no_base_expires_for_a_corrupt_one)
     ck_assert_uint_eq(events[FOLLOW_EXPIRED], 0);
     expect_restored("b", the_end, last_position());
 }
-END_TEST
 
 static void remove_file(struct archive_path path)
 {
     ck_assert_int_eq(sim_disk(disk)->unlink(sim_disk(disk)->context, path.text), 0);
 }
 
-START_TEST(files_that_were_lost_are_fetched_again)
+TEST(files_that_were_lost_are_fetched_again)
 {
     begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
     for (int i = 0; i < 4; i++) write_and_follow();
@@ -608,7 +594,6 @@ START_TEST(files_that_were_lost_are_fetched_again)
     ck_assert(backup_follow_is_whole(follow));
     expect_restored("b", the_end, last_position());
 }
-END_TEST
 
 static void go_on_meanwhile(const struct backup_request *request, bool for_bases)
 {
@@ -624,7 +609,7 @@ static void go_on_meanwhile(const struct backup_request *request, bool for_bases
     if (for_bases && random_below(random, 2) == 0) (void)backup_follow_log(follow, other_why, sizeof other_why);
 }
 
-START_TEST(what_a_round_has_stored_survives_faults_of_members_and_of_the_backup_host)
+TEST(what_a_round_has_stored_survives_faults_of_members_and_of_the_backup_host)
 {
     options.base_every_ns = SECOND;
     begin_with((struct cluster_options){.snapshot_after_bytes = 128 << 10});
@@ -663,33 +648,4 @@ START_TEST(what_a_round_has_stored_survives_faults_of_members_and_of_the_backup_
         log_position p = 1 + random_below(random, last);
         expect_restored("b", position(p), p);
     }
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_test(tests, a_backup_has_every_acknowledged_command_even_from_a_member_that_lags);
-    tcase_add_test(tests, a_member_keeps_its_snapshot_and_its_log_for_a_backup);
-    tcase_add_test(tests, a_backup_that_is_too_slow_begins_again_and_does_not_fill_the_disk);
-    tcase_add_test(tests, every_member_knows_the_age_of_the_newest_backup);
-    tcase_add_test(tests, a_restore_ends_at_any_position_and_a_skipped_command_stays_skipped);
-    tcase_add_test(tests, a_restore_to_the_last_command_before_an_upgrade_has_the_old_version);
-    tcase_add_test(tests, a_repaired_version_that_took_over_at_a_command_applies_it_again);
-    tcase_add_test(tests, a_time_leads_to_the_last_command_that_is_not_later);
-    tcase_add_test(tests, all_members_keep_more_log_for_a_continuous_backup_and_a_gap_is_told);
-    tcase_add_test(tests, files_expire_by_both_clocks_and_the_kept_time_stays_whole);
-    tcase_add_test(tests, each_incarnation_has_its_folder_and_another_cluster_is_refused);
-    tcase_add_test(tests, a_corrupt_base_gives_way_and_a_corrupt_log_file_is_named);
-    tcase_add_test(tests, a_corrupt_file_that_a_restore_leaves_out_is_not_passed_over_in_silence);
-    tcase_add_test(tests, an_upgrade_from_the_beginning_of_the_log_is_undone);
-    tcase_add_test(tests, a_full_disk_gets_space_from_expired_files_also_after_a_gap);
-    tcase_add_test(tests, no_base_expires_for_a_corrupt_one);
-    tcase_add_test(tests, files_that_were_lost_are_fetched_again);
-    tcase_add_test(tests, what_a_round_has_stored_survives_faults_of_members_and_of_the_backup_host);
-}
-
-int main(void)
-{
-    return unit_main("backups", add);
 }

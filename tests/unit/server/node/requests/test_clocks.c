@@ -35,7 +35,9 @@ static int rewind_log_time(void)
     return outcome_of(cluster_propose_as(cluster, leader_of(cluster), command)).error;
 }
 
-START_TEST(wrong_clock_is_named_before_its_node_leads_and_does_not_move_log_time)
+TEST_FIXTURE(NULL, finish);
+
+TEST_LOOP(wrong_clock_is_named_before_its_node_leads_and_does_not_move_log_time, 0, 2)
 {
     begin();
     cluster_wall_clock(cluster, follower, _i == 0 ? DAY : -DAY);
@@ -47,9 +49,8 @@ START_TEST(wrong_clock_is_named_before_its_node_leads_and_does_not_move_log_time
     ck_assert_str_eq(warnings_of(leader), "");
     ck_assert_str_eq(warnings_of(other), "");
 }
-END_TEST
 
-START_TEST(clock_that_is_stepped_while_its_node_leads_does_not_move_log_time)
+TEST(clock_that_is_stepped_while_its_node_leads_does_not_move_log_time)
 {
     begin();
     cluster_wall_clock(cluster, leader, DAY);
@@ -59,9 +60,8 @@ START_TEST(clock_that_is_stepped_while_its_node_leads_does_not_move_log_time)
     expect_on_time();
     expect_words(warnings_of(leader), "no majority agrees");
 }
-END_TEST
 
-START_TEST(one_clock_of_two_that_is_behind_does_not_slow_log_time)
+TEST_LOOP(one_clock_of_two_that_is_behind_does_not_slow_log_time, 0, 2)
 {
     begin_with((struct cluster_options){.nodes = 2});
     cluster_wall_clock(cluster, _i == 0 ? leader : follower, -DAY);
@@ -70,19 +70,17 @@ START_TEST(one_clock_of_two_that_is_behind_does_not_slow_log_time)
     expect_words(warnings_of(leader), "no majority agrees");
     expect_words(warnings_of(follower), "no majority agrees");
 }
-END_TEST
 
-START_TEST(bootstrap_does_not_take_the_time_from_one_node)
+TEST(bootstrap_does_not_take_the_time_from_one_node)
 {
     cluster = cluster_open(&(struct cluster_options){.nodes = node_count = 3, .seed = unit_seed(2)});
     cluster_wall_clock(cluster, 0, DAY);
     for (unsigned i = 0; i < node_count; i++) start_node(i);
     expect_on_time();
 }
-END_TEST
 
 /* Otherwise a timer that this command sets would fire as soon as log time has caught up. */
-START_TEST(first_command_after_an_outage_has_the_time_of_the_majority)
+TEST_LOOP(first_command_after_an_outage_has_the_time_of_the_majority, 0, 4)
 {
     begin_with((struct cluster_options){.nodes = _i == 0 ? 1 : 3});
     if (_i == 2) power_cut_everywhere();
@@ -98,10 +96,9 @@ START_TEST(first_command_after_an_outage_has_the_time_of_the_majority)
     }
     ck_assert_uint_gt(cluster_log_time_ns(cluster, i), resumed_ns - SECOND);
 }
-END_TEST
 
 /* _i: when the partition ends, between two reports */
-START_TEST(leader_without_reports_holds_its_first_command_until_it_knows_the_time)
+TEST_LOOP(leader_without_reports_holds_its_first_command_until_it_knows_the_time, 0, 4)
 {
     begin();
     isolate(leader, true);
@@ -118,9 +115,8 @@ START_TEST(leader_without_reports_holds_its_first_command_until_it_knows_the_tim
     }
     ck_assert_uint_gt(cluster_log_time_ns(cluster, i), resumed_ns - SECOND);
 }
-END_TEST
 
-START_TEST(reports_that_have_waited_through_an_outage_do_not_tell_the_time)
+TEST(reports_that_have_waited_through_an_outage_do_not_tell_the_time)
 {
     begin();
     cluster_pause(cluster, leader, true);
@@ -135,18 +131,16 @@ START_TEST(reports_that_have_waited_through_an_outage_do_not_tell_the_time)
     ck_assert_uint_gt(node_majority_time(&cluster_node(cluster, leader)->replication).reached_ns,
                       cluster_wall_ns(cluster) - SECOND);
 }
-END_TEST
 
-START_TEST(monotonic_clock_that_runs_fast_does_not_take_log_time_along)
+TEST(monotonic_clock_that_runs_fast_does_not_take_log_time_along)
 {
     begin();
     cluster_clock_drift(cluster, leader, 80000);
     cluster_run(cluster, MINUTE);
     ck_assert_int_lt(llabs(log_ahead_ms()), 200);
 }
-END_TEST
 
-START_TEST(operator_rewinds_log_time_after_all_clocks_were_ahead)
+TEST_LOOP(operator_rewinds_log_time_after_all_clocks_were_ahead, 0, 2)
 {
     begin_with((struct cluster_options){.nodes = _i == 0 ? 1 : 3});
     ck_assert_int_eq(rewind_log_time(), LOCKSTEP_EEXIST);
@@ -178,9 +172,8 @@ START_TEST(operator_rewinds_log_time_after_all_clocks_were_ahead)
     cluster_run(cluster, 12 * SECOND);
     ck_assert_uint_eq(status_of(cluster, leader).runner.sessions, 0);
 }
-END_TEST
 
-START_TEST(machine_is_told_when_the_last_outage_ended)
+TEST(machine_is_told_when_the_last_outage_ended)
 {
     begin_with((struct cluster_options){.nodes = 1});
     struct cluster_timer *timer = cluster_timer(cluster);
@@ -197,7 +190,6 @@ START_TEST(machine_is_told_when_the_last_outage_ended)
     cluster_run(cluster, 5 * SECOND);
     ck_assert_uint_eq(timer->last_tick.resumed_ns, resumed_ns);
 }
-END_TEST
 
 /* Let a tick come each second, and return the resumed_ns that ticks have at first. */
 static uint64_t begin_with_ticks(void)
@@ -211,7 +203,7 @@ static uint64_t begin_with_ticks(void)
     return timer->last_tick.resumed_ns;
 }
 
-START_TEST(monotonic_clock_that_runs_slow_renews_no_lease)
+TEST(monotonic_clock_that_runs_slow_renews_no_lease)
 {
     uint64_t resumed_ns = begin_with_ticks();
     cluster_clock_drift(cluster, leader, -80000);
@@ -219,9 +211,8 @@ START_TEST(monotonic_clock_that_runs_slow_renews_no_lease)
     ck_assert_uint_eq(cluster_timer(cluster)->last_tick.resumed_ns, resumed_ns);
     expect_on_time();
 }
-END_TEST
 
-START_TEST(time_in_which_nothing_is_committed_is_an_outage)
+TEST(time_in_which_nothing_is_committed_is_an_outage)
 {
     (void)begin_with_ticks();
     uint64_t began_ns = cluster_wall_ns(cluster);
@@ -231,27 +222,4 @@ START_TEST(time_in_which_nothing_is_committed_is_an_outage)
     cluster_run(cluster, 10 * SECOND);
     ck_assert_uint_eq(leader_of(cluster), leader);
     ck_assert_uint_gt(cluster_timer(cluster)->last_tick.resumed_ns, began_ns + 6 * SECOND);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, NULL, finish);
-    tcase_add_loop_test(tests, wrong_clock_is_named_before_its_node_leads_and_does_not_move_log_time, 0, 2);
-    tcase_add_test(tests, clock_that_is_stepped_while_its_node_leads_does_not_move_log_time);
-    tcase_add_loop_test(tests, one_clock_of_two_that_is_behind_does_not_slow_log_time, 0, 2);
-    tcase_add_test(tests, bootstrap_does_not_take_the_time_from_one_node);
-    tcase_add_loop_test(tests, first_command_after_an_outage_has_the_time_of_the_majority, 0, 4);
-    tcase_add_loop_test(tests, leader_without_reports_holds_its_first_command_until_it_knows_the_time, 0, 4);
-    tcase_add_test(tests, reports_that_have_waited_through_an_outage_do_not_tell_the_time);
-    tcase_add_test(tests, monotonic_clock_that_runs_fast_does_not_take_log_time_along);
-    tcase_add_loop_test(tests, operator_rewinds_log_time_after_all_clocks_were_ahead, 0, 2);
-    tcase_add_test(tests, monotonic_clock_that_runs_slow_renews_no_lease);
-    tcase_add_test(tests, time_in_which_nothing_is_committed_is_an_outage);
-    tcase_add_test(tests, machine_is_told_when_the_last_outage_ended);
-}
-
-int main(void)
-{
-    return unit_main("node clocks", add);
 }

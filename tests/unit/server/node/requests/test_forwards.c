@@ -29,7 +29,9 @@ static void begin_full(void)
     first_id = UINT64_MAX;
 }
 
-START_TEST(answers_wait_for_space_and_keep_their_order)
+TEST_FIXTURE(NULL, finish);
+
+TEST(answers_wait_for_space_and_keep_their_order)
 {
     begin_full();
     uint32_t first = cluster_propose(cluster, follower, true), second = cluster_propose(cluster, follower, true);
@@ -40,9 +42,8 @@ START_TEST(answers_wait_for_space_and_keep_their_order)
     ck_assert_int_eq(cluster_proposal(cluster, first)->state, PROPOSAL_APPLIED);
     ck_assert_int_eq(cluster_proposal(cluster, second)->state, PROPOSAL_APPLIED);
 }
-END_TEST
 
-START_TEST(beyond_the_backlog_a_command_is_still_known_to_be_applied)
+TEST_LOOP(beyond_the_backlog_a_command_is_still_known_to_be_applied, 0, 2)
 {
     static const uint8_t body[1 << 20];
     begin_full();
@@ -59,17 +60,4 @@ START_TEST(beyond_the_backlog_a_command_is_still_known_to_be_applied)
     ck_assert_int_eq(outcome_of(command).error, LOCKSTEP_EREPLIED);
     ck_assert_uint_eq(outcome_of(command).position, 2);
     ck_assert_int_eq(answer_of(query), LOCKSTEP_EFULL);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, NULL, finish);
-    tcase_add_test(tests, answers_wait_for_space_and_keep_their_order);
-    tcase_add_loop_test(tests, beyond_the_backlog_a_command_is_still_known_to_be_applied, 0, 2);
-}
-
-int main(void)
-{
-    return unit_main("node forwards", add);
 }

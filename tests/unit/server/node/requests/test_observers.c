@@ -102,7 +102,7 @@ static struct storage_status storage_of(struct cluster *cluster)
     return status;
 }
 
-START_TEST(the_log_is_told_from_any_position_to_its_end)
+TEST(the_log_is_told_from_any_position_to_its_end)
 {
     struct cluster *cluster = with_log(1, 900, 100, 0); /* more than a packet takes */
     struct storage_status status = storage_of(cluster);
@@ -133,9 +133,8 @@ START_TEST(the_log_is_told_from_any_position_to_its_end)
     ck_assert_uint_eq(status_of(cluster, 0).counters.observer_entries, told);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(what_is_above_the_log_is_in_the_ring)
+TEST(what_is_above_the_log_is_in_the_ring)
 {
     struct cluster *cluster = with_log(2, 49, 100, 0);
     cluster_disk_delay(cluster, 0, 60 * SECOND);
@@ -153,9 +152,8 @@ START_TEST(what_is_above_the_log_is_in_the_ring)
     ck_assert_int_eq(ask_position(cluster, 50), 0);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(what_is_compacted_is_refused_with_the_oldest_position)
+TEST(what_is_compacted_is_refused_with_the_oldest_position)
 {
     struct cluster *cluster = with_log(3, 400, 1000, 65536);
     struct storage_status status = storage_of(cluster);
@@ -178,9 +176,8 @@ START_TEST(what_is_compacted_is_refused_with_the_oldest_position)
     ck_assert_uint_eq(first_entry().first_position, oldest);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(an_entry_larger_than_a_packet_comes_in_parts_and_never_from_after_its_end)
+TEST(an_entry_larger_than_a_packet_comes_in_parts_and_never_from_after_its_end)
 {
     struct cluster *cluster = with_log(4, 9, 60000, 0);
     struct storage_status status = storage_of(cluster);
@@ -209,18 +206,4 @@ START_TEST(an_entry_larger_than_a_packet_comes_in_parts_and_never_from_after_its
     ck_assert(larger);
     free(entry);
     cluster_close(cluster);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, the_log_is_told_from_any_position_to_its_end);
-    tcase_add_test(tests, what_is_above_the_log_is_in_the_ring);
-    tcase_add_test(tests, what_is_compacted_is_refused_with_the_oldest_position);
-    tcase_add_test(tests, an_entry_larger_than_a_packet_comes_in_parts_and_never_from_after_its_end);
-}
-
-int main(void)
-{
-    return unit_main("node observers", add);
 }

@@ -58,7 +58,7 @@ static void partition(struct cluster *cluster, unsigned a, unsigned b, bool is_p
     sim_net_partition(cluster_net(cluster), b, a, is_partitioned);
 }
 
-START_TEST(a_session_is_opened_by_a_command_and_known_to_every_replica)
+TEST(a_session_is_opened_by_a_command_and_known_to_every_replica)
 {
     struct cluster *cluster = start(3, 1, 60 * SECOND);
     uint64_t a = open_session(cluster), b = open_session(cluster);
@@ -73,7 +73,6 @@ START_TEST(a_session_is_opened_by_a_command_and_known_to_every_replica)
                      LOCKSTEP_ENOTFOUND);
     cluster_close(cluster);
 }
-END_TEST
 
 static const struct cluster_proposal *open_as(struct cluster *cluster, unsigned i, const char *client, uint64_t limit)
 {
@@ -81,7 +80,7 @@ static const struct cluster_proposal *open_as(struct cluster *cluster, unsigned 
     return ended(cluster, cluster_propose_as(cluster, i, command));
 }
 
-START_TEST(a_clients_sessions_count_over_all_members_and_restarts) /* E9 */
+TEST(a_clients_sessions_count_over_all_members_and_restarts) /* E9 */
 {
     struct cluster *cluster = start_with(3, unit_seed(1), 60 * SECOND, 4096);
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
@@ -100,9 +99,8 @@ START_TEST(a_clients_sessions_count_over_all_members_and_restarts) /* E9 */
     ck_assert_int_eq(open_as(cluster, 2, "greedy", 2)->error, 0);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(names_and_owners_reach_every_replica) /* E8 */
+TEST(names_and_owners_reach_every_replica) /* E8 */
 {
     static const char *const names[] = {"a", "billing", "shipping"};
     struct cluster *cluster =
@@ -118,7 +116,6 @@ START_TEST(names_and_owners_reach_every_replica) /* E8 */
     }
     cluster_close(cluster);
 }
-END_TEST
 
 static int outcome_for(struct cluster *cluster, unsigned i, const char *client, uint64_t session)
 {
@@ -128,7 +125,7 @@ static int outcome_for(struct cluster *cluster, unsigned i, const char *client, 
     return cluster_query_result(cluster, query)->error;
 }
 
-START_TEST(no_member_lets_a_client_use_the_session_of_another) /* E8 */
+TEST(no_member_lets_a_client_use_the_session_of_another) /* E8 */
 {
     static const char *const thieves[] = {NULL, "bill", "billing2"};
     struct cluster *cluster = start(3, 1, 60 * SECOND);
@@ -147,9 +144,8 @@ START_TEST(no_member_lets_a_client_use_the_session_of_another) /* E8 */
     }
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_query_brings_the_name_of_its_client_to_the_machine)
+TEST(a_query_brings_the_name_of_its_client_to_the_machine)
 {
     struct cluster *cluster = start(3, 1, 60 * SECOND);
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
@@ -166,9 +162,8 @@ START_TEST(a_query_brings_the_name_of_its_client_to_the_machine)
     }
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_command_that_is_in_flight_twice_is_applied_once) /* T59 */
+TEST(a_command_that_is_in_flight_twice_is_applied_once) /* T59 */
 {
     struct cluster *cluster = start(3, 2, 60 * SECOND);
     uint64_t session = open_session(cluster);
@@ -184,9 +179,8 @@ START_TEST(a_command_that_is_in_flight_twice_is_applied_once) /* T59 */
     ck_assert_uint_eq(runner_of(cluster, leader).repeated, 2);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_session_without_a_seq_and_a_seq_without_a_session_are_refused)
+TEST(a_session_without_a_seq_and_a_seq_without_a_session_are_refused)
 {
     struct cluster *cluster = start(3, 8, 60 * SECOND);
     uint64_t session = open_session(cluster);
@@ -197,9 +191,8 @@ START_TEST(a_session_without_a_seq_and_a_seq_without_a_session_are_refused)
     ck_assert(p->state == PROPOSAL_NOT_APPENDED && p->error == LOCKSTEP_EINVAL);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(what_became_of_a_command_can_be_asked_of_any_node)
+TEST(what_became_of_a_command_can_be_asked_of_any_node)
 {
     struct cluster *cluster = start(3, 3, 60 * SECOND);
     uint64_t session = open_session(cluster);
@@ -224,9 +217,8 @@ START_TEST(what_became_of_a_command_can_be_asked_of_any_node)
     ck_assert_int_eq(cluster_query_result(cluster, asked)->error, LOCKSTEP_ENOTFOUND);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(an_idle_session_ends_though_nobody_proposes_anything) /* R9: an entry must advance log time */
+TEST(an_idle_session_ends_though_nobody_proposes_anything) /* R9: an entry must advance log time */
 {
     struct cluster *cluster = start(3, 4, 5 * SECOND);
     uint64_t kept = open_session(cluster), idle = open_session(cluster);
@@ -249,9 +241,8 @@ START_TEST(an_idle_session_ends_though_nobody_proposes_anything) /* R9: an entry
     ck_assert_uint_eq(after.raft.last_index, before.raft.last_index + 1); /* the expiry takes exactly one entry */
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_new_leader_gives_every_session_its_whole_time) /* T64 */
+TEST(a_new_leader_gives_every_session_its_whole_time) /* T64 */
 {
     struct cluster *cluster = start(3, 5, 3 * SECOND);
     uint64_t session = open_session(cluster);
@@ -268,7 +259,6 @@ START_TEST(a_new_leader_gives_every_session_its_whole_time) /* T64 */
                      LOCKSTEP_ENOTFOUND);
     cluster_close(cluster);
 }
-END_TEST
 
 /* Returns whether the session still accepts command `seq`. The command is resent until its outcome is known. */
 static bool session_is_open(struct cluster *cluster, uint64_t session, uint64_t seq)
@@ -289,7 +279,7 @@ static int64_t log_time_late_ms(struct cluster *cluster)
     return ((int64_t)cluster_wall_ns(cluster) - (int64_t)cluster_log_time_ns(cluster, leader)) / (int64_t)CLUSTER_MS;
 }
 
-START_TEST(no_session_ends_while_all_nodes_are_paused) /* M8: also where the old leader goes on */
+TEST(no_session_ends_while_all_nodes_are_paused) /* M8: also where the old leader goes on */
 {
     for (unsigned nodes = 1; nodes <= 3; nodes += 2) {
         struct cluster *cluster = start(nodes, 11, 3 * SECOND);
@@ -306,9 +296,8 @@ START_TEST(no_session_ends_while_all_nodes_are_paused) /* M8: also where the old
         cluster_close(cluster);
     }
 }
-END_TEST
 
-START_TEST(no_session_ends_while_the_disk_is_full) /* M8: keep-alives are refused */
+TEST(no_session_ends_while_the_disk_is_full) /* M8: keep-alives are refused */
 {
     struct cluster_options options = {.nodes = 1,
                                       .seed = unit_seed(12),
@@ -336,9 +325,8 @@ START_TEST(no_session_ends_while_the_disk_is_full) /* M8: keep-alives are refuse
     ck_assert(!session_is_open(cluster, session, 2));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(no_session_ends_while_leadership_is_handed_over_in_vain) /* M8: keep-alives are refused */
+TEST(no_session_ends_while_leadership_is_handed_over_in_vain) /* M8: keep-alives are refused */
 {
     struct cluster *cluster = start(3, 13, 3 * SECOND);
     uint64_t session = open_session(cluster);
@@ -360,9 +348,8 @@ START_TEST(no_session_ends_while_leadership_is_handed_over_in_vain) /* M8: keep-
     ck_assert(session_is_open(cluster, session, 1));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(no_session_ends_while_its_leader_is_stopping) /* M8: keep-alives are refused */
+TEST(no_session_ends_while_its_leader_is_stopping) /* M8: keep-alives are refused */
 {
     struct cluster *cluster = start(3, 16, SECOND);
     uint64_t session = open_session(cluster);
@@ -382,9 +369,8 @@ START_TEST(no_session_ends_while_its_leader_is_stopping) /* M8: keep-alives are 
     ck_assert(session_is_open(cluster, session, 1));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(wall_clocks_that_are_years_ahead_end_no_session) /* M8: log time leaps, and does not go back by itself */
+TEST(wall_clocks_that_are_years_ahead_end_no_session) /* M8: log time leaps, and does not go back by itself */
 {
     const int64_t year_ms = INT64_C(365) * 24 * 3600 * 1000;
     struct cluster *cluster = start(3, 14, 10 * SECOND);
@@ -402,9 +388,8 @@ START_TEST(wall_clocks_that_are_years_ahead_end_no_session) /* M8: log time leap
     ck_assert(!session_is_open(cluster, session, 3));
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(log_time_that_is_ahead_is_caught_up_with) /* M8: a clock that was wrong by seconds is forgotten */
+TEST(log_time_that_is_ahead_is_caught_up_with) /* M8: a clock that was wrong by seconds is forgotten */
 {
     struct cluster *cluster = start(1, 15, 3 * SECOND);
     cluster_wall_clock(cluster, 0, 5 * (int64_t)SECOND);
@@ -415,9 +400,8 @@ START_TEST(log_time_that_is_ahead_is_caught_up_with) /* M8: a clock that was wro
     ck_assert_int_lt(llabs(log_time_late_ms(cluster)), 100);
     cluster_close(cluster);
 }
-END_TEST
 
-START_TEST(a_session_opened_by_a_leader_that_is_isolated_never_was) /* T29 */
+TEST(a_session_opened_by_a_leader_that_is_isolated_never_was) /* T29 */
 {
     struct cluster *cluster = start(3, 6, 60 * SECOND);
     open_session(cluster);
@@ -440,31 +424,4 @@ START_TEST(a_session_opened_by_a_leader_that_is_isolated_never_was) /* T29 */
     ck_assert_uint_eq(a.hash_index, b.hash_index);
     ck_assert_mem_eq(&a.reply_hash, &b.reply_hash, sizeof a.reply_hash);
     cluster_close(cluster);
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_test(tests, a_session_is_opened_by_a_command_and_known_to_every_replica);
-    tcase_add_test(tests, a_command_that_is_in_flight_twice_is_applied_once);
-    tcase_add_test(tests, a_session_without_a_seq_and_a_seq_without_a_session_are_refused);
-    tcase_add_test(tests, what_became_of_a_command_can_be_asked_of_any_node);
-    tcase_add_test(tests, an_idle_session_ends_though_nobody_proposes_anything);
-    tcase_add_test(tests, a_new_leader_gives_every_session_its_whole_time);
-    tcase_add_test(tests, no_session_ends_while_all_nodes_are_paused);
-    tcase_add_test(tests, no_session_ends_while_the_disk_is_full);
-    tcase_add_test(tests, no_session_ends_while_leadership_is_handed_over_in_vain);
-    tcase_add_test(tests, no_session_ends_while_its_leader_is_stopping);
-    tcase_add_test(tests, wall_clocks_that_are_years_ahead_end_no_session);
-    tcase_add_test(tests, log_time_that_is_ahead_is_caught_up_with);
-    tcase_add_test(tests, a_session_opened_by_a_leader_that_is_isolated_never_was);
-    tcase_add_test(tests, a_clients_sessions_count_over_all_members_and_restarts);
-    tcase_add_test(tests, names_and_owners_reach_every_replica);
-    tcase_add_test(tests, no_member_lets_a_client_use_the_session_of_another);
-    tcase_add_test(tests, a_query_brings_the_name_of_its_client_to_the_machine);
-}
-
-int main(void)
-{
-    return unit_main("node sessions", add);
 }

@@ -27,7 +27,9 @@ static uint32_t iterations_of(unsigned i)
     return cluster_query_result(cluster, query)->iteration;
 }
 
-START_TEST(one_tick_comes_at_the_due_time_and_no_entry_before_or_after)
+TEST_FIXTURE(NULL, finish);
+
+TEST(one_tick_comes_at_the_due_time_and_no_entry_before_or_after)
 {
     begin();
     uint64_t due_ns = timer_set(3017 * CLUSTER_MS);
@@ -38,18 +40,16 @@ START_TEST(one_tick_comes_at_the_due_time_and_no_entry_before_or_after)
     ck_assert_uint_eq(status_of(cluster, leader).raft.last_index, before + 1);
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
-START_TEST(due_time_that_does_not_move_gets_a_tick_a_second)
+TEST(due_time_that_does_not_move_gets_a_tick_a_second)
 {
     begin();
     timer_set(SECOND);
     timer->is_stuck = true;
     ck_assert_uint_eq(ticks_after(5500 * CLUSTER_MS), 5);
 }
-END_TEST
 
-START_TEST(endless_work_gets_a_tick_a_millisecond_and_lets_the_node_stop)
+TEST(endless_work_gets_a_tick_a_millisecond_and_lets_the_node_stop)
 {
     begin_with((struct cluster_options){.nodes = 1});
     cluster_disk_delay(cluster, 0, 1000);
@@ -63,18 +63,16 @@ START_TEST(endless_work_gets_a_tick_a_millisecond_and_lets_the_node_stop)
     ticks = ticks_after(10 * CLUSTER_MS);
     ck_assert_uint_eq(ticks_after(SECOND), ticks);
 }
-END_TEST
 
-START_TEST(no_second_tick_comes_while_the_first_is_on_its_way)
+TEST(no_second_tick_comes_while_the_first_is_on_its_way)
 {
     begin_with((struct cluster_options){.nodes = 1});
     timer_set(SECOND);
     cluster_disk_delay(cluster, 0, 3 * SECOND);
     ck_assert_uint_eq(ticks_after(15 * SECOND), 1);
 }
-END_TEST
 
-START_TEST(new_leader_gives_the_tick_that_the_old_leader_could_not_commit)
+TEST(new_leader_gives_the_tick_that_the_old_leader_could_not_commit)
 {
     begin();
     timer_set(100 * CLUSTER_MS);
@@ -88,9 +86,8 @@ START_TEST(new_leader_gives_the_tick_that_the_old_leader_could_not_commit)
     ck_assert_uint_eq(ticks_after(2 * SECOND), 2);
     ck_assert_uint_eq(leader_of(cluster), leader);
 }
-END_TEST
 
-START_TEST(periods_that_pass_in_an_outage_get_one_tick)
+TEST(periods_that_pass_in_an_outage_get_one_tick)
 {
     begin();
     timer_set(MINUTE);
@@ -99,9 +96,8 @@ START_TEST(periods_that_pass_in_an_outage_get_one_tick)
     sleep_through(HOUR);
     ck_assert_uint_eq(ticks_after(5 * SECOND), 1);
 }
-END_TEST
 
-START_TEST(clocks_that_step_forward_bring_the_tick_with_the_next_reports)
+TEST(clocks_that_step_forward_bring_the_tick_with_the_next_reports)
 {
     begin();
     uint64_t due_ns = timer_set(HOUR);
@@ -109,9 +105,8 @@ START_TEST(clocks_that_step_forward_bring_the_tick_with_the_next_reports)
     ck_assert_uint_eq(ticks_after(1300 * CLUSTER_MS), 1);
     ck_assert_uint_ge(timer->last_tick.time_ns, due_ns);
 }
-END_TEST
 
-START_TEST(clock_that_steps_back_delays_the_tick_by_a_ninth) /* M8 */
+TEST(clock_that_steps_back_delays_the_tick_by_a_ninth) /* M8 */
 {
     begin_with((struct cluster_options){.nodes = 1});
     uint64_t due_ns = timer_set(9 * SECOND);
@@ -120,9 +115,8 @@ START_TEST(clock_that_steps_back_delays_the_tick_by_a_ninth) /* M8 */
     ck_assert_uint_eq(ticks_after(200 * CLUSTER_MS), 1);
     ck_assert_uint_ge(timer->last_tick.time_ns, due_ns);
 }
-END_TEST
 
-START_TEST(tick_waits_quietly_while_the_log_is_full)
+TEST(tick_waits_quietly_while_the_log_is_full)
 {
     begin_with((struct cluster_options){.nodes = 1, .snapshot_after_bytes = KEEPS_LOG});
     timer_set(SECOND);
@@ -138,14 +132,12 @@ START_TEST(tick_waits_quietly_while_the_log_is_full)
     cluster_log_full(cluster, 0, false);
     run_until(timer->ticks > before, 5 * SECOND);
 }
-END_TEST
 
-START_TEST(client_cannot_propose_a_tick)
+TEST(client_cannot_propose_a_tick)
 {
     begin();
     ck_assert_int_eq(outcome_of(cluster_propose_kind(cluster, leader, COMMAND_TICK, 0)).error, LOCKSTEP_EINVAL);
 }
-END_TEST
 
 /* Let the ticks at 1, 2, 4 and 8 s break the first version. The next tick is at 16 s, and now it is 10 s. */
 static void begin_with_skipped_ticks(void)
@@ -158,7 +150,7 @@ static void begin_with_skipped_ticks(void)
     expect_words(warnings_of(leader), "a timer or a waiting message has broken the machine");
 }
 
-START_TEST(skipped_tick_doubles_the_pause_and_the_next_tick_says_so)
+TEST(skipped_tick_doubles_the_pause_and_the_next_tick_says_so)
 {
     begin_with_skipped_ticks();
     expect_healthy(CLUSTER_V1);
@@ -172,46 +164,20 @@ START_TEST(skipped_tick_doubles_the_pause_and_the_next_tick_says_so)
     ck_assert_uint_eq(ticks_after(SECOND), 2);
     ck_assert_uint_eq(timer->last_tick.kind, LOCKSTEP_TICK);
 }
-END_TEST
 
-START_TEST(repaired_version_gets_a_plain_tick_at_once)
+TEST(repaired_version_gets_a_plain_tick_at_once)
 {
     begin_with_skipped_ticks();
     expect_done(upgrade(CLUSTER_V2));
     ck_assert_uint_eq(ticks_after(100 * CLUSTER_MS), 1);
     ck_assert_uint_eq(timer->last_tick.kind, LOCKSTEP_TICK);
 }
-END_TEST
 
-START_TEST(former_leader_does_not_warn_of_its_pause)
+TEST(former_leader_does_not_warn_of_its_pause)
 {
     begin_with_skipped_ticks();
     fault_everywhere(no_fault);
     ck_assert_int_eq(cluster_transfer(cluster, leader, ""), 0);
     ck_assert_uint_eq(ticks_after(SECOND), 1);
     ck_assert_str_eq(warnings_of(leader), "");
-}
-END_TEST
-
-static void add(TCase *tests)
-{
-    tcase_add_checked_fixture(tests, NULL, finish);
-    tcase_add_test(tests, one_tick_comes_at_the_due_time_and_no_entry_before_or_after);
-    tcase_add_test(tests, due_time_that_does_not_move_gets_a_tick_a_second);
-    tcase_add_test(tests, endless_work_gets_a_tick_a_millisecond_and_lets_the_node_stop);
-    tcase_add_test(tests, no_second_tick_comes_while_the_first_is_on_its_way);
-    tcase_add_test(tests, new_leader_gives_the_tick_that_the_old_leader_could_not_commit);
-    tcase_add_test(tests, periods_that_pass_in_an_outage_get_one_tick);
-    tcase_add_test(tests, clocks_that_step_forward_bring_the_tick_with_the_next_reports);
-    tcase_add_test(tests, clock_that_steps_back_delays_the_tick_by_a_ninth);
-    tcase_add_test(tests, tick_waits_quietly_while_the_log_is_full);
-    tcase_add_test(tests, client_cannot_propose_a_tick);
-    tcase_add_test(tests, skipped_tick_doubles_the_pause_and_the_next_tick_says_so);
-    tcase_add_test(tests, repaired_version_gets_a_plain_tick_at_once);
-    tcase_add_test(tests, former_leader_does_not_warn_of_its_pause);
-}
-
-int main(void)
-{
-    return unit_main("node ticks", add);
 }
