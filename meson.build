@@ -80,7 +80,7 @@ if cli_sources.length() > 0
 endif
 
 # `./dev demo` runs this program, which starts the lockstep and the kv.so beside it. It is not installed.
-lockstep_demo = executable('lockstep-demo', 'tests/demo/demo.c', 'tests/demo/demo_load.c', dependencies: dep_cli)
+lockstep_demo = executable('lockstep-demo', 'tests/demo/demo.c', 'tests/demo/demo_record.c', dependencies: dep_cli)
 
 # The program writes its own manual.
 writes_manuals = meson.can_run_host_binaries() and get_option('b_sanitize') == 'none'

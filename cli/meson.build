@@ -5,7 +5,7 @@ subdir('kit')
 lib_cli = static_library('cli',
   'common/admin.c', 'common/arguments.c', 'common/entity_text.c', 'common/explain.c', 'common/group_client.c',
   'common/output.c', 'common/prose.c',
-  'local/bench.c', 'local/bench_load.c', 'local/local.c', 'local/local_cluster.c',
+  'local/bench.c', 'local/generator.c', 'local/local.c', 'local/local_cluster.c',
   kit_sources,
   'client/follow.c', 'client/propose.c', 'client/query.c', 'client/tail.c', 'client/watch.c',
   'entities/ask.c', 'entities/dead_letters.c', 'entities/entity_client.c', 'entities/jobs.c', 'entities/list.c',

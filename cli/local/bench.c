@@ -3,21 +3,19 @@
  * Thread: main, for all connections. Without --to, bench starts its own cluster in a temporary directory, so that
  * the servers' processor time can be measured too. With durability "fsync" this directory must not be in memory.
  *
- * A closed loop: a fixed number of commands is in flight, and each answer starts the next command. The latency of a
- * command is the time from its send to its answer; in a stream, the time of its message. Only answers after the
- * warm-up count. */
-#include <errno.h>
+ * The latency of a command is the time from its send to its answer; in a stream, the time of its message. Only answers
+ * after the warm-up count. */
 #include <inttypes.h>
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/epoll.h>
 #include <sys/resource.h>
 #include <unistd.h>
 
 #include "base/histogram.h"
-#include "cli/local/bench_load.h"
+#include "base/random.h"
+#include "cli/local/generator.h"
 #include "cli/common/cli.h"
 #include "cli/local/local_cluster.h"
 #include "cli/common/output.h"
@@ -31,11 +29,19 @@ enum {
     BENCH_ASK_AGAIN_MS = 10,
     BENCH_STOP_MS = 12000,
     BENCH_FLUSHES = 200,
+    BENCH_BYTES_MIN = 20, /* `put b1023-09999 x`, and some space */
+    BENCH_BATCH_MAX = 4096,
+    BENCH_WINDOW = 1024, /* commands that a session may have in flight */
+    BENCH_KEY_DIGITS = 5,
+    BENCH_KEYS = 10000, /* keys that each connection overwrites in turn */
+    BENCH_PROGRESS_NS = 500000000,
+    BENCH_DRAIN_NS = 2000000000,
 };
 
 enum {
     CONNECTIONS,
     INFLIGHT,
+    RATE,
     BYTES,
     STREAM,
     BATCH,
@@ -54,6 +60,7 @@ static const struct cli_flag flags[] = {
     [INFLIGHT] = {"inflight", "N",
                   "commands in flight on all connections together; default: 64. With --stream: messages in flight "
                   "on each stream; default: 16"},
+    [RATE] = {"rate", "N", "send N commands a second, as far as --inflight allows; default: as many as possible"},
     [BYTES] = {"bytes", "SIZE", "bytes of a command; default: 64"},
     [STREAM] = {"stream", NULL, "ProposeStream instead of Propose"},
     [BATCH] = {"batch", "N", "commands in one message of a stream; default: 64"},
@@ -70,9 +77,22 @@ static const struct cli_flag flags[] = {
     {NULL, NULL, NULL},
 };
 
+/* The answers that came while the measurement ran. */
+struct bench_result {
+    uint64_t window_ns;
+    uint64_t applied;                        /* including the refused commands: they also went through the log */
+    uint64_t refused, not_appended, unknown; /* not_appended and unknown count the warm-up, too */
+    struct histogram latency;
+};
+
 /* The results, and the environment in which they were measured. */
 struct report {
-    struct bench_options options;
+    struct generator_options options;
+    const char *command; /* NULL = commands for kv */
+    struct random digits;
+    uint64_t warmup_ns, duration_ns;
+    enum { BENCH_WARMING, BENCH_MEASURING, BENCH_DRAINING } phase;
+    uint64_t ever_applied;
     struct bench_result result;
     bool own; /* the cluster was started by bench */
     bool tls;
@@ -137,7 +157,8 @@ static void bench_print_json(const struct report *r)
     json_number(&json, "connections", r->options.connections);
     json_number(&json, "inflight", r->options.inflight);
     if (r->options.stream) json_number(&json, "batch", r->options.batch);
-    json_bool(&json, "session", !r->options.no_session);
+    if (r->options.rate != 0) json_number(&json, "rate", r->options.rate);
+    json_bool(&json, "session", !r->options.client.no_session);
     json_bool(&json, "tls", r->tls);
     json_number(&json, "bytes", r->options.bytes);
     json_decimal(&json, "seconds", (double)b->window_ns / 1e9, 3);
@@ -225,22 +246,101 @@ static void bench_print_people(const struct report *r)
                show_count(b->not_appended), show_count(b->unknown));
 }
 
-/* --- the run --- */
+/* --- the load --- */
 
-struct progress {
-    const struct cli *cli;
-    bool shown;
-};
-
-static void bench_show_progress(void *context, bool warming, uint64_t since_ns, uint64_t rate)
+/* The user's command with a random digit for each #, or `put bN-00000 xxxx...`, of which only the digits change. */
+static size_t bench_write(void *context, uint32_t connection, uint64_t number, char *to)
 {
-    struct progress *progress = context;
-    if (!isatty(2)) return;
-    fprintf(stderr, "\r%s %2" PRIu64 " s  %s commands/s     ", warming ? "warming up" : "measuring ",
-            since_ns / 1000000000u, show_count(rate));
-    fflush(stderr);
-    progress->shown = true;
+    struct report *r = context;
+    if (r->command != NULL) {
+        for (const char *at = r->command; *at != 0; at++)
+            *to++ = *at == '#' ? (char)('0' + random_below(&r->digits, 10)) : *at;
+        return r->options.bytes;
+    }
+    if (to[0] == 0) {
+        size_t head_bytes = (size_t)sprintf(to, "put b%" PRIu32 "-00000 ", connection);
+        memset(to + head_bytes, 'x', r->options.bytes - head_bytes);
+    }
+    char *digit = (char *)memchr(to, '-', BENCH_BYTES_MIN) + BENCH_KEY_DIGITS;
+    for (uint64_t i = 0, key = number % BENCH_KEYS; i < BENCH_KEY_DIGITS; i++, key /= 10)
+        *digit-- = (char)('0' + key % 10);
+    return r->options.bytes;
 }
+
+static void bench_answered(void *context, uint32_t connection, uint64_t number, const struct lockstep_result *result,
+                           uint64_t took_ns)
+{
+    struct report *r = context;
+    (void)connection, (void)number;
+    if (r->phase == BENCH_DRAINING) return;
+    if (result->error != 0) {
+        *(result->fate == LOCKSTEP_UNKNOWN ? &r->result.unknown : &r->result.not_appended) += 1;
+        return;
+    }
+    r->ever_applied++;
+    if (r->phase == BENCH_WARMING) return;
+    r->result.applied++;
+    if (result->code != 0) r->result.refused++;
+    histogram_add(&r->result.latency, took_ns, 1);
+}
+
+/* A slow cluster may answer nothing within a short measurement, so the measurement goes on until a command has ended.
+ * Every command ends by its deadline. */
+static bool bench_phase_is_over(const struct report *r, uint64_t in_flight, uint64_t since_ns)
+{
+    const struct bench_result *b = &r->result;
+    if (r->phase == BENCH_WARMING) return since_ns >= r->warmup_ns;
+    if (r->phase == BENCH_DRAINING) return since_ns >= BENCH_DRAIN_NS || in_flight == 0;
+    return since_ns >= r->duration_ns && (b->applied + b->not_appended + b->unknown > 0 || in_flight == 0);
+}
+
+/* Run the load for one phase, and return its duration. Ends early after an error, which is left in *error. */
+static uint64_t bench_run_phase(struct report *r, struct generator *generator, int *error)
+{
+    const struct generator_state *state = generator_state(generator);
+    uint64_t began_ns = cli_now_ns(), now_ns = began_ns, shown_ns = began_ns, shown_applied = r->ever_applied;
+    while (*error == 0 && !cluster_interrupted() && !bench_phase_is_over(r, state->in_flight, now_ns - began_ns)) {
+        *error = generator_step(generator, r->phase != BENCH_DRAINING, 20);
+        if (r->ever_applied == 0 && cli_is_shut_out(state->error)) *error = state->error;
+        now_ns = cli_now_ns();
+        if (r->phase == BENCH_DRAINING || now_ns < shown_ns + BENCH_PROGRESS_NS) continue;
+        if (isatty(2))
+            fprintf(stderr, "\r%s %2" PRIu64 " s  %s commands/s     ",
+                    r->phase == BENCH_WARMING ? "warming up" : "measuring ", (now_ns - began_ns) / 1000000000u,
+                    show_count(per_second(r->ever_applied - shown_applied, now_ns - shown_ns)));
+        shown_ns = now_ns;
+        shown_applied = r->ever_applied;
+    }
+    if (shown_ns != began_ns && isatty(2)) fprintf(stderr, "\r%60s\r", "");
+    return now_ns - began_ns;
+}
+
+/* cluster  NULL = the cluster was not started by bench
+ * ret      0, even if no command was applied: `why` then has the client library's last error */
+static int bench_measure(struct report *r, struct local_cluster *cluster, char *why, size_t why_capacity)
+{
+    struct generator *generator;
+    random_seed(&r->digits, (uint64_t)getpid()); /* several clients differ */
+    int error = generator_open(&r->options, &generator, why, why_capacity);
+    if (error != 0) return error;
+    (void)bench_run_phase(r, generator, &error);
+    uint64_t servers_ns = cluster != NULL ? cluster_cpu_ns(cluster) : 0, client_ns = own_cpu_ns();
+    r->phase = BENCH_MEASURING;
+    r->result.window_ns = bench_run_phase(r, generator, &error);
+    r->client_cpu_ns = own_cpu_ns() - client_ns;
+    if (cluster != NULL) {
+        r->server_cpu_ns = cluster_cpu_ns(cluster) - servers_ns;
+        r->resident_bytes = cluster_resident_bytes(cluster);
+    }
+    r->phase = BENCH_DRAINING;
+    (void)bench_run_phase(r, generator, &error);
+    const struct generator_state *state = generator_state(generator);
+    snprintf(why, why_capacity, "%s", state->error != 0 ? state->trouble : "nothing was answered");
+    generator_close(generator);
+    return error;
+}
+
+/* --- the run --- */
 
 /* Read the cluster's machine, level, number of nodes, and the leader's counters. */
 static int bench_look_at_cluster(const struct cli *cli, const char *endpoints, struct report *r,
@@ -281,43 +381,21 @@ static int bench_look_at_cluster(const struct cli *cli, const char *endpoints, s
     return EXIT_OK;
 }
 
-struct cpu_mark {
-    struct report *report;
-    struct local_cluster *cluster; /* NULL = the cluster was not started by bench */
-};
-
-/* Called at the beginning and at the end of the measurement. */
-static void mark_cpu(void *context, bool begins)
-{
-    struct cpu_mark *mark = context;
-    struct report *r = mark->report;
-    uint64_t servers_ns = mark->cluster != NULL ? cluster_cpu_ns(mark->cluster) : 0, client_ns = own_cpu_ns();
-    r->server_cpu_ns = begins ? servers_ns : servers_ns - r->server_cpu_ns;
-    r->client_cpu_ns = begins ? client_ns : client_ns - r->client_cpu_ns;
-    if (!begins && mark->cluster != NULL) r->resident_bytes = cluster_resident_bytes(mark->cluster);
-}
-
 static int run_against(const struct cli *cli, const char *endpoints, struct local_cluster *cluster, struct report *r)
 {
     char led_before[LOCKSTEP_NAME_BYTES_MAX], led_after[LOCKSTEP_NAME_BYTES_MAX];
     int rc = bench_look_at_cluster(cli, endpoints, r, &r->before, led_before);
     if (rc != EXIT_OK) return rc;
-    if (r->options.command == NULL && strcmp(r->machine, "kv") != 0 && strcmp(r->machine, "counter") != 0)
+    if (r->command == NULL && strcmp(r->machine, "counter") == 0) r->command = "add 1";
+    if (r->command == NULL && strcmp(r->machine, "kv") != 0)
         return cli_fail(cli, EXIT_USAGE, "bench", "give --command TEXT",
                         "which command does the machine %s understand?", r->machine);
     const char *ca = getenv("LOCKSTEP_CA");
     r->tls = ca != NULL && ca[0] != 0;
-    r->options.endpoints = r->endpoints;
-    r->options.machine = r->machine;
-    struct progress progress = {.cli = cli};
-    struct cpu_mark mark = {.report = r, .cluster = cluster};
-    r->options.progress = bench_show_progress;
-    r->options.progress_context = &progress;
-    r->options.window = mark_cpu;
-    r->options.window_context = &mark;
+    if (r->command != NULL) r->options.bytes = (uint32_t)strlen(r->command);
+    r->options.client.endpoints = r->endpoints;
     char why[1024];
-    int error = bench_load(&r->options, &r->result, why, sizeof why);
-    if (progress.shown) fprintf(stderr, "\r%60s\r", "");
+    int error = bench_measure(r, cluster, why, sizeof why);
     if (cli_is_shut_out(error)) return cli_fail(cli, cli_error_exit(error), "bench", "", "%s", why);
     if (error != 0) return cli_fail(cli, EXIT_FAILED, "bench", "", "%s", why);
     if (cluster_interrupted()) return cli_fail(cli, EXIT_FAILED, "bench", "", "interrupted");
@@ -370,20 +448,23 @@ static int run_own(const struct cli *cli, uint32_t nodes, struct report *r)
     return rc;
 }
 
-static int read_options(const struct cli *cli, struct bench_options *o, uint64_t *ret_nodes)
+static int read_options(const struct cli *cli, struct report *r, uint64_t *ret_nodes)
 {
+    struct generator_options *o = &r->options;
+    *o = (struct generator_options){.context = r, .write = bench_write, .answered = bench_answered};
     o->stream = cli->values[STREAM] != NULL;
     uint64_t connections = 1, inflight = o->stream ? 16 : 64, bytes = 64, batch = 64;
-    o->duration_ns = 10000000000u;
-    o->warmup_ns = 2000000000u;
-    o->command = cli->values[COMMAND];
+    r->duration_ns = 10000000000u;
+    r->warmup_ns = 2000000000u;
+    r->command = cli->values[COMMAND];
     const uint64_t second_ns = 1000000000u;
     int rc = cli_number(cli, CONNECTIONS, 1, BENCH_CONNECTIONS_MAX, &connections);
     if (rc == EXIT_OK) rc = cli_number(cli, INFLIGHT, 1, o->stream ? 4096 : BENCH_INFLIGHT_MAX, &inflight);
+    if (rc == EXIT_OK) rc = cli_number(cli, RATE, 1, 1000000000, &o->rate);
     if (rc == EXIT_OK) rc = cli_number(cli, BATCH, 1, BENCH_BATCH_MAX, &batch);
     if (rc == EXIT_OK) rc = cli_bytes(cli, BYTES, BENCH_BYTES_MIN, 1 << 20, &bytes);
-    if (rc == EXIT_OK) rc = cli_duration(cli, DURATION, second_ns / 10, 3600 * second_ns, &o->duration_ns);
-    if (rc == EXIT_OK) rc = cli_duration(cli, WARMUP, 0, 600 * second_ns, &o->warmup_ns);
+    if (rc == EXIT_OK) rc = cli_duration(cli, DURATION, second_ns / 10, 3600 * second_ns, &r->duration_ns);
+    if (rc == EXIT_OK) rc = cli_duration(cli, WARMUP, 0, 600 * second_ns, &r->warmup_ns);
     if (rc == EXIT_OK) rc = cli_number(cli, LOCAL, 1, CLUSTER_NODES_MAX, ret_nodes);
     if (rc != EXIT_OK) return rc;
     if (!o->stream && cli->values[BATCH] != NULL)
@@ -394,8 +475,8 @@ static int read_options(const struct cli *cli, struct bench_options *o, uint64_t
     if (o->stream && batch * (bytes + 48) > LOCKSTEP_MESSAGE_BYTES_MAX)
         return cli_fail(cli, EXIT_USAGE, "--batch", "", "%" PRIu64 " commands of %s do not fit a message of %s", batch,
                         show_bytes(bytes), show_bytes(LOCKSTEP_MESSAGE_BYTES_MAX));
-    o->no_session = cli->values[NO_SESSION] != NULL;
-    if (o->stream && !o->no_session && batch > BENCH_WINDOW)
+    o->client.no_session = cli->values[NO_SESSION] != NULL;
+    if (o->stream && !o->client.no_session && batch > BENCH_WINDOW)
         return cli_fail(cli, EXIT_USAGE, "--batch", "lower it, or add --no-session",
                         "a session has at most %d commands in flight", BENCH_WINDOW);
     o->connections = (uint32_t)connections;
@@ -409,7 +490,7 @@ static int bench_run(struct cli *cli)
 {
     static struct report report; /* large */
     uint64_t nodes = 3;
-    int rc = read_options(cli, &report.options, &nodes);
+    int rc = read_options(cli, &report, &nodes);
     if (rc != EXIT_OK) return rc;
     static const int own_only[] = {LOCAL, DIR, MACHINE, DURABILITY, TLS};
     for (size_t i = 0; cli->to != NULL && i < sizeof own_only / sizeof own_only[0]; i++)
@@ -425,10 +506,12 @@ const struct command command_bench = {
     .name = "bench",
     .words = "",
     .text = "measure throughput, latency and processor time",
-    .details = "Runs a temporary cluster on this host, unless --to names an existing cluster. The load is a closed "
-               "loop: each reply triggers the next command. Latency is the time from sending a command to receiving "
-               "its reply. With kv, each connection overwrites 10,000 keys, so that memory does not grow.\n"
-               "Exit: 5 if the directory is in memory (tmpfs) and the durability is fsync.\n",
+    .details =
+        "Runs a temporary cluster on this host, unless --to names an existing cluster. The load is a closed "
+        "loop: each reply triggers the next command. Latency is the time from sending a command to receiving "
+        "its reply. With --rate, the latency begins when the command was due, so a stall counts for every "
+        "command that it delays. With kv, each connection overwrites 10,000 keys, so that memory does not grow.\n"
+        "Exit: 5 if the directory is in memory (tmpfs) and the durability is fsync.\n",
     .talks = true,
     .flags = flags,
     .run = bench_run,

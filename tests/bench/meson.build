@@ -5,7 +5,6 @@ executable('bench_log', 'log.c', dependencies: [dep_storage, dep_entries, dep_wo
 executable('bench_ring', 'ring.c', dependencies: dep_storage)
 executable('bench_turns', 'turns.c', dependencies: dep_statemachine)
 shared_module('meters', 'meters.c', name_prefix: '', include_directories: inc)
-executable('bench_paced', 'paced.c', dependencies: [dep_base, dep_client])
 executable('bench_watchers', 'watchers.c', dependencies: [dep_base, dep_client])
 shared_module('players', 'players.c', name_prefix: '', include_directories: inc)
 bench_load = executable('bench_load', 'load.c', dependencies: [dep_base, dep_proto])

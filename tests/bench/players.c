@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* players.c - entities for tests/bench/actors. At each `serve` a player sends `ping` to a player of every client, and gets three
- * times `pong`: seven turns. The keys 0 to 99 belong to the first client. */
+ * times `pong`: seven turns. The keys 100 to 199 belong to the first client. */
 #include "lockstep/entity.h"
 
 enum { CLIENTS = 3, PLAYERS_EACH = 100 };
@@ -17,7 +17,7 @@ static int player_serve(struct lockstep_turn *turn, void *record, const void *me
 {
     uint64_t partner = (turn->self.number + ++((struct player *)record)->serves) % PLAYERS_EACH;
     (void)message;
-    for (uint64_t client = 0; client < CLIENTS; client++)
+    for (uint64_t client = 1; client <= CLIENTS; client++)
         LOCKSTEP_TELL(turn, "player", client * PLAYERS_EACH + partner, ping, 0);
     return 0;
 }

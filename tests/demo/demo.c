@@ -20,7 +20,7 @@
 
 #include "cli/common/cli.h"
 #include "cli/local/local_cluster.h"
-#include "tests/demo/demo_load.h"
+#include "tests/demo/demo_record.h"
 #include "cli/common/output.h"
 #include "cli/cluster/status.h"
 #include "storage/inspect.h"
@@ -43,7 +43,8 @@ static const struct cli_flag flags[] = {
 struct demo {
     const struct cli *cli;
     struct local_cluster cluster;
-    struct demo_load *load;
+    struct demo_record *record;
+    struct generator *generator;
     Lockstep__V1__OverviewResponse *overview; /* the last that came */
     uint64_t total;
     uint64_t began_ns;
@@ -157,9 +158,9 @@ static int demo_start(struct demo *demo)
 static int load_until(struct demo *demo, uint64_t acknowledged)
 {
     uint64_t progress_ns = cli_now_ns();
-    for (uint64_t before; (before = demo_load_counts(demo->load).acknowledged) < acknowledged;) {
-        if (demo_load_turn(demo->load, true, 20) != 0 || cluster_interrupted()) return LOCKSTEP_EIO;
-        if (demo_load_counts(demo->load).acknowledged > before) progress_ns = cli_now_ns();
+    for (uint64_t before; (before = demo_record_counts(demo->record).acknowledged) < acknowledged;) {
+        if (generator_step(demo->generator, true, 20) != 0 || cluster_interrupted()) return LOCKSTEP_EIO;
+        if (demo_record_counts(demo->record).acknowledged > before) progress_ns = cli_now_ns();
         if (cli_now_ns() > progress_ns + DEMO_WAIT_MS * 1000000ull) return LOCKSTEP_ETIMEDOUT;
     }
     return 0;
@@ -167,15 +168,20 @@ static int load_until(struct demo *demo, uint64_t acknowledged)
 
 static int load_before(struct demo *demo)
 {
-    if (demo_load_open(demo->cluster.endpoints, demo->total, &demo->load) != 0) return untrue(demo, "out of memory");
+    char why[1024] = "out of memory";
+    struct generator_options options;
+    demo->record = demo_record_open(demo->cluster.endpoints, &options);
+    if (demo->record == NULL || generator_open(&options, &demo->generator, why, sizeof why) != 0)
+        return untrue(demo, "%s", why);
     uint64_t begin_ns = cli_now_ns();
     if (load_until(demo, demo->total / 2) != 0)
         return untrue(demo, "only %s commands were acknowledged in time: %s",
-                      show_count(demo_load_counts(demo->load).acknowledged), demo_load_trouble(demo->load));
+                      show_count(demo_record_counts(demo->record).acknowledged),
+                      generator_state(demo->generator)->trouble);
     uint64_t took_ns = cli_now_ns() - begin_ns;
-    struct demo_counts counts = demo_load_counts(demo->load);
+    struct demo_counts counts = demo_record_counts(demo->record);
     if (counts.unknown + counts.not_appended + counts.refused > 0)
-        return untrue(demo, "a command failed while nothing was broken: %s", demo_load_trouble(demo->load));
+        return untrue(demo, "a command failed while nothing was broken: %s", generator_state(demo->generator)->trouble);
     demo->acknowledged_before = counts.acknowledged;
     demo_say(demo, "%s commands were acknowledged in %s, each durable on a majority first (%s a second)",
              show_count(counts.acknowledged), show_duration(took_ns),
@@ -190,25 +196,26 @@ static int kill_leader(struct demo *demo)
     if (demo_wait_leader(demo, 0) == NULL) return untrue(demo, "nobody leads before the kill");
     demo->first_leader = demo->leader;
     demo->first_term = demo->overview->cluster->term;
-    /* All commands in flight may have been answered meanwhile. The first turn takes the answers, the next turn fills
-     * and flushes the streams: its commands are on their way to the leader or in work there. */
+    /* All commands in flight may have been answered meanwhile. A step takes the answers, and fills and
+     * flushes the streams: the new commands are on their way to the leader or in work there. */
     uint64_t in_flight;
     do {
-        if (demo_load_turn(demo->load, true, 0) != 0 || cluster_interrupted() || cli_now_ns() > until_ns)
+        if (generator_step(demo->generator, true, 0) != 0 || cluster_interrupted() || cli_now_ns() > until_ns)
             return untrue(demo, "there are never %d commands in flight", DEMO_IN_FLIGHT_MIN);
-        in_flight = demo_load_counts(demo->load).in_flight;
+        in_flight = generator_state(demo->generator)->in_flight;
     } while (in_flight < DEMO_IN_FLIGHT_MIN);
-    demo_load_mark(demo->load);
+    demo_record_mark(demo->record);
     uint64_t killed_ns = cli_now_ns();
     cluster_kill(&demo->cluster, demo->first_leader);
     demo_say(demo, "kill -9 of %s, the leader, with %s commands in flight", name_of(demo, demo->first_leader),
              show_count(in_flight));
 
-    while (demo_load_marked_ns(demo->load) == 0) {
-        if (demo_load_turn(demo->load, true, 5) != 0 || cluster_interrupted() || cli_now_ns() > until_ns)
-            return untrue(demo, "no command was acknowledged after the kill: %s", demo_load_trouble(demo->load));
+    while (demo_record_marked_ns(demo->record) == 0) {
+        if (generator_step(demo->generator, true, 5) != 0 || cluster_interrupted() || cli_now_ns() > until_ns)
+            return untrue(demo, "no command was acknowledged after the kill: %s",
+                          generator_state(demo->generator)->trouble);
     }
-    demo->writable_again_ns = demo_load_marked_ns(demo->load) - killed_ns;
+    demo->writable_again_ns = demo_record_marked_ns(demo->record) - killed_ns;
     if (demo_wait_leader(demo, demo->first_term) == NULL) return untrue(demo, "nobody leads after the kill");
     uint64_t term = demo->overview->cluster->term;
     demo_say(demo, "%s was elected and leads in term %" PRIu64 ": %s after the kill a new command was acknowledged",
@@ -220,16 +227,18 @@ static int load_after(struct demo *demo)
 {
     if (load_until(demo, demo->total) != 0)
         return untrue(demo, "only %s commands were acknowledged in time: %s",
-                      show_count(demo_load_counts(demo->load).acknowledged), demo_load_trouble(demo->load));
+                      show_count(demo_record_counts(demo->record).acknowledged),
+                      generator_state(demo->generator)->trouble);
     uint64_t until_ns = cli_now_ns() + DEMO_WAIT_MS * 1000000ull;
-    while (demo_load_counts(demo->load).in_flight > 0)
-        if (demo_load_turn(demo->load, false, 20) != 0 || cluster_interrupted() || cli_now_ns() > until_ns)
-            return untrue(demo, "%" PRIu64 " commands were never answered", demo_load_counts(demo->load).in_flight);
-    struct demo_counts counts = demo_load_counts(demo->load);
+    while (generator_state(demo->generator)->in_flight > 0)
+        if (generator_step(demo->generator, false, 20) != 0 || cluster_interrupted() || cli_now_ns() > until_ns)
+            return untrue(demo, "%" PRIu64 " commands were never answered",
+                          generator_state(demo->generator)->in_flight);
+    struct demo_counts counts = demo_record_counts(demo->record);
     if (counts.refused > 0) return untrue(demo, "the machine refused %" PRIu64 " commands", counts.refused);
     if (counts.unknown + counts.not_appended > 0)
         return untrue(demo, "%" PRIu64 " commands ended unknown, %" PRIu64 " were not appended: %s", counts.unknown,
-                      counts.not_appended, demo_load_trouble(demo->load));
+                      counts.not_appended, generator_state(demo->generator)->trouble);
     demo_say(
         demo,
         "%s commands are acknowledged now, and none has an unknown outcome: what the dead leader left unanswered was "
@@ -310,7 +319,7 @@ static int read_back(struct demo *demo)
         if (lockstep_client_open(&options, &client, NULL, 0) != 0) return untrue(demo, "out of memory");
         for (uint32_t stream = 0; stream < DEMO_STREAMS; stream++) {
             char query[DEMO_COMMAND_BYTES_MAX], value[DEMO_COMMAND_BYTES_MAX];
-            if (!demo_load_newest(demo->load, stream, query, value)) continue;
+            if (!demo_record_newest(demo->record, stream, query, value)) continue;
             struct lockstep_query q = {.query = query, .query_bytes = strlen(query), .consistency = LOCKSTEP_LOCAL};
             struct lockstep_result result;
             lockstep_query_wait(client, &q, &result);
@@ -344,7 +353,7 @@ static bool read_commands(struct demo *demo, const uint8_t *entry, const struct 
     struct command_view view;
     while (entry_cursor_next(&cursor, &view)) {
         extent->commands++;
-        if (!demo_check_command(demo->load, &view)) return false;
+        if (!demo_check_command(demo->record, &view)) return false;
     }
     return true;
 }
@@ -393,15 +402,15 @@ static int read_logs(struct demo *demo)
     if (rc != 0) return untrue(demo, "a node did not end in order on SIGTERM: %s", lockstep_error_text(rc));
     demo_say(demo, "all nodes have ended in order");
     const char *broken = getenv("LOCKSTEP_DEMO_BREAK");
-    if (broken != NULL && strcmp(broken, "record") == 0) demo_load_falsify(demo->load);
-    struct demo_counts counts = demo_load_counts(demo->load);
+    if (broken != NULL && strcmp(broken, "record") == 0) demo_record_falsify(demo->record);
+    struct demo_counts counts = demo_record_counts(demo->record);
     struct demo_found found = {0};
     for (uint32_t node = 0; node < cluster->count; node++) {
         struct log_extent extent;
-        demo_check_begin(demo->load, node);
+        demo_check_begin(demo->record, node);
         rc = read_log(demo, node, &extent);
         if (rc != EXIT_OK) return rc;
-        demo_check_end(demo->load, &found);
+        demo_check_end(demo->record, &found);
         if (found.false_because[0] != 0)
             return untrue(demo, "the log of %s: %s", name_of(demo, node), found.false_because);
         demo_say(demo,
@@ -427,7 +436,7 @@ static int demo_steps(struct demo *demo)
         int rc = steps[i](demo);
         if (rc != EXIT_OK) return rc;
     }
-    struct demo_counts counts = demo_load_counts(demo->load);
+    struct demo_counts counts = demo_record_counts(demo->record);
     uint64_t took_ns = cli_now_ns() - demo->began_ns;
     if (!demo->cli->json) {
         printf("\nEvery line above was checked. %s in all.\n", show_duration(took_ns));
@@ -476,7 +485,8 @@ static int demo_run(struct cli *cli)
     } else {
         rc = demo_steps(&demo);
         admin_free(demo.overview);
-        demo_load_close(demo.load);
+        generator_close(demo.generator);
+        demo_record_close(demo.record);
         (void)cluster_stop(&demo.cluster, -1, DEMO_WAIT_MS); /* after a failed check, nodes may still run */
     }
     if (rc == EXIT_OK && cli->values[KEEP] == NULL)

@@ -4,7 +4,7 @@
 grpc_python_plugin = find_program('grpc_python_plugin', required: get_option('tests'))
 
 dump_log = executable('dump_log', 'dump_log.c', dependencies: dep_storage)
-in_flight = executable('in_flight', 'in_flight.c', dependencies: dep_client)
+in_flight = executable('in_flight', 'in_flight.c', dependencies: dep_cli)
 bad_disk = shared_module('bad_disk', 'bad_disk.c', name_prefix: '')
 wrong_clock = shared_module('wrong_clock', 'wrong_clock.c', name_prefix: '')
 

@@ -66,6 +66,14 @@ class Bench(Case):
         self.assertEqual(code, 0, err)
         self.assertGreater(json.loads(out)["commands"], 0)
 
+    def test_a_rate_limits_the_commands(self):
+        for mode in (["--connections", "2"], ["--stream", "--batch", "2"]):
+            code, out, err = run("bench", *mode, "--rate", "100", "--local", "1", "--duration", "200ms", "--warmup", "0s",
+                                 "--dir", self.directory, "-o", "json")
+            self.assertEqual(code, 0, err)
+            report = json.loads(out)
+            self.assertLessEqual(report["commands"], 100 * report["seconds"] + 3)  # the first request is due at once
+
     def test_memory_is_no_disk(self):
         code, _, err = run("bench", "--dir", "/dev/shm")
         self.assertEqual(code, 5)
