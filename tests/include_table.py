@@ -97,11 +97,13 @@ LINES_MAX = 1200
 SOURCES = (".c", ".cc", ".h", ".proto", ".py", ".sh", ".js", "meson.build", "meson_options.txt")
 NOT_TEXT = ("tests/fuzz/corpus/", "docs/page.png", "docs/tickets.png")  # inputs of parsers, and screenshots
 
-# Split up, so that this file does not find itself.
+# Split up, so that this file does not find itself. A pattern is slow, so it is tried only on texts with one of its words.
+LATER, HOMES_OF_USERS = ("TO" + "DO", "FIX" + "ME", "XX" + "X"), [f"/{name}/" for name in ("home", "root", "Users", "work")]
 FORBIDDEN = [
-    (r"\b(TO" + r"DO|FIX" + r"ME|XX" + r"X)\b", "work left for later"),
-    (r"(?<![\w.])/(home|root|Users|wo" + r"rk)/", "a path of one machine"),
-    (r"\b(design|style|libraries)\.m" + r"d\b|(?<!\btests/)\bscenarios\.m" + r"d\b", "a document that is not in this tree"),
+    (LATER, rf"\b({'|'.join(LATER)})\b", "work left for later"),
+    (HOMES_OF_USERS, rf"(?<![\w.])({'|'.join(HOMES_OF_USERS)})", "a path of one machine"),
+    ([f"{name}.md" for name in ("design", "style", "libraries", "scenarios")],
+     r"\b(design|style|libraries)\.m" + r"d\b|(?<!\btests/)\bscenarios\.m" + r"d\b", "a document that is not in this tree"),
 ]
 
 INCLUDE = re.compile(r'^\s*#\s*include\s*([<"])([^>"]+)[>"]')
@@ -172,9 +174,9 @@ def text_rules(path, data):
             yield number, "blanks at its end; remove them"
         if "\t" in line and path.endswith((".c", ".h", ".py", "meson.build")):
             yield number, "a tab; write blanks, or an escape"
-        for pattern, what in FORBIDDEN:
-            if re.search(pattern, line):
-                yield number, f"{what}; take it out"
+    for words, pattern, what in FORBIDDEN:
+        for match in re.finditer(pattern, text) if any(word in text for word in words) else []:
+            yield text.count("\n", 0, match.start()) + 1, f"{what}; take it out"
 
 
 FUNCTION = re.compile(r"^(?!static const )[a-z][^;={}()#]*?\b(\w+)\([^;{]*\)\s*\{", re.MULTILINE)
@@ -206,7 +208,7 @@ def tour(files):
             if path not in files:
                 yield number, f"there is no {path}; name what took its place"
         for name in re.findall(r"`(\w+)\(\)`", line):
-            if not re.search(rf"\b{name}\(", code):
+            if not re.search(rf"{name}\((?<!\w{name}\()", code):
                 yield number, f"there is no function {name}(); name what took its place"
 
 
@@ -291,9 +293,10 @@ RETIRED_EXEMPT = NOT_TEXT + ("tests/include_table.py",)
 def retired_words(files):
     """Check 12: yields (path, line number, what). Line 0 is the file's name."""
     for path in sorted(path for path in files if not path.startswith(RETIRED_EXEMPT)):
-        for number, line in enumerate([path] + files[path].decode("utf-8", "replace").splitlines()):
-            for word in RETIRED_WORD.findall(line.lower()):
-                yield path, number, f'"{word}" is not a standard term; write "{RETIRED[word]}", or another common word'
+        text = f"{path}\n{files[path].decode('utf-8', 'replace')}".lower()
+        for match in RETIRED_WORD.finditer(text) if any(word in text for word in RETIRED) else []:
+            yield (path, text.count("\n", 0, match.start()),
+                   f'"{match[0]}" is not a standard term; write "{RETIRED[match[0]]}", or another common word')
 
 
 def check(files):
