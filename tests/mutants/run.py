@@ -1,153 +1,49 @@
 #!/usr/bin/env python3
 # SPDX-License-Identifier: Apache-2.0
-"""Plants small deliberate bugs and reports which test finds each.
+"""Plants small deliberate bugs, and shows that the tests of CI find each of them.
 
-  run.py              every mutant: apply to a copy of the tree, build, run the finders; exit 1 if one survives, or if
-                      a harmless change does not
-  run.py NAME...      only the named mutants
-  run.py --check      only check that every patch still applies
-  run.py --by LIST    use these finders, in this order, instead of those that the patch names
-  run.py --seeds N    try at most N seeds (60)
-  run.py --transcripts   which of tests/scenario differ under each mutant of raft/; exit 1 if a transcript never does
-  run.py --record     write the results into the table of README.md; with --by sim, into the column of seeds
-
-Each finder first runs on the unchanged tree, because a finder that fails there proves nothing.
-
-A mutant is a patch, NAME.patch, with three header lines: `What:` the bug, `Rule:` the broken rule, `By:` the finders
-(one or more of FINDERS, the quickest first; explore:NAME is one set of the explorer's bounds,
-unit:PROGRAM a unit test, fuzz:PROGRAM a fuzz target, transcript:NAME one of tests/scenario).
-The copy and its build stay in build/mutants.
+A mutant is a patch, NAME.patch, with three header lines: `What:` the bug, `Rule:` the broken rule, `By:` the finders. A finder
+is the name of a test of meson, and runs with the command, environment and length that it has in CI. Each finder first runs on
+the unchanged tree, because a finder that fails there proves nothing. The copies of the tree stay in build/mutants.
 """
 import argparse
+import contextlib
+import json
 import os
 import pathlib
+import queue
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
 import time
+from concurrent import futures
 
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 README = HERE / "README.md"
 HARMLESS = HERE / "harmless" / "words.patch"
-CLIENT_TEST = "tests/unit/client/test_client_sessions"
-ACCOUNTS = ["tests/sim/accounts1.so", "tests/sim/accounts2.so"]
 NOT_COPIED = {".git", "build", "install", "node_modules", "__pycache__"}
+# The first of these that a failed test has printed is shown as its finding.
+FINDINGS = (r"seed 0x[0-9a-f]+(?= failed)", r"(?<=^# broken: ).*", r"(?:(?<=^FAIL: )|(?<=^ERROR: ))\w+", r"assertion failed: .*",
+            r"(?<=\.c:)[a-z]\w+(?=:\d+: )", r"(?<=--replay )\S+")
 
 
-class Finder:
-    """A way to detect a mutant: the targets to build, and a function that runs them and reports the finding."""
-
-    def __init__(self, targets, find):
-        self.targets = targets
-        self.find = find
-
-
-def run(command, seconds, environment=None):
-    """Return (exit code, output). A timeout gives exit code 124."""
-    try:
-        done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=seconds, check=False,
-                              env={**os.environ, "CK_FORK": "no", **(environment or {})})
-        return done.returncode, done.stdout.decode(errors="replace")
-    except subprocess.TimeoutExpired as late:
-        return 124, (late.stdout or b"").decode(errors="replace")
-
-
-def find_by_exploration(build, seeds, bounds):
-    which = ["--run", bounds] if bounds else ["--short"]
-    code, said = run([build / "tests/explore/explore", *which], 300)
-    if code != 1:
-        return None, said
-    broken = re.findall(r"^# broken: (.*)$|assertion failed: (.*)$", said, re.M)
-    path = re.search(r"^# (\S+): broken", said, re.M)
-    return f"explore {path.group(1) if path else ''}: {(broken[0][0] or broken[0][1]) if broken else 'found'}", said
-
-
-def find_by_ring(build, seeds, case):
-    which = ["--run", case] if case else ["--short"]
-    code, said = run([build / "tests/explore/ring", *which], 120)
-    if code != 1:
-        return None, said
-    broken = re.search(r"^# broken: (.*)$", said, re.M)
-    return f"ring: {broken.group(1) if broken else 'found'}", said
-
-
-def find_by_simulation(build, seeds, _, machine=None):
-    # One job runs the seeds in order, so the reported seed is the lowest that fails.
-    machine = machine or ["--machine", build / "kv.so"]
-    code, said = run([build / "tests/sim/lockstep-sim", *machine, "--seeds", str(seeds), "--jobs", "1"], 1800)
-    failed = re.search(r"seed 0x([0-9a-f]+) failed", said)
-    if code != 1 or failed is None:
-        return None, said
-    why = re.search(r"assertion failed: .*|VIOLATED in the [^:]*: (.*)|it hangs|a fault of memory", said)
-    return f"sim seed {int(failed.group(1), 16)}: {(why.group(1) or why.group(0)) if why else 'found'}", said
-
-
-def find_by_accounts(build, seeds, part):
-    found, said = find_by_simulation(build, seeds, part, ["--machine", build / ACCOUNTS[0], "--second", build / ACCOUNTS[1]])
-    return found and found.replace("sim", "accounts", 1), said
-
-
-def find_by_random_cores(build, seeds, _):
-    first = 0x10AD
-    code, said = run([build / "tests/unit/raft/test_raft_random"], 600, {"LOCKSTEP_SEEDS": str(5 * seeds)})
-    failed = re.search(r"LOCKSTEP_SEED=0x([0-9a-f]+)", said)
-    if code == 0 or failed is None:
-        return None, said
-    why = re.search(r"assertion failed: .*", said)
-    return f"raft_random seed {int(failed.group(1), 16) - first + 1}: {why.group(0) if why else 'found'}", said
-
-
-def find_by_unit(build, seeds, program, *arguments):
-    code, said = run([build / program, *arguments], 300)
-    if code == 0:
-        return None, said
-    why = re.search(r"assertion failed: .*|:[FE]:.*", said)
-    return f"{program.split('/')[-1]}: {why.group(0).strip(': ') if why else 'hangs' if code == 124 else 'found'}", said
-
-
-def find_by_fuzzing(build, seeds, program):
-    corpus = HERE.parent / "fuzz" / "corpus" / program.split("/fuzz_")[-1]
-    return find_by_unit(build, seeds, program, corpus, "40")  # as few mutations as any target gets in the tests
-
-
-def find_by_client(build, seeds, _):
-    return find_by_unit(build, seeds, CLIENT_TEST, HERE.parent / "unit/client/fake_cluster.py", HERE.parent.parent / "proto")
-
-
-def find_by_transcript(build, seeds, name):
-    code, said = run([build / "tests/scenario/scenario", HERE.parent / "scenario" / f"{name}.txt"], 60)
-    if code == 0:
-        return None, said
-    why = re.search(r"assertion failed: .*|:\d+: +now: .*", said)
-    return f"transcript {name}: {why.group(0).strip(': ') if why else 'differs'}", said
-
-
-def find_by_power_cuts(build, seeds, _):
-    memory = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
-    with tempfile.TemporaryDirectory(prefix="lockstep-mutants-", dir=memory) as folder:  # receives failing images
-        environment = {"LD_PRELOAD": str(build / "tests/powercut/recorder.so"), "LOCKSTEP_POWERCUT_DIR": folder}
-        code, said = run([build / "tests/powercut/powercut", "--images", "3000", "--every", "5"], 900, environment)
-    failed = re.search(r"--replay (\S+)", said)
-    if code != 1 or failed is None:
-        return None, said
-    return f"powercut: image {failed.group(1)}", said
-
-
-FINDERS = {
-    "powercut": Finder(["tests/powercut/powercut", "tests/powercut/recorder.so"], find_by_power_cuts),
-    "transcript": Finder(["tests/scenario/scenario"], find_by_transcript),
-    "unit": Finder([], find_by_unit),
-    "client": Finder([CLIENT_TEST], find_by_client),
-    "fuzz": Finder([], find_by_fuzzing),
-    "explore": Finder(["tests/explore/explore"], find_by_exploration),
-    "ring": Finder(["tests/explore/ring"], find_by_ring),
-    "sim": Finder(["tests/sim/lockstep-sim", "kv.so"], find_by_simulation),
-    "accounts": Finder(["tests/sim/lockstep-sim", *ACCOUNTS], find_by_accounts),
-    "raft_random": Finder(["tests/unit/raft/test_raft_random"], find_by_random_cores),
-}
+def run(command, seconds, environment=None, directory=None):
+    """Return (exit code, output). A timeout kills the command with its children, and gives the exit code None."""
+    with tempfile.TemporaryFile() as output:
+        child = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT, cwd=directory,
+                                 env={**os.environ, **(environment or {})}, start_new_session=True)
+        try:
+            code = child.wait(seconds)
+        except subprocess.TimeoutExpired:
+            code = None
+            os.killpg(child.pid, signal.SIGKILL)
+            child.wait()
+        output.seek(0)
+        return code, output.read().decode(errors="replace")
 
 
 class Mutant:
@@ -156,17 +52,17 @@ class Mutant:
         self.name = path.stem
         text = path.read_text(encoding="utf-8")
         self.fields = dict(re.findall(r"^(What|Rule|By): (.*)$", text, re.M))
-        self.by = self.fields.get("By", "").replace(",", " ").split()
+        self.by = self.fields.get("By", "").split()
         self.files = re.findall(r"^\+\+\+ b/(.*)$", text, re.M)
 
-    def faults(self):
-        """Yield the errors in the patch's header lines."""
+    def faults(self, tests):
+        """Yield the errors in the patch's header lines. tests: the names of all tests."""
         for field in ("What", "Rule", "By"):
             if field not in self.fields:
                 yield f"{self.path.name}: no line `{field}:`"
         for finder in self.by:
-            if finder.split(":")[0] not in FINDERS:
-                yield f"{self.path.name}: there is no finder {finder}"
+            if finder not in tests:
+                yield f"{self.path.name}: there is no test {finder}"
 
     def apply(self, tree, *options):
         # A copy in build/ is inside a work tree, and git would skip the files that this work tree ignores.
@@ -184,36 +80,14 @@ def read_mutants(names):
     return [mutant for mutant in mutants if not names or mutant.name in names]
 
 
-class Table:
-    """The recorded results in the table of README.md."""
-
-    HEAD = ["mutant", "what it does wrong", "rule", "found by", "of the simulator's seeds the first", "at"]
-    ROW = re.compile(r"^\| `([a-z0-9-]+)` \|(.*)\|$", re.M)
-
-    def __init__(self):
-        self.text = README.read_text(encoding="utf-8")
-        self.rows = {name: [cell.strip() for cell in re.split(r"(?<!\\)\|", cells)] for name, cells in self.ROW.findall(self.text)}
-
-    def note(self, mutant, column, found, at):
-        row = self.rows.setdefault(mutant.name, ["", "", "", "", ""])
-        row[0], row[1] = mutant.fields["What"], mutant.fields["Rule"]
-        row[self.HEAD.index(column) - 1] = found if len(found) < 100 else found[:97] + "..."
-        row[4] = at
-
-    def write(self, names):
-        lines = ["| " + " | ".join(self.HEAD) + " |", "|---" * len(self.HEAD) + "|"]
-        for name in sorted(set(self.rows) & names):
-            cells = [re.sub(r"(?<!\\)\|", r"\|", cell) for cell in self.rows[name]]
-            lines.append(f"| `{name}` | " + " | ".join(cells) + " |")
-        before, _, after = self.text.partition("| " + self.HEAD[0] + " |")
-        rest = "".join(line for line in after.splitlines(True)[1:] if not line.startswith("|"))
-        README.write_text(before + "\n".join(lines) + "\n" + rest, encoding="utf-8")
+def introspect(build, what):
+    return json.loads((build / "meson-info" / f"intro-{what}.json").read_text(encoding="utf-8"))
 
 
-def check(mutants):
-    wrong = 0
+def check(mutants, build):
+    wrong, tests = 0, {test["name"] for test in introspect(build, "tests")}
     for mutant in mutants:
-        faults = list(mutant.faults())
+        faults = list(mutant.faults(tests))
         applies, said = mutant.apply(ROOT, "--check")
         if not applies:
             faults.append(f"{mutant.path.name}: does not apply any more:\n{said}")
@@ -225,7 +99,7 @@ def check(mutants):
 
 
 def copy_tree(tree):
-    """Copy the tree to build/mutants. Unchanged files keep their times, so that little is rebuilt."""
+    """Copy the tree. Unchanged files keep their times, so that little is rebuilt."""
     kept = set()
     for folder, below, names in os.walk(ROOT):
         below[:] = [name for name in below if name not in NOT_COPIED]
@@ -243,132 +117,136 @@ def copy_tree(tree):
                 pathlib.Path(folder, name).unlink()
 
 
-def build_targets(build, targets):
-    return run(["ninja", "-C", build, *targets], 1800)
+class Copy:
+    """A copy of the tree with its build. One mutant at a time is planted in a copy."""
 
+    def __init__(self, number):
+        self.tree, self.build = (ROOT / "build/mutants" / f"{name}{number}" for name in ("tree", "build"))
+        copy_tree(self.tree)
+        if not (self.build / "build.ninja").exists():
+            self.must("meson", "setup", "-Dtests=enabled", "-Ddebug=false", "-Doptimization=1", self.build, self.tree)
+        self.must("ninja", "-C", self.build, "build.ninja")
+        self.tests = {test["name"]: test for test in introspect(self.build, "tests")}
+        self.files = {target["id"]: os.path.relpath(target["filename"][0], self.build) for target in introspect(self.build, "targets")}
 
-def look_for(mutant, finders, tree, build, seeds):
-    """Return (the finding or None, the reason if nothing was found)."""
-    applies, said = mutant.apply(tree)
-    if not applies:
-        return None, f"does not apply: {said}"
-    try:
-        told = ""
-        for finder in finders:
-            name, _, part = finder.partition(":")
-            code, said = build_targets(build, FINDERS[name].targets or [part])
-            if code != 0:
-                return None, "does not build:\n" + said[-3000:]
-            found, said = FINDERS[name].find(build, seeds, part)
-            if found:
-                return found, said
-            told += f"--- {name}\n{said[-600:]}"
-        return None, told
-    finally:
-        mutant.apply(tree, "--reverse")
-
-
-def commit():
-    """Return the tree's commit, with a + if there are uncommitted changes."""
-    said = subprocess.run(["git", "describe", "--always", "--dirty=+"], cwd=ROOT, check=False, stdout=subprocess.PIPE)
-    return said.stdout.decode().strip() or "?"
-
-
-def innocent(mutants, by, build, seeds):
-    """Return whether the unchanged tree passes the finders. Otherwise every mutant would count as found."""
-    for finder in sorted({finder for mutant in mutants for finder in by or mutant.by}):
-        name, _, part = finder.partition(":")
-        code, said = build_targets(build, FINDERS[name].targets or [part])
+    @staticmethod
+    def must(*command):
+        code, said = run(command, 3600)
         if code != 0:
-            print("does not build:\n" + said[-3000:])
-            return False
-        found, said = FINDERS[name].find(build, seeds, part)
-        if found:
-            print(f"{finder} finds something where no mutant is: {found}\n{said[-3000:]}")
-            return False
-    return True
+            raise RuntimeError(f"{command[0]} has failed:\n{said[-3000:]}")
+
+    def find(self, finder):
+        """Build and run a test. Returns (the finding or None, the test's output)."""
+        if finder not in self.tests:
+            raise RuntimeError(f"there is no test {finder}; `meson test -C build --list` has the names")
+        test = self.tests[finder]
+        self.must("ninja", "-C", self.build, "build.ninja", *(self.files[target] for target in test["depends"]))
+        stop_early = ["--failfast"] if finder.startswith("system_") else []
+        code, said = run(test["cmd"] + stop_early, test["timeout"], {"CK_FORK": "no", **test["env"]}, self.build)
+        if code == 77:
+            raise RuntimeError(f"{finder} cannot run on this host:\n{said[-3000:]}")
+        findings = (found[0] for pattern in FINDINGS if (found := re.search(pattern, said, re.M)))
+        return None if code == 0 else f"{finder}: {'hangs' if code is None else next(findings, 'fails')}", said
+
+    def look_for(self, mutant, finders):
+        """Yield the finding, or None, of each finder."""
+        applies, said = mutant.apply(self.tree)
+        if not applies:
+            raise RuntimeError(f"{mutant.name} does not apply: {said}")
+        try:
+            for finder in finders:
+                yield self.find(finder)[0]
+        finally:
+            mutant.apply(self.tree, "--reverse")
 
 
-def prepare(tree, build):
-    """Copy the tree and configure the build. Return False on failure."""
-    copy_tree(tree)
-    if (build / "build.ninja").exists():
-        return True
-    code, said = run(["meson", "setup", "-Dtests=enabled", "-Ddebug=false", build, tree], 300)
-    if code != 0:
-        print(said)
-    return code == 0
+class Copies:
+    """A copy for each processor."""
+
+    def __init__(self, count):
+        self.pool, self.idle = futures.ThreadPoolExecutor(count), queue.SimpleQueue()
+        for copy in self.pool.map(Copy, range(count)):
+            self.idle.put(copy)
+
+    def map(self, function, items):
+        """Return function(copy, item) for each item."""
+        def call(item):
+            copy = self.idle.get()
+            try:
+                return function(copy, item)
+            finally:
+                self.idle.put(copy)
+        return list(self.pool.map(call, items))
+
+    def require_innocence(self, finders):
+        for found, said in self.map(Copy.find, sorted(set(finders))):
+            if found:
+                raise RuntimeError(f"a test fails without a mutant: {found}\n{said[-3000:]}")
 
 
-def hunt(mutants, by, seeds, record):
-    begun = time.monotonic()
-    tree, build = ROOT / "build/mutants/tree", ROOT / "build/mutants/build"
-    if not prepare(tree, build):
-        return 2
-    if not innocent(mutants, by, build, seeds):
-        return 2
-    survivors = []
-    table, at = Table(), commit()
-    for mutant in mutants:
+def hunt(copies, mutants, by):
+    """Return the finding, or None, for each mutant."""
+    def first_finding(copy, mutant):
         begin = time.monotonic()
-        found, said = look_for(mutant, by or mutant.by, tree, build, seeds)
-        print(f"{mutant.name:30} {time.monotonic() - begin:6.1f} s  {found or 'SURVIVES'}", flush=True)
-        if by == ["sim"]:
-            seed = re.match(r"sim seed (\d+)", found or "")
-            table.note(mutant, Table.HEAD[4], seed.group(1) if seed else f"none of {seeds}", at)
-        elif found:
-            table.note(mutant, Table.HEAD[3], found, at)
-        if not found:
-            print(said)
-            survivors.append(mutant.name)
-    if record:
-        table.write({mutant.name for mutant in read_mutants([])})
-    print(f"mutants: {len(mutants)}, {len(mutants) - len(survivors)} found in {time.monotonic() - begun:.0f} s" +
-          (f"; these survive: {' '.join(survivors)}" if survivors else ""))
-    return 1 if survivors else 0
+        with contextlib.closing(copy.look_for(mutant, by or mutant.by)) as findings:
+            found = next(filter(None, findings), None)
+        print(f"{mutant.name:50} {time.monotonic() - begin:6.1f} s  {found or 'survives'}", flush=True)
+        return found
+    copies.require_innocence(finder for mutant in mutants for finder in by or mutant.by)
+    return copies.map(first_finding, mutants)
 
 
-def transcripts(mutants):
+def record(mutants, findings, summary):
+    """Replace the end of README.md."""
+    rows = [(f"`{mutant.name}`", mutant.fields["What"], mutant.fields["Rule"], found[:140]) for mutant, found in zip(mutants, findings)]
+    table = ["| " + " | ".join(cell.replace("|", r"\|") for cell in row) + " |\n" for row in rows]
+    text = "".join(README.read_text(encoding="utf-8").partition("## What was found\n")[:2])
+    README.write_text(f"{text}`./dev mutants --record` writes this section from one whole run: {summary}.\n\n"
+                      f"| mutant | what it does wrong | rule | found by |\n|---|---|---|---|\n{''.join(table)}", encoding="utf-8")
+
+
+def transcripts(copies, mutants):
     """Check that some mutant changes each transcript; a transcript that never changes tests nothing."""
-    tree, build = ROOT / "build/mutants/tree", ROOT / "build/mutants/build"
-    names = sorted(path.stem for path in (HERE.parent / "scenario").glob("*.txt"))
-    shows = {name: [] for name in names}
+    finders = sorted(f"scenario_{path.stem}" for path in (HERE.parent / "scenario").glob("*.txt"))
     mutants = [mutant for mutant in mutants if all(file.startswith("raft/") for file in mutant.files)]
-    if not prepare(tree, build) or not innocent(mutants, ["transcript:" + name for name in names], build, 0):
-        return 2
-    for mutant in mutants:
-        mutant.apply(tree)
-        code, _ = build_targets(build, FINDERS["transcript"].targets)
-        for name in names:
-            if code == 0 and find_by_transcript(build, 0, name)[0]:
-                shows[name].append(mutant.name)
-        mutant.apply(tree, "--reverse")
-    for name in names:
-        print(f"{name:22} {len(shows[name]):3}  {' '.join(shows[name])}")
-    unseen = [mutant.name for mutant in mutants if not any(mutant.name in found for found in shows.values())]
-    print(f"transcripts: {len(names)}, mutants: {len(mutants)}, {len(unseen)} change none: {' '.join(unseen)}")
-    return 0 if all(shows.values()) else 1
+    copies.require_innocence(finders)
+    findings = copies.map(lambda copy, mutant: list(copy.look_for(mutant, finders)), mutants)
+    for finder, column in zip(finders, zip(*findings)):
+        print(f"{finder:32}", *(mutant.name for mutant, found in zip(mutants, column) if found))
+    unseen = [mutant.name for mutant, row in zip(mutants, findings) if not any(row)]
+    print(f"transcripts: {len(finders)}, mutants: {len(mutants)}, {len(unseen)} change none: {' '.join(unseen)}")
+    return 0 if all(map(any, zip(*findings))) else 1
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("names", nargs="*")
-    parser.add_argument("--check", action="store_true")
-    parser.add_argument("--by", type=lambda text: text.split(","), default=[])
-    parser.add_argument("--seeds", type=int, default=60)
-    parser.add_argument("--record", action="store_true")
-    parser.add_argument("--transcripts", action="store_true")
+    parser.add_argument("names", nargs="*", help="default: all mutants, and a harmless change that must survive")
+    parser.add_argument("--by", type=lambda text: text.split(","), metavar="TEST,...", help="in place of the patch's finders")
+    parser.add_argument("--record", action="store_true", help="write a whole run into README.md, if every mutant is found")
+    parser.add_argument("--check", type=pathlib.Path, metavar="BUILD", help="only check that each patch applies and names tests")
+    parser.add_argument("--transcripts", action="store_true", help="show which mutants of raft/ change each of tests/scenario")
     options = parser.parse_args()
-    mutants = read_mutants(options.names)
+    if options.record and (options.names or options.by):
+        parser.error("--record needs a whole run")
+    mutants, begun = read_mutants(options.names), time.monotonic()
     if options.check:
-        return check(mutants + [Mutant(HARMLESS)])
+        return check(mutants + [Mutant(HARMLESS)], options.check)
+    copies = Copies(min(len(os.sched_getaffinity(0)), len(mutants)))
     if options.transcripts:
-        return transcripts(mutants)
-    result = hunt(mutants, options.by, options.seeds, options.record)
-    if not options.names and result == 0:
-        print("a change that is no bug, which nobody may find:")
-        result = 0 if hunt([Mutant(HARMLESS)], [], options.seeds, False) == 1 else 1
-    return result
+        return transcripts(copies, mutants)
+    findings = hunt(copies, mutants, options.by)
+    survivors = [mutant.name for mutant, found in zip(mutants, findings) if not found]
+    if not options.names and hunt(copies, [Mutant(HARMLESS)], None) != [None]:
+        raise RuntimeError("a change that is no bug was found")
+    summary = f"{len(mutants) - len(survivors)} of {len(mutants)} mutants were found in {(time.monotonic() - begun) / 60:.0f} minutes"
+    print(summary + (f"; these survive: {' '.join(survivors)}" if survivors else ""))
+    if options.record and not survivors:
+        record(mutants, findings, summary)
+    return 1 if survivors else 0
 
 
-sys.exit(main())
+try:
+    sys.exit(main())
+except RuntimeError as error:
+    print(f"mutants: {error}", file=sys.stderr)
+    sys.exit(2)

@@ -250,6 +250,7 @@ class Faults(SharedCluster):
             self.wait(lambda: len(counts) >= goal or any(adder.done() for adder in adders))
         counts, is_stopped, pool = [], threading.Event(), futures.ThreadPoolExecutor(4)
         self.addCleanup(is_stopped.set)
+        yield lambda: self.nodes.hand_over(self.nodes.nodes[0])  # a watch begins at the first node, which must die
         client.ask(address=client.box, message="set")
         watch = client.open_watch("watch", target=client.box)
         adders = [pool.submit(add) for _ in range(4)]

@@ -175,7 +175,7 @@ class Commands(EntityCase):
                 "echo set level=1 new=2": ("dead_letter", "new"), "yes | head -c 999999": ("dead_letter", "too long"),
                 r"printf '\0set'": ("dead_letter", "zero byte"), "echo set level=1 2": ("dead_letter", "not NAME=VALUE"),
                 "printf 'set new=%099000d' 0": ("dead_letter", "no field `new`"),
-                "echo set; exit 3": ("failed", "exited with code 3; the next attempt is in 1 s"), "kill $$": ("failed", "signal 15")}
+                "echo set; exit 1": ("failed", "exited with code 1; the next attempt is in 1 s"), "kill $$": ("failed", "signal 15")}
         self.propose_all(f"pump/ends service {json.dumps({'note': program})}" for program in ends)
         jobs = self.objects("work", "ends", "--exec", 'eval "$FIELD_note"', "--count", len(ends))
         self.assertEqual([job["outcome"] for job in jobs], [outcome for outcome, _ in ends.values()])

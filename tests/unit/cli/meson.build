@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-test('cli_entity_text', executable('test_cli_entity_text', 'test_entity_text.c', dependencies: [dep_cli, dep_unit]), suite: 'unit', env: test_env)
+foreach name : ['entity_text', 'output']
+  test('cli_' + name, executable('test_cli_' + name, 'test_' + name + '.c', dependencies: [dep_cli, dep_unit]), suite: 'unit', env: test_env)
+endforeach
 # Under TSan the default map of 1 TiB finds no place wherever the kernel puts the libraries low.
 program_env = test_env
 program_env.set('LOCKSTEP_STORAGE_MAP', '16GiB')
