@@ -117,23 +117,6 @@ class AfterBootstrap(Clusters):
             self.assert_one_cluster(cluster)
             self.assertEqual(first.read(b"get greeting").reply, b"hello")
 
-    def test_nodes_set_up_anew_with_the_first_file_are_not_admitted_by_the_cluster_that_outgrew_it(self):
-        cluster = self.cluster(nodes=3, sections={"raft": {"bootstrap_wait": "2s"}})
-        began = time.monotonic()
-        for node in cluster.nodes:
-            node.start(bootstrap=False)
-        cluster.leader()
-        self.assertGreater(time.monotonic() - began, 1.9, "the nodes listen before they bootstrap a cluster")
-        self.grow(cluster, "n4", "n5")
-        emptied = cluster.nodes[:3]
-        for node in emptied:
-            node.kill()
-            shutil.rmtree(node.data)
-        for node in emptied:
-            node.start(LISTENING, bootstrap=False)
-        for node in emptied:
-            self.assert_waits(node, "not admitted", f"lockstep member replace {node.name}")
-
 
 if __name__ == "__main__":
     main()

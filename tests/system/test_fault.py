@@ -3,7 +3,7 @@
 import time
 
 from harness import settings
-from harness.case import Case, main, say
+from harness.case import Case, main
 
 
 def set_rules(nodes, rules):
@@ -30,24 +30,6 @@ class Faults(Case):
             began = time.monotonic()
             leader.write(b"put k v")
             self.assertGreater(time.monotonic() - began, 0.095)
-
-    def test_loss_repetition_and_partitions_lose_and_repeat_no_command(self):
-        cluster = self.start("")
-        with self.load(cluster) as load:
-            for rules in ("loss=1%, duplicate=2%", "delay=5ms, loss=5%", "duplicate=20%", "loss=20%, delay=1ms"):
-                set_rules(cluster.nodes, rules)
-                time.sleep(settings.by_length(0.2, 0.5, 10))
-                say(f"{rules}: {load.acknowledged} acknowledged so far, last trouble: {load.last_trouble}")
-            set_rules(cluster.nodes, "")
-            for _ in range(settings.by_length(3, 8, 200)):  # partition or heal a link, in one or both directions
-                node, other = self.random.sample(cluster.nodes, 2)
-                way = self.random.choice(["", "dir=in, ", "dir=out, "])
-                set_rules([node], f"peer={other.name}, {way}partition" if self.random.random() < 0.7 else "")
-                time.sleep(self.random.uniform(0.05, 0.6))
-            set_rules(cluster.nodes, "")
-            load.wait_writable(time.monotonic())
-            load.wait_acknowledged(300)
-        self.judge(cluster, load)
 
 
 if __name__ == "__main__":

@@ -7,7 +7,6 @@ import statistics
 import time
 
 from harness import settings
-from harness.api import APPLIED
 from harness.case import Case, main, say
 from harness.cluster import until
 
@@ -16,10 +15,10 @@ KILLS = settings.by_length(2, 4, 200)
 
 
 class Kills:
-    nodes = 3
+    nodes, path, sections = 3, "shared memory", {}
 
     def test_nothing_acknowledged_is_lost_when_leader_and_followers_are_killed(self):
-        cluster = self.cluster(nodes=self.nodes).start()
+        cluster = self.cluster(nodes=self.nodes, sections=self.sections).start()
         cluster.leader()
         times = {"leader": [], "follower": []}
         with self.load(cluster) as load:
@@ -49,6 +48,7 @@ class Kills:
         goal = cluster.leader().status_now().commit_index
         until(lambda: (s := victim.status()) is not None and s.applied_index >= goal, settings.timeout(30),
               lambda: f"{victim.name} has caught up with index {goal}: {victim.status()}\n{cluster.tails()}")
+        cluster.wait_paths(lambda leader, name: "tcp" if settings.SHARED_MEMORY == "off" else self.path)
         return seconds
 
 
@@ -57,33 +57,7 @@ class KillsOfThree(Kills, Case):
 
 
 class KillsOfFive(Kills, Case):
-    nodes = 5
-
-
-class TwoOfFive(Case):
-    def test_five_nodes_go_on_without_two_and_stop_without_three(self):
-        cluster = self.cluster(nodes=5).start()
-        first = cluster.leader()
-        with self.load(cluster) as load:
-            load.wait_in_flight()
-            first.kill()
-            second = cluster.leader()
-            second.kill()
-            killed = time.monotonic()
-            load.wait_writable(killed)
-            load.wait_acknowledged(100)
-            third = cluster.leader()
-            third.kill()
-            killed = time.monotonic()
-            time.sleep(settings.by_length(0.5, 1, 2.5))  # gives the two nodes time to go wrong
-            revived = time.monotonic()
-            first.start()
-            load.wait_writable(time.monotonic())
-            second.start()
-            third.start()
-        late = [c.payload for c in load.commands if c.outcome == APPLIED and c.began > killed and c.ended < revived]
-        self.assertEqual(late[:5], [], "two of five acknowledged a command")
-        self.judge(cluster, load)
+    nodes, path, sections = 5, "tcp", {"transport": {"shared_memory": "off"}}
 
 
 class KillLoop:

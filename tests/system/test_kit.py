@@ -285,6 +285,12 @@ class Mistakes(KitCase):
         self.build_tiny("tiny", 'char s[2], *t = (const char *)s; snprintf(t, 2, "%s", state->command->position ? "abc" : "def"); '
                         'return lockstep_printf(state, "");', more="#include <stdio.h>")
 
+    def test_symbols_fail_a_test_that_found_nothing_else(self):
+        self.build("machine")
+        self.assertIn("FAILED  symbols", self.machine("test machine.so - --rounds 1", 1, LINES))
+
+
+class EntityMistakes(KitCase):
     def test_each_mistake_of_entities_is_found_without_a_file(self):
         self.build("entities")
         for row in [("timer", "crashes", "apply() ended with signal 6", 8), ("fault", "faults", "poll has a fault: too heavy", 2),
@@ -329,10 +335,6 @@ class Mistakes(KitCase):
         first, again, other = (self.run_machine_test("entities.so", 1, "fault", seed=seed) for seed in (1, 1, 2))
         self.assertEqual(first, again)
         self.assertNotEqual(first["failure"], other["failure"])
-
-    def test_symbols_fail_a_test_that_found_nothing_else(self):
-        self.build("machine")
-        self.assertIn("FAILED  symbols", self.machine("test machine.so - --rounds 1", 1, LINES))
 
 
 class Starters(KitCase):

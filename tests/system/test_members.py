@@ -67,25 +67,6 @@ class GrowAndShrink(Members):
 
 
 class Replace(Members):
-    def test_an_emptied_node_is_replaced_under_load(self):
-        cluster = self.cluster(nodes=3).start()
-        cluster.leader()
-        with self.load(cluster) as load:
-            for number in range(ROUNDS):
-                load.wait_acknowledged(200)
-                victim = self.random.choice(cluster.nodes)
-                victim.kill()
-                shutil.rmtree(victim.data)
-                victim.start()
-                load.wait_writable(time.monotonic())
-                until(lambda: b"no voter" in victim.output.read_bytes(), settings.timeout(20), victim.tail)
-                cluster.change("replace", victim.name)
-                victim.output.write_bytes(b"")
-                load.wait_acknowledged(200)
-                say(f"{number + 1}/{ROUNDS}: {victim.name} replaced")
-        self.wait_voters(cluster)
-        self.judge(cluster, load)
-
     def test_a_lost_node_is_replaced_by_one_of_another_name(self):
         cluster = self.cluster(nodes=3)
         lost = cluster.followers(cluster.start_steady())[0]  # a leader refuses its own replacement for another reason

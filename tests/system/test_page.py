@@ -5,6 +5,7 @@ import math
 import re
 import subprocess
 import types
+import unittest
 import urllib.parse
 
 from harness import privileges, settings
@@ -14,6 +15,7 @@ from harness.cluster import Node, until
 from harness.ports import free_port
 from test_entities import pumps
 from test_machine import build, start_faulty, switched_on
+from test_shard_operation import PASS, SecureShards, two_shards
 
 SCREENSHOTS = settings.BUILD / "screenshots"
 SILENT = ["unreachable", "", "", "", "", ""]
@@ -36,13 +38,13 @@ def with_hostile_texts(value):
     return HOSTILE + value if isinstance(value, str) else value
 
 
-class PageCase(Case):
-    @classmethod
-    def setUpClass(cls):
-        SCREENSHOTS.mkdir(exist_ok=True)
-        cls.browser = Browser()
-        cls.addClassCleanup(cls.browser.close)
+def setUpModule():
+    SCREENSHOTS.mkdir(exist_ok=True)
+    PageCase.browser = Browser()
+    unittest.addModuleCleanup(PageCase.browser.close)
 
+
+class PageCase(Case):
     def view(self):
         return types.SimpleNamespace(**self.browser.do("view"))
 
@@ -259,6 +261,27 @@ class Views(PageCase):
         for text in (view.headline, *view.problems, *view.nodes, *view.events):
             self.assertIn(HOSTILE, text)
         self.assertEqual((view.images, view.links), (0, []))
+
+
+class OfShards(PageCase):
+    def test_the_page_lists_all_shards_and_links_to_their_pages(self):
+        shards, one, two = two_shards(self)
+        shards.move("runner/2", 2)
+        shards.lockstep("propose", "runner/1 " + PASS)
+        self.open(one)
+        view = self.see(lambda view: "Shard 1 is serving" in view.text and "1,023" in view.text, "shards")
+        self.assertEqual((self.browser.do("texts", "h1"), view.links), (["s1, shard 1"], [page_of(two)]))
+        self.assertEqual(self.browser.do("texts", "#shards tbody tr"), ["Shard 1 1,023 this shard", f"Shard 2 1 {two.client_endpoint}"])
+
+        self.browser.do("open", page_of(one) + "#type=runner&key=2")
+        self.see(lambda view: "belongs to another shard" in view.entity)
+        shards.lockstep("shard", "pause")
+        self.see(lambda view: "Shard 1 is paused" in view.text and "lockstep shard resume" in view.problems[0], "shards-paused")
+
+    def test_with_tls_the_links_lead_to_monitor_ports(self):
+        shards, one, two = two_shards(self, SecureShards)
+        self.browser.do("open", f"http://{one.monitor}/")
+        self.assertEqual(self.see(lambda view: view.links).links, [f"http://{two.monitor}/"])
 
 
 if __name__ == "__main__":

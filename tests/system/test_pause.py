@@ -1,40 +1,46 @@
 # SPDX-License-Identifier: Apache-2.0
 """SIGSTOP: a process is paused, is deposed, and resumes with outdated state."""
-import threading
 import time
 
-import grpc
-
 from harness import api, settings
-from harness.api import Client, pb
+from harness.api import CALL_SECONDS, pb
 from harness.case import Case, main, say
 from harness.cluster import until
-from harness.history import Command
+from harness.history import REGISTER, Read
 from harness.load import Load
 
 ROUNDS = settings.by_length(1, 1, 10)
 
 
 class Pauses(Case):
-    def test_a_stopped_leader_is_deposed_and_loses_nothing_when_it_goes_on(self):
-        cluster = self.cluster(nodes=3).start()
-        cluster.leader()
+    def stop_leaders(self, lease_reads):
+        """Commands and reads wait in the stopped leader's sockets while the other nodes go on. V6 detects a stale read."""
+        cluster = self.cluster(sections={"raft": {"lease_reads": lease_reads}}).start()
+        query = pb.QueryRequest(query=b"get " + REGISTER)
         with self.load(cluster) as load:
             for number in range(ROUNDS):
-                leader = cluster.leader()
                 load.wait_in_flight()
+                leader = cluster.leader()
                 leader.pause()
-                stopped = time.monotonic()
-                seconds = load.wait_writable(stopped)
+                seconds = load.wait_writable(time.monotonic())
                 say(f"round {number + 1}/{ROUNDS}: leader stopped, writable again after {seconds * 1e3:.0f} ms")
-                others = [n for n in cluster.nodes if n is not leader]
-                term = cluster.leader(among=others).status_now().term
-                load.wait_acknowledged(200)
+                term = cluster.leader(among=cluster.followers(leader)).status_now().term
+                began = time.monotonic()
+                asked = [leader.client.lockstep.Query.future(query, timeout=CALL_SECONDS) for _ in range(64)]
+                load.wait_acknowledged(200)  # meanwhile the requests reach the socket
                 leader.resume()
+                load.reads += [Read(began, time.monotonic(), call.result()) for call in asked if call.exception() is None]
                 until(lambda: (s := leader.status()) is not None and s.term >= term, settings.timeout(30),
                       f"{leader.name} learns of term {term}")
+                cluster.wait_paths(lambda leader, name: "tcp" if settings.SHARED_MEMORY == "off" else "shared memory")
                 load.wait_reads(20)
         self.judge(cluster, load)
+
+    def test_a_stopped_leader_is_deposed_and_neither_loses_a_command_nor_answers_a_stale_read(self):
+        self.stop_leaders(lease_reads=False)
+
+    def test_a_lease_expires_while_its_leader_is_stopped(self):
+        self.stop_leaders(lease_reads=True)
 
     def test_a_follower_that_the_ring_has_lapped_several_times_catches_up_from_the_log(self):
         cluster = self.cluster(nodes=3, ring=8 << 20, journal=32 << 20).start()
@@ -52,48 +58,6 @@ class Pauses(Case):
                   lambda: f"{follower.name} has caught up\n{cluster.tails()}")
             say(f"caught up with index {after} after {time.monotonic() - began:.2f} s, under load")
         self.judge(cluster, load)
-
-    def test_a_deposed_leader_that_wakes_up_shows_no_stale_read_and_acknowledges_nothing_of_its_own(self):
-        """Commands and reads wait in the paused leader's sockets while the other nodes go on."""
-        cluster = self.cluster(nodes=3).start()
-        old = cluster.leader()
-        late = Command(b"put late 1", time.monotonic())
-        answers, threads = {}, []
-
-        def ask(name, call):
-            try:
-                answers[name] = call()
-            except grpc.RpcError as error:
-                answers[name] = error
-        with Client(old.client_endpoint) as client:
-            api.again(lambda: client.propose(b"put k before"))
-            old.pause()
-            new = cluster.leader(among=[n for n in cluster.nodes if n is not old])
-            index = new.write(b"put k after").index
-            for name, call in (("read", lambda: client.query(b"get k", forward=False)),
-                               ("write", lambda: client.propose(late.payload, forward=False))):
-                threads.append(threading.Thread(target=ask, args=(name, call)))
-                threads[-1].start()
-            time.sleep(0.5)  # lets the requests reach the paused leader's sockets
-            old.resume()
-            for thread in threads:
-                thread.join()
-        read, write = answers["read"], answers["write"]
-        say(f"read: {read!r}"[:300])
-        say(f"write: {write!r}"[:300])
-        if isinstance(read, pb.QueryResponse):
-            self.assertEqual(read.reply, b"after")
-            self.assertGreaterEqual(read.index, index)
-        if isinstance(write, pb.ProposeResponse):
-            self.assertGreater(write.index, index, "acknowledged below what the new leader had acknowledged")
-        cluster.wait_equal()
-        cluster.stop()
-        count = sum(c.payload == late.payload for c in cluster["n1"].dump())
-        if isinstance(write, pb.ProposeResponse):
-            self.assertEqual(count, 1)
-        elif api.fate(write) == api.NOT_APPENDED:
-            self.assertEqual(count, 0)
-        self.assertLessEqual(count, 1)
 
 
 if __name__ == "__main__":

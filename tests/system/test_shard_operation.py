@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Shards as an operator sees them: status, metrics, problems and the page, `lockstep local`, and the relay with its
+"""Shards as an operator sees them: status, metrics and problems, `lockstep local`, and the relay with its
 certificate. runner/1 is in shard 1, and runner/2 in shard 2."""
 import json
 import os
@@ -17,7 +17,6 @@ from harness.shards import Shards, bucket_of, relays_of
 from harness.waiting import until
 from test_machine import build
 from test_metrics import metrics, wait_for
-from test_page import PageCase, page_of
 
 OPERATOR, RELAY = 2**64 - 1, 2**64 - 3
 PASS = 'pass {"to":2}'
@@ -209,27 +208,6 @@ class Local(Case):
 
     def test_shards_with_tls_are_made_and_continued(self):
         self.check("--tls")
-
-
-class Page(PageCase):
-    def test_the_page_lists_all_shards_and_links_to_their_pages(self):
-        shards, one, two = two_shards(self)
-        shards.move("runner/2", 2)
-        shards.lockstep("propose", "runner/1 " + PASS)
-        self.open(one)
-        view = self.see(lambda view: "Shard 1 is serving" in view.text and "1,023" in view.text, "shards")
-        self.assertEqual((self.browser.do("texts", "h1"), view.links), (["s1, shard 1"], [page_of(two)]))
-        self.assertEqual(self.browser.do("texts", "#shards tbody tr"), ["Shard 1 1,023 this shard", f"Shard 2 1 {two.client_endpoint}"])
-
-        self.browser.do("open", page_of(one) + "#type=runner&key=2")
-        self.see(lambda view: "belongs to another shard" in view.entity)
-        shards.lockstep("shard", "pause")
-        self.see(lambda view: "Shard 1 is paused" in view.text and "lockstep shard resume" in view.problems[0], "shards-paused")
-
-    def test_with_tls_the_links_lead_to_monitor_ports(self):
-        shards, one, two = two_shards(self, SecureShards)
-        self.browser.do("open", f"http://{one.monitor}/")
-        self.assertEqual(self.see(lambda view: view.links).links, [f"http://{two.monitor}/"])
 
 
 if __name__ == "__main__":

@@ -1,18 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Nodes on one host use shared memory automatically, and fall back to TCP. A process that dies, pauses or writes
-garbage costs the other nodes only a reconnect."""
+"""Nodes on one host use shared memory automatically, and fall back to TCP. A process that writes garbage costs the other
+nodes only a reconnect. test_kill.py and test_pause.py have the processes that die and pause."""
 import contextlib
 import os
 import re
 import socket
 import struct
-import time
 
 from harness import process, settings
-from harness.case import Case, main, say
+from harness.case import Case, main
 from harness.cluster import Office, until
 
-ROUNDS = settings.by_length(1, 1, 10)
 ATTACKS = settings.by_length(2, 4, 100)
 SHARED, TCP = "shared memory", "tcp"
 
@@ -24,49 +22,11 @@ def address(cluster_id, member_id):
 class SharedMemory(Case):
     """Helpers for the test classes below."""
 
-    def paths(self, node):
-        """Return the replication path to each peer by name, or None if the node does not answer."""
-        status = node.status()
-        return status and {m.name: m.path for m in status.members if m.name != node.name}
-
-    def wait_paths(self, cluster, expected):
-        """Wait until the leader reports the expected path for each peer."""
-        def so():
-            leader = cluster.leader()
-            paths = self.paths(leader)
-            return paths is not None and all(path == expected(leader.name, name) for name, path in paths.items())
-        until(so, settings.timeout(30), lambda: f"the paths are as they should be: "
-                                                 f"{[(n.name, self.paths(n)) for n in cluster.nodes]}\n{cluster.tails()}")
-
     def wait_shared(self, cluster):
-        self.wait_paths(cluster, lambda leader, name: SHARED)
+        cluster.wait_paths(lambda leader, name: SHARED)
 
 
 class OfOneHost(SharedMemory):
-    def test_kills_and_stops_of_leader_and_follower_under_load_lose_nothing(self):
-        cluster = self.cluster(nodes=3).start()
-        self.wait_shared(cluster)
-        with self.load(cluster) as load:
-            for number in range(ROUNDS):
-                for role in ("leader", "follower"):
-                    leader = cluster.leader()
-                    node = leader if role == "leader" else self.random.choice(cluster.followers(leader))
-                    load.wait_in_flight()
-                    node.kill()
-                    load.wait_writable(time.monotonic())
-                    node.start()
-                    self.wait_shared(cluster)
-                    leader = cluster.leader()
-                    node = leader if role == "leader" else self.random.choice(cluster.followers(leader))
-                    load.wait_in_flight()
-                    node.pause()
-                    load.wait_writable(time.monotonic())
-                    load.wait_acknowledged(200)
-                    node.resume()
-                    self.wait_shared(cluster)
-                say(f"round {number + 1}/{ROUNDS}: killed and stopped both, shared memory again")
-        self.judge(cluster, load)
-
     def test_a_process_that_takes_a_followers_place_and_writes_garbage_costs_reconnects(self):
         """S4, S5. The attacker has our user and a member's id and start, and writes to the reader page and socket."""
         cluster = self.cluster()
@@ -119,10 +79,10 @@ class WhereNot(SharedMemory):
         cluster.start_steady()
         for name in ("n1", "n3", "n2"):
             cluster.hand_over(cluster[name])
-            self.wait_paths(cluster, lambda leader, name: TCP if "n3" in (leader, name) else SHARED)
+            cluster.wait_paths(lambda leader, name: TCP if "n3" in (leader, name) else SHARED)
             self.assertEqual(cluster.leader().write(b"put a 1").code, 0)
         follower = cluster["n1"]
-        until(lambda: self.paths(follower) == {"n2": SHARED, "n3": TCP}, settings.timeout(20), "a follower says the same")
+        until(lambda: follower.paths() == {"n2": SHARED, "n3": TCP}, settings.timeout(20), "a follower says the same")
         until(lambda: self.shown(follower) == {"n1": "memory", "n2": "-", "n3": "tcp"}, settings.timeout(30),
               lambda: f"whoever is asked, what is shown is how the leader is followed: {self.shown(follower)}")
         cluster.wait_equal()
@@ -155,7 +115,7 @@ class WhereNot(SharedMemory):
             cluster.hand_over(node)
             until(lambda: "another process has this node's local name" in node.tail(100), settings.timeout(20),
                   lambda: f"it says so\n{node.tail()}")
-            self.wait_paths(cluster, lambda leader, name: TCP if leader == "n2" else SHARED)
+            cluster.wait_paths(lambda leader, name: TCP if leader == "n2" else SHARED)
             self.assertEqual(cluster.leader().write(b"put a 1").code, 0)
         self.wait_shared(cluster)
 

@@ -4,7 +4,6 @@ during the install."""
 import random
 import shutil
 import time
-from concurrent import futures
 
 from harness import process, settings
 from harness.case import Case, main, say
@@ -44,28 +43,6 @@ class Snapshots(Case):
         last = max(node.status_now().last_index for node in cluster.running())
         until(lambda: self.put(cluster, 0, 1000) or all(node.status_now().base_index > last for node in cluster.running()),
               settings.timeout(60), lambda: f"logs that begin after index {last}\n{cluster.tails()}")
-
-    def test_a_node_behind_a_dropped_log_comes_back_while_commands_go_on(self):
-        cluster = self.make()
-        self.put(cluster, 0, KEYS)
-        away = cluster.followers(cluster.settled())[0]
-        away.output.write_bytes(b"")
-        self.kill_and_compact(cluster, away)
-        with futures.ThreadPoolExecutor() as pool:
-            more = pool.submit(self.put, cluster, KEYS, 500)
-            away.start()
-            until(lambda: b"installed: index=" in away.output.read_bytes(), settings.timeout(60),
-                  lambda: f"an install\n{cluster.tails()}")
-            more.result()
-        self.check_equal(cluster)
-        self.check_keys(cluster, KEYS + 500)
-        # The node can restart from the installed snapshot.
-        cluster.stop()
-        cluster.start()
-        cluster.leader()
-        self.check_equal(cluster)
-        self.check_keys(cluster, KEYS + 500)
-        self.assertGreater(away.status_now().base_index, 0)
 
     def corrupt_snapshot(self, node):
         """Flip one bit in the middle of the node's newest snapshot."""
@@ -141,6 +118,12 @@ class Snapshots(Case):
         say(f"{ROUNDS} rounds: {text.count(b'installed: index=')} installs done, {text.count(b'install: index=')} begun")
         self.put(cluster, KEYS, 100)
         self.check_equal(cluster)
+        self.assertIn(b"installed: index=", text)
+        cluster.stop()  # the node can restart from the installed snapshot
+        cluster.start().leader()
+        self.check_equal(cluster)
+        self.check_keys(cluster, KEYS + 100)
+        self.assertGreater(away.status_now().base_index, 0)
 
 
 if __name__ == "__main__":

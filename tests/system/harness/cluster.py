@@ -127,6 +127,11 @@ class Node:
         """Return the node's status; retry until the node answers."""
         return until(self.status, settings.timeout(seconds), lambda: f"{self.name} says its status\n{self.tail()}")
 
+    def paths(self):
+        """Return the replication path to each peer by name, or None if the node does not answer."""
+        status = self.status()
+        return status and {m.name: m.path for m in status.members if m.name != self.name}
+
     def readyz(self):
         return self.get("/readyz")
 
@@ -388,6 +393,14 @@ class Cluster:
                      for n in self.nodes for s in [n.status()]]
             return "all nodes equal\n" + "\n".join(lines) + "\n" + self.tails()
         return until(equal, settings.timeout(seconds), shown)
+
+    def wait_paths(self, expected):
+        """Wait until the leader replicates to each peer by the path expected(leader's name, peer's name)."""
+        def so():
+            leader = self.leader()
+            paths = leader.paths()
+            return paths is not None and all(path == expected(leader.name, name) for name, path in paths.items())
+        until(so, settings.timeout(30), lambda: f"other paths than {[(n.name, n.paths()) for n in self.nodes]}\n{self.tails()}")
 
     def wait_hashes(self, seconds=15):
         """Check that state and reply hashes are equal at an equal index. No client may propose meanwhile."""
