@@ -1,6 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-# Suites: unit, scenario, explore, mutants, conformance, sim, fuzz, powercut, smoke, system. `./dev test` runs all but the last.
-# Run one with: meson test -C build --suite unit
+# Suites: unit, scenario, explore, mutants, conformance, sim, fuzz, powercut, smoke, system. Run one with:
+# meson test -C build --suite unit. `./dev test` leaves out the suite system.
+# A test is also in the suite slow if its short form takes a second or more, unless its subject is a parser.
+# `./dev test` and CI's sanitizers leave out that suite.
+
+# TSan finds races, and there is none in one thread.
+threads_alone = get_option('b_sanitize') == 'thread'
 
 # The simulator is installed for the authors of machines, so it is built without check, too.
 subdir('support')
@@ -10,28 +15,20 @@ if not dep_check.found()
 endif
 
 python3 = import('python').find_installation('/usr/bin/python3')
-test_env = environment({'CK_FORK': 'no', 'MALLOC_PERTURB_': '165'})
-
-# TSan finds races, and there is none in one thread: its build leaves out what has only one. dep_one_thread sees to it in the
-# other builds that it has no more.
-threads_alone = get_option('b_sanitize') == 'thread'
+# Allocations are filled with a pattern, which shows reads of unwritten memory. Huge pages make that cheaper.
+test_env = environment({'CK_FORK': 'no', 'MALLOC_PERTURB_': '165', 'GLIBC_TUNABLES': 'glibc.malloc.hugetlb=1'})
 
 subdir('unit')
 subdir('entities')
-subdir('shards')
 if not threads_alone
-  subdir('sandbox')
-  subdir('scenario')
-  subdir('explore')
-  subdir('mutants')
-  subdir('sim')
-  subdir('fuzz')
+  foreach folder : ['shards', 'sandbox', 'scenario', 'explore', 'mutants', 'sim', 'fuzz', 'conformance']
+    subdir(folder)
+  endforeach
 endif
-subdir('conformance')
 subdir('powercut')
 subdir('system')
 if get_option('b_sanitize') == 'none'
   subdir('bench')
-  test('dev', python3, args: files('test_dev.py'), suite: 'unit')
+  test('dev', python3, args: files('test_dev.py'), suite: ['unit', 'slow'])
   test('node_calls', python3, args: [files('node_calls.py'), lib_node], suite: 'unit')
 endif

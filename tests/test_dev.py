@@ -14,7 +14,7 @@ DEV = pathlib.Path(__file__).resolve().parent.parent / "dev"
 REAL_TOOLS = ("awk", "bash", "cat", "dirname", "find", "mkdir", "nproc", "xargs")
 MESON = """echo "meson $*"
 mkdir -p build/meson-logs
-[ "$1" != test ] || cat results >build/meson-logs/testlog.json"""
+[ "$1" != test ] || cat results >build/meson-logs/testlog-timed.json"""
 PASSED = {"name": "one", "result": "OK"}
 SKIPPED = {"name": "two", "result": "SKIP", "stdout": "seed 1\nskipped: this test needs root\n"}
 
@@ -28,6 +28,8 @@ class Dev(unittest.TestCase):
             (self.tree / folder).mkdir()
         for lint in ("include_table.py", "links.py"):
             (self.tree / "tests" / lint).touch()
+        shutil.copy(DEV.parent / "tests/times.py", self.tree / "tests")
+        (self.tree / "tests/times.json").write_text("{}")
         for tool in REAL_TOOLS:
             (self.tree / "bin" / tool).symlink_to(shutil.which(tool))
         for tool in re.findall(r"(?m) command ([\w.+-]+)$", DEV.read_text()):
@@ -51,9 +53,27 @@ class Dev(unittest.TestCase):
         code, output = self.dev("build")
         self.assertEqual((code, output.splitlines()[1:]), (2, ["  library  lmdb                 (in Debian: liblmdb-dev)"]))
 
-    def test_only_the_tests_turn_warnings_into_errors_and_link_without_optimising(self):
-        self.assertEqual(self.dev("build"), (0, "meson setup -Dtests=disabled -Dwerror=false -Db_lto=true build\n"))
-        self.assertIn("-Dwerror=true -Db_lto=false", self.dev("test", results=[PASSED])[1])
+    def options(self, command, **environment):
+        return set(re.search(r"meson setup (.*) build\n", self.dev(command, results=[PASSED], **environment)[1])[1].split())
+
+    def test_the_program_and_the_tests_share_their_flags_and_only_ci_turns_warnings_into_errors(self):
+        for_users = self.options("test")
+        self.assertEqual(self.options("build") ^ for_users, {"-Dtests=disabled", "-Dtests=enabled"})
+        self.assertEqual(self.options("test", CI="true") - for_users, {"-Dwerror=true"})
+
+    def test_the_five_dearest_parts_are_shown_beside_the_recorded_figures_and_fail_nothing(self):
+        def results(factor):
+            return [{"name": f"lockstep:unit / t{n}", "result": "OK", "stderr": f"processor seconds: {factor * n}.0 0.5\n"} for n in range(8)]
+        self.dev("test", "--record", results=results(100))
+        code, output = self.dev("test", results=results(1000))
+        self.assertEqual(code, 0, output)
+        self.assertEqual(re.findall(r"(?m)^  build: (t\d) +(\S+) +(\S+)$", output),
+                         [(f"t{n}", f"{n}000.5", f"{n}00.5") for n in range(7, 2, -1)])
+        self.assertRegex(output, r"(?m)^  total +[\d.]+ +[\d.]+$")
+
+    def test_the_weekly_workflow_runs_every_long_form(self):
+        workflow = (DEV.parent / ".github/workflows/test.yml").read_text()
+        self.assertEqual(re.search(r"part: \[(.*)\]", workflow)[1].split(", "), re.search(r"long_parts=\((.*)\)", DEV.read_text())[1].split())
 
     def test_a_skipped_test_is_reported_with_its_reason(self):
         code, output = self.dev("test", results=[PASSED, SKIPPED])

@@ -62,11 +62,18 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [mutants, seeds, loops, soak, fuzz, etcd, packages, debian13]
+        part: [mutants, seeds, loops, soak, asan, fuzz, etcd, programs, packages, debian13]
     container:
       image: debian:12
       options: --privileged --init --volume /dev:/dev
     steps:
       - *git
       - uses: actions/checkout@v5
+      - if: matrix.part == 'programs'
+        run: apt-get install -y -q --no-install-recommends bzip2 curl
+      - if: matrix.part == 'programs'
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - run: ./dev test long ${{ matrix.part }}

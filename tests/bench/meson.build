@@ -1,18 +1,28 @@
 # SPDX-License-Identifier: Apache-2.0
-executable('bench_grpc_codec', 'grpc_codec.c', dependencies: dep_proto)
-executable('bench_storage', 'storage.c', dependencies: [dep_storage, dep_entries, dep_workers])
-executable('bench_log', 'log.c', dependencies: [dep_storage, dep_entries, dep_workers])
-executable('bench_ring', 'ring.c', dependencies: dep_storage)
-executable('bench_turns', 'turns.c', dependencies: dep_statemachine)
-shared_module('meters', 'meters.c', name_prefix: '', include_directories: inc)
-executable('bench_watchers', 'watchers.c', dependencies: [dep_base, dep_client])
-shared_module('players', 'players.c', name_prefix: '', include_directories: inc)
-bench_load = executable('bench_load', 'load.c', dependencies: [dep_base, dep_proto])
+benchmarks = [lockstep_exe, lockstep_faults, transcode_module, machine_kv, machine_etcd_api, in_flight, dump_log]
+foreach name, dependencies : {
+    'grpc_codec': dep_proto,
+    'load': [dep_base, dep_proto],
+    'log': [dep_storage, dep_entries, dep_workers],
+    'ring': dep_storage,
+    'storage': [dep_storage, dep_entries, dep_workers],
+    'turns': dep_statemachine,
+    'watchers': [dep_base, dep_client]}
+  set_variable('bench_' + name, executable('bench_' + name, name + '.c', dependencies: dependencies))
+  benchmarks += get_variable('bench_' + name)
+endforeach
+foreach name : ['meters', 'players']
+  benchmarks += shared_module(name, name + '.c', name_prefix: '', include_directories: inc)
+endforeach
+if not grpc_python_plugin.found()
+  subdir_done()
+endif
 
 # The counts of cost.json are those of gcc with -O2.
-if cc.get_id() == 'gcc' and get_option('optimization') == '2' and grpc_python_plugin.found() and \
-    cc.has_header('valgrind/callgrind.h', required: get_option('tests'))
-  baton = shared_module('baton', 'baton.c', name_prefix: '', dependencies: dep_dl)
-  test('cost', python3, args: files('cost'), suite: 'system', env: system_env,
-    depends: [baton, bench_load, lockstep_exe, machine_kv, system_stubs], timeout: 300, priority: 1)
+if cc.get_id() == 'gcc' and get_option('optimization') == '2' and cc.has_header('valgrind/callgrind.h', required: get_option('tests'))
+  cost = [shared_module('baton', 'baton.c', name_prefix: '', dependencies: dep_dl), bench_load, lockstep_exe, machine_kv, system_stubs]
+  test('cost', python3, args: files('cost'), suite: 'system', env: system_variables, depends: cost, timeout: 300, priority: 1)
+  alias_target('cost', cost)
+  benchmarks += cost
 endif
+alias_target('benchmarks', benchmarks, system_stubs)

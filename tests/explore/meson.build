@@ -20,11 +20,11 @@ endforeach
 # A model of X5. The same run shows that each weaker form of the rule is broken.
 skip_exe = executable('skip', 'skip.c', 'intern.c', dependencies: dep_base)
 if get_option('b_sanitize') == 'none' # the model runs no code of the product
-  test('skip_short', skip_exe, args: '--short', suite: 'explore', timeout: 120)
+  test('skip_short', skip_exe, args: '--short', suite: ['explore', 'slow'], timeout: 120)
 endif
 
 # A model of the shards' messages and moves. The same run shows that each planted bug is found.
 shards_model_exe = executable('shards', 'shards.c', 'intern.c', dependencies: dep_base)
 if get_option('b_sanitize') == 'none'
-  test('shards_model_short', shards_model_exe, args: '--short', suite: 'explore', timeout: 120)
+  test('shards_model_short', shards_model_exe, args: '--short', suite: ['explore', 'slow'], timeout: 120)
 endif

@@ -50,8 +50,10 @@ fuzz_env = {
 }
 
 # An input of these targets is a long run, so they get only one in so many mutations.
-fuzz_thinning = {'etcd_api': '4', 'transcode': '4', 'http_calls': '10', 'managed': '40'}
+fuzz_thinning = {'entity_state': '2', 'entity_text': '4', 'etcd_api': '4', 'tail': '4', 'transcode': '4', 'http_calls': '10', 'managed': '40'}
 
+dep_driver = declare_dependency(dependencies: dep_base, link_args: quick_link,
+  link_whole: static_library('driver', 'driver.c', dependencies: dep_base))
 foreach name, deps : fuzz_targets
   source = 'fuzz_' + name + '.c'
   if not fs.exists(source)
@@ -62,7 +64,7 @@ foreach name, deps : fuzz_targets
     executable('fuzz_' + name, source, dependencies: deps, link_args: link_args + ['-fsanitize=fuzzer'])
   else
     one_thread = name == 'http_calls' ? [] : dep_one_thread
-    test('fuzz_' + name, executable('fuzz_' + name, source, 'driver.c', dependencies: [dep_base, one_thread] + deps,
+    test('fuzz_' + name, executable('fuzz_' + name, source, dependencies: [dep_driver, one_thread] + deps,
         link_args: link_args),
       args: [meson.current_source_dir() / 'corpus' / name, fuzz_thinning.get(name, '1')],
       suite: 'fuzz', env: fuzz_env.get(name, test_env), timeout: 120)

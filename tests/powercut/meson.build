@@ -6,9 +6,10 @@ cut = executable('cut', 'cut.c', 'medium.c', dependencies: dep_base, include_dir
 
 if not threads_alone
   powercut = executable('powercut', 'powercut.c', 'medium.c',
-    dependencies: [dep_storage, dep_store, dep_exerciser, dep_one_thread, dep_unit], include_directories: inc)
+    dependencies: [dep_storage, dep_store, dep_exerciser, dep_unit], include_directories: inc)
   powercut_env = environment({'LD_PRELOAD': recorder.full_path(), 'MALLOC_PERTURB_': '165'})
   test('powercut', powercut, suite: 'powercut', env: powercut_env, depends: recorder, timeout: 240)
   # The canary is found from any first seed; from this one it takes few images.
-  test('powercut_canary', powercut, args: ['--canary', '--first-seed', '6'], suite: 'powercut', env: powercut_env, depends: recorder, timeout: 120)
+  test('powercut_canary', powercut, args: ['--canary', '--first-seed', '6'], suite: ['powercut', 'slow'],
+    env: powercut_env, depends: recorder, timeout: 120)
 endif

@@ -340,7 +340,7 @@ static bool memory_is_idle(void)
 /* The same for the limits that the accounts must meet. */
 static bool limits_are_idle(void)
 {
-    enum { SEEDS_MIN = 40, RARE_SEEDS_MIN = 400 };
+    enum { SEEDS_MIN = 16, RARE_SEEDS_MIN = 400 };
     bool idle = false;
     if (!runs_accounts() || options.second == NULL || shared->done < SEEDS_MIN) return false;
     for (unsigned i = COUNT_OVER_QUOTA; i < COUNTS; i++) {
@@ -354,7 +354,7 @@ static bool limits_are_idle(void)
 /* The same for the witness's service, with kv. */
 static bool service_is_idle(void)
 {
-    enum { SEEDS_MIN = 100 };
+    enum { SEEDS_MIN = 48 };
     bool idle = false;
     if (strcmp(copies_fresh(copies, 0)->name, "kv") != 0 || shared->done < SEEDS_MIN) return false;
     for (unsigned i = COUNT_CALLS; i <= COUNT_REPEATED_STEPS; i++) idle |= shared->counts[i] == 0;

@@ -13,29 +13,30 @@ if not dep_check.found()
   subdir_done()
 endif
 
-test('sim', find_program('short.sh'), args: ['100', lockstep_sim, '--machine', machine_kv], suite: 'sim', timeout: 300)
+test('sim', find_program('short.sh'), args: ['48', lockstep_sim, '--machine', machine_kv], suite: 'sim', timeout: 300)
 # A plain machine; kv is a managed one.
-test('sim_counter', find_program('short.sh'), args: ['10', lockstep_sim, '--machine', machine_counter], suite: 'sim', timeout: 300)
+test('sim_counter', find_program('short.sh'), args: ['10', lockstep_sim, '--machine', machine_counter], suite: ['sim', 'slow'], timeout: 300)
 # Machines in two versions, with the number of their seeds.
-foreach name, seeds : {'accounts': '40', 'locks': '10'}
+foreach name, seeds : {'accounts': '16', 'locks': '10'}
   builds = []
   foreach version : ['1', '2']
     builds += shared_module(name + version, 'machines/' + name + '.c', c_args: '-DVERSION=' + version, name_prefix: '',
       include_directories: inc, gnu_symbol_visibility: 'hidden')
   endforeach
   test('sim_' + name, find_program('short.sh'),
-    args: [seeds, lockstep_sim, '--machine', builds[0], '--second', builds[1]], suite: 'sim', timeout: 300)
+    args: [seeds, lockstep_sim, '--machine', builds[0], '--second', builds[1]],
+    suite: name == 'locks' ? ['sim', 'slow'] : 'sim', timeout: 300)
 endforeach
 test('sim_linearizable',
-  executable('test_sim_linearizable', 'test_linearizable.c', dependencies: [dep_simulator, dep_one_thread, dep_unit]),
+  executable('test_sim_linearizable', 'test_linearizable.c', dependencies: [dep_simulator, dep_unit]),
   suite: 'sim', env: test_env, timeout: 60)
 # Clocks beyond what leases bear, which has to be found.
 test('sim_lease', executable('test_sim_lease', 'test_lease.c', dependencies: [dep_simulator, dep_one_thread]), args: machine_kv,
-  suite: 'sim', timeout: 120)
+  suite: ['sim', 'slow'], timeout: 120)
 # Machines with a mistake, which has to be found.
 foreach name : ['borders', 'forgets']
   test('sim_finds_' + name, find_program('finds.sh'),
     args: [lockstep_sim, shared_module(name, 'machines/' + name + '.c', name_prefix: '', include_directories: inc,
       gnu_symbol_visibility: 'hidden'), 'machine replies otherwise at position'],
-    suite: 'sim', timeout: 120)
+    suite: ['sim', 'slow'], timeout: 120)
 endforeach

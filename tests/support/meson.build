@@ -10,10 +10,14 @@ if not dep_check.found() # only the simulator is built
   subdir_done()
 endif
 
-dep_unit = declare_dependency(include_directories: inc, dependencies: dep_check,
-  link_with: static_library('unit', 'unit.c', dependencies: dep_check, include_directories: inc))
-# For a program that is said to have one thread: if it begins another, it ends.
-dep_one_thread = declare_dependency(link_whole: static_library('one_thread', 'one_thread.c', dependencies: dep_threads))
+# In a program with this dependency, a second thread is a failure. TSan finds no race there, so its build omits the program.
+dep_one_thread = threads_alone ? disabler() : declare_dependency(link_whole: static_library('one_thread', 'one_thread.c'))
+# lld links a large test much faster, but cannot do gcc's link-time optimisation.
+quick_link = get_option('b_lto') ? [] : cc.get_supported_link_arguments('-fuse-ld=lld')
+# A test spends its time in the product, so its own source is not worth the optimiser's time.
+dep_unit_threads = declare_dependency(include_directories: inc, dependencies: [dep_check, dep_threads], compile_args: '-O0',
+  link_args: quick_link, link_with: static_library('unit', 'unit.c', dependencies: dep_check, include_directories: inc))
+dep_unit = declare_dependency(dependencies: [dep_unit_threads, dep_one_thread])
 # Replaces the monotonic clock of the whole program with a clock that the test moves.
 dep_clock = declare_dependency(link_whole: static_library('clock', 'clock.c', include_directories: inc))
 dep_fault_filter = declare_dependency(include_directories: inc, dependencies: dep_transport,
@@ -35,7 +39,7 @@ dep_etcd_inside = declare_dependency(include_directories: inc, dependencies: [de
     include_directories: inc))
 dep_heap = declare_dependency(include_directories: inc, link_args: '-Wl,--wrap=malloc,--wrap=calloc,--wrap=realloc,--wrap=free',
   link_whole: static_library('heap', 'heap.c', include_directories: inc))
-dep_store = declare_dependency(include_directories: inc, dependencies: [dep_storage, dep_entries, dep_unit],
+dep_store = declare_dependency(include_directories: inc, dependencies: [dep_storage, dep_entries, dep_unit_threads],
   link_with: static_library('store', 'store.c', 'archive.c', dependencies: [dep_storage, dep_entries, dep_check],
     include_directories: inc))
 # The real threads of a storage.

@@ -8,6 +8,6 @@
 int pthread_create(pthread_t *ret, const pthread_attr_t *attributes, void *(*body)(void *context), void *context)
 {
     (void)ret, (void)attributes, (void)body, (void)context;
-    fputs("a second thread in a program that is said to have one: TSan has to run it, see tests/meson.build\n", stderr);
+    fputs("a second thread: give this program dep_unit_threads, so that TSan runs it\n", stderr);
     abort();
 }

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 foreach name : ['assert', 'config', 'dial', 'fds', 'memory', 'numbers', 'queue']
-  test('base_' + name, executable('test_base_' + name, 'test_' + name + '.c', dependencies: [dep_base, dep_unit],
+  test('base_' + name, executable('test_base_' + name, 'test_' + name + '.c',
+      dependencies: [dep_base, name == 'queue' ? dep_unit_threads : dep_unit],
       link_args: name == 'fds' ? '-Wl,--wrap=geteuid' : []),
     suite: 'unit', env: test_env, timeout: 120)
 endforeach

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-dep_client_clock = declare_dependency(dependencies: [dep_client, dep_clock, dep_unit],
+dep_client_clock = declare_dependency(dependencies: [dep_client, dep_clock, dep_unit_threads],
   link_whole: static_library('client_clock', 'client_clock.c', dependencies: dep_client),
   link_args: ['-Wl,--wrap=epoll_wait', '-Wl,--wrap=lockstep_client_poll'])
 
@@ -7,9 +7,9 @@ dep_client_clock = declare_dependency(dependencies: [dep_client, dep_clock, dep_
 protoc = find_program('protoc', required: false)
 grpc_python_plugin = find_program('grpc_python_plugin', required: false)
 if protoc.found() and grpc_python_plugin.found()
-  fake = static_library('fake', 'fake.c', dependencies: [dep_client, dep_unit])
+  fake = static_library('fake', 'fake.c', dependencies: [dep_client, dep_unit_threads])
   foreach name : ['client', 'client_sessions', 'client_limits']
-    test(name, executable('test_' + name, 'test_' + name + '.c', link_with: fake, dependencies: dep_client_clock,
+    test(name, executable('test_' + name, 'test_' + name + '.c', link_with: fake, dependencies: [dep_client_clock, dep_unit],
         link_args: ['-Wl,--wrap=grpc_client_start', '-Wl,--wrap=grpc_client_cancel']),
       args: [files('fake_cluster.py'), meson.project_source_root() / 'proto'],
       suite: 'unit', env: test_env, timeout: 120)
@@ -27,12 +27,12 @@ test('client_stream_shards', executable('test_client_stream_shards', 'test_strea
       '-Wl,--wrap=client_propose']),
   suite: 'unit', env: test_env, timeout: 120)
 
-test('client_tail', executable('test_client_tail', 'test_tail.c', dependencies: [dep_client_clock, dep_storage, dep_entries]),
+test('client_tail', executable('test_client_tail', 'test_tail.c', dependencies: [dep_client_clock, dep_storage, dep_entries, dep_unit]),
   suite: 'unit', env: test_env, timeout: 120)
 
 # A sanitizer's runtime would have to be there in the user's program too.
 if get_option('b_sanitize') == 'none'
   test('client_installed', python3,
     args: [files('test_installed.py'), meson.project_build_root(), find_program('meson').full_path()],
-    suite: 'unit', env: {'PYTHONDONTWRITEBYTECODE': '1'}, timeout: 120)
+    suite: ['unit', 'slow'], env: {'PYTHONDONTWRITEBYTECODE': '1'}, timeout: 120)
 endif

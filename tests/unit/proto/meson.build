@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 test('proto_entry', executable('test_proto_entry', 'test_entry.c', dependencies: [dep_proto, dep_entries, dep_unit]),
   suite: 'unit', env: test_env, timeout: 120)
-grpc_pair = static_library('grpc_pair', 'grpc_pair.c', dependencies: [dep_proto, dep_unit])
+grpc_pair = static_library('grpc_pair', 'grpc_pair.c', dependencies: [dep_proto, dep_unit_threads])
 test('proto_grpc', executable('test_grpc', 'test_grpc.c', dependencies: [dep_proto, dep_unit], link_with: grpc_pair),
   suite: 'unit', env: test_env, timeout: 120)
 test('proto_http1', executable('test_http1', 'test_http1.c', dependencies: [dep_proto, dep_unit]),
@@ -19,7 +19,7 @@ test('proto_grpc_text', executable('test_grpc_text', 'test_grpc_text.c', depende
 test('proto_ring_reader', executable('test_proto_ring_reader', 'test_ring_reader.c',
   dependencies: [dep_storage, dep_entries, dep_unit]), suite: 'unit', env: test_env, timeout: 30)
 test('proto_ring_stress', executable('test_proto_ring_stress', 'test_ring_stress.c',
-  dependencies: [dep_storage, dep_entries, dep_unit]), suite: 'unit', env: test_env, timeout: 120)
+  dependencies: [dep_storage, dep_entries, dep_unit_threads]), suite: 'unit', env: test_env, timeout: 120)
 test('proto_local_dial', executable('test_proto_local_dial', 'test_local_dial.c', dependencies: [dep_proto, dep_unit]),
   suite: 'unit', env: test_env, timeout: 30)
 foreach name : ['certificate_map', 'tls', 'tls_socket']

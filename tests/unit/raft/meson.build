@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-dep_raft_cores = declare_dependency(include_directories: inc, dependencies: [dep_raft, dep_one_thread],
+dep_raft_cores = declare_dependency(include_directories: inc, dependencies: dep_raft,
   link_with: static_library('raft_cores', 'cores.c', dependencies: dep_raft, include_directories: inc))
 
 foreach name : ['parts', 'configuration', 'election', 'follower', 'replication', 'read_transfer', 'lease', 'membership', 'priority', 'random']

@@ -1,46 +1,48 @@
 # SPDX-License-Identifier: Apache-2.0
 foreach name : ['options', 'threads']
-  test('server_' + name, executable('test_server_' + name, 'test_' + name + '.c', dependencies: [dep_server, dep_unit],
+  test('server_' + name, executable('test_server_' + name, 'test_' + name + '.c',
+      dependencies: [dep_server, name == 'threads' ? dep_unit_threads : dep_unit],
       link_args: name == 'threads' ? '-Wl,--wrap=nanosleep' : []),
     suite: 'unit', env: test_env, timeout: 120)
 endforeach
 test('server_credentials', executable('test_server_credentials', 'test_credentials.c',
-  dependencies: [dep_server, dep_certificates, dep_unit]), suite: 'unit', env: test_env, timeout: 120)
+  dependencies: [dep_server, dep_certificates, dep_unit_threads]), suite: 'unit', env: test_env, timeout: 120)
 # Whole nodes on simulated I/O; dep_node does not link libuv. A node reserves large queues and tables, most of which
 # a test never touches: filling each with a pattern makes starts five times as slow. Simulated disks are large too, and
 # new for each cluster: in huge pages, where the kernel grants them, they cost half the time.
 node_env = environment({'CK_FORK': 'no', 'MALLOC_PERTURB_': '0', 'GLIBC_TUNABLES': 'glibc.malloc.hugetlb=1'})
 # A hanging machine needs its own thread; the rest of a simulated cluster runs in one thread.
-test('server_apply_hang', executable('test_server_apply_hang', 'node/apply/test_hang.c', dependencies: [dep_cluster, dep_unit]),
+test('server_apply_hang', executable('test_server_apply_hang', 'node/apply/test_hang.c', dependencies: [dep_cluster, dep_unit_threads]),
   suite: 'unit', env: node_env, timeout: 600)
-if not threads_alone
-  node_tests = {'node': 'node/test_node.c'}
-  foreach layer, names : {
-      'replication': ['disk', 'fetch', 'leases', 'limits', 'provisional_peers', 'wakeups'],
-      'apply': ['events', 'faults', 'lag', 'reports', 'snapshot', 'verification', 'versions'],
-      'requests': ['backups', 'clocks', 'forwards', 'observers', 'sessions', 'ticks'],
-      'membership': ['bootstrap', 'copies', 'members', 'moves', 'repair', 'restarts'],
-      'health': ['cluster', 'log_lines', 'measures', 'problems']}
-    foreach name : names
-      node_tests += {layer + '_' + name: 'node' / layer / 'test_' + name + '.c'}
-    endforeach
+node_tests = {'node': 'node/test_node.c'}
+foreach layer, names : {
+    'replication': ['disk', 'fetch', 'leases', 'limits', 'provisional_peers', 'wakeups'],
+    'apply': ['events', 'faults', 'lag', 'reports', 'snapshot', 'verification', 'versions'],
+    'requests': ['backups', 'clocks', 'forwards', 'observers', 'sessions', 'ticks'],
+    'membership': ['bootstrap', 'copies', 'members', 'moves', 'repair', 'restarts'],
+    'health': ['cluster', 'log_lines', 'measures', 'problems']}
+  foreach name : names
+    node_tests += {layer + '_' + name: 'node' / layer / 'test_' + name + '.c'}
   endforeach
-  foreach name, source : node_tests
-    test('server_' + name, executable('test_server_' + name, source, dependencies: [dep_cluster, dep_one_thread, dep_unit]),
-      suite: 'unit', env: node_env, timeout: 600)
-  endforeach
-endif
+endforeach
+slow_node_tests = ['apply_faults', 'apply_reports', 'apply_snapshot', 'apply_verification', 'apply_versions', 'health_cluster',
+  'health_problems', 'replication_leases', 'requests_sessions']
+foreach name, source : node_tests
+  test('server_' + name, executable('test_server_' + name, source, dependencies: [dep_cluster, dep_unit]),
+    suite: name in slow_node_tests ? ['unit', 'slow'] : 'unit', env: node_env, timeout: 600)
+endforeach
 # A node as a process, without clients.
 process_env = environment({'CK_FORK': 'no', 'LOCKSTEP_MACHINES': meson.project_build_root()})
-test('server_process', executable('test_server_process', 'test_server.c', dependencies: [dep_server, dep_unit]),
+test('server_process', executable('test_server_process', 'test_server.c', dependencies: [dep_server, dep_unit_threads]),
   depends: machine_kv, suite: 'unit', env: process_env, timeout: 120)
 api_rig = static_library('api_rig', 'api/rig.c', 'api/fake_node.c', '../../../server/node/common/problems.c',
-  dependencies: [dep_api, dep_unit])
+  dependencies: [dep_api, dep_unit_threads])
 foreach name : ['access', 'calls', 'entities', 'http', 'machine', 'quotas', 'replies', 'requests', 'stream', 'watch']
   test('server_api_' + name, executable('test_server_api_' + name, 'api/test_' + name + '.c', link_with: api_rig,
-    dependencies: [dep_api, dep_certificates, dep_clock, dep_service_machine, dep_unit]), suite: 'unit', env: test_env, timeout: 120)
+    dependencies: [dep_api, dep_certificates, dep_clock, dep_service_machine, name == 'access' ? dep_unit_threads : dep_unit]),
+    suite: 'unit', env: test_env, timeout: 120)
 endforeach
 dep_json_rig = declare_dependency(link_with: [api_rig, lib_transcode],
-  dependencies: [dep_api, dep_certificates, dep_clock, dep_protobuf, dep_service_machine, dep_statemachine, dep_unit])
+  dependencies: [dep_api, dep_certificates, dep_clock, dep_protobuf, dep_service_machine, dep_statemachine, dep_unit_threads])
 test('server_api_json', executable('test_server_api_json', 'api/test_json.c', dependencies: dep_json_rig),
   suite: 'unit', env: test_env, timeout: 120)

@@ -1,29 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-test('statemachine_mailbox', executable('test_statemachine_mailbox', 'test_mailbox.c',
-    dependencies: [dep_statemachine, dep_unit]),
-  suite: 'unit', env: test_env, timeout: 120)
-
-foreach name : ['confinement', 'history', 'topics']
+foreach name, dependencies : {
+    'confinement': dep_unit,
+    'etcd_api': [dep_etcd_inside, dep_unit],
+    'history': dep_unit,
+    'keys': dep_unit,
+    'mailbox': dep_unit_threads,
+    'managed': [dep_direct, dep_heap, dep_unit],
+    'managed_operator': [dep_direct, dep_unit],
+    'session_buckets': dep_unit,
+    'sessions': dep_unit,
+    'topics': dep_unit}
   test('statemachine_' + name, executable('test_statemachine_' + name, 'test_' + name + '.c',
-      dependencies: [dep_statemachine, dep_unit]),
+      dependencies: [dep_statemachine, dependencies]),
     suite: 'unit', env: test_env, timeout: 120)
 endforeach
-
-test('statemachine_sessions', executable('test_statemachine_sessions', 'test_sessions.c',
-    dependencies: [dep_statemachine, dep_unit]),
-  suite: 'unit', env: test_env, timeout: 120)
-
-test('statemachine_keys', executable('test_statemachine_keys', 'test_keys.c',
-    dependencies: [dep_statemachine, dep_unit]),
-  suite: 'unit', env: test_env, timeout: 120)
-
-test('statemachine_session_buckets', executable('test_statemachine_session_buckets', 'test_session_buckets.c',
-    dependencies: [dep_statemachine, dep_unit]),
-  suite: 'unit', env: test_env, timeout: 120)
-
-test('statemachine_managed_operator', executable('test_statemachine_managed_operator', 'test_managed_operator.c',
-    dependencies: [dep_statemachine, dep_direct, dep_unit]),
-  suite: 'unit', env: test_env, timeout: 120)
 
 subdir('plugins')
 test('statemachine_plugin', executable('test_statemachine_plugin', 'test_plugin.c',
@@ -32,28 +22,19 @@ test('statemachine_plugin', executable('test_statemachine_plugin', 'test_plugin.
   suite: 'unit', env: test_env, timeout: 60)
 
 test('statemachine_machines', executable('test_statemachine_machines', 'test_machines.c',
-    dependencies: [dep_statemachine, dep_direct, dep_threads, dep_unit]),
+    dependencies: [dep_statemachine, dep_direct, dep_unit_threads]),
   args: [machine_counter, machine_kv], suite: 'unit', env: test_env, timeout: 120)
-
-test('statemachine_managed', executable('test_statemachine_managed', 'test_managed.c',
-    dependencies: [dep_statemachine, dep_direct, dep_heap, dep_unit]),
-  suite: 'unit', env: test_env, timeout: 120)
-
-if not threads_alone
-  test('statemachine_etcd_api', executable('test_statemachine_etcd_api', 'test_etcd_api.c',
-      dependencies: [dep_etcd_inside, dep_one_thread, dep_unit]),
-    suite: 'unit', env: test_env, timeout: 120)
-endif
 
 lib_runner_rig = static_library('runner_rig', 'runner_rig.c', dependencies: dep_statemachine)
 foreach name : ['runner', 'runner_calls', 'runner_sessions', 'runner_snapshot', 'runner_threads']
   test('statemachine_' + name, executable('test_statemachine_' + name, 'test_' + name + '.c',
-      link_with: lib_runner_rig, dependencies: [dep_statemachine, dep_kv_inside, dep_service_machine, dep_unit]),
+      link_with: lib_runner_rig,
+      dependencies: [dep_statemachine, dep_kv_inside, dep_service_machine, name == 'runner_threads' ? dep_unit_threads : dep_unit]),
     suite: 'unit', env: test_env, timeout: 120)
 endforeach
 
 test('statemachine_bank', python3,
   args: [files('test_bank.py'), meson.project_source_root(), meson.project_build_root(),
-    executable('run_machine', '../../support/run_machine.c', dependencies: [dep_statemachine, dep_direct]),
+    executable('run_machine', '../../support/run_machine.c', dependencies: [dep_statemachine, dep_direct, dep_one_thread]),
     find_program('meson').full_path()],
-  suite: 'unit', env: {'PYTHONDONTWRITEBYTECODE': '1'}, timeout: 120)
+  suite: ['unit', 'slow'], env: {'PYTHONDONTWRITEBYTECODE': '1'}, timeout: 120)

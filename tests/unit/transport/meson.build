@@ -3,7 +3,8 @@ test('transport_peer_message', executable('test_transport_peer_message', 'test_p
   suite: 'unit', env: test_env, timeout: 60)
 foreach name : ['tcp', 'tcp_tls', 'fault']
   test('transport_' + name,
-    executable('test_transport_' + name, 'test_' + name + '.c', 'ends.c', dependencies: [dep_fault_filter, dep_certificates, dep_clock, dep_unit],
+    executable('test_transport_' + name, 'test_' + name + '.c', 'ends.c',
+      dependencies: [dep_fault_filter, dep_certificates, dep_clock, name == 'tcp' ? dep_unit_threads : dep_unit],
       link_args: '-Wl,--wrap=setsockopt'),
     suite: 'unit', env: test_env, timeout: 120)
 endforeach
