@@ -25,7 +25,7 @@ add_project_arguments(cc.get_supported_arguments(
 add_project_arguments(cc.get_supported_arguments('-mprfchw'), language: 'c')   # else x86 prefetches only to read
 add_project_arguments('-fno-omit-frame-pointer', '-Wconversion', language: 'cpp')
 
-inc = include_directories('.', 'include')
+inc = include_directories('.', 'sdk/include')
 
 dep_threads = dependency('threads')
 dep_dl = cc.find_library('dl', required: false)      # part of libc since glibc 2.34
@@ -55,10 +55,9 @@ subdir('storage')
 subdir('transport')
 subdir('statemachine')
 subdir('server')
-subdir('client')
-subdir('shards')
+subdir('clients/c')
+subdir('sdk')
 subdir('cli')
-subdir('rust')
 
 # The machines that are shipped, beside the program: build/kv.so. Their files are listed in statemachine/machines. They
 # see the public headers and their own folder alone, and are compiled as a user's machine is.
@@ -80,7 +79,7 @@ if cli_sources.length() > 0
 endif
 
 # `./dev demo` runs this program, which starts the lockstep and the kv.so beside it. It is not installed.
-lockstep_demo = executable('lockstep-demo', 'tests/demo/demo.c', 'tests/demo/demo_record.c', dependencies: dep_cli)
+lockstep_demo = executable('lockstep-demo', 'tests/system/demo/demo.c', 'tests/system/demo/demo_record.c', dependencies: dep_cli)
 
 # The program writes its own manual.
 writes_manuals = meson.can_run_host_binaries() and get_option('b_sanitize') == 'none'

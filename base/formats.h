@@ -9,28 +9,28 @@
 #define FORMAT(name, written, oldest_read) name##_VERSION = (written), name##_VERSION_MIN = (oldest_read)
 enum {
     /* Files. STORAGE covers the file `identity` and the state record in data.mdb. */
-    FORMAT(STORAGE, 4, 4),       /* storage/identity.c, storage/table.c */
-    FORMAT(BOOT, 4, 4),          /* storage/boot.h */
-    FORMAT(JOURNAL, 1, 1),       /* storage/journal.h */
-    FORMAT(FRAME, 1, 1),         /* storage/frame.h */
-    FORMAT(SNAPSHOT_FILE, 1, 1), /* storage/snapshot_file.h */
-    FORMAT(BACKUP, 3, 3),        /* storage/backup.h */
-    FORMAT(BACKUP_LOG, 1, 1),    /* storage/archive.h */
+    FORMAT(STORAGE, 4, 4),       /* storage/directory/identity.c, storage/log/table.c */
+    FORMAT(BOOT, 4, 4),          /* storage/directory/boot.h */
+    FORMAT(JOURNAL, 1, 1),       /* storage/log/journal.h */
+    FORMAT(FRAME, 1, 1),         /* storage/log/frame.h */
+    FORMAT(SNAPSHOT_FILE, 1, 1), /* storage/snapshot/file.h */
+    FORMAT(BACKUP, 3, 3),        /* storage/backup/backup.h */
+    FORMAT(BACKUP_LOG, 1, 1),    /* storage/backup/archive.h */
 
     /* Records that are stored in files and also sent to peers. */
-    FORMAT(ENTRY, 1, 1),          /* proto/entry.h */
+    FORMAT(ENTRY, 1, 1),          /* proto/log/entry.h */
     FORMAT(CONFIGURATION, 7, 7),  /* storage/configuration.c */
-    FORMAT(BOOTSTRAP, 1, 1),      /* storage/identity.c */
-    FORMAT(SNAPSHOT_STATE, 1, 1), /* statemachine/runner_snapshot.c */
-    FORMAT(SESSIONS, 3, 3),       /* statemachine/sessions.c, statemachine/keys.c */
-    FORMAT(ENTITIES, 4, 4),       /* statemachine/entities/state.c */
+    FORMAT(BOOTSTRAP, 1, 1),      /* storage/directory/identity.c */
+    FORMAT(SNAPSHOT_STATE, 1, 1), /* statemachine/runner/snapshot.c */
+    FORMAT(SESSIONS, 3, 3),       /* statemachine/runner/sessions.c, statemachine/runner/keys.c */
+    FORMAT(ENTITIES, 4, 4),       /* statemachine/entities/snapshot.c */
     FORMAT(MANAGED, 1, 1),        /* statemachine/managed/snapshot.c */
 
     /* Between running processes. PEER_PROTOCOL covers the fields and bodies of all peer messages. */
-    FORMAT(PEER_HEADER, 1, 1),   /* proto/peer_header.h */
+    FORMAT(PEER_HEADER, 1, 1),   /* proto/peer/header.h */
     FORMAT(PEER_PROTOCOL, 1, 1), /* transport/peer_message.h */
-    FORMAT(LOCAL_PACKET, 1, 1),  /* proto/local_packet.h */
-    FORMAT(RING_SEGMENT, 2, 2),  /* proto/ring_segment.h */
+    FORMAT(LOCAL_PACKET, 1, 1),  /* proto/peer/local_packet.h */
+    FORMAT(RING_SEGMENT, 2, 2),  /* proto/log/ring_segment.h */
 };
 #undef FORMAT
 

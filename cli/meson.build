@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 subdir('kit')
+subdir('shards')
 
 # All but main.c is a library, so that the tests can link it.
 lib_cli = static_library('cli',
-  'common/admin.c', 'common/arguments.c', 'common/entity_text.c', 'common/explain.c', 'common/group_client.c',
+  'common/admin.c', 'common/arguments.c', 'common/entity_text.c', 'common/explain.c', 'shards/group_client.c',
   'common/output.c', 'common/prose.c',
   'local/bench.c', 'local/generator.c', 'local/local.c', 'local/local_cluster.c',
   kit_sources,

@@ -7,7 +7,7 @@
 #include <stdbool.h>
 
 /* A request that is neither IDEMPOTENT nor AT_MOST_ONCE is sent again when a node refused it or became unavailable. A
- * proposal has rules of its own: C1 and C2 in client/README.md. */
+ * proposal has rules of its own: C1 and C2 in clients/c/README.md. */
 enum rpc_flag {
     RPC_STREAMING = 1, /* a call may have many messages; otherwise one request and one response */
     RPC_FORWARDED = 2, /* a follower can forward the request to the leader */

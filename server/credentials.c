@@ -16,7 +16,7 @@
 
 #include "base/text.h"
 #include "lockstep/errors.h"
-#include "transport/tcp.h"
+#include "transport/tcp/tcp.h"
 
 #define LOOK_NS  UINT64_C(500000000)
 #define RETRY_NS UINT64_C(30000000000)

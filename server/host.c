@@ -15,7 +15,7 @@
 #include "server/build.h"
 #include "base/park.h"
 #include "server/system.h"
-#include "storage/backup.h"
+#include "storage/backup/backup.h"
 
 enum { LISTED_A_LOOK = 1000 }; /* descriptors, on average; listing them takes about a millisecond */
 

@@ -19,9 +19,9 @@
 #include "lockstep/errors.h"
 #include "server/processes.h"
 #include "server/system.h"
-#include "statemachine/confinement.h"
+#include "statemachine/runner/confinement.h"
 #include "statemachine/managed/managed.h"
-#include "statemachine/plugin.h"
+#include "statemachine/runner/plugin.h"
 
 static struct machine_page *page;
 

@@ -7,7 +7,7 @@
 #include <stdbool.h>
 
 #include "base/park.h"
-#include "statemachine/runner.h"
+#include "statemachine/runner/runner.h"
 
 #define MACHINE_PROCESS_FLAG "--machine-process"
 

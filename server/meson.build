@@ -1,4 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
+subdir('watch')
 subdir('node')
 subdir('api')
 

@@ -19,7 +19,7 @@
 #include "base/config.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
-#include "transport/tcp.h"
+#include "transport/tcp/tcp.h"
 
 enum kind {
     KIND_TEXT,

@@ -38,9 +38,9 @@
 #include "server/crash_loop.h"
 #include "server/relay_process.h"
 #include "server/system.h"
-#include "transport/local.h"
-#include "transport/local_unix.h"
-#include "transport/tcp.h"
+#include "transport/shm/local.h"
+#include "transport/shm/local_unix.h"
+#include "transport/tcp/tcp.h"
 
 /* A node has some 200 files open if all 16 nodes of the cluster and their observers run on the same host. */
 enum { STOP_MS = 8000, FILES_BESIDES_CONNECTIONS = 256 };

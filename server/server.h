@@ -8,9 +8,9 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "proto/tls.h"
+#include "proto/tls/tls.h"
 #include "server/node/node.h"
-#include "storage/restore.h"
+#include "storage/backup/restore.h"
 
 enum { SERVER_EXIT_OK = 0, SERVER_EXIT_FAILED = 1, SERVER_EXIT_USAGE = 2, SERVER_EXIT_CORRUPT = 7 };
 

@@ -34,9 +34,9 @@
 #include "base/text.h"
 #include "lockstep/errors.h"
 #include "storage/advice.h"
-#include "storage/boot.h"
-#include "storage/incarnation.h"
-#include "storage/recovery.h"
+#include "storage/directory/boot.h"
+#include "storage/directory/incarnation.h"
+#include "storage/log/recovery.h"
 #include "storage/state.h"
 
 /* The state of storage_open(). */

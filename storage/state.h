@@ -16,13 +16,13 @@
 #include <stdint.h>
 
 #include "base/queue.h"
-#include "storage/boot.h"
-#include "storage/compress.h"
-#include "storage/journal.h"
-#include "storage/record_file.h"
-#include "storage/snapshot_file.h"
+#include "storage/directory/boot.h"
+#include "storage/snapshot/compress.h"
+#include "storage/log/journal.h"
+#include "storage/directory/record_file.h"
+#include "storage/snapshot/file.h"
 #include "storage/storage.h"
-#include "storage/table.h"
+#include "storage/log/table.h"
 
 enum {
     /* Up to 1,024 persists may be outstanding. When half of the queue is full, persists with entries are refused. The

@@ -14,15 +14,15 @@
 
 #include "base/histogram.h"
 #include "base/ids.h"
-#include "proto/entry.h"
+#include "proto/log/entry.h"
 #include "storage/configuration.h"
 #include "storage/disk.h"
-#include "storage/identity.h"
-#include "storage/kv.h"
-#include "storage/incarnation.h"
-#include "storage/log.h"
-#include "storage/ring.h"
-#include "storage/snapshot.h"
+#include "storage/directory/identity.h"
+#include "storage/log/kv.h"
+#include "storage/directory/incarnation.h"
+#include "storage/log/log.h"
+#include "storage/log/ring.h"
+#include "storage/snapshot/snapshot.h"
 
 enum storage_thread { STORAGE_LOOP, STORAGE_JOURNAL, STORAGE_LOG };
 

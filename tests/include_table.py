@@ -27,35 +27,35 @@ ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 # The layers of server/node/, the lowest first. A layer includes only the layers before it.
 NODE_LAYERS = ["common", "replication", "apply", "requests", "membership", "health"]
 NODE_PUBLIC = ["server/node/node.h", "server/node/node_env.h"]
-BELOW_NODE = ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"]
+BELOW_NODE = ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/", "server/watch/"]
 
 # folder: prefixes of what it may include, besides itself. The list of error codes is for everybody.
 FOR_ALL = ["lockstep/errors.h", "lockstep/wire.h"]
-BELOW_CLI = ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/", "server/", "client/", "shards/"]
+BELOW_CLI = ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/", "server/", "clients/c/"]
 FOLDERS = {
-    "include/lockstep": [],
+    "sdk/include/lockstep": [],
     "base": ["lockstep/"],
     "raft": ["base/"],
     "proto": ["base/"],
-    "storage": ["base/", "proto/entry.h", "proto/ring_segment.h"],
-    "transport": ["base/", "proto/", "raft/message.h", "storage/ring.h", "storage/log.h"],
+    "storage": ["base/", "proto/log/entry.h", "proto/log/ring_segment.h"],
+    "transport": ["base/", "proto/", "raft/message.h", "storage/log/ring.h", "storage/log/log.h"],
     "statemachine/machines": ["lockstep/"],
     "statemachine/entities": ["base/", "lockstep/", "statemachine/application.h", "statemachine/tree.h"],
-    "statemachine/managed": ["base/", "lockstep/", "statemachine/application.h", "statemachine/tree.h", "statemachine/entities/json.h"],
-    "statemachine/sandbox": ["lockstep/"],
-    "statemachine": ["base/", "lockstep/", "proto/descriptors.h", "proto/entry.h", "storage/configuration.h", "storage/version_file.h"],
+    "statemachine/managed": ["base/", "lockstep/", "statemachine/application.h", "statemachine/tree.h", "statemachine/entities/records/json.h"],
+    "sdk/sandbox": ["lockstep/"],
+    "statemachine": ["base/", "lockstep/", "proto/descriptors.h", "proto/log/entry.h", "storage/configuration.h", "storage/directory/version_file.h"],
+    "server/watch": ["base/", "lockstep/", "proto/log/", "statemachine/runner/channel.h"],
     "server/node": BELOW_NODE,
     **{f"server/node/{layer}": BELOW_NODE + NODE_PUBLIC + [f"server/node/{lower}/" for lower in NODE_LAYERS[:height]]
        for height, layer in enumerate(NODE_LAYERS)},
-    "server/api": ["lockstep/", "base/", "proto/", "storage/", "transport/", "statemachine/", "server/node/node.h",
+    "server/api": ["lockstep/", "base/", "proto/", "storage/", "transport/", "statemachine/", "server/watch/", "server/node/node.h",
                      "server/node/common/telemetry.h", "server/node/health/overview.h", "server/node/common/problems.h"],
     "server": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"],
-    "client": ["lockstep/", "base/", "proto/"],
-    "shards": ["lockstep/", "base/"],
+    "clients/c": ["lockstep/", "base/", "proto/"],
     "cli/common": BELOW_CLI,
-    "cli/local": BELOW_CLI + ["cli/common/"],
+    "cli/local": BELOW_CLI + ["cli/common/", "cli/shards/group_client.h"],
     "cli/kit": BELOW_CLI + ["cli/common/", "cli/local/local_cluster.h"],
-    **{f"cli/{subject}": BELOW_CLI + ["cli/common/", "cli/kit/"] for subject in ("entities", "cluster", "data")},
+    **{f"cli/{subject}": BELOW_CLI + ["cli/common/", "cli/kit/", "cli/shards/group_client.h"] for subject in ("entities", "cluster", "data")},
     **{f"cli/{subject}": BELOW_CLI + ["cli/common/"] for subject in ("client", "node", "help", "shards")},
     "cli": BELOW_CLI,
     "examples": ["lockstep/"],
@@ -69,15 +69,15 @@ HOMES = {
     "nghttp2/": ["proto/"],
     "protobuf-c/": ["proto/"],
     "google/protobuf/": ["proto/transcode.cc"],
-    "openssl/": ["proto/tls_internal.h", "storage/version_file.c"],
+    "openssl/": ["proto/tls/internal.h", "storage/directory/version_file.c"],
     "isa-l": ["base/crc32c.c"],
     "xxhash.h": ["statemachine/"],
     "xxh_x86dispatch.h": ["statemachine/"],
-    "zstd": ["storage/compress.c"],
-    "seccomp.h": ["statemachine/confinement.c"],
-    "dlfcn.h": ["statemachine/plugin.c", "proto/transcode_load.c", "tests/support/tsan_close.c", "tests/bench/baton.c"],
-    "elf.h": ["statemachine/plugin.c", "cli/kit/check.c"],
-    "link.h": ["statemachine/plugin.c", "tests/sim/copies.c"],
+    "zstd": ["storage/snapshot/compress.c"],
+    "seccomp.h": ["statemachine/runner/confinement.c"],
+    "dlfcn.h": ["statemachine/runner/plugin.c", "proto/transcode_load.c", "tests/support/tsan_close.c", "tests/bench/baton.c"],
+    "elf.h": ["statemachine/runner/plugin.c", "cli/kit/check.c"],
+    "link.h": ["statemachine/runner/plugin.c", "tests/model/sim/copies.c"],
     "check.h": ["tests/"],
     "valgrind/": ["tests/bench/baton.c"],
     "sanitizer/": ["base/", "tests/"],
@@ -136,7 +136,7 @@ def includes(path, text, known):
         elif quote == '"' and "/" not in header and folder not in ("examples", "statemachine/machines"):
             yield number, f'"{header}" is not written from the root; write "{folder}/{header}"'
         elif quote == '"' and "/" in header:
-            own = "lockstep/" if folder == "include/lockstep" else folder + "/"
+            own = "lockstep/" if folder == "sdk/include/lockstep" else folder + "/"
             allowed = FOLDERS[folder] + FOR_ALL + [own]
             if not header.startswith(tuple(allowed)):
                 yield number, f'{folder}/ may not include "{header}"; it may: {" ".join(allowed)}'
@@ -244,7 +244,7 @@ WORDINGS = {
     ".md": re.compile(r"\*\*([A-Z]{1,2}\d+)( [^*]+)?\*\*|^\| (T\d+) \| \w"),
     ".c": re.compile(r"^ \* ([A-Z]{1,2}\d+)( +\w+(?:-\w+)+): "),
 }
-USER_FILES = re.compile(r"(docs|dist|examples|include|cli/completion)/|[^/]*\.md$|.*\.(proto|html|rs)$")
+USER_FILES = re.compile(r"(docs|dist|examples|sdk/include|cli/completion)/|[^/]*\.md$|.*\.(proto|html|rs)$")
 COMMENT_OR_LITERAL = re.compile(r"""/\*.*?\*/|'(?:\\.|[^'\\\n])+'|"(?:\\.|[^"\\\n])*\"""", re.DOTALL)
 
 
@@ -285,7 +285,8 @@ def rule_labels(files):
 
 # The beginning of a word, and the standard term.
 RETIRED = {"birth": "bootstrap", "founded": "bootstrapped", "pledg": "skip promise", "chronicle": "event log", "parcel": "message",
-           "patience": "timeout", "barred": "quarantined", "takeover": "state transfer", "verdict": "cluster health"}
+           "patience": "timeout", "barred": "quarantined", "takeover": "state transfer", "verdict": "cluster health",
+           "shelf": "size class", "shelves": "size classes", "scout": "poller", "tenure": "term", "lane": "slot or stream"}
 RETIRED_WORD = re.compile(rf"(?<![a-z])({'|'.join(RETIRED)})")
 RETIRED_EXEMPT = NOT_TEXT + ("tests/include_table.py",)
 
@@ -315,7 +316,7 @@ def check(files):
     found += [f"{path}:1: {what}" for path, what in pronouns(files)]
     found += [f"{path}:{number}: {what}" for path, number, what in rule_labels(files)]
     found += [f"{path}:{number}: {what}" for path, number, what in retired_words(files)]
-    present = {folder.split("/")[0] for folder in FOLDERS} & known
+    present = {folder.split("/")[0] for folder in FOLDERS} & known - {"clients"}
     for folder in sorted(present):
         if f"{folder}/README.md" not in files:
             found.append(f"{folder}/README.md:1: is missing; say what lives in the folder, its words, rules and failures")
@@ -351,35 +352,35 @@ def self_test():
         "server/loop.c": '#include "server/node/node.h"\n#include <uv.h>\n#include <pthread.h>\n#include "storage/disk.h"\n',
         "server/node/node.c": '#include "transport/transport.h"\n#include <string.h>\n',
         "server/node/apply/machine.c": '#include "server/node/common/common.h"\n#include "server/node/replication/replication.h"\n',
-        "storage/kv.c": '#include "proto/entry.h"\n#include <lmdb.h>\n#include <sys/uio.h>\n',
-        "include/lockstep/machine.h": '#include "lockstep/errors.h"\n#include <stdint.h>\n',
+        "storage/kv.c": '#include "proto/log/entry.h"\n#include <lmdb.h>\n#include <sys/uio.h>\n',
+        "sdk/include/lockstep/machine.h": '#include "lockstep/errors.h"\n#include <stdint.h>\n',
         "statemachine/machines/kv.c": '#include "lockstep/machine.h"\n#include <string.h>\n',
-        "statemachine/plugin.c": "#include <dlfcn.h>\n",
+        "statemachine/runner/plugin.c": "#include <dlfcn.h>\n",
         "examples/own/own.c": "#include <lockstep/machine.h>\n",
         "tests/unit/raft/test_log.c": '#include "raft/log.h"\n#include <check.h>\n',
     }.items():
         clean[path] = spdx + lines
     violations = [
-        ("raft/a.c", '#include "storage/ring.h"', "raft/ may not include"),
+        ("raft/a.c", '#include "storage/log/ring.h"', "raft/ may not include"),
         ("raft/a.c", '#  include "server/node/node.h"', "raft/ may not include"),
         ("raft/a.c", "#include <time.h>", "reaches outside"),
         ("raft/a.c", "#include <stdlib.h>", "reaches outside"),
         ("base/a.c", '#include "raft/raft.h"', "base/ may not include"),
         ("storage/a.c", '#include "proto/frame.h"', "storage/ may not include"),
         ("storage/a.c", '#include "ring.h"', "not written from the root"),
-        ("transport/a.c", '#include "storage/journal.h"', "transport/ may not include"),
+        ("transport/a.c", '#include "storage/log/journal.h"', "transport/ may not include"),
         ("transport/a.c", '#include "raft/raft.h"', "transport/ may not include"),
         ("statemachine/a.c", '#include "server/node/node.h"', "statemachine/ may not include"),
         ("statemachine/machines/a.c", '#include "base/assert.h"', "machines/ may not include"),
         ("statemachine/machines/a.c", "#include <pthread.h>", "a machine is deterministic"),
-        ("include/lockstep/a.h", '#include "base/ids.h"', "may not include"),
-        ("client/a.c", '#include "server/node/node.h"', "client/ may not include"),
-        ("client/a.c", "#include <uv.h>", "<uv.h> lives in"),
+        ("sdk/include/lockstep/a.h", '#include "base/ids.h"', "may not include"),
+        ("clients/c/a.c", '#include "server/node/node.h"', "clients/c/ may not include"),
+        ("clients/c/a.c", "#include <uv.h>", "<uv.h> lives in"),
         ("cli/a.c", "#include <uv.h>", "<uv.h> lives in"),
         ("cli/common/a.c", '#include "cli/kit/check.h"', "cli/common/ may not include"),
         ("server/a.c", "#include <nghttp2/nghttp2.h>", "lives in proto/"),
         ("server/a.c", "#include <lmdb.h>", "lives in storage/"),
-        ("server/a.c", '#include "client/client.h"', "server/ may not include"),
+        ("server/a.c", '#include "clients/c/client.h"', "server/ may not include"),
         ("server/node/a.c", "#include <uv.h>", "run by the simulator too"),
         ("server/node/apply/a.c", "#include <uv.h>", "run by the simulator too"),
         ("server/node/common/a.c", '#include "server/node/replication/replication.h"', "common/ may not include"),
@@ -389,7 +390,7 @@ def self_test():
         ("server/node/membership/a.c", '#include "server/node/health/overview.h"', "membership/ may not include"),
         ("server/node/health/a.c", '#include "server/node/layers.h"', "health/ may not include"),
         ("server/node/node.h", "#include <pthread.h>", "run by the simulator too"),
-        ("statemachine/runner.c", "#include <dlfcn.h>", "lives in statemachine/plugin.c"),
+        ("statemachine/runner/runner.c", "#include <dlfcn.h>", "lives in statemachine/runner/plugin.c"),
         ("proto/a.c", "#include <check.h>", "lives in tests/"),
         ("proto/a.c", "#include <zlib.h>", "a library without a home"),
         ("examples/a/a.c", '#include "base/ids.h"', "examples/ may not include"),
@@ -424,7 +425,7 @@ def self_test():
         ({**ruled, "base/README.md": "see R2\n"}, "no README words a rule R2"),
         ({**ruled, "cli/a.c": spdx + "char quote = '\"', *text = \"refused (R1)\";\n"}, "cli/a.c:2: a user would meet the label R1"),
         *(({**ruled, path: spdx + "/* R1 */\n"}, f"{path}:2: a user would meet the label R1")
-          for path in ("docs/a.md", "dist/a.yml", "examples/a.c", "include/lockstep/a.h", "proto/a.proto", "server/a.html", "README.md")),
+          for path in ("docs/a.md", "dist/a.yml", "examples/a.c", "sdk/include/lockstep/a.h", "proto/a.proto", "server/a.html", "README.md")),
         ({**clean, "base/a.c": "int a;\n"}, "no licence line"),
         ({**clean, "base/a.md": "no end"}, "the last line has no end"),
         ({path: text for path, text in clean.items() if path != "raft/README.md"}, "raft/README.md:1: is missing"),

@@ -10,7 +10,7 @@ threads_alone = get_option('b_sanitize') == 'thread'
 # The simulator is installed for the authors of machines, so it is built without check, too.
 subdir('support')
 if not dep_check.found()
-  subdir('sim')
+  subdir('model/sim')
   subdir_done()
 endif
 
@@ -19,13 +19,12 @@ python3 = import('python').find_installation('/usr/bin/python3')
 test_env = environment({'CK_FORK': 'no', 'MALLOC_PERTURB_': '165', 'GLIBC_TUNABLES': 'glibc.malloc.hugetlb=1'})
 
 subdir('unit')
-subdir('entities')
 if not threads_alone
-  foreach folder : ['shards', 'sandbox', 'scenario', 'explore', 'mutants', 'sim', 'fuzz', 'conformance']
+  foreach folder : ['model/shards', 'model/explore', 'model/sim', 'mutants', 'fuzz']
     subdir(folder)
   endforeach
 endif
-subdir('powercut')
+subdir('model/powercut')
 subdir('system')
 if get_option('b_sanitize') == 'none'
   subdir('bench')

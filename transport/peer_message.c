@@ -69,7 +69,7 @@ size_t peer_message_write(const struct raft_message *message, uint8_t to[PEER_RA
     little_put64(to + 24, message->term);
     for (const struct field *field = layout->numbers; field->bytes != 0; field++) {
         lk_assert(bytes + field->bytes <= PEER_RAFT_BYTES_MAX);
-        memcpy(to + bytes, from + field->offset, field->bytes); /* hosts are little-endian: proto/entry.c */
+        memcpy(to + bytes, from + field->offset, field->bytes); /* hosts are little-endian: proto/log/entry.c */
         bytes += field->bytes;
     }
     return bytes;

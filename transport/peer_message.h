@@ -19,7 +19,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "proto/peer_header.h"
+#include "proto/peer/header.h"
 #include "transport/transport.h"
 
 enum {

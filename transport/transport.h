@@ -22,9 +22,9 @@
 #include <stdint.h>
 
 #include "base/ids.h"
-#include "proto/local_packet.h"
+#include "proto/peer/local_packet.h"
 #include "raft/message.h"
-#include "storage/ring.h"
+#include "storage/log/ring.h"
 
 enum { TRANSPORT_NAME_BYTES_MAX = 64, TRANSPORT_ADDRESS_BYTES_MAX = 272, TRANSPORT_REASON_BYTES_MAX = 256 };
 enum {

@@ -11,8 +11,8 @@
 
 #include "cli/client/follow.h"
 #include "cli/common/output.h"
-#include "statemachine/keys.h"
-#include "transport/tcp.h"
+#include "statemachine/runner/keys.h"
+#include "transport/tcp/tcp.h"
 
 enum { RESULTS = FOLLOW_FLAGS };
 static const struct cli_flag flags[] = {

@@ -14,9 +14,9 @@
 #include "cli/common/admin.h"
 #include "cli/kit/check.h"
 #include "cli/common/output.h"
-#include "client/call.h"
-#include "statemachine/confinement.h"
-#include "statemachine/plugin.h"
+#include "clients/c/call.h"
+#include "statemachine/runner/confinement.h"
+#include "statemachine/runner/plugin.h"
 
 #define ACTION(name) LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_##name
 #define MS_NS        UINT64_C(1000000)

@@ -10,7 +10,7 @@
 #include "base/text.h"
 #include "cli/cluster/screen.h"
 #include "cli/cluster/status.h"
-#include "client/call.h"
+#include "clients/c/call.h"
 
 enum { TOP_PERIOD_NS = 1000000000, TOP_EVENTS_MAX = 8, TOP_BARS = 8 };
 enum { TOP_TITLE_COLUMNS = 11, TOP_VALUE_COLUMNS = 10 }; /* left and right of a chart */

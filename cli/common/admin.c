@@ -7,7 +7,7 @@
 #include <stdlib.h>
 
 #include "cli/common/output.h"
-#include "client/call.h"
+#include "clients/c/call.h"
 
 struct admin_question {
     const ProtobufCMessageDescriptor *response_type;

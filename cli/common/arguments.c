@@ -16,7 +16,7 @@
 #include "cli/common/cli.h"
 #include "cli/common/explain.h"
 #include "cli/common/output.h"
-#include "client/call.h"
+#include "clients/c/call.h"
 
 /* --- errors --- */
 

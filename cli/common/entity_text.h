@@ -9,7 +9,7 @@
 #define LOCKSTEP_CLI_COMMON_ENTITY_TEXT_H
 
 #include "cli/common/output.h"
-#include "statemachine/entities/address.h"
+#include "statemachine/entities/records/address.h"
 #include "statemachine/managed/managed.h"
 
 #define WORD_WHOLE(word) (int)(word).bytes, (word).text /* for "%.*s" */

@@ -11,7 +11,7 @@
 #include "base/assert.h"
 #include "base/text.h"
 #include "lockstep/client.h"
-#include "proto/entry.h"
+#include "proto/log/entry.h"
 
 void json_hash(struct json *json, const char *key, const uint8_t *bytes, size_t count)
 {

@@ -6,7 +6,7 @@
 
 #include "base/text.h"
 #include "cli/data/offline.h"
-#include "client/call.h"
+#include "clients/c/call.h"
 
 enum { BUSY_PAUSE_MS = 100, BAR_COLUMNS = 30, BAR_PAUSE_NS = 100000000 };
 

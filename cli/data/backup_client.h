@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* backup_client.h - carries the requests of a backup (storage/backup_fetch.h) to a running cluster. Thread: main. */
+/* backup_client.h - carries the requests of a backup (storage/backup/fetch.h) to a running cluster. Thread: main. */
 #ifndef LOCKSTEP_CLI_DATA_BACKUP_CLIENT_H
 #define LOCKSTEP_CLI_DATA_BACKUP_CLIENT_H
 
 #include "cli/common/admin.h"
-#include "storage/backup_fetch.h"
+#include "storage/backup/fetch.h"
 
 enum { BACKUP_WHY_BYTES = 2048 };
 

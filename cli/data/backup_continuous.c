@@ -12,7 +12,7 @@
 #include "cli/data/backup_client.h"
 #include "cli/data/offline.h"
 #include "lockstep/machine.h"
-#include "storage/backup_follow.h"
+#include "storage/backup/follow.h"
 
 /* --- follow --- */
 

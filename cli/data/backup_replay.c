@@ -8,7 +8,7 @@
 
 #include "cli/kit/child_process.h"
 #include "lockstep/errors.h"
-#include "storage/compress.h"
+#include "storage/snapshot/compress.h"
 
 struct replay_version {
     struct log_point from;

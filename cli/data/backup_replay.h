@@ -5,7 +5,7 @@
 #define LOCKSTEP_CLI_DATA_BACKUP_REPLAY_H
 
 #include "lockstep/machine.h"
-#include "storage/backup_plan.h"
+#include "storage/backup/plan.h"
 
 struct backup_replay {
     bool compared_hash;         /* the restored state has the hash() that the snapshot names */

@@ -14,7 +14,7 @@
 #include "base/text.h"
 #include "cli/common/cli.h"
 #include "cli/common/output.h"
-#include "client/call.h"
+#include "clients/c/call.h"
 #include "lockstep/wire.h"
 
 enum { IMPORT_FROM, IMPORT_FROM_CA, IMPORT_FROM_CERTIFICATE, IMPORT_FROM_KEY, IMPORT_ALLOW_WRITES };

@@ -7,7 +7,7 @@
 #include "base/text.h"
 #include "cli/data/offline.h"
 #include "lockstep/errors.h"
-#include "statemachine/keys.h"
+#include "statemachine/runner/keys.h"
 
 enum { INSPECT_JOURNAL, INSPECT_FROM, INSPECT_TO, INSPECT_COMMANDS, INSPECT_FRAMES, INSPECT_WIDE };
 

@@ -7,8 +7,8 @@
 #include "cli/common/cli.h"
 #include "cli/common/output.h"
 #include "server/server.h"
-#include "storage/restore.h"
-#include "storage/inspect.h"
+#include "storage/backup/restore.h"
+#include "storage/directory/inspect.h"
 
 #define OFFLINE_JOURNAL_FLAG                                                                                           \
     "journal", "DIR", "the directory of the node's journal, if the configuration names a journal_dir"

@@ -5,7 +5,7 @@
 #include <stdio.h>
 
 #include "cli/data/offline.h"
-#include "storage/snapshot_file.h"
+#include "storage/snapshot/file.h"
 
 /* version  the version of the machine that wrote the snapshot; NULL = not known */
 static void show(const struct cli *cli, struct json *json, enum storage_which which, const struct storage_snapshot *is,

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* build.c - `machine build`: unpacks the embedded files into a temporary folder, and lets
- * statemachine/sandbox/build.sh call the compilers. The result replaces an older file only if a node could load the result.
+ * sdk/build.sh call the compilers. The result replaces an older file only if a node could load the result.
  * Thread: main. */
 #include <errno.h>
 #include <limits.h>
@@ -16,8 +16,8 @@
 #include "cli/kit/embedded.h"
 #include "cli/local/local_cluster.h"
 #include "cli/common/output.h"
-#include "statemachine/confinement.h"
-#include "statemachine/plugin.h"
+#include "statemachine/runner/confinement.h"
+#include "statemachine/runner/plugin.h"
 
 enum { FLAG_NATIVE, FLAG_OUT, FLAG_FLAGS };
 enum { SOURCES_MAX = 256, PATH_BYTES = PATH_MAX + 64 };
@@ -61,7 +61,7 @@ static int build_explain(const struct cli *cli, const char *folder, int status)
 static int build_compile(const struct cli *cli, const char *folder)
 {
     char script[PATH_BYTES];
-    snprintf(script, sizeof script, "%s/sandbox/build.sh", folder);
+    snprintf(script, sizeof script, "%s/sdk/build.sh", folder);
     const char *argv[5 + SOURCES_MAX + 1] = {"sh", script, folder, cli->values[FLAG_NATIVE] != NULL ? "native" : "auto",
                                              cli->values[FLAG_FLAGS] != NULL ? cli->values[FLAG_FLAGS] : ""};
     memcpy(argv + 5, cli->words, (size_t)cli->word_count * sizeof *argv);

@@ -3,8 +3,8 @@
 #include "cli/kit/calls.h"
 
 #include "base/text.h"
-#include "proto/grpc.h"
-#include "statemachine/step.h"
+#include "proto/grpc/grpc.h"
+#include "statemachine/runner/step.h"
 
 enum { CALL_JSON_BYTES_MAX = 64 << 20 };
 
@@ -132,10 +132,11 @@ void call_payload_write(const struct service_method *method, struct word request
 
 /* --- results --- */
 
-const struct service_method *exchange_method(const struct machine_under_test *machine, const struct exchange *exchange)
+const struct service_method *interaction_method(const struct machine_under_test *machine,
+                                                const struct interaction *interaction)
 {
-    if (exchange->entity != ENTITY_CALL) return NULL;
-    struct call_view view = call_view_of(buffer_bytes(&exchange->payload), buffer_count(&exchange->payload));
+    if (interaction->entity != ENTITY_CALL) return NULL;
+    struct call_view view = call_view_of(buffer_bytes(&interaction->payload), buffer_count(&interaction->payload));
     return service_table_find(machine->service, (struct lockstep_bytes){view.path, view.path_bytes}, false);
 }
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* calls.h - the calls of a machine's own service in the kit: from a line such as `Deposit {"cents":5}` to a command or a step,
- * and from a result to JSON. A call is an exchange for ENTITY_CALL. Thread: main. */
+ * and from a result to JSON. A call is an interaction for ENTITY_CALL. Thread: main. */
 #ifndef LOCKSTEP_CLI_KIT_CALLS_H
 #define LOCKSTEP_CLI_KIT_CALLS_H
 
@@ -22,8 +22,9 @@ bool call_request_from_json(const struct machine_under_test *machine, const stru
 /* Add the payload of the call's command, or of its first step, to the buffer. */
 void call_payload_write(const struct service_method *method, struct word request, struct buffer *to);
 
-/* The method that the exchange calls; NULL = the exchange is no call. */
-const struct service_method *exchange_method(const struct machine_under_test *machine, const struct exchange *exchange);
+/* The method that the interaction calls; NULL = the interaction is no call. */
+const struct service_method *interaction_method(const struct machine_under_test *machine,
+                                                const struct interaction *interaction);
 /* Add a line of JSON for each response of the result. false = the result breaks a rule of services, and `why` says how. */
 bool call_responses_write(const struct machine_under_test *machine, const struct service_method *method,
                           struct kit_message result, struct buffer *to, char why[WHY_BYTES]);

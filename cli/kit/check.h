@@ -4,7 +4,7 @@
 #define LOCKSTEP_CLI_KIT_CHECK_H
 
 #include "cli/kit/child_process.h"
-#include "statemachine/plugin.h"
+#include "statemachine/runner/plugin.h"
 
 /* Print a line for each diagnostic; or, if json is not NULL, add the array "diagnostics". Returns the number of
  * errors. */

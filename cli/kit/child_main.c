@@ -14,7 +14,7 @@
 #include "base/random.h"
 #include "cli/kit/child_process.h"
 #include "server/processes.h"
-#include "statemachine/confinement.h"
+#include "statemachine/runner/confinement.h"
 #include "statemachine/entities/entities.h"
 #include "statemachine/managed/managed.h"
 

@@ -18,7 +18,7 @@
 
 #include "base/text.h"
 #include "lockstep/errors.h"
-#include "statemachine/step.h"
+#include "statemachine/runner/step.h"
 
 #define CALL_TIMEOUT_NS_DEFAULT LOCKSTEP_SECONDS(5)  /* X9: a node with such a call is not ready */
 #define CALL_TIMEOUT_NS_START   LOCKSTEP_SECONDS(10) /* in addition, for the calls of a start */

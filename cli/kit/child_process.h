@@ -15,9 +15,9 @@
 #include "cli/kit/message.h"
 #include "lockstep/entity.h"
 #include "proto/transcode.h"
-#include "statemachine/plugin.h"
-#include "statemachine/runner.h"
-#include "statemachine/service_table.h"
+#include "statemachine/runner/plugin.h"
+#include "statemachine/runner/runner.h"
+#include "statemachine/runner/service_table.h"
 
 /* --- the machine under test: the file that a command of the kit works on --- */
 

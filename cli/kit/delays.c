@@ -32,9 +32,9 @@ bool dead_letter_examples_add(struct buffer *examples, struct word line)
     return true;
 }
 
-static const struct exchange *delays_last_exchange(const struct delays_run *run)
+static const struct interaction *delays_last_interaction(const struct delays_run *run)
 {
-    return &ITEMS(struct exchange, run->runner.history)[ITEM_COUNT(struct exchange, run->runner.history) - 1];
+    return &ITEMS(struct interaction, run->runner.history)[ITEM_COUNT(struct interaction, run->runner.history) - 1];
 }
 
 static bool delays_go_on(const struct delays_run *run)
@@ -62,12 +62,12 @@ static void delays_deliver(struct delays_run *run, unsigned count)
 {
     struct script_runner *runner = &run->runner;
     while (delays_go_on(run) && delays_choose(run) && count-- > 0) {
-        size_t at = ITEM_COUNT(struct exchange, runner->history);
+        size_t at = ITEM_COUNT(struct interaction, runner->history);
         run->is_delivering = true;
         if (!script_runner_operate(runner, word_of_buffer(&run->delivery)) || !delays_go_on(run)) return;
         run->is_delivering = false;
         /* The reply is the command .confirm. */
-        (void)script_runner_operate(runner, exchange_result(&ITEMS(struct exchange, runner->history)[at]).head);
+        (void)script_runner_operate(runner, interaction_result(&ITEMS(struct interaction, runner->history)[at]).head);
     }
 }
 
@@ -84,18 +84,18 @@ static void delays_explain(const struct delays_run *run, struct violation *ret)
                     run->is_delivering ? "when" : "while", word_is(words[3], "returned") ? "the returned " : "",
                     WORD_SHOWN(words[7]), WORD_SHOWN(words[4]), WORD_SHOWN(words[5]),
                     run->is_delivering ? "arrives after a delay" : "is still delayed");
-    const struct exchange *faulty = delays_last_exchange(run);
+    const struct interaction *faulty = delays_last_interaction(run);
     while (child->pid != 0 && faulty[-1].state.faulty_type[0] != 0) faulty--;
     if (child->pid != 0)
-        exchange_explain_fault(faulty, faulty->state.faulty_type, ret->text, sizeof ret->text);
+        interaction_explain_fault(faulty, faulty->state.faulty_type, ret->text, sizeof ret->text);
     else
         text_append(ret->text, sizeof ret->text, "%s", child->failure);
 }
 
 static void delays_collect_dead_letters(const struct script_runner *runner, struct buffer *examples)
 {
-    for (size_t at = 0; at < ITEM_COUNT(struct exchange, runner->history); at++) {
-        struct word events = exchange_result(&ITEMS(struct exchange, runner->history)[at]).body;
+    for (size_t at = 0; at < ITEM_COUNT(struct interaction, runner->history); at++) {
+        struct word events = interaction_result(&ITEMS(struct interaction, runner->history)[at]).body;
         for (struct kit_message event; kit_message_take(&events, &event);)
             if (word_is(event.head, ".dead-letter")) (void)dead_letter_examples_add(examples, event.body);
     }

@@ -9,7 +9,7 @@ struct embedded_file {
     const char *text;
 };
 
-/* For `machine build`: the public headers, and the files of statemachine/sandbox. */
+/* For `machine build`: the public headers, and the files of sdk/sandbox. */
 extern const struct embedded_file embedded_build_files[];
 /* For `machine new`: the files of examples/templates and examples/service. */
 extern const struct embedded_file embedded_templates[];

@@ -101,14 +101,14 @@ static bool limits_change_quota(struct limits_run *run, uint64_t draw)
 static bool limits_run_line(struct limits_run *run, const struct script_line *line, struct limits_counts *counts)
 {
     struct script_runner *runner = &run->runner;
-    size_t at = ITEM_COUNT(struct exchange, runner->history);
+    size_t at = ITEM_COUNT(struct interaction, runner->history);
     if (!script_runner_run_line(runner, line->text)) return false;
-    for (const struct exchange *exchanges = ITEMS(struct exchange, runner->history);
-         at < ITEM_COUNT(struct exchange, runner->history); at++) {
-        if (exchange_result(&exchanges[at]).number != LOCKSTEP_OVER_QUOTA) continue;
+    for (const struct interaction *interactions = ITEMS(struct interaction, runner->history);
+         at < ITEM_COUNT(struct interaction, runner->history); at++) {
+        if (interaction_result(&interactions[at]).number != LOCKSTEP_OVER_QUOTA) continue;
         counts->refusals++;
-        if (exchange_result(&exchanges[at]).body.bytes != 0 ||
-            !word_equal(BYTES_OF(exchanges[at].state.hash), BYTES_OF(exchanges[at - 1].state.hash)))
+        if (interaction_result(&interactions[at]).body.bytes != 0 ||
+            !word_equal(BYTES_OF(interactions[at].state.hash), BYTES_OF(interactions[at - 1].state.hash)))
             return limits_fail(run,
                                "lockstep has refused the command for the quota, and the command has had an effect");
     }

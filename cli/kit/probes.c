@@ -9,17 +9,17 @@
 #include "cli/kit/calls.h"
 #include "cli/kit/delays.h"
 
-enum { SAMPLES_MAX = 8, FROZEN_EXCHANGES = 16, EXCERPT_COLUMNS_BEFORE = 60 };
+enum { SAMPLES_MAX = 8, FROZEN_INTERACTIONS = 16, EXCERPT_COLUMNS_BEFORE = 60 };
 
-struct exchange_origin {
+struct interaction_origin {
     size_t line_count;
     uint64_t draw;
 };
 
 struct rerun {
     const struct recording *recording;
-    const struct exchange *exchanges;
-    const struct exchange_origin *origins;
+    const struct interaction *interactions;
+    const struct interaction_origin *origins;
     size_t count;
     const struct machine_under_test *recorded, *machine;
     struct child_process child;
@@ -27,18 +27,18 @@ struct rerun {
     struct buffer snapshot;
     struct violation *violation;
     struct upgrade_note upgrade;
-    size_t upgrade_at;          /* the old version's last exchange */
+    size_t upgrade_at;          /* the old version's last interaction */
     bool has_other_timer_order; /* from then on the versions may differ with good reason */
 };
 
-/* Give the newest exchanges their origin. */
+/* Give the newest interactions their origin. */
 static void recording_mark(struct recording *recording, uint64_t seed)
 {
     struct random random;
     random_seed(&random, seed);
-    while (ITEM_COUNT(struct exchange_origin, recording->origins) <
-           ITEM_COUNT(struct exchange, recording->runner.history)) {
-        struct exchange_origin origin = {recording->line_count, random_u64(&random)};
+    while (ITEM_COUNT(struct interaction_origin, recording->origins) <
+           ITEM_COUNT(struct interaction, recording->runner.history)) {
+        struct interaction_origin origin = {recording->line_count, random_u64(&random)};
         kit_append(&recording->origins, BYTES_OF(origin));
     }
 }
@@ -131,9 +131,9 @@ static bool versions_share_records(const struct machine_info *old, const struct 
 static void result_mask(const struct rerun *r, size_t at, struct kit_message *result, struct buffer *scratch)
 {
     bool keeps_records = versions_share_records(&r->recorded->info, &r->machine->info);
-    struct word payload = word_of_buffer(&r->exchanges[at].payload);
+    struct word payload = word_of_buffer(&r->interactions[at].payload);
     if (result->number >= LOCKSTEP_NO_RULE ||
-        (r->exchanges[at].kind == EXCHANGE_QUERY && r->exchanges[at].deferred_by == 0) ||
+        (r->interactions[at].kind == INTERACTION_QUERY && r->interactions[at].deferred_by == 0) ||
         word_is(word_split(&payload, ' '), ".done"))
         result->head = NO_BYTES;
     for (struct kit_message event; keeps_records && kit_message_take(&result->body, &event);)
@@ -158,7 +158,7 @@ static bool events_are_reordered(struct word these, struct word those)
 /* Compare the results of a call as JSON. Other differences, such as in events, are left to the comparison of the bytes. */
 static bool rerun_compare_responses(struct rerun *r, size_t at, struct kit_message expected, struct kit_message found)
 {
-    const struct service_method *method = exchange_method(r->recorded, &r->exchanges[at]);
+    const struct service_method *method = interaction_method(r->recorded, &r->interactions[at]);
     struct buffer texts[2] = {0};
     if (method == NULL || (expected.number == found.number && word_equal(expected.head, found.head) &&
                            word_equal(expected.body, found.body)))
@@ -173,12 +173,12 @@ static bool rerun_compare_responses(struct rerun *r, size_t at, struct kit_messa
 
 static bool rerun_compare_result(struct rerun *r, size_t at, struct kit_message found)
 {
-    struct kit_message expected = exchange_result(&r->exchanges[at]);
+    struct kit_message expected = interaction_result(&r->interactions[at]);
     struct buffer buffers[4] = {0};
     if (!rerun_compare_responses(r, at, expected, found)) return false;
     if (r->child.machine != r->recorded && r->recorded->info.type_count > 0) {
         /* Y12: the order of timers with equal times depends on the sizes of the records */
-        r->has_other_timer_order |= r->exchanges[at].kind == LOCKSTEP_TICK &&
+        r->has_other_timer_order |= r->interactions[at].kind == LOCKSTEP_TICK &&
                                     !versions_share_records(&r->recorded->info, &r->machine->info) &&
                                     events_are_reordered(expected.body, found.body);
         if (r->has_other_timer_order) return true;
@@ -187,9 +187,10 @@ static bool rerun_compare_result(struct rerun *r, size_t at, struct kit_message 
     }
     bool has_same_reply = expected.number == found.number && word_equal(expected.head, found.head);
     if (!has_same_reply) expected.body = found.body = NO_BYTES;
-    bool is_same = rerun_expect(
-        r, at, has_same_reply && r->exchanges[at].kind != EXCHANGE_QUERY ? "an event differs" : "the reply differs",
-        result_format(&buffers[2], expected), result_format(&buffers[3], found));
+    bool is_same = rerun_expect(r, at,
+                                has_same_reply && r->interactions[at].kind != INTERACTION_QUERY ? "an event differs"
+                                                                                                : "the reply differs",
+                                result_format(&buffers[2], expected), result_format(&buffers[3], found));
     for (size_t i = 0; i < sizeof buffers / sizeof buffers[0]; i++) buffer_close(&buffers[i]);
     return is_same;
 }
@@ -206,7 +207,7 @@ static struct word child_state_format(char to[128], const struct child_state *st
 static bool rerun_expect_state(struct rerun *r, size_t at, const struct child_state *expected)
 {
     const struct child_state *found = &r->child.state;
-    uint64_t now_ns = r->exchanges[at].stamp.time_ns;
+    uint64_t now_ns = r->interactions[at].stamp.time_ns;
     char texts[2][128];
     return (word_equal(BYTES_OF(expected->hash), BYTES_OF(found->hash)) ||
             rerun_expect(r, at, "a key or a value differs",
@@ -219,10 +220,10 @@ static bool rerun_expect_state(struct rerun *r, size_t at, const struct child_st
 /* U3: hashes of different versions are never compared. */
 static bool rerun_compare_state(struct rerun *r, size_t at)
 {
-    return r->child.machine != r->recorded || rerun_expect_state(r, at, &r->exchanges[at].state);
+    return r->child.machine != r->recorded || rerun_expect_state(r, at, &r->interactions[at].state);
 }
 
-/* --- the steps of probes; `at` is the exchange that a violation names --- */
+/* --- the steps of probes; `at` is the interaction that a violation names --- */
 
 static bool rerun_check(struct rerun *r, size_t at, bool has_worked)
 {
@@ -236,17 +237,17 @@ static bool rerun_start(struct rerun *r, size_t at, const struct machine_under_t
 
 static bool rerun_send(struct rerun *r, size_t first, size_t end)
 {
-    return rerun_check(r, end - 1, exchanges_send(&r->child, &r->exchanges[first], end - first));
+    return rerun_check(r, end - 1, interactions_send(&r->child, &r->interactions[first], end - first));
 }
 
-/* Make a single call for these exchanges, and compare. */
+/* Make a single call for these interactions, and compare. */
 static bool rerun_together(struct rerun *r, size_t first, size_t end)
 {
     if (!rerun_send(r, first, end)) return false;
     struct word results = r->child.answer;
     for (size_t at = first; at < end; at++) {
         struct kit_message result = kit_message_first(NO_BYTES);
-        if (at > first && r->exchanges[at].kind == EXCHANGE_QUERY) continue;
+        if (at > first && r->interactions[at].kind == INTERACTION_QUERY) continue;
         (void)kit_message_take(&results, &result);
         if (!rerun_compare_result(r, at, result)) return false;
     }
@@ -286,7 +287,7 @@ static bool rerun_move(struct rerun *r, size_t at, bool changes_process)
     return rerun_check(r, at, has_worked);
 }
 
-/* Snapshots follow the exchanges with the lowest draws. Such an exchange is still among the lowest in a shorter
+/* Snapshots follow the interactions with the lowest draws. Such an interaction is still among the lowest in a shorter
  * script. */
 static bool rerun_has_snapshot(const struct rerun *r, size_t at, unsigned snapshots)
 {
@@ -295,14 +296,14 @@ static bool rerun_has_snapshot(const struct rerun *r, size_t at, unsigned snapsh
     return lower < snapshots;
 }
 
-/* frozen_exchanges  are applied between freezing and writing, and again after the restore */
-static bool rerun_with_snapshots(struct rerun *r, unsigned snapshots, size_t frozen_exchanges, bool changes_process)
+/* frozen_interactions  are applied between freezing and writing, and again after the restore */
+static bool rerun_with_snapshots(struct rerun *r, unsigned snapshots, size_t frozen_interactions, bool changes_process)
 {
     bool passes = rerun_start(r, 0, r->recorded);
     for (size_t at = 0; passes && at < r->count; at++) {
         passes = rerun_singly(r, at, at + 1);
         if (!passes || !rerun_has_snapshot(r, at, snapshots)) continue;
-        size_t end = at + frozen_exchanges < r->count ? at + frozen_exchanges + 1 : r->count;
+        size_t end = at + frozen_interactions < r->count ? at + frozen_interactions + 1 : r->count;
         passes = rerun_check(r, at, child_process_freeze(&r->child)) && rerun_singly(r, at + 1, end) &&
                  rerun_move(r, at, changes_process) && rerun_compare_state(r, at);
     }
@@ -312,21 +313,21 @@ static bool rerun_with_snapshots(struct rerun *r, unsigned snapshots, size_t fro
 /* Some queries stay, because only they show the state of a machine without hash(). */
 static bool rerun_omits(const struct rerun *r, size_t at)
 {
-    return r->exchanges[at].kind == EXCHANGE_QUERY && at + 1 < r->count && r->origins[at].draw % 4 != 0;
+    return r->interactions[at].kind == INTERACTION_QUERY && at + 1 < r->count && r->origins[at].draw % 4 != 0;
 }
 
 static bool rerun_report_fault(struct rerun *r, size_t at, const char *type)
 {
     char text[2 * WHY_BYTES] = "";
-    exchange_explain_fault(&r->exchanges[at], type, text, sizeof text);
+    interaction_explain_fault(&r->interactions[at], type, text, sizeof text);
     return rerun_report(r, at, text);
 }
 
 static bool recording_lacks(struct rerun *r, enum guard_mistake mistake)
 {
     for (size_t at = 0; at < r->count; at++)
-        if (r->exchanges[at].state.report.mistake == mistake)
-            return rerun_report(r, at, r->exchanges[at].state.report.text);
+        if (r->interactions[at].state.report.mistake == mistake)
+            return rerun_report(r, at, r->interactions[at].state.report.text);
     return true;
 }
 
@@ -356,11 +357,11 @@ static bool probe_ticks(struct rerun *r)
 static bool probe_responses(struct rerun *r)
 {
     for (size_t at = 0; at < r->count; at++) {
-        const struct service_method *method = exchange_method(r->recorded, &r->exchanges[at]);
+        const struct service_method *method = interaction_method(r->recorded, &r->interactions[at]);
         struct buffer ignored = {0};
         char why[WHY_BYTES];
-        bool is_right = method == NULL ||
-                        call_responses_write(r->recorded, method, exchange_result(&r->exchanges[at]), &ignored, why);
+        bool is_right = method == NULL || call_responses_write(r->recorded, method,
+                                                               interaction_result(&r->interactions[at]), &ignored, why);
         buffer_close(&ignored);
         if (!is_right) return rerun_report(r, at, why);
     }
@@ -370,10 +371,10 @@ static bool probe_responses(struct rerun *r)
 static bool probe_faults(struct rerun *r)
 {
     for (size_t at = 0; at < r->count; at++) {
-        const struct exchange *exchange = &r->exchanges[at];
-        const struct kit_message result = exchange_result(exchange);
-        if (exchange->state.faulty_type[0] != 0) return rerun_report_fault(r, at, exchange->state.faulty_type);
-        if (exchange->kind == EXCHANGE_QUERY && result.number == LOCKSTEP_FAULTED)
+        const struct interaction *interaction = &r->interactions[at];
+        const struct kit_message result = interaction_result(interaction);
+        if (interaction->state.faulty_type[0] != 0) return rerun_report_fault(r, at, interaction->state.faulty_type);
+        if (interaction->kind == INTERACTION_QUERY && result.number == LOCKSTEP_FAULTED)
             return rerun_report_fault(r, at, "a query");
     }
     return true;
@@ -382,7 +383,7 @@ static bool probe_faults(struct rerun *r)
 static bool probe_addresses(struct rerun *r)
 {
     for (size_t at = 0; at < r->count; at++) {
-        struct word events = exchange_result(&r->exchanges[at]).body;
+        struct word events = interaction_result(&r->interactions[at]).body;
         struct dead_letter_line dead_letter;
         char text[2 * WHY_BYTES];
         for (struct kit_message event; kit_message_take(&events, &event);) {
@@ -402,7 +403,7 @@ static bool probe_cycles(struct rerun *r)
     for (size_t at = 0; r->recording->runner.has_cycle && at < r->count; at++) {
         struct dead_letter_line dead_letter;
         char text[3 * WHY_BYTES];
-        if (!exchange_find_cycle(&r->exchanges[at], &dead_letter)) continue;
+        if (!interaction_find_cycle(&r->interactions[at], &dead_letter)) continue;
         snprintf(text, sizeof text, "%.*s still sends `%.*s` to %.*s: %.*s",
                  WORD_SHOWN(address_text(&dead_letter.from)), WORD_WHOLE(dead_letter.message),
                  WORD_SHOWN(address_text(&dead_letter.to)), WORD_WHOLE(dead_letter.why));
@@ -432,7 +433,7 @@ static bool probe_queries(struct rerun *r)
 {
     bool passes = rerun_start(r, 0, r->machine);
     for (size_t at = 0; passes && at < r->count; at++)
-        passes = (r->exchanges[at].kind != EXCHANGE_QUERY || rerun_compare_state(r, at)) &&
+        passes = (r->interactions[at].kind != INTERACTION_QUERY || rerun_compare_state(r, at)) &&
                  (rerun_omits(r, at) || rerun_singly(r, at, at + 1));
     return passes;
 }
@@ -441,8 +442,9 @@ static bool probe_batches(struct rerun *r)
 {
     bool passes = rerun_start(r, 0, r->machine);
     for (size_t first = 0, end; passes && first < r->count; first = end) {
-        for (end = first + 1; end < r->count && r->exchanges[first].kind != EXCHANGE_QUERY; end++)
-            if (r->exchanges[end].kind == EXCHANGE_QUERY ? !rerun_omits(r, end) : r->origins[end].draw % 32 == 0) break;
+        for (end = first + 1; end < r->count && r->interactions[first].kind != INTERACTION_QUERY; end++)
+            if (r->interactions[end].kind == INTERACTION_QUERY ? !rerun_omits(r, end) : r->origins[end].draw % 32 == 0)
+                break;
         passes = rerun_together(r, first, end);
     }
     return passes;
@@ -466,7 +468,7 @@ static bool probe_restart(struct rerun *r)
 
 static bool probe_frozen(struct rerun *r)
 {
-    return rerun_with_snapshots(r, SAMPLES_MAX, FROZEN_EXCHANGES, false);
+    return rerun_with_snapshots(r, SAMPLES_MAX, FROZEN_INTERACTIONS, false);
 }
 
 /* Add the lines of all entities to the buffer. While messages wait, the entities are not final, and may differ. */
@@ -487,7 +489,7 @@ static bool probe_order(struct rerun *r)
     for (size_t at = 0; passes && at < r->count && comparisons < SAMPLES_MAX; at++) {
         r->child.page->setup.mix_seed = r->origins[at].draw;
         passes = rerun_send(r, at, at + 1);
-        if (!passes || word_equal(BYTES_OF(r->child.state.hash), BYTES_OF(r->exchanges[at].state.hash))) continue;
+        if (!passes || word_equal(BYTES_OF(r->child.state.hash), BYTES_OF(r->interactions[at].state.hash))) continue;
         comparisons++;
         bool has_waiting = false;
         passes = rerun_list(r, at, &mixed, &has_waiting) && rerun_start(r, at, r->machine) &&
@@ -673,9 +675,9 @@ bool probe_finds(const struct probe *probe, const struct recording *recording, c
                  struct violation *ret)
 {
     struct rerun r = {.recording = recording,
-                      .exchanges = ITEMS(struct exchange, recording->runner.history),
-                      .origins = ITEMS(struct exchange_origin, recording->origins),
-                      .count = ITEM_COUNT(struct exchange, recording->runner.history),
+                      .interactions = ITEMS(struct interaction, recording->runner.history),
+                      .origins = ITEMS(struct interaction_origin, recording->origins),
+                      .count = ITEM_COUNT(struct interaction, recording->runner.history),
                       .recorded = recording->runner.machine,
                       .machine = machine,
                       .violation = ret};

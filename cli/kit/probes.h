@@ -14,7 +14,7 @@ struct recording {
     const struct buffer *script;
     struct limits_counts *limits_counts; /* the probe `limits` adds to these; NULL = nobody counts */
     struct buffer *delayed_dead_letters; /* the probe `delays` adds examples to these; NULL = nobody collects */
-    struct buffer origins;               /* for each exchange of the history: its line and its random choices */
+    struct buffer origins;               /* for each interaction of the history: its line and its random choices */
     size_t line_count; /* the lines that were run, including a line at which the machine failed or had a cycle */
 };
 

@@ -96,25 +96,25 @@ static bool prompt_is_list_end(struct word line)
     return word_is(line, "{\"next\":0}") || word_is(line, "{\"next\":\"\"}");
 }
 
-static void prompt_print_exchange(const struct exchange *exchange, bool has_entities)
+static void prompt_print_interaction(const struct interaction *interaction, bool has_entities)
 {
-    struct kit_message result = exchange_result(exchange);
-    struct word payload = word_of_buffer(&exchange->payload), verb = word_split(&payload, ' ');
-    if (exchange->kind >= LOCKSTEP_TICK) {
-        printf("tick at %s\n", text_write_duration(exchange->stamp.time_ns - SCRIPT_START_NS).text);
+    struct kit_message result = interaction_result(interaction);
+    struct word payload = word_of_buffer(&interaction->payload), verb = word_split(&payload, ' ');
+    if (interaction->kind >= LOCKSTEP_TICK) {
+        printf("tick at %s\n", text_write_duration(interaction->stamp.time_ns - SCRIPT_START_NS).text);
     } else if (result.number == CHILD_UNANSWERED) {
         puts("the machine does not answer this query");
-    } else if (has_entities && exchange_is_pending(exchange)) {
+    } else if (has_entities && interaction_is_pending(interaction)) {
         puts("pending: the reply comes later");
     } else if (result.number == 0 && result.head.bytes == 0) {
         puts(has_entities && word_is(verb, ".take") ? "no job waits" : "ok");
-    } else if (result.number == 0 && exchange->kind == EXCHANGE_QUERY && exchange->entity != 0 &&
+    } else if (result.number == 0 && interaction->kind == INTERACTION_QUERY && interaction->entity != 0 &&
                word_is(verb, ".pairs")) {
         prompt_print_pairs(result.head);
     } else if (result.number == 0 && has_entities) {
         if (prompt_is_list_end(result.head)) puts("none");
         for (struct word line; entity_text_next_line(&result.head, &line);)
-            if (!prompt_is_list_end(line)) prompt_print_entities(verb, line, exchange->stamp.time_ns);
+            if (!prompt_is_list_end(line)) prompt_print_entities(verb, line, interaction->stamp.time_ns);
     } else {
         bool is_unknown = has_entities && (result.number == LOCKSTEP_NO_REPLY || result.number == LOCKSTEP_ENDED);
         if (result.number != 0) printf("%s (code %d): ", is_unknown ? "unknown" : "refused", result.number);
@@ -122,11 +122,11 @@ static void prompt_print_exchange(const struct exchange *exchange, bool has_enti
         putchar('\n');
     }
     for (struct kit_message event; kit_message_take(&result.body, &event);)
-        prompt_print_event(event, has_entities, exchange->stamp.time_ns);
+        prompt_print_event(event, has_entities, interaction->stamp.time_ns);
 }
 
 /* Begin the line of a deferred reply with the address and the message of its command. */
-static void prompt_print_deferring(const struct exchange *command)
+static void prompt_print_deferring(const struct interaction *command)
 {
     struct scan scan = scan_of((const char *)buffer_bytes(&command->payload), buffer_count(&command->payload), NULL);
     fputs("reply to ", stdout);
@@ -137,34 +137,34 @@ static void prompt_print_deferring(const struct exchange *command)
 }
 
 static void prompt_print_call(const struct machine_under_test *machine, const struct service_method *method,
-                              const struct exchange *exchange)
+                              const struct interaction *interaction)
 {
-    struct kit_message result = exchange_result(exchange);
+    struct kit_message result = interaction_result(interaction);
     struct buffer text = {0};
     call_result_write(machine, method, result, &text);
     prompt_print_bytes(word_of_buffer(&text));
     buffer_close(&text);
-    for (struct kit_message event; exchange->kind != EXCHANGE_QUERY && kit_message_take(&result.body, &event);)
+    for (struct kit_message event; interaction->kind != INTERACTION_QUERY && kit_message_take(&result.body, &event);)
         prompt_print_event(event, false, 0);
 }
 
-/* responses  a line of JSON for each response of a call; NULL = the exchange is no call
- * deferring  the command whose deferred reply the exchange has, or NULL */
-static void prompt_print_json(const struct exchange *exchange, const struct exchange *deferring, uint64_t line_number,
-                              const struct buffer *responses)
+/* responses  a line of JSON for each response of a call; NULL = the interaction is no call
+ * deferring  the command whose deferred reply the interaction has, or NULL */
+static void prompt_print_json(const struct interaction *interaction, const struct interaction *deferring,
+                              uint64_t line_number, const struct buffer *responses)
 {
-    struct kit_message result = exchange_result(exchange);
+    struct kit_message result = interaction_result(interaction);
     struct json json = json_to(stdout);
     json_object(&json, NULL);
     json_number(&json, "line", line_number);
     json_text(&json, "kind",
-              deferring != NULL                  ? "reply"
-              : exchange->kind == EXCHANGE_QUERY ? "query"
-              : exchange->kind >= LOCKSTEP_TICK  ? "tick"
-                                                 : "command");
-    json_number(&json, "position", exchange->stamp.position);
+              deferring != NULL                        ? "reply"
+              : interaction->kind == INTERACTION_QUERY ? "query"
+              : interaction->kind >= LOCKSTEP_TICK     ? "tick"
+                                                       : "command");
+    json_number(&json, "position", interaction->stamp.position);
     if (deferring != NULL) json_number(&json, "command_position", deferring->stamp.position);
-    json_number(&json, "time_ns", exchange->stamp.time_ns);
+    json_number(&json, "time_ns", interaction->stamp.time_ns);
     json_signed(&json, "code", result.number);
     if (responses == NULL || result.number != 0) json_word(&json, "reply", result.head);
     if (responses != NULL) {
@@ -174,7 +174,7 @@ static void prompt_print_json(const struct exchange *exchange, const struct exch
         json_end(&json);
     }
     json_array(&json, "events");
-    for (struct kit_message event; exchange->kind != EXCHANGE_QUERY && kit_message_take(&result.body, &event);) {
+    for (struct kit_message event; interaction->kind != INTERACTION_QUERY && kit_message_take(&result.body, &event);) {
         json_object(&json, NULL);
         json_word(&json, "name", event.head);
         json_word(&json, "content", event.body);
@@ -184,41 +184,43 @@ static void prompt_print_json(const struct exchange *exchange, const struct exch
     json_end(&json);
 }
 
-/* Print an exchange. Returns the mistake that the machine has made in it, or NULL. */
+/* Print an interaction. Returns the mistake that the machine has made in it, or NULL. */
 static const char *prompt_print(const struct cli *cli, const struct script_runner *runner,
-                                const struct exchange *exchange, unsigned line_number, char why[WHY_BYTES])
+                                const struct interaction *interaction, unsigned line_number, char why[WHY_BYTES])
 {
     const struct machine_under_test *machine = runner->machine;
-    const struct exchange *deferring =
-        exchange->deferred_by != 0 ? &ITEMS(struct exchange, runner->history)[exchange->deferred_by - 1] : NULL;
-    const struct service_method *method = exchange_method(machine, exchange);
+    const struct interaction *deferring =
+        interaction->deferred_by != 0 ? &ITEMS(struct interaction, runner->history)[interaction->deferred_by - 1]
+                                      : NULL;
+    const struct service_method *method = interaction_method(machine, interaction);
     struct buffer responses = {0};
-    bool is_right = method == NULL || call_responses_write(machine, method, exchange_result(exchange), &responses, why);
+    bool is_right =
+        method == NULL || call_responses_write(machine, method, interaction_result(interaction), &responses, why);
     if (!cli->json && deferring != NULL) prompt_print_deferring(deferring);
     if (cli->json)
-        prompt_print_json(exchange, deferring, line_number, method != NULL ? &responses : NULL);
+        prompt_print_json(interaction, deferring, line_number, method != NULL ? &responses : NULL);
     else if (method != NULL)
-        prompt_print_call(machine, method, exchange);
+        prompt_print_call(machine, method, interaction);
     else
-        prompt_print_exchange(exchange, machine->info.type_count > 0);
+        prompt_print_interaction(interaction, machine->info.type_count > 0);
     buffer_close(&responses);
-    return exchange->state.report.mistake != MISTAKE_NONE ? exchange->state.report.text : is_right ? NULL : why;
+    return interaction->state.report.mistake != MISTAKE_NONE ? interaction->state.report.text : is_right ? NULL : why;
 }
 
 /* Returns the exit code that the line deserves. */
 static int prompt_run_line(const struct cli *cli, struct script_runner *runner, const char *line, unsigned number)
 {
     char where[32], why[WHY_BYTES];
-    size_t shown = ITEM_COUNT(struct exchange, runner->history);
+    size_t shown = ITEM_COUNT(struct interaction, runner->history);
     snprintf(where, sizeof where, "line %u", number);
     fflush(stdout); /* errors and the machine's own output come after their line */
     if (!line_check(runner->machine, line, why)) return cli_fail(cli, EXIT_USAGE, where, "", "%s", why);
     runner->ticks_left = TICKS_PER_LINE;
     const char *mistake = NULL;
     bool is_alive = script_runner_run_line(runner, line);
-    for (; shown < ITEM_COUNT(struct exchange, runner->history); shown++) {
-        const struct exchange *exchange = &ITEMS(struct exchange, runner->history)[shown];
-        const char *found = prompt_print(cli, runner, exchange, number, why);
+    for (; shown < ITEM_COUNT(struct interaction, runner->history); shown++) {
+        const struct interaction *interaction = &ITEMS(struct interaction, runner->history)[shown];
+        const char *found = prompt_print(cli, runner, interaction, number, why);
         if (mistake == NULL) mistake = found;
     }
     fflush(stdout);

@@ -110,7 +110,7 @@ struct generator {
     struct buffer line;
     uint64_t first_key; /* a few keys meet often; the keys move on, because entities come to rest in a last phase */
     char queues[QUEUES_MAX][LOCKSTEP_WORD_BYTES];
-    size_t queue_count, exchanges_seen;
+    size_t queue_count, interactions_seen;
 };
 
 bool machine_under_test_locate(const struct machine_under_test *machine, const struct entity_line *entity,
@@ -264,8 +264,9 @@ static void generate_pause(struct generator *g)
 /* No rule names a queue, so the names come from events. */
 static void generator_learn_queues(struct generator *g)
 {
-    for (; g->exchanges_seen < ITEM_COUNT(struct exchange, g->runner.history); g->exchanges_seen++) {
-        struct word events = exchange_result(&ITEMS(struct exchange, g->runner.history)[g->exchanges_seen]).body;
+    for (; g->interactions_seen < ITEM_COUNT(struct interaction, g->runner.history); g->interactions_seen++) {
+        struct word events =
+            interaction_result(&ITEMS(struct interaction, g->runner.history)[g->interactions_seen]).body;
         for (struct kit_message event; kit_message_take(&events, &event);) {
             size_t i = 0;
             if (!word_is(word_split(&event.head, '/'), ".queue")) continue;

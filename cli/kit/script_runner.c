@@ -132,28 +132,28 @@ bool line_truncate_call(const struct machine_under_test *machine, struct buffer 
     return is_call;
 }
 
-/* --- exchanges --- */
+/* --- interactions --- */
 
-bool exchanges_send(struct child_process *child, const struct exchange *first, size_t count)
+bool interactions_send(struct child_process *child, const struct interaction *first, size_t count)
 {
-    if (first->kind == EXCHANGE_QUERY)
+    if (first->kind == INTERACTION_QUERY)
         return child_process_query_as(child, first->entity, first->client, word_of_buffer(&first->payload));
-    for (const struct exchange *exchange = first; exchange < first + count; exchange++)
-        if (exchange->kind != EXCHANGE_QUERY &&
-            !child_process_add_command(child, exchange->kind, exchange->entity, exchange->client, exchange->stamp,
-                                       word_of_buffer(&exchange->payload)))
+    for (const struct interaction *interaction = first; interaction < first + count; interaction++)
+        if (interaction->kind != INTERACTION_QUERY &&
+            !child_process_add_command(child, interaction->kind, interaction->entity, interaction->client,
+                                       interaction->stamp, word_of_buffer(&interaction->payload)))
             return false;
     return child_process_apply(child);
 }
 
-struct kit_message exchange_result(const struct exchange *exchange)
+struct kit_message interaction_result(const struct interaction *interaction)
 {
-    return kit_message_first(word_of_buffer(&exchange->result));
+    return kit_message_first(word_of_buffer(&interaction->result));
 }
 
-bool exchange_is_pending(const struct exchange *exchange)
+bool interaction_is_pending(const struct interaction *interaction)
 {
-    struct kit_message result = exchange_result(exchange);
+    struct kit_message result = interaction_result(interaction);
     return reply_is_pending(result.number, result.head.text, result.head.bytes);
 }
 
@@ -162,9 +162,9 @@ uint64_t event_reply_number(struct kit_message event)
     return word_is(word_split(&event.head, '/'), ".reply") ? word_to_number(event.head) : 0;
 }
 
-void exchange_explain_fault(const struct exchange *exchange, const char *type, char *text, size_t capacity)
+void interaction_explain_fault(const struct interaction *interaction, const char *type, char *text, size_t capacity)
 {
-    struct kit_message result = exchange_result(exchange);
+    struct kit_message result = interaction_result(interaction);
     struct word why = result.number == LOCKSTEP_FAULTED ? result.head : word_of("its message went back to the sender");
     struct dead_letter_line dead_letter;
     for (struct kit_message event; result.number == 0 && kit_message_take(&result.body, &event);)
@@ -173,9 +173,9 @@ void exchange_explain_fault(const struct exchange *exchange, const char *type, c
     text_append(text, capacity, "a handler of %s has a fault: %.*s", type, WORD_WHOLE(why));
 }
 
-bool exchange_find_cycle(const struct exchange *exchange, struct dead_letter_line *ret)
+bool interaction_find_cycle(const struct interaction *interaction, struct dead_letter_line *ret)
 {
-    struct word events = exchange_result(exchange).body;
+    struct word events = interaction_result(interaction).body;
     for (struct kit_message event; kit_message_take(&events, &event);)
         if (word_is(event.head, ".dead-letter") && dead_letter_line_read(event.body, ret) &&
             memmem(ret->why.text, ret->why.bytes, "look for a cycle", strlen("look for a cycle")) != NULL)
@@ -184,10 +184,10 @@ bool exchange_find_cycle(const struct exchange *exchange, struct dead_letter_lin
 }
 
 /* No client sees that the tick of a managed machine is refused. */
-static void exchange_check_tick(struct exchange *exchange)
+static void interaction_check_tick(struct interaction *interaction)
 {
-    struct kit_message result = exchange_result(exchange);
-    struct guard_report *report = &exchange->state.report;
+    struct kit_message result = interaction_result(interaction);
+    struct guard_report *report = &interaction->state.report;
     char why[160];
     if (result.number == 0) return;
     text_printable(why, sizeof why, result.head.text, result.head.bytes);
@@ -197,29 +197,29 @@ static void exchange_check_tick(struct exchange *exchange)
 
 /* --- running lines --- */
 
-/* Give the machine an exchange with this payload, and add the exchange to the history. */
-static bool script_runner_record(struct script_runner *runner, struct exchange *exchange, struct word payload)
+/* Give the machine an interaction with this payload, and add the interaction to the history. */
+static bool script_runner_record(struct script_runner *runner, struct interaction *interaction, struct word payload)
 {
-    kit_append(&exchange->payload, payload);
-    if (!exchanges_send(&runner->child, exchange, 1)) {
-        buffer_close(&exchange->payload);
+    kit_append(&interaction->payload, payload);
+    if (!interactions_send(&runner->child, interaction, 1)) {
+        buffer_close(&interaction->payload);
         return false;
     }
-    kit_append(&exchange->result, runner->child.answer);
-    exchange->state = runner->child.state;
-    if (runner->machine->info.is_managed && exchange->kind >= LOCKSTEP_TICK) exchange_check_tick(exchange);
-    if (exchange->state.report.mistake == MISTAKE_TICK) runner->ticks_left = 0; /* such ticks have no end */
-    kit_append(&runner->history, BYTES_OF(*exchange));
+    kit_append(&interaction->result, runner->child.answer);
+    interaction->state = runner->child.state;
+    if (runner->machine->info.is_managed && interaction->kind >= LOCKSTEP_TICK) interaction_check_tick(interaction);
+    if (interaction->state.report.mistake == MISTAKE_TICK) runner->ticks_left = 0; /* such ticks have no end */
+    kit_append(&runner->history, BYTES_OF(*interaction));
     return true;
 }
 
 /* The place in the history of the command whose deferred reply has this number, plus 1; 0 = there is none. */
 static size_t script_runner_find_deferring(const struct script_runner *runner, uint64_t number)
 {
-    for (size_t at = ITEM_COUNT(struct exchange, runner->history); at > 0; at--) {
-        const struct exchange *exchange = &ITEMS(struct exchange, runner->history)[at - 1];
-        struct word query = exchange_result(exchange).head;
-        if (exchange->kind != LOCKSTEP_FROM_CLIENT || !exchange_is_pending(exchange)) continue;
+    for (size_t at = ITEM_COUNT(struct interaction, runner->history); at > 0; at--) {
+        const struct interaction *interaction = &ITEMS(struct interaction, runner->history)[at - 1];
+        struct word query = interaction_result(interaction).head;
+        if (interaction->kind != LOCKSTEP_FROM_CLIENT || !interaction_is_pending(interaction)) continue;
         (void)word_split(&query, ' '); /* .reply ADDRESS NUMBER */
         (void)word_split(&query, ' ');
         if (word_to_number(query) == number) return at;
@@ -234,26 +234,26 @@ static bool script_runner_fetch_replies(struct script_runner *runner, struct wor
         uint64_t number = event_reply_number(event);
         size_t deferred_by = number != 0 ? script_runner_find_deferring(runner, number) : 0;
         if (deferred_by == 0) continue;
-        const struct exchange *command = &ITEMS(struct exchange, runner->history)[deferred_by - 1];
-        struct exchange query = {.kind = EXCHANGE_QUERY, .stamp = runner->now, .deferred_by = deferred_by};
+        const struct interaction *command = &ITEMS(struct interaction, runner->history)[deferred_by - 1];
+        struct interaction query = {.kind = INTERACTION_QUERY, .stamp = runner->now, .deferred_by = deferred_by};
         strcpy(query.client, command->client);
-        if (!script_runner_record(runner, &query, exchange_result(command).head)) return false;
+        if (!script_runner_record(runner, &query, interaction_result(command).head)) return false;
     }
     return true;
 }
 
 static bool script_runner_submit_for(struct script_runner *runner, int32_t kind, uint64_t entity, struct word payload)
 {
-    runner->now.position += kind != EXCHANGE_QUERY;
-    struct exchange exchange = {.kind = kind, .entity = entity, .stamp = runner->now};
-    if (kind == LOCKSTEP_FROM_CLIENT || kind == EXCHANGE_QUERY) strcpy(exchange.client, runner->client);
-    if (!script_runner_record(runner, &exchange, payload)) return false;
+    runner->now.position += kind != INTERACTION_QUERY;
+    struct interaction interaction = {.kind = kind, .entity = entity, .stamp = runner->now};
+    if (kind == LOCKSTEP_FROM_CLIENT || kind == INTERACTION_QUERY) strcpy(interaction.client, runner->client);
+    if (!script_runner_record(runner, &interaction, payload)) return false;
     if (runner->machine->info.type_count == 0) return true;
-    if (exchange_find_cycle(&exchange, &(struct dead_letter_line){0})) {
+    if (interaction_find_cycle(&interaction, &(struct dead_letter_line){0})) {
         runner->has_cycle = true;
         runner->ticks_left = 0; /* a timer may begin the cycle again and again */
     }
-    return script_runner_fetch_replies(runner, exchange_result(&exchange).body);
+    return script_runner_fetch_replies(runner, interaction_result(&interaction).body);
 }
 
 static bool script_runner_submit(struct script_runner *runner, int32_t kind, struct word payload)
@@ -315,10 +315,10 @@ static bool script_runner_work(struct script_runner *runner, struct word reply)
     struct word queue = word_split(&reply, ' ');
     struct buffer take = {0}, done = {0};
     struct job_line job;
-    const size_t at = ITEM_COUNT(struct exchange, runner->history);
+    const size_t at = ITEM_COUNT(struct interaction, runner->history);
     kit_print(&take, ".take %.*s", WORD_WHOLE(queue));
     bool is_alive = script_runner_submit(runner, LOCKSTEP_FROM_CLIENT, word_of_buffer(&take));
-    if (is_alive && job_line_read(exchange_result(&ITEMS(struct exchange, runner->history)[at]).head, &job)) {
+    if (is_alive && job_line_read(interaction_result(&ITEMS(struct interaction, runner->history)[at]).head, &job)) {
         kit_print(&done, ".done %.*s %.*s", WORD_WHOLE(job.id), WORD_WHOLE(reply));
         is_alive = script_runner_submit(runner, LOCKSTEP_FROM_CLIENT, word_of_buffer(&done));
     }
@@ -337,7 +337,8 @@ bool script_runner_run_line(struct script_runner *runner, const char *text)
         if (line.method != NULL) call_payload_write(line.method, word_of_buffer(&line.payload), &call);
         struct word payload = word_of_buffer(line.method != NULL ? &call : &line.payload);
         strcpy(runner->client, line.client);
-        if (line.kind == LINE_QUERY) is_alive = script_runner_submit_for(runner, EXCHANGE_QUERY, line.entity, payload);
+        if (line.kind == LINE_QUERY)
+            is_alive = script_runner_submit_for(runner, INTERACTION_QUERY, line.entity, payload);
         if (line.kind == LINE_COMMAND || line.kind == LINE_OPERATOR)
             is_alive = script_runner_submit_for(runner, LOCKSTEP_FROM_CLIENT, line.entity, payload);
         if (line.kind == LINE_WORK) is_alive = script_runner_work(runner, payload);
@@ -356,10 +357,10 @@ bool script_runner_operate(struct script_runner *runner, struct word command)
 
 bool script_runner_restart(struct script_runner *runner)
 {
-    const struct exchange *history = ITEMS(struct exchange, runner->history);
+    const struct interaction *history = ITEMS(struct interaction, runner->history);
     bool is_alive = child_process_start(&runner->child, runner->machine, (struct child_setup){0});
-    for (size_t i = 0; is_alive && i < ITEM_COUNT(struct exchange, runner->history); i++)
-        is_alive = history[i].kind == EXCHANGE_QUERY || exchanges_send(&runner->child, &history[i], 1);
+    for (size_t i = 0; is_alive && i < ITEM_COUNT(struct interaction, runner->history); i++)
+        is_alive = history[i].kind == INTERACTION_QUERY || interactions_send(&runner->child, &history[i], 1);
     return is_alive;
 }
 
@@ -377,8 +378,8 @@ bool script_runner_open_test(struct script_runner *runner, const struct machine_
 
 void script_runner_close(struct script_runner *runner)
 {
-    struct exchange *history = ITEMS(struct exchange, runner->history);
-    for (size_t i = 0; i < ITEM_COUNT(struct exchange, runner->history); i++) {
+    struct interaction *history = ITEMS(struct interaction, runner->history);
+    for (size_t i = 0; i < ITEM_COUNT(struct interaction, runner->history); i++) {
         buffer_close(&history[i].payload);
         buffer_close(&history[i].result);
     }

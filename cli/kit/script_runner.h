@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* script_runner.h - runs the lines of a script in a child process. The script runner acts as leader, clock and worker:
- * a line becomes commands, ticks or a query, and each of those becomes an exchange in the history: the input and the
+ * a line becomes commands, ticks or a query, and each of those becomes an interaction in the history: the input and the
  * machine's result.
  * Thread: main. */
 #ifndef LOCKSTEP_CLI_KIT_SCRIPT_RUNNER_H
@@ -34,10 +34,10 @@
 #define LINES_HELP LINES_HELP_COMMON LINES_HELP_MANAGED LINES_HELP_SERVICE LINES_HELP_ENTITIES
 
 #define SCRIPT_START_NS LOCKSTEP_SECONDS(1735689600) /* 2025-01-01 00:00 UTC */
-enum { EXCHANGE_QUERY = -1 };
+enum { INTERACTION_QUERY = -1 };
 
-struct exchange {
-    int32_t kind;    /* enum lockstep_kind, or EXCHANGE_QUERY */
+struct interaction {
+    int32_t kind;    /* enum lockstep_kind, or INTERACTION_QUERY */
     uint64_t entity; /* 0, LOCKSTEP_ENTITY_OPERATOR or ENTITY_CALL */
     char client[COMMAND_CLIENT_BYTES_MAX];
     struct child_stamp stamp;
@@ -49,7 +49,7 @@ struct exchange {
 struct script_runner {
     const struct machine_under_test *machine;
     struct child_process child;
-    struct buffer history; /* of struct exchange; a call that failed has no exchange */
+    struct buffer history; /* of struct interaction; a call that failed has no interaction */
     struct child_stamp now;
     char client[COMMAND_CLIENT_BYTES_MAX]; /* of the line that is being run */
     uint64_t tick_ns;                      /* of the last tick */
@@ -81,17 +81,17 @@ bool line_check(const struct machine_under_test *machine, const char *line, char
  * true. */
 bool line_truncate_call(const struct machine_under_test *machine, struct buffer *line, uint64_t kept);
 
-/* Give a child process a single query, or a batch: the commands among these exchanges. */
-bool exchanges_send(struct child_process *child, const struct exchange *first, size_t count);
+/* Give a child process a single query, or a batch: the commands among these interactions. */
+bool interactions_send(struct child_process *child, const struct interaction *first, size_t count);
 /* The code, the reply as head, and the events as body. */
-struct kit_message exchange_result(const struct exchange *exchange);
-/* Whether the exchange's reply is deferred. */
-bool exchange_is_pending(const struct exchange *exchange);
+struct kit_message interaction_result(const struct interaction *interaction);
+/* Whether the interaction's reply is deferred. */
+bool interaction_is_pending(const struct interaction *interaction);
 /* The number in the name of an event that announces a deferred reply; 0 = it is another event. */
 uint64_t event_reply_number(struct kit_message event);
-/* A handler of this type has had a fault in the exchange. Add a sentence with the reason to the text. */
-void exchange_explain_fault(const struct exchange *exchange, const char *type, char *text, size_t capacity);
+/* A handler of this type has had a fault in the interaction. Add a sentence with the reason to the text. */
+void interaction_explain_fault(const struct interaction *interaction, const char *type, char *text, size_t capacity);
 /* Find a dead letter that has ended a cycle. */
-bool exchange_find_cycle(const struct exchange *exchange, struct dead_letter_line *ret);
+bool interaction_find_cycle(const struct interaction *interaction, struct dead_letter_line *ret);
 
 #endif

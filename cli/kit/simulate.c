@@ -19,12 +19,12 @@ static bool simulator_write(const struct script_runner *runner, int32_t kind, co
 {
     FILE *file = fopen(strchr(flag, '=') + 1, "we");
     bool has_lines = false;
-    for (size_t i = 0; file != NULL && i < ITEM_COUNT(struct exchange, runner->history); i++) {
-        const struct exchange *exchange = &ITEMS(struct exchange, runner->history)[i];
-        struct word line = word_of_buffer(&exchange->payload);
-        if (exchange->kind == kind && memchr(line.text, 0, line.bytes) == NULL &&
+    for (size_t i = 0; file != NULL && i < ITEM_COUNT(struct interaction, runner->history); i++) {
+        const struct interaction *interaction = &ITEMS(struct interaction, runner->history)[i];
+        struct word line = word_of_buffer(&interaction->payload);
+        if (interaction->kind == kind && memchr(line.text, 0, line.bytes) == NULL &&
             memchr(line.text, '\n', line.bytes) == NULL)
-            has_lines |= fprintf(file, "%s%.*s\n", exchange->entity != 0 ? "! " : "", WORD_WHOLE(line)) > 1;
+            has_lines |= fprintf(file, "%s%.*s\n", interaction->entity != 0 ? "! " : "", WORD_WHOLE(line)) > 1;
     }
     return file != NULL && fclose(file) == 0 && has_lines;
 }
@@ -32,7 +32,7 @@ static bool simulator_write(const struct script_runner *runner, int32_t kind, co
 /* The simulator lies beside this program when both are installed, and further down in a build folder. */
 _Noreturn static void simulator_execute(const char **arguments)
 {
-    static const char *const places[] = {"", "/tests/sim"};
+    static const char *const places[] = {"", "/tests/model/sim"};
     char program[PATH_MAX] = "", path[ARGUMENT_BYTES];
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
     (void)dup2(STDERR_FILENO, STDOUT_FILENO);
@@ -59,7 +59,7 @@ const char *simulator_run(const struct script_runner *runner, uint64_t first_see
     snprintf(commands, sizeof commands, "--commands=%s/commands", folder);
     snprintf(queries, sizeof queries, "--queries=%s/queries", folder);
     if (simulator_write(runner, LOCKSTEP_FROM_CLIENT, commands)) *end++ = commands;
-    if (simulator_write(runner, EXCHANGE_QUERY, queries)) *end = queries;
+    if (simulator_write(runner, INTERACTION_QUERY, queries)) *end = queries;
     pid_t pid = fork();
     if (pid == 0) simulator_execute(arguments);
     while (pid > 0 && waitpid(pid, &status, 0) < 0 && errno == EINTR) continue;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* simulate.h - hands a machine to lockstep-sim, which runs whole clusters with faults (tests/sim/README.md). Thread: main. */
+/* simulate.h - hands a machine to lockstep-sim, which runs whole clusters with faults (tests/model/sim/README.md). Thread: main. */
 #ifndef LOCKSTEP_CLI_KIT_SIMULATE_H
 #define LOCKSTEP_CLI_KIT_SIMULATE_H
 

@@ -139,18 +139,19 @@ static bool test_counts_dead_letter(const struct machine_test *test, struct kit_
 }
 
 /* These numbers tell the author how much a passed test is worth. */
-static void test_count(struct machine_test *test, const struct exchange *exchange)
+static void test_count(struct machine_test *test, const struct interaction *interaction)
 {
-    struct kit_message result = exchange_result(exchange);
+    struct kit_message result = interaction_result(interaction);
     struct entity_line entity;
     uint32_t type, phase;
-    test->commands += exchange->kind == LOCKSTEP_FROM_CLIENT;
-    test->refusals += exchange->kind == LOCKSTEP_FROM_CLIENT && result.number != 0 && !exchange_is_pending(exchange);
-    test->ticks += exchange->kind == LOCKSTEP_TICK;
-    test->queries += exchange->kind == EXCHANGE_QUERY && exchange->deferred_by == 0;
-    const struct service_method *method = exchange_method(&test->machine, exchange);
+    test->commands += interaction->kind == LOCKSTEP_FROM_CLIENT;
+    test->refusals +=
+        interaction->kind == LOCKSTEP_FROM_CLIENT && result.number != 0 && !interaction_is_pending(interaction);
+    test->ticks += interaction->kind == LOCKSTEP_TICK;
+    test->queries += interaction->kind == INTERACTION_QUERY && interaction->deferred_by == 0;
+    const struct service_method *method = interaction_method(&test->machine, interaction);
     if (method != NULL) test->has_answered[method - test->machine.service->methods] |= result.number == 0;
-    if (exchange->kind == EXCHANGE_QUERY && exchange->entity == 0) {
+    if (interaction->kind == INTERACTION_QUERY && interaction->entity == 0) {
         test->own_queries++;
         test->own_answers += result.number == 0;
     }
@@ -173,9 +174,10 @@ static void test_rounds(struct machine_test *test, struct machine_under_test *re
         test_record(test, recorded, round % 2 == 0, &recording);
         recording.limits_counts = &test->limits;
         recording.delayed_dead_letters = &test->delayed_dead_letters;
-        /* With entities, the first exchange is the kit's own. */
-        for (size_t i = recorded->info.type_count > 0; i < ITEM_COUNT(struct exchange, recording.runner.history); i++)
-            test_count(test, &ITEMS(struct exchange, recording.runner.history)[i]);
+        /* With entities, the first interaction is the kit's own. */
+        for (size_t i = recorded->info.type_count > 0; i < ITEM_COUNT(struct interaction, recording.runner.history);
+             i++)
+            test_count(test, &ITEMS(struct interaction, recording.runner.history)[i]);
         for (unsigned i = 0; failure->probe == NULL && probes[i].name != NULL; i++)
             if ((wanted >> i & 1) != 0 && probe_finds(&probes[i], &recording, &test->machine, &failure->violation))
                 failure->probe = &probes[i];

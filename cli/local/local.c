@@ -15,11 +15,11 @@
 
 #include "base/text.h"
 #include "cli/common/admin.h"
-#include "cli/common/group_client.h"
+#include "cli/shards/group_client.h"
 #include "cli/local/local_cluster.h"
 #include "cli/common/output.h"
-#include "statemachine/confinement.h"
-#include "statemachine/plugin.h"
+#include "statemachine/runner/confinement.h"
+#include "statemachine/runner/plugin.h"
 
 enum { LOCAL_WRITABLE_MS = 30000, LOCAL_STOP_MS = 12000, LOCAL_ASK_MS = 2000, LOCAL_SHARDS_MAX = 16 };
 

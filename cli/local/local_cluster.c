@@ -27,8 +27,8 @@
 #include "base/config.h"
 #include "base/text.h"
 #include "cli/common/cli.h"
-#include "proto/certificate.h"
-#include "statemachine/plugin.h"
+#include "proto/tls/certificate.h"
+#include "statemachine/runner/plugin.h"
 
 enum { PORT_DEFAULT = 7401, PORT_ANY_FIRST = 10000, PORT_ANY_LAST = 14500, NODES_DEFAULT = 3 };
 

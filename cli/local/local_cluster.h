@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* local_cluster.h - a cluster of real `lockstep serve` processes on this host: created, started, watched, stopped. Used by
- * local, bench and tests/demo. Thread: main. Owns: the child processes. The kernel kills them when this process dies,
+ * local, bench and tests/system/demo. Thread: main. Owns: the child processes. The kernel kills them when this process dies,
  * however that happens. Each child has its own process group, so that Ctrl-C reaches this process alone. */
 #ifndef LOCKSTEP_CLI_LOCAL_LOCAL_CLUSTER_H
 #define LOCKSTEP_CLI_LOCAL_LOCAL_CLUSTER_H

@@ -8,8 +8,8 @@
 #include "base/text.h"
 #include "cli/common/cli.h"
 #include "cli/common/output.h"
-#include "proto/certificate.h"
-#include "transport/tcp.h"
+#include "proto/tls/certificate.h"
+#include "transport/tcp/tcp.h"
 
 #define SECOND_NS    UINT64_C(1000000000)
 #define VALID_NS_MAX (SECOND_NS * CERTIFICATE_DAY_S * 36500)

@@ -20,7 +20,7 @@
 #include "cli/node/serve.h"
 #include "server/credentials.h"
 #include "server/folders.h"
-#include "transport/tcp.h"
+#include "transport/tcp/tcp.h"
 
 enum { CHECK_FLUSHES = 100, CHECK_FLUSH_MS_MAX = 100, CHECK_TEXT_COLUMN = 23 };
 

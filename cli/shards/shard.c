@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* shard.c - `lockstep shard add`, `rebalance`, `remove`, `pause`, `resume` and `rejoin`. shards/group.h does the work. */
+/* shard.c - `lockstep shard add`, `rebalance`, `remove`, `pause`, `resume` and `rejoin`. cli/shards/group.h does the work. */
 #include <inttypes.h>
 
 #include "base/text.h"
-#include "cli/common/group_client.h"
+#include "cli/shards/group_client.h"
 #include "cli/common/output.h"
 
 #define MOVE_TIMEOUT "10s for a request, 60s for a move"

@@ -7,7 +7,7 @@
 #include "base/text.h"
 #include "cli/common/admin.h"
 #include "cli/common/entity_text.h"
-#include "cli/common/group_client.h"
+#include "cli/shards/group_client.h"
 #include "cli/common/output.h"
 
 enum { RATE_MS = 300, BUCKETS_SHOWN = 20 };

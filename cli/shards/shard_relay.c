@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* shard_relay.c - `lockstep shard relay`: the connections and the clock for shards/relay.h.
+/* shard_relay.c - `lockstep shard relay`: the connections and the clock for cli/shards/relay.h.
  * Thread: main. Owns: a client for the home shard, and one for each other shard. */
 #include <inttypes.h>
 #include <poll.h>
@@ -11,9 +11,9 @@
 #include <sys/prctl.h>
 #include <unistd.h>
 
-#include "cli/common/group_client.h"
+#include "cli/shards/group_client.h"
 #include "lockstep/machine.h"
-#include "shards/relay.h"
+#include "cli/shards/relay.h"
 
 #define QUIET_NS   UINT64_C(60000000000) /* between two complaints about one shard */
 #define TROUBLE_NS UINT64_C(3000000000)  /* longer than an election */
@@ -36,14 +36,14 @@ static struct {
         char *endpoints;
         uint64_t failing_ns, said_ns;      /* 0 = the last request has not failed; nothing was said */
     } links[SHARDS_MAX + 1];               /* 0 = home */
-    struct relay_link *lanes[RELAY_LANES]; /* that has the lane's request */
+    struct relay_link *slots[RELAY_SLOTS]; /* that has the slot's request */
 } carrier;
 
 static void carrier_answered(void *context, const struct lockstep_result *result)
 {
-    struct relay_link **lane = context, *link = *lane;
+    struct relay_link **slot = context, *link = *slot;
     const uint64_t now_ns = cli_now_ns();
-    relay_answered(carrier.relay, (uint32_t)(lane - carrier.lanes), result, now_ns);
+    relay_answered(carrier.relay, (uint32_t)(slot - carrier.slots), result, now_ns);
     /* A pause and a fence are the operator's own doing. */
     if (result->error == 0 && (result->code == 0 || result->code == LOCKSTEP_FENCED)) {
         link->failing_ns = 0;
@@ -75,23 +75,23 @@ static int carrier_connect(struct relay_link *link, const char *endpoints, char 
 static void carrier_send(const struct relay_request *request)
 {
     char why[1024] = "";
-    struct relay_link **lane = &carrier.lanes[request->lane], *link = *lane = &carrier.links[request->shard];
+    struct relay_link **slot = &carrier.slots[request->slot], *link = *slot = &carrier.links[request->shard];
     int rc = request->shard != 0 ? carrier_connect(link, request->endpoints, why, sizeof why) : 0;
     carrier.last = MAX(carrier.last, request->shard);
     if (rc == 0 && request->is_query)
         rc = lockstep_query(link->client,
                             &(struct lockstep_query){
                                 .query = request->text, .query_bytes = request->bytes, .entity = LOCKSTEP_ENTITY_RELAY},
-                            carrier_answered, lane);
+                            carrier_answered, slot);
     else if (rc == 0)
         rc = lockstep_propose(link->client,
                               &(struct lockstep_proposal){.command = request->text,
                                                           .command_bytes = request->bytes,
                                                           .entity = LOCKSTEP_ENTITY_RELAY},
-                              carrier_answered, lane);
+                              carrier_answered, slot);
     if (rc != 0)
         carrier_answered(
-            lane, &(struct lockstep_result){.error = rc, .text = link->client == NULL ? why : lockstep_error_text(rc)});
+            slot, &(struct lockstep_result){.error = rc, .text = link->client == NULL ? why : lockstep_error_text(rc)});
 }
 
 static void carrier_woken(void *context, const struct lockstep_event *event)

@@ -9,7 +9,7 @@
 
 #include "base/text.h"
 #include "lockstep/errors.h"
-#include "statemachine/entities/record.h"
+#include "statemachine/entities/records/record.h"
 
 static const char *const permission_names[] = {"monitor", "read",   "write",  "operate", "recover",
                                                "tail",    "deploy", "backup", "shard"};

@@ -6,7 +6,7 @@
 
 #include "base/config.h"
 #include "lockstep/service.h"
-#include "proto/certificate_map.h"
+#include "proto/tls/certificate_map.h"
 #include "proto/rpc.h"
 
 enum {

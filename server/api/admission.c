@@ -11,7 +11,7 @@
 #include "base/text.h"
 #include "server/api/internal.h"
 #include "statemachine/entities/entities.h"
-#include "statemachine/history.h"
+#include "server/watch/history.h"
 
 enum {
     ADMISSION_QUIET_MS = 10000,
@@ -218,7 +218,7 @@ int admission_check_command(struct call *call, const struct propose_request *req
 int admission_check_method(struct call *call)
 {
     if ((call->unlimited_permissions & call->permission) != 0) return 0;
-    if (call->permission == invocation_permission(NULL)) return 0; /* checked again when the method is known */
+    if (call->permission == service_call_permission(NULL)) return 0; /* checked again when the method is known */
     const struct connection *connection = call->connection;
     const char *word = access_permission_name(call->permission);
     if ((admission_unlimited_permissions(connection) & call->permission) != 0) return 0; /* granted meanwhile */
@@ -273,7 +273,7 @@ static void admission_dismiss(struct connection *connection, char *why)
         grpc_conn_visit(connection->grpc, admission_call_dismiss, why);
         grpc_conn_drain(connection->grpc);
     }
-    if (connection->http_call != NULL) call_finish(connection->http_call, GRPC_UNAVAILABLE, why);
+    if (connection->running_call != NULL) call_finish(connection->running_call, GRPC_UNAVAILABLE, why);
     connection->last_answer = true;
     connection_touch(connection);
 }
@@ -303,7 +303,7 @@ void admission_review(struct connection *connection)
     if (connection->pass.generation != options->access->generation) {
         connection->pass.generation = options->access->generation;
         if (connection->grpc != NULL) grpc_conn_visit(connection->grpc, admission_grpc_review, NULL);
-        if (connection->http_call != NULL) admission_call_review(connection->http_call);
+        if (connection->running_call != NULL) admission_call_review(connection->running_call);
     }
     admission_certificate_review(connection);
 }

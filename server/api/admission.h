@@ -4,9 +4,9 @@
 #ifndef LOCKSTEP_SERVER_API_ADMISSION_H
 #define LOCKSTEP_SERVER_API_ADMISSION_H
 
-#include "proto/grpc.h"
+#include "proto/grpc/grpc.h"
 #include "proto/rpc.h"
-#include "proto/tls.h"
+#include "proto/tls/tls.h"
 #include "server/node/node.h"
 
 struct call;

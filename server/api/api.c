@@ -16,7 +16,7 @@
  *     socket, new connections in the listener. Clients take turns, and so do the connections of a client (quotas.h); a
  *     connection gets a slice of input and a buffer of output.
  *   - An HTTP/1.1 request is answered after its client has taken the previous answer.
- *   - Every connection has limits for memory (grpc_server.h, and the pool) and for time. A connection is closed and
+ *   - Every connection has limits for memory (grpc/server.h, and the pool) and for time. A connection is closed and
  *     counted if its client sends no request, does not read its answers, or has had no call for long.
  *   - If the socket takes only a part of a write, the rest is copied and libuv finishes it. Until then no more
  *     output is taken from the codec, so a client that does not read costs at most this copy beyond the codec's
@@ -37,7 +37,7 @@
 #include "base/text.h"
 #include "proto/own_socket.h"
 #include "server/api/internal.h"
-#include "transport/tcp.h"
+#include "transport/tcp/tcp.h"
 
 enum { BACKLOG = 4096, SCAN_MS = 1000, KEEPALIVE_SECONDS = 60, REFUSALS_QUIET_MS = 10000, MONITOR_DEFER_SECONDS = 3 };
 enum {
@@ -70,9 +70,9 @@ void api_handle_closed(struct api *api)
     pool_close(&api->pool);
     pool_close(&api->quotas.monitor.memory);
     arena_close(&api->unpack);
-    buffer_close(&api->invocations.query);
-    buffer_close(&api->invocations.status);
-    buffer_close(&api->exchange_text);
+    buffer_close(&api->service_calls.query);
+    buffer_close(&api->service_calls.status);
+    buffer_close(&api->http_call_text);
     free(api->works);
     free(api);
 }
@@ -81,7 +81,7 @@ void api_handle_closed(struct api *api)
 
 void connection_answered(struct connection *connection)
 {
-    if (connection->closed && connection->asked + connection->asked_queries == 0 && connection->exchange == NULL)
+    if (connection->closed && connection->asked + connection->asked_queries == 0 && connection->http_call == NULL)
         api_connection_free(connection);
 }
 
@@ -104,7 +104,7 @@ static void api_connection_close(struct connection *connection)
     connection->closing = true;
     grpc_conn_close(connection->grpc); /* cancels the connection's calls */
     connection->grpc = NULL;
-    exchange_close(connection);
+    http_call_close(connection);
     admission_leave(connection);
     unidentified_remove(connection);
     pool_give(&connection->budget, connection->in);
@@ -398,8 +398,8 @@ static size_t produce(struct connection *connection, uint8_t *to, size_t capacit
 {
     if (connection->kind == CONNECTION_GRPC) return grpc_conn_send(connection->grpc, to, capacity);
     if (connection->kind != CONNECTION_HTTP1) return 0;
-    if (connection->http.bytes == NULL && connection->exchange != NULL) exchange_advance(connection);
-    if (connection->http.bytes == NULL && connection->exchange == NULL && !connection->last_answer &&
+    if (connection->http.bytes == NULL && connection->http_call != NULL) http_call_advance(connection);
+    if (connection->http.bytes == NULL && connection->http_call == NULL && !connection->last_answer &&
         in_count(connection) > 0)
         in_drop(connection, http_answer(connection, connection->in + connection->in_first, in_count(connection)));
     size_t n = http_send(connection, to, capacity);
@@ -412,7 +412,7 @@ static size_t produce(struct connection *connection, uint8_t *to, size_t capacit
 /* Whether the connection ends when all output is written. */
 static bool connection_is_over(const struct connection *connection)
 {
-    if (connection->exchange != NULL) return false;
+    if (connection->http_call != NULL) return false;
     if (connection->last_answer || connection->half_closed) return true;
     return connection->kind == CONNECTION_GRPC && grpc_conn_finished(connection->grpc);
 }
@@ -447,7 +447,7 @@ static void connection_linger(struct connection *connection)
 
 static bool has_output(const struct connection *connection)
 {
-    if (connection->writing || connection->http.bytes != NULL || exchange_has_output(connection)) return true;
+    if (connection->writing || connection->http.bytes != NULL || http_call_has_output(connection)) return true;
     return connection->kind == CONNECTION_GRPC && grpc_conn_queued_bytes(connection->grpc) > 0;
 }
 
@@ -513,7 +513,7 @@ static bool connection_flush(struct connection *connection)
 
 static bool connection_is_idle(const struct connection *connection)
 {
-    if (connection->queue == QUEUE_DIRTY || has_output(connection) || connection->exchange != NULL) return false;
+    if (connection->queue == QUEUE_DIRTY || has_output(connection) || connection->http_call != NULL) return false;
     return connection->grpc == NULL || grpc_conn_call_count(connection->grpc) == 0;
 }
 
@@ -721,7 +721,7 @@ static void look_at(struct connection *connection, uint64_t now_ns)
     if (is_deaf(connection, now_ns)) {
         api->counters.closed_deaf++;
         api_connection_close(connection);
-    } else if (connection->exchange != NULL && !in_is_full(connection)) {
+    } else if (connection->http_call != NULL && !in_is_full(connection)) {
         connection->active_ns = now_ns; /* with full input, the client's end would go unnoticed */
     } else if (connection->awaited_ns != 0) {
         connection_touch(connection);
@@ -806,12 +806,12 @@ static void on_proposed(void *api, uint64_t tag, const struct reply *outcome)
         return;
     }
     struct call *call = work_of(api, tag)->call;
-    if (call != NULL && kind == WORK_CALL) invocation_expect(call, (uint32_t)tag);
+    if (call != NULL && kind == WORK_CALL) service_call_expect(call, (uint32_t)tag);
     call = work_conclude(api, tag);
     if (call != NULL && kind == WORK_SESSION) session_answered(call, outcome);
     if (call != NULL && kind == WORK_REWIND) rewind_answered(call, outcome);
     if (call != NULL && kind == WORK_PROPOSE) propose_answered(call, outcome);
-    if (call != NULL && kind == WORK_CALL) invocation_applied(call, outcome);
+    if (call != NULL && kind == WORK_CALL) service_call_applied(call, outcome);
 }
 
 static void on_queried(void *api, uint64_t tag, const struct reply *answer)
@@ -820,14 +820,14 @@ static void on_queried(void *api, uint64_t tag, const struct reply *answer)
     struct call *call = work_conclude(api, tag);
     if (call != NULL && kind == WORK_OUTCOME) outcome_answered(call, answer);
     if (call != NULL && kind == WORK_QUERY) query_answered(call, answer);
-    if (call != NULL && kind == WORK_STEP) invocation_stepped(call, answer);
+    if (call != NULL && kind == WORK_STEP) service_call_stepped(call, answer);
     if (call != NULL && kind == WORK_REPLY) waiter_answered(call, answer);
 }
 
 static void on_query_chunk(void *api, uint64_t tag, const struct reply *answer)
 {
     const struct work *work = work_of(api, tag);
-    if (work->call != NULL && work->kind == WORK_STEP) invocation_chunk_came(work->call, answer);
+    if (work->call != NULL && work->kind == WORK_STEP) service_call_chunk_came(work->call, answer);
 }
 
 static void on_transferred(void *api, uint64_t tag, int error)
@@ -949,13 +949,13 @@ int api_open(const struct api_options *options, struct api **ret, char *why, siz
     unidentified_open(&api->unidentified);
     TAILQ_INIT(&api->monitors);
     TAILQ_INIT(&api->waiting);
-    TAILQ_INIT(&api->invocations.ready);
-    TAILQ_INIT(&api->invocations.delayed);
+    TAILQ_INIT(&api->service_calls.ready);
+    TAILQ_INIT(&api->service_calls.delayed);
     TAILQ_INIT(&api->waiters.ready);
     TAILQ_INIT(&api->waiters.delayed);
-    buffer_open(&api->invocations.query, API_POOL_BYTES_MAX);
-    buffer_open(&api->invocations.status, API_POOL_BYTES_MAX);
-    buffer_open(&api->exchange_text, api->options.http_body_bytes_max);
+    buffer_open(&api->service_calls.query, API_POOL_BYTES_MAX);
+    buffer_open(&api->service_calls.status, API_POOL_BYTES_MAX);
+    buffer_open(&api->http_call_text, api->options.http_body_bytes_max);
     audit_open(api);
     pool_open(&api->pool, API_POOL_BYTES_MAX);
     api->work_count = options->proposals_max + options->queries_max +
@@ -1012,14 +1012,14 @@ void api_flush(struct api *api)
         health_tell(api);
         calls_retry(api);
     }
-    invocations_serve(api);
+    service_calls_serve(api);
     bool waiters_wait = waiters_serve(api);
     connections_serve(api);
     bool offered = ports_catch_up(api);
     api->begun_ns = 0; /* the next read starts the time for reading */
     unidentified_assign_slots(api);
     if (quotas_are_due(&api->quotas) || watchers_are_due(api) || waiters_wait || offered ||
-        !TAILQ_EMPTY(&api->invocations.ready))
+        !TAILQ_EMPTY(&api->service_calls.ready))
         uv_idle_start(&api->busy, on_busy);
     else
         uv_idle_stop(&api->busy);

@@ -18,7 +18,7 @@
 #include <uv.h>
 
 #include "base/buffer.h"
-#include "proto/tls.h"
+#include "proto/tls/tls.h"
 #include "server/api/access.h"
 #include "server/node/node.h"
 

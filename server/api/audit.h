@@ -9,7 +9,7 @@
 #include <uv.h>
 
 #include "base/buffer.h"
-#include "proto/grpc.h"
+#include "proto/grpc/grpc.h"
 #include "proto/unpack.h"
 
 struct call;

@@ -157,11 +157,11 @@ static void http_continue(struct connection *connection)
 }
 
 /* SV4: whether the request stays in the input, because the machine will soon tell its paths. */
-static bool http_awaits_machine(struct connection *connection, const struct exchange_target *target)
+static bool http_awaits_machine(struct connection *connection, const struct http_call_target *target)
 {
     uint64_t now_ns = api_now_ns(connection->api);
     if (connection->awaited_ns == 0) connection->awaited_ns = now_ns;
-    if (target->kind != EXCHANGE_TOO_EARLY ||
+    if (target->kind != HTTP_CALL_TOO_EARLY ||
         now_ns - connection->awaited_ns >= (uint64_t)HTTP_MACHINE_WAIT_MS * API_MS)
         connection->awaited_ns = 0;
     return connection->awaited_ns != 0;
@@ -178,12 +178,12 @@ size_t http_answer(struct connection *connection, const uint8_t *bytes, size_t n
     if (status == 100) http_continue(connection);
     if (status < 200) return 0;
     bool is_call = status == 200 && connection->port != PORT_MONITOR && http_route_find(&request) == NULL;
-    const struct exchange_target target = is_call ? exchange_target_of(api, &request) : (struct exchange_target){0};
+    const struct http_call_target target = is_call ? http_call_target_of(api, &request) : (struct http_call_target){0};
     if (http_awaits_machine(connection, &target)) return 0;
-    is_call &= target.kind != EXCHANGE_UNKNOWN || request.method == HTTP1_POST;
+    is_call &= target.kind != HTTP_CALL_UNKNOWN || request.method == HTTP1_POST;
     connection->continued = false;
     api->counters.http_requests++;
-    if (is_call && exchange_open(connection, &request, &target)) return used;
+    if (is_call && http_call_open(connection, &request, &target)) return used;
     buffer_open(&response.body, api->options.http_body_bytes_max);
     if (status != 200) {
         api->counters.protocol_errors++;

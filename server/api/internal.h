@@ -9,8 +9,8 @@
 #include "base/arena.h"
 #include "base/assert.h"
 #include "base/buffer.h"
-#include "proto/grpc_server.h"
-#include "proto/http1.h"
+#include "proto/grpc/server.h"
+#include "proto/http/http1.h"
 #include "proto/lockstep.pb-c.h"
 #include "proto/messages.h"
 #include "proto/rpc.h"
@@ -54,8 +54,8 @@ static_assert(API_TICKS_AHEAD_MAX * API_TICK_MS > API_DEADLINE_MAX_MS, "those of
 struct call;
 struct method;
 struct batch;
-struct exchange;
-struct invocation;
+struct http_call;
+struct service_call;
 struct waiter;
 
 TAILQ_HEAD(call_queue, call);
@@ -118,10 +118,10 @@ struct connection {
     struct unidentified unidentified;
     struct grpc_conn *grpc;
     struct http_output http;
-    struct exchange *exchange; /* the HTTP/1.1 request that is a call, until its answer is complete; or NULL */
-    struct call *http_call;    /* its call, until that ends */
-    uint64_t awaited_ns;       /* since when an HTTP/1.1 request waits for the machine; 0: none waits */
-    uint8_t *in;               /* input that was read and not handled yet; memory of the pool */
+    struct http_call *http_call; /* the HTTP/1.1 request that is a call, until its answer is complete; or NULL */
+    struct call *running_call;   /* its call, until that ends */
+    uint64_t awaited_ns;         /* since when an HTTP/1.1 request waits for the machine; 0: none waits */
+    uint8_t *in;                 /* input that was read and not handled yet; memory of the pool */
     size_t in_first, in_end, in_capacity;
     struct pool_budget budget;  /* memory of input, writes, calls and batches */
     struct pool_budget held;    /* memory of messages that wait to be proposed */
@@ -167,20 +167,20 @@ struct work {
 
 /* An open call, from call_open() to its end. */
 struct call {
-    struct grpc_call *grpc; /* NULL: the call is the connection's exchange */
+    struct grpc_call *grpc; /* NULL: the call is the connection's HTTP call */
     struct connection *connection;
     const char *path;
     enum permission permission; /* any of these allows the call */
     const struct method *method;
     LIST_ENTRY(call) tick_link; /* list of calls with a deadline in the same tick */
     uint64_t deadline_ns;       /* UINT64_MAX: no deadline */
-    uint32_t work;              /* slot in api->works, of a unary call or an invocation */
+    uint32_t work;              /* slot in api->works, of a unary call or a service call */
     struct key_id key;          /* SV11; zero: the call has no idempotency key */
     bool asked;                 /* the first message has come */
     bool unary;
     bool may_forward, may_wait;
     bool has_default_deadline;
-    struct call_queue *queue; /* of an invocation or a waiter that is ready or delayed; NULL: none */
+    struct call_queue *queue; /* of a service call or a waiter that is ready or delayed; NULL: none */
     TAILQ_ENTRY(call) queue_link;
     unsigned unlimited_permissions; /* of the client, so that no command needs a search in [access] */
     struct admission_denial
@@ -201,10 +201,10 @@ struct call {
     bool too_many; /* a message had too many commands, which ended the call */
     /* 0, or the error that ends this call: nothing more is proposed, and the call ends when the node has answered */
     int ending;
-    struct invocation *invocation; /* a call of the machine's service */
-    struct waiter *waiter;         /* Propose or Query that waits for a deferred reply */
-    struct watcher *watcher;       /* Watch; or an invocation or a waiter that sleeps until an event */
-                                   /* Watch of grpc.health.v1 */
+    struct service_call *service_call; /* a call of the machine's service */
+    struct waiter *waiter;             /* Propose or Query that waits for a deferred reply */
+    struct watcher *watcher;           /* Watch; or a service call or a waiter that sleeps until an event */
+                                       /* Watch of grpc.health.v1 */
     LIST_ENTRY(call) watch_link;
     char *service; /* the name; NULL: not chosen yet */
     size_t service_bytes;
@@ -223,7 +223,7 @@ struct method {
 #define METHOD(name, handler, path, permission, flags) extern const struct method handler;
 RPCS(METHOD)
 #undef METHOD
-extern const struct method method_invocation;
+extern const struct method method_service_call;
 
 struct api_counters {
     uint64_t accepted, refused, protocol_errors, closed_silent, closed_idle, closed_deaf;
@@ -242,8 +242,8 @@ struct watchers {
     bool is_current;  /* the node's view in the previous iteration */
 };
 
-/* The calls of the machine's service. Exchanges for entities wait in the same queues (SV4). */
-struct invocations {
+/* The calls of the machine's service. HTTP calls for entities wait in the same queues (SV4). */
+struct service_calls {
     struct call_queue ready, delayed; /* go on in this iteration; after the next tick */
     struct buffer query, status;      /* scratch memory for a step */
 };
@@ -283,11 +283,11 @@ struct api {
     uint32_t works_waiting;    /* works whose call is still open */
     struct call_queue waiting; /* streams that wait for space in the node, the oldest first */
     struct watchers watchers;
-    struct invocations invocations;
+    struct service_calls service_calls;
     struct waiters waiters;
-    uint64_t redirects;          /* to other shards, over HTTP */
-    struct buffer exchange_text; /* scratch memory of http_entities.c */
-    struct json_thread *json;    /* NULL before the first call with JSON */
+    uint64_t redirects;           /* to other shards, over HTTP */
+    struct buffer http_call_text; /* scratch memory of http_entities.c */
+    struct json_thread *json;     /* NULL before the first call with JSON */
     struct call_list watches;
     uint8_t health[3];          /* the last status sent to watchers, by service */
     uint64_t health_table_hash; /* of the machine's service at that time */
@@ -333,7 +333,7 @@ bool connection_has_memory(const struct connection *connection, size_t bytes);
 /* O5: a web site can point its own name at 127.0.0.1 (DNS rebinding); a browser then lets that site read our answers. With
  * TLS the browser would refuse our certificate. */
 bool http_is_rebound(const struct connection *connection, const struct http1_request *request);
-/* Make the answer or the exchange for the first request in these bytes; no earlier answer may wait. Returns the number of
+/* Make the answer or the HTTP call for the first request in these bytes; no earlier answer may wait. Returns the number of
  * bytes used, or 0 if the request is not complete yet, or waits for the machine. */
 size_t http_answer(struct connection *connection, const uint8_t *bytes, size_t n);
 /* Take the next bytes of the waiting answer. Returns their count; 0: no answer waits. */
@@ -341,42 +341,42 @@ size_t http_send(struct connection *connection, uint8_t *to, size_t capacity);
 
 /* http_calls.c */
 /* The meaning of a path that has no route in http.c. */
-struct exchange_target {
+struct http_call_target {
     enum {
-        EXCHANGE_METHOD,
-        EXCHANGE_PROPOSE,
-        EXCHANGE_QUERY,
-        EXCHANGE_ENTITIES,
-        EXCHANGE_UNKNOWN,
-        EXCHANGE_TOO_EARLY
+        HTTP_CALL_METHOD,
+        HTTP_CALL_PROPOSE,
+        HTTP_CALL_QUERY,
+        HTTP_CALL_ENTITIES,
+        HTTP_CALL_UNKNOWN,
+        HTTP_CALL_TOO_EARLY
     } kind;
     const struct service_method *method;
 };
-struct exchange_target exchange_target_of(const struct api *api, const struct http1_request *request);
+struct http_call_target http_call_target_of(const struct api *api, const struct http1_request *request);
 /* Begin the call, or its refusal. Returns false without memory. */
-bool exchange_open(struct connection *connection, const struct http1_request *request,
-                   const struct exchange_target *target);
+bool http_call_open(struct connection *connection, const struct http1_request *request,
+                    const struct http_call_target *target);
 /* Go on with the answer. Call this whenever the connection has no output. */
-void exchange_advance(struct connection *connection);
-/* Whether the exchange has work left that does not depend on the node. */
-bool exchange_has_output(const struct connection *connection);
-/* End the call of a closing connection. The exchange stays while the JSON thread has its job. */
-void exchange_close(struct connection *connection);
+void http_call_advance(struct connection *connection);
+/* Whether the HTTP call has work left that does not depend on the node. */
+bool http_call_has_output(const struct connection *connection);
+/* End the call of a closing connection. The HTTP call stays while the JSON thread has its job. */
+void http_call_close(struct connection *connection);
 /* The counterparts of grpc_call_send(), grpc_call_is_full() and grpc_call_finish(). */
-void exchange_send(struct connection *connection, struct grpc_outbox *responses);
-bool exchange_is_full(const struct connection *connection);
-void exchange_finish(struct connection *connection, enum grpc_status status, const char *message,
-                     const struct grpc_pair *pairs, size_t pair_count);
+void http_call_send(struct connection *connection, struct grpc_outbox *responses);
+bool http_call_is_full(const struct connection *connection);
+void http_call_finish(struct connection *connection, enum grpc_status status, const char *message,
+                      const struct grpc_pair *pairs, size_t pair_count);
 /* End a call of Propose or Query with the machine's reply as the body. */
-void exchange_reply(struct call *call, const struct reply *reply);
+void http_call_reply(struct call *call, const struct reply *reply);
 
 /* http_entities.c */
-/* SV4: the call of an exchange has failed. Returns true if it stays open, and entity_exchange_ask() will follow. */
-bool entity_exchange_delay(struct call *call, const struct reply *reply);
-/* Give the node the exchange's command or query. May end the call. Returns about how many bytes were copied. */
-size_t entity_exchange_ask(struct call *call);
+/* SV4: the call of an HTTP call has failed. Returns true if it stays open, and entity_call_ask() will follow. */
+bool entity_call_delay(struct call *call, const struct reply *reply);
+/* Give the node the HTTP call's command or query. May end the call. Returns about how many bytes were copied. */
+size_t entity_call_ask(struct call *call);
 /* Send a watcher's response as server-sent events. Errors as grpc_call_claim(). */
-int entity_exchange_send_events(struct call *call, const Lockstep__V1__WatchResponse *response);
+int entity_call_send_events(struct call *call, const Lockstep__V1__WatchResponse *response);
 
 /* retry.c */
 /* The attempts at one command or query. Zero before the first attempt. */
@@ -392,9 +392,9 @@ bool retry_may_wait(struct retry *retry, const struct call *call, const struct r
 
 /* service.c */
 extern const struct grpc_pair call_not_appended;
-/* Open a call, or refuse it. grpc  NULL: for the connection's exchange */
+/* Open a call, or refuse it. grpc  NULL: for the connection's HTTP call */
 void call_open(struct connection *connection, struct grpc_call *grpc, const struct grpc_request *request);
-/* Hand the method the only message of an exchange. May end the call. */
+/* Hand the method the only message of an HTTP call. May end the call. */
 void call_take_request(struct call *call, const uint8_t *bytes, size_t n);
 extern const struct grpc_conn_ops service_ops; /* owner: the connection */
 void service_tick(struct api *api, uint64_t now_ns);
@@ -424,7 +424,7 @@ uint64_t call_left_ns(const struct call *call, unsigned answer_ms);
 void call_lift_default_deadline(struct call *call);
 /* Move the call to the end of this queue; NULL: into no queue. */
 void call_enqueue(struct call *call, struct call_queue *queue);
-/* SV4: let the delayed invocations and waiters try again. */
+/* SV4: let the delayed service calls and waiters try again. */
 void calls_retry(struct api *api);
 /* End the call. The pointer is invalid afterwards. */
 void call_finish(struct call *call, enum grpc_status status, const char *message);
@@ -477,17 +477,17 @@ void query_answered(struct call *call, const struct reply *answer);
 /* service_calls.c */
 /* Find a method of the machine's service. Returns whether the path may be served; with *ret = NULL, the machine must start
  * first. */
-bool invocation_find(const struct api *api, struct grpc_text path, const struct service_method **ret);
-enum permission invocation_permission(const struct service_method *method); /* takes NULL */
-/* Begin a call of method_invocation. May end the call. */
-void invocation_open(struct call *call, struct grpc_text path, const struct service_method *method);
+bool service_call_find(const struct api *api, struct grpc_text path, const struct service_method **ret);
+enum permission service_call_permission(const struct service_method *method); /* takes NULL */
+/* Begin a call of method_service_call. May end the call. */
+void service_call_open(struct call *call, struct grpc_text path, const struct service_method *method);
 /* SV10: the node is about to answer this command. Ends the call if an earlier command is unanswered. */
-void invocation_expect(struct call *call, uint32_t work);
-void invocation_applied(struct call *call, const struct reply *outcome);
-void invocation_chunk_came(struct call *call, const struct reply *answer);
-void invocation_stepped(struct call *call, const struct reply *answer);
-void invocation_wake(struct call *call); /* SV7: the stream needs a step */
-void invocations_serve(struct api *api); /* let the ready calls go on, within the iteration's budget */
+void service_call_expect(struct call *call, uint32_t work);
+void service_call_applied(struct call *call, const struct reply *outcome);
+void service_call_chunk_came(struct call *call, const struct reply *answer);
+void service_call_stepped(struct call *call, const struct reply *answer);
+void service_call_wake(struct call *call); /* SV7: the stream needs a step */
+void service_calls_serve(struct api *api); /* let the ready calls go on, within the iteration's budget */
 
 /* service_replies.c */
 /* SV16: if this answer to Propose or Query is pending, keep the call open, or end it. propose_answered() or query_answered()
@@ -540,7 +540,7 @@ void overview_write_whole(struct api *api, struct buffer *to);
 /* service_watch.c */
 /* Give the call a watcher from this cursor on; the prefix is copied. false = there is no space. */
 bool watcher_open(struct call *call, struct history_cursor cursor);
-/* SV7: the same for an invocation or a waiter, which is woken by the first event, by any doubt about the events, or by the
+/* SV7: the same for a service call or a waiter, which is woken by the first event, by any doubt about the events, or by the
  * first timed visit after pause_ms. */
 bool watcher_sleep(struct call *call, struct history_cursor cursor, unsigned pause_ms);
 void watcher_end(struct call *call); /* does nothing if the call has no watcher */

@@ -12,7 +12,7 @@
 #include "base/assert.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
-#include "proto/grpc_message.h"
+#include "proto/grpc/message.h"
 #include "base/park.h"
 
 enum {

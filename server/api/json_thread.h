@@ -10,7 +10,7 @@
 
 #include "base/buffer.h"
 #include "proto/transcode.h"
-#include "statemachine/service_table.h"
+#include "statemachine/runner/service_table.h"
 
 struct json_thread;
 struct json_descriptors;

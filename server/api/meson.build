@@ -40,4 +40,4 @@ lib_api = static_library('api',
   include_directories: inc,
   dependencies: [dep_base, dep_proto, dep_raft, dep_storage, dep_statemachine, dep_transport, dep_uv])
 dep_api = declare_dependency(include_directories: inc, link_with: lib_api,
-  dependencies: [dep_base, dep_proto, dep_transcode_load, dep_transport, dep_uv])
+  dependencies: [dep_base, dep_proto, dep_watch, dep_transcode_load, dep_transport, dep_uv])

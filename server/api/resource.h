@@ -6,8 +6,8 @@
 #define LOCKSTEP_SERVER_API_RESOURCE_H
 
 #include "base/buffer.h"
-#include "proto/http1.h"
-#include "statemachine/entities/address.h"
+#include "proto/http/http1.h"
+#include "statemachine/entities/records/address.h"
 
 enum resource_kind {
     RESOURCE_MESSAGE, /* POST /v1/entities/TYPE/KEY/MESSAGE */

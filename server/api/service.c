@@ -149,7 +149,7 @@ void call_enqueue(struct call *call, struct call_queue *queue)
 void calls_retry(struct api *api)
 {
     struct call *call;
-    while ((call = TAILQ_FIRST(&api->invocations.delayed)) != NULL) call_enqueue(call, &api->invocations.ready);
+    while ((call = TAILQ_FIRST(&api->service_calls.delayed)) != NULL) call_enqueue(call, &api->service_calls.ready);
     while ((call = TAILQ_FIRST(&api->waiters.delayed)) != NULL) call_enqueue(call, &api->waiters.ready);
 }
 
@@ -175,7 +175,7 @@ void call_finish_with(struct call *call, enum grpc_status status, const char *me
     if (call->grpc != NULL)
         grpc_call_finish(call->grpc, status, grpc_text(message), pairs, pair_count);
     else
-        exchange_finish(call->connection, status, message, pairs, pair_count);
+        http_call_finish(call->connection, status, message, pairs, pair_count);
     service_call_free(call);
 }
 
@@ -236,13 +236,13 @@ void call_send(struct call *call, struct grpc_outbox *responses)
     if (call->grpc != NULL)
         grpc_call_send(call->grpc, responses);
     else
-        exchange_send(call->connection, responses);
+        http_call_send(call->connection, responses);
     connection_touch(call->connection);
 }
 
 bool call_is_full(struct call *call)
 {
-    return call->grpc != NULL ? grpc_call_is_full(call->grpc) : exchange_is_full(call->connection);
+    return call->grpc != NULL ? grpc_call_is_full(call->grpc) : http_call_is_full(call->connection);
 }
 
 void call_consumed(struct call *call, size_t bytes)
@@ -407,7 +407,7 @@ void call_fail(struct call *call, int error, const char *what)
 
 void call_fail_reply(struct call *call, const struct reply *reply, const char *what)
 {
-    if (call->grpc == NULL && entity_exchange_delay(call, reply)) return;
+    if (call->grpc == NULL && entity_call_delay(call, reply)) return;
     struct api *api = call->connection->api;
     reply = reply_as_told(api, reply);
     int error = reply->error;
@@ -571,7 +571,7 @@ static void call_refuse(struct connection *connection, struct grpc_call *grpc, e
     if (grpc != NULL)
         grpc_call_finish(grpc, status, grpc_text(why), &call_not_appended, 1);
     else
-        exchange_finish(connection, status, why, &call_not_appended, 1);
+        http_call_finish(connection, status, why, &call_not_appended, 1);
 }
 
 void call_open(struct connection *connection, struct grpc_call *grpc, const struct grpc_request *request)
@@ -581,12 +581,12 @@ void call_open(struct connection *connection, struct grpc_call *grpc, const stru
     enum rpc rpc;
     api->counters.calls++;
     bool is_rpc = rpc_find(request->path, &rpc);
-    if (!is_rpc && !invocation_find(api, request->path, &service_method)) {
+    if (!is_rpc && !service_call_find(api, request->path, &service_method)) {
         call_refuse(connection, grpc, GRPC_UNIMPLEMENTED, no_such_method);
         return;
     }
     const char *path = is_rpc ? rpc_path(rpc) : service_method != NULL ? service_method->path : "an unknown method";
-    const enum permission permission = is_rpc ? rpc_permission(rpc) : invocation_permission(service_method);
+    const enum permission permission = is_rpc ? rpc_permission(rpc) : service_call_permission(service_method);
     const unsigned unlimited_permissions = admission_unlimited_permissions(connection);
     /* F3: before any message is read */
     if ((unlimited_permissions & permission) == 0 && (admission_permissions(connection) & permission) == 0) {
@@ -604,7 +604,7 @@ void call_open(struct connection *connection, struct grpc_call *grpc, const stru
                           .connection = connection,
                           .path = path,
                           .permission = permission,
-                          .method = is_rpc ? methods[rpc] : &method_invocation,
+                          .method = is_rpc ? methods[rpc] : &method_service_call,
                           .unary = unary,
                           .unlimited_permissions = unlimited_permissions,
                           .deadline_ns = deadline_of(api, unary, request->timeout_ns),
@@ -619,9 +619,9 @@ void call_open(struct connection *connection, struct grpc_call *grpc, const stru
     if (grpc != NULL)
         grpc_call_user_set(grpc, call);
     else
-        connection->http_call = call;
+        connection->running_call = call;
     if (call_admit(call) && call_take_key(call, request->idempotency_key) && !is_rpc)
-        invocation_open(call, request->path, service_method);
+        service_call_open(call, request->path, service_method);
 }
 
 void call_take_request(struct call *call, const uint8_t *bytes, size_t n)

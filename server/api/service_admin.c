@@ -188,7 +188,7 @@ static void status_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     (void)bytes, (void)n; /* StatusRequest has no fields */
     struct api *api = call->connection->api;
-    struct buffer *status = &api->invocations.status;
+    struct buffer *status = &api->service_calls.status;
     if (api_status_write(api, status))
         call_answer(call, buffer_bytes(status), buffer_count(status));
     else

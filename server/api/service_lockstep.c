@@ -55,7 +55,7 @@ void propose_answered(struct call *call, const struct reply *outcome)
     }
     if (waiter_begin(call, outcome)) return;
     if (call->grpc == NULL) {
-        exchange_reply(call, outcome);
+        http_call_reply(call, outcome);
         return;
     }
     struct propose_response response = {
@@ -85,7 +85,7 @@ static void query_forget_other_shard(const struct node *node, struct query_reque
 {
     if (request->min_index == 0 || node_shards(node) == 0 || request->cluster_id == node_cluster_id(node)) return;
     uint32_t bucket = bucket_of_request(request->query, request->query_bytes);
-    if (bucket != BUCKET_NONE && node_bucket_tenure(node, bucket) != 0) return;
+    if (bucket != BUCKET_NONE && node_bucket_served_epoch(node, bucket) != 0) return;
     request->min_index = request->cluster_id = 0;
     if (request->consistency != NODE_LINEARIZABLE) request->consistency = NODE_FOLLOWER;
 }
@@ -148,7 +148,7 @@ void query_answered(struct call *call, const struct reply *answer)
     }
     if (waiter_begin(call, answer)) return;
     if (call->grpc == NULL) {
-        exchange_reply(call, answer);
+        http_call_reply(call, answer);
         return;
     }
     struct query_response response = {.reply = *answer, .cluster_id = node_cluster_id(api->node)};

@@ -6,7 +6,7 @@
 #include "base/text.h"
 #include "proto/lockstep.pb-c.h"
 #include "server/api/internal.h"
-#include "transport/tcp.h"
+#include "transport/tcp/tcp.h"
 
 /* The change ends this long before the call's deadline, so that the answer arrives in time. */
 enum { ANSWER_MS = 300 };

@@ -14,7 +14,7 @@
 #include "proto/lockstep.pb-c.h"
 #include "server/api/internal.h"
 #include "server/node/health/overview.h"
-#include "transport/tcp.h"
+#include "transport/tcp/tcp.h"
 
 enum {
     VIEW_FORMAT = 1,

@@ -11,7 +11,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "server/api/exchange.h"
+#include "server/api/http_calls.h"
 
 enum {
     WAITERS_ASKING_MAX = 256, /* queries in the node, so that a flood of wake-ups leaves the capacity to clients */
@@ -168,7 +168,7 @@ bool waiters_serve(struct api *api)
 static bool waiter_may_be_redirected(const struct call *call, const struct reply *answer)
 {
     return answer->code == LOCKSTEP_MOVED && call->key.session != 0 && call->grpc == NULL &&
-           call->connection->exchange->is_for_entities;
+           call->connection->http_call->is_for_entities;
 }
 
 void waiter_answered(struct call *call, const struct reply *answer)

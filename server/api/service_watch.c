@@ -148,7 +148,7 @@ static int watcher_send(struct api *api, struct watcher *watcher, struct watch_b
     response.events = batch->list;
     response.n_events = batch->count;
     int rc = watcher->call->grpc != NULL ? watch_send_message(watcher->call, &response)
-                                         : entity_exchange_send_events(watcher->call, &response);
+                                         : entity_call_send_events(watcher->call, &response);
     if (rc != 0) return rc;
     connection_touch(watcher->call->connection);
     watcher->told_ns = api_now_ns(api);
@@ -236,7 +236,7 @@ static void watcher_visit_sleeper(struct api *api, struct watcher *watcher, cons
         is_timed ? api_now_ns(api) >= watcher->wake_ns || !view->is_current || watcher->epoch != api->watchers.epoch
                  : topics_next(view->topics, &watcher->subscriber, view->last, budget, &item) != 0;
     if (is_due || api->stopping)
-        (watcher->call->waiter != NULL ? waiter_wake : invocation_wake)(watcher->call);
+        (watcher->call->waiter != NULL ? waiter_wake : service_call_wake)(watcher->call);
     else if (is_timed)
         watcher_schedule(api, watcher);
     else
@@ -247,7 +247,7 @@ static void watcher_serve(struct api *api, struct watcher *watcher, const struct
                           int64_t *budget)
 {
     *budget -= WATCH_VISIT_BYTES_MIN;
-    if (watcher->call->invocation != NULL || watcher->call->waiter != NULL) {
+    if (watcher->call->service_call != NULL || watcher->call->waiter != NULL) {
         watcher_visit_sleeper(api, watcher, view, is_timed, budget);
         return;
     }

@@ -63,10 +63,10 @@ uint32_t node_shards(const struct node *node)
     return node_machine_status(&node->apply)->shards;
 }
 
-uint32_t node_bucket_tenure(const struct node *node, uint32_t bucket)
+uint32_t node_bucket_served_epoch(const struct node *node, uint32_t bucket)
 {
     const struct child *child = node->machine->child;
-    return child_runs(child) ? child->channel.board->tenures[bucket] : 0;
+    return child_runs(child) ? child->channel.board->served_epochs[bucket] : 0;
 }
 
 bool node_is_leading(const struct node *node)

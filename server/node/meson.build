@@ -62,6 +62,6 @@ lib_node = static_library('node',
   'receive.c',
   c_args: layer_args,
   include_directories: inc,
-  dependencies: [dep_base, dep_raft, dep_proto, dep_storage, dep_statemachine])
+  dependencies: [dep_base, dep_raft, dep_proto, dep_storage, dep_watch])
 dep_node = declare_dependency(include_directories: inc, link_with: lib_node, compile_args: layer_args,
-  dependencies: [dep_base, dep_raft, dep_proto, dep_storage, dep_transport, dep_statemachine])
+  dependencies: [dep_base, dep_raft, dep_proto, dep_storage, dep_transport, dep_watch])

@@ -22,12 +22,12 @@
 #include "raft/raft.h"
 #include "server/node/node_env.h"
 #include "server/node/common/problems.h"
-#include "statemachine/confinement.h"
-#include "statemachine/topics.h"
-#include "statemachine/plugin.h"
-#include "statemachine/runner.h"
-#include "storage/backup_fetch.h"
-#include "storage/identity.h"
+#include "statemachine/runner/confinement.h"
+#include "server/watch/topics.h"
+#include "statemachine/runner/plugin.h"
+#include "statemachine/runner/runner.h"
+#include "storage/backup/fetch.h"
+#include "storage/directory/identity.h"
 #include "storage/storage.h"
 #include "transport/transport.h"
 
@@ -73,7 +73,7 @@ struct node_options {
     char journal_directory[4096]; /* "" = the same as data_directory */
     uint64_t election_timeout_ns, heartbeat_ns;
     bool bootstrap; /* I2: the operator allows this node to bootstrap a new cluster */
-    /* I2: how long an empty node listens first. Members dial each peer once a second (transport/tcp_dial.c). With 0, the
+    /* I2: how long an empty node listens first. Members dial each peer once a second (transport/tcp/dial.c). With 0, the
      * first listed node of a new cluster does not wait for an election timeout either. */
     uint64_t bootstrap_wait_ns;
     char trusted_peers[1024]; /* I4: names, with commas, that may lead this node whatever its log and its file say */
@@ -174,7 +174,7 @@ struct node_owner {
      * session's command gets that command's reply, or an error of sessions_find(); position 0 = the session does not
      * know the command. */
     void (*queried)(void *context, uint64_t tag, const struct reply *answer);
-    /* SV9: a partial answer to a step (statemachine/step.h), which counts only if `queried` follows without an error.
+    /* SV9: a partial answer to a step (statemachine/runner/step.h), which counts only if `queried` follows without an error.
      * May be NULL. */
     void (*query_chunk)(void *context, uint64_t tag, const struct reply *answer);
     /* Error 0: the target leads now. If no target was named, some other member does, see node_leader().
@@ -365,7 +365,7 @@ enum node_machine_kind node_machine_kind_of(const struct node *node);
 /* The highest number of a shard that the running machine knows; 0 = the cluster is no shard. */
 uint32_t node_shards(const struct node *node);
 /* A number that changes when the bucket leaves this shard or comes back; 0 = the machine is no shard, or does not serve it. */
-uint32_t node_bucket_tenure(const struct node *node, uint32_t bucket);
+uint32_t node_bucket_served_epoch(const struct node *node, uint32_t bucket);
 bool node_is_leading(const struct node *node);
 /* The service of that machine, valid until the next iteration; NULL = it has none. */
 const struct service_table *node_service(const struct node *node);

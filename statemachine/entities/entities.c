@@ -259,9 +259,9 @@ static size_t entities_look_ahead(const struct entities *e, struct lockstep_batc
         struct address decoded;
         if (word_before(text, '%').bytes < text.bytes && address_decode(&decoded, text)) text = address_text(&decoded);
         address_split(text, &type, &key);
-        hashes[i] = cells_address_hash(e->cells, types_find(e, type), key.text, key.bytes);
+        hashes[i] = rows_address_hash(e->rows, types_find(e, type), key.text, key.bytes);
     }
-    if (count > 0) cells_prefetch(e->cells, hashes, count);
+    if (count > 0) rows_prefetch(e->rows, hashes, count);
     return count;
 }
 
@@ -315,11 +315,11 @@ static int entities_query(void *machine, uint64_t entity, const uint8_t *query, 
 static struct lockstep_hash entities_hash(void *machine)
 {
     const struct entities *e = machine;
-    struct lockstep_hash cells = cells_hash(e->cells), system_cells = cells_hash(e->system_cells),
-                         kept = cells_hash(e->kept_cells);
-    XXH128_hash_t ledger = XXH3_128bits(&e->ledger, sizeof e->ledger);
-    return (struct lockstep_hash){cells.low + system_cells.low + kept.low + ledger.low64,
-                                  cells.high + system_cells.high + kept.high + ledger.high64};
+    struct lockstep_hash rows = rows_hash(e->rows), system_rows = rows_hash(e->system_rows),
+                         kept = rows_hash(e->kept_rows);
+    XXH128_hash_t metadata = XXH3_128bits(&e->metadata, sizeof e->metadata);
+    return (struct lockstep_hash){rows.low + system_rows.low + kept.low + metadata.low64,
+                                  rows.high + system_rows.high + kept.high + metadata.high64};
 }
 
 static uint64_t entities_due_ns(void *machine)
@@ -335,9 +335,9 @@ static void entities_close(void *machine)
     buffer_close(&e->dispatcher.envelopes);
     buffer_close(&e->dispatcher.records);
     indexes_close(e);
-    cells_close(e->cells);
-    cells_close(e->system_cells);
-    cells_close(e->kept_cells);
+    rows_close(e->rows);
+    rows_close(e->system_rows);
+    rows_close(e->kept_rows);
     free(e->shards);
     free(e);
 }
@@ -354,11 +354,11 @@ static int entities_open(const struct lockstep_host *host, void **ret_machine)
     for (size_t at = 0; at < sizeof e->order_secret; at += sizeof(uint64_t))
         memcpy(e->order_secret + at, &(uint64_t){XXH3_64bits_withSeed(host->secret, LOCKSTEP_SECRET_BYTES, ~at)},
                sizeof(uint64_t));
-    e->cells = cells_open(e->order_secret, NULL);
-    e->system_cells = cells_open(host->secret, system_cell_bucket);
-    e->kept_cells = cells_open(host->secret, system_cell_bucket);
-    e->ledger.limits = (struct limits){.turns = TURNS_MAX, .messages = CAUSE_MESSAGES_DEFAULT};
-    if (e->cells == NULL || e->system_cells == NULL || e->kept_cells == NULL || !types_prepare(e, host->definition)) {
+    e->rows = rows_open(e->order_secret, NULL);
+    e->system_rows = rows_open(host->secret, system_row_bucket);
+    e->kept_rows = rows_open(host->secret, system_row_bucket);
+    e->metadata.limits = (struct limits){.turns = TURNS_MAX, .messages = CAUSE_MESSAGES_DEFAULT};
+    if (e->rows == NULL || e->system_rows == NULL || e->kept_rows == NULL || !types_prepare(e, host->definition)) {
         entities_close(e);
         return LOCKSTEP_ENOMEM;
     }

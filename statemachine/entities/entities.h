@@ -7,7 +7,7 @@
 #include "lockstep/entity.h"
 #include "lockstep/machine.h"
 #include "statemachine/application.h"
-#include "statemachine/entities/record.h"
+#include "statemachine/entities/records/record.h"
 
 /* Whether the behaviours are sound. Otherwise `why`, of WHY_BYTES, names the first mistake. Any thread. */
 bool entities_check(const struct lockstep_entities *definition, char *why);
@@ -70,8 +70,8 @@ void entities_tell_cluster(void *machine, uint64_t cluster_id);
 
 /* If this open machine is a shard, write what has changed since the last call, for other threads to read.
  * last     the highest number of a shard that the machine knows
- * tenures  for each bucket: 1 + its epoch if the bucket is served, and otherwise 0 */
-void entities_publish_shards(void *machine, _Atomic uint64_t *last, _Atomic uint32_t *tenures);
+ * served_epochs  for each bucket: 1 + its epoch if the bucket is served, and otherwise 0 */
+void entities_publish_shards(void *machine, _Atomic uint64_t *last, _Atomic uint32_t *served_epochs);
 
 /* For an author's tests: from now on this open machine delivers messages in any order that Y7 allows. The order depends only
  * on the seed and on the command's position. Seed 0 = the default order. */

@@ -8,10 +8,10 @@
 
 #include "base/buffer.h"
 #include "base/shard_map.h"
-#include "statemachine/entities/address.h"
-#include "statemachine/entities/cells.h"
+#include "statemachine/entities/records/address.h"
+#include "statemachine/entities/store/rows.h"
 #include "statemachine/entities/entities.h"
-#include "statemachine/entities/json.h"
+#include "statemachine/entities/records/json.h"
 
 enum {
     REPLY_BYTES_FULL = 256 << 10, /* a reply of this size takes no further line */
@@ -22,31 +22,31 @@ enum {
     CAUSE_MESSAGES_DEFAULT = 1000000, /* that a command or a timer may cause in all */
 };
 
-/* The types of system cells, after the author's types. These numbers are part of a snapshot. */
+/* The types of system rows, after the author's types. These numbers are part of a snapshot. */
 enum {
-    SYSTEM_CELL_FIRST = 224,
-    SYSTEM_CELL_JOB = SYSTEM_CELL_FIRST,
-    SYSTEM_CELL_QUEUE,
-    SYSTEM_CELL_QUEUE_NAME,
-    SYSTEM_CELL_DEAD_LETTER,
-    SYSTEM_CELL_DEAD_LETTER_HASH,
-    SYSTEM_CELL_WAITING,
-    SYSTEM_CELL_CAUSE,
-    SYSTEM_CELL_SENDER,
-    SYSTEM_CELL_WORKER,
-    SYSTEM_CELL_PENDING, /* this and the later types have no counter in the ledger */
-    SYSTEM_CELL_SHARD,
-    SYSTEM_CELL_BUCKET,
-    SYSTEM_CELL_CHUNK,
-    SYSTEM_CELL_OUTBOX,
-    SYSTEM_CELL_SENT,
-    SYSTEM_CELL_HANDLED,
-    KEPT_CELL_RESULT,
-    KEPT_CELL_KEY,
+    SYSTEM_ROW_FIRST = 224,
+    SYSTEM_ROW_JOB = SYSTEM_ROW_FIRST,
+    SYSTEM_ROW_QUEUE,
+    SYSTEM_ROW_QUEUE_NAME,
+    SYSTEM_ROW_DEAD_LETTER,
+    SYSTEM_ROW_DEAD_LETTER_HASH,
+    SYSTEM_ROW_WAITING,
+    SYSTEM_ROW_CAUSE,
+    SYSTEM_ROW_SENDER,
+    SYSTEM_ROW_WORKER,
+    SYSTEM_ROW_PENDING, /* this and the later types have no counter in the metadata */
+    SYSTEM_ROW_SHARD,
+    SYSTEM_ROW_BUCKET,
+    SYSTEM_ROW_CHUNK,
+    SYSTEM_ROW_OUTBOX,
+    SYSTEM_ROW_SENT,
+    SYSTEM_ROW_HANDLED,
+    KEPT_ROW_RESULT,
+    KEPT_ROW_KEY,
     TYPE_UNKNOWN
 };
 
-/* An entity's cell.condition. The timer of an OVERDUE entity fired while the entity was stopped. */
+/* An entity's row.condition. The timer of an OVERDUE entity fired while the entity was stopped. */
 enum condition { CONDITION_RUNNING, CONDITION_STOPPED, CONDITION_OVERDUE };
 
 /* An order in which the entities of a type can be listed. */
@@ -131,13 +131,13 @@ struct turn {
     const struct lockstep_layout *answer; /* of entities.answer; NULL = the handler gave none */
 };
 
-/* The command or timer that messages stem from. It is a system cell only while some of them wait. */
+/* The command or timer that messages stem from. It is a system row only while some of them wait. */
 struct cause {
     uint64_t messages; /* and jobs that the cause has led to */
     /* SH6: of a delivery, an estimate of the messages that its cascade has on all shards; and `messages` at its arrival. */
-    uint64_t breadth, arrived;
+    uint64_t fan_out, arrived;
     uint64_t cascade; /* the same on all shards; 0 until a message leaves for another shard */
-    uint64_t number;  /* of the system cell. 0 = there is none, and the members below have no meaning */
+    uint64_t number;  /* of the system row. 0 = there is none, and the members below have no meaning */
     uint64_t waiting, waiting_bytes;
     char client[CLIENT_NAME_BYTES];
 };
@@ -147,7 +147,7 @@ enum { CASCADES_ENDED = 7 };
 
 static inline void cause_end(struct cause *cause)
 {
-    cause->messages = cause->breadth = cause->arrived = cause->cascade = cause->number = 0;
+    cause->messages = cause->fan_out = cause->arrived = cause->cascade = cause->number = 0;
 }
 
 /* The dispatcher's queue of messages. It is empty between commands. */
@@ -159,7 +159,7 @@ struct dispatcher {
     bool failed; /* out of memory */
 };
 
-/* A list of numbered system cells, and a cell's place in a list. 0 = no cell. */
+/* A list of numbered system rows, and a row's place in a list. 0 = no row. */
 struct list {
     uint64_t first, last, count;
 };
@@ -167,13 +167,13 @@ struct links {
     uint64_t previous, next;
 };
 
-/* The state besides the cells. Snapshots and the hash take these bytes as they are. */
-struct ledger {
+/* The state besides the rows. Snapshots and the hash take these bytes as they are. */
+struct metadata {
     struct limits {
         uint64_t quota; /* in bytes; 0 = no operator has set one */
         uint64_t turns, messages;
     } limits;
-    uint64_t last_numbers[SYSTEM_CELL_PENDING - SYSTEM_CELL_FIRST]; /* by the type of system cell */
+    uint64_t last_numbers[SYSTEM_ROW_PENDING - SYSTEM_ROW_FIRST]; /* by the type of system row */
     uint64_t last_reply, pending_replies;
     struct list queues, dead_letters, waiting;
     uint64_t failed_jobs, dead_letter_copies, configured_queues;
@@ -214,12 +214,12 @@ enum decline {
     DECLINES
 };
 
-/* SH2: a shard's record of a bucket, which is a system cell. */
+/* SH2: a shard's record of a bucket, which is a system row. */
 struct bucket {
     uint64_t epoch; /* the last that this shard has given, taken, declined or begun to receive */
     struct bucket_owner hint;
     uint64_t time_ns;                /* of the last change of `state` */
-    uint64_t cursor;                 /* while packing: the next cell of a list */
+    uint64_t cursor;                 /* while packing: the next row of a list */
     uint64_t bytes, sum, layouts;    /* of the chunks: their size, their hash, and state_layouts() of their writer */
     uint32_t chunk_first, chunk_end; /* the chunks that exist */
     uint32_t peer;                   /* the other shard of the last move; 0 = none */
@@ -229,7 +229,7 @@ struct bucket {
 
 enum { ITEM_BYTES_MAX = LINE_BYTES_MAX + 8192, CHUNK_BYTES_MAX = 112 << 10 };
 
-/* What a shard keeps besides its cells, from which all of this follows. */
+/* What a shard keeps besides its rows, from which all of this follows. */
 struct shards {
     struct bucket buckets[BUCKETS];
     bool is_published;   /* by entities_publish_shards(), since the last change */
@@ -253,8 +253,8 @@ struct entities {
     uint64_t tick_ns; /* of the last tick; only decides when the next tick comes */
 
     /* The state: the entities, the machine's own data, the kept replies, and the newest command's place in the log. */
-    struct cells *cells, *system_cells, *kept_cells;
-    struct ledger ledger;
+    struct rows *rows, *system_rows, *kept_rows;
+    struct metadata metadata;
     uint64_t position, time_ns, resumed_ns;
     /* Y33: log time minus the clock of the kept replies, modulo 2^64. Like log time, this is not hashed. */
     uint64_t kept_lag_ns;
@@ -262,9 +262,9 @@ struct entities {
     struct shards *shards;                       /* NULL = the cluster is no shard */
     uint64_t cluster_id;                         /* of the newest command, or as the runner has told it */
     uint8_t order_secret[LOCKSTEP_SECRET_BYTES]; /* Y18: made from the cluster's secret, which so stays here */
-    bool has_failed;                             /* out of memory, outside the cells and the dispatcher */
+    bool has_failed;                             /* out of memory, outside the rows and the dispatcher */
 
-    /* Y37: the indexes follow from the cells. */
+    /* Y37: the indexes follow from the rows. */
     uint64_t index_bytes;
     _Atomic uint64_t *progress; /* of building them; NULL = nobody watches */
 
@@ -291,10 +291,10 @@ struct entities {
     /* Scratch memory, which is not zeroed. */
     struct record_capacity message, converted, record, answer;
     struct pending pending[LOCKSTEP_PENDING_REPLIES_MAX]; /* only for replies.c */
-    char text[CELL_BYTES_MAX];        /* the job or message that is being handled; turns leave this alone */
-    char line[CELL_BYTES_MAX];        /* an event, or a system cell's new text */
-    char system_cell[CELL_BYTES_MAX]; /* only for system_cells.c and kept.c */
-    char reply[REPLY_BYTES_FULL + CELL_BYTES_MAX];
+    char text[ROW_BYTES_MAX];       /* the job or message that is being handled; turns leave this alone */
+    char line[ROW_BYTES_MAX];       /* an event, or a system row's new text */
+    char system_row[ROW_BYTES_MAX]; /* only for store/system_rows.c and kept.c */
+    char reply[REPLY_BYTES_FULL + ROW_BYTES_MAX];
 };
 
 /* Refuse with this code and this reason: return REFUSE(e, LOCKSTEP_ABSENT, "there is no job %s", id); */
@@ -303,14 +303,14 @@ struct entities {
 /* Whether memory has run out. The state must then be thrown away. */
 static inline bool entities_have_failed(const struct entities *e)
 {
-    return e->dispatcher.failed || e->has_failed || cells_have_failed(e->cells) || cells_have_failed(e->system_cells) ||
-           cells_have_failed(e->kept_cells);
+    return e->dispatcher.failed || e->has_failed || rows_have_failed(e->rows) || rows_have_failed(e->system_rows) ||
+           rows_have_failed(e->kept_rows);
 }
 
-/* The store for the cells of a type. */
-static inline struct cells *entities_store_of(const struct entities *e, uint8_t type)
+/* The store for the rows of a type. */
+static inline struct rows *entities_store_of(const struct entities *e, uint8_t type)
 {
-    return type < SYSTEM_CELL_FIRST ? e->cells : type < KEPT_CELL_RESULT ? e->system_cells : e->kept_cells;
+    return type < SYSTEM_ROW_FIRST ? e->rows : type < KEPT_ROW_RESULT ? e->system_rows : e->kept_rows;
 }
 
 /* A command or a query that begins with a '.'. The function gets the text after that word, and adds to the reply. */
@@ -342,7 +342,7 @@ int32_t address_read(struct entities *e, struct word text, struct address *ret);
 /* The same for TYPE/PREFIX, either of which may be any bytes, or none. */
 int32_t address_read_prefix(struct entities *e, struct word text, struct address *ret);
 int32_t address_check_type(struct entities *e, const struct address *address);
-void address_of_cell(const struct entities *e, const struct cell *cell, struct address *ret);
+void address_of_row(const struct entities *e, const struct row *row, struct address *ret);
 /* Read "NAME {FIELDS}" into envelope->layout and e->message, for the envelope's kind and receiver. */
 int32_t message_read(struct entities *e, struct scan *scan, struct envelope *envelope);
 /* Y24: the same for a text that another version, or a worker, has written. */
@@ -355,13 +355,13 @@ struct word message_format(struct entities *e, const struct lockstep_layout *lay
 char *envelope_format(char *to, const struct envelope *envelope, int32_t code, struct word message);
 /* Read such a text up to its message, and return the message. */
 struct word envelope_read(struct entities *e, struct word text, uint64_t incarnation, struct envelope *ret);
-/* Write "INCARNATION CAUSED BREADTH CASCADE ENVELOPE", a tab and the client's name: a message with all that another shard needs.
+/* Write "INCARNATION CAUSED FAN_OUT CASCADE ENVELOPE", a tab and the client's name: a message with all that another shard needs.
  * caused  the messages that the message's cause has led to */
 char *message_format_carried(struct entities *e, char *to, const struct envelope *envelope, uint64_t caused,
                              struct word message);
 /* Read such a text, which is input, and make its client and its cause the present ones. false = the text is no message. */
 bool message_read_carried(struct entities *e, struct word text, struct envelope *ret, struct word *ret_message);
-/* Read an address from a system cell. Any other text gives nobody's address, of an unknown type. */
+/* Read an address from a system row. Any other text gives nobody's address, of an unknown type. */
 void address_read_kept(struct entities *e, struct word text, struct address *ret);
 
 /* The kind of the rules that take this message. */
@@ -396,32 +396,32 @@ static inline void envelope_copy(struct envelope *to, const struct envelope *fro
 
 /* --- entity.c --- */
 
-struct spot entity_find(const struct entities *e, const struct address *address);
-/* Copy the record of a cell to e->record. cell: NULL = an empty record. */
-void entity_load(struct entities *e, uint8_t type, const struct cell *cell);
+struct slot entity_find(const struct entities *e, const struct address *address);
+/* Copy the record of a row to e->record. row: NULL = an empty record. */
+void entity_load(struct entities *e, uint8_t type, const struct row *row);
 /* Store e->record under this head, or remove the entity. Y19: watchers are told of a change. */
-void entity_store(struct entities *e, const struct address *address, const struct spot *spot, struct cell head);
-void entity_remove(struct entities *e, const struct address *address, const struct spot *spot, uint8_t phase);
+void entity_store(struct entities *e, const struct address *address, const struct slot *slot, struct row head);
+void entity_remove(struct entities *e, const struct address *address, const struct slot *slot, uint8_t phase);
 /* Write "PHASE CONDITION DUE_NS {FIELDS}" for this head and e->record. */
-char *entity_format(const struct entities *e, char *to, const struct cell *head);
+char *entity_format(const struct entities *e, char *to, const struct row *head);
 /* Y11: when the timer fires if the entity enters this phase now. */
 uint64_t entity_timer_ns(const struct entities *e, uint8_t type, uint32_t phase);
 /* When a repeating timer fires next: a whole number of periods later, so that late ticks do not add up. */
-uint64_t entity_repeat_ns(const struct entities *e, const struct cell *cell);
-/* Refuses if the spot is empty, and its type has reached its limit. */
-int32_t entity_check_space(struct entities *e, const struct spot *spot);
+uint64_t entity_repeat_ns(const struct entities *e, const struct row *row);
+/* Refuses if the slot is empty, and its type has reached its limit. */
+int32_t entity_check_space(struct entities *e, const struct slot *slot);
 
 /* --- indexes.c --- */
 
 /* Read the behaviour's `indexes`, without trees. false = the list has a mistake. */
 bool indexes_read(const struct lockstep_behaviour *behaviour, struct index ret[INDEXES_MAX], uint32_t *ret_count,
                   char *why);
-/* Give each type its indexes, which are empty; and fill them from the cells after a restore. false = out of memory. */
+/* Give each type its indexes, which are empty; and fill them from the rows after a restore. false = out of memory. */
 bool indexes_open(struct entities *e);
 bool indexes_build(struct entities *e);
 void indexes_close(struct entities *e);
-/* Call this before the cell at this spot is replaced by `head` and e->record. head: NULL = before the cell is removed. */
-void indexes_update(struct entities *e, const struct spot *spot, const struct cell *head);
+/* Call this before the row at this slot is replaced by `head` and e->record. head: NULL = before the row is removed. */
+void indexes_update(struct entities *e, const struct slot *slot, const struct row *head);
 
 /* --- turn.c --- */
 
@@ -443,11 +443,11 @@ void replies_commit(struct entities *e);
 int32_t replies_conclude(struct entities *e);
 /* The entity ends or restarts. */
 void replies_end(struct entities *e, const struct address *address);
-/* The timer of a SYSTEM_CELL_PENDING has fired. */
-void replies_timer(struct entities *e, const struct cell *cell);
-/* Y28: let each reply in such a cell keep the time that it had left. Returns the cell's timer. */
+/* The timer of a SYSTEM_ROW_PENDING has fired. */
+void replies_timer(struct entities *e, const struct row *row);
+/* Y28: let each reply in such a row keep the time that it had left. Returns the row's timer. */
 uint64_t replies_rewind(const struct entities *e, uint64_t old_ns, char *record, size_t bytes);
-/* The record of a SYSTEM_CELL_PENDING arrives in the shard (1), or leaves the shard (-1). */
+/* The record of a SYSTEM_ROW_PENDING arrives in the shard (1), or leaves the shard (-1). */
 void replies_account(struct entities *e, const char *record, size_t bytes, int sign);
 verb_function replies_query;
 
@@ -468,16 +468,16 @@ void kept_pause(struct entities *e, uint64_t old_ns);
 /* When kept_forget() has work; NEVER = there is none. */
 uint64_t kept_due_ns(const struct entities *e);
 void kept_forget(struct entities *e);
-/* For a move: from the timer of a kept cell to the time that the cell has left, and back. */
+/* For a move: from the timer of a kept row to the time that the row has left, and back. */
 uint64_t kept_time_left_ns(const struct entities *e, uint64_t due_ns);
-void kept_unpack(const struct entities *e, struct cell *cell, char *record);
+void kept_unpack(const struct entities *e, struct row *row, char *record);
 
 /* --- supervision.c --- */
 
 /* The receiver's turn was a fault: follow its behaviour's on_fault. Keeps `why`. */
-void supervision_fault(struct entities *e, const struct envelope *envelope, const struct spot *spot);
+void supervision_fault(struct entities *e, const struct envelope *envelope, const struct slot *slot);
 /* Handle .resume, .restart or .end. */
-int32_t supervision_control(struct entities *e, const struct envelope *envelope, const struct spot *spot);
+int32_t supervision_control(struct entities *e, const struct envelope *envelope, const struct slot *slot);
 
 /* --- senders.c --- */
 
@@ -491,7 +491,7 @@ bool sender_is_present(const struct entities *e, const struct address *address, 
 /* Y7: while a message from an address waits, all later messages from that address wait, too. change: 1 or -1. */
 void sender_count_waiting(struct entities *e, const struct address *address, int change);
 bool sender_has_waiting(const struct entities *e, const struct address *address);
-/* Take over the incarnation from the key and the record of another shard's cell. */
+/* Take over the incarnation from the key and the record of another shard's row. */
 void sender_unpack(struct entities *e, struct word key, struct word record);
 
 /* --- dispatcher.c --- */
@@ -545,10 +545,10 @@ verb_function waiting_list;
 uint64_t tick_due_ns(const struct entities *e);
 /* The same for timers alone. */
 uint64_t tick_timer_ns(const struct entities *e);
-/* Y28: log time has fallen from `old_ns` to e->time_ns. O(cells). */
+/* Y28: log time has fallen from `old_ns` to e->time_ns. O(rows). */
 void tick_rewind(struct entities *e, uint64_t old_ns);
-/* The same for one cell, whose record may change. Returns the cell's timer. */
-uint64_t tick_rewind_cell(const struct entities *e, uint64_t old_ns, const struct cell *head, char *record);
+/* The same for one row, whose record may change. Returns the row's timer. */
+uint64_t tick_rewind_row(const struct entities *e, uint64_t old_ns, const struct row *head, char *record);
 void tick_run(struct entities *e, bool follows_skip);
 
 /* --- dead_letters.c --- */
@@ -565,8 +565,8 @@ verb_function dead_letters_again, dead_letters_drop, dead_letters_list;
 enum { QUEUES_CONFIGURED_MAX = 2048 }; /* queues with settings of their own, which stay while they are empty */
 
 struct job_queue {
-    struct links links; /* in ledger.queues */
-    uint64_t number;    /* 0 = the queue has no system cell yet */
+    struct links links; /* in metadata.queues */
+    uint64_t number;    /* 0 = the queue has no system row yet */
     struct list open, waiting, failed;
     char name[LOCKSTEP_WORD_BYTES];
     struct retries {
@@ -590,13 +590,13 @@ verb_function queues_configure, queues_describe, queues_list;
 /* Make a job of e->message. */
 void jobs_add(struct entities *e, const struct envelope *envelope);
 /* A job's timer fired. is_blamed: that has broken the machine before, so no handler may run. */
-void jobs_timer(struct entities *e, const struct cell *cell, bool is_blamed);
+void jobs_timer(struct entities *e, const struct row *row, bool is_blamed);
 /* Since when the oldest open job of a queue is open; 0 = the queue has none. */
 uint64_t jobs_oldest_ns(const struct entities *e, const struct job_queue *queue);
 void jobs_rewind(const struct entities *e, char *record, size_t bytes); /* Y28 */
 /* For a move: remove the job with this key, and write the head and the record of its item. false = there is no such job.
  * The second function adds such a job to the end of its queue. */
-bool jobs_pack(struct entities *e, const char *key, struct cell *ret_head, char *to);
+bool jobs_pack(struct entities *e, const char *key, struct row *ret_head, char *to);
 void jobs_unpack(struct entities *e, const char *key, uint64_t due_ns, struct word item);
 verb_function jobs_take, jobs_keep, jobs_done, jobs_fail, jobs_retry, jobs_discard, jobs_list;
 
@@ -619,7 +619,7 @@ bool usage_would_grow(struct entities *e, void (*work)(struct entities *e, const
 /* Y5: whether the command or tick may take more memory. In a dry run, the copies for undoing it count, too. */
 bool usage_has_budget(const struct entities *e);
 /* Y26: whether the waiting messages of a single cause have filled the state by themselves. */
-bool usage_is_too_much_for_one(const struct entities *e, uint64_t bytes, uint64_t breadth);
+bool usage_is_too_much_for_one(const struct entities *e, uint64_t bytes, uint64_t fan_out);
 /* Y26: whether more waiting messages may become dead letters, which are larger. */
 bool usage_can_take_dead_letters(const struct entities *e);
 /* Whether the state stays within its quota with so many bytes more. */
@@ -632,7 +632,7 @@ verb_function usage_describe, usage_set_limits;
 /* --- queries.c --- */
 
 /* Add an entity's line to the reply, without a newline. Overwrites e->record. */
-void queries_format_entity(struct entities *e, const struct cell *cell);
+void queries_format_entity(struct entities *e, const struct row *row);
 verb_function queries_entity, queries_show, queries_types;
 
 /* --- listing.c --- */
@@ -667,7 +667,7 @@ int32_t gather_end(struct entities *e, struct gather *gather, struct word query,
 /* SH9. Takes a cluster that is no shard. */
 static inline bool shards_are_fenced(const struct entities *e)
 {
-    return e->shards != NULL && e->cluster_id != e->ledger.shard.cluster_id;
+    return e->shards != NULL && e->cluster_id != e->metadata.shard.cluster_id;
 }
 
 /* Whether the entities of this bucket may take turns here. Takes a cluster that is no shard. */
@@ -711,7 +711,7 @@ int32_t shards_check_fence(struct entities *e);
 int32_t shards_check_dead_letter(struct entities *e, uint64_t number);
 int32_t shards_check_member(struct entities *e);
 int32_t shards_check_running(struct entities *e);
-/* In a restore: after the ledger, and after the cells. false = the cells are corrupt, or memory has run out. */
+/* In a restore: after the metadata, and after the rows. false = the rows are corrupt, or memory has run out. */
 void shards_share_order(struct entities *e);
 bool shards_restore(struct entities *e);
 struct application_shard shards_report(const struct entities *e);
@@ -724,8 +724,8 @@ verb_function shards_join, shards_learn, shards_pause, shards_resume, shards_des
 bool outbox_must_take(const struct entities *e, const struct envelope *envelope);
 /* message  "NAME {FIELDS}", outside e->line */
 void outbox_add(struct entities *e, const struct envelope *envelope, struct word message);
-/* A cell of any type arrives in the shard (1), or leaves the shard (-1). */
-void outbox_account(struct entities *e, const struct cell *head, const char *key, const void *record, int sign);
+/* A row of any type arrives in the shard (1), or leaves the shard (-1). */
+void outbox_account(struct entities *e, const struct row *head, const char *key, const void *record, int sign);
 void outbox_restore(struct entities *e);
 verb_function outbox_read, outbox_deliver, outbox_deliver_broken, outbox_confirm, outbox_list_counts,
     outbox_raise_counts;
@@ -743,7 +743,7 @@ verb_function moves_give, moves_read_chunk, moves_import, moves_import_broken, m
 bool chunks_pack(struct entities *e, uint32_t number, struct bucket *bucket);
 bool chunks_unpack(struct entities *e, uint32_t number, struct bucket *bucket);
 bool chunks_drop(struct entities *e, uint32_t number, struct bucket *bucket);
-/* Empty = there is no such chunk. Valid until the next change of any cell. */
+/* Empty = there is no such chunk. Valid until the next change of any row. */
 struct word chunks_find(const struct entities *e, uint32_t bucket, uint32_t index);
 /* Whether another shard's chunk can be unpacked into this bucket. */
 bool chunks_are_sound(struct entities *e, uint32_t bucket, struct word chunk);
@@ -753,33 +753,33 @@ void chunks_append(struct entities *e, uint32_t number, struct bucket *bucket, s
 
 verb_function schema_describe;
 
-/* --- system_cells.c: cells for the machine's own use --- */
+/* --- store/system_rows.c: rows for the machine's own use --- */
 
-/* The key of a numbered system cell. It is valid until the end of the enclosing block. */
+/* The key of a numbered system row. It is valid until the end of the enclosing block. */
 #define NUMBER_KEY(number) ((struct word){(const char *)&(const uint64_t){number}, sizeof(uint64_t)})
-/* A number above 0 that no system cell of this type has had. */
-uint64_t system_cell_new_number(struct entities *e, uint8_t type);
-/* The same for a cell of a bucket, which is then the remainder of the number by BUCKETS. */
-uint64_t system_cell_new_number_in(struct entities *e, uint8_t type, uint32_t bucket);
-cell_bucket_function system_cell_bucket;
-/* Whether a system cell or a kept reply with this head, which is input, may be stored. */
-bool system_cell_is_sound(const struct cell *head);
-/* Copy a system cell; the rest of `bytes` becomes 0. false = there is no such cell. */
-bool system_cell_read(const struct entities *e, uint8_t type, struct word key, void *to, size_t bytes);
-void system_cell_write(struct entities *e, uint8_t type, struct word key, const void *from, size_t bytes);
-void system_cell_remove(struct entities *e, uint8_t type, struct word key);
-/* The same for a numbered system cell with a head, a text and a timer. The text is copied to e->text. */
-bool system_cell_load(struct entities *e, uint8_t type, uint64_t number, void *head, size_t head_bytes,
-                      struct word *ret_text);
-void system_cell_store(struct entities *e, uint8_t type, uint64_t number, const void *head, size_t head_bytes,
-                       struct word text, uint64_t due_ns);
+/* A number above 0 that no system row of this type has had. */
+uint64_t system_row_new_number(struct entities *e, uint8_t type);
+/* The same for a row of a bucket, which is then the remainder of the number by BUCKETS. */
+uint64_t system_row_new_number_in(struct entities *e, uint8_t type, uint32_t bucket);
+row_bucket_function system_row_bucket;
+/* Whether a system row or a kept reply with this head, which is input, may be stored. */
+bool system_row_is_sound(const struct row *head);
+/* Copy a system row; the rest of `bytes` becomes 0. false = there is no such row. */
+bool system_row_read(const struct entities *e, uint8_t type, struct word key, void *to, size_t bytes);
+void system_row_write(struct entities *e, uint8_t type, struct word key, const void *from, size_t bytes);
+void system_row_remove(struct entities *e, uint8_t type, struct word key);
+/* The same for a numbered system row with a head, a text and a timer. The text is copied to e->text. */
+bool system_row_load(struct entities *e, uint8_t type, uint64_t number, void *head, size_t head_bytes,
+                     struct word *ret_text);
+void system_row_store(struct entities *e, uint8_t type, uint64_t number, const void *head, size_t head_bytes,
+                      struct word text, uint64_t due_ns);
 
-/* Change a list, and the neighbours of a system cell. The caller stores the list and the cell itself.
- * links_at  the offset of the links in each cell of the list */
+/* Change a list, and the neighbours of a system row. The caller stores the list and the row itself.
+ * links_at  the offset of the links in each row of the list */
 struct links list_append(struct entities *e, struct list *list, uint8_t type, size_t links_at, uint64_t number);
 void list_remove(struct entities *e, struct list *list, uint8_t type, size_t links_at, struct links links);
-/* Reply with a page of a list whose links are at offset 0: a line for each system cell, then {"next":FROM}. If the cell
- * `from` is gone, the page begins at the first cell. list_query() reads {"from":FROM} for that. */
+/* Reply with a page of a list whose links are at offset 0: a line for each system row, then {"next":FROM}. If the row
+ * `from` is gone, the page begins at the first row. list_query() reads {"from":FROM} for that. */
 typedef char *line_function(struct entities *e, char *to, uint64_t number);
 int32_t list_reply(struct entities *e, const struct list *list, uint8_t type, uint64_t from,
                    line_function *format_line);

@@ -13,11 +13,11 @@
 #include "base/assert.h"
 #include "base/text.h"
 #include "statemachine/entities/entities_internal.h"
-#include "statemachine/entities/index_entry.h"
+#include "statemachine/entities/store/index_entry.h"
 #include "statemachine/tree.h"
 
 enum {
-    LIST_CELLS_MAX = 4096,
+    LIST_ROWS_MAX = 4096,
     CURSOR_CHECK_BYTES = 4,
     CURSOR_BYTES_MAX = INDEX_ENTRY_BYTES_MAX + CURSOR_CHECK_BYTES, /* the kind takes the place of the phase */
 };
@@ -196,28 +196,28 @@ static bool cursor_read(struct listing *listing)
 
 /* --- a page --- */
 
-static bool listing_wants(const struct listing *listing, const struct cell *cell)
+static bool listing_wants(const struct listing *listing, const struct row *row)
 {
     const char *phase = listing->arguments[PHASE];
-    if (listing->type != TYPE_UNKNOWN && cell->type != listing->type) return false;
-    if (cell->key_bytes < listing->prefix.bytes ||
-        memcmp(cell_key(cell), listing->prefix.text, listing->prefix.bytes) != 0)
+    if (listing->type != TYPE_UNKNOWN && row->type != listing->type) return false;
+    if (row->key_bytes < listing->prefix.bytes ||
+        memcmp(row_key(row), listing->prefix.text, listing->prefix.bytes) != 0)
         return false;
-    if (listing->wants_stopped && cell->condition == CONDITION_RUNNING) return false;
-    return phase[0] == 0 || strcmp(phase, listing->e->types[cell->type].behaviour->phases[cell->phase]) == 0;
+    if (listing->wants_stopped && row->condition == CONDITION_RUNNING) return false;
+    return phase[0] == 0 || strcmp(phase, listing->e->types[row->type].behaviour->phases[row->phase]) == 0;
 }
 
 /* A page ends when the reply is half full. The other half is for entities with the same hash as the last entity of a scan. */
-static bool listing_visit(void *context, const struct cell *cell)
+static bool listing_visit(void *context, const struct row *row)
 {
     struct listing *listing = context;
     struct entities *e = listing->e;
-    if (listing_wants(listing, cell) && e->reply_end - e->reply < REPLY_BYTES_FULL) {
-        queries_format_entity(e, cell);
+    if (listing_wants(listing, row) && e->reply_end - e->reply < REPLY_BYTES_FULL) {
+        queries_format_entity(e, row);
         *e->reply_end++ = '\n';
         listing->listed++;
     }
-    return ++listing->visited < LIST_CELLS_MAX && (listing->count_max == 0 || listing->listed < listing->count_max) &&
+    return ++listing->visited < LIST_ROWS_MAX && (listing->count_max == 0 || listing->listed < listing->count_max) &&
            e->reply_end - e->reply < REPLY_BYTES_FULL / 2;
 }
 
@@ -232,15 +232,15 @@ static uint32_t listing_bucket(const struct listing *listing)
 static int32_t listing_scan(struct listing *listing)
 {
     struct entities *e = listing->e;
-    const struct cells *cells = e->cells;
+    const struct rows *rows = e->rows;
     uint32_t only = listing_bucket(listing), end = only != BUCKET_NONE ? only + 1 : BUCKETS;
-    uint64_t place = cells_cursor_of(cells, only);
+    uint64_t place = rows_cursor_of(rows, only);
     if (listing->cursor.kind != CURSOR_NONE) memcpy(&place, listing->cursor.place, sizeof place);
-    uint32_t first = cells_cursor_bucket(cells, place), served = first;
+    uint32_t first = rows_cursor_bucket(rows, place), served = first;
     while (served < end && bucket_is_served(e, served)) served++;
     if (served == first && first < end) return shards_refuse_bucket(e, first);
-    place = cells_walk(cells, place, served < end ? served : end, listing_visit, listing);
-    if (only != BUCKET_NONE && cells_cursor_bucket(cells, place) != only) place = 0;
+    place = rows_walk(rows, place, served < end ? served : end, listing_visit, listing);
+    if (only != BUCKET_NONE && rows_cursor_bucket(rows, place) != only) place = 0;
     listing->cursor = (struct cursor){place != 0 ? CURSOR_OF_SCAN : CURSOR_NONE, sizeof place, {0}};
     memcpy(listing->cursor.place, &place, sizeof place);
     return 0;
@@ -297,30 +297,30 @@ static bool listing_write_bounds(const struct listing *listing, uint8_t phase, s
     return true;
 }
 
-static const struct cell *listing_find_cell(const struct listing *listing, const struct pair *entry)
+static const struct row *listing_find_row(const struct listing *listing, const struct pair *entry)
 {
     const struct index *index = listing->index;
     const uint8_t *at = entry->bytes + index->has_phase;
     if (index->field.kind != 0) at += index_entry_value_bytes(at, index->field.kind == LOCKSTEP_TEXT);
     char text[LOCKSTEP_KEY_BYTES_MAX];
     struct word key = index_entry_read_key(at, entry->bytes + entry->key_bytes, text);
-    const struct cell *cell = cells_find(listing->e->cells, listing->type, key.text, key.bytes).cell;
-    lk_assert(cell != NULL);
-    return cell;
+    const struct row *row = rows_find(listing->e->rows, listing->type, key.text, key.bytes).row;
+    lk_assert(row != NULL);
+    return row;
 }
 
 /* For gather.c, a line begins with its place. */
 static bool listing_visit_entry(struct listing *listing, const struct pair *entry)
 {
     struct entities *e = listing->e;
-    const struct cell *cell = listing_find_cell(listing, entry);
+    const struct row *row = listing_find_row(listing, entry);
     const bool has_phase = listing->index->has_phase;
-    if (listing->gather == NULL) return listing_visit(listing, cell);
-    if (!listing->gather->own[bucket_of_key(cell_key(cell), cell->key_bytes)] || !listing_wants(listing, cell))
-        return ++listing->visited < LIST_CELLS_MAX;
+    if (listing->gather == NULL) return listing_visit(listing, row);
+    if (!listing->gather->own[bucket_of_key(row_key(row), row->key_bytes)] || !listing_wants(listing, row))
+        return ++listing->visited < LIST_ROWS_MAX;
     e->reply_end =
         format_word(text_write_hex(e->reply_end, entry->bytes + has_phase, entry->key_bytes - has_phase), " ");
-    return listing_visit(listing, cell);
+    return listing_visit(listing, row);
 }
 
 /* Visit the entries after range->key. Returns false if the page is full, and a further entry waits. */

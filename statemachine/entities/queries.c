@@ -5,12 +5,12 @@
 
 #include "statemachine/entities/entities_internal.h"
 
-void queries_format_entity(struct entities *e, const struct cell *cell)
+void queries_format_entity(struct entities *e, const struct row *row)
 {
     struct address address;
-    address_of_cell(e, cell, &address);
-    entity_load(e, cell->type, cell);
-    e->reply_end = entity_format(e, format_word(format_address(e->reply_end, &address), " "), cell);
+    address_of_row(e, row, &address);
+    entity_load(e, row->type, row);
+    e->reply_end = entity_format(e, format_word(format_address(e->reply_end, &address), " "), row);
 }
 
 /* Y36 */
@@ -33,9 +33,9 @@ static int32_t queries_address(struct entities *e, struct scan *scan, bool may_r
     if (!scan_is_at_end(scan))
         return may_run_rule ? queries_run_rule(e, address, scan)
                             : REFUSE(e, LOCKSTEP_MALFORMED, ".show takes only an address");
-    const struct cell *cell = entity_find(e, address).cell;
-    if (cell == NULL) return REFUSE(e, LOCKSTEP_ABSENT, "%s does not exist", address->text);
-    queries_format_entity(e, cell);
+    const struct row *row = entity_find(e, address).row;
+    if (row == NULL) return REFUSE(e, LOCKSTEP_ABSENT, "%s does not exist", address->text);
+    queries_format_entity(e, row);
     return 0;
 }
 
@@ -65,7 +65,7 @@ int32_t queries_types(struct entities *e, struct scan *scan)
     for (uint8_t i = 0; i < e->type_count; i++) {
         const struct lockstep_behaviour *behaviour = e->types[i].behaviour;
         if (name.bytes != 0 && !word_is(name, behaviour->type)) continue;
-        e->reply_end += sprintf(e->reply_end, "%s %" PRIu64, behaviour->type, cells_count(e->cells, i));
+        e->reply_end += sprintf(e->reply_end, "%s %" PRIu64, behaviour->type, rows_count(e->rows, i));
         for (const char *const *phase = behaviour->phases; *phase != NULL; phase++)
             e->reply_end += sprintf(e->reply_end, " %s", *phase);
         *e->reply_end++ = '\n';

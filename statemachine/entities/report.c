@@ -11,13 +11,13 @@ static void report_type(const struct entities *e, uint8_t number, struct applica
 {
     const struct type *type = &e->types[number];
     strcpy(ret->name, type->behaviour->type);
-    ret->entities = cells_count(e->cells, number);
-    ret->stopped = cells_count_stopped(e->cells, number);
+    ret->entities = rows_count(e->rows, number);
+    ret->stopped = rows_count_stopped(e->rows, number);
     ret->faults = type->faults;
     ret->phase_count = type->phase_count;
     for (uint8_t phase = 0; phase < type->phase_count; phase++) {
         strcpy(ret->phases[phase].name, type->behaviour->phases[phase]);
-        ret->phases[phase].entities = cells_count_in_phase(e->cells, number, phase);
+        ret->phases[phase].entities = rows_count_in_phase(e->rows, number, phase);
     }
 }
 
@@ -58,7 +58,7 @@ static void report_queues(const struct entities *e, struct application *ret)
     struct application_queue queues[2 * APPLICATION_QUEUES_MAX];
     struct job_queue queue;
     size_t count = 0;
-    for (uint64_t number = e->ledger.queues.first, seen = 0; number != 0 && seen < QUEUES_SEEN_MAX;
+    for (uint64_t number = e->metadata.queues.first, seen = 0; number != 0 && seen < QUEUES_SEEN_MAX;
          number = queue.links.next, seen++) {
         if (count == sizeof queues / sizeof *queues) count = report_keep_urgent(queues, count);
         queue_load(e, number, &queue);
@@ -72,7 +72,7 @@ static void report_queues(const struct entities *e, struct application *ret)
     qsort(queues, count, sizeof *queues, report_compare_names);
     memcpy(ret->queues, queues, count * sizeof *queues);
     ret->totals.queue_count = count;
-    ret->totals.queues_left_out = e->ledger.queues.count - count;
+    ret->totals.queues_left_out = e->metadata.queues.count - count;
 }
 
 static void report_map(const struct shard_map *map, struct application *ret)

@@ -6,7 +6,7 @@
 #include <sys/param.h>
 
 #include "base/text.h"
-#include "statemachine/entities/json.h"
+#include "statemachine/entities/records/json.h"
 #include "statemachine/managed/managed_internal.h"
 
 enum {

@@ -9,8 +9,8 @@
 #include <time.h>
 
 #include "base/assert.h"
-#include "proto/grpc_client.h"
-#include "proto/grpc_server.h"
+#include "proto/grpc/client.h"
+#include "proto/grpc/server.h"
 #include "proto/messages.h"
 
 enum { COMMAND_BYTES = 64, COMMANDS_A_MESSAGE = 64, BUFFER_BYTES = 1 << 20 };

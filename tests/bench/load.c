@@ -24,7 +24,7 @@
 
 #include "base/histogram.h"
 #include "lockstep/wire.h"
-#include "proto/grpc_client.h"
+#include "proto/grpc/client.h"
 
 enum { PORTS_MAX = 8, STREAMS_PER_CONNECTION = 100, EVENTS_MAX = 256, SECOND_NS = 1000000000, SILENCE_MS_MAX = 60000 };
 enum { PREFIX_BYTES_MAX = 32, KEY_DIGITS = 8, VALUE_BYTES_MAX = 1 << 20, IO_BYTES = 256 << 10 };

@@ -13,8 +13,8 @@
 
 #include "base/histogram.h"
 #include "base/random.h"
-#include "storage/snapshot.h"
-#include "storage/snapshot_file.h"
+#include "storage/snapshot/snapshot.h"
+#include "storage/snapshot/file.h"
 #include "storage/storage.h"
 #include "tests/support/entries.h"
 #include "tests/support/workers.h"

@@ -25,8 +25,8 @@
 #include <unistd.h>
 
 #include "base/assert.h"
-#include "proto/ring_reader.h"
-#include "storage/ring.h"
+#include "proto/log/ring_reader.h"
+#include "storage/log/ring.h"
 
 enum {
     RING_BYTES = 8 << 20,

@@ -14,7 +14,7 @@
 #include "base/assert.h"
 #include "base/random.h"
 #include "statemachine/managed/managed.h"
-#include "statemachine/plugin.h"
+#include "statemachine/runner/plugin.h"
 
 enum { BATCH = 1000, MEASURED = 1000000, LOOKUPS = 10000, SUMS = 1000000000 };
 enum load { CREATE, CHANGE, PASS, ARM, GAUGE, GET, APPEND, DELETE };

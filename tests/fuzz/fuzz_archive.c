@@ -5,8 +5,8 @@
 
 #include "base/assert.h"
 #include "base/text.h"
-#include "storage/archive.h"
-#include "storage/compress.h"
+#include "storage/backup/archive.h"
+#include "storage/snapshot/compress.h"
 #include "tests/support/sim_disk.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);

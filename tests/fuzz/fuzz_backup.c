@@ -7,7 +7,7 @@
 #include "base/assert.h"
 #include "base/crc32c.h"
 #include "lockstep/errors.h"
-#include "storage/backup.h"
+#include "storage/backup/backup.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 

@@ -7,7 +7,7 @@
 #include "base/assert.h"
 #include "base/crc32c.h"
 #include "base/little.h"
-#include "storage/identity.h"
+#include "storage/directory/identity.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 

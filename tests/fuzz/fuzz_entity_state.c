@@ -1,21 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_entity_state.c - the input changes bytes of a snapshot that has every kind of cell. If a version restores the result,
+/* fuzz_entity_state.c - the input changes bytes of a snapshot that has every kind of row. If a version restores the result,
  * then that machine must survive commands, ticks and queries. */
 #include <stdlib.h>
 #include <string.h>
 
-#include "tests/entities/zoo.h"
+#include "tests/unit/entities/zoo.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
-enum { CELLS_BYTES = 2048, CHANGES_MAX = 8 };
+enum { ROWS_BYTES = 2048, CHANGES_MAX = 8 };
 
 static const char *const commands[] = {
     "fox/1 act {\"as\":\"sleep job tell\",\"to\":\"box/3\"}",
     "cat/1 act {\"as\":\"job plan\",\"then\":\"job\"}",
     "cub/1 act {\"as\":\"fail\"}",
     "box/1 box {\"text\":\"a\",\"list\":[1,2]}",
-    "nest/1 nest {\"weight\":1.5,\"tags\":[\"a\"],\"eggs\":[{\"is_warm\":true,\"grams\":1,\"spots\":[1]}]}",
+    "nest/1 nest {\"weight\":1.5,\"tags\":[\"a\"],\"eggs\":[{\"is_warm\":true,\"grams\":1,\"slots\":[1]}]}",
     ".take keepers",
     ".fail 1-0 {\"attempt\":1}",
     ".again 1",
@@ -43,10 +43,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
         sound = direct_snapshot(&machine, &size);
         direct_close(&machine);
     }
-    /* A change is a distance from the end and a byte. Half of the changes fall among the cells. */
+    /* A change is a distance from the end and a byte. Half of the changes fall among the rows. */
     uint8_t *changed = memcpy(malloc(size), sound, size);
     for (size_t i = 0; i + 3 <= count && i < 3 * CHANGES_MAX; i += 3)
-        changed[size - 1 - (size_t)(bytes[i] / 2 << 8 | bytes[i + 1]) % (bytes[i] % 2 ? size : CELLS_BYTES)] =
+        changed[size - 1 - (size_t)(bytes[i] / 2 << 8 | bytes[i + 1]) % (bytes[i] % 2 ? size : ROWS_BYTES)] =
             bytes[i + 2];
     table = entities_machine(&zoo_versions[count % 2]);
     direct_open(&machine, &table);

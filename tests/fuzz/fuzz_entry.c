@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "proto/entry.h"
+#include "proto/log/entry.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 

@@ -5,8 +5,8 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "proto/grpc_client.h"
-#include "proto/grpc_server.h"
+#include "proto/grpc/client.h"
+#include "proto/grpc/server.h"
 #include "proto/messages.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);

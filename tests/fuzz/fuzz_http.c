@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "proto/http1.h"
+#include "proto/http/http1.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 

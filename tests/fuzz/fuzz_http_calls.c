@@ -10,7 +10,7 @@
 #include "server/api/internal.h"
 #include "server/api/resource.h"
 #include "statemachine/entities/entities.h"
-#include "statemachine/step.h"
+#include "statemachine/runner/step.h"
 #include "tests/unit/server/api/rig.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
@@ -66,8 +66,9 @@ static void node_answer(const uint8_t *bytes, size_t count)
 static bool server_is_busy(void)
 {
     const struct connection *connection = LIST_FIRST(&rig.api->connections);
-    if (connection == NULL || connection->exchange == NULL) return false;
-    return connection->http_call == NULL || connection->http_call->method != &method_watch; /* events have no end */
+    if (connection == NULL || connection->http_call == NULL) return false;
+    return connection->running_call == NULL ||
+           connection->running_call->method != &method_watch; /* events have no end */
 }
 
 /* HE1: the machine's own reader finds the type that the path names. The fake node has neither refusals nor events. */

@@ -6,8 +6,8 @@
 
 #include "base/assert.h"
 #include "base/crc32c.h"
-#include "storage/frame.h"
-#include "storage/recovery.h"
+#include "storage/log/frame.h"
+#include "storage/log/recovery.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 

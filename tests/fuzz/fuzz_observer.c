@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* fuzz_observer.c - sends a node handshakes, questions and garbage from local processes, and writes any bytes to their
- * reader pages. The node's side is real: the packet parsers, transport/local.c, observers.c and a log with compacted,
- * small and large entries. This file provides a fake link (transport/local_link.h), called the door. Each accepted
+ * reader pages. The node's side is real: the packet parsers, transport/shm/local.c, observers.c and a log with compacted,
+ * small and large entries. This file provides a fake link (transport/shm/local_link.h), called the door. Each accepted
  * question must be answered exactly once, on the right connection, with the log's contents. */
 #include <stdlib.h>
 #include <string.h>
@@ -9,12 +9,12 @@
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
-#include "proto/ring_reader.h"
+#include "proto/log/ring_reader.h"
 #include "server/node/requests/observers.c" /* the module's private state and functions */
 #include "server/node/layers.h"
 #include "tests/fuzz/input.h"
 #include "tests/support/cluster.h"
-#include "transport/local.h"
+#include "transport/shm/local.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 

@@ -6,7 +6,7 @@
 #include "base/assert.h"
 #include "base/crc32c.h"
 #include "lockstep/errors.h"
-#include "transport/receive.h"
+#include "transport/tcp/receive.h"
 #include "transport/peer_message.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);

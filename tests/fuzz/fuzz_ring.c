@@ -8,8 +8,8 @@
 #include <unistd.h>
 
 #include "base/assert.h"
-#include "proto/entry.h"
-#include "proto/ring_reader.h"
+#include "proto/log/entry.h"
+#include "proto/log/ring_reader.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 

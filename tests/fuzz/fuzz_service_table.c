@@ -2,7 +2,7 @@
 /* fuzz_service_table.c - reads the table of a service (service_table_read), and searches descriptors. The input is
  * taken as a table and as a set of descriptors; then it corrupts the table of the test machine. A table that is accepted
  * must keep the promises of service_table.h. */
-#include "statemachine/service_table.h"
+#include "statemachine/runner/service_table.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -2,7 +2,7 @@
 /* fuzz_sessions.c - writes a table of sessions and keys, and reads it back (sessions_read). The first half of the input drives the
  * table, which must survive the round trip unchanged. The second half corrupts the written bytes; reading them must
  * then fail or give a working table. */
-#include "statemachine/sessions.h"
+#include "statemachine/runner/sessions.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -7,8 +7,8 @@
 
 #include "base/assert.h"
 #include "base/crc32c.h"
-#include "storage/compress.h"
-#include "storage/snapshot_file.h"
+#include "storage/snapshot/compress.h"
+#include "storage/snapshot/file.h"
 #include "tests/support/sim_disk.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_tail.c - plays a possibly hostile node against the real tail (client/tail.c), over a real socket and ring. The
+/* fuzz_tail.c - plays a possibly hostile node against the real tail (clients/c/tail.c), over a real socket and ring. The
  * node sends replies with and without memory, answers from a log, doorbells, hang-ups and garbage. The input drives the
  * tail's clock, so runs are repeatable.
  * The tail must always return commands at consecutive positions. Unless an entry was forged with valid checksums, these
@@ -13,11 +13,11 @@
 
 #include "base/assert.h"
 #include "base/fds.h"
-#include "client/tail.h"
+#include "clients/c/tail.h"
 #include "lockstep/errors.h"
-#include "proto/local_packet.h"
-#include "proto/ring_reader.h"
-#include "storage/ring.h"
+#include "proto/peer/local_packet.h"
+#include "proto/log/ring_reader.h"
+#include "storage/log/ring.h"
 #include "tests/fuzz/input.h"
 #include "tests/support/entries.h"
 

@@ -207,7 +207,7 @@ def record(mutants, findings, summary):
 
 def transcripts(copies, mutants):
     """Check that some mutant changes each transcript; a transcript that never changes tests nothing."""
-    finders = sorted(f"scenario_{path.stem}" for path in (HERE.parent / "scenario").glob("*.txt"))
+    finders = sorted(f"scenario_{path.stem}" for path in (HERE.parent / "unit/scenario").glob("*.txt"))
     mutants = [mutant for mutant in mutants if all(file.startswith("raft/") for file in mutant.files)]
     copies.require_innocence(finders)
     findings = copies.map(lambda copy, mutant: list(copy.look_for(mutant, finders)), mutants)
@@ -224,7 +224,7 @@ def main():
     parser.add_argument("--by", type=lambda text: text.split(","), metavar="TEST,...", help="in place of the patch's finders")
     parser.add_argument("--record", action="store_true", help="write a whole run into README.md, if every mutant is found")
     parser.add_argument("--check", type=pathlib.Path, metavar="BUILD", help="only check that each patch applies and names tests")
-    parser.add_argument("--transcripts", action="store_true", help="show which mutants of raft/ change each of tests/scenario")
+    parser.add_argument("--transcripts", action="store_true", help="show which mutants of raft/ change each of tests/unit/scenario")
     options = parser.parse_args()
     if options.record and (options.names or options.by):
         parser.error("--record needs a whole run")

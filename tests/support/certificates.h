@@ -4,7 +4,7 @@
 #ifndef LOCKSTEP_TESTS_SUPPORT_CERTIFICATES_H
 #define LOCKSTEP_TESTS_SUPPORT_CERTIFICATES_H
 
-#include "proto/tls.h"
+#include "proto/tls/tls.h"
 
 struct certificates {
     char folder[64];

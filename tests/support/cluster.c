@@ -12,8 +12,8 @@
 
 #include "base/assert.h"
 #include "server/node/layers.h"
-#include "storage/restore.h"
-#include "storage/table.h"
+#include "storage/backup/restore.h"
+#include "storage/log/table.h"
 #include "tests/support/cluster_internal.h"
 
 enum { BUSY_STEPS_MAX = 100000, WAKE_NS_MAX = 2000 };

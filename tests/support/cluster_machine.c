@@ -5,7 +5,7 @@
 
 #include "base/assert.h"
 #include "server/node/layers.h"
-#include "statemachine/runner_internal.h"
+#include "statemachine/runner/internal.h"
 #include "tests/support/cluster_internal.h"
 
 void cluster_replica_free(struct replica *replica)

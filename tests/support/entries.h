@@ -6,7 +6,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "proto/entry.h"
+#include "proto/log/entry.h"
 
 /* Write the entry that follows *base, and advance *base. The entry has `commands` commands of payload_bytes each,
  * filled from `fill`. `to` must have space. Returns the entry's size in bytes. */

@@ -8,7 +8,7 @@
 #include "base/assert.h"
 #include "base/crc32c.h"
 #include "lockstep/errors.h"
-#include "storage/snapshot_file.h"
+#include "storage/snapshot/file.h"
 
 /* Like an assertion, but prints a sentence, because tests run this code in separate processes. */
 #define require(condition, ...)                                                                                        \

@@ -13,7 +13,7 @@
  * of the old log comes back, however much of the journal was not flushed (J4, T38, T40, T50).
  *
  * Only notes change a promise, so the notes up to some moment give the promise at that moment. The disk may be
- * simulated (tests/unit/storage/test_crash.c) or real (tests/powercut). A violation is printed on stderr and aborts.
+ * simulated (tests/unit/storage/test_crash.c) or real (tests/model/powercut). A violation is printed on stderr and aborts.
  * One thread. */
 #ifndef LOCKSTEP_TESTS_SUPPORT_EXERCISER_H
 #define LOCKSTEP_TESTS_SUPPORT_EXERCISER_H

@@ -42,7 +42,7 @@ struct held {
     uint8_t body[];
 };
 
-struct lane {
+struct delay_line {
     struct held *first, *last;
     uint64_t held_bytes;
 };
@@ -57,7 +57,7 @@ struct fault {
     struct transport_owner owner;
     char peers[RAFT_MEMBERS_MAX][TRANSPORT_NAME_BYTES_MAX];
     struct rules rules;
-    struct lane lanes[RAFT_MEMBERS_MAX][DIRECTIONS];
+    struct delay_line delay_lines[RAFT_MEMBERS_MAX][DIRECTIONS];
     struct random random;
     uint64_t lost[RAFT_MEMBERS_MAX];
 
@@ -225,15 +225,15 @@ static void fault_timer_arm(struct fault *fault, uint64_t due)
     (void)uv_timer_start(&fault->timer, fault_tick, ms, 0);
 }
 
-/* Copy a message into its lane. parts: the fragments of the body, in order. Allocates. */
-static void lane_hold(struct fault *fault, unsigned peer, enum direction direction, struct held head,
-                      const struct iovec *parts, size_t part_count)
+/* Copy a message into its delay line. parts: the fragments of the body, in order. Allocates. */
+static void delay_line_hold(struct fault *fault, unsigned peer, enum direction direction, struct held head,
+                            const struct iovec *parts, size_t part_count)
 {
-    struct lane *lane = &fault->lanes[peer][direction];
+    struct delay_line *delay_line = &fault->delay_lines[peer][direction];
     head.bytes = 0;
     for (size_t i = 0; i < part_count; i++) head.bytes += parts[i].iov_len;
     struct held *held = NULL;
-    if (lane->held_bytes + head.bytes <= FAULT_HELD_BYTES_MAX) held = malloc(sizeof *held + head.bytes);
+    if (delay_line->held_bytes + head.bytes <= FAULT_HELD_BYTES_MAX) held = malloc(sizeof *held + head.bytes);
     if (held == NULL) {
         fault->lost[peer]++;
         return;
@@ -242,28 +242,28 @@ static void lane_hold(struct fault *fault, unsigned peer, enum direction directi
     held->next = NULL;
     held->due_ns = uv_hrtime() + fault->rules.behaviour[peer][direction].delay_ns;
     /* Keep the order: the delay may have become shorter since the previous message. */
-    if (lane->last != NULL && held->due_ns < lane->last->due_ns) held->due_ns = lane->last->due_ns;
+    if (delay_line->last != NULL && held->due_ns < delay_line->last->due_ns) held->due_ns = delay_line->last->due_ns;
     size_t at = 0;
     for (size_t i = 0; i < part_count; i++) {
         if (parts[i].iov_len > 0) memcpy(held->body + at, parts[i].iov_base, parts[i].iov_len);
         at += parts[i].iov_len;
     }
-    if (lane->last != NULL)
-        lane->last->next = held;
+    if (delay_line->last != NULL)
+        delay_line->last->next = held;
     else
-        lane->first = held;
-    lane->last = held;
-    lane->held_bytes += held->bytes;
+        delay_line->first = held;
+    delay_line->last = held;
+    delay_line->held_bytes += held->bytes;
     fault_timer_arm(fault, held->due_ns);
 }
 
-static void lane_pop(struct lane *lane)
+static void delay_line_pop(struct delay_line *delay_line)
 {
-    struct held *held = lane->first;
+    struct held *held = delay_line->first;
     lk_assert(held != NULL);
-    lane->first = held->next;
-    if (lane->first == NULL) lane->last = NULL;
-    lane->held_bytes -= held->bytes;
+    delay_line->first = held->next;
+    if (delay_line->first == NULL) delay_line->last = NULL;
+    delay_line->held_bytes -= held->bytes;
     free(held);
 }
 
@@ -282,20 +282,20 @@ static enum fate throw_dice(struct fault *fault, unsigned peer, enum direction d
     }
     if (type == MESSAGE_RAFT && b->duplicate > 0 && random_chance(&fault->random, b->duplicate, PARTS_A_WHOLE))
         return FATE_HELD_TWICE;
-    return b->delay_ns > 0 || fault->lanes[peer][direction].first != NULL ? FATE_HELD : FATE_PASSES;
+    return b->delay_ns > 0 || fault->delay_lines[peer][direction].first != NULL ? FATE_HELD : FATE_PASSES;
 }
 
 /* Send the delayed messages to this peer that are due. If the inner queue is full, the next tick tries again. */
-static bool lane_send_due(struct fault *fault, unsigned peer)
+static bool delay_line_send_due(struct fault *fault, unsigned peer)
 {
-    struct lane *lane = &fault->lanes[peer][DIRECTION_OUT];
+    struct delay_line *delay_line = &fault->delay_lines[peer][DIRECTION_OUT];
     bool sent = false;
-    while (lane->first != NULL && lane->first->due_ns <= uv_hrtime()) {
-        const struct held *held = lane->first;
+    while (delay_line->first != NULL && delay_line->first->due_ns <= uv_hrtime()) {
+        const struct held *held = delay_line->first;
         const struct transport_send send = {
             .peer = peer, .type = held->type, .raft = &held->message, .body = held->body, .body_bytes = held->bytes};
         if (fault->inner->ops->send(fault->inner, &send) == LOCKSTEP_EFULL) break;
-        lane_pop(lane);
+        delay_line_pop(delay_line);
         sent = true;
     }
     return sent;
@@ -306,15 +306,15 @@ static void fault_tick(uv_timer_t *timer)
     struct fault *fault = timer->data;
     bool sent = false, received = false;
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
-        const struct held *in = fault->lanes[i][DIRECTION_IN].first;
-        if (lane_send_due(fault, i)) sent = true;
+        const struct held *in = fault->delay_lines[i][DIRECTION_IN].first;
+        if (delay_line_send_due(fault, i)) sent = true;
         if (in != NULL && in->due_ns <= uv_hrtime()) received = true;
     }
     if (sent) fault->inner->ops->flush(fault->inner);
     if (received) fault->owner.wake(fault->owner.context);
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
         for (unsigned d = 0; d < DIRECTIONS; d++)
-            if (fault->lanes[i][d].first != NULL) fault_timer_arm(fault, fault->lanes[i][d].first->due_ns);
+            if (fault->delay_lines[i][d].first != NULL) fault_timer_arm(fault, fault->delay_lines[i][d].first->due_ns);
 }
 
 /* --- transport_ops --- */
@@ -343,7 +343,7 @@ static int fault_send(struct transport *t, const struct transport_send *send)
         {(void *)(uintptr_t)send->entries, send->entries_bytes},
     };
     for (unsigned i = fate == FATE_HELD_TWICE ? 0 : 1; i < 2; i++)
-        lane_hold(fault, send->peer, DIRECTION_OUT, head, parts, 4);
+        delay_line_hold(fault, send->peer, DIRECTION_OUT, head, parts, 4);
     return 0;
 }
 
@@ -362,7 +362,7 @@ static bool next_held(struct fault *fault, struct transport_message *ret)
 {
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
         unsigned peer = (fault->cursor + i) % RAFT_MEMBERS_MAX;
-        struct held *held = fault->lanes[peer][DIRECTION_IN].first;
+        struct held *held = fault->delay_lines[peer][DIRECTION_IN].first;
         if (held == NULL || held->due_ns > uv_hrtime()) continue;
         *ret = (struct transport_message){.peer = peer,
                                           .member_id = held->member_id,
@@ -391,7 +391,7 @@ static bool fault_next(struct transport *t, struct transport_message *ret)
         /* A partial message is dropped, because the complete message follows. */
         if (fate != FATE_LOST && !ret->partial)
             for (unsigned i = fate == FATE_HELD_TWICE ? 0 : 1; i < 2; i++)
-                lane_hold(fault, ret->peer, DIRECTION_IN, head, &body, 1);
+                delay_line_hold(fault, ret->peer, DIRECTION_IN, head, &body, 1);
         fault->inner->ops->consume(fault->inner);
     }
     return next_held(fault, ret); /* a repeated message may be due at once */
@@ -404,8 +404,8 @@ static void fault_consume(struct transport *t)
         fault->inner->ops->consume(fault->inner);
         return;
     }
-    lk_assert(fault->lanes[fault->given_peer][DIRECTION_IN].first == fault->given);
-    lane_pop(&fault->lanes[fault->given_peer][DIRECTION_IN]);
+    lk_assert(fault->delay_lines[fault->given_peer][DIRECTION_IN].first == fault->given);
+    delay_line_pop(&fault->delay_lines[fault->given_peer][DIRECTION_IN]);
     fault->given = NULL;
 }
 
@@ -421,7 +421,7 @@ static int fault_peer_set(struct transport *t, unsigned peer, const char *name, 
     int rc = fault->inner->ops->peer_set(fault->inner, peer, name, address);
     if (rc != 0 || strcmp(fault->peers[peer], name) == 0) return rc;
     for (unsigned d = 0; d < DIRECTIONS; d++)
-        while (fault->lanes[peer][d].first != NULL) lane_pop(&fault->lanes[peer][d]);
+        while (fault->delay_lines[peer][d].first != NULL) delay_line_pop(&fault->delay_lines[peer][d]);
     (void)snprintf(fault->peers[peer], sizeof fault->peers[peer], "%s", name);
     memset(fault->rules.behaviour[peer], 0, sizeof fault->rules.behaviour[peer]);
     fault->file_seen = false;
@@ -459,7 +459,7 @@ static void fault_close(struct transport *t)
     fault->inner->ops->close(fault->inner);
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
         for (unsigned d = 0; d < DIRECTIONS; d++)
-            while (fault->lanes[i][d].first != NULL) lane_pop(&fault->lanes[i][d]);
+            while (fault->delay_lines[i][d].first != NULL) delay_line_pop(&fault->delay_lines[i][d]);
     uv_close((uv_handle_t *)&fault->timer, fault_handle_closed);
     uv_close((uv_handle_t *)&fault->file_timer, fault_handle_closed);
 }

@@ -19,7 +19,7 @@
 #ifndef LOCKSTEP_TESTS_SUPPORT_FAULT_FILTER_H
 #define LOCKSTEP_TESTS_SUPPORT_FAULT_FILTER_H
 
-#include "transport/tcp.h"
+#include "transport/tcp/tcp.h"
 
 enum { FAULT_RULES_BYTES_MAX = 4096, FAULT_HELD_BYTES_MAX = 256 << 20 /* for each direction of each peer */ };
 

@@ -6,7 +6,7 @@
 #include <sys/random.h>
 
 #include "tests/support/fault_filter.h"
-#include "transport/tcp.h"
+#include "transport/tcp/tcp.h"
 
 int __real_tcp_open(const struct tcp_options *tcp, struct transport **ret, char *why, size_t why_capacity);
 int __wrap_tcp_open(const struct tcp_options *tcp, struct transport **ret, char *why, size_t why_capacity);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* sim_host.h - a whole node on a simulated computer: the real node, core, ring, journal, log and runner over a
- * simulated disk, map, network and clock. This is the only code that runs nodes from a seed. The simulator (tests/sim)
+ * simulated disk, map, network and clock. This is the only code that runs nodes from a seed. The simulator (tests/model/sim)
  * drives hosts by a random plan; a directed test drives them step by step (cluster.h).
  *
  * Each thread of a node is a time at which it works next. A wake-up sets that time a little ahead, as the seed decides.

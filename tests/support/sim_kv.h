@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* sim_kv.h - an in-memory ordered map behind storage/kv.h. A commit is atomic and durable. The map shares its disk's
+/* sim_kv.h - an in-memory ordered map behind storage/log/kv.h. A commit is atomic and durable. The map shares its disk's
  * power: the seed decides whether a commit that meets a power cut takes effect. One thread. */
 #ifndef LOCKSTEP_TESTS_SUPPORT_SIM_KV_H
 #define LOCKSTEP_TESTS_SUPPORT_SIM_KV_H
 
-#include "storage/kv.h"
+#include "storage/log/kv.h"
 #include "tests/support/sim_disk.h"
 
 struct sim_kv;

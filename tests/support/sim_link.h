@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* sim_link.h - simulated links between the processes of a host, behind transport/local_link.h. The seed decides delays,
+/* sim_link.h - simulated links between the processes of a host, behind transport/shm/local_link.h. The seed decides delays,
  * refusals and hang-ups. One thread.
  * The shared memory is real: all simulated processes live in one process and see each other's writes at once. The
  * caller decides which process works when. Every other event waits in its receiver's queue until the event is due and
@@ -12,7 +12,7 @@
 #include <stdint.h>
 
 #include "base/random.h"
-#include "transport/local_link.h"
+#include "transport/shm/local_link.h"
 
 enum { SIM_LINK_HANDSHAKE_MS = 2000 /* how long a dialler waits for an answer */ };
 

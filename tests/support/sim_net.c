@@ -208,7 +208,7 @@ static bool handshake_accepted(struct end *end, unsigned peer, unsigned *ret_pee
     lk_assert(!end->net->judging);
     end->net->judging = true;
     struct transport_handshake answer = to->handshake;
-    if (end->handshake.cluster_id == 0) answer.cluster_id = 0; /* as transport/tcp_accept.c answers */
+    if (end->handshake.cluster_id == 0) answer.cluster_id = 0; /* as transport/tcp/accept.c answers */
     end->refused[peer] = to->owner.handshake_check(to->owner.context, ret_peer, &end->handshake, reason);
     if (to->owner.peer_known != NULL) to->owner.peer_known(to->owner.context, &end->handshake, &known);
     if (end->refused[peer] == 0) known.leader[0] = 0; /* only a refusal has space for the name */

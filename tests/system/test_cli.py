@@ -84,7 +84,7 @@ class WithoutCluster(Case):
     def test_explain_knows_every_problem_error_and_exit_code(self):
         everything = lines(run("explain", "-o", "json")[1])
         rows = {row["code"]: row for row in everything}
-        errors = re.findall(r"X\(LOCKSTEP_(\w+),", header := (settings.SOURCE / "include/lockstep/errors.h").read_text())
+        errors = re.findall(r"X\(LOCKSTEP_(\w+),", header := (settings.SOURCE / "sdk/include/lockstep/errors.h").read_text())
         self.assertEqual([row["code"] for row in everything if row["kind"] == "refusal"], re.findall(r" = (1\d{3})\b", header))
         self.assertLessEqual({"no_leader", "disk_full", "not-ready", *errors}, rows.keys())
         self.assertEqual([row["exit_code"] for row in everything if row["kind"] == "exit"], list(range(8)))

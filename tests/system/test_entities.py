@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Entities with real processes: the program's commands, and the faults that only a cluster can show. The entities are those of
-pumps.c. tests/entities has the rules of a single machine."""
+pumps.c. tests/unit/entities has the rules of a single machine."""
 import json
 import pathlib
 import shutil

@@ -147,7 +147,7 @@ class Managed(GuideCase):
         """Each block of C is a quotation from the source, or can be compiled after it."""
         own = "".join(block for block in code_blocks(self.document, "c") if block not in source)
         code, _, errors = process.run(["cc", "-fsyntax-only", "-Wall", "-Wextra", "-Werror", "-Wno-unused-function",
-                                       "-I", settings.SOURCE / "include", "-x", "c", "-"], stdin=(source + own).encode())
+                                       "-I", settings.SOURCE / "sdk/include", "-x", "c", "-"], stdin=(source + own).encode())
         self.assertEqual(code, 0, errors)
 
     def edit(self, file):
@@ -212,7 +212,7 @@ class Service(GuideCase):
         sources = "".join(pathlib.Path(self.directory, name).read_text() for name in ("bank.c", "client.py"))
         for part in "...\n".join(quoted + code_blocks(self.document, "python")).split("...\n"):
             self.assertIn(part, sources)
-        code, _, errors = process.run(["cc", "-fsyntax-only", "-Wall", "-Wextra", "-Werror", "-Wno-unused-function", "-I", settings.SOURCE / "include",
+        code, _, errors = process.run(["cc", "-fsyntax-only", "-Wall", "-Wextra", "-Werror", "-Wno-unused-function", "-I", settings.SOURCE / "sdk/include",
                                        "-include", "lockstep/service.h", "-x", "c", "-"], stdin=plain.encode())
         self.assertEqual(code, 0, errors)
 

@@ -11,7 +11,7 @@ from harness import process, settings
 from harness.case import main
 from test_machine import BANK, MachineCase, build, metric, metric_lines
 
-CRATE, INCLUDE, LANGUAGES = (settings.SOURCE / name for name in ("rust", "include", "tests/system/languages"))
+CRATE, INCLUDE, LANGUAGES = (settings.SOURCE / name for name in ("sdk/rust", "sdk/include", "tests/system/languages"))
 # Debian's compilers come before those of rustup.
 COMPILERS = {"PATH": f"/usr/bin:{os.environ['PATH']}", "PKG_CONFIG_LIBDIR": "/nowhere", "PKG_CONFIG_PATH": ""}
 SERVICE_IN_CPP = """#include <lockstep/service.h>

@@ -32,7 +32,7 @@ HALTED = 'problem{code="machine_halted"}'
 
 
 def build(source, file, *flags):
-    subprocess.run(["cc", "-shared", "-fPIC", "-I", settings.SOURCE / "include", *flags, source, "-o", file], check=True)
+    subprocess.run(["cc", "-shared", "-fPIC", "-I", settings.SOURCE / "sdk/include", *flags, source, "-o", file], check=True)
     return pathlib.Path(file)
 
 
@@ -646,7 +646,7 @@ class Versions(BankCase):
 
 class Metrics(MachineCase):
     def test_entities_are_counted_through_an_upgrade_and_a_tick(self):
-        first, second = (build(settings.SOURCE / "tests/sim/machines/accounts.c", f"{self.directory}/{n}.so", f"-DVERSION={n}",
+        first, second = (build(settings.SOURCE / "tests/model/sim/machines/accounts.c", f"{self.directory}/{n}.so", f"-DVERSION={n}",
                                "-I", settings.SOURCE) for n in (1, 2))
         self.nodes = self.cluster(machine=str(first)).start()
         follower = self.nodes.followers(self.nodes.settled())[0]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Layouts against real compilers, and records against Python's json. tests/entities/records.txt has the single cases."""
+"""Layouts against real compilers, and records against Python's json. tests/unit/entities/records.txt has the single cases."""
 import decimal
 import json
 import math
@@ -75,7 +75,7 @@ class Records(Case):
         for compiler in "gcc", "clang":
             for language in ["-xc", "-std=c11"], ["-xc++", "-std=c++20"]:
                 command = [compiler, *language, "-fsyntax-only", "-Wall", "-Wextra", "-Wpedantic", "-Wconversion", "-Wno-unused-function"]
-                self.assertEqual(process.run([*command, "-I", settings.SOURCE / "include", "-"], stdin=layouts.encode()), (0, "", ""))
+                self.assertEqual(process.run([*command, "-I", settings.SOURCE / "sdk/include", "-"], stdin=layouts.encode()), (0, "", ""))
 
     def some_text(self):
         limits = self.random.choices([0x20, 0x7f, 0x7ff, 0xd7ff, 0x10ffff], k=self.random.randint(0, 10))

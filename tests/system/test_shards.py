@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Shards with real processes: the ticket shop under kill -9, the program's commands, HTTP, and backups. tests/shards has the rules.
+"""Shards with real processes: the ticket shop under kill -9, the program's commands, HTTP, and backups. tests/model/shards has the rules.
 How long commands wait is measured and printed, not asserted."""
 import collections
 import contextlib

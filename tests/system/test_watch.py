@@ -215,7 +215,7 @@ class Commands(WatchCase):
         self.assertEqual(popen.wait(settings.timeout(30)), 3)
 
     def test_until_ends_with_its_entity(self):
-        self.begin(settings.SOURCE / "tests/sandbox/zoo.c", events="64KiB", nodes=1)
+        self.begin(settings.SOURCE / "tests/unit/sandbox/zoo.c", events="64KiB", nodes=1)
         for last, code, words in ((b'{"as":"end"}', 5, "has ended without becoming asleep"),
                                   (b'{"as":"sleep end"}', 0, "asleep")):
             self.leader.write(b"cat/1 act")
@@ -226,7 +226,7 @@ class Commands(WatchCase):
             self.assertEqual(popen.wait(settings.timeout(30)), code)
 
     def test_until_looks_again_after_a_gap(self):
-        self.begin(settings.SOURCE / "tests/sandbox/zoo.c", events="64KiB", nodes=1)
+        self.begin(settings.SOURCE / "tests/unit/sandbox/zoo.c", events="64KiB", nodes=1)
         self.leader.write(b"cat/1 act")
         popen, output = self.spawn("until", self.command("watch", "cat/1", "--until", "asleep"))
         self.wait_for("awake", output)

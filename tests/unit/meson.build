@@ -2,9 +2,11 @@
 # In tests/unit/<folder>/meson.build, one line a test:
 #   test('raft_log', executable('test_raft_log', 'test_log.c', dependencies: [dep_raft, dep_unit]),
 #     suite: 'unit', env: test_env, timeout: 120)
-if not threads_alone
-  subdir('raft')
-endif
-foreach folder : ['base', 'proto', 'storage', 'transport', 'statemachine', 'server', 'client', 'cli']
+foreach folder : ['base', 'proto', 'storage', 'transport', 'statemachine', 'entities', 'server', 'client', 'cli']
   subdir(folder)
 endforeach
+if not threads_alone
+  foreach folder : ['raft', 'scenario', 'sandbox', 'conformance']
+    subdir(folder)
+  endforeach
+endif

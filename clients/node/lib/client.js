@@ -115,10 +115,10 @@ class Client {
   async #deferredReply(cluster, pending, isOrigin, entity, request) {
     const floor = isOrigin && { minIndex: pending.index, clusterId: pending.clusterId };
     const call = rpc('Query', { query: pending.reply, entity: entity || cluster.entity, ...floor, consistency: CONSISTENCIES.indexOf('follower') });
-    const lane = cluster.laneFor(request);
+    const pool = cluster.poolFor(request);
     request.isPending = true;
     for (let endpoint = cluster.current, attemptMs = REPLY_ATTEMPT_MS; ; endpoint = cluster.after(endpoint)) {
-      const { response, error } = await cluster.attempt(endpoint, lane, call, new grpc.Metadata(), attemptMs, request);
+      const { response, error } = await cluster.attempt(endpoint, pool, call, new grpc.Metadata(), attemptMs, request);
       if (response && !isPending(response)) {
         return { ...pending, code: response.code, reply: response.reply, index: (response.clusterId === pending.clusterId ? response : pending).index };
       }

@@ -19,7 +19,7 @@ const CHANNEL = { 'grpc.enable_retries': 0, 'grpc.use_local_subchannel_pool': 1,
 const DIAL_MS = 1000;
 const ATTEMPT_MS = 2000, ATTEMPT_MS_MAX = 16000; // a node that is silent for so long may hang; the time doubles
 const CLOSED = 'the client is closed';
-const LANE_CALLS_MAX = 1000; // a connection carries 1,024 calls
+const POOL_CALLS_MAX = 1000; // a connection carries 1,024 calls
 const FOREIGN_INDEX = 'the index belongs to another cluster';
 
 class SessionEnded extends Error {}
@@ -47,11 +47,11 @@ class Cluster {
   /** The channels with the previous certificate, which may still carry calls.
    * @type {grpc.Client[]} */
   #retired = [];
-  /** A lane is a set of connections, one for each node. Lane 0 is for commands and queries. Watches and deferred replies stay open,
-   * so they fill the other lanes, and never hold up a command. These are the numbers of calls in each lane. */
-  #lanes = [Infinity];
+  /** A pool is a set of connections, one for each node. Pool 0 is for commands and queries. Watches and deferred replies stay open,
+   * so they fill the other pools, and never hold up a command. These are the numbers of calls in each pool. */
+  #pools = [Infinity];
   /** @type {WeakMap<Request, number>} */
-  #laneOf = new WeakMap();
+  #poolOf = new WeakMap();
   #named = ''; // the leader that a node has named last
   #forwards = false; // the leader cannot be reached, so another node must forward the requests
   #identity;
@@ -90,17 +90,17 @@ class Cluster {
     return action(request).finally(() => request.end());
   }
 
-  /** The lane for a request that stays open. The request has its place there until it ends.
+  /** The pool for a request that stays open. The request has its place there until it ends.
    * @param {Request} request */
-  laneFor(request) {
-    const own = this.#laneOf.get(request); // a deferred reply comes again and again while its entity moves
+  poolFor(request) {
+    const own = this.#poolOf.get(request); // a deferred reply comes again and again while its entity moves
     if (own) return own;
-    if (this.#lanes.every((calls) => calls >= LANE_CALLS_MAX)) this.#lanes.push(0);
-    const lane = this.#lanes.findIndex((calls) => calls < LANE_CALLS_MAX);
-    this.#lanes[lane]++;
-    this.#laneOf.set(request, lane);
-    request.whenOver(() => this.#lanes[lane]--);
-    return lane;
+    if (this.#pools.every((calls) => calls >= POOL_CALLS_MAX)) this.#pools.push(0);
+    const pool = this.#pools.findIndex((calls) => calls < POOL_CALLS_MAX);
+    this.#pools[pool]++;
+    this.#poolOf.set(request, pool);
+    request.whenOver(() => this.#pools[pool]--);
+    return pool;
   }
 
   /** End all requests, and refuse new requests. */
@@ -129,9 +129,9 @@ class Cluster {
   }
 
   /** Resolves to null if the channel has failed, and to undefined at the deadline. It keeps dialling for the next attempt.
-   * @param {string} endpoint @param {number} lane @param {number} deadline */
-  async #dial(endpoint, lane, deadline) {
-    const name = `${lane} ${endpoint}`, client = this.#channels.get(name) ?? this.#identity.open(endpoint, CHANNEL);
+   * @param {string} endpoint @param {number} pool @param {number} deadline */
+  async #dial(endpoint, pool, deadline) {
+    const name = `${pool} ${endpoint}`, client = this.#channels.get(name) ?? this.#identity.open(endpoint, CHANNEL);
     this.#channels.set(name, client);
     const { IDLE, CONNECTING, READY } = grpc.connectivityState, channel = client.getChannel();
     for (;;) {
@@ -142,12 +142,12 @@ class Cluster {
   }
 
   /** Resolves to a channel that is ready, or to null. Throws HandshakeFailed if TLS keeps the request from all endpoints.
-   * @param {string} endpoint @param {number} lane @param {Request} request */
-  async connect(endpoint, lane, request) {
+   * @param {string} endpoint @param {number} pool @param {Request} request */
+  async connect(endpoint, pool, request) {
     if (request.isOver) throw request.failure();
     const deadline = Date.now() + DIAL_MS;
     this.#renew(1000);
-    const channel = await request.wait(this.#dial(endpoint, lane, deadline));
+    const channel = await request.wait(this.#dial(endpoint, pool, deadline));
     if (channel || this.#renew(0)) {
       request.failed.clear();
       request.unreachable.clear();
@@ -168,11 +168,11 @@ class Cluster {
   }
 
   /** One attempt. Resolves to the response or the error; to neither if nothing was sent.
-   * @param {string} endpoint @param {number} lane @param {ReturnType<rpc>} call @param {grpc.Metadata} metadata @param {number} ms
+   * @param {string} endpoint @param {number} pool @param {ReturnType<rpc>} call @param {grpc.Metadata} metadata @param {number} ms
    * @param {Request} request @param {boolean} isCommand
    * @returns {Promise<{response?: any, error?: grpc.ServiceError | null}>} */
-  async attempt(endpoint, lane, call, metadata, ms, request, isCommand = false) {
-    const channel = await this.connect(endpoint, lane, request);
+  async attempt(endpoint, pool, call, metadata, ms, request, isCommand = false) {
+    const channel = await this.connect(endpoint, pool, request);
     if (!channel || request.isOver) return {};
     const mayBeApplied = request.mayBeApplied;
     if (isCommand) request.noteCommand(metadata.get('idempotency-key').length > 0);

@@ -186,7 +186,7 @@ class Branch {
   #goOn = () => {};
   #shards;
   #cluster;
-  #lane;
+  #pool;
   #values;
   #endpoint;
 
@@ -199,7 +199,7 @@ class Branch {
     this.next = start; // the place after the last of `events`
     this.request = cluster.begin({ timeoutMs: Infinity });
     this.request.whenOver(() => this.#call?.cancel());
-    this.#lane = cluster.laneFor(this.request);
+    this.#pool = cluster.poolFor(this.request);
   }
 
   /** The place before the first of `events`. */
@@ -231,7 +231,7 @@ class Branch {
    * @returns {Promise<{response?: any, error?: grpc.ServiceError}>} */
   async #attempt() {
     if (!this.#call) {
-      const channel = await this.#cluster.connect(this.#endpoint, this.#lane, this.request);
+      const channel = await this.#cluster.connect(this.#endpoint, this.#pool, this.request);
       if (!channel || this.request.isOver) return {};
       this.#call = channel.makeServerStreamRequest(...rpc('Watch', { ...this.#values, start: this.next }));
       this.#responses = this.#call.on('error', () => {})[Symbol.asyncIterator](); // the iterator reports the error

@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "server/node/apply/apply.h"
-#include "statemachine/step.h"
+#include "statemachine/runner/step.h"
 
 enum {
     /* Answers of the machine handled in one iteration; one answer is always handled. */

@@ -7,7 +7,7 @@
 
 #include "base/crc32c.h"
 #include "server/node/apply/apply.h"
-#include "storage/record_file.h"
+#include "storage/directory/record_file.h"
 
 #define REPLAYS_STORE_NS (100 * NODE_MS)
 

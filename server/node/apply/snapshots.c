@@ -15,7 +15,7 @@
 #include "base/crc32c.h"
 #include "server/node/apply/apply.h"
 #include "server/node/common/pace.h"
-#include "storage/snapshot_file.h"
+#include "storage/snapshot/file.h"
 
 #define NODE_HEAL_RETRY_NS  (1000 * NODE_MS)
 #define NODE_SPACE_RETRY_NS (10000 * NODE_MS)

@@ -23,7 +23,7 @@
 
 #include "server/node/membership/membership.h"
 #include "storage/advice.h"
-#include "storage/builder.h"
+#include "storage/directory/builder.h"
 
 struct node_repair {
     bool opening; /* a repair runs: the storage is corrupt and not open yet */

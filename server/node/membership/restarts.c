@@ -9,7 +9,7 @@
  *
  *   the node    deletes nothing. It draws a new member id, which it keeps in memory only, and asks the other members
  *               with this id. When a committed configuration names the id, the node stores it and then removes the old
- *               files (become_complete() in bootstrap.c, storage/forget.h). Until then every start begins here again.
+ *               files (become_complete() in bootstrap.c, storage/directory/forget.h). Until then every start begins here again.
  *   the leader  acts when a member is not heard:
  *               - A node without a record of the cluster asks under the member's name. Then the leader replaces the
  *                 member: it adds the node as a learner first, and one joint configuration makes the learner a voter

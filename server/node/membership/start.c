@@ -11,7 +11,7 @@
 
 #include "base/text.h"
 #include "server/node/membership/membership.h"
-#include "storage/forget.h"
+#include "storage/directory/forget.h"
 
 static void storage_wake(void *context, enum storage_thread thread)
 {

@@ -5,7 +5,7 @@
 #define LOCKSTEP_SERVER_NODE_REPLICATION_REPLICATION_H
 
 #include "server/node/common/common.h"
-#include "storage/snapshot_file.h"
+#include "storage/snapshot/file.h"
 
 enum {
     /* Peers' messages are handled only while the core has space for this many persists. Otherwise the messages wait in

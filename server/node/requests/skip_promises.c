@@ -14,7 +14,7 @@
  * - A member that is connected but silent is not waited for at the commands after a log entry that names the member.
  *   The leader sends it no entries, and sees whether it reads the ring. Any sign of life makes it count again.
  * - A member that is not waited for may have an open read from before; see node_era().
- * tests/explore/skip.c is a model of this file. */
+ * tests/model/explore/skip.c is a model of this file. */
 #include <string.h>
 
 #include "base/text.h"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Hand-made peer messages, just enough to break the protocol (proto/peer_header.h, transport/peer_message.h)."""
+"""Hand-made peer messages, just enough to break the protocol (proto/peer/header.h, transport/peer_message.h)."""
 import contextlib
 import socket
 import struct

@@ -5,7 +5,7 @@
 #include <poll.h>
 #include <sys/epoll.h>
 
-#include "client/internal.h"
+#include "clients/c/internal.h"
 
 static struct lockstep_client *polled; /* the client whose lockstep_client_poll() runs */
 static bool (*silence)(const struct lockstep_client *client);

@@ -9,7 +9,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "proto/grpc_client.h"
+#include "proto/grpc/client.h"
 
 struct fake fake;
 

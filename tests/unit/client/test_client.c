@@ -12,7 +12,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "client/internal.h"
+#include "clients/c/internal.h"
 #include "tests/support/unit.h"
 #include "tests/unit/client/fake.h"
 

@@ -2,7 +2,7 @@
 /* test_client_limits.c - the client's limits refuse new work, and accepted work goes on. Uses fake_cluster.py. */
 #include <string.h>
 
-#include "client/internal.h"
+#include "clients/c/internal.h"
 #include "tests/unit/client/fake.h"
 
 static struct lockstep_client *client;

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "client/internal.h"
+#include "clients/c/internal.h"
 #include "tests/support/unit.h"
 #include "tests/unit/client/fake.h"
 

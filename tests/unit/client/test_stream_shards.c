@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_stream_shards.c - a stream on simulated shards (C10). Its lanes and proposals are wrapped, so the seed decides when a
+/* test_stream_shards.c - a stream on simulated shards (C10). Its substreams and proposals are wrapped, so the seed decides when a
  * command reaches its shard, when its answer comes back, and what has moved in between. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 
 #include "base/random.h"
-#include "client/internal.h"
+#include "clients/c/internal.h"
 #include "tests/support/unit.h"
 
 enum { SHARDS = 3, KEYS = 3, COMMANDS = 2000, MESSAGE_COMMANDS_MAX = 8 };
@@ -28,11 +28,11 @@ static struct command {
     char reply[64];
 } commands[COMMANDS];
 
-static struct lane {
+static struct substream {
     struct lockstep_stream stream;
     int sent[COMMANDS], sent_count, served_count; /* the unanswered commands */
     int sizes[COMMANDS];                          /* of their messages */
-} lanes[SHARDS + 1];
+} substreams[SHARDS + 1];
 
 static struct proposal {
     lockstep_result_callback *callback; /* NULL = none */
@@ -42,7 +42,7 @@ static struct proposal {
 
 static struct random chance;
 static struct lockstep_stream stream;
-static int accepted, answered, failed, most_in_a_lane;
+static int accepted, answered, failed, most_in_a_substream;
 
 static int command_number(const struct lockstep_proposal *proposal)
 {
@@ -61,7 +61,7 @@ int __wrap_client_propose(struct lockstep_client *, const struct lockstep_propos
 int __wrap_lockstep_stream_open(struct lockstep_client *client, const struct lockstep_stream_options *options,
                                 struct lockstep_stream **ret)
 {
-    *ret = &lanes[client->shard].stream;
+    *ret = &substreams[client->shard].stream;
     **ret = (struct lockstep_stream){.client = client, .options = *options, .state = STREAM_OPEN};
     return 0;
 }
@@ -69,19 +69,19 @@ int __wrap_lockstep_stream_open(struct lockstep_client *client, const struct loc
 int __wrap_lockstep_stream_send(struct lockstep_stream *to, const struct lockstep_proposal *sent, uint32_t count,
                                 uint64_t tag)
 {
-    struct lane *lane = &lanes[to->client->shard];
+    struct substream *substream = &substreams[to->client->shard];
     (void)tag;
     if (to->state != STREAM_OPEN) return LOCKSTEP_EFULL;
     for (uint32_t i = 0; i < count; i++)
-        commands[lane->sent[lane->sent_count++] = command_number(&sent[i])].entity = sent[i].entity;
-    lane->sizes[to->message_count++] = (int)count;
-    if (lane->sent_count > most_in_a_lane) most_in_a_lane = lane->sent_count;
+        commands[substream->sent[substream->sent_count++] = command_number(&sent[i])].entity = sent[i].entity;
+    substream->sizes[to->message_count++] = (int)count;
+    if (substream->sent_count > most_in_a_substream) most_in_a_substream = substream->sent_count;
     return 0;
 }
 
-void __wrap_lockstep_stream_close(struct lockstep_stream *lane)
+void __wrap_lockstep_stream_close(struct lockstep_stream *substream)
 {
-    (void)lane;
+    (void)substream;
 }
 
 int __wrap_client_propose(struct lockstep_client *client, const struct lockstep_proposal *proposal, bool is_of_stream,
@@ -120,31 +120,31 @@ static void command_serve(int number, bool is_at_owner)
                         key->owner.shard, key->bucket, key->owner.epoch);
 }
 
-static void lane_serve_next(struct lane *lane)
+static void substream_serve_next(struct substream *substream)
 {
-    if (lane->served_count == lane->sent_count) return;
-    const int number = lane->sent[lane->served_count++];
+    if (substream->served_count == substream->sent_count) return;
+    const int number = substream->sent[substream->served_count++];
     const struct key *key = &keys[commands[number].key];
     const uint64_t entity = commands[number].entity;
     command_serve(number,
-                  !key->is_on_its_way && lane == &lanes[key->owner.shard] &&
+                  !key->is_on_its_way && substream == &substreams[key->owner.shard] &&
                       (entity == LOCKSTEP_ENTITY_ROUTED || entity == LOCKSTEP_ENTITY_IN_EPOCH + key->owner.epoch));
 }
 
 /* is_late: the oldest message ends by its deadline, whatever has become of its commands. */
-static void lane_answer_next(struct lane *lane, bool is_late)
+static void substream_answer_next(struct substream *substream, bool is_late)
 {
     static struct lockstep_result results[COMMANDS];
     const struct lockstep_result late = {
         .error = LOCKSTEP_ETIMEDOUT, .fate = LOCKSTEP_UNKNOWN, .endpoint = "", .text = ""};
-    const int count = lane->sizes[0];
-    if (lane->stream.message_count == 0 || (lane->served_count < count && !is_late)) return;
-    for (int i = 0; i < count; i++) results[i] = is_late ? late : commands[lane->sent[i]].result;
-    for (int i = 0; i < count && is_late; i++) keys[commands[lane->sent[i]].key].first_allowed = accepted;
-    memmove(lane->sizes, lane->sizes + 1, --lane->stream.message_count * sizeof(int));
-    memmove(lane->sent, lane->sent + count, (size_t)(lane->sent_count -= count) * sizeof(int));
-    lane->served_count = lane->served_count > count ? lane->served_count - count : 0;
-    lane->stream.options.answered(lane->stream.options.context, 0, results, (uint32_t)count);
+    const int count = substream->sizes[0];
+    if (substream->stream.message_count == 0 || (substream->served_count < count && !is_late)) return;
+    for (int i = 0; i < count; i++) results[i] = is_late ? late : commands[substream->sent[i]].result;
+    for (int i = 0; i < count && is_late; i++) keys[commands[substream->sent[i]].key].first_allowed = accepted;
+    memmove(substream->sizes, substream->sizes + 1, --substream->stream.message_count * sizeof(int));
+    memmove(substream->sent, substream->sent + count, (size_t)(substream->sent_count -= count) * sizeof(int));
+    substream->served_count = substream->served_count > count ? substream->served_count - count : 0;
+    substream->stream.options.answered(substream->stream.options.context, 0, results, (uint32_t)count);
 }
 
 static void proposal_end(int key)
@@ -184,13 +184,13 @@ static int send_some(int first)
 
 static void take_a_step(bool has_outages)
 {
-    struct lane *lane = &lanes[random_between(&chance, 1, SHARDS)];
+    struct substream *substream = &substreams[random_between(&chance, 1, SHARDS)];
     struct key *key = &keys[random_below(&chance, KEYS)];
     const uint64_t roll = random_below(&chance, 100);
     if (roll < 50) {
-        lane_serve_next(lane);
+        substream_serve_next(substream);
     } else if (roll < 70) {
-        lane_answer_next(lane, has_outages && random_chance(&chance, 1, 30));
+        substream_answer_next(substream, has_outages && random_chance(&chance, 1, 30));
     } else if (roll < 80) {
         proposal_end((int)(key - keys));
     } else if (roll < 86) {
@@ -201,7 +201,7 @@ static void take_a_step(bool has_outages)
         key->owner = (struct bucket_owner){key->owner.epoch + 1, random_between(&chance, 1, SHARDS)};
         key->is_on_its_way = true;
     } else if (roll > 96) {
-        lane->stream.state = has_outages && random_chance(&chance, 1, 10) ? STREAM_SEEKING : STREAM_OPEN;
+        substream->stream.state = has_outages && random_chance(&chance, 1, 10) ? STREAM_SEEKING : STREAM_OPEN;
     }
     if (routed_deadline_ns(stream.routed) == 0 || random_chance(&chance, 1, 4)) routed_step(stream.routed);
 }
@@ -219,7 +219,7 @@ static void run_stream(bool has_outages)
     for (int key = 0; key < KEYS; key++)
         keys[key] = (struct key){bucket_of_key(&"012"[key], 1), {.shard = 1}, .last_applied = -1};
     routed_start(stream.routed = routed_open(&stream));
-    accepted = answered = failed = most_in_a_lane = 0;
+    accepted = answered = failed = most_in_a_substream = 0;
     for (int steps = 0; answered < COMMANDS; steps++) {
         ck_assert_int_lt(steps, 1000 * COMMANDS);
         if (random_chance(&chance, 1, 10)) accepted += send_some(accepted);
@@ -235,7 +235,7 @@ TEST(no_move_fails_a_command_or_changes_the_order_of_a_key)
     for (uint64_t round = unit_rounds(50); round > 0; round--) {
         run_stream(false);
         ck_assert_int_eq(failed, 0);
-        ck_assert_int_gt(most_in_a_lane, KEYS);
+        ck_assert_int_gt(most_in_a_substream, KEYS);
     }
 }
 

@@ -14,11 +14,11 @@
 
 #include "base/assert.h"
 #include "base/fds.h"
-#include "client/internal.h"
-#include "client/tail.h"
-#include "proto/local_packet.h"
-#include "proto/ring_reader.h"
-#include "storage/ring.h"
+#include "clients/c/internal.h"
+#include "clients/c/tail.h"
+#include "proto/peer/local_packet.h"
+#include "proto/log/ring_reader.h"
+#include "storage/log/ring.h"
 #include "tests/support/entries.h"
 #include "tests/support/unit.h"
 

@@ -4,8 +4,8 @@
 #ifndef LOCKSTEP_TESTS_UNIT_PROTO_GRPC_PAIR_H
 #define LOCKSTEP_TESTS_UNIT_PROTO_GRPC_PAIR_H
 
-#include "proto/grpc_client.h"
-#include "proto/grpc_server.h"
+#include "proto/grpc/client.h"
+#include "proto/grpc/server.h"
 
 enum { PAIR_CALLS_MAX = 512 };
 

@@ -2,7 +2,7 @@
 /* test_certificate_map.c - TL7, K5: whom a certificate names. The certificates have only names, and no signature. */
 #include <string.h>
 
-#include "proto/tls_internal.h"
+#include "proto/tls/internal.h"
 #include "tests/support/unit.h"
 
 static struct certificate_map map;

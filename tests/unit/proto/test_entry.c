@@ -4,7 +4,7 @@
 
 #include "base/crc32c.h"
 #include "lockstep/errors.h"
-#include "proto/entry.h"
+#include "proto/log/entry.h"
 #include "tests/support/entries.h"
 #include "tests/support/unit.h"
 

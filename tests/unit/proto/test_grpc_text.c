@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "lockstep/errors.h"
-#include "proto/grpc.h"
+#include "proto/grpc/grpc.h"
 #include "proto/pool.h"
 #include "tests/support/unit.h"
 

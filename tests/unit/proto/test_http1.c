@@ -3,7 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "proto/http1.h"
+#include "proto/http/http1.h"
 #include "tests/support/unit.h"
 
 static struct http1_request request;

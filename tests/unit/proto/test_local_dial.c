@@ -8,7 +8,7 @@
 
 #include "base/fds.h"
 #include "lockstep/errors.h"
-#include "proto/local_dial.h"
+#include "proto/peer/local_dial.h"
 #include "tests/support/unit.h"
 
 static int node, dialler; /* two ends of a connection */

@@ -21,8 +21,8 @@
 
 #include "base/random.h"
 #include "lockstep/errors.h"
-#include "proto/ring_reader.h"
-#include "storage/ring.h"
+#include "proto/log/ring_reader.h"
+#include "storage/log/ring.h"
 #include "tests/support/entries.h"
 #include "tests/support/unit.h"
 

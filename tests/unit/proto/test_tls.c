@@ -5,7 +5,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "proto/tls_internal.h"
+#include "proto/tls/internal.h"
 #include "tests/support/certificates.h"
 #include "tests/support/unit.h"
 

@@ -7,7 +7,7 @@
 #include <unistd.h>
 
 #include "base/random.h"
-#include "proto/tls_socket.h"
+#include "proto/tls/socket.h"
 #include "tests/support/certificates.h"
 #include "tests/support/unit.h"
 

@@ -7,6 +7,10 @@ foreach name : ['options', 'threads']
 endforeach
 test('server_credentials', executable('test_server_credentials', 'test_credentials.c',
   dependencies: [dep_server, dep_certificates, dep_unit_threads]), suite: 'unit', env: test_env, timeout: 120)
+foreach name : ['history', 'topics']
+  test('server_watch_' + name, executable('test_server_watch_' + name, 'watch/test_' + name + '.c', dependencies: [dep_watch, dep_unit]),
+    suite: 'unit', env: test_env, timeout: 120)
+endforeach
 # Whole nodes on simulated I/O; dep_node does not link libuv. A node reserves large queues and tables, most of which
 # a test never touches: filling each with a pattern makes starts five times as slow. Simulated disks are large too, and
 # new for each cluster: in huge pages, where the kernel grants them, they cost half the time.

@@ -2,14 +2,12 @@
 foreach name, dependencies : {
     'confinement': dep_unit,
     'etcd_api': [dep_etcd_inside, dep_unit],
-    'history': dep_unit,
     'keys': dep_unit,
     'mailbox': dep_unit_threads,
     'managed': [dep_direct, dep_heap, dep_unit],
     'managed_operator': [dep_direct, dep_unit],
     'session_buckets': dep_unit,
-    'sessions': dep_unit,
-    'topics': dep_unit}
+    'sessions': dep_unit}
   test('statemachine_' + name, executable('test_statemachine_' + name, 'test_' + name + '.c',
       dependencies: [dep_statemachine, dependencies]),
     suite: 'unit', env: test_env, timeout: 120)

@@ -19,7 +19,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "statemachine/runner.h"
+#include "statemachine/runner/runner.h"
 
 enum { RIG_ENTRIES_MAX = 65536, PROBE_SEEN_MAX = 8192 };
 

@@ -97,12 +97,12 @@ class Bank(unittest.TestCase):
         self.assertRegex(answers[-1], "^hash [0-9a-f]{16} [0-9a-f]{16}$")
 
     def test_the_line_of_the_readme_builds_from_the_source_tree(self):
-        shutil.copytree(os.path.join(SOURCE, "include"), os.path.join(self.folder, "include"))
+        shutil.copytree(os.path.join(SOURCE, "sdk/include"), os.path.join(self.folder, "sdk/include"))
         environment = dict(os.environ, PKG_CONFIG_LIBDIR="/nowhere", PKG_CONFIG_PATH="")
         self.check(self.build_example(os.path.join(self.folder, "examples", "bank"), environment))
 
     def test_the_line_of_the_readme_builds_in_a_copy_with_the_header(self):
-        shutil.copytree(os.path.join(SOURCE, "include"), os.path.join(self.folder, "bank", "include"))
+        shutil.copytree(os.path.join(SOURCE, "sdk/include"), os.path.join(self.folder, "bank", "include"))
         environment = dict(os.environ, PKG_CONFIG_LIBDIR="/nowhere", PKG_CONFIG_PATH="")
         self.check(self.build_example(os.path.join(self.folder, "bank"), environment))
 
@@ -116,12 +116,12 @@ class Bank(unittest.TestCase):
         self.assertIn("-fvisibility=hidden", build_line())  # not in the flags: lintian forbids that in a .pc file
         self.assertIn("-ffp-contract=off", flags)
         crate, = (files for folder, _, files in os.walk(root) if folder.endswith("/share/lockstep/rust"))
-        self.assertCountEqual(crate, ["Cargo.toml", *(name for name in os.listdir(os.path.join(SOURCE, "rust")) if name.endswith(".rs"))])
+        self.assertCountEqual(crate, ["Cargo.toml", *(name for name in os.listdir(os.path.join(SOURCE, "sdk/rust")) if name.endswith(".rs"))])
         where = os.path.join(self.folder, "elsewhere", "bank")
         self.check(self.build_example(where, environment))
 
     def test_two_replicas_that_end_alike_have_one_hash(self):
-        shutil.copytree(os.path.join(SOURCE, "include"), os.path.join(self.folder, "include"))
+        shutil.copytree(os.path.join(SOURCE, "sdk/include"), os.path.join(self.folder, "sdk/include"))
         where = os.path.join(self.folder, "examples", "bank")
         self.build_example(where, dict(os.environ, PKG_CONFIG_LIBDIR="/nowhere"))
         file = os.path.join(where, "bank.so")
@@ -133,7 +133,7 @@ class Bank(unittest.TestCase):
 
     def test_the_headers_are_strict_c11(self):
         strict = ["-std=c11", "-Wall", "-Wextra", "-Wpedantic", "-Wconversion", "-Wshadow", "-Werror", "-I",
-                  os.path.join(SOURCE, "include"), "-fsyntax-only", "-x", "c"]
+                  os.path.join(SOURCE, "sdk/include"), "-fsyntax-only", "-x", "c"]
         compilers = [c for c in ("gcc", "clang", "cc") if shutil.which(c)]
         self.assertTrue(compilers)
         for compiler in compilers:
@@ -151,7 +151,7 @@ class Bank(unittest.TestCase):
         for compiler in compilers:
             for standard in ("c++11", "c++20"):
                 run([*compiler, f"-std={standard}", "-Wall", "-Wextra", "-Wpedantic", "-Werror", "-shared", "-fPIC",
-                     "-fvisibility=hidden", "-I", os.path.join(SOURCE, "include"), source, "-o", file])
+                     "-fvisibility=hidden", "-I", os.path.join(SOURCE, "sdk/include"), source, "-o", file])
                 self.assertEqual(converse(file, "echo", ["hello"])[0], "OK hello")
 
 

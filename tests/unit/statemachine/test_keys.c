@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_keys.c - idempotency keys, through the sessions that own them (SV11). */
-#include "statemachine/sessions.h"
+#include "statemachine/runner/sessions.h"
 
 #include "tests/support/unit.h"
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_plugin.c - plugins are found, loaded and checked; every refusal names the file and the reason (M7).
  * Argument: the folder of the fixtures. */
-#include "statemachine/plugin.h"
+#include "statemachine/runner/plugin.h"
 
 #include "tests/support/unit.h"
 

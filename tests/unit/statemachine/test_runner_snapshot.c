@@ -11,7 +11,7 @@
 
 #include "base/crc32c.h"
 #include "lockstep/errors.h"
-#include "statemachine/spool.h"
+#include "statemachine/runner/spool.h"
 
 static struct runner_rig rig;
 
@@ -565,7 +565,7 @@ TEST(corrupt_foreign_and_newer_snapshots_are_refused) /* N4 */
         ck_assert_msg(!restore(&second), "byte %zu of %zu", at, first.count);
     }
     second = first;
-    second.at[8]++; /* the version; runner_snapshot.c describes the head */
+    second.at[8]++; /* the version; runner/snapshot.c describes the head */
     uint32_t crc = crc32c(second.at + 8, 160);
     memcpy(second.at + 4, &crc, sizeof crc);
     restore(&second);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_session_buckets.c - M10: a client cannot choose ids or seqs that share a bucket. No result shows the buckets. */
-#include "statemachine/sessions.c" /* the private functions */
+#include "statemachine/runner/sessions.c" /* the private functions */
 #include "tests/support/unit.h"
 
 enum { CHOSEN = 64 };

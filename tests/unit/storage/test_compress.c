@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "base/random.h"
-#include "storage/compress.h"
+#include "storage/snapshot/compress.h"
 #include "tests/support/unit.h"
 
 enum { BYTES = 300000, CAPACITY = BYTES + 4096 };

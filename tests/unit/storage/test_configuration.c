@@ -7,7 +7,7 @@
 
 #include "base/crc32c.h"
 #include "lockstep/errors.h"
-#include "storage/table.h"
+#include "storage/log/table.h"
 #include "tests/support/sim_disk.h"
 #include "tests/support/sim_kv.h"
 #include "tests/support/store.h"

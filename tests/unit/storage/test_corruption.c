@@ -8,9 +8,9 @@
 
 #include "base/random.h"
 #include "lockstep/errors.h"
-#include "storage/frame.h"
+#include "storage/log/frame.h"
 #include "storage/state.h"
-#include "storage/table.h"
+#include "storage/log/table.h"
 #include "tests/support/archive.h"
 #include "tests/support/entries.h"
 #include "tests/support/sim_disk.h"

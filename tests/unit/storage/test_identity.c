@@ -8,8 +8,8 @@
 
 #include "base/crc32c.h"
 #include "lockstep/errors.h"
-#include "storage/identity.h"
-#include "storage/record_file.h"
+#include "storage/directory/identity.h"
+#include "storage/directory/record_file.h"
 #include "tests/support/unit.h"
 
 static char parent[64], path[128], file_path[160], why[512];

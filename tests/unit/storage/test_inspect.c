@@ -12,8 +12,8 @@
 
 #include "base/crc32c.h"
 #include "lockstep/errors.h"
-#include "storage/inspect.h"
-#include "storage/record_file.h"
+#include "storage/directory/inspect.h"
+#include "storage/directory/record_file.h"
 #include "tests/support/entries.h"
 #include "tests/support/store.h"
 #include "tests/support/unit.h"

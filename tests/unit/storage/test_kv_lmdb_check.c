@@ -10,7 +10,7 @@
 
 #include "base/random.h"
 #include "lockstep/errors.h"
-#include "storage/kv.h"
+#include "storage/log/kv.h"
 #include "tests/support/unit.h"
 
 enum { TABLES = 3, PAGE = 4096, MAP_BYTES = 64 << 20, FILE_BYTES_MAX = 1 << 20, VALUE_BYTES_MAX = 40000 };

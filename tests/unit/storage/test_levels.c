@@ -5,8 +5,8 @@
 #include <string.h>
 
 #include "lockstep/errors.h"
-#include "storage/boot.h"
-#include "storage/forget.h"
+#include "storage/directory/boot.h"
+#include "storage/directory/forget.h"
 #include "tests/support/sim_disk.h"
 #include "tests/support/sim_kv.h"
 #include "tests/support/store.h"

@@ -12,7 +12,7 @@
 
 #include "base/random.h"
 #include "lockstep/errors.h"
-#include "storage/ring.h"
+#include "storage/log/ring.h"
 #include "tests/support/entries.h"
 #include "tests/support/unit.h"
 

@@ -10,7 +10,7 @@
 #include "base/crc32c.h"
 #include "base/random.h"
 #include "lockstep/errors.h"
-#include "storage/builder.h"
+#include "storage/directory/builder.h"
 #include "storage/state.h"
 #include "tests/support/sim_disk.h"
 #include "tests/support/sim_kv.h"

@@ -10,8 +10,8 @@
 
 #include "base/random.h"
 #include "lockstep/errors.h"
-#include "storage/boot.h"
-#include "storage/inspect.h"
+#include "storage/directory/boot.h"
+#include "storage/directory/inspect.h"
 #include "tests/support/store.h"
 #include "tests/support/unit.h"
 

@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "lockstep/errors.h"
-#include "storage/version_file.h"
+#include "storage/directory/version_file.h"
 #include "tests/support/sim_disk.h"
 #include "tests/support/unit.h"
 

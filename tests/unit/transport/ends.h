@@ -6,7 +6,7 @@
 #define LOCKSTEP_TESTS_UNIT_TRANSPORT_ENDS_H
 
 #include "tests/support/clock.h"
-#include "transport/tcp.h"
+#include "transport/tcp/tcp.h"
 
 enum { ENDS_MAX = 3, ENDS_FRAMES_MAX = 4096, ENDS_ENTRY_BYTES_MAX = 256 << 10 };
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_local_unix.c - the link to processes on this host: a process that breaks the protocol does no harm.
- * tests/conformance/link.c tests processes that follow the protocol. Each iteration advances the test's clock by 1
+ * tests/unit/conformance/link.c tests processes that follow the protocol. Each iteration advances the test's clock by 1
  * ms. */
 #include <errno.h>
 #include <fcntl.h>
@@ -17,7 +17,7 @@
 #include "lockstep/errors.h"
 #include "tests/support/clock.h"
 #include "tests/support/unit.h"
-#include "transport/local_unix.h"
+#include "transport/shm/local_unix.h"
 
 /* One node's side of the link, with a count for each kind of callback. */
 struct side {

@@ -14,7 +14,7 @@
 
 #include "base/random.h"
 #include "lockstep/errors.h"
-#include "proto/peer_header.h"
+#include "proto/peer/header.h"
 #include "tests/support/unit.h"
 #include "transport/peer_message.h"
 

@@ -10,7 +10,7 @@
 #include "lockstep/errors.h"
 #include "tests/support/certificates.h"
 #include "tests/support/unit.h"
-#include "transport/tcp_internal.h"
+#include "transport/tcp/internal.h"
 
 static struct ends ends;
 static struct end *const n1 = &ends.end[0], *const n2 = &ends.end[1];

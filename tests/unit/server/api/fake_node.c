@@ -127,7 +127,7 @@ int node_machine_overview(const struct node *node, struct node_machine_overview 
     return node->refuse;
 }
 
-uint32_t node_bucket_tenure(const struct node *node, uint32_t bucket)
+uint32_t node_bucket_served_epoch(const struct node *node, uint32_t bucket)
 {
     (void)node, (void)bucket;
     return 0;

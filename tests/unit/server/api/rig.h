@@ -5,8 +5,8 @@
 #ifndef LOCKSTEP_TESTS_UNIT_SERVER_API_RIG_H
 #define LOCKSTEP_TESTS_UNIT_SERVER_API_RIG_H
 
-#include "proto/grpc_client.h"
-#include "proto/tls_socket.h"
+#include "proto/grpc/client.h"
+#include "proto/tls/socket.h"
 #include "server/api/api.h"
 #include "tests/support/unit.h"
 #include "tests/unit/server/api/fake_node.h"

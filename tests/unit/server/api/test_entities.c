@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_entities.c - entities by HTTP/1.1 (HE1 to HE3): the translation, and exchanges with a fake node and a real history. */
+/* test_entities.c - entities by HTTP/1.1 (HE1 to HE3): the translation, and HTTP calls with a fake node and a real history. */
 #include <stdio.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "server/api/exchange.h"
+#include "server/api/http_calls.h"
 #include "tests/unit/server/api/rig.h"
 
 #define REQUEST(line, headers) line " HTTP/1.1\r\nHost: a\r\n" headers "\r\n"
@@ -107,7 +107,7 @@ TEST_LOOP(reply_becomes_json_in_which_no_number_is_rounded, 0, sizeof replies / 
     buffer_close(&text);
 }
 
-/* --- exchanges --- */
+/* --- HTTP calls --- */
 
 static struct rig rig;
 static int fd;
@@ -288,7 +288,7 @@ TEST(stream_has_a_call_while_its_state_is_unsent) /* F6 */
     put(REQUEST("GET /v1/events/order/42", ""));
     answer_next(0, "{\"position\":0}");
     const struct connection *connection = LIST_FIRST(&rig.api->connections);
-    ck_assert(connection->http.bytes != NULL && connection->http_call != NULL);
+    ck_assert(connection->http.bytes != NULL && connection->running_call != NULL);
 }
 
 static void forget_all_but_the_end(void)

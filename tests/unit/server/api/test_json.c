@@ -9,7 +9,7 @@
 #include <unistd.h>
 
 #include "server/api/internal.h"
-#include "statemachine/step.h"
+#include "statemachine/runner/step.h"
 #include "tests/unit/server/api/rig.h"
 
 #define POST(path, headers) "POST " path " HTTP/1.1\r\nHost: a\r\n" headers "Content-Length: 12\r\n\r\n{\"number\":7}"

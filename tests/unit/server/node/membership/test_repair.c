@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "base/random.h"
-#include "storage/frame.h"
+#include "storage/log/frame.h"
 #include "tests/unit/server/node/nodes.h"
 
 static struct cluster *start(uint64_t seed)

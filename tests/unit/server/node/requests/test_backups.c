@@ -6,8 +6,8 @@
 #include "base/random.h"
 #include "base/text.h"
 #include "server/node/health/overview.h"
-#include "storage/backup_follow.h"
-#include "storage/backup_plan.h"
+#include "storage/backup/follow.h"
+#include "storage/backup/plan.h"
 #include "tests/support/sim_disk.h"
 #include "tests/unit/server/node/machines.h"
 

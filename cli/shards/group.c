@@ -1,0 +1,529 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* group.c - see group.h: reading the shards, adding and removing shards, moving buckets, pausing. */
+#include "cli/shards/group.h"
+
+#include <inttypes.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/text.h"
+#include "lockstep/errors.h"
+
+enum { MOVE_ENTITIES_MAX = 4096 }; /* in buckets that move together */
+
+/* --- calls --- */
+
+int group_fail(struct group *group, int error, const char *format, ...)
+{
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(group->why, sizeof group->why, format, arguments);
+    va_end(arguments);
+    return error;
+}
+
+int group_wait(struct group *group)
+{
+    if (group->env.pause(group->env.context)) return 0;
+    return group_fail(
+        group, LOCKSTEP_ETIMEDOUT,
+        "a move has not ended; it goes on by itself when both its shards work, see 'lockstep shard list'");
+}
+
+static int group_send(struct group *group, const char *endpoints, enum group_call_kind kind, const char *text)
+{
+    int rc = group->env.call(group->env.context, endpoints, kind, text, &group->answer);
+    return rc == 0 ? 0 : group_fail(group, rc, "%s", group->answer.text);
+}
+
+int group_call(struct group *group, uint32_t number, enum group_call_kind kind, const char *format, ...)
+{
+    char *text;
+    va_list arguments;
+    va_start(arguments, format);
+    int bytes = vasprintf(&text, format, arguments);
+    va_end(arguments);
+    if (bytes < 0) return group_fail(group, LOCKSTEP_ENOMEM, "out of memory");
+    int rc = group_send(group, group->map.shards[number].endpoints, kind, text);
+    free(text);
+    return rc == 0 ? 0 : group_fail(group, rc, "shard %" PRIu32 ": %s", number, group->answer.text);
+}
+
+/* Send a shard a command that consists of `start` and the map. */
+static int group_send_map(struct group *group, uint32_t number, const char *start)
+{
+    struct buffer text;
+    buffer_open(&text, INT32_MAX);
+    group->map.self = number;
+    shard_map_print(&group->map, &text);
+    group->map.self = 0;
+    int rc = text.incomplete ? group_fail(group, LOCKSTEP_ENOMEM, "out of memory")
+                             : group_call(group, number, GROUP_OPERATORS_COMMAND, "%s\n%.*s", start,
+                                          (int)buffer_count(&text), (const char *)buffer_bytes(&text));
+    buffer_close(&text);
+    return rc;
+}
+
+/* --- reading --- */
+
+bool group_has(const struct group *group, uint64_t number)
+{
+    return number <= group->map.last && group->map.shards[number].status % SHARD_REMOVED != SHARD_UNKNOWN;
+}
+
+/* A leaving shard that does not answer is left out, so that a lost shard without buckets can be removed. */
+static bool group_asks(const struct group *group, uint32_t number)
+{
+    return group_has(group, number) &&
+           (group->map.shards[number].status == SHARD_ACTIVE || group->members[number].error == 0);
+}
+
+int group_read_one(struct group *group, const char *endpoints)
+{
+    struct shard_map *map = &group->scratch;
+    memset(map, 0, offsetof(struct shard_map, shards) + (map->last + 1) * sizeof *map->shards);
+    int rc = group_send(group, endpoints, GROUP_QUERY, ".shards");
+    if (rc < 0 || (rc == 0 && shard_map_read(map, group->answer.text, strlen(group->answer.text)))) return rc;
+    return group_fail(group, LOCKSTEP_EINVAL, "the machine at %s has no entities; only entities can be sharded",
+                      endpoints);
+}
+
+static int group_read_member(struct group *group, uint32_t number)
+{
+    const char *endpoints = group->map.shards[number].endpoints;
+    int rc = group_read_one(group, endpoints);
+    if (rc < 0 && rc != LOCKSTEP_EINVAL)
+        return group_fail(group, rc, "shard %" PRIu32 ": %s", number, group->answer.text);
+    if (rc != 0 || group->scratch.self != number || group->scratch.group != group->map.group)
+        return group_fail(group, LOCKSTEP_EFOREIGN,
+                          "the cluster at %s is not shard %" PRIu32
+                          "; repeat an interrupted 'lockstep shard add', restore the shard, or "
+                          "give it up with 'lockstep shard remove %" PRIu32 "'",
+                          endpoints, number, number);
+    group->members[number].mode = group->scratch.mode;
+    group->members[number].cluster_id = group->answer.cluster_id;
+    (void)shard_map_merge(&group->map, &group->scratch);
+    return 0;
+}
+
+void group_read_members(struct group *group)
+{
+    for (uint32_t number = 1; number <= group->map.last; number++)
+        group->members[number].error = group_has(group, number) ? group_read_member(group, number) : 0;
+}
+
+int group_read(struct group *group, const char *endpoints)
+{
+    int rc = group_read_one(group, endpoints);
+    if (rc != 0) return rc;
+    group->first = group->scratch.self;
+    group->first_id = group->answer.cluster_id;
+    group->map.group = group->scratch.self != 0 ? group->scratch.group : group->answer.cluster_id;
+    (void)shard_map_merge(&group->map, &group->scratch);
+    group_read_members(group);
+    return 0;
+}
+
+/* Fails if the cluster that was read first is no shard, or a restored copy whose map names the original shards. */
+static int group_check_first(struct group *group)
+{
+    const struct group_member *first = &group->members[group->first];
+    if (group->map.last == 0)
+        return group_fail(group, LOCKSTEP_EINVAL,
+                          "this cluster has no shards; 'lockstep shard add' gives it a second one");
+    if (!group_has(group, group->first) || first->error != 0 || first->is_located ||
+        first->cluster_id == group->first_id)
+        return 0;
+    return group_fail(group, LOCKSTEP_EINVAL,
+                      "this cluster is a copy of shard %" PRIu32 ", which runs at %s; give 'lockstep shard rejoin' the "
+                      "endpoints of all copies",
+                      group->first, group->map.shards[group->first].endpoints);
+}
+
+int group_check_members(struct group *group)
+{
+    for (uint32_t number = 1; number <= group->map.last; number++) {
+        int *error = &group->members[number].error;
+        if (*error != 0 && group_asks(group, number) && (*error = group_read_member(group, number)) != 0) return *error;
+    }
+    return group_check_first(group);
+}
+
+/* A line of the query .buckets. */
+struct bucket_line {
+    uint32_t number, peer;
+    uint64_t epoch, entities;
+    char state[16], decline[16];
+};
+
+static bool bucket_line_read(const char **text, struct bucket_line *ret)
+{
+    char line[128];
+    size_t bytes = strcspn(*text, "\n");
+    snprintf(line, sizeof line, "%.*s", (int)MIN(bytes, sizeof line), *text);
+    *text += bytes + ((*text)[bytes] != 0);
+    return sscanf(line, "%4" SCNu32 " %15s %18" SCNu64 " %4" SCNu32 " %18" SCNu64 " %15s", &ret->number, ret->state,
+                  &ret->epoch, &ret->peer, &ret->entities, ret->decline) == 6 &&
+           ret->number < BUCKETS;
+}
+
+static void group_note_bucket(struct group_bucket *bucket, uint32_t shard, const struct bucket_line *line)
+{
+    bool is_served = strcmp(line->state, "served") == 0, is_away = strcmp(line->state, "away") == 0;
+    bool has_copy = !is_away && strcmp(line->state, "receiving") != 0 && strcmp(line->state, "deleting") != 0;
+    bucket->last_epoch = MAX(bucket->last_epoch, line->epoch);
+    bucket->is_busy |= strstr(line->state, "packing") != NULL || strcmp(line->state, "deleting") == 0;
+    bucket->is_moving |= !is_served && !is_away;
+    bucket->copies += is_served;
+    bool is_newer = bucket->holder == 0 || line->epoch > bucket->epoch || (line->epoch == bucket->epoch && is_served);
+    if (!has_copy || !is_newer) return;
+    bucket->holder = shard;
+    bucket->is_served = is_served;
+    bucket->epoch = line->epoch;
+    bucket->entities = line->entities;
+}
+
+int group_survey(struct group *group)
+{
+    struct bucket_line line;
+    int rc = group_check_members(group);
+    memset(group->buckets, 0, sizeof group->buckets);
+    for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++) {
+        if (!group_asks(group, number) || (rc = group_call(group, number, GROUP_QUERY, ".buckets")) != 0) continue;
+        for (const char *text = group->answer.text; bucket_line_read(&text, &line);)
+            group_note_bucket(&group->buckets[line.number], number, &line);
+    }
+    return rc;
+}
+
+int group_spread_map(struct group *group)
+{
+    for (uint32_t number = 1; number <= group->map.last; number++) {
+        if (!group_has(group, number) || group->members[number].error != 0) continue;
+        int rc = group_send_map(group, number, ".learn");
+        if (rc != 0 && group_asks(group, number)) return rc;
+    }
+    return 0;
+}
+
+/* Fails unless all shards answer, and none is paused or fenced. */
+static int group_check_serving(struct group *group)
+{
+    int rc = group_check_members(group);
+    for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++)
+        if (group_asks(group, number) && group->members[number].mode != SHARD_SERVING)
+            rc = group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " is %s; run 'lockstep shard %s' first", number,
+                            shard_mode_names[group->members[number].mode],
+                            group->members[number].mode == SHARD_PAUSED ? "resume" : "rejoin");
+    return rc;
+}
+
+/* --- adding --- */
+
+static int group_record(struct group *group, uint32_t number, uint64_t cluster_id, const char *endpoints)
+{
+    struct shard *shard = &group->map.shards[number];
+    if (!shard_endpoints_are_valid(endpoints, strlen(endpoints)))
+        return group_fail(group, LOCKSTEP_EINVAL, "the endpoints of a shard may have 1,023 bytes, without blanks");
+    if (strcmp(shard->endpoints, endpoints) == 0) return 0;
+    *shard = (struct shard){MAX(shard->status, (uint64_t)SHARD_ACTIVE), shard->version + 1, cluster_id, ""};
+    strcpy(shard->endpoints, endpoints);
+    group->map.last = MAX(group->map.last, number);
+    return 0;
+}
+
+static int group_begin(struct group *group, const char *endpoints)
+{
+    int rc = group_record(group, 1, group->map.group, endpoints);
+    for (uint32_t bucket = 0; bucket < BUCKETS; bucket++) group->map.owners[bucket].shard = 1;
+    return rc == 0 ? group_send_map(group, 1, ".join") : rc;
+}
+
+/* The number with this name in a JSON object of numbers; 0 = there is none. */
+static uint64_t group_json_number(const char *json, const char *name)
+{
+    char quoted[32];
+    snprintf(quoted, sizeof quoted, "\"%s\":", name);
+    const char *at = strstr(json, quoted);
+    return at != NULL ? strtoull(at + strlen(quoted), NULL, 10) : 0;
+}
+
+/* The new shard gets the retries of a page of queues. Returns the next page in *page. */
+static int group_copy_queues(struct group *group, uint32_t from, uint32_t to, uint64_t *page)
+{
+    int rc = group_call(group, from, GROUP_QUERY, ".queues {\"from\":%" PRIu64 "}", *page);
+    char *lines = rc == 0 ? strdup(group->answer.text) : NULL, *rest = lines, *line;
+    if (lines == NULL) return rc != 0 ? rc : group_fail(group, LOCKSTEP_ENOMEM, "out of memory");
+    while (rc == 0 && (line = strsep(&rest, "\n")) != NULL) {
+        const char *retries = strstr(line, "\"attempts\":");
+        *page = group_json_number(line, "next");
+        if (retries != NULL)
+            rc = group_call(group, to, GROUP_OPERATORS_COMMAND, ".configure %.*s {%s", (int)strcspn(line, " "), line,
+                            retries);
+    }
+    free(lines);
+    return rc;
+}
+
+/* The quota stays, because it depends on the shard's memory. */
+static int group_copy_settings(struct group *group, uint32_t from, uint32_t to)
+{
+    uint64_t page = 0;
+    int rc = group_call(group, from, GROUP_QUERY, ".usage");
+    if (rc == 0)
+        rc = group_call(group, to, GROUP_OPERATORS_COMMAND, ".limits {\"turns\":%" PRIu64 ",\"messages\":%" PRIu64 "}",
+                        group_json_number(group->answer.text, "turns"),
+                        group_json_number(group->answer.text, "messages"));
+    while (rc == 0 && (rc = group_copy_queues(group, from, to, &page)) == 0 && page != 0) continue;
+    return rc;
+}
+
+/* The number for the cluster at these endpoints, which group->scratch describes. */
+static int group_choose_number(struct group *group, const char *endpoints, uint64_t cluster_id, uint32_t *ret)
+{
+    const struct shard_map *own = &group->scratch;
+    uint32_t number = 1;
+    while (number <= group->map.last && group->map.shards[number].cluster_id != cluster_id) number++;
+    *ret = MAX(number, group->map.last == 0 ? 2u : 1u);
+    if (own->self != 0 && own->group != group->map.group)
+        return group_fail(group, LOCKSTEP_EINVAL, "the cluster at %s is a shard of another application", endpoints);
+    if (own->self != 0 && own->self != number)
+        return group_fail(group, LOCKSTEP_EINVAL, "the cluster at %s is a restored shard; run 'lockstep shard rejoin'",
+                          endpoints);
+    if (group->map.last == 0 && cluster_id == group->map.group)
+        return group_fail(group, LOCKSTEP_EINVAL, "%s is the same cluster; name an empty second one", endpoints);
+    if (number > SHARDS_MAX || group->map.shards[number].status == SHARD_REMOVED)
+        return group_fail(group, LOCKSTEP_EINVAL, "%s",
+                          number > SHARDS_MAX ? "all 1,000 numbers of shards have been used"
+                                              : "this cluster was removed; start it with an empty directory");
+    if (own->self != 0) return 0;
+    int rc = group_send(group, endpoints, GROUP_QUERY, ".usage");
+    const char *usage = group->answer.text;
+    if (rc != 0 || (group_json_number(usage, "entities") == 0 &&
+                    group_json_number(usage, "caused") == group_json_number(usage, "settled")))
+        return rc;
+    return group_fail(group, LOCKSTEP_EINVAL,
+                      "the cluster at %s has entities, jobs or dead letters; only an empty cluster can be added",
+                      endpoints);
+}
+
+/* All shards know the new shard before it exists, so every hint names a known shard. Two runs cannot give the same number to
+ * different clusters, because both tell the first shard first. */
+int group_add(struct group *group, const char *first, const char *endpoints, uint32_t *ret_number)
+{
+    char join[128];
+    int rc = group_read_one(group, endpoints);
+    const uint64_t cluster_id = group->answer.cluster_id;
+    const bool has_joined = group->scratch.self != 0;
+    if (rc == 0) rc = group_choose_number(group, endpoints, cluster_id, ret_number);
+    if (rc != 0) return rc;
+    const uint32_t number = *ret_number;
+    uint32_t source = 1;
+    if (group->map.last == 0) rc = group_begin(group, first);
+    for (uint32_t other = 1; rc == 0 && other <= group->map.last; other++)
+        if (other != number && group->members[other].error != 0 && group_asks(group, other))
+            rc = group_read_member(group, other);
+    if (rc == 0) rc = group_record(group, number, cluster_id, endpoints);
+    group->members[number].error = has_joined ? 0 : LOCKSTEP_EFOREIGN;
+    if (rc == 0) rc = group_spread_map(group);
+    if (rc != 0 || has_joined) return rc;
+    while (source == number || !group_asks(group, source)) source = source % group->map.last + 1;
+    rc = group_copy_settings(group, source, number);
+    if (rc == 0) rc = group_call(group, source, GROUP_OPERATORS_QUERY, ".secret");
+    if (rc != 0) return rc;
+    snprintf(join, sizeof join, ".join %s", group->answer.text);
+    group->members[number] = (struct group_member){.cluster_id = cluster_id};
+    return group_send_map(group, number, join);
+}
+
+/* --- moving --- */
+
+/* Choose the next owner of each bucket; 0 = the bucket stays. Returns the number of moves. A shard gives its highest
+ * buckets, so that it keeps few ranges. */
+static uint32_t group_plan(const struct group *group, uint32_t ret[BUCKETS])
+{
+    uint32_t counts[SHARDS_MAX + 1] = {0}, shares[SHARDS_MAX + 1] = {0}, active = 0, moves = 0;
+    for (uint32_t bucket = 0; bucket < BUCKETS; bucket++) counts[group->buckets[bucket].holder]++;
+    for (uint32_t number = 1; number <= group->map.last; number++)
+        active += group->map.shards[number].status == SHARD_ACTIVE;
+    /* The shards that have more than their share keep the remainder. */
+    for (uint32_t pass = 0, left = active > 0 ? BUCKETS % active : 0; pass < 2; pass++)
+        for (uint32_t number = 1; number <= group->map.last; number++) {
+            if (active == 0 || group->map.shards[number].status != SHARD_ACTIVE) continue;
+            if ((counts[number] > BUCKETS / active) != (pass == 0)) continue;
+            shares[number] = BUCKETS / active + (left > 0);
+            left -= left > 0;
+        }
+    for (uint32_t bucket = BUCKETS, receiver = group->map.last; bucket-- > 0;) {
+        const uint32_t holder = group->buckets[bucket].holder;
+        while (receiver > 0 && counts[receiver] >= shares[receiver]) receiver--;
+        ret[bucket] = counts[holder] > shares[holder] ? receiver : 0;
+        if (ret[bucket] == 0) continue;
+        counts[holder]--;
+        counts[receiver]++;
+        moves++;
+    }
+    return moves;
+}
+
+static const char *group_explain_decline(const char *name)
+{
+    static const char *const texts[][2] = {
+        {"version", "it runs another version of the machine; upgrade all shards to the same version"},
+        {"quota", "its quota is too low; see 'lockstep state quota' for that shard"},
+        {"clock", "its log time is over 5 s behind; check the clocks of both shards"},
+        {"skipped", "it could not apply a chunk; check its limits.command, and 'lockstep machine skipped'"}};
+    for (size_t i = 0; i < sizeof texts / sizeof *texts; i++)
+        if (strcmp(name, texts[i][0]) == 0) return texts[i][1];
+    return "the chunks were corrupt; try again";
+}
+
+/* Wait until a shard's record of the bucket has reached this epoch, and is at rest. */
+static int group_await_bucket(struct group *group, uint32_t shard, uint32_t bucket, uint64_t epoch,
+                              struct group_progress progress, struct bucket_line *ret)
+{
+    for (progress.is_waiting = true;; group->env.progress(group->env.context, &progress)) {
+        int rc = group_call(group, shard, GROUP_QUERY, ".buckets %" PRIu32, bucket);
+        const char *text = group->answer.text;
+        if (rc != 0) return rc;
+        if (!bucket_line_read(&text, ret)) return group_fail(group, LOCKSTEP_EPROTO, "a reply has an unknown form");
+        if (ret->epoch >= epoch && (strcmp(ret->state, "served") == 0 || strcmp(ret->state, "away") == 0)) return 0;
+        if ((rc = group_wait(group)) != 0) return rc;
+    }
+}
+
+/* Move the bucket *next, together with those after it that take the same way, while they are small. Then *next is the first
+ * bucket that has not moved. LOCKSTEP_ABSENT: another run has moved one of the buckets. */
+static int group_move(struct group *group, const uint32_t plan[BUCKETS], uint32_t *next,
+                      struct group_progress *progress)
+{
+    const uint32_t first = *next, giver = group->buckets[first].holder, receiver = plan[first];
+    char text[MOVES_AT_ONCE * 32] = "";
+    uint64_t entities = 0;
+    struct bucket_line line;
+    for (; *next < MIN(first + MOVES_AT_ONCE, (uint32_t)BUCKETS) && plan[*next] == receiver; ++*next) {
+        const struct group_bucket *bucket = &group->buckets[*next];
+        entities += bucket->entities;
+        if (*next > first && (bucket->holder != giver || entities > MOVE_ENTITIES_MAX)) break;
+        text_append(text, sizeof text, " %" PRIu32 " %" PRIu64 " %" PRIu32, *next, bucket->epoch, receiver);
+    }
+    int rc = group_call(group, giver, GROUP_OPERATORS_COMMAND, ".give%s", text);
+    for (uint32_t number = first; rc == 0 && number < *next; number++) {
+        rc = group_await_bucket(group, receiver, number, group->buckets[number].epoch + 1, *progress, &line);
+        if (rc != 0) return rc;
+        if (strcmp(line.decline, "-") != 0)
+            return group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " has declined bucket %" PRIu32 ", because %s",
+                              receiver, number, group_explain_decline(line.decline));
+        progress->moved++;
+        progress->entities += line.entities;
+    }
+    if (rc == 0) group->env.progress(group->env.context, progress);
+    return rc;
+}
+
+/* Survey until no bucket moves, and put the owners into the map. */
+static int group_survey_at_rest(struct group *group)
+{
+    for (unsigned rounds_without_move = 0;;) {
+        uint32_t missing = BUCKET_NONE;
+        bool is_moving = false;
+        int rc = group_survey(group);
+        if (rc != 0) return rc;
+        for (uint32_t number = 0; number < BUCKETS; number++) {
+            const struct group_bucket *bucket = &group->buckets[number];
+            is_moving |= bucket->is_moving;
+            if (!bucket->is_served)
+                missing = number;
+            else if (bucket->epoch > group->map.owners[number].epoch)
+                group->map.owners[number] = (struct bucket_owner){bucket->epoch, bucket->holder};
+        }
+        if (!is_moving && missing == BUCKET_NONE) return 0;
+        /* A whole move can happen between the answers of two shards, but not again and again. */
+        rounds_without_move = is_moving ? 0 : rounds_without_move + 1;
+        if (rounds_without_move == 100)
+            return group_fail(group, LOCKSTEP_EUNAVAILABLE,
+                              "no shard that answers has bucket %" PRIu32 "; start or restore shard %" PRIu64
+                              ", or give up its entities with 'lockstep shard rejoin'",
+                              missing, group->map.owners[missing].shard);
+        if ((rc = group_wait(group)) != 0) return rc;
+    }
+}
+
+int group_rebalance(struct group *group)
+{
+    struct group_progress progress = {0};
+    uint32_t plan[BUCKETS];
+    int rc = group_check_serving(group);
+    while (rc == 0 && (rc = group_survey_at_rest(group)) == 0) {
+        progress.planned = progress.moved + group_plan(group, plan);
+        if (progress.planned == progress.moved) return group_spread_map(group);
+        for (uint32_t number = 0; rc == 0 && number < BUCKETS;)
+            if (plan[number] != 0)
+                rc = group_move(group, plan, &number, &progress);
+            else
+                number++;
+        if (rc == LOCKSTEP_ABSENT) rc = 0;
+        if (rc == 0) group_read_members(group); /* another run may have added or removed a shard */
+    }
+    return rc;
+}
+
+/* No shard gives a bucket to a shard that it knows to be leaving. So the shard stays empty once no bucket moves. */
+int group_remove(struct group *group, uint32_t number)
+{
+    uint32_t others = 0;
+    for (uint32_t other = 1; other <= group->map.last; other++)
+        others += other != number && group->map.shards[other].status == SHARD_ACTIVE;
+    if (number == 0 || number > group->map.last)
+        return group_fail(group, LOCKSTEP_EINVAL, "there is no shard %" PRIu32 "; see 'lockstep shard list'", number);
+    if (others == 0)
+        return group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " is the last one; add another shard first", number);
+    struct shard *shard = &group->map.shards[number];
+    shard->status = MAX(shard->status, (uint64_t)SHARD_LEAVING);
+    int rc = group_check_serving(group);
+    if (rc == 0) rc = group_spread_map(group);
+    if (rc == 0) rc = group_rebalance(group);
+    for (uint32_t bucket = 0; rc == 0 && bucket < BUCKETS; bucket++)
+        if (group->buckets[bucket].holder == number)
+            rc = group_fail(group, LOCKSTEP_EINVAL, "all other shards are leaving, too; add a shard first");
+    if (rc != 0) return rc;
+    bool answers = group_asks(group, number);
+    shard->status = SHARD_REMOVED;
+    rc = group_spread_map(group);
+    if (rc == 0 && answers) (void)group_send_map(group, number, ".learn");
+    return rc;
+}
+
+/* --- pausing --- */
+
+int group_pause(struct group *group)
+{
+    int rc = group_check_members(group);
+    for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++) {
+        if (!group_asks(group, number)) continue;
+        rc = group_call(group, number, GROUP_OPERATORS_COMMAND, ".pause");
+        group->members[number].position = group->answer.position;
+    }
+    return rc;
+}
+
+/* A shard that does not answer must not keep the others paused. */
+int group_resume(struct group *group)
+{
+    char why[GROUP_WHY_BYTES] = "";
+    int failure = group_check_first(group);
+    if (failure != 0) return failure;
+    for (uint32_t number = 1; number <= group->map.last; number++)
+        if (group_asks(group, number) && group->members[number].mode == SHARD_FENCED)
+            return group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " is fenced; run 'lockstep shard rejoin'",
+                              number);
+    for (uint32_t number = 1; number <= group->map.last; number++) {
+        int rc = group_asks(group, number) ? group_call(group, number, GROUP_OPERATORS_COMMAND, ".unpause") : 0;
+        if (rc != 0 && failure == 0) strcpy(why, group->why);
+        if (failure == 0) failure = rc;
+    }
+    return why[0] != 0 ? group_fail(group, failure, "%s", why) : failure;
+}

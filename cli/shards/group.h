@@ -1,0 +1,108 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* group.h - what an operator does with a *group*: all shards of one application. No I/O and no clock: the caller provides the
+ * calls, which wait for their answers. One thread.
+ *
+ * No operation keeps anything outside the shards, so each may be interrupted, repeated, or run twice at a time. The functions
+ * return 0; or an error of errors.h, or the positive code of a refusal, with the reason and the advice in `why`. */
+#ifndef LOCKSTEP_CLI_SHARDS_GROUP_H
+#define LOCKSTEP_CLI_SHARDS_GROUP_H
+
+#include "base/shard_map.h"
+
+enum { GROUP_WHY_BYTES = 2048 };
+
+enum group_call_kind { GROUP_QUERY, GROUP_OPERATORS_QUERY, GROUP_OPERATORS_COMMAND };
+
+struct group_answer {
+    const char *text; /* the reply, or the reason of a failure; ends with a zero; valid until the next call */
+    uint64_t cluster_id, position;
+};
+
+struct group_progress {
+    uint32_t moved, planned; /* buckets */
+    uint64_t entities;
+    bool is_waiting; /* the call comes during a move, and not at its end */
+};
+
+struct group_env {
+    void *context;
+    /* Send a text to the cluster at these endpoints. Returns as the functions of this header do. */
+    int (*call)(void *context, const char *endpoints, enum group_call_kind kind, const char *text,
+                struct group_answer *ret);
+    /* Wait a millisecond or so. false = the operator has lost the wish to wait. */
+    bool (*pause)(void *context);
+    void (*progress)(void *context, const struct group_progress *progress);
+    /* SH9: show the operator these lines about data that is lost. Returns whether the operator accepts them. */
+    bool (*accepts)(void *context, const char *differences);
+};
+
+/* What the shards say about a bucket. */
+struct group_bucket {
+    uint32_t holder; /* the shard with the newest copy; 0 = none */
+    bool is_served;  /* by the holder */
+    bool is_busy;    /* some shard packs or unpacks the bucket */
+    bool is_moving;  /* some shard has the bucket in a state other than away or served */
+    uint32_t copies; /* shards that serve the bucket */
+    uint64_t epoch;  /* of the holder's copy */
+    uint64_t last_epoch, entities;
+};
+
+/* Large; zero it, and set `env`. */
+struct group {
+    struct group_env env;
+    struct shard_map map; /* merged from all shards; self = 0 */
+    uint32_t first;       /* the shard that group_read() has asked first, and its cluster id */
+    uint64_t first_id;
+    struct group_member {
+        int error; /* of reading its map; 0 also for a removed shard */
+        enum shard_mode mode;
+        uint64_t cluster_id;        /* that it has now */
+        uint64_t position;          /* set by group_pause() */
+        bool is_located, has_rival; /* by group_locate(); and the cluster that it replaces still serves */
+    } members[SHARDS_MAX + 1];
+    struct group_bucket buckets[BUCKETS]; /* set by group_survey() */
+    struct group_answer answer;           /* of the last call */
+    struct shard_map scratch;
+    char why[GROUP_WHY_BYTES];
+};
+
+/* Read the map from the cluster at these endpoints, and then from all its shards. A shard that fails only gets an `error`.
+ * map.last = 0: the cluster is no shard. Call this before the other functions. */
+int group_read(struct group *group, const char *endpoints);
+/* Whether the shard exists, and is not removed. */
+bool group_has(const struct group *group, uint64_t number);
+/* Send a text to one shard; the reply is in group->answer. */
+int group_call(struct group *group, uint32_t number, enum group_call_kind kind, const char *format, ...)
+    __attribute__((format(printf, 4, 5)));
+/* Ask all shards for their buckets. A leaving shard may fail. */
+int group_survey(struct group *group);
+
+/* Make an empty cluster a shard, or record the present endpoints of a shard.
+ * first  the endpoints of the cluster that was read, which becomes shard 1 if it is no shard yet */
+int group_add(struct group *group, const char *first, const char *endpoints, uint32_t *ret_number);
+/* Move buckets, few at a time, until the active shards have equal numbers of them, and the others none. */
+int group_rebalance(struct group *group);
+int group_remove(struct group *group, uint32_t number);
+/* SH10 */
+int group_pause(struct group *group);
+int group_resume(struct group *group);
+
+/* SH9: a restored shard is now at these endpoints. Call this for each such shard, and then group_rejoin(). */
+int group_locate(struct group *group, const char *endpoints);
+/* Let the restored shards serve again. ECLOSED: the operator has not accepted a difference, and the shards stay paused. */
+int group_rejoin(struct group *group);
+
+/* --- for the files of this folder --- */
+
+int group_fail(struct group *group, int error, const char *format, ...) __attribute__((format(printf, 3, 4)));
+/* Read the map of the cluster at these endpoints into group->scratch. */
+int group_read_one(struct group *group, const char *endpoints);
+void group_read_members(struct group *group);
+/* Fails unless every shard that is not leaving has answered. */
+int group_check_members(struct group *group);
+/* Tell all shards the map, in the order of their numbers. A shard that is leaving or removed may fail. */
+int group_spread_map(struct group *group);
+/* Calls env.pause(). */
+int group_wait(struct group *group);
+
+#endif

@@ -1,0 +1,44 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* group_client.h - the connections and the terminal for the operations of cli/shards/group.h. Thread: main.
+ * Functions return EXIT_OK, or the exit code after writing the error. */
+#ifndef LOCKSTEP_CLI_SHARDS_GROUP_CLIENT_H
+#define LOCKSTEP_CLI_SHARDS_GROUP_CLIENT_H
+
+#include "cli/common/cli.h"
+#include "cli/shards/group.h"
+
+struct group_client {
+    struct group group;
+    const struct cli *cli;
+    int confirm_flag; /* that accepts the differences of a rejoin */
+    struct group_progress progress;
+    uint64_t began_ns;
+    uint64_t move_began_ns, longest_move_ns;
+
+    /* For group_client.c. */
+    uint64_t drawn_ns;
+    struct lockstep_result result;
+    char *reply;
+    uint32_t link_count;
+    struct group_link {
+        char *endpoints;
+        struct lockstep_client *client;
+    } links[2 * SHARDS_MAX];
+};
+
+/* Read the group of the cluster at these endpoints; NULL = those of --to. Call group_client_close() in any case. */
+int group_client_open(const struct cli *cli, const char *endpoints, struct group_client **ret);
+void group_client_close(struct group_client *client); /* takes NULL */
+
+/* The client for these endpoints. NULL = it cannot be opened; client->result then says why. */
+struct lockstep_client *group_client_link(struct group_client *client, const char *endpoints);
+/* The exit code for the return value of an operation of the group. */
+int group_client_exit(struct group_client *client, int error);
+/* The status of a node at these endpoints. Returns an error of errors.h, with the reason in client->group.why. */
+int group_client_status(struct group_client *client, const char *endpoints, struct lockstep_status *ret);
+/* Check the empty cluster at `endpoints`, and make it a shard of the group that was read at `known`. */
+int group_client_add(struct group_client *client, const char *known, const char *endpoints, uint32_t *ret_number);
+/* The endpoints of --to, or of the environment. */
+const char *group_client_endpoints(const struct cli *cli);
+
+#endif

@@ -1,0 +1,37 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* call.h - makes any unary RPC of proto/rpc.h, so that a command of the program needs no function in the public
+ * library. Thread: the client's owner. */
+#ifndef LOCKSTEP_CLIENTS_C_CALL_H
+#define LOCKSTEP_CLIENTS_C_CALL_H
+
+#include <sys/types.h>
+
+#include "lockstep/client.h"
+#include "proto/rpc.h"
+
+/* Start a call with the client's default deadline. The client follows the leader and repeats the request as the RPC's
+ * flags allow. The encoded request is copied.
+ * Returns 0: the callback comes exactly once, and its result's reply is the encoded response. Otherwise EFULL, ETOOBIG
+ * or ECLOSED. */
+int client_call(struct lockstep_client *client, enum rpc rpc, const uint8_t *request, size_t request_bytes,
+                lockstep_result_callback *callback, void *context);
+/* The same for a unary method of a machine's service, or of another gRPC server. A second copy of the request must do no
+ * harm. The result's error is attempt_error() of the status, and ENOTFOUND for an unknown method. path  static text */
+int client_call_path(struct lockstep_client *client, const char *path, const uint8_t *request, size_t request_bytes,
+                     lockstep_result_callback *callback, void *context);
+/* TL2: from now on, also accept TLS 1.2. Only for a server that is no lockstep node. */
+void client_accept_tls_1_2(struct lockstep_client *client);
+
+/* U8: from now on, dial the nodes that this user runs on this computer by their Unix sockets, and other nodes by TCP.
+ * For root in a client without TLS, that user is the owner of the node's TCP port. */
+void client_prefer_own_sockets(struct lockstep_client *client, uid_t user);
+
+/* Add a member's address, to be used when the listed endpoints fail. A bad address is ignored. */
+void client_endpoint_learn(struct lockstep_client *client, const char *address);
+/* Send the next calls to the next endpoint that works. Returns the number of endpoints. */
+uint32_t client_endpoint_leave(struct lockstep_client *client);
+
+/* Whether a proposal may have this idempotency key. */
+bool client_key_is_valid(const char *key);
+
+#endif

@@ -1,0 +1,583 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* endpoint.c - addresses and connections. Each endpoint has at most one connection, dialled when an operation needs it.
+ * Thread: the owner's. Owns: sockets, codecs, send buffers.
+ * 1  A connection accepts calls only after the server's settings have arrived. So a port that belongs to another
+ *    program is recognised before a command is sent there, and the command is certainly not appended. A refusal of our
+ *    certificate also arrives before the settings (K1).
+ * 2  If a dial takes long, the next endpoint is dialled as well. The first endpoint that is ready gets the calls.
+ * 3  A connection that owes answers and has been silent for a second is avoided while another endpoint is
+ *    ready, because the node may hang. Requests on it that may be repeated are sent elsewhere; the rest wait
+ *    for their deadlines.
+ * 4  Nothing here waits for the network: a separate thread looks up names. Each endpoint has at most one lookup. If a
+ *    lookup takes longer than its dial, the next dial uses the result. */
+#include <assert.h>
+#include <errno.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/epoll.h>
+#include <unistd.h>
+
+#include "base/assert.h"
+#include "base/dial.h"
+#include "base/text.h"
+#include "clients/c/call.h"
+#include "clients/c/internal.h"
+#include "proto/own_socket.h"
+
+static_assert((int)CLIENT_IO_BYTES >= TLS_SOCKET_SPACE_BYTES, "a read leaves no decrypted bytes behind");
+
+/* --- addresses --- */
+
+/* Split HOST:PORT or [HOST]:PORT into host and port, without the brackets. */
+static bool split(const char *address, char host[LOCKSTEP_ENDPOINT_BYTES_MAX], char port[8])
+{
+    const char *colon = strrchr(address, ':');
+    if (colon == NULL || colon == address) return false;
+    const char *host_begin = address, *host_end = colon;
+    if (address[0] == '[') {
+        if (colon[-1] != ']') return false;
+        host_begin++;
+        host_end--;
+    } else if (memchr(address, ':', (size_t)(colon - address)) != NULL) {
+        return false; /* an IPv6 address without brackets: the port cannot be told apart */
+    }
+    size_t digits = strspn(colon + 1, "0123456789");
+    if (digits == 0 || digits > 5 || colon[1 + digits] != 0) return false;
+    long number = strtol(colon + 1, NULL, 10);
+    if (number < 1 || number > 65535) return false;
+    size_t host_bytes = (size_t)(host_end - host_begin);
+    if (host_bytes == 0 || host_bytes >= LOCKSTEP_ENDPOINT_BYTES_MAX) return false;
+    memcpy(host, host_begin, host_bytes);
+    host[host_bytes] = 0;
+    memcpy(port, colon + 1, digits + 1);
+    return true;
+}
+
+/* The unused learnt endpoint that was dialled longest ago, or NULL. The last named leader is never chosen, even if
+ * unreachable: client_may_be_forwarded() needs its failure count. */
+static struct endpoint *least_used(struct lockstep_client *client)
+{
+    struct endpoint *ret = NULL;
+    for (uint32_t i = 0; i < client->endpoint_count; i++) {
+        struct endpoint *endpoint = &client->endpoints[i];
+        bool used = endpoint->state != ENDPOINT_IDLE || endpoint->owed + endpoint->awaiting > 0;
+        if (endpoint->listed || used || endpoint == client->leader_hint) continue;
+        if (ret == NULL || endpoint->dialled_ns < ret->dialled_ns) ret = endpoint;
+    }
+    return ret;
+}
+
+/* Another address takes over this place in the array. Remove all references to the old address. */
+static void endpoint_forget(struct endpoint *endpoint)
+{
+    struct lockstep_client *client = endpoint->client;
+    for (uint32_t i = 0; i < client->heap_count; i++)
+        if (client->heap[i]->at == endpoint) client->heap[i]->at = NULL;
+    for (struct lockstep_stream *s = client->streams; s != NULL; s = s->next)
+        if (s->at == endpoint) s->at = NULL;
+    if (endpoint->lookup == NULL) return;
+    (void)epoll_ctl(client->epoll_fd, EPOLL_CTL_DEL, lookup_fd(endpoint->lookup), NULL);
+    lookup_drop(endpoint->lookup);
+}
+
+int endpoint_add(struct lockstep_client *client, const char *address, bool listed, struct endpoint **ret, char *why,
+                 size_t why_capacity)
+{
+    char host[LOCKSTEP_ENDPOINT_BYTES_MAX], port[8];
+    if (strlen(address) >= LOCKSTEP_ENDPOINT_BYTES_MAX || !split(address, host, port)) {
+        snprintf(why, why_capacity, "endpoint '%.64s': not HOST:PORT; write it as 127.0.0.1:7401 or [::1]:7401",
+                 address);
+        return LOCKSTEP_EINVAL;
+    }
+    for (uint32_t i = 0; i < client->endpoint_count; i++) {
+        if (strcmp(client->endpoints[i].address, address) != 0) continue;
+        *ret = &client->endpoints[i];
+        return 0;
+    }
+    struct endpoint *endpoint;
+    if (client->endpoint_count < LOCKSTEP_ENDPOINTS_MAX) {
+        endpoint = &client->endpoints[client->endpoint_count++];
+    } else if ((endpoint = least_used(client)) != NULL) {
+        endpoint_forget(endpoint);
+    } else {
+        snprintf(why, why_capacity, "endpoint '%s': more than %d endpoints", address, LOCKSTEP_ENDPOINTS_MAX);
+        return listed ? LOCKSTEP_EINVAL : LOCKSTEP_EFULL;
+    }
+    *endpoint = (struct endpoint){.client = client, .listed = listed, .socket.fd = -1};
+    snprintf(endpoint->address, sizeof endpoint->address, "%s", address);
+    *ret = endpoint;
+    return 0;
+}
+
+/* --- the codec's callbacks --- */
+
+static void call_message(void *owner, struct grpc_client_call *call, const uint8_t *bytes, size_t n)
+{
+    enum call_owner *user = grpc_client_user(call);
+    if (*user == CALL_OPERATION) {
+        operation_answer((struct operation *)user, bytes, n);
+        grpc_client_consumed(call, n);
+    } else if (*user == CALL_WATCH) {
+        grpc_client_consumed(call, n);
+        watch_answer((struct lockstep_watch *)user, bytes, n);
+    } else if (*user == CALL_LOCATE) {
+        grpc_client_consumed(call, n);
+        search_answer(owner, bytes, n);
+    } else if (*user == CALL_NOBODY) {
+        grpc_client_consumed(call, n);
+    } else {
+        /* Give the credit back first: the callback may close any stream except this one. */
+        grpc_client_consumed(call, n);
+        stream_answer((struct lockstep_stream *)user, bytes, n);
+    }
+}
+
+static void call_end(void *owner, struct grpc_client_call *call, const struct grpc_client_result *result)
+{
+    struct endpoint *endpoint = owner;
+    enum call_owner *user = grpc_client_user(call);
+    if (*user == CALL_OPERATION)
+        operation_call_end((struct operation *)user, result);
+    else if (*user == CALL_STREAM)
+        stream_call_end((struct lockstep_stream *)user, result);
+    else if (*user == CALL_WATCH)
+        watch_call_end((struct lockstep_watch *)user, result);
+    else if (*user == CALL_LOCATE)
+        endpoint->locate = LOCATE_NONE;
+}
+
+void endpoint_drain(struct endpoint *endpoint)
+{
+    endpoint->draining = true;
+    endpoint->client->fresh = true; /* streams and watches leave in the next iteration */
+    snprintf(endpoint->cause, sizeof endpoint->cause, "connection: the node is going away");
+}
+
+static void draining(void *owner)
+{
+    endpoint_drain(owner);
+}
+
+static const struct grpc_client_ops codec_ops = {
+    .call_message = call_message,
+    .call_end = call_end,
+    .draining = draining,
+};
+
+/* --- connections --- */
+
+static void endpoint_watch(struct endpoint *endpoint, int operation, bool for_writing)
+{
+    struct epoll_event event = {.events = EPOLLIN | (for_writing ? EPOLLOUT : 0u), .data.ptr = endpoint};
+    int rc = epoll_ctl(endpoint->client->epoll_fd, operation, endpoint->socket.fd, &event);
+    /* another error would mean that the descriptor is wrong */
+    lk_assert(rc == 0 || errno == ENOMEM || errno == ENOSPC);
+    endpoint->watched_for_writing = for_writing;
+}
+
+void endpoint_close(struct endpoint *endpoint)
+{
+    struct grpc_client *codec = endpoint->codec;
+    endpoint->codec = NULL;
+    endpoint->state = ENDPOINT_IDLE;
+    endpoint->draining = false;
+    endpoint->locate = LOCATE_NONE;
+    tls_socket_close(&endpoint->socket);
+    if (endpoint->socket.fd >= 0) close(endpoint->socket.fd); /* close() also removes the socket from the epoll set */
+    endpoint->socket.fd = -1;
+    free(endpoint->out);
+    endpoint->out = NULL;
+    endpoint->out_at = endpoint->out_end = 0;
+    /* last: this ends the calls, and their callbacks must see an endpoint without a connection */
+    grpc_client_close(codec);
+}
+
+void endpoint_fail(struct endpoint *endpoint, const char *phase, const char *cause, uint64_t now_ns)
+{
+    bool dialled = endpoint->state != ENDPOINT_READY;
+    if (phase != NULL) snprintf(endpoint->cause, sizeof endpoint->cause, "%s: %.1000s", phase, cause);
+    endpoint->handshake_failed = false;
+    if (dialled) {
+        uint64_t pause_ms = (uint64_t)CLIENT_DIAL_BACKOFF_MS_MIN << (endpoint->failures < 8 ? endpoint->failures : 8);
+        if (pause_ms > CLIENT_DIAL_BACKOFF_MS_MAX) pause_ms = CLIENT_DIAL_BACKOFF_MS_MAX;
+        endpoint->failures++;
+        endpoint->failed_ns = now_ns;
+        endpoint->retry_ns = now_ns + pause_ms * CLIENT_MS_NS;
+    }
+    endpoint_close(endpoint);
+    struct lockstep_client *client = endpoint->client;
+    if (&client->endpoints[client->current] == endpoint) endpoint_pass(endpoint, (struct grpc_text){NULL, 0});
+}
+
+/* Reading or writing has failed with this errno. */
+static void endpoint_broke(struct endpoint *endpoint, int error, uint64_t now_ns)
+{
+    const char *cause = tls_socket_error(&endpoint->socket, error), *files = endpoint->client->identity.why;
+    bool greeting = endpoint->state == ENDPOINT_GREETING, by_tls = error == EPROTO;
+    endpoint_fail(endpoint, by_tls ? "TLS" : greeting ? "connect" : "connection", cause, now_ns);
+    endpoint->handshake_failed = greeting && by_tls;
+    if (endpoint->handshake_failed && files[0] != 0)
+        text_append(endpoint->cause, sizeof endpoint->cause, "; our files have changed, but %s", files);
+}
+
+static void greet(struct endpoint *endpoint, uint64_t now_ns)
+{
+    static const struct grpc_client_limits limits = {
+        .message_bytes_max = LOCKSTEP_MESSAGE_BYTES_MAX + 65536, /* the largest reply, and the fields around it */
+        .call_window_bytes = 4 << 20,
+        .call_send_bytes_max = 8 << 20,
+        .messages_bytes_max = 128 << 20,
+    };
+    endpoint->out = malloc(CLIENT_IO_BYTES);
+    int rc = endpoint->out == NULL ? LOCKSTEP_ENOMEM
+                                   : grpc_client_open(&endpoint->client->pool, &limits, &codec_ops, endpoint,
+                                                      endpoint->address, &endpoint->codec);
+    struct client_identity *identity = &endpoint->client->identity;
+    (void)client_identity_read(identity); /* K3: the files may have been renewed */
+    char host[LOCKSTEP_ENDPOINT_BYTES_MAX], port[8];
+    if (rc == 0 && !split(endpoint->address, host, port)) rc = LOCKSTEP_EINVAL;
+    if (rc == 0)
+        rc = tls_socket_dial(&endpoint->socket, endpoint->socket.fd, endpoint->is_own_socket ? NULL : identity->context,
+                             TLS_CLIENT_DIALS, identity->node_uris[0] != 0 ? identity->node_uris : host);
+    if (rc != 0) {
+        endpoint_fail(endpoint, "connect", lockstep_error_text(rc), now_ns);
+        return;
+    }
+    endpoint->state = ENDPOINT_GREETING;
+    endpoint_watch(endpoint, EPOLL_CTL_MOD, false);
+}
+
+void client_accept_tls_1_2(struct lockstep_client *client)
+{
+    client->identity.accepts_1_2 = true; /* each dial makes a new context */
+}
+
+void client_prefer_own_sockets(struct lockstep_client *client, uid_t user)
+{
+    client->prefers_own_sockets = true;
+    /* Plain text believes the owner of the TCP port anyway. TLS does not, so there the node must name its user. */
+    client->own_user = user == 0 && client->identity.context == NULL ? OWN_SOCKET_PORT_OWNER : user;
+}
+
+static bool connect_to_own_socket(struct endpoint *endpoint, const struct addrinfo *list)
+{
+    const struct lockstep_client *client = endpoint->client;
+    for (; client->prefers_own_sockets && list != NULL && endpoint->socket.fd < 0; list = list->ai_next)
+        endpoint->socket.fd = own_socket_dial(list->ai_addr, list->ai_addrlen, client->own_user);
+    endpoint->is_own_socket = endpoint->socket.fd >= 0;
+    if (endpoint->is_own_socket) endpoint_watch(endpoint, EPOLL_CTL_ADD, true);
+    return endpoint->is_own_socket;
+}
+
+/* If a name has several addresses, each dial tries the next address. */
+static void connect_to(struct endpoint *endpoint, const struct addrinfo *list, uint64_t now_ns)
+{
+    uint32_t count = 0;
+    for (const struct addrinfo *a = list; a != NULL; a = a->ai_next) count++;
+    const struct addrinfo *to = list;
+    for (uint32_t skip = endpoint->failures % count; skip > 0; skip--) to = to->ai_next;
+    endpoint->state = ENDPOINT_DIALLING;
+    if (connect_to_own_socket(endpoint, list)) return;
+    endpoint->socket.fd = socket(to->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
+    int rc = endpoint->socket.fd < 0 ? -1 : dial_begin(endpoint->socket.fd, to->ai_addr, to->ai_addrlen);
+    if (rc != 0) {
+        endpoint_fail(endpoint, "connect", strerror(errno), now_ns);
+        return;
+    }
+    int on = 1;
+    (void)setsockopt(endpoint->socket.fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
+    endpoint_watch(endpoint, EPOLL_CTL_ADD, true);
+}
+
+/* The lookup is done, and the endpoint is waiting for the result. */
+static void resolved(struct endpoint *endpoint, uint64_t now_ns)
+{
+    struct lookup *lookup = endpoint->lookup;
+    const struct addrinfo *list;
+    int rc = lookup_result(lookup, &list);
+    endpoint->lookup = NULL;
+    (void)epoll_ctl(endpoint->client->epoll_fd, EPOLL_CTL_DEL, lookup_fd(lookup), NULL);
+    if (rc != 0)
+        endpoint_fail(endpoint, "resolve", gai_strerror(rc), now_ns);
+    else
+        connect_to(endpoint, list, now_ns);
+    lookup_drop(lookup);
+}
+
+void endpoint_dial(struct endpoint *endpoint, uint64_t now_ns)
+{
+    lk_assert(endpoint->state == ENDPOINT_IDLE);
+    endpoint->state = ENDPOINT_RESOLVING;
+    endpoint->dialled_ns = now_ns;
+    if (endpoint->lookup != NULL) { /* started by an earlier dial that timed out */
+        if (lookup_done(endpoint->lookup)) resolved(endpoint, now_ns);
+        return;
+    }
+    char host[LOCKSTEP_ENDPOINT_BYTES_MAX], port[8];
+    bool is_address = split(endpoint->address, host, port);
+    lk_assert(is_address);
+    struct addrinfo *numeric = resolve_numeric(host, port);
+    if (numeric != NULL) {
+        connect_to(endpoint, numeric, now_ns);
+        freeaddrinfo(numeric);
+        return;
+    }
+    int rc = lookup_start(host, port, &endpoint->lookup);
+    if (rc != 0) {
+        endpoint_fail(endpoint, "resolve", strerror(rc), now_ns);
+        return;
+    }
+    struct epoll_event event = {.events = EPOLLIN | EPOLLONESHOT, .data.ptr = endpoint};
+    rc = epoll_ctl(endpoint->client->epoll_fd, EPOLL_CTL_ADD, lookup_fd(endpoint->lookup), &event);
+    lk_assert(rc == 0 || errno == ENOMEM || errno == ENOSPC);
+}
+
+static void connected(struct endpoint *endpoint, uint64_t now_ns)
+{
+    int cause = 0;
+    socklen_t bytes = sizeof cause;
+    (void)getsockopt(endpoint->socket.fd, SOL_SOCKET, SO_ERROR, &cause, &bytes);
+    if (cause != 0)
+        endpoint_fail(endpoint, "connect", strerror(cause), now_ns);
+    else
+        greet(endpoint, now_ns);
+}
+
+/* The codec has finished with this connection: close it. */
+static void endpoint_give_up(struct endpoint *endpoint, uint64_t now_ns)
+{
+    if (endpoint->state == ENDPOINT_GREETING)
+        endpoint_fail(endpoint, "protocol", "this is no lockstep server: it does not speak HTTP/2", now_ns);
+    else if (endpoint->draining)
+        endpoint_fail(endpoint, "connection", "the node is going away", now_ns);
+    else
+        endpoint_fail(endpoint, "protocol", lockstep_error_text(LOCKSTEP_EPROTO), now_ns);
+}
+
+static void read_socket(struct endpoint *endpoint, uint64_t now_ns)
+{
+    struct lockstep_client *client = endpoint->client;
+    bool greeting = endpoint->state == ENDPOINT_GREETING;
+    ssize_t n = tls_socket_receive(&endpoint->socket, client->in, CLIENT_IO_BYTES);
+    if (n < 0 && (errno == EAGAIN || errno == EINTR)) return;
+    if (n < 0) endpoint_broke(endpoint, errno, now_ns);
+    if (n == 0) endpoint_fail(endpoint, greeting ? "connect" : "connection", "closed by the other side", now_ns);
+    if (n <= 0) return;
+    endpoint->heard_ns = now_ns;
+    int rc = grpc_client_receive(endpoint->codec, client->in, (size_t)n);
+    if (rc != 0) {
+        endpoint_give_up(endpoint, now_ns);
+    } else if (greeting && grpc_client_greeted(endpoint->codec)) {
+        endpoint->state = ENDPOINT_READY;
+        endpoint->failures = endpoint->late_greetings = 0;
+        endpoint->handshake_failed = false;
+        endpoint->cause[0] = 0;
+    }
+}
+
+/* Send until the codec is empty or the socket is full. Returns false, with errno, if the connection is broken. */
+static bool endpoint_send(struct endpoint *endpoint)
+{
+    if (tls_socket_flush(&endpoint->socket) != 0) return false;
+    while (tls_socket_is_ready(&endpoint->socket)) {
+        if (endpoint->out_at == endpoint->out_end) {
+            endpoint->out_at = 0;
+            endpoint->out_end = grpc_client_send(endpoint->codec, endpoint->out, CLIENT_IO_BYTES);
+            if (endpoint->out_end == 0) break;
+        }
+        const struct iovec rest = {endpoint->out + endpoint->out_at, endpoint->out_end - endpoint->out_at};
+        ssize_t n = tls_socket_send(&endpoint->socket, &rest, 1);
+        if (n < 0) return errno == EAGAIN || errno == EINTR;
+        endpoint->out_at += (size_t)n;
+    }
+    return true;
+}
+
+void endpoint_write(struct endpoint *endpoint)
+{
+    if (endpoint->codec == NULL) return;
+    if (!endpoint_send(endpoint)) {
+        endpoint_broke(endpoint, errno, client_now_ns());
+        return;
+    }
+    bool blocked = endpoint->out_at < endpoint->out_end || tls_socket_has_output(&endpoint->socket);
+    if (blocked != endpoint->watched_for_writing) endpoint_watch(endpoint, EPOLL_CTL_MOD, blocked);
+}
+
+void endpoint_ready(struct endpoint *endpoint, uint32_t events)
+{
+    if (endpoint->state == ENDPOINT_RESOLVING && lookup_done(endpoint->lookup)) {
+        resolved(endpoint, client_now_ns());
+        return;
+    }
+    if (endpoint->socket.fd < 0) return; /* a callback of an earlier event has closed the connection */
+    uint64_t now_ns = client_now_ns();
+    if (endpoint->state == ENDPOINT_DIALLING) {
+        if ((events & ~(uint32_t)EPOLLIN) != 0) connected(endpoint, now_ns);
+        return;
+    }
+    if ((events & EPOLLOUT) != 0) endpoint_write(endpoint);
+    if (endpoint->socket.fd >= 0 && (events & (EPOLLIN | EPOLLERR | EPOLLHUP)) != 0) read_socket(endpoint, now_ns);
+}
+
+/* --- choosing an endpoint --- */
+
+void endpoint_pass(struct endpoint *endpoint, struct grpc_text leader)
+{
+    struct lockstep_client *client = endpoint->client;
+    uint32_t self = (uint32_t)(endpoint - client->endpoints);
+    char address[LOCKSTEP_ENDPOINT_BYTES_MAX], why[CLIENT_WHY_BYTES_MAX];
+    if (leader.bytes > 0 && leader.bytes < sizeof address) {
+        memcpy(address, leader.at, leader.bytes);
+        address[leader.bytes] = 0;
+        struct endpoint *to;
+        /* The address comes from a server: if it is not valid, ignore it. */
+        if (endpoint_add(client, address, false, &to, why, sizeof why) == 0 && to != endpoint) {
+            client->leader_hint = to;
+            client->current = (uint32_t)(to - client->endpoints);
+            search_presume(to);
+            return;
+        }
+    }
+    if (client->current == self) client->current = (self + 1) % client->endpoint_count;
+}
+
+void endpoint_owe(struct endpoint *endpoint, uint64_t now_ns)
+{
+    if (endpoint->owed++ == 0) endpoint->heard_ns = now_ns;
+}
+
+void endpoint_paid(struct endpoint *endpoint, uint32_t count)
+{
+    lk_assert(endpoint->owed >= count);
+    endpoint->owed -= count;
+}
+
+bool endpoint_is_quiet(const struct endpoint *endpoint, uint64_t now_ns, uint32_t quiet_ms)
+{
+    return endpoint->owed > 0 && now_ns > endpoint->heard_ns + quiet_ms * CLIENT_MS_NS;
+}
+
+struct endpoint *endpoint_choose(struct lockstep_client *client, uint64_t now_ns)
+{
+    struct endpoint *quiet = NULL;
+    bool dialling = false;                  /* an endpoint is being dialled, and CLIENT_DIAL_NEXT_MS have not passed */
+    uint64_t again_ns = UINT64_MAX;         /* when the choice may change without a socket event */
+    const uint32_t first = client->current; /* endpoint_dial() may change client->current */
+    for (uint32_t i = 0; i < client->endpoint_count; i++) {
+        uint32_t at = (first + i) % client->endpoint_count;
+        struct endpoint *endpoint = &client->endpoints[at];
+        if (endpoint->state == ENDPOINT_IDLE && !dialling && now_ns >= endpoint->retry_ns)
+            endpoint_dial(endpoint, now_ns);
+        uint64_t young_ns = endpoint->dialled_ns + CLIENT_DIAL_NEXT_MS * CLIENT_MS_NS;
+        switch (endpoint->state) {
+        case ENDPOINT_READY:
+            /* Read first: the server may have closed an idle connection or sent GOAWAY, and a command sent
+             * now would be lost. */
+            if (endpoint->owed == 0) read_socket(endpoint, now_ns);
+            if (endpoint->state == ENDPOINT_IDLE) again_ns = now_ns; /* the next choice dials again */
+            if (endpoint->state != ENDPOINT_READY || endpoint->draining) break;
+            if (endpoint_is_quiet(endpoint, now_ns, client->quiet_ms)) {
+                if (quiet == NULL) quiet = endpoint;
+                break;
+            }
+            /* A better endpoint comes earlier in the order and will soon be ready: wait for it. */
+            if (dialling) break;
+            client->current = at;
+            client->choose_again_ns = UINT64_MAX;
+            return endpoint;
+        case ENDPOINT_IDLE:
+            if (endpoint->retry_ns > now_ns && endpoint->retry_ns < again_ns) again_ns = endpoint->retry_ns;
+            break;
+        case ENDPOINT_RESOLVING:
+        case ENDPOINT_DIALLING:
+        case ENDPOINT_GREETING:
+            if (now_ns >= young_ns) break;
+            dialling = true;
+            if (young_ns < again_ns) again_ns = young_ns;
+            break;
+        }
+    }
+    client->choose_again_ns = again_ns;
+    return dialling ? NULL : quiet;
+}
+
+static bool is_dialling(const struct endpoint *endpoint)
+{
+    return endpoint->state != ENDPOINT_IDLE && endpoint->state != ENDPOINT_READY;
+}
+
+bool endpoint_any_hope(const struct lockstep_client *client)
+{
+    for (uint32_t i = 0; i < client->endpoint_count; i++) {
+        const struct endpoint *endpoint = &client->endpoints[i];
+        if (is_dialling(endpoint)) return true;
+        if (endpoint->state == ENDPOINT_READY && !endpoint->draining) return true;
+    }
+    return false;
+}
+
+uint64_t endpoint_all_failed_ns(const struct lockstep_client *client)
+{
+    uint64_t oldest_ns = UINT64_MAX;
+    for (uint32_t i = 0; i < client->endpoint_count; i++) {
+        const struct endpoint *endpoint = &client->endpoints[i];
+        if (endpoint->listed && endpoint->failed_ns < oldest_ns) oldest_ns = endpoint->failed_ns;
+    }
+    return oldest_ns;
+}
+
+int endpoint_all_failed_error(const struct lockstep_client *client)
+{
+    for (uint32_t i = 0; i < client->endpoint_count; i++)
+        if (client->endpoints[i].listed && client->endpoints[i].handshake_failed) return LOCKSTEP_EHANDSHAKE;
+    return LOCKSTEP_EUNREACHABLE;
+}
+
+/* C4: a flooded node lets new connections wait in a queue, and each dial begins at the end of that queue. So the time for
+ * a greeting doubles whenever it was too short. */
+static uint64_t endpoint_dial_end_ns(const struct endpoint *endpoint)
+{
+    uint32_t doublings = endpoint->state == ENDPOINT_GREETING ? endpoint->late_greetings : 0;
+    uint64_t dial_ms = (uint64_t)endpoint->client->dial_ms << (doublings < 8 ? doublings : 8);
+    return endpoint->dialled_ns + (dial_ms < CLIENT_DIAL_MS_MAX ? dial_ms : CLIENT_DIAL_MS_MAX) * CLIENT_MS_NS;
+}
+
+void endpoint_step(struct endpoint *endpoint, uint64_t now_ns)
+{
+    if (is_dialling(endpoint) && now_ns >= endpoint_dial_end_ns(endpoint)) {
+        endpoint->late_greetings += endpoint->state == ENDPOINT_GREETING;
+        if (endpoint->state == ENDPOINT_GREETING)
+            endpoint_fail(endpoint, "protocol",
+                          "connected, but no greeting in time: the node hangs, or this is no lockstep server", now_ns);
+        else
+            endpoint_fail(endpoint, endpoint->state == ENDPOINT_RESOLVING ? "resolve" : "connect", "no answer in time",
+                          now_ns);
+    }
+    if (endpoint->codec != NULL && grpc_client_finished(endpoint->codec)) endpoint_give_up(endpoint, now_ns);
+}
+
+uint64_t endpoint_deadline_ns(const struct endpoint *endpoint)
+{
+    if (is_dialling(endpoint)) return endpoint_dial_end_ns(endpoint);
+    if (endpoint->codec != NULL && grpc_client_finished(endpoint->codec)) return 0;
+    /* Bytes were queued since the last iteration. */
+    if (endpoint->codec != NULL && !endpoint->watched_for_writing && grpc_client_wants_write(endpoint->codec)) return 0;
+    return UINT64_MAX;
+}
+
+void client_endpoint_learn(struct lockstep_client *client, const char *address)
+{
+    char why[CLIENT_WHY_BYTES_MAX];
+    struct endpoint *endpoint;
+    (void)endpoint_add(client, address, false, &endpoint, why, sizeof why);
+}
+
+uint32_t client_endpoint_leave(struct lockstep_client *client)
+{
+    client->current = (client->current + 1) % client->endpoint_count;
+    return client->endpoint_count;
+}

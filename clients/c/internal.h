@@ -1,0 +1,520 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* internal.h - declarations that the files of the client library share. This header is not installed.
+ * client.c     open, close and poll; the descriptor and the timeout
+ * endpoint.c   addresses and connections; chooses the endpoint for the next call
+ * identity.c   the files for TLS
+ * resolve.c    looks up host names in a separate thread
+ * search.c     looks for a new leader while the leader is silent
+ * session.c    sessions, and the numbers of commands
+ * operation.c  a request with one answer: attempts, retries, deadlines, results
+ * shards.c     the map of shards, and a client for each
+ * stream.c     many commands in a message, on a long call; stream_shards.c: the same across shards
+ * watch.c      events on a long call, which goes on at another member
+ * message.c    writes and reads the messages of the data path
+ * admin.c      the rare calls: status, transfer, recover, member change, health
+ * wait.c       the functions that end in _wait
+ * Thread: the owner's. Times are CLOCK_MONOTONIC ns. */
+#ifndef LOCKSTEP_CLIENTS_C_INTERNAL_H
+#define LOCKSTEP_CLIENTS_C_INTERNAL_H
+
+#include <stdarg.h>
+#include <sys/socket.h>
+
+#include "base/arena.h"
+#include "base/shard_map.h"
+#include "clients/c/identity.h"
+#include "clients/c/resolve.h"
+#include "lockstep/client.h"
+#include "lockstep/machine.h"
+#include "proto/grpc/client.h"
+#include "proto/pool.h"
+#include "proto/rpc.h"
+#include "proto/tls/socket.h"
+
+#define CLIENT_MS_NS 1000000ull
+
+enum {
+    CLIENT_WHY_BYTES_MAX = 1024,
+    CLIENT_IO_BYTES = 256 << 10, /* size of a read, and of a connection's send buffer */
+    CLIENT_UNPACK_BYTES = LOCKSTEP_MESSAGE_BYTES_MAX + (1 << 20),
+    /* A connection without the server's settings by then has failed, so that causes are known in under 1 s. A client
+     * with a long deadline allows a twelfth of that deadline instead, up to the maximum. */
+    CLIENT_DIAL_MS = 900,
+    CLIENT_DIAL_MS_MAX = 10000,
+    CLIENT_DIAL_NEXT_MS = 200,       /* after this time, the next endpoint is dialled as well */
+    CLIENT_DIAL_BACKOFF_MS_MIN = 20, /* pause between dials of the same endpoint; doubles */
+    CLIENT_DIAL_BACKOFF_MS_MAX = 500,
+    CLIENT_RETRY_MS_MIN = 10,    /* pause between attempts of an operation; doubles */
+    CLIENT_RETRY_MS_MAX = 160,   /* short compared to an election, so that the new leader is found soon */
+    CLIENT_LAST_ATTEMPT_MS = 50, /* no attempt begins later than this before the deadline */
+    CLIENT_FORWARD_FAILURES = 6, /* after so many failed dials of the leader (about 600 ms), a follower may forward */
+    CLIENT_FORWARD_LATE_GREETINGS = 3, /* or after so many late greetings, which take as long as six timeouts */
+    CLIENT_REDIRECTS_AT_ONCE = 2, /* redirects followed without a pause; more redirects mean that the nodes disagree */
+    CLIENT_SEARCH_MS = 200,       /* C8: by default, no election ends sooner after a leader has frozen */
+    CLIENT_QUIET_MS = 1000,       /* a connection that owes answers and is silent for so long is avoided */
+    /* how many commands of a session may run at the same time, even if the cluster allows more */
+    CLIENT_WINDOW_MAX = 1024,
+    /* C7: a call waits at a node for a deferred reply for so long, and is then made again. So a hanging node is noticed. */
+    CLIENT_AWAIT_MS = 3000,
+    /* So many such calls and watches leave half of a connection's calls to commands. Further replies are polled. */
+    CLIENT_AWAITING_MAX = 512,
+    CLIENT_POLL_MS_MAX = 1000,
+    CLIENT_KEY_MS = 30000,    /* half of the minute for which even a full cluster keeps an idempotency key */
+    CLIENT_GOODBYE_MS = 1000, /* deadline of CloseSession; nobody waits for the answer */
+    CLIENT_STREAM_MESSAGES_MAX = 4096,
+    CLIENT_STREAM_COMMANDS_MAX = 16384, /* the most that a server accepts in a message */
+};
+
+/* --- endpoints --- */
+
+enum endpoint_state {
+    ENDPOINT_IDLE,      /* -> RESOLVING [endpoint_dial] */
+    ENDPOINT_RESOLVING, /* looks up a name -> DIALLING [connect_to] · IDLE [endpoint_fail] */
+    ENDPOINT_DIALLING,  /* connect() runs -> GREETING [connected] · IDLE [endpoint_fail] */
+    ENDPOINT_GREETING,  /* the handshake, and the server's settings -> READY [read_socket] · IDLE [endpoint_fail] */
+    ENDPOINT_READY,     /* accepts calls -> IDLE [endpoint_fail] */
+};
+
+enum locate_state { LOCATE_NONE, LOCATE_WANTED, LOCATE_SENT };
+
+struct endpoint {
+    struct lockstep_client *client;
+    char address[LOCKSTEP_ENDPOINT_BYTES_MAX]; /* HOST:PORT, as given */
+    bool listed;                               /* given by the application. false = learnt from a redirect */
+    enum endpoint_state state;
+    bool watched_for_writing;  /* epoll reports when the socket can be written */
+    bool draining;             /* the server sent GOAWAY and accepts no new calls */
+    bool handshake_failed;     /* the last dial failed because of TLS */
+    bool is_own_socket;        /* U8: the connection uses the node's Unix socket, and no TLS */
+    struct tls_socket socket;  /* fd -1 = none */
+    struct lookup *lookup;     /* the running lookup. In state IDLE: a lookup that took longer than its dial */
+    struct grpc_client *codec; /* in states GREETING and READY */
+    uint64_t dialled_ns;
+    uint32_t owed;            /* how many answers the server owes, for calls and stream messages */
+    uint32_t awaiting;        /* calls that wait for deferred replies; the server may be silent about them */
+    uint64_t heard_ns;        /* when bytes last arrived, or when the first owed answer was requested */
+    uint64_t failed_ns;       /* when the last dial failed; 0 = never */
+    uint64_t retry_ns;        /* no dial before this time */
+    uint32_t failures;        /* failed dials in a row */
+    uint32_t late_greetings;  /* those of them that connected, but got no greeting in time */
+    enum locate_state locate; /* the search's call */
+    uint64_t member_id;       /* from the last answer to that call; 0 = not known */
+    uint8_t *out;             /* CLIENT_IO_BYTES; the socket has not yet taken the bytes from out_at to out_end */
+    size_t out_at, out_end;
+    char cause[CLIENT_WHY_BYTES_MAX]; /* the current problem, for people. "" = none is known */
+};
+
+/* The user pointer of a codec's call points to this value. It is the first member of an operation, a stream and a watch. */
+enum call_owner { CALL_OPERATION = 1, CALL_STREAM = 2, CALL_NOBODY = 3, CALL_WATCH = 4, CALL_LOCATE = 5 };
+
+struct leader_search {
+    struct endpoint *presumed; /* the leader, as far as this client knows; NULL = none yet */
+    uint64_t next_ns;          /* the next endpoint is not asked before this time */
+    uint32_t turn;             /* selects that endpoint */
+    bool may_follow;           /* a named leader is asked at once, but once in a pause: nodes may name each other */
+};
+
+/* --- operations --- */
+
+enum operation_state {
+    OPERATION_FREE,
+    OPERATION_UNNUMBERED, /* in client->unnumbered, until the session has space -> WAITING [operation_number] */
+    OPERATION_WAITING,    /* in client->waiting, until a connection is ready -> SENT [operation_place] */
+    OPERATION_SLEEPING,   /* pauses until due_ns -> WAITING [operation_step] */
+    OPERATION_SENT, /* a call is running -> SLEEPING, WAITING, UNNUMBERED [attempt_failed] · FREE [operation_end] */
+};
+
+struct operation {
+    enum call_owner owner;             /* CALL_OPERATION */
+    struct operation *previous, *next; /* links in the list of the states UNNUMBERED, WAITING and FREE */
+    struct lockstep_client *client;
+    enum rpc rpc;
+    const char *path; /* of a method outside proto/rpc.h; NULL = the path of `rpc` */
+    bool raw;         /* the result's reply is the encoded response */
+    bool internal;    /* the library needs it for work that it has accepted, so the limits for new work do not apply */
+    bool is_for_leader; /* C8: the request follows the leader */
+    enum operation_state state;
+    uint64_t started_ns, deadline_ns;
+    uint64_t due_ns; /* the key in client->heap: when operation_step() must look at this operation next */
+    uint32_t heap_at;
+    uint32_t deadline_ms;
+    uint32_t attempts, redirects, pause_ms;
+    uint32_t losses;     /* how many connections ended during an attempt */
+    struct endpoint *at; /* the endpoint of the last attempt; NULL = there was none */
+    struct grpc_client_call *call;
+    uint8_t *request; /* the encoded request, kept for further attempts */
+    uint32_t request_bytes;
+    uint64_t session, seq; /* of a proposal; 0 = none, or not numbered yet */
+    bool numbers_itself;   /* the library chose session and seq; they are the last bytes of the request */
+    bool may_be_applied;   /* an earlier attempt may have appended the command */
+    uint64_t sent_ns;      /* when the first such attempt began; if there is none, the last attempt */
+    uint32_t quiet_ms;     /* give up an attempt after this much silence on the connection; 0 = never */
+    uint8_t *answer;       /* the encoded answer; points to `small` if the answer fits there */
+    uint32_t answer_bytes;
+    bool answered;
+    bool broken;    /* the server sent a second answer, or there was no memory for the answer */
+    int last_error; /* of the last attempt; 0 = none failed yet */
+    uint32_t retry_after_ms;
+    /* C7: the first answer was pending, and `request` is now the query for the reply. */
+    bool is_pending;
+    bool awaits; /* the running call counts in at->awaiting, and not in at->owed */
+    struct {
+        uint64_t index, position, cluster_id; /* position 0 = the operation began as a query */
+        enum lockstep_durability durability;
+    } first;
+    uint32_t key_bytes; /* 0 = the proposal has no idempotency key */
+    /* C9 */
+    bool is_routed;                        /* the operation may go to another shard */
+    enum lockstep_consistency consistency; /* of a query */
+    bool leaves_reply;                     /* a pending answer ends the operation */
+    uint32_t hops, detours; /* redirects in a row; and how often the operation has left a shard that has failed */
+    uint32_t failed_shard;  /* the last such shard */
+    union {
+        lockstep_result_callback *result;
+        lockstep_status_callback *status;
+    } callback;
+    void *context;
+    uint8_t small[192];
+    char key[LOCKSTEP_IDEMPOTENCY_KEY_BYTES_MAX];
+};
+
+struct operation_list {
+    struct operation *first, *last;
+};
+
+/* --- sessions --- */
+
+enum session_state { SESSION_NONE, SESSION_OPENING, SESSION_OPEN };
+
+struct client_session {
+    struct lockstep_client *client;
+    struct lockstep_stream *stream; /* the stream that uses this session. NULL = the proposals outside of streams */
+    enum session_state state;
+    uint64_t id;
+    uint32_t window;
+    uint32_t pause_ms;
+    uint64_t expiry_ns;
+    uint64_t touched_ns;      /* when the cluster last answered something in this session */
+    uint64_t retry_ns;        /* no request for this session before this time */
+    struct operation *asking; /* the running OpenSession or KeepAlive; NULL = none */
+    int error;                /* why the session could not be opened; 0 = no refusal yet */
+    uint64_t next_seq;
+    uint64_t lowest; /* all commands with a lower seq have ended */
+    bool runs[CLIENT_WINDOW_MAX];
+};
+
+/* --- streams --- */
+
+enum stream_state {
+    STREAM_SEEKING, /* looks for the leader -> ASKING [stream_step] */
+    STREAM_ASKING,  /* a status operation is running -> OPEN, SEEKING [found] */
+    STREAM_OPEN,    /* a ProposeStream call is running -> SEEKING [stream_call_end] */
+    STREAM_DENIED,  /* the client lacks the permission; final [lose] */
+    STREAM_ROUTED,  /* `routed` does all work; final [stream_step] */
+};
+
+struct stream_message {
+    uint64_t tag;
+    uint64_t deadline_ns;
+    uint32_t count;
+    uint32_t attempts; /* on how many calls this message was sent */
+    uint64_t session, first_seq;
+    uint8_t *bytes; /* in a session: the encoded message, kept for further attempts */
+    size_t bytes_count;
+};
+
+struct lockstep_stream {
+    enum call_owner owner; /* CALL_STREAM */
+    struct lockstep_client *client;
+    struct lockstep_stream *previous, *next;
+    struct lockstep_stream_options options;
+    enum stream_state state;
+    struct operation *asking; /* the status operation of state ASKING */
+    struct endpoint *at;
+    struct grpc_client_call *call;
+    uint64_t seek_ns; /* do not look for the leader before this time */
+    uint32_t pause_ms;
+    bool in_session;
+    struct client_session session;
+    uint32_t message_first, message_count; /* the unanswered messages, in the ring `messages` */
+    uint32_t sent_count;                   /* how many of them were sent on the current call */
+    uint32_t command_count;                /* how many commands they hold in total */
+    uint32_t quiet_ms;                     /* give up the call after this much silence */
+    struct stream_message *messages;       /* ring of options.messages_max messages */
+    struct lockstep_result *results;       /* space for options.commands_max results */
+    struct routed_stream *routed; /* NULL = the cluster is not known to be a shard; otherwise it gets all answers */
+};
+
+/* --- shards --- */
+
+struct shard_routes {
+    struct shard_map map; /* `self` is the root's shard */
+    struct lockstep_client *clients[SHARDS_MAX + 1];
+    bool wants_map, is_asking;
+    uint64_t ask_ns;                      /* the map is not asked for before this time */
+    int error;                            /* of the last request for the map */
+    const struct lockstep_client *failed; /* got that request, if it has failed */
+    uint32_t turn;                        /* selects the shard that is asked next */
+};
+
+/* --- the client --- */
+
+struct lockstep_client {
+    struct lockstep_client_options options;
+    struct lockstep_client *root;       /* NULL = this is the application's client */
+    struct lockstep_client *next_shard; /* the root, and then the clients of shards, are a list */
+    struct shard_routes *routes;        /* only of a root; NULL = no shard is known */
+    uint32_t shard;                     /* 0 for a root */
+    struct client_identity identity;
+    int epoll_fd;
+    bool polling; /* lk_asserts that no callback calls lockstep_client_poll() */
+    bool closing; /* accepts no new operations */
+    bool fresh;   /* an operation was queued, or a connection began to drain, since the last iteration */
+    bool told;    /* a callback ran during this poll: return soon, because the application may have its answer now */
+    uint32_t dial_ms, quiet_ms; /* CLIENT_DIAL_MS and CLIENT_QUIET_MS; tests on slow computers use longer times */
+    struct pool pool;
+    struct pool_budget requests; /* memory for copies of requests and answers */
+    uint32_t endpoint_count;
+    uint32_t current;                   /* index of the endpoint for the next call */
+    uint64_t choose_again_ns;           /* while operations wait: when endpoint_choose() should run again */
+    const struct endpoint *leader_hint; /* the leader that a redirect named last; NULL = none yet */
+    struct leader_search search;
+    bool prefers_own_sockets; /* U8: of the nodes that own_user runs */
+    uid_t own_user;
+    struct endpoint endpoints[LOCKSTEP_ENDPOINTS_MAX];
+    struct client_session session; /* for proposals outside of streams */
+    struct operation_list waiting, unnumbered;
+    struct operation *free_operations;
+    struct operation **heap; /* all running operations, ordered by due_ns */
+    uint32_t heap_count;
+    uint32_t heap_capacity;
+    uint32_t running, internal; /* all running operations; those among them that the library itself started */
+    struct lockstep_stream *streams;
+    struct lockstep_watch *watches;
+    uint32_t watch_count;
+    struct arena unpacked; /* the response that protobuf-c decoded last: of a watch, or of a call in admin.c */
+    uint8_t *in;           /* CLIENT_IO_BYTES */
+    char trouble[CLIENT_WHY_BYTES_MAX * 4];
+    struct {
+        uint8_t *reply; /* from malloc */
+        size_t reply_capacity;
+        char endpoint[LOCKSTEP_ENDPOINT_BYTES_MAX];
+        char text[CLIENT_WHY_BYTES_MAX * 4];
+    } kept; /* the result that a _wait function returned last */
+};
+
+uint64_t client_now_ns(void);
+
+static inline struct lockstep_client *client_root(struct lockstep_client *client)
+{
+    return client->root != NULL ? client->root : client;
+}
+
+/* C9: the entity with which this client sends a request. */
+static inline uint64_t client_entity(const struct lockstep_client *client, uint64_t entity)
+{
+    return entity == 0 && client->root != NULL ? LOCKSTEP_ENTITY_ROUTED : entity;
+}
+
+/* Open a client with the root's options and epoll set; and close such a client, or a root without shards. */
+int client_open_for_shard(struct lockstep_client *root, const char *endpoints, struct lockstep_client **ret);
+void client_close_one(struct lockstep_client *client);
+/* Add those of the endpoints that are new, as far as there is space. */
+void client_learn_endpoints(struct lockstep_client *client, const char *endpoints);
+/* lockstep_propose(). is_of_stream: a pending answer is the result, and the stream's limits hold instead of the client's */
+int client_propose(struct lockstep_client *client, const struct lockstep_proposal *proposal, bool is_of_stream,
+                   lockstep_result_callback *callback, void *context);
+
+/* The root's routes, which the first call makes. NULL = out of memory, or the root is closing. */
+struct shard_routes *shards_routes(struct lockstep_client *root);
+/* The client of a shard. endpoints: NULL = those of the map. Returns NULL if the client cannot be opened. */
+struct lockstep_client *shards_client(struct lockstep_client *root, uint32_t number, const char *endpoints);
+/* The next two need root->routes. The client for a command or a query; and that of any other active shard, or NULL. */
+struct lockstep_client *shards_choose(struct lockstep_client *root, const void *text, size_t bytes);
+struct lockstep_client *shards_other(struct lockstep_client *root, const struct lockstep_client *failed);
+bool shards_have_cluster(const struct lockstep_client *root, uint64_t cluster_id);
+/* Whether the first request for the map has not ended yet. */
+bool shards_await_map(const struct lockstep_client *root);
+/* Let shards_step() ask for the map, once. */
+void shards_want_map(struct lockstep_client *root);
+/* Note the bucket's owner. is_first: the request's first redirect, so that other buckets may have moved as well. */
+void shards_take_redirect(struct lockstep_client *root, const struct redirect *redirect, bool is_first);
+void shards_step(struct lockstep_client *root, uint64_t now_ns);
+uint64_t shards_deadline_ns(const struct lockstep_client *root);
+void shards_close(struct lockstep_client *root); /* closes the clients of the shards */
+
+/* Whether a new request leaves enough memory to send the accepted requests and to receive their answers. */
+bool client_has_memory(const struct lockstep_client *client);
+
+/* Find an endpoint by address, or add it. If there is no space, the new endpoint replaces a learnt endpoint
+ * that is not in use.
+ * Errors  LOCKSTEP_EINVAL, with why; LOCKSTEP_EFULL: all endpoints are listed or in use. */
+int endpoint_add(struct lockstep_client *client, const char *address, bool listed, struct endpoint **ret, char *why,
+                 size_t why_capacity);
+/* Choose a READY endpoint for the next call; dial endpoints if necessary. NULL = wait. */
+struct endpoint *endpoint_choose(struct lockstep_client *client, uint64_t now_ns);
+/* Begin to connect. The endpoint is IDLE. */
+void endpoint_dial(struct endpoint *endpoint, uint64_t now_ns);
+/* This endpoint does not lead or cannot serve now: use the leader for the next call. If the leader is not known (""),
+ * use the next endpoint. */
+void endpoint_pass(struct endpoint *endpoint, struct grpc_text leader);
+/* Close the connection, if there is one, and remember the cause. All calls on the connection end. */
+void endpoint_fail(struct endpoint *endpoint, const char *phase, const char *cause, uint64_t now_ns);
+/* Start no new calls on this connection. */
+void endpoint_drain(struct endpoint *endpoint);
+/* Handle the events that epoll reported. */
+void endpoint_ready(struct endpoint *endpoint, uint32_t events);
+/* Send the bytes that the codec has ready. */
+void endpoint_write(struct endpoint *endpoint);
+/* Count owed answers: endpoint_owe() when a request was sent, endpoint_paid() when `count` answers have arrived or are
+ * no longer expected. */
+void endpoint_owe(struct endpoint *endpoint, uint64_t now_ns);
+void endpoint_paid(struct endpoint *endpoint, uint32_t count);
+/* Whether the server owes answers and has been silent for quiet_ms. */
+bool endpoint_is_quiet(const struct endpoint *endpoint, uint64_t now_ns, uint32_t quiet_ms);
+/* Whether any endpoint is connected or being dialled. */
+bool endpoint_any_hope(const struct lockstep_client *client);
+/* All listed endpoints have failed a dial since this time; 0 = some endpoint has not failed yet. */
+uint64_t endpoint_all_failed_ns(const struct lockstep_client *client);
+/* The error if no endpoint works: EHANDSHAKE if TLS is a cause, otherwise EUNREACHABLE. */
+int endpoint_all_failed_error(const struct lockstep_client *client);
+/* Give up a dial that takes too long, and close a connection that has finished. */
+void endpoint_step(struct endpoint *endpoint, uint64_t now_ns);
+/* When endpoint_step() or endpoint_write() must run next even if no socket event arrives; UINT64_MAX = never. */
+uint64_t endpoint_deadline_ns(const struct endpoint *endpoint);
+void endpoint_close(struct endpoint *endpoint);
+
+/* This endpoint gets a request for the leader, or was named as leader. A running search goes on regardless, because
+ * requests still wait for its result. */
+void search_presume(struct endpoint *leader);
+/* Ask other endpoints for the leader, if the presumed leader is silent. */
+void search_step(struct lockstep_client *client, uint64_t now_ns);
+uint64_t search_deadline_ns(const struct lockstep_client *client);
+/* This endpoint has answered the search's Locate call. */
+void search_answer(struct endpoint *endpoint, const uint8_t *bytes, size_t n);
+
+/* The result of a call that ended. */
+struct attempt {
+    int error;
+    bool not_appended; /* the server's trailer says that nothing was appended */
+    bool is_pending;   /* the server's trailer says that the entity has not replied yet */
+    uint64_t position; /* with ESKIPPED; for a watch, the oldest position */
+    uint32_t retry_after_ms;
+    struct grpc_text leader; /* the leader's address from the trailer; empty = none */
+    char text[LOCKSTEP_TEXT_BYTES_MAX];
+};
+/* The error code for a gRPC status. */
+int attempt_error(enum grpc_status status);
+void attempt_read(const struct grpc_client_result *result, struct attempt *ret);
+/* Whether a follower may forward this client's requests: yes, once the leader that the cluster named has been
+ * unreachable for a while. */
+bool client_may_be_forwarded(const struct lockstep_client *client);
+
+/* Start an operation. The caller writes the request's request_bytes to (*ret)->request.
+ * Errors  EFULL, ETOOBIG, ECLOSED. Allocates while the number of running operations grows. */
+int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request_bytes, uint32_t deadline_ms,
+                    struct operation **ret);
+/* Ask any node for its ids, its role, the leader and the members' addresses. Needs no permission to monitor (K4). */
+int operation_locate(struct lockstep_client *client, uint32_t deadline_ms, lockstep_status_callback *callback,
+                     void *context, struct operation **ret);
+/* Start a query at this very client. internal: as in struct operation */
+int operation_query(struct lockstep_client *client, const struct lockstep_query *query, bool internal,
+                    lockstep_result_callback *callback, void *context, struct operation **ret);
+/* End the operation without calling its callback. */
+void operation_drop(struct operation *operation);
+/* Send the waiting operations on the chosen endpoint. */
+void operation_place(struct lockstep_client *client, uint64_t now_ns);
+/* Handle the ends of pauses and deadlines. */
+void operation_step(struct lockstep_client *client, uint64_t now_ns);
+/* C8: end the pauses of requests for the leader, and repeat those that wait at other endpoints, if that is safe. */
+void operation_leader_found(const struct endpoint *leader, uint64_t now_ns);
+void operation_answer(struct operation *operation, const uint8_t *bytes, size_t n);
+void operation_call_end(struct operation *operation, const struct grpc_client_result *result);
+/* Number the waiting proposals, as far as the session's window allows. */
+void operation_number(struct lockstep_client *client);
+/* The cluster refused to open a session. End the proposals that began before started_ns, unless
+ * another try may succeed. */
+void operation_fail_unnumbered(struct lockstep_client *client, uint64_t started_ns, int error, const char *text);
+/* operation_close_all() ends all operations with ECLOSED; afterwards operation_free_all() frees their memory. */
+void operation_close_all(struct lockstep_client *client);
+void operation_free_all(struct lockstep_client *client);
+
+void session_init(struct client_session *session, struct lockstep_client *client, struct lockstep_stream *stream);
+/* Open the session if it is wanted; keep an open session alive. */
+void session_step(struct client_session *session, bool wanted, uint64_t now_ns);
+uint64_t session_deadline_ns(const struct client_session *session, bool wanted);
+/* Call session_touched() when the cluster has answered something in session `id`, and session_ended() when the cluster
+ * says that this session does not exist. */
+void session_touched(struct client_session *session, uint64_t id);
+void session_ended(struct client_session *session, uint64_t id);
+/* Tell the cluster that the session is no longer needed, without waiting for the answer. */
+void session_close(struct client_session *session);
+/* Take the next seq, until session_seq_ended(). false = there is no session, or the window is full. */
+bool session_next_seq(struct client_session *session, uint64_t *ret);
+void session_seq_ended(struct client_session *session, uint64_t id, uint64_t seq);
+
+void stream_step(struct lockstep_stream *stream, uint64_t now_ns);
+uint64_t stream_deadline_ns(const struct lockstep_stream *stream);
+/* C8: go on at this leader, unless that would leave the outcome of a message unknown. */
+void stream_leader_found(struct lockstep_stream *stream, const struct endpoint *leader);
+void stream_answer(struct lockstep_stream *stream, const uint8_t *bytes, size_t n);
+void stream_call_end(struct lockstep_stream *stream, const struct grpc_client_result *result);
+/* The cluster refused to open a session for this stream. */
+void stream_refused(struct lockstep_stream *stream, int error, const char *text);
+
+struct routed_stream *routed_open(struct lockstep_stream *stream); /* NULL = out of memory */
+/* Take over a message that the stream's own call has answered. false = out of memory. */
+bool routed_adopt(struct routed_stream *routed, const struct stream_message *answered,
+                  const struct lockstep_result *results);
+/* The stream's own call has no message left: begin to send. */
+void routed_start(struct routed_stream *routed);
+/* How many messages of so many commands routed_send() would take. */
+uint32_t routed_capacity(const struct routed_stream *routed, uint32_t count);
+int routed_send(struct routed_stream *routed, const struct lockstep_proposal *proposals, uint32_t count, uint64_t tag);
+/* When routed_step() has a message to answer, or commands to send. */
+uint64_t routed_deadline_ns(const struct routed_stream *routed);
+void routed_step(struct routed_stream *routed);
+void routed_close(struct routed_stream *routed); /* answers all messages; takes NULL */
+
+void watches_step(struct lockstep_client *client, uint64_t now_ns);
+uint64_t watches_deadline_ns(const struct lockstep_client *client);
+void watch_answer(struct lockstep_watch *watch, const uint8_t *bytes, size_t n);
+void watch_call_end(struct lockstep_watch *watch, const struct grpc_client_result *result);
+
+/* --- messages: the _bytes functions return exact sizes --- */
+
+size_t message_proposal_bytes(const struct lockstep_proposal *proposal);
+size_t message_proposal_write(uint8_t *to, const struct lockstep_proposal *proposal);
+/* The size of session and seq, which are appended to a proposal that was encoded without them. */
+enum { MESSAGE_NUMBER_BYTES = 18 };
+size_t message_number_write(uint8_t *to, uint64_t session, uint64_t seq);
+/* session 0: every proposal has a session and seq of its own. Otherwise the commands get this session and the seqs
+ * first_seq, first_seq + 1, and so on. */
+size_t message_proposals_bytes(const struct lockstep_proposal *proposals, uint32_t count, uint64_t session,
+                               uint64_t first_seq);
+size_t message_proposals_write(uint8_t *to, const struct lockstep_proposal *proposals, uint32_t count, uint64_t session,
+                               uint64_t first_seq);
+size_t message_query_bytes(const struct lockstep_query *query);
+size_t message_query_write(uint8_t *to, const struct lockstep_query *query);
+
+/* Decode an answer into *ret, which then points into the input. LOCKSTEP_EPROTO: the bytes are not such a message. */
+int message_proposal_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret);
+/* text  LOCKSTEP_TEXT_BYTES_MAX bytes for the reason of a skip */
+int message_outcome_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret, char *text);
+int message_query_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret);
+struct result_texts {
+    unsigned count;
+    char texts[16][LOCKSTEP_TEXT_BYTES_MAX];
+};
+/* Decode the results of a stream message. LOCKSTEP_EPROTO: the bytes are not such a message, or not
+ * exactly `count` results.
+ * texts  the results of failed commands point into this struct */
+int message_results_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret, uint32_t count,
+                         struct result_texts *texts);
+
+/* Decode the answer of an operation that admin.c or operation_locate() has started. ret->reply is valid until the next
+ * response is decoded. LOCKSTEP_EPROTO: the bytes are not such a message. */
+int admin_response_read(const struct operation *operation, struct lockstep_result *ret,
+                        struct lockstep_status *ret_status);
+
+#endif

@@ -1,0 +1,17 @@
+# SPDX-License-Identifier: Apache-2.0
+lib_client = static_library('lockstep-client',
+  'admin.c', 'client.c', 'endpoint.c', 'identity.c', 'message.c', 'operation.c', 'resolve.c', 'search.c', 'session.c', 'shards.c', 'stream.c',
+  'stream_shards.c', 'tail.c', 'tail_reader.c', 'wait.c', 'watch.c',
+  dependencies: [dep_base, dep_proto, dep_threads], include_directories: inc)
+dep_client = declare_dependency(include_directories: inc, link_with: lib_client, dependencies: [dep_base, dep_proto, dep_threads])
+
+# For users: one shared library with base/ and proto/ inside. It exports the functions of client.h alone.
+shared_library('lockstep-client', link_whole: lib_client, dependencies: [dep_base, dep_proto, dep_threads],
+  link_args: '-Wl,--version-script=' + meson.current_source_dir() / 'client.map', link_depends: 'client.map',
+  version: meson.project_version(), soversion: '1', install: true)
+install_headers('../../sdk/include/lockstep/client.h', subdir: 'lockstep')
+import('pkgconfig').generate(
+  name: 'lockstep-client',
+  filebase: 'lockstep-client',
+  description: 'The C client of lockstep',
+  libraries: ['-L${libdir}', '-llockstep-client'])

@@ -1,0 +1,226 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* message.c - converts between the structs of client.h and the messages of the data path: proposals, queries and their
+ * answers. For speed they use proto/messages.h, which copies and allocates nothing; admin.c has the rare messages.
+ * Pure functions. The server's data is input: texts are truncated to the size of their buffers. */
+#include <string.h>
+
+#include "base/assert.h"
+#include "clients/c/internal.h"
+#include "proto/messages.h"
+#include "lockstep/wire.h"
+
+static struct propose_request request_of(const struct lockstep_proposal *proposal)
+{
+    return (struct propose_request){
+        .command = proposal->command,
+        .command_bytes = proposal->command_bytes,
+        .session = proposal->session,
+        .seq = proposal->seq,
+        .entity = proposal->entity,
+    };
+}
+
+size_t message_proposal_bytes(const struct lockstep_proposal *proposal)
+{
+    struct propose_request request = request_of(proposal);
+    return propose_request_bytes(&request);
+}
+
+size_t message_proposal_write(uint8_t *to, const struct lockstep_proposal *proposal)
+{
+    struct propose_request request = request_of(proposal);
+    return (size_t)(propose_request_put(to, &request) - to);
+}
+
+size_t message_number_write(uint8_t *to, uint64_t session, uint64_t seq)
+{
+    lk_assert(session != 0 && seq != 0);
+    struct propose_request number = {.session = session, .seq = seq};
+    lk_assert(propose_request_bytes(&number) == MESSAGE_NUMBER_BYTES);
+    /* protobuf merges two encoded messages that follow each other */
+    return (size_t)(propose_request_put(to, &number) - to);
+}
+
+static struct propose_request numbered(const struct lockstep_proposal *proposal, uint64_t session, uint64_t seq)
+{
+    struct propose_request request = request_of(proposal);
+    if (session != 0) {
+        request.session = session;
+        request.seq = seq;
+    }
+    return request;
+}
+
+size_t message_proposals_bytes(const struct lockstep_proposal *proposals, uint32_t count, uint64_t session,
+                               uint64_t first_seq)
+{
+    size_t bytes = 0;
+    for (uint32_t i = 0; i < count; i++) {
+        struct propose_request request = numbered(&proposals[i], session, first_seq + i);
+        bytes += propose_stream_request_item_bytes(&request);
+    }
+    return bytes;
+}
+
+size_t message_proposals_write(uint8_t *to, const struct lockstep_proposal *proposals, uint32_t count, uint64_t session,
+                               uint64_t first_seq)
+{
+    uint8_t *at = to;
+    for (uint32_t i = 0; i < count; i++) {
+        struct propose_request request = numbered(&proposals[i], session, first_seq + i);
+        at = propose_stream_request_item_put(at, &request);
+    }
+    return (size_t)(at - to);
+}
+
+static void applied(const struct propose_response *response, struct lockstep_result *ret)
+{
+    *ret = (struct lockstep_result){
+        .fate = LOCKSTEP_APPLIED,
+        .code = response->reply.code,
+        .durability = response->durability <= LOCKSTEP_DURABILITY_MEMORY
+                          ? (enum lockstep_durability)response->durability
+                          : LOCKSTEP_DURABILITY_UNSPECIFIED,
+        .index = response->reply.index,
+        .position = response->reply.position,
+        .cluster_id = response->cluster_id,
+        .reply = response->reply.body,
+        .reply_bytes = response->reply.body_bytes,
+        .endpoint = ret->endpoint,
+        .text = "",
+    };
+}
+
+int message_proposal_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret)
+{
+    struct propose_response response;
+    if (propose_response_read(bytes, n, &response) != 0) return LOCKSTEP_EPROTO;
+    applied(&response, ret);
+    return 0;
+}
+
+/* Why the machine gave no answer to a command. */
+static int refusal_of(const struct propose_result *result)
+{
+    int error = attempt_error((enum grpc_status)result->status);
+    if (result->outcome == PROPOSE_REPLY_DROPPED) return LOCKSTEP_EREPLIED;
+    if (result->outcome == PROPOSE_SKIPPED) return LOCKSTEP_ESKIPPED;
+    if (result->quarantined) return LOCKSTEP_EQUARANTINED;
+    if (result->outcome == PROPOSE_NOT_APPENDED) return error != 0 ? error : LOCKSTEP_EUNAVAILABLE;
+    return error == LOCKSTEP_ENOTFOUND || error == LOCKSTEP_EWINDOW ? error : LOCKSTEP_EUNKNOWN;
+}
+
+static enum lockstep_fate fate_of(const struct propose_result *result)
+{
+    switch (result->outcome) {
+    case PROPOSE_APPLIED:
+    case PROPOSE_REPLY_DROPPED: return LOCKSTEP_APPLIED;
+    case PROPOSE_NOT_APPENDED: return LOCKSTEP_NOT_APPENDED;
+    case PROPOSE_SKIPPED: return LOCKSTEP_SKIPPED;
+    default: return LOCKSTEP_UNKNOWN;
+    }
+}
+
+/* ret  LOCKSTEP_TEXT_BYTES_MAX bytes */
+static void result_copy_error(const struct propose_result *result, char *ret)
+{
+    size_t bytes = result->error_bytes < LOCKSTEP_TEXT_BYTES_MAX ? result->error_bytes : LOCKSTEP_TEXT_BYTES_MAX - 1;
+    if (bytes > 0) memcpy(ret, result->error, bytes);
+    ret[bytes] = 0;
+}
+
+/* The text of a failed command. Commands with the same text share a slot; if no slot is left, the error's general
+ * text serves. */
+static const char *result_text(struct result_texts *texts, const struct propose_result *result)
+{
+    char text[LOCKSTEP_TEXT_BYTES_MAX];
+    result_copy_error(result, text);
+    for (unsigned i = 0; i < texts->count; i++)
+        if (strcmp(texts->texts[i], text) == 0) return texts->texts[i];
+    if (texts->count == sizeof texts->texts / sizeof texts->texts[0]) return lockstep_error_text(refusal_of(result));
+    return strcpy(texts->texts[texts->count++], text);
+}
+
+int message_results_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret, uint32_t count,
+                         struct result_texts *texts)
+{
+    struct lockstep_wire wire = lockstep_wire_of(bytes, n);
+    struct propose_result result;
+    uint32_t at = 0;
+    texts->count = 0;
+    int rc;
+    while ((rc = propose_stream_response_next(&wire, &result)) == 1) {
+        if (at == count) return LOCKSTEP_EPROTO;
+        struct lockstep_result *r = &ret[at++];
+        if (result.outcome == PROPOSE_APPLIED) {
+            r->endpoint = "";
+            applied(&result.response, r);
+            if (result.status == 0) continue;
+            r->error = LOCKSTEP_ETOOBIG; /* the command was applied; only the reply was left out */
+            r->text = "applied; the reply is left out: the answer to the whole message would be over 4 MiB";
+            continue;
+        }
+        *r = (struct lockstep_result){
+            .error = refusal_of(&result),
+            .fate = fate_of(&result),
+            .position = result.response.reply.position,
+            .text = result_text(texts, &result),
+        };
+    }
+    return rc == 0 && at == count ? 0 : LOCKSTEP_EPROTO;
+}
+
+int message_outcome_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret, char *text)
+{
+    struct propose_result result;
+    if (propose_result_read(bytes, n, &result) != 0) return LOCKSTEP_EPROTO;
+    if (result.outcome == PROPOSE_APPLIED) {
+        applied(&result.response, ret);
+    } else if (result.outcome == PROPOSE_SKIPPED) {
+        result_copy_error(&result, text);
+        ret->error = LOCKSTEP_ESKIPPED;
+        ret->fate = LOCKSTEP_SKIPPED;
+        ret->position = result.response.reply.position;
+        ret->text = text;
+    } else {
+        ret->fate = fate_of(&result);
+        ret->error = result.outcome == PROPOSE_REPLY_DROPPED ? LOCKSTEP_EREPLIED : 0;
+    }
+    return 0;
+}
+
+int message_query_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret)
+{
+    struct query_response response;
+    if (query_response_read(bytes, n, &response) != 0) return LOCKSTEP_EPROTO;
+    ret->code = response.reply.code;
+    ret->index = response.reply.index;
+    ret->cluster_id = response.cluster_id;
+    ret->reply = response.reply.body;
+    ret->reply_bytes = response.reply.body_bytes;
+    return 0;
+}
+
+size_t message_query_bytes(const struct lockstep_query *query)
+{
+    struct query_request request = {.query = query->query,
+                                    .query_bytes = query->query_bytes,
+                                    .entity = query->entity,
+                                    .consistency = (uint32_t)query->consistency,
+                                    .min_index = query->min_index,
+                                    .cluster_id = query->cluster_id,
+                                    .max_staleness_ms = query->max_staleness_ms};
+    return query_request_bytes(&request);
+}
+
+size_t message_query_write(uint8_t *to, const struct lockstep_query *query)
+{
+    struct query_request request = {.query = query->query,
+                                    .query_bytes = query->query_bytes,
+                                    .entity = query->entity,
+                                    .consistency = (uint32_t)query->consistency,
+                                    .min_index = query->min_index,
+                                    .cluster_id = query->cluster_id,
+                                    .max_staleness_ms = query->max_staleness_ms};
+    return (size_t)(query_request_put(to, &request) - to);
+}

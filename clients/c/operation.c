@@ -1,0 +1,1156 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* operation.c - operations with one request and one answer: attempts, pauses, deadlines, and the final result.
+ * Thread: the owner's. Owns: the operations, the heap of their due times, the lists of waiting operations.
+ *
+ *   UNNUMBERED -> WAITING [operation_number] -> SENT [operation_place] -> free [operation_end]
+ *                                                -> SLEEPING [attempt_failed] -> WAITING [operation_step]
+ *                                                -> UNNUMBERED [number_again]
+ *                                                -> SLEEPING, as the query for a deferred reply [operation_await_reply]
+ *   any state -> free at its deadline [operation_step] · a new operation of another shard's client [operation_move]
+ *
+ * attempt_judge() and operation_outlives_key() decide whether a request is sent again (C1 and C2 in client.h). */
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/assert.h"
+#include "clients/c/call.h"
+#include "clients/c/internal.h"
+#include "proto/messages.h"
+
+/* After so many lost connections a query is not sent again (C2): it may crash every node that runs it. */
+enum { QUERY_LOSSES_MAX = 2, DETOURS_MAX = 3, MOVE_PAUSE_MS_MAX = 32 };
+
+/* --- the heap of due times: heap[0] is the earliest --- */
+
+static void heap_set(struct lockstep_client *client, uint32_t at, struct operation *operation)
+{
+    client->heap[at] = operation;
+    operation->heap_at = at;
+}
+
+/* Restore the heap order after an operation's due time has changed, or move the operation into the free place `at`. */
+static void heap_move(struct lockstep_client *client, uint32_t at, struct operation *operation)
+{
+    while (at > 0 && operation->due_ns < client->heap[(at - 1) / 2]->due_ns) {
+        heap_set(client, at, client->heap[(at - 1) / 2]);
+        at = (at - 1) / 2;
+    }
+    for (;;) {
+        uint32_t child = 2 * at + 1;
+        if (child >= client->heap_count) break;
+        if (child + 1 < client->heap_count && client->heap[child + 1]->due_ns < client->heap[child]->due_ns) child++;
+        if (operation->due_ns <= client->heap[child]->due_ns) break;
+        heap_set(client, at, client->heap[child]);
+        at = child;
+    }
+    heap_set(client, at, operation);
+}
+
+static void heap_remove(struct lockstep_client *client, struct operation *operation)
+{
+    uint32_t at = operation->heap_at;
+    lk_assert(at < client->heap_count);
+    lk_assert(client->heap[at] == operation);
+    struct operation *last = client->heap[--client->heap_count];
+    if (last != operation) heap_move(client, at, last);
+}
+
+/* --- the lists of operations that wait for a connection or a session --- */
+
+static void operation_list_add(struct operation_list *list, struct operation *operation)
+{
+    operation->next = NULL;
+    operation->previous = list->last;
+    if (list->last != NULL)
+        list->last->next = operation;
+    else
+        list->first = operation;
+    list->last = operation;
+}
+
+static void operation_list_take(struct operation_list *list, struct operation *operation)
+{
+    if (operation->previous != NULL)
+        operation->previous->next = operation->next;
+    else
+        list->first = operation->next;
+    if (operation->next != NULL)
+        operation->next->previous = operation->previous;
+    else
+        list->last = operation->previous;
+}
+
+static void wait_for_connection(struct lockstep_client *client, struct operation *operation)
+{
+    operation->state = OPERATION_WAITING;
+    operation_list_add(&client->waiting, operation);
+    client->fresh = true;
+}
+
+static void wait_for_session(struct lockstep_client *client, struct operation *operation)
+{
+    operation->state = OPERATION_UNNUMBERED;
+    operation_list_add(&client->unnumbered, operation);
+    client->fresh = true;
+}
+
+void operation_number(struct lockstep_client *client)
+{
+    struct client_session *session = &client->session;
+    struct operation *operation;
+    uint64_t seq;
+    while ((operation = client->unnumbered.first) != NULL && session_next_seq(session, &seq)) {
+        operation_list_take(&client->unnumbered, operation);
+        operation->session = session->id;
+        operation->seq = seq;
+        operation->request_bytes +=
+            (uint32_t)message_number_write(operation->request + operation->request_bytes, session->id, seq);
+        wait_for_connection(client, operation);
+    }
+}
+
+/* --- starting and ending operations --- */
+
+static int heap_grow(struct lockstep_client *client)
+{
+    uint32_t capacity = client->heap_capacity == 0 ? 64 : client->heap_capacity * 2;
+    struct operation **heap = realloc(client->heap, capacity * sizeof heap[0]);
+    if (heap == NULL) return LOCKSTEP_ENOMEM;
+    client->heap = heap;
+    client->heap_capacity = capacity;
+    return 0;
+}
+
+static int operation_admit(struct lockstep_client *client, enum rpc rpc, size_t request_bytes, uint32_t deadline_ms,
+                           bool internal, struct operation **ret)
+{
+    if (client->closing) return LOCKSTEP_ECLOSED;
+    if (request_bytes > LOCKSTEP_MESSAGE_BYTES_MAX) return LOCKSTEP_ETOOBIG;
+    bool is_full = client->running - client->internal >= client->options.operations_max || !client_has_memory(client);
+    if (is_full && !internal) return LOCKSTEP_EFULL;
+    if (client->heap_count == client->heap_capacity && heap_grow(client) != 0) return LOCKSTEP_EFULL;
+    struct operation *operation = client->free_operations;
+    if (operation != NULL)
+        client->free_operations = operation->next;
+    else
+        operation = malloc(sizeof *operation);
+    if (operation == NULL) return LOCKSTEP_EFULL;
+    /* + 1, because pool_take() needs a size and a message may be empty */
+    uint8_t *request = pool_take(&client->requests, request_bytes + 1);
+    if (request == NULL) {
+        operation->next = client->free_operations;
+        client->free_operations = operation;
+        return LOCKSTEP_EFULL;
+    }
+    if (deadline_ms == 0) deadline_ms = client->options.deadline_ms;
+    uint64_t now_ns = client_now_ns();
+    memset(operation, 0, offsetof(struct operation, small));
+    operation->owner = CALL_OPERATION;
+    operation->client = client;
+    operation->rpc = rpc;
+    operation->internal = internal;
+    operation->is_for_leader = rpc_is(rpc, RPC_FORWARDED);
+    operation->request = request;
+    operation->request_bytes = (uint32_t)request_bytes;
+    operation->started_ns = now_ns;
+    operation->deadline_ms = deadline_ms;
+    operation->deadline_ns = now_ns + deadline_ms * CLIENT_MS_NS;
+    operation->due_ns = operation->deadline_ns;
+    client->running++;
+    client->internal += internal;
+    client->heap_count++;
+    heap_move(client, client->heap_count - 1, operation);
+    wait_for_connection(client, operation);
+    *ret = operation;
+    return 0;
+}
+
+int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request_bytes, uint32_t deadline_ms,
+                    struct operation **ret)
+{
+    bool for_session = rpc == RPC_OPEN_SESSION || rpc == RPC_KEEP_ALIVE;
+    int rc = operation_admit(client, rpc, request_bytes, deadline_ms, for_session, ret);
+    if (rc == 0) (*ret)->raw = for_session; /* session.c decodes its responses */
+    return rc;
+}
+
+/* The call of a SENT operation has ended. */
+static void attempt_close(struct operation *operation)
+{
+    if (operation->awaits)
+        operation->at->awaiting--;
+    else
+        endpoint_paid(operation->at, 1);
+    operation->call = NULL;
+}
+
+/* Give the proposal's place in the session's window to the next proposal. */
+static void operation_leave_window(struct operation *operation)
+{
+    if (!operation->numbers_itself || operation->seq == 0) return;
+    operation->numbers_itself = false;
+    session_seq_ended(&operation->client->session, operation->session, operation->seq);
+    operation_number(operation->client);
+}
+
+/* Remove the operation from all lists and from the heap. operation_release() frees its memory later. */
+static void operation_retire(struct operation *operation)
+{
+    struct lockstep_client *client = operation->client;
+    lk_assert(operation->state != OPERATION_FREE);
+    if (operation->state == OPERATION_UNNUMBERED) operation_list_take(&client->unnumbered, operation);
+    if (operation->state == OPERATION_WAITING) operation_list_take(&client->waiting, operation);
+    if (operation->state == OPERATION_SENT) {
+        if (operation->call != NULL) grpc_client_cancel(operation->call);
+        attempt_close(operation);
+    }
+    operation->state = OPERATION_FREE;
+    heap_remove(client, operation);
+    client->running--;
+    client->internal -= operation->internal;
+    operation_leave_window(operation);
+}
+
+static void drop_answer(struct operation *operation)
+{
+    if (operation->answer != operation->small) pool_give(&operation->client->requests, operation->answer);
+    operation->answer = NULL;
+    operation->answered = operation->broken = false;
+}
+
+static void operation_release(struct operation *operation)
+{
+    struct lockstep_client *client = operation->client;
+    pool_give(&client->requests, operation->request);
+    drop_answer(operation);
+    operation->next = client->free_operations;
+    client->free_operations = operation;
+}
+
+/* End the operation, then call its callback, which may start new operations. */
+static void operation_end(struct operation *operation, const struct lockstep_result *result,
+                          const struct lockstep_status *status)
+{
+    operation_retire(operation);
+    operation->client->told = true;
+    if ((operation->rpc == RPC_STATUS || operation->rpc == RPC_LOCATE) && !operation->raw)
+        operation->callback.status(operation->context, result, status);
+    else
+        operation->callback.result(operation->context, result);
+    operation_release(operation);
+}
+
+void operation_drop(struct operation *operation)
+{
+    operation_retire(operation);
+    operation_release(operation);
+}
+
+static bool appends(const struct operation *operation)
+{
+    return operation->rpc == RPC_PROPOSE;
+}
+
+/* Whether the request may be sent again although an earlier copy may have been handled: yes if the request appends
+ * nothing, or if the cluster recognises a copy by its seq or its key. */
+static bool is_repeatable(const struct operation *operation)
+{
+    if (appends(operation)) return operation->key_bytes > 0 || (operation->session != 0 && operation->seq != 0);
+    return rpc_is(operation->rpc, RPC_IDEMPOTENT);
+}
+
+/* C7: give the result of a proposal with a deferred reply the place of its command. */
+static void result_take_first(struct lockstep_result *result, const struct operation *operation)
+{
+    result->index = operation->first.index;
+    result->position = operation->first.position;
+    result->cluster_id = operation->first.cluster_id;
+    result->durability = operation->first.durability;
+}
+
+/* C7: the command stays applied, unless the cluster was restored. The application gets the query, to wait on with. */
+static void result_fail_pending(struct lockstep_result *result, const struct operation *operation)
+{
+    struct query_request request;
+    int rc = query_request_read(operation->request, operation->request_bytes, &request);
+    lk_assert(rc == 0);
+    result->fate = result->error == LOCKSTEP_ENOTFOUND ? LOCKSTEP_UNKNOWN : LOCKSTEP_APPLIED;
+    if (result->fate == LOCKSTEP_UNKNOWN) {
+        result->text = "the cluster was restored or recovered while the reply was pending";
+        return;
+    }
+    result_take_first(result, operation);
+    result->code = LOCKSTEP_PENDING;
+    result->reply = request.query;
+    result->reply_bytes = request.query_bytes;
+}
+
+/* --- shards --- */
+
+static void sleep_until(struct operation *operation, uint64_t due_ns);
+
+/* The query for another shard. An index means nothing there, and a linearizable read reflects at least as much. */
+static struct lockstep_query query_for_other_shard(struct lockstep_query query)
+{
+    if (query.min_index != 0 && query.consistency != LOCKSTEP_LINEARIZABLE) query.consistency = LOCKSTEP_FOLLOWER;
+    query.min_index = query.cluster_id = 0;
+    return query;
+}
+
+static int operation_copy_request(const struct operation *old, struct lockstep_client *to,
+                                  const struct redirect *redirect, struct operation **ret)
+{
+    struct query_request request;
+    if (old->rpc == RPC_PROPOSE) {
+        struct propose_request sent;
+        lk_assert(propose_request_read(old->request, old->request_bytes, &sent) == 0);
+        const struct lockstep_proposal proposal = {
+            .command = sent.command, .command_bytes = sent.command_bytes, .entity = client_entity(to, sent.entity)};
+        int rc =
+            operation_admit(to, RPC_PROPOSE, message_proposal_bytes(&proposal) + MESSAGE_NUMBER_BYTES, 0, true, ret);
+        if (rc == 0) (*ret)->request_bytes = (uint32_t)message_proposal_write((*ret)->request, &proposal);
+        return rc;
+    }
+    lk_assert(query_request_read(old->request, old->request_bytes, &request) == 0);
+    bool is_replaced = redirect != NULL && redirect->query_bytes > 0;
+    const struct lockstep_query query = query_for_other_shard(
+        (struct lockstep_query){.query = is_replaced ? (const void *)redirect->query : request.query,
+                                .query_bytes = is_replaced ? redirect->query_bytes : request.query_bytes,
+                                .entity = request.entity,
+                                .consistency = old->consistency,
+                                .min_index = request.min_index,
+                                .max_staleness_ms = request.max_staleness_ms});
+    return operation_query(to, &query, true, NULL, NULL, ret);
+}
+
+/* C9: go on as a new operation of another client, after a pause. The old shard has certainly not applied the command, unless
+ * the command has a key, which moves with its bucket. redirect: may be NULL. Returns the new operation; NULL = the old one stays. */
+static struct operation *operation_move(struct operation *old, struct lockstep_client *to,
+                                        const struct redirect *redirect, uint32_t pause_ms)
+{
+    struct operation *new;
+    if (to == NULL || operation_copy_request(old, to, redirect, &new) != 0) return NULL;
+    new->internal = old->internal; /* the limits were for the old operation */
+    to->internal -= !old->internal;
+    new->is_routed = true;
+    new->numbers_itself = old->numbers_itself;
+    new->leaves_reply = old->leaves_reply;
+    new->may_be_applied = old->may_be_applied && (old->key_bytes > 0 || old->is_pending);
+    new->sent_ns = old->sent_ns;
+    new->deadline_ms = old->deadline_ms;
+    new->deadline_ns = old->deadline_ns;
+    new->is_pending = old->is_pending;
+    new->first = old->first;
+    new->hops = redirect != NULL && redirect->query_bytes == 0 ? old->hops + 1 : 1;
+    new->detours = old->detours;
+    new->failed_shard = old->failed_shard;
+    new->callback = old->callback;
+    new->context = old->context;
+    memcpy(new->key, old->key, new->key_bytes = old->key_bytes);
+    operation_list_take(&to->waiting, new);
+    sleep_until(new, client_now_ns() + pause_ms * CLIENT_MS_NS);
+    operation_drop(old);
+    return new;
+}
+
+/* The first redirects are followed at once. More mean that the bucket is on its way. */
+static bool operation_follow(struct operation *operation, const struct redirect *redirect)
+{
+    struct lockstep_client *root = client_root(operation->client);
+    struct lockstep_client *to = shards_client(root, redirect->shard, redirect->endpoints);
+    uint32_t hops = redirect->query_bytes > 0 ? 0 : operation->hops;
+    if (to == NULL) return false;
+    shards_take_redirect(root, redirect, hops == 0);
+    if (redirect->shard == operation->failed_shard) operation->detours = DETOURS_MAX;
+    return operation_move(operation, to, redirect, hops == 0 ? 0 : MIN(1u << MIN(hops, 8u), MOVE_PAUSE_MS_MAX)) != NULL;
+}
+
+/* Whether every shard redirects this request, or answers it alike. */
+static bool operation_is_for_any_shard(const struct operation *operation)
+{
+    struct query_request query;
+    struct propose_request proposal;
+    if (operation->hops > 0) return true;
+    if (appends(operation))
+        return propose_request_read(operation->request, operation->request_bytes, &proposal) == 0 &&
+               bucket_of_request(proposal.command, proposal.command_bytes) != BUCKET_NONE;
+    return query_request_read(operation->request, operation->request_bytes, &query) == 0 &&
+           (bucket_of_request(query.query, query.query_bytes) != BUCKET_NONE ||
+            (query.query_bytes >= 5 && memcmp(query.query, ".list", 5) == 0));
+}
+
+/* The shard may have been removed, or restored at other addresses. Another shard knows that. */
+static bool operation_take_detour(struct operation *operation)
+{
+    struct lockstep_client *failed = operation->client, *root = client_root(failed);
+    bool is_settled = !operation->may_be_applied || operation->key_bytes > 0 || operation->is_pending;
+    if (root->routes == NULL || !operation->is_routed || operation->detours >= DETOURS_MAX || !is_settled ||
+        !operation_is_for_any_shard(operation))
+        return false;
+    shards_want_map(root);
+    struct operation *new = operation_move(operation, shards_other(root, failed), NULL, 0);
+    if (new == NULL) return false;
+    new->detours++;
+    if (new->failed_shard == 0) new->failed_shard = failed == root ? root->routes->map.self : failed->shard;
+    return true;
+}
+
+static void end_failed(struct operation *operation, int error, bool may_be_appended, const char *text)
+{
+    if (error == LOCKSTEP_EUNREACHABLE && !may_be_appended && client_now_ns() < operation->deadline_ns &&
+        operation_take_detour(operation))
+        return;
+    bool unknown = appends(operation) && (may_be_appended || operation->may_be_applied);
+    struct lockstep_result result = {
+        .error = error,
+        .fate = unknown ? LOCKSTEP_UNKNOWN : LOCKSTEP_NOT_APPENDED,
+        .session = operation->session,
+        .seq = operation->seq,
+        .endpoint = operation->at != NULL ? operation->at->address : "",
+        .text = text,
+        .retry_after_ms = operation->retry_after_ms,
+    };
+    if (operation->is_pending) result_fail_pending(&result, operation);
+    operation_end(operation, &result, NULL);
+}
+
+/* Whether the error may disappear after a pause, or at another node. */
+static bool is_passing(int error)
+{
+    return error == LOCKSTEP_ENOTLEADER || error == LOCKSTEP_EFULL || error == LOCKSTEP_EUNAVAILABLE;
+}
+
+void operation_fail_unnumbered(struct lockstep_client *client, uint64_t started_ns, int error, const char *text)
+{
+    struct operation *operation;
+    /* OpenSession will be repeated; the proposals wait until their own deadlines. */
+    if (is_passing(error) || error == LOCKSTEP_ETIMEDOUT || error == LOCKSTEP_EUNKNOWN) return;
+    while ((operation = client->unnumbered.first) != NULL && operation->started_ns <= started_ns)
+        end_failed(operation, error, false, text);
+}
+
+void operation_close_all(struct lockstep_client *client)
+{
+    while (client->heap_count > 0) {
+        struct operation *operation = client->heap[0];
+        end_failed(operation, LOCKSTEP_ECLOSED, operation->state == OPERATION_SENT, "the client was closed");
+    }
+}
+
+void operation_free_all(struct lockstep_client *client)
+{
+    while (client->free_operations != NULL) {
+        struct operation *next = client->free_operations->next;
+        free(client->free_operations);
+        client->free_operations = next;
+    }
+    free(client->heap);
+}
+
+/* --- attempts --- */
+
+/* A follower forwards only while this client cannot reach the leader that the cluster named. Otherwise the client
+ * contacts the leader directly: that is one hop less, and a forwarded command can be lost on two connections. */
+bool client_may_be_forwarded(const struct lockstep_client *client)
+{
+    const struct endpoint *leader = client->leader_hint;
+    return leader != NULL &&
+           (leader->failures >= CLIENT_FORWARD_FAILURES || leader->late_greetings >= CLIENT_FORWARD_LATE_GREETINGS);
+}
+
+/* Look at the operation again when the connection may have been silent for quiet_ms. */
+static void check_silence_later(struct operation *operation, uint64_t now_ns)
+{
+    uint64_t due_ns = now_ns + (operation->quiet_ms + 1) * CLIENT_MS_NS;
+    operation->due_ns = due_ns < operation->deadline_ns ? due_ns : operation->deadline_ns;
+    heap_move(operation->client, operation->heap_at, operation);
+}
+
+/* Write the metadata of the next attempt, and return their count. */
+static size_t attempt_metadata(const struct operation *operation, struct grpc_pair ret[GRPC_PAIRS_MAX])
+{
+    size_t count = 0;
+    if (rpc_is(operation->rpc, RPC_FORWARDED) && !client_may_be_forwarded(operation->client))
+        ret[count++] = (struct grpc_pair){{"lockstep-forward", 16}, {"no", 2}};
+    if ((operation->rpc == RPC_PROPOSE || operation->rpc == RPC_QUERY) && !operation->awaits)
+        ret[count++] = (struct grpc_pair){{"lockstep-wait", 13}, {"no", 2}};
+    if (appends(operation) && operation->key_bytes > 0)
+        ret[count++] = (struct grpc_pair){{"idempotency-key", 15}, {operation->key, operation->key_bytes}};
+    return count;
+}
+
+/* WAITING -> SENT. If the codec returns an error, nothing was started. */
+static int attempt(struct operation *operation, struct endpoint *endpoint, uint64_t now_ns)
+{
+    struct lockstep_client *client = operation->client;
+    struct grpc_pair pairs[GRPC_PAIRS_MAX];
+    struct grpc_client_call *call;
+    const char *path = operation->path != NULL ? operation->path : rpc_path(operation->rpc);
+    uint64_t timeout_ns = operation->deadline_ns - now_ns;
+    operation->awaits = operation->is_pending && endpoint->awaiting + client->watch_count < CLIENT_AWAITING_MAX;
+    if (operation->awaits && timeout_ns > CLIENT_AWAIT_MS * CLIENT_MS_NS) timeout_ns = CLIENT_AWAIT_MS * CLIENT_MS_NS;
+    int rc = grpc_client_start(endpoint->codec, path, timeout_ns, pairs, attempt_metadata(operation, pairs), operation,
+                               &call);
+    if (rc != 0) return rc;
+    rc = grpc_client_message(call, operation->request, operation->request_bytes);
+    if (rc != 0) {
+        grpc_client_cancel(call);
+        return rc;
+    }
+    grpc_client_half_close(call);
+    operation_list_take(&client->waiting, operation);
+    operation->call = call;
+    operation->at = endpoint;
+    operation->state = OPERATION_SENT;
+    operation->attempts++;
+    if (operation->is_for_leader) search_presume(endpoint);
+    if (!operation->may_be_applied) operation->sent_ns = now_ns;
+    if (operation->awaits)
+        endpoint->awaiting++;
+    else
+        endpoint_owe(endpoint, now_ns);
+    if (!is_repeatable(operation)) return 0;
+    if (operation->is_pending)
+        operation->quiet_ms = CLIENT_AWAIT_MS + client->quiet_ms;
+    else /* Each attempt accepts twice as much silence as the attempt before: the cluster may only be slow. */
+        operation->quiet_ms = operation->quiet_ms == 0 ? client->quiet_ms : 2 * operation->quiet_ms;
+    check_silence_later(operation, now_ns);
+    return 0;
+}
+
+/* The first waiting operation that started no later than before_ns and certainly was not applied. */
+static struct operation *first_unsent(const struct lockstep_client *client, uint64_t before_ns)
+{
+    struct operation *o = client->waiting.first;
+    while (o != NULL && (o->may_be_applied || o->started_ns > before_ns)) o = o->next;
+    return o;
+}
+
+/* When no endpoint can be reached, an operation ends as soon as every listed endpoint has failed since the operation
+ * started; it does not wait for the deadline. Operations that may have been applied stay, because their outcome may
+ * still become known. */
+static void end_unreachable(struct lockstep_client *client)
+{
+    if (client->waiting.first == NULL || endpoint_any_hope(client)) return;
+    uint64_t all_failed_ns = endpoint_all_failed_ns(client);
+    struct operation *operation;
+    /* Search from the front each time: a callback may remove any operation, for example by closing a stream. */
+    while ((operation = first_unsent(client, all_failed_ns)) != NULL)
+        end_failed(operation, endpoint_all_failed_error(client), false, lockstep_client_trouble(client));
+}
+
+/* C2: another attempt could apply the command a second time. */
+static bool operation_outlives_key(const struct operation *operation, uint64_t now_ns)
+{
+    return appends(operation) && operation->key_bytes > 0 && operation->may_be_applied &&
+           now_ns >= operation->sent_ns + CLIENT_KEY_MS * CLIENT_MS_NS;
+}
+
+void operation_place(struct lockstep_client *client, uint64_t now_ns)
+{
+    client->fresh = false;
+    while (client->waiting.first != NULL) {
+        struct endpoint *endpoint = endpoint_choose(client, now_ns);
+        struct operation *operation = client->waiting.first; /* read after endpoint_choose(), which may run callbacks */
+        if (endpoint == NULL || operation == NULL) break;
+        if (operation_outlives_key(operation, now_ns)) {
+            end_failed(operation, LOCKSTEP_EUNKNOWN, true,
+                       "no answer within 30 s; the command is not sent again, because the cluster may forget its key");
+            continue;
+        }
+        int rc = attempt(operation, endpoint, now_ns);
+        if (rc == LOCKSTEP_ECLOSED) {
+            endpoint_drain(endpoint); /* endpoint_step() closes the connection when its calls have ended */
+            continue;
+        }
+        if (rc != 0) {
+            /* The server allows no more calls, and the end of a call brings us back here; or memory is short, and
+             * we try again later. */
+            client->choose_again_ns = now_ns + CLIENT_RETRY_MS_MIN * CLIENT_MS_NS;
+            break;
+        }
+    }
+    end_unreachable(client);
+}
+
+static void attempt_failed(struct operation *operation, const struct attempt *failed, bool from_server);
+
+/* SENT -> SLEEPING. Like any attempt without an answer, this attempt may have appended the command (C1). */
+static void attempt_abandon(struct operation *operation)
+{
+    grpc_client_cancel(operation->call);
+    drop_answer(operation);
+    attempt_close(operation);
+    operation->may_be_applied = operation->may_be_applied || appends(operation);
+    operation->last_error = LOCKSTEP_EUNKNOWN;
+    operation->state = OPERATION_SLEEPING;
+}
+
+void operation_leader_found(const struct endpoint *leader, uint64_t now_ns)
+{
+    struct lockstep_client *client = leader->client;
+    for (uint32_t i = 0; i < client->heap_count; i++) {
+        struct operation *o = client->heap[i];
+        if (!o->is_for_leader || now_ns + CLIENT_LAST_ATTEMPT_MS * CLIENT_MS_NS > o->deadline_ns) continue;
+        if (o->state == OPERATION_SENT && o->at != leader && is_repeatable(o)) attempt_abandon(o);
+        if (o->state != OPERATION_SLEEPING) continue;
+        o->due_ns = 0;
+        heap_move(client, i, o); /* only upwards, so the loop misses no operation */
+    }
+}
+
+/* The operation is SENT and has had no answer for quiet_ms. */
+static void is_overdue(struct operation *operation, uint64_t now_ns)
+{
+    if (!operation->awaits && !endpoint_is_quiet(operation->at, now_ns, operation->quiet_ms)) {
+        check_silence_later(operation, now_ns);
+        return;
+    }
+    struct attempt failed = {.error = LOCKSTEP_EUNKNOWN};
+    snprintf(failed.text, sizeof failed.text, "nothing was heard for %" PRIu32 " ms", operation->quiet_ms);
+    snprintf(operation->at->cause, sizeof operation->at->cause, "%s", failed.text);
+    grpc_client_cancel(operation->call);
+    operation->call = NULL;
+    endpoint_pass(operation->at, (struct grpc_text){NULL, 0});
+    attempt_failed(operation, &failed, false);
+}
+
+static void operation_deadline_passed(struct operation *operation)
+{
+    struct lockstep_client *client = operation->client;
+    char text[LOCKSTEP_TEXT_BYTES_MAX];
+    if (operation->is_pending) {
+        snprintf(text, sizeof text, "the command was applied, but its reply has not come within %" PRIu32 " ms",
+                 operation->deadline_ms);
+        end_failed(operation, LOCKSTEP_ETIMEDOUT, true, text);
+        return;
+    }
+    if (operation->state == OPERATION_SENT) {
+        snprintf(text, sizeof text, "no answer within %" PRIu32 " ms", operation->deadline_ms);
+        snprintf(operation->at->cause, sizeof operation->at->cause, "%s", text);
+        end_failed(operation, LOCKSTEP_ETIMEDOUT, true, text);
+        return;
+    }
+    if (operation->state == OPERATION_SLEEPING && operation->hops > 0 && operation->attempts == 0) {
+        snprintf(text, sizeof text, "the entity is moving between shards, and has not arrived within %" PRIu32 " ms",
+                 operation->deadline_ms);
+        end_failed(operation, LOCKSTEP_EUNAVAILABLE, false, text);
+        return;
+    }
+    int error = operation->last_error;
+    if (operation->state == OPERATION_UNNUMBERED) {
+        const struct operation *asking = client->session.asking;
+        error = asking != NULL && asking->last_error != 0 ? asking->last_error : client->session.error;
+        if (error == 0 && asking != NULL && asking->state == OPERATION_SENT) error = LOCKSTEP_ETIMEDOUT;
+        if (error == LOCKSTEP_EUNKNOWN)
+            error = LOCKSTEP_EUNAVAILABLE; /* this error concerns the session; the command itself was never sent */
+        if (client->session.state == SESSION_OPEN) error = LOCKSTEP_EFULL; /* the session's window is full */
+    }
+    if (operation->may_be_applied) error = LOCKSTEP_ETIMEDOUT;
+    if (error == 0) error = endpoint_all_failed_error(client);
+    const char *trouble = lockstep_client_trouble(client);
+    if (trouble[0] == 0) {
+        snprintf(text, sizeof text, "no %s within %" PRIu32 " ms",
+                 operation->may_be_applied ? "answer" : "connection was ready", operation->deadline_ms);
+        trouble = text;
+    }
+    end_failed(operation, error, false, trouble);
+}
+
+void operation_step(struct lockstep_client *client, uint64_t now_ns)
+{
+    session_step(&client->session, client->unnumbered.first != NULL, now_ns);
+    while (client->heap_count > 0 && client->heap[0]->due_ns <= now_ns) {
+        struct operation *operation = client->heap[0];
+        if (now_ns >= operation->deadline_ns) {
+            operation_deadline_passed(operation);
+        } else if (operation->state == OPERATION_SLEEPING) {
+            operation->due_ns = operation->deadline_ns;
+            heap_move(client, 0, operation);
+            bool needs_number = operation->numbers_itself && operation->seq == 0; /* it comes from another shard */
+            (needs_number ? wait_for_session : wait_for_connection)(client, operation);
+            if (needs_number) operation_number(client);
+        } else {
+            lk_assert(operation->state == OPERATION_SENT);
+            is_overdue(operation, now_ns);
+        }
+    }
+}
+
+/* Digits are ignored once the value has reached `enough`. */
+static uint64_t trailer_number(struct grpc_text text, uint64_t enough)
+{
+    uint64_t value = 0;
+    for (size_t i = 0; i < text.bytes && text.at[i] >= '0' && text.at[i] <= '9' && value < enough; i++)
+        value = value * 10 + (uint64_t)(text.at[i] - '0');
+    return value;
+}
+
+int attempt_error(enum grpc_status status)
+{
+    switch (status) {
+    case GRPC_OK: return 0;
+    case GRPC_UNAVAILABLE: return LOCKSTEP_EUNAVAILABLE;
+    case GRPC_FAILED_PRECONDITION: return LOCKSTEP_ENOTLEADER;
+    case GRPC_RESOURCE_EXHAUSTED: return LOCKSTEP_EFULL;
+    case GRPC_DEADLINE_EXCEEDED: return LOCKSTEP_ETIMEDOUT;
+    case GRPC_ABORTED:
+    case GRPC_CANCELLED: return LOCKSTEP_EUNKNOWN;
+    case GRPC_UNAUTHENTICATED: return LOCKSTEP_EHANDSHAKE; /* we sent plain text */
+    case GRPC_PERMISSION_DENIED: return LOCKSTEP_EDENIED;
+    case GRPC_UNIMPLEMENTED:
+    case GRPC_INVALID_ARGUMENT: return LOCKSTEP_EINVAL;
+    case GRPC_OUT_OF_RANGE: return LOCKSTEP_EWINDOW;
+    case GRPC_NOT_FOUND: return LOCKSTEP_ENOTFOUND;
+    case GRPC_ALREADY_EXISTS: return LOCKSTEP_EEXIST;
+    case GRPC_DATA_LOSS: return LOCKSTEP_ECORRUPT;
+    default: return LOCKSTEP_EPROTO;
+    }
+}
+
+void attempt_read(const struct grpc_client_result *result, struct attempt *ret)
+{
+    *ret = (struct attempt){0};
+    bool retry_after = false, skipped = false, by_machine = false;
+    for (size_t i = 0; i < result->pair_count; i++) {
+        const struct grpc_pair *pair = &result->pairs[i];
+        if (grpc_text_equals(pair->name, "lockstep-outcome")) {
+            ret->not_appended = grpc_text_equals(pair->value, "not-appended");
+            ret->is_pending = grpc_text_equals(pair->value, "pending");
+            skipped = grpc_text_equals(pair->value, "skipped");
+        } else if (grpc_text_equals(pair->name, "lockstep-position")) {
+            ret->position = trailer_number(pair->value, UINT64_MAX / 10);
+        } else if (grpc_text_equals(pair->name, "lockstep-cause")) {
+            by_machine = grpc_text_equals(pair->value, "machine");
+        } else if (grpc_text_equals(pair->name, "lockstep-leader")) {
+            ret->leader = pair->value;
+        } else if (grpc_text_equals(pair->name, "lockstep-retry-after-ms")) {
+            ret->retry_after_ms = (uint32_t)trailer_number(pair->value, 100000);
+            retry_after = true;
+        }
+    }
+    ret->error = attempt_error((enum grpc_status)result->status);
+    bool not_leader = ret->leader.bytes > 0 || ret->not_appended;
+    if (result->status == GRPC_FAILED_PRECONDITION && !not_leader) ret->error = LOCKSTEP_EINVAL;
+    if (result->status == GRPC_RESOURCE_EXHAUSTED && !retry_after) ret->error = LOCKSTEP_ETOOBIG;
+    if (result->status == GRPC_ABORTED && skipped) ret->error = LOCKSTEP_ESKIPPED;
+    if (result->status == GRPC_INVALID_ARGUMENT && by_machine) ret->error = LOCKSTEP_EQUARANTINED;
+    if (result->status == GRPC_INTERNAL && by_machine) ret->error = LOCKSTEP_EMACHINE;
+    if (ret->error == 0) return;
+    if (result->message.bytes > 0)
+        snprintf(ret->text, sizeof ret->text, "%.*s", (int)result->message.bytes, result->message.at);
+    else
+        snprintf(ret->text, sizeof ret->text, "%s (%s)", lockstep_error_text(ret->error),
+                 grpc_status_name(result->status));
+}
+
+/* Pause until due_ns. No attempt begins shortly before the deadline: if it were still running at the deadline, the
+ * outcome would be unknown, while now the command is certainly not appended. */
+static void sleep_until(struct operation *operation, uint64_t due_ns)
+{
+    bool too_late = due_ns + CLIENT_LAST_ATTEMPT_MS * CLIENT_MS_NS > operation->deadline_ns;
+    operation->state = OPERATION_SLEEPING;
+    operation->due_ns = too_late ? operation->deadline_ns : due_ns;
+    heap_move(operation->client, operation->heap_at, operation);
+}
+
+/* The session has ended, and this attempt was not applied. If no earlier attempt may have been applied, the command
+ * moves to a new session. Otherwise the application gets ENOTFOUND. */
+static void number_again(struct operation *operation, const struct attempt *failed)
+{
+    struct lockstep_client *client = operation->client;
+    session_ended(&client->session, operation->session);
+    if (operation->may_be_applied || !operation->numbers_itself) {
+        end_failed(operation, LOCKSTEP_ENOTFOUND, false, failed->text);
+        return;
+    }
+    drop_answer(operation);
+    attempt_close(operation);
+    operation->request_bytes -= MESSAGE_NUMBER_BYTES;
+    operation->session = operation->seq = 0;
+    operation->due_ns = operation->deadline_ns;
+    heap_move(client, operation->heap_at, operation);
+    wait_for_session(client, operation);
+}
+
+/* End a command whose fate is certain, whatever earlier attempts did, but which has no reply. */
+static void end_settled(struct operation *operation, const struct attempt *failed, int error, enum lockstep_fate fate)
+{
+    struct lockstep_result result = {.error = error,
+                                     .fate = fate,
+                                     .position = failed->position,
+                                     .session = operation->session,
+                                     .seq = operation->seq,
+                                     .endpoint = operation->at->address,
+                                     .text = failed->text};
+    operation_end(operation, &result, NULL);
+}
+
+/* Whether the server's error concerns the session or the seq of a proposal. */
+static bool is_of_session(const struct operation *operation, bool from_server)
+{
+    return from_server && appends(operation) && operation->session != 0;
+}
+
+/* What to do after a call that ended without an answer. */
+struct retry_plan {
+    int error;           /* the error for the application */
+    bool may_be_applied; /* this attempt may have appended the command */
+    bool again;
+};
+
+static struct retry_plan attempt_judge(const struct operation *operation, const struct attempt *failed,
+                                       bool from_server)
+{
+    bool refused = failed->not_appended || (is_of_session(operation, from_server) && failed->error == LOCKSTEP_EWINDOW);
+    bool passing = is_passing(failed->error);
+    struct retry_plan plan = {.error = failed->error, .may_be_applied = appends(operation) && !refused};
+    /* The node cannot serve now, but does not say that nothing was appended: it may have appended the command. */
+    if (passing && plan.may_be_applied) plan.error = LOCKSTEP_EUNKNOWN;
+    if (is_repeatable(operation)) {
+        plan.again = passing || failed->error == LOCKSTEP_EUNKNOWN ||
+                     (operation->is_pending && failed->error == LOCKSTEP_ETIMEDOUT);
+    } else {
+        bool undone = from_server || !rpc_is(operation->rpc, RPC_AT_MOST_ONCE);
+        plan.again = passing && !plan.may_be_applied && undone;
+    }
+    return plan;
+}
+
+/* SENT -> WAITING or SLEEPING. Choose the endpoint and the time of the next attempt. */
+static void try_again(struct operation *operation, const struct attempt *failed, bool from_server)
+{
+    struct lockstep_client *client = operation->client;
+    drop_answer(operation); /* the call may have failed after an answer had arrived */
+    attempt_close(operation);
+    uint64_t now_ns = client_now_ns();
+    if (operation->last_error == LOCKSTEP_EFULL) {
+        uint32_t ms = failed->retry_after_ms;
+        if (ms < 1) ms = 1;
+        sleep_until(operation, now_ns + ms * CLIENT_MS_NS);
+        return;
+    }
+    if (from_server) endpoint_pass(operation->at, failed->leader);
+    bool at_once = failed->leader.bytes > 0 && operation->redirects++ < CLIENT_REDIRECTS_AT_ONCE;
+    if (at_once) {
+        operation->due_ns = operation->deadline_ns;
+        heap_move(client, operation->heap_at, operation);
+        wait_for_connection(client, operation);
+        return;
+    }
+    operation->pause_ms = operation->pause_ms == 0 ? CLIENT_RETRY_MS_MIN : operation->pause_ms * 2;
+    if (operation->pause_ms > CLIENT_RETRY_MS_MAX) operation->pause_ms = CLIENT_RETRY_MS_MAX;
+    sleep_until(operation, now_ns + operation->pause_ms * CLIENT_MS_NS);
+}
+
+/* A call ended without a valid answer. Send the request again, or end the operation. */
+static void attempt_failed(struct operation *operation, const struct attempt *failed, bool from_server)
+{
+    bool of_session = is_of_session(operation, from_server);
+    if ((of_session || operation->key_bytes > 0) && failed->error == LOCKSTEP_EEXIST) {
+        end_settled(operation, failed, LOCKSTEP_EREPLIED, LOCKSTEP_APPLIED);
+        return;
+    }
+    if (appends(operation) && failed->error == LOCKSTEP_ESKIPPED) {
+        end_settled(operation, failed, LOCKSTEP_ESKIPPED, LOCKSTEP_SKIPPED);
+        return;
+    }
+    if (of_session && failed->error == LOCKSTEP_ENOTFOUND) {
+        number_again(operation, failed);
+        return;
+    }
+    struct retry_plan plan = attempt_judge(operation, failed, from_server);
+    operation->retry_after_ms = failed->retry_after_ms;
+    if (from_server && (plan.again || is_passing(failed->error)))
+        snprintf(operation->at->cause, sizeof operation->at->cause, "%s", failed->text);
+    if (!plan.again) {
+        end_failed(operation, plan.error, plan.may_be_applied, failed->text);
+        return;
+    }
+    operation->may_be_applied = operation->may_be_applied || plan.may_be_applied;
+    operation->last_error = plan.error;
+    try_again(operation, failed, from_server);
+}
+
+void operation_answer(struct operation *operation, const uint8_t *bytes, size_t n)
+{
+    operation->broken = operation->answered; /* a second answer is an error */
+    if (operation->answered) return;
+    operation->answered = true;
+    operation->answer = n <= sizeof operation->small ? operation->small : pool_take(&operation->client->requests, n);
+    if (operation->answer == NULL) {
+        operation->broken = true;
+        return;
+    }
+    if (n > 0) memcpy(operation->answer, bytes, n);
+    operation->answer_bytes = (uint32_t)n;
+}
+
+static int read_answer(const struct operation *operation, struct lockstep_result *result,
+                       struct lockstep_status *status, char *text)
+{
+    const uint8_t *bytes = operation->answer;
+    size_t n = operation->answer_bytes;
+    if (operation->raw) {
+        result->reply = bytes;
+        result->reply_bytes = n;
+        return 0;
+    }
+    switch (operation->rpc) {
+    case RPC_PROPOSE: return message_proposal_read(bytes, n, result);
+    case RPC_QUERY: return message_query_read(bytes, n, result);
+    case RPC_OUTCOME: return message_outcome_read(bytes, n, result, text);
+    default: return admin_response_read(operation, result, status);
+    }
+}
+
+/* SENT -> SLEEPING. C7: the node works, and the reply is still pending. */
+static void operation_ask_again(struct operation *operation, uint32_t pause_ms)
+{
+    drop_answer(operation);
+    attempt_close(operation);
+    operation->pause_ms = MIN(pause_ms, CLIENT_POLL_MS_MAX);
+    sleep_until(operation, client_now_ns() + operation->pause_ms * CLIENT_MS_NS);
+}
+
+/* C7: the operation goes on as the query that this pending answer holds. */
+static void operation_await_reply(struct operation *operation, struct lockstep_result *pending)
+{
+    struct pool_budget *requests = &operation->client->requests;
+    const struct lockstep_query query = {.query = pending->reply,
+                                         .query_bytes = pending->reply_bytes,
+                                         .consistency = LOCKSTEP_FOLLOWER,
+                                         .min_index = pending->index,
+                                         .cluster_id = pending->cluster_id};
+    uint8_t *request = pool_take(requests, message_query_bytes(&query));
+    if (request == NULL) {
+        pending->error = LOCKSTEP_ENOMEM;
+        pending->text = "the command was applied, but there is no memory to wait for its reply";
+        operation_end(operation, pending, NULL);
+        return;
+    }
+    pool_give(requests, operation->request);
+    operation->request = request;
+    operation->request_bytes = (uint32_t)message_query_write(request, &query);
+    operation->rpc = RPC_QUERY;
+    operation->is_for_leader = false;
+    operation->consistency = query.consistency;
+    operation->is_pending = operation->may_be_applied = true;
+    operation->first.index = pending->index;
+    operation->first.position = pending->position;
+    operation->first.cluster_id = pending->cluster_id;
+    operation->first.durability = pending->durability;
+    operation->deadline_ms = MAX(operation->deadline_ms, operation->client->options.reply_deadline_ms);
+    operation->deadline_ns = operation->started_ns + operation->deadline_ms * CLIENT_MS_NS;
+    operation_ask_again(operation, 0);
+    operation_leave_window(operation);
+}
+
+/* Returns false if the answer is no refusal of a shard. Otherwise the operation has moved, or has ended. */
+static bool operation_leave_shard(struct operation *operation, const struct lockstep_result *result)
+{
+    struct redirect redirect;
+    char text[LOCKSTEP_TEXT_BYTES_MAX];
+    bool is_moved = redirect_read(result->code, result->reply, result->reply_bytes, &redirect);
+    bool is_fenced =
+        result->code == LOCKSTEP_FENCED && result->reply_bytes > 6 && memcmp(result->reply, "shard ", 6) == 0;
+    if (!is_moved && !is_fenced) return false;
+    if (operation->key_bytes == 0 && !operation->is_pending) operation->may_be_applied = false;
+    snprintf(text, sizeof text, "%s%.*s", is_moved ? "no client could be opened for this: " : "",
+             (int)MIN(result->reply_bytes, 200), (const char *)result->reply);
+    if (!(is_moved ? operation_follow(operation, &redirect) : operation_take_detour(operation)))
+        end_failed(operation, LOCKSTEP_EUNAVAILABLE, false, text);
+    return true;
+}
+
+void operation_call_end(struct operation *operation, const struct grpc_client_result *call_result)
+{
+    lk_assert(operation->state == OPERATION_SENT);
+    operation->call = NULL; /* the codec frees the call when this function returns */
+    struct attempt attempt;
+    attempt_read(call_result, &attempt);
+    if (call_result->status == GRPC_UNIMPLEMENTED && operation->path != NULL)
+        attempt.error = LOCKSTEP_ENOTFOUND;
+    else if (call_result->status == GRPC_UNIMPLEMENTED &&
+             operation->rpc != RPC_QUERY) /* a machine may refuse a query so */
+        snprintf(attempt.text, sizeof attempt.text,
+                 "%.100s may run an older build of lockstep: it does not know this call", operation->at->address);
+    bool lost = !call_result->from_server && !call_result->untouched;
+    /* a node that forwarded the request lost the connection to the leader */
+    lost |= call_result->status == GRPC_ABORTED;
+    if (lost && operation->rpc == RPC_QUERY && !operation->is_pending && ++operation->losses == QUERY_LOSSES_MAX) {
+        attempt.error = LOCKSTEP_ECLOSED; /* not sent again */
+        snprintf(
+            attempt.text, sizeof attempt.text,
+            "two nodes were lost while they ran this query, and it may have crashed them. It is not sent to another "
+            "node; look at the nodes' logs before you repeat it");
+    }
+    if (operation->is_pending && attempt.is_pending && attempt.error == LOCKSTEP_ETIMEDOUT) {
+        operation_ask_again(operation, 0);
+        return;
+    }
+    if (attempt.error != 0) {
+        attempt_failed(operation, &attempt, call_result->from_server);
+        return;
+    }
+    struct lockstep_result result = {.fate = LOCKSTEP_APPLIED, .endpoint = operation->at->address, .text = ""};
+    struct lockstep_status status;
+    int rc = operation->answered && !operation->broken ? read_answer(operation, &result, &status, attempt.text)
+                                                       : LOCKSTEP_EPROTO;
+    if (rc != 0) {
+        end_failed(operation, LOCKSTEP_EPROTO, true, "the answer is not a valid lockstep.v1 message");
+        return;
+    }
+    if (!operation->at->draining) operation->at->cause[0] = 0;
+    result.session = operation->session;
+    result.seq = operation->seq;
+    if (operation->numbers_itself) session_touched(&operation->client->session, operation->session);
+    if (result.code >= LOCKSTEP_MOVED && operation->is_routed && operation_leave_shard(operation, &result)) return;
+    if (operation->first.position != 0) result_take_first(&result, operation);
+    if (operation->rpc == RPC_OUTCOME || operation->leaves_reply ||
+        !reply_is_pending(result.code, result.reply, result.reply_bytes))
+        operation_end(operation, &result, &status);
+    else if (operation->is_pending)
+        operation_ask_again(operation, CLIENT_RETRY_MS_MIN + 2 * operation->pause_ms);
+    else
+        operation_await_reply(operation, &result);
+}
+
+static int operation_start_raw(struct lockstep_client *client, enum rpc rpc, const char *path, const uint8_t *request,
+                               size_t request_bytes, lockstep_result_callback *callback, void *context)
+{
+    struct operation *operation;
+    lk_assert(!rpc_is(rpc, RPC_STREAMING));
+    int rc = operation_start(client, rpc, request_bytes, 0, &operation);
+    if (rc != 0) return rc;
+    memcpy(operation->request, request, request_bytes);
+    operation->path = path;
+    operation->raw = true;
+    operation->callback.result = callback;
+    operation->context = context;
+    return 0;
+}
+
+int client_call(struct lockstep_client *client, enum rpc rpc, const uint8_t *request, size_t request_bytes,
+                lockstep_result_callback *callback, void *context)
+{
+    return operation_start_raw(client, rpc, NULL, request, request_bytes, callback, context);
+}
+
+int client_call_path(struct lockstep_client *client, const char *path, const uint8_t *request, size_t request_bytes,
+                     lockstep_result_callback *callback, void *context)
+{
+    /* The call is treated like a health check, which any node answers and which may be repeated. */
+    return operation_start_raw(client, RPC_HEALTH_CHECK, path, request, request_bytes, callback, context);
+}
+
+int operation_locate(struct lockstep_client *client, uint32_t deadline_ms, lockstep_status_callback *callback,
+                     void *context, struct operation **ret)
+{
+    /* In plain text Status needs no permission, and the node may be of a build without Locate. */
+    int rc =
+        operation_admit(client, client->identity.context != NULL ? RPC_LOCATE : RPC_STATUS, 0, deadline_ms, true, ret);
+    if (rc != 0) return rc;
+    (*ret)->callback.status = callback;
+    (*ret)->context = context;
+    return 0;
+}
+
+/* --- the functions of client.h --- */
+
+/* gRPC's metadata are printable ASCII, and lose the blanks at their ends. */
+bool client_key_is_valid(const char *key)
+{
+    size_t bytes = 0;
+    while (key[bytes] > ' ' && key[bytes] <= '~') bytes++;
+    return bytes > 0 && bytes <= LOCKSTEP_IDEMPOTENCY_KEY_BYTES_MAX && key[bytes] == 0;
+}
+
+int lockstep_propose(struct lockstep_client *client, const struct lockstep_proposal *proposal,
+                     lockstep_result_callback *callback, void *context)
+{
+    return client_propose(client, proposal, false, callback, context);
+}
+
+int client_propose(struct lockstep_client *client, const struct lockstep_proposal *proposal, bool is_of_stream,
+                   lockstep_result_callback *callback, void *context)
+{
+    struct operation *operation;
+    bool is_routed = client->root == NULL && proposal->session == 0;
+    if (is_routed && client->routes != NULL) client = shards_choose(client, proposal->command, proposal->command_bytes);
+    const char *key = proposal->idempotency_key;
+    if (key != NULL && (!client_key_is_valid(key) || proposal->session != 0)) return LOCKSTEP_EINVAL;
+    bool numbers_itself = !client->options.no_session && proposal->session == 0 && key == NULL;
+    struct lockstep_proposal sent = *proposal;
+    sent.entity = client_entity(client, sent.entity);
+    size_t bytes = message_proposal_bytes(&sent);
+    int rc = operation_admit(client, RPC_PROPOSE, bytes + (numbers_itself ? MESSAGE_NUMBER_BYTES : 0),
+                             proposal->deadline_ms, is_of_stream, &operation);
+    if (rc != 0) return rc;
+    message_proposal_write(operation->request, &sent);
+    operation->callback.result = callback;
+    operation->context = context;
+    operation->is_routed = is_routed;
+    operation->leaves_reply = is_of_stream;
+    operation->session = proposal->session;
+    operation->seq = proposal->session != 0 ? proposal->seq : 0;
+    operation->key_bytes = key != NULL ? (uint32_t)strlen(key) : 0;
+    if (key != NULL) memcpy(operation->key, key, operation->key_bytes);
+    if (!numbers_itself) return 0;
+    operation->numbers_itself = true;
+    operation->request_bytes = (uint32_t)bytes;
+    operation_list_take(&client->waiting, operation);
+    wait_for_session(client, operation);
+    operation_number(client);
+    return 0;
+}
+
+int lockstep_outcome(struct lockstep_client *client, uint64_t session, uint64_t seq, uint32_t deadline_ms,
+                     lockstep_result_callback *callback, void *context)
+{
+    struct session_request request = {.session = session, .seq = seq};
+    if (session == 0 || seq == 0) return LOCKSTEP_EINVAL;
+    struct operation *operation;
+    int rc = operation_start(client, RPC_OUTCOME, session_request_bytes(&request), deadline_ms, &operation);
+    if (rc != 0) return rc;
+    session_request_put(operation->request, &request);
+    operation->callback.result = callback;
+    operation->context = context;
+    operation->session = session;
+    operation->seq = seq;
+    return 0;
+}
+
+int lockstep_query(struct lockstep_client *client, const struct lockstep_query *query,
+                   lockstep_result_callback *callback, void *context)
+{
+    if ((unsigned)query->consistency > LOCKSTEP_BOUNDED_STALE) return LOCKSTEP_EINVAL;
+    if (query->min_index != 0 && query->cluster_id == 0) return LOCKSTEP_EINVAL; /* C6 */
+    struct operation *operation;
+    struct lockstep_client *to =
+        client->routes != NULL ? shards_choose(client, query->query, query->query_bytes) : client;
+    bool is_of_other_shard = query->min_index != 0 && to != client && shards_have_cluster(client, query->cluster_id) &&
+                             client->routes->map.shards[to->shard].cluster_id != query->cluster_id;
+    const struct lockstep_query sent = is_of_other_shard ? query_for_other_shard(*query) : *query;
+    int rc = operation_query(to, &sent, false, callback, context, &operation);
+    if (rc == 0) operation->is_routed = client->root == NULL;
+    return rc;
+}
+
+int operation_query(struct lockstep_client *client, const struct lockstep_query *query, bool internal,
+                    lockstep_result_callback *callback, void *context, struct operation **ret)
+{
+    struct lockstep_query sent = *query;
+    sent.entity = client_entity(client, sent.entity);
+    int rc = operation_admit(client, RPC_QUERY, message_query_bytes(&sent), query->deadline_ms, internal, ret);
+    if (rc != 0) return rc;
+    message_query_write((*ret)->request, &sent);
+    (*ret)->is_for_leader = query->consistency == LOCKSTEP_LINEARIZABLE;
+    (*ret)->consistency = query->consistency;
+    (*ret)->callback.result = callback;
+    (*ret)->context = context;
+    return 0;
+}

@@ -1,0 +1,108 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* search.c - looks for a new leader while the presumed leader is silent (C8 in README.md).
+ * Thread: the owner's. Owns: client->search, and each endpoint's Locate call.
+ * 1  Silence does not tell a frozen leader from a slow leader, but the other nodes do: they replace a frozen leader. So
+ *    requests move only when another member says that it leads.
+ * 2  The search asks one endpoint at a time, and pauses for an eighth of the silence so far. An endpoint has at most one
+ *    Locate call. That call is not owed, because no request of the application waits for it. */
+#include <string.h>
+#include <sys/param.h>
+
+#include "clients/c/internal.h"
+#include "proto/lockstep.pb-c.h"
+#include "proto/unpack.h"
+
+static enum call_owner locate_owner = CALL_LOCATE;
+
+/* Since when the presumed leader has owed an answer or a greeting without sending anything; UINT64_MAX = it owes nothing. */
+static uint64_t silent_since_ns(const struct lockstep_client *client)
+{
+    const struct endpoint *leader = client->search.presumed;
+    if (leader == NULL || leader->state == ENDPOINT_IDLE) return UINT64_MAX;
+    if (leader->state != ENDPOINT_READY) return leader->dialled_ns;
+    return leader->owed > 0 ? leader->heard_ns : UINT64_MAX;
+}
+
+static uint64_t search_begin_ns(const struct lockstep_client *client)
+{
+    uint64_t since_ns = silent_since_ns(client);
+    return since_ns == UINT64_MAX ? UINT64_MAX : since_ns + CLIENT_SEARCH_MS * CLIENT_MS_NS;
+}
+
+void search_presume(struct endpoint *leader)
+{
+    struct lockstep_client *client = leader->client;
+    if (client->search.presumed != leader && client_now_ns() < search_begin_ns(client))
+        client->search.presumed = leader;
+}
+
+uint64_t search_deadline_ns(const struct lockstep_client *client)
+{
+    return MAX(search_begin_ns(client), client->search.next_ns);
+}
+
+/* Returns false if this endpoint cannot be asked now. */
+static bool search_want(struct endpoint *endpoint, uint64_t now_ns)
+{
+    if (endpoint == endpoint->client->search.presumed || endpoint->locate != LOCATE_NONE) return false;
+    if (endpoint->state == ENDPOINT_IDLE && now_ns >= endpoint->retry_ns) endpoint_dial(endpoint, now_ns);
+    if (endpoint->state == ENDPOINT_IDLE) return false;
+    endpoint->locate = LOCATE_WANTED;
+    return true;
+}
+
+static void search_ask(struct endpoint *endpoint)
+{
+    struct grpc_client_call *call;
+    endpoint->locate = LOCATE_NONE;
+    if (grpc_client_start(endpoint->codec, rpc_path(RPC_LOCATE), 0, NULL, 0, &locate_owner, &call) != 0) return;
+    if (grpc_client_message(call, (const uint8_t *)"", 0) != 0) {
+        grpc_client_cancel(call);
+        return;
+    }
+    grpc_client_half_close(call);
+    endpoint->locate = LOCATE_SENT;
+}
+
+void search_step(struct lockstep_client *client, uint64_t now_ns)
+{
+    struct leader_search *search = &client->search;
+    if (now_ns >= search_deadline_ns(client)) {
+        search->may_follow = true;
+        search->next_ns = now_ns + (now_ns - silent_since_ns(client)) / 8;
+        for (uint32_t i = 0; i < client->endpoint_count; i++)
+            if (search_want(&client->endpoints[search->turn++ % client->endpoint_count], now_ns)) break;
+    }
+    for (struct endpoint *e = client->endpoints; e < client->endpoints + client->endpoint_count; e++)
+        if (e->locate == LOCATE_WANTED && e->state == ENDPOINT_READY) search_ask(e);
+}
+
+static void search_found(struct endpoint *leader, uint64_t now_ns)
+{
+    struct lockstep_client *client = leader->client;
+    client->leader_hint = client->search.presumed = leader;
+    client->current = (uint32_t)(leader - client->endpoints);
+    operation_leader_found(leader, now_ns);
+    /* A callback of stream_leader_found() may close any stream except s. */
+    for (struct lockstep_stream *s = client->streams; s != NULL; s = s->next) stream_leader_found(s, leader);
+}
+
+void search_answer(struct endpoint *endpoint, const uint8_t *bytes, size_t n)
+{
+    struct lockstep_client *client = endpoint->client;
+    uint64_t now_ns = client_now_ns();
+    arena_reset(&client->unpacked);
+    const Lockstep__V1__StatusResponse *status =
+        (const void *)unpack(&client->unpacked, &lockstep__v1__status_response__descriptor, bytes, n);
+    if (status == NULL) return;
+    endpoint->member_id = status->member_id;
+    if (now_ns < search_begin_ns(client)) return; /* the presumed leader has answered meanwhile */
+    if (endpoint->member_id == client->search.presumed->member_id) return; /* another address of that leader */
+    char why[CLIENT_WHY_BYTES_MAX];
+    struct endpoint *named;
+    if (strcmp(status->role, "leader") == 0)
+        search_found(endpoint, now_ns);
+    else if (client->search.may_follow &&
+             endpoint_add(client, status->leader_client, false, &named, why, sizeof why) == 0)
+        client->search.may_follow = !search_want(named, now_ns);
+}

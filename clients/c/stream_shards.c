@@ -1,0 +1,472 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* stream_shards.c - a stream to a cluster that is one of several shards. Thread: the owner's. Owns: copies of the commands and
+ * of their results.
+ *
+ * A command usually goes by a *substream*, which is a plain stream to one shard, and names its bucket's epoch. A shard that has served
+ * an epoch and then refuses it never serves it again. So once a command has run, the bucket's next commands may be in flight together:
+ * if one is redirected, all later ones are, too. The first of those becomes a proposal, which finds its shard by itself, and the others
+ * wait for it. So does a command without a substream. Messages are answered in order.
+ * Rule, worded in README.md: C10 stream-order-by-bucket. */
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "clients/c/internal.h"
+#include "proto/messages.h"
+
+enum { SUBSTREAM_OPENING_MS = 2000, SUBSTREAM_MESSAGES_MAX = 2 /* so that commands gather into large messages */ };
+enum {
+    SUBSTREAM_COMMANDS_MAX = 512,
+    SUBSTREAM_BYTES = 256 << 10 /* a message of this size takes no further command */
+};
+
+struct routed_command {
+    struct routed_message *message;
+    struct routed_command *next; /* of the same bucket */
+    struct routed_command *next_in_substream;
+    struct lockstep_proposal proposal;
+    uint32_t bucket;
+    struct lockstep_result result;
+    char *kept; /* from malloc: what the result points to */
+};
+
+struct routed_message {
+    struct routed_stream *routed;
+    struct routed_message *next;
+    uint64_t tag;
+    uint32_t count, open_count;
+    struct routed_command commands[]; /* and then their bytes */
+};
+
+struct routed_queue {
+    struct routed_command *first, *last;
+};
+
+struct routed_substream {
+    struct routed_stream *routed;
+    struct routed_substream *next;
+    struct lockstep_stream *stream;
+    uint64_t awaited_ns;              /* until this time, commands wait for the stream to open */
+    struct routed_queue sent, unsent; /* by next_in_substream */
+};
+
+/* While commands are in flight, their results only raise the state. */
+enum flow {
+    FLOW_PROBING, /* one command at a time */
+    FLOW_STEADY,  /* a command has run by this substream and in this epoch */
+    FLOW_REFUSED, /* when all are back, the first command is proposed */
+    FLOW_FAILED,  /* when all are back, the commands end: none may be applied in place of an earlier one */
+};
+
+struct routed_bucket {
+    struct routed_command *first, *unsent, *last; /* the commands without a final result */
+    uint32_t in_flight;                           /* given to `substream`; or one proposal, if `substream` is NULL */
+    enum flow flow;
+    struct routed_substream *substream;
+    uint64_t epoch;
+};
+
+/* Outlives its stream until the last proposal has ended. */
+struct routed_stream {
+    struct lockstep_stream *stream; /* NULL = closed */
+    struct pool_budget *copies;     /* of the messages */
+    struct routed_message *first, *last;
+    uint32_t message_count, command_count, substream_count, running;
+    bool is_started, has_unsent;
+    struct routed_substream *substreams;
+    struct routed_bucket buckets[BUCKET_NONE + 1];
+};
+
+struct routed_stream *routed_open(struct lockstep_stream *stream)
+{
+    struct routed_stream *routed = calloc(1, sizeof *routed);
+    if (routed == NULL) return NULL;
+    routed->stream = stream;
+    routed->copies = &stream->client->requests;
+    return routed;
+}
+
+static void routed_message_free(struct routed_message *message)
+{
+    for (uint32_t i = 0; i < message->count; i++) free(message->commands[i].kept);
+    pool_give(message->routed->copies, message);
+}
+
+static void routed_free_if_unused(struct routed_stream *routed)
+{
+    if (routed->stream != NULL || routed->running > 0) return;
+    for (struct routed_message *message = routed->first, *next; message != NULL; message = next) {
+        next = message->next;
+        routed_message_free(message);
+    }
+    free(routed);
+}
+
+/* --- commands --- */
+
+static void routed_keep_result(struct routed_command *command, const struct lockstep_result *result)
+{
+    size_t text_bytes = strlen(result->text) + 1, endpoint_bytes = strlen(result->endpoint) + 1;
+    free(command->kept);
+    command->result = *result;
+    command->kept = malloc(text_bytes + endpoint_bytes + result->reply_bytes);
+    if (command->kept == NULL) {
+        command->result = (struct lockstep_result){
+            .error = LOCKSTEP_ENOMEM, .fate = result->fate, .endpoint = "", .text = "no memory for the result"};
+        return;
+    }
+    command->result.text = memcpy(command->kept, result->text, text_bytes);
+    command->result.endpoint = memcpy(command->kept + text_bytes, result->endpoint, endpoint_bytes);
+    command->result.reply = (const uint8_t *)command->kept + text_bytes + endpoint_bytes;
+    if (result->reply_bytes > 0)
+        memcpy(command->kept + text_bytes + endpoint_bytes, result->reply, result->reply_bytes);
+}
+
+/* The result of the bucket's first command is final. */
+static struct routed_command *routed_end_first(struct routed_bucket *bucket)
+{
+    struct routed_command *command = bucket->first;
+    bucket->first = command->next;
+    command->message->open_count--;
+    return command;
+}
+
+static bool result_may_have_run(const struct lockstep_result *result)
+{
+    if (result->error != 0) return result->fate != LOCKSTEP_NOT_APPENDED;
+    return result->code < LOCKSTEP_NO_RULE || (result->code >= LOCKSTEP_PENDING && result->code <= LOCKSTEP_ENDED);
+}
+
+/* Other errors concern only their command. */
+static bool error_is_outage(int error)
+{
+    return error != 0 && error != LOCKSTEP_ESKIPPED && error != LOCKSTEP_EQUARANTINED && error != LOCKSTEP_ETOOBIG &&
+           error != LOCKSTEP_EDENIED && error != LOCKSTEP_EREPLIED;
+}
+
+/* A command in flight is back. If it may have run, the earlier commands that were refused stay refused. */
+static void routed_take_result(struct routed_bucket *bucket, struct routed_command *command,
+                               const struct lockstep_result *result)
+{
+    const bool has_run = result_may_have_run(result);
+    enum flow flow = error_is_outage(result->error) ? FLOW_FAILED : FLOW_PROBING;
+    routed_keep_result(command, result);
+    bucket->in_flight--;
+    if (bucket->substream != NULL && !has_run &&
+        (result->error != 0 || result->code == LOCKSTEP_MOVED || result->code == LOCKSTEP_FENCED ||
+         command != bucket->first))
+        flow = FLOW_REFUSED;
+    else
+        while (routed_end_first(bucket) != command) {
+        }
+    if (bucket->substream != NULL && has_run && result->error == 0) flow = FLOW_STEADY;
+    if (flow > bucket->flow) bucket->flow = flow;
+}
+
+static struct lockstep_result routed_not_sent(int error)
+{
+    return (struct lockstep_result){
+        .error = error, .fate = LOCKSTEP_NOT_APPENDED, .endpoint = "", .text = lockstep_error_text(error)};
+}
+
+static void routed_send_bucket(struct routed_stream *routed, struct routed_bucket *bucket);
+
+static void routed_go_on(struct routed_command *command, const struct lockstep_result *result)
+{
+    struct routed_stream *routed = command->message->routed;
+    routed_take_result(&routed->buckets[command->bucket], command, result);
+    routed_send_bucket(routed, &routed->buckets[command->bucket]);
+}
+
+static void routed_proposal_ended(void *context, const struct lockstep_result *result)
+{
+    struct routed_command *command = context;
+    struct routed_stream *routed = command->message->routed;
+    routed->running--;
+    if (routed->stream != NULL)
+        routed_go_on(command, result);
+    else
+        routed_free_if_unused(routed);
+}
+
+/* --- substreams --- */
+
+static void routed_queue_add(struct routed_queue *queue, struct routed_command *command)
+{
+    command->next_in_substream = NULL;
+    *(queue->first != NULL ? &queue->last->next_in_substream : &queue->first) = command;
+    queue->last = command;
+}
+
+static struct routed_command *routed_queue_take(struct routed_queue *queue)
+{
+    struct routed_command *command = queue->first;
+    queue->first = command->next_in_substream;
+    return command;
+}
+
+static void routed_substream_answered(void *context, uint64_t tag, const struct lockstep_result *results,
+                                      uint32_t count)
+{
+    struct routed_substream *substream = context;
+    struct redirect redirect;
+    (void)tag;
+    for (const struct lockstep_result *at = results; at < results + count && substream->routed->is_started; at++) {
+        if (at->error == 0 && redirect_read(at->code, at->reply, at->reply_bytes, &redirect))
+            shards_take_redirect(substream->routed->stream->client, &redirect, true);
+        routed_go_on(routed_queue_take(&substream->sent), at);
+    }
+}
+
+/* The substream to the command's shard. NULL = the shard is not known, or its substream does not take this command now. */
+static struct routed_substream *routed_find_substream(struct routed_stream *routed,
+                                                      const struct routed_command *command)
+{
+    struct lockstep_client *root = routed->stream->client;
+    if (root->routes == NULL || command->bucket == BUCKET_NONE) return NULL;
+    if (command->proposal.session != 0 || command->proposal.entity != 0) return NULL;
+    const uint32_t shard = (uint32_t)root->routes->map.owners[command->bucket].shard;
+    struct routed_substream *substream = routed->substreams;
+    while (substream != NULL && substream->stream->client->shard != shard) substream = substream->next;
+    if (substream != NULL)
+        return substream->stream->state == STREAM_OPEN || client_now_ns() < substream->awaited_ns ? substream : NULL;
+    struct lockstep_client *client = shard != 0 ? shards_client(root, shard, NULL) : NULL;
+    if (client == NULL || (substream = calloc(1, sizeof *substream)) == NULL) return NULL;
+    const struct lockstep_stream_options options = {.size = sizeof options,
+                                                    .messages_max = SUBSTREAM_MESSAGES_MAX,
+                                                    .commands_max = SUBSTREAM_COMMANDS_MAX,
+                                                    .deadline_ms = routed->stream->options.deadline_ms,
+                                                    .context = substream,
+                                                    .answered = routed_substream_answered};
+    *substream = (struct routed_substream){.routed = routed,
+                                           .next = routed->substreams,
+                                           .awaited_ns = client_now_ns() + SUBSTREAM_OPENING_MS * CLIENT_MS_NS};
+    if (lockstep_stream_open(client, &options, &substream->stream) != 0) {
+        free(substream);
+        return NULL;
+    }
+    routed->substream_count++;
+    return routed->substreams = substream;
+}
+
+/* Fill `ret` with the substream's next message, which ends before a command that must not be sent. Returns the count. */
+static uint32_t routed_substream_gather(const struct routed_substream *substream, struct lockstep_proposal *ret)
+{
+    const struct routed_command *command = substream->unsent.first;
+    uint32_t count = 0;
+    for (size_t bytes = 0; command != NULL && count < SUBSTREAM_COMMANDS_MAX && bytes < SUBSTREAM_BYTES; count++) {
+        const struct routed_bucket *bucket = &substream->routed->buckets[command->bucket];
+        if (bucket->flow > FLOW_STEADY) break;
+        ret[count] = command->proposal;
+        ret[count].entity = LOCKSTEP_ENTITY_IN_EPOCH + bucket->epoch;
+        bytes += command->proposal.command_bytes;
+        command = command->next_in_substream;
+    }
+    return count;
+}
+
+/* Commands wait only for a new substream, or for the answers to sent messages, which end by their deadline. */
+static void routed_substream_flush(struct routed_substream *substream)
+{
+    struct lockstep_proposal proposals[SUBSTREAM_COMMANDS_MAX];
+    while (substream->unsent.first != NULL && substream->stream->message_count < SUBSTREAM_MESSAGES_MAX) {
+        uint32_t count = routed_substream_gather(substream, proposals);
+        if (count > 0 && lockstep_stream_send(substream->stream, proposals, count, 0) == 0) {
+            while (count-- > 0) routed_queue_add(&substream->sent, routed_queue_take(&substream->unsent));
+            continue;
+        }
+        if (count > 0 && (substream->stream->message_count > 0 || client_now_ns() < substream->awaited_ns)) return;
+        const struct lockstep_result result = routed_not_sent(LOCKSTEP_EUNAVAILABLE);
+        routed_go_on(routed_queue_take(&substream->unsent), &result);
+    }
+}
+
+/* --- buckets --- */
+
+/* Send the bucket's next command, or end it. false = it must wait for those in flight. */
+static bool routed_send_next(struct routed_stream *routed, struct routed_bucket *bucket)
+{
+    struct lockstep_client *root = routed->stream->client;
+    struct routed_command *command = bucket->unsent;
+    struct routed_substream *substream = bucket->flow <= FLOW_STEADY ? routed_find_substream(routed, command) : NULL;
+    const uint64_t epoch = substream != NULL ? root->routes->map.owners[command->bucket].epoch : 0;
+    const bool is_steady = bucket->flow == FLOW_STEADY && substream == bucket->substream && epoch == bucket->epoch;
+    if (!is_steady && bucket->in_flight > 0) return false;
+    int rc = 0;
+    if (substream != NULL)
+        routed_queue_add(&substream->unsent, command);
+    else if (bucket->flow == FLOW_FAILED)
+        rc = LOCKSTEP_EUNAVAILABLE;
+    else if ((rc = client_propose(root, &command->proposal, true, routed_proposal_ended, command)) == 0)
+        routed->running++;
+    routed->has_unsent |= substream != NULL;
+    bucket->unsent = command->next;
+    bucket->in_flight++;
+    bucket->flow = is_steady ? FLOW_STEADY : FLOW_PROBING;
+    bucket->substream = substream;
+    bucket->epoch = epoch;
+    if (rc == 0) return true;
+    const struct lockstep_result result = routed_not_sent(rc);
+    routed_take_result(bucket, command, &result);
+    return true;
+}
+
+static void routed_send_bucket(struct routed_stream *routed, struct routed_bucket *bucket)
+{
+    if (bucket->in_flight == 0) bucket->unsent = bucket->first;
+    while (bucket->unsent != NULL && routed_send_next(routed, bucket)) {
+    }
+    if (bucket->first == NULL && bucket->flow > FLOW_STEADY) bucket->flow = FLOW_PROBING;
+}
+
+static void routed_enqueue(struct routed_stream *routed, struct routed_command *command)
+{
+    struct routed_bucket *bucket = &routed->buckets[command->bucket];
+    *(bucket->first != NULL ? &bucket->last->next : &bucket->first) = command;
+    bucket->last = command;
+    if (bucket->unsent == NULL) bucket->unsent = command;
+    command->message->open_count++;
+    if (routed->is_started) routed_send_bucket(routed, bucket);
+}
+
+/* --- messages --- */
+
+static struct routed_message *routed_add_message(struct routed_stream *routed, uint32_t count, size_t bytes,
+                                                 uint64_t tag)
+{
+    struct routed_message *message =
+        pool_take(routed->copies, sizeof *message + count * sizeof *message->commands + bytes);
+    if (message == NULL) return NULL;
+    *message = (struct routed_message){.routed = routed, .tag = tag, .count = count};
+    *(routed->first != NULL ? &routed->last->next : &routed->first) = message;
+    routed->last = message;
+    routed->message_count++;
+    routed->command_count += count;
+    return message;
+}
+
+/* Copy a proposal into the message, with its bytes at *end. */
+static struct routed_command *routed_set_command(struct routed_message *message, uint32_t nth,
+                                                 struct lockstep_proposal proposal, uint8_t **end)
+{
+    struct routed_command *command = &message->commands[nth];
+    if (proposal.command_bytes > 0) proposal.command = memcpy(*end, proposal.command, proposal.command_bytes);
+    *end += proposal.command_bytes;
+    proposal.deadline_ms = message->routed->stream->options.deadline_ms;
+    *command = (struct routed_command){.message = message,
+                                       .proposal = proposal,
+                                       .bucket = bucket_of_request(proposal.command, proposal.command_bytes)};
+    return command;
+}
+
+/* The slowest shard holds up the answers. With twice the substreams' window, the other substreams stay full meanwhile. */
+uint32_t routed_capacity(const struct routed_stream *routed, uint32_t count)
+{
+    const struct lockstep_stream_options *options = &routed->stream->options;
+    uint32_t commands_max = MAX(options->commands_max, 2 * CLIENT_WINDOW_MAX * MAX(routed->substream_count, 1));
+    if (!routed->is_started || routed->message_count >= options->messages_max || routed->command_count > commands_max)
+        return 0;
+    return MIN((commands_max - routed->command_count) / count, options->messages_max - routed->message_count);
+}
+
+int routed_send(struct routed_stream *routed, const struct lockstep_proposal *proposals, uint32_t count, uint64_t tag)
+{
+    size_t bytes = message_proposals_bytes(proposals, count, 0, 0);
+    if (bytes > LOCKSTEP_MESSAGE_BYTES_MAX) return LOCKSTEP_ETOOBIG;
+    struct routed_message *message = routed_capacity(routed, count) > 0 && client_has_memory(routed->stream->client)
+                                         ? routed_add_message(routed, count, bytes, tag)
+                                         : NULL;
+    if (message == NULL) return LOCKSTEP_EFULL;
+    uint8_t *end = (uint8_t *)(message->commands + count);
+    for (uint32_t i = 0; i < count; i++) routed_enqueue(routed, routed_set_command(message, i, proposals[i], &end));
+    return 0;
+}
+
+/* A refused command is not sent again if a later command of its bucket may have been applied: it stays refused. */
+bool routed_adopt(struct routed_stream *routed, const struct stream_message *answered,
+                  const struct lockstep_result *results)
+{
+    struct redirect redirect;
+    struct routed_message *message = routed_add_message(routed, answered->count, answered->bytes_count, answered->tag);
+    if (message == NULL) return false;
+    struct lockstep_wire wire = lockstep_wire_of(answered->bytes, answered->bytes != NULL ? answered->bytes_count : 0);
+    uint8_t *end = (uint8_t *)(message->commands + message->count);
+    for (uint32_t i = 0; i < message->count; i++) {
+        struct propose_request request = {0};
+        bool is_kept = answered->bytes != NULL && propose_stream_request_next(&wire, &request) == 1;
+        struct routed_command *command = routed_set_command(
+            message, i,
+            (struct lockstep_proposal){
+                .command = request.command, .command_bytes = request.command_bytes, .entity = request.entity},
+            &end);
+        routed_keep_result(command, &results[i]);
+        if (is_kept && results[i].error == 0 &&
+            redirect_read(results[i].code, results[i].reply, results[i].reply_bytes, &redirect))
+            routed_enqueue(routed, command);
+        else
+            while (command->bucket != BUCKET_NONE && routed->buckets[command->bucket].first != NULL)
+                routed_end_first(&routed->buckets[command->bucket]);
+    }
+    return true;
+}
+
+void routed_start(struct routed_stream *routed)
+{
+    routed->is_started = true;
+    for (uint32_t bucket = 0; bucket <= BUCKET_NONE; bucket++) routed_send_bucket(routed, &routed->buckets[bucket]);
+}
+
+static bool routed_has_answer(const struct routed_stream *routed)
+{
+    return routed->first != NULL && routed->first->open_count == 0;
+}
+
+uint64_t routed_deadline_ns(const struct routed_stream *routed)
+{
+    uint64_t due_ns = routed->has_unsent || routed_has_answer(routed) ? 0 : UINT64_MAX;
+    for (const struct routed_substream *substream = routed->substreams; substream != NULL; substream = substream->next)
+        if (substream->unsent.first != NULL && substream->stream->message_count == 0 && substream->awaited_ns < due_ns)
+            due_ns = substream->awaited_ns;
+    return due_ns;
+}
+
+static void routed_answer(struct lockstep_stream *stream, const struct routed_message *message)
+{
+    for (uint32_t i = 0; i < message->count; i++) stream->results[i] = message->commands[i].result;
+    stream->client->told = true;
+    stream->options.answered(stream->options.context, message->tag, stream->results, message->count);
+}
+
+void routed_step(struct routed_stream *routed)
+{
+    while (routed_has_answer(routed)) {
+        struct routed_message *message = routed->first;
+        routed->first = message->next;
+        routed->message_count--;
+        routed->command_count -= message->count;
+        routed_answer(routed->stream, message);
+        routed_message_free(message);
+    }
+    routed->has_unsent = false;
+    for (struct routed_substream *substream = routed->substreams; substream != NULL; substream = substream->next)
+        routed_substream_flush(substream);
+}
+
+void routed_close(struct routed_stream *routed)
+{
+    if (routed == NULL) return;
+    struct lockstep_stream *stream = routed->stream;
+    routed->is_started = false;
+    for (struct routed_substream *substream; (substream = routed->substreams) != NULL; free(substream)) {
+        routed->substreams = substream->next;
+        lockstep_stream_close(substream->stream);
+    }
+    for (uint32_t bucket = 0; bucket <= BUCKET_NONE; bucket++)
+        for (struct routed_command *command = routed->buckets[bucket].first; command != NULL; command = command->next)
+            command->result = (struct lockstep_result){
+                .error = LOCKSTEP_ECLOSED, .fate = LOCKSTEP_UNKNOWN, .endpoint = "", .text = "the stream was closed"};
+    for (const struct routed_message *message = routed->first; message != NULL; message = message->next)
+        routed_answer(stream, message);
+    routed->stream = NULL;
+    routed_free_if_unused(routed);
+}

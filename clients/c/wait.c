@@ -1,0 +1,127 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* wait.c - the functions that end in _wait: start an operation, poll until it has ended, and keep the result.
+ * Thread: the owner's. Owns: the copies in client->kept, until the next call on the client. */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/assert.h"
+#include "clients/c/internal.h"
+
+struct waiter {
+    struct lockstep_client *client;
+    struct lockstep_result *result;
+    struct lockstep_status *status;
+    bool ended;
+};
+
+static void keep(struct waiter *waiter, const struct lockstep_result *result)
+{
+    struct lockstep_client *client = waiter->client;
+    *waiter->result = *result;
+    waiter->ended = true;
+    snprintf(client->kept.endpoint, sizeof client->kept.endpoint, "%s", result->endpoint);
+    snprintf(client->kept.text, sizeof client->kept.text, "%s", result->text);
+    waiter->result->endpoint = client->kept.endpoint;
+    waiter->result->text = client->kept.text;
+    waiter->result->reply = client->kept.reply;
+    waiter->result->reply_bytes = 0;
+    if (result->reply_bytes == 0) return;
+    if (result->reply_bytes > client->kept.reply_capacity) {
+        uint8_t *reply = realloc(client->kept.reply, result->reply_bytes);
+        if (reply == NULL) {
+            /* The command was applied, so the fate stays APPLIED; only the reply is lost. */
+            waiter->result->error = LOCKSTEP_ENOMEM;
+            return;
+        }
+        client->kept.reply = reply;
+        client->kept.reply_capacity = result->reply_bytes;
+    }
+    memcpy(client->kept.reply, result->reply, result->reply_bytes);
+    waiter->result->reply = client->kept.reply;
+    waiter->result->reply_bytes = result->reply_bytes;
+}
+
+static void wait_result_came(void *context, const struct lockstep_result *result)
+{
+    keep(context, result);
+}
+
+static void wait_status_came(void *context, const struct lockstep_result *result, const struct lockstep_status *status)
+{
+    struct waiter *waiter = context;
+    keep(waiter, result);
+    if (status != NULL) *waiter->status = *status;
+}
+
+/* started  the return value of the call that started the operation */
+static int wait_for(struct waiter *waiter, int started)
+{
+    if (started != 0) {
+        *waiter->result = (struct lockstep_result){
+            .error = started, .fate = LOCKSTEP_NOT_APPENDED, .endpoint = "", .text = lockstep_error_text(started)};
+        return started;
+    }
+    while (!waiter->ended) {
+        int rc = lockstep_client_poll(waiter->client, -1);
+        /* epoll_wait() on our own set fails only with EINTR, which lockstep_client_poll() handles */
+        lk_assert(rc == 0);
+    }
+    return waiter->result->error;
+}
+
+int lockstep_propose_wait(struct lockstep_client *client, const struct lockstep_proposal *proposal,
+                          struct lockstep_result *ret)
+{
+    struct waiter waiter = {.client = client, .result = ret};
+    return wait_for(&waiter, lockstep_propose(client, proposal, wait_result_came, &waiter));
+}
+
+int lockstep_outcome_wait(struct lockstep_client *client, uint64_t session, uint64_t seq, uint32_t deadline_ms,
+                          struct lockstep_result *ret)
+{
+    struct waiter waiter = {.client = client, .result = ret};
+    return wait_for(&waiter, lockstep_outcome(client, session, seq, deadline_ms, wait_result_came, &waiter));
+}
+
+int lockstep_query_wait(struct lockstep_client *client, const struct lockstep_query *query, struct lockstep_result *ret)
+{
+    struct waiter waiter = {.client = client, .result = ret};
+    return wait_for(&waiter, lockstep_query(client, query, wait_result_came, &waiter));
+}
+
+int lockstep_status_wait(struct lockstep_client *client, uint32_t deadline_ms, struct lockstep_result *ret,
+                         struct lockstep_status *ret_status)
+{
+    struct waiter waiter = {.client = client, .result = ret, .status = ret_status};
+    return wait_for(&waiter, lockstep_status(client, deadline_ms, wait_status_came, &waiter));
+}
+
+int lockstep_transfer_wait(struct lockstep_client *client, const char *target, uint32_t deadline_ms,
+                           struct lockstep_result *ret)
+{
+    struct waiter waiter = {.client = client, .result = ret};
+    return wait_for(&waiter, lockstep_transfer(client, target, deadline_ms, wait_result_came, &waiter));
+}
+
+int lockstep_recover_wait(struct lockstep_client *client, const char *cluster, uint64_t cluster_id, uint64_t member_id,
+                          uint32_t deadline_ms, struct lockstep_result *ret)
+{
+    struct waiter waiter = {.client = client, .result = ret};
+    return wait_for(&waiter,
+                    lockstep_recover(client, cluster, cluster_id, member_id, deadline_ms, wait_result_came, &waiter));
+}
+
+int lockstep_member_change_wait(struct lockstep_client *client, const struct lockstep_member_change *change,
+                                struct lockstep_result *ret)
+{
+    struct waiter waiter = {.client = client, .result = ret};
+    return wait_for(&waiter, lockstep_member_change(client, change, wait_result_came, &waiter));
+}
+
+int lockstep_health_wait(struct lockstep_client *client, const char *service, uint32_t deadline_ms,
+                         struct lockstep_result *ret)
+{
+    struct waiter waiter = {.client = client, .result = ret};
+    return wait_for(&waiter, lockstep_health(client, service, deadline_ms, wait_result_came, &waiter));
+}

@@ -1,0 +1,415 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* watch.c - watches: a long call that goes on from its bookmark at another member.
+ * Thread: the owner's. Owns: the watches.
+ *
+ *   pause -> ask any member for its status -> call Watch there -> pause, and pass to the next endpoint
+ *
+ * The status request finds a member that answers, and tells the addresses of the other members.
+ * If the cluster is a shard, the watch *spreads*: it makes no call itself, and has a *branch* at the client of each shard. */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "clients/c/internal.h"
+#include "proto/lockstep.pb-c.h"
+#include "proto/unpack.h"
+
+enum {
+    WATCH_PREFIX_BYTES_MAX = 1024,
+    /* A member is given up after so many times client->quiet_ms without a response. Each of these periods begins in a
+     * poll, so an application that does not poll for a while uses up only one of them. */
+    WATCH_QUIET_PERIODS = 3,
+};
+
+struct lockstep_watch {
+    enum call_owner owner; /* CALL_WATCH */
+    struct lockstep_client *client;
+    struct lockstep_watch *next;
+    struct lockstep_watch_options options; /* `start` moves with every response */
+    struct operation *asking;              /* the running status request; NULL = none */
+    struct grpc_client_call *call;         /* NULL = none */
+    struct endpoint *at;                   /* valid with `call` */
+    uint64_t due_ns;                       /* the end of the pause, or of the timeout of `call`; UINT64_MAX = neither */
+    uint64_t give_up_ns;                   /* UINT64_MAX after the first response */
+    /* Since the last response: */
+    uint32_t failures, quiet_periods;
+    uint64_t gone_endpoints; /* a bit for each endpoint that has answered OUT_OF_RANGE */
+    uint64_t gone_ns;        /* the time of the first such answer */
+    struct attempt gone;     /* the answer with the oldest position */
+    /* Of a watch that spreads: */
+    bool spreads, has_ended;
+    bool has_begun;                  /* also of a branch: the application has been told of progress */
+    uint32_t shards;                 /* the highest number that a member has named */
+    struct lockstep_watch *branches; /* a list, by `sibling` */
+    struct lockstep_watch *trunk;    /* of a branch; NULL for every other watch */
+    struct lockstep_watch *sibling;
+    uint8_t prefix[WATCH_PREFIX_BYTES_MAX];
+    struct lockstep_bookmark starts[]; /* options.start_count of them */
+};
+
+int lockstep_watch_open(struct lockstep_client *client, const struct lockstep_watch_options *options,
+                        struct lockstep_watch **ret)
+{
+    struct lockstep_watch_options o = {0};
+    memcpy(&o, options, options->size < sizeof o ? options->size : sizeof o);
+    if (client->closing) return LOCKSTEP_ECLOSED;
+    if (o.event == NULL || o.ended == NULL || o.prefix_bytes > WATCH_PREFIX_BYTES_MAX) return LOCKSTEP_EINVAL;
+    if (o.deadline_ms == 0) o.deadline_ms = client->options.deadline_ms;
+    if (client->watch_count == LOCKSTEP_WATCHES_MAX) return LOCKSTEP_EFULL;
+    if (o.start_count > SHARDS_MAX) return LOCKSTEP_EINVAL;
+    struct lockstep_watch *watch = malloc(sizeof *watch + o.start_count * sizeof *o.starts);
+    if (watch == NULL) return LOCKSTEP_ENOMEM;
+    *watch = (struct lockstep_watch){.owner = CALL_WATCH,
+                                     .client = client,
+                                     .next = client->watches,
+                                     .options = o,
+                                     .give_up_ns = client_now_ns() + o.deadline_ms * CLIENT_MS_NS};
+    if (o.prefix_bytes > 0) memcpy(watch->prefix, o.prefix, o.prefix_bytes);
+    if (o.start_count > 0) memcpy(watch->starts, o.starts, o.start_count * sizeof *o.starts);
+    if (o.start_count > 0) watch->options.start = o.starts[0];
+    client->watch_count++;
+    *ret = client->watches = watch;
+    return 0;
+}
+
+void lockstep_watch_close(struct lockstep_watch *watch)
+{
+    if (watch == NULL) return;
+    while (watch->branches != NULL) {
+        struct lockstep_watch *branch = watch->branches;
+        watch->branches = branch->sibling;
+        lockstep_watch_close(branch);
+    }
+    struct lockstep_watch **link = &watch->client->watches;
+    while (*link != watch) link = &(*link)->next;
+    *link = watch->next;
+    if (watch->asking != NULL) operation_drop(watch->asking);
+    if (watch->call != NULL) grpc_client_cancel(watch->call);
+    watch->client->watch_count--;
+    free(watch);
+}
+
+/* --- failures --- */
+
+static void watch_finish(struct lockstep_watch *watch, int error, const char *text)
+{
+    watch->due_ns = UINT64_MAX;
+    watch->has_ended = watch->client->told = true;
+    watch->options.ended(watch->options.context, &(struct lockstep_result){.error = error,
+                                                                           .fate = LOCKSTEP_NOT_APPENDED,
+                                                                           .position = watch->gone.position,
+                                                                           .endpoint = "",
+                                                                           .text = text});
+}
+
+static bool watch_is_at_removed_shard(const struct lockstep_watch *branch)
+{
+    return branch->client->root->routes->map.shards[branch->client->shard].status == SHARD_REMOVED;
+}
+
+static void watch_pause(struct lockstep_watch *watch, int error, const char *text)
+{
+    uint64_t now_ns = client_now_ns();
+    bool has_tried_all = ++watch->failures > watch->client->endpoint_count;
+    watch->due_ns = now_ns + (has_tried_all ? CLIENT_RETRY_MS_MAX : CLIENT_RETRY_MS_MIN) * CLIENT_MS_NS;
+    bool is_final = error == LOCKSTEP_EHANDSHAKE || error == LOCKSTEP_EDENIED; /* K1, K2 */
+    if (watch->trunk != NULL && has_tried_all) shards_want_map(watch->trunk->client);
+    if (watch->trunk != NULL && has_tried_all && watch_is_at_removed_shard(watch))
+        watch->due_ns = UINT64_MAX;
+    else if (is_final || now_ns >= watch->give_up_ns)
+        watch_finish(watch, error, text);
+}
+
+/* The member does not serve this watch: go to the next member. */
+static void watch_move(struct lockstep_watch *watch, int error, const char *text)
+{
+    if (watch->call != NULL) grpc_client_cancel(watch->call);
+    watch->call = NULL;
+    if (watch->at->state == ENDPOINT_READY) snprintf(watch->at->cause, sizeof watch->at->cause, "%s", text);
+    endpoint_pass(watch->at, (struct grpc_text){NULL, 0});
+    watch_pause(watch, error, text);
+}
+
+/* Note an answer OUT_OF_RANGE, and return whether it is final. Another member may keep more, so each member is asked. A
+ * member that does not answer is awaited as long as a silent member. */
+static bool watch_is_gone(struct lockstep_watch *watch, const struct attempt *attempt)
+{
+    const struct lockstep_client *client = watch->client;
+    uint64_t bit = UINT64_C(1) << (watch->at - client->endpoints), before = watch->gone_endpoints;
+    if (before == 0) watch->gone_ns = client_now_ns();
+    if (before == 0 || attempt->position < watch->gone.position) watch->gone = *attempt;
+    watch->gone_endpoints |= bit;
+    if (watch->gone_endpoints == (UINT64_C(1) << client->endpoint_count) - 1) return true;
+    return (before & bit) != 0 &&
+           client_now_ns() - watch->gone_ns >= WATCH_QUIET_PERIODS * CLIENT_MS_NS * client->quiet_ms;
+}
+
+void watch_call_end(struct lockstep_watch *watch, const struct grpc_client_result *result)
+{
+    struct attempt attempt;
+    attempt_read(result, &attempt);
+    watch->call = NULL;
+    if (result->status == GRPC_OUT_OF_RANGE && watch_is_gone(watch, &attempt))
+        watch_finish(watch, LOCKSTEP_EGONE, watch->gone.text);
+    else if (attempt.error == LOCKSTEP_ENOTFOUND || attempt.error == LOCKSTEP_EINVAL ||
+             attempt.error == LOCKSTEP_EDENIED)
+        watch_finish(watch, attempt.error, attempt.text);
+    else
+        watch_move(watch, LOCKSTEP_EUNAVAILABLE, attempt.text);
+}
+
+/* --- shards --- */
+
+static void branch_event(void *context, const struct lockstep_event *event)
+{
+    const struct lockstep_watch *trunk = context;
+    if (!trunk->has_ended) trunk->options.event(trunk->options.context, event);
+}
+
+/* The first progress promises that no later command is missed, so it waits for all branches. */
+static void branch_progress(void *context, const struct lockstep_bookmark *next)
+{
+    struct lockstep_watch *trunk = context;
+    const bool had_begun = trunk->has_begun;
+    for (const struct lockstep_watch *branch = trunk->branches; !had_begun && branch != NULL; branch = branch->sibling)
+        if (!branch->has_begun && !watch_is_at_removed_shard(branch)) return;
+    trunk->has_begun = true;
+    if (trunk->has_ended || trunk->options.progress == NULL) return;
+    if (had_begun) trunk->options.progress(trunk->options.context, next);
+    for (const struct lockstep_watch *branch = trunk->branches; !had_begun && branch != NULL; branch = branch->sibling)
+        if (branch->has_begun) trunk->options.progress(trunk->options.context, &branch->options.start);
+}
+
+static void branch_ended(void *context, const struct lockstep_result *result)
+{
+    struct lockstep_watch *trunk = context;
+    trunk->gone.position = result->position;
+    if (!trunk->has_ended) watch_finish(trunk, result->error, result->text);
+}
+
+/* Where the watch begins at the shard with this id. Without a bookmark, a shard that is new to the watch gives all its events. */
+static bool watch_find_start(const struct lockstep_watch *trunk, uint64_t cluster_id, struct lockstep_bookmark *ret)
+{
+    const struct lockstep_bookmark *start = &trunk->options.start;
+    *ret = (struct lockstep_bookmark){.position = start->position != 0 || trunk->has_begun};
+    for (uint32_t i = 0; i < trunk->options.start_count; i++)
+        if (trunk->starts[i].cluster_id == cluster_id) *ret = trunk->starts[i];
+    if (start->cluster_id == cluster_id) *ret = *start;
+    return ret->cluster_id != 0;
+}
+
+static int watch_add_branch(struct lockstep_watch *trunk, uint32_t number)
+{
+    const struct shard *shard = &trunk->client->routes->map.shards[number];
+    struct lockstep_watch_options options = {.size = sizeof options,
+                                             .deadline_ms = trunk->options.deadline_ms,
+                                             .prefix = trunk->prefix,
+                                             .prefix_bytes = trunk->options.prefix_bytes,
+                                             .exact = trunk->options.exact,
+                                             .context = trunk,
+                                             .event = branch_event,
+                                             .progress = branch_progress,
+                                             .ended = branch_ended};
+    struct lockstep_watch *branch = trunk->branches;
+    while (branch != NULL && branch->client->shard != number) branch = branch->sibling;
+    bool has_bookmark = watch_find_start(trunk, shard->cluster_id, &options.start);
+    if (branch != NULL || shard->status == SHARD_UNKNOWN || (shard->status == SHARD_REMOVED && !has_bookmark)) return 0;
+    struct lockstep_client *client = shards_client(trunk->client, number, NULL);
+    int rc = client != NULL ? lockstep_watch_open(client, &options, &branch) : LOCKSTEP_ENOMEM;
+    if (rc != 0) return rc;
+    if (trunk->has_begun || shard->status == SHARD_REMOVED) branch->give_up_ns = UINT64_MAX;
+    branch->trunk = trunk;
+    branch->sibling = trunk->branches;
+    trunk->branches = branch;
+    return 0;
+}
+
+static bool watch_knows_its_clusters(const struct lockstep_watch *trunk)
+{
+    for (uint32_t i = 0; i < trunk->options.start_count; i++)
+        if (!shards_have_cluster(trunk->client, trunk->starts[i].cluster_id)) return false;
+    return trunk->options.start.cluster_id == 0 || shards_have_cluster(trunk->client, trunk->options.start.cluster_id);
+}
+
+/* Give each shard of the map a branch, and ask for the map until it has all shards. */
+static void watch_spread(struct lockstep_watch *trunk, uint64_t now_ns)
+{
+    const struct shard_routes *routes = shards_routes(trunk->client);
+    int rc = routes != NULL ? 0 : LOCKSTEP_ENOMEM;
+    bool is_complete = rc == 0 && routes->map.last >= trunk->shards;
+    trunk->due_ns = is_complete ? UINT64_MAX : now_ns + CLIENT_RETRY_MS_MIN * CLIENT_MS_NS;
+    if (is_complete && trunk->branches == NULL && !watch_knows_its_clusters(trunk)) {
+        watch_finish(trunk, LOCKSTEP_ENOTFOUND, "a bookmark belongs to no shard; that shard was restored or recovered");
+        return;
+    }
+    for (uint32_t number = 1; is_complete && rc == 0 && number <= routes->map.last; number++)
+        rc = watch_add_branch(trunk, number);
+    if (rc == 0 && !is_complete) {
+        shards_want_map(trunk->client);
+        if (routes->error == LOCKSTEP_EDENIED) rc = routes->error;
+        if (trunk->branches == NULL && now_ns >= trunk->give_up_ns) rc = LOCKSTEP_EUNAVAILABLE;
+    }
+    if (rc != 0) watch_finish(trunk, rc, lockstep_error_text(rc));
+}
+
+/* A member has named so many shards. Returns whether the watch has left its own call. */
+static bool watch_notice_shards(struct lockstep_watch *watch, uint32_t shards)
+{
+    struct lockstep_watch *trunk = watch->trunk != NULL ? watch->trunk : watch;
+    if (shards <= trunk->shards || shards > SHARDS_MAX || trunk->client->root != NULL || trunk->options.commands ||
+        trunk->options.one_shard || trunk->has_ended)
+        return false;
+    trunk->shards = shards;
+    trunk->spreads = true;
+    trunk->due_ns = 0;
+    if (trunk->call != NULL) grpc_client_cancel(trunk->call);
+    trunk->call = NULL;
+    return watch == trunk;
+}
+
+/* --- responses --- */
+
+static void watch_await_response(struct lockstep_watch *watch, uint32_t quiet_periods)
+{
+    watch->quiet_periods = quiet_periods;
+    watch->due_ns = client_now_ns() + CLIENT_MS_NS * watch->client->quiet_ms;
+    if (watch->due_ns > watch->give_up_ns) watch->due_ns = watch->give_up_ns;
+}
+
+/* protobuf-c has NULL for an empty field, which memcpy() and its relatives do not allow. */
+static const uint8_t *watch_field(ProtobufCBinaryData field)
+{
+    return field.data != NULL ? field.data : (const uint8_t *)"";
+}
+
+static struct lockstep_watched_command watch_command_of(const Lockstep__V1__Event *event)
+{
+    static const Lockstep__V1__Command absent = LOCKSTEP__V1__COMMAND__INIT;
+    const Lockstep__V1__Command *command = event->command != NULL ? event->command : &absent;
+    return (struct lockstep_watched_command){
+        .record = {.index = command->index,
+                   .position = event->position,
+                   .term = command->term,
+                   .time_ns = command->time_ns,
+                   .session = command->session,
+                   .seq = command->seq,
+                   .entity = command->entity,
+                   .kind = command->kind,
+                   .client = command->client,
+                   .payload = watch_field(event->data),
+                   .payload_bytes = (uint32_t)event->data.len},
+        .effect = (enum lockstep_effect)command->effect,
+        .code = command->code,
+        .reply = command->reply_left_out ? NULL : watch_field(command->reply),
+        .reply_bytes = command->reply_left_out ? 0 : command->reply.len,
+    };
+}
+
+static void watch_deliver(const struct lockstep_watch_options *o, const Lockstep__V1__Event *event)
+{
+    const struct lockstep_watched_command command = watch_command_of(event);
+    o->event(o->context, &(struct lockstep_event){.at = {o->start.cluster_id, event->position, event->number},
+                                                  .name = watch_field(event->name),
+                                                  .name_bytes = event->name.len,
+                                                  .data = watch_field(event->data),
+                                                  .data_bytes = event->data.len,
+                                                  .command = o->commands ? &command : NULL});
+}
+
+void watch_answer(struct lockstep_watch *watch, const uint8_t *bytes, size_t n)
+{
+    struct lockstep_watch_options *o = &watch->options;
+    arena_reset(&watch->client->unpacked);
+    const Lockstep__V1__WatchResponse *response =
+        (const void *)unpack(&watch->client->unpacked, &lockstep__v1__watch_response__descriptor, bytes, n);
+    if (response == NULL || response->next == NULL) {
+        watch_move(watch, LOCKSTEP_EPROTO, "protocol: the response to Watch is malformed");
+        return;
+    }
+    if (response->shards != 0 && watch_notice_shards(watch, response->shards)) return; /* a branch gets these events */
+    watch->has_begun = true;
+    o->start = (struct lockstep_bookmark){response->next->cluster_id, response->next->position, response->next->number};
+    watch->give_up_ns = UINT64_MAX;
+    watch->failures = 0;
+    watch->gone_endpoints = 0;
+    watch->at->cause[0] = 0;
+    watch->client->told = true;
+    for (size_t i = 0; i < response->n_events; i++) watch_deliver(o, response->events[i]);
+    if (o->progress != NULL) o->progress(o->context, &o->start);
+    watch_await_response(watch, 0);
+}
+
+/* --- finding a member --- */
+
+static int watch_call_start(struct lockstep_watch *watch)
+{
+    const struct lockstep_watch_options *o = &watch->options;
+    Lockstep__V1__Bookmark start = LOCKSTEP__V1__BOOKMARK__INIT;
+    Lockstep__V1__WatchRequest request = LOCKSTEP__V1__WATCH_REQUEST__INIT;
+    uint8_t bytes[WATCH_PREFIX_BYTES_MAX + 64];
+    start.cluster_id = o->start.cluster_id;
+    start.position = o->start.position;
+    start.number = o->start.number;
+    request.start = &start;
+    request.prefix = (ProtobufCBinaryData){o->prefix_bytes, watch->prefix};
+    request.commands = o->commands;
+    request.exact = o->exact;
+    if (watch->at->state != ENDPOINT_READY) return LOCKSTEP_ECLOSED;
+    int rc = grpc_client_start(watch->at->codec, rpc_path(RPC_WATCH), 0, NULL, 0, watch, &watch->call);
+    if (rc == 0) rc = grpc_client_message(watch->call, bytes, protobuf_c_message_pack(&request.base, bytes));
+    if (rc == 0) grpc_client_half_close(watch->call);
+    return rc;
+}
+
+static void watch_found(void *context, const struct lockstep_result *result, const struct lockstep_status *status)
+{
+    struct lockstep_watch *watch = context;
+    watch->at = watch->asking->at;
+    watch->asking = NULL;
+    if (result->error != 0) {
+        if (watch->give_up_ns != UINT64_MAX) watch->give_up_ns = 0; /* the request has made its own retries */
+        watch_pause(watch, result->error, result->text);
+        return;
+    }
+    if (watch_notice_shards(watch, status->shards)) return;
+    for (uint32_t i = 0; i < status->member_count; i++) {
+        struct endpoint *learnt;
+        char why[CLIENT_WHY_BYTES_MAX];
+        (void)endpoint_add(watch->client, status->members[i].client, false, &learnt, why, sizeof why);
+    }
+    watch_await_response(watch, 0);
+    int rc = watch_call_start(watch);
+    if (rc != 0) watch_move(watch, rc, lockstep_error_text(rc));
+}
+
+static void watch_seek(struct lockstep_watch *watch)
+{
+    watch->due_ns = UINT64_MAX;
+    int rc = operation_locate(watch->client, watch->options.deadline_ms, watch_found, watch, &watch->asking);
+    if (rc != 0) watch_pause(watch, rc, lockstep_error_text(rc));
+}
+
+void watches_step(struct lockstep_client *client, uint64_t now_ns)
+{
+    for (struct lockstep_watch *watch = client->watches; watch != NULL; watch = watch->next) {
+        if (watch->call != NULL && watch->at->draining) /* K3: let the connection end */
+            watch_move(watch, LOCKSTEP_EUNAVAILABLE, "the node ends this connection");
+        if (now_ns < watch->due_ns) continue;
+        if (watch->spreads)
+            watch_spread(watch, now_ns);
+        else if (watch->call != NULL && watch->quiet_periods + 1 < WATCH_QUIET_PERIODS && now_ns < watch->give_up_ns)
+            watch_await_response(watch, watch->quiet_periods + 1);
+        else if (watch->call != NULL)
+            watch_move(watch, LOCKSTEP_ETIMEDOUT, "no response to the watch in time: the node hangs, or has no leader");
+        else
+            watch_seek(watch);
+    }
+}
+
+uint64_t watches_deadline_ns(const struct lockstep_client *client)
+{
+    uint64_t first_ns = UINT64_MAX;
+    for (const struct lockstep_watch *watch = client->watches; watch != NULL; watch = watch->next)
+        if (watch->due_ns < first_ns) first_ns = watch->due_ns;
+    return first_ns;
+}

@@ -1,0 +1,824 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* server.c - the server side of gRPC calls, on an nghttp2 session. Thread: the owner's. Owns: the session and
+ * the calls.
+ *
+ * A call is answered in one of three ways:
+ *     replies:       HEADERS [submit_headers] -> DATA [read_replies] -> trailers [submit_trailers]
+ *     no replies:    trailers only [submit_only_trailers]
+ *     not gRPC:      an HTTP status [server_call_refuse]
+ * The last DATA sets EOF without END_STREAM, and the trailers are submitted at that moment, so that they cannot
+ * overtake the HEADERS. If the client still sends then, it gets RST_STREAM(NO_ERROR).
+ *
+ * A call exists from its first header until its stream closes. The owner knows the call from call_open until finish
+ * or cancel (invariant 2 of the header). nghttp2 allocates from the connection's budget. When the budget is spent
+ * the session fails (invariant 4).
+ * Source: RFC 9113; the gRPC project's PROTOCOL-HTTP2 document. */
+#include "proto/grpc/server.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+#include <sys/queue.h>
+
+#include <nghttp2/nghttp2.h>
+
+#include "base/assert.h"
+#include "lockstep/errors.h"
+#include "proto/grpc/message.h"
+#include "proto/grpc/session.h"
+
+enum {
+    PATH_BYTES_MAX = 128,    /* the longest valid path has 70 bytes (reflection v1alpha) */
+    ENCODING_BYTES_MAX = 32, /* of grpc-encoding, for the error text */
+    /* HPACK can encode a header of 4 KiB in a single byte. The headers of a connection may decompress to
+     * HEADERS_TIMES_MAX times the received bytes, plus HEADERS_AHEAD_BYTES_MAX at any moment. Requests of 35 bytes
+     * with a repeated token of 4 KiB stay below this limit. */
+    HEADERS_TIMES_MAX = 128,
+    HEADERS_AHEAD_BYTES_MAX = 256 << 10,
+    FRAME_HEADER_BYTES = 9, /* 3 bytes length, type, flags, 4 bytes stream */
+    RESET_PAYLOAD_BYTES = 4,
+};
+
+/* Progress of a call's answer. */
+enum call_answer {
+    ANSWER_NONE,     /* nothing submitted */
+    ANSWER_READY,    /* the call has replies, and waits in grpc_conn.ready */
+    ANSWER_MESSAGES, /* HEADERS submitted, DATA provider attached */
+    ANSWER_ENDED,    /* trailers (or a refusal) submitted */
+};
+
+struct grpc_call {
+    struct grpc_conn *conn;
+    struct grpc_call *previous, *next;
+    TAILQ_ENTRY(grpc_call) ready_link;
+    void *user;
+    int32_t stream;
+    enum call_answer answer;
+    bool opened;      /* between call_open and finish or cancel */
+    bool finished;    /* no callbacks follow; received data is dropped */
+    bool half_closed; /* the client sends no more messages */
+    bool deferred;    /* nghttp2 waits for server_call_resume() */
+    bool was_full;    /* the owner waits for call_writable */
+    bool is_paced;    /* the owner asks grpc_call_is_full(), so a few replies need no space in the connection */
+    bool is_post, is_grpc, timeout_bad, path_long, has_key;
+    bool delivered; /* the owner has received a message */
+    uint8_t path_bytes, encoding_bytes, key_bytes;
+    uint8_t seconds;     /* how long the present message has been incomplete */
+    size_t window;       /* of the stream; widened for large messages */
+    size_t header_bytes; /* as HTTP/2 counts them */
+    uint64_t timeout_ns;
+    struct grpc_inbox inbox;
+    struct grpc_outbox outbox;
+    struct grpc_pairs *metadata; /* NULL = none */
+    enum grpc_status status;     /* from grpc_call_finish() */
+    /* From grpc_call_finish(), while replies wait. NULL = none. */
+    struct grpc_pairs *trailers;
+    char path[PATH_BYTES_MAX];
+    char encoding[ENCODING_BYTES_MAX];
+    char key[GRPC_KEY_BYTES_MAX];
+};
+
+/* The frame that is being received. The client's preface counts as a payload, and so does a run of frames that
+ * need no look. */
+struct incoming_frame {
+    uint8_t header[FRAME_HEADER_BYTES];
+    size_t header_bytes; /* received so far */
+    size_t payload_bytes_left;
+    bool ignored; /* nghttp2 does not get this frame */
+};
+
+struct grpc_conn {
+    struct grpc_conn_limits limits;
+    struct grpc_conn_ops ops;
+    void *owner;
+    struct pool_budget protocol; /* nghttp2, calls and metadata */
+    struct pool_budget messages; /* received and waiting messages */
+    nghttp2_mem mem;
+    nghttp2_session *session;
+    struct grpc_call *calls;       /* includes finished calls that still send */
+    struct grpc_call *recent;      /* call of the previous frame, because frames of a call come in groups */
+    TAILQ_HEAD(, grpc_call) ready; /* calls whose HEADERS the next grpc_conn_send() submits */
+    uint32_t call_count;           /* calls that are open for the owner */
+    size_t queued_bytes;
+    size_t headers_bytes_left; /* decompressed headers that may still arrive */
+    struct incoming_frame incoming;
+    struct grpc_rest rest;
+    bool call_full; /* a call waits for call_writable */
+    bool begun;     /* a message may be incomplete */
+    bool failed;
+};
+
+static struct grpc_call *server_call_find(struct grpc_conn *conn, int32_t stream)
+{
+    if (conn->recent != NULL && conn->recent->stream == stream) return conn->recent;
+    struct grpc_call *call = nghttp2_session_get_stream_user_data(conn->session, stream);
+    if (call != NULL) conn->recent = call;
+    return call;
+}
+
+/* Check the result of a submit to nghttp2. The only fatal error is missing memory (invariant 4). After any other
+ * error the stream is closing already, and its close frees the call. */
+static void server_submitted(struct grpc_conn *conn, int rc)
+{
+    if (nghttp2_is_fatal(rc)) conn->failed = true;
+}
+
+/* ---- the end of an answer ---- */
+
+enum { NV_MAX = GRPC_PAIRS_MAX + 1 + 3 };
+
+static const char CONTENT_TYPE[] = "application/grpc";
+
+static size_t nv_add_trailers(nghttp2_nv *nv, size_t count, enum grpc_status status, const struct grpc_pairs *pairs)
+{
+    nv[count++] = grpc_nv_static("grpc-status", grpc_status_text(status));
+    for (size_t i = 0; pairs != NULL && i < pairs->count; i++)
+        nv[count++] = grpc_nv_copied(pairs->pair[i].name, pairs->pair[i].value);
+    return count;
+}
+
+static void submit_only_trailers(struct grpc_call *call, enum grpc_status status, const struct grpc_pairs *pairs)
+{
+    nghttp2_nv nv[NV_MAX];
+    nv[0] = grpc_nv_static(":status", "200");
+    nv[1] = grpc_nv_static("content-type", CONTENT_TYPE);
+    size_t count = nv_add_trailers(nv, 2, status, pairs);
+    call->answer = ANSWER_ENDED;
+    server_submitted(call->conn, nghttp2_submit_response(call->conn->session, call->stream, nv, count, NULL));
+}
+
+static int submit_trailers(struct grpc_call *call)
+{
+    nghttp2_nv nv[NV_MAX];
+    size_t count = nv_add_trailers(nv, 0, call->status, call->trailers);
+    call->answer = ANSWER_ENDED;
+    return nghttp2_submit_trailer(call->conn->session, call->stream, nv, count);
+}
+
+/* Answer with an HTTP status only, because the request is not gRPC. */
+static void server_call_refuse(struct grpc_call *call, const char *http_status)
+{
+    nghttp2_nv nv = grpc_nv_static(":status", http_status);
+    call->finished = true;
+    call->answer = ANSWER_ENDED;
+    server_submitted(call->conn, nghttp2_submit_response(call->conn->session, call->stream, &nv, 1, NULL));
+}
+
+static void server_call_resume(struct grpc_call *call)
+{
+    if (!call->deferred) return;
+    call->deferred = false;
+    server_submitted(call->conn, nghttp2_session_resume_data(call->conn->session, call->stream));
+}
+
+static void end_answer(struct grpc_call *call, enum grpc_status status, const struct grpc_pairs *pairs)
+{
+    struct grpc_conn *conn = call->conn;
+    lk_assert(!call->finished);
+    call->finished = true;
+    if (call->answer == ANSWER_NONE) {
+        submit_only_trailers(call, status, pairs);
+        return;
+    }
+    lk_assert(call->answer != ANSWER_ENDED);
+    call->status = status;
+    if (pairs->count > 0) {
+        call->trailers = pool_take(&conn->protocol, sizeof *pairs);
+        if (call->trailers == NULL) { /* without its trailers the status would be misleading */
+            conn->failed = true;
+            return;
+        }
+        grpc_pairs_copy(call->trailers, pairs);
+    }
+    server_call_resume(call);
+}
+
+/* End the call for the owner. */
+static void server_call_let_go(struct grpc_call *call)
+{
+    lk_assert(call->opened);
+    lk_assert(call->conn->call_count > 0);
+    call->opened = false;
+    call->conn->call_count--;
+}
+
+static void server_call_cancel(struct grpc_call *call)
+{
+    if (!call->opened) return;
+    server_call_let_go(call);
+    call->conn->ops.call_cancel(call->conn->owner, call);
+}
+
+/* End a call because of an error of the client. */
+static void end_by_codec(struct grpc_call *call, enum grpc_status status, const char *message)
+{
+    struct grpc_pairs pairs;
+    grpc_pairs_init(&pairs);
+    server_call_cancel(call);
+    grpc_inbox_close(&call->inbox, &call->conn->messages);
+    grpc_pairs_add_message(&pairs, grpc_text(message));
+    if (status == GRPC_UNIMPLEMENTED) grpc_pairs_add(&pairs, grpc_text("grpc-accept-encoding"), grpc_text("identity"));
+    struct grpc_pair untouched = call->conn->limits.untouched;
+    if (!call->delivered && untouched.name.bytes > 0) grpc_pairs_add(&pairs, untouched.name, untouched.value);
+    end_answer(call, status, &pairs);
+}
+
+/* ---- receiving ---- */
+
+static int server_on_begin_headers(nghttp2_session *session, const nghttp2_frame *frame, void *user)
+{
+    struct grpc_conn *conn = user;
+    if (frame->headers.cat != NGHTTP2_HCAT_REQUEST) return 0; /* trailers of a request have no meaning in gRPC */
+    struct grpc_call *call = pool_take(&conn->protocol, sizeof *call);
+    if (call == NULL) return NGHTTP2_ERR_CALLBACK_FAILURE;
+    memset(call, 0, offsetof(struct grpc_call, path));
+    call->conn = conn;
+    call->stream = frame->hd.stream_id;
+    call->window = conn->limits.call_window_bytes;
+    call->next = conn->calls;
+    if (conn->calls != NULL) conn->calls->previous = call;
+    conn->calls = call;
+    conn->recent = call;
+    return nghttp2_session_set_stream_user_data(session, call->stream, call);
+}
+
+/* "application/grpc" or "application/grpc+proto", with or without parameters. */
+static bool content_type_is_grpc(struct grpc_text value)
+{
+    static const char proto[] = "+proto";
+    size_t bytes = sizeof CONTENT_TYPE - 1;
+    if (value.bytes < bytes || memcmp(value.at, CONTENT_TYPE, bytes) != 0) return false;
+    if (value.bytes >= bytes + sizeof proto - 1 && memcmp(value.at + bytes, proto, sizeof proto - 1) == 0)
+        bytes += sizeof proto - 1;
+    return value.bytes == bytes || value.at[bytes] == ';' || value.at[bytes] == ' ';
+}
+
+static int keep_metadata(struct grpc_call *call, struct grpc_text name, struct grpc_text value)
+{
+    if (call->metadata == NULL) {
+        call->metadata = pool_take(&call->conn->protocol, sizeof *call->metadata);
+        if (call->metadata == NULL) return NGHTTP2_ERR_CALLBACK_FAILURE;
+        grpc_pairs_init(call->metadata);
+    }
+    grpc_pairs_add(call->metadata, name, value);
+    return 0;
+}
+
+static int server_on_header(nghttp2_session *session, const nghttp2_frame *frame, const uint8_t *name_bytes,
+                            size_t name_count, const uint8_t *value_bytes, size_t value_count, uint8_t flags,
+                            void *user)
+{
+    (void)flags;
+    struct grpc_conn *conn = user;
+    struct grpc_text name = {(const char *)name_bytes, name_count};
+    struct grpc_text value = {(const char *)value_bytes, value_count};
+    size_t bytes = name_count + value_count + 32;
+    if (bytes > conn->headers_bytes_left) {
+        conn->failed = true;
+        nghttp2_session_terminate_session(session, NGHTTP2_ENHANCE_YOUR_CALM);
+        return NGHTTP2_ERR_CALLBACK_FAILURE;
+    }
+    conn->headers_bytes_left -= bytes;
+    if (frame->headers.cat != NGHTTP2_HCAT_REQUEST) return 0;
+    struct grpc_call *call = server_call_find(conn, frame->hd.stream_id);
+    if (call == NULL) return 0;
+    call->header_bytes += bytes;
+    if (call->header_bytes > GRPC_HEADER_LIST_BYTES_MAX) return 0; /* refused when all headers have arrived */
+    switch (name_count) { /* by length first, so that each name costs a single comparison */
+    case 5:
+        if (!grpc_text_equals(name, ":path")) return 0;
+        call->path_long = value_count > PATH_BYTES_MAX;
+        if (call->path_long) return 0;
+        memcpy(call->path, value.at, value_count);
+        call->path_bytes = (uint8_t)value_count;
+        return 0;
+    case 7:
+        if (grpc_text_equals(name, ":method")) call->is_post = grpc_text_equals(value, "POST");
+        return 0;
+    case 12:
+        if (grpc_text_equals(name, "content-type"))
+            call->is_grpc = content_type_is_grpc(value);
+        else if (grpc_text_equals(name, "grpc-timeout"))
+            call->timeout_bad = grpc_timeout_parse(value, &call->timeout_ns) != 0;
+        return 0;
+    case 13:
+        if (!grpc_text_equals(name, "grpc-encoding")) break;
+        if (value_count > ENCODING_BYTES_MAX) value_count = ENCODING_BYTES_MAX;
+        memcpy(call->encoding, value.at, value_count);
+        call->encoding_bytes = (uint8_t)value_count;
+        return 0;
+    case 15:
+        if (!grpc_text_equals(name, "idempotency-key")) break;
+        call->key_bytes = call->has_key || value_count > sizeof call->key ? 0 : (uint8_t)value_count;
+        call->has_key = true;
+        memcpy(call->key, value.at, call->key_bytes);
+        return 0;
+    default: break;
+    }
+    return grpc_pairs_wanted(name) ? keep_metadata(call, name, value) : 0;
+}
+
+static void request_complete(struct grpc_call *call)
+{
+    struct grpc_conn *conn = call->conn;
+    if (call->header_bytes > GRPC_HEADER_LIST_BYTES_MAX) {
+        end_by_codec(call, GRPC_RESOURCE_EXHAUSTED, "the header list is over 8192 bytes; send less metadata");
+    } else if (!call->is_post) {
+        server_call_refuse(call, "405");
+    } else if (!call->is_grpc) {
+        server_call_refuse(call, "415");
+    } else if (call->path_long) {
+        end_by_codec(call, GRPC_UNIMPLEMENTED, "there is no such method");
+    } else if (call->timeout_bad) {
+        end_by_codec(call, GRPC_INVALID_ARGUMENT, "grpc-timeout is not 1 to 8 digits and a unit");
+    } else {
+        struct grpc_request request = {.path = {call->path, call->path_bytes}, .timeout_ns = call->timeout_ns};
+        if (call->has_key) request.idempotency_key = (struct grpc_text){call->key, call->key_bytes};
+        if (call->metadata != NULL) {
+            request.pairs = call->metadata->pair;
+            request.pair_count = call->metadata->count;
+        }
+        call->opened = true;
+        conn->call_count++;
+        conn->ops.call_open(conn->owner, call, &request);
+    }
+}
+
+static void half_close(struct grpc_call *call)
+{
+    call->half_closed = true;
+    if (call->finished) return;
+    if (!grpc_inbox_idle(&call->inbox))
+        end_by_codec(call, GRPC_INTERNAL, "the request ends inside a message");
+    else
+        call->conn->ops.call_half_close(call->conn->owner, call);
+}
+
+static int server_on_frame(nghttp2_session *session, const nghttp2_frame *frame, void *user)
+{
+    (void)session;
+    struct grpc_conn *conn = user;
+    if (frame->hd.type != NGHTTP2_HEADERS && frame->hd.type != NGHTTP2_DATA) return 0;
+    struct grpc_call *call = server_call_find(conn, frame->hd.stream_id);
+    if (call == NULL) return 0;
+    if (frame->hd.type == NGHTTP2_HEADERS && frame->headers.cat == NGHTTP2_HCAT_REQUEST) {
+        /* Set before the owner can answer. An answer to a complete request needs no RST_STREAM. */
+        call->half_closed = (frame->hd.flags & NGHTTP2_FLAG_END_STREAM) != 0;
+        request_complete(call);
+    }
+    if (frame->hd.flags & NGHTTP2_FLAG_END_STREAM) half_close(call);
+    return 0;
+}
+
+static void request_refused(struct grpc_call *call, int error)
+{
+    struct grpc_text encoding = {call->encoding, call->encoding_bytes};
+    switch (error) {
+    case LOCKSTEP_ETOOBIG:
+        end_by_codec(call, GRPC_RESOURCE_EXHAUSTED, "the message is over this server's limit; send a smaller one");
+        return;
+    case LOCKSTEP_ENOMEM:
+        end_by_codec(call, GRPC_RESOURCE_EXHAUSTED,
+                     "this connection has too many unfinished messages under way; send fewer at a time");
+        return;
+    default: break;
+    }
+    if (call->inbox.prefix[0] != 1)
+        end_by_codec(call, GRPC_INTERNAL, "the message has unknown flags");
+    else if (encoding.bytes == 0 || grpc_text_equals(encoding, "identity"))
+        end_by_codec(call, GRPC_INTERNAL, "the message is compressed, and grpc-encoding names no compression");
+    else
+        end_by_codec(call, GRPC_UNIMPLEMENTED, "compressed messages are not supported; send identity");
+}
+
+static int server_on_data(nghttp2_session *session, uint8_t flags, int32_t stream, const uint8_t *bytes, size_t n,
+                          void *user)
+{
+    (void)flags;
+    struct grpc_conn *conn = user;
+    int rc = nghttp2_session_consume_connection(session, n);
+    if (rc != 0) return NGHTTP2_ERR_CALLBACK_FAILURE;
+    struct grpc_call *call = server_call_find(conn, stream);
+    if (call == NULL) return 0;
+    while (!call->finished) {
+        const uint8_t *message;
+        size_t message_bytes;
+        rc = grpc_inbox_next(&call->inbox, &conn->messages, conn->limits.message_bytes_max, &bytes, &n, &message,
+                             &message_bytes);
+        if (rc < 0) request_refused(call, rc);
+        if (rc <= 0) break;
+        call->seconds = 0;
+        call->delivered = true;
+        conn->ops.call_message(conn->owner, call, message, message_bytes);
+    }
+    if (call->finished) return 0;
+    if (!grpc_inbox_idle(&call->inbox)) conn->begun = true;
+    rc = grpc_session_window_fits(session, stream, &call->inbox, &call->window);
+    return rc == 0 ? 0 : NGHTTP2_ERR_CALLBACK_FAILURE;
+}
+
+static int server_on_frame_sent(nghttp2_session *session, const nghttp2_frame *frame, void *user)
+{
+    struct grpc_conn *conn = user;
+    if (frame->hd.type != NGHTTP2_HEADERS || (frame->hd.flags & NGHTTP2_FLAG_END_STREAM) == 0) return 0;
+    struct grpc_call *call = server_call_find(conn, frame->hd.stream_id);
+    if (call == NULL || call->half_closed) return 0;
+    /* The answer is complete, but the client still sends: tell it to stop (RFC 9113, 8.1). */
+    return nghttp2_submit_rst_stream(session, NGHTTP2_FLAG_NONE, frame->hd.stream_id, NGHTTP2_NO_ERROR);
+}
+
+static void server_call_free(struct grpc_call *call)
+{
+    struct grpc_conn *conn = call->conn;
+    lk_assert(conn->queued_bytes >= call->outbox.bytes);
+    conn->queued_bytes -= call->outbox.bytes;
+    if (call->answer == ANSWER_READY) TAILQ_REMOVE(&conn->ready, call, ready_link);
+    grpc_inbox_close(&call->inbox, &conn->messages);
+    grpc_outbox_close(&call->outbox);
+    pool_give(&conn->protocol, call->metadata);
+    pool_give(&conn->protocol, call->trailers);
+    if (call->previous != NULL)
+        call->previous->next = call->next;
+    else
+        conn->calls = call->next;
+    if (call->next != NULL) call->next->previous = call->previous;
+    if (conn->recent == call) conn->recent = NULL;
+    pool_give(&conn->protocol, call);
+}
+
+static int server_on_close(nghttp2_session *session, int32_t stream, uint32_t error, void *user)
+{
+    (void)session;
+    (void)error;
+    struct grpc_call *call = server_call_find(user, stream);
+    if (call == NULL) return 0;
+    server_call_cancel(call);
+    server_call_free(call);
+    return 0;
+}
+
+/* ---- sending ---- */
+
+static ssize_t read_replies(nghttp2_session *session, int32_t stream, uint8_t *to, size_t capacity, uint32_t *flags,
+                            nghttp2_data_source *source, void *user)
+{
+    (void)session;
+    (void)stream;
+    struct grpc_conn *conn = user;
+    struct grpc_call *call = source->ptr;
+    size_t used = grpc_outbox_read(&call->outbox, to, capacity);
+    conn->queued_bytes -= used;
+    if (call->outbox.bytes > 0) return (ssize_t)used;
+    if (call->finished) {
+        *flags |= NGHTTP2_DATA_FLAG_EOF | NGHTTP2_DATA_FLAG_NO_END_STREAM;
+        int rc = submit_trailers(call);
+        return nghttp2_is_fatal(rc) ? NGHTTP2_ERR_CALLBACK_FAILURE : (ssize_t)used;
+    }
+    if (used > 0) return (ssize_t)used;
+    call->deferred = true;
+    return NGHTTP2_ERR_DEFERRED;
+}
+
+static void submit_headers(struct grpc_call *call)
+{
+    struct grpc_conn *conn = call->conn;
+    nghttp2_nv nv[] = {grpc_nv_static(":status", "200"), grpc_nv_static("content-type", CONTENT_TYPE)};
+    nghttp2_data_provider provider = {.source.ptr = call, .read_callback = read_replies};
+    TAILQ_REMOVE(&conn->ready, call, ready_link);
+    call->answer = ANSWER_MESSAGES;
+    server_submitted(conn, nghttp2_submit_response(conn->session, call->stream, nv, 2, &provider));
+}
+
+static bool server_reply_fits(const struct grpc_call *call, size_t bytes)
+{
+    const struct grpc_conn *conn = call->conn;
+    size_t all = bytes + GRPC_PREFIX_BYTES;
+    if (call->outbox.bytes > 0 && call->outbox.bytes + all > conn->limits.call_send_bytes_max) return false;
+    return conn->queued_bytes == 0 || conn->queued_bytes + all <= conn->limits.conn_send_bytes_max;
+}
+
+/* If the reply does not fit, the owner gets call_writable later. */
+static bool server_reply_may_wait(struct grpc_call *call, size_t bytes)
+{
+    lk_assert(call->opened);
+    if (server_reply_fits(call, bytes)) return true;
+    call->was_full = true;
+    call->conn->call_full = true;
+    return false;
+}
+
+/* One large reply fills the connection. That must not stop the other streams, which may renew leases. */
+static bool server_has_few_replies(const struct grpc_call *call)
+{
+    return call->outbox.bytes < call->conn->limits.call_send_bytes_max / 8;
+}
+
+bool grpc_call_is_full(struct grpc_call *call)
+{
+    call->is_paced = true;
+    return !server_has_few_replies(call) && !server_reply_may_wait(call, 0);
+}
+
+int grpc_call_claim(struct grpc_call *call, size_t bytes_max, uint8_t **ret)
+{
+    if (!server_reply_may_wait(call, bytes_max)) return LOCKSTEP_EFULL;
+    return grpc_outbox_claim(&call->outbox, &call->conn->messages, bytes_max, ret);
+}
+
+/* So many bytes were added to the call's outbox. */
+static void server_call_queued(struct grpc_call *call, size_t bytes)
+{
+    struct grpc_conn *conn = call->conn;
+    lk_assert(call->opened);
+    conn->queued_bytes += bytes;
+    if (call->answer == ANSWER_NONE) {
+        call->answer = ANSWER_READY;
+        TAILQ_INSERT_TAIL(&conn->ready, call, ready_link);
+    } else {
+        server_call_resume(call);
+    }
+}
+
+void grpc_call_commit(struct grpc_call *call, size_t bytes)
+{
+    grpc_outbox_commit(&call->outbox, bytes);
+    server_call_queued(call, bytes + GRPC_PREFIX_BYTES);
+}
+
+void grpc_call_send(struct grpc_call *call, struct grpc_outbox *replies)
+{
+    size_t bytes = replies->bytes;
+    grpc_outbox_move(&call->outbox, replies);
+    server_call_queued(call, bytes);
+}
+
+int grpc_call_reply(struct grpc_call *call, const uint8_t *bytes, size_t n)
+{
+    uint8_t *to;
+    int rc = grpc_call_claim(call, n, &to);
+    if (rc != 0) return rc;
+    if (n > 0) memcpy(to, bytes, n);
+    grpc_call_commit(call, n);
+    return 0;
+}
+
+void grpc_call_finish(struct grpc_call *call, enum grpc_status status, struct grpc_text message,
+                      const struct grpc_pair *pairs, size_t pair_count)
+{
+    struct grpc_pairs all;
+    lk_assert(pair_count <= GRPC_PAIRS_MAX);
+    server_call_let_go(call);
+    grpc_pairs_init(&all);
+    if (message.bytes > 0) grpc_pairs_add_message(&all, message);
+    for (size_t i = 0; i < pair_count; i++) grpc_pairs_add(&all, pairs[i].name, pairs[i].value);
+    end_answer(call, status, &all);
+}
+
+void grpc_call_consumed(struct grpc_call *call, size_t n)
+{
+    lk_assert(call->opened);
+    if (call->half_closed) return; /* no more data follows, so no credit is needed */
+    int rc = nghttp2_session_consume_stream(call->conn->session, call->stream, GRPC_PREFIX_BYTES + n);
+    server_submitted(call->conn, rc);
+}
+
+void grpc_call_user_set(struct grpc_call *call, void *user)
+{
+    call->user = user;
+}
+
+void *grpc_call_user(const struct grpc_call *call)
+{
+    return call->user;
+}
+
+/* ---- the connection ---- */
+
+static int server_session_open(struct grpc_conn *conn)
+{
+    nghttp2_session_callbacks *callbacks = NULL;
+    nghttp2_option *option = NULL;
+    int rc = nghttp2_session_callbacks_new(&callbacks);
+    if (rc != 0) goto done;
+    rc = nghttp2_option_new(&option);
+    if (rc != 0) goto done;
+    nghttp2_session_callbacks_set_on_begin_headers_callback(callbacks, server_on_begin_headers);
+    nghttp2_session_callbacks_set_on_header_callback(callbacks, server_on_header);
+    nghttp2_session_callbacks_set_on_frame_recv_callback(callbacks, server_on_frame);
+    nghttp2_session_callbacks_set_on_data_chunk_recv_callback(callbacks, server_on_data);
+    nghttp2_session_callbacks_set_on_frame_send_callback(callbacks, server_on_frame_sent);
+    nghttp2_session_callbacks_set_on_stream_close_callback(callbacks, server_on_close);
+
+    nghttp2_option_set_no_auto_window_update(option, 1);
+    nghttp2_option_set_no_closed_streams(option, 1);
+    nghttp2_option_set_max_continuations(option, 8);
+    /* A client resets all its calls at once if their deadlines pass together, so this rate is allowed. A hostile
+     * client resets without end. */
+    nghttp2_option_set_stream_reset_rate_limit(option, 4 * (uint64_t)conn->limits.calls_max, conn->limits.calls_max);
+    conn->mem = grpc_session_memory(&conn->protocol);
+    rc = nghttp2_session_server_new3(&conn->session, callbacks, conn, option, &conn->mem);
+done:
+    nghttp2_option_del(option);
+    nghttp2_session_callbacks_del(callbacks);
+    return rc;
+}
+
+int grpc_conn_open(struct pool *pool, const struct grpc_conn_limits *limits, const struct grpc_conn_ops *ops,
+                   void *owner, struct grpc_conn **ret)
+{
+    lk_assert(limits->message_bytes_max < INT32_MAX / 4);
+    lk_assert(limits->call_window_bytes <= INT32_MAX);
+    struct grpc_conn *conn = malloc(sizeof *conn);
+    if (conn == NULL) return LOCKSTEP_ENOMEM;
+    *conn = (struct grpc_conn){
+        .limits = *limits,
+        .ops = *ops,
+        .owner = owner,
+        .headers_bytes_left = HEADERS_AHEAD_BYTES_MAX,
+        .incoming = {.payload_bytes_left = NGHTTP2_CLIENT_MAGIC_LEN},
+        .protocol = {.pool = pool, .bytes_max = GRPC_CONN_BYTES + (size_t)limits->calls_max * GRPC_CALL_BYTES},
+        .messages = {.pool = pool, .bytes_max = limits->messages_bytes_max}};
+    TAILQ_INIT(&conn->ready);
+    if (server_session_open(conn) != 0) goto fail;
+    const nghttp2_settings_entry settings[] = {
+        {NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS, limits->calls_max},
+        {NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, (uint32_t)limits->call_window_bytes},
+        {NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE, GRPC_HEADER_LIST_BYTES_MAX},
+        {NGHTTP2_SETTINGS_NO_RFC7540_PRIORITIES, 1},
+    };
+    if (nghttp2_submit_settings(conn->session, NGHTTP2_FLAG_NONE, settings, sizeof settings / sizeof settings[0]) != 0)
+        goto fail;
+    if (nghttp2_session_set_local_window_size(conn->session, NGHTTP2_FLAG_NONE, 0, GRPC_CONNECTION_WINDOW_BYTES) != 0)
+        goto fail;
+    *ret = conn;
+    return 0;
+fail:
+    grpc_conn_close(conn); /* the only possible error is missing memory */
+    return LOCKSTEP_ENOMEM;
+}
+
+void grpc_conn_close(struct grpc_conn *conn)
+{
+    if (conn == NULL) return;
+    for (struct grpc_call *call = conn->calls; call != NULL; call = call->next) server_call_cancel(call);
+    nghttp2_session_del(conn->session);
+    while (conn->calls != NULL) server_call_free(conn->calls);
+    lk_assert(conn->call_count == 0);
+    lk_assert(conn->queued_bytes == 0);
+    lk_assert(conn->protocol.bytes == 0);
+    lk_assert(conn->messages.bytes == 0);
+    free(conn);
+}
+
+static size_t frame_payload_bytes(const uint8_t *header)
+{
+    return (size_t)(header[0] << 16 | header[1] << 8 | header[2]);
+}
+
+/* gRPC's C core (Python, C++, Ruby) may reset a call whose headers it never sent, if the call is cancelled or its
+ * deadline passes at once (grpc/grpc#19655). RFC 9113, 6.4 makes that an error of the connection, so nghttp2 would end
+ * all other calls of the client, with unknown outcomes. nghttp2 has no option for this, so the frame is left out. */
+static void incoming_frame_begin(struct grpc_conn *conn)
+{
+    struct incoming_frame *frame = &conn->incoming;
+    const uint8_t *h = frame->header;
+    int32_t stream = (h[5] & 0x7f) << 24 | h[6] << 16 | h[7] << 8 | h[8];
+    frame->header_bytes = 0;
+    frame->payload_bytes_left = frame_payload_bytes(h);
+    frame->ignored = h[3] == NGHTTP2_RST_STREAM && frame->payload_bytes_left == RESET_PAYLOAD_BYTES &&
+                     stream > nghttp2_session_get_last_proc_stream_id(conn->session);
+}
+
+/* The size of the frames that begin in these bytes, up to the first reset or incomplete header. May exceed n. */
+static size_t incoming_frames_span(const uint8_t *bytes, size_t n)
+{
+    size_t at = 0;
+    while (at + FRAME_HEADER_BYTES <= n && bytes[at + 3] != NGHTTP2_RST_STREAM)
+        at += FRAME_HEADER_BYTES + frame_payload_bytes(bytes + at);
+    return at;
+}
+
+/* Pass the bytes to nghttp2, except for ignored frames. Returns nghttp2's error, or a number that is not negative. */
+static ssize_t incoming_frames_pass(struct grpc_conn *conn, const uint8_t *bytes, size_t n)
+{
+    struct incoming_frame *frame = &conn->incoming;
+    ssize_t rc = 0;
+    for (size_t count; n > 0 && rc >= 0; bytes += count, n -= count) {
+        if (frame->payload_bytes_left == 0 && frame->header_bytes == 0)
+            *frame = (struct incoming_frame){.payload_bytes_left = incoming_frames_span(bytes, n)};
+        if (frame->payload_bytes_left > 0) {
+            count = MIN(n, frame->payload_bytes_left);
+            frame->payload_bytes_left -= count;
+            if (!frame->ignored) rc = nghttp2_session_mem_recv(conn->session, bytes, count);
+            continue;
+        }
+        count = MIN(n, FRAME_HEADER_BYTES - frame->header_bytes);
+        memcpy(frame->header + frame->header_bytes, bytes, count);
+        frame->header_bytes += count;
+        if (frame->header_bytes < FRAME_HEADER_BYTES) continue;
+        incoming_frame_begin(conn);
+        if (!frame->ignored) rc = nghttp2_session_mem_recv(conn->session, frame->header, FRAME_HEADER_BYTES);
+    }
+    return rc;
+}
+
+int grpc_conn_receive(struct grpc_conn *conn, const uint8_t *bytes, size_t n)
+{
+    if (conn->failed) return LOCKSTEP_EPROTO;
+    if (conn->headers_bytes_left > HEADERS_AHEAD_BYTES_MAX) conn->headers_bytes_left = HEADERS_AHEAD_BYTES_MAX;
+    conn->headers_bytes_left += HEADERS_TIMES_MAX * n;
+    ssize_t rc = incoming_frames_pass(conn, bytes, n);
+    if (rc >= 0 && !conn->failed) return 0;
+    conn->failed = true;
+    return rc == NGHTTP2_ERR_NOMEM || rc == NGHTTP2_ERR_CALLBACK_FAILURE ? LOCKSTEP_ENOMEM : LOCKSTEP_EPROTO;
+}
+
+/* The callback may finish calls. The list stays valid, because calls are freed only inside nghttp2. */
+static void server_tell_writable(struct grpc_conn *conn)
+{
+    if (!conn->call_full) return;
+    const bool conn_has_space = conn->queued_bytes <= conn->limits.conn_send_bytes_max / 2;
+    bool left = false;
+    for (struct grpc_call *call = conn->calls; call != NULL; call = call->next) {
+        if (!call->was_full || !call->opened) continue;
+        if (conn_has_space ? call->outbox.bytes > conn->limits.call_send_bytes_max / 2
+                           : !call->is_paced || !server_has_few_replies(call)) {
+            left = true;
+            continue;
+        }
+        call->was_full = false;
+        conn->ops.call_writable(conn->owner, call);
+        left |= call->was_full;
+    }
+    conn->call_full = left;
+}
+
+/* nghttp2 gets one answer at a time. So it uses the same few allocations for each answer, and has no queue of
+ * streams to sort. When `to` is full, nghttp2 gets all other answers and decides their order. */
+size_t grpc_conn_send(struct grpc_conn *conn, uint8_t *to, size_t capacity)
+{
+    size_t used = 0;
+    do {
+        if (!TAILQ_EMPTY(&conn->ready)) submit_headers(TAILQ_FIRST(&conn->ready));
+        used += grpc_session_send(conn->session, &conn->rest, to + used, capacity - used, &conn->failed);
+    } while (!TAILQ_EMPTY(&conn->ready));
+    if (used > 0) server_tell_writable(conn);
+    return used;
+}
+
+void grpc_conn_second(struct grpc_conn *conn)
+{
+    if (!conn->begun) return;
+    conn->begun = false;
+    for (struct grpc_call *call = conn->calls; call != NULL; call = call->next) { /* no call is freed in this loop */
+        if (call->finished || grpc_inbox_idle(&call->inbox)) continue;
+        conn->begun = true;
+        /* While the window is full, the client cannot send more. The time then counts against the owner, not the
+         * client. */
+        if (nghttp2_session_get_stream_effective_recv_data_length(conn->session, call->stream) >=
+            nghttp2_session_get_stream_effective_local_window_size(conn->session, call->stream))
+            continue;
+        if (++call->seconds > GRPC_MESSAGE_SECONDS_MAX)
+            end_by_codec(call, GRPC_DEADLINE_EXCEEDED,
+                         "the message was incomplete for too long; send it without pauses");
+    }
+}
+
+void grpc_conn_visit(struct grpc_conn *conn, void (*visit)(void *context, struct grpc_call *call), void *context)
+{
+    for (struct grpc_call *call = conn->calls; call != NULL; call = call->next) /* no call is freed in this loop */
+        if (call->opened) visit(context, call);
+}
+
+void grpc_conn_announce_end(struct grpc_conn *conn)
+{
+    server_submitted(conn, nghttp2_submit_shutdown_notice(conn->session));
+}
+
+void grpc_conn_drain(struct grpc_conn *conn)
+{
+    server_submitted(conn, nghttp2_submit_goaway(conn->session, NGHTTP2_FLAG_NONE,
+                                                 nghttp2_session_get_last_proc_stream_id(conn->session),
+                                                 NGHTTP2_NO_ERROR, NULL, 0));
+}
+
+bool grpc_conn_finished(const struct grpc_conn *conn)
+{
+    if (conn->rest.bytes > 0) return false;
+    return conn->failed || (!nghttp2_session_want_read(conn->session) && !nghttp2_session_want_write(conn->session));
+}
+
+uint32_t grpc_conn_call_count(const struct grpc_conn *conn)
+{
+    return conn->call_count;
+}
+
+size_t grpc_conn_queued_bytes(const struct grpc_conn *conn)
+{
+    return conn->queued_bytes + conn->rest.bytes;
+}
+
+size_t grpc_conn_held_bytes(const struct grpc_conn *conn)
+{
+    return conn->protocol.bytes + conn->messages.bytes;
+}

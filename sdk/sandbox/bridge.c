@@ -1,0 +1,355 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* bridge.c - makes the guest look like any plugin of entities: exports a copy of the guest's tables in which every handler
+ * is bridge_turn(), and passes the guest's calls on to lockstep.
+ * Every number from the guest is input. No address of this process may reach the guest, because replicas differ in them. */
+#include <stdlib.h>
+
+#include "lockstep/entity.h"
+#include "sdk/sandbox/runtime.h"
+
+enum { RULES_MAX = 16384, CALL_STEPS = 20, LAYOUT_CHAINS = 251 };
+
+/* The structs of entity.h with pointers of 32 bits. guest.c checks their sizes. */
+struct guest_address {
+    uint32_t type, text;
+    uint64_t number;
+};
+
+struct guest_field {
+    char before_layout[offsetof(struct lockstep_field, layout)];
+    uint32_t layout;
+};
+
+struct guest_layout {
+    char before_fields[offsetof(struct lockstep_layout, fields)];
+    struct guest_field fields[LOCKSTEP_FIELDS_MAX];
+};
+
+struct guest_rule {
+    uint32_t kind, phase, next, message, handler;
+    uint64_t after_ns;
+    uint32_t answer, access;
+};
+
+struct guest_behaviour {
+    uint32_t size, type, record, phases, rules, on_fault, supervisor;
+    uint64_t count_max;
+    uint32_t renamed, dropped, indexes;
+};
+
+struct guest_entities {
+    uint32_t size, abi, name, version, behaviours;
+};
+
+struct guest_turn {
+    uint32_t size, phase, calls, rule;
+    struct guest_address self, sender;
+    uint64_t time_ns, position;
+    int32_t code, steps;
+    uint32_t client, zero;
+    uint64_t resumed_ns;
+};
+
+/* The facts that bridge_turn() needs for the rule with the same index. */
+struct route {
+    uint32_t rule, handler;
+    uint32_t record_bytes, message_bytes;
+};
+
+static struct lockstep_rule rules[RULES_MAX];
+static struct route routes[RULES_MAX];
+static uint32_t guest_calls;
+static struct lockstep_turn *current_turn;
+
+/* --- the guest's pointers; NULL stays NULL, for lockstep to judge --- */
+
+#define GUEST_READ(type, address) (*(type *)memcpy(&(type){0}, sandbox_readable(address, sizeof(type)), sizeof(type)))
+
+static const char *bridge_text(uint32_t address)
+{
+    if (address == 0) return NULL;
+    size_t bytes = strnlen(sandbox_readable(address, 1), sandbox.end - address);
+    sandbox_spend(bytes / STEP_BYTES);
+    return sandbox_readable(address, bytes + 1);
+}
+
+/* lockstep keeps a layout's address beyond the turn, and checks most layouts only once. */
+static bool bridge_is_static_layout(uint32_t address)
+{
+    return address >= NULL_BYTES && (uint64_t)address + sizeof(struct guest_layout) <= sandbox.constant_end &&
+           address % _Alignof(struct guest_layout) == 0;
+}
+
+/* A layout is translated at its first use, and stays. Replicas differ in which turn that is, so it costs no steps, and
+ * cannot be a fault. */
+static const struct lockstep_layout *bridge_translate_layout(uint32_t address)
+{
+    struct translation {
+        struct translation *next;
+        uint32_t address;
+        struct lockstep_layout layout;
+    };
+    static struct translation *chains[LAYOUT_CHAINS];
+    struct translation **link = &chains[address % LAYOUT_CHAINS];
+    while (*link != NULL && (*link)->address != address) link = &(*link)->next;
+    if (*link != NULL) return &(*link)->layout;
+
+    if ((*link = calloc(1, sizeof **link)) == NULL) abort();
+    (*link)->address = address;
+    struct lockstep_layout *layout = &(*link)->layout;
+    const struct guest_layout *guest = (const struct guest_layout *)(sandbox_memory + address);
+    memcpy(layout, guest, sizeof guest->before_fields);
+    for (uint32_t i = 0; i < layout->field_count && i < LOCKSTEP_FIELDS_MAX; i++) {
+        const struct guest_field *field = &guest->fields[i];
+        memcpy(&layout->fields[i], field, sizeof field->before_layout);
+        if (layout->fields[i].kind == LOCKSTEP_STRUCT && bridge_is_static_layout(field->layout))
+            layout->fields[i].layout = bridge_translate_layout(field->layout);
+    }
+    return layout;
+}
+
+static const struct lockstep_layout *bridge_layout(uint32_t address)
+{
+    if (address == 0) return NULL;
+    (void)sandbox_readable(address, sizeof(struct guest_layout));
+    if (!bridge_is_static_layout(address)) sandbox_fault("a layout that is not static");
+    return bridge_translate_layout(address);
+}
+
+static const void *bridge_message(const struct lockstep_layout *layout, uint32_t address)
+{
+    if (layout == NULL || layout->bytes == 0 || address == 0) return NULL;
+    sandbox_spend(layout->bytes / STEP_BYTES);
+    return sandbox_readable(address, layout->bytes);
+}
+
+/* --- the functions that guest.c imports --- */
+
+/* Begin a call of lockstep, and return the real turn. */
+static struct lockstep_turn *bridge_call(void)
+{
+    if (current_turn == NULL) sandbox_fault("a call of lockstep outside a turn");
+    sandbox_spend(CALL_STEPS);
+    return current_turn;
+}
+
+void IMPORTED(tell, uint32_t turn, uint32_t to_at, uint32_t layout_at, uint32_t message)
+{
+    struct guest_address to = GUEST_READ(struct guest_address, to_at);
+    struct lockstep_address address = {bridge_text(to.type), bridge_text(to.text), to.number};
+    const struct lockstep_layout *layout = bridge_layout(layout_at);
+    lockstep_tell(bridge_call(), address, layout, bridge_message(layout, message));
+}
+
+void IMPORTED(job, uint32_t turn, uint32_t queue, uint32_t layout_at, uint32_t message)
+{
+    const struct lockstep_layout *layout = bridge_layout(layout_at);
+    lockstep_job(bridge_call(), bridge_text(queue), layout, bridge_message(layout, message));
+}
+
+void IMPORTED(answer, uint32_t turn, uint32_t layout_at, uint32_t message)
+{
+    const struct lockstep_layout *layout = bridge_layout(layout_at);
+    lockstep_answer(bridge_call(), layout, bridge_message(layout, message));
+}
+
+void IMPORTED(explain, uint32_t turn, uint32_t why)
+{
+    (void)lockstep_refuse(bridge_call(), 0, bridge_text(why));
+}
+
+void IMPORTED(become, uint32_t turn, uint32_t phase)
+{
+    lockstep_become(bridge_call(), phase);
+}
+
+void IMPORTED(timer_at, uint32_t turn, uint64_t time_ns)
+{
+    lockstep_timer_at(bridge_call(), time_ns);
+}
+
+void IMPORTED(end, uint32_t turn)
+{
+    lockstep_end(bridge_call());
+}
+
+void IMPORTED(decide, uint32_t turn, uint32_t type, uint32_t strategy)
+{
+    lockstep_decide(bridge_call(), bridge_text(type), strategy);
+}
+
+uint64_t IMPORTED(defer, uint32_t turn, uint64_t timeout_ns)
+{
+    return lockstep_defer(bridge_call(), timeout_ns);
+}
+
+void IMPORTED(answer_deferred, uint32_t turn, uint64_t number, uint32_t layout_at, uint32_t message)
+{
+    const struct lockstep_layout *layout = bridge_layout(layout_at);
+    lockstep_answer_deferred(bridge_call(), number, layout, bridge_message(layout, message));
+}
+
+void IMPORTED(refuse_deferred, uint32_t turn, uint64_t number, uint32_t code, uint32_t why)
+{
+    lockstep_refuse_deferred(bridge_call(), number, (int32_t)code, bridge_text(why));
+}
+
+uint32_t IMPORTED(allocate, uint64_t bytes)
+{
+    return sandbox_allocate(bytes);
+}
+
+void IMPORTED(fault, uint32_t why)
+{
+    sandbox_fault(why != 0 ? bridge_text(why) : "an abort");
+}
+
+/* --- a turn --- */
+
+static uint32_t bridge_pass(const void *bytes, size_t count)
+{
+    uint32_t address = sandbox_allocate(count);
+    memcpy(sandbox_memory + address, bytes, count);
+    return address;
+}
+
+static uint32_t bridge_pass_text(const char *text)
+{
+    if (text == NULL) return 0;
+    uintptr_t address = (uintptr_t)text - (uintptr_t)sandbox_memory; /* the names of types are the guest's own */
+    return address < sandbox.constant_end ? (uint32_t)address : bridge_pass(text, strlen(text) + 1);
+}
+
+static struct guest_address bridge_pass_address(const struct lockstep_address *address)
+{
+    return (struct guest_address){bridge_pass_text(address->type), bridge_pass_text(address->text), address->number};
+}
+
+/* Not inlined, because a function that calls setjmp() is hardly optimised. */
+__attribute__((noinline)) static int bridge_run(struct lockstep_turn *turn, void *record, const void *message)
+{
+    const struct route *route = &routes[turn->rule - rules];
+    bool is_named = turn->size > offsetof(struct lockstep_turn, client) && turn->client[0] != 0;
+    uint32_t turn_at = sandbox_allocate(sizeof(struct guest_turn));
+    *(struct guest_turn *)(sandbox_memory + turn_at) = (struct guest_turn){
+        .size = sizeof(struct guest_turn),
+        .phase = turn->phase,
+        .calls = guest_calls,
+        .rule = route->rule,
+        .self = bridge_pass_address(&turn->self),
+        .sender = bridge_pass_address(&turn->sender),
+        .time_ns = turn->time_ns,
+        .position = turn->position,
+        .code = turn->code,
+        .client = is_named ? bridge_pass_text(turn->client) : turn_at + offsetof(struct guest_turn, zero),
+        .resumed_ns = turn->size > offsetof(struct lockstep_turn, resumed_ns) ? turn->resumed_ns : 0,
+    };
+    uint32_t message_at = message != NULL ? bridge_pass(message, route->message_bytes) : 0;
+    uint32_t record_at = bridge_pass(record, route->record_bytes); /* last, so that running over the end is a fault */
+    uint32_t result = EXPORTED(lockstep_guest_turn, route->handler, turn_at, record_at, message_at);
+    memcpy(record, sandbox_memory + record_at, route->record_bytes);
+    return (int)result;
+}
+
+static int bridge_try(struct lockstep_turn *turn, void *record, const void *message)
+{
+    current_turn = turn;
+    if (setjmp(sandbox.on_fault) != 0) return lockstep_fail(current_turn, sandbox.why);
+    return bridge_run(turn, record, message);
+}
+
+/* Y15: the machine adds up the steps of a command's turns, and leaves further messages to later ticks. */
+static int bridge_turn(struct lockstep_turn *turn, void *record, const void *message)
+{
+    sandbox_reset();
+    int result = bridge_try(turn, record, message);
+    turn->steps += (uint32_t)(STEPS_MAX - (sandbox.steps_left > 0 ? sandbox.steps_left : 0));
+    return result;
+}
+
+/* --- the tables; a list that is too long is truncated one item after the limit, and entities_check() refuses that list
+ * --- */
+
+static uint32_t bridge_layout_bytes(const struct lockstep_layout *layout)
+{
+    return layout != NULL ? layout->bytes : 0;
+}
+
+static const struct lockstep_rule *bridge_rules(uint32_t address, const struct lockstep_layout *record)
+{
+    static size_t count;
+    if (address == 0) return NULL;
+    for (size_t first = count; count < RULES_MAX; address += sizeof(struct guest_rule)) {
+        struct guest_rule rule = GUEST_READ(struct guest_rule, address);
+        size_t i = count++;
+        rules[i].kind = rule.kind;
+        if (rule.kind == 0 || rule.kind > LOCKSTEP_QUERY) return &rules[first];
+        const struct lockstep_layout *message = bridge_layout(rule.message);
+        rules[i] = (struct lockstep_rule){rule.kind,
+                                          rule.phase,
+                                          rule.next,
+                                          message,
+                                          rule.handler != 0 ? bridge_turn : NULL,
+                                          rule.after_ns,
+                                          bridge_layout(rule.answer),
+                                          rule.access};
+        routes[i] =
+            (struct route){address, rule.handler, bridge_layout_bytes(record),
+                           rule.kind == LOCKSTEP_FAULT ? sizeof(struct lockstep_fault) : bridge_layout_bytes(message)};
+    }
+    sandbox_fault("more than 16,000 rules");
+}
+
+static const struct lockstep_behaviour *bridge_behaviour(uint32_t address, size_t type)
+{
+    static struct lockstep_behaviour behaviours[LOCKSTEP_TYPES_MAX + 1];
+    static const char *phases[LOCKSTEP_TYPES_MAX + 1][LOCKSTEP_PHASES_MAX + 2];
+    if (address == 0) return NULL;
+    struct guest_behaviour behaviour = GUEST_READ(struct guest_behaviour, address);
+    for (size_t i = 0; behaviour.phases != 0 && i <= LOCKSTEP_PHASES_MAX; i++) {
+        phases[type][i] = bridge_text(GUEST_READ(uint32_t, behaviour.phases + i * sizeof(uint32_t)));
+        if (phases[type][i] == NULL) break;
+    }
+    const struct lockstep_layout *record = bridge_layout(behaviour.record);
+    behaviours[type] = (struct lockstep_behaviour){
+        .size = behaviour.size >= sizeof behaviour ? sizeof behaviours[0] : 0,
+        .type = bridge_text(behaviour.type),
+        .record = record,
+        .phases = phases[type],
+        .rules = bridge_rules(behaviour.rules, record),
+        .on_fault = behaviour.on_fault,
+        .supervisor = bridge_text(behaviour.supervisor),
+        .count_max = behaviour.count_max,
+        .renamed = bridge_text(behaviour.renamed),
+        .dropped = bridge_text(behaviour.dropped),
+        .indexes = bridge_text(behaviour.indexes),
+    };
+    return &behaviours[type];
+}
+
+__attribute__((visibility("default"))) struct lockstep_entities lockstep_entities;
+/* For plugin.c: the reason why the tables are missing; "" = the tables are there. */
+__attribute__((visibility("default"))) char lockstep_sandbox_fault[FAULT_BYTES];
+
+static void bridge_export(void)
+{
+    static const struct lockstep_behaviour *behaviours[LOCKSTEP_TYPES_MAX + 2];
+    struct guest_entities all = GUEST_READ(struct guest_entities, *EXPORTED(lockstep_entities));
+    for (size_t i = 0; i <= LOCKSTEP_TYPES_MAX; i++) {
+        behaviours[i] = bridge_behaviour(GUEST_READ(uint32_t, all.behaviours + i * sizeof(uint32_t)), i);
+        if (behaviours[i] == NULL) break;
+    }
+    guest_calls = *EXPORTED(lockstep_guest_calls);
+    lockstep_entities = (struct lockstep_entities){sizeof lockstep_entities, all.abi, bridge_text(all.name),
+                                                   bridge_text(all.version), behaviours};
+}
+
+__attribute__((constructor)) static void bridge_open(void)
+{
+    if (setjmp(sandbox.on_fault) != 0) {
+        strcpy(lockstep_sandbox_fault, sandbox.why);
+        return;
+    }
+    sandbox_start();
+    bridge_export();
+}

@@ -1,0 +1,274 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* history.c - see history.h.
+ * Offsets only grow, and count modulo the capacity. A record is never split: one that begins near the end of the ring
+ * continues in spare memory after the ring. About a thousand marks point to the first records of commands. A search
+ * begins at a mark, and old records are dropped from mark to mark, without being read.
+ * A reader sees no difference between a RECORD_COMMAND and a RECORD_OUTCOME, which is completed from the node's ring (W9). */
+#include "server/watch/history.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/param.h>
+
+#include "base/assert.h"
+#include "base/prefetch.h"
+#include "lockstep/errors.h"
+
+enum {
+    HISTORY_MARKS = 1024,
+    HISTORY_LOOK_BYTES = 64, /* the cost of looking at a record, besides the bytes that are compared or returned */
+};
+
+struct history_record {
+    uint32_t type, count;
+    struct event_record head; /* the first of `count` bytes */
+};
+
+struct history_mark {
+    log_position position;
+    uint64_t offset;
+};
+
+struct history {
+    uint8_t *bytes;
+    uint64_t capacity, tail;
+    const struct history_record *last_added;
+    uint64_t edition; /* rises when offsets change their meaning */
+    log_position newest;
+    log_position outcomes_first, outcomes_last; /* only commands in this range need the node's ring; 0, 0 = none */
+    struct history_ring ring;
+    uint64_t marks_first, marks_end;
+    struct history_mark marks[HISTORY_MARKS];
+};
+
+static uint64_t history_record_bytes(uint32_t count)
+{
+    return offsetof(struct history_record, head) + ((count + UINT64_C(7)) & ~UINT64_C(7));
+}
+
+/* SIZE_MAX = the history has no records of this type. */
+static size_t history_head_bytes(const struct history *history, uint32_t type)
+{
+    switch (type) {
+    case RECORD_EVENT: return sizeof(struct event_record);
+    case RECORD_COMMAND: return sizeof(struct command_record);
+    case RECORD_OUTCOME: return history->ring.entry != NULL ? sizeof(struct outcome_record) : SIZE_MAX;
+    default: return SIZE_MAX;
+    }
+}
+
+static struct history_record *history_at(const struct history *history, uint64_t offset)
+{
+    return (struct history_record *)(void *)(history->bytes + (offset & (history->capacity - 1)));
+}
+
+/* After the last mark, this is the place of the next command. */
+static struct history_mark history_mark(const struct history *history, uint64_t mark)
+{
+    if (mark == history->marks_end) return (struct history_mark){history->newest + 1, history->tail};
+    return history->marks[mark % HISTORY_MARKS];
+}
+
+/* The last mark that is not after the position. */
+static uint64_t history_find_mark(const struct history *history, log_position position)
+{
+    uint64_t low = history->marks_first, high = history->marks_end;
+    while (low < high) {
+        uint64_t middle = high - (high - low) / 2;
+        if (history_mark(history, middle).position <= position)
+            low = middle;
+        else
+            high = middle - 1;
+    }
+    return low;
+}
+
+log_position history_oldest(const struct history *history, bool commands)
+{
+    log_position oldest = history_mark(history, history->marks_first).position;
+    if (!commands || history->outcomes_last < oldest) return oldest;
+    log_position in_ring = history->ring.first_position(history->ring.context);
+    if (in_ring <= history->outcomes_first) return oldest;
+    return MAX(oldest, MIN(in_ring, history->outcomes_last + 1));
+}
+
+log_position history_newest(const struct history *history)
+{
+    return history->newest;
+}
+
+void history_rewind(struct history *history, log_position position)
+{
+    lk_assert(position > 0);
+    if (position < history_oldest(history, false) || position > history->newest + 1) {
+        history->marks_end = history->marks_first;
+    } else if (position <= history->newest) {
+        uint64_t mark = history_find_mark(history, position);
+        const struct history_mark found = history_mark(history, mark);
+        history->marks_end = mark + (found.position < position);
+        history->tail = found.offset;
+        while (history_at(history, history->tail)->head.position < position)
+            history->tail += history_record_bytes(history_at(history, history->tail)->count);
+    }
+    history->newest = position - 1;
+    history->outcomes_last = MIN(history->outcomes_last, history->newest);
+    if (history->outcomes_first >= position) history->outcomes_first = history->outcomes_last = 0;
+    history->edition++;
+}
+
+/* Drop the marks of the records that the next `bytes` overwrite, and mark the beginning of a command if a mark is due. */
+static void history_move_marks(struct history *history, log_position position, uint64_t bytes)
+{
+    while (history->marks_first < history->marks_end &&
+           history->tail + bytes - history_mark(history, history->marks_first).offset > history->capacity)
+        history->marks_first++;
+    if (position == history->newest || bytes > history->capacity) return;
+    if (history->marks_first == history->marks_end ||
+        history->tail - history_mark(history, history->marks_end - 1).offset >= history->capacity / HISTORY_MARKS)
+        history->marks[history->marks_end++ % HISTORY_MARKS] = (struct history_mark){position, history->tail};
+    lk_assert(history->marks_end - history->marks_first <= HISTORY_MARKS);
+}
+
+bool history_add(struct history *history, const struct mailbox_record *record)
+{
+    struct event_record head;
+    size_t head_bytes = history_head_bytes(history, record->type);
+    if (record->count < head_bytes || record->count > EVENT_RECORD_BYTES_MAX) return false;
+    memcpy(&head, record->bytes, sizeof head); /* read once, because the machine can change the record */
+    if (head.name_bytes > record->count - head_bytes || head.position - history->newest > 1) return false;
+
+    history_move_marks(history, head.position, history_record_bytes(record->count));
+    struct history_record *copy = history_at(history, history->tail);
+    prefetch_to_write(copy);
+    *copy = (struct history_record){record->type, record->count, head};
+    memcpy(copy + 1, record->bytes + sizeof head, record->count - sizeof head);
+    history->tail += history_record_bytes(record->count);
+    history->newest = head.position;
+    if (record->type == RECORD_OUTCOME) history->outcomes_last = head.position;
+    if (history->outcomes_first == 0) history->outcomes_first = history->outcomes_last;
+    history->last_added = copy;
+    return true;
+}
+
+/* Fill in everything of a command but its reply. X1: the machine has written index and offset, so both are checked. */
+static bool history_decode_outcome(const struct history *history, const uint8_t *bytes, struct history_item *ret)
+{
+    struct outcome_record outcome;
+    struct entry_header header;
+    struct command_header command;
+    memcpy(&outcome, bytes, sizeof outcome);
+    const uint8_t *entry = history->ring.entry(history->ring.context, outcome.index);
+    if (entry == NULL) return false;
+    memcpy(&header, entry, sizeof header);
+    if (outcome.head.position - header.first_position >= header.count) return false;
+    if (outcome.offset > header.bytes - sizeof command) return false;
+    memcpy(&command, entry + outcome.offset, sizeof command);
+    if ((size_t)command.bytes + command.client_bytes > header.bytes - sizeof command - outcome.offset) return false;
+    ret->record = (struct command_record){
+        .head = {.position = outcome.head.position, .name_bytes = command.bytes},
+        .index = header.index,
+        .term = header.term,
+        .time_ns = header.time_ns,
+        .session = command.session,
+        .seq = command.seq,
+        .entity = command.entity,
+        .kind = (uint8_t)command.kind,
+        .client_bytes = (uint8_t)(command.client_bytes > 0 ? command.client_bytes - 1 : 0),
+        .error = (int16_t)MIN(outcome.result, 0),
+        .code = MAX(outcome.result, 0),
+    };
+    ret->name = (struct lockstep_payload){entry + outcome.offset + sizeof command, command.bytes};
+    ret->client = (struct lockstep_payload){ret->name.bytes + command.bytes, ret->record.client_bytes};
+    return true;
+}
+
+/* false = the record's command has left the ring. */
+static bool history_decode(const struct history *history, const struct history_record *record, struct history_item *ret)
+{
+    size_t head_bytes = history_head_bytes(history, record->type), name_bytes = record->head.name_bytes;
+    const uint8_t *bytes = (const uint8_t *)record + offsetof(struct history_record, head), *name = bytes + head_bytes;
+    ret->record.head = record->head;
+    if (record->type == RECORD_OUTCOME) {
+        ret->content = (struct lockstep_payload){bytes + head_bytes, record->count - head_bytes};
+        return history_decode_outcome(history, bytes, ret);
+    }
+    if (record->type == RECORD_COMMAND) memcpy(&ret->record, bytes, sizeof ret->record);
+    ret->name = (struct lockstep_payload){name, name_bytes};
+    size_t rest = record->count - head_bytes - name_bytes;
+    bool has_client = record->type == RECORD_COMMAND && ret->record.client_bytes <= rest;
+    ret->client = (struct lockstep_payload){name + name_bytes, has_client ? ret->record.client_bytes : 0};
+    ret->content = (struct lockstep_payload){ret->client.bytes + ret->client.count, rest - ret->client.count};
+    return true;
+}
+
+bool history_last_added(const struct history *history, struct history_item *ret)
+{
+    return history_decode(history, history->last_added, ret);
+}
+
+/* Returns 1 and *ret if the cursor wants this record; 0 if not; EGONE. */
+static int history_select(const struct history *history, const struct history_cursor *cursor,
+                          const struct history_record *record, struct history_item *ret)
+{
+    const struct event_record *head = &record->head;
+    if (cursor->commands != (record->type != RECORD_EVENT)) return 0;
+    if (head->position < cursor->position || head->number < cursor->number) return 0;
+    if (!history_decode(history, record, ret)) return LOCKSTEP_EGONE;
+    if (cursor->exact ? ret->name.count != cursor->prefix.count : ret->name.count < cursor->prefix.count) return 0;
+    return cursor->prefix.count == 0 || memcmp(ret->name.bytes, cursor->prefix.bytes, cursor->prefix.count) == 0;
+}
+
+int history_next(const struct history *history, struct history_cursor *cursor, log_position last, int64_t *budget,
+                 struct history_item *ret)
+{
+    lk_assert(last <= history->newest);
+    if (cursor->position > last) return 0;
+    if (cursor->position < history_oldest(history, cursor->commands)) return LOCKSTEP_EGONE;
+    if (cursor->edition != history->edition || cursor->offset < history_mark(history, history->marks_first).offset) {
+        cursor->edition = history->edition;
+        cursor->offset = history_mark(history, history_find_mark(history, cursor->position)).offset;
+    }
+    for (;;) {
+        const struct history_record *record = history_at(history, cursor->offset);
+        log_position position = cursor->offset < history->tail ? record->head.position : last + 1;
+        if (position > cursor->position) {
+            cursor->position = position;
+            cursor->number = 0;
+        }
+        if (position > last || *budget <= 0) return 0;
+        int rc = history_select(history, cursor, record, ret);
+        if (rc < 0) return rc;
+        cursor->offset += history_record_bytes(record->count);
+        *budget -= HISTORY_LOOK_BYTES + (int64_t)cursor->prefix.count;
+        if (rc == 0) continue;
+        *budget -= record->count + (record->type == RECORD_OUTCOME ? (int64_t)ret->name.count : 0);
+        cursor->number = record->head.number + 1;
+        return 1;
+    }
+}
+
+static size_t history_memory_bytes(uint64_t capacity)
+{
+    return capacity + history_record_bytes(EVENT_RECORD_BYTES_MAX);
+}
+
+struct history *history_open(uint64_t capacity, const struct history_ring *ring)
+{
+    struct history *history = malloc(sizeof *history);
+    if (history == NULL) return NULL;
+    void *bytes =
+        mmap(NULL, history_memory_bytes(capacity), PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    *history = (struct history){.bytes = bytes, .capacity = capacity, .edition = 1};
+    if (ring != NULL) history->ring = *ring;
+    if (bytes != MAP_FAILED) return history;
+    free(history);
+    return NULL;
+}
+
+void history_close(struct history *history)
+{
+    if (history == NULL) return;
+    munmap(history->bytes, history_memory_bytes(history->capacity));
+    free(history);
+}

@@ -1,0 +1,157 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* name_log.c - see name_log.h.
+ * The log is a ring of pages, each of which can be read alone. A record has four numbers of 7 bits a byte: the step of
+ * the position, the event's number, how many bytes the name shares with the previous name, and how many bytes follow. */
+#include "server/watch/name_log.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+
+#include "lockstep/errors.h"
+
+enum { NAME_PAGE_BYTES = 4096, NAME_HEAD_BYTES_MAX = 10 + 5 + 2 + 2 };
+
+struct name_page {
+    struct event_place start; /* just after the last name of the previous page */
+    uint64_t used_bytes;
+    uint8_t bytes[NAME_PAGE_BYTES - sizeof(struct event_place) - sizeof(uint64_t)];
+};
+
+struct name_log {
+    struct name_page *pages;
+    uint64_t page_count, first_page;
+    struct name_page *last_page;
+    struct name_cursor end; /* the newest name */
+};
+
+static struct name_page *name_page_at(const struct name_log *log, uint64_t page)
+{
+    return &log->pages[page % log->page_count];
+}
+
+static void name_cursor_enter(const struct name_log *log, uint64_t page, struct name_cursor *ret)
+{
+    ret->page = page;
+    ret->offset = ret->name_bytes = 0;
+    ret->place = name_page_at(log, page)->start;
+}
+
+static void name_page_begin(struct name_log *log, uint64_t page, struct event_place start)
+{
+    if (page - log->first_page == log->page_count) log->first_page++;
+    log->last_page = name_page_at(log, page);
+    log->last_page->start = start;
+    log->last_page->used_bytes = 0;
+    name_cursor_enter(log, page, &log->end);
+}
+
+static uint8_t *name_number_write(uint8_t *to, uint64_t number)
+{
+    for (; number >= 128; number >>= 7) *to++ = (uint8_t)(number | 128);
+    *to = (uint8_t)number;
+    return to + 1;
+}
+
+static uint64_t name_number_read(const uint8_t **at)
+{
+    uint64_t number = 0;
+    for (unsigned shift = 0;; shift += 7) {
+        uint8_t byte = *(*at)++;
+        number |= (uint64_t)(byte & 127) << shift;
+        if (byte < 128) return number;
+    }
+}
+
+void name_log_add(struct name_log *log, struct event_place place, struct lockstep_payload name)
+{
+    struct name_cursor *end = &log->end;
+    size_t bytes = name.count < sizeof end->name ? name.count : sizeof end->name, shared = 0;
+    if (end->offset + NAME_HEAD_BYTES_MAX + bytes > sizeof log->last_page->bytes)
+        name_page_begin(log, end->page + 1, (struct event_place){end->place.position, end->place.number + 1});
+    while (shared < bytes && shared < end->name_bytes && name.bytes[shared] == end->name[shared]) shared++;
+    uint8_t *to = log->last_page->bytes + end->offset;
+    to = name_number_write(to, place.position - end->place.position);
+    to = name_number_write(to, place.number);
+    to = name_number_write(to, shared);
+    to = name_number_write(to, bytes - shared);
+    for (size_t i = shared; i < bytes; i++) *to++ = end->name[i] = name.bytes[i];
+    end->place = place;
+    end->name_bytes = (uint32_t)bytes;
+    log->last_page->used_bytes = end->offset = (uint32_t)(to - log->last_page->bytes);
+}
+
+void name_log_rewind(struct name_log *log, log_position position, bool after_gap)
+{
+    const struct event_place place = {position, 0};
+    if (after_gap || !event_place_is_before(name_log_oldest(log), place)) {
+        name_page_begin(log, log->first_page, place);
+        return;
+    }
+    struct name_cursor kept, cursor;
+    name_log_seek(log, place, &cursor);
+    do {
+        kept = cursor;
+    } while (name_log_next(log, &cursor) == 1 && cursor.place.position < position);
+    log->end = kept;
+    log->last_page = name_page_at(log, kept.page);
+    log->last_page->used_bytes = kept.offset;
+}
+
+struct event_place name_log_oldest(const struct name_log *log)
+{
+    return name_page_at(log, log->first_page)->start;
+}
+
+void name_log_seek(const struct name_log *log, struct event_place place, struct name_cursor *ret)
+{
+    uint64_t low = log->first_page, high = log->end.page;
+    while (low < high) {
+        uint64_t middle = high - (high - low) / 2;
+        if (event_place_is_before(name_page_at(log, middle)->start, place))
+            low = middle;
+        else
+            high = middle - 1;
+    }
+    name_cursor_enter(log, low, ret);
+}
+
+int name_log_next(const struct name_log *log, struct name_cursor *cursor)
+{
+    if (cursor->page < log->first_page) return LOCKSTEP_EGONE;
+    const struct name_page *page;
+    while (cursor->offset == (page = name_page_at(log, cursor->page))->used_bytes) {
+        if (cursor->page == log->end.page) return 0;
+        name_cursor_enter(log, cursor->page + 1, cursor);
+    }
+    const uint8_t *at = page->bytes + cursor->offset;
+    cursor->place.position += name_number_read(&at);
+    cursor->place.number = (uint32_t)name_number_read(&at);
+    uint64_t shared = name_number_read(&at), rest = name_number_read(&at);
+    memcpy(cursor->name + shared, at, rest);
+    cursor->name_bytes = (uint32_t)(shared + rest);
+    cursor->offset = (uint32_t)(at + rest - page->bytes);
+    return 1;
+}
+
+struct name_log *name_log_open(uint64_t capacity)
+{
+    struct name_log *log = calloc(1, sizeof *log);
+    if (log == NULL) return NULL;
+    log->page_count = capacity / sizeof *log->pages;
+    log->pages =
+        mmap(NULL, log->page_count * sizeof *log->pages, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    if (log->pages == MAP_FAILED) {
+        free(log);
+        return NULL;
+    }
+    name_page_begin(log, 0, (struct event_place){1, 0});
+    return log;
+}
+
+void name_log_close(struct name_log *log)
+{
+    if (log == NULL) return;
+    munmap(log->pages, log->page_count * sizeof *log->pages);
+    free(log);
+}

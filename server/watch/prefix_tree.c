@@ -1,0 +1,104 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* prefix_tree.c - see prefix_tree.h. A radix tree whose digits are half bytes. A node has a value or at least two children. */
+#include "server/watch/prefix_tree.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/assert.h"
+
+enum { PREFIX_CHILDREN = 16 };
+
+struct prefix_node {
+    size_t digits; /* so many digits of `key` are common to all keys of this subtree */
+    struct prefix_node *children[PREFIX_CHILDREN];
+    void *value;
+    uint8_t key[];
+};
+
+static unsigned prefix_digit(const uint8_t *key, size_t index)
+{
+    return index % 2 == 0 ? key[index / 2] >> 4 : key[index / 2] & 15;
+}
+
+static struct prefix_node *prefix_node_make(const uint8_t *key, size_t digits)
+{
+    struct prefix_node *node = calloc(1, sizeof *node + (digits + 1) / 2);
+    if (node == NULL) return NULL;
+    node->digits = digits;
+    if (digits > 0) memcpy(node->key, key, (digits + 1) / 2);
+    return node;
+}
+
+/* Replace a node that has become needless with its only child. */
+static void prefix_node_prune(struct prefix_node **link)
+{
+    struct prefix_node *node = *link, *only = NULL;
+    if (node->value != NULL) return;
+    for (unsigned i = 0; i < PREFIX_CHILDREN; i++) {
+        if (node->children[i] == NULL) continue;
+        if (only != NULL) return;
+        only = node->children[i];
+    }
+    *link = only;
+    free(node);
+}
+
+bool prefix_tree_insert(struct prefix_node **tree, struct lockstep_payload key, void *value)
+{
+    struct prefix_node **link = tree, **above = NULL;
+    for (size_t digits = 2 * key.count, equal = 0; *link != NULL;) {
+        struct prefix_node *node = *link;
+        while (equal < digits && equal < node->digits &&
+               prefix_digit(key.bytes, equal) == prefix_digit(node->key, equal))
+            equal++;
+        if (equal < node->digits) {
+            struct prefix_node *fork = prefix_node_make(key.bytes, equal);
+            if (fork == NULL) return false;
+            fork->children[prefix_digit(node->key, equal)] = node;
+            *link = fork;
+        }
+        if (equal == digits) break;
+        above = link;
+        link = &(*link)->children[prefix_digit(key.bytes, equal)];
+    }
+    if (*link == NULL && (*link = prefix_node_make(key.bytes, 2 * key.count)) == NULL) {
+        if (above != NULL) prefix_node_prune(above);
+        return false;
+    }
+    lk_assert((*link)->value == NULL);
+    (*link)->value = value;
+    return true;
+}
+
+void prefix_tree_remove(struct prefix_node **tree, struct lockstep_payload key)
+{
+    struct prefix_node **link = tree, **above = NULL;
+    while ((*link)->digits < 2 * key.count) {
+        above = link;
+        link = &(*link)->children[prefix_digit(key.bytes, (*link)->digits)];
+    }
+    (*link)->value = NULL;
+    prefix_node_prune(link);
+    if (above != NULL) prefix_node_prune(above);
+}
+
+void *prefix_tree_find(const struct prefix_node *tree, struct lockstep_payload key)
+{
+    /* This walk ends at the first byte that differs. Most names do so near the root, whose nodes are in the cache. */
+    struct prefix_search search = {tree, 0};
+    void *value = prefix_tree_next(&search, key);
+    while (value != NULL && search.equal_bytes < key.count) value = prefix_tree_next(&search, key);
+    return value;
+}
+
+void *prefix_tree_next(struct prefix_search *search, struct lockstep_payload text)
+{
+    for (const struct prefix_node *node; (node = search->node) != NULL && node->digits <= 2 * text.count;) {
+        for (; search->equal_bytes < node->digits / 2; search->equal_bytes++)
+            if (node->key[search->equal_bytes] != text.bytes[search->equal_bytes]) return NULL;
+        search->node = node->digits < 2 * text.count ? node->children[prefix_digit(text.bytes, node->digits)] : NULL;
+        if (node->value != NULL) return node->value;
+    }
+    return NULL;
+}

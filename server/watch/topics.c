@@ -1,0 +1,592 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* topics.c - see topics.h. A subscriber's cursor is in one of three ranges:
+ *
+ *   the log of names   ├────────────────────────────────────┤   proves that nothing was missed, or finds the next event
+ *   the history                       ├─────────────────────┤   is read record by record
+ *   the topic's copies                      first ├─────────┤   are complete from `first` on, however old that is
+ *
+ * After a member's failure, thousands of subscribers come with bookmarks before `first`. They share one search, which passes
+ * over the names once and moves each cursor to its next event. */
+#include "server/watch/topics.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/assert.h"
+#include "lockstep/errors.h"
+#include "server/watch/name_log.h"
+#include "server/watch/prefix_tree.h"
+
+enum {
+    TOPIC_SIZE_CLASSES = 32,
+    TOPIC_LOOK_BYTES = 16,    /* the cost of looking at a name or a subscriber, in the unit of history_next() */
+    TOPIC_APPEND_BYTES = 64,  /* the same for giving a copy to a topic */
+    TOPICS_EXPIRED_MAX = 256, /* topics and copies in one call of topics_expire() */
+};
+
+#define TOPIC_KEEP_NS (TOPIC_KEEP_SECONDS * UINT64_C(1000000000))
+
+/* All matching topics share a copy, and each of them counts its full size. */
+struct topic_copy {
+    uint32_t references, bytes;
+    struct history_item item;
+    uint8_t data[];
+};
+
+LIST_HEAD(subscriber_list, subscriber);
+TAILQ_HEAD(subscriber_queue, subscriber);
+TAILQ_HEAD(topic_queue, topic);
+
+struct topic {
+    struct prefix_node **tree;
+    struct lockstep_payload key;
+    struct event_place first;
+    struct topic_copy **copies; /* those from `begin` to `end`, the oldest first */
+    uint32_t begin, end, capacity;
+    uint32_t bytes, subscriber_count;
+    struct subscriber_list asleep, searched;
+    struct event_place searched_from; /* no subscriber in `searched` wants an earlier event */
+    log_position wake_position; /* when this command is shown, the sleeping subscribers have work; 0 = not pending */
+    uint64_t aged_ns;           /* when topics_expire() last came by, */
+    log_position aged_position; /* the newest command at that time, */
+    bool was_used;              /* and whether the topic has had a subscriber since then */
+    LIST_ENTRY(topic) size_link, pending_link;
+    TAILQ_ENTRY(topic) age_link, unused_link;
+    uint8_t key_bytes[];
+};
+
+struct topics {
+    struct history *history;
+    struct name_log *names;
+    struct prefix_node *prefixes[2], *whole_names[2]; /* the index, by history_cursor.commands */
+    struct topic_queue by_age, unused;
+    LIST_HEAD(, topic) by_size[TOPIC_SIZE_CLASSES], pending;
+    uint64_t bytes, unused_count, now_ns;
+    log_position last; /* of the previous topics_work() */
+    struct subscriber_queue ready, queued, searched;
+    struct name_cursor search;
+    log_position search_last;
+};
+
+static struct event_place subscriber_place(const struct subscriber *subscriber)
+{
+    return (struct event_place){subscriber->cursor.position, subscriber->cursor.number};
+}
+
+static struct event_place item_place(const struct history_item *item)
+{
+    return (struct event_place){item->record.head.position, item->record.head.number};
+}
+
+/* The next topic that wants a record with this name. Begin with topics_match_begin(). */
+struct topic_match {
+    struct prefix_search prefixes;
+    struct topic *whole;
+};
+
+static struct topic_match topics_match_begin(const struct topics *topics, bool commands, struct lockstep_payload name)
+{
+    return (struct topic_match){{topics->prefixes[commands], 0}, prefix_tree_find(topics->whole_names[commands], name)};
+}
+
+static struct topic *topics_match_next(struct topic_match *match, struct lockstep_payload name)
+{
+    struct topic *whole = match->whole;
+    match->whole = NULL;
+    return whole != NULL ? whole : prefix_tree_next(&match->prefixes, name);
+}
+
+/* --- the states of a subscriber --- */
+
+static void subscriber_enter(struct topics *topics, struct subscriber *subscriber, enum subscriber_state state)
+{
+    struct subscriber_queue *const queues[] = {[SUBSCRIBER_READY] = &topics->ready,
+                                               [SUBSCRIBER_QUEUED] = &topics->queued,
+                                               [SUBSCRIBER_SEARCHED] = &topics->searched};
+    if (queues[subscriber->state] != NULL) TAILQ_REMOVE(queues[subscriber->state], subscriber, link);
+    if (subscriber->state == SUBSCRIBER_ASLEEP || subscriber->state == SUBSCRIBER_SEARCHED)
+        LIST_REMOVE(subscriber, topic_link);
+    subscriber->state = state;
+    if (queues[state] != NULL) TAILQ_INSERT_TAIL(queues[state], subscriber, link);
+    if (state == SUBSCRIBER_ASLEEP) LIST_INSERT_HEAD(&subscriber->topic->asleep, subscriber, topic_link);
+    if (state != SUBSCRIBER_SEARCHED) return;
+    LIST_INSERT_HEAD(&subscriber->topic->searched, subscriber, topic_link);
+    subscriber->topic->searched_from = (struct event_place){0, 0};
+}
+
+static bool subscriber_is_in_search(const struct subscriber *subscriber)
+{
+    return subscriber->state == SUBSCRIBER_QUEUED || subscriber->state == SUBSCRIBER_SEARCHED;
+}
+
+/* The subscriber has everything that it wants before this place. */
+static void subscriber_advance(struct subscriber *subscriber, struct event_place place)
+{
+    if (!event_place_is_before(subscriber_place(subscriber), place)) return;
+    subscriber->cursor.position = place.position;
+    subscriber->cursor.number = place.number;
+    subscriber->cursor.edition = 0;
+}
+
+static void topic_wake_at(struct topics *topics, struct topic *topic, log_position position)
+{
+    if (topic->wake_position == 0) LIST_INSERT_HEAD(&topics->pending, topic, pending_link);
+    if (topic->wake_position == 0 || position < topic->wake_position) topic->wake_position = position;
+}
+
+static void topic_wake_now(struct topics *topics, struct topic *topic)
+{
+    if (topic->wake_position != 0) LIST_REMOVE(topic, pending_link);
+    topic->wake_position = 0;
+    while (!LIST_EMPTY(&topic->asleep)) subscriber_enter(topics, LIST_FIRST(&topic->asleep), SUBSCRIBER_READY);
+}
+
+/* --- a topic's copies --- */
+
+static void topic_set_bytes(struct topics *topics, struct topic *topic, uint32_t bytes)
+{
+    if (topic->bytes != 0) LIST_REMOVE(topic, size_link);
+    if (bytes != 0) LIST_INSERT_HEAD(&topics->by_size[__builtin_clz(bytes)], topic, size_link);
+    topics->bytes = topics->bytes - topic->bytes + bytes;
+    topic->bytes = bytes;
+}
+
+/* Move the copies to an array that they fill by half. */
+static bool topic_reallocate(struct topic *topic)
+{
+    uint32_t count = topic->end - topic->begin, capacity = 2 * count + 2;
+    struct topic_copy **copies = malloc(capacity * sizeof *copies);
+    if (copies == NULL) return false;
+    if (count > 0) memcpy(copies, topic->copies + topic->begin, count * sizeof *copies);
+    free(topic->copies);
+    topic->copies = copies;
+    topic->begin = 0;
+    topic->end = count;
+    topic->capacity = capacity;
+    return true;
+}
+
+/* The copy has left the array. */
+static void topic_release(struct topics *topics, struct topic *topic, struct topic_copy *copy)
+{
+    topic_set_bytes(topics, topic, topic->bytes - copy->bytes);
+    if (--copy->references == 0) free(copy);
+    if (topic->end - topic->begin < topic->capacity / 8) (void)topic_reallocate(topic);
+}
+
+static void topic_drop_oldest(struct topics *topics, struct topic *topic)
+{
+    struct topic_copy *copy = topic->copies[topic->begin++];
+    topic->first = item_place(&copy->item);
+    topic->first.number++;
+    topic_release(topics, topic, copy);
+}
+
+static struct lockstep_payload topic_copy_field(uint8_t **to, struct lockstep_payload field)
+{
+    memcpy(*to, field.bytes, field.count);
+    *to += field.count;
+    return (struct lockstep_payload){*to - field.count, field.count};
+}
+
+/* The caller gets one reference. NULL = the item is too large, or out of memory. */
+static struct topic_copy *topic_copy_make(const struct history_item *item)
+{
+    size_t bytes = sizeof(struct topic_copy) + item->name.count + item->client.count + item->content.count;
+    struct topic_copy *copy = bytes <= TOPIC_BYTES_MAX ? malloc(bytes) : NULL;
+    if (copy == NULL) return NULL;
+    *copy = (struct topic_copy){.references = 1, .bytes = (uint32_t)bytes, .item.record = item->record};
+    uint8_t *to = copy->data;
+    copy->item.name = topic_copy_field(&to, item->name);
+    copy->item.client = topic_copy_field(&to, item->client);
+    copy->item.content = topic_copy_field(&to, item->content);
+    return copy;
+}
+
+/* copy  NULL = the record at this place could not be copied */
+static void topic_append(struct topics *topics, struct topic *topic, struct event_place place, struct topic_copy *copy)
+{
+    if (!LIST_EMPTY(&topic->asleep)) topic_wake_at(topics, topic, place.position);
+    if (event_place_is_before(place, topic->first)) return;
+    if (copy == NULL || (topic->end == topic->capacity && !topic_reallocate(topic))) {
+        while (topic->bytes > 0) topic_drop_oldest(topics, topic);
+        topic->first = (struct event_place){place.position, place.number + 1};
+        return;
+    }
+    topic->copies[topic->end++] = copy;
+    copy->references++;
+    topic_set_bytes(topics, topic, topic->bytes + copy->bytes);
+    while (topic->bytes > TOPIC_BYTES_MAX) topic_drop_oldest(topics, topic);
+    for (unsigned size_class = 0; topics->bytes > TOPICS_BYTES_MAX;) { /* W7: the largest topics pay */
+        struct topic *largest = LIST_FIRST(&topics->by_size[size_class]);
+        if (largest != NULL)
+            topic_drop_oldest(topics, largest);
+        else
+            size_class++;
+    }
+}
+
+/* The first copy that is not before this place, or NULL. */
+static const struct topic_copy *topic_find_copy(const struct topic *topic, struct event_place place)
+{
+    uint32_t low = topic->begin, high = topic->end;
+    while (low < high) {
+        uint32_t middle = low + (high - low) / 2;
+        if (event_place_is_before(item_place(&topic->copies[middle]->item), place))
+            low = middle + 1;
+        else
+            high = middle;
+    }
+    return low < topic->end ? topic->copies[low] : NULL;
+}
+
+/* --- the lifecycle of a topic --- */
+
+static void topic_list_unused(struct topics *topics, struct topic *topic)
+{
+    TAILQ_INSERT_TAIL(&topics->unused, topic, unused_link);
+    topics->unused_count++;
+}
+
+static void topic_unlist_unused(struct topics *topics, struct topic *topic)
+{
+    TAILQ_REMOVE(&topics->unused, topic, unused_link);
+    topics->unused_count--;
+}
+
+static void topic_list_by_age(struct topics *topics, struct topic *topic)
+{
+    topic->aged_ns = topics->now_ns;
+    topic->aged_position = history_newest(topics->history);
+    topic->was_used = topic->subscriber_count > 0;
+    TAILQ_INSERT_TAIL(&topics->by_age, topic, age_link);
+}
+
+static struct topic *topic_open(struct topics *topics, struct prefix_node **tree, struct lockstep_payload key)
+{
+    struct topic *topic = malloc(sizeof *topic + key.count);
+    if (topic == NULL || !prefix_tree_insert(tree, key, topic)) {
+        free(topic);
+        return NULL;
+    }
+    *topic = (struct topic){
+        .tree = tree, .key = {topic->key_bytes, key.count}, .first = {history_newest(topics->history) + 1, 0}};
+    if (key.count > 0) memcpy(topic->key_bytes, key.bytes, key.count);
+    topic_list_by_age(topics, topic);
+    topic_list_unused(topics, topic);
+    return topic;
+}
+
+static void topic_close(struct topics *topics, struct topic *topic)
+{
+    while (topic->bytes > 0) topic_drop_oldest(topics, topic);
+    if (topic->wake_position != 0) LIST_REMOVE(topic, pending_link);
+    if (topic->subscriber_count == 0) topic_unlist_unused(topics, topic);
+    TAILQ_REMOVE(&topics->by_age, topic, age_link);
+    prefix_tree_remove(topic->tree, topic->key);
+    free(topic->copies);
+    free(topic);
+}
+
+bool topics_subscribe(struct topics *topics, struct subscriber *subscriber)
+{
+    const struct history_cursor *cursor = &subscriber->cursor;
+    struct prefix_node **tree = &(cursor->exact ? topics->whole_names : topics->prefixes)[cursor->commands];
+    struct topic *topic = prefix_tree_find(*tree, cursor->prefix);
+    if (topic == NULL && (topic = topic_open(topics, tree, cursor->prefix)) == NULL) return false;
+    if (topic->subscriber_count++ == 0) topic_unlist_unused(topics, topic);
+    topic->was_used = true;
+    subscriber->topic = topic;
+    subscriber_enter(topics, subscriber, SUBSCRIBER_READY);
+    return true;
+}
+
+void topics_unsubscribe(struct topics *topics, struct subscriber *subscriber)
+{
+    subscriber_enter(topics, subscriber, SUBSCRIBER_TAKEN);
+    if (--subscriber->topic->subscriber_count == 0) topic_list_unused(topics, subscriber->topic);
+    if (topics->unused_count > TOPICS_UNUSED_MAX) topic_close(topics, TAILQ_FIRST(&topics->unused));
+    subscriber->topic = NULL;
+}
+
+void topics_expire(struct topics *topics, uint64_t now_ns)
+{
+    topics->now_ns = now_ns;
+    for (unsigned step = 0; step < TOPICS_EXPIRED_MAX; step++) {
+        struct topic *topic = TAILQ_FIRST(&topics->by_age);
+        if (topic == NULL || now_ns - topic->aged_ns < TOPIC_KEEP_NS) return;
+        if (topic->bytes > 0 && item_place(&topic->copies[topic->begin]->item).position <= topic->aged_position) {
+            topic_drop_oldest(topics, topic);
+        } else if (topic->was_used) {
+            TAILQ_REMOVE(&topics->by_age, topic, age_link);
+            topic_list_by_age(topics, topic);
+        } else {
+            topic_close(topics, topic);
+        }
+    }
+}
+
+/* --- the search in the log of names --- */
+
+/* Take the queued subscribers into a search, or go on with a search that the newest names have overtaken. */
+static void search_begin(struct topics *topics)
+{
+    struct event_place oldest = name_log_oldest(topics->names), from = {UINT64_MAX, 0};
+    if (TAILQ_EMPTY(&topics->searched)) {
+        topics->search_last = topics->last;
+        while (!TAILQ_EMPTY(&topics->queued))
+            subscriber_enter(topics, TAILQ_FIRST(&topics->queued), SUBSCRIBER_SEARCHED);
+    }
+    for (struct subscriber *next, *s = TAILQ_FIRST(&topics->searched); s != NULL; s = next) {
+        next = TAILQ_NEXT(s, link);
+        if (event_place_is_before(subscriber_place(s), oldest))
+            subscriber_enter(topics, s, SUBSCRIBER_READY);
+        else if (event_place_is_before(subscriber_place(s), from))
+            from = subscriber_place(s);
+    }
+    name_log_seek(topics->names, from, &topics->search);
+}
+
+/* The remaining subscribers want nothing before this place. */
+static void search_end(struct topics *topics, struct event_place place)
+{
+    for (struct subscriber *subscriber; (subscriber = TAILQ_FIRST(&topics->searched)) != NULL;) {
+        subscriber_advance(subscriber, place);
+        subscriber_enter(topics, subscriber, SUBSCRIBER_READY);
+    }
+}
+
+/* The search has come to an event of this topic. Subscribers with later bookmarks stay in the search. */
+static void search_offer_event(struct topics *topics, struct topic *topic, int64_t *budget)
+{
+    if (event_place_is_before(topics->search.place, topic->searched_from)) return;
+    topic->searched_from = (struct event_place){UINT64_MAX, 0};
+    for (struct subscriber *next, *s = LIST_FIRST(&topic->searched); s != NULL; s = next) {
+        next = LIST_NEXT(s, topic_link);
+        *budget -= TOPIC_LOOK_BYTES;
+        if (!event_place_is_before(topics->search.place, subscriber_place(s))) {
+            subscriber_advance(s, topics->search.place);
+            s->is_at_match = true;
+            subscriber_enter(topics, s, SUBSCRIBER_READY);
+        } else if (event_place_is_before(subscriber_place(s), topic->searched_from)) {
+            topic->searched_from = subscriber_place(s);
+        }
+    }
+}
+
+static void search_offer_name(struct topics *topics, int64_t *budget)
+{
+    const struct lockstep_payload name = {topics->search.name, topics->search.name_bytes};
+    struct topic_match match = topics_match_begin(topics, false, name);
+    *budget -= TOPIC_LOOK_BYTES + (int64_t)name.count;
+    for (struct topic *topic; (topic = topics_match_next(&match, name)) != NULL;)
+        search_offer_event(topics, topic, budget);
+}
+
+static void search_continue(struct topics *topics, int64_t *budget)
+{
+    if (topics->last < topics->search_last) search_end(topics, (struct event_place){0, 0}); /* W3 */
+    if (TAILQ_EMPTY(&topics->searched) && !TAILQ_EMPTY(&topics->queued)) search_begin(topics);
+    while (*budget > 0 && !TAILQ_EMPTY(&topics->searched)) {
+        int rc = name_log_next(topics->names, &topics->search);
+        if (rc == LOCKSTEP_EGONE)
+            search_begin(topics);
+        else if (rc == 0 || topics->search.place.position > topics->search_last)
+            search_end(topics, (struct event_place){topics->search_last + 1, 0});
+        else
+            search_offer_name(topics, budget);
+    }
+}
+
+/* Whether a search can move a cursor that is before its topic's copies. */
+static bool search_can_help(const struct topics *topics, const struct subscriber *subscriber)
+{
+    return !subscriber->cursor.commands && !subscriber->is_at_match &&
+           !event_place_is_before(subscriber_place(subscriber), name_log_oldest(topics->names));
+}
+
+/* --- reading --- */
+
+void topics_work(struct topics *topics, log_position last, int64_t *budget)
+{
+    if (last != topics->last) {
+        for (struct topic *next, *topic = LIST_FIRST(&topics->pending); topic != NULL; topic = next) {
+            next = LIST_NEXT(topic, pending_link);
+            if (topic->wake_position <= last) topic_wake_now(topics, topic);
+        }
+    }
+    topics->last = last;
+    search_continue(topics, budget);
+}
+
+bool topics_are_busy(const struct topics *topics)
+{
+    return !TAILQ_EMPTY(&topics->ready) || !TAILQ_EMPTY(&topics->queued) || !TAILQ_EMPTY(&topics->searched);
+}
+
+struct subscriber *topics_take_ready(struct topics *topics)
+{
+    struct subscriber *subscriber = TAILQ_FIRST(&topics->ready);
+    if (subscriber != NULL) subscriber_enter(topics, subscriber, SUBSCRIBER_TAKEN);
+    return subscriber;
+}
+
+static bool subscriber_is_before_topic(const struct subscriber *subscriber)
+{
+    return event_place_is_before(subscriber_place(subscriber), subscriber->topic->first);
+}
+
+static int subscriber_read_history(struct topics *topics, struct subscriber *subscriber, log_position last,
+                                   int64_t *budget, struct history_item *ret)
+{
+    const struct event_place first = subscriber->topic->first;
+    log_position last_uncopied = first.position - (first.number == 0);
+    int rc =
+        history_next(topics->history, &subscriber->cursor, last < last_uncopied ? last : last_uncopied, budget, ret);
+    return rc == LOCKSTEP_EGONE && search_can_help(topics, subscriber) ? 0 : rc;
+}
+
+static int subscriber_read_topic(struct subscriber *subscriber, log_position last, int64_t *budget,
+                                 struct history_item *ret)
+{
+    const struct topic_copy *copy = topic_find_copy(subscriber->topic, subscriber_place(subscriber));
+    if (copy == NULL || copy->item.record.head.position > last) {
+        subscriber_advance(subscriber, (struct event_place){last + 1, 0});
+        return 0;
+    }
+    if (*budget <= 0) return 0;
+    *budget -= copy->bytes;
+    *ret = copy->item;
+    subscriber_advance(subscriber, (struct event_place){ret->record.head.position, ret->record.head.number + 1});
+    return 1;
+}
+
+int topics_next(struct topics *topics, struct subscriber *subscriber, log_position last, int64_t *budget,
+                struct history_item *ret)
+{
+    int rc = 0;
+    if (subscriber_is_in_search(subscriber)) return 0;
+    if (subscriber_is_before_topic(subscriber)) rc = subscriber_read_history(topics, subscriber, last, budget, ret);
+    if (rc == 0 && !subscriber_is_before_topic(subscriber)) rc = subscriber_read_topic(subscriber, last, budget, ret);
+    if (rc != 1) return rc;
+    subscriber->is_at_match = false;
+    subscriber->has_read = true;
+    return 1;
+}
+
+bool topics_may_have_lost(const struct topics *topics, const struct subscriber *subscriber)
+{
+    return subscriber_is_before_topic(subscriber) &&
+           subscriber->cursor.position < history_oldest(topics->history, subscriber->cursor.commands);
+}
+
+void topics_wait(struct topics *topics, struct subscriber *subscriber, log_position last)
+{
+    bool has_read = subscriber->has_read;
+    subscriber->has_read = false;
+    if (subscriber_is_in_search(subscriber)) return;
+    if (subscriber->cursor.position <= last) {
+        /* A subscriber of frequent events is faster on its own. */
+        bool searches = !has_read && subscriber_is_before_topic(subscriber) && search_can_help(topics, subscriber);
+        subscriber_enter(topics, subscriber, searches ? SUBSCRIBER_QUEUED : SUBSCRIBER_READY);
+        return;
+    }
+    subscriber_enter(topics, subscriber, SUBSCRIBER_ASLEEP);
+    const struct topic_copy *copy = topic_find_copy(subscriber->topic, subscriber_place(subscriber));
+    if (subscriber_is_before_topic(subscriber))
+        topic_wake_at(topics, subscriber->topic, subscriber->cursor.position);
+    else if (copy != NULL)
+        topic_wake_at(topics, subscriber->topic, copy->item.record.head.position);
+}
+
+void topics_wake(struct topics *topics, struct subscriber *subscriber)
+{
+    if (!subscriber_is_in_search(subscriber)) subscriber_enter(topics, subscriber, SUBSCRIBER_READY);
+}
+
+/* --- writing --- */
+
+bool topics_want_commands(const struct topics *topics)
+{
+    return topics->prefixes[true] != NULL || topics->whole_names[true] != NULL;
+}
+
+/* W9: a command has left the ring before its outcome came. Any topic of commands may have wanted that command. */
+static void topics_lose_command(struct topics *topics, struct event_place place, size_t *spent_bytes)
+{
+    for (struct topic *topic = TAILQ_FIRST(&topics->by_age); topic != NULL; topic = TAILQ_NEXT(topic, age_link)) {
+        if (topic->tree == &topics->prefixes[true] || topic->tree == &topics->whole_names[true])
+            topic_append(topics, topic, place, NULL);
+        *spent_bytes += TOPIC_APPEND_BYTES;
+    }
+}
+
+bool topics_add(struct topics *topics, const struct mailbox_record *record, size_t *spent_bytes)
+{
+    if (!history_add(topics->history, record)) return false;
+    bool is_command = record->type != RECORD_EVENT;
+    if (is_command && !topics_want_commands(topics)) return true;
+    struct history_item item;
+    if (!history_last_added(topics->history, &item)) {
+        topics_lose_command(topics, item_place(&item), spent_bytes);
+        return true;
+    }
+    if (!is_command) name_log_add(topics->names, item_place(&item), item.name);
+
+    struct topic_match match = topics_match_begin(topics, is_command, item.name);
+    struct topic *topic = topics_match_next(&match, item.name);
+    if (topic == NULL) return true;
+    struct topic_copy *copy = topic_copy_make(&item);
+    for (; topic != NULL; topic = topics_match_next(&match, item.name)) {
+        topic_append(topics, topic, item_place(&item), copy);
+        *spent_bytes += TOPIC_APPEND_BYTES;
+    }
+    if (copy != NULL && --copy->references == 0) free(copy);
+    return true;
+}
+
+void topics_rewind(struct topics *topics, log_position position)
+{
+    const struct event_place place = {position, 0};
+    bool after_gap = position > history_newest(topics->history) + 1;
+    history_rewind(topics->history, position);
+    name_log_rewind(topics->names, position, after_gap);
+    search_end(topics, (struct event_place){0, 0});
+    for (struct topic *topic = TAILQ_FIRST(&topics->by_age); topic != NULL; topic = TAILQ_NEXT(topic, age_link)) {
+        while (topic->bytes > 0 && (after_gap || topic->copies[topic->end - 1]->item.record.head.position >= position))
+            topic_release(topics, topic, topic->copies[--topic->end]);
+        if (after_gap || event_place_is_before(place, topic->first)) topic->first = place;
+        topic_wake_now(topics, topic);
+    }
+}
+
+const struct history *topics_history(const struct topics *topics)
+{
+    return topics->history;
+}
+
+struct topics *topics_open(uint64_t history_bytes, const struct history_ring *ring)
+{
+    struct topics *topics = calloc(1, sizeof *topics);
+    if (topics == NULL) return NULL;
+    TAILQ_INIT(&topics->by_age);
+    TAILQ_INIT(&topics->unused);
+    TAILQ_INIT(&topics->ready);
+    TAILQ_INIT(&topics->queued);
+    TAILQ_INIT(&topics->searched);
+    topics->history = history_open(history_bytes, ring);
+    topics->names = name_log_open(history_bytes / 4);
+    if (topics->history != NULL && topics->names != NULL) return topics;
+    topics_close(topics);
+    return NULL;
+}
+
+void topics_close(struct topics *topics)
+{
+    if (topics == NULL) return;
+    while (!TAILQ_EMPTY(&topics->by_age)) topic_close(topics, TAILQ_FIRST(&topics->by_age));
+    lk_assert(topics->bytes == 0);
+    name_log_close(topics->names);
+    history_close(topics->history);
+    free(topics);
+}

@@ -1,0 +1,204 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* message.c - reads addresses and messages from text, and writes the text in which a message is kept. */
+#include <sys/param.h>
+
+#include "statemachine/entities/entities_internal.h"
+
+#define PLAIN_FIELD(s, f) LOCKSTEP_FIELD(s, f, PLAIN, none, false)
+
+struct timer_message {
+    char phase[LOCKSTEP_WORD_BYTES];
+};
+const struct lockstep_layout layout_of_timer = {
+    ".timer", sizeof(struct timer_message), 1, {PLAIN_FIELD(timer_message, phase)}};
+const struct lockstep_layout layout_of_fault = {
+    ".fault",
+    sizeof(struct lockstep_fault),
+    2,
+    {PLAIN_FIELD(lockstep_fault, message), PLAIN_FIELD(lockstep_fault, why)}};
+const struct lockstep_layout layout_of_resume = {.name = ".resume"};
+const struct lockstep_layout layout_of_restart = {.name = ".restart"};
+const struct lockstep_layout layout_of_end = {.name = ".end"};
+
+static void address_join(uint8_t number, struct word type, struct word key, struct address *ret)
+{
+    char *to = ret->text;
+    for (size_t i = 0; i < type.bytes; i++) *to++ = type.text[i];
+    *to++ = '/';
+    for (size_t i = 0; i < key.bytes; i++) *to++ = key.text[i];
+    *to = 0;
+    ret->type = number;
+    ret->key_at = (uint8_t)(type.bytes + 1);
+    ret->bytes = (uint8_t)(to - ret->text);
+}
+
+/* An unknown type only has to fit, so that the refusal can name the types that exist. */
+static int32_t address_check_parts(struct entities *e, uint8_t number, struct word type, struct word key)
+{
+    const char *flaw = key_flaw(key);
+    if (number == TYPE_UNKNOWN && (type.bytes >= LOCKSTEP_WORD_BYTES || key_flaw(type) != NULL))
+        flaw = "a type has " NAME_FORM;
+    if (flaw == NULL) return 0;
+    return REFUSE(e, LOCKSTEP_MALFORMED, "`%.*s%s%.*s` is not TYPE/KEY: %s", WORD_SHOWN(type), key.bytes > 0 ? "/" : "",
+                  WORD_SHOWN(key), flaw);
+}
+
+int32_t address_make(struct entities *e, struct word type, struct word key, struct address *ret)
+{
+    uint8_t number = types_find(e, type);
+    int32_t code = address_check_parts(e, number, type, key);
+    if (code == 0) address_join(number, type, key, ret);
+    return code;
+}
+
+int32_t address_read_prefix(struct entities *e, struct word text, struct address *ret)
+{
+    if (!address_decode(ret, text))
+        return REFUSE(e, LOCKSTEP_MALFORMED, "`%.*s` has a %% without two hex digits; write a %% of the key as %%25",
+                      WORD_SHOWN(text));
+    ret->type = types_find(e, address_type(ret));
+    return 0;
+}
+
+int32_t address_read(struct entities *e, struct word text, struct address *ret)
+{
+    int32_t code = address_read_prefix(e, text, ret);
+    return code != 0 ? code : address_check_parts(e, ret->type, address_type(ret), address_key(ret));
+}
+
+void address_read_kept(struct entities *e, struct word text, struct address *ret)
+{
+    if (!word_is(text, "-") && address_read(e, text, ret) == 0) return;
+    address_join(TYPE_UNKNOWN, word_of(""), word_of(""), ret);
+    ret->bytes = 0;
+}
+
+int32_t address_check_type(struct entities *e, const struct address *address)
+{
+    return address->type != TYPE_UNKNOWN ? 0 : types_refuse_unknown(e, address_type(address));
+}
+
+void address_of_row(const struct entities *e, const struct row *row, struct address *ret)
+{
+    address_join(row->type, word_of(e->types[row->type].behaviour->type), (struct word){row_key(row), row->key_bytes},
+                 ret);
+}
+
+static const struct lockstep_layout *message_layout(const struct type *type, uint32_t kind, struct word name)
+{
+    static const struct lockstep_layout *const controls[] = {&layout_of_resume, &layout_of_restart, &layout_of_end};
+    if (kind == LOCKSTEP_TIMER) return &layout_of_timer;
+    if (kind == LOCKSTEP_FAULT) return &layout_of_fault;
+    for (size_t i = 0; kind == ENVELOPE_CONTROL && i < sizeof controls / sizeof controls[0]; i++)
+        if (word_is(name, controls[i]->name)) return controls[i];
+    for (const struct lockstep_rule *rule = type->behaviour->rules; rule->kind != 0; rule++)
+        if (rule->kind == kind && word_is(name, rule->message->name)) return rule->message;
+    return NULL;
+}
+
+int32_t message_read(struct entities *e, struct scan *scan, struct envelope *envelope)
+{
+    if (address_check_type(e, &envelope->to) != 0) return LOCKSTEP_NO_SUCH_NAME;
+    if (envelope->kind == ENVELOPE_REPLY) return REFUSE(e, LOCKSTEP_NO_RULE, "no client waits for this reply; drop it");
+    const struct type *type = &e->types[envelope->to.type];
+    struct word name = scan_word(scan);
+    envelope->layout = message_layout(type, envelope_rule_kind(envelope), name);
+    if (envelope->layout != NULL) return scan_record(scan, envelope->layout, &e->message) ? 0 : LOCKSTEP_MALFORMED;
+    if (envelope->kind == ENVELOPE_CONTROL)
+        return REFUSE(e, LOCKSTEP_MALFORMED, "there is no `%.*s`; write .resume, .restart or .end", WORD_SHOWN(name));
+    if (envelope->kind == LOCKSTEP_RETURN)
+        return REFUSE(e, LOCKSTEP_NO_RULE, "%s has no rule for a returned `%.*s`", type->behaviour->type,
+                      WORD_SHOWN(name));
+    why_say(e->why, "%s has no %s `%.*s`; it takes", type->behaviour->type,
+            envelope->kind == LOCKSTEP_QUERY ? "query" : "message", WORD_SHOWN(name));
+    type_name_messages(e, envelope, LOCKSTEP_ANY);
+    if (scan->is_kept) return LOCKSTEP_NO_RULE;
+    return name.bytes > 0 ? LOCKSTEP_NO_SUCH_NAME : LOCKSTEP_MALFORMED;
+}
+
+int32_t message_read_kept(struct entities *e, struct word message, struct envelope *envelope)
+{
+    struct scan scan = scan_of(message.text, message.bytes, e->why);
+    scan.is_kept = true;
+    scan.ignores_required = envelope->kind != ENVELOPE_ANSWER; /* only a worker writes a kept text itself */
+    if (envelope->to.type != TYPE_UNKNOWN) scan.renamed = e->types[envelope->to.type].behaviour->renamed;
+    return message_read(e, &scan, envelope);
+}
+
+struct amount {
+    uint64_t count;
+};
+LOCKSTEP_LAYOUT(amount, count);
+
+int32_t message_read_count(struct scan *scan, uint64_t *ret)
+{
+    struct amount amount;
+    if (!scan_record(scan, &amount_layout, &amount)) return LOCKSTEP_MALFORMED;
+    *ret = amount.count != 0 ? amount.count : UINT64_MAX;
+    return 0;
+}
+
+struct word message_format(struct entities *e, const struct lockstep_layout *layout)
+{
+    return word_between(e->text, format_message(e->text, layout, &e->message));
+}
+
+static const char *const envelope_kinds[] = {
+    [LOCKSTEP_MESSAGE] = "message", [LOCKSTEP_TIMER] = "timer",     [LOCKSTEP_RETURN] = "returned",
+    [LOCKSTEP_FAULT] = "fault",     [ENVELOPE_CONTROL] = "control", [ENVELOPE_ANSWER] = "answer",
+    [LOCKSTEP_QUERY] = "query",     [ENVELOPE_REPLY] = "reply",
+};
+
+char *envelope_format(char *to, const struct envelope *envelope, int32_t code, struct word message)
+{
+    to = format_word(format_word(to, envelope_kinds[envelope->kind]), " ");
+    to = envelope->from.bytes != 0 ? format_address(to, &envelope->from) : format_word(to, "-");
+    to = format_address(format_word(to, " "), &envelope->to);
+    to = format_number(format_word(to, " "), (uint32_t)(envelope->kind == LOCKSTEP_RETURN ? envelope->code : code));
+    to = format_word(to, " ");
+    return mempcpy(to, message.text, message.bytes);
+}
+
+struct word envelope_read(struct entities *e, struct word text, uint64_t incarnation, struct envelope *ret)
+{
+    struct scan scan = scan_of(text.text, text.bytes, e->why);
+    struct word kind = scan_word(&scan);
+    envelope_begin(ret, LOCKSTEP_MESSAGE, NULL);
+    ret->incarnation = incarnation;
+    while (ret->kind < ENVELOPE_ANSWER && !word_is(kind, envelope_kinds[ret->kind])) ret->kind++;
+    address_read_kept(e, scan_word(&scan), &ret->from);
+    address_read_kept(e, scan_word(&scan), &ret->to);
+    uint16_t code = (uint16_t)word_to_number(scan_word(&scan));
+    if (ret->kind == LOCKSTEP_RETURN) ret->code = code;
+    return scan_rest(&scan);
+}
+
+char *message_format_carried(struct entities *e, char *to, const struct envelope *envelope, uint64_t caused,
+                             struct word message)
+{
+    to = format_word(format_number(format_word(format_number(to, envelope->incarnation), " "), caused), " ");
+    /* Source: Knuth, "Estimating the efficiency of backtrack programs" (1975): the product of the branchings on one path. */
+    struct cause *cause = &e->dispatcher.cause;
+    const uint64_t branches = MIN(MAX(cause->messages - cause->arrived, 1), UINT32_MAX);
+    to = format_word(format_number(to, MIN(MAX(cause->fan_out, 1) * branches, UINT32_MAX)), " ");
+    if (cause->cascade == 0) cause->cascade = e->metadata.caused * (SHARDS_MAX + 1) + e->metadata.shard.number;
+    to = format_word(format_number(to, cause->cascade), " ");
+    return format_word(format_word(envelope_format(to, envelope, 0, message), "\t"), e->client);
+}
+
+bool message_read_carried(struct entities *e, struct word text, struct envelope *ret, struct word *ret_message)
+{
+    uint64_t incarnation = word_to_number(word_split(&text, ' ')), caused = word_to_number(word_split(&text, ' '));
+    uint64_t fan_out = word_to_number(word_split(&text, ' ')), cascade = word_to_number(word_split(&text, ' '));
+    *ret_message = envelope_read(e, word_split(&text, '\t'), incarnation, ret);
+    if (ret->to.bytes == 0 || ret_message->bytes > LOCKSTEP_WORD_BYTES + RECORD_TEXT_BYTES_MAX ||
+        word_before(*ret_message, 0).bytes != ret_message->bytes || text.bytes >= sizeof e->kept_client)
+        return false;
+    *(char *)mempcpy(e->kept_client, text.text, text.bytes) = 0;
+    e->client = e->kept_client;
+    e->dispatcher.cause.messages = e->dispatcher.cause.arrived = MIN(caused, CAUSE_FILLED_STATE);
+    e->dispatcher.cause.fan_out = MIN(fan_out, UINT32_MAX);
+    e->dispatcher.cause.cascade = cascade;
+    cause_match_cascade(e, &e->dispatcher.cause);
+    return true;
+}

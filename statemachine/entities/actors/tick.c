@@ -1,0 +1,233 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* tick.c - runs the timers that are due and the messages that wait, and searches for one of them that breaks the machine.
+ *
+ * A tick that crashes is skipped as a whole, so its work stays due. In the search, each tick therefore does only the work
+ * that the tick before has named, and all messages that follow from it wait. If that tick is skipped, too, then the named work
+ * is to blame.
+ * Rules, worded in README.md: Y11 timer-of-the-phase; Y12 bounded-ticks; Y26 quota; Y28 rewind. */
+#include <xxhash.h>
+
+#include "statemachine/entities/entities_internal.h"
+
+enum { TICK_WORK_MAX = 4096 };
+
+/* The oldest work. */
+struct work {
+    const struct rows *timers; /* whose earliest timer this is; NULL = the work is the first waiting message */
+    uint64_t due_ns;
+};
+
+static struct work tick_next_timer(const struct entities *e)
+{
+    bool is_entity = rows_due_ns(e->rows) < rows_due_ns(e->system_rows) && !usage_is_above_twice(e);
+    const struct rows *timers = is_entity ? e->rows : e->system_rows;
+    return (struct work){timers, rows_due_ns(timers)};
+}
+
+uint64_t tick_timer_ns(const struct entities *e)
+{
+    return tick_next_timer(e).due_ns;
+}
+
+static uint32_t work_bucket(const struct entities *e, struct work work)
+{
+    if (work.timers == NULL) return e->metadata.waiting.first % BUCKETS;
+    const struct row *row = rows_earliest(work.timers);
+    return work.timers == e->rows ? bucket_of_key(row_key(row), row->key_bytes)
+                                  : system_row_bucket(row->type, row_key(row), row->key_bytes) % BUCKETS;
+}
+
+/* SH7: while the oldest work is that of a bucket that is being packed or unpacked, all work waits. */
+static struct work tick_next(const struct entities *e)
+{
+    struct work next = tick_next_timer(e);
+    uint64_t message_ns = waiting_since_ns(e);
+    if (message_ns < e->metadata.waiting_due_ns && usage_is_above_twice(e)) message_ns = e->metadata.waiting_due_ns;
+    if (message_ns < next.due_ns) next = (struct work){NULL, message_ns};
+    if (e->shards != NULL && next.due_ns != NEVER && !bucket_is_served(e, work_bucket(e, next))) next.due_ns = NEVER;
+    return next;
+}
+
+uint64_t tick_due_ns(const struct entities *e)
+{
+    if (e->shards != NULL && e->shards->busy_count > 0) return e->time_ns;
+    uint64_t work_ns = tick_next(e).due_ns, kept_ns = kept_due_ns(e);
+    return work_ns < kept_ns ? work_ns : kept_ns;
+}
+
+static bool tick_find_work(const struct entities *e, struct work *ret)
+{
+    *ret = tick_next(e);
+    return ret->due_ns <= e->time_ns && !entities_have_failed(e);
+}
+
+/* Set the timer of an entity that has had no successful turn. */
+static void tick_set_timer(struct entities *e, const struct address *address, uint64_t due_ns, uint8_t condition)
+{
+    struct slot slot = entity_find(e, address);
+    entity_load(e, slot.type, slot.row);
+    entity_store(e, address, &slot, (struct row){.due_ns = due_ns, .phase = slot.row->phase, .condition = condition});
+}
+
+/* Keep a timer that has failed, for this incarnation alone (Y25). The reason is in `why`. */
+static void tick_keep_timer(struct entities *e, struct envelope *envelope, int32_t code)
+{
+    e->metadata.caused++;
+    if (envelope->incarnation == 0) envelope->incarnation = sender_hold(e, &envelope->to, 1);
+    dead_letters_add(e, envelope, code, message_format(e, envelope->layout));
+}
+
+static void tick_entity(struct entities *e, const struct row *row, bool is_blamed)
+{
+    struct envelope envelope;
+    envelope_begin(&envelope, LOCKSTEP_TIMER, &layout_of_timer);
+    address_of_row(e, row, &envelope.to);
+    strcpy((char *)&e->message, e->types[row->type].behaviour->phases[row->phase]);
+    if (row->condition != CONDITION_RUNNING) {
+        tick_set_timer(e, &envelope.to, NEVER, CONDITION_OVERDUE);
+    } else if (is_blamed) {
+        e->types[row->type].faults++;
+        tick_set_timer(e, &envelope.to, NEVER, CONDITION_RUNNING);
+        tick_keep_timer(
+            e, &envelope,
+            REFUSE(e, LOCKSTEP_FAULTED, "this timer broke the machine, and is off; see `lockstep machine skipped`"));
+    } else {
+        int32_t code = turn_take(e, &envelope);
+        if (code == 0) return;
+        if (code == LOCKSTEP_FAULTED && e->types[envelope.to.type].behaviour->on_fault == LOCKSTEP_RESTART)
+            envelope.incarnation = INCARNATION_ENDED;
+        tick_keep_timer(e, &envelope, code);
+        row = entity_find(e, &envelope.to).row;
+        if (row != NULL && row->due_ns <= e->time_ns)
+            tick_set_timer(e, &envelope.to, entity_repeat_ns(e, row), row->condition);
+    }
+}
+
+static void tick_deliver(struct entities *e, const void *is_blamed)
+{
+    waiting_deliver_first(e, *(const bool *)is_blamed);
+    dispatcher_drain(e, e->metadata.search.ticks_left == 0);
+}
+
+/* Y26: whether the oldest message must go on waiting. An answer waits because it would add more than its job took. The test
+ * would now count the answer's own text as a saving, so the answer is not tested again. */
+static bool tick_holds_message(struct entities *e)
+{
+    const bool is_blamed = false;
+    if (e->metadata.search.ticks_left != 0 || !usage_is_above_twice(e)) return false;
+    if (usage_can_take_dead_letters(e) && waiting_ends_first_cause(e)) return false;
+    return waiting_first_is_answer(e) || usage_would_grow(e, tick_deliver, &is_blamed);
+}
+
+/* A message that lacks only the rest of this tick's budget is tried again by the next tick. */
+static void tick_message(struct entities *e, bool is_blamed)
+{
+    const char *client = e->client;
+    if (tick_holds_message(e))
+        e->metadata.waiting_due_ns = e->time_ns + (e->turns == 0 ? LOCKSTEP_SECONDS(1) : 1);
+    else
+        tick_deliver(e, &is_blamed);
+    e->client = client;
+}
+
+static void tick_do(struct entities *e, struct work work, bool is_blamed)
+{
+    const struct row *row = work.timers != NULL ? rows_earliest(work.timers) : NULL;
+    if (row == NULL)
+        tick_message(e, is_blamed);
+    else if (work.timers == e->rows)
+        tick_entity(e, row, is_blamed);
+    else if (row->type == SYSTEM_ROW_JOB)
+        jobs_timer(e, row, is_blamed);
+    else
+        replies_timer(e, row);
+    dispatcher_drain(e, e->metadata.search.ticks_left == 0);
+}
+
+/* A number that tells this work from other work, also in another version. */
+static uint64_t tick_mark(const struct entities *e, struct work work)
+{
+    if (work.timers == NULL) return e->metadata.waiting.first;
+    const struct row *row = rows_earliest(work.timers);
+    const char *type = work.timers == e->rows ? e->types[row->type].behaviour->type : "";
+    return XXH3_64bits_withSeed(row_key(row), row->key_bytes, XXH3_64bits(type, strlen(type))) ^ row->due_ns;
+}
+
+static void tick_search(struct entities *e, bool follows_skip)
+{
+    struct search *search = &e->metadata.search;
+    struct work work;
+    if (search->ticks_left == 0) {
+        search->ticks_left = TICK_WORK_MAX;
+    } else if (tick_find_work(e, &work) && search->suspect == tick_mark(e, work)) {
+        tick_do(e, work, follows_skip);
+        search->ticks_left--;
+    }
+    if (search->ticks_left != 0 && tick_find_work(e, &work))
+        search->suspect = tick_mark(e, work);
+    else
+        *search = (struct search){0};
+}
+
+void tick_run(struct entities *e, bool follows_skip)
+{
+    struct work work;
+    e->tick_ns = e->time_ns;
+    kept_forget(e);
+    if (e->shards != NULL && e->shards->busy_count > 0) moves_step(e);
+    if (e->metadata.search.ticks_left != 0 || follows_skip) {
+        tick_search(e, follows_skip);
+        return;
+    }
+    for (unsigned i = 0; i < TICK_WORK_MAX && dispatcher_has_budget(e) && tick_find_work(e, &work); i++)
+        tick_do(e, work, false);
+}
+
+/* --- a rewind of log time --- */
+
+struct rewind {
+    const struct entities *e;
+    uint64_t old_ns;
+};
+
+/* Y28: the state does not say whether a timer was set by the wrong time. So a timer moves only if it would otherwise wait longer
+ * than its period, and more than twice the time that it had left. */
+static uint64_t rewind_timer_ns(const struct rewind *rewind, uint64_t due_ns, uint64_t period_ns)
+{
+    uint64_t now_ns = rewind->e->time_ns, left_ns = due_ns > rewind->old_ns ? due_ns - rewind->old_ns : 0;
+    if (due_ns == NEVER || due_ns <= now_ns || left_ns >= rewind->old_ns - now_ns) return due_ns;
+    uint64_t wait_ns = 2 * left_ns > period_ns ? 2 * left_ns : period_ns;
+    return wait_ns < due_ns - now_ns ? now_ns + wait_ns : due_ns;
+}
+
+static uint64_t rewind_entity(void *context, const struct row *row, char *record)
+{
+    const struct rewind *rewind = context;
+    const struct lockstep_rule *rule = rewind->e->types[row->type].timers[row->phase];
+    (void)record;
+    return rewind_timer_ns(rewind, row->due_ns, rule != NULL ? rule->after_ns : 0);
+}
+
+static uint64_t rewind_system_row(void *context, const struct row *row, char *record)
+{
+    const struct rewind *rewind = context;
+    if (row->type == SYSTEM_ROW_PENDING) return replies_rewind(rewind->e, rewind->old_ns, record, row->record_bytes);
+    if (row->type == SYSTEM_ROW_JOB) jobs_rewind(rewind->e, record, row->record_bytes);
+    if (row->type == SYSTEM_ROW_WAITING) waiting_rewind(rewind->e, record, row->record_bytes);
+    return rewind_timer_ns(rewind, row->due_ns, 0);
+}
+
+uint64_t tick_rewind_row(const struct entities *e, uint64_t old_ns, const struct row *head, char *record)
+{
+    return (head->type < SYSTEM_ROW_FIRST ? rewind_entity : rewind_system_row)(&(struct rewind){e, old_ns}, head,
+                                                                               record);
+}
+
+void tick_rewind(struct entities *e, uint64_t old_ns)
+{
+    struct rewind rewind = {e, old_ns};
+    rows_change_all(e->rows, rewind_entity, &rewind);
+    rows_change_all(e->system_rows, rewind_system_row, &rewind);
+    e->metadata.waiting_due_ns = e->tick_ns = 0;
+    for (struct type *type = e->types; type < e->types + e->type_count; type++) type->quiet_until_ns = 0;
+}

@@ -1,0 +1,174 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* waiting.c - messages beyond the budget of their command wait in the state, oldest first, until a tick delivers them.
+ *
+ * A waiting message is a system row: a struct waiting_head and the text of envelope_format(). While messages of a
+ * command or a timer wait, a second system row holds their struct cause, so that a cycle ends although it is spread
+ * over many ticks.
+ * Rules, worded in README.md: Y5 the-rest-waits; Y7 order-of-a-pair; Y12 bounded-ticks. */
+#include <stdio.h>
+
+#include "statemachine/entities/entities_internal.h"
+
+struct waiting_head {
+    struct links links;
+    uint64_t since_ns, cause, incarnation;
+};
+
+/* Nearly the usage of a system row with this text. */
+static uint64_t waiting_size(struct word text)
+{
+    return sizeof(struct row) + sizeof(uint64_t) + sizeof(struct waiting_head) + text.bytes;
+}
+
+static uint32_t waiting_bucket(const struct envelope *envelope)
+{
+    return address_bucket(envelope->from.bytes != 0 ? &envelope->from : &envelope->to);
+}
+
+void waiting_add(struct entities *e, const struct envelope *envelope, struct word message)
+{
+    struct cause *cause = &e->dispatcher.cause;
+    if (cause->number == 0) {
+        *cause = (struct cause){.number = system_row_new_number(e, SYSTEM_ROW_CAUSE),
+                                .messages = cause->messages,
+                                .fan_out = cause->fan_out,
+                                .arrived = cause->arrived,
+                                .cascade = cause->cascade};
+        snprintf(cause->client, sizeof cause->client, "%s", e->client);
+    }
+    cause->waiting++;
+    uint64_t number = system_row_new_number_in(e, SYSTEM_ROW_WAITING, waiting_bucket(envelope));
+    struct waiting_head head = {list_append(e, &e->metadata.waiting, SYSTEM_ROW_WAITING, 0, number), e->time_ns,
+                                cause->number, envelope->incarnation};
+    char *end = envelope_format(e->line, envelope, 0, message);
+    system_row_store(e, SYSTEM_ROW_WAITING, number, &head, sizeof head, word_between(e->line, end), NEVER);
+    cause->waiting_bytes += waiting_size(word_between(e->line, end));
+    sender_count_waiting(e, &envelope->from, 1);
+}
+
+void cause_match_cascade(struct entities *e, struct cause *cause)
+{
+    uint64_t *ended = &e->metadata.shard.ended[cause->cascade % CASCADES_ENDED];
+    if (cause->cascade != 0 && cause->messages >= CAUSE_FILLED_STATE) *ended = cause->cascade;
+    if (cause->cascade != 0 && cause->cascade == *ended) cause->messages = CAUSE_FILLED_STATE;
+}
+
+void waiting_leave_cause(struct entities *e)
+{
+    struct cause *cause = &e->dispatcher.cause;
+    if (cause->number != 0 && cause->waiting != 0)
+        system_row_write(e, SYSTEM_ROW_CAUSE, NUMBER_KEY(cause->number), cause,
+                         offsetof(struct cause, client) + strlen(cause->client));
+    else if (cause->number != 0)
+        system_row_remove(e, SYSTEM_ROW_CAUSE, NUMBER_KEY(cause->number));
+    cause_end(cause);
+}
+
+void waiting_rewind(const struct entities *e, char *record, size_t bytes)
+{
+    struct waiting_head head;
+    if (bytes < sizeof head) return;
+    memcpy(&head, record, sizeof head);
+    if (head.since_ns > e->time_ns) head.since_ns = e->time_ns;
+    memcpy(record, &head, sizeof head);
+}
+
+uint64_t waiting_since_ns(const struct entities *e)
+{
+    struct waiting_head head;
+    uint64_t first = e->metadata.waiting.first;
+    return first != 0 && system_row_read(e, SYSTEM_ROW_WAITING, NUMBER_KEY(first), &head, sizeof head) ? head.since_ns
+                                                                                                       : NEVER;
+}
+
+bool waiting_first_is_answer(struct entities *e)
+{
+    struct waiting_head head;
+    struct envelope envelope;
+    struct word text;
+    (void)system_row_load(e, SYSTEM_ROW_WAITING, e->metadata.waiting.first, &head, sizeof head, &text);
+    (void)envelope_read(e, text, head.incarnation, &envelope);
+    return envelope.kind == ENVELOPE_ANSWER;
+}
+
+bool waiting_ends_first_cause(struct entities *e)
+{
+    struct waiting_head head;
+    struct cause cause;
+    (void)system_row_read(e, SYSTEM_ROW_WAITING, NUMBER_KEY(e->metadata.waiting.first), &head, sizeof head);
+    (void)system_row_read(e, SYSTEM_ROW_CAUSE, NUMBER_KEY(head.cause), &cause, sizeof cause);
+    cause_match_cascade(e, &cause);
+    if (cause.messages > e->metadata.limits.messages || cause.messages >= CAUSE_FILLED_STATE) return true;
+    if (!usage_is_too_much_for_one(e, cause.waiting_bytes, cause.fan_out)) return false;
+    cause.messages = CAUSE_FILLED_STATE;
+    system_row_write(e, SYSTEM_ROW_CAUSE, NUMBER_KEY(head.cause), &cause, sizeof cause);
+    return true;
+}
+
+/* Take a message out of the state, and make its cause the present cause. Returns the message, which is in e->text. */
+static struct word waiting_take(struct entities *e, uint64_t number, struct envelope *ret)
+{
+    struct cause *cause = &e->dispatcher.cause;
+    struct waiting_head head;
+    struct word text;
+    (void)system_row_load(e, SYSTEM_ROW_WAITING, number, &head, sizeof head, &text);
+    list_remove(e, &e->metadata.waiting, SYSTEM_ROW_WAITING, 0, head.links);
+    system_row_remove(e, SYSTEM_ROW_WAITING, NUMBER_KEY(number));
+    (void)system_row_read(e, SYSTEM_ROW_CAUSE, NUMBER_KEY(head.cause), cause, sizeof *cause);
+    cause->client[sizeof cause->client - 1] = 0;
+    cause_match_cascade(e, cause);
+    struct word message = envelope_read(e, text, head.incarnation, ret);
+    cause->waiting--;
+    cause->waiting_bytes -= waiting_size(text);
+    sender_count_waiting(e, &ret->from, -1);
+    return message;
+}
+
+void waiting_deliver_first(struct entities *e, bool is_blamed)
+{
+    struct envelope envelope;
+    struct word message = waiting_take(e, e->metadata.waiting.first, &envelope);
+    e->client = e->dispatcher.cause.client;
+    if (e->shards != NULL && outbox_must_take(e, &envelope))
+        outbox_add(e, &envelope, message);
+    else
+        dispatcher_deliver_kept(e, &envelope, message, is_blamed);
+}
+
+char *waiting_pack(struct entities *e, char *to, uint64_t number, uint32_t bucket)
+{
+    struct envelope envelope;
+    if (number % BUCKETS != bucket) return NULL;
+    struct word message = waiting_take(e, number, &envelope);
+    e->client = e->dispatcher.cause.client;
+    to = message_format_carried(e, to, &envelope, e->dispatcher.cause.messages, message);
+    waiting_leave_cause(e);
+    e->client = "";
+    e->metadata.settled++;
+    return to;
+}
+
+void waiting_unpack(struct entities *e, struct word item, uint32_t bucket)
+{
+    struct envelope envelope;
+    struct word message;
+    if (message_read_carried(e, item, &envelope, &message) && waiting_bucket(&envelope) == bucket) {
+        waiting_add(e, &envelope, message);
+        e->metadata.caused++;
+    }
+    waiting_leave_cause(e);
+    e->client = "";
+}
+
+static char *waiting_format(struct entities *e, char *to, uint64_t number)
+{
+    struct waiting_head head;
+    struct word text;
+    (void)system_row_load(e, SYSTEM_ROW_WAITING, number, &head, sizeof head, &text);
+    return mempcpy(format_word(format_number(to, head.since_ns), " "), text.text, text.bytes);
+}
+
+int32_t waiting_list(struct entities *e, struct scan *scan)
+{
+    return list_query(e, scan, &e->metadata.waiting, SYSTEM_ROW_WAITING, waiting_format);
+}

@@ -1,0 +1,130 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* json.h - reads and writes the text of commands: words, and records as JSON objects. Pure functions; any thread.
+ * The layout leads the reader, so nothing is allocated, and all 64 bits of a number are kept. Source: RFC 8259. */
+#ifndef LOCKSTEP_STATEMACHINE_ENTITIES_RECORDS_JSON_H
+#define LOCKSTEP_STATEMACHINE_ENTITIES_RECORDS_JSON_H
+
+#include <string.h>
+
+#include "statemachine/entities/records/decimal.h"
+#include "statemachine/entities/records/record.h"
+
+/* A record as JSON, with space for some words and a `why`. */
+enum { LINE_BYTES_MAX = RECORD_TEXT_BYTES_MAX + 3072 };
+
+/* Untrusted text, which need not end with a 0. A function that returns false has written the reason to `why`. */
+struct scan {
+    const char *begin, *at, *end;
+    char *why;
+    /* Another version may have written the text. So a field may have a former name from the list `renamed` of a behaviour,
+     * which may be NULL, and an unknown field is passed if it is 0 or empty. */
+    bool is_kept;
+    const char *renamed;
+    bool ignores_required;
+    uint8_t quotes; /* the text is the content of a string, inside so many strings */
+};
+
+struct word {
+    const char *text;
+    size_t bytes; /* 0 = the text has no more words */
+};
+
+/* For "%.*s": at most 60 bytes, which end between two characters. */
+#define WORD_SHOWN(word) word_shown_bytes(word), (word).text
+static inline int word_shown_bytes(struct word word)
+{
+    size_t bytes = word.bytes < 60 ? word.bytes : 60;
+    while (bytes > 57 && bytes < word.bytes && (word.text[bytes] & 0xc0) == 0x80) bytes--;
+    return (int)bytes;
+}
+
+static inline struct word word_of(const char *text)
+{
+    return (struct word){text, strlen(text)};
+}
+
+static inline struct word word_between(const char *begin, const char *end)
+{
+    return (struct word){begin, (size_t)(end - begin)};
+}
+
+/* The text before the first `mark`, or the whole text. */
+static inline struct word word_before(struct word word, char mark)
+{
+    const char *end = memchr(word.text, mark, word.bytes);
+    return end != NULL ? word_between(word.text, end) : word;
+}
+
+/* Split off the text before the separator, or all of it. */
+static inline struct word word_split(struct word *rest, char separator)
+{
+    const char *found = rest->bytes > 0 ? memchr(rest->text, separator, rest->bytes) : NULL;
+    struct word first = {rest->text, found != NULL ? (size_t)(found - rest->text) : rest->bytes};
+    *rest = found != NULL ? (struct word){found + 1, rest->bytes - first.bytes - 1} : word_of("");
+    return first;
+}
+
+/* The number with these decimal digits; 0 = the word is no number of 64 bits, or begins with a 0. */
+uint64_t word_to_number(struct word word);
+
+static inline struct scan scan_of(const void *text, size_t bytes, char *why)
+{
+    return (struct scan){.begin = text, .at = text, .end = (const char *)text + bytes, .why = why};
+}
+
+/* Words are short, so the plain loops here are faster than calls into the C library. */
+
+/* Pass blanks, which include all control characters. Returns whether nothing else is left. */
+static inline bool scan_is_at_end(struct scan *scan)
+{
+    while (scan->at < scan->end && (unsigned char)*scan->at <= ' ') scan->at++;
+    return scan->at == scan->end;
+}
+
+/* The next word, which ends at a blank or a '{'. */
+static inline struct word scan_word(struct scan *scan)
+{
+    (void)scan_is_at_end(scan);
+    const char *begin = scan->at, *at = begin;
+    while (at < scan->end && (unsigned char)*at > ' ' && *at != '{') at++;
+    scan->at = at;
+    return (struct word){begin, (size_t)(at - begin)};
+}
+
+/* All that is left after blanks. */
+static inline struct word scan_rest(struct scan *scan)
+{
+    (void)scan_is_at_end(scan);
+    return word_between(scan->at, scan->end);
+}
+
+static inline bool word_is(struct word word, const char *name)
+{
+    size_t i = 0;
+    while (i < word.bytes && name[i] != 0 && name[i] == word.text[i]) i++;
+    return i == word.bytes && name[i] == 0;
+}
+
+/* Read the rest of the text: nothing, or an object. A field that is missing or null is 0. Any value may also be written as a
+ * string, such as "7", "true", "1,2,3" or a string with JSON in it, so a client need not know the layout. */
+bool scan_record(struct scan *scan, const struct lockstep_layout *layout, void *ret_record);
+/* For a client, which has no layout: the next field of an object. The value stays JSON. */
+bool scan_any_field(struct scan *scan, struct word *ret_name, struct word *ret_value);
+/* The same for all fields. Returns whether the rest of the text is such an object. Gives no reason. */
+bool scan_any_record(struct scan *scan);
+/* Read a string into `capacity` bytes, with a final 0. to: NULL = only pass the string. Gives no reason. */
+bool scan_string(struct scan *scan, char *to, uint32_t capacity);
+
+/* These write no final 0, and return the end of their text. A byte that is not UTF-8 becomes \udc80 to \udcff, as in Python's
+ * PEP 383; scan_record() reads that back. */
+char *format_string(char *to, const char *text);
+char *format_record(char *to, const struct lockstep_layout *layout, const void *record);
+char *format_message(char *to, const struct lockstep_layout *layout, const void *record); /* the name, and the record */
+
+static inline char *format_word(char *to, const char *word)
+{
+    while (*word != 0) *to++ = *word++;
+    return to;
+}
+
+#endif

@@ -1,0 +1,101 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* entity.c - moves an entity's record between its row and e->record, and tells watchers of changes. */
+#include <inttypes.h>
+
+#include "statemachine/entities/entities_internal.h"
+
+enum { ENTITIES_MAX_DEFAULT = 100000000 };
+
+struct slot entity_find(const struct entities *e, const struct address *address)
+{
+    struct word key = address_key(address);
+    return rows_find(e->rows, address->type, key.text, key.bytes);
+}
+
+void entity_load(struct entities *e, uint8_t type, const struct row *row)
+{
+    memset(&e->record, 0, e->types[type].behaviour->record->bytes);
+    if (row != NULL) memcpy(&e->record, row_record(row), row->record_bytes);
+}
+
+static char *entity_format_as(const struct entities *e, char *to, const struct row *head, const char *condition,
+                              uint64_t epoch)
+{
+    const struct lockstep_behaviour *behaviour = e->types[head->type].behaviour;
+    to = format_word(format_word(to, behaviour->phases[head->phase]), condition);
+    to = format_number(to, head->due_ns != NEVER ? head->due_ns : 0);
+    *to++ = ' ';
+    if (epoch != 0) to = format_word(format_number(to, epoch), " ");
+    return format_record(to, behaviour->record, &e->record);
+}
+
+static const char *entity_condition(const struct row *head)
+{
+    return head->condition == CONDITION_RUNNING ? " running " : " stopped ";
+}
+
+char *entity_format(const struct entities *e, char *to, const struct row *head)
+{
+    return entity_format_as(e, to, head, entity_condition(head), 0);
+}
+
+/* SH12: an event names the epoch of a bucket that has moved. */
+static uint64_t entity_epoch(const struct entities *e, const struct slot *slot)
+{
+    return e->shards != NULL ? e->shards->buckets[slot_bucket(slot)].epoch : 0;
+}
+
+/* The event is in e->line. */
+static void entity_announce(struct entities *e, const struct address *address, const char *end)
+{
+    e->events->event(e->events, address->text, address->bytes, e->line, (size_t)(end - e->line));
+}
+
+void entity_store(struct entities *e, const struct address *address, const struct slot *slot, struct row head)
+{
+    head.type = slot->type;
+    head.key_bytes = slot->key_bytes;
+    head.record_bytes = record_stored_bytes(e->types[slot->type].behaviour->record, &e->record);
+    if (slot->row != NULL && slot->row->record_bytes == head.record_bytes &&
+        memcmp(row_record(slot->row), &e->record, head.record_bytes) == 0 && memcmp(slot->row, &head, sizeof head) == 0)
+        return;
+    if (e->types[slot->type].index_count > 0) indexes_update(e, slot, &head);
+    rows_put(e->rows, slot, head, &e->record);
+    if (e->events != NULL)
+        entity_announce(e, address,
+                        entity_format_as(e, e->line, &head, entity_condition(&head), entity_epoch(e, slot)));
+}
+
+void entity_remove(struct entities *e, const struct address *address, const struct slot *slot, uint8_t phase)
+{
+    struct row head = {.due_ns = NEVER, .type = slot->type, .phase = phase};
+    indexes_update(e, slot, NULL);
+    rows_remove(e->rows, slot);
+    sender_end(e, address);
+    replies_end(e, address);
+    if (e->events != NULL)
+        entity_announce(e, address, entity_format_as(e, e->line, &head, " ended ", entity_epoch(e, slot)));
+}
+
+uint64_t entity_timer_ns(const struct entities *e, uint8_t type, uint32_t phase)
+{
+    const struct lockstep_rule *rule = e->types[type].timers[phase];
+    return rule != NULL && rule->after_ns != 0 ? e->time_ns + rule->after_ns : NEVER;
+}
+
+uint64_t entity_repeat_ns(const struct entities *e, const struct row *row)
+{
+    uint64_t next_ns = entity_timer_ns(e, row->type, row->phase);
+    if (row->due_ns > e->time_ns) return row->due_ns != NEVER ? row->due_ns : next_ns; /* a dead letter, sent again */
+    return next_ns != NEVER ? next_ns - (e->time_ns - row->due_ns) % (next_ns - e->time_ns) : NEVER;
+}
+
+int32_t entity_check_space(struct entities *e, const struct slot *slot)
+{
+    const struct lockstep_behaviour *behaviour = e->types[slot->type].behaviour;
+    uint64_t limit = behaviour->count_max != 0 ? behaviour->count_max : ENTITIES_MAX_DEFAULT;
+    if (slot->row != NULL || rows_count(e->rows, slot->type) < limit) return 0;
+    return REFUSE(e, LOCKSTEP_TOO_MANY,
+                  "type %s has reached its limit of %" PRIu64 " entities; end some, or upgrade to a higher count_max",
+                  behaviour->type, limit);
+}

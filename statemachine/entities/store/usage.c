@@ -1,0 +1,155 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* usage.c - the size of the state, its quota, and the other limits that an operator can set.
+ * Rule, worded in README.md: Y26 quota. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <sys/param.h>
+
+#include "statemachine/entities/entities_internal.h"
+
+LOCKSTEP_LAYOUT(limits, quota, turns, messages);
+
+enum { BYTES_SMALL = 1 << 20 }; /* every machine has so much to spare, whatever its quota */
+
+uint64_t usage_bytes(const struct entities *e)
+{
+    return rows_used_bytes(e->rows) + rows_used_bytes(e->system_rows) + rows_used_bytes(e->kept_rows) + e->index_bytes;
+}
+
+/* A size class that is full ends the machine. So the quota in force is at most the size at which a store has QUOTA_ROWS rows. */
+static uint64_t usage_quota_bytes(const struct entities *e)
+{
+    enum { QUOTA_ROWS = SIZE_CLASS_ROWS_MAX / 16 * 7 };
+    uint64_t quota = e->metadata.limits.quota != 0 ? e->metadata.limits.quota : e->host->first_quota_bytes;
+    uint64_t rows = MAX(rows_total(e->rows), rows_total(e->system_rows) + rows_total(e->kept_rows));
+    return rows < QUOTA_ROWS / 2 ? quota : MIN(quota, usage_bytes(e) / rows * QUOTA_ROWS);
+}
+
+bool usage_is_above_quota(const struct entities *e)
+{
+    return usage_bytes(e) > usage_quota_bytes(e);
+}
+
+bool usage_is_above_twice(const struct entities *e)
+{
+    return usage_bytes(e) / 2 > usage_quota_bytes(e);
+}
+
+bool usage_keeps_too_much(const struct entities *e)
+{
+    return rows_used_bytes(e->kept_rows) > usage_quota_bytes(e) / 8;
+}
+
+bool usage_would_grow(struct entities *e, void (*work)(struct entities *e, const void *context), const void *context)
+{
+    struct metadata metadata = e->metadata;
+    struct lockstep_replies *events = e->events;
+    uint64_t bytes = usage_bytes(e), index_bytes = e->index_bytes, entities = rows_total(e->rows);
+    uint64_t kept_bytes = rows_used_bytes(e->kept_rows);
+    bool may_keep = !usage_keeps_too_much(e);
+    uint32_t turns = e->turns, steps = e->steps;
+    size_t queued_count = e->dispatcher.count, queued_bytes = buffer_count(&e->dispatcher.records);
+    e->events = NULL;
+    e->is_dry_run = true;
+    rows_begin_undo(e->rows);
+    rows_begin_undo(e->system_rows);
+    rows_begin_undo(e->kept_rows);
+    work(e, context);
+    if (may_keep) bytes += rows_used_bytes(e->kept_rows) - kept_bytes; /* Y33 */
+    bool grows = usage_bytes(e) > bytes && rows_total(e->rows) >= entities;
+    rows_undo(e->rows);
+    rows_undo(e->system_rows);
+    rows_undo(e->kept_rows);
+    e->is_dry_run = false;
+    e->events = events;
+    e->metadata = metadata;
+    e->index_bytes = index_bytes;
+    e->turns = turns;
+    e->steps = steps;
+    e->dispatcher.count = queued_count;
+    buffer_truncate(&e->dispatcher.records, queued_bytes);
+    return grows;
+}
+
+bool usage_has_budget(const struct entities *e)
+{
+    uint64_t bytes = usage_bytes(e) + (e->is_dry_run ? rows_undo_bytes(e->rows) + rows_undo_bytes(e->system_rows) : 0);
+    return bytes < e->begun_bytes + BYTES_SMALL || bytes < e->begun_bytes + BYTES_SMALL + usage_quota_bytes(e) / 8;
+}
+
+/* A cascade has several generations of messages at a time, so its fan-out gets a margin. */
+bool usage_is_too_much_for_one(const struct entities *e, uint64_t bytes, uint64_t fan_out)
+{
+    if (fan_out > 1 && __builtin_mul_overflow(bytes, MIN(fan_out, UINT32_MAX) * 16, &bytes)) return true;
+    return bytes > BYTES_SMALL && bytes > usage_quota_bytes(e) / 2;
+}
+
+bool usage_can_take_dead_letters(const struct entities *e)
+{
+    uint64_t bytes = usage_bytes(e) - MIN(usage_bytes(e), e->metadata.shard.outbox_bytes);
+    return bytes < BYTES_SMALL || bytes / 3 < usage_quota_bytes(e);
+}
+
+bool usage_can_take(const struct entities *e, uint64_t bytes)
+{
+    return usage_bytes(e) + bytes <= usage_quota_bytes(e);
+}
+
+/* Only other shards can empty the outbox. So it counts against a higher limit, and full shards do not block each other. */
+bool usage_holds_deliveries(const struct entities *e)
+{
+    uint64_t bytes = usage_bytes(e), quota = usage_quota_bytes(e);
+    return bytes / 3 > quota || (bytes - MIN(bytes, e->metadata.shard.outbox_bytes)) / 2 > quota;
+}
+
+int32_t usage_refuse(struct entities *e)
+{
+    return REFUSE(e, LOCKSTEP_OVER_QUOTA,
+                  "the state has %" PRIu64 " bytes, its quota is %" PRIu64 ", and this command would add more; see "
+                  "`lockstep state usage`, and delete data or run `lockstep state quota SIZE`",
+                  usage_bytes(e), usage_quota_bytes(e));
+}
+
+struct usage usage_read(const struct entities *e)
+{
+    const struct metadata *metadata = &e->metadata;
+    return (struct usage){
+        .bytes = usage_bytes(e),
+        .index_bytes = e->index_bytes,
+        .quota = usage_quota_bytes(e),
+        .entities = rows_total(e->rows),
+        .jobs = rows_count(e->system_rows, SYSTEM_ROW_JOB) - metadata->failed_jobs,
+        .failed_jobs = metadata->failed_jobs,
+        .dead_letters = metadata->dead_letter_copies,
+        .waiting_messages = rows_count(e->system_rows, SYSTEM_ROW_WAITING),
+        .turns = metadata->limits.turns,
+        .messages = metadata->limits.messages,
+        .caused = metadata->caused,
+        .settled = metadata->settled,
+        .pending_replies = metadata->pending_replies,
+        .kept_replies = rows_total(e->kept_rows),
+    };
+}
+
+LOCKSTEP_LAYOUT(usage, bytes, index_bytes, quota, entities, jobs, failed_jobs, dead_letters, waiting_messages, turns,
+                messages, caused, settled, pending_replies, kept_replies);
+
+int32_t usage_describe(struct entities *e, struct scan *scan)
+{
+    if (!scan_is_at_end(scan)) return REFUSE(e, LOCKSTEP_MALFORMED, ".usage takes no arguments");
+    struct usage usage = usage_read(e);
+    e->reply_end = format_record(e->reply_end, &usage_layout, &usage);
+    return 0;
+}
+
+int32_t usage_set_limits(struct entities *e, struct scan *scan)
+{
+    struct limits wanted, *limits = &e->metadata.limits;
+    if (!scan_record(scan, &limits_layout, &wanted)) return LOCKSTEP_MALFORMED;
+    if (wanted.turns > TURNS_MAX) return REFUSE(e, LOCKSTEP_MALFORMED, "`turns` may be %d at most", TURNS_MAX);
+    if (wanted.quota != 0) limits->quota = wanted.quota;
+    if (wanted.turns != 0) limits->turns = wanted.turns;
+    if (wanted.messages != 0) limits->messages = wanted.messages;
+    e->metadata.waiting_due_ns = 0; /* a message that was held for the old quota is tried at once */
+    return usage_describe(e, scan);
+}

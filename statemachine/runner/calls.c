@@ -1,0 +1,208 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* calls.c - calls of the machine's service: finds their methods, runs steps, and passes responses on in chunks.
+ * Thread: the machine's. Owns: the table of the service, and the output of one step.
+ * Rules, worded in README.md: SV1 table-from-the-runner; SV2 name-in-the-log; SV8 never-backwards; SV9 large-responses. */
+#include <stdlib.h>
+#include <sys/param.h>
+#include <xxhash.h>
+
+#include "statemachine/runner/internal.h"
+
+enum { STEP_KEPT_BYTES_MAX = 4 << 20 }; /* a larger buffer is freed after its step */
+
+void runner_calls_start(struct runner *runner)
+{
+    char why[CHANNEL_TEXT_BYTES_MAX];
+    if (runner->table.service == NULL || runner->stopped) return;
+    size_t count = service_table_encode(runner->table.service, runner->channel.service, why, sizeof why);
+    int rc = count > 0 ? service_table_read(runner->channel.service, count, &runner->service, why, sizeof why)
+                       : LOCKSTEP_EINVAL;
+    if (rc != 0) runner_stop(runner, CAUSE_RETURNED, rc, why);
+    runner->board->service_bytes = count;
+    buffer_open(&runner->step.responses, LOCKSTEP_STEP_BYTES_MAX);
+    buffer_open(&runner->step.cursor, LOCKSTEP_CURSOR_BYTES_MAX);
+}
+
+void runner_calls_close(struct runner *runner)
+{
+    buffer_close(&runner->step.responses);
+    buffer_close(&runner->step.cursor);
+    free(runner->service);
+}
+
+/* --- commands --- */
+
+bool runner_call_stage(struct runner *runner, struct reply *ret_refusal)
+{
+    static const char unknown[] = "the machine's version has no such command";
+    struct run *run = &runner->run;
+    const struct call_view view = call_view_of(run->command.payload, run->command.payload_bytes);
+    const struct service_method *method =
+        service_table_find(runner->service, (struct lockstep_bytes){view.path, view.path_bytes}, false);
+    if (method == NULL || method->kind != LOCKSTEP_METHOD_COMMAND) {
+        *ret_refusal = (struct reply){.code = LOCKSTEP_GRPC_UNIMPLEMENTED,
+                                      .index = run->command.index,
+                                      .position = run->command.position,
+                                      .body = (const uint8_t *)unknown,
+                                      .body_bytes = sizeof unknown - 1};
+        return false;
+    }
+    run->call = run->command;
+    run->call.kind = LOCKSTEP_CALL;
+    run->call.entity = 0;
+    run->call.method = (uint64_t)(method - runner->service->methods);
+    run->call.payload = view.request;
+    run->call.payload_bytes = view.request_bytes;
+    return true;
+}
+
+/* --- the functions of struct lockstep_call --- */
+
+static struct step_run *step_run_of(struct lockstep_call *call)
+{
+    return (struct step_run *)(void *)call;
+}
+
+static void step_keep_text(struct step_run *step, struct lockstep_bytes text)
+{
+    step->result.text = (struct lockstep_bytes){step->text, MIN(text.count, sizeof step->text)};
+    if (text.count > 0) memcpy(step->text, text.at, step->result.text.count);
+}
+
+/* End the call for a reason of lockstep's. The first reason stays. */
+static void step_abort(struct step_run *step, enum lockstep_grpc_status status, const char *why)
+{
+    if (step->result.status != 0) return;
+    step->result.status = (int32_t)status;
+    step->complete_bytes = 0;
+    step_keep_text(step, lockstep_text(why));
+}
+
+static void step_append(struct step_run *step, const void *bytes, size_t count)
+{
+    if (step->result.status != 0 || count == 0) return;
+    if (count > LOCKSTEP_STEP_BYTES_MAX - buffer_count(&step->responses))
+        step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine's response is over 256 MiB; ask for less at a time");
+    else if (!buffer_append(&step->responses, bytes, count))
+        step_abort(step, LOCKSTEP_GRPC_RESOURCE_EXHAUSTED,
+                   "the response does not fit into runner.memory; ask for less at a time");
+}
+
+static bool step_has_begun_response(const struct step_run *step)
+{
+    return buffer_count(&step->responses) > step->complete_bytes;
+}
+
+static void step_add_bytes(struct lockstep_call *call, const void *bytes, size_t count)
+{
+    struct step_run *step = step_run_of(call);
+    if (count > 0 && !step_has_begun_response(step))
+        step_append(step, (uint8_t[STEP_PREFIX_BYTES]){0}, STEP_PREFIX_BYTES);
+    step_append(step, bytes, count);
+}
+
+static void step_send(struct lockstep_call *call)
+{
+    struct step_run *step = step_run_of(call);
+    if (!step->streams && step->complete_bytes > 0)
+        step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine sent two responses to a unary query");
+    if (!step_has_begun_response(step)) step_append(step, (uint8_t[STEP_PREFIX_BYTES]){0}, STEP_PREFIX_BYTES);
+    if (step->result.status != 0) return;
+    uint8_t *prefix = step->responses.memory + step->complete_bytes;
+    size_t count = buffer_count(&step->responses) - step->complete_bytes - STEP_PREFIX_BYTES;
+    for (int i = 0; i < 4; i++) prefix[STEP_PREFIX_BYTES - 1 - i] = (uint8_t)(count >> 8 * i);
+    step->complete_bytes = buffer_count(&step->responses);
+}
+
+static void step_fail(struct lockstep_call *call, int32_t status, const char *message)
+{
+    struct step_run *step = step_run_of(call);
+    if (status <= 0) step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine refused the call without a status above 0");
+    if (step->result.status != 0) return;
+    step->result.status = status;
+    step->result.is_refusal = true;
+    if (!step->streams) step->complete_bytes = 0;
+    step_keep_text(step, lockstep_text(message != NULL ? message : ""));
+}
+
+static void step_resume(struct lockstep_call *call, struct lockstep_bytes cursor, const struct lockstep_bytes *prefix)
+{
+    struct step_run *step = step_run_of(call);
+    buffer_clear(&step->cursor);
+    if (!step->streams)
+        step_abort(step, LOCKSTEP_GRPC_INTERNAL,
+                   "the machine asked for another step of a unary query; write `returns (stream ...)` in the .proto");
+    else if (cursor.count > LOCKSTEP_CURSOR_BYTES_MAX)
+        step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine's cursor is over 256 KiB");
+    else if (cursor.count > 0 && !buffer_append(&step->cursor, cursor.at, cursor.count))
+        step_abort(step, LOCKSTEP_GRPC_UNAVAILABLE, "the machine has no memory for the stream; try again");
+    if (step->result.status != 0) return;
+    step->result.next = prefix != NULL ? STEP_NEXT_AFTER_EVENT : STEP_NEXT_AT_ONCE;
+    step_keep_text(step, prefix != NULL ? *prefix : lockstep_text("")); /* a shorter prefix misses no event */
+}
+
+/* --- steps --- */
+
+static void step_serve(struct runner *runner, const struct step *asked, const struct service_method *method,
+                       const char *client)
+{
+    struct step_run *step = &runner->step;
+    step->streams = method->streams_responses;
+    step->face = (struct lockstep_call){.size = sizeof step->face,
+                                        .method = (uint32_t)(method - runner->service->methods),
+                                        .has_request = asked->has_request,
+                                        .request = asked->request,
+                                        .cursor = asked->cursor,
+                                        .node = asked->node,
+                                        .client = client,
+                                        .cluster_id = runner->cluster_id,
+                                        .age_ns = asked->age_ns,
+                                        .write = step_add_bytes,
+                                        .send = step_send,
+                                        .fail = step_fail,
+                                        .resume = step_resume};
+    runner_enter(runner, CALL_QUERY);
+    int rc = runner->table.serve(runner->machine, &step->face);
+    runner_enter(runner, CALL_NONE);
+    if (rc != 0) step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine's serve() returned an error");
+    if (step_has_begun_response(step) || (!step->streams && step->complete_bytes == 0)) step_send(&step->face);
+}
+
+void runner_step_run(struct runner *runner, const char *client, const uint8_t *query, size_t query_bytes)
+{
+    struct step_run *step = &runner->step;
+    struct step asked;
+    const struct service_method *method =
+        step_read(query, query_bytes, &asked) ? service_table_find(runner->service, asked.path, false) : NULL;
+    step->complete_bytes = 0;
+    step->result = (struct step_chunk){
+        .origin = XXH3_64bits_withSeed(&runner->setup.file, sizeof runner->setup.file, runner->cluster_id) | 1,
+        .position = runner->base.index != 0 ? runner->base.next_position - 1 : 0};
+    step->index = runner->base.index;
+    step->is_pending = true;
+    if (method != NULL && asked.origin != 0 && asked.origin != step->result.origin) method = NULL; /* SV8 */
+    if (method != NULL && method->kind != LOCKSTEP_METHOD_COMMAND && runner->table.serve != NULL)
+        step_serve(runner, &asked, method, client);
+    else
+        step_abort(step, LOCKSTEP_GRPC_UNAVAILABLE, "the machine was upgraded or restored during the call; call again");
+    step->result.total_bytes = (uint32_t)step->complete_bytes;
+}
+
+void runner_step_take_chunk(struct runner *runner, uint8_t *to, struct reply *ret)
+{
+    struct step_run *step = &runner->step;
+    struct step_chunk chunk = step->result;
+    size_t count = MIN(chunk.total_bytes - chunk.offset, STEP_CHUNK_BYTES_MAX);
+    if (count > 0) chunk.responses = (struct lockstep_bytes){buffer_bytes(&step->responses) + chunk.offset, count};
+    step->result.offset += (uint32_t)count;
+    step->is_pending = step->result.offset < chunk.total_bytes;
+    if (!step->is_pending && chunk.next != STEP_NEXT_NONE)
+        chunk.cursor = (struct lockstep_bytes){buffer_bytes(&step->cursor), buffer_count(&step->cursor)};
+    *ret = (struct reply){
+        .index = step->index, .body = to, .body_bytes = step_chunk_write(&chunk, to), .is_partial = step->is_pending};
+    if (step->is_pending) return;
+    buffer_clear(&step->responses);
+    if (step->responses.capacity_bytes <= STEP_KEPT_BYTES_MAX) return;
+    buffer_close(&step->responses);
+    buffer_open(&step->responses, LOCKSTEP_STEP_BYTES_MAX);
+}

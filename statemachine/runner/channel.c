@@ -1,0 +1,267 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* channel.c - see channel.h. */
+#include "statemachine/runner/channel.h"
+
+#include <stdio.h>
+#include <string.h>
+#include <sys/mman.h>
+
+#include <xxhash.h>
+
+#include "base/crc32c.h"
+#include "base/shard_map.h"
+#include "statemachine/entities/records/record.h"
+
+enum {
+    BOARD_BYTES = 256 << 10, /* a multiple of the largest page, so that the mailboxes begin on pages of their own */
+    INBOX_BYTES = 4 * ENTRY_BYTES_MAX,
+    EVENTS_BYTES = 16 << 20,
+    STATE_BYTES = 4 << 20,
+    LINES_BYTES = 64 << 10,
+    WARM_BYTES = 512 << 10,
+    HASH_READS_MAX = 100, /* a machine that keeps overwriting the board must not hold the node */
+};
+static_assert(sizeof(struct channel_board) + sizeof(struct metric_table) + sizeof(struct application) <= BOARD_BYTES,
+              "the mailboxes begin after all three");
+static_assert(EVENT_RECORD_BYTES_MAX + MAILBOX_RECORD_HEADER_BYTES <= EVENTS_BYTES / 2, "every record fits");
+
+size_t channel_bytes(const struct runner_setup *setup)
+{
+    return BOARD_BYTES + INBOX_BYTES + setup->queries_bytes + setup->replies_bytes + EVENTS_BYTES + STATE_BYTES +
+           LINES_BYTES + SERVICE_TABLE_BYTES_MAX;
+}
+
+void channel_prepare(void *memory, const struct runner_setup *setup)
+{
+    *(struct channel_board *)memory = (struct channel_board){.setup = *setup,
+                                                             .answer_from = UINT64_MAX,
+                                                             .outcomes_from = UINT64_MAX,
+                                                             .session_due_ns = UINT64_MAX,
+                                                             .tick_due_ns = UINT64_MAX,
+                                                             .call = CALL_LOAD};
+    channel_at(memory, setup).metrics->count = 0;
+}
+
+static struct mailbox channel_mailbox(struct mailbox_counters *counters, uint8_t **next, uint64_t capacity)
+{
+    struct mailbox box = {.counters = counters, .bytes = *next, .capacity = capacity};
+    *next += capacity;
+    return box;
+}
+
+struct channel channel_at(void *memory, const struct runner_setup *setup)
+{
+    struct channel channel = {.board = memory, .metrics = (void *)((struct channel_board *)memory + 1)};
+    channel.application = (void *)(channel.metrics + 1);
+    uint8_t *next = (uint8_t *)memory + BOARD_BYTES;
+    channel.inbox = channel_mailbox(&channel.board->inbox, &next, INBOX_BYTES);
+    channel.queries = channel_mailbox(&channel.board->queries, &next, setup->queries_bytes);
+    channel.answers = channel_mailbox(&channel.board->answers, &next, setup->replies_bytes);
+    channel.events = channel_mailbox(&channel.board->events, &next, EVENTS_BYTES);
+    channel.state = channel_mailbox(&channel.board->state, &next, STATE_BYTES);
+    channel.lines = channel_mailbox(&channel.board->lines, &next, LINES_BYTES);
+    channel.service = next;
+    channel.inbox.warm_bytes = channel.answers.warm_bytes = channel.events.warm_bytes = WARM_BYTES;
+    channel.queries.warm_bytes = WARM_BYTES;
+    return channel;
+}
+
+void channel_protect(struct channel_board *board)
+{
+    struct channel channel = channel_at(board, &board->setup);
+    (void)mprotect(channel.inbox.bytes, channel.inbox.capacity, PROT_READ);
+    (void)mprotect(channel.queries.bytes, channel.queries.capacity, PROT_READ);
+}
+
+uint32_t channel_base_crc(const struct entry_base *base)
+{
+    const uint64_t words[] = {base->index, base->term, base->crc, base->next_position, base->time_ns};
+    return crc32c(words, sizeof words);
+}
+
+uint64_t channel_request_hash(uint64_t entity, const char *client, const uint8_t *bytes, size_t count)
+{
+    return XXH3_64bits_withSeed(bytes, count, XXH3_64bits_withSeed(client, strlen(client), entity));
+}
+
+bool runner_hashes_differ(const struct runner_hashes *a, const struct runner_hashes *b)
+{
+    bool have_states = (a->state.low | a->state.high) != 0 && (b->state.low | b->state.high) != 0;
+    return memcmp(&a->replies, &b->replies, sizeof a->replies) != 0 ||
+           (have_states && memcmp(&a->state, &b->state, sizeof a->state) != 0);
+}
+
+void hash_board_write(struct hash_board *board, struct runner_hashes hashes)
+{
+    uint64_t number = atomic_load_explicit(&board->published, memory_order_relaxed) + 1;
+    struct hash_slot *slot = &board->slots[number % CHANNEL_HASH_SLOTS];
+    /* release, for each store: a reader that sees a new value here (acquire) also sees the count before it,
+     * and so notices that its slot was overwritten. */
+    atomic_store_explicit(&slot->index, hashes.index, memory_order_release);
+    atomic_store_explicit(&slot->state_low, hashes.state.low, memory_order_release);
+    atomic_store_explicit(&slot->state_high, hashes.state.high, memory_order_release);
+    atomic_store_explicit(&slot->reply_low, hashes.replies.low, memory_order_release);
+    atomic_store_explicit(&slot->reply_high, hashes.replies.high, memory_order_release);
+    atomic_store_explicit(&board->published, number, memory_order_release);
+}
+
+static struct runner_hashes hash_board_read(const struct hash_board *board)
+{
+    struct runner_hashes hashes;
+    for (unsigned reads = 0; reads < HASH_READS_MAX; reads++) {
+        uint64_t before = atomic_load_explicit(&board->published, memory_order_acquire);
+        const struct hash_slot *slot = &board->slots[before % CHANNEL_HASH_SLOTS];
+        hashes.index = atomic_load_explicit(&slot->index, memory_order_acquire);
+        hashes.state.low = atomic_load_explicit(&slot->state_low, memory_order_acquire);
+        hashes.state.high = atomic_load_explicit(&slot->state_high, memory_order_acquire);
+        hashes.replies.low = atomic_load_explicit(&slot->reply_low, memory_order_acquire);
+        hashes.replies.high = atomic_load_explicit(&slot->reply_high, memory_order_acquire);
+        uint64_t after = atomic_load_explicit(&board->published, memory_order_acquire);
+        if (after - before < CHANNEL_HASH_SLOTS - 1) return hashes;
+    }
+    return (struct runner_hashes){.index = 0};
+}
+
+void channel_fail(struct channel_board *board, enum fault_cause cause, int detail, const char *why)
+{
+    board->fault = (struct machine_fault){.call = (uint16_t)board->call, .cause = (uint16_t)cause, .detail = detail};
+    snprintf(board->why, sizeof board->why, "%s", why);
+    board->flags |= RUNNER_FAILED;
+}
+
+static void channel_clean_name(char name[LOCKSTEP_WORD_BYTES])
+{
+    if (!name_is_valid(name)) strcpy(name, "_");
+}
+
+void channel_application_take(struct channel *channel, struct application *ret)
+{
+    const struct application *from = channel->application;
+    struct application_totals *totals = &ret->totals;
+    *totals = from->totals;
+    if (totals->queue_count > APPLICATION_QUEUES_MAX) totals->queue_count = 0;
+    if (totals->type_count > LOCKSTEP_TYPES_MAX) totals->type_count = 0;
+    if (totals->map_row_count > APPLICATION_SHARDS_MAX) totals->map_row_count = 0;
+    memcpy(ret->map_rows, from->map_rows, totals->map_row_count * sizeof *ret->map_rows);
+    memcpy(ret->queues, from->queues, totals->queue_count * sizeof *ret->queues);
+    memcpy(ret->types, from->types, totals->type_count * sizeof *ret->types);
+    channel->board->application_step = APPLICATION_TAKEN;
+    for (size_t i = 0; i < totals->queue_count; i++) channel_clean_name(ret->queues[i].name);
+    for (struct application_map_row *row = ret->map_rows; row < ret->map_rows + totals->map_row_count; row++) {
+        row->endpoints[sizeof row->endpoints - 1] = 0;
+        if (!shard_endpoints_are_valid(row->endpoints, strlen(row->endpoints))) row->endpoints[0] = 0;
+    }
+    for (struct application_type *type = ret->types; type < ret->types + totals->type_count; type++) {
+        channel_clean_name(type->name);
+        if (type->phase_count > LOCKSTEP_PHASES_MAX) type->phase_count = 0;
+        for (size_t i = 0; i < type->phase_count; i++) channel_clean_name(type->phases[i].name);
+    }
+}
+
+/* X7: whether this is the command that failed, or a later command of its client with the same bytes. */
+static bool channel_skip_covers(const struct skipped_command *skip, const struct command_view *view)
+{
+    if (view->position == skip->position)
+        return view->header.kind == COMMAND_MACHINE || command_is_tick(view->header.kind);
+    return view->position > skip->position && view->position <= skip->last && view->header.kind == COMMAND_MACHINE &&
+           channel_request_hash(view->header.entity, view->client, view->payload, view->header.bytes) ==
+               skip->mark.hash;
+}
+
+/* The commands are searched in the original entry, because the machine can change the copy at any time. */
+static void channel_mark_skipped(uint8_t *copy, const uint8_t *entry, const struct entry_header *header,
+                                 const struct skipped_command *skip)
+{
+    struct entry_cursor cursor = entry_cursor(entry, header);
+    struct command_view view;
+    while (entry_cursor_next(&cursor, &view)) {
+        if (!channel_skip_covers(skip, &view)) continue;
+        view.header.kind = COMMAND_SKIPPED;
+        memcpy(&view.header.entity, &skip->fault, sizeof view.header.entity);
+        memcpy(copy + (view.payload - entry) - COMMAND_HEADER_BYTES, &view.header, COMMAND_HEADER_BYTES);
+    }
+}
+
+bool channel_put_entry(struct channel *channel, const uint8_t *entry, const struct entry_header *header,
+                       const struct skipped_command *skips, size_t skip_count)
+{
+    uint8_t *copy = mailbox_claim(&channel->inbox, header->bytes);
+    if (copy == NULL) return false;
+    memcpy(copy, entry, header->bytes);
+    for (size_t i = 0; header->type == ENTRY_COMMANDS && i < skip_count; i++)
+        if (skips[i].position < header->first_position + header->count && skips[i].last >= header->first_position)
+            channel_mark_skipped(copy, entry, header, &skips[i]);
+    mailbox_publish(&channel->inbox, RECORD_ENTRY, header->bytes);
+    return true;
+}
+
+bool channel_peek_answer(struct channel *channel, struct runner_answer *ret)
+{
+    struct mailbox_record record;
+    struct answer_record head = {0};
+    if (!mailbox_peek(&channel->answers, &record)) return false;
+    if (record.count >= sizeof head) memcpy(&head, record.bytes, sizeof head);
+    size_t body_bytes = record.count - sizeof head - head.echo_bytes; /* huge if the record is too short */
+    bool is_partial = record.type == RECORD_CHUNK && head.copy_position == 0 && head.error == 0;
+    bool is_whole = record.type == (head.copy_position != 0 ? RECORD_APPLIED : RECORD_QUERIED);
+    channel->answers.broken = !(is_partial || is_whole) || body_bytes > LOCKSTEP_REPLY_BYTES_MAX ||
+                              head.echo_bytes > CHANNEL_ECHO_BYTES_MAX || head.error > 0;
+    if (channel->answers.broken) return false;
+    const uint8_t *body = record.bytes + sizeof head;
+    *ret = (struct runner_answer){
+        .position = head.copy_position,
+        .reply = {head.error, head.code, head.index, head.position, body, body_bytes, is_partial},
+        .echo = body + body_bytes,
+        .echo_bytes = head.echo_bytes,
+    };
+    if (head.copy_position == 0 && head.echo_bytes == sizeof ret->query_ns)
+        memcpy(&ret->query_ns, ret->echo, sizeof ret->query_ns);
+    return true;
+}
+
+void channel_status_read(const struct channel *channel, struct runner_status *ret)
+{
+    const struct channel_board *board = channel->board;
+    /* These come first, so that the other words are at least as new. */
+    uint32_t flags = board->flags;
+    struct runner_hashes checkpoint = hash_board_read(&board->checkpoint), hashes = hash_board_read(&board->hashes);
+    raft_index applied_index = board->applied_index;
+    *ret = (struct runner_status){
+        .started = (flags & RUNNER_STARTED) != 0,
+        .has_state_hash = (flags & RUNNER_HAS_HASH) != 0,
+        .can_snapshot = (flags & RUNNER_CAN_SNAPSHOT) != 0,
+        .spools = (flags & RUNNER_SPOOLS) != 0,
+        .checks_snapshots = (flags & RUNNER_CHECKS_SNAPSHOTS) != 0,
+        .has_entities = (flags & RUNNER_HAS_ENTITIES) != 0,
+        .parked = (flags & RUNNER_PARKED) != 0,
+        .at_end = (flags & RUNNER_AT_END) != 0,
+        .failed = (flags & RUNNER_FAILED) != 0,
+        .applied_index = applied_index,
+        .applied_position = board->applied_position,
+        .hash_index = hashes.index,
+        .state_hash = hashes.state,
+        .reply_hash = hashes.replies,
+        .checkpoint = checkpoint,
+        .replayed = hash_board_read(&board->replayed),
+        .call = {.kind = (enum machine_call)(board->call % CALL_KINDS),
+                 .number = board->call_number,
+                 .progress = board->call_progress,
+                 .at = {board->call_index, board->call_position},
+                 .is_tick = board->call_is_tick != 0,
+                 .batch_position = board->batch_position,
+                 .suspect = {board->suspect_session, board->suspect_seq, board->suspect_hash, board->suspect_method}},
+        .writer_steps = board->writer_steps,
+        .apply_ns = board->apply_ns,
+        .queries = board->queries_run,
+        .commands = board->commands,
+        .batches = board->batches,
+        .repeated = board->repeated,
+        .skipped = board->skipped,
+        .sessions = (uint32_t)board->session_count,
+        .keys = (uint32_t)board->key_count,
+        .shards = (uint32_t)board->shards,
+        .session_due_ns = board->session_due_ns,
+        .tick_due_ns = board->tick_due_ns,
+        .snapshot_interval = board->snapshot_interval,
+    };
+}

@@ -1,0 +1,317 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* channel.h - the memory that a node shares with a runner: a setup, a board of single words, and six mailboxes.
+ *
+ *   node ── inbox: a snapshot to restore, then committed entries ─> runner
+ *        ── queries ──────────────────────────────────────────────>
+ *        <───────────────────────────────────────────── answers ──
+ *        <─────────────────── events and commands, for watchers ──
+ *        <────────────────────────── state: snapshots, as taken ──
+ *        <─────────────────────────────────── lines for the log ──
+ *
+ * The machine may overwrite any of this memory. So the node keeps its own positions and sizes, and checks every
+ * length that it reads (X1). Nothing here waits or wakes; the two sides do that.
+ * Thread: each mailbox has one thread on each side at a time. Any thread reads the board. */
+#ifndef LOCKSTEP_STATEMACHINE_RUNNER_CHANNEL_H
+#define LOCKSTEP_STATEMACHINE_RUNNER_CHANNEL_H
+
+#include "base/bucket.h"
+#include "base/reply.h"
+#include "proto/log/entry.h"
+#include "statemachine/application.h"
+#include "statemachine/runner/mailbox.h"
+#include "statemachine/runner/metrics.h"
+#include "statemachine/runner/service_table.h"
+#include "statemachine/runner/sessions.h"
+#include "storage/configuration.h"
+
+enum {
+    /* Space for two of the longest answers, so that one always fits, even if the queue's end must stay unused. */
+    RUNNER_REPLIES_BYTES_MIN = 4 * LOCKSTEP_REPLY_BYTES_MAX,
+    CHANNEL_STATE_BYTES_MAX = 1 << 16, /* of a RECORD_STATE */
+    CHANNEL_ECHO_BYTES_MAX = 64,
+    CHANNEL_TAGS_MAX = 16384,     /* of open queries */
+    CHANNEL_TEXT_BYTES_MAX = 512, /* of a log line or a reason, with the final 0 */
+    CHANNEL_HASH_SLOTS = 4,
+    /* The kind that a skipped command has in the inbox; never in the log. Its `entity` is the struct machine_fault. */
+    COMMAND_SKIPPED = 0xffff,
+};
+
+/* The node's orders for the whole lifetime of a runner. */
+struct runner_setup {
+    char machine[64];       /* the name that the machine must have */
+    struct version_id file; /* the file to load */
+    uint64_t memory_bytes;  /* how much the machine may allocate; 0 = no limit */
+    uint64_t replies_bytes; /* size of `answers`; a power of two, at least RUNNER_REPLIES_BYTES_MIN */
+    uint64_t queries_bytes; /* size of `queries`; a power of two */
+    struct session_limits sessions;
+    struct machine_constants constants;
+    uint64_t cluster_id; /* the cluster id in the bootstrap record */
+
+    bool restores;       /* the inbox begins with a snapshot; otherwise the state is empty and entry 1 comes first */
+    bool converts;       /* U3: another version wrote the snapshot, so the hash of its state cannot be checked */
+    char written_by[64]; /* the text of the version that wrote the snapshot */
+    /* The snapshot already contains the first entry's commands before this position; 0 = none of them. */
+    log_position first_position;
+
+    uint64_t snapshot_after_bytes; /* N1; 0 = snapshots are taken only on request */
+    uint64_t log_bytes_max;        /* N1; 0 = no limit */
+    uint64_t snapshot_age_ns;      /* N1; 0 = only by bytes */
+    /* N1: a suspect follows this entry. After so much time of applying, a snapshot is taken there, with a pause. */
+    raft_index snapshot_index;
+    uint64_t snapshot_worth_ns;
+
+    /* X3: these commands get a batch each, so that a fault points to one of them. */
+    log_position suspects_first, suspects_last;
+    raft_index replay_goal;   /* D5: publish the hashes after this entry as `replayed`; 0 = none */
+    bool keeps_events;        /* otherwise `events` stays empty */
+    bool has_reserve;         /* X3: the machine may allocate a quarter more than memory_bytes */
+    bool without_hash;        /* X8: hash() is never called */
+    bool is_dry_run;          /* answers carry the beginning of their command, and every run wakes the node */
+    bool verifies;            /* N5: the runner only restores a snapshot, and no client waits for that */
+    bool checks_libraries;    /* U6 */
+    bool checks_version_text; /* MS7 */
+    bool is_unconfined;       /* X12: the process keeps the permissions of the node */
+};
+
+/* M6: the hashes of a replica after the entry `index`. A state hash of zero = the machine has none. */
+struct runner_hashes {
+    raft_index index;
+    struct lockstep_hash state, replies;
+};
+
+/* Compares two hashes of the same index. A missing state hash contradicts nothing. */
+bool runner_hashes_differ(const struct runner_hashes *a, const struct runner_hashes *b);
+
+/* The writer fills the next slot and then increments `published`. A reader therefore has time for
+ * CHANNEL_HASH_SLOTS - 1 publications before its slot is overwritten. */
+struct hash_board {
+    struct hash_slot {
+        _Atomic uint64_t index, state_low, state_high, reply_low, reply_high;
+    } slots[CHANNEL_HASH_SLOTS];
+    _Atomic uint64_t published;
+};
+
+enum runner_flag {
+    RUNNER_STARTED = 1, /* the machine is open and restored; `version` is set */
+    RUNNER_HAS_HASH = 2,
+    RUNNER_CAN_SNAPSHOT = 4,
+    RUNNER_PARKED = 8,             /* the next entry has a required type that this build does not know */
+    RUNNER_AT_END = 16,            /* the runner has reached `end_index` and `end_position` */
+    RUNNER_FAILED = 32,            /* the machine is never called again; `fault` and `why` are set */
+    RUNNER_HAS_ENTITIES = 64,      /* the machine is the built-in machine for entities */
+    RUNNER_HASH_COMPARED = 128,    /* N4: the snapshot that the runner started from had a hash to compare with */
+    RUNNER_CHECKS_SNAPSHOTS = 256, /* N5: a built-in machine, which compares its hash with the bytes that it writes */
+    RUNNER_SPOOLS = 512,           /* N6: the machine writes its snapshots into memory, between two commands */
+};
+
+/* The use of a snapshot, from the least urgent to the most urgent. */
+enum state_purpose { STATE_UNWANTED, STATE_FOR_STORAGE, STATE_FOR_EVIDENCE, STATE_FOR_DRY_RUN, STATE_FOR_SUCCESSOR };
+
+/* O8: the node sets WANTED; the runner fills channel.application and sets READY; the node copies that and sets TAKEN. */
+enum application_step { APPLICATION_NEVER_WANTED, APPLICATION_WANTED, APPLICATION_READY, APPLICATION_TAKEN };
+
+struct channel_board {
+    struct mailbox_counters inbox, queries, answers, events, state, lines;
+
+    /* Written by the node. The first three words are stored before the entry to which they matter is published. */
+    _Atomic log_position answer_from; /* earlier commands are applied without an answer; UINT64_MAX = all */
+    _Atomic raft_index end_index;     /* the struct log_point at which the runner stops applying */
+    _Atomic log_position end_position;
+    _Atomic uint32_t state_ready;         /* the inbox holds the whole snapshot or is full, so restore() may begin */
+    _Atomic uint32_t snapshot_allowed;    /* the runner may take the snapshots that are due */
+    _Atomic uint32_t snapshot_wanted;     /* enum state_purpose: take a snapshot now; the runner clears the word */
+    _Atomic uint32_t snapshot_pauses;     /* N5: a snapshot for the disk sets paused_index */
+    _Atomic uint64_t snapshot_overdue_ns; /* N1: a snapshot is due after so much time of applying; 0 = never */
+    /* The runner applies and answers nothing, because it writes the snapshot of this entry. The runner sets the word,
+     * and the node resets it to 0. */
+    _Atomic raft_index paused_index;
+    /* W9: the commands of earlier entries go into `events` with their bytes, and later commands only as outcomes. */
+    _Atomic raft_index outcomes_from;
+    _Atomic uint32_t watched;          /* wake the node for new events */
+    _Atomic uint32_t application_step; /* enum application_step; the runner writes it, too */
+    struct runner_setup setup;
+
+    /* Written by the runner. */
+    _Atomic uint32_t flags; /* enum runner_flag; release: a flag follows the fields that it announces */
+    char version[64];
+    _Atomic uint64_t service_bytes; /* SV1: of channel.service, set before RUNNER_STARTED; 0 = there is no service */
+    struct machine_fault fault;
+    char why[CHANNEL_TEXT_BYTES_MAX];
+    _Atomic raft_index applied_index;
+    _Atomic uint64_t queries_run, batches, session_count, key_count, session_due_ns, tick_due_ns;
+    _Atomic uint64_t shards; /* entities_publish_shards() writes these two */
+    _Atomic uint32_t served_epochs[BUCKETS];
+    _Atomic uint64_t snapshot_interval, apply_ns;
+    struct hash_board hashes, checkpoint, replayed;
+    _Atomic uint64_t writer_steps;  /* odd while the writer's thread is in the machine */
+    _Atomic uint32_t writer_failed; /* X8: the writer's thread has crashed, or has called exit() */
+    _Atomic uint32_t out_of_memory; /* X11: the call that has failed could not allocate memory */
+    _Atomic uint32_t had_memory;    /* X11: memory was plentiful just before the command setup.suspects_last */
+    /* The fields of struct runner_call. */
+    _Atomic uint64_t call, call_number, call_progress, call_index, call_position, call_is_tick, batch_position;
+    _Atomic uint64_t suspect_session, suspect_seq, suspect_hash, suspect_method;
+    _Atomic log_position applied_position; /* stored before the command's answer is published */
+    _Atomic uint64_t commands, repeated, skipped;
+
+    _Atomic uint8_t abandoned[CHANNEL_TAGS_MAX]; /* H8: written by the node; nobody waits for the query with this tag */
+};
+
+enum record_type {
+    RECORD_ENTRY = 1,   /* a whole entry */
+    RECORD_STATE_BEGIN, /* struct state_begin; only in `state` */
+    RECORD_STATE,       /* the next bytes of a snapshot */
+    RECORD_STATE_END,   /* the snapshot is complete */
+    RECORD_STATE_ABORT, /* the machine could not take the snapshot; the reason as text */
+    RECORD_QUERY,       /* struct query_record, then the query */
+    RECORD_APPLIED,     /* struct answer_record, the reply, then the beginning of the command */
+    RECORD_QUERIED,     /* struct answer_record, the reply to the oldest open query, then query_ns if known */
+    RECORD_CHUNK,       /* the same for a partial reply, after which the query is still open (SV9) */
+    RECORD_LINE,
+    RECORD_EVENT,   /* struct event_record, the name, then the content */
+    RECORD_COMMAND, /* struct command_record, the payload, the client's name, the reply */
+    RECORD_OUTCOME, /* struct outcome_record, the reply. Every position has either this record or a RECORD_COMMAND */
+};
+
+struct state_begin {
+    struct entry_base base; /* the last whole entry in the snapshot */
+    uint32_t base_crc;      /* channel_base_crc() from the time when that entry was applied */
+    uint32_t purpose;       /* enum state_purpose */
+    uint64_t spool_ns;      /* N6: how long snapshot_write() has taken before this record */
+};
+
+struct query_record {
+    uint64_t entity;
+    raft_index min_index;                  /* the query runs when this entry has been applied */
+    uint64_t session, seq;                 /* not 0: the record asks for the outcome of this command */
+    uint64_t tag;                          /* the query's place in channel_board.abandoned */
+    char client[COMMAND_CLIENT_BYTES_MAX]; /* "" = no name */
+};
+
+struct answer_record {
+    log_position copy_position;
+    raft_index index;
+    log_position position;
+    int32_t code;
+    int16_t error;
+    uint16_t echo_bytes; /* after the reply */
+};
+
+/* A record in `events` counts only when applied_position has reached the record's position (W2). */
+struct event_record {
+    log_position position;
+    uint32_t number; /* of the event within its command, from 0 */
+    uint32_t name_bytes;
+};
+
+struct command_record {
+    struct event_record head; /* the payload has the place of the name */
+    raft_index index;
+    raft_term term;
+    uint64_t time_ns, session, seq, entity;
+    uint8_t kind;
+    uint8_t client_bytes; /* without a final zero */
+    int16_t error;        /* as in struct runner_answer; EREPLIED for every repetition of an applied command */
+    int32_t code;
+};
+
+/* W9: the short form of a command_record. The node takes the rest from its ring. */
+struct outcome_record {
+    struct event_record head; /* without a name */
+    raft_index index;
+    uint32_t offset; /* of the command's header in the entry */
+    int32_t result;  /* the error of a command_record if there is one, and otherwise its code */
+};
+
+enum { EVENT_RECORD_BYTES_MAX = sizeof(struct command_record) + ENTRY_BYTES_MAX + LOCKSTEP_REPLY_BYTES_MAX };
+
+/* One side's view of the memory. */
+struct channel {
+    struct channel_board *board;
+    struct metric_table *metrics;    /* after the board */
+    struct application *application; /* after the metrics */
+    struct mailbox inbox, queries, answers, events, state, lines;
+    uint8_t *service; /* SERVICE_TABLE_BYTES_MAX bytes, from service_table_encode() */
+};
+
+/* The size of a channel's memory. Most of it is touched only under load. */
+size_t channel_bytes(const struct runner_setup *setup);
+/* Prepare new memory, which is aligned to 8 bytes, before either side uses it. */
+void channel_prepare(void *memory, const struct runner_setup *setup);
+struct channel channel_at(void *memory, const struct runner_setup *setup);
+/* A snapshot's base becomes the base of the log, so the node checks that no wild write has changed it. */
+uint32_t channel_base_crc(const struct entry_base *base);
+/* X7, X8: the hash by which commands or queries with the same bytes are recognised. The client's name counts,
+ * because a machine may fail for one client only, and that client must not be able to block the requests of others. */
+uint64_t channel_request_hash(uint64_t entity, const char *client, const uint8_t *bytes, size_t count);
+
+/* --- for the runner --- */
+
+/* Make inbox and queries read-only in this process. A write past the end of a payload would change the next command;
+ * this way the write fails, at the command that made it. The board must begin on a page. */
+void channel_protect(struct channel_board *board);
+void hash_board_write(struct hash_board *board, struct runner_hashes hashes);
+/* Say that the machine cannot go on, in the call that the board shows. `why` adds details, or is "". Call this once. */
+void channel_fail(struct channel_board *board, enum fault_cause cause, int detail, const char *why);
+
+/* --- for the node --- */
+
+/* Copy a checked entry into the inbox, and mark those of its commands that are among `skips`. false = no space. */
+bool channel_put_entry(struct channel *channel, const uint8_t *entry, const struct entry_header *header,
+                       const struct skipped_command *skips, size_t skip_count);
+
+/* Copy the figures, after APPLICATION_READY. X1: in the copy, all counts are in range and all names are valid. */
+void channel_application_take(struct channel *channel, struct application *ret);
+
+struct runner_answer {
+    log_position position; /* the position of this copy of the command; 0 = the answer is for a query */
+    /* The errors:
+     * command  those of sessions_judge() and sessions_judge_key(); EFULL: too many sessions;
+     *          ESKIPPED: the body is a struct machine_fault
+     * query    EINVAL: the machine has no queries, or this query failed; EUNAVAILABLE: parked before min_index
+     * outcome  those of a query and of a command. Without an error, position 0 = the command was not applied. */
+    struct reply reply;
+    const uint8_t *echo; /* in a dry run: the beginning of the command */
+    size_t echo_bytes;
+    uint64_t query_ns; /* how long the runner needed for a query; 0 = not known */
+};
+/* mailbox_peek() for `answers`. A malformed answer breaks the mailbox. */
+bool channel_peek_answer(struct channel *channel, struct runner_answer *ret);
+
+/* X9: the call into the machine that the runner is making. The fields are read one by one, so they belong together
+ * only if the runner hangs or has ended. */
+struct runner_call {
+    enum machine_call kind;
+    uint64_t number;             /* rises with each call, and whenever restore() gets more bytes */
+    uint64_t progress;           /* MS11: rises within a long call that is not hung */
+    struct log_point at;         /* the command that apply() was given last */
+    bool is_tick;                /* that command is a tick */
+    log_position batch_position; /* the first command of that batch */
+    struct command_mark suspect; /* the last command that had a batch of its own */
+};
+
+struct runner_status {
+    bool started, has_state_hash, can_snapshot, spools, checks_snapshots, has_entities, parked, at_end,
+        failed; /* enum runner_flag */
+    raft_index applied_index;
+    log_position applied_position;
+    raft_index hash_index; /* the index at which both hashes were taken (H3) */
+    struct lockstep_hash state_hash, reply_hash;
+    struct runner_hashes checkpoint; /* H3: the newest; index 0 = this runner has reached none yet */
+    struct runner_hashes replayed;   /* at setup.replay_goal; index 0 = not reached */
+    struct runner_call call;
+    uint64_t writer_steps;
+    uint64_t queries, commands, batches;
+    uint64_t repeated; /* commands that were not applied again, because a copy had been applied before */
+    uint64_t skipped;  /* commands that were skipped since the first entry of the log */
+    uint32_t sessions; /* open sessions */
+    uint32_t keys;     /* remembered idempotency keys */
+    uint32_t shards;   /* the highest number of a shard that the machine knows; 0 = the cluster is no shard */
+    /* the log time at which the next session expires if nothing touches it; UINT64_MAX = there is none */
+    uint64_t session_due_ns;
+    uint64_t tick_due_ns;       /* M9: the result of the machine's due_ns(); UINT64_MAX = never */
+    uint64_t snapshot_interval; /* N1: bytes of entries between two snapshots */
+    uint64_t apply_ns;          /* how long this runner has spent applying entries */
+};
+void channel_status_read(const struct channel *channel, struct runner_status *ret);
+
+#endif

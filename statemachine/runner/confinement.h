@@ -1,0 +1,32 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* confinement.h - takes from a process all that a machine does not need, before the process loads a machine's file.
+ * Rule X12 (confined) is worded in server/node/apply/README.md. */
+#ifndef LOCKSTEP_STATEMACHINE_RUNNER_CONFINEMENT_H
+#define LOCKSTEP_STATEMACHINE_RUNNER_CONFINEMENT_H
+
+#include <stdbool.h>
+#include <stddef.h>
+
+/* The values are a part of a member's report. */
+enum confinement { CONFINEMENT_FULL, CONFINEMENT_OFF, CONFINEMENT_NO_LANDLOCK, CONFINEMENT_NO_SECCOMP, CONFINEMENTS };
+
+/* How far confinement_enter() gets on this host. Never CONFINEMENT_OFF. */
+enum confinement confinement_available(void);
+
+/* What a machine may still do, and why, as a sentence without its end; NULL for CONFINEMENT_FULL. A static string. */
+const char *confinement_gap(enum confinement confinement);
+
+/* For commands that read no configuration: false if the environment has LOCKSTEP_RUNNER_CONFINEMENT=off. */
+bool confinement_is_wanted(void);
+
+/* Confine this process for good, with the means that the host has. The caller has closed the descriptors that the machine
+ * must not use, and has started no thread. Afterwards exit() runs no handler that was registered before.
+ * Returns 0; EIO: the host has refused, `why` says so, and the caller must not load the file. */
+int confinement_enter(char *why, size_t why_capacity);
+
+/* Landlock ignores pipes, so a machine could open /proc/self/fd/2 and read the node's log. If standard output or error is
+ * a pipe, forbid everybody to open that pipe anew for reading. Only a node does so: the reader of a short command may
+ * not have opened the pipe yet, as in `diff <(lockstep ...)`. Call this before confinement_enter(). */
+void confinement_guard_pipes(void);
+
+#endif

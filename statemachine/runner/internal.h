@@ -1,0 +1,180 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* internal.h - the private parts of a runner. Only the files runner*.c include this header, and a hostile
+ * machine of the tests.
+ *   runner.c            applies entries, answers queries, publishes hashes
+ *   calls.c      serves the calls of the machine's service
+ *   events.c     passes events and commands to the node, for watchers
+ *   snapshot.c   freezes, writes and restores the state */
+#ifndef LOCKSTEP_STATEMACHINE_RUNNER_INTERNAL_H
+#define LOCKSTEP_STATEMACHINE_RUNNER_INTERNAL_H
+
+#include <assert.h>
+#include <pthread.h>
+#include <stdatomic.h>
+
+#include "base/assert.h"
+#include "lockstep/errors.h"
+#include "statemachine/runner/runner.h"
+#include "statemachine/runner/spool.h"
+#include "statemachine/runner/step.h"
+
+enum {
+    HASH_EVERY = 1024,
+    CHECKPOINT_NS = 1000000000, /* H3: the first entry in each such period of log time is a checkpoint */
+    RUN_ENTRY_BYTES = 1 << 20,  /* a run takes no further entry after so many bytes */
+    RUN_NS = 10000000,          /* or after so much time: queries and snapshots wait for the end of a run */
+    QUERIES_A_STEP_MAX = 256,
+    /* wake the loop after so many answers, so that the first answers of a slow batch need not wait for its end */
+    ANSWERS_A_WAKE = 256,
+};
+
+enum { ANSWER_BYTES_MAX = sizeof(struct answer_record) + LOCKSTEP_REPLY_BYTES_MAX + CHANNEL_ECHO_BYTES_MAX };
+static_assert(ANSWER_BYTES_MAX + MAILBOX_RECORD_HEADER_BYTES <= RUNNER_REPLIES_BYTES_MIN / 2, "one always fits");
+
+/* The way of a command through the machine. */
+enum command_state {
+    COMMAND_NONE,     /* the machine has no command -> STAGED [stage_command] */
+    COMMAND_STAGED,   /* ready for the machine -> TAKEN [apply_next] */
+    COMMAND_TAKEN,    /* the machine is applying the command -> ANSWERED [apply_answer] */
+    COMMAND_ANSWERED, /* the machine may still use the command -> NONE [finish_command] */
+};
+
+struct run {
+    struct lockstep_batch face; /* must be first: the machine gets a pointer to this member */
+    struct runner *runner;
+    uint64_t bytes;              /* of the entries that this run has entered */
+    uint64_t began_ns, spent_ns; /* by runner_clock_ns() */
+    bool complete;               /* the run takes no further entry */
+    /* The current entry, which the next run continues if this run ends within it. */
+    bool in_entry;
+    log_position answer_from, end_position;
+    const uint8_t *entry;
+    struct entry_header header;
+    struct entry_cursor cursor;
+    /* The current command. */
+    struct lockstep_command command;
+    struct lockstep_command call; /* for ENTITY_CALL: the command as the machine sees it */
+    enum command_state state;
+    bool leaves_key; /* Y34: the sessions do not keep the idempotency key of this command */
+    uint8_t *answer; /* space for the answer in the queue `answers`; NULL = no answer is wanted */
+    size_t answer_bytes;
+    uint32_t event_count;
+    bool ended;         /* batch->next has returned NULL */
+    bool at_checkpoint; /* H3: the run ended after a checkpoint */
+    bool out_of_space;  /* the run ended because `answers` or `events` has no space */
+};
+
+struct query_run {
+    struct lockstep_replies face; /* must be first: the machine gets a pointer to this member */
+    uint8_t *answer;
+    bool answered, failed;
+    int32_t code;
+    size_t reply_bytes;
+};
+
+/* A step of a service's query. */
+struct step_run {
+    struct lockstep_call face; /* must be first: the machine gets a pointer to this member */
+    bool streams;
+    bool is_pending;          /* SV9: chunks are still to be passed on; later queries wait */
+    raft_index index;         /* the last entry that the step has seen */
+    struct step_chunk result; /* its offset is that of the next chunk */
+    struct buffer responses, cursor;
+    size_t complete_bytes; /* of `responses`; the present response follows */
+    char text[STEP_TEXT_BYTES_MAX];
+};
+
+/* NONE -> FREEZING (machine's thread: copy the sessions, in steps) -> READY (snapshot writer: write the state) ->
+ * WRITTEN -> NONE (machine's thread: release the frozen state) */
+enum frozen { FROZEN_NONE, FROZEN_FREEZING, FROZEN_READY, FROZEN_WRITTEN };
+
+struct runner {
+    struct runner_setup setup;
+    struct runner_env env;
+    struct channel channel;
+    struct channel_board *board;
+    struct lockstep_machine table;
+    struct lockstep_host services;
+    pthread_mutex_t lines_lock; /* both threads write log lines */
+    void *machine;
+
+    /* Only for the machine's thread. */
+    bool opened, started, stopped, parked, at_end;
+    bool has_refused_metric;
+    struct run run;
+    struct lockstep_replies replies; /* given to the machine's apply */
+    struct query_run query;
+    struct service_table *service; /* NULL = the machine has none */
+    struct step_run step;
+    uint32_t unannounced; /* news since the node was last woken */
+
+    /* The replicated state besides the machine. */
+    struct entry_base base; /* the last entry that was applied; index 0 = none */
+    uint32_t base_crc;
+    struct lockstep_hash reply_hash;
+    struct sessions *sessions;
+    struct runner_configuration configuration;
+    uint64_t cluster_id; /* of that configuration (E7) */
+
+    /* N1: when the next snapshot is due. */
+    uint64_t bytes_since; /* bytes of entries that were applied since the last snapshot */
+    uint64_t snapshot_ns; /* log time of the last snapshot, or of the first entry; 0 = there was neither */
+    uint64_t saved_ns;    /* board->apply_ns at the last snapshot */
+    bool snapshot_due;
+
+    /* In state READY the frozen state belongs to the snapshot writer, otherwise to the machine's thread. */
+    _Atomic int frozen; /* enum frozen; release and acquire hand the members below over */
+    bool machine_is_frozen;
+    void *frozen_machine; /* from the machine's snapshot_begin */
+    struct spool spool;   /* N6: the frozen state of a machine without snapshot_begin */
+    uint8_t *frozen_sessions;
+    uint64_t frozen_sessions_bytes;
+    struct {
+        struct state_begin begin;
+        struct lockstep_hash state_hash, sessions_hash, reply_hash;
+        struct runner_configuration configuration;
+        uint64_t bytes;      /* size of the snapshot; runner_write() sets it at the end */
+        const char *failure; /* why the snapshot cannot be completed; NULL = it can */
+    } frozen_is;
+};
+
+/* runner.c */
+void runner_log(struct runner *runner, const char *format, ...) __attribute__((format(printf, 2, 3)));
+uint64_t runner_clock_ns(const struct runner *runner); /* 0 without a clock */
+/* X9: the machine's thread enters this function of the machine. CALL_NONE: the thread has returned. */
+void runner_enter(struct runner *runner, enum machine_call call);
+/* The machine's hash; zero if the machine has none. */
+struct lockstep_hash runner_state_hash(struct runner *runner);
+/* H4: never call the machine again. If the runner has stopped before, the first fault stays. */
+void runner_stop(struct runner *runner, enum fault_cause cause, int detail, const char *why);
+
+/* calls.c; for the machine's thread */
+/* SV1: check the machine's service, and show it to the node. A failure stops the runner. */
+void runner_calls_start(struct runner *runner);
+void runner_calls_close(struct runner *runner);
+/* SV2: fill run.call from the current command. false = this version has no such command, and *ret_refusal is the answer. */
+bool runner_call_stage(struct runner *runner, struct reply *ret_refusal);
+/* Run a query for ENTITY_CALL. Then take chunks while step.is_pending; `to` has LOCKSTEP_REPLY_BYTES_MAX bytes. */
+void runner_step_run(struct runner *runner, const char *client, const uint8_t *query, size_t query_bytes);
+void runner_step_take_chunk(struct runner *runner, uint8_t *to, struct reply *ret);
+
+/* events.c; for the machine's thread */
+/* Whether the events of a typical command fit now. If not, the node wakes this thread later. */
+bool runner_events_have_space(struct runner *runner);
+/* `event` of runner->replies. */
+void runner_events_add(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,
+                       size_t count);
+/* Record the current command with its answer. */
+void runner_events_add_command(struct runner *runner, const struct reply *answer);
+
+/* snapshot.c; for the machine's thread */
+/* Restore the snapshot in the inbox, if the setup announces one. A failure stops the runner. */
+void runner_restore(struct runner *runner);
+/* An entry was applied. true = a snapshot is due, so the run must end here. */
+bool runner_snapshot_after(struct runner *runner, const struct entry_header *header, const uint8_t *entry);
+/* Call this between runs. It freezes the state if a snapshot is due or wanted, or releases a state that was written.
+ * true = there is more to do at once. */
+bool runner_snapshot_step(struct runner *runner);
+void runner_snapshot_close(struct runner *runner);
+
+#endif

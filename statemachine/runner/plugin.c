@@ -1,0 +1,520 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* plugin.c - see plugin.h. The only file that uses dlfcn.h.
+ * Thread: any, but only one.
+ * Rule M7 (private-copy) is worded in README.md. dlopen's flags: RTLD_NOW finds a missing function now, and not in
+ * apply. RTLD_LOCAL lets two machines use the same names. A plugin is never dlclosed, because its threads or exit
+ * handlers would then crash.
+ * A plugin's code runs as soon as it is loaded, so only X12 guards against a hostile plugin. The checks here find
+ * mistakes: another ABI, another machine, a file that is not a plugin, missing members. */
+#include "statemachine/runner/plugin.h"
+
+#include <dlfcn.h>
+#include <elf.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <link.h>
+#include <signal.h>
+#include <stdbool.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/stat.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "base/assert.h"
+#include "base/text.h"
+#include "lockstep/errors.h"
+#include "statemachine/runner/confinement.h"
+#include "statemachine/entities/entities.h"
+#include "statemachine/managed/managed.h"
+#include "statemachine/runner/service_table.h"
+
+enum {
+    /* The members up to apply, which every plugin of ABI 1 must have. */
+    MACHINE_BYTES_MIN = offsetof(struct lockstep_machine, apply) + sizeof(void *),
+    DESCRIBE_SECONDS_MAX = 30,
+};
+static_assert(offsetof(struct lockstep_machine, name) == 8, "size and abi come first, for ever");
+static_assert(sizeof(struct lockstep_machine) % sizeof(void *) == 0, "nothing but pointers after them");
+
+static int code_of_errno(int error)
+{
+    switch (error) {
+    case ENOENT:
+    case ENOTDIR: return LOCKSTEP_ENOTFOUND;
+    case ENOSPC:
+    case EDQUOT: return LOCKSTEP_ENOSPC;
+    case ENOMEM: return LOCKSTEP_ENOMEM;
+    default: return LOCKSTEP_EIO;
+    }
+}
+
+int plugin_read(const char *path, struct version_file *ret, char *why, size_t why_capacity)
+{
+    int fd = open(path, O_RDONLY | O_CLOEXEC);
+    if (fd < 0)
+        return text_fail(code_of_errno(errno), why, why_capacity,
+                         "plugin %s: cannot be read: %s; check the file and its permissions", path, strerror(errno));
+    uint8_t *bytes = NULL;
+    int rc = 0;
+    struct stat about;
+    if (fstat(fd, &about) != 0) {
+        rc = text_fail(LOCKSTEP_EIO, why, why_capacity,
+                       "plugin %s: cannot be read: %s; check the file and its permissions", path, strerror(errno));
+        goto out;
+    }
+    if (!S_ISREG(about.st_mode) || about.st_size <= 0 || about.st_size > VERSION_FILE_BYTES_MAX) {
+        rc = text_fail(LOCKSTEP_EINVAL, why, why_capacity,
+                       "plugin %s: not a shared object: %s; name the .so file that `lockstep machine build` made", path,
+                       S_ISDIR(about.st_mode)    ? "it is a directory"
+                       : !S_ISREG(about.st_mode) ? "it is not a regular file"
+                       : about.st_size <= 0      ? "it is empty"
+                                                 : "it is larger than 1 GiB");
+        goto out;
+    }
+    size_t capacity = (size_t)about.st_size, count = 0;
+    bytes = malloc(capacity);
+    if (bytes == NULL) {
+        rc = text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "plugin %s: no memory for its %zu bytes; free some", path,
+                       capacity);
+        goto out;
+    }
+    while (count < capacity) {
+        ssize_t got = read(fd, bytes + count, capacity - count);
+        if (got < 0 && errno == EINTR) continue;
+        if (got < 0) {
+            rc = text_fail(LOCKSTEP_EIO, why, why_capacity,
+                           "plugin %s: cannot be read: %s; check the file and its permissions", path, strerror(errno));
+            goto out;
+        }
+        if (got == 0) break; /* the file has become shorter; dlopen() will report a problem */
+        count += (size_t)got;
+    }
+    ret->id = version_id_of(bytes, count);
+    ret->bytes = bytes;
+    ret->count = count;
+    bytes = NULL;
+out:
+    free(bytes);
+    close(fd);
+    return rc;
+}
+
+static int write_content(int fd, const struct version_file *content)
+{
+    for (size_t done = 0; done < content->count;) {
+        ssize_t put = write(fd, content->bytes + done, content->count - done);
+        if (put < 0 && errno == EINTR) continue;
+        if (put < 0) return code_of_errno(errno);
+        done += (size_t)put;
+    }
+    return 0;
+}
+
+/* A number of a loaded file's dynamic section; 0 = the tag is absent. */
+static uintptr_t dynamic_value(const struct link_map *map, int tag)
+{
+    const ElfW(Dyn) *entry = map->l_ld;
+    while (entry->d_tag != DT_NULL && entry->d_tag != tag) entry++;
+    return entry->d_tag == tag ? entry->d_un.d_val : 0;
+}
+
+static const void *dynamic_table(const struct link_map *map, int tag)
+{
+    uintptr_t at = dynamic_value(map, tag);
+    return (const void *)(at < map->l_addr ? at + map->l_addr
+                                           : at); /* the loader does not relocate a read-only section */
+}
+
+/* The first library that the plugin needs and that might change under the same SHA-256. SV15: lockstep itself needs
+ * libprotobuf-c, so every host has that library. */
+static const char *find_foreign_library(void *handle)
+{
+    static const char *const standard[] = {"libc.so",       "libm.so",  "libstdc++.so", "libgcc_s.so",
+                                           "libpthread.so", "libdl.so", "ld-linux",     "libprotobuf-c.so.1"};
+    struct link_map *map = NULL;
+    if (dlinfo(handle, RTLD_DI_LINKMAP, &map) != 0) return NULL;
+    const char *strings = dynamic_table(map, DT_STRTAB);
+    for (const ElfW(Dyn) *entry = map->l_ld; entry->d_tag != DT_NULL; entry++) {
+        if (entry->d_tag != DT_NEEDED) continue;
+        const char *name = strings + entry->d_un.d_val;
+        bool is_standard = false;
+        for (size_t i = 0; i < sizeof standard / sizeof standard[0]; i++)
+            is_standard |= strncmp(name, standard[i], strlen(standard[i])) == 0;
+        if (!is_standard) return name;
+    }
+    return NULL;
+}
+
+/* The loader has written the function's address to the place of each relocation that names the function. */
+void plugin_redirect(const struct plugin *plugin, const char *name, void (*function)(void))
+{
+    static const struct {
+        int table, bytes;
+    } tags[] = {{DT_RELA, DT_RELASZ}, {DT_JMPREL, DT_PLTRELSZ}};
+    struct link_map *map = NULL;
+    if (dlinfo(plugin->handle, RTLD_DI_LINKMAP, &map) != 0) return;
+    const Elf64_Sym *symbols = dynamic_table(map, DT_SYMTAB);
+    const char *strings = dynamic_table(map, DT_STRTAB);
+    for (size_t t = 0; t < sizeof tags / sizeof tags[0]; t++) {
+        const Elf64_Rela *relocations = dynamic_table(map, tags[t].table);
+        for (size_t i = 0; i < dynamic_value(map, tags[t].bytes) / sizeof *relocations; i++) {
+            if (strcmp(strings + symbols[ELF64_R_SYM(relocations[i].r_info)].st_name, name) != 0) continue;
+            uintptr_t place = map->l_addr + relocations[i].r_offset, page = place - place % (uintptr_t)getpagesize();
+            if (mprotect((void *)page, place + sizeof function - page, PROT_READ | PROT_WRITE) == 0)
+                memcpy((void *)place, &function, sizeof function);
+        }
+    }
+}
+
+/* Find the exported table. *ret_bytes is its size in the plugin's symbol table. */
+static const void *find_table(void *handle, const char *name, size_t *ret_bytes)
+{
+    void *table = dlsym(handle, name);
+    if (table == NULL) return NULL;
+    Dl_info about;
+    void *entry = NULL;
+    if (dladdr1(table, &about, &entry, RTLD_DL_SYMENT) == 0 || entry == NULL) return NULL;
+    const ElfW(Sym) *symbol = entry;
+    if (ELF64_ST_TYPE(symbol->st_info) != STT_OBJECT) return NULL; /* for example, a function with this name */
+    *ret_bytes = symbol->st_size;
+    return table;
+}
+
+static bool is_machine_name(const char *name)
+{
+    size_t count = strnlen(name, 64);
+    return count >= 1 && count <= 63 && strspn(name, "abcdefghijklmnopqrstuvwxyz0123456789-_") == count;
+}
+
+static bool is_printable(const char *text)
+{
+    size_t count = strnlen(text, 64);
+    if (count < 1 || count > 63) return false;
+    for (size_t i = 0; i < count; i++)
+        if (text[i] < 0x20 || text[i] > 0x7e) return false;
+    return true;
+}
+
+/* The first problem of the table; NULL = there is none. */
+static const char *find_fault(const struct lockstep_machine *machine)
+{
+    if (machine->name == NULL || !is_machine_name(machine->name)) return "its name is not 1 to 63 of a-z 0-9 - _";
+    if (machine->version == NULL || !is_printable(machine->version))
+        return "its version is not 1 to 63 printable characters";
+    if (machine->open == NULL) return "it has no open";
+    if (machine->close == NULL) return "it has no close";
+    if (machine->apply == NULL) return "it has no apply";
+    if (machine->snapshot_begin != NULL && machine->snapshot_end == NULL)
+        return "it has snapshot_begin, but no snapshot_end";
+    if (machine->snapshot_end != NULL && machine->snapshot_begin == NULL)
+        return "it has snapshot_end, but no snapshot_begin; set both or neither";
+    bool wants_snapshots =
+        machine->snapshot_begin != NULL || machine->snapshot_write != NULL || machine->restore != NULL;
+    if (wants_snapshots && machine->snapshot_write == NULL) return "its snapshots also need snapshot_write";
+    if (wants_snapshots && machine->restore == NULL) return "its snapshots also need restore";
+    return NULL;
+}
+
+/* SV1 */
+static int plugin_check_service(const char *path, const struct lockstep_machine *machine, char *why,
+                                size_t why_capacity)
+{
+    char mistake[512];
+    struct service_table *table = NULL;
+    if (machine->service == NULL) return 0;
+    int rc = service_table_make(machine->service, &table, mistake, sizeof mistake);
+    for (size_t i = 0; rc == 0 && i < table->method_count; i++) {
+        const struct service_method *method = &table->methods[i];
+        if (managed_definition(machine) != NULL && machine->service->methods[i].handler == NULL)
+            rc = text_fail(LOCKSTEP_EINVAL, mistake, sizeof mistake, "its method %s needs a handler", method->path);
+        else if (method->kind != LOCKSTEP_METHOD_COMMAND && machine->serve == NULL)
+            rc = text_fail(LOCKSTEP_EINVAL, mistake, sizeof mistake, "its query %s needs serve()", method->path);
+    }
+    free(table);
+    return rc == 0 ? 0 : text_fail(rc, why, why_capacity, "plugin %s: %s", path, mistake);
+}
+
+/* Copy the part of the plugin's table that this version knows. Members beyond the plugin's `size` stay NULL. */
+static int read_plain(const char *path, const void *table, size_t table_bytes, struct lockstep_machine *ret, char *why,
+                      size_t why_capacity)
+{
+    uint32_t head[2] = {0, 0}; /* the members size and abi */
+    if (table_bytes >= sizeof head) memcpy(head, table, sizeof head);
+    if (head[1] != LOCKSTEP_MACHINE_ABI && table_bytes >= sizeof head)
+        return text_fail(LOCKSTEP_EABI, why, why_capacity,
+                         "plugin %s: built for ABI %u, this lockstep has ABI %d; build it again with this version's "
+                         "lockstep/machine.h",
+                         path, head[1], LOCKSTEP_MACHINE_ABI);
+    size_t size = head[0];
+    if (size < MACHINE_BYTES_MIN || size > table_bytes)
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
+                         "plugin %s: its table claims %zu bytes, has %zu, and needs at least %d for ABI %d; set "
+                         ".size = sizeof(struct lockstep_machine)",
+                         path, size, table_bytes, MACHINE_BYTES_MIN, LOCKSTEP_MACHINE_ABI);
+    if (size > sizeof *ret) size = sizeof *ret;
+    memset(ret, 0, sizeof *ret);
+    memcpy(ret, table, size - size % sizeof(void *)); /* ignore an incomplete member */
+    return 0;
+}
+
+/* Check a plugin's behaviours, and give them the built-in machine. */
+static int read_entities(const char *path, const void *table, size_t bytes, struct lockstep_machine *ret, char *why,
+                         size_t why_capacity)
+{
+    const struct lockstep_entities *entities = table;
+    char mistake[WHY_BYTES];
+    if (bytes < sizeof *entities || entities->abi != LOCKSTEP_ENTITIES_ABI)
+        return text_fail(
+            LOCKSTEP_EABI, why, why_capacity,
+            "plugin %s: its entities are not of ABI %d; build it again with this version's lockstep/entity.h", path,
+            LOCKSTEP_ENTITIES_ABI);
+    if (!entities_check(entities, mistake))
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: %s", path, mistake);
+    *ret = entities_machine(entities);
+    return 0;
+}
+
+/* Check the functions of a managed machine, and give them the built-in machine. */
+static int read_managed(const char *path, const void *table, size_t bytes, struct lockstep_machine *ret, char *why,
+                        size_t why_capacity)
+{
+    const struct lockstep_managed *managed = table;
+    if (bytes < sizeof *managed || managed->abi != LOCKSTEP_MANAGED_ABI)
+        return text_fail(
+            LOCKSTEP_EABI, why, why_capacity,
+            "plugin %s: its table `%s` is not of ABI %d; begin the table with LOCKSTEP_MANAGED, and build it "
+            "with this version's lockstep/state.h",
+            path, LOCKSTEP_MANAGED_SYMBOL, LOCKSTEP_MANAGED_ABI);
+    const char *mistake = managed_find_mistake(managed);
+    if (mistake != NULL)
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: %s; see lockstep/state.h", path, mistake);
+    *ret = managed_machine(managed);
+    return 0;
+}
+
+/* Read the first table that the plugin exports. */
+static int read_table(const char *path, void *handle, struct lockstep_machine *ret, char *why, size_t why_capacity)
+{
+    static const struct {
+        const char *symbol;
+        int (*read)(const char *path, const void *table, size_t bytes, struct lockstep_machine *ret, char *why,
+                    size_t why_capacity);
+    } kinds[] = {
+        {LOCKSTEP_MACHINE_SYMBOL, read_plain},
+        {LOCKSTEP_MANAGED_SYMBOL, read_managed},
+        {LOCKSTEP_ENTITIES_SYMBOL, read_entities},
+    };
+    for (size_t i = 0, bytes; i < sizeof kinds / sizeof *kinds; i++) {
+        const void *table = find_table(handle, kinds[i].symbol, &bytes);
+        if (table != NULL) return kinds[i].read(path, table, bytes, ret, why, why_capacity);
+    }
+    return text_fail(LOCKSTEP_EABI, why, why_capacity,
+                     "plugin %s: it exports no table `%s`, so its ABI is unknown (this lockstep has ABI %d); define it "
+                     "as lockstep/machine.h shows at its end, or use LOCKSTEP_MANAGED or LOCKSTEP_ENTITIES",
+                     path, LOCKSTEP_MACHINE_SYMBOL, LOCKSTEP_MACHINE_ABI);
+}
+
+/* The text of dlerror() without the copy's path, which means nothing to the user. */
+static const char *load_error(const char *copy)
+{
+    const char *text = dlerror();
+    size_t bytes = strlen(copy);
+    return strncmp(text, copy, bytes) == 0 && strncmp(text + bytes, ": ", 2) == 0 ? text + bytes + 2 : text;
+}
+
+/* Load the copy and check its table. */
+static int load_copy(const char *path, const char *copy, const char *expected_name, struct plugin *plugin, char *why,
+                     size_t why_capacity)
+{
+    void *handle = dlopen(copy, RTLD_NOW | RTLD_LOCAL);
+    if (handle == NULL) {
+        const char *error = load_error(copy);
+        return text_fail(
+            LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: cannot be loaded: %s; %s", path, error,
+            strstr(error, "cannot open shared object") != NULL
+                ? "link that library statically, because a confined machine finds only the system's libraries"
+                : "name a .so file for this computer, such as `lockstep machine build SOURCE` makes");
+    }
+    size_t table_bytes = 0;
+    const char *sandbox_fault = find_table(handle, "lockstep_sandbox_fault", &table_bytes);
+    if (sandbox_fault != NULL && sandbox_fault[0] != 0)
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
+                         "plugin %s: the sandbox cannot start: %s; check the constructors, and that phases end with "
+                         "NULL and rules with {0}",
+                         path, sandbox_fault);
+    int rc = read_table(path, handle, &plugin->machine, why, why_capacity);
+    if (rc != 0) return rc;
+    const char *fault = find_fault(&plugin->machine);
+    if (fault != NULL)
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: %s; see lockstep/machine.h of ABI %d", path,
+                         fault, LOCKSTEP_MACHINE_ABI);
+    rc = plugin_check_service(path, &plugin->machine, why, why_capacity);
+    if (rc != 0) return rc;
+    if (expected_name != NULL && strcmp(expected_name, plugin->machine.name) != 0)
+        return text_fail(
+            LOCKSTEP_EFOREIGN, why, why_capacity,
+            "plugin %s: contains the machine `%s` version %s, but `%s` is expected; name the right file, or make "
+            "both names the same",
+            path, plugin->machine.name, plugin->machine.version, expected_name);
+    plugin->foreign_library = find_foreign_library(handle);
+    plugin->handle = handle;
+    return 0;
+}
+
+/* M7. The descriptor stays open, because dlopen() would take a second plugin with the same path for the first. */
+int plugin_load(const struct version_file *file, const char *path, const char *expected_name, struct plugin *ret,
+                char *why, size_t why_capacity)
+{
+    struct plugin plugin;
+    char copy[64];
+    int fd = memfd_create("lockstep-machine", MFD_CLOEXEC);
+    int rc = fd >= 0 ? write_content(fd, file) : code_of_errno(errno);
+    if (rc != 0) {
+        (void)text_fail(rc, why, why_capacity, "plugin %s: cannot be copied to memory: %s; free some", path,
+                        strerror(errno));
+        if (fd >= 0) (void)close(fd);
+        return rc;
+    }
+    /* A debugger finds the file by this path only if the path names the process by its number. */
+    char self[32] = "";
+    if (readlink("/proc/self", self, sizeof self - 1) <= 0) strcpy(self, "self");
+    snprintf(copy, sizeof copy, "/proc/%s/fd/%d", self, fd);
+    rc = load_copy(path, copy, expected_name, &plugin, why, why_capacity);
+    if (rc == 0) *ret = plugin;
+    return rc;
+}
+
+/* The memory in which the copy of the process leaves its result. */
+struct description {
+    bool done;
+    int error;
+    struct plugin_file about;
+    char why[1024];
+};
+
+_Noreturn static void describe_and_exit(const struct version_file *file, const char *path, bool confines,
+                                        struct description *ret)
+{
+    struct plugin plugin = {.foreign_library = NULL};
+    (void)alarm(DESCRIBE_SECONDS_MAX);
+    (void)dup2(open("/dev/null", O_RDONLY), STDIN_FILENO);
+    closefrom(STDERR_FILENO + 1);
+    if (confines) ret->error = confinement_enter(ret->why, sizeof ret->why);
+    if (ret->error == 0) ret->error = plugin_load(file, path, NULL, &plugin, ret->why, sizeof ret->why);
+    if (ret->error == 0) {
+        snprintf(ret->about.name, sizeof ret->about.name, "%s", plugin.machine.name);
+        snprintf(ret->about.version, sizeof ret->about.version, "%s", plugin.machine.version);
+        ret->about.can_snapshot = plugin.machine.snapshot_write != NULL;
+        ret->about.has_hash = plugin.machine.hash != NULL;
+        const struct lockstep_managed *managed = managed_definition(&plugin.machine);
+        ret->about.is_managed = managed != NULL;
+        ret->about.has_convert = managed != NULL && managed->convert != NULL;
+        const struct lockstep_entities *definition = entities_definition(&plugin.machine);
+        if (definition != NULL) entities_example(definition, ret->about.example, sizeof ret->about.example);
+        struct service_table *service;
+        ret->about.has_service = plugin.machine.service != NULL &&
+                                 service_table_make(plugin.machine.service, &service, ret->why, sizeof ret->why) == 0;
+        if (ret->about.has_service) {
+            service_table_example(service, ret->about.example, sizeof ret->about.example);
+            service_table_list_unserved(service, ret->about.unserved, sizeof ret->about.unserved);
+        }
+    }
+    ret->done = true;
+    _exit(0);
+}
+
+/* The file's code could write the description, and may have left texts without an end. */
+static void description_terminate(struct description *description)
+{
+    struct plugin_file *about = &description->about;
+    about->name[sizeof about->name - 1] = about->version[sizeof about->version - 1] = 0;
+    about->example[sizeof about->example - 1] = about->unserved[sizeof about->unserved - 1] = 0;
+    description->why[sizeof description->why - 1] = 0;
+}
+
+int plugin_describe(const char *path, bool confines, struct plugin_file *ret, char *why, size_t why_capacity)
+{
+    struct version_file file;
+    int rc = plugin_read(path, &file, why, why_capacity);
+    if (rc != 0) return rc;
+    struct description *shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    pid_t pid = shared != MAP_FAILED ? fork() : -1;
+    if (pid == 0) describe_and_exit(&file, path, confines, shared);
+    while (pid > 0 && waitpid(pid, NULL, 0) < 0 && errno == EINTR) continue;
+    if (pid > 0) description_terminate(shared);
+    if (pid < 0)
+        rc = text_fail(LOCKSTEP_ENOMEM, why, why_capacity,
+                       "plugin %s: no process can be started to check it: %s; raise the limits of this user", path,
+                       strerror(errno));
+    else if (!shared->done)
+        rc = text_fail(LOCKSTEP_EINVAL, why, why_capacity,
+                       "plugin %s: it crashes, exits or hangs while it is loaded; check that the file is complete, "
+                       "and look at its constructors",
+                       path);
+    else if (shared->error != 0)
+        rc = text_fail(shared->error, why, why_capacity, "%s", shared->why);
+    if (rc == 0) {
+        *ret = shared->about;
+        ret->file = file;
+    } else {
+        free(file.bytes);
+    }
+    if (shared != MAP_FAILED) (void)munmap(shared, sizeof *shared);
+    return rc;
+}
+
+/* --- finding the file --- */
+
+static bool is_file(const char *path)
+{
+    struct stat about;
+    return stat(path, &about) == 0 && !S_ISDIR(about.st_mode);
+}
+
+/* The folder of the running program; "" if /proc does not tell. */
+static void program_directory(char *ret, size_t capacity)
+{
+    ssize_t count = readlink("/proc/self/exe", ret, capacity - 1);
+    ret[count > 0 ? count : 0] = '\0';
+    char *slash = strrchr(ret, '/');
+    if (slash != NULL) *slash = '\0';
+}
+
+int plugin_find(const char *machine, const char *base_directory, char *ret_path, size_t capacity, char *why,
+                size_t why_capacity)
+{
+    if (machine[0] == '\0')
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
+                         "machine: the name is empty; name one that is shipped, as \"kv\", or a file");
+    if (strchr(machine, '/') != NULL) {
+        bool absolute = machine[0] == '/';
+        int count =
+            snprintf(ret_path, capacity, "%s%s%s", absolute ? "" : base_directory, absolute ? "" : "/", machine);
+        if (count < 0 || (size_t)count >= capacity)
+            return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
+                             "machine %s: the path is too long; choose a shorter one", machine);
+        if (is_file(ret_path)) return 0;
+        return text_fail(LOCKSTEP_ENOTFOUND, why, why_capacity,
+                         "machine %s: there is no file %s; build it first, or name another one", machine, ret_path);
+    }
+    char beside[PATH_MAX];
+    program_directory(beside, sizeof beside);
+    const char *places[] = {getenv("LOCKSTEP_MACHINES"), beside, LOCKSTEP_MACHINES_DIRECTORY};
+    char tried[2048] = "";
+    size_t used = 0;
+    for (size_t i = 0; i < sizeof places / sizeof places[0]; i++) {
+        if (places[i] == NULL || places[i][0] == '\0') continue;
+        int count = snprintf(ret_path, capacity, "%s/%s.so", places[i], machine);
+        if (count < 0 || (size_t)count >= capacity) continue;
+        if (is_file(ret_path)) return 0;
+        if (used < sizeof tried)
+            used += (size_t)snprintf(tried + used, sizeof tried - used, "%s%s", used > 0 ? ", " : "", places[i]);
+    }
+    return text_fail(LOCKSTEP_ENOTFOUND, why, why_capacity,
+                     "machine %s: there is no %s.so in %s; set LOCKSTEP_MACHINES, or name a file by a path with a '/'",
+                     machine, machine, tried);
+}

@@ -1,0 +1,60 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* plugin.h - finds, reads, loads and checks a plugin, the shared object that contains a machine.
+ * Rule, worded in README.md: M7 private-copy. */
+#ifndef LOCKSTEP_STATEMACHINE_RUNNER_PLUGIN_H
+#define LOCKSTEP_STATEMACHINE_RUNNER_PLUGIN_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include "lockstep/machine.h"
+#include "storage/directory/version_file.h"
+
+struct plugin {
+    struct lockstep_machine machine; /* members beyond the plugin's `size` are NULL */
+    /* U6: a library that the file needs besides those of C, C++ and protobuf-c; NULL = none. Valid until the
+     * process ends. */
+    const char *foreign_library;
+    void *handle; /* of dlopen() */
+};
+
+/* A machine's file, and the facts that a process may know without loading the file. */
+struct plugin_file {
+    struct version_file file;
+    char name[64], version[64];
+    bool can_snapshot, has_hash, is_managed, has_convert, has_service;
+    char example[256];  /* entities_example() or service_table_example(); "" for another kind of machine */
+    char unserved[256]; /* service_table_list_unserved() */
+};
+
+/* After a failure of these functions, `why` has the problem and the next step, for people. */
+
+/* Read a whole file and compute its id. The caller frees ret->bytes.
+ * Errors  ENOTFOUND; EINVAL: not a regular file, empty or too large; EIO, ENOMEM */
+int plugin_read(const char *path, struct version_file *ret, char *why, size_t why_capacity);
+
+/* Load a machine into this process, for good, and check it. Each load has static variables of its own.
+ * path            names the file in messages
+ * expected_name   the name that the machine must have; NULL = any
+ * Errors  EABI: another ABI, or the symbol is missing; EFOREIGN: the machine has another name; EINVAL: not a shared
+ *         object, or its table is not valid; EIO, ENOMEM */
+int plugin_load(const struct version_file *file, const char *path, const char *expected_name, struct plugin *ret,
+                char *why, size_t why_capacity);
+
+/* Let the plugin's own calls of the library function `name` go to `function`. The calls of other files stay as they are. */
+void plugin_redirect(const struct plugin *plugin, const char *name, void (*function)(void));
+
+/* Read a file, and check it in a short-lived copy of this process, so that none of its code runs here (X1). The caller
+ * frees ret->file.bytes. Errors as above. Call this before the process starts threads.
+ * confines  X12: the copy confines itself first */
+int plugin_describe(const char *path, bool confines, struct plugin_file *ret, char *why, size_t why_capacity);
+
+/* Find the file of the machine that the configuration names. A name with a '/' is a path relative to base_directory.
+ * Any other NAME is searched as NAME.so in $LOCKSTEP_MACHINES, in the folder of the running program, and in the folder
+ * of installed plugins.
+ * Errors  ENOTFOUND: why names all folders that were searched. */
+int plugin_find(const char *machine, const char *base_directory, char *ret_path, size_t capacity, char *why,
+                size_t why_capacity);
+
+#endif

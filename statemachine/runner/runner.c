@@ -1,0 +1,831 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* runner.c - see runner.h.
+ * Thread: the machine's. Owns: the machine and its sessions.
+ *
+ * A run is the work of one runner_work(): consecutive entries of the inbox. To the machine, a run is a batch. A run
+ * ends
+ *   - where the inbox has no further entry, after RUN_ENTRY_BYTES or RUN_NS, or at the end that the node has set;
+ *   - after a checkpoint or an index that is a multiple of HASH_EVERY (H3), or before an entry of an unknown type;
+ *   - before a command if the longest possible reply would not fit into `answers` (H6). The node wakes this thread when
+ *     there is space again;
+ *   - before and after a command that is suspected of a fault (X3).
+ * Rules, worded in README.md: H1 whole-entries; H2 hash-by-command; H3 same-hash-index; H4 stopped-for-good; H5
+ * no-allocation; H6 space-first; M1 applied-once (here: apply_in_runner()). */
+#include <errno.h>
+#include <inttypes.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define XXH_INLINE_ALL
+#include <xxhash.h>
+
+#include "statemachine/entities/entities.h"
+#include "statemachine/managed/managed.h"
+#include "statemachine/runner/internal.h"
+
+static_assert((int)LOCKSTEP_TICK == COMMAND_TICK && (int)LOCKSTEP_TICK_AFTER_SKIP == COMMAND_TICK_AFTER_SKIP,
+              "the machine sees the kinds of the log");
+static_assert(LOCKSTEP_SECRET_BYTES == CONFIGURATION_SECRET_BYTES, "the machine gets the whole secret");
+
+/* --- published values --- */
+
+/* release: pairs with the loads in channel_status_read() */
+static void board_set(_Atomic uint64_t *word, uint64_t value)
+{
+    atomic_store_explicit(word, value, memory_order_release);
+}
+
+/* Increment a counter that only this thread writes. */
+static void board_count(_Atomic uint64_t *counter)
+{
+    board_set(counter, atomic_load_explicit(counter, memory_order_relaxed) + 1);
+}
+
+static void board_flag(struct runner *runner, unsigned flags)
+{
+    runner->board->flags |= flags;
+    runner->unannounced++;
+}
+
+uint64_t runner_clock_ns(const struct runner *runner)
+{
+    return runner->env.now_ns != NULL ? runner->env.now_ns(runner->env.context) : 0;
+}
+
+/* A line that does not fit is dropped, so that a talkative machine never waits for the node's log. */
+static void machine_log(void *context, const char *line)
+{
+    struct runner *runner = context;
+    pthread_mutex_lock(&runner->lines_lock);
+    (void)mailbox_put(&runner->channel.lines, RECORD_LINE, line, strnlen(line, CHANNEL_TEXT_BYTES_MAX - 1));
+    pthread_mutex_unlock(&runner->lines_lock);
+    runner->env.wake_node(runner->env.context);
+}
+
+void runner_log(struct runner *runner, const char *format, ...)
+{
+    char line[CHANNEL_TEXT_BYTES_MAX];
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(line, sizeof line, format, arguments);
+    va_end(arguments);
+    machine_log(runner, line);
+}
+
+/* Only the first mistake is logged, because a machine may repeat the mistake with every command. */
+static void machine_metric(void *context, const char *name, const char *type, uint64_t value)
+{
+    struct runner *runner = context;
+    if (metrics_set(runner->channel.metrics, name, type, value) || runner->has_refused_metric) return;
+    runner->has_refused_metric = true;
+    runner_log(runner,
+               "the metric \"%.64s\" of type \"%.64s\" is not shown: use up to 31 of a-z A-Z 0-9 _, and at most %d "
+               "pairs of name and type",
+               name != NULL ? name : "NULL", type != NULL ? type : "NULL", METRICS_MAX);
+}
+
+void runner_enter(struct runner *runner, enum machine_call call)
+{
+    board_count(&runner->board->call_number);
+    board_set(&runner->board->call, call);
+    errno = 0; /* X11: only an allocation that fails in this call explains a fault of this call */
+}
+
+struct lockstep_hash runner_state_hash(struct runner *runner)
+{
+    if (runner->table.hash == NULL) return (struct lockstep_hash){0, 0};
+    runner_enter(runner, CALL_HASH);
+    struct lockstep_hash hash = runner->table.hash(runner->machine);
+    runner_enter(runner, CALL_NONE);
+    return hash;
+}
+
+static void runner_publish_hashes(struct runner *runner)
+{
+    struct runner_hashes hashes = {runner->base.index, runner_state_hash(runner), runner->reply_hash};
+    /* D5. A restored state is no replay, and may be that of another version. */
+    if (runner->started && hashes.index == runner->setup.replay_goal)
+        hash_board_write(&runner->board->replayed, hashes);
+    hash_board_write(&runner->board->hashes, hashes);
+    if (runner->run.at_checkpoint) hash_board_write(&runner->board->checkpoint, hashes);
+}
+
+static void runner_publish_applied(struct runner *runner)
+{
+    board_set(&runner->board->session_count, sessions_count(runner->sessions));
+    board_set(&runner->board->key_count, sessions_key_count(runner->sessions));
+    board_set(&runner->board->skipped, sessions_skipped_count(runner->sessions));
+    board_set(&runner->board->session_due_ns, sessions_due_ns(runner->sessions));
+    board_set(&runner->board->applied_index, runner->base.index);
+}
+
+/* M9. This counts as a part of the call that has changed the state, so a fault here is blamed on that call. */
+static void runner_publish_due(struct runner *runner)
+{
+    if (runner->table.due_ns == NULL || runner->stopped) return;
+    uint64_t due_ns = runner->table.due_ns(runner->machine);
+    if (due_ns != runner->board->tick_due_ns && runner->board->answer_from != UINT64_MAX) runner->unannounced++;
+    board_set(&runner->board->tick_due_ns, due_ns);
+    if (entities_definition(&runner->table) != NULL)
+        entities_publish_shards(runner->machine, &runner->board->shards, runner->board->served_epochs);
+}
+
+void runner_stop(struct runner *runner, enum fault_cause cause, int detail, const char *why)
+{
+    if (runner->stopped) return;
+    runner->stopped = true;
+    if (cause == CAUSE_FATAL || cause == CAUSE_RETURNED)
+        runner->board->out_of_memory = detail == LOCKSTEP_ENOMEM || errno == ENOMEM;
+    channel_fail(runner->board, cause, detail, why);
+    runner->env.wake_node(runner->env.context);
+}
+
+/* --- entries --- */
+
+/* Begin the next entry of the inbox. false = the run ends before this entry. */
+static bool enter_entry(struct runner *runner)
+{
+    struct run *run = &runner->run;
+    const struct entry_header *header = &run->header;
+    struct mailbox_record record;
+    if (!mailbox_peek(&runner->channel.inbox, &record)) return false;
+    if (entry_header_read(record.bytes, record.count, &run->header) != 0 || header->index != runner->base.index + 1) {
+        runner_stop(runner, CAUSE_GARBAGE, 0, "");
+        return false;
+    }
+    run->entry = record.bytes;
+    run->bytes += header->bytes;
+    run->answer_from = runner->board->answer_from;
+    run->end_position = runner->board->end_index == header->index ? runner->board->end_position : UINT64_MAX;
+    runner->at_end = run->end_position == 0;
+    if (runner->at_end) return false;
+
+    run->cursor = (struct entry_cursor){NULL, NULL, header->first_position};
+    if (header->type == ENTRY_COMMANDS) {
+        struct command_view applied;
+        run->cursor = entry_cursor(run->entry, header);
+        while (run->cursor.position < runner->setup.first_position && entry_cursor_next(&run->cursor, &applied))
+            continue;
+    } else if (header->type != ENTRY_TERM && header->type != ENTRY_CONFIGURATION && header->type != ENTRY_SNAPSHOT &&
+               (header->type & ENTRY_TYPE_IGNORABLE) == 0) {
+        runner_log(runner, "entry %" PRIu64 " is of type %u, which this version does not know: nothing is applied",
+                   header->index, header->type);
+        runner->parked = true;
+        return false;
+    }
+    sessions_entry(runner->sessions, (header->flags & ENTRY_RESUMES) != 0, header->time_ns);
+    run->command.size = sizeof run->command;
+    run->command.index = header->index;
+    run->command.term = header->term;
+    run->command.time_ns = header->time_ns;
+    run->command.resumed_ns = sessions_resumed_ns(runner->sessions);
+    run->command.cluster_id = runner->cluster_id;
+    run->in_entry = true;
+    return true;
+}
+
+static bool is_hash_index(const struct runner *runner, raft_index index)
+{
+    return index % HASH_EVERY == 0 || index == runner->setup.replay_goal;
+}
+
+static void leave_entry(struct runner *runner)
+{
+    struct run *run = &runner->run;
+    mailbox_pass(&runner->channel.inbox);
+    run->in_entry = false;
+    run->at_checkpoint =
+        runner->base.index != 0 && run->header.time_ns / CHECKPOINT_NS != runner->base.time_ns / CHECKPOINT_NS;
+    run->spent_ns = runner_clock_ns(runner) - run->began_ns;
+    run->complete = runner_snapshot_after(runner, &run->header, run->entry) || run->at_checkpoint ||
+                    is_hash_index(runner, run->header.index) || run->bytes >= RUN_ENTRY_BYTES ||
+                    run->spent_ns >= RUN_NS;
+}
+
+/* Go to the next command of the run, which may be in a later entry. false = the run has no more commands. */
+static bool seek_command(struct runner *runner)
+{
+    struct run *run = &runner->run;
+    for (;;) {
+        if (run->in_entry) {
+            if (run->cursor.at < run->cursor.end) return true;
+            leave_entry(runner);
+        }
+        if (run->complete || !enter_entry(runner)) return false;
+    }
+}
+
+/* Go to the next command, and reserve space for the longest answer. false = the run ends here. */
+static bool reserve_command(struct runner *runner)
+{
+    struct run *run = &runner->run;
+    run->answer = NULL;
+    if (!seek_command(runner)) return false;
+    runner->at_end = run->cursor.position == run->end_position;
+    if (runner->at_end) return false;
+    if (run->cursor.position == runner->setup.suspects_first && runner->board->call == CALL_APPLY) return false;
+    run->out_of_space = !runner_events_have_space(runner);
+    if (run->out_of_space) return false;
+    if (run->cursor.position < run->answer_from) return true;
+    run->answer = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
+    run->out_of_space = run->answer == NULL;
+    return !run->out_of_space;
+}
+
+/* --- apply, and the functions that the machine calls --- */
+
+/* M6, H2: add a reply to the reply hash. Inlined, the hash of a record of fixed size needs no branch. */
+__attribute__((flatten)) static void fold_reply(struct runner *runner, int32_t code, const void *bytes,
+                                                size_t bytes_count)
+{
+    struct {
+        struct lockstep_hash before;
+        raft_index index;
+        log_position position;
+        int64_t code; /* 0 = OK; above 0: REJECT; below 0: an error of the sessions */
+        XXH128_hash_t reply;
+        struct lockstep_hash sessions;
+    } record = {
+        .sessions = sessions_hash(runner->sessions),
+        .before = runner->reply_hash,
+        .index = runner->run.command.index,
+        .position = runner->run.command.position,
+        .code = code,
+        .reply = XXH3_128bits(bytes, bytes_count),
+    };
+    static_assert(sizeof record == 72, "no padding is hashed");
+    XXH128_hash_t hash = XXH3_128bits(&record, sizeof record);
+    runner->reply_hash = (struct lockstep_hash){hash.low64, hash.high64};
+}
+
+static void announce(struct runner *runner)
+{
+    runner->unannounced = 0;
+    runner->env.wake_node(runner->env.context);
+}
+
+static void push_answer(struct runner *runner, enum record_type type, size_t bytes)
+{
+    mailbox_publish(&runner->channel.answers, type, bytes);
+    if (++runner->unannounced >= ANSWERS_A_WAKE) announce(runner);
+}
+
+/* Write an answer into its place in `answers`, and return its size. command: NULL for a query. */
+static size_t answer_write(const struct runner *runner, uint8_t *place, const struct reply *reply,
+                           const struct lockstep_command *command)
+{
+    struct answer_record record = {.copy_position = command != NULL ? command->position : 0,
+                                   .index = reply->index,
+                                   .position = reply->position,
+                                   .code = reply->code,
+                                   .error = (int16_t)reply->error};
+    uint8_t *body = place + sizeof record;
+    if (reply->body_bytes > 0 && reply->body != body) memcpy(body, reply->body, reply->body_bytes);
+    if (command != NULL && runner->setup.is_dry_run) {
+        record.echo_bytes = (uint16_t)(command->payload_bytes < CHANNEL_ECHO_BYTES_MAX ? command->payload_bytes
+                                                                                       : CHANNEL_ECHO_BYTES_MAX);
+        memcpy(body + reply->body_bytes, command->payload, record.echo_bytes);
+    }
+    memcpy(place, &record, sizeof record);
+    return sizeof record + reply->body_bytes + record.echo_bytes;
+}
+
+/* Answer the current command. The node sees the answer after pass_command(). */
+static void answer_command(struct runner *runner, const struct reply *answer)
+{
+    struct run *run = &runner->run;
+    fold_reply(runner, answer->error != 0 ? answer->error : answer->code, answer->body, answer->body_bytes);
+    if (run->answer != NULL) run->answer_bytes = answer_write(runner, run->answer, answer, &run->command);
+    runner_events_add_command(runner, answer);
+}
+
+/* SV11: whether the sessions take the current command's key as new. If not, *ret is the command's answer. */
+static bool command_judge_key(struct runner *runner, struct reply *ret)
+{
+    const struct lockstep_command *command = &runner->run.command;
+    return sessions_judge_key(runner->sessions, (struct key_id){command->session, command->seq}, command->payload,
+                              command->payload_bytes, ret);
+}
+
+/* Why the machine must not give this answer; NULL = the answer is allowed. */
+static const char *answer_fault(enum lockstep_outcome outcome, int32_t code, const void *bytes, size_t bytes_count)
+{
+    if (bytes_count > LOCKSTEP_REPLY_BYTES_MAX) return "the limit is 2 MiB";
+    if (bytes == NULL && bytes_count > 0) return "its reply is NULL, but has a length";
+    if (outcome == LOCKSTEP_OK && code != 0) return "it answered OK with a code";
+    if (outcome == LOCKSTEP_REJECT && code <= 0) return "it answered REJECT without a code above 0";
+    return NULL;
+}
+
+static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
+                         const void *bytes, size_t bytes_count)
+{
+    struct runner *runner = (struct runner *)(void *)((uint8_t *)replies - offsetof(struct runner, replies));
+    struct run *run = &runner->run;
+    if (runner->stopped) return;
+    const char *fault = answer_fault(outcome, code, bytes, bytes_count);
+    if (run->state == COMMAND_ANSWERED)
+        fault = "it answered a command twice";
+    else if (run->state != COMMAND_TAKEN)
+        fault = "it answered no command";
+    if (fault != NULL) {
+        runner_stop(runner, bytes_count > LOCKSTEP_REPLY_BYTES_MAX ? CAUSE_LONG_REPLY : CAUSE_BAD_ANSWER, 0, fault);
+        return;
+    }
+    if (outcome != LOCKSTEP_OK && outcome != LOCKSTEP_REJECT) {
+        char why[128];
+        snprintf(why, sizeof why, "%.*s", (int)bytes_count, bytes_count > 0 ? (const char *)bytes : "");
+        runner_stop(runner, outcome == LOCKSTEP_POISON ? CAUSE_POISON : CAUSE_FATAL, code, why);
+        return;
+    }
+    run->state = COMMAND_ANSWERED;
+    struct reply answer = {
+        .code = code,
+        .index = run->command.index,
+        .position = run->command.position,
+        .body = bytes,
+        .body_bytes = (uint32_t)bytes_count,
+    };
+    /* Y34: a full state keeps no refusal for the quota. The sessions do, so that no late copy of the command is applied. */
+    /* SH8: a shard keeps no key for a command that it has sent elsewhere, because the bucket may come here. */
+    if ((code == LOCKSTEP_MOVED || code == LOCKSTEP_FENCED) && runner->env.recall_key != NULL)
+        run->leaves_key |= session_is_key(run->command.session);
+    if (!run->leaves_key || (code == LOCKSTEP_OVER_QUOTA && command_judge_key(runner, &(struct reply){0})))
+        sessions_answered(runner->sessions, run->command.session, run->command.seq, &answer);
+    answer_command(runner, &answer);
+}
+
+/* H7: the current command is finished, so its answer may be seen. */
+static void pass_command(struct runner *runner)
+{
+    struct run *run = &runner->run;
+    board_set(&runner->board->applied_position, run->command.position);
+    board_count(&runner->board->commands);
+    if (run->answer != NULL) push_answer(runner, RECORD_APPLIED, run->answer_bytes);
+}
+
+/* The machine has finished the command that it took, by asking for the next or by returning. */
+static void finish_command(struct runner *runner)
+{
+    struct run *run = &runner->run;
+    if (run->state == COMMAND_TAKEN) apply_answer(&runner->replies, LOCKSTEP_OK, 0, NULL, 0);
+    if (run->state != COMMAND_ANSWERED) return;
+    run->state = COMMAND_NONE;
+    pass_command(runner);
+}
+
+/* E1. The reply is the session's id. */
+static void open_session(struct runner *runner, struct reply *ret)
+{
+    struct lockstep_command *command = &runner->run.command;
+    char address[COMMAND_CLIENT_BYTES_MAX] = "";
+    if (command->payload_bytes < sizeof address) memcpy(address, command->payload, command->payload_bytes);
+    if (command->seq != 0 &&
+        sessions_count_owned(runner->sessions, command->client, address) >= command->seq) { /* E9 */
+        ret->error = LOCKSTEP_EFULL;
+        ret->code = SESSIONS_CODE_QUOTA;
+        return;
+    }
+    ret->error = sessions_begin(runner->sessions, command->session, command->client, address);
+    if (ret->error != 0) return;
+    ret->body = (const uint8_t *)&command->session;
+    ret->body_bytes = sizeof command->session;
+}
+
+/* X7: a skipped command counts as seen. The reply is the fault. */
+static void skip_command(struct runner *runner, struct reply *ret)
+{
+    const struct lockstep_command *command = &runner->run.command;
+    *ret = (struct reply){.error = LOCKSTEP_ESKIPPED,
+                          .index = command->index,
+                          .position = command->position,
+                          .body = (const uint8_t *)&command->entity,
+                          .body_bytes = sizeof(struct machine_fault)};
+}
+
+/* Y34. A skipped command may repeat a message that was applied. If it does not, the sessions keep its key
+ * if they have space. */
+static bool command_has_new_key(struct runner *runner, const struct lockstep_command *command, struct reply *ret)
+{
+    struct entities_answer first;
+    int key = runner->env.recall_key != NULL && command->entity != ENTITY_CALL
+                  ? runner->env.recall_key(runner->machine, command, &first)
+                  : ENTITIES_KEY_NOT_KEPT;
+    if (key == ENTITIES_KEY_REPEATED) {
+        *ret = (struct reply){.code = first.code,
+                              .index = first.index,
+                              .position = first.position,
+                              .body = first.reply.bytes,
+                              .body_bytes = (uint32_t)first.reply.count};
+        return false;
+    }
+    if (key != ENTITIES_KEY_NEW || sessions_have_key(runner->sessions, (struct key_id){command->session, command->seq}))
+        return command_judge_key(runner, ret);
+    runner->run.leaves_key = command->kind != COMMAND_SKIPPED || !command_judge_key(runner, ret);
+    return true;
+}
+
+/* M1, SV11: whether to apply the command now. If not, *ret is its answer. */
+static bool command_is_new(struct runner *runner, const struct lockstep_command *command, struct reply *ret)
+{
+    if (command->session == 0) return true;
+    if (session_is_key(command->session)) return command_has_new_key(runner, command, ret);
+    return sessions_judge(runner->sessions, command->session, command->client, command->seq, ret);
+}
+
+/* M1: handle a command that is not for the machine: a session command, a copy of an applied command, a skipped
+ * command, or a call of an unknown method. false = the machine must apply it. */
+static bool apply_in_runner(struct runner *runner)
+{
+    const struct lockstep_command *command = &runner->run.command;
+    struct reply answer = {.index = command->index, .position = command->position};
+    runner->run.leaves_key = false;
+    switch (command->kind) {
+    case COMMAND_MACHINE:
+    case COMMAND_SKIPPED:
+        if (command_is_new(runner, command, &answer)) {
+            if (command->kind == COMMAND_SKIPPED)
+                skip_command(runner, &answer);
+            else if (command->entity != ENTITY_CALL || runner_call_stage(runner, &answer))
+                return false;
+            sessions_answered(runner->sessions, runner->run.leaves_key ? 0 : command->session, command->seq, &answer);
+        } else if (answer.error == 0 || answer.error == LOCKSTEP_EREPLIED) {
+            board_count(&runner->board->repeated);
+        }
+        break;
+    case COMMAND_TICK:
+    case COMMAND_TICK_AFTER_SKIP: /* the version that asked for the tick may have been replaced since */
+        if (runner->table.due_ns != NULL) return false;
+        break;
+    case COMMAND_SESSION_OPEN: open_session(runner, &answer); break;
+    case COMMAND_SESSION_KEEP: answer.error = sessions_keep(runner->sessions, command->session, command->client); break;
+    case COMMAND_SESSION_CLOSE: answer.error = sessions_end(runner->sessions, command->session, command->client); break;
+    default: /* T61: never skip an unknown kind */
+        runner_log(runner, "position %" PRIu64 " is of kind %" PRIu32 ", which this version does not know",
+                   command->position, command->kind);
+        runner_stop(runner, CAUSE_LOG, LOCKSTEP_EVERSION, "");
+        return true;
+    }
+    /* A dry run compares only the answers that a version could give. */
+    if (runner->setup.is_dry_run && !command_is_tick(command->kind)) runner->run.answer = NULL;
+    answer_command(runner, &answer);
+    pass_command(runner);
+    return true;
+}
+
+static bool is_suspect(const struct runner *runner)
+{
+    log_position position = runner->run.command.position;
+    return position >= runner->setup.suspects_first && position <= runner->setup.suspects_last;
+}
+
+static void suspect_publish(struct runner *runner)
+{
+    const struct lockstep_command *command = &runner->run.command;
+    if (command->position == runner->setup.suspects_last && runner->env.has_memory != NULL)
+        runner->board->had_memory = runner->env.has_memory(runner->env.context);
+    board_set(&runner->board->suspect_session, command->session);
+    board_set(&runner->board->suspect_seq, command->seq);
+    /* The kind counts, so that a skipped tick does not quarantine empty commands. */
+    board_set(&runner->board->suspect_hash, channel_request_hash(command->entity - command->kind, command->client,
+                                                                 command->payload, command->payload_bytes));
+    board_set(&runner->board->suspect_method,
+              command->entity == ENTITY_CALL ? runner->service->methods[runner->run.call.method].path_hash : 0);
+}
+
+/* Find the next command for the machine. Commands that the runner handles itself are finished on the way. false = the run
+ * has no more commands for the machine. */
+static bool stage_command(struct runner *runner)
+{
+    struct run *run = &runner->run;
+    do {
+        if (runner->stopped || !reserve_command(runner)) return false;
+        struct command_view view;
+        bool found = entry_cursor_next(&run->cursor, &view);
+        lk_assert(found);
+        run->command.kind = view.header.kind;
+        run->command.position = view.position;
+        run->command.session = view.header.session;
+        run->command.seq = view.header.seq;
+        run->command.entity = view.header.entity;
+        run->command.payload = view.payload;
+        run->command.payload_bytes = view.header.bytes;
+        run->command.client = view.client;
+    } while (apply_in_runner(runner));
+    run->state = COMMAND_STAGED;
+    run->event_count = 0;
+    if (is_suspect(runner)) suspect_publish(runner);
+    board_set(&runner->board->call_index, run->command.index);
+    board_set(&runner->board->call_position, run->command.position);
+    board_set(&runner->board->call_is_tick, command_is_tick(run->command.kind));
+    return true;
+}
+
+static const struct lockstep_command *apply_next(struct lockstep_batch *batch)
+{
+    struct run *run = (struct run *)(void *)batch;
+    struct runner *runner = run->runner;
+    if (runner->stopped || run->ended) return NULL;
+    if (run->state != COMMAND_STAGED) {
+        run->ended = is_suspect(runner); /* a suspect is finished only when apply() has returned */
+        if (run->ended) return NULL;
+        finish_command(runner);
+        run->ended = !stage_command(runner);
+        if (run->ended) return NULL;
+    }
+    run->state = COMMAND_TAKEN;
+    return run->command.entity == ENTITY_CALL ? &run->call : &run->command;
+}
+
+/* Only the commands of the current entry are shown. X3: nothing is shown up to the end of a suspect's entry. Otherwise
+ * a payload that breaks the machine would do so again at each command before it. */
+static size_t apply_peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity)
+{
+    const struct run *run = (const struct run *)(void *)batch;
+    struct entry_cursor cursor = run->cursor;
+    struct command_view view;
+    size_t count = 0;
+    if (run->ended || run->header.first_position <= run->runner->setup.suspects_last) return 0;
+    while (count < capacity && entry_cursor_next(&cursor, &view))
+        if (view.header.kind == COMMAND_MACHINE && view.header.entity != ENTITY_CALL)
+            ret[count++] = (struct lockstep_payload){view.payload, view.header.bytes};
+    return count;
+}
+
+/* --- one step --- */
+
+static bool has_entries(struct runner *runner)
+{
+    struct mailbox_record record;
+    return !runner->stopped && !runner->parked && !runner->at_end && runner->board->paused_index == 0 &&
+           mailbox_peek(&runner->channel.inbox, &record);
+}
+
+/* Apply one run. */
+static void apply_run(struct runner *runner)
+{
+    struct run *run = &runner->run;
+    raft_index before = runner->base.index;
+    run->bytes = 0;
+    run->began_ns = runner_clock_ns(runner);
+    run->complete = run->ended = run->at_checkpoint = run->out_of_space = false;
+    if (stage_command(runner)) {
+        board_set(&runner->board->batch_position, run->command.position);
+        runner_enter(runner, CALL_APPLY);
+        int rc = runner->table.apply(runner->machine, &run->face, &runner->replies);
+        if (rc != 0) runner_stop(runner, CAUSE_RETURNED, rc, "");
+        if (!run->ended) runner_stop(runner, CAUSE_EARLY_RETURN, 0, "");
+        runner_publish_due(runner);
+        runner_enter(runner, CALL_NONE);
+        if (!runner->stopped) finish_command(runner);
+        board_count(&runner->board->batches);
+    }
+    if (runner->stopped) return;
+    if (mailbox_release(&runner->channel.inbox) || runner->setup.is_dry_run || runner->board->watched)
+        runner->unannounced++;
+    runner_publish_applied(runner);
+    bool hash_due = run->at_checkpoint || is_hash_index(runner, runner->base.index) || !has_entries(runner);
+    if (hash_due && runner->base.index != before && !run->in_entry) runner_publish_hashes(runner);
+    run->spent_ns = runner_clock_ns(runner) - run->began_ns;
+    board_set(&runner->board->apply_ns, runner->board->apply_ns + run->spent_ns);
+    if (runner->parked) board_flag(runner, RUNNER_PARKED);
+    if (runner->at_end) board_flag(runner, RUNNER_AT_END);
+}
+
+static void query_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
+                         const void *bytes, size_t bytes_count)
+{
+    struct query_run *query = (struct query_run *)(void *)replies;
+    if (query->answered || (outcome != LOCKSTEP_OK && outcome != LOCKSTEP_REJECT) ||
+        answer_fault(outcome, code, bytes, bytes_count) != NULL) {
+        query->failed = true;
+        return;
+    }
+    query->answered = true;
+    query->code = code;
+    query->reply_bytes = bytes_count;
+    if (bytes_count > 0) memcpy(query->answer + sizeof(struct answer_record), bytes, bytes_count);
+}
+
+/* Run a query. The machine's reply is written directly to its place in the queue. */
+static void run_query(struct runner *runner, const struct query_record *record, const uint8_t *bytes, size_t count,
+                      uint8_t *place, struct reply *ret)
+{
+    struct query_run *query = &runner->query;
+    *query = (struct query_run){.face = {.size = sizeof query->face, .answer = query_answer, .client = record->client},
+                                .answer = place};
+    ret->error = LOCKSTEP_EINVAL;
+    if (runner->table.query == NULL) return;
+    if (entities_definition(&runner->table) != NULL) entities_tell_cluster(runner->machine, runner->cluster_id);
+    runner_enter(runner, CALL_QUERY);
+    int rc = runner->table.query(runner->machine, record->entity, bytes, count, &query->face);
+    runner_enter(runner, CALL_NONE);
+    board_count(&runner->board->queries_run);
+    if (rc != 0 || !query->answered || query->failed) return;
+    ret->error = 0;
+    ret->code = query->code;
+    ret->position = runner->base.index != 0 ? runner->base.next_position - 1 : 0;
+    ret->body = place + sizeof(struct answer_record);
+    ret->body_bytes = query->reply_bytes;
+}
+
+/* Answer a question about a session's command. */
+static void run_outcome(struct runner *runner, const struct query_record *query, struct reply *ret)
+{
+    *ret = (struct reply){0};
+    (void)sessions_find(runner->sessions, query->session, query->client, query->seq, ret);
+    board_count(&runner->board->queries_run);
+}
+
+/* H1: whether the state contains some commands of an entry, but not all. */
+static bool is_within_entry(const struct runner *runner)
+{
+    const struct run *run = &runner->run;
+    if (run->in_entry) return run->cursor.position != run->header.first_position;
+    return runner->setup.first_position > runner->base.next_position;
+}
+
+/* Append the duration of a query to its answer of so many bytes. Returns the new size. */
+static size_t answer_add_duration(uint8_t *place, size_t bytes, uint64_t query_ns)
+{
+    const uint16_t added = sizeof query_ns;
+    memcpy(place + offsetof(struct answer_record, echo_bytes), &added, sizeof added);
+    memcpy(place + bytes, &query_ns, added);
+    return bytes + added;
+}
+
+/* Run the next query. false = there is none, or the query has to wait. */
+static bool query_take_next(struct runner *runner, uint8_t **ret_place, struct reply *ret, uint64_t *ret_began_ns)
+{
+    struct mailbox_record record;
+    struct query_record query;
+    if (!mailbox_peek(&runner->channel.queries, &record)) return false;
+    memcpy(&query, record.bytes, sizeof query);
+    bool reached = query.min_index <= runner->base.index;
+    if (is_within_entry(runner) || (!reached && !runner->parked)) return false;
+    *ret_place = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
+    if (*ret_place == NULL) return false;
+    *ret_began_ns = runner_clock_ns(runner);
+    if (!reached || runner->board->abandoned[query.tag % CHANNEL_TAGS_MAX]) /* H8 */
+        ret->error = LOCKSTEP_EUNAVAILABLE;
+    else if (query.session != 0)
+        run_outcome(runner, &query, ret);
+    else if (query.entity == ENTITY_CALL)
+        runner_step_run(runner, query.client, record.bytes + sizeof query, record.count - sizeof query);
+    else
+        run_query(runner, &query, record.bytes + sizeof query, record.count - sizeof query, *ret_place, ret);
+    mailbox_pass(&runner->channel.queries);
+    (void)mailbox_release(&runner->channel.queries); /* the answer wakes the node anyway */
+    return true;
+}
+
+/* Answer the oldest query, or pass its next chunk on. false = there is no query, or the query has to wait. */
+static bool step_query(struct runner *runner)
+{
+    struct reply reply = {.index = runner->base.index};
+    uint64_t began_ns = 0;
+    uint8_t *place = NULL;
+    if (runner->board->paused_index != 0) return false;
+    if (runner->step.is_pending)
+        place = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
+    else if (!query_take_next(runner, &place, &reply, &began_ns))
+        return false;
+    if (place == NULL) return false;
+    if (runner->step.is_pending) {
+        runner_step_take_chunk(runner, place + sizeof(struct answer_record), &reply);
+        board_count(&runner->board->queries_run);
+    }
+    size_t bytes = answer_write(runner, place, &reply, NULL);
+    if (began_ns != 0) bytes = answer_add_duration(place, bytes, runner_clock_ns(runner) - began_ns);
+    push_answer(runner, reply.is_partial ? RECORD_CHUNK : RECORD_QUERIED, bytes);
+    return true;
+}
+
+/* H8, SV9: commands run after a slow query, and between chunks. Returns whether more queries may wait. */
+static bool queries_answer_some(struct runner *runner)
+{
+    const uint64_t began_ns = runner_clock_ns(runner);
+    for (unsigned count = 1; step_query(runner); count++)
+        if (count == QUERIES_A_STEP_MAX || runner->step.is_pending || runner_clock_ns(runner) - began_ns >= RUN_NS)
+            return true;
+    return false;
+}
+
+/* X2: open the machine, and restore the snapshot as soon as the node has sent enough of it. */
+static void runner_start(struct runner *runner)
+{
+    if (!runner->opened) {
+        runner_enter(runner, CALL_OPEN);
+        int rc = runner->table.open(&runner->services, &runner->machine);
+        if (rc != 0) runner_stop(runner, CAUSE_RETURNED, rc, "");
+        runner->opened = rc == 0;
+        if (runner->opened && managed_definition(&runner->table) != NULL)
+            managed_show_progress(runner->machine, &runner->board->call_progress);
+        if (runner->opened && entities_definition(&runner->table) != NULL)
+            entities_show_progress(runner->machine, &runner->board->call_progress);
+        runner_calls_start(runner);
+        runner_enter(runner, CALL_NONE);
+    }
+    if (runner->stopped || (runner->setup.restores && !runner->board->state_ready)) return;
+    runner_restore(runner);
+    if (runner->stopped) return;
+    if (runner->env.snapshotting != NULL) runner->env.snapshotting(runner->env.context, false, 0);
+    runner_enter(runner, runner->setup.restores ? CALL_RESTORE : CALL_OPEN);
+    runner_publish_due(runner);
+    runner_enter(runner, CALL_NONE);
+    log_position next = is_within_entry(runner) ? runner->setup.first_position : runner->base.next_position;
+    if (runner->base.index != 0) board_set(&runner->board->applied_position, next - 1);
+    runner_publish_applied(runner);
+    if (!is_within_entry(runner)) runner_publish_hashes(runner);
+    snprintf(runner->board->version, sizeof runner->board->version, "%s", runner->table.version);
+    runner->started = true;
+    bool can_snapshot = runner->table.snapshot_write != NULL;
+    bool has_entities = entities_definition(&runner->table) != NULL;
+    bool is_built_in = has_entities || managed_definition(&runner->table) != NULL;
+    board_flag(runner, RUNNER_STARTED | (runner->table.hash != NULL ? RUNNER_HAS_HASH : 0u) |
+                           (can_snapshot ? RUNNER_CAN_SNAPSHOT : 0u) |
+                           (can_snapshot && runner->table.snapshot_begin == NULL ? RUNNER_SPOOLS : 0u) |
+                           (has_entities ? RUNNER_HAS_ENTITIES : 0u) | (is_built_in ? RUNNER_CHECKS_SNAPSHOTS : 0u));
+    announce(runner);
+}
+
+/* O8 */
+static void runner_describe_application(struct runner *runner)
+{
+    struct application *to = runner->channel.application;
+    uint64_t began_ns = runner_clock_ns(runner);
+    to->totals = (struct application_totals){0};
+    if (entities_definition(&runner->table) != NULL) {
+        entities_tell_cluster(runner->machine, runner->cluster_id);
+        entities_report(runner->machine, to);
+    }
+    if (managed_definition(&runner->table) != NULL) managed_report(runner->machine, to);
+    to->totals.time_ns = runner->base.time_ns;
+    to->totals.spent_ns = runner_clock_ns(runner) - began_ns;
+    runner->board->application_step = APPLICATION_READY;
+    runner->unannounced++;
+}
+
+bool runner_work(struct runner *runner)
+{
+    if (!runner->started && !runner->stopped) runner_start(runner);
+    if (runner->started && has_entries(runner)) apply_run(runner);
+    if (runner->channel.inbox.broken || runner->channel.queries.broken) runner_stop(runner, CAUSE_GARBAGE, 0, "");
+    if (!runner->started || runner->stopped) return false;
+    if (runner->board->application_step == APPLICATION_WANTED) runner_describe_application(runner);
+    bool more = runner_snapshot_step(runner);
+    more |= queries_answer_some(runner);
+    if (runner->unannounced > 0) announce(runner);
+    more |= runner->channel.queries.broken; /* the next step reports the fault */
+    return more || (!runner->run.out_of_space && has_entries(runner));
+}
+
+/* --- open and close --- */
+
+int runner_open(void *memory, const struct lockstep_machine *table, const struct runner_env *env, struct runner **ret)
+{
+    struct runner *runner = calloc(1, sizeof *runner);
+    if (runner == NULL) return LOCKSTEP_ENOMEM;
+    runner->board = memory;
+    runner->setup = runner->board->setup;
+    runner->channel = channel_at(memory, &runner->setup);
+    runner->env = *env;
+    if (entities_definition(table) != NULL) runner->env.recall_key = entities_recall_key;
+    runner->table = *table;
+    if (runner->setup.without_hash) runner->table.hash = NULL;
+    pthread_mutex_init(&runner->lines_lock, NULL);
+    runner->cluster_id = runner->setup.cluster_id;
+    runner->run.face = (struct lockstep_batch){.size = sizeof runner->run.face, .next = apply_next, .peek = apply_peek};
+    runner->run.runner = runner;
+    runner->replies =
+        (struct lockstep_replies){.size = sizeof runner->replies, .answer = apply_answer, .event = runner_events_add};
+    const struct machine_constants *constants = &runner->setup.constants;
+    runner->services = (struct lockstep_host){.size = sizeof runner->services,
+                                              .abi = LOCKSTEP_MACHINE_ABI,
+                                              .context = runner,
+                                              .log = machine_log,
+                                              .definition = table->definition,
+                                              .metric = machine_metric,
+                                              .first_quota_bytes = constants->first_quota_bytes,
+                                              .secret = constants->secret};
+    int rc = sessions_open(&runner->setup.sessions, XXH3_64bits(constants->secret, sizeof constants->secret),
+                           &runner->sessions);
+    if (rc == 0)
+        *ret = runner;
+    else
+        runner_close(runner);
+    return rc;
+}
+
+void runner_close(struct runner *runner)
+{
+    if (runner == NULL) return;
+    runner_snapshot_close(runner);
+    if (runner->opened) runner->table.close(runner->machine);
+    runner_calls_close(runner);
+    sessions_close(runner->sessions);
+    pthread_mutex_destroy(&runner->lines_lock);
+    free(runner);
+}

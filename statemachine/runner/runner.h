@@ -1,0 +1,60 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* runner.h - runs a machine: restores a snapshot, applies entries, answers queries, takes snapshots.
+ * A runner knows only its machine and its channel (channel.h). In the server it has a process of its own (X1); tests
+ * and the kit call it directly. A runner starts once and never recovers: after a fault the node starts another one (X2).
+ * Threads: the machine's thread calls runner_work(), the writer's thread runner_write().
+ * Rules, worded in README.md: M1 applied-once; M2 outcomes; M6 comparable-hashes. */
+#ifndef LOCKSTEP_STATEMACHINE_RUNNER_RUNNER_H
+#define LOCKSTEP_STATEMACHINE_RUNNER_RUNNER_H
+
+#include "statemachine/runner/channel.h"
+
+struct entities_answer;
+struct runner;
+
+enum runner_thread { RUNNER_MACHINE, RUNNER_WRITER, RUNNER_THREADS };
+
+/* Both threads call these functions. */
+struct runner_env {
+    void *context;
+    void (*wake_node)(void *context);
+    void (*wake)(void *context, enum runner_thread thread);
+    /* Sleep until this thread is woken. Called only if a snapshot or one command's events fill their mailbox. */
+    void (*wait)(void *context, enum runner_thread thread);
+    /* A snapshot begins (true); a snapshot or the start has ended (false). Only on the machine's thread. May be NULL.
+     * sessions_bytes  the memory that the runner itself needs for this snapshot; 0 at the end */
+    void (*snapshotting)(void *context, bool active, uint64_t sessions_bytes);
+    /* A monotonic clock, to measure queries and the time of applying. May be NULL. */
+    uint64_t (*now_ns)(void *context);
+    /* X11: whether the machine could allocate twice as much again as it holds. Only on its thread. May be NULL. */
+    bool (*has_memory)(void *context);
+    /* Y34: entities_recall_key() for a table that wraps a machine of entities, as in the simulator. Otherwise NULL. */
+    int (*recall_key)(void *machine, const struct lockstep_command *command, struct entities_answer *ret);
+};
+
+/* Make a runner; the first runner_work() opens the machine. `memory` is a prepared channel. The channel and the table
+ * must stay valid until runner_close(). ENOMEM; EINVAL: a limit of the sessions is out of range. */
+int runner_open(void *memory, const struct lockstep_machine *table, const struct runner_env *env, struct runner **ret);
+/* Close the machine and free the runner, after both threads have left it. Takes NULL. */
+void runner_close(struct runner *runner);
+
+/* Do a limited amount of work: start, apply a run of entries, answer queries. true = there is more to do at once. */
+bool runner_work(struct runner *runner);
+/* Write the frozen state into the channel, if a state is frozen. Equal states give equal bytes. */
+void runner_write(struct runner *runner);
+
+/* The body of a configuration entry. */
+struct runner_configuration {
+    raft_index index; /* 0 = none: the configuration of the bootstrap record is in force */
+    uint32_t count;
+    uint8_t bytes[CONFIGURATION_BYTES_MAX];
+};
+
+/* So many bytes of a snapshot are enough for runner_snapshot_peek(). */
+enum { RUNNER_PEEK_BYTES = 256 + CONFIGURATION_BYTES_MAX };
+/* Read the last entry and the checked configuration from the beginning of a snapshot, without a machine. Any thread.
+ * ECORRUPT; EFOREIGN: the snapshot is not of the machine with this name; EVERSION. */
+int runner_snapshot_peek(const uint8_t *bytes, size_t count, const char *machine, struct entry_base *ret_base,
+                         struct runner_configuration *ret_configuration);
+
+#endif

@@ -1,0 +1,1032 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* sessions.c - see sessions.h.
+ *
+ * Sessions are stored in slots. Hash buckets find a slot by session id. A list links the slots from the session that
+ * was touched longest ago to the newest, so the next session to expire is always first. Seq s has bit s % 1024 of its
+ * session; only seqs in (highest - W, highest] can have their bit set. A second bit says that the command was skipped.
+ *
+ * Replies are stored in a ring, each contiguous. Offsets only grow; the low bits of an offset are the
+ * place in the ring.
+ *   - New replies overwrite the oldest, whichever session they belong to. A reply exists while its offset is within
+ *     replies_bytes of the end. This depends on offsets alone, so a restored table, which lacks the replies that no
+ *     client can ask for, still forgets the same replies at the same time.
+ *   - A bucket holds the offset of its newest reply, and each reply holds the offset of the next older reply in the
+ *     bucket. The chain ends at an offset that no longer exists, so nothing is ever removed from a chain.
+ *   - A word with the bit FILL says how many bytes to skip: at the ring's end, and where a restored
+ *     table lacks a reply.
+ *
+ * While the state is frozen, it is written out in steps, and commands continue to change it. Slots and buckets are
+ * copied before their first change, COPIED_ITEMS at a time. New replies overwrite only the oldest, so the oldest are
+ * written out first, and always before they are overwritten. So each step costs no more than requested, and a change
+ * costs little more than usual. */
+#include "statemachine/runner/sessions.h"
+
+#include <assert.h>
+#include <stddef.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include <xxhash.h>
+
+#include "base/assert.h"
+#include "base/formats.h"
+#include "base/prefetch.h"
+#include "lockstep/errors.h"
+#include "proto/log/entry.h"
+
+#define NONE UINT32_MAX
+#define FILL (UINT64_C(1) << 63) /* bit 63, which no offset has */
+
+enum {
+    SEEN_WORDS = SESSIONS_WINDOW_MAX / 64,
+    REPLY_BYTES_TYPICAL = 128, /* one bucket for so many bytes of the ring */
+    COPIED_ITEMS = 64,
+    STATE_MAGIC = 0x53534b4c,
+    FIRST_OFFSET = 8, /* because 0 means "no offset" */
+};
+
+/* The client's name, padded with zeros. An empty name is followed by the client's address. So as a string this is the
+ * name that may use a session (E8), and all bytes together say for whom the session counts (E9). */
+struct session_owner {
+    char name[COMMAND_CLIENT_BYTES_MAX];
+};
+
+/* The number of an owner's sessions. Tallies are derived from the sessions, and are not part of a snapshot. */
+struct tally {
+    struct session_owner owner;
+    uint32_t count;
+    uint32_t next; /* the next tally in the bucket, or in the list of free tallies; 0 = none */
+};
+
+struct session {
+    uint64_t id;     /* 0 = the slot is free */
+    uint64_t weight; /* of the id and the owner, for the hash */
+    struct session_owner owner;
+    uint64_t touched_ns;
+    uint64_t highest;  /* highest seq seen; 0 = none yet */
+    uint64_t seen_sum; /* the sum of scramble(seq) over all set bits, for the hash */
+    uint64_t seen[SEEN_WORDS], skipped[SEEN_WORDS];
+    uint32_t older, newer; /* neighbours in the list by last touch */
+    uint32_t next;         /* the next slot in the bucket, or in the list of free slots */
+    uint32_t unused;
+};
+
+/* The header of a reply. Its bytes follow, padded to a multiple of 8. */
+struct kept_reply {
+    /* In the ring: the offset of the next older reply in the bucket; or FILL | bytes, without the other members.
+     * In a snapshot: the offset of this reply. */
+    uint64_t older;
+    uint64_t session, seq; /* or a key's id */
+    raft_index index;
+    log_position position;
+    uint32_t bytes;
+    int32_t code; /* or LOCKSTEP_ESKIPPED */
+};
+static_assert(sizeof(struct kept_reply) == 48, "no padding is written");
+
+/* An array as it was when the state was frozen. Items are copied before their first change. */
+struct before {
+    const uint8_t *now;
+    uint8_t *then; /* copies of the changed items, at the same places */
+    bool *copied;  /* whether each group of COPIED_ITEMS items was copied */
+    size_t item_bytes;
+    uint32_t count;
+};
+
+/* The frozen state, while it is converted to bytes. */
+struct frozen {
+    struct before slots, buckets;
+    uint32_t slot;      /* the next session to write; NONE = all are written */
+    uint64_t next, end; /* offsets of the replies that are still to write */
+    uint64_t reply_count;
+    uint64_t needless_end;  /* the offset of the first needed reply, or `end` */
+    log_position keys_from; /* the replies of keys before this position are needless */
+    uint8_t *bytes, *session_to, *reply_to;
+};
+
+struct sessions {
+    struct session_limits limits;
+    uint64_t hash_key;
+    uint64_t now_ns;
+    uint64_t floor_ns; /* every session counts as touched at this log time or later */
+    uint64_t skipped_count;
+    struct session *slots;
+    uint32_t used; /* how many slots were ever used */
+    uint32_t free; /* the first free slot below `used` */
+    uint32_t count;
+    uint32_t oldest, newest;
+    uint32_t *buckets; /* slot + 1; 0 = the bucket is empty */
+    uint32_t bucket_mask;
+    uint8_t *replies;
+    uint64_t first, end;   /* offsets of the oldest reply and of the ring's end */
+    uint64_t needless_end; /* no client can ever ask for a reply before this offset; a freeze begins here */
+    uint64_t *reply_buckets;
+    uint64_t reply_bucket_mask;
+    struct lockstep_hash hash;
+    struct frozen *frozen; /* NULL = the state is not frozen */
+    struct tally *tallies; /* numbered from 1; tally 0 stays empty */
+    uint32_t *tally_buckets;
+    uint32_t tallies_used, tally_free;
+    struct keys *keys;
+    uint32_t request_hash; /* of the command that sessions_judge_key() saw last */
+};
+
+/* The last step of splitmix64. */
+static uint64_t scramble(uint64_t x)
+{
+    x = (x ^ x >> 30) * UINT64_C(0xbf58476d1ce4e5b9);
+    x = (x ^ x >> 27) * UINT64_C(0x94d049bb133111eb);
+    return x ^ x >> 31;
+}
+
+static uint64_t power_of_two_above(uint64_t number)
+{
+    uint64_t power = 1;
+    while (power < number) power <<= 1;
+    return power;
+}
+
+/* --- the frozen state --- */
+
+static bool before_open(struct before *before, const void *now, size_t item_bytes, uint32_t count)
+{
+    *before = (struct before){.now = now, .item_bytes = item_bytes, .count = count};
+    before->then = malloc(count * item_bytes + 1); /* the system provides each page on first use */
+    before->copied = calloc(count / COPIED_ITEMS + 1, sizeof *before->copied);
+    return before->then != NULL && before->copied != NULL;
+}
+
+static void before_close(struct before *before)
+{
+    free(before->then);
+    free(before->copied);
+}
+
+static void before_change(struct before *before, uint32_t item)
+{
+    if (item >= before->count || before->copied[item / COPIED_ITEMS]) return;
+    uint32_t first = item - item % COPIED_ITEMS, left = before->count - first;
+    size_t at = first * before->item_bytes;
+    memcpy(before->then + at, before->now + at, (left < COPIED_ITEMS ? left : COPIED_ITEMS) * before->item_bytes);
+    before->copied[item / COPIED_ITEMS] = true;
+}
+
+static const void *before_item(const struct before *before, uint32_t item)
+{
+    const uint8_t *from = before->copied[item / COPIED_ITEMS] ? before->then : before->now;
+    return from + item * before->item_bytes;
+}
+
+static void sessions_frozen_free(struct frozen *frozen)
+{
+    if (frozen == NULL) return;
+    before_close(&frozen->slots);
+    before_close(&frozen->buckets);
+    free(frozen->bytes);
+    free(frozen);
+}
+
+/* Call this before a slot or a bucket changes. */
+static void slot_changes(const struct sessions *s, uint32_t slot)
+{
+    if (s->frozen != NULL) before_change(&s->frozen->slots, slot);
+}
+
+static void bucket_changes(const struct sessions *s, const uint32_t *bucket)
+{
+    if (s->frozen != NULL) before_change(&s->frozen->buckets, (uint32_t)(bucket - s->buckets));
+}
+
+int sessions_open(const struct session_limits *limits, uint64_t hash_key, struct sessions **ret)
+{
+    if (limits->window == 0 || limits->window > SESSIONS_WINDOW_MAX || limits->sessions_max == 0 ||
+        limits->sessions_max > SESSIONS_MAX || limits->expiry_ns == 0 || limits->expiry_ns > UINT64_MAX / 4 ||
+        limits->keys_max > KEYS_MAX || limits->replies_bytes < SESSIONS_REPLIES_BYTES_MIN ||
+        (limits->replies_bytes & (limits->replies_bytes - 1)) != 0)
+        return LOCKSTEP_EINVAL;
+    struct sessions *s = calloc(1, sizeof *s);
+    if (s == NULL) return LOCKSTEP_ENOMEM;
+    uint64_t buckets = power_of_two_above(limits->sessions_max);
+    uint64_t reply_buckets = limits->replies_bytes / REPLY_BYTES_TYPICAL;
+    s->limits = *limits;
+    s->hash_key = hash_key;
+    s->free = s->oldest = s->newest = NONE;
+    s->bucket_mask = (uint32_t)(buckets - 1);
+    s->reply_bucket_mask = reply_buckets - 1;
+    s->first = s->end = FIRST_OFFSET;
+    s->slots = calloc(limits->sessions_max, sizeof *s->slots);
+    s->buckets = calloc(buckets, sizeof *s->buckets);
+    s->replies = calloc(1, limits->replies_bytes);
+    s->reply_buckets = calloc(reply_buckets, sizeof *s->reply_buckets);
+    s->tallies = calloc(limits->sessions_max + 1, sizeof *s->tallies);
+    s->tally_buckets = calloc(buckets, sizeof *s->tally_buckets);
+    s->keys = keys_open(limits->keys_max, limits->expiry_ns, hash_key);
+    if (s->slots == NULL || s->buckets == NULL || s->replies == NULL || s->reply_buckets == NULL ||
+        s->tallies == NULL || s->tally_buckets == NULL || s->keys == NULL) {
+        sessions_close(s);
+        return LOCKSTEP_ENOMEM;
+    }
+    *ret = s;
+    return 0;
+}
+
+void sessions_close(struct sessions *sessions)
+{
+    if (sessions == NULL) return;
+    sessions_frozen_free(sessions->frozen);
+    free(sessions->slots);
+    free(sessions->buckets);
+    free(sessions->replies);
+    free(sessions->reply_buckets);
+    free(sessions->tallies);
+    free(sessions->tally_buckets);
+    keys_close(sessions->keys);
+    free(sessions);
+}
+
+/* --- owners --- */
+
+static struct session_owner session_owner_of(const char *client, const char *address)
+{
+    struct session_owner owner = {""};
+    if (client[0] != 0)
+        memcpy(owner.name, client, strnlen(client, sizeof owner.name - 1));
+    else
+        memcpy(owner.name + 1, address, strnlen(address, sizeof owner.name - 2));
+    return owner;
+}
+
+/* The link that leads to the owner's tally. The link is 0 if the owner has no session. */
+static uint32_t *tally_link_of(const struct sessions *s, const struct session_owner *owner)
+{
+    uint32_t *link = &s->tally_buckets[XXH3_64bits_withSeed(owner, sizeof *owner, s->hash_key) & s->bucket_mask];
+    while (*link != 0 && memcmp(&s->tallies[*link].owner, owner, sizeof *owner) != 0) link = &s->tallies[*link].next;
+    return link;
+}
+
+static void tally_raise(struct sessions *s, const struct session_owner *owner)
+{
+    uint32_t *link = tally_link_of(s, owner);
+    if (*link == 0) {
+        *link = s->tally_free != 0 ? s->tally_free : ++s->tallies_used;
+        lk_assert(*link <= s->limits.sessions_max);
+        s->tally_free = s->tallies[s->tally_free].next;
+        s->tallies[*link] = (struct tally){.owner = *owner};
+    }
+    s->tallies[*link].count++;
+}
+
+static void tally_lower(struct sessions *s, const struct session_owner *owner)
+{
+    uint32_t *link = tally_link_of(s, owner), number = *link;
+    lk_assert(number != 0);
+    if (--s->tallies[number].count != 0) return;
+    *link = s->tallies[number].next;
+    s->tallies[number].next = s->tally_free;
+    s->tally_free = number;
+}
+
+uint32_t sessions_count_owned(const struct sessions *sessions, const char *client, const char *address)
+{
+    const struct session_owner owner = session_owner_of(client, address);
+    return sessions->tallies[*tally_link_of(sessions, &owner)].count;
+}
+
+/* --- sessions --- */
+
+static uint64_t session_id_hash(const struct sessions *s, uint64_t id)
+{
+    return scramble(id ^ s->hash_key);
+}
+
+static uint32_t *session_bucket_of(const struct sessions *s, uint64_t id)
+{
+    return &s->buckets[session_id_hash(s, id) & s->bucket_mask];
+}
+
+static uint32_t session_slot_of(const struct sessions *s, uint64_t id)
+{
+    if (s->newest != NONE && s->slots[s->newest].id == id) return s->newest; /* a batch is mostly of one session */
+    uint32_t slot = *session_bucket_of(s, id) - 1;                           /* an empty bucket, 0, becomes NONE */
+    while (slot != NONE && s->slots[slot].id != id) slot = s->slots[slot].next;
+    return slot;
+}
+
+/* E8: for any other client than its owner, a session does not exist. */
+static uint32_t session_slot_for(const struct sessions *s, uint64_t id, const char *client)
+{
+    uint32_t slot = session_slot_of(s, id);
+    return slot != NONE && strcmp(s->slots[slot].owner.name, client) == 0 ? slot : NONE;
+}
+
+/* A session's part of the hash of all sessions. The parts are added up, so the order of the sessions does not
+ * matter. Multiplications keep the cost per command low. An attacker could construct equal hashes, but a bug or
+ * defective memory will not. */
+static struct lockstep_hash hash_of(const struct session *session)
+{
+    uint64_t inner = session->touched_ns + session->highest * UINT64_C(0x9e3779b97f4a7c15) +
+                     session->seen_sum * UINT64_C(0xc2b2ae3d27d4eb4f) + 1;
+    uint64_t weight = session->weight;
+    return (struct lockstep_hash){weight * inner, (weight ^ UINT64_C(0x165667b19e3779f9)) * (inner ^ inner >> 32)};
+}
+
+static void hash_add(struct sessions *s, const struct session *session)
+{
+    struct lockstep_hash hash = hash_of(session);
+    s->hash.low += hash.low;
+    s->hash.high += hash.high;
+}
+
+static void hash_take(struct sessions *s, const struct session *session)
+{
+    struct lockstep_hash hash = hash_of(session);
+    s->hash.low -= hash.low;
+    s->hash.high -= hash.high;
+}
+
+static void session_list_add(struct sessions *s, uint32_t slot)
+{
+    slot_changes(s, slot);
+    slot_changes(s, s->newest);
+    s->slots[slot].older = s->newest;
+    s->slots[slot].newer = NONE;
+    if (s->newest != NONE)
+        s->slots[s->newest].newer = slot;
+    else
+        s->oldest = slot;
+    s->newest = slot;
+}
+
+static void session_list_take(struct sessions *s, uint32_t slot)
+{
+    const struct session *session = &s->slots[slot];
+    /* no call for the newer neighbour: only its member `older` changes, which the frozen state does not need */
+    slot_changes(s, session->older);
+    if (session->older != NONE)
+        s->slots[session->older].newer = session->newer;
+    else
+        s->oldest = session->newer;
+    if (session->newer != NONE)
+        s->slots[session->newer].older = session->older;
+    else
+        s->newest = session->older;
+}
+
+/* Take a free slot for the session and add it to the bucket and, as the newest, to the list. touched_ns and the seqs
+ * are still 0. NONE = all slots are in use. */
+static uint32_t slot_take(struct sessions *s, uint64_t id, const struct session_owner *owner)
+{
+    uint32_t slot = s->free;
+    if (slot != NONE)
+        s->free = s->slots[slot].next;
+    else if (s->used < s->limits.sessions_max)
+        slot = s->used++;
+    else
+        return NONE;
+    uint32_t *bucket = session_bucket_of(s, id);
+    slot_changes(s, slot);
+    bucket_changes(s, bucket);
+    s->slots[slot] = (struct session){
+        .id = id, .weight = XXH3_64bits_withSeed(owner, sizeof *owner, id) | 1, .owner = *owner, .next = *bucket - 1};
+    *bucket = slot + 1;
+    session_list_add(s, slot);
+    s->count++;
+    tally_raise(s, owner);
+    return slot;
+}
+
+static void slot_give(struct sessions *s, uint32_t slot)
+{
+    struct session *session = &s->slots[slot];
+    hash_take(s, session);
+    session_list_take(s, slot);
+    uint32_t *bucket = session_bucket_of(s, session->id);
+    slot_changes(s, slot);
+    bucket_changes(s, bucket);
+    if (*bucket == slot + 1) {
+        *bucket = session->next + 1;
+    } else {
+        uint32_t before = *bucket - 1;
+        while (s->slots[before].next != slot) before = s->slots[before].next;
+        slot_changes(s, before);
+        s->slots[before].next = session->next;
+    }
+    tally_lower(s, &session->owner);
+    session->id = 0;
+    session->next = s->free;
+    s->free = slot;
+    s->count--;
+}
+
+/* Call this between hash_take() and hash_add(). */
+static void touch(struct sessions *s, uint32_t slot)
+{
+    slot_changes(s, slot);
+    s->slots[slot].touched_ns = s->now_ns;
+    if (s->newest == slot) return;
+    session_list_take(s, slot);
+    session_list_add(s, slot);
+}
+
+uint64_t sessions_due_ns(const struct sessions *sessions)
+{
+    if (sessions->count == 0) return UINT64_MAX;
+    uint64_t touched_ns = sessions->slots[sessions->oldest].touched_ns;
+    if (touched_ns < sessions->floor_ns) touched_ns = sessions->floor_ns;
+    return touched_ns + sessions->limits.expiry_ns;
+}
+
+uint32_t sessions_count(const struct sessions *sessions)
+{
+    return sessions->count;
+}
+
+uint32_t sessions_key_count(const struct sessions *sessions)
+{
+    return keys_count(sessions->keys);
+}
+
+uint64_t sessions_skipped_count(const struct sessions *sessions)
+{
+    return sessions->skipped_count;
+}
+
+struct lockstep_hash sessions_hash(const struct sessions *sessions)
+{
+    struct lockstep_hash keys = keys_hash(sessions->keys);
+    return (struct lockstep_hash){sessions->hash.low + keys.low, sessions->hash.high + keys.high};
+}
+
+uint64_t sessions_resumed_ns(const struct sessions *sessions)
+{
+    return sessions->floor_ns;
+}
+
+/* M12: no session was touched later than now. The list keeps its order. */
+static void sessions_rewind(struct sessions *s, uint64_t time_ns)
+{
+    for (uint32_t slot = s->newest; slot != NONE && s->slots[slot].touched_ns > time_ns; slot = s->slots[slot].older) {
+        slot_changes(s, slot);
+        hash_take(s, &s->slots[slot]);
+        s->slots[slot].touched_ns = time_ns;
+        hash_add(s, &s->slots[slot]);
+    }
+    s->floor_ns = time_ns;
+}
+
+void sessions_entry(struct sessions *sessions, bool touches_all, uint64_t time_ns)
+{
+    if (time_ns > sessions->now_ns && !touches_all) keys_pass_time(sessions->keys, time_ns - sessions->now_ns);
+    if (time_ns < sessions->now_ns) sessions_rewind(sessions, time_ns);
+    sessions->now_ns = time_ns;
+    if (touches_all) sessions->floor_ns = time_ns;
+    while (sessions_due_ns(sessions) <= time_ns) slot_give(sessions, sessions->oldest);
+}
+
+int sessions_begin(struct sessions *sessions, uint64_t id, const char *client, const char *address)
+{
+    if (id == 0 || session_is_key(id) || session_slot_of(sessions, id) != NONE) return LOCKSTEP_EINVAL;
+    const struct session_owner owner = session_owner_of(client, address);
+    uint32_t slot = slot_take(sessions, id, &owner);
+    if (slot == NONE) return LOCKSTEP_EFULL;
+    sessions->slots[slot].touched_ns = sessions->now_ns;
+    hash_add(sessions, &sessions->slots[slot]);
+    return 0;
+}
+
+int sessions_keep(struct sessions *sessions, uint64_t id, const char *client)
+{
+    uint32_t slot = session_slot_for(sessions, id, client);
+    if (slot == NONE) return LOCKSTEP_ENOTFOUND;
+    hash_take(sessions, &sessions->slots[slot]);
+    touch(sessions, slot);
+    hash_add(sessions, &sessions->slots[slot]);
+    return 0;
+}
+
+int sessions_end(struct sessions *sessions, uint64_t id, const char *client)
+{
+    uint32_t slot = session_slot_for(sessions, id, client);
+    if (slot == NONE) return LOCKSTEP_ENOTFOUND;
+    slot_give(sessions, slot);
+    return 0;
+}
+
+void sessions_end_all(struct sessions *sessions)
+{
+    while (sessions->count > 0) slot_give(sessions, sessions->oldest);
+}
+
+/* --- seqs --- */
+
+static bool is_below_window(const struct sessions *s, const struct session *session, uint64_t seq)
+{
+    return session->highest >= s->limits.window && seq <= session->highest - s->limits.window;
+}
+
+static bool has_seq(const uint64_t bits[SEEN_WORDS], uint64_t seq)
+{
+    return (bits[seq % SESSIONS_WINDOW_MAX / 64] >> (seq % 64) & 1) != 0;
+}
+
+static bool is_seen(const struct session *session, uint64_t seq)
+{
+    return has_seq(session->seen, seq);
+}
+
+static void see_seq(struct session *session, uint64_t seq)
+{
+    session->seen[seq % SESSIONS_WINDOW_MAX / 64] |= UINT64_C(1) << (seq % 64);
+    session->seen_sum += scramble(seq);
+}
+
+static void forget_seq(struct session *session, uint64_t seq)
+{
+    if (!is_seen(session, seq)) return;
+    session->seen[seq % SESSIONS_WINDOW_MAX / 64] &= ~(UINT64_C(1) << (seq % 64));
+    session->skipped[seq % SESSIONS_WINDOW_MAX / 64] &= ~(UINT64_C(1) << (seq % 64));
+    session->seen_sum -= scramble(seq);
+}
+
+/* E2: a higher seq moves the window. Clear the bits that leave it. */
+static void raise(const struct sessions *s, struct session *session, uint64_t seq)
+{
+    uint64_t window = s->limits.window, before = session->highest;
+    session->highest = seq;
+    if (seq - before >= window) {
+        memset(session->seen, 0, sizeof session->seen);
+        memset(session->skipped, 0, sizeof session->skipped);
+        session->seen_sum = 0;
+        return;
+    }
+    if (seq <= window) return;
+    for (uint64_t gone = before > window ? before - window + 1 : 1; gone <= seq - window; gone++)
+        forget_seq(session, gone);
+}
+
+/* --- replies --- */
+
+/* Neighbouring seqs have neighbouring buckets, for the processor's cache. Each window of seqs begins at a secret bucket. */
+static uint64_t *reply_bucket_of(const struct sessions *s, uint64_t session, uint64_t seq)
+{
+    uint64_t first = scramble(session_id_hash(s, session) + seq / SESSIONS_WINDOW_MAX);
+    return &s->reply_buckets[(first + seq) & s->reply_bucket_mask];
+}
+
+static uint8_t *at(const struct sessions *s, uint64_t offset)
+{
+    return s->replies + (offset & (s->limits.replies_bytes - 1));
+}
+
+static uint64_t reply_capacity(uint64_t bytes)
+{
+    return sizeof(struct kept_reply) + ((bytes + 7) & ~UINT64_C(7));
+}
+
+static bool is_kept(const struct sessions *s, uint64_t bytes)
+{
+    return reply_capacity(bytes) <= s->limits.replies_bytes / 2;
+}
+
+static void frozen_replies(const struct sessions *s, struct frozen *frozen, uint64_t to);
+
+/* Move the ring's end to `end`. Replies that are then too old no longer exist. */
+static void advance(struct sessions *s, uint64_t end)
+{
+    if (s->frozen != NULL && end > s->limits.replies_bytes) frozen_replies(s, s->frozen, end - s->limits.replies_bytes);
+    s->end = end;
+    while (end - s->first > s->limits.replies_bytes) {
+        struct kept_reply reply;
+        memcpy(&reply.older, at(s, s->first), sizeof reply.older);
+        if ((reply.older & FILL) != 0) {
+            s->first += reply.older & ~FILL;
+            continue;
+        }
+        memcpy(&reply, at(s, s->first), sizeof reply);
+        s->first += reply_capacity(reply.bytes);
+    }
+    lk_assert(s->first <= end);
+}
+
+/* Skip the bytes from the current end up to `end`. */
+static void fill_to(struct sessions *s, uint64_t end)
+{
+    uint64_t from = s->end;
+    while (from < end) { /* two parts if the gap crosses the end of the memory */
+        uint64_t capacity = s->limits.replies_bytes - (from & (s->limits.replies_bytes - 1));
+        uint64_t bytes = end - from < capacity ? end - from : capacity;
+        uint64_t word = FILL | bytes;
+        advance(s, from + bytes);
+        memcpy(at(s, from), &word, sizeof word);
+        from += bytes;
+    }
+}
+
+/* The offset at which a reply of `bytes` would be stored. */
+static uint64_t reply_place_of(const struct sessions *s, uint64_t bytes)
+{
+    uint64_t capacity = s->limits.replies_bytes - (s->end & (s->limits.replies_bytes - 1));
+    return reply_capacity(bytes) <= capacity ? s->end : s->end + capacity;
+}
+
+/* Store a reply. This function sets header->older. */
+static void reply_put(struct sessions *s, struct kept_reply *header, const uint8_t *bytes)
+{
+    uint64_t offset = reply_place_of(s, header->bytes);
+    uint64_t *bucket = reply_bucket_of(s, header->session, header->seq);
+    fill_to(s, offset);
+    advance(s, offset + reply_capacity(header->bytes));
+    prefetch_to_write(at(s, offset));
+    prefetch_to_write(bucket);
+    header->older = *bucket;
+    *bucket = offset;
+    memcpy(at(s, offset), header, sizeof *header);
+    if (header->bytes > 0) memcpy(at(s, offset) + sizeof *header, bytes, header->bytes);
+}
+
+/* Find a reply. false = it was overwritten. */
+static bool reply_find(const struct sessions *s, uint64_t session, uint64_t seq, struct reply *ret)
+{
+    uint64_t offset = *reply_bucket_of(s, session, seq);
+    struct kept_reply reply;
+    for (; offset >= s->first; offset = reply.older) {
+        memcpy(&reply, at(s, offset), sizeof reply);
+        if (reply.session != session || reply.seq != seq) continue;
+        *ret = (struct reply){
+            .error = reply.code < 0 ? reply.code : 0,
+            .code = reply.code < 0 ? 0 : reply.code,
+            .index = reply.index,
+            .position = reply.position,
+            .body = at(s, offset) + sizeof reply,
+            .body_bytes = reply.bytes,
+        };
+        return true;
+    }
+    return false;
+}
+
+/* --- commands --- */
+
+/* Like sessions_find(), for a session that exists. */
+static bool find_seq(const struct sessions *s, const struct session *session, uint64_t seq, struct reply *ret)
+{
+    *ret = (struct reply){0};
+    if (seq == 0)
+        ret->error = LOCKSTEP_EINVAL;
+    else if (is_below_window(s, session, seq))
+        ret->error = LOCKSTEP_EWINDOW;
+    else if (seq > session->highest || !is_seen(session, seq))
+        return false;
+    else if (!reply_find(s, session->id, seq, ret))
+        ret->error = has_seq(session->skipped, seq) ? LOCKSTEP_ESKIPPED : LOCKSTEP_EREPLIED;
+    return true;
+}
+
+bool sessions_find(const struct sessions *sessions, uint64_t session, const char *client, uint64_t seq,
+                   struct reply *ret)
+{
+    uint32_t slot = session_slot_for(sessions, session, client);
+    if (slot != NONE) return find_seq(sessions, &sessions->slots[slot], seq, ret);
+    *ret = (struct reply){.error = LOCKSTEP_ENOTFOUND};
+    return true;
+}
+
+bool sessions_judge(struct sessions *sessions, uint64_t session, const char *client, uint64_t seq, struct reply *ret)
+{
+    uint32_t slot = session_slot_for(sessions, session, client);
+    if (slot == NONE) {
+        *ret = (struct reply){.error = LOCKSTEP_ENOTFOUND};
+        return false;
+    }
+    struct session *known = &sessions->slots[slot];
+    bool is_new = !find_seq(sessions, known, seq, ret);
+    hash_take(sessions, known);
+    touch(sessions, slot);
+    if (is_new) {
+        if (seq > known->highest) raise(sessions, known, seq);
+        see_seq(known, seq);
+    }
+    hash_add(sessions, known);
+    return is_new;
+}
+
+bool sessions_judge_key(struct sessions *sessions, struct key_id id, const void *request, size_t request_bytes,
+                        struct reply *ret)
+{
+    const struct key *key = keys_find(sessions->keys, id);
+    sessions->request_hash = (uint32_t)XXH3_64bits(request, request_bytes);
+    if (key == NULL && keys_make_space(sessions->keys)) return true;
+    if (key == NULL || key->request_hash != sessions->request_hash) {
+        *ret = (struct reply){.error = key == NULL ? LOCKSTEP_EFULL : LOCKSTEP_EINVAL, .code = SESSIONS_CODE_KEY};
+    } else if (!reply_find(sessions, id.session, id.seq, ret) || ret->position != key->position) {
+        /* A reply with another position is from an earlier use of the key, which was forgotten. */
+        *ret = key->code < 0 ? (struct reply){.error = LOCKSTEP_ESKIPPED}
+                             : (struct reply){.error = LOCKSTEP_EREPLIED, .code = key->code, .position = key->position};
+    }
+    return false;
+}
+
+bool sessions_have_key(const struct sessions *sessions, struct key_id id)
+{
+    return keys_find(sessions->keys, id) != NULL;
+}
+
+void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq, const struct reply *answer)
+{
+    lk_assert(answer->error == 0 || answer->error == LOCKSTEP_ESKIPPED);
+    sessions->skipped_count += answer->error != 0;
+    if (session == 0) return;
+    int32_t code = answer->error != 0 ? answer->error : answer->code;
+    if (session_is_key(session)) {
+        keys_add(sessions->keys, (struct key){.id = {session, seq},
+                                              .position = answer->position,
+                                              .request_hash = sessions->request_hash,
+                                              .code = code});
+    } else if (answer->error != 0) { /* sessions_judge() has called slot_changes() */
+        struct session *known = &sessions->slots[session_slot_of(sessions, session)];
+        known->skipped[seq % SESSIONS_WINDOW_MAX / 64] |= UINT64_C(1) << (seq % 64);
+    }
+    struct kept_reply header = {
+        .session = session,
+        .seq = seq,
+        .index = answer->index,
+        .position = answer->position,
+        .bytes = (uint32_t)answer->body_bytes,
+        .code = code,
+    };
+    if (is_kept(sessions, header.bytes)) reply_put(sessions, &header, answer->body);
+}
+
+/* --- the state as bytes: header, sessions from the oldest touch, keys, replies from the oldest --- */
+
+struct state_header {
+    uint32_t magic, version;
+    uint32_t window, sessions_max;
+    uint64_t replies_bytes, expiry_ns;
+    uint64_t now_ns, floor_ns;
+    uint64_t end; /* of the reply ring */
+    uint64_t reply_count;
+    uint32_t count; /* of the sessions */
+    uint32_t keys_max;
+    uint64_t skipped_count;
+};
+static_assert(sizeof(struct state_header) == 80, "no padding is written");
+
+struct state_session {
+    uint64_t id, touched_ns, highest;
+    uint64_t seen[SEEN_WORDS], skipped[SEEN_WORDS];
+    struct session_owner owner;
+};
+static_assert(sizeof(struct state_session) == 88 + SESSIONS_WINDOW_MAX / 4, "no padding is written");
+static_assert(sizeof(struct state_session) <= SESSIONS_STEP_BYTES_MIN, "every step of a freeze makes progress");
+
+uint64_t sessions_freeze_bytes(const struct sessions *sessions)
+{
+    enum { SPARE_BYTES = 64 << 10 }; /* for the small allocations */
+    return sessions->used * (sizeof(struct session) + sizeof(struct state_session)) +
+           (sessions->bucket_mask + UINT64_C(1)) * sizeof *sessions->buckets + (sessions->end - sessions->first) +
+           keys_state_bytes(keys_count(sessions->keys)) + SPARE_BYTES;
+}
+
+uint64_t sessions_state_bytes_max(const struct session_limits *limits)
+{
+    return sizeof(struct state_header) + limits->sessions_max * sizeof(struct state_session) +
+           keys_state_bytes(limits->keys_max) + limits->replies_bytes;
+}
+
+int sessions_freeze(struct sessions *sessions)
+{
+    lk_assert(sessions->frozen == NULL);
+    struct frozen *frozen = calloc(1, sizeof *frozen);
+    if (frozen == NULL) return LOCKSTEP_ENOMEM;
+    struct state_header header = {
+        .magic = STATE_MAGIC,
+        .version = SESSIONS_VERSION,
+        .window = sessions->limits.window,
+        .sessions_max = sessions->limits.sessions_max,
+        .replies_bytes = sessions->limits.replies_bytes,
+        .expiry_ns = sessions->limits.expiry_ns,
+        .now_ns = sessions->now_ns,
+        .floor_ns = sessions->floor_ns,
+        .end = sessions->end,
+        .count = sessions->count,
+        .keys_max = sessions->limits.keys_max,
+        .skipped_count = sessions->skipped_count,
+    };
+    uint64_t sessions_bytes = sizeof header + header.count * sizeof(struct state_session);
+    uint64_t keys_bytes = keys_state_bytes(keys_count(sessions->keys));
+    /* an upper bound; the system provides each page on first use */
+    frozen->bytes = malloc(sessions_bytes + keys_bytes + (sessions->end - sessions->first));
+    if (!before_open(&frozen->slots, sessions->slots, sizeof *sessions->slots, sessions->used) ||
+        !before_open(&frozen->buckets, sessions->buckets, sizeof *sessions->buckets, sessions->bucket_mask + 1) ||
+        frozen->bytes == NULL) {
+        sessions_frozen_free(frozen);
+        return LOCKSTEP_ENOMEM;
+    }
+    memcpy(frozen->bytes, &header, sizeof header);
+    frozen->session_to = frozen->bytes + sizeof header;
+    keys_freeze(sessions->keys, frozen->bytes + sessions_bytes);
+    frozen->keys_from = keys_first_position(sessions->keys);
+    frozen->reply_to = frozen->bytes + sessions_bytes + keys_bytes;
+    frozen->slot = sessions->oldest;
+    frozen->next = sessions->needless_end > sessions->first ? sessions->needless_end : sessions->first;
+    frozen->end = frozen->needless_end = sessions->end;
+    sessions->frozen = frozen;
+    return 0;
+}
+
+static const struct session *frozen_session(const struct frozen *frozen, uint32_t slot)
+{
+    return before_item(&frozen->slots, slot);
+}
+
+/* Find a session in the frozen state. NULL = it had ended. */
+static const struct session *frozen_find(const struct sessions *s, const struct frozen *frozen, uint64_t id)
+{
+    const uint32_t *bucket = before_item(&frozen->buckets, (uint32_t)(session_id_hash(s, id) & s->bucket_mask));
+    uint32_t slot = *bucket - 1;
+    while (slot != NONE && frozen_session(frozen, slot)->id != id) slot = frozen_session(frozen, slot)->next;
+    return slot != NONE ? frozen_session(frozen, slot) : NULL;
+}
+
+/* Whether a client could ask for this reply in the frozen state. */
+static bool frozen_needs(const struct sessions *s, const struct frozen *frozen, const struct kept_reply *reply)
+{
+    if (session_is_key(reply->session)) return reply->position >= frozen->keys_from;
+    const struct session *session = frozen_find(s, frozen, reply->session);
+    return session != NULL && !is_below_window(s, session, reply->seq);
+}
+
+/* Write the needed frozen replies before offset `to`. */
+static void frozen_replies(const struct sessions *s, struct frozen *frozen, uint64_t to)
+{
+    while (frozen->next < to && frozen->next < frozen->end) {
+        struct kept_reply reply;
+        uint64_t offset = frozen->next;
+        prefetch_to_read(at(s, offset));
+        memcpy(&reply.older, at(s, offset), sizeof reply.older);
+        if ((reply.older & FILL) != 0) {
+            frozen->next += reply.older & ~FILL;
+            continue;
+        }
+        memcpy(&reply, at(s, offset), sizeof reply);
+        uint64_t bytes = reply.bytes, capacity = reply_capacity(bytes);
+        frozen->next += capacity;
+        if (!frozen_needs(s, frozen, &reply)) continue;
+        reply.older = offset;
+        memcpy(frozen->reply_to, &reply, sizeof reply);
+        memset(frozen->reply_to + capacity - 8, 0, bytes > 0 ? 8 : 0); /* the padding after the reply must be zero */
+        memcpy(frozen->reply_to + sizeof reply, at(s, offset) + sizeof reply, bytes);
+        frozen->reply_to += capacity;
+        if (frozen->reply_count++ == 0) frozen->needless_end = offset;
+    }
+}
+
+bool sessions_freeze_step(struct sessions *sessions, uint64_t bytes)
+{
+    struct frozen *frozen = sessions->frozen;
+    for (; frozen->slot != NONE; bytes -= sizeof(struct state_session)) {
+        if (bytes < sizeof(struct state_session)) return false;
+        const struct session *session = frozen_session(frozen, frozen->slot);
+        struct state_session state = {
+            .id = session->id, .touched_ns = session->touched_ns, .highest = session->highest, .owner = session->owner};
+        memcpy(state.seen, session->seen, sizeof state.seen);
+        memcpy(state.skipped, session->skipped, sizeof state.skipped);
+        memcpy(frozen->session_to, &state, sizeof state);
+        frozen->session_to += sizeof state;
+        frozen->slot = session->newer;
+    }
+    if (!keys_freeze_step(sessions->keys, &bytes)) return false;
+    frozen_replies(sessions, frozen, frozen->next + bytes);
+    return frozen->next == frozen->end;
+}
+
+uint8_t *sessions_thaw(struct sessions *sessions, uint64_t *ret_bytes)
+{
+    struct frozen *frozen = sessions->frozen;
+    lk_assert(frozen->slot == NONE && frozen->next == frozen->end);
+    uint8_t *bytes = frozen->bytes;
+    memcpy(bytes + offsetof(struct state_header, reply_count), &frozen->reply_count, sizeof frozen->reply_count);
+    *ret_bytes = (uint64_t)(frozen->reply_to - bytes);
+    sessions->needless_end = frozen->needless_end;
+    frozen->bytes = NULL;
+    sessions_frozen_free(frozen);
+    sessions->frozen = NULL;
+    return bytes;
+}
+
+static int session_read(struct sessions *s, const uint8_t *from)
+{
+    struct state_session state;
+    memcpy(&state, from, sizeof state);
+    uint64_t newest_ns = s->newest != NONE ? s->slots[s->newest].touched_ns : 0;
+    if (state.id == 0 || session_is_key(state.id) || session_slot_of(s, state.id) != NONE) return LOCKSTEP_ECORRUPT;
+    if (state.touched_ns < newest_ns || state.touched_ns > s->now_ns) return LOCKSTEP_ECORRUPT;
+    for (unsigned i = 0; i < SEEN_WORDS; i++)
+        if ((state.skipped[i] & ~state.seen[i]) != 0) return LOCKSTEP_ECORRUPT;
+    if (state.owner.name[sizeof state.owner.name - 1] != 0) return LOCKSTEP_ECORRUPT;
+    uint32_t slot = slot_take(s, state.id, &state.owner);
+    if (slot == NONE) return LOCKSTEP_ECORRUPT;
+    struct session *session = &s->slots[slot];
+    session->touched_ns = state.touched_ns;
+    session->highest = state.highest;
+    uint64_t seen = 0, found = 0;
+    for (unsigned i = 0; i < SEEN_WORDS; i++) seen += (uint64_t)__builtin_popcountll(state.seen[i]);
+    memcpy(session->seen, state.seen, sizeof state.seen);
+    memcpy(session->skipped, state.skipped, sizeof state.skipped);
+    for (uint64_t seq = state.highest; seq > 0 && !is_below_window(s, session, seq); seq--) {
+        if (!is_seen(session, seq)) continue;
+        session->seen_sum += scramble(seq);
+        found++;
+    }
+    hash_add(s, session);
+    return seen == found && (state.highest == 0 || is_seen(session, state.highest)) ? 0 : LOCKSTEP_ECORRUPT;
+}
+
+/* Whether a reply from a snapshot belongs to a command that its session or its key knows. */
+static bool reply_is_known(const struct sessions *s, const struct kept_reply *reply)
+{
+    if (session_is_key(reply->session)) {
+        const struct key *key = keys_find(s->keys, (struct key_id){reply->session, reply->seq});
+        return key != NULL && key->position == reply->position && key->code == reply->code;
+    }
+    uint32_t slot = session_slot_of(s, reply->session);
+    if (slot == NONE) return false;
+    const struct session *session = &s->slots[slot];
+    return reply->seq != 0 && reply->seq <= session->highest && !is_below_window(s, session, reply->seq) &&
+           is_seen(session, reply->seq);
+}
+
+/* Read a reply from a snapshot. ret  the number of bytes read; 0 = corrupt */
+static uint64_t reply_read(struct sessions *s, const uint8_t *from, uint64_t bytes, uint64_t end)
+{
+    struct kept_reply reply;
+    if (bytes < sizeof reply) return 0;
+    memcpy(&reply, from, sizeof reply);
+    uint64_t offset = reply.older, capacity = reply_capacity(reply.bytes);
+    if (!reply_is_known(s, &reply) || capacity > bytes || !is_kept(s, reply.bytes)) return 0;
+    if (offset < s->end || offset % 8 != 0 || offset >= end || end - offset < capacity ||
+        end - offset > s->limits.replies_bytes)
+        return 0;
+    if (s->first == s->end) s->first = s->end = offset; /* the first reply: the ring begins here */
+    fill_to(s, offset);
+    if (reply_place_of(s, reply.bytes) != offset) return 0;
+    reply_put(s, &reply, from + sizeof reply);
+    return capacity;
+}
+
+static void empty(struct sessions *s)
+{
+    sessions_end_all(s);
+    keys_clear(s->keys);
+    memset(s->reply_buckets, 0, (s->reply_bucket_mask + 1) * sizeof *s->reply_buckets);
+    s->first = s->end = FIRST_OFFSET;
+    s->now_ns = s->floor_ns = s->skipped_count = 0;
+}
+
+int sessions_read(struct sessions *sessions, const uint8_t *from, uint64_t bytes)
+{
+    const struct session_limits *limits = &sessions->limits;
+    struct state_header header;
+    lk_assert(sessions->count == 0 && sessions->end == FIRST_OFFSET);
+    if (bytes < sizeof header) return LOCKSTEP_ECORRUPT;
+    memcpy(&header, from, sizeof header);
+    if (header.magic != STATE_MAGIC) return LOCKSTEP_ECORRUPT;
+    if (!FORMAT_IS_READ(SESSIONS, header.version)) return LOCKSTEP_EVERSION;
+    if (header.window != limits->window || header.sessions_max != limits->sessions_max ||
+        header.replies_bytes != limits->replies_bytes || header.expiry_ns != limits->expiry_ns ||
+        header.keys_max != limits->keys_max)
+        return LOCKSTEP_EFOREIGN;
+    if (header.count > limits->sessions_max || header.floor_ns > header.now_ns || header.now_ns > UINT64_MAX / 4 ||
+        header.end < FIRST_OFFSET || header.end > FILL / 2 || header.end % 8 != 0)
+        return LOCKSTEP_ECORRUPT;
+    from += sizeof header;
+    bytes -= sizeof header;
+    if (bytes / sizeof(struct state_session) < header.count) return LOCKSTEP_ECORRUPT;
+    sessions->now_ns = header.now_ns;
+    sessions->floor_ns = header.floor_ns;
+    sessions->skipped_count = header.skipped_count;
+    for (uint32_t i = 0; i < header.count; i++) {
+        if (session_read(sessions, from) != 0) goto corrupt;
+        from += sizeof(struct state_session);
+        bytes -= sizeof(struct state_session);
+    }
+    if (keys_read(sessions->keys, from, bytes) != 0) goto corrupt;
+    from += keys_state_bytes(keys_count(sessions->keys));
+    bytes -= keys_state_bytes(keys_count(sessions->keys));
+    for (uint64_t i = 0; i < header.reply_count; i++) {
+        uint64_t took = reply_read(sessions, from, bytes, header.end);
+        if (took == 0) goto corrupt;
+        from += took;
+        bytes -= took;
+    }
+    if (bytes != 0) goto corrupt;
+    if (sessions->first == sessions->end)
+        sessions->first = sessions->end = header.end;
+    else
+        fill_to(sessions, header.end);
+    return 0;
+corrupt:
+    empty(sessions);
+    return LOCKSTEP_ECORRUPT;
+}

@@ -1,0 +1,623 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* snapshot.c - takes snapshots of the replicated state, and restores them.
+ * Thread: see runner.h. Owns: the frozen state.
+ *
+ *   a snapshot   head (168 bytes), then sections: {kind u32, zero u32}, then runs {bytes u32, bytes}; a run of 0
+ *   bytes ends the section
+ *                sections: configuration {index u64, body} · sessions · machine · end
+ *   head         0 magic u32  4 crc u32 (bytes 8..)  8 version u32  12 flags u32 (1: the machine has a hash)
+ *               16 index  24 term  32 next_position  40 time_ns  48 entry crc u32
+ *               52 crc u32 of configuration and sessions
+ *               56 state hash  72 sessions' hash  88 reply hash: two u64 each   104 machine's name, ended with zeros
+ *
+ * Sections consist of runs, because the size of the machine's state is not known in advance.
+ * Rules, worded in README.md: N1 when-due; N2 content; N4 checked-input; N6 spooled. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/crc32c.h"
+#include "base/formats.h"
+#include "statemachine/managed/managed.h"
+#include "statemachine/runner/internal.h"
+
+enum {
+    MAGIC = 0x4e53534c, /* "LSSN" */
+    FLAG_HASH = 1,
+    CRC_FROM = 8,
+    RUN_BYTES_MAX = 1 << 16,
+    FREEZE_STEP_BYTES = 256 << 10, /* takes about 50 us of the machine's time */
+    FREEZE_RUN_NS_PER_BYTE = 4,    /* after a long run, a step takes about a twentieth of the run's time */
+};
+
+/* The next snapshot is due when the entries since the last snapshot have this many times its size. So at most a fifth
+ * of all bytes written to disk are snapshots (thesis 5.1.2). */
+enum { LOG_PER_SNAPSHOT = 4 };
+
+enum section { SECTION_END, SECTION_CONFIGURATION, SECTION_SESSIONS, SECTION_MACHINE };
+
+struct head {
+    uint32_t magic, crc, version, flags;
+    uint64_t index, term, next_position, time_ns;
+    uint32_t entry_crc, parts_crc;
+    struct lockstep_hash state_hash, sessions_hash, reply_hash;
+    char machine[64];
+};
+static_assert(sizeof(struct head) == 168, "no padding is written");
+
+static uint32_t state_head_crc(const struct head *head)
+{
+    return crc32c((const uint8_t *)head + CRC_FROM, sizeof *head - CRC_FROM);
+}
+
+static uint32_t configuration_crc(const struct runner_configuration *configuration)
+{
+    return crc32c_extend(crc32c(&configuration->index, sizeof configuration->index), configuration->bytes,
+                         configuration->count);
+}
+
+/* Choose when the next snapshot is due, given the size of the newest. */
+static void snapshot_bytes_set(struct runner *runner, uint64_t bytes)
+{
+    uint64_t interval = LOG_PER_SNAPSHOT * bytes;
+    uint64_t most = runner->setup.log_bytes_max;
+    if (interval < runner->setup.snapshot_after_bytes) interval = runner->setup.snapshot_after_bytes;
+    if (most != 0 && interval > most) interval = most;
+    runner->board->snapshot_interval = interval;
+}
+
+static void base_set(struct runner *runner, struct entry_base base)
+{
+    runner->base = base;
+    runner->base_crc = channel_base_crc(&base);
+}
+
+/* --- taking a snapshot: the machine's thread --------------------------------------------------------------------- */
+
+/* E7: if the configuration has a new cluster id, another incarnation begins, and all sessions end. */
+static int apply_configuration(struct runner *runner, raft_index index, const uint8_t *body, uint32_t count)
+{
+    struct configuration configuration;
+    int rc = configuration_read(body, count, &configuration);
+    if (rc != 0) return rc;
+    if (configuration.cluster_id != runner->cluster_id) sessions_end_all(runner->sessions);
+    runner->cluster_id = configuration.cluster_id;
+    runner->configuration.index = index;
+    runner->configuration.count = count;
+    memcpy(runner->configuration.bytes, body, count);
+    return 0;
+}
+
+bool runner_snapshot_after(struct runner *runner, const struct entry_header *header, const uint8_t *entry)
+{
+    base_set(runner, entry_base_after(header));
+    int rc = 0;
+    if (header->type == ENTRY_CONFIGURATION)
+        rc = apply_configuration(runner, header->index, entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES);
+    if (rc != 0) {
+        runner_stop(runner, CAUSE_LOG, rc, "its configuration cannot be read");
+        return true;
+    }
+    runner->bytes_since += header->bytes;
+    if (runner->snapshot_ns == 0) runner->snapshot_ns = header->time_ns;
+    /* A snapshot from before a rewind of log time may be later than this entry. It counts as old, too. */
+    bool is_old =
+        runner->setup.snapshot_age_ns != 0 && header->time_ns - runner->snapshot_ns >= runner->setup.snapshot_age_ns;
+    const struct channel_board *board = runner->board;
+    uint64_t unsaved_ns = board->apply_ns - runner->saved_ns + runner->run.spent_ns;
+    bool is_overdue = board->snapshot_overdue_ns != 0 && unsaved_ns >= board->snapshot_overdue_ns;
+    bool is_due =
+        header->type == ENTRY_SNAPSHOT || is_old || is_overdue || runner->bytes_since >= board->snapshot_interval;
+    bool precedes_suspect =
+        header->index == runner->setup.snapshot_index && unsaved_ns >= runner->setup.snapshot_worth_ns;
+    runner->snapshot_due = runner->setup.snapshot_after_bytes != 0 && runner->table.snapshot_write != NULL &&
+                           runner->frozen == FROZEN_NONE && ((is_due && board->snapshot_allowed) || precedes_suspect);
+    return runner->snapshot_due;
+}
+
+/* The purpose of the snapshot to take now. Only a successor can continue within an entry. */
+static enum state_purpose purpose_take(struct runner *runner)
+{
+    uint32_t wanted = runner->board->snapshot_wanted;
+    bool possible = wanted == STATE_FOR_SUCCESSOR || (!runner->run.in_entry && runner->base.index != 0 &&
+                                                      runner->setup.first_position <= runner->base.next_position);
+    if (wanted != STATE_UNWANTED && possible &&
+        atomic_compare_exchange_strong(&runner->board->snapshot_wanted, &wanted, STATE_UNWANTED))
+        return (enum state_purpose)wanted;
+    return runner->snapshot_due ? STATE_FOR_STORAGE : STATE_UNWANTED;
+}
+
+static void frozen_hand_over(struct runner *runner)
+{
+    /* release: pairs with the acquire in runner_write() */
+    atomic_store_explicit(&runner->frozen, FROZEN_READY, memory_order_release);
+    runner->env.wake(runner->env.context, RUNNER_WRITER);
+}
+
+#define SNAPSHOT_WRITE_FAILED "snapshot_write() returned an error"
+
+/* N6: takes the bytes of a machine without snapshot_begin. */
+struct spooler {
+    struct lockstep_writer face; /* must be first: the machine gets a pointer to this member */
+    struct runner *runner;
+    uint64_t bytes;
+    const char *failure; /* why a write has failed; NULL = none has */
+};
+
+static int spooler_write(struct lockstep_writer *writer, const void *bytes, size_t count)
+{
+    struct spooler *spooler = (struct spooler *)(void *)writer;
+    struct runner *runner = spooler->runner;
+    if (spooler->failure != NULL) return LOCKSTEP_ENOMEM;
+    if (runner->setup.memory_bytes != 0 && count > runner->setup.memory_bytes - spooler->bytes)
+        spooler->failure = "snapshot_write() writes more than runner.memory; raise that setting, and restart the node";
+    else if (!spool_add(&runner->spool, bytes, count))
+        spooler->failure = "no memory is left for the bytes of snapshot_write(); give the node's host more memory";
+    if (spooler->failure != NULL) return LOCKSTEP_ENOMEM;
+    /* X9: the call is late only when no bytes move. */
+    if (spooler->bytes % RUN_BYTES_MAX + count >= RUN_BYTES_MAX) runner_enter(runner, CALL_SNAPSHOT);
+    spooler->bytes += count;
+    return 0;
+}
+
+/* Returns why the state could not be written into the spool, or NULL. */
+static const char *spool_machine(struct runner *runner)
+{
+    struct spooler spooler = {.face = {.size = sizeof spooler.face, .write = spooler_write}, .runner = runner};
+    uint64_t began_ns = runner_clock_ns(runner);
+    runner->env.wake_node(runner->env.context); /* the answers of the last run need not wait */
+    int rc = runner->table.snapshot_write(runner->machine, NULL, &spooler.face);
+    runner->frozen_is.begin.spool_ns = runner_clock_ns(runner) - began_ns;
+    return spooler.failure == NULL && rc != 0 ? SNAPSHOT_WRITE_FAILED : spooler.failure;
+}
+
+/* Returns why the machine's state could not be frozen, or NULL. */
+static const char *freeze_machine(struct runner *runner)
+{
+    if (runner->table.snapshot_write == NULL) return "the machine has no snapshot_write()";
+    if (runner->table.snapshot_begin == NULL) return spool_machine(runner);
+    runner->machine_is_frozen = runner->table.snapshot_begin(runner->machine, &runner->frozen_machine) == 0;
+    return runner->machine_is_frozen ? NULL : "snapshot_begin() returned an error";
+}
+
+static void freeze(struct runner *runner, enum state_purpose purpose)
+{
+    runner->snapshot_due = false;
+    if (purpose == STATE_FOR_STORAGE) { /* if this snapshot fails, the next try is a whole interval later */
+        runner->bytes_since = 0;
+        runner->snapshot_ns = runner->base.time_ns;
+        runner->saved_ns = runner->board->apply_ns;
+        if (runner->board->snapshot_pauses || runner->base.index == runner->setup.snapshot_index)
+            runner->board->paused_index = runner->base.index;
+    }
+    runner->frozen_is.begin =
+        (struct state_begin){.base = runner->base, .base_crc = runner->base_crc, .purpose = purpose};
+    runner->frozen_is.bytes = 0;
+    runner->frozen_is.configuration = runner->configuration;
+    runner->frozen_is.reply_hash = runner->reply_hash;
+    runner->frozen_is.sessions_hash = sessions_hash(runner->sessions);
+    runner->frozen_is.state_hash = runner_state_hash(runner);
+    if (runner->env.snapshotting != NULL)
+        runner->env.snapshotting(runner->env.context, true, sessions_freeze_bytes(runner->sessions));
+    runner_enter(runner, CALL_SNAPSHOT);
+    const char *failure = freeze_machine(runner);
+    runner_enter(runner, CALL_NONE);
+    if (failure == NULL && sessions_freeze(runner->sessions) != 0) failure = "no memory is left to copy the sessions";
+    runner->frozen_is.failure = failure;
+    if (failure == NULL) {
+        runner->frozen = FROZEN_FREEZING;
+        return;
+    }
+    runner_log(runner, "no snapshot at index %" PRIu64 ": %s", runner->base.index, failure);
+    frozen_hand_over(runner); /* the writer tells the node */
+}
+
+/* Copy a part of the sessions, between two runs. */
+static void freeze_step(struct runner *runner)
+{
+    uint64_t bytes = runner->run.spent_ns / FREEZE_RUN_NS_PER_BYTE;
+    if (!sessions_freeze_step(runner->sessions, bytes > FREEZE_STEP_BYTES ? bytes : FREEZE_STEP_BYTES)) return;
+    runner->frozen_sessions = sessions_thaw(runner->sessions, &runner->frozen_sessions_bytes);
+    frozen_hand_over(runner);
+}
+
+static void let_go(struct runner *runner)
+{
+    bool was_frozen = runner->machine_is_frozen;
+    runner->machine_is_frozen = false;
+    runner_enter(runner, CALL_SNAPSHOT);
+    if (was_frozen) runner->table.snapshot_end(runner->machine, runner->frozen_machine);
+    runner_enter(runner, CALL_NONE);
+    spool_drain(&runner->spool, NULL); /* not empty if the snapshot was never written */
+    if (runner->env.snapshotting != NULL) runner->env.snapshotting(runner->env.context, false, 0);
+    if (runner->frozen_is.bytes != 0) snapshot_bytes_set(runner, runner->frozen_is.bytes);
+    runner->frozen = FROZEN_NONE;
+}
+
+bool runner_snapshot_step(struct runner *runner)
+{
+    /* acquire: pairs with the release in runner_write(). The writer no longer uses the frozen state. */
+    if (atomic_load_explicit(&runner->frozen, memory_order_acquire) == FROZEN_WRITTEN) let_go(runner);
+    enum state_purpose purpose = runner->frozen == FROZEN_NONE ? purpose_take(runner) : STATE_UNWANTED;
+    if (purpose != STATE_UNWANTED) freeze(runner, purpose);
+    if (runner->frozen != FROZEN_FREEZING) return false;
+    freeze_step(runner);
+    return true;
+}
+
+void runner_snapshot_close(struct runner *runner)
+{
+    let_go(runner);
+    free(runner->frozen_sessions); /* not NULL if the snapshot was never written */
+}
+
+/* --- writing a snapshot: the writer's thread ---------------------------------------------------------------------- */
+
+/* Collects small writes of the machine into runs. */
+struct sink {
+    struct lockstep_writer face; /* must be first: the machine gets a pointer to this member */
+    struct runner *runner;
+    uint64_t written;
+    uint32_t held;
+    uint8_t bytes[RUN_BYTES_MAX];
+};
+static_assert((int)RUN_BYTES_MAX <= (int)CHANNEL_STATE_BYTES_MAX, "a run fits into a record");
+
+static void state_put(struct runner *runner, enum record_type type, const void *bytes, size_t count)
+{
+    runner->board->writer_steps++; /* X9: the time that the node takes is not the machine's */
+    while (!mailbox_put(&runner->channel.state, type, bytes, count))
+        runner->env.wait(runner->env.context, RUNNER_WRITER);
+    runner->board->writer_steps++;
+    runner->env.wake_node(runner->env.context);
+}
+
+static void sink_out(struct sink *sink, const void *bytes, size_t count)
+{
+    sink->written += count;
+    state_put(sink->runner, RECORD_STATE, bytes, count);
+}
+
+static void sink_run(struct sink *sink)
+{
+    if (sink->held == 0) return;
+    sink_out(sink, &sink->held, sizeof sink->held);
+    sink_out(sink, sink->bytes, sink->held);
+    sink->held = 0;
+}
+
+static int sink_write(struct lockstep_writer *writer, const void *bytes, size_t count)
+{
+    struct sink *sink = (struct sink *)(void *)writer;
+    const uint8_t *from = bytes;
+    while (count > 0) {
+        size_t capacity = sizeof sink->bytes - sink->held, now = count < capacity ? count : capacity;
+        memcpy(sink->bytes + sink->held, from, now);
+        sink->held += (uint32_t)now;
+        from += now;
+        count -= now;
+        if (sink->held == sizeof sink->bytes) sink_run(sink);
+    }
+    return 0;
+}
+
+static void section_begin(struct sink *sink, enum section kind)
+{
+    const uint32_t words[2] = {kind, 0};
+    sink_out(sink, words, sizeof words);
+}
+
+static void section_end(struct sink *sink)
+{
+    const uint32_t none = 0;
+    sink_run(sink);
+    sink_out(sink, &none, sizeof none);
+}
+
+/* Returns the result of the machine's snapshot_write. */
+static int state_write(struct runner *runner, struct sink *sink)
+{
+    const struct entry_base *base = &runner->frozen_is.begin.base;
+    const struct runner_configuration *configuration = &runner->frozen_is.configuration;
+    struct head head = {
+        .magic = MAGIC,
+        .version = SNAPSHOT_STATE_VERSION,
+        .flags = runner->table.hash != NULL ? FLAG_HASH : 0,
+        .index = base->index,
+        .term = base->term,
+        .next_position = base->next_position,
+        .time_ns = base->time_ns,
+        .entry_crc = base->crc,
+        .parts_crc =
+            crc32c_extend(configuration_crc(configuration), runner->frozen_sessions, runner->frozen_sessions_bytes),
+        .state_hash = runner->frozen_is.state_hash,
+        .sessions_hash = runner->frozen_is.sessions_hash,
+        .reply_hash = runner->frozen_is.reply_hash,
+    };
+    snprintf(head.machine, sizeof head.machine, "%s", runner->table.name);
+    head.crc = state_head_crc(&head);
+    sink_out(sink, &head, sizeof head);
+    section_begin(sink, SECTION_CONFIGURATION);
+    sink_write(&sink->face, &configuration->index, sizeof configuration->index);
+    sink_write(&sink->face, configuration->bytes, configuration->count);
+    section_end(sink);
+    section_begin(sink, SECTION_SESSIONS);
+    sink_write(&sink->face, runner->frozen_sessions, runner->frozen_sessions_bytes);
+    section_end(sink);
+    section_begin(sink, SECTION_MACHINE);
+    spool_drain(&runner->spool, &sink->face);
+    int rc = runner->machine_is_frozen
+                 ? runner->table.snapshot_write(runner->machine, runner->frozen_machine, &sink->face)
+                 : 0;
+    if (rc != 0) return rc;
+    section_end(sink);
+    section_begin(sink, SECTION_END);
+    runner->frozen_is.bytes = sink->written;
+    return 0;
+}
+
+void runner_write(struct runner *runner)
+{
+    /* acquire: pairs with the release in frozen_hand_over() */
+    if (atomic_load_explicit(&runner->frozen, memory_order_acquire) != FROZEN_READY) return;
+    struct sink sink = {.face = {.size = sizeof sink.face, .write = sink_write}, .runner = runner};
+    runner->board->writer_steps++;
+    state_put(runner, RECORD_STATE_BEGIN, &runner->frozen_is.begin, sizeof runner->frozen_is.begin);
+    const char *failure = runner->frozen_is.failure;
+    if (failure == NULL && state_write(runner, &sink) != 0) failure = SNAPSHOT_WRITE_FAILED;
+    if (failure == NULL)
+        state_put(runner, RECORD_STATE_END, NULL, 0);
+    else
+        state_put(runner, RECORD_STATE_ABORT, failure, strlen(failure));
+    runner->board->writer_steps++;
+    free(runner->frozen_sessions);
+    runner->frozen_sessions = NULL;
+    atomic_store_explicit(&runner->frozen, FROZEN_WRITTEN, memory_order_release);
+    runner->env.wake(runner->env.context, RUNNER_MACHINE);
+}
+
+/* --- reading a snapshot ------------------------------------------------------------------------------------------- */
+
+struct source {
+    struct lockstep_reader face; /* must be first: the machine gets a pointer to this member */
+    struct runner *runner;       /* more bytes come from this runner's inbox; NULL = no more bytes come */
+    const uint8_t *at;
+    size_t left;
+    int error;
+    uint64_t taken;
+    uint32_t run_left;
+    bool ended;                       /* the run of 0 bytes was read */
+    char why[CHANNEL_TEXT_BYTES_MAX]; /* the machine's reason for an error */
+};
+
+/* Take the next record of the inbox, and wait for it if necessary. false = the snapshot has no more bytes. */
+static bool source_refill(struct source *source)
+{
+    struct runner *runner = source->runner;
+    struct mailbox_record record = {.type = RECORD_STATE_END};
+    if (runner == NULL) return false;
+    struct mailbox *inbox = &runner->channel.inbox;
+    if (mailbox_release(inbox)) runner->env.wake_node(runner->env.context);
+    runner_enter(runner, CALL_NONE); /* X9: the time that the node takes is not the machine's */
+    while (!mailbox_peek(inbox, &record) && !inbox->broken) runner->env.wait(runner->env.context, RUNNER_MACHINE);
+    runner_enter(runner, CALL_RESTORE);
+    if (inbox->broken) return false;
+    mailbox_pass(inbox);
+    source->at = record.bytes;
+    source->left = record.count;
+    return record.type == RECORD_STATE;
+}
+
+/* Read exactly `count` bytes. false = source->error has the reason. */
+static bool source_take(struct source *source, void *to, size_t count)
+{
+    for (uint8_t *at = to; count > 0 && source->error == 0;) {
+        if (source->left == 0 && !source_refill(source)) {
+            source->error = LOCKSTEP_ECORRUPT;
+            break;
+        }
+        size_t step = count < source->left ? count : source->left;
+        memcpy(at, source->at, step);
+        at += step;
+        count -= step;
+        source->at += step;
+        source->left -= step;
+        source->taken += step;
+    }
+    return source->error == 0;
+}
+
+static int source_read(struct lockstep_reader *reader, void *to, size_t capacity, size_t *ret_count)
+{
+    struct source *source = (struct source *)(void *)reader;
+    *ret_count = 0;
+    if (source->run_left == 0 && !source->ended && capacity > 0) {
+        if (!source_take(source, &source->run_left, sizeof source->run_left)) return source->error;
+        if (source->run_left > RUN_BYTES_MAX) source->error = LOCKSTEP_ECORRUPT;
+        source->ended = source->run_left == 0;
+    }
+    if (source->error != 0 || source->ended) return source->error;
+    size_t count = capacity < source->run_left ? capacity : source->run_left;
+    if (!source_take(source, to, count)) return source->error;
+    source->run_left -= (uint32_t)count;
+    *ret_count = count;
+    return 0;
+}
+
+static void source_explain(struct lockstep_reader *reader, const char *why)
+{
+    struct source *source = (struct source *)(void *)reader;
+    snprintf(source->why, sizeof source->why, "%s", why);
+}
+
+static bool section_open(struct source *source, enum section kind)
+{
+    uint32_t words[2];
+    if (!source_take(source, words, sizeof words)) return false;
+    if (words[0] > SECTION_MACHINE)
+        source->error = LOCKSTEP_EVERSION;
+    else if (words[0] != kind || words[1] != 0)
+        source->error = LOCKSTEP_ECORRUPT;
+    source->run_left = 0;
+    source->ended = false;
+    return source->error == 0;
+}
+
+/* Check that the section has no more bytes (T42). */
+static bool section_close(struct source *source)
+{
+    uint8_t more;
+    size_t count = 0;
+    if (source->error == 0 && !source->ended) (void)source_read(&source->face, &more, 1, &count);
+    if (source->error == 0 && count != 0) source->error = LOCKSTEP_ECORRUPT;
+    return source->error == 0;
+}
+
+/* Read a whole section of at most `capacity` bytes. */
+static bool section_bytes(struct source *source, void *to, size_t capacity, size_t *ret_count)
+{
+    size_t count = 0;
+    *ret_count = 0;
+    do {
+        if (source_read(&source->face, (uint8_t *)to + *ret_count, capacity - *ret_count, &count) != 0) return false;
+        *ret_count += count;
+    } while (count > 0);
+    return section_close(source);
+}
+
+static bool read_configuration(struct source *source, struct runner_configuration *ret)
+{
+    uint8_t bytes[sizeof ret->index + sizeof ret->bytes];
+    size_t count = 0;
+    if (!section_open(source, SECTION_CONFIGURATION) || !section_bytes(source, bytes, sizeof bytes, &count))
+        return false;
+    if (count < sizeof ret->index) {
+        source->error = LOCKSTEP_ECORRUPT;
+        return false;
+    }
+    memcpy(&ret->index, bytes, sizeof ret->index);
+    ret->count = (uint32_t)(count - sizeof ret->index);
+    memcpy(ret->bytes, bytes + sizeof ret->index, ret->count);
+    return true;
+}
+
+/* Allocate as bytes arrive, and do not trust a length that the snapshot claims. */
+static bool read_sessions(struct source *source, struct sessions *sessions, uint32_t crc, uint32_t parts_crc)
+{
+    uint8_t *bytes = NULL;
+    size_t held = 0, capacity = 0, count = 0;
+    if (!section_open(source, SECTION_SESSIONS)) return false;
+    do {
+        if (held == capacity) {
+            capacity = capacity == 0 ? RUN_BYTES_MAX : 2 * capacity;
+            uint8_t *more = realloc(bytes, capacity);
+            if (more == NULL) source->error = LOCKSTEP_ENOMEM;
+            if (more != NULL) bytes = more;
+        }
+        if (source->error == 0) (void)source_read(&source->face, bytes + held, capacity - held, &count);
+        held += count;
+    } while (source->error == 0 && count > 0);
+    if (section_close(source) && crc32c_extend(crc, bytes, held) != parts_crc) source->error = LOCKSTEP_ECORRUPT;
+    if (source->error == 0) source->error = sessions_read(sessions, bytes, held);
+    free(bytes);
+    return source->error == 0;
+}
+
+static bool read_machine(struct runner *runner, struct source *source)
+{
+    if (!section_open(source, SECTION_MACHINE)) return false;
+    int rc = runner->table.restore(runner->machine, &source->face);
+    if (rc == 0 && runner->setup.checks_version_text && runner->setup.converts &&
+        managed_definition(&runner->table) != NULL)
+        rc = managed_check_version_text(runner->machine, &source->face);
+    if (source->error == 0 && rc != 0) {
+        runner_stop(runner, CAUSE_RETURNED, rc, source->why);
+        source->error = LOCKSTEP_ECORRUPT;
+    }
+    return section_close(source);
+}
+
+static bool hashes_equal(struct lockstep_hash a, struct lockstep_hash b)
+{
+    return a.low == b.low && a.high == b.high;
+}
+
+/* Read and check the head. */
+static int read_state_head(struct source *source, const char *machine, struct head *head)
+{
+    if (!source_take(source, head, sizeof *head)) return source->error;
+    if (head->magic != MAGIC || head->crc != state_head_crc(head)) return LOCKSTEP_ECORRUPT;
+    if (!FORMAT_IS_READ(SNAPSHOT_STATE, head->version) || (head->flags & ~(uint32_t)FLAG_HASH) != 0)
+        return LOCKSTEP_EVERSION;
+    if (head->machine[sizeof head->machine - 1] != 0 || head->index == 0) return LOCKSTEP_ECORRUPT;
+    return strcmp(head->machine, machine) == 0 ? 0 : LOCKSTEP_EFOREIGN;
+}
+
+static struct entry_base state_head_base(const struct head *head)
+{
+    return (struct entry_base){head->index, head->term, head->entry_crc, head->next_position, head->time_ns};
+}
+
+int runner_snapshot_peek(const uint8_t *bytes, size_t count, const char *machine, struct entry_base *ret_base,
+                         struct runner_configuration *ret_configuration)
+{
+    struct source source = {.at = bytes, .left = count};
+    struct configuration checked;
+    struct head head;
+    int rc = read_state_head(&source, machine, &head);
+    if (rc != 0) return rc;
+    *ret_base = state_head_base(&head);
+    if (!read_configuration(&source, ret_configuration)) return source.error;
+    if (ret_configuration->index > head.index) return LOCKSTEP_ECORRUPT;
+    return ret_configuration->index != 0
+               ? configuration_read(ret_configuration->bytes, ret_configuration->count, &checked)
+               : 0;
+}
+
+static int read_state(struct runner *runner, struct source *source, const char **ret_why)
+{
+    struct runner_configuration configuration;
+    struct head head;
+    *ret_why = "the machine has no restore";
+    if (runner->table.restore == NULL) return LOCKSTEP_EINVAL;
+    *ret_why = "there is a fault in its head";
+    int rc = read_state_head(source, runner->table.name, &head);
+    if (rc != 0) return rc;
+    base_set(runner, state_head_base(&head));
+    runner->snapshot_ns = head.time_ns;
+    runner->reply_hash = head.reply_hash;
+    *ret_why = "there is a fault in its configuration";
+    if (!read_configuration(source, &configuration)) return source->error;
+    if (configuration.index != 0)
+        rc = apply_configuration(runner, configuration.index, configuration.bytes, configuration.count);
+    if (rc != 0) return rc;
+    *ret_why = "there is a fault in its sessions";
+    if (!read_sessions(source, runner->sessions, configuration_crc(&configuration), head.parts_crc))
+        return source->error;
+    if (!hashes_equal(sessions_hash(runner->sessions), head.sessions_hash)) return LOCKSTEP_ECORRUPT;
+    *ret_why = "restore() must read exactly the bytes that snapshot_write() wrote";
+    if (!read_machine(runner, source)) return source->error;
+    *ret_why = "there is a fault at its end";
+    if (!section_open(source, SECTION_END)) return source->error;
+    if (source->left != 0 || source_refill(source)) return LOCKSTEP_ECORRUPT;
+    *ret_why = "the restored state has another hash() than the state that was written";
+    bool comparable = runner->table.hash != NULL && (head.flags & FLAG_HASH) != 0 && !runner->setup.converts;
+    if (comparable) runner->board->flags |= RUNNER_HASH_COMPARED;
+    return comparable && !hashes_equal(runner_state_hash(runner), head.state_hash) ? LOCKSTEP_ECORRUPT : 0;
+}
+
+void runner_restore(struct runner *runner)
+{
+    struct source source = {.face = {.size = sizeof source.face,
+                                     .read = source_read,
+                                     .version = runner->setup.written_by,
+                                     .explain = source_explain},
+                            .runner = runner};
+    const char *why = "";
+    int rc = runner->setup.restores ? read_state(runner, &source, &why) : 0;
+    if (rc != 0) runner_stop(runner, CAUSE_STATE, rc, why);
+    runner_enter(runner, CALL_NONE);
+    (void)mailbox_release(&runner->channel.inbox); /* the end of the start wakes the node anyway */
+    snapshot_bytes_set(runner, source.taken);
+}

@@ -1,0 +1,52 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* step.h - a step of a service's query, on its way from the API server to the machine and back. Pure; any thread.
+ * To the node, a step is an ordinary query for ENTITY_CALL:
+ *     query   the method's path, a zero, struct step_head, the cursor, the node's status, the request
+ *     answer  struct chunk_head, a part of the responses, the cursor, the text
+ * The responses are gRPC messages, each with its prefix. If they exceed STEP_CHUNK_BYTES_MAX, they come in several
+ * answers, all but the last with reply.is_partial. A machine that starts again begins at offset 0 again.
+ * Rules, worded in README.md: SV6 a-stream-is-a-repeated-query; SV8 never-backwards; SV9 large-responses. */
+#ifndef LOCKSTEP_STATEMACHINE_RUNNER_STEP_H
+#define LOCKSTEP_STATEMACHINE_RUNNER_STEP_H
+
+#include "base/buffer.h"
+#include "base/ids.h"
+#include "lockstep/service.h"
+
+enum {
+    STEP_CHUNK_BYTES_MAX = 512 << 10,
+    STEP_TEXT_BYTES_MAX = LOCKSTEP_EVENT_NAME_BYTES_MAX,
+    STEP_PREFIX_BYTES = 5 /* of a response: a zero, and the length in four bytes, big-endian */
+};
+
+struct step {
+    struct lockstep_bytes path, cursor, node, request;
+    bool has_request;
+    uint64_t age_ns;
+    uint64_t origin; /* from the previous step's chunk; 0 = this is the first step */
+};
+
+enum step_next { STEP_NEXT_NONE, STEP_NEXT_AT_ONCE, STEP_NEXT_AFTER_EVENT };
+
+struct step_chunk {
+    uint32_t offset, total_bytes; /* of the responses */
+    struct lockstep_bytes responses;
+    /* The other members count only in the last chunk. */
+    int32_t status;  /* 0, or the call ends with this status and `text` */
+    bool is_refusal; /* the status is the machine's */
+    enum step_next next;
+    struct lockstep_bytes cursor;
+    struct lockstep_bytes text; /* with STEP_NEXT_AFTER_EVENT: the prefix */
+    uint64_t origin;            /* stands for the machine's version and the cluster's id; never 0 */
+    log_position position;      /* the step has seen all commands up to this one */
+};
+
+/* Append the query. false = the buffer has no space. */
+bool step_write(const struct step *step, struct buffer *to);
+/* Write the answer, and return its size. */
+size_t step_chunk_write(const struct step_chunk *chunk, uint8_t *to);
+/* The results point into the bytes. false = the bytes are malformed. */
+bool step_read(const uint8_t *bytes, size_t count, struct step *ret);
+bool step_chunk_read(const uint8_t *bytes, size_t count, struct step_chunk *ret);
+
+#endif

@@ -1,0 +1,440 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* archive.c - see archive.h. */
+#include "storage/backup/archive.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/text.h"
+#include "lockstep/errors.h"
+#include "storage/snapshot/compress.h"
+
+enum {
+    LOG_MAGIC = 0x4c42534c, /* "LSBL" */
+    STEP_BYTES = 64 << 10,
+    NAMES_BYTES_MAX = 160, /* of all that this file appends to the path of DIR */
+};
+
+struct log_head {
+    uint32_t magic, version;
+    uint64_t entries_bytes;
+};
+
+static int archive_fail(int rc, const char *path, char *why, size_t why_capacity)
+{
+    const char *advice = rc == LOCKSTEP_ENOMEM ? "free some" : "check its path, its permissions and the disk";
+    if (rc == LOCKSTEP_EVERSION)
+        return text_fail(rc, why, why_capacity,
+                         "%s: made by another version of lockstep, or corrupt; use that version, or move the file away",
+                         path);
+    if (rc == LOCKSTEP_ECORRUPT)
+        return text_fail(rc, why, why_capacity, "%s: is corrupt; take the file from a copy of the backup", path);
+    return text_fail(rc, why, why_capacity, "%s: cannot be read: %s; %s", path, lockstep_error_text(rc), advice);
+}
+
+/* Each struct that is sorted begins with its key. */
+static int archive_compare(const void *one, const void *other)
+{
+    uint64_t a = *(const uint64_t *)one, b = *(const uint64_t *)other;
+    return (a > b) - (a < b);
+}
+
+static void archive_sort(struct buffer *list, size_t item_bytes)
+{
+    if (buffer_count(list) > 0)
+        qsort(list->memory + list->first, buffer_count(list) / item_bytes, item_bytes, archive_compare);
+}
+
+/* --- names. A name counts only if it is exactly what this file would write. --- */
+
+struct archive_folder archive_folder_of(const char *directory, uint64_t number, uint64_t cluster_id)
+{
+    struct archive_folder folder = {number, cluster_id, {""}};
+    text_append(folder.path.text, sizeof folder.path.text, "%s/%04" PRIu64 "-%016" PRIx64, directory, number,
+                cluster_id);
+    return folder;
+}
+
+struct archive_path archive_base_path(const struct archive *a, raft_index index)
+{
+    struct archive_path path = a->folder;
+    text_append(path.text, sizeof path.text, "/base-%012" PRIu64, index);
+    return path;
+}
+
+struct archive_path archive_log_path(const struct archive *a, const struct archive_log *log)
+{
+    struct archive_path path = a->folder;
+    text_append(path.text, sizeof path.text, "/log-%012" PRIu64 "-%012" PRIu64 "-%" PRIu64 "%s", log->first, log->last,
+                log->time_s, log->has_change ? "-change" : "");
+    return path;
+}
+
+static bool archive_is_named(const struct archive_path *path, const char *name)
+{
+    return strcmp(strrchr(path->text, '/') + 1, name) == 0;
+}
+
+/* The number after the next dash; *at moves past the number. */
+static uint64_t archive_name_number(const char **at, int radix)
+{
+    char *end = strchr(*at, '-');
+    uint64_t number = end != NULL ? strtoull(end + 1, &end, radix) : 0;
+    if (end != NULL) *at = end;
+    return number;
+}
+
+struct folder_listing {
+    const char *directory;
+    struct buffer *folders;
+};
+
+static void archive_on_folder(void *context, const char *name)
+{
+    const struct folder_listing *listing = context;
+    const char *at = name;
+    const struct archive_folder folder =
+        archive_folder_of(listing->directory, strtoull(name, NULL, 10), archive_name_number(&at, 16));
+    if (archive_is_named(&folder.path, name)) (void)buffer_append(listing->folders, &folder, sizeof folder);
+}
+
+int archive_folders(const struct disk *disk, const char *directory, struct buffer *ret, char *why, size_t why_capacity)
+{
+    buffer_open(ret, SIZE_MAX / 4);
+    if (strlen(directory) >= STORAGE_PATH_BYTES_MAX - NAMES_BYTES_MAX)
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "the folder's path is too long; choose a shorter one");
+    int rc = disk->list(disk->context, directory, archive_on_folder, &(struct folder_listing){directory, ret});
+    if (rc == 0 && ret->incomplete) rc = LOCKSTEP_ENOMEM;
+    archive_sort(ret, sizeof(struct archive_folder));
+    return rc == 0 ? 0 : archive_fail(rc, directory, why, why_capacity);
+}
+
+/* --- the lists --- */
+
+void archive_open(struct archive *a, const struct disk *disk, const char *folder)
+{
+    *a = (struct archive){.disk = disk};
+    text_append(a->folder.text, sizeof a->folder.text, "%s", folder);
+    buffer_open(&a->bases, SIZE_MAX / 4);
+    a->logs = a->changes = a->strays = a->bases;
+    buffer_open(&a->entries, ARCHIVE_LOG_BYTES_MAX);
+}
+
+void archive_close(struct archive *a)
+{
+    buffer_close(&a->bases);
+    buffer_close(&a->logs);
+    buffer_close(&a->changes);
+    buffer_close(&a->strays);
+    buffer_close(&a->entries);
+}
+
+int archive_base_add(struct archive *a, const struct backup_head *head)
+{
+    const struct archive_base base = {backup_head_base(head), head->made_ns, head->snapshot.bytes,
+                                      head->bootstrap.cluster_id};
+    if (!buffer_append(&a->bases, &base, sizeof base)) return LOCKSTEP_ENOMEM;
+    archive_sort(&a->bases, sizeof base);
+    return 0;
+}
+
+int archive_change_add(struct archive *a, const uint8_t *entry, const struct entry_header *header)
+{
+    struct configuration configuration;
+    const struct machine_record *r = &configuration.machine;
+    if (header->type != ENTRY_CONFIGURATION) return 0;
+    if (configuration_read(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES, &configuration) != 0)
+        return LOCKSTEP_ECORRUPT;
+    if (r->newest.index != header->index) return 0;
+    struct archive_change change = {r->newest, r->previous, r->active, r->active_from, .group = header->group};
+    if (r->newest.kind == MACHINE_CHANGE_SKIP) change.skipped = r->skipped[0];
+    return buffer_append(&a->changes, &change, sizeof change) ? 0 : LOCKSTEP_ENOMEM;
+}
+
+bool archive_base_is_outdated(const struct archive *a, const struct archive_base *base)
+{
+    const struct archive_change *changes = ARCHIVE_ITEMS(struct archive_change, a->changes);
+    for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_change, a->changes); i++)
+        if (changes[i].is.index > base->snapshot.index && changes[i].is.at.index <= base->snapshot.index) return true;
+    return false;
+}
+
+static int archive_log_compare(const void *index, const void *item)
+{
+    const struct archive_log *log = item;
+    return (*(const raft_index *)index > log->last) - (*(const raft_index *)index < log->first);
+}
+
+const struct archive_log *archive_log_find(const struct archive *a, raft_index index)
+{
+    size_t count = ARCHIVE_COUNT(struct archive_log, a->logs);
+    return count == 0 ? NULL
+                      : bsearch(&index, buffer_bytes(&a->logs), count, sizeof(struct archive_log), archive_log_compare);
+}
+
+raft_index archive_reach(const struct archive *a, raft_index index)
+{
+    const struct archive_log *log = archive_log_find(a, index + 1);
+    if (log == NULL) return index;
+    const struct archive_log *end =
+        ARCHIVE_ITEMS(struct archive_log, a->logs) + ARCHIVE_COUNT(struct archive_log, a->logs);
+    while (log + 1 < end && log[1].first == log->last + 1) log++;
+    return log->last;
+}
+
+/* The bases are first collected among the strays. */
+static void archive_on_name(void *context, const char *name)
+{
+    struct archive *a = context;
+    const char *at = name, *dot = strrchr(name, '.');
+    struct archive_log log = {.first = archive_name_number(&at, 10)};
+    log.last = archive_name_number(&at, 10);
+    log.time_s = archive_name_number(&at, 10);
+    log.has_change = *at != 0;
+    const struct archive_path as_log = archive_log_path(a, &log), as_base = archive_base_path(a, log.first);
+    bool is_unfinished =
+        dot != NULL && strcmp(dot, ".new") == 0 && (strncmp(name, "log-", 4) == 0 || strncmp(name, "base-", 5) == 0);
+    if (archive_is_named(&as_log, name) && log.first != 0 && log.first <= log.last)
+        (void)buffer_append(&a->logs, &log, sizeof log);
+    else if (archive_is_named(&as_base, name) || is_unfinished)
+        (void)buffer_append(&a->strays, name, strlen(name) + 1);
+}
+
+/* ECORRUPT, ENOTFOUND: the name is a stray. */
+static int archive_base_load(struct archive *a, const char *name, struct archive_path *ret_path)
+{
+    uint8_t bytes[BACKUP_HEAD_BYTES_MAX];
+    struct backup_head head;
+    struct disk_file *file = NULL;
+    size_t count = 0;
+    raft_index index = archive_name_number(&(const char *){name}, 10);
+    *ret_path = archive_base_path(a, index);
+    if (!archive_is_named(ret_path, name)) return LOCKSTEP_ENOTFOUND;
+    int rc = a->disk->open(a->disk->context, ret_path->text, DISK_READ_ONLY, &file);
+    if (rc == 0) rc = a->disk->pread(file, bytes, sizeof bytes, 0, &count);
+    a->disk->close(file);
+    if (rc == 0) rc = backup_head_read(bytes, count, &head);
+    if (rc == 0 && (head.snapshot.base.index != index || head.last != index)) rc = LOCKSTEP_ECORRUPT;
+    if (rc == LOCKSTEP_ECORRUPT) a->corrupt_base = MAX(a->corrupt_base, index + 1);
+    return rc == 0 ? archive_base_add(a, &head) : rc;
+}
+
+int archive_load(struct archive *a, char *why, size_t why_capacity)
+{
+    struct archive_path path = a->folder;
+    int rc = a->disk->list(a->disk->context, a->folder.text, archive_on_name, a);
+    if (rc == 0 && (a->logs.incomplete || a->strays.incomplete)) rc = LOCKSTEP_ENOMEM;
+    archive_sort(&a->logs, sizeof(struct archive_log));
+    struct buffer names = a->strays;
+    buffer_open(&a->strays, names.limit_bytes);
+    while (rc == 0 && buffer_count(&names) > 0) {
+        const char *name = (const char *)buffer_bytes(&names);
+        rc = archive_base_load(a, name, &path);
+        if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_ENOTFOUND)
+            rc = buffer_append(&a->strays, name, strlen(name) + 1) ? 0 : LOCKSTEP_ENOMEM;
+        buffer_consume(&names, strlen(name) + 1);
+    }
+    buffer_close(&names);
+    for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_log, a->logs); i++) {
+        const struct archive_log *log = &ARCHIVE_ITEMS(struct archive_log, a->logs)[i];
+        const uint8_t *entry;
+        struct entry_header header;
+        if (!log->has_change) continue;
+        path = archive_log_path(a, log);
+        rc = archive_log_read(a, log, NULL, why, why_capacity);
+        for (size_t at = 0; rc == 0 && (entry = archive_entry_next(a, &at, &header)) != NULL;)
+            rc = archive_change_add(a, entry, &header);
+        if (rc == LOCKSTEP_ECORRUPT) a->corrupt_change = log->last;
+        if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_ENOTFOUND) rc = 0;
+    }
+    return rc == 0 ? 0 : archive_fail(rc, path.text, why, why_capacity);
+}
+
+/* --- log files --- */
+
+const uint8_t *archive_entry_next(const struct archive *a, size_t *offset, struct entry_header *ret)
+{
+    if (*offset == buffer_count(&a->entries)) return NULL;
+    const uint8_t *entry = buffer_bytes(&a->entries) + *offset;
+    memcpy(ret, entry, sizeof *ret);
+    *offset += ret->bytes;
+    return entry;
+}
+
+static int archive_log_expand(struct archive *a, struct disk_file *file)
+{
+    uint8_t bytes[STEP_BYTES];
+    struct log_head head;
+    struct expand *stream = NULL;
+    struct compress_in in = {bytes, 0, 0};
+    uint64_t offset = sizeof head, file_bytes = 0;
+    int rc = a->disk->size(file, &file_bytes);
+    if (rc == 0) rc = a->disk->pread(file, &head, sizeof head, 0, &in.count);
+    if (rc != 0) return rc;
+    if (in.count != sizeof head || head.magic != LOG_MAGIC) return LOCKSTEP_ECORRUPT;
+    if (!FORMAT_IS_READ(BACKUP_LOG, head.version)) return LOCKSTEP_EVERSION;
+    if (head.entries_bytes == 0 || head.entries_bytes >= ARCHIVE_LOG_BYTES_MAX) return LOCKSTEP_ECORRUPT;
+    /* With a spare byte, the stream can always reach its end. */
+    struct compress_out out = {buffer_claim(&a->entries, head.entries_bytes + 1), head.entries_bytes + 1, 0};
+    rc = out.bytes == NULL ? LOCKSTEP_ENOMEM : expand_open(&stream);
+    in.done = in.count;
+    for (bool has_ended = false; rc == 0 && !has_ended;) {
+        if (in.done == in.count) {
+            rc = a->disk->pread(file, bytes, sizeof bytes, offset, &in.count);
+            offset += in.count;
+            in.done = 0;
+        }
+        if (rc == 0)
+            rc = in.count == 0 || out.done == out.capacity ? LOCKSTEP_ECORRUPT
+                                                           : expand_work(stream, &in, &out, &has_ended);
+    }
+    expand_close(stream);
+    if (rc == 0 && (out.done != head.entries_bytes || in.done != in.count || offset != file_bytes))
+        rc = LOCKSTEP_ECORRUPT;
+    if (rc == 0) buffer_commit(&a->entries, out.done);
+    return rc;
+}
+
+int archive_log_read(struct archive *a, const struct archive_log *log, struct entry_base *ret_last, char *why,
+                     size_t why_capacity)
+{
+    const struct archive_path path = archive_log_path(a, log);
+    struct disk_file *file = NULL;
+    struct entry_base last = {0};
+    struct entry_header header;
+    buffer_clear(&a->entries);
+    int rc = a->disk->open(a->disk->context, path.text, DISK_READ_ONLY, &file);
+    if (rc == 0) rc = archive_log_expand(a, file);
+    a->disk->close(file);
+    for (size_t at = 0; rc == 0 && at < buffer_count(&a->entries); at += header.bytes) {
+        rc = backup_entry_read(buffer_bytes(&a->entries) + at, buffer_count(&a->entries) - at, &header);
+        if (rc == LOCKSTEP_EINVAL ||
+            (rc == 0 && (at == 0 ? header.index != log->first : entry_chain_check(&last, &header) != 0)))
+            rc = LOCKSTEP_ECORRUPT;
+        if (rc != 0) break;
+        last = entry_base_after(&header);
+    }
+    if (rc == 0 && last.index != log->last) rc = LOCKSTEP_ECORRUPT;
+    if (rc == 0 && ret_last != NULL) *ret_last = last;
+    return rc == 0 ? 0 : archive_fail(rc, path.text, why, why_capacity);
+}
+
+static int archive_log_compress(const struct archive *a, struct backup_writer *writer)
+{
+    uint8_t bytes[STEP_BYTES];
+    const struct log_head head = {LOG_MAGIC, BACKUP_LOG_VERSION, buffer_count(&a->entries)};
+    struct compress_in in = {buffer_bytes(&a->entries), buffer_count(&a->entries), 0};
+    struct compress *stream = NULL;
+    int rc = compress_open(&stream);
+    if (rc == 0) rc = backup_write_bytes(writer, &head, sizeof head, NULL, 0);
+    for (bool has_ended = false; rc == 0 && !has_ended;) {
+        struct compress_out out = {bytes, sizeof bytes, 0};
+        rc = compress_work(stream, &in, &out, true, &has_ended);
+        if (rc == 0 && out.done > 0) rc = backup_write_bytes(writer, bytes, out.done, NULL, 0);
+    }
+    compress_close(stream);
+    return rc;
+}
+
+int archive_log_write(struct archive *a, char *why, size_t why_capacity)
+{
+    const size_t changes_bytes = buffer_count(&a->changes);
+    struct archive_log log = {.time_s = UINT64_MAX};
+    struct backup_writer writer;
+    struct entry_header header;
+    const uint8_t *entry;
+    int rc = buffer_claim(&a->logs, sizeof log) != NULL ? 0 : LOCKSTEP_ENOMEM;
+    for (size_t at = 0; rc == 0 && (entry = archive_entry_next(a, &at, &header)) != NULL;) {
+        if (log.first == 0) log.first = header.index;
+        log.last = header.index;
+        log.time_s = MIN(log.time_s, header.time_ns / 1000000000);
+        rc = archive_change_add(a, entry, &header);
+    }
+    log.has_change = buffer_count(&a->changes) > changes_bytes;
+    const struct archive_path path = archive_log_path(a, &log);
+    snprintf(why, why_capacity, "%s: cannot be written: out of memory, or a corrupt configuration", path.text);
+    if (rc == 0) rc = backup_writer_open(&writer, &(struct backup_target){a->disk, path.text, NULL}, why, why_capacity);
+    if (rc == 0) rc = backup_writer_close(&writer, archive_log_compress(a, &writer), why, why_capacity);
+    if (rc == 0)
+        (void)buffer_append(&a->logs, &log, sizeof log);
+    else
+        buffer_truncate(&a->changes, changes_bytes);
+    return rc;
+}
+
+/* --- the whole archive --- */
+
+int archive_ranges(struct archive *a, struct buffer *ret, char *why, size_t why_capacity)
+{
+    const struct archive_base *bases = ARCHIVE_ITEMS(struct archive_base, a->bases);
+    buffer_open(ret, SIZE_MAX / 4);
+    for (size_t i = 0, count = ARCHIVE_COUNT(struct archive_base, a->bases); i < count; i++) {
+        if (archive_base_is_outdated(a, &bases[i])) continue;
+        struct archive_range range = {bases[i].snapshot, bases[i].snapshot, 1, 0};
+        raft_index reach = archive_reach(a, range.from.index);
+        while (reach > range.from.index && range.logs == 0) {
+            const struct archive_log *last = archive_log_find(a, reach);
+            int rc = archive_log_read(a, last, &range.to, why, why_capacity);
+            if (rc == LOCKSTEP_ECORRUPT) {
+                reach = last->first - 1;
+                continue;
+            }
+            if (rc != 0) return rc;
+            range.logs = (size_t)(last - archive_log_find(a, range.from.index + 1)) + 1;
+        }
+        for (; i + 1 < count && bases[i + 1].snapshot.index <= reach; i++) range.bases++;
+        if (!buffer_append(ret, &range, sizeof range))
+            return archive_fail(LOCKSTEP_ENOMEM, a->folder.text, why, why_capacity);
+    }
+    return 0;
+}
+
+static int archive_verify_base(const struct archive *a, const struct archive_path *path, char *why, size_t why_capacity)
+{
+    struct backup_summary summary;
+    char reason[512];
+    uint64_t offset;
+    int rc = backup_read_file(a->disk, path->text, NULL, &summary, &offset, reason, sizeof reason);
+    return rc == 0 ? 0 : text_fail(rc, why, why_capacity, "%s: %s", path->text, reason);
+}
+
+int archive_verify(struct archive *a, char *why, size_t why_capacity)
+{
+    struct entry_base last = {0};
+    int rc = 0;
+    for (size_t at = 0; at < buffer_count(&a->strays);) {
+        const char *name = (const char *)buffer_bytes(&a->strays) + at;
+        struct archive_path path = a->folder;
+        text_append(path.text, sizeof path.text, "/%s", name);
+        if (strchr(name, '.') == NULL) return archive_fail(LOCKSTEP_ECORRUPT, path.text, why, why_capacity);
+        at += strlen(name) + 1;
+    }
+    for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_base, a->bases); i++) {
+        const struct archive_path path =
+            archive_base_path(a, ARCHIVE_ITEMS(struct archive_base, a->bases)[i].snapshot.index);
+        rc = archive_verify_base(a, &path, why, why_capacity);
+    }
+    for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_log, a->logs); i++) {
+        const struct archive_log *log = &ARCHIVE_ITEMS(struct archive_log, a->logs)[i];
+        const struct entry_base before = last;
+        struct entry_header first;
+        rc = archive_log_read(a, log, &last, why, why_capacity);
+        if (rc != 0 || i == 0 || log->first > before.index + 1) continue;
+        (void)archive_entry_next(a, &(size_t){0}, &first);
+        if (entry_chain_check(&before, &first) != 0)
+            rc = archive_fail(LOCKSTEP_ECORRUPT, archive_log_path(a, log).text, why, why_capacity);
+    }
+    for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_change, a->changes); i++) {
+        const struct archive_change *change = &ARCHIVE_ITEMS(struct archive_change, a->changes)[i];
+        struct version_file file = {.bytes = NULL};
+        struct archive_path path = a->folder;
+        text_append(path.text, sizeof path.text, "/" VERSION_FOLDER "/%s.so", version_hex(&change->active.id).text);
+        if (change->is.kind != MACHINE_CHANGE_SKIP)
+            rc = version_file_read(a->disk, a->folder.text, &change->active.id, &file);
+        free(file.bytes);
+        if (rc != 0) rc = archive_fail(rc, path.text, why, why_capacity);
+    }
+    return rc;
+}

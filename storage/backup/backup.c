@@ -1,0 +1,644 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* backup.c - see backup.h. */
+#include "storage/backup/backup.h"
+
+#include <assert.h>
+#include <errno.h>
+#include <inttypes.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/assert.h"
+#include "base/crc32c.h"
+#include "base/text.h"
+#include "lockstep/errors.h"
+#include "storage/snapshot/file.h"
+
+enum {
+    HEAD_MAGIC = 0x4b42534c, /* "LSBK" */
+    PART_MAGIC = 0x5042534c, /* "LSBP" */
+    CRC_FROM = 8,
+    FILE_CHUNK_BYTES = 1 << 20,
+    FLUSH_BYTES = 4 << 20, /* flush this often, so that other writers on this disk wait for few bytes */
+};
+
+enum part_kind { PART_CHUNK = 1, PART_ENTRY = 2, PART_END = 3, PART_FILE_CHUNK = 4, PART_FILE_END = 5 };
+
+struct head_bytes {
+    uint32_t magic, crc, version, bytes;
+    uint64_t made_ns, member_id;
+    char node[IDENTITY_NAME_BYTES_MAX];
+    struct base_bytes snapshot_base;
+    uint32_t base_zero;
+    uint64_t snapshot_bytes;
+    uint32_t snapshot_checksum, zero;
+    uint64_t last, configuration_index;
+    uint32_t bootstrap_bytes, configuration_bytes;
+};
+static_assert(sizeof(struct head_bytes) == 176, "as documented");
+
+struct part_head {
+    uint32_t magic, crc, kind, bytes;
+    uint64_t number;
+};
+static_assert(sizeof(struct part_head) == 24, "as documented");
+
+struct end_bytes {
+    uint64_t entries;
+    struct base_bytes base;
+    uint32_t zero;
+};
+static_assert(sizeof(struct end_bytes) == 48, "as documented");
+
+enum { PART_BYTES_MAX = ENTRY_BYTES_MAX };
+
+static bool base_same(const struct entry_base *a, const struct entry_base *b)
+{
+    return a->index == b->index && a->term == b->term && a->next_position == b->next_position &&
+           a->time_ns == b->time_ns && a->crc == b->crc;
+}
+
+/* --- head and summary --------------------------------------------------------------------------------------------- */
+
+uint32_t backup_head_write(const struct backup_head *head, uint8_t to[BACKUP_HEAD_BYTES_MAX])
+{
+    struct head_bytes h = {.magic = HEAD_MAGIC,
+                           .version = BACKUP_VERSION,
+                           .made_ns = head->made_ns,
+                           .member_id = head->member_id,
+                           .snapshot_base = base_to_bytes(&head->snapshot.base),
+                           .snapshot_bytes = head->snapshot.bytes,
+                           .snapshot_checksum = head->snapshot.checksum,
+                           .last = head->last,
+                           .configuration_index = head->configuration.index};
+    memcpy(h.node, head->node, strlen(head->node));
+    h.bootstrap_bytes = bootstrap_record_write(&head->bootstrap, to + sizeof h);
+    if (head->configuration.index != 0)
+        h.configuration_bytes =
+            configuration_write(&head->configuration.configuration, to + sizeof h + h.bootstrap_bytes);
+    h.bytes = (uint32_t)sizeof h + h.bootstrap_bytes + h.configuration_bytes;
+    memcpy(to, &h, sizeof h);
+    h.crc = crc32c(to + CRC_FROM, h.bytes - CRC_FROM);
+    memcpy(to, &h, sizeof h);
+    return h.bytes;
+}
+
+static bool name_valid(const char *name, size_t capacity)
+{
+    size_t bytes = strnlen(name, capacity);
+    for (size_t i = 0; i < bytes; i++)
+        if (name[i] <= ' ' || name[i] > '~') return false;
+    return bytes != 0 && bytes < capacity;
+}
+
+int backup_head_read(const uint8_t *bytes, size_t count, struct backup_head *ret)
+{
+    struct head_bytes h;
+    if (count < sizeof h) return LOCKSTEP_ECORRUPT;
+    memcpy(&h, bytes, sizeof h);
+    if (h.magic != HEAD_MAGIC || h.bytes < sizeof h || h.bytes > count) return LOCKSTEP_ECORRUPT;
+    if (h.crc != crc32c(bytes + CRC_FROM, h.bytes - CRC_FROM)) return LOCKSTEP_ECORRUPT;
+    *ret = (struct backup_head){.version = h.version,
+                                .made_ns = h.made_ns,
+                                .member_id = h.member_id,
+                                .snapshot = {.base = base_from_bytes(&h.snapshot_base),
+                                             .bytes = h.snapshot_bytes,
+                                             .checksum = h.snapshot_checksum},
+                                .last = h.last,
+                                .configuration.index = h.configuration_index};
+    if (!FORMAT_IS_READ(BACKUP, h.version)) return LOCKSTEP_EVERSION;
+    if ((uint64_t)sizeof h + h.bootstrap_bytes + h.configuration_bytes != h.bytes || h.zero != 0 || h.base_zero != 0 ||
+        !name_valid(h.node, sizeof h.node) || (h.configuration_index != 0) != (h.configuration_bytes != 0))
+        return LOCKSTEP_ECORRUPT;
+    memcpy(ret->node, h.node, sizeof ret->node);
+    int rc = bootstrap_record_read(bytes + sizeof h, h.bootstrap_bytes, &ret->bootstrap);
+    if (rc == 0 && h.configuration_bytes != 0)
+        rc = configuration_read(bytes + sizeof h + h.bootstrap_bytes, h.configuration_bytes,
+                                &ret->configuration.configuration);
+    raft_index base = ret->snapshot.base.index;
+    bool is_possible = (base == 0) == (h.snapshot_bytes == 0) && base <= h.last && h.configuration_index <= base;
+    return rc == 0 && is_possible ? 0 : LOCKSTEP_ECORRUPT;
+}
+
+struct entry_base backup_head_base(const struct backup_head *head)
+{
+    return head->snapshot.base.index != 0 ? head->snapshot.base : bootstrap_record_base(&head->bootstrap);
+}
+
+void backup_summary_begin(struct backup_summary *summary, const struct backup_head *head)
+{
+    *summary = (struct backup_summary){.head = *head,
+                                       .base = backup_head_base(head),
+                                       .configuration = head->configuration,
+                                       .versions.base = head->snapshot.base.index};
+    if (head->configuration.index == 0) summary->configuration.configuration = head->bootstrap.configuration;
+    version_needs_follow(&summary->versions, &summary->configuration);
+}
+
+int backup_summary_add(struct backup_summary *summary, const uint8_t *entry, const struct entry_header *header)
+{
+    if (entry_chain_check(&summary->base, header) != 0) return LOCKSTEP_ECORRUPT;
+    if (header->type == ENTRY_CONFIGURATION) {
+        struct storage_configuration *next = &summary->configuration;
+        if (configuration_read(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES, &next->configuration) !=
+            0)
+            return LOCKSTEP_ECORRUPT;
+        next->index = header->index;
+        version_needs_follow(&summary->versions, next);
+    }
+    summary->base = entry_base_after(header);
+    summary->entries++;
+    return 0;
+}
+
+int backup_entry_read(const uint8_t *bytes, size_t count, struct entry_header *ret)
+{
+    int rc = entry_header_read(bytes, count, ret);
+    return rc != 0 ? rc : ret->bytes > count ? LOCKSTEP_EINVAL : entry_body_check(bytes, ret);
+}
+
+/* --- writing ------------------------------------------------------------------------------------------------------ */
+
+struct unfinished_path {
+    char text[STORAGE_PATH_BYTES_MAX + sizeof ".new"];
+};
+
+static struct unfinished_path backup_unfinished_path(const struct backup_target *target)
+{
+    struct unfinished_path path;
+    snprintf(path.text, sizeof path.text, "%s.new", target->path);
+    return path;
+}
+
+int backup_writer_open(struct backup_writer *w, const struct backup_target *target, char *why, size_t why_capacity)
+{
+    const struct disk *disk = target->disk;
+    const struct unfinished_path unfinished = backup_unfinished_path(target);
+    bool there = false;
+    *w = (struct backup_writer){.target = *target};
+    if (target->stream != NULL) return 0;
+    if (strlen(unfinished.text) >= STORAGE_PATH_BYTES_MAX)
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
+                         "the file's path is longer than %zu bytes; choose a shorter one",
+                         STORAGE_PATH_BYTES_MAX - sizeof ".new");
+    int rc = disk->exists(disk->context, target->path, &there);
+    if (rc != 0)
+        return text_fail(rc, why, why_capacity, "%s: cannot be looked for: %s; check the folder and its permissions",
+                         target->path, lockstep_error_text(rc));
+    if (there)
+        return text_fail(LOCKSTEP_EEXIST, why, why_capacity, "%s: already exists; name another file", target->path);
+    /* A crash during an earlier backup may have left the file. A backup that is still running holds its lock. */
+    rc = disk->open(disk->context, unfinished.text, DISK_READ_ONLY | DISK_LOCK, &w->file);
+    if (rc == LOCKSTEP_ELOCKED)
+        return text_fail(rc, why, why_capacity, "%s: another process is writing this backup; name another file",
+                         target->path);
+    if (rc == 0) disk->close(w->file);
+    rc = disk->unlink(disk->context, unfinished.text);
+    if (rc == 0 || rc == LOCKSTEP_ENOTFOUND)
+        rc = disk->open(disk->context, unfinished.text, DISK_CREATE | DISK_EXCLUSIVE | DISK_LOCK, &w->file);
+    if (rc == 0) return 0;
+    return text_fail(rc, why, why_capacity, "%s: cannot be made: %s; check the folder and its permissions",
+                     unfinished.text, lockstep_error_text(rc));
+}
+
+static int backup_stream_error(FILE *stream)
+{
+    return ferror(stream) == 0 ? 0
+           : errno == ENOSPC   ? LOCKSTEP_ENOSPC
+           : errno == EPIPE    ? LOCKSTEP_ECLOSED
+                               : LOCKSTEP_EIO;
+}
+
+int backup_write_bytes(struct backup_writer *w, const void *first, size_t first_bytes, const void *second,
+                       size_t second_bytes)
+{
+    const struct iovec parts[] = {{.iov_base = (void *)(uintptr_t)first, .iov_len = first_bytes},
+                                  {.iov_base = (void *)(uintptr_t)second, .iov_len = second_bytes}};
+    uint64_t offset = w->offset;
+    if (w->error != 0) return w->error;
+    w->offset += first_bytes + second_bytes;
+    if (w->target.stream != NULL) {
+        fwrite(first, 1, first_bytes, w->target.stream);
+        if (second_bytes > 0) fwrite(second, 1, second_bytes, w->target.stream);
+        return w->error = backup_stream_error(w->target.stream);
+    }
+    w->error = w->target.disk->pwritev(w->file, parts, 2, offset);
+    if (w->error != 0 || w->offset - w->flushed < FLUSH_BYTES) return w->error;
+    w->flushed = w->offset;
+    return w->error = w->target.disk->flush(w->file, false);
+}
+
+/* Flush the file, and give it its name. */
+static int backup_writer_publish(struct backup_writer *w)
+{
+    const struct disk *disk = w->target.disk;
+    const char *path = w->target.path, *slash = strrchr(path, '/');
+    char directory[STORAGE_PATH_BYTES_MAX];
+    if (w->target.stream != NULL) return fflush(w->target.stream) == 0 ? 0 : backup_stream_error(w->target.stream);
+    snprintf(directory, sizeof directory, "%.*s", slash == NULL ? 1 : (int)(slash - path + 1),
+             slash == NULL ? "." : path);
+    int rc = disk->flush(w->file, true);
+    if (rc == 0) rc = disk->rename(disk->context, backup_unfinished_path(&w->target).text, path);
+    if (rc != 0) return rc;
+    rc = disk->flush_directory(disk->context, directory);
+    if (rc != 0) (void)disk->unlink(disk->context, path);
+    return rc;
+}
+
+int backup_writer_close(struct backup_writer *w, int error, char *why, size_t why_capacity)
+{
+    const struct disk *disk = w->target.disk;
+    if (error == 0 && w->error == 0) w->error = backup_writer_publish(w);
+    if (w->error != 0)
+        error = text_fail(w->error, why, why_capacity, "%s: cannot be written: %s; check the %s", w->target.path,
+                          lockstep_error_text(w->error), w->file != NULL ? "disk" : "program that reads the backup");
+    if (w->file == NULL) return error;
+    if (error != 0) (void)disk->unlink(disk->context, backup_unfinished_path(&w->target).text);
+    disk->close(w->file);
+    return error;
+}
+
+int backup_write_head(struct backup_writer *w, const struct backup_head *head)
+{
+    uint8_t bytes[BACKUP_HEAD_BYTES_MAX];
+    return backup_write_bytes(w, bytes, backup_head_write(head, bytes), NULL, 0);
+}
+
+static uint32_t part_crc(const struct part_head *part, const void *bytes)
+{
+    return crc32c_extend(crc32c((const uint8_t *)part + CRC_FROM, sizeof *part - CRC_FROM), bytes, part->bytes);
+}
+
+static int write_part(struct backup_writer *w, enum part_kind kind, const void *bytes, size_t count)
+{
+    struct part_head part = {
+        .magic = PART_MAGIC, .kind = (uint32_t)kind, .bytes = (uint32_t)count, .number = ++w->number};
+    part.crc = part_crc(&part, bytes);
+    return backup_write_bytes(w, &part, sizeof part, bytes, count);
+}
+
+int backup_write_chunk(void *writer, const uint8_t *bytes, size_t count)
+{
+    return write_part(writer, PART_CHUNK, bytes, count);
+}
+
+int backup_write_entry(struct backup_writer *w, const uint8_t *entry, size_t bytes)
+{
+    return write_part(w, PART_ENTRY, entry, bytes);
+}
+
+int backup_write_file(struct backup_writer *w, const struct version_file *file)
+{
+    int rc = 0;
+    for (size_t at = 0; rc == 0 && at < file->count; at += FILE_CHUNK_BYTES)
+        rc = write_part(w, PART_FILE_CHUNK, file->bytes + at,
+                        file->count - at < FILE_CHUNK_BYTES ? file->count - at : FILE_CHUNK_BYTES);
+    return rc == 0 ? write_part(w, PART_FILE_END, &file->id, sizeof file->id) : rc;
+}
+
+int backup_write_end(struct backup_writer *w, struct backup_summary *summary)
+{
+    const struct end_bytes end = {.entries = summary->entries, .base = base_to_bytes(&summary->base)};
+    int rc = write_part(w, PART_END, &end, sizeof end);
+    summary->bytes = w->offset;
+    return rc;
+}
+
+/* --- a backup of a stopped node ----------------------------------------------------------------------------------- */
+
+static int backup_write_all(struct backup_writer *w, struct inspection *inspection, struct backup_summary *summary,
+                            char *why, size_t why_capacity)
+{
+    const struct backup_head *head = &summary->head;
+    uint64_t offset = 0;
+    int rc = backup_write_head(w, head);
+    if (rc == 0 && head->snapshot.base.index != 0) {
+        rc = inspect_snapshot_read(inspection, STORAGE_SNAPSHOT_NEWEST, backup_write_chunk, w, &offset);
+        if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_ENOTFOUND) {
+            snprintf(why, why_capacity,
+                     "its snapshot is corrupt at byte %" PRIu64 "; make the backup from another node", offset);
+            return LOCKSTEP_ECORRUPT;
+        }
+        if (rc != 0 && w->error == 0) {
+            snprintf(why, why_capacity,
+                     "its snapshot cannot be read at byte %" PRIu64 ": %s; look at the disk, and make the backup from "
+                     "another node",
+                     offset, lockstep_error_text(rc));
+            return rc;
+        }
+    }
+    for (raft_index index = summary->base.index + 1; rc == 0 && index <= head->last; index++) {
+        const uint8_t *entry;
+        struct entry_header header;
+        rc = inspect_entry(inspection, index, &entry, &header, NULL, NULL);
+        if (rc == 0) rc = backup_summary_add(summary, entry, &header);
+        if (rc != 0) {
+            snprintf(why, why_capacity, "entry %" PRIu64 ": %s; make the backup from another node", index,
+                     lockstep_error_text(rc));
+            return rc;
+        }
+        rc = backup_write_entry(w, entry, header.bytes);
+    }
+    for (unsigned i = 0; rc == 0 && i < summary->versions.count; i++) {
+        const struct machine_version *version = &summary->versions.of[i].version;
+        struct version_file file;
+        rc = inspect_version(inspection, &version->id, &file);
+        if (rc != 0) {
+            snprintf(why, why_capacity,
+                     "the log needs version %s of the machine, and " VERSION_FOLDER
+                     "/%s.so %s; copy that file into the data directory, or make the backup from another node",
+                     version->text, version_hex(&version->id).text, version_file_problem(rc));
+            return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc;
+        }
+        rc = backup_write_file(w, &file);
+        free(file.bytes);
+    }
+    return rc == 0 ? backup_write_end(w, summary) : rc;
+}
+
+int backup_create(struct inspection *inspection, const struct backup_target *target, uint64_t now_ns,
+                  struct backup_summary *ret, char *why, size_t why_capacity)
+{
+    const struct inspect_view *v = inspect_view(inspection);
+    size_t issues;
+    (void)inspect_issues(inspection, &issues);
+    if (issues != 0) {
+        snprintf(why, why_capacity,
+                 "the directory is corrupt: 'lockstep log verify' says where; make the backup from another node");
+        return LOCKSTEP_ECORRUPT;
+    }
+    if (!v->has_tail || v->identity.state != IDENTITY_COMPLETE) {
+        snprintf(why, why_capacity, "the node was never part of a cluster; there is nothing to back up");
+        return LOCKSTEP_EINVAL;
+    }
+    if (v->versions.outdated != 0) {
+        snprintf(why, why_capacity,
+                 "the machine change of entry %" PRIu64
+                 " has changed a command in this node's snapshot; make the backup from another node",
+                 v->versions.outdated);
+        return LOCKSTEP_ECORRUPT;
+    }
+    struct backup_head head = {.made_ns = now_ns,
+                               .version = BACKUP_VERSION,
+                               .member_id = v->identity.member_id,
+                               .bootstrap = v->identity.bootstrap,
+                               .last = v->commit};
+    struct backup_writer writer;
+    char reason[512] = "";
+    uint64_t held;
+    memcpy(head.node, v->identity.name, sizeof head.node);
+    inspect_snapshot(inspection, STORAGE_SNAPSHOT_NEWEST, &head.snapshot, &held);
+    inspect_configuration(inspection, head.snapshot.base.index, &head.configuration);
+    backup_summary_begin(ret, &head);
+    int rc = backup_writer_open(&writer, target, why, why_capacity);
+    if (rc != 0) return rc;
+    rc = backup_write_all(&writer, inspection, ret, reason, sizeof reason);
+    if (rc != 0) snprintf(why, why_capacity, "%s: %s", target->path, reason);
+    return backup_writer_close(&writer, rc, why, why_capacity);
+}
+
+/* --- reading ------------------------------------------------------------------------------------------------------ */
+
+struct reading {
+    const struct backup_source *source;
+    const struct backup_sink *sink;
+    struct backup_summary summary;
+    uint64_t offset, number, snapshot_bytes;
+    uint32_t snapshot_checksum;
+    struct version_file file;         /* the chunks of the next file */
+    bool has_file[VERSION_FILES_MAX]; /* for each element of summary.versions */
+    bool entries_ended, ended;
+    uint8_t *buffer; /* the part that was read last */
+    size_t capacity;
+    char *why;
+    size_t why_capacity;
+};
+
+__attribute__((format(printf, 3, 4))) static int backup_refuse(struct reading *r, int rc, const char *format, ...)
+{
+    va_list arguments;
+    int count = snprintf(r->why, r->why_capacity, "at byte %" PRIu64 ": ", r->offset);
+    if (count < 0 || (size_t)count >= r->why_capacity) return rc;
+    va_start(arguments, format);
+    vsnprintf(r->why + count, r->why_capacity - (size_t)count, format, arguments);
+    va_end(arguments);
+    return rc;
+}
+
+static int backup_corrupt(struct reading *r, const char *what)
+{
+    return backup_refuse(r, LOCKSTEP_ECORRUPT, "%s; use a different backup", what);
+}
+
+/* The sink returned an error. The sink also sets the error's text. */
+static int backup_sink_refused(struct reading *r, int rc)
+{
+    r->why[0] = 0;
+    return rc;
+}
+
+/* Make the buffer at least this large. Callers need at most PART_BYTES_MAX. */
+static int reserve(struct reading *r, size_t bytes)
+{
+    if (bytes <= r->capacity) return 0;
+    uint8_t *more = realloc(r->buffer, bytes);
+    if (more == NULL) return backup_refuse(r, LOCKSTEP_ENOMEM, "out of memory; free some");
+    r->buffer = more;
+    r->capacity = bytes;
+    return 0;
+}
+
+/* Read exactly `bytes`. A shorter file is corrupt. */
+static int read_exactly(struct reading *r, void *to, size_t bytes, uint64_t offset)
+{
+    size_t count = 0;
+    int rc = r->source->read(r->source->context, to, bytes, offset, &count);
+    if (rc != 0) return backup_refuse(r, rc, "cannot be read: %s; look at the disk", lockstep_error_text(rc));
+    return count == bytes ? 0 : backup_corrupt(r, "it ends here: it was truncated, or never finished");
+}
+
+static int backup_read_head(struct reading *r)
+{
+    struct backup_head head;
+    struct head_bytes h;
+    int rc = read_exactly(r, &h, sizeof h, 0);
+    if (rc != 0) return rc;
+    if (h.magic != HEAD_MAGIC)
+        return backup_refuse(r, LOCKSTEP_ECORRUPT, "this is no backup of lockstep; name another file");
+    if (h.bytes < sizeof h || h.bytes > BACKUP_HEAD_BYTES_MAX) return backup_corrupt(r, "its header is corrupt");
+    rc = reserve(r, h.bytes);
+    if (rc == 0) rc = read_exactly(r, r->buffer, h.bytes, 0);
+    if (rc != 0) return rc;
+    rc = backup_head_read(r->buffer, h.bytes, &head);
+    if (rc == LOCKSTEP_EVERSION) {
+        r->summary.head.version = head.version;
+        return backup_refuse(
+            r, rc, "made by another version of lockstep (format %" PRIu32 ", this one knows %d); use that version",
+            head.version, BACKUP_VERSION);
+    }
+    if (rc != 0) return backup_corrupt(r, "its header is corrupt");
+    backup_summary_begin(&r->summary, &head);
+    if (r->sink != NULL && r->sink->head != NULL) {
+        rc = r->sink->head(r->sink->context, &head);
+        if (rc != 0) return backup_sink_refused(r, rc);
+    }
+    r->offset = h.bytes;
+    return 0;
+}
+
+static int backup_take_chunk(struct reading *r, uint32_t count)
+{
+    const struct storage_snapshot *is = &r->summary.head.snapshot;
+    if (r->summary.entries != 0 || count == 0 || count > BACKUP_SNAPSHOT_CHUNK_BYTES_MAX ||
+        count > is->bytes - r->snapshot_bytes)
+        return backup_corrupt(r, "a chunk of the snapshot where none can be");
+    r->snapshot_checksum = crc32c_extend(r->snapshot_checksum, r->buffer, count);
+    r->snapshot_bytes += count;
+    bool last = r->snapshot_bytes == is->bytes;
+    if (last && r->snapshot_checksum != is->checksum)
+        return backup_corrupt(r, "the snapshot is not the one that the head names");
+    int rc = 0;
+    if (r->sink != NULL && r->sink->chunk != NULL) rc = r->sink->chunk(r->sink->context, r->buffer, count);
+    if (rc == 0 && last && r->sink != NULL && r->sink->snapshot_end != NULL)
+        rc = r->sink->snapshot_end(r->sink->context);
+    return rc == 0 ? 0 : backup_sink_refused(r, rc);
+}
+
+static int backup_take_entry(struct reading *r, uint32_t count)
+{
+    struct entry_header header;
+    if (r->snapshot_bytes != r->summary.head.snapshot.bytes)
+        return backup_corrupt(r, "the end of the snapshot is missing");
+    if (r->entries_ended) return backup_corrupt(r, "an entry follows a machine's file");
+    int rc = backup_entry_read(r->buffer, count, &header);
+    if (rc == LOCKSTEP_EVERSION)
+        return backup_refuse(
+            r, rc, "an entry of a newer version of lockstep (format %d, this one reads up to %d); use that version",
+            header.version, ENTRY_VERSION);
+    if (rc != 0 || header.bytes != count) return backup_corrupt(r, "an entry is corrupt");
+    if (entry_chain_check(&r->summary.base, &header) != 0)
+        return backup_refuse(r, LOCKSTEP_ECORRUPT,
+                             "entry %" PRIu64 " does not follow entry %" PRIu64 "; use a different backup",
+                             header.index, r->summary.base.index);
+    if (backup_summary_add(&r->summary, r->buffer, &header) != 0)
+        return backup_corrupt(r, "a configuration is corrupt");
+    if (r->sink == NULL || r->sink->entry == NULL) return 0;
+    rc = r->sink->entry(r->sink->context, r->buffer, &header);
+    return rc == 0 ? 0 : backup_sink_refused(r, rc);
+}
+
+static int backup_take_file_chunk(struct reading *r, uint32_t count)
+{
+    if (count == 0 || count > VERSION_FILE_BYTES_MAX - r->file.count)
+        return backup_corrupt(r, "a chunk of a machine's file where none can be");
+    uint8_t *more = realloc(r->file.bytes, r->file.count + count);
+    if (more == NULL) return backup_refuse(r, LOCKSTEP_ENOMEM, "out of memory; free some");
+    memcpy(more + r->file.count, r->buffer, count);
+    r->file.bytes = more;
+    r->file.count += count;
+    r->entries_ended = true;
+    return 0;
+}
+
+static int backup_take_file_end(struct reading *r, uint32_t count)
+{
+    struct version_file *file = &r->file;
+    if (file->count == 0 || count != sizeof file->id) return backup_corrupt(r, "a machine's file is corrupt");
+    file->id = version_id_of(file->bytes, file->count);
+    if (memcmp(&file->id, r->buffer, count) != 0) return backup_corrupt(r, "a machine's file is corrupt");
+    for (unsigned i = 0; i < r->summary.versions.count; i++)
+        r->has_file[i] |= version_same(&r->summary.versions.of[i].version.id, &file->id);
+    int rc = r->sink != NULL && r->sink->file != NULL ? r->sink->file(r->sink->context, file) : 0;
+    file->count = 0;
+    return rc == 0 ? 0 : backup_sink_refused(r, rc);
+}
+
+static int take_end(struct reading *r, uint32_t count)
+{
+    struct end_bytes end;
+    if (count != sizeof end || r->file.count != 0) return backup_corrupt(r, "its end is corrupt");
+    memcpy(&end, r->buffer, sizeof end);
+    struct entry_base base = base_from_bytes(&end.base);
+    if (end.zero != 0 || end.entries != r->summary.entries || !base_same(&base, &r->summary.base) ||
+        base.index != r->summary.head.last || r->snapshot_bytes != r->summary.head.snapshot.bytes)
+        return backup_corrupt(r, "it is not all that its head names");
+    for (unsigned i = 0; i < r->summary.versions.count; i++)
+        if (!r->has_file[i])
+            return backup_refuse(r, LOCKSTEP_ECORRUPT,
+                                 "version %.12s of the machine is missing; use a different backup",
+                                 version_hex(&r->summary.versions.of[i].version.id).text);
+    r->ended = true;
+    return 0;
+}
+
+static int read_part(struct reading *r)
+{
+    struct part_head part;
+    int rc = read_exactly(r, &part, sizeof part, r->offset);
+    if (rc != 0) return rc;
+    if (part.magic != PART_MAGIC || part.bytes > PART_BYTES_MAX || part.number != r->number + 1)
+        return backup_corrupt(r, "a part is corrupt or missing");
+    rc = reserve(r, part.bytes);
+    if (rc == 0) rc = read_exactly(r, r->buffer, part.bytes, r->offset + sizeof part);
+    if (rc != 0) return rc;
+    if (part.crc != part_crc(&part, r->buffer)) return backup_corrupt(r, "a part is corrupt");
+    switch (part.kind) {
+    case PART_CHUNK: rc = backup_take_chunk(r, part.bytes); break;
+    case PART_ENTRY: rc = backup_take_entry(r, part.bytes); break;
+    case PART_FILE_CHUNK: rc = backup_take_file_chunk(r, part.bytes); break;
+    case PART_FILE_END: rc = backup_take_file_end(r, part.bytes); break;
+    case PART_END: rc = take_end(r, part.bytes); break;
+    default: rc = backup_corrupt(r, "a part of an unknown kind");
+    }
+    if (rc != 0) return rc;
+    r->number = part.number;
+    r->offset += sizeof part + part.bytes;
+    return 0;
+}
+
+int backup_read(const struct backup_source *source, const struct backup_sink *sink, struct backup_summary *ret,
+                uint64_t *ret_offset, char *why, size_t why_capacity)
+{
+    struct reading r = {.source = source, .sink = sink, .why = why, .why_capacity = why_capacity};
+    int rc = backup_read_head(&r);
+    while (rc == 0 && !r.ended) rc = read_part(&r);
+    uint8_t more;
+    size_t count = 0;
+    if (rc == 0) rc = source->read(source->context, &more, 1, r.offset, &count);
+    if (rc == 0 && count != 0) rc = backup_corrupt(&r, "there is more after its end");
+    free(r.buffer);
+    free(r.file.bytes);
+    r.summary.bytes = r.offset;
+    *ret = r.summary;
+    *ret_offset = r.offset;
+    return rc;
+}
+
+struct file_source {
+    const struct disk *disk;
+    struct disk_file *file;
+};
+
+static int backup_read_source(void *context, void *to, size_t bytes, uint64_t offset, size_t *ret_count)
+{
+    const struct file_source *from = context;
+    return from->disk->pread(from->file, to, bytes, offset, ret_count);
+}
+
+int backup_read_file(const struct disk *disk, const char *path, const struct backup_sink *sink,
+                     struct backup_summary *ret, uint64_t *ret_offset, char *why, size_t why_capacity)
+{
+    struct file_source from = {.disk = disk};
+    int rc = disk->open(disk->context, path, DISK_READ_ONLY, &from.file);
+    if (rc != 0) {
+        snprintf(why, why_capacity, "cannot be opened: %s; check its path and its permissions",
+                 lockstep_error_text(rc));
+        return rc;
+    }
+    const struct backup_source source = {.context = &from, .read = backup_read_source};
+    rc = backup_read(&source, sink, ret, ret_offset, why, why_capacity);
+    disk->close(from.file);
+    return rc;
+}

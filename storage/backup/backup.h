@@ -1,0 +1,134 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* backup.h - a cluster's committed state in one file: the bootstrap record, the newest snapshot, the entries after the
+ * snapshot, and the files of the machine's versions that apply those entries (U2).
+ *
+ *   head    0 magic u32  4 crc u32 (bytes 8..)  8 version u32  12 bytes u32  16 made_ns u64  24 member_id u64
+ *          32 node[64]  96 snapshot: base (40 bytes), bytes u64, checksum u32, zero u32   152 last u64
+ *         160 configuration_index u64
+ *         168 bootstrap_bytes u32  172 configuration_bytes u32   176 the bootstrap record, the configuration
+ *   part    0 magic u32  4 crc u32 (bytes 8.., with the content)  8 kind u32  12 bytes u32  16 number u64, from 1
+ *          24 the content: a chunk of the snapshot | an entry | a chunk of a file | that file's SHA-256 | the end
+ *   end     0 entries u64  8 the base after the last entry (40 bytes)
+ *   base    0 index u64  8 term u64  16 next_position u64  24 time_ns u64  32 crc u32  36 zero u32
+ * The order is: the head, the snapshot's chunks, the entries, the files, the end. Nothing follows the end.
+ * Magic, crc and version of the head keep their places in every later version.
+ * A backup holds committed entries only. An uncommitted entry may never become part of the log.
+ * Thread: the caller's. Allocates. The reader treats the file as untrusted input. */
+#ifndef LOCKSTEP_STORAGE_BACKUP_BACKUP_H
+#define LOCKSTEP_STORAGE_BACKUP_BACKUP_H
+
+#include <stddef.h>
+#include <stdint.h>
+#include <stdio.h>
+
+#include "base/formats.h"
+#include "storage/disk.h"
+#include "storage/directory/identity.h"
+#include "storage/directory/inspect.h"
+#include "storage/directory/record_file.h"
+#include "storage/snapshot/snapshot.h"
+
+enum { BACKUP_SNAPSHOT_CHUNK_BYTES_MAX = SNAPSHOT_CHUNK_BYTES_MAX };
+
+/* A file in a data directory, as old as the newest backup that was made at this node; empty unless that backup is
+ * continuous. It is only shown. */
+#define BACKUP_MARK "backed-up"
+
+struct backup_head {
+    uint32_t version;                   /* the only field that is set after EVERSION */
+    uint64_t made_ns;                   /* wall clock */
+    raft_member member_id;              /* of the directory that the backup was made from */
+    char node[IDENTITY_NAME_BYTES_MAX]; /* name of that directory's node */
+    struct bootstrap_record bootstrap;
+    struct storage_snapshot snapshot;           /* index 0 = none */
+    raft_index last;                            /* newest entry in the backup, or in its snapshot's state */
+    struct storage_configuration configuration; /* in force at the snapshot; index 0 = the bootstrap record's */
+};
+
+struct backup_summary {
+    struct backup_head head;
+    uint64_t entries, bytes;                    /* number of entries; size of the file */
+    struct entry_base base;                     /* after the last entry */
+    struct storage_configuration configuration; /* in force after the last entry; index 0 = the bootstrap record's */
+    struct version_needs versions;
+};
+
+/* What the first log entry of the backup follows: the snapshot, or the bootstrap. */
+struct entry_base backup_head_base(const struct backup_head *head);
+/* Begin a summary with a head, and continue it with each checked log entry.
+ * ECORRUPT: the entry does not follow the summary's last entry, or its configuration cannot be read. */
+void backup_summary_begin(struct backup_summary *summary, const struct backup_head *head);
+int backup_summary_add(struct backup_summary *summary, const uint8_t *entry, const struct entry_header *header);
+/* Read and check the log entry at the beginning of these bytes. EINVAL: the entry is incomplete; ECORRUPT, EVERSION. */
+int backup_entry_read(const uint8_t *bytes, size_t count, struct entry_header *ret);
+
+enum { BACKUP_HEAD_BYTES_MAX = 176 + (int)BOOTSTRAP_RECORD_BYTES_MAX + (int)CONFIGURATION_BYTES_MAX };
+/* Returns the number of bytes. */
+uint32_t backup_head_write(const struct backup_head *head, uint8_t to[BACKUP_HEAD_BYTES_MAX]);
+/* Read the head at the beginning of these bytes. ECORRUPT; EVERSION: see ret->version. */
+int backup_head_read(const uint8_t *bytes, size_t count, struct backup_head *ret);
+
+/* The place of a new backup: a file, which is written as PATH.new, flushed and renamed; or a stream. */
+struct backup_target {
+    const struct disk *disk;
+    const char *path;
+    FILE *stream; /* not NULL: `path` is only a name for messages */
+};
+
+/* Writes the parts of a backup, which the caller gives in the right order. After an error, all writes return that error. */
+struct backup_writer {
+    struct backup_target target;
+    struct disk_file *file;
+    uint64_t offset, flushed, number;
+    int error;
+};
+
+/* After success, backup_writer_close() must follow. The target's pointers must stay valid until then; a stream stays open.
+ * EEXIST; ELOCKED: another process writes this file; EINVAL, EIO, ENOSPC. why: a sentence for the user. */
+int backup_writer_open(struct backup_writer *writer, const struct backup_target *target, char *why,
+                       size_t why_capacity);
+int backup_write_head(struct backup_writer *writer, const struct backup_head *head);
+int backup_write_chunk(void *writer, const uint8_t *bytes, size_t count);
+int backup_write_entry(struct backup_writer *writer, const uint8_t *entry, size_t bytes);
+int backup_write_file(struct backup_writer *writer, const struct version_file *file);
+int backup_write_end(struct backup_writer *writer, struct backup_summary *summary); /* sets summary->bytes */
+/* Write bytes without a frame, for files of another format. */
+int backup_write_bytes(struct backup_writer *writer, const void *first, size_t first_bytes, const void *second,
+                       size_t second_bytes);
+/* With error 0, make the file durable under its name; otherwise remove the file. Returns `error`, or the writer's own
+ * error. `why` is only changed in the second case. */
+int backup_writer_close(struct backup_writer *writer, int error, char *why, size_t why_capacity);
+
+/* Write the committed state of a stopped node's directory.
+ * Refuses a directory with issues (inspect.h), or without a needed file. ret: a summary of the backup.
+ * EEXIST, ECORRUPT, EINVAL (the node was never part of a cluster), EIO, ENOSPC, ENOMEM. why: a sentence for the
+ * user. */
+int backup_create(struct inspection *inspection, const struct backup_target *target, uint64_t now_ns,
+                  struct backup_summary *ret, char *why, size_t why_capacity);
+
+/* Receives the content of a backup. An error from a function ends the reading and is returned. Each function may be
+ * NULL. */
+struct backup_sink {
+    void *context;
+    int (*head)(void *context, const struct backup_head *head);
+    int (*chunk)(void *context, const uint8_t *bytes, size_t count);
+    int (*snapshot_end)(void *context);
+    int (*entry)(void *context, const uint8_t *entry, const struct entry_header *header);
+    int (*file)(void *context, const struct version_file *file);
+};
+
+/* Reads the bytes of a backup. A read past the end is short and sets *ret_count. */
+struct backup_source {
+    void *context;
+    int (*read)(void *context, void *to, size_t bytes, uint64_t offset, size_t *ret_count);
+};
+
+/* Read and check the whole backup. Each part is checked before the sink gets it, so the parts before an error are good.
+ * ECORRUPT (why and *ret_offset say where), EVERSION (why names both versions), EIO, ENOMEM, and the sink's errors. */
+int backup_read(const struct backup_source *source, const struct backup_sink *sink, struct backup_summary *ret,
+                uint64_t *ret_offset, char *why, size_t why_capacity);
+/* Like backup_read(), from a file. Also returns ENOTFOUND. */
+int backup_read_file(const struct disk *disk, const char *path, const struct backup_sink *sink,
+                     struct backup_summary *ret, uint64_t *ret_offset, char *why, size_t why_capacity);
+
+#endif

@@ -1,0 +1,226 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* fetch.c - see fetch.h. */
+#include "storage/backup/fetch.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/crc32c.h"
+#include "base/text.h"
+#include "lockstep/errors.h"
+
+enum { CREATE_ATTEMPTS_MAX = 4 };
+
+static int fetch_malformed(struct backup_fetch *f, const char *what)
+{
+    return text_fail(LOCKSTEP_EPROTO, f->why, f->why_capacity,
+                     "a member has sent %s; look at `lockstep status`, and ask another member", what);
+}
+
+static int fetch_no_memory(struct backup_fetch *f)
+{
+    return text_fail(LOCKSTEP_ENOMEM, f->why, f->why_capacity, "out of memory; free some");
+}
+
+static int fetch_part(struct backup_fetch *f, struct backup_request request, struct backup_answer *ret)
+{
+    static const char *const names[BACKUP_DONE + 1] = {[BACKUP_HEAD] = "a snapshot that is new enough",
+                                                       [BACKUP_SNAPSHOT] = "the rest of the snapshot",
+                                                       [BACKUP_ENTRIES] = "the next log entries",
+                                                       [BACKUP_FILE] = "a file of the machine that the log needs"};
+    request.is_continuous = f->is_continuous;
+    request.cluster_id = f->cluster_id;
+    int rc = f->client->ask(f->client->context, &request, ret, f->why, f->why_capacity);
+    if (rc == LOCKSTEP_EGONE && names[request.part] != NULL)
+        return text_fail(rc, f->why, f->why_capacity, "no member that answers has %s; make the backup again",
+                         names[request.part]);
+    if (rc != 0 || request.part == BACKUP_NEWEST) return rc;
+    if (ret->cluster_id != f->cluster_id)
+        return text_fail(LOCKSTEP_EFOREIGN, f->why, f->why_capacity,
+                         "the backup is of cluster %016" PRIx64 ", but cluster %016" PRIx64
+                         " answers now; name only nodes of one cluster, and make the backup again",
+                         f->cluster_id, ret->cluster_id);
+    return ret->count > 0 || request.part == BACKUP_DONE ? 0 : fetch_malformed(f, "an empty answer");
+}
+
+int backup_fetch_newest(struct backup_fetch *f, bool is_stale)
+{
+    struct backup_answer answer;
+    uint64_t asked_ns = f->client->now_ns(f->client->context);
+    int rc = fetch_part(f, (struct backup_request){.part = BACKUP_NEWEST, .is_stale = is_stale}, &answer);
+    if (rc != 0) return rc;
+    f->cluster_id = answer.cluster_id;
+    f->newest = answer.index;
+    f->asked_ns = asked_ns;
+    return 0;
+}
+
+void backup_fetch_done(struct backup_fetch *f)
+{
+    struct backup_answer answer;
+    uint64_t age_ms = (f->client->now_ns(f->client->context) - f->asked_ns) / 1000000;
+    (void)fetch_part(f, (struct backup_request){.part = BACKUP_DONE, .age_ms = age_ms}, &answer);
+}
+
+static int fetch_other_format(struct backup_fetch *f)
+{
+    return text_fail(LOCKSTEP_EVERSION, f->why, f->why_capacity,
+                     "the cluster writes other formats than this program reads; use the version that the nodes run");
+}
+
+int backup_fetch_head(struct backup_fetch *f, raft_index index_min, struct backup_head *ret)
+{
+    struct backup_answer answer;
+    int rc = fetch_part(f, (struct backup_request){.part = BACKUP_HEAD, .index = index_min}, &answer);
+    if (rc != 0) return rc;
+    rc = backup_head_read(answer.bytes, answer.count, ret);
+    if (rc == LOCKSTEP_EVERSION) return fetch_other_format(f);
+    if (rc != 0 || ret->snapshot.base.index < index_min) return fetch_malformed(f, "a corrupt head");
+    ret->made_ns = f->client->wall_ns(f->client->context);
+    ret->last = ret->snapshot.base.index;
+    return 0;
+}
+
+int backup_fetch_entries(struct backup_fetch *f, struct entry_base *base, raft_index last, size_t bytes_max,
+                         struct buffer *to)
+{
+    size_t whole = buffer_count(to);
+    int rc = 0;
+    while (rc == 0 && base->index < last && whole < bytes_max) {
+        const struct backup_request request = {
+            .part = BACKUP_ENTRIES, .index = base->index + 1, .last = last, .offset = buffer_count(to) - whole};
+        struct backup_answer answer;
+        struct entry_header header;
+        rc = fetch_part(f, request, &answer);
+        if (rc == 0 && !buffer_append(to, answer.bytes, answer.count)) rc = fetch_no_memory(f);
+        while (rc == 0 && base->index < last) {
+            rc = backup_entry_read(buffer_bytes(to) + whole, buffer_count(to) - whole, &header);
+            if (rc == LOCKSTEP_EINVAL) { /* the rest of the entry comes with the next answer */
+                rc = 0;
+                break;
+            }
+            if (rc != 0) {
+                rc = rc == LOCKSTEP_EVERSION ? fetch_other_format(f) : fetch_malformed(f, "a corrupt log entry");
+            } else if (entry_chain_check(base, &header) != 0) {
+                rc = text_fail(LOCKSTEP_ECORRUPT, f->why, f->why_capacity,
+                               "log entry %" PRIu64
+                               " of the cluster does not follow the backup's last entry: the cluster "
+                               "has lost committed entries; keep this backup, and begin another one",
+                               header.index);
+            } else {
+                *base = entry_base_after(&header);
+                whole += header.bytes;
+            }
+        }
+    }
+    buffer_truncate(to, whole);
+    return rc;
+}
+
+int backup_fetch_file(struct backup_fetch *f, const struct version_id *id, struct version_file *ret)
+{
+    struct buffer bytes;
+    struct backup_answer answer = {.total_bytes = 1};
+    int rc = 0;
+    buffer_open(&bytes, VERSION_FILE_BYTES_MAX);
+    while (rc == 0 && buffer_count(&bytes) < answer.total_bytes) {
+        rc = fetch_part(f, (struct backup_request){.part = BACKUP_FILE, .sha256 = *id, .offset = buffer_count(&bytes)},
+                        &answer);
+        if (rc == 0 && !buffer_append(&bytes, answer.bytes, answer.count)) rc = fetch_no_memory(f);
+    }
+    if (rc == 0) *ret = (struct version_file){version_id_of(bytes.memory, bytes.end), bytes.memory, bytes.end};
+    if (rc == 0 && !version_same(&ret->id, id)) rc = fetch_malformed(f, "a corrupt file of the machine");
+    if (rc != 0) buffer_close(&bytes);
+    return rc;
+}
+
+/* --- a whole backup --- */
+
+static void fetch_tell(struct backup_fetch *f, const struct backup_summary *summary, uint64_t snapshot_bytes)
+{
+    if (f->client->progress != NULL) f->client->progress(f->client->context, summary, snapshot_bytes);
+}
+
+static int fetch_copy_snapshot(struct backup_fetch *f, struct backup_writer *w, const struct backup_summary *summary)
+{
+    const struct storage_snapshot *is = &summary->head.snapshot;
+    struct backup_request request = {.part = BACKUP_SNAPSHOT, .index = is->base.index, .checksum = is->checksum};
+    uint32_t checksum = 0;
+    while (request.offset < is->bytes) {
+        struct backup_answer a;
+        int rc = fetch_part(f, request, &a);
+        if (rc != 0) return rc;
+        if (a.chunk_bytes == 0 || a.chunk_bytes > BACKUP_SNAPSHOT_CHUNK_BYTES_MAX ||
+            a.count > is->bytes - request.offset)
+            return fetch_malformed(f, "a corrupt snapshot");
+        for (size_t at = 0; at < a.count; at += a.chunk_bytes)
+            if (backup_write_chunk(w, a.bytes + at, MIN(a.chunk_bytes, a.count - at)) != 0) return w->error;
+        checksum = crc32c_extend(checksum, a.bytes, a.count);
+        request.offset += a.count;
+        fetch_tell(f, summary, request.offset);
+    }
+    return checksum == is->checksum ? 0 : fetch_malformed(f, "a corrupt snapshot");
+}
+
+static int fetch_copy_log(struct backup_fetch *f, struct backup_writer *w, struct backup_summary *summary)
+{
+    struct buffer entries;
+    int rc = 0;
+    buffer_open(&entries, 4 * ENTRY_BYTES_MAX);
+    while (rc == 0 && summary->base.index < summary->head.last) {
+        struct entry_base base = summary->base;
+        struct entry_header header;
+        rc = backup_fetch_entries(f, &base, summary->head.last, ENTRY_BYTES_MAX, &entries);
+        while (rc == 0 && entry_header_read(buffer_bytes(&entries), buffer_count(&entries), &header) == 0) {
+            rc = backup_summary_add(summary, buffer_bytes(&entries), &header) != 0
+                     ? fetch_malformed(f, "a corrupt configuration")
+                     : backup_write_entry(w, buffer_bytes(&entries), header.bytes);
+            buffer_consume(&entries, header.bytes);
+        }
+        fetch_tell(f, summary, summary->head.snapshot.bytes);
+    }
+    buffer_close(&entries);
+    if (rc != 0 || summary->versions.outdated == 0) return rc;
+    return text_fail(LOCKSTEP_EGONE, f->why, f->why_capacity,
+                     "log entry %" PRIu64 " takes back a command that %s has in its snapshot; make the backup again",
+                     summary->versions.outdated, summary->head.node); /* X6 */
+}
+
+int backup_fetch_whole(struct backup_fetch *f, const struct backup_head *head, const struct backup_target *target,
+                       struct backup_summary *ret)
+{
+    struct backup_writer w;
+    int rc = backup_writer_open(&w, target, f->why, f->why_capacity);
+    if (rc != 0) return rc;
+    backup_summary_begin(ret, head);
+    rc = backup_write_head(&w, head);
+    if (rc == 0) rc = fetch_copy_snapshot(f, &w, ret);
+    if (rc == 0) rc = fetch_copy_log(f, &w, ret);
+    for (unsigned i = 0; rc == 0 && i < ret->versions.count; i++) {
+        struct version_file file;
+        rc = backup_fetch_file(f, &ret->versions.of[i].version.id, &file);
+        if (rc != 0) break;
+        rc = backup_write_file(&w, &file);
+        free(file.bytes);
+    }
+    if (rc == 0) rc = backup_write_end(&w, ret);
+    return backup_writer_close(&w, rc, f->why, f->why_capacity);
+}
+
+int backup_fetch_create(struct backup_fetch *f, bool is_stale, const struct backup_target *target,
+                        struct backup_summary *ret)
+{
+    struct backup_head head;
+    int rc = LOCKSTEP_EGONE;
+    for (int left = target->stream != NULL ? 1 : CREATE_ATTEMPTS_MAX; rc == LOCKSTEP_EGONE && left > 0; left--) {
+        rc = backup_fetch_newest(f, is_stale);
+        if (rc == 0) rc = backup_fetch_head(f, 0, &head);
+        if (rc != 0) return rc;
+        head.last = MAX(head.last, f->newest);
+        rc = backup_fetch_whole(f, &head, target, ret);
+    }
+    if (rc == 0 && !is_stale) backup_fetch_done(f);
+    return rc;
+}

@@ -1,0 +1,85 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* fetch.h - makes a backup of a running cluster, by asking its members for one part after the other.
+ * A member keeps no state for a backup, and all members have the same committed log. So a backup goes on at another
+ * member when its member fails. Only a snapshot has to come from a single member.
+ * Thread: the caller's. Waits for the cluster and the disk; allocates. Every answer is checked. */
+#ifndef LOCKSTEP_STORAGE_BACKUP_FETCH_H
+#define LOCKSTEP_STORAGE_BACKUP_FETCH_H
+
+#include "base/buffer.h"
+#include "storage/backup/backup.h"
+
+/* An answer ends with the first chunk that reaches this size. */
+enum { BACKUP_ANSWER_BYTES = 1 << 20 };
+
+/* BackupPart, BackupRequest and BackupResponse in lockstep.proto describe these three types. */
+enum backup_part { BACKUP_NEWEST = 1, BACKUP_HEAD, BACKUP_SNAPSHOT, BACKUP_ENTRIES, BACKUP_FILE, BACKUP_DONE };
+
+struct backup_request {
+    enum backup_part part;
+    bool is_continuous, is_stale;
+    uint32_t checksum;
+    uint64_t cluster_id;
+    raft_index index, last;
+    uint64_t offset, age_ms;
+    struct version_id sha256;
+};
+
+struct backup_answer {
+    uint64_t cluster_id;
+    raft_index index;
+    uint64_t total_bytes;
+    uint32_t chunk_bytes;
+    const uint8_t *bytes; /* valid until the next request */
+    size_t count;
+};
+
+/* The way to a cluster. */
+struct backup_client {
+    void *context;
+    /* Ask the members until one gives the part. EGONE: no member has the part. Any other error comes with `why`. */
+    int (*ask)(void *context, const struct backup_request *request, struct backup_answer *ret, char *why,
+               size_t why_capacity);
+    uint64_t (*now_ns)(void *context);  /* monotonic */
+    uint64_t (*wall_ns)(void *context); /* since 1970 */
+    /* So much of a backup's snapshot and log has come. May be NULL. */
+    void (*progress)(void *context, const struct backup_summary *summary, uint64_t snapshot_bytes);
+};
+
+/* A backup of one cluster, between its requests. The caller sets the first four fields. */
+struct backup_fetch {
+    const struct backup_client *client;
+    bool is_continuous;
+    char *why; /* gets a sentence for the user after each error */
+    size_t why_capacity;
+    uint64_t cluster_id; /* this field and the next two: of the last backup_fetch_newest() */
+    raft_index newest;
+    uint64_t asked_ns;
+};
+
+/* Errors of all functions: those of `ask`; EFOREIGN: the cluster has got another id; EPROTO, EVERSION: an answer cannot
+ * be used; ENOMEM. */
+
+/* BK1: learn an index that includes every command which was acknowledged before the call.
+ * is_stale  take the asked member's commit index instead, which needs no leader */
+int backup_fetch_newest(struct backup_fetch *fetch, bool is_stale);
+/* Get the head of a backup that ends with a member's newest snapshot, which must reach `index_min`. */
+int backup_fetch_head(struct backup_fetch *fetch, raft_index index_min, struct backup_head *ret);
+/* Append whole, checked log entries to `to`, from the entry after *base on, and move *base. Ends at entry `last`, or
+ * when `to` has bytes_max. ECORRUPT: the cluster's log does not follow *base. */
+int backup_fetch_entries(struct backup_fetch *fetch, struct entry_base *base, raft_index last, size_t bytes_max,
+                         struct buffer *to);
+/* Get a version's file. The caller frees ret->bytes. */
+int backup_fetch_file(struct backup_fetch *fetch, const struct version_id *id, struct version_file *ret);
+/* Write the backup that has this head. Also returns the errors of a backup_writer.
+ * EGONE: the snapshot was replaced or taken back meanwhile; start over with a new head. */
+int backup_fetch_whole(struct backup_fetch *fetch, const struct backup_head *head, const struct backup_target *target,
+                       struct backup_summary *ret);
+/* BK5: tell the cluster that the backup is durable up to fetch->newest. A failure only leaves `status` outdated. */
+void backup_fetch_done(struct backup_fetch *fetch);
+
+/* All steps of a single backup. A file starts over a few times if its snapshot is replaced; a stream cannot be. */
+int backup_fetch_create(struct backup_fetch *fetch, bool is_stale, const struct backup_target *target,
+                        struct backup_summary *ret);
+
+#endif

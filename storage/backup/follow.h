@@ -1,0 +1,51 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* follow.h - keeps a continuous backup (archive.h) of a running cluster.
+ * The log is copied without a break, whatever happens to the bases. All state is in the files' names, so the process may
+ * end at any instruction, and the next one goes on (BK2).
+ * Thread: the caller's. Waits for the cluster and the disk; allocates. `why` is a sentence for the user. */
+#ifndef LOCKSTEP_STORAGE_BACKUP_FOLLOW_H
+#define LOCKSTEP_STORAGE_BACKUP_FOLLOW_H
+
+#include "storage/backup/archive.h"
+#include "storage/backup/fetch.h"
+
+enum follow_event {
+    FOLLOW_BEGINS,  /* to copy the log, at a start or for a new incarnation */
+    FOLLOW_BASE,    /* a base is complete */
+    FOLLOW_GAP,     /* the members no longer have the next entries */
+    FOLLOW_CORRUPT, /* a file is corrupt, and is fetched again */
+    FOLLOW_EXPIRED, /* old files are being removed */
+};
+
+struct follow_options {
+    const struct disk *disk;
+    const char *directory;
+    /* Each may stay with a member of its own. `for_bases` may call backup_follow_log() while it is asked. */
+    const struct backup_client *for_log, *for_bases;
+    uint64_t base_every_ns, keep_ns;
+    /* A base is also due after so many bytes of log, or four times the size of a snapshot if that is more. */
+    uint64_t base_after_bytes;
+    void *context;
+    void (*tell)(void *context, enum follow_event event, const char *text);
+    /* Called while a base is read, and may call backup_follow_log(). false: give the reading up. May be NULL. */
+    bool (*meanwhile)(void *context);
+};
+
+struct backup_follow;
+
+/* Make and lock the directory. The options' pointers must stay valid. EEXIST: it is one incarnation's folder; ELOCKED, EINVAL, EIO, ENOSPC, ENOMEM. */
+int backup_follow_open(const struct follow_options *options, struct backup_follow **ret, char *why,
+                       size_t why_capacity);
+void backup_follow_close(struct backup_follow *follow); /* takes NULL */
+
+/* Make durable all that was acknowledged before the call. Three errors need a person; after others, call again later.
+ * EEXIST    the directory has the backup of another cluster
+ * ECORRUPT  the cluster has lost entries that the backup has
+ * EVERSION  the cluster or the directory has a format that this build does not read */
+int backup_follow_log(struct backup_follow *follow, char *why, size_t why_capacity);
+/* Remove a few expired files, and fetch a base if one is due. After an error, call again later. */
+int backup_follow_tend(struct backup_follow *follow, char *why, size_t why_capacity);
+/* Whether the end of the copied log can be restored, which needs a base. */
+bool backup_follow_is_whole(const struct backup_follow *follow);
+
+#endif

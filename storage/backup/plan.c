@@ -1,0 +1,377 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* plan.c - see plan.h. */
+#include "storage/backup/plan.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/text.h"
+#include "lockstep/errors.h"
+
+#define PLAN_ADVICE "`lockstep backup list` shows what can be reached"
+
+/* --- reading --- */
+
+struct plan_reading {
+    struct backup_plan *plan;
+    struct backup_sink sink;
+    struct version_list given; /* the files that the sink has got */
+    bool has_left_base;
+    char *why;
+    size_t why_capacity;
+};
+
+static bool plan_has_ended(const struct backup_plan *plan)
+{
+    return plan->summary.base.index >= plan->end.index || plan->summary.base.next_position > plan->end.position;
+}
+
+static int plan_on_head(void *context, const struct backup_head *head)
+{
+    struct plan_reading *r = context;
+    backup_summary_begin(&r->plan->summary, head);
+    return r->sink.head != NULL ? r->sink.head(r->sink.context, head) : 0;
+}
+
+static int plan_on_chunk(void *context, const uint8_t *bytes, size_t count)
+{
+    struct plan_reading *r = context;
+    return r->sink.chunk != NULL ? r->sink.chunk(r->sink.context, bytes, count) : 0;
+}
+
+static int plan_on_snapshot_end(void *context)
+{
+    struct plan_reading *r = context;
+    return r->sink.snapshot_end != NULL ? r->sink.snapshot_end(r->sink.context) : 0;
+}
+
+static int plan_on_file(void *context, const struct version_file *file)
+{
+    struct plan_reading *r = context;
+    if (r->given.count < VERSION_FILES_MAX) r->given.ids[r->given.count++] = file->id;
+    return r->sink.file != NULL ? r->sink.file(r->sink.context, file) : 0;
+}
+
+static int plan_give_entry(struct plan_reading *r, const uint8_t *entry, const struct entry_header *header)
+{
+    if (backup_summary_add(&r->plan->summary, entry, header) != 0)
+        return text_fail(LOCKSTEP_ECORRUPT, r->why, r->why_capacity,
+                         "%s: log entry %" PRIu64 " does not follow the entries before it; the folder has files of "
+                         "different backups",
+                         r->plan->archive.folder.text, header->index);
+    return r->sink.entry != NULL ? r->sink.entry(r->sink.context, entry, header) : 0;
+}
+
+/* Give an entry, or those of its commands that are not after the end. */
+static int plan_on_entry(void *context, const uint8_t *entry, const struct entry_header *header)
+{
+    struct plan_reading *r = context;
+    const log_position end = r->plan->end.position;
+    if (plan_has_ended(r->plan) || header->index <= r->plan->summary.base.index) return 0;
+    if (header->type != ENTRY_COMMANDS || header->first_position > end ||
+        entry_base_after(header).next_position - 1 <= end)
+        return plan_give_entry(r, entry, header);
+    struct entry_header shorter = *header;
+    struct entry_cursor cursor = entry_cursor(entry, header);
+    struct command_view command;
+    while (cursor.position <= end && entry_cursor_next(&cursor, &command)) continue;
+    shorter.count = (uint32_t)(end - header->first_position + 1);
+    shorter.bytes = (uint32_t)(cursor.at - entry);
+    uint8_t *copy = malloc(shorter.bytes);
+    if (copy == NULL) return text_fail(LOCKSTEP_ENOMEM, r->why, r->why_capacity, "out of memory; free some");
+    entry_seal(memcpy(copy, entry, shorter.bytes), &shorter);
+    int rc = plan_give_entry(r, copy, &shorter);
+    free(copy);
+    return rc;
+}
+
+static int plan_give_logs(struct plan_reading *r)
+{
+    struct backup_plan *plan = r->plan;
+    struct archive *a = &plan->archive;
+    const struct entry_base *base = &plan->summary.base;
+    while (!plan_has_ended(plan)) {
+        const struct archive_log *log = archive_log_find(a, base->index + 1);
+        const uint8_t *entry;
+        struct entry_header header;
+        if (log == NULL)
+            return text_fail(LOCKSTEP_EGONE, r->why, r->why_capacity,
+                             "%s: the log %s after position %" PRIu64 "; restore with --until %" PRIu64
+                             ", or to another point: " PLAN_ADVICE,
+                             a->folder.text, plan->end.index == UINT64_MAX ? "ends, or has a gap," : "has a gap",
+                             base->next_position - 1, base->next_position - 1);
+        int rc = archive_log_read(a, log, NULL, r->why, r->why_capacity);
+        if (rc == LOCKSTEP_ENOTFOUND)
+            return text_fail(LOCKSTEP_EGONE, r->why, r->why_capacity,
+                             "%s: is gone, and may have expired just now; " PLAN_ADVICE, archive_log_path(a, log).text);
+        if (rc != 0)
+            text_append(r->why, r->why_capacity, ", or restore with --until %" PRIu64, base->next_position - 1);
+        for (size_t at = 0; rc == 0 && (entry = archive_entry_next(a, &at, &header)) != NULL;)
+            rc = plan_on_entry(r, entry, &header);
+        if (rc != 0) return rc;
+    }
+    return 0;
+}
+
+/* BK4: append a machine-change entry that came after the end. */
+static int plan_give_change(struct plan_reading *r, const struct archive_change *change)
+{
+    const struct entry_base *base = &r->plan->summary.base;
+    struct configuration next = r->plan->summary.configuration.configuration;
+    struct machine_record *record = &next.machine;
+    uint8_t entry[ENTRY_HEADER_BYTES + CONFIGURATION_BYTES_MAX];
+    configuration_end_joint(&next); /* R6: no other step may follow a joint configuration */
+    record->newest = (struct machine_change){change->is.kind, base->index + 1, record->newest.index, change->is.at};
+    if (change->is.kind == MACHINE_CHANGE_SKIP) {
+        memmove(&record->skipped[1], &record->skipped[0], (SKIPPED_KEPT - 1) * sizeof *record->skipped);
+        record->skipped[0] = change->skipped;
+        record->skipped[0].last = MIN(change->skipped.last, base->next_position - 1); /* later positions are reused */
+        record->skipped_count++;
+    } else {
+        record->previous = change->previous;
+        record->active = change->active;
+        record->active_index = base->index + 1;
+        record->active_from = change->active_from;
+    }
+    if (!configuration_valid(&next))
+        return text_fail(LOCKSTEP_ECORRUPT, r->why, r->why_capacity,
+                         "%s: has an impossible machine change; use a different backup", r->plan->archive.folder.text);
+    struct entry_header header = {.bytes = ENTRY_HEADER_BYTES + configuration_write(&next, entry + ENTRY_HEADER_BYTES),
+                                  .type = ENTRY_CONFIGURATION,
+                                  .index = base->index + 1,
+                                  .term = base->term,
+                                  .time_ns = base->time_ns,
+                                  .first_position = base->next_position,
+                                  .group = change->group,
+                                  .previous_crc = base->crc};
+    entry_seal(entry, &header);
+    return plan_give_entry(r, entry, &header);
+}
+
+static int plan_give_version(struct plan_reading *r, const struct machine_version *version)
+{
+    const struct archive *a = &r->plan->archive;
+    struct version_file file;
+    for (unsigned i = 0; i < r->given.count; i++)
+        if (version_same(&r->given.ids[i], &version->id)) return 0;
+    int rc = version_file_read(a->disk, a->folder.text, &version->id, &file);
+    if (rc != 0)
+        return text_fail(rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc, r->why, r->why_capacity,
+                         "%s: the log needs version %s of the machine, and " VERSION_FOLDER
+                         "/%s.so %s; copy that file there",
+                         a->folder.text, version->text, version_hex(&version->id).text, version_file_problem(rc));
+    rc = plan_on_file(r, &file);
+    free(file.bytes);
+    return rc;
+}
+
+static int plan_read_base(struct backup_plan *plan, const struct backup_sink *sink, char *why, size_t why_capacity)
+{
+    struct backup_summary whole = {.bytes = 0};
+    char reason[512] = "";
+    int rc = backup_read_file(plan->archive.disk, plan->base.text, sink, &whole, &plan->offset, reason, sizeof reason);
+    if (rc != 0 && reason[0] != 0) snprintf(why, why_capacity, "%s: %s", plan->base.text, reason);
+    plan->summary.bytes = whole.bytes;
+    return rc;
+}
+
+static int plan_give_all(struct plan_reading *r)
+{
+    struct backup_plan *plan = r->plan;
+    struct backup_summary *summary = &plan->summary;
+    const struct backup_sink filter = {r,           plan_on_head, plan_on_chunk, plan_on_snapshot_end, plan_on_entry,
+                                       plan_on_file};
+    int rc = plan_read_base(plan, &filter, r->why, r->why_capacity);
+    r->has_left_base = rc == 0;
+    if (rc == 0) rc = plan_give_logs(r);
+    const struct log_point end = {summary->base.index, summary->base.next_position - 1};
+    for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_change, plan->archive.changes); i++) {
+        const struct archive_change *change = &ARCHIVE_ITEMS(struct archive_change, plan->archive.changes)[i];
+        /* U6: an upgrade of a machine without snapshots counts from the log's beginning, but has changed no answer. So it
+         * is undone, if the backup has the old version. */
+        bool is_undone = plan->is_folder && change->is.kind == MACHINE_CHANGE_VERSION &&
+                         log_point_compare(change->is.at, (struct log_point){1, 0}) == 0;
+        if (change->is.index > end.index && log_point_compare(change->is.at, end) <= 0 && !is_undone)
+            rc = plan_give_change(r, change);
+    }
+    for (unsigned i = 0; rc == 0 && i < summary->versions.count; i++)
+        rc = plan_give_version(r, &summary->versions.of[i].version);
+    summary->head.last = summary->base.index;
+    return rc;
+}
+
+int backup_plan_read(struct backup_plan *plan, const struct backup_sink *sink, char *why, size_t why_capacity)
+{
+    return plan_give_all(&(struct plan_reading){.plan = plan, .sink = *sink, .why = why, .why_capacity = why_capacity});
+}
+
+/* --- finding the end and the base --- */
+
+struct plan_scan {
+    struct backup_plan *plan;
+    uint64_t time_ns;
+    raft_index last;   /* the newest entry or snapshot */
+    raft_index timely; /* the same among those that are not later than time_ns */
+};
+
+/* M12: log time can fall, so a later entry may be timely again. */
+static void plan_scan_point(struct plan_scan *scan, raft_index index, uint64_t time_ns)
+{
+    scan->last = MAX(scan->last, index);
+    if (time_ns <= scan->time_ns) scan->timely = MAX(scan->timely, index);
+}
+
+static int plan_scan_head(void *context, const struct backup_head *head)
+{
+    return archive_base_add(&((struct plan_scan *)context)->plan->archive, head);
+}
+
+static int plan_scan_entry(void *context, const uint8_t *entry, const struct entry_header *header)
+{
+    struct plan_scan *scan = context;
+    plan_scan_point(scan, header->index, header->time_ns);
+    return archive_change_add(&scan->plan->archive, entry, header);
+}
+
+/* Read the log files backwards, as far as their names say that they may have a newer timely entry. */
+static int plan_scan_logs(struct plan_scan *scan, bool needs_time, char *why, size_t why_capacity)
+{
+    struct archive *a = &scan->plan->archive;
+    for (size_t i = ARCHIVE_COUNT(struct archive_log, a->logs); i-- > 0;) {
+        const struct archive_log *log = &ARCHIVE_ITEMS(struct archive_log, a->logs)[i];
+        struct entry_header header;
+        scan->last = MAX(scan->last, log->last);
+        if (!needs_time || log->last <= scan->timely) break;
+        if (log->time_s > scan->time_ns / 1000000000) continue;
+        int rc = archive_log_read(a, log, NULL, why, why_capacity);
+        if (rc != 0) return rc;
+        for (size_t at = 0; archive_entry_next(a, &at, &header) != NULL;)
+            plan_scan_point(scan, header.index, header.time_ns);
+    }
+    return 0;
+}
+
+/* Load the newest incarnation that has a base. A folder without incarnations may itself be one. */
+static int plan_load_folder(struct backup_plan *plan, const struct disk *disk, const char *path,
+                            const struct buffer *folders, char *why, size_t why_capacity)
+{
+    size_t left = ARCHIVE_COUNT(struct archive_folder, *folders);
+    do {
+        archive_close(&plan->archive);
+        archive_open(&plan->archive, disk,
+                     left > 0 ? ARCHIVE_ITEMS(struct archive_folder, *folders)[--left].path.text : path);
+        int rc = archive_load(&plan->archive, why, why_capacity);
+        if (rc != 0 || buffer_count(&plan->archive.bases) > 0) return rc;
+        if (left > 0 && (buffer_count(&plan->archive.logs) > 0 || plan->archive.corrupt_base != 0))
+            return text_fail(
+                LOCKSTEP_EGONE, why, why_capacity,
+                "%s: the newest incarnation has no good base; name the folder of an earlier one: " PLAN_ADVICE,
+                plan->archive.folder.text);
+    } while (left > 0);
+    return text_fail(LOCKSTEP_ENOTFOUND, why, why_capacity,
+                     "%s: has no complete base; name a folder that `lockstep backup follow` has written", path);
+}
+
+static int plan_find_end(struct backup_plan *plan, struct backup_until until, char *why, size_t why_capacity)
+{
+    struct archive *a = &plan->archive;
+    struct plan_scan scan = {.plan = plan, .time_ns = until.kind == BACKUP_UNTIL_TIME ? until.value : UINT64_MAX};
+    const struct backup_sink sink = {.context = &scan, .head = plan_scan_head, .entry = plan_scan_entry};
+    snprintf(why, why_capacity, "out of memory; free some");
+    int rc = plan->is_folder ? 0 : plan_read_base(plan, &sink, why, why_capacity);
+    for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_base, a->bases); i++) {
+        const struct entry_base *snapshot = &ARCHIVE_ITEMS(struct archive_base, a->bases)[i].snapshot;
+        plan_scan_point(&scan, snapshot->index, snapshot->time_ns);
+    }
+    if (a->corrupt_base != 0) scan.last = MAX(scan.last, a->corrupt_base - 1);
+    if (rc == 0) rc = plan_scan_logs(&scan, until.kind == BACKUP_UNTIL_TIME, why, why_capacity);
+    plan->end = (struct log_point){scan.last, UINT64_MAX};
+    if (until.kind == BACKUP_UNTIL_POSITION)
+        plan->end = (struct log_point){UINT64_MAX, MIN(until.value, UINT64_MAX - 1)};
+    if (rc != 0 || until.kind != BACKUP_UNTIL_TIME) return rc;
+    plan->end.index = scan.timely;
+    bool is_in_gap = plan->is_folder && scan.timely < scan.last && archive_log_find(a, scan.timely + 1) == NULL;
+    if (scan.timely == scan.last)
+        text_append(
+            plan->doubts, sizeof plan->doubts,
+            "the backup has nothing after that time; if the cluster was not idle, the backup had stopped earlier\n");
+    if (scan.timely != 0 && !is_in_gap) return 0;
+    return text_fail(LOCKSTEP_EGONE, why, why_capacity, "%s: that time is %s the backup; " PLAN_ADVICE, a->folder.text,
+                     scan.timely != 0 ? "in a gap of" : "before the beginning of");
+}
+
+/* Check the history from the newest base before the end. A corrupt base gives way to an older one.
+ * is_strict  leave out a base that has the last command, because the base may also have an upgrade that came later */
+static int plan_choose_base(struct backup_plan *plan, bool is_strict, char *why, size_t why_capacity)
+{
+    const struct archive *a = &plan->archive;
+    int rc = LOCKSTEP_ENOTFOUND;
+    for (size_t i = ARCHIVE_COUNT(struct archive_base, a->bases); i-- > 0;) {
+        const struct archive_base *base = &ARCHIVE_ITEMS(struct archive_base, a->bases)[i];
+        struct plan_reading r = {.plan = plan, .why = why, .why_capacity = why_capacity};
+        if (base->snapshot.index > plan->end.index || archive_base_is_outdated(a, base)) continue;
+        if (base->snapshot.next_position - !is_strict > plan->end.position) continue;
+        if (plan->is_folder) plan->base = archive_base_path(a, base->snapshot.index);
+        rc = plan_give_all(&r);
+        if (r.has_left_base || !plan->is_folder || (rc != LOCKSTEP_ECORRUPT && rc != LOCKSTEP_EIO)) break;
+        snprintf(plan->avoided, sizeof plan->avoided, "%s", why);
+    }
+    return rc;
+}
+
+static void plan_find_doubts(struct backup_plan *plan, struct backup_until until)
+{
+    const struct machine_record *record = &plan->summary.configuration.configuration.machine;
+    if (plan->archive.corrupt_base > plan->summary.head.snapshot.base.index + 1 &&
+        plan->archive.corrupt_base - 1 <= plan->summary.base.index)
+        snprintf(plan->avoided, sizeof plan->avoided, "%s: is corrupt",
+                 archive_base_path(&plan->archive, plan->archive.corrupt_base - 1).text);
+    if (plan->archive.corrupt_change > plan->summary.base.index)
+        text_append(plan->doubts, sizeof plan->doubts,
+                    "a later log file with a skip or an upgrade is corrupt; if the restored machine is halted at a "
+                    "command, skip it again\n");
+    bool is_in_base =
+        until.kind == BACKUP_UNTIL_POSITION && record->active_index != 0 && record->active_from > until.value;
+    bool is_from_start = until.kind != BACKUP_UNTIL_END && !plan->is_folder &&
+                         record->active_index == plan->summary.base.index && record->active_from == 1;
+    if (is_in_base || is_from_start)
+        text_append(
+            plan->doubts, sizeof plan->doubts,
+            "the backup has that point only with version %s (%.12s) of the machine, which came later; `lockstep "
+            "machine upgrade` can go back\n",
+            record->active.text, version_hex(&record->active.id).text);
+}
+
+int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const char *path, struct backup_until until,
+                     char *why, size_t why_capacity)
+{
+    struct buffer folders;
+    *plan = (struct backup_plan){.is_folder = archive_folders(disk, path, &folders, why, why_capacity) == 0};
+    archive_open(&plan->archive, disk, path);
+    plan->base = plan->archive.folder;
+    int rc = plan->is_folder ? plan_load_folder(plan, disk, path, &folders, why, why_capacity) : 0;
+    bool has_earlier = ARCHIVE_COUNT(struct archive_folder, folders) > 1;
+    buffer_close(&folders);
+    if (rc == 0) rc = plan_find_end(plan, until, why, why_capacity);
+    if (rc != 0) return rc;
+    snprintf(why, why_capacity, "%s: that point is before the beginning of the backup; " PLAN_ADVICE,
+             plan->archive.folder.text);
+    if (has_earlier && until.kind == BACKUP_UNTIL_TIME &&
+        until.value < ARCHIVE_ITEMS(struct archive_base, plan->archive.bases)->made_ns)
+        text_append(plan->doubts, sizeof plan->doubts,
+                    "at that time the cluster was in an earlier incarnation, which may have had more commands; name "
+                    "that one's folder: " PLAN_ADVICE "\n");
+    rc = plan_choose_base(plan, true, why, why_capacity);
+    if (rc != 0 && until.kind == BACKUP_UNTIL_POSITION) rc = plan_choose_base(plan, false, why, why_capacity);
+    if (rc == 0) plan_find_doubts(plan, until);
+    if (rc == LOCKSTEP_EGONE && plan->avoided[0] != 0)
+        return text_fail(LOCKSTEP_ECORRUPT, why, why_capacity, "%s", plan->avoided);
+    return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_EGONE : rc;
+}
+
+void backup_plan_close(struct backup_plan *plan)
+{
+    archive_close(&plan->archive);
+}

@@ -1,0 +1,38 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* plan.h - reads a backup file or a continuous backup (archive.h) up to a position or a time, as one history.
+ *
+ * BK4: the history ends exactly there, even within a log entry. A skip or an upgrade comes later in the log than the
+ * commands that it is about. If the end lies between the two, that entry is written again after the end.
+ * Thread: the caller's. Waits for the disk; allocates; writes nothing. `why` is a sentence for the user. */
+#ifndef LOCKSTEP_STORAGE_BACKUP_PLAN_H
+#define LOCKSTEP_STORAGE_BACKUP_PLAN_H
+
+#include "storage/backup/archive.h"
+
+struct backup_until {
+    enum { BACKUP_UNTIL_END, BACKUP_UNTIL_POSITION, BACKUP_UNTIL_TIME } kind;
+    uint64_t value; /* the position of the last command; or a log time in ns, which the last entry does not exceed */
+};
+
+struct backup_plan {
+    struct backup_summary summary; /* of the history that backup_plan_read() gives */
+    struct archive archive;        /* of a file: its one base and its changes */
+    struct archive_path base;      /* the file with the snapshot */
+    bool is_folder;
+    char avoided[STORAGE_PATH_BYTES_MAX + 512]; /* why a newer base is not used; "" = there is no such reason */
+    char doubts[1024];    /* lines "problem; advice" about what may differ from what the user has asked for */
+    uint64_t offset;      /* after an error in the file `base`: the place */
+    struct log_point end; /* the last entry and the last command; UINT64_MAX = no limit */
+};
+
+/* Choose the base, and check every byte that is needed. backup_plan_close() must follow, also after an error.
+ * path  a file; the folder of a continuous backup, for its newest incarnation; or the folder of one incarnation
+ * EGONE: the backup does not reach that point. ECORRUPT, EVERSION, ENOTFOUND, EINVAL, EIO, ENOMEM. */
+int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const char *path, struct backup_until until,
+                     char *why, size_t why_capacity);
+/* Give the history to a sink. The head's field `last` is not final. Errors as above, and those of the sink, which
+ * leave `why` unchanged. */
+int backup_plan_read(struct backup_plan *plan, const struct backup_sink *sink, char *why, size_t why_capacity);
+void backup_plan_close(struct backup_plan *plan);
+
+#endif

@@ -1,0 +1,191 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* restore.c - see restore.h. */
+#include "storage/backup/restore.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/assert.h"
+#include "base/text.h"
+#include "lockstep/errors.h"
+#include "storage/directory/builder.h"
+#include "storage/directory/record_file.h"
+
+static struct storage_options storage_of(const struct restore_options *options, const struct identity *identity)
+{
+    struct storage_options storage = options->storage;
+    storage.member_id = identity->member_id;
+    storage.random_id = options->random_id;
+    storage.start_random = (uint32_t)options->cluster_id; /* cluster_id is random and used only once */
+    storage.level = (enum durability_level)identity->bootstrap.configuration.level;
+    storage.bootstrap = bootstrap_record_base(&identity->bootstrap);
+    storage.uncommitted_bytes_max = identity->bootstrap.configuration.uncommitted_bytes_max;
+    return storage;
+}
+
+/* Open the storage once; that start begins the new incarnation. */
+static int restore_begin(const struct restore_options *options, const struct identity *identity,
+                         struct restore_result *ret, char *why, size_t why_capacity)
+{
+    struct incarnation incarnation = {.cluster_id = options->cluster_id,
+                                      .member = {.id = identity->member_id, .role = CONFIGURATION_VOTER},
+                                      .number_before = identity->joined.configuration.incarnation,
+                                      .bootstrap = identity->bootstrap.configuration};
+    snprintf(incarnation.member.name, sizeof incarnation.member.name, "%s", options->node);
+    snprintf(incarnation.member.client, sizeof incarnation.member.client, "%s", options->client);
+    snprintf(incarnation.member.peer, sizeof incarnation.member.peer, "%s", options->peer);
+    struct storage_options storage = storage_of(options, identity);
+    struct builder *builder = NULL;
+    storage.new_incarnation = &incarnation;
+    int rc = builder_open(&storage, &builder, why, why_capacity);
+    if (rc != 0) return rc;
+    const struct storage_recovered *recovered = builder_recovered(builder);
+    *ret = (struct restore_result){.bootstrap = identity->bootstrap,
+                                   .member_id = identity->member_id,
+                                   .configuration = recovered->configurations[recovered->configuration_count - 1],
+                                   .last = recovered->last};
+    /* The new incarnation has begun. If a full disk keeps entries out of data.mdb, they stay in the journal, and the
+     * node stores them later. */
+    struct entry_base last;
+    (void)builder_finish(builder, &last);
+    builder_close(builder);
+    return 0;
+}
+
+/* --- restore ------------------------------------------------------------------------------------------------------ */
+
+struct restoring {
+    const struct restore_options *options;
+    struct builder *builder;
+    struct identity identity;
+    struct storage_snapshot snapshot;
+    struct storage_install_configuration configuration; /* at the snapshot */
+    char *why;
+    size_t why_capacity;
+};
+
+static int take_head(void *context, const struct backup_head *head)
+{
+    struct restoring *r = context;
+    r->identity.bootstrap = head->bootstrap;
+    memset(r->identity.bootstrap.cluster, 0, sizeof r->identity.bootstrap.cluster);
+    snprintf(r->identity.bootstrap.cluster, sizeof r->identity.bootstrap.cluster, "%s", r->options->cluster);
+    r->snapshot = head->snapshot;
+    struct storage_options storage = storage_of(r->options, &r->identity);
+    r->configuration.index = head->configuration.index;
+    if (head->configuration.index != 0) {
+        storage.uncommitted_bytes_max = head->configuration.configuration.uncommitted_bytes_max;
+        r->configuration.count = configuration_write(&head->configuration.configuration, r->configuration.bytes);
+    }
+    return builder_open(&storage, &r->builder, r->why, r->why_capacity);
+}
+
+static int took(struct restoring *r, int rc)
+{
+    if (rc != 0) snprintf(r->why, r->why_capacity, "%s", builder_why(r->builder));
+    return rc;
+}
+
+static int restore_take_chunk(void *context, const uint8_t *bytes, size_t count)
+{
+    struct restoring *r = context;
+    return took(r, builder_snapshot(r->builder, &r->snapshot, bytes, count));
+}
+
+static int take_snapshot_end(void *context)
+{
+    struct restoring *r = context;
+    return took(r, builder_install(r->builder, &r->snapshot, &r->configuration));
+}
+
+static int restore_take_entry(void *context, const uint8_t *entry, const struct entry_header *header)
+{
+    struct restoring *r = context;
+    return took(r, builder_entry(r->builder, entry, header));
+}
+
+static int restore_take_file(void *context, const struct version_file *file)
+{
+    struct restoring *r = context;
+    const struct storage_options *storage = &r->options->storage;
+    int rc = version_file_store(storage->disk, storage->directory, file);
+    if (rc != 0)
+        snprintf(r->why, r->why_capacity,
+                 "data directory %s: version %.12s of the machine cannot be stored: %s; check the disk",
+                 storage->directory, version_hex(&file->id).text, lockstep_error_text(rc));
+    return rc;
+}
+
+/* On a new host, the node's folder for the journal may be missing. The disk itself must be mounted: see
+ * server_run(). */
+static int journal_directory_make(const struct storage_options *storage, char *why, size_t why_capacity)
+{
+    if (storage->journal_directory == NULL) return 0;
+    int rc = storage->disk->make_directory(storage->disk->context, storage->journal_directory);
+    if (rc != 0)
+        snprintf(why, why_capacity, "journal directory %s: cannot be made: %s; make the folder above it",
+                 storage->journal_directory, lockstep_error_text(rc));
+    return rc;
+}
+
+int restore_from_backup(const struct restore_options *options, struct backup_plan *backup, struct restore_result *ret,
+                        char *why, size_t why_capacity)
+{
+    const struct disk *disk = options->storage.disk;
+    struct identity_directory *directory = NULL;
+    struct restoring r = {.options = options, .why = why, .why_capacity = why_capacity};
+    const struct backup_sink sink = {.context = &r,
+                                     .head = take_head,
+                                     .chunk = restore_take_chunk,
+                                     .snapshot_end = take_snapshot_end,
+                                     .entry = restore_take_entry,
+                                     .file = restore_take_file};
+    lk_assert(options->random_id != 0 && options->cluster_id != 0);
+    int rc =
+        storage_journal_absent(disk, options->storage.directory, options->storage.journal_directory, why, why_capacity);
+    if (rc == 0) rc = journal_directory_make(&options->storage, why, why_capacity);
+    if (rc == 0) rc = identity_claim(disk, options->storage.directory, &directory, why, why_capacity);
+    if (rc != 0) return rc;
+    r.identity = (struct identity){.member_id = options->random_id, .state = IDENTITY_COMPLETE};
+    snprintf(r.identity.name, sizeof r.identity.name, "%s", options->node);
+    rc = backup_plan_read(backup, &sink, why, why_capacity);
+    struct entry_base last;
+    if (rc == 0) rc = took(&r, builder_finish(r.builder, &last));
+    builder_close(r.builder);
+    if (rc == 0) rc = restore_begin(options, &r.identity, ret, why, why_capacity);
+    if (rc == 0) {
+        /* The bootstrap record names members of the old cluster. This member was admitted by the new configuration. */
+        r.identity.joined = ret->configuration;
+        rc = identity_store(directory, &r.identity);
+        if (rc != 0)
+            snprintf(why, why_capacity, "data directory %s: its identity cannot be stored: %s; check the disk",
+                     options->storage.directory, lockstep_error_text(rc));
+    }
+    if (rc != 0)
+        text_append(why, why_capacity, ". Delete the unfinished %s before you try again", options->storage.directory);
+    identity_close(directory);
+    return rc;
+}
+
+/* --- recover ------------------------------------------------------------------------------------------------------ */
+
+int restore_from_survivor(const struct restore_options *options, struct restore_result *ret, char *why,
+                          size_t why_capacity)
+{
+    const char *path = options->storage.directory;
+    struct identity_directory *directory;
+    struct identity identity;
+    int rc = identity_open(options->storage.disk, path, options->node, options->random_id, &directory, &identity, why,
+                           why_capacity);
+    if (rc != 0) return rc;
+    if (identity.state != IDENTITY_COMPLETE) {
+        snprintf(why, why_capacity, "data directory %s: the node was never part of a cluster; start it as it is", path);
+        rc = LOCKSTEP_EINVAL;
+        goto out;
+    }
+    rc = restore_begin(options, &identity, ret, why, why_capacity);
+out:
+    identity_close(directory);
+    return rc;
+}

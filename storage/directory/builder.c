@@ -1,0 +1,282 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* builder.c - see builder.h.
+ * Nothing here waits for time to pass. A work function that asks for a later call only waits for more entries, and none
+ * will come; so the builder calls again at once, with a later time. */
+#include "storage/directory/builder.h"
+
+#include <inttypes.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/assert.h"
+#include "lockstep/errors.h"
+#include "storage/snapshot/file.h"
+
+enum { PERSIST_BYTES = 1 << 20 /* approximate size of a frame */ };
+
+static const uint64_t LATER_NS = 1000000000ull; /* longer than any work function waits for more entries */
+
+struct builder {
+    struct storage *storage;
+    struct storage_recovered recovered;
+    struct ring *ring;
+    uint32_t entry_bytes_max;
+    struct storage_hard_state hard_state;
+    uint64_t seq, now_ns;
+    raft_index persisted; /* newest submitted entry */
+    uint64_t unsubmitted_bytes;
+    char why[512];
+};
+
+static void no_wake(void *context, enum storage_thread thread)
+{
+    (void)context;
+    (void)thread; /* builder_work() does all pending work anyway */
+}
+
+__attribute__((format(printf, 3, 4))) static int builder_refuse(struct builder *b, int rc, const char *format, ...)
+{
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(b->why, sizeof b->why, format, arguments);
+    va_end(arguments);
+    return rc;
+}
+
+int builder_open(const struct storage_options *options, struct builder **ret, char *why, size_t why_capacity)
+{
+    struct storage_options own = *options;
+    struct builder *b = calloc(1, sizeof *b);
+    if (b == NULL) {
+        snprintf(why, why_capacity, "out of memory; free some");
+        return LOCKSTEP_ENOMEM;
+    }
+    own.wake = no_wake;
+    int rc = storage_open(&own, &b->storage, &b->recovered, why, why_capacity);
+    if (rc != 0) {
+        free(b);
+        return rc;
+    }
+    b->ring = storage_ring(b->storage);
+    uint64_t largest = own.ring_bytes / RING_PER_UNCOMMITTED;
+    b->entry_bytes_max = largest < own.entry_bytes_max ? (uint32_t)largest : own.entry_bytes_max;
+    b->hard_state = b->recovered.hard_state;
+    b->persisted = b->recovered.last.index;
+    storage_commit(b->storage, b->recovered.commit);
+    *ret = b;
+    return 0;
+}
+
+void builder_close(struct builder *b)
+{
+    if (b == NULL) return;
+    storage_close(b->storage);
+    free(b);
+}
+
+const char *builder_why(const struct builder *b)
+{
+    return b->why;
+}
+
+const struct storage_recovered *builder_recovered(const struct builder *b)
+{
+    return &b->recovered;
+}
+
+struct storage *builder_storage(struct builder *b)
+{
+    return b->storage;
+}
+
+/* Do the work of the journal thread and the log thread until both are idle. */
+static int builder_work(struct builder *b)
+{
+    const char *why = "";
+    b->now_ns += LATER_NS;
+    while (storage_journal_work(b->storage, b->now_ns) == 0) continue;
+    storage_reclaim(b->storage);
+    for (int idle = 0;
+         idle < 2;) { /* twice: a transaction that moves the checkpoint can make space for another transaction */
+        idle = storage_log_work(b->storage, b->now_ns) == 0 ? 0 : idle + 1;
+        b->now_ns += LATER_NS;
+    }
+    storage_reclaim(b->storage);
+    int rc = storage_failed(b->storage, &why);
+    if (rc != 0) return builder_refuse(b, rc, "%s", why);
+    struct storage_status status;
+    storage_status_read(b->storage, &status);
+    if (status.log_stalled) return builder_refuse(b, LOCKSTEP_ENOSPC, "no space for data.mdb to grow; free some");
+    return 0;
+}
+
+/* Make the published entries durable, and commit them: no other member takes part. */
+static int builder_persist(struct builder *b)
+{
+    raft_index last = ring_last(b->ring).index;
+    if (last == b->persisted) return builder_work(b);
+    const struct storage_persist persist = {
+        .seq = ++b->seq, .first = b->persisted + 1, .last = last, .has_hard_state = true, .hard_state = b->hard_state};
+    storage_persist(b->storage, &persist);
+    b->persisted = last;
+    b->unsubmitted_bytes = 0;
+    int rc = builder_work(b);
+    if (rc != 0) return rc;
+    storage_commit(b->storage, last);
+    return builder_work(b);
+}
+
+int builder_snapshot(struct builder *b, const struct storage_snapshot *snapshot, const uint8_t *bytes, size_t count)
+{
+    struct storage_incoming held;
+    if (!storage_incoming(b->storage, &held)) lk_assert(false); /* builder_work() has finished every command */
+    uint64_t before = snapshot_same(&held.snapshot, snapshot) ? held.offset : 0;
+    int rc = storage_install_chunk(b->storage, snapshot, before, bytes, count);
+    if (rc != 0)
+        return builder_refuse(b, LOCKSTEP_ECORRUPT, "byte %" PRIu64 " of the snapshot cannot have a chunk of %zu bytes",
+                              before, count);
+    rc = builder_work(b);
+    if (rc != 0) return rc;
+    if (!storage_incoming(b->storage, &held)) lk_assert(false);
+    if (held.offset == before + count) return 0;
+    if (before + count == snapshot->bytes)
+        return builder_refuse(b, LOCKSTEP_ECORRUPT, "the snapshot's bytes are not those that its record names");
+    return builder_refuse(b, LOCKSTEP_ENOSPC, "no space for the snapshot of %" PRIu64 " bytes; free some",
+                          snapshot->bytes);
+}
+
+int builder_install(struct builder *b, const struct storage_snapshot *snapshot,
+                    const struct storage_install_configuration *configuration)
+{
+    struct storage_incoming held;
+    struct entry_base base;
+    if (!storage_incoming(b->storage, &held) || !held.complete || held.snapshot.base.index != snapshot->base.index)
+        return builder_refuse(b, LOCKSTEP_ECORRUPT, "the snapshot is incomplete or corrupt");
+    int rc = 0;
+    if (snapshot->base.term > b->hard_state.term) { /* a member's term is at least the term of its log */
+        b->hard_state = (struct storage_hard_state){.term = snapshot->base.term};
+        const struct storage_persist persist = {.seq = ++b->seq, .has_hard_state = true, .hard_state = b->hard_state};
+        storage_persist(b->storage, &persist);
+        rc = builder_work(b);
+    }
+    if (rc != 0) return rc;
+    storage_install(b->storage, configuration);
+    rc = builder_work(b);
+    if (rc != 0) return rc;
+    ring_epoch_begin(b->ring);
+    bool done = storage_install_done(b->storage, &base);
+    ring_epoch_end(b->ring, b->hard_state.term, false);
+    if (!done)
+        return builder_refuse(b, LOCKSTEP_ENOSPC, "no space to make the snapshot the beginning of the log; free some");
+    b->persisted = base.index;
+    return builder_work(b);
+}
+
+/* Read the checksum of an entry in the log. */
+static int crc_of(struct builder *b, raft_index index, uint32_t *ret)
+{
+    struct ring_slot slot;
+    struct storage_reader *reader = NULL;
+    const uint8_t *entry;
+    struct entry_header header = {.header_crc = b->recovered.base.crc};
+    int rc = 0;
+    if (ring_find(b->ring, index, &slot) == 0) {
+        *ret = slot.header_crc;
+        return 0;
+    }
+    if (index != b->recovered.base.index) rc = storage_reader_open(b->storage, &reader);
+    if (rc == 0 && reader != NULL) rc = storage_read(reader, index, &entry, &header);
+    storage_reader_close(reader);
+    *ret = header.header_crc;
+    return rc == 0 ? 0 : builder_refuse(b, rc, "entry %" PRIu64 " of the log cannot be read", index);
+}
+
+/* The log holds the snapshot's entry. That entry is committed in the cluster, so commit and store it here, too. Then
+ * put the snapshot beside the log. */
+static int heal_beside(struct builder *b, raft_index index)
+{
+    struct storage_status status;
+    storage_commit(b->storage, index);
+    int rc = builder_work(b);
+    if (rc != 0) return rc;
+    storage_install_beside(b->storage);
+    rc = builder_work(b);
+    storage_status_read(b->storage, &status);
+    if (rc != 0 || status.corrupt_snapshot == 0) return rc;
+    return builder_refuse(b, LOCKSTEP_ENOSPC, "no space for the name of the snapshot of entry %" PRIu64 "; free some",
+                          index);
+}
+
+int builder_heal(struct builder *b, const struct storage_install_configuration *configuration)
+{
+    struct storage_incoming held;
+    uint32_t crc = 0;
+    if (!storage_incoming(b->storage, &held) || !held.complete)
+        return builder_refuse(b, LOCKSTEP_ECORRUPT, "the snapshot is incomplete or corrupt");
+    const struct entry_base *base = &held.snapshot.base;
+    if (base->index < b->recovered.base.index)
+        return builder_refuse(b, LOCKSTEP_ECORRUPT,
+                              "the snapshot of entry %" PRIu64 " does not reach entry %" PRIu64
+                              ", where the log begins",
+                              base->index, b->recovered.base.index + 1);
+    bool reached = base->index <= ring_last(b->ring).index;
+    int rc = reached ? crc_of(b, base->index, &crc) : 0;
+    if (rc != 0) return rc;
+    if (reached && crc == base->crc) return heal_beside(b, base->index);
+    if (reached && base->index <= b->recovered.commit)
+        return builder_refuse(b, LOCKSTEP_ECORRUPT,
+                              "the snapshot of entry %" PRIu64 " contradicts what is committed here", base->index);
+    /* The log ends before the snapshot's entry, or holds a different entry there, which can never be committed. So the
+     * snapshot contains every committed entry of this log. */
+    return builder_install(b, &held.snapshot, configuration);
+}
+
+int builder_snapshot_drop(struct builder *b)
+{
+    storage_install_drop(b->storage);
+    return builder_work(b);
+}
+
+static int claim(struct builder *b, uint32_t bytes, uint8_t **ret)
+{
+    if (b->unsubmitted_bytes + bytes > PERSIST_BYTES || !storage_persist_fits(b->storage, bytes)) {
+        int rc = builder_persist(b);
+        if (rc != 0) return rc;
+    }
+    if (bytes > b->entry_bytes_max || !storage_persist_fits(b->storage, bytes) || ring_claim(b->ring, bytes, ret) != 0)
+        return builder_refuse(
+            b, LOCKSTEP_EFULL,
+            "an entry of %" PRIu32 " bytes does not fit; set [limits] ring and [storage] journal larger", bytes);
+    b->unsubmitted_bytes += bytes;
+    return 0;
+}
+
+int builder_entry(struct builder *b, const uint8_t *entry, const struct entry_header *header)
+{
+    uint8_t *to;
+    struct entry_base last = ring_last(b->ring);
+    int rc = entry_chain_check(&last, header);
+    if (rc != 0)
+        return builder_refuse(b, rc, "entry %" PRIu64 " does not follow entry %" PRIu64, header->index, last.index);
+    rc = claim(b, header->bytes, &to);
+    if (rc != 0) return rc;
+    memcpy(to, entry, header->bytes);
+    ring_publish(b->ring, header);
+    if (header->term > b->hard_state.term) b->hard_state = (struct storage_hard_state){.term = header->term};
+    return 0;
+}
+
+int builder_finish(struct builder *b, struct entry_base *ret)
+{
+    int rc = builder_persist(b);
+    if (rc == 0 && storage_stored(b->storage) != ring_last(b->ring).index) {
+        storage_commit(b->storage, ring_last(b->ring).index);
+        rc = builder_work(b);
+    }
+    if (rc != 0) return rc;
+    *ret = ring_last(b->ring);
+    if (storage_stored(b->storage) == ret->index) return 0;
+    return builder_refuse(b, LOCKSTEP_EIO, "entry %" PRIu64 " did not reach data.mdb", ret->index);
+}

@@ -1,0 +1,610 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* inspect.c - see inspect.h.
+ * Takes the same steps as a start, but writes nothing: identity, boot, state record, journal page, replay of the
+ * journal (recovery.c). A start stops at the first problem. Here each problem becomes an issue, and the steps that do
+ * not depend on the corrupt part still run. */
+#include "storage/directory/inspect.h"
+
+#include <inttypes.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/assert.h"
+#include "base/crc32c.h"
+#include "lockstep/errors.h"
+#include "storage/advice.h"
+#include "storage/log/recovery.h"
+#include "storage/snapshot/file.h"
+#include "storage/state.h"
+
+enum { ISSUES_MAX = 1000 };
+
+struct inspection {
+    struct inspect_options options;
+    struct identity_directory *directory;
+    struct kv_map *map;
+    struct kv_txn *txn;
+    struct journal journal;
+    struct recovery recovery;
+    struct entry_base stored; /* after the last entry in data.mdb; only index and crc if that entry is corrupt */
+    struct inspect_view view;
+    uint8_t *entry; /* ENTRY_BYTES_MAX: an entry from the journal, or a chunk of a snapshot */
+    char snapshot_name[SNAPSHOT_NAME_BYTES];
+    struct inspect_issue *issues;
+    size_t issue_count;
+};
+
+/* Add an issue. Issues after the first ISSUES_MAX are dropped: the first ones already say which steps to
+ * take. */
+__attribute__((format(printf, 6, 7))) static void found(struct inspection *i, int error, const char *file,
+                                                        uint64_t offset, raft_index index, const char *format, ...)
+{
+    if (i->issue_count == ISSUES_MAX) return;
+    struct inspect_issue *issue = &i->issues[i->issue_count++];
+    *issue = (struct inspect_issue){.error = error, .file = file, .offset = offset, .index = index};
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(issue->text, sizeof issue->text, format, arguments);
+    va_end(arguments);
+}
+
+static void found_format(struct inspection *i, const char *file, uint64_t offset, raft_index index, const char *what,
+                         uint32_t format, uint32_t known)
+{
+    found(i, LOCKSTEP_EVERSION, file, offset, index,
+          format > known ? "%s of a newer version of lockstep (format %" PRIu32 ", this one reads up to %" PRIu32
+                           "); look at it with that version"
+                         : "%s of an older version of lockstep (format %" PRIu32 ", this one reads %" PRIu32
+                           "); " ADVICE_OLDER,
+          what, format, known);
+}
+
+/* --- frames ------------------------------------------------------------------------------------------------------- */
+
+int inspect_frames(struct inspection *i, void (*frame)(void *context, const struct inspect_frame *frame), void *context)
+{
+    const struct table_state *table = &i->view.table;
+    if (!i->view.has_table || !i->view.has_journal) return 0;
+    struct journal_place at = table->checkpoint;
+    for (;;) {
+        uint8_t page[FRAME_PAGE_BYTES];
+        struct inspect_frame now = {0};
+        uint64_t lap;
+        size_t count = 0;
+        journal_next(&table->shape, &at, &lap, &now.offset);
+        int rc = i->options.disk->pread(i->journal.file, page, sizeof page, now.offset, &count);
+        if (rc != 0) return rc;
+        struct frame_header *h = &now.header;
+        if (frame_header_read(page, count, h) != 0) return 0;
+        now.bytes = frame_bytes(h);
+        if (h->journal_id != table->journal_id || h->boot != table->boot || h->lap != lap || h->seq != at.seq + 1 ||
+            h->previous_crc != at.crc || now.bytes > table->shape.frame_bytes_max)
+            return 0;
+        at = (struct journal_place){
+            .seq = h->seq, .boot = h->boot, .lap = lap, .offset = now.offset + now.bytes, .crc = h->header_crc};
+        frame(context, &now);
+    }
+}
+
+/* --- reading the parts -------------------------------------------------------------------------------------------- */
+
+static void look_at_boot(struct inspection *i)
+{
+    struct boot boot;
+    int rc = boot_read(i->options.disk, i->options.directory, &boot);
+    const struct inspect_view *v = &i->view;
+    switch (rc) {
+    case 0: break;
+    case LOCKSTEP_ENOTFOUND:
+        if (v->has_identity && v->identity.state == IDENTITY_COMPLETE)
+            found(i, LOCKSTEP_ECORRUPT, "boot", UINT64_MAX, 0,
+                  "is missing, and the node was part of a cluster: it never started, or promises were lost; %s",
+                  ADVICE_LOST);
+        return;
+    case LOCKSTEP_ECORRUPT: found(i, rc, "boot", 0, 0, "is corrupt; %s", ADVICE_LOST); return;
+    case LOCKSTEP_EVERSION: found_format(i, "boot", 0, 0, "is", boot.version, BOOT_VERSION); return;
+    default:
+        found(i, rc, "boot", UINT64_MAX, 0, "cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
+        return;
+    }
+    i->view.has_boot = true;
+    i->view.boot = boot;
+    uint64_t host_boot = 0;
+    enum durability_level level =
+        v->has_identity ? (enum durability_level)v->identity.bootstrap.configuration.level : 0;
+    (void)i->options.disk->host_boot(i->options.disk->context, &host_boot);
+    i->view.power_lost = boot.stored != 0 && boot_counts_as_wiped(&boot, level, host_boot);
+    if (i->view.power_lost)
+        found(i, LOCKSTEP_ECORRUPT, "boot", UINT64_MAX, 0,
+              "the host started anew without a clean stop of this node, or the directory was copied from a host where "
+              "it was not stopped: what it promised last was not flushed, and it counts as wiped; %s",
+              level == DURABILITY_LEVEL_MEMORY ? ADVICE_REPLACED : ADVICE_POWER_LOST);
+    if (boot.outdated) found(i, LOCKSTEP_ECORRUPT, "boot", UINT64_MAX, 0, "%s", ADVICE_OUTDATED);
+    if (v->has_identity && boot.member_id != v->identity.member_id)
+        found(i, LOCKSTEP_EFOREIGN, "boot", 0, 0,
+              "belongs to member %016" PRIx64 ", the directory to %016" PRIx64 "; %s", boot.member_id,
+              v->identity.member_id, ADVICE_LOST);
+}
+
+static void look_at_table(struct inspection *i)
+{
+    const struct kv *kv = i->options.kv;
+    char why[512];
+    int rc = kv->open(kv->context, i->options.directory, KV_READ, 0, TABLES, &i->map, why, sizeof why);
+    if (rc == LOCKSTEP_ENOTFOUND && !(i->view.has_boot && i->view.boot.stored != 0)) return; /* new */
+    if (rc != 0) {
+        found(i, rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc, "data.mdb", 0, 0, "%s", why);
+        return;
+    }
+    i->view.data_bytes = kv->file_bytes(i->map);
+    rc = kv->begin_read(i->map, &i->txn);
+    struct table_state table = {0};
+    if (rc == 0) rc = table_state_read(kv, i->txn, &table);
+    switch (rc) {
+    case 0: break;
+    case LOCKSTEP_ENOTFOUND:
+        if (i->view.has_boot && i->view.boot.stored != 0)
+            found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, 0, "is empty: the log was lost; %s", ADVICE_LOST);
+        return;
+    case LOCKSTEP_EVERSION:
+        found_format(i, "data.mdb", UINT64_MAX, 0, "its state record is", table.format, STORAGE_VERSION);
+        return;
+    case LOCKSTEP_ECORRUPT:
+        found(i, rc, "data.mdb", UINT64_MAX, 0, "its state record is corrupt, votes may be lost; %s", ADVICE_LOST);
+        return;
+    default:
+        found(i, rc, "data.mdb", UINT64_MAX, 0, "cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
+        return;
+    }
+    struct inspect_view *v = &i->view;
+    v->has_table = true;
+    v->table = table;
+    v->first = table.base.index + 1;
+    v->stored = v->last = v->commit = table.last_index;
+    v->last_term = table.base.term;
+    v->hard_state = table.hard_state;
+    v->journal = table.shape;
+    i->stored = table.base;
+    if (v->has_identity && table.member_id != v->identity.member_id)
+        found(i, LOCKSTEP_EFOREIGN, "data.mdb", UINT64_MAX, 0,
+              "belongs to member %016" PRIx64 ", the directory to %016" PRIx64 "; %s", table.member_id,
+              v->identity.member_id, ADVICE_LOST);
+    if (v->has_boot && table.boot != v->boot.boot && table.boot != v->boot.stored)
+        found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, 0,
+              "is of start %" PRIu64 " and the file 'boot' of start %" PRIu64 ": " ADVICE_TIMES,
+              boot_counter(table.boot), boot_counter(v->boot.boot));
+    raft_index snapshot = table.snapshot.base.index;
+    if (table.base.index > snapshot || snapshot > table.last_index)
+        found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, 0,
+              "its log begins after entry %" PRIu64 ", and it has no snapshot of it; %s", table.base.index,
+              ADVICE_LOST);
+    if (table.last_index == table.base.index) return;
+    const uint8_t *entry;
+    struct entry_header header;
+    i->stored = (struct entry_base){.index = table.last_index, .crc = table.last_crc};
+    if (table_entry_read(kv, i->txn, table.last_index, &entry, &header) == 0) i->stored = entry_base_after(&header);
+    v->last_term = i->stored.term;
+}
+
+static void look_at_journal(struct inspection *i)
+{
+    struct inspect_view *v = &i->view;
+    const char *directory = i->options.journal_directory;
+    int rc = journal_open(&i->journal, i->options.disk, directory, true);
+    switch (rc) {
+    case 0: break;
+    case LOCKSTEP_ENOTFOUND:
+        if (v->has_table)
+            found(i, LOCKSTEP_ECORRUPT, "journal", UINT64_MAX, 0,
+                  "is not in %s; if the configuration names a journal_dir, give --journal with the node's folder in "
+                  "it; if not, promises were lost: %s",
+                  directory, ADVICE_LOST);
+        return;
+    case LOCKSTEP_ECORRUPT: found(i, rc, "journal", 0, 0, "its first page is corrupt; %s", ADVICE_LOST); return;
+    case LOCKSTEP_EVERSION: found_format(i, "journal", 0, 0, "is", i->journal.version, JOURNAL_VERSION); return;
+    default:
+        found(i, rc, "journal", UINT64_MAX, 0, "cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
+        return;
+    }
+    v->has_journal = true;
+    if (!v->has_table) return;
+    if (i->journal.id != v->table.journal_id) {
+        found(i, LOCKSTEP_EFOREIGN, "journal", 0, 0, "belongs to another directory; name the right one, or %s",
+              ADVICE_LOST);
+        v->has_journal = false;
+        return;
+    }
+    char why[512] = "";
+    rc = recovery_replay(&i->journal, i->options.kv, i->txn, &v->table, &i->stored, v->has_boot ? &v->boot : NULL, NULL,
+                         0, v->power_lost, &i->recovery, why, sizeof why);
+    if (rc != 0) {
+        uint64_t lap, offset;
+        journal_next(&v->table.shape, &i->recovery.end, &lap, &offset); /* the frame at which the replay stopped */
+        /* the text begins with the corrupt file's name */
+        bool log = strncmp(why, "log: ", 5) == 0;
+        const char *text = log ? why + 5 : strncmp(why, "journal: ", 9) == 0 ? why + 9 : why;
+        found(i, rc, log ? "data.mdb" : "journal", log ? UINT64_MAX : offset, 0, "%s", text);
+        return;
+    }
+    v->has_tail = true;
+    v->hard_state = i->recovery.hard_state;
+    v->commit = i->recovery.commit;
+    v->last = v->stored + i->recovery.entry_count;
+    if (i->recovery.entry_count != 0) v->last_term = i->recovery.entries[i->recovery.entry_count - 1].term;
+    v->tail_bytes = i->recovery.entries_bytes;
+    v->journal_end_seq = i->recovery.end.seq;
+}
+
+/* Follow the machine changes in data.mdb from the snapshot on. */
+static void look_at_versions(struct inspection *i)
+{
+    struct version_needs *needs = &i->view.versions;
+    struct storage_configuration next;
+    needs->base = i->view.table.snapshot.base.index;
+    inspect_configuration(i, needs->base, &next);
+    version_needs_follow(needs, &next);
+    while (i->options.kv->seek(i->txn, TABLE_CONFIGURATIONS, next.index + 1, &next.index) == 0 &&
+           next.index <= i->view.stored)
+        if (table_configuration_read(i->options.kv, i->txn, next.index, &next.configuration) == 0)
+            version_needs_follow(needs, &next);
+}
+
+/* Find the newest readable configuration: in the journal's tail, else in data.mdb, else in the bootstrap record. */
+static void look_at_configuration(struct inspection *i)
+{
+    struct inspect_view *v = &i->view;
+    struct storage_configuration *to = &v->configuration;
+    if (v->has_identity && v->identity.state == IDENTITY_COMPLETE)
+        to->configuration = v->identity.bootstrap.configuration;
+    if (v->has_identity && v->identity.joined.index != 0) *to = v->identity.joined;
+    if (!v->has_table) return;
+    raft_index index = v->table.configuration_index;
+    struct storage_configuration read = {.index = index};
+    int rc = LOCKSTEP_ENOTFOUND;
+    if (index != 0) rc = table_configuration_read(i->options.kv, i->txn, index, &read.configuration);
+    if (rc == 0 && !configuration_is_newer(to, &read)) *to = read;
+    if (rc == LOCKSTEP_ECORRUPT)
+        found(i, rc, "data.mdb", UINT64_MAX, index, "the configuration of entry %" PRIu64 " is corrupt or missing; %s",
+              index, ADVICE_LOST);
+    if (rc == LOCKSTEP_EVERSION) {
+        const void *value;
+        size_t count;
+        if (i->options.kv->get(i->txn, TABLE_CONFIGURATIONS, index, &value, &count) == 0)
+            found_format(i, "data.mdb", i->options.kv->offset_of(i->txn, value), index, "a configuration is",
+                         configuration_version(value), CONFIGURATION_VERSION);
+    }
+    v->committed = *to; /* data.mdb holds only committed entries */
+    look_at_versions(i);
+    for (index = v->stored + 1; index <= v->last; index++) {
+        const uint8_t *entry;
+        struct entry_header header;
+        if (inspect_entry(i, index, &entry, &header, NULL, NULL) != 0 || header.type != ENTRY_CONFIGURATION) continue;
+        read.index = index;
+        if (configuration_read(entry + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES, &read.configuration) == 0)
+            *to = read;
+        if (index > v->commit) continue;
+        v->committed = *to;
+        version_needs_follow(&v->versions, to);
+    }
+}
+
+int inspect_open(const struct inspect_options *options, struct inspection **ret, char *why, size_t why_capacity)
+{
+    struct inspection *i = calloc(1, sizeof *i);
+    if (i != NULL) i->entry = malloc(ENTRY_BYTES_MAX);
+    if (i != NULL) i->issues = calloc(ISSUES_MAX, sizeof *i->issues);
+    if (i == NULL || i->entry == NULL || i->issues == NULL) {
+        snprintf(why, why_capacity, "out of memory; free some");
+        inspect_close(i);
+        return LOCKSTEP_ENOMEM;
+    }
+    i->options = *options;
+    if (i->options.journal_directory == NULL) i->options.journal_directory = i->options.directory;
+    int rc = identity_look(options->disk, options->directory, &i->directory, &i->view.identity, why, why_capacity);
+    if (i->directory == NULL) {
+        inspect_close(i);
+        return rc;
+    }
+    i->view.has_identity = rc == 0;
+    if (rc != 0) found(i, rc, "identity", rc == LOCKSTEP_EIO ? UINT64_MAX : 0, 0, "%s", why);
+    look_at_boot(i);
+    look_at_table(i);
+    look_at_journal(i);
+    look_at_configuration(i);
+    *ret = i;
+    return 0;
+}
+
+void inspect_close(struct inspection *i)
+{
+    if (i == NULL) return;
+    recovery_free(&i->recovery);
+    journal_close(&i->journal);
+    i->options.kv->abort(i->txn);
+    i->options.kv->close(i->map);
+    identity_close(i->directory);
+    free(i->entry);
+    free(i->issues);
+    free(i);
+}
+
+const struct inspect_view *inspect_view(const struct inspection *i)
+{
+    return &i->view;
+}
+
+const struct inspect_issue *inspect_issues(const struct inspection *i, size_t *ret_count)
+{
+    *ret_count = i->issue_count;
+    return i->issues;
+}
+
+/* --- entries ----------------------------------------------------------------------------------------------- */
+
+/* Read an entry that only the journal holds. */
+static int tail_entry(struct inspection *i, raft_index index, const uint8_t **ret_entry,
+                      struct entry_header *ret_header, uint64_t *ret_offset)
+{
+    const struct recovery_entry *from = &i->recovery.entries[index - i->view.stored - 1];
+    size_t count = 0;
+    struct entry_header header;
+    int rc = i->options.disk->pread(i->journal.file, i->entry, from->bytes, from->offset, &count);
+    if (rc == 0) rc = entry_header_read(i->entry, count, &header);
+    if (rc == 0) rc = header.header_crc == from->crc ? entry_body_check(i->entry, &header) : LOCKSTEP_ECORRUPT;
+    if (rc != 0) return rc;
+    *ret_entry = i->entry;
+    *ret_header = header;
+    *ret_offset = from->offset;
+    return 0;
+}
+
+int inspect_entry(struct inspection *i, raft_index index, const uint8_t **ret_entry, struct entry_header *ret_header,
+                  const char **ret_file, uint64_t *ret_offset)
+{
+    const struct inspect_view *v = &i->view;
+    if (!v->has_table || index < v->first || index > v->last) return LOCKSTEP_ENOTFOUND;
+    bool in_log = index <= v->stored;
+    uint64_t offset = UINT64_MAX;
+    int rc;
+    if (in_log) {
+        rc = table_entry_read(i->options.kv, i->txn, index, ret_entry, ret_header);
+        if (rc == LOCKSTEP_ENOTFOUND) rc = LOCKSTEP_ECORRUPT;
+        if (rc == 0 && ret_offset != NULL) offset = i->options.kv->offset_of(i->txn, *ret_entry);
+    } else {
+        rc = tail_entry(i, index, ret_entry, ret_header, &offset);
+    }
+    if (ret_file != NULL) *ret_file = in_log ? "data.mdb" : "journal";
+    if (ret_offset != NULL) *ret_offset = offset;
+    return rc;
+}
+
+void inspect_configuration(struct inspection *i, raft_index at, struct storage_configuration *ret)
+{
+    uint64_t index = 0;
+    *ret = (struct storage_configuration){.configuration = i->view.identity.bootstrap.configuration};
+    if (!i->view.has_table) return;
+    while (i->options.kv->seek(i->txn, TABLE_CONFIGURATIONS, index + 1, &index) == 0 && index <= at) {
+        struct configuration read;
+        if (table_configuration_read(i->options.kv, i->txn, index, &read) == 0)
+            *ret = (struct storage_configuration){.index = index, .configuration = read};
+    }
+}
+
+/* --- verify ------------------------------------------------------------------------------------------------------- */
+
+static void found_entry(struct inspection *i, raft_index index, int rc, const struct entry_header *header)
+{
+    const void *value = NULL;
+    size_t count = 0;
+    uint64_t offset = UINT64_MAX;
+    if (i->options.kv->get(i->txn, TABLE_ENTRIES, index, &value, &count) == 0)
+        offset = i->options.kv->offset_of(i->txn, value);
+    if (rc == LOCKSTEP_EVERSION)
+        found_format(i, "data.mdb", offset, index, "an entry is", header->version, ENTRY_VERSION);
+    else if (rc == LOCKSTEP_EIO)
+        found(i, rc, "data.mdb", offset, index, "entry %" PRIu64 " cannot be read; look at the disk", index);
+    else
+        found(i, LOCKSTEP_ECORRUPT, "data.mdb", offset, index, "entry %" PRIu64 " is %s; %s", index,
+              value == NULL ? "missing" : "corrupt", ADVICE_REPAIR);
+}
+
+/* Check the rows that belong to an entry: the run of its term, and its configuration. */
+static void verify_beside(struct inspection *i, const uint8_t *entry, const struct entry_header *header, bool new_term,
+                          const struct storage_term_run **run, const struct storage_term_run *end)
+{
+    while (*run < end && (*run)->first_index < header->index) ++*run;
+    if (new_term && end != NULL &&
+        (*run == end || (*run)->first_index != header->index || (*run)->term != header->term))
+        found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, header->index,
+              "term %" PRIu64 ", which begins with entry %" PRIu64 ", is not in the table of terms; %s", header->term,
+              header->index, ADVICE_LOST);
+    if (header->type != ENTRY_CONFIGURATION) return;
+    const void *row = NULL;
+    size_t count = 0;
+    int rc = i->options.kv->get(i->txn, TABLE_CONFIGURATIONS, header->index, &row, &count);
+    if (rc != 0 || count != header->bytes - ENTRY_HEADER_BYTES || memcmp(row, entry + ENTRY_HEADER_BYTES, count) != 0)
+        found(i, LOCKSTEP_ECORRUPT, "data.mdb", rc == 0 ? i->options.kv->offset_of(i->txn, row) : UINT64_MAX,
+              header->index, "the configuration kept beside entry %" PRIu64 " is not the one in it; %s", header->index,
+              ADVICE_LOST);
+}
+
+static int verify_log(struct inspection *i)
+{
+    const struct inspect_view *v = &i->view;
+    struct storage_term_run *runs = NULL;
+    int rc = table_runs_read(i->options.kv, i->txn, &v->table, 0, &runs);
+    if (rc == LOCKSTEP_ENOMEM) return rc;
+    if (rc != 0) found(i, rc, "data.mdb", UINT64_MAX, 0, "the table of terms is corrupt; %s", ADVICE_LOST);
+    const struct storage_term_run *run = runs, *end = runs != NULL ? runs + v->table.run_count : NULL;
+    struct entry_base base = v->table.base;
+    bool chained = true;
+    uint64_t bytes = 0, last = 0;
+    for (raft_index index = v->first; index <= v->stored; index++) {
+        const uint8_t *entry;
+        struct entry_header header = {0};
+        rc = table_entry_read(i->options.kv, i->txn, index, &entry, &header);
+        if (rc != 0) {
+            found_entry(i, index, rc, &header);
+            chained = false;
+            continue;
+        }
+        if (chained && entry_chain_check(&base, &header) != 0)
+            found(i, LOCKSTEP_ECORRUPT, "data.mdb", i->options.kv->offset_of(i->txn, entry), index,
+                  "entry %" PRIu64 " does not follow entry %" PRIu64 "; %s", index, index - 1, ADVICE_LOST);
+        verify_beside(i, entry, &header, chained && header.term != base.term, &run, end);
+        base = entry_base_after(&header);
+        chained = true;
+        bytes += header.bytes;
+    }
+    free(runs);
+    if (v->stored >= v->first && chained && base.crc != v->table.last_crc)
+        found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, v->stored,
+              "entry %" PRIu64 " is not the one that the state record names; %s", v->stored, ADVICE_LOST);
+    if (i->options.kv->last(i->txn, TABLE_ENTRIES, &last) == 0 && last > v->stored)
+        found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, last,
+              "entry %" PRIu64 " lies after the last one that the state record names, %" PRIu64 "; %s", last, v->stored,
+              ADVICE_LOST);
+    if (i->issue_count == 0 && bytes != v->table.entries_bytes)
+        found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, 0,
+              "its entries have %" PRIu64 " bytes, the state record says %" PRIu64 "; %s", bytes,
+              v->table.entries_bytes, ADVICE_LOST);
+    return 0;
+}
+
+static int no_chunk(void *context, const uint8_t *bytes, size_t count)
+{
+    (void)context;
+    (void)bytes;
+    (void)count;
+    return 0;
+}
+
+/* Read the file `name`, which must hold the snapshot `is`. */
+static int inspect_snapshot_file(struct inspection *i, const char *name, const struct storage_snapshot *is,
+                                 int (*chunk)(void *context, const uint8_t *bytes, size_t count), void *context,
+                                 struct snapshot_file_header *ret_file_header, uint64_t *ret_offset)
+{
+    struct snapshot_file *file = NULL;
+    uint32_t checksum = 0;
+    *ret_offset = 0;
+    int rc = snapshot_file_open(i->options.disk, i->options.directory, name, false, &file, ret_file_header);
+    if (rc == 0 && !snapshot_same(&ret_file_header->is, is)) rc = LOCKSTEP_ECORRUPT;
+    while (rc == 0 && *ret_offset < is->bytes) {
+        size_t count = 0;
+        rc = snapshot_file_read(file, ret_file_header, *ret_offset, i->entry, &count);
+        if (rc == 0) rc = chunk(context, i->entry, count);
+        if (rc != 0) break;
+        checksum = crc32c_extend(checksum, i->entry, count);
+        *ret_offset += count;
+    }
+    snapshot_file_close(file);
+    if (rc != 0 || checksum == is->checksum) return rc;
+    *ret_offset = 0; /* every chunk is intact, but they belong to another snapshot */
+    return LOCKSTEP_ECORRUPT;
+}
+
+void inspect_verify_snapshot(struct inspection *i)
+{
+    struct storage_snapshot is;
+    struct snapshot_file_header file_header = {0};
+    uint64_t held, offset = UINT64_MAX;
+    inspect_snapshot(i, STORAGE_SNAPSHOT_NEWEST, &is, &held);
+    if (is.base.index == 0) return;
+    snapshot_file_name(i->snapshot_name, is.base.index);
+    int rc = inspect_snapshot_file(i, i->snapshot_name, &is, no_chunk, NULL, &file_header, &offset);
+    if (rc == 0) return;
+    if (rc == LOCKSTEP_EVERSION) {
+        found_format(i, i->snapshot_name, 0, 0, "is", file_header.version, SNAPSHOT_FILE_VERSION);
+        return;
+    }
+    if (rc == LOCKSTEP_ENOTFOUND) {
+        found(i, LOCKSTEP_ECORRUPT, i->snapshot_name, UINT64_MAX, is.base.index,
+              "is missing, and data.mdb names it; %s", ADVICE_LOST);
+        return;
+    }
+    uint64_t at = 0; /* of the corrupt chunk in the file */
+    if (file_header.chunk_bytes != 0)
+        at = SNAPSHOT_FILE_HEADER_BYTES +
+             offset / file_header.chunk_bytes * (SNAPSHOT_CHUNK_HEADER_BYTES + file_header.chunk_bytes);
+    found(i, rc, i->snapshot_name, at, is.base.index,
+          "the state after entry %" PRIu64 " is corrupt at its byte %" PRIu64 "; %s", is.base.index, offset,
+          ADVICE_REPAIR);
+}
+
+int inspect_version(struct inspection *i, const struct version_id *id, struct version_file *ret)
+{
+    return version_file_read(i->options.disk, i->options.directory, id, ret);
+}
+
+void inspect_verify_versions(struct inspection *i)
+{
+    for (unsigned k = 0; k < i->view.versions.count; k++) {
+        const struct machine_version *version = &i->view.versions.of[k].version;
+        struct version_file file = {.bytes = NULL};
+        int rc = inspect_version(i, &version->id, &file);
+        free(file.bytes);
+        if (rc == 0) continue;
+        found(i, rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc, VERSION_FOLDER, UINT64_MAX, 0,
+              "%s.so %s, and the log needs this version (%s) of the machine; copy the file from another node",
+              version_hex(&version->id).text, version_file_problem(rc), version->text);
+    }
+}
+
+int inspect_verify(struct inspection *i)
+{
+    const struct inspect_view *v = &i->view;
+    if (!v->has_table) return 0;
+    int rc = verify_log(i);
+    if (rc != 0) return rc;
+    for (raft_index index = v->stored + 1; index <= v->last; index++) { /* the replay has checked their chain */
+        const uint8_t *entry;
+        struct entry_header header;
+        uint64_t offset = UINT64_MAX;
+        rc = inspect_entry(i, index, &entry, &header, NULL, &offset);
+        if (rc != 0)
+            found(i, LOCKSTEP_ECORRUPT, "journal", offset, index, "entry %" PRIu64 " is corrupt; %s", index,
+                  ADVICE_LOST);
+    }
+    inspect_verify_snapshot(i);
+    return 0;
+}
+
+/* --- snapshots ---------------------------------------------------------------------------------------------------- */
+
+void inspect_snapshot(struct inspection *i, enum storage_which which, struct storage_snapshot *ret,
+                      uint64_t *ret_held_bytes)
+{
+    struct snapshot_file *file = NULL;
+    struct snapshot_file_header file_header;
+    uint32_t checksum;
+    *ret = (struct storage_snapshot){0};
+    *ret_held_bytes = 0;
+    if (which == STORAGE_SNAPSHOT_NEWEST) {
+        if (i->view.has_table) *ret = i->view.table.snapshot;
+        *ret_held_bytes = ret->bytes;
+        return;
+    }
+    int rc =
+        snapshot_file_open(i->options.disk, i->options.directory, SNAPSHOT_NAME_INCOMING, false, &file, &file_header);
+    if (rc == 0) rc = snapshot_file_scan(file, &file_header, i->entry, ret_held_bytes, &checksum);
+    if (rc == 0) *ret = file_header.is;
+    snapshot_file_close(file);
+}
+
+int inspect_snapshot_read(struct inspection *i, enum storage_which which,
+                          int (*chunk)(void *context, const uint8_t *bytes, size_t count), void *context,
+                          uint64_t *ret_offset)
+{
+    struct storage_snapshot is;
+    struct snapshot_file_header file_header;
+    char name[SNAPSHOT_NAME_BYTES] = SNAPSHOT_NAME_INCOMING;
+    uint64_t held;
+    *ret_offset = 0;
+    inspect_snapshot(i, which, &is, &held);
+    if (is.base.index == 0 || held != is.bytes) return LOCKSTEP_ENOTFOUND;
+    if (which == STORAGE_SNAPSHOT_NEWEST) snapshot_file_name(name, is.base.index);
+    int rc = inspect_snapshot_file(i, name, &is, chunk, context, &file_header, ret_offset);
+    return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc; /* the file is gone */
+}

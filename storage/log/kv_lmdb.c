@@ -1,0 +1,581 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* kv_lmdb.c - implements kv.h with LMDB.
+ * Thread: one writer at a time; read transactions on any thread (MDB_NOTLS). Owns: data.mdb.
+ * J6  Always full sync: never NOSYNC, NOMETASYNC, MAPASYNC or WRITEMAP. The map's address space is reserved once and
+ *     never resized. data.mdb grows ahead of its use, in zero-filled, flushed steps.
+ *
+ * LMDB maps the file and follows the page numbers in its pages, so a corrupt page could cause a SIGBUS later. Therefore
+ * all trees are checked before LMDB opens the file (kv_lmdb_check.h). A new map is created as data.mdb.new, flushed,
+ * and then renamed. So a data.mdb without a good meta page is always corruption, never an unfinished creation.
+ * LMDB does not detect corrupt values; the callers check each value.
+ *
+ * LMDB writes to its lock file through a map. On a full copy-on-write disk, such a write causes a SIGBUS. So the lock
+ * file is in memory: while LMDB opens data.mdb-lock, that name is a link to the file in memory. No other process needs
+ * the lock file, because the directory has its own lock. */
+#include "storage/log/kv.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <lmdb.h>
+#include <stdbool.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/stat.h>
+#include <sys/statvfs.h>
+#include <unistd.h>
+
+#include "base/assert.h"
+#include "lockstep/errors.h"
+#include "storage/advice.h"
+#include "storage/disk.h"
+#include "storage/log/kv_lmdb_check.h"
+#include "storage/directory/record_file.h"
+
+enum {
+    TABLES_MAX = 64,
+    GROW_STEP_BYTES = 1 << 20, /* small, because the journal's flushes wait while the disk writes a step */
+    LEFT_FREE_BYTES = 1 << 20, /* on the disk, for the small files: a node must start on a full disk, too */
+};
+
+static_assert(sizeof(size_t) == sizeof(uint64_t), "MDB_INTEGERKEY takes size_t");
+
+struct kv_txn {
+    struct kv_map *map;
+    MDB_txn *txn;
+    MDB_cursor *cursor; /* for seek() on cursor_table; created when first needed; read transactions only */
+    uint32_t cursor_table;
+};
+
+struct kv_map {
+    MDB_env *env;
+    int fd; /* for flush and growth */
+    uint64_t page_bytes;
+    uint64_t file_bytes; /* at the open */
+    uint32_t tables;
+    MDB_dbi dbi[TABLES_MAX];
+    struct kv_txn write; /* the only write transaction */
+    uint8_t *zeros;
+    uint64_t grown_bytes; /* size of the file that is certainly flushed */
+    uint8_t *mapping;     /* where LMDB has mapped the file; NULL = not known */
+    uint64_t map_bytes;   /* the mapping has at least this size */
+    bool has_erased;      /* in the present write transaction */
+};
+
+static int from_mdb(int rc)
+{
+    switch (rc) {
+    case 0: return 0;
+    case MDB_NOTFOUND: return LOCKSTEP_ENOTFOUND;
+    case MDB_MAP_FULL:
+    case ENOSPC:
+    case EDQUOT:
+    case EFBIG: return LOCKSTEP_ENOSPC;
+    case MDB_READERS_FULL: return LOCKSTEP_EFULL;
+    case MDB_CORRUPTED:
+    case MDB_PAGE_NOTFOUND:
+    case MDB_INVALID: return LOCKSTEP_ECORRUPT;
+    case MDB_VERSION_MISMATCH: return LOCKSTEP_EVERSION;
+    case EMFILE: /* see disk_posix.c */
+    case ENFILE:
+    case ENOMEM: return LOCKSTEP_ENOMEM;
+    default: return LOCKSTEP_EIO;
+    }
+}
+
+static void table_name(uint32_t table, char to[16])
+{
+    snprintf(to, 16, "t%" PRIu32, table);
+}
+
+static int tables_open(struct kv_map *map, bool create)
+{
+    MDB_txn *txn = NULL;
+    int rc = mdb_txn_begin(map->env, NULL, create ? 0 : MDB_RDONLY, &txn);
+    if (rc != 0) return rc;
+    for (uint32_t i = 0; i < map->tables; i++) {
+        char name[16];
+        table_name(i, name);
+        rc = mdb_dbi_open(txn, name, MDB_INTEGERKEY | (create ? MDB_CREATE : 0), &map->dbi[i]);
+        if (rc != 0) {
+            mdb_txn_abort(txn);
+            return rc == MDB_NOTFOUND ? MDB_CORRUPTED : rc;
+        }
+    }
+    return mdb_txn_commit(txn);
+}
+
+/* The offset in the file of a value that lies in the map. The page under a value contains its own number; a large value
+ * starts on its first page. UINT64_MAX = the page is corrupt. */
+static uint64_t value_offset(const struct kv_map *map, const void *value)
+{
+    uint64_t in_page = (uint64_t)(uintptr_t)value & (map->page_bytes - 1), page;
+    memcpy(&page, (const uint8_t *)value - in_page, sizeof page);
+    return page < map->file_bytes / map->page_bytes ? page * map->page_bytes + in_page : UINT64_MAX;
+}
+
+/* LMDB does not tell the address of its map. The record of the first table does, whose page kv_lmdb_check() has checked. */
+static int mapping_find(struct kv_map *map)
+{
+    char name[16];
+    MDB_txn *txn = NULL;
+    MDB_dbi names;
+    MDB_val value;
+    table_name(0, name);
+    int rc = mdb_txn_begin(map->env, NULL, MDB_RDONLY, &txn);
+    if (rc != 0) return rc;
+    rc = mdb_dbi_open(txn, NULL, 0, &names);
+    if (rc == 0) rc = mdb_get(txn, names, &(MDB_val){strlen(name), name}, &value);
+    if (rc == 0 && value_offset(map, value.mv_data) == UINT64_MAX) rc = MDB_CORRUPTED;
+    if (rc == 0) map->mapping = (uint8_t *)value.mv_data - value_offset(map, value.mv_data);
+    mdb_txn_abort(txn);
+    return rc;
+}
+
+/* Make data.mdb-lock a link to a file in memory. If that fails, LMDB creates its lock file on the disk.
+ * Returns the descriptor of the file in memory, or -1. */
+static int lock_file_link(const char *path)
+{
+    char target[32];
+    int fd = memfd_create("data.mdb-lock", MFD_CLOEXEC);
+    if (unlink(path) != 0 && errno != ENOENT) return fd;
+    (void)snprintf(target, sizeof target, "/proc/self/fd/%d", fd);
+    if (fd >= 0 && symlink(target, path) == 0 && access(path, R_OK | W_OK) != 0) (void)unlink(path);
+    return fd;
+}
+
+static int env_open(const char *path, unsigned flags, uint64_t map_bytes, uint32_t tables, MDB_env **ret)
+{
+    MDB_env *env = NULL;
+    char lock_path[STORAGE_PATH_BYTES_MAX + 8];
+    bool has_lock = (flags & MDB_NOLOCK) == 0;
+    (void)snprintf(lock_path, sizeof lock_path, "%s-lock", path);
+    int lock_fd = has_lock ? lock_file_link(lock_path) : -1;
+    int rc = mdb_env_create(&env);
+    if (rc == 0) rc = mdb_env_set_mapsize(env, map_bytes);
+    if (rc == 0) rc = mdb_env_set_maxdbs(env, tables);
+    /* NOTLS: a reader may move to another thread */
+    if (rc == 0) rc = mdb_env_open(env, path, flags | MDB_NOSUBDIR | MDB_NOTLS, 0600);
+    if (lock_fd >= 0) close(lock_fd);
+    if (has_lock) (void)unlink(lock_path);
+    if (rc == 0)
+        *ret = env;
+    else if (env != NULL)
+        mdb_env_close(env); /* required even if mdb_env_open failed */
+    return rc;
+}
+
+static int flush_path(const char *path, int flags)
+{
+    int fd = open(path, flags | O_CLOEXEC);
+    if (fd < 0) return errno;
+    int rc = fsync(fd) == 0 ? 0 : errno;
+    close(fd);
+    return rc;
+}
+
+/* Create a complete, empty map as data.mdb.new, then rename it. Returns LMDB's error codes. */
+static int data_file_create(struct kv_map *map, const char *directory, const char *path, uint64_t map_bytes)
+{
+    char path_new[STORAGE_PATH_BYTES_MAX];
+    if (storage_path(path_new, directory, "data.mdb.new") != 0) return EINVAL;
+    if (unlink(path_new) != 0 && errno != ENOENT) return errno; /* a crash may have left this file */
+    int fd = open(path_new, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    if (fd < 0) return errno;
+    disk_posix_overwrite(fd);
+    close(fd);
+    int rc = env_open(path_new, 0, map_bytes, map->tables, &map->env);
+    if (rc != 0) return rc;
+    rc = tables_open(map, true);
+    mdb_env_close(map->env);
+    map->env = NULL;
+    if (rc != 0) return rc;
+    rc = flush_path(path_new, O_RDWR);
+    if (rc != 0) return rc;
+    if (rename(path_new, path) != 0) return errno;
+    return flush_path(directory, O_RDONLY | O_DIRECTORY);
+}
+
+/* Flush the file, drop its cached pages, and check all pages that LMDB will follow. */
+static int data_file_check(struct kv_map *map, const char *path, bool read_only, char *why, size_t why_capacity)
+{
+    map->fd = open(path, (read_only ? O_RDONLY : O_RDWR) | O_CLOEXEC);
+    struct stat status;
+    int error = map->fd < 0 || (!read_only && fsync(map->fd) != 0) ? errno : 0;
+    if (error == 0) error = posix_fadvise(map->fd, 0, 0, POSIX_FADV_DONTNEED); /* does not set errno */
+    if (error == 0 && fstat(map->fd, &status) != 0) error = errno;
+    if (error != 0) {
+        int rc = from_mdb(error);
+        snprintf(why, why_capacity, "%s: cannot be read: %s; check the disk and its permissions", path,
+                 lockstep_error_text(rc));
+        return rc;
+    }
+    map->file_bytes = (uint64_t)status.st_size;
+    map->grown_bytes = (uint64_t)status.st_size;
+    return kv_lmdb_check(map->fd, path, map->file_bytes, &map->page_bytes, why, why_capacity);
+}
+
+static void lmdb_close(struct kv_map *map)
+{
+    if (map == NULL) return;
+    if (map->env != NULL) mdb_env_close(map->env);
+    if (map->fd >= 0) close(map->fd);
+    free(map->zeros);
+    free(map);
+}
+
+static int lmdb_remove(void *context, const char *directory)
+{
+    static const char *const names[] = {"data.mdb", "data.mdb-lock", "data.mdb.new", "data.mdb.new-lock"};
+    (void)context;
+    for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
+        char path[STORAGE_PATH_BYTES_MAX];
+        int rc = storage_path(path, directory, names[i]);
+        if (rc != 0) return rc;
+        if (unlink(path) != 0 && errno != ENOENT) return from_mdb(errno);
+    }
+    return 0;
+}
+
+/* If the system refused address space for the map, write an error that says what to do. rc: LMDB's. False: another
+ * error. */
+static bool refused_space(int rc, const char *path, uint64_t map_bytes, char *why, size_t why_capacity)
+{
+    if (rc != ENOMEM) return false;
+    snprintf(why, why_capacity,
+             "%s: no address space for a map of %" PRIu64 " bytes; lower storage.map, or raise the limit (ulimit -v)",
+             path, map_bytes);
+    return true;
+}
+
+static int lmdb_open(void *context, const char *directory, enum kv_mode mode, uint64_t map_bytes, uint32_t tables,
+                     struct kv_map **ret, char *why, size_t why_capacity)
+{
+    (void)context;
+    lk_assert(tables <= TABLES_MAX);
+    char path[STORAGE_PATH_BYTES_MAX];
+    struct kv_map *map = calloc(1, sizeof *map);
+    if (map != NULL) map->zeros = calloc(1, GROW_STEP_BYTES);
+    if (map == NULL || map->zeros == NULL) {
+        snprintf(why, why_capacity, "%s: out of memory; free some", directory);
+        free(map);
+        return LOCKSTEP_ENOMEM;
+    }
+    map->fd = -1;
+    map->tables = tables;
+    int rc = storage_path(path, directory, "data.mdb");
+    if (rc != 0) {
+        snprintf(why, why_capacity, "%s: the path is too long; choose a shorter one", directory);
+        goto fail;
+    }
+    bool there = access(path, F_OK) == 0;
+    if (!there && mode != KV_CREATE) {
+        rc = LOCKSTEP_ENOTFOUND;
+        snprintf(why, why_capacity, "%s: is gone: the log was lost; " ADVICE_LOST, path);
+        goto fail;
+    }
+    if (!there) {
+        int made = data_file_create(map, directory, path, map_bytes);
+        rc = from_mdb(made);
+        if (rc != 0 && !refused_space(made, path, map_bytes, why, why_capacity))
+            snprintf(why, why_capacity, "%s: cannot be made: %s; check the disk and its permissions", path,
+                     lockstep_error_text(rc));
+        if (rc != 0) goto fail;
+    }
+    bool read_only = mode == KV_READ;
+    rc = data_file_check(map, path, read_only, why, why_capacity);
+    if (rc != 0) goto fail;
+    /* NOLOCK: without it, LMDB would write to its lock file. */
+    if (read_only) map_bytes = map->file_bytes;
+    int mdb_rc = env_open(path, read_only ? MDB_RDONLY | MDB_NOLOCK : 0, map_bytes, tables, &map->env);
+    if (mdb_rc == 0) mdb_rc = tables_open(map, false);
+    /* A file from a host with larger pages may be mapped at an address that is no multiple of its page size. */
+    if (mdb_rc == 0 && map->page_bytes <= (uint64_t)sysconf(_SC_PAGESIZE)) mdb_rc = mapping_find(map);
+    if (mdb_rc != 0) {
+        rc = from_mdb(mdb_rc);
+        if (!refused_space(mdb_rc, path, map_bytes, why, why_capacity))
+            snprintf(why, why_capacity, "%s: cannot be opened: %s; a map of %" PRIu64 " bytes was asked for", path,
+                     mdb_strerror(mdb_rc), map_bytes);
+        goto fail;
+    }
+    map->map_bytes = map_bytes;
+    *ret = map;
+    return 0;
+fail:
+    lmdb_close(map);
+    return rc;
+}
+
+static int lmdb_begin_write(struct kv_map *map, struct kv_txn **ret)
+{
+    lk_assert(map->write.txn == NULL);
+    int rc = mdb_txn_begin(map->env, NULL, 0, &map->write.txn);
+    if (rc != 0) {
+        map->write.txn = NULL;
+        return from_mdb(rc);
+    }
+    map->write.map = map;
+    map->has_erased = false;
+    *ret = &map->write;
+    return 0;
+}
+
+static int lmdb_begin_read(struct kv_map *map, struct kv_txn **ret)
+{
+    struct kv_txn *txn = calloc(1, sizeof *txn);
+    if (txn == NULL) return LOCKSTEP_ENOMEM;
+    txn->map = map;
+    int rc = mdb_txn_begin(map->env, NULL, MDB_RDONLY, &txn->txn);
+    if (rc != 0) {
+        free(txn);
+        return from_mdb(rc);
+    }
+    *ret = txn;
+    return 0;
+}
+
+static void cursor_drop(struct kv_txn *txn)
+{
+    if (txn->cursor != NULL) mdb_cursor_close(txn->cursor);
+    txn->cursor = NULL;
+}
+
+static void txn_end(struct kv_txn *txn)
+{
+    if (txn == &txn->map->write)
+        txn->txn = NULL;
+    else
+        free(txn);
+}
+
+static void lmdb_reset(struct kv_txn *txn)
+{
+    cursor_drop(txn);
+    mdb_txn_reset(txn->txn);
+}
+
+static int lmdb_renew(struct kv_txn *txn)
+{
+    return from_mdb(mdb_txn_renew(txn->txn));
+}
+
+static MDB_val key_val(const uint64_t *key)
+{
+    return (MDB_val){.mv_size = sizeof *key, .mv_data = (void *)(uintptr_t)key};
+}
+
+static int lmdb_put(struct kv_txn *txn, uint32_t table, uint64_t key, const void *value, size_t bytes)
+{
+    MDB_val k = key_val(&key), v = {.mv_size = bytes, .mv_data = (void *)(uintptr_t)value};
+    return from_mdb(mdb_put(txn->txn, txn->map->dbi[table], &k, &v, 0));
+}
+
+static int lmdb_get(struct kv_txn *txn, uint32_t table, uint64_t key, const void **ret, size_t *ret_bytes)
+{
+    MDB_val k = key_val(&key), v;
+    int rc = mdb_get(txn->txn, txn->map->dbi[table], &k, &v);
+    if (rc != 0) return from_mdb(rc);
+    *ret = v.mv_data;
+    *ret_bytes = v.mv_size;
+    return 0;
+}
+
+static int lmdb_erase(struct kv_txn *txn, uint32_t table, uint64_t key)
+{
+    MDB_val k = key_val(&key);
+    txn->map->has_erased = true;
+    return from_mdb(mdb_del(txn->txn, txn->map->dbi[table], &k, NULL));
+}
+
+/* Move a cursor to a key by an LMDB operation. */
+static int cursor_go(struct kv_txn *txn, uint32_t table, MDB_cursor_op op, uint64_t key, uint64_t *ret_key)
+{
+    if (txn->cursor != NULL && txn->cursor_table != table) cursor_drop(txn);
+    MDB_cursor *cursor = txn->cursor;
+    int rc = 0;
+    if (cursor == NULL) rc = mdb_cursor_open(txn->txn, txn->map->dbi[table], &cursor);
+    if (rc != 0) return from_mdb(rc);
+    MDB_val k = key_val(&key), v;
+    rc = mdb_cursor_get(cursor, &k, &v, op);
+    if (rc == 0 && k.mv_size != sizeof *ret_key) rc = MDB_CORRUPTED;
+    if (rc == 0) memcpy(ret_key, k.mv_data, sizeof *ret_key);
+    if (txn == &txn->map->write) { /* LMDB frees the cursors of a write transaction at its end */
+        mdb_cursor_close(cursor);
+    } else {
+        txn->cursor = cursor;
+        txn->cursor_table = table;
+    }
+    return from_mdb(rc);
+}
+
+static int lmdb_first(struct kv_txn *txn, uint32_t table, uint64_t *ret_key)
+{
+    return cursor_go(txn, table, MDB_FIRST, 0, ret_key);
+}
+
+static int lmdb_last(struct kv_txn *txn, uint32_t table, uint64_t *ret_key)
+{
+    return cursor_go(txn, table, MDB_LAST, 0, ret_key);
+}
+
+static int lmdb_seek(struct kv_txn *txn, uint32_t table, uint64_t key, uint64_t *ret_key)
+{
+    return cursor_go(txn, table, MDB_SET_RANGE, key, ret_key);
+}
+
+/* Whether a failed commit has certainly changed nothing. Only a failed write of the meta page leaves that open, and
+ * then LMDB refuses all later transactions. */
+static bool is_as_before(const struct kv_map *map)
+{
+    MDB_txn *txn = NULL;
+    if (mdb_txn_begin(map->env, NULL, MDB_RDONLY, &txn) != 0) return false;
+    mdb_txn_abort(txn);
+    return true;
+}
+
+static void lmdb_abort(struct kv_txn *txn)
+{
+    if (txn == NULL) return;
+    cursor_drop(txn);
+    mdb_txn_abort(txn->txn);
+    txn_end(txn);
+}
+
+/* J8: a commit ends with the write of a meta page, and LMDB cannot go on if that write fails. If a copy of the file
+ * shares the page, the write needs new space. So first rewrite the page's first bytes unchanged: either the page gets
+ * its own space now, or the transaction fails while it can still be repeated. */
+static int meta_page_reserve(const struct kv_txn *txn)
+{
+    uint64_t same;
+    off_t offset = (off_t)(mdb_txn_id(txn->txn) % 2 * txn->map->page_bytes); /* the two meta pages take turns */
+    if (pread(txn->map->fd, &same, sizeof same, offset) != sizeof same) return LOCKSTEP_EIO;
+    return pwrite(txn->map->fd, &same, sizeof same, offset) < 0 ? from_mdb(errno) : 0;
+}
+
+static int lmdb_commit(struct kv_txn *txn)
+{
+    const struct kv_map *map = txn->map;
+    int rc = meta_page_reserve(txn);
+    if (rc != 0) {
+        lmdb_abort(txn);
+        return rc;
+    }
+    cursor_drop(txn);
+    errno = 0;
+    int error = mdb_txn_commit(txn->txn);
+    /* When the space ends in the middle of a write, the write is short. LMDB calls that EIO, but no system call failed. */
+    rc = error == EIO && errno == 0 ? LOCKSTEP_ENOSPC : from_mdb(error);
+    txn_end(txn);
+    /* Erasing reads each value's first page, and the kernel maps the neighbours with it, so the whole log would become
+     * resident. This call only unmaps the pages: they stay in the page cache, and readers' pointers stay valid. */
+    if (rc == 0 && map->has_erased && map->mapping != NULL) (void)madvise(map->mapping, map->map_bytes, MADV_DONTNEED);
+    return rc == LOCKSTEP_ENOSPC && !is_as_before(map) ? LOCKSTEP_EIO : rc;
+}
+
+static int used_bytes(struct kv_map *map, uint64_t *ret_used, uint64_t *ret_map_bytes)
+{
+    MDB_envinfo info;
+    int rc = mdb_env_info(map->env, &info);
+    if (rc != 0) return from_mdb(rc);
+    *ret_used = (info.me_last_pgno + 1) * map->page_bytes;
+    *ret_map_bytes = info.me_mapsize;
+    return 0;
+}
+
+/* Whether the file may grow by this many bytes. Returns 0 or an error. */
+static int may_take(const struct kv_map *map, uint64_t bytes, uint64_t left_bytes)
+{
+    struct statvfs disk;
+    if (fstatvfs(map->fd, &disk) != 0) return LOCKSTEP_EIO;
+    return disk.f_bavail * disk.f_frsize < bytes + left_bytes + LEFT_FREE_BYTES ? LOCKSTEP_ENOSPC : 0;
+}
+
+static int lmdb_grow(struct kv_map *map, uint64_t bytes, uint64_t left_bytes)
+{
+    uint64_t used = 0, map_bytes = 0;
+    int rc = used_bytes(map, &used, &map_bytes);
+    if (rc != 0) return rc;
+    if (map->grown_bytes >= used + bytes) return 0;
+    uint64_t size = map->grown_bytes > used ? map->grown_bytes : used; /* bytes after this point are not flushed */
+    uint64_t end = used + bytes + GROW_STEP_BYTES;
+    if (end > map_bytes) end = map_bytes;
+    if (end < used + bytes) return LOCKSTEP_ENOSPC; /* the reserved address space is full */
+    while (size < end) {
+        uint64_t now = end - size < GROW_STEP_BYTES ? end - size : GROW_STEP_BYTES;
+        rc = may_take(map, now, left_bytes);
+        if (rc != 0) break;
+        ssize_t n = pwrite(map->fd, map->zeros, now, (off_t)size);
+        if (n < 0 && errno == EINTR) continue;
+        if (n < 0) {
+            rc = from_mdb(errno);
+            break;
+        }
+        size += (uint64_t)n;
+    }
+    if (rc != 0 && rc != LOCKSTEP_ENOSPC) return rc;
+    if (size > map->grown_bytes && fsync(map->fd) != 0) return from_mdb(errno); /* fsync also stores the new size */
+    map->grown_bytes = size;
+    return size >= used + bytes ? 0 : LOCKSTEP_ENOSPC;
+}
+
+/* Count the pages in LMDB's free list (its table 0). Each value begins with the number of its pages. */
+static int lmdb_space(struct kv_map *map, uint64_t *ret_tail_bytes, uint64_t *ret_free)
+{
+    struct kv_txn *txn = NULL;
+    MDB_cursor *cursor = NULL;
+    MDB_val key, value;
+    uint64_t used = 0, map_bytes = 0, pages = 0;
+    int rc = used_bytes(map, &used, &map_bytes);
+    if (rc != 0) return rc;
+    rc = lmdb_begin_read(map, &txn);
+    if (rc != 0) return rc;
+    int mdb_rc = mdb_cursor_open(txn->txn, 0, &cursor);
+    while (mdb_rc == 0 && (mdb_rc = mdb_cursor_get(cursor, &key, &value, MDB_NEXT)) == 0) {
+        uint64_t count = 0;
+        if (value.mv_size >= sizeof count) memcpy(&count, value.mv_data, sizeof count);
+        pages += count;
+    }
+    if (cursor != NULL) mdb_cursor_close(cursor);
+    lmdb_abort(txn);
+    if (mdb_rc != MDB_NOTFOUND) return from_mdb(mdb_rc);
+    *ret_tail_bytes = map->grown_bytes > used ? map->grown_bytes - used : 0;
+    *ret_free = pages * map->page_bytes;
+    return 0;
+}
+
+static uint64_t lmdb_file_bytes(struct kv_map *map)
+{
+    struct stat status;
+    return fstat(map->fd, &status) == 0 ? (uint64_t)status.st_size : 0;
+}
+
+static uint64_t lmdb_offset_of(struct kv_txn *txn, const void *value)
+{
+    return value_offset(txn->map, value);
+}
+
+const struct kv *kv_lmdb(void)
+{
+    static const struct kv kv = {.open = lmdb_open,
+                                 .close = lmdb_close,
+                                 .remove = lmdb_remove,
+                                 .begin_write = lmdb_begin_write,
+                                 .begin_read = lmdb_begin_read,
+                                 .reset = lmdb_reset,
+                                 .renew = lmdb_renew,
+                                 .put = lmdb_put,
+                                 .get = lmdb_get,
+                                 .erase = lmdb_erase,
+                                 .first = lmdb_first,
+                                 .last = lmdb_last,
+                                 .seek = lmdb_seek,
+                                 .commit = lmdb_commit,
+                                 .abort = lmdb_abort,
+                                 .grow = lmdb_grow,
+                                 .file_bytes = lmdb_file_bytes,
+                                 .offset_of = lmdb_offset_of,
+                                 .space = lmdb_space};
+    return &kv;
+}

@@ -1,0 +1,730 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* recovery.c - see recovery.h.
+ *
+ * The replay builds a list of entries, ascending without gaps. At the end, the list's entries above the last entry in
+ * data.mdb are the live tail. Meanwhile the list may start lower: frames after the checkpoint can hold older versions
+ * of entries that data.mdb has, and later frames then bring data.mdb's own versions:
+ *
+ *   data.mdb     1 2 3 4 5 6
+ *   the list             5'6'7'         older versions; a later frame with 5 and 6 truncates 5' to 7' (T50)
+ *
+ * Entries at or below the base are no longer in data.mdb, so nothing can be compared there; the log counts as
+ * committed. A new entry there truncates the whole list above (T50: the new entry may be below the base, the truncated
+ * entries above); a relocation's copy does not. The list must still lead to the base's entry.
+ * Frames before the record of an install hold only dead entries. So until the replay reaches the record of the install
+ * that the state record names, only hard states are taken.
+ *
+ * An entry that the list already holds, with the same checksum, truncates nothing. A truncation always puts a different
+ * entry at its index; only a relocation writes the same entry again. Such a copy must not remove the entries above,
+ * because the relocation's next frame may be missing.
+ * Source: etcd#22442 (T50); TigerBeetle's journal recovery (torn or corrupt is a decision, not a guess). */
+#include "storage/log/recovery.h"
+
+#include <inttypes.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/assert.h"
+#include "lockstep/errors.h"
+#include "storage/advice.h"
+
+enum { SCAN_BYTES = 1 << 20 };
+
+struct replay {
+    const struct journal *journal;
+    const struct kv *kv;
+    struct kv_txn *txn;
+    const struct table_state *state;
+    const struct entry_base *stored;
+    const struct boot *boot;
+    const struct storage_patch *patches;
+    uint32_t patch_count;
+    struct recovery *out;
+    char *why;
+    size_t why_capacity;
+
+    struct journal_place at;   /* after the last replayed frame */
+    struct journal_place hole; /* before the first frame whose entries are missing */
+    bool holed;                /* the list has missing entries; entries below them may have been overwritten, too */
+    bool power_lost;
+    bool skipping;     /* entries are dead until the record of the install that the state record names */
+    bool at_crc_known; /* false after a frame whose header is corrupt */
+    uint8_t *buffer;   /* for a frame */
+    uint8_t *scan;
+    struct recovery_entry *parsed;
+    size_t parsed_capacity;
+    struct recovery_entry *list;
+    size_t list_count, list_capacity;
+};
+
+/* A frame as read from the journal, good or corrupt. */
+struct read_frame {
+    struct frame_header header; /* valid if header_good */
+    bool header_good, good;
+    uint64_t lap, offset;
+    size_t parsed_count; /* number of good entries before the first bad entry */
+};
+
+__attribute__((format(printf, 3, 4))) static int replay_refuse(struct replay *r, int rc, const char *format, ...)
+{
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(r->why, r->why_capacity, format, arguments);
+    va_end(arguments);
+    return rc;
+}
+
+static int replay_refuse_newer(struct replay *r, const char *what, uint32_t format, uint32_t known, uint64_t offset)
+{
+    return replay_refuse(r, LOCKSTEP_EVERSION,
+                         "journal: %s at byte %" PRIu64 " is of a newer version of lockstep (format %" PRIu32
+                         ", this one reads up to %" PRIu32 "); install that version",
+                         what, offset, format, known);
+}
+
+/* Parse and check an entry at `at`, where `capacity` bytes are readable. Does not set ret->offset. */
+static int parse_entry(const uint8_t *at, uint32_t capacity, uint32_t group, struct recovery_entry *ret)
+{
+    struct entry_header header;
+    int rc = entry_header_read(at, capacity, &header);
+    if (rc != 0) return rc == LOCKSTEP_EVERSION ? rc : LOCKSTEP_ECORRUPT;
+    if (header.bytes > capacity || header.group != group || header.index == 0) return LOCKSTEP_ECORRUPT;
+    rc = entry_body_check(at, &header);
+    if (rc != 0) return rc;
+    ret->index = header.index;
+    ret->term = header.term;
+    ret->bytes = header.bytes;
+    ret->crc = header.header_crc;
+    ret->previous_crc = header.previous_crc;
+    ret->crc_known = true;
+    ret->patch = NULL;
+    return 0;
+}
+
+int recovery_parse_entries(const uint8_t *entries, uint32_t bytes, uint32_t count, uint32_t group,
+                           struct recovery_entry *ret, size_t capacity)
+{
+    uint32_t at = 0;
+    for (uint32_t i = 0; i < count; i++) {
+        if (i == capacity) return LOCKSTEP_ECORRUPT;
+        int rc = parse_entry(entries + at, bytes - at, group, &ret[i]);
+        if (rc != 0) return rc;
+        ret[i].offset = at;
+        at += ret[i].bytes;
+    }
+    return at == bytes ? 0 : LOCKSTEP_ECORRUPT;
+}
+
+/* --- reading frames --------------------------------------------------------------------------------------------- */
+
+static int replay_read_at(struct replay *r, void *to, size_t bytes, uint64_t offset, size_t *ret_bytes)
+{
+    int rc = r->journal->disk->pread(r->journal->file, to, bytes, offset, ret_bytes);
+    if (rc == 0) return 0;
+    return replay_refuse(r, rc, "journal: cannot be read at byte %" PRIu64 ": %s; check the disk", offset,
+                         lockstep_error_text(rc));
+}
+
+/* Whether this frame belongs to this journal and directly follows `at`. */
+static bool chains(const struct replay *r, const struct read_frame *frame)
+{
+    const struct frame_header *h = &frame->header;
+    return h->journal_id == r->state->journal_id && h->boot == r->state->boot && h->lap == frame->lap &&
+           h->seq == r->at.seq + 1 && (!r->at_crc_known || h->previous_crc == r->at.crc) &&
+           frame_bytes(h) <= r->state->shape.frame_bytes_max;
+}
+
+static int parsed_reserve(struct replay *r, size_t count)
+{
+    if (count <= r->parsed_capacity) return 0;
+    struct recovery_entry *more = realloc(r->parsed, count * sizeof *more);
+    if (more == NULL) return replay_refuse(r, LOCKSTEP_ENOMEM, "journal: out of memory while it is read; free some");
+    r->parsed = more;
+    r->parsed_capacity = count;
+    return 0;
+}
+
+/* Read the frame after `at`. Returns an error if the disk fails or the format is newer, but not if the frame is bad. */
+static int read_frame(struct replay *r, struct read_frame *ret)
+{
+    struct read_frame frame = {0};
+    size_t count = 0;
+    journal_next(&r->state->shape, &r->at, &frame.lap, &frame.offset);
+    int rc = replay_read_at(r, r->buffer, FRAME_PAGE_BYTES, frame.offset, &count);
+    if (rc != 0) return rc;
+    rc = frame_header_read(r->buffer, count, &frame.header);
+    if (rc == LOCKSTEP_EVERSION)
+        return replay_refuse_newer(r, "a frame", frame.header.version, FRAME_VERSION, frame.offset);
+    frame.header_good = rc == 0 && chains(r, &frame);
+    if (!frame.header_good) goto out;
+    const struct frame_header *h = &frame.header;
+    if (h->entry_count > h->entries_bytes / ENTRY_HEADER_BYTES) goto out;
+    rc = parsed_reserve(r, h->entry_count);
+    if (rc != 0) return rc;
+    size_t whole = (size_t)h->header_bytes + h->entries_bytes;
+    rc = replay_read_at(r, r->buffer, whole, frame.offset, &count);
+    if (rc != 0) return rc;
+    if (count != whole) goto out;
+    for (uint32_t i = 0; i < h->entry_count; i++) r->parsed[i].bytes = 0;
+    rc = recovery_parse_entries(r->buffer + h->header_bytes, h->entries_bytes, h->entry_count, r->state->group,
+                                r->parsed, h->entry_count);
+    while (frame.parsed_count < h->entry_count && r->parsed[frame.parsed_count].bytes != 0) frame.parsed_count++;
+    if (rc == LOCKSTEP_EVERSION) {
+        const struct recovery_entry *before = frame.parsed_count != 0 ? &r->parsed[frame.parsed_count - 1] : NULL;
+        uint64_t at = h->header_bytes + (before != NULL ? before->offset + before->bytes : 0);
+        struct entry_header newer;
+        rc = entry_header_read(r->buffer + at, whole - at, &newer);
+        lk_assert(rc == LOCKSTEP_EVERSION);
+        return replay_refuse_newer(r, "an entry", newer.version, ENTRY_VERSION, frame.offset + at);
+    }
+    frame.good = rc == 0;
+    for (size_t i = 0; i < frame.parsed_count; i++) r->parsed[i].offset += frame.offset + h->header_bytes;
+out:
+    *ret = frame;
+    return 0;
+}
+
+/* --- a bad frame ------------------------------------------------------------------------------------------------ */
+
+/* What the rest of the journal says about a bad frame s, and about the age of journal, data.mdb and the file `boot`. */
+struct evidence {
+    bool flushed;             /* data.mdb or a later frame of this boot says that s was flushed */
+    bool next;                /* the header of frame s + 1 is good */
+    struct frame_header head; /* of s + 1 */
+    uint64_t lap, offset;     /* of s + 1 */
+    uint64_t newest_seq;      /* highest seq of this boot's frames */
+    uint64_t unknown_boot;    /* start of a frame that the file `boot` does not know; 0 = none */
+    bool corrupt_header;      /* a corrupt frame was found, which may be the newest frame */
+    bool overwritten;         /* frames that data.mdb still needs were overwritten */
+};
+
+static void look_at_page(const struct replay *r, const uint8_t *page, size_t capacity, uint64_t bad_seq,
+                         uint64_t offset, struct evidence *evidence)
+{
+    struct frame_header header;
+    const struct journal_shape *shape = &r->state->shape;
+    const struct journal_place *checkpoint = &r->state->checkpoint;
+    int rc = frame_header_read(page, capacity, &header);
+    if (rc != 0) {
+        evidence->corrupt_header |=
+            rc == LOCKSTEP_ECORRUPT && frame_names_journal(page, capacity, r->state->journal_id);
+        return;
+    }
+    if (header.journal_id != r->state->journal_id) return;
+    if (r->boot != NULL && !boot_knows(r->boot, header.boot)) evidence->unknown_boot = header.boot;
+    if (header.boot != r->state->boot) return;
+    if (header.seq > evidence->newest_seq) evidence->newest_seq = header.seq;
+    evidence->overwritten |= journal_lsn(shape, header.lap, offset) >=
+                             journal_lsn(shape, checkpoint->lap, checkpoint->offset) + journal_span(shape);
+    if (header.seq <= bad_seq || header.flushed_seq < bad_seq) return;
+    evidence->flushed = true;
+    if (header.seq != bad_seq + 1) return;
+    evidence->next = true;
+    evidence->head = header;
+    evidence->lap = header.lap;
+    evidence->offset = offset;
+}
+
+/* Read every page of the journal, because frames after the bad frame can lie anywhere. So each start reads the whole
+ * file once to be certain that a torn tail is not corruption. */
+static int look_after_gap(struct replay *r, struct evidence *ret)
+{
+    uint64_t bad_seq = r->at.seq + 1;
+    *ret = (struct evidence){.flushed = bad_seq <= r->state->flushed_seq};
+    for (uint64_t from = FRAME_PAGE_BYTES; from < r->state->shape.bytes; from += SCAN_BYTES) {
+        size_t count = 0;
+        int rc = replay_read_at(r, r->scan, SCAN_BYTES, from, &count);
+        if (rc != 0) return rc;
+        for (size_t at = 0; at < count; at += FRAME_PAGE_BYTES) {
+            size_t capacity = count - at < FRAME_PAGE_BYTES ? count - at : FRAME_PAGE_BYTES;
+            look_at_page(r, r->scan + at, capacity, bad_seq, from + at, ret);
+        }
+        if (count < SCAN_BYTES) break;
+    }
+    return 0;
+}
+
+/* I3: check that journal, data.mdb and boot are of the same moment, or as a crash can leave them. The newest frame is
+ * never overwritten, so the journal must hold the newest frame that data.mdb knows, or a newer frame. */
+static int times_check(struct replay *r, const struct evidence *evidence)
+{
+    if (evidence->unknown_boot != 0)
+        return replay_refuse(r, LOCKSTEP_ECORRUPT,
+                             "journal: holds what start %" PRIu64
+                             " wrote, which the file 'boot' does not know: " ADVICE_TIMES,
+                             boot_counter(evidence->unknown_boot));
+    if (evidence->newest_seq < r->state->flushed_seq && !evidence->corrupt_header)
+        return replay_refuse(r, LOCKSTEP_ECORRUPT,
+                             "journal: ends with frame %" PRIu64 " of start %" PRIu64
+                             ", but data.mdb knows frame %" PRIu64 ": " ADVICE_TIMES,
+                             evidence->newest_seq, boot_counter(r->state->boot), r->state->flushed_seq);
+    if (evidence->overwritten)
+        return replay_refuse(r, LOCKSTEP_ECORRUPT,
+                             "journal: has written over what data.mdb still needs of it, frames from %" PRIu64
+                             " on: " ADVICE_TIMES,
+                             r->state->checkpoint.seq + 1);
+    return 0;
+}
+
+static int stored_crc(struct replay *r, raft_index index, uint32_t *ret)
+{
+    if (index == r->state->base.index) {
+        *ret = r->state->base.crc;
+        return 0;
+    }
+    const uint8_t *entry = NULL;
+    struct entry_header header;
+    int rc = table_entry_read(r->kv, r->txn, index, &entry, &header);
+    if (rc != 0)
+        return replay_refuse(r, rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc,
+                             "log: entry %" PRIu64 " is corrupt or missing in data.mdb; %s", index, ADVICE_LOST);
+    *ret = header.header_crc;
+    return 0;
+}
+
+/* The index of the list's first entry, or of the entry that would be the first. */
+static raft_index list_first(const struct replay *r)
+{
+    return r->list_count != 0 ? r->list[0].index : r->stored->index + 1;
+}
+
+static raft_index list_last(const struct replay *r)
+{
+    return r->list_count != 0 ? r->list[r->list_count - 1].index : r->stored->index;
+}
+
+/* Frame bad_seq was flushed and is corrupt. Write an error that names the lost entries. */
+static int name_corruption(struct replay *r, const struct read_frame *bad, const struct evidence *evidence)
+{
+    uint64_t bad_seq = r->at.seq + 1;
+    raft_index first = list_last(r) + 1, last = 0;
+    if (bad->parsed_count != 0) first = r->parsed[bad->parsed_count - 1].index + 1;
+    if (bad->header_good && bad->header.has_group) last = bad->header.group.last_index;
+    if (evidence->next && evidence->head.has_repeat) last = evidence->head.repeat.last_index;
+    if (!evidence->next && !bad->header_good)
+        return replay_refuse(r, LOCKSTEP_ECORRUPT,
+                             "journal: corrupt: frame %" PRIu64 " at byte %" PRIu64
+                             " and the one after it cannot be read, "
+                             "entries from %" PRIu64 " on and votes may be lost; %s",
+                             bad_seq, bad->offset, first, ADVICE_LOST);
+    if (last < first) first = last; /* the frame truncated the tail, and its last entry replaced an older entry */
+    return replay_refuse(r, LOCKSTEP_ECORRUPT,
+                         "journal: corrupt: entry %" PRIu64 " (of those up to %" PRIu64 ") in frame %" PRIu64
+                         " at byte %" PRIu64 "; %s",
+                         first, last, bad_seq, bad->offset, ADVICE_LOST);
+}
+
+static void take_hard_state(struct recovery *out, const struct frame_group *group)
+{
+    struct storage_hard_state *held = &out->hard_state;
+    if (group->term > held->term)
+        *held = (struct storage_hard_state){.term = group->term, .vote = group->vote};
+    else if (group->term == held->term && held->vote == 0)
+        held->vote = group->vote;
+    if (group->commit > out->commit) out->commit = group->commit;
+}
+
+/* Replace the corrupt entries of a frame with a good header by the same entries from data.mdb. A corrupt entry's index
+ * follows from the previous entry, or from the frame's last index; its length is the stored entry's. True: all entries
+ * are now good, and r->parsed is complete. */
+static bool frame_heal(struct replay *r, struct read_frame *frame)
+{
+    const struct frame_header *h = &frame->header;
+    const uint8_t *entries = r->buffer + h->header_bytes;
+    raft_index index =
+        h->group.last_index + 1 - h->entry_count; /* unless the frame truncated some of its own entries */
+    uint32_t at = 0;
+    for (uint32_t i = 0; i < h->entry_count; i++) {
+        struct recovery_entry *entry = &r->parsed[i];
+        const uint8_t *stored = NULL;
+        struct entry_header header;
+        if (parse_entry(entries + at, h->entries_bytes - at, r->state->group, entry) != 0) {
+            if (index <= r->state->base.index || index > r->stored->index) return false;
+            if (table_entry_read(r->kv, r->txn, index, &stored, &header) != 0) return false;
+            if (header.bytes > h->entries_bytes - at) return false;
+            *entry = (struct recovery_entry){.index = index,
+                                             .term = header.term,
+                                             .bytes = header.bytes,
+                                             .crc = header.header_crc,
+                                             .crc_known = true,
+                                             .previous_crc = header.previous_crc};
+        }
+        entry->offset = frame->offset + h->header_bytes + at;
+        at += entry->bytes;
+        index = entry->index + 1;
+    }
+    return at == h->entries_bytes;
+}
+
+/* --- taking a good frame ---------------------------------------------------------------------------------------- */
+
+static int list_push(struct replay *r, const struct recovery_entry *entry)
+{
+    if (r->list_count == r->list_capacity) {
+        size_t capacity = r->list_capacity == 0 ? 1024 : r->list_capacity * 2;
+        struct recovery_entry *more = realloc(r->list, capacity * sizeof *more);
+        if (more == NULL)
+            return replay_refuse(r, LOCKSTEP_ENOMEM, "journal: out of memory while it is read; free some");
+        r->list = more;
+        r->list_capacity = capacity;
+    }
+    r->list[r->list_count++] = *entry;
+    return 0;
+}
+
+static struct recovery_entry missing_entry(raft_index index, uint32_t crc)
+{
+    return (struct recovery_entry){.index = index, .crc = crc, .crc_known = true};
+}
+
+static int bad_chain(struct replay *r, const struct recovery_entry *entry)
+{
+    return replay_refuse(r, LOCKSTEP_ECORRUPT,
+                         "journal: corrupt: entry %" PRIu64 " at byte %" PRIu64 " does not follow entry %" PRIu64
+                         "; " ADVICE_LOST,
+                         entry->index, entry->offset, entry->index - 1);
+}
+
+/* Take an entry at or below the base, whose index is lower than any in the list. */
+static int take_compacted(struct replay *r, const struct recovery_entry *entry, bool relocated)
+{
+    if (r->list_count != 0 && relocated) return 0; /* a relocation's copy truncates nothing */
+    r->list_count = 0;
+    return list_push(r, entry);
+}
+
+/* Truncate the list at the entry's index. *ret_held: the same entry is there already, so nothing was truncated. */
+static int list_truncate(struct replay *r, const struct recovery_entry *entry, bool relocated, bool *ret_held)
+{
+    *ret_held = false;
+    if (entry->index < list_first(r)) {
+        uint32_t crc = 0;
+        int rc = stored_crc(r, entry->index, &crc);
+        if (rc != 0) return rc;
+        *ret_held = crc == entry->crc;
+        if (!*ret_held) r->list_count = 0;
+    } else if (entry->index <= list_last(r)) {
+        size_t place = (size_t)(entry->index - list_first(r));
+        struct recovery_entry *there = &r->list[place];
+        *ret_held = there->crc_known ? there->crc == entry->crc : relocated; /* a relocation repeats entries */
+        if (*ret_held && there->bytes == 0) *there = *entry;
+        if (!*ret_held) r->list_count = place;
+    }
+    return 0;
+}
+
+/* Check that the entry follows the end of the list, or the entry in data.mdb if the list is empty. With missing entries
+ * in the list, its end may be unknown, or an overwritten version; then this entry names the right version. */
+static int predecessor_check(struct replay *r, const struct recovery_entry *entry)
+{
+    if (r->list_count == 0) {
+        uint32_t crc = 0;
+        int rc = stored_crc(r, entry->index - 1, &crc);
+        if (rc != 0) return rc;
+        return crc == entry->previous_crc ? 0 : bad_chain(r, entry);
+    }
+    struct recovery_entry *before = &r->list[r->list_count - 1];
+    bool wrong = before->crc_known && before->crc != entry->previous_crc;
+    if (wrong && !r->holed) return bad_chain(r, entry);
+    if (wrong || !before->crc_known) *before = missing_entry(before->index, entry->previous_crc);
+    return 0;
+}
+
+static int replay_take_entry(struct replay *r, const struct recovery_entry *entry, bool relocated)
+{
+    bool held;
+    if (entry->index > list_last(r) + 1) return bad_chain(r, entry); /* a frame is missing */
+    if (entry->index < list_first(r) && entry->index <= r->state->base.index)
+        return take_compacted(r, entry, relocated);
+    int rc = list_truncate(r, entry, relocated, &held);
+    if (rc != 0 || held) return rc;
+    rc = predecessor_check(r, entry);
+    return rc == 0 ? list_push(r, entry) : rc;
+}
+
+/* Mark entries that a later entry of the same frame truncates. The predecessor of such an entry may be gone: the same
+ * truncation made the predecessor dead, so the checkpoint may have passed its frame. */
+static void mark_dead(struct replay *r, uint32_t count)
+{
+    raft_index lowest = UINT64_MAX;
+    for (uint32_t i = count; i-- > 0;) {
+        r->parsed[i].dead = r->parsed[i].index >= lowest;
+        if (!r->parsed[i].dead) lowest = r->parsed[i].index;
+    }
+}
+
+static int take_frame(struct replay *r, const struct read_frame *frame)
+{
+    const struct frame_header *h = &frame->header;
+    mark_dead(r, h->entry_count);
+    for (uint32_t i = 0; i < h->entry_count && !r->skipping; i++) {
+        if (r->parsed[i].dead) continue;
+        int rc = replay_take_entry(r, &r->parsed[i], h->type == FRAME_RELOCATION);
+        if (rc != 0) return rc;
+    }
+    if (h->has_group) take_hard_state(r->out, &h->group);
+    if (h->type == FRAME_INSTALL) {
+        if (h->group.last_index > r->state->base.index)
+            return replay_refuse(r, LOCKSTEP_ECORRUPT,
+                                 "journal: names a snapshot of entry %" PRIu64
+                                 " that data.mdb does not have: " ADVICE_TIMES,
+                                 h->group.last_index);
+        r->list_count = 0;
+        if (h->group.last_index == r->state->install_index) r->skipping = false;
+    }
+    /* The frame names its group's last entry; check that the list ends there. Not for a relocation: each of its frames
+     * names the last entry of the whole relocation. */
+    if (r->skipping) {
+        lk_assert(r->list_count == 0);
+    } else if (h->type == FRAME_RECORDS && h->has_group && r->list_count != 0) {
+        struct recovery_entry *last = &r->list[r->list_count - 1];
+        if (!last->crc_known) *last = missing_entry(last->index, h->group.last_crc);
+        if (last->index != h->group.last_index || last->crc != h->group.last_crc) return bad_chain(r, last);
+    } else if (h->type == FRAME_RECORDS && h->has_group && h->group.last_index > r->stored->index) {
+        return replay_refuse(r, LOCKSTEP_ECORRUPT,
+                             "journal: corrupt: entry %" PRIu64 " is missing before byte %" PRIu64 "; " ADVICE_LOST,
+                             h->group.last_index, frame->offset);
+    }
+    r->at = (struct journal_place){.seq = h->seq,
+                                   .boot = h->boot,
+                                   .lap = frame->lap,
+                                   .offset = frame->offset + frame_bytes(h),
+                                   .crc = h->header_crc};
+    r->at_crc_known = true;
+    return 0;
+}
+
+/* --- a frame that cannot be read, and what is missing by it ---------------------------------------------------- */
+
+/* Continue after the bad frame: at its end, if its header gives the length; else at frame s + 1, whose place is
+ * known. */
+static void continue_after(struct replay *r, const struct read_frame *bad, const struct evidence *evidence)
+{
+    const struct frame_header *h = &bad->header;
+    if (bad->header_good) {
+        r->at = (struct journal_place){.seq = h->seq,
+                                       .boot = h->boot,
+                                       .lap = bad->lap,
+                                       .offset = bad->offset + frame_bytes(h),
+                                       .crc = h->header_crc};
+    } else {
+        r->at = (struct journal_place){
+            .seq = evidence->head.seq - 1, .boot = r->state->boot, .lap = evidence->lap, .offset = evidence->offset};
+    }
+    r->at_crc_known = bad->header_good;
+}
+
+/* The group's state after the bad frame, from its own header or from the repeat in frame s + 1; NULL = unknown. */
+static const struct frame_group *group_after(const struct read_frame *bad, const struct evidence *evidence)
+{
+    if (bad->header_good && bad->header.has_group) return &bad->header.group;
+    return evidence->next && evidence->head.has_repeat ? &evidence->head.repeat : NULL;
+}
+
+/* Make the group's last entry the end of the list. If the list was shorter, the entries in between are missing. */
+static int list_end_at(struct replay *r, const struct frame_group *group)
+{
+    int rc = 0;
+    for (raft_index i = list_last(r) + 1; i <= group->last_index && rc == 0; i++)
+        rc = list_push(r, &(struct recovery_entry){.index = i});
+    if (rc != 0) return rc;
+    if (r->list_count == 0 || group->last_index < r->list[0].index) return LOCKSTEP_ECORRUPT;
+    r->list_count = (size_t)(group->last_index - r->list[0].index) + 1;
+    struct recovery_entry *last = &r->list[r->list_count - 1];
+    if (!last->crc_known || last->crc != group->last_crc) *last = missing_entry(group->last_index, group->last_crc);
+    return 0;
+}
+
+/* J7: neither the journal nor data.mdb holds all entries of the bad frame. Take its good entries, and mark the others
+ * as missing, up to the frame's last entry. The frame may also have overwritten entries below; fill_holes() notices
+ * these by the previous_crc of the entries above. */
+static int leave_hole(struct replay *r, const struct read_frame *bad, const struct evidence *evidence)
+{
+    if (!r->holed) {
+        (void)name_corruption(r, bad, evidence); /* `why` names the first corrupt frame */
+        r->hole = r->at;
+    }
+    const struct frame_group *group = group_after(bad, evidence);
+    if (group == NULL) return LOCKSTEP_ECORRUPT;
+    bool relocated = bad->header_good && bad->header.type == FRAME_RELOCATION;
+    for (size_t i = 0; i < bad->parsed_count && !r->skipping; i++) {
+        if (r->parsed[i].index > list_last(r) + 1)
+            break; /* dead: the unreadable part of the frame truncated this entry */
+        int rc = replay_take_entry(r, &r->parsed[i], relocated);
+        if (rc != 0) return rc;
+    }
+    take_hard_state(r->out, group);
+    continue_after(r, bad, evidence);
+    if (r->skipping) return 0;
+    r->holed = true;
+    return list_end_at(r, group);
+}
+
+/* A flushed frame cannot be read. Continue without the frame if data.mdb holds its entries; else mark the entries as
+ * missing. */
+static int pass_corruption(struct replay *r, const struct read_frame *bad, const struct evidence *evidence)
+{
+    if (!evidence->next) return leave_hole(r, bad, evidence);
+    if (!evidence->head.has_repeat) {
+        continue_after(r, bad, evidence);
+        return 0;
+    }
+    const struct frame_group *group = &evidence->head.repeat; /* after the bad frame */
+    if (group->last_index > r->stored->index && !r->skipping) return leave_hole(r, bad, evidence);
+    if (group->last_index >= r->state->base.index && !r->skipping) {
+        uint32_t crc = 0;
+        int rc = stored_crc(r, group->last_index, &crc);
+        if (rc != 0) return rc;
+        if (crc != group->last_crc) return name_corruption(r, bad, evidence);
+    }
+    /* the bad frame may be the record of the install */
+    if (group->last_index == r->state->install_index) r->skipping = false;
+    take_hard_state(r->out, group);
+    r->list_count = 0; /* the frame's last entry is in data.mdb, so the frame truncated everything above */
+    continue_after(r, bad, evidence);
+    return 0;
+}
+
+static int replay_frames(struct replay *r)
+{
+    for (;;) {
+        struct read_frame frame;
+        int rc = read_frame(r, &frame);
+        if (rc != 0) return rc;
+        if (frame.good) {
+            rc = take_frame(r, &frame);
+            if (rc != 0) return rc;
+            continue;
+        }
+        if (r->power_lost) return 0;
+        struct evidence evidence;
+        rc = look_after_gap(r, &evidence);
+        if (rc == 0) rc = times_check(r, &evidence);
+        if (rc != 0) return rc;
+        if (!evidence.flushed) return 0; /* a torn tail: the node has not promised any of it yet */
+        if (frame.header_good && frame_heal(r, &frame))
+            rc = take_frame(r, &frame);
+        else
+            rc = pass_corruption(r, &frame, &evidence);
+        if (rc != 0) return rc;
+    }
+}
+
+static const struct storage_patch *patch_find(const struct replay *r, const struct recovery_entry *entry)
+{
+    for (uint32_t i = 0; i < r->patch_count; i++)
+        if (r->patches[i].index == entry->index && r->patches[i].crc == entry->crc) return &r->patches[i];
+    return NULL;
+}
+
+/* J7: go down from the end of the list; each entry names its predecessor. Take missing entries from the patches, or
+ * report them. */
+static int fill_holes(struct replay *r)
+{
+    for (size_t i = r->list_count; r->holed && i-- > 0;) {
+        struct recovery_entry *entry = &r->list[i];
+        if (entry->bytes == 0) {
+            lk_assert(entry->crc_known); /* from the next entry, or from a frame's group record */
+            const struct storage_patch *patch = patch_find(r, entry);
+            struct recovery_entry given;
+            if (patch == NULL || parse_entry(patch->entry, patch->bytes, r->state->group, &given) != 0 ||
+                given.index != entry->index || given.crc != entry->crc) {
+                size_t low = i;
+                while (low > 0 && r->list[low - 1].bytes == 0) low--;
+                r->out->missing =
+                    (struct storage_missing){.index = entry->index, .first = r->list[low].index, .crc = entry->crc};
+                r->at = r->hole;
+                return LOCKSTEP_ECORRUPT; /* `why` already names the corrupt frame */
+            }
+            *entry = given;
+            entry->patch = patch->entry;
+        }
+        if (i == 0) break;
+        struct recovery_entry *before = &r->list[i - 1];
+        if (!before->crc_known || before->crc != entry->previous_crc)
+            *before = missing_entry(before->index, entry->previous_crc);
+    }
+    if (!r->holed || r->list_count == 0 || r->list[0].index <= r->state->base.index) return 0;
+    uint32_t held = 0;
+    int rc = stored_crc(r, r->list[0].index - 1, &held);
+    if (rc == 0 && held != r->list[0].previous_crc) rc = bad_chain(r, &r->list[0]);
+    return rc;
+}
+
+/* Compare the list with data.mdb at the last entry that both have. The entries above are the live tail. */
+static int replay_finish(struct replay *r)
+{
+    size_t skip = 0;
+    while (skip < r->list_count && r->list[skip].index <= r->stored->index) skip++;
+    if (skip != 0) {
+        const struct recovery_entry *last = &r->list[skip - 1];
+        uint32_t held = last->crc;
+        if (last->index >= r->state->base.index) {
+            int rc = stored_crc(r, last->index, &held);
+            if (rc != 0) return rc;
+        }
+        /* The frames with data.mdb's own entries were lost, and with them the truncation. So the whole list is dead. */
+        if (held != last->crc && r->power_lost) skip = r->list_count;
+        if (held != last->crc && !r->power_lost)
+            return replay_refuse(r, LOCKSTEP_ECORRUPT,
+                                 "journal: its entry %" PRIu64 " is not the one in data.mdb: " ADVICE_TIMES,
+                                 last->index);
+        memmove(r->list, r->list + skip, (r->list_count - skip) * sizeof *r->list);
+        r->list_count -= skip;
+    }
+    for (size_t i = 0; i < r->list_count; i++) r->out->entries_bytes += r->list[i].bytes;
+    raft_index last = list_last(r);
+    if (r->out->commit < r->stored->index) r->out->commit = r->stored->index;
+    if (r->out->commit > last) r->out->commit = last;
+    r->out->entries = r->list;
+    r->out->entry_count = r->list_count;
+    r->list = NULL;
+    return 0;
+}
+
+int recovery_replay(const struct journal *journal, const struct kv *kv, struct kv_txn *txn,
+                    const struct table_state *state, const struct entry_base *stored, const struct boot *boot,
+                    const struct storage_patch *patches, uint32_t patch_count, bool power_lost, struct recovery *ret,
+                    char *why, size_t why_capacity)
+{
+    *ret = (struct recovery){.hard_state = state->hard_state};
+    struct replay r = {.journal = journal,
+                       .kv = kv,
+                       .txn = txn,
+                       .state = state,
+                       .stored = stored,
+                       .boot = boot,
+                       .patches = patches,
+                       .patch_count = patch_count,
+                       .out = ret,
+                       .why = why,
+                       .why_capacity = why_capacity,
+                       .at = state->checkpoint,
+                       .power_lost = power_lost,
+                       .skipping = state->install_index != 0,
+                       .at_crc_known = true};
+    r.buffer = malloc(state->shape.frame_bytes_max);
+    r.scan = malloc(SCAN_BYTES);
+    int rc = r.buffer != NULL && r.scan != NULL
+                 ? 0
+                 : replay_refuse(&r, LOCKSTEP_ENOMEM, "journal: out of memory; free some");
+    if (rc == 0) rc = replay_frames(&r);
+    if (rc == 0) rc = fill_holes(&r);
+    if (rc == 0) rc = replay_finish(&r);
+    free(r.buffer);
+    free(r.scan);
+    free(r.parsed);
+    free(r.list);
+    ret->end = r.at;
+    if (rc != 0) recovery_free(ret);
+    return rc;
+}
+
+void recovery_free(struct recovery *recovery)
+{
+    free(recovery->entries);
+    recovery->entries = NULL;
+    recovery->entry_count = 0;
+}

@@ -1,0 +1,738 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* snapshot.c - see snapshot.h.
+ * Threads: marked by section. Owns: the snapshot files, the log's base.
+ *
+ *   taking   snapshot.taken: chunks, flushes, header, flush ── TAKEN_COMPLETE ──> log thread: rename, state record
+ *   loop     one command at a time: a chunk, drop, install ──> log thread ── incoming_shown ──> loop
+ *
+ * The log thread handles one chunk, or one transaction of at most STORAGE_TRANSACTION_BYTES_MAX, at a time. So entries
+ * never wait for long.
+ * - Only the log thread renames and removes files. First the file gets its name, durably; then a transaction stores the
+ *   name; then the older file is removed. After a crash at any point, the state record names a complete file, and the
+ *   next start removes the others.
+ * - A snapshot is in force only once data.mdb holds its entry, so the log always reaches its base. If data.mdb has no
+ *   space for this entry, the log restarts after the snapshot (J8).
+ * - Compaction erases a bounded number of entries in a transaction, which also moves the base. The base never passes
+ *   the newest snapshot. `keep_bytes` of entries before the snapshot stay, for peers that are slightly behind, but none
+ *   that is older than the snapshot by more than `keep_ns` of log time.
+ * - An install moves the base forward at once; the entries below are erased later.
+ * - base_index is stored before the transaction commits, so a reader that misses an entry can see why.
+ * - J7: a corrupt snapshot allows no entry to be removed. The next snapshot replaces it, even one of the same
+ *   entry. Corrupt entries are removed once a snapshot contains them.
+ * - J8: without space for its chunks, only the snapshot fails. R8: any other error of its file is final. */
+#include "storage/snapshot/snapshot.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/assert.h"
+#include "base/crc32c.h"
+#include "lockstep/errors.h"
+#include "storage/state.h"
+
+enum {
+    COMPACT_ENTRIES_MAX = 1024, /* in a transaction */
+};
+
+int storage_snapshot_open(struct storage *s)
+{
+    s->install.bytes = malloc(SNAPSHOT_CHUNK_BYTES_MAX);
+    return s->install.bytes != NULL ? 0 : LOCKSTEP_ENOMEM;
+}
+
+static void taking_free(struct storage *s)
+{
+    snapshot_file_close(s->taking.file);
+    compress_close(s->taking.stream);
+    free(s->taking.chunk);
+    s->taking.file = NULL;
+    s->taking.stream = NULL;
+    s->taking.chunk = NULL;
+}
+
+void storage_snapshot_close(struct storage *s)
+{
+    snapshot_file_close(s->incoming.file);
+    taking_free(s);
+    free(s->install.bytes);
+}
+
+/* Handle an error of a snapshot file: ENOSPC is temporary (J8), any different error is final (R8). Any thread. */
+static int file_error(struct storage *s, int rc)
+{
+    if (rc == 0 || rc == LOCKSTEP_ENOSPC || rc == LOCKSTEP_ENOMEM) return rc;
+    storage_fail(
+        s, LOCKSTEP_EIO,
+        "a snapshot's file could not be written, flushed, renamed or removed: replace the disk, then start again");
+    s->wake(s->wake_context, STORAGE_LOOP);
+    return LOCKSTEP_EIO;
+}
+
+static int file_remove(struct storage *s, const char *name)
+{
+    return file_error(s, snapshot_file_remove(s->disk, s->directory, name));
+}
+
+/* --- taking: one thread ------------------------------------------------------------------------------------------- */
+
+int storage_snapshot_begin(struct storage *s, const struct entry_base *base)
+{
+    /* acquire: pairs with the release by which the log thread finishes the previous snapshot and frees the file's
+     * name. */
+    if (atomic_load_explicit(&s->taken, memory_order_acquire) != TAKEN_NONE) return LOCKSTEP_EFULL;
+    s->taking.chunk = malloc(s->chunk_bytes);
+    int rc = s->taking.chunk != NULL ? compress_open(&s->taking.stream) : LOCKSTEP_ENOMEM;
+    if (rc == 0) rc = snapshot_file_create(s->disk, s->directory, SNAPSHOT_NAME_TAKEN, &s->taking.file);
+    if (rc != 0) {
+        taking_free(s);
+        return file_error(s, rc);
+    }
+    s->taking.number = s->taking.count = 0;
+    s->taking.error = 0;
+    s->taking.is = (struct storage_snapshot){.base = *base};
+    atomic_store_explicit(&s->snapshot_failed, false, memory_order_relaxed);
+    atomic_store_explicit(&s->taken, TAKEN_WRITING, memory_order_relaxed);
+    return 0;
+}
+
+static int taken_chunk(struct storage *s)
+{
+    int rc = snapshot_file_write(s->taking.file, s->chunk_bytes, s->taking.number++, s->taking.chunk, s->taking.count);
+    s->taking.is.checksum = crc32c_extend(s->taking.is.checksum, s->taking.chunk, s->taking.count);
+    s->taking.is.bytes += s->taking.count;
+    s->taking.count = 0;
+    return rc == 0 ? snapshot_file_flush(s->taking.file) : rc;
+}
+
+/* Compress the state machine's next bytes into chunks. end: these are the last bytes. */
+static int taken_compress(struct storage *s, const void *bytes, size_t count, bool end)
+{
+    struct compress_in in = {.bytes = bytes, .count = count};
+    bool ended = false;
+    int rc = 0;
+    while (rc == 0 && (end ? !ended : in.done < in.count)) {
+        struct compress_out out = {.bytes = s->taking.chunk, .capacity = s->chunk_bytes, .done = s->taking.count};
+        rc = compress_work(s->taking.stream, &in, &out, end, &ended);
+        s->taking.count = (uint32_t)out.done;
+        if (rc == 0 && (out.done == out.capacity || (ended && out.done > 0))) rc = taken_chunk(s);
+    }
+    return file_error(s, rc);
+}
+
+int storage_snapshot_write(struct storage *s, const void *bytes, size_t count)
+{
+    if (s->taking.error == 0) s->taking.error = taken_compress(s, bytes, count, false);
+    return s->taking.error;
+}
+
+/* Write the last chunk and the header, and flush the file. */
+static int taken_finish(struct storage *s)
+{
+    const struct storage_snapshot *is = &s->taking.is;
+    int rc = taken_compress(s, NULL, 0, true);
+    if (rc != 0) return rc;
+    struct snapshot_file_header header = {.version = SNAPSHOT_FILE_VERSION, .group = s->group, .is = *is};
+    header.chunk_bytes = is->bytes < s->chunk_bytes ? (uint32_t)is->bytes : s->chunk_bytes;
+    rc = snapshot_file_write_header(s->taking.file, &header);
+    if (rc == 0) rc = snapshot_file_flush(s->taking.file);
+    return file_error(s, rc);
+}
+
+int storage_snapshot_finish(struct storage *s, struct storage_snapshot *ret)
+{
+    if (s->taking.file != NULL && s->taking.error == 0) s->taking.error = taken_finish(s);
+    taking_free(s);
+    *ret = s->taking.is;
+    return s->taking.error;
+}
+
+int storage_snapshot_end(struct storage *s, bool keep)
+{
+    struct storage_snapshot is;
+    int rc = keep ? storage_snapshot_finish(s, &is) : s->taking.error;
+    bool complete = keep && rc == 0;
+    taking_free(s);
+    if (!complete) (void)file_remove(s, SNAPSHOT_NAME_TAKEN);
+    atomic_store_explicit(&s->snapshot_failed, rc != 0, memory_order_relaxed);
+    /* release: pairs with the acquire in taken_count(), and in storage_snapshot_begin(). */
+    atomic_store_explicit(&s->taken, complete ? TAKEN_COMPLETE : TAKEN_NONE, memory_order_release);
+    s->wake(s->wake_context, complete ? STORAGE_LOG : STORAGE_LOOP);
+    return rc;
+}
+
+bool storage_snapshot_busy(const struct storage *s)
+{
+    return atomic_load_explicit(&s->taken, memory_order_acquire) != TAKEN_NONE;
+}
+
+void storage_keep_more(struct storage *s, uint64_t bytes)
+{
+    s->keep_more_bytes = bytes;
+}
+
+void storage_keep_set(struct storage *s, uint64_t keep_bytes)
+{
+    s->keep_bytes = keep_bytes;
+}
+
+/* --- installing: loop -------------------------------------------------------------------------------------------- */
+
+static bool command_runs(const struct storage *s)
+{
+    /* acquire: pairs with the release by which the log thread finishes a command; incoming_shown is then complete. */
+    return atomic_load_explicit(&s->install.command, memory_order_acquire) != INSTALL_NONE;
+}
+
+static void command_give(struct storage *s, enum install_command command)
+{
+    atomic_store_explicit(&s->install.command, command, memory_order_release);
+    s->wake(s->wake_context, STORAGE_LOG);
+}
+
+int storage_install_chunk(struct storage *s, const struct storage_snapshot *snapshot, uint64_t offset,
+                          const uint8_t *bytes, size_t count)
+{
+    if (command_runs(s)) return LOCKSTEP_EFULL;
+    const struct storage_incoming *held = &s->incoming_shown;
+    bool same = snapshot_same(&held->snapshot, snapshot);
+    uint64_t held_offset = same ? held->offset : 0;
+    if (offset != held_offset || count == 0) return LOCKSTEP_EEXIST;
+    uint64_t left = snapshot->bytes - offset, chunk_bytes = offset == 0 ? count : s->install.chunk_bytes;
+    if (count > SNAPSHOT_CHUNK_BYTES_MAX || count != (left < chunk_bytes ? left : chunk_bytes)) return LOCKSTEP_EINVAL;
+    if (snapshot->base.index == 0 || (snapshot->bytes - 1) / chunk_bytes > UINT32_MAX) return LOCKSTEP_EINVAL;
+    s->install.chunk_bytes = (uint32_t)chunk_bytes;
+    s->install.snapshot = *snapshot;
+    s->install.offset = offset;
+    s->install.count = count;
+    memcpy(s->install.bytes, bytes, count);
+    command_give(s, INSTALL_CHUNK);
+    return 0;
+}
+
+bool storage_incoming(const struct storage *s, struct storage_incoming *ret)
+{
+    if (command_runs(s)) return false;
+    *ret = s->incoming_shown;
+    return true;
+}
+
+void storage_install_drop(struct storage *s)
+{
+    lk_assert(!command_runs(s));
+    if (s->incoming_shown.snapshot.base.index != 0) command_give(s, INSTALL_DROP);
+}
+
+void storage_install(struct storage *s, const struct storage_install_configuration *configuration)
+{
+    lk_assert(!command_runs(s) && !s->install.begun);
+    lk_assert(s->incoming_shown.complete);
+    lk_assert(s->incoming_shown.snapshot.base.index > atomic_load_explicit(&s->commit, memory_order_relaxed));
+    s->install.configuration = *configuration;
+    s->install.begun = true;
+    s->install.base = s->incoming_shown.snapshot.base;
+    command_give(s, INSTALL_ALL);
+}
+
+void storage_install_beside(struct storage *s)
+{
+    lk_assert(!command_runs(s) && !s->install.begun);
+    lk_assert(s->incoming_shown.complete);
+    lk_assert(s->incoming_shown.snapshot.base.index <= storage_stored(s));
+    command_give(s, INSTALL_BESIDE);
+}
+
+bool storage_installing(const struct storage *s)
+{
+    return s->install.begun;
+}
+
+bool storage_install_done(struct storage *s, struct entry_base *ret)
+{
+    if (!s->install.begun || command_runs(s)) return false;
+    if (atomic_load_explicit(&s->failed, memory_order_acquire) != 0) return false;
+    *ret = s->install.base;
+    s->install.begun = false;
+    ring_restart(s->ring, ret);
+    struct ring_status ring;
+    ring_status_read(s->ring, &ring);
+    s->submitted_pos = ring.tail;
+    s->submitted_last = ret->index;
+    s->submitted_crc = ret->crc;
+    atomic_store(&s->commit, ret->index);
+    storage_submit_install(s, ret);
+    return true;
+}
+
+/* --- the log thread ----------------------------------------------------------------------------------------------- */
+
+/* Adds the changes of a transaction. next: the state record after the transaction. */
+typedef int fill(struct storage *s, struct kv_txn *txn, struct table_state *next, void *context);
+
+/* Handle an error of a transaction. Every error is final but ENOSPC, which changes nothing. */
+static int transact_failed(struct storage *s, int rc)
+{
+    if (rc == LOCKSTEP_ENOSPC) {
+        s->snapshot_stalled = true;
+        return rc;
+    }
+    storage_fail(
+        s, rc,
+        rc == LOCKSTEP_ECORRUPT
+            ? "an entry or a term in data.mdb that was to be compacted is corrupt or missing; the other nodes "
+              "have it: keep this directory for looking at its disk, give the node an empty one and run member replace"
+            : "data.mdb could not be written or flushed: the log is not safe on this disk; replace the disk, "
+              "then start again");
+    s->wake(s->wake_context, STORAGE_LOOP);
+    return rc;
+}
+
+/* Run a transaction with the changes of fill_it. */
+static int transact(struct storage *s, uint64_t bytes, fill *fill_it, void *context)
+{
+    struct table_state next = s->table;
+    struct kv_txn *txn = NULL;
+    next.hard_state = s->hard_state_durable;
+    next.flushed_seq = s->frames_seen;
+    int rc = storage_grow(s, bytes);
+    if (rc == 0) rc = s->kv->begin_write(s->map, &txn);
+    if (rc == 0) rc = fill_it(s, txn, &next, context);
+    if (rc == 0) rc = table_state_write(s->kv, txn, &next);
+    if (rc == 0)
+        rc = s->kv->commit(txn);
+    else
+        s->kv->abort(txn);
+    if (rc != 0) return transact_failed(s, rc);
+    s->table = next;
+    atomic_fetch_add_explicit(&s->transactions, 1, memory_order_relaxed);
+    return 0;
+}
+
+static void show_snapshot(struct storage *s)
+{
+    atomic_store_explicit(&s->base_index, s->table.base.index, memory_order_release);
+    atomic_store_explicit(&s->snapshot_bytes, s->table.snapshot.bytes, memory_order_relaxed);
+    atomic_store_explicit(&s->snapshot_ns, s->table.snapshot.base.time_ns, memory_order_relaxed);
+    atomic_store_explicit(&s->snapshot_index, s->table.snapshot.base.index, memory_order_relaxed);
+    atomic_store_explicit(&s->entries_bytes, s->table.entries_bytes, memory_order_relaxed);
+    s->wake(s->wake_context, STORAGE_LOOP);
+}
+
+/* Remove the file of a replaced snapshot, unless the new snapshot is of the same entry and so has the same file
+ * name. */
+static void file_replaced(struct storage *s, const struct storage_snapshot *snapshot)
+{
+    char name[SNAPSHOT_NAME_BYTES];
+    if (snapshot->base.index == 0 || snapshot->base.index == s->table.snapshot.base.index) return;
+    snapshot_file_name(name, snapshot->base.index);
+    (void)file_remove(s, name);
+}
+
+static int fill_snapshot(struct storage *s, struct kv_txn *txn, struct table_state *next, void *context)
+{
+    (void)s;
+    (void)txn;
+    next->snapshot = *(const struct storage_snapshot *)context;
+    return 0;
+}
+
+/* Begin to remove entries. */
+static void compact_begin(struct storage *s)
+{
+    const struct table_state *table = &s->table;
+    uint64_t keep_bytes = s->keep_bytes;
+    if (keep_bytes != UINT64_MAX) keep_bytes += s->keep_more_bytes;
+    s->compact_bytes_due = table->entries_bytes > keep_bytes ? table->entries_bytes - keep_bytes : 0;
+    s->compact_due = table->base.index < table->snapshot.base.index && (s->compact_bytes_due > 0 || s->keep_ns != 0);
+}
+
+/* J8: replace the log by the snapshot, and with it the next entries, for which the disk has no space. */
+static int log_replace(struct storage *s, const struct storage_snapshot *is)
+{
+    raft_index base_before = atomic_load_explicit(&s->base_index, memory_order_relaxed);
+    atomic_store_explicit(&s->base_index, is->base.index, memory_order_release);
+    int rc = storage_grow(s, 0);
+    if (rc == 0) rc = storage_transaction(s, is->base.index, is);
+    if (rc != 0) {
+        atomic_store_explicit(&s->base_index, base_before, memory_order_release);
+        return transact_failed(s, rc);
+    }
+    s->dead_entries_due = true;
+    atomic_store_explicit(&s->log_stalled, false, memory_order_relaxed); /* erasing the old entries will free space */
+    if (atomic_exchange(&s->journal_waits, false)) s->wake(s->wake_context, STORAGE_JOURNAL);
+    return 0;
+}
+
+/* Make a complete snapshot with the file `name` the newest snapshot. data.mdb holds its entry, or has no space for that
+ * entry. False: no space, or the disk failed; the snapshot is removed. */
+static bool newest_replace(struct storage *s, const char *name, const struct storage_snapshot *is)
+{
+    struct storage_snapshot before = s->table.snapshot, next = *is;
+    if (file_error(s, snapshot_file_publish(s->disk, s->directory, name, is->base.index)) != 0) {
+        (void)file_remove(s, name);
+        return false;
+    }
+    int rc = next.base.index > s->table.last_index ? log_replace(s, &next) : transact(s, 0, fill_snapshot, &next);
+    if (rc == LOCKSTEP_ENOSPC) file_replaced(s, &next);
+    if (rc != 0) return false;
+    file_replaced(s, &before);
+    atomic_store_explicit(&s->corrupt_snapshot, 0, memory_order_relaxed);
+    compact_begin(s);
+    show_snapshot(s);
+    return true;
+}
+
+/* Whether the snapshot that this node took can come into force: data.mdb holds its entry, or has no space for that
+ * entry (J8). */
+static bool taken_may_count(struct storage *s, raft_index index)
+{
+    if (index <= s->table.last_index) return true;
+    return atomic_load_explicit(&s->log_stalled, memory_order_relaxed) && !command_runs(s) &&
+           storage_has_flushed(s, index);
+}
+
+/* Put the snapshot that this node took into force. False: not yet. */
+static bool taken_count(struct storage *s)
+{
+    /* acquire: pairs with the release in storage_snapshot_end(). */
+    if (atomic_load_explicit(&s->taken, memory_order_acquire) != TAKEN_COMPLETE) return false;
+    const struct storage_snapshot *is = &s->taking.is;
+    raft_index newest = s->table.snapshot.base.index;
+    bool heals = is->base.index == newest && storage_snapshot_is_corrupt(s, newest);
+    if (!taken_may_count(s, is->base.index)) return false;
+    if (is->base.index <= newest && !heals) /* an install was faster (T41) */
+        (void)file_remove(s, SNAPSHOT_NAME_TAKEN);
+    else if (newest_replace(s, SNAPSHOT_NAME_TAKEN, is))
+        atomic_fetch_add_explicit(&s->snapshots, 1, memory_order_relaxed);
+    else
+        atomic_store_explicit(&s->snapshot_failed, true, memory_order_relaxed);
+    atomic_store_explicit(&s->taken, TAKEN_NONE, memory_order_release);
+    s->wake(s->wake_context, STORAGE_LOOP);
+    return true;
+}
+
+void storage_incoming_show(struct storage *s)
+{
+    const struct incoming *in = &s->incoming;
+    s->incoming_shown.snapshot = in->file != NULL ? in->header.is : (struct storage_snapshot){0};
+    s->incoming_shown.offset = in->offset;
+    s->incoming_shown.complete = in->file != NULL && in->offset == in->header.is.bytes;
+}
+
+static int incoming_drop(struct storage *s)
+{
+    snapshot_file_close(s->incoming.file);
+    s->incoming = (struct incoming){0};
+    return file_remove(s, SNAPSHOT_NAME_INCOMING);
+}
+
+/* The leader sends another snapshot: drop the received part of the previous one. */
+static int incoming_begin(struct storage *s)
+{
+    struct incoming *in = &s->incoming;
+    struct snapshot_file_header header = {.version = SNAPSHOT_FILE_VERSION,
+                                          .group = s->group,
+                                          .chunk_bytes = s->install.chunk_bytes,
+                                          .is = s->install.snapshot};
+    int rc = incoming_drop(s);
+    if (rc == 0) rc = snapshot_file_create(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, &in->file);
+    if (rc == 0) rc = snapshot_file_write_header(in->file, &header);
+    if (rc == 0) rc = s->disk->flush_directory(s->disk->context, s->directory);
+    if (rc == 0) in->header = header;
+    return rc;
+}
+
+/* Record a written chunk, and flush the file if a flush is due. After a failed flush the file is not used any more
+ * (R8). */
+static int chunk_written(struct storage *s)
+{
+    struct incoming *in = &s->incoming;
+    uint64_t offset = in->offset + s->install.count;
+    uint32_t checksum = crc32c_extend(in->checksum, s->install.bytes, s->install.count);
+    bool complete = offset == in->header.is.bytes;
+    if (complete && checksum != in->header.is.checksum) {
+        s->incoming_shown.discarded++;
+        return incoming_drop(s);
+    }
+    int rc = snapshot_file_flush(in->file);
+    if (rc != 0) {
+        (void)incoming_drop(s);
+        return rc;
+    }
+    in->offset = offset;
+    in->checksum = checksum;
+    return 0;
+}
+
+/* Write the next chunk. Without space, the chunk is dropped, and the leader sends it again. */
+static void command_chunk(struct storage *s)
+{
+    struct incoming *in = &s->incoming;
+    bool other = in->file == NULL || !snapshot_same(&in->header.is, &s->install.snapshot);
+    int rc = other ? incoming_begin(s) : 0;
+    if (rc == 0)
+        rc = snapshot_file_write(in->file, in->header.chunk_bytes, (uint32_t)(in->offset / in->header.chunk_bytes),
+                                 s->install.bytes, (uint32_t)s->install.count);
+    if (rc == 0)
+        rc = chunk_written(s);
+    else if (other)
+        (void)incoming_drop(s);
+    atomic_store_explicit(&s->install_full, file_error(s, rc) == LOCKSTEP_ENOSPC, memory_order_relaxed);
+}
+
+static int fill_install(struct storage *s, struct kv_txn *txn, struct table_state *next, void *context)
+{
+    const struct storage_install_configuration *configuration = &s->install.configuration;
+    (void)context;
+    next->snapshot = s->incoming.header.is;
+    next->base = next->snapshot.base;
+    next->last_index = next->base.index;
+    next->last_crc = next->base.crc;
+    next->entries_bytes = 0;
+    next->install_index = next->base.index;
+    next->configuration_index = configuration->index;
+    int rc = table_runs_trim(s->kv, txn, next, true);
+    if (rc == 0 && configuration->index != 0)
+        rc = table_configuration_put(s->kv, txn, configuration->index, configuration->bytes, configuration->count);
+    return rc;
+}
+
+/* False: no space now; tried again later. An install frees space, so it may use the reserved space. */
+static bool command_install(struct storage *s)
+{
+    struct incoming *in = &s->incoming;
+    struct storage_snapshot before = s->table.snapshot;
+    if (!in->published) {
+        int rc = snapshot_file_publish(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, in->header.is.base.index);
+        if (file_error(s, rc) == LOCKSTEP_EIO) return true;
+        s->snapshot_stalled = rc != 0;
+        if (rc != 0) return false;
+        in->published = true;
+    }
+    raft_index base_before = atomic_load_explicit(&s->base_index, memory_order_relaxed);
+    atomic_store_explicit(&s->base_index, in->header.is.base.index, memory_order_release);
+    int rc = transact(s, 0, fill_install, NULL);
+    if (rc != 0) {
+        atomic_store_explicit(&s->base_index, base_before, memory_order_release);
+        return rc != LOCKSTEP_ENOSPC;
+    }
+    snapshot_file_close(in->file);
+    *in = (struct incoming){0};
+    file_replaced(s, &before);
+    s->install_seq = 0;
+    s->stored_base = s->table.base;
+    s->dead_entries_due = true;
+    s->compact_due = false;
+    atomic_store_explicit(&s->stored, s->table.last_index, memory_order_release);
+    atomic_fetch_add_explicit(&s->installs, 1, memory_order_relaxed);
+    show_snapshot(s);
+    return true;
+}
+
+static void command_beside(struct storage *s)
+{
+    struct incoming in = s->incoming;
+    snapshot_file_close(in.file);
+    s->incoming = (struct incoming){0};
+    if (newest_replace(s, SNAPSHOT_NAME_INCOMING, &in.header.is))
+        atomic_fetch_add_explicit(&s->installs, 1, memory_order_relaxed);
+}
+
+static bool run_command(struct storage *s)
+{
+    /* acquire: pairs with the release in command_give(). */
+    int command = atomic_load_explicit(&s->install.command, memory_order_acquire);
+    if (command == INSTALL_NONE) return false;
+    if (command == INSTALL_CHUNK) command_chunk(s);
+    if (command == INSTALL_DROP) (void)incoming_drop(s);
+    if (command == INSTALL_BESIDE) command_beside(s);
+    if (command == INSTALL_ALL) {
+        bool done = command_install(s);
+        atomic_store_explicit(&s->install_full, !done, memory_order_relaxed);
+        if (!done) return false;
+    }
+    storage_incoming_show(s);
+    atomic_store_explicit(&s->install.command, INSTALL_NONE, memory_order_release);
+    s->wake(s->wake_context, STORAGE_LOOP);
+    return true;
+}
+
+static int fill_dead_entries(struct storage *s, struct kv_txn *txn, struct table_state *next, void *context)
+{
+    uint32_t *erased = context;
+    uint64_t key = 0;
+    int rc = 0;
+    while (*erased < COMPACT_ENTRIES_MAX && (rc = s->kv->first(txn, TABLE_ENTRIES, &key)) == 0) {
+        if (key > next->base.index) break;
+        rc = s->kv->erase(txn, TABLE_ENTRIES, key);
+        if (rc != 0) return rc;
+        ++*erased;
+    }
+    return rc == LOCKSTEP_ENOTFOUND ? 0 : rc;
+}
+
+/* The progress of a compaction. */
+struct compaction {
+    bool due;
+    uint64_t bytes_due;
+    raft_index corrupt; /* J7: remove all entries up to this index, whatever keep_bytes says; 0 = none */
+};
+
+/* Erase entries that the snapshot contains, and move the base. A corrupt entry cannot become the base; then compaction
+ * continues to the next good entry, or to the snapshot's entry (J7). */
+static int fill_compact(struct storage *s, struct kv_txn *txn, struct table_state *next, void *context)
+{
+    struct compaction *going = context;
+    const struct entry_base *snapshot = &next->snapshot.base;
+    raft_index erased = next->base.index, enough = erased + COMPACT_ENTRIES_MAX;
+    while (erased < snapshot->index && (erased < enough || erased != next->base.index)) {
+        const void *value = NULL;
+        size_t count = 0;
+        struct entry_header header;
+        int rc = s->kv->get(txn, TABLE_ENTRIES, erased + 1, &value, &count);
+        if (rc != 0) return rc == LOCKSTEP_EIO ? rc : LOCKSTEP_ECORRUPT;
+        bool follows = erased == next->base.index;
+        bool intact = entry_header_read(value, count, &header) == 0 && header.index == erased + 1;
+        if (intact && follows) intact = entry_chain_check(&next->base, &header) == 0;
+        /* An entry from before a rewind of log time may be later than the snapshot. It counts as old, too. */
+        bool is_old = intact && s->keep_ns != 0 && snapshot->time_ns - header.time_ns >= s->keep_ns;
+        if (intact && follows && !is_old && count > going->bytes_due && erased >= going->corrupt) {
+            going->due = false;
+            break;
+        }
+        going->bytes_due -= count < going->bytes_due ? count : going->bytes_due;
+        next->entries_bytes -= count;
+        rc = s->kv->erase(txn, TABLE_ENTRIES, ++erased);
+        if (rc != 0) return rc;
+        if (intact) next->base = entry_base_after(&header);
+    }
+    if (erased == snapshot->index) {
+        next->base = *snapshot;
+        going->due = false;
+    }
+    /* before the commit: a reader that misses an entry then sees that it was compacted */
+    atomic_store_explicit(&s->base_index, next->base.index, memory_order_release);
+    return table_runs_trim(s->kv, txn, next, false);
+}
+
+static bool clean_up(struct storage *s)
+{
+    uint32_t erased = 0;
+    if (s->dead_entries_due) {
+        if (transact(s, 0, fill_dead_entries, &erased) != 0) return false;
+        s->dead_entries_due = erased > 0;
+        return true;
+    }
+    struct compaction going = {.due = true, .bytes_due = s->compact_bytes_due};
+    going.corrupt = atomic_load_explicit(&s->corrupt_entry, memory_order_relaxed);
+    if (going.corrupt <= s->table.base.index || going.corrupt > s->table.snapshot.base.index) going.corrupt = 0;
+    if ((!s->compact_due && going.corrupt == 0) || storage_snapshot_is_corrupt(s, s->table.snapshot.base.index))
+        return false;
+    if (transact(s, 0, fill_compact, &going) != 0) {
+        show_snapshot(s); /* restores base_index */
+        return false;
+    }
+    s->compact_due = going.due;
+    s->compact_bytes_due = going.bytes_due;
+    show_snapshot(s);
+    return true;
+}
+
+/* --- opening ------------------------------------------------------------------------------------------------------ */
+
+/* Read all chunks of the newest snapshot, and check that they match its record. */
+static int newest_read(struct storage *s, const char *name, uint32_t *ret_version)
+{
+    struct snapshot_file *file = NULL;
+    struct snapshot_file_header header = {0};
+    uint64_t offset = 0;
+    uint32_t checksum = 0;
+    int rc = snapshot_file_open(s->disk, s->directory, name, false, &file, &header);
+    if (rc == 0 && (header.group != s->group || !snapshot_same(&header.is, &s->table.snapshot))) rc = LOCKSTEP_ECORRUPT;
+    if (rc == 0) rc = snapshot_file_scan(file, &header, s->install.bytes, &offset, &checksum);
+    if (rc == 0 && (offset != header.is.bytes || checksum != header.is.checksum)) rc = LOCKSTEP_ECORRUPT;
+    snapshot_file_close(file);
+    *ret_version = header.version;
+    return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc;
+}
+
+int storage_snapshot_check(struct storage *s, bool without, char name[SNAPSHOT_NAME_BYTES], uint32_t *ret_version)
+{
+    struct snapshot_file *file = NULL;
+    struct snapshot_file_header header = {0};
+    raft_index newest = s->table.snapshot.base.index;
+    int rc = 0;
+    if (without) atomic_store_explicit(&s->corrupt_snapshot, newest, memory_order_relaxed);
+    snapshot_file_name(name, newest);
+    if (newest != 0 && !without) rc = newest_read(s, name, ret_version);
+    if (rc != 0) return rc;
+    rc = snapshot_file_open(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, false, &file, &header);
+    snapshot_file_close(file);
+    if (rc != LOCKSTEP_EVERSION) return 0; /* the leader can send the snapshot again */
+    snprintf(name, SNAPSHOT_NAME_BYTES, "%s", SNAPSHOT_NAME_INCOMING);
+    *ret_version = header.version;
+    return rc;
+}
+
+struct leftovers {
+    raft_index named, index[64]; /* the next start removes further files */
+    unsigned count;
+};
+
+static void note_leftover(void *context, const char *name)
+{
+    struct leftovers *left = context;
+    raft_index index;
+    if (!snapshot_file_index(name, &index) || index == left->named) return;
+    if (left->count < sizeof left->index / sizeof left->index[0]) left->index[left->count++] = index;
+}
+
+static int files_clean(struct storage *s)
+{
+    char name[SNAPSHOT_NAME_BYTES];
+    struct leftovers left = {.named = s->table.snapshot.base.index};
+    int rc = snapshot_file_remove(s->disk, s->directory, SNAPSHOT_NAME_TAKEN);
+    if (rc == 0) rc = s->disk->list(s->disk->context, s->directory, note_leftover, &left);
+    for (unsigned i = 0; i < left.count && rc == 0; i++) {
+        snapshot_file_name(name, left.index[i]);
+        rc = snapshot_file_remove(s->disk, s->directory, name);
+    }
+    return rc;
+}
+
+/* Continue a partly received snapshot after its last intact chunk. */
+static int incoming_recover(struct storage *s)
+{
+    struct incoming *in = &s->incoming;
+    int rc = snapshot_file_open(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, true, &in->file, &in->header);
+    if (rc == 0) rc = snapshot_file_refresh(in->file);
+    if (rc == 0) rc = snapshot_file_scan(in->file, &in->header, s->install.bytes, &in->offset, &in->checksum);
+    bool usable = rc == 0 && in->offset > 0 && in->header.group == s->group &&
+                  (in->offset < in->header.is.bytes || in->checksum == in->header.is.checksum);
+    if (rc == LOCKSTEP_ENOTFOUND) return 0;
+    if (rc == LOCKSTEP_ECORRUPT || (rc == 0 && !usable)) return incoming_drop(s);
+    s->install.chunk_bytes = in->header.chunk_bytes;
+    return rc;
+}
+
+int storage_snapshot_recover(struct storage *s)
+{
+    const struct table_state *table = &s->table;
+    struct kv_txn *txn = NULL;
+    uint64_t key = 0;
+    int rc = files_clean(s);
+    if (rc == 0) rc = incoming_recover(s);
+    if (rc == 0) rc = s->kv->begin_read(s->map, &txn);
+    if (rc != 0) return rc;
+    rc = s->kv->first(txn, TABLE_ENTRIES, &key);
+    s->kv->abort(txn);
+    s->dead_entries_due = rc == 0 && key <= table->base.index;
+    compact_begin(s);
+    storage_incoming_show(s);
+    return rc == LOCKSTEP_ENOTFOUND ? 0 : rc;
+}
+
+bool storage_snapshot_work(struct storage *s)
+{
+    return run_command(s) || taken_count(s) || clean_up(s);
+}

@@ -1,0 +1,87 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* rig.h - shards without Raft: real machines of entities, real relays and a network that loses, delays and repeats.
+ * Each shard has two replicas, which must agree; the second one is restored from a snapshot now and then. The endpoints of
+ * the cluster with the index I are "cI". All randomness comes from rig.random. */
+#ifndef LOCKSTEP_TESTS_MODEL_SHARDS_RIG_H
+#define LOCKSTEP_TESTS_MODEL_SHARDS_RIG_H
+
+#include "base/random.h"
+#include "cli/shards/group.h"
+#include "cli/shards/relay.h"
+#include "statemachine/entities/entities.h"
+#include "tests/model/shards/purses.h"
+#include "tests/support/direct.h"
+
+enum { RIG_CLUSTERS = 4, RIG_RELAYS = 2, RIG_PACKETS = 64, RIG_OLD_PACKETS = 32 };
+#define RIG_MS UINT64_C(1000000)
+
+struct rig_cluster {
+    struct direct machine, twin;
+    uint64_t cluster_id;
+    int64_t skew_ns;
+    bool is_down; /* takes no request, and has no tick and no relay */
+    struct relay *relays[RIG_RELAYS];
+};
+
+/* A request of a relay, on its way. */
+struct rig_packet {
+    struct relay *relay; /* NULL = nobody waits for the answer */
+    uint32_t slot, cluster;
+    bool is_query;
+    uint8_t *text;
+    size_t bytes;
+};
+
+extern struct rig {
+    struct random random;
+    uint64_t now_ns;
+    bool has_faults; /* the network misbehaves, and relays restart */
+    bool has_poison; /* a batch with the message `poison` is skipped */
+    bool holds_relays;
+    void (*on_step)(void); /* may be NULL */
+    unsigned waits_left;   /* for the group's pauses */
+    char differences[4096];
+    bool accepts_differences;
+    struct rig_cluster clusters[RIG_CLUSTERS];
+    struct rig_packet packets[RIG_PACKETS], old_packets[RIG_OLD_PACKETS];
+    unsigned packet_count;
+    struct group group;
+    struct direct *last; /* has the last answer */
+} rig;
+
+void rig_open(uint64_t seed);
+void rig_close(void);
+
+/* A millisecond passes, with its ticks and some requests of relays. */
+void rig_step(void);
+/* Step until no cluster that is up has a message in its outbox, or a move. Fails if that takes too long. */
+void rig_settle(void);
+
+/* Send any bytes to one cluster. text  NULL = a tick; key  an idempotency key, 0 = none. Returns the code. */
+int32_t rig_request(uint32_t cluster, bool is_query, uint64_t entity, uint64_t key, const void *text, size_t bytes);
+/* Send a text to one cluster. It begins with '>' for a command, '!' for an operator's command, or '?' for a query.
+ * Returns the code; rig_reply() has the reply. */
+int32_t rig_send(uint32_t cluster, const char *format, ...) __attribute__((format(printf, 2, 3)));
+/* The same, but follow redirects for as long as they lead on. Returns LOCKSTEP_MOVED if the bucket is on its way, and
+ * LOCKSTEP_EUNREACHABLE if a cluster is down. key  an idempotency key; 0 = none */
+int32_t rig_route(uint32_t cluster, uint64_t key, const char *format, ...) __attribute__((format(printf, 3, 4)));
+const char *rig_reply(void);
+/* The number with this name in the last reply. */
+int64_t rig_number(const char *name);
+
+/* A newly read group, by the first cluster that is up and is a shard, or else by cluster 0. */
+struct group *rig_group(void);
+void rig_add(uint32_t cluster);
+/* The cluster that serves this entity; and a move of the entity's bucket, which only begins. */
+uint32_t rig_owner(const char *address);
+int32_t rig_give(const char *address, uint32_t shard);
+
+/* Put the state of a snapshot into a cluster, as this version. Returns false, with a reply, if the version refuses. */
+bool rig_load(uint32_t cluster, const uint8_t *snapshot, size_t bytes, unsigned version);
+/* The same with the cluster's own state. */
+bool rig_upgrade(uint32_t cluster, unsigned version);
+/* The same for a backup: the cluster gets a new id. */
+void rig_restore(uint32_t cluster, const uint8_t *snapshot, size_t bytes);
+void rig_restore_twin(uint32_t cluster);
+
+#endif

@@ -1,0 +1,647 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_rules.c - the rules of shards, one at a time, on the rig without faults. The cluster with the index I is shard I + 1. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "tests/model/shards/rig.h"
+#include "tests/support/unit.h"
+
+#define OK(code)           ck_assert_msg((code) == 0, "%s", rig_reply())
+#define HAS(text, part)    ck_assert_msg(strstr(text, part) != NULL, "%s", text)
+#define FAILS(call, part)  ck_assert_msg((call) != 0 && strstr(rig.group.why, part) != NULL, "%s", rig.group.why)
+#define PAY(from, to, way) rig_route(0, 0, "> purse/%u pay {\"to\":%u,\"cents\":5,\"way\":%u}", from, to, way)
+
+struct backup {
+    uint8_t *bytes;
+    size_t count;
+};
+
+static struct backup backup_take(uint32_t cluster)
+{
+    struct backup backup;
+    backup.bytes = direct_snapshot(&rig.clusters[cluster].machine, &backup.count);
+    return backup;
+}
+
+static void backup_restore(uint32_t cluster, struct backup backup)
+{
+    rig_restore(cluster, backup.bytes, backup.count);
+    free(backup.bytes);
+}
+
+static void steps(unsigned count)
+{
+    while (count-- > 0) rig_step();
+}
+
+static int64_t cents_of(uint32_t purse)
+{
+    int32_t code = rig_route(0, 0, "? purse/%u", purse);
+    if (code == LOCKSTEP_ABSENT) return 0;
+    OK(code);
+    return rig_number("cents");
+}
+
+static int64_t number_at(uint32_t cluster, const char *query, const char *name)
+{
+    OK(rig_send(cluster, "? %s", query));
+    return rig_number(name);
+}
+
+static void move(const char *address, uint32_t shard)
+{
+    OK(rig_give(address, shard));
+    rig_settle();
+}
+
+/* Do a relay's step by hand: send the text, and keep the reply in its place. */
+static int32_t carry(uint32_t cluster, bool is_query, struct buffer *text)
+{
+    int32_t code = rig_request(cluster, is_query, LOCKSTEP_ENTITY_RELAY, 0, buffer_bytes(text), buffer_count(text));
+    buffer_clear(text);
+    buffer_append(text, rig.last->reply, rig.last->reply_bytes);
+    return code;
+}
+
+/* The command that delivers the outbox of shard 1 to shard 2. The caller frees it. */
+static char *batch_for_shard_2(void)
+{
+    OK(rig_request(0, true, LOCKSTEP_ENTITY_RELAY, 0, ".outbox 2", 9));
+    return strdup(rig_reply());
+}
+
+/* Shard 2 has the bucket of purse/1, and shard 1 has all others. */
+static void two_shards(void)
+{
+    rig_open(1);
+    rig_add(1);
+    move("purse/1", 2);
+}
+
+TEST_FIXTURE(two_shards, rig_close);
+
+/* --- owners and messages --- */
+
+TEST(a_request_for_another_shards_bucket_is_redirected_and_changes_nothing) /* SH2 */
+{
+    const char *const requests[] = {"> purse/1 pay {}", "> pad/1/7 pad {}", "? purse/1", "? .show pad/1/x",
+                                    "? .reply purse/1 5"};
+    for (size_t i = 0; i < sizeof requests / sizeof *requests; i++) {
+        ck_assert_int_eq(rig_send(0, "%s", requests[i]), LOCKSTEP_MOVED);
+        HAS(rig_reply(), "shard 2 at c1 has bucket ");
+    }
+    ck_assert_int_eq(number_at(0, ".usage", "entities"), 0);
+    ck_assert_int_eq(rig_send(1, "> purse/0 pay {}"), LOCKSTEP_MOVED);
+}
+
+TEST(a_cluster_that_is_no_shard_refuses_what_a_shard_map_has_led_to_it) /* SH2 */
+{
+    ck_assert_int_eq(rig_request(2, false, LOCKSTEP_ENTITY_ROUTED, 0, "pad/1 pad {}", 12), LOCKSTEP_FENCED);
+    OK(rig_request(1, false, LOCKSTEP_ENTITY_ROUTED, 0, "pad/1 pad {}", 12));
+}
+
+TEST(a_message_within_a_shard_is_handled_at_once_and_one_to_another_shard_waits_for_a_relay) /* SH4 */
+{
+    rig.holds_relays = true;
+    OK(PAY(0, 2, WAY_PLAIN));
+    OK(PAY(0, 1, WAY_PLAIN));
+    steps(20);
+    ck_assert_int_eq(cents_of(2), 5);
+    ck_assert_int_eq(cents_of(1), 0);
+    ck_assert_int_eq(number_at(0, ".shard", "outbox_messages"), 1);
+    rig.holds_relays = false;
+    rig_settle();
+    ck_assert_int_eq(cents_of(1), 5);
+}
+
+TEST(a_repeated_batch_is_handled_once_and_a_message_after_a_gap_is_not_handled) /* SH3 */
+{
+    rig.holds_relays = true;
+    OK(PAY(0, 1, WAY_PLAIN));
+    OK(PAY(0, 1, WAY_PLAIN));
+    char *batch = batch_for_shard_2();
+    OK(rig_send(1, "! %.*s%s", (int)strcspn(batch, "\n"), batch, strrchr(batch, '\n')));
+    ck_assert_int_eq(cents_of(1), 0);
+    for (int i = 0; i < 2; i++) OK(rig_send(1, "! %s", batch));
+    ck_assert_int_eq(cents_of(1), 10);
+    free(batch);
+}
+
+TEST(a_message_does_not_overtake_the_outbox_when_its_receiver_has_moved_here) /* SH4 */
+{
+    struct buffer text;
+    buffer_open(&text, 1 << 20);
+    rig.holds_relays = true;
+    OK(PAY(0, 1, WAY_PLAIN));
+    OK(rig_give("purse/1", 1));
+    buffer_print(&text, ".chunk %u 2 0", bucket_of_key("1", 1));
+    OK(carry(1, true, &text));
+    OK(carry(0, false, &text));
+    ck_assert_uint_eq(rig_owner("purse/1"), 0);
+    OK(PAY(0, 1, WAY_PLAIN));
+    ck_assert_int_eq(cents_of(1), 0);
+    rig.holds_relays = false;
+    rig_settle();
+    ck_assert_int_eq(cents_of(1), 10);
+    ck_assert_int_eq(rig_number("mistakes"), 0);
+    buffer_close(&text);
+}
+
+TEST(a_cycle_of_messages_between_shards_ends_in_a_dead_letter) /* SH3 */
+{
+    for (uint32_t i = 0; i < 2; i++) OK(rig_send(i, "! .limits {\"messages\":200}"));
+    OK(rig_send(0, "> purse/0 ball {}"));
+    rig_settle();
+    ck_assert_int_eq(number_at(0, ".usage", "dead_letters") + number_at(1, ".usage", "dead_letters"), 1);
+}
+
+TEST(a_message_that_breaks_the_machine_becomes_a_dead_letter_and_the_others_arrive) /* SH5 */
+{
+    rig.has_poison = true;
+    OK(PAY(0, 1, WAY_PLAIN));
+    OK(PAY(0, 1, WAY_POISON));
+    rig_settle();
+    ck_assert_int_eq(cents_of(1), 10);
+    ck_assert_int_eq(rig_number("poisons"), 0);
+    OK(rig_send(1, "? .dead-letters"));
+    HAS(rig_reply(), "broke the machine");
+    uint64_t id = strtoull(rig_reply(), NULL, 10);
+    OK(rig_route(0, 0, "! .drop %" PRIu64, id));
+    ck_assert_int_eq(number_at(1, ".usage", "dead_letters"), 0);
+}
+
+TEST(shards_whose_outboxes_fill_their_quotas_refuse_clients_and_still_deliver_to_each_other) /* SH6 */
+{
+    uint32_t made[2] = {0};
+    rig.holds_relays = true;
+    for (uint32_t i = 0; i < 2; i++) {
+        for (; made[i] < 100; made[i]++) OK(PAY(i, 1 - i, WAY_BURST));
+        OK(rig_send(i, "! .limits {\"quota\":%" PRId64 "}", number_at(i, ".usage", "bytes") * 2 / 5));
+        ck_assert_int_eq(PAY(i, 1 - i, WAY_BURST), LOCKSTEP_OVER_QUOTA);
+    }
+    rig.holds_relays = false;
+    rig_settle();
+    ck_assert_int_eq(cents_of(0), 0);
+    ck_assert_int_eq(cents_of(1), 0);
+}
+
+TEST(a_shard_far_above_its_quota_leaves_growing_messages_in_the_senders_outbox) /* SH6 */
+{
+    OK(rig_route(0, 0, "> purse/1 fill {\"count\":1000}"));
+    OK(rig_send(1, "! .limits {\"quota\":%" PRId64 "}", number_at(1, ".usage", "bytes") / 4));
+    OK(PAY(0, 1, WAY_JOB));
+    steps(300);
+    ck_assert_int_eq(number_at(0, ".shard", "outbox_messages"), 1);
+    OK(rig_send(1, "! .limits {\"quota\":1073741824}"));
+    rig_settle();
+    ck_assert_int_eq(number_at(1, ".usage", "jobs"), 1);
+}
+
+TEST(a_cycle_that_grows_until_the_shards_are_full_ends_in_dead_letters) /* SH6 */
+{
+    for (uint32_t i = 0; i < 2; i++) OK(rig_send(i, "! .limits {\"quota\":400000}"));
+    OK(rig_send(0, "> purse/0 rumour {}"));
+    rig_settle();
+    ck_assert_int_gt(number_at(0, ".usage", "dead_letters") + number_at(1, ".usage", "dead_letters"), 0);
+    OK(PAY(0, 1, WAY_PLAIN));
+}
+
+TEST(a_client_cannot_act_as_a_relay_and_a_relay_not_as_an_operator) /* SH5 */
+{
+    const char *const of_relays[] = {".deliver 2 101", ".confirm 2 101", ".import 2 101", ".settle 2 101", ".learn"};
+    const char *const of_operators[] = {".join", ".give 0 0 2", ".pause", ".unpause", ".assign 0 9 2", ".raise"};
+    for (size_t i = 0; i < sizeof of_relays / sizeof *of_relays; i++) {
+        ck_assert_int_ne(rig_send(0, "> %s", of_relays[i]), 0);
+        HAS(rig_reply(), "operator");
+    }
+    for (size_t i = 0; i < sizeof of_operators / sizeof *of_operators; i++) {
+        ck_assert_int_ne(rig_request(0, false, LOCKSTEP_ENTITY_RELAY, 0, of_operators[i], strlen(of_operators[i])), 0);
+        HAS(rig_reply(), "operator");
+    }
+    ck_assert_int_ne(rig_send(0, "? .outbox 2"), 0);
+    ck_assert_int_ne(rig_send(0, "? .chunk 0 0 0"), 0);
+    ck_assert_int_ne(rig_send(0, "? .secret"), 0);
+}
+
+/* --- moves --- */
+
+TEST(a_bucket_takes_along_its_timers_jobs_keys_replies_and_dead_letters) /* SH1 */
+{
+    char job[48], reply[64];
+    OK(PAY(0, 0, WAY_TIMER));
+    OK(PAY(0, 0, WAY_DEAD_LETTER));
+    OK(PAY(0, 0, WAY_JOB));
+    OK(rig_send(0, "> .take books {\"lease_ms\":60000}"));
+    ck_assert_int_eq(sscanf(rig_reply(), "%47s", job), 1);
+    const char *const pay = "> purse/0 pay {\"to\":1,\"cents\":1,\"way\":4,\"id\":7}";
+    rig.clusters[1].is_down = true;
+    ck_assert_int_eq(rig_route(0, 9, "%s", pay), LOCKSTEP_PENDING);
+    snprintf(reply, sizeof reply, "%.60s", rig_reply());
+    rig.clusters[1].is_down = false;
+
+    move("purse/0", 2);
+    ck_assert_int_eq(number_at(0, ".usage", "entities") + rig_number("jobs") + rig_number("dead_letters"), 0);
+    ck_assert_int_eq(number_at(1, ".usage", "dead_letters"), 1);
+    OK(rig_send(1, "> .take books {}"));
+    ck_assert_str_eq(rig_reply(), "");
+    OK(rig_route(0, 0, "> .done %s booked {\"cents\":5}", job));
+    (void)rig_route(0, 9, "%s", pay);
+    OK(rig_route(0, 0, "? %s", reply));
+    ck_assert_int_eq(rig_number("id"), 7);
+    steps(50);
+    ck_assert_int_eq(cents_of(0), -1);
+}
+
+TEST(a_repeated_key_names_a_place_in_the_log_of_its_new_shard) /* SH1 */
+{
+    const char text[] = "pad/0 pad {}";
+    const struct lockstep_command command = {
+        .session = UINT64_C(1) << 63, .seq = 9, .payload = (const void *)text, .payload_bytes = strlen(text)};
+    struct entities_answer first;
+    rig.clusters[0].machine.position = rig.clusters[0].twin.position = 100000;
+    OK(rig_route(0, 9, "> %s", text));
+    move("pad/0", 2);
+    ck_assert_int_eq(entities_recall_key(rig.clusters[1].machine.machine, &command, &first), ENTITIES_KEY_REPEATED);
+    ck_assert_uint_le(first.index, rig.clusters[1].machine.position);
+}
+
+TEST(a_given_bucket_takes_no_turn_and_time_does_not_fall_at_its_receiver) /* SH7 */
+{
+    rig.clusters[0].skew_ns = 100 * (int64_t)RIG_MS;
+    OK(PAY(0, 0, WAY_TIMER));
+    rig.holds_relays = true;
+    OK(rig_give("purse/0", 2));
+    ck_assert_int_eq(PAY(0, 0, WAY_PLAIN), LOCKSTEP_MOVED);
+    rig.holds_relays = false;
+    rig_settle();
+    OK(PAY(0, 0, WAY_PLAIN));
+    steps(200);
+    ck_assert_int_eq(cents_of(0), 0);
+    ck_assert_int_eq(rig_number("mistakes"), 0);
+}
+
+static void check_declined(const char *reason)
+{
+    rig_settle();
+    OK(rig_send(1, "? .buckets %u", bucket_of_key("0", 1)));
+    HAS(rig_reply(), reason);
+    ck_assert_uint_eq(rig_owner("purse/0"), 0);
+    ck_assert_int_eq(number_at(0, ".usage", "entities"), 3001);
+    ck_assert_int_eq(number_at(1, ".usage", "entities"), 0);
+}
+
+TEST_LOOP(a_declined_bucket_is_whole_at_its_giver_again, 0, 3) /* SH7 */
+{
+    static const char *const reasons[] = {"version", "quota", "clock"};
+    OK(rig_send(0, "> purse/0 fill {\"count\":3000}"));
+    if (_i == 0) ck_assert(rig_upgrade(1, 1));
+    if (_i == 1) OK(rig_send(1, "! .limits {\"quota\":100000}"));
+    if (_i == 2) rig.clusters[0].skew_ns = (int64_t)LOCKSTEP_SECONDS(6);
+    OK(rig_give("purse/0", 2));
+    check_declined(reasons[_i]);
+    if (_i != 1) FAILS(group_rebalance(rig_group()), reasons[_i]);
+}
+
+TEST(a_bucket_with_a_changed_byte_is_declined) /* SH7 */
+{
+    struct buffer text;
+    buffer_open(&text, 1 << 20);
+    OK(rig_send(0, "> purse/0 fill {\"count\":3000}"));
+    rig.holds_relays = true;
+    OK(rig_give("purse/0", 2));
+    steps(10);
+    buffer_print(&text, ".chunk %u 1 0", bucket_of_key("0", 1));
+    OK(carry(0, true, &text));
+    ((uint8_t *)memmem(text.memory, buffer_count(&text), "0/1234", 6))[5] = 'x';
+    OK(carry(1, false, &text));
+    rig.holds_relays = false;
+    check_declined("corrupt");
+    buffer_close(&text);
+}
+
+static int32_t pad_in_epoch(uint32_t cluster, uint64_t epoch)
+{
+    return rig_request(cluster, false, LOCKSTEP_ENTITY_IN_EPOCH + epoch, 0, "pad/0 pad {}", 12);
+}
+
+TEST(a_request_that_names_an_epoch_stays_refused_when_its_bucket_comes_back) /* SH8 */
+{
+    OK(pad_in_epoch(0, 0));
+    ck_assert_int_eq(pad_in_epoch(2, 0), LOCKSTEP_FENCED);
+    move("pad/0", 2);
+    move("pad/0", 1);
+    ck_assert_int_eq(pad_in_epoch(0, 0), LOCKSTEP_MOVED);
+    HAS(rig_reply(), "shard 1 at c0 has bucket ");
+    ck_assert_str_eq(strstr(rig_reply(), "in epoch"), "in epoch 2");
+    OK(pad_in_epoch(0, 2));
+}
+
+TEST(an_old_offer_does_not_bring_a_bucket_back) /* SH7 */
+{
+    struct buffer text;
+    buffer_open(&text, 1 << 20);
+    OK(PAY(0, 2, WAY_PLAIN));
+    OK(rig_give("purse/0", 2));
+    buffer_print(&text, ".chunk %u 1 0", bucket_of_key("0", 1));
+    OK(carry(0, true, &text));
+    rig_settle();
+    move("purse/0", 1);
+    OK(carry(1, false, &text));
+    steps(10);
+    ck_assert_int_eq(rig_send(1, "? purse/0"), LOCKSTEP_MOVED);
+    ck_assert_int_eq(cents_of(0), -5);
+    buffer_close(&text);
+}
+
+TEST(a_bucket_that_moves_while_a_page_is_gathered_is_listed_once) /* SH11 */
+{
+    struct redirect redirect;
+    OK(rig_send(0, "> pad/0 pad {}"));
+    ck_assert_int_eq(rig_send(0, "? .list pad {\"by\":\"n\"}"), LOCKSTEP_MOVED);
+    ck_assert(redirect_read(LOCKSTEP_MOVED, rig.last->reply, rig.last->reply_bytes, &redirect));
+    char *query = strndup(redirect.query, redirect.query_bytes);
+    move("pad/0", 2);
+    OK(rig_send(1, "? %s", query));
+    ck_assert_str_eq(rig_reply(), "pad/0 open running 0 {\"count\":0,\"n\":0}\n{\"next\":\"\"}");
+    free(query);
+}
+
+TEST(a_list_works_while_only_some_shards_have_an_index) /* SH11 */
+{
+    ck_assert(rig_upgrade(1, 2));
+    OK(rig_route(0, 0, "? .list pad"));
+    HAS(rig_reply(), "{\"next\":\"01"); /* the cursor of a scan */
+}
+
+TEST(an_upgrade_to_other_records_waits_for_the_end_of_a_move) /* SH7 */
+{
+    OK(PAY(0, 2, WAY_PLAIN));
+    OK(rig_give("purse/0", 2));
+    ck_assert(!rig_upgrade(0, 2));
+    HAS(rig_reply(), "upgrade after the move");
+    rig_settle();
+    ck_assert(rig_upgrade(0, 2) && rig_upgrade(1, 2));
+    move("purse/0", 1);
+    ck_assert_int_eq(cents_of(0), -5);
+}
+
+static char events[512];
+
+static void note_event(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,
+                       size_t count)
+{
+    (void)replies;
+    if (*(const char *)name != '.')
+        snprintf(events, sizeof events, "%.*s %.*s", (int)name_bytes, (const char *)name, (int)count,
+                 (const char *)bytes);
+}
+
+TEST(a_move_makes_no_event_and_later_events_name_the_epoch) /* SH12 */
+{
+    OK(rig_send(0, "> pad/0 pad {\"n\":1}"));
+    rig.clusters[1].machine.replies.event = note_event;
+    events[0] = 0;
+    move("pad/0", 2);
+    ck_assert_str_eq(events, "");
+    OK(rig_send(1, "> pad/0 pad {\"n\":2}"));
+    HAS(events, " running 0 1 {");
+}
+
+/* --- the operator --- */
+
+TEST(only_an_empty_cluster_of_no_other_application_is_added)
+{
+    uint32_t number;
+    OK(rig_send(2, "> pad/1 pad {}"));
+    FAILS(group_add(rig_group(), "c0", "c2", &number), "only an empty cluster");
+    struct group *other = rig_group();
+    memset(&other->map, 0, sizeof other->map);
+    ck_assert_int_eq(group_read(other, "c2"), 0);
+    FAILS(group_add(other, "c2", "c2", &number), "the same cluster");
+    ck_assert_int_eq(group_add(other, "c2", "c3", &number), 0);
+    FAILS(group_add(rig_group(), "c0", "c3", &number), "another application");
+    ck_assert_int_eq(number_at(0, ".shard", "shards"), 2);
+}
+
+TEST(a_new_shard_gets_the_limits_and_the_retries_of_queues)
+{
+    OK(rig_send(0, "! .configure books {\"attempts\":3}"));
+    OK(rig_send(0, "! .limits {\"turns\":77}"));
+    rig_add(2);
+    ck_assert_int_eq(number_at(2, ".queue books", "attempts"), 3);
+    ck_assert_int_eq(number_at(2, ".usage", "turns"), 77);
+}
+
+TEST(shards_get_equal_shares_and_a_removed_shard_only_redirects)
+{
+    rig_add(2);
+    for (uint32_t purse = 0; purse < PURSES; purse++) OK(PAY(purse, 0, WAY_PLAIN));
+    ck_assert_int_eq(group_rebalance(rig_group()), 0);
+    for (uint32_t i = 0; i < 3; i++) ck_assert_int_eq(number_at(i, ".shard", "buckets"), 341 + (i == 0));
+    ck_assert_int_eq(group_remove(rig_group(), 1), 0);
+    rig_settle();
+    ck_assert_int_eq(number_at(0, ".usage", "entities"), 0);
+    ck_assert_int_eq(cents_of(0), 5 * (PURSES - 1));
+    rig_add(3);
+    rig.clusters[3].is_down = true; /* a lost shard without buckets */
+    ck_assert_int_eq(group_remove(rig_group(), 4), 0);
+    ck_assert_int_eq(group_remove(rig_group(), 2), 0);
+    FAILS(group_remove(rig_group(), 3), "the last one");
+    ck_assert_int_eq(number_at(2, ".shard", "buckets"), BUCKETS);
+}
+
+TEST(a_lost_shard_with_buckets_is_given_up_only_by_a_rejoin_and_then_fences_itself)
+{
+    rig.clusters[1].is_down = true;
+    FAILS(group_remove(rig_group(), 2), "start or restore shard 2");
+    OK(PAY(0, 1, WAY_PLAIN));
+    ck_assert_int_eq(group_rejoin(rig_group()), LOCKSTEP_ECLOSED);
+    HAS(rig.differences, "shard 2 does not answer, and is given up");
+    rig.accepts_differences = true;
+    ck_assert_int_eq(group_rejoin(rig_group()), 0);
+    rig_settle();
+    ck_assert_int_eq(cents_of(1), 5);
+    rig.clusters[1].is_down = false;
+    steps(3000);
+    ck_assert_int_eq(rig_send(1, "? purse/1"), LOCKSTEP_FENCED);
+}
+
+TEST(during_a_pause_clients_go_on_and_nothing_passes_between_shards) /* SH10 */
+{
+    OK(PAY(0, 1, WAY_PLAIN));
+    char *batch = batch_for_shard_2();
+    ck_assert_int_eq(group_pause(rig_group()), 0);
+    OK(PAY(0, 1, WAY_PLAIN));
+    ck_assert_int_eq(rig_send(1, "! %s", batch), LOCKSTEP_FENCED);
+    ck_assert_int_eq(rig_give("purse/0", 2), LOCKSTEP_FENCED);
+    steps(100);
+    ck_assert_int_eq(cents_of(1), 0);
+    ck_assert_int_eq(group_resume(rig_group()), 0);
+    rig_settle();
+    ck_assert_int_eq(cents_of(1), 10);
+    free(batch);
+}
+
+/* --- restores --- */
+
+TEST(a_restored_shard_does_nothing_until_it_has_rejoined) /* SH9 */
+{
+    OK(PAY(1, 1, WAY_TIMER));
+    OK(PAY(1, 1, WAY_JOB));
+    OK(PAY(1, 0, WAY_PLAIN));
+    backup_restore(1, backup_take(1));
+    steps(200);
+    ck_assert_int_eq(PAY(1, 1, WAY_PLAIN), LOCKSTEP_FENCED);
+    ck_assert_int_eq(rig_send(1, "? purse/1"), LOCKSTEP_FENCED);
+    ck_assert_int_eq(rig_send(1, "> .take books {}"), LOCKSTEP_FENCED);
+    ck_assert_int_eq(number_at(1, ".usage", "entities"), 2); /* the escrow's timer has not run */
+    ck_assert_int_eq(cents_of(0), 0);
+    FAILS(group_resume(rig_group()), "rejoin");
+    ck_assert_int_eq(group_rejoin(rig_group()), 0);
+    ck_assert_str_eq(rig.differences, "");
+    rig_settle();
+    ck_assert_int_eq(cents_of(0), 5);
+}
+
+TEST(after_a_rejoin_the_commands_of_the_old_cluster_are_refused) /* SH9 */
+{
+    struct backup backup = backup_take(0);
+    OK(PAY(0, 1, WAY_PLAIN));
+    char *batch = batch_for_shard_2();
+    backup_restore(0, backup);
+    ck_assert_int_eq(group_rejoin(rig_group()), 0);
+    ck_assert_int_eq(rig_send(1, "! %s", batch), LOCKSTEP_FENCED);
+    ck_assert_int_eq(cents_of(1), 0);
+    free(batch);
+}
+
+TEST(a_map_from_before_a_rejoin_leads_no_message_astray) /* SH9 */
+{
+    struct backup backups[] = {backup_take(0), backup_take(1)};
+    move("purse/2", 2);
+    OK(rig_send(0, "? .shards"));
+    char *map = strdup(rig_reply());
+    for (uint32_t i = 0; i < 2; i++) backup_restore(i, backups[i]);
+    ck_assert_int_eq(group_rejoin(rig_group()), 0);
+    OK(rig_send(1, "! .learn\n%s", map));
+    OK(PAY(1, 2, WAY_PLAIN));
+    steps(100);
+    ck_assert_int_eq(cents_of(2), 5);
+    free(map);
+}
+
+TEST(a_copy_of_running_shards_cannot_act_on_them) /* SH9 */
+{
+    struct backup backups[] = {backup_take(0), backup_take(1)};
+    for (uint32_t i = 0; i < 2; i++) backup_restore(2 + i, backups[i]);
+    const char *const failures[] = {"is a copy of shard 1", "the original of shard 1 still runs"};
+    for (uint32_t named = 0; named <= 2; named++) {
+        struct group *group = rig_group();
+        memset(&group->map, 0, sizeof group->map);
+        ck_assert_int_eq(group_read(group, "c2"), 0);
+        for (uint32_t i = 0; i < named; i++) ck_assert_int_eq(group_locate(group, i == 0 ? "c2" : "c3"), 0);
+        if (named < 2) FAILS(group_rejoin(group), failures[named]);
+        if (named == 2) ck_assert_int_eq(group_rejoin(group), 0);
+    }
+    OK(rig_send(2, "> purse/0 pay {\"to\":1,\"cents\":7}"));
+    OK(PAY(0, 1, WAY_PLAIN));
+    rig_settle();
+    ck_assert_int_eq(cents_of(1), 5);
+    OK(rig_send(3, "? purse/1"));
+    ck_assert_int_eq(rig_number("cents"), 7);
+}
+
+TEST(a_rejoin_shows_lost_and_forgotten_messages_and_then_messages_flow_again) /* SH9 */
+{
+    struct backup backup = backup_take(1);
+    OK(PAY(0, 1, WAY_BURST));
+    OK(PAY(1, 0, WAY_PLAIN));
+    rig_settle();
+    backup_restore(1, backup);
+    ck_assert_int_eq(group_rejoin(rig_group()), LOCKSTEP_ECLOSED);
+    HAS(rig.differences, "shard 2 has lost 10 messages");
+    HAS(rig.differences, "shard 2 has forgotten 1 message");
+    ck_assert_int_eq(PAY(1, 0, WAY_PLAIN), LOCKSTEP_FENCED);
+    rig.accepts_differences = true;
+    ck_assert_int_eq(group_rejoin(rig_group()), 0);
+    OK(PAY(0, 1, WAY_PLAIN));
+    OK(PAY(1, 0, WAY_BURST));
+    rig_settle();
+    ck_assert_int_eq(cents_of(0), -50 + 5 - 5 + 50);
+    ck_assert_int_eq(cents_of(1), 5 - 50);
+}
+
+TEST(a_rejoin_keeps_the_newest_copy_of_a_bucket_and_shows_a_lost_bucket) /* SH9 */
+{
+    char lost[64];
+    OK(PAY(1, 1, WAY_JOB));
+    struct backup backup = backup_take(1);
+    move("purse/1", 1);
+    OK(PAY(1, 2, WAY_PLAIN));
+    move("purse/2", 2);
+    backup_restore(1, backup);
+    rig.accepts_differences = true;
+    ck_assert_int_eq(group_rejoin(rig_group()), 0);
+    snprintf(lost, sizeof lost, "bucket %u is lost, and begins empty at shard 2\n", bucket_of_key("2", 1));
+    ck_assert_str_eq(rig.differences, lost);
+    ck_assert_int_eq(cents_of(1), -10);
+    ck_assert_int_eq(cents_of(2), 0);
+    ck_assert_int_eq(number_at(1, ".usage", "entities") + rig_number("jobs"), 0);
+}
+
+/* --- bad input --- */
+
+/* Real commands of relays, with changed bytes. The rig checks that both replicas agree. */
+static void send_a_garbled_command(void)
+{
+    static const char *const words[] = {"0",  "1", "2",  "1023", "1024", "4294967295", "18446744073709551615",
+                                        "\n", " ", "\t", "-"};
+    const struct rig_packet *old = &rig.old_packets[random_below(&rig.random, RIG_OLD_PACKETS)];
+    for (unsigned i = 0; i < rig.packet_count; i++)
+        if (!rig.packets[i].is_query) old = &rig.packets[i];
+    if (old->text == NULL) return;
+    const size_t at = random_below(&rig.random, old->bytes), cut = random_below(&rig.random, 3);
+    const char *word = words[random_below(&rig.random, sizeof words / sizeof *words)];
+    struct buffer text;
+    buffer_open(&text, 1 << 20);
+    buffer_append(&text, old->text, at);
+    if (random_chance(&rig.random, 1, 2))
+        buffer_print(&text, "%s", word);
+    else
+        buffer_append(&text, &(uint64_t){random_u64(&rig.random)}, cut);
+    if (at + cut < old->bytes) buffer_append(&text, old->text + at + cut, old->bytes - at - cut);
+    (void)carry(old->cluster, false, &text);
+    buffer_close(&text);
+}
+
+TEST(a_page_so_far_that_is_too_large_is_refused) /* SH11 */
+{
+    char covered[BUCKETS / 4 + 1] = "";
+    memset(covered, '0', BUCKETS / 4);
+    covered[bucket_of_key("1", 1) / 8 * 2] = covered[bucket_of_key("1", 1) / 8 * 2 + 1] = 'f';
+    OK(rig_send(0, "> purse/0 fill {\"count\":1000}"));
+    ck_assert_int_eq(
+        rig_send(0, "? .list pad {\"by\":\"n\",\"count\":2000}%c%s -\nfe %*d", GATHER_MARK, covered, 255 << 10, 0),
+        LOCKSTEP_BAD_SIZE);
+}
+
+TEST(garbled_commands_break_no_machine_and_no_snapshot)
+{
+    char address[16];
+    for (uint64_t seed = unit_seed(1), end = seed + unit_rounds(20); seed < end; seed++) {
+        rig_close();
+        two_shards();
+        random_seed(&rig.random, seed);
+        rig.on_step = send_a_garbled_command;
+        for (unsigned i = 0; i < 400; i++) {
+            const uint32_t purse = (uint32_t)random_below(&rig.random, PURSES);
+            snprintf(address, sizeof address, "purse/%u", purse);
+            (void)PAY(purse, i % PURSES, i % WAYS);
+            if (i % 5 == 0) (void)rig_give(address, 1 + i % 2);
+            if (i % 100 == 99) rig_restore_twin(i / 100 % 2);
+            rig_step();
+        }
+    }
+}

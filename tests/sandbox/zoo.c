@@ -1,5 +1,0 @@
-/* SPDX-License-Identifier: Apache-2.0 */
-/* zoo.c - version 0 of the entities of tests/entities, as a plugin. */
-#include "tests/entities/zoo.c"
-
-LOCKSTEP_ENTITIES("zoo", "0", &cat, &dog, &fox, &cub, &box, &owl, &nest);

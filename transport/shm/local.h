@@ -1,0 +1,31 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* local.h - lets followers on the same host read the leader's ring through shared memory. Thread: loop.
+ * This transport is a filter on top of another transport (`inner`), which carries all messages that shared memory
+ * cannot. Raft sees the same messages as over a network, where messages may also be lost, late or repeated. */
+#ifndef LOCKSTEP_TRANSPORT_SHM_LOCAL_H
+#define LOCKSTEP_TRANSPORT_SHM_LOCAL_H
+
+#include "transport/shm/local_link.h"
+#include "transport/transport.h"
+
+enum { LOCAL_LOOK_MS = 50, LOCAL_RETRY_MS = 1000 };
+enum { LOCAL_SPARE_NS = 2000000 }; /* S9: a follower that the leader can spare is woken at most this often */
+
+struct local_options {
+    struct transport_owner owner;         /* the same as the inner transport's */
+    struct transport *inner;              /* closed with this transport */
+    struct local_link *link;              /* closed with this transport */
+    struct transport_handshake handshake; /* the same as the inner transport's */
+    unsigned self;
+    uint64_t spin_ns;   /* how long to poll the shared memory before sleeping; 0 = not at all */
+    bool inner_has_tls; /* P4: memory is shared with a peer only while the inner transport is connected */
+    /* Receives a line for people when something is worth knowing. */
+    void *report_context;
+    void (*report)(void *context, const char *text);
+};
+
+/* Allocates a buffer for an entry, and later a mapping of the ring of each peer that is followed. ENOMEM: inner and
+ * link still belong to the caller. */
+int local_open(const struct local_options *options, struct transport **ret);
+
+#endif

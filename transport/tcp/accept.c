@@ -1,0 +1,205 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* accept.c - accepted connections, on which this node receives. Thread: loop.
+ *
+ *   UNIDENTIFIED -> IN                [unidentified_greet: the owner accepts the handshake; replaces the peer's IN]
+ *   UNIDENTIFIED -> SUCCESSOR -> IN   [unidentified_renew, then in_hand_over: continues the stream of the peer's IN]
+ *   any -> CLOSING                    [refused, slow, displaced; end, error, bad message, invalid certificate] */
+#include <arpa/inet.h>
+#include <errno.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/assert.h"
+#include "base/little.h"
+#include "base/text.h"
+#include "lockstep/errors.h"
+#include "transport/tcp/internal.h"
+
+enum { READ_BYTES_MAX = 1 << 20 }; /* from a peer in an iteration, so that all peers get their turn */
+
+/* --- receiving --- */
+
+void tcp_in_lost(struct peer *peer)
+{
+    if (peer->in == NULL) return;
+    tcp_connection_close(&peer->in);
+    tcp_connection_close(&peer->successor);
+    peer->status.connected_in = false;
+    tcp_wake(peer->tcp);
+}
+
+/* The peer has closed the accepted connection, or the connection has failed. */
+static void in_hung_up(struct peer *peer)
+{
+    peer->hung_up = true;
+    tcp_in_lost(peer);
+}
+
+/* P5: continue with the successor, once the old connection has delivered every byte. */
+static void in_hand_over(struct peer *peer)
+{
+    struct connection *successor = peer->successor;
+    if (successor == NULL || successor->filled < RENEWAL_COUNT_BYTES) return;
+    if (peer->in->stream_bytes != little_get64(successor->greeting)) return;
+    tcp_connection_close(&peer->in);
+    peer->in = successor;
+    peer->successor = NULL;
+    successor->state = CONNECTION_IN;
+    tcp_connection_poll(successor, UV_READABLE);
+}
+
+void tcp_successor_event(struct peer *peer, bool failed)
+{
+    struct connection *c = peer->successor;
+    ssize_t got = tcp_connection_read(c, c->greeting + c->filled, RENEWAL_COUNT_BYTES - c->filled);
+    if (got < 0 || failed) {
+        tcp_connection_close(&peer->successor);
+        return;
+    }
+    c->filled += (size_t)got;
+    tcp_connection_poll(c, c->filled < RENEWAL_COUNT_BYTES ? UV_READABLE : 0);
+    in_hand_over(peer);
+}
+
+void tcp_in_event(struct peer *peer, bool failed)
+{
+    struct connection *c = peer->in;
+    size_t capacity;
+    uint8_t *at = receive_space(&peer->receive, &capacity);
+    ssize_t got = capacity > 0 ? tcp_connection_read(c, at, MIN(capacity, (size_t)READ_BYTES_MAX)) : 0;
+    if (got > 0) {
+        receive_filled(&peer->receive, (size_t)got);
+        c->stream_bytes += (uint64_t)got;
+        peer->status.received_bytes += (uint64_t)got;
+        tcp_wake(peer->tcp);
+    }
+    if (got == LOCKSTEP_EHANDSHAKE)
+        tcp_complain(peer->tcp, &peer->tcp->about_peers, "connection from %s lost: %s", peer->name,
+                     tls_socket_error(&c->socket, EPROTO));
+    if (got < 0 || failed) {
+        in_hung_up(peer);
+        return;
+    }
+    tcp_connection_poll(c, capacity > 0 ? UV_READABLE : 0); /* a full buffer waits until messages are consumed */
+    in_hand_over(peer);
+}
+
+void tcp_in_check_certificates(struct peer *peer)
+{
+    struct connection *c = peer->in;
+    char why[TLS_WHY_BYTES_MAX];
+    if (c == NULL || c->socket.tls == NULL) return;
+    if (tcp_connection_is_distrusted(c, why))
+        in_hung_up(peer);
+    else if (!c->renewal_requested && tls_is_old(c->socket.tls, peer->tcp->tls->context))
+        c->renewal_requested = tcp_connection_say(c, &(uint8_t){RENEWAL_REQUEST}, 1);
+}
+
+/* --- the peer handshake --- */
+
+/* P6: tell the log and the audit why an unidentified connection could not prove a name, or is no member. */
+static void unidentified_report(struct connection *c, const char *why)
+{
+    struct tcp *tcp = c->tcp;
+    char host[INET6_ADDRSTRLEN];
+    if (IN6_IS_ADDR_V4MAPPED(&c->host))
+        (void)inet_ntop(AF_INET, &c->host.s6_addr32[3], host, sizeof host);
+    else
+        (void)inet_ntop(AF_INET6, &c->host, host, sizeof host);
+    tcp_complain(tcp, &tcp->about_unidentified, "peer connection from %s failed: %s", host, why);
+    if (tcp->reporter.audit != NULL) tcp->reporter.audit(tcp->reporter.context, host, why);
+}
+
+/* Send the reply. False: the reply is a refusal or cannot be sent, and the connection is closed. */
+static bool unidentified_answer(struct connection *c, struct peer_handshake_reply *reply)
+{
+    uint8_t message[REPLY_MESSAGE_BYTES];
+    reply->accepted = reply->code == 0;
+    peer_handshake_reply_write(reply, message + PEER_HEADER_BYTES);
+    peer_header_seal(message, MESSAGE_HANDSHAKE_REPLY, 0, PEER_HANDSHAKE_REPLY_BYTES, 0, 0);
+    if (tcp_connection_say(c, message, sizeof message) && reply->accepted) return true;
+    tcp_unidentified_refuse(c);
+    return false;
+}
+
+static void in_begin(struct peer *peer, struct connection *c, const struct transport_handshake *handshake)
+{
+    struct tcp *tcp = peer->tcp;
+    lk_assert(peer->number != tcp->self);
+    lk_assert(peer->name[0] != 0); /* the owner accepts only peers with a number */
+    tcp_in_lost(peer);             /* the newer connection belongs to the running process */
+    tcp_unidentified_admit(c, peer, CONNECTION_IN);
+    peer->in = c;
+    peer->hung_up = false;
+    receive_reset(&peer->receive);
+    peer->status.connected_in = true;
+    if (tcp->owner.connected != NULL) tcp->owner.connected(tcp->owner.context, peer->number);
+    peer->status.member_id = peer->in_member = handshake->member_id;
+    peer->status.boot = peer->in_boot = handshake->boot;
+    peer->status.received_bytes += HANDSHAKE_MESSAGE_BYTES;
+    if (peer->out == NULL && peer->attempt == NULL) tcp_dial_soon(peer); /* the peer is alive */
+    tcp_wake(tcp);
+}
+
+static void unidentified_greet(struct connection *c, const struct transport_handshake *handshake)
+{
+    struct tcp *tcp = c->tcp;
+    struct peer_handshake_reply reply = {0}; /* I1: a refusal gives the reason, but not this node's handshake */
+    unsigned number = RAFT_MEMBERS_MAX;
+    reply.code = tcp->owner.handshake_check(tcp->owner.context, &number, handshake, reply.reason);
+    if (reply.code == 0) reply.handshake = tcp->handshake;
+    bool is_no_member = reply.code == LOCKSTEP_EDENIED || reply.code == LOCKSTEP_EGONE;
+    if (is_no_member && c->socket.tls != NULL) unidentified_report(c, reply.reason); /* P7 */
+    if (handshake->cluster_id == 0) reply.handshake.cluster_id = 0; /* I1: only a dialler that names the id learns it */
+    if (tcp->owner.peer_known != NULL) tcp->owner.peer_known(tcp->owner.context, handshake, &reply.known);
+    if (!unidentified_answer(c, &reply)) return;
+    lk_assert(number < RAFT_MEMBERS_MAX);
+    in_begin(&tcp->peers[number], c, handshake);
+}
+
+/* P5: only the process that sends on a connection may renew that connection. The owner has judged the process already. */
+static void unidentified_renew(struct connection *c, const struct transport_handshake *handshake)
+{
+    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
+        struct peer *peer = &c->tcp->peers[i];
+        if (peer->in == NULL || strcmp(peer->name, handshake->name) != 0) continue;
+        if (peer->in_member != handshake->member_id || peer->in_boot != handshake->boot) continue;
+        if (!unidentified_answer(c, &(struct peer_handshake_reply){0})) return;
+        tcp_connection_close(&peer->successor);
+        tcp_unidentified_admit(c, peer, CONNECTION_SUCCESSOR);
+        peer->successor = c;
+        return;
+    }
+    struct peer_handshake_reply reply = {.code = LOCKSTEP_EUNAVAILABLE, .reason = "the old connection has ended"};
+    (void)unidentified_answer(c, &reply);
+}
+
+static void unidentified_refuse_name(struct connection *c, const struct transport_handshake *handshake)
+{
+    struct peer_handshake_reply reply = {.code = LOCKSTEP_EHANDSHAKE};
+    text_append(reply.reason, sizeof reply.reason,
+                "the handshake names %s, but the certificate is of node %s; each node needs its own certificate",
+                handshake->name, tls_other(c->socket.tls)->name);
+    unidentified_report(c, reply.reason);
+    (void)unidentified_answer(c, &reply);
+}
+
+void tcp_unidentified_read(struct connection *c)
+{
+    struct transport_handshake handshake;
+    uint16_t type;
+    /* P1: TLS delivers no byte before the certificate has proven to be of a node of this cluster. */
+    int rc = tcp_greeting_read(c, HANDSHAKE_MESSAGE_BYTES, &type);
+    struct tls *tls = c->socket.tls;
+    if (rc == 0) return;
+    if (rc == LOCKSTEP_EHANDSHAKE) unidentified_report(c, tls_socket_error(&c->socket, EPROTO));
+    bool is_handshake = rc == 1 && (type == MESSAGE_HANDSHAKE || (type == RENEWAL_HANDSHAKE && tls != NULL));
+    if (!is_handshake || peer_handshake_read(c->greeting + PEER_HEADER_BYTES, PEER_HANDSHAKE_BYTES, &handshake) != 0)
+        tcp_unidentified_refuse(c);
+    else if (tls != NULL && strcmp(handshake.name, tls_other(tls)->name) != 0)
+        unidentified_refuse_name(c, &handshake);
+    else if (type == RENEWAL_HANDSHAKE)
+        unidentified_renew(c, &handshake);
+    else
+        unidentified_greet(c, &handshake);
+}

@@ -1,0 +1,410 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* dial.c - dialled connections, on which this node sends. Thread: loop.
+ *
+ *   (resolving a host name) -> CONNECTING -> HANDSHAKING (only with TLS) -> GREETING -> OUT -> RETIRED (after a renewal)
+ *
+ * A connection before OUT is an attempt. After a failed attempt or a lost connection, the peer is dialled again. */
+#include <arpa/inet.h>
+#include <errno.h>
+#include <netdb.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/assert.h"
+#include "base/dial.h"
+#include "base/little.h"
+#include "lockstep/errors.h"
+#include "transport/tcp/internal.h"
+
+enum {
+    CONNECT_MS =
+        1000, /* from connect() to the accepted peer handshake; a finished TLS handshake starts this time again */
+    BACKOFF_MS_MAX = 1000,
+    IOV_MAX_A_WRITE = 64,
+};
+
+/* --- failures --- */
+
+/* Choose the time of the next attempt. The back-off counts from the start of the previous attempt, so that an
+ * unreachable peer is tried once a second, however long an attempt takes to fail. Jitter of up to half the back-off
+ * keeps nodes from dialling each other at the same moment. */
+static void peer_retry_later(struct peer *peer)
+{
+    struct tcp *tcp = peer->tcp;
+    peer->retry_ms = peer->dialled_ms + random_between(&tcp->jitter, peer->backoff_ms / 2, peer->backoff_ms);
+    if (peer->retry_ms <= uv_now(tcp->loop)) peer->retry_ms = uv_now(tcp->loop) + 1;
+    peer->backoff_ms = peer->backoff_ms * 2 > BACKOFF_MS_MAX ? BACKOFF_MS_MAX : peer->backoff_ms * 2;
+    tcp_timer_arm(tcp);
+}
+
+void tcp_dial_soon(struct peer *peer)
+{
+    peer->backoff_ms = BACKOFF_MS_MIN;
+    peer->retry_ms = uv_now(peer->tcp->loop);
+    tcp_timer_arm(peer->tcp);
+}
+
+__attribute__((format(printf, 2, 3))) static void attempt_fail(struct peer *peer, const char *format, ...)
+{
+    char *reason = peer->status.reason;
+    size_t at = (size_t)(stpcpy(reason, peer->out != NULL ? "old certificates stay in use: " : "") - reason);
+    va_list arguments;
+    va_start(arguments, format);
+    (void)vsnprintf(reason + at, sizeof peer->status.reason - at, format, arguments);
+    va_end(arguments);
+    tcp_connection_close(&peer->attempt);
+    peer_retry_later(peer);
+}
+
+static void attempt_fail_tls(struct peer *peer)
+{
+    struct tcp *tcp = peer->tcp;
+    const struct tls_socket *socket = &peer->attempt->socket;
+    const char *why = tls_socket_error(socket, EPROTO);
+    /* P2: only an answer in plain text leads to plain text, never a bad certificate. */
+    peer->plain_next =
+        peer->out == NULL && socket->tls != NULL && tls_met_plain(socket->tls) && tcp->tls->peers == TLS_PREFER;
+    if (peer->plain_next) {
+        tcp_complain(tcp, &tcp->about_peers, "%s has no [tls], and is dialled in plain text", peer->name);
+    } else {
+        tcp_complain(tcp, &tcp->about_peers, "connection to %s at %s failed: %s", peer->name, peer->address, why);
+        peer->status.refuses = LOCKSTEP_EHANDSHAKE;
+        tcp_wake(tcp);
+    }
+    attempt_fail(peer, "%s", why);
+}
+
+/* error  of tcp_greeting_read() */
+static void attempt_fail_with(struct peer *peer, int error)
+{
+    if (error == LOCKSTEP_EHANDSHAKE) {
+        attempt_fail_tls(peer);
+    } else if (error == LOCKSTEP_ECLOSED || error == LOCKSTEP_EIO) {
+        attempt_fail(peer, "%s closed the connection without an answer", peer->address);
+    } else {
+        peer->tcp->refused++;
+        attempt_fail(peer, "%s does not speak lockstep's peer protocol", peer->address);
+    }
+}
+
+void tcp_out_lost(struct peer *peer, const char *format, ...)
+{
+    struct tcp *tcp = peer->tcp;
+    if (peer->out == NULL && peer->attempt == NULL) return;
+    va_list arguments;
+    va_start(arguments, format);
+    (void)vsnprintf(peer->status.reason, sizeof peer->status.reason, format, arguments);
+    va_end(arguments);
+    tcp_connection_close(&peer->attempt);
+    tcp_connection_close(&peer->out);
+    tcp_connection_close(&peer->retired);
+    if (!sendq_empty(peer->queue)) sendq_clear(peer->queue, tcp->owner.ring(tcp->owner.context));
+    if (peer->status.connected_out) tcp_wake(tcp);
+    peer->status.connected_out = peer->renewal_due = false;
+    peer_retry_later(peer);
+}
+
+/* A socket call has failed with errno. */
+static void out_broke(struct peer *peer)
+{
+    tcp_out_lost(peer, "connection to %s lost: %s", peer->address, tls_socket_error(&peer->out->socket, errno));
+}
+
+/* --- dialling --- */
+
+static void peer_connect(struct peer *peer, const struct sockaddr *address, socklen_t bytes)
+{
+    int fd = socket(address->sa_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
+    if (fd < 0) {
+        attempt_fail(peer, "no socket: %s", strerror(errno));
+        return;
+    }
+    tcp_socket_tune(fd);
+    peer->host = tcp_host_of(address);
+    if (dial_begin(fd, address, bytes) != 0) {
+        attempt_fail(peer, "cannot connect to %s: %s", peer->address, strerror(errno));
+        close(fd);
+        return;
+    }
+    peer->attempt = tcp_connection_open(peer->tcp, fd, CONNECTION_CONNECTING, UV_WRITABLE);
+    if (peer->attempt == NULL) {
+        attempt_fail(peer, "no connection is free; trying again");
+        return;
+    }
+    peer->attempt->peer = peer;
+    peer->attempt->deadline_ms = uv_now(peer->tcp->loop) + CONNECT_MS;
+    tcp_timer_arm(peer->tcp);
+}
+
+static void peer_resolved(uv_getaddrinfo_t *request, int status, struct addrinfo *found)
+{
+    struct peer *peer = request->data;
+    struct tcp *tcp = peer->tcp;
+    peer->is_resolving = false;
+    if (peer->resolving_stale) {
+        peer->resolving_stale = false;
+        if (!tcp->closing) tcp_timer_arm(tcp);
+    } else if (!tcp->closing && status == 0) {
+        uint32_t count = 0;
+        for (const struct addrinfo *a = found; a != NULL; a = a->ai_next) count++;
+        const struct addrinfo *a = found;
+        for (uint32_t skip = peer->attempts++ % count; skip > 0; skip--) a = a->ai_next;
+        peer_connect(peer, a->ai_addr, a->ai_addrlen);
+    } else if (!tcp->closing) {
+        attempt_fail(peer, "cannot resolve %s: %s", peer->address, uv_strerror(status));
+    }
+    uv_freeaddrinfo(found);
+    tcp_handle_gone(tcp);
+}
+
+static void peer_dial(struct peer *peer)
+{
+    struct tcp *tcp = peer->tcp;
+    char host[256], port[8];
+    lk_assert(peer->attempt == NULL);
+    lk_assert(!peer->is_resolving);
+    peer->dialled_ms = uv_now(tcp->loop);
+    bool split = tcp_address_split(peer->address, host, port);
+    lk_assert(split); /* tcp_open() and peer_set() have checked the address */
+
+    struct sockaddr_in v4 = {.sin_family = AF_INET, .sin_port = htons((uint16_t)atoi(port))};
+    struct sockaddr_in6 v6 = {.sin6_family = AF_INET6, .sin6_port = htons((uint16_t)atoi(port))};
+    if (inet_pton(AF_INET, host, &v4.sin_addr) == 1) {
+        peer_connect(peer, (const struct sockaddr *)&v4, sizeof v4);
+    } else if (inet_pton(AF_INET6, host, &v6.sin6_addr) == 1) {
+        peer_connect(peer, (const struct sockaddr *)&v6, sizeof v6);
+    } else {
+        const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV};
+        peer->resolving.data = peer;
+        int rc = uv_getaddrinfo(tcp->loop, &peer->resolving, peer_resolved, host, port, &hints);
+        if (rc != 0) {
+            attempt_fail(peer, "cannot resolve %s: %s", peer->address, uv_strerror(rc));
+            return;
+        }
+        peer->is_resolving = true;
+        tcp->handles++;
+    }
+}
+
+uint64_t tcp_dial_due_ms(const struct peer *peer)
+{
+    if (peer->number == peer->tcp->self || peer->name[0] == 0 || peer->address[0] == 0 || peer->is_resolving)
+        return UINT64_MAX;
+    if (peer->attempt != NULL) return peer->attempt->deadline_ms;
+    return peer->out == NULL || peer->renewal_due ? peer->retry_ms : UINT64_MAX;
+}
+
+void tcp_dial_tick(struct peer *peer)
+{
+    if (peer->attempt != NULL)
+        attempt_fail(peer, "%s does not answer", peer->address);
+    else
+        peer_dial(peer);
+}
+
+/* --- TLS handshake and peer handshake --- */
+
+static void attempt_send_handshake(struct peer *peer)
+{
+    uint8_t message[HANDSHAKE_MESSAGE_BYTES];
+    peer_handshake_write(&peer->tcp->handshake, message + PEER_HEADER_BYTES);
+    peer_header_seal(message, peer->out != NULL ? RENEWAL_HANDSHAKE : MESSAGE_HANDSHAKE, 0, PEER_HANDSHAKE_BYTES, 0, 0);
+    if (!tcp_connection_say(peer->attempt, message, sizeof message)) {
+        attempt_fail_with(peer, errno == EPROTO ? LOCKSTEP_EHANDSHAKE : LOCKSTEP_EIO);
+        return;
+    }
+    peer->status.sent_bytes += sizeof message;
+    peer->attempt->state = CONNECTION_GREETING;
+}
+
+static int socket_error(int fd)
+{
+    int error = 0;
+    socklen_t size = sizeof error;
+    if (getsockopt(fd, SOL_SOCKET, SO_ERROR, &error, &size) != 0) return errno;
+    return error;
+}
+
+static void attempt_connected(struct peer *peer)
+{
+    const struct tls_policy *policy = peer->tcp->tls;
+    struct tls_socket *socket = &peer->attempt->socket;
+    bool plain = policy == NULL || policy->peers == TLS_ACCEPT || peer->plain_next;
+    int error = socket_error(socket->fd);
+    peer->plain_next = false;
+    if (error != 0)
+        attempt_fail(peer, "cannot connect to %s: %s", peer->address, strerror(error));
+    else if (plain)
+        attempt_send_handshake(peer);
+    else if (tls_socket_dial(socket, socket->fd, tcp_context(peer->tcp), TLS_PEER_DIALS, peer->name) != 0) /* P1 */
+        attempt_fail(peer, "no memory for TLS");
+    else
+        peer->attempt->state = CONNECTION_TLS_HANDSHAKE;
+}
+
+static void attempt_tls_handshake(struct peer *peer)
+{
+    struct connection *c = peer->attempt;
+    ssize_t got = tcp_connection_read(c, c->greeting, sizeof c->greeting);
+    if (got != 0) {
+        attempt_fail_with(peer, got < 0 ? (int)got : LOCKSTEP_EPROTO);
+    } else if (tls_socket_is_ready(&c->socket) && !tls_socket_has_output(&c->socket)) {
+        c->deadline_ms = uv_now(peer->tcp->loop) + CONNECT_MS;
+        attempt_send_handshake(peer);
+    }
+}
+
+static void attempt_succeed(struct peer *peer)
+{
+    peer->out = peer->attempt;
+    peer->attempt = NULL;
+    peer->out->state = CONNECTION_OUT;
+    peer->renewal_due = false;
+    peer->backoff_ms = BACKOFF_MS_MIN;
+    peer->status.connected_out = true;
+    peer->status.refused = peer->status.refuses = 0;
+    peer->status.reason[0] = 0;
+}
+
+static void attempt_judge_reply(struct peer *peer, const struct peer_handshake_reply *reply)
+{
+    const struct transport_owner *owner = &peer->tcp->owner;
+    char reason[TRANSPORT_REASON_BYTES_MAX] = "";
+    unsigned number = peer->number;
+    int rc = owner->self_known != NULL ? owner->self_known(owner->context, number, &reply->known, reason) : 0;
+    if (rc != 0) {
+        peer->status.refuses = rc;
+        attempt_fail(peer, "%s", reason);
+    } else if (!reply->accepted) {
+        peer->status.refused = reply->code;
+        attempt_fail(peer, "%s", reply->reason);
+    } else if (strcmp(reply->handshake.name, peer->name) != 0) {
+        attempt_fail(peer, "%s answers as node %s, not %s", peer->address, reply->handshake.name, peer->name);
+    } else if ((peer->status.refuses = owner->handshake_check(owner->context, &number, &reply->handshake, reason)) !=
+               0) {
+        attempt_fail(peer, "%s", reason);
+    } else {
+        attempt_succeed(peer);
+        if (owner->connected != NULL) owner->connected(owner->context, number);
+        peer->status.member_id = reply->handshake.member_id;
+        peer->status.boot = reply->handshake.boot;
+    }
+    tcp_wake(peer->tcp);
+}
+
+/* P5: say where the old connection ends, and continue the stream on the new connection, even inside a message. */
+static void attempt_take_over(struct peer *peer)
+{
+    uint8_t count[RENEWAL_COUNT_BYTES];
+    lk_assert(peer->retired == NULL);
+    little_put64(count, peer->out->stream_bytes);
+    peer->retired = peer->out;
+    peer->retired->state = CONNECTION_RETIRED;
+    attempt_succeed(peer);
+    if (!tcp_connection_say(peer->out, count, sizeof count)) out_broke(peer);
+}
+
+static void attempt_greeted(struct peer *peer)
+{
+    struct connection *c = peer->attempt;
+    struct peer_handshake_reply reply;
+    uint16_t type;
+    int rc = tcp_greeting_read(c, REPLY_MESSAGE_BYTES, &type);
+    if (rc == 0) return;
+    if (rc < 0)
+        attempt_fail_with(peer, rc);
+    else if (type != MESSAGE_HANDSHAKE_REPLY ||
+             peer_handshake_reply_read(c->greeting + PEER_HEADER_BYTES, PEER_HANDSHAKE_REPLY_BYTES, &reply) != 0)
+        attempt_fail_with(peer, LOCKSTEP_EPROTO);
+    else if (peer->out == NULL)
+        attempt_judge_reply(peer, &reply);
+    else if (reply.accepted)
+        attempt_take_over(peer);
+    else
+        attempt_fail(peer, "%s", reply.reason);
+}
+
+/* --- sending --- */
+
+void tcp_out_write(struct peer *peer)
+{
+    struct ring *ring = peer->tcp->owner.ring(peer->tcp->owner.context);
+    while (!sendq_empty(peer->queue)) {
+        struct iovec iov[IOV_MAX_A_WRITE];
+        size_t offered = 0, count = sendq_peek(peer->queue, ring, iov, IOV_MAX_A_WRITE);
+        for (size_t i = 0; i < count; i++) offered += iov[i].iov_len;
+        ssize_t written = tls_socket_send(&peer->out->socket, iov, count);
+        if (written < 0 && errno == EINTR) continue;
+        if (written < 0 && errno != EAGAIN && errno != ENOBUFS) {
+            out_broke(peer);
+            return;
+        }
+        if (written > 0) {
+            sendq_written(peer->queue, ring, (size_t)written);
+            peer->out->stream_bytes += (uint64_t)written;
+            peer->status.sent_bytes += (uint64_t)written;
+        }
+        if (written < 0 || (size_t)written < offered) break;
+    }
+    tcp_connection_poll(peer->out, sendq_empty(peer->queue) ? UV_READABLE : UV_READABLE | UV_WRITABLE);
+}
+
+/* After the handshake reply, a peer may only request a renewal. All other input ends the connection. */
+static void out_read(struct peer *peer)
+{
+    struct connection *c = peer->out;
+    uint8_t byte;
+    ssize_t got = tcp_connection_read(c, &byte, 1);
+    if (got > 0 && byte == RENEWAL_REQUEST && c->socket.tls != NULL && !c->renewal_requested)
+        c->renewal_requested = true;
+    else if (got > 0)
+        tcp_out_lost(peer, "%s sent data on a connection that only this node may send on", peer->address);
+    else if (got == LOCKSTEP_ECLOSED)
+        tcp_out_lost(peer, "%s closed the connection", peer->address);
+    else if (got < 0)
+        out_broke(peer);
+}
+
+/* The peer closes a retired connection first. If we did, a late request would reset it and discard unsent bytes. */
+static void retired_read(struct peer *peer, bool failed)
+{
+    uint8_t byte;
+    if (failed || tcp_connection_read(peer->retired, &byte, 1) < 0) tcp_connection_close(&peer->retired);
+}
+
+void tcp_dialled_event(struct connection *c, bool readable, bool failed)
+{
+    struct peer *peer = c->peer;
+    switch (c->state) {
+    case CONNECTION_CONNECTING: attempt_connected(peer); break;
+    case CONNECTION_TLS_HANDSHAKE: attempt_tls_handshake(peer); break;
+    case CONNECTION_GREETING: attempt_greeted(peer); break;
+    case CONNECTION_OUT:
+        if (readable) out_read(peer);
+        break;
+    case CONNECTION_RETIRED: retired_read(peer, failed); break;
+    default: lk_unreachable();
+    }
+    if (c == peer->attempt && failed)
+        attempt_fail(peer, "connection to %s failed", peer->address);
+    else if (c == peer->out && failed)
+        tcp_out_lost(peer, "connection to %s failed", peer->address);
+    else if (c == peer->out)
+        tcp_out_write(peer);
+    else if (c->state != CONNECTION_CLOSING)
+        tcp_connection_poll(c, UV_READABLE);
+}
+
+void tcp_out_check_certificates(struct peer *peer)
+{
+    struct connection *c = peer->out;
+    char why[TLS_WHY_BYTES_MAX];
+    if (c == NULL || c->socket.tls == NULL) return;
+    if (tcp_connection_is_distrusted(c, why))
+        tcp_out_lost(peer, "%s", why);
+    else if (peer->retired == NULL)
+        peer->renewal_due = c->renewal_requested || tls_is_old(c->socket.tls, peer->tcp->tls->context);
+}
