@@ -62,8 +62,7 @@ subdir('cli')
 # The machines that are shipped, beside the program: build/kv.so. Their files are listed in statemachine/machines. They
 # see the public headers and their own folder alone, and are compiled as a user's machine is.
 foreach name, sources : machine_sources
-  machine = shared_module(name, sources, name_prefix: '', include_directories: inc,
-    gnu_symbol_visibility: 'hidden', c_args: '-ffp-contract=off',
+  machine = shared_module(name, sources, name_prefix: '', dependencies: dep_machine, gnu_symbol_visibility: 'hidden',
     install: true, install_dir: machines_directory)
   set_variable('machine_' + name.underscorify(), machine)
 endforeach

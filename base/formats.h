@@ -5,6 +5,9 @@
 #ifndef LOCKSTEP_BASE_FORMATS_H
 #define LOCKSTEP_BASE_FORMATS_H
 
+#include <stdbool.h>
+#include <stdint.h>
+
 /* Each row defines NAME_VERSION and NAME_VERSION_MIN. */
 #define FORMAT(name, written, oldest_read) name##_VERSION = (written), name##_VERSION_MIN = (oldest_read)
 enum {
@@ -19,12 +22,10 @@ enum {
 
     /* Records that are stored in files and also sent to peers. */
     FORMAT(ENTRY, 1, 1),          /* proto/log/entry.h */
-    FORMAT(CONFIGURATION, 7, 7),  /* storage/configuration.c */
+    FORMAT(CONFIGURATION, 8, 8),  /* storage/configuration.c */
     FORMAT(BOOTSTRAP, 1, 1),      /* storage/directory/identity.c */
     FORMAT(SNAPSHOT_STATE, 1, 1), /* statemachine/runner/snapshot.c */
     FORMAT(SESSIONS, 3, 3),       /* statemachine/runner/sessions.c, statemachine/runner/keys.c */
-    FORMAT(ENTITIES, 4, 4),       /* statemachine/entities/snapshot.c */
-    FORMAT(MANAGED, 1, 1),        /* statemachine/managed/snapshot.c */
 
     /* Between running processes. PEER_PROTOCOL covers the fields and bodies of all peer messages. */
     FORMAT(PEER_HEADER, 1, 1),   /* proto/peer/header.h */
@@ -40,5 +41,17 @@ enum { FORMAT_LEVEL_MIN = 2, FORMAT_LEVEL = 2 };
 
 /* Whether this build reads this version of the format `name`. */
 #define FORMAT_IS_READ(name, version) ((version) >= name##_VERSION_MIN && (version) <= name##_VERSION)
+
+/* U11: the runtime in a machine's file has a version of its own, which no level covers. All zero = a plain machine. */
+struct runtime_version {
+    char text[24]; /* "managed 0.2.0" */
+    uint32_t format,
+        format_min; /* of snapshots: the runtime writes the first, and reads the second and those between */
+};
+
+static inline bool runtime_reads_format(const struct runtime_version *version, uint32_t format)
+{
+    return format >= version->format_min && format <= version->format;
+}
 
 #endif

@@ -14,6 +14,7 @@ static void json_field_value(struct json *json, const char *key, ProtobufCType t
     case PROTOBUF_C_TYPE_BOOL: json_bool(json, key, ((const protobuf_c_boolean *)values)[index]); break;
     case PROTOBUF_C_TYPE_UINT32: json_number(json, key, ((const uint32_t *)values)[index]); break;
     case PROTOBUF_C_TYPE_UINT64: json_number(json, key, ((const uint64_t *)values)[index]); break;
+    case PROTOBUF_C_TYPE_FIXED64: json_id(json, key, ((const uint64_t *)values)[index]); break;
     default:
         lk_assert(type == PROTOBUF_C_TYPE_MESSAGE);
         json_message(json, key, ((ProtobufCMessage *const *)values)[index]);

@@ -1,7 +1,7 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
 # build.sh FOLDER auto|native FLAGS SOURCE... - the compilers' part of `lockstep machine build`.
-# FOLDER has the headers in lockstep/ and this folder's files in sandbox/. The result is FOLDER/machine.so, or a sentence
+# FOLDER has the headers in lockstep/, the runtimes in sdk/, and sandbox/. The result is FOLDER/machine.so, or a sentence
 # for the user in FOLDER/why. Neither FOLDER's name nor the current folder's name may get into the result.
 # shellcheck disable=SC2086 # lists of flags are split into words on purpose
 set -eu
@@ -150,12 +150,12 @@ compile_sandbox_rust() {
 # ---- link_MODE ----
 
 link_native() {
-    if [ "$wanted" = auto ] && nm "$work"/*.o | grep -q ' [DR] lockstep_entities$'; then
+    if [ "$wanted" = auto ] && nm "$work"/*.o | grep -q ' U lockstep_entities_load$'; then
         refuse "LOCKSTEP_ENTITIES is in an included file; for the sandbox, move it to a source, or else add --native"
     fi
     if uses cxx; then linker=c++; else linker=cc; fi
     if uses protobuf_c; then libraries=-lprotobuf-c; else libraries=; fi
-    $linker -shared "$work"/*.o -o "$work/machine.so" -Wl,--as-needed $flags $libraries -lm
+    $linker -shared "$work"/*.o "$work/sdk/liblockstep-machine.a" -o "$work/machine.so" -Wl,--as-needed $flags $libraries -lm
 }
 
 # The sizes are those of runtime.h. The usual snprintf() would print a complaint about long double, and so need a file.
@@ -193,8 +193,8 @@ link_sandbox() {
     wasm2c checked.wasm -n guest -o sandbox/module.c
     ln -s ../sandbox sdk/sandbox # includes are written from the root of lockstep's tree
     cc $shared -shared -I. -DNDEBUG -fno-math-errno -fno-strict-aliasing -Wno-trigraphs \
-        -Werror=frame-larger-than=4096 -ffunction-sections -Wl,--gc-sections,--no-undefined,--as-needed \
-        sandbox/runtime.c sandbox/bridge.c -lm -o machine.so
+        -Werror=frame-larger-than=4096 -ffunction-sections -Wl,--gc-sections,--as-needed \
+        sandbox/runtime.c sandbox/bridge.c sdk/liblockstep-machine.a -lm -o machine.so
 }
 
 languages=c count=100 # all objects have three digits, so *.o has the order of the sources

@@ -20,7 +20,6 @@
 #include "server/processes.h"
 #include "server/system.h"
 #include "statemachine/runner/confinement.h"
-#include "statemachine/managed/managed.h"
 #include "statemachine/runner/plugin.h"
 
 static struct machine_page *page;
@@ -217,7 +216,6 @@ void machine_process_main(int argc, char **argv)
     channel_protect(board);
     if (page->dumps_no_core) (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
     machine_process_load(board, argv[2], &plugin);
-    if (managed_definition(&plugin.machine) != NULL) managed_tune_malloc();
     int rc = runner_open(board, &plugin.machine, &env, &runner);
     if (rc == 0 && park_thread_start(&writer, "ls-writer", writer_run, runner) != 0) rc = LOCKSTEP_ENOMEM;
     if (rc != 0) machine_process_fail(board, CAUSE_PROCESS, rc, "");

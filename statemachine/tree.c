@@ -12,9 +12,6 @@
 #include <stdlib.h>
 #include <sys/param.h>
 #include <xxhash.h>
-#if defined(__x86_64__) && __has_include(<xxh_x86dispatch.h>)
-#include <xxh_x86dispatch.h> /* the same hashes, with the widest instructions that the processor has */
-#endif
 
 #include "base/assert.h"
 #include "base/buffer.h"

@@ -36,6 +36,13 @@ struct version_hex version_hex(const struct version_id *id)
     return hex;
 }
 
+void runtime_version_clean(struct runtime_version *version)
+{
+    const struct runtime_version raw = *version;
+    memset(version->text, 0, sizeof version->text);
+    text_printable(version->text, sizeof version->text, raw.text, strnlen(raw.text, sizeof raw.text));
+}
+
 const char *machine_call_text(unsigned call)
 {
     static const char *const texts[] = {
@@ -124,18 +131,24 @@ uint32_t machine_record_bytes(const struct machine_record *record)
                       machine_record_skipped(record) * sizeof *record->skipped);
 }
 
-static bool version_text_valid(const struct machine_version *version)
+static bool version_text_valid(const char *text, size_t capacity)
 {
-    size_t count = strnlen(version->text, sizeof version->text);
+    size_t count = strnlen(text, capacity);
     for (size_t i = 0; i < count; i++)
-        if (version->text[i] < ' ' || version->text[i] > '~') return false;
-    return count < sizeof version->text;
+        if (text[i] < ' ' || text[i] > '~') return false;
+    return count < capacity;
+}
+
+static bool version_valid(const struct machine_version *version)
+{
+    return version_text_valid(version->text, sizeof version->text) &&
+           version_text_valid(version->runtime.text, sizeof version->runtime.text);
 }
 
 bool machine_record_valid(const struct machine_record *record)
 {
     const struct machine_change *d = &record->newest;
-    if (!version_text_valid(&record->previous) || !version_text_valid(&record->active)) return false;
+    if (!version_valid(&record->previous) || !version_valid(&record->active)) return false;
     if (d->kind == MACHINE_CHANGE_NONE) return d->index == 0;
     if (d->kind == MACHINE_CHANGE_SKIP && (record->skipped_count == 0 || d->at.position == 0)) return false;
     return d->kind <= MACHINE_CHANGE_SKIP && d->previous < d->index && d->at.index != 0 && d->at.index <= d->index;

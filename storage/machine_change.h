@@ -10,6 +10,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "base/formats.h"
 #include "base/ids.h"
 
 /* A place in the log: before the command `position` of entry `index`. Position 0 = before the whole entry.
@@ -32,7 +33,11 @@ struct version_id {
 struct machine_version {
     struct version_id id;
     char text[64]; /* the machine's own name for this version */
+    struct runtime_version runtime;
 };
+
+/* Make a version from a machine's memory printable. */
+void runtime_version_clean(struct runtime_version *version);
 
 bool version_same(const struct version_id *a, const struct version_id *b);
 /* The id in hexadecimal digits. The first 12 digits name a version for people. */
@@ -138,7 +143,7 @@ struct machine_record {
     /* Newest first. Only the elements in use are stored. */
     struct skipped_command skipped[SKIPPED_KEPT];
 };
-static_assert(sizeof(struct machine_record) == 256 + SKIPPED_KEPT * 56, "no padding is stored");
+static_assert(sizeof(struct machine_record) == 320 + SKIPPED_KEPT * 56, "no padding is stored");
 
 /* The number of elements of `skipped` that are in use. */
 unsigned machine_record_skipped(const struct machine_record *record);

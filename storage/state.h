@@ -103,8 +103,8 @@ struct storage {
     char directory[STORAGE_PATH_BYTES_MAX];
     uint64_t ring_bytes;
     uint32_t group;
-    uint32_t chunk_bytes;        /* of snapshots that this node takes */
-    _Atomic uint64_t keep_bytes; /* of entries to keep before a snapshot */
+    uint32_t chunk_bytes; /* of snapshots that this node takes */
+    uint64_t keep_bytes;  /* of entries to keep before a snapshot */
     _Atomic uint64_t keep_more_bytes;
     uint64_t keep_ns; /* but none that is older than the snapshot by more log time; 0 = no limit */
     void (*wake)(void *context, enum storage_thread thread);

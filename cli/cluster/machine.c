@@ -153,7 +153,7 @@ static void try_show(struct action *a)
     char text[128], *rest;
     for (char *line = strtok_r(a->response->text, "\n", &rest); line != NULL; line = strtok_r(NULL, "\n", &rest))
         action_print_step(a, "difference", line);
-    snprintf(text, sizeof text, "%s has compared %s commands", a->node->name, show_count(a->response->commands));
+    snprintf(text, sizeof text, "%s has compared %s commands", a->node->node, show_count(a->response->commands));
     if (!a->response->done) action_progress(a, text);
     if (a->request.follow && (follow_is_over || action_is_late(a))) {
         a->request.follow = false;
@@ -196,13 +196,13 @@ static void action_print_result(const struct action *a)
     char text[2048];
     if (a->request.action == ACTION(TRY))
         snprintf(text, sizeof text, "%s %s on %s, %s answered differently%s", show_count(r->commands),
-                 r->commands == 1 ? "command" : "commands", a->node->name, show_count(r->differences),
+                 r->commands == 1 ? "command" : "commands", a->node->node, show_count(r->differences),
                  r->commands == 0 && a->cli->values[FOLLOW] == NULL
                      ? "; no command is newer than the snapshot, so add --follow to compare live commands"
                      : "");
     else if (a->request.action == ACTION(STORE))
         snprintf(text, sizeof text, "%s %s (%.12s) is stored on %s", a->plugin.name, a->plugin.version, id.text,
-                 a->node->name);
+                 a->node->node);
     else
         snprintf(text, sizeof text, "%s", r->text);
     if (!a->cli->json) {
@@ -219,7 +219,7 @@ static void action_print_result(const struct action *a)
     }
     if (a->map != NULL) json_text(&json, "map", a->map);
     if (a->request.action == ACTION(TRY)) {
-        json_text(&json, "node", a->node->name);
+        json_text(&json, "node", a->node->node);
         json_number(&json, "commands", r->commands);
         json_number(&json, "differences", r->differences);
     }
@@ -253,7 +253,9 @@ static int action_connect(struct action *a)
     if (code != EXIT_OK) return code;
     if (action_needs_deploy(a)) client_prefer_own_sockets(a->client, a->user);
     a->node = action_describe(a->cli, a->client, &failure);
-    return a->node != NULL ? EXIT_OK : admin_fail(a->cli, &failure);
+    if (a->node != NULL && a->node->active != NULL && a->node->configured != NULL) return EXIT_OK;
+    if (a->node != NULL) admin_failure_set(&failure, LOCKSTEP_EPROTO, NULL);
+    return admin_fail(a->cli, &failure);
 }
 
 /* Whether a follower of the same cluster runs at this address and takes our code. If so, it replaces a->node. */
@@ -267,8 +269,8 @@ static bool try_moves_to(struct action *a, const char *address)
     Lockstep__V1__DescribeMachineResponse *node = action_describe(a->cli, client, &failure);
     lockstep_client_close(client);
     options.deadline_ms = a->cli->timeout_ms;
-    if (node == NULL || node->leads || !node->may_change || node->cluster_id != a->node->cluster_id ||
-        lockstep_client_open(&options, &client, NULL, 0) != 0) {
+    if (node == NULL || node->active == NULL || node->leads || !node->may_change ||
+        node->cluster_id != a->node->cluster_id || lockstep_client_open(&options, &client, NULL, 0) != 0) {
         admin_free(node);
         return false;
     }
@@ -294,30 +296,29 @@ static bool word_is_version_id(const char *word)
     return strlen(word) >= 12 && word[strspn(word, "0123456789abcdef")] == 0 && access(word, F_OK) != 0;
 }
 
-static bool action_takes_version(struct action *a, ProtobufCBinaryData sha256, const char *prefix)
+static bool action_takes_version(struct action *a, const char *sha256, const char *prefix)
 {
     struct version_id *id = &a->plugin.file.id;
-    if (sha256.len != sizeof id->sha256) return false;
-    memcpy(id->sha256, sha256.data, sha256.len);
     a->request.sha256 = (ProtobufCBinaryData){sizeof id->sha256, id->sha256};
-    return strncmp(version_hex(id).text, prefix, strlen(prefix)) == 0;
+    return strlen(sha256) == 2 * sizeof id->sha256 && strncmp(sha256, prefix, strlen(prefix)) == 0 &&
+           text_parse_hex(sha256, strlen(sha256), id->sha256);
 }
 
 /* Find the version whose SHA-256 begins with these digits, among the versions that the asked node knows. */
 static int action_find_version(struct action *a, const char *prefix)
 {
-    if (action_takes_version(a, a->node->previous_sha256, prefix)) return EXIT_OK;
-    for (size_t i = 0; i < a->node->n_stored_sha256; i++)
-        if (action_takes_version(a, a->node->stored_sha256[i], prefix)) return EXIT_OK;
+    if (a->node->previous != NULL && action_takes_version(a, a->node->previous->sha256, prefix)) return EXIT_OK;
+    for (size_t i = 0; i < a->node->n_stored; i++)
+        if (action_takes_version(a, a->node->stored[i], prefix)) return EXIT_OK;
     return cli_fail(a->cli, EXIT_REFUSED, a->cli->command->name, "'lockstep machine versions' lists the versions",
-                    "%.64s is not a file, and %s has no such version", prefix, a->node->name);
+                    "%.64s is not a file, and %s has no such version", prefix, a->node->node);
 }
 
 /* MS7: say what an upgrade to this file does with the map, before anything changes. Another version text without a
  * convert() may be a mistake that spoils the data, so a person at a terminal is asked. A script is never asked. */
 static int action_announce_map(struct action *a)
 {
-    const char *old = a->node->active_version, *new = a->plugin.version;
+    const char *old = a->node->active->version, *new = a->plugin.version;
     if (strcmp(old, new) == 0) {
         a->map = "same_version";
         fprintf(stderr,
@@ -334,6 +335,18 @@ static int action_announce_map(struct action *a)
             return cli_confirm(a->cli, CONFIRM, a->node->cluster);
     }
     return EXIT_OK;
+}
+
+/* U11: an upgrade has no way back if the active file's runtime cannot read the snapshots of the new one. */
+static int action_announce_format(struct action *a, uint32_t format)
+{
+    const Lockstep__V1__MachineVersion *active = a->node->active;
+    if (active->runtime[0] == 0 || format <= active->snapshot_format) return EXIT_OK;
+    fprintf(stderr,
+            "warning: the active version's runtime, %s, cannot read the new file's snapshots, so only a backup leads "
+            "back\n",
+            active->runtime);
+    return a->request.action == ACTION(TRY) ? EXIT_OK : cli_confirm(a->cli, CONFIRM, a->node->cluster);
 }
 
 static int action_prepare(struct action *a, const char *word)
@@ -360,7 +373,11 @@ static int action_prepare(struct action *a, const char *word)
                         a->node->machine);
     if (a->request.action == ACTION(TRY)) try_prefer_follower(a);
     if (a->request.action == ACTION(UPGRADE) && path != NULL) lint_warn(&a->plugin);
-    if (a->plugin.is_managed && a->request.action != ACTION(STORE)) return action_announce_map(a);
+    if (a->request.action == ACTION(CONFIGURED)) return action_announce_format(a, a->node->configured->snapshot_format);
+    if (a->request.action == ACTION(STORE)) return EXIT_OK;
+    code = action_announce_format(a, a->plugin.runtime.format);
+    if (code != EXIT_OK) return code;
+    if (a->plugin.is_managed) return action_announce_map(a);
     return is_id ? action_find_version(a, word) : EXIT_OK;
 }
 
@@ -473,8 +490,8 @@ const struct command command_machine_upgrade = {
         "First every reachable member starts the file in a dry run, with the present state. Then all replicas "
         "switch at one position; commands wait meanwhile. Earlier commands keep their effects and answers. "
         "To roll back, name the older file, or its SHA-256 from 'lockstep machine versions'. That works even "
-        "if the active version crashes on new commands. If the machine has no snapshots, the new version must "
-        "give the same replies when it replays the log.\n"
+        "if the active version crashes on new commands. If the new file's runtime writes snapshots that the "
+        "active file cannot read, the upgrade needs a confirmation.\n"
         "With a FILE, the diagnostics of 'lockstep machine check' are shown as warnings; they do not stop the "
         "upgrade. For a managed machine, a line says whether convert() runs; -o json has it as \"map\": converted, "
         "same_version or no_convert. At a terminal, no_convert needs a confirmation.\n" DETAILS_DEPLOY

@@ -4,9 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "cli/common/admin.h"
-#include "cli/common/output.h"
-#include "storage/machine_change.h"
+#include "cli/cluster/status.h"
 
 static int machine_show(const struct cli *cli, admin_print *print)
 {
@@ -15,57 +13,9 @@ static int machine_show(const struct cli *cli, admin_print *print)
                       print);
 }
 
-/* "" = the field names no version. */
-static struct version_hex sha256_text(ProtobufCBinaryData field)
-{
-    struct version_id id;
-    if (field.len != sizeof id.sha256) return (struct version_hex){""};
-    memcpy(id.sha256, field.data, field.len);
-    return version_hex(&id);
-}
-
 static int sha256_compare(const void *a, const void *b)
 {
-    return strcmp(sha256_text(*(const ProtobufCBinaryData *)a).text, sha256_text(*(const ProtobufCBinaryData *)b).text);
-}
-
-static void versions_print_json(const Lockstep__V1__DescribeMachineResponse *d)
-{
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    json_text(&json, "node", d->name);
-    json_text(&json, "machine", d->machine);
-    json_number(&json, "format_level", d->format_level);
-    json_object(&json, "active");
-    json_text(&json, "version", d->active_version);
-    json_text(&json, "sha256", sha256_text(d->active_sha256).text);
-    json_number(&json, "from", d->active_from);
-    json_end(&json);
-    if (d->previous_sha256.len > 0) {
-        json_object(&json, "previous");
-        json_text(&json, "version", d->previous_version);
-        json_text(&json, "sha256", sha256_text(d->previous_sha256).text);
-        json_end(&json);
-    } else {
-        json_null(&json, "previous");
-    }
-    json_array(&json, "stored");
-    for (size_t i = 0; i < d->n_stored_sha256; i++) json_text(&json, NULL, sha256_text(d->stored_sha256[i]).text);
-    json_end(&json);
-    json_array(&json, "members");
-    for (size_t i = 0; i < d->n_members; i++) {
-        const Lockstep__V1__MachineMember *member = d->members[i];
-        json_object(&json, NULL);
-        json_text(&json, "name", member->name);
-        json_bool(&json, "heard", member->heard);
-        json_bool(&json, "has_active", member->has_active);
-        json_text(&json, "configured", sha256_text(member->configured_sha256).text);
-        json_number(&json, "format_level", member->format_level);
-        json_end(&json);
-    }
-    json_end(&json);
-    json_signed(&json, "exit", EXIT_OK);
-    json_end(&json);
+    return strcmp(*(char *const *)a, *(char *const *)b);
 }
 
 static void versions_print_members(const Lockstep__V1__DescribeMachineResponse *d)
@@ -77,29 +27,35 @@ static void versions_print_members(const Lockstep__V1__DescribeMachineResponse *
         table_row(&table);
         table_cell(&table, "%s", member->name);
         table_cell(&table, "%s", !member->heard ? "not heard" : member->has_active ? "yes" : "no");
-        table_cell(&table, "%.12s", sha256_text(member->configured_sha256).text);
+        table_cell(&table, "%.12s", member->configured);
         table_cell(&table, "%s", member->heard ? show_count(member->format_level) : "-");
     }
     table_print(&table, stdout);
 }
 
+static void versions_print_one(const char *label, const char *machine, const Lockstep__V1__MachineVersion *version)
+{
+    if (version == NULL) return;
+    printf("%-12s%s %s (%.12s)%s%s\n", label, machine, version->version, version->sha256,
+           version->runtime[0] != 0 ? ", runtime " : "", version->runtime);
+}
+
 static void versions_print(const struct cli *cli, const void *response)
 {
     const Lockstep__V1__DescribeMachineResponse *d = response;
-    if (d->n_stored_sha256 > 1) qsort(d->stored_sha256, d->n_stored_sha256, sizeof *d->stored_sha256, sha256_compare);
+    if (d->n_stored > 1) qsort(d->stored, d->n_stored, sizeof *d->stored, sha256_compare);
     if (cli->json) {
-        versions_print_json(d);
+        (void)status_print_json(cli, &d->base);
         return;
     }
-    printf("active    %s %s (%.12s)", d->machine, d->active_version, sha256_text(d->active_sha256).text);
-    if (d->active_from != 0) printf(", from position %" PRIu64 " on", d->active_from);
-    printf("; format level %" PRIu32 "\n", d->format_level);
-    if (d->previous_sha256.len > 0)
-        printf("previous  %s %s (%.12s)\n", d->machine, d->previous_version, sha256_text(d->previous_sha256).text);
-    printf("stored    on %s:", d->name);
-    for (size_t i = 0; i < d->n_stored_sha256; i++)
-        printf("%s %.12s%s", i > 0 && i % 3 == 0 ? "\n         " : "", sha256_text(d->stored_sha256[i]).text,
-               sha256_compare(&d->stored_sha256[i], &d->active_sha256) == 0 ? " (active)" : "");
+    versions_print_one("active", d->machine, d->active);
+    printf("%12sfrom position %" PRIu64 " on; format level %" PRIu32 "\n", "", d->active_from != 0 ? d->active_from : 1,
+           d->format_level);
+    versions_print_one("previous", d->machine, d->previous);
+    versions_print_one("configured", d->machine, d->configured);
+    printf("%-12son %s:", "stored", d->node);
+    for (size_t i = 0; i < d->n_stored; i++)
+        printf("%s %.12s", i > 0 && i % 4 == 0 ? "\n           " : "", d->stored[i]);
     printf("\n");
     versions_print_members(d);
 }

@@ -39,7 +39,7 @@ static int build_unpack(const struct cli *cli, const char *folder)
         snprintf(path, sizeof path, "%s/%s", folder, file->folder);
         (void)mkdir(path, 0700);
         snprintf(path, sizeof path, "%s/%s/%s", folder, file->folder, file->name);
-        if (!build_write(path, file->text, strlen(file->text)))
+        if (!build_write(path, file->text, file->bytes))
             return BUILD_FAIL(cli, EXIT_FAILED, "%s: %s; set TMPDIR to another folder", path, strerror(errno));
     }
     return EXIT_OK;

@@ -22,8 +22,6 @@ enum hazard {
     HAZARD_OUTPUT,
     HAZARD_MATH,
     HAZARD_STATICS,
-    HAZARD_SNAPSHOTS,
-    HAZARD_HASH,
     HAZARD_UNSERVED,
     HAZARD_RECURSION,
     HAZARDS
@@ -62,9 +60,6 @@ static const struct {
                      "pow* cbrt* hypot* erf* lgamma* tgamma*"},
     [HAZARD_STATICS] = {"statics", false, "has static variables, which no snapshot holds",
                         "make them const, or a part of the state", ""},
-    [HAZARD_SNAPSHOTS] = {"snapshots", false, "lacks functions",
-                          "the log grows without end, and each start applies all of it", ""},
-    [HAZARD_HASH] = {"hash", false, "lacks a function", "replicas that differ are found only by their replies", ""},
     [HAZARD_UNSERVED] = {"unserved", false, "lacks methods of its .proto file",
                          "add them to the table, or their clients get UNIMPLEMENTED", ""},
     [HAZARD_RECURSION] = {"recursion", false, "uses protobuf-c, and has recursive requests",
@@ -93,7 +88,7 @@ enum { RUNTIMES = sizeof runtimes / sizeof runtimes[0] };
 /* Variables that compilers add. */
 #define COMPILER_VARIABLES "completed.* __* DW.ref.* _ZStL8__ioinit _ZGV*"
 /* Only a sandbox has this symbol, and its other symbols are lockstep's own. */
-#define SANDBOX_SYMBOL "lockstep_sandbox_fault"
+#define SANDBOX_SYMBOL "lockstep_sandbox"
 
 struct lint {
     char symbols[HAZARDS][256]; /* "" = no diagnostic */
@@ -188,7 +183,7 @@ static void lint_read_symbols(struct lint *lint, const struct version_file *file
 
 /* --- diagnostics --- */
 
-static struct lint lint_file(const struct version_file *file, bool has_snapshots, bool has_hash)
+static struct lint lint_file(const struct version_file *file)
 {
     struct lint lint = {0};
     for (size_t i = 0; i < RUNTIMES; i++)
@@ -198,14 +193,12 @@ static struct lint lint_file(const struct version_file *file, bool has_snapshots
         if (section.sh_type == SHT_SYMTAB || section.sh_type == SHT_DYNSYM) lint_read_symbols(&lint, file, section);
     }
     if (lint.is_sandboxed) lint = (struct lint){.is_sandboxed = true};
-    if (!has_snapshots) lint_add(&lint, HAZARD_SNAPSHOTS, "snapshot_write, restore");
-    if (!has_hash) lint_add(&lint, HAZARD_HASH, "hash");
     return lint;
 }
 
 static struct lint lint_machine(const struct machine_under_test *machine)
 {
-    struct lint lint = lint_file(&machine->file, machine->info.has_snapshots, machine->info.has_hash);
+    struct lint lint = lint_file(&machine->file);
     lint_add(&lint, HAZARD_LIBRARY, machine->info.foreign_library);
     if (machine->service == NULL) return lint;
     if (machine->transcode != NULL && machine->transcoder == NULL)
@@ -218,7 +211,7 @@ static struct lint lint_machine(const struct machine_under_test *machine)
 
 void lint_warn(const struct plugin_file *plugin)
 {
-    struct lint lint = lint_file(&plugin->file, plugin->can_snapshot, plugin->has_hash);
+    struct lint lint = lint_file(&plugin->file);
     lint_add(&lint, HAZARD_UNSERVED, plugin->unserved);
     for (enum hazard i = 0; i < HAZARDS; i++)
         if (lint.symbols[i][0] != 0)

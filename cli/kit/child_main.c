@@ -15,8 +15,6 @@
 #include "cli/kit/child_process.h"
 #include "server/processes.h"
 #include "statemachine/runner/confinement.h"
-#include "statemachine/entities/entities.h"
-#include "statemachine/managed/managed.h"
 
 #define CHILD_MEMORY_BYTES (2ull << 30)
 
@@ -91,8 +89,8 @@ static size_t wrap_peek(struct lockstep_batch *batch, struct lockstep_payload *r
 static int wrap_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
 {
     self.batch = batch;
-    if (entities_definition(table) != NULL) entities_mix(machine, self.page->setup.mix_seed);
-    if (self.page->setup.delays_messages) entities_delay(machine);
+    if (runtime_of(table)->shuffle != NULL)
+        runtime_of(table)->shuffle(machine, self.page->setup.mix_seed, self.page->setup.delays_messages);
     poison_fill_stack();
     return table->apply(machine, &(struct lockstep_batch){batch->size, 0, wrap_next, wrap_peek}, replies);
 }
@@ -127,8 +125,8 @@ static int wrap_restore(void *machine, struct lockstep_reader *reader)
 {
     self.reader = reader;
     poison_fill_stack();
-    return table->restore(machine,
-                          &(struct lockstep_reader){reader->size, 0, wrap_read, reader->version, wrap_explain});
+    return table->restore(machine, &(struct lockstep_reader){reader->size, 0, wrap_read, reader->version, wrap_explain,
+                                                             reader->tries_upgrade});
 }
 
 /* --- the kit's requests --- */
@@ -179,10 +177,10 @@ static void child_main_do_load(uint8_t *memory)
     self.wrapped.apply = wrap_apply;
     if (table->query != NULL) self.wrapped.query = wrap_query;
     if (table->serve != NULL) self.wrapped.serve = wrap_serve;
-    if (table->restore != NULL) self.wrapped.restore = wrap_restore;
-    if (managed_definition(table) != NULL)
-        self.wrapped.definition =
-            guard_open(managed_definition(table), &self.page->report, self.page->setup.poison_seed != 0);
+    self.wrapped.restore = wrap_restore;
+    if (runtime_definition(table, RUNTIME_MANAGED) != NULL)
+        self.wrapped.definition = guard_open(runtime_definition(table, RUNTIME_MANAGED), &self.page->report,
+                                             self.page->setup.poison_seed != 0);
     /* A machine that allocates without end must not exhaust the author's computer. */
     rlim_t bytes = process_memory_read(getpid()).data_bytes + CHILD_MEMORY_BYTES;
     (void)setrlimit(RLIMIT_DATA, &(struct rlimit){bytes, bytes});
@@ -245,11 +243,9 @@ static void child_main_do_describe(void)
 {
     static uint8_t service[SERVICE_TABLE_BYTES_MAX];
     char why[CHANNEL_TEXT_BYTES_MAX];
-    const struct lockstep_entities *entities = entities_definition(table);
-    const struct lockstep_managed *managed = managed_definition(table);
+    const struct lockstep_entities *entities = runtime_definition(table, RUNTIME_ENTITIES);
+    const struct lockstep_managed *managed = runtime_definition(table, RUNTIME_MANAGED);
     struct machine_info info = {.has_query = table->query != NULL,
-                                .has_hash = table->hash != NULL,
-                                .has_snapshots = table->restore != NULL,
                                 .is_managed = managed != NULL,
                                 .has_convert = managed != NULL && managed->convert != NULL,
                                 .has_only_service =

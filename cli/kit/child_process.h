@@ -38,7 +38,7 @@ struct rule_info {
 
 struct machine_info {
     char name[64], version[64], foreign_library[64];
-    bool has_query, has_hash, has_snapshots;
+    bool has_query;
     bool is_managed, has_convert;
     bool has_only_service; /* a managed machine without apply() and query() */
     size_t service_bytes;  /* of the encoded table; 0 = no service */
@@ -76,8 +76,8 @@ void machine_under_test_close(struct machine_under_test *machine);
 struct child_setup {
     uint64_t poison_seed;    /* not 0: fill unused memory with other bytes, and scatter the heap */
     uint64_t read_bytes_max; /* of a single read from a snapshot; 0 = no limit */
-    uint64_t mix_seed;       /* see entities_mix(); may be changed in the page between calls */
-    bool delays_messages;    /* see entities_delay(); may be set in the page between calls */
+    uint64_t mix_seed;       /* see `shuffle` of the runtime; may be changed in the page between calls */
+    bool delays_messages;    /* the same; may be set in the page between calls */
     bool has_wrong_clock;    /* the machine's clock_gettime() is far ahead, and runs fast */
     bool is_unwrapped;       /* for a real log: none of the above, no limit of memory, and commands keep their index */
 };

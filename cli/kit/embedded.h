@@ -1,15 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* embedded.h - text files that are part of the program, so that the program needs no installation. meson.build names the
+/* embedded.h - files that are part of the program, so that the program needs no installation. meson.build names the
  * files, and embed.sh makes the lists. Each list ends with a name of NULL. */
 #ifndef LOCKSTEP_CLI_KIT_EMBEDDED_H
 #define LOCKSTEP_CLI_KIT_EMBEDDED_H
 
+#include <stddef.h>
+
 struct embedded_file {
     const char *folder, *name; /* the last two parts of the file's path in the tree */
-    const char *text;
+    size_t bytes;
+    const char *text; /* followed by a zero */
 };
 
-/* For `machine build`: the public headers, and the files of sdk/sandbox. */
+/* For `machine build`: the public headers, the runtimes, build.sh and the files of sdk/sandbox. */
 extern const struct embedded_file embedded_build_files[];
 /* For `machine new`: the files of examples/templates and examples/service. */
 extern const struct embedded_file embedded_templates[];

@@ -284,7 +284,9 @@ const struct lockstep_managed *guard_open(const struct lockstep_managed *definit
     guard.report = report;
     guard.is_poisoned = is_poisoned;
     guard.table = (struct lockstep_managed){
-        LOCKSTEP_MANAGED(definition->name, definition->version),
+        .size = sizeof(struct lockstep_managed),
+        .name = definition->name,
+        .version = definition->version,
         .apply = definition->apply != NULL ? guard_apply : NULL,
         .query = definition->query != NULL ? guard_query : NULL,
         .due_ns = definition->due_ns != NULL ? guard_due_ns : NULL,

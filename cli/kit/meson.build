@@ -8,6 +8,6 @@ kit_sources = [
     templates / 'plain.txt', service / 'bank.proto', service / 'bank.c', service / 'bank.txt', service / 'Makefile'],
     output: 'embedded_templates.c',
     command: [find_program('embed.sh'), 'embedded_templates', '@INPUT@'], capture: true),
-  custom_target(input: machine_headers + sandbox_files, output: 'embedded_build_files.c',
+  custom_target(input: [machine_headers, sandbox_files, lib_machine], output: 'embedded_build_files.c',
     command: [find_program('embed.sh'), 'embedded_build_files', '@INPUT@'], capture: true),
 ]

@@ -608,15 +608,14 @@ const struct probe probes[] = {
      NEEDS_PLAIN, probe_batches},
     {"snapshots", "restored from a snapshot",
      "The snapshot loses a part of the state. Compare snapshot_write() and restore() with all that apply() changes.",
-     NEEDS_PLAIN | NEEDS_SNAPSHOTS, probe_restore},
+     NEEDS_PLAIN, probe_restore},
     {"snapshots", "restored from a snapshot that comes in small chunks",
-     "reader->read() may give fewer bytes than there is space for. Call it in a loop.", NEEDS_PLAIN | NEEDS_SNAPSHOTS,
-     probe_chunks},
+     "reader->read() may give fewer bytes than there is space for. Call it in a loop.", NEEDS_PLAIN, probe_chunks},
     {"snapshots", "restored in a new process",
      "A part of the state lives only in the process: probably in a static variable, or through a pointer in the "
      "snapshot.\n"
      "Keep all state in the record of an entity, or in the machine that open() returns.",
-     NEEDS_PLAIN | NEEDS_ENTITIES | NEEDS_SNAPSHOTS, probe_restart},
+     NEEDS_PLAIN | NEEDS_ENTITIES, probe_restart},
     {"snapshots", "restored in a new process",
      "A part of the state is outside the map: probably in a static variable, or behind\n"
      "a pointer from an earlier call. Only the map survives a restart, so keep all state in the map.",
@@ -625,7 +624,7 @@ const struct probe probes[] = {
      "snapshot_begin() does not freeze the state. Commands go on until snapshot_end(), and must not show in the "
      "snapshot.\n"
      "Or leave both functions out: then commands wait while snapshot_write() runs.",
-     NEEDS_PLAIN | NEEDS_SNAPSHOTS, probe_frozen},
+     NEEDS_PLAIN, probe_frozen},
     {"order", "with messages in another order",
      "The result depends on an order that is not promised: only messages between the same two entities keep their "
      "order.\n"
@@ -641,7 +640,7 @@ const struct probe probes[] = {
      "Let the handlers tolerate that, or give both entities the same key up to the first /.",
      NEEDS_ENTITIES, probe_delays},
     {"upgrade", "upgraded from the old version", "The new version cannot go on from a state of the old version.",
-     NEEDS_OLD | NEEDS_SNAPSHOTS, probe_upgrade},
+     NEEDS_OLD, probe_upgrade},
     {"upgrade", "converted in two processes",
      "Every replica runs convert(), and must get the same map. Change the map only with lockstep_put() and\n"
      "lockstep_delete(), use no clock or random numbers, and clear structs with memset().",
@@ -651,7 +650,7 @@ const struct probe probes[] = {
     {"answers", "before and after an upgrade",
      "The upgrade loses or changes a part of the state. Look for a dropped field, or at how restore() reads the old "
      "version.",
-     NEEDS_OLD | NEEDS_PLAIN | NEEDS_ENTITIES | NEEDS_SNAPSHOTS, probe_conversion},
+     NEEDS_OLD | NEEDS_PLAIN | NEEDS_ENTITIES, probe_conversion},
     {"answers", "before and after an upgrade",
      "The new version misreads the map of the old version. If keys or values have changed their form, give the new\n"
      "version another version text, and rewrite them in convert().",
@@ -667,7 +666,6 @@ bool probe_fits(const struct probe *probe, const struct machine_under_test *reco
     unsigned offers = NEEDS_OLD | ((probe->needs & kind) != 0 ? NEEDS_KINDS : 0);
     if (recorded->info.has_query) offers |= NEEDS_QUERY;
     if (recorded->service != NULL) offers |= NEEDS_QUERY | NEEDS_SERVICE;
-    if (recorded->info.has_snapshots) offers |= NEEDS_SNAPSHOTS;
     return (probe->needs & ~offers) == 0;
 }
 

@@ -105,16 +105,13 @@ static void print_inactive_file(const struct cli *cli, const struct local_cluste
         admin_ask(cli, client, RPC_DESCRIBE_MACHINE, &request.base,
                   &lockstep__v1__describe_machine_response__descriptor, &failure);
     lockstep_client_close(client);
-    for (size_t i = 0; d != NULL && i < d->n_members; i++) {
-        ProtobufCBinaryData file = d->members[i]->configured_sha256;
-        if (strcmp(d->members[i]->name, d->name) != 0 || file.len == 0 || file.len != d->active_sha256.len) continue;
-        if (memcmp(file.data, d->active_sha256.data, file.len) == 0) continue;
+    if (d != NULL && d->active != NULL && d->configured != NULL &&
+        strcmp(d->configured->sha256, d->active->sha256) != 0)
         printf("%s is not the active version, %s %s is; 'lockstep machine upgrade --configured' %s\n", cluster->machine,
-               d->machine, d->active_version,
-               file.len == d->previous_sha256.len && memcmp(file.data, d->previous_sha256.data, file.len) == 0
+               d->machine, d->active->version,
+               d->previous != NULL && strcmp(d->configured->sha256, d->previous->sha256) == 0
                    ? "would roll back to the file"
                    : "switches to the file");
-    }
     admin_free(d);
 }
 

@@ -123,9 +123,4 @@ static int convert(struct lockstep_state *state, const char *from_version)
     return 0;
 }
 
-const struct lockstep_managed lockstep_managed = {
-    LOCKSTEP_MANAGED("bank", BANK_VERSION >= 2 ? "2" : "1"),
-    .apply = run,
-    .query = run,
-    .convert = convert,
-};
+LOCKSTEP_MANAGED("bank", BANK_VERSION >= 2 ? "2" : "1", .apply = run, .query = run, .convert = convert);

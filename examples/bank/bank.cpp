@@ -110,9 +110,4 @@ int convert(lockstep_state *state, const char *from_version)
 
 } // namespace
 
-const struct lockstep_managed lockstep_managed = {
-    LOCKSTEP_MANAGED("bank", "1"),
-    .apply = run,
-    .query = run,
-    .convert = convert,
-};
+LOCKSTEP_MANAGED("bank", "1", .apply = run, .query = run, .convert = convert);

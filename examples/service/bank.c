@@ -129,8 +129,4 @@ static const unsigned char descriptors[] = {
 
 static const struct lockstep_service service = LOCKSTEP_SERVICE(methods, descriptors);
 
-const struct lockstep_managed lockstep_managed = {
-    LOCKSTEP_MANAGED("bank", "1"), /* the machine's name and its version */
-    .service = &service,
-    .convert = accounts_convert,
-};
+LOCKSTEP_MANAGED("bank", "1", .service = &service, .convert = accounts_convert);

@@ -72,8 +72,5 @@ static int seats_convert(struct lockstep_state *state, const char *from_version)
     return lockstep_reject(state, 1, "that version is unknown");
 }
 
-const struct lockstep_managed lockstep_managed = {
-    LOCKSTEP_MANAGED("NAME", "1"), /* the machine's name and its version */
-    .apply = seats_apply,          .query = seats_query, .due_ns = seats_due_ns, .tick = seats_tick,
-    .convert = seats_convert,
-};
+LOCKSTEP_MANAGED("NAME", "1", .apply = seats_apply, .query = seats_query, .due_ns = seats_due_ns, .tick = seats_tick,
+                 .convert = seats_convert);

@@ -4,7 +4,7 @@
 
 use std::os::raw::{c_char, c_int, c_void};
 
-pub const LOCKSTEP_MANAGED_ABI: u32 = 1;
+pub const LOCKSTEP_MACHINE_ABI: u32 = 2;
 pub const LOCKSTEP_NEVER: u64 = u64::MAX;
 pub const LOCKSTEP_TICK_AFTER_SKIP: u32 = 5;
 pub const LOCKSTEP_EINVAL: c_int = -4;
@@ -73,6 +73,8 @@ pub struct lockstep_host {
     pub metric: unsafe extern "C" fn(*mut c_void, *const c_char, *const c_char, u64),
     pub first_quota_bytes: u64,
     pub secret: *const u8,
+    pub progress: *const c_void,
+    pub cluster_id: *const c_void,
 }
 
 #[repr(C)]
@@ -88,7 +90,6 @@ pub struct lockstep_state {
 #[repr(C)]
 pub struct lockstep_managed {
     pub size: u32,
-    pub abi: u32,
     pub name: *const c_char,
     pub version: *const c_char,
     pub apply: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes) -> c_int,

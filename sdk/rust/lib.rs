@@ -271,8 +271,8 @@ macro_rules! machine {
                 $(const TIMER: Option<(__table::Due, __table::Tick)> = Some(($due_ns, $tick));)?
                 $(const CONVERT: Option<__table::Convert> = Some($convert);)?
             }
-            #[export_name = "lockstep_managed"]
-            pub static __TABLE: __table::Table = __table::Table::of::<__Machine>();
+            #[export_name = "lockstep_machine"]
+            pub static __EXPORT: __table::Export = __table::Export::of(&__table::Table::of::<__Machine>());
         };
     };
 }

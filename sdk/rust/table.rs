@@ -5,7 +5,7 @@
 use crate::ffi::{self, lockstep_bytes, lockstep_state};
 use crate::{borrow, borrow_text, lend, Refusal, Result, State, View};
 use std::alloc::{GlobalAlloc, Layout, System};
-use std::os::raw::{c_char, c_int};
+use std::os::raw::{c_char, c_int, c_void};
 use std::panic::{catch_unwind, AssertUnwindSafe};
 
 // These functions must accept any lifetime, so they cannot keep their arguments.
@@ -34,7 +34,6 @@ impl Table {
     pub const fn of<F: Functions>() -> Self {
         Self(ffi::lockstep_managed {
             size: std::mem::size_of::<Self>() as u32,
-            abi: ffi::LOCKSTEP_MANAGED_ABI,
             name: terminated(F::NAME),
             version: terminated(F::VERSION),
             apply: apply::<F>,
@@ -44,6 +43,28 @@ impl Table {
             convert: if F::CONVERT.is_some() { Some(convert::<F>) } else { None },
             service: std::ptr::null(),
         })
+    }
+}
+
+type Load = unsafe extern "C" fn(*const c_void, *mut c_void, *mut c_char, usize) -> c_int;
+
+#[link(name = "lockstep-machine", kind = "static")]
+extern "C" {
+    fn lockstep_managed_load(definition: *const c_void, ret: *mut c_void, why: *mut c_char, why_capacity: usize) -> c_int;
+}
+
+/// The beginning of `struct lockstep_machine`. The runtime fills in the rest.
+#[repr(C)]
+pub struct Export {
+    size: u32,
+    abi: u32,
+    definition: &'static Table,
+    load: Load,
+}
+
+impl Export {
+    pub const fn of(definition: &'static Table) -> Self {
+        Self { size: std::mem::size_of::<Self>() as u32, abi: ffi::LOCKSTEP_MACHINE_ABI, definition, load: lockstep_managed_load }
     }
 }
 

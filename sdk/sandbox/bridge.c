@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* bridge.c - makes the guest look like any plugin of entities: exports a copy of the guest's tables in which every handler
+/* bridge.c - makes the guest look like any plugin of entities: gives the runtime a copy of the guest's tables in which every handler
  * is bridge_turn(), and passes the guest's calls on to lockstep.
  * Every number from the guest is input. No address of this process may reach the guest, because replicas differ in them. */
+#include <stdio.h>
 #include <stdlib.h>
 
 #include "lockstep/entity.h"
@@ -38,7 +39,7 @@ struct guest_behaviour {
 };
 
 struct guest_entities {
-    uint32_t size, abi, name, version, behaviours;
+    uint32_t size, name, version, behaviours;
 };
 
 struct guest_turn {
@@ -229,7 +230,6 @@ static struct guest_address bridge_pass_address(const struct lockstep_address *a
 __attribute__((noinline)) static int bridge_run(struct lockstep_turn *turn, void *record, const void *message)
 {
     const struct route *route = &routes[turn->rule - rules];
-    bool is_named = turn->size > offsetof(struct lockstep_turn, client) && turn->client[0] != 0;
     uint32_t turn_at = sandbox_allocate(sizeof(struct guest_turn));
     *(struct guest_turn *)(sandbox_memory + turn_at) = (struct guest_turn){
         .size = sizeof(struct guest_turn),
@@ -241,8 +241,8 @@ __attribute__((noinline)) static int bridge_run(struct lockstep_turn *turn, void
         .time_ns = turn->time_ns,
         .position = turn->position,
         .code = turn->code,
-        .client = is_named ? bridge_pass_text(turn->client) : turn_at + offsetof(struct guest_turn, zero),
-        .resumed_ns = turn->size > offsetof(struct lockstep_turn, resumed_ns) ? turn->resumed_ns : 0,
+        .client = turn->client[0] != 0 ? bridge_pass_text(turn->client) : turn_at + offsetof(struct guest_turn, zero),
+        .resumed_ns = turn->resumed_ns,
     };
     uint32_t message_at = message != NULL ? bridge_pass(message, route->message_bytes) : 0;
     uint32_t record_at = bridge_pass(record, route->record_bytes); /* last, so that running over the end is a fault */
@@ -327,9 +327,8 @@ static const struct lockstep_behaviour *bridge_behaviour(uint32_t address, size_
     return &behaviours[type];
 }
 
-__attribute__((visibility("default"))) struct lockstep_entities lockstep_entities;
-/* For plugin.c: the reason why the tables are missing; "" = the tables are there. */
-__attribute__((visibility("default"))) char lockstep_sandbox_fault[FAULT_BYTES];
+/* Exported, so that `machine check` recognises the sandbox. */
+LOCKSTEP_MACHINE_EXPORT struct lockstep_entities lockstep_sandbox;
 
 static void bridge_export(void)
 {
@@ -340,16 +339,22 @@ static void bridge_export(void)
         if (behaviours[i] == NULL) break;
     }
     guest_calls = *EXPORTED(lockstep_guest_calls);
-    lockstep_entities = (struct lockstep_entities){sizeof lockstep_entities, all.abi, bridge_text(all.name),
-                                                   bridge_text(all.version), behaviours};
+    lockstep_sandbox = (struct lockstep_entities){sizeof lockstep_sandbox, bridge_text(all.name),
+                                                  bridge_text(all.version), behaviours};
 }
 
-__attribute__((constructor)) static void bridge_open(void)
+static int bridge_load(const void *definition, struct lockstep_machine *ret, char *why, size_t why_capacity)
 {
     if (setjmp(sandbox.on_fault) != 0) {
-        strcpy(lockstep_sandbox_fault, sandbox.why);
-        return;
+        snprintf(
+            why, why_capacity,
+            "the sandbox cannot start: %s; check the constructors, and that phases end with NULL and rules with {0}",
+            sandbox.why);
+        return LOCKSTEP_EINVAL;
     }
     sandbox_start();
     bridge_export();
+    return lockstep_entities_load(definition, ret, why, why_capacity);
 }
+
+LOCKSTEP_WITH_RUNTIME(bridge_load, lockstep_sandbox);

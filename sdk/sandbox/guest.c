@@ -8,7 +8,7 @@
 #include "lockstep/entity.h"
 
 static_assert(sizeof(struct lockstep_turn) == 88 && sizeof(struct lockstep_rule) == 40 &&
-                  sizeof(struct lockstep_behaviour) == 56 && sizeof(struct lockstep_entities) == 20 &&
+                  sizeof(struct lockstep_behaviour) == 56 && sizeof(struct lockstep_entities) == 16 &&
                   sizeof(struct lockstep_turn_calls) == 52 && sizeof(struct lockstep_layout) == 1480,
               "bridge.c and lockstep.rs repeat these structs");
 

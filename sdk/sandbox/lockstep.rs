@@ -473,13 +473,13 @@ macro_rules! behaviour {
 
 #[doc(hidden)]
 #[repr(C)]
-pub struct Entities { size: usize, abi: u32, name: *const u8, version: *const u8, all: *const Option<&'static Behaviour> }
+pub struct Entities { size: usize, name: *const u8, version: *const u8, all: *const Option<&'static Behaviour> }
 
 unsafe impl Sync for Entities {}
 
 impl Entities {
     pub const fn new(name: &'static str, version: &'static str, all: &'static [Option<&'static Behaviour>]) -> Self {
-        Self { size: size_of::<Self>(), abi: 2, name: name.as_ptr(), version: version.as_ptr(), all: all.as_ptr() }
+        Self { size: size_of::<Self>(), name: name.as_ptr(), version: version.as_ptr(), all: all.as_ptr() }
     }
 }
 

@@ -10,7 +10,7 @@
 
 #include "base/text.h"
 #include "server/api/internal.h"
-#include "statemachine/entities/entities.h"
+#include "statemachine/entities/records/scope.h"
 #include "server/watch/history.h"
 
 enum {

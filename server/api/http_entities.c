@@ -16,7 +16,7 @@
 #include "base/shard_map.h"
 #include "base/text.h"
 #include "server/api/http_calls.h"
-#include "statemachine/entities/entities.h"
+#include "statemachine/entities/records/scope.h"
 
 enum { ORIGIN_BYTES = 288 }; /* https://HOST:PORT */
 

@@ -354,6 +354,8 @@ void service_call_applied(struct call *call, const struct reply *outcome)
         service_call_fail_pipeline(call);
     } else if (outcome->error != 0) {
         service_call_delay(service_call, outcome);
+    } else if (outcome->code == GRPC_UNIMPLEMENTED && outcome->body_bytes == 0) { /* U12: the runner gives no text */
+        service_call_refuse(call, outcome->code, lockstep_text("the machine's version has no such command"));
     } else if (outcome->code != 0) {
         service_call_refuse(call, outcome->code, (struct lockstep_bytes){outcome->body, outcome->body_bytes});
     } else if (grpc_outbox_claim(&service_call->responses, &call->connection->budget, outcome->body_bytes, &to) != 0) {

@@ -126,7 +126,11 @@ static void change_machine_message(struct call *call, const uint8_t *bytes, size
 struct machine_description {
     Lockstep__V1__DescribeMachineResponse response;
     struct node_machine_overview overview;
-    ProtobufCBinaryData stored[VERSION_FILES_MAX];
+    struct machine_version configured;
+    Lockstep__V1__MachineVersion versions[3];
+    struct version_hex texts[3 + VERSION_FILES_MAX + RAFT_MEMBERS_MAX];
+    size_t version_count, text_count;
+    char *stored[VERSION_FILES_MAX];
     Lockstep__V1__MachineMember members[RAFT_MEMBERS_MAX], *member_pointers[RAFT_MEMBERS_MAX];
     Lockstep__V1__SkippedCommand skipped[SKIPPED_KEPT], *skipped_pointers[SKIPPED_KEPT];
     struct fault_text reasons[SKIPPED_KEPT];
@@ -136,6 +140,27 @@ ProtobufCBinaryData response_version(struct version_id *id)
 {
     static const struct version_id none;
     return (ProtobufCBinaryData){version_same(id, &none) ? 0 : sizeof id->sha256, id->sha256};
+}
+
+/* "" = the id names no version. */
+static char *description_add_id(struct machine_description *d, const struct version_id *id)
+{
+    struct version_hex *hex = &d->texts[d->text_count++];
+    if (!version_same(id, &(struct version_id){0})) *hex = version_hex(id);
+    return hex->text;
+}
+
+static Lockstep__V1__MachineVersion *description_add_version(struct machine_description *d,
+                                                             struct machine_version *from)
+{
+    Lockstep__V1__MachineVersion *to = &d->versions[d->version_count++];
+    lockstep__v1__machine_version__init(to);
+    to->version = from->text;
+    to->sha256 = description_add_id(d, &from->id);
+    to->runtime = from->runtime.text;
+    to->snapshot_format = from->runtime.format;
+    to->snapshot_format_min = from->runtime.format_min;
+    return to->sha256[0] != 0 ? to : NULL;
 }
 
 static void description_add_members(struct machine_description *d, const struct node *node)
@@ -150,7 +175,7 @@ static void description_add_members(struct machine_description *d, const struct 
         member->client = response_text(options->members[peer].client);
         member->heard = d->overview.members[peer].is_heard;
         member->has_active = d->overview.members[peer].has_active;
-        member->configured_sha256 = response_version(&d->overview.members[peer].configured);
+        member->configured = description_add_id(d, &d->overview.members[peer].configured);
         member->format_level = d->overview.members[peer].format_level;
     }
 }
@@ -191,20 +216,21 @@ static void describe_machine_message(struct call *call, const uint8_t *bytes, si
     struct machine_record *record = &d.overview.record;
     d.response.cluster = response_text(options->cluster);
     d.response.cluster_id = node_cluster_id(node);
-    d.response.name = response_text(options->members[options->self].name);
+    d.response.node = response_text(options->members[options->self].name);
     d.response.leads = node_leader(node) == options->self;
     d.response.may_change = (admission_permissions(call->connection) & PERMISSION_DEPLOY) != 0;
     d.response.user_id = geteuid();
     d.response.machine = response_text(options->plugin->name);
     d.response.format_level = d.overview.format_level;
-    d.response.active_version = record->active.text;
-    d.response.active_sha256 = response_version(&record->active.id);
+    d.configured = plugin_version(options->plugin);
+    d.response.active = description_add_version(&d, &record->active);
     d.response.active_from = record->active_from;
-    d.response.previous_version = record->previous.text;
-    d.response.previous_sha256 = response_version(&record->previous.id);
-    for (unsigned i = 0; i < d.overview.stored.count; i++) d.stored[i] = response_version(&d.overview.stored.ids[i]);
-    d.response.stored_sha256 = d.stored;
-    d.response.n_stored_sha256 = d.overview.stored.count;
+    d.response.previous = description_add_version(&d, &record->previous);
+    d.response.configured = description_add_version(&d, &d.configured);
+    for (unsigned i = 0; i < d.overview.stored.count; i++)
+        d.stored[i] = description_add_id(&d, &d.overview.stored.ids[i]);
+    d.response.stored = d.stored;
+    d.response.n_stored = d.overview.stored.count;
     description_add_members(&d, node);
     description_add_skipped(&d, node_service(node));
     call_respond(call, &d.response.base);

@@ -110,6 +110,7 @@ static void view_cluster(struct view *view)
     to->id = view_id(view, node_cluster_id(view->api->node));
     to->machine = response_text(options->plugin->name);
     to->machine_version = status->version.text;
+    to->machine_runtime = status->version.runtime.text;
     if (from->backups.newest_ms != 0) to->backup_ms = view_time_ms(view, from->backups.newest_ms);
     to->backup_is_continuous =
         from->backups.continuous_ms != 0 && from->backups.continuous_ms == from->backups.newest_ms;

@@ -2,6 +2,7 @@
 /* entities.c - the machine's table: reads commands and queries, and hands them to the modules.
  * Thread: the machine's. Owns: struct entities. */
 #include <stdlib.h>
+#include <sys/param.h>
 #include <xxhash.h>
 
 #include "base/text.h"
@@ -13,7 +14,6 @@ enum { LOOK_AHEAD = 16 };
 struct verb {
     const char *name; /* empty in the first row, which is for a text that begins with an address */
     verb_function *run;
-    enum entities_reach reach; /* Y29: the word after the verb names the type or the queue */
     /* Y31. People do not type the verbs for shards, so a refusal does not suggest those. */
     enum { FOR_ALL, FOR_OPERATORS, FOR_SHARD_READERS, FOR_SHARD_OPERATORS, FOR_RELAYS } senders;
     /* Y26: what happens to a command that would add to the state. */
@@ -72,56 +72,56 @@ static int32_t entities_identify(struct entities *e, struct scan *scan)
 
 /* clang-format off */
 static const struct verb command_verbs[] = {
-    {"",                 entities_ask,            REACH_TYPE,    FOR_ALL,             VERB_REFUSED_ABOVE_QUOTA},
-    {".take",            jobs_take,               REACH_QUEUE,   FOR_ALL,             VERB_PASSES},
-    {".keep",            jobs_keep,               REACH_OWN_JOB, FOR_ALL,             VERB_PASSES},
-    {".done",            jobs_done,               REACH_OWN_JOB, FOR_ALL,             VERB_DEFERRED_ABOVE_TWICE},
-    {".fail",            jobs_fail,               REACH_OWN_JOB, FOR_ALL,             VERB_PASSES},
-    {".retry",           jobs_retry,              REACH_ALL,     FOR_OPERATORS,       VERB_PASSES},
-    {".discard",         jobs_discard,            REACH_ALL,     FOR_OPERATORS,       VERB_PASSES},
-    {".configure",       queues_configure,        REACH_ALL,     FOR_OPERATORS,       VERB_REFUSED_ABOVE_QUOTA},
-    {".again",           dead_letters_again,      REACH_ALL,     FOR_OPERATORS,       VERB_REFUSED_ABOVE_QUOTA},
-    {".drop",            dead_letters_drop,       REACH_ALL,     FOR_OPERATORS,       VERB_PASSES},
-    {".limits",          usage_set_limits,        REACH_ALL,     FOR_OPERATORS,       VERB_PASSES},
-    {".deliver",         outbox_deliver,          REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
-    {".deliver-broken",  outbox_deliver_broken,   REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
-    {".confirm",         outbox_confirm,          REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
-    {".import",          moves_import,            REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
-    {".import-broken",   moves_import_broken,     REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
-    {".settle",          moves_settle,            REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
-    {".learn",           shards_learn,            REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
-    {".join",            shards_join,             REACH_ALL,     FOR_SHARD_OPERATORS, VERB_PASSES},
-    {".give",            moves_give,              REACH_ALL,     FOR_SHARD_OPERATORS, VERB_PASSES},
-    {".pause",           shards_pause,            REACH_ALL,     FOR_SHARD_OPERATORS, VERB_PASSES},
-    {".unpause",         shards_resume,           REACH_ALL,     FOR_SHARD_OPERATORS, VERB_PASSES},
-    {".assign",          moves_assign,            REACH_ALL,     FOR_SHARD_OPERATORS, VERB_PASSES},
-    {".raise",           outbox_raise_counts,     REACH_ALL,     FOR_SHARD_OPERATORS, VERB_PASSES},
+    {"",                 entities_ask,            FOR_ALL,             VERB_REFUSED_ABOVE_QUOTA},
+    {".take",            jobs_take,               FOR_ALL,             VERB_PASSES},
+    {".keep",            jobs_keep,               FOR_ALL,             VERB_PASSES},
+    {".done",            jobs_done,               FOR_ALL,             VERB_DEFERRED_ABOVE_TWICE},
+    {".fail",            jobs_fail,               FOR_ALL,             VERB_PASSES},
+    {".retry",           jobs_retry,              FOR_OPERATORS,       VERB_PASSES},
+    {".discard",         jobs_discard,            FOR_OPERATORS,       VERB_PASSES},
+    {".configure",       queues_configure,        FOR_OPERATORS,       VERB_REFUSED_ABOVE_QUOTA},
+    {".again",           dead_letters_again,      FOR_OPERATORS,       VERB_REFUSED_ABOVE_QUOTA},
+    {".drop",            dead_letters_drop,       FOR_OPERATORS,       VERB_PASSES},
+    {".limits",          usage_set_limits,        FOR_OPERATORS,       VERB_PASSES},
+    {".deliver",         outbox_deliver,          FOR_RELAYS,          VERB_PASSES},
+    {".deliver-broken",  outbox_deliver_broken,   FOR_RELAYS,          VERB_PASSES},
+    {".confirm",         outbox_confirm,          FOR_RELAYS,          VERB_PASSES},
+    {".import",          moves_import,            FOR_RELAYS,          VERB_PASSES},
+    {".import-broken",   moves_import_broken,     FOR_RELAYS,          VERB_PASSES},
+    {".settle",          moves_settle,            FOR_RELAYS,          VERB_PASSES},
+    {".learn",           shards_learn,            FOR_RELAYS,          VERB_PASSES},
+    {".join",            shards_join,             FOR_SHARD_OPERATORS, VERB_PASSES},
+    {".give",            moves_give,              FOR_SHARD_OPERATORS, VERB_PASSES},
+    {".pause",           shards_pause,            FOR_SHARD_OPERATORS, VERB_PASSES},
+    {".unpause",         shards_resume,           FOR_SHARD_OPERATORS, VERB_PASSES},
+    {".assign",          moves_assign,            FOR_SHARD_OPERATORS, VERB_PASSES},
+    {".raise",           outbox_raise_counts,     FOR_SHARD_OPERATORS, VERB_PASSES},
     {0},
 };
 static const struct verb query_verbs[] = {
-    {"",                 queries_entity,          REACH_TYPE,    FOR_ALL,             VERB_PASSES},
-    {".show",            queries_show,            REACH_TYPE,    FOR_ALL,             VERB_PASSES},
-    {".list",            listing_reply,           REACH_TYPE,    FOR_ALL,             VERB_PASSES},
-    {".types",           queries_types,           REACH_TYPE,    FOR_ALL,             VERB_PASSES},
-    {".schema",          schema_describe,         REACH_TYPE,    FOR_ALL,             VERB_PASSES},
-    {".queue",           queues_describe,         REACH_QUEUE,   FOR_ALL,             VERB_PASSES},
-    {".queues",          queues_list,             REACH_ALL,     FOR_ALL,             VERB_PASSES},
-    {".jobs",            jobs_list,               REACH_QUEUE,   FOR_ALL,             VERB_PASSES},
-    {".dead-letters",    dead_letters_list,       REACH_ALL,     FOR_ALL,             VERB_PASSES},
-    {".waiting",         waiting_list,            REACH_ALL,     FOR_ALL,             VERB_PASSES},
-    {".usage",           usage_describe,          REACH_ALL,     FOR_ALL,             VERB_PASSES},
-    {".reply",           replies_query,           REACH_TYPE,    FOR_ALL,             VERB_PASSES},
-    {".engine",          entities_identify,       REACH_NOTHING, FOR_ALL,             VERB_PASSES},
-    {".shards",          shards_describe_map,     REACH_NOTHING, FOR_SHARD_READERS,   VERB_PASSES},
-    {".shard",           shards_describe,         REACH_ALL,     FOR_SHARD_READERS,   VERB_PASSES},
-    {".buckets",         shards_list_buckets,     REACH_ALL,     FOR_SHARD_READERS,   VERB_PASSES},
-    {".counts",          outbox_list_counts,      REACH_ALL,     FOR_SHARD_READERS,   VERB_PASSES},
-    {".secret",          shards_tell_secret,      REACH_ALL,     FOR_SHARD_OPERATORS, VERB_PASSES},
-    {".tasks",           shards_list_tasks,       REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
-    {".outbox",          outbox_read,             REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
-    {".chunk",           moves_read_chunk,        REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
-    {".gossip",          shards_gossip,           REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
-    {".news",            shards_news,             REACH_ALL,     FOR_RELAYS,          VERB_PASSES},
+    {"",                 queries_entity,          FOR_ALL,             VERB_PASSES},
+    {".show",            queries_show,            FOR_ALL,             VERB_PASSES},
+    {".list",            listing_reply,           FOR_ALL,             VERB_PASSES},
+    {".types",           queries_types,           FOR_ALL,             VERB_PASSES},
+    {".schema",          schema_describe,         FOR_ALL,             VERB_PASSES},
+    {".queue",           queues_describe,         FOR_ALL,             VERB_PASSES},
+    {".queues",          queues_list,             FOR_ALL,             VERB_PASSES},
+    {".jobs",            jobs_list,               FOR_ALL,             VERB_PASSES},
+    {".dead-letters",    dead_letters_list,       FOR_ALL,             VERB_PASSES},
+    {".waiting",         waiting_list,            FOR_ALL,             VERB_PASSES},
+    {".usage",           usage_describe,          FOR_ALL,             VERB_PASSES},
+    {".reply",           replies_query,           FOR_ALL,             VERB_PASSES},
+    {".engine",          entities_identify,       FOR_ALL,             VERB_PASSES},
+    {".shards",          shards_describe_map,     FOR_SHARD_READERS,   VERB_PASSES},
+    {".shard",           shards_describe,         FOR_SHARD_READERS,   VERB_PASSES},
+    {".buckets",         shards_list_buckets,     FOR_SHARD_READERS,   VERB_PASSES},
+    {".counts",          outbox_list_counts,      FOR_SHARD_READERS,   VERB_PASSES},
+    {".secret",          shards_tell_secret,      FOR_SHARD_OPERATORS, VERB_PASSES},
+    {".tasks",           shards_list_tasks,       FOR_RELAYS,          VERB_PASSES},
+    {".outbox",          outbox_read,             FOR_RELAYS,          VERB_PASSES},
+    {".chunk",           moves_read_chunk,        FOR_RELAYS,          VERB_PASSES},
+    {".gossip",          shards_gossip,           FOR_RELAYS,          VERB_PASSES},
+    {".news",            shards_news,             FOR_RELAYS,          VERB_PASSES},
     {0},
 };
 /* clang-format on */
@@ -184,50 +184,6 @@ static int32_t verbs_run(struct entities *e, const struct verb *verbs, struct sc
     return LOCKSTEP_MALFORMED;
 }
 
-/* A word that is no name gets the widest scope. */
-static struct entities_scope scope_named(enum entities_reach reach, struct word name)
-{
-    struct entities_scope scope = {.reach = reach};
-    if (name.bytes < sizeof scope.name) memcpy(scope.name, name.text, name.bytes);
-    return name_is_valid(scope.name) && strlen(scope.name) == name.bytes ? scope
-                                                                         : (struct entities_scope){.reach = REACH_ALL};
-}
-
-static struct entities_scope verbs_scope(const struct verb *verbs, struct scan scan)
-{
-    struct word name, id;
-    struct address address;
-    const struct verb *verb = verbs_find(verbs, &scan, &name);
-    enum entities_reach reach = verb != NULL ? verb->reach : REACH_ALL;
-    if (reach == REACH_ALL || reach == REACH_NOTHING) return (struct entities_scope){.reach = reach};
-    name = scan_word(&scan);
-    if (reach == REACH_OWN_JOB) address_split(name, &name, &id);
-    if (reach == REACH_TYPE) {
-        (void)address_decode(&address, name); /* the machine refuses a wrong escape */
-        name = address_type(&address);
-    }
-    return scope_named(reach, name);
-}
-
-struct entities_scope entities_command_scope(const uint8_t *text, size_t bytes)
-{
-    return verbs_scope(command_verbs, scan_of(bytes > 0 ? (const char *)text : "", bytes, NULL));
-}
-
-struct entities_scope entities_query_scope(const uint8_t *text, size_t bytes)
-{
-    return verbs_scope(query_verbs, scan_of(bytes > 0 ? (const char *)text : "", bytes, NULL));
-}
-
-/* The prefix `order` also matches the type `orders`, and `.queue/pay` the queue `payments`. */
-struct entities_scope entities_events_scope(const uint8_t *prefix, size_t bytes, bool exact)
-{
-    struct word type, key;
-    address_split((struct word){bytes > 0 ? (const char *)prefix : "", bytes}, &type, &key);
-    if (exact && word_is(type, ".queue")) return scope_named(REACH_QUEUE, key);
-    return type.bytes < bytes ? scope_named(REACH_TYPE, type) : (struct entities_scope){.reach = REACH_ALL};
-}
-
 /* Run a command or a query to its end, and answer. */
 static void entities_serve(struct entities *e, const struct verb *verbs, const uint8_t *text, size_t bytes,
                            struct lockstep_replies *replies)
@@ -252,7 +208,7 @@ static size_t entities_look_ahead(const struct entities *e, struct lockstep_batc
 {
     struct lockstep_payload payloads[LOOK_AHEAD];
     uint64_t hashes[LOOK_AHEAD];
-    size_t count = LOCKSTEP_HAS(batch, peek) ? batch->peek(batch, payloads, LOOK_AHEAD) : 0;
+    size_t count = batch->peek != NULL ? batch->peek(batch, payloads, LOOK_AHEAD) : 0;
     for (size_t i = 0; i < count; i++) {
         struct scan scan = scan_of(payloads[i].bytes, payloads[i].count, NULL);
         struct word text = scan_word(&scan), type, key;
@@ -278,7 +234,7 @@ static int entities_apply(void *machine, struct lockstep_batch *batch, struct lo
     static const char no_memory[] = "out of memory";
     struct entities *e = machine;
     size_t fetched = 0; /* commands after the current command */
-    e->events = LOCKSTEP_HAS(replies, event) ? replies : NULL;
+    e->events = replies->event != NULL ? replies : NULL;
     for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;) {
         fetched = fetched > 1 ? fetched - 1 : entities_look_ahead(e, batch);
         e->command = command;
@@ -288,7 +244,7 @@ static int entities_apply(void *machine, struct lockstep_batch *batch, struct lo
         e->resumed_ns = command->resumed_ns;
         if (e->time_ns < old_ns || e->resumed_ns > old_ns) kept_pause(e, old_ns);
         if (e->time_ns < old_ns) tick_rewind(e, old_ns);
-        e->client = LOCKSTEP_HAS(command, client) ? command->client : "";
+        e->client = command->client;
         e->cluster_id = command->cluster_id;
         entities_set_sender(e, command->entity);
         dispatcher_begin(e);
@@ -307,7 +263,8 @@ static int entities_query(void *machine, uint64_t entity, const uint8_t *query, 
 {
     struct entities *e = machine;
     entities_set_sender(e, entity);
-    e->client = LOCKSTEP_HAS(replies, client) ? replies->client : "";
+    e->client = replies->client;
+    e->cluster_id = e->host->cluster_id(e->host->context);
     entities_serve(e, query_verbs, query, bytes, replies);
     return 0;
 }
@@ -344,7 +301,6 @@ static void entities_close(void *machine)
 
 static int entities_open(const struct lockstep_host *host, void **ret_machine)
 {
-    if (!LOCKSTEP_HAS(host, definition) || !LOCKSTEP_HAS(host, secret)) return LOCKSTEP_EINVAL;
     struct entities *e = malloc(sizeof *e);
     if (e == NULL) return LOCKSTEP_ENOMEM;
     memset(e, 0, offsetof(struct entities, message));
@@ -366,35 +322,11 @@ static int entities_open(const struct lockstep_host *host, void **ret_machine)
     return 0;
 }
 
-struct lockstep_machine entities_machine(const struct lockstep_entities *definition)
-{
-    return (struct lockstep_machine){
-        .size = sizeof(struct lockstep_machine),
-        .abi = LOCKSTEP_MACHINE_ABI,
-        .name = definition->name,
-        .version = definition->version,
-        .open = entities_open,
-        .close = entities_close,
-        .apply = entities_apply,
-        .query = entities_query,
-        .hash = entities_hash,
-        .snapshot_begin = entities_snapshot_begin,
-        .snapshot_write = entities_snapshot_write,
-        .snapshot_end = entities_snapshot_end,
-        .restore = entities_restore,
-        .due_ns = entities_due_ns,
-        .definition = definition,
-    };
-}
-
-const struct lockstep_entities *entities_definition(const struct lockstep_machine *table)
-{
-    return table->open == entities_open ? table->definition : NULL;
-}
-
-void entities_example(const struct lockstep_entities *definition, char *ret, size_t capacity)
+/* Words for `lockstep ask` that begin an entity of the first type, such as "order/1 place cents=1". */
+static void entities_example(const void *entities, char *ret, size_t capacity)
 {
     enum { FIELDS_SHOWN = 5 };
+    const struct lockstep_entities *definition = entities;
     const struct lockstep_rule *rule = definition->behaviours[0]->rules;
     while (rule->kind != 0 && (rule->kind != LOCKSTEP_MESSAGE || rule->access != LOCKSTEP_PUBLIC ||
                                (rule->phase != 0 && rule->phase != LOCKSTEP_ANY)))
@@ -413,17 +345,51 @@ void entities_example(const struct lockstep_entities *definition, char *ret, siz
     }
 }
 
-void entities_show_progress(void *machine, _Atomic uint64_t *counter)
+static void entities_shuffle(void *machine, uint64_t seed, bool delays)
 {
-    ((struct entities *)machine)->progress = counter;
+    struct entities *e = machine;
+    e->dispatcher.mix_seed = seed;
+    if (e->shards != NULL) e->shards->delays_all |= delays;
 }
 
-void entities_tell_cluster(void *machine, uint64_t cluster_id)
+const struct lockstep_runtime entities_runtime = {
+    .size = sizeof entities_runtime,
+    .kind = RUNTIME_ENTITIES,
+    .version = {"entities " LOCKSTEP_VERSION, .format = 5, .format_min = 5},
+    .report = entities_report,
+    .recall_key = entities_recall_key,
+    .publish_shards = entities_publish_shards,
+    .example = entities_example,
+    .shuffle = entities_shuffle,
+};
+
+struct lockstep_machine entities_machine(const struct lockstep_entities *definition)
 {
-    ((struct entities *)machine)->cluster_id = cluster_id;
+    return (struct lockstep_machine){
+        .size = sizeof(struct lockstep_machine),
+        .abi = LOCKSTEP_MACHINE_ABI,
+        .name = definition->name,
+        .version = definition->version,
+        .open = entities_open,
+        .close = entities_close,
+        .apply = entities_apply,
+        .query = entities_query,
+        .hash = entities_hash,
+        .snapshot_begin = entities_snapshot_begin,
+        .snapshot_write = entities_snapshot_write,
+        .snapshot_end = entities_snapshot_end,
+        .restore = entities_restore,
+        .due_ns = entities_due_ns,
+        .definition = definition,
+        .runtime = &entities_runtime,
+    };
 }
 
-void entities_mix(void *machine, uint64_t seed)
+int lockstep_entities_load(const void *definition, struct lockstep_machine *ret, char *why, size_t why_capacity)
 {
-    ((struct entities *)machine)->dispatcher.mix_seed = seed;
+    char mistake[WHY_BYTES];
+    if (!entities_check(definition, mistake)) return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "%s", mistake);
+    const struct lockstep_machine table = entities_machine(definition);
+    memcpy(ret, &table, MIN(ret->size, sizeof table));
+    return 0;
 }

@@ -12,6 +12,7 @@
 #include "statemachine/entities/store/rows.h"
 #include "statemachine/entities/entities.h"
 #include "statemachine/entities/records/json.h"
+#include "statemachine/entities/records/scope.h"
 
 enum {
     REPLY_BYTES_FULL = 256 << 10, /* a reply of this size takes no further line */
@@ -233,7 +234,7 @@ enum { ITEM_BYTES_MAX = LINE_BYTES_MAX + 8192, CHUNK_BYTES_MAX = 112 << 10 };
 struct shards {
     struct bucket buckets[BUCKETS];
     bool is_published;   /* by entities_publish_shards(), since the last change */
-    bool delays_all;     /* see entities_delay() */
+    bool delays_all;     /* for an author's tests */
     uint32_t busy_count; /* of the buckets with work for moves_step() */
     struct outbox {
         uint64_t pairs[BUCKETS][BUCKETS / 64]; /* by the receiving bucket: a bit for each bucket with messages for it */
@@ -266,7 +267,6 @@ struct entities {
 
     /* Y37: the indexes follow from the rows. */
     uint64_t index_bytes;
-    _Atomic uint64_t *progress; /* of building them; NULL = nobody watches */
 
     /* For the present command or query. */
     struct lockstep_replies *events; /* NULL = the runner takes no events */
@@ -456,7 +456,7 @@ verb_function replies_query;
 /* Keep the result of a deferred reply. client  the check for kept_find() */
 void kept_add_result(struct entities *e, struct word key, uint32_t client, int32_t code, struct word text);
 /* false = no reply is kept, or one with another check. */
-bool kept_find(const struct entities *e, uint8_t type, struct word key, uint32_t check, struct entities_answer *ret);
+bool kept_find(const struct entities *e, uint8_t type, struct word key, uint32_t check, struct runtime_answer *ret);
 struct kept_id kept_id_of(const struct lockstep_command *command);
 /* Y34, for a message with an idempotency key that is no repetition: refuse a key that is in use; keep the present reply. */
 int32_t kept_check_key(struct entities *e, const struct address *address);
@@ -794,5 +794,9 @@ int entities_snapshot_begin(void *machine, void **ret_snapshot);
 int entities_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer);
 void entities_snapshot_end(void *machine, void *snapshot);
 int entities_restore(void *machine, struct lockstep_reader *reader);
+
+void entities_report(void *machine, struct application *ret);
+int entities_recall_key(void *machine, const struct lockstep_command *command, struct runtime_answer *ret);
+void entities_publish_shards(void *machine, _Atomic uint64_t *last, _Atomic uint32_t *served_epochs);
 
 #endif

@@ -24,6 +24,7 @@ entities_sources = files(
   'queries.c',
   'actors/queues.c',
   'records/record.c',
+  'records/scope.c',
   'actors/replies.c',
   'report.c',
   'schema.c',

@@ -92,9 +92,10 @@ static void report_map(const struct shard_map *map, struct application *ret)
     }
 }
 
-void entities_report(const void *machine, struct application *ret)
+void entities_report(void *machine, struct application *ret)
 {
-    const struct entities *e = machine;
+    struct entities *e = machine;
+    e->cluster_id = e->host->cluster_id(e->host->context);
     const struct usage usage = usage_read(e);
     ret->totals = (struct application_totals){
         .bytes = usage.bytes,

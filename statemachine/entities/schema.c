@@ -13,7 +13,6 @@
 #include <stdio.h>
 
 #include "base/assert.h"
-#include "base/json.h"
 #include "statemachine/entities/entities_internal.h"
 
 #define REFERENCE(section, name) "{'$ref':'#/components/" section "/" name "'}"
@@ -393,10 +392,10 @@ static void schema_put_type(struct schema *schema, const struct type *type)
 static void schema_put_document(struct schema *schema, const struct lockstep_entities *definition,
                                 const struct type *first, const struct type *end)
 {
-    struct json info = json_to_buffer(schema->text);
-    schema_put(schema, "{'openapi':'3.0.3','info':{");
-    json_text(&info, "title", definition->name != NULL ? definition->name : "");
-    json_text(&info, "version", definition->version != NULL ? definition->version : "");
+    char version[6 * 64 + 2]; /* a version has up to 63 characters, and a name needs no escapes */
+    *format_string(version, definition->version) = 0;
+    schema_put(schema, "{'openapi':'3.0.3','info':{'title':'%s','version':", definition->name);
+    buffer_print(schema->text, "%s", version);
     schema_put(schema, "},'paths':{");
     for (const struct type *type = first; type < end; type++) schema_put_paths(schema, type);
     schema_put(schema, "},'components':{");

@@ -12,7 +12,6 @@
 #include <xxhash.h>
 
 #include "base/assert.h"
-#include "base/formats.h"
 #include "lockstep/errors.h"
 #include "statemachine/entities/records/conversion.h"
 #include "statemachine/entities/entities_internal.h"
@@ -45,8 +44,11 @@ int entities_snapshot_begin(void *machine, void **ret_snapshot)
     struct state_head *head = malloc(sizeof *head);
     if (head == NULL) return LOCKSTEP_ENOMEM;
     uint64_t row_count = rows_freeze(e->rows) + rows_freeze(e->system_rows) + rows_freeze(e->kept_rows);
-    *head = (struct state_head){STATE_MAGIC, ENTITIES_VERSION, e->type_count,  row_count,  e->position,
-                                e->time_ns,  e->resumed_ns,    e->kept_lag_ns, e->metadata};
+    *head = (struct state_head){STATE_MAGIC,   (uint16_t)entities_runtime.version.format,
+                                e->type_count, row_count,
+                                e->position,   e->time_ns,
+                                e->resumed_ns, e->kept_lag_ns,
+                                e->metadata};
     *ret_snapshot = head;
     return 0;
 }
@@ -249,9 +251,7 @@ static bool restore_all(struct entities *e, struct restoring *r)
     if (!restore_bytes(e, r, &r->head, sizeof r->head) || r->head.magic != STATE_MAGIC ||
         r->head.type_count > LOCKSTEP_TYPES_MAX)
         return why_say(e->why, "the state is not a state of entities");
-    if (!FORMAT_IS_READ(ENTITIES, r->head.version))
-        return why_say(e->why, "%s lockstep wrote the state",
-                       r->head.version > ENTITIES_VERSION ? "a newer" : "an older");
+    if (!runtime_reads_format(&entities_runtime.version, r->head.version)) return why_say(e->why, RUNTIME_OTHER_FORMAT);
     if (r->head.metadata.limits.turns == 0) return why_say(e->why, STATE_CORRUPT);
     e->metadata = r->head.metadata;
     e->position = r->head.position;
@@ -276,6 +276,6 @@ int entities_restore(void *machine, struct lockstep_reader *reader)
     r->reader = reader;
     bool is_restored = restore_all(e, r);
     free(r);
-    if (!is_restored && LOCKSTEP_HAS(reader, explain)) reader->explain(reader, e->why);
+    if (!is_restored) reader->explain(reader, e->why);
     return is_restored ? 0 : LOCKSTEP_EINVAL;
 }

@@ -425,4 +425,4 @@ static int kv_query(struct lockstep_state *state, struct lockstep_bytes query)
     return kv_run(state, query, true);
 }
 
-const struct lockstep_managed lockstep_managed = {LOCKSTEP_MANAGED("kv", "1"), .apply = kv_apply, .query = kv_query};
+LOCKSTEP_MANAGED("kv", "1", .apply = kv_apply, .query = kv_query);

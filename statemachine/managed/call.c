@@ -5,7 +5,6 @@
  * Rules, worded in README.md: MS2 all-or-nothing; MS3 valid-for-the-call; MS9 fixed-behaviour (the texts here are replicated);
  * MS11 long-is-not-hung. */
 #include <errno.h>
-#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/param.h>
@@ -89,12 +88,10 @@ static bool managed_get(struct lockstep_state *state, struct lockstep_bytes key,
     return pair != NULL;
 }
 
-/* MS11. Only this thread writes the counter. */
+/* MS11 */
 static void managed_call_progresses(const struct managed_call *call)
 {
-    if (call->progress == NULL) return;
-    uint64_t count = atomic_load_explicit(call->progress, memory_order_relaxed);
-    atomic_store_explicit(call->progress, count + 1, memory_order_relaxed);
+    call->face.host->progress(call->face.host->context);
 }
 
 /* The list only ever grows by whole changes, so they are aligned. */

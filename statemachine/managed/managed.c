@@ -8,6 +8,7 @@
 #include <sys/param.h>
 #include <xxhash.h>
 
+#include "base/text.h"
 #include "statemachine/managed/managed_internal.h"
 
 enum { TRIM_BYTES_MIN = 16 << 20 };
@@ -115,7 +116,7 @@ static int managed_apply(void *machine, struct lockstep_batch *batch, struct loc
 {
     struct managed *managed = machine;
     struct managed_call *call = &managed->call;
-    struct lockstep_replies *events = LOCKSTEP_HAS(replies, event) ? replies : NULL;
+    struct lockstep_replies *events = replies->event != NULL ? replies : NULL;
     if (managed_usage_bytes(managed) < managed->peak_bytes) managed_sort_free_chunks();
     for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;) {
         const struct lockstep_bytes payload = {command->payload, command->payload_bytes};
@@ -141,8 +142,7 @@ static int managed_query(void *machine, uint64_t entity, const uint8_t *query, s
 {
     struct managed *managed = machine;
     const struct lockstep_bytes payload = {query, query_bytes};
-    const struct lockstep_command asker = {
-        .size = sizeof asker, .entity = entity, .client = LOCKSTEP_HAS(replies, client) ? replies->client : ""};
+    const struct lockstep_command asker = {.size = sizeof asker, .entity = entity, .client = replies->client};
     struct lockstep_state *state = managed_call_begin(&managed->call, &asker, false);
     int returned = 0;
     if (entity == LOCKSTEP_ENTITY_OPERATOR)
@@ -202,7 +202,6 @@ static void managed_close(void *machine)
 
 static int managed_open(const struct lockstep_host *host, void **ret_machine)
 {
-    if (!LOCKSTEP_HAS(host, definition) || !LOCKSTEP_HAS(host, secret)) return LOCKSTEP_EINVAL;
     struct managed *managed = malloc(sizeof *managed);
     if (managed == NULL) return LOCKSTEP_ENOMEM;
     memset(managed, 0, offsetof(struct managed, call));
@@ -216,18 +215,12 @@ static int managed_open(const struct lockstep_host *host, void **ret_machine)
     return 0;
 }
 
-void managed_show_progress(void *machine, _Atomic uint64_t *counter)
-{
-    ((struct managed *)machine)->call.progress = counter;
-}
-
-const char *managed_find_mistake(const struct lockstep_managed *definition)
-{
-    if (definition->apply == NULL && definition->service == NULL) return "it has no apply";
-    if ((definition->due_ns == NULL) != (definition->tick == NULL))
-        return "due_ns and tick come together or not at all";
-    return NULL;
-}
+const struct lockstep_runtime managed_runtime = {
+    .size = sizeof managed_runtime,
+    .kind = RUNTIME_MANAGED,
+    .version = {"managed " LOCKSTEP_VERSION, .format = 1, .format_min = 1},
+    .report = managed_report,
+};
 
 struct lockstep_machine managed_machine(const struct lockstep_managed *definition)
 {
@@ -249,17 +242,32 @@ struct lockstep_machine managed_machine(const struct lockstep_managed *definitio
         .definition = definition,
         .service = definition->service,
         .serve = managed_serve,
+        .runtime = &managed_runtime,
     };
 }
 
-const struct lockstep_managed *managed_definition(const struct lockstep_machine *table)
-{
-    return table->open == managed_open ? table->definition : NULL;
-}
-
-void managed_tune_malloc(void)
+/* Short pauses, and no system call for a large value. */
+static void managed_tune_malloc(void)
 {
     (void)mallopt(M_MXFAST, 0); /* or millions of deleted pairs would be merged in a single pause */
     (void)mallopt(M_MMAP_THRESHOLD, 2 * LOCKSTEP_STATE_VALUE_BYTES_MAX);
     (void)mallopt(M_TRIM_THRESHOLD, 4 * LOCKSTEP_STATE_VALUE_BYTES_MAX);
+}
+
+int lockstep_managed_load(const void *definition, struct lockstep_machine *ret, char *why, size_t why_capacity)
+{
+    const struct lockstep_managed *managed = definition;
+    const struct lockstep_service *service = managed->service;
+    if (managed->apply == NULL && service == NULL)
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "it has no apply; see lockstep/state.h");
+    if ((managed->due_ns == NULL) != (managed->tick == NULL))
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "due_ns and tick come together or not at all");
+    for (uint32_t i = 0; service != NULL && service->methods != NULL && i < service->method_count; i++)
+        if (service->methods[i].handler == NULL && service->methods[i].path != NULL)
+            return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "its method %s needs a handler",
+                             service->methods[i].path);
+    managed_tune_malloc();
+    const struct lockstep_machine table = managed_machine(managed);
+    memcpy(ret, &table, MIN(ret->size, sizeof table));
+    return 0;
 }

@@ -17,8 +17,7 @@ struct managed_call {
     bool may_change;
     /* 0; or lockstep's own result, which overrides the author's: a code of enum lockstep_refusal, or LOCKSTEP_ENOMEM. */
     int failure;
-    _Atomic uint64_t *progress; /* MS11; NULL = nobody watches */
-    uint64_t progress_left;     /* so many further changes count as progress */
+    uint64_t progress_left; /* MS11: so many further changes count as progress */
     struct buffer changes, events;
     struct scratch_chunk *scratch_chunks; /* from malloc, the newest first */
     size_t scratch_used_bytes, reply_bytes;
@@ -66,6 +65,7 @@ uint64_t managed_usage_bytes(const struct managed *managed);
 uint64_t managed_quota_bytes(const struct managed *managed);
 /* Run a command or a query for the operator's entity, within a call. Returns 0, or the code of a refusal. */
 int managed_operate(struct managed *managed, struct lockstep_bytes request);
+void managed_report(void *machine, struct application *ret);
 
 /* --- snapshot.c: members of struct lockstep_machine --- */
 

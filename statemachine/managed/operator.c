@@ -106,7 +106,7 @@ int managed_operate(struct managed *managed, struct lockstep_bytes request)
 }
 
 /* MS10: a snapshot does not hold refused_bytes, so the other two margins follow from the state alone. */
-void managed_report(const void *machine, struct application *ret)
+void managed_report(void *machine, struct application *ret)
 {
     const struct managed *managed = machine;
     uint64_t bytes = managed_usage_bytes(managed), quota_bytes = managed_quota_bytes(managed);

@@ -10,7 +10,6 @@
 #include <stdlib.h>
 
 #include "base/assert.h"
-#include "base/formats.h"
 #include "statemachine/managed/managed_internal.h"
 
 enum { MANAGED_MAGIC = 0x534d534c }; /* "LSMS" */
@@ -38,8 +37,8 @@ int managed_snapshot_begin(void *machine, void **ret_snapshot)
         free(head);
         return LOCKSTEP_EINVAL;
     }
-    *head =
-        (struct managed_head){MANAGED_MAGIC, MANAGED_VERSION, managed->quota_bytes, *tree_totals(managed->call.tree)};
+    *head = (struct managed_head){MANAGED_MAGIC, managed_runtime.version.format, managed->quota_bytes,
+                                  *tree_totals(managed->call.tree)};
     *ret_snapshot = head;
     return 0;
 }
@@ -82,7 +81,7 @@ void managed_snapshot_end(void *machine, void *snapshot)
 
 static int managed_explain(struct lockstep_reader *reader, int error, const char *why)
 {
-    if (LOCKSTEP_HAS(reader, explain)) reader->explain(reader, why);
+    reader->explain(reader, why);
     return error;
 }
 
@@ -124,8 +123,8 @@ static int managed_read_state(struct managed *managed, struct lockstep_reader *r
     struct lockstep_bytes last_key = {0};
     if (managed_read(reader, &head, sizeof head) != 0 || head.magic != MANAGED_MAGIC)
         return managed_explain(reader, LOCKSTEP_ECORRUPT, "the snapshot was not written by a managed machine");
-    if (!FORMAT_IS_READ(MANAGED, head.version))
-        return managed_explain(reader, LOCKSTEP_EVERSION, "another version of lockstep has written the snapshot");
+    if (!runtime_reads_format(&managed_runtime.version, head.version))
+        return managed_explain(reader, LOCKSTEP_EVERSION, RUNTIME_OTHER_FORMAT);
     managed->quota_bytes = head.quota_bytes;
     int rc = 0;
     for (uint64_t i = 0; rc == 0 && i < head.totals.count; i++) rc = managed_read_pair(reader, tree, &last_key);
@@ -150,15 +149,6 @@ static int managed_convert(struct managed *managed, struct lockstep_reader *read
     return managed_explain(reader, result < 0 ? result : LOCKSTEP_EINVAL, why);
 }
 
-int managed_restore(void *machine, struct lockstep_reader *reader)
-{
-    struct managed *managed = machine;
-    const struct lockstep_managed *definition = managed->definition;
-    int rc = managed_read_state(managed, reader);
-    bool is_foreign = LOCKSTEP_HAS(reader, version) && strcmp(reader->version, definition->version) != 0;
-    return rc == 0 && is_foreign && definition->convert != NULL ? managed_convert(managed, reader) : rc;
-}
-
 /* The call may only read, so its first change ends it with a refusal. */
 static bool managed_convert_would_change(struct managed *managed, const char *from_version)
 {
@@ -167,11 +157,9 @@ static bool managed_convert_would_change(struct managed *managed, const char *fr
 }
 
 /* A convert() that also changes the map of an unknown version does not look at the text, and so proves nothing. */
-int managed_check_version_text(void *machine, struct lockstep_reader *reader)
+static int managed_check_version_text(struct managed *managed, struct lockstep_reader *reader)
 {
-    struct managed *managed = machine;
-    if (managed->definition->convert == NULL || strcmp(reader->version, managed->definition->version) != 0 ||
-        !managed_convert_would_change(managed, reader->version) || managed_convert_would_change(managed, "unknown"))
+    if (!managed_convert_would_change(managed, reader->version) || managed_convert_would_change(managed, "unknown"))
         return 0;
     char why[256];
     snprintf(why, sizeof why,
@@ -179,4 +167,13 @@ int managed_check_version_text(void *machine, struct lockstep_reader *reader)
              "text, too. Change the text in the new file",
              reader->version);
     return managed_explain(reader, LOCKSTEP_EINVAL, why);
+}
+
+int managed_restore(void *machine, struct lockstep_reader *reader)
+{
+    struct managed *managed = machine;
+    int rc = managed_read_state(managed, reader);
+    if (rc != 0 || managed->definition->convert == NULL) return rc;
+    if (strcmp(reader->version, managed->definition->version) != 0) return managed_convert(managed, reader);
+    return reader->tries_upgrade ? managed_check_version_text(managed, reader) : 0;
 }

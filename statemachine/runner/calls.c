@@ -34,17 +34,13 @@ void runner_calls_close(struct runner *runner)
 
 bool runner_call_stage(struct runner *runner, struct reply *ret_refusal)
 {
-    static const char unknown[] = "the machine's version has no such command";
     struct run *run = &runner->run;
     const struct call_view view = call_view_of(run->command.payload, run->command.payload_bytes);
     const struct service_method *method =
         service_table_find(runner->service, (struct lockstep_bytes){view.path, view.path_bytes}, false);
     if (method == NULL || method->kind != LOCKSTEP_METHOD_COMMAND) {
-        *ret_refusal = (struct reply){.code = LOCKSTEP_GRPC_UNIMPLEMENTED,
-                                      .index = run->command.index,
-                                      .position = run->command.position,
-                                      .body = (const uint8_t *)unknown,
-                                      .body_bytes = sizeof unknown - 1};
+        *ret_refusal = (struct reply){
+            .code = LOCKSTEP_GRPC_UNIMPLEMENTED, .index = run->command.index, .position = run->command.position};
         return false;
     }
     run->call = run->command;

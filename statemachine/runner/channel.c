@@ -229,7 +229,6 @@ void channel_status_read(const struct channel *channel, struct runner_status *re
     *ret = (struct runner_status){
         .started = (flags & RUNNER_STARTED) != 0,
         .has_state_hash = (flags & RUNNER_HAS_HASH) != 0,
-        .can_snapshot = (flags & RUNNER_CAN_SNAPSHOT) != 0,
         .spools = (flags & RUNNER_SPOOLS) != 0,
         .checks_snapshots = (flags & RUNNER_CHECKS_SNAPSHOTS) != 0,
         .has_entities = (flags & RUNNER_HAS_ENTITIES) != 0,

@@ -17,7 +17,7 @@
 #include "base/bucket.h"
 #include "base/reply.h"
 #include "proto/log/entry.h"
-#include "statemachine/application.h"
+#include "statemachine/runtime.h"
 #include "statemachine/runner/mailbox.h"
 #include "statemachine/runner/metrics.h"
 #include "statemachine/runner/service_table.h"
@@ -62,18 +62,18 @@ struct runner_setup {
 
     /* X3: these commands get a batch each, so that a fault points to one of them. */
     log_position suspects_first, suspects_last;
-    raft_index replay_goal;   /* D5: publish the hashes after this entry as `replayed`; 0 = none */
-    bool keeps_events;        /* otherwise `events` stays empty */
-    bool has_reserve;         /* X3: the machine may allocate a quarter more than memory_bytes */
-    bool without_hash;        /* X8: hash() is never called */
-    bool is_dry_run;          /* answers carry the beginning of their command, and every run wakes the node */
-    bool verifies;            /* N5: the runner only restores a snapshot, and no client waits for that */
-    bool checks_libraries;    /* U6 */
-    bool checks_version_text; /* MS7 */
-    bool is_unconfined;       /* X12: the process keeps the permissions of the node */
+    raft_index replay_goal; /* D5: publish the hashes after this entry as `replayed`; 0 = none */
+    bool keeps_events;      /* otherwise `events` stays empty */
+    bool has_reserve;       /* X3: the machine may allocate a quarter more than memory_bytes */
+    bool without_hash;      /* X8: hash() is never called */
+    bool is_dry_run;        /* answers carry the beginning of their command, and every run wakes the node */
+    bool verifies;          /* N5: the runner only restores a snapshot, and no client waits for that */
+    bool checks_libraries;  /* U6 */
+    bool tries_upgrade;     /* MS7 */
+    bool is_unconfined;     /* X12: the process keeps the permissions of the node */
 };
 
-/* M6: the hashes of a replica after the entry `index`. A state hash of zero = the machine has none. */
+/* M6: the hashes of a replica after the entry `index`. A state hash of zero = hash() is not called (X8). */
 struct runner_hashes {
     raft_index index;
     struct lockstep_hash state, replies;
@@ -92,15 +92,14 @@ struct hash_board {
 };
 
 enum runner_flag {
-    RUNNER_STARTED = 1, /* the machine is open and restored; `version` is set */
-    RUNNER_HAS_HASH = 2,
-    RUNNER_CAN_SNAPSHOT = 4,
+    RUNNER_STARTED = 1,            /* the machine is open and restored; `version` is set */
+    RUNNER_HAS_HASH = 2,           /* X8 */
     RUNNER_PARKED = 8,             /* the next entry has a required type that this build does not know */
     RUNNER_AT_END = 16,            /* the runner has reached `end_index` and `end_position` */
     RUNNER_FAILED = 32,            /* the machine is never called again; `fault` and `why` are set */
-    RUNNER_HAS_ENTITIES = 64,      /* the machine is the built-in machine for entities */
+    RUNNER_HAS_ENTITIES = 64,      /* the machine's runtime is that of entities */
     RUNNER_HASH_COMPARED = 128,    /* N4: the snapshot that the runner started from had a hash to compare with */
-    RUNNER_CHECKS_SNAPSHOTS = 256, /* N5: a built-in machine, which compares its hash with the bytes that it writes */
+    RUNNER_CHECKS_SNAPSHOTS = 256, /* N5: a runtime, which compares its hash with the bytes that it writes */
     RUNNER_SPOOLS = 512,           /* N6: the machine writes its snapshots into memory, between two commands */
 };
 
@@ -134,12 +133,13 @@ struct channel_board {
     /* Written by the runner. */
     _Atomic uint32_t flags; /* enum runner_flag; release: a flag follows the fields that it announces */
     char version[64];
+    struct runtime_version runtime;
     _Atomic uint64_t service_bytes; /* SV1: of channel.service, set before RUNNER_STARTED; 0 = there is no service */
     struct machine_fault fault;
     char why[CHANNEL_TEXT_BYTES_MAX];
     _Atomic raft_index applied_index;
     _Atomic uint64_t queries_run, batches, session_count, key_count, session_due_ns, tick_due_ns;
-    _Atomic uint64_t shards; /* entities_publish_shards() writes these two */
+    _Atomic uint64_t shards; /* the runtime writes these two */
     _Atomic uint32_t served_epochs[BUCKETS];
     _Atomic uint64_t snapshot_interval, apply_ns;
     struct hash_board hashes, checkpoint, replayed;
@@ -290,8 +290,7 @@ struct runner_call {
 };
 
 struct runner_status {
-    bool started, has_state_hash, can_snapshot, spools, checks_snapshots, has_entities, parked, at_end,
-        failed; /* enum runner_flag */
+    bool started, has_state_hash, spools, checks_snapshots, has_entities, parked, at_end, failed; /* enum runner_flag */
     raft_index applied_index;
     log_position applied_position;
     raft_index hash_index; /* the index at which both hashes were taken (H3) */

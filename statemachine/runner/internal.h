@@ -94,6 +94,7 @@ struct runner {
     struct channel channel;
     struct channel_board *board;
     struct lockstep_machine table;
+    const struct lockstep_runtime *runtime; /* never NULL */
     struct lockstep_host services;
     pthread_mutex_t lines_lock; /* both threads write log lines */
     void *machine;
@@ -143,7 +144,7 @@ void runner_log(struct runner *runner, const char *format, ...) __attribute__((f
 uint64_t runner_clock_ns(const struct runner *runner); /* 0 without a clock */
 /* X9: the machine's thread enters this function of the machine. CALL_NONE: the thread has returned. */
 void runner_enter(struct runner *runner, enum machine_call call);
-/* The machine's hash; zero if the machine has none. */
+/* The machine's hash; zero if hash() is not called (X8). */
 struct lockstep_hash runner_state_hash(struct runner *runner);
 /* H4: never call the machine again. If the runner has stopped before, the first fault stays. */
 void runner_stop(struct runner *runner, enum fault_cause cause, int detail, const char *why);

@@ -20,6 +20,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -27,17 +28,15 @@
 #include "base/assert.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
+#include "lockstep/state.h"
 #include "statemachine/runner/confinement.h"
-#include "statemachine/entities/entities.h"
-#include "statemachine/managed/managed.h"
 #include "statemachine/runner/service_table.h"
 
 enum {
-    /* The members up to apply, which every plugin of ABI 1 must have. */
-    MACHINE_BYTES_MIN = offsetof(struct lockstep_machine, apply) + sizeof(void *),
+    MACHINE_BYTES_MIN = offsetof(struct lockstep_machine, name),
     DESCRIBE_SECONDS_MAX = 30,
 };
-static_assert(offsetof(struct lockstep_machine, name) == 8, "size and abi come first, for ever");
+static_assert(offsetof(struct lockstep_machine, definition) == 8, "size and abi come first, for ever");
 static_assert(sizeof(struct lockstep_machine) % sizeof(void *) == 0, "nothing but pointers after them");
 
 static int code_of_errno(int error)
@@ -208,14 +207,11 @@ static const char *find_fault(const struct lockstep_machine *machine)
     if (machine->open == NULL) return "it has no open";
     if (machine->close == NULL) return "it has no close";
     if (machine->apply == NULL) return "it has no apply";
-    if (machine->snapshot_begin != NULL && machine->snapshot_end == NULL)
-        return "it has snapshot_begin, but no snapshot_end";
-    if (machine->snapshot_end != NULL && machine->snapshot_begin == NULL)
-        return "it has snapshot_end, but no snapshot_begin; set both or neither";
-    bool wants_snapshots =
-        machine->snapshot_begin != NULL || machine->snapshot_write != NULL || machine->restore != NULL;
-    if (wants_snapshots && machine->snapshot_write == NULL) return "its snapshots also need snapshot_write";
-    if (wants_snapshots && machine->restore == NULL) return "its snapshots also need restore";
+    if (machine->hash == NULL || machine->snapshot_write == NULL || machine->restore == NULL)
+        return "it needs hash, snapshot_write and restore; lockstep provides them for a managed machine "
+               "(lockstep/state.h)";
+    if ((machine->snapshot_begin == NULL) != (machine->snapshot_end == NULL))
+        return "snapshot_begin and snapshot_end come together or not at all";
     return NULL;
 }
 
@@ -229,22 +225,29 @@ static int plugin_check_service(const char *path, const struct lockstep_machine 
     int rc = service_table_make(machine->service, &table, mistake, sizeof mistake);
     for (size_t i = 0; rc == 0 && i < table->method_count; i++) {
         const struct service_method *method = &table->methods[i];
-        if (managed_definition(machine) != NULL && machine->service->methods[i].handler == NULL)
-            rc = text_fail(LOCKSTEP_EINVAL, mistake, sizeof mistake, "its method %s needs a handler", method->path);
-        else if (method->kind != LOCKSTEP_METHOD_COMMAND && machine->serve == NULL)
+        if (method->kind != LOCKSTEP_METHOD_COMMAND && machine->serve == NULL)
             rc = text_fail(LOCKSTEP_EINVAL, mistake, sizeof mistake, "its query %s needs serve()", method->path);
     }
     free(table);
     return rc == 0 ? 0 : text_fail(rc, why, why_capacity, "plugin %s: %s", path, mistake);
 }
 
-/* Copy the part of the plugin's table that this version knows. Members beyond the plugin's `size` stay NULL. */
-static int read_plain(const char *path, const void *table, size_t table_bytes, struct lockstep_machine *ret, char *why,
-                      size_t why_capacity)
+/* Copy the part of the plugin's table that this version knows, or let the plugin's runtime fill the table. Members beyond
+ * the plugin's `size` stay NULL. */
+static int read_table(const char *path, void *handle, struct lockstep_machine *ret, char *why, size_t why_capacity)
 {
-    uint32_t head[2] = {0, 0}; /* the members size and abi */
+    char mistake[512] = "";
+    size_t table_bytes;
+    const void *table = find_table(handle, LOCKSTEP_MACHINE_SYMBOL, &table_bytes);
+    if (table == NULL)
+        return text_fail(LOCKSTEP_EABI, why, why_capacity,
+                         "plugin %s: it exports no table `" LOCKSTEP_MACHINE_SYMBOL
+                         "`; build it with this lockstep, and use "
+                         "LOCKSTEP_MANAGED or LOCKSTEP_ENTITIES, or define the table as lockstep/machine.h shows",
+                         path);
+    uint32_t head[2] = {0, LOCKSTEP_MACHINE_ABI}; /* the members size and abi */
     if (table_bytes >= sizeof head) memcpy(head, table, sizeof head);
-    if (head[1] != LOCKSTEP_MACHINE_ABI && table_bytes >= sizeof head)
+    if (head[1] != LOCKSTEP_MACHINE_ABI)
         return text_fail(LOCKSTEP_EABI, why, why_capacity,
                          "plugin %s: built for ABI %u, this lockstep has ABI %d; build it again with this version's "
                          "lockstep/machine.h",
@@ -252,70 +255,14 @@ static int read_plain(const char *path, const void *table, size_t table_bytes, s
     size_t size = head[0];
     if (size < MACHINE_BYTES_MIN || size > table_bytes)
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
-                         "plugin %s: its table claims %zu bytes, has %zu, and needs at least %d for ABI %d; set "
+                         "plugin %s: its table claims %zu bytes, has %zu, and needs at least %d; set "
                          ".size = sizeof(struct lockstep_machine)",
-                         path, size, table_bytes, MACHINE_BYTES_MIN, LOCKSTEP_MACHINE_ABI);
-    if (size > sizeof *ret) size = sizeof *ret;
-    memset(ret, 0, sizeof *ret);
-    memcpy(ret, table, size - size % sizeof(void *)); /* ignore an incomplete member */
-    return 0;
-}
-
-/* Check a plugin's behaviours, and give them the built-in machine. */
-static int read_entities(const char *path, const void *table, size_t bytes, struct lockstep_machine *ret, char *why,
-                         size_t why_capacity)
-{
-    const struct lockstep_entities *entities = table;
-    char mistake[WHY_BYTES];
-    if (bytes < sizeof *entities || entities->abi != LOCKSTEP_ENTITIES_ABI)
-        return text_fail(
-            LOCKSTEP_EABI, why, why_capacity,
-            "plugin %s: its entities are not of ABI %d; build it again with this version's lockstep/entity.h", path,
-            LOCKSTEP_ENTITIES_ABI);
-    if (!entities_check(entities, mistake))
-        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: %s", path, mistake);
-    *ret = entities_machine(entities);
-    return 0;
-}
-
-/* Check the functions of a managed machine, and give them the built-in machine. */
-static int read_managed(const char *path, const void *table, size_t bytes, struct lockstep_machine *ret, char *why,
-                        size_t why_capacity)
-{
-    const struct lockstep_managed *managed = table;
-    if (bytes < sizeof *managed || managed->abi != LOCKSTEP_MANAGED_ABI)
-        return text_fail(
-            LOCKSTEP_EABI, why, why_capacity,
-            "plugin %s: its table `%s` is not of ABI %d; begin the table with LOCKSTEP_MANAGED, and build it "
-            "with this version's lockstep/state.h",
-            path, LOCKSTEP_MANAGED_SYMBOL, LOCKSTEP_MANAGED_ABI);
-    const char *mistake = managed_find_mistake(managed);
-    if (mistake != NULL)
-        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: %s; see lockstep/state.h", path, mistake);
-    *ret = managed_machine(managed);
-    return 0;
-}
-
-/* Read the first table that the plugin exports. */
-static int read_table(const char *path, void *handle, struct lockstep_machine *ret, char *why, size_t why_capacity)
-{
-    static const struct {
-        const char *symbol;
-        int (*read)(const char *path, const void *table, size_t bytes, struct lockstep_machine *ret, char *why,
-                    size_t why_capacity);
-    } kinds[] = {
-        {LOCKSTEP_MACHINE_SYMBOL, read_plain},
-        {LOCKSTEP_MANAGED_SYMBOL, read_managed},
-        {LOCKSTEP_ENTITIES_SYMBOL, read_entities},
-    };
-    for (size_t i = 0, bytes; i < sizeof kinds / sizeof *kinds; i++) {
-        const void *table = find_table(handle, kinds[i].symbol, &bytes);
-        if (table != NULL) return kinds[i].read(path, table, bytes, ret, why, why_capacity);
-    }
-    return text_fail(LOCKSTEP_EABI, why, why_capacity,
-                     "plugin %s: it exports no table `%s`, so its ABI is unknown (this lockstep has ABI %d); define it "
-                     "as lockstep/machine.h shows at its end, or use LOCKSTEP_MANAGED or LOCKSTEP_ENTITIES",
-                     path, LOCKSTEP_MACHINE_SYMBOL, LOCKSTEP_MACHINE_ABI);
+                         path, size, table_bytes, MACHINE_BYTES_MIN);
+    struct lockstep_machine exported = {0};
+    memcpy(&exported, table, MIN(size - size % sizeof(void *), sizeof exported)); /* ignore an incomplete member */
+    *ret = exported.load != NULL ? (struct lockstep_machine){.size = sizeof *ret} : exported;
+    if (exported.load == NULL || exported.load(exported.definition, ret, mistake, sizeof mistake) == 0) return 0;
+    return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: %s", path, mistake);
 }
 
 /* The text of dlerror() without the copy's path, which means nothing to the user. */
@@ -339,19 +286,11 @@ static int load_copy(const char *path, const char *copy, const char *expected_na
                 ? "link that library statically, because a confined machine finds only the system's libraries"
                 : "name a .so file for this computer, such as `lockstep machine build SOURCE` makes");
     }
-    size_t table_bytes = 0;
-    const char *sandbox_fault = find_table(handle, "lockstep_sandbox_fault", &table_bytes);
-    if (sandbox_fault != NULL && sandbox_fault[0] != 0)
-        return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
-                         "plugin %s: the sandbox cannot start: %s; check the constructors, and that phases end with "
-                         "NULL and rules with {0}",
-                         path, sandbox_fault);
     int rc = read_table(path, handle, &plugin->machine, why, why_capacity);
     if (rc != 0) return rc;
     const char *fault = find_fault(&plugin->machine);
     if (fault != NULL)
-        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: %s; see lockstep/machine.h of ABI %d", path,
-                         fault, LOCKSTEP_MACHINE_ABI);
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: %s; see lockstep/machine.h", path, fault);
     rc = plugin_check_service(path, &plugin->machine, why, why_capacity);
     if (rc != 0) return rc;
     if (expected_name != NULL && strcmp(expected_name, plugin->machine.name) != 0)
@@ -408,13 +347,13 @@ _Noreturn static void describe_and_exit(const struct version_file *file, const c
     if (ret->error == 0) {
         snprintf(ret->about.name, sizeof ret->about.name, "%s", plugin.machine.name);
         snprintf(ret->about.version, sizeof ret->about.version, "%s", plugin.machine.version);
-        ret->about.can_snapshot = plugin.machine.snapshot_write != NULL;
-        ret->about.has_hash = plugin.machine.hash != NULL;
-        const struct lockstep_managed *managed = managed_definition(&plugin.machine);
+        const struct lockstep_runtime *runtime = runtime_of(&plugin.machine);
+        const struct lockstep_managed *managed = runtime_definition(&plugin.machine, RUNTIME_MANAGED);
+        ret->about.runtime = runtime->version;
         ret->about.is_managed = managed != NULL;
         ret->about.has_convert = managed != NULL && managed->convert != NULL;
-        const struct lockstep_entities *definition = entities_definition(&plugin.machine);
-        if (definition != NULL) entities_example(definition, ret->about.example, sizeof ret->about.example);
+        if (runtime->example != NULL)
+            runtime->example(plugin.machine.definition, ret->about.example, sizeof ret->about.example);
         struct service_table *service;
         ret->about.has_service = plugin.machine.service != NULL &&
                                  service_table_make(plugin.machine.service, &service, ret->why, sizeof ret->why) == 0;
@@ -434,6 +373,7 @@ static void description_terminate(struct description *description)
     about->name[sizeof about->name - 1] = about->version[sizeof about->version - 1] = 0;
     about->example[sizeof about->example - 1] = about->unserved[sizeof about->unserved - 1] = 0;
     description->why[sizeof description->why - 1] = 0;
+    runtime_version_clean(&about->runtime);
 }
 
 int plugin_describe(const char *path, bool confines, struct plugin_file *ret, char *why, size_t why_capacity)
@@ -465,6 +405,13 @@ int plugin_describe(const char *path, bool confines, struct plugin_file *ret, ch
     }
     if (shared != MAP_FAILED) (void)munmap(shared, sizeof *shared);
     return rc;
+}
+
+struct machine_version plugin_version(const struct plugin_file *plugin)
+{
+    struct machine_version version = {.id = plugin->file.id, .runtime = plugin->runtime};
+    snprintf(version.text, sizeof version.text, "%s", plugin->version);
+    return version;
 }
 
 /* --- finding the file --- */

@@ -8,7 +8,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "lockstep/machine.h"
+#include "statemachine/runtime.h"
 #include "storage/directory/version_file.h"
 
 struct plugin {
@@ -23,10 +23,13 @@ struct plugin {
 struct plugin_file {
     struct version_file file;
     char name[64], version[64];
-    bool can_snapshot, has_hash, is_managed, has_convert, has_service;
-    char example[256];  /* entities_example() or service_table_example(); "" for another kind of machine */
+    struct runtime_version runtime;
+    bool is_managed, has_convert, has_service;
+    char example[256];  /* of a first command or call; "" = none is known */
     char unserved[256]; /* service_table_list_unserved() */
 };
+
+struct machine_version plugin_version(const struct plugin_file *plugin);
 
 /* After a failure of these functions, `why` has the problem and the next step, for people. */
 

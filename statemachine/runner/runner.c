@@ -21,8 +21,6 @@
 #define XXH_INLINE_ALL
 #include <xxhash.h>
 
-#include "statemachine/entities/entities.h"
-#include "statemachine/managed/managed.h"
 #include "statemachine/runner/internal.h"
 
 static_assert((int)LOCKSTEP_TICK == COMMAND_TICK && (int)LOCKSTEP_TICK_AFTER_SKIP == COMMAND_TICK_AFTER_SKIP,
@@ -86,6 +84,17 @@ static void machine_metric(void *context, const char *name, const char *type, ui
                name != NULL ? name : "NULL", type != NULL ? type : "NULL", METRICS_MAX);
 }
 
+/* X9 */
+static void machine_progress(void *context)
+{
+    board_count(&((struct runner *)context)->board->call_progress);
+}
+
+static uint64_t machine_cluster_id(void *context)
+{
+    return ((struct runner *)context)->cluster_id;
+}
+
 void runner_enter(struct runner *runner, enum machine_call call)
 {
     board_count(&runner->board->call_number);
@@ -128,8 +137,8 @@ static void runner_publish_due(struct runner *runner)
     uint64_t due_ns = runner->table.due_ns(runner->machine);
     if (due_ns != runner->board->tick_due_ns && runner->board->answer_from != UINT64_MAX) runner->unannounced++;
     board_set(&runner->board->tick_due_ns, due_ns);
-    if (entities_definition(&runner->table) != NULL)
-        entities_publish_shards(runner->machine, &runner->board->shards, runner->board->served_epochs);
+    if (runner->runtime->publish_shards != NULL)
+        runner->runtime->publish_shards(runner->machine, &runner->board->shards, runner->board->served_epochs);
 }
 
 void runner_stop(struct runner *runner, enum fault_cause cause, int detail, const char *why)
@@ -236,7 +245,7 @@ static bool reserve_command(struct runner *runner)
 
 /* --- apply, and the functions that the machine calls --- */
 
-/* M6, H2: add a reply to the reply hash. Inlined, the hash of a record of fixed size needs no branch. */
+/* M6, H2: add a reply to the reply hash. U12: the runner's own answers have only codes and numbers. Inlined, the hash of a record of fixed size needs no branch. */
 __attribute__((flatten)) static void fold_reply(struct runner *runner, int32_t code, const void *bytes,
                                                 size_t bytes_count)
 {
@@ -350,7 +359,7 @@ static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome
     };
     /* Y34: a full state keeps no refusal for the quota. The sessions do, so that no late copy of the command is applied. */
     /* SH8: a shard keeps no key for a command that it has sent elsewhere, because the bucket may come here. */
-    if ((code == LOCKSTEP_MOVED || code == LOCKSTEP_FENCED) && runner->env.recall_key != NULL)
+    if ((code == LOCKSTEP_MOVED || code == LOCKSTEP_FENCED) && runner->runtime->recall_key != NULL)
         run->leaves_key |= session_is_key(run->command.session);
     if (!run->leaves_key || (code == LOCKSTEP_OVER_QUOTA && command_judge_key(runner, &(struct reply){0})))
         sessions_answered(runner->sessions, run->command.session, run->command.seq, &answer);
@@ -409,11 +418,11 @@ static void skip_command(struct runner *runner, struct reply *ret)
  * if they have space. */
 static bool command_has_new_key(struct runner *runner, const struct lockstep_command *command, struct reply *ret)
 {
-    struct entities_answer first;
-    int key = runner->env.recall_key != NULL && command->entity != ENTITY_CALL
-                  ? runner->env.recall_key(runner->machine, command, &first)
-                  : ENTITIES_KEY_NOT_KEPT;
-    if (key == ENTITIES_KEY_REPEATED) {
+    struct runtime_answer first;
+    int key = runner->runtime->recall_key != NULL && command->entity != ENTITY_CALL
+                  ? runner->runtime->recall_key(runner->machine, command, &first)
+                  : RUNTIME_KEY_NOT_KEPT;
+    if (key == RUNTIME_KEY_REPEATED) {
         *ret = (struct reply){.code = first.code,
                               .index = first.index,
                               .position = first.position,
@@ -421,7 +430,7 @@ static bool command_has_new_key(struct runner *runner, const struct lockstep_com
                               .body_bytes = (uint32_t)first.reply.count};
         return false;
     }
-    if (key != ENTITIES_KEY_NEW || sessions_have_key(runner->sessions, (struct key_id){command->session, command->seq}))
+    if (key != RUNTIME_KEY_NEW || sessions_have_key(runner->sessions, (struct key_id){command->session, command->seq}))
         return command_judge_key(runner, ret);
     runner->run.leaves_key = command->kind != COMMAND_SKIPPED || !command_judge_key(runner, ret);
     return true;
@@ -618,7 +627,6 @@ static void run_query(struct runner *runner, const struct query_record *record, 
                                 .answer = place};
     ret->error = LOCKSTEP_EINVAL;
     if (runner->table.query == NULL) return;
-    if (entities_definition(&runner->table) != NULL) entities_tell_cluster(runner->machine, runner->cluster_id);
     runner_enter(runner, CALL_QUERY);
     int rc = runner->table.query(runner->machine, record->entity, bytes, count, &query->face);
     runner_enter(runner, CALL_NONE);
@@ -721,10 +729,6 @@ static void runner_start(struct runner *runner)
         int rc = runner->table.open(&runner->services, &runner->machine);
         if (rc != 0) runner_stop(runner, CAUSE_RETURNED, rc, "");
         runner->opened = rc == 0;
-        if (runner->opened && managed_definition(&runner->table) != NULL)
-            managed_show_progress(runner->machine, &runner->board->call_progress);
-        if (runner->opened && entities_definition(&runner->table) != NULL)
-            entities_show_progress(runner->machine, &runner->board->call_progress);
         runner_calls_start(runner);
         runner_enter(runner, CALL_NONE);
     }
@@ -741,13 +745,11 @@ static void runner_start(struct runner *runner)
     if (!is_within_entry(runner)) runner_publish_hashes(runner);
     snprintf(runner->board->version, sizeof runner->board->version, "%s", runner->table.version);
     runner->started = true;
-    bool can_snapshot = runner->table.snapshot_write != NULL;
-    bool has_entities = entities_definition(&runner->table) != NULL;
-    bool is_built_in = has_entities || managed_definition(&runner->table) != NULL;
+    runner->board->runtime = runner->runtime->version;
     board_flag(runner, RUNNER_STARTED | (runner->table.hash != NULL ? RUNNER_HAS_HASH : 0u) |
-                           (can_snapshot ? RUNNER_CAN_SNAPSHOT : 0u) |
-                           (can_snapshot && runner->table.snapshot_begin == NULL ? RUNNER_SPOOLS : 0u) |
-                           (has_entities ? RUNNER_HAS_ENTITIES : 0u) | (is_built_in ? RUNNER_CHECKS_SNAPSHOTS : 0u));
+                           (runner->table.snapshot_begin == NULL ? RUNNER_SPOOLS : 0u) |
+                           (runner->runtime->kind == RUNTIME_ENTITIES ? RUNNER_HAS_ENTITIES : 0u) |
+                           (runner->runtime->kind != RUNTIME_NONE ? RUNNER_CHECKS_SNAPSHOTS : 0u));
     announce(runner);
 }
 
@@ -756,12 +758,9 @@ static void runner_describe_application(struct runner *runner)
 {
     struct application *to = runner->channel.application;
     uint64_t began_ns = runner_clock_ns(runner);
+    to->size = sizeof *to;
     to->totals = (struct application_totals){0};
-    if (entities_definition(&runner->table) != NULL) {
-        entities_tell_cluster(runner->machine, runner->cluster_id);
-        entities_report(runner->machine, to);
-    }
-    if (managed_definition(&runner->table) != NULL) managed_report(runner->machine, to);
+    if (runner->runtime->report != NULL) runner->runtime->report(runner->machine, to);
     to->totals.time_ns = runner->base.time_ns;
     to->totals.spent_ns = runner_clock_ns(runner) - began_ns;
     runner->board->application_step = APPLICATION_READY;
@@ -792,8 +791,8 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
     runner->setup = runner->board->setup;
     runner->channel = channel_at(memory, &runner->setup);
     runner->env = *env;
-    if (entities_definition(table) != NULL) runner->env.recall_key = entities_recall_key;
     runner->table = *table;
+    runner->runtime = runtime_of(table);
     if (runner->setup.without_hash) runner->table.hash = NULL;
     pthread_mutex_init(&runner->lines_lock, NULL);
     runner->cluster_id = runner->setup.cluster_id;
@@ -809,7 +808,9 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
                                               .definition = table->definition,
                                               .metric = machine_metric,
                                               .first_quota_bytes = constants->first_quota_bytes,
-                                              .secret = constants->secret};
+                                              .secret = constants->secret,
+                                              .progress = machine_progress,
+                                              .cluster_id = machine_cluster_id};
     int rc = sessions_open(&runner->setup.sessions, XXH3_64bits(constants->secret, sizeof constants->secret),
                            &runner->sessions);
     if (rc == 0)

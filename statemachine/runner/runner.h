@@ -9,7 +9,6 @@
 
 #include "statemachine/runner/channel.h"
 
-struct entities_answer;
 struct runner;
 
 enum runner_thread { RUNNER_MACHINE, RUNNER_WRITER, RUNNER_THREADS };
@@ -28,8 +27,6 @@ struct runner_env {
     uint64_t (*now_ns)(void *context);
     /* X11: whether the machine could allocate twice as much again as it holds. Only on its thread. May be NULL. */
     bool (*has_memory)(void *context);
-    /* Y34: entities_recall_key() for a table that wraps a machine of entities, as in the simulator. Otherwise NULL. */
-    int (*recall_key)(void *machine, const struct lockstep_command *command, struct entities_answer *ret);
 };
 
 /* Make a runner; the first runner_work() opens the machine. `memory` is a prepared channel. The channel and the table

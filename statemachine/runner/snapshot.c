@@ -19,7 +19,6 @@
 
 #include "base/crc32c.h"
 #include "base/formats.h"
-#include "statemachine/managed/managed.h"
 #include "statemachine/runner/internal.h"
 
 enum {
@@ -111,8 +110,8 @@ bool runner_snapshot_after(struct runner *runner, const struct entry_header *hea
         header->type == ENTRY_SNAPSHOT || is_old || is_overdue || runner->bytes_since >= board->snapshot_interval;
     bool precedes_suspect =
         header->index == runner->setup.snapshot_index && unsaved_ns >= runner->setup.snapshot_worth_ns;
-    runner->snapshot_due = runner->setup.snapshot_after_bytes != 0 && runner->table.snapshot_write != NULL &&
-                           runner->frozen == FROZEN_NONE && ((is_due && board->snapshot_allowed) || precedes_suspect);
+    runner->snapshot_due = runner->setup.snapshot_after_bytes != 0 && runner->frozen == FROZEN_NONE &&
+                           ((is_due && board->snapshot_allowed) || precedes_suspect);
     return runner->snapshot_due;
 }
 
@@ -175,7 +174,6 @@ static const char *spool_machine(struct runner *runner)
 /* Returns why the machine's state could not be frozen, or NULL. */
 static const char *freeze_machine(struct runner *runner)
 {
-    if (runner->table.snapshot_write == NULL) return "the machine has no snapshot_write()";
     if (runner->table.snapshot_begin == NULL) return spool_machine(runner);
     runner->machine_is_frozen = runner->table.snapshot_begin(runner->machine, &runner->frozen_machine) == 0;
     return runner->machine_is_frozen ? NULL : "snapshot_begin() returned an error";
@@ -528,9 +526,6 @@ static bool read_machine(struct runner *runner, struct source *source)
 {
     if (!section_open(source, SECTION_MACHINE)) return false;
     int rc = runner->table.restore(runner->machine, &source->face);
-    if (rc == 0 && runner->setup.checks_version_text && runner->setup.converts &&
-        managed_definition(&runner->table) != NULL)
-        rc = managed_check_version_text(runner->machine, &source->face);
     if (source->error == 0 && rc != 0) {
         runner_stop(runner, CAUSE_RETURNED, rc, source->why);
         source->error = LOCKSTEP_ECORRUPT;
@@ -579,8 +574,6 @@ static int read_state(struct runner *runner, struct source *source, const char *
 {
     struct runner_configuration configuration;
     struct head head;
-    *ret_why = "the machine has no restore";
-    if (runner->table.restore == NULL) return LOCKSTEP_EINVAL;
     *ret_why = "there is a fault in its head";
     int rc = read_state_head(source, runner->table.name, &head);
     if (rc != 0) return rc;
@@ -612,7 +605,8 @@ void runner_restore(struct runner *runner)
     struct source source = {.face = {.size = sizeof source.face,
                                      .read = source_read,
                                      .version = runner->setup.written_by,
-                                     .explain = source_explain},
+                                     .explain = source_explain,
+                                     .tries_upgrade = runner->setup.tries_upgrade && runner->setup.converts},
                             .runner = runner};
     const char *why = "";
     int rc = runner->setup.restores ? read_state(runner, &source, &why) : 0;

@@ -189,11 +189,7 @@ static int plan_give_all(struct plan_reading *r)
     const struct log_point end = {summary->base.index, summary->base.next_position - 1};
     for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_change, plan->archive.changes); i++) {
         const struct archive_change *change = &ARCHIVE_ITEMS(struct archive_change, plan->archive.changes)[i];
-        /* U6: an upgrade of a machine without snapshots counts from the log's beginning, but has changed no answer. So it
-         * is undone, if the backup has the old version. */
-        bool is_undone = plan->is_folder && change->is.kind == MACHINE_CHANGE_VERSION &&
-                         log_point_compare(change->is.at, (struct log_point){1, 0}) == 0;
-        if (change->is.index > end.index && log_point_compare(change->is.at, end) <= 0 && !is_undone)
+        if (change->is.index > end.index && log_point_compare(change->is.at, end) <= 0)
             rc = plan_give_change(r, change);
     }
     for (unsigned i = 0; rc == 0 && i < summary->versions.count; i++)

@@ -171,11 +171,6 @@ void storage_keep_more(struct storage *s, uint64_t bytes)
     s->keep_more_bytes = bytes;
 }
 
-void storage_keep_set(struct storage *s, uint64_t keep_bytes)
-{
-    s->keep_bytes = keep_bytes;
-}
-
 /* --- installing: loop -------------------------------------------------------------------------------------------- */
 
 static bool command_runs(const struct storage *s)

@@ -48,8 +48,6 @@ int storage_snapshot_end(struct storage *storage, bool keep);
 /* Whether a snapshot is being taken, or is finished and not in force yet. Any thread. */
 bool storage_snapshot_busy(const struct storage *storage);
 
-/* Change the option keep_bytes, from the next snapshot on. Any thread. */
-void storage_keep_set(struct storage *storage, uint64_t keep_bytes);
 /* From the next snapshot on, keep so many bytes in addition. They reduce no reserve of space (J8). Any thread. */
 void storage_keep_more(struct storage *storage, uint64_t bytes);
 

@@ -12,7 +12,7 @@ foreach name, dependencies : {
   benchmarks += get_variable('bench_' + name)
 endforeach
 foreach name : ['meters', 'players']
-  benchmarks += shared_module(name, name + '.c', name_prefix: '', include_directories: inc)
+  benchmarks += shared_module(name, name + '.c', name_prefix: '', dependencies: dep_machine)
 endforeach
 if not grpc_python_plugin.found()
   subdir_done()

@@ -13,7 +13,6 @@
 
 #include "base/assert.h"
 #include "base/random.h"
-#include "statemachine/managed/managed.h"
 #include "statemachine/runner/plugin.h"
 
 enum { BATCH = 1000, MEASURED = 1000000, LOOKUPS = 10000, SUMS = 1000000000 };
@@ -309,7 +308,6 @@ int main(int argc, char **argv)
         fprintf(stderr, "%s\n", why);
         return 2;
     }
-    if (managed_definition(&plugin.machine) != NULL) managed_tune_malloc();
     type = argv[2];
     random_seed(&source, 1);
     open_machine();

@@ -9,7 +9,7 @@
 
 #include "server/api/internal.h"
 #include "server/api/resource.h"
-#include "statemachine/entities/entities.h"
+#include "statemachine/entities/records/scope.h"
 #include "statemachine/runner/step.h"
 #include "tests/unit/server/api/rig.h"
 

@@ -182,7 +182,7 @@ static void check_machine(void)
     static struct application report;
     lk_assert(hash_of_quota().low == quota_hash.low);
     lk_assert(hash_of_quota().high == quota_hash.high);
-    managed_report(machine.machine, &report);
+    managed_runtime.report(machine.machine, &report);
     lk_assert(report.totals.bytes == model_usage(&model));
     check_tree();
     check_frozen();
@@ -370,7 +370,8 @@ static void play_quota(void)
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
 {
-    static const struct lockstep_managed definition = {LOCKSTEP_MANAGED("played", "1"), .apply = play_apply};
+    static const struct lockstep_managed definition = {
+        .size = sizeof(struct lockstep_managed), .name = "played", .version = "1", .apply = play_apply};
     if (key_count == 0) keys_make();
     table = managed_machine(&definition);
     input = (struct input){bytes, count};

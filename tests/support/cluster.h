@@ -20,7 +20,6 @@ enum cluster_version {
     CLUSTER_V2,
     CLUSTER_V3,
     CLUSTER_V1_MENDED, /* another file with the rules and the text of CLUSTER_V1 */
-    CLUSTER_V1_PLAIN,  /* the rules of CLUSTER_V1, without snapshots */
     CLUSTER_VERSIONS,
 };
 
@@ -51,7 +50,6 @@ struct cluster_options {
     struct session_limits sessions;   /* 0 = cluster_session_limits() */
     enum cluster_version version;     /* the configured file; 0 = CLUSTER_V1 */
     bool bootstraps_at_once;          /* raft.bootstrap_wait is 0, and not 2 s */
-    bool has_no_hash;                 /* the machine has no hash() */
     bool is_not_frozen;               /* snapshot_write() reads the live state */
     enum cluster_version spools_from; /* N6: this version and later ones have no snapshot_begin(); 0 = all have it */
     uint64_t spool_ns;                /* how long snapshot_write() of those versions takes */

@@ -268,7 +268,7 @@ static int machine_restore(void *machine, struct lockstep_reader *reader)
 
 void cluster_versions_make(struct cluster *cluster)
 {
-    static const char *const texts[CLUSTER_VERSIONS] = {NULL, "1", "2", "3", "1-mended", "1-plain"};
+    static const char *const texts[CLUSTER_VERSIONS] = {NULL, "1", "2", "3", "1-mended"};
     static char long_file[40000]; /* travels in two chunks */
     memset(long_file, '2', sizeof long_file - 1);
     for (enum cluster_version version = CLUSTER_V1; version < CLUSTER_VERSIONS; version++) {
@@ -281,15 +281,13 @@ void cluster_versions_make(struct cluster *cluster)
                                            .close = machine_close,
                                            .apply = machine_apply,
                                            .query = machine_query,
-                                           .hash = cluster->options.has_no_hash ? NULL : machine_hash,
+                                           .hash = machine_hash,
                                            .due_ns = machine_due_ns};
-        if (version != CLUSTER_V1_PLAIN) {
-            bool spools = cluster->options.spools_from != 0 && version >= cluster->options.spools_from;
-            table->snapshot_begin = spools ? NULL : machine_snapshot_begin;
-            table->snapshot_write = spools ? machine_snapshot_spool : machine_snapshot_write;
-            table->snapshot_end = spools ? NULL : machine_snapshot_end;
-            table->restore = machine_restore;
-        }
+        bool spools = cluster->options.spools_from != 0 && version >= cluster->options.spools_from;
+        table->snapshot_begin = spools ? NULL : machine_snapshot_begin;
+        table->snapshot_write = spools ? machine_snapshot_spool : machine_snapshot_write;
+        table->snapshot_end = spools ? NULL : machine_snapshot_end;
+        table->restore = machine_restore;
         cluster->files[version] = sim_plugin_file(version == CLUSTER_V2 ? long_file : texts[version], table);
     }
 }

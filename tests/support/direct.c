@@ -36,6 +36,16 @@ static void log_line(void *context, const char *line)
     if (count++ < 100) fprintf(stderr, "machine: %s\n", line);
 }
 
+static void direct_progress(void *context)
+{
+    ((struct direct *)context)->progress++;
+}
+
+static uint64_t direct_cluster_id(void *context)
+{
+    return ((struct direct *)context)->cluster_id;
+}
+
 void direct_open(struct direct *direct, const struct lockstep_machine *table)
 {
     memset(direct, 0, offsetof(struct direct, reply) + 1);
@@ -44,7 +54,10 @@ void direct_open(struct direct *direct, const struct lockstep_machine *table)
     static const uint8_t secret[LOCKSTEP_SECRET_BYTES] = "the same in every test";
     direct->host = (struct lockstep_host){.size = sizeof direct->host,
                                           .abi = LOCKSTEP_MACHINE_ABI,
+                                          .context = direct,
                                           .log = log_line,
+                                          .progress = direct_progress,
+                                          .cluster_id = direct_cluster_id,
                                           .definition = table->definition,
                                           .first_quota_bytes = LOCKSTEP_QUOTA_BYTES_DEFAULT,
                                           .secret = secret};
@@ -221,13 +234,14 @@ static void source_explain(struct lockstep_reader *reader, const char *why)
 
 int direct_restore(struct direct *direct, const uint8_t *bytes, size_t count, size_t chunk)
 {
-    struct source source = {.face = {.size = sizeof source.face,
-                                     .read = source_read,
-                                     .version = direct->written_by,
-                                     .explain = source_explain},
-                            .direct = direct,
-                            .at = bytes,
-                            .left = count,
-                            .chunk = chunk};
+    struct source source = {
+        .face = {.size = sizeof source.face,
+                 .read = source_read,
+                 .version = direct->written_by != NULL ? direct->written_by : direct->table->version,
+                 .explain = source_explain},
+        .direct = direct,
+        .at = bytes,
+        .left = count,
+        .chunk = chunk};
     return direct->table->restore(direct->machine, &source.face);
 }

@@ -22,7 +22,8 @@ struct direct {
     const char *client;                /* of the next commands and queries; NULL = no name */
     uint64_t entity;                   /* of the next commands and queries */
     uint64_t key;                      /* the idempotency key of the next commands; 0 = none */
-    const char *written_by;            /* the version that wrote the next snapshot to restore; NULL = unknown */
+    const char *written_by;            /* the version that wrote the next snapshot to restore; NULL = the same */
+    uint64_t progress;                 /* calls of host->progress() */
 
     /* The last answer. */
     enum lockstep_outcome outcome;

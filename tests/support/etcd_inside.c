@@ -132,7 +132,7 @@ void etcd_inside_open(struct etcd_inside *etcd)
                                         .send = step_send,
                                         .fail = step_fail,
                                         .resume = step_resume};
-    etcd->table = managed_machine(&lockstep_managed);
+    etcd->table = managed_machine(lockstep_machine.definition);
     buffer_open(&etcd->bytes, LOCKSTEP_STEP_BYTES_MAX);
     buffer_open(&etcd->ends, SIZE_MAX / 4);
     buffer_open(&etcd->cursor, SIZE_MAX / 4);
@@ -153,8 +153,9 @@ void etcd_inside_close(struct etcd_inside *etcd)
 
 int etcd_inside_method(struct lockstep_bytes name)
 {
-    for (uint32_t i = 0; i < lockstep_managed.service->method_count; i++) {
-        const char *own = strrchr(lockstep_managed.service->methods[i].path, '/') + 1;
+    const struct lockstep_service *service = managed_machine(lockstep_machine.definition).service;
+    for (uint32_t i = 0; i < service->method_count; i++) {
+        const char *own = strrchr(service->methods[i].path, '/') + 1;
         if (strlen(own) == name.count && memcmp(own, name.at, name.count) == 0) return (int)i;
     }
     return -1;
@@ -201,8 +202,8 @@ int etcd_inside_call(struct etcd_inside *etcd, int method, struct lockstep_bytes
     buffer_clear(&etcd->ends);
     step_fail(&etcd->step, 0, "");
     etcd->step.method = (uint32_t)method;
-    if (lockstep_managed.service->methods[method].kind == LOCKSTEP_METHOD_QUERY ||
-        lockstep_managed.service->methods[method].kind == LOCKSTEP_METHOD_NODE_QUERY)
+    if (etcd->table.service->methods[method].kind == LOCKSTEP_METHOD_QUERY ||
+        etcd->table.service->methods[method].kind == LOCKSTEP_METHOD_NODE_QUERY)
         run_step(etcd, request, method == etcd_inside_method(lockstep_text("Watch")));
     else
         run_command(etcd, request);
@@ -253,6 +254,6 @@ void etcd_inside_set_quota(struct etcd_inside *etcd, uint64_t bytes)
 struct application_totals etcd_inside_totals(const struct etcd_inside *etcd)
 {
     static struct application application;
-    managed_report(etcd->direct.machine, &application);
+    managed_runtime.report(etcd->direct.machine, &application);
     return application.totals;
 }

@@ -9,7 +9,7 @@
 
 #include "base/buffer.h"
 #include "lockstep/service.h"
-#include "statemachine/application.h"
+#include "statemachine/runtime.h"
 #include "tests/support/direct.h"
 
 enum etcd_resumption { ETCD_ENDS, ETCD_WAITS, ETCD_CONTINUES };

@@ -5,9 +5,11 @@
 
 #include "statemachine/managed/managed.h"
 
+extern const struct lockstep_machine kv_exported;
+
 static inline struct lockstep_machine kv_machine(void)
 {
-    return managed_machine(&lockstep_managed);
+    return managed_machine(kv_exported.definition);
 }
 
 #endif

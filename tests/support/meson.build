@@ -29,9 +29,9 @@ dep_entries = declare_dependency(include_directories: inc, dependencies: dep_pro
   link_with: static_library('entries', 'entries.c', dependencies: dep_proto, include_directories: inc))
 dep_certificates = declare_dependency(include_directories: inc, dependencies: dep_proto,
   link_with: static_library('certificates', 'certificates.c', dependencies: dep_proto, include_directories: inc))
-# A machine without a runner around it, and kv not as a plugin but linked in: `lockstep_managed` is kv's.
+# A machine without a runner around it, and kv not as a plugin but linked in.
 dep_kv_inside = declare_dependency(include_directories: inc, dependencies: dep_statemachine,
-  link_with: static_library('kv_inside', machine_sources['kv'], include_directories: inc))
+  link_with: static_library('kv_inside', machine_sources['kv'], c_args: '-Dlockstep_machine=kv_exported', include_directories: inc))
 dep_direct = declare_dependency(include_directories: inc, dependencies: dep_base,
   link_with: static_library('direct', 'direct.c', dependencies: dep_base, include_directories: inc))
 dep_etcd_inside = declare_dependency(include_directories: inc, dependencies: [dep_statemachine, dep_direct],

@@ -126,6 +126,11 @@ static int counter_open(const struct lockstep_host *host, void **ret_machine)
     return *ret_machine != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 
+static struct lockstep_hash counter_hash(void *machine)
+{
+    return (struct lockstep_hash){*(uint64_t *)machine, 1};
+}
+
 static int counter_write(void *machine, void *snapshot, struct lockstep_writer *writer)
 {
     (void)snapshot;
@@ -158,6 +163,7 @@ const struct lockstep_machine lockstep_machine = {.size = sizeof(struct lockstep
                                                   .open = counter_open,
                                                   .close = free,
                                                   .apply = counter_apply,
+                                                  .hash = counter_hash,
                                                   .snapshot_write = counter_write,
                                                   .restore = counter_restore,
                                                   .service = &service,

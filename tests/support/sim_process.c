@@ -29,7 +29,7 @@ struct plugin_file sim_plugin_file(const char *content, const struct lockstep_ma
 {
     struct plugin_file ret = {
         .file = {version_id_of(content, strlen(content)), (uint8_t *)(uintptr_t)content, strlen(content)},
-        .can_snapshot = table->snapshot_write != NULL};
+        .runtime = runtime_of(table)->version};
     snprintf(ret.name, sizeof ret.name, "%s", table->name);
     snprintf(ret.version, sizeof ret.version, "%s", table->version);
     return ret;
@@ -102,12 +102,8 @@ static uint64_t env_spent_ns(void *context)
 
 static void process_load(struct sim_process *process)
 {
-    const struct runner_env env = {.context = process,
-                                   .wake_node = env_wake_node,
-                                   .wake = env_wake,
-                                   .wait = env_wait,
-                                   .now_ns = env_spent_ns,
-                                   .recall_key = process->host->recall_key};
+    const struct runner_env env = {
+        .context = process, .wake_node = env_wake_node, .wake = env_wake, .wait = env_wait, .now_ns = env_spent_ns};
     struct channel_board *board = process->face.memory;
     struct version_file file = {.bytes = NULL};
     int rc = version_file_read(sim_disk(process->host->disk), process->directory, &board->setup.file, &file);

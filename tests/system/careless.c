@@ -47,6 +47,5 @@ static int careless_convert(struct lockstep_state *state, const char *from)
 #define VERSION "1"
 #endif
 
-const struct lockstep_managed lockstep_managed = {LOCKSTEP_MANAGED("careless", VERSION), .apply = careless_apply,
-                                                  .due_ns = careless_due_ns, .tick = careless_tick,
-                                                  .convert = careless_convert};
+LOCKSTEP_MANAGED("careless", VERSION, .apply = careless_apply, .due_ns = careless_due_ns, .tick = careless_tick,
+                 .convert = careless_convert);

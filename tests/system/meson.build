@@ -101,6 +101,7 @@ system_tests = {
   'records': ['records'],
   'recover': ['recover'],
   'restart': ['restart'],
+  'runtimes': ['runtimes'],
   'sandbox': ['sandbox'],
   'service': ['service'],
   'service_guide': ['guide', 'Service'],

@@ -124,9 +124,5 @@ static int mistaken_convert(struct lockstep_state *state, const char *from_versi
     return 0;
 }
 
-const struct lockstep_managed lockstep_managed = {LOCKSTEP_MANAGED("mistaken", VERSION),
-                                                  .apply = mistaken_apply,
-                                                  .query = mistaken_query,
-                                                  .due_ns = mistaken_due_ns,
-                                                  .tick = mistaken_tick,
-                                                  .convert = mistaken_convert};
+LOCKSTEP_MANAGED("mistaken", VERSION, .apply = mistaken_apply, .query = mistaken_query, .due_ns = mistaken_due_ns,
+                 .tick = mistaken_tick, .convert = mistaken_convert);

@@ -115,8 +115,8 @@ class Continuous(BackupCase):
 
     def test_the_cluster_goes_back_to_any_position_after_kills_and_its_loss(self):
         cluster = self.cluster(machine="./kv.so", sections={"storage": {"snapshot_after": "4MiB", "snapshot_age": "1s"}})
-        subprocess.run(["cc", "-shared", "-fPIC", "-O1", "-I", settings.SOURCE, "-I", settings.SOURCE / "sdk/include", "-o",
-                        cluster.directory / "kv.so", settings.SOURCE / "tests/system/poisoned_kv.c"], check=True)
+        subprocess.run(["cc", "-O1", settings.SOURCE / "tests/system/poisoned_kv.c", *settings.MACHINE_FLAGS, "-o", cluster.directory / "kv.so"],
+                       check=True)
         self.folder, self.said = cluster.directory / "backup", cluster.directory / "follow.txt"
         cluster.start_steady()
         follower = self.follow(cluster.endpoints()[:1])

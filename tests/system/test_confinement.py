@@ -54,7 +54,7 @@ class Languages(MachineCase):
     def run_machine(self, *compiler):
         """The compiler makes shell.so from shell.o and its language's file."""
         folder = pathlib.Path(self.directory)
-        for command in (["cc", "-c", "-fPIC", "-I", settings.SOURCE / "sdk/include", LANGUAGES / "shell.c"], *compiler):
+        for command in (["cc", "-c", "-fPIC", "-I", settings.SOURCE, "-I", settings.SOURCE / "sdk/include", LANGUAGES / "shell.c"], *compiler):
             subprocess.run(command, cwd=folder, check=True, env={**os.environ, "GOCACHE": str(folder / "go")})
         self.nodes = self.cluster(nodes=1, machine=str(folder / "shell.so"))
         self.nodes["n1"].environment.update(RUST_BACKTRACE="1")

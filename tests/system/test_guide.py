@@ -46,7 +46,7 @@ class GuideCase(Case):
 
     def setUp(self):
         super().setUp()
-        self.environment = {"TREE": str(settings.SOURCE), "PATH": f"{settings.BUILD}:{os.environ['PATH']}",
+        self.environment = {"TREE": str(settings.SOURCE), "BUILD": str(settings.BUILD), "PATH": f"{settings.BUILD}:{os.environ['PATH']}",
                             "LOCKSTEP_RAFT_ELECTION_TIMEOUT": f"{settings.timeout(5)}s"}  # the leader outlasts a stall of the host
         self.environment.update(ETCDCTL_DIAL_TIMEOUT=f"{settings.timeout(30)}s", ETCDCTL_COMMAND_TIMEOUT=f"{settings.timeout(30)}s")
         self.local, self.port = None, ports.free_base()  # of the next cluster

@@ -204,7 +204,7 @@ class Mistakes(KitCase):
         self.file(f"{name}.c").write_text(f"""#include "lockstep/state.h"
             {more}
             static int apply(struct lockstep_state *state, struct lockstep_bytes command) {{ {body} }}
-            const struct lockstep_managed lockstep_managed = {{LOCKSTEP_MANAGED("tiny", "{version}"), .apply = apply, {table}}};""")
+            LOCKSTEP_MANAGED("tiny", "{version}", .apply = apply, {table});""")
         return self.machine(f"build {name}.c --flags=-O0", code)
 
     def test_each_mistake_of_a_plain_machine_is_found_and_named(self):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Managed machines in other languages: the banks of examples/bank, the crate in rust/, and what the kit makes of a runtime."""
+"""Managed machines in other languages: the banks of examples/bank, the crate in sdk/rust/, and what the kit makes of a runtime."""
 import json
 import os
 import pathlib
@@ -13,14 +13,15 @@ from test_machine import BANK, MachineCase, build, metric, metric_lines
 
 CRATE, INCLUDE, LANGUAGES = (settings.SOURCE / name for name in ("sdk/rust", "sdk/include", "tests/system/languages"))
 # Debian's compilers come before those of rustup.
-COMPILERS = {"PATH": f"/usr/bin:{os.environ['PATH']}", "PKG_CONFIG_LIBDIR": "/nowhere", "PKG_CONFIG_PATH": ""}
+COMPILERS = {"PATH": f"/usr/bin:{settings.BUILD}:{os.environ['PATH']}", "PKG_CONFIG_PATH": f"{settings.BUILD}/meson-uninstalled",
+             "LOCKSTEP_LIBDIR": f"{settings.BUILD}/sdk"}
 SERVICE_IN_CPP = """#include <lockstep/service.h>
 #include <lockstep/wire.h>
 static int get(lockstep_state *state, lockstep_bytes request) { return lockstep_wait(state, request, request); }
 static const lockstep_method methods[] = {{.path = "/a.A/Get", .kind = LOCKSTEP_METHOD_QUERY, .handler = get}};
 static const unsigned char descriptors[] = {200};
 static const lockstep_service service = LOCKSTEP_SERVICE(methods, descriptors);
-const struct lockstep_managed lockstep_managed = {LOCKSTEP_MANAGED("a", "1"), .service = &service};
+LOCKSTEP_MANAGED("a", "1", .service = &service);
 """
 
 
@@ -76,7 +77,7 @@ class Banks(LanguageCase):
         readme = (BANK.parent / "README.md").read_text()
         cls.shell(f"cd {settings.SOURCE} && " + re.search(r"^cp -r examples/.*", readme, re.MULTILINE)[0])
         cls.folder /= "bank"
-        for line in re.findall(r"^(?:cc|c\+\+|cargo) .*", readme, re.MULTILINE):
+        for line in re.findall(r"^(?:cc|lockstep machine build|cargo) .*", readme, re.MULTILINE):
             cls.shell(line)
 
     def test_the_header_and_the_bank_are_strict_cpp(self):
@@ -123,7 +124,7 @@ class Crate(LanguageCase):
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        cls.shell(f"rustc --edition 2021 --crate-type rlib --crate-name lockstep_state {CRATE}/lib.rs")
+        cls.shell(f"rustc --edition 2021 --crate-type rlib --crate-name lockstep_state -L {settings.BUILD}/sdk {CRATE}/lib.rs")
         cls.shell(f"VERSION=1 {cls.RUSTC} -C strip=symbols {LANGUAGES}/exercise.rs -o exercise.so")
         cls.shell(f"VERSION=2 {cls.RUSTC} -C strip=debuginfo --cfg careless {LANGUAGES}/exercise.rs -o careless.so")
 
@@ -215,7 +216,7 @@ class Go(LanguageCase):
             const char mark[] = MARK;
             int language_work(void) { return (long)pthread_create + (long)nanosleep + (long)rand; }"""
         for mark, found in (("\\xff Go buildinf:", {"go", "random"}), ("Go", {"clock", "random", "threads", "statics"})):
-            self.shell(f"""cc -shared -fPIC -I{INCLUDE} -DMARK='"{mark}"' {LANGUAGES}/shell.c -xc - -o shell.so""", source=source)
+            self.shell(f"""cc -shared -fPIC -I{settings.SOURCE} -I{INCLUDE} -DMARK='"{mark}"' {LANGUAGES}/shell.c -xc - -o shell.so""", source=source)
             self.assertEqual(set(self.diagnostics("shell.so", 1)), found | {"hash", "snapshots"})
 
     if settings.FULL:

@@ -32,7 +32,7 @@ HALTED = 'problem{code="machine_halted"}'
 
 
 def build(source, file, *flags):
-    subprocess.run(["cc", "-shared", "-fPIC", "-I", settings.SOURCE / "sdk/include", *flags, source, "-o", file], check=True)
+    subprocess.run(["cc", *flags, source, *settings.MACHINE_FLAGS, "-o", file], check=True)
     return pathlib.Path(file)
 
 

@@ -284,7 +284,7 @@ class Epochs(Offline):
         """Build the bank with this code for a lack of funds. Return the file and its SHA-256."""
         source = (settings.SOURCE / "examples/bank/bank.c").read_text().replace(LACK_OF_FUNDS, refusal)
         file = pathlib.Path(self.directory) / name
-        subprocess.run(["cc", "-shared", "-fPIC", "-I", settings.SOURCE / "sdk/include", "-x", "c", "-", "-o", file],
+        subprocess.run(["cc", "-x", "c", "-", *settings.MACHINE_FLAGS, "-o", file],
                        input=source.encode(), check=True)
         return file, hashlib.sha256(file.read_bytes()).hexdigest()
 

@@ -248,7 +248,7 @@ class Installed(Case):
         """Two shards of one node each, with TLS, and a backup of the second. The relays run under the unit's restrictions."""
         self.sh("systemctl stop lockstep@solo")
         shutil.copy(settings.SOURCE / "tests/system/runners.c", self.debian.root / "srv")
-        self.sh("cd /etc/lockstep; cc -shared -fPIC /srv/runners.c -o runners.so; lockstep cert client relay; chown lockstep: tls/{relay,ops}.key")
+        self.sh("cd /etc/lockstep; lockstep machine build --native /srv/runners.c; lockstep cert client relay; chown lockstep: tls/{relay,ops}.key")
         ops = "export LOCKSTEP_CA=tls/ca.pem LOCKSTEP_CERTIFICATE=tls/ops.pem LOCKSTEP_KEY=tls/ops.key; ".replace("tls/", "/etc/lockstep/tls/")
         for n in (1, 2):
             (self.debian.root / f"etc/lockstep/s{n}.toml").write_text(SHARD.format(n=n))

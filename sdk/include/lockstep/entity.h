@@ -2,7 +2,8 @@
 /* entity.h - the plugin interface for entities: small actors in the replicated state, such as order/42. C11 and C++20.
  *
  * The author writes records (layout.h), handlers and rules. lockstep stores the records, runs the timers, delivers the
- * messages, and converts the records at an upgrade. docs/entities.md is the guide.
+ * messages, and converts the records at an upgrade. `lockstep machine build` links that runtime into the file.
+ * docs/entities.md is the guide.
  *
  * A turn is the handling of a single message. The handler works on a copy of the entity's record. The copy, and all that the
  * handler has asked for, take effect together when the handler returns 0. Otherwise nothing takes effect.
@@ -15,9 +16,7 @@
 
 #include "lockstep/errors.h"
 #include "lockstep/layout.h"
-
-#define LOCKSTEP_ENTITIES_ABI    2
-#define LOCKSTEP_ENTITIES_SYMBOL "lockstep_entities"
+#include "lockstep/machine.h"
 
 enum {
     LOCKSTEP_TYPES_MAX = 64,
@@ -126,7 +125,7 @@ struct lockstep_behaviour {
 };
 
 struct lockstep_entities {
-    uint32_t size, abi;
+    uint32_t size;
     const char *name, *version;                         /* as in struct lockstep_machine */
     const struct lockstep_behaviour *const *behaviours; /* ended by NULL */
 };
@@ -134,9 +133,17 @@ struct lockstep_entities {
 /* Export the behaviours, outside any namespace: LOCKSTEP_ENTITIES("shop", "1", &order, &customer); */
 #define LOCKSTEP_ENTITIES(name, version, ...)                                                                          \
     static const struct lockstep_behaviour *const lockstep_behaviours[] = {__VA_ARGS__, NULL};                         \
-    extern __attribute__((visibility("default"))) const struct lockstep_entities lockstep_entities;                    \
-    const struct lockstep_entities lockstep_entities = {sizeof(struct lockstep_entities), LOCKSTEP_ENTITIES_ABI, name, \
-                                                        version, lockstep_behaviours}
+    LOCKSTEP_EXPORT_ENTITIES({sizeof(struct lockstep_entities), name, version, lockstep_behaviours})
+
+#ifdef __wasm__ /* the sandbox reads the definition, and has the runtime on its outside */
+#define LOCKSTEP_EXPORT_ENTITIES(...)                                                                                  \
+    extern LOCKSTEP_MACHINE_EXPORT const struct lockstep_entities lockstep_entities;                                   \
+    const struct lockstep_entities lockstep_entities = __VA_ARGS__
+#else
+#define LOCKSTEP_EXPORT_ENTITIES(...)                                                                                  \
+    static const struct lockstep_entities lockstep_definition = __VA_ARGS__;                                           \
+    LOCKSTEP_WITH_RUNTIME(lockstep_entities_load, lockstep_definition)
+#endif
 
 /* --- turns --- */
 
@@ -175,7 +182,7 @@ struct lockstep_turn {
     /* The name in the certificate of the client whose command caused the turn, directly or through other entities. "" for a
      * timer, and for a client without TLS. */
     const char *client;
-    /* Added later. The log time at which the cluster last began to take commands, for example after an outage. Let a lease
+    /* The log time at which the cluster last began to take commands, for example after an outage. Let a lease
      * end only when its whole length has also passed since this time. */
     uint64_t resumed_ns;
 };

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* machine.h - the plugin interface: the functions that a replicated state machine offers to lockstep. C11 and C++.
  *
- * A machine is a shared object that exports a single symbol, `lockstep_machine`. This header is all
- * that a machine needs:
- *     cc -shared -fPIC -fvisibility=hidden -ffp-contract=off $(pkg-config --cflags lockstep-machine) bank.c -o bank.so
+ * A machine is a shared object that exports a single symbol, `lockstep_machine`. A plain machine needs only this header.
+ * state.h and entity.h define the symbol for their kinds of machines, whose runtime is then linked into the file:
+ *     cc -shared -fPIC -fvisibility=hidden bank.c $(pkg-config --cflags --libs lockstep-machine) -o bank.so
  *
  * Determinism. Every replica applies the same commands in the same order. All replicas must reach the same state and
  * give the same replies, byte for byte. Therefore apply():
@@ -28,9 +28,8 @@
  * Threads. lockstep never makes two calls on a machine at the same time, with one exception: if the machine has
  * snapshot_begin, snapshot_write runs beside the other calls.
  *
- * Versions. Every struct begins with `size`, which its creator sets, and new members are added only at the end. Check
- * `size` before you use a member that this header marks as added later: beyond `size` there is nothing. A function that
- * the machine does not offer is NULL; open, close and apply are required. */
+ * Versions. Every struct begins with `size`, which its creator sets, and grows only at its end. So a file stays usable
+ * with every later lockstep. Check LOCKSTEP_HAS before you use a member that is marked with the release that added it. */
 #ifndef LOCKSTEP_MACHINE_H
 #define LOCKSTEP_MACHINE_H
 
@@ -41,7 +40,7 @@
 extern "C" {
 #endif
 
-#define LOCKSTEP_MACHINE_ABI    1
+#define LOCKSTEP_MACHINE_ABI    2
 #define LOCKSTEP_MACHINE_SYMBOL "lockstep_machine"
 
 /* The longest reply. This limit is fixed, not a setting: with different limits, nodes could give different replies. */
@@ -61,7 +60,7 @@ extern "C" {
 #define LOCKSTEP_SECRET_BYTES        32
 #define LOCKSTEP_QUOTA_BYTES_DEFAULT (UINT64_C(2) << 30)
 
-/* Whether the creator of a struct offers a member that was added later: LOCKSTEP_HAS(replies, event). */
+/* Whether the creator of a struct offers a member that may be missing: LOCKSTEP_HAS(replies, event). */
 #define LOCKSTEP_HAS(object, member)                                                                                   \
     ((object)->size > (size_t)((const char *)&(object)->member - (const char *)(object)) && (object)->member != NULL)
 
@@ -69,6 +68,13 @@ extern "C" {
 #define LOCKSTEP_MACHINE_EXPORT __attribute__((visibility("default")))
 #else
 #define LOCKSTEP_MACHINE_EXPORT
+#endif
+
+/* Marks a member that an initializer may leave out. Without a default value, g++ would warn. */
+#if defined(__cplusplus) && __cplusplus >= 201402L
+#define LOCKSTEP_OPTIONAL = {}
+#else
+#define LOCKSTEP_OPTIONAL
 #endif
 
 /* The kinds of commands. Only a machine with due_ns() gets ticks. A tick has no payload, and no client gets its reply. */
@@ -98,17 +104,17 @@ struct lockstep_command {
     uint64_t entity;       /* 0 = the machine itself */
     const uint8_t *payload;
     size_t payload_bytes;
-    /* Added later. The name in the client's certificate, of up to 63 characters; valid as long as the payload. "" for a
+    /* The name in the client's certificate, of up to 63 characters; valid as long as the payload. "" for a
      * client without TLS, and for a tick. */
     const char *client;
-    /* Added later. The log time at which the cluster last began to take commands: after an outage, a change of leader or a
+    /* The log time at which the cluster last began to take commands: after an outage, a change of leader or a
      * rewind. Nobody may have been able to renew a lease before then. So let a lease end only when its whole length has
      * passed since its last renewal and also since this time. Never later than time_ns. */
     uint64_t resumed_ns;
-    /* Added later. The cluster gets another id when it is restored from a backup or recovered, and may then lack commands
+    /* The cluster gets another id when it is restored from a backup or recovered, and may then lack commands
      * that clients have seen. */
     uint64_t cluster_id;
-    uint64_t method; /* added later; of a LOCKSTEP_CALL: the row in the service's `methods` */
+    uint64_t method; /* of a LOCKSTEP_CALL: the row in the service's `methods` */
 };
 
 struct lockstep_payload {
@@ -123,7 +129,7 @@ struct lockstep_batch {
     uint32_t size;
     uint32_t reserved;
     const struct lockstep_command *(*next)(struct lockstep_batch *batch);
-    /* Added later. Show the payloads of up to `capacity` commands after the current command, and return their number.
+    /* Show the payloads of up to `capacity` commands after the current command, and return their number.
      * Use them only to prefetch memory: each replica shows other commands, and some of them are never applied. */
     size_t (*peek)(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity);
 };
@@ -147,14 +153,14 @@ struct lockstep_replies {
      * An OK with a code, or a REJECT without, counts as FATAL. After POISON or FATAL, next returns NULL. */
     void (*answer)(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code, const void *bytes,
                    size_t count);
-    /* Added later; NULL in a query. Tell watchers about an effect of the current command. Like replies, events must be the
+    /* NULL in a query. Tell watchers about an effect of the current command. Like replies, events must be the
      * same on every replica. Both arguments are copied.
      * name    1 to LOCKSTEP_EVENT_NAME_BYTES_MAX bytes; a watcher chooses events by a prefix of the name
      * bytes   at most LOCKSTEP_EVENT_BYTES_MAX
      * A command may have any number of events, before or after its answer. An event beyond the limits counts as FATAL. */
     void (*event)(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,
                   size_t count);
-    /* Added later; NULL in apply(). The name of the client that gets the answer to the query, as `client` of struct
+    /* NULL in apply(). The name of the client that gets the answer to the query, as `client` of struct
      * lockstep_command. A machine that limits who may read what checks this name. */
     const char *client;
 };
@@ -166,13 +172,13 @@ struct lockstep_host {
     void *context;
     /* Write a line to the node's log. Call this only while lockstep is calling the machine. */
     void (*log)(void *context, const char *line);
-    /* Added later. The member `definition` of the machine's table. */
+    /* The member `definition` of the machine's table. */
     const void *definition;
-    /* Added later. Set a number that this node's /metrics shows as lockstep_app_NAME{type="TYPE"}. A name that ends in
+    /* Set a number that this node's /metrics shows as lockstep_app_NAME{type="TYPE"}. A name that ends in
      * _total is a counter. name and type have up to 31 of a-z A-Z 0-9 _; type may be "". The first 256 pairs are shown.
      * Call this only from open(), apply() and restore(). */
     void (*metric)(void *context, const char *name, const char *type, uint64_t value);
-    /* Added later, both together; check LOCKSTEP_HAS(host, secret). They are fixed when the cluster is bootstrapped, are
+    /* Both are fixed when the cluster is bootstrapped, are
      * the same on every replica, and outlive upgrades, `backup restore` and `recover`.
      * first_quota_bytes  for a machine that limits its state: the quota until an operator sets one. It is
      *                    LOCKSTEP_QUOTA_BYTES_DEFAULT, or less if the first node has too little memory for that.
@@ -181,6 +187,10 @@ struct lockstep_host {
      *                    event or a log line. */
     uint64_t first_quota_bytes;
     const uint8_t *secret;
+    /* Say that a long call still gets on, so that lockstep does not take the call for a hang. Takes a few ns. */
+    void (*progress)(void *context);
+    /* The cluster's id now, as in struct lockstep_command. For queries; no command may depend on the result. */
+    uint64_t (*cluster_id)(void *context);
 };
 
 /* 128 bits that stand for the whole state. Equal states must have equal hashes on every computer; different states
@@ -202,73 +212,87 @@ struct lockstep_reader {
     uint32_t size;
     uint32_t reserved;
     int (*read)(struct lockstep_reader *reader, void *to, size_t capacity, size_t *ret_count);
-    /* Added later. The `version` of the machine that wrote the bytes. After an upgrade this is the old version. */
+    /* The `version` of the machine that wrote the bytes. After an upgrade this is the old version. */
     const char *version;
-    /* Added later. Say why restore() is about to return an error. The operator of an upgrade sees the text. */
+    /* Say why restore() is about to return an error. The operator of an upgrade sees the text. */
     void (*explain)(struct lockstep_reader *reader, const char *why);
+    /* Not 0 in the dry run of an upgrade that is no rollback. restore() may then make further checks. */
+    uint32_t tries_upgrade;
 };
 
 struct lockstep_service; /* lockstep/service.h */
 struct lockstep_call;
+struct lockstep_runtime; /* belongs to lockstep */
 
+/* A plain machine needs the members from `name` to `restore`. */
 struct lockstep_machine {
-    uint32_t size;       /* sizeof(struct lockstep_machine) when the plugin was compiled */
-    uint32_t abi;        /* LOCKSTEP_MACHINE_ABI when the plugin was compiled */
-    const char *name;    /* 1..63 of a-z 0-9 - _ */
-    const char *version; /* 1..63 printable characters */
+    uint32_t size; /* sizeof(struct lockstep_machine) when the plugin was compiled */
+    uint32_t abi;  /* LOCKSTEP_MACHINE_ABI when the plugin was compiled */
+    /* Passed to open() as host->definition, for functions that serve several tables. */
+    const void *definition LOCKSTEP_OPTIONAL;
+    /* For a runtime. Called once, after the file is loaded: fill the table that lockstep uses in place of this one, up
+     * to ret->size bytes. Returns 0; or a negative number, with the reason in `why`, if the definition has a mistake. */
+    int (*load)(const void *definition, struct lockstep_machine *ret, char *why, size_t why_capacity) LOCKSTEP_OPTIONAL;
 
+    const char *name LOCKSTEP_OPTIONAL;    /* 1..63 of a-z 0-9 - _ */
+    const char *version LOCKSTEP_OPTIONAL; /* 1..63 printable characters */
     /* Make a machine with an empty state. Returns 0, or a negative number, which counts as FATAL. */
-    int (*open)(const struct lockstep_host *host, void **ret_machine);
+    int (*open)(const struct lockstep_host *host, void **ret_machine) LOCKSTEP_OPTIONAL;
     /* Free the machine and all memory that belongs to it. Not called when the machine's process ends. */
-    void (*close)(void *machine);
+    void (*close)(void *machine) LOCKSTEP_OPTIONAL;
     /* Apply a batch. Returns 0; a negative number counts as FATAL. Each replica divides the log into batches
      * differently, so the result must not depend on where a batch begins or ends. */
-    int (*apply)(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies);
+    int (*apply)(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies) LOCKSTEP_OPTIONAL;
+    /* Hash the state. lockstep calls this often, so keep the hash up to date in apply. */
+    struct lockstep_hash (*hash)(void *machine) LOCKSTEP_OPTIONAL;
+    /* Snapshots let lockstep shorten the log, and carry the state to other members and to new versions.
+     * snapshot_write is called between two commands, with snapshot = NULL, and writes the present state without changing
+     * it. The bytes go into memory, at most runner.memory of them. Commands and queries wait for this call, but not for
+     * the disk. Returns 0, or a negative number, which gives up only this snapshot.
+     * Another process restores each snapshot, and compares hash(), before the snapshot replaces the log. */
+    int (*snapshot_write)(void *machine, void *snapshot, struct lockstep_writer *writer) LOCKSTEP_OPTIONAL;
+    /* Read a snapshot into a machine that open() has just made. A new version converts the state here. */
+    int (*restore)(void *machine, struct lockstep_reader *reader) LOCKSTEP_OPTIONAL;
+
     /* Answer a query, once, without changing the state. `query` has no alignment and is valid until this function
      * returns. OK and REJECT mean the same as in apply; any other outcome, or a negative return value, fails only this
-     * query. replies->client is the name of the client that asks. May be NULL. */
+     * query. replies->client is the name of the client that asks. */
     int (*query)(void *machine, uint64_t entity, const uint8_t *query, size_t query_bytes,
-                 struct lockstep_replies *replies);
-    /* Hash the state. lockstep calls this often, so keep the hash up to date in apply. May be NULL. */
-    struct lockstep_hash (*hash)(void *machine);
-
-    /* Snapshots let lockstep shorten the log, and carry the state to other members and to new versions. There are two ways:
-     *   - Offer only snapshot_write and restore. snapshot_write is called between two commands, with snapshot = NULL, and
-     *     writes the present state without changing it. The bytes go into memory, at most runner.memory of them.
-     *     Commands and queries wait for this call, but not for the disk.
-     *   - If that wait is too long, also offer snapshot_begin and snapshot_end. snapshot_begin freezes the state, in
-     *     constant time. snapshot_write writes the frozen state from another thread, while apply continues. snapshot_end
-     *     frees the frozen state. Without hash(), such a machine is paused on most replicas until the snapshot is written.
-     * snapshot_begin and snapshot_write return 0, or a negative number, which gives up only this snapshot.
-     * Another process restores each snapshot, and compares hash(), before the snapshot replaces the log. Without hash(),
-     * equal states must give equal bytes. */
-    int (*snapshot_begin)(void *machine, void **ret_snapshot);
-    int (*snapshot_write)(void *machine, void *snapshot, struct lockstep_writer *writer);
-    void (*snapshot_end)(void *machine, void *snapshot);
-    /* Read a snapshot into a machine that open() has just made. */
-    int (*restore)(void *machine, struct lockstep_reader *reader);
-    /* Write the state, or a single entity of it, as text for people. */
-    int (*inspect)(void *machine, uint64_t entity, struct lockstep_writer *writer);
-    /* Never called; leave it NULL. A new version converts the state in restore(). */
-    int (*migrate)(void *machine, const char *from, const char *to);
-
-    /* Added later. The log time at which the machine wants a tick; UINT64_MAX = never. Keep the wanted times in the state.
+                 struct lockstep_replies *replies) LOCKSTEP_OPTIONAL;
+    /* Offer these two if commands cannot wait for snapshot_write. snapshot_begin freezes the state in constant time, and
+     * returns like snapshot_write. That function then writes the frozen state from another thread, while apply
+     * continues. snapshot_end frees the frozen state. */
+    int (*snapshot_begin)(void *machine, void **ret_snapshot) LOCKSTEP_OPTIONAL;
+    void (*snapshot_end)(void *machine, void *snapshot) LOCKSTEP_OPTIONAL;
+    /* The log time at which the machine wants a tick; UINT64_MAX = never. Keep the wanted times in the state.
      * The tick comes at that time or later, after the commands that are in the log by then. If a tick leaves work
      * undone, return the tick's time_ns + 1: an earlier time gets only a tick a second. lockstep asks after every
      * batch. */
-    uint64_t (*due_ns)(void *machine);
-    /* Added later. Passed to open() as host->definition, for functions that serve several tables. */
-    const void *definition;
-    /* Added later. The machine's own gRPC service. Its commands come to apply(). */
-    const struct lockstep_service *service;
-    /* Added later. Run one step of a query of the service, without changing the state. Returns 0; a negative number
+    uint64_t (*due_ns)(void *machine) LOCKSTEP_OPTIONAL;
+    /* The machine's own gRPC service. Its commands come to apply(). */
+    const struct lockstep_service *service LOCKSTEP_OPTIONAL;
+    /* Run one step of a query of the service, without changing the state. Returns 0; a negative number
      * fails only this call. May be NULL if the service has only commands. */
-    int (*serve)(void *machine, struct lockstep_call *call);
+    int (*serve)(void *machine, struct lockstep_call *call) LOCKSTEP_OPTIONAL;
+    /* Set by a runtime: its version, and the figures that it shows to the operator. */
+    const struct lockstep_runtime *runtime LOCKSTEP_OPTIONAL;
 };
 
 /* The symbol that a plugin exports. This declaration makes the symbol visible; define it like this:
  *     const struct lockstep_machine lockstep_machine = {.size = sizeof(struct lockstep_machine), .abi = ..., ...}; */
 extern LOCKSTEP_MACHINE_EXPORT const struct lockstep_machine lockstep_machine;
+
+/* The `load` of the two runtimes, in liblockstep-machine.a. Hidden, so that a build without that library fails. */
+__attribute__((visibility("hidden"))) int lockstep_managed_load(const void *definition, struct lockstep_machine *ret,
+                                                                char *why, size_t why_capacity);
+__attribute__((visibility("hidden"))) int lockstep_entities_load(const void *definition, struct lockstep_machine *ret,
+                                                                 char *why, size_t why_capacity);
+
+#define LOCKSTEP_WITH_RUNTIME(its_load, its_definition)                                                                \
+    const struct lockstep_machine lockstep_machine = {.size = sizeof(struct lockstep_machine),                         \
+                                                      .abi = LOCKSTEP_MACHINE_ABI,                                     \
+                                                      .definition = &(its_definition),                                 \
+                                                      .load = (its_load)}
 
 #ifdef __cplusplus
 }

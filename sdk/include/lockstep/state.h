@@ -3,7 +3,8 @@
  *
  * The whole state is an ordered map from keys to values. lockstep hashes the map, snapshots and restores it, limits its size,
  * and hands it to the next version. docs/managed-machine.md is the guide.
- *     cc -shared -fPIC $(pkg-config --cflags lockstep-machine) bank.c -o bank.so
+ * That runtime is linked into the machine's file, so a new lockstep never changes what a file does:
+ *     lockstep machine build bank.c
  *
  * A call is one run of a function in struct lockstep_managed. A call reads its own writes. Its changes and events take effect
  * together if it returns 0. If it returns a code of 1 to 999, they are undone, and the client gets the code. Any other
@@ -30,16 +31,6 @@
 
 #ifdef __cplusplus
 extern "C" {
-#endif
-
-#define LOCKSTEP_MANAGED_ABI    1
-#define LOCKSTEP_MANAGED_SYMBOL "lockstep_managed"
-
-/* Marks a member that an initializer may leave out. Without a default value, g++ would warn. */
-#ifdef __cplusplus
-#define LOCKSTEP_OPTIONAL = {}
-#else
-#define LOCKSTEP_OPTIONAL
 #endif
 
 /* The due_ns() of a machine that wants no tick. */
@@ -102,7 +93,7 @@ struct lockstep_state {
 
 /* A machine needs apply or a service. All other members may be NULL; due_ns and tick come together. */
 struct lockstep_managed {
-    uint32_t size, abi;
+    uint32_t size;
     const char *name, *version; /* as in struct lockstep_machine */
     /* Apply a client's command. If the command makes the state grow beyond its quota, lockstep undoes and refuses it. */
     int (*apply)(struct lockstep_state *state, struct lockstep_bytes command) LOCKSTEP_OPTIONAL;
@@ -124,12 +115,11 @@ struct lockstep_managed {
     const struct lockstep_service *service LOCKSTEP_OPTIONAL;
 };
 
-/* The symbol that a plugin exports. Define it like this, outside any namespace:
- *     const struct lockstep_managed lockstep_managed = {LOCKSTEP_MANAGED("bank", "1"), .apply = bank_apply}; */
-extern LOCKSTEP_MACHINE_EXPORT const struct lockstep_managed lockstep_managed;
-
-#define LOCKSTEP_MANAGED(its_name, its_version)                                                                        \
-    .size = sizeof(struct lockstep_managed), .abi = LOCKSTEP_MANAGED_ABI, .name = (its_name), .version = (its_version)
+/* Export the machine, outside any namespace: LOCKSTEP_MANAGED("bank", "1", .apply = bank_apply, .query = bank_query); */
+#define LOCKSTEP_MANAGED(its_name, its_version, ...)                                                                   \
+    static const struct lockstep_managed lockstep_definition = {                                                       \
+        .size = sizeof(struct lockstep_managed), .name = (its_name), .version = (its_version), __VA_ARGS__};           \
+    LOCKSTEP_WITH_RUNTIME(lockstep_managed_load, lockstep_definition)
 
 /* --- the map. Each operation takes logarithmic time, whatever the keys are. --- */
 

@@ -21,7 +21,6 @@ struct apply {
 
     /* The layers above set these fields. */
     struct skip_promise skip_promise; /* skip_promises.c: this node's own promise */
-    bool holds_commands; /* upgrade.c: new commands wait until both versions have answered the whole log (U6) */
 
     /* Events for the layers above. node.c sets these functions. */
     void (*on_command_applied)(void *listener, log_position position, const struct reply *reply);
@@ -230,15 +229,12 @@ struct dry_run_report {
 };
 
 const struct dry_run_report *node_dry_run_report(const struct apply *apply);
-/* Begin the leader's dry run, in place of any other dry run.
- * compares  both versions also apply the log up to `end` (index 0 = no end), and a different answer fails the dry
- *           run */
-void node_dry_run_begin(struct apply *apply, const struct version_id *id, bool compares, struct log_point end);
+/* Begin the leader's dry run, in place of any other dry run. */
+void node_dry_run_begin(struct apply *apply, const struct version_id *id);
 void node_dry_run_end(struct apply *apply);
 /* The version that the dry run tests. Its text is known when the dry run has passed. */
 struct machine_version node_dry_run_version(const struct apply *apply);
 /* The last entry up to which all answers have been compared; UINT64_MAX = up to the dry run's end. */
-raft_index node_dry_run_compared(const struct apply *apply);
 
 void node_dry_run_request(struct apply *apply, const struct node_machine_request *request,
                           struct node_machine_result *ret);
@@ -284,7 +280,6 @@ struct node_machine {
     struct session_limits sessions; /* the limits that all members share */
     struct child *child;            /* answers clients; NULL = none. It may be starting, or have just ended. */
     struct child *successor;
-    bool can_snapshot; /* the newest version that ran here has snapshot functions */
     enum node_machine_kind kind;
     struct service_table *service;  /* of the machine that has started last; NULL = it has none */
     const log_position *unanswered; /* see node_machine_answer_from() */
@@ -391,8 +386,7 @@ struct snapshot_report {
     raft_index index;
     uint64_t bytes;
     uint32_t checksum;
-    uint32_t state;       /* enum verification_state */
-    uint64_t content_crc; /* before compression, which may differ between builds */
+    uint32_t state; /* enum verification_state */
 };
 
 const struct snapshot_report *node_verification_report(const struct apply *apply);
@@ -488,8 +482,6 @@ void node_snapshots_start(struct apply *apply, const struct storage_recovered *r
 void node_snapshots_installed(struct apply *apply, raft_index base);
 /* J7: the corruption that a new snapshot is about to replace, as a sentence; NULL = there is none. */
 const char *node_snapshots_healing(const struct apply *apply);
-/* The option keep_bytes of the storage. */
-uint64_t node_snapshots_keep_bytes(const struct apply *apply);
 /* Whether a snapshot may be stored now. */
 bool node_machine_may_snapshot(const struct apply *apply);
 /* Ask the machine for a snapshot. false = the machine cannot take one now, or one is under way. */
@@ -504,9 +496,8 @@ bool node_snapshots_busy(const struct apply *apply);
 bool node_snapshots_begin(struct apply *apply, const struct state_begin *begin, struct mailbox **ret_sink);
 /* The rest of that snapshot will not come. */
 void node_snapshots_abort(struct apply *apply);
-/* N5: the snapshot that is on the disk and waits for node_snapshot_conclude(); NULL = there is none.
- * ret_content_crc  the CRC-32C of its bytes before compression; not set with NULL */
-const struct storage_snapshot *node_snapshot_written(const struct apply *apply, uint32_t *ret_content_crc);
+/* N5: the snapshot that is on the disk and waits for node_snapshot_conclude(); NULL = there is none. */
+const struct storage_snapshot *node_snapshot_written(const struct apply *apply);
 /* X1: whether that written snapshot names another last entry or another configuration than the log has there. */
 bool node_snapshot_contradicts_log(const struct apply *apply);
 /* Put that snapshot into force, or delete it. */

@@ -252,9 +252,12 @@ static void child_look(const struct apply *apply, struct child_private *c)
     const struct runner_status before = child->status, *now = &child->status;
     channel_status_read(&child->channel, &child->status);
     const struct channel_board *board = child->channel.board;
-    if (now->started && !before.started && child->plan.runs_candidate)
+    if (now->started && !before.started && child->plan.runs_candidate) {
         text_printable(child->version.text, sizeof child->version.text, board->version,
                        strnlen(board->version, sizeof board->version));
+        child->version.runtime = board->runtime;
+        runtime_version_clean(&child->version.runtime);
+    }
     if (now->started && !before.started) child->start_ns = apply->now_ns - c->opened_ns;
     raft_index paused_index = board->paused_index;
     c->paused_ns = paused_index != 0 && now->writer_steps == before.writer_steps ? c->paused_ns + apply->passed_ns : 0;
@@ -513,7 +516,7 @@ static void child_spawn(struct apply *apply, struct child_private *c, const stru
         .without_hash = child_fails_hash(apply, child),
         .is_dry_run = child->plan.is_dry_run,
         .checks_libraries = child->plan.runs_candidate,
-        .checks_version_text = child->plan.runs_candidate && !version_same(file, &node_record(apply)->previous.id),
+        .tries_upgrade = child->plan.runs_candidate && !version_same(file, &node_record(apply)->previous.id),
     };
     memcpy(setup.machine, o->plugin->name, sizeof setup.machine);
     memcpy(setup.written_by, c->writer.text, sizeof setup.written_by);

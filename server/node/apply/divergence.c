@@ -144,9 +144,8 @@ void node_divergence_step(struct apply *apply)
     bool is_lost =
         apply->now_ns - d->donor_ns > DIVERGENCE_DONOR_NS; /* D5: waiting would not bring the old state back */
     if (is_lost) d->stays = false;
-    /* Without snapshots there is no state to take over, so the machine applies the whole log again. */
-    if (is_lost || !apply->machine->can_snapshot || apply->options.snapshot_after_bytes == 0)
-        node_divergence_end(apply);
+    /* With snapshots turned off there is no state to take over, so the machine applies the whole log again. */
+    if (is_lost || apply->options.snapshot_after_bytes == 0) node_divergence_end(apply);
 }
 
 static void divergence_status(const struct apply *apply, struct node_status *ret)

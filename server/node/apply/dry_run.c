@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* dry_run.c - U6: tries another version beside the running machine.
  * Owns: the candidate's child, a child that restores the candidate's own snapshot, and a child with the active version.
- *   - Without a comparison, the candidate starts from a snapshot of the running machine, as it will at the upgrade. The
+ *   - Before an upgrade, the candidate starts from a snapshot of the running machine, as it will at the upgrade. The
  *     candidate cannot compare the hash of that snapshot, so the active version restores such a snapshot first (N5).
- *   - In a comparison, both children start from the newest snapshot on the disk and get the same entries. */
+ *   - In `machine try`, both children start from the newest snapshot on the disk and get the same entries. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -27,7 +27,6 @@ struct node_dry_run {
     bool is_try;       /* `machine try` runs, and is.number is its ticket */
     uint64_t asked_ns; /* when its result was last asked for */
     raft_index try_to; /* the last entry that `machine try` must compare */
-    bool compares;
     struct log_point end;
     struct child *candidate, *reader, *active;
     unsigned starts;
@@ -46,11 +45,6 @@ const struct dry_run_report *node_dry_run_report(const struct apply *apply)
 struct machine_version node_dry_run_version(const struct apply *apply)
 {
     return apply->dry_run->version;
-}
-
-raft_index node_dry_run_compared(const struct apply *apply)
-{
-    return apply->dry_run->compared;
 }
 
 static void dry_run_close_children(struct apply *apply)
@@ -73,12 +67,10 @@ static void dry_run_set(struct apply *apply, uint64_t number, const struct versi
     apply->dry_run->is = (struct dry_run_report){.number = number, .id = *id};
 }
 
-void node_dry_run_begin(struct apply *apply, const struct version_id *id, bool compares, struct log_point end)
+void node_dry_run_begin(struct apply *apply, const struct version_id *id)
 {
     dry_run_set(apply, apply->env.random(apply->env.context) | 1, id);
     apply->dry_run->is_own = true;
-    apply->dry_run->compares = compares;
-    apply->dry_run->end = end;
 }
 
 static void dry_run_fail(struct apply *apply, const char *prefix, const char *why)
@@ -101,16 +93,16 @@ static void dry_run_start(struct apply *apply)
 {
     struct node_dry_run *t = apply->dry_run;
     const struct runner_status *running = node_machine_status(apply);
-    struct child_plan plan = {.is_dry_run = true, .applies = t->compares, .end = t->end};
+    struct child_plan plan = {.is_dry_run = true, .applies = t->is_try, .end = t->end};
     /* The upgrade will need a snapshot of the running machine, so a dry run without that snapshot would prove less.
      * But a machine that fails at a command may never take that snapshot, so then the newest snapshot must do. */
-    if (!t->compares && !running->started && !node_machine_fails(apply)) return;
+    if (!t->is_try && !running->started && !node_machine_fails(apply)) return;
     if (t->active != NULL && !child_runs(t->active) && !child_has_ended(t->active)) return;
     bool is_verified = child_runs(t->active) || (t->active != NULL && child_is_blamed(t->active));
-    bool writes = !t->compares && running->can_snapshot && node_snapshot_flaw(apply) != FLAW_NOT_FROZEN &&
-                  running->applied_index != 0 && !running->at_end && !node_machine_fails(apply);
+    bool writes = !t->is_try && node_snapshot_flaw(apply) != FLAW_NOT_FROZEN && running->applied_index != 0 &&
+                  !running->at_end && !node_machine_fails(apply);
     bool loses = is_verified ? child_found_state_wrong(t->active)
-                             : !writes && !t->compares && node_snapshot_flaw(apply) == FLAW_LOSES_STATE;
+                             : !writes && !t->is_try && node_snapshot_flaw(apply) == FLAW_LOSES_STATE;
     node_child_close(apply, &t->active);
     if (loses || (!is_verified && t->starts++ == DRY_RUN_STARTS_MAX)) {
         dry_run_fail_active(apply,
@@ -118,7 +110,7 @@ static void dry_run_start(struct apply *apply)
                                   : "has ended in each try, perhaps in a snapshot");
         return;
     }
-    if (t->compares) {
+    if (t->is_try) {
         t->active = node_child_open(apply, &plan);
     } else if (writes) {
         plan.source = CHILD_FROM_PARENT;
@@ -131,7 +123,7 @@ static void dry_run_start(struct apply *apply)
     plan.runs_candidate = true;
     plan.candidate = t->is.id;
     t->candidate = node_child_open(apply, &plan);
-    if (t->candidate == NULL || (t->compares && t->active == NULL)) dry_run_close_children(apply);
+    if (t->candidate == NULL || (t->is_try && t->active == NULL)) dry_run_close_children(apply);
 }
 
 /* Whether the candidate has restored a snapshot of its own, or has nothing to write. */
@@ -139,8 +131,8 @@ static bool dry_run_reads_own_snapshot(struct apply *apply)
 {
     struct node_dry_run *t = apply->dry_run;
     const struct runner_status *status = &t->candidate->status;
-    if (!status->can_snapshot || status->at_end || child_runs(t->reader)) return true;
-    if (status->applied_index == 0) return !t->compares;
+    if (status->at_end || child_runs(t->reader)) return true;
+    if (status->applied_index == 0) return !t->is_try;
     struct child_plan plan = {.source = CHILD_FROM_PARENT,
                               .parent = t->candidate,
                               .is_dry_run = true,
@@ -159,7 +151,7 @@ static void dry_run_pass(struct apply *apply)
     t->is.resident_bytes = t->candidate->process->resident_bytes(t->candidate->process);
     t->is.state_bytes = t->candidate->state_bytes;
     node_child_close(apply, &t->reader);
-    if (!t->compares) dry_run_close_children(apply);
+    if (!t->is_try) dry_run_close_children(apply);
     node_reports_soon(apply);
 }
 
@@ -204,10 +196,9 @@ static void dry_run_note_difference(struct apply *apply, const struct runner_ans
 }
 
 /* The number of a deferred reply depends on the replies before it, and means nothing to a client. */
-static bool dry_run_replies_equal(const struct node_dry_run *t, const struct reply *a, const struct reply *b)
+static bool dry_run_replies_equal(const struct reply *a, const struct reply *b)
 {
-    if (t->is_try && reply_is_pending(a->code, a->body, a->body_bytes))
-        return reply_is_pending(b->code, b->body, b->body_bytes);
+    if (reply_is_pending(a->code, a->body, a->body_bytes)) return reply_is_pending(b->code, b->body, b->body_bytes);
     return a->error == b->error && a->code == b->code && a->body_bytes == b->body_bytes &&
            memcmp(a->body, b->body, a->body_bytes) == 0;
 }
@@ -222,7 +213,7 @@ static void dry_run_compare(struct apply *apply)
            channel_peek_answer(&b->channel, &newer)) {
         bytes += DRY_RUN_ANSWER_BYTES_MIN + old.reply.body_bytes;
         t->commands++;
-        if (!dry_run_replies_equal(t, &old.reply, &newer.reply)) dry_run_note_difference(apply, &old, &newer);
+        if (!dry_run_replies_equal(&old.reply, &newer.reply)) dry_run_note_difference(apply, &old, &newer);
         mailbox_pass(&a->channel.answers);
         mailbox_pass(&b->channel.answers);
     }
@@ -236,14 +227,8 @@ static void dry_run_compare(struct apply *apply)
     if (bytes < DRY_RUN_ITERATION_BYTES_MAX && !a->channel.answers.broken && !b->channel.answers.broken)
         t->compared = applied;
 
-    if (t->differences > 0 && !t->is_try) {
-        t->lines[strcspn(t->lines, "\n")] = 0;
-        dry_run_fail(
-            apply, "a machine without snapshots must keep all its answers, but the comparison failed" NODE_MACHINE_SAYS,
-            t->lines);
-    } else if (a->status.at_end && log_point_compare(a->end, t->end) != 0) {
+    if (a->status.at_end && log_point_compare(a->end, t->end) != 0)
         dry_run_fail(apply, "", "the active version has changed since the newest snapshot; try again in a moment");
-    }
 }
 
 /* --- the step ----------------------------------------------------------------------------------------------------- */
@@ -259,11 +244,9 @@ static void dry_run_child_ended(struct apply *apply, const struct child *child)
         text_append(prefix, sizeof prefix, "the file cannot read the active version's state: ");
     if (child->fault.call == CALL_APPLY)
         text_append(prefix, sizeof prefix, "at position %" PRIu64 ", ", child->status.call.at.position);
-    /* Two faults deserve another start. If the active version fails at a command, the running machine will soon be
-     * halted there, and the upgrade then compares up to that command. A file that was corrupt is fetched again (U5). */
+    /* U5: a file that was corrupt is fetched again. */
     struct node_dry_run *t = apply->dry_run;
-    bool may_pass = child == t->active ? child->fault.call == CALL_APPLY && t->is_own
-                                       : child->process != NULL && !node_version_is_stored(apply, &t->is.id);
+    bool may_pass = child != t->active && child->process != NULL && !node_version_is_stored(apply, &t->is.id);
     may_pass &= t->starts < DRY_RUN_STARTS_MAX;
     if (may_pass) t->is.state = DRY_RUN_RUNS;
     if (may_pass || (child->fault.cause == CAUSE_OUTDATED && t->is.state == DRY_RUN_RUNS))
@@ -292,18 +275,18 @@ void node_dry_run_step(struct apply *apply)
     if (t->is.number != 0 && t->is.state == DRY_RUN_RUNS && t->candidate == NULL) dry_run_start(apply);
     if (child_has_ended(t->candidate)) dry_run_child_ended(apply, t->candidate);
     if (child_has_ended(t->reader)) dry_run_child_ended(apply, t->reader);
-    if (child_has_ended(t->active) && t->compares) dry_run_child_ended(apply, t->active);
+    if (child_has_ended(t->active) && t->is_try) dry_run_child_ended(apply, t->active);
     const struct child *successor = t->candidate != NULL ? t->candidate : t->active;
     if (successor != NULL && successor->plan.parent != NULL && node_child_writes_slowly(apply, successor->plan.parent))
         dry_run_fail_active(apply,
                             "writes nothing in snapshot_write() (if the call is only slow, raise runner.call_timeout)");
-    if (!child_runs(t->candidate) || (t->compares && !child_runs(t->active))) return;
-    if (t->compares && t->active->base.index != t->candidate->base.index) {
+    if (!child_runs(t->candidate) || (t->is_try && !child_runs(t->active))) return;
+    if (t->is_try && t->active->base.index != t->candidate->base.index) {
         dry_run_close_children(apply); /* a new snapshot came between the two starts */
         return;
     }
     if (t->is.state == DRY_RUN_RUNS && dry_run_reads_own_snapshot(apply)) dry_run_pass(apply);
-    if (t->compares) dry_run_compare(apply);
+    if (t->is_try) dry_run_compare(apply);
 }
 
 void node_dry_run_request(struct apply *apply, const struct node_machine_request *request,
@@ -318,7 +301,7 @@ void node_dry_run_request(struct apply *apply, const struct node_machine_request
     }
     if (t->is.number == 0) {
         dry_run_set(apply, request->ticket, &request->id);
-        t->is_try = t->compares = true;
+        t->is_try = true;
         t->end = apply->machine->halt.at;
         t->try_to = node_machine_limit(apply);
     }

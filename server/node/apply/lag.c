@@ -18,7 +18,7 @@ struct node_lag {
  * committed, and for the next entry while an upgrade holds commands back. */
 static raft_index lag_last_waiting(const struct apply *apply)
 {
-    if (raft_is_leader(apply->raft)) return raft_last_index(apply->raft) + apply->holds_commands;
+    if (raft_is_leader(apply->raft)) return raft_last_index(apply->raft);
     const struct report *leader = apply->leader != 0 ? node_report_of(apply, apply->leader) : NULL;
     raft_index commit = raft_commit_index(apply->raft);
     return leader != NULL && leader->applied_index > commit ? leader->applied_index : commit;

@@ -283,10 +283,6 @@ void node_machine_step(struct apply *apply)
         node_reports_soon(apply);
     }
     if (m->child != NULL && m->child->status.started && !m->child->has_shown_service) machine_learn_service(apply);
-    if (m->child != NULL && m->child->status.started && m->can_snapshot != m->child->status.can_snapshot) {
-        m->can_snapshot = m->child->status.can_snapshot;
-        storage_keep_set(apply->storage, node_snapshots_keep_bytes(apply));
-    }
     if (child_has_ended(m->child) && !node_answers_wait(apply)) {
         machine_child_ended(apply, m->child);
         node_machine_end(apply);
@@ -314,8 +310,7 @@ void node_machine_start(struct apply *apply, raft_index commit)
 static void machine_status(const struct apply *apply, struct node_status *ret)
 {
     const struct node_machine *m = apply->machine;
-    ret->version.id = apply->options.plugin->file.id;
-    snprintf(ret->version.text, sizeof ret->version.text, "%s", apply->options.plugin->version);
+    ret->version = plugin_version(apply->options.plugin);
     if (ret->operational) ret->version = child_runs(m->child) ? m->child->version : node_record(apply)->active;
     ret->machine_halted = m->halt.at.index != 0;
     if (ret->machine_halted)
@@ -330,16 +325,9 @@ static void machine_status(const struct apply *apply, struct node_status *ret)
                   "the machine cannot apply a log entry that this build does not know; upgrade this node");
 }
 
-static int machine_open(struct apply *apply)
-{
-    apply->machine->can_snapshot = apply->options.plugin->can_snapshot;
-    return 0;
-}
-
 static void machine_close(struct apply *apply)
 {
     free(apply->machine->service);
 }
 
-const struct apply_module node_machine_module = {NODE_STATE(machine), .open = machine_open, .close = machine_close,
-                                                 .status = machine_status};
+const struct apply_module node_machine_module = {NODE_STATE(machine), .close = machine_close, .status = machine_status};

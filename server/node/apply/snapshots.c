@@ -12,7 +12,6 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "base/crc32c.h"
 #include "server/node/apply/apply.h"
 #include "server/node/common/pace.h"
 #include "storage/snapshot/file.h"
@@ -63,7 +62,6 @@ struct node_taking {
     uint8_t head[RUNNER_PEEK_BYTES];
     struct disk_file *evidence;
     uint64_t offset;
-    uint32_t content_crc;
     int error;
     uint64_t began_ns;
     uint64_t since_ns; /* start of the present stretch of work without a pause */
@@ -103,11 +101,6 @@ void node_snapshot_configuration(const struct apply *apply, const struct runner_
     lk_assert(rc == 0);
 }
 
-uint64_t node_snapshots_keep_bytes(const struct apply *apply)
-{
-    return apply->machine->can_snapshot ? apply->options.snapshot_after_bytes / 4 : UINT64_MAX;
-}
-
 /* --- taking: loop --------------------------------------------------------------------------------------------------- */
 
 bool node_snapshots_busy(const struct apply *apply)
@@ -118,8 +111,8 @@ bool node_snapshots_busy(const struct apply *apply)
 bool node_machine_may_snapshot(const struct apply *apply)
 {
     const struct node_machine *m = apply->machine;
-    return child_runs(m->child) && m->child->status.can_snapshot && !node_child_fails_snapshots(apply, m->child) &&
-           !node_state_differs(apply) && !node_machine_change_is_pending(apply) && m->faults == 0 &&
+    return child_runs(m->child) && !node_child_fails_snapshots(apply, m->child) && !node_state_differs(apply) &&
+           !node_machine_change_is_pending(apply) && m->faults == 0 &&
            m->child->status.applied_index >= node_machine_change_index(apply); /* X6 */
 }
 
@@ -182,11 +175,9 @@ void node_snapshots_abort(struct apply *apply)
     node_wake(apply, NODE_SNAPSHOTS);
 }
 
-const struct storage_snapshot *node_snapshot_written(const struct apply *apply, uint32_t *ret_content_crc)
+const struct storage_snapshot *node_snapshot_written(const struct apply *apply)
 {
-    if (apply->snapshots->step != TAKING_WRITTEN) return NULL;
-    *ret_content_crc = apply->snapshots->taking.content_crc;
-    return &apply->snapshots->taking.is;
+    return apply->snapshots->step == TAKING_WRITTEN ? &apply->snapshots->taking.is : NULL;
 }
 
 bool node_snapshot_contradicts_log(const struct apply *apply)
@@ -225,14 +216,13 @@ static void taking_begin(struct apply *apply, struct node_taking *t, const struc
     t->error = is_evidence ? node_evidence_open(apply, t->begin.base.index, &t->evidence)
                            : storage_snapshot_begin(apply->storage, &t->begin.base);
     t->is_open = !is_evidence && t->error == 0;
-    t->offset = t->content_crc = 0;
+    t->offset = 0;
     t->began_ns = t->since_ns;
 }
 
 /* ECLOSED: the process ends, so the rest of the work is not worth doing. */
 static int taking_write(struct apply *apply, struct node_taking *t, const struct mailbox_record *record)
 {
-    t->content_crc = crc32c_extend(t->content_crc, record->bytes, record->count);
     if (t->offset < sizeof t->head)
         memcpy(t->head + t->offset, record->bytes, MIN(record->count, sizeof t->head - t->offset));
     for (size_t at = 0, step; at < record->count; at += step, t->offset += step) {
@@ -380,7 +370,7 @@ static void heal_step(struct apply *apply, const struct storage_status *status)
     heal->again_ns = apply->now_ns + NODE_HEAL_RETRY_NS;
     /* X8: beside a corrupt snapshot, a machine that has given up snapshots may have the only state, so the node goes
      * on. */
-    if (apply->options.snapshot_after_bytes != 0 && apply->machine->can_snapshot &&
+    if (apply->options.snapshot_after_bytes != 0 &&
         (is_snapshot || !node_child_fails_snapshots(apply, apply->machine->child)))
         (void)node_snapshot_want(apply);
     else
@@ -415,18 +405,17 @@ static bool snapshots_schedule(struct apply *apply, struct child *child)
         child->marked_ns = child->saved_ns;
         return false;
     }
-    bool is_due = child->status.can_snapshot && child->status.apply_ns - child->marked_ns >= interval_ns;
+    bool is_due = child->status.apply_ns - child->marked_ns >= interval_ns;
     if (is_due) child->marked_ns = child->status.apply_ns;
     return is_due;
 }
 
-/* N1: whether the machine has been idle for an interval, and a restart would spend much of its time on a replay. Each
- * replica decides this by itself, so a machine without hash() is left out: its snapshots must be compared (N5). */
+/* N1: whether the machine has been idle for an interval, and a restart would spend much of its time on a replay. */
 static bool snapshots_suit_idle_machine(struct apply *apply, const struct child *child)
 {
     struct node_snapshots *s = apply->snapshots;
     uint64_t work_ns = apply->options.snapshot_work_ns, apply_ns = child->status.apply_ns;
-    if (work_ns == 0 || !child->status.has_state_hash) return false;
+    if (work_ns == 0) return false;
     bool is_idle = apply_ns - s->idle_apply_ns <= work_ns / TIME_PER_IDLE_WORK;
     if (is_idle && apply->now_ns - s->idle_since_ns < work_ns) return false;
     s->idle_since_ns = apply->now_ns;

@@ -6,9 +6,7 @@
  *      └──────> the machine has checked the bytes, or another member has ───> VERIFIED
  *
  * - Members write equal snapshots at the same time. The first member to begin verifies for all of them.
- * - Without hash(), a restore cannot show that the state was frozen. Such a snapshot is good only if the machine was
- *   paused while it wrote, here or on a member with the same bytes. So followers pause, and the leader relies on them.
- *   Nor can a restore show that the state is whole, so a snapshot that only contradicts the other members is rejected.
+ * - X8: while hash() is not called, a restore cannot show that the state was frozen. So the machine pauses.
  * - A rejected snapshot is taken again at once with a pause, which gives a good snapshot of a state that is not frozen.
  * - N6: a spooled snapshot was written between two commands. It counts as written with a pause, and needs no other. */
 #include <inttypes.h>
@@ -23,13 +21,12 @@ struct node_verification {
     struct snapshot_report is;
     struct child *child;
     uint64_t expected_ns;
-    bool has_hash, is_checked, was_paused;
+    bool is_checked, was_paused, is_provable;
     bool pauses, is_owed; /* the next snapshot is taken with a pause; that snapshot is not requested yet */
     /* Why a snapshot was rejected; "" = a snapshot has passed since, in a way that clears the machine. */
     char why[CHANNEL_TEXT_BYTES_MAX];
     enum snapshot_flaw flaw;
-    struct version_id version;  /* that wrote the snapshot */
-    bool needs_twin, has_rival; /* no member has written the same content yet; one trusts other content of that entry */
+    struct version_id version; /* that wrote the snapshot */
 };
 
 const struct snapshot_report *node_verification_report(const struct apply *apply)
@@ -43,12 +40,10 @@ void node_verification_expect(struct apply *apply, const struct child *writer, c
     v->expected_ns = apply->now_ns;
     if (!version_same(&v->version, &writer->version.id)) v->flaw = FLAW_NONE;
     v->version = writer->version.id;
-    v->has_hash = writer->status.has_state_hash;
     v->is_checked = writer->status.checks_snapshots;
     v->was_paused = was_paused || writer->status.spools;
+    v->is_provable = v->was_paused || v->is_checked || writer->status.has_state_hash;
     v->pauses &= !writer->status.spools; /* an earlier version has needed the pause */
-    v->needs_twin = !v->has_hash && !writer->channel.board->setup.without_hash; /* X8: the others write a hash */
-    v->has_rival = false;
     if (failure != NULL) snprintf(v->why, sizeof v->why, "%s", failure);
 }
 
@@ -65,10 +60,8 @@ bool node_verification_is_awaited(const struct apply *apply)
 
 bool node_verification_needs_pause(const struct apply *apply)
 {
-    bool relies_on_followers =
-        raft_is_leader(apply->raft) && node_configuration(&apply->replication)->configuration.member_count > 1;
     const struct runner_status *status = node_machine_status(apply);
-    return !status->spools && (apply->verification->pauses || (!status->has_state_hash && !relies_on_followers));
+    return !status->spools && (apply->verification->pauses || !status->has_state_hash);
 }
 
 enum snapshot_flaw node_snapshot_flaw(const struct apply *apply)
@@ -91,7 +84,7 @@ static void verification_set(struct apply *apply, enum verification_state state)
 static void verification_pass(struct apply *apply)
 {
     struct node_verification *v = apply->verification;
-    bool needed_pause = v->was_paused && (v->flaw == FLAW_NOT_FROZEN || (v->pauses && v->has_hash));
+    bool needed_pause = v->was_paused && (v->flaw == FLAW_NOT_FROZEN || v->pauses);
     v->flaw = needed_pause ? FLAW_NOT_FROZEN : FLAW_NONE;
     if (v->flaw == FLAW_NONE) v->why[0] = 0;
     v->pauses = false;
@@ -120,8 +113,6 @@ static enum verification_state verification_elsewhere(struct apply *apply)
         const struct report *report = node_report_of(apply, member->id);
         if (member->id == apply->identity.member_id || report == NULL || report->snapshot.index != v->is.index)
             continue;
-        v->needs_twin &= report->snapshot.content_crc != v->is.content_crc;
-        v->has_rival |= report->snapshot.state >= SNAPSHOT_VERIFYING; /* counts only without a twin */
         if (report->snapshot.bytes != v->is.bytes || report->snapshot.checksum != v->is.checksum) continue;
         if (report->snapshot.state == SNAPSHOT_VERIFIED) return SNAPSHOT_VERIFIED;
         if (report->snapshot.state == SNAPSHOT_VERIFYING &&
@@ -134,15 +125,13 @@ static enum verification_state verification_elsewhere(struct apply *apply)
 void node_verification_step(struct apply *apply)
 {
     struct node_verification *v = apply->verification;
-    uint32_t content_crc;
-    const struct storage_snapshot *written = node_snapshot_written(apply, &content_crc);
+    const struct storage_snapshot *written = node_snapshot_written(apply);
     if (v->is_owed && node_snapshot_want(apply)) v->is_owed = false;
     if (written == NULL) return;
     raft_index index = written->base.index;
     if (v->is.state == SNAPSHOT_VERIFIED || v->is.state == SNAPSHOT_REJECTED)
-        v->is = (struct snapshot_report){index, written->bytes, written->checksum, SNAPSHOT_WRITTEN, content_crc};
+        v->is = (struct snapshot_report){index, written->bytes, written->checksum, SNAPSHOT_WRITTEN};
     enum verification_state elsewhere = verification_elsewhere(apply);
-    bool is_provable = v->has_hash || v->was_paused;
     bool is_urgent = apply->stopping || !node_machine_status(apply)->started;
     if (node_state_differs(apply) || node_machine_changes_reach_back(apply, index, index)) { /* D2, X6 */
         verification_set(apply, SNAPSHOT_REJECTED);
@@ -151,25 +140,15 @@ void node_verification_step(struct apply *apply)
         node_log(apply, NODE_LOG_ERROR, "snapshot rejected: index=%" PRIu64 ": %s", index, v->why);
         apply->counters.snapshots_rejected++;
         verification_set(apply, SNAPSHOT_REJECTED);
+    } else if (!v->is_provable) {
+        strcpy(v->why, "the machine's hash() has failed, and the machine wrote nothing for runner.call_timeout");
+        verification_set(apply, SNAPSHOT_REJECTED);
     } else if (v->is_checked || elsewhere == SNAPSHOT_VERIFIED || child_runs(v->child)) {
-        bool is_alone = v->needs_twin && v->child != NULL &&
-                        node_configuration(&apply->replication)->configuration.member_count > 1;
-        if (is_alone && apply->now_ns - v->expected_ns < VERIFICATION_WAIT_NS + 2 * v->child->start_ns && !is_urgent)
-            return;
-        if (is_alone && v->has_rival) {
-            strcpy(v->why, "the machine has no hash(), and another member has written other bytes for the same state");
-            verification_set(apply, SNAPSHOT_REJECTED);
-        } else if (index <= node_machine_changes_limit(apply)) {
-            verification_pass(apply);
-        }
+        if (index <= node_machine_changes_limit(apply)) verification_pass(apply);
     } else if (child_has_ended(v->child)) {
         verification_fail(apply, v->child);
-    } else if (verification_is_young(apply) && (!is_provable || (elsewhere == SNAPSHOT_VERIFYING && !is_urgent))) {
+    } else if (verification_is_young(apply) && elsewhere == SNAPSHOT_VERIFYING && !is_urgent) {
         verification_set(apply, SNAPSHOT_WRITTEN);
-    } else if (!is_provable) {
-        if (v->pauses) strcpy(v->why, "the machine has no hash(), and wrote nothing for runner.call_timeout");
-        v->pauses = v->is_owed = !v->pauses;
-        verification_set(apply, SNAPSHOT_REJECTED);
     } else if (v->child == NULL) {
         verification_set(apply, SNAPSHOT_VERIFYING);
         v->child = node_child_open(apply, &(struct child_plan){.source = CHILD_FROM_WRITTEN, .is_dry_run = true});

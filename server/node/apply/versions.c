@@ -282,7 +282,7 @@ static const struct version_id *versions_unused(const struct apply *apply)
     if (v->stored.count < 2 || apply->now_ns - v->used_ns < FILE_UNUSED_NS || apply->leader == 0) return NULL;
     if (node_machine_change_is_pending(apply) || node_machine_status(apply)->applied_index < record->newest.index)
         return NULL;
-    if (apply->machine->can_snapshot && node_snapshot_index(apply) < record->active_index) return NULL;
+    if (node_snapshot_index(apply) < record->active_index) return NULL;
     for (const struct version_id *id = v->stored.ids; id < v->stored.ids + v->stored.count; id++)
         if (!version_same(id, &record->active.id) && !version_same(id, &record->previous.id) &&
             !version_same(id, &apply->options.plugin->file.id))

@@ -57,7 +57,7 @@ static struct log_point watchdog_trouble(const struct apply *apply)
     if (apply->watchdog->why[0] != 0 && status->call.kind == CALL_APPLY) return status->call.at;
     if (status->call.kind == CALL_QUERY && watchdog_stuck_ns(apply) > apply->options.election_timeout_ns)
         return (struct log_point){0, 0};
-    if (apply_machine_refuses(apply) || (node_machine_is_late(apply) && !apply->holds_commands))
+    if (apply_machine_refuses(apply) || node_machine_is_late(apply))
         return (struct log_point){next < commit ? next : commit, 0};
     return (struct log_point){0, 0};
 }

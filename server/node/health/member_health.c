@@ -263,7 +263,7 @@ static const char *health_lag_cause(const struct health *health, const struct no
     if (status->runner.applied_index < status->raft.commit || status->runner.call.kind != CALL_NONE)
         return "its machine has not finished the committed commands";
     if (status->raft.role != RAFT_LEADER) return "it lacks log entries that the leader has applied";
-    return health->holds_commands ? "an upgrade holds commands back" : "no majority has stored the commands";
+    return "no majority has stored the commands";
 }
 
 static void health_status(const struct health *health, struct node_status *ret)

@@ -266,9 +266,7 @@ static int record_make(struct membership *membership)
     };
     record.configuration.cluster_id = record.cluster_id;
     record.configuration.constants = bootstrap_constants(membership);
-    struct machine_version *first = &record.configuration.machine.active;
-    first->id = o->plugin->file.id;
-    snprintf(first->text, sizeof first->text, "%s", o->plugin->version);
+    record.configuration.machine.active = plugin_version(o->plugin);
     snprintf(record.cluster, sizeof record.cluster, "%s", o->cluster);
     snprintf(record.machine, sizeof record.machine, "%s", o->plugin->name);
     for (unsigned i = 0; i < membership->listed_count; i++) {

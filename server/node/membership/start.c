@@ -106,7 +106,7 @@ void node_storage_options(struct membership *membership, struct storage_options 
         .disk = o->disk,
         .kv = o->kv,
         .chunk_bytes = o->chunk_bytes,
-        .keep_bytes = node_snapshots_keep_bytes(&membership->apply),
+        .keep_bytes = membership->options.snapshot_after_bytes / 4,
         .keep_ns = o->snapshot_age_ns,
         .wake = storage_wake,
         .wake_context = &membership->common,

@@ -4,8 +4,7 @@
  *   the operator asks ──> DRY_RUN on every member that is heard (U2, U6)
  *       ──> APPEND the machine-change entry ──> SWITCH: wait until the version runs here, or was rolled back
  *
- * The new version counts from its machine-change entry on. If the machine is halted, it counts from that place (X5). A
- * machine without snapshots cannot hand its state over, so there the version counts from the first entry (U6).
+ * The new version counts from its machine-change entry on. If the machine is halted, it counts from that place (X5).
  * The leader skips no command meanwhile, so a version that fails under load is halted at one command and stays there.
  * Until that entry is in the log nothing has changed, so an upgrade may be given up at any step. */
 #include <inttypes.h>
@@ -25,10 +24,9 @@ struct node_upgrade {
     struct node_machine_result result;
     raft_term term;
     uint64_t began_ns;
-    struct log_point halted_at;    /* where the machine is halted; index 0 = nowhere */
-    struct log_point confirmed_at; /* where it was halted when the operator confirmed */
-    bool replays;                  /* the active version has no snapshots */
-    raft_index index; /* DRY_RUN: compare up to this entry before commands are held; SWITCH: the machine change */
+    struct log_point halted_at;     /* where the machine is halted; index 0 = nowhere */
+    struct log_point confirmed_at;  /* where it was halted when the operator confirmed */
+    raft_index index;               /* of the machine change, in step SWITCH */
     bool has_used_configured;       /* the configured file has been the active version since this node started */
     char tried[NODE_WHY_BYTES_MAX]; /* the result of the dry run, as the beginning of a sentence */
 };
@@ -124,9 +122,7 @@ static void upgrade_begin(struct requests *requests, const struct node_machine_r
                                .index = newest->active_index};
     if (version_same(&newest->active.id, &request->id) && !upgrade_is_blocked(requests)) return;
     u->step = UPGRADE_DRY_RUN;
-    u->replays = !requests->machine->can_snapshot && node_snapshot_index(&requests->apply) == 0;
-    u->index = node_machine_limit(&requests->apply);
-    node_dry_run_begin(&requests->apply, &request->id, u->replays, u->halted_at);
+    node_dry_run_begin(&requests->apply, &request->id);
 }
 
 static bool report_passed_dry_run(const void *context, const struct report *report)
@@ -159,7 +155,6 @@ static void upgrade_collect(struct requests *requests)
         if (start_ns < report->dry_run.start_ns) start_ns = report->dry_run.start_ns;
         if (resident_bytes < report->dry_run.resident_bytes) resident_bytes = report->dry_run.resident_bytes;
     }
-    if (u->replays && node_dry_run_compared(&requests->apply) < u->index) return;
     snprintf(u->tried, sizeof u->tried,
              "starts on %s in %" PRIu64 " ms with %" PRIu64 " MiB of memory, from %" PRIu64 " KiB of state; ", names,
              start_ns / NODE_MS, (resident_bytes + (1 << 20) - 1) >> 20, (own->state_bytes + 1023) >> 10);
@@ -172,8 +167,7 @@ static bool upgrade_may_pass_halt(struct requests *requests)
     const char *why;
     enum skip_safety safety = node_skip_safety(requests, &why);
     /* D3: another member has come further, and this node is about to take its state. */
-    if (requests->machine->can_snapshot && node_member_past(&requests->apply, requests->upgrade->halted_at, false) != 0)
-        return false;
+    if (node_member_past(&requests->apply, requests->upgrade->halted_at, false) != 0) return false;
     bool is_confirmed = requests->upgrade->request.confirmed &&
                         log_point_compare(requests->upgrade->confirmed_at, requests->upgrade->halted_at) == 0;
     if (safety == SKIP_SAFE || (safety == SKIP_IN_DOUBT && is_confirmed)) return true;
@@ -203,13 +197,6 @@ static void upgrade_append_change(struct requests *requests)
     if (at.index == 0 &&
         node_machine_status(&requests->apply)->applied_index < node_machine_change_index(&requests->apply))
         return;
-    if (u->replays) {
-        if (node_proposals_clear(requests) != 0 ||
-            node_dry_run_compared(&requests->apply) < raft_last_index(requests->raft))
-            return;
-        at = (struct log_point){1, 0};
-        from = 1;
-    }
     if (node_append_version_change(requests, MACHINE_CHANGE_VERSION, node_dry_run_version(&requests->apply), at,
                                    from) != 0)
         return;
@@ -285,22 +272,16 @@ void node_upgrade_step(struct requests *requests)
     if (node_upgrade_has_priority(requests) &&
         (!raft_is_leader(requests->raft) || raft_current_term(requests->raft) != u->term))
         upgrade_end(requests, LOCKSTEP_EUNAVAILABLE, "the leader has changed during the dry run");
-    bool has_moved = log_point_compare(u->halted_at, requests->machine->halt.at) != 0;
     u->halted_at = requests->machine->halt.at;
-    if (upgrade_is_in_dry_run(u)) {
-        if (u->replays && (has_moved || !upgrade_may_begin(requests)))
-            upgrade_wait(requests); /* a comparison must end where the machine is halted */
-        else if (node_dry_run_report(&requests->apply)->state == DRY_RUN_FAILED)
-            upgrade_end(requests, LOCKSTEP_EINVAL, "the dry run failed on %s, so nothing has changed: %s",
-                        requests->identity.name, node_dry_run_report(&requests->apply)->why);
-    }
+    if (upgrade_is_in_dry_run(u) && node_dry_run_report(&requests->apply)->state == DRY_RUN_FAILED)
+        upgrade_end(requests, LOCKSTEP_EINVAL, "the dry run failed on %s, so nothing has changed: %s",
+                    requests->identity.name, node_dry_run_report(&requests->apply)->why);
     if (u->step == UPGRADE_WAIT && upgrade_may_begin(requests)) upgrade_begin(requests, &u->request);
     if (u->step == UPGRADE_DRY_RUN && node_dry_run_report(&requests->apply)->state == DRY_RUN_PASSED)
         upgrade_collect(requests);
     if (u->step == UPGRADE_APPEND) upgrade_append_change(requests);
     if (u->step == UPGRADE_SWITCH) upgrade_switch(requests);
     if (node_is_operational(requests)) u->has_used_configured |= upgrade_configured_is_active(requests);
-    requests->holds_commands = u->step == UPGRADE_APPEND && u->replays;
 }
 
 /* X5: a confirmation is about the place where the machine is halted when it comes, however often it is repeated. */

@@ -49,7 +49,7 @@ void kept_add_result(struct entities *e, struct word key, uint32_t client, int32
     kept_store(e, KEPT_ROW_RESULT, key, (struct kept_head){.check = client, .code = code}, text);
 }
 
-bool kept_find(const struct entities *e, uint8_t type, struct word key, uint32_t check, struct entities_answer *ret)
+bool kept_find(const struct entities *e, uint8_t type, struct word key, uint32_t check, struct runtime_answer *ret)
 {
     struct kept_head head = {0};
     const size_t head_bytes = kept_head_bytes(type);
@@ -57,7 +57,7 @@ bool kept_find(const struct entities *e, uint8_t type, struct word key, uint32_t
     if (row == NULL || row->record_bytes < head_bytes) return false;
     memcpy(&head, row_record(row), head_bytes);
     if (head.check != check) return false;
-    *ret = (struct entities_answer){
+    *ret = (struct runtime_answer){
         .index = head.index,
         .position = head.position,
         .code = head.code >= 0 ? head.code : LOCKSTEP_FAULTED, /* a snapshot is input */
@@ -128,17 +128,17 @@ static uint32_t kept_check_of(const struct lockstep_command *command)
     return (uint32_t)XXH3_64bits(command->payload, command->payload_bytes);
 }
 
-int entities_recall_key(void *machine, const struct lockstep_command *command, struct entities_answer *ret)
+int entities_recall_key(void *machine, const struct lockstep_command *command, struct runtime_answer *ret)
 {
     struct entities *e = machine;
     struct scan scan = scan_of(command->payload, command->payload_bytes, e->why);
     struct address address;
     char key[UINT8_MAX];
     if (scan_is_at_end(&scan) || *scan.at == '.' || address_read(e, scan_word(&scan), &address) != 0)
-        return ENTITIES_KEY_NOT_KEPT;
+        return RUNTIME_KEY_NOT_KEPT;
     return kept_find(e, KEPT_ROW_KEY, kept_key_of(&address, kept_id_of(command), key), kept_check_of(command), ret)
-               ? ENTITIES_KEY_REPEATED
-               : ENTITIES_KEY_NEW;
+               ? RUNTIME_KEY_REPEATED
+               : RUNTIME_KEY_NEW;
 }
 
 int32_t kept_check_key(struct entities *e, const struct address *address)

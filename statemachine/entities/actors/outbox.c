@@ -125,12 +125,6 @@ bool outbox_must_take(const struct entities *e, const struct envelope *envelope)
     return sent.sent != sent.confirmed;
 }
 
-void entities_delay(void *machine)
-{
-    struct shards *shards = ((struct entities *)machine)->shards;
-    if (shards != NULL) shards->delays_all = true;
-}
-
 void outbox_add(struct entities *e, const struct envelope *envelope, struct word message)
 {
     struct bucket_pair pair = envelope_pair(envelope);

@@ -247,7 +247,7 @@ int32_t replies_query(struct entities *e, struct scan *scan)
     if (code != 0) return code;
     if (number == 0 || !scan_is_at_end(scan)) return REFUSE(e, LOCKSTEP_MALFORMED, "write .reply ADDRESS NUMBER");
     uint32_t client = replies_hash(e->client);
-    struct entities_answer result;
+    struct runtime_answer result;
     if (kept_find(e, KEPT_ROW_RESULT, replies_result_key(&address, number, key), client, &result)) {
         e->reply_end = mempcpy(e->reply, result.reply.bytes, result.reply.count);
         e->has_refusal_text = true;

@@ -26,7 +26,7 @@ struct offer {
     uint64_t shard, bucket, epoch; /* shard: the receiver */
     uint64_t chunk, chunks;        /* chunk == chunks: no chunk follows */
     uint64_t bytes, sum, layouts;  /* as in struct bucket */
-    uint64_t version;              /* a hash of the machine's name and version */
+    uint64_t version;              /* a hash of the machine's name and version, and of its runtime's format */
     uint64_t time_ns;
     uint64_t jobs, incarnations, replies; /* the giver's last numbers, so that none is used twice in the bucket */
 };
@@ -37,7 +37,8 @@ static uint64_t moves_version(const struct entities *e)
 {
     const struct lockstep_entities *definition = e->host->definition;
     return XXH3_64bits_withSeed(definition->version, strlen(definition->version),
-                                XXH3_64bits(definition->name, strlen(definition->name)));
+                                XXH3_64bits(definition->name, strlen(definition->name))) +
+           entities_runtime.version.format;
 }
 
 /* Read "BUCKET EPOCH NUMBER". */

@@ -6,7 +6,6 @@
  * - No list is read during a dry run. So a dry run changes only the size, and leaves the trees alone.
  * Rule, worded in README.md: Y37 index-equals-scan. */
 #include <endian.h>
-#include <stdatomic.h>
 #include <stdlib.h>
 #include <sys/param.h>
 
@@ -207,9 +206,7 @@ struct index_build {
 /* X9: no bytes of the snapshot move any more, and the node must not take a long build for a hang. */
 static void index_build_progresses(const struct index_build *build)
 {
-    _Atomic uint64_t *counter = build->e->progress;
-    if (counter != NULL)
-        atomic_store_explicit(counter, atomic_load_explicit(counter, memory_order_relaxed) + 1, memory_order_relaxed);
+    build->e->host->progress(build->e->host->context);
 }
 
 static int sorted_entry_compare(const void *left, const void *right, void *build)

@@ -17,5 +17,4 @@ static const struct lockstep_method methods[] = {ETCD_METHODS(ETCD_METHOD)};
 
 static const struct lockstep_service service = LOCKSTEP_SERVICE(methods, etcd_descriptors);
 
-const struct lockstep_managed lockstep_managed = {LOCKSTEP_MANAGED("etcd-api", "1"), .due_ns = etcd_due_ns,
-                                                  .tick = etcd_tick, .service = &service};
+LOCKSTEP_MANAGED("etcd-api", "1", .due_ns = etcd_due_ns, .tick = etcd_tick, .service = &service);

@@ -169,7 +169,7 @@ static const struct lockstep_behaviour
     pad = TYPE("pad", pad_layout, .indexes = "key, n", RULES(LOCKSTEP_ON(0, pad, pad_set, 0))),
     bare_pad = TYPE("pad", pad_layout, RULES(LOCKSTEP_ON(0, pad, pad_set, 0)));
 
-#define VERSION(text, ...) {sizeof(struct lockstep_entities), LOCKSTEP_ENTITIES_ABI, "purses", text, \
+#define VERSION(text, ...) {sizeof(struct lockstep_entities), "purses", text, \
                             (const struct lockstep_behaviour *const[]){__VA_ARGS__, NULL}}
 const struct lockstep_entities purses_versions[PURSES_VERSIONS] = {
     VERSION("0", &purse, &escrow, &pad),

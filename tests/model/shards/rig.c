@@ -71,14 +71,14 @@ static void rig_apply_to(const struct rig_cluster *cluster, struct direct *direc
 {
     const struct lockstep_command command = {
         .session = UINT64_C(1) << 63, .seq = key, .payload = text, .payload_bytes = bytes};
-    struct entities_answer first;
+    struct runtime_answer first;
     direct->entity = entity;
     direct->key = key;
     direct->cluster_id = cluster->cluster_id;
     direct->time_ns = rig.now_ns + (uint64_t)cluster->skew_ns;
     if (text == NULL) {
         direct_tick(direct, LOCKSTEP_TICK);
-    } else if (key == 0 || entities_recall_key(direct->machine, &command, &first) != ENTITIES_KEY_REPEATED) {
+    } else if (key == 0 || entities_runtime.recall_key(direct->machine, &command, &first) != RUNTIME_KEY_REPEATED) {
         direct_apply(direct, text, bytes);
     } else {
         direct->code = first.code;
@@ -93,7 +93,7 @@ int32_t rig_request(uint32_t number, bool is_query, uint64_t entity, uint64_t ke
     struct direct *machine = rig.last = &cluster->machine, *twin = &cluster->twin;
     if (is_query) {
         machine->entity = entity;
-        entities_tell_cluster(machine->machine, cluster->cluster_id);
+        machine->cluster_id = cluster->cluster_id;
         direct_query(machine, text, bytes);
     } else {
         rig_apply_to(cluster, machine, entity, key, text, bytes);

@@ -9,6 +9,7 @@
 #include "cli/shards/group.h"
 #include "cli/shards/relay.h"
 #include "statemachine/entities/entities.h"
+#include "statemachine/entities/records/scope.h"
 #include "tests/model/shards/purses.h"
 #include "tests/support/direct.h"
 

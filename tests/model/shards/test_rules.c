@@ -259,11 +259,12 @@ TEST(a_repeated_key_names_a_place_in_the_log_of_its_new_shard) /* SH1 */
     const char text[] = "pad/0 pad {}";
     const struct lockstep_command command = {
         .session = UINT64_C(1) << 63, .seq = 9, .payload = (const void *)text, .payload_bytes = strlen(text)};
-    struct entities_answer first;
+    struct runtime_answer first;
     rig.clusters[0].machine.position = rig.clusters[0].twin.position = 100000;
     OK(rig_route(0, 9, "> %s", text));
     move("pad/0", 2);
-    ck_assert_int_eq(entities_recall_key(rig.clusters[1].machine.machine, &command, &first), ENTITIES_KEY_REPEATED);
+    ck_assert_int_eq(entities_runtime.recall_key(rig.clusters[1].machine.machine, &command, &first),
+                     RUNTIME_KEY_REPEATED);
     ck_assert_uint_le(first.index, rig.clusters[1].machine.position);
 }
 

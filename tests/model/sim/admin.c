@@ -137,9 +137,7 @@ static void admin_help_leader(struct world *world)
  * Without snapshots, no member can take over that diverged state. */
 static void admin_restart_diverged(struct world *world)
 {
-    if ((!world->plan.hides_snapshots && world->plan.snapshot_after_bytes != 0) ||
-        (checks_voters(world) > 1 && !world->has_diverged_replay))
-        return;
+    if (world->plan.snapshot_after_bytes != 0 || (checks_voters(world) > 1 && !world->has_diverged_replay)) return;
     for (struct member *m = world->members; m < world->members + world->plan.nodes; m++)
         if ((world->diverged >> m->i & 1) != 0 && world_serves(m)) admin_restart(m);
 }

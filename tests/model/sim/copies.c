@@ -10,8 +10,6 @@
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
-#include "statemachine/entities/entities.h"
-#include "statemachine/managed/managed.h"
 
 enum { SEGMENTS_MAX = 8 };
 
@@ -57,10 +55,7 @@ static int note_segments(struct dl_phdr_info *info, size_t size, void *context)
 {
     struct copy *copy = context;
     (void)size;
-    /* The functions of a built-in machine are in this program, and only the author's table is in the object. */
-    const struct lockstep_machine *table = &copy->plugin.machine;
-    bool is_built_in = entities_definition(table) != NULL || managed_definition(table) != NULL;
-    if (!contains(info, is_built_in ? (uintptr_t)table->definition : (uintptr_t)table->apply)) return 0;
+    if (!contains(info, (uintptr_t)copy->plugin.machine.apply)) return 0;
     uintptr_t fixed_end = 0;
     for (unsigned i = 0; i < info->dlpi_phnum; i++) {
         const ElfW(Phdr) *header = &info->dlpi_phdr[i];
@@ -118,10 +113,8 @@ int copies_open_second(struct copies *copies, const char *path, char *why, size_
     int rc = copies_load(path, a->name, copies->count, &copies->second, why, why_capacity);
     if (rc != 0) return rc;
     const struct lockstep_machine *b = &copies->second->list[0].plugin.machine;
-    if (a->restore != NULL && b->restore != NULL && !a->query == !b->query && !a->hash == !b->hash &&
-        !a->due_ns == !b->due_ns)
-        return 0;
-    snprintf(why, why_capacity, "%s: both versions need snapshots, and must offer the same functions", path);
+    if (!a->query == !b->query && !a->due_ns == !b->due_ns) return 0;
+    snprintf(why, why_capacity, "%s: both versions must offer the same functions", path);
     return LOCKSTEP_EINVAL;
 }
 

@@ -68,7 +68,6 @@ void defects_break_command(struct member *m, uint64_t until_ns)
     case 2:
         defect.versions = 1u << machine_changes_version(world, UINT64_MAX);
         /* Without snapshots this version may come back and meet the command again, after it was answered. */
-        if (!world->files[0].can_snapshot) defect.until_ns = until_ns + 10 * SIM_S;
         break;
     case 3: defect.until_ns = until_ns + SIM_S; break;
     case 4:
@@ -153,7 +152,6 @@ static bool defect_has_donor(const struct world *world, const struct defect *d)
 {
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
         if ((d->nodes >> m->i & 1) == 0 && world_serves(m) && world->plan.snapshot_after_bytes != 0 &&
-            m->host.node->machine->can_snapshot &&
             node_machine_status(&m->host.node->apply)->applied_position >= d->position)
             return true;
     return false;

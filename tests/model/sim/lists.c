@@ -8,7 +8,6 @@
 
 #include "base/assert.h"
 #include "base/text.h"
-#include "statemachine/entities/entities.h"
 #include "tests/model/sim/audit.h"
 
 enum { ROWS_MAX = 256, PAGE_ROWS_MAX = 12, ARGUMENTS_BYTES = 256 };
@@ -117,7 +116,8 @@ void lists_check(const struct audit *audit, log_position position)
     lk_assert(scan != NULL);
     while (*rest != '{' && c.scan_count < ROWS_MAX) c.scan[c.scan_count++] = strsep(&rest, "\n");
     lk_assert(strcmp(rest, "{\"next\":\"\"}") == 0); /* the accounts are few */
-    for (const struct lockstep_behaviour *const *b = entities_definition(audit->table)->behaviours; *b != NULL; b++) {
+    const struct lockstep_entities *entities = audit->table->definition;
+    for (const struct lockstep_behaviour *const *b = entities->behaviours; *b != NULL; b++) {
         char indexes[128];
         snprintf(indexes, sizeof indexes, "%s", (*b)->indexes != NULL ? (*b)->indexes : "");
         for (char *index = strtok_r(indexes, ", ", &rest); index != NULL; index = strtok_r(NULL, ", ", &rest))

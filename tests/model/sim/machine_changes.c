@@ -111,7 +111,7 @@ void machine_changes_commit(struct member *m, const struct machine_record *recor
                              .version = witness_version(world, &record->active.id),
                              .mark = record->skipped[0].mark};
     /* U6: the versions of a machine without snapshots give the same answers, so they change no result. */
-    d.reaches_back = d.is.at.index < d.is.index && (skips || world->files[0].can_snapshot);
+    d.reaches_back = d.is.at.index < d.is.index;
     trace_event(&world->trace, world->now_ns, m->i, TRACE_MACHINE_CHANGE, d.is.kind, d.is.index, d.is.at.index,
                 d.position, d.version + 1);
     if (skips && !world->plan.troubles_machine)
@@ -159,7 +159,7 @@ void machine_changes_check_given(const struct member *m, unsigned version, const
 {
     struct world *world = m->world;
     unsigned named = machine_changes_version(world, command->position);
-    if (version != named && world->files[0].can_snapshot)
+    if (version != named)
         world_violated(world, "A14: n%u gives position %" PRIu64 " to version %u, and the log names version %u",
                        m->i + 1, command->position, version + 1, named + 1);
     if (machine_changes_find_skip(world, command->position, command->session, command->seq) != NULL)

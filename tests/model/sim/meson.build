@@ -21,7 +21,7 @@ foreach name, seeds : {'accounts': '16', 'locks': '10'}
   builds = []
   foreach version : ['1', '2']
     builds += shared_module(name + version, 'machines/' + name + '.c', c_args: '-DVERSION=' + version, name_prefix: '',
-      include_directories: inc, gnu_symbol_visibility: 'hidden')
+      dependencies: dep_machine, gnu_symbol_visibility: 'hidden')
   endforeach
   test('sim_' + name, find_program('short.sh'),
     args: [seeds, lockstep_sim, '--machine', builds[0], '--second', builds[1]],

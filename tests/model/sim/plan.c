@@ -226,7 +226,6 @@ static void plan_machine(struct sim_plan *plan, struct random *r)
     if (!plan->troubles_machine) return;
     for (enum plan_fault kind = FAULT_CALL; kind < FAULTS; kind++) plan_fault(plan, r, kind);
     plan->gets_new_build = random_chance(r, 1, 5);
-    plan->hides_snapshots = random_chance(r, 1, 10);
     plan->stops_on_fault = random_chance(r, 1, 6);
     plan->call_timeout_ns = spread(r, 1 * SIM_S, 7 * SIM_S);
 }
@@ -234,7 +233,7 @@ static void plan_machine(struct sim_plan *plan, struct random *r)
 void plan_spare_machine(struct sim_plan *plan)
 {
     for (enum plan_fault kind = FAULT_CALL; kind < FAULTS; kind++) plan->fault_ns[kind] = 0;
-    plan->troubles_machine = plan->gets_new_build = plan->hides_snapshots = plan->stops_on_fault = false;
+    plan->troubles_machine = plan->gets_new_build = plan->stops_on_fault = false;
     plan->call_timeout_ns = 0;
 }
 
@@ -270,8 +269,6 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
     plan->snapshot_work_ns = random_chance(&r, 1, 2) ? spread(&r, SIM_MS, 200 * SIM_MS) : 0;
     plan->command_ns = plan->snapshot_work_ns != 0 ? spread(&r, 10000, 300000) : 0;
     plan->writes_wrong_snapshots = plan->troubles_machine && random_chance(&r, 1, 2);
-    plan->hides_hash =
-        plan->fault_ns[FAULT_DIVERGENCE] == 0 && random_chance(&r, 1, 5); /* only a hash shows a divergence */
     if (random_chance(&r, 1, 4)) plan->spools = (unsigned)random_u64(&r);
     random_seed(&r, seed ^ UINT64_C(0x636c6f636b));
     if (random_chance(&r, 1, 2))
@@ -306,9 +303,8 @@ void plan_print(const struct sim_plan *plan, FILE *to)
     if (plan->has_transfers) fprintf(to, " transfers");
     if (plan->grow_ns != 0) fprintf(to, " larger from %" PRIu64 "s", plan->grow_ns / SIM_S);
     if (plan->troubles_machine)
-        fprintf(to, " call_timeout=%" PRIu64 "ms%s%s%s", plan->call_timeout_ns / SIM_MS,
-                plan->gets_new_build ? " new-build" : "", plan->hides_snapshots ? " no-snapshots" : "",
-                plan->stops_on_fault ? " on_fault=stop" : "");
+        fprintf(to, " call_timeout=%" PRIu64 "ms%s%s", plan->call_timeout_ns / SIM_MS,
+                plan->gets_new_build ? " new-build" : "", plan->stops_on_fault ? " on_fault=stop" : "");
     if (plan->shares_memory) {
         fprintf(to, " hosts=");
         for (unsigned i = 0; i < plan->nodes; i++) fputc('a' + plan->host[i], to);

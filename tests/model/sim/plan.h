@@ -60,13 +60,13 @@ struct sim_plan {
     unsigned listed; /* the nodes that bootstrap the cluster; the others may be added */
     uint64_t ring_bytes, journal_bytes;
     uint64_t grow_ns; /* nodes that start from then on have twice the ring, journal and entries (R10); 0 = none has */
-    uint64_t snapshot_after_bytes;           /* 0 = no snapshot is taken */
-    uint64_t snapshot_work_ns;               /* 0 = the time of applying causes no snapshot */
-    uint64_t command_ns;                     /* how long the machine needs for a command */
-    bool writes_wrong_snapshots, hides_hash; /* N5 */
-    unsigned spools;                         /* N6; bit v: version v has no snapshot_begin() */
-    uint64_t snapshot_age_ns;                /* 0 = by bytes alone */
-    uint64_t snapshot_look_ns;               /* between two checks of the newest snapshot */
+    uint64_t snapshot_after_bytes; /* 0 = no snapshot is taken */
+    uint64_t snapshot_work_ns;     /* 0 = the time of applying causes no snapshot */
+    uint64_t command_ns;           /* how long the machine needs for a command */
+    bool writes_wrong_snapshots;   /* N5 */
+    unsigned spools;               /* N6; bit v: version v has no snapshot_begin() */
+    uint64_t snapshot_age_ns;      /* 0 = by bytes alone */
+    uint64_t snapshot_look_ns;     /* between two checks of the newest snapshot */
     uint32_t chunk_bytes;
     uint32_t command_bytes_max, entry_bytes_max;
     uint64_t election_timeout_ns, heartbeat_ns;
@@ -107,7 +107,6 @@ struct sim_plan {
     /* The machine's lifecycle. */
     bool troubles_machine; /* false: the faults from FAULT_CALL on, and the fields below, are zero */
     bool gets_new_build;   /* the operator installs a build with the next format level */
-    bool hides_snapshots;  /* the machine's snapshot functions are left out */
     bool stops_on_fault;
     uint64_t call_timeout_ns;
 

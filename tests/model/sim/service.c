@@ -98,8 +98,7 @@ static void stream_check(struct world *world, const struct stream *stream, struc
     if (now.position < expected.position) stream_violated(world, stream, "sees an older state");
     for (log_position position = expected.position + 1; position <= now.position; position++)
         if (checks_events_of(world, position) != NULL)
-            expected.lineage =
-                witness_lineage(world, expected.lineage, position, machine_changes_version(world, position));
+            expected.lineage = witness_lineage(expected.lineage, position, machine_changes_version(world, position));
     if (now.lineage != expected.lineage) stream_violated(world, stream, "sees other commands than the log has");
     /* SV7: the API server waits for the events after `passed`. */
     if (passed < now.position) stream_violated(world, stream, "waits for events that it has seen");

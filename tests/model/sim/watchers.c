@@ -5,7 +5,6 @@
 #include <inttypes.h>
 #include <string.h>
 
-#include "statemachine/entities/entities.h"
 #include "tests/model/sim/world.h"
 
 static const char *const prefixes[SIM_PREFIXES] = {"", "account/"};
@@ -138,7 +137,7 @@ bool watchers_level(const struct world *world)
 
 void watchers_open(struct world *world)
 {
-    if (entities_definition(copies_fresh(world->copies, 0)) != NULL)
+    if (runtime_definition(copies_fresh(world->copies, 0), RUNTIME_ENTITIES) != NULL)
         world->watcher_count = (unsigned)random_below(&world->random, SIM_WATCHERS_MAX + 1);
     world->watchers_due_ns = world->watcher_count != 0 ? world->now_ns : SIM_NEVER;
     for (struct watcher *w = world->watchers; w < world->watchers + world->watcher_count; w++) {

@@ -11,8 +11,6 @@
 
 #include "base/assert.h"
 #include "server/node/layers.h"
-#include "statemachine/entities/entities.h"
-#include "statemachine/managed/managed.h"
 #include "tests/model/sim/audit.h"
 
 enum { AUDIT_EVERY = 16 }; /* positions */
@@ -67,7 +65,7 @@ static bool witness_counts(const struct witness *w, log_position position)
 static struct copies *witness_copies(const struct world *world, unsigned version)
 {
     struct copies *second = copies_second(world->copies);
-    return second != NULL && version % 2 == 1 && world->files[0].can_snapshot ? second : world->copies;
+    return second != NULL && version % 2 == 1 ? second : world->copies;
 }
 
 static void witness_compare(const struct witness *w, const struct witness_state *state, const char *does,
@@ -81,8 +79,7 @@ static void witness_compare(const struct witness *w, const struct witness_state 
 static void witness_check_state(const struct witness *w)
 {
     if (!witness_counts(w, w->state.position)) return;
-    struct lockstep_hash hash =
-        w->inner_table->hash != NULL ? w->inner_table->hash(w->inner) : (struct lockstep_hash){0, 0};
+    struct lockstep_hash hash = w->inner_table->hash(w->inner);
     hash.low ^= w->state.lineage;
     if (w->state.conversions == 0)
         checks_state(w->m, w->state.position, hash);
@@ -103,10 +100,10 @@ static int digest_write(struct lockstep_writer *writer, const void *bytes, size_
     return digest->to != NULL ? digest->to->write(digest->to, bytes, count) : 0;
 }
 
-/* Only the built-in machines promise equal bytes for equal states (Y23, MS5). */
+/* Only the runtimes promise equal bytes for equal states (Y23, MS5). */
 static bool witness_compares_snapshots(const struct witness *w)
 {
-    return entities_definition(w->inner_table) != NULL || managed_definition(w->inner_table) != NULL;
+    return w->inner_table->runtime != NULL;
 }
 
 /* Write the real machine's frozen state. */
@@ -178,10 +175,9 @@ static int witness_fail_command(enum failure failure, struct lockstep_replies *r
     return 0;
 }
 
-uint64_t witness_lineage(const struct world *world, uint64_t before, log_position position, unsigned version)
+uint64_t witness_lineage(uint64_t before, log_position position, unsigned version)
 {
-    /* U6: without snapshots a new version applies the whole log again, and must come to the same results. */
-    const uint64_t step[2] = {position, world->files[0].can_snapshot ? version : 0};
+    const uint64_t step[2] = {position, version};
     return trace_hash(before, step, sizeof step);
 }
 
@@ -190,7 +186,7 @@ static void witness_advance(struct witness *w, log_position position)
     struct world *world = w->m->world;
     w->state.position = position;
     w->state.conversions = 0;
-    w->state.lineage = witness_lineage(world, w->state.lineage, position, w->state.version);
+    w->state.lineage = witness_lineage(w->state.lineage, position, w->state.version);
     if (w->is_dry_run) return;
     if (w->m->applied_last < position) w->m->applied_last = position;
     if (world->to_diverge != w->m || world->diverged != 0) return;
@@ -306,12 +302,12 @@ static int witness_apply(void *machine, struct lockstep_batch *batch, struct loc
 }
 
 /* Y34 */
-static int witness_recall_key(void *machine, const struct lockstep_command *command, struct entities_answer *ret)
+static int witness_recall_key(void *machine, const struct lockstep_command *command, struct runtime_answer *ret)
 {
     const struct witness *w = machine;
-    int key = entities_recall_key(w->inner, command, ret);
+    int key = w->inner_table->runtime->recall_key(w->inner, command, ret);
     w->m->world->counts[COUNT_RECALLED_KEYS] +=
-        key == ENTITIES_KEY_REPEATED && command->position > checks_applied_last(w->m->world);
+        key == RUNTIME_KEY_REPEATED && command->position > checks_applied_last(w->m->world);
     return key;
 }
 
@@ -478,7 +474,7 @@ static int witness_open_machine(const struct lockstep_host *host, void **ret_mac
     struct world *world = m->world;
     struct witness w = {
         .m = m, .is_dry_run = board->setup.is_dry_run, .state.version = witness_version(world, &board->setup.file)};
-    m->has_lacked_hash |= board->setup.without_hash || world->tables[0].hash == NULL;
+    m->has_lacked_hash |= board->setup.without_hash;
     if (witness_fails(&w, CALL_OPEN)) return -1;
     while (w.copy < SIM_COPIES && world->copy_is_used[w.copy]) w.copy++;
     w.inner_table = copies_fresh(witness_copies(world, w.state.version), w.copy);
@@ -520,6 +516,8 @@ static const struct lockstep_machine *witness_load(struct sim_host *host, const 
 void witness_open(struct world *world)
 {
     static const char *const contents[SIM_VERSIONS] = {"version 1", "version 2", "version 3", "version 4", "version 5"};
+    /* The kind stays RUNTIME_NONE, so that the node verifies the snapshots, which the witness may falsify. */
+    static const struct lockstep_runtime runtime = {.size = sizeof runtime, .recall_key = witness_recall_key};
     const struct lockstep_machine *inner = copies_fresh(world->copies, 0);
     struct lockstep_machine table = {
         .size = sizeof table,
@@ -530,25 +528,21 @@ void witness_open(struct world *world)
         .apply = witness_apply,
         .serve = world->plan.has_service ? witness_serve : NULL,
         .query = inner->query != NULL ? witness_query : NULL,
-        .hash = inner->hash != NULL && !world->plan.hides_hash ? witness_hash : NULL,
+        .hash = witness_hash,
+        .restore = witness_restore,
+        .runtime = runtime_of(inner)->recall_key != NULL ? &runtime : NULL,
         .due_ns = inner->due_ns != NULL ? witness_due_ns : NULL,
     };
-    if (inner->restore != NULL && !world->plan.hides_snapshots) table.restore = witness_restore;
     for (unsigned version = 0; version < SIM_VERSIONS; version++) {
         bool spools = copies_fresh(witness_copies(world, version), 0)->snapshot_begin == NULL ||
                       (world->plan.spools >> version & 1) != 0;
-        if (table.restore != NULL) {
-            table.snapshot_begin = spools ? NULL : witness_snapshot_begin;
-            table.snapshot_write = spools ? witness_snapshot_spool : witness_snapshot_write;
-            table.snapshot_end = spools ? NULL : witness_snapshot_end;
-        }
+        table.snapshot_begin = spools ? NULL : witness_snapshot_begin;
+        table.snapshot_write = spools ? witness_snapshot_spool : witness_snapshot_write;
+        table.snapshot_end = spools ? NULL : witness_snapshot_end;
         table.version = strchr(contents[version], ' ') + 1;
         if (world->plan.has_service) table.service = service_of_version(version);
         world->tables[version] = table;
         world->files[version] = sim_plugin_file(contents[version], &table);
     }
-    for (unsigned i = 0; i < world->plan.nodes; i++) {
-        world->members[i].host.load = witness_load;
-        world->members[i].host.recall_key = entities_definition(inner) != NULL ? witness_recall_key : NULL;
-    }
+    for (unsigned i = 0; i < world->plan.nodes; i++) world->members[i].host.load = witness_load;
 }

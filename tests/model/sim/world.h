@@ -557,7 +557,7 @@ void keeper_answered(struct world *world, uint64_t tag, const struct reply *outc
 /* witness.c */
 void witness_open(struct world *world); /* makes the versions */
 /* The lineage of a state after this version has applied one more command. */
-uint64_t witness_lineage(const struct world *world, uint64_t before, log_position position, unsigned version);
+uint64_t witness_lineage(uint64_t before, log_position position, unsigned version);
 unsigned witness_version(const struct world *world, const struct version_id *id);
 
 /* defects.c */

@@ -3,22 +3,9 @@
  * files of this folder define that function, and use threads, exceptions and the heap as their languages do. */
 #include <stdio.h>
 
-#include "lockstep/machine.h"
+#include "tests/support/stateless.h"
 
 int language_work(void);
-
-static int shell_open(const struct lockstep_host *host, void **ret_machine)
-{
-    static char machine;
-    (void)host;
-    *ret_machine = &machine;
-    return 0;
-}
-
-static void shell_close(void *machine)
-{
-    (void)machine;
-}
 
 static int shell_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
 {
@@ -29,10 +16,4 @@ static int shell_apply(void *machine, struct lockstep_batch *batch, struct locks
     return 0;
 }
 
-const struct lockstep_machine lockstep_machine = {.size = sizeof lockstep_machine,
-                                                  .abi = LOCKSTEP_MACHINE_ABI,
-                                                  .name = "shell",
-                                                  .version = "1",
-                                                  .open = shell_open,
-                                                  .close = shell_close,
-                                                  .apply = shell_apply};
+const struct lockstep_machine lockstep_machine = {STATELESS("shell"), .apply = shell_apply};

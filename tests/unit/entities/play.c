@@ -6,6 +6,7 @@
 
 #include "base/assert.h"
 #include "statemachine/entities/records/json.h"
+#include "statemachine/entities/records/scope.h"
 #include "tests/unit/entities/zoo.h"
 
 static struct direct machines[2], *machine, *twin;
@@ -180,8 +181,8 @@ static void apply_once(struct direct *direct, const void *payload, size_t bytes)
 {
     const struct lockstep_command command = {
         .session = UINT64_C(1) << 63, .seq = direct->key, .payload = payload, .payload_bytes = bytes};
-    struct entities_answer first;
-    if (direct->key == 0 || entities_recall_key(direct->machine, &command, &first) != ENTITIES_KEY_REPEATED) {
+    struct runtime_answer first;
+    if (direct->key == 0 || entities_runtime.recall_key(direct->machine, &command, &first) != RUNTIME_KEY_REPEATED) {
         direct_apply(direct, payload, bytes);
         return;
     }
@@ -221,7 +222,7 @@ static void step(const char *line, size_t bytes)
     if (strcmp(verb, "neglect") == 0) step_neglect(number, second);
     if (strcmp(verb, "upgrade") == 0) step_upgrade(number);
     if (strcmp(verb, "events") == 0) shows_events = number != 0;
-    if (strcmp(verb, "mix") == 0) entities_mix(machine->machine, number);
+    if (strcmp(verb, "mix") == 0) entities_runtime.shuffle(machine->machine, number, false);
     if (strcmp(verb, "ramble") == 0) step_ramble(line + strlen(verb), bytes - strlen(verb));
     if (verb[0] != '?' && verb[0] != '#' && verb[0] != 0) check_conservation();
 }

@@ -103,8 +103,7 @@ static void version_open(struct version *v)
                                           .on_fault = v->on_fault,
                                           .indexes = v->indexes};
     v->behaviours[0] = &v->item;
-    v->definition =
-        (struct lockstep_entities){sizeof v->definition, LOCKSTEP_ENTITIES_ABI, "items", "1", v->behaviours};
+    v->definition = (struct lockstep_entities){sizeof v->definition, "items", "1", v->behaviours};
     ck_assert_msg(entities_check(&v->definition, why), "%s", why);
     v->table = entities_machine(&v->definition);
     direct_open(&v->machine, &v->table);
@@ -464,7 +463,6 @@ TEST(the_longest_text_and_key_fit_into_a_cursor)
 
 TEST(building_an_index_counts_as_progress) /* X9 */
 {
-    _Atomic uint64_t progress = 0;
     size_t bytes;
     open_with("key");
     ck_assert_int_eq(direct_say(&version->machine, "item/1 order"), 0);
@@ -472,9 +470,8 @@ TEST(building_an_index_counts_as_progress) /* X9 */
     direct_close(&version->machine);
 
     open_with("key");
-    entities_show_progress(version->machine.machine, &progress);
     ck_assert_int_eq(direct_restore(&version->machine, snapshot, bytes, SIZE_MAX), 0);
-    ck_assert_uint_gt(progress, 0);
+    ck_assert_uint_gt(version->machine.progress, 0);
     direct_close(&version->machine);
     free(snapshot);
 }

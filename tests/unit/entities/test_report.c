@@ -65,7 +65,7 @@ TEST(figures_count_entities_jobs_and_messages)
     say("fox/1 act {\"as\":\"tell\",\"to\":\"yak/1\"}");
     ck_assert_int_eq(say(".limits {\"quota\":1000000,\"turns\":1}"), 0);
     say("fox/0 act {\"as\":\"herd\",\"n\":5,\"to\":\"cat/1\"}");
-    entities_report(machine.machine, &figures);
+    entities_runtime.report(machine.machine, &figures);
 
     const struct application_totals *totals = &figures.totals;
     ck_assert(totals->bytes > 0 && totals->quota_bytes == 1000000);
@@ -102,7 +102,7 @@ static const struct lockstep_rule desk_rules[] = {LOCKSTEP_ON(0, task, desk_give
 static const struct lockstep_behaviour desk = {
     .size = sizeof desk, .type = "desk", .record = &desk_layout, .phases = desk_phases, .rules = desk_rules};
 static const struct lockstep_behaviour *const desks[] = {&desk, NULL};
-static const struct lockstep_entities office = {sizeof office, LOCKSTEP_ENTITIES_ABI, "office", "1", desks};
+static const struct lockstep_entities office = {sizeof office, "office", "1", desks};
 
 /* _i: 0 = one queue has a failed job; 1 = more queues have one than can be listed */
 TEST_LOOP(too_many_queues_hide_neither_the_oldest_job_nor_all_failed_jobs, 0, 2)
@@ -116,7 +116,7 @@ TEST_LOOP(too_many_queues_hide_neither_the_oldest_job_nor_all_failed_jobs, 0, 2)
         ck_assert_int_eq(say("desk/%s task", queue), 0);
         if (_i == 1 || i == QUEUES - 1) fail_a_job_of(queue);
     }
-    entities_report(machine.machine, &figures);
+    entities_runtime.report(machine.machine, &figures);
     ck_assert_uint_eq(figures.totals.queue_count, APPLICATION_QUEUES_MAX);
     ck_assert_uint_eq(figures.totals.queues_left_out, QUEUES + 1 - APPLICATION_QUEUES_MAX);
     ck_assert_uint_eq(figures.totals.jobs + figures.totals.failed_jobs, QUEUES + 1);
@@ -133,7 +133,7 @@ TEST(empty_queues_with_settings_are_limited_and_hide_no_job)
     ck_assert_int_eq(say(".configure q0 {\"attempts\":20}"), 0);
     ck_assert_int_eq(say(".configure more {\"attempts\":2}"), 0);
     for (int i = 0; i < 3000; i++) say("desk/w%d task", i);
-    entities_report(machine.machine, &figures);
+    entities_runtime.report(machine.machine, &figures);
     ck_assert_ptr_nonnull(listed("w0"));
     ck_assert_uint_eq(figures.totals.queues_left_out, 2048 + 3000 - APPLICATION_QUEUES_MAX);
 }

@@ -35,7 +35,7 @@ static int32_t describe(size_t type_count, const char *query)
                                                     .indexes = "small, phase, phase+small"};
         all[i] = &behaviours[i];
     }
-    const struct lockstep_entities definition = {sizeof definition, LOCKSTEP_ENTITIES_ABI, "a'\"", "1", all};
+    const struct lockstep_entities definition = {sizeof definition, "a", "1'\"", all};
     ck_assert_msg(entities_check(&definition, why), "%s", why);
     const struct lockstep_machine table = entities_machine(&definition);
     direct_open(&machine, &table);
@@ -71,7 +71,7 @@ TEST(document_has_the_limits_of_fields_and_the_rules_of_types)
                            "{'kind':'message','phase':null,'next':null,'message':'poke','internal':true},"
                            "{'kind':'timer','phase':'old','next':'new','after_ms':2000}]}}}"));
     ck_assert(document_has("'enum':['small','key']") && !document_has("/poke") && !document_has("t0"));
-    ck_assert_ptr_nonnull(strstr((const char *)machine.reply, "\"title\":\"a'\\\"\""));
+    ck_assert_ptr_nonnull(strstr((const char *)machine.reply, "\"version\":\"1'\\\"\""));
 }
 
 TEST(different_structs_of_one_name_get_different_components)

@@ -56,7 +56,7 @@ TEST(a_state_of_an_earlier_format_is_refused_by_name)
     uint8_t *bytes = direct_snapshot(&machine, &count);
     bytes[sizeof(uint32_t)]--; /* the version follows the magic number */
     ck_assert_int_ne(direct_restore(&machine, bytes, count, count), 0);
-    ck_assert_str_eq((const char *)machine.reply, "an older lockstep wrote the state");
+    ck_assert_str_eq((const char *)machine.reply, RUNTIME_OTHER_FORMAT);
     free(bytes);
     direct_close(&machine);
 }

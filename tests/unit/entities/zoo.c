@@ -218,7 +218,7 @@ static const struct lockstep_behaviour
     small_nest = TYPE("nest", small_nest_layout, PHASES("open", "closed"), RULES({0})),
     bare_nest = TYPE("nest", bare_nest_layout, PHASES("open", "closed"), RULES({0}), .dropped = "is_high weight best tags flags sizes");
 
-#define VERSION(text, ...) {sizeof(struct lockstep_entities), LOCKSTEP_ENTITIES_ABI, "zoo", text, \
+#define VERSION(text, ...) {sizeof(struct lockstep_entities), "zoo", text, \
                             (const struct lockstep_behaviour *const[]){__VA_ARGS__, NULL}}
 const struct lockstep_entities zoo_versions[ZOO_VERSIONS] = {
     VERSION("0", &cat, &dog, &fox, &cub, &box, &owl, &nest),

@@ -39,6 +39,8 @@ CONVERSATION = [
         "transfer alice bob 1 2", "open " + "x" * 32, "balance " + "x" * 5000, "openbob", "give me all", "")),
 ]
 
+UNINSTALLED = dict(os.environ, PKG_CONFIG_PATH=f"{BUILD}/meson-uninstalled")
+
 A_MACHINE_IN_CPP = """
 #include <lockstep/errors.h>
 #include <lockstep/machine.h>
@@ -51,9 +53,11 @@ static int apply_it(void *, struct lockstep_batch *batch, struct lockstep_replie
     return 0;
 }
 static struct lockstep_hash hash_it(void *) { struct lockstep_hash hash = {1, 2}; return hash; }
+static int write_it(void *, void *, struct lockstep_writer *) { return 0; }
+static int restore_it(void *, struct lockstep_reader *) { return 0; }
 const struct lockstep_machine lockstep_machine = {
-    sizeof(struct lockstep_machine), LOCKSTEP_MACHINE_ABI, "echo", "1", open_it, close_it, apply_it, nullptr, hash_it,
-    nullptr, nullptr, nullptr, nullptr, nullptr, nullptr, nullptr, nullptr, nullptr, nullptr,
+    sizeof(struct lockstep_machine), LOCKSTEP_MACHINE_ABI, nullptr, nullptr, "echo", "1", open_it, close_it, apply_it, hash_it,
+    write_it, restore_it, nullptr, nullptr, nullptr, nullptr, nullptr, nullptr, nullptr,
 };
 """
 
@@ -97,14 +101,15 @@ class Bank(unittest.TestCase):
         self.assertRegex(answers[-1], "^hash [0-9a-f]{16} [0-9a-f]{16}$")
 
     def test_the_line_of_the_readme_builds_from_the_source_tree(self):
-        shutil.copytree(os.path.join(SOURCE, "sdk/include"), os.path.join(self.folder, "sdk/include"))
-        environment = dict(os.environ, PKG_CONFIG_LIBDIR="/nowhere", PKG_CONFIG_PATH="")
-        self.check(self.build_example(os.path.join(self.folder, "examples", "bank"), environment))
+        self.check(self.build_example(os.path.join(self.folder, "bank"), UNINSTALLED))
 
-    def test_the_line_of_the_readme_builds_in_a_copy_with_the_header(self):
-        shutil.copytree(os.path.join(SOURCE, "sdk/include"), os.path.join(self.folder, "bank", "include"))
-        environment = dict(os.environ, PKG_CONFIG_LIBDIR="/nowhere", PKG_CONFIG_PATH="")
-        self.check(self.build_example(os.path.join(self.folder, "bank"), environment))
+    def test_the_authors_names_do_not_collide_with_the_runtimes_and_a_missing_runtime_fails_the_link(self):
+        source = '#include "bank.c"\nint tree_open, buffer_append, text_append;'
+        build = ["cc", "-shared", "-fPIC", f"-I{SOURCE}/sdk/include", f"-I{EXAMPLE}", "-o", f"{self.folder}/bank.so", "-xc", "-"]
+        run([*build, f"-L{BUILD}/sdk", "-llockstep-machine"], input=source)
+        self.check(converse(f"{self.folder}/bank.so", "bank", [command for command, _ in CONVERSATION]))
+        with self.assertRaisesRegex(AssertionError, "undefined reference to .lockstep_managed_load"):
+            run(build, input=source)
 
     def test_the_line_of_the_readme_builds_from_what_is_installed(self):
         root = os.path.join(self.folder, "root")
@@ -121,9 +126,8 @@ class Bank(unittest.TestCase):
         self.check(self.build_example(where, environment))
 
     def test_two_replicas_that_end_alike_have_one_hash(self):
-        shutil.copytree(os.path.join(SOURCE, "sdk/include"), os.path.join(self.folder, "sdk/include"))
         where = os.path.join(self.folder, "examples", "bank")
-        self.build_example(where, dict(os.environ, PKG_CONFIG_LIBDIR="/nowhere"))
+        self.build_example(where, UNINSTALLED)
         file = os.path.join(where, "bank.so")
         one = converse(file, "bank", ["open a", "open b", "deposit a 5", "transfer a b 2"])[-1]
         other = converse(file, "bank", ["open b", "deposit b 2", "open a", "deposit a 3"])[-1]

@@ -95,10 +95,16 @@ static int script_convert(struct lockstep_state *state, const char *from_version
     return script_run(state, convert_script);
 }
 
-static const struct lockstep_managed scripted = {
-    LOCKSTEP_MANAGED("scripted", "2"), .apply = script_apply, .query = script_apply,
-    .due_ns = script_due_ns,           .tick = script_tick,   .convert = script_convert};
-static const struct lockstep_managed least = {LOCKSTEP_MANAGED("scripted", "2"), .apply = script_apply};
+static const struct lockstep_managed scripted = {.size = sizeof(struct lockstep_managed),
+                                                 .name = "scripted",
+                                                 .version = "2",
+                                                 .apply = script_apply,
+                                                 .query = script_apply,
+                                                 .due_ns = script_due_ns,
+                                                 .tick = script_tick,
+                                                 .convert = script_convert};
+static const struct lockstep_managed least = {
+    .size = sizeof(struct lockstep_managed), .name = "scripted", .version = "2", .apply = script_apply};
 
 /* --- the rig --- */
 
@@ -167,7 +173,7 @@ static bool has_hash(struct lockstep_hash expected)
 static struct application_totals figures(void)
 {
     static struct application report;
-    managed_report(machine.machine, &report);
+    managed_runtime.report(machine.machine, &report);
     return report.totals;
 }
 
@@ -554,7 +560,7 @@ static const struct {
 } corruptions[] = {
     {0, PINNED_BYTES, 'X', LOCKSTEP_ECORRUPT, "the snapshot was not written by a managed machine"},
     {0, 8, 'L', LOCKSTEP_ECORRUPT, "the snapshot was not written by a managed machine"},
-    {4, PINNED_BYTES, 2, LOCKSTEP_EVERSION, "another version of lockstep has written the snapshot"},
+    {4, PINNED_BYTES, 2, LOCKSTEP_EVERSION, RUNTIME_OTHER_FORMAT},
     {0, PINNED_BYTES - 1, 'L', LOCKSTEP_ECORRUPT, "the snapshot ends too early"},
     {49, PINNED_BYTES, 0x10, LOCKSTEP_ECORRUPT, "a key or a value in the snapshot is too long"},
     {54, PINNED_BYTES, 0x20, LOCKSTEP_ECORRUPT, "a key or a value in the snapshot is too long"},
@@ -700,14 +706,13 @@ TEST(a_value_that_grows_a_little_fits_into_the_memory_that_it_has_left)
 
 TEST(changes_count_as_progress_in_proportion_to_the_map) /* MS11 */
 {
-    static _Atomic uint64_t progress;
     says("fill 10 x", 0, "");
-    managed_show_progress(machine.machine, &progress);
+    machine.progress = 0;
     says("delete none", 0, "");
-    ck_assert_uint_eq(progress, 1);
+    ck_assert_uint_eq(machine.progress, 1);
     says("fill 1000 y, emit a b", 0, "");
-    ck_assert_uint_eq(progress, 1 + 8 * 10 + 1000 + 1); /* a call without an end would have stopped at 8 * 10 */
-    progress = 0;
+    ck_assert_uint_eq(machine.progress, 1 + 8 * 10 + 1000 + 1); /* a call without an end would have stopped at 8 * 10 */
+    machine.progress = 0;
     says("drain, return 1", 1, "");
-    ck_assert_uint_eq(progress, 3 * 1000); /* deleted, put back, released */
+    ck_assert_uint_eq(machine.progress, 3 * 1000); /* deleted, put back, released */
 }

@@ -38,8 +38,12 @@ static int sized_tick(struct lockstep_state *state)
 
 static void sized_open(void)
 {
-    static const struct lockstep_managed sized = {LOCKSTEP_MANAGED("sized", "1"), .apply = sized_apply,
-                                                  .due_ns = sized_due_ns, .tick = sized_tick};
+    static const struct lockstep_managed sized = {.size = sizeof(struct lockstep_managed),
+                                                  .name = "sized",
+                                                  .version = "1",
+                                                  .apply = sized_apply,
+                                                  .due_ns = sized_due_ns,
+                                                  .tick = sized_tick};
     table = managed_machine(&sized);
     direct_open(&machine, &table);
 }
@@ -68,7 +72,7 @@ static int32_t operate(int32_t (*call)(struct direct *direct, const char *text),
 static struct application_totals figures_now(void)
 {
     static struct application figures;
-    managed_report(machine.machine, &figures);
+    managed_runtime.report(machine.machine, &figures);
     return figures.totals;
 }
 

@@ -30,7 +30,6 @@ TEST(a_good_plugin_is_loaded_with_its_name_and_version)
     ck_assert_str_eq(plugin.machine.version, "7.1");
     ck_assert_ptr_null(plugin.foreign_library);
     ck_assert(plugin.machine.apply != NULL);
-    ck_assert(plugin.machine.migrate == NULL);
     ck_assert_int_eq(load_plugin(path, NULL, &plugin, why, sizeof why), 0); /* any name will do */
 }
 
@@ -39,11 +38,11 @@ static const struct refusal {
     int code;
     const char *says[3];
 } refusals[] = {
-    {"newer_abi", LOCKSTEP_EABI, {"built for ABI 2", "this lockstep has ABI 1", "build it again"}},
-    {"no_symbol", LOCKSTEP_EABI, {"exports no table `lockstep_machine`", "ABI 1", "as lockstep/machine.h shows"}},
+    {"newer_abi", LOCKSTEP_EABI, {"built for ABI 3", "this lockstep has ABI 2", "build it again"}},
+    {"no_symbol", LOCKSTEP_EABI, {"exports no table `lockstep_machine`", "as lockstep/machine.h shows"}},
     {"function", LOCKSTEP_EABI, {"exports no table `lockstep_machine`"}},
     {"tiny", LOCKSTEP_EINVAL, {"table claims 0 bytes, has 4", "sizeof(struct lockstep_machine)"}},
-    {"too_small", LOCKSTEP_EINVAL, {"table claims 40 bytes", "needs at least 48 for ABI 1"}},
+    {"too_small", LOCKSTEP_EINVAL, {"table claims 16 bytes", "needs at least 24"}},
     {"beyond", LOCKSTEP_EINVAL, {"table claims 4096 bytes, has"}},
     {"no_open", LOCKSTEP_EINVAL, {"it has no open"}},
     {"no_close", LOCKSTEP_EINVAL, {"it has no close"}},
@@ -53,14 +52,14 @@ static const struct refusal {
     {"long_name", LOCKSTEP_EINVAL, {"its name is not 1 to 63 of a-z"}},
     {"no_version", LOCKSTEP_EINVAL, {"its version is not"}},
     {"bad_version", LOCKSTEP_EINVAL, {"its version is not"}},
-    {"managed_no_head", LOCKSTEP_EABI, {"`lockstep_managed` is not of ABI 1", "begin the table with LOCKSTEP_MANAGED"}},
     {"managed_no_apply", LOCKSTEP_EINVAL, {"it has no apply", "lockstep/state.h"}},
     {"managed_half_timer", LOCKSTEP_EINVAL, {"due_ns and tick come together or not at all"}},
     {"managed_bad_name", LOCKSTEP_EINVAL, {"its name is not 1 to 63 of a-z"}},
-    {"no_begin", LOCKSTEP_EINVAL, {"snapshot_end, but no snapshot_begin"}},
-    {"no_write", LOCKSTEP_EINVAL, {"also need snapshot_write"}},
-    {"no_end", LOCKSTEP_EINVAL, {"snapshot_begin, but no snapshot_end"}},
-    {"no_restore", LOCKSTEP_EINVAL, {"also need restore"}},
+    {"no_begin", LOCKSTEP_EINVAL, {"snapshot_begin and snapshot_end come together"}},
+    {"no_end", LOCKSTEP_EINVAL, {"snapshot_begin and snapshot_end come together"}},
+    {"no_hash", LOCKSTEP_EINVAL, {"it needs hash, snapshot_write and restore", "a managed machine"}},
+    {"no_write", LOCKSTEP_EINVAL, {"it needs hash, snapshot_write and restore"}},
+    {"no_restore", LOCKSTEP_EINVAL, {"it needs hash, snapshot_write and restore"}},
     {"unresolved", LOCKSTEP_EINVAL, {"cannot be loaded", "defined_nowhere"}}, /* RTLD_NOW: here, and not in apply */
 };
 
@@ -178,15 +177,11 @@ TEST(a_description_has_the_name_the_version_and_the_id_or_the_loaders_reason)
     ck_assert_int_eq(plugin_describe(fixture("good"), true, &about, why, sizeof why), 0);
     ck_assert_str_eq(about.name, "fixture");
     ck_assert_str_eq(about.version, "7.1");
-    ck_assert(!about.can_snapshot);
     struct version_id id = version_id_of(about.file.bytes, about.file.count);
     ck_assert(version_same(&about.file.id, &id));
     free(about.file.bytes);
-    ck_assert_int_eq(plugin_describe(fixture("spools"), true, &about, why, sizeof why), 0);
-    ck_assert(about.can_snapshot);
-    free(about.file.bytes);
     ck_assert_int_eq(plugin_describe(fixture("newer_abi"), true, &about, why, sizeof why), LOCKSTEP_EABI);
-    ck_assert_ptr_nonnull(strstr(why, "built for ABI 2"));
+    ck_assert_ptr_nonnull(strstr(why, "built for ABI 3"));
 }
 
 TEST(a_constructor_that_crashes_or_exits_does_not_end_the_describing_process) /* X1 */

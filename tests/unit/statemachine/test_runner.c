@@ -882,20 +882,17 @@ TEST(the_first_entry_of_a_second_is_a_checkpoint_also_within_a_backlog) /* H3 */
     rig_close(&rig);
 }
 
-TEST(a_machine_whose_hash_is_missing_or_switched_off_has_none) /* X8 */
+TEST(a_machine_whose_hash_is_switched_off_has_none) /* X8 */
 {
-    for (unsigned missing = 0; missing < 2; missing++) {
-        rig_open(&rig);
-        if (missing) rig.machine.hash = NULL;
-        rig.setup.without_hash = !missing;
-        rig_start(&rig);
-        entry(&rig, "ea");
-        run();
-        ck_assert(!rig_status(&rig).has_state_hash);
-        ck_assert_uint_eq(rig_status(&rig).state_hash.high, 0);
-        ck_assert_uint_eq(rig_status(&rig).hash_index, 1);
-        rig_close(&rig);
-    }
+    rig_open(&rig);
+    rig.setup.without_hash = true;
+    rig_start(&rig);
+    entry(&rig, "ea");
+    run();
+    ck_assert(!rig_status(&rig).has_state_hash);
+    ck_assert_uint_eq(rig_status(&rig).state_hash.high, 0);
+    ck_assert_uint_eq(rig_status(&rig).hash_index, 1);
+    rig_close(&rig);
 }
 
 /* --- ticks and peek --- */

@@ -103,6 +103,7 @@ TEST(only_a_command_of_the_applying_version_is_applied) /* SV2 */
         rig_run(&rig);
         ck_assert(rig_answer(&rig, &answer));
         ck_assert_int_eq(answer.reply.code, i < 4 ? LOCKSTEP_GRPC_UNIMPLEMENTED : 0);
+        if (i < 4) ck_assert_uint_eq(answer.reply.body_bytes, 0); /* U12: a sentence would enter the reply hash */
     }
     ck_assert_mem_eq(answer.reply.body, "\x10\x01", 2);
     ck_assert_uint_eq(rig_status(&rig).repeated, 0);

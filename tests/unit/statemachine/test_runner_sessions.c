@@ -404,7 +404,7 @@ static void start_switches(void)
     static const struct lockstep_rule rules[] = {LOCKSTEP_ON(0, flip, NULL, 1), LOCKSTEP_ON(1, flip, NULL, 0), {0}};
     static const struct lockstep_behaviour type = {sizeof type, "switch", &flip_layout, phases, .rules = rules};
     static const struct lockstep_behaviour *const types[] = {&type, NULL};
-    static const struct lockstep_entities switches = {sizeof switches, LOCKSTEP_ENTITIES_ABI, "switches", "1", types};
+    static const struct lockstep_entities switches = {sizeof switches, "switches", "1", types};
     rig_open(&rig);
     rig.machine = entities_machine(&switches);
     rig.setup.constants.first_quota_bytes = 1 << 20;

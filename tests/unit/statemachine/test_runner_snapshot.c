@@ -270,19 +270,6 @@ TEST(slow_commands_hold_a_snapshot_of_many_replies_back_for_one_entry)
     ck_assert_uint_eq(rig.wakes[RUNNER_WRITER], 1);
 }
 
-TEST(a_machine_without_snapshots_takes_none_and_says_so)
-{
-    start(1);
-    ck_assert(rig_status(&rig).can_snapshot);
-    rig.machine.snapshot_write = NULL;
-    start(1);
-    fill(1);
-    ck_assert(!collect(&first));
-    ck_assert(!rig_status(&rig).can_snapshot);
-    want(STATE_FOR_SUCCESSOR);
-    ck_assert_uint_eq(collect(&first), RECORD_STATE_ABORT);
-}
-
 static unsigned snapshot_begins;
 
 static int begin_fails_first(void *machine, void **ret_snapshot)
@@ -573,9 +560,6 @@ TEST(corrupt_foreign_and_newer_snapshots_are_refused) /* N4 */
     rig.machine.name = "bank";
     restore(&first);
     expect_fault(&rig, CAUSE_STATE, LOCKSTEP_EFOREIGN);
-    rig.machine.restore = NULL;
-    restore(&first);
-    expect_fault(&rig, CAUSE_STATE, LOCKSTEP_EINVAL);
 }
 
 /* --- from one version to the next (U3) --- */

@@ -116,7 +116,7 @@ TEST(configuration_stores_the_machines_record_without_its_unused_elements)
         struct configuration c = with_skipped(skipped), back;
         uint8_t bytes[CONFIGURATION_BYTES_MAX];
         uint32_t count = configuration_write(&c, bytes);
-        ck_assert_uint_eq(count, 112 + 3 * 624 + 256 + 56 * (skipped < 64 ? skipped : 64));
+        ck_assert_uint_eq(count, 112 + 3 * 624 + 320 + 56 * (skipped < 64 ? skipped : 64));
         ck_assert_int_eq(configuration_read(bytes, count, &back), 0);
         ck_assert_mem_eq(&back.machine, &c.machine, sizeof c.machine);
     }

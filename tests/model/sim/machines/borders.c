@@ -1,20 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* A machine with a mistake: it depends on batch boundaries, which differ between replicas. */
-#include <stdlib.h>
-
-#include "lockstep/machine.h"
-
-static int machine_open(const struct lockstep_host *host, void **ret_machine)
-{
-    (void)host;
-    *ret_machine = malloc(1);
-    return *ret_machine != NULL ? 0 : -1;
-}
-
-static void machine_close(void *machine)
-{
-    free(machine);
-}
+#include "tests/support/stateless.h"
 
 static int machine_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
 {
@@ -27,12 +13,4 @@ static int machine_apply(void *machine, struct lockstep_batch *batch, struct loc
     return 0;
 }
 
-const struct lockstep_machine lockstep_machine = {
-    .size = sizeof(struct lockstep_machine),
-    .abi = LOCKSTEP_MACHINE_ABI,
-    .name = "borders",
-    .version = "1",
-    .open = machine_open,
-    .close = machine_close,
-    .apply = machine_apply,
-};
+const struct lockstep_machine lockstep_machine = {STATELESS("borders"), .apply = machine_apply};

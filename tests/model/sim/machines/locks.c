@@ -96,11 +96,5 @@ static int locks_convert(struct lockstep_state *state, const char *from_version)
     return 0;
 }
 
-const struct lockstep_managed lockstep_managed = {
-    LOCKSTEP_MANAGED("sim-locks", VERSION_TEXT),
-    .apply = locks_apply,
-    .query = locks_query,
-    .due_ns = locks_due_ns,
-    .tick = locks_tick,
-    .convert = locks_convert,
-};
+LOCKSTEP_MANAGED("sim-locks", VERSION_TEXT, .apply = locks_apply, .query = locks_query, .due_ns = locks_due_ns,
+                 .tick = locks_tick, .convert = locks_convert);

@@ -31,7 +31,10 @@ __attribute__((unused)) static int fixture_apply(struct lockstep_state *state, s
     return lockstep_reply(state, command);
 }
 
-const struct lockstep_managed lockstep_managed = {FIXTURE_MANAGED};
+#ifndef FIXTURE_NAME
+#define FIXTURE_NAME "fixture"
+#endif
+LOCKSTEP_MANAGED(FIXTURE_NAME, "1", FIXTURE_MANAGED);
 
 #else
 
@@ -105,7 +108,7 @@ static int fixture_query(void *machine, uint64_t entity, const uint8_t *query, s
     .size = (uint32_t)(FIXTURE_SIZE), .abi = FIXTURE_ABI, .name = FIXTURE_NAME, .version = FIXTURE_VERSION,            \
     .open = FIXTURE_OPEN, .close = FIXTURE_CLOSE, .apply = FIXTURE_APPLY, FIXTURE_MEMBER(snapshot_begin, BEGIN),       \
     FIXTURE_MEMBER(snapshot_write, WRITE), FIXTURE_MEMBER(snapshot_end, END), FIXTURE_MEMBER(restore, RESTORE),        \
-    .query = fixture_query
+    FIXTURE_MEMBER(hash, HASH), .query = fixture_query
 #ifndef FIXTURE_OPEN
 #define FIXTURE_OPEN fixture_open
 #endif
@@ -116,10 +119,10 @@ static int fixture_query(void *machine, uint64_t entity, const uint8_t *query, s
 #define FIXTURE_APPLY fixture_apply
 #endif
 #ifndef FIXTURE_HAS
-#define FIXTURE_HAS 0
+#define FIXTURE_HAS HASH + WRITE + RESTORE
 #endif
-/* The snapshot functions among FIXTURE_HAS are set, but never called. */
-enum { BEGIN = 1, WRITE = 2, END = 4, RESTORE = 8 };
+/* The functions among FIXTURE_HAS are set, but never called. */
+enum { BEGIN = 1, WRITE = 2, END = 4, RESTORE = 8, HASH = 16 };
 #define FIXTURE_MEMBER(member, bit)                                                                                    \
     .member = (__typeof__(((struct lockstep_machine *)0)->member))(size_t)((FIXTURE_HAS) & (bit))
 

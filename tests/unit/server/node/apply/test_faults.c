@@ -17,7 +17,6 @@ static const struct cluster_options layouts[] = {
     {.level = DURABILITY_LEVEL_MEMORY},
     {.nodes = 1},
     {.nodes = 2},
-    {.version = CLUSTER_V1_PLAIN},
 };
 
 TEST_FIXTURE(NULL, finish);
@@ -576,11 +575,11 @@ static int upgrade_under_load(enum cluster_version version, bool confirmed)
     return LOCKSTEP_ETIMEDOUT;
 }
 
-/* _i: 0 = the release crashes; 1 = it hangs; 2 = it crashes, and a new leader is in doubt; 3 = it has no snapshots */
-TEST_LOOP(bad_release_is_replaced_under_load_without_a_further_skip, 0, 4) /* U6 */
+/* _i: 0 = the release crashes; 1 = it hangs; 2 = it crashes, and a new leader is in doubt */
+TEST_LOOP(bad_release_is_replaced_under_load_without_a_further_skip, 0, 3) /* U6 */
 {
-    enum cluster_version bad = _i == 3 ? CLUSTER_V1_PLAIN : CLUSTER_V2;
-    begin_with((struct cluster_options){.version = _i == 3 ? bad : CLUSTER_V1});
+    enum cluster_version bad = CLUSTER_V2;
+    begin();
     expect_done(upgrade(bad));
     fault_everywhere(
         (struct cluster_fault){.call = CALL_APPLY, .how = _i == 1 ? CLUSTER_LOOPS : CLUSTER_CRASHES, .version = bad});
@@ -607,15 +606,6 @@ TEST(dry_run_does_not_wait_for_the_snapshot_of_a_machine_that_has_failed_at_a_co
     expect_done(upgrade(CLUSTER_V2));
 }
 
-TEST(comparison_begins_again_if_the_active_version_fails_there_first) /* U6 */
-{
-    begin_with((struct cluster_options){.version = CLUSTER_V1_PLAIN});
-    ck_assert_int_eq(outcome_of(propose_to(CLUSTER_FAULTY)).state, PROPOSAL_APPLIED);
-    cluster_machine_fault(cluster, leader,
-                          (struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1_PLAIN, .times = 1});
-    expect_done(upgrade(CLUSTER_V1));
-}
-
 TEST(upgrade_that_is_appended_after_a_faulty_command_begins_at_that_command) /* U6 */
 {
     begin();
@@ -634,17 +624,6 @@ TEST(upgrade_that_is_appended_after_a_faulty_command_begins_at_that_command) /* 
     expect_done(operate(leader, request));
     ck_assert_int_eq(outcome_of(faulty).state, PROPOSAL_APPLIED);
     expect_healthy(CLUSTER_V2);
-}
-
-TEST(repaired_version_replaces_a_halted_machine_without_snapshots) /* U6, X5 */
-{
-    begin_with((struct cluster_options){.stops_on_fault = true, .version = CLUSTER_V1_PLAIN});
-    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1_PLAIN});
-    uint32_t faulty = propose_to(CLUSTER_FAULTY);
-    cluster_run(cluster, SECOND);
-    expect_done(upgrade(CLUSTER_V1));
-    ck_assert_int_eq(outcome_of(faulty).state, PROPOSAL_APPLIED);
-    expect_healthy(CLUSTER_V1);
 }
 
 /* --- faults of some replicas --- */

@@ -157,15 +157,3 @@ TEST(status_says_that_commands_wait_for_another_version)
     }
     expect_commands_wait("is being upgraded");
 }
-
-TEST(leader_stays_while_its_own_upgrade_holds_commands_back)
-{
-    begin_with((struct cluster_options){.version = CLUSTER_V1_PLAIN});
-    raft_term before = term();
-    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS, .version = CLUSTER_V1});
-    struct node_machine_request request = upgrade_ask(CLUSTER_V1);
-    propose_to(CLUSTER_FAULTY); /* the dry run has passed before it meets this command */
-    ck_assert_int_eq(operate(leader, request), LOCKSTEP_ETIMEDOUT);
-    ck_assert(cluster_node(cluster, leader)->holds_commands);
-    ck_assert_uint_eq(term(), before);
-}

@@ -109,9 +109,9 @@ TEST(replica_that_differs_again_within_an_hour_stays_stopped) /* D4 */
     expect_repaired(follower, 0);
 }
 
-TEST(replica_without_snapshots_that_differs_applies_the_log_again)
+TEST(replica_that_differs_applies_the_log_again_if_snapshots_are_turned_off)
 {
-    begin_with((struct cluster_options){.version = CLUSTER_V1_PLAIN});
+    begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
     make_differ(follower);
     ck_assert_uint_eq(status_of(cluster, follower).counters.state_differs, 1);
     expect_repaired(follower, 0);

@@ -101,17 +101,23 @@ TEST(verifier_that_is_killed_causes_no_pause)
                      ""); /* after a snapshot with a pause, the machine would count as not frozen */
 }
 
-static const struct cluster_options not_frozen[] = {
-    {.nodes = 3, .is_not_frozen = true, .writer_delay_ns = 5 * CLUSTER_MS},
-    {.nodes = 3, .is_not_frozen = true, .writer_delay_ns = 5 * CLUSTER_MS, .has_no_hash = true},
-    {.nodes = 1, .is_not_frozen = true, .writer_delay_ns = 5 * CLUSTER_MS, .has_no_hash = true},
-};
-
-TEST_LOOP(machine_that_forgets_to_freeze_gets_good_snapshots_with_a_pause, 0, ROWS(not_frozen))
+/* X8 */
+static void lose_hash(void)
 {
-    begin_with(not_frozen[_i]);
-    propose_many(cluster, leader, 200, 1);
-    if (!not_frozen[_i].has_no_hash) expect_words(warnings_of(leader), "snapshot_begin() freezes the state");
+    fault_everywhere((struct cluster_fault){.call = CALL_HASH});
+    propose_to(0);
+    cluster_run(cluster, 5 * SECOND);
+    for (unsigned i = 0; i < node_count; i++) ck_assert(!status_of(cluster, i).runner.has_state_hash);
+}
+
+static const struct cluster_options not_frozen = {.is_not_frozen = true, .writer_delay_ns = 5 * CLUSTER_MS};
+
+TEST_LOOP(machine_that_forgets_to_freeze_gets_good_snapshots_with_a_pause, 0, 2)
+{
+    begin_with(not_frozen);
+    if (_i == 1) lose_hash();
+    propose_many(cluster, leader_of(cluster), 200, 1);
+    if (_i == 0) expect_words(warnings_of(leader), "snapshot_begin() freezes the state");
     cluster_run(cluster, 3 * SECOND);
     for (unsigned i = 0; i < node_count; i++) ck_assert_uint_ne(snapshot_of(i), 0);
     power_cut_everywhere();
@@ -120,7 +126,7 @@ TEST_LOOP(machine_that_forgets_to_freeze_gets_good_snapshots_with_a_pause, 0, RO
 
 TEST(machine_that_forgets_to_freeze_is_tried_with_its_stored_snapshot) /* U6 */
 {
-    begin_with(not_frozen[0]);
+    begin_with(not_frozen);
     propose_many(cluster, leader, 200, 1);
     fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .version = CLUSTER_V1, .how = CLUSTER_FAILS});
     upgrade_ask(CLUSTER_V2);
@@ -129,10 +135,11 @@ TEST(machine_that_forgets_to_freeze_is_tried_with_its_stored_snapshot) /* U6 */
 
 TEST(pause_that_expires_is_not_repeated_for_ever)
 {
-    begin_with((struct cluster_options){.nodes = 1, .has_no_hash = true, .writer_delay_ns = 31 * SECOND});
+    begin_with((struct cluster_options){.nodes = 1, .writer_delay_ns = 31 * SECOND});
+    lose_hash();
     propose_many(cluster, leader, 200, 1);
     cluster_run(cluster, 150 * SECOND);
-    expect_words(warnings_of(leader), "the machine has no hash(), and wrote nothing");
+    expect_words(warnings_of(leader), "hash() has failed, and the machine wrote nothing");
     ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
 }
 
@@ -147,41 +154,8 @@ TEST(replica_that_differs_gives_up_its_evidence_if_the_snapshot_hangs) /* D2, X9
     run_until(status_of(cluster, follower).counters.state_transfers == 1, MINUTE);
 }
 
-TEST(leader_without_a_hash_relies_on_the_equal_snapshot_of_a_follower)
-{
-    begin_with((struct cluster_options){.has_no_hash = true});
-    propose_many(cluster, leader, 200, 1);
-    cluster_run(cluster, 3 * SECOND);
-    ck_assert_uint_ne(snapshot_of(leader), 0);
-    ck_assert_uint_eq(snapshot_of(leader), snapshot_of(follower));
-    ck_assert_uint_eq(restored(status_of(cluster, leader)), 0);
-}
-
 static const struct cluster_fault forgets = {
     .call = CALL_SNAPSHOT, .how = CLUSTER_FORGETS, .in_writer = true, .version = CLUSTER_V1};
-
-TEST_LOOP(snapshot_without_a_hash_is_rejected_if_the_other_members_have_other_bytes, 0, 2)
-{
-    begin_with((struct cluster_options){.has_no_hash = true});
-    unsigned wrong = _i == 0 ? follower : other;
-    cluster_machine_fault(cluster, wrong, forgets);
-    propose_many(cluster, leader, 200, 1);
-    cluster_run(cluster, 3 * SECOND);
-    for (unsigned i = 0; i < node_count; i++) ck_assert_int_eq(snapshot_of(i) == 0, i == wrong);
-    expect_words(warnings_of(wrong), "another member has written other bytes");
-}
-
-TEST(snapshots_without_a_hash_that_no_member_shares_keep_their_pace)
-{
-    begin_with((struct cluster_options){.has_no_hash = true, .snapshot_work_ns = 5 * SECOND});
-    cluster_kill(cluster, other);
-    cluster_files_full(cluster, follower, true);
-    for (unsigned i = 0; i < 6; i++) {
-        raft_index before = snapshot_of(leader);
-        propose_many(cluster, leader, 150, 10);
-        run_until(snapshot_of(leader) > before, 4 * SECOND);
-    }
-}
 
 /* _i: 0 = no snapshot was due yet; 1 = one was rejected, and the machine is halted, so it writes none for the dry
  * run */
@@ -220,9 +194,9 @@ TEST(member_that_writes_later_needs_no_second_process)
     ck_assert_uint_eq(sum_of(rejected), 0);
 }
 
-TEST_LOOP(upgrade_to_a_version_that_cannot_read_its_own_snapshot_is_refused, 0, 2) /* U6 */
+TEST(upgrade_to_a_version_that_cannot_read_its_own_snapshot_is_refused) /* U6 */
 {
-    begin_with((struct cluster_options){.version = _i == 0 ? CLUSTER_V1 : CLUSTER_V1_PLAIN});
+    begin();
     enum cluster_version next = _i == 0 ? CLUSTER_V2 : CLUSTER_V1;
     fault_everywhere((struct cluster_fault){
         .call = CALL_RESTORE, .how = CLUSTER_FAILS, .version = next, .spares_conversions = true});
@@ -234,7 +208,8 @@ TEST_LOOP(upgrade_to_a_version_that_cannot_read_its_own_snapshot_is_refused, 0, 
 
 TEST(spooled_snapshot_without_a_hash_needs_no_pause)
 {
-    begin_with((struct cluster_options){.nodes = 1, .spools_from = CLUSTER_V1, .has_no_hash = true});
+    begin_with((struct cluster_options){.nodes = 1, .spools_from = CLUSTER_V1});
+    lose_hash();
     propose_many(cluster, leader, 200, 1);
     run_until(snapshot_of(leader) != 0, SECOND);
     ck_assert(!cluster_node(cluster, leader)->machine->child->channel.board->snapshot_pauses);

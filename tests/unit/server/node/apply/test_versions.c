@@ -95,7 +95,6 @@ TEST(dry_run_that_fails_on_one_member_changes_nothing) /* U6 */
          CLUSTER_V2,
          false,
          "has changed: the running version could not take a snapshot"},
-        {{.call = CALL_NONE}, CLUSTER_V1_PLAIN, false, "the machine has no restore"},
         {{.call = CALL_NONE}, CLUSTER_V3, true, "space"},
     };
     begin();
@@ -535,30 +534,6 @@ TEST(try_names_the_answers_that_differ_and_changes_nothing)
     expect_refusal(operate(follower, request), "at position 4, apply() ended with signal 11");
     expect_healthy(CLUSTER_V1);
     ck_assert_uint_eq(status_of(cluster, follower).counters.machine_faults, 0);
-}
-
-TEST(machine_without_snapshots_is_replaced_only_by_a_version_with_the_same_answers) /* U6 */
-{
-    begin_with((struct cluster_options){.version = CLUSTER_V1_PLAIN});
-    fill_log();
-    ck_assert_int_eq(outcome_of(propose_to(CLUSTER_OVERDRAFT)).code, 4);
-    expect_refusal(upgrade(CLUSTER_V2),
-                   "must keep all its answers, but the comparison failed" NODE_MACHINE_SAYS "position 1502");
-    ck_assert_uint_eq(status_of(cluster, leader).storage.base, 0);
-
-    cluster_crash(cluster, follower);
-    cluster_run(cluster, 3 * SECOND);
-    struct node_machine_request request = upgrade_ask(CLUSTER_V1);
-    propose_many(cluster, leader, 100, 1);
-    expect_done(operate(leader, request));
-    expect_words(result.text, "active from position 1 on");
-    fill_log();
-    start_node(follower);
-    expect_healthy(CLUSTER_V1);
-    for (unsigned i = 0; i < 3; i++) ck_assert_uint_gt(status_of(cluster, i).storage.base, 0);
-    power_cut_everywhere();
-    expect_done(upgrade(CLUSTER_V2));
-    expect_healthy(CLUSTER_V2);
 }
 
 /* --- format levels --- */

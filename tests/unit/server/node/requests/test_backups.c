@@ -520,19 +520,6 @@ TEST(a_corrupt_file_that_a_restore_leaves_out_is_not_passed_over_in_silence)
     ck_assert_int_ne(plan_for("b", the_end), 0);
 }
 
-TEST(an_upgrade_from_the_beginning_of_the_log_is_undone)
-{
-    begin_with((struct cluster_options){.version = CLUSTER_V1_PLAIN});
-    expect_ok(follow_round());
-    expect_done(upgrade(CLUSTER_V1));
-    expect_healthy(CLUSTER_V1);
-    expect_ok(follow_round());
-    expect_ok(plan_for("b", position(1)));
-    ck_assert(
-        version_same(&plan.summary.versions.of[0].version.id, &cluster_version_file(cluster, CLUSTER_V1_PLAIN)->id));
-    expect_restored("b", the_end, last_position());
-}
-
 TEST(a_full_disk_gets_space_from_expired_files_also_after_a_gap)
 {
     options.base_every_ns = SECOND;

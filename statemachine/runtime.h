@@ -1,0 +1,129 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* runtime.h - what a runtime offers to lockstep besides the plain interface. A runtime, managed/ or entities/, is linked
+ * into the machine's file, and a server runs files of every earlier release. So these structs grow only at their end.
+ * Thread: the machine's. Rule, worded in README.md: U11 runtime-in-the-file. */
+#ifndef LOCKSTEP_STATEMACHINE_RUNTIME_H
+#define LOCKSTEP_STATEMACHINE_RUNTIME_H
+
+#include <stdint.h>
+
+#include "base/formats.h"
+#include "lockstep/entity.h"
+
+enum { APPLICATION_QUEUES_MAX = 256, APPLICATION_SHARDS_MAX = 64 };
+
+struct application_queue {
+    char name[LOCKSTEP_WORD_BYTES];
+    uint64_t jobs;      /* that are open */
+    uint64_t waiting;   /* open jobs that a worker could take now */
+    uint64_t failed;    /* these jobs are not open */
+    uint64_t oldest_ns; /* since when the oldest open job is open; 0 = none is */
+};
+
+struct application_type {
+    char name[LOCKSTEP_WORD_BYTES];
+    uint64_t entities, stopped;
+    uint64_t faults; /* since the machine's process started */
+    uint64_t phase_count;
+    struct application_phase {
+        char name[LOCKSTEP_WORD_BYTES];
+        uint64_t entities;
+    } phases[LOCKSTEP_PHASES_MAX];
+};
+
+/* A cluster as one of several shards. */
+struct application_shard {
+    uint64_t number;  /* 0 = the cluster is no shard */
+    uint64_t shards;  /* that this shard knows, without removed ones */
+    uint64_t mode;    /* enum shard_mode */
+    uint64_t buckets; /* that this shard serves */
+    uint64_t moves;   /* buckets that are leaving or arriving */
+    uint64_t move_ns; /* since when the oldest of them is in its present state; 0 = none moves */
+    uint64_t outbox_messages, outbox_bytes;
+    uint64_t outbox_ns; /* since when some bucket has confirmed none of its messages; 0 = the outbox is empty */
+};
+
+/* A shard as the map of this shard has it. */
+struct application_map_row {
+    uint32_t number, buckets;
+    char endpoints[248]; /* the first members, as many as fit */
+};
+
+/* O8: the figures that `status`, the page and /metrics show. They are no state. Times are log time. */
+struct application {
+    uint64_t size; /* set by the runner */
+    struct application_totals {
+        uint64_t time_ns;            /* of the last log entry that was applied; set by the runner */
+        uint64_t spent_ns;           /* on filling this struct; set by the runner */
+        uint64_t bytes, quota_bytes; /* quota 0 = the machine has no figures */
+        uint64_t timer_ns;   /* of the next timer that the quota does not hold back; UINT64_MAX = there is none */
+        uint64_t is_managed; /* 0 = entities. No bool, because the machine may write any bits here (X1) */
+        /* Only for a managed machine: */
+        uint64_t keys;
+        uint64_t margin_bytes; /* with less free space than this, the quota counts as reached */
+        /* Only for entities: */
+        uint64_t jobs, failed_jobs; /* also of the queues that are left out */
+        uint64_t dead_letters, waiting_messages, pending_replies;
+        uint64_t oldest_message_ns; /* since when the first of those messages waits; 0 = none does */
+        uint64_t type_count, queue_count, queues_left_out;
+        struct application_shard shard;
+        uint64_t group, shard_status, map_row_count; /* as in base/shard_map.h; the status is this shard's */
+    } totals;
+    /* By name. If queues are left out, the list has the most urgent of the 4,096 oldest queues. */
+    struct application_queue queues[APPLICATION_QUEUES_MAX];
+    struct application_type types[LOCKSTEP_TYPES_MAX];
+    struct application_map_row map_rows[APPLICATION_SHARDS_MAX]; /* the lowest numbers, without removed shards */
+};
+
+/* The first answer to a message. The reply is valid until the next command. */
+struct runtime_answer {
+    uint64_t index, position;
+    int32_t code;
+    struct lockstep_payload reply;
+};
+
+enum runtime_key {
+    RUNTIME_KEY_NOT_KEPT, /* the runtime keeps no key for such a command */
+    RUNTIME_KEY_NEW,      /* the runtime keeps the key if it gets the command, unless the quota refuses the command */
+    RUNTIME_KEY_REPEATED, /* the runtime must not get the command, which has an answer */
+};
+
+enum runtime_kind { RUNTIME_NONE, RUNTIME_MANAGED, RUNTIME_ENTITIES };
+
+/* N5: each runtime compares its hash with the bytes of a snapshot that it writes. The functions may be NULL. */
+struct lockstep_runtime {
+    uint32_t size;
+    uint32_t kind; /* enum runtime_kind: the table's `definition` is a lockstep_managed, or a lockstep_entities */
+    struct runtime_version version;
+    /* Fill the figures, between two commands. */
+    void (*report)(void *machine, struct application *ret);
+    /* Y34: look up a command's idempotency key, between two commands. Returns an enum runtime_key. O(1). */
+    int (*recall_key)(void *machine, const struct lockstep_command *command, struct runtime_answer *ret);
+    /* If the machine is a shard, write what has changed since the last call, for other threads to read.
+     * last           the highest number of a shard that the machine knows
+     * served_epochs  for each bucket: 1 + its epoch if the bucket is served, and otherwise 0 */
+    void (*publish_shards)(void *machine, _Atomic uint64_t *last, _Atomic uint32_t *served_epochs);
+    /* Write the words of a first command, for a new user. */
+    void (*example)(const void *definition, char *ret, size_t capacity);
+    /* For an author's tests: deliver messages in any order that Y7 allows, by this seed and the command's position; 0 =
+     * the default order. delays: in a shard, each message between buckets goes through the outbox from now on. */
+    void (*shuffle)(void *machine, uint64_t seed, bool delays);
+};
+
+#define RUNTIME_OTHER_FORMAT                                                                                           \
+    "its runtime cannot read the format of this snapshot; build the machine with another lockstep"
+
+/* The runtime of a table; all zero for a plain machine. */
+static inline const struct lockstep_runtime *runtime_of(const struct lockstep_machine *table)
+{
+    static const struct lockstep_runtime none;
+    return table->runtime != NULL ? table->runtime : &none;
+}
+
+/* The author's definition; NULL = the machine is of another kind. */
+static inline const void *runtime_definition(const struct lockstep_machine *table, enum runtime_kind kind)
+{
+    return runtime_of(table)->kind == kind ? table->definition : NULL;
+}
+
+#endif
