@@ -147,7 +147,6 @@ static void status_print_health(const Lockstep__V1__OverviewResponse *overview)
         status_say("%s", about);
     }
     if (overview->health->sentence[0] != 0) status_say("%s", overview->health->sentence);
-    if (cluster->machine_runtime[0] != 0) status_say("The machine's runtime is %s.", cluster->machine_runtime);
     if (cluster->backup_ms != 0)
         status_say("The %s backup is %s old.", cluster->backup_is_continuous ? "continuous" : "newest",
                    text_about_duration(overview->time_ms - cluster->backup_ms).text);

@@ -217,7 +217,7 @@ class Go(LanguageCase):
             int language_work(void) { return (long)pthread_create + (long)nanosleep + (long)rand; }"""
         for mark, found in (("\\xff Go buildinf:", {"go", "random"}), ("Go", {"clock", "random", "threads", "statics"})):
             self.shell(f"""cc -shared -fPIC -I{settings.SOURCE} -I{INCLUDE} -DMARK='"{mark}"' {LANGUAGES}/shell.c -xc - -o shell.so""", source=source)
-            self.assertEqual(set(self.diagnostics("shell.so", 1)), found | {"hash", "snapshots"})
+            self.assertEqual(set(self.diagnostics("shell.so", 1)), found)
 
     if settings.FULL:
         def test_a_real_machine_passes_unless_it_depends_on_the_order_of_a_map(self):
@@ -229,7 +229,7 @@ class Go(LanguageCase):
             self.shell(f"cc -c -fPIC -I{INCLUDE} {LANGUAGES}/shell.c")
             for source in (LANGUAGES / "work.go", self.folder / "order.go"):
                 self.shell(f"go build -buildmode=c-shared -ldflags -extldflags={self.folder}/shell.o -o {source.stem}.so {source}")
-            self.assertEqual(self.diagnostics("work.so"), {"go": "note", "hash": "warning", "snapshots": "warning"})
+            self.assertEqual(self.diagnostics("work.so"), {"go": "note"})
             self.machine("test work.so - --rounds 2 --length 20", "work\n")
             self.assertEqual(self.failure("order.so", "work\n" * 50)["probe"], "processes")
 

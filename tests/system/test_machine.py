@@ -580,7 +580,7 @@ class Versions(BankCase):
         versions = self.json("machine", "versions")
         self.assertEqual([versions[key]["sha256"] for key in ("active", "previous")], [sha256(self.first), sha256(self.second)])
         self.assertEqual(versions["stored"], sorted(versions["stored"]))
-        self.assertIn(f"{sha256(self.first)[:12]} (active)", self.lockstep("machine", "versions"))
+        self.assertRegex(self.lockstep("machine", "versions"), f"active .*{sha256(self.first)[:12]}")
 
     def test_without_certificates_a_file_comes_only_from_a_directory_of_the_same_user(self):  # U8
         self.nodes = self.cluster(nodes=2, machine=str(self.first))

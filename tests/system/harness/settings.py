@@ -23,8 +23,8 @@ DUMP_LOG = BUILD / "tests" / "system" / "dump_log"
 IN_FLIGHT = BUILD / "tests" / "system" / "in_flight"  # a load through the C client
 WRONG_CLOCK = BUILD / "tests" / "system" / "wrong_clock.so"  # preloaded: sets the wall clock a day ahead
 BAD_DISK = BUILD / "tests" / "system" / "bad_disk.so"  # preloaded: makes the disk slow, hang or fail
-RECORDER = BUILD / "tests" / "powercut" / "recorder.so"  # preloaded: records every call that changes a file
-CUT = BUILD / "tests" / "powercut" / "cut"  # makes crash images from a recording
+RECORDER = BUILD / "tests" / "model" / "powercut" / "recorder.so"  # preloaded: records every call that changes a file
+CUT = BUILD / "tests" / "model" / "powercut" / "cut"  # makes crash images from a recording
 TEMPORARY = BUILD / "tests" / "system" / "tmp"  # not /tmp, which may be in memory instead of on a disk
 
 FULL = os.environ.get("LOCKSTEP_FULL", "") not in ("", "0")
