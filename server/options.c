@@ -46,10 +46,8 @@ static const struct {
     [KIND_BYTES] = {.form = TEXT_BYTES_FORM, .parse = text_parse_bytes},
     [KIND_DURATION] = {.form = TEXT_DURATION_FORM, .parse = text_parse_duration},
     [KIND_COUNT] = {.form = "a whole number, such as 10000", .parse = text_parse_u64},
-    [KIND_LEVEL] =
-        {.form = "\"fsync\", \"os\" or \"memory\"",
-         .words =
-             {[DURABILITY_LEVEL_FSYNC] = "fsync", [DURABILITY_LEVEL_OS] = "os", [DURABILITY_LEVEL_MEMORY] = "memory"}},
+    [KIND_LEVEL] = {.form = "\"fsync\" or \"os\"",
+                    .words = {[DURABILITY_LEVEL_FSYNC] = "fsync", [DURABILITY_LEVEL_OS] = "os"}},
     [KIND_SWITCH] = {.form = "true or false", .words = {"false", "true"}},
     [KIND_AUTO] = {.form = "\"auto\" or \"off\"", .words = {"off", "auto"}},
     [KIND_ON_FAULT] = {.form = "\"stop\" or \"skip\"", .words = {"skip", "stop"}},
@@ -84,8 +82,7 @@ static const struct setting settings[] = {
      "The state machine: a name such as kv, or the path of a .so file. Required.", .is_required = true},
     {"durability", KIND_LEVEL, FIELD(node.level), 0, 0, "fsync",
      "When a member counts a command as stored. fsync: when it is flushed to disk. os: when it is written but not yet "
-     "flushed, so you must replace a node whose host crashes. memory: like os, but the leader replaces such a node "
-     "automatically. Fixed when the cluster is bootstrapped."},
+     "flushed, so you must replace a node whose host crashes. Fixed when the cluster is bootstrapped."},
     {"insecure", KIND_SWITCH, FIELD(insecure), 0, 1, "false",
      "Allow addresses other than loopback without [tls]. Anybody who can reach them controls the cluster."},
     {"check_file_modes", KIND_SWITCH, FIELD(checks_file_modes), 0, 1, "true",
@@ -140,8 +137,7 @@ static const struct setting settings[] = {
      "The size of the journal, the write-ahead file that makes new log entries durable. Must be at least four times "
      "limits.ring."},
     {"storage.journal_dir", KIND_TEXT, FIELD(node.journal_directory), 0, 0, "",
-     "Keep the journal here instead of in the data directory. Each node creates a subdirectory with its own name. Not "
-     "allowed with durability memory."},
+     "Keep the journal here instead of in the data directory. Each node creates a subdirectory with its own name."},
     {"storage.snapshot_after", KIND_BYTES, FIELD(node.snapshot_after_bytes), 4 * KIB, 64 * TIB, "64MiB",
      "Take a snapshot after this many bytes of log entries, or after four times the last snapshot's size if that is "
      "more, but at the latest after an eighth of storage.map. The log keeps a quarter of this amount before the "
@@ -696,11 +692,6 @@ static int together_check(struct reader *reader)
                         "storage.journal %s is less than four times limits.ring %s; make it at least %s",
                         text_write_bytes(n->journal_bytes).text, text_write_bytes(n->ring_bytes).text,
                         text_write_bytes(4 * n->ring_bytes).text);
-    if (n->level == DURABILITY_LEVEL_MEMORY && n->journal_directory[0] != 0)
-        return complain(reader, blame(reader, SETTING(node.journal_directory), SETTING(node.level)),
-                        "storage.journal_dir is \"%s\", but durability \"memory\" flushes no journal: it gains nothing "
-                        "by a disk of its own; leave it out",
-                        n->journal_directory);
     return 0;
 }
 

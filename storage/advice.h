@@ -9,12 +9,7 @@
 #define ADVICE_REPAIR "start the node, which fetches an intact copy from the other members; if that fails, " ADVICE_LOST
 #define ADVICE_POWER_LOST                                                                                              \
     "while a majority of the others runs, give this node an empty directory and run member replace; if the hosts of "  \
-    "a "                                                                                                               \
-    "majority went down too, empty none of them: lockstep recover --config FILE --node NAME on one of them"
-/* Like ADVICE_POWER_LOST, at durability "memory". */
-#define ADVICE_REPLACED                                                                                                \
-    "while a majority of the others runs, start it: the leader replaces it by itself; if the hosts of a majority "     \
-    "went down too, empty none of them: lockstep recover --config FILE --node NAME on one of them"
+    "a majority went down too, empty none of them: lockstep recover --config FILE --node NAME on one of them"
 /* For a directory whose data.mdb, journal and boot do not belong together. */
 #define ADVICE_TIMES                                                                                                   \
     "the files of this directory are from different times, and what was promised between them may be "                 \

@@ -68,7 +68,7 @@ bool configuration_valid(const struct configuration *c)
 {
     unsigned before = 0, after = 0;
     if (c->member_count == 0 || c->member_count > RAFT_MEMBERS_MAX) return false;
-    if (c->level < DURABILITY_LEVEL_FSYNC || c->level > DURABILITY_LEVEL_MEMORY) return false;
+    if (c->level < DURABILITY_LEVEL_FSYNC || c->level > DURABILITY_LEVEL_OS) return false;
     if ((c->cluster_id == 0) != (c->incarnation == 0)) return false;
     if (!machine_record_valid(&c->machine) || c->removed_count > CONFIGURATION_REMOVED_MAX) return false;
     for (uint32_t i = 0; i < c->removed_count; i++)

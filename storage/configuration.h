@@ -26,7 +26,7 @@ enum {
     CONFIGURATION_REMOVED_MAX = 32,
 };
 
-enum durability_level { DURABILITY_LEVEL_FSYNC = 1, DURABILITY_LEVEL_OS = 2, DURABILITY_LEVEL_MEMORY = 3 };
+enum durability_level { DURABILITY_LEVEL_FSYNC = 1, DURABILITY_LEVEL_OS = 2 };
 
 /* The same numbers as in the core (raft/raft.h). A configuration with any of the last three roles is joint. */
 enum configuration_role {

@@ -841,24 +841,6 @@ static int open_steps(struct opening *o, struct storage_recovered *ret)
     return 0;
 }
 
-/* data.mdb is flushed at every level, so a directory that counts as wiped still tells who its members were. Changes no
- * file. *ret stays as it is if no configuration can be read. */
-static void configuration_peek(const struct storage_options *options, struct storage_configuration *ret)
-{
-    const struct kv *kv = options->kv;
-    struct kv_map *map = NULL;
-    struct kv_txn *txn = NULL;
-    struct table_state table;
-    struct configuration configuration;
-    char why[256];
-    if (kv->open(kv->context, options->directory, KV_READ, 0, TABLES, &map, why, sizeof why) != 0) return;
-    if (kv->begin_read(map, &txn) == 0 && table_state_read(kv, txn, &table) == 0 && table.configuration_index != 0 &&
-        table_configuration_read(kv, txn, table.configuration_index, &configuration) == 0)
-        *ret = (struct storage_configuration){table.configuration_index, configuration};
-    kv->abort(txn);
-    kv->close(map);
-}
-
 int storage_open(const struct storage_options *options, struct storage **ret, struct storage_recovered *ret_recovered,
                  char *why, size_t why_capacity)
 {
@@ -896,14 +878,12 @@ int storage_open(const struct storage_options *options, struct storage **ret, st
         *ret_recovered = (struct storage_recovered){0};
         if (rc == LOCKSTEP_ECORRUPT) {
             ret_recovered->boot = o.boot.boot;
-            ret_recovered->counts_as_wiped = o.power_lost;
             ret_recovered->missing_count = o.missing_count;
             memcpy(ret_recovered->missing, o.missing, sizeof o.missing);
             ret_recovered->snapshot_corrupt = o.snapshot_corrupt;
             ret_recovered->base = o.storage->table.base;
             uint32_t count = o.storage->configuration_count;
             if (count != 0) ret_recovered->members = o.storage->configurations[count - 1];
-            if (o.power_lost && o.storage->map == NULL) configuration_peek(options, &ret_recovered->members);
         }
         storage_close(o.storage);
         return rc;

@@ -117,7 +117,6 @@ struct storage_recovered {
     /* After ECORRUPT: the newest readable configuration. Its members may have the missing data. Index 0 = the bootstrap
      * record's. */
     struct storage_configuration members;
-    bool counts_as_wiped; /* after ECORRUPT: boot_counts_as_wiped() was true, and only `members` was read */
 };
 
 /* Open the storage, recover the log, and make the result durable. Entries after `stored` are published in the ring.

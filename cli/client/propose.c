@@ -28,7 +28,7 @@ static const struct cli_flag flags[] = {
 static void propose_print_json(const struct lockstep_result *result, uint64_t line)
 {
     static const char *const fates[] = {"", "applied", "not-appended", "unknown", "skipped"};
-    static const char *const levels[] = {"unspecified", "fsync", "os", "memory"};
+    static const char *const levels[] = {"unspecified", "fsync", "os"};
     struct json json = json_to(stdout);
     json_object(&json, NULL);
     if (line > 0) json_number(&json, "line", line);

@@ -13,21 +13,20 @@
 #include "proto/json.h"
 
 enum { STATUS_TEXT_BYTES = 1024, STATUS_INDENT = 3 };
+enum { WIDE, CLIENTS }; /* the flags of `status` */
 
 /* --- asking --- */
-
-bool status_is_whole(const Lockstep__V1__OverviewResponse *overview)
-{
-    return overview->health != NULL && overview->cluster != NULL && overview->n_nodes <= LOCKSTEP_MEMBERS_MAX;
-}
 
 Lockstep__V1__OverviewResponse *status_ask(const struct cli *cli, struct lockstep_client *client,
                                            struct admin_failure *ret_failure)
 {
-    const Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
+    Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
+    request.clients = cli->command == &command_status && cli->values[CLIENTS] != NULL;
     Lockstep__V1__OverviewResponse *overview =
         admin_ask(cli, client, RPC_OVERVIEW, &request.base, &lockstep__v1__overview_response__descriptor, ret_failure);
-    if (overview == NULL || status_is_whole(overview)) return overview;
+    if (overview == NULL) return NULL;
+    if (overview->health != NULL && overview->cluster != NULL && overview->n_nodes <= LOCKSTEP_MEMBERS_MAX)
+        return overview;
     admin_free(overview);
     *ret_failure = (struct admin_failure){LOCKSTEP_EPROTO, "the node's overview is malformed"};
     return NULL;
@@ -60,7 +59,8 @@ int status_print_json(const struct cli *cli, const ProtobufCMessage *message)
     return fits ? EXIT_OK : cli_fail(cli, EXIT_FAILED, cli->command->name, "", "the answer is too large");
 }
 
-const char *status_headline(const Lockstep__V1__OverviewResponse *overview)
+/* "demo: working normally", or "demo, shard 2: working normally". Valid until the next call. */
+static const char *status_headline(const Lockstep__V1__OverviewResponse *overview)
 {
     static char line[STATUS_TEXT_BYTES];
     char shard[24] = "";
@@ -72,14 +72,16 @@ const char *status_headline(const Lockstep__V1__OverviewResponse *overview)
     return line;
 }
 
-void status_row(struct table *table, const Lockstep__V1__OverviewResponse *overview, const Lockstep__V1__NodeView *node)
+static void status_row(struct table *table, const Lockstep__V1__OverviewResponse *overview,
+                       const Lockstep__V1__NodeView *node)
 {
     table_row(table);
     table_cell(table, "%s", strcmp(node->name, overview->cluster->leader) == 0 ? "*" : " ");
     table_cell(table, "%s", node->name);
 }
 
-const char *status_role(const Lockstep__V1__NodeView *node)
+/* The node's worst problem, else its role. */
+static const char *status_role(const Lockstep__V1__NodeView *node)
 {
     if (node->state[0] != 0) return node->state;
     bool is_special = node->member[0] != 0 && strcmp(node->member, "voter") != 0;
@@ -109,9 +111,9 @@ void status_print_positions(const Lockstep__V1__OverviewResponse *overview, FILE
 
 /* --- status --- */
 
-enum { WIDE };
 static const struct cli_flag status_flags[] = {
     [WIDE] = {"wide", NULL, "add terms, positions, hashes and links (tcp or shared memory), and shorten nothing"},
+    [CLIENTS] = {"clients", NULL, "show only which clients hold the connections and requests of the asked node"},
     {NULL, NULL, NULL},
 };
 
@@ -129,8 +131,7 @@ __attribute__((format(printf, 1, 2))) static void status_say(const char *format,
 static const char *status_durability(const char *level)
 {
     if (strcmp(level, "fsync") == 0) return ", durability fsync";
-    if (strcmp(level, "os") == 0) return ", durability os (page cache)";
-    return strcmp(level, "memory") == 0 ? ", durability memory" : "";
+    return strcmp(level, "os") == 0 ? ", durability os (page cache)" : "";
 }
 
 static void status_print_health(const Lockstep__V1__OverviewResponse *overview)
@@ -147,6 +148,7 @@ static void status_print_health(const Lockstep__V1__OverviewResponse *overview)
         status_say("%s", about);
     }
     if (overview->health->sentence[0] != 0) status_say("%s", overview->health->sentence);
+    if (cluster->machine_runtime[0] != 0) status_say("The machine's runtime is %s.", cluster->machine_runtime);
     if (cluster->backup_ms != 0)
         status_say("The %s backup is %s old.", cluster->backup_is_continuous ? "continuous" : "newest",
                    text_about_duration(overview->time_ms - cluster->backup_ms).text);
@@ -237,6 +239,26 @@ static void status_print_notes(const Lockstep__V1__OverviewResponse *overview)
     }
 }
 
+static void status_print_clients(const Lockstep__V1__OverviewResponse *overview)
+{
+    static struct table table;
+    table_begin(&table, "CLIENT|CONNS|STREAMS|COMMANDS|QUERIES|MEMORY|QUOTA USED");
+    for (size_t i = 0; i < overview->n_clients && table.rows < TABLE_ROWS_MAX; i++) {
+        const Lockstep__V1__ClientView *client = overview->clients[i];
+        table_row(&table);
+        table_cell(&table, "%s", client->name);
+        table_cell(&table, "%s", show_count(client->connections));
+        table_cell(&table, "%s", show_count(client->streams));
+        table_cell(&table, "%s", show_count(client->commands));
+        table_cell(&table, "%s", show_count(client->queries));
+        table_cell(&table, "%s", text_about_bytes(client->memory_bytes).text);
+        table_cell(&table, "%" PRIu32 "%%%s%s", client->quota_percent, client->quota[0] != 0 ? " " : "", client->quota);
+    }
+    table_shorten(&table, 0, PROSE_COLUMNS);
+    printf("Clients of %s (--to chooses the node):\n", overview->node);
+    table_print(&table, stdout);
+}
+
 static int status_exit(const Lockstep__V1__OverviewResponse *overview)
 {
     for (size_t i = 0; i < overview->n_nodes; i++)
@@ -248,6 +270,10 @@ static int status_show(const struct cli *cli, const Lockstep__V1__OverviewRespon
 {
     int code = status_exit(overview);
     if (cli->json) return status_print_json(cli, &overview->base) == EXIT_OK ? code : EXIT_FAILED;
+    if (cli->values[CLIENTS] != NULL) {
+        status_print_clients(overview);
+        return code;
+    }
     bool is_wide = cli->values[WIDE] != NULL;
     status_print_health(overview);
     putchar('\n');

@@ -13,23 +13,12 @@ enum { STATUS_TIMEOUT_MS = 2000 };
  * ret  for admin_free(); or NULL, with the reason in ret_failure */
 Lockstep__V1__OverviewResponse *status_ask(const struct cli *cli, struct lockstep_client *client,
                                            struct admin_failure *ret_failure);
-/* Whether the overview has the parts that the functions below need. status_ask() checks this. */
-bool status_is_whole(const Lockstep__V1__OverviewResponse *overview);
 /* Print a line of JSON, as /status.json does. ret  EXIT_OK, or the exit code after writing the error */
 int status_print_json(const struct cli *cli, const ProtobufCMessage *message);
 
-/* "demo: working normally", or "demo, shard 2: working normally". Valid until the next call. */
-const char *status_headline(const Lockstep__V1__OverviewResponse *overview);
-/* Begin a node's row with two cells: the leader's mark, and the name. */
-void status_row(struct table *table, const Lockstep__V1__OverviewResponse *overview,
-                const Lockstep__V1__NodeView *node);
-/* The cell ROLE: the node's worst problem, else its role. */
-const char *status_role(const Lockstep__V1__NodeView *node);
 /* Print the table of positions and hashes. */
 void status_print_positions(const Lockstep__V1__OverviewResponse *overview, FILE *to);
 
-/* The size of the state and its quota, in sentences. Valid until the next call. */
-const char *status_usage(const Lockstep__V1__Application *application);
 /* Print shards, quota, keys, entities and queues, if the machine has them. */
 void status_print_application(const Lockstep__V1__OverviewResponse *overview, bool is_wide);
 

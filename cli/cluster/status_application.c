@@ -15,7 +15,7 @@ static void status_print_left_out(size_t count, const char *noun, const char *wh
     if (count > 0) printf("   and %s more %s%s%s\n", text_write_count(count).text, noun, count == 1 ? "" : "s", where);
 }
 
-const char *status_usage(const Lockstep__V1__Application *application)
+static const char *status_usage(const Lockstep__V1__Application *application)
 {
     static char text[384];
     char keys[64] = "";

@@ -71,7 +71,6 @@ struct command {
     X(command_local)                                                                                                   \
     X(command_bench)                                                                                                   \
     X(command_status)                                                                                                  \
-    X(command_top)                                                                                                     \
     X(command_propose)                                                                                                 \
     X(command_query)                                                                                                   \
     X(command_ask)                                                                                                     \

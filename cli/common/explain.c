@@ -25,7 +25,8 @@ static const struct error_text {
 } error_texts[] = {
     {LOCKSTEP_EFULL, "A queue, a limit of the node, or the client quota is used up. The request was rejected.",
      CLIENT_RETRIES,
-     "Send fewer requests at a time. 'lockstep top' shows the fullest queue, and 'lockstep top --clients' shows the "
+     "Send fewer requests at a time. The status page shows the fullest queue, and 'lockstep status --clients' shows "
+     "the "
      "quotas."},
     {LOCKSTEP_ENOTLEADER, "The request needs the leader, but reached another node. Nothing was changed.",
      "The client goes to the leader that the node names.",

@@ -179,7 +179,6 @@ const char *offline_level_name(uint32_t level)
     switch (level) {
     case DURABILITY_LEVEL_FSYNC: return "fsync";
     case DURABILITY_LEVEL_OS: return "os";
-    case DURABILITY_LEVEL_MEMORY: return "memory";
     default: return "unknown";
     }
 }

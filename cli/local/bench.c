@@ -71,7 +71,7 @@ static const struct cli_flag flags[] = {
     [LOCAL] = {"local", "N", "the number of nodes in the temporary cluster; default: 3"},
     [DIR] = {"dir", "DIR", "where to create the temporary cluster; default: $TMPDIR, or /var/tmp"},
     [MACHINE] = {"machine", "NAME|FILE.so", "the temporary cluster's machine; default: kv"},
-    [DURABILITY] = {"durability", "LEVEL", "of the temporary cluster: fsync, os or memory"},
+    [DURABILITY] = {"durability", "LEVEL", "of the temporary cluster: fsync or os"},
     [TLS] = {"tls", NULL, "use mTLS in the temporary cluster"},
     [NO_SESSION] = {"no-session", NULL, "use no session, so a command with an unknown outcome is not retried"},
     {NULL, NULL, NULL},
@@ -146,7 +146,7 @@ static const struct {
     {"p50", "p50", 50, 100}, {"p90", "p90", 90, 100}, {"p99", "p99", 99, 100}, {"p99.9", "p99_9", 999, 1000}};
 enum { QUANTILES = sizeof quantiles / sizeof quantiles[0] };
 
-static const char *const levels[] = {"unspecified", "fsync", "os", "memory"};
+static const char *const levels[] = {"unspecified", "fsync", "os"};
 
 static void bench_print_json(const struct report *r)
 {

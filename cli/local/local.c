@@ -54,8 +54,7 @@ static const struct cli_flag flags[] = {
     [PORT] = {"port", "BASE",
               "the first client port; default: 7401. Peer ports are 100 higher; with --tls, monitor ports are "
               "200 higher"},
-    [DURABILITY] = {"durability", "LEVEL",
-                    "fsync (default), os or memory; the last two can lose commands when a host crashes"},
+    [DURABILITY] = {"durability", "LEVEL", "fsync (default), or os, which can lose commands when a host crashes"},
     [TLS] = {"tls", NULL, "require mTLS; creates a CA, and certificates for the nodes and for a client named admin"},
     [NO_RESTART] = {"no-restart", NULL, "do not restart a node that has died"},
     {NULL, NULL, NULL},

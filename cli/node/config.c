@@ -221,8 +221,7 @@ static enum check_result config_check_directory(struct checker *c)
     if (identity.state == IDENTITY_FRESH) return checker_say(c, CHECK_OK, "%s has no data yet", o->data_directory);
     if (o->plugin != NULL && node_check_bootstrap(o, &identity.bootstrap, c->text, sizeof c->text) != 0)
         return CHECK_FAILED;
-    if (identity.state == IDENTITY_COMPLETE && !identity.has_old_files && !checker_fits_member(c, &identity))
-        return CHECK_FAILED;
+    if (identity.state == IDENTITY_COMPLETE && !checker_fits_member(c, &identity)) return CHECK_FAILED;
     return checker_say(c, CHECK_OK, "%s belongs to %s of cluster %s", o->data_directory, identity.name,
                        identity.bootstrap.cluster);
 }

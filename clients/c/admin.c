@@ -92,7 +92,7 @@ static void status_copy(const Lockstep__V1__StatusResponse *from, struct lockste
     ret->reply_hash_bytes = status_copy_hash(from->reply_hash, ret->reply_hash);
     if (from->machine_sha256.len == sizeof ret->machine_sha256)
         memcpy(ret->machine_sha256, from->machine_sha256.data, sizeof ret->machine_sha256);
-    if ((unsigned)from->durability <= LOCKSTEP_DURABILITY_MEMORY)
+    if ((unsigned)from->durability <= LOCKSTEP_DURABILITY_OS)
         ret->durability = (enum lockstep_durability)from->durability;
     if (from->counters != NULL) ret->counters = status_copy_counters(from->counters);
     for (size_t i = 0; i < from->n_members && i < LOCKSTEP_MEMBERS_MAX; i++)

@@ -78,9 +78,8 @@ static void applied(const struct propose_response *response, struct lockstep_res
     *ret = (struct lockstep_result){
         .fate = LOCKSTEP_APPLIED,
         .code = response->reply.code,
-        .durability = response->durability <= LOCKSTEP_DURABILITY_MEMORY
-                          ? (enum lockstep_durability)response->durability
-                          : LOCKSTEP_DURABILITY_UNSPECIFIED,
+        .durability = response->durability <= LOCKSTEP_DURABILITY_OS ? (enum lockstep_durability)response->durability
+                                                                     : LOCKSTEP_DURABILITY_UNSPECIFIED,
         .index = response->reply.index,
         .position = response->reply.position,
         .cluster_id = response->cluster_id,

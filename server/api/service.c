@@ -456,8 +456,7 @@ void call_fail_quota(struct call *call, enum quota_kind kind)
 
 uint32_t api_durability(const struct api *api)
 {
-    static_assert(DURABILITY_LEVEL_FSYNC == 1 && DURABILITY_LEVEL_OS == 2 && DURABILITY_LEVEL_MEMORY == 3,
-                  "as in the API");
+    static_assert(DURABILITY_LEVEL_FSYNC == 1 && DURABILITY_LEVEL_OS == 2, "as in the API");
     return node_options_of(api->node)->level;
 }
 

@@ -100,7 +100,7 @@ static void view_health(struct view *view)
 
 static void view_cluster(struct view *view)
 {
-    static const char *const durabilities[] = {"", "fsync", "os", "memory"};
+    static const char *const durabilities[] = {"", "fsync", "os"};
     const struct overview *from = view->overview;
     const struct node_options *options = node_options_of(view->api->node);
     struct node_status *status = &view->api->status;

@@ -187,7 +187,7 @@ static const void *owner_secret(void *context, size_t *ret_bytes)
 {
     struct node *node = context;
     *ret_bytes = CONFIGURATION_SECRET_BYTES;
-    return node_bootstrap_secret(&node->membership);
+    return node->identity.state == IDENTITY_COMPLETE ? node->identity.bootstrap.configuration.constants.secret : NULL;
 }
 
 struct transport_owner node_transport_owner(struct node *node)
@@ -269,7 +269,6 @@ static void node_update_peers(struct node *node)
 {
     if (!node_peers_step(&node->replication)) return;
     node_limits_look(&node->membership);
-    node_restarts_look(&node->membership);
     node_peers_look(&node->replication);
     node_bootstrap_look(&node->membership);
 }

@@ -36,7 +36,7 @@ int restore_from_backup(const struct restore_options *options, struct backup_pla
                         char *why, size_t why_capacity);
 
 /* Make the directory's node the only member. After an error or a crash, either nothing has changed or the new
- * incarnation has fully begun. Also accepts a directory that counts as wiped with durability "os" or "memory".
+ * incarnation has fully begun. Also accepts a directory that counts as wiped with durability "os".
  * Errors of storage_open and identity_open; EFULL: the old configuration has too many voters to add a step of the
  * change. */
 int restore_from_survivor(const struct restore_options *options, struct restore_result *ret, char *why,

@@ -45,7 +45,7 @@ bool boot_knows(const struct boot *boot, uint64_t start)
 
 bool boot_counts_as_wiped(const struct boot *boot, enum durability_level level, uint64_t host_boot)
 {
-    bool flushes = level != DURABILITY_LEVEL_OS && level != DURABILITY_LEVEL_MEMORY;
+    bool flushes = level != DURABILITY_LEVEL_OS;
     return !flushes && !boot->clean && boot->host_boot != host_boot;
 }
 

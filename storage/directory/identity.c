@@ -32,7 +32,7 @@ enum {
     BOOTSTRAP_HEADER_BYTES = 160,
     CRC_FROM = 8,
 };
-enum identity_flag { HAS_OLD_FILES = 1, HAS_HEARD = 2 };
+enum identity_flag { HAS_HEARD = 2 };
 static_assert((int)BOOTSTRAP_RECORD_BYTES_MAX == BOOTSTRAP_HEADER_BYTES + (int)CONFIGURATION_BYTES_MAX,
               "the header promises space for every record");
 static_assert(IDENTITY_HEADER_BYTES + (int)BOOTSTRAP_RECORD_BYTES_MAX + (int)CONFIGURATION_BYTES_MAX <=
@@ -119,9 +119,18 @@ static size_t identity_write(const struct identity *identity, uint8_t to[RECORD_
     put_name(to + 32, identity->name);
     little_put64(to + 96, joined_bytes != 0 ? identity->joined.index : 0);
     little_put32(to + 104, joined_bytes);
-    little_put32(to + 108, (identity->has_old_files ? HAS_OLD_FILES : 0) | (identity->has_heard ? HAS_HEARD : 0));
+    little_put32(to + 108, identity->has_heard ? HAS_HEARD : 0);
     little_put32(to + 4, crc32c(to + CRC_FROM, bytes - CRC_FROM));
     return bytes;
+}
+
+static int identity_replace(struct identity_directory *directory, const struct identity *identity)
+{
+    uint8_t bytes[RECORD_FILE_BYTES_MAX];
+    size_t count = identity_write(identity, bytes);
+    int rc = record_file_replace(directory->disk, directory->path, "identity", bytes, count, 2);
+    if (rc == 0) directory->state = identity->state;
+    return rc;
 }
 
 static int identity_read(const uint8_t *at, size_t capacity, struct identity *ret)
@@ -136,7 +145,7 @@ static int identity_read(const uint8_t *at, size_t capacity, struct identity *re
     uint32_t state = little_get32(at + 24), bootstrap_bytes = little_get32(at + 28),
              joined_bytes = little_get32(at + 104);
     uint32_t flags = little_get32(at + 108);
-    uint32_t known_flags = state == IDENTITY_COMPLETE ? HAS_OLD_FILES : HAS_HEARD;
+    uint32_t known_flags = state == IDENTITY_COMPLETE ? 0 : HAS_HEARD;
     if (state > IDENTITY_COMPLETE || (flags & ~known_flags) != 0) return LOCKSTEP_ECORRUPT;
     if ((uint64_t)bootstrap_bytes + joined_bytes != bytes - IDENTITY_HEADER_BYTES) return LOCKSTEP_ECORRUPT;
     identity.joined.index = little_get64(at + 96);
@@ -144,7 +153,6 @@ static int identity_read(const uint8_t *at, size_t capacity, struct identity *re
     if (joined_bytes != 0 && state != IDENTITY_COMPLETE) return LOCKSTEP_ECORRUPT;
     if (identity.member_id == 0 || (state == IDENTITY_FRESH) != (bootstrap_bytes == 0)) return LOCKSTEP_ECORRUPT;
     identity.state = (enum identity_state)state;
-    identity.has_old_files = (flags & HAS_OLD_FILES) != 0;
     identity.has_heard = (flags & HAS_HEARD) != 0;
     int rc = get_name(at + 32, identity.name);
     if (rc == 0 && bootstrap_bytes != 0)
@@ -297,7 +305,7 @@ static int identity_of(struct identity_directory *directory, const char *name, u
     rc = identity_check_name(directory, &identity, name, why, why_capacity);
     if (rc != 0) return rc;
     directory->state = identity.state;
-    if (!alike) rc = identity_renew(directory, &identity); /* repair the corrupt copy while the other copy is good */
+    if (!alike) rc = identity_replace(directory, &identity); /* repair the corrupt copy while the other copy is good */
     if (rc != 0) {
         snprintf(why, why_capacity, "data directory %s: cannot store its identity: %s; %s", directory->path,
                  lockstep_error_text(rc), ADVICE_DISK);
@@ -457,14 +465,5 @@ void identity_close(struct identity_directory *directory)
 int identity_store(struct identity_directory *directory, const struct identity *identity)
 {
     lk_assert(directory->state != IDENTITY_COMPLETE);
-    return identity_renew(directory, identity);
-}
-
-int identity_renew(struct identity_directory *directory, const struct identity *identity)
-{
-    uint8_t bytes[RECORD_FILE_BYTES_MAX];
-    size_t count = identity_write(identity, bytes);
-    int rc = record_file_replace(directory->disk, directory->path, "identity", bytes, count, 2);
-    if (rc == 0) directory->state = identity->state;
-    return rc;
+    return identity_replace(directory, identity);
 }

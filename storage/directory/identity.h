@@ -41,9 +41,6 @@ struct identity {
     /* With COMPLETE, for a member that joined later: the committed configuration that admitted this member. The node
      * finds the other members there until it has the log. Index 0 = the bootstrap record names this member. */
     struct storage_configuration joined;
-    /* With COMPLETE: this member replaced another member in the same directory, and the old member's files are still
-     * there. storage_forget() removes them before any other file is opened. */
-    bool has_old_files;
     /* Without COMPLETE: this node has heard from a member of an existing cluster. */
     bool has_heard;
 };
@@ -77,9 +74,6 @@ int identity_claim(const struct disk *disk, const char *path, struct identity_di
 
 /* Store the identity durably. EIO, ENOSPC. Asserts that no complete bootstrap record is replaced. */
 int identity_store(struct identity_directory *directory, const struct identity *identity);
-/* Like identity_store(), but may replace a complete record: a new member takes over the old member's directory
- * (forget.h). */
-int identity_renew(struct identity_directory *directory, const struct identity *identity);
 
 /* The base that the log's first entry follows. */
 struct entry_base bootstrap_record_base(const struct bootstrap_record *record);

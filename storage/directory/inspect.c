@@ -119,8 +119,7 @@ static void look_at_boot(struct inspection *i)
     if (i->view.power_lost)
         found(i, LOCKSTEP_ECORRUPT, "boot", UINT64_MAX, 0,
               "the host started anew without a clean stop of this node, or the directory was copied from a host where "
-              "it was not stopped: what it promised last was not flushed, and it counts as wiped; %s",
-              level == DURABILITY_LEVEL_MEMORY ? ADVICE_REPLACED : ADVICE_POWER_LOST);
+              "it was not stopped: what it promised last was not flushed, and it counts as wiped; " ADVICE_POWER_LOST);
     if (boot.outdated) found(i, LOCKSTEP_ECORRUPT, "boot", UINT64_MAX, 0, "%s", ADVICE_OUTDATED);
     if (v->has_identity && boot.member_id != v->identity.member_id)
         found(i, LOCKSTEP_EFOREIGN, "boot", 0, 0,

@@ -45,7 +45,7 @@ struct inspect_issue {
 struct inspect_view {
     bool has_identity, has_boot, has_table, has_journal;
     bool has_tail; /* the journal was replayed: hard_state, commit and last are as the next start will find them */
-    /* The host went down with durability "os" or "memory"; also an issue. The other fields are as a new incarnation
+    /* The host went down with durability "os"; also an issue. The other fields are as a new incarnation
      * would find them. */
     bool power_lost;
     struct identity identity;

@@ -43,7 +43,7 @@ struct journal_shape {
 struct journal {
     const struct disk *disk;
     struct disk_file *file;
-    bool unflushed; /* durability "os" and "memory": frames are written without a flush; only journal_flush() flushes */
+    bool unflushed;   /* durability "os": frames are written without a flush; only journal_flush() flushes */
     uint32_t version; /* of page 0; the only field that is set after EVERSION */
     uint64_t id;
     struct journal_shape shape;

@@ -27,8 +27,6 @@ struct kv {
     int (*open)(void *context, const char *directory, enum kv_mode mode, uint64_t map_bytes, uint32_t tables,
                 struct kv_map **ret, char *why, size_t why_capacity);
     void (*close)(struct kv_map *map); /* takes NULL */
-    /* Delete the map of a directory. Nobody may have the map open. 0 also if there is no map. EIO, EINVAL. */
-    int (*remove)(void *context, const char *directory);
     int (*begin_write)(struct kv_map *map, struct kv_txn **ret);
     int (*begin_read)(struct kv_map *map, struct kv_txn **ret);
     /* Reset a read transaction and renew it later. This is cheaper than a new transaction. */

@@ -78,10 +78,10 @@ class Bench(Case):
         code, _, err = run("bench", "--dir", "/dev/shm")
         self.assertEqual(code, 5)
         self.assertIn("tmpfs", err)
-        code, out, err = run("bench", "--dir", "/dev/shm", "--durability", "memory", "--duration", "100ms", "--warmup", "0s",
+        code, out, err = run("bench", "--dir", "/dev/shm", "--durability", "os", "--duration", "100ms", "--warmup", "0s",
                              "-o", "json")
         self.assertEqual(code, 0, err)
-        self.assertEqual(json.loads(out)["durability"], "memory")
+        self.assertEqual(json.loads(out)["durability"], "os")
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The durability levels below fsync acknowledge without a flush. Killed processes lose nothing, but a host that goes
-down without a clean stop loses the node. With durability "os" an operator replaces the node; with durability "memory" the leader does. A
+"""Durability "os" acknowledges without a flush. Killed processes lose nothing, but a host that goes
+down without a clean stop loses the node, and an operator replaces it. A
 reboot is simulated by a new boot id in a private mount namespace."""
 import json
 import shutil
@@ -14,8 +14,8 @@ KILLS = settings.by_length(1, 1, 40)
 RESTARTS = settings.by_length(2, 2, 60)
 
 
-class Level(Case):
-    level = None
+class LevelOs(Case):
+    level = "os"
 
     def make(self, nodes=3):
         cluster = self.cluster(nodes=nodes, ring=8 << 20, journal=32 << 20)
@@ -29,10 +29,6 @@ class Level(Case):
         """List the node's data directory, except the files that every start writes."""
         return sorted((p.name, p.stat().st_mtime_ns, p.stat().st_size) for p in node.data.iterdir()
                       if p.name not in ("lock", "data.mdb-lock", "plugins"))
-
-
-class WithoutFlushes:
-    """Tests for both levels, os and memory."""
 
     def test_killed_processes_lose_nothing_and_after_a_clean_stop_the_host_may_go_down(self):
         cluster = self.make()
@@ -65,10 +61,6 @@ class WithoutFlushes:
         self.assertEqual(node.wait_exit(), 1)
         self.assertIn(f'bootstrapped with durability "{self.level}", the configuration says "fsync"', node.output.read_text())
         self.assertEqual(self.files(node), before)
-
-
-class LevelOs(WithoutFlushes, Level):
-    level = "os"
 
     def test_a_host_that_went_down_is_a_wiped_node_and_is_replaced(self):
         cluster = self.make()
@@ -146,63 +138,6 @@ class LevelOs(WithoutFlushes, Level):
                                                node.peer_endpoint)
             self.assertEqual(code, 0, f"{out}{errors}\n{cluster.tails()}")
         cluster.wait_equal(60)
-
-
-class LevelMemory(WithoutFlushes, Level):
-    level = "memory"
-
-    def member_ids(self, cluster):
-        """Return the voters' ids by name, or None if the configuration is joint or has other members."""
-        status = cluster.leader().status_now()
-        if status.joint or any(m.role != "voter" for m in status.members):
-            return None
-        return {m.name: m.id for m in status.members}
-
-    def wait_whole(self, cluster):
-        """Wait until the running nodes are all voters and the only members. Returns their ids by name."""
-        def whole():
-            now = {n.name: s.member_id for n in cluster.nodes if (s := n.status()) is not None}
-            return len(now) == len(cluster.nodes) and self.member_ids(cluster) == now and now
-        return until(whole, settings.timeout(60), lambda: f"the members are those that run\n{cluster.tails()}")
-
-    def test_a_node_whose_host_went_down_takes_its_own_place_and_nothing_acknowledged_is_lost(self):
-        cluster = self.make()
-        with self.load(cluster) as load:
-            for number in range(RESTARTS):
-                load.wait_acknowledged(100)
-                victim = self.random.choice([*cluster.nodes, cluster.leader()])
-                before = self.wait_whole(cluster)
-                victim.kill()
-                if number % 2 == 1:
-                    shutil.rmtree(victim.data)  # as if the directory had been in memory
-                else:
-                    victim.restart_host()
-                victim.start()
-                after = self.wait_whole(cluster)
-                self.assertEqual({name for name in after if after[name] != before[name]}, {victim.name})
-        say(f"{RESTARTS} times the host of one of three went down: {load.acknowledged} acknowledged")
-        self.judge(cluster, load)
-
-    def test_without_a_majority_everybody_says_what_to_do_and_nothing_is_deleted(self):
-        cluster = self.make()
-        cluster.leader().write(b"put a b")
-        cluster.wait_equal()
-        _, *down = cluster.nodes
-        before = {}
-        for node in down:
-            node.kill()
-            node.restart_host()
-            before[node.name] = self.files(node)
-        for _ in range(2):  # the second start must find the same state as the first
-            for node in down:
-                node.start()
-            for node in down:
-                until(lambda: (s := node.status()) is not None and any("lockstep recover" in w for w in s.warnings),
-                      settings.timeout(30), cluster.tails)
-                self.assertEqual(node.status_now().role, "starting")
-            for node in down:
-                node.kill()
-                self.assertEqual(self.files(node), before[node.name])
 
 
 if __name__ == "__main__":

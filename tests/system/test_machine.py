@@ -233,7 +233,7 @@ class Crash(SharedFaulty):
 
 
 class BadRelease(SharedFaulty):
-    size, durability = 1, "memory"
+    size, durability = 1, "os"
 
     def test_status_prints_the_command_that_goes_back_without_the_file(self):  # U6, X7
         self.lockstep("machine", "upgrade", build(FAULTY, f"{self.directory}/bad.so", '-DVERSION="bad"'))
@@ -250,7 +250,7 @@ class BadRelease(SharedFaulty):
 
 class FaultyCommands(SharedFaulty):
     """The kinds of fault differ only in how one node notices them."""
-    size, durability, sections = 1, "memory", {"runner": {"memory": "64MiB"}}
+    size, durability, sections = 1, "os", {"runner": {"memory": "64MiB"}}
 
     def wait_snapshots(self):
         """Wait for the snapshots that follow the newest machine change."""

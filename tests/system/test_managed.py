@@ -42,7 +42,6 @@ class Quota(ManagedCase):
         self.assertEqual([self.put(number) for number in range(22)], [0] * 20 + [OVER_QUOTA] * 2)
         self.see("quota_reached")
         self.assertIn("The state has 20 keys and uses 20 KiB, 98% of its quota of 20 KiB.", self.lockstep("status"))
-        self.assertIn("The state has 20 keys", self.lockstep("top", "--count", 1))
         self.assertEqual(self.lockstep("query", "count"), "20\n")
 
         self.nodes.stop()

@@ -81,32 +81,6 @@ class RecoverOnline(Case):
         cluster.wait_equal(settings.timeout(60))
         cluster.wait_hashes()
 
-    def test_at_level_memory_the_one_whose_host_lives_goes_on_with_all_that_it_has(self):
-        cluster = self.make("memory")
-        keep = cluster.leader()
-        others = cluster.followers(keep)
-        self.lose(others, keep)
-        for node in others:
-            node.restart_host()
-            node.start()
-        until(lambda: all((s := n.status()) is not None and any("lockstep recover" in w for w in s.warnings) for n in others),
-              settings.timeout(30), cluster.tails)
-        plan, done = self.recovered(cluster, keep)
-        self.assertEqual(sorted(plan["left_behind"]), sorted(n.name for n in others))
-        for node in others:  # these nodes hold the old cluster's data, so the operator empties them
-            until(lambda: b"the cluster was restored or recovered without it" in node.output.read_bytes(), settings.timeout(20), node.tail)
-            node.kill()
-            shutil.rmtree(node.data)
-            node.start()
-            node.status_now()
-        self.admit(cluster, done)
-        # The recovered cluster survives a restart.
-        keep.kill()
-        keep.start()
-        cluster.leader()
-        cluster.wait_equal(settings.timeout(60))
-        self.values(keep)
-
     def test_at_level_fsync_it_goes_on_and_is_there_after_a_restart(self):
         cluster = self.make("fsync")
         leader = cluster.leader()

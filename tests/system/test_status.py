@@ -1,15 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The overview, as /status.json, `status`, `top` and `member list` show it."""
+"""The overview, as /status.json, `status` and `member list` show it."""
 import concurrent.futures
-import contextlib
 import json
-import os
 import re
 import shlex
-import signal
 import socket
-import subprocess
-import termios
 
 import grpc
 
@@ -17,8 +12,6 @@ from harness import http2, process, settings
 from harness.api import pb, rpc
 from harness.case import Case, main
 from harness.cluster import until
-
-TAKEN, GIVEN_BACK = "\033[?1049h", "\033[?25h\033[?1049l"
 
 
 def run(to, *words, **environment):
@@ -40,32 +33,6 @@ def shape(value):
     if isinstance(value, dict):
         return {key: shape(inner) for key, inner in value.items()}
     return [shape(inner) for inner in value[:1]] if isinstance(value, list) else type(value)
-
-
-class Terminal:
-    """`lockstep top` on a pseudo-terminal."""
-
-    def __init__(self, case, to):
-        self.master, self.slave = os.openpty()
-        case.addCleanup(os.close, self.master)
-        case.addCleanup(os.close, self.slave)
-        os.set_blocking(self.master, False)
-        self.modes, self.unread = termios.tcgetattr(self.slave), ""
-        self.top = subprocess.Popen(process.dies_with_us([settings.PROGRAM, "top", "--to", to, "--timeout", "60s"]), stdin=self.slave,
-                                    stdout=self.slave, env=process.clean_environment() | {"TERM": "xterm", "LC_ALL": "C"})
-        case.addCleanup(process.end, self.top)
-
-    def shows(self, text):
-        def has_come():
-            with contextlib.suppress(BlockingIOError):
-                self.unread += os.read(self.master, 65536).decode()
-            return text in self.unread
-        wait(has_come, lambda: f"{text!r} in {self.unread!r}")
-        self.unread = self.unread.partition(text)[2]
-
-    def is_given_back(self):
-        self.shows(GIVEN_BACK)
-        wait(lambda: termios.tcgetattr(self.slave) == self.modes, "the terminal has its modes again")
 
 
 class RealNodes(Case):
@@ -131,31 +98,23 @@ class RealNodes(Case):
         self.assertEqual(rows(first["next"], 0)["first"], anew["first"])
         self.assertNotEqual(anew["first"], first["next"])
 
-    def test_top_names_the_clients_with_the_most_connections(self):
+    def test_status_names_the_clients_with_the_most_connections(self):
         node = self.cluster(nodes=1, sections={"limits": {"connections": 200}}).start().leader()
         for host in [*range(10, 50), *[30] * 19, *[45] * 9]:
             connection = socket.create_connection((node.host, node.client_port), source_address=(f"127.0.0.{host}", 0))
             self.enterContext(connection).sendall(http2.PREFACE + http2.frame(http2.SETTINGS, 0, 0))
             connection.recv(1)  # the node has accepted the connection
-        rows = run(node.client_endpoint, "top", "--clients")[1].partition("QUOTA USED\n")[2].splitlines()
+        rows = run(node.client_endpoint, "status", "--clients")[1].partition("QUOTA USED\n")[2].splitlines()
         self.assertEqual(len(rows), 30)
         self.assertRegex(rows[0], r"^127.0.0.30 +20 .* 10% connections$")
         self.assertRegex(rows[1], r"^127.0.0.45 +10 ")
 
-    def test_top_goes_to_another_member_when_its_node_is_lost(self):
+    def test_member_list_has_ids_and_addresses(self):
         cluster = self.cluster().start()
         cluster.settled()
         members = json.loads(run(cluster["n1"].client_endpoint, "member", "list", "-o", "json")[1])["members"]
         self.assertEqual(members, [{"name": n.name, "id": f"{n.status_now().member_id:016x}", "client": n.client_endpoint,
                                     "peer": n.peer_endpoint, "member": "voter", "priority": 0} for n in cluster.nodes])
-        terminal = Terminal(self, cluster["n1"].client_endpoint)
-        terminal.shows("as n1 sees it")
-        cluster["n1"].kill()
-        terminal.shows("No answer: these figures are")
-        terminal.shows("n1 does not answer")
-        terminal.top.terminate()
-        terminal.is_given_back()
-        self.assertEqual(terminal.top.wait(settings.timeout(30)), 0)
 
 
 class FakeNode(Case):
@@ -181,8 +140,8 @@ class FakeNode(Case):
         nodes = [{"name": f"{name}{i}", "client": address, "peer": address, "state": "machine degraded", "reachable": True, "same": True,
                   "started_ms": 1, "apply_lag_us": 119_000_000, "note": "a note " * 20} for i in (1, 2)]
         to = self.overview(name, nodes=nodes, problems=[{"text": f"{name}1 is at {address}.", "advice": "Move it. " * 20, "command": command}])
-        status, members, top = (run(to, *words)[1] for words in (["status"], ["member", "list"], ["top"]))
-        self.assertLessEqual(max(map(len, (status + members + top).splitlines())), 80, status + members + top)
+        status, members = (run(to, *words)[1] for words in (["status"], ["member", "list"]))
+        self.assertLessEqual(max(map(len, (status + members).splitlines())), 80, status + members)
         self.assertRegex(status, r"\n +n+\.\.n+2 +machine degraded +119 s behind")
         self.assertEqual(shlex.split(re.search(r"\$ (.*)", status.replace("\\\n", ""))[1]), command.split())
         for whole in (members, run(to, "status", "--wide")[1]):
@@ -192,7 +151,7 @@ class FakeNode(Case):
         text = "a\033]0;title\007\x9b2Jz"
         to = self.overview(text, nodes=[{"name": text}], notes=[text], problems=[{"text": text, "command": text}],
                            events=[{"text": text}])
-        for words in (["status"], ["member", "list"], ["top"]):
+        for words in (["status"], ["member", "list"]):
             out = run(to, *words)[1]
             self.assertIn("a?]0;title???2Jz", out)
             self.assertTrue(out.replace("\n", "").isprintable(), out)
@@ -208,31 +167,7 @@ class FakeNode(Case):
 
     def test_a_malformed_overview_is_an_error(self):
         for to in (self.serve(Overview=pb.OverviewResponse()), self.overview(nodes=[{}] * 100)):
-            self.assertEqual([run(to, command)[0] for command in ("status", "top")], [1, 1])
-
-    def test_top_without_a_terminal_prints_one_screen(self):
-        to = self.overview(history={"commands": [0, 1, 1000, 500], "commit_p99_us": [200, 0, 3000, 9000000]})
-        code, out, _ = run(to, "top", LC_ALL="C.UTF-8")
-        self.assertEqual((code, out.count("demo: working normally"), "\033" in out), (0, 1, False))
-        self.assertRegex(out, r"commands/s +▁▂█▅ +500 +1,000\n")
-        self.assertRegex(out, r"commit p99 +▁ ▃█ +9.00 s +9.00 s\n")
-        self.assertTrue(run(to, "top", LC_ALL="C")[1].isascii())
-        self.assertEqual([json.loads(line)["node"] for line in run(to, "top", "--count", "2", "-o", "json")[1].splitlines()], ["n1"] * 2)
-
-    def test_top_follows_the_size_of_the_terminal_and_gives_it_back(self):
-        terminal = Terminal(self, self.overview(history={}))
-        terminal.shows("LAST 49 s")
-        termios.tcsetwinsize(terminal.slave, (24, 120))
-        terminal.top.send_signal(signal.SIGWINCH)
-        terminal.shows("LAST 89 s")
-        terminal.top.send_signal(signal.SIGTSTP)
-        terminal.is_given_back()
-        wait(lambda: process.is_stopped(terminal.top.pid), "top is suspended")
-        terminal.top.send_signal(signal.SIGCONT)
-        terminal.shows(TAKEN)
-        os.write(terminal.master, b"q")
-        terminal.is_given_back()
-        self.assertEqual(terminal.top.wait(settings.timeout(30)), 0)
+            self.assertEqual(run(to, "status")[0], 1)
 
 
 if __name__ == "__main__":

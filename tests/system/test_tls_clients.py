@@ -229,7 +229,7 @@ class Commands(ClientCase):
     def test_bench_ignores_the_certificates_of_another_cluster(self):
         stranger = Authority(f"{self.directory}/tls", "other").client("eve")
         for flags in (["--tls"], []):
-            bench = self.spawn([settings.PROGRAM, "bench", "--local", 1, "--durability", "memory", "--inflight", 1, "--warmup", "0s",
+            bench = self.spawn([settings.PROGRAM, "bench", "--local", 1, "--durability", "os", "--inflight", 1, "--warmup", "0s",
                                 "--duration", "100ms", *LONG_TIMEOUT, "--dir", self.directory, "-o", "json", *flags], stranger)
             self.assertEqual(json.loads(self.finish(bench))["tls"], bool(flags))
 

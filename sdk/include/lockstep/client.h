@@ -156,7 +156,6 @@ enum lockstep_durability {
     LOCKSTEP_DURABILITY_UNSPECIFIED = 0,
     LOCKSTEP_DURABILITY_FSYNC = 1,
     LOCKSTEP_DURABILITY_OS = 2,
-    LOCKSTEP_DURABILITY_MEMORY = 3,
 };
 
 struct lockstep_proposal {

@@ -83,7 +83,7 @@ const struct problem_kind problem_kinds[] = {
             .command = "lockstep member replace NODE",
             .meaning = "The cluster exists, but does not know the node's data directory. A node whose directory was "
                        "emptied has forgotten its votes and its log entries, so it must not count as the old member.",
-            .by_itself = "The node waits. With durability \"memory\" the leader replaces the old member unasked.",
+            .by_itself = "The node waits.",
             .to_do = "If the directory is merely not mounted, mount it and restart the node. Otherwise run `lockstep "
                      "member replace`, or `lockstep member add` for a new name.",
         },
@@ -174,7 +174,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "lagging",
             .sentence = "NODE has an apply lag of 2 s or more.",
             .advice = "If the lag persists, lower the load, or check CPU, disk and network.",
-            .command = "lockstep top",
             .meaning =
                 "A log entry has waited 2 s for the node's machine. On the leader, commands wait that long. On a "
                 "follower, local queries see a stale state. The machine may be replaying the log after a start, "
@@ -448,7 +447,7 @@ const struct problem_kind problem_kinds[] = {
             .cell = "many clients",
             .sentence = "NODE is near a limit for clients.",
             .advice = "See which clients hold the most, or raise the limit.",
-            .command = "lockstep top --clients",
+            .command = "lockstep status --clients",
             .meaning = "More than 90 % of the node's connections, file descriptors or sessions are in use.",
             .by_itself = "At the limit, further clients are refused. A session that is not kept alive expires.",
             .to_do = "Look for a client that opens connections or sessions and never closes them. Otherwise raise the "

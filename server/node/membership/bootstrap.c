@@ -34,10 +34,6 @@ struct node_bootstrap {
     bool heard;
     /* What must happen before this node belongs to a cluster; "" = this node has a cluster. */
     char waits[NODE_WHY_BYTES_MAX];
-    /* Not 0: node_restarts_begin() gave this node a new member id, and the directory still holds the old member's
-     * log. This is the id of the cluster of that log. */
-    uint64_t old_cluster_id;
-    uint8_t old_secret[CONFIGURATION_SECRET_BYTES]; /* with old_cluster_id: the secret of that cluster */
     struct {
         bool answered; /* the peer belongs to no cluster and has heard of none */
         raft_member id;
@@ -176,11 +172,8 @@ static int bootstrap_store(struct membership *membership, enum identity_state st
     next.state = state;
     next.bootstrap = *record;
     if (joined != NULL) next.joined = *joined;
-    /* This write ends the old member, so its files may be deleted now. */
-    next.has_old_files = membership->bootstrap->old_cluster_id != 0;
     if (state == IDENTITY_COMPLETE) next.has_heard = false;
-    int rc = next.has_old_files ? identity_renew(membership->directory, &next)
-                                : identity_store(membership->directory, &next);
+    int rc = identity_store(membership->directory, &next);
     if (rc == 0)
         membership->identity = next;
     else if (rc == LOCKSTEP_ENOSPC) /* the other nodes are asked again, and send this record again */
@@ -198,8 +191,7 @@ static int bootstrap_store(struct membership *membership, enum identity_state st
 static void bootstrap_hear(struct membership *membership)
 {
     membership->bootstrap->heard = true;
-    if (membership->identity.has_heard || membership->bootstrap->old_cluster_id != 0)
-        return; /* the directory may still belong to the old member */
+    if (membership->identity.has_heard) return;
     struct identity next = membership->identity;
     next.has_heard = true;
     int rc = identity_store(membership->directory, &next);
@@ -216,7 +208,6 @@ static void become_complete(struct membership *membership, const struct bootstra
     char why[NODE_WHY_BYTES_MAX];
     if (bootstrap_store(membership, IDENTITY_COMPLETE, record, joined) != 0) return;
     membership->bootstrap->waits[0] = 0;
-    membership->bootstrap->old_cluster_id = 0;
     const struct configuration *members = joined != NULL ? &joined->configuration : &record->configuration;
     node_log(membership, NODE_LOG_INFO, "bootstrap record complete: cluster=%s id=%016llx members=%u", record->cluster,
              (unsigned long long)members->cluster_id, members->member_count);
@@ -395,20 +386,7 @@ static void bootstrap_refused(struct membership *membership, bool wiped)
     const struct node_options *o = &membership->options;
     const struct node_member_options *self = &o->members[o->self];
     bootstrap_hear(membership);
-    if (wiped && o->level == DURABILITY_LEVEL_MEMORY)
-        bootstrap_waits(
-            membership, NODE_LOG_WARN,
-            "%s, so %s is no voter: the leader of cluster \"%s\" replaces it by itself while a majority of the voters "
-            "runs; without a majority: lockstep recover on the node that has the most",
-            membership->bootstrap->old_cluster_id != 0 ? "the host went down" : "the data directory is new", self->name,
-            o->cluster);
-    else if (membership->bootstrap->old_cluster_id != 0)
-        bootstrap_waits(membership, NODE_LOG_WARN,
-                        "%s is no longer a member of cluster \"%s\": it was removed, or the cluster was restored or "
-                        "recovered without it; "
-                        "give it an empty data directory, then: lockstep member add %s --client %s --peer %s",
-                        self->name, o->cluster, self->name, self->client, self->peer);
-    else if (wiped)
+    if (wiped)
         bootstrap_waits(
             membership, NODE_LOG_WARN,
             "not admitted: cluster \"%s\" knows %s by another data directory, and an emptied node is no voter: "
@@ -418,15 +396,6 @@ static void bootstrap_refused(struct membership *membership, bool wiped)
         bootstrap_waits(membership, NODE_LOG_INFO,
                         "waiting to be admitted to cluster \"%s\": lockstep member add %s --client %s --peer %s",
                         o->cluster, self->name, self->client, self->peer);
-}
-
-/* I4: admission deletes the old log. The cluster's id is public, but only a member can have learnt the secret. */
-static bool record_is_of_old_cluster(const struct membership *membership, const struct bootstrap_record *record)
-{
-    uint8_t differences = 0; /* the time of the comparison tells nothing about the secret */
-    for (size_t i = 0; i < CONFIGURATION_SECRET_BYTES; i++)
-        differences |= record->configuration.constants.secret[i] ^ membership->bootstrap->old_secret[i];
-    return differences == 0 && record->cluster_id == membership->bootstrap->old_cluster_id;
 }
 
 void node_bootstrap_message(struct membership *membership, const struct transport_message *message)
@@ -480,7 +449,6 @@ void node_bootstrap_message(struct membership *membership, const struct transpor
         if (!has_record) goto refuse;
         if (complete) node_peers_vouch(&membership->replication, message, &joined);
         if (complete || strcmp(record.cluster, membership->options.cluster) != 0) return;
-        if (node_bootstrap_is_again(membership) && !record_is_of_old_cluster(membership, &record)) return;
         if (names_id(&record, membership->identity.member_id))
             become_complete(membership, &record, NULL);
         else if (joined.index != 0 && configuration_find(&joined.configuration, membership->identity.member_id) != NULL)
@@ -515,26 +483,6 @@ void node_bootstrap_look(struct membership *membership)
     }
 }
 
-void node_bootstrap_again(struct membership *membership, const struct identity *identity)
-{
-    membership->bootstrap->old_cluster_id = membership->identity.bootstrap.cluster_id;
-    memcpy(membership->bootstrap->old_secret, node_bootstrap_secret(membership), CONFIGURATION_SECRET_BYTES);
-    membership->identity = *identity;
-    bootstrap_refused(membership, true);
-}
-
-bool node_bootstrap_is_again(const struct membership *membership)
-{
-    return membership->bootstrap->old_cluster_id != 0;
-}
-
-const uint8_t *node_bootstrap_secret(const struct membership *membership)
-{
-    if (membership->identity.state == IDENTITY_COMPLETE)
-        return membership->identity.bootstrap.configuration.constants.secret;
-    return node_bootstrap_is_again(membership) ? membership->bootstrap->old_secret : NULL;
-}
-
 static uint64_t bootstrap_deadline_ns(const struct membership *membership)
 {
     return node_is_operational(membership) || node_repair_runs(membership) ? UINT64_MAX
@@ -543,9 +491,9 @@ static uint64_t bootstrap_deadline_ns(const struct membership *membership)
 
 static void bootstrap_status(const struct membership *membership, struct node_status *ret)
 {
-    bool exists = membership->bootstrap->heard || membership->bootstrap->old_cluster_id != 0;
     if (membership->bootstrap->waits[0] != 0)
-        node_warn(ret, exists ? PROBLEM_NOT_ADMITTED : PROBLEM_NOT_BOOTSTRAPPED, "%s", membership->bootstrap->waits);
+        node_warn(ret, membership->bootstrap->heard ? PROBLEM_NOT_ADMITTED : PROBLEM_NOT_BOOTSTRAPPED, "%s",
+                  membership->bootstrap->waits);
 }
 
 const struct membership_module node_bootstrap_module = {NODE_STATE(bootstrap), .deadline_ns = bootstrap_deadline_ns,

@@ -24,16 +24,14 @@
 #include "base/text.h"
 #include "server/node/membership/membership.h"
 
-#define NODE_CHANGE_DIAL_NS    (5000 * NODE_MS)
-#define NODE_CHANGE_LOOK_NS    (20 * NODE_MS)
-#define NODE_RESTARTS_AGAIN_NS (1000 * NODE_MS) /* pause before the next attempt */
+#define NODE_CHANGE_DIAL_NS (5000 * NODE_MS)
+#define NODE_CHANGE_LOOK_NS (20 * NODE_MS)
 
 enum change_step { CHANGE_NONE, CHANGE_DIAL, CHANGE_LEARN, CHANGE_CATCH_UP, CHANGE_VOTE, CHANGE_MOVE };
 
 /* The change of members that this leader carries out. */
 struct node_change {
     bool begins; /* the change was requested after the last iteration, and begins in the next one */
-    bool is_own; /* restarts.c requested the change, so no caller waits for the result */
     enum change_step step;
     struct node_change_request request;
     uint64_t tag;
@@ -44,7 +42,6 @@ struct node_change {
     bool votes;             /* member `id` becomes a voter; decided in the step VOTE */
     unsigned peer;          /* the number of the JOINING peer; RAFT_MEMBERS_MAX = none */
     uint64_t dial_deadline_ns, hear_deadline_ns, deadline_ns;
-    uint64_t own_again_ns;  /* restarts.c may not begin another change before then */
     raft_index waits_index; /* index of the configuration that the current step appended; 0 = none yet */
     char progress[NODE_WHY_BYTES_MAX];
 };
@@ -102,11 +99,7 @@ __attribute__((format(printf, 3, 4))) static void change_end(struct membership *
     membership->changed = true;
     if (error != 0)
         node_log(membership, NODE_LOG_WARN, "member change failed: name=%s: %s", c->request.name, result.why);
-    if (!c->is_own)
-        membership->owner.member_changed(membership->owner.context, c->tag, &result);
-    else if (error != 0)
-        c->own_again_ns = membership->now_ns + NODE_RESTARTS_AGAIN_NS;
-    c->is_own = false;
+    membership->owner.member_changed(membership->owner.context, c->tag, &result);
 }
 
 __attribute__((format(printf, 2, 3))) static void change_progress(struct membership *membership, const char *format,
@@ -642,25 +635,6 @@ static bool is_same(const struct membership *membership, const struct node_chang
            (old != 0 && old == node_member_named(&membership->replication, b->old_name));
 }
 
-bool node_change_own(struct membership *membership, const struct node_change_request *request)
-{
-    struct node_change *c = membership->change;
-    if (c->begins || c->superseded || c->step != CHANGE_NONE || membership->stopping ||
-        membership->now_ns < c->own_again_ns)
-        return false;
-    c->request = *request;
-    c->deadline_ns = membership->now_ns + request->timeout_ns;
-    c->is_own = c->begins = true;
-    return true;
-}
-
-void node_change_own_end(struct membership *membership, const char *why)
-{
-    struct node_change *c = membership->change;
-    if (c->is_own && c->step == CHANGE_CATCH_UP) change_end(membership, LOCKSTEP_EUNAVAILABLE, "%s", why);
-    c->own_again_ns = 0;
-}
-
 int membership_change_members(struct membership *membership, const struct node_change_request *request, uint64_t tag)
 {
     struct node_change *c = membership->change;
@@ -671,8 +645,7 @@ int membership_change_members(struct membership *membership, const struct node_c
     if (c->begins || c->superseded || (c->step != CHANGE_NONE && !is_same(membership, &c->request, request)))
         return LOCKSTEP_EUNAVAILABLE;
     if (c->step != CHANGE_NONE) {
-        c->superseded = !c->is_own; /* no caller waits for the result of the node's own change */
-        c->is_own = false;
+        c->superseded = true;
         c->superseded_tag = c->tag;
         c->tag = tag;
         c->deadline_ns = node_clock_ns(membership) + request->timeout_ns;
@@ -688,11 +661,6 @@ int membership_change_members(struct membership *membership, const struct node_c
 bool node_change_runs(const struct membership *membership)
 {
     return membership->change->begins || membership->change->step != CHANGE_NONE;
-}
-
-raft_member node_change_member(const struct membership *membership)
-{
-    return membership->change->id;
 }
 
 static void change_status(const struct membership *membership, struct node_status *ret)

@@ -35,12 +35,6 @@ bool membership_drained(const struct membership *membership);
 /* --- bootstrap.c: a node without a cluster bootstraps one, or waits to be admitted (I2). */
 /* Begin to ask for a cluster: the directory has no complete bootstrap record. */
 void node_bootstrap_begin(struct membership *membership);
-/* Begin to ask under a new identity, which is stored only after the old cluster has admitted it (restarts.c).
- * node_bootstrap_is_again() is true until then. */
-void node_bootstrap_again(struct membership *membership, const struct identity *identity);
-bool node_bootstrap_is_again(const struct membership *membership);
-/* The CONFIGURATION_SECRET_BYTES of this node's cluster, also while the node waits to be admitted again; NULL = none. */
-const uint8_t *node_bootstrap_secret(const struct membership *membership);
 /* The step of a node that is neither operational nor in repair. */
 void node_bootstrap_step(struct membership *membership);
 void node_bootstrap_message(struct membership *membership, const struct transport_message *message);
@@ -54,12 +48,6 @@ void node_bootstrap_look(struct membership *membership);
 /* --- change.c: the change of members that this leader carries out. */
 /* Whether a change runs, or begins in the next iteration. */
 bool node_change_runs(const struct membership *membership);
-/* The member that the newest change adds or changes; 0 = none. */
-raft_member node_change_member(const struct membership *membership);
-/* Begin a change for the node itself, with no caller to answer. Returns false if another change runs.
- * node_change_own_end() ends it while it waits for the new member to catch up. */
-bool node_change_own(struct membership *membership, const struct node_change_request *request);
-void node_change_own_end(struct membership *membership, const char *why);
 
 /* --- limits.c: how much a leader may append (R10). */
 /* Let the next iteration of a leader raise the limit, if all rings allow that. */
@@ -84,17 +72,11 @@ const struct storage_patch *node_repair_patches(const struct membership *members
 /* The number of entries and snapshots that were repaired since the start. */
 uint64_t node_repair_count(const struct membership *membership);
 
-/* --- restarts.c: durability "memory": a node that lost its data becomes a new member. */
-/* The data is lost: take a new member id and wait to be admitted.
- * stored  the newest configuration in data.mdb; zeros = none */
-void node_restarts_begin(struct membership *membership, const struct storage_configuration *stored);
-void node_restarts_look(struct membership *membership); /* the leader replaces members that lost their data */
-
 /* --- start.c: from the data directory to a node that is operational. */
 /* Lock the directory, read the identity, and become operational if that needs no other node. Errors as node_open(). */
 int node_start(struct membership *membership, char *why, size_t why_capacity);
 /* Open storage and core. The bootstrap record must be complete.
- * Returns EUNAVAILABLE if this node needs help from other members first: repair.c, restarts.c. */
+ * Returns EUNAVAILABLE if this node needs help from other members first: repair.c. */
 int node_become_operational(struct membership *membership, char *why, size_t why_capacity);
 /* The options with which the storage is opened, also for a repair. */
 void node_storage_options(struct membership *membership, struct storage_options *ret);

@@ -4,14 +4,12 @@
  * Thread: loop. These functions block on the disk.
  *
  *   no complete bootstrap record ──> bootstrap.c ────────────────────┐
- *   corrupt entries or snapshot ──> repair.c ────────────────────────┼──> node_become_operational()
- *   durability "memory", data lost ──> restarts.c ──> bootstrap.c ───┘ */
+ *   corrupt entries or snapshot ──> repair.c ────────────────────────┴──> node_become_operational() */
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/text.h"
 #include "server/node/membership/membership.h"
-#include "storage/directory/forget.h"
 
 static void storage_wake(void *context, enum storage_thread thread)
 {
@@ -126,20 +124,11 @@ int node_become_operational(struct membership *membership, char *why, size_t why
             LOCKSTEP_EFOREIGN, why, why_capacity,
             "%s: the cluster's bootstrap record does not know %s by this directory; start it with its own name",
             o->data_directory, o->members[o->self].name);
-    if (membership->identity.has_old_files) {
-        int rc = storage_forget(o->disk, o->kv, o->data_directory, membership->directory, &membership->identity, why,
-                                why_capacity);
-        if (rc != 0) return rc;
-    }
     struct storage_options storage_options;
     node_storage_options(membership, &storage_options);
     struct storage_recovered recovered;
     int rc = storage_open(&storage_options, &membership->storage, &recovered, why, why_capacity);
     if (rc == LOCKSTEP_ECORRUPT) rc = node_repair_begin(membership, &recovered, why, why_capacity);
-    if (rc == LOCKSTEP_ECORRUPT && recovered.counts_as_wiped && storage_options.level == DURABILITY_LEVEL_MEMORY) {
-        node_restarts_begin(membership, &recovered.members);
-        return LOCKSTEP_EUNAVAILABLE;
-    }
     if (rc != 0) return rc;
     membership->ring = storage_ring(membership->storage);
     membership->boot = recovered.boot;
@@ -185,7 +174,6 @@ static const char *level_name(uint32_t level)
     switch (level) {
     case DURABILITY_LEVEL_FSYNC: return "fsync";
     case DURABILITY_LEVEL_OS: return "os";
-    case DURABILITY_LEVEL_MEMORY: return "memory";
     default: return "a newer one";
     }
 }

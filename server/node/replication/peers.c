@@ -145,17 +145,10 @@ void node_peers_vouch(struct replication *replication, const struct transport_me
     replication->peers->voucher = from->id;
 }
 
-void node_peers_remember(struct replication *replication, const struct storage_configuration *committed)
-{
-    if (configuration_is_newer(committed, &replication->peers->vouched)) replication->peers->vouched = *committed;
-}
-
 void node_peer_names_leader(struct replication *replication, unsigned number, const char *leader)
 {
     struct node_peer *peer = &replication->peers->table[number];
-    const struct configuration *former = &replication->peers->vouched.configuration;
-    if (former->incarnation == 0 || configuration_has_name(former, replication->options.members[number].name))
-        snprintf(peer->named_leader, sizeof peer->named_leader, "%s", leader);
+    snprintf(peer->named_leader, sizeof peer->named_leader, "%s", leader);
 }
 
 /* Whether this node has no cluster, and a node of its file has named this leader. */

@@ -356,8 +356,6 @@ void node_peer_leads(struct replication *replication, unsigned peer);
  * provisional peers until a member leads this node, or the peer is removed. */
 void node_peers_vouch(struct replication *replication, const struct transport_message *message,
                       const struct storage_configuration *committed);
-/* I4: this node gives up its log. Until it is admitted again, it judges names by the newest of these configurations. */
-void node_peers_remember(struct replication *replication, const struct storage_configuration *committed);
 /* I4: a dialled peer has answered with the name of its leader; "" = none. */
 void node_peer_names_leader(struct replication *replication, unsigned number, const char *leader);
 /* I4: a peer that is no member has sent a request that only members may send. */

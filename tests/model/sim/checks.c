@@ -311,7 +311,7 @@ static bool is_majority(const struct world *world, const struct raft_configurati
     for (uint32_t i = 0; i < c->count; i++) {
         const struct member *m = member_of(world, c->members[i].id);
         /* A member that lost its directory counts as holding the entry, because it may have acked before the loss. */
-        bool gone = c->members[i].id == world->lost || (world->plan.level == DURABILITY_LEVEL_MEMORY && m == NULL);
+        bool gone = c->members[i].id == world->lost;
         bool lost = has == holds_durably && gone;
         bool yes = lost || (m != NULL && has(m, index, crc));
         uint8_t role = c->members[i].role;
@@ -400,15 +400,6 @@ bool checks_in_use(const struct world *world, raft_member id)
     return false;
 }
 
-bool checks_strangers(const struct world *world)
-{
-    struct raft_configuration c;
-    for (unsigned at = 0; configuration_next(world, &at, &c);)
-        for (uint32_t i = 0; i < c.count; i++)
-            if (member_of(world, c.members[i].id) == NULL) return true;
-    return false;
-}
-
 static bool is_left(const struct member *m, raft_index index, uint32_t crc)
 {
     (void)index;
@@ -476,8 +467,6 @@ static void note_role(struct member *m)
 
 void checks_dies(struct member *m)
 {
-    if (node_bootstrap_is_again(&m->host.node->membership))
-        checks_wiped(m); /* the new id was only in memory; see restarts.c */
     if (m->host.node->raft == NULL) return;
     struct raft_status status;
     raft_status_read(m->host.node->raft, &status);

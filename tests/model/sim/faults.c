@@ -342,7 +342,7 @@ static void give_up(struct world *world, struct member *m)
     unsigned how = (unsigned)random_below(&world->random, 4);
     switch (how) {
     case 0:
-        if (m->host.node != NULL) world_crash(world, m->i, world->plan.level != DURABILITY_LEVEL_MEMORY, SIM_NEVER);
+        if (m->host.node != NULL) world_crash(world, m->i, world->plan.level == DURABILITY_LEVEL_FSYNC, SIM_NEVER);
         m->restart_ns = SIM_NEVER;
         break;
     case 1:

@@ -43,33 +43,13 @@ static void ask(struct world *world, enum node_change_kind kind, unsigned i)
     trace_event(&world->trace, world->now_ns, m->i, TRACE_MEMBERS, kind, i, (uint64_t)(int64_t)rc, request.force);
 }
 
-/* Make node i lose its data. With durability "memory" a power cut has that effect, although the files remain. */
+/* Make node i lose its data. */
 static void take_directory(struct world *world, unsigned i)
 {
     uint64_t restart_ns = world->now_ns + random_between(&world->random, SIM_MS, 2 * SIM_S);
-    if (world->plan.level == DURABILITY_LEVEL_MEMORY && random_chance(&world->random, 2, 3)) {
-        world_host_down(world, i, restart_ns);
-        return;
-    }
     if (world->members[i].host.node != NULL) world_crash(world, i, false, SIM_NEVER);
     world_wipe(world, i);
     world->members[i].restart_ns = restart_ns;
-}
-
-/* Cut the host's power again during a disk operation, possibly while the old files are being removed. */
-static void power_cut_soon_again(struct world *world, struct member *m)
-{
-    uint64_t operations = random_below(&world->random, 30);
-    trace_event(&world->trace, world->now_ns, m->i, TRACE_ARMED, operations, SIM_NEVER);
-    sim_disk_power_cut_after(m->host.disk, operations);
-}
-
-static void lost_is_replaced(struct world *world)
-{
-    struct member *m = &world->members[world->lost_i];
-    world->lost = 0;
-    if (world->plan.level == DURABILITY_LEVEL_MEMORY) /* cancel the planned power cut */
-        sim_disk_power_cut_after(m->host.disk, UINT64_MAX - sim_disk_operations(m->host.disk));
 }
 
 bool members_change_runs(struct world *world)
@@ -82,18 +62,9 @@ void members_operate(struct world *world)
 {
     unsigned i = (unsigned)random_below(&world->random, world->plan.nodes);
     struct member *m = &world->members[i];
-    bool memory = world->plan.level == DURABILITY_LEVEL_MEMORY;
-    if (world->lost != 0 && !(memory ? checks_strangers(world) : checks_in_use(world, world->lost)))
-        lost_is_replaced(world);
+    if (world->lost != 0 && !checks_in_use(world, world->lost)) world->lost = 0;
     uint8_t role = checks_role(world, i);
-    if (m->id == 0 || world->survivor.m != NULL) return;    /* the directory is still empty, or no node leads */
-    if (memory && world->lost != 0 && i == world->lost_i) { /* the leader replaces the node unasked */
-        if (random_chance(&world->random, 1, 2))
-            take_directory(world, i);
-        else
-            power_cut_soon_again(world, m);
-        return;
-    }
+    if (m->id == 0 || world->survivor.m != NULL) return; /* the directory is still empty, or no node leads */
     if (role == 0 && m->was_member) {
         take_directory(world, i); /* a removed member's directory is of no more use */
     } else if (role == 0 && world->lost != 0 && i == world->lost_i) {

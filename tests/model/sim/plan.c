@@ -120,15 +120,14 @@ static void plan_clients(struct sim_plan *plan, struct random *r)
     plan->client_timeout_ns = spread(r, 200 * SIM_MS, 10 * SIM_S);
 }
 
-/* With durability "memory", processes are killed and stopped as with any other. But a power cut loses the node's data,
- * and a failed flush may too. Only a minority may be lost before being replaced, so members.c controls those losses.
- * All hosts go down at the end (run.c). */
+/* With durability "os", processes are killed and stopped as with "fsync". But a power cut loses the node's data, and a
+ * failed flush may too. So only members.c takes data away, from a minority. All hosts go down at the end (run.c). */
 static void plan_level(struct sim_plan *plan, struct random *r)
 {
     static const enum plan_fault takes_promises[] = {FAULT_POWER_CUT, FAULT_ALL_DOWN, FAULT_FLUSH};
     plan->level = DURABILITY_LEVEL_FSYNC;
     if (plan->listed < 3 || !random_chance(r, 1, 6)) return;
-    plan->level = DURABILITY_LEVEL_MEMORY;
+    plan->level = DURABILITY_LEVEL_OS;
     for (size_t i = 0; i < sizeof takes_promises / sizeof takes_promises[0]; i++) plan->fault_ns[takes_promises[i]] = 0;
     if (plan->fault_ns[FAULT_MEMBERS] == 0) plan->fault_ns[FAULT_MEMBERS] = random_between(r, 300, 3000) * SIM_MS;
 }
@@ -191,7 +190,7 @@ static void plan_growth(struct sim_plan *plan, struct random *r)
     plan->hears = (unsigned)random_below(r, plan->listed);
 }
 
-/* Plan no new incarnation with durability "memory", where a directory is not durable. */
+/* Plan no new incarnation with durability "os", where a directory is not durable. */
 static void plan_incarnations(struct sim_plan *plan, struct random *r)
 {
     if (plan->level != DURABILITY_LEVEL_FSYNC || plan->laps) return;
@@ -213,7 +212,7 @@ static void plan_outages(struct sim_plan *plan, struct random *r)
     plan_fault(plan, r, FAULT_ALL_FULL);
     if (plan->fault_ns[FAULT_ASLEEP] == 0 && plan->fault_ns[FAULT_ALL_FULL] == 0) return;
     plan->sessions.expiry_ns = spread(r, 2 * SIM_S, 5 * SIM_S);
-    if (plan->level == DURABILITY_LEVEL_MEMORY || random_chance(r, 2, 3)) return;
+    if (plan->level == DURABILITY_LEVEL_OS || random_chance(r, 2, 3)) return;
     plan->nodes = plan->listed = 1;
     plan->hears = plan->observers = 0;
     plan->shares_memory = false;
@@ -295,7 +294,7 @@ void plan_print(const struct sim_plan *plan, FILE *to)
         plan->chunk_bytes, plan->election_timeout_ns / SIM_MS, plan->heartbeat_ns / SIM_MS, plan->delay_ns_min / SIM_US,
         plan->delay_ns_max / SIM_US, plan->loss_per_1000, plan->duplicate_per_1000,
         plan->work_ns_max[NODE_JOURNAL] / SIM_US, plan->drift_ppm_max, plan->clock_error_ns / (int64_t)(3600 * SIM_S),
-        plan->lease_reads ? " leases" : "", plan->level == DURABILITY_LEVEL_MEMORY ? " memory" : "", plan->clients,
+        plan->lease_reads ? " leases" : "", plan->level == DURABILITY_LEVEL_OS ? " os" : "", plan->clients,
         plan->think_ns_max / SIM_MS, plan->large_per_1000, plan->query_per_1000, plan->sessions_per_100,
         plan->sessions.expiry_ns / SIM_MS, plan->has_keeper ? " kept" : "", plan->safety_ns / SIM_S,
         plan->faults_from_bootstrap ? " from bootstrap" : "", plan->hears + 1, plan->keeps_flag ? " bootstrap" : "");

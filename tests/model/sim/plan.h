@@ -81,7 +81,7 @@ struct sim_plan {
     bool lease_reads;
     bool keeps_flag; /* every start has --bootstrap, as in a service file; false: only before the bootstrap */
     unsigned hears;  /* the listed node that hears of the existing cluster as soon as it starts empty */
-    enum durability_level level; /* with durability "memory", a node whose host goes down is lost */
+    enum durability_level level; /* with durability "os", a node whose host goes down is lost */
     bool faults_from_bootstrap;  /* false: faults begin only after the bootstrap */
     uint64_t safety_ns;          /* how long faults go on */
     unsigned clients;

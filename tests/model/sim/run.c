@@ -9,7 +9,7 @@
  *   promise    in a fifth of the seeds, voters are taken away to test may_fail; then the histories are judged
  *   drain      for the accounts, the limits are lifted, and no message and no caller may wait any longer
  *   anew       if the cluster has outgrown the first file, that file's nodes are emptied and restart with it
- *   outage     with durability "memory", in half of the seeds instead: all hosts go down, and nothing may be deleted */
+ *   outage     with durability "os", in half of the seeds instead: all hosts go down, and nothing may be deleted */
 #include <string.h>
 
 #include "server/node/layers.h"
@@ -35,13 +35,6 @@ static bool is_bootstrapped(const struct world *world)
     for (unsigned i = 0; i < world->plan.listed; i++)
         if (world->members[i].seen.commit == 0) return false;
     return true;
-}
-
-static bool any_given_up(const struct world *world)
-{
-    for (unsigned i = 0; i < world->plan.nodes; i++)
-        if (world->members[i].given_up) return true;
-    return false;
 }
 
 /* L6 (M8): whether log time has caught up to within a second of the majority's clocks. The leader knows these
@@ -99,9 +92,7 @@ static bool level(struct world *world)
         if (machines[i].applied_index != checks_committed(world) || machines[i].hash_index != checks_committed(world))
             return false;
     }
-    if (!hashes_are_level(world, machines)) return false;
-    /* With durability "memory", every lost node must also have been replaced. */
-    return world->plan.level != DURABILITY_LEVEL_MEMORY || any_given_up(world) || !checks_strangers(world);
+    return hashes_are_level(world, machines);
 }
 
 static void phase(struct world *world, const char *name, uint64_t number)
@@ -275,7 +266,7 @@ static void run_set_up_anew(struct world *world)
     }
 }
 
-/* With durability "memory", take all hosts down at once, so that no node knows the last acknowledged command. Then no
+/* With durability "os", take all hosts down at once, so that no node knows the last acknowledged command. Then no
  * cluster may go on or be bootstrapped, and no start may change a member's files. Does nothing and returns false if no
  * listed node is a member, because only such a member keeps the listed nodes from bootstrapping a cluster. */
 static bool run_outage(struct world *world)
@@ -289,6 +280,7 @@ static bool run_outage(struct world *world)
     }
     if (!any) return false;
     phase(world, "outage", 5);
+    world->all_hosts_went_down = true;
     plan->hears = SIM_NODES_MAX; /* no running cluster is left to send a handshake */
     for (unsigned i = 0; i < plan->nodes; i++) {
         world_host_down(world, i, world->now_ns + random_between(&world->random, SIM_MS, SIM_S));
@@ -299,8 +291,8 @@ static bool run_outage(struct world *world)
     }
     for (unsigned i = 0; i < plan->nodes; i++) {
         const struct member *m = &world->members[i];
-        if (m->host.node == NULL || m->seen.operational)
-            world_violated(world, "n%u does not wait, though all hosts went down", i + 1);
+        if (m->host.node != NULL && m->seen.operational)
+            world_violated(world, "n%u goes on, though all hosts went down", i + 1);
         if (was_member[i] && sim_disk_writes(m->host.disk) != writes[i])
             world_violated(world, "n%u changes its directory, which may be the only one left", i + 1);
     }
@@ -332,7 +324,7 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
     world->admin.due_ns = SIM_NEVER;
     clients_judge(world);
     checks_observed_all(world);
-    bool goes_down = plan->level == DURABILITY_LEVEL_MEMORY && random_chance(&world->random, 1, 2);
+    bool goes_down = plan->level == DURABILITY_LEVEL_OS && random_chance(&world->random, 1, 2);
     if (!goes_down || !run_outage(world)) run_set_up_anew(world);
     memset(ret, 0, sizeof *ret);
     ret->hash = world->trace.hash;

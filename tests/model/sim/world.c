@@ -168,12 +168,6 @@ static bool was_removed(const struct member *m)
     return m->was_member && checks_role(m->world, m->i) == 0;
 }
 
-/* With durability "memory" the node has lost all data, and comes back as another member. */
-static void host_went_down(struct member *m)
-{
-    if (m->world->plan.level == DURABILITY_LEVEL_MEMORY) checks_wiped(m);
-}
-
 /* The process could not start, or died while starting. */
 static void start_failed(struct member *m, int error, const char *why)
 {
@@ -181,12 +175,12 @@ static void start_failed(struct member *m, int error, const char *why)
     trace_event(&world->trace, world->now_ns, m->i, TRACE_START_FAILED, (uint64_t)(int64_t)error);
     bool power_cut = !sim_disk_powered(m->host.disk);
     bool full = error == LOCKSTEP_ENOSPC && m->full_until_ns != 0;
+    bool wiped = error == LOCKSTEP_ECORRUPT && world->all_hosts_went_down;
     bool rotten = !power_cut && rot_excuses(m, error);
-    if (!power_cut && m->flush_failed_ns == 0 && !full && !was_removed(m) && !rotten)
+    if (!power_cut && m->flush_failed_ns == 0 && !full && !was_removed(m) && !rotten && !wiped)
         world_violated(world, "n%u does not start on its own data: error %d: %s", m->i + 1, error, why);
     if (!power_cut) sim_disk_kill(m->host.disk);
     sim_disk_power_on(m->host.disk);
-    if (power_cut) host_went_down(m);
     if (rotten) rot_undo(world);
     m->flush_fails = false;
     m->flush_failed_ns = 0;
@@ -296,7 +290,6 @@ void world_crash(struct world *world, unsigned i, bool power, uint64_t restart_n
     m->flush_fails = false;
     m->flush_failed_ns = 0;
     m->restart_ns = restart_ns;
-    if (power) host_went_down(m);
     if (power && random_chance(&world->random, 1, 2)) { /* the reboot restarts the host's clock */
         m->host.clock_at_ns = world->now_ns;
         m->host.clock_ns = random_between(&world->random, 1 * SIM_S, 100 * SIM_S);
@@ -312,7 +305,6 @@ void world_host_down(struct world *world, unsigned i, uint64_t restart_ns)
     }
     sim_disk_power_cut(m->host.disk);
     sim_disk_power_on(m->host.disk);
-    host_went_down(m);
     m->restart_ns = restart_ns;
 }
 

@@ -386,11 +386,12 @@ struct world {
     struct rot rot;
     struct survivor survivor;
     struct earlier earlier;
-    unsigned incarnations; /* new incarnations of the cluster that have begun */
-    uint64_t repaired;     /* entries and snapshots that peers supplied */
-    uint64_t healed;       /* entries and snapshots that a running node replaced by itself */
-    uint64_t put_back;     /* earlier directories and files that were refused */
-    raft_member lost;      /* the voter whose directory was taken away; 0 = none */
+    unsigned incarnations;    /* new incarnations of the cluster that have begun */
+    uint64_t repaired;        /* entries and snapshots that peers supplied */
+    uint64_t healed;          /* entries and snapshots that a running node replaced by itself */
+    uint64_t put_back;        /* earlier directories and files that were refused */
+    bool all_hosts_went_down; /* at durability "os": a start is refused from now on */
+    raft_member lost;         /* the voter whose directory was taken away; 0 = none */
     unsigned lost_i;
     unsigned changes; /* changes of members that were requested and have not ended */
     uint64_t changes_until_ns;
@@ -613,8 +614,6 @@ void checks_shared(struct member *m, const struct transport_message *received);
 uint8_t checks_role(const struct world *world, unsigned i);
 unsigned checks_voters(const struct world *world); /* old and new voters alike */
 bool checks_joint(const struct world *world);
-/* Whether a configuration in use names a member id that no node has any more. */
-bool checks_strangers(const struct world *world);
 /* Whether this id is in a configuration in use: one that is committed, or that a node uses or used when it died. */
 bool checks_in_use(const struct world *world, raft_member id);
 /* Whether the nodes that are neither given up nor lost are a majority in every configuration in use. */

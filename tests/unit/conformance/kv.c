@@ -163,25 +163,6 @@ TEST(growing_ahead_changes_nothing_that_is_read)
     kv->abort(txn);
 }
 
-TEST(removed_map_is_gone_and_may_be_made_anew)
-{
-    struct kv_txn *txn = NULL;
-    uint64_t key;
-    map_open();
-    put(0, 1, "x");
-    kv->close(map);
-    map = NULL;
-    ck_assert_int_eq(kv->remove(kv->context, directory), 0);
-    ck_assert_int_eq(kv->remove(kv->context, directory), 0); /* the map is already gone */
-    ck_assert_int_eq(kv->open(kv->context, directory, KV_WRITE, MAP_BYTES, TABLES, &map, why, sizeof why),
-                     LOCKSTEP_ENOTFOUND);
-    map = NULL;
-    map_open();
-    ck_assert_int_eq(kv->begin_read(map, &txn), 0);
-    ck_assert_int_eq(kv->first(txn, 0, &key), LOCKSTEP_ENOTFOUND);
-    kv->abort(txn);
-}
-
 /* Compares random operations with a plain array. Values span up to a few pages, which LMDB stores separately. */
 TEST(long_random_work_ends_as_it_should)
 {

@@ -23,7 +23,7 @@ foreach layer, names : {
     'replication': ['disk', 'fetch', 'leases', 'limits', 'provisional_peers', 'wakeups'],
     'apply': ['events', 'faults', 'lag', 'reports', 'snapshot', 'verification', 'versions'],
     'requests': ['backups', 'clocks', 'forwards', 'observers', 'sessions', 'ticks'],
-    'membership': ['bootstrap', 'copies', 'members', 'moves', 'repair', 'restarts'],
+    'membership': ['bootstrap', 'copies', 'members', 'moves', 'repair'],
     'health': ['cluster', 'log_lines', 'measures', 'problems']}
   foreach name : names
     node_tests += {layer + '_' + name: 'node' / layer / 'test_' + name + '.c'}

@@ -143,8 +143,7 @@ TEST(every_level_is_read)
         const char *text;
         enum durability_level level;
     } levels[] = {{HEAD "durability = \"fsync\"\n" NODES, DURABILITY_LEVEL_FSYNC},
-                  {HEAD "durability = \"os\"\n" NODES, DURABILITY_LEVEL_OS},
-                  {HEAD "durability = \"memory\"\n" NODES, DURABILITY_LEVEL_MEMORY}};
+                  {HEAD "durability = \"os\"\n" NODES, DURABILITY_LEVEL_OS}};
     for (size_t i = 0; i < sizeof levels / sizeof levels[0]; i++) {
         ck_assert_msg(read_text(levels[i].text) == 0, "%s", why);
         ck_assert_int_eq(options.node.level, levels[i].level);
@@ -242,11 +241,7 @@ TEST(wrong_values_are_named_with_what_to_write)
         {HEAD NODES "[raft]\nheartbeat = \"fast\"\n", ":14:13",
          "raft.heartbeat is \"fast\"; write a whole number with ns, us, ms, s, m, h or d, such as \"300ms\""},
         {HEAD NODES "[raft]\nheartbeat = \"1us\"\n", ":14:13", "raft.heartbeat is 1us; it can be 1ms to 30s"},
-        {HEAD "durability = \"memory\"\n" NODES "[storage]\njournal_dir = \"fast\"\n", ":15:15",
-         "storage.journal_dir is \"fast\", but durability \"memory\" flushes no journal: it gains nothing by a disk of "
-         "its own; leave it out"},
-        {HEAD "durability = \"fast\"\n" NODES, ":3:14",
-         "durability is \"fast\"; write \"fsync\", \"os\" or \"memory\""},
+        {HEAD "durability = \"fast\"\n" NODES, ":3:14", "durability is \"fast\"; write \"fsync\" or \"os\""},
         {HEAD NODES "[transport]\nshared_memory = \"on\"\n", ":14:17",
          "transport.shared_memory is \"on\"; write \"auto\" or \"off\""},
         {HEAD NODES "[transport]\nshared_memory = true\n", ":14:17",

@@ -373,14 +373,13 @@ TEST(a_survivor_goes_on_alone_with_all_that_it_has)
     inspect_close(inspection);
 }
 
-TEST_LOOP(without_flushes_what_restore_and_recover_wrote_still_outlives_the_host, 0, 2)
+TEST(without_flushes_what_restore_and_recover_wrote_still_outlives_the_host)
 {
-    static const enum durability_level levels[] = {DURABILITY_LEVEL_OS, DURABILITY_LEVEL_MEMORY};
     char old[128], file[128], again[128];
     struct backup_summary summary;
     struct restore_result result;
     struct boot boot;
-    bootstrap.configuration.level = levels[_i];
+    bootstrap.configuration.level = DURABILITY_LEVEL_OS;
     snprintf(old, sizeof old, "%s/old", folder);
     snprintf(file, sizeof file, "%s/file", folder);
     snprintf(again, sizeof again, "%s/again", folder);

@@ -14,7 +14,6 @@ static uint64_t skipped_count(void)
 static const struct cluster_options layouts[] = {
     {.level = DURABILITY_LEVEL_FSYNC},
     {.level = DURABILITY_LEVEL_OS},
-    {.level = DURABILITY_LEVEL_MEMORY},
     {.nodes = 1},
     {.nodes = 2},
 };

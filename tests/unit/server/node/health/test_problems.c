@@ -565,7 +565,7 @@ static const struct {
     [PROBLEM_PEER_UNKNOWN] = {peer_claims, LEVEL_BAD, 0, "refuses n9, which its log and file lack"},
     [PROBLEM_CLIENT_LIMIT_NEAR] = {many_clients, LEVEL_WARN, 1,
                                    "nF has 9,412 of 10,000 connections.|See which clients hold the most, or raise the "
-                                   "limit.|lockstep top --clients --to nF:1"},
+                                   "limit.|lockstep status --clients --to nF:1"},
     [PROBLEM_VERSION_SKEW] = {two_builds, LEVEL_OK, 1, "nO runs 0.2.0, and nF runs 0.1.0."},
     [PROBLEM_BUILD_TOO_OLD] = {old_build, LEVEL_WARN, 1, "nF runs a build that cannot read format level"},
     [PROBLEM_UPGRADE_NOT_FINALIZED] = {next_level, LEVEL_OK, 1, "run `lockstep cluster finalize-upgrade`"},

@@ -7,21 +7,15 @@
 static struct cluster *cluster;
 static char reason[TRANSPORT_REASON_BYTES_MAX];
 
-static void begin_at(enum durability_level level, unsigned nodes, unsigned listed)
+static void begin(unsigned nodes, unsigned listed)
 {
     cluster = nodes_start(&(struct cluster_options){.nodes = nodes,
                                                     .listed = listed,
-                                                    .level = level,
                                                     .seed = unit_seed(1),
                                                     .payload_bytes = 100,
                                                     .snapshot_after_bytes = 20000,
                                                     .trusts_file_only = true});
     leader_of(cluster);
-}
-
-static void begin(unsigned nodes, unsigned listed)
-{
-    begin_at(DURABILITY_LEVEL_FSYNC, nodes, listed);
 }
 
 static void restart(unsigned i)
@@ -315,62 +309,5 @@ TEST(an_empty_node_joins_a_leader_that_a_node_of_its_file_names)
     cluster_run(cluster, SECOND);
     for (unsigned i = 0; i < 3; i++) sim_net_partition(cluster_net(cluster), i, 4, false);
     ck_assert_int_eq(cluster_change_wait(cluster, number, 20 * SECOND), 0);
-    cluster_close(cluster);
-}
-
-TEST_LOOP(at_level_memory_a_leader_that_the_file_lacks_replaces_a_node, 0, 2) /* 1: the directory is gone, too */
-{
-    begin_at(DURABILITY_LEVEL_MEMORY, 4, 3);
-    ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 3), 0);
-    hand_over("n4", 3);
-    cluster_crash(cluster, 0);
-    if (_i == 1) cluster_wipe(cluster, 0);
-    restart(0);
-    cluster_run(cluster, 10 * SECOND);
-    ck_assert_uint_eq(leader_of(cluster), 3);
-    ck_assert(status_of(cluster, 0).operational);
-    cluster_close(cluster);
-}
-
-/* All hosts go down, and only n1 starts again. Its file lists n4. */
-static void first_is_left_alone(void)
-{
-    for (unsigned i = 0; i < 4; i++)
-        if (cluster_runs(cluster, i)) cluster_crash(cluster, i);
-    cluster_list(cluster, 4);
-    restart(0);
-}
-
-TEST(a_removed_name_stays_removed_after_the_host_went_down)
-{
-    begin_at(DURABILITY_LEVEL_MEMORY, 4, 4);
-    struct transport_handshake handshake = fourth_is_removed();
-    first_is_left_alone();
-    node_peer_names_leader(&cluster_node(cluster, 0)->replication, 3, "n4");
-    for (unsigned i = 0; i < 2; i++, handshake.cluster_id = 0) {
-        ck_assert_int_ne(greet(cluster, 0, &handshake, reason), 0);
-        ck_assert_ptr_nonnull(strstr(reason, "n4 was removed"));
-    }
-    node_peer_names_leader(&cluster_node(cluster, 0)->replication, 1, "n4"); /* the name was admitted again */
-    ck_assert_int_eq(greet(cluster, 0, &handshake, reason), 0);
-    cluster_close(cluster);
-}
-
-TEST(a_listed_name_without_the_secret_cannot_make_a_node_delete_its_log)
-{
-    begin_at(DURABILITY_LEVEL_MEMORY, 4, 3);
-    struct bootstrap_record record = status_of(cluster, 0).identity.bootstrap;
-    first_is_left_alone();
-    struct node *node = cluster_node(cluster, 0);
-    record.configuration.members[0].id = node->identity.member_id;
-    for (unsigned has_secret = 0; has_secret < 2; has_secret++) {
-        uint8_t complete[8 + BOOTSTRAP_RECORD_BYTES_MAX] = {5};
-        record.configuration.constants.secret[0] ^= 1;
-        const uint32_t bytes = bootstrap_record_write(&record, complete + 8);
-        memcpy(complete + 4, &bytes, sizeof bytes);
-        node_bootstrap_message(&node->membership,
-                               &(struct transport_message){.peer = 3, .body = complete, .body_bytes = 8 + bytes});
-        ck_assert(node_bootstrap_is_again(&node->membership) == !has_secret);
-    }
     cluster_close(cluster);
 }
