@@ -46,35 +46,32 @@ groups:
   # Left out: the codes that have a rule of their own, and the codes of level info.
   - alert: LockstepProblem
     expr: |
-      lockstep_problem{code!~"no_leader|member_unreachable|jobs_stuck|jobs_failed",
-                       code!~"quota_near|quota_reached|quota_far_exceeded|messages_stuck|timers_late|dead_letters|entities_stopped",
-                       code!~"settings_changing|settings_differ",
-                       code!~"shard_fenced|shards_paused|outbox_stuck|move_stuck",
-                       code!~"not_bootstrapped|needs_snapshot|config_drift|tls_optional|version_skew|upgrade_not_finalized"}
+      lockstep_problem{level!="info",
+                       code!~"no_leader|member_unreachable|jobs_stuck|jobs_failed|settings_differ",
+                       code!~"quota|messages_stuck|timers_late|dead_letters|entities_stopped",
+                       code!~"shard_fenced|shards_paused|shard_stuck"}
         * on (job, instance) group_left (node) lockstep_node_info == 1
     for: 1m
     labels: {severity: warning}
     annotations:
       summary: '{{ $labels.node }} has the problem {{ $labels.code }}.'
       description: >-
-        {{ $code := $labels.code }}{{ $node := $labels.node }}
+        {{ $code := $labels.code }}{{ $node := $labels.node }}{{ $bad := eq $labels.level "bad" }}
         {{- if eq $code "network_partition" -}} Check routes and firewalls between the peer addresses, in both directions.
         {{- else if eq $code "not_admitted" -}} Admit the node to the cluster.
         {{- else if eq $code "repairing" -}} Keep the other members running, and check that disk.
-        {{- else if eq $code "disk_full" -}} Free some space. {{ $node }} then resumes automatically.
-        {{- else if eq $code "disk_stalled" -}} Check the kernel log for errors of that disk.
-        {{- else if eq $code "disk_low" -}} Free some space, or move its directory.
-        {{- else if eq $code "disk_slow" -}} See what else uses that disk.
+        {{- else if and $bad (eq $code "disk_space") -}} Free some space. {{ $node }} then resumes automatically.
+        {{- else if and $bad (eq $code "disk_speed") -}} Check the kernel log for errors of that disk.
+        {{- else if eq $code "disk_space" -}} Free some space, or move its directory.
+        {{- else if eq $code "disk_speed" -}} See what else uses that disk.
         {{- else if eq $code "disk_corrupt" -}} Check that disk, then restart {{ $node }}.
         {{- else if eq $code "apply_lag_high" -}} If the lag persists, lower the load, or check CPU, disk and network.
         {{- else if eq $code "snapshot_install_failed" -}} See the log of {{ $node }} for the reason.
         {{- else if eq $code "machine_stalled" -}} {{ $node }} restarts the machine after runner.call_timeout.
         {{- else if eq $code "machine_halted" -}} Fix the cause that `lockstep status` names, or upgrade to a fixed machine.
-        {{- else if eq $code "machine_crash_loop" -}} Give {{ $node }} more memory, or set runner.memory.
         {{- else if eq $code "machine_degraded" -}} Upgrade to a fixed machine.
-        {{- else if eq $code "memory_low" -}} Raise runner.memory, or make the state smaller.
-        {{- else if eq $code "out_of_memory" -}} Give {{ $node }} more memory, or raise runner.memory.
-        {{- else if eq $code "quota_too_high" -}} Give {{ $node }} more memory, or lower the quota with `lockstep state quota SIZE`.
+        {{- else if and $bad (eq $code "memory") -}} Give {{ $node }} more memory, or raise runner.memory.
+        {{- else if eq $code "memory" -}} Give {{ $node }} more memory and raise runner.memory, or make the state and its quota smaller.
         {{- else if eq $code "bad_release" -}} Roll back to the previous version of the machine.
         {{- else if eq $code "skip_in_doubt" -}} Bring all members back, or skip the command yourself.
         {{- else if eq $code "state_diverged" -}}
@@ -89,7 +86,7 @@ groups:
         {{- else if eq $code "peer_unknown" -}}
             If the peer is a member, add it to the configuration file of {{ $node }} and restart {{ $node }}. Otherwise revoke its certificate.
         {{- else if eq $code "client_limit_near" -}} See which clients hold the most, or raise the limit.
-        {{- else if eq $code "build_too_old" -}} Restart {{ $node }} with the newest build.
+        {{- else if eq $code "builds" -}} Restart {{ $node }} with the newest build.
         {{- else if eq $code "reload_failed" -}} Fix the file that `lockstep status` names.
         {{- else if eq $code "backup_stalled" -}} Check the log of `lockstep backup follow` on its host.
         {{- else if eq $code "unknown" -}} Ask {{ $node }} itself for its status.
@@ -97,7 +94,7 @@ groups:
 
   # Every node sees the difference, and has already waited for a rollout to end.
   - alert: LockstepSettingsDiffer
-    expr: max by (job) (lockstep_problem{code="settings_differ"}) == 1
+    expr: max by (job) (lockstep_problem{code="settings_differ", level="warn"}) == 1
     for: 1m
     labels: {severity: warning}
     annotations:
@@ -122,7 +119,7 @@ groups:
       description: Fix the cause, then run `lockstep jobs --retry QUEUE`. See `lockstep jobs {{ $labels.queue }} --failed`.
 
   - alert: LockstepQuotaReached
-    expr: max by (job) (lockstep_problem{code=~"quota_reached|quota_far_exceeded"}) == 1
+    expr: max by (job) (lockstep_problem{code="quota", level="bad"}) == 1
     for: 1m
     labels: {severity: critical}
     annotations:
@@ -130,14 +127,14 @@ groups:
       description: Remove data, or raise the quota with `lockstep state quota SIZE`.
 
   - alert: LockstepApplicationProblem
-    expr: max by (job, code) (lockstep_problem{code=~"quota_near|messages_stuck|timers_late|dead_letters|entities_stopped"}) == 1
+    expr: max by (job, code) (lockstep_problem{code=~"quota|messages_stuck|timers_late|dead_letters|entities_stopped", level="warn"}) == 1
     for: 1m
     labels: {severity: warning}
     annotations:
       summary: 'The application has the problem {{ $labels.code }}.'
       description: >-
         {{ $code := $labels.code }}
-        {{- if eq $code "quota_near" -}} Remove data, or raise the quota with `lockstep state quota SIZE`.
+        {{- if eq $code "quota" -}} Remove data, or raise the quota with `lockstep state quota SIZE`.
         {{- else if eq $code "messages_stuck" -}} Raise the quota if it is reached. Otherwise lower the load.
         {{- else if eq $code "timers_late" -}} Look for failed timers in the node's log, or lower the load.
         {{- else if eq $code "dead_letters" -}} Read the reasons, then deliver each dead letter again, or drop it.
@@ -153,16 +150,12 @@ groups:
       description: When all shards run, compare them and let this shard serve again. See `lockstep explain shard_fenced`.
 
   - alert: LockstepShardStuck
-    expr: max by (job, code) (lockstep_problem{code=~"outbox_stuck|move_stuck"}) == 1
+    expr: max by (job) (lockstep_problem{code="shard_stuck"}) == 1
     for: 1m
     labels: {severity: warning}
     annotations:
-      summary: 'The shard has the problem {{ $labels.code }}.'
-      description: >-
-        {{ $code := $labels.code }}
-        {{- if eq $code "outbox_stuck" -}} Look for a shard that is down, full or fenced.
-        {{- else -}} Look for a shard that is down, paused or fenced.
-        {{- end }} See `lockstep explain {{ $code }}`.
+      summary: Messages or buckets do not reach another shard.
+      description: Look for a shard that is down, full, paused or fenced. See `lockstep explain shard_stuck`.
 
   # These two rules fire once for all shards of an application. A short pause is a part of each backup.
   - alert: LockstepShardsPaused

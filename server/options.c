@@ -14,6 +14,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
+#include <sys/resource.h>
 
 #include "base/assert.h"
 #include "base/config.h"
@@ -63,7 +65,7 @@ struct setting {
     size_t offset, field_bytes; /* FIELD(): where the value is stored. A text, a bool, or a number of 4 or 8 bytes */
     uint64_t min, max;          /* of a number */
     const char *default_value;  /* as written in the file; NULL = none, or not a constant */
-    const char *text;           /* for the manual */
+    const char *text;           /* for the manual; NULL = users never see the setting */
     bool is_required, is_power_of_two;
     bool is_of_node; /* the key is in [node.NAME], and its value is a string */
 };
@@ -89,9 +91,8 @@ static const struct setting settings[] = {
      "Refuse a data directory or a machine file that other users can write, and a private key that they can read. Turn "
      "this off only for volumes that no other user can reach."},
     {"raft.election_timeout", KIND_DURATION, FIELD(node.election_timeout_ns), 10 * MS, 60000 * MS, "300ms",
-     "A follower that has not heard from a leader for at least this long starts an election."},
-    {"raft.heartbeat", KIND_DURATION, FIELD(node.heartbeat_ns), MS, 30000 * MS, "60ms",
-     "How often an idle leader sends a heartbeat. Must be below election_timeout; a fifth of it is typical."},
+     "A follower that has not heard from a leader for at least this long starts an election. An idle leader sends five "
+     "heartbeats in this time."},
     {"raft.lease_reads", KIND_SWITCH, FIELD(node.lease_reads), 0, 1, "false",
      "Let the leader answer linearizable queries under a lease, without asking a majority. This relies on clocks that "
      "drift apart by less than 5 %. Must be the same on all nodes; change it only while all nodes are stopped."},
@@ -101,46 +102,26 @@ static const struct setting settings[] = {
     {"raft.trusted_peers", KIND_TEXT, FIELD(node.trusted_peers), 0, 0, "",
      "Comma-separated names of nodes that this node accepts as leader, even if its file does not list them or its log "
      "shows their removal. Set this for one start only, when 'lockstep status' asks for it."},
-    {"limits.command", KIND_BYTES, FIELD(node.command_bytes_max), KIB, ENTRY_BYTES_MAX, "1600KiB",
-     "The largest command. Must fit into a log entry. A member with a small ring can lower this limit for the whole "
+    {"limits.command", KIND_BYTES, FIELD(node.command_bytes_max), KIB, ENTRY_BYTES_MAX - KIB, "1600KiB",
+     "The largest command. Must be below a quarter of ring. A member with a small ring can lower this limit for the "
+     "whole "
      "cluster."},
-    {"limits.entry", KIND_BYTES, FIELD(node.entry_bytes_max), 4 * KIB, ENTRY_BYTES_MAX, "2MiB",
-     "The largest log entry; an entry holds a batch of commands. Must be below grpc_message, and at most a quarter of "
-     "ring."},
-    {"limits.grpc_message", KIND_BYTES, FIELD(grpc_message_bytes_max), 8 * KIB, 64 * MIB, "4MiB",
-     "The largest message that a client may send."},
     {"limits.ring", KIND_BYTES, FIELD(node.ring_bytes), 8 * MIB, TIB / 4, "64MiB",
      "The size of the ring buffer that keeps the newest log entries in memory. The smallest ring in the cluster limits "
-     "how much may be uncommitted.",
+     "how much may be uncommitted. The journal takes four times this size on disk, and the events for watchers half of "
+     "it in memory.",
      .is_power_of_two = true},
-    {"limits.append_inflight", KIND_BYTES, FIELD(node.append_inflight_bytes_max), 64 * KIB, TIB, "16MiB",
-     "How many bytes of AppendEntries the leader may have in flight to each follower."},
     {"limits.connections", KIND_COUNT, FIELD(connections_max), 1, 1000000, "10000",
      "The maximum number of client connections. The node lowers it, and logs that, if its limit of open files is too "
      "small."},
     {"limits.client_quota", KIND_COUNT, FIELD(client_quota_percent), 1, 100, "25",
      "The percentage of the node's capacity that one client may use. If neither [tls] nor insecure is set, the default "
      "is 100."},
-    {"limits.sessions", KIND_COUNT, FIELD(node.sessions.sessions_max), 1, SESSIONS_MAX, "65536",
-     "The maximum number of open client sessions. Fixed when the cluster is bootstrapped."},
-    {"limits.session_expiry", KIND_DURATION, FIELD(node.sessions.expiry_ns), 100 * MS, 86400000 * MS, "60s",
-     "A session expires after this long without use. Fixed when the cluster is bootstrapped."},
-    {"limits.keys", KIND_COUNT, FIELD(node.sessions.keys_max), 1, KEYS_MAX, "1048576",
-     "The maximum number of idempotency keys that are remembered. If more are used within an hour, the oldest are "
-     "forgotten early, but none within limits.session_expiry. Fixed when the cluster is bootstrapped."},
-    {"limits.events", KIND_BYTES, FIELD(node.events_bytes), 64 * KIB, TIB, "32MiB",
-     "Memory for the newest events and results of commands, which watchers read.", .is_power_of_two = true},
-    {"storage.map", KIND_BYTES, FIELD(node.map_bytes), TIB / 64, 64 * TIB, "1TiB",
-     "The address space for the LMDB file that holds the log. This reserves neither memory nor disk space, and the log "
-     "must never fill it."},
-    {"storage.journal", KIND_BYTES, FIELD(node.journal_bytes), 32 * MIB, TIB, "256MiB",
-     "The size of the journal, the write-ahead file that makes new log entries durable. Must be at least four times "
-     "limits.ring."},
     {"storage.journal_dir", KIND_TEXT, FIELD(node.journal_directory), 0, 0, "",
      "Keep the journal here instead of in the data directory. Each node creates a subdirectory with its own name."},
     {"storage.snapshot_after", KIND_BYTES, FIELD(node.snapshot_after_bytes), 4 * KIB, 64 * TIB, "64MiB",
      "Take a snapshot after this many bytes of log entries, or after four times the last snapshot's size if that is "
-     "more, but at the latest after an eighth of storage.map. The log keeps a quarter of this amount before the "
+     "more. The log keeps a quarter of this amount before the "
      "snapshot."},
     {"storage.snapshot_age", KIND_DURATION, FIELD(node.snapshot_age_ns), 1000 * MS, UINT64_C(365) * 86400000 * MS,
      "24h",
@@ -184,6 +165,13 @@ static const struct setting settings[] = {
      "mTLS between members. accept and prefer also allow plain text, for turning TLS on in a running cluster."},
     {"tls.clients", KIND_TLS_MODE, FIELD(tls.clients), 0, 0, "require",
      "mTLS for clients. accept and prefer also allow plain text, for turning TLS on in a running cluster."},
+    /* Only for tests, so without a text. Without a default value, derived_apply() sets the field. */
+    {"testing.heartbeat", KIND_DURATION, FIELD(node.heartbeat_ns), MS, 30000 * MS, NULL, NULL},
+    {"testing.events", KIND_BYTES, FIELD(node.events_bytes), 64 * KIB, TIB, NULL, NULL, .is_power_of_two = true},
+    {"testing.map", KIND_BYTES, FIELD(node.map_bytes), TIB / 64, 64 * TIB, NULL, NULL},
+    {"testing.sessions", KIND_COUNT, FIELD(node.sessions.sessions_max), 1, SESSIONS_MAX, "65536", NULL},
+    {"testing.session_expiry", KIND_DURATION, FIELD(node.sessions.expiry_ns), 100 * MS, 86400000 * MS, "60s", NULL},
+    {"testing.keys", KIND_COUNT, FIELD(node.sessions.keys_max), 1, KEYS_MAX, "1048576", NULL},
     {"data", KIND_TEXT, FIELD(node.data_directory), 0, 0, NULL,
      "The node's data directory. The default is $STATE_DIRECTORY, which the systemd unit sets.", .is_of_node = true},
     {"listen_client", KIND_ADDRESS, FIELD(listen_client), 0, 0, NULL,
@@ -520,13 +508,13 @@ static int table_read(struct reader *reader, const struct config_value *table)
     size_t table_count = 1;
     for (unsigned i = 0; i < SETTINGS; i++)
         if (sscanf(settings[i].key, "%31[^.]", names[i]) == 1 && strchr(settings[i].key, '.') != NULL &&
-            strcmp(names[i], tables[table_count - 1]) != 0)
+            settings[i].text != NULL && strcmp(names[i], tables[table_count - 1]) != 0)
             tables[table_count++] = names[i];
     tables[table_count++] = "access";
     const struct source source = in_file(table->key_place);
     size_t i = 0;
     while (i < table_count && strcmp(tables[i], table->key) != 0) i++;
-    if (i == table_count)
+    if (i == table_count && strcmp(table->key, "testing") != 0)
         return complain(reader, &source, "there is no table [%.64s]; %s", table->key,
                         hint_of(table->key, tables, table_count).text);
     if (strcmp(table->key, "access") == 0) return 0; /* credentials.c reads this table */
@@ -585,12 +573,13 @@ static int overrides_read(struct reader *reader, const struct server_override *o
     for (size_t o = 0; o < count; o++) {
         const struct source source = {.origin = ORIGIN_FLAG, .key = overrides[o].key};
         const char *keys[SETTINGS];
-        unsigned i = 0;
-        for (unsigned k = 0; k < SETTINGS; k++) keys[k] = settings[k].key;
+        unsigned i = 0, key_count = 0;
+        for (unsigned k = 0; k < SETTINGS; k++)
+            if (settings[k].text != NULL) keys[key_count++] = settings[k].key;
         while (i < SETTINGS && strcmp(settings[i].key, overrides[o].key) != 0) i++;
         if (i == SETTINGS)
             return complain(reader, &source, "there is no such setting; %s",
-                            hint_of(overrides[o].key, keys, SETTINGS).text);
+                            hint_of(overrides[o].key, keys, key_count).text);
         int rc = setting_apply(reader, i, overrides[o].value, source);
         if (rc != 0) return rc;
     }
@@ -659,23 +648,32 @@ static const struct source *blame(const struct reader *reader, unsigned a, unsig
     return reader->sources[a].origin >= reader->sources[b].origin ? &reader->sources[a] : &reader->sources[b];
 }
 
+/* LMDB reserves only address space for the log: 1 TiB, or an eighth of the address space if that is less. */
+static uint64_t map_bytes_of_host(void)
+{
+    struct rlimit limit;
+    uint64_t space = (uintptr_t)&limit; /* the stack is at the top of the address space */
+    if (getrlimit(RLIMIT_AS, &limit) == 0) space = MIN(space, limit.rlim_cur);
+    return MIN(TIB, space / 8 / MIB * MIB);
+}
+
+/* Set the sizes and times that follow from settings. */
+static void derived_apply(struct server_options *o)
+{
+    struct node_options *n = &o->node;
+    n->entry_bytes_max = (uint32_t)MAX(2 * MIB, ENTRY_HEADER_BYTES + command_bytes(n->command_bytes_max));
+    o->grpc_message_bytes_max = 2 * n->entry_bytes_max;
+    n->append_inflight_bytes_max = n->ring_bytes / 4;
+    n->journal_bytes = 4 * n->ring_bytes;
+    if (n->heartbeat_ns == 0 || n->heartbeat_ns >= n->election_timeout_ns) n->heartbeat_ns = n->election_timeout_ns / 5;
+    if (n->events_bytes == 0) n->events_bytes = n->ring_bytes / 2;
+    if (n->map_bytes == 0) n->map_bytes = map_bytes_of_host();
+}
+
 static int together_check(struct reader *reader)
 {
     const struct server_options *o = reader->options;
     const struct node_options *n = &o->node;
-    if (n->heartbeat_ns >= n->election_timeout_ns)
-        return complain(reader, blame(reader, SETTING(node.heartbeat_ns), SETTING(node.election_timeout_ns)),
-                        "raft.heartbeat %s is not below raft.election_timeout %s; a fifth of it is typical",
-                        number_write(KIND_DURATION, n->heartbeat_ns).text,
-                        number_write(KIND_DURATION, n->election_timeout_ns).text);
-    if (ENTRY_HEADER_BYTES + command_bytes(n->command_bytes_max) > n->entry_bytes_max)
-        return complain(reader, blame(reader, SETTING(node.command_bytes_max), SETTING(node.entry_bytes_max)),
-                        "limits.command %s does not fit into limits.entry %s with its headers; command < entry",
-                        text_write_bytes(n->command_bytes_max).text, text_write_bytes(n->entry_bytes_max).text);
-    if (n->entry_bytes_max >= o->grpc_message_bytes_max)
-        return complain(reader, blame(reader, SETTING(node.entry_bytes_max), SETTING(grpc_message_bytes_max)),
-                        "limits.entry %s is not below limits.grpc_message %s; command < entry < grpc_message",
-                        text_write_bytes(n->entry_bytes_max).text, text_write_bytes(o->grpc_message_bytes_max).text);
     for (unsigned i = 0; i < SETTINGS; i++) {
         uint64_t value = settings[i].is_power_of_two ? setting_load(&settings[i], o) : 0;
         if ((value & (value - 1)) != 0)
@@ -684,14 +682,9 @@ static int together_check(struct reader *reader)
                             number_write(settings[i].kind, (uint64_t)1 << (63 - __builtin_clzll(value))).text);
     }
     if (n->ring_bytes / 4 < n->entry_bytes_max) /* R10: uncommitted bytes are at most a quarter of the ring */
-        return complain(reader, blame(reader, SETTING(node.ring_bytes), SETTING(node.entry_bytes_max)),
-                        "limits.entry %s is more than a quarter of limits.ring %s; make the ring larger",
-                        text_write_bytes(n->entry_bytes_max).text, text_write_bytes(n->ring_bytes).text);
-    if (n->journal_bytes / 4 < n->ring_bytes)
-        return complain(reader, blame(reader, SETTING(node.journal_bytes), SETTING(node.ring_bytes)),
-                        "storage.journal %s is less than four times limits.ring %s; make it at least %s",
-                        text_write_bytes(n->journal_bytes).text, text_write_bytes(n->ring_bytes).text,
-                        text_write_bytes(4 * n->ring_bytes).text);
+        return complain(reader, blame(reader, SETTING(node.ring_bytes), SETTING(node.command_bytes_max)),
+                        "limits.command %s is not below a quarter of limits.ring %s; make the ring larger",
+                        text_write_bytes(n->command_bytes_max).text, text_write_bytes(n->ring_bytes).text);
     return 0;
 }
 
@@ -829,7 +822,7 @@ void server_values_visit(const struct server_options *options, const struct acce
     char key[128];
     for (unsigned i = 0; i < SETTINGS; i++) {
         struct text_bytes scratch;
-        if (setting_key_in(&settings[i], "tls") != NULL && !options->tls.on) continue;
+        if (settings[i].text == NULL || (setting_key_in(&settings[i], "tls") != NULL && !options->tls.on)) continue;
         visit(context, settings[i].key, setting_value(&settings[i], options, &scratch),
               options->origins.settings[i].text);
     }
@@ -874,6 +867,7 @@ void server_value_print(void *buffer, const char *key, const char *value, const 
 
 bool server_setting_describe(unsigned number, struct server_setting *ret)
 {
+    for (unsigned i = 0; i <= number && i < SETTINGS; i++) number += settings[i].text == NULL;
     if (number >= SETTINGS) return false;
     const struct setting *setting = &settings[number];
     const char *quote = setting->kind == KIND_COUNT || setting->kind == KIND_SWITCH ? "" : "\"";
@@ -933,6 +927,7 @@ int server_options_read(const char *path, const char *node_name, const struct se
     if (rc == 0) rc = overrides_read(&reader, overrides, override_count);
     if (rc == 0) rc = required_check(&reader);
     if (rc == 0) rc = addresses_check(&reader);
+    if (rc == 0) derived_apply(options);
     if (rc == 0) rc = together_check(&reader);
     if (rc == 0) rc = data_default_apply(&reader);
     if (rc == 0) rc = paths_resolve(&reader, path);

@@ -192,7 +192,7 @@ const struct command command_tail = {
                "  lockstep tail --to 127.0.0.1:7402 --from 1 --count 10\n"
                "From another host, or with --results, the commands come over the client port, each with its result: "
                "applied, refused, repeated, skipped or dropped. Then only the newest commands are available "
-               "(limits.events, limits.ring), and another member takes over if the node fails.\n"
+               "(limits.ring), and another member takes over if the node fails.\n"
                "To resume later, keep the position and the cluster_id that -o json shows: a cluster that was "
                "restored or recovered has another id, and other commands at the old positions.\n"
                "  lockstep tail --from 4711 --cluster-id 8ad31085d77dff74\n"

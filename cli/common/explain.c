@@ -210,6 +210,8 @@ const char *explain_exit_name(int exit_code)
 
 bool explanation_at(int index, struct explanation *ret)
 {
+    for (int row = 0; row <= index && row < PROBLEM_CODES; row++)
+        index += problem_kinds[row].meaning == NULL; /* a further level of a code */
     if (index < PROBLEM_CODES) {
         const struct problem_kind *p = &problem_kinds[index];
         *ret = (struct explanation){
@@ -260,7 +262,7 @@ static void explain_section(const char *heading, const char *text)
 
 static void explain_print(const struct explanation *e)
 {
-    if (e->kind == EXPLAIN_PROBLEM) printf("%s: a problem of level %s\n", e->code, e->level);
+    if (e->kind == EXPLAIN_PROBLEM) printf("%s: a problem, which begins at the level %s\n", e->code, e->level);
     if (e->kind == EXPLAIN_ERROR) printf("%s: an error, usually with exit code %d\n", e->code, e->exit_code);
     if (e->kind == EXPLAIN_REFUSAL)
         printf("%s: %s, with exit code %d\n", e->code, e->exit_code == EXIT_REFUSED ? "a refusal" : "a missing reply",
@@ -296,8 +298,9 @@ static int explain_unknown(const struct cli *cli, const char *word)
     const char *codes[ALL_CODES];
     char advice[128] = "'lockstep explain' lists the codes";
     struct explanation e;
-    for (int i = 0; explanation_at(i, &e); i++) codes[i] = e.code;
-    const char *nearest = text_nearest(word, codes, ALL_CODES, true);
+    int count = 0;
+    while (explanation_at(count, &e)) codes[count++] = e.code;
+    const char *nearest = text_nearest(word, codes, (size_t)count, true);
     if (nearest != NULL) snprintf(advice, sizeof advice, "did you mean '%s'?", nearest);
     return cli_fail(cli, EXIT_USAGE, "explain", advice, "there is no code '%.40s'", word);
 }

@@ -234,8 +234,7 @@ static enum check_result config_check_disk(struct checker *c)
     if (statfs(c->journal_place, &disk) != 0) return checker_say(c, CHECK_SKIPPED, "needs the directory");
     uint64_t free_bytes = disk.f_bavail * (uint64_t)disk.f_frsize;
     if (free_bytes < o->journal_bytes && !folder_has(journal_folder(o), "journal"))
-        return checker_say(c, CHECK_FAILED,
-                           "%s are free, and the journal needs %s; free space, or lower storage.journal",
+        return checker_say(c, CHECK_FAILED, "%s are free, and the journal needs %s; free space, or lower limits.ring",
                            show_bytes(free_bytes), show_bytes(o->journal_bytes));
     if (disk.f_type == TMPFS_MAGIC && o->level == DURABILITY_LEVEL_FSYNC)
         return checker_say(c, CHECK_WARNING,

@@ -86,7 +86,7 @@ static void node_metrics(struct api *api, struct buffer *to)
     counter(to, "commands_repeated_total", "Commands dropped because they had been applied before.",
             s->runner.repeated);
     gauge(to, "sessions", "Open sessions.", s->runner.sessions);
-    gauge(to, "idempotency_keys", "Remembered idempotency keys; at most limits.keys.", s->runner.keys);
+    gauge(to, "idempotency_keys", "Remembered idempotency keys; at most 1,048,576.", s->runner.keys);
     counter(to, "queries_total", "Queries that the machine answered.", s->runner.queries);
 }
 
@@ -124,7 +124,8 @@ static void overview_metrics(const struct overview *o, struct buffer *to)
                     o->self < o->node_count ? o->nodes[o->self].figures.apply_lag_us * 1000 : 0);
     metric_head(to, "gauge", "problem", "1 while this node has the problem; `lockstep explain CODE` says what to do.");
     for (unsigned code = 0; code < PROBLEM_CODES; code++)
-        labelled(to, "problem", "code", problem_kinds[code].code, (double)(o->own_problems >> code & 1));
+        buffer_print(to, "lockstep_problem{code=\"%s\",level=\"%s\"} %d\n", problem_kinds[code].code,
+                     problem_level_names[problem_kinds[code].level], (int)(o->own_problems >> code & 1));
     metric_head(to, "gauge", "peer_heard", "1 while the member's reports arrive here.");
     for (unsigned i = 0; i < o->node_count; i++)
         if (i != o->self && o->nodes[i].member != 0)

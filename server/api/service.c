@@ -353,7 +353,7 @@ static const char *reply_error_text(struct api *api, const struct reply *reply, 
     if (reply->error == LOCKSTEP_EINVAL && reply->code == SESSIONS_CODE_KEY)
         return "this idempotency-key was used for another request; repeat that request exactly, or take a new key";
     if (reply->error == LOCKSTEP_EFULL && reply->code == SESSIONS_CODE_KEY)
-        return "the cluster remembers as many idempotency keys as limits.keys allows, and all are recent; try again "
+        return "the cluster remembers as many idempotency keys as it can, and all are recent; try again "
                "later";
     if (reply->error == LOCKSTEP_EWINDOW && reply->code == LOCKSTEP_MOVED)
         return "the outcome is unknown: the reply is no longer kept, and may have been a redirect to another shard";

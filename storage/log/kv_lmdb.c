@@ -231,8 +231,7 @@ static void lmdb_close(struct kv_map *map)
 static bool refused_space(int rc, const char *path, uint64_t map_bytes, char *why, size_t why_capacity)
 {
     if (rc != ENOMEM) return false;
-    snprintf(why, why_capacity,
-             "%s: no address space for a map of %" PRIu64 " bytes; lower storage.map, or raise the limit (ulimit -v)",
+    snprintf(why, why_capacity, "%s: no address space for a map of %" PRIu64 " bytes; raise the limit (ulimit -v)",
              path, map_bytes);
     return true;
 }

@@ -80,10 +80,9 @@ tests:
   - {series: 'lockstep_app_queue_oldest_job_seconds{job="lockstep", instance="b", queue="payments"}', values: 0+60x20}
   - {series: 'lockstep_app_queue_stuck{job="lockstep", instance="a", queue="payments"}', values: 0x4 1x16}
   - {series: 'lockstep_app_queue_stuck{job="lockstep", instance="b", queue="payments"}', values: 0x4 1x16}
-  - {series: 'lockstep_problem{job="lockstep", instance="a", code="dead_letters"}', values: 0x10 1x10}
-  - {series: 'lockstep_problem{job="lockstep", instance="b", code="dead_letters"}', values: 0x10 1x10}
-  - {series: 'lockstep_problem{job="lockstep", instance="a", code="quota_reached"}', values: 0x10 1x4 0x5}
-  - {series: 'lockstep_problem{job="lockstep", instance="a", code="quota_far_exceeded"}', values: 0x15 1x5}
+  - {series: 'lockstep_problem{job="lockstep", instance="a", code="dead_letters", level="warn"}', values: 0x10 1x10}
+  - {series: 'lockstep_problem{job="lockstep", instance="b", code="dead_letters", level="warn"}', values: 0x10 1x10}
+  - {series: 'lockstep_problem{job="lockstep", instance="a", code="quota", level="bad"}', values: 0x10 1x10}
   promql_expr_test:
   - {expr: *firing, eval_time: 4m}
   - expr: *firing
@@ -118,12 +117,12 @@ tests:
   - {series: 'lockstep_cluster_works{job="lockstep-1", instance="a"}', values: 1x30}
   - {series: 'lockstep_shard_info{job="lockstep-1", instance="a", application_id="shop", shard="1"}', values: 1x30}
   - {series: 'lockstep_shard_buckets{job="lockstep-1", instance="a"}', values: 600x30}
-  - {series: 'lockstep_problem{job="lockstep-1", instance="a", code="outbox_stuck"}', values: 0x10 1x19}
+  - {series: 'lockstep_problem{job="lockstep-1", instance="a", code="shard_stuck"}', values: 0x10 1x19}
   - {series: 'lockstep_node_info{job="lockstep-1", instance="a", node="n1"}', values: 1x30}
   - {series: 'lockstep_cluster_works{job="lockstep-1", instance="b"}', values: 1x30}
   - {series: 'lockstep_shard_info{job="lockstep-1", instance="b", application_id="shop", shard="1"}', values: 1x30}
   - {series: 'lockstep_shard_buckets{job="lockstep-1", instance="b"}', values: 600x30}
-  - {series: 'lockstep_problem{job="lockstep-1", instance="b", code="outbox_stuck"}', values: 0x10 1x19}
+  - {series: 'lockstep_problem{job="lockstep-1", instance="b", code="shard_stuck"}', values: 0x10 1x19}
   - {series: 'lockstep_cluster_works{job="lockstep-2", instance="c"}', values: 1x10 0x9 1x9}
   - {series: 'lockstep_shard_info{job="lockstep-2", instance="c", application_id="shop", shard="2"}', values: 1x30}
   - {series: 'lockstep_shard_buckets{job="lockstep-2", instance="c"}', values: 424x20 0x9}

@@ -30,7 +30,7 @@ class DuringBootstrap(Clusters):
     def test_nodes_that_are_killed_while_the_cluster_is_bootstrapped_are_bootstrapped_once(self):
         for number in range(ROUNDS):
             cluster = self.cluster(nodes=self.random.choice([3, 5]), directory=f"{self.directory}/{number}",
-                                   ring=8 << 20, journal=32 << 20)
+                                   ring=8 << 20)
             kills = self.random.randint(2, 12)
             for _ in range(kills):
                 cluster.start()

@@ -96,7 +96,7 @@ class Calls(Case):
         self.assertEqual(next(totals).number, 1)  # the crashes have only paused this stream
 
     def test_a_key_counts_at_every_node_and_after_an_upgrade_and_a_restart(self):  # SV11
-        self.begin(sections={"limits": {"keys": 3, "session_expiry": "30m"}})
+        self.begin(sections={"testing": {"keys": 3, "session_expiry": "30m"}})
         call = self.counter.call
         self.assertEqual(Counter(self, self.leader).call("Add", "", 5, "a").number, 5)
         self.fails(Status.NOT_FOUND, "nö", call, "Add", "refuse", 5, "b")
@@ -112,7 +112,7 @@ class Calls(Case):
         self.fails(Status.NOT_FOUND, "nö", call, "Add", "refuse", 5, "b")
         self.assertEqual(self.fails(Status.ABORTED, "was skipped", call, "Add", "crash", 1, "c"), "skipped")
         self.fails(Status.INVALID_ARGUMENT, "used for another request", call, "Add", "", 6, "a")
-        self.fails(Status.RESOURCE_EXHAUSTED, "limits.keys", call, "Add", "", 1, "d")
+        self.fails(Status.RESOURCE_EXHAUSTED, "idempotency keys", call, "Add", "", 1, "d")
         self.assertEqual(Counter(self, self.leader).call("Get").number, 6)
         self.assertIn("lockstep_idempotency_keys 3\n", self.leader.get("/metrics")[-1])
 

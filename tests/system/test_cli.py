@@ -86,18 +86,18 @@ class WithoutCluster(Case):
         rows = {row["code"]: row for row in everything}
         errors = re.findall(r"X\(LOCKSTEP_(\w+),", header := (settings.SOURCE / "sdk/include/lockstep/errors.h").read_text())
         self.assertEqual([row["code"] for row in everything if row["kind"] == "refusal"], re.findall(r" = (1\d{3})\b", header))
-        self.assertLessEqual({"no_leader", "disk_full", "not-ready", *errors}, rows.keys())
+        self.assertLessEqual({"no_leader", "disk_space", "not-ready", *errors}, rows.keys())
         self.assertEqual([row["exit_code"] for row in everything if row["kind"] == "exit"], list(range(8)))
         listed = run("explain")[1]
         for code, row in rows.items():
             self.assertTrue(row["meaning"] and row["to_do"] and f" {code} " in listed, code)
-        for word, code in (("disk_full", "disk_full"), ("efull", "EFULL"), ("LOCKSTEP_EIO", "EIO"), ("3", "not-ready"), ("1007", "1007")):
+        for word, code in (("disk_space", "disk_space"), ("efull", "EFULL"), ("LOCKSTEP_EIO", "EIO"), ("3", "not-ready"), ("1007", "1007")):
             out = run("explain", word)[1]
             self.assertIn(rows[code]["to_do"], " ".join(out.split()))
             self.assertLessEqual(max(map(len, (listed + out).splitlines())), 80)
         code, _, err = run("explain", "disk_ful")
         self.assertEqual(code, 2)
-        self.assertIn("did you mean 'disk_full'?", err)
+        self.assertIn("did you mean 'disk_space'?", err)
 
     def test_endpoints_come_from_the_environment_and_flags_beat_it(self):
         self.assertIn("127.0.0.1:3", run("status", LOCKSTEP_ENDPOINTS="127.0.0.1:3")[2])

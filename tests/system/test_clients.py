@@ -441,7 +441,7 @@ class OtherClusters(ClientsCase):
             self.assertEqual(client.query(query="get visits")["reply"], str(count))
 
     def test_a_session_that_has_expired_is_replaced(self):  # C5
-        server = self.cluster(nodes=1, sections={"limits": {"session_expiry": "500ms"}}).start().settled()
+        server = self.cluster(nodes=1, sections={"testing": {"session_expiry": "500ms"}}).start().settled()
         self.connect([server.client_endpoint])
         for client in self.clients:
             client.propose(command="incr visits 1")

@@ -15,7 +15,7 @@ FILES = ("journal", "data.mdb", "identity", "boot")
 class Corruption(Case):
     def begin(self, commands):
         """Run some load on a cluster, kill one node, and copy that node's directory."""
-        cluster = self.cluster(nodes=3, ring=8 << 20, journal=32 << 20)
+        cluster = self.cluster(nodes=3, ring=8 << 20)
         cluster.start()
         cluster.leader()
         with self.load(cluster, bytes_max=2000) as load:
@@ -84,7 +84,7 @@ class Corruption(Case):
 
     def test_an_older_copy_of_the_directory_is_refused_and_the_node_is_replaced(self):
         """The peers know of the node's later start, so the node exits before taking part."""
-        cluster = self.cluster(ring=8 << 20, journal=32 << 20).start()
+        cluster = self.cluster(ring=8 << 20).start()
         node, copy = cluster.followers(cluster.settled())[0], cluster.directory / "copy"
         node.terminate()
         shutil.copytree(node.data, copy)

@@ -51,7 +51,7 @@ def wait_refused(load):
 class DiskCase(Case):
     def make(self, nodes, tmpfs, snapshot_after="1TiB"):
         """Return a cluster with journals of 32 MiB. tmpfs: mount options by node name."""
-        cluster = self.cluster(nodes=nodes, ring=8 << 20, journal=32 << 20, sections={"storage": {"snapshot_after": snapshot_after}})
+        cluster = self.cluster(nodes=nodes, ring=8 << 20, sections={"storage": {"snapshot_after": snapshot_after}})
         for name, options in tmpfs.items():
             privileges.mount_tmpfs(self, cluster[name].data, options)
         return cluster

@@ -19,8 +19,7 @@ peer = "127.0.0.1:{peer}"
 data = "n1"
 [limits]
 ring = "16MiB"
-[storage]
-journal = "64MiB"
+[testing]
 map = "16GiB"
 '''
 
@@ -66,7 +65,7 @@ class BadConfiguration(Case):
                 ('machine = "kv"', 'machine = 5', "2:11", "machine.*string"),
                 ("ring = ", "rang = ", "8:1", 'rang.*"ring"'),
                 ('machine = "kv"', 'machine = "kv"\ncolour = "red"', "3:1", "colour"),
-                ("[limits]", '[raft]\nheartbeat = "60"\n[limits]', "8:13", "heartbeat.*60"),
+                ("[limits]", '[raft]\nelection_timeout = "60"\n[limits]', "8:20", "election_timeout.*60"),
                 ('data = "n1"\n', 'data = 1\n', "6:8", "data.*string"),
         ):
             with self.subTest(new=new):
@@ -108,7 +107,7 @@ class BadDirectories(Case):
 
     def make(self):
         """Return a stopped node with a log."""
-        cluster = self.cluster(nodes=1, ring=8 << 20, journal=32 << 20).start()
+        cluster = self.cluster(nodes=1, ring=8 << 20).start()
         cluster.leader().write(b"put k v")
         cluster.stop()
         return cluster.nodes[0]

@@ -11,7 +11,7 @@ from harness.cluster import free_port, until
 
 class JournalDir(Case):
     def make(self, nodes=3):
-        cluster = self.cluster(nodes=nodes, ring=8 << 20, journal=32 << 20,
+        cluster = self.cluster(nodes=nodes, ring=8 << 20,
                                sections={"storage": {"journal_dir": f"{self.directory}/journals"}})
         self.journals = cluster.directory / "journals"
         self.journals.mkdir()

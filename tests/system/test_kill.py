@@ -65,7 +65,7 @@ class KillLoop:
     nodes = 1
 
     def test_what_was_acknowledged_outlives_a_loop_of_kills(self):
-        cluster = self.cluster(nodes=self.nodes, ring=8 << 20, journal=32 << 20)
+        cluster = self.cluster(nodes=self.nodes, ring=8 << 20)
         cluster.start()
         cluster.leader()
         with self.load(cluster, bytes_max=8192) as load:

@@ -140,7 +140,7 @@ class TlsManifest(Case):
         for name, host in hosts.items():
             project(folder / f"{name}-config", {"lockstep.toml": self.mount(spec["template"]["spec"], name)(text).encode()})
             variables = {"LOCKSTEP_NODE": name, "STATE_DIRECTORY": str(folder / name), "LOCKSTEP_LIMITS_RING": "8MiB",
-                         "LOCKSTEP_STORAGE_JOURNAL": "32MiB", "LOCKSTEP_STORAGE_MAP": "16GiB"}
+                         "LOCKSTEP_TESTING_MAP": "16GiB"}
             for kind, port in (("CLIENT", 7401), ("PEER", 7501)):
                 variables[f"LOCKSTEP_LISTEN_{kind}"] = f"127.0.0.1:{self.ports[f'{host}:{port}']}"
             command = [settings.PROGRAM, "serve", "--config", folder / f"{name}-config/lockstep.toml"]

@@ -192,7 +192,7 @@ class Crate(LanguageCase):
         for key in range(52):  # with a small state, the command would count as one that allocates without end
             node.write(b"put %d %s" % (key, b"x" * 1000000))
         self.background(self.command("propose", "hold 100", "--no-session"), stderr=subprocess.DEVNULL)
-        self.wait(lambda: metric(node, 'problem{code="out_of_memory"}') == 1)
+        self.wait(lambda: metric(node, 'problem{code="memory",level="bad"}') == 1)
         self.assertIn("Raise runner.memory, which is 64", self.lockstep("status"))
         self.nodes.stop()
         node.environment.update(LOCKSTEP_RUNNER_MEMORY="256MiB")
@@ -215,7 +215,7 @@ class Go(LanguageCase):
             #include <time.h>
             const char mark[] = MARK;
             int language_work(void) { return (long)pthread_create + (long)nanosleep + (long)rand; }"""
-        for mark, found in (("\\xff Go buildinf:", {"go", "random"}), ("Go", {"clock", "random", "threads", "statics"})):
+        for mark, found in (("\\xff Go buildinf:", {"go", "random"}), ("Go", {"clock", "random", "threads"})):
             self.shell(f"""cc -shared -fPIC -I{settings.SOURCE} -I{INCLUDE} -DMARK='"{mark}"' {LANGUAGES}/shell.c -xc - -o shell.so""", source=source)
             self.assertEqual(set(self.diagnostics("shell.so", 1)), found)
 

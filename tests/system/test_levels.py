@@ -18,7 +18,7 @@ class LevelOs(Case):
     level = "os"
 
     def make(self, nodes=3):
-        cluster = self.cluster(nodes=nodes, ring=8 << 20, journal=32 << 20)
+        cluster = self.cluster(nodes=nodes, ring=8 << 20)
         for node in cluster.nodes:
             node.environment = {"LOCKSTEP_DURABILITY": self.level}
         cluster.start()

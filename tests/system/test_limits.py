@@ -10,7 +10,7 @@ from harness.case import Case, main
 from harness.cluster import until
 
 OLD = {"ring": "8MiB"}
-NEW = {"ring": "16MiB", "entry": "4MiB", "command": "3MiB", "grpc_message": "8MiB"}
+NEW = {"ring": "16MiB", "command": "3MiB"}
 LARGE = b"put large " + b"x" * 2_500_000
 
 

@@ -278,7 +278,7 @@ class FaultyCommands(SharedFaulty):
         node = self.nodes.settled()
         node.write(b"grow 50")
         self.background(self.command("propose", "grow 51", "--no-session"), stderr=subprocess.DEVNULL)
-        self.wait(lambda: metric(node, 'problem{code="out_of_memory"}') == 1)
+        self.wait(lambda: metric(node, 'problem{code="memory",level="bad"}') == 1)
         status = self.lockstep("status")
         self.assertIn("Raise runner.memory, which is 64", status)
         self.assertNotIn("skip", status)

@@ -24,7 +24,7 @@ class ManagedCase(MachineCase):
     def see(self, *codes):
         """Wait until every node shows exactly these problems."""
         def shown():
-            return [sorted(p["code"] for p in json.loads(node.get("/status.json")[1])["problems"]) for node in self.nodes.nodes]
+            return [sorted(p["code"] + " " + p["level"] for p in json.loads(node.get("/status.json")[1])["problems"]) for node in self.nodes.nodes]
         self.wait(lambda: shown() == [sorted(codes)] * len(self.nodes.nodes))
 
     def see_metrics(self, **values):
@@ -40,20 +40,20 @@ class Quota(ManagedCase):
         self.start(nodes=3)
         self.assertRegex(self.lockstep("state", "quota", "20500B"), r"\Astate +0 B of 20.0 KiB \(0 %\)\nkeys +0\n\Z")
         self.assertEqual([self.put(number) for number in range(22)], [0] * 20 + [OVER_QUOTA] * 2)
-        self.see("quota_reached")
+        self.see("quota bad")
         self.assertIn("The state has 20 keys and uses 20 KiB, 98% of its quota of 20 KiB.", self.lockstep("status"))
         self.assertEqual(self.lockstep("query", "count"), "20\n")
 
         self.nodes.stop()
         self.nodes.start().settled()
-        self.see("quota_reached")
+        self.see("quota bad")
         self.assertEqual(self.json("state", "usage"), {"bytes": 20000, "quota": 20500, "keys": 20})
         self.assertEqual((self.put(0), self.put(20)), (0, OVER_QUOTA))
 
         self.lockstep("propose", "del", "key000")
-        self.see("quota_near")
+        self.see("quota warn")
         self.assertEqual((self.put(20), self.put(21)), (0, OVER_QUOTA))
-        self.see("quota_reached")
+        self.see("quota bad")
         self.assertIn("may now need 2.00 MiB", self.lockstep("state", "quota", "1MiB"))
         self.see()
         self.assertEqual(self.put(21), 0)
@@ -153,7 +153,7 @@ class Mistakes(ManagedCase):
     def test_a_refused_tick_is_a_problem_and_the_machine_s_metric_stands_alone(self):  # O8, O9
         node = self.start_careless(runner={"stuck_after": "1s"})
         node.write(b"timer")
-        self.see("timers_late")
+        self.see("timers_late warn")
         self.assertIn("tick() was refused with code 1, and is tried again: not repaired", node.tail())
         self.assertEqual([line for line in metric_lines(node) if line.startswith("lockstep_app_")], ["lockstep_app_jobs 1"])
         node.write(b"repaired")
@@ -164,7 +164,7 @@ class Mistakes(ManagedCase):
         self.nodes.machine_may_fail = True
         node.write(b"scribble")
         self.lockstep("propose", "-", stdin=b"\n".join(b"%04d" % number * 250 for number in range(100)))
-        self.see("machine_degraded")
+        self.see("machine_degraded warn")
         say(self.lockstep("status"))
         self.assertIn("must not write to the bytes that lockstep_get()", node.tail(200))
         node.write(b"later")

@@ -98,17 +98,20 @@ class Rules(Case):
     def test_every_problem_above_info_has_an_alert_with_the_advice_of_the_table(self):
         series, alerts, shared = ['lockstep_node_info{node="n2"}'], [], []
         for code, level, advice in problem_rows():
-            series.append(f'lockstep_problem{{code="{code}"}}')
-            if code in ("no_leader", "member_unreachable", "jobs_stuck", "jobs_failed", "quota_reached", "quota_far_exceeded", "settings_differ",
-                        "shard_fenced", "shards_paused", "outbox_stuck", "move_stuck"):
+            level = level.lower()
+            series.append(f'lockstep_problem{{code="{code}",level="{level}"}}')
+            if level == "info":
+                continue
+            if (code, level) == ("quota", "bad") or code in ("no_leader", "member_unreachable", "jobs_stuck", "jobs_failed", "settings_differ",
+                                                             "shard_fenced", "shards_paused", "shard_stuck"):
                 self.assertIn(advice, (DIST / "alerts.yml").read_text())
-            elif code in ("quota_near", "messages_stuck", "timers_late", "dead_letters", "entities_stopped"):
+            elif code in ("quota", "messages_stuck", "timers_late", "dead_letters", "entities_stopped"):
                 texts = {"summary": f"The application has the problem {code}.", "description": f"{advice} See `lockstep explain {code}`."}
                 shared.append({"exp_labels": {"code": code, "severity": "warning"}, "exp_annotations": texts})
-            elif level != "INFO":
+            else:
                 texts = {"summary": f"n2 has the problem {code}.",
                          "description": f"{advice.replace('NODE', 'n2')} See `lockstep explain {code}`."}
-                alerts.append({"exp_labels": {"code": code, "node": "n2", "severity": "warning"}, "exp_annotations": texts})
+                alerts.append({"exp_labels": {"code": code, "level": level, "node": "n2", "severity": "warning"}, "exp_annotations": texts})
         test = {"interval": "1m", "input_series": [{"series": name, "values": "1x3"} for name in series],
                 "alert_rule_test": [{"eval_time": "2m", "alertname": "LockstepProblem", "exp_alerts": alerts},
                                     {"eval_time": "2m", "alertname": "LockstepApplicationProblem", "exp_alerts": shared}]}

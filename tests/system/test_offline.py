@@ -55,7 +55,7 @@ class Offline(Case):
 
     def killed_cluster(self):
         """Three nodes that were killed, all at once, right after their last answer."""
-        cluster = self.cluster(nodes=3, ring=8 << 20, journal=32 << 20).start()
+        cluster = self.cluster(nodes=3, ring=8 << 20).start()
         cluster.leader()
         self.put(cluster, 0, PUTS // 2)
         index = cluster.wait_equal()["n1"].last_index

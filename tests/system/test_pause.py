@@ -43,7 +43,7 @@ class Pauses(Case):
         self.stop_leaders(lease_reads=True)
 
     def test_a_follower_that_the_ring_has_lapped_several_times_catches_up_from_the_log(self):
-        cluster = self.cluster(nodes=3, ring=8 << 20, journal=32 << 20).start()
+        cluster = self.cluster(nodes=3, ring=8 << 20).start()
         follower = cluster.followers(cluster.settled())[0]
         follower.pause()
         with Load([n.client_endpoint for n in cluster.nodes if n is not follower], self.seed(), per_message=2,

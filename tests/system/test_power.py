@@ -44,7 +44,7 @@ def known_by(commands, moment):
 
 class PowerCuts(Case):
     def test_what_clients_were_told_is_in_every_crash_image(self):
-        cluster = self.cluster(nodes=1, ring=8 << 20, journal=32 << 20)
+        cluster = self.cluster(nodes=1, ring=8 << 20)
         [node] = cluster.nodes
         trace, kill = recorded(node)
         cluster.start().leader()
@@ -65,7 +65,7 @@ class PowerCuts(Case):
 
     def test_a_cluster_that_loses_its_power_at_once_has_all_that_clients_were_told(self):
         for number in range(CUTS):
-            cluster = self.cluster(directory=f"{self.directory}/cut{number}", nodes=3, ring=8 << 20, journal=32 << 20)
+            cluster = self.cluster(directory=f"{self.directory}/cut{number}", nodes=3, ring=8 << 20)
             traces = {node.name: recorded(node)[0] for node in cluster.nodes}
             cluster.start().leader()
             with self.load(cluster) as load:

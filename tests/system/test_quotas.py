@@ -49,8 +49,8 @@ class Quotas(Case):
 
     def test_a_greedy_client_gets_its_quota_and_an_honest_client_is_served(self):
         quota = 50
-        cluster = self.cluster(nodes=1, tls=True, ring=64 << 20, journal=256 << 20,
-                               sections={"limits": {"connections": 4 * quota, "sessions": 1600}})
+        cluster = self.cluster(nodes=1, tls=True, ring=64 << 20,
+                               sections={"limits": {"connections": 4 * quota}, "testing": {"sessions": 1600}})
         greedy, honest = (cluster.grant(name, ["read", "write"]) for name in ("greedy", "honest"))
         node = cluster.start().settled()
         probe = self.connect(node, greedy)

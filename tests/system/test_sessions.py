@@ -26,7 +26,7 @@ def call(method, request):
 class Wire(Case):
     def test_what_a_client_of_its_own_sees(self):
         """Makes the session calls of lockstep.proto directly, and checks each answer and refusal."""
-        cluster = self.cluster(sections={"limits": {"session_expiry": "10m"}})
+        cluster = self.cluster(sections={"testing": {"session_expiry": "10m"}})
         leader = cluster.start_steady()
         stub, other = leader.client.lockstep, cluster.followers(leader)[0].client.lockstep  # `other` forwards
         opened = call(other.OpenSession, pb.OpenSessionRequest())

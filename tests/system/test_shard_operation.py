@@ -42,7 +42,7 @@ def see_problems(node, *codes):
         return {problem["code"]: problem["text"] for problem in json.loads(node.get("/status.json")[1])["problems"]}
 
     def seen():
-        raised = re.findall(r'^lockstep_problem\{code="(\w+)"\} 1$', node.get("/metrics")[1], re.MULTILINE)
+        raised = re.findall(r'^lockstep_problem\{code="(\w+)",.*\} 1$', node.get("/metrics")[1], re.MULTILINE)
         return sorted(texts := problems()) == sorted(raised) == sorted(codes) and [texts]
     node.status_now()
     return wait(seen, problems)[0]
@@ -99,9 +99,9 @@ class Problems(Case):
         see_problems(one)
         two.kill()
         shards.lockstep("propose", "runner/1 " + PASS)
-        see_problems(one, "outbox_stuck")
+        see_problems(one, "shard_stuck")
         shards.lockstep("propose", f".give {bucket_of('runner/3')} 0 2", "--entity", OPERATOR)
-        see_problems(one, "outbox_stuck", "move_stuck")
+        see_problems(one, "shard_stuck")
         found = metrics(one)
         self.assertEqual([found[f"shard_{name}"] for name in ("known_shards", "buckets", "moves", "outbox_messages")], [2, 1022, 1, 1])
         self.assertEqual((one.readyz()[0], found["cluster_works"]), (200, 1))
@@ -154,7 +154,7 @@ class Relay(Case):
     def test_with_tls_the_relay_needs_its_certificate_and_the_permission_shard(self):
         shards, one, two = two_shards(self, SecureShards)
         shards.lockstep("propose", f".give {bucket_of('runner/2')} 0 2", "--entity", OPERATOR)
-        see_problems(one, "move_stuck")
+        see_problems(one, "shard_stuck")
         self.assertEqual(len(re.findall(r"relay cannot read \S*tls/relay.pem: No such file.*'lockstep cert client relay'",
                                         one.output.read_text())), 1)
 

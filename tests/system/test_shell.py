@@ -81,7 +81,7 @@ class Completion(Terminal):
 
     def test_each_kind_of_word_is_offered(self):
         to = self.cluster(nodes=1).start().settled().client_endpoint
-        for line, wanted in [("me", "member"), ("explain disk_f", "disk_full"),
+        for line, wanted in [("me", "member"), ("explain disk_spa", "disk_space"),
                              ("member re", "remove replace"), ("help log ", "inspect verify"), ("help k", "kv"),
                              ("status --t", "--to --timeout"), ("status -o ", "json table"), ("serve --limits.r", "--limits.ring"),
                              ("serve --node ", "n1"), ("serve --config ", ""), ("log inspect ", ""), ("no such thing ", ""),

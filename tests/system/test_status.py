@@ -157,9 +157,9 @@ class FakeNode(Case):
             self.assertTrue(out.replace("\n", "").isprintable(), out)
 
     def test_alike_problems_share_their_advice(self):
-        to = self.overview(problems=[{"code": "disk_low", "text": text, "advice": advice, "since_ms": 10 ** 10 - 5000}
+        to = self.overview(problems=[{"code": "disk_space", "text": text, "advice": advice, "since_ms": 10 ** 10 - 5000}
                                      for text, advice in [("A.", "Free."), ("B.", "Free."), ("C.", "Move.")]])
-        self.assertIn("\ndisk_low, for 5 s:\n   A.\n   B.\n   Free.\n\ndisk_low, for 5 s:\n   C.\n   Move.\n", run(to, "status")[1])
+        self.assertIn("\ndisk_space, for 5 s:\n   A.\n   B.\n   Free.\n\ndisk_space, for 5 s:\n   C.\n   Move.\n", run(to, "status")[1])
 
     def test_differing_states_are_exit_7(self):
         to = self.overview(nodes=[{"name": "n1", "reachable": True, "same": False}])

@@ -122,7 +122,7 @@ class Following(TailCase):
         self.judge(cluster, load)
 
     def test_an_observer_that_was_paused_while_the_ring_went_round_goes_on_from_the_log(self):
-        cluster = self.make(nodes=1, ring=8 << 20, journal=32 << 20)
+        cluster = self.make(nodes=1, ring=8 << 20)
         node = cluster.leader()
         tail = self.tail(node, "stopped", "--from", "1")
         self.put(cluster, 10)

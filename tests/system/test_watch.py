@@ -25,7 +25,7 @@ from test_machine import FAULTY, build
 class WatchCase(Case):
     def begin(self, source=None, events="4MiB", **options):
         machine = build(source, f"{self.directory}/machine.so", "-I", settings.SOURCE) if source else "kv"
-        self.nodes = self.cluster(machine=machine, sections={"limits": {"events": events}}, **options).start()
+        self.nodes = self.cluster(machine=machine, sections={"testing": {"events": events}}, **options).start()
         self.leader = self.nodes.settled()
         self.cluster_id = self.leader.status_now().cluster_id
 
@@ -88,7 +88,7 @@ class Clients(WatchCase):
         self.assertEqual(seen, list(range(1, count + 1)))
 
     def test_position_is_gone_only_when_no_member_keeps_it(self):  # W1
-        self.nodes = self.cluster(nodes=2, sections={"limits": {"events": "1MiB"}})
+        self.nodes = self.cluster(nodes=2, sections={"testing": {"events": "1MiB"}})
         self.nodes["n1"].environment["LOCKSTEP_LIMITS_EVENTS"] = "64KiB"
         leader, clients = self.nodes.start().settled(), open_clients(self, self.nodes.endpoints())
         for command in (b"put key first", b"put large " + b"x" * 100000):

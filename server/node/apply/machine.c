@@ -317,7 +317,7 @@ static void machine_status(const struct apply *apply, struct node_status *ret)
         node_warn(ret, m->halt.memory_fault != MEMORY_FAULT_NONE ? PROBLEM_OUT_OF_MEMORY : PROBLEM_MACHINE_HALTED, "%s",
                   m->advice);
     else if (m->faults == 0 && m->child == NULL && apply->now_ns < m->retry_ns)
-        node_warn(ret, PROBLEM_MACHINE_CRASH_LOOP,
+        node_warn(ret, PROBLEM_OUT_OF_MEMORY,
                   "this node was killed three times while its machine started, so it only votes for a minute; "
                   "give it more memory, or set runner.memory");
     else if (ret->runner.parked)

@@ -105,55 +105,50 @@ const struct problem_kind problem_kinds[] = {
         },
     [PROBLEM_DISK_FULL] =
         {
-            .code = "disk_full",
+            .code = "disk_space",
             .level = LEVEL_BAD,
             .effects = PROBLEM_STOPS_LOG,
             .cell = "disk full",
-            .sentence = "NODE cannot write: its disk is full.",
             .advice = "Free some space. NODE then resumes automatically.",
-            .meaning = "A write to the journal, the log or a snapshot found no space. The node stores new commands "
-                       "only while its in-memory log (the ring) and its journal have space.",
-            .by_itself = "A leader offers leadership to the other voters. The node looks for space once a second, and "
-                         "resumes when there is some.",
-            .to_do = "Free some space, or enlarge the file system. Never delete a file in the data directory.",
         },
     [PROBLEM_DISK_STALLED] =
         {
-            .code = "disk_stalled",
+            .code = "disk_speed",
             .level = LEVEL_BAD,
             .effects = PROBLEM_STOPS_LOG,
             .cell = "disk hangs",
-            .sentence = "The disk of NODE does not complete a write.",
             .advice = "Check the kernel log for errors of that disk.",
-            .meaning = "The journal or the log has completed no write for ten election timeouts.",
-            .by_itself = "A leader hands leadership over. The node resumes when the write returns.",
-            .to_do = "Check the kernel log for errors of the disk. If the disk is broken, start the node on a new "
-                     "disk and run `lockstep member replace`.",
         },
     [PROBLEM_DISK_LOW] =
         {
-            .code = "disk_low",
+            .code = "disk_space",
             .level = LEVEL_WARN,
             .cell = "disk low",
-            .sentence = "NODE has little disk space left.",
+            .sentence = "NODE has little or no disk space left.",
             .advice = "Free some space, or move its directory.",
-            .meaning = "Less than 10 % of the disk of the data directory or of the journal is free, or less than the "
-                       "next snapshot needs.",
-            .by_itself = "The node works normally until a write finds no space. Without space for a snapshot, the log "
-                         "grows.",
-            .to_do = "Free some space. Or stop the node, move its directory to a larger disk, and start it again.",
+            .meaning = "warn: less than 10 % of the disk of the data directory or of the journal is free, or less than "
+                       "the next snapshot needs. bad: a write has found no space. The node then stores new commands "
+                       "only while its in-memory log (the ring) and its journal have space.",
+            .by_itself = "Without space for a snapshot, the log grows. A leader whose disk is full offers leadership "
+                         "to the other voters. The node looks for space once a second, and resumes when there is some.",
+            .to_do = "Free some space, or enlarge the file system. Or stop the node, and move its directory to a "
+                     "larger disk. Never delete a file in the data directory.",
         },
     [PROBLEM_DISK_SLOW] =
         {
-            .code = "disk_slow",
+            .code = "disk_speed",
             .level = LEVEL_WARN,
             .cell = "disk slow",
-            .sentence = "NODE needs more than 100 ms to flush.",
+            .sentence = "The disk of NODE is slow, or hangs.",
             .advice = "See what else uses that disk.",
-            .meaning = "For a minute, the slowest flushes (p99 of fsync) of every second have taken more than 100 ms.",
-            .by_itself = "A command waits only for the fastest majority. So clients may notice nothing until another "
-                         "voter fails.",
-            .to_do = "See what else uses the disk, or give the journal a disk of its own with journal_dir.",
+            .meaning = "warn: for a minute, the slowest flushes (p99 of fsync) of every second have taken more than "
+                       "100 ms. bad: the journal or the log has completed no write for ten election timeouts.",
+            .by_itself =
+                "A command waits only for the fastest majority, so clients may notice nothing until another voter "
+                "fails. A leader whose disk hangs hands leadership over, and resumes when the write returns.",
+            .to_do =
+                "See what else uses the disk, or give the journal a disk of its own with journal_dir. Check the kernel "
+                "log. If the disk is broken, start the node on a new disk and run `lockstep member replace`.",
         },
     [PROBLEM_DISK_CORRUPT] =
         {
@@ -230,20 +225,6 @@ const struct problem_kind problem_kinds[] = {
             .to_do = "Run `lockstep machine upgrade` with a fixed machine, or `lockstep machine skip` with the "
                      "position that `lockstep status` shows.",
         },
-    [PROBLEM_MACHINE_CRASH_LOOP] =
-        {
-            .code = "machine_crash_loop",
-            .level = LEVEL_BAD,
-            .effects = PROBLEM_STOPS_MACHINE,
-            .cell = "crash loop",
-            .sentence = "NODE was killed three times while its machine started.",
-            .advice = "Give NODE more memory, or set runner.memory.",
-            .meaning = "The node's process was killed three times before its machine had caught up. The usual cause is "
-                       "the OOM killer.",
-            .by_itself = "The node backs off for a minute, in which it only stores entries and votes. Then it restarts "
-                         "the machine.",
-            .to_do = "Give the node more memory. Or set runner.memory, so that only the machine's process is killed.",
-        },
     [PROBLEM_MACHINE_DEGRADED] =
         {
             .code = "machine_degraded",
@@ -259,14 +240,21 @@ const struct problem_kind problem_kinds[] = {
         },
     [PROBLEM_MEMORY_LOW] =
         {
-            .code = "memory_low",
+            .code = "memory",
             .level = LEVEL_WARN,
             .cell = "memory low",
-            .sentence = "The machine of NODE has used most of runner.memory.",
-            .advice = "Raise runner.memory, or make the state smaller.",
-            .meaning = "The machine's process holds more than 90 % of runner.memory.",
-            .by_itself = "At the limit the machine restarts with 25 % more. Beyond that, it is halted.",
-            .to_do = "Raise runner.memory, and restart the nodes one at a time. Or look for a leak in the machine.",
+            .sentence = "NODE has too little memory for its machine.",
+            .advice = "Give NODE more memory and raise runner.memory, or make the state and its quota smaller.",
+            .meaning = "warn: the machine holds more than 90 % of runner.memory. Or the quota is more than half of "
+                       "runner.memory or of the host's memory, although a snapshot may double the state. bad: the "
+                       "machine ran out of memory twice at the same place in the log, or the node was killed three "
+                       "times while its machine started.",
+            .by_itself = "At its limit the machine restarts with 25 % more. Beyond that, the machine is halted, and "
+                         "tries again at least once a minute. The node still stores log entries and votes, and no "
+                         "acknowledged command is lost by waiting.",
+            .to_do = "Give the host or container more memory, raise runner.memory, and restart the nodes one at a "
+                     "time. Set runner.memory if the whole node is killed. Keep the quota at a quarter of the memory. "
+                     "If the machine leaks, run `lockstep machine upgrade` with a fixed machine.",
         },
     [PROBLEM_BAD_RELEASE] =
         {
@@ -335,20 +323,6 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "A member whose own file has the new address dials both addresses alternately.",
             .to_do = "Run the `lockstep member move` that `lockstep status` shows, or correct the node's file and "
                      "restart the node.",
-        },
-    [PROBLEM_CONFIG_DRIFT] =
-        {
-            .code = "config_drift",
-            .level = LEVEL_INFO,
-            .cell = "config drift",
-            .sentence = "The configuration file of NODE differs from the cluster.",
-            .advice = "Bring the configuration files up to date before the next restart.",
-            .meaning = "The file's members or addresses differ from those in the cluster's log, or the file allows "
-                       "larger log entries "
-                       "than the ring of another member can hold.",
-            .by_itself = "The log takes precedence, so the cluster works normally.",
-            .to_do = "Give all nodes the same file, with the members that `lockstep member list` shows. The problem "
-                     "ends at the node's next start.",
         },
     [PROBLEM_CLOCK_SKEW] =
         {
@@ -453,41 +427,29 @@ const struct problem_kind problem_kinds[] = {
             .to_do = "Look for a client that opens connections or sessions and never closes them. Otherwise raise the "
                      "limit.",
         },
-    [PROBLEM_VERSION_SKEW] =
+    [PROBLEM_UPGRADE_OPEN] =
         {
-            .code = "version_skew",
+            .code = "builds",
             .level = LEVEL_INFO,
-            .cell = "version skew",
-            .sentence = "The members have run different builds for an hour.",
+            .cell = "upgrade open",
+            .sentence = "An upgrade of lockstep is not finished.",
             .advice = "Restart the nodes with the same build, one at a time.",
-            .meaning = "A rolling upgrade of lockstep was begun and not finished.",
-            .by_itself = "The builds work together, so the cluster works normally.",
-            .to_do = "Restart the remaining nodes with the new build. Wait for /readyz of each node before you stop "
-                     "the next.",
+            .meaning = "info: the members have run different builds for an hour, or the cluster still writes an older "
+                       "format level than the leader's build can. bad: the log has a format level or a type of entry "
+                       "that the node's build does not know.",
+            .by_itself = "Builds that know the format level work together. A node whose build is too old applies "
+                         "nothing from that entry on, and does not lead.",
+            .to_do =
+                "Restart the remaining nodes with the new build, and wait for /readyz of each node before you stop the "
+                "next. When no member will return to an older build, run `lockstep cluster finalize-upgrade`.",
         },
     [PROBLEM_BUILD_TOO_OLD] =
         {
-            .code = "build_too_old",
+            .code = "builds",
             .level = LEVEL_BAD,
             .effects = PROBLEM_STOPS_MACHINE,
             .cell = "build too old",
-            .sentence = "NODE runs a build that cannot read the cluster's log.",
             .advice = "Restart NODE with the newest build.",
-            .meaning = "The log has a format level or a type of entry that the node's build does not know.",
-            .by_itself = "The node applies nothing from that entry on, and does not lead.",
-            .to_do = "Restart the node with the build that the other members run.",
-        },
-    [PROBLEM_UPGRADE_NOT_FINALIZED] =
-        {
-            .code = "upgrade_not_finalized",
-            .level = LEVEL_INFO,
-            .cell = "not finalized",
-            .sentence = "The cluster writes an older format level than NODE can.",
-            .advice = "Run `lockstep cluster finalize-upgrade` when no member will return to an older build.",
-            .meaning = "The leader's build has a newer format level than the cluster.",
-            .by_itself = "The cluster works as before, and the older build can still be started.",
-            .to_do =
-                "Restart all members with the new build. To stay with it, run `lockstep cluster finalize-upgrade`.",
         },
     [PROBLEM_NEEDS_SNAPSHOT] =
         {
@@ -520,79 +482,37 @@ const struct problem_kind problem_kinds[] = {
         },
     [PROBLEM_OUT_OF_MEMORY] =
         {
-            .code = "out_of_memory",
+            .code = "memory",
             .level = LEVEL_BAD,
             .effects = PROBLEM_STOPS_MACHINE,
             .cell = "out of memory",
-            .sentence = "The machine of NODE has run out of memory.",
             .advice = "Give NODE more memory, or raise runner.memory.",
-            .meaning = "Twice at the same place in the log, the machine could not allocate memory, or its process was "
-                       "killed. The node applies nothing after that place, but it still stores log entries and votes.",
-            .by_itself = "The node tries again, at least once a minute. No acknowledged command is lost by waiting.",
-            .to_do = "Raise runner.memory, or give the host or container more memory, and restart the node. Then "
-                     "lower the quota, if the machine has one. If the machine leaks, or a command allocates without "
-                     "limit, run `lockstep machine upgrade` with a fixed machine.",
-        },
-    [PROBLEM_QUOTA_TOO_HIGH] =
-        {
-            .code = "quota_too_high",
-            .level = LEVEL_WARN,
-            .cell = "quota too high",
-            .sentence = "The memory of NODE cannot hold the state that the quota allows.",
-            .advice = "Give NODE more memory, or lower the quota with `lockstep state quota SIZE`.",
-            .command = "lockstep state usage",
-            .meaning = "The quota is more than half of runner.memory, or of the memory of the node's host or "
-                       "container. A snapshot may double the memory of the state. Timers and messages of entities may "
-                       "also make the state twice as large as the quota.",
-            .by_itself = "Nothing happens while the state is small. If it grows, the machine runs out of memory and is "
-                         "halted before the quota refuses a command.",
-            .to_do = "Raise runner.memory, or give the node more memory. Or lower the quota. A quarter of the memory "
-                     "also leaves space for snapshots and upgrades.",
         },
     [PROBLEM_QUOTA_NEAR] =
         {
-            .code = "quota_near",
+            .code = "quota",
             .level = LEVEL_WARN,
             .cell = "quota near",
-            .sentence = "The state has reached 80 % of its quota.",
+            .sentence = "The state is near its quota, or has reached it.",
             .advice = "Remove data, or raise the quota with `lockstep state quota SIZE`.",
-            .command = "lockstep state usage",
-            .meaning = "The state takes 80 % of the quota, or more. Keys and values count for the quota, and so do "
-                       "entities, jobs, dead letters and waiting messages.",
-            .by_itself = "All commands are accepted until the quota is reached.",
+            .command = "lockstep state quota",
+            .meaning = "warn: the state takes 80 % of the quota. bad: commands of clients that would make the state "
+                       "grow are refused with the code 1007. Keys and values count for the quota, and so do entities, "
+                       "jobs, dead letters and waiting messages.",
+            .by_itself = "Queries, commands that add no data, timers and the answers of workers continue. Above twice "
+                         "the quota, the timers and waiting messages of entities are held back. No data is removed, "
+                         "and no timer or message is lost.",
             .to_do = "Delete keys, or end entities and let workers finish the jobs. Or raise the quota, if every "
-                     "member has the memory.",
+                     "member has the memory. If waiting messages fill the state and form a cycle, `lockstep state "
+                     "limits --messages 100` makes them dead letters.",
         },
     [PROBLEM_QUOTA_REACHED] =
         {
-            .code = "quota_reached",
+            .code = "quota",
             .level = LEVEL_BAD,
             .cell = "quota reached",
-            .sentence = "The state has reached its quota.",
             .advice = "Remove data, or raise the quota with `lockstep state quota SIZE`.",
-            .command = "lockstep state usage",
-            .meaning = "Commands of clients that would make the state grow are refused with the code 1007. For a "
-                       "managed machine, this problem begins when the quota has refused a command, or the free space "
-                       "is less than 1 % of the quota or than an average key with its value.",
-            .by_itself =
-                "Queries, commands that add no data, timers and the answers of workers continue. No data is removed.",
-            .to_do = "Delete keys, or end entities and let workers finish the jobs. Or raise the quota, if every "
-                     "member has the memory.",
-        },
-    [PROBLEM_QUOTA_FAR_EXCEEDED] =
-        {
-            .code = "quota_far_exceeded",
-            .level = LEVEL_BAD,
-            .cell = "timers wait",
-            .sentence = "The state is more than twice as large as its quota.",
-            .advice = "Remove data, or raise the quota with `lockstep state quota SIZE`.",
-            .command = "lockstep state usage",
-            .meaning = "The timers of entities and the waiting messages are held back, and commands that would make "
-                       "the state grow are refused. Either the quota was lowered, or timers keep adding data.",
-            .by_itself = "No timer and no message is lost. They resume when the state is below twice the quota.",
-            .to_do = "Look for a timer that adds jobs or entities without limit. Remove data, or raise the quota. If "
-                     "waiting messages fill the state and form a cycle, `lockstep state limits --messages 100` makes "
-                     "them dead letters.",
+            .command = "lockstep state quota",
         },
     [PROBLEM_JOBS_FAILED] =
         {
@@ -663,32 +583,21 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "Nothing: a pause never ends by itself. The held messages count for the quota.",
             .to_do = "Make the backups, and resume. If a rejoin was interrupted, run that again.",
         },
-    [PROBLEM_OUTBOX_STUCK] =
+    [PROBLEM_SHARD_STUCK] =
         {
-            .code = "outbox_stuck",
+            .code = "shard_stuck",
             .level = LEVEL_WARN,
-            .cell = "outbox stuck",
-            .sentence = "Another shard has not confirmed this shard's messages for a long time.",
-            .advice = "Look for a shard that is down, full or fenced.",
+            .cell = "shard stuck",
+            .sentence = "Messages or buckets do not reach another shard.",
+            .advice = "Look for a shard that is down, full, paused or fenced.",
             .command = "lockstep shard list",
-            .meaning = "For 10 s, some bucket has confirmed none of the messages that wait for it. Its shard does not "
-                       "work or is above twice its quota, or the relay cannot connect.",
-            .by_itself = "The messages are kept, and are delivered in order. They count for the quota.",
-            .to_do = "Repair that shard, or raise its quota. If all shards are well, read the lines of the relay in "
-                     "this leader's log: with TLS it needs tls.relay_certificate and its permissions.",
-        },
-    [PROBLEM_MOVE_STUCK] =
-        {
-            .code = "move_stuck",
-            .level = LEVEL_WARN,
-            .cell = "move stuck",
-            .sentence = "A bucket has been moving between two shards for a long time.",
-            .advice = "Look for a shard that is down, paused or fenced.",
-            .command = "lockstep shard list",
-            .meaning = "A move has not ended within 10 s. The entities of its bucket take no command meanwhile.",
-            .by_itself = "The move ends when both shards work. No timeout decides it, so no entity has two owners.",
-            .to_do = "Repair the other shard. If it is lost, restore it and rejoin. If all shards are well, read the "
-                     "lines of the relay in the log of the giving shard's leader: with TLS it needs "
+            .meaning = "For 10 s, some bucket has confirmed none of the messages that wait for it, or a move has not "
+                       "ended. The other shard does not work or is far above its quota, or the relay cannot connect. "
+                       "The entities of a moving bucket take no command.",
+            .by_itself = "The messages are kept, count for the quota, and are delivered in order. A move ends when "
+                         "both shards work. No timeout decides a move, so no entity has two owners.",
+            .to_do = "Repair the other shard, or raise its quota. If that shard is lost, restore it and rejoin. If all "
+                     "shards are well, read the lines of the relay in the leader's log: with TLS the relay needs "
                      "tls.relay_certificate and its permissions.",
         },
     [PROBLEM_TIMERS_LATE] =
@@ -736,30 +645,27 @@ const struct problem_kind problem_kinds[] = {
         },
     [PROBLEM_SETTINGS_CHANGING] =
         {
-            .code = "settings_changing",
+            .code = "settings_differ",
             .level = LEVEL_INFO,
-            .cell = "settings change",
-            .sentence = "A changed setting has not reached all nodes yet.",
-            .advice = "Finish the rollout: give all nodes the same files.",
-            .meaning = "The nodes differ in a setting that must be equal, as they do while a change is rolled out.",
-            .by_itself = "Each node follows its own files. After three minutes the problem becomes settings_differ; "
-                         "after an hour, if the setting needs a restart.",
-            .to_do = "Copy the files to the remaining nodes. They read [access], certificate_name, the CA file and the "
-                     "revocation list by themselves. For other settings, restart the nodes one at a time.",
+            .cell = "settings differ",
+            .sentence = "The nodes' files differ from each other, or from the cluster.",
+            .advice = "Give all nodes the same files, with the present members.",
+            .meaning = "info: a changed setting has not reached all nodes yet, or a file's members, addresses or ring "
+                       "differ from those in the cluster's log. warn: nodes have differed for three minutes in a "
+                       "setting that must be equal, or for an hour if the setting needs a restart. A revoked "
+                       "certificate or permission may still work at some nodes.",
+            .by_itself = "For the members, the log takes precedence. Otherwise each node follows its own files, so the "
+                         "answer to a client depends on the node that it asks.",
+            .to_do = "Compare `lockstep config check --show` on the named nodes, and their CA files and revocation "
+                     "lists. Nodes read [access], certificate_name and those files by themselves. For other settings, "
+                     "restart the nodes one at a time.",
         },
     [PROBLEM_SETTINGS_DIFFER] =
         {
             .code = "settings_differ",
             .level = LEVEL_WARN,
             .cell = "settings differ",
-            .sentence = "The nodes differ in a setting that must be equal.",
             .advice = "Give all nodes the same files, and restart those that still differ.",
-            .meaning = "The difference has lasted longer than a rollout takes. A permission that was taken away, or a "
-                       "certificate that was revoked, may still work at some nodes.",
-            .by_itself = "Each node follows its own files, so the answer to a client depends on the node that it asks.",
-            .to_do =
-                "Compare `lockstep config show` on the named nodes, or their CA files and revocation lists. A node "
-                "whose files are right may show reload_failed, or need a restart for this setting.",
         },
     [PROBLEM_RELOAD_FAILED] =
         {

@@ -8,7 +8,7 @@
 enum problem_level { LEVEL_OK, LEVEL_INFO, LEVEL_WARN, LEVEL_BAD };
 extern const char *const problem_level_names[LEVEL_BAD + 1]; /* "ok", "info", "warn", "bad" */
 
-/* Reports carry these numbers, so a new code goes to the end. */
+/* A row for each level of a code. Reports carry these numbers, so a new row goes to the end. */
 enum problem_code {
     PROBLEM_NO_LEADER,
     PROBLEM_MEMBER_UNREACHABLE,
@@ -25,14 +25,12 @@ enum problem_code {
     PROBLEM_SNAPSHOT_INSTALL_FAILED,
     PROBLEM_MACHINE_STALLED,
     PROBLEM_MACHINE_HALTED,
-    PROBLEM_MACHINE_CRASH_LOOP,
     PROBLEM_MACHINE_DEGRADED,
     PROBLEM_BAD_RELEASE,
     PROBLEM_SKIP_IN_DOUBT,
     PROBLEM_STATE_DIVERGED,
     PROBLEM_STATES_DISAGREE,
     PROBLEM_ADDRESS_DIFFERS,
-    PROBLEM_CONFIG_DRIFT,
     PROBLEM_CLOCK_SKEW,
     PROBLEM_LOG_TIME_AHEAD,
     PROBLEM_CERTIFICATE_EXPIRING,
@@ -40,24 +38,20 @@ enum problem_code {
     PROBLEM_CRL_OUTDATED,
     PROBLEM_PEER_UNKNOWN,
     PROBLEM_CLIENT_LIMIT_NEAR,
-    PROBLEM_VERSION_SKEW,
+    PROBLEM_UPGRADE_OPEN,
     PROBLEM_BUILD_TOO_OLD,
-    PROBLEM_UPGRADE_NOT_FINALIZED,
     PROBLEM_NEEDS_SNAPSHOT,
     PROBLEM_MEMORY_LOW,
     PROBLEM_REPLAY_DIFFERS,
     PROBLEM_OUT_OF_MEMORY,
-    PROBLEM_QUOTA_TOO_HIGH,
     PROBLEM_QUOTA_NEAR,
     PROBLEM_QUOTA_REACHED,
-    PROBLEM_QUOTA_FAR_EXCEEDED,
     PROBLEM_JOBS_FAILED,
     PROBLEM_JOBS_STUCK,
     PROBLEM_MESSAGES_STUCK,
     PROBLEM_SHARD_FENCED,
     PROBLEM_SHARDS_PAUSED,
-    PROBLEM_OUTBOX_STUCK,
-    PROBLEM_MOVE_STUCK,
+    PROBLEM_SHARD_STUCK,
     PROBLEM_TIMERS_LATE,
     PROBLEM_DEAD_LETTERS,
     PROBLEM_ENTITIES_STOPPED,
@@ -77,14 +71,14 @@ enum problem_effect {
 
 /* In `sentence`, `advice` and `command`, the word NODE stands for the member's name. No text has line breaks. */
 struct problem_kind {
-    const char *code; /* "disk_full" */
+    const char *code; /* "disk_space" */
     enum problem_level level;
-    unsigned effects;     /* enum problem_effect */
-    const char *cell;     /* at most 16 bytes, for a table of nodes: "disk full" */
-    const char *sentence; /* without the facts of a case */
+    unsigned effects; /* enum problem_effect */
+    const char *cell; /* at most 16 bytes, for a table of nodes: "disk full" */
     const char *advice;
-    char command[40];                        /* "" = none */
-    const char *meaning, *by_itself, *to_do; /* the paragraphs of `lockstep explain` */
+    char command[40]; /* "" = none */
+    /* For `lockstep explain`. Only the lowest level of a code has these texts, and they cover all its levels. */
+    const char *sentence, *meaning, *by_itself, *to_do;
 };
 extern const struct problem_kind problem_kinds[PROBLEM_CODES];
 

@@ -231,7 +231,7 @@ static void alerts_build(struct health *health, unsigned peer)
     const char *own = node_view_of(health, health->options.self)->latest.health.figures.version;
     const char *other = node_view_of(health, peer)->latest.health.figures.version;
     if (strcmp(own, other) != 0)
-        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_VERSION_SKEW, ALERTS_VERSIONS_NS,
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_UPGRADE_OPEN, ALERTS_VERSIONS_NS,
                      "this node runs %s, and %s runs %s", own, alerts_name(health, peer), other);
 }
 
@@ -387,17 +387,13 @@ static bool alerts_is_above(const struct health *health, enum problem_code code,
 static void alerts_quota(struct health *health, const struct application_totals *totals)
 {
     const struct text_bytes used = text_about_bytes(totals->bytes), quota = text_about_bytes(totals->quota_bytes);
-    if (!totals->is_managed &&
-        alerts_is_above(health, PROBLEM_QUOTA_FAR_EXCEEDED, totals->bytes / 2, totals->quota_bytes))
-        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_QUOTA_FAR_EXCEEDED, 0,
-                     "The state uses %s, and its quota is %s. Above twice the quota, timers and messages wait, and "
-                     "commands that add data are refused",
-                     used.text, quota.text);
-    else if (alerts_is_above(health, PROBLEM_QUOTA_REACHED, totals->bytes + totals->margin_bytes, totals->quota_bytes))
+    const char *effect = totals->is_managed ? "Commands whose data does not fit are refused"
+                         : totals->bytes / 2 > totals->quota_bytes
+                             ? "Above twice the quota, timers and messages wait, and commands that add data are refused"
+                             : "Above the quota, commands that add data are refused";
+    if (alerts_is_above(health, PROBLEM_QUOTA_REACHED, totals->bytes + totals->margin_bytes, totals->quota_bytes))
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_QUOTA_REACHED, 0, "The state uses %s, and its quota is %s. %s",
-                     used.text, quota.text,
-                     totals->is_managed ? "Commands whose data does not fit are refused"
-                                        : "Above the quota, commands that add data are refused");
+                     used.text, quota.text, effect);
     else if (alerts_is_above(health, PROBLEM_QUOTA_NEAR, totals->bytes,
                              totals->quota_bytes - totals->quota_bytes / 5 - 1))
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_QUOTA_NEAR, 0, "The state uses %s, and its quota is %s",
@@ -415,13 +411,15 @@ static void alerts_shard(struct health *health, const struct overview_applicatio
                      "The shards are paused, and %s for other shards",
                      alerts_amount(shard->outbox_messages, "message waits", "messages wait").text);
     if (shard->mode != SHARD_SERVING) return;
+    char facts[OVERVIEW_TEXT_BYTES] = "";
     if (application->outbox.is_stuck)
-        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_OUTBOX_STUCK, 0, "%s for other shards, some for %s",
-                     alerts_amount(shard->outbox_messages, "message waits", "messages wait").text,
-                     text_about_duration(application->outbox.age_ms).text);
+        text_append(facts, sizeof facts, "%s for other shards, some for %s",
+                    alerts_amount(shard->outbox_messages, "message waits", "messages wait").text,
+                    text_about_duration(application->outbox.age_ms).text);
     if (application->move.is_stuck)
-        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_MOVE_STUCK, 0, "A bucket has been moving for %s",
-                     text_about_duration(application->move.age_ms).text);
+        text_append(facts, sizeof facts, "%sA bucket has been moving for %s", facts[0] != 0 ? ". " : "",
+                    text_about_duration(application->move.age_ms).text);
+    if (facts[0] != 0) alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_SHARD_STUCK, 0, "%s", facts);
 }
 
 static void alerts_application(struct health *health, const struct overview_application *application)

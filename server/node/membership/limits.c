@@ -88,7 +88,7 @@ static void limits_status(const struct membership *membership, struct node_statu
 {
     char why[TRANSPORT_REASON_BYTES_MAX];
     if (node_is_operational(membership) && membership_limits_why(membership, why))
-        node_warn(ret, PROBLEM_CONFIG_DRIFT, "%s", why);
+        node_warn(ret, PROBLEM_SETTINGS_CHANGING, "%s", why);
 }
 
 const struct membership_module node_limits_module = {NODE_STATE(limits), .status = limits_status};

@@ -850,13 +850,13 @@ static void warn_of_differences(const struct replication *replication, struct no
         }
         while (k < replication->listed_count && strcmp(replication->peers->listed[k].name, m->name) != 0) k++;
         if (k == replication->listed_count)
-            node_warn(ret, PROBLEM_CONFIG_DRIFT, "member %.63s is not in the configuration file", m->name);
+            node_warn(ret, PROBLEM_SETTINGS_CHANGING, "member %.63s is not in the configuration file", m->name);
         else if (strcmp(replication->peers->listed[k].peer, m->peer) != 0)
-            node_warn(ret, PROBLEM_CONFIG_DRIFT,
+            node_warn(ret, PROBLEM_SETTINGS_CHANGING,
                       "the file says that %.63s has peer address %.80s, the cluster says %.80s", m->name,
                       replication->peers->listed[k].peer, m->peer);
         else if (strcmp(replication->peers->listed[k].client, m->client) != 0)
-            node_warn(ret, PROBLEM_CONFIG_DRIFT,
+            node_warn(ret, PROBLEM_SETTINGS_CHANGING,
                       "the file says that %.63s has client address %.80s, the cluster says %.80s", m->name,
                       replication->peers->listed[k].client, m->client);
     }
@@ -864,7 +864,7 @@ static void warn_of_differences(const struct replication *replication, struct no
         uint32_t i = 0;
         while (i < known->member_count && strcmp(known->members[i].name, replication->peers->listed[k].name) != 0) i++;
         if (i == known->member_count)
-            node_warn(ret, PROBLEM_CONFIG_DRIFT,
+            node_warn(ret, PROBLEM_SETTINGS_CHANGING,
                       "%.63s is in the configuration file, but is not a member of the cluster",
                       replication->peers->listed[k].name);
     }

@@ -328,7 +328,7 @@ static void upgrade_status(const struct requests *requests, struct node_status *
     if (!node_is_operational(requests)) return;
     if (node_format_level(&requests->replication) < requests->options.format_level_max &&
         raft_is_leader(requests->raft))
-        node_warn(ret, PROBLEM_UPGRADE_NOT_FINALIZED,
+        node_warn(ret, PROBLEM_UPGRADE_OPEN,
                   "the cluster writes format level %u; when all members will stay on this build, run `lockstep cluster "
                   "finalize-upgrade`",
                   node_format_level(&requests->replication));

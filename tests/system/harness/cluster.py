@@ -20,7 +20,7 @@ from harness.waiting import Stillness, until
 
 # With these timeouts the leader stays even if the host stalls for seconds. A new cluster still elects n1 at once.
 STEADY_SECONDS = 8 if settings.SLOW else 3
-STEADY = {"raft": {"election_timeout": f"{STEADY_SECONDS}s", "heartbeat": "60ms"}}
+STEADY = {"raft": {"election_timeout": f"{STEADY_SECONDS}s"}, "testing": {"heartbeat": "60ms"}}
 # A node survives a fault of its machine, and only logs this line.
 MACHINE_FAULT = re.compile(rb"^.* node: machine .* failed(?: at command \d+)?: .*$", re.MULTILINE)
 
@@ -175,7 +175,7 @@ class Node:
         """Read the log of the stopped node."""
         assert not self.running()
         output = self.cluster.directory / f"{self.name}.dump"
-        code, _, errors = process.run([settings.DUMP_LOG, self.data, self.name, output, self.cluster.ring, self.cluster.journal],
+        code, _, errors = process.run([settings.DUMP_LOG, self.data, self.name, output, self.cluster.ring, 4 * self.cluster.ring],
                                       seconds=settings.timeout(60))
         assert code == 0, f"dump_log of {self.name}: exit {code}: {errors}"
         return parse_dump(output.read_bytes())
@@ -211,9 +211,8 @@ class Cluster:
     network: a harness.network.Network that gives every node a separate address.
     tls: require TLS on both ports; the harness connects as self.identity."""
 
-    def __init__(self, directory, nodes=3, machine="kv", name="system", sections=None, network=None, ring=16 << 20,
-                 journal=64 << 20, tls=False):
-        self.ring, self.journal = ring, journal
+    def __init__(self, directory, nodes=3, machine="kv", name="system", sections=None, network=None, ring=16 << 20, tls=False):
+        self.ring = ring
         self.directory = pathlib.Path(directory)
         self.directory.mkdir(parents=True, exist_ok=True)
         self.name, self.machine = name, machine
@@ -225,10 +224,11 @@ class Cluster:
         else:
             self.nodes = [Node(self, n, network.address(n), network.prefix(n), (7401, 7501)) for n in names]
         self.sections = {
-            "raft": {"bootstrap_wait": "0s", **({"election_timeout": "1000ms", "heartbeat": "200ms"} if settings.SLOW else {})},
-            "limits": {"ring": f"{self.ring}B", "events": "8MiB"},
+            "raft": {"bootstrap_wait": "0s", **({"election_timeout": "1000ms"} if settings.SLOW else {})},
+            "limits": {"ring": f"{self.ring}B"},
+            "testing": {"map": "16GiB"},
             # judge() needs whole logs; test_snapshot.py turns compaction on.
-            "storage": {"journal": f"{self.journal}B", "map": "16GiB", "snapshot_after": "1TiB", "snapshot_work": "24h"},
+            "storage": {"snapshot_after": "1TiB", "snapshot_work": "24h"},
         }
         if settings.SHARED_MEMORY:
             self.sections["transport"] = {"shared_memory": settings.SHARED_MEMORY}

@@ -101,11 +101,11 @@ TEST(map_without_address_space_says_what_to_lower)
     const struct kv *kv = conformance_kv_begin(directory);
     ck_assert_int_eq(kv->open(kv->context, directory, KV_CREATE, MORE_THAN_THERE_IS, 2, &map, why, sizeof why),
                      LOCKSTEP_ENOMEM);
-    ck_assert_ptr_nonnull(strstr(why, "lower storage.map"));
+    ck_assert_ptr_nonnull(strstr(why, "ulimit -v"));
     ck_assert_int_eq(kv->open(kv->context, directory, KV_CREATE, 1 << 20, 2, &map, why, sizeof why), 0);
     kv->close(map);
     ck_assert_int_eq(kv->open(kv->context, directory, KV_WRITE, MORE_THAN_THERE_IS, 2, &map, why, sizeof why),
                      LOCKSTEP_ENOMEM);
-    ck_assert_ptr_nonnull(strstr(why, "lower storage.map"));
+    ck_assert_ptr_nonnull(strstr(why, "ulimit -v"));
     conformance_kv_end();
 }

@@ -256,8 +256,8 @@ TEST(digests_follow_the_meaning_of_the_files) /* O10 */
         {NODE "certificate_name = 'CN:n1'\n" TLS_OF("n1") ROWS_AB, 1 << EQUAL_NODE_NAMES},
         {NODE "[limits]\nclient_quota = 25\n", 1 << EQUAL_TLS_PEERS | 1 << EQUAL_TLS_CLIENTS},
         {SECURED "clients = 'accept'\n" ROWS_AB, 1 << EQUAL_TLS_CLIENTS},
-        {SECURED ROWS_AB "[raft]\nelection_timeout = '1s'\nheartbeat = '1ms'\n[runner]\non_fault = 'stop'\n"
-                         "stuck_after = '1h'\n[limits]\ncommand = '1KiB'\ngrpc_message = '8MiB'\nclient_quota = 1\n",
+        {SECURED ROWS_AB "[raft]\nelection_timeout = '1s'\n[runner]\non_fault = 'stop'\n"
+                         "stuck_after = '1h'\n[limits]\ncommand = '1KiB'\nclient_quota = 1\n",
          (1 << EQUAL_SETTINGS) - (1 << EQUAL_ELECTION_TIMEOUT)},
     };
     ck_assert(starts(SECURED ROWS_AB));

@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/resource.h>
 #include <unistd.h>
 
 #include "base/formats.h"
@@ -100,16 +101,28 @@ TEST(each_node_reads_its_own_table_of_the_same_file)
     ck_assert_str_eq(options.node.members[0].peer, "127.0.0.1:7501");
 }
 
+TEST(a_large_command_gets_a_large_entry_and_a_small_address_space_a_small_map)
+{
+    struct rlimit before;
+    ck_assert_int_eq(getrlimit(RLIMIT_AS, &before), 0);
+    ck_assert_int_eq(setrlimit(RLIMIT_AS, &(struct rlimit){(rlim_t)4 << 40, before.rlim_max}), 0);
+    int rc = read_text(HEAD NODES "[limits]\ncommand = \"3MiB\"\n");
+    ck_assert_int_eq(setrlimit(RLIMIT_AS, &before), 0);
+    ck_assert_msg(rc == 0, "%s", why);
+    ck_assert_uint_gt(options.node.entry_bytes_max, 3 << 20);
+    ck_assert_uint_gt(options.grpc_message_bytes_max, options.node.entry_bytes_max);
+    ck_assert_uint_eq(options.node.map_bytes, (uint64_t)512 << 30);
+}
+
 TEST(all_keys_are_read)
 {
     ck_assert_msg(
         read_text(
             HEAD
-            "durability = \"fsync\"\n" NODES
-            "[raft]\nelection_timeout = \"1s\"\nheartbeat = \"200ms\"\nlease_reads = true\n"
-            "[limits]\ncommand = \"64KiB\"\nentry = \"128KiB\"\ngrpc_message = \"256KiB\"\n"
-            "ring = \"8MiB\"\nappend_inflight = \"1MiB\"\nconnections = 50\nsessions = 7\nsession_expiry = \"5s\"\n"
-            "[storage]\nmap = \"16GiB\"\njournal = \"32MiB\"\njournal_dir = \"fast\"\nsnapshot_after = \"8KiB\"\n"
+            "durability = \"fsync\"\n" NODES "[raft]\nelection_timeout = \"1s\"\nlease_reads = true\n"
+            "[limits]\ncommand = \"64KiB\"\n"
+            "ring = \"8MiB\"\nconnections = 50\n[testing]\nmap = \"16GiB\"\nsessions = 7\nsession_expiry = \"5s\"\n"
+            "[storage]\njournal_dir = \"fast\"\nsnapshot_after = \"8KiB\"\n"
             "snapshot_age = \"1h\"\n"
             "[runner]\ncall_timeout = \"2s\"\nmemory = \"5GiB\"\non_fault = \"stop\"\n"
             "[transport]\nshared_memory = \"off\"\nspin = \"20us\"\n") == 0,
@@ -118,10 +131,11 @@ TEST(all_keys_are_read)
     ck_assert_uint_eq(options.node.heartbeat_ns, 200000000);
     ck_assert(options.node.lease_reads);
     ck_assert_uint_eq(options.node.command_bytes_max, 64 << 10);
-    ck_assert_uint_eq(options.node.entry_bytes_max, 128 << 10);
-    ck_assert_uint_eq(options.grpc_message_bytes_max, 256 << 10);
+    ck_assert_uint_eq(options.node.entry_bytes_max, 2 << 20);
+    ck_assert_uint_eq(options.grpc_message_bytes_max, 4 << 20);
     ck_assert_uint_eq(options.node.ring_bytes, 8 << 20);
-    ck_assert_uint_eq(options.node.append_inflight_bytes_max, 1 << 20);
+    ck_assert_uint_eq(options.node.append_inflight_bytes_max, 2 << 20);
+    ck_assert_uint_eq(options.node.events_bytes, 4 << 20);
     ck_assert_uint_eq(options.connections_max, 50);
     ck_assert_uint_eq(options.node.sessions.sessions_max, 7);
     ck_assert_uint_eq(options.node.sessions.expiry_ns, UINT64_C(5000000000));
@@ -212,7 +226,7 @@ TEST(unknown_keys_and_tables_are_named_with_the_nearest)
     static const struct error errors[] = {
         {HEAD NODES "[limits]\nrnig = \"8MiB\"\n", ":14:1", "[limits] has no key \"rnig\"; did you mean \"ring\"?"},
         {HEAD NODES "[raft]\nx = 1\n", ":14:1",
-         "[raft] has no key \"x\"; choose one of: election_timeout, heartbeat, lease_reads, bootstrap_wait, "
+         "[raft] has no key \"x\"; choose one of: election_timeout, lease_reads, bootstrap_wait, "
          "trusted_peers"},
         {HEAD NODES "[limit]\n", ":13:2", "there is no table [limit]; did you mean \"limits\"?"},
         {HEAD "durabilty = \"fsync\"\n" NODES, ":3:1",
@@ -238,9 +252,10 @@ TEST(wrong_values_are_named_with_what_to_write)
         {HEAD NODES "[limits]\nconnections = 0\n", ":14:15", "limits.connections is 0; it can be 1 to 1000000"},
         {HEAD NODES "[limits]\nconnections = -1\n", ":14:15",
          "limits.connections is \"-1\"; write a whole number, such as 10000"},
-        {HEAD NODES "[raft]\nheartbeat = \"fast\"\n", ":14:13",
-         "raft.heartbeat is \"fast\"; write a whole number with ns, us, ms, s, m, h or d, such as \"300ms\""},
-        {HEAD NODES "[raft]\nheartbeat = \"1us\"\n", ":14:13", "raft.heartbeat is 1us; it can be 1ms to 30s"},
+        {HEAD NODES "[raft]\nelection_timeout = \"fast\"\n", ":14:20",
+         "raft.election_timeout is \"fast\"; write a whole number with ns, us, ms, s, m, h or d, such as \"300ms\""},
+        {HEAD NODES "[raft]\nelection_timeout = \"1us\"\n", ":14:20",
+         "raft.election_timeout is 1us; it can be 10ms to 60s"},
         {HEAD "durability = \"fast\"\n" NODES, ":3:14", "durability is \"fast\"; write \"fsync\" or \"os\""},
         {HEAD NODES "[transport]\nshared_memory = \"on\"\n", ":14:17",
          "transport.shared_memory is \"on\"; write \"auto\" or \"off\""},
@@ -248,7 +263,6 @@ TEST(wrong_values_are_named_with_what_to_write)
          "transport.shared_memory is a boolean; write a string"},
         {HEAD NODES "[transport]\nspin = \"2ms\"\n", ":14:8", "transport.spin is 2ms; it can be 0s to 1ms"},
         {HEAD NODES "[runner]\nmemory = \"1MiB\"\n", ":14:10", "runner.memory is 1MiB; it can be 16MiB to 64TiB"},
-        {HEAD NODES "[limits]\nevents = \"3MiB\"\n", ":14:10", "limits.events 3MiB is not a power of two; use 2MiB"},
         {HEAD NODES "[runner]\non_fault = \"go\"\n", ":14:12", "runner.on_fault is \"go\"; write \"stop\" or \"skip\""},
         {"cluster = \"a b\"\nmachine = \"kv\"\n" NODES, ":1:11",
          "cluster is \"a b\"; use 1 to 63 letters, digits, '_', '-' and '.', beginning with a letter, a digit or '_'"},
@@ -291,19 +305,9 @@ TEST(missing_things_are_named)
 TEST(values_that_do_not_go_together_are_named)
 {
     static const struct error errors[] = {
-        {HEAD NODES "[raft]\nheartbeat = \"300ms\"\n", ":14:13",
-         "raft.heartbeat 300ms is not below raft.election_timeout 300ms; a fifth of it is typical"},
-        {HEAD NODES "[raft]\nelection_timeout = \"50ms\"\n", ":14:20",
-         "raft.heartbeat 60ms is not below raft.election_timeout 50ms; a fifth of it is typical"},
-        {HEAD NODES "[limits]\ncommand = \"2MiB\"\n", ":14:11",
-         "limits.command 2MiB does not fit into limits.entry 2MiB with its headers; command < entry"},
-        {HEAD NODES "[limits]\nentry = \"4MiB\"\n", ":14:9",
-         "limits.entry 4MiB is not below limits.grpc_message 4MiB; command < entry < grpc_message"},
         {HEAD NODES "[limits]\nring = \"48MiB\"\n", ":14:8", "limits.ring 48MiB is not a power of two; use 32MiB"},
-        {HEAD NODES "[limits]\nring = \"8MiB\"\nentry = \"3MiB\"\n", ":14:8",
-         "limits.entry 3MiB is more than a quarter of limits.ring 8MiB; make the ring larger"},
-        {HEAD NODES "[limits]\nring = \"128MiB\"\n", ":14:8",
-         "storage.journal 256MiB is less than four times limits.ring 128MiB; make it at least 512MiB"},
+        {HEAD NODES "[limits]\nring = \"8MiB\"\ncommand = \"3MiB\"\n", ":14:8",
+         "limits.command 3MiB is not below a quarter of limits.ring 8MiB; make the ring larger"},
         {HEAD NODES "[node.n3]\nclient = \"127.0.0.1:7403\"\npeer = \"127.0.0.1:7501\"\ndata = \"n3\"\n", ":15:8",
          "127.0.0.1:7501 is the peer address of node n1 too; give each its own"},
         {HEAD "[node.n1]\nclient = \"h:1\"\npeer = \"h:1\"\ndata = \"n1\"\n", ":5:8",
@@ -344,15 +348,15 @@ TEST(environment_and_flags_are_named_as_the_place)
     ck_assert_int_eq(read_text(HEAD NODES), LOCKSTEP_EINVAL);
     ck_assert_ptr_eq(strstr(why, "LOCKSTEP_LIMITS_RING: limits.ring is \"12\"; write"), why);
     unsetenv("LOCKSTEP_LIMITS_RING");
-    const struct server_override unknown = {"limits.rings", "8MiB"}, wrong = {"raft.heartbeat", "1h"};
+    const struct server_override unknown = {"limits.rings", "8MiB"}, wrong = {"raft.election_timeout", "1h"};
     ck_assert_int_eq(read_with(HEAD NODES, "n1", &unknown, 1), LOCKSTEP_EINVAL);
     ck_assert_str_eq(why, "--limits.rings: there is no such setting; did you mean \"limits.ring\"?");
     ck_assert_int_eq(read_with(HEAD NODES, "n1", &wrong, 1), LOCKSTEP_EINVAL);
-    ck_assert_str_eq(why, "--raft.heartbeat: raft.heartbeat is 1h; it can be 1ms to 30s");
-    const struct server_override together = {"raft.heartbeat", "1s"};
-    ck_assert_int_eq(read_with(HEAD NODES, "n1", &together, 1), LOCKSTEP_EINVAL);
-    ck_assert_str_eq(why, "--raft.heartbeat: raft.heartbeat 1s is not below raft.election_timeout 300ms; a fifth of it "
-                          "is typical");
+    ck_assert_str_eq(why, "--raft.election_timeout: raft.election_timeout is 1h; it can be 10ms to 60s");
+    const struct server_override together[] = {{"limits.ring", "8MiB"}, {"limits.command", "3MiB"}};
+    ck_assert_int_eq(read_with(HEAD NODES, "n1", together, 2), LOCKSTEP_EINVAL);
+    ck_assert_str_eq(
+        why, "--limits.ring: limits.command 3MiB is not below a quarter of limits.ring 8MiB; make the ring larger");
 }
 
 TEST(a_setting_like_no_other_is_answered_by_all_there_are)

@@ -138,7 +138,7 @@ static void set_up(void)
             "cluster = \"test\"\nmachine = \"kv\"\n"
             "[node.n1]\nclient = \"127.0.0.1:%d\"\npeer = \"127.0.0.1:%d\"\ndata = \"n1\"\n"
             "[raft]\nbootstrap_wait = \"0s\"\n"
-            "[limits]\nring = \"8MiB\"\n[storage]\njournal = \"32MiB\"\nmap = \"16GiB\"\n",
+            "[limits]\nring = \"8MiB\"\n[testing]\nmap = \"16GiB\"\n",
             unit_free_port(), unit_free_port());
     fclose(file);
     int rc = server_options_read(path, "n1", NULL, 0, &options, why);

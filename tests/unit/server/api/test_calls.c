@@ -178,7 +178,7 @@ static const struct {
     const char *words, *outcome;
 } key_answers[] = {
     {{.error = LOCKSTEP_EINVAL, .code = SESSIONS_CODE_KEY}, GRPC_INVALID_ARGUMENT, "another request", "not-appended"},
-    {{.error = LOCKSTEP_EFULL, .code = SESSIONS_CODE_KEY}, GRPC_RESOURCE_EXHAUSTED, "limits.keys", "not-appended"},
+    {{.error = LOCKSTEP_EFULL, .code = SESSIONS_CODE_KEY}, GRPC_RESOURCE_EXHAUSTED, "idempotency keys", "not-appended"},
     {{.error = LOCKSTEP_EREPLIED}, GRPC_ALREADY_EXISTS, "was applied, once", ""},
     {{.error = LOCKSTEP_EREPLIED, .code = GRPC_NOT_FOUND}, GRPC_NOT_FOUND, "no longer kept", "refused"},
 };

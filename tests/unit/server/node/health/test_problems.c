@@ -312,7 +312,7 @@ static void two_builds(bool on)
     set_host(follower, (struct node_host){.version = "0.1.0"});
     cluster_run(cluster, 2 * SECOND);
     sleep_through(59 * MINUTE);
-    ck_assert_ptr_null(shown(other, PROBLEM_VERSION_SKEW));
+    ck_assert_ptr_null(shown(other, PROBLEM_UPGRADE_OPEN));
     sleep_through(MINUTE);
 }
 
@@ -494,7 +494,7 @@ static void messages_unconfirmed(bool on)
     figures_publish();
     if (on) sleep_through(5 * SECOND);
     figures_publish();
-    if (on) ck_assert_ptr_null(shown(other, PROBLEM_OUTBOX_STUCK));
+    if (on) ck_assert_ptr_null(shown(other, PROBLEM_SHARD_STUCK));
 }
 
 static void bucket_not_taken(bool on)
@@ -528,74 +528,75 @@ static void entity_faulted(bool on)
 
 /* The words are a part of "TEXT|ADVICE|COMMAND" at the node `other`; F and O stand for `follower` and `other`. */
 static const struct {
+    enum problem_code code;
     void (*set)(bool on);
     enum problem_level cluster_level;
     unsigned may_fail;
     const char *words;
-} cases[PROBLEM_CODES] = {
-    [PROBLEM_NO_LEADER] = {set_isolated, LEVEL_BAD, 0, "Commands are refused: "},
-    [PROBLEM_MEMBER_UNREACHABLE] = {stopped, LEVEL_WARN, 0, "|systemctl status lockstep@nF"},
-    [PROBLEM_NETWORK_PARTITION] = {partition_one_way, LEVEL_WARN, 0, "nF receives nothing from nO.|"},
-    [PROBLEM_NOT_BOOTSTRAPPED] = {started_alone, LEVEL_INFO, 0, "nO: no cluster yet"},
-    [PROBLEM_NOT_ADMITTED] = {emptied, LEVEL_WARN, 0, "|lockstep member replace nF"},
-    [PROBLEM_REPAIRING] = {corrupt_at_start, LEVEL_WARN, 0, "nF neither votes nor leads"},
-    [PROBLEM_DISK_FULL] = {log_full, LEVEL_WARN, 0, "nF: the disk is full"},
-    [PROBLEM_DISK_STALLED] = {flush_hangs, LEVEL_WARN, 0, "does not complete a write.|Until it does nF neither"},
-    [PROBLEM_DISK_LOW] = {little_space, LEVEL_WARN, 1, "nF has 1.2 GiB of disk left"},
-    [PROBLEM_DISK_SLOW] = {flush_slow, LEVEL_WARN, 1, "nF needs 140 ms to flush.|See what else"},
-    [PROBLEM_DISK_CORRUPT] = {corrupt_while_running, LEVEL_WARN, 1, "cannot be read from the disk of nF"},
-    [PROBLEM_APPLY_LAG_HIGH] = {leader_far_ahead, LEVEL_WARN, 1, "is 2 s behind: it lacks log entries that the leader"},
-    [PROBLEM_SNAPSHOT_INSTALL_FAILED] = {cannot_restore, LEVEL_WARN, 0, "nF cannot take the leader's snapshot"},
-    [PROBLEM_MACHINE_STALLED] = {machine_loops, LEVEL_WARN, 1, "does not return from apply() at command 2.|nF still"},
-    [PROBLEM_MACHINE_HALTED] = {command_crashes, LEVEL_BAD, 0, "|lockstep machine skip 2"},
-    [PROBLEM_MACHINE_CRASH_LOOP] = {killed_thrice, LEVEL_WARN, 1, "nF was killed three times"},
-    [PROBLEM_MACHINE_DEGRADED] = {hash_crashes, LEVEL_WARN, 1, "nF: the machine has failed twice in hash()"},
-    [PROBLEM_MEMORY_LOW] = {little_memory, LEVEL_WARN, 1, "the machine uses 930 MiB, and runner.memory is 1"},
-    [PROBLEM_BAD_RELEASE] = {release_crashes, LEVEL_WARN, 1, ".|lockstep machine upgrade "},
-    [PROBLEM_SKIP_IN_DOUBT] = {command_crashes_unheard, LEVEL_BAD, 0, "does not decide by itself"},
-    [PROBLEM_STATE_DIVERGED] = {one_differs, LEVEL_WARN, 1, "nF"},
-    [PROBLEM_STATES_DISAGREE] = {all_differ, LEVEL_WARN, 1, "no majority agrees.|Check that"},
-    [PROBLEM_ADDRESS_DIFFERS] = {moved, LEVEL_WARN, 0, "|lockstep member move nF --client nF:1 --peer "},
-    [PROBLEM_CONFIG_DRIFT] = {moved_with_old_files, LEVEL_OK, 1, "the file says that nF has peer address"},
-    [PROBLEM_CLOCK_SKEW] = {clock_late, LEVEL_WARN, 1, " behind the majority's clocks.|Set the clock"},
-    [PROBLEM_LOG_TIME_AHEAD] = {clocks_set_back, LEVEL_WARN, 1, "or rewind log time.|lockstep time rewind"},
-    [PROBLEM_CERTIFICATE_EXPIRING] = {certificate_old, LEVEL_WARN, 1, "nF's certificate expires.|"},
-    [PROBLEM_TLS_OPTIONAL] = {plain_text, LEVEL_OK, 1, "nF: clients need no TLS.|Require it.|"},
-    [PROBLEM_CRL_OUTDATED] = {crl_old, LEVEL_WARN, 1, "nF's revocation list is outdated.|"},
-    [PROBLEM_PEER_UNKNOWN] = {peer_claims, LEVEL_BAD, 0, "refuses n9, which its log and file lack"},
-    [PROBLEM_CLIENT_LIMIT_NEAR] = {many_clients, LEVEL_WARN, 1,
-                                   "nF has 9,412 of 10,000 connections.|See which clients hold the most, or raise the "
-                                   "limit.|lockstep status --clients --to nF:1"},
-    [PROBLEM_VERSION_SKEW] = {two_builds, LEVEL_OK, 1, "nO runs 0.2.0, and nF runs 0.1.0."},
-    [PROBLEM_BUILD_TOO_OLD] = {old_build, LEVEL_WARN, 1, "nF runs a build that cannot read format level"},
-    [PROBLEM_UPGRADE_NOT_FINALIZED] = {next_level, LEVEL_OK, 1, "run `lockstep cluster finalize-upgrade`"},
-    [PROBLEM_NEEDS_SNAPSHOT] = {far_behind, LEVEL_OK, 0, "nF stores no commands until it has the leader's snapshot"},
-    [PROBLEM_REPLAY_DIFFERS] = {replay_changes, LEVEL_WARN, 1, "again, and got other answers or another state.|Make"},
-    [PROBLEM_OUT_OF_MEMORY] = {memory_full, LEVEL_BAD, 0, "has run out of memory at command 2, and tries again.|"},
-    [PROBLEM_QUOTA_TOO_HIGH] = {quota_above_memory, LEVEL_WARN, 1,
-                                "nF has 199 MiB of memory, and the state may grow to twice"},
-    [PROBLEM_QUOTA_NEAR] = {state_large, LEVEL_WARN, 1, "The state uses 80 MiB, and its quota is 100 MiB.|Remove data"},
-    [PROBLEM_QUOTA_REACHED] = {state_full, LEVEL_WARN, 1, "`lockstep state quota SIZE`.|lockstep state usage"},
-    [PROBLEM_QUOTA_FAR_EXCEEDED] = {state_doubled, LEVEL_WARN, 1, "timers and messages wait"},
-    [PROBLEM_JOBS_FAILED] = {jobs_given_up, LEVEL_WARN, 1,
-                             "Queue payments has 5,000 failed jobs, and 2 in other queues.|Fix"},
-    [PROBLEM_JOBS_STUCK] = {no_worker, LEVEL_WARN, 1,
-                            "payments --exec PROGRAM`, or see why the jobs do not finish.|lockstep jobs payments"},
-    [PROBLEM_MESSAGES_STUCK] = {messages_left_waiting, LEVEL_WARN, 1, "3,904 messages wait, the oldest for 5 min.|"},
-    [PROBLEM_SHARD_FENCED] = {shard_restored, LEVEL_WARN, 1, "serve again.|lockstep shard rejoin"},
-    [PROBLEM_SHARDS_PAUSED] = {shards_held, LEVEL_WARN, 1,
-                               "The shards are paused, and 1,200 messages wait for other shards.|"},
-    [PROBLEM_OUTBOX_STUCK] = {messages_unconfirmed, LEVEL_WARN, 1, "1 message waits for other shards"},
-    [PROBLEM_MOVE_STUCK] = {bucket_not_taken, LEVEL_WARN, 1, "A bucket has been moving for 1"},
-    [PROBLEM_TIMERS_LATE] = {timers_overdue, LEVEL_WARN, 1, "Timers fire 5 min late.|"},
-    [PROBLEM_DEAD_LETTERS] = {messages_undelivered, LEVEL_WARN, 1, "or drop it.|lockstep dead-letters"},
-    [PROBLEM_ENTITIES_STOPPED] = {entity_faulted, LEVEL_WARN, 1, ".restart or .end.|lockstep list order --stopped"},
-    [PROBLEM_SETTINGS_CHANGING] = {rollout_runs, LEVEL_OK, 1, "The nodes differ in runner.on_fault (n"},
-    [PROBLEM_SETTINGS_DIFFER] = {file_forgotten, LEVEL_WARN, 1, "The nodes still differ in [access] (n"},
-    [PROBLEM_RELOAD_FAILED] = {file_mistyped, LEVEL_WARN, 1,
-                               "nF keeps its previous permissions: a.toml:3:1: no such key.|Leave"},
-    [PROBLEM_BACKUP_STALLED] = {backup_silent, LEVEL_WARN, 1, "continuous backup has stored nothing for 5 min.|Check"},
-    [PROBLEM_UNKNOWN] = {new_build, LEVEL_WARN, 1, "nF has 9,412 of 10,000 connections.|Ask nF itself"},
+} cases[] = {
+    {PROBLEM_NO_LEADER, set_isolated, LEVEL_BAD, 0, "Commands are refused: "},
+    {PROBLEM_MEMBER_UNREACHABLE, stopped, LEVEL_WARN, 0, "|systemctl status lockstep@nF"},
+    {PROBLEM_NETWORK_PARTITION, partition_one_way, LEVEL_WARN, 0, "nF receives nothing from nO.|"},
+    {PROBLEM_NOT_BOOTSTRAPPED, started_alone, LEVEL_INFO, 0, "nO: no cluster yet"},
+    {PROBLEM_NOT_ADMITTED, emptied, LEVEL_WARN, 0, "|lockstep member replace nF"},
+    {PROBLEM_REPAIRING, corrupt_at_start, LEVEL_WARN, 0, "nF neither votes nor leads"},
+    {PROBLEM_DISK_FULL, log_full, LEVEL_WARN, 0, "nF: the disk is full"},
+    {PROBLEM_DISK_STALLED, flush_hangs, LEVEL_WARN, 0, "does not complete a write.|Until it does nF neither"},
+    {PROBLEM_DISK_LOW, little_space, LEVEL_WARN, 1, "nF has 1.2 GiB of disk left"},
+    {PROBLEM_DISK_SLOW, flush_slow, LEVEL_WARN, 1, "nF needs 140 ms to flush.|See what else"},
+    {PROBLEM_DISK_CORRUPT, corrupt_while_running, LEVEL_WARN, 1, "cannot be read from the disk of nF"},
+    {PROBLEM_APPLY_LAG_HIGH, leader_far_ahead, LEVEL_WARN, 1, "is 2 s behind: it lacks log entries that the leader"},
+    {PROBLEM_SNAPSHOT_INSTALL_FAILED, cannot_restore, LEVEL_WARN, 0, "nF cannot take the leader's snapshot"},
+    {PROBLEM_MACHINE_STALLED, machine_loops, LEVEL_WARN, 1, "does not return from apply() at command 2.|nF still"},
+    {PROBLEM_MACHINE_HALTED, command_crashes, LEVEL_BAD, 0, "|lockstep machine skip 2"},
+    {PROBLEM_OUT_OF_MEMORY, killed_thrice, LEVEL_WARN, 1, "nF was killed three times"},
+    {PROBLEM_MACHINE_DEGRADED, hash_crashes, LEVEL_WARN, 1, "nF: the machine has failed twice in hash()"},
+    {PROBLEM_MEMORY_LOW, little_memory, LEVEL_WARN, 1, "the machine uses 930 MiB, and runner.memory is 1"},
+    {PROBLEM_BAD_RELEASE, release_crashes, LEVEL_WARN, 1, ".|lockstep machine upgrade "},
+    {PROBLEM_SKIP_IN_DOUBT, command_crashes_unheard, LEVEL_BAD, 0, "does not decide by itself"},
+    {PROBLEM_STATE_DIVERGED, one_differs, LEVEL_WARN, 1, "nF"},
+    {PROBLEM_STATES_DISAGREE, all_differ, LEVEL_WARN, 1, "no majority agrees.|Check that"},
+    {PROBLEM_ADDRESS_DIFFERS, moved, LEVEL_WARN, 0, "|lockstep member move nF --client nF:1 --peer "},
+    {PROBLEM_SETTINGS_CHANGING, moved_with_old_files, LEVEL_OK, 1, "the file says that nF has peer address"},
+    {PROBLEM_CLOCK_SKEW, clock_late, LEVEL_WARN, 1, " behind the majority's clocks.|Set the clock"},
+    {PROBLEM_LOG_TIME_AHEAD, clocks_set_back, LEVEL_WARN, 1, "or rewind log time.|lockstep time rewind"},
+    {PROBLEM_CERTIFICATE_EXPIRING, certificate_old, LEVEL_WARN, 1, "nF's certificate expires.|"},
+    {PROBLEM_TLS_OPTIONAL, plain_text, LEVEL_OK, 1, "nF: clients need no TLS.|Require it.|"},
+    {PROBLEM_CRL_OUTDATED, crl_old, LEVEL_WARN, 1, "nF's revocation list is outdated.|"},
+    {PROBLEM_PEER_UNKNOWN, peer_claims, LEVEL_BAD, 0, "refuses n9, which its log and file lack"},
+    {PROBLEM_CLIENT_LIMIT_NEAR, many_clients, LEVEL_WARN, 1,
+     "nF has 9,412 of 10,000 connections.|See which clients hold the most, or raise the "
+     "limit.|lockstep status --clients --to nF:1"},
+    {PROBLEM_UPGRADE_OPEN, two_builds, LEVEL_OK, 1, "nO runs 0.2.0, and nF runs 0.1.0."},
+    {PROBLEM_BUILD_TOO_OLD, old_build, LEVEL_WARN, 1, "nF runs a build that cannot read format level"},
+    {PROBLEM_UPGRADE_OPEN, next_level, LEVEL_OK, 1, "run `lockstep cluster finalize-upgrade`"},
+    {PROBLEM_NEEDS_SNAPSHOT, far_behind, LEVEL_OK, 0, "nF stores no commands until it has the leader's snapshot"},
+    {PROBLEM_REPLAY_DIFFERS, replay_changes, LEVEL_WARN, 1, "again, and got other answers or another state.|Make"},
+    {PROBLEM_OUT_OF_MEMORY, memory_full, LEVEL_BAD, 0, "has run out of memory at command 2, and tries again.|"},
+    {PROBLEM_MEMORY_LOW, quota_above_memory, LEVEL_WARN, 1,
+     "nF has 199 MiB of memory, and the state may grow to twice"},
+    {PROBLEM_QUOTA_NEAR, state_large, LEVEL_WARN, 1, "The state uses 80 MiB, and its quota is 100 MiB.|Remove data"},
+    {PROBLEM_QUOTA_REACHED, state_full, LEVEL_WARN, 1, "`lockstep state quota SIZE`.|lockstep state usage"},
+    {PROBLEM_QUOTA_REACHED, state_doubled, LEVEL_WARN, 1, "timers and messages wait"},
+    {PROBLEM_JOBS_FAILED, jobs_given_up, LEVEL_WARN, 1,
+     "Queue payments has 5,000 failed jobs, and 2 in other queues.|Fix"},
+    {PROBLEM_JOBS_STUCK, no_worker, LEVEL_WARN, 1,
+     "payments --exec PROGRAM`, or see why the jobs do not finish.|lockstep jobs payments"},
+    {PROBLEM_MESSAGES_STUCK, messages_left_waiting, LEVEL_WARN, 1, "3,904 messages wait, the oldest for 5 min.|"},
+    {PROBLEM_SHARD_FENCED, shard_restored, LEVEL_WARN, 1, "serve again.|lockstep shard rejoin"},
+    {PROBLEM_SHARDS_PAUSED, shards_held, LEVEL_WARN, 1,
+     "The shards are paused, and 1,200 messages wait for other shards.|"},
+    {PROBLEM_SHARD_STUCK, messages_unconfirmed, LEVEL_WARN, 1, "1 message waits for other shards"},
+    {PROBLEM_SHARD_STUCK, bucket_not_taken, LEVEL_WARN, 1, "A bucket has been moving for 1"},
+    {PROBLEM_TIMERS_LATE, timers_overdue, LEVEL_WARN, 1, "Timers fire 5 min late.|"},
+    {PROBLEM_DEAD_LETTERS, messages_undelivered, LEVEL_WARN, 1, "or drop it.|lockstep dead-letters"},
+    {PROBLEM_ENTITIES_STOPPED, entity_faulted, LEVEL_WARN, 1, ".restart or .end.|lockstep list order --stopped"},
+    {PROBLEM_SETTINGS_CHANGING, rollout_runs, LEVEL_OK, 1, "The nodes differ in runner.on_fault (n"},
+    {PROBLEM_SETTINGS_DIFFER, file_forgotten, LEVEL_WARN, 1, "The nodes still differ in [access] (n"},
+    {PROBLEM_RELOAD_FAILED, file_mistyped, LEVEL_WARN, 1,
+     "nF keeps its previous permissions: a.toml:3:1: no such key.|Leave"},
+    {PROBLEM_BACKUP_STALLED, backup_silent, LEVEL_WARN, 1, "continuous backup has stored nothing for 5 min.|Check"},
+    {PROBLEM_UNKNOWN, new_build, LEVEL_WARN, 1, "nF has 9,412 of 10,000 connections.|Ask nF itself"},
 };
 
 static void expect_said(const struct overview_problem *problem, const char *pattern)
@@ -611,24 +612,34 @@ static void expect_said(const struct overview_problem *problem, const char *patt
 
 TEST_FIXTURE(NULL, finish);
 
-TEST_LOOP(every_problem_is_shown_and_ends, 0, PROBLEM_CODES)
+TEST_LOOP(every_problem_has_a_case_and_one_explanation, 0, PROBLEM_CODES)
 {
-    enum problem_code code = (enum problem_code)_i;
-    const struct problem_kind *kind = &problem_kinds[code];
-    ck_assert_msg(kind->code != NULL && cases[code].set != NULL, "problem %d needs a row and a case", _i);
-    ck_assert(strlen(kind->cell) <= 16 && kind->meaning[0] != 0 && kind->by_itself[0] != 0 && kind->to_do[0] != 0);
+    const struct problem_kind *kind = &problem_kinds[_i];
+    unsigned case_count = 0, explanations = 0;
+    for (int i = 0; i < ROWS(cases); i++) case_count += (int)cases[i].code == _i;
+    ck_assert_msg(kind->code != NULL && case_count > 0, "problem %d needs a row and a case", _i);
+    ck_assert_uint_le(strlen(kind->cell), 16);
+    for (const struct problem_kind *level = problem_kinds; level < problem_kinds + PROBLEM_CODES; level++)
+        explanations += strcmp(level->code, kind->code) == 0 && level->sentence != NULL && level->meaning != NULL &&
+                        level->by_itself != NULL && level->to_do != NULL;
+    ck_assert_uint_eq(explanations, 1);
+}
+
+TEST_LOOP(every_problem_is_shown_and_ends, 0, ROWS(cases))
+{
+    enum problem_code code = cases[_i].code;
     begin_with((struct cluster_options){.stops_on_fault = code == PROBLEM_MACHINE_HALTED,
                                         .snapshot_look_ns = code == PROBLEM_DISK_CORRUPT ? SECOND : 0});
     ck_assert_uint_eq(view(other)->problem_count, 0);
 
-    cases[code].set(true);
-    run_until(shown(other, code) != NULL && view(other)->level == cases[code].cluster_level &&
-                  view(other)->may_fail == cases[code].may_fail,
+    cases[_i].set(true);
+    run_until(shown(other, code) != NULL && view(other)->level == cases[_i].cluster_level &&
+                  view(other)->may_fail == cases[_i].may_fail,
               10 * SECOND);
-    expect_said(shown(other, code), cases[code].words);
-    if (cases[code].cluster_level == LEVEL_BAD) ck_assert(!status_of(cluster, other).ready);
+    expect_said(shown(other, code), cases[_i].words);
+    if (cases[_i].cluster_level == LEVEL_BAD) ck_assert(!status_of(cluster, other).ready);
 
-    cases[code].set(false);
+    cases[_i].set(false);
     for (unsigned i = 0; i < node_count; i++)
         run_until(shown(i, code) == NULL && view(i)->level == LEVEL_OK && view(i)->may_fail == 1 &&
                       status_of(cluster, i).ready,
