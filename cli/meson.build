@@ -2,12 +2,19 @@
 subdir('kit')
 subdir('shards')
 
+output_pb = custom_target(input: 'output.proto', output: ['output.pb-c.h', 'output.pb-c.c'],
+  command: [protoc, '--plugin=' + protoc_gen_c.full_path(), '--proto_path=@CURRENT_SOURCE_DIR@',
+    '--proto_path=' + dep_protobuf_c.get_variable('includedir'), '--c_out=@OUTDIR@', '@INPUT@'])
+output_headers = [output_pb[0], custom_target(input: ['output_types.sed', 'output.proto'], output: 'output_types.h',
+  command: ['sed', '-nEf', '@INPUT@'], capture: true)]
+lib_output_pb = static_library('output_pb', output_pb, dependencies: dep_protobuf_c, c_args: '-w')
+
 # All but main.c is a library, so that the tests can link it.
 lib_cli = static_library('cli',
   'common/admin.c', 'common/arguments.c', 'common/entity_text.c', 'common/explain.c', 'shards/group_client.c',
   'common/output.c', 'common/prose.c',
   'local/bench.c', 'local/generator.c', 'local/local.c', 'local/local_cluster.c',
-  kit_sources,
+  kit_sources, output_headers,
   'client/follow.c', 'client/propose.c', 'client/query.c', 'client/tail.c', 'client/watch.c',
   'entities/ask.c', 'entities/dead_letters.c', 'entities/entity_client.c', 'entities/jobs.c', 'entities/list.c',
   'entities/schema.c', 'entities/state.c', 'entities/work.c', 'entities/work_program.c',
@@ -15,13 +22,14 @@ lib_cli = static_library('cli',
   'cluster/status_application.c', 'cluster/support.c',
   'shards/shard.c', 'shards/shard_list.c', 'shards/shard_relay.c',
   'node/cert.c', 'node/config.c', 'node/serve.c',
-  'data/backup.c', 'data/backup_client.c', 'data/backup_continuous.c', 'data/backup_replay.c', 'data/import_etcd.c', 'data/log.c',
-  'data/offline.c', 'data/recover.c', 'data/recover_online.c', 'data/snapshot.c',
+  'data/backup.c', 'data/backup_client.c', 'data/backup_continuous.c', 'data/backup_replay.c', 'data/import_etcd.c', 'data/inspect.c',
+  'data/offline.c', 'data/recover.c', 'data/recover_online.c',
   'help/complete.c', 'help/help.c', 'help/manual.c',
   c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
   dependencies: [dep_server, dep_client, dep_shards], include_directories: inc)
 cli_sources = files('main.c')
-dep_cli = declare_dependency(include_directories: inc, link_with: lib_cli, dependencies: [dep_server, dep_client, dep_shards])
+dep_cli = declare_dependency(include_directories: inc, link_with: [lib_cli, lib_output_pb], sources: output_headers,
+  dependencies: [dep_server, dep_client, dep_shards])
 
 install_data('completion/lockstep.bash', rename: 'lockstep', install_dir: get_option('datadir') / 'bash-completion/completions')
 install_data('completion/lockstep.zsh', rename: '_lockstep', install_dir: get_option('datadir') / 'zsh/vendor-completions')

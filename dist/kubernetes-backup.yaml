@@ -1,7 +1,7 @@
 # A continuous backup of the cluster in kubernetes-tls.yaml. Name your image below, and `kubectl apply -f` this file.
 # For the cluster in kubernetes.yaml, remove the volume `tls`, its mount, and the three variables that name its files.
 # Give the claim a storage class that does not fail together with the nodes' volumes.
-#   kubectl exec deploy/lockstep-backup -- lockstep backup list /backup/demo
+#   kubectl exec deploy/lockstep-backup -- lockstep backup verify --list /backup/demo
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

@@ -7,10 +7,16 @@
 
 #include <protobuf-c/protobuf-c.h>
 
-#include "base/buffer.h"
+#include "base/json.h"
 
-/* Append the message as one line. Its fields must be strings, bools, uint32, uint64 or such messages, single or
- * repeated. An absent message is null. Returns false if the buffer is full. */
-bool json_write_message(struct buffer *to, const ProtobufCMessage *message);
+enum { JSON_BRIEF_TEXT_BYTES = 640, JSON_BRIEF_HEX_BYTES = 32 };
+
+/* Write a message as an object. A fixed64 is an id (json_id), bytes are as in json_bytes(), and an enum is its name. An
+ * absent message, text or bytes is null. A message named Json stands for the JSON text in its only field. */
+void json_message(struct json *json, const char *key, const ProtobufCMessage *message);
+/* The same for a log line: texts are cut after JSON_BRIEF_TEXT_BYTES, and lists are left out. Bytes are in hex, or only
+ * their count is written if there are more than JSON_BRIEF_HEX_BYTES. */
+void json_brief_message(struct json *json, const char *key, const ProtobufCMessage *message);
+void json_brief_text(struct json *json, const char *key, const char *text);
 
 #endif

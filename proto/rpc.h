@@ -41,8 +41,8 @@ enum { PERMISSIONS_ALL = 2 * PERMISSION_SHARD - 1 };
     X(RPC_QUERY, method_query, "/lockstep.v1.Lockstep/Query", PERMISSION_READ | PERMISSION_WRITE,                      \
       RPC_FORWARDED | RPC_IDEMPOTENT)                                                                                  \
     X(RPC_WATCH, method_watch, "/lockstep.v1.Lockstep/Watch", PERMISSION_READ | PERMISSION_TAIL, RPC_STREAMING)        \
-    X(RPC_LOCATE, method_locate, "/lockstep.v1.Lockstep/Locate", PERMISSION_READ | PERMISSION_WRITE | PERMISSION_TAIL, \
-      RPC_IDEMPOTENT)                                                                                                  \
+    X(RPC_LOCATE, method_locate, "/lockstep.v1.Lockstep/Locate",                                                       \
+      PERMISSION_READ | PERMISSION_WRITE | PERMISSION_TAIL | PERMISSION_MONITOR, RPC_IDEMPOTENT)                       \
     X(RPC_OPEN_SESSION, method_open_session, "/lockstep.v1.Lockstep/OpenSession", PERMISSION_WRITE,                    \
       RPC_FORWARDED | RPC_IDEMPOTENT)                                                                                  \
     X(RPC_KEEP_ALIVE, method_keep_alive, "/lockstep.v1.Lockstep/KeepAlive", PERMISSION_WRITE,                          \
@@ -50,7 +50,6 @@ enum { PERMISSIONS_ALL = 2 * PERMISSION_SHARD - 1 };
     X(RPC_CLOSE_SESSION, method_close_session, "/lockstep.v1.Lockstep/CloseSession", PERMISSION_WRITE,                 \
       RPC_FORWARDED | RPC_IDEMPOTENT)                                                                                  \
     X(RPC_OUTCOME, method_outcome, "/lockstep.v1.Lockstep/Outcome", PERMISSION_READ, RPC_FORWARDED | RPC_IDEMPOTENT)   \
-    X(RPC_STATUS, method_status, "/lockstep.v1.Admin/Status", PERMISSION_MONITOR, RPC_IDEMPOTENT)                      \
     X(RPC_OVERVIEW, method_overview, "/lockstep.v1.Admin/Overview", PERMISSION_MONITOR, RPC_IDEMPOTENT)                \
     X(RPC_TRANSFER, method_transfer, "/lockstep.v1.Admin/TransferLeader", PERMISSION_OPERATE, RPC_AT_MOST_ONCE)        \
     X(RPC_REWIND_TIME, method_rewind_time, "/lockstep.v1.Admin/RewindTime", PERMISSION_OPERATE, RPC_IDEMPOTENT)        \

@@ -58,7 +58,7 @@ static const struct {
 };
 
 /* A row of the table below. The row is all that a setting needs besides its field in struct server_options: the key in
- * the file, the flag, the variable, the check, `config show`, completion and the manual come from the row. */
+ * the file, the flag, the variable, the check, `config check --show`, completion and the manual come from the row. */
 struct setting {
     const char *key; /* TABLE.KEY, or KEY before the first table */
     enum kind kind;

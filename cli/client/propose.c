@@ -29,26 +29,21 @@ static void propose_print_json(const struct lockstep_result *result, uint64_t li
 {
     static const char *const fates[] = {"", "applied", "not-appended", "unknown", "skipped"};
     static const char *const levels[] = {"unspecified", "fsync", "os"};
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    if (line > 0) json_number(&json, "line", line);
-    json_text(&json, "outcome", fates[result->fate]);
+    Output__Proposed *output =
+        OUTPUT(Proposed, .line = line, .outcome = fates[result->fate], .position = result->position,
+               .endpoint = result->endpoint, .exit = cli_exit_of(result));
     if (result->error == 0 || result->code == LOCKSTEP_PENDING) {
-        json_signed(&json, "code", result->code);
-        json_bytes(&json, "reply", result->reply, result->reply_bytes);
-        json_number(&json, "index", result->index);
-        json_number(&json, "position", result->position);
-        json_id(&json, "cluster_id", result->cluster_id);
-        json_text(&json, "durability", levels[result->durability]);
+        output->code = result->code;
+        output->reply = output_bytes(result->reply, result->reply_bytes);
+        output->index = result->index;
+        output->cluster_id = result->cluster_id;
+        output->durability = levels[result->durability];
     }
     if (result->error != 0) {
-        json_text(&json, "error", cli_error_name(result->error));
-        json_text(&json, "text", result->text);
-        if (result->fate == LOCKSTEP_SKIPPED) json_number(&json, "position", result->position);
+        output->error = cli_error_name(result->error);
+        output->text = result->text;
     }
-    json_text(&json, "endpoint", result->endpoint);
-    if (result->error != 0 || line == 0) json_number(&json, "exit", (uint64_t)cli_exit_of(result));
-    json_end(&json);
+    output_print(output);
 }
 
 static void print_reply(const struct cli *cli, const struct lockstep_result *result)

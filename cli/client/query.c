@@ -37,15 +37,9 @@ static void query_ended(void *context, const struct lockstep_result *result)
         return;
     }
     if (cli->json) {
-        struct json json = json_to(stdout);
-        json_object(&json, NULL);
-        json_signed(&json, "code", result->code);
-        json_bytes(&json, "reply", result->reply, result->reply_bytes);
-        json_number(&json, "index", result->index);
-        json_id(&json, "cluster_id", result->cluster_id);
-        json_text(&json, "endpoint", result->endpoint);
-        json_signed(&json, "exit", run->exit_code);
-        json_end(&json);
+        output_print(OUTPUT(Queried, .code = result->code, .reply = output_bytes(result->reply, result->reply_bytes),
+                            .index = result->index, .cluster_id = result->cluster_id, .endpoint = result->endpoint,
+                            .exit = run->exit_code));
         return;
     }
     if (result->code != 0) {

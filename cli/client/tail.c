@@ -35,27 +35,16 @@ static const char *tail_effect_name(enum lockstep_effect effect)
 static void tail_show_json(uint64_t cluster_id, const struct lockstep_tail_record *record,
                            const struct lockstep_watched_command *result)
 {
-    struct json json = json_to(stdout);
-    const uint8_t *payload = record->payload;
-    uint32_t bytes = record->payload_bytes;
-    json_object(&json, NULL);
-    json_number(&json, "position", record->position);
-    json_id(&json, "cluster_id", cluster_id);
-    json_number(&json, "index", record->index);
-    json_number(&json, "term", record->term);
-    json_number(&json, "time_ns", record->time_ns);
-    json_text(&json, "kind", show_command_kind(record->kind));
-    json_id(&json, "session", record->session);
-    json_number(&json, "seq", record->seq);
-    show_command_target(&json, record->entity, &payload, &bytes);
-    if (record->client[0] != 0) json_text(&json, "client", record->client);
-    json_bytes(&json, "payload", payload, bytes);
+    Output__Command *command =
+        OUTPUT(Command, .position = record->position, .cluster_id = cluster_id, .index = record->index,
+               .term = record->term, .time_ns = record->time_ns, .kind = show_command_kind(record->kind),
+               .session = record->session, .seq = record->seq, .client = record->client);
     if (result != NULL) {
-        json_text(&json, "effect", tail_effect_name(result->effect));
-        json_signed(&json, "code", result->code);
-        if (result->reply != NULL) json_bytes(&json, "reply", result->reply, result->reply_bytes);
+        command->effect = tail_effect_name(result->effect);
+        command->code = result->code;
+        if (result->reply != NULL) command->reply = output_bytes(result->reply, result->reply_bytes);
     }
-    json_end(&json);
+    output_print(output_command(command, record->entity, record->payload, record->payload_bytes));
 }
 
 static void tail_show_result(const struct lockstep_watched_command *result)
@@ -78,7 +67,7 @@ static void tail_show_text(const struct lockstep_tail_record *record, const stru
     bool has_key = session_is_key(record->session);
     if (record->session != 0) printf(" %s=%016" PRIx64, has_key ? "key" : "session", record->session);
     if (record->seq != 0 && !has_key) printf(" seq=%" PRIu64, record->seq);
-    show_command_target(NULL, record->entity, &payload, &bytes);
+    show_command_target(record->entity, &payload, &bytes);
     printf(" bytes=%" PRIu32, bytes);
     if (bytes > 0) fputs("  ", stdout);
     follow_print_bytes(payload, bytes);

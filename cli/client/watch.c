@@ -79,17 +79,13 @@ static void watching_show_text(const struct lockstep_event *event, const struct 
 
 static void watching_show_json(const struct lockstep_event *event, const struct entity_line *entity)
 {
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    if (event != NULL) {
-        json_number(&json, "position", event->at.position);
-        json_number(&json, "number", event->at.number);
-        json_id(&json, "cluster_id", event->at.cluster_id);
-        json_bytes(&json, "name", event->name, event->name_bytes);
-        json_bytes(&json, "data", event->data, event->data_bytes);
-    }
-    if (entity != NULL) entity_line_json(&json, entity);
-    json_end(&json);
+    Output__Event *output =
+        event == NULL ? OUTPUT(Event, .position = 0)
+                      : OUTPUT(Event, .position = event->at.position, .number = event->at.number,
+                               .cluster_id = event->at.cluster_id, .name = output_bytes(event->name, event->name_bytes),
+                               .data = output_bytes(event->data, event->data_bytes));
+    if (entity != NULL) output->entity = output_entity(entity);
+    output_print(output);
 }
 
 /* event   NULL = the entity comes from a query

@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "base/text.h"
+#include "cli/cluster/machine_show.h"
 #include "cli/common/admin.h"
 #include "cli/kit/check.h"
 #include "cli/common/output.h"
@@ -22,7 +23,7 @@
 #define MS_NS        UINT64_C(1000000)
 
 enum { CHUNK_BYTES = 32 << 10, ASK_AGAIN_MS = 25, PROGRESS_MS = 1000, FOLLOWER_MS = 1000, LAST_ANSWER_SECONDS = 3 };
-enum { FOLLOW = 0, CONFIRM = 0, CONFIGURED = 1 }; /* places in the commands' tables of flags */
+enum { FOLLOW = 0, CONFIRM = 0, CONFIGURED = 1, LIST = 1 }; /* places in the commands' tables of flags */
 
 struct action {
     const struct cli *cli;
@@ -127,16 +128,12 @@ static void action_begin_attempt(struct action *a)
 /* Print a line of the result that is not the last line. */
 static void action_print_step(const struct action *a, const char *step, const char *text)
 {
-    struct json json = json_to(stdout);
     if (!a->cli->json) {
         puts(text);
         fflush(stdout);
         return;
     }
-    json_object(&json, NULL);
-    json_text(&json, "step", step);
-    json_text(&json, "text", text);
-    json_end(&json);
+    output_print(OUTPUT(MachineStep, .step = step, .text = text));
 }
 
 static int action_confirm(struct action *a)
@@ -209,22 +206,10 @@ static void action_print_result(const struct action *a)
         puts(text);
         return;
     }
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    json_text(&json, "step", "done");
-    json_text(&json, "text", text);
-    if (a->plugin.file.bytes != NULL) {
-        json_text(&json, "version", a->plugin.version);
-        json_text(&json, "sha256", id.text);
-    }
-    if (a->map != NULL) json_text(&json, "map", a->map);
-    if (a->request.action == ACTION(TRY)) {
-        json_text(&json, "node", a->node->node);
-        json_number(&json, "commands", r->commands);
-        json_number(&json, "differences", r->differences);
-    }
-    json_signed(&json, "exit", EXIT_OK);
-    json_end(&json);
+    bool has_file = a->plugin.file.bytes != NULL, is_try = a->request.action == ACTION(TRY);
+    output_print(OUTPUT(MachineStep, .step = "done", .text = text, .version = has_file ? a->plugin.version : NULL,
+                        .sha256 = has_file ? id.text : NULL, .map = a->map, .node = is_try ? a->node->node : NULL,
+                        .commands = r->commands, .differences = r->differences));
 }
 
 static Lockstep__V1__DescribeMachineResponse *action_describe(const struct cli *cli, struct lockstep_client *client,
@@ -425,6 +410,10 @@ static int machine_store_run(struct cli *cli)
 static int machine_skip_run(struct cli *cli)
 {
     uint64_t position;
+    if ((cli->values[LIST] != NULL) == (cli->word_count > 0))
+        return cli_fail(cli, EXIT_USAGE, cli->command->name, "'lockstep status' says where a machine is halted",
+                        "give either a POSITION or --list");
+    if (cli->values[LIST] != NULL) return machine_show_skipped(cli);
     if (!text_parse_u64(cli->words[0], &position) || position == 0)
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "'lockstep status' says where a machine is halted",
                         "'%.60s' is not a position", cli->words[0]);
@@ -441,8 +430,9 @@ static const struct cli_flag try_flags[] = {
     {NULL, NULL, NULL},
 };
 
-static const struct cli_flag confirm_flags[] = {
+static const struct cli_flag skip_flags[] = {
     [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, instead of typing it when a confirmation is needed"},
+    [LIST] = {"list", NULL, "skip nothing; show the last 64 skipped commands, newest first, with the reasons"},
     {NULL, NULL, NULL},
 };
 
@@ -521,10 +511,9 @@ const struct command command_machine_store = {
 
 const struct command command_machine_skip = {
     .name = "machine skip",
-    .words = "POSITION",
-    .words_min = 1,
+    .words = "[POSITION]",
     .words_max = 1,
-    .text = "skip the command that has halted the machine",
+    .text = "skip the command that has halted the machine, or list skips",
     .details = "The leader skips a faulty command by itself if no client can have seen its result. Otherwise the "
                "machine halts, and 'lockstep status' names the position. Skipping may then invalidate a reply that a "
                "client has seen, so this command says why and asks for the cluster's name. One confirmation also "
@@ -532,7 +521,7 @@ const struct command command_machine_skip = {
                "Better, if possible: upgrade to a fixed version.\n" DETAILS_LEADER,
     .talks = true,
     .timeout = "no limit while the cluster answers",
-    .flags = confirm_flags,
+    .flags = skip_flags,
     .run = machine_skip_run,
 };
 

@@ -1,10 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* machine_show.c - `lockstep machine versions` and `machine skipped`: two views of DescribeMachine. */
+/* machine_show.c - `lockstep machine versions` and `machine skip --list`: two views of DescribeMachine. */
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "cli/cluster/status.h"
+#include "cli/cluster/machine_show.h"
+
+#include "cli/common/admin.h"
+#include "cli/common/output.h"
 
 static int machine_show(const struct cli *cli, admin_print *print)
 {
@@ -40,14 +43,10 @@ static void versions_print_one(const char *label, const char *machine, const Loc
            version->runtime[0] != 0 ? ", runtime " : "", version->runtime);
 }
 
-static void versions_print(const struct cli *cli, const void *response)
+static void versions_print(const void *response)
 {
     const Lockstep__V1__DescribeMachineResponse *d = response;
     if (d->n_stored > 1) qsort(d->stored, d->n_stored, sizeof *d->stored, sha256_compare);
-    if (cli->json) {
-        (void)status_print_json(cli, &d->base);
-        return;
-    }
     versions_print_one("active", d->machine, d->active);
     printf("%12sfrom position %" PRIu64 " on; format level %" PRIu32 "\n", "", d->active_from != 0 ? d->active_from : 1,
            d->format_level);
@@ -60,42 +59,21 @@ static void versions_print(const struct cli *cli, const void *response)
     versions_print_members(d);
 }
 
-static void skipped_print(const struct cli *cli, const void *response)
+static void skipped_print(const void *response)
 {
     const Lockstep__V1__DescribeMachineResponse *d = response;
-    if (!cli->json) {
-        for (size_t i = 0; i < d->n_skipped; i++) {
-            printf("position %" PRIu64, d->skipped[i]->position);
-            if (d->skipped[i]->last_position > d->skipped[i]->position)
-                printf(", and the same bytes up to position %" PRIu64, d->skipped[i]->last_position);
-            if (d->skipped[i]->method[0] != 0) printf(", a call of %s", d->skipped[i]->method);
-            printf(": %s\n", d->skipped[i]->reason);
-        }
-        printf("%s %s skipped since the cluster was bootstrapped\n", show_count(d->skipped_total),
-               d->skipped_total == 1 ? "command was" : "commands were");
-        if (d->n_skipped > 0)
-            printf("to see a command's bytes:\n  lockstep tail --from %" PRIu64 " --count 1 --cluster-id %016" PRIx64
-                   "\n",
-                   d->skipped[0]->position, d->cluster_id);
-        return;
-    }
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    json_number(&json, "count", d->skipped_total);
-    json_array(&json, "skipped");
     for (size_t i = 0; i < d->n_skipped; i++) {
-        json_object(&json, NULL);
-        json_number(&json, "position", d->skipped[i]->position);
-        json_number(&json, "last_position", d->skipped[i]->last_position);
-        json_id(&json, "session", d->skipped[i]->session);
-        json_number(&json, "seq", d->skipped[i]->seq);
-        if (d->skipped[i]->method[0] != 0) json_text(&json, "method", d->skipped[i]->method);
-        json_text(&json, "reason", d->skipped[i]->reason);
-        json_end(&json);
+        printf("position %" PRIu64, d->skipped[i]->position);
+        if (d->skipped[i]->last_position > d->skipped[i]->position)
+            printf(", and the same bytes up to position %" PRIu64, d->skipped[i]->last_position);
+        if (d->skipped[i]->method[0] != 0) printf(", a call of %s", d->skipped[i]->method);
+        printf(": %s\n", d->skipped[i]->reason);
     }
-    json_end(&json);
-    json_signed(&json, "exit", EXIT_OK);
-    json_end(&json);
+    printf("%s %s skipped since the cluster was bootstrapped\n", show_count(d->skipped_total),
+           d->skipped_total == 1 ? "command was" : "commands were");
+    if (d->n_skipped > 0)
+        printf("to see a command's bytes:\n  lockstep tail --from %" PRIu64 " --count 1 --cluster-id %016" PRIx64 "\n",
+               d->skipped[0]->position, d->cluster_id);
 }
 
 static int machine_versions_run(struct cli *cli)
@@ -103,7 +81,7 @@ static int machine_versions_run(struct cli *cli)
     return machine_show(cli, versions_print);
 }
 
-static int machine_skipped_run(struct cli *cli)
+int machine_show_skipped(const struct cli *cli)
 {
     return machine_show(cli, skipped_print);
 }
@@ -117,15 +95,4 @@ const struct command command_machine_versions = {
                "file changes nothing until 'lockstep machine upgrade --configured'.\n",
     .talks = true,
     .run = machine_versions_run,
-};
-
-const struct command command_machine_skipped = {
-    .name = "machine skipped",
-    .words = "",
-    .text = "list the commands that were skipped after a machine fault",
-    .details =
-        "Shows the last 64, newest first, each with its position and the reason. While the log holds a command,\n"
-        "'lockstep tail --from' shows its bytes; on a stopped node, 'lockstep log inspect DIR --commands' does.\n",
-    .talks = true,
-    .run = machine_skipped_run,
 };

@@ -8,8 +8,9 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "cli/common/cli.h"
+#include "cli/common/admin.h"
 #include "cli/common/output.h"
+#include "clients/c/call.h"
 
 enum { DEADLINE_MS = 60000, LOOK_MS = 300 };
 
@@ -25,13 +26,7 @@ struct member_run {
 static void member_tell(const struct member_run *run, const char *text, uint64_t index)
 {
     if (run->cli->json) {
-        struct json json = json_to(stdout);
-        json_object(&json, NULL);
-        json_text(&json, "member", run->change.name);
-        json_text(&json, "text", text);
-        json_number(&json, "configuration", index);
-        json_signed(&json, "exit", EXIT_OK);
-        json_end(&json);
+        output_print(OUTPUT(MemberChanged, .member = run->change.name, .text = text, .configuration = index));
         return;
     }
     printf("%s: %s\n", run->change.name, text);
@@ -67,12 +62,17 @@ static void member_change_ended(void *context, const struct lockstep_result *res
 
 /* --- progress --- */
 
-static void progress_came(void *context, const struct lockstep_result *result, const struct lockstep_status *status)
+static void progress_came(void *context, const struct lockstep_result *result)
 {
     struct member_run *run = context;
-    if (result->error != 0 || run->done || status->change[0] == 0 || strcmp(status->change, run->shown) == 0) return;
-    snprintf(run->shown, sizeof run->shown, "%s", status->change);
-    fprintf(stderr, "%s\n", run->shown);
+    if (result->error != 0 || run->done) return;
+    Lockstep__V1__OverviewResponse *overview = admin_unpack(&lockstep__v1__overview_response__descriptor, result);
+    const char *change = overview != NULL && overview->cluster != NULL ? overview->cluster->change : "";
+    if (change[0] != 0 && strcmp(change, run->shown) != 0) {
+        snprintf(run->shown, sizeof run->shown, "%s", change);
+        fprintf(stderr, "%s\n", run->shown);
+    }
+    admin_free(overview);
 }
 
 /* Wait for the change and show its progress. Only the leader knows the progress; a separate client asks, so that the
@@ -83,7 +83,8 @@ static void member_show_progress(struct member_run *run, struct lockstep_client 
         struct pollfd fds[2] = {{.fd = lockstep_client_fd(client), .events = POLLIN}};
         nfds_t count = 1;
         if (watch != NULL) {
-            if (lockstep_client_running(watch) == 0) (void)lockstep_status(watch, LOOK_MS * 3, progress_came, run);
+            if (lockstep_client_running(watch) == 0)
+                (void)client_call(watch, RPC_OVERVIEW, (const uint8_t *)"", 0, progress_came, run);
             fds[count++] = (struct pollfd){.fd = lockstep_client_fd(watch), .events = POLLIN};
         }
         int wait_ms = lockstep_client_timeout_ms(client);
@@ -116,7 +117,8 @@ static int member_run(struct member_run *run)
     if (lockstep_status_wait(client, 2000, &result, &status) == 0) {
         for (uint32_t i = 0; i < status.member_count; i++)
             if (strcmp(status.members[i].name, run->change.name) == 0) run->was_there = true;
-        struct lockstep_client_options options = {.size = sizeof options, .endpoints = status.leader_client};
+        struct lockstep_client_options options = {
+            .size = sizeof options, .endpoints = status.leader_client, .deadline_ms = LOOK_MS * 3};
         if (status.leader_client[0] != 0 && lockstep_client_open(&options, &watch, why, sizeof why) != 0)
             watch = NULL; /* go on without progress */
     }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* status.c - `lockstep status` and `lockstep member list`; see also status.h. */
+/* status.c - `lockstep status` and `lockstep member list`: the overview of one node. */
 #include "cli/cluster/status.h"
 
 #include <ctype.h>
@@ -10,7 +10,6 @@
 
 #include "base/text.h"
 #include "cli/common/prose.h"
-#include "proto/json.h"
 
 enum { STATUS_TEXT_BYTES = 1024, STATUS_INDENT = 3 };
 enum { WIDE, CLIENTS }; /* the flags of `status` */
@@ -47,17 +46,7 @@ static int status_call(struct cli *cli, int (*show)(const struct cli *, const Lo
     return code;
 }
 
-/* --- parts that several commands show --- */
-
-int status_print_json(const struct cli *cli, const ProtobufCMessage *message)
-{
-    struct buffer json;
-    buffer_open(&json, LOCKSTEP_MESSAGE_BYTES_MAX);
-    bool fits = json_write_message(&json, message);
-    if (fits) fwrite(buffer_bytes(&json), 1, buffer_count(&json), stdout);
-    buffer_close(&json);
-    return fits ? EXIT_OK : cli_fail(cli, EXIT_FAILED, cli->command->name, "", "the answer is too large");
-}
+/* --- parts --- */
 
 /* "demo: working normally", or "demo, shard 2: working normally". Valid until the next call. */
 static const char *status_headline(const Lockstep__V1__OverviewResponse *overview)
@@ -269,7 +258,10 @@ static int status_exit(const Lockstep__V1__OverviewResponse *overview)
 static int status_show(const struct cli *cli, const Lockstep__V1__OverviewResponse *overview)
 {
     int code = status_exit(overview);
-    if (cli->json) return status_print_json(cli, &overview->base) == EXIT_OK ? code : EXIT_FAILED;
+    if (cli->json) {
+        output_print(overview);
+        return code;
+    }
     if (cli->values[CLIENTS] != NULL) {
         status_print_clients(overview);
         return code;
@@ -318,22 +310,14 @@ const struct command command_status = {
 
 static void member_list_json(const Lockstep__V1__OverviewResponse *overview)
 {
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    json_array(&json, "members");
+    Output__Members *output = OUTPUT(Members, .n_members = 0);
     for (size_t i = 0; i < overview->n_nodes; i++) {
         const Lockstep__V1__NodeView *node = overview->nodes[i];
-        json_object(&json, NULL);
-        json_text(&json, "name", node->name);
-        json_text(&json, "id", node->id);
-        json_text(&json, "client", node->client);
-        json_text(&json, "peer", node->peer);
-        json_text(&json, "member", node->member);
-        json_number(&json, "priority", node->priority);
-        json_end(&json);
+        OUTPUT_ADD(output, members,
+                   OUTPUT(Member, .name = node->name, .id = node->id, .client = node->client, .peer = node->peer,
+                          .member = node->member, .priority = node->priority));
     }
-    json_end(&json);
-    json_end(&json);
+    output_print(output);
 }
 
 static void member_list_print(const Lockstep__V1__OverviewResponse *overview)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* status.h - asks a node for its overview of the cluster, and draws the parts that several commands show. The node
- * judges (O2); no command does. Thread: main. */
+/* status.h - asks a node for its overview of the cluster, and draws parts of the overview. The node judges (O2); no
+ * command does. Thread: main. */
 #ifndef LOCKSTEP_CLI_CLUSTER_STATUS_H
 #define LOCKSTEP_CLI_CLUSTER_STATUS_H
 
@@ -13,12 +13,8 @@ enum { STATUS_TIMEOUT_MS = 2000 };
  * ret  for admin_free(); or NULL, with the reason in ret_failure */
 Lockstep__V1__OverviewResponse *status_ask(const struct cli *cli, struct lockstep_client *client,
                                            struct admin_failure *ret_failure);
-/* Print a line of JSON, as /status.json does. ret  EXIT_OK, or the exit code after writing the error */
-int status_print_json(const struct cli *cli, const ProtobufCMessage *message);
-
 /* Print the table of positions and hashes. */
 void status_print_positions(const Lockstep__V1__OverviewResponse *overview, FILE *to);
-
 /* Print shards, quota, keys, entities and queues, if the machine has them. */
 void status_print_application(const Lockstep__V1__OverviewResponse *overview, bool is_wide);
 

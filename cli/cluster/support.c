@@ -54,7 +54,7 @@ static void bundle_ask(const struct cli *cli, struct lockstep_client *client, st
     node->response = NULL;
 }
 
-static void bundle_ask_member(const struct cli *cli, const char *cluster, const Lockstep__V1__MemberStatus *member,
+static void bundle_ask_member(const struct cli *cli, const char *cluster, const Lockstep__V1__Member *member,
                               struct bundle_node *node)
 {
     const struct lockstep_client_options options = {
@@ -149,24 +149,15 @@ static int bundle_write(const struct cli *cli, const struct bundle *bundle)
 
 static void bundle_print_json(const struct bundle *bundle)
 {
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    json_text(&json, "file", bundle->path);
-    json_array(&json, "nodes");
+    Output__Bundle *output = OUTPUT(Bundle, .file = bundle->path);
     for (const struct bundle_node *node = bundle->nodes; node < bundle->nodes + bundle->count; node++) {
-        json_object(&json, NULL);
-        json_text(&json, "name", node->name);
-        json_bool(&json, "answered", node->response != NULL);
-        json_text(&json, "trouble", node->failure.text);
-        json_array(&json, "files");
+        Output__BundleNode *row =
+            OUTPUT(BundleNode, .name = node->name, .answered = node->response != NULL, .trouble = node->failure.text);
         for (size_t i = 0; node->response != NULL && i < node->response->n_files; i++)
-            json_text(&json, NULL, node->response->files[i]->name);
-        json_end(&json);
-        json_end(&json);
+            OUTPUT_ADD(row, files, node->response->files[i]->name);
+        OUTPUT_ADD(output, nodes, row);
     }
-    json_end(&json);
-    json_signed(&json, "exit", EXIT_OK);
-    json_end(&json);
+    output_print(output);
 }
 
 static void bundle_print(const struct bundle *bundle)

@@ -104,26 +104,20 @@ int admin_call(const struct cli *cli, enum rpc rpc, const ProtobufCMessage *requ
     void *response = admin_ask(cli, client, rpc, request, response_type, &failure);
     lockstep_client_close(client);
     if (response == NULL) return admin_fail(cli, &failure);
-    print(cli, response);
+    if (cli->json)
+        output_print(response);
+    else
+        print(response);
     admin_free(response);
     return EXIT_OK;
 }
 
 /* --- leader transfer --- */
 
-static void transfer_print(const struct cli *cli, const void *message)
+static void transfer_print(const void *message)
 {
     const Lockstep__V1__TransferLeaderResponse *response = message;
-    if (!cli->json) {
-        printf("%s leads in term %" PRIu64 "\n", response->leader, response->term);
-        return;
-    }
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    json_text(&json, "leader", response->leader);
-    json_number(&json, "term", response->term);
-    json_signed(&json, "exit", EXIT_OK);
-    json_end(&json);
+    printf("%s leads in term %" PRIu64 "\n", response->leader, response->term);
 }
 
 static int transfer_run(struct cli *cli)
@@ -149,19 +143,11 @@ const struct command command_leader_transfer = {
 
 enum { REWIND_CONFIRM };
 
-static void rewind_print(const struct cli *cli, const void *message)
+static void rewind_print(const void *message)
 {
     const Lockstep__V1__RewindTimeResponse *response = message;
-    if (!cli->json) {
-        puts(response->rewound ? "log time is back at the majority's clocks"
-                               : "log time is not ahead of the majority's clocks; nothing was changed");
-        return;
-    }
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    json_bool(&json, "rewound", response->rewound);
-    json_signed(&json, "exit", EXIT_OK);
-    json_end(&json);
+    puts(response->rewound ? "log time is back at the majority's clocks"
+                           : "log time is not ahead of the majority's clocks; nothing was changed");
 }
 
 static int rewind_run(struct cli *cli)

@@ -25,8 +25,8 @@ void admin_free(void *response);
 /* Print the failure. Returns the exit code. */
 int admin_fail(const struct cli *cli, const struct admin_failure *failure);
 
-/* Print a decoded response, as JSON if cli->json is set. */
-typedef void admin_print(const struct cli *cli, const void *response);
+/* Print a decoded response for people. With -o json, admin_call() prints the response itself. */
+typedef void admin_print(const void *response);
 /* Send the request to the cluster of --to, wait, and print the response or the error. Returns the exit code. */
 int admin_call(const struct cli *cli, enum rpc rpc, const ProtobufCMessage *request,
                const ProtobufCMessageDescriptor *response_type, admin_print *print);

@@ -32,13 +32,7 @@ static int error_print(const struct cli *cli, int code, const char *error, const
 {
     cli_complain(what, why, advice);
     if (!cli->json) return code;
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    json_text(&json, "error", error);
-    json_text(&json, "what", what);
-    json_text(&json, "text", why);
-    json_number(&json, "exit", (uint64_t)code);
-    json_end(&json);
+    output_print_only(OUTPUT(Error, .error = error, .what = what, .text = why, .exit = code));
     return code;
 }
 

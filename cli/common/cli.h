@@ -60,6 +60,7 @@ struct command {
     const char *details;          /* NULL, or paragraphs for `help NAME` (prose.h), ending in a newline */
     bool talks;                   /* takes --to, --timeout and cli_tls_flags */
     bool reads_from;              /* with `talks`: the members are named by --from, and not by --to */
+    bool is_helper;               /* other programs run the command, so lists for people leave it out */
     bool overrides;               /* takes --TABLE.KEY VALUE */
     const char *timeout;          /* the default of --timeout, for help; NULL = 10s */
     const struct cli_flag *flags; /* NULL = none */
@@ -80,7 +81,6 @@ struct command {
     X(command_dead_letters)                                                                                            \
     X(command_work)                                                                                                    \
     X(command_state_list)                                                                                              \
-    X(command_state_usage)                                                                                             \
     X(command_state_quota)                                                                                             \
     X(command_state_limits)                                                                                            \
     X(command_watch)                                                                                                   \
@@ -96,7 +96,6 @@ struct command {
     X(command_machine_upgrade)                                                                                         \
     X(command_machine_store)                                                                                           \
     X(command_machine_versions)                                                                                        \
-    X(command_machine_skipped)                                                                                         \
     X(command_machine_skip)                                                                                            \
     X(command_leader_transfer)                                                                                         \
     X(command_time_rewind)                                                                                             \
@@ -122,15 +121,10 @@ struct command {
     X(command_cert_show)                                                                                               \
     X(command_serve)                                                                                                   \
     X(command_config_check)                                                                                            \
-    X(command_config_show)                                                                                             \
     X(command_support_bundle)                                                                                          \
-    X(command_log_inspect)                                                                                             \
-    X(command_log_verify)                                                                                              \
-    X(command_snapshot_list)                                                                                           \
-    X(command_snapshot_verify)                                                                                         \
+    X(command_inspect)                                                                                                 \
     X(command_backup_create)                                                                                           \
     X(command_backup_follow)                                                                                           \
-    X(command_backup_list)                                                                                             \
     X(command_backup_verify)                                                                                           \
     X(command_backup_restore)                                                                                          \
     X(command_import_etcd)                                                                                             \

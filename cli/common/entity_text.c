@@ -347,42 +347,36 @@ void dead_letter_line_print(FILE *to, const struct dead_letter_line *dead_letter
     word_print(to, ": ", dead_letter->why);
 }
 
-void json_word(struct json *json, const char *key, struct word word)
+ProtobufCBinaryData output_word(struct word word)
 {
-    json_bytes(json, key, (const uint8_t *)word.text, word.bytes);
+    return output_bytes(word.text, word.bytes);
 }
 
-void entity_line_json(struct json *json, const struct entity_line *entity)
+Output__Json *output_json(struct word text)
 {
-    json_word(json, "address", address_text(&entity->address));
-    json_word(json, "phase", entity->phase);
-    json_word(json, "condition", entity->condition);
-    json_number(json, "due_ns", entity->due_ns);
-    if (entity->epoch != 0) json_number(json, "epoch", entity->epoch);
-    json_verbatim(json, "fields", entity->fields.text, entity->fields.bytes);
+    return OUTPUT(Json, .text = output_word(text));
 }
 
-void job_line_json(struct json *json, const struct job_line *job)
+Output__Entity *output_entity(const struct entity_line *entity)
 {
-    json_word(json, "job", job->id);
-    json_number(json, "attempt", job->attempt);
-    json_word(json, "address", address_text(&job->address));
-    json_word(json, "message", job->message);
-    json_verbatim(json, "fields", job->fields.text, job->fields.bytes);
+    return OUTPUT(Entity, .address = output_word(address_text(&entity->address)), .phase = output_word(entity->phase),
+                  .condition = output_word(entity->condition), .due_ns = entity->due_ns, .epoch = entity->epoch,
+                  .fields = output_json(entity->fields));
 }
 
-void dead_letter_line_json(struct json *json, const struct dead_letter_line *dead_letter)
+Output__Job *output_job(const struct job_line *job)
 {
-    json_word(json, "dead_letter", dead_letter->id);
-    json_number(json, "count", dead_letter->count);
-    json_word(json, "kind", dead_letter->kind);
-    if (dead_letter->from.bytes == 0)
-        json_null(json, "from");
-    else
-        json_word(json, "from", address_text(&dead_letter->from));
-    json_word(json, "to", address_text(&dead_letter->to));
-    json_word(json, "message", dead_letter->message);
-    json_verbatim(json, "fields", dead_letter->fields.text, dead_letter->fields.bytes);
-    json_number(json, "code", dead_letter->code);
-    json_word(json, "why", dead_letter->why);
+    return OUTPUT(Job, .job = output_word(job->id), .attempt = job->attempt,
+                  .address = output_word(address_text(&job->address)), .message = output_word(job->message),
+                  .fields = output_json(job->fields));
+}
+
+Output__DeadLetter *output_dead_letter(const struct dead_letter_line *line)
+{
+    Output__DeadLetter *ret =
+        OUTPUT(DeadLetter, .dead_letter = output_word(line->id), .count = line->count, .kind = output_word(line->kind),
+               .to = output_word(address_text(&line->to)), .message = output_word(line->message),
+               .fields = output_json(line->fields), .code = line->code, .why = output_word(line->why));
+    if (line->from.bytes != 0) ret->from = output_word(address_text(&line->from));
+    return ret;
 }

@@ -109,9 +109,10 @@ void dead_letter_line_print(FILE *to, const struct dead_letter_line *dead_letter
 void pair_line_print(FILE *to, const struct pair_line *pair);
 
 /* These add fields to an open object. */
-void entity_line_json(struct json *json, const struct entity_line *entity);
-void job_line_json(struct json *json, const struct job_line *job);
-void dead_letter_line_json(struct json *json, const struct dead_letter_line *dead_letter);
-void json_word(struct json *json, const char *key, struct word word);
+Output__Entity *output_entity(const struct entity_line *entity);
+Output__Job *output_job(const struct job_line *job);
+Output__DeadLetter *output_dead_letter(const struct dead_letter_line *line);
+Output__Json *output_json(struct word text);
+ProtobufCBinaryData output_word(struct word word);
 
 #endif

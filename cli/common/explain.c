@@ -37,7 +37,8 @@ static const struct error_text {
      "", "Correct the request. The message says what is wrong."},
     {LOCKSTEP_ECORRUPT, "Stored or received bytes are not those that were written.",
      "A running node fetches a corrupt log entry or snapshot from another member.",
-     "Run 'lockstep log verify' on the stopped node's directory, and check its disk. If the node cannot start, empty "
+     "Run 'lockstep inspect --verify' on the stopped node's directory, and check its disk. If the node cannot start, "
+     "empty "
      "its directory and run 'lockstep member replace'."},
     {LOCKSTEP_EIO, "The operating system could not read, write or flush.",
      "A node exits after a failed flush, because a second flush would prove nothing.",
@@ -91,10 +92,10 @@ static const struct error_text {
      "", "Do not send the command again. Use a query to read its result."},
     {LOCKSTEP_ESKIPPED, "The command is in the log, but the machine crashed or hung at it.",
      "Every replica skips the command and continues.",
-     "Read the reason in 'lockstep machine skipped', repair the machine, and run 'lockstep machine upgrade'."},
+     "Read the reason in 'lockstep machine skip --list', repair the machine, and run 'lockstep machine upgrade'."},
     {LOCKSTEP_EQUARANTINED, "An identical command was skipped recently, so this copy was not appended.",
      "The quarantine ends after a minute.",
-     "Stop sending this command until the machine is repaired. 'lockstep machine skipped' has the reason."},
+     "Stop sending this command until the machine is repaired. 'lockstep machine skip --list' has the reason."},
     {LOCKSTEP_EMACHINE, "The machine crashed or hung in this query.",
      "The node starts its machine again, and refuses the same query for a minute.",
      "Fix the machine. The node's log has the reason."},
@@ -127,7 +128,7 @@ static const struct refusal_text {
      "A key, a value, a reply or an event is beyond its limits. The call was undone.",
      "The reply names the limit. Let the machine refuse such input, or split the data."},
     {"1007", "the quota is reached", "The command would add to a state that has reached its quota. It changed nothing.",
-     "See 'lockstep state usage'. Delete data, or run 'lockstep state quota SIZE'."},
+     "See 'lockstep state quota'. Delete data, or run 'lockstep state quota SIZE'."},
     {"1008", "a query may only read", "A query has tried to change the state, or to emit an event. It changed nothing.",
      "Send the request with 'lockstep propose', or repair the machine's query()."},
     {"1009", "the reply is pending",
@@ -238,19 +239,9 @@ bool explanation_at(int index, struct explanation *ret)
 
 static void explain_json(const struct explanation *e)
 {
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    json_text(&json, "code", e->code);
-    json_text(&json, "kind", kinds[e->kind].name);
-    if (e->kind == EXPLAIN_PROBLEM)
-        json_text(&json, "level", e->level);
-    else
-        json_signed(&json, "exit_code", e->exit_code);
-    json_text(&json, "summary", e->summary);
-    json_text(&json, "meaning", e->meaning);
-    json_text(&json, "by_itself", e->by_itself);
-    json_text(&json, "to_do", e->to_do);
-    json_end(&json);
+    output_print(OUTPUT(Explanation, .code = e->code, .kind = kinds[e->kind].name, .level = e->level,
+                        .exit_code = e->exit_code, .summary = e->summary, .meaning = e->meaning,
+                        .by_itself = e->by_itself, .to_do = e->to_do));
 }
 
 static void explain_section(const char *heading, const char *text)

@@ -5,20 +5,74 @@
 #include <errno.h>
 #include <inttypes.h>
 #include <stdarg.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
 #include "base/assert.h"
 #include "base/text.h"
+#include "proto/json.h"
 #include "lockstep/client.h"
 #include "proto/log/entry.h"
 
-void json_hash(struct json *json, const char *key, const uint8_t *bytes, size_t count)
+/* --- JSON --- */
+
+static struct output_block {
+    struct output_block *next;
+    max_align_t bytes[];
+} * output_blocks;
+
+/* Returns `capacity` zeroed bytes that begin with a copy. Without memory, the command ends. */
+static void *output_keep(const void *bytes, size_t count, size_t capacity)
 {
-    if (count == 0)
-        json_null(json, key);
-    else
-        json_text(json, key, show_hex(bytes, count));
+    struct output_block *block = calloc(1, sizeof *block + capacity);
+    if (block == NULL) {
+        fputs("lockstep: out of memory\n", stderr);
+        exit(EXIT_FAILURE);
+    }
+    block->next = output_blocks;
+    output_blocks = block;
+    return count > 0 ? memcpy(block->bytes, bytes, count) : block->bytes;
+}
+
+const char *output_text(const char *text)
+{
+    return text != NULL ? output_keep(text, strlen(text), strlen(text) + 1) : NULL;
+}
+
+ProtobufCBinaryData output_bytes(const void *bytes, size_t count)
+{
+    return (ProtobufCBinaryData){count, output_keep(bytes, count, count)};
+}
+
+void *output_new(const ProtobufCMessageDescriptor *type, const void *fields)
+{
+    ProtobufCMessage *message = output_keep(fields, type->sizeof_message, type->sizeof_message);
+    message->descriptor = type;
+    for (const ProtobufCFieldDescriptor *field = type->fields; field < type->fields + type->n_fields; field++) {
+        const char **text = (void *)((char *)message + field->offset);
+        if (field->type == PROTOBUF_C_TYPE_STRING && field->label != PROTOBUF_C_LABEL_REPEATED)
+            *text = output_text(*text);
+    }
+    return message;
+}
+
+void *output_grow(void *items, size_t count, size_t item_bytes)
+{
+    bool is_full = (count & (count - 1)) == 0; /* the capacity doubles */
+    return is_full ? output_keep(items, count * item_bytes, (2 * count + 1) * item_bytes) : items;
+}
+
+void output_print_only(const void *message)
+{
+    struct json json = json_to(stdout);
+    json_message(&json, NULL, message);
+}
+
+void output_print(const void *message)
+{
+    output_print_only(message);
+    for (struct output_block *block; (block = output_blocks) != NULL; free(block)) output_blocks = block->next;
 }
 
 /* --- tables --- */
@@ -202,20 +256,35 @@ static size_t plain_bytes(const uint8_t *at, const uint8_t *end)
     return n > 1 || *at == '\n' || *at == '\t' ? n : 0;
 }
 
-void show_command_target(struct json *json, uint64_t entity, const uint8_t **payload, uint32_t *bytes)
+/* If the command is a call, write its method's path, and make *payload and *bytes its request. */
+static bool command_open_call(uint64_t entity, const uint8_t **payload, uint32_t *bytes, char ret_path[256])
 {
-    if (entity != ENTITY_CALL) {
-        if (json != NULL) json_number(json, "entity", entity);
-        if (json == NULL && entity != 0) printf(" entity=%" PRIu64, entity);
-        return;
-    }
+    if (entity != ENTITY_CALL) return false;
     const struct call_view call = call_view_of(*payload, *bytes);
-    char path[256];
-    text_printable(path, sizeof path, call.path, call.path_bytes);
-    if (json != NULL) json_text(json, "method", path);
-    if (json == NULL) printf(" method=%s", path);
+    text_printable(ret_path, 256, call.path, call.path_bytes);
     *payload = call.request;
     *bytes = (uint32_t)call.request_bytes;
+    return true;
+}
+
+Output__Command *output_command(Output__Command *command, uint64_t entity, const uint8_t *payload, uint32_t bytes)
+{
+    char path[256];
+    if (command_open_call(entity, &payload, &bytes, path))
+        command->method = output_text(path);
+    else
+        command->entity = entity;
+    command->payload = output_bytes(payload, bytes);
+    return command;
+}
+
+void show_command_target(uint64_t entity, const uint8_t **payload, uint32_t *bytes)
+{
+    char path[256];
+    if (command_open_call(entity, payload, bytes, path))
+        printf(" method=%s", path);
+    else if (entity != 0)
+        printf(" entity=%" PRIu64, entity);
 }
 
 void show_reply(FILE *to, bool terminal, const uint8_t *bytes, size_t count)

@@ -9,10 +9,28 @@
 #include <stdint.h>
 #include <stdio.h>
 
-#include "base/json.h"
+#include "cli/output.pb-c.h"
+#include "cli/output_types.h"
 
-/* Bytes in hex; null if count is 0. */
-void json_hash(struct json *json, const char *key, const uint8_t *bytes, size_t count);
+/* --- JSON: the messages of output.proto --- */
+
+/* Make a message from designated initializers. Its texts and bytes are copied, and live until output_print(). */
+#define OUTPUT(Type, ...) ((Output__##Type *)output_new(&OUTPUT_TYPE_##Type, &(Output__##Type){__VA_ARGS__}))
+/* Append a message of OUTPUT(), or a text of output_text(), to a repeated field. */
+#define OUTPUT_ADD(message, field, value)                                                                              \
+    do {                                                                                                               \
+        (message)->field = output_grow((message)->field, (message)->n_##field, sizeof *(message)->field);              \
+        (message)->field[(message)->n_##field] = (value);                                                              \
+        (message)->n_##field++;                                                                                        \
+    } while (0)
+void *output_new(const ProtobufCMessageDescriptor *type, const void *fields);
+void *output_grow(void *items, size_t count, size_t item_bytes);
+const char *output_text(const char *text); /* a copy that lives until output_print() */
+ProtobufCBinaryData output_bytes(const void *bytes, size_t count);
+/* Print any protobuf message as a line, and free all that OUTPUT() has made. */
+void output_print(const void *message);
+/* The same, but free nothing: for an error, which may come while another message is being made. */
+void output_print_only(const void *message);
 
 /* --- tables: columns as wide as their widest cell --- */
 
@@ -47,9 +65,10 @@ const char *show_hex(const uint8_t *bytes, size_t count); /* at most 16 bytes */
 /* The name of a command's kind, as in the log. */
 const char *show_command_kind(uint32_t kind);
 
-/* Show the entity of a command, or the method of a call: as " entity=7" or " method=PATH" on standard output; or, if json is
- * not NULL, as a field. For a call, *payload and *bytes become the request. */
-void show_command_target(struct json *json, uint64_t entity, const uint8_t **payload, uint32_t *bytes);
+/* Complete a command of the log with its entity and payload; for a call, with its method and request. */
+Output__Command *output_command(Output__Command *command, uint64_t entity, const uint8_t *payload, uint32_t bytes);
+/* Print " entity=7", or " method=PATH" for a call, whose *payload and *bytes become the request. */
+void show_command_target(uint64_t entity, const uint8_t **payload, uint32_t *bytes);
 
 /* Print a reply: unchanged to a pipe; to a terminal, control characters and invalid UTF-8 become \xHH. */
 void show_reply(FILE *to, bool terminal, const uint8_t *bytes, size_t count);

@@ -24,35 +24,25 @@ static uint64_t backup_cluster_id(const struct backup_summary *s)
     return id != 0 ? id : s->head.bootstrap.cluster_id;
 }
 
-static void backup_summary_show(const struct cli *cli, struct json *json, const char *file,
-                                const struct backup_summary *s)
+static Output__Backup *output_backup(const char *file, const struct backup_summary *s)
 {
     const struct backup_head *head = &s->head;
     const struct configuration *members = &s->configuration.configuration;
-    if (cli->json) {
-        json_text(json, "file", file);
-        json_number(json, "format", head->version);
-        json_number(json, "made_ns", head->made_ns);
-        json_text(json, "node", head->node);
-        json_id(json, "member_id", head->member_id);
-        json_text(json, "cluster", head->bootstrap.cluster);
-        json_id(json, "cluster_id", backup_cluster_id(s));
-        json_text(json, "machine", head->bootstrap.machine);
-        json_text(json, "durability", offline_level_name(head->bootstrap.configuration.level));
-        json_number(json, "snapshot", head->snapshot.base.index);
-        json_number(json, "snapshot_bytes", head->snapshot.bytes);
-        json_number(json, "last", head->last);
-        json_number(json, "last_position", s->base.next_position - 1);
-        json_number(json, "last_term", s->base.term);
-        json_number(json, "last_time_ns", s->base.time_ns);
-        json_number(json, "entries", s->entries);
-        json_number(json, "bytes", s->bytes);
-        offline_machine(json, members, &s->versions);
-        json_array(json, "members");
-        for (uint32_t i = 0; i < members->member_count; i++) json_text(json, NULL, members->members[i].name);
-        json_end(json);
-        return;
-    }
+    Output__Backup *ret = OUTPUT(
+        Backup, .file = file, .format = head->version, .made_ns = head->made_ns, .node = head->node,
+        .member_id = head->member_id, .cluster = head->bootstrap.cluster, .cluster_id = backup_cluster_id(s),
+        .machine = head->bootstrap.machine, .durability = offline_level_name(head->bootstrap.configuration.level),
+        .snapshot = head->snapshot.base.index, .snapshot_bytes = head->snapshot.bytes, .last = head->last,
+        .last_position = s->base.next_position - 1, .last_term = s->base.term, .last_time_ns = s->base.time_ns,
+        .entries = s->entries, .bytes = s->bytes, .versions = output_machine(members, &s->versions));
+    for (uint32_t i = 0; i < members->member_count; i++) OUTPUT_ADD(ret, members, members->members[i].name);
+    return ret;
+}
+
+static void backup_summary_show(const char *file, const struct backup_summary *s)
+{
+    const struct backup_head *head = &s->head;
+    const struct configuration *members = &s->configuration.configuration;
     printf("%s: cluster %s, id %016" PRIx64 ", machine %s\n", file, head->bootstrap.cluster, backup_cluster_id(s),
            head->bootstrap.machine);
     printf("made      %s, from %s\n", offline_time(head->made_ns), head->node);
@@ -63,7 +53,7 @@ static void backup_summary_show(const struct cli *cli, struct json *json, const 
                head->snapshot.base.index, show_bytes(head->snapshot.bytes), s->entries);
     else
         printf("          the whole log, %" PRIu64 " entries\n", s->entries);
-    offline_machine(NULL, members, &s->versions);
+    offline_show_machine(members, &s->versions);
     printf("members  ");
     for (uint32_t i = 0; i < members->member_count; i++) printf(" %s", members->members[i].name);
     printf("\nsize      %s\n", show_bytes(s->bytes));
@@ -160,10 +150,10 @@ static int create_run(struct cli *cli)
         code = cli_fail(cli, EXIT_FAILED, what, "check the disk", "standard output cannot be written: %s",
                         strerror(errno));
     if (code != EXIT_OK) return code;
-    struct json json = json_to(stdout);
-    if (cli->json) json_object(&json, NULL);
-    backup_summary_show(cli, &json, target.path, &summary);
-    if (cli->json) json_end(&json);
+    if (cli->json)
+        output_print(output_backup(target.path, &summary));
+    else
+        backup_summary_show(target.path, &summary);
     return EXIT_OK;
 }
 
@@ -227,21 +217,17 @@ static int backup_open_input(const struct cli *cli, const char *path, struct bac
 
 /* --- verify ----------------------------------------------------------------------------------------------------------- */
 
-enum { VERIFY_RESTORE, VERIFY_CALL_TIMEOUT, VERIFY_UNTIL };
+enum { VERIFY_RESTORE, VERIFY_CALL_TIMEOUT, VERIFY_UNTIL, VERIFY_LIST };
 
-static void backup_replay_show(struct json *json, const struct backup_head *head, const struct backup_replay *replay)
+static void backup_replay_show(Output__Backup *output, const struct backup_head *head,
+                               const struct backup_replay *replay)
 {
     char hash[40] = "";
     if (replay->hash.high != 0 || replay->hash.low != 0)
         snprintf(hash, sizeof hash, "%016" PRIx64 "%016" PRIx64, replay->hash.high, replay->hash.low);
-    if (json != NULL) {
-        json_object(json, "restored");
-        json_bool(json, "hash_compared", replay->compared_hash);
-        json_number(json, "commands", replay->commands);
-        json_number(json, "skipped", replay->skipped);
-        json_number(json, "versions", replay->versions);
-        json_text(json, "state_hash", hash);
-        json_end(json);
+    if (output != NULL) {
+        output->restored = OUTPUT(Replay, .hash_compared = replay->compared_hash, .commands = replay->commands,
+                                  .skipped = replay->skipped, .versions = replay->versions, .state_hash = hash);
         return;
     }
     if (head->snapshot.base.index != 0)
@@ -274,6 +260,7 @@ static int backup_verify_run(struct cli *cli)
 {
     static struct backup_plan plan;
     char why[BACKUP_WHY_BYTES];
+    if (cli->values[VERIFY_LIST] != NULL) return backup_list_run(cli);
     bool restores = cli->values[VERIFY_RESTORE] != NULL;
     struct backup_replay replay;
     struct backup_until until;
@@ -289,26 +276,20 @@ static int backup_verify_run(struct cli *cli)
     backup_plan_close(&plan);
     if (rc != 0) {
         if (!cli->json) return offline_fail(cli, rc, why);
-        struct json json = json_to(stdout);
-        json_object(&json, NULL);
-        json_text(&json, "error", cli_error_name(rc));
-        json_text(&json, "file", path);
-        json_number(&json, "offset", plan.offset);
-        json_text(&json, "text", why);
-        json_signed(&json, "exit", offline_exit_of(rc));
-        json_end(&json);
+        output_print(
+            OUTPUT(Issue, .error = cli_error_name(rc), .file = path, .offset = (int64_t)plan.offset, .text = why));
         return offline_exit_of(rc);
     }
-    struct json json = json_to(stdout);
-    if (cli->json) json_object(&json, NULL);
-    backup_summary_show(cli, &json, plan.is_folder ? plan.archive.folder.text : path, &plan.summary);
+    const char *name = plan.is_folder ? plan.archive.folder.text : path;
+    Output__Backup *output = cli->json ? output_backup(name, &plan.summary) : NULL;
+    if (!cli->json) backup_summary_show(name, &plan.summary);
     if (!cli->json)
         printf("intact    every byte %swas checked\n", until.kind != BACKUP_UNTIL_END ? "that is needed " : "");
     if (restores)
-        backup_replay_show(cli->json ? &json : NULL, &plan.summary.head, &replay);
+        backup_replay_show(output, &plan.summary.head, &replay);
     else if (!cli->json)
         printf("not tried whether the machine starts from it; --restore tries that, and runs the backup's code\n");
-    if (cli->json) json_end(&json);
+    if (cli->json) output_print(output);
     return EXIT_OK;
 }
 
@@ -336,19 +317,7 @@ static int restore_run(struct cli *cli)
     if (rc == 0) rc = restore_from_backup(&options, &plan, &result, why, sizeof why);
     backup_plan_close(&plan);
     if (rc != 0) return offline_fail(cli, rc, why);
-    struct json json = json_to(stdout);
-    if (cli->json) {
-        json_object(&json, NULL);
-        json_text(&json, "directory", options.storage.directory);
-        json_text(&json, "node", options.node);
-        json_id(&json, "member_id", result.member_id);
-        json_text(&json, "cluster", result.bootstrap.cluster);
-        json_id(&json, "cluster_id", result.configuration.configuration.cluster_id);
-        json_id(&json, "old_cluster_id", backup_cluster_id(summary));
-        json_number(&json, "last", result.last.index);
-        json_number(&json, "last_position", summary->base.next_position - 1);
-        json_number(&json, "last_time_ns", summary->base.time_ns);
-    } else {
+    if (!cli->json) {
         printf("%s: restored from %s: all that was committed up to position %" PRIu64 ", %s\n",
                options.storage.directory, plan.is_folder ? folder.text : cli->words[0], summary->base.next_position - 1,
                offline_time(summary->base.time_ns));
@@ -357,8 +326,14 @@ static int restore_run(struct cli *cli)
                result.bootstrap.cluster, result.configuration.configuration.cluster_id, backup_cluster_id(summary),
                options.node);
     }
-    offline_restore_next(cli, &json, &server, config);
-    if (cli->json) json_end(&json);
+    const struct offline_next next = offline_restore_next(cli, &server, config);
+    if (cli->json)
+        output_print(OUTPUT(Restored, .directory = options.storage.directory, .node = options.node,
+                            .member_id = result.member_id, .cluster = result.bootstrap.cluster,
+                            .cluster_id = result.configuration.configuration.cluster_id,
+                            .old_cluster_id = backup_cluster_id(summary), .last = result.last.index,
+                            .last_position = summary->base.next_position - 1, .last_time_ns = summary->base.time_ns,
+                            .n_next = next.n_lines, .next = next.lines));
     return EXIT_OK;
 }
 
@@ -375,6 +350,7 @@ static const struct cli_flag verify_flags[] = {
     [VERIFY_RESTORE] = {"restore", NULL, "also restore the snapshot and apply the log; runs the backup's code"},
     [VERIFY_CALL_TIMEOUT] = {"call-timeout", "TIME", "with --restore: a longer call counts as hanging; default: 30s"},
     [VERIFY_UNTIL] = {UNTIL_FLAG},
+    [VERIFY_LIST] = {"list", NULL, "only list the restore points of a continuous backup"},
     {NULL, NULL, NULL},
 };
 
@@ -412,7 +388,9 @@ const struct command command_backup_verify = {
     .words_min = 1,
     .words_max = 1,
     .text = "check every byte of a backup, and show its contents",
-    .details = "DIR is the folder of a continuous backup; - is standard input.\n"
+    .details = "DIR is the folder of a continuous backup; - is standard input. You can restore to any point within a "
+               "range of --list. After `recover` or a restore, positions are reused, so each incarnation has a folder "
+               "of its own, the newest last.\n"
                "With --restore, the machine in the backup runs in a child process, as your user and with the memory "
                "that its state needs. It restores the snapshot, must have the snapshot's hash(), and applies the log "
                "with its upgrades and skipped commands. Nothing is written.\n"
@@ -433,7 +411,7 @@ const struct command command_backup_restore = {
     .details = "Creates the node's data directory, which must be new or empty. The cluster gets a new id, so nodes "
                "of the old cluster are refused. Add the other nodes afterwards, with empty directories.\n"
                "DIR is the folder of a continuous backup; - is standard input. --until goes back to before a "
-               "mistake: 'lockstep tail' shows positions, and 'lockstep backup list' what can be reached.\n"
+               "mistake: 'lockstep tail' shows positions, and 'lockstep backup verify --list' what can be reached.\n"
                "Exit: 5 the directory holds a node's files, or that point is not in the backup; 7 the backup is "
                "corrupt. In both cases nothing is created.\n"
                "\n"

@@ -28,4 +28,7 @@ void backup_link_close(struct backup_link *link); /* also takes a zeroed link */
 /* Write the error of a backup that has used this link. Returns the exit code. */
 int backup_link_fail(const struct backup_link *link, int error, const char *why);
 
+/* List the restore points in the folder of a continuous backup (backup_continuous.c). Returns the exit code. */
+int backup_list_run(const struct cli *cli);
+
 #endif

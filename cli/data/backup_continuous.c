@@ -33,17 +33,12 @@ struct follower {
 
 static void follower_say(const struct follower *f, const char *level, const char *event, const char *text)
 {
-    struct json json = json_to(stdout);
     if (!f->cli->json) {
         fprintf(stderr, "%s %s %s\n", offline_time(cli_wall_ns()), level, text);
         return;
     }
-    json_object(&json, NULL);
-    json_text(&json, "time", offline_time(cli_wall_ns()));
-    json_text(&json, "level", level);
-    json_text(&json, "event", event);
-    json_text(&json, "text", text);
-    json_end(&json);
+    output_print(
+        OUTPUT(BackupEvent, .time = offline_time(cli_wall_ns()), .level = level, .event = event, .text = text));
 }
 
 static void follower_on_event(void *context, enum follow_event event, const char *text)
@@ -182,23 +177,17 @@ const struct command command_backup_follow = {
 
 /* --- list --- */
 
-static void range_end_json(struct json *json, const char *key, const struct entry_base *end)
+static Output__RestorePoint *output_restore_point(const struct entry_base *end)
 {
-    json_object(json, key);
-    json_number(json, "position", end->next_position - 1);
-    json_number(json, "time_ns", end->time_ns);
-    json_end(json);
+    return OUTPUT(RestorePoint, .position = end->next_position - 1, .time_ns = end->time_ns);
 }
 
-static void range_show(struct json *json, const struct archive_range *range, bool follows_gap)
+static void range_show(Output__Incarnation *output, const struct archive_range *range, bool follows_gap)
 {
-    if (json != NULL) {
-        json_object(json, NULL);
-        range_end_json(json, "from", &range->from);
-        range_end_json(json, "to", &range->to);
-        json_number(json, "bases", range->bases);
-        json_number(json, "log_files", range->logs);
-        json_end(json);
+    if (output != NULL) {
+        OUTPUT_ADD(output, ranges,
+                   OUTPUT(RestoreRange, .from = output_restore_point(&range->from),
+                          .to = output_restore_point(&range->to), .bases = range->bases, .log_files = range->logs));
         return;
     }
     if (follows_gap) puts("  GAP");
@@ -210,7 +199,7 @@ static void range_show(struct json *json, const struct archive_range *range, boo
 }
 
 /* ENOTFOUND: the folder has no files of a backup, and nothing was printed. */
-static int archive_show(struct json *json, const char *folder, char why[BACKUP_WHY_BYTES])
+static int archive_show(Output__Incarnations *all, const char *folder, char why[BACKUP_WHY_BYTES])
 {
     struct archive archive;
     struct buffer ranges = {0};
@@ -224,29 +213,25 @@ static int archive_show(struct json *json, const char *folder, char why[BACKUP_W
                logs = ARCHIVE_COUNT(struct archive_log, archive.logs);
         bool lacks_base = count == 0 || (logs > 0 && ARCHIVE_ITEMS(struct archive_log, archive.logs)[logs - 1].last >
                                                          range[count - 1].to.index);
-        if (json != NULL) {
-            json_object(json, NULL);
-            json_text(json, "folder", folder);
-            json_bool(json, "newest_log_lacks_base", lacks_base);
-            json_array(json, "ranges");
-        } else {
+        Output__Incarnation *output =
+            all != NULL ? OUTPUT(Incarnation, .folder = folder, .newest_log_lacks_base = lacks_base) : NULL;
+        if (all != NULL)
+            OUTPUT_ADD(all, incarnations, output);
+        else
             puts(folder);
-        }
-        for (size_t i = 0; i < count; i++) range_show(json, &range[i], i > 0);
-        if (json == NULL && lacks_base)
+        for (size_t i = 0; i < count; i++) range_show(output, &range[i], i > 0);
+        if (all == NULL && lacks_base)
             puts(count > 0 ? "  GAP: the later log files are corrupt, or have no base yet" : "  no base yet");
-        for (int i = 0; json != NULL && i < 2; i++) json_end(json);
     }
     buffer_close(&ranges);
     archive_close(&archive);
     return rc;
 }
 
-static int backup_list_run(struct cli *cli)
+int backup_list_run(const struct cli *cli)
 {
     char why[BACKUP_WHY_BYTES];
     struct buffer folders;
-    struct json json = json_to(stdout);
     size_t shown = 0;
     int rc = archive_folders(disk_posix(), cli->words[0], &folders, why, sizeof why);
     if (rc != 0) {
@@ -256,32 +241,19 @@ static int backup_list_run(struct cli *cli)
             "name a folder that 'lockstep backup follow' has written; 'lockstep backup verify' shows a file",
             "cannot be read as a folder");
     }
-    if (cli->json) json_object(&json, NULL);
-    if (cli->json) json_array(&json, "incarnations");
+    Output__Incarnations *output = cli->json ? OUTPUT(Incarnations, .n_incarnations = 0) : NULL;
     size_t count = ARCHIVE_COUNT(struct archive_folder, folders);
     for (size_t i = 0; rc == 0 && (i < count || i == 0); i++) {
-        rc = archive_show(cli->json ? &json : NULL,
+        rc = archive_show(output,
                           count > 0 ? ARCHIVE_ITEMS(struct archive_folder, folders)[i].path.text : cli->words[0], why);
         shown += rc == 0;
         if (rc == LOCKSTEP_ENOTFOUND) rc = 0;
     }
     buffer_close(&folders);
-    for (int i = 0; cli->json && i < 2; i++) json_end(&json);
+    if (output != NULL) output_print(output);
     fflush(stdout);
     if (rc != 0) cli_complain(cli->command->name, why, NULL);
     if (rc == 0 && shown == 0)
         cli_complain(cli->words[0], "has no continuous backup", "'lockstep backup follow' makes one");
     return rc != 0 ? offline_exit_of(rc) : shown > 0 ? EXIT_OK : EXIT_FAILED;
 }
-
-const struct command command_backup_list = {
-    .name = "backup list",
-    .words = "DIR",
-    .words_min = 1,
-    .words_max = 1,
-    .text = "list the restore points of a continuous backup",
-    .details = "You can restore to any point within each range. After `recover` or a restore, the cluster's "
-               "positions are reused, so each incarnation has a folder of its own, the newest last. Name such a "
-               "folder to restore from an earlier incarnation.\n",
-    .run = backup_list_run,
-};

@@ -367,15 +367,8 @@ static void import_report(const struct import *import, uint64_t missed)
 {
     uint64_t revision = import_number(&import->stepped, STEPPED_REVISION);
     if (import->cli->json) {
-        struct json json = json_to(stdout);
-        json_object(&json, NULL);
-        json_number(&json, "keys", import->keys);
-        json_number(&json, "bytes", import->bytes);
-        json_number(&json, "leases", import->leases);
-        json_number(&json, "etcd_revision", import->revision);
-        json_number(&json, "missed_revisions", missed);
-        json_number(&json, "revision", revision);
-        json_end(&json);
+        output_print(OUTPUT(Imported, .keys = import->keys, .bytes = import->bytes, .leases = import->leases,
+                            .etcd_revision = import->revision, .missed_revisions = missed, .revision = revision));
         return;
     }
     printf("imported %s key%s (%s) and %s lease%s from etcd's revision %" PRIu64 "\n", show_count(import->keys),

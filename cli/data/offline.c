@@ -6,6 +6,7 @@
 
 #include <inttypes.h>
 #include <signal.h>
+#include <stdarg.h>
 #include <sys/random.h>
 #include <stdio.h>
 #include <string.h>
@@ -63,73 +64,55 @@ int offline_open(const struct cli *cli, const char *directory, const char *journ
     return rc == 0 ? EXIT_OK : offline_fail(cli, rc, why);
 }
 
-int offline_issues(const struct cli *cli, const struct inspection *inspection, const char *about, struct json *json)
+int offline_issues(const struct cli *cli, const struct inspection *inspection, Output__Directory *output)
 {
     size_t count;
     const struct inspect_issue *issues = inspect_issues(inspection, &count);
     int code = EXIT_OK;
-    if (cli->json) json_array(json, "issues");
-    for (size_t i = 0; i < count; i++) {
-        const struct inspect_issue *f = &issues[i];
-        if (about != NULL && strncmp(f->file, about, strlen(about)) != 0) continue;
+    for (const struct inspect_issue *f = issues; f < issues + count; f++) {
         int now = f->error == LOCKSTEP_EFOREIGN ? EXIT_DIVERGED : offline_exit_of(f->error);
         if (code != EXIT_DIVERGED) code = now;
-        if (cli->json) {
-            json_object(json, NULL);
-            json_text(json, "error", cli_error_name(f->error));
-            json_text(json, "file", f->file);
-            if (f->offset != UINT64_MAX)
-                json_number(json, "offset", f->offset);
-            else
-                json_null(json, "offset");
-            if (f->index != 0)
-                json_number(json, "index", f->index);
-            else
-                json_null(json, "index");
-            json_text(json, "text", f->text);
-            json_end(json);
-        } else {
-            char place[4096] = "";
-            text_append(place, sizeof place, "%s: %s", cli->command->name, f->file);
-            if (f->offset != UINT64_MAX && f->offset != 0)
-                text_append(place, sizeof place, " at byte %" PRIu64, f->offset);
-            cli_complain(place, f->text, NULL);
+        if (output != NULL) {
+            OUTPUT_ADD(output, issues,
+                       OUTPUT(Issue, .error = cli_error_name(f->error), .file = f->file, .offset = (int64_t)f->offset,
+                              .index = f->index, .text = f->text));
+            continue;
         }
+        char place[4096] = "";
+        text_append(place, sizeof place, "%s: %s", cli->command->name, f->file);
+        if (f->offset != UINT64_MAX && f->offset != 0) text_append(place, sizeof place, " at byte %" PRIu64, f->offset);
+        cli_complain(place, f->text, NULL);
     }
-    if (cli->json) json_end(json);
     return code;
 }
 
-void offline_version_json(struct json *json, const char *key, const struct machine_version *version)
+Output__Version *output_version(const struct machine_version *version)
 {
-    json_object(json, key);
-    json_text(json, "text", version->text);
-    json_text(json, "sha256", version_hex(&version->id).text);
-    json_end(json);
+    return OUTPUT(Version, .text = version->text, .sha256 = version_hex(&version->id).text);
 }
 
-void offline_machine(struct json *json, const struct configuration *committed, const struct version_needs *needs)
+Output__Machine *output_machine(const struct configuration *committed, const struct version_needs *needs)
 {
     const struct machine_record *record = &committed->machine;
-    if (json != NULL) json_number(json, "format_level", committed->format_level);
-    if (json != NULL) {
-        offline_version_json(json, "version", &record->active);
-        json_number(json, "version_from", record->active_from);
-        json_number(json, "skipped", record->skipped_count);
-        json_array(json, "versions_needed");
-        for (unsigned i = 0; i < needs->count; i++) offline_version_json(json, NULL, &needs->of[i].version);
-        json_end(json);
-    } else {
-        printf("version   %s (%.12s), from position %" PRIu64 " on\n", record->active.text,
-               version_hex(&record->active.id).text, record->active_from);
-        for (const struct version_need *need = needs->of; need < needs->of + needs->count; need++)
-            if (!version_same(&need->version.id, &record->active.id))
-                printf("          %s (%.12s), for earlier commands\n", need->version.text,
-                       version_hex(&need->version.id).text);
-        if (record->skipped_count > 0)
-            printf("skipped   %" PRIu64 " command%s that failed, the last at position %" PRIu64 "\n",
-                   record->skipped_count, record->skipped_count == 1 ? "" : "s", record->skipped[0].position);
-    }
+    Output__Machine *ret =
+        OUTPUT(Machine, .format_level = committed->format_level, .version = output_version(&record->active),
+               .version_from = record->active_from, .skipped = record->skipped_count);
+    for (unsigned i = 0; i < needs->count; i++) OUTPUT_ADD(ret, versions_needed, output_version(&needs->of[i].version));
+    return ret;
+}
+
+void offline_show_machine(const struct configuration *committed, const struct version_needs *needs)
+{
+    const struct machine_record *record = &committed->machine;
+    printf("version   %s (%.12s), from position %" PRIu64 " on\n", record->active.text,
+           version_hex(&record->active.id).text, record->active_from);
+    for (const struct version_need *need = needs->of; need < needs->of + needs->count; need++)
+        if (!version_same(&need->version.id, &record->active.id))
+            printf("          %s (%.12s), for earlier commands\n", need->version.text,
+                   version_hex(&need->version.id).text);
+    if (record->skipped_count > 0)
+        printf("skipped   %" PRIu64 " command%s that failed, the last at position %" PRIu64 "\n", record->skipped_count,
+               record->skipped_count == 1 ? "" : "s", record->skipped[0].position);
 }
 
 int offline_restore_options(const struct cli *cli, const char *config, const char *node, struct server_options *server,
@@ -146,32 +129,28 @@ int offline_restore_options(const struct cli *cli, const char *config, const cha
     return EXIT_OK;
 }
 
-void offline_restore_next(const struct cli *cli, struct json *json, const struct server_options *server,
-                          const char *config)
+void offline_next_add(struct offline_next *next, const char *format, ...)
+{
+    char line[1024];
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(line, sizeof line, format, arguments);
+    va_end(arguments);
+    OUTPUT_ADD(next, lines, output_text(line));
+}
+
+struct offline_next offline_restore_next(const struct cli *cli, const struct server_options *server, const char *config)
 {
     const struct node_options *o = &server->node;
     const struct node_member_options *self = &o->members[o->self];
-    if (cli->json)
-        json_array(json, "next");
-    else
-        printf("next, in this order:\n");
-    for (uint32_t i = 0; i <= o->member_count; i++) {
-        char line[1024];
-        if (i == 0) {
-            snprintf(line, sizeof line, "lockstep serve --config %s --node %s", config, self->name);
-        } else if (i - 1 != o->self) {
-            const struct node_member_options *m = &o->members[i - 1];
-            snprintf(line, sizeof line, "lockstep member add %s --client %s --peer %s --to %s", m->name, m->client,
-                     m->peer, self->client);
-        } else {
-            continue;
-        }
-        if (cli->json)
-            json_text(json, NULL, line);
-        else
-            printf("  %s%s\n", line, i > 1 || (i == 1 && o->self != 0) ? "   # started with an empty directory" : "");
-    }
-    if (cli->json) json_end(json);
+    struct offline_next next = {0};
+    offline_next_add(&next, "lockstep serve --config %s --node %s", config, self->name);
+    for (const struct node_member_options *m = o->members; m < o->members + o->member_count; m++)
+        if (m != self) offline_next_add(&next, OFFLINE_MEMBER_ADD, m->name, m->client, m->peer, self->client);
+    if (!cli->json) printf("next, in this order:\n");
+    for (size_t i = 0; !cli->json && i < next.n_lines; i++)
+        printf("  %s%s\n", next.lines[i], i > 0 ? "   # started with an empty directory" : "");
+    return next;
 }
 
 const char *offline_level_name(uint32_t level)

@@ -26,24 +26,30 @@ int offline_exit_of(int error);
 int offline_fail(const struct cli *cli, int error, const char *why);
 
 /* Print the corruption that was found: lines on standard error for people, an array for programs.
- * about  only files whose names begin with this text; NULL = all
- * ret  the exit code; EXIT_OK if nothing is corrupt */
-int offline_issues(const struct cli *cli, const struct inspection *inspection, const char *about, struct json *json);
+ * output  NULL = for people. Returns the exit code; EXIT_OK if nothing is corrupt. */
+int offline_issues(const struct cli *cli, const struct inspection *inspection, Output__Directory *output);
 
 /* Fill the options for a new incarnation on the node named by --config and --node: sizes and addresses from the
  * configuration, new random ids.
  * ret  points into *ret_server. Returns EXIT_OK, or the exit code after writing the error */
 int offline_restore_options(const struct cli *cli, const char *config, const char *node,
                             struct server_options *ret_server, struct restore_options *ret);
-/* Print the commands that come next: start the node, admit the others. */
-void offline_restore_next(const struct cli *cli, struct json *json, const struct server_options *server,
-                          const char *config);
 
-/* Print the format level, the active version, the count of skipped commands, and the versions whose files are needed.
- * json  NULL = print for people */
-void offline_machine(struct json *json, const struct configuration *committed, const struct version_needs *needs);
-/* Write a version as an object with its text and its SHA-256. */
-void offline_version_json(struct json *json, const char *key, const struct machine_version *version);
+/* The commands that come next after a restore or a recovery. They live as long as a message of OUTPUT(). */
+struct offline_next {
+    size_t n_lines;
+    const char **lines;
+};
+#define OFFLINE_MEMBER_ADD "lockstep member add %s --client %s --peer %s --to %s"
+void offline_next_add(struct offline_next *next, const char *format, ...) __attribute__((format(printf, 2, 3)));
+/* Start the node, and admit the others. Without -o json, the commands are also printed. */
+struct offline_next offline_restore_next(const struct cli *cli, const struct server_options *server,
+                                         const char *config);
+
+/* The active version, the count of skipped commands, and the versions whose files are needed. */
+void offline_show_machine(const struct configuration *committed, const struct version_needs *needs);
+Output__Machine *output_machine(const struct configuration *committed, const struct version_needs *needs);
+Output__Version *output_version(const struct machine_version *version);
 
 /* Names for numbers in files. */
 const char *offline_level_name(uint32_t level);

@@ -56,28 +56,24 @@ static void recover_plan_show(const struct plan *plan)
                "                      memory: the log ends where its journal cannot be read\n",
                offline_level_name(v->identity.bootstrap.configuration.level));
     printf("better options, if possible\n"
-           "%s  recover another survivor: run 'lockstep log inspect' on each, and choose the most up-to-date log:\n"
+           "%s  recover another survivor: run 'lockstep inspect' on each, and choose the most up-to-date log:\n"
            "  the highest term of the last entry, and then the highest index\n",
            v->power_lost ? "" : "  restart a majority of the members: then nothing is lost\n");
 }
 
-static void recover_plan_json(struct json *json, const struct plan *plan)
+static void recover_plan_json(const struct plan *plan)
 {
     const struct inspect_view *v = &plan->view;
     const struct configuration *c = &v->configuration.configuration;
-    json_text(json, "directory", plan->directory);
-    json_text(json, "node", v->identity.name);
-    json_text(json, "cluster", v->identity.bootstrap.cluster);
-    json_id(json, "cluster_id", c->cluster_id);
-    json_number(json, "last", v->last);
-    json_number(json, "last_term", plan->last.index != 0 ? plan->last.term : v->table.base.term);
-    json_number(json, "last_time_ns", plan->last.index != 0 ? plan->last.time_ns : v->table.base.time_ns);
-    json_number(json, "commit", v->commit);
-    json_bool(json, "power_lost", v->power_lost);
-    json_array(json, "left_behind");
+    Output__RecoveryPlan *output =
+        OUTPUT(RecoveryPlan, .step = "plan", .directory = plan->directory, .node = v->identity.name,
+               .cluster = v->identity.bootstrap.cluster, .cluster_id = c->cluster_id, .last = v->last,
+               .last_term = plan->last.index != 0 ? plan->last.term : v->table.base.term,
+               .last_time_ns = plan->last.index != 0 ? plan->last.time_ns : v->table.base.time_ns, .commit = v->commit,
+               .power_lost = v->power_lost);
     for (uint32_t i = 0; i < c->member_count; i++)
-        if (c->members[i].id != v->identity.member_id) json_text(json, NULL, c->members[i].name);
-    json_end(json);
+        if (c->members[i].id != v->identity.member_id) OUTPUT_ADD(output, left_behind, c->members[i].name);
+    output_print(output);
 }
 
 int recover_confirm(const struct cli *cli, const char *cluster)
@@ -97,7 +93,7 @@ static int recover_look(const struct cli *cli, const struct restore_options *opt
     *ret = (struct plan){.directory = options->storage.directory, .view = *inspect_view(inspection)};
     if (count > ret->view.power_lost) /* a loss of power also counts as an issue, but is not corruption */
         code = cli_fail(cli, EXIT_DIVERGED, "recover",
-                        "'lockstep log verify' says where; recover another survivor, or restore a backup",
+                        "'lockstep inspect --verify' says where; recover another survivor, or restore a backup",
                         "%s is corrupt", word);
     else if (!ret->view.has_tail || ret->view.identity.state != IDENTITY_COMPLETE)
         code = cli_fail(cli, EXIT_REFUSED, "recover", "start it as it is", "%s was never part of a cluster", word);
@@ -132,31 +128,19 @@ static int recover_run(struct cli *cli)
         return cli_fail(cli, EXIT_REFUSED, "recover", "give the configuration file of that cluster",
                         "%s belongs to cluster \"%s\", %s says \"%s\"", plan.directory,
                         plan.view.identity.bootstrap.cluster, config, options.cluster);
-    struct json json = json_to(stdout);
-    if (cli->json) {
-        json_object(&json, NULL);
-        json_text(&json, "step", "plan");
-        recover_plan_json(&json, &plan);
-        json_end(&json);
-    } else {
-        recover_plan_show(&plan);
-    }
+    (cli->json ? recover_plan_json : recover_plan_show)(&plan);
     code = recover_confirm(cli, plan.view.identity.bootstrap.cluster);
     if (code != EXIT_OK) return code;
     int rc = restore_from_survivor(&options, &result, why, sizeof why);
     if (rc != 0) return offline_fail(cli, rc, why);
-    if (cli->json) {
-        json_object(&json, NULL);
-        json_text(&json, "step", "done");
-        json_id(&json, "cluster_id", result.configuration.configuration.cluster_id);
-        json_number(&json, "last", result.last.index);
-        json_number(&json, "term", result.last.term);
-    } else {
+    const uint64_t cluster_id = result.configuration.configuration.cluster_id;
+    if (!cli->json)
         printf("done: cluster %s has the new id %016" PRIx64 ", and %s is its only member\n", result.bootstrap.cluster,
-               result.configuration.configuration.cluster_id, options.node);
-    }
-    offline_restore_next(cli, &json, &server, config);
-    if (cli->json) json_end(&json);
+               cluster_id, options.node);
+    const struct offline_next next = offline_restore_next(cli, &server, config);
+    if (cli->json)
+        output_print(OUTPUT(Recovered, .step = "done", .cluster_id = cluster_id, .last = result.last.index,
+                            .term = result.last.term, .n_next = next.n_lines, .next = next.lines));
     return EXIT_OK;
 }
 

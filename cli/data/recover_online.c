@@ -9,6 +9,8 @@
 #include <time.h>
 
 #include "cli/common/output.h"
+#include "cli/common/admin.h"
+#include "cli/data/offline.h"
 #include "cli/data/recover.h"
 #include "lockstep/errors.h"
 
@@ -51,45 +53,34 @@ static void online_plan_show(const struct lockstep_status *s, const char *endpoi
            "  and then the highest index\n");
 }
 
-static void online_plan_json(struct json *json, const struct lockstep_status *s, const char *endpoint)
+static void online_plan_json(const struct lockstep_status *s, const char *endpoint)
 {
-    json_text(json, "endpoint", endpoint);
-    json_text(json, "node", s->name);
-    json_text(json, "cluster", s->cluster);
-    json_id(json, "cluster_id", s->cluster_id);
-    json_number(json, "last", s->last_index);
-    json_number(json, "last_term", s->last_term);
-    json_number(json, "commit", s->commit_index);
-    json_array(json, "left_behind");
+    Output__RecoveryPlan *output = OUTPUT(RecoveryPlan, .step = "plan", .endpoint = endpoint, .node = s->name,
+                                          .cluster = s->cluster, .cluster_id = s->cluster_id, .last = s->last_index,
+                                          .last_term = s->last_term, .commit = s->commit_index);
     for (uint32_t i = 0; i < s->member_count; i++)
-        if (is_other(s, &s->members[i])) json_text(json, NULL, s->members[i].name);
-    json_end(json);
+        if (is_other(s, &s->members[i])) OUTPUT_ADD(output, left_behind, s->members[i].name);
+    output_print(output);
 }
 
-/* Print the commands that add the other nodes again. */
-static void next_show(const struct cli *cli, struct json *json, const struct lockstep_status *before,
-                      const char *endpoint)
+/* The commands that admit the other members again. Only the overview has their peer addresses. */
+static int online_next(const struct cli *cli, struct lockstep_client *client, const char *endpoint,
+                       struct offline_next *ret)
 {
-    char line[1024];
-    if (cli->json)
-        json_array(json, "next");
-    else
-        printf("next, start each node that should rejoin with an empty directory, and run:\n");
-    for (uint32_t i = 0; i < before->member_count; i++) {
-        const struct lockstep_member *m = &before->members[i];
-        if (!is_other(before, m)) continue;
-        bool again = false; /* a node and its replacement may have the same name */
-        for (uint32_t k = 0; k < i; k++)
-            again = again || (is_other(before, &before->members[k]) && strcmp(before->members[k].name, m->name) == 0);
-        if (again) continue;
-        snprintf(line, sizeof line, "lockstep member add %s --client %s --peer %s --to %s", m->name, m->client, m->peer,
-                 endpoint);
-        if (cli->json)
-            json_text(json, NULL, line);
-        else
-            printf("  %s\n", line);
+    const Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
+    struct admin_failure failure;
+    Lockstep__V1__OverviewResponse *overview =
+        admin_ask(cli, client, RPC_OVERVIEW, &request.base, &lockstep__v1__overview_response__descriptor, &failure);
+    if (overview == NULL) return admin_fail(cli, &failure);
+    for (size_t i = 0; i < overview->n_nodes; i++) {
+        const Lockstep__V1__NodeView *m = overview->nodes[i];
+        bool is_new = m->member[0] != 0 && strcmp(m->name, overview->node) != 0;
+        for (size_t k = 0; k < i; k++) /* a node and its replacement may have the same name */
+            is_new = is_new && (overview->nodes[k]->member[0] == 0 || strcmp(overview->nodes[k]->name, m->name) != 0);
+        if (is_new) offline_next_add(ret, OFFLINE_MEMBER_ADD, m->name, m->client, m->peer, endpoint);
     }
-    if (cli->json) json_end(json);
+    admin_free(overview);
+    return EXIT_OK;
 }
 
 /* Wait until the node leads its new cluster. ret  false: not in time */
@@ -115,21 +106,14 @@ static int online_recover(const struct cli *cli, struct lockstep_client *client)
         return cli_fail_result(cli, WHAT, &result);
     snprintf(endpoint, sizeof endpoint, "%s", result.endpoint);
     if (before.cluster_id == 0)
-        return cli_fail(
-            cli, EXIT_REFUSED, WHAT,
-            "stop it and look at its directory with 'lockstep log inspect'; 'lockstep recover --config FILE "
-            "--node NAME' can recover it",
-            "%s at %s is not a running member", before.name, endpoint);
-    struct json json = json_to(stdout);
-    if (cli->json) {
-        json_object(&json, NULL);
-        json_text(&json, "step", "plan");
-        online_plan_json(&json, &before, endpoint);
-        json_end(&json);
-    } else {
-        online_plan_show(&before, endpoint);
-    }
-    int code = recover_confirm(cli, before.cluster);
+        return cli_fail(cli, EXIT_REFUSED, WHAT,
+                        "stop it and look at its directory with 'lockstep inspect'; 'lockstep recover --config FILE "
+                        "--node NAME' can recover it",
+                        "%s at %s is not a running member", before.name, endpoint);
+    (cli->json ? online_plan_json : online_plan_show)(&before, endpoint);
+    struct offline_next next = {0};
+    int code = online_next(cli, client, endpoint, &next);
+    if (code == EXIT_OK) code = recover_confirm(cli, before.cluster);
     if (code != EXIT_OK) return code;
     /* The time limit begins here: the user needed time to read the plan. */
     uint64_t end_ns = cli_now_ns() + (cli->timeout_ms != 0 ? cli->timeout_ms : DEADLINE_MS) * UINT64_C(1000000);
@@ -147,17 +131,14 @@ static int online_recover(const struct cli *cli, struct lockstep_client *client)
                         "%s accepted the recovery, but does not lead cluster %016" PRIx64 " yet", before.name,
                         cluster_id);
     if (cli->json) {
-        json_object(&json, NULL);
-        json_text(&json, "step", "done");
-        json_id(&json, "cluster_id", cluster_id);
-        json_number(&json, "last", after.last_index);
-        json_number(&json, "term", after.term);
-    } else {
-        printf("done: cluster %s has the new id %016" PRIx64 ", and %s is its only member\n", after.cluster, cluster_id,
-               after.name);
+        output_print(OUTPUT(Recovered, .step = "done", .cluster_id = cluster_id, .last = after.last_index,
+                            .term = after.term, .n_next = next.n_lines, .next = next.lines));
+        return EXIT_OK;
     }
-    next_show(cli, &json, &before, endpoint);
-    if (cli->json) json_end(&json);
+    printf("done: cluster %s has the new id %016" PRIx64 ", and %s is its only member\n", after.cluster, cluster_id,
+           after.name);
+    printf("next, start each node that should rejoin with an empty directory, and run:\n");
+    for (size_t i = 0; i < next.n_lines; i++) printf("  %s\n", next.lines[i]);
     return EXIT_OK;
 }
 

@@ -34,15 +34,9 @@ static int ask_send(struct entity_client *entities, void *context)
         putchar('\n');
         return EXIT_OK;
     }
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    json_text(&json, "address", cli->words[0]);
-    json_word(&json, "phase", phase);
-    json_verbatim(&json, "answer", answer.text, answer.bytes);
-    json_number(&json, "index", entities->result.index);
-    if (question->kind != ENTITY_QUERY) json_number(&json, "position", entities->result.position);
-    json_id(&json, "cluster_id", entities->result.cluster_id);
-    json_end(&json);
+    output_print(OUTPUT(Answer, .address = cli->words[0], .phase = output_word(phase), .answer = output_json(answer),
+                        .index = entities->result.index, .position = entities->result.position,
+                        .cluster_id = entities->result.cluster_id));
     return EXIT_OK;
 }
 

@@ -23,10 +23,7 @@ static bool dead_letters_print_line(struct entity_list *list, struct word line)
     struct dead_letter_line dead_letter;
     if (!dead_letter_line_read(line, &dead_letter)) return false;
     if (list->entities->cli->json) {
-        struct json json = json_to(stdout);
-        json_object(&json, NULL);
-        dead_letter_line_json(&json, &dead_letter);
-        json_end(&json);
+        output_print(output_dead_letter(&dead_letter));
     } else {
         dead_letter_line_print(stdout, &dead_letter);
         putchar('\n');
@@ -174,12 +171,8 @@ static void dead_letters_print_settled(const struct cli *cli, int flag, const st
 {
     const char *outcome = flag == AGAIN ? "handled" : "dropped";
     if (cli->json) {
-        struct json json = json_to(stdout);
-        json_object(&json, NULL);
-        json_text(&json, "outcome", outcome);
-        json_number(&json, "count", all->settled);
-        json_number(&json, "left", all->count - all->settled);
-        json_end(&json);
+        output_print(
+            OUTPUT(DeadLettersSettled, .outcome = outcome, .count = all->settled, .left = all->count - all->settled));
     } else {
         printf("dead letters %s: %s of %s\n", outcome, show_count(all->settled), show_count(all->count));
     }
@@ -220,12 +213,8 @@ static int dead_letters_settle(struct entity_client *entities, void *context)
     int rc = entity_call(entities, ENTITY_OPERATION, "dead-letters", ".%s %s", flags[flag].name, id);
     if (rc != EXIT_OK) return rc;
     if (cli->json) {
-        struct json json = json_to(stdout);
-        json_object(&json, NULL);
-        json_text(&json, "dead_letter", id);
-        json_text(&json, "outcome", flag == AGAIN ? "handled" : "dropped");
-        if (flag == AGAIN) json_word(&json, "phase", entities->reply);
-        json_end(&json);
+        output_print(OUTPUT(DeadLetterSettled, .dead_letter = id, .outcome = flag == AGAIN ? "handled" : "dropped",
+                            .phase = flag == AGAIN ? output_word(entities->reply) : (ProtobufCBinaryData){0}));
     } else if (flag == AGAIN) {
         printf("dead letter %s was handled; its entity is %.*s\n", id, WORD_WHOLE(entities->reply));
     } else {

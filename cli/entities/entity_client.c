@@ -38,14 +38,10 @@ static int entity_fail_call(const struct entity_client *entities, const char *wh
             entities->result.code == LOCKSTEP_INTERNAL ? TEXT_ADVICE_BREAK "an operator adds --operator" : "");
     int rc = cli_exit_of(&entities->result);
     if (!entities->cli->json) return rc;
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    json_text(&json, "error", explain_exit_name(rc));
-    json_text(&json, "what", what);
-    json_word(&json, "text", why);
-    json_signed(&json, "code", entities->result.code);
-    json_number(&json, "exit", (uint64_t)rc);
-    json_end(&json);
+    char text[1024];
+    snprintf(text, sizeof text, "%.*s", WORD_WHOLE(why));
+    output_print_only(OUTPUT(Error, .error = explain_exit_name(rc), .what = what, .text = text,
+                             .code = entities->result.code, .exit = rc));
     return rc;
 }
 

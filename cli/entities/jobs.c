@@ -43,17 +43,9 @@ static bool queue_line_read(struct word name, struct word fields, struct queue_l
 
 static void queue_line_json(const struct queue_line *queue)
 {
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    json_word(&json, "queue", queue->name);
-    json_number(&json, "jobs", queue->jobs);
-    json_number(&json, "waiting", queue->waiting);
-    json_number(&json, "failed", queue->failed);
-    json_number(&json, "oldest_ns", queue->oldest_ns);
-    json_number(&json, "attempts", queue->attempts);
-    json_number(&json, "backoff_ms", queue->backoff_ms);
-    json_number(&json, "backoff_max_ms", queue->backoff_max_ms);
-    json_end(&json);
+    output_print(OUTPUT(Queue, .queue = output_word(queue->name), .jobs = queue->jobs, .waiting = queue->waiting,
+                        .failed = queue->failed, .oldest_ns = queue->oldest_ns, .attempts = queue->attempts,
+                        .backoff_ms = queue->backoff_ms, .backoff_max_ms = queue->backoff_max_ms));
 }
 
 static struct span_text jobs_show_pause(uint64_t ms)
@@ -174,13 +166,11 @@ static bool jobs_visit_job(struct entity_list *list, struct word line)
     struct listed_job job;
     if (!listed_job_read(line, &job)) return false;
     if (list->entities->cli->json) {
-        struct json json = json_to(stdout);
-        json_object(&json, NULL);
-        job_line_json(&json, &job.job);
-        json_word(&json, "state", job.state);
-        json_number(&json, "since_ns", job.since_ns);
-        json_word(&json, "why", job.why);
-        json_end(&json);
+        Output__Job *output = output_job(&job.job);
+        output->state = output_word(job.state);
+        output->since_ns = job.since_ns;
+        output->why = output_word(job.why);
+        output_print(output);
         return true;
     }
     job_line_print(stdout, &job.job);
@@ -239,13 +229,9 @@ static void jobs_print_settled(const struct cli *cli, int flag, uint64_t count, 
 {
     const char *target = cli->values[flag], *outcome = flag == RETRY ? "offered again" : "dropped";
     if (cli->json) {
-        struct json json = json_to(stdout);
-        json_object(&json, NULL);
-        json_text(&json, jobs_is_id(target) ? "job" : "queue", target);
-        json_text(&json, "outcome", flag == RETRY ? "retried" : "dropped");
-        json_number(&json, "count", count);
-        json_number(&json, "failed", left);
-        json_end(&json);
+        output_print(OUTPUT(JobsSettled, .job = jobs_is_id(target) ? target : NULL,
+                            .queue = jobs_is_id(target) ? NULL : target,
+                            .outcome = flag == RETRY ? "retried" : "dropped", .count = count, .failed = left));
     } else if (jobs_is_id(target)) {
         printf("job %s was %s\n", target, outcome);
     } else if (count == 0) {

@@ -28,10 +28,7 @@ static bool list_print_entity(const struct cli *cli, struct word line)
     struct entity_line entity;
     if (!entity_line_read(line, &entity)) return false;
     if (cli->json) {
-        struct json json = json_to(stdout);
-        json_object(&json, NULL);
-        entity_line_json(&json, &entity);
-        json_end(&json);
+        output_print(output_entity(&entity));
     } else {
         entity_line_print(stdout, &entity, cli_wall_ns());
         putchar('\n');
@@ -89,14 +86,9 @@ static void list_print_type(const struct cli *cli, struct word line, uint64_t en
         free(phases);
         return;
     }
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    json_word(&json, "type", type);
-    json_verbatim(&json, "entities", count.text, count.bytes);
-    json_array(&json, "phases");
-    for (struct word phase; (phase = scan_word(&scan)).bytes > 0;) json_word(&json, NULL, phase);
-    json_end(&json);
-    json_end(&json);
+    Output__EntityType *output = OUTPUT(EntityType, .type = output_word(type), .entities = entities);
+    for (struct word phase; (phase = scan_word(&scan)).bytes > 0;) OUTPUT_ADD(output, phases, output_word(phase));
+    output_print(output);
 }
 
 /* The types are those of the last shard. */

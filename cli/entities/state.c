@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* state.c - `lockstep state list`, `usage`, `quota` and `limits`: the machine's state, its size, and its limits.
+/* state.c - `lockstep state list`, `quota` and `limits`: the machine's state, its size, and its limits.
  * These commands talk to the operator's entity. Any machine that answers `.usage` with bytes and a quota can serve them.
  * If that answer also counts keys, the machine is a managed machine. */
 #include <inttypes.h>
@@ -48,19 +48,6 @@ static bool state_usage_read(struct word reply, struct state_usage *ret)
            entity_text_read_number(reply, "quota", &ret->quota_bytes) && ret->quota_bytes > 0;
 }
 
-static void state_usage_json(struct word reply)
-{
-    char why[WHY_BYTES], key[LOCKSTEP_WORD_BYTES];
-    struct scan scan = scan_of(reply.text, reply.bytes, why);
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    for (struct word name, value; scan_any_field(&scan, &name, &value);) {
-        snprintf(key, sizeof key, "%.*s", WORD_WHOLE(name));
-        json_verbatim(&json, key, value.text, value.bytes);
-    }
-    json_end(&json);
-}
-
 static void state_usage_print(struct word reply, const struct state_usage *usage)
 {
     printf("%-18s %s of %s (%.0f %%)\n", "state", show_bytes(usage->bytes), show_bytes(usage->quota_bytes),
@@ -106,7 +93,7 @@ static int state_call(struct entity_client *entities, const struct state_usage *
     if (rc != EXIT_OK) return rc;
     if (!state_usage_read(entities->reply, &usage)) return entity_fail_reply(entities);
     if (cli->json) {
-        state_usage_json(entities->reply);
+        printf("%.*s\n", WORD_WHOLE(entities->reply)); /* the machine's own JSON */
         return EXIT_OK;
     }
     state_usage_print(entities->reply, &usage);
@@ -127,15 +114,11 @@ static int state_connect_and_call(const struct cli *cli, const char *change)
     return rc;
 }
 
-static int state_usage_run(struct cli *cli)
-{
-    return state_connect_and_call(cli, NULL);
-}
-
 static int state_quota_run(struct cli *cli)
 {
     char change[64];
     uint64_t bytes;
+    if (cli->word_count == 0) return state_connect_and_call(cli, NULL);
     if (!text_parse_bytes(cli->words[0], &bytes) || bytes == 0 || bytes > STATE_QUOTA_BYTES_MAX)
         return cli_fail(cli, EXIT_USAGE, "state quota", "give " TEXT_BYTES_FORM,
                         "'%.60s' is not a size from 1B to 64TiB", cli->words[0]);
@@ -185,12 +168,8 @@ static bool state_prefix_read(const char *text, char ret_hex[2 * LOCKSTEP_STATE_
 static void state_pair_print(const struct cli *cli, const struct pair_line *pair)
 {
     if (cli->json) {
-        struct json json = json_to(stdout);
-        json_object(&json, NULL);
-        json_bytes(&json, "key", pair->key, pair->key_bytes);
-        json_bytes(&json, "value", pair->value, pair->listed_bytes);
-        json_number(&json, "value_bytes", pair->value_bytes);
-        json_end(&json);
+        output_print(OUTPUT(Pair, .key = output_bytes(pair->key, pair->key_bytes),
+                            .value = output_bytes(pair->value, pair->listed_bytes), .value_bytes = pair->value_bytes));
         return;
     }
     pair_line_print(stdout, pair);
@@ -268,24 +247,14 @@ const struct command command_state_list = {
     .run = state_list_run,
 };
 
-const struct command command_state_usage = {
-    .name = "state usage",
-    .words = "",
-    .text = "show the size of the state, and its quota",
-    .details =
-        "For a managed machine, such as kv, all keys and values count towards the quota, and 64 bytes more for each "
-        "key. For entities, their jobs, dead letters and waiting messages count, too.\n" STATE_EXIT("a plain machine"),
-    .talks = true,
-    .run = state_usage_run,
-};
-
 const struct command command_state_quota = {
     .name = "state quota",
-    .words = "SIZE",
-    .words_min = 1,
+    .words = "[SIZE]",
     .words_max = 1,
-    .text = "set how large the state may grow",
+    .text = "show the size of the state, or set how large it may grow",
     .details = "  lockstep state quota 8GiB\n"
+               "Keys and values count towards the quota, with 64 bytes more for each key. So do entities, jobs, dead "
+               "letters and waiting messages.\n"
                "When the quota is reached, commands that make the state grow are refused. Reads and deletions are "
                "always accepted, and lockstep deletes nothing.\n"
                "A managed machine, such as kv, refuses each command that would take the state above the quota. Its "

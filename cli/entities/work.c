@@ -99,13 +99,11 @@ struct task_end {
 
 static void task_print_json(const struct job_line *job, const struct task_end *end)
 {
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    job_line_json(&json, job);
-    json_text(&json, "outcome", end->outcome);
-    json_word(&json, "answer", end->answer);
-    json_text(&json, "why", end->why);
-    json_end(&json);
+    Output__Job *output = output_job(job);
+    output->outcome = end->outcome;
+    output->answer = output_word(end->answer);
+    output->why = output_bytes(end->why, strlen(end->why));
+    output_print(output);
 }
 
 static void task_print(const struct cli *cli, const struct job_line *job, const struct task_end *end)

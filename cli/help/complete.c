@@ -20,7 +20,7 @@ struct completion {
     const char *const *words; /* the finished words */
     int count;
     const char *begun; /* the word under the cursor */
-    struct json *json; /* NULL = a word a line */
+    bool json;
 };
 
 /* Offer the text up to its first blank or '|'. */
@@ -30,8 +30,8 @@ static void completion_offer(const struct completion *c, const char *dashes, con
     snprintf(word, sizeof word, "%s%.*s", dashes, (int)strcspn(text, " |"), text);
     /* A name from a node or a file must mean nothing to a shell. */
     if (!text_is_name(word + strlen(dashes)) || strncmp(word, c->begun, strlen(c->begun)) != 0) return;
-    if (c->json != NULL)
-        json_text(c->json, NULL, word);
+    if (c->json)
+        output_print(OUTPUT(Completion, .word = word));
     else
         puts(word);
 }
@@ -67,6 +67,7 @@ static void complete_commands(const struct completion *c)
 {
     const char *previous = "";
     for (int i = 0; cli_commands[i] != NULL; i++) {
+        if (cli_commands[i]->is_helper) continue;
         const char *rest = completion_rest(c, c->count, cli_commands[i]->name);
         if (rest == NULL || strncmp(rest, previous, strcspn(rest, " ") + 1) == 0) continue;
         completion_offer(c, "", rest);
@@ -199,15 +200,12 @@ static void complete_on_alarm(int number)
 
 static int complete_run(struct cli *cli)
 {
-    struct json json = json_to(stdout);
-    struct completion c = {.words = cli->words, .count = cli->word_count, .json = cli->json ? &json : NULL};
+    struct completion c = {.words = cli->words, .count = cli->word_count, .json = cli->json};
     c.begun = c.count > 0 ? c.words[--c.count] : "";
     signal(SIGALRM, complete_on_alarm);
     alarm(COMPLETE_ALARM_S);
-    if (cli->json) json_array(&json, NULL);
     complete_line(&c);
     alarm(0);
-    if (cli->json) json_end(&json);
     return EXIT_OK;
 }
 
@@ -221,5 +219,6 @@ const struct command command_complete = {
         "the names of members. Ends within 2 s, and prints no errors.\n"
         "  lockstep complete -- member re\n"
         "  lockstep complete -- member remove --to 10.0.0.1:7401 ''\n",
+    .is_helper = true,
     .run = complete_run,
 };

@@ -41,7 +41,7 @@ const char help_kv[] = "kv, the default machine, maps keys of 1 to 1,024 bytes t
                        "  2 not a number     5 too long      1007 the quota is reached\n"
                        "  3 compare failed   6 out of range\n"
                        "'lockstep watch' prints changes, 'lockstep state list' prints all keys without pages, and "
-                       "'lockstep state usage' shows the size and the quota.\n";
+                       "'lockstep state quota' shows the size and the quota.\n";
 
 const struct cli_flag *help_flags(const struct command *command)
 {
@@ -77,34 +77,17 @@ static void print_flags(const struct cli_flag *flags)
     }
 }
 
-static void flags_json(struct json *json, const struct cli_flag *flags)
+static void command_json(const struct command *command)
 {
-    for (; flags->name != NULL; flags++) {
-        json_object(json, NULL);
-        json_text(json, "name", flags->name);
-        if (flags->value != NULL)
-            json_text(json, "value", flags->value);
-        else
-            json_null(json, "value");
-        json_text(json, "text", flags->text);
-        json_end(json);
-    }
-}
-
-static void command_json(struct json *json, const struct command *command)
-{
-    json_object(json, NULL);
-    json_text(json, "name", command->name);
-    json_text(json, "words", command->words);
-    json_text(json, "text", command->text);
-    json_array(json, "flags");
-    flags_json(json, help_flags(command));
-    json_end(json);
-    json_end(json);
+    Output__Help *output = OUTPUT(Help, .name = command->name, .words = command->words, .text = command->text);
+    for (const struct cli_flag *flag = help_flags(command); flag->name != NULL; flag++)
+        OUTPUT_ADD(output, flags, OUTPUT(Flag, .name = flag->name, .value = flag->value, .text = flag->text));
+    output_print(output);
 }
 
 static void print_command(const struct command *command)
 {
+    if (command->is_helper) return;
     char left[64];
     snprintf(left, sizeof left, "  %s", command->name);
     prose_print_beside(left, COMMAND_TEXT_COLUMN, command->text);
@@ -127,14 +110,8 @@ static void help_all(void)
 void cli_help(const struct cli *cli, const struct command *command)
 {
     if (cli->json) {
-        struct json json = json_to(stdout);
-        if (command != NULL) {
-            command_json(&json, command);
-            return;
-        }
-        json_array(&json, NULL);
-        for (int i = 0; cli_commands[i] != NULL; i++) command_json(&json, cli_commands[i]);
-        json_end(&json);
+        for (int i = 0; cli_commands[i] != NULL; i++)
+            if (command == NULL || command == cli_commands[i]) command_json(cli_commands[i]);
         return;
     }
     if (command == NULL) {
@@ -154,25 +131,17 @@ void cli_help(const struct cli *cli, const struct command *command)
 
 bool cli_help_group(const struct cli *cli, const char *word)
 {
-    struct json json;
     size_t bytes = strlen(word);
     int count = 0;
     for (int i = 0; cli_commands[i] != NULL; i++) {
         const struct command *command = cli_commands[i];
         if (strncmp(command->name, word, bytes) != 0 || command->name[bytes] != ' ') continue;
-        if (count++ == 0) {
-            json = json_to(stdout);
-            if (cli->json)
-                json_array(&json, NULL);
-            else
-                printf("usage: lockstep %s COMMAND [FLAGS] [ARGUMENTS]\n", word);
-        }
+        if (count++ == 0 && !cli->json) printf("usage: lockstep %s COMMAND [FLAGS] [ARGUMENTS]\n", word);
         if (cli->json)
-            command_json(&json, command);
+            command_json(command);
         else
             print_command(command);
     }
-    if (count > 0 && cli->json) json_end(&json);
     if (count > 0 && !cli->json) printf("\n'lockstep help %s COMMAND' says more.\n", word);
     return count > 0;
 }
@@ -206,7 +175,7 @@ static int help_run(struct cli *cli)
     }
     if (cli->word_count == 1 && strcmp(cli->words[0], "settings") == 0) {
         if (cli->json)
-            return cli_fail(cli, EXIT_USAGE, "help", "use 'lockstep config show -o json'",
+            return cli_fail(cli, EXIT_USAGE, "help", "use 'lockstep config check --show -o json'",
                             "the list of settings is not JSON");
         manual_print_settings(false);
         return EXIT_OK;
@@ -242,10 +211,7 @@ static int version_run(struct cli *cli)
         printf("lockstep %s\n", LOCKSTEP_VERSION);
         return EXIT_OK;
     }
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    json_text(&json, "version", LOCKSTEP_VERSION);
-    json_end(&json);
+    output_print(OUTPUT(Program, .version = LOCKSTEP_VERSION));
     return EXIT_OK;
 }
 

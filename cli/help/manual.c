@@ -119,7 +119,8 @@ void manual_print_program(void)
                             "The commands that talk to a cluster take all of these:");
     manual_flags(help_flags(&(struct command){.talks = true}));
     roff_section("COMMANDS", NULL);
-    for (int i = 0; cli_commands[i] != NULL; i++) manual_command(cli_commands[i]);
+    for (int i = 0; cli_commands[i] != NULL; i++)
+        if (!cli_commands[i]->is_helper) manual_command(cli_commands[i]);
     roff_section("THE MACHINE KV", help_kv);
     roff_section("EXIT STATUS", NULL);
     manual_explanations(EXPLAIN_EXIT);
@@ -202,7 +203,7 @@ void manual_print_file(void)
         "ns, us, ms, s, m, h, d.\n"
         "A flag such as --limits.ring 32MiB overrides the variable LOCKSTEP_LIMITS_RING, which overrides the "
         "file. A running node reads certificates and [access] again; other changes need a restart.\n"
-        "'lockstep config check' checks a file, and 'lockstep config show' prints each value with its origin.");
+        "'lockstep config check' checks a file, and 'lockstep config check --show' prints each value with its origin.");
     manual_print_settings(true);
     roff_section("EXAMPLE", "  cluster = \"demo\"\n"
                             "  machine = \"kv\"\n"

@@ -82,14 +82,8 @@ static void build_print(const struct cli *cli, const char *out, const struct plu
                is_sandboxed ? "in the sandbox" : "native");
         return;
     }
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    json_text(&json, "file", out);
-    json_text(&json, "machine", plugin->name);
-    json_text(&json, "version", plugin->version);
-    json_text(&json, "sha256", id.text);
-    json_bool(&json, "sandbox", is_sandboxed);
-    json_end(&json);
+    output_print(OUTPUT(Built, .file = out, .machine = plugin->name, .version = plugin->version, .sha256 = id.text,
+                        .sandbox = is_sandboxed));
 }
 
 /* Check the result as a node would, and put the result into its place. */

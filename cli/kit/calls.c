@@ -24,28 +24,19 @@ static const char *method_kind_text(const struct service_method *method)
                                                    : "node query";
 }
 
-static void method_print_json(const struct service_method *method, struct json *json)
-{
-    json_object(json, NULL);
-    json_text(json, "path", method->path);
-    json_text(json, "kind", method_kind_text(method));
-    json_bytes(json, "request", method->request_type.at, method->request_type.count);
-    json_bytes(json, "response", method->response_type.at, method->response_type.count);
-    json_bool(json, "streams_requests", method->streams_requests);
-    json_bool(json, "streams_responses", method->streams_responses);
-    json_text(json, "http_paths", method->http_paths);
-    json_end(json);
-}
-
-void methods_print(const struct machine_under_test *machine, FILE *to, struct json *json)
+void methods_print(const struct machine_under_test *machine, FILE *to, Output__Checked *output)
 {
     const struct service_table *service = machine->service;
     if (service == NULL) return;
-    if (json != NULL) json_array(json, "methods");
     for (const struct service_method *method = service->methods; method < service->methods + service->method_count;
          method++) {
-        if (json != NULL) {
-            method_print_json(method, json);
+        if (output != NULL) {
+            OUTPUT_ADD(output, methods,
+                       OUTPUT(Method, .path = method->path, .kind = method_kind_text(method),
+                              .request = output_bytes(method->request_type.at, method->request_type.count),
+                              .response = output_bytes(method->response_type.at, method->response_type.count),
+                              .streams_requests = method->streams_requests,
+                              .streams_responses = method->streams_responses, .http_paths = method->http_paths));
             continue;
         }
         fprintf(to, "%-10s %s%s%s%s\n", method_kind_text(method), method->path,
@@ -54,7 +45,6 @@ void methods_print(const struct machine_under_test *machine, FILE *to, struct js
                                             : "",
                 method->http_paths[0] != 0 ? "; also " : "", method->http_paths);
     }
-    if (json != NULL) json_end(json);
 }
 
 /* --- lines --- */

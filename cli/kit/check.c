@@ -218,39 +218,32 @@ void lint_warn(const struct plugin_file *plugin)
             fprintf(stderr, "warning: the machine %s (%s); %s\n", hazards[i].text, lint.symbols[i], hazards[i].advice);
 }
 
-static void lint_print_diagnostic(struct json *json, const char *name, const char *level, const char *symbols,
+static void lint_print_diagnostic(Output__Checked *output, const char *name, const char *level, const char *symbols,
                                   const char *text, const char *advice)
 {
-    if (json == NULL) {
+    if (output == NULL) {
         printf("%s: the machine %s", level, text);
         if (symbols[0] != 0) printf(" (%s)", symbols);
         printf("; %s\n", advice);
         return;
     }
-    json_object(json, NULL);
-    json_text(json, "name", name);
-    json_text(json, "level", level);
-    json_text(json, "symbols", symbols);
-    json_text(json, "text", text);
-    json_text(json, "advice", advice);
-    json_end(json);
+    OUTPUT_ADD(output, diagnostics,
+               OUTPUT(Diagnostic, .name = name, .level = level, .symbols = symbols, .text = text, .advice = advice));
 }
 
-unsigned lint_print(const struct machine_under_test *machine, struct json *json)
+unsigned lint_print(const struct machine_under_test *machine, Output__Checked *output)
 {
     struct lint lint = lint_machine(machine);
     unsigned errors = 0;
-    if (json != NULL) json_array(json, "diagnostics");
     for (enum hazard i = 0; i < HAZARDS; i++) {
         const char *level = hazards[i].is_error ? "error" : "warning";
         if (lint.symbols[i][0] == 0) continue;
         errors += hazards[i].is_error;
-        lint_print_diagnostic(json, hazards[i].name, level, lint.symbols[i], hazards[i].text, hazards[i].advice);
+        lint_print_diagnostic(output, hazards[i].name, level, lint.symbols[i], hazards[i].text, hazards[i].advice);
     }
     for (size_t i = 0; i < RUNTIMES; i++)
         if (lint.has_runtime[i])
-            lint_print_diagnostic(json, runtimes[i].name, "note", "", runtimes[i].text, runtimes[i].advice);
-    if (json != NULL) json_end(json);
+            lint_print_diagnostic(output, runtimes[i].name, "note", "", runtimes[i].text, runtimes[i].advice);
     return errors;
 }
 
@@ -260,22 +253,17 @@ static int lint_report(const struct cli *cli, const struct machine_under_test *m
                        : machine->info.type_count == 0      ? "plain machine"
                        : lint_machine(machine).is_sandboxed ? "entities in the sandbox"
                                                             : "native entities";
-    struct json json = json_to(stdout);
-    if (cli->json) json_object(&json, NULL);
-    methods_print(machine, stdout, cli->json ? &json : NULL);
-    unsigned errors = lint_print(machine, cli->json ? &json : NULL);
-    int rc = errors == 0 ? EXIT_OK : EXIT_FAILED;
-    if (!cli->json) {
+    Output__Checked *output =
+        cli->json ? OUTPUT(Checked, .machine = machine->info.name, .version = machine->info.version, .kind = kind)
+                  : NULL;
+    methods_print(machine, stdout, output);
+    unsigned errors = lint_print(machine, output);
+    if (output != NULL)
+        output_print(output);
+    else
         printf("%s %s, %s: %u error%s\n", machine->info.name, machine->info.version, kind, errors,
                errors == 1 ? "" : "s");
-        return rc;
-    }
-    json_text(&json, "machine", machine->info.name);
-    json_text(&json, "version", machine->info.version);
-    json_text(&json, "kind", kind);
-    json_signed(&json, "exit", rc);
-    json_end(&json);
-    return rc;
+    return errors == 0 ? EXIT_OK : EXIT_FAILED;
 }
 
 static int machine_check_run(struct cli *cli)

@@ -6,9 +6,9 @@
 #include "cli/kit/child_process.h"
 #include "statemachine/runner/plugin.h"
 
-/* Print a line for each diagnostic; or, if json is not NULL, add the array "diagnostics". Returns the number of
+/* Print a line for each diagnostic; or, if `output` is not NULL, add them there. Returns the number of
  * errors. */
-unsigned lint_print(const struct machine_under_test *machine, struct json *json);
+unsigned lint_print(const struct machine_under_test *machine, Output__Checked *output);
 /* Print each diagnostic as a warning on standard error. Libraries are left out, because an upgrade refuses them. */
 void lint_warn(const struct plugin_file *plugin);
 

@@ -80,20 +80,14 @@ static void graph_print(const struct machine_under_test *machine)
 
 static void graph_print_json(const struct machine_under_test *machine)
 {
-    struct json json = json_to(stdout);
     for (size_t i = 0; i < ITEM_COUNT(struct rule_info, machine->rules); i++) {
         const struct rule_info *rule = &ITEMS(struct rule_info, machine->rules)[i];
         const struct type_info *type = &machine->info.types[rule->type];
-        json_object(&json, NULL);
-        json_text(&json, "type", type->name);
-        json_text(&json, "phase", graph_phase(type, rule->phase));
-        json_text(&json, "kind", arrow_kinds[rule->kind].name);
-        if (rule->message.name[0] != 0) json_text(&json, "message", rule->message.name);
-        if (rule->answer[0] != 0) json_text(&json, "answer", rule->answer);
-        if (rule->access != LOCKSTEP_PUBLIC) json_bool(&json, "internal", true);
-        if (rule->kind == LOCKSTEP_TIMER) json_number(&json, "after_ns", rule->after_ns);
-        json_text(&json, "next", graph_phase(type, graph_target(rule)));
-        json_end(&json);
+        output_print(OUTPUT(Rule, .type = type->name, .phase = graph_phase(type, rule->phase),
+                            .kind = arrow_kinds[rule->kind].name, .message = rule->message.name, .answer = rule->answer,
+                            .internal = rule->access != LOCKSTEP_PUBLIC,
+                            .after_ns = rule->kind == LOCKSTEP_TIMER ? rule->after_ns : 0,
+                            .next = graph_phase(type, graph_target(rule))));
     }
 }
 

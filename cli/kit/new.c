@@ -133,18 +133,12 @@ static void starter_print(const struct cli *cli, const struct starter *starter, 
 
 static void starter_print_json(const struct cli *cli, const struct starter *starter, char paths[][FILE_NAME_BYTES])
 {
-    struct json json = json_to(stdout);
     struct buffer scratch = {0};
-    json_object(&json, NULL);
-    json_array(&json, "files");
-    for (size_t i = 0; i < starter->file_count; i++) json_text(&json, NULL, paths[i]);
-    json_end(&json);
-    json_array(&json, "next");
+    Output__Created *output = OUTPUT(Created, .n_files = 0);
+    for (size_t i = 0; i < starter->file_count; i++) OUTPUT_ADD(output, files, paths[i]);
     for (size_t i = 0; i < STARTER_STEPS; i++)
-        json_text(&json, NULL, starter_fill(&scratch, starter->steps[i].command, cli->words[0]));
-    json_end(&json);
-    json_signed(&json, "exit", EXIT_OK);
-    json_end(&json);
+        OUTPUT_ADD(output, next, output_text(starter_fill(&scratch, starter->steps[i].command, cli->words[0])));
+    output_print(output);
     buffer_close(&scratch);
 }
 

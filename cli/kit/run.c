@@ -154,34 +154,22 @@ static void prompt_print_json(const struct interaction *interaction, const struc
                               uint64_t line_number, const struct buffer *responses)
 {
     struct kit_message result = interaction_result(interaction);
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    json_number(&json, "line", line_number);
-    json_text(&json, "kind",
-              deferring != NULL                        ? "reply"
-              : interaction->kind == INTERACTION_QUERY ? "query"
-              : interaction->kind >= LOCKSTEP_TICK     ? "tick"
-                                                       : "command");
-    json_number(&json, "position", interaction->stamp.position);
-    if (deferring != NULL) json_number(&json, "command_position", deferring->stamp.position);
-    json_number(&json, "time_ns", interaction->stamp.time_ns);
-    json_signed(&json, "code", result.number);
-    if (responses == NULL || result.number != 0) json_word(&json, "reply", result.head);
-    if (responses != NULL) {
-        json_array(&json, "responses");
+    const char *kind = deferring != NULL                        ? "reply"
+                       : interaction->kind == INTERACTION_QUERY ? "query"
+                       : interaction->kind >= LOCKSTEP_TICK     ? "tick"
+                                                                : "command";
+    Output__Interaction *output =
+        OUTPUT(Interaction, .line = line_number, .kind = kind, .position = interaction->stamp.position,
+               .command_position = deferring != NULL ? deferring->stamp.position : 0,
+               .time_ns = interaction->stamp.time_ns, .code = result.number);
+    if (responses == NULL || result.number != 0) output->reply = output_word(result.head);
+    if (responses != NULL)
         for (struct word rest = word_of_buffer(responses), line; entity_text_next_line(&rest, &line);)
-            json_verbatim(&json, NULL, line.text, line.bytes);
-        json_end(&json);
-    }
-    json_array(&json, "events");
-    for (struct kit_message event; interaction->kind != INTERACTION_QUERY && kit_message_take(&result.body, &event);) {
-        json_object(&json, NULL);
-        json_word(&json, "name", event.head);
-        json_word(&json, "content", event.body);
-        json_end(&json);
-    }
-    json_end(&json);
-    json_end(&json);
+            OUTPUT_ADD(output, responses, output_json(line));
+    for (struct kit_message event; interaction->kind != INTERACTION_QUERY && kit_message_take(&result.body, &event);)
+        OUTPUT_ADD(output, events,
+                   OUTPUT(Emitted, .name = output_word(event.head), .content = output_word(event.body)));
+    output_print(output);
 }
 
 /* Print an interaction. Returns the mistake that the machine has made in it, or NULL. */

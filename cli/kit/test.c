@@ -198,21 +198,17 @@ static void test_simulate(struct machine_test *test)
 
 /* --- the report --- */
 
-static void test_print_unreached(const struct machine_test *test, struct json *json)
+static void test_print_unreached(const struct machine_test *test, Output__Tested *output)
 {
     for (uint32_t t = 0; t < test->machine.info.type_count; t++) {
         const struct type_info *type = &test->machine.info.types[t];
         for (uint32_t phase = 1; phase < type->phase_count; phase++) {
             if ((test->phases_seen[t] >> phase & 1) != 0) continue;
-            if (json == NULL) {
+            if (output != NULL)
+                OUTPUT_ADD(output, unreached, OUTPUT(Phase, .type = type->name, .phase = type->phases[phase]));
+            else
                 printf("warning: no %s reached the phase %s; test that with a file of commands\n", type->name,
                        type->phases[phase]);
-                continue;
-            }
-            json_object(json, NULL);
-            json_text(json, "type", type->name);
-            json_text(json, "phase", type->phases[phase]);
-            json_end(json);
         }
     }
 }
@@ -307,71 +303,44 @@ static void test_print_success(const struct machine_test *test)
     test_print_unreached(test, NULL);
 }
 
-static void test_json_failure(const struct failure *f, struct json *json)
+static Output__TestFailure *test_output_failure(const struct failure *f)
 {
-    json_object(json, "failure");
-    json_text(json, "probe", f->probe->name);
-    json_text(json, "condition", f->probe->condition);
-    json_array(json, "lines");
-    for (size_t i = 0; i < SCRIPT_COUNT(f->lines); i++) json_text(json, NULL, SCRIPT_LINES(f->lines)[i].text);
-    json_end(json);
-    json_number(json, "line", f->violation.line_count);
-    json_text(json, "text", f->violation.text);
-    json_text(json, "expected", f->violation.expected);
-    json_text(json, "found", f->violation.found);
-    json_text(json, "advice", f->probe->advice);
-    if (f->violation.upgrade.has_happened) json_number(json, "upgrade_after_line", f->violation.upgrade.line_count);
-    if (f->violation.upgrade.cause != NULL) json_text(json, "cause", f->violation.upgrade.cause);
-    json_end(json);
+    Output__TestFailure *ret =
+        OUTPUT(TestFailure, .probe = f->probe->name, .condition = f->probe->condition, .line = f->violation.line_count,
+               .text = f->violation.text, .expected = f->violation.expected, .found = f->violation.found,
+               .advice = f->probe->advice,
+               .upgrade_after_line = f->violation.upgrade.has_happened ? f->violation.upgrade.line_count : 0,
+               .cause = f->violation.upgrade.cause);
+    for (size_t i = 0; i < SCRIPT_COUNT(f->lines); i++) OUTPUT_ADD(ret, lines, SCRIPT_LINES(f->lines)[i].text);
+    return ret;
 }
 
-static void test_json_limits(const struct limits_counts *c, struct json *json)
+static void test_print_json(const struct machine_test *test, const Output__Checked *lint)
 {
-    json_object(json, "limits");
-    json_number(json, "caused", c->caused);
-    json_number(json, "handled", c->settled);
-    json_number(json, "jobs", c->jobs);
-    json_number(json, "failed_jobs", c->failed_jobs);
-    json_number(json, "dead_letters", c->dead_letters);
-    json_number(json, "lines_with_waiting", c->lines_with_waiting);
-    json_number(json, "refused", c->refusals);
-    json_end(json);
+    const struct limits_counts *c = &test->limits;
+    Output__Tested *output = OUTPUT(Tested, .seed = test->seed, .commands = test->commands, .refused = test->refusals,
+                                    .ticks = test->ticks, .queries = test->queries, .dead_letters = test->dead_letters,
+                                    .simulator_failure = test->simulator_failure, .n_diagnostics = lint->n_diagnostics,
+                                    .diagnostics = lint->diagnostics);
+    if (test->machine.info.type_count > 0)
+        output->limits = OUTPUT(TestLimits, .caused = c->caused, .handled = c->settled, .jobs = c->jobs,
+                                .failed_jobs = c->failed_jobs, .dead_letters = c->dead_letters,
+                                .lines_with_waiting = c->lines_with_waiting, .refused = c->refusals);
+    test_print_unreached(test, output);
+    if (test->failure.probe != NULL) output->failure = test_output_failure(&test->failure);
+    output_print(output);
 }
 
-static void test_json(const struct machine_test *test, struct json *json)
-{
-    json_object(json, NULL);
-    json_number(json, "seed", test->seed);
-    json_number(json, "commands", test->commands);
-    json_number(json, "refused", test->refusals);
-    json_number(json, "ticks", test->ticks);
-    json_number(json, "queries", test->queries);
-    json_number(json, "dead_letters", test->dead_letters);
-    if (test->machine.info.type_count > 0) test_json_limits(&test->limits, json);
-    json_array(json, "unreached");
-    test_print_unreached(test, json);
-    json_end(json);
-    if (test->failure.probe != NULL) test_json_failure(&test->failure, json);
-    if (test->simulator_failure != NULL) json_text(json, "simulator_failure", test->simulator_failure);
-}
-
-/* The symbols count, too: two processes that read a clock within the same second agree. */
 static int test_report(const struct machine_test *test)
 {
-    struct json object = json_to(stdout), *json = test->cli->json ? &object : NULL;
-    if (json != NULL)
-        test_json(test, json);
-    else
-        (test->failure.probe != NULL ? test_print_failure : test_print_success)(test);
-    unsigned errors = test->skips_symbols ? 0 : lint_print(&test->machine, json);
-    int rc = test->failure.probe == NULL && test->simulator_failure == NULL && errors == 0 ? EXIT_OK : EXIT_FAILED;
-    if (json != NULL) {
-        json_signed(json, "exit", rc);
-        json_end(json);
-    } else if (errors > 0) {
+    Output__Checked *lint = test->cli->json ? OUTPUT(Checked, .n_diagnostics = 0) : NULL;
+    if (lint == NULL) (test->failure.probe != NULL ? test_print_failure : test_print_success)(test);
+    unsigned errors = test->skips_symbols ? 0 : lint_print(&test->machine, lint);
+    if (lint != NULL)
+        test_print_json(test, lint);
+    else if (errors > 0)
         puts("FAILED  symbols: if they reach neither state nor replies, add --skip symbols");
-    }
-    return rc;
+    return test->failure.probe == NULL && test->simulator_failure == NULL && errors == 0 ? EXIT_OK : EXIT_FAILED;
 }
 
 static int test_run(struct cli *cli)

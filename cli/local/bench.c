@@ -104,9 +104,7 @@ struct report {
     uint64_t flush_ns; /* median fdatasync; 0 = unknown */
     uint64_t server_cpu_ns, client_cpu_ns;
     uint64_t resident_bytes;
-    struct lockstep_counters before, after; /* the leader's counters */
-    /* The same node led before and after, so the difference of its counters is valid. */
-    bool has_counters;
+    uint64_t entries; /* that were committed during the run, with its warm-up */
 };
 
 /* --- the disk --- */
@@ -140,10 +138,8 @@ static double seconds_a_million(uint64_t cpu_ns, uint64_t commands)
 
 static const struct {
     const char *name;
-    const char *key;
     uint64_t numerator, denominator;
-} quantiles[] = {
-    {"p50", "p50", 50, 100}, {"p90", "p90", 90, 100}, {"p99", "p99", 99, 100}, {"p99.9", "p99_9", 999, 1000}};
+} quantiles[] = {{"p50", 50, 100}, {"p90", 90, 100}, {"p99", 99, 100}, {"p99.9", 999, 1000}};
 enum { QUANTILES = sizeof quantiles / sizeof quantiles[0] };
 
 static const char *const levels[] = {"unspecified", "fsync", "os"};
@@ -151,63 +147,25 @@ static const char *const levels[] = {"unspecified", "fsync", "os"};
 static void bench_print_json(const struct report *r)
 {
     const struct bench_result *b = &r->result;
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    json_text(&json, "mode", r->options.stream ? "stream" : "unary");
-    json_number(&json, "connections", r->options.connections);
-    json_number(&json, "inflight", r->options.inflight);
-    if (r->options.stream) json_number(&json, "batch", r->options.batch);
-    if (r->options.rate != 0) json_number(&json, "rate", r->options.rate);
-    json_bool(&json, "session", !r->options.client.no_session);
-    json_bool(&json, "tls", r->tls);
-    json_number(&json, "bytes", r->options.bytes);
-    json_decimal(&json, "seconds", (double)b->window_ns / 1e9, 3);
-    json_number(&json, "commands", b->applied);
-    json_number(&json, "commands_per_second", per_second(b->applied, b->window_ns));
-    json_object(&json, "latency_us");
+    const uint64_t count = histogram_up_to(&b->latency, UINT64_MAX);
+    double us[QUANTILES];
     for (int i = 0; i < QUANTILES; i++)
-        json_decimal(&json, quantiles[i].key,
-                     (double)histogram_quantile(&b->latency, quantiles[i].numerator, quantiles[i].denominator) / 1e3,
-                     1);
-    json_decimal(&json, "max", (double)b->latency.max_ns / 1e3, 1);
-    uint64_t count = histogram_up_to(&b->latency, UINT64_MAX);
-    json_decimal(&json, "mean", count == 0 ? 0 : b->latency.sum_s * 1e6 / (double)count, 1);
-    json_end(&json);
-    json_object(&json, "cpu_seconds_per_million");
-    json_decimal(&json, "client", seconds_a_million(r->client_cpu_ns, b->applied), 3);
-    if (r->own)
-        json_decimal(&json, "servers", seconds_a_million(r->server_cpu_ns, b->applied), 3);
-    else
-        json_null(&json, "servers");
-    json_end(&json);
-    if (r->own)
-        json_number(&json, "resident_bytes", r->resident_bytes);
-    else
-        json_null(&json, "resident_bytes");
-    if (r->has_counters) {
-        json_object(&json, "leader"); /* includes the warm-up */
-        json_number(&json, "entries", r->after.entries_appended - r->before.entries_appended);
-        json_number(&json, "flushes", r->after.flushes - r->before.flushes);
-        json_number(&json, "append_entries_inflight_max", r->after.append_entries_inflight_max);
-        json_end(&json);
-    }
-    json_number(&json, "nodes", r->nodes);
-    json_text(&json, "machine", r->machine);
-    json_text(&json, "durability", levels[r->durability]);
-    if (r->file_system[0] != 0)
-        json_text(&json, "file_system", r->file_system);
-    else
-        json_null(&json, "file_system");
-    if (r->flush_ns != 0)
-        json_decimal(&json, "fdatasync_us", (double)r->flush_ns / 1e3, 1);
-    else
-        json_null(&json, "fdatasync_us");
-    json_object(&json, "errors");
-    json_number(&json, "refused", b->refused);
-    json_number(&json, "not_appended", b->not_appended);
-    json_number(&json, "unknown", b->unknown);
-    json_end(&json);
-    json_end(&json);
+        us[i] = (double)histogram_quantile(&b->latency, quantiles[i].numerator, quantiles[i].denominator) / 1e3;
+    Output__Latency *latency =
+        OUTPUT(Latency, .p50 = us[0], .p90 = us[1], .p99 = us[2], .p99_9 = us[3],
+               .max = (double)b->latency.max_ns / 1e3, .mean = count == 0 ? 0 : b->latency.sum_s * 1e6 / (double)count);
+    Output__ProcessorTime *cpu = OUTPUT(ProcessorTime, .client = seconds_a_million(r->client_cpu_ns, b->applied),
+                                        .servers = r->own ? seconds_a_million(r->server_cpu_ns, b->applied) : 0);
+    Output__BenchErrors *errors =
+        OUTPUT(BenchErrors, .refused = b->refused, .not_appended = b->not_appended, .unknown = b->unknown);
+    output_print(OUTPUT(Bench, .mode = r->options.stream ? "stream" : "unary", .connections = r->options.connections,
+                        .inflight = r->options.inflight, .batch = r->options.stream ? r->options.batch : 0,
+                        .rate = r->options.rate, .session = !r->options.client.no_session, .tls = r->tls,
+                        .bytes = r->options.bytes, .seconds = (double)b->window_ns / 1e9, .commands = b->applied,
+                        .commands_per_second = per_second(b->applied, b->window_ns), .entries = r->entries,
+                        .latency_us = latency, .cpu_seconds_per_million = cpu, .resident_bytes = r->resident_bytes,
+                        .nodes = r->nodes, .machine = r->machine, .durability = levels[r->durability],
+                        .file_system = r->file_system, .fdatasync_us = (double)r->flush_ns / 1e3, .errors = errors));
 }
 
 static void bench_print_people(const struct report *r)
@@ -237,10 +195,7 @@ static void bench_print_people(const struct report *r)
     if (r->own) printf("servers %.2f s, ", seconds_a_million(r->server_cpu_ns, b->applied));
     printf("client %.2f s for a million commands\n", seconds_a_million(r->client_cpu_ns, b->applied));
     if (r->own) printf("  memory      servers %s resident\n", show_bytes(r->resident_bytes));
-    if (r->has_counters)
-        printf("  leader      %s log entries, %s flushes, warm-up included\n",
-               show_count(r->after.entries_appended - r->before.entries_appended),
-               show_count(r->after.flushes - r->before.flushes));
+    printf("  log         %s entries, warm-up included\n", show_count(r->entries));
     if (b->refused + b->not_appended + b->unknown > 0)
         printf("  errors      %s refused by the machine, %s not appended, %s unknown\n", show_count(b->refused),
                show_count(b->not_appended), show_count(b->unknown));
@@ -342,9 +297,8 @@ static int bench_measure(struct report *r, struct local_cluster *cluster, char *
 
 /* --- the run --- */
 
-/* Read the cluster's machine, level, number of nodes, and the leader's counters. */
-static int bench_look_at_cluster(const struct cli *cli, const char *endpoints, struct report *r,
-                                 struct lockstep_counters *ret_counters, char ret_leader[LOCKSTEP_NAME_BYTES_MAX])
+/* Read the cluster's machine, level, number of nodes, and commit index. */
+static int bench_look_at_cluster(const struct cli *cli, const char *endpoints, struct report *r, uint64_t *ret_commit)
 {
     static struct lockstep_status status; /* large */
     struct lockstep_client_options options = {
@@ -362,29 +316,27 @@ static int bench_look_at_cluster(const struct cli *cli, const char *endpoints, s
     int rc = error == 0 ? EXIT_OK : cli_fail_result(cli, "bench", &result);
     lockstep_client_close(client);
     if (rc != EXIT_OK) return rc;
+    *ret_commit = status.commit_index;
     r->nodes = status.member_count;
     r->durability = status.durability;
     memcpy(r->machine, status.machine, sizeof r->machine);
-    memcpy(ret_leader, status.leader, LOCKSTEP_NAME_BYTES_MAX);
     memcpy(leader, status.leader_client, sizeof leader);
     if (leader[0] == 0)
         return cli_fail(cli, EXIT_NOT_READY, "bench", "'lockstep status' says what is missing", "there is no leader");
     snprintf(r->endpoints, sizeof r->endpoints, "%s", endpoints);
     options.endpoints = leader;
-    /* The leader's address cannot be used from here: go on without counters. */
+    /* The leader's address cannot be used from here: go on with the given endpoints. */
     if (lockstep_client_open(&options, &client, why, sizeof why) != 0) return EXIT_OK;
-    if (lockstep_status_wait(client, 2000, &result, &status) == 0) {
-        *ret_counters = status.counters;
+    if (lockstep_status_wait(client, 2000, &result, &status) == 0)
         snprintf(r->endpoints, sizeof r->endpoints, "%s,%s", leader, endpoints);
-    }
     lockstep_client_close(client);
     return EXIT_OK;
 }
 
 static int run_against(const struct cli *cli, const char *endpoints, struct local_cluster *cluster, struct report *r)
 {
-    char led_before[LOCKSTEP_NAME_BYTES_MAX], led_after[LOCKSTEP_NAME_BYTES_MAX];
-    int rc = bench_look_at_cluster(cli, endpoints, r, &r->before, led_before);
+    uint64_t before = 0, after = 0;
+    int rc = bench_look_at_cluster(cli, endpoints, r, &before);
     if (rc != EXIT_OK) return rc;
     if (r->command == NULL && strcmp(r->machine, "counter") == 0) r->command = "add 1";
     if (r->command == NULL && strcmp(r->machine, "kv") != 0)
@@ -399,9 +351,9 @@ static int run_against(const struct cli *cli, const char *endpoints, struct loca
     if (cli_is_shut_out(error)) return cli_fail(cli, cli_error_exit(error), "bench", "", "%s", why);
     if (error != 0) return cli_fail(cli, EXIT_FAILED, "bench", "", "%s", why);
     if (cluster_interrupted()) return cli_fail(cli, EXIT_FAILED, "bench", "", "interrupted");
-    rc = bench_look_at_cluster(cli, endpoints, r, &r->after, led_after);
+    rc = bench_look_at_cluster(cli, endpoints, r, &after);
     if (rc != EXIT_OK) return rc;
-    r->has_counters = strcmp(led_before, led_after) == 0 && r->after.entries_appended >= r->before.entries_appended;
+    r->entries = after > before ? after - before : 0;
     if (r->result.applied == 0) return cli_fail(cli, EXIT_FAILED, "bench", "", "nothing was applied: %s", why);
     if (cli->json)
         bench_print_json(r);

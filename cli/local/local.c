@@ -62,20 +62,9 @@ static const struct cli_flag flags[] = {
 
 static void event(const struct local_cluster *cluster, const char *what, const struct cluster_node *node)
 {
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    json_text(&json, "event", what);
-    json_text(&json, "node", node->name);
-    if (cluster->shard != 0) json_number(&json, "shard", cluster->shard);
-    if (node->pid != 0) {
-        json_number(&json, "pid", (uint64_t)node->pid);
-        json_text(&json, "client", node->client);
-        json_text(&json, "peer", node->peer);
-        json_text(&json, "log", node->log);
-    } else {
-        json_signed(&json, "exit_code", node->exit_code);
-    }
-    json_end(&json);
+    output_print(OUTPUT(LocalNode, .event = what, .node = node->name, .shard = cluster->shard, .pid = node->pid,
+                        .client = node->client, .peer = node->peer, .log = node->log,
+                        .exit_code = node->pid == 0 ? node->exit_code : 0));
 }
 
 static int local_start_node(const struct cli *cli, struct local_cluster *cluster, uint32_t at)
@@ -167,16 +156,11 @@ static void print_ready(const struct cli *cli, const struct local_cluster *clust
     /* The page of a follower, because the user is invited to kill the leader. */
     const struct cluster_page page = cluster_page_of(cluster, (leader + 1) % cluster->count);
     if (cli->json) {
-        struct json json = json_to(stdout);
-        json_object(&json, NULL);
-        json_text(&json, "event", "writable");
-        json_text(&json, "leader", cluster->nodes[leader].name);
-        json_text(&json, "endpoints", cluster->endpoints);
-        json_text(&json, "page", page.url);
-        for (int i = 0; cluster->tls && i < CLI_TLS_LOCAL_FILES; i++)
-            json_text(&json, cli_tls_flags[i].name, getenv(cli_tls_flags[i].variable));
-        json_decimal(&json, "seconds", (double)took_ns / 1e9, 3);
-        json_end(&json);
+        const char *files[CLI_TLS_LOCAL_FILES] = {NULL};
+        for (int i = 0; cluster->tls && i < CLI_TLS_LOCAL_FILES; i++) files[i] = getenv(cli_tls_flags[i].variable);
+        output_print(OUTPUT(LocalWritable, .event = "writable", .leader = cluster->nodes[leader].name,
+                            .endpoints = cluster->endpoints, .page = page.url, .ca = files[0], .certificate = files[1],
+                            .key = files[2], .seconds = (double)took_ns / 1e9));
         return;
     }
     printf("writable after %s: %s leads\n\n", show_duration(took_ns), cluster->nodes[leader].name);

@@ -54,27 +54,14 @@ static const char *cert_state(const struct certificate *certificate)
 
 static void cert_print_json(const char *path, struct certificate_file *file)
 {
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    json_text(&json, "file", path);
-    json_array(&json, "certificates");
-    for (unsigned i = 0; i < file->count; i++) {
-        const struct certificate *certificate = &file->certificates[i];
-        json_object(&json, NULL);
-        json_text(&json, "kind", holder_kind_name(certificate->holder.kind));
-        json_text(&json, "cluster", certificate->holder.cluster);
-        json_text(&json, "name", certificate->holder.name);
-        json_text(&json, "issuer", certificate->issuer);
-        json_signed(&json, "begins_s", certificate->begins_s);
-        json_signed(&json, "expires_s", certificate->expires_s);
-        json_text(&json, "state", cert_state(certificate));
-        json_end(&json);
-    }
-    json_end(&json);
-    json_array(&json, "hosts");
-    for (char *rest = file->hosts; rest != NULL && *rest != 0;) json_text(&json, NULL, strsep(&rest, ","));
-    json_end(&json);
-    json_end(&json);
+    Output__Certificates *output = OUTPUT(Certificates, .file = path);
+    for (const struct certificate *c = file->certificates; c < file->certificates + file->count; c++)
+        OUTPUT_ADD(output, certificates,
+                   OUTPUT(Certificate, .kind = holder_kind_name(c->holder.kind), .cluster = c->holder.cluster,
+                          .name = c->holder.name, .issuer = c->issuer, .begins_s = c->begins_s,
+                          .expires_s = c->expires_s, .state = cert_state(c)));
+    for (char *rest = file->hosts; rest != NULL && *rest != 0;) OUTPUT_ADD(output, hosts, strsep(&rest, ","));
+    output_print(output);
 }
 
 static void cert_print_text(const char *path, const struct certificate_file *file)
@@ -200,11 +187,7 @@ static int cert_revoke(const struct cli *cli, const char *folder)
         return cli_fail(cli, rc == LOCKSTEP_EINVAL ? EXIT_USAGE : cli_error_exit(rc), cli->command->name, "", "%s",
                         why);
     if (cli->json) {
-        struct json json = json_to(stdout);
-        json_object(&json, NULL);
-        json_text(&json, "file", list);
-        json_signed(&json, "revoked", count);
-        json_end(&json);
+        output_print(OUTPUT(Revoked, .file = list, .revoked = count));
     } else if (count == 0) {
         printf("%s has no further certificate to revoke.\n", word);
     } else {

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* config.c - `lockstep config check` and `config show`. The checks call the functions that a start calls, where those
+/* config.c - `lockstep config check` and `config check --show`. The checks call the functions that a start calls, where those
  * change nothing. A node may run or start meanwhile, so no check takes a lock, listens, or creates a file with a name. */
 #include <errno.h>
 #include <libgen.h>
@@ -190,9 +190,10 @@ static bool checker_fits_member(struct checker *c, const struct identity *identi
         identity->joined.index != 0 ? &identity->joined.configuration : &identity->bootstrap.configuration;
     uint64_t ring_bytes_min = RING_PER_UNCOMMITTED * first->uncommitted_bytes_max;
     if (!folder_has(o->data_directory, "data.mdb"))
-        checker_say(c, CHECK_FAILED,
-                    "%s has no data.mdb; unless the node is in its first start, see what 'lockstep log verify' says",
-                    o->data_directory);
+        checker_say(
+            c, CHECK_FAILED,
+            "%s has no data.mdb; unless the node is in its first start, see what 'lockstep inspect --verify' says",
+            o->data_directory);
     else if (!folder_has(journal_folder(o), "journal"))
         checker_say(c, CHECK_FAILED,
                     "there is no journal in %s; mount its disk, or stop the node and move its journal there",
@@ -288,17 +289,14 @@ static const struct {
 };
 
 /* json  NULL = for people */
-static void config_check_print(struct json *json, const char *name, enum check_result result, char *text)
+static void config_check_print(Output__Checks *output, const char *name, enum check_result result, char *text)
 {
     static const char *const results[] = {"ok", "warning", "failed", "skipped"};
     const struct text_error parts = text_split_error(text);
     text[parts.problem_bytes] = 0;
-    if (json != NULL) {
-        json_object(json, name);
-        json_text(json, "result", results[result]);
-        json_text(json, "text", text);
-        json_text(json, "advice", parts.advice);
-        json_end(json);
+    if (output != NULL) {
+        OUTPUT_ADD(output, checks,
+                   OUTPUT(Check, .name = name, .result = results[result], .text = text, .advice = parts.advice));
     } else {
         char label[CHECK_TEXT_COLUMN];
         snprintf(label, sizeof label, "%-12s  %s", name, results[result]);
@@ -308,46 +306,20 @@ static void config_check_print(struct json *json, const char *name, enum check_r
     fflush(stdout); /* the next check may fork, or take long */
 }
 
-static int config_check_run(struct cli *cli)
-{
-    static struct checker c; /* large */
-    struct json json = json_to(stdout);
-    int code = serve_options_read(cli, &c.options);
-    if (code != EXIT_OK) return code;
-    if (cli->json) json_object(&json, NULL);
-    for (size_t i = 0; i < sizeof checks / sizeof checks[0]; i++) {
-        c.text[0] = 0;
-        enum check_result result = checks[i].run(&c);
-        config_check_print(cli->json ? &json : NULL, checks[i].name, result, c.text);
-        if (result == CHECK_FAILED) code = EXIT_USAGE;
-    }
-    free(c.plugin.file.bytes);
-    if (!cli->json) return code;
-    json_signed(&json, "exit", code);
-    json_end(&json);
-    return code;
-}
+/* --- config check --show --- */
 
-/* --- config show --- */
-
-static void config_value_json(void *json, const char *key, const char *value, const char *origin)
+static void config_value_json(void *context, const char *key, const char *value, const char *origin)
 {
-    json_object(json, key);
-    json_text(json, "value", value);
-    json_text(json, "origin", origin);
-    json_end(json);
+    Output__Settings *output = context;
+    OUTPUT_ADD(output, settings, OUTPUT(Setting, .key = key, .value = value, .origin = origin));
 }
 
 static void config_show_json(const struct server_options *options, const struct access *access)
 {
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    json_text(&json, "file", options->config_path);
-    json_text(&json, "node", options->node.members[options->node.self].name);
-    json_object(&json, "settings");
-    server_values_visit(options, access, config_value_json, &json);
-    json_end(&json);
-    json_end(&json);
+    Output__Settings *output =
+        OUTPUT(Settings, .file = options->config_path, .node = options->node.members[options->node.self].name);
+    server_values_visit(options, access, config_value_json, output);
+    output_print(output);
 }
 
 static void config_show_table(const struct server_options *options, const struct access *access)
@@ -379,7 +351,30 @@ static int config_show_run(struct cli *cli)
     return code;
 }
 
-static const struct cli_flag flags[] = {SERVE_FLAGS, {NULL, NULL, NULL}};
+enum { SHOW = SERVE_DURABILITY + 1 };
+static const struct cli_flag flags[] = {
+    SERVE_FLAGS,
+    [SHOW] = {"show", NULL, "check nothing; show each setting, and whether a flag, a variable or a line sets it"},
+    {NULL, NULL, NULL},
+};
+
+static int config_check_run(struct cli *cli)
+{
+    static struct checker c; /* large */
+    if (cli->values[SHOW] != NULL) return config_show_run(cli);
+    int code = serve_options_read(cli, &c.options);
+    if (code != EXIT_OK) return code;
+    Output__Checks *output = cli->json ? OUTPUT(Checks, .n_checks = 0) : NULL;
+    for (size_t i = 0; i < sizeof checks / sizeof checks[0]; i++) {
+        c.text[0] = 0;
+        enum check_result result = checks[i].run(&c);
+        config_check_print(output, checks[i].name, result, c.text);
+        if (result == CHECK_FAILED) code = EXIT_USAGE;
+    }
+    free(c.plugin.file.bytes);
+    if (output != NULL) output_print(output);
+    return code;
+}
 
 const struct command command_config_check = {
     .name = "config check",
@@ -393,15 +388,4 @@ const struct command command_config_check = {
     .overrides = true,
     .flags = flags,
     .run = config_check_run,
-};
-
-const struct command command_config_show = {
-    .name = "config show",
-    .words = "",
-    .text = "show each setting of a node, and where its value comes from",
-    .details = "Shows what 'lockstep serve' would use with the same flags and environment. The origin is a flag, a\n"
-               "variable, a line of the file, or the default. 'lockstep help settings' explains them all.\n",
-    .overrides = true,
-    .flags = flags,
-    .run = config_show_run,
 };

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* serve.h - the flags that name and override a configuration: the same for `serve`, `config check` and `config show`.
+/* serve.h - the flags that name and override a configuration: the same for `serve`, `config check` and `config check --show`.
  * Thread: main. */
 #ifndef LOCKSTEP_CLI_NODE_SERVE_H
 #define LOCKSTEP_CLI_NODE_SERVE_H

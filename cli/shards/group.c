@@ -375,7 +375,7 @@ static const char *group_explain_decline(const char *name)
         {"version", "it runs another version of the machine; upgrade all shards to the same version"},
         {"quota", "its quota is too low; see 'lockstep state quota' for that shard"},
         {"clock", "its log time is over 5 s behind; check the clocks of both shards"},
-        {"skipped", "it could not apply a chunk; check its limits.command, and 'lockstep machine skipped'"}};
+        {"skipped", "it could not apply a chunk; check its limits.command, and 'lockstep machine skip --list'"}};
     for (size_t i = 0; i < sizeof texts / sizeof *texts; i++)
         if (strcmp(name, texts[i][0]) == 0) return texts[i][1];
     return "the chunks were corrupt; try again";

@@ -19,14 +19,11 @@ static int shard_run(const struct cli *cli, int (*run)(struct group_client *clie
 
 static void shard_print_outcome(const struct cli *cli, const char *outcome, const char *sentence)
 {
-    struct json json = json_to(stdout);
     if (!cli->json) {
         puts(sentence);
         return;
     }
-    json_object(&json, NULL);
-    json_text(&json, "outcome", outcome);
-    json_end(&json);
+    output_print(OUTPUT(ShardsChanged, .outcome = outcome));
 }
 
 /* --- add --- */
@@ -40,11 +37,7 @@ static int shard_add(struct group_client *client)
     if (rc != EXIT_OK) return rc;
     const char *endpoints = client->group.map.shards[number].endpoints;
     if (cli->json) {
-        struct json json = json_to(stdout);
-        json_object(&json, NULL);
-        json_number(&json, "shard", number);
-        json_text(&json, "endpoints", endpoints);
-        json_end(&json);
+        output_print(OUTPUT(ShardAdded, .shard = number, .endpoints = endpoints));
         return EXIT_OK;
     }
     printf("shard %" PRIu32 " is at %s\n", number, endpoints);
@@ -82,13 +75,9 @@ static int shard_print_moves(struct group_client *client, int error)
     int rc = group_client_exit(client, error);
     if (rc != EXIT_OK) return rc;
     if (client->cli->json) {
-        struct json json = json_to(stdout);
-        json_object(&json, NULL);
-        json_number(&json, "buckets", progress->moved);
-        json_number(&json, "entities", progress->entities);
-        json_decimal(&json, "seconds", (double)took_ns / 1e9, 3);
-        json_decimal(&json, "longest_move_ms", (double)client->longest_move_ns / 1e6, 1);
-        json_end(&json);
+        output_print(OUTPUT(ShardsMoved, .buckets = progress->moved, .entities = progress->entities,
+                            .seconds = (double)took_ns / 1e9,
+                            .longest_move_ms = (double)client->longest_move_ns / 1e6));
     } else if (progress->moved == 0) {
         puts("no bucket had to move");
     } else {
@@ -161,18 +150,14 @@ static int shard_pause(struct group_client *client)
     int rc = group_client_exit(client, group_pause(&client->group));
     if (rc == EXIT_OK && !client->cli->json) printf("%5s  %12s  %s\n", "SHARD", "POSITION", "ENDPOINTS");
     for (uint32_t number = 1; rc == EXIT_OK && number <= group->map.last; number++) {
-        struct json json = json_to(stdout);
         if (!group_has(group, number)) continue;
         if (!client->cli->json) {
             printf("%5" PRIu32 "  %12" PRIu64 "  %s\n", number, group->members[number].position,
                    group->map.shards[number].endpoints);
             continue;
         }
-        json_object(&json, NULL);
-        json_number(&json, "shard", number);
-        json_number(&json, "position", group->members[number].position);
-        json_text(&json, "endpoints", group->map.shards[number].endpoints);
-        json_end(&json);
+        output_print(OUTPUT(ShardPaused, .shard = number, .position = group->members[number].position,
+                            .endpoints = group->map.shards[number].endpoints));
     }
     if (rc == EXIT_OK && !client->cli->json)
         printf("back up each shard, and then run '%s shard resume'\n", client->cli->program);

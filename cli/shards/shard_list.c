@@ -87,26 +87,16 @@ static void shard_row_read(struct group_client *client, uint32_t number, struct 
 static void shard_row_print(const struct cli *cli, const struct shard *shard, uint32_t number,
                             const struct shard_row *row)
 {
-    struct json json = json_to(stdout);
     if (!cli->json && row->error != 0) {
         printf("%5" PRIu32 "  %7s  %13s  %10s  %9s  %-6s  %s\n", number, "-", "-", "-", "-", "-", row->health);
     } else if (!cli->json) {
         printf("%5" PRIu32 "  %7s  %13s", number, show_count(row->buckets), show_count(row->entities));
         printf("  %10s  %9s  %-6s  %s\n", show_count(row->rate), show_count(row->outbox), row->leader, row->health);
     } else {
-        json_object(&json, NULL);
-        json_number(&json, "shard", number);
-        json_text(&json, "endpoints", shard->endpoints);
-        json_id(&json, "cluster_id", shard->cluster_id);
-        json_text(&json, "health", row->health);
-        json_text(&json, "leader", row->leader);
-        json_number(&json, "buckets", row->buckets);
-        json_number(&json, "moves", row->moves);
-        json_number(&json, "entities", row->entities);
-        json_number(&json, "bytes", row->bytes);
-        json_number(&json, "commands_per_second", row->rate);
-        json_number(&json, "outbox", row->outbox);
-        json_end(&json);
+        output_print(OUTPUT(Shard, .shard = number, .endpoints = shard->endpoints, .cluster_id = shard->cluster_id,
+                            .health = row->health, .leader = row->leader, .buckets = row->buckets, .moves = row->moves,
+                            .entities = row->entities, .bytes = row->bytes, .commands_per_second = row->rate,
+                            .outbox = row->outbox));
     }
 }
 
@@ -147,19 +137,13 @@ static int shard_list_buckets(struct group_client *client)
     if (!client->cli->json) puts("BUCKET  SHARD  EPOCH       ENTITIES");
     for (uint32_t i = 0; i < (client->cli->json ? BUCKETS : BUCKETS_SHOWN); i++) {
         const struct group_bucket *bucket = &client->group.buckets[order[i]];
-        struct json json = json_to(stdout);
         if (!client->cli->json) {
             printf("%6" PRIu32 "  %5" PRIu32 "  %5" PRIu64 "  %13s%s\n", order[i], bucket->holder, bucket->epoch,
                    show_count(bucket->entities), bucket->is_moving ? "  moving" : "");
             continue;
         }
-        json_object(&json, NULL);
-        json_number(&json, "bucket", order[i]);
-        json_number(&json, "shard", bucket->holder);
-        json_number(&json, "epoch", bucket->epoch);
-        json_number(&json, "entities", bucket->entities);
-        json_bool(&json, "moving", bucket->is_moving);
-        json_end(&json);
+        output_print(OUTPUT(Bucket, .bucket = order[i], .shard = bucket->holder, .epoch = bucket->epoch,
+                            .entities = bucket->entities, .moving = bucket->is_moving));
     }
     return EXIT_OK;
 }

@@ -191,5 +191,6 @@ const struct command command_shard_relay = {
                "number of relays may run. With TLS it needs the permissions read, write and shard at all shards.\n",
     .talks = true,
     .flags = flags,
+    .is_helper = true,
     .run = shard_relay_run,
 };

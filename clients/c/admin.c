@@ -15,69 +15,17 @@
 
 #define COPY_TEXT(to, text) (void)snprintf(to, sizeof(to), "%s", text)
 
-static void status_copy_member(const Lockstep__V1__MemberStatus *from, struct lockstep_member *ret)
-{
-    *ret = (struct lockstep_member){.id = from->id,
-                                    .voter = from->voter,
-                                    .connected = from->connected,
-                                    .match = from->match,
-                                    .priority = from->priority,
-                                    .lag_bytes = from->lag_bytes,
-                                    .lapped = from->lapped};
-    COPY_TEXT(ret->name, from->name);
-    COPY_TEXT(ret->client, from->client);
-    COPY_TEXT(ret->peer, from->peer);
-    COPY_TEXT(ret->note, from->note);
-    COPY_TEXT(ret->role, from->role);
-    COPY_TEXT(ret->path, from->path);
-}
-
-static struct lockstep_counters status_copy_counters(const Lockstep__V1__Counters *from)
-{
-    return (struct lockstep_counters){.commands_appended = from->commands_appended,
-                                      .entries_appended = from->entries_appended,
-                                      .bytes_appended = from->bytes_appended,
-                                      .flushes = from->flushes,
-                                      .append_entries_sent = from->append_entries_sent,
-                                      .append_entries_inflight_max = from->append_entries_inflight_max,
-                                      .elections = from->elections,
-                                      .connections = from->connections,
-                                      .connections_refused = from->connections_refused,
-                                      .protocol_errors = from->protocol_errors,
-                                      .rejected_full = from->rejected_full,
-                                      .frames_refused = from->frames_refused,
-                                      .commands_repeated = from->commands_repeated,
-                                      .sessions = from->sessions};
-}
-
-/* Returns the size of the hash; 0 = it is missing, or too long. */
-static uint32_t status_copy_hash(ProtobufCBinaryData hash, uint8_t ret[16])
-{
-    if (hash.len == 0 || hash.len > 16) return 0;
-    memcpy(ret, hash.data, hash.len);
-    return (uint32_t)hash.len;
-}
-
-static void status_copy(const Lockstep__V1__StatusResponse *from, struct lockstep_status *ret)
+static void status_copy(const Lockstep__V1__LocateResponse *from, struct lockstep_status *ret)
 {
     *ret = (struct lockstep_status){.cluster_id = from->cluster_id,
                                     .member_id = from->member_id,
                                     .term = from->term,
                                     .last_index = from->last_index,
+                                    .last_term = from->last_term,
                                     .commit_index = from->commit_index,
                                     .applied_index = from->applied_index,
                                     .applied_position = from->applied_position,
-                                    .durable_index = from->durable_index,
-                                    .stored_index = from->stored_index,
-                                    .hash_index = from->hash_index,
-                                    .configuration_index = from->configuration_index,
-                                    .joint = from->joint,
-                                    .base_index = from->base_index,
-                                    .snapshot_index = from->snapshot_index,
-                                    .last_term = from->last_term,
-                                    .observers = from->observers,
-                                    .observer_lag_bytes = from->observer_lag_bytes,
-                                    .observer_lapped = from->observer_lapped};
+                                    .shards = from->shards};
     COPY_TEXT(ret->cluster, from->cluster);
     COPY_TEXT(ret->name, from->name);
     COPY_TEXT(ret->role, from->role);
@@ -85,21 +33,15 @@ static void status_copy(const Lockstep__V1__StatusResponse *from, struct lockste
     COPY_TEXT(ret->leader_client, from->leader_client);
     COPY_TEXT(ret->machine, from->machine);
     COPY_TEXT(ret->machine_version, from->machine_version);
-    COPY_TEXT(ret->version, from->version);
-    COPY_TEXT(ret->change, from->change);
-    ret->shards = from->shards;
-    ret->state_hash_bytes = status_copy_hash(from->state_hash, ret->state_hash);
-    ret->reply_hash_bytes = status_copy_hash(from->reply_hash, ret->reply_hash);
-    if (from->machine_sha256.len == sizeof ret->machine_sha256)
-        memcpy(ret->machine_sha256, from->machine_sha256.data, sizeof ret->machine_sha256);
     if ((unsigned)from->durability <= LOCKSTEP_DURABILITY_OS)
         ret->durability = (enum lockstep_durability)from->durability;
-    if (from->counters != NULL) ret->counters = status_copy_counters(from->counters);
-    for (size_t i = 0; i < from->n_members && i < LOCKSTEP_MEMBERS_MAX; i++)
-        status_copy_member(from->members[i], &ret->members[ret->member_count++]);
-    for (size_t i = 0; i < from->n_warnings && i < sizeof ret->warnings / sizeof ret->warnings[0]; i++) {
-        COPY_TEXT(ret->warnings[i], from->warnings[i]);
-        ret->warning_count++;
+    for (size_t i = 0; i < from->n_members && i < LOCKSTEP_MEMBERS_MAX; i++) {
+        struct lockstep_member *member = &ret->members[ret->member_count++];
+        member->id = from->members[i]->id;
+        member->voter = from->members[i]->voter;
+        COPY_TEXT(member->name, from->members[i]->name);
+        COPY_TEXT(member->client, from->members[i]->client);
+        COPY_TEXT(member->role, from->members[i]->role);
     }
 }
 
@@ -114,8 +56,7 @@ int admin_response_read(const struct operation *operation, struct lockstep_resul
                         struct lockstep_status *ret_status)
 {
     static const ProtobufCMessageDescriptor *const types[] = {
-        [RPC_STATUS] = &lockstep__v1__status_response__descriptor,
-        [RPC_LOCATE] = &lockstep__v1__status_response__descriptor,
+        [RPC_LOCATE] = &lockstep__v1__locate_response__descriptor,
         [RPC_TRANSFER] = &lockstep__v1__transfer_leader_response__descriptor,
         [RPC_CHANGE_MEMBER] = &lockstep__v1__change_member_response__descriptor,
         [RPC_RECOVER] = &lockstep__v1__recover_response__descriptor,
@@ -160,7 +101,7 @@ int lockstep_status(struct lockstep_client *client, uint32_t deadline_ms, lockst
                     void *context)
 {
     struct operation *operation;
-    int rc = operation_start(client, RPC_STATUS, 0, deadline_ms, &operation);
+    int rc = operation_start(client, RPC_LOCATE, 0, deadline_ms, &operation);
     if (rc != 0) return rc;
     operation->callback.status = callback;
     operation->context = context;

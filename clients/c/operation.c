@@ -236,7 +236,7 @@ static void operation_end(struct operation *operation, const struct lockstep_res
 {
     operation_retire(operation);
     operation->client->told = true;
-    if ((operation->rpc == RPC_STATUS || operation->rpc == RPC_LOCATE) && !operation->raw)
+    if (operation->rpc == RPC_LOCATE && !operation->raw)
         operation->callback.status(operation->context, result, status);
     else
         operation->callback.result(operation->context, result);
@@ -1050,9 +1050,7 @@ int client_call_path(struct lockstep_client *client, const char *path, const uin
 int operation_locate(struct lockstep_client *client, uint32_t deadline_ms, lockstep_status_callback *callback,
                      void *context, struct operation **ret)
 {
-    /* In plain text Status needs no permission, and the node may be of a build without Locate. */
-    int rc =
-        operation_admit(client, client->identity.context != NULL ? RPC_LOCATE : RPC_STATUS, 0, deadline_ms, true, ret);
+    int rc = operation_admit(client, RPC_LOCATE, 0, deadline_ms, true, ret);
     if (rc != 0) return rc;
     (*ret)->callback.status = callback;
     (*ret)->context = context;

@@ -92,8 +92,8 @@ void search_answer(struct endpoint *endpoint, const uint8_t *bytes, size_t n)
     struct lockstep_client *client = endpoint->client;
     uint64_t now_ns = client_now_ns();
     arena_reset(&client->unpacked);
-    const Lockstep__V1__StatusResponse *status =
-        (const void *)unpack(&client->unpacked, &lockstep__v1__status_response__descriptor, bytes, n);
+    const Lockstep__V1__LocateResponse *status =
+        (const void *)unpack(&client->unpacked, &lockstep__v1__locate_response__descriptor, bytes, n);
     if (status == NULL) return;
     endpoint->member_id = status->member_id;
     if (now_ns < search_begin_ns(client)) return; /* the presumed leader has answered meanwhile */

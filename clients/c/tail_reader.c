@@ -64,7 +64,7 @@ static enum tail_move reader_stop(struct tail_reader *reader, int error, const c
 static enum tail_move reader_corrupt(struct tail_reader *reader, const char *what)
 {
     return reader_stop(reader, LOCKSTEP_ECORRUPT,
-                       "%s; look at the node's log ('lockstep log verify'), and begin a new tail", what);
+                       "%s; look at the node's log ('lockstep inspect --verify'), and begin a new tail", what);
 }
 
 static enum tail_move not_asked(struct tail_reader *reader, int error)

@@ -7,7 +7,6 @@
 
 #include <errno.h>
 #include <fcntl.h>
-#include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -15,12 +14,11 @@
 #include <unistd.h>
 
 #include "base/text.h"
+#include "proto/json.h"
 #include "server/api/internal.h"
 
 enum {
     AUDIT_WAITING_BYTES_MAX = 1 << 20,
-    AUDIT_VALUE_BYTES_MAX = 640, /* a longer text is truncated; a line has space for more than ten such texts */
-    AUDIT_HEX_BYTES_MAX = 32,    /* of longer binary values, only the size is written */
     AUDIT_REFUSALS_PER_SECOND = 4,
 };
 
@@ -56,10 +54,10 @@ static void audit_file_write(uv_work_t *work)
 
 static void audit_log_instead(struct api *api, int error, const char *lines, size_t bytes)
 {
-    struct audit_text entry;
+    char entry[AUDIT_LINE_BYTES_MAX];
     for (const char *at = lines, *end; (end = memchr(at, '\n', bytes - (size_t)(at - lines))) != NULL; at = end + 1) {
-        snprintf(entry.text, sizeof entry.text, "not written (%s): %.*s", strerror(error), (int)(end - at), at);
-        api->options.log(api->options.log_context, NODE_LOG_WARN, "audit", entry.text);
+        snprintf(entry, sizeof entry, "not written (%s): %.*s", strerror(error), (int)(end - at), at);
+        api->options.log(api->options.log_context, NODE_LOG_WARN, "audit", entry);
     }
 }
 
@@ -88,16 +86,16 @@ static void audit_file_start(struct audit_file *file)
     lk_assert(rc == 0);
 }
 
-/* Make a line of the present time and these fields, and queue the line. */
-static void audit_file_add(struct audit_file *file, const struct audit_text *fields)
+/* End the line that audit_line_begin() has begun, and queue the line. */
+static void audit_file_add(struct audit_file *file, struct json *line)
 {
-    char line[sizeof fields->text + 64];
-    struct timespec now;
-    struct tm utc;
-    clock_gettime(CLOCK_REALTIME, &now);
-    strftime(line, sizeof line, "{\"time\":\"%Y-%m-%dT%H:%M:%S", gmtime_r(&now.tv_sec, &utc));
-    text_append(line, sizeof line, ".%03ldZ\",%s}\n", now.tv_nsec / API_MS, fields->text);
-    if (!buffer_append(&file->waiting, line, strlen(line))) audit_log_instead(file->api, ENOBUFS, line, strlen(line));
+    json_end(line);
+    const char *bytes = (const char *)buffer_bytes(line->buffer);
+    const size_t count = buffer_count(line->buffer);
+    if (line->buffer->incomplete) /* only without memory: the texts are brief */
+        file->api->options.log(file->api->options.log_context, NODE_LOG_WARN, "audit", "a line is lost: no memory");
+    else if (!buffer_append(&file->waiting, bytes, count))
+        audit_log_instead(file->api, ENOBUFS, bytes, count);
     audit_file_start(file);
 }
 
@@ -116,11 +114,15 @@ void audit_open(struct api *api)
     audit_file_open(&api->audit.calls, api, "audit.log");
     audit_file_open(&api->audit.refusals, api, "refusals.log");
     audit_file_open(&api->audit.backups, api, "backups.log");
+    buffer_open(&api->audit.line, AUDIT_WAITING_BYTES_MAX);
+    buffer_open(&api->audit.previous, AUDIT_WAITING_BYTES_MAX);
     api->audit.refusals_left = AUDIT_REFUSALS_BURST;
 }
 
 void audit_close(struct audit *audit)
 {
+    buffer_close(&audit->line);
+    buffer_close(&audit->previous);
     buffer_close(&audit->calls.waiting);
     buffer_close(&audit->calls.writing);
     buffer_close(&audit->backups.waiting);
@@ -129,83 +131,40 @@ void audit_close(struct audit *audit)
     buffer_close(&audit->refusals.writing);
 }
 
-/* --- JSON --- */
+/* --- lines --- */
 
-static void audit_put(struct audit_text *to, const char *key, const char *json)
+static struct json audit_json(struct audit *audit)
 {
-    size_t bytes = strlen(to->text);
-    text_append(to->text, sizeof to->text, "%s\"%s\":%s", bytes == 0 || to->text[bytes - 1] == '{' ? "" : ",", key,
-                json);
+    buffer_clear(&audit->line);
+    return json_to_buffer(&audit->line);
 }
 
-/* The value is untrusted and need not be UTF-8, so each byte outside printable ASCII is escaped on its own. */
-static void audit_put_string(struct audit_text *to, const char *key, const char *value)
+/* Begin a line with the present time. */
+static struct json audit_line_begin(struct audit *audit)
 {
-    char json[AUDIT_VALUE_BYTES_MAX + 16] = "\"";
-    for (size_t at = 1; *value != 0 && at < AUDIT_VALUE_BYTES_MAX; value++) {
-        unsigned byte = (uint8_t)*value;
-        if (byte == '"' || byte == '\\') json[at++] = '\\';
-        if (byte >= ' ' && byte <= '~')
-            json[at++] = *value;
-        else
-            at += (size_t)snprintf(json + at, sizeof json - at, "\\u%04x", byte);
-    }
-    text_append(json, sizeof json, "%s\"", *value != 0 ? "..." : "");
-    audit_put(to, key, json);
+    char text[40];
+    struct timespec now;
+    struct tm utc;
+    clock_gettime(CLOCK_REALTIME, &now);
+    strftime(text, sizeof text, "%Y-%m-%dT%H:%M:%S", gmtime_r(&now.tv_sec, &utc));
+    text_append(text, sizeof text, ".%03ldZ", now.tv_nsec / API_MS);
+    struct json line = audit_json(audit);
+    json_object(&line, NULL);
+    json_text(&line, "time", text);
+    return line;
 }
 
-/* A field's value as a text, which may be in `scratch`; "" for the default value. Numbers become texts, too, because
- * many readers of JSON round a 64-bit id. */
-static const char *audit_field_text(const ProtobufCFieldDescriptor *field, const void *value, char *scratch,
-                                    size_t bytes)
+static void audit_put_caller(struct json *line, const struct connection *connection, const char *what)
 {
-    const ProtobufCBinaryData *data = value;
-    const ProtobufCEnumValue *named;
-    uint64_t number = 0;
-    switch (field->type) {
-    case PROTOBUF_C_TYPE_STRING: return *(const char *const *)value;
-    case PROTOBUF_C_TYPE_BOOL: return *(const protobuf_c_boolean *)value ? "true" : "";
-    case PROTOBUF_C_TYPE_UINT32: number = *(const uint32_t *)value; break;
-    case PROTOBUF_C_TYPE_FIXED64: number = *(const uint64_t *)value; break;
-    case PROTOBUF_C_TYPE_ENUM:
-        named = protobuf_c_enum_descriptor_get_value(field->descriptor, *(const int *)value);
-        return named != NULL ? named->name : "?";
-    case PROTOBUF_C_TYPE_BYTES:
-        if (data->len > AUDIT_HEX_BYTES_MAX)
-            text_append(scratch, bytes, "%zu bytes", data->len);
-        else
-            for (size_t i = 0; i < data->len; i++) text_append(scratch, bytes, "%02x", data->data[i]);
-        break;
-    default: return "?";
-    }
-    if (number != 0) text_append(scratch, bytes, "%" PRIu64, number);
-    return scratch;
+    json_text(line, "name", connection->quota->is_named ? connection->quota->client : "");
+    json_text(line, "address", connection->address);
+    json_brief_text(line, "call", what);
 }
 
-static void audit_put_message(struct audit_text *to, const char *key, const ProtobufCMessage *message)
+static void audit_put_status(struct json *line, enum grpc_status status, const char *why)
 {
-    audit_put(to, key, "{");
-    for (unsigned i = 0; i < message->descriptor->n_fields; i++) {
-        const ProtobufCFieldDescriptor *field = &message->descriptor->fields[i];
-        char scratch[2 * AUDIT_HEX_BYTES_MAX + 1] = "";
-        if (field->label == PROTOBUF_C_LABEL_REPEATED) continue;
-        const char *text = audit_field_text(field, (const char *)message + field->offset, scratch, sizeof scratch);
-        if (text[0] != 0) audit_put_string(to, field->name, text);
-    }
-    text_append(to->text, sizeof to->text, "}");
-}
-
-static void audit_put_caller(struct audit_text *to, const struct connection *connection, const char *what)
-{
-    audit_put_string(to, "name", connection->quota->is_named ? connection->quota->client : "");
-    audit_put_string(to, "address", connection->address);
-    audit_put_string(to, "call", what);
-}
-
-static void audit_put_status(struct audit_text *to, enum grpc_status status, const char *why)
-{
-    audit_put_string(to, "outcome", grpc_status_name((int)status));
-    if (why[0] != 0) audit_put_string(to, "why", why);
+    json_text(line, "outcome", grpc_status_name((int)status));
+    if (why[0] != 0) json_brief_text(line, "why", why);
 }
 
 /* --- calls --- */
@@ -230,11 +189,15 @@ bool audit_request(struct call *call, const ProtobufCMessage *request)
     if (!audit_covers(call)) return true;
     /* F7: the other half is kept for the calls that run already. */
     if (buffer_count(&audit_file_of(call)->waiting) > AUDIT_WAITING_BYTES_MAX / 2) return false;
-    call->audit = pool_take(&connection->budget, sizeof *call->audit);
+    struct json fields = audit_json(&connection->api->audit);
+    fields.depth = 1; /* within the object of the line, which audit_outcome() writes */
+    audit_put_caller(&fields, connection, call->path);
+    json_brief_message(&fields, "arguments", request);
+    const size_t count = buffer_count(fields.buffer);
+    call->audit = fields.buffer->incomplete ? NULL : pool_take(&connection->budget, count + 1);
     if (call->audit == NULL) return false;
-    call->audit->text[0] = 0;
-    audit_put_caller(call->audit, connection, call->path);
-    audit_put_message(call->audit, "arguments", request);
+    memcpy(call->audit, buffer_bytes(fields.buffer), count);
+    call->audit[count] = 0;
     return true;
 }
 
@@ -247,11 +210,17 @@ void audit_outcome(struct call *call, enum grpc_status status, const char *messa
         audit_refusal(call->connection, call->path, status, message);
         return;
     }
-    if (!call->will_repeat || strcmp(call->audit->text, audit->previous.text) != 0) {
-        audit->previous = *call->audit;
-        audit_put_status(call->audit, status, message);
-        if (response != NULL) audit_put_message(call->audit, "result", response);
-        audit_file_add(audit_file_of(call), call->audit);
+    const size_t count = strlen(call->audit);
+    bool is_repeated =
+        count == buffer_count(&audit->previous) && memcmp(call->audit, buffer_bytes(&audit->previous), count) == 0;
+    if (!call->will_repeat || !is_repeated) {
+        buffer_clear(&audit->previous);
+        (void)buffer_append(&audit->previous, call->audit, count);
+        struct json line = audit_line_begin(audit);
+        json_verbatim(&line, NULL, call->audit, count);
+        audit_put_status(&line, status, message);
+        if (response != NULL) json_brief_message(&line, "result", response);
+        audit_file_add(audit_file_of(call), &line);
     }
     pool_give(&call->connection->budget, call->audit);
 }
@@ -259,12 +228,12 @@ void audit_outcome(struct call *call, enum grpc_status status, const char *messa
 void audit_command(const struct call *call, const uint8_t *command, size_t bytes)
 {
     struct api *api = call->connection->api;
-    struct audit_text fields = {""};
-    char text[AUDIT_VALUE_BYTES_MAX + 2];
+    char text[JSON_BRIEF_TEXT_BYTES + 2];
     if (api->options.audit_folder == NULL) return;
+    struct json fields = audit_line_begin(&api->audit);
     text_printable(text, sizeof text, command, bytes);
     audit_put_caller(&fields, call->connection, call->path);
-    audit_put_string(&fields, "command", text);
+    json_brief_text(&fields, "command", text);
     audit_file_add(&api->audit.calls, &fields);
 }
 
@@ -286,7 +255,7 @@ static bool audit_refusal_admit(struct api *api)
 void audit_refusal(const struct connection *connection, const char *what, enum grpc_status status, const char *why)
 {
     if (!audit_refusal_admit(connection->api)) return;
-    struct audit_text fields = {""};
+    struct json fields = audit_line_begin(&connection->api->audit);
     audit_put_caller(&fields, connection, what);
     audit_put_status(&fields, status, why);
     audit_file_add(&connection->api->audit.refusals, &fields);
@@ -295,10 +264,10 @@ void audit_refusal(const struct connection *connection, const char *what, enum g
 void api_audit_peer(struct api *api, const char *host, const char *why)
 {
     if (!audit_refusal_admit(api)) return;
-    struct audit_text fields = {""};
-    audit_put_string(&fields, "name", "");
-    audit_put_string(&fields, "address", host);
-    audit_put_string(&fields, "call", "peer handshake");
+    struct json fields = audit_line_begin(&api->audit);
+    json_brief_text(&fields, "name", "");
+    json_brief_text(&fields, "address", host);
+    json_brief_text(&fields, "call", "peer handshake");
     audit_put_status(&fields, GRPC_UNAUTHENTICATED, why);
     audit_file_add(&api->audit.refusals, &fields);
 }
@@ -308,8 +277,8 @@ void audit_second(struct audit *audit)
     if (audit->refusals_left + AUDIT_REFUSALS_PER_SECOND <= AUDIT_REFUSALS_BURST)
         audit->refusals_left += AUDIT_REFUSALS_PER_SECOND;
     if (audit->omitted == 0) return;
-    struct audit_text fields;
-    snprintf(fields.text, sizeof fields.text, "\"omitted\":%" PRIu64, audit->omitted);
+    struct json fields = audit_line_begin(audit);
+    json_number(&fields, "omitted", audit->omitted);
     audit_file_add(&audit->refusals, &fields);
     audit->omitted = 0;
 }

@@ -18,11 +18,6 @@ struct api;
 
 enum { AUDIT_LINE_BYTES_MAX = 8192, AUDIT_FILE_BYTES_MAX = 16 << 20, AUDIT_REFUSALS_BURST = 256 };
 
-/* A line, or some fields of a line. */
-struct audit_text {
-    char text[AUDIT_LINE_BYTES_MAX];
-};
-
 struct audit_file {
     struct api *api;
     char path[PATH_MAX + 16];
@@ -35,9 +30,10 @@ struct audit_file {
 
 struct audit {
     struct audit_file calls, backups, refusals;
-    uint32_t refusals_left;     /* lines that may be written now */
-    uint64_t omitted;           /* refusals since the last second that got no line */
-    struct audit_text previous; /* the client, path and arguments of the last call */
+    uint32_t refusals_left; /* lines that may be written now */
+    uint64_t omitted;       /* refusals since the last second that got no line */
+    struct buffer line;     /* being written */
+    struct buffer previous; /* the client, path and arguments of the last call */
 };
 
 void audit_open(struct api *api);

@@ -186,7 +186,7 @@ struct call {
     struct admission_denial
         *denial; /* why a request was refused with EDENIED; NULL: none was, or there was no memory */
     enum command_kind session_command; /* of WORK_SESSION */
-    struct audit_text *audit;          /* the begun line of the audit log */
+    char *audit;                       /* for the audit log: the client, path and arguments as JSON fields */
     bool audited;                      /* the outcome is recorded */
     bool will_repeat;                  /* the response asks the client to send the request again */
                                        /* ProposeStream */
@@ -517,8 +517,8 @@ void stream_forget(struct api *api);
 char *response_text(const char *text);
 /* role  enum configuration_role; 0 gives "" */
 const char *member_role_text(unsigned role);
-/* Replace the buffer's bytes by this node's StatusResponse. false = there is no memory. */
-bool api_status_write(struct api *api, struct buffer *to);
+/* Replace the buffer's bytes by this node's LocateResponse. false = there is no memory. */
+bool api_locate_write(struct api *api, bool has_peer_addresses, struct buffer *to);
 void transfer_answered(struct call *call, int error);
 void rewind_answered(struct call *call, const struct reply *outcome);
 

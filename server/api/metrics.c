@@ -55,6 +55,8 @@ static void node_metrics(struct api *api, struct buffer *to)
     gauge(to, "commit_index", "Last committed log entry.", s->raft.commit);
     gauge(to, "durable_index", "Last log entry that is durable here.", s->raft.durable_index);
     gauge(to, "stored_index", "Last log entry in LMDB.", s->storage.stored);
+    gauge(to, "base_index", "The log begins after this entry.", s->raft.base_index);
+    gauge(to, "snapshot_index", "Last log entry in the newest snapshot; 0: none.", s->storage.snapshot);
     gauge(to, "applied_index", "Last log entry that the machine has applied.", s->runner.applied_index);
     gauge(to, "applied_position", "Last command that the machine has applied.", s->runner.applied_position);
     gauge(to, "machine_stopped", "1 while no machine runs.", !s->runner.started);

@@ -204,7 +204,7 @@ static int service_call_ask_step(struct service_call *service_call, const struct
     if (message != NULL)
         step.request = (struct lockstep_bytes){message->bytes + service_call->path_bytes + 1, message->request_bytes};
     if (service_call->kind == LOCKSTEP_METHOD_NODE_QUERY) {
-        if (!api_status_write(api, status)) return LOCKSTEP_EFULL;
+        if (!api_locate_write(api, true, status)) return LOCKSTEP_EFULL;
         step.node = (struct lockstep_bytes){buffer_bytes(status), buffer_count(status)};
     }
     buffer_clear(bytes);

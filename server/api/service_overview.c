@@ -463,7 +463,9 @@ int http_status_json(struct api *api, const struct http1_request *http, struct b
     request.history = request.since != UINT64_MAX;
     struct view view;
     view_fill(api, &request, &view);
-    return json_write_message(body, &view.response.base) ? 200 : 500;
+    struct json json = json_to_buffer(body);
+    json_message(&json, NULL, &view.response.base);
+    return body->incomplete ? 500 : 200;
 }
 
 void overview_write_whole(struct api *api, struct buffer *to)
@@ -472,5 +474,6 @@ void overview_write_whole(struct api *api, struct buffer *to)
     struct view view;
     request.history = request.clients = true;
     view_fill(api, &request, &view);
-    (void)json_write_message(to, &view.response.base);
+    struct json json = json_to_buffer(to);
+    json_message(&json, NULL, &view.response.base);
 }

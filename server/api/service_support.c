@@ -40,7 +40,7 @@ static bool support_write_files(struct api *api, struct buffer contents[SUPPORT_
 static void support_respond(struct call *call, const struct buffer contents[SUPPORT_FILES])
 {
     const struct node_options *options = node_options_of(call->connection->api->node);
-    Lockstep__V1__MemberStatus members[RAFT_MEMBERS_MAX], *member_list[RAFT_MEMBERS_MAX];
+    Lockstep__V1__Member members[RAFT_MEMBERS_MAX], *member_list[RAFT_MEMBERS_MAX];
     Lockstep__V1__SupportFile files[SUPPORT_FILES], *file_list[SUPPORT_FILES];
     Lockstep__V1__SupportResponse response = LOCKSTEP__V1__SUPPORT_RESPONSE__INIT;
     response.node = response_text(options->members[options->self].name);
@@ -49,7 +49,7 @@ static void support_respond(struct call *call, const struct buffer contents[SUPP
     response.files = file_list;
     for (unsigned i = 0; i < options->member_count; i++) {
         if (options->members[i].name[0] == 0) continue;
-        lockstep__v1__member_status__init(&members[i]);
+        lockstep__v1__member__init(&members[i]);
         members[i].name = response_text(options->members[i].name);
         members[i].client = response_text(options->members[i].client);
         member_list[response.n_members++] = &members[i];

@@ -56,7 +56,7 @@ static int managed_run_command(struct managed *managed, struct lockstep_bytes pa
         managed_call_refuse(&managed->call, LOCKSTEP_OVER_QUOTA,
                             "the state has %" PRIu64 " bytes, its quota is %" PRIu64
                             ", and this command would add %" PRIu64
-                            "; see `lockstep state usage`, and delete data or run `lockstep state quota SIZE`",
+                            "; see `lockstep state quota`, and delete data or run `lockstep state quota SIZE`",
                             before_bytes, quota_bytes, bytes - before_bytes);
     return 0;
 }

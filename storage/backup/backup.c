@@ -366,7 +366,7 @@ int backup_create(struct inspection *inspection, const struct backup_target *tar
     (void)inspect_issues(inspection, &issues);
     if (issues != 0) {
         snprintf(why, why_capacity,
-                 "the directory is corrupt: 'lockstep log verify' says where; make the backup from another node");
+                 "the directory is corrupt: 'lockstep inspect --verify' says where; make the backup from another node");
         return LOCKSTEP_ECORRUPT;
     }
     if (!v->has_tail || v->identity.state != IDENTITY_COMPLETE) {

@@ -10,7 +10,7 @@
 #include "base/text.h"
 #include "lockstep/errors.h"
 
-#define PLAN_ADVICE "`lockstep backup list` shows what can be reached"
+#define PLAN_ADVICE "`lockstep backup verify --list` shows what can be reached"
 
 /* --- reading --- */
 

@@ -34,7 +34,7 @@ class Access(Case):
 
     def grpc_error(self, identity):
         with Client(self.node.client_endpoint, identity=identity) as client, self.assertRaises(grpc.RpcError) as caught:
-            client.admin.Status(pb.StatusRequest(), timeout=CALL_SECONDS)
+            client.admin.Overview(pb.OverviewRequest(), timeout=CALL_SECONDS)
         return caught.exception
 
     def audited(self, name, pattern, count=1):
@@ -82,7 +82,7 @@ class Access(Case):
         self.assertIn("requires TLS", self.grpc_error(None).details())
         self.assertIn("requires TLS", self.curl("/metrics", scheme="http"))
         until(lambda: self.curl("/readyz", scheme="http") == "ok\n", settings.timeout(20), "a plain probe")
-        self.assertEqual([text for text in self.node.status_now().warnings if "expire" in text], [])
+        self.assertEqual([text for text in self.node.warnings() if "expire" in text], [])
         cluster.stop()
 
     def test_tls_to_a_plain_port_is_explained_in_the_log(self):
@@ -100,7 +100,7 @@ class Access(Case):
             seconds = int(re.search(r"^lockstep_certificate_expiry_seconds (\d+)", output, re.M)[1])
             self.assertAlmostEqual(seconds, 660 / 2, delta=660 / 2)
             self.assertNotIn("unexpected eof", output)
-        self.assertIn("this node's certificate expires on", " ".join(self.node.status_now().warnings))
+        self.assertIn("this node's certificate expires on", " ".join(self.node.warnings()))
         self.logged("this node's certificate expires on")
         value = self.random.randbytes(300_000).hex().encode()
         self.node.write(b"put large " + value)

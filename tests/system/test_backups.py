@@ -56,7 +56,7 @@ class Single(BackupCase):
         values = [self.random.randbytes(350_000).hex().encode() for _ in range(7)]  # several answers, which end within entries
         for number, value in enumerate(values):
             position = leader.write(b"put key%d %s" % (number, value)).position
-        self.wait(lambda: source.status_now().snapshot_index > 0, "a snapshot")
+        self.wait(lambda: source.metric("snapshot_index") > 0, "a snapshot")
         status = ("status", "--to", leader.client_endpoint, *writer.flags())
         self.assertIn("No backup is known.", self.lockstep(*status))
 
@@ -98,7 +98,7 @@ class Continuous(BackupCase):
         return popen
 
     def reached(self):
-        code, out, _ = process.run([settings.PROGRAM, "backup", "list", self.folder, "-o", "json"])
+        code, out, _ = process.run([settings.PROGRAM, "backup", "verify", "--list", self.folder, "-o", "json"])
         ranges = json.loads(out)["incarnations"][-1]["ranges"] if code == 0 else []
         return ranges[-1]["to"]["position"] if ranges else -1
 
@@ -167,7 +167,7 @@ class Continuous(BackupCase):
         node, timed = self.restored(cluster, self.folder, "--until", text)
         self.assertEqual(timed["last_time_ns"], result["last_time_ns"])
         self.check_state(node, applied, timed["last_position"])
-        listed = self.lockstep("backup", "list", self.folder).splitlines()[-1].split()[3]
+        listed = self.lockstep("backup", "verify", "--list", self.folder).splitlines()[-1].split()[3]
         self.assertIn(f"position {end},", self.lockstep("backup", "verify", self.folder, "--until", listed))
         self.assertIn("the folder above", self.lockstep("backup", "follow", next(self.folder.glob("0001-*")), code=5))
         self.assertIn("with its zone", self.lockstep("backup", "verify", self.folder, "--until", text[:19], code=2))

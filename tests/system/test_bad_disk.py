@@ -43,7 +43,7 @@ class BadDisks(Case):
                                    settings.timeout(60), lambda: f"{old.readyz()}")
                 self.assertEqual(code, 503)
                 self.assertIn(str(old.data), text)
-                until(lambda: (s := old.status_now()).role != "leader" and "does not complete a write" in str(s.warnings),
+                until(lambda: old.status_now().role != "leader" and "does not complete a write" in str(old.warnings()),
                       settings.timeout(60), old.tail)
                 cluster.leader(among=cluster.followers(old))
                 load.wait_acknowledged(100)

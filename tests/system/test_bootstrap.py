@@ -50,7 +50,7 @@ class DuringBootstrap(Clusters):
         cluster = self.cluster(nodes=3)
         for node in cluster.nodes[:2]:
             node.start()
-        until(lambda: any(m.name == "n2" and m.connected for m in cluster["n1"].status_now().members),
+        until(lambda: cluster["n1"].paths().get("n2"),
               settings.timeout(20), cluster.tails)
         cluster["n2"].kill()
         shutil.rmtree(cluster["n2"].data)
@@ -66,7 +66,7 @@ class AfterBootstrap(Clusters):
         def said():
             code, text = node.readyz()
             known = code == 503 and all(word in text for word in words) and text.strip()
-            return known and known in node.output.read_text() and known in node.status_now().warnings and known
+            return known and known in node.output.read_text() and all(word in str(node.warnings()) for word in words) and known
         text = until(said, settings.timeout(30), lambda: f"{node.readyz()}: {words}\n{node.tail()}")
         say(f"{node.name}: {text}")
         self.assertEqual(node.status_now().role, "starting")

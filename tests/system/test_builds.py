@@ -91,7 +91,7 @@ class RollingRestart(Case):
                     counting.goes_on()
                 self.done(cluster, *words)
                 counting.goes_on()
-        until(lambda: not any(node.status_now().warnings for node in cluster.nodes), settings.timeout(30), cluster.tails)
+        until(lambda: not any(node.warnings() for node in cluster.nodes), settings.timeout(30), cluster.tails)
         self.assertIn(hashlib.sha256(other.read_bytes()).hexdigest()[:12], self.lockstep(cluster.nodes, "machine", "versions")[1])
 
 

@@ -150,13 +150,13 @@ class Calls(Case):
         self.assertRaises(grpc.RpcError, list, self.counter.talk("AddEach", [Note(text="crash")]))
         self.counter.method("unary_unary", "Add")(Note(), metadata=[("idempotency-key", "a")], timeout=6 * CALL_SECONDS)
         self.assertRegex(lockstep("tail", "--from", "1", "--count", "3", "--results"), r"index=\d+ key=\w{16} method=")
-        self.assertIn("position 2, a call of /test.v1.Counter/AddEach: apply() ended", lockstep("machine", "skipped"))
-        self.assertIn('"method": "/test.v1.Counter/AddEach"', lockstep("machine", "skipped", "-o", "json"))
+        self.assertIn("position 2, a call of /test.v1.Counter/AddEach: apply() ended", lockstep("machine", "skip", "--list"))
+        self.assertIn('"method": "/test.v1.Counter/AddEach"', lockstep("machine", "skip", "--list", "-o", "json"))
         shown = " method=/test.v1.Counter/Add bytes=5  \\x0a\\x03abc"
         self.assertIn(shown + "  -> applied", lockstep("tail", "--from", "1", "--count", "1", "--results"))
         self.assertIn('"method": "/test.v1.Counter/Add", "payload": "\\n\\u0003abc"', lockstep("tail", "--from", "1", "--count", "1", "--results", "-o", "json"))
         self.nodes.stop()
-        self.assertIn(" method=/test.v1.Counter/Add bytes=5  ", lockstep("log", "inspect", self.node.data, "--commands"))
+        self.assertIn(" method=/test.v1.Counter/Add bytes=5  ", lockstep("inspect", self.node.data, "--commands"))
 
 
 if __name__ == "__main__":

@@ -79,7 +79,7 @@ class Certificates(Case):
             file.write_text(file.read_text() + (here / more).read_text())
         publish("root")
         cluster.start().settled()
-        self.assertIn("revocation list is outdated", " ".join(node.status_now().warnings))
+        self.assertIn("revocation list is outdated", " ".join(node.warnings()))
         status(0)
         openssl("ca -config ca.cnf -cert root.pem -keyfile root.key -revoke issuing.pem")
         for signer, words, times, code in (("root2", "has a list that its CA has not signed", 1, 0), ("root3", "revoked=1", 1, 0),

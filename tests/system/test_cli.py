@@ -130,7 +130,7 @@ class WithCluster(SharedCase):
         self.assertGreater(following["position"], answer["position"])
 
         def sessions():
-            return [n.status_now().counters.sessions for n in self.nodes.nodes]
+            return [n.metric("sessions") for n in self.nodes.nodes]
         until(lambda: sessions() == [0, 0, 0], settings.timeout(20), "every program has said goodbye to its session")
         answer = lines(self.run_to("query", "get n", "-o", "json")[1])[0]
         self.assertEqual((answer["code"], answer["reply"]), (0, "7"))

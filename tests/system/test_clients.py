@@ -483,7 +483,7 @@ class FakeNode(rpc.LockstepServicer):
     def __init__(self):
         self.script, self.requests, self.sessions = [], [], itertools.count(1)
         self.is_kept, self.is_closed = threading.Event(), threading.Event()
-        self.answer, self.located = pb.ProposeResponse(position=HIGH), pb.StatusResponse()
+        self.answer, self.located = pb.ProposeResponse(position=HIGH), pb.LocateResponse()
         self.reply, self.events = b"", []
 
     def _serve(self, request, context):
@@ -690,8 +690,8 @@ class Protocol(ClientsCase):
             context.abort(grpc.StatusCode.UNAVAILABLE, "too late")
         (silent, silent_at), (follower, follower_at) = self.start_fake(), self.start_fake()
         silent._serve = follower._serve = hang  # so only Locate leads to the leader
-        follower.located = pb.StatusResponse(member_id=2, role="follower", leader_client=client.endpoint)
-        client.fake.located = pb.StatusResponse(member_id=3, role="leader")
+        follower.located = pb.LocateResponse(member_id=2, role="follower", leader_client=client.endpoint)
+        client.fake.located = pb.LocateResponse(member_id=3, role="leader")
         other = client.driver.open([silent_at, follower_at])
         other.propose(command="a")
         other.close()

@@ -33,7 +33,7 @@ class Clocks(EntityCase):
         self.wait(lambda: self.phase("pump/1") == "done")
         for node in self.nodes.nodes:
             node.data.with_suffix(".ahead").unlink()
-        self.wait(lambda: any("log time is" in warning for warning in self.nodes.leader().status_now().warnings))
+        self.wait(lambda: any("log time is" in warning for warning in self.nodes.leader().warnings()))
         self.lockstep("ask", "pump/3", "run", "ms=2000")
         self.lockstep("time", "rewind", code=5)
         self.assertIn("another name", self.lockstep("time", "rewind", "--confirm", "other", code=5))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`config check` and `config show`."""
+"""`config check` and `config check --show`."""
 import json
 import os
 import pathlib

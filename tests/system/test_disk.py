@@ -35,7 +35,7 @@ def fill(path):
 
 def says_full(node):
     node.cluster.check_alive()
-    return any("the disk is full" in warning for warning in node.status_now().warnings)
+    return any("the disk is full" in warning for warning in node.warnings())
 
 
 def wait_full(node, full=True):
@@ -108,7 +108,7 @@ class CopyingDisks(DiskCase):
 
         def all_is_stored():
             status = cluster.check_alive() or node.status_now()
-            return status.stored_index == status.last_index
+            return node.metric("stored_index") == status.last_index
 
         def commit_finds_no_space():
             """XFS may give reserved space back after fill(). The commit then succeeds, and the attempt is repeated."""
@@ -152,7 +152,7 @@ class SmallDisks(DiskCase):
         cluster.wait_equal()
         away.kill()
         leader, n = cluster.leader(), 0
-        while n < 30 or min(node.status_now().base_index for node in cluster.running()) < index:
+        while n < 30 or min(node.metric("base_index") for node in cluster.running()) < index:
             written = leader.write(b"put key%d %s" % (n, self.random.randbytes(200_000).hex().encode()))
             n += 1
             if n <= 30:  # these keys need at least 6 MB in a snapshot, and 5 are free

@@ -74,7 +74,7 @@ class Operator(LimitCase):
 
     def test_the_first_quota_fits_the_memory_and_an_operator_changes_it(self):  # M10, Y26
         node = self.start(sections={"runner": {"memory": "16MiB"}})
-        self.assertEqual(self.json("state", "usage")["quota"], 4 << 20)
+        self.assertEqual(self.json("state", "quota")["quota"], 4 << 20)
         self.lockstep("ask", "pump/1", "set")
         self.assertIn("above its quota", self.lockstep("state", "quota", "1B"))
         self.assertIn("(code 1007)", self.lockstep("ask", "pump/2", "set", code=5))
@@ -83,7 +83,7 @@ class Operator(LimitCase):
         self.lockstep("state", "limits", "--messages", "77", "--turns", "5")
         node.kill()
         self.nodes.start().leader()
-        usage = self.json("state", "usage")
+        usage = self.json("state", "quota")
         self.assertEqual([usage[name] for name in ("quota", "entities", "messages", "turns")], [1 << 20, 2, 77, 5])
 
     def test_a_line_whose_reply_is_left_out_counts_as_applied(self):
@@ -100,7 +100,7 @@ class Operator(LimitCase):
             print("get large", file=client.stdin, flush=True)
             self.assertEqual(len(client.stdout.readline()), 100001)
         index = node.write(b"put other " + b"x" * 600000).index
-        self.wait(lambda: node.status_now().snapshot_index >= index, 60)
+        self.wait(lambda: node.metric("snapshot_index") >= index, 60)
         node.kill()
         self.assertEqual(len(self.nodes.start().leader().read(b"get large").reply), 100000)
 
@@ -171,7 +171,7 @@ class Secret(LimitCase):
         self.nodes.stop()
         node, backup, bundle = self.start(), f"{self.directory}/backup", pathlib.Path(self.directory, "bundle.tar")
         self.fill()
-        page, quota = self.first_page(), self.json("state", "usage")["quota"]
+        page, quota = self.first_page(), self.json("state", "quota")["quota"]
         self.assertNotEqual(page.splitlines()[:-1], other.splitlines()[:-1])
 
         identity = (node.data / "identity").read_bytes()
@@ -180,13 +180,13 @@ class Secret(LimitCase):
         with tarfile.open(bundle) as files:
             shown += "".join(files.extractfile(file).read().decode("latin-1") for file in files if file.isfile())
         self.nodes.stop()
-        shown += self.offline("log", "inspect", node.data, "-o", "json") + self.offline("backup", "create", node.data, "--to", backup)
+        shown += self.offline("inspect", node.data, "-o", "json") + self.offline("backup", "create", node.data, "--to", backup)
 
         shutil.rmtree(node.data)
         for words in (("backup", "restore", backup), ("recover", "--confirm", self.nodes.name)):
             shown += self.offline(*words, "--config", self.nodes.config, "--node", node.name)
             self.nodes.start().leader()
-            self.assertEqual((self.first_page(), self.json("state", "usage")["quota"]), (page, quota))
+            self.assertEqual((self.first_page(), self.json("state", "quota")["quota"]), (page, quota))
             self.nodes.stop()
         shown += node.output.read_text()
         for word in (secret[at:at + 8] for at in range(0, 32, 8)):

@@ -203,7 +203,7 @@ class Conformance(SharedCase):
 
     # ---- Status, TransferLeader ----
 
-    def test_status_is_answered_by_every_node_and_names_all_members(self):
+    def test_locate_is_answered_by_every_node_and_names_all_members(self):
         seen = self.nodes.wait_equal()
         self.nodes.wait_hashes()
         self.assertEqual(len({s.cluster_id for s in seen.values()}), 1)
@@ -211,19 +211,8 @@ class Conformance(SharedCase):
         for name, s in seen.items():
             self.assertEqual((s.cluster, s.name, s.machine, s.durability), ("system", name, "kv", pb.DURABILITY_FSYNC))
             self.assertEqual((s.leader, s.leader_client), (self.leader.name, self.leader.client_endpoint))
-            self.assertEqual({m.name: (m.client, m.peer, m.voter) for m in s.members},
-                             {n.name: (n.client_endpoint, n.peer_endpoint, True) for n in self.nodes.nodes})
-            self.assertTrue(s.version)
+            self.assertEqual({m.name: (m.client, m.voter) for m in s.members}, {n.name: (n.client_endpoint, True) for n in self.nodes.nodes})
             self.assertTrue(s.machine_version)
-            self.assertGreater(s.counters.flushes, 0)
-            self.assertGreaterEqual(s.durable_index, s.stored_index)
-
-        def all_match():  # a follower may apply an entry before its own flush, and acknowledges only after the flush
-            leader = self.leader.status_now()
-            return {m.match for m in leader.members if m.name != leader.name} == {leader.last_index}
-        until(all_match, settings.timeout(20), self.leader.status_now)
-        until(lambda: all(m.connected or m.name == n.name for n in self.nodes.nodes for m in n.status_now().members),
-              settings.timeout(20), self.nodes.tails)
 
     def test_leadership_goes_to_the_member_that_is_named(self):
         answer = self.leader.client.transfer(self.follower.name)

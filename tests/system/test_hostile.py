@@ -58,7 +58,7 @@ class Hostile(SharedCase):
         self.assertTrue(connection.read_until_close(settings.timeout(30))[1], f"not closed: {what}")
 
     def wait_counted(self, counter):
-        until(lambda: any(getattr(n.status_now().counters, counter) for n in self.nodes.nodes), settings.timeout(30), counter)
+        until(lambda: any(n.metric(counter) for n in self.nodes.nodes), settings.timeout(30), counter)
 
     # ---- the client port ----
 
@@ -71,7 +71,7 @@ class Hostile(SharedCase):
                 connection.send(http2.call(1, STREAM, None) + 8 * message)
                 self.assertTrue(connection.is_read())
                 connection.send(8 * message + message[:self.random.randrange(len(message))])
-        until(lambda: self.leader.status_now().counters.connections < 10, settings.timeout(20), "their connections are closed")
+        until(lambda: self.leader.metric("client_connections") < 10, settings.timeout(20), "their connections are closed")
         self.assert_nobody_noticed()
 
     def test_garbage(self):
@@ -85,7 +85,7 @@ class Hostile(SharedCase):
             if number % 3 == 0:
                 connection.read_until_close(0.05)
             connection.close()
-        self.wait_counted("protocol_errors")
+        self.wait_counted("client_protocol_errors_total")
         self.assert_nobody_noticed()
 
     def test_a_frame_that_is_longer_than_allowed(self):
@@ -117,7 +117,7 @@ class Hostile(SharedCase):
             "1 MiB of unknown numbers": b"\xf8\x01\x00" * 350000,
             "a length over 2^63": b"\x0a" + b"\xff" * 9 + b"\x01",
         }
-        methods = ["lockstep.v1.Lockstep/Propose", "lockstep.v1.Lockstep/Query", "lockstep.v1.Admin/Status",
+        methods = ["lockstep.v1.Lockstep/Propose", "lockstep.v1.Lockstep/Query", "lockstep.v1.Lockstep/Locate",
                    "lockstep.v1.Admin/TransferLeader", "grpc.health.v1.Health/Check"]
         streams = ["lockstep.v1.Lockstep/ProposeStream",
                    "grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"]
@@ -144,7 +144,7 @@ class Hostile(SharedCase):
 
     def test_a_client_that_never_reads(self):
         """The client keeps sending requests, with the flow control windows wide open."""
-        calls = b"".join(http2.call(stream, b"/lockstep.v1.Admin/Status", http2.message(b"")) for stream in range(1, 40001, 2))
+        calls = b"".join(http2.call(stream, b"/lockstep.v1.Lockstep/Locate", http2.message(b"")) for stream in range(1, 40001, 2))
         for requests in (http2.PREFACE + http2.frame(http2.SETTINGS, 0, 0, WIDE_OPEN) + http2.window(0) + calls,
                          b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n" * 20000):
             connection = self.connect()
@@ -241,7 +241,7 @@ class Hostile(SharedCase):
             if number % 10 == 0:
                 self.assert_closed(connection, "garbage at the peer port")
             connection.close()
-        self.wait_counted("frames_refused")
+        self.wait_counted("frames_refused_total")
         self.assert_nobody_noticed()
 
 
@@ -252,7 +252,7 @@ class ForgedPeers(SharedCase):
         super().setUp()
         self.member_id = self.follower.status_now().member_id
         # R12: a leader keeps its term against a forged term only if it has lately heard the member in question.
-        until(lambda: all(member.match for member in self.leader.status_now().members if member.name == self.follower.name),
+        until(lambda: self.leader.view(self.follower.name).applied > 0,
               settings.timeout(20), "the follower has answered the leader")
         self.follower.kill()
         self.known = peer.overhear(self.follower.host, self.follower.peer_port, settings.timeout(20))
@@ -294,7 +294,7 @@ class ForgedPeers(SharedCase):
             connection.sendall(peer.message(kind, self.member_id, to, term, numbers))
 
         def notes():
-            return [member.note for member in self.leader.status_now().members if member.name == self.follower.name]
+            return [self.leader.view(self.follower.name).note]
         until(lambda: "is too far above" in notes()[0], settings.timeout(20), lambda: f"the leader says so: {notes()}")
         self.office.check_kept()
         # The true member is still admitted, elections still work, and no restart brings the forged term back.
@@ -314,11 +314,11 @@ class ForgedPeers(SharedCase):
 
         connection, accepted, reason, _ = self.greet(member_id=self.member_id, name=self.follower.name, boot=(1 << 64) - 1)
         self.assertTrue(accepted, reason)
-        before, refused = data_bytes(), self.leader.status_now().counters.frames_refused
+        before, refused = data_bytes(), self.leader.metric("frames_refused_total")
         request = peer.FETCH_REQUEST.pack(peer.FETCH_FILE, 0, 0, 0, 0, bytes(32))
         chunk = peer.frame(peer.FETCH_REPLY, body=request + peer.FETCH_CHUNK.pack(0, 1 << 30) + b"code")
         connection.sendall(chunk + peer.frame(peer.FETCH_REPLY))
-        until(lambda: self.leader.status_now().counters.frames_refused > refused, settings.timeout(20),
+        until(lambda: self.leader.metric("frames_refused_total") > refused, settings.timeout(20),
               "the empty message after the chunk is counted")
         self.assertLess(data_bytes() - before, 1 << 29)
 
@@ -327,7 +327,7 @@ class ForgedPeers(SharedCase):
         self.assertTrue(accepted, reason)
         files = {file: file.read_bytes() for file in (self.leader.data / "plugins").iterdir()}
         [active] = [bytes.fromhex(file.stem) for file in files if file.suffix == ".so"]
-        refused = self.leader.status_now().counters.frames_refused
+        refused = self.leader.metric("frames_refused_total")
         for size in (peer.HEALTH_BYTES, peer.HEALTH_BYTES + 3, 4000):
             for fill in (bytes, lambda count: b"\xff" * count, self.random.randbytes):
                 body = fill(peer.REPORT_BYTES) + peer.HEALTH_HEAD + fill(size - len(peer.HEALTH_HEAD))
@@ -343,7 +343,7 @@ class ForgedPeers(SharedCase):
         for kind, size in ((peer.REPORT, peer.REPORT_BYTES + peer.HEALTH_BYTES), (peer.FETCH, peer.FETCH_REQUEST.size),
                            (peer.FETCH_REPLY, peer.FETCH_REQUEST.size + peer.FETCH_CHUNK.size)):
             connection.sendall(peer.frame(kind, body=bytes(size - 1)))
-        until(lambda: self.leader.status_now().counters.frames_refused == refused + 3, settings.timeout(20),
+        until(lambda: self.leader.metric("frames_refused_total") == refused + 3, settings.timeout(20),
               "only the three short messages are refused; are the sizes in harness/peer.py those of this build?")
         self.assertEqual({file: file.read_bytes() for file in (self.leader.data / "plugins").iterdir()}, files)
         self.follower.start()

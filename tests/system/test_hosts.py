@@ -62,7 +62,7 @@ class Hosts(Case):
         stranger.start(flags)
         cluster.start()
         for node in nodes:
-            until(lambda: any(f"{ours}, the other node does not" in m.note for m in node.status_now().members),
+            until(lambda: any(f"{ours}, the other node does not" in m.note for m in node.overview().nodes),
                   settings.timeout(20), node.tail)
             self.assertEqual(node.status_now().role, "starting")
             until(lambda: f"handshake refused: n3 {theirs}" in node.output.read_text(), settings.timeout(20), node.tail)

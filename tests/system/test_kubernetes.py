@@ -84,7 +84,7 @@ class Manifest(Case):
         file = pathlib.Path(self.directory, "lockstep.toml")
         file.write_text(CONFIG_MAP["data"]["lockstep.toml"])
         for name in NAMES:
-            code, out, errors = process.run([settings.PROGRAM, "config", "show", "--config", file],
+            code, out, errors = process.run([settings.PROGRAM, "config", "check", "--show", "--config", file],
                                             environment={**environment_of(name), "STATE_DIRECTORY": "/data"})
             self.assertEqual(code, 0, errors)
             self.assertIn(f"{name}.{SERVICE}:7501", out)

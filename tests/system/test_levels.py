@@ -74,7 +74,7 @@ class LevelOs(Case):
             self.assertEqual(down.wait_exit(), 7)
             self.assertIn(b"counts as wiped", down.output.read_bytes())
             self.assertIn(b"member replace", down.output.read_bytes())
-            code, _, errors = process.run([settings.PROGRAM, "log", "verify", down.data], prefix=down.prefix)
+            code, _, errors = process.run([settings.PROGRAM, "inspect", "--verify", down.data], prefix=down.prefix)
             self.assertEqual(code, 7)
             self.assertIn("counts as wiped", errors)
             shutil.rmtree(down.data)  # as the error message advises
@@ -86,7 +86,7 @@ class LevelOs(Case):
 
     def lose_the_newest_frames(self, node, count):
         """Zero the newest frames, as if the host went down before they were flushed."""
-        code, out, errors = process.run([settings.PROGRAM, "log", "inspect", node.data, "--frames", "-o", "json"])
+        code, out, errors = process.run([settings.PROGRAM, "inspect", node.data, "--frames", "-o", "json"])
         self.assertEqual(code, 0, errors)
         frames = [f for f in map(json.loads, out.splitlines()) if "frame" in f]
         with open(node.data / "journal", "r+b") as journal:
@@ -97,7 +97,7 @@ class LevelOs(Case):
 
     def end_of_log(self, node, expected=0):
         """Return the last term and index, by which an operator chooses the directory to recover from."""
-        code, out, errors = process.run([settings.PROGRAM, "log", "inspect", node.data, "-o", "json"], prefix=node.prefix)
+        code, out, errors = process.run([settings.PROGRAM, "inspect", node.data, "-o", "json"], prefix=node.prefix)
         self.assertEqual(code, expected, errors)
         summary = json.loads(out.splitlines()[0])
         return summary["last_term"], summary["last"]

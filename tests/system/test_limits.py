@@ -43,7 +43,7 @@ class Limits(Case):
             reason = self.refusal(first)
             self.assertNotEqual(reason, "", "a command was accepted that a member's ring cannot hold")
             return (reason and re.search("limit of 2097056 bytes: .*n[23] has 8MiB, this node 16MiB", reason)
-                    and re.search("n[23] has 8MiB", str(first.status_now().warnings)))
+                    and re.search("n[23] has 8MiB", str(first.warnings())))
         for node in cluster.nodes:
             self.assertEqual(node.terminate(), 0)
             node.start()
@@ -53,7 +53,7 @@ class Limits(Case):
                 self.assertEqual(first.write(b"put small x").code, 0)
         until(lambda: self.refusal(cluster.leader()) == "", settings.timeout(30), "the leader finds that all members have space")
         cluster.wait_equal()
-        until(lambda: not any(node.status_now().warnings for node in cluster.nodes), settings.timeout(30), cluster.tails)
+        until(lambda: not any(node.warnings() for node in cluster.nodes), settings.timeout(30), cluster.tails)
 
         # Lowering the limits again is refused, and changes nothing.
         self.set(cluster, OLD)

@@ -34,7 +34,7 @@ class Links(Case):
             load.wait_acknowledged(100)
         cluster.wait_equal(60)
         # As in containers, a node's local socket is visible only in its own network namespace.
-        paths = {m.path for node in cluster.nodes for m in node.status_now().members if m.name != node.name}
+        paths = {path for node in cluster.nodes for path in node.paths().values()}
         self.assertEqual(paths, {"tcp"})
         self.judge(cluster, load)
 

@@ -121,7 +121,7 @@ class MachineCase(Case):
         return until(condition, settings.timeout(seconds), "the condition of this test", pause=0.05)
 
     def wait_warning(self, node, text):
-        say(self.wait(lambda: next((w for w in node.status_now().warnings if text in w), None)))
+        say(self.wait(lambda: next((w for w in node.warnings() if text in w), None)))
 
     def wait_level(self):
         """Wait until all replicas are ready and equal."""
@@ -148,13 +148,13 @@ class MachineCase(Case):
 
     def check_costs_one_error(self, command, reason):  # X3, X5
         self.wait_level()
-        before = self.json("machine", "skipped")["count"]
+        before = self.json("machine", "skip", "--list")["count"]
         with self.under_load(command):
             result = self.json("propose", command, "--timeout", "60s", code=5)
         self.assertEqual((result["outcome"], result["error"]), ("skipped", "ESKIPPED"))
         self.assertIn(f"command {result['position']} was skipped: apply() {reason}", result["text"])
         self.wait_level()
-        after = self.json("machine", "skipped")
+        after = self.json("machine", "skip", "--list")
         self.assertEqual((after["count"], after["skipped"][0]["position"]), (before + 1, result["position"]))
         self.assertEqual(metric(self.nodes["n1"], "commands_skipped_total"), before + 1)
 
@@ -192,7 +192,7 @@ class Crash(SharedFaulty):
     def test_a_command_that_crashes_every_replica_costs_one_error(self):
         with switched_on("slow-start", *self.nodes.nodes):
             self.check_costs_one_error("null at fsync", SEGV)
-        advice = self.lockstep("machine", "skipped").rpartition("\n  lockstep ")[2].split()
+        advice = self.lockstep("machine", "skip", "--list").rpartition("\n  lockstep ")[2].split()
         self.assertIn("null at fsync", self.lockstep(*advice, to=self.leader.client_endpoint))
 
     def test_a_repetition_is_skipped_again_and_the_same_bytes_are_quarantined(self):  # X7
@@ -254,7 +254,7 @@ class FaultyCommands(SharedFaulty):
 
     def wait_snapshots(self):
         """Wait for the snapshots that follow the newest machine change."""
-        self.wait(lambda: all(s.snapshot_index >= s.configuration_index for s in (n.status_now() for n in self.nodes.nodes)))
+        self.wait(lambda: all(n.metric("snapshot_index") >= n.overview().cluster.configuration for n in self.nodes.nodes))
 
     def test_a_full_memory_leaves_space_for_a_snapshot(self):  # X3
         self.leader.write(b"fill")
@@ -265,7 +265,7 @@ class FaultyCommands(SharedFaulty):
         self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so", sections=self.sections))
         node = self.nodes.settled()
         index = node.write(b"grow 70").index
-        self.wait(lambda: node.status_now().snapshot_index >= index)
+        self.wait(lambda: node.metric("snapshot_index") >= index)
         self.wait_warning(node, "runner.memory is 64")
         self.nodes.stop()
         self.nodes.start().settled()
@@ -323,7 +323,7 @@ class FaultyCommands(SharedFaulty):
                     self.applied += 1
                     if metric(self.leader, "machine_faults_total") > faults:
                         break
-                self.wait(lambda: self.leader.status_now().snapshot_index >= index)
+                self.wait(lambda: self.leader.metric("snapshot_index") >= index)
 
     def test_a_leak_that_outruns_the_snapshots_does_not_halt_the_machine_for_ever(self):  # X3
         self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so", sections=self.sections))
@@ -342,7 +342,7 @@ class FaultyCommands(SharedFaulty):
             node.write(b"grow 56")  # with its copy: more than 1.5 times the limit, and less than twice
             for _ in range(3):  # the faults must not add up
                 index = node.write(b"more").index
-                self.wait(lambda: node.write(b"more") and node.status_now().snapshot_index >= index)
+                self.wait(lambda: node.write(b"more") and node.metric("snapshot_index") >= index)
 
     def test_the_client_packages_do_not_repeat_a_skipped_command(self):
         for client in open_clients(self, [self.leader.client_endpoint]):
@@ -384,7 +384,7 @@ class OneReplica(SharedFaulty):
             self.count()
 
     def test_a_replica_that_crashes_while_it_starts_halts_and_the_others_go_on(self):  # X3, X4
-        self.wait(lambda: self.leader.write(b"add") and self.follower.status_now().snapshot_index > 0)
+        self.wait(lambda: self.leader.write(b"add") and self.follower.metric("snapshot_index") > 0)
         for call in ("open", "restore"):
             with switched_on(call, self.follower):
                 self.kill_machine(self.follower)
@@ -397,7 +397,7 @@ class OneReplica(SharedFaulty):
     def test_a_replica_that_crashes_in_hash_or_a_snapshot_goes_on_without_them(self):  # X8
         for call, warning in (("hash", "twice in hash()"), ("snapshot", "twice in a snapshot call")):
             with switched_on(call, self.follower):
-                self.wait(lambda: self.leader.write(b"add") and warning in str(self.follower.status_now().warnings))
+                self.wait(lambda: self.leader.write(b"add") and warning in str(self.follower.warnings()))
                 self.assertEqual(int(self.follower.read(b"count", consistency=pb.CONSISTENCY_FOLLOWER).reply), self.count())
         self.restart(self.follower)
 
@@ -483,7 +483,7 @@ class Backups(MachineCase):
     def test_verify_restores_the_snapshot_only_on_request_and_compares_its_hash(self):
         self.start(1, storage={"snapshot_age": "1s"})
         index = self.node.write(b"grow 20").index  # more than an inbox holds
-        self.wait(lambda: self.node.write(b"add") and self.node.status_now().snapshot_index >= index)
+        self.wait(lambda: self.node.write(b"add") and self.node.metric("snapshot_index") >= index)
         count = self.count()
         self.back_up()
         self.assertRegex(self.verify("--restore"), rf"has the hash\(\) that the snapshot names\n.*{20 << 20:016x}{count:016x}")
@@ -507,7 +507,7 @@ class Backups(MachineCase):
             stream.stdin.write(f"add\n{command}\nadd\n")
             stream.stdin.close()
             self.wait(lambda: all(metric(node, HALTED) == 1 for node in self.nodes.running()))
-            position = re.search(r"machine skip (\d+)", str(self.nodes.leader().status_now().warnings))[1]
+            position = re.search(r"machine skip (\d+)", str(self.nodes.leader().warnings()))[1]
             self.lockstep("machine", *(("upgrade", cure) if cure else ("skip", position, "--confirm", self.nodes.name)))
             stream.wait(settings.timeout(60))
         self.lockstep("machine", "upgrade", third)

@@ -47,7 +47,7 @@ class Quota(ManagedCase):
         self.nodes.stop()
         self.nodes.start().settled()
         self.see("quota bad")
-        self.assertEqual(self.json("state", "usage"), {"bytes": 20000, "quota": 20500, "keys": 20})
+        self.assertEqual(self.json("state", "quota"), {"bytes": 20000, "quota": 20500, "keys": 20})
         self.assertEqual((self.put(0), self.put(20)), (0, OVER_QUOTA))
 
         self.lockstep("propose", "del", "key000")
@@ -147,7 +147,7 @@ class Mistakes(ManagedCase):
         self.assertIn("apply() reported a fault with code -1", self.lockstep("propose", "fail", "--timeout", "60s", code=5))
         node.write(b"bomb")
         node.write(b"timer")
-        self.wait(lambda: ": a timer's tick reported a fault" in self.lockstep("machine", "skipped"))
+        self.wait(lambda: ": a timer's tick reported a fault" in self.lockstep("machine", "skip", "--list"))
         self.assertIn("a timer's tick reported a fault with code -1, saying: it returned -1", node.tail(200))
 
     def test_a_refused_tick_is_a_problem_and_the_machine_s_metric_stands_alone(self):  # O8, O9

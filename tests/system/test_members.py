@@ -36,8 +36,8 @@ class Members(Case):
     def wait_voters(self, cluster):
         """Wait until the leader's members are exactly the cluster's nodes, and all are voters. Returns the members."""
         def members():
-            seen = cluster.leader().status_now().members
-            return sorted((m.name, m.role) for m in seen) == sorted((n.name, "voter") for n in cluster.nodes) and seen
+            seen = cluster.leader().overview().nodes
+            return sorted((m.name, m.member) for m in seen) == sorted((n.name, "voter") for n in cluster.nodes) and seen
         return until(members, settings.timeout(30), lambda: f"every node is a voter\n{cluster.tails()}")
 
     def load_on(self, cluster, *more):
@@ -94,7 +94,7 @@ class Move(Members):
         command = f"lockstep member move {node.name} --client {node.client_endpoint} --peer {node.peer_endpoint}"
 
         def suggests(who):
-            return command in who.output.read_text() and any(command in warning for warning in who.status_now().warnings)
+            return command in who.output.read_text() and any(command in warning for warning in who.warnings())
         until(lambda: suggests(node) and command in node.readyz()[1] and suggests(cluster.leader()), settings.timeout(30),
               cluster.tails)
         cluster.change(*command.split()[2:])

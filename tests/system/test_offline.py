@@ -59,7 +59,7 @@ class Offline(Case):
         cluster.leader()
         self.put(cluster, 0, PUTS // 2)
         index = cluster.wait_equal()["n1"].last_index
-        until(lambda: all((t := n.status()) and t.stored_index >= index for n in cluster.nodes), settings.timeout(30),
+        until(lambda: all(n.metric("stored_index") >= index for n in cluster.nodes), settings.timeout(30),
               "entries in every data.mdb")
         self.put(cluster, PUTS // 2, PUTS - PUTS // 2)  # the journal alone holds the newest of these
         for node in cluster.nodes:
@@ -72,10 +72,10 @@ class Log(Offline):
         cluster, complete = self.killed_cluster(), 0
         for node in cluster.nodes:
             before = fingerprint(node.data)
-            code, out, errors = lockstep("log", "verify", node.data)
+            code, out, errors = lockstep("inspect", "--verify", node.data)
             self.assertEqual((code, errors), (0, ""), out)
             self.assertRegex(out, r": intact: entries 1\.\.\d+, ")
-            code, objects, _ = as_json("log", "inspect", node.data, "--commands", "--frames")
+            code, objects, _ = as_json("inspect", node.data, "--commands", "--frames")
             self.assertEqual(code, 0)
             summary = objects[0]
             self.assertEqual((summary["node"], summary["cluster"], summary["issues"]), (node.name, "system", []))
@@ -99,7 +99,7 @@ class Log(Offline):
     def test_a_running_node_refuses_it_by_its_lock(self):
         cluster = self.cluster(nodes=1).start()
         cluster.leader()
-        for words in (["log", "inspect"], ["log", "verify"]):
+        for words in (["inspect"], ["inspect", "--verify"]):
             code, _, errors = lockstep(*words, cluster["n1"].data)
             self.assertEqual(code, 5)
             self.assertIn("in use by another process, which holds its file 'lock'", errors)
@@ -107,7 +107,7 @@ class Log(Offline):
             self.assertEqual((code, objects[0]["error"], objects[0]["exit"]), (5, "refused", 5))
 
     def test_what_is_no_data_directory_is_a_usage_error(self):
-        code, _, errors = lockstep("log", "verify", self.directory)
+        code, _, errors = lockstep("inspect", "--verify", self.directory)
         self.assertEqual(code, 2)
         self.assertIn("holds no file 'identity'", errors)
         self.assertEqual(os.listdir(self.directory), [])
@@ -115,14 +115,14 @@ class Log(Offline):
     def test_a_corrupt_byte_is_named_with_file_place_and_entry(self):
         cluster = self.killed_cluster()
         data = cluster["n1"].data
-        _, objects, _ = as_json("log", "inspect", data, "--from", "1")
+        _, objects, _ = as_json("inspect", data, "--from", "1")
         entry = next(b for b in objects[1:] if b["file"] == "data.mdb" and b["bytes"] > 110)
         flip(data / "data.mdb", [(entry["offset"] + 100, 1)])
-        code, out, errors = lockstep("log", "verify", data)
+        code, out, errors = lockstep("inspect", "--verify", data)
         self.assertEqual(code, 7, out)
         self.assertIn(f"data.mdb at byte {entry['offset']}: entry {entry['index']} is corrupt", errors)
         self.assertIn("member replace", errors)  # the error names the remedy
-        code, objects, _ = as_json("log", "verify", data)
+        code, objects, _ = as_json("inspect", "--verify", data)
         self.assertEqual(code, 7)
         issue = objects[0]["issues"][0]
         self.assertEqual((issue["file"], issue["offset"], issue["index"], issue["error"]),
@@ -139,7 +139,7 @@ class Log(Offline):
             bits = [(self.random.randrange(size), 1 << self.random.randrange(8)) for _ in range(self.random.choice([1, 1, 8, 64]))]
             flip(path, bits)
             before = fingerprint(data)
-            code, out, errors = lockstep("log", "verify", data)
+            code, out, errors = lockstep("inspect", "--verify", data)
             self.assertIn(code, seen, f"flip {number} in {path.name}: {out}{errors}")
             self.assertEqual(code == 0, errors == "", errors)
             self.assertEqual(fingerprint(data), before)
@@ -153,16 +153,16 @@ class Epochs(Offline):
 
     def check_snapshot(self, data):
         """The snapshot must be listed and valid. With a flipped bit, the error must name the place."""
-        code, objects, _ = as_json("snapshot", "list", data)
+        code, objects, _ = as_json("inspect", data)
         listed = objects[0]["snapshots"]
         self.assertEqual((code, [s["state"] for s in listed]), (0, ["counts"]))
-        code, out, errors = lockstep("snapshot", "verify", data)
+        code, out, errors = lockstep("inspect", "--verify", data)
         self.assertEqual((code, errors), (0, ""))
         self.assertIn("intact: every byte was checked", out)
         path = data / listed[0]["file"]
         bits = [(path.stat().st_size - 3, 4)]
         flip(path, bits)
-        code, objects, _ = as_json("snapshot", "verify", data)
+        code, objects, _ = as_json("inspect", "--verify", data)
         flip(path, bits)
         self.assertEqual(code, 7)
         issue = objects[0]["issues"][0]
@@ -172,7 +172,7 @@ class Epochs(Offline):
 
     def keys_of(self, node):
         """Return the keys written in a stopped node's log, which must not be compacted."""
-        _, objects, _ = as_json("log", "inspect", node.data, "--commands")
+        _, objects, _ = as_json("inspect", node.data, "--commands")
         commands = [c["payload"] for o in objects for c in o.get("commands_in", []) if c["kind"] == "machine"]
         return {int(c.split()[1][3:]) for c in commands}
 
@@ -187,7 +187,7 @@ class Epochs(Offline):
     def is_stranger(self, node):
         """Return whether a peer has refused the node for belonging to another cluster."""
         status = node.status()
-        return status is not None and any("belongs to cluster" in m.note for m in status.members)
+        return status is not None and any("belongs to cluster" in m.note for m in node.overview().nodes)
 
     def check_refused(self, node, old):
         """The old member must be refused, because its directory belongs to another cluster."""
@@ -215,7 +215,7 @@ class Epochs(Offline):
         cluster.wait_equal()  # a machine that is still starting takes no snapshot of the entries that wait for it
         self.put(cluster, 0, PUTS)
         one, two, three = cluster.nodes
-        until(lambda: (s := three.status()) and s.snapshot_index > 0, settings.timeout(30), "a snapshot")
+        until(lambda: three.metric("snapshot_index") > 0, settings.timeout(30), "a snapshot")
         cluster.wait_equal()
         self.assertEqual(three.terminate(), 0)
         self.put(cluster, PUTS, 100)  # these commands are not in the backup
@@ -246,7 +246,7 @@ class Epochs(Offline):
         self.assertEqual(code, 0, errors)
         self.assertNotEqual(restored[0]["cluster_id"], restored[0]["old_cluster_id"])
         self.assertEqual(restored[0]["old_cluster_id"], objects[0]["cluster_id"])
-        self.assertEqual(lockstep("log", "verify", one.data)[0], 0)
+        self.assertEqual(lockstep("inspect", "--verify", one.data)[0], 0)
 
         one.start()
         self.leads_alone(one)
@@ -299,8 +299,8 @@ class Epochs(Offline):
         strict, version = self.bank("strict.so", LACK_OF_FUNDS)
         code, out, errors = lockstep("machine", "upgrade", strict, *to)
         self.assertEqual(code, 0, out + errors)
-        change = cluster.leader().status_now().configuration_index
-        until(lambda: all(n.status_now().snapshot_index >= change for n in cluster.nodes), settings.timeout(30),
+        change = cluster.leader().overview().cluster.configuration
+        until(lambda: all(n.metric("snapshot_index") >= change for n in cluster.nodes), settings.timeout(30),
               "the snapshots of the new version")
         self.assertEqual(cluster.leader().write(b"transfer alice bob 500").code, 4)
         cluster.wait_equal()
@@ -309,13 +309,13 @@ class Epochs(Offline):
         strict.unlink()
         self.bank("bank.so", ";")  # this version would carry out the transfer after the snapshot
 
-        entries = as_json("log", "inspect", three.data, "--from", "1")[1]
+        entries = as_json("inspect", three.data, "--from", "1")[1]
         self.assertEqual([b["machine_change"]["kind"] for b in entries if "machine_change" in b], ["skip", "version"])
-        self.assertRegex(lockstep("log", "inspect", three.data, "--from", "1")[1], r"machine change: command \d+ is skipped: apply")
-        self.assertIn(version[:12], lockstep("snapshot", "list", three.data)[1])
+        self.assertRegex(lockstep("inspect", three.data, "--from", "1")[1], r"machine change: command \d+ is skipped: apply")
+        self.assertIn(version[:12], lockstep("inspect", three.data)[1])
         backup = cluster.directory / "backup"
         (one.data / "plugins" / f"{version}.so").unlink()
-        for words in (("log", "verify", one.data), ("backup", "create", one.data, "--to", backup)):
+        for words in (("inspect", "--verify", one.data), ("backup", "create", one.data, "--to", backup)):
             code, _, errors = lockstep(*words)
             self.assertEqual(code, 7)
             self.assertIn(f"{version}.so is missing", errors)
@@ -350,7 +350,7 @@ class Epochs(Offline):
         self.assertEqual(done["last"], plan["last"] + 2)  # two entries enter and leave a joint configuration
         self.assertGreater(done["term"], plan["last_term"])
         self.assertNotEqual(done["cluster_id"], plan["cluster_id"])
-        self.assertEqual(lockstep("log", "verify", two.data)[0], 0)
+        self.assertEqual(lockstep("inspect", "--verify", two.data)[0], 0)
 
         two.start()
         self.leads_alone(two)
@@ -368,12 +368,12 @@ class Epochs(Offline):
         recover = [settings.PROGRAM, "recover", "--config", str(cluster.config), "--node", "n2", "--confirm", "system"]
         begun = 0
         for _ in range(KILLS):
-            before = as_json("log", "inspect", two.data)[1][0]
+            before = as_json("inspect", two.data)[1][0]
             popen = subprocess.Popen(process.dies_with_us(recover), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
             time.sleep(self.random.uniform(0, 0.1))
             popen.kill()
             popen.wait()
-            code, objects, errors = as_json("log", "inspect", two.data)
+            code, objects, errors = as_json("inspect", two.data)
             self.assertEqual(code, 0, errors)
             after = objects[0]
             if after["cluster_id"] == before["cluster_id"]:

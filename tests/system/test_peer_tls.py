@@ -15,12 +15,8 @@ def wait_logged(node, text, times=1):
           pause=0.05)
 
 
-def links(node):
-    return {m.name: m for m in node.status_now().members if m.name != node.name}
-
-
 def wait_connected(cluster):
-    until(lambda: all(m.connected for n in cluster.nodes for m in links(n).values()), settings.timeout(30), cluster.tails)
+    until(lambda: all(all(n.paths().values()) for n in cluster.nodes), settings.timeout(30), cluster.tails)
 
 
 def connections(cluster):
@@ -47,7 +43,7 @@ class Changes(PeerCase):
                 cluster.leader().write(f"put {mode} {node.name}".encode())  # needs both other nodes
                 node.start()
                 wait_connected(cluster)
-            until(lambda: ("tls.peers" in " ".join(node.status_now().warnings)) == (mode != "require"), settings.timeout(30), mode)
+            until(lambda: ("tls.peers" in " ".join(node.warnings())) == (mode != "require"), settings.timeout(30), mode)
         cluster.wait_equal()
         cluster.wait_hashes()
 
@@ -107,13 +103,13 @@ class Expiry(PeerCase):
         cluster = self.secured().start()
         expiring = cluster.settled()
         others = cluster.followers(expiring)
-        until(lambda: all(m.path == "shared memory" for m in links(cluster.leader()).values()), settings.timeout(30), cluster.tails)
+        until(lambda: set(cluster.leader().paths().values()) == {"shared memory"}, settings.timeout(30), cluster.tails)
         cluster.authority.node(expiring.name, "--valid", "8s")  # time for the nodes to renew their connections
         expiring.popen.send_signal(signal.SIGHUP)
         for node in others:
             wait_logged(node, f"{expiring.name} is disconnected: the certificate of node {expiring.name}")
-            until(lambda: "expired" in links(node)[expiring.name].note, settings.timeout(30), node.tail)
-        until(lambda: not any(m.connected or m.path == "shared memory" for m in links(expiring).values()), settings.timeout(30),
+            until(lambda: "expired" in node.view(expiring.name).note, settings.timeout(30), node.tail)
+        until(lambda: not any(expiring.paths().values()), settings.timeout(30),
               expiring.tail)
         written = cluster.leader(among=others).write(b"put a 1")
         self.assertLess(expiring.status_now().commit_index, written.index)

@@ -96,7 +96,7 @@ class Quotas(Case):
         for words in (tail, [*tail, "--results"]):
             self.assertEqual([json.loads(line)["client"] for line in self.lockstep(*words).splitlines()], ["billing", "admin"])
         cluster.stop()
-        self.assertIn("client=billing bytes=15  put forwarded 1\n", self.lockstep("log", "inspect", leader.data, "--commands"))
+        self.assertIn("client=billing bytes=15  put forwarded 1\n", self.lockstep("inspect", leader.data, "--commands"))
 
     def test_a_folder_that_others_may_write_is_refused(self):
         cluster = self.cluster(nodes=1, machine="machines/kv.so")

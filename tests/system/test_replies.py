@@ -90,7 +90,7 @@ class Commands(EntityCase):
         out = self.lockstep("propose", "-", stdin=b"gate/lines enter\ngate/other knock\n", code=6)
         self.assertRegex(out, r"^pending: \.reply gate/lines \d+\nshut ")
         query = out.splitlines()[0].removeprefix("pending: ")
-        self.assertRegex(self.lockstep("state", "usage"), r"pending replies +[1-9]")
+        self.assertRegex(self.lockstep("state", "quota"), r"pending replies +[1-9]")
         hasty = self.command("query", query, "--timeout", "500ms")  # a slow host may not even give the first answer
         self.wait(lambda: (ended := process.run(hasty, LONG))[0] == 6 and f"lockstep query '{query}'" in ended[2])
         self.lockstep("ask", "gate/lines", "deny")

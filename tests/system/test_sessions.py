@@ -92,7 +92,7 @@ class Installed(Case):
             victim.kill()
             after = max(node.status_now().last_index for node in self.nodes.running())
             end = time.monotonic() + settings.timeout(60)
-            while any(node.status_now().base_index <= after for node in self.nodes.running()):  # until compacted
+            while any(node.metric("base_index") <= after for node in self.nodes.running()):  # until compacted
                 self.assertLess(time.monotonic(), end, "no snapshot is taken")
                 i = self.random.randrange(self.SESSIONS)
                 seqs[i] += 1
@@ -152,7 +152,7 @@ class Sessions(Case):
         for name, replies in counted.items():
             self.assertEqual(replies, list(range(1, len(replies) + 1)), f"{name}: an increment was lost or came twice")
             self.assertEqual(leader.read(f"get {name}".encode()).reply, str(len(replies)).encode(), name)
-        repeated = leader.status_now().counters.commands_repeated
+        repeated = leader.metric("commands_repeated_total")
         say(f"{sum(map(len, counted.values()))} increments, {repeated} copies were dropped")
 
     def test_a_stream_of_the_program(self):

@@ -86,7 +86,7 @@ class WhereNot(SharedMemory):
         until(lambda: self.shown(follower) == {"n1": "memory", "n2": "-", "n3": "tcp"}, settings.timeout(30),
               lambda: f"whoever is asked, what is shown is how the leader is followed: {self.shown(follower)}")
         cluster.wait_equal()
-        until(lambda: {(m.lapped, m.lag_bytes) for m in cluster["n2"].status_now().members} == {(0, 0)}, settings.timeout(20),
+        until(lambda: {value for name, value in cluster["n2"].metrics().items() if name.startswith(("peer_lapped", "peer_lag"))} == {0}, settings.timeout(20),
               lambda: f"no member lags or was lapped: {cluster['n2'].status()}")
         metrics = until(lambda: (answer := cluster["n2"].get("/metrics"))[0] == 200 and answer[1], settings.timeout(20), "/metrics")
         values = dict(line.rsplit(" ", 1) for line in metrics.splitlines() if not line.startswith("#"))

@@ -58,7 +58,7 @@ class Manual(Terminal):
         page = self.page("lockstep.toml")
         self.assertRegex(page, r'(?s)\[limits\].*ring = "64MiB".*Values: 8MiB to 256GiB.*\[storage\]')
         pathlib.Path(self.directory, "lockstep.toml").write_text(re.search(r"(?s)EXAMPLE(.*)SEE ALSO", page)[1])
-        for key in json.loads(self.lockstep("config", "show", "-o", "json"))["settings"]:
+        for key in json.loads(self.lockstep("config", "check", "--show", "-o", "json"))["settings"]:
             self.assertRegex(page, rf"\n {{7}}{key.split('.')[-1]}\b")
 
     def test_the_documents_name_only_real_settings_and_their_real_defaults(self):
@@ -84,7 +84,7 @@ class Completion(Terminal):
         for line, wanted in [("me", "member"), ("explain disk_spa", "disk_space"),
                              ("member re", "remove replace"), ("help log ", "inspect verify"), ("help k", "kv"),
                              ("status --t", "--to --timeout"), ("status -o ", "json table"), ("serve --limits.r", "--limits.ring"),
-                             ("serve --node ", "n1"), ("serve --config ", ""), ("log inspect ", ""), ("no such thing ", ""),
+                             ("serve --node ", "n1"), ("serve --config ", ""), ("inspect ", ""), ("no such thing ", ""),
                              ("member remove --to 127.0.0.1:1 ", ""), ("serve --config absent --node ", ""),
                              (f"member remove --to={to} ", "n1")]:
             # On a busy host the program offers nothing rather than keep a person waiting.
@@ -138,17 +138,17 @@ class Tables(Terminal):
         node = cluster.settled()
         to = ("--to", node.client_endpoint, "--timeout", "2m")
         # A machine that is still starting takes no snapshot of the entries that wait for it.
-        until(lambda: node.write(b"put a " + 5000 * b"x") and node.status_now().snapshot_index > 0, settings.timeout(30), "a snapshot")
+        until(lambda: node.write(b"put a " + 5000 * b"x") and node.metric("snapshot_index") > 0, settings.timeout(30), "a snapshot")
         self.fits("machine", "versions", *to)
-        self.fits("config", "show")
+        self.fits("config", "check", "--show")
         self.fits("config", "check")
         self.fits("bench", "--warmup", "0s", "--duration", "100ms", "--inflight", "1", *to)
         node.write(b"put b 1")
         node.kill()
-        for line in ("log inspect n1 --from 1 --frames", "snapshot list n1", "backup create n1 --to copy", "cert ca",
+        for line in ("inspect n1 --from 1 --frames", "inspect n1", "backup create n1 --to copy", "cert ca",
                      "cert node n1", "cert client ops", "cert show tls/n1.pem", "cert revoke ops"):
             self.fits(*line.split())
-        self.assertRegex(self.lockstep("log", "inspect", "n1", "--from", "1", "--wide"), r"Z  (data.mdb|journal)@\d+\n")
+        self.assertRegex(self.lockstep("inspect", "n1", "--from", "1", "--wide"), r"Z  (data.mdb|journal)@\d+\n")
 
 
 if __name__ == "__main__":

@@ -41,7 +41,7 @@ class Snapshots(Case):
         """Kill the node, and write until the other nodes have dropped log entries that the node lacks."""
         away.kill()
         last = max(node.status_now().last_index for node in cluster.running())
-        until(lambda: self.put(cluster, 0, 1000) or all(node.status_now().base_index > last for node in cluster.running()),
+        until(lambda: self.put(cluster, 0, 1000) or all(node.metric("base_index") > last for node in cluster.running()),
               settings.timeout(60), lambda: f"logs that begin after index {last}\n{cluster.tails()}")
 
     def corrupt_snapshot(self, node):
@@ -57,7 +57,7 @@ class Snapshots(Case):
     def test_corrupt_snapshots_end_neither_a_leader_nor_a_start(self):
         cluster = self.make()
         self.put(cluster, 0, KEYS)
-        until(lambda: all(n.status_now().base_index > 0 for n in cluster.nodes) or self.put(cluster, 0, 1000),
+        until(lambda: all(n.metric("base_index") > 0 for n in cluster.nodes) or self.put(cluster, 0, 1000),
               settings.timeout(60), lambda: f"logs without their beginnings\n{cluster.tails()}")
         cluster.wait_equal()
         cluster.stop()  # from now on no regular snapshot may replace a corrupt snapshot before that is read
@@ -73,7 +73,7 @@ class Snapshots(Case):
         lost.start()
         lost.status_now()
         cluster.change("replace", lost.name)
-        until(lambda: any("a snapshot has taken its place" in str(node.status_now().warnings) for node in (leader, other)),
+        until(lambda: any("a snapshot has taken its place" in str(node.warnings()) for node in (leader, other)),
               settings.timeout(30), cluster.tails)
         self.check_equal(cluster)
         lost.kill()
@@ -88,9 +88,9 @@ class Snapshots(Case):
         cluster = self.cluster(nodes=1, sections={"storage": {"snapshot_age": "1s"}}).start()
         node = cluster.leader()
         first = node.write(b"put old kept").index
-        status = until(lambda: node.write(b"put new 1") and (s := node.status_now()).base_index >= first and s,
+        values = until(lambda: node.write(b"put new 1") and (found := node.metrics())["base_index"] >= first and found,
                        settings.timeout(60), lambda: f"a log that begins after index {first}\n{node.tail()}")
-        self.assertGreaterEqual(status.snapshot_index, status.base_index)
+        self.assertGreaterEqual(values["snapshot_index"], values["base_index"])
         cluster.stop()
         self.assertEqual(cluster.start().leader().read(b"get old").reply, b"kept")
 
@@ -123,7 +123,7 @@ class Snapshots(Case):
         cluster.start().leader()
         self.check_equal(cluster)
         self.check_keys(cluster, KEYS + 100)
-        self.assertGreater(away.status_now().base_index, 0)
+        self.assertGreater(away.metric("base_index"), 0)
 
 
 if __name__ == "__main__":

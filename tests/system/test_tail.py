@@ -129,16 +129,16 @@ class Following(TailCase):
         tail.reaches(10)
         tail.popen.send_signal(signal.SIGSTOP)
         until(lambda: process.is_stopped(tail.popen.pid), settings.timeout(10), "it is paused")
-        before = node.status_now().counters.bytes_appended
+        before = node.metric("appended_bytes_total")
         self.put(cluster, 60, size=300 << 10, first=10)  # entries larger than a packet, too
-        self.assertGreater(node.status_now().counters.bytes_appended - before, 16 << 20, "twice round the ring")
+        self.assertGreater(node.metric("appended_bytes_total") - before, 16 << 20, "twice round the ring")
         self.put(cluster, 10, first=100)
         last = node.status_now().applied_position
-        until(lambda: (s := node.status_now()).observers == 1 and s.observer_lag_bytes > 16 << 20, settings.timeout(20), "its lag")
+        until(lambda: node.metric("observers") == 1 and node.metric("observer_lag_bytes") > 16 << 20, settings.timeout(20), "its lag")
         tail.popen.send_signal(signal.SIGCONT)
         tail.reaches(last)
-        until(lambda: node.status_now().observer_lag_bytes == 0, settings.timeout(20), "it says that it is there")
-        self.assertGreater(node.status_now().observer_lapped, 0)
+        until(lambda: node.metric("observer_lag_bytes") == 0, settings.timeout(20), "it says that it is there")
+        self.assertGreater(node.metric("observer_lapped_total"), 0)
         _, out, _ = process.run([settings.PROGRAM, "status", "--to", node.client_endpoint], seconds=settings.timeout(20))
         self.assertRegex(out, r"\nn1: 1 observer, at most 0 bytes behind, lapped [1-9]\d* times\n")
         metrics = self.metrics(node)
@@ -151,8 +151,8 @@ class Following(TailCase):
               "it was rung")
         tail.reaches(node.status_now().applied_position)
         tail.end()
-        until(lambda: node.status_now().observers == 0, settings.timeout(20), "it is gone")
-        self.assertGreater(node.status_now().observer_lapped, 0)
+        until(lambda: node.metric("observers") == 0, settings.timeout(20), "it is gone")
+        self.assertGreater(node.metric("observer_lapped_total"), 0)
         records = tail.records()
         self.check_gapless(records)
         puts = list({(r["session"], r["seq"]): payload(r) for r in records[:last] if r["kind"] == "machine"}.values())  # once each
@@ -164,9 +164,9 @@ class Following(TailCase):
         node = cluster.leader()
         for number in range(20):
             self.put(cluster, 300, size=1000, first=300 * number)
-            if node.status_now().base_index > 0:
+            if node.metric("base_index") > 0:
                 break
-        until(lambda: node.status_now().base_index > 0, settings.timeout(60), "a log without its beginning")
+        until(lambda: node.metric("base_index") > 0, settings.timeout(60), "a log without its beginning")
         code, _, errors = self.run_tail(node, "--from", "1")
         self.assertEqual(code, 5, errors)
         oldest = self.oldest_of(errors)
@@ -207,7 +207,7 @@ class NoEffect(TailCase):
                 for tail in tails:
                     time.sleep(self.random.uniform(0, 0.1))
                     tail.end()
-            until(lambda: leader.status_now().observers == 0, settings.timeout(20), "the killed observers are gone")
+            until(lambda: leader.metric("observers") == 0, settings.timeout(20), "the killed observers are gone")
             tails = [self.tail(leader, f"one{n}", "--from", "1") for n in range(OBSERVERS)]
             for tail in tails:
                 tail.reaches(1)

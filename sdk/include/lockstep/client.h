@@ -294,69 +294,28 @@ struct lockstep_member {
     char name[LOCKSTEP_NAME_BYTES_MAX];
     uint64_t id;
     char client[LOCKSTEP_ENDPOINT_BYTES_MAX];
-    char peer[LOCKSTEP_ENDPOINT_BYTES_MAX];
     bool voter;
-    bool connected; /* to the node that answered */
-    uint64_t match; /* known only to the leader: the last index that is durable on this member */
-    char note[LOCKSTEP_TEXT_BYTES_MAX];
     char role[16]; /* voter, learner, joining, leaving, demoted, dialled; "" = not a member */
-    uint32_t priority;
-    /* how the answering node and this member replicate: "shared memory" or "tcp". "" = not
-     * connected, or the same node */
-    char path[16];
-    uint64_t lag_bytes; /* shared memory only: bytes of the ring that the reading node has not read yet */
-    uint64_t lapped;    /* how often the reading node was too slow for the ring and continued by tcp */
 };
 
-struct lockstep_counters {
-    uint64_t commands_appended, entries_appended, bytes_appended;
-    uint64_t flushes;
-    uint64_t append_entries_sent, append_entries_inflight_max;
-    uint64_t elections;
-    uint64_t connections, connections_refused;
-    uint64_t protocol_errors, rejected_full, frames_refused;
-    uint64_t commands_repeated; /* copies of commands that had been applied before; the copies were dropped */
-    uint64_t sessions;          /* open now */
-};
-
-/* The status of a node. */
+/* Who a node is, how far it is, and where the leader and the members are. For health and load, see /status.json. */
 struct lockstep_status {
     char cluster[LOCKSTEP_NAME_BYTES_MAX];
     uint64_t cluster_id;
     char name[LOCKSTEP_NAME_BYTES_MAX];
     uint64_t member_id;
-    char role[16]; /* leader, candidate, follower, starting, stopped */
+    char role[16]; /* leader, candidate, follower, starting */
     uint64_t term;
     char leader[LOCKSTEP_NAME_BYTES_MAX]; /* "" = no leader is known */
     char leader_client[LOCKSTEP_ENDPOINT_BYTES_MAX];
-    uint64_t last_index, commit_index, applied_index, applied_position, durable_index, stored_index;
-    uint8_t state_hash[16], reply_hash[16]; /* at hash_index */
-    uint32_t state_hash_bytes;              /* 0 = the machine has no hash() */
-    uint32_t reply_hash_bytes;
-    uint64_t hash_index;
+    uint64_t last_index, last_term; /* of the node's last log entry */
+    uint64_t commit_index, applied_index, applied_position;
     char machine[LOCKSTEP_NAME_BYTES_MAX];
     char machine_version[LOCKSTEP_NAME_BYTES_MAX];
     enum lockstep_durability durability;
-    char version[LOCKSTEP_NAME_BYTES_MAX];
-    struct lockstep_counters counters;
+    uint32_t shards; /* the highest number of a shard that the node knows; 0 = the cluster is no shard */
     uint32_t member_count;
-    uint32_t warning_count;
     struct lockstep_member members[LOCKSTEP_MEMBERS_MAX];
-    char warnings[8][LOCKSTEP_TEXT_BYTES_MAX];
-    /* of the log entry that lists the current members. 0 = the members are still those with which the
-     * cluster was bootstrapped */
-    uint64_t configuration_index;
-    bool joint; /* a change of the voters is in progress */
-    /* known only to the leader: the progress of a member change. "" = no change is running */
-    char change[LOCKSTEP_TEXT_BYTES_MAX];
-    uint64_t base_index;         /* the log begins after this entry */
-    uint64_t snapshot_index;     /* of the newest snapshot. 0 = none */
-    uint64_t last_term;          /* of entry last_index */
-    uint32_t observers;          /* processes on this computer that are following the node's log (tails) */
-    uint64_t observer_lag_bytes; /* bytes of the ring that the slowest observer has not read yet */
-    uint64_t observer_lapped;    /* how often an observer was too slow for the ring and had to read the log */
-    uint8_t machine_sha256[32];  /* of the version that runs; all zero = not known */
-    uint32_t shards;             /* the highest number of a shard that the node knows; 0 = the cluster is no shard */
 };
 
 /* status is NULL if result->error is not 0. result->endpoint names the node that answered. To ask a certain node, open

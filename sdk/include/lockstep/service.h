@@ -97,7 +97,7 @@ struct lockstep_call {
     bool has_request; /* false: no new message has come, and the stream is resumed */
     struct lockstep_bytes request;
     struct lockstep_bytes cursor; /* from resume() in the previous step; otherwise empty */
-    struct lockstep_bytes node;   /* for a node query: this node's lockstep.v1.StatusResponse */
+    struct lockstep_bytes node;   /* for a node query: this node's lockstep.v1.LocateResponse */
     const char *client;           /* as in struct lockstep_command */
     uint64_t cluster_id;          /* as in struct lockstep_command */
     uint64_t age_ns;              /* the time since the stream's first step, by this node's clock */

@@ -549,7 +549,7 @@ const struct problem_kind problem_kinds[] = {
             .cell = "messages stuck",
             .sentence = "Messages between entities have waited for a long time.",
             .advice = "Raise the quota if it is reached. Otherwise lower the load.",
-            .command = "lockstep state usage",
+            .command = "lockstep state quota",
             .meaning = "The oldest waiting message is older than runner.stuck_after (5 min). The state is above twice "
                        "its quota, or entities send messages faster than the cluster delivers them.",
             .by_itself = "The messages are kept, and are delivered in order.",
@@ -692,8 +692,9 @@ const struct problem_kind problem_kinds[] = {
                 "process has exited, its disk is full, or it cannot reach the cluster. The leader shows the problem.",
             .by_itself = "The members keep more of the log for an hour, so that the backup can continue without a gap. "
                          "After a day the problem is no longer shown.",
-            .to_do = "Start the backup again, or fix the cause that its log names. `lockstep backup list` shows "
-                     "whether a gap was left.",
+            .to_do =
+                "Start the backup again, or fix the cause that its log names. `lockstep backup verify --list` shows "
+                "whether a gap was left.",
         },
     [PROBLEM_UNKNOWN] =
         {

@@ -49,7 +49,8 @@ enum equal_setting {
 };
 
 struct equal_setting_kind {
-    const char *keys;  /* a pattern for fnmatch() over the keys of `lockstep config show`; NULL = a file's content */
+    const char
+        *keys; /* a pattern for fnmatch() over the keys of `lockstep config check --show`; NULL = a file's content */
     const char *title; /* NULL = the key */
     bool is_reloaded;  /* with the credentials; any other setting needs a restart */
 };

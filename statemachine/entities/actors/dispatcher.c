@@ -179,9 +179,9 @@ static void dispatcher_keep(struct entities *e, const struct envelope *envelope,
 void dispatcher_deliver_kept(struct entities *e, struct envelope *envelope, struct word message, bool is_blamed)
 {
     struct envelope back;
-    int32_t code = is_blamed
-                       ? REFUSE(e, LOCKSTEP_FAULTED, "this message broke the machine; see `lockstep machine skipped`")
-                       : dispatcher_check_total(e);
+    int32_t code =
+        is_blamed ? REFUSE(e, LOCKSTEP_FAULTED, "this message broke the machine; see `lockstep machine skip --list`")
+                  : dispatcher_check_total(e);
     bool may_return = code == 0;
     if (code == 0) code = message_read_kept(e, message, envelope);
     if (code == 0) code = turn_take(e, envelope);

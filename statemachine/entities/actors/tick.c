@@ -88,9 +88,9 @@ static void tick_entity(struct entities *e, const struct row *row, bool is_blame
     } else if (is_blamed) {
         e->types[row->type].faults++;
         tick_set_timer(e, &envelope.to, NEVER, CONDITION_RUNNING);
-        tick_keep_timer(
-            e, &envelope,
-            REFUSE(e, LOCKSTEP_FAULTED, "this timer broke the machine, and is off; see `lockstep machine skipped`"));
+        tick_keep_timer(e, &envelope,
+                        REFUSE(e, LOCKSTEP_FAULTED,
+                               "this timer broke the machine, and is off; see `lockstep machine skip --list`"));
     } else {
         int32_t code = turn_take(e, &envelope);
         if (code == 0) return;

@@ -106,7 +106,7 @@ int32_t usage_refuse(struct entities *e)
 {
     return REFUSE(e, LOCKSTEP_OVER_QUOTA,
                   "the state has %" PRIu64 " bytes, its quota is %" PRIu64 ", and this command would add more; see "
-                  "`lockstep state usage`, and delete data or run `lockstep state quota SIZE`",
+                  "`lockstep state quota`, and delete data or run `lockstep state quota SIZE`",
                   usage_bytes(e), usage_quota_bytes(e));
 }
 

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* node.c - the services Cluster, Maintenance and Http, which translate the called node's lockstep.v1.StatusResponse. */
+/* node.c - the services Cluster, Maintenance and Http, which translate the called node's lockstep.v1.LocateResponse. */
 #include "etcd.h"
 
 /* ET4: Kubernetes trusts progress responses only from this version on. */
 #define SERVER_VERSION  "3.5.13"
 #define CLUSTER_VERSION "3.5.0"
 
-/* Fields of lockstep.v1.StatusResponse and MemberStatus. */
+/* Fields of lockstep.v1.LocateResponse and Member. */
 enum {
     NODE_ID = 4,
     NODE_TERM = 6,

@@ -18,7 +18,7 @@
 
 enum { OPERATIONS_MAX = 40 };
 
-/* Read the state of the member's directory, as `lockstep log inspect` would show it. */
+/* Read the state of the member's directory, as `lockstep inspect` would show it. */
 static void directory_look(struct member *m, struct inspect_view *ret)
 {
     char directory[8], why[1024];

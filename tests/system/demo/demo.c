@@ -18,6 +18,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/json.h"
 #include "cli/common/cli.h"
 #include "cli/local/local_cluster.h"
 #include "tests/system/demo/demo_record.h"

@@ -107,7 +107,7 @@ class Client:
 
     def status(self, timeout=CALL_SECONDS):
         """Uses wait_for_ready, because blocking grpcio drives a connection only while a call is waiting."""
-        return self.admin.Status(pb.StatusRequest(), timeout=timeout, wait_for_ready=True)
+        return self.lockstep.Locate(pb.LocateRequest(), timeout=timeout, wait_for_ready=True)
 
     def propose(self, command, timeout=CALL_SECONDS, forward=True, **fields):
         return self.lockstep.Propose(pb.ProposeRequest(command=command, **fields), timeout=timeout,

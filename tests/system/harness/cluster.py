@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A cluster of real processes in one directory: start, kill, pause and query nodes, and read their logs offline."""
+import contextlib
 import json
 import pathlib
 import re
@@ -12,7 +13,7 @@ import uuid
 import grpc
 
 from harness import privileges, process, settings
-from harness.api import Client, again
+from harness.api import Client, again, pb
 from harness.history import parse_dump
 from harness.ports import free_port
 from harness.tls import ALL_PERMISSIONS, Authority
@@ -127,10 +128,35 @@ class Node:
         """Return the node's status; retry until the node answers."""
         return until(self.status, settings.timeout(seconds), lambda: f"{self.name} says its status\n{self.tail()}")
 
+    def overview(self):
+        """Return the node's overview; retry until the node answers."""
+        def ask():
+            with contextlib.suppress(grpc.RpcError):
+                return self.client.admin.Overview(pb.OverviewRequest(), timeout=1.0, wait_for_ready=True)
+        return until(ask, settings.timeout(20), lambda: f"{self.name} gives its overview\n{self.tail()}")
+
+    def view(self, name=None):
+        """Return the row of a member in this node's overview; by default the node's own row."""
+        return next(row for row in self.overview().nodes if row.name == (name or self.name))
+
+    def warnings(self):
+        """Return all that the node's overview says about problems, as one text for each problem."""
+        return [" ".join(filter(None, (p.text, p.advice, p.command))) for p in self.overview().problems]
+
+    def metrics(self):
+        """Return the values by name, without the prefix lockstep_."""
+        text = until(lambda: (answer := self.get("/metrics"))[0] == 200 and answer[1], settings.timeout(20), "/metrics")
+        return {name: float(value) for name, value in re.findall(r"^lockstep_(\S+) (\S+)$", text, re.MULTILINE)}
+
+    def metric(self, name):
+        return self.metrics()[name]
+
     def paths(self):
-        """Return the replication path to each peer by name, or None if the node does not answer."""
-        status = self.status()
-        return status and {m.name: m.path for m in status.members if m.name != self.name}
+        """Return the replication path to each peer by name: "shared memory", "tcp", or "" without a connection."""
+        values = self.metrics()
+        peers = [found[1] for name in values if (found := re.fullmatch(r'peer_connected{peer="(.*)"}', name))]
+        return {peer: "shared memory" if values[f'peer_shared_memory{{peer="{peer}"}}'] else
+                "tcp" if values[f'peer_connected{{peer="{peer}"}}'] else "" for peer in peers}
 
     def readyz(self):
         return self.get("/readyz")
@@ -405,13 +431,13 @@ class Cluster:
     def wait_hashes(self, seconds=15):
         """Check that state and reply hashes are equal at an equal index. No client may propose meanwhile."""
         def equal():
-            seen = [n.status() for n in self.nodes]
-            if any(s is None for s in seen) or len({s.hash_index for s in seen}) != 1:
+            seen = [n.view() for n in self.nodes]
+            if len({s.hash_index for s in seen}) != 1:
                 return None
             return seen if seen[0].hash_index > 0 else None
         seen = until(equal, settings.timeout(seconds), "hashes at an equal index")
         for what in ("state_hash", "reply_hash"):
-            values = {s.name: getattr(s, what).hex() for s in seen}
+            values = {s.name: getattr(s, what) for s in seen}
             assert len(set(values.values())) == 1, f"{what} differs at index {seen[0].hash_index}: {values}"
             assert all(values.values()), f"{what} is empty: {values}"
         return seen

@@ -57,18 +57,18 @@ class Program(unittest.TestCase):
         self.assertEqual(run("help")[0], 0)
 
     def test_help_of_a_noun_lists_its_commands(self):
-        for noun, verbs in (("member", ("list", "add", "promote", "remove", "replace", "move")), ("log", ("inspect", "verify")),
-                            ("backup", ("create", "follow", "list", "verify", "restore")),
+        for noun, verbs in (("member", ("list", "add", "promote", "remove", "replace", "move")),
+                            ("backup", ("create", "follow", "verify", "restore")),
                             ("machine", ("new", "build", "run", "check", "test", "graph", "schema",
-                                         "try", "upgrade", "store", "versions", "skipped", "skip"))):
+                                         "try", "upgrade", "store", "versions", "skip"))):
             code, out, err = run("help", noun)
             self.assertEqual((code, err), (0, ""))
             self.assertEqual(re.findall(rf"^  {noun} (\w+)", out, re.MULTILINE), list(verbs))
             self.assertEqual(run(noun, "--help")[:2], (0, out))
-            self.assertEqual([c["name"] for c in json.loads(run("help", noun, "-o", "json")[1])], [f"{noun} {v}" for v in verbs])
+            self.assertEqual([json.loads(c)["name"] for c in run("help", noun, "-o", "json")[1].splitlines()], [f"{noun} {v}" for v in verbs])
 
     def test_every_help_text_fits_into_80_columns(self):
-        names = [command["name"].split() for command in json.loads(run("help", "-o", "json")[1])]
+        names = [json.loads(command)["name"].split() for command in run("help", "-o", "json")[1].splitlines()]
         nouns = {(name[0],) for name in names if len(name) > 1}
         for words in ((), *nouns, *names):
             code, out, _ = run("help", *words)

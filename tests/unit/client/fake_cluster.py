@@ -350,25 +350,15 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
         yield pb.WatchResponse(events=[pb.Event(position=1)], next=pb.Bookmark(position=2))
         self.hang(context)
 
-    def Status(self, request, context):
+    def Locate(self, request, context):
         cluster = self.cluster
-        status = pb.StatusResponse(
+        cluster.see(b"Locate")
+        members = [pb.Member(name=f"n{node.number}", id=node.number + 1, client=node.address, voter=True) for node in cluster.nodes]
+        return pb.LocateResponse(
             cluster="fake", cluster_id=cluster.cluster_id, name=f"n{self.number}", member_id=self.number + 1,
             role="leader" if self.leads() else "follower", term=3, leader=f"n{cluster.leader}",
             leader_client=cluster.hinted(), last_index=12, commit_index=11, applied_index=10, applied_position=9,
-            durable_index=8, stored_index=7, state_hash=bytes(range(16)), reply_hash=b"\xff" * 16, hash_index=6,
-            machine="kv", machine_version="1.0", durability=pb.DURABILITY_FSYNC, version="0.1",
-            warnings=["n2: another address", "x" * 1000])
-        status.counters.commands_appended = 1000000
-        status.counters.frames_refused = 12
-        for node in cluster.nodes:
-            status.members.add(name=f"n{node.number}", id=node.number + 1, client=node.address, peer="127.0.0.1:1",
-                               voter=True, connected=True, match=11, note="")
-        return status
-
-    def Locate(self, request, context):
-        self.cluster.see(b"Locate")
-        return self.Status(request, context)
+            machine="kv", machine_version="1.0", durability=pb.DURABILITY_FSYNC, members=members)
 
     def TransferLeader(self, request, context):
         if not self.leads():

@@ -11,7 +11,9 @@ static void expect_json(const ProtobufCMessage *message, const char *expected)
     for (size_t capacity = 1; capacity <= bytes; capacity++) {
         struct buffer json;
         buffer_open(&json, capacity);
-        ck_assert_int_eq(json_write_message(&json, message), capacity == bytes);
+        struct json writer = json_to_buffer(&json);
+        json_message(&writer, NULL, message);
+        ck_assert_int_eq(!json.incomplete, capacity == bytes);
         if (capacity == bytes) ck_assert_mem_eq(buffer_bytes(&json), expected, bytes);
         buffer_close(&json);
     }

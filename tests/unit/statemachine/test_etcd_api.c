@@ -662,7 +662,7 @@ TEST(many_leases_end_in_bounded_steps_each_in_its_own_revision)
 
 TEST(only_a_node_query_names_its_member)
 {
-    /* A StatusResponse: this node is member 2 and has TLS, n1 leads, n2 is a learner, and n3 is not admitted yet. */
+    /* A LocateResponse: this node is member 2 and has TLS, n1 leads, n2 is a learner, and n3 is not admitted yet. */
     static const char node[] = "\x21\2\0\0\0\0\0\0\0\x3a\2n1\xb0\2\1"
                                "\xaa\1\x16\x0a\2n1\x11\1\0\0\0\0\0\0\0\x28\1\x4a\5voter"
                                "\xaa\1\x1b\x0a\2n2\x11\2\0\0\0\0\0\0\0\x1a\3h:1\x4a\7learner"

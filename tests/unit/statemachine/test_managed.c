@@ -427,7 +427,7 @@ TEST(the_quota_refuses_a_command_that_ends_above_it)
     says("put a 1, put big *1000, delete big, put b 2", 0, "");
     ck_assert_uint_eq(figures().bytes, 132);
     says("put b 22, emit e, reply fine", 1007,
-         "the state has 132 bytes, its quota is 132, and this command would add 1; see `lockstep state usage`, and "
+         "the state has 132 bytes, its quota is 132, and this command would add 1; see `lockstep state quota`, and "
          "delete data or run `lockstep state quota SIZE`");
     ck_assert_str_eq(events, "");
     says("put b 22, reject 4 mine", 4, "mine");

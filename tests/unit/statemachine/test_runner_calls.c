@@ -77,7 +77,7 @@ TEST(wrong_table_is_refused_with_the_name_of_its_method) /* SV1 */
         {COUNTER "Get", "/get /v2/add", "\"/v2/add\" of its method " COUNTER "Get is in the table twice",
          LOCKSTEP_METHOD_QUERY},
         {COUNTER "Get", "/metrics", "belongs to lockstep", LOCKSTEP_METHOD_QUERY},
-        {"/lockstep.v1.Admin/Status", NULL, "belongs to lockstep", LOCKSTEP_METHOD_QUERY},
+        {"/lockstep.v1.Lockstep/Locate", NULL, "belongs to lockstep", LOCKSTEP_METHOD_QUERY},
         {COUNTER "Follow", NULL, "in both directions or in neither", LOCKSTEP_METHOD_COMMAND},
         {COUNTER "Talk", NULL, "must be unary", LOCKSTEP_METHOD_NODE_QUERY},
         {COUNTER "Get", NULL, "no valid kind", 0},

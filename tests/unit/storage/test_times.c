@@ -114,7 +114,7 @@ static void append(int count, bool commit)
     store_run_log(&store, 1000000000);
 }
 
-/* Whether `log verify` would say "whole". */
+/* Whether `inspect --verify` would say "whole". */
 static bool looks_whole(void)
 {
     const struct inspect_options options = {.directory = directory, .disk = disk_posix(), .kv = kv_lmdb()};

@@ -145,7 +145,7 @@ static struct client *served_client_open(unsigned index)
 {
     struct client *client = client_open(&rig, index);
     RIG_RUN_UNTIL(&rig, tls_socket_is_ready(&client->socket));
-    ck_assert_int_eq(ask(client, RPC_STATUS, NULL)->status, GRPC_OK);
+    ck_assert_int_eq(ask(client, RPC_DESCRIBE_MACHINE, NULL)->status, GRPC_OK);
     return client;
 }
 
@@ -252,7 +252,7 @@ TEST_LOOP(each_rpc_needs_exactly_its_permission_before_any_message, 0, __builtin
                                         [RPC_QUERY] = "read or write",
                                         [RPC_WATCH] = "read or tail",
                                         [RPC_OUTCOME] = "read",
-                                        [RPC_LOCATE] = "read or write or tail",
+                                        [RPC_LOCATE] = "monitor or read or write or tail",
                                         [RPC_TRANSFER] = "operate",
                                         [RPC_REWIND_TIME] = "operate",
                                         [RPC_CHANGE_MEMBER] = "operate",
@@ -260,7 +260,6 @@ TEST_LOOP(each_rpc_needs_exactly_its_permission_before_any_message, 0, __builtin
                                         [RPC_SUPPORT] = "operate",
                                         [RPC_RECOVER] = "recover",
                                         [RPC_BACKUP] = "backup",
-                                        [RPC_STATUS] = "monitor",
                                         [RPC_DESCRIBE_MACHINE] = "monitor",
                                         [RPC_OVERVIEW] = "monitor",
                                         [RPC_HEALTH_CHECK] = "monitor",
@@ -616,12 +615,11 @@ TEST(plain_text_has_permissions_only_while_it_is_accepted) /* F4 */
     tls_context_close(rig.tls);
     rig.tls = NULL;
     struct client *plain = client_open(&rig, 1);
-    ck_assert_int_eq(ask(plain, RPC_STATUS, NULL)->status, GRPC_UNAUTHENTICATED);
+    ck_assert_int_eq(ask(plain, RPC_DESCRIBE_MACHINE, NULL)->status, GRPC_UNAUTHENTICATED);
     policy.clients = TLS_ACCEPT;
     ann.permissions = 0;
-    ck_assert_int_eq(ask(plain, RPC_STATUS, NULL)->status, GRPC_OK);
-    ck_assert_ptr_nonnull(memmem(plain->calls[0].last, CLIENT_LAST_BYTES, "have all permissions", 15));
-    ck_assert_int_eq(ask(named, RPC_STATUS, NULL)->status, GRPC_PERMISSION_DENIED);
+    ck_assert_int_eq(ask(plain, RPC_DESCRIBE_MACHINE, NULL)->status, GRPC_OK);
+    ck_assert_int_eq(ask(named, RPC_DESCRIBE_MACHINE, NULL)->status, GRPC_PERMISSION_DENIED);
     ck_assert_int_eq(rig_metric(&rig, "client_plain_connections"), 1);
     rig.api->options.silence_ns_max = 1;
     RIG_RUN_UNTIL(&rig, named->closed); /* a client without permissions may not stay */
@@ -659,7 +657,7 @@ TEST(a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed) /* F5, F6 */
     client->deaf = true; /* so that the next call crosses the GOAWAY */
     RIG_RUN_UNTIL(&rig, LIST_FIRST(&rig.api->connections)->pass.invalid_seconds > 0);
     client->deaf = false;
-    ck_assert_int_eq(ask(client, RPC_STATUS, NULL)->status, GRPC_OK);
+    ck_assert_int_eq(ask(client, RPC_DESCRIBE_MACHINE, NULL)->status, GRPC_OK);
     ck_assert_uint_eq(client->drains, 1);
     RIG_RUN_UNTIL(&rig, client->closed);
     ck_assert_int_eq(client->calls[1].status, GRPC_UNAVAILABLE);
@@ -674,7 +672,7 @@ TEST(a_client_is_asked_to_leave_before_its_certificate_expires) /* F6 */
     tls_context_close(rig.tls);
     rig.tls = certificates_context(&certificates, HOLDER_CLIENT, "ann");
     struct client *client = client_open(&rig, 0);
-    ask(client, RPC_STATUS, NULL);
+    ask(client, RPC_DESCRIBE_MACHINE, NULL);
     ck_assert_int_eq(LIST_FIRST(&rig.api->connections)->pass.renew_s, expires_s - 600);
     LIST_FIRST(&rig.api->connections)->pass.renew_s -= 3000;
     RIG_RUN_UNTIL(&rig, client->drains == 1);
@@ -701,7 +699,7 @@ TEST(an_operator_who_hangs_up_is_recorded) /* F7 */
     RIG_RUN_UNTIL(&rig, rig.node.asked_count == 1);
     client_close(&rig.clients[0]);
     RIG_RUN_UNTIL(&rig, rig.api->call_count == 0);
-    ck_assert_uint_eq(lines_with("audit.log", "{\"target\":\"\\u00ff\\\"\\u000a\"},\"outcome\":\"CANCELLED\""), 1);
+    ck_assert_uint_eq(lines_with("audit.log", "{\"target\":\"\xef\xbf\xbd\\\"\\n\"},\"outcome\":\"CANCELLED\""), 1);
 }
 
 TEST(a_polled_action_gets_a_first_and_a_last_line_and_a_full_file_is_rotated) /* F7 */
@@ -711,11 +709,12 @@ TEST(a_polled_action_gets_a_first_and_a_last_line_and_a_full_file_is_rotated) /*
     request.position = 7;
     struct client *client = client_open(&rig, 0);
     for (int i = 0; i < 5; i++) ask(client, RPC_CHANGE_MACHINE, &request.base);
-    ck_assert_uint_eq(lines_with("audit.log", "{\"action\":\"MACHINE_ACTION_SKIP\",\"position\":\"7\"}"), 1);
+    ck_assert_uint_eq(lines_with("audit.log", "{\"action\":\"MACHINE_ACTION_SKIP\","), 1);
+    ck_assert_uint_eq(lines_with("audit.log", "\"position\":7,"), 1);
     ck_assert_int_eq(truncate(path_of("audit.log"), AUDIT_FILE_BYTES_MAX), 0);
     rig.node.machine_result.done = true;
     ask(client, RPC_CHANGE_MACHINE, &request.base);
-    ck_assert_uint_eq(lines_with("audit.log", "\"result\":{\"done\":\"true\"}"), 1);
+    ck_assert_uint_eq(lines_with("audit.log", "\"result\":{\"done\":true,"), 1);
     ck_assert_uint_eq(lines_with("audit.log.1", "SKIP"), 1);
 }
 
@@ -729,10 +728,10 @@ TEST(a_hanging_audit_file_stops_only_operators_and_loses_no_line) /* F7 */
     struct client *client = client_open(&rig, 0);
     while (ask(client, RPC_RECOVER, &request.base)->status != GRPC_RESOURCE_EXHAUSTED)
         ck_assert_uint_lt(served++, 2000);
-    ck_assert_int_eq(ask(client, RPC_STATUS, NULL)->status, GRPC_OK);
+    ck_assert_int_eq(ask(client, RPC_DESCRIBE_MACHINE, NULL)->status, GRPC_OK);
     int reader = open(path_of("audit.log"), O_RDWR);
     ck_assert_int_eq(unlink(path_of("audit.log")), 0);
-    unsigned written = lines_with("audit.log", "nnn...\"}"); /* the long name is truncated */
+    unsigned written = lines_with("audit.log", "nnn...\","); /* the long name is truncated */
     ck_assert_uint_eq(written + lines_logged, served);
     close(reader);
 }

@@ -364,14 +364,13 @@ TEST(a_query_of_little_time_has_half_of_it_to_wait)
     rig_close(&rig);
 }
 
-TEST(status_tells_what_the_node_knows)
+TEST(locate_tells_what_the_node_knows_but_no_peer_address) /* K4 */
 {
     set_up();
-    rig.node.status.observers = (struct transport_observers){.count = 2, .lag_bytes = 640, .lapped = 3};
-    client_call(client, 0, "/lockstep.v1.Admin/Status", "", 0, false);
+    client_call(client, 0, "/lockstep.v1.Lockstep/Locate", "", 0, false);
     rig_settle(&rig);
-    Lockstep__V1__StatusResponse *status =
-        lockstep__v1__status_response__unpack(NULL, seen(0)->last_bytes, seen(0)->last);
+    Lockstep__V1__LocateResponse *status =
+        lockstep__v1__locate_response__unpack(NULL, seen(0)->last_bytes, seen(0)->last);
     ck_assert_ptr_nonnull(status);
     ck_assert_str_eq(status->cluster, "demo");
     ck_assert_str_eq(status->name, "n1");
@@ -383,15 +382,9 @@ TEST(status_tells_what_the_node_knows)
     ck_assert_uint_eq(status->applied_position, 41);
     ck_assert_uint_eq(status->n_members, 3);
     ck_assert_str_eq(status->members[2]->client, "127.0.0.1:7403");
-    ck_assert_uint_eq(status->state_hash.len, 16);
-    ck_assert_uint_eq(status->state_hash.data[7], 1);
-    ck_assert_uint_eq(status->state_hash.data[15], 2);
+    ck_assert_str_eq(status->members[2]->peer, "");
     ck_assert_str_eq(status->machine, "kv");
-    ck_assert_uint_eq(status->counters->connections, 1);
-    ck_assert_uint_eq(status->observers, 2);
-    ck_assert_uint_eq(status->observer_lag_bytes, 640);
-    ck_assert_uint_eq(status->observer_lapped, 3);
-    lockstep__v1__status_response__free_unpacked(status, NULL);
+    lockstep__v1__locate_response__free_unpacked(status, NULL);
     rig_close(&rig);
 }
 

@@ -576,7 +576,7 @@ static const struct {
     {PROBLEM_MEMORY_LOW, quota_above_memory, LEVEL_WARN, 1,
      "nF has 199 MiB of memory, and the state may grow to twice"},
     {PROBLEM_QUOTA_NEAR, state_large, LEVEL_WARN, 1, "The state uses 80 MiB, and its quota is 100 MiB.|Remove data"},
-    {PROBLEM_QUOTA_REACHED, state_full, LEVEL_WARN, 1, "`lockstep state quota SIZE`.|lockstep state usage"},
+    {PROBLEM_QUOTA_REACHED, state_full, LEVEL_WARN, 1, "`lockstep state quota SIZE`.|lockstep state quota"},
     {PROBLEM_QUOTA_REACHED, state_doubled, LEVEL_WARN, 1, "timers and messages wait"},
     {PROBLEM_JOBS_FAILED, jobs_given_up, LEVEL_WARN, 1,
      "Queue payments has 5,000 failed jobs, and 2 in other queues.|Fix"},

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* log.c - `lockstep log inspect | verify DIR`: shows and checks the data directory of a stopped node. */
+/* inspect.c - `lockstep inspect DIR`: shows and checks the data directory of a stopped node. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -8,8 +8,9 @@
 #include "cli/data/offline.h"
 #include "lockstep/errors.h"
 #include "statemachine/runner/keys.h"
+#include "storage/snapshot/file.h"
 
-enum { INSPECT_JOURNAL, INSPECT_FROM, INSPECT_TO, INSPECT_COMMANDS, INSPECT_FRAMES, INSPECT_WIDE };
+enum { INSPECT_VERIFY, INSPECT_JOURNAL, INSPECT_FROM, INSPECT_TO, INSPECT_COMMANDS, INSPECT_FRAMES, INSPECT_WIDE };
 
 /* The cluster id of the newest configuration; before the bootstrap, the id that was drawn for the new cluster. */
 static uint64_t log_cluster_id(const struct inspect_view *v)
@@ -20,55 +21,70 @@ static uint64_t log_cluster_id(const struct inspect_view *v)
 
 /* --- the summary --------------------------------------------------------------------------------------------------- */
 
-static void summary_json(struct json *json, struct inspection *inspection, const char *directory)
+static Output__Directory *output_directory(struct inspection *inspection, const char *directory)
 {
+    static const char *const states[] = {"fresh", "pending", "complete"};
     const struct inspect_view *v = inspect_view(inspection);
-    json_text(json, "directory", directory);
+    const struct configuration *members = &v->configuration.configuration;
+    Output__Directory *ret =
+        OUTPUT(Directory, .directory = directory, .boot = boot_counter(v->boot.boot), .term = v->hard_state.term,
+               .vote = v->hard_state.vote, .base_index = v->table.base.index, .stored = v->stored, .last = v->last,
+               .last_term = v->last_term, .commit = v->commit, .log_bytes = v->table.entries_bytes,
+               .tail_bytes = v->tail_bytes, .data_bytes = v->data_bytes, .journal_bytes = v->journal.bytes,
+               .journal_from = v->table.checkpoint.seq, .journal_to = v->journal_end_seq,
+               .configuration = v->configuration.index);
     if (v->has_identity) {
-        static const char *const states[] = {"fresh", "pending", "complete"};
-        json_text(json, "node", v->identity.name);
-        json_id(json, "member_id", v->identity.member_id);
-        json_text(json, "state", states[v->identity.state]);
-        if (v->identity.state != IDENTITY_FRESH) {
-            json_text(json, "cluster", v->identity.bootstrap.cluster);
-            json_id(json, "cluster_id", log_cluster_id(v));
-            json_text(json, "machine", v->identity.bootstrap.machine);
-            json_text(json, "durability", offline_level_name(v->identity.bootstrap.configuration.level));
-        }
+        ret->node = v->identity.name;
+        ret->member_id = v->identity.member_id;
+        ret->state = states[v->identity.state];
     }
-    if (v->has_boot) json_number(json, "boot", boot_counter(v->boot.boot));
-    if (v->has_table) {
-        json_number(json, "term", v->hard_state.term);
-        json_id(json, "vote", v->hard_state.vote);
-        json_number(json, "base", v->table.base.index);
-        json_number(json, "stored", v->stored);
-        json_number(json, "last", v->last);
-        json_number(json, "last_term", v->last_term);
-        json_number(json, "commit", v->commit);
-        json_number(json, "log_bytes", v->table.entries_bytes);
-        json_number(json, "tail_bytes", v->tail_bytes);
-        json_number(json, "data_bytes", v->data_bytes);
-        json_number(json, "snapshot", v->table.snapshot.base.index);
-        json_number(json, "snapshot_bytes", v->table.snapshot.bytes);
-        json_number(json, "journal_bytes", v->journal.bytes);
-        json_number(json, "journal_from", v->table.checkpoint.seq);
-        json_number(json, "journal_to", v->journal_end_seq);
+    if (v->has_identity && v->identity.state != IDENTITY_FRESH) {
+        ret->cluster = v->identity.bootstrap.cluster;
+        ret->cluster_id = log_cluster_id(v);
+        ret->machine = v->identity.bootstrap.machine;
+        ret->durability = offline_level_name(v->identity.bootstrap.configuration.level);
     }
-    if (v->configuration.configuration.member_count == 0) return;
-    if (v->has_table) offline_machine(json, &v->committed.configuration, &v->versions);
-    json_number(json, "configuration", v->configuration.index);
-    json_array(json, "members");
-    for (uint32_t i = 0; i < v->configuration.configuration.member_count; i++) {
-        const struct configuration_member *m = &v->configuration.configuration.members[i];
-        json_object(json, NULL);
-        json_text(json, "name", m->name);
-        json_id(json, "id", m->id);
-        json_text(json, "role", offline_role_name(m->role));
-        json_text(json, "client", m->client);
-        json_text(json, "peer", m->peer);
-        json_end(json);
+    if (v->has_table && members->member_count > 0)
+        ret->versions = output_machine(&v->committed.configuration, &v->versions);
+    for (const struct configuration_member *m = members->members; m < members->members + members->member_count; m++) {
+        char id[17];
+        snprintf(id, sizeof id, "%016" PRIx64, m->id);
+        OUTPUT_ADD(ret, members,
+                   OUTPUT(Member, .name = m->name, .id = id, .member = offline_role_name(m->role), .client = m->client,
+                          .peer = m->peer));
     }
-    json_end(json);
+    return ret;
+}
+
+/* Show the snapshot that counts, or the one that is arriving. output  NULL = for people */
+static void snapshot_show(struct inspection *inspection, enum storage_which which, Output__Directory *output)
+{
+    char file[SNAPSHOT_NAME_BYTES] = SNAPSHOT_NAME_INCOMING;
+    struct storage_snapshot is;
+    struct storage_configuration there;
+    uint64_t held;
+    const bool counts = which == STORAGE_SNAPSHOT_NEWEST;
+    inspect_snapshot(inspection, which, &is, &held);
+    if (is.base.index == 0 && counts && output == NULL) printf("snapshot  none\n");
+    if (is.base.index == 0) return;
+    inspect_configuration(inspection, is.base.index, &there);
+    const struct machine_version *version = &there.configuration.machine.active;
+    const char *state = counts ? "counts" : held == is.bytes ? "arrived" : "arriving";
+    if (counts) snapshot_file_name(file, is.base.index);
+    if (output != NULL) {
+        OUTPUT_ADD(output, snapshots,
+                   OUTPUT(Snapshot, .file = file, .state = state, .index = is.base.index, .term = is.base.term,
+                          .next_position = is.base.next_position, .time_ns = is.base.time_ns, .bytes = is.bytes,
+                          .held_bytes = held, .checksum = is.checksum,
+                          .version = counts ? output_version(version) : NULL));
+        return;
+    }
+    printf("snapshot  of entry %" PRIu64 ", %s, %s\n          %s", is.base.index, show_bytes(is.bytes),
+           offline_time(is.base.time_ns), file);
+    if (counts)
+        printf(", by version %s (%.12s)\n", version->text, version_hex(&version->id).text);
+    else
+        printf(": %s, with %s\n", state, show_bytes(held));
 }
 
 static void members_show(const struct inspect_view *v)
@@ -112,11 +128,6 @@ static void log_show(const struct inspect_view *v)
     if (v->last > v->stored)
         printf("          only in the journal: %" PRIu64 "..%" PRIu64 ", %s\n", v->stored + 1, v->last,
                show_bytes(v->tail_bytes));
-    if (v->table.snapshot.base.index != 0)
-        printf("snapshot  of entry %" PRIu64 ", %s\n", v->table.snapshot.base.index,
-               show_bytes(v->table.snapshot.bytes));
-    else
-        printf("snapshot  none\n");
     printf("journal   %s, ", show_bytes(v->journal.bytes));
     if (v->journal_end_seq > v->table.checkpoint.seq)
         printf("frames %" PRIu64 "..%" PRIu64 " are replayed at the next start\n", v->table.checkpoint.seq + 1,
@@ -140,31 +151,25 @@ static void log_summary_show(struct inspection *inspection, const char *director
     }
     if (v->has_boot) printf("starts    %" PRIu64 "\n", boot_counter(v->boot.boot));
     if (v->has_table) log_show(v);
-    if (v->committed.configuration.member_count > 0) offline_machine(NULL, &v->committed.configuration, &v->versions);
+    if (v->has_table) snapshot_show(inspection, STORAGE_SNAPSHOT_NEWEST, NULL);
+    snapshot_show(inspection, STORAGE_SNAPSHOT_INCOMING, NULL);
+    if (v->committed.configuration.member_count > 0) offline_show_machine(&v->committed.configuration, &v->versions);
     members_show(v);
 }
 
 /* --- entries
  * ---------------------------------------------------------------------------------------------------------- */
 
-static void commands_show(const struct cli *cli, struct json *json, const uint8_t *entry,
-                          const struct entry_header *header)
+static void commands_show(Output__Entry *output, const uint8_t *entry, const struct entry_header *header)
 {
     struct entry_cursor cursor = entry_cursor(entry, header);
     struct command_view view;
-    if (cli->json) json_array(json, "commands_in");
     while (entry_cursor_next(&cursor, &view)) {
         struct command_header *c = &view.header;
-        if (cli->json) {
-            json_object(json, NULL);
-            json_number(json, "position", view.position);
-            json_text(json, "kind", show_command_kind(c->kind));
-            json_id(json, "session", c->session);
-            json_number(json, "seq", c->seq);
-            show_command_target(json, c->entity, &view.payload, &c->bytes);
-            if (view.client[0] != 0) json_text(json, "client", view.client);
-            json_bytes(json, "payload", view.payload, c->bytes);
-            json_end(json);
+        if (output != NULL) {
+            Output__Command *command = OUTPUT(Command, .position = view.position, .kind = show_command_kind(c->kind),
+                                              .session = c->session, .seq = c->seq, .client = view.client);
+            OUTPUT_ADD(output, commands_in, output_command(command, c->entity, view.payload, c->bytes));
             continue;
         }
         printf("%16" PRIu64 "  %s", view.position, show_command_kind(c->kind));
@@ -173,21 +178,17 @@ static void commands_show(const struct cli *cli, struct json *json, const uint8_
             printf(" key=%016" PRIx64, c->session);
         else if (c->session != 0)
             printf(" session=%016" PRIx64 " seq=%" PRIu64, c->session, c->seq);
-        show_command_target(NULL, c->entity, &view.payload, &c->bytes);
+        show_command_target(c->entity, &view.payload, &c->bytes);
         printf(" bytes=%" PRIu32 "%s", c->bytes, c->bytes > 0 ? "  " : "");
         enum { SHOWN_BYTES_MAX = 120 };
         show_reply(stdout, true, view.payload, c->bytes < SHOWN_BYTES_MAX ? c->bytes : SHOWN_BYTES_MAX);
         printf("%s\n", c->bytes > SHOWN_BYTES_MAX ? "..." : "");
     }
-    if (cli->json) json_end(json);
 }
 
 /* Show the machine change that this entry makes, if any. */
-static void machine_change_show(const struct cli *cli, struct json *json, const uint8_t *entry,
-                                const struct entry_header *header)
+static void machine_change_show(Output__Entry *output, const uint8_t *entry, const struct entry_header *header)
 {
-    static const char *const kinds[] = {
-        [MACHINE_CHANGE_VERSION] = "version", [MACHINE_CHANGE_ROLLBACK] = "rollback", [MACHINE_CHANGE_SKIP] = "skip"};
     struct configuration configuration;
     const struct machine_record *record = &configuration.machine;
     if (header->type != ENTRY_CONFIGURATION ||
@@ -195,16 +196,14 @@ static void machine_change_show(const struct cli *cli, struct json *json, const 
         record->newest.index != header->index)
         return;
     bool skips = record->newest.kind == MACHINE_CHANGE_SKIP;
-    if (cli->json) {
-        json_object(json, "machine_change");
-        json_text(json, "kind", kinds[record->newest.kind]);
-        json_number(json, "position", skips ? record->skipped[0].position : record->active_from);
-        if (skips) json_number(json, "last_position", record->skipped[0].last);
-        if (skips)
-            json_text(json, "reason", fault_text(record->skipped[0].fault).text);
-        else
-            offline_version_json(json, "version", &record->active);
-        json_end(json);
+    if (output != NULL && skips) {
+        output->machine_change =
+            OUTPUT(MachineChange, .kind = "skip", .position = record->skipped[0].position,
+                   .last_position = record->skipped[0].last, .reason = fault_text(record->skipped[0].fault).text);
+    } else if (output != NULL) {
+        output->machine_change =
+            OUTPUT(MachineChange, .kind = record->newest.kind == MACHINE_CHANGE_ROLLBACK ? "rollback" : "version",
+                   .position = record->active_from, .version = output_version(&record->active));
     } else if (skips) {
         printf("%4smachine change: %s\n", "", skipped_text(&record->skipped[0]).text);
     } else {
@@ -221,27 +220,15 @@ static int entry_show(const struct cli *cli, struct inspection *inspection, raft
     struct entry_header header = {0};
     const char *file = "";
     uint64_t offset = UINT64_MAX;
-    struct json json = json_to(stdout);
     int rc = inspect_entry(inspection, index, &entry, &header, &file, &offset);
-    if (cli->json) {
-        json_object(&json, NULL);
-        json_number(&json, "index", index);
-        json_text(&json, "file", file);
-        if (offset != UINT64_MAX) json_number(&json, "offset", offset);
-        if (rc != 0) {
-            json_text(&json, "error", cli_error_name(rc));
-        } else {
-            json_number(&json, "term", header.term);
-            json_text(&json, "type", offline_entry_type_name(header.type));
-            json_number(&json, "commands", header.count);
-            json_number(&json, "bytes", header.bytes);
-            json_number(&json, "first_position", header.first_position);
-            json_number(&json, "time_ns", header.time_ns);
-            json_bool(&json, "committed", index <= inspect_view(inspection)->commit);
-            machine_change_show(cli, &json, entry, &header);
-            if (commands && header.type == ENTRY_COMMANDS) commands_show(cli, &json, entry, &header);
-        }
-        json_end(&json);
+    Output__Entry *output = NULL;
+    if (cli->json && rc != 0) {
+        output = OUTPUT(Entry, .index = index, .file = file, .offset = (int64_t)offset, .error = cli_error_name(rc));
+    } else if (cli->json) {
+        output = OUTPUT(Entry, .index = index, .file = file, .offset = (int64_t)offset, .term = header.term,
+                        .type = offline_entry_type_name(header.type), .commands = header.count, .bytes = header.bytes,
+                        .first_position = header.first_position, .time_ns = header.time_ns,
+                        .committed = index <= inspect_view(inspection)->commit);
     } else if (rc != 0) {
         printf("%10" PRIu64 "  %s (in %s)\n", index, lockstep_error_text(rc), file);
     } else {
@@ -254,9 +241,10 @@ static int entry_show(const struct cli *cli, struct inspection *inspection, raft
                header.first_position, header.bytes, offline_time(header.time_ns));
         if (cli->values[INSPECT_WIDE] != NULL) printf("  %s@%" PRIu64, file, offset);
         printf("\n");
-        machine_change_show(cli, &json, entry, &header);
-        if (commands && header.type == ENTRY_COMMANDS) commands_show(cli, &json, entry, &header);
     }
+    if (rc == 0) machine_change_show(output, entry, &header);
+    if (rc == 0 && commands && header.type == ENTRY_COMMANDS) commands_show(output, entry, &header);
+    if (output != NULL) output_print(output);
     return offline_exit_of(rc);
 }
 
@@ -296,25 +284,29 @@ static void frame_show(void *context, const struct inspect_frame *frame)
                h->group.last_index, h->group.commit);
         return;
     }
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    json_number(&json, "frame", h->seq);
-    json_text(&json, "type", types[h->type]);
-    json_number(&json, "lap", h->lap);
-    json_number(&json, "offset", frame->offset);
-    json_number(&json, "bytes", frame->bytes);
-    json_number(&json, "flushed", h->flushed_seq);
-    json_number(&json, "entries", h->entry_count);
-    if (h->has_group) {
-        json_number(&json, "term", h->group.term);
-        json_id(&json, "vote", h->group.vote);
-        json_number(&json, "last", h->group.last_index);
-        json_number(&json, "commit", h->group.commit);
-    }
-    json_end(&json);
+    output_print(OUTPUT(Frame, .frame = h->seq, .type = types[h->type], .lap = h->lap, .offset = frame->offset,
+                        .bytes = frame->bytes, .flushed = h->flushed_seq, .entries = h->entry_count,
+                        .term = h->group.term, .vote = h->group.vote, .last = h->group.last_index,
+                        .commit = h->group.commit));
 }
 
 /* --- the commands ------------------------------------------------------------------------------------------------------- */
+
+static void verdict_show(struct inspection *inspection, const char *directory, int code)
+{
+    const struct inspect_view *v = inspect_view(inspection);
+    const bool has_snapshot = v->table.snapshot.base.index != 0;
+    size_t count;
+    (void)inspect_issues(inspection, &count);
+    if (code != EXIT_OK)
+        printf("%s: not intact: %zu issue%s\n", directory, count, count == 1 ? "" : "s");
+    else if (v->has_table && v->last >= v->first)
+        printf("%s: intact: entries %" PRIu64 "..%" PRIu64 ", %s%s\n", directory, v->first, v->last,
+               show_bytes(v->table.entries_bytes + v->tail_bytes), has_snapshot ? ", and its snapshot" : "");
+    else
+        printf("%s: intact: its log is empty%s\n", directory,
+               has_snapshot ? " after its snapshot, which is intact" : "");
+}
 
 static int inspect_run(struct cli *cli)
 {
@@ -324,17 +316,23 @@ static int inspect_run(struct cli *cli)
     if (code == EXIT_OK) code = cli_number(cli, INSPECT_TO, 1, UINT64_MAX, &to);
     if (code == EXIT_OK) code = offline_open(cli, cli->words[0], cli->values[INSPECT_JOURNAL], &inspection);
     if (code != EXIT_OK) return code;
-    struct json json = json_to(stdout);
-    if (cli->json) {
-        json_object(&json, NULL);
-        summary_json(&json, inspection, cli->words[0]);
-    } else {
-        log_summary_show(inspection, cli->words[0]);
+    const bool verifies = cli->values[INSPECT_VERIFY] != NULL;
+    int error = verifies ? inspect_verify(inspection) : 0;
+    if (error != 0) {
+        inspect_close(inspection);
+        return offline_fail(cli, error, "out of memory; free some memory");
     }
-    code = offline_issues(cli, inspection, NULL, &json);
+    if (verifies) inspect_verify_versions(inspection);
     if (cli->json) {
-        json_signed(&json, "exit", code);
-        json_end(&json);
+        Output__Directory *output = output_directory(inspection, cli->words[0]);
+        snapshot_show(inspection, STORAGE_SNAPSHOT_NEWEST, output);
+        snapshot_show(inspection, STORAGE_SNAPSHOT_INCOMING, output);
+        code = offline_issues(cli, inspection, output);
+        output_print(output);
+    } else {
+        if (!verifies) log_summary_show(inspection, cli->words[0]);
+        code = offline_issues(cli, inspection, NULL);
+        if (verifies) verdict_show(inspection, cli->words[0], code);
     }
     bool commands = cli->values[INSPECT_COMMANDS] != NULL;
     if (commands || cli->values[INSPECT_FROM] != NULL || cli->values[INSPECT_TO] != NULL) {
@@ -352,44 +350,8 @@ static int inspect_run(struct cli *cli)
     return code;
 }
 
-static int log_verify_run(struct cli *cli)
-{
-    struct inspection *inspection;
-    int code = offline_open(cli, cli->words[0], cli->values[0], &inspection);
-    if (code != EXIT_OK) return code;
-    int rc = inspect_verify(inspection);
-    if (rc != 0) {
-        inspect_close(inspection);
-        return offline_fail(cli, rc, "out of memory; free some memory");
-    }
-    inspect_verify_versions(inspection);
-    const struct inspect_view *v = inspect_view(inspection);
-    struct json json = json_to(stdout);
-    if (cli->json) {
-        json_object(&json, NULL);
-        summary_json(&json, inspection, cli->words[0]);
-    }
-    code = offline_issues(cli, inspection, NULL, &json);
-    if (cli->json) {
-        json_signed(&json, "exit", code);
-        json_end(&json);
-    } else if (code == EXIT_OK && v->has_table && v->last >= v->first) {
-        printf("%s: intact: entries %" PRIu64 "..%" PRIu64 ", %s%s\n", cli->words[0], v->first, v->last,
-               show_bytes(v->table.entries_bytes + v->tail_bytes),
-               v->table.snapshot.base.index != 0 ? ", and its snapshot" : "");
-    } else if (code == EXIT_OK) {
-        printf("%s: intact: its log is empty%s\n", cli->words[0],
-               v->table.snapshot.base.index != 0 ? " after its snapshot, which is intact" : "");
-    } else {
-        size_t count;
-        (void)inspect_issues(inspection, &count);
-        printf("%s: not intact: %zu issue%s\n", cli->words[0], count, count == 1 ? "" : "s");
-    }
-    inspect_close(inspection);
-    return code;
-}
-
 static const struct cli_flag inspect_flags[] = {
+    [INSPECT_VERIFY] = {"verify", NULL, "check every byte of the log, the snapshot and the machine's files"},
     [INSPECT_JOURNAL] = {OFFLINE_JOURNAL_FLAG},
     [INSPECT_FROM] = {"from", "INDEX", "list log entries, from this one on"},
     [INSPECT_TO] = {"to", "INDEX", "list log entries, up to this one"},
@@ -399,31 +361,16 @@ static const struct cli_flag inspect_flags[] = {
     {NULL, NULL, NULL},
 };
 
-static const struct cli_flag verify_flags[] = {{OFFLINE_JOURNAL_FLAG}, {NULL, NULL, NULL}};
-
-const struct command command_log_inspect = {
-    .name = "log inspect",
+const struct command command_inspect = {
+    .name = "inspect",
     .words = "DIR",
     .words_min = 1,
     .words_max = 1,
-    .text = "show the contents of a stopped node's data directory",
+    .text = "show or check the contents of a stopped node's data directory",
     .details = OFFLINE_DETAILS "\n"
-                               "  lockstep log inspect /var/lib/lockstep\n"
-                               "  lockstep log inspect data/n1 --from 100 --to 120 --commands\n"
-                               "  lockstep log inspect data/n1 --frames -o json\n",
+                               "  lockstep inspect --verify /var/lib/lockstep\n"
+                               "  lockstep inspect data/n1 --from 100 --to 120 --commands\n"
+                               "  lockstep inspect data/n1 --frames -o json\n",
     .flags = inspect_flags,
     .run = inspect_run,
-};
-
-const struct command command_log_verify = {
-    .name = "log verify",
-    .words = "DIR",
-    .words_min = 1,
-    .words_max = 1,
-    .text = "check every byte of a stopped node's data directory",
-    .details = OFFLINE_DETAILS "\n"
-                               "  lockstep log verify /var/lib/lockstep\n"
-                               "  lockstep log verify data/n1 --journal /fast/n1 -o json\n",
-    .flags = verify_flags,
-    .run = log_verify_run,
 };
