@@ -127,7 +127,7 @@ struct raft {
     } shown; /* the result of the take before */
 };
 
-/* raft.c */
+/* send.c */
 struct raft_message raft_message_to(const struct raft *r, raft_member to, enum raft_message_type type);
 /* Queues a reply for the next take. The message's term must be durable. */
 void raft_reply(struct raft *r, const struct raft_message *message);

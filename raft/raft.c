@@ -49,27 +49,6 @@ struct raft *raft_open(void *memory, const struct raft_options *options, const s
     return r;
 }
 
-struct raft_message raft_message_to(const struct raft *r, raft_member to, enum raft_message_type type)
-{
-    return (struct raft_message){.type = (uint8_t)type, .from = r->options.self, .to = to, .term = r->hard_state.term};
-}
-
-void raft_reply(struct raft *r, const struct raft_message *message)
-{
-    lk_assert(r->reply_count < REPLIES_MAX);
-    lk_assert(message->term <= r->persists.durable.term);
-    r->replies[r->reply_count++] = *message;
-}
-
-void raft_emit(struct raft_effects *fx, const struct raft_message *message)
-{
-    lk_assert(fx->send_count < RAFT_SENDS_MAX);
-    struct raft_send *s = &fx->sends[fx->send_count++];
-    s->message = *message;
-    s->first = s->last = 0;
-    s->loaded = false;
-}
-
 /* Tells a leader of an older term our durable term. That node then stops leading and joins the newer term (T3). */
 static void answer_old_leader(struct raft *r, const struct raft_message *m)
 {

@@ -29,5 +29,5 @@ subdir('system')
 if get_option('b_sanitize') == 'none'
   subdir('bench')
   test('dev', python3, args: files('test_dev.py'), suite: ['unit', 'slow'])
-  test('node_calls', python3, args: [files('node_calls.py'), lib_node], suite: 'unit')
+  test('calls', python3, args: [files('calls.py'), meson.project_build_root()], depends: lockstep_exe, suite: 'unit')
 endif

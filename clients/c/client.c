@@ -1,153 +1,33 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* client.c - opens and closes a client, and does the work of lockstep_client_poll().
- * Thread: the owner's. Owns: the epoll set, the memory pool, endpoints, operations, streams.
+/* client.c - does the work of lockstep_client_poll() and lockstep_client_close(). Thread: the owner's.
  * 1  All work happens in lockstep_client_poll() and lockstep_client_close(). A call that starts an operation only
  *    queues it, so a callback never runs inside that call.
  * 2  lockstep_client_fd() is the epoll set itself, which is readable when any socket needs attention. Other work (a new
  *    operation, bytes to send) makes lockstep_client_timeout_ms() return 0. */
 #include <errno.h>
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
 #include <sys/epoll.h>
-#include <time.h>
-#include <unistd.h>
 
 #include "base/assert.h"
-#include "base/text.h"
 #include "clients/c/internal.h"
 
-uint64_t client_now_ns(void)
+static void client_close_one(struct lockstep_client *client)
 {
-    struct timespec t;
-    clock_gettime(CLOCK_MONOTONIC, &t);
-    return (uint64_t)t.tv_sec * 1000000000u + (uint64_t)t.tv_nsec;
-}
-
-bool client_has_memory(const struct lockstep_client *client)
-{
-    return client->requests.bytes < client->options.memory_bytes_max / 3;
-}
-
-/* Add the endpoints of a list "HOST:PORT,HOST:PORT". Spaces around an address are allowed. */
-static int add_listed(struct lockstep_client *client, const char *endpoints, char *why, size_t why_capacity)
-{
-    const char *at = endpoints;
-    for (;;) {
-        size_t bytes = strcspn(at, ",");
-        const char *next = at[bytes] == ',' ? at + bytes + 1 : NULL;
-        while (bytes > 0 && at[0] == ' ') at++, bytes--;
-        while (bytes > 0 && at[bytes - 1] == ' ') bytes--;
-        char address[LOCKSTEP_ENDPOINT_BYTES_MAX];
-        if (bytes >= sizeof address) {
-            snprintf(why, why_capacity, "endpoint '%.40s...': longer than %d bytes", at,
-                     LOCKSTEP_ENDPOINT_BYTES_MAX - 1);
-            return LOCKSTEP_EINVAL;
-        }
-        memcpy(address, at, bytes);
-        address[bytes] = 0;
-        struct endpoint *endpoint;
-        int rc = endpoint_add(client, address, true, &endpoint, why, why_capacity);
-        if (rc != 0) return rc;
-        if (next == NULL) return 0;
-        at = next;
+    client->closing = true;
+    while (client->streams != NULL) lockstep_stream_close(client->streams);
+    while (client->watches != NULL) lockstep_watch_close(client->watches);
+    for (struct lockstep_client *shard = client->next_shard; client->root == NULL && shard != NULL;
+         shard = shard->next_shard)
+        shard->closing = true;
+    while (client->root == NULL && client->next_shard != NULL) {
+        struct lockstep_client *shard = client->next_shard;
+        client->next_shard = shard->next_shard;
+        client->routes->clients[shard->shard] = NULL;
+        client_close_one(shard);
     }
-}
-
-static void say_no_memory(size_t bytes, char *why, size_t why_capacity)
-{
-    snprintf(why, why_capacity, "no memory for the %zu KiB of a client; free some, or raise the limit (ulimit -v)",
-             bytes / 1024);
-}
-
-static int client_identify(struct lockstep_client *client, char *why, size_t why_capacity)
-{
-    struct lockstep_client_options *o = &client->options;
-    int rc = client_identity_open(&client->identity, (struct tls_files){o->ca, o->certificate, o->key, o->crl, false},
-                                  o->node_uris);
-    o->ca = o->certificate = o->key = o->crl = o->node_uris = NULL; /* the strings belong to the caller */
-    if (rc == 0) rc = client_identity_read(&client->identity);
-    if (rc != 0)
-        snprintf(why, why_capacity, "%s", rc == LOCKSTEP_ENOMEM ? lockstep_error_text(rc) : client->identity.why);
-    return rc;
-}
-
-/* root  NULL = the new client is a root */
-static int client_open_one(struct lockstep_client *root, const struct lockstep_client_options *options,
-                           struct lockstep_client **ret, char *why, size_t why_capacity)
-{
-    struct lockstep_client *client = calloc(1, sizeof *client);
-    if (client == NULL) {
-        say_no_memory(sizeof *client, why, why_capacity);
-        return LOCKSTEP_ENOMEM;
-    }
-    struct lockstep_client_options *o = &client->options;
-    if (options != NULL) memcpy(o, options, options->size < sizeof *o ? options->size : sizeof *o);
-    if (o->deadline_ms == 0) o->deadline_ms = LOCKSTEP_DEADLINE_MS_DEFAULT;
-    if (o->operations_max == 0) o->operations_max = 65536;
-    if (o->memory_bytes_max == 0) o->memory_bytes_max = (size_t)256 << 20;
-    if (o->endpoints == NULL) o->endpoints = getenv("LOCKSTEP_ENDPOINTS");
-    if (o->endpoints == NULL || o->endpoints[0] == 0) o->endpoints = "127.0.0.1:7401";
-
-    pool_open(&client->pool, o->memory_bytes_max);
-    client->requests = (struct pool_budget){.pool = &client->pool, .bytes_max = o->memory_bytes_max};
-    client->root = root;
-    client->epoll_fd = -1;
-    client->dial_ms = o->deadline_ms / 12; /* C4 */
-    if (client->dial_ms < CLIENT_DIAL_MS) client->dial_ms = CLIENT_DIAL_MS;
-    if (client->dial_ms > CLIENT_DIAL_MS_MAX) client->dial_ms = CLIENT_DIAL_MS_MAX;
-    client->quiet_ms = CLIENT_QUIET_MS;
-    session_init(&client->session, client, NULL);
-    int rc = add_listed(client, o->endpoints, why, why_capacity);
-    o->endpoints = NULL; /* the string belongs to the caller; its content has been copied */
-    if (rc == 0) rc = client_identify(client, why, why_capacity);
-    if (rc != 0) goto fail;
-    rc = LOCKSTEP_ENOMEM;
-    client->in = malloc(CLIENT_IO_BYTES);
-    if (client->in == NULL || !arena_open(&client->unpacked, CLIENT_UNPACK_BYTES)) {
-        say_no_memory(CLIENT_IO_BYTES + CLIENT_UNPACK_BYTES, why, why_capacity);
-        goto fail;
-    }
-    client->epoll_fd = root != NULL ? root->epoll_fd : epoll_create1(EPOLL_CLOEXEC);
-    if (client->epoll_fd < 0) {
-        snprintf(why, why_capacity,
-                 "epoll_create1: %s; close what is not needed, or raise the limit of open files (ulimit -n)",
-                 strerror(errno));
-        goto fail;
-    }
-    *ret = client;
-    return 0;
-fail:
-    client_close_one(client);
-    return rc;
-}
-
-int lockstep_client_open(const struct lockstep_client_options *options, struct lockstep_client **ret, char *why,
-                         size_t why_capacity)
-{
-    char unused[CLIENT_WHY_BYTES_MAX];
-    return client_open_one(NULL, options, ret, why != NULL ? why : unused, why != NULL ? why_capacity : sizeof unused);
-}
-
-int client_open_for_shard(struct lockstep_client *root, const char *endpoints, struct lockstep_client **ret)
-{
-    char why[CLIENT_WHY_BYTES_MAX];
-    const struct client_identity *identity = &root->identity;
-    struct lockstep_client_options options = root->options;
-    options.size = sizeof options;
-    options.endpoints = endpoints;
-    options.ca = identity->ca;
-    options.certificate = identity->certificate;
-    options.key = identity->key;
-    options.crl = identity->crl;
-    options.node_uris = identity->node_uris;
-    return client_open_one(root, &options, ret, why, sizeof why);
-}
-
-void client_learn_endpoints(struct lockstep_client *client, const char *endpoints)
-{
-    char why[CLIENT_WHY_BYTES_MAX];
-    if (endpoints[0] != 0) (void)add_listed(client, endpoints, why, sizeof why);
+    session_close(&client->session);
+    operation_close_all(client);
+    for (uint32_t i = 0; i < client->endpoint_count; i++) endpoint_write(&client->endpoints[i]);
+    client_free(client);
 }
 
 void lockstep_client_close(struct lockstep_client *client)
@@ -156,31 +36,6 @@ void lockstep_client_close(struct lockstep_client *client)
     lk_assert(!client->polling && client->root == NULL);
     client->polling = true; /* a callback that runs now cannot poll, nor start an operation */
     client_close_one(client);
-}
-
-void client_close_one(struct lockstep_client *client)
-{
-    client->closing = true;
-    while (client->streams != NULL) lockstep_stream_close(client->streams);
-    while (client->watches != NULL) lockstep_watch_close(client->watches);
-    if (client->root == NULL) shards_close(client);
-    session_close(&client->session);
-    operation_close_all(client);
-    for (uint32_t i = 0; i < client->endpoint_count; i++) endpoint_write(&client->endpoints[i]);
-    for (uint32_t i = 0; i < client->endpoint_count; i++) {
-        endpoint_close(&client->endpoints[i]);
-        lookup_drop(client->endpoints[i].lookup);
-    }
-    lk_assert(client->running == 0);
-    operation_free_all(client);
-    pool_close(&client->pool);
-    if (client->epoll_fd >= 0 && client->root == NULL) close(client->epoll_fd);
-    free(client->routes);
-    client_identity_close(&client->identity);
-    arena_close(&client->unpacked);
-    free(client->kept.reply);
-    free(client->in);
-    free(client);
 }
 
 static void client_iterate_one(struct lockstep_client *client, uint64_t now_ns)
@@ -286,20 +141,4 @@ uint32_t lockstep_client_running(const struct lockstep_client *client)
          shard = shard->next_shard)
         running += shard->running - shard->internal;
     return running;
-}
-
-const char *lockstep_client_trouble(struct lockstep_client *client)
-{
-    const char *previous = "";
-    client->trouble[0] = 0;
-    for (const struct lockstep_client *c = client; c != NULL; c = client->root == NULL ? c->next_shard : NULL)
-        for (uint32_t i = 0; i < c->endpoint_count; i++) {
-            const struct endpoint *e = &c->endpoints[i];
-            if (e->cause[0] == 0) continue;
-            bool repeats = e->handshake_failed && strcmp(e->cause, previous) == 0; /* these sentences are long */
-            text_append(client->trouble, sizeof client->trouble, "%s%s: %s", previous[0] != 0 ? "; " : "", e->address,
-                        repeats ? "the same" : e->cause);
-            previous = e->cause;
-        }
-    return client->trouble;
 }

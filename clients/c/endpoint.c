@@ -18,6 +18,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
+#include <time.h>
 #include <unistd.h>
 
 #include "base/assert.h"
@@ -114,39 +115,17 @@ int endpoint_add(struct lockstep_client *client, const char *address, bool liste
 
 /* --- the codec's callbacks --- */
 
-static void call_message(void *owner, struct grpc_client_call *call, const uint8_t *bytes, size_t n)
+static void call_message(void *endpoint, struct grpc_client_call *call, const uint8_t *bytes, size_t n)
 {
-    enum call_owner *user = grpc_client_user(call);
-    if (*user == CALL_OPERATION) {
-        operation_answer((struct operation *)user, bytes, n);
-        grpc_client_consumed(call, n);
-    } else if (*user == CALL_WATCH) {
-        grpc_client_consumed(call, n);
-        watch_answer((struct lockstep_watch *)user, bytes, n);
-    } else if (*user == CALL_LOCATE) {
-        grpc_client_consumed(call, n);
-        search_answer(owner, bytes, n);
-    } else if (*user == CALL_NOBODY) {
-        grpc_client_consumed(call, n);
-    } else {
-        /* Give the credit back first: the callback may close any stream except this one. */
-        grpc_client_consumed(call, n);
-        stream_answer((struct lockstep_stream *)user, bytes, n);
-    }
+    struct call_owner *owner = grpc_client_user(call);
+    grpc_client_consumed(call, n); /* first: the owner's callback may close other streams and watches */
+    if (owner->answer != NULL) owner->answer(owner, endpoint, bytes, n);
 }
 
-static void call_end(void *owner, struct grpc_client_call *call, const struct grpc_client_result *result)
+static void call_end(void *endpoint, struct grpc_client_call *call, const struct grpc_client_result *result)
 {
-    struct endpoint *endpoint = owner;
-    enum call_owner *user = grpc_client_user(call);
-    if (*user == CALL_OPERATION)
-        operation_call_end((struct operation *)user, result);
-    else if (*user == CALL_STREAM)
-        stream_call_end((struct lockstep_stream *)user, result);
-    else if (*user == CALL_WATCH)
-        watch_call_end((struct lockstep_watch *)user, result);
-    else if (*user == CALL_LOCATE)
-        endpoint->locate = LOCATE_NONE;
+    struct call_owner *owner = grpc_client_user(call);
+    if (owner->end != NULL) owner->end(owner, endpoint, result);
 }
 
 void endpoint_drain(struct endpoint *endpoint)
@@ -438,7 +417,7 @@ void endpoint_pass(struct endpoint *endpoint, struct grpc_text leader)
         if (endpoint_add(client, address, false, &to, why, sizeof why) == 0 && to != endpoint) {
             client->leader_hint = to;
             client->current = (uint32_t)(to - client->endpoints);
-            search_presume(to);
+            endpoint_presume_leader(to);
             return;
         }
     }
@@ -580,4 +559,56 @@ uint32_t client_endpoint_leave(struct lockstep_client *client)
 {
     client->current = (client->current + 1) % client->endpoint_count;
     return client->endpoint_count;
+}
+
+/* --- the presumed leader --- */
+
+/* Since when the presumed leader has owed an answer or a greeting without sending anything; UINT64_MAX = it owes nothing. */
+uint64_t endpoint_leader_silent_ns(const struct lockstep_client *client)
+{
+    const struct endpoint *leader = client->search.presumed;
+    if (leader == NULL || leader->state == ENDPOINT_IDLE) return UINT64_MAX;
+    if (leader->state != ENDPOINT_READY) return leader->dialled_ns;
+    return leader->owed > 0 ? leader->heard_ns : UINT64_MAX;
+}
+
+uint64_t endpoint_leader_doubted_ns(const struct lockstep_client *client)
+{
+    uint64_t since_ns = endpoint_leader_silent_ns(client);
+    return since_ns == UINT64_MAX ? UINT64_MAX : since_ns + CLIENT_SEARCH_MS * CLIENT_MS_NS;
+}
+
+void endpoint_presume_leader(struct endpoint *leader)
+{
+    struct lockstep_client *client = leader->client;
+    if (client->search.presumed != leader && client_now_ns() < endpoint_leader_doubted_ns(client))
+        client->search.presumed = leader;
+}
+
+uint64_t client_now_ns(void)
+{
+    struct timespec t;
+    clock_gettime(CLOCK_MONOTONIC, &t);
+    return (uint64_t)t.tv_sec * 1000000000u + (uint64_t)t.tv_nsec;
+}
+
+bool client_has_memory(const struct lockstep_client *client)
+{
+    return client->requests.bytes < client->options.memory_bytes_max / 3;
+}
+
+const char *lockstep_client_trouble(struct lockstep_client *client)
+{
+    const char *previous = "";
+    client->trouble[0] = 0;
+    for (const struct lockstep_client *c = client; c != NULL; c = client->root == NULL ? c->next_shard : NULL)
+        for (uint32_t i = 0; i < c->endpoint_count; i++) {
+            const struct endpoint *e = &c->endpoints[i];
+            if (e->cause[0] == 0) continue;
+            bool repeats = e->handshake_failed && strcmp(e->cause, previous) == 0; /* these sentences are long */
+            text_append(client->trouble, sizeof client->trouble, "%s%s: %s", previous[0] != 0 ? "; " : "", e->address,
+                        repeats ? "the same" : e->cause);
+            previous = e->cause;
+        }
+    return client->trouble;
 }

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* internal.h - declarations that the files of the client library share. This header is not installed.
- * client.c     open, close and poll; the descriptor and the timeout
+ * open.c       makes and frees a client
+ * client.c     poll and close; the descriptor and the timeout
  * endpoint.c   addresses and connections; chooses the endpoint for the next call
  * identity.c   the files for TLS
  * resolve.c    looks up host names in a separate thread
@@ -104,8 +105,15 @@ struct endpoint {
     char cause[CLIENT_WHY_BYTES_MAX]; /* the current problem, for people. "" = none is known */
 };
 
-/* The user pointer of a codec's call points to this value. It is the first member of an operation, a stream and a watch. */
-enum call_owner { CALL_OPERATION = 1, CALL_STREAM = 2, CALL_NOBODY = 3, CALL_WATCH = 4, CALL_LOCATE = 5 };
+typedef void call_answer_handler(void *owner, struct endpoint *from, const uint8_t *bytes, size_t n);
+typedef void call_end_handler(void *owner, struct endpoint *from, const struct grpc_client_result *result);
+
+/* Who gets the answers and the end of a call. The user pointer of a codec's call points to this struct, which is the first
+ * member of an operation, a stream and a watch. Both functions may be NULL. */
+struct call_owner {
+    call_answer_handler *answer;
+    call_end_handler *end;
+};
 
 struct leader_search {
     struct endpoint *presumed; /* the leader, as far as this client knows; NULL = none yet */
@@ -125,7 +133,7 @@ enum operation_state {
 };
 
 struct operation {
-    enum call_owner owner;             /* CALL_OPERATION */
+    struct call_owner owner;
     struct operation *previous, *next; /* links in the list of the states UNNUMBERED, WAITING and FREE */
     struct lockstep_client *client;
     enum rpc rpc;
@@ -224,7 +232,7 @@ struct stream_message {
 };
 
 struct lockstep_stream {
-    enum call_owner owner; /* CALL_STREAM */
+    struct call_owner owner;
     struct lockstep_client *client;
     struct lockstep_stream *previous, *next;
     struct lockstep_stream_options options;
@@ -236,6 +244,7 @@ struct lockstep_stream {
     uint32_t pause_ms;
     bool in_session;
     struct client_session session;
+    void (*refused)(struct lockstep_stream *stream, int error, const char *text); /* the cluster opens no session */
     uint32_t message_first, message_count; /* the unanswered messages, in the ring `messages` */
     uint32_t sent_count;                   /* how many of them were sent on the current call */
     uint32_t command_count;                /* how many commands they hold in total */
@@ -316,9 +325,9 @@ static inline uint64_t client_entity(const struct lockstep_client *client, uint6
     return entity == 0 && client->root != NULL ? LOCKSTEP_ENTITY_ROUTED : entity;
 }
 
-/* Open a client with the root's options and epoll set; and close such a client, or a root without shards. */
+/* Open a client with the root's options and epoll set. */
 int client_open_for_shard(struct lockstep_client *root, const char *endpoints, struct lockstep_client **ret);
-void client_close_one(struct lockstep_client *client);
+void client_free(struct lockstep_client *client); /* no operation, stream or watch is left */
 /* Add those of the endpoints that are new, as far as there is space. */
 void client_learn_endpoints(struct lockstep_client *client, const char *endpoints);
 /* lockstep_propose(). is_of_stream: a pending answer is the result, and the stream's limits hold instead of the client's */
@@ -335,13 +344,14 @@ struct lockstep_client *shards_other(struct lockstep_client *root, const struct 
 bool shards_have_cluster(const struct lockstep_client *root, uint64_t cluster_id);
 /* Whether the first request for the map has not ended yet. */
 bool shards_await_map(const struct lockstep_client *root);
+/* Take the map from an answer to `.shards`. */
+bool shards_take_map(struct lockstep_client *root, const struct lockstep_result *result, bool is_roots);
 /* Let shards_step() ask for the map, once. */
 void shards_want_map(struct lockstep_client *root);
 /* Note the bucket's owner. is_first: the request's first redirect, so that other buckets may have moved as well. */
 void shards_take_redirect(struct lockstep_client *root, const struct redirect *redirect, bool is_first);
 void shards_step(struct lockstep_client *root, uint64_t now_ns);
 uint64_t shards_deadline_ns(const struct lockstep_client *root);
-void shards_close(struct lockstep_client *root); /* closes the clients of the shards */
 
 /* Whether a new request leaves enough memory to send the accepted requests and to receive their answers. */
 bool client_has_memory(const struct lockstep_client *client);
@@ -384,14 +394,16 @@ void endpoint_step(struct endpoint *endpoint, uint64_t now_ns);
 uint64_t endpoint_deadline_ns(const struct endpoint *endpoint);
 void endpoint_close(struct endpoint *endpoint);
 
+/* Since when the presumed leader has owed something in silence; and from when on a search looks for another leader. */
+uint64_t endpoint_leader_silent_ns(const struct lockstep_client *client);
+uint64_t endpoint_leader_doubted_ns(const struct lockstep_client *client);
 /* This endpoint gets a request for the leader, or was named as leader. A running search goes on regardless, because
  * requests still wait for its result. */
-void search_presume(struct endpoint *leader);
+void endpoint_presume_leader(struct endpoint *leader);
+
 /* Ask other endpoints for the leader, if the presumed leader is silent. */
 void search_step(struct lockstep_client *client, uint64_t now_ns);
 uint64_t search_deadline_ns(const struct lockstep_client *client);
-/* This endpoint has answered the search's Locate call. */
-void search_answer(struct endpoint *endpoint, const uint8_t *bytes, size_t n);
 
 /* The result of a call that ended. */
 struct attempt {
@@ -428,8 +440,6 @@ void operation_place(struct lockstep_client *client, uint64_t now_ns);
 void operation_step(struct lockstep_client *client, uint64_t now_ns);
 /* C8: end the pauses of requests for the leader, and repeat those that wait at other endpoints, if that is safe. */
 void operation_leader_found(const struct endpoint *leader, uint64_t now_ns);
-void operation_answer(struct operation *operation, const uint8_t *bytes, size_t n);
-void operation_call_end(struct operation *operation, const struct grpc_client_result *result);
 /* Number the waiting proposals, as far as the session's window allows. */
 void operation_number(struct lockstep_client *client);
 /* The cluster refused to open a session. End the proposals that began before started_ns, unless
@@ -457,10 +467,6 @@ void stream_step(struct lockstep_stream *stream, uint64_t now_ns);
 uint64_t stream_deadline_ns(const struct lockstep_stream *stream);
 /* C8: go on at this leader, unless that would leave the outcome of a message unknown. */
 void stream_leader_found(struct lockstep_stream *stream, const struct endpoint *leader);
-void stream_answer(struct lockstep_stream *stream, const uint8_t *bytes, size_t n);
-void stream_call_end(struct lockstep_stream *stream, const struct grpc_client_result *result);
-/* The cluster refused to open a session for this stream. */
-void stream_refused(struct lockstep_stream *stream, int error, const char *text);
 
 struct routed_stream *routed_open(struct lockstep_stream *stream); /* NULL = out of memory */
 /* Take over a message that the stream's own call has answered. false = out of memory. */
@@ -478,8 +484,6 @@ void routed_close(struct routed_stream *routed); /* answers all messages; takes 
 
 void watches_step(struct lockstep_client *client, uint64_t now_ns);
 uint64_t watches_deadline_ns(const struct lockstep_client *client);
-void watch_answer(struct lockstep_watch *watch, const uint8_t *bytes, size_t n);
-void watch_call_end(struct lockstep_watch *watch, const struct grpc_client_result *result);
 
 /* --- messages: the _bytes functions return exact sizes --- */
 

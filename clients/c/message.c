@@ -9,6 +9,28 @@
 #include "proto/messages.h"
 #include "lockstep/wire.h"
 
+int attempt_error(enum grpc_status status)
+{
+    switch (status) {
+    case GRPC_OK: return 0;
+    case GRPC_UNAVAILABLE: return LOCKSTEP_EUNAVAILABLE;
+    case GRPC_FAILED_PRECONDITION: return LOCKSTEP_ENOTLEADER;
+    case GRPC_RESOURCE_EXHAUSTED: return LOCKSTEP_EFULL;
+    case GRPC_DEADLINE_EXCEEDED: return LOCKSTEP_ETIMEDOUT;
+    case GRPC_ABORTED:
+    case GRPC_CANCELLED: return LOCKSTEP_EUNKNOWN;
+    case GRPC_UNAUTHENTICATED: return LOCKSTEP_EHANDSHAKE; /* we sent plain text */
+    case GRPC_PERMISSION_DENIED: return LOCKSTEP_EDENIED;
+    case GRPC_UNIMPLEMENTED:
+    case GRPC_INVALID_ARGUMENT: return LOCKSTEP_EINVAL;
+    case GRPC_OUT_OF_RANGE: return LOCKSTEP_EWINDOW;
+    case GRPC_NOT_FOUND: return LOCKSTEP_ENOTFOUND;
+    case GRPC_ALREADY_EXISTS: return LOCKSTEP_EEXIST;
+    case GRPC_DATA_LOSS: return LOCKSTEP_ECORRUPT;
+    default: return LOCKSTEP_EPROTO;
+    }
+}
+
 static struct propose_request request_of(const struct lockstep_proposal *proposal)
 {
     return (struct propose_request){

@@ -20,6 +20,9 @@
 #include "clients/c/internal.h"
 #include "proto/messages.h"
 
+static call_answer_handler operation_answer;
+static call_end_handler operation_call_end;
+
 /* After so many lost connections a query is not sent again (C2): it may crash every node that runs it. */
 enum { QUERY_LOSSES_MAX = 2, DETOURS_MAX = 3, MOVE_PAUSE_MS_MAX = 32 };
 
@@ -148,7 +151,7 @@ static int operation_admit(struct lockstep_client *client, enum rpc rpc, size_t 
     if (deadline_ms == 0) deadline_ms = client->options.deadline_ms;
     uint64_t now_ns = client_now_ns();
     memset(operation, 0, offsetof(struct operation, small));
-    operation->owner = CALL_OPERATION;
+    operation->owner = (struct call_owner){operation_answer, operation_call_end};
     operation->client = client;
     operation->rpc = rpc;
     operation->internal = internal;
@@ -506,7 +509,7 @@ static int attempt(struct operation *operation, struct endpoint *endpoint, uint6
     operation->at = endpoint;
     operation->state = OPERATION_SENT;
     operation->attempts++;
-    if (operation->is_for_leader) search_presume(endpoint);
+    if (operation->is_for_leader) endpoint_presume_leader(endpoint);
     if (!operation->may_be_applied) operation->sent_ns = now_ns;
     if (operation->awaits)
         endpoint->awaiting++;
@@ -689,28 +692,6 @@ static uint64_t trailer_number(struct grpc_text text, uint64_t enough)
     return value;
 }
 
-int attempt_error(enum grpc_status status)
-{
-    switch (status) {
-    case GRPC_OK: return 0;
-    case GRPC_UNAVAILABLE: return LOCKSTEP_EUNAVAILABLE;
-    case GRPC_FAILED_PRECONDITION: return LOCKSTEP_ENOTLEADER;
-    case GRPC_RESOURCE_EXHAUSTED: return LOCKSTEP_EFULL;
-    case GRPC_DEADLINE_EXCEEDED: return LOCKSTEP_ETIMEDOUT;
-    case GRPC_ABORTED:
-    case GRPC_CANCELLED: return LOCKSTEP_EUNKNOWN;
-    case GRPC_UNAUTHENTICATED: return LOCKSTEP_EHANDSHAKE; /* we sent plain text */
-    case GRPC_PERMISSION_DENIED: return LOCKSTEP_EDENIED;
-    case GRPC_UNIMPLEMENTED:
-    case GRPC_INVALID_ARGUMENT: return LOCKSTEP_EINVAL;
-    case GRPC_OUT_OF_RANGE: return LOCKSTEP_EWINDOW;
-    case GRPC_NOT_FOUND: return LOCKSTEP_ENOTFOUND;
-    case GRPC_ALREADY_EXISTS: return LOCKSTEP_EEXIST;
-    case GRPC_DATA_LOSS: return LOCKSTEP_ECORRUPT;
-    default: return LOCKSTEP_EPROTO;
-    }
-}
-
 void attempt_read(const struct grpc_client_result *result, struct attempt *ret)
 {
     *ret = (struct attempt){0};
@@ -875,8 +856,10 @@ static void attempt_failed(struct operation *operation, const struct attempt *fa
     try_again(operation, failed, from_server);
 }
 
-void operation_answer(struct operation *operation, const uint8_t *bytes, size_t n)
+static void operation_answer(void *owner, struct endpoint *from, const uint8_t *bytes, size_t n)
 {
+    struct operation *operation = owner;
+    (void)from;
     operation->broken = operation->answered; /* a second answer is an error */
     if (operation->answered) return;
     operation->answered = true;
@@ -966,8 +949,10 @@ static bool operation_leave_shard(struct operation *operation, const struct lock
     return true;
 }
 
-void operation_call_end(struct operation *operation, const struct grpc_client_result *call_result)
+static void operation_call_end(void *owner, struct endpoint *from, const struct grpc_client_result *call_result)
 {
+    struct operation *operation = owner;
+    (void)from;
     lk_assert(operation->state == OPERATION_SENT);
     operation->call = NULL; /* the codec frees the call when this function returns */
     struct attempt attempt;

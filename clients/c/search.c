@@ -12,33 +12,19 @@
 #include "proto/lockstep.pb-c.h"
 #include "proto/unpack.h"
 
-static enum call_owner locate_owner = CALL_LOCATE;
+static call_answer_handler search_answer;
 
-/* Since when the presumed leader has owed an answer or a greeting without sending anything; UINT64_MAX = it owes nothing. */
-static uint64_t silent_since_ns(const struct lockstep_client *client)
+static void search_call_end(void *owner, struct endpoint *endpoint, const struct grpc_client_result *result)
 {
-    const struct endpoint *leader = client->search.presumed;
-    if (leader == NULL || leader->state == ENDPOINT_IDLE) return UINT64_MAX;
-    if (leader->state != ENDPOINT_READY) return leader->dialled_ns;
-    return leader->owed > 0 ? leader->heard_ns : UINT64_MAX;
+    (void)owner, (void)result;
+    endpoint->locate = LOCATE_NONE;
 }
 
-static uint64_t search_begin_ns(const struct lockstep_client *client)
-{
-    uint64_t since_ns = silent_since_ns(client);
-    return since_ns == UINT64_MAX ? UINT64_MAX : since_ns + CLIENT_SEARCH_MS * CLIENT_MS_NS;
-}
-
-void search_presume(struct endpoint *leader)
-{
-    struct lockstep_client *client = leader->client;
-    if (client->search.presumed != leader && client_now_ns() < search_begin_ns(client))
-        client->search.presumed = leader;
-}
+static struct call_owner locate_owner = {search_answer, search_call_end};
 
 uint64_t search_deadline_ns(const struct lockstep_client *client)
 {
-    return MAX(search_begin_ns(client), client->search.next_ns);
+    return MAX(endpoint_leader_doubted_ns(client), client->search.next_ns);
 }
 
 /* Returns false if this endpoint cannot be asked now. */
@@ -69,7 +55,7 @@ void search_step(struct lockstep_client *client, uint64_t now_ns)
     struct leader_search *search = &client->search;
     if (now_ns >= search_deadline_ns(client)) {
         search->may_follow = true;
-        search->next_ns = now_ns + (now_ns - silent_since_ns(client)) / 8;
+        search->next_ns = now_ns + (now_ns - endpoint_leader_silent_ns(client)) / 8;
         for (uint32_t i = 0; i < client->endpoint_count; i++)
             if (search_want(&client->endpoints[search->turn++ % client->endpoint_count], now_ns)) break;
     }
@@ -87,8 +73,9 @@ static void search_found(struct endpoint *leader, uint64_t now_ns)
     for (struct lockstep_stream *s = client->streams; s != NULL; s = s->next) stream_leader_found(s, leader);
 }
 
-void search_answer(struct endpoint *endpoint, const uint8_t *bytes, size_t n)
+static void search_answer(void *owner, struct endpoint *endpoint, const uint8_t *bytes, size_t n)
 {
+    (void)owner;
     struct lockstep_client *client = endpoint->client;
     uint64_t now_ns = client_now_ns();
     arena_reset(&client->unpacked);
@@ -96,7 +83,7 @@ void search_answer(struct endpoint *endpoint, const uint8_t *bytes, size_t n)
         (const void *)unpack(&client->unpacked, &lockstep__v1__locate_response__descriptor, bytes, n);
     if (status == NULL) return;
     endpoint->member_id = status->member_id;
-    if (now_ns < search_begin_ns(client)) return; /* the presumed leader has answered meanwhile */
+    if (now_ns < endpoint_leader_doubted_ns(client)) return; /* the presumed leader has answered meanwhile */
     if (endpoint->member_id == client->search.presumed->member_id) return; /* another address of that leader */
     char why[CLIENT_WHY_BYTES_MAX];
     struct endpoint *named;

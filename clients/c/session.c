@@ -16,7 +16,7 @@
 #include "clients/c/internal.h"
 #include "proto/messages.h"
 
-static enum call_owner nobody = CALL_NOBODY;
+static struct call_owner nobody;
 
 void session_init(struct client_session *session, struct lockstep_client *client, struct lockstep_stream *stream)
 {
@@ -51,7 +51,7 @@ static void opened(void *context, const struct lockstep_result *result)
         if (session->stream == NULL)
             operation_fail_unnumbered(client, asked_ns, session->error, text);
         else
-            stream_refused(session->stream, session->error, text);
+            session->stream->refused(session->stream, session->error, text);
         return;
     }
     session->state = SESSION_OPEN;

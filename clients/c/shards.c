@@ -67,7 +67,7 @@ struct lockstep_client *shards_other(struct lockstep_client *root, const struct 
 /* --- the map --- */
 
 /* Returns false if the reply is no map of this application. */
-static bool shards_take_map(struct lockstep_client *root, const struct lockstep_result *result, bool is_roots)
+bool shards_take_map(struct lockstep_client *root, const struct lockstep_result *result, bool is_roots)
 {
     struct shard_routes *routes = shards_routes(root);
     struct shard_map *news = routes != NULL ? calloc(1, sizeof *news) : NULL;
@@ -137,35 +137,7 @@ void shards_step(struct lockstep_client *root, uint64_t now_ns)
     routes->ask_ns = now_ns + MAP_PAUSE_MS * CLIENT_MS_NS;
 }
 
-void shards_close(struct lockstep_client *root)
-{
-    for (struct lockstep_client *client = root->next_shard; client != NULL; client = client->next_shard)
-        client->closing = true;
-    while (root->next_shard != NULL) {
-        struct lockstep_client *client = root->next_shard;
-        root->next_shard = client->next_shard;
-        root->routes->clients[client->shard] = NULL;
-        client_close_one(client);
-    }
-}
-
 /* --- the functions of client.h --- */
-
-int lockstep_client_shards_wait(struct lockstep_client *client, struct lockstep_result *ret)
-{
-    struct lockstep_client *root = client_root(client), *asked = root;
-    const struct lockstep_query query = {.query = ".shards", .query_bytes = 7, .consistency = LOCKSTEP_FOLLOWER};
-    for (unsigned tries = 0; asked != NULL && tries < 3; tries++) {
-        if (lockstep_query_wait(asked, &query, ret) == 0) {
-            /* A cluster that is no shard needs no map. */
-            if (ret->reply_bytes > 7 && memcmp(ret->reply, "self 0 ", 7) != 0)
-                (void)shards_take_map(root, ret, asked == root);
-            return 0;
-        }
-        asked = root->routes != NULL && ret->error != LOCKSTEP_EDENIED ? shards_other(root, asked) : NULL;
-    }
-    return ret->error;
-}
 
 struct lockstep_client *lockstep_client_shard(struct lockstep_client *client, uint32_t nth, uint32_t *ret_number)
 {

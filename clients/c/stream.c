@@ -23,6 +23,10 @@
 #include "base/assert.h"
 #include "clients/c/internal.h"
 
+static call_answer_handler stream_answer;
+static call_end_handler stream_call_end;
+static void stream_refused(struct lockstep_stream *stream, int error, const char *text);
+
 int lockstep_stream_open(struct lockstep_client *client, const struct lockstep_stream_options *options,
                          struct lockstep_stream **ret)
 {
@@ -43,7 +47,8 @@ int lockstep_stream_open(struct lockstep_client *client, const struct lockstep_s
     stream->messages = calloc(o->messages_max, sizeof stream->messages[0]);
     stream->results = calloc(o->commands_max, sizeof stream->results[0]);
     if (stream->messages == NULL || stream->results == NULL) goto fail;
-    stream->owner = CALL_STREAM;
+    stream->owner = (struct call_owner){stream_answer, stream_call_end};
+    stream->refused = stream_refused;
     stream->client = client;
     session_init(&stream->session, client, stream);
     stream->quiet_ms = client->quiet_ms;
@@ -183,7 +188,7 @@ static void open_call(struct lockstep_stream *stream, struct endpoint *endpoint,
     stream->pause_ms = 0;
     stream->call = call;
     stream->at = endpoint;
-    search_presume(endpoint);
+    endpoint_presume_leader(endpoint);
 }
 
 /* Send the messages that the current call does not have yet, in order, as many as the call accepts. */
@@ -401,8 +406,10 @@ static void session_gone(struct lockstep_stream *stream, const struct stream_mes
         if (stream->results[i].error == LOCKSTEP_ENOTFOUND) stream->results[i].fate = LOCKSTEP_NOT_APPENDED;
 }
 
-void stream_answer(struct lockstep_stream *stream, const uint8_t *bytes, size_t n)
+static void stream_answer(void *owner, struct endpoint *from, const uint8_t *bytes, size_t n)
 {
+    struct lockstep_stream *stream = owner;
+    (void)from;
     lk_assert(stream->state == STREAM_OPEN);
     struct stream_message message = {0};
     if (stream->sent_count > 0) message = *message_at(stream, 0);
@@ -441,7 +448,7 @@ void stream_answer(struct lockstep_stream *stream, const uint8_t *bytes, size_t 
     end_message(stream);
 }
 
-void stream_refused(struct lockstep_stream *stream, int error, const char *text)
+static void stream_refused(struct lockstep_stream *stream, int error, const char *text)
 {
     if (stream->state != STREAM_OPEN) return; /* without a call, the search for the leader reports the problem */
     if (error == LOCKSTEP_EDENIED) {
@@ -452,8 +459,10 @@ void stream_refused(struct lockstep_stream *stream, int error, const char *text)
     }
 }
 
-void stream_call_end(struct lockstep_stream *stream, const struct grpc_client_result *result)
+static void stream_call_end(void *owner, struct endpoint *from, const struct grpc_client_result *result)
 {
+    struct lockstep_stream *stream = owner;
+    (void)from;
     struct attempt attempt;
     attempt_read(result, &attempt);
     if (attempt.error == 0) { /* the server ended the stream although we had not */

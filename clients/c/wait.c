@@ -125,3 +125,19 @@ int lockstep_health_wait(struct lockstep_client *client, const char *service, ui
     struct waiter waiter = {.client = client, .result = ret};
     return wait_for(&waiter, lockstep_health(client, service, deadline_ms, wait_result_came, &waiter));
 }
+
+int lockstep_client_shards_wait(struct lockstep_client *client, struct lockstep_result *ret)
+{
+    struct lockstep_client *root = client_root(client), *asked = root;
+    const struct lockstep_query query = {.query = ".shards", .query_bytes = 7, .consistency = LOCKSTEP_FOLLOWER};
+    for (unsigned tries = 0; asked != NULL && tries < 3; tries++) {
+        if (lockstep_query_wait(asked, &query, ret) == 0) {
+            /* A cluster that is no shard needs no map. */
+            if (ret->reply_bytes > 7 && memcmp(ret->reply, "self 0 ", 7) != 0)
+                (void)shards_take_map(root, ret, asked == root);
+            return 0;
+        }
+        asked = root->routes != NULL && ret->error != LOCKSTEP_EDENIED ? shards_other(root, asked) : NULL;
+    }
+    return ret->error;
+}

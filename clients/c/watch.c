@@ -14,6 +14,9 @@
 #include "proto/lockstep.pb-c.h"
 #include "proto/unpack.h"
 
+static call_answer_handler watch_answer;
+static call_end_handler watch_call_end;
+
 enum {
     WATCH_PREFIX_BYTES_MAX = 1024,
     /* A member is given up after so many times client->quiet_ms without a response. Each of these periods begins in a
@@ -22,7 +25,7 @@ enum {
 };
 
 struct lockstep_watch {
-    enum call_owner owner; /* CALL_WATCH */
+    struct call_owner owner;
     struct lockstep_client *client;
     struct lockstep_watch *next;
     struct lockstep_watch_options options; /* `start` moves with every response */
@@ -59,7 +62,7 @@ int lockstep_watch_open(struct lockstep_client *client, const struct lockstep_wa
     if (o.start_count > SHARDS_MAX) return LOCKSTEP_EINVAL;
     struct lockstep_watch *watch = malloc(sizeof *watch + o.start_count * sizeof *o.starts);
     if (watch == NULL) return LOCKSTEP_ENOMEM;
-    *watch = (struct lockstep_watch){.owner = CALL_WATCH,
+    *watch = (struct lockstep_watch){.owner = {watch_answer, watch_call_end},
                                      .client = client,
                                      .next = client->watches,
                                      .options = o,
@@ -144,8 +147,10 @@ static bool watch_is_gone(struct lockstep_watch *watch, const struct attempt *at
            client_now_ns() - watch->gone_ns >= WATCH_QUIET_PERIODS * CLIENT_MS_NS * client->quiet_ms;
 }
 
-void watch_call_end(struct lockstep_watch *watch, const struct grpc_client_result *result)
+static void watch_call_end(void *owner, struct endpoint *from, const struct grpc_client_result *result)
 {
+    struct lockstep_watch *watch = owner;
+    (void)from;
     struct attempt attempt;
     attempt_read(result, &attempt);
     watch->call = NULL;
@@ -316,8 +321,10 @@ static void watch_deliver(const struct lockstep_watch_options *o, const Lockstep
                                                   .command = o->commands ? &command : NULL});
 }
 
-void watch_answer(struct lockstep_watch *watch, const uint8_t *bytes, size_t n)
+static void watch_answer(void *owner, struct endpoint *from, const uint8_t *bytes, size_t n)
 {
+    struct lockstep_watch *watch = owner;
+    (void)from;
     struct lockstep_watch_options *o = &watch->options;
     arena_reset(&watch->client->unpacked);
     const Lockstep__V1__WatchResponse *response =

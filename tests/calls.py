@@ -1,0 +1,95 @@
+#!/usr/bin/env python3
+# SPDX-License-Identifier: Apache-2.0
+"""calls.py BUILD: checks the calls between the files of the product, by the symbols of their objects.
+
+No cycle of calls has more than CYCLE_FILES_MAX files, and no file of server/node/ calls a layer above its own. Prints every cycle,
+the largest first. First it shows itself that both rules still bite.
+"""
+import json
+import os
+import subprocess
+import sys
+
+sys.dont_write_bytecode = True
+from include_table import NODE_LAYERS
+
+CYCLE_FILES_MAX = 7
+WITHOUT_LAYERS = "server/api/"  # its files may form a larger cycle
+NODE = "server/node/"
+
+
+def read_objects(build):
+    """{object: its source file} for the C files of the product's libraries."""
+    root = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+    with open(os.path.join(build, "compile_commands.json")) as commands:
+        found = {os.path.join(build, c["output"]): os.path.relpath(os.path.join(c["directory"], c["file"]), root) for c in json.load(commands)}
+    return {path: file for path, file in found.items()
+            if ".a.p/" in path and os.path.exists(path) and not os.path.relpath(path, build).startswith("tests/")}
+
+
+def read_calls(objects):
+    """{file: {file that it calls: [symbols]}}"""
+    homes, uses = {}, {file: set() for file in objects.values()}
+    for line in subprocess.run(["nm", "-A", "-P", "-g", *objects], stdout=subprocess.PIPE, text=True, check=True).stdout.splitlines():
+        path, symbol = line.rsplit(": ", 1)
+        name, kind = symbol.split()[:2]
+        if kind == "U":
+            uses[objects[path]].add(name)
+        else:
+            homes[name] = objects[path]
+    return {file: {home: sorted(n for n in names if homes.get(n) == home) for home in {homes[n] for n in names if n in homes}}
+            for file, names in uses.items()}
+
+
+def height(file):
+    """Of a file of server/node/. The files outside the layers' folders are above all layers."""
+    folder, slash, _ = file.removeprefix(NODE).partition("/")
+    return NODE_LAYERS.index(folder) if slash else len(NODE_LAYERS)
+
+
+def cycles(calls):
+    """The sets of files that all reach each other, the largest first."""
+    reach = {file: set(called) for file, called in calls.items()}
+    for via in calls:
+        for file in calls:
+            if via in reach[file]:
+                reach[file] |= reach[via]
+    found = {tuple(sorted(other for other in reach[file] if file in reach[other])) for file in calls}
+    return sorted(filter(None, found), key=lambda cycle: (-len(cycle), cycle))
+
+
+def violations(calls):
+    for file in sorted(calls):
+        for called, names in sorted(calls[file].items()):
+            if file.startswith(NODE) and called.startswith(NODE) and height(called) > height(file):
+                yield f"{file} calls upwards, {', '.join(names)} of {called}; move the function down, or raise an event"
+    for cycle in cycles(calls):
+        if len(cycle) > CYCLE_FILES_MAX and not all(file.startswith(WITHOUT_LAYERS) for file in cycle):
+            yield f"{len(cycle)} files form one cycle of calls, more than {CYCLE_FILES_MAX}; move what they share to a file below them"
+
+
+def self_test():
+    def ring(count):
+        return {f"server/node/apply/{i}.c": {f"server/node/apply/{(i + 1) % count}.c": ["f"]} for i in range(count)}
+
+    assert not list(violations({**ring(CYCLE_FILES_MAX), "server/node/node.c": {"server/node/apply/0.c": ["f"]}}))
+    assert "one cycle" in next(violations(ring(CYCLE_FILES_MAX + 1)))
+    assert "upwards" in next(violations({"server/node/apply/a.c": {"server/node/requests/b.c": ["f"]}, "server/node/requests/b.c": {}}))
+    assert "upwards" in next(violations({"server/node/health/a.c": {"server/node/node.c": ["f"]}, "server/node/node.c": {}}))
+
+
+def main():
+    self_test()
+    calls = read_calls(read_objects(os.path.abspath(sys.argv[1])))
+    assert all(calls[file] for file in ("server/node/node.c", "raft/raft.c", "clients/c/client.c", "statemachine/entities/entities.c")), "nm shows no calls"
+    for cycle in cycles(calls):
+        print(f"cycle of {len(cycle)}: {' '.join(cycle)}")
+    found = list(violations(calls))
+    for violation in found:
+        print(violation)
+    pairs = sum(file in calls[called] for file in calls for called in calls[file]) // 2
+    print(f"calls: {len(calls)} files, {pairs} pairs call each other, {len(found)} violations")
+    return 1 if found else 0
+
+
+sys.exit(main())
