@@ -26,6 +26,7 @@ ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
 # The layers of server/node/, the lowest first. A layer includes only the layers before it.
 NODE_LAYERS = ["common", "replication", "apply", "requests", "membership", "health"]
+ENTITY_LAYERS = ["records", "store", "actors", "shards"]
 NODE_PUBLIC = ["server/node/node.h", "server/node/node_env.h"]
 BELOW_NODE = ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/", "server/watch/"]
 
@@ -41,6 +42,10 @@ FOLDERS = {
     "transport": ["base/", "proto/", "raft/message.h", "storage/log/ring.h", "storage/log/log.h"],
     "statemachine/machines": ["lockstep/"],
     "statemachine/entities": ["base/", "lockstep/", "statemachine/runtime.h", "statemachine/tree.h"],
+    **{f"statemachine/entities/{layer}": ["base/", "lockstep/", "statemachine/tree.h", "statemachine/entities/entities.h"] +
+       [f"statemachine/entities/{lower}/" for lower in ENTITY_LAYERS[:height]] for height, layer in enumerate(ENTITY_LAYERS)},
+    "statemachine/runner": ["base/", "lockstep/", "proto/descriptors.h", "proto/log/entry.h", "storage/configuration.h",
+                            "storage/directory/version_file.h", "statemachine/runtime.h", "statemachine/entities/records/record.h"],
     "statemachine/managed": ["base/", "lockstep/", "statemachine/runtime.h", "statemachine/tree.h", "statemachine/entities/records/json.h"],
     "sdk/sandbox": ["lockstep/"],
     "statemachine": ["base/", "lockstep/", "proto/descriptors.h", "proto/log/entry.h", "storage/configuration.h", "storage/directory/version_file.h"],

@@ -7,7 +7,7 @@
 
 #include "base/text.h"
 #include "lockstep/errors.h"
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/internal.h"
 
 enum { LOOK_AHEAD = 16 };
 
@@ -33,16 +33,17 @@ static int32_t entities_refuse_to_client(struct entities *e, struct word name)
 static int32_t request_run(struct entities *e, struct scan *scan, struct envelope *envelope)
 {
     envelope->kind = !scan_is_at_end(scan) && *scan->at == '.' ? ENVELOPE_CONTROL : LOCKSTEP_MESSAGE;
-    int32_t code = message_read(e, scan, envelope);
+    struct record_capacity record;
+    int32_t code = message_read(e, scan, envelope, &record);
     if (code == 0 && envelope->kind == ENVELOPE_CONTROL && !e->is_for_operator)
         code = entities_refuse_to_client(e, word_of(envelope->layout->name));
-    if (code == 0) code = turn_take(e, envelope);
+    if (code == 0) code = turn_take(e, envelope, &record);
     if (code != 0) return code;
-    if (e->request.pending.number != 0) {
+    if (replies_are_deferred(e)) {
         dispatcher_drain(e, true);
         return replies_conclude(e);
     }
-    e->reply_end = turn_format_reply(e, e->reply_end, e->turn.answer, &e->answer);
+    e->reply_end = turn_format_reply(e, e->reply_end);
     return 0;
 }
 
@@ -55,10 +56,9 @@ static int32_t entities_ask(struct entities *e, struct scan *scan)
     if (code == 0) code = address_check_served(e, &envelope.to);
     if (code == 0 && has_key) code = kept_check_key(e, &envelope.to);
     if (code != 0) return code;
-    e->request.envelope = &envelope;
+    envelope.is_request = true;
     code = request_run(e, scan, &envelope);
     if (has_key) kept_add_key(e, &envelope.to, code);
-    e->request = (struct request){0};
     return code;
 }
 
@@ -146,7 +146,7 @@ static int32_t verb_admit(struct entities *e, const struct verb *verb, struct sc
                           ? usage_is_above_quota(e)
                           : verb->growing == VERB_DEFERRED_ABOVE_TWICE && usage_is_above_twice(e);
     e->defers_answer = false;
-    if (is_limited && usage_would_grow(e, verb_dry_run, &(struct verb_call){verb, *scan})) {
+    if (is_limited && run_queue_would_grow(e, verb_dry_run, &(struct verb_call){verb, *scan})) {
         if (verb->growing == VERB_REFUSED_ABOVE_QUOTA) return usage_refuse(e);
         e->defers_answer = true;
     }
@@ -195,6 +195,9 @@ static void entities_serve(struct entities *e, const struct verb *verbs, const u
     if (code != 0 && !e->has_refusal_text) e->reply_end = format_word(e->reply, e->why);
     dispatcher_drain(e, true);
     struct word reply = word_between(e->reply, e->reply_end);
+    lk_assert(reply.bytes <= sizeof e->reply);
+    lk_assert(code >= 0);
+    lk_assert(!replies_are_deferred(e));
     if (e->long_reply.memory != NULL)
         reply = (struct word){(const char *)buffer_bytes(&e->long_reply), buffer_count(&e->long_reply)};
     if (!entities_have_failed(e))
@@ -229,6 +232,12 @@ static void entities_set_sender(struct entities *e, uint64_t entity)
     e->is_routed = entity == LOCKSTEP_ENTITY_ROUTED || e->named_epoch <= UINT32_MAX;
 }
 
+static void entities_tick(struct entities *e, bool follows_skip)
+{
+    if (e->shards != NULL && e->shards->busy_count > 0) moves_step(e);
+    tick_run(e, follows_skip);
+}
+
 static int entities_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
 {
     static const char no_memory[] = "out of memory";
@@ -247,11 +256,11 @@ static int entities_apply(void *machine, struct lockstep_batch *batch, struct lo
         e->client = command->client;
         e->cluster_id = command->cluster_id;
         entities_set_sender(e, command->entity);
-        dispatcher_begin(e);
+        run_queue_begin(e);
         if (command->kind == LOCKSTEP_FROM_CLIENT)
             entities_serve(e, command_verbs, command->payload, command->payload_bytes, replies);
         else
-            tick_run(e, command->kind == LOCKSTEP_TICK_AFTER_SKIP);
+            entities_tick(e, command->kind == LOCKSTEP_TICK_AFTER_SKIP);
         if (entities_have_failed(e))
             replies->answer(replies, LOCKSTEP_FATAL, LOCKSTEP_ENOMEM, no_memory, strlen(no_memory));
     }
@@ -289,13 +298,20 @@ static uint64_t entities_due_ns(void *machine)
 static void entities_close(void *machine)
 {
     struct entities *e = machine;
-    buffer_close(&e->dispatcher.envelopes);
-    buffer_close(&e->dispatcher.records);
+    if (e->run_queue != NULL) {
+        buffer_close(&e->run_queue->envelopes);
+        buffer_close(&e->run_queue->records);
+    }
     indexes_close(e);
     rows_close(e->rows);
     rows_close(e->system_rows);
     rows_close(e->kept_rows);
+    free(e->turn);
+    free(e->replies);
+    free(e->run_queue);
+    free(e->cause);
     free(e->shards);
+    free(e->outbox);
     free(e);
 }
 
@@ -303,10 +319,12 @@ static int entities_open(const struct lockstep_host *host, void **ret_machine)
 {
     struct entities *e = malloc(sizeof *e);
     if (e == NULL) return LOCKSTEP_ENOMEM;
-    memset(e, 0, offsetof(struct entities, message));
+    memset(e, 0, offsetof(struct entities, reply));
     e->host = host;
-    buffer_open(&e->dispatcher.envelopes, INT32_MAX); /* Y5 sets the limits */
-    buffer_open(&e->dispatcher.records, INT32_MAX);
+    e->turn = turn_open(e);
+    e->replies = replies_open();
+    e->run_queue = calloc(1, sizeof *e->run_queue);
+    e->cause = calloc(1, sizeof *e->cause);
     for (size_t at = 0; at < sizeof e->order_secret; at += sizeof(uint64_t))
         memcpy(e->order_secret + at, &(uint64_t){XXH3_64bits_withSeed(host->secret, LOCKSTEP_SECRET_BYTES, ~at)},
                sizeof(uint64_t));
@@ -314,10 +332,13 @@ static int entities_open(const struct lockstep_host *host, void **ret_machine)
     e->system_rows = rows_open(host->secret, system_row_bucket);
     e->kept_rows = rows_open(host->secret, system_row_bucket);
     e->metadata.limits = (struct limits){.turns = TURNS_MAX, .messages = CAUSE_MESSAGES_DEFAULT};
-    if (e->rows == NULL || e->system_rows == NULL || e->kept_rows == NULL || !types_prepare(e, host->definition)) {
+    if (e->turn == NULL || e->replies == NULL || e->run_queue == NULL || e->cause == NULL || e->rows == NULL ||
+        e->system_rows == NULL || e->kept_rows == NULL || !types_prepare(e, host->definition)) {
         entities_close(e);
         return LOCKSTEP_ENOMEM;
     }
+    buffer_open(&e->run_queue->envelopes, INT32_MAX); /* Y5 sets the limits */
+    buffer_open(&e->run_queue->records, INT32_MAX);
     *ret_machine = e;
     return 0;
 }
@@ -348,7 +369,7 @@ static void entities_example(const void *entities, char *ret, size_t capacity)
 static void entities_shuffle(void *machine, uint64_t seed, bool delays)
 {
     struct entities *e = machine;
-    e->dispatcher.mix_seed = seed;
+    e->run_queue->mix_seed = seed;
     if (e->shards != NULL) e->shards->delays_all |= delays;
 }
 

@@ -7,12 +7,10 @@
  * within the client's own list. A place in an index is an entry without its phase, because an upgrade can renumber phases.
  * Rules, worded in README.md: Y18 listed-once; Y38 order-of-an-index. */
 #include <stdio.h>
-#include <assert.h>
 #include <xxhash.h>
 
-#include "base/assert.h"
 #include "base/text.h"
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/internal.h"
 #include "statemachine/entities/store/index_entry.h"
 #include "statemachine/tree.h"
 

@@ -3,13 +3,12 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/internal.h"
 
 void queries_format_entity(struct entities *e, const struct row *row)
 {
     struct address address;
     address_of_row(e, row, &address);
-    entity_load(e, row->type, row);
     e->reply_end = entity_format(e, format_word(format_address(e->reply_end, &address), " "), row);
 }
 
@@ -17,10 +16,11 @@ void queries_format_entity(struct entities *e, const struct row *row)
 static int32_t queries_run_rule(struct entities *e, const struct address *address, struct scan *scan)
 {
     struct envelope envelope = {.kind = LOCKSTEP_QUERY, .to = *address};
-    dispatcher_begin(e);
-    int32_t code = message_read(e, scan, &envelope);
-    if (code == 0) code = turn_take(e, &envelope);
-    if (code == 0) e->reply_end = turn_format_reply(e, e->reply_end, e->turn.answer, &e->answer);
+    struct record_capacity record;
+    run_queue_begin(e);
+    int32_t code = message_read(e, scan, &envelope, &record);
+    if (code == 0) code = turn_take(e, &envelope, &record);
+    if (code == 0) e->reply_end = turn_format_reply(e, e->reply_end);
     return code;
 }
 

@@ -2,7 +2,7 @@
 /* report.c - fills struct application, when the node asks. Nothing here is state. Rule: O8 figures-on-request. */
 #include <stdlib.h>
 
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/internal.h"
 
 /* The oldest queues, which have the oldest jobs. At least half of them have jobs. */
 enum { QUEUES_SEEN_MAX = 2 * QUEUES_CONFIGURED_MAX };

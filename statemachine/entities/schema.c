@@ -12,8 +12,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 
-#include "base/assert.h"
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/internal.h"
 
 #define REFERENCE(section, name) "{'$ref':'#/components/" section "/" name "'}"
 #define SCHEMA(name)             REFERENCE("schemas", name)

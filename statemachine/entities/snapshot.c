@@ -7,14 +7,11 @@
  *
  * Every upgrade passes through a restore (U3), so records are converted here, and a running machine knows a single version.
  * Rules, worded in README.md: Y23 equal-snapshots; Y24 by-field-names. */
-#include <assert.h>
 #include <stdlib.h>
-#include <xxhash.h>
 
-#include "base/assert.h"
 #include "lockstep/errors.h"
 #include "statemachine/entities/records/conversion.h"
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/internal.h"
 
 enum { STATE_MAGIC = 0x4e45534c /* "LSEN" */ };
 #define STATE_CORRUPT "the state is corrupt"
@@ -26,14 +23,6 @@ struct state_head {
     struct metadata metadata;
 };
 
-/* The facts about a type that a later version needs. */
-struct stored_type {
-    char type[LOCKSTEP_WORD_BYTES];
-    char phases[LOCKSTEP_PHASES_MAX][LOCKSTEP_WORD_BYTES];
-    uint64_t timed_phases; /* a bit for each phase whose timer starts by itself */
-    uint64_t nested_count;
-    struct lockstep_layout record; /* from layout_detach() */
-};
 static_assert(sizeof(struct state_head) == 424 && sizeof(struct stored_type) == 3672, "no padding is written");
 
 /* --- writing --- */
@@ -53,45 +42,11 @@ int entities_snapshot_begin(void *machine, void **ret_snapshot)
     return 0;
 }
 
-static int stored_type_write(const struct type *type, struct lockstep_writer *writer)
-{
-    struct stored_type stored = {.record = *type->behaviour->record};
-    struct lockstep_layout nested[LOCKSTEP_NESTED_MAX];
-    stored.nested_count = (uint64_t)(layout_detach(&stored.record, nested) - nested);
-    strcpy(stored.type, type->behaviour->type);
-    for (uint32_t i = 0; i < type->phase_count; i++) {
-        strcpy(stored.phases[i], type->behaviour->phases[i]);
-        stored.timed_phases |= (uint64_t)(type->timers[i] != NULL && type->timers[i]->after_ns != 0) << i;
-    }
-    int rc = writer->write(writer, &stored, sizeof stored);
-    return rc == 0 && stored.nested_count > 0 ? writer->write(writer, nested, stored.nested_count * sizeof nested[0])
-                                              : rc;
-}
-
-struct hashing {
-    struct lockstep_writer writer; /* must be first */
-    uint64_t hash;
-};
-
-static int hashing_write(struct lockstep_writer *writer, const void *bytes, size_t count)
-{
-    struct hashing *hashing = (struct hashing *)(void *)writer;
-    hashing->hash = XXH3_64bits_withSeed(bytes, count, hashing->hash);
-    return 0;
-}
-
-uint64_t state_layouts(const struct entities *e)
-{
-    struct hashing hashing = {.writer.write = hashing_write};
-    for (uint8_t i = 0; i < e->type_count; i++) (void)stored_type_write(&e->types[i], &hashing.writer);
-    return hashing.hash;
-}
-
 int entities_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
 {
     struct entities *e = machine;
     int rc = writer->write(writer, snapshot, sizeof(struct state_head));
-    for (uint8_t i = 0; rc == 0 && i < e->type_count; i++) rc = stored_type_write(&e->types[i], writer);
+    if (rc == 0) rc = types_write(e, writer);
     if (rc == 0) rc = rows_write(e->rows, writer);
     if (rc == 0) rc = rows_write(e->system_rows, writer);
     if (rc == 0) rc = rows_write(e->kept_rows, writer);
@@ -124,6 +79,7 @@ struct restoring {
     struct lockstep_reader *reader;
     struct state_head head;
     struct migration migrations[LOCKSTEP_TYPES_MAX];
+    struct record_capacity stored, converted;
     struct row row[ROW_BYTES_MAX / sizeof(struct row)]; /* a head, and space for the rest */
 };
 
@@ -162,11 +118,10 @@ static void migration_plan(struct entities *e, struct migration *m)
                           &m->conversion, m->obstacle);
 }
 
-/* Convert an old record into e->converted. */
-static bool migration_convert(struct entities *e, const struct migration *m, const void *record)
+static bool migration_convert(struct entities *e, const struct migration *m, const void *record, void *ret)
 {
     struct path_text lost;
-    if (conversion_run(&m->conversion, record, &e->converted, &lost)) return true;
+    if (conversion_run(&m->conversion, record, ret, &lost)) return true;
     const char *dot = strrchr(lost.text, '.');
     return why_say(e->why,
                    "the field %s.%s is missing, but holds data; add .renamed = \"%s->%.*sNEW\" or .dropped = \"%s\" to "
@@ -197,7 +152,7 @@ static bool restore_put(struct entities *e, const struct row *old, uint8_t type,
     return !rows_have_failed(rows) || why_say(e->why, "out of memory");
 }
 
-static bool restore_entity(struct entities *e, const struct migration *m, const struct row *old)
+static bool restore_entity(struct entities *e, struct restoring *r, const struct migration *m, const struct row *old)
 {
     if (m->obstacle[0] != 0) return why_say(e->why, "%s", m->obstacle);
     const struct word key = {row_key(old), old->key_bytes};
@@ -209,14 +164,14 @@ static bool restore_entity(struct entities *e, const struct migration *m, const 
         return why_say(
             e->why, "the phase %.32s is missing, but %s/%.*s is in it; keep the phase until all entities have left it",
             m->old.phases[old->phase], m->old.type, WORD_SHOWN(key));
-    struct record_capacity *stored = m->keeps_fields ? &e->converted : &e->record;
+    struct record_capacity *stored = m->keeps_fields ? &r->converted : &r->stored;
     memset(stored, 0, m->old.record.bytes);
     memcpy(stored, row_record(old), old->record_bytes);
     if (!record_clean(&m->old.record, stored, e->why)) return false;
-    if (!m->keeps_fields && !migration_convert(e, m, stored)) return false;
+    if (!m->keeps_fields && !migration_convert(e, m, stored, &r->converted)) return false;
     struct row head = migration_head(e, m, old);
-    head.record_bytes = record_stored_bytes(type->behaviour->record, &e->converted);
-    return restore_put(e, old, m->type, head, &e->converted);
+    head.record_bytes = record_stored_bytes(type->behaviour->record, &r->converted);
+    return restore_put(e, old, m->type, head, &r->converted);
 }
 
 static bool restore_row(struct entities *e, struct restoring *r)
@@ -226,7 +181,7 @@ static bool restore_row(struct entities *e, struct restoring *r)
     if (row->record_bytes > (row->type == SYSTEM_ROW_CHUNK ? CHUNK_BYTES_MAX : LINE_BYTES_MAX))
         return why_say(e->why, STATE_CORRUPT);
     if (!restore_bytes(e, r, row + 1, row_bytes(row) - sizeof *row)) return false;
-    if (row->type < r->head.type_count) return restore_entity(e, &r->migrations[row->type], row);
+    if (row->type < r->head.type_count) return restore_entity(e, r, &r->migrations[row->type], row);
     return system_row_is_sound(row) ? restore_put(e, row, row->type, *row, row_record(row))
                                     : why_say(e->why, STATE_CORRUPT);
 }
@@ -235,7 +190,7 @@ static bool restore_row(struct entities *e, struct restoring *r)
 static bool restore_shard(struct entities *e)
 {
     if (!shards_restore(e)) return why_say(e->why, e->has_failed ? "out of memory" : STATE_CORRUPT);
-    const uint64_t layouts = state_layouts(e);
+    const uint64_t layouts = types_hash(e);
     for (uint32_t number = 0; e->shards != NULL && number < BUCKETS; number++) {
         const struct bucket *bucket = &e->shards->buckets[number];
         bool is_owned = bucket->state != BUCKET_AWAY && bucket->state != BUCKET_RECEIVING;
@@ -273,6 +228,7 @@ int entities_restore(void *machine, struct lockstep_reader *reader)
     struct entities *e = machine;
     struct restoring *r = malloc(sizeof *r);
     if (r == NULL) return LOCKSTEP_ENOMEM;
+    lk_assert(rows_total(e->rows) == 0 && e->shards == NULL); /* the machine is new */
     r->reader = reader;
     bool is_restored = restore_all(e, r);
     free(r);

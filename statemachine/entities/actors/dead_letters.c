@@ -10,7 +10,7 @@
 #include <stdio.h>
 #include <xxhash.h>
 
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/actors/actors.h"
 
 struct dead_letter_head {
     struct links links;
@@ -26,13 +26,14 @@ struct dead_letter {
 static bool dead_letter_load(struct entities *e, uint64_t number, struct dead_letter *ret)
 {
     ret->number = number;
-    return system_row_load(e, SYSTEM_ROW_DEAD_LETTER, number, &ret->head, sizeof ret->head, &ret->text);
+    return system_row_load(e, SYSTEM_ROW_DEAD_LETTER, number, &ret->head, sizeof ret->head,
+                           e->scratch.dead_letters.loaded, &ret->text);
 }
 
 static void dead_letter_store(struct entities *e, const struct dead_letter *dead_letter)
 {
-    system_row_store(e, SYSTEM_ROW_DEAD_LETTER, dead_letter->number, &dead_letter->head, sizeof dead_letter->head,
-                     dead_letter->text, NEVER);
+    system_row_store(e, SYSTEM_ROW_DEAD_LETTER, NUMBER_KEY(dead_letter->number), &dead_letter->head,
+                     sizeof dead_letter->head, dead_letter->text, NEVER);
 }
 
 static uint64_t dead_letter_hash(const struct dead_letter *dead_letter)
@@ -63,7 +64,7 @@ static bool dead_letter_find_equal(struct entities *e, struct dead_letter *dead_
     return true;
 }
 
-/* Keep so many copies of a text outside e->text. Returns their id. */
+/* Keep so many copies of a text. Returns their id. */
 static uint64_t dead_letter_insert(struct entities *e, struct word text, uint64_t incarnation, uint64_t copies)
 {
     struct dead_letter dead_letter = {.head.incarnation = incarnation, .text = text};
@@ -82,12 +83,14 @@ static uint64_t dead_letter_insert(struct entities *e, struct word text, uint64_
 
 void dead_letters_add(struct entities *e, const struct envelope *envelope, int32_t code, struct word message)
 {
-    char *end = stpcpy(stpcpy(envelope_format(e->line, envelope, code, message), "\t"), e->why);
+    lk_assert(code != 0);
+    char *line = e->scratch.dead_letters.added;
+    char *end = stpcpy(stpcpy(envelope_format(line, envelope, code, message), "\t"), e->why);
     if (e->client[0] != 0) end = stpcpy(end + 1, e->client);
-    uint64_t number = dead_letter_insert(e, word_between(e->line, end), envelope->incarnation, 1);
+    uint64_t number = dead_letter_insert(e, word_between(line, end), envelope->incarnation, 1);
     if (e->events == NULL) return;
-    end = dead_letter_format(e, e->line, number);
-    e->events->event(e->events, ".dead-letter", strlen(".dead-letter"), e->line, (size_t)(end - e->line));
+    end = dead_letter_format(e, line, number);
+    e->events->event(e->events, ".dead-letter", strlen(".dead-letter"), line, (size_t)(end - line));
 }
 
 /* Find the dead letter whose id comes next in the command, and read its envelope. */
@@ -121,7 +124,7 @@ static void dead_letter_remove_copies(struct entities *e, struct dead_letter *de
 static void dead_letter_settle(struct entities *e, struct dead_letter *dead_letter, const struct envelope *envelope,
                                uint64_t copies)
 {
-    dispatcher_settle(e, envelope, copies);
+    run_queue_settle(e, envelope, copies);
     dead_letter_remove_copies(e, dead_letter, copies);
 }
 
@@ -165,14 +168,15 @@ int32_t dead_letters_again(struct entities *e, struct scan *scan)
     struct dead_letter dead_letter;
     struct envelope envelope;
     struct word message;
+    struct record_capacity record;
     int32_t code = dead_letter_find(e, scan, &dead_letter, &envelope, &message);
     if (code == 0 && !scan_is_at_end(scan)) return REFUSE(e, LOCKSTEP_MALFORMED, "name a single dead letter");
     if (code == 0) dead_letter_restore_client(e, &dead_letter);
-    if (code == 0) code = message_read_kept(e, message, &envelope);
-    if (code == 0) code = turn_take(e, &envelope);
+    if (code == 0) code = message_read_kept(e, message, &envelope, &record);
+    if (code == 0) code = turn_take(e, &envelope, &record);
     if (code != 0) return code;
     dead_letter_settle(e, &dead_letter, &envelope, envelope.kind == LOCKSTEP_TIMER ? dead_letter.head.copies : 1);
-    e->reply_end = stpcpy(e->reply_end, e->types[envelope.to.type].behaviour->phases[e->turn.next_phase]);
+    e->reply_end = stpcpy(e->reply_end, turn_phase(e));
     return 0;
 }
 

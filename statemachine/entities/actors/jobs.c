@@ -13,7 +13,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/actors/actors.h"
 
 enum {
     COMMAND_JOBS_MAX = 1024, /* that one command takes, retries or discards */
@@ -38,7 +38,7 @@ struct job_head {
     uint32_t lease_ms, state;
 };
 
-/* A job that is being changed, with its queue. The text is in e->text. */
+/* A job that is being changed, with its queue. The text is in e->scratch.jobs. */
 struct job {
     uint64_t number;
     struct job_head head;
@@ -70,7 +70,8 @@ LOCKSTEP_LAYOUT(jobs, from, failed);
 static bool job_load(struct entities *e, uint64_t number, struct job *ret)
 {
     ret->number = number;
-    bool is_found = system_row_load(e, SYSTEM_ROW_JOB, number, &ret->head, sizeof ret->head, &ret->text);
+    bool is_found =
+        system_row_load(e, SYSTEM_ROW_JOB, number, &ret->head, sizeof ret->head, e->scratch.jobs, &ret->text);
     ret->head.state %= JOB_STATES;
     return is_found;
 }
@@ -120,17 +121,17 @@ static struct word job_takers(const struct entities *e, const struct job *job, c
 /* Put the present client first among the job's takers. Call this before the attempt is counted. */
 static void job_assign(struct entities *e, const struct job *job)
 {
-    char scratch[TAKERS_BYTES];
+    char scratch[TAKERS_BYTES], takers[2 * TAKERS_BYTES];
     struct word earlier = job->head.attempt != 0 ? job_takers(e, job, scratch) : word_of("");
-    char *end = stpcpy(stpcpy(e->line, e->client), "\n");
+    char *end = stpcpy(stpcpy(takers, e->client), "\n");
     for (unsigned count = 1; earlier.bytes > 0 && count < TAKERS_MAX;) {
         struct word name = word_split(&earlier, '\n');
         if (word_is(name, e->client)) continue;
         end = stpcpy(mempcpy(end, name.text, name.bytes), "\n");
         count++;
     }
-    if (end - e->line > 1)
-        system_row_write(e, SYSTEM_ROW_WORKER, NUMBER_KEY(job->number), e->line, (size_t)(end - e->line));
+    if (end - takers > 1)
+        system_row_write(e, SYSTEM_ROW_WORKER, NUMBER_KEY(job->number), takers, (size_t)(end - takers));
 }
 
 /* Y30: a job exists only for operators, and for so many of its latest takers.
@@ -177,8 +178,10 @@ static void job_delist(struct entities *e, struct job *job)
 
 static void job_store(struct entities *e, struct job *job, enum job_state state, uint64_t due_ns)
 {
+    lk_assert(state < JOB_STATES);
+    lk_assert(due_ns == NEVER || state == JOB_TAKEN || state == JOB_PAUSED);
     job->head.state = state;
-    system_row_store(e, SYSTEM_ROW_JOB, job->number, &job->head, sizeof job->head, job->text, due_ns);
+    system_row_store(e, SYSTEM_ROW_JOB, NUMBER_KEY(job->number), &job->head, sizeof job->head, job->text, due_ns);
 }
 
 /* Put an open job at the end of its queue. An event wakes the workers of a queue that was empty. */
@@ -204,7 +207,8 @@ static void job_explain(struct entities *e, struct job *job, const char *why)
 {
     char line[WHY_BYTES];
     why_say(line, "%s", why);
-    job->text = word_between(e->text, stpcpy(stpcpy(e->text + word_before(job->text, '\t').bytes, "\t"), line));
+    job->text =
+        word_between(e->scratch.jobs, stpcpy(stpcpy(e->scratch.jobs + word_before(job->text, '\t').bytes, "\t"), line));
 }
 
 /* Address an envelope of this kind to the job's entity. Returns the job's own message. */
@@ -212,10 +216,9 @@ static struct word job_envelope(struct entities *e, const struct job *job, uint3
 {
     struct word text = word_before(job->text, '\t');
     struct scan scan = scan_of(text.text, text.bytes, e->why);
-    ret->kind = kind;
+    envelope_begin(ret, kind, NULL);
     ret->code = kind == LOCKSTEP_RETURN ? LOCKSTEP_FAULTED : 0;
     ret->incarnation = job->head.incarnation;
-    ret->from.bytes = 0;
     address_read_kept(e, scan_word(&scan), &ret->to);
     return scan_rest(&scan);
 }
@@ -238,12 +241,13 @@ void jobs_rewind(const struct entities *e, char *record, size_t bytes)
     memcpy(record, &head, sizeof head);
 }
 
-void jobs_add(struct entities *e, const struct envelope *envelope)
+void jobs_add(struct entities *e, const struct envelope *envelope, const void *record)
 {
+    lk_assert(envelope->kind == ENVELOPE_JOB);
     struct job job = {.number = system_row_new_number_in(e, SYSTEM_ROW_JOB, address_bucket(&envelope->from)),
                       .head = {.incarnation = envelope->incarnation, .made_ms = e->time_ns / LOCKSTEP_MILLISECONDS(1)}};
-    char *message = format_word(format_address(e->text, &envelope->from), " ");
-    job.text = word_between(e->text, format_message(message, envelope->layout, &e->message));
+    char *message = format_word(format_address(e->scratch.jobs, &envelope->from), " ");
+    job.text = word_between(e->scratch.jobs, format_message(message, envelope->layout, record));
     queue_find(e, envelope->to.text, &job.queue);
     queue_create(e, &job.queue);
     job.head.queue = job.queue.number;
@@ -261,12 +265,13 @@ static bool job_has_attempts(const struct job *job)
 static void job_give_up(struct entities *e, struct job *job, bool may_run_handler)
 {
     struct envelope envelope;
+    struct record_capacity record;
     struct word message = job_envelope(e, job, LOCKSTEP_RETURN, &envelope);
-    bool has_rule = may_run_handler && message_read_kept(e, message, &envelope) == 0;
-    if (has_rule && usage_is_above_twice(e)) { /* Y26: the return waits like a timer */
+    bool has_rule = may_run_handler && message_read_kept(e, message, &envelope, &record) == 0;
+    if (has_rule && usage_is_above_twice(e)) { /* Y40: the return waits like a timer */
         job_store(e, job, JOB_PAUSED, e->time_ns + LOCKSTEP_SECONDS(10));
-    } else if (has_rule && turn_take(e, &envelope) == 0) {
-        dispatcher_settle(e, &envelope, 1);
+    } else if (has_rule && turn_take(e, &envelope, &record) == 0) {
+        run_queue_settle(e, &envelope, 1);
         job_remove(e, job);
     } else {
         job_delist(e, job);
@@ -422,11 +427,11 @@ int32_t jobs_fail(struct entities *e, struct scan *scan)
 /* The text of an answer that cannot be read, on a single line. A mark keeps a part of an answer from ever being read. */
 static struct word job_format_answer(struct entities *e, struct word answer)
 {
-    char *to = format_word(e->text, answer.bytes > ANSWER_BYTES_KEPT ? "(truncated) " : "");
+    char *to = format_word(e->scratch.jobs, answer.bytes > ANSWER_BYTES_KEPT ? "(truncated) " : "");
     for (size_t i = 0; i < answer.bytes && i < ANSWER_BYTES_KEPT; i++)
         *to++ = (unsigned char)answer.text[i] < ' ' ? ' ' : answer.text[i];
     while (to[-1] == ' ') to--; /* the answer begins with another character */
-    return word_between(e->text, to);
+    return word_between(e->scratch.jobs, to);
 }
 
 /* A worker can hand in an answer as "(REASON) TEXT", which is kept without a turn. Leaves the reason in `why`. */
@@ -447,6 +452,7 @@ static bool job_answer_is_remarked(struct entities *e, struct word *answer)
 int32_t jobs_done(struct entities *e, struct scan *scan)
 {
     struct envelope envelope;
+    struct record_capacity record;
     struct job job;
     int32_t code = job_find_own(e, scan_word(scan), TAKERS_MAX, &job);
     if (code != 0) return code;
@@ -455,18 +461,18 @@ int32_t jobs_done(struct entities *e, struct scan *scan)
     job_remove(e, &job);
     queue_store(e, &job.queue);
     if (answer.bytes == 0) {
-        dispatcher_settle(e, &envelope, 1);
+        run_queue_settle(e, &envelope, 1);
         return 0;
     }
-    code = job_answer_is_remarked(e, &answer) ? LOCKSTEP_MALFORMED : message_read_kept(e, answer, &envelope);
+    code = job_answer_is_remarked(e, &answer) ? LOCKSTEP_MALFORMED : message_read_kept(e, answer, &envelope, &record);
     if (code != 0)
         dead_letters_add(e, &envelope, code, job_format_answer(e, answer));
     else if (e->defers_answer)
-        waiting_add(e, &envelope, message_format(e, envelope.layout));
-    else if ((code = turn_take(e, &envelope)) != 0)
-        dead_letters_add(e, &envelope, code, message_format(e, envelope.layout));
+        waiting_add(e, &envelope, message_format(e->scratch.jobs, envelope.layout, &record));
+    else if ((code = turn_take(e, &envelope, &record)) != 0)
+        dead_letters_add(e, &envelope, code, message_format(e->scratch.jobs, envelope.layout, &record));
     else
-        dispatcher_settle(e, &envelope, 1);
+        run_queue_settle(e, &envelope, 1);
     if (code != 0) e->reply_end = stpcpy(e->reply_end, e->why[0] != 0 ? e->why : "kept");
     return 0;
 }
@@ -485,7 +491,7 @@ static void job_discard(struct entities *e, struct job *job)
 {
     struct envelope envelope;
     (void)job_envelope(e, job, ENVELOPE_ANSWER, &envelope);
-    dispatcher_settle(e, &envelope, 1);
+    run_queue_settle(e, &envelope, 1);
     job_remove(e, job);
 }
 

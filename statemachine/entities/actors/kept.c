@@ -5,11 +5,10 @@
  * which the reply is forgotten, on a clock that stands still during outages and rewinds. A client may repeat its message for as
  * long as it waits, so the key of a pending reply has no timer until the result has come.
  * Rules, worded in README.md: Y33 kept-replies; Y34 once-by-key. */
-#include <assert.h>
 #include <sys/param.h>
 #include <xxhash.h>
 
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/actors/actors.h"
 
 #define KEPT_NS      LOCKSTEP_HOURS(1)
 #define KEPT_NS_MIN  LOCKSTEP_MINUTES(1)
@@ -37,11 +36,8 @@ static uint64_t kept_timer_ns(const struct entities *e)
 
 static void kept_store(struct entities *e, uint8_t type, struct word key, struct kept_head head, struct word text)
 {
-    struct row row = {.due_ns = head.code == LOCKSTEP_PENDING ? NEVER : kept_timer_ns(e),
-                      .record_bytes = (uint32_t)(kept_head_bytes(type) + text.bytes)};
-    memcpy(mempcpy(e->system_row, &head, kept_head_bytes(type)), text.text, text.bytes);
-    struct slot slot = rows_find(e->kept_rows, type, key.text, key.bytes);
-    rows_put(e->kept_rows, &slot, row, e->system_row);
+    system_row_store(e, type, key, &head, kept_head_bytes(type), text,
+                     head.code == LOCKSTEP_PENDING ? NEVER : kept_timer_ns(e));
 }
 
 void kept_add_result(struct entities *e, struct word key, uint32_t client, int32_t code, struct word text)
@@ -87,9 +83,7 @@ void kept_forget(struct entities *e)
     for (unsigned i = 0; i < KEPT_FORGOTTEN_MAX && kept_due_ns(e) <= e->time_ns && !entities_have_failed(e); i++) {
         const struct row *row = rows_earliest(e->kept_rows);
         char key[UINT8_MAX];
-        struct slot slot =
-            rows_find(e->kept_rows, row->type, memcpy(key, row_key(row), row->key_bytes), row->key_bytes);
-        rows_remove(e->kept_rows, &slot);
+        system_row_remove(e, row->type, (struct word){memcpy(key, row_key(row), row->key_bytes), row->key_bytes});
     }
 }
 
@@ -162,10 +156,5 @@ void kept_add_key(struct entities *e, const struct address *address, int32_t cod
 void kept_start_key_timer(struct entities *e, const struct address *address, struct kept_id id)
 {
     char bytes[UINT8_MAX];
-    if (id.high == 0) return;
-    struct word key = kept_key_of(address, id, bytes);
-    struct slot slot = rows_find(e->kept_rows, KEPT_ROW_KEY, key.text, key.bytes);
-    if (slot.row == NULL) return;
-    struct row row = {.due_ns = kept_timer_ns(e), .record_bytes = slot.row->record_bytes};
-    rows_put(e->kept_rows, &slot, row, memcpy(e->system_row, row_record(slot.row), row.record_bytes));
+    if (id.high != 0) system_row_set_timer(e, KEPT_ROW_KEY, kept_key_of(address, id, bytes), kept_timer_ns(e));
 }

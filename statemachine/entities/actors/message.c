@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* message.c - reads addresses and messages from text, and writes the text in which a message is kept. */
-#include <sys/param.h>
-
-#include "statemachine/entities/entities_internal.h"
+#include "base/text.h"
+#include "statemachine/entities/actors/message.h"
 
 #define PLAIN_FIELD(s, f) LOCKSTEP_FIELD(s, f, PLAIN, none, false)
 
@@ -22,6 +21,7 @@ const struct lockstep_layout layout_of_end = {.name = ".end"};
 
 static void address_join(uint8_t number, struct word type, struct word key, struct address *ret)
 {
+    lk_assert(type.bytes + 1 + key.bytes < sizeof ret->text);
     char *to = ret->text;
     for (size_t i = 0; i < type.bytes; i++) *to++ = type.text[i];
     *to++ = '/';
@@ -96,14 +96,35 @@ static const struct lockstep_layout *message_layout(const struct type *type, uin
     return NULL;
 }
 
-int32_t message_read(struct entities *e, struct scan *scan, struct envelope *envelope)
+static bool rule_is_offered(const struct entities *e, const struct lockstep_rule *rule, const struct envelope *envelope,
+                            uint32_t phase)
+{
+    return rule->kind == envelope_rule_kind(envelope) && rule->access <= envelope_access(e, envelope) &&
+           (phase == LOCKSTEP_ANY || rule->phase == LOCKSTEP_ANY || rule->phase == phase);
+}
+
+void message_name_choices(struct entities *e, const struct envelope *envelope, uint32_t phase)
+{
+    const struct lockstep_rule *rules = e->types[envelope->to.type].behaviour->rules;
+    unsigned count = 0;
+    for (const struct lockstep_rule *rule = rules; rule->kind != 0; rule++) {
+        if (rule->message == NULL || !rule_is_offered(e, rule, envelope, phase)) continue;
+        const struct lockstep_rule *first = rules;
+        while (!rule_is_offered(e, first, envelope, phase) || strcmp(first->message->name, rule->message->name) != 0)
+            first++;
+        if (first == rule) text_append(e->why, WHY_BYTES, "%s %s", count++ > 0 ? "," : "", rule->message->name);
+    }
+    if (count == 0) text_append(e->why, WHY_BYTES, envelope->kind == LOCKSTEP_QUERY ? " no query" : " no message");
+}
+
+int32_t message_read(struct entities *e, struct scan *scan, struct envelope *envelope, struct record_capacity *ret)
 {
     if (address_check_type(e, &envelope->to) != 0) return LOCKSTEP_NO_SUCH_NAME;
     if (envelope->kind == ENVELOPE_REPLY) return REFUSE(e, LOCKSTEP_NO_RULE, "no client waits for this reply; drop it");
     const struct type *type = &e->types[envelope->to.type];
     struct word name = scan_word(scan);
     envelope->layout = message_layout(type, envelope_rule_kind(envelope), name);
-    if (envelope->layout != NULL) return scan_record(scan, envelope->layout, &e->message) ? 0 : LOCKSTEP_MALFORMED;
+    if (envelope->layout != NULL) return scan_record(scan, envelope->layout, ret) ? 0 : LOCKSTEP_MALFORMED;
     if (envelope->kind == ENVELOPE_CONTROL)
         return REFUSE(e, LOCKSTEP_MALFORMED, "there is no `%.*s`; write .resume, .restart or .end", WORD_SHOWN(name));
     if (envelope->kind == LOCKSTEP_RETURN)
@@ -111,18 +132,19 @@ int32_t message_read(struct entities *e, struct scan *scan, struct envelope *env
                       WORD_SHOWN(name));
     why_say(e->why, "%s has no %s `%.*s`; it takes", type->behaviour->type,
             envelope->kind == LOCKSTEP_QUERY ? "query" : "message", WORD_SHOWN(name));
-    type_name_messages(e, envelope, LOCKSTEP_ANY);
+    message_name_choices(e, envelope, LOCKSTEP_ANY);
     if (scan->is_kept) return LOCKSTEP_NO_RULE;
     return name.bytes > 0 ? LOCKSTEP_NO_SUCH_NAME : LOCKSTEP_MALFORMED;
 }
 
-int32_t message_read_kept(struct entities *e, struct word message, struct envelope *envelope)
+int32_t message_read_kept(struct entities *e, struct word message, struct envelope *envelope,
+                          struct record_capacity *ret)
 {
     struct scan scan = scan_of(message.text, message.bytes, e->why);
     scan.is_kept = true;
     scan.ignores_required = envelope->kind != ENVELOPE_ANSWER; /* only a worker writes a kept text itself */
     if (envelope->to.type != TYPE_UNKNOWN) scan.renamed = e->types[envelope->to.type].behaviour->renamed;
-    return message_read(e, &scan, envelope);
+    return message_read(e, &scan, envelope, ret);
 }
 
 struct amount {
@@ -138,9 +160,27 @@ int32_t message_read_count(struct scan *scan, uint64_t *ret)
     return 0;
 }
 
-struct word message_format(struct entities *e, const struct lockstep_layout *layout)
+struct word message_format(char *to, const struct lockstep_layout *layout, const void *record)
 {
-    return word_between(e->text, format_message(e->text, layout, &e->message));
+    const struct word text = word_between(to, format_message(to, layout, record));
+    lk_assert(text.bytes <= LINE_BYTES_MAX);
+    return text;
+}
+
+char *message_format_reply(char *to, const char *phase, const struct lockstep_layout *layout, const void *answer)
+{
+    to = format_word(to, phase);
+    return layout != NULL ? format_record(format_word(to, " "), layout, answer) : to;
+}
+
+int32_t message_refuse_answer(struct entities *e, const struct lockstep_layout *given,
+                              const struct lockstep_layout *declared)
+{
+    if (strcmp(given->name, declared->name) == 0)
+        return REFUSE(e, LOCKSTEP_FAULTED, "the answer has other fields than the `%s` of the client's rule",
+                      given->name);
+    return REFUSE(e, LOCKSTEP_FAULTED, "the answer is a `%s`, but the client's rule declares `%s`", given->name,
+                  declared->name);
 }
 
 static const char *const envelope_kinds[] = {
@@ -151,6 +191,7 @@ static const char *const envelope_kinds[] = {
 
 char *envelope_format(char *to, const struct envelope *envelope, int32_t code, struct word message)
 {
+    lk_assert(envelope->kind >= LOCKSTEP_MESSAGE && envelope->kind < ENVELOPE_JOB);
     to = format_word(format_word(to, envelope_kinds[envelope->kind]), " ");
     to = envelope->from.bytes != 0 ? format_address(to, &envelope->from) : format_word(to, "-");
     to = format_address(format_word(to, " "), &envelope->to);
@@ -171,34 +212,4 @@ struct word envelope_read(struct entities *e, struct word text, uint64_t incarna
     uint16_t code = (uint16_t)word_to_number(scan_word(&scan));
     if (ret->kind == LOCKSTEP_RETURN) ret->code = code;
     return scan_rest(&scan);
-}
-
-char *message_format_carried(struct entities *e, char *to, const struct envelope *envelope, uint64_t caused,
-                             struct word message)
-{
-    to = format_word(format_number(format_word(format_number(to, envelope->incarnation), " "), caused), " ");
-    /* Source: Knuth, "Estimating the efficiency of backtrack programs" (1975): the product of the branchings on one path. */
-    struct cause *cause = &e->dispatcher.cause;
-    const uint64_t branches = MIN(MAX(cause->messages - cause->arrived, 1), UINT32_MAX);
-    to = format_word(format_number(to, MIN(MAX(cause->fan_out, 1) * branches, UINT32_MAX)), " ");
-    if (cause->cascade == 0) cause->cascade = e->metadata.caused * (SHARDS_MAX + 1) + e->metadata.shard.number;
-    to = format_word(format_number(to, cause->cascade), " ");
-    return format_word(format_word(envelope_format(to, envelope, 0, message), "\t"), e->client);
-}
-
-bool message_read_carried(struct entities *e, struct word text, struct envelope *ret, struct word *ret_message)
-{
-    uint64_t incarnation = word_to_number(word_split(&text, ' ')), caused = word_to_number(word_split(&text, ' '));
-    uint64_t fan_out = word_to_number(word_split(&text, ' ')), cascade = word_to_number(word_split(&text, ' '));
-    *ret_message = envelope_read(e, word_split(&text, '\t'), incarnation, ret);
-    if (ret->to.bytes == 0 || ret_message->bytes > LOCKSTEP_WORD_BYTES + RECORD_TEXT_BYTES_MAX ||
-        word_before(*ret_message, 0).bytes != ret_message->bytes || text.bytes >= sizeof e->kept_client)
-        return false;
-    *(char *)mempcpy(e->kept_client, text.text, text.bytes) = 0;
-    e->client = e->kept_client;
-    e->dispatcher.cause.messages = e->dispatcher.cause.arrived = MIN(caused, CAUSE_FILLED_STATE);
-    e->dispatcher.cause.fan_out = MIN(fan_out, UINT32_MAX);
-    e->dispatcher.cause.cascade = cascade;
-    cause_match_cascade(e, &e->dispatcher.cause);
-    return true;
 }

@@ -7,23 +7,18 @@
  * Each reply is the text of the next request, so a relay only carries texts. A *pair* is a sending and a receiving bucket. A
  * system row of the sending bucket counts the pair's sent and confirmed messages, and one of the receiving bucket counts the
  * handled messages. Each unconfirmed message is a system row under its pair and its number.
- * Owns: e->shards->outbox, which follows from the rows.
+ * Owns: e->outbox, which follows from the rows.
  * Rules, worded in README.md: SH3 exactly-once-in-order; SH4 local-is-immediate; SH6 full-shard. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <sys/param.h>
 
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/actors/actors.h"
 
 enum {
     HOPS_MAX = 10000,
-    BATCH_BYTES = 128 << 10, /* a batch of this size takes no further message */
-    BATCH_MESSAGES_MAX = 4096,
-    CONFIRMED_MAX = 4 * BATCH_MESSAGES_MAX, /* by one command */
-};
-
-struct bucket_pair {
-    uint32_t from, to;
+    BATCH_BYTES = 128 << 10,                       /* a batch of this size takes no further message */
+    CONFIRMED_MAX = 4 * OUTBOX_BATCH_MESSAGES_MAX, /* by one command */
 };
 
 struct sent {
@@ -54,23 +49,25 @@ static struct sent sent_read(const struct entities *e, struct bucket_pair pair)
     return sent;
 }
 
-static uint64_t handled_read(const struct entities *e, struct bucket_pair pair)
+uint64_t handled_read(const struct entities *e, struct bucket_pair pair)
 {
     uint64_t handled;
     (void)system_row_read(e, SYSTEM_ROW_HANDLED, NUMBER_KEY(handled_number(pair)), &handled, sizeof handled);
     return handled;
 }
 
-static void handled_write(struct entities *e, struct bucket_pair pair, uint64_t handled)
+void handled_write(struct entities *e, struct bucket_pair pair, uint64_t handled)
 {
     system_row_write(e, SYSTEM_ROW_HANDLED, NUMBER_KEY(handled_number(pair)), &handled, sizeof handled);
 }
 
 static void outbox_mark(struct entities *e, struct bucket_pair pair, bool has_messages)
 {
-    struct outbox *outbox = &e->shards->outbox;
+    struct outbox *outbox = e->outbox;
+    lk_assert(pair.from < BUCKETS && pair.to < BUCKETS);
     uint64_t *word = &outbox->pairs[pair.to][pair.from / 64], bit = UINT64_C(1) << pair.from % 64;
     if (e->is_dry_run || has_messages == ((*word & bit) != 0)) return;
+    lk_assert(has_messages || outbox->pair_counts[pair.to] > 0);
     *word ^= bit;
     if (outbox->pair_counts[pair.to] == 0) outbox->since_ns[pair.to] = e->time_ns;
     outbox->pair_counts[pair.to] += has_messages ? 1u : -1u;
@@ -110,7 +107,7 @@ void outbox_restore(struct entities *e)
 
 /* --- sending --- */
 
-static struct bucket_pair envelope_pair(const struct envelope *envelope)
+struct bucket_pair envelope_pair(const struct envelope *envelope)
 {
     return (struct bucket_pair){address_bucket(&envelope->from), address_bucket(&envelope->to)};
 }
@@ -128,12 +125,14 @@ bool outbox_must_take(const struct entities *e, const struct envelope *envelope)
 void outbox_add(struct entities *e, const struct envelope *envelope, struct word message)
 {
     struct bucket_pair pair = envelope_pair(envelope);
+    lk_assert(pair.from != pair.to); /* SH4 */
     struct sent sent = sent_read(e, pair);
     sent.sent++;
     sent_write(e, pair, sent);
-    /* Y5: a hop counts as so many messages that a cycle ends after HOPS_MAX hops. */
-    uint64_t caused = e->dispatcher.cause.messages + e->metadata.limits.messages / HOPS_MAX;
-    struct word text = word_between(e->line, message_format_carried(e, e->line, envelope, caused, message));
+    /* Y39: a hop counts as so many messages that a cycle ends after HOPS_MAX hops. */
+    uint64_t caused = e->cause->messages + e->metadata.limits.messages / HOPS_MAX;
+    struct word text =
+        word_between(e->scratch.outbox, message_format_carried(e, e->scratch.outbox, envelope, caused, message));
     struct row head = {.type = SYSTEM_ROW_OUTBOX, .key_bytes = sizeof(uint64_t), .record_bytes = (uint32_t)text.bytes};
     system_row_write(e, SYSTEM_ROW_OUTBOX, NUMBER_KEY(outbox_number(pair, sent.sent)), text.text, text.bytes);
     outbox_account(e, &head, NULL, NULL, 1);
@@ -152,14 +151,14 @@ static bool outbox_read_pair(struct entities *e, struct bucket_pair pair, uint32
         if (row == NULL) return true;
         char *to = format_word(format_number(format_word(e->reply_end, "\n"), seq), " ");
         e->reply_end = mempcpy(to, row_record(row), row->record_bytes);
-        if (++*count == BATCH_MESSAGES_MAX || e->reply_end - e->reply >= BATCH_BYTES) return false;
+        if (++*count == OUTBOX_BATCH_MESSAGES_MAX || e->reply_end - e->reply >= BATCH_BYTES) return false;
     }
     return true;
 }
 
 static bool outbox_read_receiver(struct entities *e, uint32_t to, uint32_t first, uint32_t *count)
 {
-    const uint64_t *words = e->shards->outbox.pairs[to];
+    const uint64_t *words = e->outbox->pairs[to];
     for (uint32_t i = 0; i < BUCKETS / 64; i++) {
         uint32_t at = (first / 64 + i) % (BUCKETS / 64), shift = first % 64;
         for (uint64_t bits = words[at] >> shift | words[at] << (-shift % 64); bits != 0; bits &= bits - 1) {
@@ -180,97 +179,11 @@ int32_t outbox_read(struct entities *e, struct scan *scan)
     e->reply_end = shards_format_origin(e, e->reply, ".deliver");
     for (uint32_t i = 0; i < BUCKETS; i++) {
         uint32_t to = (uint32_t)((start + i) % BUCKETS);
-        if (e->shards->outbox.pair_counts[to] == 0 || e->shards->buckets[to].hint.shard != shard) continue;
+        if (e->outbox->pair_counts[to] == 0 || e->shards->buckets[to].hint.shard != shard) continue;
         if (!outbox_read_receiver(e, to, start / BUCKETS % BUCKETS, &count)) break;
     }
     if (count == 0) e->reply_end = e->reply;
     return 0;
-}
-
-/* --- .deliver --- */
-
-struct delivery {
-    struct word text; /* of message_format_carried() */
-    struct bucket_pair pair;
-    uint64_t seq;
-    bool is_blamed;
-    bool has_filled_state; /* Y26: the message's cascade has, so the message becomes a dead letter */
-};
-
-static void delivery_run(struct entities *e, const void *context)
-{
-    const struct delivery *delivery = context;
-    struct envelope envelope;
-    struct word message;
-    (void)message_read_carried(e, delivery->text, &envelope, &message);
-    if (delivery->has_filled_state) e->dispatcher.cause.messages = CAUSE_FILLED_STATE;
-    cause_match_cascade(e, &e->dispatcher.cause);
-    handled_write(e, delivery->pair, delivery->seq);
-    e->metadata.caused++;
-    dispatcher_deliver_kept(e, &envelope, message, delivery->is_blamed);
-    dispatcher_drain(e, true);
-}
-
-static bool delivery_read(struct entities *e, struct word line, struct delivery *ret)
-{
-    struct envelope envelope;
-    struct word message;
-    ret->seq = word_to_number(word_split(&line, ' '));
-    ret->text = line;
-    if (!message_read_carried(e, line, &envelope, &message) || envelope.from.bytes == 0) return false;
-    ret->pair = envelope_pair(&envelope);
-    const struct cause *cause = &e->dispatcher.cause;
-    ret->has_filled_state =
-        usage_is_above_twice(e) && usage_can_take_dead_letters(e) &&
-        (cause->messages >= CAUSE_FILLED_STATE || usage_is_too_much_for_one(e, line.bytes, cause->fan_out));
-    return envelope.kind == LOCKSTEP_MESSAGE || envelope.kind == LOCKSTEP_RETURN;
-}
-
-/* The line of the reply for a pair: "FROM TO HANDLED", or "moved BUCKET SHARD EPOCH". */
-static void delivery_report(struct entities *e, struct bucket_pair pair)
-{
-    const struct bucket_owner *hint = &e->shards->buckets[pair.to].hint;
-    bool is_served = bucket_is_served(e, pair.to);
-    const uint64_t numbers[] = {is_served ? pair.from : pair.to, is_served ? pair.to : hint->shard,
-                                is_served ? handled_read(e, pair) : hint->epoch};
-    char *to = format_word(e->reply_end, is_served ? "\n" : "\nmoved ");
-    for (size_t i = 0; i < 3; i++) to = format_word(format_number(to, numbers[i]), i < 2 ? " " : "");
-    e->reply_end = to;
-}
-
-/* A line that cannot be read ends the batch. No machine writes such a line. */
-static int32_t outbox_take_batch(struct entities *e, struct scan *scan, bool is_blamed)
-{
-    struct delivery delivery = {.is_blamed = is_blamed};
-    struct bucket_pair previous = {BUCKET_NONE, BUCKET_NONE};
-    uint32_t origin;
-    int32_t code = shards_read_origin(e, scan, &origin);
-    if (code != 0) return code;
-    e->reply_end = shards_format_origin(e, e->reply, ".confirm");
-    struct word lines = scan_rest(scan);
-    for (uint32_t i = 0; i < BATCH_MESSAGES_MAX && (i == 0 || dispatcher_has_budget(e)); i++) {
-        if (!delivery_read(e, word_split(&lines, '\n'), &delivery)) break;
-        if (previous.from != BUCKET_NONE && sent_number(previous) != sent_number(delivery.pair))
-            delivery_report(e, previous);
-        previous = delivery.pair;
-        if (!bucket_is_served(e, delivery.pair.to) || delivery.seq != handled_read(e, delivery.pair) + 1) continue;
-        if (!delivery.has_filled_state && usage_holds_deliveries(e) && usage_would_grow(e, delivery_run, &delivery))
-            break; /* a dry run may have cost a whole budget; the next batch begins with another pair */
-        delivery_run(e, &delivery);
-    }
-    if (previous.from != BUCKET_NONE) delivery_report(e, previous);
-    cause_end(&e->dispatcher.cause);
-    return 0;
-}
-
-int32_t outbox_deliver(struct entities *e, struct scan *scan)
-{
-    return outbox_take_batch(e, scan, false);
-}
-
-int32_t outbox_deliver_broken(struct entities *e, struct scan *scan)
-{
-    return outbox_take_batch(e, scan, true);
 }
 
 /* --- .confirm --- */
@@ -287,7 +200,7 @@ static void outbox_confirm_pair(struct entities *e, struct bucket_pair pair, uin
         rows_remove(e->system_rows, &slot);
     }
     sent_write(e, pair, sent);
-    e->shards->outbox.since_ns[pair.to] = e->time_ns;
+    e->outbox->since_ns[pair.to] = e->time_ns;
 }
 
 /* Read a line of three numbers, the first of which is a bucket. Returns the word before them, if there is one. */
@@ -307,7 +220,7 @@ int32_t outbox_confirm(struct entities *e, struct scan *scan)
     int32_t code = shards_read_origin(e, scan, &origin);
     if (code != 0) return code;
     struct word lines = scan_rest(scan);
-    for (uint32_t i = 0; i < BATCH_MESSAGES_MAX && lines.bytes > 0; i++) {
+    for (uint32_t i = 0; i < OUTBOX_BATCH_MESSAGES_MAX && lines.bytes > 0; i++) {
         uint64_t n[3];
         if (outbox_read_numbers(word_split(&lines, '\n'), n).bytes > 0) {
             has_news |= n[2] > e->shards->buckets[n[0]].hint.epoch;
@@ -342,7 +255,7 @@ int32_t outbox_raise_counts(struct entities *e, struct scan *scan)
     uint32_t budget = CONFIRMED_MAX, done = 0;
     if (shards_check_member(e) != 0) return LOCKSTEP_NO_RULE;
     if (!e->metadata.shard.is_paused) return REFUSE(e, LOCKSTEP_NO_RULE, "counts are raised only during a pause");
-    for (struct word lines = scan_rest(scan); lines.bytes > 0 && done < BATCH_MESSAGES_MAX; done++) {
+    for (struct word lines = scan_rest(scan); lines.bytes > 0 && done < OUTBOX_BATCH_MESSAGES_MAX; done++) {
         uint64_t n[3];
         bool is_sent = word_is(outbox_read_numbers(word_split(&lines, '\n'), n), "sent");
         const struct bucket_pair pair = {(uint32_t)n[0], n[1] % BUCKETS};

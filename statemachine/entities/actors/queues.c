@@ -5,7 +5,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/actors/actors.h"
 
 LOCKSTEP_LAYOUT(retries, attempts, backoff_ms, backoff_max_ms);
 static const struct retries default_retries = {.attempts = 20, .backoff_ms = 1000, .backoff_max_ms = 300000};

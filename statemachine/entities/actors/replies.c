@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* replies.c - replies that a handler has deferred.
  *
- *   lockstep_defer() ─> e->request ─ the command ends ─> the entity's system row of pending replies
+ *   lockstep_defer() ─> the request ─ the command ends ─> the entity's system row of pending replies
  *                           │                                │
  *                           │   the reply, the entity's end, or the deadline
  *                           v                                v
@@ -10,17 +10,32 @@
  * A handler's reply is an envelope, so it is withdrawn with a failed turn. When the turn is done, the replies for which a
  * client waits leave the queue. The dispatcher makes dead letters of the others.
  * Rule, worded in README.md: Y32 deferred-reply. */
-#include <assert.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/param.h>
 #include <xxhash.h>
 
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/actors/actors.h"
 
 static_assert(sizeof(struct pending) == 40, "no padding is stored");
 static_assert(LOCKSTEP_PENDING_REPLIES_MAX * sizeof(struct pending) <= LINE_BYTES_MAX, "a restore takes the row");
+
+struct replies {
+    /* The reply that the present command has deferred; all zero = none. Once it is settled, its text is in e->reply. */
+    struct pending request;
+    const struct address *request_address;
+    int32_t request_code;
+    /* The pending replies of one entity, by rising numbers. */
+    size_t count;
+    struct pending pending[LOCKSTEP_PENDING_REPLIES_MAX];
+    char text[ROW_BYTES_MAX];
+};
+
+struct replies *replies_open(void)
+{
+    return calloc(1, sizeof(struct replies));
+}
 
 static uint32_t replies_hash(const char *name)
 {
@@ -34,31 +49,33 @@ static struct word replies_result_key(const struct address *address, uint64_t nu
     return word_between(ret, mempcpy(mempcpy(ret, address->text, address->bytes), &number, sizeof number));
 }
 
-/* --- e->pending: the pending replies of one entity, by rising numbers --- */
+/* --- the pending replies of one entity --- */
 
 static void pending_load(struct entities *e, const struct address *address)
 {
     const struct row *row = e->metadata.pending_replies != 0
                                 ? rows_find(e->system_rows, SYSTEM_ROW_PENDING, address->text, address->bytes).row
                                 : NULL;
-    e->pending_count = row != NULL ? MIN(row->record_bytes / sizeof *e->pending, LOCKSTEP_PENDING_REPLIES_MAX) : 0;
-    if (row != NULL) memcpy(e->pending, row_record(row), e->pending_count * sizeof *e->pending);
+    e->replies->count =
+        row != NULL ? MIN(row->record_bytes / sizeof *e->replies->pending, LOCKSTEP_PENDING_REPLIES_MAX) : 0;
+    if (row != NULL) memcpy(e->replies->pending, row_record(row), e->replies->count * sizeof *e->replies->pending);
 }
 
 /* Store the replies that are not settled. The row's timer is their earliest deadline. */
 static void pending_store(struct entities *e, const struct address *address)
 {
     struct row head = {.due_ns = NEVER};
-    struct pending *end = e->pending;
-    for (const struct pending *pending = e->pending; pending < e->pending + e->pending_count; pending++) {
+    struct pending *end = e->replies->pending;
+    for (const struct pending *pending = e->replies->pending; pending < e->replies->pending + e->replies->count;
+         pending++) {
         if (pending->deadline_ns == 0) continue;
         head.due_ns = MIN(head.due_ns, pending->deadline_ns);
         *end++ = *pending;
     }
-    head.record_bytes = (uint32_t)((char *)end - (char *)e->pending);
+    head.record_bytes = (uint32_t)((char *)end - (char *)e->replies->pending);
     struct slot slot = rows_find(e->system_rows, SYSTEM_ROW_PENDING, address->text, address->bytes);
     if (head.record_bytes != 0)
-        rows_put(e->system_rows, &slot, head, e->pending);
+        rows_put(e->system_rows, &slot, head, e->replies->pending);
     else
         rows_remove(e->system_rows, &slot);
 }
@@ -71,14 +88,15 @@ static int pending_compare(const void *number, const void *pending)
 
 static bool request_is_pending_at(const struct entities *e, const struct address *address)
 {
-    return e->request.pending.deadline_ns != 0 && strcmp(e->request.envelope->to.text, address->text) == 0;
+    return e->replies->request.deadline_ns != 0 && strcmp(e->replies->request_address->text, address->text) == 0;
 }
 
 /* The reply with this number, of the entity whose replies are loaded. NULL = no client waits for it. */
 static struct pending *pending_find(struct entities *e, const struct address *address, uint64_t number)
 {
-    if (e->request.pending.number == number && request_is_pending_at(e, address)) return &e->request.pending;
-    struct pending *pending = bsearch(&number, e->pending, e->pending_count, sizeof *pending, pending_compare);
+    if (e->replies->request.number == number && request_is_pending_at(e, address)) return &e->replies->request;
+    struct pending *pending =
+        bsearch(&number, e->replies->pending, e->replies->count, sizeof *pending, pending_compare);
     return pending != NULL && pending->deadline_ns != 0 ? pending : NULL;
 }
 
@@ -95,13 +113,13 @@ static void pending_settle(struct entities *e, const struct address *address, st
 {
     char key[UINT8_MAX];
     pending->deadline_ns = 0;
-    if (pending == &e->request.pending) {
-        e->request.code = code;
+    if (pending == &e->replies->request) {
+        e->replies->request_code = code;
         e->reply_end = mempcpy(e->reply, text.text, text.bytes);
         return;
     }
     e->metadata.pending_replies--;
-    e->turns++; /* Y5: one timer or turn can give thousands of results */
+    e->run_queue->turns++; /* Y5: one timer or turn can give thousands of results */
     kept_start_key_timer(e, address, pending->key);
     kept_add_result(e, replies_result_key(address, pending->number, key), pending->client, code, text);
     pending_announce(e, pending->number);
@@ -109,31 +127,38 @@ static void pending_settle(struct entities *e, const struct address *address, st
 
 /* --- in a turn --- */
 
-int32_t replies_defer(struct entities *e, uint64_t timeout_ns)
+int32_t replies_defer(struct entities *e, const struct address *address, const struct lockstep_layout *answer,
+                      uint64_t timeout_ns, struct pending *ret)
 {
-    const struct lockstep_layout *answer = e->turn.handle.rule->answer;
-    pending_load(e, &e->turn.envelope->to);
-    if (e->pending_count == LOCKSTEP_PENDING_REPLIES_MAX)
+    lk_assert(e->replies->request.number == 0);
+    pending_load(e, address);
+    if (e->replies->count == LOCKSTEP_PENDING_REPLIES_MAX)
         return REFUSE(e, LOCKSTEP_TOO_MANY, "%d clients wait for its replies already; try again later",
                       LOCKSTEP_PENDING_REPLIES_MAX);
     /* As with a job's id (Y17), log time keeps a restored cluster from using the number of a lost command. */
     uint64_t microseconds = e->time_ns / 1000 % (UINT64_C(1) << 52);
-    e->turn.deferred = (struct pending){.number = MAX(e->metadata.last_reply + 1, microseconds),
-                                        /* after a timer with the same duration, whose turn may still reply */
-                                        .deadline_ns = e->time_ns + timeout_ns + 1,
-                                        .client = replies_hash(e->client),
-                                        .answer = answer != NULL ? replies_hash(answer->name) : 0,
-                                        .key = kept_id_of(e->command)};
+    *ret = (struct pending){.number = MAX(e->metadata.last_reply + 1, microseconds),
+                            /* after a timer with the same duration, whose turn may still reply */
+                            .deadline_ns = e->time_ns + timeout_ns + 1,
+                            .client = replies_hash(e->client),
+                            .answer = answer != NULL ? replies_hash(answer->name) : 0,
+                            .key = kept_id_of(e->command)};
     return 0;
 }
 
+struct reply_check {
+    const struct pending *deferred;
+    int32_t code;
+};
+
 /* Fails the turn if the client's rule has declared another answer, and this version still has that answer. */
-static bool reply_check(struct entities *e, const struct envelope *reply, const void *record)
+static bool reply_check(struct entities *e, const struct envelope *reply, const void *record, void *context)
 {
+    struct reply_check *check = context;
     (void)record;
     if (reply->kind != ENVELOPE_REPLY || reply->code != 0) return false;
-    const struct pending *pending = reply->reply_number == e->turn.deferred.number
-                                        ? &e->turn.deferred
+    const struct pending *pending = reply->reply_number == check->deferred->number
+                                        ? check->deferred
                                         : pending_find(e, &reply->to, reply->reply_number);
     if (pending == NULL || pending->answer == 0) return false;
     const struct lockstep_layout *declared = NULL;
@@ -142,36 +167,46 @@ static bool reply_check(struct entities *e, const struct envelope *reply, const 
         if (layout_equal(rule->answer, reply->layout)) return false;
         declared = rule->answer;
     }
-    if (declared != NULL) e->turn.code = turn_refuse_answer(e, reply->layout, declared);
+    if (declared != NULL) check->code = message_refuse_answer(e, reply->layout, declared);
     return false;
 }
 
-int32_t replies_check(struct entities *e)
+int32_t replies_check(struct entities *e, const struct address *address, size_t count, const struct pending *deferred)
 {
-    pending_load(e, &e->turn.envelope->to);
-    dispatcher_sift(e, e->turn.queued_count, reply_check);
-    return e->turn.code;
+    struct reply_check check = {deferred, 0};
+    pending_load(e, address);
+    run_queue_sift(e, count, reply_check, &check);
+    return check.code;
 }
 
-static bool reply_deliver(struct entities *e, const struct envelope *reply, const void *record)
+static bool reply_deliver(struct entities *e, const struct envelope *reply, const void *record, void *phase)
 {
     struct pending *pending = reply->kind == ENVELOPE_REPLY ? pending_find(e, &reply->to, reply->reply_number) : NULL;
     if (pending == NULL) return false;
-    struct word text = reply->code != 0 ? word_of((const char *)record + offsetof(struct refusal, why))
-                                        : word_between(e->line, turn_format_reply(e, e->line, reply->layout, record));
+    struct word text =
+        reply->code != 0 ? word_of((const char *)record + offsetof(struct refusal, why))
+                         : word_between(e->replies->text, message_format_reply(e->replies->text, *(const char **)phase,
+                                                                               reply->layout, record));
     pending_settle(e, &reply->to, pending, reply->code, text);
     return true;
 }
 
-void replies_commit(struct entities *e)
+void replies_commit(struct entities *e, const struct address *address, size_t count, const struct pending *deferred,
+                    const char *phase)
 {
     uint64_t pending_replies = e->metadata.pending_replies;
-    if (e->turn.deferred.number != 0) {
-        e->request.pending = e->turn.deferred;
-        e->metadata.last_reply = e->turn.deferred.number;
+    if (deferred->number != 0) {
+        e->replies->request = *deferred;
+        e->replies->request_address = address;
+        e->metadata.last_reply = deferred->number;
     }
-    dispatcher_sift(e, e->turn.queued_count, reply_deliver);
-    if (e->metadata.pending_replies != pending_replies) pending_store(e, &e->turn.envelope->to);
+    run_queue_sift(e, count, reply_deliver, &phase);
+    if (e->metadata.pending_replies != pending_replies) pending_store(e, address);
+}
+
+bool replies_are_deferred(const struct entities *e)
+{
+    return e->replies->request.number != 0;
 }
 
 /* --- outside a turn --- */
@@ -185,23 +220,28 @@ static int32_t replies_say_pending(struct entities *e, const struct address *add
 
 int32_t replies_conclude(struct entities *e)
 {
-    const struct address *address = &e->request.envelope->to;
+    struct replies *replies = e->replies;
+    const struct pending request = replies->request;
+    lk_assert(request.number != 0);
+    replies->request = (struct pending){0};
     e->has_refusal_text = true;
-    if (e->request.pending.deadline_ns == 0) return e->request.code;
-    pending_load(e, address); /* replies_defer() has found space, and only a command's first turn adds a reply */
-    e->pending[e->pending_count++] = e->request.pending;
+    if (request.deadline_ns == 0) return replies->request_code;
+    pending_load(e, replies->request_address);
+    lk_assert(replies->count < LOCKSTEP_PENDING_REPLIES_MAX); /* only a command's first turn adds a reply */
+    replies->pending[replies->count++] = request;
     e->metadata.pending_replies++;
-    pending_store(e, address);
-    return replies_say_pending(e, address, e->request.pending.number);
+    pending_store(e, replies->request_address);
+    return replies_say_pending(e, replies->request_address, request.number);
 }
 
 void replies_end(struct entities *e, const struct address *address)
 {
     const struct word why = word_of("it has taken the message, but has ended or restarted before it replied");
-    if (request_is_pending_at(e, address)) pending_settle(e, address, &e->request.pending, LOCKSTEP_ENDED, why);
+    if (request_is_pending_at(e, address)) pending_settle(e, address, &e->replies->request, LOCKSTEP_ENDED, why);
     pending_load(e, address);
-    for (size_t i = 0; i < e->pending_count; i++) pending_settle(e, address, &e->pending[i], LOCKSTEP_ENDED, why);
-    if (e->pending_count != 0) pending_store(e, address);
+    for (size_t i = 0; i < e->replies->count; i++)
+        pending_settle(e, address, &e->replies->pending[i], LOCKSTEP_ENDED, why);
+    if (e->replies->count != 0) pending_store(e, address);
 }
 
 void replies_timer(struct entities *e, const struct row *row)
@@ -209,7 +249,7 @@ void replies_timer(struct entities *e, const struct row *row)
     struct address address;
     address_set(&address, (struct word){row_key(row), row->key_bytes});
     pending_load(e, &address);
-    for (struct pending *pending = e->pending; pending < e->pending + e->pending_count; pending++)
+    for (struct pending *pending = e->replies->pending; pending < e->replies->pending + e->replies->count; pending++)
         if (pending->deadline_ns <= e->time_ns)
             pending_settle(e, &address, pending, LOCKSTEP_NO_REPLY,
                            word_of("it has taken the message, but has not replied in time; the outcome is unknown"));

@@ -4,7 +4,7 @@
  * A job, or a message that can come back, names the incarnation of its sender: a number that the address gets with its first
  * such work, and loses with the last, or when the entity ends or restarts. No number is used twice.
  * Rules, worded in README.md: Y7 order-of-a-pair; Y25 address-is-no-identity. */
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/actors/message.h"
 
 struct sender {
     uint64_t incarnation, references; /* of the present entity; both are 0, or neither */
@@ -30,6 +30,7 @@ static void sender_write(struct entities *e, const struct address *address, stru
 
 uint64_t sender_hold(struct entities *e, const struct address *address, uint64_t references)
 {
+    lk_assert(references > 0);
     struct sender sender = sender_read(e, address);
     if (sender.incarnation == 0) sender.incarnation = system_row_new_number(e, SYSTEM_ROW_SENDER);
     sender.references += references;

@@ -3,23 +3,33 @@
  * Rules, worded in README.md: Y13 same-key-supervises; Y14 no-retry. */
 #include <stdio.h>
 
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/actors/actors.h"
 
 static void supervision_restart(struct entities *e, const struct address *address, const struct slot *slot)
 {
+    struct record_capacity record;
     sender_end(e, address);
     replies_end(e, address);
-    entity_load(e, slot->type, NULL);
-    entity_store(e, address, slot, (struct row){.due_ns = entity_timer_ns(e, slot->type, 0)});
+    entity_load(e, slot->type, NULL, &record);
+    entity_store(e, address, slot, (struct row){.due_ns = entity_timer_ns(e, slot->type, 0)}, &record);
+}
+
+void supervision_end(struct entities *e, const struct address *address, const struct slot *slot, uint8_t phase,
+                     const void *record)
+{
+    sender_end(e, address);
+    replies_end(e, address);
+    entity_remove(e, address, slot, phase, record);
 }
 
 /* A fault at the first message stops the entity, too, because later messages may need that message. */
 static void supervision_stop(struct entities *e, const struct address *address, const struct slot *slot)
 {
     struct row head = slot->row != NULL ? *slot->row : (struct row){.due_ns = entity_timer_ns(e, slot->type, 0)};
+    struct record_capacity record;
     head.condition = CONDITION_STOPPED;
-    entity_load(e, slot->type, slot->row);
-    entity_store(e, address, slot, head);
+    entity_load(e, slot->type, slot->row, &record);
+    entity_store(e, address, slot, head, &record);
 }
 
 static void supervision_escalate(struct entities *e, const struct envelope *failed, const char *supervisor)
@@ -28,10 +38,10 @@ static void supervision_escalate(struct entities *e, const struct envelope *fail
     struct lockstep_fault fault = {"", ""};
     strcpy(fault.message, failed->layout->name);
     strcpy(fault.why, e->why);
-    size_t posted = e->dispatcher.count;
+    size_t posted = e->run_queue->count;
     if (address_make(e, word_of(supervisor), address_key(&failed->to), &envelope.to) == 0)
-        (void)dispatcher_post(e, &envelope, &fault);
-    dispatcher_commit(e, posted, false);
+        (void)run_queue_post(e, &envelope, &fault);
+    run_queue_commit(e, posted, false);
 }
 
 static void supervision_report(struct entities *e, struct type *type, const struct envelope *failed)
@@ -56,23 +66,24 @@ void supervision_fault(struct entities *e, const struct envelope *envelope, cons
     if (strategy == LOCKSTEP_ESCALATE) supervision_escalate(e, envelope, type->behaviour->supervisor);
 }
 
-int32_t supervision_control(struct entities *e, const struct envelope *envelope, const struct slot *slot)
+int32_t supervision_control(struct entities *e, const struct envelope *envelope, const struct slot *slot,
+                            uint32_t *ret_phase)
 {
+    struct record_capacity record;
     if (slot->row == NULL) return REFUSE(e, LOCKSTEP_ABSENT, "it does not exist");
     struct row head = *slot->row;
     if (head.condition == CONDITION_RUNNING)
         return REFUSE(e, LOCKSTEP_NO_RULE, "it is not stopped, so only its own rules can change it");
-    e->turn =
-        (struct turn){.envelope = envelope, .next_phase = envelope->layout == &layout_of_restart ? 0 : head.phase};
-    entity_load(e, slot->type, slot->row);
+    *ret_phase = envelope->layout == &layout_of_restart ? 0 : head.phase;
+    entity_load(e, slot->type, slot->row, &record);
     if (envelope->layout == &layout_of_restart) {
         supervision_restart(e, &envelope->to, slot);
     } else if (envelope->layout == &layout_of_end) {
-        entity_remove(e, &envelope->to, slot, head.phase);
+        supervision_end(e, &envelope->to, slot, head.phase, &record);
     } else {
         if (head.condition == CONDITION_OVERDUE) head.due_ns = e->time_ns + 1;
         head.condition = CONDITION_RUNNING;
-        entity_store(e, &envelope->to, slot, head);
+        entity_store(e, &envelope->to, slot, head, &record);
     }
     return 0;
 }

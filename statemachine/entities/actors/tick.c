@@ -4,10 +4,10 @@
  * A tick that crashes is skipped as a whole, so its work stays due. In the search, each tick therefore does only the work
  * that the tick before has named, and all messages that follow from it wait. If that tick is skipped, too, then the named work
  * is to blame.
- * Rules, worded in README.md: Y11 timer-of-the-phase; Y12 bounded-ticks; Y26 quota; Y28 rewind. */
+ * Rules, worded in README.md: Y11 timer-of-the-phase; Y12 bounded-ticks; Y28 rewind; Y40 three-levels. */
 #include <xxhash.h>
 
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/actors/actors.h"
 
 enum { TICK_WORK_MAX = 4096 };
 
@@ -65,16 +65,20 @@ static bool tick_find_work(const struct entities *e, struct work *ret)
 static void tick_set_timer(struct entities *e, const struct address *address, uint64_t due_ns, uint8_t condition)
 {
     struct slot slot = entity_find(e, address);
-    entity_load(e, slot.type, slot.row);
-    entity_store(e, address, &slot, (struct row){.due_ns = due_ns, .phase = slot.row->phase, .condition = condition});
+    struct record_capacity record;
+    lk_assert(slot.row != NULL);
+    entity_load(e, slot.type, slot.row, &record);
+    entity_store(e, address, &slot, (struct row){.due_ns = due_ns, .phase = slot.row->phase, .condition = condition},
+                 &record);
 }
 
 /* Keep a timer that has failed, for this incarnation alone (Y25). The reason is in `why`. */
-static void tick_keep_timer(struct entities *e, struct envelope *envelope, int32_t code)
+static void tick_keep_timer(struct entities *e, struct envelope *envelope, const char *phase, int32_t code)
 {
+    char text[16 * LOCKSTEP_WORD_BYTES];
     e->metadata.caused++;
     if (envelope->incarnation == 0) envelope->incarnation = sender_hold(e, &envelope->to, 1);
-    dead_letters_add(e, envelope, code, message_format(e, envelope->layout));
+    dead_letters_add(e, envelope, code, message_format(text, envelope->layout, phase));
 }
 
 static void tick_entity(struct entities *e, const struct row *row, bool is_blamed)
@@ -82,21 +86,22 @@ static void tick_entity(struct entities *e, const struct row *row, bool is_blame
     struct envelope envelope;
     envelope_begin(&envelope, LOCKSTEP_TIMER, &layout_of_timer);
     address_of_row(e, row, &envelope.to);
-    strcpy((char *)&e->message, e->types[row->type].behaviour->phases[row->phase]);
+    char phase[LOCKSTEP_WORD_BYTES] = ""; /* the timer's message */
+    strcpy(phase, e->types[row->type].behaviour->phases[row->phase]);
     if (row->condition != CONDITION_RUNNING) {
         tick_set_timer(e, &envelope.to, NEVER, CONDITION_OVERDUE);
     } else if (is_blamed) {
         e->types[row->type].faults++;
         tick_set_timer(e, &envelope.to, NEVER, CONDITION_RUNNING);
-        tick_keep_timer(e, &envelope,
+        tick_keep_timer(e, &envelope, phase,
                         REFUSE(e, LOCKSTEP_FAULTED,
                                "this timer broke the machine, and is off; see `lockstep machine skip --list`"));
     } else {
-        int32_t code = turn_take(e, &envelope);
+        int32_t code = turn_take(e, &envelope, phase);
         if (code == 0) return;
         if (code == LOCKSTEP_FAULTED && e->types[envelope.to.type].behaviour->on_fault == LOCKSTEP_RESTART)
             envelope.incarnation = INCARNATION_ENDED;
-        tick_keep_timer(e, &envelope, code);
+        tick_keep_timer(e, &envelope, phase, code);
         row = entity_find(e, &envelope.to).row;
         if (row != NULL && row->due_ns <= e->time_ns)
             tick_set_timer(e, &envelope.to, entity_repeat_ns(e, row), row->condition);
@@ -105,18 +110,18 @@ static void tick_entity(struct entities *e, const struct row *row, bool is_blame
 
 static void tick_deliver(struct entities *e, const void *is_blamed)
 {
-    waiting_deliver_first(e, *(const bool *)is_blamed);
+    dispatcher_deliver_waiting(e, *(const bool *)is_blamed);
     dispatcher_drain(e, e->metadata.search.ticks_left == 0);
 }
 
-/* Y26: whether the oldest message must go on waiting. An answer waits because it would add more than its job took. The test
+/* Y40: whether the oldest message must go on waiting. An answer waits because it would add more than its job took. The test
  * would now count the answer's own text as a saving, so the answer is not tested again. */
 static bool tick_holds_message(struct entities *e)
 {
     const bool is_blamed = false;
     if (e->metadata.search.ticks_left != 0 || !usage_is_above_twice(e)) return false;
     if (usage_can_take_dead_letters(e) && waiting_ends_first_cause(e)) return false;
-    return waiting_first_is_answer(e) || usage_would_grow(e, tick_deliver, &is_blamed);
+    return waiting_first_is_answer(e) || run_queue_would_grow(e, tick_deliver, &is_blamed);
 }
 
 /* A message that lacks only the rest of this tick's budget is tried again by the next tick. */
@@ -124,7 +129,7 @@ static void tick_message(struct entities *e, bool is_blamed)
 {
     const char *client = e->client;
     if (tick_holds_message(e))
-        e->metadata.waiting_due_ns = e->time_ns + (e->turns == 0 ? LOCKSTEP_SECONDS(1) : 1);
+        e->metadata.waiting_due_ns = e->time_ns + (e->run_queue->turns == 0 ? LOCKSTEP_SECONDS(1) : 1);
     else
         tick_deliver(e, &is_blamed);
     e->client = client;
@@ -132,6 +137,7 @@ static void tick_message(struct entities *e, bool is_blamed)
 
 static void tick_do(struct entities *e, struct work work, bool is_blamed)
 {
+    lk_assert(work.due_ns <= e->time_ns); /* Y11: never early */
     const struct row *row = work.timers != NULL ? rows_earliest(work.timers) : NULL;
     if (row == NULL)
         tick_message(e, is_blamed);
@@ -174,12 +180,11 @@ void tick_run(struct entities *e, bool follows_skip)
     struct work work;
     e->tick_ns = e->time_ns;
     kept_forget(e);
-    if (e->shards != NULL && e->shards->busy_count > 0) moves_step(e);
     if (e->metadata.search.ticks_left != 0 || follows_skip) {
         tick_search(e, follows_skip);
         return;
     }
-    for (unsigned i = 0; i < TICK_WORK_MAX && dispatcher_has_budget(e) && tick_find_work(e, &work); i++)
+    for (unsigned i = 0; i < TICK_WORK_MAX && run_queue_has_budget(e) && tick_find_work(e, &work); i++)
         tick_do(e, work, false);
 }
 
@@ -225,6 +230,7 @@ uint64_t tick_rewind_row(const struct entities *e, uint64_t old_ns, const struct
 
 void tick_rewind(struct entities *e, uint64_t old_ns)
 {
+    lk_assert(e->time_ns < old_ns);
     struct rewind rewind = {e, old_ns};
     rows_change_all(e->rows, rewind_entity, &rewind);
     rows_change_all(e->system_rows, rewind_system_row, &rewind);

@@ -7,7 +7,7 @@
  * Rules, worded in README.md: Y5 the-rest-waits; Y7 order-of-a-pair; Y12 bounded-ticks. */
 #include <stdio.h>
 
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/actors/actors.h"
 
 struct waiting_head {
     struct links links;
@@ -27,7 +27,7 @@ static uint32_t waiting_bucket(const struct envelope *envelope)
 
 void waiting_add(struct entities *e, const struct envelope *envelope, struct word message)
 {
-    struct cause *cause = &e->dispatcher.cause;
+    struct cause *cause = e->cause;
     if (cause->number == 0) {
         *cause = (struct cause){.number = system_row_new_number(e, SYSTEM_ROW_CAUSE),
                                 .messages = cause->messages,
@@ -40,28 +40,11 @@ void waiting_add(struct entities *e, const struct envelope *envelope, struct wor
     uint64_t number = system_row_new_number_in(e, SYSTEM_ROW_WAITING, waiting_bucket(envelope));
     struct waiting_head head = {list_append(e, &e->metadata.waiting, SYSTEM_ROW_WAITING, 0, number), e->time_ns,
                                 cause->number, envelope->incarnation};
-    char *end = envelope_format(e->line, envelope, 0, message);
-    system_row_store(e, SYSTEM_ROW_WAITING, number, &head, sizeof head, word_between(e->line, end), NEVER);
-    cause->waiting_bytes += waiting_size(word_between(e->line, end));
+    char *to = e->scratch.waiting.added;
+    const struct word text = word_between(to, envelope_format(to, envelope, 0, message));
+    system_row_store(e, SYSTEM_ROW_WAITING, NUMBER_KEY(number), &head, sizeof head, text, NEVER);
+    cause->waiting_bytes += waiting_size(text);
     sender_count_waiting(e, &envelope->from, 1);
-}
-
-void cause_match_cascade(struct entities *e, struct cause *cause)
-{
-    uint64_t *ended = &e->metadata.shard.ended[cause->cascade % CASCADES_ENDED];
-    if (cause->cascade != 0 && cause->messages >= CAUSE_FILLED_STATE) *ended = cause->cascade;
-    if (cause->cascade != 0 && cause->cascade == *ended) cause->messages = CAUSE_FILLED_STATE;
-}
-
-void waiting_leave_cause(struct entities *e)
-{
-    struct cause *cause = &e->dispatcher.cause;
-    if (cause->number != 0 && cause->waiting != 0)
-        system_row_write(e, SYSTEM_ROW_CAUSE, NUMBER_KEY(cause->number), cause,
-                         offsetof(struct cause, client) + strlen(cause->client));
-    else if (cause->number != 0)
-        system_row_remove(e, SYSTEM_ROW_CAUSE, NUMBER_KEY(cause->number));
-    cause_end(cause);
 }
 
 void waiting_rewind(const struct entities *e, char *record, size_t bytes)
@@ -86,7 +69,8 @@ bool waiting_first_is_answer(struct entities *e)
     struct waiting_head head;
     struct envelope envelope;
     struct word text;
-    (void)system_row_load(e, SYSTEM_ROW_WAITING, e->metadata.waiting.first, &head, sizeof head, &text);
+    (void)system_row_load(e, SYSTEM_ROW_WAITING, e->metadata.waiting.first, &head, sizeof head,
+                          e->scratch.waiting.loaded, &text);
     (void)envelope_read(e, text, head.incarnation, &envelope);
     return envelope.kind == ENVELOPE_ANSWER;
 }
@@ -105,17 +89,17 @@ bool waiting_ends_first_cause(struct entities *e)
     return true;
 }
 
-/* Take a message out of the state, and make its cause the present cause. Returns the message, which is in e->text. */
-static struct word waiting_take(struct entities *e, uint64_t number, struct envelope *ret)
+struct word waiting_take(struct entities *e, uint64_t number, struct envelope *ret)
 {
-    struct cause *cause = &e->dispatcher.cause;
+    struct cause *cause = e->cause;
     struct waiting_head head;
     struct word text;
-    (void)system_row_load(e, SYSTEM_ROW_WAITING, number, &head, sizeof head, &text);
+    (void)system_row_load(e, SYSTEM_ROW_WAITING, number, &head, sizeof head, e->scratch.waiting.loaded, &text);
     list_remove(e, &e->metadata.waiting, SYSTEM_ROW_WAITING, 0, head.links);
     system_row_remove(e, SYSTEM_ROW_WAITING, NUMBER_KEY(number));
     (void)system_row_read(e, SYSTEM_ROW_CAUSE, NUMBER_KEY(head.cause), cause, sizeof *cause);
     cause->client[sizeof cause->client - 1] = 0;
+    e->client = cause->client;
     cause_match_cascade(e, cause);
     struct word message = envelope_read(e, text, head.incarnation, ret);
     cause->waiting--;
@@ -124,25 +108,13 @@ static struct word waiting_take(struct entities *e, uint64_t number, struct enve
     return message;
 }
 
-void waiting_deliver_first(struct entities *e, bool is_blamed)
-{
-    struct envelope envelope;
-    struct word message = waiting_take(e, e->metadata.waiting.first, &envelope);
-    e->client = e->dispatcher.cause.client;
-    if (e->shards != NULL && outbox_must_take(e, &envelope))
-        outbox_add(e, &envelope, message);
-    else
-        dispatcher_deliver_kept(e, &envelope, message, is_blamed);
-}
-
 char *waiting_pack(struct entities *e, char *to, uint64_t number, uint32_t bucket)
 {
     struct envelope envelope;
     if (number % BUCKETS != bucket) return NULL;
     struct word message = waiting_take(e, number, &envelope);
-    e->client = e->dispatcher.cause.client;
-    to = message_format_carried(e, to, &envelope, e->dispatcher.cause.messages, message);
-    waiting_leave_cause(e);
+    to = message_format_carried(e, to, &envelope, e->cause->messages, message);
+    cause_leave(e);
     e->client = "";
     e->metadata.settled++;
     return to;
@@ -156,7 +128,7 @@ void waiting_unpack(struct entities *e, struct word item, uint32_t bucket)
         waiting_add(e, &envelope, message);
         e->metadata.caused++;
     }
-    waiting_leave_cause(e);
+    cause_leave(e);
     e->client = "";
 }
 
@@ -164,7 +136,7 @@ static char *waiting_format(struct entities *e, char *to, uint64_t number)
 {
     struct waiting_head head;
     struct word text;
-    (void)system_row_load(e, SYSTEM_ROW_WAITING, number, &head, sizeof head, &text);
+    (void)system_row_load(e, SYSTEM_ROW_WAITING, number, &head, sizeof head, e->scratch.waiting.loaded, &text);
     return mempcpy(format_word(format_number(to, head.since_ns), " "), text.text, text.bytes);
 }
 

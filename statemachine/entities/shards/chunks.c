@@ -5,18 +5,18 @@
  * copies of rows. A row that is linked into a list of the shard is packed and unpacked by its own module. Chunks have no timers
  * and are in no list, so a bucket that is packed cannot act. Chunks are input: an item is checked before it is unpacked.
  * Rules, worded in README.md: SH1 bucket-is-the-unit; SH7 move. */
-#include <assert.h>
 #include <stdlib.h>
 #include <sys/param.h>
 #include <xxhash.h>
 
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/shards/shards.h"
 
 enum { STEP_ROWS = 4096, STEP_CHUNKS = 8, STEP_LINKS = 4 * STEP_ROWS, STEP_CHUNKS_DROPPED = 256 };
 /* The stages of packing. Waiting messages come first, because they are counted in their senders' rows. */
 enum { STAGE_WAITING, STAGE_DEAD_LETTERS, STAGE_ENTITIES, STAGE_SYSTEM_ROWS, STAGE_KEPT, STAGES };
 
 static_assert(sizeof(struct row) + UINT8_MAX + ITEM_BYTES_MAX <= CHUNK_BYTES_MAX, "a chunk holds any item");
+static_assert((int)CHUNK_BYTES_MAX <= (int)ROW_BYTES_MAX, "the scratch memory holds a chunk");
 
 /* --- chunks as rows --- */
 
@@ -34,6 +34,8 @@ struct word chunks_find(const struct entities *e, uint32_t bucket, uint32_t inde
 
 void chunks_append(struct entities *e, uint32_t number, struct bucket *bucket, struct word chunk)
 {
+    lk_assert(chunk.bytes > 0 && chunk.bytes <= CHUNK_BYTES_MAX);
+    lk_assert(bucket->state == BUCKET_PACKING || bucket->state == BUCKET_RECEIVING);
     system_row_write(e, SYSTEM_ROW_CHUNK, NUMBER_KEY(chunk_number(number, bucket->chunk_end++)), chunk.text,
                      chunk.bytes);
     bucket->bytes += chunk.bytes;
@@ -53,7 +55,7 @@ struct packing {
     struct entities *e;
     uint32_t number;
     struct bucket *bucket;
-    size_t bytes; /* in e->shards->chunk */
+    size_t bytes; /* in e->scratch.chunks.chunk */
     uint32_t rows_left, chunk_limit;
     struct buffer chosen; /* a struct chosen_row for each row of this step */
 };
@@ -73,18 +75,19 @@ static void packing_flush(struct packing *packing)
 {
     if (packing->bytes > 0)
         chunks_append(packing->e, packing->number, packing->bucket,
-                      (struct word){packing->e->shards->chunk, packing->bytes});
+                      (struct word){packing->e->scratch.chunks.chunk, packing->bytes});
     packing->bytes = 0;
 }
 
-/* The record is in e->shards->item. */
+/* The record is in e->scratch.chunks.item. */
 static void packing_add(struct packing *packing, struct row head, const char *key)
 {
-    struct shards *shards = packing->e->shards;
+    struct entities *e = packing->e;
+    lk_assert(packing->rows_left > 0);
     size_t bytes = sizeof head + head.key_bytes + head.record_bytes;
     if (packing->bytes + bytes > CHUNK_BYTES_MAX) packing_flush(packing);
-    char *to = mempcpy(shards->chunk + packing->bytes, &head, sizeof head);
-    memcpy(mempcpy(to, key, head.key_bytes), shards->item, head.record_bytes);
+    char *to = mempcpy(e->scratch.chunks.chunk + packing->bytes, &head, sizeof head);
+    memcpy(mempcpy(to, key, head.key_bytes), e->scratch.chunks.item, head.record_bytes);
     packing->bytes += bytes;
     packing->rows_left--;
 }
@@ -98,7 +101,7 @@ static bool packing_walk(struct packing *packing, const struct list *list, uint8
     uint64_t *next = &packing->bucket->cursor;
     if (!system_row_read(e, type, NUMBER_KEY(*next), &links, sizeof links)) *next = list->first;
     for (unsigned i = 0; *next != 0 && i < STEP_LINKS && packing_goes_on(packing); i++, *next = links.next) {
-        char *item = e->shards->item, *end = NULL;
+        char *item = e->scratch.chunks.item, *end = NULL;
         if (system_row_read(e, type, NUMBER_KEY(*next), &links, sizeof links))
             end = pack(e, item, *next, packing->number);
         if (end != NULL) packing_add(packing, (struct row){.type = type, .record_bytes = (uint32_t)(end - item)}, "");
@@ -116,7 +119,7 @@ static void item_account(struct entities *e, const struct row *head, const char 
 static void packing_take(struct packing *packing, struct rows *rows, const struct chosen_row *chosen)
 {
     struct entities *e = packing->e;
-    char *item = e->shards->item;
+    char *item = e->scratch.chunks.item;
     struct slot slot = rows_find(rows, chosen->type, chosen->key, chosen->key_bytes);
     if (slot.row == NULL) return; /* it has left with its job */
     struct row head = *slot.row;
@@ -125,7 +128,7 @@ static void packing_take(struct packing *packing, struct rows *rows, const struc
         return;
     }
     memcpy(item, row_record(slot.row), head.record_bytes);
-    if (rows == e->rows) indexes_update(e, &slot, NULL);
+    if (rows == e->rows) indexes_update(e, &slot, NULL, NULL);
     if (rows == e->kept_rows) head.due_ns = kept_time_left_ns(e, head.due_ns);
     rows_remove(rows, &slot);
     item_account(e, &head, chosen->key, item, -1);
@@ -183,6 +186,7 @@ static bool packing_do_stage(struct packing *packing)
 
 bool chunks_pack(struct entities *e, uint32_t number, struct bucket *bucket)
 {
+    lk_assert(!bucket_is_served(e, number)); /* SH7: no turn changes what is packed */
     struct packing packing = {e, number, bucket, 0, STEP_ROWS, bucket->chunk_end + STEP_CHUNKS, {0}};
     buffer_open(&packing.chosen, INT32_MAX);
     while (bucket->stage < STAGES && packing_goes_on(&packing) && packing_do_stage(&packing)) bucket->stage++;
@@ -197,21 +201,23 @@ struct item {
     struct row head;
     const char *key;
     struct word record;
+    struct record_capacity entity; /* the record of an entity, aligned and whole */
 };
 
-static bool item_is_sound_entity(struct entities *e, const struct item *item)
+static bool item_is_sound_entity(struct entities *e, struct item *item)
 {
     const struct type *type = &e->types[item->head.type];
     const struct lockstep_layout *layout = type->behaviour->record;
     if (key_flaw((struct word){item->key, item->head.key_bytes}) != NULL || item->head.phase >= type->phase_count ||
         item->head.condition > CONDITION_OVERDUE || item->record.bytes > layout->bytes)
         return false;
-    entity_load(e, item->head.type, NULL);
-    memcpy(&e->record, item->record.text, item->record.bytes);
-    return record_clean(layout, &e->record, e->why) && record_stored_bytes(layout, &e->record) == item->record.bytes;
+    entity_load(e, item->head.type, NULL, &item->entity);
+    memcpy(&item->entity, item->record.text, item->record.bytes);
+    return record_clean(layout, &item->entity, e->why) &&
+           record_stored_bytes(layout, &item->entity) == item->record.bytes;
 }
 
-/* Read the next item of a bucket's chunk. An entity's record is then in e->record. false = the chunk has no such item. */
+/* Read the next item of a bucket's chunk. false = the chunk has no such item. */
 static bool item_read(struct entities *e, uint32_t bucket, struct word *chunk, struct item *ret)
 {
     struct row *head = &ret->head;
@@ -243,16 +249,16 @@ static void item_put(struct entities *e, struct item *item)
     struct rows *rows = entities_store_of(e, item->head.type);
     struct slot slot = rows_find(rows, item->head.type, item->key, item->head.key_bytes);
     if (slot.row != NULL) return;
-    if (rows == e->rows) indexes_update(e, &slot, &item->head);
-    rows_put(rows, &slot, item->head, rows == e->rows ? (const void *)&e->record : item->record.text);
+    if (rows == e->rows) indexes_update(e, &slot, &item->head, &item->entity);
+    rows_put(rows, &slot, item->head, rows == e->rows ? (const void *)&item->entity : item->record.text);
     item_account(e, &item->head, item->key, item->record.text, 1);
 }
 
 /* packed_ns  the log time at which the item was packed; later than now only after a rewind */
 static void item_unpack(struct entities *e, struct item *item, uint32_t bucket, uint64_t packed_ns)
 {
-    /* The record lies in e->shards->chunk. */
-    char *record = e->shards->chunk + (item->record.text - e->shards->chunk);
+    /* The record lies in e->scratch.chunks.chunk. */
+    char *record = e->scratch.chunks.chunk + (item->record.text - e->scratch.chunks.chunk);
     if (packed_ns > e->time_ns && item->head.type < KEPT_ROW_RESULT && item->head.type != SYSTEM_ROW_WAITING)
         item->head.due_ns = tick_rewind_row(e, packed_ns, &item->head, record);
     if (entities_store_of(e, item->head.type) == e->kept_rows) kept_unpack(e, &item->head, record);
@@ -267,11 +273,12 @@ static void item_unpack(struct entities *e, struct item *item, uint32_t bucket, 
 
 bool chunks_unpack(struct entities *e, uint32_t number, struct bucket *bucket)
 {
+    lk_assert(bucket->state == BUCKET_UNPACKING);
     struct item item;
     for (unsigned rows = 0, chunks = 0;
          bucket->chunk_first < bucket->chunk_end && rows < STEP_ROWS && chunks < STEP_CHUNKS; chunks++) {
         struct word chunk = chunks_find(e, number, bucket->chunk_first);
-        chunk.text = memcpy(e->shards->chunk, chunk.text, chunk.bytes);
+        chunk.text = memcpy(e->scratch.chunks.chunk, chunk.text, chunk.bytes);
         system_row_remove(e, SYSTEM_ROW_CHUNK, NUMBER_KEY(chunk_number(number, bucket->chunk_first++)));
         for (; !entities_have_failed(e) && item_read(e, number, &chunk, &item); rows++)
             item_unpack(e, &item, number, bucket->time_ns);

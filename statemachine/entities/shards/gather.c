@@ -10,7 +10,7 @@
  * A place is an entry of the index, in hex. No entity after the bound was looked at; "-" = there is no bound.
  * Rule, worded in README.md: SH11 lists-across-shards. */
 #include "base/text.h"
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/shards/shards.h"
 
 bool gather_begin(struct entities *e, struct gather *gather, struct word page)
 {

@@ -15,11 +15,9 @@
 #include <sys/param.h>
 #include <xxhash.h>
 
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/shards/shards.h"
 
 #define CLOCK_GAP_NS_MAX LOCKSTEP_SECONDS(5)
-
-const char *const decline_names[DECLINES] = {"-", "version", "corrupt", "quota", "skipped", "clock"};
 
 /* The line before a chunk. */
 struct offer {
@@ -87,12 +85,14 @@ void moves_step(struct entities *e)
 static void bucket_begin(const struct entities *e, struct bucket *bucket, enum bucket_state state, uint64_t epoch,
                          uint32_t peer)
 {
+    lk_assert(state == BUCKET_PACKING || state == BUCKET_RECEIVING);
+    lk_assert(epoch > bucket->epoch);
     *bucket = (struct bucket){.state = (uint8_t)state,
                               .epoch = epoch,
                               .peer = peer,
                               .hint = bucket->hint,
                               .time_ns = e->time_ns,
-                              .layouts = state_layouts(e)};
+                              .layouts = types_hash(e)};
 }
 
 /* --- the giver --- */
@@ -193,7 +193,7 @@ static int32_t import_ask_for_chunk(struct entities *e, const struct offer *offe
 /* Why the offer cannot be taken, as far as that is known before its chunk is stored. */
 static enum decline import_judge(struct entities *e, const struct offer *offer, const struct bucket *bucket)
 {
-    if (offer->version != moves_version(e) || offer->layouts != state_layouts(e)) return DECLINE_VERSION;
+    if (offer->version != moves_version(e) || offer->layouts != types_hash(e)) return DECLINE_VERSION;
     if (offer->time_ns > e->time_ns + CLOCK_GAP_NS_MAX) return DECLINE_CLOCK;
     /* The rows take about twice the bytes of their chunks. */
     uint64_t bytes = 2 * MIN(offer->bytes, UINT64_MAX / 4) - MIN(bucket->bytes, offer->bytes);
@@ -213,6 +213,8 @@ static void import_raise_numbers(struct entities *e, const struct offer *offer)
 /* SH7: the decision is made once, because the bucket leaves the state RECEIVING, and its epoch stays. */
 static int32_t import_decide(struct entities *e, const struct offer *offer, struct bucket *bucket, enum decline decline)
 {
+    lk_assert(bucket->state == BUCKET_RECEIVING);
+    lk_assert(bucket->epoch == offer->epoch);
     bucket->decline = (uint8_t)decline;
     bucket->state = decline == DECLINE_NONE ? BUCKET_UNPACKING : BUCKET_AWAY;
     if (decline == DECLINE_NONE) {

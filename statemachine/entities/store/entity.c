@@ -1,32 +1,36 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* entity.c - moves an entity's record between its row and e->record, and tells watchers of changes. */
+/* entity.c - reads and writes the row of an entity, and tells watchers of changes. */
 #include <inttypes.h>
 
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/store/buckets.h"
 
 enum { ENTITIES_MAX_DEFAULT = 100000000 };
 
 struct slot entity_find(const struct entities *e, const struct address *address)
 {
+    lk_assert(address->type < e->type_count);
     struct word key = address_key(address);
     return rows_find(e->rows, address->type, key.text, key.bytes);
 }
 
-void entity_load(struct entities *e, uint8_t type, const struct row *row)
+void entity_load(const struct entities *e, uint8_t type, const struct row *row, struct record_capacity *ret)
 {
-    memset(&e->record, 0, e->types[type].behaviour->record->bytes);
-    if (row != NULL) memcpy(&e->record, row_record(row), row->record_bytes);
+    lk_assert(type < e->type_count);
+    const uint32_t bytes = e->types[type].behaviour->record->bytes;
+    lk_assert(row == NULL || row->record_bytes <= bytes);
+    memset(ret, 0, bytes);
+    if (row != NULL) memcpy(ret, row_record(row), row->record_bytes);
 }
 
 static char *entity_format_as(const struct entities *e, char *to, const struct row *head, const char *condition,
-                              uint64_t epoch)
+                              uint64_t epoch, const void *record)
 {
     const struct lockstep_behaviour *behaviour = e->types[head->type].behaviour;
     to = format_word(format_word(to, behaviour->phases[head->phase]), condition);
     to = format_number(to, head->due_ns != NEVER ? head->due_ns : 0);
     *to++ = ' ';
     if (epoch != 0) to = format_word(format_number(to, epoch), " ");
-    return format_record(to, behaviour->record, &e->record);
+    return format_record(to, behaviour->record, record);
 }
 
 static const char *entity_condition(const struct row *head)
@@ -34,47 +38,46 @@ static const char *entity_condition(const struct row *head)
     return head->condition == CONDITION_RUNNING ? " running " : " stopped ";
 }
 
-char *entity_format(const struct entities *e, char *to, const struct row *head)
+char *entity_format(const struct entities *e, char *to, const struct row *row)
 {
-    return entity_format_as(e, to, head, entity_condition(head), 0);
+    struct record_capacity record;
+    entity_load(e, row->type, row, &record);
+    return entity_format_as(e, to, row, entity_condition(row), 0, &record);
 }
 
-/* SH12: an event names the epoch of a bucket that has moved. */
-static uint64_t entity_epoch(const struct entities *e, const struct slot *slot)
+/* Y19. SH12: an event names the epoch of a bucket that has moved. */
+static void entity_announce(struct entities *e, const struct address *address, const struct slot *slot,
+                            const struct row *head, const char *condition, const void *record)
 {
-    return e->shards != NULL ? e->shards->buckets[slot_bucket(slot)].epoch : 0;
+    if (e->events == NULL) return;
+    uint64_t epoch = e->shards != NULL ? e->shards->buckets[slot_bucket(slot)].epoch : 0;
+    const char *end = entity_format_as(e, e->scratch.entity, head, condition, epoch, record);
+    e->events->event(e->events, address->text, address->bytes, e->scratch.entity, (size_t)(end - e->scratch.entity));
 }
 
-/* The event is in e->line. */
-static void entity_announce(struct entities *e, const struct address *address, const char *end)
+void entity_store(struct entities *e, const struct address *address, const struct slot *slot, struct row head,
+                  const void *record)
 {
-    e->events->event(e->events, address->text, address->bytes, e->line, (size_t)(end - e->line));
-}
-
-void entity_store(struct entities *e, const struct address *address, const struct slot *slot, struct row head)
-{
+    lk_assert(head.phase < e->types[slot->type].phase_count);
+    lk_assert(head.condition <= CONDITION_OVERDUE);
     head.type = slot->type;
     head.key_bytes = slot->key_bytes;
-    head.record_bytes = record_stored_bytes(e->types[slot->type].behaviour->record, &e->record);
+    head.record_bytes = record_stored_bytes(e->types[slot->type].behaviour->record, record);
     if (slot->row != NULL && slot->row->record_bytes == head.record_bytes &&
-        memcmp(row_record(slot->row), &e->record, head.record_bytes) == 0 && memcmp(slot->row, &head, sizeof head) == 0)
+        memcmp(row_record(slot->row), record, head.record_bytes) == 0 && memcmp(slot->row, &head, sizeof head) == 0)
         return;
-    if (e->types[slot->type].index_count > 0) indexes_update(e, slot, &head);
-    rows_put(e->rows, slot, head, &e->record);
-    if (e->events != NULL)
-        entity_announce(e, address,
-                        entity_format_as(e, e->line, &head, entity_condition(&head), entity_epoch(e, slot)));
+    if (e->types[slot->type].index_count > 0) indexes_update(e, slot, &head, record);
+    rows_put(e->rows, slot, head, record);
+    entity_announce(e, address, slot, &head, entity_condition(&head), record);
 }
 
-void entity_remove(struct entities *e, const struct address *address, const struct slot *slot, uint8_t phase)
+void entity_remove(struct entities *e, const struct address *address, const struct slot *slot, uint8_t phase,
+                   const void *record)
 {
     struct row head = {.due_ns = NEVER, .type = slot->type, .phase = phase};
-    indexes_update(e, slot, NULL);
+    indexes_update(e, slot, NULL, NULL);
     rows_remove(e->rows, slot);
-    sender_end(e, address);
-    replies_end(e, address);
-    if (e->events != NULL)
-        entity_announce(e, address, entity_format_as(e, e->line, &head, " ended ", entity_epoch(e, slot)));
+    entity_announce(e, address, slot, &head, " ended ", record);
 }
 
 uint64_t entity_timer_ns(const struct entities *e, uint8_t type, uint32_t phase)

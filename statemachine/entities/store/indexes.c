@@ -9,9 +9,8 @@
 #include <stdlib.h>
 #include <sys/param.h>
 
-#include "base/assert.h"
 #include "base/text.h"
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/store/store.h"
 #include "statemachine/entities/store/index_entry.h"
 #include "statemachine/tree.h"
 
@@ -161,6 +160,7 @@ static void index_add(struct entities *e, const struct index *index, const struc
 static void index_remove(struct entities *e, const struct index *index, const struct index_entry *entry)
 {
     struct pair *old = NULL;
+    lk_assert(e->index_bytes >= entry->bytes + ENTRY_OVERHEAD_BYTES);
     e->index_bytes -= entry->bytes + ENTRY_OVERHEAD_BYTES;
     if (e->is_dry_run) return;
     (void)tree_remove(index->tree, (struct lockstep_bytes){entry->at, entry->bytes}, &old);
@@ -168,7 +168,7 @@ static void index_remove(struct entities *e, const struct index *index, const st
     free(old);
 }
 
-void indexes_update(struct entities *e, const struct slot *slot, const struct row *head)
+void indexes_update(struct entities *e, const struct slot *slot, const struct row *head, const void *record)
 {
     const struct type *type = &e->types[slot->type];
     const struct word key = {slot->key, slot->key_bytes};
@@ -176,7 +176,7 @@ void indexes_update(struct entities *e, const struct slot *slot, const struct ro
         const struct index *index = &type->indexes[i];
         struct index_entry before, after;
         index_begin_entry(index, slot->row, slot->row != NULL ? row_record(slot->row) : NULL, &before);
-        index_begin_entry(index, head, &e->record, &after);
+        index_begin_entry(index, head, record, &after);
         if (slot->row != NULL && head != NULL && before.bytes == after.bytes &&
             memcmp(before.at, after.at, before.bytes) == 0)
             continue;

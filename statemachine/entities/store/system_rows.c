@@ -6,15 +6,17 @@
 #include <stdio.h>
 #include <sys/param.h>
 
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/store/store.h"
 
 uint64_t system_row_new_number(struct entities *e, uint8_t type)
 {
+    lk_assert(type >= SYSTEM_ROW_FIRST && type < SYSTEM_ROW_PENDING);
     return ++e->metadata.last_numbers[type - SYSTEM_ROW_FIRST];
 }
 
 uint64_t system_row_new_number_in(struct entities *e, uint8_t type, uint32_t bucket)
 {
+    lk_assert(bucket < BUCKETS);
     return system_row_new_number(e, type) * BUCKETS + bucket;
 }
 
@@ -57,7 +59,8 @@ bool system_row_is_sound(const struct row *head)
 
 static struct slot system_row_find(const struct entities *e, uint8_t type, struct word key)
 {
-    return rows_find(e->system_rows, type, key.text, key.bytes);
+    lk_assert(type >= SYSTEM_ROW_FIRST && type < TYPE_UNKNOWN);
+    return rows_find(entities_store_of(e, type), type, key.text, key.bytes);
 }
 
 static const struct row *system_row_copy(const struct entities *e, uint8_t type, struct word key, void *to,
@@ -74,36 +77,44 @@ bool system_row_read(const struct entities *e, uint8_t type, struct word key, vo
     return system_row_copy(e, type, key, to, bytes) != NULL;
 }
 
-bool system_row_load(struct entities *e, uint8_t type, uint64_t number, void *head, size_t head_bytes,
+bool system_row_load(struct entities *e, uint8_t type, uint64_t number, void *head, size_t head_bytes, char *to,
                      struct word *ret_text)
 {
     const struct row *row = system_row_copy(e, type, NUMBER_KEY(number), head, head_bytes);
-    *ret_text = (struct word){e->text, 0};
+    *ret_text = (struct word){to, 0};
     if (row == NULL || row->record_bytes <= head_bytes) return row != NULL;
     ret_text->bytes = row->record_bytes - head_bytes;
-    memcpy(e->text, row_record(row) + head_bytes, ret_text->bytes);
+    memcpy(to, row_record(row) + head_bytes, ret_text->bytes);
     return true;
 }
 
 void system_row_write(struct entities *e, uint8_t type, struct word key, const void *from, size_t bytes)
 {
     struct slot slot = system_row_find(e, type, key);
-    rows_put(e->system_rows, &slot, (struct row){.due_ns = NEVER, .record_bytes = (uint32_t)bytes}, from);
+    rows_put(entities_store_of(e, type), &slot, (struct row){.due_ns = NEVER, .record_bytes = (uint32_t)bytes}, from);
 }
 
-void system_row_store(struct entities *e, uint8_t type, uint64_t number, const void *head, size_t head_bytes,
+void system_row_store(struct entities *e, uint8_t type, struct word key, const void *head, size_t head_bytes,
                       struct word text, uint64_t due_ns)
 {
-    struct slot slot = system_row_find(e, type, NUMBER_KEY(number));
-    memcpy(mempcpy(e->system_row, head, head_bytes), text.text, text.bytes);
-    rows_put(e->system_rows, &slot, (struct row){.due_ns = due_ns, .record_bytes = (uint32_t)(head_bytes + text.bytes)},
-             e->system_row);
+    lk_assert(head_bytes + text.bytes <= sizeof e->scratch.system_rows);
+    struct slot slot = system_row_find(e, type, key);
+    memcpy(mempcpy(e->scratch.system_rows, head, head_bytes), text.text, text.bytes);
+    rows_put(entities_store_of(e, type), &slot,
+             (struct row){.due_ns = due_ns, .record_bytes = (uint32_t)(head_bytes + text.bytes)},
+             e->scratch.system_rows);
+}
+
+void system_row_set_timer(struct entities *e, uint8_t type, struct word key, uint64_t due_ns)
+{
+    const struct row *row = system_row_find(e, type, key).row;
+    if (row != NULL) system_row_store(e, type, key, "", 0, (struct word){row_record(row), row->record_bytes}, due_ns);
 }
 
 void system_row_remove(struct entities *e, uint8_t type, struct word key)
 {
     struct slot slot = system_row_find(e, type, key);
-    rows_remove(e->system_rows, &slot);
+    rows_remove(entities_store_of(e, type), &slot);
 }
 
 /* --- lists --- */
@@ -117,9 +128,9 @@ static void list_link(struct entities *e, uint8_t type, uint64_t number, size_t 
     }
     struct slot slot = system_row_find(e, type, NUMBER_KEY(number));
     if (slot.row == NULL) return;
-    memcpy(e->system_row, row_record(slot.row), slot.row->record_bytes);
-    memcpy(e->system_row + link_at, &value, sizeof value);
-    rows_put(e->system_rows, &slot, *slot.row, e->system_row);
+    memcpy(e->scratch.system_rows, row_record(slot.row), slot.row->record_bytes);
+    memcpy(e->scratch.system_rows + link_at, &value, sizeof value);
+    rows_put(e->system_rows, &slot, *slot.row, e->scratch.system_rows);
 }
 
 struct links list_append(struct entities *e, struct list *list, uint8_t type, size_t links_at, uint64_t number)

@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* types.c - checks an author's behaviours, and finds types and rules in them. */
+/* types.c - checks an author's behaviours, and finds types and rules in them, and describes the types for snapshots. */
+#include <xxhash.h>
+
 #include "base/text.h"
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/store/store.h"
 
 static uint32_t behaviour_phase_count(const struct lockstep_behaviour *behaviour)
 {
@@ -128,11 +130,12 @@ bool entities_check(const struct lockstep_entities *definition, char *why)
 bool types_prepare(struct entities *e, const struct lockstep_entities *definition)
 {
     for (; definition->behaviours[e->type_count] != NULL; e->type_count++) {
+        lk_assert(e->type_count < LOCKSTEP_TYPES_MAX);
         struct type *type = &e->types[e->type_count];
         type->behaviour = definition->behaviours[e->type_count];
         type->phase_count = behaviour_phase_count(type->behaviour);
         for (uint32_t phase = 0; phase < type->phase_count; phase++)
-            type->timers[phase] = type_rule(type, phase, LOCKSTEP_TIMER, &layout_of_timer);
+            type->timers[phase] = type_rule(type, phase, LOCKSTEP_TIMER, NULL);
         rows_name_type(e->rows, e->type_count, type->behaviour->type);
     }
     return indexes_open(e);
@@ -163,6 +166,7 @@ uint32_t type_phase(const struct type *type, const char *name)
 const struct lockstep_rule *type_rule(const struct type *type, uint32_t phase, uint32_t kind,
                                       const struct lockstep_layout *layout)
 {
+    lk_assert(phase < type->phase_count);
     const struct lockstep_rule *general = NULL;
     for (const struct lockstep_rule *rule = type->behaviour->rules; rule->kind != 0; rule++) {
         if (rule->phase == phase && rule_is_for(rule, kind, layout)) return rule;
@@ -171,22 +175,45 @@ const struct lockstep_rule *type_rule(const struct type *type, uint32_t phase, u
     return general;
 }
 
-static bool rule_is_offered(const struct entities *e, const struct lockstep_rule *rule, const struct envelope *envelope,
-                            uint32_t phase)
+/* --- for snapshots and moves --- */
+
+static int stored_type_write(const struct type *type, struct lockstep_writer *writer)
 {
-    return rule->kind == envelope_rule_kind(envelope) && rule->access <= envelope_access(e, envelope) &&
-           (phase == LOCKSTEP_ANY || rule->phase == LOCKSTEP_ANY || rule->phase == phase);
+    struct stored_type stored = {.record = *type->behaviour->record};
+    struct lockstep_layout nested[LOCKSTEP_NESTED_MAX];
+    stored.nested_count = (uint64_t)(layout_detach(&stored.record, nested) - nested);
+    strcpy(stored.type, type->behaviour->type);
+    for (uint32_t i = 0; i < type->phase_count; i++) {
+        strcpy(stored.phases[i], type->behaviour->phases[i]);
+        stored.timed_phases |= (uint64_t)(type->timers[i] != NULL && type->timers[i]->after_ns != 0) << i;
+    }
+    int rc = writer->write(writer, &stored, sizeof stored);
+    return rc == 0 && stored.nested_count > 0 ? writer->write(writer, nested, stored.nested_count * sizeof nested[0])
+                                              : rc;
 }
 
-void type_name_messages(struct entities *e, const struct envelope *envelope, uint32_t phase)
+int types_write(const struct entities *e, struct lockstep_writer *writer)
 {
-    const struct lockstep_rule *rules = e->types[envelope->to.type].behaviour->rules;
-    unsigned count = 0;
-    for (const struct lockstep_rule *rule = rules; rule->kind != 0; rule++) {
-        if (!rule_has_message(rule) || !rule_is_offered(e, rule, envelope, phase)) continue;
-        const struct lockstep_rule *first = rules;
-        while (!rule_is_offered(e, first, envelope, phase) || !rule_is_for(first, rule->kind, rule->message)) first++;
-        if (first == rule) text_append(e->why, WHY_BYTES, "%s %s", count++ > 0 ? "," : "", rule->message->name);
-    }
-    if (count == 0) text_append(e->why, WHY_BYTES, envelope->kind == LOCKSTEP_QUERY ? " no query" : " no message");
+    int rc = 0;
+    for (uint8_t i = 0; rc == 0 && i < e->type_count; i++) rc = stored_type_write(&e->types[i], writer);
+    return rc;
+}
+
+struct hashing {
+    struct lockstep_writer writer; /* must be first */
+    uint64_t hash;
+};
+
+static int hashing_write(struct lockstep_writer *writer, const void *bytes, size_t count)
+{
+    struct hashing *hashing = (struct hashing *)(void *)writer;
+    hashing->hash = XXH3_64bits_withSeed(bytes, count, hashing->hash);
+    return 0;
+}
+
+uint64_t types_hash(const struct entities *e)
+{
+    struct hashing hashing = {.writer.write = hashing_write};
+    (void)types_write(e, &hashing.writer);
+    return hashing.hash;
 }

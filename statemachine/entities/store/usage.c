@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* usage.c - the size of the state, its quota, and the other limits that an operator can set.
- * Rule, worded in README.md: Y26 quota. */
+ * Rules, worded in README.md: Y26 quota; Y40 three-levels; Y41 runaway-cause. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <sys/param.h>
 
-#include "statemachine/entities/entities_internal.h"
+#include "statemachine/entities/store/store.h"
 
 LOCKSTEP_LAYOUT(limits, quota, turns, messages);
 
@@ -40,43 +40,6 @@ bool usage_keeps_too_much(const struct entities *e)
     return rows_used_bytes(e->kept_rows) > usage_quota_bytes(e) / 8;
 }
 
-bool usage_would_grow(struct entities *e, void (*work)(struct entities *e, const void *context), const void *context)
-{
-    struct metadata metadata = e->metadata;
-    struct lockstep_replies *events = e->events;
-    uint64_t bytes = usage_bytes(e), index_bytes = e->index_bytes, entities = rows_total(e->rows);
-    uint64_t kept_bytes = rows_used_bytes(e->kept_rows);
-    bool may_keep = !usage_keeps_too_much(e);
-    uint32_t turns = e->turns, steps = e->steps;
-    size_t queued_count = e->dispatcher.count, queued_bytes = buffer_count(&e->dispatcher.records);
-    e->events = NULL;
-    e->is_dry_run = true;
-    rows_begin_undo(e->rows);
-    rows_begin_undo(e->system_rows);
-    rows_begin_undo(e->kept_rows);
-    work(e, context);
-    if (may_keep) bytes += rows_used_bytes(e->kept_rows) - kept_bytes; /* Y33 */
-    bool grows = usage_bytes(e) > bytes && rows_total(e->rows) >= entities;
-    rows_undo(e->rows);
-    rows_undo(e->system_rows);
-    rows_undo(e->kept_rows);
-    e->is_dry_run = false;
-    e->events = events;
-    e->metadata = metadata;
-    e->index_bytes = index_bytes;
-    e->turns = turns;
-    e->steps = steps;
-    e->dispatcher.count = queued_count;
-    buffer_truncate(&e->dispatcher.records, queued_bytes);
-    return grows;
-}
-
-bool usage_has_budget(const struct entities *e)
-{
-    uint64_t bytes = usage_bytes(e) + (e->is_dry_run ? rows_undo_bytes(e->rows) + rows_undo_bytes(e->system_rows) : 0);
-    return bytes < e->begun_bytes + BYTES_SMALL || bytes < e->begun_bytes + BYTES_SMALL + usage_quota_bytes(e) / 8;
-}
-
 /* A cascade has several generations of messages at a time, so its fan-out gets a margin. */
 bool usage_is_too_much_for_one(const struct entities *e, uint64_t bytes, uint64_t fan_out)
 {
@@ -95,11 +58,9 @@ bool usage_can_take(const struct entities *e, uint64_t bytes)
     return usage_bytes(e) + bytes <= usage_quota_bytes(e);
 }
 
-/* Only other shards can empty the outbox. So it counts against a higher limit, and full shards do not block each other. */
 bool usage_holds_deliveries(const struct entities *e)
 {
-    uint64_t bytes = usage_bytes(e), quota = usage_quota_bytes(e);
-    return bytes / 3 > quota || (bytes - MIN(bytes, e->metadata.shard.outbox_bytes)) / 2 > quota;
+    return usage_bytes(e) / 3 > usage_quota_bytes(e);
 }
 
 int32_t usage_refuse(struct entities *e)

@@ -1,0 +1,89 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* delivery.c - the command .deliver: handles a batch from another shard's outbox, and replies with a .confirm.
+ * Rules, worded in README.md: SH3 exactly-once-in-order; SH6 full-shard. */
+#include "statemachine/entities/shards/shards.h"
+
+struct delivery {
+    struct word text; /* of message_format_carried() */
+    struct bucket_pair pair;
+    uint64_t seq;
+    bool is_blamed;
+    bool has_filled_state; /* Y41: the message's cascade has, so the message becomes a dead letter */
+};
+
+static void delivery_run(struct entities *e, const void *context)
+{
+    const struct delivery *delivery = context;
+    struct envelope envelope;
+    struct word message;
+    (void)message_read_carried(e, delivery->text, &envelope, &message);
+    if (delivery->has_filled_state) e->cause->messages = CAUSE_FILLED_STATE;
+    cause_match_cascade(e, e->cause);
+    lk_assert(bucket_is_served(e, delivery->pair.to));
+    handled_write(e, delivery->pair, delivery->seq);
+    e->metadata.caused++;
+    dispatcher_deliver_kept(e, &envelope, message, delivery->is_blamed);
+    dispatcher_drain(e, true);
+}
+
+static bool delivery_read(struct entities *e, struct word line, struct delivery *ret)
+{
+    struct envelope envelope;
+    struct word message;
+    ret->seq = word_to_number(word_split(&line, ' '));
+    ret->text = line;
+    if (!message_read_carried(e, line, &envelope, &message) || envelope.from.bytes == 0) return false;
+    ret->pair = envelope_pair(&envelope);
+    const struct cause *cause = e->cause;
+    ret->has_filled_state =
+        usage_is_above_twice(e) && usage_can_take_dead_letters(e) &&
+        (cause->messages >= CAUSE_FILLED_STATE || usage_is_too_much_for_one(e, line.bytes, cause->fan_out));
+    return envelope.kind == LOCKSTEP_MESSAGE || envelope.kind == LOCKSTEP_RETURN;
+}
+
+/* The line of the reply for a pair: "FROM TO HANDLED", or "moved BUCKET SHARD EPOCH". */
+static void delivery_report(struct entities *e, struct bucket_pair pair)
+{
+    const struct bucket_owner *hint = &e->shards->buckets[pair.to].hint;
+    bool is_served = bucket_is_served(e, pair.to);
+    const uint64_t numbers[] = {is_served ? pair.from : pair.to, is_served ? pair.to : hint->shard,
+                                is_served ? handled_read(e, pair) : hint->epoch};
+    char *to = format_word(e->reply_end, is_served ? "\n" : "\nmoved ");
+    for (size_t i = 0; i < 3; i++) to = format_word(format_number(to, numbers[i]), i < 2 ? " " : "");
+    e->reply_end = to;
+}
+
+/* A line that cannot be read ends the batch. No machine writes such a line. */
+static int32_t outbox_take_batch(struct entities *e, struct scan *scan, bool is_blamed)
+{
+    struct delivery delivery = {.is_blamed = is_blamed};
+    struct bucket_pair previous = {BUCKET_NONE, BUCKET_NONE};
+    uint32_t origin;
+    int32_t code = shards_read_origin(e, scan, &origin);
+    if (code != 0) return code;
+    e->reply_end = shards_format_origin(e, e->reply, ".confirm");
+    struct word lines = scan_rest(scan);
+    for (uint32_t i = 0; i < OUTBOX_BATCH_MESSAGES_MAX && (i == 0 || run_queue_has_budget(e)); i++) {
+        if (!delivery_read(e, word_split(&lines, '\n'), &delivery)) break;
+        if (previous.from != BUCKET_NONE && (previous.from != delivery.pair.from || previous.to != delivery.pair.to))
+            delivery_report(e, previous);
+        previous = delivery.pair;
+        if (!bucket_is_served(e, delivery.pair.to) || delivery.seq != handled_read(e, delivery.pair) + 1) continue;
+        if (!delivery.has_filled_state && usage_holds_deliveries(e) && run_queue_would_grow(e, delivery_run, &delivery))
+            break; /* a dry run may have cost a whole budget; the next batch begins with another pair */
+        delivery_run(e, &delivery);
+    }
+    if (previous.from != BUCKET_NONE) delivery_report(e, previous);
+    cause_end(e->cause);
+    return 0;
+}
+
+int32_t outbox_deliver(struct entities *e, struct scan *scan)
+{
+    return outbox_take_batch(e, scan, false);
+}
+
+int32_t outbox_deliver_broken(struct entities *e, struct scan *scan)
+{
+    return outbox_take_batch(e, scan, true);
+}

@@ -1,0 +1,192 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* state.h - the state of a machine of entities, and the command that is being applied. Every layer of the runtime takes this struct.
+ * Thread: the machine's. A function that returns int32_t returns 0, or the code of a refusal with the reason in `why`. */
+#ifndef LOCKSTEP_STATEMACHINE_ENTITIES_STORE_STATE_H
+#define LOCKSTEP_STATEMACHINE_ENTITIES_STORE_STATE_H
+
+#include <string.h>
+
+#include "base/assert.h"
+#include "base/buffer.h"
+#include "statemachine/entities/entities.h"
+#include "statemachine/entities/records/address.h"
+#include "statemachine/entities/records/json.h"
+#include "statemachine/entities/store/rows.h"
+
+enum {
+    REPLY_BYTES_FULL = 256 << 10,     /* a reply of this size takes no further line */
+    INDEXES_MAX = 8,                  /* of a type */
+    CLIENT_NAME_BYTES = 64,           /* with the final zero */
+    TURNS_MAX = 10000,                /* of a command or a tick */
+    CAUSE_MESSAGES_DEFAULT = 1000000, /* that a command or a timer may cause in all */
+};
+
+/* The types of system rows, after the author's types. These numbers are part of a snapshot. */
+enum {
+    SYSTEM_ROW_FIRST = 224,
+    SYSTEM_ROW_JOB = SYSTEM_ROW_FIRST,
+    SYSTEM_ROW_QUEUE,
+    SYSTEM_ROW_QUEUE_NAME,
+    SYSTEM_ROW_DEAD_LETTER,
+    SYSTEM_ROW_DEAD_LETTER_HASH,
+    SYSTEM_ROW_WAITING,
+    SYSTEM_ROW_CAUSE,
+    SYSTEM_ROW_SENDER,
+    SYSTEM_ROW_WORKER,
+    SYSTEM_ROW_PENDING, /* this and the later types have no counter in the metadata */
+    SYSTEM_ROW_SHARD,
+    SYSTEM_ROW_BUCKET,
+    SYSTEM_ROW_CHUNK,
+    SYSTEM_ROW_OUTBOX,
+    SYSTEM_ROW_SENT,
+    SYSTEM_ROW_HANDLED,
+    KEPT_ROW_RESULT,
+    KEPT_ROW_KEY,
+    TYPE_UNKNOWN
+};
+
+/* An entity's row.condition. The timer of an OVERDUE entity fired while the entity was stopped. */
+enum condition { CONDITION_RUNNING, CONDITION_STOPPED, CONDITION_OVERDUE };
+
+/* An order in which the entities of a type can be listed. */
+struct index {
+    char by[4 * LOCKSTEP_WORD_BYTES]; /* "key", or the path of a field */
+    bool has_phase;                   /* each phase has an order of its own */
+    struct lockstep_field field;      /* with its offset in the whole record; all 0 in an index by key */
+    struct tree *tree;
+};
+
+/* A behaviour, prepared for turns. */
+struct type {
+    const struct lockstep_behaviour *behaviour;
+    uint32_t phase_count, index_count;
+    const struct lockstep_rule *timers[LOCKSTEP_PHASES_MAX]; /* by phase; NULL = the phase has no timer */
+    uint64_t faults;                                         /* since the machine was opened; not state */
+    uint64_t quiet_until_ns;                                 /* no fault is logged before this log time; not state */
+    struct index indexes[INDEXES_MAX];
+};
+
+/* Memory for any record, aligned for a handler. */
+struct record_capacity {
+    uint64_t words[LOCKSTEP_RECORD_BYTES_MAX / 8];
+};
+
+/* Y34: the id of a command's idempotency key. All zero = the command has no key. */
+struct kept_id {
+    uint64_t high, low;
+};
+
+enum { CASCADES_ENDED = 7 };
+
+/* A list of numbered system rows, and a row's place in a list. 0 = no row. */
+struct list {
+    uint64_t first, last, count;
+};
+struct links {
+    uint64_t previous, next;
+};
+
+/* The state besides the rows. Snapshots and the hash take these bytes as they are. */
+struct metadata {
+    struct limits {
+        uint64_t quota; /* in bytes; 0 = no operator has set one */
+        uint64_t turns, messages;
+    } limits;
+    uint64_t last_numbers[SYSTEM_ROW_PENDING - SYSTEM_ROW_FIRST]; /* by the type of system row */
+    uint64_t last_reply, pending_replies;
+    struct list queues, dead_letters, waiting;
+    uint64_t failed_jobs, dead_letter_copies, configured_queues;
+    uint64_t caused, settled; /* Y27: messages, jobs and failed timers */
+    uint64_t waiting_due_ns;  /* Y26: no waiting message is tried before this time */
+    struct search {
+        uint64_t ticks_left; /* 0 = no tick has been skipped lately */
+        uint64_t suspect;    /* tick_mark() of the work that the next tick does */
+    } search;
+    /* All zero = the cluster is no shard. */
+    struct membership {
+        uint64_t number, group; /* as in struct shard_map */
+        uint64_t cluster_id;    /* SH9: with any other id the shard is fenced */
+        uint64_t is_paused, outbox_bytes;
+        uint64_t ended[CASCADES_ENDED];        /* SH6: the latest cascades whose messages become dead letters */
+        uint8_t secret[LOCKSTEP_SECRET_BYTES]; /* that of shard 1; all zero in shard 1 itself */
+    } shard;
+};
+
+struct entities {
+    const struct lockstep_host *host;
+    struct type types[LOCKSTEP_TYPES_MAX];
+    uint8_t type_count;
+
+    /* The state: the entities, the machine's own data, the kept replies, and the newest command's place in the log. */
+    struct rows *rows, *system_rows, *kept_rows;
+    struct metadata metadata;
+    uint64_t position, time_ns, resumed_ns;
+    /* Y33: log time minus the clock of the kept replies, modulo 2^64. Like log time, this is not hashed. */
+    uint64_t kept_lag_ns;
+
+    uint64_t index_bytes;                        /* Y37: the indexes follow from the rows */
+    uint64_t tick_ns;                            /* of the last tick; only decides when the next tick comes */
+    uint64_t cluster_id;                         /* of the present command or query */
+    uint8_t order_secret[LOCKSTEP_SECRET_BYTES]; /* Y18: made from the cluster's secret, which so stays here */
+    bool has_failed;                             /* out of memory, outside the rows */
+
+    /* The parts of the modules of these names. Both of the last two are NULL if the cluster is no shard. */
+    struct turn *turn;
+    struct replies *replies;
+    struct run_queue *run_queue;
+    struct cause *cause;
+    struct shards *shards;
+    struct outbox *outbox;
+
+    /* The present command or query. */
+    struct lockstep_replies *events; /* NULL = the runner takes no events */
+    const struct lockstep_command *command;
+    const char *client;
+    char kept_client[CLIENT_NAME_BYTES]; /* `client` points here during .again and .deliver */
+    bool is_for_operator;                /* the command names LOCKSTEP_ENTITY_OPERATOR */
+    bool is_for_relay;                   /* the request names LOCKSTEP_ENTITY_RELAY, or is an operator's */
+    bool is_routed;                      /* the request names LOCKSTEP_ENTITY_ROUTED, or an epoch */
+    uint64_t named_epoch;                /* by LOCKSTEP_ENTITY_IN_EPOCH; above UINT32_MAX = none */
+    bool defers_answer;                  /* Y40: a worker's answer becomes a waiting message */
+    bool is_dry_run;                     /* all changes will be undone */
+
+    /* The answer to that command or query. The memory from `reply` on is not zeroed. */
+    char why[WHY_BYTES];
+    char *reply_end;
+    struct buffer long_reply; /* takes the place of `reply` while it is open */
+    bool has_refusal_text;    /* `reply` is the text of a refusal, too, in place of `why` */
+    char reply[REPLY_BYTES_FULL + ROW_BYTES_MAX];
+
+    /* Buffers that are too large for the stack. Only the file of a member's name uses that member. */
+    struct {
+        char system_rows[ROW_BYTES_MAX], entity[ROW_BYTES_MAX], dispatcher[ROW_BYTES_MAX], jobs[ROW_BYTES_MAX],
+            outbox[ROW_BYTES_MAX];
+        struct {
+            char loaded[ROW_BYTES_MAX], added[ROW_BYTES_MAX];
+        } waiting, dead_letters;
+        struct {
+            char chunk[ROW_BYTES_MAX], item[ROW_BYTES_MAX];
+        } chunks;
+    } scratch;
+};
+
+/* Refuse with this code and this reason: return REFUSE(e, LOCKSTEP_ABSENT, "there is no job %s", id); */
+#define REFUSE(e, code, ...) (why_say((e)->why, __VA_ARGS__), (int32_t)(code))
+
+/* Whether memory has run out. The state must then be thrown away. */
+static inline bool entities_have_failed(const struct entities *e)
+{
+    return e->has_failed || rows_have_failed(e->rows) || rows_have_failed(e->system_rows) ||
+           rows_have_failed(e->kept_rows);
+}
+
+/* The store for the rows of a type. */
+static inline struct rows *entities_store_of(const struct entities *e, uint8_t type)
+{
+    return type < SYSTEM_ROW_FIRST ? e->rows : type < KEPT_ROW_RESULT ? e->system_rows : e->kept_rows;
+}
+
+/* A command or a query that begins with a '.'. The function gets the text after that word, and adds to the reply. */
+typedef int32_t verb_function(struct entities *e, struct scan *scan);
+
+#endif

@@ -1,0 +1,121 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* store.h - the rows of entities and of the machine's own data, with their types, indexes and size. This layer runs no handler. */
+#ifndef LOCKSTEP_STATEMACHINE_ENTITIES_STORE_STORE_H
+#define LOCKSTEP_STATEMACHINE_ENTITIES_STORE_STORE_H
+
+#include "statemachine/entities/store/state.h"
+
+/* --- types.c --- */
+
+bool types_prepare(struct entities *e, const struct lockstep_entities *definition); /* false = out of memory */
+uint8_t types_find(const struct entities *e, struct word name);                     /* may return TYPE_UNKNOWN */
+int32_t types_refuse_unknown(struct entities *e, struct word name);
+/* The number of a phase; phase_count = there is none. */
+uint32_t type_phase(const struct type *type, const char *name);
+/* The rule for a message of this kind and layout in this phase; NULL = there is none. */
+const struct lockstep_rule *type_rule(const struct type *type, uint32_t phase, uint32_t kind,
+                                      const struct lockstep_layout *layout);
+/* Write the facts that a later version needs about each type, as a struct stored_type and its nested layouts. */
+int types_write(const struct entities *e, struct lockstep_writer *writer);
+/* A hash of those bytes. Two versions with equal hashes store an entity in the same bytes. */
+uint64_t types_hash(const struct entities *e);
+
+struct stored_type {
+    char type[LOCKSTEP_WORD_BYTES];
+    char phases[LOCKSTEP_PHASES_MAX][LOCKSTEP_WORD_BYTES];
+    uint64_t timed_phases; /* a bit for each phase whose timer starts by itself */
+    uint64_t nested_count;
+    struct lockstep_layout record; /* from layout_detach() */
+};
+
+/* --- entity.c --- */
+
+struct slot entity_find(const struct entities *e, const struct address *address);
+/* Copy the record of a row. row: NULL = an empty record. */
+void entity_load(const struct entities *e, uint8_t type, const struct row *row, struct record_capacity *ret);
+/* Store a record under this head; or remove the entity, whose last record this is. Y19: watchers are told of a change. */
+void entity_store(struct entities *e, const struct address *address, const struct slot *slot, struct row head,
+                  const void *record);
+void entity_remove(struct entities *e, const struct address *address, const struct slot *slot, uint8_t phase,
+                   const void *record);
+/* Write "PHASE CONDITION DUE_NS {FIELDS}". */
+char *entity_format(const struct entities *e, char *to, const struct row *row);
+/* Y11: when the timer fires if the entity enters this phase now. */
+uint64_t entity_timer_ns(const struct entities *e, uint8_t type, uint32_t phase);
+/* When a repeating timer fires next: a whole number of periods later, so that late ticks do not add up. */
+uint64_t entity_repeat_ns(const struct entities *e, const struct row *row);
+/* Refuses if the slot is empty, and its type has reached its limit. */
+int32_t entity_check_space(struct entities *e, const struct slot *slot);
+
+/* --- indexes.c --- */
+
+/* Read the behaviour's `indexes`, without trees. false = the list has a mistake. */
+bool indexes_read(const struct lockstep_behaviour *behaviour, struct index ret[INDEXES_MAX], uint32_t *ret_count,
+                  char *why);
+/* Give each type its indexes, which are empty; and fill them from the rows after a restore. false = out of memory. */
+bool indexes_open(struct entities *e);
+bool indexes_build(struct entities *e);
+void indexes_close(struct entities *e);
+/* Call this before the row at this slot is replaced by `head` and `record`. head: NULL = before the row is removed. */
+void indexes_update(struct entities *e, const struct slot *slot, const struct row *head, const void *record);
+
+/* --- usage.c --- */
+
+/* The reply to .usage; docs/commands.md describes the members. */
+struct usage {
+    uint64_t bytes, index_bytes, quota, entities, jobs, failed_jobs, dead_letters, waiting_messages, turns, messages,
+        caused, settled;
+    uint64_t pending_replies, kept_replies;
+};
+struct usage usage_read(const struct entities *e);
+uint64_t usage_bytes(const struct entities *e);
+bool usage_is_above_quota(const struct entities *e);
+bool usage_is_above_twice(const struct entities *e);
+/* Y33: whether the kept replies take more than their part of the quota. */
+bool usage_keeps_too_much(const struct entities *e);
+/* Y41: whether the waiting messages of a single cause have filled the state by themselves. */
+bool usage_is_too_much_for_one(const struct entities *e, uint64_t bytes, uint64_t fan_out);
+/* Y41: whether more waiting messages may become dead letters, which are larger. */
+bool usage_can_take_dead_letters(const struct entities *e);
+/* Whether the state stays within its quota with so many bytes more. */
+bool usage_can_take(const struct entities *e, uint64_t bytes);
+/* SH6: whether messages from other shards may no longer add to the state. */
+bool usage_holds_deliveries(const struct entities *e);
+int32_t usage_refuse(struct entities *e);
+verb_function usage_describe, usage_set_limits;
+
+/* --- system_rows.c: rows for the machine's own use --- */
+
+/* The key of a numbered system row. It is valid until the end of the enclosing block. */
+#define NUMBER_KEY(number) ((struct word){(const char *)&(const uint64_t){number}, sizeof(uint64_t)})
+/* A number above 0 that no system row of this type has had. */
+uint64_t system_row_new_number(struct entities *e, uint8_t type);
+/* The same for a row of a bucket, which is then the remainder of the number by BUCKETS. */
+uint64_t system_row_new_number_in(struct entities *e, uint8_t type, uint32_t bucket);
+row_bucket_function system_row_bucket;
+/* Whether a system row or a kept reply with this head, which is input, may be stored. */
+bool system_row_is_sound(const struct row *head);
+/* Copy a system row; the rest of `bytes` becomes 0. false = there is no such row. */
+bool system_row_read(const struct entities *e, uint8_t type, struct word key, void *to, size_t bytes);
+void system_row_write(struct entities *e, uint8_t type, struct word key, const void *from, size_t bytes);
+void system_row_remove(struct entities *e, uint8_t type, struct word key);
+/* The same for a row with a head, a text and a timer. The text is copied to `to`, which has ROW_BYTES_MAX. */
+bool system_row_load(struct entities *e, uint8_t type, uint64_t number, void *head, size_t head_bytes, char *to,
+                     struct word *ret_text);
+void system_row_store(struct entities *e, uint8_t type, struct word key, const void *head, size_t head_bytes,
+                      struct word text, uint64_t due_ns);
+void system_row_set_timer(struct entities *e, uint8_t type, struct word key, uint64_t due_ns); /* if the row exists */
+
+/* Change a list, and the neighbours of a system row. The caller stores the list and the row itself.
+ * links_at  the offset of the links in each row of the list */
+struct links list_append(struct entities *e, struct list *list, uint8_t type, size_t links_at, uint64_t number);
+void list_remove(struct entities *e, struct list *list, uint8_t type, size_t links_at, struct links links);
+/* Reply with a page of a list whose links are at offset 0: a line for each system row, then {"next":FROM}. If the row
+ * `from` is gone, the page begins at the first row. list_query() reads {"from":FROM} for that. */
+typedef char *line_function(struct entities *e, char *to, uint64_t number);
+int32_t list_reply(struct entities *e, const struct list *list, uint8_t type, uint64_t from,
+                   line_function *format_line);
+int32_t list_query(struct entities *e, struct scan *scan, const struct list *list, uint8_t type,
+                   line_function *format_line);
+
+#endif
