@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* main.c - the program `lockstep`: finds the command, reads its arguments, runs it.
  * Thread: main. Help, the check of arguments and suggestions all come from the table of commands. */
+#include <ctype.h>
+#include <limits.h>
 #include <assert.h>
 #include <fcntl.h>
 #include <signal.h>
@@ -100,7 +102,7 @@ static int no_such_flag(const struct cli *cli, const char *given)
     const char *nearest = text_nearest(given + strspn(given, "-"), names, (size_t)count, true);
     if (nearest != NULL)
         snprintf(advice, sizeof advice, "did you mean --%s?", nearest);
-    else if (command->words_max > 0)
+    else if (command->words != NULL)
         snprintf(advice, sizeof advice, "write -- before it if it is an argument; 'lockstep help %s' lists its flags",
                  command->name);
     else
@@ -213,12 +215,16 @@ static int read_arguments(struct cli *cli, char **argv, int argc)
     cli->words = (const char *const *)argv;
     cli->word_count = words;
     const struct command *command = cli->command;
-    if (words < command->words_min)
+    int words_min = 0, words_max = 0;
+    for (const char *at = command->words; at != NULL; at = strchr(at + 1, ' '), words_max++)
+        words_min += isupper(at[*at == ' ']) != 0;
+    if (words_max > 0 && strstr(command->words, "...") != NULL) words_max = INT_MAX;
+    if (command->words_max != 0) words_max = command->words_max;
+    if (words < words_min)
         return cli_fail(cli, EXIT_USAGE, command->name, help_of(command), "%s is missing", command->words);
-    if (words > command->words_max)
-        return cli_fail(cli, EXIT_USAGE, command->name,
-                        command->words_max == 0 ? "it takes flags only" : help_of(command),
-                        "'%.60s' is one argument too many", argv[command->words_max]);
+    if (words > words_max)
+        return cli_fail(cli, EXIT_USAGE, command->name, words_max == 0 ? "it takes flags only" : help_of(command),
+                        "'%.60s' is one argument too many", argv[words_max]);
     return EXIT_OK;
 }
 

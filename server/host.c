@@ -25,8 +25,7 @@ struct host_disk {
 };
 
 struct host {
-    struct node_host facts; /* as host_read() returned them at read_ns */
-    uint64_t read_ns;
+    struct node_host facts; /* as host_read() returned them */
     pthread_t thread;
     struct park park;
     _Atomic bool closing;
@@ -125,24 +124,13 @@ void host_close(struct host *host)
     if (pthread_timedjoin_np(host->thread, NULL, &(struct timespec){.tv_sec = time(NULL) + 5}) == 0) free(host);
 }
 
-static void host_cpu_read(struct host *host, uint64_t machine_spent_ns)
-{
-    struct node_host *facts = &host->facts;
-    uint64_t now_ns = host_clock_ns(CLOCK_MONOTONIC), cpu_ns = host_clock_ns(CLOCK_PROCESS_CPUTIME_ID);
-    uint64_t spent_ns = cpu_ns - facts->cpu_ns + machine_spent_ns;
-    if (host->read_ns != 0 && now_ns > host->read_ns)
-        facts->cpu_permille = (uint32_t)(spent_ns * 1000 / (now_ns - host->read_ns));
-    facts->cpu_ns = cpu_ns;
-    facts->machine_cpu_ns += machine_spent_ns;
-    host->read_ns = now_ns;
-}
-
 struct node_host host_read(struct host *host, uint64_t machine_spent_ns)
 {
     struct node_host *facts = &host->facts;
     struct rlimit files;
     size_t resident_bytes;
-    host_cpu_read(host, machine_spent_ns);
+    host->facts.cpu_ns = host_clock_ns(CLOCK_PROCESS_CPUTIME_ID);
+    host->facts.machine_cpu_ns += machine_spent_ns;
     if (uv_resident_set_memory(&resident_bytes) == 0) facts->memory_bytes = resident_bytes;
     if (getrlimit(RLIMIT_NOFILE, &files) == 0) facts->descriptors_max = (uint32_t)files.rlim_cur;
     facts->descriptors = host->descriptors;

@@ -133,9 +133,6 @@ static const struct setting settings[] = {
     {"transport.shared_memory", KIND_AUTO, FIELD(shared_memory), 0, 1, "auto",
      "auto: members on the same host that run as the same user replicate through shared memory. off: all members use "
      "TCP."},
-    {"transport.spin", KIND_DURATION, FIELD(spin_ns), 0, MS, "0us",
-     "How long a node polls the shared memory before it sleeps. Polling keeps a processor busy, and delays the node's "
-     "other work by up to this long."},
     {"runner.call_timeout", KIND_DURATION, FIELD(node.call_timeout_ns), 1000 * MS, 86400000 * MS, "30s",
      "Kill and restart the machine's process when one call into the machine takes this long. Choose more than the "
      "slowest command needs."},

@@ -363,7 +363,6 @@ static int shared_memory_open(struct server *server, const struct tcp_options *t
         .inner = server->transport,
         .handshake = tcp->handshake,
         .self = tcp->self,
-        .spin_ns = server->options.spin_ns,
         .inner_has_tls = tcp->tls != NULL,
         .report_context = server->log,
         .report = report_transport,

@@ -49,7 +49,6 @@ struct server_options {
     uint32_t connections_max;
     uint32_t client_quota_percent;
     bool shared_memory; /* peers on this host may read this node's ring */
-    uint64_t spin_ns;   /* how long to poll the shared memory before sleeping; 0 = do not poll */
     struct server_origins origins;
 };
 

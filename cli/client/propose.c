@@ -333,8 +333,6 @@ static int propose_run(struct cli *cli)
 const struct command command_propose = {
     .name = "propose",
     .words = "COMMAND...",
-    .words_min = 1,
-    .words_max = 1000,
     .text = "submit a command to the state machine, exactly once",
     .details = "The arguments are joined by spaces, and each argument that contains a space or a quote is quoted. A "
                "single argument is sent unchanged. With the machine kv, these two do the same:\n"

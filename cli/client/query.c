@@ -135,8 +135,6 @@ static int query_run(struct cli *cli)
 const struct command command_query = {
     .name = "query",
     .words = "QUERY...",
-    .words_min = 1,
-    .words_max = 1000,
     .text = "read the machine's state",
     .details = "The arguments are joined as for propose; - reads the query from standard input. With the machine "
                "kv:\n"

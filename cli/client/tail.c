@@ -173,7 +173,6 @@ static int tail_run(struct cli *cli)
 
 const struct command command_tail = {
     .name = "tail",
-    .words = "",
     .text = "print the commands as they are committed",
     .details = "Reads the shared memory of a node that runs on this host as the same user, and the node's log for "
                "older commands. This puts almost no load on the node. Each committed command is printed once, in "

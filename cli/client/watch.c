@@ -263,7 +263,6 @@ static int watching_run(struct cli *cli)
 const struct command command_watch = {
     .name = "watch",
     .words = "[PREFIX]",
-    .words_max = 1,
     .text = "print the machine's events, or wait for an entity's phase",
     .details = "Prints the events whose names begin with PREFIX, in order and each once. If the member fails, the "
                "watch resumes at another member. kv names its events by key, entities by address.\n"

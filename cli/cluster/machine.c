@@ -453,8 +453,6 @@ static const struct cli_flag upgrade_flags[] = {
 const struct command command_machine_try = {
     .name = "machine try",
     .words = "FILE.so",
-    .words_min = 1,
-    .words_max = 1,
     .text = "show which commands a new version would answer differently",
     .details = "A dry run: the active and the new version apply the commands after the newest snapshot, each in a "
                "process of its own. A follower does the work, if one accepts the file. All differences are counted; "
@@ -474,7 +472,6 @@ const struct command command_machine_try = {
 const struct command command_machine_upgrade = {
     .name = "machine upgrade",
     .words = "[FILE.so|SHA256]",
-    .words_max = 1,
     .text = "switch all replicas to another version of the machine",
     .details =
         "First every reachable member starts the file in a dry run, with the present state. Then all replicas "
@@ -498,8 +495,6 @@ const struct command command_machine_upgrade = {
 const struct command command_machine_store = {
     .name = "machine store",
     .words = "FILE.so",
-    .words_min = 1,
-    .words_max = 1,
     .text = "upload a version of the machine to one node",
     .details = "Without TLS, files are not sent between hosts. In that case, run this command on each node's host, "
                "with that node as --to, before 'lockstep machine upgrade'. The active version does not "
@@ -512,7 +507,6 @@ const struct command command_machine_store = {
 const struct command command_machine_skip = {
     .name = "machine skip",
     .words = "[POSITION]",
-    .words_max = 1,
     .text = "skip the command that has halted the machine, or list skips",
     .details = "The leader skips a faulty command by itself if no client can have seen its result. Otherwise the "
                "machine halts, and 'lockstep status' names the position. Skipping may then invalidate a reply that a "
@@ -527,7 +521,6 @@ const struct command command_machine_skip = {
 
 const struct command command_cluster_finalize_upgrade = {
     .name = "cluster finalize-upgrade",
-    .words = "",
     .text = "enable the newest formats once all members are upgraded",
     .details =
         "A cluster that an older build bootstrapped keeps its format level, so that you can go back to that build.\n"

@@ -1,8 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* machine_show.c - `lockstep machine versions` and `machine skip --list`: two views of DescribeMachine. */
 #include <inttypes.h>
-#include <stdlib.h>
-#include <string.h>
 
 #include "cli/cluster/machine_show.h"
 
@@ -14,11 +12,6 @@ static int machine_show(const struct cli *cli, admin_print *print)
     Lockstep__V1__DescribeMachineRequest request = LOCKSTEP__V1__DESCRIBE_MACHINE_REQUEST__INIT;
     return admin_call(cli, RPC_DESCRIBE_MACHINE, &request.base, &lockstep__v1__describe_machine_response__descriptor,
                       print);
-}
-
-static int sha256_compare(const void *a, const void *b)
-{
-    return strcmp(*(char *const *)a, *(char *const *)b);
 }
 
 static void versions_print_members(const Lockstep__V1__DescribeMachineResponse *d)
@@ -46,7 +39,6 @@ static void versions_print_one(const char *label, const char *machine, const Loc
 static void versions_print(const void *response)
 {
     const Lockstep__V1__DescribeMachineResponse *d = response;
-    if (d->n_stored > 1) qsort(d->stored, d->n_stored, sizeof *d->stored, sha256_compare);
     versions_print_one("active", d->machine, d->active);
     printf("%12sfrom position %" PRIu64 " on; format level %" PRIu32 "\n", "", d->active_from != 0 ? d->active_from : 1,
            d->format_level);
@@ -88,7 +80,6 @@ int machine_show_skipped(const struct cli *cli)
 
 const struct command command_machine_versions = {
     .name = "machine versions",
-    .words = "",
     .text = "list the machine's active, configured and stored versions",
     .details = "A version is named by the SHA-256 of its file. The log decides which version is active. A restart with "
                "another\n"

@@ -12,11 +12,13 @@
 #include "cli/common/output.h"
 #include "clients/c/call.h"
 
+#define CHANGE(kind) LOCKSTEP__V1__MEMBER_CHANGE__MEMBER_CHANGE_##kind
+
 enum { DEADLINE_MS = 60000, LOOK_MS = 300 };
 
 struct member_run {
     const struct cli *cli;
-    struct lockstep_member_change change;
+    Lockstep__V1__ChangeMemberRequest change;
     bool was_there; /* for remove: the node was a member at the beginning */
     bool done;
     int exit_code;
@@ -34,25 +36,29 @@ static void member_tell(const struct member_run *run, const char *text, uint64_t
 
 static void member_change_ended(void *context, const struct lockstep_result *result)
 {
-    static const char *const done[] = {[LOCKSTEP_MEMBER_ADD] = "is a voter now",
-                                       [LOCKSTEP_MEMBER_PROMOTE] = "is a voter now",
-                                       [LOCKSTEP_MEMBER_REMOVE] = "is no longer a member",
-                                       [LOCKSTEP_MEMBER_REPLACE] = "has replaced the old member",
-                                       [LOCKSTEP_MEMBER_MOVE] = "is now registered at its new address"};
+    static const char *const done[] = {[CHANGE(ADD)] = "is a voter now",
+                                       [CHANGE(PROMOTE)] = "is a voter now",
+                                       [CHANGE(REMOVE)] = "is no longer a member",
+                                       [CHANGE(REPLACE)] = "has replaced the old member",
+                                       [CHANGE(MOVE)] = "is now registered at its new address"};
     struct member_run *run = context;
     const char *name = run->cli->command->name;
     char text[LOCKSTEP_TEXT_BYTES_MAX];
     run->done = true;
-    snprintf(text, sizeof text, "%.*s", (int)result->reply_bytes, (const char *)result->reply);
+    Lockstep__V1__ChangeMemberResponse *response =
+        admin_unpack(&lockstep__v1__change_member_response__descriptor, result);
+    const uint64_t index = response != NULL ? response->configuration_index : 0;
+    snprintf(text, sizeof text, "%s", response != NULL ? response->text : "");
+    admin_free(response);
     if (strcmp(text, "done") == 0) {
-        bool learner = run->change.kind == LOCKSTEP_MEMBER_ADD && run->change.learner;
-        snprintf(text, sizeof text, "%s", learner ? "is a learner now" : done[run->change.kind]);
+        bool learner = run->change.change == CHANGE(ADD) && run->change.learner;
+        snprintf(text, sizeof text, "%s", learner ? "is a learner now" : done[run->change.change]);
     }
     /* The leader died after it had removed the member, and the repeated call found no such member: that is a
      * success. */
-    bool gone = result->error == LOCKSTEP_ENOTFOUND && run->change.kind == LOCKSTEP_MEMBER_REMOVE && run->was_there;
+    bool gone = result->error == LOCKSTEP_ENOTFOUND && run->change.change == CHANGE(REMOVE) && run->was_there;
     if (result->error == 0 || gone)
-        member_tell(run, gone ? done[LOCKSTEP_MEMBER_REMOVE] : text, result->index);
+        member_tell(run, gone ? done[CHANGE(REMOVE)] : text, index);
     else if (result->error == LOCKSTEP_ETIMEDOUT)
         run->exit_code =
             cli_fail(run->cli, EXIT_UNKNOWN, name, "'lockstep status' shows the progress", "%s", result->text);
@@ -124,14 +130,12 @@ static int member_run(struct member_run *run)
     }
     /* The old and the new node may have the same name. So name the old node by its id: the leader can then tell them
      * apart, also in a repeated call. */
-    if (run->change.kind == LOCKSTEP_MEMBER_REPLACE && watch != NULL &&
+    if (run->change.change == CHANGE(REPLACE) && watch != NULL &&
         lockstep_status_wait(watch, 2000, &result, &status) == 0 && id_of(&status, run->change.old_name) != 0) {
         snprintf(old_id, sizeof old_id, "%016" PRIx64, id_of(&status, run->change.old_name));
         run->change.old_name = old_id;
     }
-    run->change.size = sizeof run->change;
-    run->change.deadline_ms = cli->timeout_ms != 0 ? cli->timeout_ms : DEADLINE_MS;
-    int started = lockstep_member_change(client, &run->change, member_change_ended, run);
+    int started = admin_start(client, RPC_CHANGE_MEMBER, &run->change.base, member_change_ended, run);
     if (started == 0)
         member_show_progress(run, client, cli->json ? NULL : watch);
     else
@@ -146,6 +150,15 @@ static int member_run(struct member_run *run)
 enum { FLAG_CLIENT, FLAG_PEER, FLAG_LEARNER, FLAG_PRIORITY };
 enum { FLAG_FORCE = 0 };
 
+static struct member_run member_run_of(struct cli *cli, Lockstep__V1__MemberChange change)
+{
+    struct member_run ret = {.cli = cli, .change = LOCKSTEP__V1__CHANGE_MEMBER_REQUEST__INIT};
+    if (cli->timeout_ms == 0) cli->timeout_ms = DEADLINE_MS;
+    ret.change.change = change;
+    ret.change.name = (char *)cli->words[0];
+    return ret;
+}
+
 static int read_priority(const struct cli *cli, int flag, struct member_run *run)
 {
     uint64_t priority = 0;
@@ -156,11 +169,9 @@ static int read_priority(const struct cli *cli, int flag, struct member_run *run
 
 static int add_run(struct cli *cli)
 {
-    struct member_run run = {.cli = cli};
-    run.change.kind = LOCKSTEP_MEMBER_ADD;
-    run.change.name = cli->words[0];
-    run.change.client = cli->values[FLAG_CLIENT];
-    run.change.peer = cli->values[FLAG_PEER];
+    struct member_run run = member_run_of(cli, CHANGE(ADD));
+    run.change.client = (char *)cli->values[FLAG_CLIENT];
+    run.change.peer = (char *)cli->values[FLAG_PEER];
     run.change.learner = cli->values[FLAG_LEARNER] != NULL;
     if (run.change.client == NULL || run.change.peer == NULL)
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "give --client HOST:PORT and --peer HOST:PORT",
@@ -171,40 +182,33 @@ static int add_run(struct cli *cli)
 
 static int promote_run(struct cli *cli)
 {
-    struct member_run run = {.cli = cli};
-    run.change.kind = LOCKSTEP_MEMBER_PROMOTE;
-    run.change.name = cli->words[0];
+    struct member_run run = member_run_of(cli, CHANGE(PROMOTE));
     return member_run(&run);
 }
 
 static int remove_run(struct cli *cli)
 {
-    struct member_run run = {.cli = cli};
-    run.change.kind = LOCKSTEP_MEMBER_REMOVE;
-    run.change.name = cli->words[0];
+    struct member_run run = member_run_of(cli, CHANGE(REMOVE));
     run.change.force = cli->values[FLAG_FORCE] != NULL;
     return member_run(&run);
 }
 
 static int replace_run(struct cli *cli)
 {
-    struct member_run run = {.cli = cli};
-    run.change.kind = LOCKSTEP_MEMBER_REPLACE;
-    run.change.old_name = cli->words[0];
-    run.change.name = cli->words[cli->word_count - 1]; /* the same name, if only one is given */
-    run.change.client = cli->values[FLAG_CLIENT];
-    run.change.peer = cli->values[FLAG_PEER];
+    struct member_run run = member_run_of(cli, CHANGE(REPLACE));
+    run.change.old_name = (char *)cli->words[0];
+    run.change.name = (char *)cli->words[cli->word_count - 1]; /* the same name, if only one is given */
+    run.change.client = (char *)cli->values[FLAG_CLIENT];
+    run.change.peer = (char *)cli->values[FLAG_PEER];
     int rc = read_priority(cli, FLAG_LEARNER, &run); /* replace has no --learner: its third flag is the priority */
     return rc != EXIT_OK ? rc : member_run(&run);
 }
 
 static int move_run(struct cli *cli)
 {
-    struct member_run run = {.cli = cli};
-    run.change.kind = LOCKSTEP_MEMBER_MOVE;
-    run.change.name = cli->words[0];
-    run.change.client = cli->values[FLAG_CLIENT];
-    run.change.peer = cli->values[FLAG_PEER];
+    struct member_run run = member_run_of(cli, CHANGE(MOVE));
+    run.change.client = (char *)cli->values[FLAG_CLIENT];
+    run.change.peer = (char *)cli->values[FLAG_PEER];
     if (run.change.client == NULL && run.change.peer == NULL)
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "give --client HOST:PORT, --peer HOST:PORT or both",
                         "its new address is missing");
@@ -245,8 +249,6 @@ static const struct cli_flag move_flags[] = {
 const struct command command_member_add = {
     .name = "member add",
     .words = "NAME",
-    .words_min = 1,
-    .words_max = 1,
     .text = "add a node as a learner; promote it once it has caught up",
     .details = "Start the node first, with an empty data directory and a configuration file that has its [node.NAME] "
                "section. The node waits to be added.\n"
@@ -261,8 +263,6 @@ const struct command command_member_add = {
 const struct command command_member_promote = {
     .name = "member promote",
     .words = "NAME",
-    .words_min = 1,
-    .words_max = 1,
     .text = "promote a learner to a voter once it has caught up",
     .details = DETAILS_ENDS,
     .talks = true,
@@ -273,8 +273,6 @@ const struct command command_member_promote = {
 const struct command command_member_remove = {
     .name = "member remove",
     .words = "NAME",
-    .words_min = 1,
-    .words_max = 1,
     .text = "remove a member; its process then exits",
     .details = "NAME can also be the id that 'lockstep member list' shows. Removing an unreachable voter needs "
                "--force. A removal that would lose the quorum is always refused. The member's data directory cannot "
@@ -288,8 +286,6 @@ const struct command command_member_remove = {
 const struct command command_member_replace = {
     .name = "member replace",
     .words = "OLD [NEW]",
-    .words_min = 1,
-    .words_max = 2,
     .text = "replace a member whose host or data was lost",
     .details = "Without NEW the new node has the name and the addresses of the old one: start it with an empty "
                "directory.\n"
@@ -304,8 +300,6 @@ const struct command command_member_replace = {
 const struct command command_member_move = {
     .name = "member move",
     .words = "NAME",
-    .words_min = 1,
-    .words_max = 1,
     .text = "update a member's addresses",
     .details = "Stop the member, write its new addresses into its configuration file, move its data directory, and "
                "start it at the new addresses. The member cannot rejoin until you run this command. Its log, the "

@@ -294,7 +294,6 @@ static int status_run(struct cli *cli)
 
 const struct command command_status = {
     .name = "status",
-    .words = "",
     .text = "show the cluster's health, fault tolerance and problems",
     .details = "Asks one node, which answers for all members; its figures for the other members are up to a second "
                "old. * marks the leader. 'lockstep explain CODE' says more about a problem. -o json prints the "
@@ -350,7 +349,6 @@ static int member_list_run(struct cli *cli)
 
 const struct command command_member_list = {
     .name = "member list",
-    .words = "",
     .text = "list the members with their ids, addresses and roles",
     .details = "Any node answers, even without a leader.\n",
     .talks = true,

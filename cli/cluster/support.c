@@ -198,7 +198,6 @@ static const struct cli_flag flags[] = {
 
 const struct command command_support_bundle = {
     .name = "support bundle",
-    .words = "",
     .text = "collect diagnostics from all nodes into one file",
     .details = "Asks any node for the members, and each member for its status, metrics, last 2,000 log lines, "
                "settings, versions, kernel and mounts. Needs the permission \"operate\", but no leader.\n"

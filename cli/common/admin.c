@@ -66,15 +66,21 @@ static void admin_question_ended(void *context, const struct lockstep_result *re
     if (question->response == NULL) admin_failure_set(question->failure, LOCKSTEP_EPROTO, NULL);
 }
 
+int admin_start(struct lockstep_client *client, enum rpc rpc, const ProtobufCMessage *request,
+                lockstep_result_callback *callback, void *context)
+{
+    uint8_t *bytes = malloc(protobuf_c_message_get_packed_size(request) + 1); /* a message may be empty */
+    if (bytes == NULL) return LOCKSTEP_ENOMEM;
+    int rc = client_call(client, rpc, bytes, protobuf_c_message_pack(request, bytes), callback, context);
+    free(bytes);
+    return rc;
+}
+
 void *admin_ask(const struct cli *cli, struct lockstep_client *client, enum rpc rpc, const ProtobufCMessage *request,
                 const ProtobufCMessageDescriptor *response_type, struct admin_failure *ret_failure)
 {
     struct admin_question question = {.response_type = response_type, .failure = ret_failure};
-    uint8_t *bytes = malloc(protobuf_c_message_get_packed_size(request) + 1); /* a message may be empty */
-    int rc = LOCKSTEP_ENOMEM;
-    if (bytes != NULL)
-        rc = client_call(client, rpc, bytes, protobuf_c_message_pack(request, bytes), admin_question_ended, &question);
-    free(bytes);
+    int rc = admin_start(client, rpc, request, admin_question_ended, &question);
     if (rc == 0)
         cli_wait(cli, client);
     else
@@ -131,7 +137,6 @@ static int transfer_run(struct cli *cli)
 const struct command command_leader_transfer = {
     .name = "leader transfer",
     .words = "[NAME]",
-    .words_max = 1,
     .text = "transfer leadership to another member",
     .details = "Without NAME, the most up-to-date voter is chosen. Waits until the transfer has succeeded or failed. "
                "Exit: 5 if there is no such member.\n",
@@ -169,7 +174,6 @@ static const struct cli_flag rewind_flags[] = {
 
 const struct command command_time_rewind = {
     .name = "time rewind",
-    .words = "",
     .text = "set log time back after most clocks ran ahead",
     .details = "Use it when `status` shows log_time_ahead and the hosts' clocks are right again. Sessions and job\n"
                "leases restart. The timers of entities move back with log time. Timers that fired are not undone,\n"

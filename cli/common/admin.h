@@ -25,6 +25,10 @@ void admin_free(void *response);
 /* Print the failure. Returns the exit code. */
 int admin_fail(const struct cli *cli, const struct admin_failure *failure);
 
+/* Start an RPC, as client_call() does. */
+int admin_start(struct lockstep_client *client, enum rpc rpc, const ProtobufCMessage *request,
+                lockstep_result_callback *callback, void *context);
+
 /* Print a decoded response for people. With -o json, admin_call() prints the response itself. */
 typedef void admin_print(const void *response);
 /* Send the request to the cluster of --to, wait, and print the response or the error. Returns the exit code. */

@@ -53,9 +53,9 @@ struct cli {
 };
 
 struct command {
-    const char *name;  /* one or two words */
-    const char *words; /* the arguments' names in help; "" = takes none */
-    int words_min, words_max;
+    const char *name;             /* one or two words */
+    const char *words;            /* the arguments, as help shows them: "OLD [NEW]", "COMMAND..."; NULL = takes none */
+    int words_max;                /* 0 = as `words` says */
     const char *text;             /* one line for help, at most 60 characters */
     const char *details;          /* NULL, or paragraphs for `help NAME` (prose.h), ending in a newline */
     bool talks;                   /* takes --to, --timeout and cli_tls_flags */
@@ -90,7 +90,6 @@ struct command {
     X(command_machine_run)                                                                                             \
     X(command_machine_check)                                                                                           \
     X(command_machine_test)                                                                                            \
-    X(command_machine_graph)                                                                                           \
     X(command_machine_schema)                                                                                          \
     X(command_machine_try)                                                                                             \
     X(command_machine_upgrade)                                                                                         \

@@ -318,7 +318,6 @@ static int explain_run(struct cli *cli)
 const struct command command_explain = {
     .name = "explain",
     .words = "[CODE]",
-    .words_max = 1,
     .text = "say what a problem, error or exit code means",
     .details = "CODE is a problem such as disk_full, an error such as EFULL, a refusal such as 1007, or an exit code "
                "such as 3. Without CODE, "

@@ -224,15 +224,6 @@ const char *show_bytes(uint64_t bytes)
     return shown;
 }
 
-const char *show_hex(const uint8_t *bytes, size_t count)
-{
-    char *shown = next_shown();
-    lk_assert(count * 2 < SHOWN_BYTES);
-    shown[0] = 0;
-    for (size_t i = 0; i < count; i++) snprintf(shown + 2 * i, 3, "%02x", bytes[i]);
-    return shown;
-}
-
 const char *show_command_kind(uint32_t kind)
 {
     switch (kind) {

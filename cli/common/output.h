@@ -29,7 +29,7 @@ const char *output_text(const char *text); /* a copy that lives until output_pri
 ProtobufCBinaryData output_bytes(const void *bytes, size_t count);
 /* Print any protobuf message as a line, and free all that OUTPUT() has made. */
 void output_print(const void *message);
-/* The same, but free nothing: for an error, which may come while another message is being made. */
+/* The same, but free nothing: for a message that is used afterwards, or an error while another is being made. */
 void output_print_only(const void *message);
 
 /* --- tables: columns as wide as their widest cell --- */
@@ -57,10 +57,9 @@ void table_shorten(struct table *table, int column, int width);
 
 /* --- numbers for people; the result is in one of a few static buffers, used in turn --- */
 
-const char *show_count(uint64_t value);                   /* 1,234,567 */
-const char *show_duration(uint64_t ns);                   /* 280 us, 12.3 ms, 4.56 s */
-const char *show_bytes(uint64_t bytes);                   /* 64 B, 1.5 MiB */
-const char *show_hex(const uint8_t *bytes, size_t count); /* at most 16 bytes */
+const char *show_count(uint64_t value); /* 1,234,567 */
+const char *show_duration(uint64_t ns); /* 280 us, 12.3 ms, 4.56 s */
+const char *show_bytes(uint64_t bytes); /* 64 B, 1.5 MiB */
 
 /* The name of a command's kind, as in the log. */
 const char *show_command_kind(uint32_t kind);

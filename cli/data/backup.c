@@ -364,7 +364,6 @@ static const struct cli_flag restore_flags[] = {
 const struct command command_backup_create = {
     .name = "backup create",
     .words = "[DIR]",
-    .words_max = 1,
     .text = "write a full backup of the cluster to one file",
     .details = "The backup has every command that was acknowledged before it began: snapshot, log and the machine's "
                "files, with checksums. Any member serves it, while the cluster keeps running. Needs the permission "
@@ -385,8 +384,6 @@ const struct command command_backup_create = {
 const struct command command_backup_verify = {
     .name = "backup verify",
     .words = "FILE|DIR",
-    .words_min = 1,
-    .words_max = 1,
     .text = "check every byte of a backup, and show its contents",
     .details = "DIR is the folder of a continuous backup; - is standard input. You can restore to any point within a "
                "range of --list. After `recover` or a restore, positions are reused, so each incarnation has a folder "
@@ -405,8 +402,6 @@ const struct command command_backup_verify = {
 const struct command command_backup_restore = {
     .name = "backup restore",
     .words = "FILE|DIR",
-    .words_min = 1,
-    .words_max = 1,
     .text = "create a new one-node cluster from a backup",
     .details = "Creates the node's data directory, which must be new or empty. The cluster gets a new id, so nodes "
                "of the old cluster are refused. Add the other nodes afterwards, with empty directories.\n"

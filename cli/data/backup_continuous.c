@@ -155,8 +155,6 @@ static const struct cli_flag follow_flags[] = {
 const struct command command_backup_follow = {
     .name = "backup follow",
     .words = "DIR",
-    .words_min = 1,
-    .words_max = 1,
     .text = "keep a continuous backup of a running cluster in a folder",
     .details = "Copies a base backup, which is a member's snapshot, and then streams the log. It continues across "
                "failovers and its own restarts. If the members no longer have the next entries, it reports the gap "

@@ -488,7 +488,6 @@ static const struct cli_flag import_flags[] = {
 
 const struct command command_import_etcd = {
     .name = "import etcd",
-    .words = "",
     .text = "copy a running etcd into an empty etcd-api cluster",
     .details =
         "Stop etcd's clients first. The command copies all keys at one revision, with their revisions and versions, "

@@ -364,8 +364,6 @@ static const struct cli_flag inspect_flags[] = {
 const struct command command_inspect = {
     .name = "inspect",
     .words = "DIR",
-    .words_min = 1,
-    .words_max = 1,
     .text = "show or check the contents of a stopped node's data directory",
     .details = OFFLINE_DETAILS "\n"
                                "  lockstep inspect --verify /var/lib/lockstep\n"

@@ -19,49 +19,38 @@ struct plan {
     struct entry_header last; /* index 0: the log has no entries after its base */
 };
 
-static void members_lost(const struct plan *plan, char *to, size_t capacity)
+static void recover_plan_show(const Output__RecoveryPlan *plan)
 {
-    const struct configuration *c = &plan->view.configuration.configuration;
-    size_t used = 0;
-    to[0] = 0;
-    for (uint32_t i = 0; i < c->member_count && used + 1 < capacity; i++) {
-        if (c->members[i].id == plan->view.identity.member_id) continue;
-        int n = snprintf(to + used, capacity - used, "%s%s", used == 0 ? "" : ", ", c->members[i].name);
-        used += n > 0 ? (size_t)n : 0;
-    }
-}
-
-static void recover_plan_show(const struct plan *plan)
-{
-    const struct inspect_view *v = &plan->view;
-    char lost[1024];
-    members_lost(plan, lost, sizeof lost);
-    printf("plan: cluster %s continues with %s as its only member, from %s\n", v->identity.bootstrap.cluster,
-           v->identity.name, plan->directory);
-    printf("  members removed     %s: their data directories will be refused\n", lost[0] != 0 ? lost : "nobody");
-    printf("  log kept            up to entry %" PRIu64 " of term %" PRIu64 ", %s\n", v->last,
-           plan->last.index != 0 ? plan->last.term : v->table.base.term,
-           offline_time(plan->last.index != 0 ? plan->last.time_ns : v->table.base.time_ns));
-    if (v->last > v->commit)
+    printf("plan: cluster %s continues with %s as its only member, %s %s\n  members removed     ", plan->cluster,
+           plan->node, plan->endpoint != NULL ? "which runs at" : "from",
+           plan->endpoint != NULL ? plan->endpoint : plan->directory);
+    for (size_t i = 0; i < plan->n_left_behind; i++) printf("%s%s", i > 0 ? ", " : "", plan->left_behind[i]);
+    printf("%s: their data directories will be refused\n", plan->n_left_behind == 0 ? "nobody" : "");
+    printf("  log kept            up to entry %" PRIu64 " of term %" PRIu64 "%s%s\n", plan->last, plan->last_term,
+           plan->last_time_ns != 0 ? ", " : "", plan->last_time_ns != 0 ? offline_time(plan->last_time_ns) : "");
+    if (plan->last > plan->commit)
         printf("  uncertain           entries %" PRIu64 "..%" PRIu64 " may not have been committed; they will be, "
                "even if a client was\n"
                "                      told that their outcome is unknown\n",
-               v->commit + 1, v->last);
+               plan->commit + 1, plan->last);
     printf("  what may be lost    every entry after %" PRIu64 " that the other members committed without this "
            "node, even if it was\n"
            "                      acknowledged to a client; this node cannot tell whether such entries exist\n",
-           v->last);
-    if (v->power_lost)
-        printf("                      This host crashed, and at durability \"%s\" the newest entries were only in its\n"
-               "                      memory: the log ends where its journal cannot be read\n",
-               offline_level_name(v->identity.bootstrap.configuration.level));
-    printf("better options, if possible\n"
-           "%s  recover another survivor: run 'lockstep inspect' on each, and choose the most up-to-date log:\n"
-           "  the highest term of the last entry, and then the highest index\n",
-           v->power_lost ? "" : "  restart a majority of the members: then nothing is lost\n");
+           plan->last);
+    if (plan->power_lost)
+        puts("                      This host crashed, and at durability \"os\" the newest entries were only in its\n"
+             "                      memory: the log ends where its journal cannot be read");
+    if (plan->endpoint != NULL)
+        puts("  meanwhile           the node closes all connections and restarts; pending commands have an unknown "
+             "outcome");
+    printf(
+        "better options, if possible\n"
+        "%s  recover another survivor: choose the most up-to-date log, which has the highest term of the last entry,\n"
+        "  and then the highest index; 'lockstep inspect' shows both for a stopped node\n",
+        plan->power_lost ? "" : "  restart a majority of the members: then nothing is lost\n");
 }
 
-static void recover_plan_json(const struct plan *plan)
+static Output__RecoveryPlan *recover_plan(const struct plan *plan)
 {
     const struct inspect_view *v = &plan->view;
     const struct configuration *c = &v->configuration.configuration;
@@ -73,12 +62,16 @@ static void recover_plan_json(const struct plan *plan)
                .power_lost = v->power_lost);
     for (uint32_t i = 0; i < c->member_count; i++)
         if (c->members[i].id != v->identity.member_id) OUTPUT_ADD(output, left_behind, c->members[i].name);
-    output_print(output);
+    return output;
 }
 
-int recover_confirm(const struct cli *cli, const char *cluster)
+int recover_confirm(const struct cli *cli, const Output__RecoveryPlan *plan)
 {
-    return cli_confirm(cli, CONFIRM, cluster);
+    if (cli->json)
+        output_print_only(plan);
+    else
+        recover_plan_show(plan);
+    return cli_confirm(cli, CONFIRM, plan->cluster);
 }
 
 /* Read the directory. Refuses a directory that cannot be read completely. */
@@ -128,8 +121,7 @@ static int recover_run(struct cli *cli)
         return cli_fail(cli, EXIT_REFUSED, "recover", "give the configuration file of that cluster",
                         "%s belongs to cluster \"%s\", %s says \"%s\"", plan.directory,
                         plan.view.identity.bootstrap.cluster, config, options.cluster);
-    (cli->json ? recover_plan_json : recover_plan_show)(&plan);
-    code = recover_confirm(cli, plan.view.identity.bootstrap.cluster);
+    code = recover_confirm(cli, recover_plan(&plan));
     if (code != EXIT_OK) return code;
     int rc = restore_from_survivor(&options, &result, why, sizeof why);
     if (rc != 0) return offline_fail(cli, rc, why);
@@ -154,7 +146,6 @@ static const struct cli_flag flags[] = {
 
 const struct command command_recover = {
     .name = "recover",
-    .words = "",
     .text = "force a new one-node cluster after permanent quorum loss",
     .details = "Prints its plan and what may be lost, and asks for the cluster's name before it changes anything. "
                "Stop all remaining nodes first. The cluster gets a new id, so the other members' data directories "

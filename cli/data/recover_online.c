@@ -18,49 +18,14 @@ enum { DEADLINE_MS = 60000, LOOK_MS = 100, ANSWER_MS = 5000 };
 
 static const char *const WHAT = "recover";
 
-static bool is_other(const struct lockstep_status *s, const struct lockstep_member *m)
+static Output__RecoveryPlan *online_plan(const struct lockstep_status *s, const char *endpoint)
 {
-    return m->role[0] != 0 && m->id != s->member_id;
-}
-
-static void online_plan_show(const struct lockstep_status *s, const char *endpoint)
-{
-    printf("plan: cluster %s continues with %s as its only member, which runs at %s\n", s->cluster, s->name, endpoint);
-    printf("  members removed     ");
-    bool any = false;
-    for (uint32_t i = 0; i < s->member_count; i++) {
-        if (!is_other(s, &s->members[i])) continue;
-        printf("%s%s", any ? ", " : "", s->members[i].name);
-        any = true;
-    }
-    printf("%s: their data directories will be refused\n", any ? "" : "nobody");
-    printf("  log kept            up to entry %" PRIu64 " of term %" PRIu64 "\n", s->last_index, s->last_term);
-    if (s->last_index > s->commit_index)
-        printf("  uncertain           entries %" PRIu64 "..%" PRIu64 " may not have been committed; they will be, "
-               "even if a client was\n"
-               "                      told that their outcome is unknown\n",
-               s->commit_index + 1, s->last_index);
-    printf("  what may be lost    every entry after %" PRIu64 " that the other members committed without this "
-           "node, even if it was\n"
-           "                      acknowledged to a client; this node cannot tell whether such entries exist\n"
-           "  meanwhile           the node closes all connections and restarts; pending commands have an "
-           "unknown outcome\n",
-           s->last_index);
-    printf("better options, if possible\n"
-           "  restart a majority of the members: then nothing is lost\n"
-           "  recover another survivor: choose the most up-to-date log, which has the highest term of the "
-           "last entry,\n"
-           "  and then the highest index\n");
-}
-
-static void online_plan_json(const struct lockstep_status *s, const char *endpoint)
-{
-    Output__RecoveryPlan *output = OUTPUT(RecoveryPlan, .step = "plan", .endpoint = endpoint, .node = s->name,
-                                          .cluster = s->cluster, .cluster_id = s->cluster_id, .last = s->last_index,
-                                          .last_term = s->last_term, .commit = s->commit_index);
-    for (uint32_t i = 0; i < s->member_count; i++)
-        if (is_other(s, &s->members[i])) OUTPUT_ADD(output, left_behind, s->members[i].name);
-    output_print(output);
+    Output__RecoveryPlan *plan = OUTPUT(RecoveryPlan, .step = "plan", .endpoint = endpoint, .node = s->name,
+                                        .cluster = s->cluster, .cluster_id = s->cluster_id, .last = s->last_index,
+                                        .last_term = s->last_term, .commit = s->commit_index);
+    for (const struct lockstep_member *m = s->members; m < s->members + s->member_count; m++)
+        if (m->role[0] != 0 && m->id != s->member_id) OUTPUT_ADD(plan, left_behind, m->name);
+    return plan;
 }
 
 /* The commands that admit the other members again. Only the overview has their peer addresses. */
@@ -110,22 +75,27 @@ static int online_recover(const struct cli *cli, struct lockstep_client *client)
                         "stop it and look at its directory with 'lockstep inspect'; 'lockstep recover --config FILE "
                         "--node NAME' can recover it",
                         "%s at %s is not a running member", before.name, endpoint);
-    (cli->json ? online_plan_json : online_plan_show)(&before, endpoint);
     struct offline_next next = {0};
-    int code = online_next(cli, client, endpoint, &next);
-    if (code == EXIT_OK) code = recover_confirm(cli, before.cluster);
+    int code = recover_confirm(cli, online_plan(&before, endpoint));
+    if (code == EXIT_OK) code = online_next(cli, client, endpoint, &next);
     if (code != EXIT_OK) return code;
     /* The time limit begins here: the user needed time to read the plan. */
     uint64_t end_ns = cli_now_ns() + (cli->timeout_ms != 0 ? cli->timeout_ms : DEADLINE_MS) * UINT64_C(1000000);
-    if (lockstep_recover_wait(client, before.cluster, before.cluster_id, before.member_id, ANSWER_MS, &result) != 0) {
-        if (result.error == LOCKSTEP_EINVAL)
-            return cli_fail(cli, EXIT_REFUSED, WHAT, "", "nothing was changed: %s", result.text);
-        if (result.error == LOCKSTEP_EUNKNOWN || result.error == LOCKSTEP_ETIMEDOUT)
-            return cli_fail(cli, EXIT_UNKNOWN, WHAT, "'lockstep status' shows whether the cluster has a new id", "%s",
-                            result.text);
-        return cli_fail_result(cli, WHAT, &result);
-    }
-    uint64_t cluster_id = result.index;
+    Lockstep__V1__RecoverRequest request = LOCKSTEP__V1__RECOVER_REQUEST__INIT;
+    struct admin_failure failure;
+    request.cluster = before.cluster;
+    request.cluster_id = before.cluster_id;
+    request.member_id = before.member_id;
+    Lockstep__V1__RecoverResponse *response =
+        admin_ask(cli, client, RPC_RECOVER, &request.base, &lockstep__v1__recover_response__descriptor, &failure);
+    if (response == NULL && failure.error == LOCKSTEP_EINVAL)
+        return cli_fail(cli, EXIT_REFUSED, WHAT, "", "nothing was changed: %s", failure.text);
+    if (response == NULL && (failure.error == LOCKSTEP_EUNKNOWN || failure.error == LOCKSTEP_ETIMEDOUT))
+        return cli_fail(cli, EXIT_UNKNOWN, WHAT, "'lockstep status' shows whether the cluster has a new id", "%s",
+                        failure.text);
+    if (response == NULL) return admin_fail(cli, &failure);
+    const uint64_t cluster_id = response->cluster_id;
+    admin_free(response);
     if (!wait_done(client, cluster_id, end_ns, &after))
         return cli_fail(cli, EXIT_UNKNOWN, WHAT, "look at its log and at 'lockstep status'",
                         "%s accepted the recovery, but does not lead cluster %016" PRIx64 " yet", before.name,

@@ -68,8 +68,6 @@ static int ask_run(struct cli *cli)
 const struct command command_ask = {
     .name = "ask",
     .words = "ADDRESS MESSAGE...",
-    .words_min = 2,
-    .words_max = 1000,
     .text = "send a message to an entity (an actor), exactly once",
     .details = "The message's fields follow as NAME=VALUE, or as a JSON object. Missing fields are 0.\n"
                "  lockstep ask order/42 place customer=7 items=3,5,8 note=\"a gift\"\n"

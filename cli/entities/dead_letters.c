@@ -235,7 +235,6 @@ static int dead_letters_run(struct cli *cli)
 
 const struct command command_dead_letters = {
     .name = "dead-letters",
-    .words = "",
     .text = "list, resend or drop messages that no entity could handle",
     .details = "Prints each dead letter with its reason, oldest first. Identical ones are listed once, with a count. "
                "A dead letter stays until you resend or drop it: remove the cause, for example by an upgrade, and "

@@ -320,7 +320,6 @@ static int jobs_command_run(struct cli *cli)
 const struct command command_jobs = {
     .name = "jobs",
     .words = "[QUEUE]",
-    .words_max = 1,
     .text = "list queues and their jobs; retry or drop failed jobs",
     .details = "  lockstep jobs\n"
                "  lockstep jobs payments --failed\n"

@@ -58,8 +58,6 @@ static int show_run(struct cli *cli)
 const struct command command_show = {
     .name = "show",
     .words = "ADDRESS [QUERY...]",
-    .words_min = 1,
-    .words_max = 1000,
     .text = "show an entity's phase, record and timer",
     .details = "The read is linearizable: it shows every message that was answered before.\n"
                "  lockstep show order/42\n"
@@ -173,7 +171,6 @@ static int list_command_run(struct cli *cli)
 const struct command command_list = {
     .name = "list",
     .words = "[TYPE[/PREFIX]]",
-    .words_max = 1,
     .text = "list entities by type, phase, key or the value of a field",
     .details = "  lockstep list order --phase paid\n"
                "  lockstep list line/42/\n"

@@ -57,7 +57,6 @@ static int schema_run(struct cli *cli)
 const struct command command_machine_schema = {
     .name = "machine schema",
     .words = "[FILE.so]",
-    .words_max = 1,
     .text = "print the HTTP API of entities as an OpenAPI document",
     .details = "  lockstep machine schema shop.so > openapi.json\n"
                "Without a file, the document is that of the cluster's active version, as at /v1/openapi.json. "

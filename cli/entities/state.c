@@ -230,7 +230,6 @@ static int state_list_run(struct cli *cli)
 const struct command command_state_list = {
     .name = "state list",
     .words = "[PREFIX]",
-    .words_max = 1,
     .text = "list the keys and values of a managed machine",
     .details =
         "  lockstep state list account/ --limit 20\n"
@@ -250,7 +249,6 @@ const struct command command_state_list = {
 const struct command command_state_quota = {
     .name = "state quota",
     .words = "[SIZE]",
-    .words_max = 1,
     .text = "show the size of the state, or set how large it may grow",
     .details = "  lockstep state quota 8GiB\n"
                "Keys and values count towards the quota, with 64 bytes more for each key. So do entities, jobs, dead "
@@ -268,7 +266,6 @@ const struct command command_state_quota = {
 
 const struct command command_state_limits = {
     .name = "state limits",
-    .words = "",
     .text = "set how much work a command may cause among entities",
     .details = "  lockstep state limits --messages 5000000\n"
                "Messages beyond --turns wait in the state, and the next ticks handle them. Messages beyond --messages\n"

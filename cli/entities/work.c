@@ -503,8 +503,6 @@ static int work_run(struct cli *cli)
 const struct command command_work = {
     .name = "work",
     .words = "QUEUE",
-    .words_min = 1,
-    .words_max = 1,
     .text = "run a worker that passes each job to your program",
     .details = "  lockstep work payments --exec ./charge.sh\n"
                "The program reads a line such as `charge cents=1999`. Its environment has JOB_ID, JOB_ATTEMPT, "

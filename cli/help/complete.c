@@ -185,7 +185,7 @@ static void complete_line(struct completion *c)
         complete_commands(c);
     else if (flag != NULL)
         complete_value(c, flag);
-    else if (c->begun[0] == '-' || command->words_max == 0)
+    else if (c->begun[0] == '-' || command->words == NULL)
         complete_flags(c, command);
     else
         for (size_t i = 0; i < sizeof arguments / sizeof arguments[0]; i++)
@@ -212,7 +212,6 @@ static int complete_run(struct cli *cli)
 const struct command command_complete = {
     .name = "complete",
     .words = "-- [WORD...]",
-    .words_max = INT32_MAX,
     .text = "print Tab completions for bash, zsh and fish",
     .details =
         "Prints the commands, flags, members or problem codes that begin with the last word. Asks the cluster for\n"

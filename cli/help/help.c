@@ -121,7 +121,8 @@ void cli_help(const struct cli *cli, const struct command *command)
     char title[256];
     snprintf(title, sizeof title, "%s - %s", command->name, command->text);
     prose_print_beside("", 0, title);
-    printf("\nusage: lockstep %s [FLAGS]%s%s\n", command->name, command->words[0] != 0 ? " " : "", command->words);
+    printf("\nusage: lockstep %s [FLAGS]%s%s\n", command->name, command->words != NULL ? " " : "",
+           command->words != NULL ? command->words : "");
     print_flags(help_flags(command));
     if (command->overrides)
         prose_print_beside("  --TABLE.KEY VALUE", FLAG_TEXT_COLUMN,

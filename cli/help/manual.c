@@ -79,7 +79,7 @@ static void manual_flags(const struct cli_flag *flags)
 static void manual_command(const struct command *command)
 {
     char usage[128];
-    snprintf(usage, sizeof usage, "lockstep %s %s", command->name, command->words);
+    snprintf(usage, sizeof usage, "lockstep %s %s", command->name, command->words != NULL ? command->words : "");
     roff_put(".SS ", usage);
     roff_put("", command->text);
     manual_flags(command->flags);

@@ -140,7 +140,6 @@ static const struct cli_flag build_flags[] = {
 const struct command command_machine_build = {
     .name = "machine build",
     .words = "SOURCE...",
-    .words_min = 1,
     .words_max = SOURCES_MAX,
     .text = "compile a machine or entities to a .so file",
     .details =

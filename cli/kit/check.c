@@ -278,8 +278,6 @@ static int machine_check_run(struct cli *cli)
 const struct command command_machine_check = {
     .name = "machine check",
     .words = "FILE.so",
-    .words_min = 1,
-    .words_max = 1,
     .text = "check a machine for nondeterministic library calls",
     .details =
         "Loads the file as a node does, and reads its symbols. Clocks, random numbers, the environment, threads,\n"

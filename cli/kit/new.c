@@ -185,8 +185,6 @@ static const struct cli_flag starter_flags[] = {
 const struct command command_machine_new = {
     .name = "machine new",
     .words = "NAME",
-    .words_min = 1,
-    .words_max = 1,
     .text = "create NAME.c, a template for your own state machine",
     .details =
         "NAME.c is a managed machine: you write apply(), and lockstep keeps the data. It has a command, a query\n"

@@ -273,8 +273,6 @@ static int prompt_run(struct cli *cli)
 const struct command command_machine_run = {
     .name = "machine run",
     .words = "FILE.so [LINES]",
-    .words_min = 1,
-    .words_max = 2,
     .text = "give a machine commands at a prompt, without a cluster",
     .details = "Reads the file LINES, or standard input. A line is one of these:\n" LINES_HELP
                "Prints each reply, and each event after a *. The clock begins at 2025-01-01 00:00 UTC and moves only\n"

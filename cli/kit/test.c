@@ -375,8 +375,6 @@ static const struct cli_flag test_flags[] = {
 const struct command command_machine_test = {
     .name = "machine test",
     .words = "FILE.so [LINES]",
-    .words_min = 1,
-    .words_max = 2,
     .text = "find commands that crash a machine or make replicas differ",
     .details = "Gives the same commands to processes with other memory, batches, queries and snapshots, and compares\n"
                "replies, events and hashes. A failure is shrunk to a few lines (exit 1).\n"

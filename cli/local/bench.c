@@ -456,7 +456,6 @@ static int bench_run(struct cli *cli)
 
 const struct command command_bench = {
     .name = "bench",
-    .words = "",
     .text = "measure throughput, latency and processor time",
     .details =
         "Runs a temporary cluster on this host, unless --to names an existing cluster. The load is a closed "

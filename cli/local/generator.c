@@ -138,8 +138,9 @@ static int generator_connect(struct connection *connection, char *why, size_t wh
     if (epoll_ctl(connection->generator->epoll_fd, EPOLL_CTL_ADD, lockstep_client_fd(connection->client), &event) != 0)
         return LOCKSTEP_EIO;
     /* Connect now, before the clock starts: hundreds of TLS handshakes at once would outlast their dials. */
-    struct lockstep_result health; /* the load reports a failure that lasts */
-    if (!cluster_interrupted()) (void)lockstep_health_wait(connection->client, "", 0, &health);
+    struct lockstep_status status;
+    struct lockstep_result result; /* the load reports a failure that lasts */
+    if (!cluster_interrupted()) (void)lockstep_status_wait(connection->client, 0, &result, &status);
     struct lockstep_stream_options stream = {.size = sizeof stream,
                                              .messages_max = o->inflight,
                                              .commands_max = o->batch,

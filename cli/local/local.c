@@ -374,7 +374,6 @@ static int local_run(struct cli *cli)
 
 const struct command command_local = {
     .name = "local",
-    .words = "",
     .text = "start a cluster on this host, for development and tests",
     .details = "Reuses the data in an existing directory. A node that dies is restarted after 2 s. All nodes stop "
                "with this process. The directory's lockstep.toml is an ordinary configuration file.\n"

@@ -246,7 +246,6 @@ static int cert_show_run(struct cli *cli)
 
 const struct command command_cert_ca = {
     .name = "cert ca",
-    .words = "",
     .text = "create the certificate authority (CA) of a cluster",
     .details = "Writes ca.pem and ca.key, and never overwrites a CA (exit 5). For mTLS, run this beside "
                "lockstep.toml:\n"
@@ -270,8 +269,6 @@ const struct command command_cert_ca = {
 const struct command command_cert_node = {
     .name = "cert node",
     .words = "NAME",
-    .words_min = 1,
-    .words_max = 1,
     .text = "issue or renew the certificate of a node",
     .details =
         "Writes NAME.pem and NAME.key. gRPC libraries and curl check the host that they dial, so the certificate\n"
@@ -284,8 +281,6 @@ const struct command command_cert_node = {
 const struct command command_cert_client = {
     .name = "cert client",
     .words = "NAME",
-    .words_min = 1,
-    .words_max = 1,
     .text = "issue or renew the certificate of a client",
     .details = "Writes NAME.pem and NAME.key. The client has the permissions that [access] lists for NAME.\n"
                "\n  lockstep cert client billing --valid 30d\n",
@@ -296,8 +291,6 @@ const struct command command_cert_client = {
 const struct command command_cert_revoke = {
     .name = "cert revoke",
     .words = "NAME|FILE",
-    .words_min = 1,
-    .words_max = 1,
     .text = "revoke the certificates of a name, or of one key",
     .details = "Adds them to ca.crl, the revocation list. With a NAME, all its certificates are revoked; with a "
                "FILE, that certificate and all others of its key. The next renewal makes a new key.\n"
@@ -314,8 +307,6 @@ const struct command command_cert_revoke = {
 const struct command command_cert_show = {
     .name = "cert show",
     .words = "FILE",
-    .words_min = 1,
-    .words_max = 1,
     .text = "show the names and dates of the certificates in a file",
     .details = "Signatures are not checked.\n\n  lockstep cert show tls/n1.pem\n",
     .run = cert_show_run,

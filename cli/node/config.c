@@ -378,7 +378,6 @@ static int config_check_run(struct cli *cli)
 
 const struct command command_config_check = {
     .name = "config check",
-    .words = "",
     .text = "check that a node could start, without changing anything",
     .details = "Checks the file, the machine, the addresses, the directory and the certificates, and times 100 "
                "flushes on the journal's disk. Run it on the node's host, as the node's user. The node may be "

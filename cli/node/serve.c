@@ -50,7 +50,6 @@ static int serve_run(struct cli *cli)
 
 const struct command command_serve = {
     .name = "serve",
-    .words = "",
     .text = "run one node in the foreground",
     .details = "Log lines go to standard error. On SIGTERM the node transfers leadership, finishes the requests in "
                "progress, and exits with 0.\n"

@@ -53,8 +53,6 @@ static int shard_add_run(struct cli *cli)
 const struct command command_shard_add = {
     .name = "shard add",
     .words = "HOST:PORT",
-    .words_min = 1,
-    .words_max = 1,
     .text = "make an empty cluster a further shard of the entities",
     .details =
         "  lockstep shard add 10.0.0.7:7401\n"
@@ -100,7 +98,6 @@ static int shard_rebalance_run(struct cli *cli)
 
 const struct command command_shard_rebalance = {
     .name = "shard rebalance",
-    .words = "",
     .text = "move buckets until all shards have equal shares",
     .details = "Buckets move a few at a time, while the application runs. A command for a moving bucket waits. If this "
                "command is interrupted, the current move ends by itself; run the command again for the rest.\n"
@@ -131,8 +128,6 @@ static int shard_remove_run(struct cli *cli)
 const struct command command_shard_remove = {
     .name = "shard remove",
     .words = "NUMBER",
-    .words_min = 1,
-    .words_max = 1,
     .text = "move all buckets off a shard, and remove the shard",
     .details = "The other shards get equal shares of its buckets. If this command is interrupted, the shard is "
                "'leaving'; run the command again. A removed shard only redirects clients.\n"
@@ -171,7 +166,6 @@ static int shard_pause_run(struct cli *cli)
 
 const struct command command_shard_pause = {
     .name = "shard pause",
-    .words = "",
     .text = "hold the messages between shards, for a consistent backup",
     .details =
         "Clients go on, but messages to other shards wait, and no bucket moves. Backups of all shards that end "
@@ -195,7 +189,6 @@ static int shard_resume_run(struct cli *cli)
 
 const struct command command_shard_resume = {
     .name = "shard resume",
-    .words = "",
     .text = "end the pause of the shards",
     .details = "Exit: 5 if a shard was restored; 'lockstep shard rejoin' ends the pause then.\n",
     .talks = true,

@@ -161,7 +161,6 @@ static int shard_list_run(struct cli *cli)
 
 const struct command command_shard_list = {
     .name = "shard list",
-    .words = "",
     .text = "list the shards with their buckets, load and health",
     .details = "OUTBOX counts the messages that other shards have not confirmed yet. 'lockstep status --to' with the "
                "endpoints of a shard, which -o json shows, says more about its health.\n"

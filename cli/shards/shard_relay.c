@@ -185,7 +185,6 @@ static int shard_relay_run(struct cli *cli)
 
 const struct command command_shard_relay = {
     .name = "shard relay",
-    .words = "",
     .text = "carry a shard's messages and buckets to other shards",
     .details = "The leader of each shard runs this command by itself, so you need not. A relay has no state, and any "
                "number of relays may run. With TLS it needs the permissions read, write and shard at all shards.\n",

@@ -12,7 +12,7 @@
  * stream.c     many commands in a message, on a long call; stream_shards.c: the same across shards
  * watch.c      events on a long call, which goes on at another member
  * message.c    writes and reads the messages of the data path
- * admin.c      the rare calls: status, transfer, recover, member change, health
+ * status.c     who a node is, and where the leader is
  * wait.c       the functions that end in _wait
  * Thread: the owner's. Times are CLOCK_MONOTONIC ns. */
 #ifndef LOCKSTEP_CLIENTS_C_INTERNAL_H
@@ -516,9 +516,7 @@ struct result_texts {
 int message_results_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret, uint32_t count,
                          struct result_texts *texts);
 
-/* Decode the answer of an operation that admin.c or operation_locate() has started. ret->reply is valid until the next
- * response is decoded. LOCKSTEP_EPROTO: the bytes are not such a message. */
-int admin_response_read(const struct operation *operation, struct lockstep_result *ret,
-                        struct lockstep_status *ret_status);
+/* Decode the answer to Locate. LOCKSTEP_EPROTO: the bytes are not such a message. */
+int status_read(const struct operation *operation, struct lockstep_status *ret);
 
 #endif

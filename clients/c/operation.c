@@ -886,7 +886,7 @@ static int read_answer(const struct operation *operation, struct lockstep_result
     case RPC_PROPOSE: return message_proposal_read(bytes, n, result);
     case RPC_QUERY: return message_query_read(bytes, n, result);
     case RPC_OUTCOME: return message_outcome_read(bytes, n, result, text);
-    default: return admin_response_read(operation, result, status);
+    default: return status_read(operation, status);
     }
 }
 

@@ -97,35 +97,6 @@ int lockstep_status_wait(struct lockstep_client *client, uint32_t deadline_ms, s
     return wait_for(&waiter, lockstep_status(client, deadline_ms, wait_status_came, &waiter));
 }
 
-int lockstep_transfer_wait(struct lockstep_client *client, const char *target, uint32_t deadline_ms,
-                           struct lockstep_result *ret)
-{
-    struct waiter waiter = {.client = client, .result = ret};
-    return wait_for(&waiter, lockstep_transfer(client, target, deadline_ms, wait_result_came, &waiter));
-}
-
-int lockstep_recover_wait(struct lockstep_client *client, const char *cluster, uint64_t cluster_id, uint64_t member_id,
-                          uint32_t deadline_ms, struct lockstep_result *ret)
-{
-    struct waiter waiter = {.client = client, .result = ret};
-    return wait_for(&waiter,
-                    lockstep_recover(client, cluster, cluster_id, member_id, deadline_ms, wait_result_came, &waiter));
-}
-
-int lockstep_member_change_wait(struct lockstep_client *client, const struct lockstep_member_change *change,
-                                struct lockstep_result *ret)
-{
-    struct waiter waiter = {.client = client, .result = ret};
-    return wait_for(&waiter, lockstep_member_change(client, change, wait_result_came, &waiter));
-}
-
-int lockstep_health_wait(struct lockstep_client *client, const char *service, uint32_t deadline_ms,
-                         struct lockstep_result *ret)
-{
-    struct waiter waiter = {.client = client, .result = ret};
-    return wait_for(&waiter, lockstep_health(client, service, deadline_ms, wait_result_came, &waiter));
-}
-
 int lockstep_client_shards_wait(struct lockstep_client *client, struct lockstep_result *ret)
 {
     struct lockstep_client *root = client_root(client), *asked = root;

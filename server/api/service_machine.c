@@ -3,6 +3,7 @@
  * messages. Both calls are answered at once; the client repeats ChangeMachine until the action is done.
  * U8: a machine's file is code, so the actions that name a file need the permission `deploy`. */
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -201,6 +202,11 @@ static void description_add_skipped(struct machine_description *d, const struct 
     }
 }
 
+static int description_compare_ids(const void *a, const void *b)
+{
+    return strcmp(*(char *const *)a, *(char *const *)b);
+}
+
 static void describe_machine_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     (void)bytes; /* DescribeMachineRequest has no fields */
@@ -229,6 +235,7 @@ static void describe_machine_message(struct call *call, const uint8_t *bytes, si
     d.response.configured = description_add_version(&d, &d.configured);
     for (unsigned i = 0; i < d.overview.stored.count; i++)
         d.stored[i] = description_add_id(&d, &d.overview.stored.ids[i]);
+    qsort(d.stored, d.overview.stored.count, sizeof *d.stored, description_compare_ids);
     d.response.stored = d.stored;
     d.response.n_stored = d.overview.stored.count;
     description_add_members(&d, node);

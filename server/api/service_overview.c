@@ -206,11 +206,7 @@ static void view_figures(const struct view *view, const struct overview_figures 
     to->disk_free_bytes = from->disk_free_bytes;
     to->disk_total_bytes = from->disk_total_bytes;
     to->memory_bytes = from->memory_bytes;
-    to->commands_per_second = from->commands_per_second;
     to->flush_p99_us = from->flush_p99_us;
-    to->processor_percent = from->processor_percent;
-    to->queue = response_text(from->queue);
-    to->queue_percent = from->queue_percent;
 }
 
 /* O6: prefer the monitor port, unless it is on the loopback of another computer. */

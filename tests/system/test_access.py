@@ -100,7 +100,7 @@ class Access(Case):
             seconds = int(re.search(r"^lockstep_certificate_expiry_seconds (\d+)", output, re.M)[1])
             self.assertAlmostEqual(seconds, 660 / 2, delta=660 / 2)
             self.assertNotIn("unexpected eof", output)
-        self.assertIn("this node's certificate expires on", " ".join(self.node.warnings()))
+        self.assertIn("n1's certificate expires on", " ".join(self.node.warnings()))
         self.logged("this node's certificate expires on")
         value = self.random.randbytes(300_000).hex().encode()
         self.node.write(b"put large " + value)

@@ -154,7 +154,7 @@ class Calls(Case):
         self.assertIn('"method": "/test.v1.Counter/AddEach"', lockstep("machine", "skip", "--list", "-o", "json"))
         shown = " method=/test.v1.Counter/Add bytes=5  \\x0a\\x03abc"
         self.assertIn(shown + "  -> applied", lockstep("tail", "--from", "1", "--count", "1", "--results"))
-        self.assertIn('"method": "/test.v1.Counter/Add", "payload": "\\n\\u0003abc"', lockstep("tail", "--from", "1", "--count", "1", "--results", "-o", "json"))
+        self.assertIn('"method": "/test.v1.Counter/Add", "client": "", "payload": "\\n\\u0003abc"', lockstep("tail", "--from", "1", "--count", "1", "--results", "-o", "json"))
         self.nodes.stop()
         self.assertIn(" method=/test.v1.Counter/Add bytes=5  ", lockstep("inspect", self.node.data, "--commands"))
 

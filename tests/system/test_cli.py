@@ -35,7 +35,7 @@ class WithoutCluster(Case):
             self.assertEqual(run("help", *name.split())[0], 0)
         code, out, _ = run("help", "-o", "json")
         self.assertEqual(code, 0)
-        commands = lines(out)[0]
+        commands = lines(out)
         self.assertIn("propose", [c["name"] for c in commands])
         for command in commands:
             self.assertIn("output", [f["name"] for f in command["flags"]])
@@ -95,7 +95,7 @@ class WithoutCluster(Case):
             out = run("explain", word)[1]
             self.assertIn(rows[code]["to_do"], " ".join(out.split()))
             self.assertLessEqual(max(map(len, (listed + out).splitlines())), 80)
-        code, _, err = run("explain", "disk_ful")
+        code, _, err = run("explain", "disk_spac")
         self.assertEqual(code, 2)
         self.assertIn("did you mean 'disk_space'?", err)
 

@@ -16,7 +16,8 @@ class Config(Case):
     def config(self, *words, prefix=(), **environment):
         code, out, _ = process.run([settings.PROGRAM, "config", *words, "-o", "json"], settings.timeout(120), environment,
                                    self.directory, prefix)
-        return code, json.loads(out)
+        printed = json.loads(out)
+        return code, {check["name"]: check for check in printed["checks"]} if "checks" in printed else printed
 
     def files(self):
         return sorted(pathlib.Path(self.directory).rglob("*"))
@@ -125,14 +126,14 @@ class Config(Case):
 
     def test_each_value_is_shown_with_its_origin(self):
         self.cluster(nodes=2, tls=True)
-        code, shown = self.config("show", "--node", "n2", "--limits.ring", "8192KiB", LOCKSTEP_LIMITS_RING="32MiB",
+        code, shown = self.config("check", "--show", "--node", "n2", "--limits.ring", "8192KiB", LOCKSTEP_LIMITS_RING="32MiB",
                                   LOCKSTEP_DURABILITY="os")
         self.assertEqual(code, 0)
         for key, value, origin in [("machine", "kv", "line 2"), ("limits.ring", "8MiB", "flag"), ("data", "./n2", "line 10"),
                                    ("durability", "os", "LOCKSTEP_DURABILITY"), ("runner.on_fault", "skip", "default"),
                                    ("tls.key", "./tls/n2.key", "default"), ("storage.snapshot_age", "24h", "default"),
                                    ("access.admin", "monitor,read,write,operate,recover,tail,deploy,backup", "file")]:
-            self.assertEqual(shown["settings"][key], {"value": value, "origin": origin})
+            self.assertIn({"key": key, "value": value, "origin": origin}, shown["settings"])
 
 
 if __name__ == "__main__":

@@ -47,7 +47,7 @@ class Operator(LimitCase):
 
         self.assertEqual(self.lockstep("jobs", "--drop", ids[0]), f"job {ids[0]} was dropped\n")
         self.assertIn("there is no job", self.lockstep("jobs", "--drop", ids[0], code=5))
-        self.assertEqual(self.json("jobs", "--retry", ids[1]), {"job": ids[1], "outcome": "retried", "count": 1, "failed": count - 2})
+        self.assertEqual(self.json("jobs", "--retry", ids[1]), {"job": ids[1], "queue": None, "outcome": "retried", "count": 1, "failed": count - 2})
         self.assertEqual(self.lockstep("jobs", "--retry", "q"), "4,998 failed jobs of q were offered again\n")
         self.assertEqual((self.queue("q")["waiting"], self.queue("q")["failed"]), (count - 1, 0))
 

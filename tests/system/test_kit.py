@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The author's kit: `machine new`, `run`, `check`, `test` and `graph`. The machines mistaken_*.c make the mistake that the
+"""The author's kit: `machine new`, `run`, `check` and `test`. The machines mistaken_*.c make the mistake that the
 variable MACHINE_MISTAKE names."""
 import json
 import pathlib
@@ -88,7 +88,6 @@ class Commands(KitCase):
         self.assertIn("line 2: tick() is refused with code 7: not now", out)
         self.assertEqual(out.count("tick at"), 2, out)
         self.assertIn("mistaken 1, managed machine: ", self.machine("check managed.so", 1))
-        self.assertIn("this is a managed machine", self.machine("graph managed.so", 2))
 
     def test_a_line_can_name_its_client(self):
         self.build("machine")
@@ -139,16 +138,6 @@ class Commands(KitCase):
         self.file("machine.so").write_bytes(content)
         self.machine("check machine.so")
 
-    def test_graph_has_an_arrow_for_each_rule(self):
-        self.build("entities")
-        out = self.machine("graph entities.so")
-        for arrow in ['"poll/open" -> "poll/open" [label="vote\\nstart"]', '"poll/open" -> "poll/closed" [label="after 90m"',
-                      '"poll/any phase" -> "poll/lost" [label="returned start"', '"voter/ready" -> "voter/ready"']:
-            self.assertIn(arrow, out)
-        self.assertEqual(out.count("->"), 5)
-        self.assertEqual(json.loads(self.machine("graph entities.so -o json").splitlines()[0]),
-                         {"type": "poll", "phase": "new", "kind": "message", "message": "start", "next": "open"})
-
     def test_correct_machines_pass(self):
         self.build("machine")
         self.run_machine_test("machine.so - --rounds 2", 0)
@@ -189,7 +178,7 @@ class Commands(KitCase):
                 ("new Big", "", "use 1 to 31"), ("new taken", "", "taken.txt: File exists"),
                 ("new both --plain --entities", "", "exclude each other"), ("new 2go --service", "", "begin the name with a letter"),
                 ("run machine.c", "", "machine build"), ("check none.so", "", "No such file"),
-                ("run machine.so", "% 6\n", "line 1: after %"), ("graph machine.so", "", "only entities"),
+                ("run machine.so", "% 6\n", "line 1: after %"),
                 ("test machine.so", "", "name a file"), ("test machine.so -", "\n+ soon\n", "line 2: after +"),
                 ("test machine.so -", "", "has no commands"), ("test machine.so - --skip all", LINES, "choose from"),
                 ("test machine.so - --from kv", LINES, "no version of `mistaken`")]:

@@ -200,7 +200,7 @@ class Refusals(Members):
         until(lambda: lost in cluster.leader().output.read_text(), settings.timeout(30), cluster.tails)
         refused(5, ("remove", dead.name), "is unreachable", "--force")
         answer = json.loads(cluster.change("remove", dead.name, "--force", "-o", "json"))
-        self.assertEqual((answer["member"], answer["exit"]), (dead.name, 0))
+        self.assertEqual(answer["member"], dead.name)
         cluster.nodes.remove(dead)
 
         dead.start()  # T12: the removed node disturbs nobody, learns of the removal, and exits

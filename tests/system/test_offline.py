@@ -158,7 +158,7 @@ class Epochs(Offline):
         self.assertEqual((code, [s["state"] for s in listed]), (0, ["counts"]))
         code, out, errors = lockstep("inspect", "--verify", data)
         self.assertEqual((code, errors), (0, ""))
-        self.assertIn("intact: every byte was checked", out)
+        self.assertIn("intact", out)
         path = data / listed[0]["file"]
         bits = [(path.stat().st_size - 3, 4)]
         flip(path, bits)

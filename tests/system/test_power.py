@@ -120,7 +120,7 @@ class PowerCuts(Case):
         acknowledged = sum(command.outcome == APPLIED for command in then)
         dump = node.cluster.directory / "image.dump"
         code, _, errors = process.run([settings.DUMP_LOG, image / node.name, node.name, dump, node.cluster.ring,
-                                       node.cluster.journal], seconds=settings.timeout(60))
+                                       4 * node.cluster.ring], seconds=settings.timeout(60))
         if code != 0:
             self.assertEqual(acknowledged, 0, f"{acknowledged} commands were acknowledged: {errors}")
             self.assertRegex(errors, "holds no complete bootstrap record|cannot be made")

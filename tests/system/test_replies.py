@@ -139,11 +139,6 @@ class Kit(KitCase):
                            "cart/ada reserve seat=a1\ncart/ada pay card=1\n.take payments\n+ 31s\ncart/ada pay card=2\n")
         self.assertRegex(out, r"card=2\nrefused \(code 1000\)")
 
-    def test_graph_marks_answers_queries_and_internal_rules(self):
-        out = self.machine("graph gates.so")
-        for arrow in ['[label="enter: pass"]', '[label="unlock" color=gray40', '[label="deny\\ndemolish"]', '[label="query count: pass" style=dotted']:
-            self.assertIn(arrow, out)
-
 
 if __name__ == "__main__":
     main()

@@ -101,6 +101,7 @@ class Problems(Case):
         shards.lockstep("propose", "runner/1 " + PASS)
         see_problems(one, "shard_stuck")
         shards.lockstep("propose", f".give {bucket_of('runner/3')} 0 2", "--entity", OPERATOR)
+        wait(lambda: "A bucket has been moving" in str(one.warnings()), one.warnings)
         see_problems(one, "shard_stuck")
         found = metrics(one)
         self.assertEqual([found[f"shard_{name}"] for name in ("known_shards", "buckets", "moves", "outbox_messages")], [2, 1022, 1, 1])
@@ -185,7 +186,7 @@ class Local(Case):
         wait(lambda: local.poll() is not None or re.search(r'"writable".*\n', output.read_text()), output.read_text)
         self.assertIsNone(local.poll(), output.read_text())
         ready = json.loads(re.search(r'.*"writable".*', output.read_text())[0])
-        files = {f"LOCKSTEP_{name.upper()}": ready[name] for name in ("ca", "certificate", "key") if name in ready}
+        files = {f"LOCKSTEP_{name.upper()}": ready[name] for name in ("ca", "certificate", "key") if ready[name]}
         return local, lambda *words: process.run([settings.PROGRAM, *words, "--to", ready["endpoints"], "--timeout", "2m"],
                                                  settings.timeout(120), files)
 

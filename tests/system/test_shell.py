@@ -39,7 +39,11 @@ class Manual(Terminal):
 
     def test_the_program_s_page_has_every_command_flag_and_problem(self):
         page = " ".join(self.page("lockstep").split())
-        for command in json.loads(self.lockstep("help", "-o", "json")):
+        for command in map(json.loads, self.lockstep("help", "-o", "json").splitlines()):
+            if command["name"] in ("shard relay", "complete"):  # only other programs run them
+                self.assertNotIn(command["text"], page)
+                continue
+            command["words"] = command["words"] or ""
             self.assertIn(" ".join("lockstep {name} {words} {text}".format(**command).split()), page)
             for flag in command["flags"]:
                 self.assertIn(f"--{flag['name']} ", page)
@@ -58,8 +62,8 @@ class Manual(Terminal):
         page = self.page("lockstep.toml")
         self.assertRegex(page, r'(?s)\[limits\].*ring = "64MiB".*Values: 8MiB to 256GiB.*\[storage\]')
         pathlib.Path(self.directory, "lockstep.toml").write_text(re.search(r"(?s)EXAMPLE(.*)SEE ALSO", page)[1])
-        for key in json.loads(self.lockstep("config", "check", "--show", "-o", "json"))["settings"]:
-            self.assertRegex(page, rf"\n {{7}}{key.split('.')[-1]}\b")
+        for setting in json.loads(self.lockstep("config", "check", "--show", "-o", "json"))["settings"]:
+            self.assertRegex(page, rf"\n {{7}}{setting['key'].split('.')[-1]}\b")
 
     def test_the_documents_name_only_real_settings_and_their_real_defaults(self):
         defaults = {}
@@ -82,14 +86,14 @@ class Completion(Terminal):
     def test_each_kind_of_word_is_offered(self):
         to = self.cluster(nodes=1).start().settled().client_endpoint
         for line, wanted in [("me", "member"), ("explain disk_spa", "disk_space"),
-                             ("member re", "remove replace"), ("help log ", "inspect verify"), ("help k", "kv"),
+                             ("member re", "remove replace"), ("help state ", "list quota limits"), ("help k", "kv"),
                              ("status --t", "--to --timeout"), ("status -o ", "json table"), ("serve --limits.r", "--limits.ring"),
                              ("serve --node ", "n1"), ("serve --config ", ""), ("inspect ", ""), ("no such thing ", ""),
                              ("member remove --to 127.0.0.1:1 ", ""), ("serve --config absent --node ", ""),
                              (f"member remove --to={to} ", "n1")]:
             # On a busy host the program offers nothing rather than keep a person waiting.
             until(lambda: self.offers(line) == wanted.split(), settings.timeout(30), lambda: f"{line}: {self.offers(line)}")
-        self.assertEqual(json.loads(self.lockstep("complete", "-o", "json", "me")), ["member"])
+        self.assertEqual(json.loads(self.lockstep("complete", "-o", "json", "me")), {"word": "member"})
 
     def test_neither_a_silent_node_nor_a_blocking_file_makes_it_hang(self):
         with socket.create_server(("127.0.0.1", 0)) as silent:

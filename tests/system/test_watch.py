@@ -175,7 +175,7 @@ class Commands(WatchCase):
                          r"1.0 a put 1  4.0 a put 2  6.0 a put 5  7.0 a append \xff  8.0 a del".split())
         cluster_id = f"{self.cluster_id:016x}"
         self.assertEqual(self.records("watch", "--from", "4.1", "--cluster-id", cluster_id, "--count", "1"),
-                         [{"position": 5, "number": 0, "cluster_id": cluster_id, "name": "ab", "data": "put 0"}])
+                         [{"position": 5, "number": 0, "cluster_id": cluster_id, "name": "ab", "data": "put 0", "entity": None}])
         self.assertIn(f"this is cluster {cluster_id}", self.lockstep("watch", "--from", "2", "--cluster-id", "1" * 16, code=5))
         self.assertIn("only a machine of entities", self.lockstep("watch", "a", "--until", "paid", code=5))
 
@@ -191,7 +191,7 @@ class Commands(WatchCase):
         self.assertEqual(popen.wait(settings.timeout(30)), 0)
         self.assertRegex(output.read_text(), r"^.*waiting\n.* order/42  placed .*\n.* order/42  cancelled .*\n$")
 
-        self.assertEqual(self.records("watch", "order/42", "--until", "cancelled")[0]["phase"], "cancelled")
+        self.assertEqual(self.records("watch", "order/42", "--until", "cancelled")[0]["entity"]["phase"], "cancelled")
         self.assertIn("its phases are new placed", self.lockstep("watch", "order/42", "--until", "paid,payed", code=2))
         timeout = ("--timeout", f"{settings.timeout(3)}s")  # includes the time to connect
         for popen, output in [self.spawn(words[1], self.command("watch", *words, *timeout))

@@ -80,7 +80,6 @@ struct local {
     struct transport_owner owner;
     struct transport_handshake handshake;
     unsigned self;
-    uint64_t spin_ns;
     bool inner_has_tls;
     void *report_context;
     void (*report)(void *context, const char *text);
@@ -504,33 +503,9 @@ static bool anything_moved(struct local *local)
     return false;
 }
 
-/* Whether any process would ring our doorbell. */
-static bool has_company(const struct local *local)
-{
-    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
-        if (local->sources[i].epoch != 0) return true;
-        if (local->readers[i].connection != NO_CONNECTION && reader_follows(&local->readers[i], local->seen.epoch))
-            return true;
-    }
-    return false;
-}
-
-static bool local_spin(struct local *local)
-{
-    uint64_t end = local->link->ops->now_ns(local->link) + local->spin_ns;
-    do {
-        if (anything_moved(local)) return true;
-    } while (local->link->ops->now_ns(local->link) < end);
-    return false;
-}
-
 /* S7: first say that we sleep, then check for news. */
 static void sleep_begin(struct local *local, struct ring *ring)
 {
-    if (local->spin_ns > 0 && has_company(local) && local_spin(local)) {
-        local->owner.wake(local->owner.context);
-        return;
-    }
     local->asleep = true;
     ring_sleeps(ring, true);
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
@@ -858,7 +833,6 @@ int local_open(const struct local_options *options, struct transport **ret)
     local->handshake = options->handshake;
     local->self = options->self;
     local->flush_within_ns = UINT64_MAX;
-    local->spin_ns = options->spin_ns;
     local->inner_has_tls = options->inner_has_tls;
     local->report_context = options->report_context;
     local->report = options->report;

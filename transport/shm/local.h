@@ -17,7 +17,6 @@ struct local_options {
     struct local_link *link;              /* closed with this transport */
     struct transport_handshake handshake; /* the same as the inner transport's */
     unsigned self;
-    uint64_t spin_ns;   /* how long to poll the shared memory before sleeping; 0 = not at all */
     bool inner_has_tls; /* P4: memory is shared with a peer only while the inner transport is connected */
     /* Receives a line for people when something is worth knowing. */
     void *report_context;

@@ -326,55 +326,6 @@ typedef void lockstep_status_callback(void *context, const struct lockstep_resul
 int lockstep_status(struct lockstep_client *client, uint32_t deadline_ms, lockstep_status_callback *callback,
                     void *context);
 
-/* Move leadership to the named member; "" = the follower with the most complete log. On success the result's reply is
- * the new leader's name and its index is the new term. ENOTFOUND: there is no such member. */
-int lockstep_transfer(struct lockstep_client *client, const char *target, uint32_t deadline_ms,
-                      lockstep_result_callback *callback, void *context);
-
-enum lockstep_member_change_kind {
-    LOCKSTEP_MEMBER_ADD = 1, /* add as a learner, which becomes a voter when its log has caught up */
-    LOCKSTEP_MEMBER_PROMOTE, /* make a learner a voter */
-    LOCKSTEP_MEMBER_REMOVE,
-    LOCKSTEP_MEMBER_REPLACE, /* add a member and remove an old one in the same step */
-    LOCKSTEP_MEMBER_MOVE,    /* record new addresses of a member, which keeps its data directory */
-};
-
-struct lockstep_member_change {
-    uint32_t size; /* sizeof(struct lockstep_member_change) */
-    enum lockstep_member_change_kind kind;
-    const char *name;     /* the member to change. All but ADD and REPLACE also take its id, 16 hexadecimal digits */
-    const char *old_name; /* REPLACE: name or id of the member to remove */
-    const char *client;   /* HOST:PORT. REPLACE, MOVE: NULL = the address stays as it is */
-    const char *peer;
-    bool learner;         /* ADD: the new member stays a learner */
-    bool force;           /* REMOVE: also if the member does not respond */
-    uint32_t priority;    /* REPLACE: 0 = the priority of the old member */
-    uint32_t deadline_ms; /* 0 = the client's default. Catching up may take long */
-};
-
-/* Change the members of the cluster. Every step is recorded in the log, so the same request may be repeated: the change
- * continues where it stopped. The library repeats the request when the leader changes. On success the result's index is
- * that of the new configuration, and the reply is "done" or says that nothing had to change.
- * Errors  EINVAL: refused, text gives the reason; ENOTFOUND: there is no such member; ETIMEDOUT: not finished yet.
- *         Otherwise as for lockstep_propose(). */
-int lockstep_member_change(struct lockstep_client *client, const struct lockstep_member_change *change,
-                           lockstep_result_callback *callback, void *context);
-
-/* Recover from the permanent loss of a majority: the node that this client was opened for continues alone, with the
- * data it has, as a new cluster of the same name. Commands that only the lost nodes had are lost. Open the client with
- * a single endpoint. cluster, cluster_id and member_id are those of the node's status when a person confirmed the
- * recovery. The callback comes when the recovery begins. The result's index is the new cluster_id; the node's status
- * shows that id when the recovery is finished.
- * Errors  EINVAL: refused, text gives the reason (the node still hears a leader or a majority). Otherwise as for
- *         lockstep_transfer(). */
-int lockstep_recover(struct lockstep_client *client, const char *cluster, uint64_t cluster_id, uint64_t member_id,
-                     uint32_t deadline_ms, lockstep_result_callback *callback, void *context);
-
-/* The standard gRPC health check. service is "", "lockstep.v1.Lockstep" (ready), or "lockstep.leader". The result's
- * code is 1 for serving and 2 for not serving. ENOTFOUND: the node does not know this service. */
-int lockstep_health(struct lockstep_client *client, const char *service, uint32_t deadline_ms,
-                    lockstep_result_callback *callback, void *context);
-
 /* --- tail: follow the commands that a node on this computer commits ---
  * A tail runs in another process of the same computer and user. The tail reads the node's memory, mapped read-only, and
  * so costs the node almost nothing: at most 1,000 wake-ups a second. Older commands, which have left that memory, come
@@ -554,14 +505,6 @@ int lockstep_query_wait(struct lockstep_client *client, const struct lockstep_qu
 int lockstep_client_shards_wait(struct lockstep_client *client, struct lockstep_result *ret);
 int lockstep_status_wait(struct lockstep_client *client, uint32_t deadline_ms, struct lockstep_result *ret,
                          struct lockstep_status *ret_status);
-int lockstep_transfer_wait(struct lockstep_client *client, const char *target, uint32_t deadline_ms,
-                           struct lockstep_result *ret);
-int lockstep_recover_wait(struct lockstep_client *client, const char *cluster, uint64_t cluster_id, uint64_t member_id,
-                          uint32_t deadline_ms, struct lockstep_result *ret);
-int lockstep_member_change_wait(struct lockstep_client *client, const struct lockstep_member_change *change,
-                                struct lockstep_result *ret);
-int lockstep_health_wait(struct lockstep_client *client, const char *service, uint32_t deadline_ms,
-                         struct lockstep_result *ret);
 
 #ifdef __cplusplus
 }

@@ -83,7 +83,6 @@ struct node_host {
     uint64_t machine_allocated_bytes;            /* that runner.memory limits */
     uint64_t memory_bytes_max;                   /* of the computer, or of the node's control group */
     uint64_t cpu_ns, machine_cpu_ns;             /* since the start; of all processes that ran a machine */
-    uint32_t cpu_permille;                       /* both together in the last second; 1000 = one processor */
     uint32_t connections, connections_max;       /* of clients */
     uint32_t descriptors, descriptors_max;
     int64_t backup_s; /* when the newest backup was made at this node, before this process began */

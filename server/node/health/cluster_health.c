@@ -72,7 +72,6 @@ bool report_body_read(const uint8_t *bytes, size_t count, struct report_body *re
     if (c.state.path >= HEALTH_PATHS) c.state.path = PATH_NONE;
     report_clean_text(c.figures.version, sizeof c.figures.version);
     report_clean_text(c.figures.machine_version, sizeof c.figures.machine_version);
-    report_clean_text(c.figures.queue, sizeof c.figures.queue);
     report_clean_text(c.figures.monitor, sizeof c.figures.monitor);
     report_clean_age(&c.figures.running_ms);
     report_clean_age(&c.figures.leading_ms);

@@ -54,7 +54,7 @@ struct member_health {
     struct overview_figures figures;
     struct setting_digests settings;
 };
-static_assert(sizeof(struct member_health) == 24 + 8 * RAFT_MEMBERS_MAX + 272 + 128, "no padding on the wire");
+static_assert(sizeof(struct member_health) == 24 + 8 * RAFT_MEMBERS_MAX + 248 + 128, "no padding on the wire");
 
 struct reported_problem {
     uint32_t code, level;

@@ -96,13 +96,12 @@ static void gauges_set(struct node_gauges *gauges, enum node_queue queue, uint64
 {
     if (used > limit) used = limit;
     gauges->queues[queue] = (struct queue_use){used, limit, limit > 0 ? (double)used / (double)limit : 0};
-    if (gauges->queues[queue].ratio > gauges->queues[gauges->fullest].ratio) gauges->fullest = queue;
 }
 
 struct node_gauges health_gauges_read(const struct health *health)
 {
     const struct node_host *host = &health->host;
-    struct node_gauges ret = {.fullest = NODE_QUEUE_RING};
+    struct node_gauges ret = {0};
     gauges_set(&ret, NODE_QUEUE_CONNECTIONS, host->connections, host->connections_max);
     gauges_set(&ret, NODE_QUEUE_DESCRIPTORS, host->descriptors, host->descriptors_max);
     if (!node_is_operational(health)) return ret;
@@ -175,7 +174,6 @@ static struct overview_figures health_figures(const struct health *health, const
 {
     const struct node_member_health *h = health->member_health;
     const struct node_host *host = &health->host;
-    const struct node_gauges gauges = health_gauges_read(health);
     struct overview_figures ret = {
         .running_ms = health->now_ns > h->opened_ns ? (health->now_ns - h->opened_ns) / NODE_MS : 0,
         .leading_ms = status->raft.role == RAFT_LEADER ? node_leader_age_ns(&health->replication) / NODE_MS : 0,
@@ -190,13 +188,9 @@ static struct overview_figures health_figures(const struct health *health, const
         .commit_p50_us = (uint32_t)((h->commits.p50_ns + 999) / 1000),
         .commit_p99_us = (uint32_t)((h->commits.p99_ns + 999) / 1000),
         .flush_p99_us = (uint32_t)((h->flushes.p99_ns + 999) / 1000),
-        .processor_percent = (host->cpu_permille + 5) / 10,
-        .queue_percent = (uint32_t)(gauges.queues[gauges.fullest].ratio * 100),
     };
-    const char *queue = node_queue_names[gauges.fullest];
     text_printable(ret.version, sizeof ret.version, host->version, strlen(host->version));
     text_printable(ret.machine_version, sizeof ret.machine_version, status->version.text, strlen(status->version.text));
-    text_printable(ret.queue, sizeof ret.queue, queue, strlen(queue));
     text_printable(ret.monitor, sizeof ret.monitor, host->monitor, strlen(host->monitor));
     return ret;
 }

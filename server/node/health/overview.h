@@ -17,7 +17,6 @@ enum {
 /* O1: the figures that a member reports about itself; 0 = not known. This is a part of the report's wire format. */
 struct overview_figures {
     char version[48], machine_version[32]; /* of the build, and of the machine that runs */
-    char queue[16];                        /* the name of the fullest queue */
     char monitor[64];                      /* the address to which the monitor port is bound */
     uint64_t running_ms;
     uint64_t leading_ms; /* 0 = the member does not lead */
@@ -26,8 +25,7 @@ struct overview_figures {
     uint64_t apply_lag_us; /* O7 */
     uint64_t disk_free_bytes, disk_total_bytes, memory_bytes;
     /* Of the last second. */
-    uint32_t commands_per_second, commit_p50_us, commit_p99_us, flush_p99_us, processor_percent;
-    uint32_t queue_percent;
+    uint32_t commands_per_second, commit_p50_us, commit_p99_us, flush_p99_us;
     struct backup_ages backups; /* of those that were made at this member */
 };
 
@@ -126,7 +124,6 @@ struct node_gauges {
         uint64_t used, limit; /* used <= limit; limit 0 = not known */
         double ratio;
     } queues[NODE_QUEUES];
-    enum node_queue fullest;
     uint64_t machine_call_ns; /* X9: for how long the present call into the machine has made no progress */
 };
 /* The values of this moment. The node need not be operational. */

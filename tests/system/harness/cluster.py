@@ -325,7 +325,8 @@ class Cluster:
     def start_steady(self):
         """Start with a leader that outlasts a stall of several seconds, and return that leader. The long timeout costs
         no time: with bootstrap_wait = 0, the first node of a new cluster campaigns at once."""
-        self.sections["raft"].update(election_timeout=f"{settings.timeout(5)}s", heartbeat="200ms")
+        self.sections["raft"].update(election_timeout=f"{settings.timeout(5)}s")
+        self.sections["testing"]["heartbeat"] = "200ms"
         self.write_config()
         return self.start().settled()
 
@@ -434,12 +435,12 @@ class Cluster:
             seen = [n.view() for n in self.nodes]
             if len({s.hash_index for s in seen}) != 1:
                 return None
-            return seen if seen[0].hash_index > 0 else None
+            return seen if seen[0].hash_index >= max(1, *(n.status_now().applied_index for n in self.nodes)) else None
         seen = until(equal, settings.timeout(seconds), "hashes at an equal index")
         for what in ("state_hash", "reply_hash"):
             values = {s.name: getattr(s, what) for s in seen}
             assert len(set(values.values())) == 1, f"{what} differs at index {seen[0].hash_index}: {values}"
-            assert all(values.values()), f"{what} is empty: {values}"
+        assert seen[0].state_hash, "the state's hash is empty"
         return seen
 
     # ---- ending ----

@@ -371,11 +371,7 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
         return pb.TransferLeaderResponse(leader=request.target, term=4)
 
     def health(self, request, context):
-        if request == b"":
-            yield b"\x08\x01"
-        elif request == b"\x0a\x0flockstep.leader":
-            yield b"\x08\x01" if self.leads() else b"\x08\x02"
-        elif request.startswith(b"\x0a\x06halves"):
+        if request.startswith(b"\x0a\x06halves"):
             yield b"\x08\x01" + b"\x12\x80\x20" + bytes(4096)  # with an unknown field of 4 KiB
             if self.cluster.see(request) == 0:
                 context.abort(grpc.StatusCode.UNAVAILABLE, "that was all")

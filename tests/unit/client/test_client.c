@@ -12,6 +12,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "clients/c/call.h"
 #include "clients/c/internal.h"
 #include "tests/support/unit.h"
 #include "tests/unit/client/fake.h"
@@ -633,37 +634,34 @@ TEST(tail_restarts_its_timeout_for_a_node_that_was_not_ready_meanwhile)
     lockstep_tail_close(tail);
 }
 
-TEST(transfer_moves_the_leader_and_names_it)
+static void call_ended(void *context, const struct lockstep_result *result)
 {
-    struct lockstep_client *client = client_of_node(2);
-    struct lockstep_result result;
-    ck_assert_int_eq(lockstep_transfer_wait(client, "n2", 0, &result), 0);
-    check_reply(result, "n2");
-    ck_assert_uint_eq(result.index, 4);
-    ck_assert_int_eq(lockstep_transfer_wait(client, "n0", 0, &result), 0);
-    ck_assert_int_eq(lockstep_transfer_wait(client, "n9", 0, &result), LOCKSTEP_ENOTFOUND);
-    ck_assert_str_eq(result.text, "no member is called 'n9'");
-    lockstep_client_close(client);
+    *(int *)context = result->error;
 }
 
-TEST(health_says_serving_not_serving_or_unknown_service)
+/* Make an RPC whose request is one short string, and return its error. */
+static int call_with_text(struct lockstep_client *client, enum rpc rpc, const char *text)
 {
-    struct lockstep_client *client = client_of_node(1);
-    struct lockstep_result result;
-    ck_assert_int_eq(lockstep_health_wait(client, "", 0, &result), 0);
-    ck_assert_int_eq(result.code, 1);
-    ck_assert_int_eq(lockstep_health_wait(client, "lockstep.leader", 0, &result), 0);
-    ck_assert_int_eq(result.code, 2);
-    ck_assert_int_eq(lockstep_health_wait(client, "other", 0, &result), LOCKSTEP_ENOTFOUND);
+    char request[32];
+    int error = 1, bytes = snprintf(request, sizeof request, "\n%c%s", (int)strlen(text), text);
+    ck_assert_int_eq(client_call(client, rpc, (const uint8_t *)request, (size_t)bytes, call_ended, &error), 0);
+    while (error == 1) ck_assert_int_eq(lockstep_client_poll(client, -1), 0);
+    return error;
+}
+
+TEST(a_call_for_the_leader_follows_the_leader)
+{
+    struct lockstep_client *client = client_of_node(2);
+    ck_assert_int_eq(call_with_text(client, RPC_TRANSFER, "n2"), 0);
+    ck_assert_int_eq(call_with_text(client, RPC_TRANSFER, "n0"), 0);
+    ck_assert_int_eq(call_with_text(client, RPC_TRANSFER, "n9"), LOCKSTEP_ENOTFOUND);
     lockstep_client_close(client);
 }
 
 TEST(an_answer_whose_call_fails_after_all_is_dropped_and_asked_for_again) /* C2 */
 {
     struct lockstep_client *client = client_of_node(0);
-    struct lockstep_result result;
-    ck_assert_int_eq(lockstep_health_wait(client, "halves", 0, &result), 0);
-    ck_assert_int_eq(result.code, 1);
+    ck_assert_int_eq(call_with_text(client, RPC_HEALTH_CHECK, "halves"), 0);
     lockstep_client_close(client); /* asserts that all memory was returned */
 }
 

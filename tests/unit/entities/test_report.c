@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* O8: the figures that the machine gives to its node. */
 #include <stdarg.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "tests/unit/entities/zoo.h"
@@ -136,4 +137,33 @@ TEST(empty_queues_with_settings_are_limited_and_hide_no_job)
     entities_runtime.report(machine.machine, &figures);
     ck_assert_ptr_nonnull(listed("w0"));
     ck_assert_uint_eq(figures.totals.queues_left_out, 2048 + 3000 - APPLICATION_QUEUES_MAX);
+}
+
+/* clang-format off */
+struct slab { char text[15000]; int32_t last; };  LOCKSTEP_LAYOUT(slab, text, last);
+struct spread { uint64_t count; };                LOCKSTEP_LAYOUT(spread, count);
+/* clang-format on */
+
+static int slab_spread(struct lockstep_turn *turn, void *record, const void *message)
+{
+    (void)record;
+    for (uint64_t i = 1; i <= ((const struct spread *)message)->count; i++) LOCKSTEP_TELL(turn, "slab", i, spread, 0);
+    return 0;
+}
+
+TEST(small_messages_wait_when_a_command_has_added_8_mib) /* Y5 */
+{
+    static const struct lockstep_rule rules[] = {LOCKSTEP_ON(0, spread, slab_spread, 0), {0}};
+    static const char *const phases[] = {"only", NULL};
+    static const struct lockstep_behaviour slab = {
+        .size = sizeof slab, .type = "slab", .record = &slab_layout, .phases = phases, .rules = rules};
+    static const struct lockstep_behaviour *const types[] = {&slab, NULL};
+    static struct lockstep_entities slabs;
+    slabs = zoo_versions[0];
+    slabs.behaviours = types;
+    begin(&slabs);
+    ck_assert_int_eq(say("slab/0 spread {\"count\":1000}"), 0);
+    ck_assert_int_eq(say(".limits {}"), 0);
+    const int entities = atoi(strstr((const char *)machine.reply, "\"entities\":") + strlen("\"entities\":"));
+    ck_assert_msg(entities > 500 && entities < 600, "%s", machine.reply);
 }

@@ -84,7 +84,6 @@ TEST(defaults_are_as_documented)
     ck_assert_str_eq(options.listen_client, "127.0.0.1:7401");
     ck_assert_str_eq(options.listen_peer, "127.0.0.1:7501");
     ck_assert(options.shared_memory);
-    ck_assert_uint_eq(options.spin_ns, 0);
     ck_assert_uint_eq(options.node.call_timeout_ns, UINT64_C(30000000000));
     ck_assert_uint_eq(options.node.memory_bytes, (uint64_t)64 << 40);
     ck_assert(!options.node.stops_on_fault);
@@ -125,7 +124,7 @@ TEST(all_keys_are_read)
             "[storage]\njournal_dir = \"fast\"\nsnapshot_after = \"8KiB\"\n"
             "snapshot_age = \"1h\"\n"
             "[runner]\ncall_timeout = \"2s\"\nmemory = \"5GiB\"\non_fault = \"stop\"\n"
-            "[transport]\nshared_memory = \"off\"\nspin = \"20us\"\n") == 0,
+            "[transport]\nshared_memory = \"off\"\n") == 0,
         "%s", why);
     ck_assert_uint_eq(options.node.election_timeout_ns, 1000000000);
     ck_assert_uint_eq(options.node.heartbeat_ns, 200000000);
@@ -144,7 +143,6 @@ TEST(all_keys_are_read)
     ck_assert_uint_eq(options.node.snapshot_after_bytes, 8 << 10);
     ck_assert_uint_eq(options.node.snapshot_age_ns, 3600 * UINT64_C(1000000000));
     ck_assert(!options.shared_memory);
-    ck_assert_uint_eq(options.spin_ns, 20000);
     ck_assert_uint_eq(options.node.call_timeout_ns, 2000000000);
     ck_assert_uint_eq(options.node.memory_bytes, (uint64_t)5 << 30);
     ck_assert(options.node.stops_on_fault);
@@ -261,7 +259,6 @@ TEST(wrong_values_are_named_with_what_to_write)
          "transport.shared_memory is \"on\"; write \"auto\" or \"off\""},
         {HEAD NODES "[transport]\nshared_memory = true\n", ":14:17",
          "transport.shared_memory is a boolean; write a string"},
-        {HEAD NODES "[transport]\nspin = \"2ms\"\n", ":14:8", "transport.spin is 2ms; it can be 0s to 1ms"},
         {HEAD NODES "[runner]\nmemory = \"1MiB\"\n", ":14:10", "runner.memory is 1MiB; it can be 16MiB to 64TiB"},
         {HEAD NODES "[runner]\non_fault = \"go\"\n", ":14:12", "runner.on_fault is \"go\"; write \"stop\" or \"skip\""},
         {"cluster = \"a b\"\nmachine = \"kv\"\n" NODES, ":1:11",

@@ -12,9 +12,7 @@
 
 struct rig_node rig[RIG_NODES];
 uint64_t rig_now_ns;
-uint64_t rig_spin_ns;
 bool rig_has_tls;
-void (*rig_clock_looked)(void);
 
 raft_member rig_member(unsigned node)
 {
@@ -204,7 +202,6 @@ static void link_end(struct local_link *link, unsigned connection)
 static uint64_t link_now_ns(struct local_link *link)
 {
     (void)link;
-    if (rig_clock_looked != NULL) rig_clock_looked();
     return rig_now_ns;
 }
 
@@ -334,7 +331,6 @@ void rig_open(void)
             .link = &node->link,
             .handshake = {.cluster_id = RIG_CLUSTER, .member_id = rig_member(i), .boot = 10 + i},
             .self = i,
-            .spin_ns = rig_spin_ns,
             .inner_has_tls = rig_has_tls,
             .report_context = node,
             .report = report,

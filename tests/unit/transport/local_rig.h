@@ -59,9 +59,7 @@ struct rig_node {
 
 extern struct rig_node rig[RIG_NODES];
 extern uint64_t rig_now_ns;
-extern uint64_t rig_spin_ns;           /* of nodes that are opened from now on */
-extern bool rig_has_tls;               /* the same */
-extern void (*rig_clock_looked)(void); /* called at each read of the clock, unless NULL */
+extern bool rig_has_tls; /* the same */
 
 /* Open all nodes, connected through the inner transport. No node leads. */
 void rig_open(void);

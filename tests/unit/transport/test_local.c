@@ -780,42 +780,6 @@ TEST(a_node_that_leaves_messages_lying_is_not_woken_for_them)
     ck_assert_uint_eq(rig_last(GOT(1), RAFT_APPEND_ENTRIES)->message.as.append.last_index, 6);
 }
 
-static unsigned looks;
-
-static void clock_ticks(void)
-{
-    rig_now_ns += 1000;
-    if (++looks == 5) { /* while node 1 spins before sleeping */
-        rig_publish(0, 1, 8);
-        rig[0].transport->ops->flush(rig[0].transport);
-    }
-}
-
-TEST(who_spins_sees_what_comes_without_a_doorbell_and_sleeps_when_nothing_does)
-{
-    rig_close();
-    rig_spin_ns = 20000;
-    rig_clock_looked = clock_ticks;
-    looks = 1000;
-    rig_open();
-    rig_spin_ns = 0;
-    rig_follow(3);
-    looks = 0;
-    uint64_t begin = rig_now_ns;
-    rig_step(1);
-    ck_assert_uint_eq(rig[1].wakes, 1);
-    ck_assert_uint_eq(doorbells_at(1), 0);
-    rig_step(1); /* takes the entry, then spins in vain */
-    ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND_ENTRIES), 1);
-    ck_assert_uint_eq(rig[1].wakes, 1);
-    ck_assert_uint_gt(looks, 20);
-    ck_assert_uint_lt(rig_now_ns - begin, 200000); /* the spinning ends */
-    rig_clock_looked = NULL;
-    rig_publish(0, 1, 8);
-    rig[0].transport->ops->flush(rig[0].transport);
-    ck_assert_uint_eq(doorbells_at(1), 1);
-}
-
 /* --- garbage (S5) --------------------------------------------------------------------------------------------------------- */
 
 /* Connect a fake follower to node 0. The test may write anything to the page. Returns the connection at node 0. */

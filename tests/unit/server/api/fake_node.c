@@ -178,7 +178,7 @@ struct node_durations *node_durations_of(struct node *node)
 struct node_gauges node_gauges_read(const struct node *node)
 {
     (void)node;
-    return (struct node_gauges){.fullest = NODE_QUEUE_RING};
+    return (struct node_gauges){0};
 }
 
 size_t node_machine_metrics(const struct node *node, struct metric ret[METRICS_MAX])

@@ -619,7 +619,9 @@ TEST(plain_text_has_permissions_only_while_it_is_accepted) /* F4 */
     policy.clients = TLS_ACCEPT;
     ann.permissions = 0;
     ck_assert_int_eq(ask(plain, RPC_LOCATE, NULL)->status, GRPC_OK);
-    ck_assert_ptr_nonnull(strstr(rig.api->status.warnings[rig.api->status.warning_count - 1], "have all permissions"));
+    char warnings[NODE_WARNINGS_MAX * NODE_WARNING_BYTES] = "";
+    for (uint32_t i = 0; i < rig.api->status.warning_count; i++) strcat(warnings, rig.api->status.warnings[i]);
+    ck_assert_ptr_nonnull(strstr(warnings, "have all permissions"));
     ck_assert_int_eq(ask(named, RPC_DESCRIBE_MACHINE, NULL)->status, GRPC_PERMISSION_DENIED);
     ck_assert_int_eq(rig_metric(&rig, "client_plain_connections"), 1);
     rig.api->options.silence_ns_max = 1;

@@ -100,14 +100,12 @@ TEST(replayed_commands_are_no_load)
     ck_assert_uint_eq(status_of(cluster, follower).counters.commands_applied, 1);
 }
 
-TEST(fullest_queue_is_found_and_is_at_most_full)
+TEST(queue_is_at_most_full)
 {
     begin();
     for (unsigned k = 0; k < 8; k++) session_open();
-    ck_assert_str_eq(node_queue_names[gauges().fullest], "sessions");
     ck_assert_double_eq(gauges().queues[NODE_QUEUE_SESSIONS].ratio, 0.5);
     node_host_set(cluster_node(cluster, leader), &(struct node_host){.connections = 11, .connections_max = 10});
-    ck_assert_str_eq(node_queue_names[gauges().fullest], "connections");
     ck_assert_double_eq(gauges().queues[NODE_QUEUE_CONNECTIONS].ratio, 1);
 }
 
