@@ -11,7 +11,7 @@
   7.  No two files outside tests/ and examples/ define a function of the same name: a name in a backtrace leads to one place.
   8.  The files and functions that docs/tour.md names are there.
   9.  Comments name their nouns: pronouns stay below PRONOUNS_MAX.
-  10. A numbered rule is worded once, as **R6 short-name**, and each label that the product or a README cites has a rule.
+  10. A numbered rule is worded once, as **R6 short-name** in at most RULE_WORDS_MAX words, and each label that the product or a README cites has a rule.
   11. A user meets no rule's label: neither in USER_FILES nor in a string of the product.
   12. No file uses a word of RETIRED where the field has a standard term.
 
@@ -248,6 +248,8 @@ WORDINGS = {
     ".md": re.compile(r"\*\*([A-Z]{1,2}\d+)( [^*]+)?\*\*|^\| (T\d+) \| \w"),
     ".c": re.compile(r"^ \* ([A-Z]{1,2}\d+)( +\w+(?:-\w+)+): "),
 }
+RULE = re.compile(r"^- \*\*([A-Z]{1,2}\d+) [^*]+\*\*(.*\n(?:  .*\n)*)", re.MULTILINE)
+RULE_WORDS_MAX = 60
 USER_FILES = re.compile(r"(docs|dist|examples|sdk/include|cli/completion)/|[^/]*\.md$|.*\.(proto|html|rs)$")
 COMMENT_OR_LITERAL = re.compile(r"""/\*.*?\*/|'(?:\\.|[^'\\\n])+'|"(?:\\.|[^"\\\n])*\"""", re.DOTALL)
 
@@ -266,6 +268,10 @@ def rule_labels(files):
                 elif label in places:
                     yield path, number, f"{places[label]} words rule {label}, too; cite that rule, or take another label"
                 places[label] = path
+        for match in RULE.finditer(text) if path.endswith(".md") and not path.startswith("tests/") else []:
+            if len(match[2].split()) > RULE_WORDS_MAX:
+                yield path, text.count("\n", 0, match.start()) + 1, (f"rule {match[1]} has {len(match[2].split())} words; state one "
+                                                                     "invariant and its reason, or simplify the mechanism")
     series = {label.rstrip("0123456789") for label in places}
 
     def labels(text, start, end):
@@ -425,6 +431,7 @@ def self_test():
         ({**clean, "base/a.md": "**R1 one**\n", "raft/a.md": "**R1 other**\n"}, "base/a.md words rule R1, too"),
         ({**ruled, "base/a.h": spdx + " * R1  keep-order: text\n"}, "words rule R1, too"),
         ({**clean, "base/a.md": "**T1 one**\n", "tests/scenarios.md": "| T1 | bug |\n| T1 |  |\n"}, "words rule T1, too"),
+        ({**clean, "base/a.md": "- **R1 one** word\n" + "  - word\n" * 30}, "rule R1 has 61 words"),
         ({**ruled, "raft/a.c": spdx + "/* R2 */\n"}, "no README words a rule R2"),
         ({**ruled, "base/README.md": "see R2\n"}, "no README words a rule R2"),
         ({**ruled, "cli/a.c": spdx + "char quote = '\"', *text = \"refused (R1)\";\n"}, "cli/a.c:2: a user would meet the label R1"),

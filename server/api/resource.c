@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* resource.c - see resource.h. docs/commands.md has the machine's texts, and docs/http.md the requests. */
+/* resource.c - see resource.h. docs/builtin-commands.md has the machine's texts, and docs/http.md the requests. */
 #include "server/api/resource.h"
 
 #include <inttypes.h>

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* kv.c - the machine `kv`: keys and values, with commands in text. docs/commands.md describes the commands.
+/* kv.c - the machine `kv`: keys and values, with commands in text. docs/builtin-commands.md describes the commands.
  * This is a managed machine like a user's own: it includes only the public header, and lockstep keeps its data.
  * Thread: the machine's. Owns: nothing. */
 #include <inttypes.h>

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* operator.c - the size of the state, its quota, and the requests with which `lockstep state` shows and sets them.
- * docs/commands.md describes the requests. Thread: the machine's.
+ * docs/builtin-commands.md describes the requests. Thread: the machine's.
  * Rules, worded in README.md: MS6 quota; MS8 operator's-entity; MS10 full-before-the-quota. */
 #include <inttypes.h>
 #include <sys/param.h>

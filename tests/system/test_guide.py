@@ -104,7 +104,7 @@ class Guide(GuideCase):
         self.assertIn(blurred(shown.removesuffix("...\n")), blurred(started))
         for step in first_steps:
             self.wait_for_output(*step)
-        self.follow(steps("docs/commands.md", "kv"))
+        self.follow(steps("docs/builtin-commands.md", "kv"))
         pid = int(re.search(r"n3 .* pid (\d+)", started)[1])
         os.kill(pid, signal.SIGSTOP)
         self.wait_for_output(*steps("docs/operate.md", "status")[0])
@@ -113,7 +113,7 @@ class Guide(GuideCase):
 
     def test_the_guides_show_what_entities_do(self):
         guide = steps("docs/entities.md")
-        self.follow(guide + steps("docs/commands.md", "Entities"))
+        self.follow(guide + steps("docs/builtin-commands.md", "Entities"))
         self.stop_local()
         sources = "".join(source.read_text() for source in pathlib.Path(self.directory).glob("*.c"))
         for quoted in code_blocks("docs/entities.md", "c"):

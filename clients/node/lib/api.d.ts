@@ -274,7 +274,7 @@ export class Gap extends LockstepError {
   oldest: bigint;
 }
 
-/** The codes with which the entities machine refuses. docs/commands.md has their causes. */
+/** The codes with which the entities machine refuses. docs/builtin-commands.md has their causes. */
 export const Code: Readonly<{
   NO_RULE: 1000; MALFORMED: 1001; FAULTED: 1002; STOPPED: 1003; ABSENT: 1004; TOO_MANY: 1005; OVER_QUOTA: 1007;
   ENDED: 1011; KEY_REUSED: 1012; INTERNAL: 1013; NO_SUCH_NAME: 1014;

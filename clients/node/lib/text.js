@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The texts of the entities machine (docs/commands.md): addresses, records as JSON, and the lines of replies.
+// The texts of the entities machine (docs/builtin-commands.md): addresses, records as JSON, and the lines of replies.
 // Nothing that an application passes can end a word early, and no whole number is rounded.
 'use strict';
 

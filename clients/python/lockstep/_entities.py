@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writes and reads the texts of entities (docs/commands.md). No argument can change the meaning of the text around it."""
+"""Writes and reads the texts of entities (docs/builtin-commands.md). No argument can change the meaning of the text around it."""
 import json
 import re
 import urllib.parse

@@ -61,7 +61,7 @@ void indexes_update(struct entities *e, const struct slot *slot, const struct ro
 
 /* --- usage.c --- */
 
-/* The reply to .usage; docs/commands.md describes the members. */
+/* The reply to .usage; docs/builtin-commands.md describes the members. */
 struct usage {
     uint64_t bytes, index_bytes, quota, entities, jobs, failed_jobs, dead_letters, waiting_messages, turns, messages,
         caused, settled;
