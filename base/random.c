@@ -4,8 +4,6 @@
 
 #include "base/assert.h"
 
-#include <string.h>
-
 static uint64_t splitmix64(uint64_t *state)
 {
     uint64_t z = (*state += UINT64_C(0x9e3779b97f4a7c15));

@@ -23,7 +23,7 @@ lib_cli = static_library('cli',
   'shards/shard.c', 'shards/shard_list.c', 'shards/shard_relay.c',
   'node/cert.c', 'node/config.c', 'node/serve.c',
   'data/backup.c', 'data/backup_client.c', 'data/backup_continuous.c', 'data/backup_replay.c', 'data/import_etcd.c', 'data/inspect.c',
-  'data/offline.c', 'data/recover.c', 'data/recover_online.c',
+  'data/offline.c', 'data/recover.c',
   'help/complete.c', 'help/help.c', 'help/manual.c',
   c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
   dependencies: [dep_server, dep_client, dep_shards], include_directories: inc)

@@ -72,7 +72,7 @@ data:
     # Add a table for each application, and give its pods a volume like that of lockstep-ops. No restart is needed.
     [access.ops]
     certificate_name = "CN:lockstep-ops"
-    permissions = ["monitor", "read", "write", "tail", "operate", "recover", "backup"]
+    permissions = ["monitor", "read", "write", "tail", "operate", "backup"]
 
     [access.backup]
     certificate_name = "CN:lockstep-backup"

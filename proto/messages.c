@@ -2,10 +2,6 @@
 /* messages.c - the frequent messages. A field is identified by its number and wire type together. */
 #include "proto/messages.h"
 
-#include <string.h>
-
-#include "lockstep/errors.h"
-
 #define FIELD(number, type) ((uint32_t)(number) << 3 | (uint32_t)(type))
 
 /* For the functions that run for each command of a stream: a field then costs no call, and stays in registers. */
@@ -198,31 +194,20 @@ FLAT uint8_t *propose_stream_response_item_put(uint8_t *to, const struct propose
     return propose_result_put(lockstep_wire_put_head(to, 1, propose_result_bytes(result)), result);
 }
 
-int session_request_read(const uint8_t *bytes, size_t count, struct session_request *ret)
+int session_request_read(const uint8_t *bytes, size_t count, uint64_t *ret_session)
 {
     struct lockstep_wire wire = lockstep_wire_of(bytes, count);
     struct lockstep_wire_field field;
     int rc;
-    *ret = (struct session_request){0};
-    while ((rc = lockstep_wire_next(&wire, &field)) == 1) {
-        switch (key(&field)) {
-        case FIELD(1, LOCKSTEP_WIRE_FIXED64): ret->session = field.value; break;
-        case FIELD(2, LOCKSTEP_WIRE_FIXED64): ret->seq = field.value; break;
-        default: break;
-        }
-    }
+    *ret_session = 0;
+    while ((rc = lockstep_wire_next(&wire, &field)) == 1)
+        if (key(&field) == FIELD(1, LOCKSTEP_WIRE_FIXED64)) *ret_session = field.value;
     return rc;
 }
 
-size_t session_request_bytes(const struct session_request *request)
+uint8_t *session_request_put(uint8_t *to, uint64_t session)
 {
-    return lockstep_wire_fixed64_bytes(request->session) + lockstep_wire_fixed64_bytes(request->seq);
-}
-
-uint8_t *session_request_put(uint8_t *to, const struct session_request *request)
-{
-    to = lockstep_wire_put_fixed64(to, 1, request->session);
-    return lockstep_wire_put_fixed64(to, 2, request->seq);
+    return lockstep_wire_put_fixed64(to, 1, session);
 }
 
 int session_response_read(const uint8_t *bytes, size_t count, struct session_response *ret)

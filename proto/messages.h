@@ -66,13 +66,10 @@ int propose_stream_response_next(struct lockstep_wire *wire, struct propose_resu
 size_t propose_stream_response_item_bytes(const struct propose_result *result);
 uint8_t *propose_stream_response_item_put(uint8_t *to, const struct propose_result *result);
 
-/* KeepAliveRequest, CloseSessionRequest (seq 0), OutcomeRequest */
-struct session_request {
-    uint64_t session, seq;
-};
-int session_request_read(const uint8_t *bytes, size_t count, struct session_request *ret);
-size_t session_request_bytes(const struct session_request *request);
-uint8_t *session_request_put(uint8_t *to, const struct session_request *request);
+/* KeepAliveRequest and CloseSessionRequest, with a session that is not 0. */
+enum { SESSION_REQUEST_BYTES = 9 };
+int session_request_read(const uint8_t *bytes, size_t count, uint64_t *ret_session);
+uint8_t *session_request_put(uint8_t *to, uint64_t session);
 
 /* OpenSessionResponse */
 struct session_response {

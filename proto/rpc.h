@@ -24,11 +24,10 @@ enum permission {
     PERMISSION_READ = 2,
     PERMISSION_WRITE = 4,
     PERMISSION_OPERATE = 8,
-    PERMISSION_RECOVER = 16,
-    PERMISSION_TAIL = 32,
-    PERMISSION_DEPLOY = 64,
-    PERMISSION_BACKUP = 128,
-    PERMISSION_SHARD = 256,
+    PERMISSION_TAIL = 16,
+    PERMISSION_DEPLOY = 32,
+    PERMISSION_BACKUP = 64,
+    PERMISSION_SHARD = 128,
 };
 enum { PERMISSIONS_ALL = 2 * PERMISSION_SHARD - 1 };
 
@@ -49,12 +48,10 @@ enum { PERMISSIONS_ALL = 2 * PERMISSION_SHARD - 1 };
       RPC_FORWARDED | RPC_IDEMPOTENT)                                                                                  \
     X(RPC_CLOSE_SESSION, method_close_session, "/lockstep.v1.Lockstep/CloseSession", PERMISSION_WRITE,                 \
       RPC_FORWARDED | RPC_IDEMPOTENT)                                                                                  \
-    X(RPC_OUTCOME, method_outcome, "/lockstep.v1.Lockstep/Outcome", PERMISSION_READ, RPC_FORWARDED | RPC_IDEMPOTENT)   \
     X(RPC_OVERVIEW, method_overview, "/lockstep.v1.Admin/Overview", PERMISSION_MONITOR, RPC_IDEMPOTENT)                \
     X(RPC_TRANSFER, method_transfer, "/lockstep.v1.Admin/TransferLeader", PERMISSION_OPERATE, RPC_AT_MOST_ONCE)        \
     X(RPC_REWIND_TIME, method_rewind_time, "/lockstep.v1.Admin/RewindTime", PERMISSION_OPERATE, RPC_IDEMPOTENT)        \
     X(RPC_CHANGE_MEMBER, method_change_member, "/lockstep.v1.Admin/ChangeMember", PERMISSION_OPERATE, 0)               \
-    X(RPC_RECOVER, method_recover, "/lockstep.v1.Admin/Recover", PERMISSION_RECOVER, RPC_AT_MOST_ONCE)                 \
     X(RPC_CHANGE_MACHINE, method_change_machine, "/lockstep.v1.Admin/ChangeMachine",                                   \
       PERMISSION_OPERATE | PERMISSION_DEPLOY, RPC_IDEMPOTENT)                                                          \
     X(RPC_DESCRIBE_MACHINE, method_describe_machine, "/lockstep.v1.Admin/DescribeMachine", PERMISSION_MONITOR,         \

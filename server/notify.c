@@ -1,11 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* notify.c - see notify.h. Each periodic message repeats the whole state. So a message that finds the manager's queue
- * full is simply dropped, and the next message makes up for it. Only a pause is said once: if that message is
- * dropped, the watchdog may end a recovery, which is safe at any moment. */
+ * full is simply dropped, and the next message makes up for it. */
 #include "server/notify.h"
 
 #include <errno.h>
-#include <inttypes.h>
 #include <stddef.h>
 #include <stdlib.h>
 #include <string.h>
@@ -86,20 +84,12 @@ uint64_t notify_look(struct notify *notify, struct node *node, uint64_t now_ns)
     uint64_t every_us = NOTIFY_EVERY_US;
     notify_append_status(node_overview(node), message);
     if (notify->watchdog_us != 0) {
-        text_append(message, sizeof message, "WATCHDOG_USEC=%" PRIu64 "\nWATCHDOG=1\n", notify->watchdog_us);
+        text_append(message, sizeof message, "WATCHDOG=1\n");
         every_us = MIN(every_us, notify->watchdog_us / 3);
     }
     notify_send(notify, message);
     notify->due_ns = now_ns + every_us * 1000;
     return notify->due_ns;
-}
-
-void notify_pause(struct notify *notify, const char *status)
-{
-    char message[NOTIFY_MESSAGE_BYTES] = "";
-    text_append(message, sizeof message, "STATUS=%s\nWATCHDOG_USEC=0\n", status);
-    notify_send(notify, message);
-    notify->due_ns = 0;
 }
 
 void notify_stop(struct notify *notify)

@@ -27,9 +27,6 @@ void notify_close(struct notify *notify);
 /* Call this in every iteration, so that the watchdog ends a node whose loop hangs.
  * Returns the time of the next message, on the clock of now_ns; UINT64_MAX = never. */
 uint64_t notify_look(struct notify *notify, struct node *node, uint64_t now_ns);
-/* Turn the watchdog off until the next notify_look(), because the loop will be stalled for an unknown time.
- * status  one line for `systemctl status` */
-void notify_pause(struct notify *notify, const char *status);
 /* Say that the process is about to end. No message follows. */
 void notify_stop(struct notify *notify);
 

@@ -7,9 +7,7 @@
  * Start: an error goes to stderr, with the advice on a second line, and everything opened is closed again.
  * Stop (SIGTERM, SIGINT): the node hands leadership over and finishes the appended commands, and the API server answers
  * them. Then everything is closed in reverse order and the process exits with 0. A second signal, or STOP_MS, ends
- * the waiting. Recover (a client's call): stop as above. Then the storage begins a new incarnation of the cluster with
- * this node alone (restore.h), and everything is opened again in the same process. If the new incarnation cannot begin,
- * the node opens with its directory as it was. Failure of a running node (R8, corruption): the reason goes to the log
+ * the waiting. Failure of a running node (R8, corruption): the reason goes to the log
  * and the process ends at once, without closing. Closing could hang, since a thread may be in a flush that never
  * returns; and nothing was promised that is not durable. */
 #include "server/server.h"
@@ -62,9 +60,8 @@ struct server {
     struct transport *transport;
     struct relay_process relay;
     bool journal_folder_made; /* this start created the journal's folder */
-    bool stopping, signalled;
+    bool stopping;
     uint64_t stop_deadline_ns;
-    uint64_t recover_id; /* the new cluster id, if the stop was begun for a recovery; 0 = no recovery */
     char system[SYSTEM_TEXT_BYTES_MAX];
 };
 
@@ -83,7 +80,7 @@ static void on_bus_error(int number)
 }
 
 /* SIGHUP asks the next iteration to read the credentials again. The handler is not libuv's, because a node has no loop
- * while starting or recovering, and the signal must never end the process. */
+ * while starting, and the signal must never end the process. */
 static atomic_bool reload_asked;
 
 static void on_reload_signal(int number)
@@ -143,7 +140,7 @@ static void stop_begin(struct server *server, const char *why)
     const struct node_env *env = loop_env(server->loop);
     diagnostics_format(server->log, NODE_LOG_INFO, "server", "stopping: %s", why);
     server->stopping = true;
-    if (server->recover_id == 0) notify_stop(&server->notify);
+    notify_stop(&server->notify);
     server->stop_deadline_ns = env->now_ns(env->context) + STOP_MS * UINT64_C(1000000);
     node_stop(server->node);
     api_stop(server->api);
@@ -194,8 +191,6 @@ static uint64_t server_iterate(void *context)
                          "more: its data directory may be deleted");
         stop_begin(server, "removed");
     }
-    if (!server->stopping && server->recover_id != 0)
-        stop_begin(server, "recovering: appended commands finish, then the node goes on alone as a new cluster");
     if (!server->stopping) return deadline;
     bool late = env->now_ns(env->context) >= server->stop_deadline_ns;
     if (late)
@@ -208,21 +203,12 @@ static void server_stop_signal(void *context, unsigned count)
 {
     struct server *server = context;
     const struct node_env *env = loop_env(server->loop);
-    server->signalled = true;
     if (count > 1) {
         diagnostics_line(server->log, NODE_LOG_WARN, "server", "second signal: stopping at once");
         server->stop_deadline_ns = env->now_ns(env->context);
         return;
     }
     if (!server->stopping) stop_begin(server, "draining commands, and handing over leadership if this node leads");
-}
-
-static uint64_t begin_recover(void *context)
-{
-    struct server *server = context;
-    const struct node_env *env = loop_env(server->loop);
-    if (server->recover_id == 0) server->recover_id = env->random(env->context);
-    return server->recover_id;
 }
 
 static bool server_journal_is_quick(void *context)
@@ -315,8 +301,6 @@ static int client_port_open(struct server *server, char *why, size_t why_capacit
         .tls = credentials_policy(server->credentials),
         .access = credentials_access(server->credentials),
         .audit_folder = o->tls.on ? o->node.data_directory : NULL,
-        .recover_context = server,
-        .recover = begin_recover,
         .file_context = server,
         .file_write = server_file_write,
         .log_context = server->log,
@@ -414,8 +398,8 @@ static int parts_open(struct server *server, char *why, size_t why_capacity)
     return rc;
 }
 
-/* Close everything but the log. Takes modules that were not opened. */
-static void parts_close(struct server *server)
+/* Close everything, free the server, and return the exit code. why  the reason why the start failed; NULL: the node ran */
+static int server_close(struct server *server, int code, const char *why)
 {
     relay_process_stop(&server->relay);
     if (server->loop != NULL) loop_threads_close(server->loop);
@@ -424,17 +408,6 @@ static void parts_close(struct server *server)
     api_close(server->api);
     loop_close(server->loop);
     node_close(server->node);
-    server->transport = NULL;
-    server->api = NULL;
-    server->loop = NULL;
-    server->node = NULL;
-    server->stopping = false;
-}
-
-/* Close everything, free the server, and return the exit code. why  the reason why the start failed; NULL: the node ran */
-static int server_close(struct server *server, int code, const char *why)
-{
-    parts_close(server);
     /* Removes only an empty folder, which may be the mount point of a missing disk. */
     if (why != NULL && server->journal_folder_made) (void)rmdir(server->options.node.journal_directory);
     diagnostics_close(server->log);
@@ -447,47 +420,6 @@ static int server_close(struct server *server, int code, const char *why)
     free(server->plugin.file.bytes);
     free(server);
     return code;
-}
-
-/* --- recover --- */
-
-/* Open everything again after a recovery. If the disk is full, wait for space and try again: an error would end the
- * process. */
-static int parts_open_again(struct server *server, char *why, size_t why_capacity)
-{
-    int rc = parts_open(server, why, why_capacity);
-    while (rc == LOCKSTEP_ENOSPC) {
-        diagnostics_format(server->log, NODE_LOG_WARN, "server", "the node opens again when there is space: %s", why);
-        parts_close(server);
-        (void)sleep(1);
-        rc = parts_open(server, why, why_capacity);
-    }
-    return rc;
-}
-
-/* Recover, after everything has stopped. ret  0: the node is open again, as the only member of the cluster's next
- * incarnation. Or with its directory as it was, if a majority came back meanwhile or the new incarnation could not
- * begin. Else the process must end, and `why` says what to do. */
-static int server_recover(struct server *server, char *why, size_t why_capacity)
-{
-    struct restore_options options;
-    struct restore_result result;
-    const struct node_env *env = loop_env(server->loop);
-    int rc = node_recover_check(server->node, why, why_capacity);
-    server_restore_options(&server->options, server->recover_id, env->random(env->context), &options);
-    server->recover_id = 0;
-    notify_pause(&server->notify, "Recovering as a new cluster");
-    parts_close(server);
-    if (rc == 0) rc = restore_from_survivor(&options, &result, why, why_capacity);
-    if (rc != 0)
-        diagnostics_format(server->log, NODE_LOG_WARN, "server",
-                           "the recovery did not finish, the node opens with its directory as it is: %s", why);
-    else
-        diagnostics_format(server->log, NODE_LOG_WARN, "server",
-                           "recovered: cluster=%s id=%016llx member=%016llx last=%llu: this node is its only member",
-                           result.bootstrap.cluster, (unsigned long long)result.configuration.configuration.cluster_id,
-                           (unsigned long long)result.member_id, (unsigned long long)result.last.index);
-    return parts_open_again(server, why, why_capacity);
 }
 
 int server_run(const struct server_options *options)
@@ -530,12 +462,7 @@ int server_run(const struct server_options *options)
                                      .iterate = server_iterate,
                                      .stop = server_stop_signal,
                                      .journal_is_quick = server_journal_is_quick};
-    for (;;) {
-        loop_run(server->loop, &owner);
-        if (server->recover_id == 0 || server->signalled) break;
-        rc = server_recover(server, why, sizeof why);
-        if (rc != 0) end_failed(server, rc, why);
-    }
+    loop_run(server->loop, &owner);
     notify_close(&server->notify);
     crash_loop_clear(&server->crash_loop);
     diagnostics_line(server->log, NODE_LOG_INFO, "server", "stopped");

@@ -93,10 +93,6 @@ struct server_setting {
 /* number  from 0 on. ret  false: there are no more settings */
 bool server_setting_describe(unsigned number, struct server_setting *ret);
 
-/* The options for beginning a new incarnation (restore.h) with this node. ret  points into *options */
-void server_restore_options(const struct server_options *options, uint64_t cluster_id, uint64_t random_id,
-                            struct restore_options *ret);
-
 /* Run the node until it is stopped or fails. Writes errors to stderr as `lockstep: what: why`, and the advice below.
  * ret  the exit code of the process */
 int server_run(const struct server_options *options);

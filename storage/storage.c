@@ -5,7 +5,6 @@
 #include "storage/storage.h"
 
 #include <stdlib.h>
-#include <string.h>
 
 #include "base/assert.h"
 #include "lockstep/errors.h"

@@ -57,7 +57,7 @@ FOLDERS = {
                      "server/node/common/telemetry.h", "server/node/health/overview.h", "server/node/common/problems.h"],
     "server": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"],
     "clients/c": ["lockstep/", "base/", "proto/"],
-    "cli/common": BELOW_CLI,
+    "cli/common": BELOW_CLI + ["cli/output.pb-c.h", "cli/output_types.h"],
     "cli/local": BELOW_CLI + ["cli/common/", "cli/shards/group_client.h"],
     "cli/kit": BELOW_CLI + ["cli/common/", "cli/local/local_cluster.h"],
     **{f"cli/{subject}": BELOW_CLI + ["cli/common/", "cli/kit/", "cli/shards/group_client.h"] for subject in ("entities", "cluster", "data")},

@@ -307,18 +307,6 @@ const struct command command_status = {
 
 /* --- member list --- */
 
-static void member_list_json(const Lockstep__V1__OverviewResponse *overview)
-{
-    Output__Members *output = OUTPUT(Members, .n_members = 0);
-    for (size_t i = 0; i < overview->n_nodes; i++) {
-        const Lockstep__V1__NodeView *node = overview->nodes[i];
-        OUTPUT_ADD(output, members,
-                   OUTPUT(Member, .name = node->name, .id = node->id, .client = node->client, .peer = node->peer,
-                          .member = node->member, .priority = node->priority));
-    }
-    output_print(output);
-}
-
 static void member_list_print(const Lockstep__V1__OverviewResponse *overview)
 {
     static struct table table;
@@ -338,7 +326,8 @@ static void member_list_print(const Lockstep__V1__OverviewResponse *overview)
 
 static int member_list_show(const struct cli *cli, const Lockstep__V1__OverviewResponse *overview)
 {
-    (cli->json ? member_list_json : member_list_print)(overview);
+    if (!cli->json) member_list_print(overview);
+    for (size_t i = 0; cli->json && i < overview->n_nodes; i++) output_print(overview->nodes[i]);
     return EXIT_OK;
 }
 

@@ -4,7 +4,6 @@
 #include "cli/common/explain.h"
 
 #include <assert.h>
-#include <ctype.h>
 #include <stdlib.h>
 #include <string.h>
 

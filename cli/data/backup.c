@@ -61,17 +61,7 @@ static void backup_summary_show(const char *file, const struct backup_summary *s
 
 /* --- create ----------------------------------------------------------------------------------------------------------- */
 
-enum { CREATE_TO, CREATE_ONLINE, CREATE_STALE, CREATE_JOURNAL, CREATE_MARK };
-
-/* The mark is always a new file, so that root follows no link in a directory of the node's user. */
-static bool backup_mark(const char *directory)
-{
-    char path[4096 + sizeof BACKUP_MARK];
-    snprintf(path, sizeof path, "%s/" BACKUP_MARK, directory);
-    if (unlink(path) != 0 && errno != ENOENT) return false;
-    int fd = open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0644);
-    return fd >= 0 && close(fd) == 0;
-}
+enum { CREATE_TO, CREATE_STALE, CREATE_JOURNAL };
 
 static int create_offline(const struct cli *cli, const struct backup_target *target, struct backup_summary *ret)
 {
@@ -82,10 +72,7 @@ static int create_offline(const struct cli *cli, const struct backup_target *tar
     if (code != EXIT_OK) return code;
     int rc = backup_create(inspection, target, cli_wall_ns(), ret, why, sizeof why);
     inspect_close(inspection);
-    if (rc != 0) return offline_fail(cli, rc, why);
-    if (cli->values[CREATE_MARK] == NULL || backup_mark(cli->words[0])) return EXIT_OK;
-    return cli_fail(cli, EXIT_FAILED, cli->words[0], "make the directory writable, or omit --mark",
-                    "the backup is complete, but its mark cannot be written: %s", strerror(errno));
+    return rc == 0 ? EXIT_OK : offline_fail(cli, rc, why);
 }
 
 static int create_online(const struct cli *cli, const struct backup_target *target, struct backup_summary *ret)
@@ -118,11 +105,10 @@ static int create_run(struct cli *cli)
     const char *path = cli->values[CREATE_TO], *what = cli->command->name;
     bool is_offline = cli->word_count > 0;
     if (path == NULL) return cli_fail(cli, EXIT_USAGE, what, "give --to FILE", "--to is missing");
-    if (is_offline && (cli->to != NULL || cli->values[CREATE_ONLINE] != NULL || cli->values[CREATE_STALE] != NULL))
-        return cli_fail(cli, EXIT_USAGE, what, "omit the directory",
-                        "--online, --from and --stale are for a running cluster");
-    if (!is_offline && (cli->values[CREATE_JOURNAL] != NULL || cli->values[CREATE_MARK] != NULL))
-        return cli_fail(cli, EXIT_USAGE, what, "name its directory", "--journal and --mark are for a stopped node");
+    if (is_offline && (cli->to != NULL || cli->values[CREATE_STALE] != NULL))
+        return cli_fail(cli, EXIT_USAGE, what, "omit the directory", "--from and --stale are for a running cluster");
+    if (!is_offline && cli->values[CREATE_JOURNAL] != NULL)
+        return cli_fail(cli, EXIT_USAGE, what, "name its directory", "--journal is for a stopped node");
     const char *colon = strrchr(path, ':');
     uint64_t port;
     if (colon != NULL && strchr(path, '/') == NULL && text_parse_u64(colon + 1, &port))
@@ -339,10 +325,8 @@ static int restore_run(struct cli *cli)
 
 static const struct cli_flag create_flags[] = {
     [CREATE_TO] = {"to", "FILE", "the backup, a new file; - is standard output"},
-    [CREATE_ONLINE] = {"online", NULL, "back up the running cluster; the default without DIR"},
     [CREATE_STALE] = {"stale", NULL, "back up what one member knows to be committed; needs no leader"},
     [CREATE_JOURNAL] = {OFFLINE_JOURNAL_FLAG},
-    [CREATE_MARK] = {"mark", NULL, "record the time of the backup in DIR, for `status` and the metrics"},
     {NULL, NULL, NULL},
 };
 
@@ -368,8 +352,7 @@ const struct command command_backup_create = {
     .details = "The backup has every command that was acknowledged before it began: snapshot, log and the machine's "
                "files, with checksums. Any member serves it, while the cluster keeps running. Needs the permission "
                "\"backup\". The file appears when it is complete and durable.\n"
-               "With DIR, the backup is made from the data directory of a stopped node. DIR is not modified, except "
-               "by --mark.\n"
+               "With DIR, the backup is made from the data directory of a stopped node. DIR is not modified.\n"
                "Exit: 3 no leader; 5 DIR is in use, or the file exists; 7 DIR is corrupt.\n"
                "\n"
                "  lockstep backup create --from 10.0.0.2:7401 --to demo.backup\n"

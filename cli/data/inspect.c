@@ -2,15 +2,13 @@
 /* inspect.c - `lockstep inspect DIR`: shows and checks the data directory of a stopped node. */
 #include <inttypes.h>
 #include <stdio.h>
-#include <string.h>
 
-#include "base/text.h"
 #include "cli/data/offline.h"
 #include "lockstep/errors.h"
 #include "statemachine/runner/keys.h"
 #include "storage/snapshot/file.h"
 
-enum { INSPECT_VERIFY, INSPECT_JOURNAL, INSPECT_FROM, INSPECT_TO, INSPECT_COMMANDS, INSPECT_FRAMES, INSPECT_WIDE };
+enum { INSPECT_VERIFY, INSPECT_JOURNAL, INSPECT_FROM, INSPECT_TO, INSPECT_COMMANDS };
 
 /* The cluster id of the newest configuration; before the bootstrap, the id that was drawn for the new cluster. */
 static uint64_t log_cluster_id(const struct inspect_view *v)
@@ -19,7 +17,7 @@ static uint64_t log_cluster_id(const struct inspect_view *v)
     return is_bootstrapped ? v->configuration.configuration.cluster_id : v->identity.bootstrap.cluster_id;
 }
 
-/* --- the summary --------------------------------------------------------------------------------------------------- */
+/* --- the summary --- */
 
 static Output__Directory *output_directory(struct inspection *inspection, const char *directory)
 {
@@ -157,8 +155,7 @@ static void log_summary_show(struct inspection *inspection, const char *director
     members_show(v);
 }
 
-/* --- entries
- * ---------------------------------------------------------------------------------------------------------- */
+/* --- entries --- */
 
 static void commands_show(Output__Entry *output, const uint8_t *entry, const struct entry_header *header)
 {
@@ -237,10 +234,8 @@ static int entry_show(const struct cli *cli, struct inspection *inspection, raft
             snprintf(content, sizeof content, "%" PRIu32 " command%s", header.count, header.count == 1 ? "" : "s");
         else
             snprintf(content, sizeof content, "%s", offline_entry_type_name(header.type));
-        printf("%10" PRIu64 " %5" PRIu64 "  %-14s %12" PRIu64 " %8" PRIu32 "  %s", index, header.term, content,
+        printf("%10" PRIu64 " %5" PRIu64 "  %-14s %12" PRIu64 " %8" PRIu32 "  %s\n", index, header.term, content,
                header.first_position, header.bytes, offline_time(header.time_ns));
-        if (cli->values[INSPECT_WIDE] != NULL) printf("  %s@%" PRIu64, file, offset);
-        printf("\n");
     }
     if (rc == 0) machine_change_show(output, entry, &header);
     if (rc == 0 && commands && header.type == ENTRY_COMMANDS) commands_show(output, entry, &header);
@@ -255,9 +250,7 @@ static int entries_show(const struct cli *cli, struct inspection *inspection, ui
     if (from < v->first) from = v->first;
     if (to > v->last) to = v->last;
     if (!v->has_table || from > to) return EXIT_OK;
-    if (!cli->json)
-        printf("\n%10s %5s  %-14s %12s %8s  TIME%s\n", "ENTRY", "TERM", "CONTENT", "POSITION", "BYTES",
-               cli->values[INSPECT_WIDE] != NULL ? "                      WHERE" : "");
+    if (!cli->json) printf("\n%10s %5s  %-14s %12s %8s  TIME\n", "ENTRY", "TERM", "CONTENT", "POSITION", "BYTES");
     for (uint64_t index = from; index <= to; index++) {
         bool is_first_uncertain = index > v->commit && (index == from || index == v->commit + 1);
         if (is_first_uncertain && !cli->json) printf("not known to be committed:\n");
@@ -267,32 +260,9 @@ static int entries_show(const struct cli *cli, struct inspection *inspection, ui
     return code;
 }
 
-/* --- frames ------------------------------------------------------------------------------------------------------------- */
+/* --- the commands --- */
 
-static void frame_show(void *context, const struct inspect_frame *frame)
-{
-    static const char *const types[] = {[FRAME_RECORDS] = "records",
-                                        [FRAME_MARKER] = "marker",
-                                        [FRAME_RELOCATION] = "relocation",
-                                        [FRAME_INSTALL] = "install"};
-    const struct cli *cli = context;
-    const struct frame_header *h = &frame->header;
-    if (!cli->json) {
-        printf("%8" PRIu64 "  %-10s %4" PRIu64 " %10" PRIu64 " %7" PRIu64 " %7" PRIu32 " %5" PRIu64 " %10" PRIu64
-               " %10" PRIu64 "\n",
-               h->seq, types[h->type], h->lap, frame->offset, frame->bytes, h->entry_count, h->group.term,
-               h->group.last_index, h->group.commit);
-        return;
-    }
-    output_print(OUTPUT(Frame, .frame = h->seq, .type = types[h->type], .lap = h->lap, .offset = frame->offset,
-                        .bytes = frame->bytes, .flushed = h->flushed_seq, .entries = h->entry_count,
-                        .term = h->group.term, .vote = h->group.vote, .last = h->group.last_index,
-                        .commit = h->group.commit));
-}
-
-/* --- the commands ------------------------------------------------------------------------------------------------------- */
-
-static void verdict_show(struct inspection *inspection, const char *directory, int code)
+static void verification_show(struct inspection *inspection, const char *directory, int code)
 {
     const struct inspect_view *v = inspect_view(inspection);
     const bool has_snapshot = v->table.snapshot.base.index != 0;
@@ -332,19 +302,12 @@ static int inspect_run(struct cli *cli)
     } else {
         if (!verifies) log_summary_show(inspection, cli->words[0]);
         code = offline_issues(cli, inspection, NULL);
-        if (verifies) verdict_show(inspection, cli->words[0], code);
+        if (verifies) verification_show(inspection, cli->words[0], code);
     }
     bool commands = cli->values[INSPECT_COMMANDS] != NULL;
     if (commands || cli->values[INSPECT_FROM] != NULL || cli->values[INSPECT_TO] != NULL) {
         int entries = entries_show(cli, inspection, from, to, commands);
         if (code == EXIT_OK) code = entries;
-    }
-    if (cli->values[INSPECT_FRAMES] != NULL) {
-        if (!cli->json)
-            printf("\n%8s  %-10s %4s %10s %7s %7s %5s %10s %10s\n", "FRAME", "TYPE", "LAP", "BYTE", "BYTES", "ENTRIES",
-                   "TERM", "LAST", "COMMIT");
-        int rc = inspect_frames(inspection, frame_show, cli);
-        if (rc != 0) code = offline_fail(cli, rc, "the journal cannot be read; check the disk");
     }
     inspect_close(inspection);
     return code;
@@ -356,8 +319,6 @@ static const struct cli_flag inspect_flags[] = {
     [INSPECT_FROM] = {"from", "INDEX", "list log entries, from this one on"},
     [INSPECT_TO] = {"to", "INDEX", "list log entries, up to this one"},
     [INSPECT_COMMANDS] = {"commands", NULL, "list log entries with the commands in them"},
-    [INSPECT_FRAMES] = {"frames", NULL, "list the journal's frames that the next start replays"},
-    [INSPECT_WIDE] = {"wide", NULL, "add the file and the byte offset of each listed entry"},
     {NULL, NULL, NULL},
 };
 
@@ -367,8 +328,7 @@ const struct command command_inspect = {
     .text = "show or check the contents of a stopped node's data directory",
     .details = OFFLINE_DETAILS "\n"
                                "  lockstep inspect --verify /var/lib/lockstep\n"
-                               "  lockstep inspect data/n1 --from 100 --to 120 --commands\n"
-                               "  lockstep inspect data/n1 --frames -o json\n",
+                               "  lockstep inspect data/n1 --from 100 --to 120 --commands\n",
     .flags = inspect_flags,
     .run = inspect_run,
 };

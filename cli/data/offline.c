@@ -125,7 +125,24 @@ int offline_restore_options(const struct cli *cli, const char *config, const cha
     if (rc != 0) return cli_fail(cli, rc == LOCKSTEP_ENOMEM ? EXIT_FAILED : EXIT_USAGE, what, "", "%s", why);
     if (getrandom(random, sizeof random, 0) != (ssize_t)sizeof random || random[0] == 0 || random[1] == 0)
         return cli_fail(cli, EXIT_FAILED, what, "run it again", "the system cannot provide random numbers");
-    server_restore_options(server, random[0], random[1], ret);
+    const struct node_options *o = &server->node;
+    const struct node_member_options *self = &o->members[o->self];
+    *ret = (struct restore_options){
+        .storage = {.directory = o->data_directory,
+                    .journal_directory = o->journal_directory[0] != 0 ? o->journal_directory : NULL,
+                    .ring_bytes = o->ring_bytes,
+                    .journal_bytes = o->journal_bytes,
+                    .map_bytes = o->map_bytes,
+                    .entry_bytes_max = ENTRY_BYTES_MAX,
+                    .keep_bytes = UINT64_MAX, /* no compaction here: the node decides that later */
+                    .disk = disk_posix(),
+                    .kv = kv_lmdb()},
+        .cluster = o->cluster,
+        .node = self->name,
+        .client = self->client,
+        .peer = self->peer,
+        .cluster_id = random[0],
+        .random_id = random[1]};
     return EXIT_OK;
 }
 

@@ -1,17 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* recover.c - `lockstep recover`: after a majority is lost for good, a surviving node goes on alone with its own
- * data. This file works on the directory of a stopped node; recover_online.c on a running node. First
- * the plan is printed, with what may be lost. Nothing is changed until the user has given the cluster's name. */
+ * data. The node must be stopped. First the plan is printed, with what may be lost. Nothing is changed until the user has given the cluster's name. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 #include <unistd.h>
 
 #include "cli/data/offline.h"
-#include "cli/data/recover.h"
-#include "lockstep/errors.h"
 
-enum { CONFIG, NODE, CONFIRM, ONLINE };
+enum { CONFIG, NODE, CONFIRM };
 
 struct plan {
     const char *directory;
@@ -21,9 +18,8 @@ struct plan {
 
 static void recover_plan_show(const Output__RecoveryPlan *plan)
 {
-    printf("plan: cluster %s continues with %s as its only member, %s %s\n  members removed     ", plan->cluster,
-           plan->node, plan->endpoint != NULL ? "which runs at" : "from",
-           plan->endpoint != NULL ? plan->endpoint : plan->directory);
+    printf("plan: cluster %s continues with %s as its only member, from %s\n  members removed     ", plan->cluster,
+           plan->node, plan->directory);
     for (size_t i = 0; i < plan->n_left_behind; i++) printf("%s%s", i > 0 ? ", " : "", plan->left_behind[i]);
     printf("%s: their data directories will be refused\n", plan->n_left_behind == 0 ? "nobody" : "");
     printf("  log kept            up to entry %" PRIu64 " of term %" PRIu64 "%s%s\n", plan->last, plan->last_term,
@@ -40,13 +36,10 @@ static void recover_plan_show(const Output__RecoveryPlan *plan)
     if (plan->power_lost)
         puts("                      This host crashed, and at durability \"os\" the newest entries were only in its\n"
              "                      memory: the log ends where its journal cannot be read");
-    if (plan->endpoint != NULL)
-        puts("  meanwhile           the node closes all connections and restarts; pending commands have an unknown "
-             "outcome");
     printf(
         "better options, if possible\n"
         "%s  recover another survivor: choose the most up-to-date log, which has the highest term of the last entry,\n"
-        "  and then the highest index; 'lockstep inspect' shows both for a stopped node\n",
+        "  and then the highest index; 'lockstep inspect' shows both\n",
         plan->power_lost ? "" : "  restart a majority of the members: then nothing is lost\n");
 }
 
@@ -63,15 +56,6 @@ static Output__RecoveryPlan *recover_plan(const struct plan *plan)
     for (uint32_t i = 0; i < c->member_count; i++)
         if (c->members[i].id != v->identity.member_id) OUTPUT_ADD(output, left_behind, c->members[i].name);
     return output;
-}
-
-int recover_confirm(const struct cli *cli, const Output__RecoveryPlan *plan)
-{
-    if (cli->json)
-        output_print_only(plan);
-    else
-        recover_plan_show(plan);
-    return cli_confirm(cli, CONFIRM, plan->cluster);
 }
 
 /* Read the directory. Refuses a directory that cannot be read completely. */
@@ -107,13 +91,6 @@ static int recover_run(struct cli *cli)
     struct restore_result result;
     const char *config = cli->values[CONFIG] != NULL ? cli->values[CONFIG] : "lockstep.toml";
     char why[1024];
-    if (cli->values[ONLINE] != NULL && (cli->values[CONFIG] != NULL || cli->values[NODE] != NULL))
-        return cli_fail(cli, EXIT_USAGE, "recover", "omit them: --to names the node", "%s",
-                        "--config and --node are for a stopped node");
-    if (cli->values[ONLINE] != NULL) return recover_online(cli);
-    if (cli->to != NULL)
-        return cli_fail(cli, EXIT_USAGE, "recover", "to ask a running node, give --online too",
-                        "--to is for a running node");
     int code = offline_restore_options(cli, config, cli->values[NODE], &server, &options);
     if (code == EXIT_OK) code = recover_look(cli, &options, &plan);
     if (code != EXIT_OK) return code;
@@ -121,7 +98,11 @@ static int recover_run(struct cli *cli)
         return cli_fail(cli, EXIT_REFUSED, "recover", "give the configuration file of that cluster",
                         "%s belongs to cluster \"%s\", %s says \"%s\"", plan.directory,
                         plan.view.identity.bootstrap.cluster, config, options.cluster);
-    code = recover_confirm(cli, recover_plan(&plan));
+    if (cli->json)
+        output_print_only(recover_plan(&plan));
+    else
+        recover_plan_show(recover_plan(&plan));
+    code = cli_confirm(cli, CONFIRM, options.cluster);
     if (code != EXIT_OK) return code;
     int rc = restore_from_survivor(&options, &result, why, sizeof why);
     if (rc != 0) return offline_fail(cli, rc, why);
@@ -140,7 +121,6 @@ static const struct cli_flag flags[] = {
     [CONFIG] = {"config", "FILE", "the configuration file; default: lockstep.toml"},
     [NODE] = {"node", "NAME", "the surviving node; run the command on its host; default: LOCKSTEP_NODE"},
     [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, instead of typing it"},
-    [ONLINE] = {"online", NULL, "recover the running node at --to, without stopping it"},
     {NULL, NULL, NULL},
 };
 
@@ -151,16 +131,11 @@ const struct command command_recover = {
                "Stop all remaining nodes first. The cluster gets a new id, so the other members' data directories "
                "are refused; add those nodes again with empty directories. An interrupted recovery can be "
                "repeated.\n"
-               "With --online, the running node at --to makes itself the only member, and restarts internally. "
-               "Clients must reconnect.\n"
-               "Exit: 5 not confirmed, in use by a running node, or (with --online) a majority is reachable; 7 the "
-               "directory is corrupt. In these cases nothing was changed. 6 started, but the outcome is unknown.\n"
+               "Exit: 5 not confirmed, or in use by a running node; 7 the directory is corrupt. In these cases nothing "
+               "was changed.\n"
                "\n"
                "  lockstep recover --config lockstep.toml --node n2\n"
-               "  lockstep recover --config lockstep.toml --node n2 --confirm demo -o json\n"
-               "  lockstep recover --online --to 10.0.0.2:7401\n",
-    .talks = true,
-    .timeout = "60s",
+               "  lockstep recover --config lockstep.toml --node n2 --confirm demo -o json\n",
     .flags = flags,
     .run = recover_run,
 };

@@ -171,8 +171,8 @@ static void dead_letters_print_settled(const struct cli *cli, int flag, const st
 {
     const char *outcome = flag == AGAIN ? "handled" : "dropped";
     if (cli->json) {
-        output_print(
-            OUTPUT(DeadLettersSettled, .outcome = outcome, .count = all->settled, .left = all->count - all->settled));
+        output_print(OUTPUT(Settled, .target = "all", .outcome = outcome, .count = all->settled,
+                            .left = all->count - all->settled));
     } else {
         printf("dead letters %s: %s of %s\n", outcome, show_count(all->settled), show_count(all->count));
     }
@@ -213,7 +213,7 @@ static int dead_letters_settle(struct entity_client *entities, void *context)
     int rc = entity_call(entities, ENTITY_OPERATION, "dead-letters", ".%s %s", flags[flag].name, id);
     if (rc != EXIT_OK) return rc;
     if (cli->json) {
-        output_print(OUTPUT(DeadLetterSettled, .dead_letter = id, .outcome = flag == AGAIN ? "handled" : "dropped",
+        output_print(OUTPUT(Settled, .target = id, .count = 1, .outcome = flag == AGAIN ? "handled" : "dropped",
                             .phase = flag == AGAIN ? output_word(entities->reply) : (ProtobufCBinaryData){0}));
     } else if (flag == AGAIN) {
         printf("dead letter %s was handled; its entity is %.*s\n", id, WORD_WHOLE(entities->reply));

@@ -229,9 +229,8 @@ static void jobs_print_settled(const struct cli *cli, int flag, uint64_t count, 
 {
     const char *target = cli->values[flag], *outcome = flag == RETRY ? "offered again" : "dropped";
     if (cli->json) {
-        output_print(OUTPUT(JobsSettled, .job = jobs_is_id(target) ? target : NULL,
-                            .queue = jobs_is_id(target) ? NULL : target,
-                            .outcome = flag == RETRY ? "retried" : "dropped", .count = count, .failed = left));
+        output_print(OUTPUT(Settled, .target = target, .outcome = flag == RETRY ? "retried" : "dropped", .count = count,
+                            .left = left));
     } else if (jobs_is_id(target)) {
         printf("job %s was %s\n", target, outcome);
     } else if (count == 0) {

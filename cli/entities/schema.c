@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* schema.c - `machine schema`: prints the OpenAPI document of a cluster's entities, or of a file's. Thread: main. */
-#include "cli/entities/entity_client.h"
+/* schema.c - `machine schema`: prints the OpenAPI document of a file's entities. Thread: main. */
+#include "cli/common/cli.h"
 #include "cli/kit/child_process.h"
 
 enum { FLAG_TYPE };
@@ -9,18 +9,6 @@ static const struct cli_flag schema_flags[] = {
     [FLAG_TYPE] = {"type", "TYPE", "describe only this type"},
     {NULL, NULL, NULL},
 };
-
-static int schema_print(struct word document)
-{
-    printf("%.*s\n", (int)document.bytes, document.text);
-    return EXIT_OK;
-}
-
-static int schema_of_cluster(struct entity_client *entities, void *query)
-{
-    int rc = entity_call(entities, ENTITY_QUERY, entities->cli->command->name, "%s", (const char *)query);
-    return rc == EXIT_OK ? schema_print(entities->reply) : rc;
-}
 
 static int schema_of_machine(const struct cli *cli, const struct machine_under_test *machine, const char *query)
 {
@@ -34,7 +22,8 @@ static int schema_of_machine(const struct cli *cli, const struct machine_under_t
     int rc = !has_answered ? cli_fail(cli, EXIT_FAILED, machine->path, "", "%s", child.failure)
              : answer.number != 0
                  ? cli_fail(cli, EXIT_REFUSED, machine->path, "", "%.*s", (int)answer.head.bytes, answer.head.text)
-                 : schema_print(answer.head);
+                 : EXIT_OK;
+    if (rc == EXIT_OK) printf("%.*s\n", (int)answer.head.bytes, answer.head.text);
     child_process_stop(&child);
     return rc;
 }
@@ -46,7 +35,6 @@ static int schema_run(struct cli *cli)
     if (type != NULL && !name_is_valid(type))
         return cli_fail(cli, EXIT_USAGE, "--type", "", "the name of a type has " NAME_FORM);
     snprintf(query, sizeof query, ".schema %s", type != NULL ? type : "");
-    if (cli->word_count == 0) return entity_client_run(cli, schema_of_cluster, query);
     struct machine_under_test machine;
     int rc = machine_under_test_open(&machine, cli, cli->words[0]);
     if (rc == EXIT_OK) rc = schema_of_machine(cli, &machine, query);
@@ -56,12 +44,11 @@ static int schema_run(struct cli *cli)
 
 const struct command command_machine_schema = {
     .name = "machine schema",
-    .words = "[FILE.so]",
+    .words = "FILE.so",
     .text = "print the HTTP API of entities as an OpenAPI document",
     .details = "  lockstep machine schema shop.so > openapi.json\n"
-               "Without a file, the document is that of the cluster's active version, as at /v1/openapi.json. "
+               "A node serves the document of its active version at /v1/openapi.json. "
                "A generator makes a typed client of it. The output is JSON also without -o json.\n",
-    .talks = true,
     .flags = schema_flags,
     .run = schema_run,
 };

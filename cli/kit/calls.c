@@ -2,7 +2,6 @@
 /* calls.c - see calls.h. */
 #include "cli/kit/calls.h"
 
-#include "base/text.h"
 #include "proto/grpc/grpc.h"
 #include "statemachine/runner/step.h"
 

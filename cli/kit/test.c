@@ -4,7 +4,6 @@
 #include <inttypes.h>
 #include <sys/random.h>
 
-#include "base/text.h"
 #include "cli/kit/calls.h"
 #include "cli/kit/check.h"
 #include "cli/kit/delays.h"

@@ -9,6 +9,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "base/assert.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
 
@@ -225,6 +226,7 @@ static int group_check_serving(struct group *group)
 
 static int group_record(struct group *group, uint32_t number, uint64_t cluster_id, const char *endpoints)
 {
+    lk_assert(number >= 1 && number <= SHARDS_MAX);
     struct shard *shard = &group->map.shards[number];
     if (!shard_endpoints_are_valid(endpoints, strlen(endpoints)))
         return group_fail(group, LOCKSTEP_EINVAL, "the endpoints of a shard may have 1,023 bytes, without blanks");
@@ -362,6 +364,7 @@ static uint32_t group_plan(const struct group *group, uint32_t ret[BUCKETS])
         while (receiver > 0 && counts[receiver] >= shares[receiver]) receiver--;
         ret[bucket] = counts[holder] > shares[holder] ? receiver : 0;
         if (ret[bucket] == 0) continue;
+        lk_assert(receiver != holder && group->map.shards[receiver].status == SHARD_ACTIVE);
         counts[holder]--;
         counts[receiver]++;
         moves++;

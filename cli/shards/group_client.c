@@ -2,7 +2,6 @@
 /* group_client.c - see group_client.h. Owns: a client for each list of endpoints that was used. */
 #include "cli/shards/group_client.h"
 
-#include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>

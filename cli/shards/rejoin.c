@@ -6,7 +6,6 @@
  * Nothing is compared before no shard can change it any more. A bucket that gets an owner here is held until the end, so it sends
  * no message with a wrong number. Rule, worded in statemachine/entities/README.md: SH9 restore-is-fenced. */
 #include <inttypes.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>

@@ -18,6 +18,8 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "base/assert.h"
+
 #define MS_NS UINT64_C(1000000)
 
 enum {
@@ -112,6 +114,7 @@ static bool slot_deliver_next(struct slot *slot)
     const uint8_t *batch = buffer_bytes(&slot->batch), *line = batch + slot->next_at; /* begins with the newline */
     size_t bytes = 1 + relay_line_bytes(line + 1, buffer_count(&slot->batch) - slot->next_at - 1);
     slot_prepare(slot, false, batch, slot->head_bytes);
+    lk_assert(line[0] == '\n' && slot->head_bytes <= slot->next_at);
     buffer_append(&slot->request, line, bytes);
     slot->next_at += bytes;
     return true;
@@ -178,6 +181,7 @@ static bool poller_begin_task(struct relay *relay, const uint8_t *line, size_t b
     uint32_t number = shard * SHARD_SLOTS + kind;
     if (kind == SLOT_BUCKET)
         number += (uint32_t)(strtoul(text + at + strlen(slot_first_verbs[kind]), NULL, 10) % MOVES_AT_ONCE);
+    lk_assert(number != POLLER && number < RELAY_SLOTS);
     struct slot *slot = &relay->slots[number];
     relay->slot_count = MAX(relay->slot_count, number + 1);
     if (slot->state == SLOT_IDLE && now_ns >= slot->idle_until_ns) {
@@ -236,6 +240,7 @@ bool relay_next(struct relay *relay, uint64_t now_ns, struct relay_request *ret)
 
 void relay_answered(struct relay *relay, uint32_t slot, const struct lockstep_result *result, uint64_t now_ns)
 {
+    lk_assert(slot < relay->slot_count && relay->slots[slot].state != SLOT_IDLE);
     if (slot == POLLER)
         poller_answered(relay, result, now_ns);
     else

@@ -23,7 +23,7 @@ static void shard_print_outcome(const struct cli *cli, const char *outcome, cons
         puts(sentence);
         return;
     }
-    output_print(OUTPUT(ShardsChanged, .outcome = outcome));
+    output_print(OUTPUT(ShardChanged, .outcome = outcome));
 }
 
 /* --- add --- */
@@ -37,7 +37,7 @@ static int shard_add(struct group_client *client)
     if (rc != EXIT_OK) return rc;
     const char *endpoints = client->group.map.shards[number].endpoints;
     if (cli->json) {
-        output_print(OUTPUT(ShardAdded, .shard = number, .endpoints = endpoints));
+        output_print(OUTPUT(ShardChanged, .outcome = "added", .shard = number, .endpoints = endpoints));
         return EXIT_OK;
     }
     printf("shard %" PRIu32 " is at %s\n", number, endpoints);
@@ -151,7 +151,8 @@ static int shard_pause(struct group_client *client)
                    group->map.shards[number].endpoints);
             continue;
         }
-        output_print(OUTPUT(ShardPaused, .shard = number, .position = group->members[number].position,
+        output_print(OUTPUT(ShardChanged, .outcome = "paused", .shard = number,
+                            .position = group->members[number].position,
                             .endpoints = group->map.shards[number].endpoints));
     }
     if (rc == EXIT_OK && !client->cli->json)

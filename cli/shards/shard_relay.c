@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* shard_relay.c - `lockstep shard relay`: the connections and the clock for cli/shards/relay.h.
  * Thread: main. Owns: a client for the home shard, and one for each other shard. */
-#include <inttypes.h>
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>

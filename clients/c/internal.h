@@ -503,8 +503,6 @@ size_t message_query_write(uint8_t *to, const struct lockstep_query *query);
 
 /* Decode an answer into *ret, which then points into the input. LOCKSTEP_EPROTO: the bytes are not such a message. */
 int message_proposal_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret);
-/* text  LOCKSTEP_TEXT_BYTES_MAX bytes for the reason of a skip */
-int message_outcome_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret, char *text);
 int message_query_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret);
 struct result_texts {
     unsigned count;

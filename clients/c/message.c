@@ -191,25 +191,6 @@ int message_results_read(const uint8_t *bytes, size_t n, struct lockstep_result 
     return rc == 0 && at == count ? 0 : LOCKSTEP_EPROTO;
 }
 
-int message_outcome_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret, char *text)
-{
-    struct propose_result result;
-    if (propose_result_read(bytes, n, &result) != 0) return LOCKSTEP_EPROTO;
-    if (result.outcome == PROPOSE_APPLIED) {
-        applied(&result.response, ret);
-    } else if (result.outcome == PROPOSE_SKIPPED) {
-        result_copy_error(&result, text);
-        ret->error = LOCKSTEP_ESKIPPED;
-        ret->fate = LOCKSTEP_SKIPPED;
-        ret->position = result.response.reply.position;
-        ret->text = text;
-    } else {
-        ret->fate = fate_of(&result);
-        ret->error = result.outcome == PROPOSE_REPLY_DROPPED ? LOCKSTEP_EREPLIED : 0;
-    }
-    return 0;
-}
-
 int message_query_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret)
 {
     struct query_response response;

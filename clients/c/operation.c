@@ -873,7 +873,7 @@ static void operation_answer(void *owner, struct endpoint *from, const uint8_t *
 }
 
 static int read_answer(const struct operation *operation, struct lockstep_result *result,
-                       struct lockstep_status *status, char *text)
+                       struct lockstep_status *status)
 {
     const uint8_t *bytes = operation->answer;
     size_t n = operation->answer_bytes;
@@ -885,7 +885,6 @@ static int read_answer(const struct operation *operation, struct lockstep_result
     switch (operation->rpc) {
     case RPC_PROPOSE: return message_proposal_read(bytes, n, result);
     case RPC_QUERY: return message_query_read(bytes, n, result);
-    case RPC_OUTCOME: return message_outcome_read(bytes, n, result, text);
     default: return status_read(operation, status);
     }
 }
@@ -983,8 +982,7 @@ static void operation_call_end(void *owner, struct endpoint *from, const struct 
     }
     struct lockstep_result result = {.fate = LOCKSTEP_APPLIED, .endpoint = operation->at->address, .text = ""};
     struct lockstep_status status;
-    int rc = operation->answered && !operation->broken ? read_answer(operation, &result, &status, attempt.text)
-                                                       : LOCKSTEP_EPROTO;
+    int rc = operation->answered && !operation->broken ? read_answer(operation, &result, &status) : LOCKSTEP_EPROTO;
     if (rc != 0) {
         end_failed(operation, LOCKSTEP_EPROTO, true, "the answer is not a valid lockstep.v1 message");
         return;
@@ -995,8 +993,7 @@ static void operation_call_end(void *owner, struct endpoint *from, const struct 
     if (operation->numbers_itself) session_touched(&operation->client->session, operation->session);
     if (result.code >= LOCKSTEP_MOVED && operation->is_routed && operation_leave_shard(operation, &result)) return;
     if (operation->first.position != 0) result_take_first(&result, operation);
-    if (operation->rpc == RPC_OUTCOME || operation->leaves_reply ||
-        !reply_is_pending(result.code, result.reply, result.reply_bytes))
+    if (operation->leaves_reply || !reply_is_pending(result.code, result.reply, result.reply_bytes))
         operation_end(operation, &result, &status);
     else if (operation->is_pending)
         operation_ask_again(operation, CLIENT_RETRY_MS_MIN + 2 * operation->pause_ms);
@@ -1088,22 +1085,6 @@ int client_propose(struct lockstep_client *client, const struct lockstep_proposa
     operation_list_take(&client->waiting, operation);
     wait_for_session(client, operation);
     operation_number(client);
-    return 0;
-}
-
-int lockstep_outcome(struct lockstep_client *client, uint64_t session, uint64_t seq, uint32_t deadline_ms,
-                     lockstep_result_callback *callback, void *context)
-{
-    struct session_request request = {.session = session, .seq = seq};
-    if (session == 0 || seq == 0) return LOCKSTEP_EINVAL;
-    struct operation *operation;
-    int rc = operation_start(client, RPC_OUTCOME, session_request_bytes(&request), deadline_ms, &operation);
-    if (rc != 0) return rc;
-    session_request_put(operation->request, &request);
-    operation->callback.result = callback;
-    operation->context = context;
-    operation->session = session;
-    operation->seq = seq;
     return 0;
 }
 

@@ -12,7 +12,6 @@
  * 3  When a session has ended, only commands that certainly were not applied get a new session. */
 #include <string.h>
 
-#include "base/assert.h"
 #include "clients/c/internal.h"
 #include "proto/messages.h"
 
@@ -96,17 +95,16 @@ void session_step(struct client_session *session, bool wanted, uint64_t now_ns)
 {
     if (now_ns < session_deadline_ns(session, wanted)) return;
     bool keeps = session->state == SESSION_OPEN;
-    struct session_request request = {.session = session->id};
     uint64_t keep_ms = session->expiry_ns / 3 / CLIENT_MS_NS + 1;
     uint32_t deadline_ms = keeps && keep_ms < session->client->options.deadline_ms ? (uint32_t)keep_ms : 0;
     struct operation *operation;
     int rc = operation_start(session->client, keeps ? RPC_KEEP_ALIVE : RPC_OPEN_SESSION,
-                             keeps ? session_request_bytes(&request) : 0, deadline_ms, &operation);
+                             keeps ? SESSION_REQUEST_BYTES : 0, deadline_ms, &operation);
     if (rc != 0) {
         pause_session(session);
         return;
     }
-    if (keeps) session_request_put(operation->request, &request);
+    if (keeps) session_request_put(operation->request, session->id);
     operation->callback.result = keeps ? kept : opened;
     operation->context = session;
     session->asking = operation;
@@ -134,10 +132,8 @@ void session_close(struct client_session *session)
     if (session->state != SESSION_OPEN) return;
     session->state = SESSION_NONE;
     struct lockstep_client *client = session->client;
-    struct session_request request = {.session = session->id};
-    uint8_t bytes[32];
-    lk_assert(session_request_bytes(&request) <= sizeof bytes);
-    size_t n = (size_t)(session_request_put(bytes, &request) - bytes);
+    uint8_t bytes[SESSION_REQUEST_BYTES];
+    size_t n = (size_t)(session_request_put(bytes, session->id) - bytes);
     for (uint32_t i = 0; i < client->endpoint_count; i++) {
         struct endpoint *endpoint = &client->endpoints[(client->current + i) % client->endpoint_count];
         struct grpc_client_call *call;

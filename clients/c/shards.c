@@ -6,7 +6,6 @@
  * closed with the root. operation.c moves an operation from one client to another.
  * Rule, worded in README.md: C9 repeat-where-it-was-sent. */
 #include <stdlib.h>
-#include <string.h>
 
 #include "clients/c/internal.h"
 

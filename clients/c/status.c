@@ -16,7 +16,6 @@ static void status_copy(const Lockstep__V1__LocateResponse *from, struct lockste
                                     .member_id = from->member_id,
                                     .term = from->term,
                                     .last_index = from->last_index,
-                                    .last_term = from->last_term,
                                     .commit_index = from->commit_index,
                                     .applied_index = from->applied_index,
                                     .applied_position = from->applied_position,

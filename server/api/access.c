@@ -11,7 +11,7 @@
 #include "lockstep/errors.h"
 #include "statemachine/entities/records/record.h"
 
-static const char *const permission_names[] = {"monitor", "read",   "write",  "operate", "recover",
+static const char *const permission_names[] = {"monitor", "read",   "write",  "operate",
                                                "tail",    "deploy", "backup", "shard"};
 enum { PERMISSION_COUNT = sizeof permission_names / sizeof *permission_names };
 _Static_assert(PERMISSIONS_ALL == (1 << PERMISSION_COUNT) - 1, "each permission has a name");

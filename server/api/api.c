@@ -818,7 +818,6 @@ static void on_queried(void *api, uint64_t tag, const struct reply *answer)
 {
     enum work_kind kind = work_of(api, tag)->kind;
     struct call *call = work_conclude(api, tag);
-    if (call != NULL && kind == WORK_OUTCOME) outcome_answered(call, answer);
     if (call != NULL && kind == WORK_QUERY) query_answered(call, answer);
     if (call != NULL && kind == WORK_STEP) service_call_stepped(call, answer);
     if (call != NULL && kind == WORK_REPLY) waiter_answered(call, answer);

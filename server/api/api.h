@@ -53,10 +53,6 @@ struct api_options {
     const struct tls_policy *tls;
     const struct access *access;
     const char *audit_folder; /* NULL: no audit log */
-    /* Begin the recovery that node_recover_check() allowed. Returns the new cluster id; the recovery itself runs
-     * after this iteration. */
-    void *recover_context;
-    uint64_t (*recover)(void *context);
     /* Write such a file, without waiting. Returns false if the client should ask again. NULL: the files stay empty. */
     void *file_context;
     bool (*file_write)(void *context, enum api_file file, struct buffer *to);

@@ -172,7 +172,7 @@ static void audit_put_status(struct json *line, enum grpc_status status, const c
 static bool audit_covers(const struct call *call)
 {
     if (call->method == &method_backup && call->audit == NULL && call->connection->has_read_backup) return false;
-    return (call->permission & (PERMISSION_OPERATE | PERMISSION_BACKUP | PERMISSION_RECOVER)) != 0 && !call->audited &&
+    return (call->permission & (PERMISSION_OPERATE | PERMISSION_BACKUP)) != 0 && !call->audited &&
            call->connection->api->options.audit_folder != NULL;
 }
 

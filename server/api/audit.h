@@ -42,7 +42,7 @@ void audit_close(struct audit *audit);
 /* Call once a second. */
 void audit_second(struct audit *audit);
 
-/* Keep the arguments of a call that needs `operate` or `recover`.
+/* Keep the arguments of a call that needs `operate` or `backup`.
  * Returns false if the call must not run, because its line might be lost. */
 bool audit_request(struct call *call, const ProtobufCMessage *request);
 /* Write the line of such a call. Only the first outcome of a call counts. response  may be NULL */

@@ -143,7 +143,6 @@ enum work_kind {
     WORK_SESSION,
     WORK_BATCH,
     WORK_QUERY,
-    WORK_OUTCOME,
     WORK_CALL,  /* a command of the machine's service */
     WORK_STEP,  /* a step of its query */
     WORK_REPLY, /* the query of a waiter */
@@ -504,7 +503,6 @@ void waiter_end(struct call *call);
 
 /* service_sessions.c */
 void session_answered(struct call *call, const struct reply *outcome);
-void outcome_answered(struct call *call, const struct reply *answer);
 
 /* service_stream.c */
 void stream_answered(struct api *api, uint32_t work, const struct reply *outcome);

@@ -30,7 +30,7 @@ bool has_reached_limit(const struct connection *connection)
 
 static bool is_query(enum work_kind kind)
 {
-    return kind == WORK_QUERY || kind == WORK_OUTCOME || kind == WORK_STEP || kind == WORK_REPLY;
+    return kind == WORK_QUERY || kind == WORK_STEP || kind == WORK_REPLY;
 }
 
 uint32_t work_take(struct api *api, enum work_kind kind, struct call *call)

@@ -54,7 +54,6 @@ bool api_locate_write(struct api *api, bool has_peer_addresses, struct buffer *t
     response.role = response_text(role_text(status));
     response.term = status->raft.term;
     response.last_index = status->raft.last_index;
-    response.last_term = status->last_term;
     response.commit_index = status->raft.commit;
     response.applied_index = status->runner.applied_index;
     response.applied_position = status->runner.applied_position;

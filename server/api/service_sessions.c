@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* service_sessions.c - OpenSession, KeepAlive, CloseSession: commands for the runner's session table; Outcome: a
- * read of that table.
+/* service_sessions.c - OpenSession, KeepAlive, CloseSession: commands for the runner's session table.
  * Thread: loop. Whether a session is valid is decided when its command is applied, not here. */
 #include <string.h>
 
@@ -25,12 +24,14 @@ static void session_propose(struct call *call, enum command_kind kind, uint64_t 
     if (!work_await(call, work, rc)) call_fail(call, rc, "the request");
 }
 
-/* Read a request; on failure, end the call with an error. ret  false: the call has ended */
-static bool request_read(struct call *call, const uint8_t *bytes, size_t n, struct session_request *ret)
+/* Propose the command for the session that the request names. */
+static void session_request_propose(struct call *call, enum command_kind kind, const uint8_t *bytes, size_t n)
 {
-    if (session_request_read(bytes, n, ret) == 0 && ret->session != 0) return true;
-    call_fail(call, LOCKSTEP_EINVAL, "the request");
-    return false;
+    uint64_t session;
+    if (session_request_read(bytes, n, &session) == 0 && session != 0)
+        session_propose(call, kind, session);
+    else
+        call_fail(call, LOCKSTEP_EINVAL, "the request");
 }
 
 static void open_session_message(struct call *call, const uint8_t *bytes, size_t n)
@@ -42,14 +43,12 @@ static void open_session_message(struct call *call, const uint8_t *bytes, size_t
 
 static void keep_alive_message(struct call *call, const uint8_t *bytes, size_t n)
 {
-    struct session_request request;
-    if (request_read(call, bytes, n, &request)) session_propose(call, COMMAND_SESSION_KEEP, request.session);
+    session_request_propose(call, COMMAND_SESSION_KEEP, bytes, n);
 }
 
 static void close_session_message(struct call *call, const uint8_t *bytes, size_t n)
 {
-    struct session_request request;
-    if (request_read(call, bytes, n, &request)) session_propose(call, COMMAND_SESSION_CLOSE, request.session);
+    session_request_propose(call, COMMAND_SESSION_CLOSE, bytes, n);
 }
 
 void session_answered(struct call *call, const struct reply *outcome)
@@ -82,40 +81,6 @@ void session_answered(struct call *call, const struct reply *outcome)
     call_answer(call, bytes, n);
 }
 
-static void outcome_message(struct call *call, const uint8_t *bytes, size_t n)
-{
-    struct api *api = call->connection->api;
-    struct session_request request;
-    if (!request_read(call, bytes, n, &request)) return;
-    uint32_t work = work_admit(call, WORK_OUTCOME, 0);
-    if (work == WORK_NONE) return;
-    struct node_query query = {.consistency = NODE_LINEARIZABLE,
-                               .client = quota_name(call->connection->quota),
-                               .session = request.session,
-                               .seq = request.seq,
-                               .ret_place = &api->works[work].place};
-    int rc = node_query(api->node, &query, call->may_forward, work);
-    if (!work_await(call, work, rc)) call_fail(call, rc, "the request");
-}
-
-void outcome_answered(struct call *call, const struct reply *answer)
-{
-    struct api *api = call->connection->api;
-    if (answer->error != 0 && answer->error != LOCKSTEP_EREPLIED && answer->error != LOCKSTEP_ESKIPPED) {
-        /* Reading an outcome again does no harm, so the client may retry. */
-        call_fail(call, answer->error == LOCKSTEP_ECLOSED ? LOCKSTEP_EUNAVAILABLE : answer->error, "the request");
-        return;
-    }
-    char place[API_ERROR_TEXT_BYTES_MAX];
-    struct propose_result result = outcome_result(api, answer, place);
-    if (answer->error == 0 && answer->position == 0) result.outcome = PROPOSE_UNKNOWN;
-    uint8_t *to = call_claim(call, propose_result_bytes(&result));
-    if (to == NULL) return;
-    grpc_call_commit(call->grpc, (size_t)(propose_result_put(to, &result) - to));
-    call_finish(call, GRPC_OK, "");
-}
-
 const struct method method_open_session = {.message = open_session_message};
 const struct method method_keep_alive = {.message = keep_alive_message};
 const struct method method_close_session = {.message = close_session_message};
-const struct method method_outcome = {.message = outcome_message};

@@ -170,8 +170,6 @@ int node_backup(struct node *node, const struct backup_request *request, uint64_
     { return requests_backup(&node->requests, request, tag); }
 int node_change_members(struct node *node, const struct node_change_request *request, uint64_t tag)
     { return membership_change_members(&node->membership, request, tag); }
-int node_recover_check(const struct node *node, char *why, size_t why_capacity)
-    { return membership_recover_check(&node->membership, why, why_capacity); }
 bool node_limits_why(const struct node *node, char ret[TRANSPORT_REASON_BYTES_MAX])
     { return membership_limits_why(&node->membership, ret); }
 void node_stop(struct node *node) { membership_stop(&node->membership); }

@@ -72,7 +72,6 @@ void node_status_read(struct node *node, struct node_status *ret)
         storage_status_read(node->storage, &ret->storage);
         node_machine_status_read(&node->apply, &ret->runner);
         ret->leader_peer = replication_leader(&node->replication);
-        ret->last_term = ring_last(node->ring).term;
         ret->counters.append_entries_inflight_max = ret->raft.append_entries_inflight_max;
     }
 #define STATUS(layer, name)                                                                                            \

@@ -170,9 +170,7 @@ struct node_owner {
      * A command with an idempotency key may get the errors of sessions_judge_key(). */
     void (*proposed)(void *context, uint64_t tag, const struct reply *outcome);
     /* The errors: EMACHINE (X8: the body is the reason, as a text),
-     * ENOTLEADER, EUNAVAILABLE, EFULL, ETOOBIG, EINVAL (the machine answers no queries). A question about a
-     * session's command gets that command's reply, or an error of sessions_find(); position 0 = the session does not
-     * know the command. */
+     * ENOTLEADER, EUNAVAILABLE, EFULL, ETOOBIG, EINVAL (the machine answers no queries). */
     void (*queried)(void *context, uint64_t tag, const struct reply *answer);
     /* SV9: a partial answer to a step (statemachine/runner/step.h), which counts only if `queried` follows without an error.
      * May be NULL. */
@@ -264,8 +262,6 @@ struct node_query {
     uint64_t cluster_id;       /* the cluster that min_index is from; 0 = not checked */
     uint64_t max_staleness_ns; /* for NODE_BOUNDED_STALE */
     uint64_t timeout_ns;       /* from now; 0 = 10 s */
-    /* Not 0: there is no query. The question is what became of this command of the session. */
-    uint64_t session, seq;
     const uint8_t *query;
     uint32_t query_bytes;
     uint32_t *ret_place; /* NULL, or set when the query is accepted: the place for node_query_cancel() */
@@ -382,10 +378,6 @@ size_t node_machine_metrics(const struct node *node, struct metric ret[METRICS_M
  * within an election timeout. So a caller that has time may wait instead of failing. */
 bool node_hands_over(const struct node *node);
 
-/* Whether this node may begin a new incarnation of its cluster alone. It must be a running member that hears neither a
- * leader nor a majority of the voters. Returns 0, or EINVAL with the reason in `why`. */
-int node_recover_check(const struct node *node, char *why, size_t why_capacity);
-
 /* The leader's peer number, or RAFT_MEMBERS_MAX if no leader is known. */
 unsigned node_leader(const struct node *node);
 /* The id of the cluster that this node belongs to; 0 = none yet. A cluster gets a new id when `recover` or `restore`
@@ -464,7 +456,6 @@ struct node_status {
         char note[TRANSPORT_REASON_BYTES_MAX];
     } members[RAFT_MEMBERS_MAX]; /* by peer number */
     struct transport_observers observers;
-    raft_term last_term;            /* term of the last entry */
     raft_index configuration_index; /* index of the newest configuration's entry; 0 = the bootstrap record */
     bool joint;
     /* What the running change of members does; "" = no change runs here. */

@@ -2,8 +2,7 @@
 /* call.c - the functions of lockstep/state.h, and the end of a call, which keeps or undoes their effects.
  * Thread: the machine's. Owns: the tree, and a call's reply, events, scratch memory and replaced pairs.
  * A change goes into the tree at once. The pair that it replaces is kept until the call ends, for the undo and for the author.
- * Rules, worded in README.md: MS2 all-or-nothing; MS3 valid-for-the-call; MS9 fixed-behaviour (the texts here are replicated);
- * MS11 long-is-not-hung. */
+ * Rules, worded in README.md: MS2 all-or-nothing; MS3 valid-for-the-call; MS11 long-is-not-hung. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>

@@ -182,7 +182,6 @@ struct state_begin {
 struct query_record {
     uint64_t entity;
     raft_index min_index;                  /* the query runs when this entry has been applied */
-    uint64_t session, seq;                 /* not 0: the record asks for the outcome of this command */
     uint64_t tag;                          /* the query's place in channel_board.abandoned */
     char client[COMMAND_CLIENT_BYTES_MAX]; /* "" = no name */
 };

@@ -639,14 +639,6 @@ static void run_query(struct runner *runner, const struct query_record *record, 
     ret->body_bytes = query->reply_bytes;
 }
 
-/* Answer a question about a session's command. */
-static void run_outcome(struct runner *runner, const struct query_record *query, struct reply *ret)
-{
-    *ret = (struct reply){0};
-    (void)sessions_find(runner->sessions, query->session, query->client, query->seq, ret);
-    board_count(&runner->board->queries_run);
-}
-
 /* H1: whether the state contains some commands of an entry, but not all. */
 static bool is_within_entry(const struct runner *runner)
 {
@@ -678,8 +670,6 @@ static bool query_take_next(struct runner *runner, uint8_t **ret_place, struct r
     *ret_began_ns = runner_clock_ns(runner);
     if (!reached || runner->board->abandoned[query.tag % CHANNEL_TAGS_MAX]) /* H8 */
         ret->error = LOCKSTEP_EUNAVAILABLE;
-    else if (query.session != 0)
-        run_outcome(runner, &query, ret);
     else if (query.entity == ENTITY_CALL)
         runner_step_run(runner, query.client, record.bytes + sizeof query, record.count - sizeof query);
     else

@@ -667,7 +667,7 @@ static bool reply_find(const struct sessions *s, uint64_t session, uint64_t seq,
 
 /* --- commands --- */
 
-/* Like sessions_find(), for a session that exists. */
+/* true: the command was seen, or can no longer be applied, and *ret is the answer. */
 static bool find_seq(const struct sessions *s, const struct session *session, uint64_t seq, struct reply *ret)
 {
     *ret = (struct reply){0};
@@ -679,15 +679,6 @@ static bool find_seq(const struct sessions *s, const struct session *session, ui
         return false;
     else if (!reply_find(s, session->id, seq, ret))
         ret->error = has_seq(session->skipped, seq) ? LOCKSTEP_ESKIPPED : LOCKSTEP_EREPLIED;
-    return true;
-}
-
-bool sessions_find(const struct sessions *sessions, uint64_t session, const char *client, uint64_t seq,
-                   struct reply *ret)
-{
-    uint32_t slot = session_slot_for(sessions, session, client);
-    if (slot != NONE) return find_seq(sessions, &sessions->slots[slot], seq, ret);
-    *ret = (struct reply){.error = LOCKSTEP_ENOTFOUND};
     return true;
 }
 

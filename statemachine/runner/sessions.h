@@ -97,11 +97,6 @@ void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq
 /* X7: how many commands were skipped since the first entry of the log. Repetitions do not count. */
 uint64_t sessions_skipped_count(const struct sessions *sessions);
 
-/* Find the answer to (session, seq), without changing anything. true = the command was seen, or can no longer be
- * applied, and *ret is the answer. false = the session has not seen this command. */
-bool sessions_find(const struct sessions *sessions, uint64_t session, const char *client, uint64_t seq,
-                   struct reply *ret);
-
 /* The log time at which the next session expires; UINT64_MAX = there is none. */
 uint64_t sessions_due_ns(const struct sessions *sessions);
 uint32_t sessions_count(const struct sessions *sessions);

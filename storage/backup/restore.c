@@ -2,7 +2,6 @@
 /* restore.c - see restore.h. */
 #include "storage/backup/restore.h"
 
-#include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 

@@ -11,7 +11,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/assert.h"
 #include "base/crc32c.h"
 #include "lockstep/errors.h"
 #include "storage/advice.h"
@@ -59,33 +58,6 @@ static void found_format(struct inspection *i, const char *file, uint64_t offset
                          : "%s of an older version of lockstep (format %" PRIu32 ", this one reads %" PRIu32
                            "); " ADVICE_OLDER,
           what, format, known);
-}
-
-/* --- frames ------------------------------------------------------------------------------------------------------- */
-
-int inspect_frames(struct inspection *i, void (*frame)(void *context, const struct inspect_frame *frame), void *context)
-{
-    const struct table_state *table = &i->view.table;
-    if (!i->view.has_table || !i->view.has_journal) return 0;
-    struct journal_place at = table->checkpoint;
-    for (;;) {
-        uint8_t page[FRAME_PAGE_BYTES];
-        struct inspect_frame now = {0};
-        uint64_t lap;
-        size_t count = 0;
-        journal_next(&table->shape, &at, &lap, &now.offset);
-        int rc = i->options.disk->pread(i->journal.file, page, sizeof page, now.offset, &count);
-        if (rc != 0) return rc;
-        struct frame_header *h = &now.header;
-        if (frame_header_read(page, count, h) != 0) return 0;
-        now.bytes = frame_bytes(h);
-        if (h->journal_id != table->journal_id || h->boot != table->boot || h->lap != lap || h->seq != at.seq + 1 ||
-            h->previous_crc != at.crc || now.bytes > table->shape.frame_bytes_max)
-            return 0;
-        at = (struct journal_place){
-            .seq = h->seq, .boot = h->boot, .lap = lap, .offset = now.offset + now.bytes, .crc = h->header_crc};
-        frame(context, &now);
-    }
 }
 
 /* --- reading the parts -------------------------------------------------------------------------------------------- */
@@ -207,12 +179,10 @@ static void look_at_journal(struct inspection *i)
         found(i, rc, "journal", UINT64_MAX, 0, "cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
         return;
     }
-    v->has_journal = true;
     if (!v->has_table) return;
     if (i->journal.id != v->table.journal_id) {
         found(i, LOCKSTEP_EFOREIGN, "journal", 0, 0, "belongs to another directory; name the right one, or %s",
               ADVICE_LOST);
-        v->has_journal = false;
         return;
     }
     char why[512] = "";

@@ -43,7 +43,7 @@ struct inspect_issue {
 /* The content of the directory. A part is set only if its has_ flag is; otherwise an issue says why, or the node never
  * wrote that part. */
 struct inspect_view {
-    bool has_identity, has_boot, has_table, has_journal;
+    bool has_identity, has_boot, has_table;
     bool has_tail; /* the journal was replayed: hard_state, commit and last are as the next start will find them */
     /* The host went down with durability "os"; also an issue. The other fields are as a new incarnation
      * would find them. */
@@ -89,15 +89,6 @@ int inspect_entry(struct inspection *inspection, raft_index index, const uint8_t
 /* The committed configuration in force at entry `at`, which data.mdb holds or has compacted; index 0 = the bootstrap
  * record's. */
 void inspect_configuration(struct inspection *inspection, raft_index at, struct storage_configuration *ret);
-
-/* Call `frame` for each frame after the checkpoint, in order: the frames that the next start replays. Stops at the
- * first frame that does not chain. That is the journal's end or corruption; inspect_verify() finds out which. */
-struct inspect_frame {
-    struct frame_header header;
-    uint64_t offset, bytes;
-};
-int inspect_frames(struct inspection *inspection, void (*frame)(void *context, const struct inspect_frame *frame),
-                   void *context);
 
 /* The directory's snapshots; index 0 = none. INCOMING: the part that was received from a leader. */
 void inspect_snapshot(struct inspection *inspection, enum storage_which which, struct storage_snapshot *ret,

@@ -4,8 +4,6 @@
  * rule uses frame_bytes_max, not the frame's own size, because a reader does not know that size yet. */
 #include "storage/log/journal.h"
 
-#include <string.h>
-
 #include "base/assert.h"
 #include "base/crc32c.h"
 #include "lockstep/errors.h"

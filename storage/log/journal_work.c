@@ -6,7 +6,6 @@
  * J5  A frame never overwrites a frame that is not reclaimed; requests wait in the queue instead.
  * J8  If there is no space for a frame, the whole frame is written again later, to the same place. It counts once a
  *     flush after all its bytes has succeeded. */
-#include <string.h>
 #include <sys/param.h>
 
 #include "base/assert.h"

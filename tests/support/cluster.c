@@ -147,10 +147,7 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
     q->error = answer->error;
     q->index = answer->index;
     q->iteration = m->iterations;
-    if (answer->error == 0 && q->of_command)
-        q->applied_count = answer->position;
-    else if (answer->error == 0)
-        memcpy(&q->applied_count, answer->body, sizeof q->applied_count);
+    if (answer->error == 0) memcpy(&q->applied_count, answer->body, sizeof q->applied_count);
 }
 
 static void owner_transferred(void *context, uint64_t tag, int error)
@@ -915,7 +912,7 @@ static uint32_t ask(struct cluster *cluster, unsigned i, const struct node_query
         lk_assert(cluster->queries != NULL);
     }
     uint32_t number = cluster->query_count++;
-    cluster->queries[number] = (struct cluster_query){.of_command = query->session != 0};
+    cluster->queries[number] = (struct cluster_query){0};
     struct member *m = &cluster->members[i];
     int rc = m->host.node != NULL ? node_query(m->host.node, query, may_forward, number) : LOCKSTEP_EUNAVAILABLE;
     if (rc != 0) cluster->queries[number] = (struct cluster_query){.done = true, .error = rc};
@@ -930,13 +927,6 @@ uint32_t cluster_query(struct cluster *cluster, unsigned i, enum node_consistenc
 uint32_t cluster_query_with(struct cluster *cluster, unsigned i, const struct node_query *query, bool may_forward)
 {
     return ask(cluster, i, query, may_forward);
-}
-
-uint32_t cluster_query_outcome(struct cluster *cluster, unsigned i, uint32_t number)
-{
-    const struct node_command *command = &cluster->proposals[number].command;
-    return ask(cluster, i,
-               &(struct node_query){.client = command->client, .session = command->session, .seq = command->seq}, true);
 }
 
 const struct cluster_query *cluster_query_result(const struct cluster *cluster, uint32_t query)

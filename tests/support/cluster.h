@@ -261,15 +261,11 @@ uint32_t cluster_query(struct cluster *cluster, unsigned i, enum node_consistenc
 uint32_t cluster_query_with(struct cluster *cluster, unsigned i, const struct node_query *query, bool may_forward);
 struct cluster_query {
     bool done;
-    bool of_command; /* cluster_query_outcome() */
     int error;
     uint64_t applied_count;
     raft_index index;   /* the applied index when the query ran */
     uint32_t iteration; /* the node's iteration in which the query was answered */
 };
-/* Ask for the outcome of the command of proposal `number`. The query's error is the answer, and applied_count is the
- * command's position. */
-uint32_t cluster_query_outcome(struct cluster *cluster, unsigned i, uint32_t number);
 const struct cluster_query *cluster_query_result(const struct cluster *cluster, uint32_t query);
 
 /* The proposal number that replica i applied at each position, from 1. CLUSTER_NOTHING = the machine saw no command at

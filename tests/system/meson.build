@@ -99,7 +99,6 @@ system_tests = {
   'python_package': ['python_package'],
   'quotas': ['quotas'],
   'records': ['records'],
-  'recover': ['recover'],
   'restart': ['restart'],
   'runtimes': ['runtimes'],
   'sandbox': ['sandbox'],

@@ -3,6 +3,7 @@
 import contextlib
 import errno
 import fcntl
+import json
 import os
 import shutil
 import struct
@@ -200,26 +201,27 @@ class FullDisks(DiskCase):
             wait_full(node, False)
         self.judge(cluster, load)
 
-    def test_a_recovery_on_a_full_disk_changes_nothing_and_ends_no_node(self):
+    def test_a_recovery_on_a_full_disk_changes_nothing(self):
         cluster = self.make(3, {"n1": "size=40m"}).start()
         cluster.leader().write(b"put a 1")
         cluster.wait_equal()
-        one, *others = cluster.nodes
-        for node in others:
-            node.kill()
-        until(lambda: (s := one.status()) is not None and not s.leader, settings.timeout(30), one.tail)
+        one = cluster["n1"]
         before = one.status_now()
-        recover = [settings.PROGRAM, "recover", "--online", "--to", one.client_endpoint, "--confirm", cluster.name]
+        for node in cluster.nodes:
+            node.kill()
+        recover = [settings.PROGRAM, "recover", "--config", cluster.config, "--node", one.name, "--confirm", cluster.name]
         filler = one.data / "somebody-elses"
         fill(filler)
-        code, out, errors = process.run([*recover, "--timeout", "6s"], seconds=settings.timeout(60))
-        self.assertEqual(code, 6, f"{out}{errors}\n{one.tail()}")
-        until(lambda: b"opens again when there is space" in one.output.read_bytes(), settings.timeout(30), one.tail)
+        code, out, errors = process.run(recover)
+        self.assertEqual(code, 1, f"{out}{errors}")
+        self.assertRegex(errors, "(?i)full|no space")
         filler.unlink()
-        after = until(one.status, settings.timeout(30), one.tail)
-        self.assertEqual((after.cluster_id, after.member_id), (before.cluster_id, before.member_id))
-        code, out, errors = process.run([*recover, "--timeout", "60s"], seconds=settings.timeout(90))
-        self.assertEqual(code, 0, f"{out}{errors}\n{one.tail()}")
+        summary = json.loads(process.run([settings.PROGRAM, "inspect", one.data, "-o", "json"])[1])
+        self.assertEqual((summary["cluster_id"], summary["issues"]), (f"{before.cluster_id:016x}", []))
+        code, out, errors = process.run(recover)
+        self.assertEqual(code, 0, f"{out}{errors}")
+        one.start()
+        until(lambda: (s := one.status()) is not None and s.role == "leader", settings.timeout(30), one.tail)
         self.assertEqual(one.read(b"get a").reply, b"1")
 
 

@@ -47,7 +47,7 @@ class Operator(LimitCase):
 
         self.assertEqual(self.lockstep("jobs", "--drop", ids[0]), f"job {ids[0]} was dropped\n")
         self.assertIn("there is no job", self.lockstep("jobs", "--drop", ids[0], code=5))
-        self.assertEqual(self.json("jobs", "--retry", ids[1]), {"job": ids[1], "queue": None, "outcome": "retried", "count": 1, "failed": count - 2})
+        self.assertEqual(self.json("jobs", "--retry", ids[1]), {"target": ids[1], "outcome": "retried", "count": 1, "left": count - 2, "phase": None})
         self.assertEqual(self.lockstep("jobs", "--retry", "q"), "4,998 failed jobs of q were offered again\n")
         self.assertEqual((self.queue("q")["waiting"], self.queue("q")["failed"]), (count - 1, 0))
 
@@ -66,7 +66,7 @@ class Operator(LimitCase):
         self.assertIn(", 3 times: set level=6 from station/1 to pump/1: ", self.lockstep("dead-letters"))
         self.lockstep("dead-letters", "--drop", self.objects("dead-letters")[0]["dead_letter"])
         self.lockstep("ask", "pump/1", ".resume")
-        self.assertEqual(self.json("dead-letters", "--again", "all", code=5), {"outcome": "handled", "count": 4, "left": 1})
+        self.assertEqual(self.json("dead-letters", "--again", "all", code=5), {"target": "all", "outcome": "handled", "count": 4, "left": 1, "phase": None})
         self.assertEqual(self.fields("pump/1")["level"], 7, "all copies of a dead letter go before the next one")
         self.assertIn("nobody confirmed", self.lockstep("dead-letters", "--drop", "all", code=5))
         self.assertEqual(self.lockstep("dead-letters", "--drop", "all", "--confirm", self.nodes.name), "dead letters dropped: 1 of 1\n")

@@ -208,8 +208,8 @@ class PerformancePage(Case):
         (tree / "README.md").touch()
         empty = re.sub(r"(?s)(<!-- bench: (?!end)\w+ -->\n).*?(?=<!-- bench: end)", r"\1", (settings.SOURCE / page).read_text())
         (tree / page).write_text(empty)
-        code, _, errors = process.run([settings.SOURCE / "tests/bench/run", "--compare", "--scale", "--minutes", "0.01", "--length", "0.01",
-                                       "--rounds", "1", "--dir", tree, "--tree", tree], settings.timeout(140),
+        code, _, errors = process.run([settings.SOURCE / "tests/bench/run", "--compare", "--scale", "--lease", "--minutes", "0.01",
+                                       "--length", "0.01", "--rounds", "1", "--dir", tree, "--tree", tree], settings.timeout(140),
                                       {"LOCKSTEP_BUILD": str(settings.BUILD)})
         self.assertEqual(code, 0, errors)
         filled = re.subn(r"(?s)(<!-- bench: (?!end)\w+ -->\n)[^<]*\d \|[^<]*", r"\1", (tree / page).read_text())

@@ -69,7 +69,6 @@ class Generated(Http):
         self.begin(sections=STEADY)
         self.node = self.nodes.start().ready()
         document = self.output(settings.PROGRAM, "machine", "schema", self.machine)
-        self.assertEqual(self.output(settings.PROGRAM, "machine", "schema", "--to", self.node.client_endpoint), document)
         self.assertEqual(self.call("GET", "openapi.json"), (200, json.loads(document)))
 
         folder = pathlib.Path(self.directory, "client")

@@ -86,12 +86,11 @@ class LevelOs(Case):
 
     def lose_the_newest_frames(self, node, count):
         """Zero the newest frames, as if the host went down before they were flushed."""
-        code, out, errors = process.run([settings.PROGRAM, "inspect", node.data, "--frames", "-o", "json"])
-        self.assertEqual(code, 0, errors)
-        frames = [f for f in map(json.loads, out.splitlines()) if "frame" in f]
         with open(node.data / "journal", "r+b") as journal:
-            for frame in frames[-count:]:
-                journal.seek(frame["offset"])
+            pages = enumerate(iter(lambda: journal.read(4096), b""))
+            frames = sorted((int.from_bytes(page[40:48], "little"), 4096 * i) for i, page in pages if page[:4] == b"LSFM")
+            for _, offset in frames[-count:]:
+                journal.seek(offset)
                 journal.write(bytes(4096))
         return len(frames)
 

@@ -28,7 +28,7 @@ from harness.cluster import Cluster, until
 
 BANK, FAULTY = settings.SOURCE / "examples/bank/bank.c", settings.SOURCE / "tests/system/faulty.c"
 SEGV = "ended with signal 11"
-HALTED = 'problem{code="machine_halted"}'
+HALTED = 'problem{code="machine_halted",level="bad"}'
 
 
 def build(source, file, *flags):
@@ -199,11 +199,11 @@ class Crash(SharedFaulty):
         stub = self.leader.client.lockstep
         session = stub.OpenSession(pb.OpenSessionRequest(), timeout=CALL_SECONDS).session
         errors = [self.failure(n.client.propose, b"null again", session=session, seq=1) for n in (self.leader, self.follower)]
-        outcome = stub.Outcome(pb.OutcomeRequest(session=session, seq=1), timeout=CALL_SECONDS)
-        self.assertEqual(outcome.outcome, pb.OUTCOME_SKIPPED)
+        position = trailers(errors[0])["lockstep-position"]
         for error in errors:
-            self.assertEqual((error.code(), error.details()), (grpc.StatusCode.ABORTED, outcome.error))
-            self.assertEqual(trailers(error), {"lockstep-outcome": "skipped", "lockstep-position": str(outcome.response.position)})
+            self.assertEqual((error.code(), error.details()), (grpc.StatusCode.ABORTED, errors[0].details()))
+            self.assertEqual(trailers(error), {"lockstep-outcome": "skipped", "lockstep-position": position})
+        self.assertIn(f"command {position} was skipped", errors[0].details())
         quarantined = self.failure(self.follower.client.propose, b"null again", session=session, seq=2)
         self.assertEqual(trailers(quarantined), {"lockstep-outcome": "not-appended", "lockstep-cause": "machine"})
         self.leader.client.propose(b"add", session=session, seq=3)
@@ -424,7 +424,7 @@ class OneReplica(SharedFaulty):
         with switched_on("wait", self.leader):
             self.lockstep("propose", "wait", "--timeout", "60s")
             self.wait(lambda: "does not return from apply() at command" in self.leader.readyz()[1])
-            self.assertEqual(metric(self.leader, 'problem{code="machine_stalled"}'), 1)
+            self.assertEqual(metric(self.leader, 'problem{code="machine_stalled",level="bad"}'), 1)
         self.wait_level()
         self.assertEqual(metric(self.leader, "machine_faults_total"), before)
 
@@ -736,7 +736,7 @@ class OtherComputers(BankCase):
         stored = f"stored the file {sha256(self.second)} with {self.second.stat().st_size} bytes, from "
         self.wait(lambda: stored + "client ci at" in leader.output.read_text() and stored + leader.name in follower.output.read_text())
         audited = lambda pattern: self.wait(lambda: re.search(pattern, (leader.data / "audit.log").read_text()))
-        audited(f'"name":"ci".*STORE.*{sha256(self.second)}.*"total_bytes":"{self.second.stat().st_size}"')
+        audited(f'"name":"ci".*STORE.*{sha256(self.second)}.*"total_bytes":{self.second.stat().st_size},')
         self.lockstep("machine", "upgrade", self.first, *operator.flags(), prefix=leader.prefix, to=leader.client_endpoint)
         audited(f'"address":"user .*UPGRADE.*{sha256(self.first)}')
 

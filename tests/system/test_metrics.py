@@ -74,9 +74,10 @@ class Values(Case):
         wait_for(node, "snapshot_bytes", lambda count: count > 30000)
         wait_for(node, "snapshot_seconds_count", lambda count: count == 1)
         self.assertEqual(metrics(node)["backup_timestamp_seconds"], 0)
-        node.terminate()
-        code, _, errors = process.run([settings.PROGRAM, "backup", "create", node.data, "--to", f"{node.data}.backup", "--mark"])
+        code, _, errors = process.run([settings.PROGRAM, "backup", "create", "--from", node.client_endpoint, "--to", f"{node.data}.backup"])
         self.assertEqual(code, 0, errors)
+        wait_for(node, "backup_timestamp_seconds", lambda seconds: seconds > 0)
+        node.terminate()
         node.start()
         for name in ("snapshot_timestamp_seconds", "backup_timestamp_seconds"):
             wait_for(node, name, lambda seconds: began <= seconds <= time.time())

@@ -23,6 +23,15 @@ def lockstep(*words, stdin=b""):
     return process.run([settings.PROGRAM, *words], seconds=settings.timeout(60), stdin=stdin)
 
 
+def typed(line, *words):
+    """Run the program on a terminal, and type the line. Return the exit code."""
+    ours, theirs = os.openpty()
+    with open(ours, "w") as keyboard, open(theirs) as terminal:
+        print(line, file=keyboard, flush=True)
+        return subprocess.run([settings.PROGRAM, *words], stdin=terminal, capture_output=True, timeout=settings.timeout(60),
+                              env=process.clean_environment(None)).returncode
+
+
 def as_json(*words):
     """Return the exit code, the printed JSON objects (one per line) and standard error."""
     code, out, errors = lockstep(*words, "-o", "json")
@@ -75,7 +84,7 @@ class Log(Offline):
             code, out, errors = lockstep("inspect", "--verify", node.data)
             self.assertEqual((code, errors), (0, ""), out)
             self.assertRegex(out, r": intact: entries 1\.\.\d+, ")
-            code, objects, _ = as_json("inspect", node.data, "--commands", "--frames")
+            code, objects, _ = as_json("inspect", node.data, "--commands")
             self.assertEqual(code, 0)
             summary = objects[0]
             self.assertEqual((summary["node"], summary["cluster"], summary["issues"]), (node.name, "system", []))
@@ -86,8 +95,7 @@ class Log(Offline):
             payloads = list(dict.fromkeys(payloads))  # a resent command may be in the log twice
             self.assertEqual(payloads, [f"put key{n} value-{n}" for n in range(len(payloads))])
             complete += len(payloads) == PUTS
-            say(f"{node.name}: {summary['last']} entries, {summary['last'] - summary['stored']} in the journal alone, "
-                f"{sum('frame' in o for o in objects)} frames to replay")
+            say(f"{node.name}: {summary['last']} entries, {summary['last'] - summary['stored']} in the journal alone")
             self.assertEqual(fingerprint(node.data), before)
         self.assertGreaterEqual(complete, 2, "what was acknowledged is in the logs of a majority")
         # The nodes can start from the inspected directories.
@@ -310,7 +318,7 @@ class Epochs(Offline):
         self.bank("bank.so", ";")  # this version would carry out the transfer after the snapshot
 
         entries = as_json("inspect", three.data, "--from", "1")[1]
-        self.assertEqual([b["machine_change"]["kind"] for b in entries if "machine_change" in b], ["skip", "version"])
+        self.assertEqual([b["machine_change"]["kind"] for b in entries if b.get("machine_change")], ["skip", "version"])
         self.assertRegex(lockstep("inspect", three.data, "--from", "1")[1], r"machine change: command \d+ is skipped: apply")
         self.assertIn(version[:12], lockstep("inspect", three.data)[1])
         backup = cluster.directory / "backup"
@@ -342,6 +350,7 @@ class Epochs(Offline):
             self.assertEqual(code, 5)
             self.assertIn("what may be lost", out)
             self.assertIn("nothing was changed", errors)
+        self.assertEqual(typed("another", *recover), 5)
         self.assertEqual(fingerprint(two.data), before)
         code, objects, errors = as_json(*recover, "--confirm", "system")
         self.assertEqual(code, 0, errors)
@@ -350,6 +359,7 @@ class Epochs(Offline):
         self.assertEqual(done["last"], plan["last"] + 2)  # two entries enter and leave a joint configuration
         self.assertGreater(done["term"], plan["last_term"])
         self.assertNotEqual(done["cluster_id"], plan["cluster_id"])
+        self.assertEqual(typed("system", *recover), 0)  # a recovery can be repeated
         self.assertEqual(lockstep("inspect", "--verify", two.data)[0], 0)
 
         two.start()

@@ -223,11 +223,10 @@ class Installed(Case):
         self.assertEqual(self.sh("lockstep query get greeting"), "hello")
 
     def recover_alone(self):
-        pid = self.pids()[0]
-        self.sh("systemctl stop lockstep@n2 lockstep@n3")
-        self.wait("lockstep recover --online --to 127.0.0.1:7401 --confirm demo")
+        self.sh("systemctl stop lockstep@n1 lockstep@n2 lockstep@n3")
+        self.sh(by_hand("recover --confirm demo", "n1"))
+        self.sh("systemctl start lockstep@n1")
         self.wait("systemctl status lockstep@n1 | grep 'Working normally; n1 leads'")
-        self.assertEqual([self.unit("lockstep@n1", field) for field in ("MainPID", "WatchdogUSec")], [pid, "30s"])
 
     def found_own_cluster(self):
         """A single node, with the user's own machine, with TLS, and with a journal outside the unit's folders."""

@@ -43,7 +43,7 @@ class Service(Case):
         manager = self.manager(n1, WATCHDOG_USEC="3000000")
         n1.start()
         self.assertEqual(manager.receive(),
-                         {"READY": "1", "STATUS": "Waiting for n2 and n3", "WATCHDOG": "1", "WATCHDOG_USEC": "3000000"})
+                         {"READY": "1", "STATUS": "Waiting for n2 and n3", "WATCHDOG": "1"})
         self.assertEqual(n1.get("/livez")[0], 200)
 
         def follows():
@@ -58,19 +58,6 @@ class Service(Case):
         n1.popen.terminate()
         self.assertEqual(manager.wait("Stopping")["STOPPING"], "1")
         self.assertEqual(n1.wait_exit(), 0)
-
-    def test_the_watchdog_is_off_during_a_recovery_and_the_service_goes_on(self):
-        cluster = self.cluster(nodes=2)
-        n1, n2 = cluster.nodes
-        manager = self.manager(n1, WATCHDOG_USEC="30000000")
-        cluster.start().settled()
-        n2.kill()
-        manager.wait("No leader")
-        recover = process.start([settings.PROGRAM, "recover", "--online", "--confirm", cluster.name, "--to", n1.client_endpoint,
-                                 "--timeout", "2m"], cluster.directory / "recover.out")
-        self.addCleanup(process.end, recover)
-        self.assertEqual(manager.wait("Recovering")["WATCHDOG_USEC"], "0")
-        self.assertEqual(manager.wait("Working normally; n1 leads")["WATCHDOG_USEC"], "30000000")
 
     def test_a_manager_that_does_not_read_or_cannot_be_reached_holds_no_node_up(self):
         cluster = self.cluster(nodes=2)

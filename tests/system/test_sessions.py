@@ -36,12 +36,8 @@ class Wire(Case):
         self.assertEqual((first.reply, second.reply, second.index, second.position), (b"5", b"5", first.index, first.position))
         refused = pb.ProposeRequest(command=b"incr x y", session=session, seq=2)
         self.assertEqual(call(stub.Propose, refused).code, call(stub.Propose, refused).code)
-        known = call(other.Outcome, pb.OutcomeRequest(session=session, seq=1))
-        self.assertEqual((known.outcome, known.response.position), (pb.OUTCOME_APPLIED, first.position))
-        self.assertEqual(call(stub.Outcome, pb.OutcomeRequest(session=session, seq=9)).outcome, pb.OUTCOME_UNKNOWN)
         call(stub.Propose, pb.ProposeRequest(command=b"incr n 1", session=session, seq=2000))
         self.refused(grpc.StatusCode.OUT_OF_RANGE, stub.Propose, pb.ProposeRequest(command=b"incr n 1", session=session, seq=900))
-        self.refused(grpc.StatusCode.OUT_OF_RANGE, stub.Outcome, pb.OutcomeRequest(session=session, seq=1))
         self.refused(grpc.StatusCode.INVALID_ARGUMENT, stub.Propose, pb.ProposeRequest(command=b"incr n 1", session=session),
                      "not-appended")
         self.refused(grpc.StatusCode.INVALID_ARGUMENT, stub.Propose, pb.ProposeRequest(command=b"incr n 1", seq=3),
@@ -50,7 +46,6 @@ class Wire(Case):
         call(stub.CloseSession, pb.CloseSessionRequest(session=session))
         for method, request in ((stub.Propose, pb.ProposeRequest(command=b"incr n 1", session=session, seq=2001)),
                                 (stub.KeepAlive, pb.KeepAliveRequest(session=session)),
-                                (stub.Outcome, pb.OutcomeRequest(session=session, seq=1)),
                                 (stub.CloseSession, pb.CloseSessionRequest(session=session))):
             self.refused(grpc.StatusCode.NOT_FOUND, method, request)
         self.assertEqual(leader.read(b"get n").reply, b"6")
@@ -107,8 +102,6 @@ class Installed(Case):
             repeated = self.random.sample(within, min(60, len(within)))
             for i, seq in repeated:
                 self.assertEqual(self.apply(sessions[i], seq, i), answers[i, seq])
-                known = call(victim.client.lockstep.Outcome, pb.OutcomeRequest(session=sessions[i], seq=seq))
-                self.assertEqual(known.response, answers[i, seq])
             say(f"{number + 1}/{ROUNDS}: {victim.name} was brought a snapshot, and answers {len(repeated)} commands as before")
         for i, seq in enumerate(seqs):
             self.assertEqual(self.nodes.leader().read(b"get n%d" % i).reply, b"%d" % seq)
@@ -217,7 +210,6 @@ class Incarnations(Case):
 
         for method, request in ((stub.Propose, pb.ProposeRequest(command=b"incr visits 1", session=old, seq=4)),
                                 (stub.KeepAlive, pb.KeepAliveRequest(session=old)),
-                                (stub.Outcome, pb.OutcomeRequest(session=old, seq=3)),
                                 (stub.CloseSession, pb.CloseSessionRequest(session=old)),
                                 (stub.Query, pb.QueryRequest(query=b"get before", consistency=pb.CONSISTENCY_LOCAL,
                                                              min_index=before.index, cluster_id=before.cluster_id))):

@@ -149,10 +149,9 @@ class Tables(Terminal):
         self.fits("bench", "--warmup", "0s", "--duration", "100ms", "--inflight", "1", *to)
         node.write(b"put b 1")
         node.kill()
-        for line in ("inspect n1 --from 1 --frames", "inspect n1", "backup create n1 --to copy", "cert ca",
+        for line in ("inspect n1 --from 1", "inspect n1", "backup create n1 --to copy", "cert ca",
                      "cert node n1", "cert client ops", "cert show tls/n1.pem", "cert revoke ops"):
             self.fits(*line.split())
-        self.assertRegex(self.lockstep("inspect", "n1", "--from", "1", "--wide"), r"Z  (data.mdb|journal)@\d+\n")
 
 
 if __name__ == "__main__":

@@ -112,9 +112,9 @@ class RealNodes(Case):
     def test_member_list_has_ids_and_addresses(self):
         cluster = self.cluster().start()
         cluster.settled()
-        members = json.loads(run(cluster["n1"].client_endpoint, "member", "list", "-o", "json")[1])["members"]
-        self.assertEqual(members, [{"name": n.name, "id": f"{n.status_now().member_id:016x}", "client": n.client_endpoint,
-                                    "peer": n.peer_endpoint, "member": "voter", "priority": 0} for n in cluster.nodes])
+        members = list(map(json.loads, run(cluster["n1"].client_endpoint, "member", "list", "-o", "json")[1].splitlines()))
+        self.assertEqual([[member[key] for key in ("name", "id", "client", "peer", "member", "priority")] for member in members],
+                         [[n.name, f"{n.status_now().member_id:016x}", n.client_endpoint, n.peer_endpoint, "voter", 0] for n in cluster.nodes])
 
 
 class FakeNode(Case):

@@ -30,7 +30,7 @@ class Bundle(Case):
 
     def test_an_operator_gets_the_files_of_every_node_that_runs(self):
         cluster = self.cluster(tls=True)
-        operator, other = cluster.grant("ops", ["operate"]), cluster.grant("other", ["monitor", "read", "write", "recover"])
+        operator, other = cluster.grant("ops", ["operate"]), cluster.grant("other", ["monitor", "read", "write", "backup"])
         cluster.start().settled()
         n1, n2, n3 = cluster.nodes
         n3.kill()

@@ -26,7 +26,7 @@
  *
  * Deferred replies. An entity may reply to a command later. The proposal then waits for that reply until its deadline, at any
  * node, and no longer counts in the session's window. If the proposal fails meanwhile, its fate is LOCKSTEP_APPLIED, its code is
- * LOCKSTEP_PENDING, and its reply is a query. Streams and lockstep_outcome() do not wait, and give that code and query
+ * LOCKSTEP_PENDING, and its reply is a query. Streams do not wait, and give that code and query
  * with error 0. Pass the query to lockstep_query(), with the result's index and cluster_id, to wait for the reply.
  *
  * Streams. A stream has its own session. After the loss of its server, a stream sends all unanswered commands
@@ -221,7 +221,7 @@ struct lockstep_result {
     const char *endpoint;    /* the node that answered, or that was asked last. "" = no node was asked */
     const char *text;        /* on failure: the reason, for people. Otherwise "" */
     uint32_t retry_after_ms; /* with EFULL: how long the server asks the client to wait */
-    uint64_t session, seq;   /* the number under which the proposal was sent, for lockstep_outcome(). 0 = none */
+    uint64_t session, seq;   /* the number under which the proposal was sent, as in a tail. 0 = none */
 };
 
 typedef void lockstep_result_callback(void *context, const struct lockstep_result *result);
@@ -235,15 +235,6 @@ int lockstep_propose(struct lockstep_client *client, const struct lockstep_propo
                      lockstep_result_callback *callback, void *context);
 int lockstep_query(struct lockstep_client *client, const struct lockstep_query *query,
                    lockstep_result_callback *callback, void *context);
-
-/* Ask whether a proposal with fate UNKNOWN was applied. The result says:
- * error 0, fate APPLIED   the command was applied; the result is that of the proposal
- * error 0, fate UNKNOWN   the command is not applied yet; a copy that is still on the way may be applied later
- * EREPLIED                the command was applied, but the cluster no longer keeps the reply
- * ESKIPPED                the command was skipped
- * ENOTFOUND               the session has ended; the outcome can no longer be found out */
-int lockstep_outcome(struct lockstep_client *client, uint64_t session, uint64_t seq, uint32_t deadline_ms,
-                     lockstep_result_callback *callback, void *context);
 
 /* --- streams: many commands in a message, answered in order --- */
 
@@ -308,7 +299,7 @@ struct lockstep_status {
     uint64_t term;
     char leader[LOCKSTEP_NAME_BYTES_MAX]; /* "" = no leader is known */
     char leader_client[LOCKSTEP_ENDPOINT_BYTES_MAX];
-    uint64_t last_index, last_term; /* of the node's last log entry */
+    uint64_t last_index; /* of the node's last log entry */
     uint64_t commit_index, applied_index, applied_position;
     char machine[LOCKSTEP_NAME_BYTES_MAX];
     char machine_version[LOCKSTEP_NAME_BYTES_MAX];
@@ -496,8 +487,6 @@ void lockstep_watch_close(struct lockstep_watch *watch);
  * ret      the result that the callback would get; the pointers are valid until the next call on the client
  * Returns  ret->error; if the operation could not start, that error, and *ret is filled too */
 int lockstep_propose_wait(struct lockstep_client *client, const struct lockstep_proposal *proposal,
-                          struct lockstep_result *ret);
-int lockstep_outcome_wait(struct lockstep_client *client, uint64_t session, uint64_t seq, uint32_t deadline_ms,
                           struct lockstep_result *ret);
 int lockstep_query_wait(struct lockstep_client *client, const struct lockstep_query *query,
                         struct lockstep_result *ret);

@@ -124,7 +124,7 @@ int node_queries_add(struct apply *apply, uint32_t tag, const struct query_recor
                      uint32_t count)
 {
     struct node_answers *a = apply->answers;
-    if (record->session == 0 && !quarantine_is_empty(apply, &a->queries) &&
+    if (!quarantine_is_empty(apply, &a->queries) &&
         quarantine_has(apply, &a->queries, query_mark(record, bytes, count)))
         return LOCKSTEP_EMACHINE;
     if (sizeof *record + count > mailbox_record_bytes_max(a->added.capacity)) return LOCKSTEP_ETOOBIG;

@@ -27,7 +27,6 @@ membership_step node_change_begin_step, node_stop_step, node_joint_step, node_li
 
 /* interface.c calls these for the public functions, which have node_ in place of the layer in their names. */
 int membership_change_members(struct membership *membership, const struct node_change_request *request, uint64_t tag);
-int membership_recover_check(const struct membership *membership, char *why, size_t why_capacity);
 bool membership_limits_why(const struct membership *membership, char ret[TRANSPORT_REASON_BYTES_MAX]);
 void membership_stop(struct membership *membership);
 bool membership_drained(const struct membership *membership);

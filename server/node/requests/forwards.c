@@ -169,11 +169,8 @@ int node_forward_command(struct requests *requests, const struct node_command *c
 int node_forward_query(struct requests *requests, const struct node_query *query, uint64_t tag)
 {
     struct forward_named named;
-    named.request = (struct forward_request){.kind = FORWARD_QUERY,
-                                             .session = query->session,
-                                             .seq = query->seq,
-                                             .entity = query->entity,
-                                             .min_index = query->min_index};
+    named.request =
+        (struct forward_request){.kind = FORWARD_QUERY, .entity = query->entity, .min_index = query->min_index};
     forward_name(&named, query->client);
     int rc = forward_send(requests, &named.request, query->query, query->query_bytes, tag);
     if (rc == 0 && query->ret_place != NULL)
@@ -293,8 +290,6 @@ void node_forward_request_message(struct requests *requests, const struct transp
             .entity = request.entity,
             .client = request.client_bytes != 0 ? client : NULL,
             .min_index = request.min_index,
-            .session = request.session,
-            .seq = request.seq,
             .query = payload,
             .query_bytes = (uint32_t)bytes,
             .ret_place = &requests->forwards->places[message->peer][request.id % NODE_FORWARDS_MAX],

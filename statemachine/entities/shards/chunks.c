@@ -6,7 +6,6 @@
  * and are in no list, so a bucket that is packed cannot act. Chunks are input: an item is checked before it is unpacked.
  * Rules, worded in README.md: SH1 bucket-is-the-unit; SH7 move. */
 #include <stdlib.h>
-#include <sys/param.h>
 #include <xxhash.h>
 
 #include "statemachine/entities/shards/shards.h"

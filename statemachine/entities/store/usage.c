@@ -2,7 +2,6 @@
 /* usage.c - the size of the state, its quota, and the other limits that an operator can set.
  * Rules, worded in README.md: Y26 quota; Y40 three-levels; Y41 runaway-cause. */
 #include <inttypes.h>
-#include <stdio.h>
 #include <sys/param.h>
 
 #include "statemachine/entities/store/store.h"

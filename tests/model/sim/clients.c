@@ -20,12 +20,11 @@
 
 enum { CLIENT_RESTS = 1, CLIENT_WAITS, CLIENT_HEARS, CLIENT_BACKS_OFF };
 enum { CALL_TRAVELS = 1, CALL_WAITS, CALL_ENDED };
-enum { THIEF_CALLS = 16 }; /* the thief imitates one of so many calls */
+enum { THIEF_CALLS = 32 }; /* the thief imitates one of so many calls */
 #define LINEARIZABLE_STEPS_MAX UINT64_C(300000)
 
 struct call {
     uint8_t state, client, node;
-    bool outcome; /* the call only asks for the command's outcome */
     uint32_t operation;
     uint64_t timeout_ns;
     uint64_t arrived_ns;
@@ -53,9 +52,8 @@ struct operation {
     bool is_repeated;             /* a command that is sent again if its outcome is unknown */
     unsigned session_incarnation; /* world.incarnations when the session was opened */
     uint64_t command_hash;        /* as checks.c sees the command */
-    uint32_t calls;
-    uint32_t travelling; /* calls on their way to a node */
-    uint32_t possible;   /* calls that may have put the command into the log */
+    uint32_t travelling;          /* calls on their way to a node */
+    uint32_t possible;            /* calls that may have put the command into the log */
     uint64_t called_ns;
     log_position floor_position; /* world.floor_position when the operation began */
     raft_index floor_index;
@@ -186,7 +184,6 @@ static void call(struct world *world, struct client *client)
         c->cluster_id = client->told_cluster_id;
         c->min_incarnation = client->told_incarnation;
     }
-    c->outcome = operation_has_seq(operation) && operation->calls++ > 0 && random_chance(&world->random, 1, 4);
     if (m->host.node == NULL || m->calls_tail - m->calls_head == SIM_CALLS_WAITING_MAX) { /* down or overloaded */
         c->state = CALL_ENDED;
         back_off(world, client, true);
@@ -513,28 +510,12 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
     struct member *m = context;
     struct world *world = m->world;
     if (!leaves(m)) return;
-    if (tag == SIM_THIEF) {
-        thief_answered(world, answer);
-        return;
-    }
     if ((tag & SIM_STREAM) != 0) {
         streams_answered(world, tag, answer);
         return;
     }
     const struct call *c = &world->calls[tag];
     const struct operation *operation = &world->operations[c->operation];
-    if (c->outcome) {
-        machine_changes_check_answer(world, operation->session, operation->seq, answer);
-        bool known = answer->error == 0 && answer->position != 0;
-        if (known)
-            checks_told(world, answer->position, answer->index, operation->command_hash, answer->code, answer->body,
-                        answer->body_bytes);
-        if (known) check_session(world, operation, tag);
-        /* If the session does not know the command yet, a call may still be travelling. */
-        answered(world, (uint32_t)tag, answer->error == 0 && !known ? LOCKSTEP_EUNAVAILABLE : answer->error,
-                 answer->code, answer->index, answer->position, answer->body, (uint32_t)answer->body_bytes);
-        return;
-    }
     static const char *const levels[] = {"linearizable", "local", "follower's", "bounded-stale"};
     const char *level = levels[operation->what.consistency];
     if (answer->error == 0 && answer->index < c->floor_index)
@@ -589,11 +570,7 @@ static void thief_arrive(struct member *m, const struct operation *operation, ui
     static const uint16_t kinds[] = {COMMAND_MACHINE, COMMAND_SESSION_KEEP, COMMAND_SESSION_CLOSE};
     const struct node_command command = {
         .kind = kinds[call % 3], .session = operation->session, .seq = operation->seq, .client = "billing2"};
-    const struct node_query query = {.client = command.client, .session = operation->session, .seq = operation->seq};
-    if (call % (2 * THIEF_CALLS) == 0)
-        (void)node_propose(m->host.node, &command, true, SIM_THIEF);
-    else
-        (void)node_query(m->host.node, &query, true, SIM_THIEF);
+    (void)node_propose(m->host.node, &command, true, SIM_THIEF);
 }
 
 void clients_arrive(struct world *world, struct member *m)
@@ -612,10 +589,7 @@ void clients_arrive(struct world *world, struct member *m)
     const char *name = clients_name(world)[0] != 0 ? clients_name(world) : NULL;
     if (operation_has_seq(operation) && number % THIEF_CALLS == 0) thief_arrive(m, operation, number);
     int rc;
-    if (c->outcome) {
-        struct node_query query = {.client = name, .session = operation->session, .seq = operation->seq};
-        rc = node_query(m->host.node, &query, forward, number);
-    } else if (what->query) {
+    if (what->query) {
         struct node_query query = {.client = name,
                                    .consistency = what->consistency,
                                    .min_index = c->min_index,

@@ -440,7 +440,8 @@ class Cluster:
         for what in ("state_hash", "reply_hash"):
             values = {s.name: getattr(s, what) for s in seen}
             assert len(set(values.values())) == 1, f"{what} differs at index {seen[0].hash_index}: {values}"
-        assert seen[0].state_hash, "the state's hash is empty"
+        is_shown = seen[0].state_hash or seen[0].reply_hash  # a hash of zero is shown as empty
+        assert is_shown or self.nodes[0].status_now().applied_position == 0, "both hashes are empty"
         return seen
 
     # ---- ending ----

@@ -8,7 +8,7 @@ import grpc
 
 from harness import process, settings
 
-ALL_PERMISSIONS = ["monitor", "read", "write", "operate", "recover", "tail", "deploy", "backup"]
+ALL_PERMISSIONS = ["monitor", "read", "write", "operate", "tail", "deploy", "backup"]
 
 
 class Identity:

@@ -263,15 +263,6 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
         self.cluster.sessions_closed += 1
         return pb.CloseSessionResponse()
 
-    def Outcome(self, request, context):
-        self.lead_or_refuse(context)
-        answers = self.cluster.sessions.get(request.session)
-        if answers is None:
-            self.refuse(context, grpc.StatusCode.NOT_FOUND, "the session has ended")
-        if request.seq not in answers:
-            return pb.ProposeResult(outcome=pb.OUTCOME_UNKNOWN)
-        return pb.ProposeResult(outcome=pb.OUTCOME_APPLIED, response=answers[request.seq])
-
     def ProposeStream(self, requests, context):
         if not self.leads():
             self.refuse(context, grpc.StatusCode.FAILED_PRECONDITION, "not the leader",

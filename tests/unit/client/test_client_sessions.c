@@ -80,18 +80,6 @@ TEST(unknown_is_left_for_the_deadline) /* C2 */
     ck_assert_int_eq(result.error, LOCKSTEP_ETIMEDOUT);
     ck_assert_str_ne(result.text, "");
     ck_assert_int_gt(seen("lost"), 2);
-    struct lockstep_result what;
-    lockstep_outcome_wait(client, result.session, result.seq, 0, &what);
-    ck_assert_int_eq(what.error, 0);
-    ck_assert_int_eq(what.fate, LOCKSTEP_UNKNOWN); /* the command was not applied */
-    struct lockstep_result known = propose(client, "echo b", 0);
-    uint64_t position = known.position;
-    lockstep_outcome_wait(client, known.session, known.seq, 0, &what);
-    check_reply(what, "b");
-    ck_assert_int_eq(what.fate, LOCKSTEP_APPLIED);
-    ck_assert_uint_eq(what.position, position);
-    ck_assert_int_eq(lockstep_outcome_wait(client, 123456, 1, 0, &what), LOCKSTEP_ENOTFOUND);
-    ck_assert_int_eq(lockstep_outcome_wait(client, 0, 1, 0, &what), LOCKSTEP_EINVAL);
 }
 
 TEST(a_connection_that_breaks_loses_nothing)

@@ -149,14 +149,14 @@ TEST(a_revocation_list_may_appear_but_not_disappear) /* TL6 */
 
 TEST(permissions_follow_a_settled_and_whole_file_even_beside_a_bad_key)
 {
-    ck_assert(starts(SECURED "[access]\nz = []\ny = []\nops = ['read', 'recover']\n"));
+    ck_assert(starts(SECURED "[access]\nz = []\ny = []\nops = ['read', 'backup']\n"));
     ck_assert_uint_eq(permissions_of_ops(HOLDER_NODE), 0);
     configure("");
     look(2);
     ck_assert_int_eq(unlink(options.tls.key), 0);
     configure(SECURED);
     look(1);
-    ck_assert_uint_eq(permissions_of_ops(HOLDER_CLIENT), PERMISSION_READ | PERMISSION_RECOVER);
+    ck_assert_uint_eq(permissions_of_ops(HOLDER_CLIENT), PERMISSION_READ | PERMISSION_BACKUP);
     look(1);
     ck_assert_uint_eq(permissions_of_ops(HOLDER_CLIENT), 0);
 }

@@ -111,7 +111,7 @@ TEST(a_key_belongs_to_one_client_and_is_no_session)
     ck_assert_uint_ne(id.session, key_id_of("an", "na", 2).session);
     ck_assert_uint_eq(key_id_of(NULL, "a", 1).session, key_id_of("", "a", 1).session);
     ck_assert_int_eq(propose("a"), APPLIED);
-    ck_assert(sessions_find(table, id.session, "ann", id.seq, &answer));
+    ck_assert(!sessions_judge(table, id.session, "ann", id.seq, &answer));
     ck_assert_int_eq(answer.error, LOCKSTEP_ENOTFOUND);
     ck_assert_int_eq(sessions_begin(table, id.session, "ann", ""), LOCKSTEP_EINVAL);
 }

@@ -35,11 +35,6 @@ static log_position put(uint16_t kind, uint64_t session, uint64_t seq, const cha
     return position;
 }
 
-static void ask_outcome(uint64_t session, uint64_t seq, raft_index min_index)
-{
-    ck_assert(rig_ask(&rig, (struct query_record){.min_index = min_index, .session = session, .seq = seq}, ""));
-}
-
 static struct runner_answer answer;
 
 static void expect(log_position position, int error, log_position first, const char *reply)
@@ -236,16 +231,11 @@ TEST(all_sessions_end_where_the_cluster_begins_another_incarnation) /* E7 */
     put(0, session, 1, "eone");
     put(COMMAND_SESSION_KEEP, session, 0, "");
     run();
-    ask_outcome(session, 1, rig.last.index);
-    rig_run(&rig);
     expect_open(1, session);
     ck_assert(rig_answer(&rig, &answer));
     ck_assert(rig_answer(&rig, &answer));
     ck_assert_int_eq(answer.reply.error, 0);
     for (log_position position = 4; position < 7; position++) expect(position, LOCKSTEP_ENOTFOUND, 0, "");
-    ck_assert(rig_answer(&rig, &answer));
-    ck_assert_uint_eq(answer.position, 0);
-    ck_assert_int_eq(answer.reply.error, LOCKSTEP_ENOTFOUND);
     ck_assert_uint_eq(rig_probe()->applied, 2);
     rig_close(&rig);
 }
@@ -257,35 +247,6 @@ TEST(a_configuration_that_cannot_be_read_stops_the_machine)
     run();
     expect_fault(&rig, CAUSE_LOG, LOCKSTEP_ECORRUPT);
     ck_assert_uint_eq(rig_status(&rig).applied_index, 0);
-    rig_close(&rig);
-}
-
-TEST(what_became_of_a_command_can_be_asked)
-{
-    start();
-    log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
-    put(0, session, 1, "rone");
-    run();
-    ask_outcome(session, 1, 2);
-    ask_outcome(session, 2, 3); /* waits for entry 3 */
-    ask_outcome(session + 1, 1, 2);
-    rig_run(&rig);
-    ck_assert(rig_answer(&rig, &answer));
-    ck_assert_uint_eq(answer.position, 0);
-    ck_assert_int_eq(answer.reply.error, 0);
-    ck_assert_int_eq(answer.reply.code, 7);
-    ck_assert_uint_eq(answer.reply.position, 2);
-    ck_assert_uint_eq(answer.reply.index, 2);
-    ck_assert_uint_eq(answer.reply.body_bytes, 3);
-    ck_assert_mem_eq(answer.reply.body, "one", 3);
-    ck_assert(!rig_answer(&rig, &answer));
-    put(0, 0, 0, "e");
-    run();
-    ck_assert(rig_answer(&rig, &answer));
-    ck_assert_int_eq(answer.reply.error, 0);
-    ck_assert_uint_eq(answer.reply.position, 0); /* not known */
-    ck_assert(rig_answer(&rig, &answer));
-    ck_assert_int_eq(answer.reply.error, LOCKSTEP_ENOTFOUND);
     rig_close(&rig);
 }
 
@@ -386,13 +347,11 @@ TEST(a_skipped_command_counts_as_seen_in_its_session)
     rig_skip(&rig, put(0, session, 1, "F"), session, 1);
     put(0, session, 1, "F");
     put(0, session, 2, "eon");
-    ask_outcome(session, 1, 4);
     run();
     ck_assert_msg(!rig_status(&rig).failed, "the repetition of a skipped command reached the machine");
     expect_skipped(2, 2);
     expect_skipped(3, 2);
     expect(4, 0, 4, "on");
-    expect_skipped(0, 2);
     rig_close(&rig);
 }
 
@@ -477,11 +436,9 @@ TEST(a_skipped_command_is_not_called_applied_after_its_reply_was_dropped) /* E3 
     for (uint64_t seq = 2; seq <= 6; seq++) put(0, session, seq, "b30000");
     rig.channel.board->answer_from = put(0, session, 2, "b30000");
     put(0, session, 1, "F");
-    ask_outcome(session, 1, rig.last.index);
     run();
     expect(8, LOCKSTEP_EREPLIED, 0, ""); /* even a later reply is gone */
     expect(9, LOCKSTEP_ESKIPPED, 0, "");
-    expect(0, LOCKSTEP_ESKIPPED, 0, "");
     ck_assert_uint_eq(rig_status(&rig).skipped, 1);
     rig_close(&rig);
 }

@@ -255,25 +255,6 @@ TEST(a_command_stays_applied_once_when_its_reply_is_kept_no_more) /* E3 */
     ck_assert_int_eq(refusal(1, 2), 0);
 }
 
-TEST(looking_changes_nothing)
-{
-    ck_assert_int_eq(sessions_begin(table, 1, "ann", ""), 0);
-    ck_assert(apply(1, 10, 20, "ten"));
-    struct lockstep_hash before = sessions_hash(table);
-    sessions_entry(table, false, 2 * SECOND);
-    ck_assert(!sessions_find(table, 1, "ann", 9, &answer));
-    ck_assert(!sessions_find(table, 1, "ann", 5000, &answer));
-    ck_assert(sessions_find(table, 1, "ann", 10, &answer));
-    ck_assert_int_eq(answer.error, 0);
-    ck_assert_uint_eq(answer.position, 20);
-    ck_assert(sessions_find(table, 1, "ann", 2, &answer));
-    ck_assert_int_eq(answer.error, LOCKSTEP_EWINDOW);
-    ck_assert(sessions_find(table, 2, "ann", 2, &answer));
-    ck_assert_int_eq(answer.error, LOCKSTEP_ENOTFOUND);
-    ck_assert(hash_equal(sessions_hash(table), before));
-    ck_assert_uint_eq(sessions_due_ns(table), 61 * SECOND);
-}
-
 TEST(the_hash_tells_states_apart)
 {
     struct lockstep_hash seen[6];
@@ -365,8 +346,6 @@ TEST(a_session_does_not_exist_for_another_client) /* E8 */
         const struct lockstep_hash before = sessions_hash(sessions);
         for (uint64_t seq = 1; seq <= 2; seq++) {
             ck_assert(!sessions_judge(sessions, 7, other, seq, &answer));
-            ck_assert(answer.error == LOCKSTEP_ENOTFOUND && answer.body_bytes == 0);
-            ck_assert(sessions_find(sessions, 7, other, seq, &answer));
             ck_assert(answer.error == LOCKSTEP_ENOTFOUND && answer.body_bytes == 0);
         }
         ck_assert_int_eq(sessions_keep(sessions, 7, other), LOCKSTEP_ENOTFOUND);
@@ -678,7 +657,6 @@ TEST(whatever_happens_the_table_says_what_a_model_says_that_forgets_nothing) /* 
                 if (seq >= MODEL_SEQS) break;
                 struct reply found = {0};
                 int expected = model_judge(&model, id, seq);
-                ck_assert_int_eq(sessions_find(table, id, "ann", seq, &found), expected != 1);
                 bool is_new = sessions_judge(table, id, "ann", seq, &found);
                 s->touched_ns = model.now_ns;
                 ck_assert_int_eq(is_new, expected == 1);

@@ -201,7 +201,7 @@ TEST(a_whole_directory_is_shown_as_the_next_start_finds_it)
     uint32_t before = fingerprint();
     const struct inspect_view *v = look();
     check_whole();
-    ck_assert(v->has_identity && v->has_boot && v->has_table && v->has_journal && v->has_tail);
+    ck_assert(v->has_identity && v->has_boot && v->has_table && v->has_tail);
     ck_assert_str_eq(v->identity.name, "n1");
     ck_assert_uint_eq(boot_counter(v->boot.boot), 1);
     ck_assert_uint_eq(v->hard_state.term, 3);
@@ -227,20 +227,6 @@ TEST(a_whole_directory_is_shown_as_the_next_start_finds_it)
     inspect_close(inspection);
     inspection = NULL;
     ck_assert_uint_eq(fingerprint(), before);
-}
-
-static void count_frame(void *context, const struct inspect_frame *frame)
-{
-    uint64_t *entries = context;
-    *entries += frame->header.entry_count;
-}
-
-TEST(frames_are_those_that_the_next_start_replays)
-{
-    uint64_t entries = 0;
-    look();
-    ck_assert_int_eq(inspect_frames(inspection, count_frame, &entries), 0);
-    ck_assert_uint_eq(entries, ENTRIES - STORED);
 }
 
 TEST(a_directory_in_use_is_refused_by_its_lock)
@@ -416,19 +402,15 @@ TEST(a_newer_journal_is_refused_with_both_numbers)
     check_refused("journal", 4, JOURNAL_VERSION);
 }
 
-static void first_frame(void *context, const struct inspect_frame *frame)
-{
-    struct inspect_frame *first = context;
-    if (first->bytes == 0) *first = *frame;
-}
-
 TEST(a_newer_frame_is_refused_with_both_numbers)
 {
-    struct inspect_frame first = {0};
+    const uint8_t *entry;
+    struct entry_header header;
+    uint64_t offset;
     look();
-    ck_assert_int_eq(inspect_frames(inspection, first_frame, &first), 0);
+    ck_assert_int_eq(inspect_entry(inspection, STORED + 1, &entry, &header, NULL, &offset), 0); /* begins a frame */
     inspect_close(inspection);
-    patch_file("journal", first.offset, first.header.header_bytes, 8, 6, 2);
+    patch_file("journal", offset - offset % FRAME_PAGE_BYTES, offset % FRAME_PAGE_BYTES, 8, 6, 2);
     check_refused("journal", 6, FRAME_VERSION);
 }
 

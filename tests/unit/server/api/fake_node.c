@@ -193,12 +193,6 @@ bool node_hands_over(const struct node *node)
     return node->hands_over;
 }
 
-int node_recover_check(const struct node *node, char *why, size_t why_capacity)
-{
-    if (node->refuse != 0) snprintf(why, why_capacity, "nothing is lost");
-    return node->refuse;
-}
-
 unsigned node_leader(const struct node *node)
 {
     return node->leader;

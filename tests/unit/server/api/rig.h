@@ -48,7 +48,6 @@ struct rig {
     struct node node;
     struct pool pool;
     struct client clients[4];
-    unsigned recoveries; /* how many recoveries were started */
 };
 
 void rig_init(struct rig *rig);

@@ -251,14 +251,12 @@ TEST_LOOP(each_rpc_needs_exactly_its_permission_before_any_message, 0, __builtin
                                         [RPC_CLOSE_SESSION] = "write",
                                         [RPC_QUERY] = "read or write",
                                         [RPC_WATCH] = "read or tail",
-                                        [RPC_OUTCOME] = "read",
                                         [RPC_LOCATE] = "monitor or read or write or tail",
                                         [RPC_TRANSFER] = "operate",
                                         [RPC_REWIND_TIME] = "operate",
                                         [RPC_CHANGE_MEMBER] = "operate",
                                         [RPC_CHANGE_MACHINE] = "operate or deploy",
                                         [RPC_SUPPORT] = "operate",
-                                        [RPC_RECOVER] = "recover",
                                         [RPC_BACKUP] = "backup",
                                         [RPC_DESCRIBE_MACHINE] = "monitor",
                                         [RPC_OVERVIEW] = "monitor",
@@ -321,10 +319,10 @@ TEST_LOOP(the_operators_entity_needs_operate_on_every_way_in, 0, 3) /* F3, F7 */
 
 TEST(every_request_reaches_the_node_with_the_name_of_its_client) /* Z4, E8 */
 {
-    static const enum rpc rpcs[] = {RPC_QUERY, RPC_OUTCOME, RPC_OPEN_SESSION, RPC_KEEP_ALIVE, RPC_CLOSE_SESSION};
+    static const enum rpc rpcs[] = {RPC_QUERY, RPC_OPEN_SESSION, RPC_KEEP_ALIVE, RPC_CLOSE_SESSION};
     uint8_t request[32];
-    Lockstep__V1__OutcomeRequest session = LOCKSTEP__V1__OUTCOME_REQUEST__INIT;
-    session.session = session.seq = 1;
+    Lockstep__V1__KeepAliveRequest session = LOCKSTEP__V1__KEEP_ALIVE_REQUEST__INIT;
+    session.session = 1;
     struct client *client = client_open(&rig, 0);
     for (unsigned i = 0; i < sizeof rpcs / sizeof *rpcs; i++) {
         size_t bytes = rpcs[i] != RPC_QUERY ? protobuf_c_message_pack(&session.base, request) : 0;
@@ -686,14 +684,14 @@ TEST(a_client_is_asked_to_leave_before_its_certificate_expires) /* F6 */
 TEST(a_flood_of_refusals_is_counted_and_costs_no_line_of_an_operator) /* F8 */
 {
     struct client *client = client_open(&rig, 0);
-    ann.permissions = PERMISSION_RECOVER;
+    ann.permissions = PERMISSION_OPERATE;
     for (int i = 0; i < 4 * AUDIT_REFUSALS_BURST; i++)
-        ck_assert_int_eq(ask(client, RPC_CHANGE_MACHINE, NULL)->status, GRPC_PERMISSION_DENIED);
-    ask(client, RPC_RECOVER, NULL);
+        ck_assert_int_eq(ask(client, RPC_BACKUP, NULL)->status, GRPC_PERMISSION_DENIED);
+    ask(client, RPC_REWIND_TIME, NULL);
     RIG_RUN_UNTIL(&rig, lines_with("refusals.log", "\"omitted\":") > 0);
     ck_assert_uint_lt(lines_with("refusals.log", "PERMISSION_DENIED"), 2 * AUDIT_REFUSALS_BURST);
     ck_assert_uint_eq(lines_with("audit.log", ""), 1);
-    ck_assert_uint_eq(lines_with("audit.log", "Recover"), 1);
+    ck_assert_uint_eq(lines_with("audit.log", "RewindTime"), 1);
 }
 
 TEST(an_operator_who_hangs_up_is_recorded) /* F7 */
@@ -725,16 +723,16 @@ TEST(a_hanging_audit_file_stops_only_operators_and_loses_no_line) /* F7 */
 {
     char name[2000] = "";
     unsigned served = 0;
-    Lockstep__V1__RecoverRequest request = LOCKSTEP__V1__RECOVER_REQUEST__INIT;
+    Lockstep__V1__RewindTimeRequest request = LOCKSTEP__V1__REWIND_TIME_REQUEST__INIT;
     request.cluster = memset(name, 'n', sizeof name - 1);
     ck_assert_int_eq(mkfifo(path_of("audit.log"), 0600), 0); /* blocks the writer, and cannot be flushed */
     struct client *client = client_open(&rig, 0);
-    while (ask(client, RPC_RECOVER, &request.base)->status != GRPC_RESOURCE_EXHAUSTED)
+    while (ask(client, RPC_REWIND_TIME, &request.base)->status != GRPC_RESOURCE_EXHAUSTED)
         ck_assert_uint_lt(served++, 2000);
     ck_assert_int_eq(ask(client, RPC_DESCRIBE_MACHINE, NULL)->status, GRPC_OK);
     int reader = open(path_of("audit.log"), O_RDWR);
     ck_assert_int_eq(unlink(path_of("audit.log")), 0);
-    unsigned written = lines_with("audit.log", "nnn...\","); /* the long name is truncated */
+    unsigned written = lines_with("audit.log", "nnn...\""); /* the long name is truncated */
     ck_assert_uint_eq(written + lines_logged, served);
     close(reader);
 }

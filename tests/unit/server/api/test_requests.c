@@ -120,6 +120,12 @@ TEST(errors_are_told_by_status_and_trailers)
             ck_assert_uint_gt(strlen(seen(0)->message), 10);
         }
     }
+    rig.node.status.runner.shards = 2; /* SH8: the reply that is gone may have been a redirect */
+    propose(0, "x");
+    rig_settle(&rig);
+    fake_answer(&rig.node, 1, LOCKSTEP_EREPLIED);
+    rig_settle(&rig);
+    ck_assert_int_eq(seen(0)->status, GRPC_OUT_OF_RANGE);
     rig.node.leader = RAFT_MEMBERS_MAX; /* no leader is known */
     rig.node.refuse = LOCKSTEP_ENOTLEADER;
     propose(0, "x");
@@ -144,13 +150,12 @@ TEST(a_machines_refusal_is_an_answer)
     rig_close(&rig);
 }
 
-static void ask_about(const char *method, uint64_t session, uint64_t seq)
+static void ask_about(const char *method, uint64_t session)
 {
     uint8_t bytes[64];
-    struct session_request request = {.session = session, .seq = seq};
     char path[64];
     snprintf(path, sizeof path, LOCKSTEP "%s", method);
-    client_call(client, 0, path, bytes, (size_t)(session_request_put(bytes, &request) - bytes), false);
+    client_call(client, 0, path, bytes, (size_t)(lockstep_wire_put_fixed64(bytes, 1, session) - bytes), false);
     rig_settle(&rig);
 }
 
@@ -182,7 +187,7 @@ TEST(sessions_are_commands_of_their_own_kind) /* M1 */
     } others[] = {{"KeepAlive", COMMAND_SESSION_KEEP}, {"CloseSession", COMMAND_SESSION_CLOSE}};
     for (unsigned i = 0; i < 2; i++) {
         uint32_t at = rig.node.answered_count;
-        ask_about(others[i].method, 17, 0);
+        ask_about(others[i].method, 17);
         ck_assert_uint_eq(rig.node.asked[at].command.kind, others[i].kind);
         ck_assert_uint_eq(rig.node.asked[at].command.session, 17);
         ck_assert_uint_eq(rig.node.asked[at].command.payload_bytes, 0);
@@ -190,10 +195,10 @@ TEST(sessions_are_commands_of_their_own_kind) /* M1 */
         ck_assert_int_eq(seen(0)->status, GRPC_OK);
         ck_assert_uint_eq(seen(0)->messages, 1);
         ck_assert_uint_eq(seen(0)->last_bytes, 0);
-        ask_about(others[i].method, 17, 0);
+        ask_about(others[i].method, 17);
         propose_ends((struct reply){.error = LOCKSTEP_ENOTFOUND});
         ck_assert_int_eq(seen(0)->status, GRPC_NOT_FOUND);
-        ask_about(others[i].method, 0, 0);
+        ask_about(others[i].method, 0);
         ck_assert_int_eq(seen(0)->status, GRPC_INVALID_ARGUMENT);
     }
     client_call(client, 0, LOCKSTEP "OpenSession", "", 0, false);
@@ -202,49 +207,6 @@ TEST(sessions_are_commands_of_their_own_kind) /* M1 */
     ck_assert_int_eq(seen(0)->status, GRPC_RESOURCE_EXHAUSTED);
     ck_assert_str_eq(seen(0)->outcome, "not-appended");
     ck_assert_str_eq(seen(0)->retry_after, "1000");
-    rig_close(&rig);
-}
-
-static struct propose_result outcome_of(struct reply answer)
-{
-    uint32_t at = rig.node.answered_count++;
-    ask_about("Outcome", 17, 4);
-    ck_assert(rig.node.asked[at].is_query);
-    ck_assert_int_eq(rig.node.asked[at].query.consistency, NODE_LINEARIZABLE);
-    ck_assert_uint_eq(rig.node.asked[at].query.session, 17);
-    ck_assert_uint_eq(rig.node.asked[at].query.seq, 4);
-    rig.node.owner.queried(rig.node.owner.context, rig.node.asked[at].tag, &answer);
-    rig_settle(&rig);
-    struct propose_result result = {0};
-    if (seen(0)->status == GRPC_OK)
-        ck_assert_int_eq(propose_result_read(seen(0)->last, seen(0)->last_bytes, &result), 0);
-    return result;
-}
-
-TEST(what_became_of_a_command_is_told)
-{
-    set_up();
-    struct propose_result result =
-        outcome_of((struct reply){.code = 6, .index = 5, .position = 9, .body = (uint8_t *)"abc", .body_bytes = 3});
-    ck_assert_uint_eq(result.outcome, PROPOSE_APPLIED);
-    ck_assert_int_eq(result.response.reply.code, 6);
-    ck_assert_uint_eq(result.response.reply.index, 5);
-    ck_assert_uint_eq(result.response.reply.position, 9);
-    ck_assert_uint_eq(result.response.durability, 1);
-    ck_assert_mem_eq(result.response.reply.body, "abc", 3);
-    ck_assert_uint_eq(outcome_of((struct reply){0}).outcome, PROPOSE_UNKNOWN);
-    ck_assert_uint_eq(outcome_of((struct reply){.error = LOCKSTEP_EREPLIED}).outcome, PROPOSE_REPLY_DROPPED);
-    result = outcome_of(
-        (struct reply){.error = LOCKSTEP_ESKIPPED, .position = 9, .body = (uint8_t *)"a\xff", .body_bytes = 2});
-    ck_assert_uint_eq(result.outcome, PROPOSE_SKIPPED);
-    ck_assert_uint_eq(result.response.reply.position, 9);
-    ck_assert_mem_eq(result.error, "command 9 was skipped: a?", 25);
-    outcome_of((struct reply){.error = LOCKSTEP_ENOTFOUND});
-    ck_assert_int_eq(seen(0)->status, GRPC_NOT_FOUND);
-    outcome_of((struct reply){.error = LOCKSTEP_EWINDOW});
-    ck_assert_int_eq(seen(0)->status, GRPC_OUT_OF_RANGE);
-    rig.node.status.runner.shards = 2; /* SH8: the reply that is gone may have been a redirect */
-    ck_assert_uint_eq(outcome_of((struct reply){.error = LOCKSTEP_EREPLIED}).outcome, PROPOSE_UNKNOWN);
     rig_close(&rig);
 }
 
@@ -474,39 +436,6 @@ TEST(change_of_members_is_answered_when_it_has_ended)
     change_member(&request);
     ck_assert_int_eq(seen(0)->status, GRPC_INVALID_ARGUMENT);
     ck_assert_uint_eq(rig.node.asked_count, so_far);
-    rig_close(&rig);
-}
-
-static void recover(const char *cluster, uint64_t cluster_id, uint64_t member_id)
-{
-    uint8_t bytes[64], *at = lockstep_wire_put_bytes(bytes, 1, cluster, strlen(cluster));
-    at = lockstep_wire_put_fixed64(at, 2, cluster_id);
-    at = lockstep_wire_put_fixed64(at, 3, member_id);
-    client_call(client, 0, "/lockstep.v1.Admin/Recover", bytes, (size_t)(at - bytes), false);
-    rig_settle(&rig);
-}
-
-TEST(recovery_begins_only_for_the_plan_that_was_confirmed)
-{
-    set_up();
-    rig.node.status.identity.bootstrap.cluster_id = 42;
-    rig.node.status.identity.member_id = 7;
-    recover("demo", 42, 8);
-    ck_assert_int_eq(seen(0)->status, GRPC_FAILED_PRECONDITION);
-    recover("demo", 43, 7);
-    ck_assert_int_eq(seen(0)->status, GRPC_FAILED_PRECONDITION);
-    recover("other", 42, 7);
-    ck_assert_int_eq(seen(0)->status, GRPC_FAILED_PRECONDITION);
-    rig.node.refuse = LOCKSTEP_EINVAL;
-    recover("demo", 42, 7);
-    ck_assert_int_eq(seen(0)->status, GRPC_FAILED_PRECONDITION);
-    ck_assert_str_eq(seen(0)->message, "nothing is lost");
-    ck_assert_uint_eq(rig.recoveries, 0);
-    rig.node.refuse = 0;
-    recover("demo", 42, 7);
-    ck_assert_int_eq(seen(0)->status, GRPC_OK);
-    ck_assert_uint_eq(rig.recoveries, 1);
-    ck_assert_mem_eq(seen(0)->last, "\x09\x67\x12\0\0\0\0\0\0", 9); /* the new cluster's id */
     rig_close(&rig);
 }
 

@@ -137,7 +137,6 @@ TEST(repetition_gets_the_same_error_and_the_same_bytes_are_refused_for_a_minute)
     ck_assert_int_eq(outcome_of(plain).error, LOCKSTEP_ESKIPPED);
     for (unsigned i = 0; i < 3; i++) {
         ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, numbered, i, true)).error, LOCKSTEP_ESKIPPED);
-        ck_assert_int_eq(answer_of(cluster_query_outcome(cluster, i, numbered)), LOCKSTEP_ESKIPPED);
     }
     ck_assert_uint_eq(skipped_count(), 2);
     sleep_through(55 * SECOND);

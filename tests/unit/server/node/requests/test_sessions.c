@@ -117,14 +117,6 @@ TEST(names_and_owners_reach_every_replica) /* E8 */
     cluster_close(cluster);
 }
 
-static int outcome_for(struct cluster *cluster, unsigned i, const char *client, uint64_t session)
-{
-    uint32_t query =
-        cluster_query_with(cluster, i, &(struct node_query){.client = client, .session = session, .seq = 1}, true);
-    while (!cluster_query_result(cluster, query)->done) cluster_run(cluster, CLUSTER_MS);
-    return cluster_query_result(cluster, query)->error;
-}
-
 TEST(no_member_lets_a_client_use_the_session_of_another) /* E8 */
 {
     static const char *const thieves[] = {NULL, "bill", "billing2"};
@@ -139,8 +131,6 @@ TEST(no_member_lets_a_client_use_the_session_of_another) /* E8 */
         }
         struct node_command own = {.session = session, .seq = i + 1, .client = "billing"};
         ck_assert_int_eq(ended(cluster, cluster_propose_as(cluster, i, own))->error, 0);
-        ck_assert_int_eq(outcome_for(cluster, i, "billing", session), 0);
-        ck_assert_int_eq(outcome_for(cluster, i, thieves[i], session), LOCKSTEP_ENOTFOUND);
     }
     cluster_close(cluster);
 }
@@ -189,32 +179,6 @@ TEST(a_session_without_a_seq_and_a_seq_without_a_session_are_refused)
     ck_assert(p->state == PROPOSAL_NOT_APPENDED && p->error == LOCKSTEP_EINVAL);
     p = ended(cluster, cluster_propose_in(cluster, leader_of(cluster), false, 0, 1));
     ck_assert(p->state == PROPOSAL_NOT_APPENDED && p->error == LOCKSTEP_EINVAL);
-    cluster_close(cluster);
-}
-
-TEST(what_became_of_a_command_can_be_asked_of_any_node)
-{
-    struct cluster *cluster = start(3, 3, 60 * SECOND);
-    uint64_t session = open_session(cluster);
-    unsigned leader = leader_of(cluster);
-    uint32_t applied = cluster_propose_in(cluster, leader, false, session, 1);
-    ended(cluster, applied);
-    uint32_t never = cluster_propose_in(cluster, (leader + 1) % 3, false, session, 2); /* sent to a follower */
-    ck_assert_int_eq(ended(cluster, never)->state, PROPOSAL_NOT_APPENDED);
-    for (unsigned i = 0; i < 3; i++) {
-        uint32_t asked = cluster_query_outcome(cluster, i, applied);
-        uint32_t asked_never = cluster_query_outcome(cluster, i, never);
-        cluster_run(cluster, SECOND);
-        ck_assert(cluster_query_result(cluster, asked)->done);
-        ck_assert_int_eq(cluster_query_result(cluster, asked)->error, 0);
-        ck_assert_uint_eq(cluster_query_result(cluster, asked)->applied_count,
-                          cluster_proposal(cluster, applied)->position);
-        ck_assert_uint_eq(cluster_query_result(cluster, asked_never)->applied_count, 0);
-    }
-    ended(cluster, cluster_propose_kind(cluster, leader, COMMAND_SESSION_CLOSE, session));
-    uint32_t asked = cluster_query_outcome(cluster, leader, applied);
-    cluster_run(cluster, SECOND);
-    ck_assert_int_eq(cluster_query_result(cluster, asked)->error, LOCKSTEP_ENOTFOUND);
     cluster_close(cluster);
 }
 
