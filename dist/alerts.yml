@@ -85,7 +85,7 @@ groups:
         {{- else if eq $code "crl_outdated" -}} Get the current revocation list from the CA.
         {{- else if eq $code "peer_unknown" -}}
             If the peer is a member, add it to the configuration file of {{ $node }} and restart {{ $node }}. Otherwise revoke its certificate.
-        {{- else if eq $code "client_limit_near" -}} See which clients hold the most, or raise the limit.
+        {{- else if eq $code "client_limit_near" -}} See which clients hold the most, or raise limits.connections.
         {{- else if eq $code "builds" -}} Restart {{ $node }} with the newest build.
         {{- else if eq $code "reload_failed" -}} Fix the file that `lockstep status` names.
         {{- else if eq $code "backup_stalled" -}} Check the log of `lockstep backup follow` on its host.

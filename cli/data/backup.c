@@ -246,8 +246,10 @@ static int backup_verify_run(struct cli *cli)
 {
     static struct backup_plan plan;
     char why[BACKUP_WHY_BYTES];
-    if (cli->values[VERIFY_LIST] != NULL) return backup_list_run(cli);
-    bool restores = cli->values[VERIFY_RESTORE] != NULL;
+    const bool restores = cli->values[VERIFY_RESTORE] != NULL, lists = cli->values[VERIFY_LIST] != NULL;
+    if (lists && (restores || cli->values[VERIFY_UNTIL] != NULL))
+        return cli_fail(cli, EXIT_USAGE, "--list", "omit it", "it checks nothing, so it takes no --restore or --until");
+    if (lists) return backup_list_run(cli);
     struct backup_replay replay;
     struct backup_until until;
     uint64_t call_timeout_ns = LOCKSTEP_SECONDS(30);

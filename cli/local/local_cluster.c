@@ -182,7 +182,7 @@ static int write_config(const struct local_cluster *cluster, const struct cluste
         if (node->monitor[0] != 0) fprintf(file, "listen_monitor = \"%s\"\n", node->monitor);
     }
     if (cluster->tls)
-        fputs("\n[tls]\n\n[access]\nadmin = [\"monitor\", \"read\", \"write\", \"tail\", \"operate\", \"recover\", "
+        fputs("\n[tls]\n\n[access]\nadmin = [\"monitor\", \"read\", \"write\", \"tail\", \"operate\", "
               "\"backup\", \"deploy\"]\nrelay = [\"read\", \"write\", \"shard\"]\n",
               file);
     bool written = ferror(file) == 0;

@@ -119,7 +119,7 @@ int backup_head_read(const uint8_t *bytes, size_t count, struct backup_head *ret
                                 &ret->configuration.configuration);
     raft_index base = ret->snapshot.base.index;
     bool is_possible = (base == 0) == (h.snapshot_bytes == 0) && base <= h.last && h.configuration_index <= base;
-    return rc == 0 && is_possible ? 0 : LOCKSTEP_ECORRUPT;
+    return rc == LOCKSTEP_EVERSION || (rc == 0 && is_possible) ? rc : LOCKSTEP_ECORRUPT;
 }
 
 struct entry_base backup_head_base(const struct backup_head *head)
@@ -472,12 +472,12 @@ static int backup_read_head(struct reading *r)
     if (rc == 0) rc = read_exactly(r, r->buffer, h.bytes, 0);
     if (rc != 0) return rc;
     rc = backup_head_read(r->buffer, h.bytes, &head);
-    if (rc == LOCKSTEP_EVERSION) {
-        r->summary.head.version = head.version;
+    if (rc == LOCKSTEP_EVERSION && FORMAT_IS_READ(BACKUP, head.version))
+        return backup_refuse(r, rc, "its configuration is of another version of lockstep; use that version");
+    if (rc == LOCKSTEP_EVERSION)
         return backup_refuse(
             r, rc, "made by another version of lockstep (format %" PRIu32 ", this one knows %d); use that version",
             head.version, BACKUP_VERSION);
-    }
     if (rc != 0) return backup_corrupt(r, "its header is corrupt");
     backup_summary_begin(&r->summary, &head);
     if (r->sink != NULL && r->sink->head != NULL) {

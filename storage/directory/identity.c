@@ -326,8 +326,9 @@ static int directory_lock(struct identity_directory *directory, int flags, char 
                  "data directory %s: in use by another process, which holds its file 'lock'; stop that one first",
                  directory->path);
     else if (rc != 0)
-        snprintf(why, why_capacity, "data directory %s: cannot be locked: %s; check its permissions", directory->path,
-                 lockstep_error_text(rc));
+        snprintf(why, why_capacity,
+                 "data directory %s: cannot be locked: %s; check that it is a directory, and its permissions",
+                 directory->path, lockstep_error_text(rc));
     return rc;
 }
 

@@ -509,7 +509,7 @@ int inspect_version(struct inspection *i, const struct version_id *id, struct ve
 
 void inspect_verify_versions(struct inspection *i)
 {
-    for (unsigned k = 0; k < i->view.versions.count; k++) {
+    for (unsigned k = 0; i->view.has_identity && k < i->view.versions.count; k++) {
         const struct machine_version *version = &i->view.versions.of[k].version;
         struct version_file file = {.bytes = NULL};
         int rc = inspect_version(i, &version->id, &file);

@@ -167,6 +167,7 @@ class Continuous(BackupCase):
         node, timed = self.restored(cluster, self.folder, "--until", text)
         self.assertEqual(timed["last_time_ns"], result["last_time_ns"])
         self.check_state(node, applied, timed["last_position"])
+        self.assertIn("checks nothing", self.lockstep("backup", "verify", "--list", "--restore", self.folder, code=2))
         listed = self.lockstep("backup", "verify", "--list", self.folder).splitlines()[-1].split()[3]
         self.assertIn(f"position {end},", self.lockstep("backup", "verify", self.folder, "--until", listed))
         self.assertIn("the folder above", self.lockstep("backup", "follow", next(self.folder.glob("0001-*")), code=5))

@@ -132,7 +132,7 @@ class Config(Case):
         for key, value, origin in [("machine", "kv", "line 2"), ("limits.ring", "8MiB", "flag"), ("data", "./n2", "line 10"),
                                    ("durability", "os", "LOCKSTEP_DURABILITY"), ("runner.on_fault", "skip", "default"),
                                    ("tls.key", "./tls/n2.key", "default"), ("storage.snapshot_age", "24h", "default"),
-                                   ("access.admin", "monitor,read,write,operate,recover,tail,deploy,backup", "file")]:
+                                   ("access.admin", "monitor,read,write,operate,tail,deploy,backup", "file")]:
             self.assertIn({"key": key, "value": value, "origin": origin}, shown["settings"])
 
 

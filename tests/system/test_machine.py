@@ -148,14 +148,14 @@ class MachineCase(Case):
 
     def check_costs_one_error(self, command, reason):  # X3, X5
         self.wait_level()
-        before = self.json("machine", "skip", "--list")["count"]
+        before = self.json("machine", "skip", "--list")["skipped_total"]
         with self.under_load(command):
             result = self.json("propose", command, "--timeout", "60s", code=5)
         self.assertEqual((result["outcome"], result["error"]), ("skipped", "ESKIPPED"))
         self.assertIn(f"command {result['position']} was skipped: apply() {reason}", result["text"])
         self.wait_level()
         after = self.json("machine", "skip", "--list")
-        self.assertEqual((after["count"], after["skipped"][0]["position"]), (before + 1, result["position"]))
+        self.assertEqual((after["skipped_total"], after["skipped"][0]["position"]), (before + 1, result["position"]))
         self.assertEqual(metric(self.nodes["n1"], "commands_skipped_total"), before + 1)
 
 
@@ -736,7 +736,7 @@ class OtherComputers(BankCase):
         stored = f"stored the file {sha256(self.second)} with {self.second.stat().st_size} bytes, from "
         self.wait(lambda: stored + "client ci at" in leader.output.read_text() and stored + leader.name in follower.output.read_text())
         audited = lambda pattern: self.wait(lambda: re.search(pattern, (leader.data / "audit.log").read_text()))
-        audited(f'"name":"ci".*STORE.*{sha256(self.second)}.*"total_bytes":{self.second.stat().st_size},')
+        audited(f'"name":"ci".*STORE.*{sha256(self.second)}.*"total_bytes":{self.second.stat().st_size}}}')
         self.lockstep("machine", "upgrade", self.first, *operator.flags(), prefix=leader.prefix, to=leader.client_endpoint)
         audited(f'"address":"user .*UPGRADE.*{sha256(self.first)}')
 

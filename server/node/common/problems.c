@@ -420,12 +420,12 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_WARN,
             .cell = "many clients",
             .sentence = "NODE is near a limit for clients.",
-            .advice = "See which clients hold the most, or raise the limit.",
+            .advice = "See which clients hold the most, or raise limits.connections.",
             .command = "lockstep status --clients",
             .meaning = "More than 90 % of the node's connections, file descriptors or sessions are in use.",
             .by_itself = "At the limit, further clients are refused. A session that is not kept alive expires.",
-            .to_do = "Look for a client that opens connections or sessions and never closes them. Otherwise raise the "
-                     "limit.",
+            .to_do = "Look for a client that opens connections or sessions and never closes them. Otherwise raise "
+                     "limits.connections and `ulimit -n`. The number of sessions is fixed.",
         },
     [PROBLEM_UPGRADE_OPEN] =
         {

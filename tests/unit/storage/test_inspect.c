@@ -373,6 +373,11 @@ TEST(a_newer_identity_is_refused_with_both_numbers)
 {
     patch_file("identity", 0, 112 + 160 + CONFIGURATION_BYTES_MIN, 8, 9, 4);
     check_refused("identity", 9, STORAGE_VERSION);
+    size_t before, after;
+    (void)inspect_issues(inspection, &before);
+    inspect_verify_versions(inspection); /* the identity would have named the first version */
+    (void)inspect_issues(inspection, &after);
+    ck_assert_uint_eq(after, before);
 }
 
 TEST(a_newer_bootstrap_record_is_refused_with_both_numbers)

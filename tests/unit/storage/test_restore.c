@@ -497,6 +497,22 @@ TEST(a_backup_of_another_format_is_refused_with_both_numbers)
     free(bytes);
 }
 
+TEST(a_backup_with_a_record_of_another_format_is_not_called_corrupt)
+{
+    size_t count;
+    uint8_t *bytes = backup_bytes(&count), *configuration = memmem(bytes, count, "LSCG", 4);
+    uint8_t *const records[] = {configuration, memmem(bytes, count, "LSBT", 4), bytes}; /* each within the next */
+    configuration[8]++;                                                                 /* its version */
+    for (size_t i = 0; i < 3; i++) {
+        uint32_t record_bytes;
+        memcpy(&record_bytes, records[i] + 12, sizeof record_bytes);
+        const uint32_t crc = crc32c(records[i] + 8, record_bytes - 8);
+        memcpy(records[i] + 4, &crc, sizeof crc);
+    }
+    ck_assert_int_eq(read_bytes(bytes, count), LOCKSTEP_EVERSION);
+    free(bytes);
+}
+
 TEST(a_corrupt_backup_makes_no_directory)
 {
     size_t count;
