@@ -565,8 +565,8 @@ static const struct {
     {PROBLEM_CRL_OUTDATED, crl_old, LEVEL_WARN, 1, "nF's revocation list is outdated.|"},
     {PROBLEM_PEER_UNKNOWN, peer_claims, LEVEL_BAD, 0, "refuses n9, which its log and file lack"},
     {PROBLEM_CLIENT_LIMIT_NEAR, many_clients, LEVEL_WARN, 1,
-     "nF has 9,412 of 10,000 connections.|See which clients hold the most, or raise the "
-     "limit.|lockstep status --clients --to nF:1"},
+     "nF has 9,412 of 10,000 connections.|See which clients hold the most, or raise "
+     "limits.connections.|lockstep status --clients --to nF:1"},
     {PROBLEM_UPGRADE_OPEN, two_builds, LEVEL_OK, 1, "nO runs 0.2.0, and nF runs 0.1.0."},
     {PROBLEM_BUILD_TOO_OLD, old_build, LEVEL_WARN, 1, "nF runs a build that cannot read format level"},
     {PROBLEM_UPGRADE_OPEN, next_level, LEVEL_OK, 1, "run `lockstep cluster finalize-upgrade`"},
