@@ -194,13 +194,25 @@ TEST(member_that_writes_later_needs_no_second_process)
     ck_assert_uint_eq(sum_of(rejected), 0);
 }
 
+TEST(member_that_writes_other_bytes_later_verifies_them_itself) /* N5 */
+{
+    begin();
+    cluster_machine_fault(cluster, follower, forgets);
+    cluster_pause(cluster, follower, true);
+    propose_many(cluster, leader, 150, 10);
+    cluster_pause(cluster, follower, false);
+    cluster_run(cluster, SECOND);
+    ck_assert_uint_ne(snapshot_of(leader), 0);
+    ck_assert_uint_eq(snapshot_of(follower), 0);
+    ck_assert_uint_ge(rejected(status_of(cluster, follower)), 1);
+}
+
 TEST(upgrade_to_a_version_that_cannot_read_its_own_snapshot_is_refused) /* U6 */
 {
     begin();
-    enum cluster_version next = _i == 0 ? CLUSTER_V2 : CLUSTER_V1;
     fault_everywhere((struct cluster_fault){
-        .call = CALL_RESTORE, .how = CLUSTER_FAILS, .version = next, .spares_conversions = true});
-    expect_refusal(upgrade(next), "the file cannot read its own snapshot");
+        .call = CALL_RESTORE, .how = CLUSTER_FAILS, .version = CLUSTER_V2, .spares_conversions = true});
+    expect_refusal(upgrade(CLUSTER_V2), "the file cannot read its own snapshot");
     expect_healthy(CLUSTER_V1);
 }
 
