@@ -99,8 +99,8 @@ TEST(configuration_comes_back_from_its_bytes)
 static struct configuration with_skipped(uint64_t count)
 {
     struct configuration c = three(1);
-    c.machine = (struct machine_record){.previous = {{{2}}, "2"},
-                                        .active = {{{3}}, "3 beta"},
+    c.machine = (struct machine_record){.previous = {.id = {{2}}, .text = "2"},
+                                        .active = {.id = {{3}}, .text = "3 beta"},
                                         .active_index = 9,
                                         .active_from = 70,
                                         .newest = {MACHINE_CHANGE_VERSION, 9, 8, {9, 0}},

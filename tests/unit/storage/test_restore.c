@@ -47,7 +47,7 @@ static void setup(void)
             .uncommitted_bytes_max = 16384,
             .cluster_id = 42,
             .incarnation = 1,
-            .machine.active = {first_file.id, "1"},
+            .machine.active = {.id = first_file.id, .text = "1"},
             .member_count = 3,
             .members = {{.id = SELF, .role = CONFIGURATION_VOTER, .name = "n1", .client = "a:1", .peer = "a:2"},
                         {.id = SECOND, .role = CONFIGURATION_VOTER, .name = "n2", .client = "b:1", .peer = "b:2"},
