@@ -90,15 +90,6 @@ bool spsc_try_pop(struct spsc *queue, void *ret_record)
     return true;
 }
 
-uint64_t spsc_count(const struct spsc *queue)
-{
-    /* Read popped first: pushed is read later, so it cannot be smaller. Acquire keeps the two loads in this order. */
-    uint64_t popped = atomic_load_explicit(&queue->popped, memory_order_acquire);
-    uint64_t pushed = atomic_load_explicit(&queue->pushed, memory_order_relaxed);
-    uint64_t count = pushed - popped; /* too large if there were pops between the two loads */
-    return count < queue->capacity ? count : queue->capacity;
-}
-
 /* The sequence of an mpsc slot tells its state. sequence == number: free for push `number`. sequence == number + 1:
  * holds that record. After the pop, sequence becomes number + capacity: free for the push of the next lap. */
 static _Atomic uint64_t *mpsc_sequence(const struct mpsc *queue, uint64_t number)

@@ -69,8 +69,4 @@ bool mpsc_try_pop(struct mpsc *queue, void *ret_record);
 /* How many pushes are certain to succeed now (Q3). Thread: the producer. */
 uint64_t spsc_space(struct spsc *queue);
 
-/* How many records are in the queue. The number may be slightly out of date; use it for metrics, or to decide when to
- * start work. Any thread. */
-uint64_t spsc_count(const struct spsc *queue);
-
 #endif

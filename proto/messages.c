@@ -128,7 +128,7 @@ uint8_t *propose_response_put(uint8_t *to, const struct propose_response *respon
     return lockstep_wire_put_fixed64(to, 6, response->cluster_id);
 }
 
-int propose_result_read(const uint8_t *bytes, size_t count, struct propose_result *ret)
+static int propose_result_read(const uint8_t *bytes, size_t count, struct propose_result *ret)
 {
     struct lockstep_wire wire = lockstep_wire_of(bytes, count);
     struct lockstep_wire_field field;
@@ -162,7 +162,7 @@ int propose_stream_response_next(struct lockstep_wire *wire, struct propose_resu
     return rc == 0 ? 1 : rc;
 }
 
-size_t propose_result_bytes(const struct propose_result *result)
+static size_t propose_result_bytes(const struct propose_result *result)
 {
     size_t bytes = lockstep_wire_uint_bytes(result->outcome) + lockstep_wire_bytes_bytes(result->error_bytes) +
                    lockstep_wire_uint_bytes(result->status) + lockstep_wire_uint_bytes(result->quarantined);
@@ -177,7 +177,7 @@ FLAT size_t propose_stream_response_item_bytes(const struct propose_result *resu
     return lockstep_wire_head_bytes(bytes) + bytes;
 }
 
-uint8_t *propose_result_put(uint8_t *to, const struct propose_result *result)
+static uint8_t *propose_result_put(uint8_t *to, const struct propose_result *result)
 {
     to = lockstep_wire_put_uint(to, 1, result->outcome);
     if (result->outcome == PROPOSE_APPLIED || result->outcome == PROPOSE_SKIPPED) {

@@ -58,9 +58,6 @@ struct propose_result {
     uint32_t status; /* gRPC status of the error; 0 if the server does not send it */
     bool quarantined;
 };
-int propose_result_read(const uint8_t *bytes, size_t count, struct propose_result *ret);
-size_t propose_result_bytes(const struct propose_result *result);
-uint8_t *propose_result_put(uint8_t *to, const struct propose_result *result);
 /* ProposeStreamResponse: used like ProposeStreamRequest. */
 int propose_stream_response_next(struct lockstep_wire *wire, struct propose_result *ret);
 size_t propose_stream_response_item_bytes(const struct propose_result *result);

@@ -4,7 +4,7 @@ machines_directory = get_option('prefix') / get_option('libdir') / 'lockstep' / 
 subdir('entities')
 subdir('managed')
 # sdk/ makes the runtimes of machines from this library. The server uses only its readers of texts.
-lib_runtime = static_library('runtime', 'hash.c', 'tree.c', entities_sources, managed_sources,
+lib_runtime = static_library('runtime', 'hash.c', 'hash_avx2.c', 'tree.c', entities_sources, managed_sources,
   c_args: ['-DLOCKSTEP_VERSION="' + meson.project_version() + '"', '-DXXH_NAMESPACE=runtime_', '-ffunction-sections'],
   gnu_symbol_visibility: 'hidden', dependencies: dep_xxhash.partial_dependency(compile_args: true), include_directories: inc)
 

@@ -12,6 +12,9 @@
 #include <stdlib.h>
 #include <sys/param.h>
 #include <xxhash.h>
+#ifdef __x86_64__
+#include <sys/platform/x86.h>
+#endif
 
 #include "base/assert.h"
 #include "base/buffer.h"
@@ -66,13 +69,22 @@ int tree_compare_keys(struct lockstep_bytes a, struct lockstep_bytes b)
     return order != 0 ? order : (a.count > b.count) - (a.count < b.count);
 }
 
+static struct lockstep_hash pair_hash(const struct pair *pair)
+{
+#ifdef __x86_64__
+    if (pair_bytes(pair) > 240 && CPU_FEATURE_ACTIVE(AVX2)) return tree_hash_avx2(pair, pair_bytes(pair));
+#endif
+    const XXH128_hash_t hash = XXH3_128bits(pair, pair_bytes(pair));
+    return (struct lockstep_hash){hash.low64, hash.high64};
+}
+
 void tree_totals_add(struct tree_totals *totals, const struct pair *pair)
 {
-    XXH128_hash_t hash = XXH3_128bits(pair, pair_bytes(pair));
+    const struct lockstep_hash hash = pair_hash(pair);
     totals->count++;
     totals->bytes += pair->key_bytes + pair->value_bytes;
-    totals->hash.low += hash.low64;
-    totals->hash.high += hash.high64;
+    totals->hash.low += hash.low;
+    totals->hash.high += hash.high;
 }
 
 static void tree_totals_subtract(struct tree_totals *totals, const struct pair *pair)

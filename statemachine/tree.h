@@ -75,6 +75,9 @@ void tree_thaw(struct tree *tree);
 /* Visit the frozen pairs in order, until a visit returns another number than 0. Returns that number, or 0. Any thread. */
 int tree_frozen_each(const struct tree *tree, int (*visit)(void *context, const struct pair *pair), void *context);
 
+/* XXH3-128, for a processor with AVX2. That is faster above 240 bytes, where XXH3 uses vectors. */
+struct lockstep_hash tree_hash_avx2(const void *bytes, size_t count);
+
 /* Assert all invariants, and the totals. Linear time; for tests. */
 void tree_check(const struct tree *tree);
 

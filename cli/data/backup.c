@@ -320,8 +320,8 @@ static int restore_run(struct cli *cli)
                             .member_id = result.member_id, .cluster = result.bootstrap.cluster,
                             .cluster_id = result.configuration.configuration.cluster_id,
                             .old_cluster_id = backup_cluster_id(summary), .last = result.last.index,
-                            .last_position = summary->base.next_position - 1, .last_time_ns = summary->base.time_ns,
-                            .n_next = next.n_lines, .next = next.lines));
+                            .term = result.last.term, .last_position = summary->base.next_position - 1,
+                            .last_time_ns = summary->base.time_ns, .n_next = next.n_lines, .next = next.lines));
     return EXIT_OK;
 }
 

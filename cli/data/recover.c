@@ -48,7 +48,7 @@ static Output__RecoveryPlan *recover_plan(const struct plan *plan)
     const struct inspect_view *v = &plan->view;
     const struct configuration *c = &v->configuration.configuration;
     Output__RecoveryPlan *output =
-        OUTPUT(RecoveryPlan, .step = "plan", .directory = plan->directory, .node = v->identity.name,
+        OUTPUT(RecoveryPlan, .directory = plan->directory, .node = v->identity.name,
                .cluster = v->identity.bootstrap.cluster, .cluster_id = c->cluster_id, .last = v->last,
                .last_term = plan->last.index != 0 ? plan->last.term : v->table.base.term,
                .last_time_ns = plan->last.index != 0 ? plan->last.time_ns : v->table.base.time_ns, .commit = v->commit,
@@ -112,8 +112,12 @@ static int recover_run(struct cli *cli)
                cluster_id, options.node);
     const struct offline_next next = offline_restore_next(cli, &server, config);
     if (cli->json)
-        output_print(OUTPUT(Recovered, .step = "done", .cluster_id = cluster_id, .last = result.last.index,
-                            .term = result.last.term, .n_next = next.n_lines, .next = next.lines));
+        output_print(OUTPUT(Restored, .directory = plan.directory, .node = options.node, .member_id = result.member_id,
+                            .cluster = options.cluster, .cluster_id = cluster_id,
+                            .old_cluster_id = plan.view.configuration.configuration.cluster_id,
+                            .last = result.last.index, .term = result.last.term,
+                            .last_position = result.last.next_position - 1, .last_time_ns = result.last.time_ns,
+                            .n_next = next.n_lines, .next = next.lines));
     return EXIT_OK;
 }
 

@@ -30,7 +30,7 @@ static uint32_t header_crc(const struct entry_header *header)
     return crc32c((const uint8_t *)header + HEADER_CRC_FROM, ENTRY_HEADER_BYTES - HEADER_CRC_FROM);
 }
 
-size_t command_write_named(uint8_t *at, const struct command_header *header, const void *payload, const char *client)
+size_t command_write(uint8_t *at, const struct command_header *header, const void *payload, const char *client)
 {
     lk_assert(header->bytes <= ENTRY_BYTES_MAX);
     size_t used = header->bytes + header->client_bytes, bytes = command_bytes(used);
@@ -39,12 +39,6 @@ size_t command_write_named(uint8_t *at, const struct command_header *header, con
     if (header->client_bytes != 0) memcpy(at + sizeof *header + header->bytes, client, header->client_bytes);
     memset(at + sizeof *header + used, 0, bytes - sizeof *header - used);
     return bytes;
-}
-
-size_t command_write(uint8_t *at, const struct command_header *header, const void *payload)
-{
-    lk_assert(header->client_bytes == 0);
-    return command_write_named(at, header, payload, "");
 }
 
 bool command_client_is_valid(const void *client, size_t client_bytes)

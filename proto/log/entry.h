@@ -134,11 +134,9 @@ static inline size_t command_bytes(size_t payload_bytes)
     return COMMAND_HEADER_BYTES + ((payload_bytes + 7) & ~(size_t)7);
 }
 
-/* Write a command into an entry's body. `at` needs space for command_bytes(header->bytes). Returns the number of bytes
- * written. */
-size_t command_write(uint8_t *at, const struct command_header *header, const void *payload);
-/* The same for a command with a name, which needs space for command_bytes(header->bytes + header->client_bytes). */
-size_t command_write_named(uint8_t *at, const struct command_header *header, const void *payload, const char *client);
+/* Write a command into an entry's body, with header->client_bytes of the client's name. `at` needs space for
+ * command_bytes(header->bytes + header->client_bytes). Returns the number of bytes written. */
+size_t command_write(uint8_t *at, const struct command_header *header, const void *payload, const char *client);
 /* Whether these bytes are a client's name with its final zero, or no bytes at all. A name is printable ASCII without spaces. */
 bool command_client_is_valid(const void *client, size_t client_bytes);
 

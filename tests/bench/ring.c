@@ -156,7 +156,7 @@ static void body_make(void)
     const struct command_header command = {.bytes = PAYLOAD, .kind = 0};
     memset(payload, 0x5a, sizeof payload);
     size_t at = 0;
-    for (int i = 0; i < ENTRY_COMMANDS_MOST; i++) at += command_write(body + at, &command, payload);
+    for (int i = 0; i < ENTRY_COMMANDS_MOST; i++) at += command_write(body + at, &command, payload, "");
     lk_assert(at + ENTRY_HEADER_BYTES <= sizeof body);
 }
 

@@ -355,7 +355,7 @@ class Epochs(Offline):
         code, objects, errors = as_json(*recover, "--confirm", "system")
         self.assertEqual(code, 0, errors)
         plan, done = objects
-        self.assertEqual((plan["step"], plan["left_behind"], done["step"]), ("plan", ["n1", "n3"], "done"))
+        self.assertEqual((plan["left_behind"], done["old_cluster_id"]), (["n1", "n3"], plan["cluster_id"]))
         self.assertEqual(done["last"], plan["last"] + 2)  # two entries enter and leave a joint configuration
         self.assertGreater(done["term"], plan["last_term"])
         self.assertNotEqual(done["cluster_id"], plan["cluster_id"])

@@ -480,8 +480,8 @@ raft_member node_member_past(struct apply *apply, struct log_point point, bool t
 void node_snapshots_start(struct apply *apply, const struct storage_recovered *recovered);
 /* An install has told the core that the log begins after this entry. */
 void node_snapshots_installed(struct apply *apply, raft_index base);
-/* J7: the corruption that a new snapshot is about to replace, as a sentence; NULL = there is none. */
-const char *node_snapshots_healing(const struct apply *apply);
+/* J7: whether a new snapshot is about to replace corrupt data. */
+bool node_snapshots_healing(const struct apply *apply);
 /* Whether a snapshot may be stored now. */
 bool node_machine_may_snapshot(const struct apply *apply);
 /* Ask the machine for a snapshot. false = the machine cannot take one now, or one is under way. */

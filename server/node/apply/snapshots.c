@@ -505,9 +505,9 @@ void node_snapshots_installed(struct apply *apply, raft_index base)
     apply->snapshots->base_told = base;
 }
 
-const char *node_snapshots_healing(const struct apply *apply)
+bool node_snapshots_healing(const struct apply *apply)
 {
-    return apply->snapshots->heal.index != 0 ? apply->snapshots->heal.why : NULL;
+    return apply->snapshots->heal.index != 0;
 }
 
 static void snapshots_status(const struct apply *apply, struct node_status *ret)

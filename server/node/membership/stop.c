@@ -68,7 +68,7 @@ bool membership_drained(const struct membership *membership)
     if (!membership->stopping) return false;
     if (!node_is_operational(membership) || membership->failed != 0) return true;
     if (membership->now_ns >= membership->stop->deadline_ns + NODE_STOP_NS) return true;
-    if (node_snapshots_healing(&membership->apply) != NULL || stop_awaits_snapshot(membership))
+    if (node_snapshots_healing(&membership->apply) || stop_awaits_snapshot(membership))
         return false; /* J7, N1: the next start needs the snapshot that is being taken */
     /* An entry that other members made durable may be applied here before it is on this disk. A clean stop waits for
      * this disk. */

@@ -269,7 +269,7 @@ int node_propose_from(struct requests *requests, const struct node_command *comm
     }
     if (command->kind == COMMAND_SESSION_OPEN)
         header.session = session_id(replication_cluster_id(&requests->replication), p->next);
-    p->open_bytes += (uint32_t)command_write_named(p->open + p->open_bytes, &header, command->payload, command->client);
+    p->open_bytes += (uint32_t)command_write(p->open + p->open_bytes, &header, command->payload, command->client);
     lk_assert(p->open_bytes <= node_entry_bytes_max(&requests->replication));
     lk_assert(p->next == p->open_first + p->open_count);
     *pending_at(requests, p->next) = (struct node_pending){.tag = tag, .origin = origin};

@@ -27,13 +27,11 @@ TEST(spsc_gives_back_in_order_what_was_pushed_and_refuses_when_full)
         ck_assert_uint_eq(spsc_space(&queue), 8);
         for (uint64_t i = 0; i < 8; i++) ck_assert(spsc_try_push(&queue, &(struct record){.number = lap * 8 + i}));
         ck_assert_uint_eq(spsc_space(&queue), 0);
-        ck_assert_uint_eq(spsc_count(&queue), 8);
         ck_assert(!spsc_try_push(&queue, &(struct record){.number = 999}));
         for (uint64_t i = 0; i < 8; i++) {
             ck_assert(spsc_try_pop(&queue, &record));
             ck_assert_uint_eq(record.number, lap * 8 + i);
         }
-        ck_assert_uint_eq(spsc_count(&queue), 0);
     }
     spsc_close(&queue);
     spsc_close(&queue); /* the first close zeroed the queue */
@@ -114,11 +112,9 @@ TEST(spsc_space_that_the_producer_saw_is_kept_while_the_consumer_runs) /* Q3 */
             continue;
         }
         if (record.number != i || record.copies[0] != i || record.copies[2] != i) ck_abort_msg("torn or out of order");
-        if (spsc_count(&run.queue) > 64) ck_abort_msg("more than fit");
         i++;
     }
     pthread_join(producer, NULL);
-    ck_assert_uint_eq(spsc_count(&run.queue), 0);
     spsc_close(&run.queue);
 }
 

@@ -171,8 +171,8 @@ TEST(name_must_be_printable_and_end_within_its_command)
     static const char *const names[] = {"ops", "opsx", "o\ns", "o\0s"};
     make(1, 9);
     for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
-        command_write_named(entry + ENTRY_HEADER_BYTES, &(struct command_header){.bytes = 5, .client_bytes = 4},
-                            "put a", names[i]);
+        command_write(entry + ENTRY_HEADER_BYTES, &(struct command_header){.bytes = 5, .client_bytes = 4}, "put a",
+                      names[i]);
         reseal();
         ck_assert_int_eq(check(), i == 0 ? 0 : LOCKSTEP_ECORRUPT);
     }

@@ -7,7 +7,8 @@ foreach name, dependencies : {
     'managed': [dep_direct, dep_heap, dep_unit],
     'managed_operator': [dep_direct, dep_unit],
     'session_buckets': dep_unit,
-    'sessions': dep_unit}
+    'sessions': dep_unit,
+    'tree': [dep_kv_inside, dep_unit]}
   test('statemachine_' + name, executable('test_statemachine_' + name, 'test_' + name + '.c',
       dependencies: [dep_statemachine, dependencies]),
     suite: 'unit', env: test_env, timeout: 120)

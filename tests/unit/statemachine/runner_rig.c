@@ -280,7 +280,7 @@ void entry_add_bytes(struct runner_rig *rig, const void *payload, uint32_t bytes
     struct command_header command = {
         .bytes = bytes, .kind = rig->kind, .session = rig->session, .seq = rig->seq, .entity = rig->entity};
     lk_assert(rig->open.bytes + command_bytes(bytes) <= sizeof open_entry);
-    rig->open.bytes += (uint32_t)command_write(open_entry + rig->open.bytes, &command, payload);
+    rig->open.bytes += (uint32_t)command_write(open_entry + rig->open.bytes, &command, payload, "");
     rig->open.count++;
 }
 

@@ -251,7 +251,7 @@ int end_publish(struct end *end, uint32_t payload_bytes)
     uint8_t *payload = malloc(payload_bytes);
     for (uint32_t i = 0; i < payload_bytes; i++) payload[i] = (uint8_t)(end->last_index * 31 + i);
     const struct command_header command = {.bytes = payload_bytes};
-    command_write(at + ENTRY_HEADER_BYTES, &command, payload);
+    command_write(at + ENTRY_HEADER_BYTES, &command, payload, "");
     free(payload);
     struct entry_header header = {
         .bytes = bytes,

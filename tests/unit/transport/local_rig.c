@@ -420,7 +420,7 @@ void rig_publish(unsigned number, raft_term term, uint32_t payload_bytes)
     uint8_t *payload = malloc(payload_bytes + 1);
     for (uint32_t i = 0; i < payload_bytes; i++) payload[i] = (uint8_t)(node->last_index * 31 + i);
     const struct command_header command = {.bytes = payload_bytes};
-    command_write(at + ENTRY_HEADER_BYTES, &command, payload);
+    command_write(at + ENTRY_HEADER_BYTES, &command, payload, "");
     free(payload);
     struct entry_header header = {
         .bytes = bytes,

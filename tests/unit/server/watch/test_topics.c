@@ -370,7 +370,7 @@ static const uint8_t *ring_entry(const void *context, raft_index index)
     static uint8_t entry[ENTRY_HEADER_BYTES + COMMAND_HEADER_BYTES + 8];
     const struct command_header command = {.bytes = 3, .client_bytes = 4, .seq = 9};
     (void)context;
-    command_write_named(entry + ENTRY_HEADER_BYTES, &command, "put", "ann");
+    command_write(entry + ENTRY_HEADER_BYTES, &command, "put", "ann");
     entry_seal(entry, &(struct entry_header){.bytes = sizeof entry, .count = 1, .index = 7, .first_position = 1});
     return index == 7 ? entry : NULL;
 }
