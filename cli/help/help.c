@@ -229,5 +229,4 @@ const struct command command_help = {
     .flags = own_flags,
     .run = help_run,
 };
-const struct command command_version = {
-    .name = "version", .words = "", .text = "print the version", .run = version_run};
+const struct command command_version = {.name = "version", .text = "print the version", .run = version_run};

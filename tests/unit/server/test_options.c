@@ -100,13 +100,20 @@ TEST(each_node_reads_its_own_table_of_the_same_file)
     ck_assert_str_eq(options.node.members[0].peer, "127.0.0.1:7501");
 }
 
+static rlim_t address_space_bytes; /* 0 = the real limit. A real limit of a few TiB would end a sanitizer */
+
+int getrlimit(__rlimit_resource_t resource, struct rlimit *ret)
+{
+    int rc = prlimit(0, resource, NULL, ret);
+    if (resource == RLIMIT_AS && address_space_bytes != 0) ret->rlim_cur = address_space_bytes;
+    return rc;
+}
+
 TEST(a_large_command_gets_a_large_entry_and_a_small_address_space_a_small_map)
 {
-    struct rlimit before;
-    ck_assert_int_eq(getrlimit(RLIMIT_AS, &before), 0);
-    ck_assert_int_eq(setrlimit(RLIMIT_AS, &(struct rlimit){(rlim_t)4 << 40, before.rlim_max}), 0);
+    address_space_bytes = (rlim_t)4 << 40;
     int rc = read_text(HEAD NODES "[limits]\ncommand = \"3MiB\"\n");
-    ck_assert_int_eq(setrlimit(RLIMIT_AS, &before), 0);
+    address_space_bytes = 0;
     ck_assert_msg(rc == 0, "%s", why);
     ck_assert_uint_gt(options.node.entry_bytes_max, 3 << 20);
     ck_assert_uint_gt(options.grpc_message_bytes_max, options.node.entry_bytes_max);
