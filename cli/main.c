@@ -14,6 +14,7 @@
 #include "base/text.h"
 #include "cli/common/cli.h"
 #include "cli/kit/child_process.h"
+#include "server/api/json_process.h"
 #include "server/machine_process.h"
 
 #define COMMAND(name) &name,
@@ -253,6 +254,7 @@ static bool standard_descriptors_hold(void)
 int main(int argc, char **argv)
 {
     machine_process_main(argc, argv);
+    json_process_main(argc, argv);
     child_main(argc, argv);
     if (!standard_descriptors_hold()) {
         fputs("lockstep: a standard descriptor is closed, and /dev/null cannot be opened in its place" TEXT_ADVICE_BREAK

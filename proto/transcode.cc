@@ -1,17 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* transcode.cc - see transcode.h. The only file that uses libprotobuf.
- * The library trusts its descriptors, and its JSON printer trusts the message. So this file checks both first:
- *   - The printer has special code for types such as google.protobuf.Any. Their definitions come from the library.
- *   - Each recursion that the library does not limit is limited here: of imports, options' texts, arrays and Any.
- *   - A message is parsed and written again before it is printed. That refuses garbage, drops default values, and joins
- *     the scattered parts of a field, which the printer would write as several fields of the same name. */
+ * Hostile input can crash the library, or make it take any time and memory. So this file runs only in the process of
+ * server/api/json_process.h, and checks only what changes the result. */
 #include "proto/transcode.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include <google/protobuf/any.pb.h>
 #include <google/protobuf/descriptor.pb.h>
 #include <google/protobuf/dynamic_message.h>
 #include <google/protobuf/io/zero_copy_stream_impl_lite.h>
@@ -23,13 +19,6 @@
 
 namespace pb = google::protobuf;
 
-enum {
-    FILES_MAX = 1024,
-    JSON_DEPTH_MAX = 100,
-    ANY_DEPTH_MAX = 4,            /* the parser and the printer copy the message for each level */
-    PARSED_BYTES_MAX = 128 << 20, /* two bytes of input can become a large object */
-};
-
 static const char TYPE_URL_PREFIX[] = "type.googleapis.com";
 
 struct transcoder {
@@ -37,7 +26,6 @@ struct transcoder {
     pb::DynamicMessageFactory factory{&pool};
     std::unique_ptr<pb::util::TypeResolver> resolver{
         pb::util::NewTypeResolverForDescriptorPool(TYPE_URL_PREFIX, &pool)};
-    bool imports_any = false;
     std::string result;
 };
 
@@ -66,26 +54,6 @@ template <typename Work> static int transcode_guard(char why[TRANSCODE_WHY_BYTES
     }
 }
 
-static transcode_error transcode_too_big()
-{
-    return {LOCKSTEP_ETOOBIG, "the message is too large"};
-}
-
-/* Call `visit` for a message and for all messages in it. The parser has limited their depth. */
-template <typename Visit> static void transcode_walk(const pb::Message &message, Visit visit)
-{
-    const pb::Reflection *reflection = message.GetReflection();
-    std::vector<const pb::FieldDescriptor *> fields;
-    visit(message);
-    reflection->ListFields(message, &fields);
-    for (const pb::FieldDescriptor *field : fields) {
-        if (field->message_type() == nullptr) continue;
-        if (!field->is_repeated()) transcode_walk(reflection->GetMessage(message, field), visit);
-        for (int i = 0; field->is_repeated() && i < reflection->FieldSize(message, field); i++)
-            transcode_walk(reflection->GetRepeatedMessage(message, field, i), visit);
-    }
-}
-
 /* --- descriptors --- */
 
 struct transcode_first_error : pb::DescriptorPool::ErrorCollector {
@@ -98,36 +66,15 @@ struct transcode_first_error : pb::DescriptorPool::ErrorCollector {
     }
 };
 
-static void transcode_add_file(transcoder *transcoder, const pb::FileDescriptorProto &file)
-{
-    transcode_first_error errors;
-    transcode_walk(file, [&](const pb::Message &part) {
-        if (part.GetDescriptor() == pb::UninterpretedOption::descriptor())
-            throw transcode_error{LOCKSTEP_EINVAL, file.name() + ": an option was not compiled by protoc"};
-    });
-    if (transcoder->pool.BuildFileCollectingErrors(file, &errors) == nullptr)
-        throw transcode_error{LOCKSTEP_EINVAL, errors.why};
-}
-
 static void transcode_add_files(transcoder *transcoder, transcode_bytes descriptors)
 {
     pb::FileDescriptorSet set;
-    if (!set.ParseFromArray(descriptors.at, (int)descriptors.count) || set.file_size() > FILES_MAX)
-        throw transcode_error{LOCKSTEP_EINVAL, "the descriptor set is malformed, or has more than 1,024 files"};
-    std::set<std::string> built_in;
-    for (const char *name : {"any", "duration", "field_mask", "struct", "timestamp", "wrappers"}) {
-        pb::FileDescriptorProto file;
-        pb::DescriptorPool::generated_pool()
-            ->FindFileByName(std::string("google/protobuf/") + name + ".proto")
-            ->CopyTo(&file);
-        transcode_add_file(transcoder, file);
-        built_in.insert(file.name());
-    }
-    for (const pb::FileDescriptorProto &file : set.file()) {
-        if (built_in.count(file.name()) == 0) transcode_add_file(transcoder, file);
-        for (const std::string &name : file.dependency())
-            transcoder->imports_any |= name == "google/protobuf/any.proto";
-    }
+    transcode_first_error errors;
+    if (!set.ParseFromArray(descriptors.at, (int)descriptors.count))
+        throw transcode_error{LOCKSTEP_EINVAL, "the descriptor set is malformed"};
+    for (const pb::FileDescriptorProto &file : set.file())
+        if (transcoder->pool.BuildFileCollectingErrors(file, &errors) == nullptr)
+            throw transcode_error{LOCKSTEP_EINVAL, errors.why};
 }
 
 static int transcode_open(transcode_bytes descriptors, transcoder **ret, char why[TRANSCODE_WHY_BYTES])
@@ -162,44 +109,6 @@ static void transcode_return(transcoder *transcoder, std::string &result, transc
 {
     transcoder->result.swap(result);
     *ret = {(const uint8_t *)transcoder->result.data(), transcoder->result.size()};
-}
-
-/* The library limits only the depth of objects, and needs half a minute for 30,000 nested arrays, and a second for 90
- * levels of Any. It also accepts strings in single quotes. */
-static void transcode_check_depth(const transcoder *transcoder, const std::string &json)
-{
-    struct level {
-        bool is_any;
-        int inner_any_depth;
-    };
-    std::vector<level> levels(1);
-    std::string last_string;
-    char quote = 0;
-    for (size_t i = 0; i < json.size(); i++) {
-        const char c = json[i];
-        if (quote != 0 && c == quote) {
-            quote = 0;
-        } else if (quote != 0) {
-            last_string += c;
-            i += c == '\\';
-        } else if (c == '"' || c == '\'') {
-            quote = c;
-            last_string.clear();
-        } else if (c == ':') { /* an escape could hide any character of the key */
-            levels.back().is_any |= last_string == "@type" || last_string.find('\\') != std::string::npos;
-            last_string.clear();
-        } else if (c == '[' || c == '{') {
-            if (levels.size() > JSON_DEPTH_MAX)
-                throw transcode_error{LOCKSTEP_EINVAL, "the JSON is nested more than 100 levels deep"};
-            levels.emplace_back();
-        } else if ((c == ']' || c == '}') && levels.size() > 1) {
-            const int any_depth = levels.back().inner_any_depth + levels.back().is_any;
-            if (transcoder->imports_any && any_depth > ANY_DEPTH_MAX)
-                throw transcode_error{LOCKSTEP_EINVAL, "google.protobuf.Any is nested more than 4 levels deep"};
-            levels.pop_back();
-            levels.back().inner_any_depth = std::max(levels.back().inner_any_depth, any_depth);
-        }
-    }
 }
 
 static void transcode_check_enums(const transcoder *transcoder, const pb::Descriptor *type, const pb::Value &json);
@@ -247,7 +156,6 @@ static int transcode_to_protobuf(transcoder *transcoder, transcode_bytes type, t
 {
     return transcode_guard(why, [&] {
         const std::string url = transcode_url(type), text = json.count > 0 ? transcode_text(json) : "{}";
-        transcode_check_depth(transcoder, text);
         std::string message;
         pb::util::JsonParseOptions options;
         /* Most requests have no unknown field, so the first attempt is strict and needs no check of its enums. */
@@ -266,38 +174,17 @@ static int transcode_to_protobuf(transcoder *transcoder, transcode_bytes type, t
     });
 }
 
-/* An arena's allocator has no context. */
-static thread_local size_t transcode_parsed_bytes;
-
-static void *transcode_arena_allocate(size_t bytes)
-{
-    if ((transcode_parsed_bytes += bytes) > PARSED_BYTES_MAX) throw transcode_too_big();
-    return operator new(bytes);
-}
-
-/* Parse a message, and the content of each Any in the message. Returns the message's canonical bytes. */
-static std::string transcode_check(transcoder *transcoder, const std::string &type, transcode_bytes bytes,
-                                   int any_depth)
+/* Parse a message and write it again. That refuses garbage, drops default values, and joins the scattered parts of a field,
+ * which the printer would write as several fields of the same name. */
+static std::string transcode_canonical(transcoder *transcoder, const std::string &type, transcode_bytes bytes)
 {
     const pb::Descriptor *descriptor = transcoder->pool.FindMessageTypeByName(type);
     if (descriptor == nullptr) throw transcode_error{LOCKSTEP_EINVAL, "the descriptors have no message " + type};
-    pb::ArenaOptions options;
-    options.block_alloc = transcode_arena_allocate;
-    options.block_dealloc = [](void *block, size_t) { operator delete(block); };
-    pb::Arena arena(options);
+    pb::Arena arena;
     pb::Message *message = transcoder->factory.GetPrototype(descriptor)->New(&arena);
-    if (any_depth > ANY_DEPTH_MAX || !message->ParsePartialFromArray(bytes.at, (int)bytes.count))
+    if (!message->ParsePartialFromArray(bytes.at, (int)bytes.count))
         throw transcode_error{LOCKSTEP_EINVAL, "the bytes are no valid " + type + ", or are nested too deeply"};
     message->DiscardUnknownFields();
-    if (transcoder->imports_any || any_depth > 0 || type == "google.protobuf.Any")
-        transcode_walk(*message, [&](const pb::Message &part) {
-            if (part.GetDescriptor()->well_known_type() != pb::Descriptor::WELLKNOWNTYPE_ANY) return;
-            pb::Any any;
-            any.ParseFromString(part.SerializeAsString());
-            if (any.value().empty()) return;
-            transcode_check(transcoder, any.type_url().substr(any.type_url().rfind('/') + 1),
-                            {(const uint8_t *)any.value().data(), any.value().size()}, any_depth + 1);
-        });
     return message->SerializePartialAsString();
 }
 
@@ -317,8 +204,7 @@ static int transcode_to_json(transcoder *transcoder, transcode_bytes type, trans
                              size_t json_bytes_max, transcode_bytes *ret, char why[TRANSCODE_WHY_BYTES])
 {
     return transcode_guard(why, [&] {
-        transcode_parsed_bytes = 0;
-        const std::string checked = transcode_check(transcoder, transcode_text(type), message, 0);
+        const std::string checked = transcode_canonical(transcoder, transcode_text(type), message);
         pb::io::ArrayInputStream input(checked.data(), (int)checked.size());
         transcode_output json;
         json.bytes_max = json_bytes_max;
@@ -329,7 +215,7 @@ static int transcode_to_json(transcoder *transcoder, transcode_bytes type, trans
             pb::util::BinaryToJsonStream(transcoder->resolver.get(), transcode_url(type), &input, &output, options);
         output.Flush();
         if (!status.ok()) throw transcode_error{LOCKSTEP_EINVAL, std::string(status.message())};
-        if (json.bytes > json_bytes_max) throw transcode_too_big();
+        if (json.bytes > json_bytes_max) throw transcode_error{LOCKSTEP_ETOOBIG, "the message is too large"};
         transcode_return(transcoder, json.text, ret);
     });
 }

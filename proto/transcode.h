@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* transcode.h - converts messages between protobuf and protobuf's JSON mapping, by a descriptor set. C and C++.
  * transcode.cc is a shared module, because libprotobuf and libstdc++ would cost every process of lockstep memory and
- * time at its start. Descriptors, JSON and messages are all input. Thread: any; each transcoder has one owner.
+ * time at its start. Input can crash it, so the product uses it through server/api/json_process.h.
+ * Thread: any; each transcoder has one owner.
  * Rule, worded in server/api/README.md: json-by-library. */
 #ifndef LOCKSTEP_PROTO_TRANSCODE_H
 #define LOCKSTEP_PROTO_TRANSCODE_H
@@ -32,7 +33,7 @@ struct transcode_module {
     void (*close)(struct transcoder *transcoder);
     /* Unknown fields are ignored, and an empty text is the empty message.
      * type    "bank.v1.Account"
-     * ret     valid until the transcoder's next call
+     * ret     valid until the transcoder's next call, and no input for that call
      * Errors  EINVAL; ENOMEM */
     int (*to_protobuf)(struct transcoder *transcoder, struct transcode_bytes type, struct transcode_bytes json,
                        struct transcode_bytes *ret, char why[TRANSCODE_WHY_BYTES]);

@@ -98,7 +98,7 @@ bool call_request_from_json(const struct machine_under_test *machine, const stru
     char cause[TRANSCODE_WHY_BYTES];
     struct transcode_bytes message;
     if (machine->transcoder == NULL) return why_say(why, "JSON cannot be used: %s", machine->transcoder_failure);
-    if (machine->transcode->to_protobuf(
+    if (json_process_module.to_protobuf(
             machine->transcoder, (struct transcode_bytes){method->request_type.at, method->request_type.count},
             (struct transcode_bytes){(const uint8_t *)json, strlen(json)}, &message, cause) != 0)
         return why_say(why, "the JSON is no %.*s: %s", TYPE_WHOLE(method->request_type), cause);
@@ -137,7 +137,7 @@ static bool call_response_write(const struct machine_under_test *machine, const 
     struct transcode_bytes json;
     int rc = LOCKSTEP_EUNAVAILABLE;
     if (machine->transcoder != NULL)
-        rc = machine->transcode->to_json(
+        rc = json_process_module.to_json(
             machine->transcoder, (struct transcode_bytes){method->response_type.at, method->response_type.count},
             (struct transcode_bytes){(const uint8_t *)response.text, response.bytes}, CALL_JSON_BYTES_MAX, &json,
             cause);

@@ -527,10 +527,8 @@ static bool machine_under_test_learn(struct machine_under_test *machine, struct 
     if (service_table_read((const uint8_t *)service, service_bytes, &machine->service, why, why_capacity) != 0)
         return false;
     const struct lockstep_bytes descriptors = machine->service->descriptors;
-    machine->transcode = transcode_module_load(machine->transcoder_failure);
-    if (machine->transcode != NULL)
-        (void)machine->transcode->open((struct transcode_bytes){descriptors.at, descriptors.count},
-                                       &machine->transcoder, machine->transcoder_failure);
+    (void)json_process_module.open((struct transcode_bytes){descriptors.at, descriptors.count}, &machine->transcoder,
+                                   machine->transcoder_failure);
     return true;
 }
 
@@ -553,7 +551,7 @@ int machine_under_test_open(struct machine_under_test *machine, const struct cli
 
 void machine_under_test_close(struct machine_under_test *machine)
 {
-    if (machine->transcoder != NULL) machine->transcode->close(machine->transcoder);
+    json_process_module.close(machine->transcoder);
     free(machine->service);
     free(machine->file.bytes);
     buffer_close(&machine->rules);

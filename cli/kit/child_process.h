@@ -14,7 +14,7 @@
 #include "cli/kit/guard.h"
 #include "cli/kit/message.h"
 #include "lockstep/entity.h"
-#include "proto/transcode.h"
+#include "server/api/json_process.h"
 #include "statemachine/runner/plugin.h"
 #include "statemachine/runner/runner.h"
 #include "statemachine/runner/service_table.h"
@@ -57,7 +57,6 @@ struct machine_under_test {
     bool shows_output;             /* the machine's output and log lines go to standard error */
     bool has_intended_faults;      /* the author has skipped the probe `faults` */
     struct service_table *service; /* NULL = none; then the members below are zero */
-    const struct transcode_module *transcode;
     struct transcoder *transcoder; /* NULL = see the failure */
     char transcoder_failure[TRANSCODE_WHY_BYTES];
 };

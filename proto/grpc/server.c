@@ -209,6 +209,11 @@ static void server_call_cancel(struct grpc_call *call)
     call->conn->ops.call_cancel(call->conn->owner, call);
 }
 
+static void server_calls_cancel(struct grpc_conn *conn)
+{
+    for (struct grpc_call *call = conn->calls; call != NULL; call = call->next) server_call_cancel(call);
+}
+
 /* End a call because of an error of the client. */
 static void end_by_codec(struct grpc_call *call, enum grpc_status status, const char *message)
 {
@@ -660,7 +665,7 @@ fail:
 void grpc_conn_close(struct grpc_conn *conn)
 {
     if (conn == NULL) return;
-    for (struct grpc_call *call = conn->calls; call != NULL; call = call->next) server_call_cancel(call);
+    server_calls_cancel(conn);
     nghttp2_session_del(conn->session);
     while (conn->calls != NULL) server_call_free(conn->calls);
     lk_assert(conn->call_count == 0);
@@ -730,6 +735,7 @@ int grpc_conn_receive(struct grpc_conn *conn, const uint8_t *bytes, size_t n)
     ssize_t rc = incoming_frames_pass(conn, bytes, n);
     if (rc >= 0 && !conn->failed) return 0;
     conn->failed = true;
+    server_calls_cancel(conn);
     return rc == NGHTTP2_ERR_NOMEM || rc == NGHTTP2_ERR_CALLBACK_FAILURE ? LOCKSTEP_ENOMEM : LOCKSTEP_EPROTO;
 }
 
@@ -762,6 +768,7 @@ size_t grpc_conn_send(struct grpc_conn *conn, uint8_t *to, size_t capacity)
         if (!TAILQ_EMPTY(&conn->ready)) submit_headers(TAILQ_FIRST(&conn->ready));
         used += grpc_session_send(conn->session, &conn->rest, to + used, capacity - used, &conn->failed);
     } while (!TAILQ_EMPTY(&conn->ready));
+    if (conn->failed) server_calls_cancel(conn);
     if (used > 0) server_tell_writable(conn);
     return used;
 }

@@ -135,12 +135,16 @@ struct admission_denial admission_deny(struct connection *connection, const char
 }
 
 /* A stream tells its refusal only after its earlier commands are answered, so the call keeps the text. */
-static int admission_deny_request(struct call *call, const char *word, const char *reason)
+static int admission_denial_keep(struct call *call, struct admission_denial denial)
 {
-    const struct admission_denial denial = admission_deny_named(call->connection, call->path, word, reason);
     if (call->denial == NULL) call->denial = pool_take(&call->connection->budget, sizeof denial);
     if (call->denial != NULL) *call->denial = denial;
     return LOCKSTEP_EDENIED;
+}
+
+static int admission_deny_request(struct call *call, const char *word, const char *reason)
+{
+    return admission_denial_keep(call, admission_deny_named(call->connection, call->path, word, reason));
 }
 
 /* F10, for a client that does not have this permission without a limit. */
@@ -166,10 +170,14 @@ static int admission_check_scope(struct call *call, enum permission permission, 
     return admission_deny_request(call, limited, "");
 }
 
-int admission_check_operator(struct call *call)
+int admission_grant_operate(struct call *call, const char *noun, const uint8_t *request, size_t bytes)
 {
-    if ((admission_permissions(call->connection) & PERMISSION_OPERATE) != 0) return 0;
-    return admission_deny_request(call, access_permission_name(PERMISSION_OPERATE), "");
+    if ((admission_permissions(call->connection) & PERMISSION_OPERATE) == 0)
+        return admission_deny_request(call, access_permission_name(PERMISSION_OPERATE), "");
+    static const struct admission_denial too_long = {
+        GRPC_PERMISSION_DENIED, "this operator's request is too long for the audit log; send at most 256 KiB"};
+    int rc = call->asks_again ? 0 : audit_operation(call, noun, request, bytes);
+    return rc == LOCKSTEP_ETOOBIG ? admission_denial_keep(call, too_long) : rc;
 }
 
 static int admission_check_entity(struct call *call, uint64_t entity)
@@ -177,7 +185,7 @@ static int admission_check_entity(struct call *call, uint64_t entity)
     if (entity == ENTITY_CALL) return LOCKSTEP_EINVAL; /* or a client could forge a cursor */
     if (entity == LOCKSTEP_ENTITY_RELAY && (admission_permissions(call->connection) & PERMISSION_SHARD) == 0)
         return admission_deny_request(call, access_permission_name(PERMISSION_SHARD), "");
-    return entity == LOCKSTEP_ENTITY_OPERATOR ? admission_check_operator(call) : 0;
+    return 0;
 }
 
 int admission_check_reply(struct call *call, const uint8_t *text, size_t bytes)
@@ -197,7 +205,9 @@ int admission_check_reply(struct call *call, const uint8_t *text, size_t bytes)
 
 int admission_check_query(struct call *call, const struct query_request *request)
 {
-    int rc = admission_check_entity(call, request->entity);
+    int rc = request->entity == LOCKSTEP_ENTITY_OPERATOR
+                 ? admission_grant_operate(call, "query", request->query, request->query_bytes)
+                 : admission_check_entity(call, request->entity);
     if (rc != 0) return rc;
     if (reply_is_asked_by(request->query, request->query_bytes))
         return admission_check_reply(call, request->query, request->query_bytes);
@@ -209,7 +219,9 @@ int admission_check_query(struct call *call, const struct query_request *request
 int admission_check_command(struct call *call, const struct propose_request *request)
 {
     if (session_is_key(request->session)) return LOCKSTEP_EINVAL; /* or a client could get another client's reply */
-    int rc = admission_check_entity(call, request->entity);
+    int rc = request->entity == LOCKSTEP_ENTITY_OPERATOR
+                 ? admission_grant_operate(call, "command", request->command, request->command_bytes)
+                 : admission_check_entity(call, request->entity);
     if (rc != 0 || (call->unlimited_permissions & PERMISSION_WRITE) != 0) return rc;
     return admission_check_scope(call, PERMISSION_WRITE,
                                  entities_command_scope(request->command, request->command_bytes));
@@ -278,7 +290,8 @@ static void admission_dismiss(struct connection *connection, char *why)
     connection_touch(connection);
 }
 
-static void admission_certificate_review(struct connection *connection)
+/* Returns false if the client has had a second to read why it is dismissed. */
+static bool admission_certificate_review(struct connection *connection)
 {
     struct admission_state *pass = &connection->pass;
     char why[TLS_WHY_BYTES_MAX];
@@ -290,22 +303,23 @@ static void admission_certificate_review(struct connection *connection)
         connection_touch(connection);
     }
     pass->invalid_seconds = is_valid ? 0 : pass->invalid_seconds + 1;
-    if (pass->invalid_seconds > ADMISSION_GRACE_S) admission_dismiss(connection, why);
+    if (pass->invalid_seconds == ADMISSION_GRACE_S + 1) admission_dismiss(connection, why);
+    return pass->invalid_seconds <= ADMISSION_GRACE_S + 1;
 }
 
-void admission_review(struct connection *connection)
+bool admission_review(struct connection *connection)
 {
     const struct api_options *options = &connection->api->options;
     if (connection->kind == CONNECTION_HANDSHAKE &&
         api_now_ns(connection->api) - connection->active_ns > options->handshake_ns_max)
         admission_refuse(connection, "the other end did not finish the handshake in time");
-    if (connection->tls == NULL || !tls_is_ready(connection->tls) || connection->last_answer) return;
+    if (connection->tls == NULL || !tls_is_ready(connection->tls)) return true;
     if (connection->pass.generation != options->access->generation) {
         connection->pass.generation = options->access->generation;
         if (connection->grpc != NULL) grpc_conn_visit(connection->grpc, admission_grpc_review, NULL);
         if (connection->running_call != NULL) admission_call_review(connection->running_call);
     }
-    admission_certificate_review(connection);
+    return admission_certificate_review(connection);
 }
 
 /* --- warnings --- */

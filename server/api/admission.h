@@ -62,13 +62,15 @@ int admission_check_watch(struct call *call, const struct history_cursor *cursor
 int admission_check_reply(struct call *call, const uint8_t *text, size_t bytes);
 /* The same for a call of the machine's service. */
 int admission_check_method(struct call *call);
-/* The same for the permission `operate`, which some requests need besides `read` or `write`. */
-int admission_check_operator(struct call *call);
+/* F7: the same for the permission `operate`, which some requests need besides `read` or `write`. Granting it writes the
+ * line of the audit log, so the arguments are those of audit_operation(), and EFULL is possible. The checks above call this function. */
+int admission_grant_operate(struct call *call, const char *noun, const uint8_t *request, size_t bytes);
 
 /* --- time --- */
 
-/* End a late TLS handshake, and the calls that a client may no longer make. Call once a second. */
-void admission_review(struct connection *connection);
+/* End a late TLS handshake, and the calls that a client may no longer make. Call once a second, in every state of the
+ * connection. Returns false if the connection must be closed. */
+bool admission_review(struct connection *connection);
 /* `warnings` of struct node_owner: the problems of this node's use of TLS. The context is the API server. */
 size_t admission_warnings(void *context, struct node_owner_warning ret[NODE_OWNER_WARNINGS_MAX]);
 /* Log these warnings once a day. */

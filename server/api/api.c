@@ -716,8 +716,8 @@ static void look_at(struct connection *connection, uint64_t now_ns)
 {
     struct api *api = connection->api;
     uint64_t quiet_ns = now_ns - connection->active_ns;
-    uint64_t idle_ns_max =
-        admission_permissions(connection) != 0 ? api->options.idle_ns_max : api->options.silence_ns_max;
+    bool may_call = admission_permissions(connection) != 0 && !connection->last_answer;
+    uint64_t idle_ns_max = may_call ? api->options.idle_ns_max : api->options.silence_ns_max;
     if (is_deaf(connection, now_ns)) {
         api->counters.closed_deaf++;
         api_connection_close(connection);
@@ -726,7 +726,7 @@ static void look_at(struct connection *connection, uint64_t now_ns)
     } else if (connection->awaited_ns != 0) {
         connection_touch(connection);
     } else if (connection->kind != CONNECTION_GRPC) {
-        bool is_between_calls = connection->has_called && in_count(connection) == 0 && !connection->last_answer;
+        bool is_between_calls = connection->has_called && in_count(connection) == 0;
         if (quiet_ns <= (is_between_calls ? idle_ns_max : api->options.silence_ns_max)) return;
         api->counters.closed_silent++;
         api_connection_close(connection);
@@ -775,8 +775,10 @@ static void on_tick(uv_timer_t *timer)
     audit_second(&api->audit);
     for (struct connection *next, *c = LIST_FIRST(&api->connections); c != NULL; c = next) {
         next = LIST_NEXT(c, link);
-        admission_review(c);
-        look_at(c, now_ns);
+        if (admission_review(c))
+            look_at(c, now_ns);
+        else
+            api_connection_close(c);
     }
 }
 

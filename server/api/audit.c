@@ -18,7 +18,9 @@
 #include "server/api/internal.h"
 
 enum {
-    AUDIT_WAITING_BYTES_MAX = 1 << 20,
+    AUDIT_BACKLOG_BYTES_MAX = 512 << 10, /* beyond this, operators are refused */
+    AUDIT_WAITING_BYTES_MAX = 4 << 20, /* the backlog, the longest line, and the lines of the calls that run already */
+    AUDIT_LOGGED_BYTES_MAX = 640,      /* a longer line takes several lines of the node's log */
     AUDIT_REFUSALS_PER_SECOND = 4,
 };
 
@@ -54,9 +56,13 @@ static void audit_file_write(uv_work_t *work)
 
 static void audit_log_instead(struct api *api, int error, const char *lines, size_t bytes)
 {
-    char entry[AUDIT_LINE_BYTES_MAX];
-    for (const char *at = lines, *end; (end = memchr(at, '\n', bytes - (size_t)(at - lines))) != NULL; at = end + 1) {
-        snprintf(entry, sizeof entry, "not written (%s): %.*s", strerror(error), (int)(end - at), at);
+    char entry[AUDIT_LOGGED_BYTES_MAX + 128];
+    for (size_t at = 0, count; at < bytes; at += count + (lines[at + count] == '\n')) {
+        for (count = 0; count < AUDIT_LOGGED_BYTES_MAX && lines[at + count] != '\n';) count++;
+        if (at == 0 || lines[at - 1] == '\n')
+            snprintf(entry, sizeof entry, "not written (%s): %.*s", strerror(error), (int)count, lines + at);
+        else
+            snprintf(entry, sizeof entry, "continued: %.*s", (int)count, lines + at);
         api->options.log(api->options.log_context, NODE_LOG_WARN, "audit", entry);
     }
 }
@@ -183,12 +189,16 @@ static struct audit_file *audit_file_of(const struct call *call)
     return call->method == &method_backup ? &audit->backups : &audit->calls;
 }
 
+static bool audit_has_space(const struct call *call)
+{
+    return buffer_count(&audit_file_of(call)->waiting) <= AUDIT_BACKLOG_BYTES_MAX; /* F7 */
+}
+
 bool audit_request(struct call *call, const ProtobufCMessage *request)
 {
     struct connection *connection = call->connection;
     if (!audit_covers(call)) return true;
-    /* F7: the other half is kept for the calls that run already. */
-    if (buffer_count(&audit_file_of(call)->waiting) > AUDIT_WAITING_BYTES_MAX / 2) return false;
+    if (!audit_has_space(call)) return false;
     struct json fields = audit_json(&connection->api->audit);
     fields.depth = 1; /* within the object of the line, which audit_outcome() writes */
     audit_put_caller(&fields, connection, call->path);
@@ -225,16 +235,17 @@ void audit_outcome(struct call *call, enum grpc_status status, const char *messa
     pool_give(&call->connection->budget, call->audit);
 }
 
-void audit_command(const struct call *call, const uint8_t *command, size_t bytes)
+int audit_operation(const struct call *call, const char *noun, const uint8_t *request, size_t bytes)
 {
     struct api *api = call->connection->api;
-    char text[JSON_BRIEF_TEXT_BYTES + 2];
-    if (api->options.audit_folder == NULL) return;
+    if (api->options.audit_folder == NULL) return 0;
+    if (bytes > AUDIT_REQUEST_BYTES_MAX) return LOCKSTEP_ETOOBIG;
+    if (!audit_has_space(call)) return LOCKSTEP_EFULL;
     struct json fields = audit_line_begin(&api->audit);
-    text_printable(text, sizeof text, command, bytes);
     audit_put_caller(&fields, call->connection, call->path);
-    json_brief_text(&fields, "command", text);
+    if (bytes > 0) json_bytes(&fields, noun, request, bytes);
     audit_file_add(&api->audit.calls, &fields);
+    return 0;
 }
 
 /* --- refusals --- */

@@ -16,7 +16,7 @@ struct call;
 struct connection;
 struct api;
 
-enum { AUDIT_LINE_BYTES_MAX = 8192, AUDIT_FILE_BYTES_MAX = 16 << 20, AUDIT_REFUSALS_BURST = 256 };
+enum { AUDIT_REQUEST_BYTES_MAX = 256 << 10, AUDIT_FILE_BYTES_MAX = 16 << 20, AUDIT_REFUSALS_BURST = 256 };
 
 struct audit_file {
     struct api *api;
@@ -47,8 +47,11 @@ void audit_second(struct audit *audit);
 bool audit_request(struct call *call, const ProtobufCMessage *request);
 /* Write the line of such a call. Only the first outcome of a call counts. response  may be NULL */
 void audit_outcome(struct call *call, enum grpc_status status, const char *message, const ProtobufCMessage *response);
-/* Write the line of a command for the operator's entity, or of a service's operator command, which the node has just accepted. */
-void audit_command(const struct call *call, const uint8_t *command, size_t bytes);
+/* Write the line of a request that needs `operate` besides `read` or `write`, before the request runs. The line has all
+ * bytes of the request, because an abridged request could hide its meaning.
+ * noun    "command" or "query"
+ * Errors  the request must not run. ETOOBIG: beyond AUDIT_REQUEST_BYTES_MAX; EFULL: too many lines wait for the disk */
+int audit_operation(const struct call *call, const char *noun, const uint8_t *request, size_t bytes);
 /* what  a path, "handshake" or "connection" */
 void audit_refusal(const struct connection *connection, const char *what, enum grpc_status status, const char *why);
 

@@ -178,7 +178,7 @@ static void http_call_request_transcoded(struct http_call *http_call)
         http_call_fail(http_call, GRPC_INVALID_ARGUMENT, text, true);
     } else {
         snprintf(text, sizeof text, "this node cannot serve JSON: %s", job->why);
-        http_call_fail(http_call, GRPC_INTERNAL, text, true);
+        http_call_fail(http_call, job->error == LOCKSTEP_ENOMEM ? GRPC_UNAVAILABLE : GRPC_INTERNAL, text, true);
     }
 }
 
@@ -388,6 +388,7 @@ static void http_call_begin_json(struct http_call *http_call, const struct http1
     }
     memcpy(job->input, request->body, request->body_bytes);
     job->input_bytes = request->body_bytes;
+    job->client = &http_call->connection->quota->json;
     json_job_submit(api->json, job);
 }
 

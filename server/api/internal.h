@@ -187,6 +187,7 @@ struct call {
     enum command_kind session_command; /* of WORK_SESSION */
     char *audit;                       /* for the audit log: the client, path and arguments as JSON fields */
     bool audited;                      /* the outcome is recorded */
+    bool asks_again;                   /* the stream's next command was granted before, but the node did not take it */
     bool will_repeat;                  /* the response asks the client to send the request again */
                                        /* ProposeStream */
     struct batch *first, *last;        /* in the order sent, which is also the order of the answers */

@@ -1,23 +1,23 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* json_thread.c - see json_thread.h. The loop hands the thread a batch of jobs, and gets the whole batch back; so no
- * list is shared. A batch has at most one large job, so that small jobs wait for no more than one large job. */
+ * list is shared. A batch has the jobs of the clients that have had the least time, and ends after JSON_TURN_NS.
+ * Source: start-time fair queueing (Goyal, Vin and Cheng, SIGCOMM 1996). */
 #include "server/api/json_thread.h"
 
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/assert.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
 #include "proto/grpc/message.h"
 #include "base/park.h"
+#include "server/api/json_process.h"
 
-enum {
-    JSON_BATCH_BYTES = 256 << 10, /* of the small jobs' input */
-    JSON_JOB_BYTES_MIN = 1024,
-};
+enum { JSON_BATCH_JOBS_MAX = 64, JSON_TURN_NS = 2000000 };
 
 TAILQ_HEAD(json_jobs, json_job);
 
@@ -34,14 +34,14 @@ struct json_thread {
     void *context;
     pthread_t id;
     struct park park;
-    struct json_jobs waiting[2]; /* small jobs, large jobs */
+    struct json_jobs waiting;
+    uint64_t least_ns; /* the lowest account when the last batch began */
     struct json_descriptors *newest;
     _Atomic bool is_working, is_ending;
 
     /* These belong to the thread while is_working is set. */
     struct json_jobs batch;
-    struct json_job *unstarted; /* the first job of the batch that has not run */
-    const struct transcode_module *module;
+    struct json_job *unstarted;    /* the first job of the batch that has not run */
     struct transcoder *transcoder; /* NULL: see `why` */
     uint64_t hash;                 /* of the transcoder's descriptors; 0: try again */
     char why[TRANSCODE_WHY_BYTES];
@@ -51,12 +51,10 @@ struct json_thread {
 
 static void json_transcoder_replace(struct json_thread *thread, const struct json_descriptors *descriptors)
 {
-    if (thread->module == NULL) thread->module = transcode_module_load(thread->why);
-    if (thread->module == NULL) return;
-    thread->module->close(thread->transcoder);
+    json_process_module.close(thread->transcoder);
     thread->transcoder = NULL;
-    int rc = thread->module->open((struct transcode_bytes){descriptors->bytes, descriptors->count}, &thread->transcoder,
-                                  thread->why);
+    int rc = json_process_module.open((struct transcode_bytes){descriptors->bytes, descriptors->count},
+                                      &thread->transcoder, thread->why);
     thread->hash = rc == LOCKSTEP_ENOMEM ? 0 : descriptors->hash;
 }
 
@@ -77,9 +75,12 @@ static int json_job_run(struct json_thread *thread, struct json_job *job)
 {
     struct transcode_bytes input = {job->input, job->input_bytes}, output;
     if (thread->hash != job->method.descriptors->hash) json_transcoder_replace(thread, job->method.descriptors);
-    if (thread->transcoder == NULL) return text_fail(LOCKSTEP_EVERSION, job->why, sizeof job->why, "%s", thread->why);
+    if (thread->transcoder == NULL)
+        return text_fail(thread->hash != 0 ? LOCKSTEP_EVERSION : LOCKSTEP_ENOMEM, job->why, sizeof job->why, "%s",
+                         thread->why);
     if (job->form == JSON_REQUEST) {
-        int rc = thread->module->to_protobuf(thread->transcoder, job->method.request_type, input, &output, job->why);
+        int rc =
+            json_process_module.to_protobuf(thread->transcoder, job->method.request_type, input, &output, job->why);
         if (rc != 0 || buffer_append(&job->output, output.at, output.count)) return rc;
         return text_fail(LOCKSTEP_ENOMEM, job->why, sizeof job->why, "there is no memory");
     }
@@ -87,8 +88,8 @@ static int json_job_run(struct json_thread *thread, struct json_job *job)
     while (rc == 0 && input.count > 0) {
         const struct transcode_bytes message = {input.at + GRPC_PREFIX_BYTES, grpc_prefix_length(input.at)};
         input = (struct transcode_bytes){message.at + message.count, input.count - GRPC_PREFIX_BYTES - message.count};
-        rc = thread->module->to_json(thread->transcoder, job->method.response_type, message, job->json_bytes_max,
-                                     &output, job->why);
+        rc = json_process_module.to_json(thread->transcoder, job->method.response_type, message, job->json_bytes_max,
+                                         &output, job->why);
         if (rc == 0) rc = json_line_add(job, output);
     }
     return rc;
@@ -102,8 +103,12 @@ static void *json_thread_run(void *context)
         if (!atomic_load_explicit(&thread->is_working, memory_order_acquire)) continue;
         /* The output counts for no client yet. When it is as large as one response may be, the other jobs wait again. */
         struct json_job *job = TAILQ_FIRST(&thread->batch);
-        for (size_t bytes = 0; job != NULL && bytes < job->json_bytes_max; job = TAILQ_NEXT(job, link)) {
+        uint64_t now_ns = uv_hrtime(), end_ns = now_ns + JSON_TURN_NS;
+        for (size_t bytes = 0; job != NULL && bytes < job->json_bytes_max && now_ns < end_ns;
+             job = TAILQ_NEXT(job, link)) {
             job->error = json_job_run(thread, job);
+            job->spent_ns = uv_hrtime() - now_ns;
+            now_ns += job->spent_ns;
             bytes += buffer_count(&job->output);
         }
         thread->unstarted = job;
@@ -111,7 +116,7 @@ static void *json_thread_run(void *context)
         atomic_store_explicit(&thread->is_working, false, memory_order_release);
         (void)uv_async_send(&thread->finished);
     }
-    if (thread->module != NULL) thread->module->close(thread->transcoder);
+    json_process_module.close(thread->transcoder);
     return NULL;
 }
 
@@ -119,7 +124,7 @@ static void *json_thread_run(void *context)
 
 static void json_job_enqueue(struct json_thread *thread, struct json_job *job, bool is_first)
 {
-    job->queue = &thread->waiting[job->input_bytes > JSON_SMALL_JOB_BYTES];
+    job->queue = &thread->waiting;
     if (is_first)
         TAILQ_INSERT_HEAD(job->queue, job, link);
     else
@@ -134,22 +139,25 @@ bool json_job_cancel(struct json_job *job)
     return true;
 }
 
-static void json_batch_add(struct json_thread *thread, struct json_job *job)
+static uint64_t *json_job_account(const struct json_job *job)
 {
-    (void)json_job_cancel(job);
-    TAILQ_INSERT_TAIL(&thread->batch, job, link);
+    return &job->client->served_ns[job->input_bytes > JSON_SMALL_JOB_BYTES];
 }
 
 static void json_batch_start(struct json_thread *thread)
 {
-    struct json_job *job;
-    if (!TAILQ_EMPTY(&thread->batch)) return;
-    for (size_t bytes = 0; bytes < JSON_BATCH_BYTES && (job = TAILQ_FIRST(&thread->waiting[false])) != NULL;) {
-        bytes += JSON_JOB_BYTES_MIN + job->input_bytes;
-        json_batch_add(thread, job);
+    struct json_job *job, *next;
+    if (!TAILQ_EMPTY(&thread->batch) || TAILQ_EMPTY(&thread->waiting)) return;
+    thread->least_ns = UINT64_MAX;
+    TAILQ_FOREACH(job, &thread->waiting, link) thread->least_ns = MIN(thread->least_ns, *json_job_account(job));
+    job = TAILQ_FIRST(&thread->waiting);
+    for (unsigned count = 0; job != NULL && count < JSON_BATCH_JOBS_MAX; job = next) {
+        next = TAILQ_NEXT(job, link);
+        if (*json_job_account(job) > thread->least_ns + JSON_TURN_NS) continue;
+        (void)json_job_cancel(job);
+        TAILQ_INSERT_TAIL(&thread->batch, job, link);
+        count++;
     }
-    if (!TAILQ_EMPTY(&thread->waiting[true])) json_batch_add(thread, TAILQ_FIRST(&thread->waiting[true]));
-    if (TAILQ_EMPTY(&thread->batch)) return;
     /* release: pairs with the acquire in json_thread_run(). */
     atomic_store_explicit(&thread->is_working, true, memory_order_release);
     park_wake(&thread->park);
@@ -158,6 +166,7 @@ static void json_batch_start(struct json_thread *thread)
 void json_job_submit(struct json_thread *thread, struct json_job *job)
 {
     buffer_open(&job->output, 2 * job->json_bytes_max);
+    *json_job_account(job) = MAX(*json_job_account(job), thread->least_ns); /* an idle client saves up no time */
     json_job_enqueue(thread, job, false);
     json_batch_start(thread);
 }
@@ -166,9 +175,11 @@ void json_job_submit(struct json_thread *thread, struct json_job *job)
 static void json_batch_return(struct json_thread *thread)
 {
     struct json_jobs finished = TAILQ_HEAD_INITIALIZER(finished);
+    struct json_job *job;
     TAILQ_CONCAT(&finished, &thread->batch, link);
+    TAILQ_FOREACH(job, &finished, link) * json_job_account(job) += job->spent_ns;
     json_batch_start(thread);
-    for (struct json_job *job; (job = TAILQ_FIRST(&finished)) != NULL;) {
+    while ((job = TAILQ_FIRST(&finished)) != NULL) {
         struct buffer output = job->output; /* `done` may free the job, or submit it again */
         TAILQ_REMOVE(&finished, job, link);
         job->done(job);
@@ -231,8 +242,7 @@ struct json_thread *json_thread_open(uv_loop_t *loop, void (*closed)(void *conte
     if (thread == NULL) return NULL;
     thread->closed = closed;
     thread->context = context;
-    TAILQ_INIT(&thread->waiting[false]);
-    TAILQ_INIT(&thread->waiting[true]);
+    TAILQ_INIT(&thread->waiting);
     TAILQ_INIT(&thread->batch);
     park_open(&thread->park);
     if (park_thread_start(&thread->id, "ls-json", json_thread_run, thread) != 0) {

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* json_thread.h - the thread that transcodes JSON, and its queue.
+/* json_thread.h - the queue of JSON to transcode, and the thread that waits for the transcoder's process.
  * Thread: loop, which never waits for a job. Owns: the copies of descriptors, and the transcoder.
  * Rule, worded in README.md: SV14 json-by-library. */
 #ifndef LOCKSTEP_SERVER_API_JSON_THREAD_H
@@ -31,8 +31,14 @@ enum json_form {
     JSON_CHUNKS,   /* each such line as a chunk of HTTP/1.1 */
 };
 
+/* The time that a client's small jobs and its large jobs have had. So small jobs do not wait for many large jobs. */
+struct json_client {
+    uint64_t served_ns[2];
+};
+
 /* The owner fills the first members, and then leaves the job alone until `done` is called. */
 struct json_job {
+    struct json_client *client;
     struct json_method method;
     enum json_form form;
     uint8_t *input;
@@ -44,6 +50,7 @@ struct json_job {
     int error; /* EINVAL, ETOOBIG, ENOMEM: see transcode.h; EVERSION: the module or the descriptors are unusable */
     char why[TRANSCODE_WHY_BYTES];
 
+    uint64_t spent_ns;
     TAILQ_ENTRY(json_job) link;
     struct json_jobs *queue; /* NULL: the thread has the job */
 };

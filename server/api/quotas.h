@@ -8,6 +8,7 @@
 #include <sys/queue.h>
 
 #include "proto/pool.h"
+#include "server/api/json_thread.h"
 #include "server/api/unidentified.h"
 
 struct connection;
@@ -38,6 +39,7 @@ struct quota {
     uint32_t references;  /* connections, including closed connections that wait for the node */
     uint64_t used[QUOTA_FORWARDS];
     struct pool memory;
+    struct json_client json;
     TAILQ_HEAD(, connection) dirty, idle;         /* the oldest first */
     TAILQ_ENTRY(quota) link;                      /* in quotas.due, while `dirty` has a connection */
     int64_t credit_ns;                            /* time left until the next client is served */

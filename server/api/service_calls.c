@@ -158,13 +158,14 @@ static int service_call_propose(struct service_call *service_call, const struct 
                           (struct grpc_text){service_call->path, service_call->path_bytes}, &method) &&
         method != NULL)
         service_call->needs_operate = method->needs_operate;
-    if (service_call->needs_operate && admission_check_operator(call) != 0) return LOCKSTEP_EDENIED;
+    /* The line names only the method, because the request may be secret. */
+    int rc = service_call->needs_operate ? admission_grant_operate(call, "command", NULL, 0) : 0;
+    if (rc != 0) return rc;
+    call->asks_again = service_call->needs_operate;
     uint32_t work = work_try(call, WORK_CALL, command.payload_bytes);
     if (work == WORK_NONE) return LOCKSTEP_EFULL;
-    int rc = node_propose(service_call_api(service_call)->node, &command, true, work);
-    if (rc == 0 && service_call->needs_operate)
-        audit_command(call, message->bytes, 0); /* without the request, which may be secret */
-    (void)work_await(call, work, rc);
+    rc = node_propose(service_call_api(service_call)->node, &command, true, work);
+    if (work_await(call, work, rc) || rc == LOCKSTEP_EQUARANTINED) call->asks_again = false;
     return rc;
 }
 

@@ -33,8 +33,6 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
                                    .payload = request.command,
                                    .payload_bytes = (uint32_t)request.command_bytes};
     rc = node_propose(api->node, &command, call->may_forward, work);
-    if (rc == 0 && command.entity == LOCKSTEP_ENTITY_OPERATOR)
-        audit_command(call, command.payload, command.payload_bytes);
     if (!work_await(call, work, rc)) call_fail(call, rc, "the command");
 }
 

@@ -177,6 +177,7 @@ static int propose_one(struct batch *batch, const struct propose_request *reques
     struct api *api = api_of(batch->call);
     int rc = admission_check_command(batch->call, request);
     if (rc != 0) return rc;
+    batch->call->asks_again = true;
     if (has_its_window(batch->call) || has_reached_limit(batch->call->connection)) return LOCKSTEP_EFULL;
     if (batch->work == WORK_NONE) {
         batch->work = work_take(api, WORK_BATCH, batch->call);
@@ -192,8 +193,6 @@ static int propose_one(struct batch *batch, const struct propose_request *reques
                                    .waits = true};
     rc = node_propose(api->node, &command, batch->call->may_forward, batch->work);
     if (rc == 0) {
-        if (command.entity == LOCKSTEP_ENTITY_OPERATOR)
-            audit_command(batch->call, command.payload, command.payload_bytes);
         batch->outstanding++;
         batch->call->outstanding++;
         batch->call->connection->asked++;
@@ -250,6 +249,7 @@ static int stream_propose_batch(struct batch *batch, struct lockstep_wire wire)
         batch->waits_for_answers = stream_waits_for_answers(batch, rc);
         if (rc == LOCKSTEP_EFULL || batch->waits_for_answers) return batch_postpone(batch, rest);
         if (rc == LOCKSTEP_EUNAVAILABLE && node_hands_over(api_of(call)->node)) return batch_postpone(batch, rest);
+        call->asks_again = false;
         if (rc == LOCKSTEP_EQUARANTINED) {
             if (!outcome_add(batch, &(struct reply){.error = rc})) return LOCKSTEP_ENOMEM;
         } else if (rc != 0) {

@@ -24,10 +24,12 @@ void __wrap__mark_point(const char *file, int line)
     (void)file, (void)line;
 }
 
-const struct transcode_module *transcode_module_load(char why[TRANSCODE_WHY_BYTES])
+/* The transcoder is linked in, and runs in this process. */
+struct transcode_module json_process_module;
+
+__attribute__((constructor)) static void transcoder_link(void)
 {
-    (void)why;
-    return &transcode_module_1;
+    json_process_module = transcode_module_1;
 }
 
 static void server_open(void)

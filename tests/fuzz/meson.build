@@ -11,7 +11,6 @@ fuzz_targets = {
   'grpc': [dep_proto],
   'tls': [dep_certificates],
   'wire': [dep_proto],
-  'transcode': [dep_base, dep_shapes],
   'configuration': [dep_storage],
   'journal_frame': [dep_storage],
   'backup': [dep_storage],
@@ -50,7 +49,7 @@ fuzz_env = {
 }
 
 # An input of these targets is a long run, so they get only one in so many mutations.
-fuzz_thinning = {'entity_state': '2', 'entity_text': '4', 'etcd_api': '4', 'tail': '4', 'transcode': '4', 'http_calls': '10', 'managed': '40'}
+fuzz_thinning = {'entity_state': '2', 'entity_text': '4', 'etcd_api': '4', 'tail': '4', 'http_calls': '10', 'managed': '40'}
 
 dep_driver = declare_dependency(dependencies: dep_base, link_args: quick_link,
   link_whole: static_library('driver', 'driver.c', dependencies: dep_base))

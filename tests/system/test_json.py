@@ -79,11 +79,10 @@ class Json(Case):
     def test_a_mistake_costs_one_clear_error(self):  # SV13, SV14
         self.begin()
         maps = pathlib.Path(f"/proc/{self.node.pid}/maps")
-        self.assertNotIn("libprotobuf.so", maps.read_text())
         self.assertEqual(self.fails(400, 3, "number", "/add", {"number": "many"}), "not-appended")
-        self.assertIn("libprotobuf.so", maps.read_text())
+        self.assertNotIn("libprotobuf.so", maps.read_text())
         self.fails(400, 3, "no valid test.v1.Note", "/add", b"\xff\x00")
-        self.fails(400, 3, "100 levels", "/add", '{"text":' + "[" * 60_000)
+        self.fails(400, 3, "no valid test.v1.Note", "/add", '{"text":' + "[" * 60_000)
         self.assertEqual(self.fails(404, 5, "nö", "/add", {"text": "refuse", "number": 5}), "refused")
         self.fails(409, 6, "nö", COUNTER + "AddEach", {"text": "refuse", "number": 6})
         self.fails(404, 12, "no method", COUNTER + "Unserved")

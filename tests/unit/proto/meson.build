@@ -8,8 +8,6 @@ test('proto_http1', executable('test_http1', 'test_http1.c', dependencies: [dep_
   suite: 'unit', env: test_env, timeout: 30)
 test('proto_json', executable('test_proto_json', 'test_json.c', dependencies: [dep_proto, dep_unit]),
   suite: 'unit', env: test_env, timeout: 30)
-test('proto_transcode', executable('test_transcode', 'test_transcode.c', dependencies: [dep_shapes, dep_unit]),
-  suite: 'unit', env: test_env, timeout: 60)
 test('proto_wire', executable('test_wire', 'test_wire.c', dependencies: [dep_proto, dep_unit]),
   suite: 'unit', env: test_env, timeout: 60)
 test('proto_grpc_hostile', executable('test_grpc_hostile', 'test_grpc_hostile.c', dependencies: [dep_proto, dep_unit],

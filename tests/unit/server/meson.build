@@ -46,6 +46,8 @@ foreach name : ['access', 'calls', 'entities', 'http', 'machine', 'quotas', 'rep
     dependencies: [dep_api, dep_certificates, dep_clock, dep_service_machine, name == 'access' ? dep_unit_threads : dep_unit]),
     suite: 'unit', env: test_env, timeout: 120)
 endforeach
+test('server_api_json_process', executable('test_json_process', 'api/test_json_process.c', dependencies: [dep_api, dep_shapes, dep_statemachine, dep_unit]),
+  suite: 'unit', env: test_env, timeout: 120)
 dep_json_rig = declare_dependency(link_with: [api_rig, lib_transcode],
   dependencies: [dep_api, dep_certificates, dep_clock, dep_protobuf, dep_service_machine, dep_statemachine, dep_unit_threads])
 test('server_api_json', executable('test_server_api_json', 'api/test_json.c', dependencies: dep_json_rig),

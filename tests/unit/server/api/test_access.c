@@ -29,8 +29,8 @@ static struct {
 
 static void log_count(void *context, enum node_log_level level, const char *module, const char *text)
 {
-    (void)context, (void)level, (void)text;
-    lines_logged += strcmp(module, "audit") == 0;
+    (void)context, (void)level;
+    lines_logged += strcmp(module, "audit") == 0 && strstr(text, "not written") == text;
 }
 
 static void set_up(void)
@@ -84,7 +84,7 @@ static const char *path_of(const char *name)
 
 static unsigned lines_with(const char *name, const char *words)
 {
-    char line[AUDIT_LINE_BYTES_MAX];
+    char line[8192];
     unsigned count = 0;
     RIG_IDLE_UNTIL(&rig,
                    buffer_count(&rig.api->audit.calls.writing) + buffer_count(&rig.api->audit.refusals.writing) == 0);
@@ -314,7 +314,33 @@ TEST_LOOP(the_operators_entity_needs_operate_on_every_way_in, 0, 3) /* F3, F7 */
     fake_answer(&rig.node, ways[_i].all, 0);
     RIG_RUN_UNTIL(&rig, client->calls[1].ends > 0);
     ck_assert_int_eq(client->calls[1].status, GRPC_OK);
-    ck_assert_uint_eq(lines_with("audit.log", "\"command\":\"x\""), ways[_i].rpc != RPC_QUERY);
+    ck_assert_uint_eq(lines_with("audit.log", ways[_i].rpc == RPC_QUERY ? "\"query\":\"x\"" : "\"command\":\"x\""), 1);
+}
+
+TEST(a_quarantined_command_does_not_hide_the_next_command_of_its_stream) /* F7 */
+{
+    static const char batch[] = "\x0a\x15\x0a\x01y\x11sessionA\x19\x07\0\0\0\0\0\0\0\x0a\x0c\x0a\x01x\x21" ENTITY;
+    rig.node.quarantined_seq = 7;
+    client_call(client_open(&rig, 0), 0, rpc_path(RPC_PROPOSE_STREAM), batch, sizeof batch - 1, false);
+    RIG_RUN_UNTIL(&rig, rig.node.asked_count == 1);
+    ck_assert_uint_eq(lines_with("audit.log", "\"command\":\"x\""), 1);
+    fake_answer(&rig.node, 1, 0);
+}
+
+TEST(neither_padding_nor_length_hides_an_operators_command) /* F7 */
+{
+    static uint8_t text[AUDIT_REQUEST_BYTES_MAX + 1], bytes[sizeof text + 32];
+    struct propose_request request = {.command = text, .command_bytes = 4007, .entity = LOCKSTEP_ENTITY_OPERATOR};
+    struct client *client = client_open(&rig, 0);
+    memcpy((uint8_t *)memset(text, ' ', sizeof text) + 4000, ".drop\xc3\xa9", 7);
+    client_call(client, 0, rpc_path(RPC_PROPOSE), bytes, (size_t)(propose_request_put(bytes, &request) - bytes), false);
+    RIG_RUN_UNTIL(&rig, rig.node.asked_count == 1);
+    ck_assert_uint_eq(lines_with("audit.log", " .drop\xc3\xa9\"}"), 1);
+    fake_answer(&rig.node, 1, 0);
+    request.command_bytes = sizeof text;
+    client_call(client, 1, rpc_path(RPC_PROPOSE), bytes, (size_t)(propose_request_put(bytes, &request) - bytes), false);
+    RIG_RUN_UNTIL(&rig, client->calls[1].ends > 0);
+    ck_assert_ptr_nonnull(strstr(client->calls[1].message, "too long for the audit log"));
 }
 
 TEST(every_request_reaches_the_node_with_the_name_of_its_client) /* Z4, E8 */
@@ -645,16 +671,44 @@ TEST(a_lost_permission_ends_only_the_open_calls_that_need_it) /* F5 */
     fake_answer(&rig.node, 1, 0);
 }
 
-TEST(a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed) /* F5, F6 */
+static void retire_ca(void)
 {
     struct certificates next;
-    struct client *client = client_open(&rig, 0);
-    client_call(client, 1, rpc_path(RPC_HEALTH_WATCH), "", 0, false);
-    RIG_RUN_UNTIL(&rig, client->calls[1].messages == 1);
     certificates_open(&next, "demo");
     tls_context_close(policy.context);
     policy.context = certificates_context(&next, HOLDER_NODE, "n1");
     certificates_close(&next);
+}
+
+/* The states in which a client can keep a connection. In each of them, output waits for the client. */
+enum client_state { STATE_WATCHING, STATE_FAILED, STATE_DRAINED, STATE_IN_HEADERS, STATE_HTTP_CLOSING, STATES };
+
+TEST_LOOP(a_client_whose_certificate_is_no_longer_valid_is_closed_in_every_state, 0, STATES) /* F5 */
+{
+    static const uint8_t headers[9] = {0, 0, 0, 1, 0, 0, 0, 0, 99}, continuation[9] = {0, 0, 0, 9, 0, 0, 0, 0, 99};
+    rig.api->options.stall_ns_max = UINT64_MAX; /* as for a client that reads slowly */
+    struct client *client = served_client_open(0);
+    struct connection *connection = LIST_FIRST(&rig.api->connections);
+    client_call(client, 1, rpc_path(RPC_HEALTH_WATCH), "", 0, false);
+    RIG_RUN_UNTIL(&rig, client->calls[1].messages == 1);
+    client->deaf = true;
+    connection->writing = true; /* the socket takes no more */
+    if (_i == STATE_FAILED || _i == STATE_IN_HEADERS) (void)grpc_conn_receive(connection->grpc, headers, 9);
+    for (int i = 0; _i == STATE_FAILED && i < 20; i++)
+        connection->last_answer |= grpc_conn_receive(connection->grpc, continuation, 9) != 0;
+    if (_i == STATE_DRAINED) grpc_conn_drain(connection->grpc);
+    if (_i == STATE_HTTP_CLOSING) connection->last_answer = connection->half_closed = connection->lingers = true;
+    ck_assert_uint_eq(rig.api->call_count, _i != STATE_FAILED);
+    retire_ca();
+    RIG_RUN_UNTIL(&rig, LIST_EMPTY(&rig.api->connections));
+}
+
+TEST(a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed) /* F5, F6 */
+{
+    struct client *client = client_open(&rig, 0);
+    client_call(client, 1, rpc_path(RPC_HEALTH_WATCH), "", 0, false);
+    RIG_RUN_UNTIL(&rig, client->calls[1].messages == 1);
+    retire_ca();
     client->deaf = true; /* so that the next call crosses the GOAWAY */
     RIG_RUN_UNTIL(&rig, LIST_FIRST(&rig.api->connections)->pass.invalid_seconds > 0);
     client->deaf = false;

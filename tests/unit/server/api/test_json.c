@@ -10,6 +10,7 @@
 
 #include "server/api/internal.h"
 #include "statemachine/runner/step.h"
+#include "tests/support/clock.h"
 #include "tests/unit/server/api/rig.h"
 
 #define POST(path, headers) "POST " path " HTTP/1.1\r\nHost: a\r\n" headers "Content-Length: 12\r\n\r\n{\"number\":7}"
@@ -23,11 +24,20 @@ static bool is_closed;
 
 /* The transcoder is linked in, and the test can hold the thread inside a job. */
 static _Atomic bool is_held, is_inside;
+static _Atomic unsigned slow_jobs,
+    slow_jobs_before; /* a request with a blank is slow; those before the last other one */
 
 static int held_to_protobuf(struct transcoder *transcoder, struct transcode_bytes type, struct transcode_bytes json,
                             struct transcode_bytes *ret, char why[TRANSCODE_WHY_BYTES])
 {
     for (is_inside = true; is_held;) usleep(100);
+    if (memchr(json.at, ' ', json.count) != NULL) {
+        clock_advance_ms(10);
+        usleep(1000);
+        slow_jobs++;
+    } else {
+        slow_jobs_before = slow_jobs;
+    }
     return transcode_module_1.to_protobuf(transcoder, type, json, ret, why);
 }
 
@@ -38,15 +48,17 @@ static int held_to_json(struct transcoder *transcoder, struct transcode_bytes ty
     return transcode_module_1.to_json(transcoder, type, message, json_bytes_max, ret, why);
 }
 
-const struct transcode_module *transcode_module_load(char why[TRANSCODE_WHY_BYTES])
+static int linked_open(struct transcode_bytes descriptors, struct transcoder **ret, char why[TRANSCODE_WHY_BYTES])
 {
-    static struct transcode_module module;
-    (void)why;
-    module = transcode_module_1;
-    module.to_protobuf = held_to_protobuf;
-    module.to_json = held_to_json;
-    return &module;
+    return transcode_module_1.open(descriptors, ret, why);
 }
+
+static void linked_close(struct transcoder *transcoder)
+{
+    transcode_module_1.close(transcoder);
+}
+
+const struct transcode_module json_process_module = {linked_open, linked_close, held_to_protobuf, held_to_json};
 
 static void table_make(void)
 {
@@ -280,6 +292,24 @@ TEST(large_responses_of_many_connections_all_arrive)
         RIG_IDLE_UNTIL(&rig, has_come(fds[i], "Content-Length: 360012\r\n"));
         close(fds[i]);
     }
+}
+
+TEST(a_client_with_many_slow_requests_does_not_make_another_client_wait_for_all) /* SV14 */
+{
+    int slow[12];
+    is_held = true;
+    slow_jobs = 0;
+    for (int i = 0; i < 12; i++) slow[i] = begin("POST /add HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\n{ ");
+    rig.host = 1;
+    int other = begin(ADD);
+    RIG_IDLE_UNTIL(&rig, rig.api->call_count == 13);
+    is_held = false;
+    await_asked(1);
+    ck_assert_uint_le(slow_jobs_before, 2);
+    fake_answer(&rig.node, 1, 0);
+    RIG_IDLE_UNTIL(&rig, has_come(other, "{\"number\":\"9\"}"));
+    for (int i = 0; i < 12; i++) close(slow[i]);
+    close(other);
 }
 
 TEST(unusable_descriptors_cost_an_error)

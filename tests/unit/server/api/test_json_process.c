@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_transcode.c - tests the conventions of the JSON mapping, and that hostile input costs an error. */
+/* test_json_process.c - tests the conventions of the JSON mapping, and that hostile input costs an error. */
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/mman.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 #include "lockstep/errors.h"
-#include "proto/transcode.h"
+#include "server/api/json_process.h"
 #include "tests/support/unit.h"
 
 extern const uint8_t shapes_descriptors[];
@@ -15,13 +16,25 @@ extern const size_t shapes_descriptors_bytes;
 
 #define BYTES(literal) ((struct transcode_bytes){(const uint8_t *)(literal), sizeof(literal) - 1})
 
-static const struct transcode_module *const module = &transcode_module_1;
+static const struct transcode_module *const module = &json_process_module;
 static struct transcoder *transcoder;
 static struct transcode_bytes result;
 static char why[TRANSCODE_WHY_BYTES];
 
 /* Messages are written from their end, so that a length is known before its field's head. */
 static uint8_t space[4 << 20], *front;
+
+const struct transcode_module *transcode_module_load(char ret_why[TRANSCODE_WHY_BYTES])
+{
+    (void)ret_why;
+    return &transcode_module_1;
+}
+
+int main(int argc, char **argv)
+{
+    json_process_main(argc, argv);
+    return unit_run();
+}
 
 static void open_shapes(void)
 {
@@ -95,7 +108,8 @@ TEST(json_follows_the_conventions_of_grpc_gateway)
     };
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         ck_assert_msg(to_protobuf(rows[i][0]) == 0, "%s: %s", rows[i][0], why);
-        assert_json(result, rows[i][1]);
+        memcpy(space, result.at, result.count);
+        assert_json((struct transcode_bytes){space, result.count}, rows[i][1]);
     }
 }
 
@@ -125,34 +139,35 @@ TEST(bad_json_is_refused_with_the_name_of_its_field)
     }
 }
 
-TEST(deep_json_is_refused)
+/* The library would need half a minute, or 2 GiB. */
+TEST_LOOP(json_that_needs_too_much_time_or_memory_costs_one_error, 0, 2) /* SV14 */
 {
-    static const char *const rows[][3] = {{"", "{\"inner\":", "}"}, {"{\"value\":", "[", "]"}, {"{'\"':", "[", "]"}};
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
-        char *end = stpcpy((char *)space, rows[i][0]);
-        for (int depth = 0; depth < 30000; depth++) end = stpcpy(end, rows[i][1]);
-        end = stpcpy(end, "null");
-        for (int depth = 0; depth < 30000; depth++) end = stpcpy(end, rows[i][2]);
-        strcpy(end, i > 0 ? "}" : "");
-        ck_assert_msg(to_protobuf((char *)space) == LOCKSTEP_EINVAL, "%s", rows[i][0]);
-        ck_assert_msg(strstr(why, "100 levels") != NULL, "%s", why);
-    }
-    char *end = stpcpy((char *)space, "{\"name\":\"\\\"");
-    strcpy((char *)memset(end, '[', 200) + 200, "\"}");
-    ck_assert_int_eq(to_protobuf((char *)space), 0);
+    static const char *const rows[][5] = {{"{\"value\":", "[", "0", "]", "}"},
+                                          {"{\"mask\":\"", "aA", "(", "a,", "a)\"}"}};
+    char *end = stpcpy((char *)space, rows[_i][0]);
+    for (int count = 0; count < 30000; count++) end = stpcpy(end, rows[_i][1]);
+    end = stpcpy(end, rows[_i][2]);
+    for (int count = 0; count < 30000; count++) end = stpcpy(end, rows[_i][3]);
+    strcpy(end, rows[_i][4]);
+    ck_assert_int_eq(to_protobuf((char *)space), LOCKSTEP_EINVAL);
+    ck_assert_msg(strstr(why, "too much time or memory") != NULL, "%s", why);
+    assert_json(BYTES(""), "{}");
 }
 
-TEST(json_may_nest_any_four_levels_deep)
+TEST(the_process_is_confined_and_its_death_between_two_calls_costs_no_error) /* SV14 */
 {
-    static const char *const keys[] = {"\"@type\"", "'@\\u0074ype' "};
-    for (int depth = 4; depth <= 5; depth++) {
-        char *end = stpcpy((char *)space, "{");
-        for (int i = 0; i < depth; i++) end = stpcpy(end, "\"any\":{");
-        end = stpcpy(end, "\"name\":\"@type\"");
-        for (int i = 0; i < depth; i++) end += sprintf(end, ",%s:\"type.googleapis.com/shapes.Shape\"}", keys[i % 2]);
-        strcpy(end, "}");
-        ck_assert_msg(to_protobuf((char *)space) == (depth == 4 ? 0 : LOCKSTEP_EINVAL), "%d: %s", depth, why);
-    }
+    char path[64], text[4096] = "";
+    int child = 0;
+    snprintf(path, sizeof path, "/proc/self/task/%d/children", (int)gettid());
+    FILE *file = fopen(path, "r");
+    ck_assert_int_eq(fscanf(file, "%d", &child), 1);
+    snprintf(path, sizeof path, "/proc/%d/status", child);
+    ck_assert_uint_gt(fread(text, 1, sizeof text - 1, file = freopen(path, "r", file)), 0);
+    fclose(file);
+    ck_assert_ptr_nonnull(strstr(text, "NoNewPrivs:\t1\nSeccomp:\t2"));
+    kill(child, SIGKILL);
+    ck_assert_int_eq(waitid(P_PID, (id_t)child, &(siginfo_t){0}, WEXITED | WNOWAIT), 0);
+    assert_json(BYTES(""), "{}");
 }
 
 TEST(a_deep_message_is_refused)
@@ -161,39 +176,17 @@ TEST(a_deep_message_is_refused)
     ck_assert_int_eq(to_json(written()), LOCKSTEP_EINVAL);
 }
 
-TEST(a_message_that_is_deep_by_any_is_refused)
+TEST(garbage_is_refused)
 {
-    for (int depth = 1; depth <= 5; depth++) {
-        prepend(BYTES("\x10\x01"));
-        wrap(BYTES("\x12"));
-        prepend(BYTES("\x0a\x20type.googleapis.com/shapes.Shape"));
-        wrap(BYTES("\x4a"));
-        ck_assert_int_eq(to_json(written()), depth < 5 ? 0 : LOCKSTEP_EINVAL);
-    }
+    ck_assert_int_eq(to_json(BYTES("\x1a\x01\xff")), LOCKSTEP_EINVAL);
+    ck_assert_int_eq(to_json(BYTES("\x1a\x05z")), LOCKSTEP_EINVAL);
 }
 
-TEST(garbage_is_refused_without_a_line_on_stderr)
-{
-    int saved = dup(STDERR_FILENO), capture = memfd_create("stderr", 0);
-    dup2(capture, STDERR_FILENO);
-    int not_utf8 = to_json(BYTES("\x1a\x01\xff")), truncated = to_json(BYTES("\x1a\x05z"));
-    dup2(saved, STDERR_FILENO);
-    ck_assert_int_eq(not_utf8, LOCKSTEP_EINVAL);
-    ck_assert_int_eq(truncated, LOCKSTEP_EINVAL);
-    ck_assert_int_eq(lseek(capture, 0, SEEK_END), 0);
-    close(saved);
-    close(capture);
-}
-
-TEST(json_and_the_parsed_message_are_limited)
+TEST(the_json_of_a_response_is_limited)
 {
     ck_assert_int_eq(module->to_json(transcoder, BYTES("shapes.Shape"), BYTES("\x50\x01"), 13, &result, why), 0);
     ck_assert_int_eq(module->to_json(transcoder, BYTES("shapes.Shape"), BYTES("\x50\x01"), 12, &result, why),
                      LOCKSTEP_ETOOBIG);
-    for (int i = 0; i < 1 << 20; i++) prepend(BYTES("\x3a\x00"));
-    ck_assert_int_eq(module->to_json(transcoder, BYTES("shapes.Shape"), written(), SIZE_MAX, &result, why),
-                     LOCKSTEP_ETOOBIG);
-    assert_json(BYTES(""), "{}");
 }
 
 TEST(hostile_descriptors_are_refused)
@@ -204,10 +197,6 @@ TEST(hostile_descriptors_are_refused)
     } rows[] = {
         {BYTES("\xff"), "malformed"},
         {BYTES("\x0a\x01z\x1a\x07missing"), "missing"},
-        {BYTES("\x0a\x01z\x12\x0fgoogle.protobuf\x22\x05\x0a\x03"
-               "Any"),
-         "already defined"},
-        {BYTES("\x0a\x01z\x42\x03\xba\x3e\x00"), "not compiled"},
     };
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         struct transcoder *other = NULL;
