@@ -71,8 +71,8 @@ static int link_ask(void *context, const struct backup_request *request, struct 
         int rc = link_call(link, &message, why, why_capacity);
         if (rc != 0) return rc;
         const Lockstep__V1__BackupResponse *r = link->response;
-        *ret =
-            (struct backup_answer){r->cluster_id, r->index, r->total_bytes, r->chunk_bytes, r->data.data, r->data.len};
+        *ret = (struct backup_answer){r->cluster_id, r->index,    r->total_bytes, r->chunk_bytes,
+                                      r->data.data,  r->data.len, r->time_ns};
         /* A member of an earlier incarnation may still run. */
         bool is_foreign = request->part != BACKUP_NEWEST && r->cluster_id != request->cluster_id;
         is_gone |= r->gone && !is_foreign;

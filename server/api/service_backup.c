@@ -42,6 +42,7 @@ void backup_call_answered(struct call *call, int error, const struct backup_answ
     }
     response.cluster_id = answer->cluster_id;
     response.index = answer->index;
+    response.time_ns = answer->time_ns;
     response.total_bytes = answer->total_bytes;
     response.chunk_bytes = answer->chunk_bytes;
     if (error == 0) response.data = (ProtobufCBinaryData){answer->count, (uint8_t *)(uintptr_t)answer->bytes};

@@ -118,7 +118,7 @@ void archive_open(struct archive *a, const struct disk *disk, const char *folder
     *a = (struct archive){.disk = disk};
     text_append(a->folder.text, sizeof a->folder.text, "%s", folder);
     buffer_open(&a->bases, SIZE_MAX / 4);
-    a->logs = a->changes = a->strays = a->bases;
+    a->logs = a->merged = a->changes = a->strays = a->bases;
     buffer_open(&a->entries, ARCHIVE_LOG_BYTES_MAX);
 }
 
@@ -126,6 +126,7 @@ void archive_close(struct archive *a)
 {
     buffer_close(&a->bases);
     buffer_close(&a->logs);
+    buffer_close(&a->merged);
     buffer_close(&a->changes);
     buffer_close(&a->strays);
     buffer_close(&a->entries);
@@ -221,12 +222,46 @@ static int archive_base_load(struct archive *a, const char *name, struct archive
     return rc == 0 ? archive_base_add(a, &head) : rc;
 }
 
+/* Of two files that begin with the same entry, the longer file comes first. */
+static int archive_log_order(const void *one, const void *other)
+{
+    const struct archive_log *a = one, *b = other;
+    return a->first != b->first ? archive_compare(&a->first, &b->first) : archive_compare(&b->last, &a->last);
+}
+
+static int archive_list(struct archive *a)
+{
+    int rc = a->disk->list(a->disk->context, a->folder.text, archive_on_name, a);
+    struct archive_log *logs = ARCHIVE_ITEMS(struct archive_log, a->logs);
+    size_t count = ARCHIVE_COUNT(struct archive_log, a->logs), kept = 0;
+    if (count > 0) qsort(logs, count, sizeof *logs, archive_log_order);
+    for (size_t i = 0; i < count; i++)
+        if (kept > 0 && logs[i].last <= logs[kept - 1].last)
+            (void)buffer_append(&a->merged, &logs[i], sizeof *logs);
+        else
+            logs[kept++] = logs[i];
+    buffer_truncate(&a->logs, kept * sizeof *logs);
+    return rc == 0 && (a->logs.incomplete || a->strays.incomplete) ? LOCKSTEP_ENOMEM : rc;
+}
+
+bool archive_log_has_left(struct archive *a, struct archive_log log)
+{
+    struct archive now;
+    archive_open(&now, a->disk, a->folder.text);
+    int rc = archive_list(&now);
+    const struct archive_log *there = archive_log_find(&now, log.first);
+    const bool has_left = rc == 0 && (there == NULL || there->first != log.first || there->last != log.last);
+    const struct buffer before = a->logs;
+    if (has_left) a->logs = now.logs;
+    if (has_left) now.logs = before;
+    archive_close(&now);
+    return has_left;
+}
+
 int archive_load(struct archive *a, char *why, size_t why_capacity)
 {
     struct archive_path path = a->folder;
-    int rc = a->disk->list(a->disk->context, a->folder.text, archive_on_name, a);
-    if (rc == 0 && (a->logs.incomplete || a->strays.incomplete)) rc = LOCKSTEP_ENOMEM;
-    archive_sort(&a->logs, sizeof(struct archive_log));
+    int rc = archive_list(a);
     struct buffer names = a->strays;
     buffer_open(&a->strays, names.limit_bytes);
     while (rc == 0 && buffer_count(&names) > 0) {
@@ -338,11 +373,19 @@ static int archive_log_compress(const struct archive *a, struct backup_writer *w
     return rc;
 }
 
+static int archive_log_store(const struct archive *a, const struct archive_log *log, char *why, size_t why_capacity)
+{
+    struct backup_writer writer;
+    const struct archive_path path = archive_log_path(a, log);
+    snprintf(why, why_capacity, "%s: cannot be written: out of memory", path.text);
+    int rc = backup_writer_open(&writer, &(struct backup_target){a->disk, path.text, NULL}, why, why_capacity);
+    return rc != 0 ? rc : backup_writer_close(&writer, archive_log_compress(a, &writer), why, why_capacity);
+}
+
 int archive_log_write(struct archive *a, char *why, size_t why_capacity)
 {
     const size_t changes_bytes = buffer_count(&a->changes);
     struct archive_log log = {.time_s = UINT64_MAX};
-    struct backup_writer writer;
     struct entry_header header;
     const uint8_t *entry;
     int rc = buffer_claim(&a->logs, sizeof log) != NULL ? 0 : LOCKSTEP_ENOMEM;
@@ -353,15 +396,55 @@ int archive_log_write(struct archive *a, char *why, size_t why_capacity)
         rc = archive_change_add(a, entry, &header);
     }
     log.has_change = buffer_count(&a->changes) > changes_bytes;
-    const struct archive_path path = archive_log_path(a, &log);
-    snprintf(why, why_capacity, "%s: cannot be written: out of memory, or a corrupt configuration", path.text);
-    if (rc == 0) rc = backup_writer_open(&writer, &(struct backup_target){a->disk, path.text, NULL}, why, why_capacity);
-    if (rc == 0) rc = backup_writer_close(&writer, archive_log_compress(a, &writer), why, why_capacity);
+    snprintf(why, why_capacity, "%s: cannot be written: out of memory, or a corrupt configuration", a->folder.text);
+    if (rc == 0) rc = archive_log_store(a, &log, why, why_capacity);
     if (rc == 0)
         (void)buffer_append(&a->logs, &log, sizeof log);
     else
         buffer_truncate(&a->changes, changes_bytes);
     return rc;
+}
+
+size_t archive_logs_fitting(const struct archive *a, size_t first, size_t count)
+{
+    size_t fitting = 0;
+    for (uint64_t left_bytes = ARCHIVE_LOG_BYTES; fitting < count; fitting++) {
+        const struct archive_path path =
+            archive_log_path(a, ARCHIVE_ITEMS(struct archive_log, a->logs) + first + fitting);
+        struct log_head head = {.entries_bytes = UINT64_MAX};
+        struct disk_file *file = NULL;
+        if (a->disk->open(a->disk->context, path.text, DISK_READ_ONLY, &file) == 0)
+            (void)a->disk->pread(file, &head, sizeof head, 0, &(size_t){0});
+        a->disk->close(file);
+        if (head.entries_bytes > left_bytes) break;
+        left_bytes -= head.entries_bytes;
+    }
+    return fitting;
+}
+
+int archive_logs_merge(struct archive *a, size_t first, size_t count, char *why, size_t why_capacity)
+{
+    struct archive_log *logs = ARCHIVE_ITEMS(struct archive_log, a->logs) + first, whole = logs[0];
+    struct buffer entries;
+    int rc = 0;
+    buffer_open(&entries, ARCHIVE_LOG_BYTES_MAX);
+    for (size_t i = 0; rc == 0 && i < count; i++) {
+        whole = (struct archive_log){whole.first, logs[i].last, MIN(whole.time_s, logs[i].time_s),
+                                     whole.has_change || logs[i].has_change};
+        rc = archive_log_read(a, &logs[i], NULL, why, why_capacity);
+        if (rc == 0 && !buffer_append(&entries, buffer_bytes(&a->entries), buffer_count(&a->entries)))
+            rc = archive_fail(LOCKSTEP_ENOMEM, a->folder.text, why, why_capacity);
+    }
+    buffer_close(&a->entries);
+    a->entries = entries;
+    if (rc == 0) rc = archive_log_store(a, &whole, why, why_capacity);
+    if (rc != 0) return rc;
+    (void)buffer_append(&a->merged, logs,
+                        count * sizeof *logs); /* without memory, the files stay until the next start */
+    logs[0] = whole;
+    memmove(logs + 1, logs + count, buffer_count(&a->logs) - (first + count) * sizeof *logs);
+    buffer_truncate(&a->logs, buffer_count(&a->logs) - (count - 1) * sizeof *logs);
+    return 0;
 }
 
 /* --- the whole archive --- */
@@ -400,9 +483,32 @@ static int archive_verify_base(const struct archive *a, const struct archive_pat
     return rc == 0 ? 0 : text_fail(rc, why, why_capacity, "%s: %s", path->text, reason);
 }
 
-int archive_verify(struct archive *a, char *why, size_t why_capacity)
+static int archive_verify_logs(struct archive *a, char *why, size_t why_capacity)
 {
     struct entry_base last = {0};
+    raft_index checked = 0;
+    for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_log, a->logs); i++) {
+        const struct archive_log log = ARCHIVE_ITEMS(struct archive_log, a->logs)[i];
+        const struct entry_base before = last;
+        struct entry_header first;
+        if (log.last <= checked) continue;
+        int rc = archive_log_read(a, &log, &last, why, why_capacity);
+        if (rc == LOCKSTEP_ENOTFOUND && archive_log_has_left(a, log)) {
+            last.index = 0;
+            i = SIZE_MAX; /* begin again, in the new list */
+            continue;
+        }
+        if (rc != 0) return rc;
+        checked = log.last;
+        (void)archive_entry_next(a, &(size_t){0}, &first);
+        if (before.index != 0 && log.first <= before.index + 1 && entry_chain_check(&before, &first) != 0)
+            return archive_fail(LOCKSTEP_ECORRUPT, archive_log_path(a, &log).text, why, why_capacity);
+    }
+    return 0;
+}
+
+int archive_verify(struct archive *a, char *why, size_t why_capacity)
+{
     int rc = 0;
     for (size_t at = 0; at < buffer_count(&a->strays);) {
         const char *name = (const char *)buffer_bytes(&a->strays) + at;
@@ -416,16 +522,7 @@ int archive_verify(struct archive *a, char *why, size_t why_capacity)
             archive_base_path(a, ARCHIVE_ITEMS(struct archive_base, a->bases)[i].snapshot.index);
         rc = archive_verify_base(a, &path, why, why_capacity);
     }
-    for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_log, a->logs); i++) {
-        const struct archive_log *log = &ARCHIVE_ITEMS(struct archive_log, a->logs)[i];
-        const struct entry_base before = last;
-        struct entry_header first;
-        rc = archive_log_read(a, log, &last, why, why_capacity);
-        if (rc != 0 || i == 0 || log->first > before.index + 1) continue;
-        (void)archive_entry_next(a, &(size_t){0}, &first);
-        if (entry_chain_check(&before, &first) != 0)
-            rc = archive_fail(LOCKSTEP_ECORRUPT, archive_log_path(a, log).text, why, why_capacity);
-    }
+    if (rc == 0) rc = archive_verify_logs(a, why, why_capacity);
     for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_change, a->changes); i++) {
         const struct archive_change *change = &ARCHIVE_ITEMS(struct archive_change, a->changes)[i];
         struct version_file file = {.bytes = NULL};

@@ -10,7 +10,8 @@
  *   a log file   0 magic u32  4 version u32  8 bytes of the entries u64  16 the entries, as one zstd stream
  *
  * A file gets its name when it is durable, and never changes (BK2). The names say enough to plan a restore, so only the
- * heads of the bases and the few files with changes have to be read for that.
+ * heads of the bases and the few files with changes have to be read for that. A log file whose entries are all in another file
+ * has been merged into that file, and does not count.
  * Thread: the caller's. Waits for the disk; allocates. All files are untrusted input. `why` is a sentence for the user. */
 #ifndef LOCKSTEP_STORAGE_BACKUP_ARCHIVE_H
 #define LOCKSTEP_STORAGE_BACKUP_ARCHIVE_H
@@ -56,6 +57,7 @@ struct archive {
     struct archive_path folder;
     /* Of struct archive_base, archive_log and archive_change, each in the order of the log. */
     struct buffer bases, logs, changes;
+    struct buffer merged; /* of struct archive_log: the files that do not count */
     struct buffer strays; /* names of unfinished files, and of bases without a readable head; each ends with a zero */
     /* Indexes after the newest base without a readable head, and at the end of the newest corrupt log file with a change;
      * 0 = there is no such file. */
@@ -93,10 +95,17 @@ raft_index archive_reach(const struct archive *archive, raft_index index);
 /* Read and check a log file, into archive->entries. ret_last: may be NULL. ECORRUPT, EVERSION, ENOTFOUND, EIO, ENOMEM. */
 int archive_log_read(struct archive *archive, const struct archive_log *log, struct entry_base *ret_last, char *why,
                      size_t why_capacity);
+/* A reader has found this file gone. List the log files again, which moves them, and return whether the list has changed in that
+ * place: `backup follow` has then merged the file, or has let it expire. */
+bool archive_log_has_left(struct archive *archive, struct archive_log log);
 /* The entry at *offset of archive->entries, which moves on. NULL: there are no more. */
 const uint8_t *archive_entry_next(const struct archive *archive, size_t *offset, struct entry_header *ret);
 /* Write archive->entries, which are checked and not empty, as a new log file. EIO, ENOSPC, ENOMEM. */
 int archive_log_write(struct archive *archive, char *why, size_t why_capacity);
+/* How many of the log files from number `first` on fit into a single file, at most `count`. */
+size_t archive_logs_fitting(const struct archive *archive, size_t first, size_t count);
+/* Write these log files, which follow each other, as a single file, and list them as merged. Errors of reading and writing. */
+int archive_logs_merge(struct archive *archive, size_t first, size_t count, char *why, size_t why_capacity);
 
 /* A stretch of the history to any point of which the archive can be restored. */
 struct archive_range {

@@ -32,6 +32,7 @@ struct backup_answer {
     uint32_t chunk_bytes;
     const uint8_t *bytes; /* valid until the next request */
     size_t count;
+    uint64_t time_ns; /* M11: the majority's time; 0 = not known */
 };
 
 /* The way to a cluster. */
@@ -52,9 +53,9 @@ struct backup_fetch {
     bool is_continuous;
     char *why; /* gets a sentence for the user after each error */
     size_t why_capacity;
-    uint64_t cluster_id; /* this field and the next two: of the last backup_fetch_newest() */
+    uint64_t cluster_id; /* this field and the next three: of the last backup_fetch_newest() */
     raft_index newest;
-    uint64_t asked_ns;
+    uint64_t asked_ns, time_ns;
 };
 
 /* Errors of all functions: those of `ask`; EFOREIGN: the cluster has got another id; EPROTO, EVERSION: an answer cannot

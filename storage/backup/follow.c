@@ -12,6 +12,7 @@
 #include "lockstep/errors.h"
 
 enum { LOG_PER_SNAPSHOT = 4, REMOVALS_MAX = 256 /* in one call, so that the log does not wait for them */ };
+enum { MERGE_PERIOD_S = 300 };                 /* BK7 */
 #define SNAPSHOT_WAIT_NS UINT64_C(10000000000) /* before the members are asked again for a newer snapshot */
 
 struct backup_follow {
@@ -24,6 +25,8 @@ struct backup_follow {
     raft_index unbroken;      /* the log has no gap from the entry after this one on */
     uint64_t bytes_since_base, base_again_ns;
     raft_index checked;    /* after the index of the newest base that this process has written or read; 0 = none */
+    raft_index merged;     /* the log files up to this entry need no merging */
+    bool is_full;          /* a file has found no space since the last expiry */
     bool has_earlier;      /* the directory may have earlier incarnations */
     struct buffer expired; /* paths to remove, in this order; each ends with a zero */
 };
@@ -219,7 +222,7 @@ static int follow_attach(struct backup_follow *f)
     if (rc != 0) return rc;
     f->folder = folder;
     f->has_earlier = true;
-    f->checked = 0;
+    f->checked = f->merged = 0;
     f->bytes_since_base = f->base_again_ns = 0;
     follow_tell(f, FOLLOW_BEGINS, "copying the log to %s, from position %" PRIu64 " on", folder.path.text,
                 f->cursor.next_position);
@@ -320,8 +323,8 @@ static int follow_leap(struct backup_follow *f)
     if (f->cursor.next_position > lost)
         follow_tell(f, FOLLOW_GAP,
                     "gap: the members no longer have the log, or a version that applies it, from position %" PRIu64
-                    " on; the backup goes on with a new "
-                    "base at position %" PRIu64 ", and no point between the two can be restored",
+                    " on; the backup needs a new base at position %" PRIu64
+                    ", and no point between the two can be restored",
                     lost, f->cursor.next_position - 1);
     return 0;
 }
@@ -342,6 +345,7 @@ int backup_follow_log(struct backup_follow *f, char *why, size_t why_capacity)
         if (rc == LOCKSTEP_EGONE) rc = follow_leap(f);
     }
     if (rc == 0) follow_report(f, why, why_capacity);
+    f->is_full |= rc == LOCKSTEP_ENOSPC;
     return rc;
 }
 
@@ -356,10 +360,10 @@ static int follow_on_chunk(void *context, const uint8_t *bytes, size_t count)
 
 /* Read a whole base, or only look for its file. A base that is corrupt or gone leaves the archive. The archive's lists may have
  * moved afterwards. */
-static bool follow_base_is_good(struct backup_follow *f, raft_index index, bool reads)
+static bool follow_base_is_good(struct backup_follow *f, struct archive *a, raft_index index, bool reads)
 {
     const struct disk *disk = f->options.disk;
-    const struct archive_path path = archive_base_path(&f->archive, index);
+    const struct archive_path path = archive_base_path(a, index);
     const struct archive_folder folder = f->folder;
     struct backup_summary summary;
     char why[512];
@@ -372,11 +376,11 @@ static bool follow_base_is_good(struct backup_follow *f, raft_index index, bool 
     if (rc != LOCKSTEP_ECORRUPT && rc != LOCKSTEP_ENOTFOUND && is_there) return rc == 0;
     follow_tell(f, FOLLOW_CORRUPT, "%s is corrupt or gone, and no longer counts", path.text);
     (void)disk->unlink(disk->context, path.text);
-    struct archive_base *bases = ARCHIVE_ITEMS(struct archive_base, f->archive.bases);
+    struct archive_base *bases = ARCHIVE_ITEMS(struct archive_base, a->bases);
     size_t kept = 0;
-    for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_base, f->archive.bases); i++)
+    for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_base, a->bases); i++)
         if (bases[i].snapshot.index != index) bases[kept++] = bases[i];
-    buffer_truncate(&f->archive.bases, kept * sizeof *bases);
+    buffer_truncate(&a->bases, kept * sizeof *bases);
     return false;
 }
 
@@ -385,6 +389,17 @@ static bool follow_base_is_good(struct backup_follow *f, raft_index index, bool 
 static void follow_expire(struct backup_follow *f, const char *path)
 {
     (void)buffer_append(&f->expired, path, strlen(path) + 1); /* without memory, the file stays until the next start */
+}
+
+/* BK7: let merged files expire: those up to an entry, and those of periods before a time. */
+static void follow_expire_merged(struct backup_follow *f, struct archive *a, raft_index index, uint64_t time_s)
+{
+    const struct archive_log *log;
+    while (buffer_count(&a->merged) > 0 && ((log = ARCHIVE_ITEMS(struct archive_log, a->merged))->last <= index ||
+                                            log->time_s / MERGE_PERIOD_S + 1 < time_s / MERGE_PERIOD_S)) {
+        follow_expire(f, archive_log_path(a, log).text);
+        buffer_consume(&a->merged, sizeof *log);
+    }
 }
 
 /* Let the files expire that a restore from this base on does not need. Bases go first, so that no base is left without its log. */
@@ -399,56 +414,94 @@ static void follow_expire_before(struct backup_follow *f, struct archive *a, raf
         follow_expire(f, path.text);
         buffer_consume(&a->bases, sizeof *base);
     }
+    follow_expire_merged(f, a, index, 0);
     while (buffer_count(&a->logs) > 0 && (log = ARCHIVE_ITEMS(struct archive_log, a->logs))->last <= index) {
         follow_expire(f, archive_log_path(a, log).text);
         buffer_consume(&a->logs, sizeof *log);
     }
 }
 
-static void follow_expire_incarnation(struct backup_follow *f, const char *folder)
+static void follow_expire_incarnation(struct backup_follow *f, struct archive *old)
 {
-    struct archive old;
+    const char *folder = old->folder.text;
     struct version_list versions = {0};
-    char why[1], path[STORAGE_PATH_BYTES_MAX];
-    archive_open(&old, f->options.disk, folder);
-    if (archive_load(&old, why, sizeof why) == 0) {
-        follow_expire_before(f, &old, UINT64_MAX);
-        for (size_t at = 0; at < buffer_count(&old.strays);
-             at += strlen((const char *)buffer_bytes(&old.strays) + at) + 1)
-            if (storage_path(path, folder, (const char *)buffer_bytes(&old.strays) + at) == 0) follow_expire(f, path);
-        (void)version_files_list(f->options.disk, folder, &versions);
-        for (unsigned i = 0; i < versions.count; i++)
-            (void)version_file_remove(f->options.disk, folder, &versions.ids[i]);
-        if (storage_path(path, folder, VERSION_FOLDER) == 0) follow_expire(f, path);
-        follow_expire(f, folder);
-    }
-    archive_close(&old);
+    char path[STORAGE_PATH_BYTES_MAX];
+    follow_expire_before(f, old, UINT64_MAX);
+    for (size_t at = 0; at < buffer_count(&old->strays);
+         at += strlen((const char *)buffer_bytes(&old->strays) + at) + 1)
+        if (storage_path(path, folder, (const char *)buffer_bytes(&old->strays) + at) == 0) follow_expire(f, path);
+    (void)version_files_list(f->options.disk, folder, &versions);
+    for (unsigned i = 0; i < versions.count; i++) (void)version_file_remove(f->options.disk, folder, &versions.ids[i]);
+    if (storage_path(path, folder, VERSION_FOLDER) == 0) follow_expire(f, path);
+    follow_expire(f, folder);
 }
 
-/* BK3: the newest base that is older than `keep` by both clocks, the local one and the log's, stays with all that follows.
- * It is read before anything else is removed. */
+/* BK3: an archive's newest base that is older than `limit_ns` stays with all that follows. It is read before anything else is
+ * removed. Returns whether there is such a base. */
+static bool follow_expire_archive(struct backup_follow *f, struct archive *a, uint64_t limit_ns, bool has_earlier)
+{
+    for (size_t i = ARCHIVE_COUNT(struct archive_base, a->bases); i-- > 0;) {
+        const struct archive_base base = ARCHIVE_ITEMS(struct archive_base, a->bases)[i];
+        if (MAX(base.snapshot.time_ns, base.made_ns) > limit_ns || archive_base_is_outdated(a, &base)) continue;
+        if (a == &f->archive && base.snapshot.index > f->cursor.index) continue;
+        if ((i == 0 && !has_earlier) || !follow_base_is_good(f, a, base.snapshot.index, true)) return false;
+        follow_expire_before(f, a, base.snapshot.index);
+        return true;
+    }
+    return false;
+}
+
+/* BK3: the time is that of both clocks, the local clock and the cluster's. Nothing here needs space on the disk. */
 static void follow_find_expired(struct backup_follow *f)
 {
     const struct backup_client *client = f->options.for_log;
-    uint64_t now_ns = MIN(client->wall_ns(client->context), f->cursor.time_ns);
-    if (now_ns < f->options.keep_ns) return;
-    for (size_t i = ARCHIVE_COUNT(struct archive_base, f->archive.bases); i-- > 0;) {
-        const struct archive_base base = ARCHIVE_ITEMS(struct archive_base, f->archive.bases)[i];
-        struct buffer folders;
-        char why[1];
-        if (MAX(base.snapshot.time_ns, base.made_ns) > now_ns - f->options.keep_ns) continue;
-        if (base.snapshot.index > f->cursor.index || archive_base_is_outdated(&f->archive, &base)) continue;
-        if ((i == 0 && !f->has_earlier) || !follow_base_is_good(f, base.snapshot.index, true)) return;
-        follow_expire_before(f, &f->archive, base.snapshot.index);
-        if (!f->has_earlier) return;
-        f->has_earlier = archive_folders(f->options.disk, f->options.directory, &folders, why, sizeof why) != 0;
-        for (size_t k = 0; k < ARCHIVE_COUNT(struct archive_folder, folders); k++) {
-            const struct archive_folder *folder = &ARCHIVE_ITEMS(struct archive_folder, folders)[k];
-            if (folder->number < f->folder.number) follow_expire_incarnation(f, folder->path.text);
-        }
-        buffer_close(&folders);
-        return;
+    const uint64_t now_ns = MIN(client->wall_ns(client->context), MAX(f->cursor.time_ns, f->fetch.time_ns));
+    const uint64_t limit_ns = now_ns - MIN(now_ns, f->options.keep_ns);
+    const bool is_full = f->is_full, is_attached = f->folder.cluster_id != 0;
+    f->is_full = false;
+    if (is_attached) follow_expire_merged(f, &f->archive, is_full ? UINT64_MAX : 0, now_ns / 1000000000);
+    bool has_kept = is_attached && follow_expire_archive(f, &f->archive, limit_ns, f->has_earlier);
+    if (has_kept ? !f->has_earlier : !is_full) return;
+    /* A new incarnation may find the disk full before it has a base. Then the earlier incarnations lose their oldest files. */
+    struct buffer folders;
+    const bool is_listed = archive_folders(f->options.disk, f->options.directory, &folders, (char[1]){0}, 1) == 0;
+    if (has_kept && is_listed) f->has_earlier = false;
+    for (size_t i = ARCHIVE_COUNT(struct archive_folder, folders); i-- > 0;) {
+        const struct archive_folder *folder = &ARCHIVE_ITEMS(struct archive_folder, folders)[i];
+        struct archive earlier;
+        if (is_attached && folder->number >= f->folder.number) continue;
+        archive_open(&earlier, f->options.disk, folder->path.text);
+        const bool is_loaded = archive_load(&earlier, (char[1]){0}, 1) == 0;
+        if (is_loaded) follow_expire_merged(f, &earlier, UINT64_MAX, 0);
+        if (is_loaded && has_kept) follow_expire_incarnation(f, &earlier);
+        if (is_loaded && !has_kept) has_kept = follow_expire_archive(f, &earlier, limit_ns, i > 0);
+        archive_close(&earlier);
     }
+    buffer_close(&folders);
+}
+
+/* --- merging --- */
+
+/* BK7: merge some files of a period that is over. Files that cannot be merged now stay as they are, until the next start. */
+static void follow_merge(struct backup_follow *f)
+{
+    struct archive *a = &f->archive;
+    const struct archive_log *logs = ARCHIVE_ITEMS(struct archive_log, a->logs);
+    const size_t count = ARCHIVE_COUNT(struct archive_log, a->logs);
+    char why[STORAGE_PATH_BYTES_MAX + 256];
+    size_t first = count, fitting = 0;
+    while (first > 0 && logs[first - 1].last > f->merged) first--;
+    for (; fitting < 2; first++) {
+        size_t end = first + 1;
+        while (end < count && logs[end].first == logs[end - 1].last + 1 &&
+               logs[end].time_s / MERGE_PERIOD_S == logs[first].time_s / MERGE_PERIOD_S)
+            end++;
+        if (end >= count) return;
+        fitting = end - first > 1 ? archive_logs_fitting(a, first, end - first) : 1;
+        f->merged = logs[first + MAX(fitting, 1) - 1].last;
+    }
+    if (archive_logs_merge(a, first - 1, fitting, why, sizeof why) == LOCKSTEP_ECORRUPT)
+        follow_tell(f, FOLLOW_CORRUPT, "%s", why);
 }
 
 /* --- bases --- */
@@ -476,17 +529,18 @@ static int follow_fetch_base(struct backup_follow *f, raft_index index_min, char
 int backup_follow_tend(struct backup_follow *f, char *why, size_t why_capacity)
 {
     const struct follow_options *o = &f->options;
-    if (f->folder.cluster_id == 0) return 0;
     if (buffer_count(&f->expired) == 0) follow_find_expired(f);
     for (unsigned i = 0; i < REMOVALS_MAX && buffer_count(&f->expired) > 0; i++) {
         const char *path = (const char *)buffer_bytes(&f->expired);
         (void)o->disk->unlink(o->disk->context, path);
         buffer_consume(&f->expired, strlen(path) + 1);
     }
+    if (f->folder.cluster_id == 0) return 0;
+    follow_merge(f);
     const struct archive_base *base = follow_base(f);
     if (base != NULL) {
         raft_index index = base->snapshot.index;
-        if (follow_base_is_good(f, index, f->checked != index + 1)) f->checked = index + 1;
+        if (follow_base_is_good(f, &f->archive, index, f->checked != index + 1)) f->checked = index + 1;
         base = follow_base(f);
     }
     if (f->folder.cluster_id == 0) return 0;
@@ -501,6 +555,7 @@ int backup_follow_tend(struct backup_follow *f, char *why, size_t why_capacity)
     bool has_base = base != NULL;
     int rc = follow_fetch_base(f, MAX(newer, f->unbroken), why, why_capacity);
     uint64_t ended_ns = o->for_bases->now_ns(o->for_bases->context);
+    f->is_full |= rc == LOCKSTEP_ENOSPC;
     /* A base that cannot be stored must leave disk and members to the log for most of the time. */
     if (rc != 0)
         f->base_again_ns =

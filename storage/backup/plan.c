@@ -103,9 +103,7 @@ static int plan_give_logs(struct plan_reading *r)
                              a->folder.text, plan->end.index == UINT64_MAX ? "ends, or has a gap," : "has a gap",
                              base->next_position - 1, base->next_position - 1);
         int rc = archive_log_read(a, log, NULL, r->why, r->why_capacity);
-        if (rc == LOCKSTEP_ENOTFOUND)
-            return text_fail(LOCKSTEP_EGONE, r->why, r->why_capacity,
-                             "%s: is gone, and may have expired just now; " PLAN_ADVICE, archive_log_path(a, log).text);
+        if (rc == LOCKSTEP_ENOTFOUND && archive_log_has_left(a, *log)) continue;
         if (rc != 0)
             text_append(r->why, r->why_capacity, ", or restore with --until %" PRIu64, base->next_position - 1);
         for (size_t at = 0; rc == 0 && (entry = archive_entry_next(a, &at, &header)) != NULL;)
@@ -206,35 +204,43 @@ int backup_plan_read(struct backup_plan *plan, const struct backup_sink *sink, c
 /* --- finding the end and the base --- */
 
 struct plan_scan {
-    struct backup_plan *plan;
+    struct archive *archive;
     uint64_t time_ns;
-    raft_index last;   /* the newest entry or snapshot */
-    raft_index timely; /* the same among those that are not later than time_ns */
+    raft_index last;    /* the newest entry or snapshot */
+    raft_index timely;  /* the same among those that are not later than time_ns, */
+    uint64_t timely_ns; /* and its time */
 };
 
 /* M12: log time can fall, so a later entry may be timely again. */
 static void plan_scan_point(struct plan_scan *scan, raft_index index, uint64_t time_ns)
 {
     scan->last = MAX(scan->last, index);
-    if (time_ns <= scan->time_ns) scan->timely = MAX(scan->timely, index);
+    if (time_ns > scan->time_ns || index < scan->timely) return;
+    scan->timely = index;
+    scan->timely_ns = time_ns;
 }
 
 static int plan_scan_head(void *context, const struct backup_head *head)
 {
-    return archive_base_add(&((struct plan_scan *)context)->plan->archive, head);
+    return archive_base_add(((struct plan_scan *)context)->archive, head);
 }
 
 static int plan_scan_entry(void *context, const uint8_t *entry, const struct entry_header *header)
 {
     struct plan_scan *scan = context;
     plan_scan_point(scan, header->index, header->time_ns);
-    return archive_change_add(&scan->plan->archive, entry, header);
+    return archive_change_add(scan->archive, entry, header);
 }
 
-/* Read the log files backwards, as far as their names say that they may have a newer timely entry. */
-static int plan_scan_logs(struct plan_scan *scan, bool needs_time, char *why, size_t why_capacity)
+/* Look at the bases, and read the log files backwards, as far as their names say that they may have a newer timely entry. */
+static int plan_scan_archive(struct plan_scan *scan, bool needs_time, char *why, size_t why_capacity)
 {
-    struct archive *a = &scan->plan->archive;
+    struct archive *a = scan->archive;
+    for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_base, a->bases); i++) {
+        const struct entry_base *snapshot = &ARCHIVE_ITEMS(struct archive_base, a->bases)[i].snapshot;
+        plan_scan_point(scan, snapshot->index, snapshot->time_ns);
+    }
+    if (a->corrupt_base != 0) scan->last = MAX(scan->last, a->corrupt_base - 1);
     for (size_t i = ARCHIVE_COUNT(struct archive_log, a->logs); i-- > 0;) {
         const struct archive_log *log = &ARCHIVE_ITEMS(struct archive_log, a->logs)[i];
         struct entry_header header;
@@ -249,22 +255,56 @@ static int plan_scan_logs(struct plan_scan *scan, bool needs_time, char *why, si
     return 0;
 }
 
-/* Load the newest incarnation that has a base. A folder without incarnations may itself be one. */
-static int plan_load_folder(struct backup_plan *plan, const struct disk *disk, const char *path,
-                            const struct buffer *folders, char *why, size_t why_capacity)
+/* The time of an archive's newest entry up to a time; 0 = there is none, or the files cannot be read. */
+static uint64_t plan_timely_ns(struct archive *a, uint64_t time_ns)
 {
-    size_t left = ARCHIVE_COUNT(struct archive_folder, *folders);
+    struct plan_scan scan = {.archive = a, .time_ns = time_ns};
+    (void)plan_scan_archive(&scan, true, (char[1]){0}, 1);
+    return scan.timely_ns;
+}
+
+/* BK4: whether one of these folders has the incarnation that ran at that time, and not the later archive `a`. The log of an
+ * incarnation begins with the entries that it was restored from, so only an entry that is newer than all earlier folders shows
+ * that the incarnation had begun. */
+static bool plan_is_earlier(struct archive *a, const struct archive_folder *folders, size_t count, uint64_t time_ns)
+{
+    if (count == 0 || (buffer_count(&a->bases) > 0 && ARCHIVE_ITEMS(struct archive_base, a->bases)->made_ns <= time_ns))
+        return false;
+    uint64_t ended_ns = 0;
+    for (size_t i = 0; i < count; i++) {
+        struct archive earlier;
+        archive_open(&earlier, a->disk, folders[i].path.text);
+        if (archive_load(&earlier, (char[1]){0}, 1) == 0) {
+            const struct archive_log *logs = ARCHIVE_ITEMS(struct archive_log, earlier.logs);
+            const size_t files = ARCHIVE_COUNT(struct archive_log, earlier.logs);
+            const uint64_t read_ns = plan_timely_ns(&earlier, UINT64_MAX); /* the last file may be corrupt */
+            ended_ns = MAX(ended_ns, MAX(read_ns, files > 0 ? logs[files - 1].time_s * 1000000000 : 0));
+        }
+        archive_close(&earlier);
+    }
+    /* If `a` begins after that time, and the earlier folders end before, nothing tells which incarnation ran. */
+    const uint64_t timely_ns = plan_timely_ns(a, time_ns);
+    return ended_ns != 0 && (timely_ns != 0 ? timely_ns : time_ns) <= ended_ns;
+}
+
+/* Load the incarnation that ran at the time of `until`, or else the newest that has a base. A folder without incarnations may
+ * itself be one. */
+static int plan_load_folder(struct backup_plan *plan, const struct disk *disk, const char *path,
+                            const struct buffer *list, struct backup_until until, char *why, size_t why_capacity)
+{
+    const struct archive_folder *folders = ARCHIVE_ITEMS(struct archive_folder, *list);
+    size_t left = ARCHIVE_COUNT(struct archive_folder, *list);
     do {
         archive_close(&plan->archive);
-        archive_open(&plan->archive, disk,
-                     left > 0 ? ARCHIVE_ITEMS(struct archive_folder, *folders)[--left].path.text : path);
+        archive_open(&plan->archive, disk, left > 0 ? folders[--left].path.text : path);
         int rc = archive_load(&plan->archive, why, why_capacity);
+        if (rc == 0 && until.kind == BACKUP_UNTIL_TIME && plan_is_earlier(&plan->archive, folders, left, until.value))
+            continue;
         if (rc != 0 || buffer_count(&plan->archive.bases) > 0) return rc;
         if (left > 0 && (buffer_count(&plan->archive.logs) > 0 || plan->archive.corrupt_base != 0))
-            return text_fail(
-                LOCKSTEP_EGONE, why, why_capacity,
-                "%s: the newest incarnation has no good base; name the folder of an earlier one: " PLAN_ADVICE,
-                plan->archive.folder.text);
+            return text_fail(LOCKSTEP_EGONE, why, why_capacity,
+                             "%s: this incarnation has no good base; name the folder of an earlier one: " PLAN_ADVICE,
+                             plan->archive.folder.text);
     } while (left > 0);
     return text_fail(LOCKSTEP_ENOTFOUND, why, why_capacity,
                      "%s: has no complete base; name a folder that `lockstep backup follow` has written", path);
@@ -273,16 +313,11 @@ static int plan_load_folder(struct backup_plan *plan, const struct disk *disk, c
 static int plan_find_end(struct backup_plan *plan, struct backup_until until, char *why, size_t why_capacity)
 {
     struct archive *a = &plan->archive;
-    struct plan_scan scan = {.plan = plan, .time_ns = until.kind == BACKUP_UNTIL_TIME ? until.value : UINT64_MAX};
+    struct plan_scan scan = {.archive = a, .time_ns = until.kind == BACKUP_UNTIL_TIME ? until.value : UINT64_MAX};
     const struct backup_sink sink = {.context = &scan, .head = plan_scan_head, .entry = plan_scan_entry};
     snprintf(why, why_capacity, "out of memory; free some");
     int rc = plan->is_folder ? 0 : plan_read_base(plan, &sink, why, why_capacity);
-    for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_base, a->bases); i++) {
-        const struct entry_base *snapshot = &ARCHIVE_ITEMS(struct archive_base, a->bases)[i].snapshot;
-        plan_scan_point(&scan, snapshot->index, snapshot->time_ns);
-    }
-    if (a->corrupt_base != 0) scan.last = MAX(scan.last, a->corrupt_base - 1);
-    if (rc == 0) rc = plan_scan_logs(&scan, until.kind == BACKUP_UNTIL_TIME, why, why_capacity);
+    if (rc == 0) rc = plan_scan_archive(&scan, until.kind == BACKUP_UNTIL_TIME, why, why_capacity);
     plan->end = (struct log_point){scan.last, UINT64_MAX};
     if (until.kind == BACKUP_UNTIL_POSITION)
         plan->end = (struct log_point){UINT64_MAX, MIN(until.value, UINT64_MAX - 1)};
@@ -347,18 +382,12 @@ int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const ch
     *plan = (struct backup_plan){.is_folder = archive_folders(disk, path, &folders, why, why_capacity) == 0};
     archive_open(&plan->archive, disk, path);
     plan->base = plan->archive.folder;
-    int rc = plan->is_folder ? plan_load_folder(plan, disk, path, &folders, why, why_capacity) : 0;
-    bool has_earlier = ARCHIVE_COUNT(struct archive_folder, folders) > 1;
+    int rc = plan->is_folder ? plan_load_folder(plan, disk, path, &folders, until, why, why_capacity) : 0;
     buffer_close(&folders);
     if (rc == 0) rc = plan_find_end(plan, until, why, why_capacity);
     if (rc != 0) return rc;
     snprintf(why, why_capacity, "%s: that point is before the beginning of the backup; " PLAN_ADVICE,
              plan->archive.folder.text);
-    if (has_earlier && until.kind == BACKUP_UNTIL_TIME &&
-        until.value < ARCHIVE_ITEMS(struct archive_base, plan->archive.bases)->made_ns)
-        text_append(plan->doubts, sizeof plan->doubts,
-                    "at that time the cluster was in an earlier incarnation, which may have had more commands; name "
-                    "that one's folder: " PLAN_ADVICE "\n");
     rc = plan_choose_base(plan, true, why, why_capacity);
     if (rc != 0 && until.kind == BACKUP_UNTIL_POSITION) rc = plan_choose_base(plan, false, why, why_capacity);
     if (rc == 0) plan_find_doubts(plan, until);

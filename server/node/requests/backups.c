@@ -308,6 +308,7 @@ static bool backup_begin(struct requests *requests, struct backup_job *job)
 static void backup_answer_send(struct requests *requests, struct backup_job *job)
 {
     job->answer.cluster_id = replication_cluster_id(&requests->replication);
+    job->answer.time_ns = node_majority_time(&requests->replication).reached_ns;
     job->answer.bytes = requests->backups->buffer;
     requests->owner.backup_answered(requests->owner.context, job->tag, job->error, &job->answer);
 }

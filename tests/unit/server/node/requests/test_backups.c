@@ -442,10 +442,6 @@ TEST(each_incarnation_has_its_folder_and_another_cluster_is_refused)
     start_node(0);
     write_and_follow();
     ck_assert_uint_eq(incarnation_count(&first), 2);
-    expect_ok(
-        plan_for("b", (struct backup_until){BACKUP_UNTIL_TIME,
-                                            ARCHIVE_ITEMS(struct archive_base, archive_now()->bases)->made_ns - 1}));
-    expect_words(plan.doubts, "earlier incarnation");
     expect_restored(first.text, the_end, before);
     expect_restored("b", the_end, last_position());
     let_hold_end();
@@ -458,6 +454,95 @@ TEST(each_incarnation_has_its_folder_and_another_cluster_is_refused)
     finish();
     cluster = old;
     expect_restored("b", the_end, last_position());
+}
+
+TEST(a_time_selects_the_incarnation_that_ran_then)
+{
+    begin_with((struct cluster_options){.nodes = 1, .snapshot_after_bytes = KEEPS_LOG});
+    write_and_follow();
+    const log_position early = last_position();
+    write_and_follow();
+    const log_position late = last_position();
+    const struct backup_until then = {BACKUP_UNTIL_TIME, cluster_wall_ns(cluster)};
+    cluster_run(cluster, 5 * SECOND);
+    cluster_kill(cluster, 0);
+    cluster_wipe(cluster, 0);
+    expect_ok(plan_for("b", position(early)));
+    ck_assert_int_eq(cluster_restore(cluster, 0, &plan), 0);
+    start_node(0);
+    propose_many(cluster, leader_of(cluster), 5, 5);
+    const log_position newest = last_position();
+    const struct backup_until now = {BACKUP_UNTIL_TIME, cluster_wall_ns(cluster)};
+    cluster_run(cluster, 5 * SECOND);
+    expect_ok(follow_round());
+    expect_ok(plan_for("b", then));
+    ck_assert_uint_eq(plan.summary.base.next_position - 1, late);
+    expect_ok(plan_for("b", now));
+    ck_assert_uint_eq(plan.summary.base.next_position - 1, newest);
+}
+
+TEST(a_time_at_which_no_backup_ran_is_refused_also_between_two_incarnations)
+{
+    begin_with((struct cluster_options){.nodes = 1});
+    write_and_follow();
+    follow_stop();
+    cluster_kill(cluster, 0);
+    ck_assert_int_eq(cluster_recover(cluster, 0), 0);
+    start_node(0);
+    propose_many(cluster, leader_of(cluster), 5, 5);
+    const struct backup_until missed = {BACKUP_UNTIL_TIME, cluster_wall_ns(cluster)};
+    let_hold_end();
+    fill_log();
+    write_and_follow();
+    ck_assert_int_eq(plan_for("b", missed), LOCKSTEP_EGONE);
+}
+
+static void count_name(void *context, const char *name)
+{
+    *(size_t *)context += strncmp(name, "log-", 4) == 0;
+}
+
+static size_t log_file_count(void)
+{
+    size_t count = 0;
+    expect_ok(sim_disk(disk)->list(sim_disk(disk)->context, archive_now()->folder.text, count_name, &count));
+    return count;
+}
+
+static void follow_for_minutes(unsigned minutes)
+{
+    for (unsigned i = 0; i < 2 * minutes; i++) {
+        (void)outcome_of(propose_to(0));
+        expect_ok(follow_round());
+        sleep_through(30 * SECOND);
+    }
+}
+
+TEST(log_files_are_merged_under_the_eyes_of_a_restore_and_of_a_check) /* BK7 */
+{
+    struct backup_plan reading;
+    struct archive checked;
+    begin_with((struct cluster_options){.nodes = 1, .snapshot_after_bytes = KEEPS_LOG});
+    follow_for_minutes(2);
+    expect_done(upgrade(CLUSTER_V2));
+    follow_for_minutes(2);
+    expect_ok(backup_plan_open(&reading, sim_disk(disk), "b", the_end, why, sizeof why));
+    const raft_index end = reading.summary.base.index;
+    archive_open(&checked, sim_disk(disk), reading.archive.folder.text);
+    expect_ok(archive_load(&checked, why, sizeof why));
+    follow_for_minutes(18);
+    follow_stop();
+    follow_for_minutes(18);
+    ck_assert_uint_le(log_file_count(),
+                      9 + 2 * 10); /* of 80: one for each period, and two periods as they were written */
+    ck_assert_uint_gt(buffer_count(&plan.archive.merged), 0);
+    expect_ok(backup_plan_read(&reading, &(struct backup_sink){.context = NULL}, why, sizeof why));
+    ck_assert_uint_eq(reading.summary.base.index, end);
+    expect_ok(archive_verify(&checked, why, sizeof why));
+    backup_plan_close(&reading);
+    archive_close(&checked);
+    expect_restored("b", the_end, last_position());
+    expect_restored("b", position(3), 3);
 }
 
 static void corrupt(struct archive_path path, uint64_t quarters)
@@ -538,6 +623,30 @@ TEST(a_full_disk_gets_space_from_expired_files_also_after_a_gap)
     }
     ck_assert_uint_eq(events[FOLLOW_GAP], 1);
     ck_assert_uint_eq(ARCHIVE_COUNT(struct archive_base, archive_now()->bases), 1);
+}
+
+TEST_LOOP(files_expire_while_the_disk_is_full_also_if_a_new_incarnation_has_begun, 0, 2) /* BK3 */
+{
+    options.base_every_ns = SECOND;
+    options.keep_ns = 100 * SECOND;
+    begin_with((struct cluster_options){.nodes = 1});
+    write_and_follow();
+    let_hold_end();
+    write_and_follow();
+    sim_disk_capacity(disk, 1);
+    if (_i == 1) {
+        cluster_kill(cluster, 0);
+        ck_assert_int_eq(cluster_recover(cluster, 0), 0);
+        start_node(0);
+    }
+    (void)outcome_of(propose_to(0));
+    for (int i = 0; i < 5; i++) {
+        ck_assert_uint_eq(events[FOLLOW_EXPIRED], 0);
+        if (i > 0) let_hold_end();
+        ck_assert_int_eq(follow_round(), LOCKSTEP_ENOSPC);
+        (void)backup_follow_tend(follow, why, sizeof why);
+    }
+    ck_assert_uint_eq(events[FOLLOW_EXPIRED], 1);
 }
 
 TEST(no_base_expires_for_a_corrupt_one)
