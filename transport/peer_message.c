@@ -14,7 +14,8 @@ enum {
     MESSAGE_HEAD_BYTES = 32,
     HANDSHAKE_TEXTS_AT = 64,
     HANDSHAKE_ADDRESS_AT = HANDSHAKE_TEXTS_AT + 4 * TRANSPORT_NAME_BYTES_MAX,
-    HANDSHAKE_CLIENT_AT = HANDSHAKE_ADDRESS_AT + TRANSPORT_ADDRESS_BYTES_MAX
+    HANDSHAKE_CLIENT_AT = HANDSHAKE_ADDRESS_AT + TRANSPORT_ADDRESS_BYTES_MAX,
+    HANDSHAKE_HOST_AT = HANDSHAKE_CLIENT_AT + TRANSPORT_ADDRESS_BYTES_MAX,
 };
 
 /* A member of struct raft_message. */
@@ -142,6 +143,7 @@ void peer_handshake_write(const struct transport_handshake *handshake, uint8_t t
         put_text(to + HANDSHAKE_TEXTS_AT + i * TRANSPORT_NAME_BYTES_MAX, texts[i], TRANSPORT_NAME_BYTES_MAX);
     put_text(to + HANDSHAKE_ADDRESS_AT, handshake->address, TRANSPORT_ADDRESS_BYTES_MAX);
     put_text(to + HANDSHAKE_CLIENT_AT, handshake->client, TRANSPORT_ADDRESS_BYTES_MAX);
+    memcpy(to + HANDSHAKE_HOST_AT, handshake->listen_host, sizeof handshake->listen_host);
 }
 
 int peer_handshake_read(const uint8_t *at, size_t bytes, struct transport_handshake *ret)
@@ -166,6 +168,7 @@ int peer_handshake_read(const uint8_t *at, size_t bytes, struct transport_handsh
     }
     memcpy(h.address, at + HANDSHAKE_ADDRESS_AT, sizeof h.address);
     memcpy(h.client, at + HANDSHAKE_CLIENT_AT, sizeof h.client);
+    memcpy(h.listen_host, at + HANDSHAKE_HOST_AT, sizeof h.listen_host);
     if (!text_ok(h.address, sizeof h.address) || !text_ok(h.client, sizeof h.client)) return LOCKSTEP_EPROTO;
     *ret = h;
     return 0;

@@ -7,9 +7,10 @@
  *   handshake 0 protocol u32  4 format u32  8 feature_level u32  12 level u32  16 cluster_id  24 member_id  32 boot
  *             40 configuration_index  48 promise_ns  56 ring_bytes  64 cluster, name, machine, machine_version: 64 bytes
  *             each, padded with at least one zero  320 address, client: 272 bytes each, padded in the same way
+ *             864 listen_host: 16 bytes
  *   reply     0 accepted u32  4 error code of a refusal, i32  8 known.boot  16 known.index  24 known.term
  *             32 known.from  40 handshake of the answering node, or if refused zeros with known.leader as the name
- *             904 reason: 256 bytes
+ *             920 reason: 256 bytes
  *
  * The length of a message is determined by its type; any other length is an error. Any thread; pure functions. */
 #ifndef LOCKSTEP_TRANSPORT_PEER_MESSAGE_H
@@ -24,7 +25,7 @@
 
 enum {
     PEER_RAFT_BYTES_MAX = 32 + 8 * 8,
-    PEER_HANDSHAKE_BYTES = 64 + 4 * TRANSPORT_NAME_BYTES_MAX + 2 * TRANSPORT_ADDRESS_BYTES_MAX,
+    PEER_HANDSHAKE_BYTES = 64 + 4 * TRANSPORT_NAME_BYTES_MAX + 2 * TRANSPORT_ADDRESS_BYTES_MAX + 16,
     PEER_HANDSHAKE_REPLY_BYTES = 40 + PEER_HANDSHAKE_BYTES + TRANSPORT_REASON_BYTES_MAX,
 };
 _Static_assert((int)PEER_HANDSHAKE_REPLY_BYTES <= (int)PEER_FIELDS_BYTES_MAX,

@@ -102,10 +102,7 @@ static void unidentified_report(struct connection *c, const char *why)
 {
     struct tcp *tcp = c->tcp;
     char host[INET6_ADDRSTRLEN];
-    if (IN6_IS_ADDR_V4MAPPED(&c->host))
-        (void)inet_ntop(AF_INET, &c->host.s6_addr32[3], host, sizeof host);
-    else
-        (void)inet_ntop(AF_INET6, &c->host, host, sizeof host);
+    tcp_host_text(&c->host, host);
     tcp_complain(tcp, &tcp->about_unidentified, "peer connection from %s failed: %s", host, why);
     if (tcp->reporter.audit != NULL) tcp->reporter.audit(tcp->reporter.context, host, why);
 }
@@ -122,6 +119,17 @@ static bool unidentified_answer(struct connection *c, struct peer_handshake_repl
     return false;
 }
 
+/* P8: only a certificate or the cluster's id shows that the dialler is no stranger. */
+static struct in6_addr in_host_of(const struct peer *peer, const struct connection *c,
+                                  const struct transport_handshake *handshake)
+{
+    struct in6_addr host;
+    const bool is_member = handshake->cluster_id != 0 && handshake->cluster_id == peer->tcp->handshake.cluster_id;
+    if ((c->socket.tls == NULL && !is_member) || strcmp(handshake->address, peer->address) != 0) return in6addr_any;
+    memcpy(&host, handshake->listen_host, sizeof host);
+    return IN6_IS_ADDR_UNSPECIFIED(&host) ? c->host : host;
+}
+
 static void in_begin(struct peer *peer, struct connection *c, const struct transport_handshake *handshake)
 {
     struct tcp *tcp = peer->tcp;
@@ -130,6 +138,7 @@ static void in_begin(struct peer *peer, struct connection *c, const struct trans
     tcp_in_lost(peer);             /* the newer connection belongs to the running process */
     tcp_unidentified_admit(c, peer, CONNECTION_IN);
     peer->in = c;
+    peer->in_host = in_host_of(peer, c, handshake);
     peer->hung_up = false;
     receive_reset(&peer->receive);
     peer->status.connected_in = true;

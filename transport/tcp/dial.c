@@ -172,6 +172,10 @@ static void peer_dial(struct peer *peer)
 
     struct sockaddr_in v4 = {.sin_family = AF_INET, .sin_port = htons((uint16_t)atoi(port))};
     struct sockaddr_in6 v6 = {.sin6_family = AF_INET6, .sin6_port = htons((uint16_t)atoi(port))};
+    /* P8: if a host name has failed, dial the place from which the peer has connected. */
+    const bool avoids_name = peer->has_dialled_name && peer->in != NULL && !IN6_IS_ADDR_UNSPECIFIED(&peer->in_host);
+    if (avoids_name) tcp_host_text(&peer->in_host, host);
+    peer->has_dialled_name = false;
     if (inet_pton(AF_INET, host, &v4.sin_addr) == 1) {
         peer_connect(peer, (const struct sockaddr *)&v4, sizeof v4);
     } else if (inet_pton(AF_INET6, host, &v6.sin6_addr) == 1) {
@@ -179,6 +183,7 @@ static void peer_dial(struct peer *peer)
     } else {
         const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV};
         peer->resolving.data = peer;
+        peer->has_dialled_name = true;
         int rc = uv_getaddrinfo(tcp->loop, &peer->resolving, peer_resolved, host, port, &hints);
         if (rc != 0) {
             attempt_fail(peer, "cannot resolve %s: %s", peer->address, uv_strerror(rc));
@@ -210,6 +215,7 @@ void tcp_dial_tick(struct peer *peer)
 static void attempt_send_handshake(struct peer *peer)
 {
     uint8_t message[HANDSHAKE_MESSAGE_BYTES];
+    memcpy(peer->tcp->handshake.listen_host, &peer->tcp->listen_host, sizeof peer->tcp->listen_host);
     peer_handshake_write(&peer->tcp->handshake, message + PEER_HEADER_BYTES);
     peer_header_seal(message, peer->out != NULL ? RENEWAL_HANDSHAKE : MESSAGE_HANDSHAKE, 0, PEER_HANDSHAKE_BYTES, 0, 0);
     if (!tcp_connection_say(peer->attempt, message, sizeof message)) {
@@ -262,7 +268,7 @@ static void attempt_succeed(struct peer *peer)
     peer->out = peer->attempt;
     peer->attempt = NULL;
     peer->out->state = CONNECTION_OUT;
-    peer->renewal_due = false;
+    peer->renewal_due = peer->has_dialled_name = false;
     peer->backoff_ms = BACKOFF_MS_MIN;
     peer->status.connected_out = true;
     peer->status.refused = peer->status.refuses = 0;

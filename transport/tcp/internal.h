@@ -85,13 +85,15 @@ struct peer {
     uv_getaddrinfo_t resolving;
     /* resolving_stale: the request is for a previous address of this peer */
     bool is_resolving, resolving_stale;
-    uint32_t attempts; /* selects among the addresses of a host name */
+    bool has_dialled_name; /* P8: in the last attempt */
+    uint32_t attempts;     /* selects among the addresses of a host name */
     uint64_t dialled_ms, retry_ms;
     uint32_t backoff_ms;
     struct sendq *queue; /* NULL = the number was never used, so nothing is allocated */
 
     struct connection *in;        /* NULL = not connected; `receive` may still hold messages */
     struct connection *successor; /* the next `in`, during a renewal */
+    struct in6_addr in_host;      /* P8: where the sender of `in` listens; zeros = not known */
     uint64_t in_boot;
     raft_member in_member; /* sender of the messages in `receive` */
     bool hung_up;          /* next() returns MESSAGE_HANGUP when `receive` is empty */
@@ -129,6 +131,7 @@ struct tcp {
 
     uv_poll_t listener;
     int listen_fd;
+    struct in6_addr listen_host;     /* zeros = all addresses */
     uint64_t listen_paused_until_ms; /* 0 = listening */
     uv_timer_t timer;
     struct connection connections[CONNECTIONS_MAX];
@@ -141,6 +144,7 @@ struct tcp {
 /* --- tcp.c --- */
 
 void tcp_socket_tune(int fd);
+void tcp_host_text(const struct in6_addr *host, char ret[INET6_ADDRSTRLEN]);
 /* The current context, which knows the pass if the owner knows the secret. Only with [tls]. */
 struct tls_context *tcp_context(struct tcp *tcp);
 void tcp_wake(struct tcp *tcp);

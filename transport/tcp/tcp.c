@@ -102,6 +102,22 @@ struct in6_addr tcp_network_of(struct in6_addr host)
     return host;
 }
 
+void tcp_host_text(const struct in6_addr *host, char ret[INET6_ADDRSTRLEN])
+{
+    if (IN6_IS_ADDR_V4MAPPED(host))
+        (void)inet_ntop(AF_INET, &host->s6_addr32[3], ret, INET6_ADDRSTRLEN);
+    else
+        (void)inet_ntop(AF_INET6, host, ret, INET6_ADDRSTRLEN);
+}
+
+static struct in6_addr tcp_listen_host(int fd)
+{
+    struct sockaddr_storage address = {0};
+    if (getsockname(fd, (struct sockaddr *)&address, &(socklen_t){sizeof address}) != 0) return in6addr_any;
+    const struct in6_addr host = tcp_host_of((const struct sockaddr *)&address);
+    return IN6_IS_ADDR_V4MAPPED(&host) && host.s6_addr32[3] == 0 ? in6addr_any : host;
+}
+
 void tcp_socket_tune(int fd)
 {
     /* Not checked: a failure costs latency or delays the detection of a dead host, but never correctness. */
@@ -566,6 +582,7 @@ int tcp_open(const struct tcp_options *options, struct transport **ret, char *wh
     rc = uv_poll_init(tcp->loop, &tcp->listener, tcp->listen_fd);
     lk_assert(rc == 0);
     tcp->listener.data = tcp;
+    tcp->listen_host = tcp_listen_host(tcp->listen_fd);
     (void)uv_poll_start(&tcp->listener, UV_READABLE, tcp_listener_event);
     rc = uv_timer_init(tcp->loop, &tcp->timer);
     lk_assert(rc == 0);

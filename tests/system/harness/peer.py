@@ -12,7 +12,7 @@ HIGHEST_TERM = (1 << 62) - 1
 
 FIELDS = ("protocol format feature_level level cluster_id member_id boot configuration_index promise_ns ring_bytes cluster name "
           "machine machine_version address client").split()
-HANDSHAKE_FORM = struct.Struct("<IIIIQQQQQQ64s64s64s64s272s272s")
+HANDSHAKE_FORM = struct.Struct("<IIIIQQQQQQ64s64s64s64s272s272s16x")
 HEADER_BYTES, REASON_BYTES = 32, 256
 HANDSHAKE_AT = 40  # offset in a reply, after {accepted, code, known start, index and term, the member that knows them}
 REPLY_BYTES = HEADER_BYTES + HANDSHAKE_AT + HANDSHAKE_FORM.size + REASON_BYTES

@@ -826,3 +826,24 @@ TEST(host_name_is_resolved_when_dialled)
     end_open(&ends.end[1]);
     ck_assert(ends_run(&ends, ends_connected, NULL));
 }
+
+/* _i: n2 0 = is a member; 1 = names no cluster, as a stranger would; 2 = says that it has another name */
+TEST_LOOP(member_whose_name_leads_to_its_old_address_is_dialled_where_it_listens, 0, 3) /* P8 */
+{
+    char why[256], name[64], place[64];
+    struct tcp_options options = end_options(&ends.end[0]);
+    snprintf(name, sizeof name, "localhost:%d", ends.end[1].port);
+    snprintf(place, sizeof place, "127.0.0.23:%d", ends.end[1].port);
+    options.peers[1].address = name;
+    ends.end[0].takes_fresh = true;
+    ck_assert_int_eq(tcp_open(&options, &ends.end[0].transport, why, sizeof why), 0);
+    options = end_options(&ends.end[1]);
+    options.listen = place;
+    snprintf(options.handshake.address, sizeof options.handshake.address, "%s", _i == 2 ? place : name);
+    if (_i == 1) options.handshake.cluster_id = 0;
+    ck_assert_int_eq(tcp_open(&options, &ends.end[1].transport, why, sizeof why), 0);
+    UNIT_WAIT_UNTIL(end_status(&ends.end[0], 1).connected_in, ends_run_ms(&ends, 1));
+    if (_i == 0) ck_assert(ends_run(&ends, ends_connected, NULL));
+    ends_run_ms(&ends, 2500);
+    ck_assert_int_eq(end_status(&ends.end[1], 0).connected_in, _i == 0);
+}
