@@ -351,6 +351,7 @@ static void read_socket(struct endpoint *endpoint, uint64_t now_ns)
         endpoint_give_up(endpoint, now_ns);
     } else if (greeting && grpc_client_greeted(endpoint->codec)) {
         endpoint->state = ENDPOINT_READY;
+        client->has_met = true;
         endpoint->failures = endpoint->late_greetings = 0;
         endpoint->handshake_failed = false;
         endpoint->cause[0] = 0;

@@ -279,6 +279,7 @@ struct lockstep_client {
     bool polling; /* lk_asserts that no callback calls lockstep_client_poll() */
     bool closing; /* accepts no new operations */
     bool fresh;   /* an operation was queued, or a connection began to drain, since the last iteration */
+    bool has_met; /* C4: a node has greeted this client */
     bool told;    /* a callback ran during this poll: return soon, because the application may have its answer now */
     uint32_t dial_ms, quiet_ms; /* CLIENT_DIAL_MS and CLIENT_QUIET_MS; tests on slow computers use longer times */
     struct pool pool;

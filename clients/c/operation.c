@@ -534,15 +534,18 @@ static struct operation *first_unsent(const struct lockstep_client *client, uint
 
 /* When no endpoint can be reached, an operation ends as soon as every listed endpoint has failed since the operation
  * started; it does not wait for the deadline. Operations that may have been applied stay, because their outcome may
- * still become known. */
+ * still become known. A client that has met a node has the right addresses, so it tries on, unless it can ask another shard. */
 static void end_unreachable(struct lockstep_client *client)
 {
     if (client->waiting.first == NULL || endpoint_any_hope(client)) return;
+    const int error = endpoint_all_failed_error(client);
+    const bool has_shards = client->root != NULL || (client->routes != NULL && client->routes->map.last > 1);
+    if (client->has_met && !has_shards && error == LOCKSTEP_EUNREACHABLE) return;
     uint64_t all_failed_ns = endpoint_all_failed_ns(client);
     struct operation *operation;
     /* Search from the front each time: a callback may remove any operation, for example by closing a stream. */
     while ((operation = first_unsent(client, all_failed_ns)) != NULL)
-        end_failed(operation, endpoint_all_failed_error(client), false, lockstep_client_trouble(client));
+        end_failed(operation, error, false, lockstep_client_trouble(client));
 }
 
 /* C2: another attempt could apply the command a second time. */

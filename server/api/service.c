@@ -432,9 +432,9 @@ void call_fail_reply(struct call *call, const struct reply *reply, const char *w
     }
     const char *message = error == LOCKSTEP_EDENIED && call->denial != NULL ? call->denial->text
                                                                             : reply_error_text(api, reply, what, text);
-    /* In HTTP, ABORTED would be 409, which is also the status of a refusal. */
-    bool is_http_unknown = call->grpc == NULL && error == LOCKSTEP_EUNKNOWN;
-    call_finish_with(call, is_http_unknown ? GRPC_UNAVAILABLE : error_status(api, error), message, pairs, count);
+    /* These errors pass by themselves, but in HTTP they would be 409 and 400, which no client repeats. */
+    bool is_passing = call->grpc == NULL && (error == LOCKSTEP_EUNKNOWN || error == LOCKSTEP_ENOTLEADER);
+    call_finish_with(call, is_passing ? GRPC_UNAVAILABLE : error_status(api, error), message, pairs, count);
 }
 
 void call_fail_full(struct call *call, const char *message)

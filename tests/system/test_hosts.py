@@ -3,6 +3,7 @@
 import contextlib
 import fcntl
 import os
+import subprocess
 import shutil
 
 from harness import process, settings
@@ -24,6 +25,18 @@ class Hosts(Case):
         with self.load(cluster) as load:
             load.wait_acknowledged(1000)
         self.judge(cluster, load)
+
+    def test_a_client_that_has_had_an_answer_outlasts_refused_connections(self):  # C4
+        node = self.cluster(nodes=1).start().leader()
+        command = [settings.PROGRAM, "propose", "-", "--no-session", "--to", node.client_endpoint, "--timeout", "1h"]
+        with subprocess.Popen(process.dies_with_us(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1) as client:
+            print("incr a 1", file=client.stdin)
+            self.assertEqual(client.stdout.readline(), "1\n")
+            node.terminate()
+            print("incr a 1", file=client.stdin)
+            self.assertRaises(subprocess.TimeoutExpired, client.wait, 0.5)
+            node.start()
+            self.assertEqual(client.stdout.readline(), "2\n")
 
     def test_a_node_without_descriptors_left_keeps_its_cluster(self):
         cluster = self.cluster()

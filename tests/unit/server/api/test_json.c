@@ -144,6 +144,16 @@ TEST(unknown_outcome_does_not_look_like_a_refusal)
     close(fd);
 }
 
+TEST(change_of_leader_has_a_status_that_clients_repeat)
+{
+    int fd = begin(POST("/v1/propose", ""));
+    await_asked(1);
+    fake_answer(&rig.node, 1, LOCKSTEP_ENOTLEADER);
+    RIG_IDLE_UNTIL(&rig, has_come(fd, "not-appended"));
+    ck_assert(has_come(fd, "HTTP/1.1 503"));
+    close(fd);
+}
+
 TEST(each_request_is_asked_for_its_body_once)
 {
     int fd = rig_connect(&rig);
