@@ -49,6 +49,7 @@ enum { PERMISSIONS_ALL = 2 * PERMISSION_SHARD - 1 };
     X(RPC_CLOSE_SESSION, method_close_session, "/lockstep.v1.Lockstep/CloseSession", PERMISSION_WRITE,                 \
       RPC_FORWARDED | RPC_IDEMPOTENT)                                                                                  \
     X(RPC_OVERVIEW, method_overview, "/lockstep.v1.Admin/Overview", PERMISSION_MONITOR, RPC_IDEMPOTENT)                \
+    X(RPC_INIT_CLUSTER, method_init_cluster, "/lockstep.v1.Admin/InitCluster", PERMISSION_OPERATE, RPC_IDEMPOTENT)     \
     X(RPC_TRANSFER, method_transfer, "/lockstep.v1.Admin/TransferLeader", PERMISSION_OPERATE, RPC_AT_MOST_ONCE)        \
     X(RPC_REWIND_TIME, method_rewind_time, "/lockstep.v1.Admin/RewindTime", PERMISSION_OPERATE, RPC_IDEMPOTENT)        \
     X(RPC_CHANGE_MEMBER, method_change_member, "/lockstep.v1.Admin/ChangeMember", PERMISSION_OPERATE, 0)               \

@@ -37,7 +37,6 @@ struct loop {
     void *work_context;
     struct processes *processes;
     struct diagnostics *log;
-    unsigned stops;
     _Atomic bool asleep, woken;
 
     pthread_mutex_t running; /* held by the thread that is the loop; also protects the next line */
@@ -219,8 +218,7 @@ static void after_sleep(uv_check_t *check)
 static void signalled(uv_signal_t *signal, int number)
 {
     struct loop *loop = signal->data;
-    (void)number;
-    loop->owner.stop(loop->owner.context, ++loop->stops);
+    loop->owner.stop(loop->owner.context, number);
 }
 
 /* --- open, run, close --- */

@@ -22,8 +22,8 @@ struct loop_owner {
     void *context;
     /* Run an iteration. Returns the latest time for the next iteration, on the env's clock (now_ns). */
     uint64_t (*iterate)(void *context);
-    /* SIGTERM or SIGINT came, for the count-th time since the start. An iteration follows. */
-    void (*stop)(void *context, unsigned count);
+    /* SIGTERM or SIGINT came. An iteration follows. */
+    void (*stop)(void *context, int number);
     /* An iteration has woken NODE_JOURNAL. True: the loop does that thread's work itself. NULL: never. */
     bool (*journal_is_quick)(void *context);
 };

@@ -90,15 +90,17 @@ static const struct setting settings[] = {
     {"check_file_modes", KIND_SWITCH, FIELD(checks_file_modes), 0, 1, "true",
      "Refuse a data directory or a machine file that other users can write, and a private key that they can read. Turn "
      "this off only for volumes that no other user can reach."},
+    {"allow_shards", KIND_SWITCH, FIELD(node.allows_shards), 0, 1, "false",
+     "Let this cluster be a shard. Its leader then connects to the addresses that the machine names."},
+    {"read_only", KIND_SWITCH, FIELD(node.is_read_only), 0, 1, "false",
+     "Answer queries, but append no command, so that no timer fires and no job is offered. For looking at a restored "
+     "state."},
     {"raft.election_timeout", KIND_DURATION, FIELD(node.election_timeout_ns), 10 * MS, 60000 * MS, "300ms",
      "A follower that has not heard from a leader for at least this long starts an election. An idle leader sends five "
      "heartbeats in this time."},
     {"raft.lease_reads", KIND_SWITCH, FIELD(node.lease_reads), 0, 1, "false",
      "Let the leader answer linearizable queries under a lease, without asking a majority. This relies on clocks that "
      "drift apart by less than 5 %. Must be the same on all nodes; change it only while all nodes are stopped."},
-    {"raft.bootstrap_wait", KIND_DURATION, FIELD(node.bootstrap_wait_ns), 0, 3600000 * MS, "2s",
-     "How long an empty node listens for an existing cluster before it bootstraps a new one. 0s also skips the first "
-     "election timeout. Lower this only for throwaway clusters, as in tests."},
     {"raft.trusted_peers", KIND_TEXT, FIELD(node.trusted_peers), 0, 0, "",
      "Comma-separated names of nodes that this node accepts as leader, even if its file does not list them or its log "
      "shows their removal. Set this for one start only, when 'lockstep status' asks for it."},

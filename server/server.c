@@ -40,6 +40,8 @@
 #include "transport/shm/local_unix.h"
 #include "transport/tcp/tcp.h"
 
+#define STOP_TEXT "draining commands, and handing over leadership if this node leads"
+
 /* A node has some 200 files open if all 16 nodes of the cluster and their observers run on the same host. */
 enum { STOP_MS = 8000, FILES_BESIDES_CONNECTIONS = 256 };
 
@@ -60,7 +62,7 @@ struct server {
     struct transport *transport;
     struct relay_process relay;
     bool journal_folder_made; /* this start created the journal's folder */
-    bool stopping;
+    bool wants_to_stop, stopping;
     uint64_t stop_deadline_ns;
     char system[SYSTEM_TEXT_BYTES_MAX];
 };
@@ -191,6 +193,7 @@ static uint64_t server_iterate(void *context)
                          "more: its data directory may be deleted");
         stop_begin(server, "removed");
     }
+    if (server->wants_to_stop && !server->stopping && node_may_stop(server->node)) stop_begin(server, STOP_TEXT);
     if (!server->stopping) return deadline;
     bool late = env->now_ns(env->context) >= server->stop_deadline_ns;
     if (late)
@@ -199,16 +202,19 @@ static uint64_t server_iterate(void *context)
     return MIN(deadline, server->stop_deadline_ns);
 }
 
-static void server_stop_signal(void *context, unsigned count)
+static void server_stop_signal(void *context, int number)
 {
     struct server *server = context;
     const struct node_env *env = loop_env(server->loop);
-    if (count > 1) {
+    if (server->stopping) {
         diagnostics_line(server->log, NODE_LOG_WARN, "server", "second signal: stopping at once");
         server->stop_deadline_ns = env->now_ns(env->context);
-        return;
+    } else if (number != SIGTERM || !server->options.keeps_quorum) {
+        stop_begin(server, STOP_TEXT);
+    } else if (!server->wants_to_stop) {
+        diagnostics_line(server->log, NODE_LOG_INFO, "server", "stopping as soon as the cluster can spare this node");
+        server->wants_to_stop = true;
     }
-    if (!server->stopping) stop_begin(server, "draining commands, and handing over leadership if this node leads");
 }
 
 static bool server_journal_is_quick(void *context)

@@ -39,6 +39,7 @@ struct server_options {
     char base_directory[4096];
     char config_path[4096]; /* credentials.c reads [access] from this file */
     struct server_tls_options tls;
+    bool keeps_quorum;      /* O11: SIGTERM waits until the cluster can spare this node */
     bool confines;          /* X12; server_run() derives node.confinement */
     bool checks_file_modes; /* Z5 */
     bool insecure;          /* TL5: any address may be bound without TLS */

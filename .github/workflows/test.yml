@@ -62,16 +62,16 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [mutants, seeds, loops, soak, asan, fuzz, etcd, programs, packages, debian13]
+        part: [mutants, seeds, loops, soak, asan, fuzz, etcd, programs, packages, kubernetes, debian13]
     container:
       image: debian:12
       options: --privileged --init --volume /dev:/dev
     steps:
       - *git
       - uses: actions/checkout@v5
-      - if: matrix.part == 'programs'
+      - if: matrix.part == 'programs' || matrix.part == 'kubernetes'
         run: apt-get install -y -q --no-install-recommends bzip2 curl
-      - if: matrix.part == 'programs'
+      - if: matrix.part == 'programs' || matrix.part == 'kubernetes'
         uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

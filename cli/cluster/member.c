@@ -23,6 +23,7 @@ struct member_run {
     bool done;
     int exit_code;
     char shown[LOCKSTEP_TEXT_BYTES_MAX]; /* the last shown progress */
+    bool is_held_up;                     /* `shown` is a problem of the member */
 };
 
 static void member_tell(const struct member_run *run, const char *text, uint64_t index)
@@ -60,13 +61,31 @@ static void member_change_ended(void *context, const struct lockstep_result *res
     if (result->error == 0 || gone)
         member_tell(run, gone ? done[CHANGE(REMOVE)] : text, index);
     else if (result->error == LOCKSTEP_ETIMEDOUT)
+        run->exit_code = cli_fail(run->cli, EXIT_UNKNOWN, name,
+                                  run->is_held_up ? "then ask again" : "'lockstep status' shows the progress", "%s",
+                                  run->is_held_up ? run->shown : result->text);
+    else if (cli_exit_of(result) == EXIT_NOT_READY) /* an earlier attempt may have reached a leader */
         run->exit_code =
-            cli_fail(run->cli, EXIT_UNKNOWN, name, "'lockstep status' shows the progress", "%s", result->text);
+            cli_fail(run->cli, EXIT_NOT_READY, name,
+                     "the change may have begun; 'lockstep status' says what is missing", "%s", result->text);
     else
         run->exit_code = cli_fail_result(run->cli, name, result);
 }
 
 /* --- progress --- */
+
+/* The problem that keeps a member from catching up; NULL = there is none. Every node that joins has the problems that are left out. */
+static const char *progress_obstacle(const struct member_run *run, const Lockstep__V1__OverviewResponse *overview)
+{
+    static const char usual[] = "not_bootstrapped not_admitted member_unreachable apply_lag_high settings_differ";
+    for (size_t i = 0; run->change.change != CHANGE(REMOVE) && i < overview->n_problems; i++) {
+        const Lockstep__V1__Problem *problem = overview->problems[i];
+        if (strcmp(problem->node, run->change.name) == 0 && strcmp(problem->level, "info") != 0 &&
+            strstr(usual, problem->code) == NULL)
+            return problem->text;
+    }
+    return NULL;
+}
 
 static void progress_came(void *context, const struct lockstep_result *result)
 {
@@ -74,6 +93,9 @@ static void progress_came(void *context, const struct lockstep_result *result)
     if (result->error != 0 || run->done) return;
     Lockstep__V1__OverviewResponse *overview = admin_unpack(&lockstep__v1__overview_response__descriptor, result);
     const char *change = overview != NULL && overview->cluster != NULL ? overview->cluster->change : "";
+    const char *obstacle = change[0] != 0 ? progress_obstacle(run, overview) : NULL;
+    run->is_held_up = obstacle != NULL;
+    if (obstacle != NULL) change = obstacle;
     if (change[0] != 0 && strcmp(change, run->shown) != 0) {
         snprintf(run->shown, sizeof run->shown, "%s", change);
         fprintf(stderr, "%s\n", run->shown);

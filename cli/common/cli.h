@@ -112,6 +112,7 @@ struct command {
     X(command_shard_resume)                                                                                            \
     X(command_shard_rejoin)                                                                                            \
     X(command_shard_relay)                                                                                             \
+    X(command_cluster_init)                                                                                            \
     X(command_cluster_finalize_upgrade)                                                                                \
     X(command_cert_ca)                                                                                                 \
     X(command_cert_node)                                                                                               \

@@ -313,6 +313,8 @@ static int restore_run(struct cli *cli)
                "), with %s alone; members of the old one are refused\n",
                result.bootstrap.cluster, result.configuration.configuration.cluster_id, backup_cluster_id(summary),
                options.node);
+        printf("overdue timers fire at the start; to read the state first, use `serve --read-only`, or the setting "
+               "read_only\n");
     }
     const struct offline_next next = offline_restore_next(cli, &server, config);
     if (cli->json)

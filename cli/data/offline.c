@@ -9,6 +9,7 @@
 #include <stdarg.h>
 #include <sys/random.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <time.h>
 #include <unistd.h>
@@ -156,12 +157,29 @@ void offline_next_add(struct offline_next *next, const char *format, ...)
     OUTPUT_ADD(next, lines, output_text(line));
 }
 
+/* The image and the unit set STATE_DIRECTORY, and so must the operator who uses their directories. */
+static void offline_next_start(struct offline_next *next, const char *config, const char *node)
+{
+    const char *directory = getenv("STATE_DIRECTORY");
+    char of_unit[128];
+    snprintf(of_unit, sizeof of_unit, "/var/lib/lockstep/%s", node);
+    if (getenv("KUBERNETES_SERVICE_HOST") != NULL)
+        offline_next_add(
+            next, "start the pod %s; with the Helm chart, an upgrade without restore.enabled does all of this", node);
+    else if (directory != NULL && strcmp(directory, of_unit) == 0)
+        offline_next_add(next, "systemctl start lockstep@%s", node);
+    else if (directory != NULL)
+        offline_next_add(next, "start the container or the service of %s", node);
+    else
+        offline_next_add(next, "lockstep serve --config %s --node %s", config, node);
+}
+
 struct offline_next offline_restore_next(const struct cli *cli, const struct server_options *server, const char *config)
 {
     const struct node_options *o = &server->node;
     const struct node_member_options *self = &o->members[o->self];
     struct offline_next next = {0};
-    offline_next_add(&next, "lockstep serve --config %s --node %s", config, self->name);
+    offline_next_start(&next, config, self->name);
     for (const struct node_member_options *m = o->members; m < o->members + o->member_count; m++)
         if (m != self) offline_next_add(&next, OFFLINE_MEMBER_ADD, m->name, m->client, m->peer, self->client);
     if (!cli->json) printf("next, in this order:\n");

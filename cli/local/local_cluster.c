@@ -173,6 +173,7 @@ static int write_config(const struct local_cluster *cluster, const struct cluste
     fputs("\nmachine = ", file);
     write_quoted(file, cluster->machine);
     fprintf(file, "\ndurability = \"%s\"\n", options->durability != NULL ? options->durability : "fsync");
+    fputs("allow_shards = true\n", file);
     if (options->snapshot_after != NULL)
         fprintf(file, "\n[storage]\nsnapshot_after = \"%s\"\n", options->snapshot_after);
     for (uint32_t i = 0; i < cluster->count; i++) {
@@ -377,7 +378,8 @@ static bool is_new(const struct local_cluster *cluster)
     return i == cluster->count;
 }
 
-static void become_node(const struct local_cluster *cluster, const struct cluster_node *node, pid_t parent)
+/* Run the program in a child. Its output goes to the end of this file. */
+static void become_program(const struct local_cluster *cluster, const char *const *words, const char *log, pid_t parent)
 {
     char own[4096] = "";
     if (readlink("/proc/self/exe", own, sizeof own - 1) <= 0) _exit(127);
@@ -388,38 +390,63 @@ static void become_node(const struct local_cluster *cluster, const struct cluste
     sigset_t none;
     sigemptyset(&none);
     sigprocmask(SIG_SETMASK, &none, NULL);
-    int in = open("/dev/null", O_RDONLY), out = open(node->log, O_WRONLY | O_CREAT | O_APPEND, 0666);
+    int in = open("/dev/null", O_RDONLY), out = open(log, O_WRONLY | O_CREAT | O_APPEND, 0666);
     if (in < 0 || out < 0) _exit(127);
     dup2(in, 0);
     dup2(out, 1);
     dup2(out, 2);
     if (in > 2) close(in);
     if (out > 2) close(out);
-    const char *words[10] = {"lockstep", "serve", "--config", cluster->config, "--node", node->name};
-    size_t count = 6;
-    if (is_new(cluster)) {
-        words[count++] = "--bootstrap";
-        /* No earlier cluster can belong to a configuration file that this process has just written. */
-        if (!cluster->was_there) setenv("LOCKSTEP_RAFT_BOOTSTRAP_WAIT", "0s", 0);
-    }
-    if (cluster->substitute_for != NULL) {
-        words[count++] = "--substitute-for";
-        words[count++] = cluster->substitute_for;
-    }
     execv(program, (char *const *)words);
     dprintf(2, "lockstep: %s: cannot be run: %s" TEXT_ADVICE_BREAK "was it replaced since 'local' began?\n", program,
             strerror(errno));
     _exit(127);
 }
 
+static void cluster_init_end(struct local_cluster *cluster)
+{
+    if (cluster->init_pid <= 0) return;
+    kill(cluster->init_pid, SIGKILL);
+    (void)waitpid(cluster->init_pid, NULL, 0);
+    cluster->init_pid = 0;
+}
+
+/* No earlier cluster can belong to a configuration file that this process has just written. */
+static void cluster_init_begin(struct local_cluster *cluster)
+{
+    const char *words[] = {"lockstep",
+                           "cluster",
+                           "init",
+                           "--to",
+                           cluster->nodes[0].client,
+                           "--timeout",
+                           "24h",
+                           cluster->was_there ? NULL : "--at-once",
+                           NULL};
+    pid_t parent = getpid();
+    cluster_init_end(cluster);
+    if ((cluster->init_pid = fork()) == 0) become_program(cluster, words, "/dev/null", parent);
+}
+
 int cluster_start(struct local_cluster *cluster, uint32_t at)
 {
     struct cluster_node *node = &cluster->nodes[at];
     lk_assert(node->pid == 0);
+    const bool is_first_start = is_new(cluster);
     pid_t parent = getpid();
     pid_t pid = fork();
     if (pid < 0) return LOCKSTEP_EIO;
-    if (pid == 0) become_node(cluster, node, parent);
+    const char *words[] = {"lockstep",
+                           "serve",
+                           "--config",
+                           cluster->config,
+                           "--node",
+                           node->name,
+                           cluster->substitute_for != NULL ? "--substitute-for" : NULL,
+                           cluster->substitute_for,
+                           NULL};
+    if (pid == 0) become_program(cluster, words, node->log, parent);
+    if (at == 0 && is_first_start) cluster_init_begin(cluster);
     node->pid = pid;
     node->starts++;
     node->started_ns = cli_now_ns();
@@ -435,6 +462,7 @@ static void node_process_ended(struct cluster_node *node, int status)
 
 int cluster_reap(struct local_cluster *cluster)
 {
+    if (cluster->init_pid > 0 && waitpid(cluster->init_pid, NULL, WNOHANG) != 0) cluster->init_pid = 0;
     for (uint32_t i = 0; i < cluster->count; i++) {
         struct cluster_node *node = &cluster->nodes[i];
         int status;
@@ -461,6 +489,7 @@ int cluster_stop(struct local_cluster *cluster, int which, uint32_t timeout_ms)
     uint64_t until_ns = cli_now_ns() + timeout_ms * 1000000ull;
     int rc = 0;
     bool told[CLUSTER_NODES_MAX] = {false};
+    if (which < 0) cluster_init_end(cluster);
     for (uint32_t i = 0; i < cluster->count; i++) {
         if (cluster->nodes[i].pid == 0 || (which >= 0 && (int)i != which)) continue;
         kill(cluster->nodes[i].pid, SIGTERM);

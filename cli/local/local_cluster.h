@@ -53,6 +53,7 @@ struct local_cluster {
     char machine[4096];
     const char *substitute_for, *executable;
     bool was_there; /* the directory already had a cluster */
+    pid_t init_pid; /* of `lockstep cluster init`; 0 = none runs */
     bool tls;
     uint32_t shard; /* for the caller; 0 = the cluster is alone */
     uint32_t count;

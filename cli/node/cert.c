@@ -258,7 +258,7 @@ const struct command command_cert_ca = {
                "\n"
                "  [tls]\n"
                "  [access]\n"
-               "  ops = [\"monitor\", \"read\", \"write\", \"tail\", \"operate\", \"recover\", \"backup\"]\n"
+               "  ops = [\"monitor\", \"read\", \"write\", \"tail\", \"operate\", \"backup\"]\n"
                "\n"
                "To replace the CA: --rotate, distribute ca.pem, renew every certificate, --retire, distribute "
                "ca.pem.\n",

@@ -6,11 +6,12 @@
 #include <string.h>
 
 enum { SUBSTITUTE_DIGITS_MIN = 12 };
-enum { BOOTSTRAP = SERVE_FLAG_COUNT, SUBSTITUTE_FOR };
+enum { KEEP_QUORUM = SERVE_FLAG_COUNT, READ_ONLY, SUBSTITUTE_FOR };
 static const struct cli_flag flags[] = {
     SERVE_FLAGS,
-    [BOOTSTRAP] = {"bootstrap", NULL,
-                   "start a new cluster of one node; only for its first start; several nodes need no flag"},
+    [KEEP_QUORUM] = {"keep-quorum", NULL,
+                     "on SIGTERM, serve on until the cluster can spare this node; SIGINT does not wait"},
+    [READ_ONLY] = {"read-only", NULL, "as the setting read_only: fire no timer, so that a restored state can be read"},
     [SUBSTITUTE_FOR] = {"substitute-for", "SHA256",
                         "run the configured machine file in place of this broken version, also to replay the log"},
     {NULL, NULL, NULL},
@@ -38,7 +39,8 @@ static int serve_run(struct cli *cli)
     static struct server_options options; /* large */
     int code = serve_options_read(cli, &options);
     if (code != EXIT_OK) return code;
-    options.node.bootstrap = cli->values[BOOTSTRAP] != NULL;
+    options.keeps_quorum = cli->values[KEEP_QUORUM] != NULL;
+    options.node.is_read_only |= cli->values[READ_ONLY] != NULL;
     const char *broken = cli->values[SUBSTITUTE_FOR];
     if (broken != NULL &&
         (strlen(broken) < SUBSTITUTE_DIGITS_MIN || strspn(broken, "0123456789abcdef") != strlen(broken)))
@@ -51,17 +53,16 @@ static int serve_run(struct cli *cli)
 const struct command command_serve = {
     .name = "serve",
     .text = "run one node in the foreground",
-    .details = "Log lines go to standard error. On SIGTERM the node transfers leadership, finishes the requests in "
-               "progress, and exits with 0.\n"
-               "Certificates and [access] are read again when their files change, and on SIGHUP.\n"
-               "Settings: flags override the environment (LOCKSTEP_LIMITS_RING=32MiB), which overrides the file.\n"
-               "A cluster is bootstrapped once, when all nodes of the file run. If the file lists only one node, its "
-               "first start needs --bootstrap. Do not put that flag into a service file: a node that has lost its "
-               "data must not bootstrap a new cluster.\n"
-               "A changed machine file does not run before 'lockstep machine upgrade --configured'.\n"
-               "Use --substitute-for only for a file that gives every old command the same effect, reply and hash.\n"
-               "Exit: 2 if flags, file or machine are wrong: nothing was created; 7 if data is corrupt; 1 if a later "
-               "start may succeed: a file, a disk, an address or a valid certificate is missing.\n",
+    .details =
+        "Log lines go to standard error. On SIGTERM the node transfers leadership, finishes the requests in "
+        "progress, and exits with 0.\n"
+        "Certificates and [access] are read again when their files change, and on SIGHUP.\n"
+        "Settings: flags override the environment (LOCKSTEP_LIMITS_RING=32MiB), which overrides the file.\n"
+        "A node with an empty data directory waits for 'lockstep cluster init', or until it is admitted to a cluster.\n"
+        "A changed machine file does not run before 'lockstep machine upgrade --configured'.\n"
+        "Use --substitute-for only for a file that gives every old command the same effect, reply and hash.\n"
+        "Exit: 2 if flags, file or machine are wrong: nothing was created; 7 if data is corrupt; 1 if a later "
+        "start may succeed: a file, a disk, an address or a valid certificate is missing.\n",
     .overrides = true,
     .flags = flags,
     .run = serve_run,

@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/text.h"
+#include "cli/common/admin.h"
 #include "cli/common/output.h"
 #include "lockstep/machine.h"
 
@@ -167,6 +168,27 @@ static int group_client_check_limit(struct group_client *client, const char *end
                       "the cluster at %s has a limits.command below 256KiB; raise it on all its nodes", endpoints);
 }
 
+/* A node without allow_shards would halt its replica at the first command that makes the cluster a shard. */
+static int group_client_check_allowed(struct group_client *client, const char *endpoints)
+{
+    const Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
+    struct admin_failure failure;
+    Lockstep__V1__OverviewResponse *overview =
+        admin_ask(client->cli, group_client_link(client, endpoints), RPC_OVERVIEW, &request.base,
+                  &lockstep__v1__overview_response__descriptor, &failure);
+    if (overview == NULL) return group_fail(&client->group, failure.error, "%s", failure.text);
+    int error = 0;
+    for (size_t i = 0; i < overview->n_nodes && error == 0; i++)
+        if (overview->nodes[i]->reachable && !overview->nodes[i]->allows_shards)
+            error = group_fail(
+                &client->group, LOCKSTEP_EINVAL,
+                "%s of the cluster at %s does not allow shards; write allow_shards = true into the files of all "
+                "nodes, and restart one node after the other",
+                overview->nodes[i]->name, endpoints);
+    admin_free(overview);
+    return error;
+}
+
 /* The client addresses of all members. */
 static void group_client_list_members(const struct lockstep_status *status, char ret[2 * SHARD_ENDPOINTS_BYTES])
 {
@@ -187,6 +209,8 @@ int group_client_add(struct group_client *client, const char *known, const char 
             group_fail(&client->group, LOCKSTEP_EINVAL,
                        "the cluster at %s runs %s %s, but the application runs %s %s; start it with the same machine",
                        endpoints, new.machine, new.machine_version, old.machine, old.machine_version);
+    if (error == 0) error = group_client_check_allowed(client, endpoints);
+    if (error == 0) error = group_client_check_allowed(client, known);
     if (error == 0) error = group_client_check_limit(client, endpoints);
     if (error == 0 && client->group.map.last == 0) error = group_client_check_limit(client, known);
     group_client_list_members(&old, first);

@@ -8,6 +8,7 @@
 #include <time.h>
 
 #include "base/shard_map.h"
+#include "base/text.h"
 #include "server/api/internal.h"
 #include "server/node/common/telemetry.h"
 #include "server/node/health/overview.h"
@@ -114,6 +115,20 @@ static void backup_metrics(struct backup_ages ages, struct buffer *to)
           ages.newest_ms != 0 && age_s < now_s ? now_s - age_s : 0);
 }
 
+/* Prometheus refuses a series that comes twice. */
+static void problem_metrics(const struct overview *o, struct buffer *to)
+{
+    metric_head(to, "gauge", "problem",
+                "Each problem that `lockstep status` shows here. The subject is a node, or the cluster.");
+    for (const struct overview_problem *p = o->problems; p < o->problems + o->problem_count; p++) {
+        char line[512] = "";
+        text_append(line, sizeof line, "lockstep_problem{code=\"%s\",level=\"%s\",subject=\"%s\"} 1\n",
+                    problem_kinds[p->code].code, problem_level_names[p->level],
+                    label_of(p->node < o->node_count ? o->nodes[p->node].listed.name : "cluster").text);
+        if (memmem(buffer_bytes(to), buffer_count(to), line, strlen(line)) == NULL) buffer_print(to, "%s", line);
+    }
+}
+
 static void overview_metrics(const struct overview *o, struct buffer *to)
 {
     gauge(to, "cluster_works", "0 while the cluster refuses commands, as this node sees it.",
@@ -124,10 +139,7 @@ static void overview_metrics(const struct overview *o, struct buffer *to)
     line_of_seconds(to, "gauge", "apply_lag_seconds",
                     "How long the oldest log entry that is not applied has waited here.",
                     o->self < o->node_count ? o->nodes[o->self].figures.apply_lag_us * 1000 : 0);
-    metric_head(to, "gauge", "problem", "1 while this node has the problem; `lockstep explain CODE` says what to do.");
-    for (unsigned code = 0; code < PROBLEM_CODES; code++)
-        buffer_print(to, "lockstep_problem{code=\"%s\",level=\"%s\"} %d\n", problem_kinds[code].code,
-                     problem_level_names[problem_kinds[code].level], (int)(o->own_problems >> code & 1));
+    problem_metrics(o, to);
     metric_head(to, "gauge", "peer_heard", "1 while the member's reports arrive here.");
     for (unsigned i = 0; i < o->node_count; i++)
         if (i != o->self && o->nodes[i].member != 0)

@@ -298,6 +298,8 @@ static const char *error_text(struct api *api, int error, const char *what, char
     case LOCKSTEP_EFULL: return "the node is full; back off and try again";
     case LOCKSTEP_EUNAVAILABLE:
         if (api->stopping) return "this node is stopping; ask another node";
+        if (node_options_of(api->node)->is_read_only && node_is_leading(api->node))
+            return "this node is read-only; start it without read_only";
         if (node_machine_refuses(api->node))
             return "this node's machine has failed and cannot go on yet; try again, and look at `lockstep status` if "
                    "that lasts";

@@ -4,6 +4,7 @@
 
 #include "proto/lockstep.pb-c.h"
 #include "server/api/internal.h"
+#include "server/node/health/overview.h"
 
 static const char *role_text(const struct node_status *status)
 {
@@ -96,6 +97,29 @@ static void locate_message(struct call *call, const uint8_t *bytes, size_t n)
         call_fail(call, LOCKSTEP_EFULL, "the request");
 }
 
+static void init_cluster_message(struct call *call, const uint8_t *bytes, size_t n)
+{
+    struct node *node = call->connection->api->node;
+    const Lockstep__V1__InitClusterRequest *request =
+        call_request(call, &lockstep__v1__init_cluster_request__descriptor, bytes, n);
+    if (request == NULL) return;
+    int rc = node_cluster_init(node, request->at_once ? NODE_INIT_AT_ONCE : NODE_INIT_ORDERED);
+    if (rc == LOCKSTEP_EEXIST) {
+        call_finish(call, GRPC_FAILED_PRECONDITION,
+                    "nothing was changed: the cluster exists, and this node is no member; `lockstep status` shows how "
+                    "to admit it");
+        return;
+    }
+    Lockstep__V1__InitClusterResponse response = LOCKSTEP__V1__INIT_CLUSTER_RESPONSE__INIT;
+    response.cluster = response_text(node_options_of(node)->cluster);
+    if (rc == 0)
+        response.cluster_id = node_cluster_id(node);
+    else
+        response.text = response_text(node_overview(node)->headline);
+    call->will_repeat = rc != 0;
+    call_respond(call, &response.base);
+}
+
 /* named  the request named a target */
 static void transfer_fail(struct call *call, int error, bool named)
 {
@@ -177,5 +201,6 @@ void rewind_answered(struct call *call, const struct reply *outcome)
 }
 
 const struct method method_locate = {.message = locate_message};
+const struct method method_init_cluster = {.message = init_cluster_message};
 const struct method method_transfer = {.message = transfer_message};
 const struct method method_rewind_time = {.message = rewind_message};

@@ -253,6 +253,7 @@ static void view_nodes(struct view *view)
         to->reply_hash = view_hash(view, from->hashes.replies);
         to->hash_index = from->hashes.index;
         to->same = from->is_same;
+        to->allows_shards = from->allows_shards;
         view_figures(view, &from->figures, to);
     }
 }

@@ -97,6 +97,16 @@ size_t node_machine_metrics(const struct node *node, struct metric ret[METRICS_M
     return child_runs(child) ? metrics_read(child->channel.metrics, ret) : 0;
 }
 
+int node_cluster_init(struct node *node, enum node_init init)
+{
+    return membership_cluster_init(&node->membership, init);
+}
+
+bool node_may_stop(struct node *node)
+{
+    return health_may_stop(&node->health);
+}
+
 void node_machine_request(struct node *node, const struct node_machine_request *request,
                           struct node_machine_result *ret)
 {

@@ -61,6 +61,13 @@ struct node_member_options {
     char peer[NODE_ADDRESS_BYTES_MAX];
 };
 
+/* I2: the operator's order to bootstrap a new cluster. */
+enum node_init {
+    NODE_INIT_NONE,
+    NODE_INIT_ORDERED,
+    NODE_INIT_AT_ONCE, /* nobody listens for an existing cluster first, and the first node campaigns at once */
+};
+
 /* The defaults and ranges of the fields that a user can set are in the table of server/options.c. */
 struct node_options {
     char cluster[IDENTITY_NAME_BYTES_MAX];
@@ -72,10 +79,9 @@ struct node_options {
     char data_directory[4096];
     char journal_directory[4096]; /* "" = the same as data_directory */
     uint64_t election_timeout_ns, heartbeat_ns;
-    bool bootstrap; /* I2: the operator allows this node to bootstrap a new cluster */
-    /* I2: how long an empty node listens first. Members dial each peer once a second (transport/tcp/dial.c). With 0, the
-     * first listed node of a new cluster does not wait for an election timeout either. */
-    uint64_t bootstrap_wait_ns;
+    enum node_init init;      /* for tests: as if node_cluster_init() were called for ever */
+    bool allows_shards;       /* X1: otherwise a machine that says that it is a shard is halted */
+    bool is_read_only;        /* as the leader, append no command and no tick */
     char trusted_peers[1024]; /* I4: names, with commas, that may lead this node whatever its log and its file say */
     /* R5: linearizable reads need no round, as long as the clocks drift apart by less than 5 %. */
     bool lease_reads;
@@ -288,6 +294,10 @@ struct node_watch_view node_watch_view(struct node *node);
  * Returns ENOTLEADER, ENOTFOUND, EUNAVAILABLE (also if that member lags), or EEXIST if that member already leads. */
 int node_transfer(struct node *node, const char *target, uint64_t tag);
 
+/* Order the listed nodes to bootstrap a new cluster. The order lasts a second, so repeat the call until it returns 0.
+ * Returns 0: this node belongs to a cluster; EUNAVAILABLE: not yet; EEXIST: a cluster exists, and this node is no member. */
+int node_cluster_init(struct node *node, enum node_init init);
+
 /* Change the members. Only the leader can do this, one change at a time. A second request for the same change takes
  * over the running change. A request for something that is already so succeeds.
  * Returns 0: `member_changed` will be called exactly once with this tag. Otherwise ENOTLEADER, or EUNAVAILABLE:
@@ -391,6 +401,9 @@ bool node_limits_why(const struct node *node, char ret[TRANSPORT_REASON_BYTES_MA
 /* How long a client should wait after EFULL. */
 uint32_t node_retry_after_ms(const struct node *node);
 
+/* Tell the members that this node wants to stop. Returns whether the cluster can spare the node now, or whether waiting would
+ * not help (O11). Call this until it returns true, and then node_stop(). */
+bool node_may_stop(struct node *node);
 /* Stop accepting proposals, hand leadership over, and let appended entries finish. When node_drained() returns true,
  * the node may be closed. */
 void node_stop(struct node *node);

@@ -182,12 +182,19 @@ static void channel_mark_skipped(uint8_t *copy, const uint8_t *entry, const stru
     }
 }
 
+bool channel_entry_is_unknown(uint16_t type)
+{
+    return type != ENTRY_COMMANDS && type != ENTRY_TERM && type != ENTRY_CONFIGURATION && type != ENTRY_SNAPSHOT &&
+           (type & ENTRY_TYPE_IGNORABLE) == 0;
+}
+
 bool channel_put_entry(struct channel *channel, const uint8_t *entry, const struct entry_header *header,
                        const struct skipped_command *skips, size_t skip_count)
 {
     uint8_t *copy = mailbox_claim(&channel->inbox, header->bytes);
     if (copy == NULL) return false;
     memcpy(copy, entry, header->bytes);
+    if (channel_entry_is_unknown(header->type)) channel->has_unknown_entry = true;
     for (size_t i = 0; header->type == ENTRY_COMMANDS && i < skip_count; i++)
         if (skips[i].position < header->first_position + header->count && skips[i].last >= header->first_position)
             channel_mark_skipped(copy, entry, header, &skips[i]);

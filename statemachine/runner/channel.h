@@ -229,7 +229,8 @@ struct channel {
     struct metric_table *metrics;    /* after the board */
     struct application *application; /* after the metrics */
     struct mailbox inbox, queries, answers, events, state, lines;
-    uint8_t *service; /* SERVICE_TABLE_BYTES_MAX bytes, from service_table_encode() */
+    _Atomic bool has_unknown_entry; /* the node has put such an entry into the inbox; only then may a runner park */
+    uint8_t *service;               /* SERVICE_TABLE_BYTES_MAX bytes, from service_table_encode() */
 };
 
 /* The size of a channel's memory. Most of it is touched only under load. */
@@ -239,6 +240,8 @@ void channel_prepare(void *memory, const struct runner_setup *setup);
 struct channel channel_at(void *memory, const struct runner_setup *setup);
 /* A snapshot's base becomes the base of the log, so the node checks that no wild write has changed it. */
 uint32_t channel_base_crc(const struct entry_base *base);
+/* M5: whether a runner parks at an entry of this type. */
+bool channel_entry_is_unknown(uint16_t type);
 /* X7, X8: the hash by which commands or queries with the same bytes are recognised. The client's name counts,
  * because a machine may fail for one client only, and that client must not be able to block the requests of others. */
 uint64_t channel_request_hash(uint64_t entity, const char *client, const uint8_t *bytes, size_t count);

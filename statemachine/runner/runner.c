@@ -177,8 +177,7 @@ static bool enter_entry(struct runner *runner)
         run->cursor = entry_cursor(run->entry, header);
         while (run->cursor.position < runner->setup.first_position && entry_cursor_next(&run->cursor, &applied))
             continue;
-    } else if (header->type != ENTRY_TERM && header->type != ENTRY_CONFIGURATION && header->type != ENTRY_SNAPSHOT &&
-               (header->type & ENTRY_TYPE_IGNORABLE) == 0) {
+    } else if (channel_entry_is_unknown(header->type)) {
         runner_log(runner, "entry %" PRIu64 " is of type %u, which this version does not know: nothing is applied",
                    header->index, header->type);
         runner->parked = true;

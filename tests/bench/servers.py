@@ -62,7 +62,7 @@ class Lockstep(Servers):
     def start(self, machine="kv", nodes=3, program=settings.PROGRAM, environment=None, election_ms=ELECTION_MS, raft=(), **sections):
         self.api = "kv" if machine == "kv" else "etcd"
         self.cluster = self.enter_context(contextlib.closing(Cluster(self.directory, nodes, machine)))
-        self.cluster.sections = {"raft": {"bootstrap_wait": "0s", "election_timeout": f"{election_ms}ms", **dict(raft)}, **sections}
+        self.cluster.sections = {"raft": {"election_timeout": f"{election_ms}ms", **dict(raft)}, **sections}
         self.cluster.write_config()
         for node in self.cluster.nodes:
             node.program, node.environment = program, environment

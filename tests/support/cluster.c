@@ -291,6 +291,11 @@ void cluster_bootstrap(struct cluster *cluster, bool given)
     cluster->bootstrap = given;
 }
 
+void cluster_read_only(struct cluster *cluster, bool is_read_only)
+{
+    cluster->is_read_only = is_read_only;
+}
+
 bool cluster_start(struct cluster *cluster, unsigned i)
 {
     struct member *m = &cluster->members[i];
@@ -298,12 +303,14 @@ bool cluster_start(struct cluster *cluster, unsigned i)
     uint64_t ring_bytes = cluster->options.rings != NULL ? cluster->options.rings[i] : cluster->options.ring_bytes;
     struct node_options options = {
         .cluster = "test",
-        .bootstrap_wait_ns = cluster->options.bootstraps_at_once ? 0 : 2000 * CLUSTER_MS,
         .election_timeout_ns = m->election_timeout_ns != 0
                                    ? m->election_timeout_ns
                                    : ((cluster->options.longer_timeouts >> i & 1) != 0 ? 500 : 300) * CLUSTER_MS,
         .heartbeat_ns = 60 * CLUSTER_MS,
-        .bootstrap = cluster->bootstrap,
+        .init = !cluster->bootstrap                   ? NODE_INIT_NONE
+                : cluster->options.bootstraps_at_once ? NODE_INIT_AT_ONCE
+                                                      : NODE_INIT_ORDERED,
+        .is_read_only = cluster->is_read_only,
         .lease_reads = (cluster->options.lease_reads >> i & 1) != 0,
         .command_bytes_max = 64 << 10,
         .entry_bytes_max = 128 << 10,

@@ -49,7 +49,7 @@ struct cluster_options {
     uint32_t payload_bytes;           /* of a proposal; at least 8, to hold the proposal's number */
     struct session_limits sessions;   /* 0 = cluster_session_limits() */
     enum cluster_version version;     /* the configured file; 0 = CLUSTER_V1 */
-    bool bootstraps_at_once;          /* raft.bootstrap_wait is 0, and not 2 s */
+    bool bootstraps_at_once;          /* NODE_INIT_AT_ONCE */
     bool is_not_frozen;               /* snapshot_write() reads the live state */
     enum cluster_version spools_from; /* N6: this version and later ones have no snapshot_begin(); 0 = all have it */
     uint64_t spool_ns;                /* how long snapshot_write() of those versions takes */
@@ -91,8 +91,10 @@ void cluster_port(struct cluster *cluster, unsigned i, unsigned port, bool liste
 void cluster_list(struct cluster *cluster, unsigned listed);
 /* Set raft.trusted_peers of node i, from its next start on. The text must stay valid. */
 void cluster_trust(struct cluster *cluster, unsigned i, const char *names);
-/* Set whether nodes start with --bootstrap from now on. By default they do until there is a leader. */
+/* Set whether nodes start with the order to bootstrap from now on. By default they do until there is a leader. */
 void cluster_bootstrap(struct cluster *cluster, bool given);
+/* Set read_only for all later starts. */
+void cluster_read_only(struct cluster *cluster, bool is_read_only);
 /* Cut the power of node i's host now. The seed decides which unflushed writes survive. */
 void cluster_crash(struct cluster *cluster, unsigned i);
 /* Kill the process of node i. All its writes survive, flushed or not. */
@@ -189,6 +191,7 @@ struct cluster_fault {
         CLUSTER_DEVOURS_UNTIL_KILLED,
         CLUSTER_FORGETS,   /* snapshot_write() leaves out the last command */
         CLUSTER_SCRIBBLES, /* the machine overwrites the 8 bytes at `offset` of its channel, and goes on */
+        CLUSTER_LIES, /* the machine writes `word` there, unless `offset` is 0; then the machine says that it has failed by `claim`, if that has a cause */
         /* snapshot_begin() changes what the runner writes about the log */
         CLUSTER_FORGES_MEMBERS,
         CLUSTER_FORGES_TERM,
@@ -196,6 +199,8 @@ struct cluster_fault {
         CLUSTER_FORGES_LATER_INDEX,
     } how;
     size_t offset;
+    uint32_t word;
+    struct machine_fault claim;
     enum cluster_version version; /* 0 = every version has the fault */
     unsigned times;               /* 0 = always */
     bool in_writer;               /* CALL_SNAPSHOT: in snapshot_write(), and not in snapshot_begin() */

@@ -86,7 +86,8 @@ struct cluster {
     int transfer_result;      /* 1 = the transfer is under way */
     uint64_t *leader_of_term; /* by term: member id, 0 = not seen */
     uint64_t terms_capacity, cluster_id;
-    bool bootstrap; /* nodes start with --bootstrap; by default until there is a cluster */
+    bool is_read_only;
+    bool bootstrap; /* nodes start with the order to bootstrap; by default until there is a cluster */
     char why[NODE_WHY_BYTES_MAX];
 };
 

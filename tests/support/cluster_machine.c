@@ -59,6 +59,11 @@ static int machine_misbehave(struct member *m, enum machine_call call)
     case CLUSTER_IS_KILLED: sim_processes_kill(&m->host); sim_process_hang();
     case CLUSTER_FORGETS: return 1;
     case CLUSTER_SCRIBBLES: memset((uint8_t *)board + fault->offset, 0x5b, 8); break;
+    case CLUSTER_LIES:
+        if (fault->offset != 0) memcpy((uint8_t *)board + fault->offset, &fault->word, sizeof(uint32_t));
+        board->fault = fault->claim;
+        if (fault->claim.cause != CAUSE_NONE) board->flags |= RUNNER_FAILED;
+        sim_process_hang();
     case CLUSTER_FORGES_MEMBERS:
     case CLUSTER_FORGES_TERM:
     case CLUSTER_FORGES_EARLIER_INDEX:

@@ -73,7 +73,6 @@ system_tests = {
   'kit_entities': ['kit', 'EntityMistakes', 'Starters'],
   'kit_mistakes': ['kit', 'Mistakes'],
   'kit_services': ['kit', 'Services'],
-  'kubernetes': ['kubernetes', 'Manifest', 'TlsManifest'],
   'languages_banks': ['languages', 'Banks'],
   'languages_crate': ['languages', 'Crate', 'Go'],
   'levels': ['levels'],

@@ -5,12 +5,11 @@ import time
 
 import grpc
 
-from harness import settings
+from harness import process, settings
 from harness.case import Case, main, say
 from harness.cluster import until
 
 ROUNDS = settings.by_length(1, 3, 60)
-LISTENING = ["--raft.bootstrap_wait", "1h"]  # a member reaches the emptied node in time, however slow the host is
 
 
 class Clusters(Case):
@@ -84,38 +83,45 @@ class AfterBootstrap(Clusters):
             cluster.change("add", name, "--client", node.client_endpoint, "--peer", node.peer_endpoint)
             cluster.nodes.append(node)
 
-    def test_a_node_that_is_listed_alone_waits_for_the_bootstrap_flag(self):
-        cluster = self.cluster(nodes=1)
-        node = cluster["n1"]
-        node.start(bootstrap=False)
-        self.assert_waits(node, "start with --bootstrap",
-                          f"lockstep member replace n1 --client {node.client_endpoint} --peer {node.peer_endpoint}")
-        self.assertEqual(node.terminate(), 0)
-        node.start(bootstrap=True)
+    def init(self, node, *flags):
+        return process.run([settings.PROGRAM, "cluster", "init", "--to", node.client_endpoint, *flags], settings.timeout(90))
+
+    def test_empty_nodes_wait_for_cluster_init_also_after_all_data_was_lost(self):
+        cluster = self.cluster(nodes=3, tls=True)
+        for node in cluster.nodes[1:]:
+            node.start(bootstrap=False)
+        self.assert_waits(cluster["n3"], "empty data directory", "lockstep cluster init")
+        code, _, errors = self.init(cluster["n3"], "--timeout", "1s")
+        self.assertEqual(code, 3, errors)
+        self.assertIn("waiting for n1", errors)
+        cluster["n1"].start(bootstrap=False)
+        self.assertIn("cluster system has begun", self.init(cluster["n3"])[1])
         cluster.leader().write(b"put greeting hello")
-        self.assertEqual(node.terminate(), 0)
-        node.start(bootstrap=True)  # has no effect, but the node warns about the flag
-        self.assertEqual(cluster.leader().read(b"get greeting").reply, b"hello")
-        self.assertIn("--bootstrap changes nothing", node.output.read_text())
+        self.assertIn("nothing was changed", self.init(cluster["n1"])[1])
+        for node in cluster.nodes:
+            node.kill()
+            shutil.rmtree(node.data)
+        for node in cluster.nodes:
+            node.start(bootstrap=False)
+        self.assert_waits(cluster["n1"], "restore a backup")
 
     def test_the_emptied_first_node_of_a_cluster_that_grew_is_not_admitted(self):
-        """This holds even with --bootstrap, which may be left in a service file."""
         cluster = self.cluster(nodes=1).start()
         cluster.leader().write(b"put greeting hello")
         self.grow(cluster, "n2", "n3")
         first = cluster["n1"]
-        for word in (False, True):
-            first.kill()
-            shutil.rmtree(first.data)
-            cluster.leader()
-            first.start(LISTENING, bootstrap=word)
-            self.assert_waits(first, "not admitted", "lockstep member replace n1")
-            self.assertIn("to that file and restart", cluster.member("replace", "n1")[2])  # I4
-            first.kill()
-            first.start([*LISTENING, "--raft.trusted_peers", "n2,n3"], bootstrap=word)
-            cluster.change("replace", "n1")
-            self.assert_one_cluster(cluster)
-            self.assertEqual(first.read(b"get greeting").reply, b"hello")
+        first.kill()
+        shutil.rmtree(first.data)
+        cluster.leader()
+        first.start()
+        self.assert_waits(first, "not admitted", "lockstep member replace n1")
+        self.assertEqual(self.init(first, "--at-once")[0], 5)
+        self.assertIn("to that file and restart", cluster.member("replace", "n1")[2])  # I4
+        first.kill()
+        first.start(["--raft.trusted_peers", "n2,n3"])
+        cluster.change("replace", "n1")
+        self.assert_one_cluster(cluster)
+        self.assertEqual(first.read(b"get greeting").reply, b"hello")
 
 
 if __name__ == "__main__":

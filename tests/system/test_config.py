@@ -129,7 +129,7 @@ class Config(Case):
         code, shown = self.config("check", "--show", "--node", "n2", "--limits.ring", "8192KiB", LOCKSTEP_LIMITS_RING="32MiB",
                                   LOCKSTEP_DURABILITY="os")
         self.assertEqual(code, 0)
-        for key, value, origin in [("machine", "kv", "line 2"), ("limits.ring", "8MiB", "flag"), ("data", "./n2", "line 10"),
+        for key, value, origin in [("machine", "kv", "line 2"), ("limits.ring", "8MiB", "flag"), ("data", "./n2", "line 11"),
                                    ("durability", "os", "LOCKSTEP_DURABILITY"), ("runner.on_fault", "skip", "default"),
                                    ("tls.key", "./tls/n2.key", "default"), ("storage.snapshot_age", "24h", "default"),
                                    ("access.admin", "monitor,read,write,operate,tail,deploy,backup", "file")]:

@@ -19,9 +19,10 @@ class Hosts(Case):
         self.addCleanup(os.close, reader)
         os.write(writer, bytes(fcntl.fcntl(writer, fcntl.F_GETPIPE_SZ)))
         [node] = cluster.nodes
-        command = process.dies_with_us([settings.PROGRAM, "serve", "--config", cluster.config, "--bootstrap"])
+        command = process.dies_with_us([settings.PROGRAM, "serve", "--config", cluster.config])
         node.popen = process.start_on(command, writer, {"LOCKSTEP_DEBUG": "1"})
         os.close(writer)
+        node.begin_init()
         with self.load(cluster) as load:
             load.wait_acknowledged(1000)
         self.judge(cluster, load)

@@ -97,7 +97,7 @@ class Nodes(IssuerCase):
         wait_problems(difference)
         late.write_text(after.replace("[access.app]", "[acess.app]"))
         wait_problems("n3 keeps its previous permissions", difference)
-        self.assertRegex(cluster["n3"].get("/metrics")[1], r'lockstep_problem\{code="reload_failed",level="warn"\} 1')
+        self.assertRegex(cluster["n3"].get("/metrics")[1], r'lockstep_problem\{code="reload_failed",level="warn",subject="n3"\} 1')
         late.write_text(after)
         wait_problems()
 

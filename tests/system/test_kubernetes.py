@@ -1,317 +1,251 @@
 # SPDX-License-Identifier: Apache-2.0
-"""dist/kubernetes*.yaml. The class Pods needs the image of `./dev package`, so only `./dev test long` runs that class.
-No Kubernetes runs here: the test does the kubelet's work, as the manifest and the image describe it."""
+"""The chart dist/chart and the image of `./dev package`. `./dev test long kubernetes` runs this file.
+The class Pods runs them on a real Kubernetes, with the commands and the values of docs/kubernetes.md."""
 import json
 import pathlib
 import re
-import shutil
-import string
-import sys
-import tarfile
+import shlex
+import subprocess
+import threading
+import time
 
-import kubernetes.client
 import yaml
 
-from harness import network, ports, privileges, process, settings
+from harness import conda, network, privileges, process, settings
 from harness.case import Case, main, say
-from harness.issuer import Issuer, project
-from harness.shards import bucket_of
+from harness.issuer import Issuer
+from harness.kubernetes import Kubernetes, image_derive
+from harness.prometheus import promtool
 from harness.waiting import until
-from test_shard_operation import OPERATOR, PASS, runners, wait_for_baton
+from test_shard_operation import runners
 
-DOCUMENTS = list(yaml.safe_load_all((settings.SOURCE / "dist/kubernetes.yaml").read_text()))
-CONFIG_MAP, STATEFUL_SET = (next(d for d in DOCUMENTS if d["kind"] == kind) for kind in ("ConfigMap", "StatefulSet"))
-POD = STATEFUL_SET["spec"]["template"]["spec"]
-CONTAINER, = POD["containers"]
-NAMES = [f"{STATEFUL_SET['metadata']['name']}-{number}" for number in range(STATEFUL_SET["spec"]["replicas"])]
-SERVICE = STATEFUL_SET["spec"]["serviceName"]
+CHART = settings.SOURCE / "dist/chart"
+GUIDE = (settings.SOURCE / "docs/kubernetes.md").read_text()
+IMAGE = settings.BUILD / "package/lockstep-image.tar"
+SMALL = {"resources": {"requests": {"cpu": "10m", "memory": "64Mi"}}, "settings": "[limits]\nring = '8MiB'"}
 
 
-def flaws(value, kind, path):
-    """Yield each unknown key and wrong type. kind: a type as the models of Kubernetes' client write it."""
-    if match := re.fullmatch(r"list\[(.*)\]", kind):
-        for part in value:
-            yield from flaws(part, match[1], path)
-    elif match := re.fullmatch(r"dict\(str, (.*)\)", kind):
-        for key, part in value.items():
-            yield from flaws(part, match[1], f"{path}.{key}")
-    elif model := getattr(kubernetes.client, kind, None):
-        kinds = {key: model.openapi_types[field] for field, key in model.attribute_map.items()}
-        for key, part in value.items():
-            yield from flaws(part, kinds[key], f"{path}.{key}") if key in kinds else [f"{path}.{key} is unknown"]
-    elif kind not in ("object", type(value).__name__):
-        yield f"{path} is no {kind}"
+def guide_blocks(heading, language):
+    section = re.search(rf"^## {heading}\n(.*?)(?=^## |\Z)", GUIDE, re.MULTILINE | re.DOTALL)[1]
+    return re.findall(rf"^```{language}\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
 
 
-def environment_of(name):
-    """The only valueFrom is the pod's name."""
-    return {variable["name"]: variable.get("value", name) for variable in CONTAINER["env"]}
+class Rendered(Case):
+    """The parts of the chart for which the test's Kubernetes lacks the operators."""
 
-
-def shard_of(file):
-    """The documents that kubernetes-shard.sh makes of a manifest, for the shard s2."""
-    code, out, errors = process.run([settings.SOURCE / "dist/kubernetes-shard.sh", "s2", settings.SOURCE / "dist" / file])
-    assert code == 0, errors
-    return list(yaml.safe_load_all(out))
-
-
-class Manifest(Case):
-    def test_a_further_shard_shares_no_object_pod_or_address_with_the_first(self):
-        for file in ("kubernetes.yaml", "kubernetes-tls.yaml", "kubernetes-backup.yaml"):
-            documents = shard_of(file)
-            self.assertEqual([flaw for d in documents for flaw in flaws(d, "V1" + d["kind"], d["kind"])], [])
-            self.assertEqual([d["metadata"]["name"][:11] for d in documents], ["lockstep-s2"] * (2 if "backup" in file else len(DOCUMENTS)))
-            shared = (r'lockstep:[\d.]+"|/lockstep[\w/.-]*|lockstep\.toml|"lockstep-client": "true"|CN:lockstep-\w+|lockstep-ops|issuer-name": "lockstep"|'
-                      r'common-name": "lockstep-(relay|backup)"')
-            self.assertNotRegex(re.sub(shared, "", json.dumps(documents)), "lockstep(?!-s2)")
-
-    def test_the_network_policy_lets_the_relays_of_other_shards_in(self):
-        policy, = (document["spec"] for document in shard_of("kubernetes.yaml") if document["kind"] == "NetworkPolicy")
-        clients, = (rule["from"][0]["podSelector"]["matchLabels"] for rule in policy["ingress"] if rule.get("ports") == [{"port": 7401}])
-        self.assertLessEqual(clients.items(), STATEFUL_SET["spec"]["template"]["metadata"]["labels"].items())
-
-    def test_every_key_is_known_and_has_its_type(self):
-        for document in DOCUMENTS:
-            self.assertEqual(list(flaws(document, "V1" + document["kind"], document["kind"])), [])
-        self.assertEqual(list(flaws({"spec": {"replica": 3, "replicas": "3"}}, "V1StatefulSet", "")),
-                         [".spec.replica is unknown", ".spec.replicas is no int"])
-
-    def test_the_image_has_this_version(self):
-        version = process.run([settings.PROGRAM, "version"])[1].split()[1]
-        self.assertEqual(CONTAINER["image"], f"lockstep:{version}")
-
-    def test_each_pod_finds_itself_in_the_configuration(self):
-        file = pathlib.Path(self.directory, "lockstep.toml")
-        file.write_text(CONFIG_MAP["data"]["lockstep.toml"])
-        for name in NAMES:
-            code, out, errors = process.run([settings.PROGRAM, "config", "check", "--show", "--config", file],
-                                            environment={**environment_of(name), "STATE_DIRECTORY": "/data"})
-            self.assertEqual(code, 0, errors)
-            self.assertIn(f"{name}.{SERVICE}:7501", out)
-            for port in CONTAINER["ports"]:
-                self.assertRegex(out, rf"listen_{port['name']} +0\.0\.0\.0:{port['containerPort']} ")
-
-
-class TlsManifest(Case):
-    """The nodes run on this host, with the files that cert-manager's csi-driver would give them."""
-
-    def setUp(self):
-        super().setUp()
-        self.documents = list(yaml.safe_load_all((settings.SOURCE / "dist/kubernetes-tls.yaml").read_text()))
-        self.by_kind = {document["kind"]: document for document in self.documents}
-        self.node_pod, self.ops_pod = (self.by_kind[kind]["spec"]["template"]["spec"] for kind in ("StatefulSet", "Deployment"))
-        self.issuer, self.ports = Issuer(pathlib.Path(self.directory, "issuer")), {}
-        self.addCleanup(lambda: [say(log.read_text()) for log in pathlib.Path(self.directory).glob("*.log") if self.failed()])
-
-    def test_it_is_the_plain_manifest_with_a_volume_for_each_pod(self):
-        for document in self.documents:
-            if not document["apiVersion"].startswith("cert-manager.io"):
-                self.assertEqual(list(flaws(document, "V1" + document["kind"], document["kind"])), [])
-        self.assertEqual(self.ops_pod["containers"][0]["image"], CONTAINER["image"])
-        self.assertEqual([self.node_pod["containers"][0]["volumeMounts"].pop()["name"] for _ in range(2)], ["relay", "tls"])
-        for pod in (self.node_pod, self.node_pod, self.ops_pod):
-            attributes = pod["volumes"].pop()["csi"]["volumeAttributes"]
-            self.assertEqual(attributes["csi.cert-manager.io/fs-group"], str(pod["securityContext"]["runAsGroup"]))
-            self.assertEqual(attributes["csi.cert-manager.io/issuer-name"], self.by_kind["Issuer"]["metadata"]["name"])
-        self.assertEqual([d["kind"] for d in DOCUMENTS if d not in self.documents], ["ConfigMap"])
-
-    def mount(self, pod, name):
-        """Issue or renew the pod's certificates. Returns a function that moves the pod's paths to this host."""
-        folders = {}
-        for volume in (volume for volume in pod["volumes"] if "csi" in volume):
-            attributes = {key.split("/")[1]: string.Template(value).substitute(POD_NAME=name, POD_NAMESPACE="shop")
-                          for key, value in volume["csi"]["volumeAttributes"].items()}
-            usages = [word.replace(" auth", "Auth") for word in attributes["key-usages"].split(",") if word.endswith(" auth")]
-            hosts = [f"DNS:{host}" for host in attributes.get("dns-names", "").split(",") if host]
-            made = self.issuer.issue(name, *hosts, common_name=attributes["common-name"], usages=",".join(usages))
-            path, = (mount["mountPath"] for mount in pod["containers"][0]["volumeMounts"] if mount["name"] == volume["name"])
-            folders[path] = pathlib.Path(self.directory, f"{name}-{volume['name']}")
-            project(folders[path], {"ca.crt": made.ca.read_bytes(), "tls.crt": made.certificate.read_bytes(), "tls.key": made.key.read_bytes()})
-        return lambda text: re.sub(r"lockstep[\w-]*-\d\.lockstep[\w-]*:\d+", lambda address: f"localhost:{self.ports[address[0]]}",
-                                   re.sub("|".join(folders), lambda path: str(folders[path[0]]), text))
-
-    def run_nodes(self, documents, machine="kv"):
-        """Start the pods of the StatefulSet. Returns the text of the configuration."""
-        folder, by_kind = pathlib.Path(self.directory), {document["kind"]: document for document in documents}
-        text = by_kind["ConfigMap"]["data"]["lockstep.toml"].replace('"kv"', f'"{machine}"')
-        pods, spec = by_kind["StatefulSet"]["metadata"]["name"], by_kind["StatefulSet"]["spec"]
-        hosts = {f"{pods}-{number}": f"{pods}-{number}.{spec['serviceName']}" for number in range(spec["replicas"])}
-        self.ports.update({f"{host}:{port}": ports.free_port() for host in hosts.values() for port in (7401, 7501)})
-        for name, host in hosts.items():
-            project(folder / f"{name}-config", {"lockstep.toml": self.mount(spec["template"]["spec"], name)(text).encode()})
-            variables = {"LOCKSTEP_NODE": name, "STATE_DIRECTORY": str(folder / name), "LOCKSTEP_LIMITS_RING": "8MiB",
-                         "LOCKSTEP_TESTING_MAP": "16GiB"}
-            for kind, port in (("CLIENT", 7401), ("PEER", 7501)):
-                variables[f"LOCKSTEP_LISTEN_{kind}"] = f"127.0.0.1:{self.ports[f'{host}:{port}']}"
-            command = [settings.PROGRAM, "serve", "--config", folder / f"{name}-config/lockstep.toml"]
-            self.addCleanup(process.end, process.start(command, folder / f"{name}.log", variables))
-        return text
-
-    def ops_pod_runner(self):
-        """Returns a function that runs lockstep as kubectl exec would."""
-        moved = self.mount(self.ops_pod, "ops")
-        variables = {variable["name"]: moved(variable["value"]) for variable in self.ops_pod["containers"][0]["env"]}
-        return lambda *words: process.run([settings.PROGRAM, *words, "--timeout", "1h"], settings.timeout(120), variables)
-
-    def run_backup_pod(self, folder):
-        documents = list(yaml.safe_load_all((settings.SOURCE / "dist/kubernetes-backup.yaml").read_text()))
-        self.assertEqual([flaw for d in documents for flaw in flaws(d, "V1" + d["kind"], d["kind"])], [])
-        pod = documents[-1]["spec"]["template"]["spec"]
-        container, = pod["containers"]
-        self.assertEqual(container["image"], CONTAINER["image"])
-        moved = self.mount(pod, "backup")
-        words = [word.replace(container["volumeMounts"][0]["mountPath"], str(folder)) for word in container["args"]]
-        variables = {variable["name"]: moved(variable["value"]) for variable in container["env"]}
-        self.addCleanup(process.end, process.start([settings.PROGRAM, *words], folder / "backup.log", variables))
-        verify = [settings.PROGRAM, "backup", "verify", words[2], "--until", "2"]  # position 1 opens the session
-        until(lambda: process.run(verify)[0] == 0, settings.timeout(60), "the backup has the command", pause=0.1)
-
-    def test_the_pods_know_each_other_and_follow_switched_links(self):
-        folder, text, run = pathlib.Path(self.directory), self.run_nodes(self.documents), self.ops_pod_runner()
-        code, _, errors = run("propose", "put a 1")
+    def render(self, values):
+        code, out, errors = process.run([conda.program("helm"), "template", "demo", CHART, "--set", values])
         self.assertEqual(code, 0, errors)
-        self.run_backup_pod(folder)
-        for name in NAMES:
-            renamed = self.mount(self.node_pod, name)(text).replace("CN:lockstep-ops", "CN:somebody-else")
-            project(folder / f"{name}-config", {"lockstep.toml": renamed.encode()})
-        for log in (folder / f"{name}.log" for name in NAMES):
-            until(lambda: all(f"{files} reloaded" in log.read_text() for files in ("certificates", "permissions")), settings.timeout(30),
-                  log.read_text)
-        self.assertIn("refused our certificate", run("propose", "put a 1")[2])
+        return {(document["kind"], document["metadata"]["name"]): document for document in yaml.safe_load_all(out) if document}
 
-    def test_the_relays_carry_a_bucket_and_a_message_to_a_further_shard(self):
-        machine = runners(self.directory)
-        for documents in (self.documents, shard_of("kubernetes-tls.yaml")):
-            self.run_nodes(documents, machine)
-        run, second = self.ops_pod_runner(), f"localhost:{self.ports['lockstep-s2-0.lockstep-s2:7401']}"
-        for words in (("list", "--to", second), ("list",), ("shard", "add", second),
-                      ("propose", f".give {bucket_of('runner/2')} 0 2", "--entity", OPERATOR), ("propose", "runner/1 " + PASS)):
-            code, _, errors = run(*words)
-            self.assertEqual(code, 0, errors)
-        wait_for_baton(run)
+    def test_a_node_accepts_its_file_with_the_certificate_that_cert_manager_would_make(self):
+        objects, folder = self.render("certificates.mode=cert-manager"), pathlib.Path(self.directory)
+        asked = objects["StatefulSet", "demo"]["spec"]["template"]["spec"]["volumes"][-1]["csi"]["volumeAttributes"]
+        self.assertIn(("Issuer", asked["csi.cert-manager.io/issuer-name"]), objects)
+        hosts = asked["csi.cert-manager.io/dns-names"].replace("${POD_NAME}", "demo-1").split(",")
+        made = Issuer(folder).issue("tls", *(f"DNS:{host}" for host in hosts))
+        text = objects["ConfigMap", "demo"]["data"]["lockstep.toml"]
+        self.assertIn("CN:" + objects["Certificate", "demo-client-ops"]["spec"]["commonName"], text)
+        for name, file in (("ca.crt", made.ca), ("tls.crt", made.certificate), ("tls.key", made.key)):
+            text = text.replace(f"/etc/lockstep-tls/{name}", str(file))
+        (folder / "lockstep.toml").write_text(text)
+        out = process.run([settings.PROGRAM, "config", "check", "--node", "demo-1"], environment={"STATE_DIRECTORY": f"{folder}/data"}, directory=folder)
+        self.assertRegex(out[1] + out[2], r"certificates +(ok|warning)")
 
-
-class Image:
-    """The unpacked image: its files in `root`, and its settings in `config`."""
-
-    def __init__(self, folder):
-        self.root = folder / "root"
-        with tarfile.open(settings.BUILD / "package/lockstep-image.tar") as archive:
-            manifest, = json.load(archive.extractfile("manifest.json"))
-            self.tags = manifest["RepoTags"]
-            self.config = json.load(archive.extractfile(manifest["Config"]))["config"]
-            for name in manifest["Layers"]:
-                with tarfile.open(fileobj=archive.extractfile(name)) as layer:
-                    layer.extractall(self.root, numeric_owner=True)
-        (self.root / "etc/hosts").touch()
+    def test_each_shard_is_a_job_that_the_alerts_cover(self):
+        objects = self.render("shards=2,monitoring.podMonitor=true,monitoring.alerts=true")
+        for shard in ("demo", "demo-s2"):
+            monitor = objects["PodMonitor", shard]["spec"]
+            self.assertEqual(monitor["selector"], objects["StatefulSet", shard]["spec"]["selector"])
+            self.assertEqual(monitor["podMetricsEndpoints"][0]["relabelings"][0]["replacement"], f"lockstep-default-{shard}")
+        rules = pathlib.Path(self.directory, "rules.yml")
+        rules.write_text(json.dumps(objects["PrometheusRule", "demo"]["spec"]))
+        promtool("check", "rules", rules)
 
 
-# Arguments: root, volume, configuration, hosts, command. The command becomes process 1 of a read-only root.
-CONTAIN = """
-root=$1 volume=$2 config=$3 hosts=$4
-shift 4
-mount --bind -o ro "$root" "$root"
-mount --bind "$volume" "$root/var/lib/lockstep"
-mount --bind -o ro "$config" "$root/etc/lockstep"
-mount --bind -o ro "$hosts" "$root/etc/hosts"
-mount -t proc proc "$root/proc"
-exec chroot "$root" "$@"
-"""
+class Counter:
+    """Increments a number 20 times a second, from a pod that knows only the Service. `answers` has the times and the values."""
+
+    def __init__(self, kubernetes):
+        command = ["kubectl", "exec", "--stdin", "shop", "--", "lockstep", "propose", "-", "--timeout", "10m"]
+        self.answers, self.is_wanted = [], True
+        self.popen = subprocess.Popen(process.dies_with_us(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+                                      text=True, bufsize=1, env=process.clean_environment(kubernetes.environment))
+        self.thread = threading.Thread(target=self._count, daemon=True)
+        self.thread.start()
+
+    def _count(self):
+        while self.is_wanted:
+            print("incr count 1", file=self.popen.stdin)
+            answer = self.popen.stdout.readline().strip()
+            self.answers.append((time.monotonic(), int(answer) if answer.isdigit() else answer))
+            self.is_wanted &= answer.isdigit()
+            time.sleep(0.05)
+
+    def wait(self, more=20):
+        """Returns the newest value, after checking that no increment is lost or doubled."""
+        goal = len(self.answers) + more
+        until(lambda: len(self.answers) >= goal or not self.is_wanted, settings.timeout(120), "the counter goes on", pause=0.1)
+        values = [value for _, value in self.answers]
+        assert self.is_wanted and values == list(range(values[0], values[0] + len(values))), values[-5:]
+        return values[-1]
+
+    def longest_pause(self, since):
+        times = [at for at, _ in self.answers]
+        return max(later - earlier for earlier, later in zip(times, times[1:]) if later > since)
+
+    def close(self):
+        self.is_wanted = False
+        process.end(self.popen)
+        self.thread.join()
 
 
 class Pods(Case):
     def setUp(self):
         super().setUp()
-        privileges.require_root("to run the pods as the manifest's user")
+        privileges.require_root("to run kubelets")
         self.folder = pathlib.Path(self.directory)
-        self.image = Image(self.folder)
-        self.network = network.Network(["a", "b", "c", "d"])
-        self.addCleanup(self.network.close)
-        self.hosts, self.pods = {}, {}  # by the pod's name
-        self.addCleanup(lambda: [process.end(pod) for pod in self.pods.values()])
-        self.addCleanup(lambda: [say(log.read_text()) for log in self.folder.glob("*.log") if self.failed()])
-        (self.folder / "config").mkdir()
-        (self.folder / "config/lockstep.toml").write_text(CONFIG_MAP["data"]["lockstep.toml"])
+        (self.folder / "chart").symlink_to(CHART)
+        self.kubernetes = self.enterContext(Kubernetes(self.folder))
+        self.run_ = self.kubernetes.run
+        entities = image_derive(IMAGE, self.folder / "entities.tar", "entities:1", {"runners.so": runners(self.directory).read_bytes()})
+        self.kubernetes.start([f"host{number}" for number in range(5)], [IMAGE, entities])
+        self.addCleanup(self.tell_of_failure)
 
-    def contained(self, name, *words):
-        security, config = POD["securityContext"], self.image.config
-        variables = [*config["Env"], *map("=".join, environment_of(name).items())]
-        return [*self.network.prefix(self.hosts[name]), "unshare", "--mount", "--pid", "--kill-child", "sh", "-ec", CONTAIN, "sh",
-                self.image.root, self.folder / name, self.folder / "config", self.folder / "hosts",
-                "setpriv", f"--reuid={security['runAsUser']}", f"--regid={security['runAsGroup']}", "--clear-groups",
-                "--no-new-privs", "--pdeathsig=keep", "env", "-i", *variables, *config["Entrypoint"], *words]
+    def tell_of_failure(self):
+        if self.failed():
+            say(self.run_("kubectl", "get", "pods,pvc,jobs", "--output", "wide"))
+            say(self.run_("kubectl", "logs", "--selector", "app.kubernetes.io/name=lockstep", "--prefix", "--tail", "25", check=False))
 
-    def start(self, name, host):
-        """fsGroup gives the volume to a group. Some drivers do that for every file, and at every start."""
-        volume = self.folder / name
-        volume.mkdir(exist_ok=True)
-        for path in (volume, *volume.rglob("*")):
-            shutil.chown(path, group=POD["securityContext"]["fsGroup"])
-            path.chmod(path.stat().st_mode | (0o2070 if path.is_dir() else 0o060))
-        self.hosts[name] = host
-        (self.folder / "hosts").write_text("127.0.0.1 localhost\n" + "".join(
-            f"{self.network.address(place)} {pod}.{SERVICE}\n" for pod, place in self.hosts.items()))
-        self.pods[name] = process.start(self.contained(name, *self.image.config["Cmd"]), self.folder / f"{name}.log")
+    def follow(self, heading, number=0):
+        for line in guide_blocks(heading, "sh")[number].splitlines():
+            self.run_(*shlex.split(line, comments=True))
 
-    def stop(self, name):
-        pod = self.pods.pop(name)
-        first = pathlib.Path(f"/proc/{pod.pid}/task/{pod.pid}/children").read_text().strip()
-        process.run(["kill", first])
-        self.assertEqual(pod.wait(settings.timeout(30)), 0)
+    def lockstep(self, *words, release="demo"):
+        return self.run_("kubectl", "exec", f"deploy/{release}-ops", "--", "lockstep", *words, check=False) or ""
 
-    def probe(self, name, kind):
-        get = CONTAINER[kind + "Probe"]["httpGet"]
-        port, = (port["containerPort"] for port in CONTAINER["ports"] if port["name"] == get["port"])
-        url = f"http://{self.network.address(self.hosts[name])}:{port}{get['path']}"
-        return process.run(["curl", "--noproxy", "*", "--fail", "--max-time", "2", url])[0] == 0
+    def wait_healthy(self, nodes=3):
+        def is_healthy():
+            status = json.loads(self.lockstep("status", "-o", "json") or "{}")
+            pods = json.loads(self.run_("kubectl", "get", "statefulset/demo", "--output", "json"))["status"]
+            return (status.get("problems") == [] and status["cluster"]["voters"] == nodes and
+                    [pods.get(key) for key in ("replicas", "readyReplicas", "updatedReplicas")] == [nodes] * 3)
+        until(is_healthy, settings.timeout(240), lambda: self.lockstep("status"), pause=1)
 
-    def wait(self, name, kind):
-        until(lambda: self.probe(name, kind), settings.timeout(60), f"the {kind} probe of {name} passes", pause=0.1)
+    def wait_problem(self, code):
+        until(lambda: f'"{code}"' in self.lockstep("status", "-o", "json"), settings.timeout(120), code, pause=1)
 
-    def execute(self, *words, codes=(0,)):
-        """kubectl exec, in the first pod."""
-        code, out, errors = process.run(self.contained(NAMES[0], *words, "--timeout", "2m"), seconds=settings.timeout(90))
-        self.assertIn(code, codes, errors)
-        return out.strip()
+    def start_counter(self):
+        self.counter = Counter(self.kubernetes)
+        self.addCleanup(self.counter.close)
+        return self.counter.wait(1)
 
-    def test_pods_bootstrap_a_cluster_and_get_new_addresses_and_a_new_volume(self):
-        self.assertIn("docker.io/library/" + CONTAINER["image"], self.image.tags)
-        for file in ("etcd-api.so", "etcd.proto", "lockstep-transcode.so", "libprotobuf.so.*"):
-            self.assertTrue(any(self.image.root.glob(f"usr/**/{file}")), file)
-        self.start(NAMES[0], "a")  # the other pods' names are not known yet
-        self.wait(NAMES[0], "startup")
-        self.assertFalse(self.probe(NAMES[0], "readiness"))
-        self.start(NAMES[1], "b")
-        self.start(NAMES[2], "c")
-        for name in NAMES:
-            self.wait(name, "readiness")
+    def test_a_counter_loses_nothing_through_the_life_of_a_release(self):
+        values, client = map(yaml.safe_load, guide_blocks("Installing", "yaml"))
+        del values["image"], values["backup"]["className"]
+        (self.folder / "values.yaml").write_text(json.dumps({**values, **SMALL}))
+        self.follow("Installing")
+        client["spec"]["containers"][0]["image"] = yaml.safe_load((CHART / "values.yaml").read_text())["image"]
+        self.kubernetes.apply(client)
+        self.run_("kubectl", "wait", "--for", "condition=Ready", "pod/shop", "--timeout", "2m")
+        self.start_counter()
+        for step in (self.first_start_with_tls, self.deleted_pod, self.lost_volume, self.rollout_with_a_pod_that_is_not_ready,
+                     self.from_three_to_five, self.from_five_to_three_and_a_drain):
+            began = time.monotonic()
+            step()
+            count = self.counter.wait()
+            say(f"{step.__name__.replace('_', ' '):40} longest pause {self.counter.longest_pause(began):5.2f} s "
+                f"in {time.monotonic() - began:3.0f} s; count {count}")
+        self.loss_of_all_volumes_and_a_restore()
+        self.uninstall()
+        self.shards()
 
-        with open(next(self.image.root.glob("usr/**/kv.so")), "ab") as machine:  # a new image
-            machine.write(b"newer")
-        free = "d"
-        for name in reversed(NAMES):  # a rolling restart
-            self.execute("propose", "incr", "restarts", "1")
-            host, free = free, self.hosts[name]
-            self.stop(name)
-            self.start(name, host)
-            self.wait(name, "readiness")
-        self.assertEqual(self.execute("query", "get", "restarts"), "3")
-        advice = "lockstep machine upgrade --configured"
-        until(lambda: advice in self.execute("status", codes=(0, 3)), settings.timeout(30), advice, pause=0.2)
-        self.assertIn("starts on " + ", ".join(NAMES), self.execute(*advice.split()[1:]))
+    def first_start_with_tls(self):
+        self.wait_healthy()
+        self.assertIsNone(self.run_("kubectl", "exec", "demo-0", "--", "lockstep", "status", check=False))  # has no certificate
 
-        self.stop(NAMES[2])
-        shutil.rmtree(self.folder / NAMES[2])
-        self.start(NAMES[2], free)
-        self.wait(NAMES[2], "liveness")
-        advice = f"lockstep member replace {NAMES[2]}"
-        until(lambda: advice in self.execute("status", codes=(0, 3)), settings.timeout(30), advice, pause=0.2)
-        self.assertFalse(self.probe(NAMES[2], "readiness"))
-        self.execute(*advice.split()[1:])
-        self.wait(NAMES[2], "readiness")
+    def leader(self):
+        return json.loads(self.lockstep("status", "-o", "json"))["cluster"]["leader"]
+
+    def deleted_pod(self):
+        self.run_("kubectl", "delete", "pod", self.leader())
+        self.wait_healthy()
+
+    def lose_volumes(self, *pods):
+        self.run_("kubectl", "delete", "pvc", "--wait=false", *(f"data-{pod}" for pod in pods))
+        self.run_("kubectl", "delete", "pod", *pods)
+
+    def lost_volume(self):
+        self.lose_volumes("demo-0")
+        self.wait_problem("not_admitted")
+        self.follow("A lost volume")
+        self.wait_healthy()
+
+    def rollout_with_a_pod_that_is_not_ready(self):
+        self.lose_volumes("demo-0")
+        self.wait_problem("not_admitted")
+        self.run_("kubectl", "rollout", "restart", "statefulset/demo")
+        self.wait_problem("stop_waits")
+        self.counter.wait(100)
+        self.assertIn('"stop_waits"', self.lockstep("status", "-o", "json"))
+        self.follow("A lost volume")
+        self.wait_healthy()
+
+    def from_three_to_five(self):
+        self.follow("Scaling")
+        self.wait_healthy(5)
+
+    def from_five_to_three_and_a_drain(self):
+        self.follow("Scaling", 1)
+        self.wait_healthy()
+        host = self.run_("kubectl", "get", "pod", self.leader(), "--output", "jsonpath={.spec.nodeName}")
+        self.run_("kubectl", "drain", host, "--pod-selector", "app.kubernetes.io/name=lockstep", "--delete-emptydir-data")
+        self.wait_healthy()
+        self.run_("kubectl", "uncordon", host)
+
+    def loss_of_all_volumes_and_a_restore(self):
+        saved = self.counter.wait()
+        position = json.loads(self.lockstep("propose", "put a b", "-o", "json"))["position"]
+        verify = ("kubectl", "exec", "deploy/demo-backup", "--", "lockstep", "backup", "verify", "/backup/follow", "--until", str(position))
+        until(lambda: self.run_(*verify, check=False), settings.timeout(60), "the backup has the count", pause=0.5)
+        self.lose_volumes("demo-0", "demo-1", "demo-2")
+        self.counter.close()
+        ended, last = [answer for answer in self.counter.answers if isinstance(answer[1], int)][-1]
+        self.follow("Upgrading")  # no upgrade begins a cluster
+
+        def waits():
+            """The problem is not_admitted if the last old pod has still contacted the new one."""
+            metrics = self.run_("kubectl", "get", "--raw", "/api/v1/namespaces/default/pods/demo-0:7601/proxy/metrics", check=False)
+            return re.search(r'code="not_(bootstrapped|admitted)"', metrics or "")
+        until(waits, settings.timeout(120), "demo-0 waits", pause=1)
+        time.sleep(10)
+        self.assertTrue(waits())
+        self.follow("Restoring", 1)
+        self.wait_healthy()
+        self.start_counter()
+        began, first = self.counter.answers[0]
+        self.assertTrue(saved < first <= last + 2, (saved, first, last))  # the last increment may have had no answer
+        say(f"{'loss of all volumes, and a restore':40} longest pause {began - ended:5.0f} s; count {last}, restored {first - 1}")
+        self.counter.wait()
+        self.counter.close()
+
+    def uninstall(self):
+        """No pod waits for its grace period of an hour."""
+        self.run_("helm", "uninstall", "demo")
+        self.run_("kubectl", "wait", "--for", "delete", "pod/demo-0", "pod/demo-1", "pod/demo-2", "--timeout", "2m")
+        self.run_("kubectl", "get", "pvc", "demo-backup", "data-demo-0")
+
+    def shards(self):
+        """With TLS, and then without."""
+        for release, mode in (("sealed", "own"), ("plain", "none")):
+            values = {**SMALL, "image": "entities:1", "machine": "/runners.so", "nodes": 1, "shards": 2, "certificates": {"mode": mode}}
+            self.run_("helm", "install", release, "chart", "--values", "-", "--wait", "--wait-for-jobs", stdin=json.dumps(values))
+            for key in range(10):
+                self.assertTrue(self.lockstep("ask", f"runner/{key}", "pass", "to=2", release=release))
+            until(lambda: '"batons":10' in self.lockstep("show", "runner/2", "-o", "json", release=release), settings.timeout(60), "all batons")
+            self.assertEqual(self.lockstep("shard", "list", release=release).count(" 512 "), 2)
 
 
 if __name__ == "__main__":
-    if not sys.argv[1:] or any(word.startswith("Pods") for word in sys.argv[1:]):
-        network.enter()
+    network.enter()
     main()

@@ -9,7 +9,7 @@ import tempfile
 
 from harness import process, settings
 from harness.case import main
-from test_machine import BANK, MachineCase, build, metric, metric_lines
+from test_machine import BANK, MachineCase, build, is_bad, metric, metric_lines
 
 CRATE, INCLUDE, LANGUAGES = (settings.SOURCE / name for name in ("sdk/rust", "sdk/include", "tests/system/languages"))
 # Debian's compilers come before those of rustup.
@@ -192,7 +192,7 @@ class Crate(LanguageCase):
         for key in range(52):  # with a small state, the command would count as one that allocates without end
             node.write(b"put %d %s" % (key, b"x" * 1000000))
         self.background(self.command("propose", "hold 100", "--no-session"), stderr=subprocess.DEVNULL)
-        self.wait(lambda: metric(node, 'problem{code="memory",level="bad"}') == 1)
+        self.wait(lambda: is_bad(node, "memory"))
         self.assertIn("Raise runner.memory, which is 64", self.lockstep("status"))
         self.nodes.stop()
         node.environment.update(LOCKSTEP_RUNNER_MEMORY="256MiB")

@@ -28,7 +28,6 @@ from harness.cluster import Cluster, until
 
 BANK, FAULTY = settings.SOURCE / "examples/bank/bank.c", settings.SOURCE / "tests/system/faulty.c"
 SEGV = "ended with signal 11"
-HALTED = 'problem{code="machine_halted",level="bad"}'
 
 
 def build(source, file, *flags):
@@ -48,6 +47,11 @@ def metric_lines(node):
 def metric(node, name):
     values = dict(line.rsplit(" ", 1) for line in metric_lines(node))
     return int(values.get(f"lockstep_{name}", -1))
+
+
+def is_bad(node, code):
+    """Whether the node or the whole cluster has this problem, at the level bad."""
+    return any(metric(node, f'problem{{code="{code}",level="bad",subject="{subject}"}}') == 1 for subject in (node.name, "cluster"))
 
 
 def entities_of(node, kind):
@@ -278,7 +282,7 @@ class FaultyCommands(SharedFaulty):
         node = self.nodes.settled()
         node.write(b"grow 50")
         self.background(self.command("propose", "grow 51", "--no-session"), stderr=subprocess.DEVNULL)
-        self.wait(lambda: metric(node, 'problem{code="memory",level="bad"}') == 1)
+        self.wait(lambda: is_bad(node, "memory"))
         status = self.lockstep("status")
         self.assertIn("Raise runner.memory, which is 64", status)
         self.assertNotIn("skip", status)
@@ -357,7 +361,7 @@ class FaultyCommands(SharedFaulty):
         with switched_on("fragile", *self.nodes.nodes):
             for pid in [pid for node in self.nodes.nodes for pid in machines_of(node)]:
                 os.kill(pid, signal.SIGKILL)
-            self.wait(lambda: all(metric(node, HALTED) == 1 for node in self.nodes.nodes))
+            self.wait(lambda: all(is_bad(node, "machine_halted") for node in self.nodes.nodes))
             self.assertIn(f"lockstep machine skip {position}", self.lockstep("status"))
             self.assertRegex(self.lockstep("machine", "skip", position, code=5), "(?s)may have seen.*nobody confirmed")
             say(self.lockstep("machine", "skip", position, "--confirm", self.nodes.name))
@@ -389,7 +393,7 @@ class OneReplica(SharedFaulty):
             with switched_on(call, self.follower):
                 self.kill_machine(self.follower)
                 self.wait_warning(self.follower, f"{call}() {SEGV}")
-                self.wait(lambda: (metric(self.follower, HALTED), self.follower.readyz()[0]) == (1, 503))
+                self.wait(lambda: is_bad(self.follower, "machine_halted") and self.follower.readyz()[0] == 503)
                 self.follower.write(b"add")
                 self.wait(lambda: [node.get("same") for node in self.json("status")["nodes"]] == [True] * 3)
             self.wait_level()
@@ -424,7 +428,7 @@ class OneReplica(SharedFaulty):
         with switched_on("wait", self.leader):
             self.lockstep("propose", "wait", "--timeout", "60s")
             self.wait(lambda: "does not return from apply() at command" in self.leader.readyz()[1])
-            self.assertEqual(metric(self.leader, 'problem{code="machine_stalled",level="bad"}'), 1)
+            self.assertTrue(is_bad(self.leader, "machine_stalled"))
         self.wait_level()
         self.assertEqual(metric(self.leader, "machine_faults_total"), before)
 
@@ -506,7 +510,7 @@ class Backups(MachineCase):
             stream = self.background(self.command("propose", "-", "--timeout", "60s"), stderr=subprocess.STDOUT)
             stream.stdin.write(f"add\n{command}\nadd\n")
             stream.stdin.close()
-            self.wait(lambda: all(metric(node, HALTED) == 1 for node in self.nodes.running()))
+            self.wait(lambda: all(is_bad(node, "machine_halted") for node in self.nodes.running()))
             position = re.search(r"machine skip (\d+)", str(self.nodes.leader().warnings()))[1]
             self.lockstep("machine", *(("upgrade", cure) if cure else ("skip", position, "--confirm", self.nodes.name)))
             stream.wait(settings.timeout(60))

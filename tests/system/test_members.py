@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """Members are added, removed and replaced by the command line under load. No acknowledged command may be lost."""
 import json
+import re
 import shutil
 import time
 from concurrent import futures
 
-from harness import settings
+from harness import privileges, process, settings
 from harness.case import Case, main, say
 from harness.cluster import until
 from harness.load import Load
@@ -82,6 +83,37 @@ class Replace(Members):
         cluster.nodes.append(other)
         cluster.wait_equal()
         self.wait_voters(cluster)
+
+    def test_an_emptied_node_is_replaced_without_tls_by_a_leader_that_its_file_lacks(self):
+        cluster = self.cluster(nodes=3).start()
+        emptied, late = cluster.nodes[0], self.newcomer(cluster, "n4")
+        late.start()
+        late.status_now()
+        _, _, progress = cluster.member("add", "n4", "--client", late.client_endpoint, "--peer", late.peer_endpoint)
+        self.assertNotIn("unreachable", progress)
+        cluster.nodes.append(late)
+        cluster.hand_over(late)
+        emptied.kill()
+        shutil.rmtree(emptied.data)
+        emptied.start()
+        emptied.status_now()
+        cluster.change("replace", emptied.name)
+        cluster.wait_equal()
+
+    def test_a_new_member_that_lacks_the_machines_file_is_not_said_to_catch_up(self):
+        cluster = self.cluster(nodes=1, sections={"storage": {"snapshot_after": "4KiB"}}).start()
+        leader, late = cluster.leader(), self.newcomer(cluster, "n2")
+        until(lambda: leader.write(b"put a " + bytes(2000).hex().encode()) and re.search(r"snapshot_seconds_count [3-9]", leader.get("/metrics")[1]),
+              settings.timeout(30), "the log is compacted")
+        other_build = cluster.directory / "other.so"
+        other_build.write_bytes((settings.BUILD / "kv.so").read_bytes() + b"other")
+        late.prefix = privileges.with_mounts(f"mount -t tmpfs none {leader.data}")  # as on another host
+        late.start(["--machine", other_build])
+        late.status_now()
+        command = [settings.PROGRAM, "member", "add", "n2", "--client", late.client_endpoint, "--peer", late.peer_endpoint]
+        progress = cluster.directory / "progress"
+        self.addCleanup(process.end, process.start([*command, "--to", leader.client_endpoint], progress))
+        until(lambda: "lockstep machine store" in progress.read_text(), settings.timeout(30), progress.read_text)
 
 
 class Move(Members):

@@ -83,42 +83,10 @@ class Values(Case):
             wait_for(node, name, lambda seconds: began <= seconds <= time.time())
 
 
-def problem_rows():
-    """Code, level and advice of each row of the table of problems."""
-    source = re.sub(r'"\s+"', "", (settings.SOURCE / "server" / "node" / "common" / "problems.c").read_text())
-    rows = re.findall(r'\.code = "(\w+)",\s+\.level = LEVEL_(\w+),.*?\.advice =\s+("[^\n]*"),', source, re.DOTALL)
-    assert len(rows) == source.count(".code =") > 0
-    return [(code, level, json.loads(advice)) for code, level, advice in rows]
-
-
 class Rules(Case):
     def test_alerts_fire_in_the_right_situations(self):
         promtool("check", "config", DIST / "prometheus.yml")
         promtool("test", "rules", pathlib.Path(__file__).with_name("alerts.test.yml"))
-
-    def test_every_problem_above_info_has_an_alert_with_the_advice_of_the_table(self):
-        series, alerts, shared = ['lockstep_node_info{node="n2"}'], [], []
-        for code, level, advice in problem_rows():
-            level = level.lower()
-            series.append(f'lockstep_problem{{code="{code}",level="{level}"}}')
-            if level == "info":
-                continue
-            if (code, level) == ("quota", "bad") or code in ("no_leader", "member_unreachable", "jobs_stuck", "jobs_failed", "settings_differ",
-                                                             "shard_fenced", "shards_paused", "shard_stuck"):
-                self.assertIn(advice, (DIST / "alerts.yml").read_text())
-            elif code in ("quota", "messages_stuck", "timers_late", "dead_letters", "entities_stopped"):
-                texts = {"summary": f"The application has the problem {code}.", "description": f"{advice} See `lockstep explain {code}`."}
-                shared.append({"exp_labels": {"code": code, "severity": "warning"}, "exp_annotations": texts})
-            else:
-                texts = {"summary": f"n2 has the problem {code}.",
-                         "description": f"{advice.replace('NODE', 'n2')} See `lockstep explain {code}`."}
-                alerts.append({"exp_labels": {"code": code, "level": level, "node": "n2", "severity": "warning"}, "exp_annotations": texts})
-        test = {"interval": "1m", "input_series": [{"series": name, "values": "1x3"} for name in series],
-                "alert_rule_test": [{"eval_time": "2m", "alertname": "LockstepProblem", "exp_alerts": alerts},
-                                    {"eval_time": "2m", "alertname": "LockstepApplicationProblem", "exp_alerts": shared}]}
-        file = pathlib.Path(self.directory) / "test.yml"
-        file.write_text(json.dumps({"rule_files": [str(DIST / "alerts.yml")], "tests": [test]}))
-        promtool("test", "rules", file)
 
 
 class Scraped(Case):
@@ -128,7 +96,7 @@ class Scraped(Case):
         grouping = r"\b(?:by|on|group_left) \((.*?)\)"
         rest = re.sub(grouping + r"|\[.*?\]|\b(?:and|or|unless)\b", "", expression)
         known = set()
-        for name, matchers in re.findall(r"\b([a-z_]\w*)\b(?!\s*\()(\{.*?\})?", rest):
+        for name, matchers in re.findall(r"\b([a-z_][\w:]*)\b(?!\s*\()(\{.*?\})?", rest):
             found = self.prometheus.series(name + matchers)
             self.assertTrue(found, f"no series {name}{matchers}")
             known.update(*found)
@@ -144,18 +112,20 @@ class Scraped(Case):
             return all(rule["health"] != "unknown" for rule in rules) and rules
         for rule in until(evaluated, settings.timeout(30), "every rule is evaluated"):
             self.assertEqual(rule["health"], "ok", rule)
-            shown = set(re.findall(r"\$labels\.(\w+)", str(rule["annotations"])))
+            shown = set(re.findall(r"\$labels\.(\w+)", str(rule.get("annotations"))))
             self.assertLessEqual(shown, self.check_names(rule["query"]), rule["name"])
 
     def check_dashboard(self):
         dashboard = json.loads((DIST / "grafana.json").read_text())
         metric, label = re.fullmatch(r"label_values\((\w+), (\w+)\)", dashboard["templating"]["list"][1]["query"]).groups()
         job = self.prometheus.wait(metric)[0][label]
-        for target in (target for panel in dashboard["panels"] for target in panel.get("targets", [])):
+        panels = [panel for top in dashboard["panels"] for panel in (top, *top.get("panels", []))]
+        self.assertNotRegex(str([panel for panel in dashboard["panels"] if not panel.get("collapsed")]), "lockstep_(app|shard)_")
+        for target in (target for panel in panels for target in panel.get("targets", [])):
             expression = target["expr"].replace("$job", job).replace("$__rate_interval", "5m")
             self.check_names(expression)
             shown = set(re.findall(r"\{\{(\w+)\}\}", target["legendFormat"]))
-            self.assertLessEqual(shown, set(self.prometheus.wait(expression)[0]), expression)
+            self.assertLessEqual(shown, set(self.prometheus.wait(expression)[0]) - {"instance"}, expression)
 
     def test_every_expression_works_and_alerts_follow_a_real_cluster(self):
         cluster = self.cluster(tls=True, machine=pumps(self.directory, 1), sections={"runner": {"stuck_after": "1s"}})
@@ -172,23 +142,24 @@ class Scraped(Case):
         self.prometheus.wait("count(lockstep_nodes_may_fail == 1) == 3")
         leader.write(b"pump/repairs service")
         leader.read(b"pump/repairs")
-        self.prometheus.wait('ALERTS{alertname="LockstepJobsStuck", queue="repairs"}')
+        self.prometheus.wait('ALERTS{alertname="LockstepProblem", subject="cluster", code="jobs_stuck"}')
         promtool("check", "metrics", stdin=leader.get("/metrics")[1])
-        self.prometheus.wait('ALERTS{alertname="LockstepProblem", node="n2", code="certificate_expiring", alertstate="pending"}')
+        self.prometheus.wait('ALERTS{alertname="LockstepProblem", subject="n2", code="certificate_expiring", alertstate="pending"}')
         self.prometheus.wait('0 < lockstep_certificate_expiry_timestamp_seconds{role="node"} - time() < 3600')
-        self.prometheus.wait('absent(ALERTS{alertname=~"Lockstep(Unavailable|MemberUnreachable|NoSpareNode)"})')
+        self.prometheus.wait('absent(ALERTS{alertname=~"Lockstep(Unavailable|BadProblem|NoSpareNode)"})')
 
         for misspelt in ("rate(lokstep_term[1m]) > 9", "sum by (jop) (up)", 'up{jop="lockstep"}', 'lockstep_problem{code!~"ful"}'):
             self.assertRaises(AssertionError, self.check_names, misspelt)
-        self.check_rules()
         self.check_dashboard()
 
         leader.terminate()
-        self.prometheus.wait(f'ALERTS{{alertname="LockstepMemberUnreachable", peer="{leader.name}"}}')
+        self.prometheus.wait(f'ALERTS{{alertname="LockstepProblem", code="member_unreachable", subject="{leader.name}"}}')
         self.prometheus.wait('ALERTS{alertname="LockstepNoSpareNode"}')
         self.prometheus.wait("lockstep_leader_changes_total > 0")
         cluster.leader().kill()
         self.prometheus.wait('ALERTS{alertname="LockstepUnavailable", job="lockstep"}')
+        self.prometheus.wait('ALERTS{alertname="LockstepBadProblem", code="no_leader", severity="critical"}')
+        self.check_rules()
 
 
 if __name__ == "__main__":

@@ -139,8 +139,8 @@ class Installed(Case):
         self.sh("cp /usr/share/lockstep/lockstep.toml /etc/lockstep/")
         self.sh(by_hand("config check", "n1"))
         self.sh("systemctl enable --now lockstep@n1")  # returns without a leader
-        self.assertRegex(self.unit("lockstep@n1", "StatusText"), "^Waiting for n2 and n3")
-        self.sh("systemctl enable --now lockstep@n2 lockstep@n3")
+        self.assertRegex(self.unit("lockstep@n1", "StatusText"), "^No cluster yet; waiting for n2 and n3")
+        self.sh("systemctl enable --now lockstep@n2 lockstep@n3; lockstep cluster init")
         self.wait_healthy()
         self.assertEqual(self.sh("lockstep propose put greeting hello"), "ok")
         self.assertEqual(self.sh("stat --format '%U %a' /var/lib/lockstep/n1"), "lockstep 700")
@@ -178,7 +178,11 @@ class Installed(Case):
         self.assertEqual(self.pids()[0], before[0])  # n1 has fed its watchdog all the time
         self.sh("systemctl stop lockstep@n1")
         self.assertEqual(self.unit("lockstep@n1", "Result"), "success")
-        self.sh("systemctl start lockstep@n1")
+        self.sh("systemctl restart --no-block lockstep@n2")  # the cluster cannot spare n2 now
+        self.wait("curl --silent 127.0.0.1:7602/metrics | grep stop_waits")
+        waiting = self.pids()[1]
+        self.sh("lockstep propose put restart waits --to 127.0.0.1:7402; systemctl start lockstep@n1")
+        until(lambda: self.pids()[1] not in (waiting, "0"), settings.timeout(60), "n2 restarts", pause=0.2)
         self.wait_healthy()
 
     def upgrade(self):
@@ -234,12 +238,11 @@ class Installed(Case):
         (self.debian.root / "etc/lockstep/lockstep.toml").write_text(OWN_CLUSTER)
         self.sh("cd /etc/lockstep; cp /srv/bank.so .; lockstep cert ca; lockstep cert node solo; lockstep cert client ops; "
                 "chown lockstep: tls/solo.key; install -d -o lockstep /srv/journals")
-        self.sh(by_hand("serve --bootstrap", "solo") + " & "
-                "curl --fail --retry 60 --retry-delay 1 --retry-all-errors 127.0.0.1:7601/readyz; kill $!; wait")
         self.sh("systemctl start lockstep@solo", code=1)
         self.wait("journalctl --unit lockstep@solo | grep ReadWritePaths=/srv/journals")
         self.sh("mkdir /etc/systemd/system/lockstep@.service.d; cd $_; "
                 "printf '[Service]\\nReadWritePaths=/srv/journals\\n' >override.conf; systemctl daemon-reload")
+        self.sh("runuser -u lockstep -- lockstep cluster init")
         self.wait("cd /etc/lockstep/tls; lockstep propose open alice --ca ca.pem --certificate ops.pem --key ops.key")
         self.sh("rm -r /etc/systemd/system/lockstep@.service.d")
 
@@ -253,9 +256,7 @@ class Installed(Case):
             (self.debian.root / f"etc/lockstep/s{n}.toml").write_text(SHARD.format(n=n))
             self.sh(f"cd /etc/lockstep; lockstep cert node s{n}n1 --config s{n}.toml; chown lockstep: tls/s{n}n1.key; "
                     f"echo CONFIG=/etc/lockstep/s{n}.toml >s{n}n1.env")
-            self.sh(by_hand("serve --bootstrap", f"s{n}n1").replace("lockstep.toml", f"s{n}.toml") + " & "
-                    f"curl --fail --retry 60 --retry-delay 1 --retry-all-errors 127.0.0.1:760{n}/readyz; kill $!; wait")
-            self.sh(f"systemctl start lockstep@s{n}n1")
+            self.sh(ops + f"systemctl start lockstep@s{n}n1; lockstep cluster init --to 127.0.0.1:740{n}")
             self.wait(f"curl --fail --silent 127.0.0.1:760{n}/readyz")
         self.sh(ops + "lockstep shard add 127.0.0.1:7402; lockstep shard rebalance")
         self.sh(ops + "for key in $(seq 20); do lockstep ask runner/$key pass to=2; done")
@@ -290,6 +291,7 @@ ops = ["write"]
 SHARD = """
 cluster = "bank"
 machine = "/etc/lockstep/runners.so"
+allow_shards = true
 [node.s{n}n1]
 client = "127.0.0.1:740{n}"
 peer = "127.0.0.1:750{n}"

@@ -74,7 +74,10 @@ class Outages(PageCase):
         n1, n2, n3 = cluster.nodes
         n1.start()
         self.open(n1)
-        self.see(lambda view: (view.level, view.headline) == ("info", "Waiting for n2 and n3"), "not-bootstrapped")
+        self.see(lambda view: (view.level, view.headline) == ("bad", "No cluster yet; waiting for n2 and n3"), "not-bootstrapped")
+        self.browser.do("click", "#health li:last-child code")
+        seconds = self.view().seconds
+        self.assertEqual(self.see(lambda view: view.seconds > seconds).selection, "lockstep cluster init")
 
         cluster.start().hand_over(n3)
         self.see(lambda view: n3.write(b"put a 1") and re.search(r"median \d", view.captions[1]))
@@ -93,9 +96,6 @@ class Outages(PageCase):
 
         n3.pause()
         self.see(lambda view: (view.level, view.headline, len(view.problems)) == ("bad", "No leader", 3), "no-leader")
-        self.browser.do("click", "#health li:last-child code")
-        seconds = self.view().seconds
-        self.assertRegex(self.see(lambda view: view.seconds > seconds).selection, "^systemctl status lockstep@n[23]$")
 
         n1.pause()
         old = self.see(lambda view: view.stale and view.headline == "This node does not answer", "serving-node-silent")

@@ -106,7 +106,7 @@ class Quotas(Case):
         shutil.copy(settings.BUILD / "kv.so", machines)
         for path in (data, data / "plugins", machines, machines / "kv.so"):
             path.chmod(0o757)
-            self.assertIn(f"chmod go-w {path}\n", self.lockstep("serve", "--config", cluster.config, "--bootstrap", code=2))
+            self.assertIn(f"chmod go-w {path}\n", self.lockstep("serve", "--config", cluster.config, code=2))
             path.chmod(0o755)
         cluster.start().leader()
 

@@ -43,7 +43,8 @@ class Service(Case):
         manager = self.manager(n1, WATCHDOG_USEC="3000000")
         n1.start()
         self.assertEqual(manager.receive(),
-                         {"READY": "1", "STATUS": "Waiting for n2 and n3", "WATCHDOG": "1"})
+                         {"READY": "1", "STATUS": "No cluster yet; waiting for n2 and n3. n1 has an empty data directory, and has found no "
+                                                  'cluster "system".', "WATCHDOG": "1"})
         self.assertEqual(n1.get("/livez")[0], 200)
 
         def follows():

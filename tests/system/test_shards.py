@@ -276,6 +276,12 @@ class Commands(ShardsCase):
             code, _, errors = self.shards.run("shard", "add", self.shards.start_cluster(name, **options).endpoints()[0])
             self.assertEqual(code, 5, errors)
             self.assertIn(why, errors)
+        closed = self.shards.start_cluster("closed", nodes=1).leader()
+        closed.kill()
+        closed.environment = {"LOCKSTEP_ALLOW_SHARDS": "false"}
+        closed.start()
+        closed.status_now()
+        self.assertIn("write allow_shards = true", self.shards.run("shard", "add", closed.client_endpoint)[2])
         self.assertEqual(len(self.shards.objects("shard", "list")), 2)
 
 

@@ -150,6 +150,7 @@ struct child {
     /* The child has ended if fault.cause is not 0. Answers that the runner has published can still be read. */
     struct machine_fault fault;
     enum memory_fault memory_fault;
+    bool has_unreadable_log; /* the node has found that itself, whereas `fault` may be a claim of the machine */
     char why[CHANNEL_TEXT_BYTES_MAX]; /* the fault with its details, as half a sentence */
 };
 
@@ -411,6 +412,7 @@ enum report_flag {
     REPORT_ALARM = 8,          /* the hashes differ from those of another member */
     REPORT_ABSTAINS = 16,      /* D5: the hashes count for no majority */
     REPORT_LACKS_MEMORY = 32,  /* X11: node_machine_lacks_memory() */
+    REPORT_ALLOWS_SHARDS = 64,
 };
 enum { REPORT_CONFINEMENT_SHIFT = 30 }; /* X12: the two highest bits of the flags are an enum confinement */
 static_assert(CONFINEMENTS == 4, "all values of the two bits are valid");
@@ -432,7 +434,7 @@ struct report {
     struct dry_run_report dry_run;
 };
 static_assert(sizeof(struct report) ==
-                  8 + REPORT_HASHES * 40 + 168 + sizeof(struct snapshot_report) + sizeof(struct dry_run_report),
+                  8 + REPORT_HASHES * 40 + 176 + sizeof(struct snapshot_report) + sizeof(struct dry_run_report),
               "no padding on the wire");
 
 enum { DIVERGENCE_TEXT_BYTES = 4096 };

@@ -162,6 +162,8 @@ static void child_job_failed(struct apply *apply, struct child_private *c)
 {
     char entry[32];
     snprintf(entry, sizeof entry, "entry %" PRIu64, c->given + 1);
+    c->child.has_unreadable_log |= c->step == STEP_ENTRIES && !child_has_ended(&c->child) &&
+                                   (c->error == LOCKSTEP_ECORRUPT || c->error == LOCKSTEP_EIO);
     if (c->error == LOCKSTEP_EGONE || c->error == LOCKSTEP_ENOTFOUND)
         child_give_up(apply, &c->child, CAUSE_OUTDATED, 0, "");
     else if (c->step == STEP_ENTRIES)
@@ -190,7 +192,12 @@ static void child_blame(struct apply *apply, struct child *child, struct machine
     if ((fault.cause == CAUSE_SIGNAL || fault.cause == CAUSE_EXIT) &&
         (child->channel.board->writer_failed || writes_alone))
         fault.call = CALL_SNAPSHOT;
-    if (fault.cause == CAUSE_NONE) fault.cause = CAUSE_GARBAGE;
+    /* X1: only the node knows that a child is outdated. And a skip would write the command's place into the log. */
+    const struct log_point at = child->status.call.at;
+    if (fault.cause == CAUSE_NONE || fault.cause >= CAUSE_OUTDATED ||
+        (fault.call == CALL_APPLY &&
+         (at.index == 0 || at.position == 0 || at.position >= ring_last(apply->ring).next_position)))
+        fault = (struct machine_fault){CALL_NONE, CAUSE_GARBAGE, 0};
     if (fault.cause == CAUSE_FILE && (fault.detail == LOCKSTEP_ECORRUPT || fault.detail == LOCKSTEP_ENOTFOUND))
         node_version_lost(apply, &child->version);
     child->memory_fault = child_memory_fault(child, fault);
@@ -286,6 +293,7 @@ static bool child_shows_garbage(const struct apply *apply, const struct child *c
     const struct runner_status *status = &child->status;
     if (status->applied_index > child->granted || status->call.at.index > child->granted) return true;
     if (child->plan.applies && status->applied_position >= ring_last(apply->ring).next_position) return true;
+    if (status->parked && !child->channel.has_unknown_entry) return true;
     return (had_started && !status->started) || (status->at_end && child->end.index == 0);
 }
 
@@ -297,6 +305,10 @@ static void child_judge(struct apply *apply, struct child_private *c, bool had_s
     if (child_shows_garbage(apply, child, had_started)) {
         child->status = (struct runner_status){.started = false};
         child_blame(apply, child, (struct machine_fault){CALL_NONE, CAUSE_GARBAGE, 0}, "");
+    } else if (child->status.shards != 0 && !apply->options.allows_shards) {
+        child->status.shards = 0;
+        child_give_up(apply, child, CAUSE_PROCESS, LOCKSTEP_EDENIED,
+                      "the machine is a shard; write allow_shards = true into this node's file, and restart this node");
     } else if (child->status.failed) {
         char why[CHANNEL_TEXT_BYTES_MAX];
         text_printable(why, sizeof why, channel->board->why, strnlen(channel->board->why, sizeof why));

@@ -349,6 +349,7 @@ static void report_fill(struct apply *apply, struct report *own)
                  (node_replay_abstains(apply) != 0 ? REPORT_ABSTAINS : 0u) |
                  (node_machine_lacks_memory(apply) ? REPORT_LACKS_MEMORY : 0u) |
                  (apply->reports->differing != 0 ? REPORT_ALARM : 0u) |
+                 (apply->options.allows_shards ? REPORT_ALLOWS_SHARDS : 0u) |
                  (node_version_is_stored(apply, &node_record(apply)->active.id) ? REPORT_HAS_ACTIVE : 0u);
     own->flags |= (uint32_t)apply->options.confinement << REPORT_CONFINEMENT_SHIFT;
     own->lag_ns = node_lag_as_leader_ns(apply);

@@ -34,8 +34,7 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_WARN,
             .cell = "unreachable",
             .sentence = "NODE does not answer.",
-            .advice = "Check the node on its host.",
-            .command = "systemctl status lockstep@NODE",
+            .advice = "Check whether the node runs, and read its log.",
             .meaning = "The member's connections have closed, or no report has come from the member for 2 s (an "
                        "election timeout, if that is longer). Its process has exited or hangs, its host is down, "
                        "or the network is partitioned.",
@@ -62,15 +61,17 @@ const struct problem_kind problem_kinds[] = {
     [PROBLEM_NOT_BOOTSTRAPPED] =
         {
             .code = "not_bootstrapped",
-            .level = LEVEL_INFO,
+            .level = LEVEL_BAD,
             .effects = PROBLEM_STOPS_LOG,
-            .cell = "bootstrapping",
-            .sentence = "NODE waits for the cluster to be bootstrapped.",
-            .advice = "Start all nodes of the configuration file.",
-            .meaning = "The node's data directory is new, and the node has found no existing cluster.",
-            .by_itself = "The cluster is bootstrapped 2 s after all nodes of the configuration file run and reach each "
-                         "other.",
-            .to_do = "Start the other nodes. A node that is listed alone needs `lockstep serve --bootstrap`, once.",
+            .cell = "no cluster",
+            .sentence = "NODE has an empty directory, and has found no cluster.",
+            .advice = "Mount the data, restore a backup, or run `lockstep cluster init` if the cluster is new.",
+            .meaning = "Either the cluster is new, or the nodes have lost their data: a volume is not mounted, or a "
+                       "restore has failed.",
+            .by_itself = "The node waits, and refuses commands. It never begins a cluster by itself.",
+            .to_do =
+                "If the cluster had data, mount that data and restart the node, or run `lockstep backup restore`. "
+                "If the cluster is new, start all nodes of the configuration file and run `lockstep cluster init`.",
         },
     [PROBLEM_NOT_ADMITTED] =
         {
@@ -79,7 +80,8 @@ const struct problem_kind problem_kinds[] = {
             .effects = PROBLEM_STOPS_LOG,
             .cell = "not admitted",
             .sentence = "NODE has an empty directory and does not vote.",
-            .advice = "Admit the node to the cluster.",
+            .advice =
+                "Mount the node's data again, or admit the node. If most nodes have lost their data, restore a backup.",
             .command = "lockstep member replace NODE",
             .meaning = "The cluster exists, but does not know the node's data directory. A node whose directory was "
                        "emptied has forgotten its votes and its log entries, so it must not count as the old member.",
@@ -695,6 +697,32 @@ const struct problem_kind problem_kinds[] = {
             .to_do =
                 "Start the backup again, or fix the cause that its log names. `lockstep backup verify --list` shows "
                 "whether a gap was left.",
+        },
+    [PROBLEM_STOP_WAITS] =
+        {
+            .code = "stop_waits",
+            .level = LEVEL_INFO,
+            .cell = "wants to stop",
+            .sentence = "NODE stops when the cluster can spare it.",
+            .advice = "Bring the other voters back.",
+            .meaning = "The node runs with --keep-quorum and has got SIGTERM, as in a rollout or a restart. Without "
+                       "this node, "
+                       "too few voters would be left.",
+            .by_itself = "The node serves as usual, and stops as soon as enough other voters have caught up.",
+            .to_do = "Fix the other problems. SIGINT stops the node at once, and commands are then refused.",
+        },
+    [PROBLEM_READ_ONLY] =
+        {
+            .code = "read_only",
+            .level = LEVEL_WARN,
+            .cell = "read-only",
+            .sentence = "NODE runs with read_only.",
+            .advice = "When you have read what you need, start NODE without read_only.",
+            .meaning =
+                "The setting keeps a restored state as it is. While this node leads, commands are refused, no timer "
+                "fires, and no job is offered.",
+            .by_itself = "Queries are answered.",
+            .to_do = "Restart the node without the setting. All timers that are overdue then fire.",
         },
     [PROBLEM_UNKNOWN] =
         {

@@ -70,6 +70,8 @@ const struct equal_setting_kind equal_setting_kinds[] = {
     [EQUAL_CLIENT_QUOTA] = {.keys = "limits.client_quota"},
     [EQUAL_ON_FAULT] = {.keys = "runner.on_fault"},
     [EQUAL_STUCK_AFTER] = {.keys = "runner.stuck_after"},
+    [EQUAL_ALLOW_SHARDS] = {.keys = "allow_shards"},
+    [EQUAL_READ_ONLY] = {.keys = "read_only"},
 };
 
 /* --- the stages of an entry --- */

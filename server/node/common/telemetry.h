@@ -45,6 +45,8 @@ enum equal_setting {
     EQUAL_CLIENT_QUOTA,
     EQUAL_ON_FAULT,
     EQUAL_STUCK_AFTER,
+    EQUAL_ALLOW_SHARDS,
+    EQUAL_READ_ONLY,
     EQUAL_SETTINGS
 };
 

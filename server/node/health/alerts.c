@@ -72,7 +72,7 @@ static bool alerts_is_plain_command(const char *command)
 static char *alerts_find_command(char *line)
 {
     static const char *const beginnings[] = {": lockstep member ", ": lockstep machine ", ": lockstep jobs ",
-                                             ": lockstep list "};
+                                             ": lockstep list ", ": lockstep cluster "};
     char *found = NULL;
     for (size_t i = 0; found == NULL && i < sizeof beginnings / sizeof *beginnings; i++)
         found = strstr(line, beginnings[i]);
@@ -110,6 +110,12 @@ static void alerts_format(const struct health *health, const char *line, unsigne
 
 /* --- the list --- */
 
+/* Every new cluster begins without a cluster, so that problem is no event. */
+static bool alerts_is_event(enum problem_code code)
+{
+    return problem_kinds[code].level > LEVEL_INFO && code != PROBLEM_NOT_BOOTSTRAPPED;
+}
+
 static bool alerts_comes_before(const struct overview_problem *a, const struct overview_problem *b)
 {
     return a->level != b->level ? a->level > b->level : a->code < b->code;
@@ -140,7 +146,7 @@ static void alerts_show(struct health *health, unsigned peer, unsigned reporter,
         alerts_is_plain_command(health->options.members[peer].client))
         text_append(p.command, sizeof p.command, " --to %s", health->options.members[peer].client);
     alerts_insert(health->alerts->overview, &p);
-    if (((target->before.shown | target->now.shown) >> p.code & 1) == 0 && problem_kinds[p.code].level > LEVEL_INFO)
+    if (((target->before.shown | target->now.shown) >> p.code & 1) == 0 && alerts_is_event(p.code))
         node_event_log_add(&health->common, p.level, alerts_name(health, peer), "%s", p.text);
     target->now.holds |= UINT64_C(1) << p.code;
     target->now.shown |= UINT64_C(1) << p.code;
@@ -455,7 +461,7 @@ static void alerts_note_ends(struct health *health, unsigned peer)
     const char *name = alerts_name(health, peer);
     uint64_t ended = node_view_of(health, peer)->is_heard ? target->before.shown & ~target->now.shown : 0;
     for (unsigned code = 0; ended >> code != 0; code++) {
-        if ((ended >> code & 1) == 0 || problem_kinds[code].level == LEVEL_INFO) continue;
+        if ((ended >> code & 1) == 0 || !alerts_is_event(code)) continue;
         const struct text_bytes age = text_about_duration(target->age_ms[code] + health->alerts->passed_ms);
         if (code == PROBLEM_MEMBER_UNREACHABLE)
             node_event_log_add(&health->common, LEVEL_OK, name, "%s answers again, after %s.", name, age.text);

@@ -10,12 +10,17 @@
 #include "server/node/health/health.h"
 
 #define CLUSTER_HEALTH_SILENCE_NS (2000 * NODE_MS)
+#define CLUSTER_HEALTH_WISH_NS    (500 * NODE_MS)     /* O11: for the wishes of two members to cross */
+#define CLUSTER_HEALTH_OUTAGE_MS  10000               /* O11: longer than an election with split votes */
 #define CLUSTER_HEALTH_AGE_MS_MAX (UINT64_C(1) << 40) /* 35 years; sums of ages cannot overflow */
 
 struct node_cluster_health {
     struct member_view of[RAFT_MEMBERS_MAX]; /* by peer number */
     uint64_t updated_ns;
-    uint64_t resumed_ns; /* when this process last went on after a pause, in which it could hear nobody */
+    uint64_t resumed_ns;   /* when this process last went on after a pause, in which it could hear nobody */
+    uint64_t stop_wish_ns; /* O11: since when this node wants to stop; 0 = it does not */
+    bool may_stop;
+    bool has_had_three; /* voters, since the wish. The removal of a dead voter must not release a node that waits. */
 };
 
 const struct member_view *node_view_of(const struct health *health, unsigned peer)
@@ -262,6 +267,62 @@ bool node_cluster_leader_refuses(const struct health *health, const struct node_
     return unable != 0 && presence_spare(presence_count(status, ~(unable | silent))) < 0;
 }
 
+/* --- O11: a stop that waits --- */
+
+static bool stop_finds_outage(const struct overview *o)
+{
+    for (const struct overview_problem *p = o->problems; p < o->problems + o->problem_count; p++)
+        if (p->code == PROBLEM_NO_LEADER && p->age_ms >= CLUSTER_HEALTH_OUTAGE_MS) return true;
+    return false;
+}
+
+static bool stop_is_harmless(const struct health *health, const struct node_status *status, const struct overview *o)
+{
+    struct presence presence = node_cluster_presence(health, status);
+    struct node_cluster_health *c = health->cluster_health;
+    c->has_had_three |= presence.voters >= 3;
+    if (!status->operational || !c->has_had_three || presence.voters <= 1 || stop_finds_outage(o)) return true;
+    if (health->now_ns - c->stop_wish_ns < CLUSTER_HEALTH_WISH_NS) return false;
+    uint32_t staying = 0;
+    bool all_wish = true, has_machine = false;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        const struct member_state *state = cluster_health_state(health, peer);
+        if (peer == health->options.self || !status->members[peer].voter || !node_view_of(health, peer)->is_heard)
+            continue;
+        bool wishes = state->codes >> PROBLEM_STOP_WAITS & 1;
+        all_wish &= wishes || state->phase == PHASE_STOPS;
+        /* An older report may be that of a node which has frozen since. */
+        if ((presence.present >> peer & 1) == 0 || node_view_of(health, peer)->heard_ns <= c->stop_wish_ns) continue;
+        /* A node that knows no leader does not know what it lacks. */
+        bool has_caught_up = state->phase == PHASE_RUNS && (state->role == ROLE_LEADER || state->path != PATH_NONE);
+        if (!has_caught_up || (wishes && node_view_of(health, peer)->id < health->identity.member_id)) continue;
+        staying |= 1u << peer;
+        has_machine |= (state->effects & PROBLEM_STOPS_MACHINE) == 0;
+    }
+    return (all_wish && presence.here > 1) || (has_machine && presence_spare(presence_count(status, staying)) >= 0);
+}
+
+void node_stop_judge(struct health *health, const struct node_status *status, const struct overview *overview)
+{
+    struct node_cluster_health *c = health->cluster_health;
+    c->may_stop = c->stop_wish_ns != 0 && stop_is_harmless(health, status, overview);
+}
+
+bool health_may_stop(struct health *health)
+{
+    if (health->cluster_health->stop_wish_ns != 0) return health->cluster_health->may_stop;
+    health->cluster_health->stop_wish_ns = node_clock_ns(health);
+    health->changed = true;
+    node_wake(health, NODE_LOOP);
+    return false;
+}
+
+static void cluster_health_status(const struct health *health, struct node_status *ret)
+{
+    if (health->cluster_health->stop_wish_ns != 0 && !health->stopping)
+        node_warn(ret, PROBLEM_STOP_WAITS, "this node stops when the cluster can spare it");
+}
+
 /* --- the headline --- */
 
 static void headline_set(struct overview *o, enum problem_level level, const char *headline, const char *sentence)
@@ -290,8 +351,8 @@ static void headline_leaderless(struct overview *o)
 static void headline_not_bootstrapped(struct overview *o)
 {
     unsigned missing = headline_count_unheard(o);
-    headline_set(o, LEVEL_INFO, missing > 0 ? "Waiting for " : "Not bootstrapped yet",
-                 "Commands are refused until the cluster is bootstrapped.");
+    headline_set(o, LEVEL_BAD, missing > 0 ? "No cluster yet; waiting for " : "No cluster yet",
+                 "Commands are refused until a cluster is bootstrapped or restored.");
     for (unsigned i = 0; i < o->node_count; i++) {
         if (o->nodes[i].is_heard) continue;
         missing--;
@@ -364,4 +425,5 @@ static int cluster_health_open(struct health *health)
     return 0;
 }
 
-const struct health_module node_cluster_health_module = {NODE_STATE(cluster_health), .open = cluster_health_open};
+const struct health_module node_cluster_health_module = {NODE_STATE(cluster_health), .open = cluster_health_open,
+                                                         .status = cluster_health_status};

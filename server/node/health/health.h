@@ -106,6 +106,9 @@ struct presence node_cluster_presence(const struct health *health, const struct 
 unsigned node_cluster_leader(const struct health *health);
 /* Whether this leader cannot serve commands, because of its own trouble or because too few voters can store them. */
 bool node_cluster_leader_refuses(const struct health *health, const struct node_status *status);
+/* O11: find out whether a node that wants to stop may do so. The overview must have its problems. */
+void node_stop_judge(struct health *health, const struct node_status *status, const struct overview *overview);
+bool health_may_stop(struct health *health); /* as node_may_stop() */
 /* Set level, headline and sentence of an overview that is otherwise complete. */
 void node_cluster_health_describe(const struct health *health, const struct presence *presence,
                                   struct overview *overview);

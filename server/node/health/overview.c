@@ -179,6 +179,8 @@ static void overview_describe(const struct health *health, const struct node_sta
         .confinement = peer == health->options.self
                            ? health->options.confinement
                            : (enum confinement)(view->latest.report.flags >> REPORT_CONFINEMENT_SHIFT),
+        .allows_shards = peer == health->options.self ? health->options.allows_shards
+                                                      : (view->latest.report.flags & REPORT_ALLOWS_SHARDS) != 0,
         .figures = reported->figures,
     };
     text_printable(ret->note, sizeof ret->note, status->members[peer].note, strlen(status->members[peer].note));
@@ -253,6 +255,7 @@ static void overview_update(struct health *health, const struct node_status *sta
     o->leader_ms = overview_leader_ms(health, o);
     o->leader_changes = node_leader_changes(&health->replication);
     node_cluster_health_describe(health, &presence, o);
+    node_stop_judge(health, status, o);
 }
 
 const struct overview *node_overview_read(struct health *health, const struct node_status *status)

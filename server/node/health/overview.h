@@ -46,6 +46,7 @@ struct overview_node {
     struct runner_hashes hashes;
     bool is_same;                 /* false: the member's state differs from that of others */
     enum confinement confinement; /* X12 */
+    bool allows_shards;
     struct overview_figures figures;
 };
 
@@ -81,7 +82,7 @@ struct overview_application {
 };
 
 struct overview {
-    /* BAD: commands are refused. WARN: there is a problem above INFO. INFO: the cluster is not bootstrapped yet. */
+    /* BAD: commands are refused. WARN: there is a problem above INFO. */
     enum problem_level level;
     char headline[OVERVIEW_TEXT_BYTES]; /* "Working, with a problem" */
     char sentence[OVERVIEW_TEXT_BYTES]; /* "n1 has led for 2 h. If one more node fails, commands are refused." */

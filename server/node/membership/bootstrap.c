@@ -9,11 +9,11 @@
  * A node that is admitted later stores the same complete record and also the committed configuration that names its
  * id. The node repeats its request until that configuration is committed. Then any member sends both.
  *
- * Messages: {kind u8, state u8, 2 reserved, record_bytes u32}, then a bootstrap record if the kind has one. COMPLETE in
+ * Messages: struct bootstrap_message, then a bootstrap record if the kind has one. COMPLETE in
  * answer to ASK also contains {index u64} and the committed configuration of that index.
  *   ASK       from a node without a complete record to every peer, again and again; also from a node that has no leader
  *             and meets an unknown peer (I4)
- *   STATE     the answer of a fresh node that has listened long enough and has heard of no cluster
+ *   STATE     the answer of a fresh node that has heard of no cluster
  *   STORE     from the first node to all listed nodes: store this record as pending
  *   STORED    the record is stored durably. The message repeats the record, so that an old acknowledgement does not
  *             count.
@@ -22,20 +22,27 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "server/node/membership/membership.h"
 
-#define NODE_BOOTSTRAP_RETRY_NS (50 * NODE_MS)
+#define NODE_BOOTSTRAP_RETRY_NS  (50 * NODE_MS)
+#define NODE_BOOTSTRAP_LISTEN_NS (2000 * NODE_MS) /* members dial each peer once a second (transport/tcp/dial.c) */
+#define NODE_BOOTSTRAP_ORDER_NS  (1000 * NODE_MS) /* so that no order outlasts the operator's command */
 
 struct node_bootstrap {
     uint64_t retry_ns;
     unsigned listen_rounds; /* for so many more periods of NODE_BOOTSTRAP_RETRY_NS this node only listens */
+    enum node_init init;    /* the order that this node has got, */
+    uint64_t init_until_ns; /* and its end */
     /* A member of an existing cluster has contacted this node. identity.has_heard is the durable copy. */
     bool heard;
     /* What must happen before this node belongs to a cluster; "" = this node has a cluster. */
     char waits[NODE_WHY_BYTES_MAX];
     struct {
         bool answered; /* the peer belongs to no cluster and has heard of none */
+        bool has_listened;
+        enum node_init init;
         raft_member id;
         bool stored; /* the peer has stored our pending bootstrap record durably */
     } peers[RAFT_MEMBERS_MAX];
@@ -58,7 +65,8 @@ enum bootstrap_kind {
 struct bootstrap_message {
     uint8_t kind;
     uint8_t state; /* enum identity_state of the sender; in REFUSED: enum bootstrap_refusal */
-    uint8_t reserved[2];
+    uint8_t init;  /* enum node_init: the order that the sender has got */
+    uint8_t has_listened;
     uint32_t record_bytes;
 };
 static_assert(sizeof(struct bootstrap_message) == 8, "no padding on the wire");
@@ -79,10 +87,38 @@ static void bootstrap_send_all(struct membership *membership, unsigned peer, con
     (void)node_send(&membership->replication, peer, MESSAGE_BOOTSTRAP, &message, sizeof message, bytes, count);
 }
 
+static enum node_init bootstrap_own_order(const struct membership *membership)
+{
+    const struct node_bootstrap *b = membership->bootstrap;
+    return membership->now_ns < b->init_until_ns ? b->init : membership->options.init;
+}
+
+enum node_init node_bootstrap_order(const struct membership *membership)
+{
+    enum node_init init = bootstrap_own_order(membership);
+    for (unsigned i = 0; i < membership->listed_count; i++) init = MAX(init, membership->bootstrap->peers[i].init);
+    return init;
+}
+
+int membership_cluster_init(struct membership *membership, enum node_init init)
+{
+    struct node_bootstrap *b = membership->bootstrap;
+    if (membership->identity.state == IDENTITY_COMPLETE) return 0;
+    if (b->heard) return LOCKSTEP_EEXIST;
+    if (bootstrap_own_order(membership) == NODE_INIT_NONE) b->retry_ns = 0;
+    b->init = init;
+    b->init_until_ns = node_clock_ns(membership) + NODE_BOOTSTRAP_ORDER_NS;
+    node_wake(membership, NODE_LOOP);
+    return LOCKSTEP_EUNAVAILABLE;
+}
+
 static void bootstrap_send(struct membership *membership, unsigned peer, enum bootstrap_kind kind,
                            const struct bootstrap_record *record)
 {
-    const struct bootstrap_message head = {.kind = (uint8_t)kind, .state = (uint8_t)membership->identity.state};
+    const struct bootstrap_message head = {.kind = (uint8_t)kind,
+                                           .state = (uint8_t)membership->identity.state,
+                                           .init = (uint8_t)bootstrap_own_order(membership),
+                                           .has_listened = membership->bootstrap->listen_rounds == 0};
     bootstrap_send_all(membership, peer, &head, record, NULL);
 }
 
@@ -122,35 +158,28 @@ static void bootstrap_exists(struct membership *membership, enum node_log_level 
 
 void node_bootstrap_begin(struct membership *membership)
 {
-    const struct node_options *o = &membership->options;
-    const struct node_member_options *self = &o->members[o->self];
-    membership->bootstrap->listen_rounds = (unsigned)(o->bootstrap_wait_ns / NODE_BOOTSTRAP_RETRY_NS);
+    membership->bootstrap->listen_rounds = NODE_BOOTSTRAP_LISTEN_NS / NODE_BOOTSTRAP_RETRY_NS;
     membership->bootstrap->heard = membership->identity.has_heard;
     if (membership->bootstrap->heard)
         bootstrap_exists(membership, NODE_LOG_WARN, "a member");
-    else if (membership->listed_count > 1)
-        bootstrap_waits(membership, NODE_LOG_INFO,
-                        "no cluster yet: \"%s\" is bootstrapped when all %u nodes of the configuration file have met",
-                        o->cluster, membership->listed_count);
-    else if (o->bootstrap)
-        bootstrap_waits(
-            membership, NODE_LOG_INFO,
-            "no cluster yet: \"%s\" is bootstrapped in %g s, unless a member of an existing one contacts %s",
-            o->cluster, (double)o->bootstrap_wait_ns / 1e9, self->name);
     else
         bootstrap_waits(
             membership, NODE_LOG_WARN,
-            "the configuration file lists %s alone, so nobody can be asked for cluster \"%s\". If it is new: start "
-            "with --bootstrap. If it exists: lockstep member replace %s --client %s --peer %s, or member add, if it is "
-            "new",
-            self->name, o->cluster, self->name, self->client, self->peer);
+            "this node has an empty data directory, and has found no cluster \"%s\"; if the cluster had data, "
+            "mount that data or restore a backup. Begin a cluster only if it is new: lockstep cluster init",
+            membership->options.cluster);
 }
 
-/* Whether this node may bootstrap a cluster or take part in a bootstrap. */
-static bool may_found(const struct membership *membership)
+/* I2: whether the first listed node may bootstrap the cluster now. */
+static bool bootstrap_is_allowed(const struct membership *membership)
 {
-    return !membership->bootstrap->heard && membership->bootstrap->listen_rounds == 0 &&
-           (membership->listed_count > 1 || membership->options.bootstrap);
+    const struct node_bootstrap *b = membership->bootstrap;
+    bool have_listened = b->listen_rounds == 0;
+    for (unsigned i = 1; i < membership->listed_count; i++) {
+        if (!b->peers[i].answered || node_peer_at(&membership->replication, i)->ring_bytes == 0) return false;
+        have_listened &= b->peers[i].has_listened;
+    }
+    return !b->heard && node_bootstrap_order(membership) >= (have_listened ? NODE_INIT_ORDERED : NODE_INIT_AT_ONCE);
 }
 
 static bool same_record(const struct bootstrap_record *a, const struct bootstrap_record *b)
@@ -282,12 +311,7 @@ static int record_make(struct membership *membership)
 static void bootstrap_lead(struct membership *membership)
 {
     const struct node_options *o = &membership->options;
-    if (!may_found(membership)) return;
-    for (unsigned i = 0; i < membership->listed_count; i++)
-        if (i != o->self &&
-            (!membership->bootstrap->peers[i].answered || node_peer_at(&membership->replication, i)->ring_bytes == 0))
-            return;
-    if (record_make(membership) != 0) return;
+    if (!bootstrap_is_allowed(membership) || record_make(membership) != 0) return;
     bool all = true;
     for (unsigned i = 0; i < membership->listed_count; i++) {
         if (i == o->self || membership->bootstrap->peers[i].stored) continue;
@@ -414,19 +438,21 @@ void node_bootstrap_message(struct membership *membership, const struct transpor
             answer_complete(membership, message);
         else if (membership->bootstrap->heard)
             bootstrap_refuse(membership, message->peer, REFUSED_HEARSAY);
-        else if (may_found(membership))
+        else
             bootstrap_send(membership, message->peer, BOOTSTRAP_STATE, NULL);
-        return; /* otherwise this node still listens, and the peer asks again */
+        return;
     case BOOTSTRAP_STATE:
         if (complete || !first_listed) return;
         if (membership->bootstrap->peers[message->peer].id != message->member_id)
             membership->bootstrap->peers[message->peer].stored = false;
         membership->bootstrap->peers[message->peer].answered = true;
+        membership->bootstrap->peers[message->peer].has_listened = head.has_listened != 0;
+        membership->bootstrap->peers[message->peer].init = MIN(head.init, NODE_INIT_AT_ONCE);
         membership->bootstrap->peers[message->peer].id = message->member_id;
         return;
     case BOOTSTRAP_STORE:
         if (!has_record) goto refuse;
-        if (complete || first_listed || message->peer != 0 || !may_found(membership)) return;
+        if (complete || first_listed || message->peer != 0 || membership->bootstrap->heard) return;
         /* Ignore a record that names an earlier id of this node. */
         if (!names_id(&record, membership->identity.member_id)) return;
         if (strcmp(record.cluster, membership->options.cluster) != 0 ||

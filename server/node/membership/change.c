@@ -24,8 +24,9 @@
 #include "base/text.h"
 #include "server/node/membership/membership.h"
 
-#define NODE_CHANGE_DIAL_NS (5000 * NODE_MS)
-#define NODE_CHANGE_LOOK_NS (20 * NODE_MS)
+#define NODE_CHANGE_DIAL_NS   (5000 * NODE_MS)
+#define NODE_CHANGE_REDIAL_NS (2000 * NODE_MS)
+#define NODE_CHANGE_LOOK_NS   (20 * NODE_MS)
 
 enum change_step { CHANGE_NONE, CHANGE_DIAL, CHANGE_LEARN, CHANGE_CATCH_UP, CHANGE_VOTE, CHANGE_MOVE };
 
@@ -305,6 +306,7 @@ static void learn_step(struct membership *membership)
     }
     change_progress(membership, "admitting %s as a learner", c->request.name);
     if (node_configuration_committed(&membership->replication)->index < c->waits_index) return;
+    c->dial_deadline_ns = membership->now_ns + NODE_CHANGE_REDIAL_NS;
     change_step_to(membership, CHANGE_CATCH_UP);
 }
 
@@ -334,6 +336,16 @@ static bool change_peer_of(const struct membership *membership, raft_member id, 
     return false;
 }
 
+/* A node that is admitted gets the cluster's id, and makes its connections anew. */
+static bool change_member_is_connected(const struct membership *membership)
+{
+    const struct node_change *c = membership->change;
+    const unsigned number = node_peer_of(&membership->replication, c->id);
+    struct transport_peer_status peer = {.connected_in = false};
+    if (number != RAFT_MEMBERS_MAX) membership->transport->ops->peer_status(membership->transport, number, &peer);
+    return (peer.connected_in && peer.member_id == c->id) || membership->now_ns < c->dial_deadline_ns;
+}
+
 static void catch_up_step(struct membership *membership)
 {
     struct node_change *c = membership->change;
@@ -346,6 +358,8 @@ static void catch_up_step(struct membership *membership)
     if (status.peers[at].recently_active)
         change_progress(membership, "%s is catching up: it has log entry %" PRIu64 " of %" PRIu64, c->request.name,
                         status.peers[at].match, status.last_index);
+    else if (change_member_is_connected(membership))
+        change_progress(membership, "waiting for the first answer of %s", c->request.name);
     else
         change_progress(
             membership,

@@ -28,12 +28,15 @@ membership_step node_change_begin_step, node_stop_step, node_joint_step, node_li
 /* interface.c calls these for the public functions, which have node_ in place of the layer in their names. */
 int membership_change_members(struct membership *membership, const struct node_change_request *request, uint64_t tag);
 bool membership_limits_why(const struct membership *membership, char ret[TRANSPORT_REASON_BYTES_MAX]);
+int membership_cluster_init(struct membership *membership, enum node_init init);
 void membership_stop(struct membership *membership);
 bool membership_drained(const struct membership *membership);
 
 /* --- bootstrap.c: a node without a cluster bootstraps one, or waits to be admitted (I2). */
 /* Begin to ask for a cluster: the directory has no complete bootstrap record. */
 void node_bootstrap_begin(struct membership *membership);
+/* The order in force, which may have reached another listed node. */
+enum node_init node_bootstrap_order(const struct membership *membership);
 /* The step of a node that is neither operational nor in repair. */
 void node_bootstrap_step(struct membership *membership);
 void node_bootstrap_message(struct membership *membership, const struct transport_message *message);

@@ -57,7 +57,7 @@ static int core_open(struct membership *membership, const struct storage_recover
         .commit = recovered->commit,
         .run_count = recovered->run_count,
         .promise_ns = node_promise_inherit(&membership->replication, recovered->promise_ns),
-        .campaigns_at_once = o->bootstrap_wait_ns == 0 && o->self == 0,
+        .campaigns_at_once = o->self == 0 && node_bootstrap_order(membership) == NODE_INIT_AT_ONCE,
     };
     const struct storage_configuration *newest = node_configuration(&membership->replication);
     node_configuration_core(&newest->configuration, &start.configuration);
@@ -215,11 +215,5 @@ int node_start(struct membership *membership, char *why, size_t why_capacity)
     }
     rc = node_check_bootstrap(options, &membership->identity.bootstrap, why, why_capacity);
     if (rc == 0) rc = node_become_operational(membership, why, why_capacity);
-    if (rc != 0 && rc != LOCKSTEP_EUNAVAILABLE) return rc;
-    if (options->bootstrap)
-        node_log(membership, NODE_LOG_WARN,
-                 "--bootstrap changes nothing: this node belongs to cluster \"%s\" already; leave it out, because it "
-                 "would let this node bootstrap another cluster if its directory were lost",
-                 options->cluster);
-    return 0;
+    return rc == LOCKSTEP_EUNAVAILABLE ? 0 : rc;
 }

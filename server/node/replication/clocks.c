@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* clocks.c - M11: the time of day by the wall clocks of a majority of the voters. Owns: the newest clock report of each
  * member.
- *   - A report's age is added by this node's monotonic clock. The time on the way is not added, so a clock is never taken to be
- *     later than it is.
+ *   - A report was written between the sending of the report that it echoes, and its arrival. That gives an earliest and a
+ *     latest reading of the member's clock. This node's own clock counts if it lies between those of a majority. So a report
+ *     that was long on its way does not make log time late. Source: the offset and delay of NTP (RFC 5905).
  *   - A report may wait in a socket for as long as this process is paused. So a report counts only while the report that it
- *     echoes is recent.
+ * echoes is recent, and while the two readings are at most an election timeout apart.
  * Rule, worded in README.md: M11 majority-time. */
 #include <sys/param.h>
 
@@ -31,9 +32,9 @@ static uint64_t clocks_own_ns(const struct replication *replication)
 
 struct clock_report node_clock_report(const struct replication *replication, unsigned peer)
 {
-    return (struct clock_report){.wall_ns = clocks_own_ns(replication),
-                                 .sent_ns = node_clock_ns(replication),
-                                 .echo_ns = replication->clocks->of[peer].report.sent_ns};
+    const struct member_clock *clock = &replication->clocks->of[peer];
+    const uint64_t now_ns = node_clock_ns(replication);
+    return (struct clock_report){clocks_own_ns(replication), now_ns, clock->report.sent_ns, now_ns - clock->heard_ns};
 }
 
 bool node_clock_take(struct replication *replication, const struct transport_message *message,
@@ -41,7 +42,7 @@ bool node_clock_take(struct replication *replication, const struct transport_mes
 {
     struct member_clock *clock = &replication->clocks->of[message->peer];
     bool was_silent = report->sent_ns - clock->report.sent_ns > CLOCKS_SILENT_NS;
-    *clock = (struct member_clock){.id = message->member_id, .report = *report, .heard_ns = replication->now_ns};
+    *clock = (struct member_clock){.id = message->member_id, .report = *report, .heard_ns = node_clock_ns(replication)};
     clock->report.wall_ns = MIN(report->wall_ns, CLOCKS_WALL_NS_MAX);
     return was_silent;
 }
@@ -53,39 +54,50 @@ bool node_clock_is_echoed(const struct replication *replication, unsigned peer)
            node_clock_ns(replication) - echo_ns <= CLOCKS_ECHO_NS + replication->options.election_timeout_ns;
 }
 
-/* The wall clock of a member at now_ns. false = the clock is not known. */
-static bool clocks_read_member(const struct replication *replication, raft_member id, uint64_t now_ns, uint64_t *ret_ns)
+/* The earliest and the latest that a member's wall clock can show at now_ns. false = the clock is not known. */
+static bool clocks_read_member(const struct replication *replication, raft_member id, uint64_t now_ns, uint64_t own_ns,
+                               uint64_t *ret_earliest_ns, uint64_t *ret_latest_ns)
 {
-    if (id == replication->identity.member_id) {
-        *ret_ns = clocks_own_ns(replication);
-        return true;
-    }
+    *ret_earliest_ns = *ret_latest_ns = own_ns;
+    if (id == replication->identity.member_id) return true;
     unsigned peer = node_peer_of(replication, id);
     if (peer == RAFT_MEMBERS_MAX) return false;
     const struct member_clock *clock = &replication->clocks->of[peer];
     if (clock->id != id || !node_clock_is_echoed(replication, peer)) return false;
-    *ret_ns = clock->report.wall_ns + (now_ns - clock->heard_ns);
-    return true;
+    const uint64_t round_ns = clock->heard_ns - MIN(clock->heard_ns, clock->report.echo_ns);
+    *ret_earliest_ns = clock->report.wall_ns + (now_ns - clock->heard_ns);
+    const uint64_t drift_ns =
+        (round_ns + now_ns - clock->heard_ns) / 500; /* NTP changes the rate of each clock by 0.05 % at most */
+    *ret_latest_ns = *ret_earliest_ns + round_ns - MIN(round_ns, clock->report.held_ns) + drift_ns;
+    return *ret_latest_ns - *ret_earliest_ns <= replication->options.election_timeout_ns;
+}
+
+static void clocks_insert(uint64_t *sorted_ns, unsigned count, uint64_t time_ns)
+{
+    for (; count > 0 && sorted_ns[count - 1] > time_ns; count--) sorted_ns[count] = sorted_ns[count - 1];
+    sorted_ns[count] = time_ns;
 }
 
 /* The time by the voters before a change of members, or by the voters after it. */
 static struct majority_time clocks_of_voters(const struct replication *replication, bool after_change)
 {
     const struct configuration *c = &node_configuration(replication)->configuration;
-    uint64_t sorted_ns[RAFT_MEMBERS_MAX], now_ns = node_clock_ns(replication), wall_ns;
+    const uint64_t now_ns = node_clock_ns(replication), own_ns = clocks_own_ns(replication);
+    uint64_t earliest_ns[RAFT_MEMBERS_MAX], latest_ns[RAFT_MEMBERS_MAX], from_ns, to_ns;
     unsigned voters = 0, count = 0;
     for (const struct configuration_member *m = c->members; m < c->members + c->member_count; m++) {
         if (m->role == CONFIGURATION_LEARNER) continue;
         if (m->role != CONFIGURATION_VOTER && (m->role == CONFIGURATION_INCOMING) != after_change) continue;
         voters++;
-        if (!clocks_read_member(replication, m->id, now_ns, &wall_ns)) continue;
-        unsigned at = count++;
-        for (; at > 0 && sorted_ns[at - 1] > wall_ns; at--) sorted_ns[at] = sorted_ns[at - 1];
-        sorted_ns[at] = wall_ns;
+        if (!clocks_read_member(replication, m->id, now_ns, own_ns, &from_ns, &to_ns)) continue;
+        clocks_insert(earliest_ns, count, from_ns);
+        clocks_insert(latest_ns, count++, to_ns);
     }
     unsigned majority = voters / 2 + 1;
     if (count < majority) return (struct majority_time){.limit_ns = UINT64_MAX};
-    return (struct majority_time){true, sorted_ns[count - majority], sorted_ns[majority - 1]};
+    uint64_t reached_ns = earliest_ns[count - majority];
+    if (own_ns <= latest_ns[count - majority]) reached_ns = MAX(reached_ns, own_ns);
+    return (struct majority_time){true, reached_ns, MAX(reached_ns, earliest_ns[majority - 1])};
 }
 
 struct majority_time node_majority_time(const struct replication *replication)

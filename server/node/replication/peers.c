@@ -811,6 +811,16 @@ int node_handshake_check(struct replication *replication, unsigned *peer, const 
     return 0;
 }
 
+/* Without a certificate, a dialler must know a member's name and address, with which it could already call on an empty node. */
+static bool peer_may_know_leader(const struct replication *replication, const struct transport_handshake *handshake)
+{
+    if (handshake->cluster_id != 0 || strcmp(handshake->cluster, replication->options.cluster) != 0) return false;
+    if (replication->options.names_are_proven) return true;
+    const struct configuration_member *member =
+        configuration_member_named(&node_configuration(replication)->configuration, handshake->name);
+    return member != NULL && strcmp(member->peer, handshake->address) == 0;
+}
+
 void node_peer_known(struct replication *replication, const struct transport_handshake *handshake,
                      struct transport_known *ret)
 {
@@ -818,9 +828,8 @@ void node_peer_known(struct replication *replication, const struct transport_han
              leader = node_peer_of(replication, replication->leader);
     /* I4: the file of a node without a cluster may lack the leader that will admit the node. I1: an outsider is told
      * nothing. */
-    if (replication->options.names_are_proven && handshake->cluster_id == 0 &&
-        strcmp(handshake->cluster, replication->options.cluster) == 0 && leader != RAFT_MEMBERS_MAX &&
-        replication->peers->table[leader].kind == NODE_PEER_MEMBER)
+    if (leader != RAFT_MEMBERS_MAX && replication->peers->table[leader].kind == NODE_PEER_MEMBER &&
+        peer_may_know_leader(replication, handshake))
         snprintf(ret->leader, sizeof ret->leader, "%s", replication->options.members[leader].name);
     if (peer == RAFT_MEMBERS_MAX || replication->identity.state != IDENTITY_COMPLETE ||
         handshake->cluster_id != replication_cluster_id(replication) ||

@@ -100,6 +100,7 @@ struct clock_report {
     uint64_t wall_ns;
     uint64_t sent_ns; /* by the sender's monotonic clock */
     uint64_t echo_ns; /* sent_ns of the receiver's newest report that the sender has; 0 = none */
+    uint64_t held_ns; /* for how long the sender has had that report */
 };
 
 /* The two times are equal unless a clock that is missing would decide between them. */

@@ -12,6 +12,7 @@
  *   - Every accepted proposal gets exactly one outcome. When leadership ends, the outcome of sealed commands is unknown; commands
  *     in the open entry were certainly not appended. */
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/text.h"
 #include "server/node/requests/requests.h"
@@ -44,6 +45,7 @@ struct node_proposals {
     uint64_t log_ns;         /* M8: log time; kept only while this node leads */
     uint64_t log_at_ns;      /* the now_ns at which log_ns was computed */
     bool log_was_stopped;    /* log time has missed an outage, and was not compared with the majority's time since */
+    bool log_resumes;        /* log time has leapt since the last entry */
     raft_index commit_index; /* as log_time_pass() last saw it, */
     uint64_t committed_ns;   /* and when it last moved or had no entry to wait for */
     uint64_t rewind_ns;      /* M12: the open entry sets log time back by so much */
@@ -74,33 +76,31 @@ static bool log_time_is_stopped(struct requests *requests)
             child->channel.board->paused_index != 0);
 }
 
-/* M8: log time runs a tenth slower while it is ahead of the majority's clocks, and a tenth faster while it is clearly late. So
- * a monotonic clock with a wrong rate causes no leaps, each of which would renew all leases. */
+/* M11: log time runs a tenth slower while it is ahead of the majority's clocks. Running faster shortens every timer. So log time
+ * does that only just before it would leap: a slow monotonic clock then causes no leaps, each of which would renew all leases. */
 static uint64_t log_time_slew_ns(uint64_t log_ns, uint64_t passed_ns, struct majority_time time)
 {
-    if (log_ns + passed_ns > time.limit_ns) return passed_ns - passed_ns / 10;
-    return log_ns + passed_ns + NODE_LOG_LATE_NS / 2 < time.reached_ns ? passed_ns + passed_ns / 10 : passed_ns;
+    if (log_ns + passed_ns > time.limit_ns) return passed_ns - MIN(passed_ns / 10, log_ns + passed_ns - time.limit_ns);
+    return log_ns + passed_ns + NODE_LOG_LATE_NS / 10 * 9 < time.reached_ns ? passed_ns + passed_ns / 10 : passed_ns;
 }
 
-/* M8: advance log time to now. Called whenever a command can be taken. If no command could be taken for an election
- * timeout or longer, that time does not count, because no client could renew a lease. Returns the majority's time. */
-static struct majority_time log_time_pass(struct requests *requests)
+/* M8: advance log time to now. Called whenever a command can be taken. A time in which no command could be taken for an
+ * election timeout or longer is a gap, because no client could renew a lease. Log time leaps over every gap at once: a later
+ * leap would shorten the timers that were set meanwhile. */
+static void log_time_pass(struct requests *requests)
 {
     struct node_proposals *p = requests->proposals;
     struct majority_time time = node_majority_time(&requests->replication);
     uint64_t passed_ns = node_clock_ns(requests) - p->log_at_ns;
     p->log_at_ns += passed_ns;
-    if (!log_time_is_stopped(requests) && passed_ns < requests->options.election_timeout_ns)
-        p->log_ns += log_time_slew_ns(p->log_ns, passed_ns, time);
-    else
-        p->log_was_stopped = true;
-    if (time.is_known) p->log_was_stopped = false;
-    return time;
-}
-
-static bool log_time_is_late(const struct requests *requests, struct majority_time time)
-{
-    return time.reached_ns > requests->proposals->log_ns + NODE_LOG_LATE_NS;
+    const bool is_gap = log_time_is_stopped(requests) || passed_ns >= requests->options.election_timeout_ns;
+    /* Without the majority's time, this node's own measure of a gap is the best for an entry that is being sealed. */
+    if (!is_gap || !time.is_known) p->log_ns += log_time_slew_ns(p->log_ns, passed_ns, time);
+    if (is_gap) p->log_was_stopped = p->log_resumes = true;
+    if (!time.is_known || (!p->log_was_stopped && time.reached_ns <= p->log_ns + NODE_LOG_LATE_NS)) return;
+    p->log_ns = MAX(p->log_ns, time.reached_ns);
+    p->log_was_stopped = false;
+    p->log_resumes = true;
 }
 
 /* M8: whether log time may be late by a whole outage. A timer that a command sets then would fire with the next
@@ -117,7 +117,9 @@ static bool log_time_is_in_doubt(const struct requests *requests)
 static uint8_t log_time_stamp(struct requests *requests, enum entry_type type)
 {
     struct node_proposals *p = requests->proposals;
-    struct majority_time time = log_time_pass(requests);
+    log_time_pass(requests);
+    const bool resumes = p->log_resumes || type == ENTRY_TERM;
+    p->log_resumes = false;
     if (p->rewind_ns != 0) {
         node_log(requests, NODE_LOG_WARN, "log time goes back by %s, at an operator's request",
                  text_about_duration(p->rewind_ns / NODE_MS).text);
@@ -125,9 +127,7 @@ static uint8_t log_time_stamp(struct requests *requests, enum entry_type type)
         p->rewind_ns = 0;
         return ENTRY_RESUMES | ENTRY_REWINDS;
     }
-    if (type != ENTRY_TERM && !log_time_is_late(requests, time)) return 0;
-    if (p->log_ns < time.reached_ns) p->log_ns = time.reached_ns;
-    return ENTRY_RESUMES;
+    return resumes ? ENTRY_RESUMES : 0;
 }
 
 /* M12: how far log time is ahead of the majority's clocks; 0 = not so far that it is wrong. */
@@ -250,6 +250,7 @@ int node_propose_from(struct requests *requests, const struct node_command *comm
     struct node_proposals *p = requests->proposals;
     if (!node_is_operational(requests) || requests->stopping) return LOCKSTEP_EUNAVAILABLE;
     if (!raft_is_leader(requests->raft)) return requests->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
+    if (requests->options.is_read_only) return LOCKSTEP_EUNAVAILABLE;
     if (command->payload_bytes > replication_command_bytes_max(&requests->replication)) return LOCKSTEP_ETOOBIG;
     if (command->kind > COMMAND_SESSION_CLOSE && origin != NODE_ORIGIN_TICKS && !command->rewinds)
         return LOCKSTEP_EINVAL;
@@ -336,9 +337,10 @@ void node_proposals_step(struct requests *requests)
     if (p->marker_due && !requests->stopping) marker_append(requests);
     /* M8: log time may advance only if a keep-alive that arrived now would enter the log at once. */
     if (requests->stopping || command_capacity(requests, 0) != 0 || !may_seal(requests)) return;
-    bool is_late = log_time_is_late(requests, log_time_pass(requests));
+    log_time_pass(requests);
+    if (log_time_is_stopped(requests)) return;
     uint64_t session_due_ns = node_machine_status(&requests->apply)->session_due_ns;
-    if (is_late || (session_due_ns <= p->log_ns && ring_last(requests->ring).time_ns < session_due_ns))
+    if (p->log_resumes || (session_due_ns <= p->log_ns && ring_last(requests->ring).time_ns < session_due_ns))
         proposals_seal(requests);
 }
 
@@ -456,6 +458,8 @@ void node_proposals_answer(struct requests *requests, log_position position, con
 
 static void proposals_status(const struct requests *requests, struct node_status *ret)
 {
+    if (requests->options.is_read_only)
+        node_warn(ret, PROBLEM_READ_ONLY, "this node is read-only: it takes no command, and fires no timer");
     if (!node_is_operational(requests) || !raft_is_leader(requests->raft) || requests->proposals->term_entry_due)
         return;
     uint64_t excess_ns = log_time_excess_ns(requests);

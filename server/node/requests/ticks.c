@@ -23,7 +23,7 @@ static uint64_t ticks_wait_ns(const struct requests *requests)
 {
     const struct node_ticks *t = requests->ticks;
     uint64_t due_ns = node_machine_status(&requests->apply)->tick_due_ns, log_ns = node_proposals_log_ns(requests);
-    if (due_ns > INT64_MAX || t->is_open || !raft_is_leader(requests->raft) ||
+    if (due_ns > INT64_MAX || t->is_open || !raft_is_leader(requests->raft) || requests->options.is_read_only ||
         node_machine_is_starting(&requests->apply))
         return UINT64_MAX;
     if (due_ns <= t->proposed_ns) due_ns = t->proposed_ns + TICKS_REPEAT_NS;

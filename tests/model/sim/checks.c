@@ -217,6 +217,7 @@ static void note_log(struct member *m)
     if (last < m->seen.last) trace_event(&m->world->trace, m->world->now_ns, m->i, TRACE_TRUNCATE, last, m->seen.last);
     if (raft_is_leader(m->host.node->raft)) clocks_check_leader(m, last > m->seen.last);
     m->seen.last = last;
+    m->seen.next_position = ring_last(m->host.node->ring).next_position;
 }
 
 /* A9: whether node m reports the committed entry `index` as durable. If the node is down, its last report counts. */

@@ -79,8 +79,8 @@ struct sim_plan {
     bool seeks_stale_read;        /* the clocks drift too much for leases on purpose, so A13 cannot hold */
     int64_t clock_error_ns;       /* a minority of the listed nodes starts with wall clocks that are wrong by so much */
     bool lease_reads;
-    bool keeps_flag; /* every start has --bootstrap, as in a service file; false: only before the bootstrap */
-    unsigned hears;  /* the listed node that hears of the existing cluster as soon as it starts empty */
+    bool keeps_flag;             /* `cluster init` runs at every start, by mistake; false: only before the bootstrap */
+    unsigned hears;              /* the listed node that hears of the existing cluster as soon as it starts empty */
     enum durability_level level; /* with durability "os", a node whose host goes down is lost */
     bool faults_from_bootstrap;  /* false: faults begin only after the bootstrap */
     uint64_t safety_ns;          /* how long faults go on */

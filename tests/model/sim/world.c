@@ -130,10 +130,10 @@ static void options_of(const struct member *m, struct node_options *options)
     const unsigned growth = world_growth(m->world);
     *options = (struct node_options){
         .cluster = "sim",
-        .bootstrap_wait_ns = 2 * SIM_S,
         .election_timeout_ns = plan->election_timeout_ns,
         .heartbeat_ns = plan->heartbeat_ns,
-        .bootstrap = plan->keeps_flag || checks_committed(m->world) == 0,
+        .init = plan->keeps_flag || checks_committed(m->world) == 0 ? NODE_INIT_ORDERED : NODE_INIT_NONE,
+        .allows_shards = true,
         .command_bytes_max = plan->command_bytes_max,
         .entry_bytes_max = growth * plan->entry_bytes_max,
         .ring_bytes = growth * plan->ring_bytes,

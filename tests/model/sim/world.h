@@ -60,6 +60,7 @@ struct workload_operation;
 
 /* The state that the checks have seen of a node's current process; zeroed at each start. */
 struct seen {
+    log_position next_position;
     raft_term term, role_term; /* role_term: of the newest leadership noted */
     enum raft_role role;
     raft_index last, commit;
@@ -353,6 +354,7 @@ struct world {
     uint64_t streams_due_ns;
     struct client clients[SIM_CLIENTS_MAX];
     bool clients_rest;              /* no new operations */
+    int64_t clock_steps_ns;         /* A31: the sum of all errors and steps of wall clocks */
     int64_t majority_offset_ns_max; /* A25: how far the clocks of a majority have ever been ahead */
     uint64_t timers_end_ns; /* while clients rest: timers after this log time get no tick, so that the log has an end */
     struct operation *operations;

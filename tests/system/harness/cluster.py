@@ -35,7 +35,7 @@ class Node:
         self.program, self.environment = settings.PROGRAM, {}
         self.wrapper = ()  # a command that runs the program, such as valgrind
         self.config = cluster.config  # a node that joins later has a separate file
-        self.popen = None
+        self.popen = self.init = None
         self._client = None
 
     def _listen(self, ports):
@@ -59,11 +59,24 @@ class Node:
     # ---- starting and stopping ----
 
     def start(self, arguments=(), bootstrap=None):
-        """bootstrap: whether to pass --bootstrap; None = only if no node of the cluster has a log."""
+        """bootstrap: whether `lockstep cluster init` runs meanwhile; None = only at the first node, if no node has a log."""
         assert self.popen is None, f"{self.name} runs already"
-        word = ["--bootstrap"] if (not self.cluster.has_log() if bootstrap is None else bootstrap) else []
-        command = [*self.wrapper, self.program, "serve", "--config", self.config, "--node", self.name, *word, *arguments]
+        if bootstrap is None:
+            bootstrap = self is self.cluster.nodes[0] and not self.cluster.has_log()
+        command = [*self.wrapper, self.program, "serve", "--config", self.config, "--node", self.name, *arguments]
         self.popen = process.start(command, self.output, self.environment, prefix=self.prefix)
+        self.end_init()
+        if bootstrap:
+            self.begin_init()
+
+    def begin_init(self):
+        command = [settings.PROGRAM, "cluster", "init", "--at-once", "--to", self.client_endpoint, "--timeout", "1h"]
+        self.init = process.start(command, "/dev/null", prefix=self.prefix)
+
+    def end_init(self):
+        if self.init is not None:
+            process.end(self.init)
+        self.init = None
 
     @property
     def pid(self):
@@ -207,6 +220,7 @@ class Node:
         return parse_dump(output.read_bytes())
 
     def close(self):
+        self.end_init()
         if self._client is not None:
             self._client.close()
             self._client = None
@@ -250,7 +264,7 @@ class Cluster:
         else:
             self.nodes = [Node(self, n, network.address(n), network.prefix(n), (7401, 7501)) for n in names]
         self.sections = {
-            "raft": {"bootstrap_wait": "0s", **({"election_timeout": "1000ms"} if settings.SLOW else {})},
+            "raft": {"election_timeout": "1000ms"} if settings.SLOW else {},
             "limits": {"ring": f"{self.ring}B"},
             "testing": {"map": "16GiB"},
             # judge() needs whole logs; test_snapshot.py turns compaction on.
@@ -280,7 +294,7 @@ class Cluster:
         return self.authority.client(name, *flags)
 
     def write_config(self):
-        text = f'cluster = "{self.name}"\nmachine = "{self.machine}"\n' + ("insecure = true\n" if self.insecure else "")
+        text = f'cluster = "{self.name}"\nmachine = "{self.machine}"\nallow_shards = true\n' + ("insecure = true\n" if self.insecure else "")
         for node in self.nodes:
             text += (f'[node.{node.name}]\nclient = "{node.client_endpoint}"\npeer = "{node.peer_endpoint}"\n'
                      f'data = "{node.name}"\n')
@@ -307,7 +321,7 @@ class Cluster:
         return node
 
     def has_log(self):
-        """Return whether any node has a log. If so, the cluster exists, and emptied nodes get no --bootstrap."""
+        """Return whether any node has a log. If so, the cluster exists, and emptied nodes get no `cluster init`."""
         return any((n.data / "data.mdb").exists() for n in self.nodes)
 
     def endpoints(self):
@@ -324,7 +338,7 @@ class Cluster:
 
     def start_steady(self):
         """Start with a leader that outlasts a stall of several seconds, and return that leader. The long timeout costs
-        no time: with bootstrap_wait = 0, the first node of a new cluster campaigns at once."""
+        no time: the first node of a new cluster campaigns at once."""
         self.sections["raft"].update(election_timeout=f"{settings.timeout(5)}s")
         self.sections["testing"]["heartbeat"] = "200ms"
         self.write_config()

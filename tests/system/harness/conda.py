@@ -2,13 +2,14 @@
 """The programs that Debian lacks. micromamba installs them from conda-forge, once for each build folder."""
 from harness import process, settings
 
-PACKAGES = ["kubernetes-server=1.34", "kubernetes-client=1.34", "grpcurl=1", "traefik=3"]
+PACKAGES = ["kubernetes-server=1.34", "kubernetes-client=1.34", "kubernetes-node=1.34", "kubernetes-helm=4", "etcd", "coredns",
+            "grpcurl=1", "traefik=3"]
 FOLDER = settings.BUILD / "tests" / "system" / "conda"
 
 
 def program(name):
     path = FOLDER / "bin" / name
-    assert path.exists(), f"{name} is missing; ./dev test long programs installs it"
+    assert path.exists(), f"{name} is missing; ./dev test long programs, or kubernetes, installs it"
     return path
 
 

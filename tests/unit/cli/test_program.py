@@ -18,7 +18,6 @@ from harness.waiting import until
 
 LOCKSTEP, LOCKSTEP_WITH_FAULTS = sys.argv.pop(1), sys.argv.pop(1)
 WAIT_SECONDS = settings.timeout(50)
-os.environ["LOCKSTEP_RAFT_BOOTSTRAP_WAIT"] = "0s"
 
 
 def run(*words):
@@ -124,8 +123,9 @@ class Program(unittest.TestCase):
                 out.write(f'cluster = "c"\nmachine = "kv"\n[node.n1]\nclient = "{client}"\n'
                           f'peer = "127.0.0.1:{ports.free_port()}"\ndata = "n1"\n')
             node = subprocess.Popen(process.dies_with_us(
-                ["sh", "-c", 'exec "$0" serve --config "$1" --node n1 --bootstrap <&- >&- 2>&-', LOCKSTEP, config]))
+                ["sh", "-c", 'exec "$0" serve --config "$1" --node n1 <&- >&- 2>&-', LOCKSTEP, config]))
             self.addCleanup(process.end, node)
+            self.assertEqual(run("cluster", "init", "--at-once", "--to", client)[0], 0)
             until(lambda: run("status", "--to", client)[0] == 0 or node.poll() is not None, WAIT_SECONDS, "it leads")
             self.assertIsNone(node.poll())
             self.assertEqual([os.readlink(f"/proc/{node.pid}/fd/{fd}") for fd in range(3)], ["/dev/null"] * 3)

@@ -258,7 +258,8 @@ TEST(digests_follow_the_meaning_of_the_files) /* O10 */
         {SECURED "clients = 'accept'\n" ROWS_AB, 1 << EQUAL_TLS_CLIENTS},
         {SECURED ROWS_AB "[raft]\nelection_timeout = '1s'\n[runner]\non_fault = 'stop'\n"
                          "stuck_after = '1h'\n[limits]\ncommand = '1KiB'\nclient_quota = 1\n",
-         (1 << EQUAL_SETTINGS) - (1 << EQUAL_ELECTION_TIMEOUT)},
+         (1 << EQUAL_ALLOW_SHARDS) - (1 << EQUAL_ELECTION_TIMEOUT)},
+        {"allow_shards = true\nread_only = true\n" SECURED ROWS_AB, (1 << EQUAL_SETTINGS) - (1 << EQUAL_ALLOW_SHARDS)},
     };
     ck_assert(starts(SECURED ROWS_AB));
     const struct setting_digests first = digests_compute(&options, credentials);

@@ -61,7 +61,6 @@ TEST(defaults_are_as_documented)
     ck_assert_uint_eq(options.node.self, 0);
     ck_assert_uint_eq(options.node.level, DURABILITY_LEVEL_FSYNC);
     ck_assert_uint_eq(options.node.election_timeout_ns, 300000000);
-    ck_assert_uint_eq(options.node.bootstrap_wait_ns, 2000000000);
     ck_assert_uint_eq(options.node.heartbeat_ns, 60000000);
     ck_assert_uint_eq(options.node.command_bytes_max, 1600 << 10);
     ck_assert_uint_eq(options.node.entry_bytes_max, 2 << 20);
@@ -231,7 +230,7 @@ TEST(unknown_keys_and_tables_are_named_with_the_nearest)
     static const struct error errors[] = {
         {HEAD NODES "[limits]\nrnig = \"8MiB\"\n", ":14:1", "[limits] has no key \"rnig\"; did you mean \"ring\"?"},
         {HEAD NODES "[raft]\nx = 1\n", ":14:1",
-         "[raft] has no key \"x\"; choose one of: election_timeout, lease_reads, bootstrap_wait, "
+         "[raft] has no key \"x\"; choose one of: election_timeout, lease_reads, "
          "trusted_peers"},
         {HEAD NODES "[limit]\n", ":13:2", "there is no table [limit]; did you mean \"limits\"?"},
         {HEAD "durabilty = \"fsync\"\n" NODES, ":3:1",

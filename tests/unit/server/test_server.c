@@ -137,13 +137,12 @@ static void set_up(void)
     fprintf(file,
             "cluster = \"test\"\nmachine = \"kv\"\n"
             "[node.n1]\nclient = \"127.0.0.1:%d\"\npeer = \"127.0.0.1:%d\"\ndata = \"n1\"\n"
-            "[raft]\nbootstrap_wait = \"0s\"\n"
             "[limits]\nring = \"8MiB\"\n[testing]\nmap = \"16GiB\"\n",
             unit_free_port(), unit_free_port());
     fclose(file);
     int rc = server_options_read(path, "n1", NULL, 0, &options, why);
     ck_assert_msg(rc == 0, "%s", why);
-    options.node.bootstrap = true;
+    options.node.init = NODE_INIT_AT_ONCE;
 }
 
 static void tear_down(void)

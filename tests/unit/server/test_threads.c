@@ -165,10 +165,10 @@ static uint64_t run_iteration(void *context)
     return t->deadline_ns == 0 ? UINT64_MAX : t->env->now_ns(t->env->context) + t->deadline_ns;
 }
 
-static void take_stop(void *context, unsigned count)
+static void take_stop(void *context, int number)
 {
     struct iterations *t = context;
-    t->stops = count;
+    t->stops += number == SIGTERM || number == SIGINT;
     t->end_at = 0;
 }
 
@@ -283,10 +283,10 @@ static uint64_t hear(void *context)
     return UINT64_MAX;
 }
 
-static void no_stop(void *context, unsigned count)
+static void no_stop(void *context, int number)
 {
     (void)context;
-    (void)count;
+    (void)number;
 }
 
 TEST(no_wake_up_of_the_loop_is_lost)
@@ -409,10 +409,10 @@ static uint64_t writes_iterate(void *context)
     return UINT64_MAX;
 }
 
-static void writes_stop(void *context, unsigned count)
+static void writes_stop(void *context, int number)
 {
     struct writes *w = context;
-    w->stops = count;
+    w->stops += number == SIGTERM || number == SIGINT;
     w->hangs = false;
 }
 

@@ -94,6 +94,18 @@ int node_backup(struct node *node, const struct backup_request *request, uint64_
     return LOCKSTEP_EUNAVAILABLE;
 }
 
+bool node_is_leading(const struct node *node)
+{
+    (void)node;
+    return true;
+}
+
+int node_cluster_init(struct node *node, enum node_init init)
+{
+    (void)node, (void)init;
+    return 0;
+}
+
 int node_transfer(struct node *node, const char *target, uint64_t tag)
 {
     struct fake_asked *asked;

@@ -257,6 +257,7 @@ TEST_LOOP(each_rpc_needs_exactly_its_permission_before_any_message, 0, __builtin
                                         [RPC_CHANGE_MEMBER] = "operate",
                                         [RPC_CHANGE_MACHINE] = "operate or deploy",
                                         [RPC_SUPPORT] = "operate",
+                                        [RPC_INIT_CLUSTER] = "operate",
                                         [RPC_BACKUP] = "backup",
                                         [RPC_DESCRIBE_MACHINE] = "monitor",
                                         [RPC_OVERVIEW] = "monitor",

@@ -780,3 +780,44 @@ TEST(garbage_in_any_word_of_the_board_neither_ends_nor_blocks_the_node) /* X1 */
         expect_healthy(CLUSTER_V1);
     }
 }
+
+#define BOARD(member) offsetof(struct channel_board, member)
+
+static const struct cluster_fault lies[] = {
+    {.claim = {CALL_APPLY, CAUSE_LOG, LOCKSTEP_ECORRUPT}},
+    {.claim = {CALL_NONE, CAUSE_LOG, LOCKSTEP_EIO}},
+    {.claim = {CALL_NONE, CAUSE_STATE, LOCKSTEP_ECORRUPT}},
+    {.claim = {CALL_NONE, CAUSE_FILE, LOCKSTEP_ECORRUPT}},
+    {.claim = {CALL_NONE, CAUSE_OUTDATED, 0}},
+    {.claim = {UINT16_MAX, UINT16_MAX, INT32_MIN}},
+    {.offset = BOARD(call_position), .word = 0, .claim = {CALL_APPLY, CAUSE_RETURNED, 1}},
+    {.offset = BOARD(call_position), .word = 1000000, .claim = {CALL_APPLY, CAUSE_RETURNED, 1}},
+    {.offset = BOARD(call_index), .word = 0, .claim = {CALL_APPLY, CAUSE_RETURNED, 1}},
+    {.offset = BOARD(flags), .word = RUNNER_STARTED | RUNNER_PARKED},
+    {.offset = BOARD(shards), .word = 2},
+};
+
+TEST_LOOP(machines_that_lie_at_every_member_leave_the_nodes_running_with_a_leader, 0, ROWS(lies)) /* X1 */
+{
+    struct cluster_fault lie = lies[_i];
+    lie.call = CALL_APPLY;
+    lie.how = CLUSTER_LIES;
+    begin();
+    fault_everywhere(lie);
+    propose_to(CLUSTER_FAULTY);
+    cluster_run(cluster, 5 * SECOND);
+    unsigned leaders = 0;
+    for (unsigned i = 0; i < 3; i++) {
+        const char *why = "";
+        ck_assert_msg(cluster_runs(cluster, i) && node_failed(cluster_node(cluster, i), &why) == 0, "%s", why);
+        ck_assert_uint_eq(node_shards(cluster_node(cluster, i)), 0);
+        ck_assert(!status_of(cluster, i).runner.parked);
+        ck_assert_uint_lt(status_of(cluster, i).counters.machine_starts, 20);
+        leaders += node_is_leading(cluster_node(cluster, i));
+    }
+    ck_assert_uint_eq(leaders, 1);
+    ck_assert_uint_eq(skipped_count(), _i == 0);
+    fault_everywhere((struct cluster_fault){.call = CALL_NONE});
+    power_cut_everywhere();
+    expect_healthy(CLUSTER_V1);
+}

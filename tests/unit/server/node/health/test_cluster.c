@@ -134,10 +134,72 @@ TEST(node_without_a_cluster_names_the_nodes_that_it_waits_for)
 {
     cluster = cluster_open(&(struct cluster_options){.nodes = 4, .seed = unit_seed(1)});
     start_node(0);
-    ck_assert_str_eq(view(0)->headline, "Waiting for n2, n3 and n4");
+    ck_assert_str_eq(view(0)->headline, "No cluster yet; waiting for n2, n3 and n4");
     start_node(2);
     cluster_run(cluster, 5 * SECOND);
-    ck_assert_str_eq(view(0)->headline, "Waiting for n2 and n4");
+    ck_assert_str_eq(view(0)->headline, "No cluster yet; waiting for n2 and n4");
+}
+
+static bool may_stop(unsigned i)
+{
+    return node_may_stop(cluster_node(cluster, i));
+}
+
+TEST(node_that_wants_to_stop_waits_until_the_cluster_can_spare_it) /* O11 */
+{
+    begin();
+    cluster_kill(cluster, other);
+    ck_assert(!may_stop(follower));
+    fill_log();
+    cluster_run(cluster, MINUTE);
+    ck_assert(!may_stop(follower));
+    cluster_pause(cluster, leader, true); /* a short outage must not become a long one */
+    cluster_run(cluster, 3 * SECOND);
+    ck_assert(!may_stop(follower));
+    cluster_pause(cluster, leader, false);
+    start_node(other);
+    run_until(may_stop(follower), 10 * SECOND);
+    ck_assert_uint_eq(status_of(cluster, other).runner.applied_position,
+                      status_of(cluster, leader).runner.applied_position);
+}
+
+TEST(of_two_nodes_that_want_to_stop_only_one_may_but_all_may_stop_together) /* O11 */
+{
+    begin();
+    ck_assert(!may_stop(follower) && !may_stop(other));
+    cluster_run(cluster, 5 * SECOND);
+    ck_assert_int_eq(may_stop(follower) + may_stop(other), 1);
+    ck_assert(!may_stop(leader));
+    cluster_run(cluster, 5 * SECOND);
+    ck_assert(may_stop(leader) && may_stop(follower) && may_stop(other));
+}
+
+TEST(neither_a_frozen_voter_nor_its_removal_lets_a_needed_node_stop) /* O11 */
+{
+    begin();
+    cluster_pause(cluster, other, true);
+    for (int i = 0; i < 50; i++, cluster_run(cluster, 100 * CLUSTER_MS)) ck_assert(!may_stop(follower));
+    struct node_change_request remove = {
+        .kind = NODE_CHANGE_REMOVE, .name = {'n', (char)('1' + other)}, .force = true, .timeout_ns = 5 * SECOND};
+    ck_assert_int_eq(cluster_change_wait(cluster, cluster_change(cluster, leader, &remove), 5 * SECOND), 0);
+    cluster_run(cluster, 5 * SECOND);
+    ck_assert(!may_stop(follower));
+}
+
+TEST(last_running_node_does_not_wait_for_ever) /* O11 */
+{
+    begin();
+    cluster_kill(cluster, other);
+    cluster_kill(cluster, follower);
+    run_until(may_stop(leader), 20 * SECOND);
+}
+
+TEST(single_node_does_not_wait_to_stop) /* O11 */
+{
+    begin_with((struct cluster_options){.nodes = 1});
+    (void)may_stop(0);
+    cluster_run(cluster, 300 * CLUSTER_MS);
+    ck_assert(may_stop(0));
 }
 
 /* _i: the node catches up 0 = from the log, 1 = from a snapshot */

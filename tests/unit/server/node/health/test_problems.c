@@ -492,7 +492,7 @@ static void messages_unconfirmed(bool on)
     f->totals.shard =
         (struct application_shard){.number = 2, .outbox_messages = on, .outbox_ns = on ? f->totals.time_ns : 0};
     figures_publish();
-    if (on) sleep_through(5 * SECOND);
+    if (on) sleep_through(4900 * CLUSTER_MS); /* the messages are then 9.9 s old */
     figures_publish();
     if (on) ck_assert_ptr_null(shown(other, PROBLEM_SHARD_STUCK));
 }
@@ -526,6 +526,18 @@ static void entity_faulted(bool on)
     figures_publish();
 }
 
+static void wants_to_stop(bool on)
+{
+    if (on) ck_assert(!node_may_stop(cluster_node(cluster, follower)));
+    if (!on) restart(follower);
+}
+
+static void started_read_only(bool on)
+{
+    cluster_read_only(cluster, on);
+    restart(follower);
+}
+
 /* The words are a part of "TEXT|ADVICE|COMMAND" at the node `other`; F and O stand for `follower` and `other`. */
 static const struct {
     enum problem_code code;
@@ -535,9 +547,10 @@ static const struct {
     const char *words;
 } cases[] = {
     {PROBLEM_NO_LEADER, set_isolated, LEVEL_BAD, 0, "Commands are refused: "},
-    {PROBLEM_MEMBER_UNREACHABLE, stopped, LEVEL_WARN, 0, "|systemctl status lockstep@nF"},
+    {PROBLEM_MEMBER_UNREACHABLE, stopped, LEVEL_WARN, 0, "|Check whether the node runs, and read its log.|"},
     {PROBLEM_NETWORK_PARTITION, partition_one_way, LEVEL_WARN, 0, "nF receives nothing from nO.|"},
-    {PROBLEM_NOT_BOOTSTRAPPED, started_alone, LEVEL_INFO, 0, "nO: no cluster yet"},
+    {PROBLEM_NOT_BOOTSTRAPPED, started_alone, LEVEL_BAD, 0,
+     "restore a backup. Begin a cluster only if it is new.|lockstep cluster init"},
     {PROBLEM_NOT_ADMITTED, emptied, LEVEL_WARN, 0, "|lockstep member replace nF"},
     {PROBLEM_REPAIRING, corrupt_at_start, LEVEL_WARN, 0, "nF neither votes nor leads"},
     {PROBLEM_DISK_FULL, log_full, LEVEL_WARN, 0, "nF: the disk is full"},
@@ -596,6 +609,8 @@ static const struct {
     {PROBLEM_RELOAD_FAILED, file_mistyped, LEVEL_WARN, 1,
      "nF keeps its previous permissions: a.toml:3:1: no such key.|Leave"},
     {PROBLEM_BACKUP_STALLED, backup_silent, LEVEL_WARN, 1, "continuous backup has stored nothing for 5 min.|Check"},
+    {PROBLEM_STOP_WAITS, wants_to_stop, LEVEL_OK, 1, "nF stops when the cluster can spare it.|"},
+    {PROBLEM_READ_ONLY, started_read_only, LEVEL_WARN, 1, "nF"},
     {PROBLEM_UNKNOWN, new_build, LEVEL_WARN, 1, "nF has 9,412 of 10,000 connections.|Ask nF itself"},
 };
 

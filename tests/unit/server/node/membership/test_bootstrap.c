@@ -84,7 +84,7 @@ TEST(three_nodes_are_bootstrapped_once_and_elect_a_leader) /* I2 */
     cluster_close(cluster);
 }
 
-TEST(without_a_bootstrap_wait_a_new_cluster_is_writable_before_any_election_timeout)
+TEST(a_cluster_that_begins_at_once_is_writable_before_any_election_timeout)
 {
     struct cluster *cluster =
         cluster_open(&(struct cluster_options){.nodes = 3, .seed = unit_seed(2), .bootstraps_at_once = true});
@@ -141,34 +141,30 @@ TEST(a_wiped_node_is_no_voter_and_is_told_so) /* I2, T52 */
     cluster_close(cluster);
 }
 
-TEST(listed_nodes_bootstrap_a_cluster_without_the_flag_once_they_have_listened)
+/* _i: 0 = one node; 1 = three nodes, of which the last gets the order */
+TEST_LOOP(empty_nodes_bootstrap_a_cluster_only_while_the_operator_orders_that, 0, 2) /* I2 */
 {
-    struct cluster *cluster = cluster_open(&(struct cluster_options){.nodes = 3, .seed = unit_seed(4)});
+    const unsigned last = 2 * (unsigned)_i;
+    struct cluster *cluster = cluster_open(&(struct cluster_options){.nodes = last + 1, .seed = unit_seed(5)});
     cluster_bootstrap(cluster, false);
-    for (unsigned i = 0; i < 3; i++) ck_assert(cluster_start(cluster, i));
-    ck_assert_int_eq(cluster_run_until_writable(cluster, 19 * SECOND / 10), -1);
-    for (unsigned i = 0; i < 3; i++)
-        check_says(cluster, i, "bootstrapped when all 3 nodes of the configuration file have met");
-    ck_assert_int_ge(cluster_run_until_writable(cluster, 2 * SECOND), 0);
-    cluster_close(cluster);
-}
-
-TEST(node_that_is_listed_alone_bootstraps_a_cluster_only_with_the_flag)
-{
-    struct cluster *cluster = cluster_open(&(struct cluster_options){.nodes = 1, .seed = unit_seed(5)});
-    cluster_bootstrap(cluster, false);
-    ck_assert(cluster_start(cluster, 0));
+    ck_assert(cluster_start(cluster, last));
+    ck_assert_int_eq(node_cluster_init(cluster_node(cluster, last), NODE_INIT_ORDERED), LOCKSTEP_EUNAVAILABLE);
+    for (unsigned i = 0; i < last; i++) ck_assert(cluster_start(cluster, i));
+    ck_assert_int_eq(cluster_run_until_writable(cluster, 10 * SECOND),
+                     -1); /* the order has ended while they listened */
+    check_says(cluster, 0, "lockstep cluster init");
+    for (unsigned tries = 0; node_cluster_init(cluster_node(cluster, last), NODE_INIT_ORDERED) != 0; tries++) {
+        ck_assert_uint_lt(tries, 10);
+        cluster_run(cluster, 100 * CLUSTER_MS);
+    }
+    ck_assert_int_ge(cluster_run_until_writable(cluster, 5 * SECOND), 0);
+    for (unsigned i = 0; i <= last; i++) empty(cluster, i);
+    for (unsigned i = 0; i <= last; i++) ck_assert(cluster_start(cluster, i));
     ck_assert_int_eq(cluster_run_until_writable(cluster, 10 * SECOND), -1);
-    check_says(cluster, 0, "start with --bootstrap");
-    check_says(cluster, 0, "lockstep member replace n1 --client n1:1 --peer 0:2, or member add");
-    cluster_crash(cluster, 0);
-    cluster_bootstrap(cluster, true);
-    ck_assert(cluster_start(cluster, 0));
-    ck_assert_int_eq(cluster_run_until_writable(cluster, 5 * SECOND), 0);
     cluster_close(cluster);
 }
 
-/* This holds even if a service file keeps --bootstrap: the members contact the node before it bootstraps a cluster. */
+/* This holds even if `cluster init` is run by mistake: the members contact the node before it bootstraps a cluster. */
 TEST(emptied_first_node_of_a_cluster_that_grew_from_one_is_not_admitted)
 {
     for (int word = 0; word < 2; word++) {
@@ -201,6 +197,7 @@ TEST(node_that_has_heard_of_an_existing_cluster_never_bootstraps_one)
     ck_assert(cluster_start(cluster, 0));
     ck_assert_int_eq(cluster_run_until_writable(cluster, 10 * SECOND), -1);
     check_not_admitted(cluster, 0);
+    ck_assert_int_eq(node_cluster_init(cluster_node(cluster, 0), NODE_INIT_AT_ONCE), LOCKSTEP_EEXIST);
     check_says(cluster, 0, "If that cluster is permanently lost, empty the data directory");
     cluster_close(cluster);
 }
@@ -211,6 +208,7 @@ TEST(emptied_nodes_of_the_first_file_bootstrap_no_cluster_beside_the_one_that_ou
     for (unsigned nodes = 5; nodes <= 7; nodes += 2) {
         struct cluster *cluster = start_grown(nodes, 3, 7 + nodes);
         for (unsigned i = 0; i < 3; i++) empty(cluster, i);
+        cluster_bootstrap(cluster, true);
         for (unsigned i = 0; i < 3; i++) ck_assert(cluster_start(cluster, i));
         cluster_run(cluster, 10 * SECOND);
         for (unsigned i = 0; i < 3; i++) check_not_admitted(cluster, i);
@@ -226,6 +224,7 @@ TEST(one_emptied_node_that_hears_of_the_existing_cluster_is_enough)
     for (unsigned hears = 0; hears < 3; hears++) {
         for (unsigned i = 0; i < 3; i++)
             for (unsigned k = 3; k < 7; k++) sim_net_partition(cluster_net(cluster), i, k, i != hears);
+        cluster_bootstrap(cluster, true);
         for (unsigned i = 0; i < 3; i++) ck_assert(cluster_start(cluster, i));
         cluster_run(cluster, 10 * SECOND);
         for (unsigned i = 0; i < 3; i++)

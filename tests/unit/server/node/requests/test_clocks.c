@@ -212,6 +212,57 @@ TEST(monotonic_clock_that_runs_slow_renews_no_lease)
     expect_on_time();
 }
 
+/* _i: 0, 1 = a single node pauses for 0.4 s, or for 0.9 s; 2 = the leader is killed; 3 = the same, and messages take 100 ms */
+TEST_LOOP(timer_that_is_set_after_a_gap_gets_its_whole_time, 0, 4) /* M8 */
+{
+    begin_with((struct cluster_options){.nodes = _i < 2 ? 1 : 3});
+    struct cluster_timer *timer = cluster_timer(cluster);
+    const uint64_t delay_ns = 100 * CLUSTER_MS;
+    if (_i == 3)
+        sim_net_faults_set(cluster_net(cluster),
+                           &(struct sim_net_faults){.delay_ns_min = delay_ns, .delay_ns_max = delay_ns});
+    cluster_run(cluster, 3 * SECOND);
+    if (_i >= 2) cluster_kill(cluster, leader);
+    if (_i < 2) cluster_pause(cluster, 0, true);
+    cluster_run(cluster, (_i == 0 ? 400 : 900) * CLUSTER_MS);
+    if (_i < 2) cluster_pause(cluster, 0, false);
+    int next = cluster_run_until_writable(cluster, 30 * SECOND);
+    ck_assert_int_ge(next, 0);
+    const uint64_t asked_ns = cluster_wall_ns(cluster);
+    ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
+    const uint64_t stamped_ns = cluster_log_time_ns(cluster, leader_of(cluster));
+    ck_assert_uint_ge(stamped_ns + CLUSTER_MS, asked_ns);
+    timer->due_ns = stamped_ns + 5 * SECOND;
+    (void)outcome_of(propose_to(0));
+    cluster_run(cluster, asked_ns + 5 * SECOND - CLUSTER_MS - cluster_wall_ns(cluster));
+    ck_assert_uint_eq(timer->ticks, 0);
+    cluster_run(cluster, SECOND);
+    ck_assert_uint_gt(timer->ticks, 0);
+}
+
+TEST(restored_node_that_is_read_only_fires_no_overdue_timer_and_answers_queries)
+{
+    begin_with((struct cluster_options){.nodes = 1});
+    struct cluster_timer *timer = cluster_timer(cluster);
+    timer->due_ns = cluster_wall_ns(cluster) + 5 * SECOND;
+    const log_position last = outcome_of(propose_to(0)).position;
+    cluster_kill(cluster, 0);
+    ck_assert_int_eq(cluster_recover(cluster, 0), 0);
+    cluster_run(cluster, MINUTE);
+    cluster_read_only(cluster, true);
+    start_node(0);
+    cluster_run(cluster, 10 * SECOND);
+    ck_assert_int_eq(outcome_of(cluster_propose(cluster, 0, false)).error, LOCKSTEP_EUNAVAILABLE);
+    ck_assert(status_of(cluster, 0).ready);
+    ck_assert_uint_eq(status_of(cluster, 0).runner.applied_position, last);
+    ck_assert_uint_eq(timer->ticks, 0);
+    cluster_kill(cluster, 0);
+    cluster_read_only(cluster, false);
+    start_node(0);
+    cluster_run(cluster, 5 * SECOND);
+    ck_assert_uint_eq(timer->ticks, 1);
+}
+
 TEST(time_in_which_nothing_is_committed_is_an_outage)
 {
     (void)begin_with_ticks();

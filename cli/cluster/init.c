@@ -1,0 +1,93 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* init.c - `lockstep cluster init`: the one act by which a cluster begins (I2). The nodes may still be starting, so the request
+ * is repeated until the timeout, also if no node is reached. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "cli/common/admin.h"
+#include "cli/common/output.h"
+#include "clients/c/call.h"
+
+enum { INIT_AT_ONCE };
+enum { INIT_TIMEOUT_MS = 60000, INIT_QUIET_MS = 3000, INIT_PAUSE_US_MIN = 10000, INIT_PAUSE_US_MAX = 200000 };
+
+/* A client of its own for each request has no back-off, and asks the name service again. */
+static int init_ask(const struct cli *cli, Lockstep__V1__InitClusterResponse **ret, struct admin_failure *failure)
+{
+    Lockstep__V1__InitClusterRequest request = LOCKSTEP__V1__INIT_CLUSTER_REQUEST__INIT;
+    struct lockstep_client *client;
+    int code = cli_connect(cli, &client);
+    if (code != EXIT_OK) return code;
+    client_prefer_own_sockets(client, geteuid());
+    request.at_once = cli->values[INIT_AT_ONCE] != NULL;
+    *ret = admin_ask(cli, client, RPC_INIT_CLUSTER, &request.base, &lockstep__v1__init_cluster_response__descriptor,
+                     failure);
+    lockstep_client_close(client);
+    return EXIT_OK;
+}
+
+static void init_tell(const struct cli *cli, const Lockstep__V1__InitClusterResponse *response, bool is_new)
+{
+    if (cli->json)
+        output_print(&response->base);
+    else
+        printf("cluster %s %s the id %016" PRIx64 "%s\n", response->cluster,
+               is_new ? "has begun, with" : "exists already, with", response->cluster_id,
+               is_new ? "" : "; nothing was changed");
+}
+
+static int init_run(struct cli *cli)
+{
+    const uint64_t began_ns = cli_now_ns(), timeout_ms = cli->timeout_ms != 0 ? cli->timeout_ms : INIT_TIMEOUT_MS;
+    struct admin_failure failure;
+    char shown[sizeof failure.text] = "";
+    bool is_new = false;
+    for (useconds_t pause_us = INIT_PAUSE_US_MIN;;
+         usleep(pause_us += pause_us < INIT_PAUSE_US_MAX ? pause_us / 8 : 0)) {
+        Lockstep__V1__InitClusterResponse *response;
+        int code = init_ask(cli, &response, &failure);
+        if (code != EXIT_OK) return code;
+        const bool is_done = response != NULL && response->cluster_id != 0;
+        if (is_done) init_tell(cli, response, is_new);
+        if (response != NULL) admin_failure_set(&failure, LOCKSTEP_EUNAVAILABLE, response->text);
+        is_new |= response != NULL;
+        admin_free(response);
+        if (is_done) return EXIT_OK;
+        const uint64_t waited_ms = (cli_now_ns() - began_ns) / 1000000;
+        if (failure.error != LOCKSTEP_EUNAVAILABLE && failure.error != LOCKSTEP_EUNREACHABLE)
+            return admin_fail(cli, &failure);
+        if (waited_ms >= timeout_ms && !is_new) return admin_fail(cli, &failure);
+        if (waited_ms >= timeout_ms)
+            return cli_fail(
+                cli, EXIT_NOT_READY, cli->command->name,
+                "start all nodes of the configuration file, and run this again; their logs say why they do not meet",
+                "%s", failure.text);
+        if (waited_ms >= INIT_QUIET_MS && !cli->json && strcmp(shown, failure.text) != 0)
+            fprintf(stderr, "%s\n", strcpy(shown, failure.text));
+    }
+}
+
+static const struct cli_flag init_flags[] = {
+    [INIT_AT_ONCE] = {"at-once", NULL, "do not listen for an existing cluster first; only for throwaway clusters"},
+    {NULL, NULL, NULL},
+};
+
+const struct command command_cluster_init = {
+    .name = "cluster init",
+    .text = "begin a new, empty cluster",
+    .details = "Start all nodes of the configuration file, and run this once, against any of them. Nodes with empty "
+               "directories never begin a cluster by themselves, because their data may be lost or not mounted. So do "
+               "not put this "
+               "command into a service file.\n"
+               "Nothing is changed if a listed node has a cluster, or if a member of a cluster has contacted one in "
+               "the 2 s after "
+               "its start. On a node's host, the node's user needs no certificate.\n"
+               "Exit: 0 also if the asked node has a cluster already; 3 not all nodes have met; 5 the cluster exists "
+               "without the asked node.\n",
+    .talks = true,
+    .timeout = "60s",
+    .flags = init_flags,
+    .run = init_run,
+};

@@ -1,0 +1,117 @@
+{{/* The names of all shards, as words. A shard's name is also that of its StatefulSet and of its headless Service. */}}
+{{- define "lockstep.shards" -}}
+{{ .Release.Name }}{{ range untilStep 2 (add1 .Values.shards | int) 1 }} {{ $.Release.Name }}-s{{ . }}{{ end }}
+{{- end }}
+
+{{/* Arguments: the root, and a shard's name. */}}
+{{- define "lockstep.domain" }}{{ index . 1 }}.{{ (first .).Release.Namespace }}.svc{{ end }}
+{{- define "lockstep.endpoints" -}}
+{{ $domain := include "lockstep.domain" . }}{{ $shard := index . 1 -}}
+{{ range until (int (first .).Values.nodes) }}{{ if . }},{{ end }}{{ $shard }}-{{ . }}.{{ $domain }}:7401{{ end }}
+{{- end }}
+
+{{/* Arguments: the root, and a component's name. */}}
+{{- define "lockstep.labels" -}}
+app.kubernetes.io/name: lockstep, app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}, app.kubernetes.io/component: {{ index . 1 | quote }}
+{{- end }}
+
+{{/* The clients, as YAML. The leader of a shard runs a relay, which is a client of all shards. */}}
+{{- define "lockstep.access" -}}
+{{ merge dict .Values.access (ternary (dict "relay" (list "read" "write" "shard")) dict (gt (int .Values.shards) 1)) | toYaml }}
+{{- end }}
+
+{{- define "lockstep.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false # their variables would begin with LOCKSTEP_, like lockstep's settings
+imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+nodeSelector: {{ toJson .Values.nodeSelector }}
+tolerations: {{ toJson .Values.tolerations }}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+{{- end }}
+
+{{- define "lockstep.container" -}}
+name: lockstep
+image: {{ .Values.image | quote }}
+securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+{{- end }}
+
+{{/* The template of a client's pod. Keys: root, component, client, shard, command; claim, which is mounted at /backup; restart. */}}
+{{- define "lockstep.client" -}}
+{{ $hasTls := ne .root.Values.certificates.mode "none" -}}
+metadata:
+  labels: { {{ include "lockstep.labels" (list .root .component) }}, lockstep-client: "true" }
+spec:
+  {{- include "lockstep.pod" .root | nindent 2 }}
+  restartPolicy: {{ .restart | default "Always" }}
+  terminationGracePeriodSeconds: {{ .claim | empty | ternary 1 30 }}
+  containers:
+  - command: {{ toJson .command }}
+    {{- include "lockstep.container" .root | nindent 4 }}
+    resources: {requests: {cpu: 10m, memory: 64Mi}}
+    env:
+    {{- /* A node that is ready knows more than a node that waits. */}}
+    - {name: LOCKSTEP_ENDPOINTS, value: "{{ if eq .component "ops" }}{{ .shard }}-client:7401,{{ end }}{{ include "lockstep.endpoints" (list .root .shard) }}"}
+    {{- if $hasTls }}
+    - {name: LOCKSTEP_CA, value: /etc/lockstep-tls/ca.crt}
+    - {name: LOCKSTEP_CERTIFICATE, value: /etc/lockstep-tls/tls.crt}
+    - {name: LOCKSTEP_KEY, value: /etc/lockstep-tls/tls.key}
+    {{- end }}
+    volumeMounts:
+    {{- if $hasTls }}
+    - {name: tls, mountPath: /etc/lockstep-tls, readOnly: true}
+    {{- end }}
+    {{- if .claim }}
+    - {name: backup, mountPath: /backup}
+    {{- end }}
+  volumes:
+  {{- if $hasTls }}
+  - {name: tls, secret: {secretName: {{ .root.Release.Name }}-client-{{ .client }}, defaultMode: 0440}}
+  {{- end }}
+  {{- if .claim }}
+  - {name: backup, persistentVolumeClaim: {claimName: {{ .claim }}}}
+  {{- end }}
+{{- end }}
+
+{{/* The spec of a claim. Argument: the values `storage` or `backup`. */}}
+{{- define "lockstep.claim" -}}
+{accessModes: [ReadWriteOnce], resources: {requests: {storage: {{ .size }}}}{{ with .className }}, storageClassName: {{ . }}{{ end }}}
+{{- end }}
+
+{{/* The part of lockstep.toml whose change needs a restart. Arguments: the root, and a shard's name. */}}
+{{- define "lockstep.settings" -}}
+{{ $root := first . }}{{ $shard := index . 1 }}{{ $domain := include "lockstep.domain" . }}{{ $mode := $root.Values.certificates.mode -}}
+cluster = {{ quote $shard }}
+machine = {{ quote $root.Values.machine }}
+allow_shards = {{ gt (int $root.Values.shards) 1 }}
+read_only = {{ $root.Values.restore.readOnly }}
+insecure = {{ eq $mode "none" }}
+{{- range until (int $root.Values.nodes) }}
+[node.{{ $shard }}-{{ . }}]
+client = "{{ $shard }}-{{ . }}.{{ $domain }}:7401"
+peer = "{{ $shard }}-{{ . }}.{{ $domain }}:7501"
+{{- if ne $mode "none" }}
+certificate_name = "DNS:{{ $shard }}-{{ . }}.{{ $domain }}"
+{{- end }}
+{{- end }}
+{{- if ne $mode "none" }}
+[tls]
+ca = "/etc/lockstep-tls/ca.crt"
+certificate = "/etc/lockstep-tls/{{ eq $mode "own" | ternary "{node}" "tls" }}.crt"
+key = "/etc/lockstep-tls/{{ eq $mode "own" | ternary "{node}" "tls" }}.key"
+relay_certificate = "/etc/lockstep-relay/tls.crt"
+relay_key = "/etc/lockstep-relay/tls.key"
+{{- end }}
+{{ $root.Values.settings }}
+{{- end }}
+
+{{/* The hosts that a node's certificate names. Arguments: the root, a shard's name, and a pod's name. */}}
+{{- define "lockstep.hosts" -}}
+{{ $service := printf "%s-client" (first .).Release.Name -}}
+{{ index . 2 }}.{{ include "lockstep.domain" . }},{{ $service }},{{ $service }}.{{ (first .).Release.Namespace }}.svc,localhost
+{{- end }}

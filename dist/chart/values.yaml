@@ -1,0 +1,49 @@
+# docs/kubernetes.md shows how to install, upgrade, scale and restore.
+
+image: lockstep:0.1.0 # for your own machine, an image FROM this one that has the .so file
+imagePullSecrets: []
+machine: kv # a shipped machine, or the path of a .so file in the image
+nodes: 3 # of each shard
+shards: 1 # above 1, the machine must be one of entities
+
+# Run `lockstep cluster init` when Helm installs the release. Tools that only render the chart, such as Argo CD, cannot tell an
+# installation from an upgrade. With them, set this to false, and run that command by hand.
+init: true
+stopped: false # run no node and no backup; the volumes stay
+
+storage: {size: 10Gi, className: ""} # of each node; Kubernetes lets neither change later
+resources: # of each node
+  requests: {cpu: 500m, memory: 512Mi}
+  limits: {memory: 2Gi}
+onePodPerHost: true # among the nodes of a shard
+nodeSelector: {}
+tolerations: []
+gracePeriodSeconds: 3600 # a pod that the cluster cannot spare waits so long before it is killed
+minReadySeconds: 30 # a rollout waits after each pod, until the name service's caches have forgotten that pod's old address
+settings: "" # more tables for lockstep.toml, such as "[raft]\nelection_timeout = '1s'"
+
+certificates:
+  mode: own # own: the chart makes a CA; cert-manager: needs its csi-driver, too; none
+  days: 365 # with own: how long a certificate is valid. Each `helm upgrade` renews all of them
+  issuer: {} # with cert-manager: your issuer, such as {name: company, kind: ClusterIssuer}; by default a CA of this release
+
+# The clients and their permissions. Each client gets the Secret RELEASE-client-NAME, with ca.crt, tls.crt and tls.key.
+access:
+  ops: [monitor, read, write, tail, operate, backup]
+  backup: [backup]
+
+backup:
+  enabled: false
+  keep: 7d
+  size: 50Gi
+  className: "" # choose a class that does not fail together with the nodes' volumes
+
+restore:
+  enabled: false # stop all pods, and restore the backup into a new volume for each shard's first node
+  until: "" # a position or a time; by default the backup's end
+  readOnly: false # fire no timer and offer no job, so that the restored state can be read
+
+monitoring: # for the Prometheus Operator
+  podMonitor: false
+  alerts: false # the rules cover all releases, so turn them on in one
+  labels: {} # by which your Prometheus selects both
