@@ -43,7 +43,7 @@ static int init_run(struct cli *cli)
     const uint64_t began_ns = cli_now_ns(), timeout_ms = cli->timeout_ms != 0 ? cli->timeout_ms : INIT_TIMEOUT_MS;
     struct admin_failure failure;
     char shown[sizeof failure.text] = "";
-    bool is_new = false;
+    bool is_new = false, was_refused = false;
     for (useconds_t pause_us = INIT_PAUSE_US_MIN;;
          usleep(pause_us += pause_us < INIT_PAUSE_US_MAX ? pause_us / 8 : 0)) {
         Lockstep__V1__InitClusterResponse *response;
@@ -56,8 +56,11 @@ static int init_run(struct cli *cli)
         admin_free(response);
         if (is_done) return EXIT_OK;
         const uint64_t waited_ms = (cli_now_ns() - began_ns) / 1000000;
-        if (failure.error != LOCKSTEP_EUNAVAILABLE && failure.error != LOCKSTEP_EUNREACHABLE)
-            return admin_fail(cli, &failure);
+        if (failure.error != LOCKSTEP_EUNAVAILABLE && failure.error != LOCKSTEP_EUNREACHABLE) {
+            if (was_refused) return admin_fail(cli, &failure);
+            was_refused = true; /* the node may have opened its ports after the client had looked for the own socket */
+            continue;
+        }
         if (waited_ms >= timeout_ms && !is_new) return admin_fail(cli, &failure);
         if (waited_ms >= timeout_ms)
             return cli_fail(

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """A cluster is bootstrapped exactly once, even if processes die during the bootstrap."""
+import contextlib
+import select
 import shutil
+import socket
 import time
 
 import grpc
@@ -104,6 +107,23 @@ class AfterBootstrap(Clusters):
         for node in cluster.nodes:
             node.start(bootstrap=False)
         self.assert_waits(cluster["n1"], "restore a backup")
+
+    def test_cluster_init_outlasts_a_node_that_opens_its_ports_during_the_first_dial(self):
+        """That dial has missed the node's own socket, and reaches the port with TLS."""
+        cluster = self.cluster(nodes=1, tls=True)
+        node, = cluster.nodes
+        host, port = node.client_endpoint.split(":")
+        with socket.create_server((host, int(port))) as listener:
+            node.begin_init()
+            init, node.init = node.init, None
+            self.addCleanup(process.end, init)
+            dialler = listener.accept()[0]
+        node.start(bootstrap=False)
+        node.status_now()
+        with dialler, socket.create_connection((host, int(port))) as onward, contextlib.suppress(ConnectionError):
+            while data := (source := select.select([dialler, onward], [], [])[0][0]).recv(65536):
+                (onward if source is dialler else dialler).sendall(data)
+        self.assertEqual(init.wait(settings.timeout(30)), 0)
 
     def test_the_emptied_first_node_of_a_cluster_that_grew_is_not_admitted(self):
         cluster = self.cluster(nodes=1).start()
