@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What an operator does when entities reach a limit, with the commands of docs/limits.md; and the cluster's secret."""
 import base64
+import itertools
 import json
 import pathlib
 import shutil
@@ -8,6 +9,7 @@ import tarfile
 
 from harness import process, settings
 from harness.case import main
+from harness.shards import bucket_of
 from test_entities import FAULT, REFUSED, STOP, EntityCase, pumps
 
 
@@ -153,7 +155,9 @@ class Operator(LimitCase):
 
 class Secret(LimitCase):
     def fill(self):
-        self.propose_all(f"pump/{key} set" for key in range(100))
+        """The secret orders the entities within a bucket, so all are in one."""
+        addresses = (f"pump/{key}" for key in itertools.count())
+        self.propose_all(f"{address} set" for address in itertools.islice((a for a in addresses if bucket_of(a) == 0), 100))
 
     def first_page(self):
         """The order of the entities, and the cursor, depend on the secret."""
