@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* clocks.c - M11: the time of day by the wall clocks of a majority of the voters. Owns: the newest clock report of each
- * member.
+/* clocks.c - M11: the time of day by the wall clocks of a majority of the voters. Owns: what is known of each member's clock.
  *   - A report was written between the sending of the report that it echoes, and its arrival. That gives an earliest and a
- *     latest reading of the member's clock. This node's own clock counts if it lies between those of a majority. So a report
- *     that was long on its way does not make log time late. Source: the offset and delay of NTP (RFC 5905).
- *   - A report may wait in a socket for as long as this process is paused. So a report counts only while the report that it
- * echoes is recent, and while the two readings are at most an election timeout apart.
+ *     latest reading of the member's clock. Only the earliest counts, so a clock is never taken to be later than it is.
+ *   - Earlier reports narrow these bounds, so one slow report does not make log time late. Source: Marzullo and Owicki,
+ *     "Maintaining the time in a distributed system", 1983.
+ *   - A report may wait in a socket for as long as this process is paused. So a clock is known only while the echo is recent,
+ *     and while the bounds are at most an election timeout apart.
  * Rule, worded in README.md: M11 majority-time. */
 #include <sys/param.h>
 
@@ -21,7 +21,8 @@ struct node_clocks {
         raft_member id;
         struct clock_report report;
         uint64_t heard_ns;
-    } of[RAFT_MEMBERS_MAX]; /* by peer number */
+        uint64_t earliest_ns, latest_ns; /* what the member's wall clock can have shown at heard_ns */
+    } of[RAFT_MEMBERS_MAX];              /* by peer number */
 };
 
 static uint64_t clocks_own_ns(const struct replication *replication)
@@ -37,14 +38,27 @@ struct clock_report node_clock_report(const struct replication *replication, uns
     return (struct clock_report){clocks_own_ns(replication), now_ns, clock->report.sent_ns, now_ns - clock->heard_ns};
 }
 
+/* Bounds that do not overlap mean that a clock was set, or has drifted. Then only the new report counts. */
+static void clocks_narrow(struct member_clock *clock, const struct member_clock *before)
+{
+    const uint64_t age_ns = clock->heard_ns - before->heard_ns;
+    const uint64_t earliest_ns = MAX(clock->earliest_ns, before->earliest_ns + age_ns);
+    const uint64_t latest_ns = MIN(clock->latest_ns, before->latest_ns + age_ns);
+    if (earliest_ns > latest_ns) return;
+    clock->earliest_ns = earliest_ns;
+    clock->latest_ns = latest_ns;
+}
+
 bool node_clock_take(struct replication *replication, const struct transport_message *message,
                      const struct clock_report *report)
 {
     struct member_clock *clock = &replication->clocks->of[message->peer];
-    bool was_silent = report->sent_ns - clock->report.sent_ns > CLOCKS_SILENT_NS;
-    *clock = (struct member_clock){.id = message->member_id, .report = *report, .heard_ns = node_clock_ns(replication)};
-    clock->report.wall_ns = MIN(report->wall_ns, CLOCKS_WALL_NS_MAX);
-    return was_silent;
+    const struct member_clock before = *clock;
+    const uint64_t now_ns = node_clock_ns(replication), wall_ns = MIN(report->wall_ns, CLOCKS_WALL_NS_MAX);
+    const uint64_t round_ns = now_ns - MIN(now_ns, report->echo_ns), way_ns = round_ns - MIN(round_ns, report->held_ns);
+    *clock = (struct member_clock){message->member_id, *report, now_ns, wall_ns, wall_ns + way_ns};
+    if (before.id == clock->id) clocks_narrow(clock, &before);
+    return report->sent_ns - before.report.sent_ns > CLOCKS_SILENT_NS;
 }
 
 bool node_clock_is_echoed(const struct replication *replication, unsigned peer)
@@ -54,50 +68,39 @@ bool node_clock_is_echoed(const struct replication *replication, unsigned peer)
            node_clock_ns(replication) - echo_ns <= CLOCKS_ECHO_NS + replication->options.election_timeout_ns;
 }
 
-/* The earliest and the latest that a member's wall clock can show at now_ns. false = the clock is not known. */
-static bool clocks_read_member(const struct replication *replication, raft_member id, uint64_t now_ns, uint64_t own_ns,
-                               uint64_t *ret_earliest_ns, uint64_t *ret_latest_ns)
+/* The earliest that a member's wall clock can show at now_ns. false = the clock is not known. */
+static bool clocks_read_member(const struct replication *replication, raft_member id, uint64_t now_ns, uint64_t *ret_ns)
 {
-    *ret_earliest_ns = *ret_latest_ns = own_ns;
-    if (id == replication->identity.member_id) return true;
+    if (id == replication->identity.member_id) {
+        *ret_ns = clocks_own_ns(replication);
+        return true;
+    }
     unsigned peer = node_peer_of(replication, id);
     if (peer == RAFT_MEMBERS_MAX) return false;
     const struct member_clock *clock = &replication->clocks->of[peer];
     if (clock->id != id || !node_clock_is_echoed(replication, peer)) return false;
-    const uint64_t round_ns = clock->heard_ns - MIN(clock->heard_ns, clock->report.echo_ns);
-    *ret_earliest_ns = clock->report.wall_ns + (now_ns - clock->heard_ns);
-    const uint64_t drift_ns =
-        (round_ns + now_ns - clock->heard_ns) / 500; /* NTP changes the rate of each clock by 0.05 % at most */
-    *ret_latest_ns = *ret_earliest_ns + round_ns - MIN(round_ns, clock->report.held_ns) + drift_ns;
-    return *ret_latest_ns - *ret_earliest_ns <= replication->options.election_timeout_ns;
-}
-
-static void clocks_insert(uint64_t *sorted_ns, unsigned count, uint64_t time_ns)
-{
-    for (; count > 0 && sorted_ns[count - 1] > time_ns; count--) sorted_ns[count] = sorted_ns[count - 1];
-    sorted_ns[count] = time_ns;
+    *ret_ns = clock->earliest_ns + (now_ns - clock->heard_ns);
+    return clock->latest_ns - clock->earliest_ns <= replication->options.election_timeout_ns;
 }
 
 /* The time by the voters before a change of members, or by the voters after it. */
 static struct majority_time clocks_of_voters(const struct replication *replication, bool after_change)
 {
     const struct configuration *c = &node_configuration(replication)->configuration;
-    const uint64_t now_ns = node_clock_ns(replication), own_ns = clocks_own_ns(replication);
-    uint64_t earliest_ns[RAFT_MEMBERS_MAX], latest_ns[RAFT_MEMBERS_MAX], from_ns, to_ns;
+    uint64_t sorted_ns[RAFT_MEMBERS_MAX], now_ns = node_clock_ns(replication), wall_ns;
     unsigned voters = 0, count = 0;
     for (const struct configuration_member *m = c->members; m < c->members + c->member_count; m++) {
         if (m->role == CONFIGURATION_LEARNER) continue;
         if (m->role != CONFIGURATION_VOTER && (m->role == CONFIGURATION_INCOMING) != after_change) continue;
         voters++;
-        if (!clocks_read_member(replication, m->id, now_ns, own_ns, &from_ns, &to_ns)) continue;
-        clocks_insert(earliest_ns, count, from_ns);
-        clocks_insert(latest_ns, count++, to_ns);
+        if (!clocks_read_member(replication, m->id, now_ns, &wall_ns)) continue;
+        unsigned at = count++;
+        for (; at > 0 && sorted_ns[at - 1] > wall_ns; at--) sorted_ns[at] = sorted_ns[at - 1];
+        sorted_ns[at] = wall_ns;
     }
     unsigned majority = voters / 2 + 1;
     if (count < majority) return (struct majority_time){.limit_ns = UINT64_MAX};
-    uint64_t reached_ns = earliest_ns[count - majority];
-    if (own_ns <= latest_ns[count - majority]) reached_ns = MAX(reached_ns, own_ns);
-    return (struct majority_time){true, reached_ns, MAX(reached_ns, earliest_ns[majority - 1])};
+    return (struct majority_time){true, sorted_ns[count - majority], sorted_ns[majority - 1]};
 }
 
 struct majority_time node_majority_time(const struct replication *replication)

@@ -2,8 +2,8 @@
 /* clocks.c - compares log time with the true wall clocks of the voters (M8, M11).
  * A25: no leader writes a log time that the clocks of a majority have not reached, so no timer fires early. A clock
  * that was set back counts with its highest offset, because log time does not follow it back.
- * A31: no command gets a log time before the true time, apart from the errors of the clocks. With A25, no timer or lease is
- * shorter in true time than it asked for, whatever log time does later. */
+ * A31: no command gets a log time before the true time, apart from the errors of the clocks and the way of one message: A25
+ * forbids a leader to add that. So no timer or lease is shorter in true time by more, whatever log time does later. */
 #include "server/node/layers.h"
 #include "tests/model/sim/world.h"
 
@@ -51,10 +51,6 @@ void clocks_check_leader(struct member *m, bool has_appended)
 {
     struct world *world = m->world;
     int64_t ever_ns = clocks_offset_ns(m, true);
-    /* Reports that take an election timeout cannot show that the leader's own clock is wrong by less. */
-    if (ever_ns != INT64_MIN && m->host.wall_offset_ns > ever_ns &&
-        m->host.wall_offset_ns - ever_ns <= (int64_t)m->host.node->options.election_timeout_ns)
-        ever_ns = m->host.wall_offset_ns;
     if (ever_ns > world->majority_offset_ns_max) world->majority_offset_ns_max = ever_ns;
     if (!has_appended) return;
     const struct entry_base last = ring_last(m->host.node->ring);
@@ -64,7 +60,7 @@ void clocks_check_leader(struct member *m, bool has_appended)
     /* While clocks are missing, only the leader's monotonic clock measures time. */
     int64_t drift_ns = (int64_t)((world->now_ns / 1000000 + 1) * world->plan.drift_ppm_max);
     if (last.next_position > m->seen.next_position &&
-        -log_offset_ns > world->clock_steps_ns + drift_ns + (int64_t)SIM_MS)
+        -log_offset_ns > world->clock_steps_ns + drift_ns + (int64_t)(world->plan.delay_ns_max + SIM_MS))
         world_violated(world, "A31: n%u gives a command a log time that is %lld ms before the true time", m->i + 1,
                        (long long)(-log_offset_ns / (int64_t)SIM_MS));
     if (log_offset_ns > world->majority_offset_ns_max + drift_ns)

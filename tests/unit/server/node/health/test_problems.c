@@ -492,7 +492,7 @@ static void messages_unconfirmed(bool on)
     f->totals.shard =
         (struct application_shard){.number = 2, .outbox_messages = on, .outbox_ns = on ? f->totals.time_ns : 0};
     figures_publish();
-    if (on) sleep_through(4900 * CLUSTER_MS); /* the messages are then 9.9 s old */
+    if (on) sleep_through(5 * SECOND);
     figures_publish();
     if (on) ck_assert_ptr_null(shown(other, PROBLEM_SHARD_STUCK));
 }

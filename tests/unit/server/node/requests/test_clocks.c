@@ -29,6 +29,12 @@ static void set_all_clocks(int64_t offset_ns)
     cluster_run(cluster, 2 * SECOND);
 }
 
+static void delay_messages(uint64_t delay_ns)
+{
+    sim_net_faults_set(cluster_net(cluster),
+                       &(struct sim_net_faults){.delay_ns_min = delay_ns, .delay_ns_max = delay_ns});
+}
+
 static int rewind_log_time(void)
 {
     struct node_command command = {.kind = COMMAND_TICK, .rewinds = true};
@@ -217,10 +223,7 @@ TEST_LOOP(timer_that_is_set_after_a_gap_gets_its_whole_time, 0, 4) /* M8 */
 {
     begin_with((struct cluster_options){.nodes = _i < 2 ? 1 : 3});
     struct cluster_timer *timer = cluster_timer(cluster);
-    const uint64_t delay_ns = 100 * CLUSTER_MS;
-    if (_i == 3)
-        sim_net_faults_set(cluster_net(cluster),
-                           &(struct sim_net_faults){.delay_ns_min = delay_ns, .delay_ns_max = delay_ns});
+    if (_i == 3) delay_messages(100 * CLUSTER_MS);
     cluster_run(cluster, 3 * SECOND);
     if (_i >= 2) cluster_kill(cluster, leader);
     if (_i < 2) cluster_pause(cluster, 0, true);
@@ -238,6 +241,22 @@ TEST_LOOP(timer_that_is_set_after_a_gap_gets_its_whole_time, 0, 4) /* M8 */
     ck_assert_uint_eq(timer->ticks, 0);
     cluster_run(cluster, SECOND);
     ck_assert_uint_gt(timer->ticks, 0);
+}
+
+/* _i: the next leader's clock is 0 = right; 1 = ahead by less than the way of a report */
+TEST_LOOP(slow_reports_make_log_time_neither_late_nor_early, 0, 2) /* M11 */
+{
+    begin();
+    cluster_wall_clock(cluster, follower, _i * 50 * (int64_t)CLUSTER_MS);
+    cluster_run(cluster, 3 * SECOND);
+    delay_messages(60 * CLUSTER_MS);
+    cluster_run(cluster, 3 * SECOND);
+    lead_with(follower);
+    cluster_pause(cluster, follower, true);
+    cluster_run(cluster, 200 * CLUSTER_MS);
+    cluster_pause(cluster, follower, false);
+    delay_messages(0);
+    ck_assert_int_le(llabs(log_ahead_ms()), 5);
 }
 
 TEST(restored_node_that_is_read_only_fires_no_overdue_timer_and_answers_queries)
