@@ -69,8 +69,8 @@ struct transport_handshake {
     /* HOST:PORT of the node's peer port, to dial back, and of its client port, both from its own configuration file. */
     char address[TRANSPORT_ADDRESS_BYTES_MAX];
     char client[TRANSPORT_ADDRESS_BYTES_MAX];
-    uint8_t listen_host
-        [16]; /* P8: set by the transport; the IPv6 or mapped IPv4 address of the peer port; zeros = all addresses */
+    /* P8: set by the transport; the IPv6 or mapped IPv4 address of the peer port; zeros = all addresses */
+    uint8_t listen_host[16];
 };
 
 /* The facts that a running node remembers about a peer. They are sent in the answer to the peer's handshake, so that

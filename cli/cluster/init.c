@@ -82,11 +82,9 @@ const struct command command_cluster_init = {
     .text = "begin a new, empty cluster",
     .details = "Start all nodes of the configuration file, and run this once, against any of them. Nodes with empty "
                "directories never begin a cluster by themselves, because their data may be lost or not mounted. So do "
-               "not put this "
-               "command into a service file.\n"
+               "not put this command into a service file.\n"
                "Nothing is changed if a listed node has a cluster, or if a member of a cluster has contacted one in "
-               "the 2 s after "
-               "its start. On a node's host, the node's user needs no certificate.\n"
+               "the 2 s after its start. On a node's host, the node's user needs no certificate.\n"
                "Exit: 0 also if the asked node has a cluster already; 3 not all nodes have met; 5 the cluster exists "
                "without the asked node.\n",
     .talks = true,

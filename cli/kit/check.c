@@ -201,8 +201,7 @@ static struct lint lint_machine(const struct machine_under_test *machine)
     struct lint lint = lint_file(&machine->file);
     lint_add(&lint, HAZARD_LIBRARY, machine->info.foreign_library);
     if (machine->service == NULL) return lint;
-    if (machine->service != NULL && machine->transcoder == NULL)
-        lint_add(&lint, HAZARD_DESCRIPTORS, machine->transcoder_failure);
+    if (machine->transcoder == NULL) lint_add(&lint, HAZARD_DESCRIPTORS, machine->transcoder_failure);
     service_table_list_unserved(machine->service, lint.symbols[HAZARD_UNSERVED], sizeof lint.symbols[0]);
     if (lint.uses_protobuf_c)
         lint_list_recursive(machine->service, lint.symbols[HAZARD_RECURSION], sizeof lint.symbols[0]);

@@ -177,7 +177,8 @@ static void json_batch_return(struct json_thread *thread)
     struct json_jobs finished = TAILQ_HEAD_INITIALIZER(finished);
     struct json_job *job;
     TAILQ_CONCAT(&finished, &thread->batch, link);
-    TAILQ_FOREACH(job, &finished, link) * json_job_account(job) += job->spent_ns;
+    for (job = TAILQ_FIRST(&finished); job != NULL; job = TAILQ_NEXT(job, link))
+        *json_job_account(job) += job->spent_ns;
     json_batch_start(thread);
     while ((job = TAILQ_FIRST(&finished)) != NULL) {
         struct buffer output = job->output; /* `done` may free the job, or submit it again */

@@ -439,8 +439,8 @@ int archive_logs_merge(struct archive *a, size_t first, size_t count, char *why,
     a->entries = entries;
     if (rc == 0) rc = archive_log_store(a, &whole, why, why_capacity);
     if (rc != 0) return rc;
-    (void)buffer_append(&a->merged, logs,
-                        count * sizeof *logs); /* without memory, the files stay until the next start */
+    /* Without memory, the files stay until the next start. */
+    (void)buffer_append(&a->merged, logs, count * sizeof *logs);
     logs[0] = whole;
     memmove(logs + 1, logs + count, buffer_count(&a->logs) - (first + count) * sizeof *logs);
     buffer_truncate(&a->logs, buffer_count(&a->logs) - (count - 1) * sizeof *logs);

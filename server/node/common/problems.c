@@ -706,8 +706,7 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "NODE stops when the cluster can spare it.",
             .advice = "Bring the other voters back.",
             .meaning = "The node runs with --keep-quorum and has got SIGTERM, as in a rollout or a restart. Without "
-                       "this node, "
-                       "too few voters would be left.",
+                       "this node, too few voters would be left.",
             .by_itself = "The node serves as usual, and stops as soon as enough other voters have caught up.",
             .to_do = "Fix the other problems. SIGINT stops the node at once, and commands are then refused.",
         },
