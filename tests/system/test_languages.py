@@ -226,7 +226,7 @@ class Go(LanguageCase):
                 //export language_work
                 func language_work() C.int { for key := range map[C.int]int{1: 1, 2: 2, 3: 3, 4: 4} { return key }; return 0 }
                 func main() {}""".replace("    ", ""))
-            self.shell(f"cc -c -fPIC -I{INCLUDE} {LANGUAGES}/shell.c")
+            self.shell(f"cc -c -fPIC -I{settings.SOURCE} -I{INCLUDE} {LANGUAGES}/shell.c")
             for source in (LANGUAGES / "work.go", self.folder / "order.go"):
                 self.shell(f"go build -buildmode=c-shared -ldflags -extldflags={self.folder}/shell.o -o {source.stem}.so {source}")
             self.assertEqual(self.diagnostics("work.so"), {"go": "note"})
