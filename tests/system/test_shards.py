@@ -108,7 +108,8 @@ class TicketShop(ShardsCase):
         self.assertEqual(self.shards.objects("dead-letters"), [])
 
     def test_the_shop_grows_to_four_shards_and_shrinks_to_two_while_nodes_and_relays_are_killed(self):
-        self.shards = Shards(self, machine=build(settings.SOURCE / "examples/tickets/tickets.c", f"{self.directory}/tickets.so"))
+        self.shards = Shards(self, machine=build(settings.SOURCE / "examples/tickets/tickets.c", f"{self.directory}/tickets.so"),
+                             sections={"storage": {"snapshot_work": "5s"}})  # the default; else each restart replays all cycles
         self.shards.lockstep("propose", "-", stdin="".join(f'ticket/{seat} stock {{"cents":{seat},"hold_seconds":3600}}\n'
                                                            for seat in range(1, SEATS + 1)).encode())
         self.bought, self.waits, self.kills, self.ends = [], [], collections.Counter(), threading.Event()
