@@ -86,9 +86,9 @@ class Installed(Case):
             victim = self.random.choice(self.nodes.followers(leader))
             victim.kill()
             after = max(node.status_now().last_index for node in self.nodes.running())
-            end = time.monotonic() + settings.timeout(60)
+            end = len(answers) + 20000  # with full windows, 12,400 commands are four times the snapshot's size
             while any(node.metric("base_index") <= after for node in self.nodes.running()):  # until compacted
-                self.assertLess(time.monotonic(), end, "no snapshot is taken")
+                self.assertLess(len(answers), end, "no snapshot is taken")
                 i = self.random.randrange(self.SESSIONS)
                 seqs[i] += 1
                 answers[i, seqs[i]] = self.apply(sessions[i], seqs[i], i)
