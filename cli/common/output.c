@@ -17,10 +17,11 @@
 
 /* --- JSON --- */
 
-static struct output_block {
+struct output_block {
     struct output_block *next;
     max_align_t bytes[];
-} * output_blocks;
+};
+static struct output_block *output_blocks;
 
 /* Returns `capacity` zeroed bytes that begin with a copy. Without memory, the command ends. */
 static void *output_keep(const void *bytes, size_t count, size_t capacity)
