@@ -17,6 +17,7 @@
 #include "proto/peer/header.h"
 #include "tests/support/unit.h"
 #include "transport/peer_message.h"
+#include "transport/tcp/internal.h"
 
 static struct ends ends;
 
@@ -844,6 +845,10 @@ TEST_LOOP(member_whose_name_leads_to_its_old_address_is_dialled_where_it_listens
     ck_assert_int_eq(tcp_open(&options, &ends.end[1].transport, why, sizeof why), 0);
     UNIT_WAIT_UNTIL(end_status(&ends.end[0], 1).connected_in, ends_run_ms(&ends, 1));
     if (_i == 0) ck_assert(ends_run(&ends, ends_connected, NULL));
-    ends_run_ms(&ends, 2500);
+    const struct peer *dialled = &((struct tcp *)ends.end[0].transport)->peers[1];
+    for (unsigned i = 0; i < 25; i++) { /* the resolver's thread does not run on the test's clock */
+        UNIT_WAIT_UNTIL(!dialled->is_resolving, ends_run_ms(&ends, 1));
+        ends_run_ms(&ends, 100);
+    }
     ck_assert_int_eq(end_status(&ends.end[1], 0).connected_in, _i == 0);
 }
