@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "server/node/layers.h"
 #include "tests/unit/server/node/members.h"
 
 enum { COMPACT_AFTER_BYTES = 20000 };
@@ -806,6 +807,21 @@ static void hurt_something(struct cluster *cluster, struct random *random, bool 
     }
 }
 
+/* Nobody can tell a node of its removal if all members that the node knows were removed, too. Its operator stops it. Seed 0x449. */
+static void stop_forgotten_nodes(struct cluster *cluster)
+{
+    const struct configuration *now =
+        &node_configuration(&cluster_node(cluster, leader_of(cluster))->replication)->configuration;
+    for (unsigned i = 0; i < 6; i++) {
+        if (!cluster_runs(cluster, i) || !status_of(cluster, i).operational) continue;
+        const struct configuration *known = &node_configuration(&cluster_node(cluster, i)->replication)->configuration;
+        bool knows_a_member = false;
+        for (unsigned k = 0; k < known->member_count; k++)
+            knows_a_member |= configuration_member_named(now, known->members[k].name) != NULL;
+        if (!knows_a_member) cluster_crash(cluster, i);
+    }
+}
+
 TEST(any_changes_under_any_faults_lose_nothing_and_end) /* every step checks the acknowledged commands */
 {
     unsigned changes = 0;
@@ -841,6 +857,7 @@ TEST(any_changes_under_any_faults_lose_nothing_and_end) /* every step checks the
         cluster_run(cluster, 8 * SECOND); /* a pending change ends, and removed nodes are notified */
         propose_some(cluster, 10);
         ck_assert(!status_of(cluster, leader_of(cluster)).joint);
+        stop_forgotten_nodes(cluster);
         ck_assert(cluster_run_until_level(cluster, 20 * SECOND));
         changes += status_of(cluster, leader_of(cluster)).configuration_index > 0;
         cluster_close(cluster);

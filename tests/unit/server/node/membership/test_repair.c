@@ -141,6 +141,7 @@ TEST(a_majority_with_corrupt_snapshots_keeps_what_it_acknowledged) /* J7 */
         for (unsigned i = 0; i < 3; i++) corrupt[i] = status_of(cluster, i).storage.snapshot;
         cluster_crash(cluster, other);
         propose_many(cluster, leader, 7, 4); /* no snapshot is due */
+        while (cluster_proposal(cluster, 806)->state != PROPOSAL_APPLIED) cluster_run(cluster, CLUSTER_MS / 10);
         cluster_run(cluster, random_below(cluster_random(cluster), 200 * CLUSTER_MS));
         for (unsigned i = 0; i < 3; i++) {
             if (i == other) continue;
