@@ -4,6 +4,7 @@
  *     latest reading of the member's clock. Only the earliest counts, so a clock is never taken to be later than it is.
  *   - Earlier reports narrow these bounds, so one slow report does not make log time late. Source: Marzullo and Owicki,
  *     "Maintaining the time in a distributed system", 1983.
+ *   - The bounds do not widen with age. So drift can make a reading late or early, by at most one report's round trip.
  *   - A report may wait in a socket for as long as this process is paused. So a clock is known only while the echo is recent,
  *     and while the bounds are at most an election timeout apart.
  * Rule, worded in README.md: M11 majority-time. */
