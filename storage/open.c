@@ -662,6 +662,7 @@ static int boot_commit(struct opening *o)
         txn = NULL;
     }
     s->kv->abort(txn);
+    if (rc == LOCKSTEP_EFULL) rc = LOCKSTEP_ENOSPC; /* the map is closed after either error */
     if (rc != 0)
         return opening_refuse(o, rc, "data.mdb cannot be written: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
     s->table = next;

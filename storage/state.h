@@ -275,6 +275,8 @@ int storage_grow(struct storage *storage, uint64_t bytes);
  * snapshot  of entry `last`: replaces the whole log, and these entries are not stored. NULL: store the entries
  * Every error is final but ENOSPC, which changes nothing. */
 int storage_transaction(struct storage *storage, raft_index last, const struct storage_snapshot *snapshot);
+/* Make the error of a transaction final, with a sentence that fits the error, and wake the loop. Log thread. */
+void storage_transaction_failed(struct storage *storage, int error);
 /* Whether the journal has flushed this version of an applied entry that data.mdb does not have yet. Log thread. */
 bool storage_has_flushed(struct storage *storage, raft_index index);
 

@@ -39,7 +39,9 @@ struct kv {
     int (*first)(struct kv_txn *txn, uint32_t table, uint64_t *ret_key); /* ENOTFOUND: empty */
     int (*last)(struct kv_txn *txn, uint32_t table, uint64_t *ret_key);
     int (*seek)(struct kv_txn *txn, uint32_t table, uint64_t key, uint64_t *ret_key); /* the lowest key from `key` on */
-    int (*commit)(struct kv_txn *txn); /* always ends the transaction. ENOSPC: nothing was changed */
+    /* Always ends the transaction. ENOSPC: nothing was changed. EFULL: the commit's last write found no space; the disk
+     * is sound, but the map must be opened again. */
+    int (*commit)(struct kv_txn *txn);
     void (*abort)(struct kv_txn *txn); /* takes NULL */
     /* J6: provide `bytes` of zero-filled, flushed file after the used part. Then a transaction finds its space, and no
      * commit depends on a new file size. Writer's thread, without an open transaction. ENOSPC: nothing was changed;

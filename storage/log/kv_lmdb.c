@@ -431,7 +431,8 @@ static void lmdb_abort(struct kv_txn *txn)
 
 /* J8: a commit ends with the write of a meta page, and LMDB cannot go on if that write fails. If a copy of the file
  * shares the page, the write needs new space. So first rewrite the page's first bytes unchanged: either the page gets
- * its own space now, or the transaction fails while it can still be repeated. */
+ * its own space now, or the transaction fails while it can still be repeated. Only a copy that is made during the
+ * commit itself can still make the last write fail. */
 static int meta_page_reserve(const struct kv_txn *txn)
 {
     uint64_t same;
@@ -457,7 +458,7 @@ static int lmdb_commit(struct kv_txn *txn)
     /* Erasing reads each value's first page, and the kernel maps the neighbours with it, so the whole log would become
      * resident. This call only unmaps the pages: they stay in the page cache, and readers' pointers stay valid. */
     if (rc == 0 && map->has_erased && map->mapping != NULL) (void)madvise(map->mapping, map->map_bytes, MADV_DONTNEED);
-    return rc == LOCKSTEP_ENOSPC && !is_as_before(map) ? LOCKSTEP_EIO : rc;
+    return rc == LOCKSTEP_ENOSPC && !is_as_before(map) ? LOCKSTEP_EFULL : rc;
 }
 
 static int used_bytes(struct kv_map *map, uint64_t *ret_used, uint64_t *ret_map_bytes)

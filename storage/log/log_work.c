@@ -196,6 +196,20 @@ bool storage_has_flushed(struct storage *s, raft_index index)
     return slot.pos + slot.bytes <= durable;
 }
 
+void storage_transaction_failed(struct storage *s, int error)
+{
+    const char *why = "data.mdb could not be written or flushed: the log is not safe on this disk; replace the disk, "
+                      "then start again";
+    if (error == LOCKSTEP_EFULL)
+        why = "the disk became full in the middle of a commit to data.mdb, and nothing is lost; free some space, then "
+              "start again";
+    else if (error == LOCKSTEP_ECORRUPT)
+        why = "an entry or a term in data.mdb is corrupt or missing; the other nodes have it: keep this directory for "
+              "looking at its disk, give the node an empty one and run member replace";
+    storage_fail(s, error, why);
+    s->wake(s->wake_context, STORAGE_LOOP);
+}
+
 /* Run a transaction with entries up to `last`. Without space for a large transaction, try small ones next. False:
  * wait. */
 static bool log_move_entries(struct storage *s, raft_index last, uint64_t bytes, uint64_t now_ns)
@@ -224,11 +238,7 @@ static bool log_move_entries(struct storage *s, raft_index last, uint64_t bytes,
         return false;
     }
     if (rc != 0) {
-        storage_fail(
-            s, rc,
-            "data.mdb could not be written or flushed: the log is not safe on this disk; replace the disk, then "
-            "start again");
-        s->wake(s->wake_context, STORAGE_LOOP);
+        storage_transaction_failed(s, rc);
         return false;
     }
     if (bytes != 0)

@@ -267,18 +267,10 @@ typedef int fill(struct storage *s, struct kv_txn *txn, struct table_state *next
 /* Handle an error of a transaction. Every error is final but ENOSPC, which changes nothing. */
 static int transact_failed(struct storage *s, int rc)
 {
-    if (rc == LOCKSTEP_ENOSPC) {
+    if (rc == LOCKSTEP_ENOSPC)
         s->snapshot_stalled = true;
-        return rc;
-    }
-    storage_fail(
-        s, rc,
-        rc == LOCKSTEP_ECORRUPT
-            ? "an entry or a term in data.mdb that was to be compacted is corrupt or missing; the other nodes "
-              "have it: keep this directory for looking at its disk, give the node an empty one and run member replace"
-            : "data.mdb could not be written or flushed: the log is not safe on this disk; replace the disk, "
-              "then start again");
-    s->wake(s->wake_context, STORAGE_LOOP);
+    else
+        storage_transaction_failed(s, rc);
     return rc;
 }
 

@@ -9,7 +9,7 @@ from harness.cluster import until
 FAILURES = {"FAIL": "could not be written or flushed",
             "FAIL_WRITE": "could not be written or flushed",
             "FAIL_META": r"data\.mdb could not be written or flushed.*replace the disk",
-            "FULL_META": r"data\.mdb could not be written or flushed.*replace the disk"}
+            "FULL_META": r"the disk became full .* data\.mdb.*free some space"}
 
 
 @contextlib.contextmanager

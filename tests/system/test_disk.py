@@ -81,6 +81,8 @@ class CopyingDisks(DiskCase):
         with self.load(cluster, **LARGE) as load:
             load.wait_acknowledged(30)
             share(node.data)
+            stored = node.metric("stored_index")  # a commit that meets both the copy and the full disk: FULL_META in test_bad_disk.py
+            until(lambda: node.metric("stored_index") > stored, settings.timeout(60), node.tail, pause=0.005)
             fill(filler)
             wait_full(node)
             wait_refused(load)
