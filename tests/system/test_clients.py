@@ -10,6 +10,7 @@ import signal
 import socket
 import tempfile
 import threading
+import time
 from concurrent import futures
 
 import grpc
@@ -517,6 +518,9 @@ class FakeNode(rpc.LockstepServicer):
         return pb.QueryResponse(reply=self.reply, index=7, cluster_id=HIGH)
 
     def Watch(self, request, context):
+        return self._respond(request, context)
+
+    def _respond(self, request, context):
         events = [event for event in self.events if event.position >= request.start.position]
         yield pb.WatchResponse(events=events, next=pb.Bookmark(cluster_id=HIGH, position=len(self.events) + 1))
 
@@ -608,6 +612,31 @@ class Protocol(ClientsCase):
         with self.fails("OutcomeUnknown", "may forget its key"):
             client.propose(command="unknown", idempotency_key="b")
         results(others)
+
+    @behaviour
+    def test_a_watch_does_not_take_its_own_stall_for_the_silence_of_the_node(self, client):
+        """Otherwise a client that is busy with many watches opens them all again, and stays busy for ever."""
+        def respond(request, context):
+            calls.append(context)
+            while context.is_active():
+                if not is_silent.is_set():
+                    yield pb.WatchResponse(next=pb.Bookmark(cluster_id=HIGH, position=1))
+                time.sleep(0.1)
+
+        def keeps_its_call():  # on a slow host the node may indeed be silent for too long
+            call = calls[-1]
+            is_silent.set()
+            time.sleep(0.3)
+            client.driver.popen.send_signal(signal.SIGSTOP)
+            time.sleep(3)
+            client.driver.popen.send_signal(signal.SIGCONT)
+            time.sleep(0.3)
+            is_silent.clear()
+            client.propose(command="a")
+            return call.is_active()
+        calls, is_silent, client.fake._respond = [], threading.Event(), respond
+        client.open_watch("watch_events", prefix="")
+        self.wait(keeps_its_call)
 
     def redirect_to_new_fake(self, client):
         other, endpoint = self.start_fake()

@@ -15,6 +15,7 @@ const { rpc } = require('./wire');
 /** @import { Shards } from './shards' */
 
 const SILENCE_MS = 3000; // a healthy node sends a bookmark every second
+const SILENCE_STEPS = 10; // a stall of this process counts as one step; else a busy client would open all its watches again
 const READ_AHEAD = 256; // events; beyond that, gRPC's flow control holds the node back
 
 /** @template T @implements {api.Watch<T>} */
@@ -236,9 +237,10 @@ class Branch {
       this.#call = channel.makeServerStreamRequest(...rpc('Watch', { ...this.#values, start: this.next }));
       this.#responses = this.#call.on('error', () => {})[Symbol.asyncIterator](); // the iterator reports the error
     }
-    const timer = setTimeout(() => this.#call?.cancel(), SILENCE_MS);
+    let steps = 0;
+    const timer = setInterval(() => ++steps === SILENCE_STEPS && this.#call?.cancel(), SILENCE_MS / SILENCE_STEPS);
     const result = Promise.resolve(this.#responses?.next()).then((next) => ({ response: next?.value }), (error) => ({ error }));
-    return this.request.wait(result).finally(() => clearTimeout(timer));
+    return this.request.wait(result).finally(() => clearInterval(timer));
   }
 
   /** Resolves to the next response of any node; to nothing if the shard is gone. */

@@ -3,7 +3,9 @@
 on at another node after a failure. The watch's reader takes events from the left of `events`, on its own thread."""
 import asyncio
 import collections
+import contextlib
 import time
+from collections.abc import AsyncIterator
 
 import grpc.aio
 from grpc import StatusCode
@@ -16,7 +18,29 @@ from ._shards import MAP_PAUSE_SECONDS, Shards
 from ._wire import Bookmark, Event
 
 SILENCE_SECONDS = 3.0  # a node sends a bookmark every second
+SILENCE_STEPS = 10
 READ_AHEAD = 256  # events; beyond that, gRPC's flow control holds the node back
+
+
+@contextlib.asynccontextmanager
+async def _limit_silence() -> AsyncIterator[None]:
+    """Raise TimeoutError after SILENCE_SECONDS. They are counted in steps, so a stall of this loop counts as one step only.
+    Otherwise a loop that is busy with many watches would open them all again, and stay busy."""
+    loop = asyncio.get_running_loop()
+    timer: asyncio.Handle
+
+    def step(left: int) -> None:
+        nonlocal timer
+        if left:
+            timer = loop.call_later(SILENCE_SECONDS / SILENCE_STEPS, step, left - 1)
+        else:
+            timeout.reschedule(0)
+    async with asyncio.timeout(None) as timeout:
+        timer = loop.call_soon(step, SILENCE_STEPS)
+        try:
+            yield
+        finally:
+            timer.cancel()
 
 
 class Streams:
@@ -179,7 +203,7 @@ class Stream:
         call = connection.channel.unary_stream(SERVICE + "Watch")(_wire.watch_request(self.next, *self._streams.selection))
         try:
             while True:
-                async with asyncio.timeout(SILENCE_SECONDS):
+                async with _limit_silence():
                     if (response := await call.read()) is grpc.aio.EOF:
                         return
                 events, after, last_shard = _wire.watch_response(response)
