@@ -4,7 +4,7 @@
  *     latest reading of the member's clock. Only the earliest counts, so a clock is never taken to be later than it is.
  *   - Earlier reports narrow these bounds, so one slow report does not make log time late. Source: Marzullo and Owicki,
  *     "Maintaining the time in a distributed system", 1983.
- *   - The bounds do not widen with age. So drift can make a reading late or early, by at most one report's round trip.
+ *   - The bounds do not widen with age. So drift or a step can make a reading late or early, by at most one report's round trip.
  *   - A report may wait in a socket for as long as this process is paused. So a clock is known only while the echo is recent,
  *     and while the bounds are at most an election timeout apart.
  * Rule, worded in README.md: M11 majority-time. */
@@ -39,15 +39,13 @@ struct clock_report node_clock_report(const struct replication *replication, uns
     return (struct clock_report){clocks_own_ns(replication), now_ns, clock->report.sent_ns, now_ns - clock->heard_ns};
 }
 
-/* Bounds that do not overlap mean that a clock was set, or has drifted. Then only the new report counts. */
+/* Where drift or a step of the clock has parted the bounds, the new report wins. But the earliest reading falls only as far as
+ * that report demands, because the report may have been slow. */
 static void clocks_narrow(struct member_clock *clock, const struct member_clock *before)
 {
-    const uint64_t age_ns = clock->heard_ns - before->heard_ns;
-    const uint64_t earliest_ns = MAX(clock->earliest_ns, before->earliest_ns + age_ns);
-    const uint64_t latest_ns = MIN(clock->latest_ns, before->latest_ns + age_ns);
-    if (earliest_ns > latest_ns) return;
-    clock->earliest_ns = earliest_ns;
-    clock->latest_ns = latest_ns;
+    const uint64_t age_ns = clock->heard_ns - before->heard_ns, latest_ns = before->latest_ns + age_ns;
+    clock->earliest_ns = MIN(MAX(clock->earliest_ns, before->earliest_ns + age_ns), clock->latest_ns);
+    if (latest_ns >= clock->earliest_ns) clock->latest_ns = MIN(clock->latest_ns, latest_ns);
 }
 
 bool node_clock_take(struct replication *replication, const struct transport_message *message,

@@ -259,6 +259,19 @@ TEST_LOOP(slow_reports_make_log_time_neither_late_nor_early, 0, 2) /* M11 */
     ck_assert_int_le(llabs(log_ahead_ms()), 5);
 }
 
+TEST(slow_reports_do_not_make_the_majority_time_late_while_a_clock_drifts) /* M11 */
+{
+    begin();
+    cluster_run(cluster, 3 * SECOND);
+    delay_messages(60 * CLUSTER_MS);
+    cluster_clock_drift(cluster, leader, 20000);
+    for (unsigned step = 0; step < 100; step++) {
+        cluster_run(cluster, 100 * CLUSTER_MS);
+        ck_assert_uint_ge(node_majority_time(&cluster_node(cluster, leader)->replication).reached_ns + 5 * CLUSTER_MS,
+                          cluster_wall_ns(cluster));
+    }
+}
+
 TEST(restored_node_that_is_read_only_fires_no_overdue_timer_and_answers_queries)
 {
     begin_with((struct cluster_options){.nodes = 1});
