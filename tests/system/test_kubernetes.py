@@ -98,6 +98,7 @@ class Counter:
         self.is_wanted = False
         process.end(self.popen)
         self.thread.join()
+        self.popen.communicate()  # closes the pipes
 
 
 class Pods(Case):
