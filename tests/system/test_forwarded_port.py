@@ -23,8 +23,9 @@ class BehindAForwardedPort(Case):
 
     def test_a_stream_is_forwarded_in_order(self):
         lines = "".join(f"append log {number}.\n" for number in range(300)) + "get log\n"
-        code, out, err = process.run([settings.PROGRAM, "propose", "-", "--to", self.follower.client_endpoint],
-                                     seconds=settings.timeout(30), stdin=lines.encode())
+        seconds = settings.timeout(30)  # each command waits for the flushes of all commands before it
+        code, out, err = process.run([settings.PROGRAM, "propose", "-", "--to", self.follower.client_endpoint, "--timeout", f"{seconds}s"],
+                                     seconds=seconds, stdin=lines.encode())
         self.assertEqual(code, 0, err)
         self.assertEqual(out.splitlines()[-1], "".join(f"{number}." for number in range(300)))
 
