@@ -169,6 +169,10 @@ class Kubernetes(Case):
         self.assertEqual(code, 0, out + errors)
         return out
 
+    def etcdctl(self, words):
+        return self.shell(f"etcdctl --endpoints {self.nodes.endpoints()[0]} --cacert tls/ca.pem --cert tls/ops.pem --key tls/ops.key "
+                          f"{words} 2>&1 || true")
+
     def background(self, name, *flags):
         output = self.nodes.directory / f"{name}.log"
         popen = process.start([conda.program(name), *flags], output, directory=self.directory)
@@ -228,9 +232,7 @@ class Kubernetes(Case):
         until(lambda: self.api.attempt("GET", f"{EVENTS}/brief")[0] == 404, SECONDS, "the Event expires", pause=0.5)
 
         self.check_watch_through(*[self.kill_the_leader] * 5)
-        first_revision = (f"etcdctl --endpoints {self.nodes.endpoints()[0]} --cacert tls/ca.pem --cert tls/ops.pem --key tls/ops.key "
-                          "get any --rev 1 2>&1 || true")
-        until(lambda: "has been compacted" in self.shell(first_revision), SECONDS, "the API server compacts", pause=1)
+        until(lambda: "has been compacted" in self.etcdctl("get any --rev 1"), SECONDS, "the API server compacts", pause=1)
 
         secrets = {f"large-{number}": {"key": base64.b64encode(self.random.randbytes(1 << 20)).decode()} for number in range(12)}
         for name, data in secrets.items():
@@ -289,6 +291,8 @@ class Kubernetes(Case):
         self.check_deployment("before")
         self.check_watch_through(self.upgrade, self.replace_the_leader)
 
+        # The API server panics if a restore goes back to before its first compaction, which creates this key.
+        until(lambda: self.etcdctl("get compact_rev_key").startswith("compact_rev_key\n"), SECONDS, "the API server compacts", pause=1)
         self.api.create(MAPS, "deleted-by-mistake")
         saved, _ = self.api.versions(MAPS)
         self.shell(f"lockstep backup create --to saved --timeout {SECONDS}s")
