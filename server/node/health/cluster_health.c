@@ -5,6 +5,7 @@
  * "Commands are refused" takes every node out of its load balancer, so that needs a member that says so. */
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/text.h"
 #include "server/node/health/health.h"
@@ -17,7 +18,6 @@
 struct node_cluster_health {
     struct member_view of[RAFT_MEMBERS_MAX]; /* by peer number */
     uint64_t updated_ns;
-    uint64_t resumed_ns;   /* when this process last went on after a pause, in which it could hear nobody */
     uint64_t stop_wish_ns; /* O11: since when this node wants to stop; 0 = it does not */
     bool may_stop;
     bool has_had_three; /* voters, since the wish. The removal of a dead voter must not release a node that waits. */
@@ -113,6 +113,7 @@ static void cluster_health_take(struct health *health, const struct transport_me
     view->has_reported = view->is_heard = true;
     view->is_silent = false;
     view->heard_ns = health->now_ns;
+    view->listened_ns = 0;
 }
 
 static void cluster_health_send(struct health *health, unsigned peer, const struct report *report)
@@ -155,15 +156,15 @@ static void cluster_health_check_silence(struct health *health, unsigned peer, s
     health->transport->ops->peer_status(health->transport, peer, &link);
     bool has_hung_up = view->has_reported && !link.connected_in && !link.connected_out;
     bool is_late = health->now_ns - view->heard_ns > node_silence_ns(health);
-    bool has_excuse = health->now_ns - health->cluster_health->resumed_ns <= node_silence_ns(health);
+    /* A pause of this process counts as one short step, because no report could be read meanwhile. */
+    view->listened_ns += MIN(health->now_ns - health->cluster_health->updated_ns, CLUSTER_HEALTH_SILENCE_NS / 4);
     if (has_hung_up || is_late) view->is_heard = false;
-    if (has_hung_up || (is_late && !has_excuse)) view->is_silent = true;
+    if (has_hung_up || (is_late && view->listened_ns > node_silence_ns(health))) view->is_silent = true;
 }
 
 struct report_body *node_views_update(struct health *health)
 {
     struct node_cluster_health *c = health->cluster_health;
-    if (health->now_ns - c->updated_ns > CLUSTER_HEALTH_SILENCE_NS / 4) c->resumed_ns = health->now_ns;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         if (peer == health->options.self) continue;
         const struct node_peer *known = node_peer_at(&health->replication, peer);

@@ -74,9 +74,10 @@ struct report_body {
 struct member_view {
     raft_member id;
     bool has_reported;
-    bool is_heard;     /* O2 */
-    bool is_silent;    /* a member that has had no time to report yet is neither heard nor silent */
-    uint64_t heard_ns; /* when the last report came, or when this node began to wait for the first report */
+    bool is_heard;        /* O2 */
+    bool is_silent;       /* a member that has had no time to report yet is neither heard nor silent */
+    uint64_t heard_ns;    /* when the last report came, or when this node began to wait for the first report */
+    uint64_t listened_ns; /* how long this node has run since heard_ns */
     struct report_body latest;
 };
 

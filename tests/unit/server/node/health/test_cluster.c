@@ -90,6 +90,20 @@ TEST(followers_that_do_not_hear_each_other_need_their_leader)
     expect_words(view(other)->sentence, "it is isolated");
 }
 
+TEST(node_that_stalls_often_blames_the_stopped_member_and_no_other)
+{
+    begin();
+    cluster_pause(cluster, follower, true);
+    for (unsigned stall = 0; stall < 4; stall++) {
+        cluster_pause(cluster, other, true);
+        cluster_run(cluster, 3 * SECOND);
+        cluster_pause(cluster, other, false);
+        cluster_run(cluster, SECOND);
+    }
+    expect_words(shown(other, PROBLEM_MEMBER_UNREACHABLE)->text, "sends nothing");
+    ck_assert(view(other)->nodes[follower].level == LEVEL_WARN && view(other)->nodes[leader].level == LEVEL_OK);
+}
+
 /* Two voters, and the learner n3. */
 static void begin_with_learner(void)
 {
