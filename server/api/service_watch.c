@@ -30,7 +30,7 @@ struct watcher {
     struct call *call;
     TAILQ_ENTRY(watcher) link;
     uint64_t cluster_id;
-    uint64_t told_ns;       /* when the last response was queued, or the call began */
+    uint64_t behind_ms;     /* the pauses between the timed visits in a row at which the node was not current */
     uint64_t due_ns, epoch; /* the next timed visit is at this time, or when watchers.epoch differs */
     uint64_t wake_ns;       /* of watcher_sleep(): earlier timed visits do not wake the call */
     bool greeted;           /* a response was queued */
@@ -115,12 +115,16 @@ static int watch_batch_fill(struct watch_batch *batch, const struct node_watch_v
     return 0;
 }
 
+static uint64_t watcher_pause_ms(const struct watcher *watcher)
+{
+    return watcher->subscriber.cursor.commands ? WATCH_PROGRESS_MS_COMMANDS : WATCH_PROGRESS_MS;
+}
+
 /* Set the time of the next timed visit. */
 static void watcher_schedule(struct api *api, struct watcher *watcher)
 {
     bool commands = watcher->subscriber.cursor.commands;
-    uint64_t pause_ms = commands ? WATCH_PROGRESS_MS_COMMANDS : WATCH_PROGRESS_MS;
-    watcher->due_ns = api_now_ns(api) + pause_ms * API_MS;
+    watcher->due_ns = api_now_ns(api) + watcher_pause_ms(watcher) * API_MS;
     watcher->epoch = api->watchers.epoch;
     TAILQ_REMOVE(&api->watchers.queues[commands], watcher, link);
     TAILQ_INSERT_TAIL(&api->watchers.queues[commands], watcher, link);
@@ -151,7 +155,7 @@ static int watcher_send(struct api *api, struct watcher *watcher, struct watch_b
                                          : entity_call_send_events(watcher->call, &response);
     if (rc != 0) return rc;
     connection_touch(watcher->call->connection);
-    watcher->told_ns = api_now_ns(api);
+    watcher->behind_ms = 0;
     watcher_schedule(api, watcher);
     watcher->greeted = true;
     return 0;
@@ -171,7 +175,9 @@ static int watcher_visit(struct api *api, struct watcher *watcher, const struct 
     if (watcher->blocked) return 0;
     if (!view->is_current && (cursor->position == 0 || cursor->position > view->last)) {
         if (cursor->position != 0) topics_wait(view->topics, subscriber, view->last);
-        return api_now_ns(api) - watcher->told_ns < (uint64_t)WATCH_CATCH_UP_MS * API_MS ? 0 : LOCKSTEP_EUNAVAILABLE;
+        /* Visits are counted instead of the clock, so that a stall of this process ends no watch. */
+        if (is_timed) watcher->behind_ms += watcher_pause_ms(watcher);
+        return watcher->behind_ms < WATCH_CATCH_UP_MS ? 0 : LOCKSTEP_EUNAVAILABLE;
     }
     if (cursor->position == 0) cursor->position = view->last + 1;
 
@@ -296,10 +302,7 @@ bool watcher_open(struct call *call, struct history_cursor cursor)
                                   ? pool_take(&call->connection->budget, sizeof *watcher + cursor.prefix.count)
                                   : NULL;
     if (watcher == NULL) return false;
-    *watcher = (struct watcher){.subscriber.cursor = cursor,
-                                .topics = node_watch_view(api->node).topics,
-                                .call = call,
-                                .told_ns = api_now_ns(api)};
+    *watcher = (struct watcher){.subscriber.cursor = cursor, .topics = node_watch_view(api->node).topics, .call = call};
     if (cursor.prefix.count > 0) memcpy(watcher->prefix, cursor.prefix.bytes, cursor.prefix.count);
     watcher->subscriber.cursor.prefix.bytes = watcher->prefix;
     if (!topics_subscribe(watcher->topics, &watcher->subscriber)) {
@@ -316,7 +319,7 @@ bool watcher_open(struct call *call, struct history_cursor cursor)
 bool watcher_sleep(struct call *call, struct history_cursor cursor, unsigned pause_ms)
 {
     if (!watcher_open(call, cursor)) return false;
-    call->watcher->wake_ns = call->watcher->told_ns + (uint64_t)pause_ms * API_MS;
+    call->watcher->wake_ns = api_now_ns(call->connection->api) + (uint64_t)pause_ms * API_MS;
     return true;
 }
 

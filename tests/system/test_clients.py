@@ -16,7 +16,7 @@ from concurrent import futures
 import grpc
 
 from harness import process, settings
-from harness.api import pb, rpc
+from harness.api import again, pb, rpc
 from harness.case import Case, main
 from harness.clients import SECONDS, Failure, behaviour, start_drivers
 from harness.cluster import STEADY, Cluster
@@ -327,14 +327,15 @@ class Workers(SharedCluster):
 
     @behaviour
     def test_a_lease_is_renewed_and_the_handler_learns_of_its_loss(self, client):
+        def two_renewals():
+            request = pb.WatchRequest(prefix=f".keep {client.own}/{job['id']} ".encode(), commands=True)
+            call = self.nodes.leader().client.lockstep.Watch(request, timeout=SECONDS)
+            self.addCleanup(call.cancel)
+            return list(itertools.islice((event for response in call for event in response.events if event.command.code == 0), 2))
         self.order(client, 1)
         worker = self.work(client, concurrency=2, lease=1)
         job = worker.next_job()
-        request = pb.WatchRequest(prefix=f".keep {client.own}/{job['id']} ".encode(), commands=True)
-        call = self.nodes.leader().client.lockstep.Watch(request, timeout=SECONDS)
-        renewals = (event for response in call for event in response.events if event.command.code == 0)
-        self.assertEqual(len(list(itertools.islice(renewals, 2))), 2)
-        call.cancel()
+        self.assertEqual(len(again(two_renewals)), 2)  # a node ends its watches if an election takes long
         client.propose(command=f".done {job['id']}")
         worker.lost(job=job["id"])
         worker.finish(job=job["id"], answer=["add", {}])

@@ -85,6 +85,18 @@ TEST(watcher_without_events_hears_of_progress_until_the_node_is_isolated) /* W6 
     ck_assert_int_eq(call->status, GRPC_UNAVAILABLE);
 }
 
+TEST(stall_of_the_node_ends_no_watch) /* W6 */
+{
+    struct client_call *call = watch(client_open(&rig, 0), 0, 1, 0, 0);
+    rig.node.view.is_current = false;
+    clock_advance_ms(60000);
+    rig_wait(&rig, 500);
+    rig.node.view.is_current = true;
+    unsigned before = call->messages;
+    RIG_RUN_UNTIL(&rig, call->messages > before || call->ends > 0);
+    ck_assert_uint_eq(call->ends, 0);
+}
+
 TEST(client_that_does_not_read_holds_little_memory_and_is_told_of_its_gap) /* W5 */
 {
     struct client *slow = client_open(&rig, 0);
