@@ -18,6 +18,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
+#include <sys/param.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -290,7 +291,8 @@ void endpoint_dial(struct endpoint *endpoint, uint64_t now_ns)
 {
     lk_assert(endpoint->state == ENDPOINT_IDLE);
     endpoint->state = ENDPOINT_RESOLVING;
-    endpoint->dialled_ns = now_ns;
+    endpoint->dialled_ns = endpoint->looked_ns = now_ns;
+    endpoint->waited_ns = 0;
     if (endpoint->lookup != NULL) { /* started by an earlier dial that timed out */
         if (lookup_done(endpoint->lookup)) resolved(endpoint, now_ns);
         return;
@@ -519,16 +521,26 @@ int endpoint_all_failed_error(const struct lockstep_client *client)
 
 /* C4: a flooded node lets new connections wait in a queue, and each dial begins at the end of that queue. So the time for
  * a greeting doubles whenever it was too short. */
-static uint64_t endpoint_dial_end_ns(const struct endpoint *endpoint)
+static uint64_t endpoint_dial_ns(const struct endpoint *endpoint)
 {
     uint32_t doublings = endpoint->state == ENDPOINT_GREETING ? endpoint->late_greetings : 0;
     uint64_t dial_ms = (uint64_t)endpoint->client->dial_ms << (doublings < 8 ? doublings : 8);
-    return endpoint->dialled_ns + (dial_ms < CLIENT_DIAL_MS_MAX ? dial_ms : CLIENT_DIAL_MS_MAX) * CLIENT_MS_NS;
+    return MIN(dial_ms, CLIENT_DIAL_MS_MAX) * CLIENT_MS_NS;
+}
+
+/* C4: a dial's time passes in short steps, so that a stall of this process is not blamed on the node. */
+static uint64_t endpoint_dial_step_ns(const struct endpoint *endpoint)
+{
+    return MIN(endpoint_dial_ns(endpoint) - endpoint->waited_ns, CLIENT_DIAL_NEXT_MS * CLIENT_MS_NS);
 }
 
 void endpoint_step(struct endpoint *endpoint, uint64_t now_ns)
 {
-    if (is_dialling(endpoint) && now_ns >= endpoint_dial_end_ns(endpoint)) {
+    if (is_dialling(endpoint) && now_ns >= endpoint->looked_ns + endpoint_dial_step_ns(endpoint)) {
+        endpoint->waited_ns += endpoint_dial_step_ns(endpoint);
+        endpoint->looked_ns = now_ns;
+    }
+    if (is_dialling(endpoint) && endpoint->waited_ns >= endpoint_dial_ns(endpoint)) {
         endpoint->late_greetings += endpoint->state == ENDPOINT_GREETING;
         if (endpoint->state == ENDPOINT_GREETING)
             endpoint_fail(endpoint, "protocol",
@@ -542,7 +554,7 @@ void endpoint_step(struct endpoint *endpoint, uint64_t now_ns)
 
 uint64_t endpoint_deadline_ns(const struct endpoint *endpoint)
 {
-    if (is_dialling(endpoint)) return endpoint_dial_end_ns(endpoint);
+    if (is_dialling(endpoint)) return endpoint->looked_ns + endpoint_dial_step_ns(endpoint);
     if (endpoint->codec != NULL && grpc_client_finished(endpoint->codec)) return 0;
     /* Bytes were queued since the last iteration. */
     if (endpoint->codec != NULL && !endpoint->watched_for_writing && grpc_client_wants_write(endpoint->codec)) return 0;

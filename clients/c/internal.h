@@ -91,16 +91,17 @@ struct endpoint {
     struct lookup *lookup;     /* the running lookup. In state IDLE: a lookup that took longer than its dial */
     struct grpc_client *codec; /* in states GREETING and READY */
     uint64_t dialled_ns;
-    uint32_t owed;            /* how many answers the server owes, for calls and stream messages */
-    uint32_t awaiting;        /* calls that wait for deferred replies; the server may be silent about them */
-    uint64_t heard_ns;        /* when bytes last arrived, or when the first owed answer was requested */
-    uint64_t failed_ns;       /* when the last dial failed; 0 = never */
-    uint64_t retry_ns;        /* no dial before this time */
-    uint32_t failures;        /* failed dials in a row */
-    uint32_t late_greetings;  /* those of them that connected, but got no greeting in time */
-    enum locate_state locate; /* the search's call */
-    uint64_t member_id;       /* from the last answer to that call; 0 = not known */
-    uint8_t *out;             /* CLIENT_IO_BYTES; the socket has not yet taken the bytes from out_at to out_end */
+    uint64_t waited_ns, looked_ns; /* how much of the dial's time has passed, and when that was last counted */
+    uint32_t owed;                 /* how many answers the server owes, for calls and stream messages */
+    uint32_t awaiting;             /* calls that wait for deferred replies; the server may be silent about them */
+    uint64_t heard_ns;             /* when bytes last arrived, or when the first owed answer was requested */
+    uint64_t failed_ns;            /* when the last dial failed; 0 = never */
+    uint64_t retry_ns;             /* no dial before this time */
+    uint32_t failures;             /* failed dials in a row */
+    uint32_t late_greetings;       /* those of them that connected, but got no greeting in time */
+    enum locate_state locate;      /* the search's call */
+    uint64_t member_id;            /* from the last answer to that call; 0 = not known */
+    uint8_t *out;                  /* CLIENT_IO_BYTES; the socket has not yet taken the bytes from out_at to out_end */
     size_t out_at, out_end;
     char cause[CLIENT_WHY_BYTES_MAX]; /* the current problem, for people. "" = none is known */
 };

@@ -462,6 +462,23 @@ TEST(a_late_greeting_gives_the_next_greeting_more_time) /* C4 */
     close(fd);
 }
 
+TEST(a_stall_of_the_client_is_not_blamed_on_the_node) /* C4 */
+{
+    int fd;
+    char endpoint[32];
+    snprintf(endpoint, sizeof endpoint, "127.0.0.1:%d", listen_on(&fd));
+    struct lockstep_client *client = client_of(endpoint);
+    const struct lockstep_proposal proposal = {.command = "echo x", .command_bytes = 6};
+    struct count count = {0};
+    ck_assert_int_eq(lockstep_propose(client, &proposal, count_result, &count), 0);
+    UNIT_WAIT_UNTIL(client->endpoints[0].state == ENDPOINT_GREETING, lockstep_client_poll(client, 0));
+    clock_advance_ms(3 * CLIENT_DIAL_MS);
+    ck_assert_int_eq(lockstep_client_poll(client, 0), 0);
+    ck_assert_int_eq(client->endpoints[0].state, ENDPOINT_GREETING);
+    lockstep_client_close(client);
+    close(fd);
+}
+
 TEST(a_long_deadline_gives_a_dial_more_time) /* C4 */
 {
     static const uint32_t deadline_and_dial_ms[][2] = {{0, 900}, {100, 900}, {60000, 5000}, {3600000, 10000}};
