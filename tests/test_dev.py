@@ -85,6 +85,13 @@ class Dev(unittest.TestCase):
         self.assertEqual(code, 1, output)
         self.assertRegex(output, r"failed: build: two: skipped: this test needs root\n\d+ passed, 1 failed\n$")
 
+    def test_the_last_lines_name_each_failed_case_and_its_error(self):
+        stack = 'ok\nERROR: test_a (x)\n-----\nTraceback:\n  File "test_b.py", line 7, in test_a\n  File "c.py", line 9\nKeyError: 3\n\nRan 2\n'
+        output = self.dev("test", results=[{"name": "one", "result": "FAIL", "stderr": stack},
+                                           {"name": "two", "result": "FAIL", "stdout": "50%\nd.c:4:F:d.c:e:0: f == 1\n"}])[1]
+        self.assertEqual(output.splitlines()[-3:-1], ["dev: failed: build: one: test_a, line 7: KeyError: 3",
+                                                      "dev: failed: build: two: d.c:4:F:d.c:e:0: f == 1"])
+
     def test_a_failed_test_a_failed_build_and_a_run_without_tests_all_fail(self):
         self.assertEqual(self.dev("test", results=[PASSED, {"name": "two", "result": "TIMEOUT"}])[0], 1)
         self.assertEqual(self.dev("test", results=[])[0], 1)
