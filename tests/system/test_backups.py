@@ -114,7 +114,7 @@ class Continuous(BackupCase):
         return self.wait(skipped, "a command is skipped")
 
     def test_the_cluster_goes_back_to_any_position_after_kills_and_its_loss(self):
-        cluster = self.cluster(machine="./kv.so", sections={"storage": {"snapshot_after": "4MiB", "snapshot_age": "1s"}})
+        cluster = self.cluster(machine="./kv.so", sections={"storage": {"snapshot_after": "4MiB"}})
         subprocess.run(["cc", "-O1", settings.SOURCE / "tests/system/poisoned_kv.c", *settings.MACHINE_FLAGS, "-o", cluster.directory / "kv.so"],
                        check=True)
         self.folder, self.said = cluster.directory / "backup", cluster.directory / "follow.txt"
@@ -131,6 +131,8 @@ class Continuous(BackupCase):
                 victim.kill()
                 load.wait_writable(time.monotonic())
                 load.wait_acknowledged(200)
+                for _ in range(5):  # enough for a snapshot. A short snapshot_age would erase entries that the backup lacks.
+                    cluster.leader().write(b"get " + b"x" * 900_000)
                 goal = cluster.leader().status_now().applied_position
                 self.wait(lambda: self.reached() >= goal, lambda: f"the backup goes on:\n{self.said.read_text()}")
                 victim.start()
@@ -143,6 +145,7 @@ class Continuous(BackupCase):
                     follower.send_signal(signal.SIGTERM)
                     self.assertEqual(follower.wait(settings.timeout(60)), 0)
                     follower = self.follow(cluster.endpoints())
+            self.wait(lambda: len(list(self.folder.glob("0001-*/base-*"))) > 1, "a second base")
             self.assertIn("The continuous backup is ", self.lockstep("status", "--to", ",".join(cluster.endpoints())))
             time.sleep(self.random.uniform(0, 1))
             load.wait_in_flight()

@@ -11,7 +11,7 @@ import time
 
 from harness import process, settings
 from harness.case import main, say
-from harness.cluster import Cluster
+from harness.cluster import STEADY, Cluster
 from test_machine import MachineCase, build, metric
 
 REFUSED, FAULT, CRASH, TIMER_CRASH = (f"level={level}" for level in (-1, -2, -3, -4))
@@ -64,7 +64,7 @@ class Status(EntityCase):
         return self.json("status", to=self.nodes.followers(self.nodes.leader())[0].client_endpoint)
 
     def test_every_node_names_stuck_work_until_it_is_done_and_stays_ready(self):  # O8, O9
-        self.nodes = self.cluster(machine=pumps(self.directory, 1), sections={"runner": {"stuck_after": "1s"}})
+        self.nodes = self.cluster(machine=pumps(self.directory, 1), sections={**STEADY, "runner": {"stuck_after": "1s"}})
         self.nodes.start().settled()
         self.lockstep("jobs", "q39", "--attempts", 1)
         self.propose_all([f"pump/q{number:02} service" for number in range(40)] + ['.take q39 {"lease_ms":1}'])

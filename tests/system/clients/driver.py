@@ -16,6 +16,7 @@ import lockstep
 IS_ASYNC = sys.argv[1] == "asyncio"
 loop, for_main_thread = asyncio.new_event_loop(), queue.SimpleQueue()
 opened, printing = {}, threading.Lock()
+output = open(1, "w", encoding="ascii")  # with PYTHONUNBUFFERED, sys.stdout drops the rest of a write that was interrupted
 
 
 def settled(value):
@@ -94,7 +95,7 @@ def serve(id, op, **arguments):
         response = {"error": type(error).__name__, "text": str(error), **vars(error)}
     line = json.dumps({"id": id, **response}, default=lambda value: value.decode() if isinstance(value, bytes) else dataclasses.asdict(value))
     with printing:
-        print(line, flush=True)
+        print(line, file=output, flush=True)
 
 
 def read_requests():
