@@ -84,8 +84,7 @@ static void ticks_status(const struct requests *requests, struct node_status *re
     if (ticks_follow_skip(requests) && requests->now_ns < requests->ticks->resume_ns)
         node_warn(ret, PROBLEM_MACHINE_DEGRADED,
                   "a timer or a waiting message has broken the machine, so all of them wait for up to a minute; see "
-                  "`lockstep machine "
-                  "skipped`, and upgrade to a fixed machine");
+                  "`lockstep machine skip --list`, and upgrade to a fixed machine");
 }
 
 const struct requests_module node_ticks_module = {NODE_STATE(ticks), .deadline_ns = ticks_deadline_ns,
