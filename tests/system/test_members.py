@@ -8,7 +8,7 @@ from concurrent import futures
 
 from harness import privileges, process, settings
 from harness.case import Case, main, say
-from harness.cluster import until
+from harness.cluster import STEADY, until
 from harness.load import Load
 
 ROUNDS = settings.by_length(1, 1, 12)
@@ -147,7 +147,7 @@ class Move(Members):
         self.judge(cluster, load)
 
     def test_an_emptied_node_at_other_ports_is_replaced_and_keeps_its_priority(self):
-        cluster = self.cluster(nodes=3).start()
+        cluster = self.cluster(nodes=3, sections=STEADY).start()  # a change of the leader would leave the outcome unknown
         cluster.leader()
         node = self.newcomer(cluster, "n4")
         node.start()
