@@ -6,6 +6,7 @@ import signal
 import subprocess
 
 from harness import settings
+from harness.waiting import until
 
 # Sanitizers and lk_assert write these texts. No output may contain them.
 REPORTS = (b"ERROR: AddressSanitizer", b"ERROR: LeakSanitizer", b"WARNING: ThreadSanitizer", b"runtime error:",
@@ -42,6 +43,14 @@ def run(command, seconds=settings.timeout(30), environment=None, directory=None,
     done = subprocess.run([*map(str, prefix), *dies_with_us(command)], input=stdin, capture_output=True,
                           timeout=seconds, env=clean_environment(environment), cwd=directory, check=False)
     return done.returncode, done.stdout.decode("utf-8", "replace"), done.stderr.decode("utf-8", "replace")
+
+
+def run_after_election(command, *arguments, **options):
+    """Like run(), but a `lockstep status` that meets an election runs again. Any stall of the host can cause an election."""
+    def result():
+        code, out, _ = ended = run(command, *arguments, **options)
+        return None if "status" in command and code == 3 and "electing a leader" in out.lower() else ended
+    return until(result, settings.timeout(30), "the election ends")
 
 
 def end(popen, seconds=settings.timeout(30)):
