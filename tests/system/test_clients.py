@@ -267,7 +267,8 @@ class Faults(SharedCluster):
     @behaviour
     def test_pending_replies_outlive_the_leader_and_hold_up_no_command(self, client):
         addresses = [f"{client.box}/{number}" for number in range(BEYOND_A_CONNECTION)]
-        held = [client.start("ask", address=address, message="hold") for address in addresses]
+        seconds = settings.HANG_SECONDS  # these calls last through all the waits below
+        held = [client.start("ask", address=address, message="hold", timeout=seconds) for address in addresses]
         until(lambda: len(client.list(type=f"{client.box}/")) == len(addresses), SECONDS, "all are held", pause=0.3)
         self.assertEqual(client.ask(address=client.box, message="add")["answer"], {"count": 1})
         yield self.kill_leader

@@ -147,12 +147,13 @@ class Move(Members):
         self.judge(cluster, load)
 
     def test_an_emptied_node_at_other_ports_is_replaced_and_keeps_its_priority(self):
-        cluster = self.cluster(nodes=3, sections=STEADY).start()  # a change of the leader would leave the outcome unknown
+        cluster = self.cluster(nodes=3, sections=STEADY).start()
         cluster.leader()
         node = self.newcomer(cluster, "n4")
         node.start()
         node.status_now()
-        cluster.change("add", "n4", "--client", node.client_endpoint, "--peer", node.peer_endpoint, "--priority", "3")
+        out = cluster.change("add", "n4", "--client", node.client_endpoint, "--peer", node.peer_endpoint, "--priority", "3")
+        self.assertIn("is a voter now", out)
         cluster.nodes.append(node)
         node.kill()
         shutil.rmtree(node.data)
@@ -161,7 +162,11 @@ class Move(Members):
         node.start()
         command = f"lockstep member replace n4 --client {node.client_endpoint} --peer {node.peer_endpoint}"
         until(lambda: command in node.output.read_text(), settings.timeout(20), node.tail)
-        code, _, errors = cluster.member("replace", "n4", timeout=5)  # tries the old address until the timeout
+
+        def at_the_old_address():  # The leader tries until just before the timeout, so a stall makes its answer too late.
+            result = cluster.member("replace", "n4", timeout=5)
+            return result[0] != 6 and result
+        code, _, errors = until(at_the_old_address, settings.timeout(60), cluster.tails)
         self.assertEqual(code, 3)
         self.assertIn("if it is elsewhere, give --client and --peer", errors)
         cluster.change(*command.split()[2:])

@@ -207,14 +207,14 @@ class Epochs(Offline):
 
     def grow(self, cluster, node, others):
         """Add the other nodes with empty directories."""
-        for other in others:
+        for voters, other in enumerate(others, 2):
             shutil.rmtree(other.data)
             other.start()
             other.status_now()
-            code, out, errors = lockstep("member", "add", other.name, "--client", other.client_endpoint, "--peer",
-                                         other.peer_endpoint, "--to", node.client_endpoint, "--timeout", "60s")
+            code, _, errors = lockstep("member", "add", other.name, "--client", other.client_endpoint, "--peer",
+                                       other.peer_endpoint, "--to", node.client_endpoint, "--timeout", "60s")
             self.assertEqual(code, 0, errors)
-            self.assertIn("is a voter now", out)
+            until(lambda: node.overview().cluster.voters == voters, settings.timeout(20), node.tail)
         cluster.wait_equal(settings.timeout(60))
 
     def test_a_backup_becomes_a_cluster_and_the_old_members_are_refused(self):
