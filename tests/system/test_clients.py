@@ -523,8 +523,9 @@ class FakeNode(rpc.LockstepServicer):
         return self._respond(request, context)
 
     def _respond(self, request, context):
-        events = [event for event in self.events if event.position >= request.start.position]
-        yield pb.WatchResponse(events=events, next=pb.Bookmark(cluster_id=HIGH, position=len(self.events) + 1))
+        events = self.events  # a test may replace the list meanwhile
+        yield pb.WatchResponse(events=[event for event in events if event.position >= request.start.position],
+                               next=pb.Bookmark(cluster_id=HIGH, position=len(events) + 1))
 
 
 class Relay:
@@ -679,6 +680,14 @@ class Protocol(ClientsCase):
         old.answer, new = pb.ProposeResponse(code=1016, reply=b"shard 2 was restored"), self.redirect_to_new_fake(client)
         client.propose(command="a/b c")
         self.assertEqual({(request.command, request.entity) for request in new.requests}, {(b"a/b c", 2**64 - 4)})
+
+    @behaviour
+    def test_a_watch_goes_on_from_its_bookmark_when_its_call_has_ended(self, client):  # W1
+        client.fake.events = [pb.Event(position=1, name=b"a")]
+        watch = client.open_watch("watch_events", prefix="a", position=1)
+        self.assertEqual(watch.next()["position"], 1)
+        client.fake.events = [*client.fake.events, pb.Event(position=2, name=b"a")]
+        self.assertEqual(watch.next()["position"], 2)
 
     @behaviour
     def test_no_change_of_an_entity_comes_after_a_change_of_a_later_epoch(self, client):  # SH12
