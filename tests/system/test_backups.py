@@ -25,7 +25,7 @@ class BackupCase(Case):
 
     def lockstep(self, *words, code=0, **options):
         options.setdefault("environment", self.environment)
-        ended, out, errors = process.run_after_election([settings.PROGRAM, *words], settings.timeout(120), **options)
+        ended, out, errors = process.run_through_stalls([settings.PROGRAM, *words], settings.timeout(120), **options)
         self.assertEqual(ended, code, out + errors)
         return out + errors
 

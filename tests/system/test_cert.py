@@ -61,7 +61,7 @@ class Certificates(Case):
 
         def status(code):
             flags = ["--ca", cluster.identity.ca, "--certificate", "admin.pem", "--key", "admin.key"]
-            result = process.run([settings.PROGRAM, "status", "--to", node.client_endpoint, *flags], directory=self.directory)
+            result = process.run_through_stalls([settings.PROGRAM, "status", "--to", node.client_endpoint, *flags], directory=self.directory)
             self.assertEqual(result[0] == 4, code == 4, result)
             return result[1] + result[2]
 

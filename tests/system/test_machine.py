@@ -107,7 +107,7 @@ class MachineCase(Case):
 
     def lockstep(self, *words, code=0, to=None, **options):
         """Run a command and check its exit code. Returns standard output, then standard error."""
-        ended, out, errors = process.run_after_election(self.command(*words, to=to), seconds=settings.timeout(140), **options)
+        ended, out, errors = process.run_through_stalls(self.command(*words, to=to), seconds=settings.timeout(140), **options)
         self.assertEqual(ended, code, out + errors)
         return out + without_retries(errors)
 

@@ -45,12 +45,15 @@ def run(command, seconds=settings.timeout(30), environment=None, directory=None,
     return done.returncode, done.stdout.decode("utf-8", "replace"), done.stderr.decode("utf-8", "replace")
 
 
-def run_after_election(command, *arguments, **options):
-    """Like run(), but a `lockstep status` that meets an election runs again. Any stall of the host can cause an election."""
-    def result():
-        code, out, _ = ended = run(command, *arguments, **options)
-        return None if "status" in command and code == 3 and "electing a leader" in out.lower() else ended
-    return until(result, settings.timeout(30), "the election ends")
+def run_through_stalls(command, *arguments, **options):
+    """Like run(), but `lockstep status` outlasts a stall of the host: it gets a long timeout, and runs again during an election."""
+    def status():
+        code, out, _ = ended = run([*command[:2], *timeout, *command[2:]], *arguments, **options)
+        return None if code == 3 and "electing a leader" in out.lower() else ended
+    if command[1] != "status":
+        return run(command, *arguments, **options)
+    timeout = [] if "--timeout" in command else ["--timeout", f"{settings.timeout(10)}s"]
+    return until(status, settings.timeout(30), "the election ends")
 
 
 def end(popen, seconds=settings.timeout(30)):

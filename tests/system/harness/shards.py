@@ -47,7 +47,7 @@ class Shards:
         """`lockstep WORDS` at a shard: exit code, standard output, standard error."""
         cluster, seconds = self[shard], settings.timeout(60)
         flags = [*(cluster.identity.flags() if cluster.identity else []), "--to", ",".join(cluster.endpoints())]
-        return process.run_after_election([settings.PROGRAM, *words, *flags, "--timeout", f"{seconds}s"], 5 * seconds, stdin=stdin)
+        return process.run_through_stalls([settings.PROGRAM, *words, *flags, "--timeout", f"{seconds}s"], 5 * seconds, stdin=stdin)
 
     def lockstep(self, *words, **options):
         code, out, errors = self.run(*words, **options)
