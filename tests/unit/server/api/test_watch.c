@@ -2,6 +2,7 @@
 /* test_watch.c - Watch on the client port, with a fake node and a real history. */
 #include "proto/lockstep.pb-c.h"
 #include "server/api/internal.h"
+#include "tests/support/clock.h"
 #include "tests/support/unit.h"
 #include "tests/unit/server/api/rig.h"
 
