@@ -35,6 +35,14 @@ if get_option('b_sanitize') == 'thread'
 endif
 dep_lmdb = dependency('lmdb', include_type: 'system')
 dep_nghttp2 = dependency('libnghttp2', version: '>=1.52', include_type: 'system')
+dep_llhttp = dependency('libllhttp', version: '>=9.1', include_type: 'system', required: false)
+if not dep_llhttp.found()     # Debian 12 has only the generated sources, in the package node-llhttp
+  assert(fs.exists('/usr/share/llhttp/llhttp.c'), 'llhttp is missing; install libllhttp-dev, or in Debian 12 node-llhttp')
+  llhttp_include = include_directories('/usr/share/include/llhttp', is_system: true)
+  dep_llhttp = declare_dependency(include_directories: llhttp_include,
+    link_with: static_library('llhttp', '/usr/share/llhttp/api.c', '/usr/share/llhttp/http.c', '/usr/share/llhttp/llhttp.c',
+      include_directories: llhttp_include, c_args: ['-w', '-DLLHTTP_STRICT_MODE=1']))
+endif
 dep_protobuf_c = dependency('libprotobuf-c', version: '>=1.4', include_type: 'system')
 dep_protobuf = dependency('protobuf', version: '>=3.21', include_type: 'system')
 dep_isal = dependency('libisal', include_type: 'system', required: false)     # not on every machine; else a table
@@ -54,8 +62,8 @@ subdir('proto')
 subdir('storage')
 subdir('transport')
 subdir('statemachine')
-subdir('server')
 subdir('clients/c')
+subdir('server')
 subdir('sdk')
 subdir('cli')
 

@@ -21,7 +21,7 @@ enum {
     FORMAT(BACKUP_LOG, 1, 1),    /* storage/backup/archive.h */
 
     /* Records that are stored in files and also sent to peers. */
-    FORMAT(ENTRY, 1, 1),          /* proto/log/entry.h */
+    FORMAT(ENTRY, 2, 2),          /* proto/log/entry.h */
     FORMAT(CONFIGURATION, 8, 8),  /* storage/configuration.c */
     FORMAT(BOOTSTRAP, 1, 1),      /* storage/directory/identity.c */
     FORMAT(SNAPSHOT_STATE, 1, 1), /* statemachine/runner/snapshot.c */
@@ -29,7 +29,7 @@ enum {
 
     /* Between running processes. PEER_PROTOCOL covers the fields and bodies of all peer messages. */
     FORMAT(PEER_HEADER, 1, 1),   /* proto/peer/header.h */
-    FORMAT(PEER_PROTOCOL, 1, 1), /* transport/peer_message.h */
+    FORMAT(PEER_PROTOCOL, 2, 2), /* transport/peer_message.h */
     FORMAT(LOCAL_PACKET, 1, 1),  /* proto/peer/local_packet.h */
     FORMAT(RING_SEGMENT, 2, 2),  /* proto/log/ring_segment.h */
 };

@@ -143,17 +143,10 @@ void json_id(struct json *json, const char *key, uint64_t id)
 
 static void json_put_base64(struct json *json, const uint8_t *bytes, size_t count)
 {
-    static const char digits[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    char four[4];
     json_put(json, "\"", 1);
-    for (size_t i = 0; i < count; i += 3) {
-        size_t left = count - i;
-        uint32_t three = (uint32_t)bytes[i] << 16;
-        if (left > 1) three |= (uint32_t)bytes[i + 1] << 8;
-        if (left > 2) three |= bytes[i + 2];
-        const char four[] = {digits[three >> 18], digits[three >> 12 & 63], left > 1 ? digits[three >> 6 & 63] : '=',
-                             left > 2 ? digits[three & 63] : '='};
-        json_put(json, four, sizeof four);
-    }
+    for (size_t i = 0; i < count; i += 3)
+        json_put(json, four, (size_t)(text_write_base64(four, bytes + i, count - i < 3 ? count - i : 3) - four));
     json_put(json, "\"", 1);
 }
 

@@ -6,7 +6,6 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
-#include <string.h>
 
 #include "base/ids.h"
 #include "lockstep/errors.h"
@@ -21,19 +20,8 @@ struct reply {
     log_position position;
     const uint8_t *body; /* the machine's bytes; the reply does not own them */
     size_t body_bytes;
-    bool is_partial; /* SV9: further answers to the same query follow */
+    bool is_repeated; /* the answer is that of an earlier copy */
+    bool is_partial;  /* SV9: further answers to the same query follow */
 };
-
-/* Whether the text is the query for an entity's deferred reply: `.reply ADDRESS NUMBER`. */
-static inline bool reply_is_asked_by(const void *text, size_t bytes)
-{
-    return bytes > strlen(".reply ") && memcmp(text, ".reply ", strlen(".reply ")) == 0;
-}
-
-/* Whether an answer says that an entity has deferred its reply. The body is then the query for that reply. */
-static inline bool reply_is_pending(int32_t code, const void *body, size_t body_bytes)
-{
-    return code == LOCKSTEP_PENDING && reply_is_asked_by(body, body_bytes);
-}
 
 #endif

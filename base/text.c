@@ -306,3 +306,16 @@ bool text_parse_time(const char *text, uint64_t *ret_ns)
     *ret_ns = (uint64_t)seconds * 1000000000 + fraction_ns;
     return true;
 }
+
+char *text_write_base64(char *to, const void *bytes, size_t count)
+{
+    static const char digits[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    for (size_t i = 0; i < count; i += 3) {
+        uint8_t three[3] = {0};
+        memcpy(three, (const uint8_t *)bytes + i, count - i < 3 ? count - i : 3);
+        const uint32_t bits = (uint32_t)three[0] << 16 | (uint32_t)three[1] << 8 | three[2];
+        for (size_t digit = 0; digit < 4; digit++)
+            *to++ = digit <= count - i ? digits[bits >> (18 - 6 * digit) & 63] : '=';
+    }
+    return to;
+}

@@ -34,6 +34,8 @@ bool text_parse_time(const char *text, uint64_t *ret_ns);
 
 /* Two hex digits for each byte, without a final 0. Returns the end of the text. */
 char *text_write_hex(char *to, const void *bytes, size_t count);
+/* The same with four digits for each three bytes, padded as in RFC 4648. */
+char *text_write_base64(char *to, const void *bytes, size_t count);
 /* Read `digits` hex digits into half as many bytes. On failure, a part of `to` may have been written. */
 bool text_parse_hex(const char *text, size_t digits, uint8_t *to);
 

@@ -14,7 +14,7 @@
 #include "base/text.h"
 #include "cli/common/cli.h"
 #include "cli/kit/child_process.h"
-#include "server/api/json_process.h"
+#include "server/api/http/json_process.h"
 #include "server/machine_process.h"
 
 #define COMMAND(name) &name,

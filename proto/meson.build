@@ -3,6 +3,9 @@
 # made in the build folder and never committed. protoc is given each file's own folder, so that its output has no path.
 python = find_program('python3')
 
+api_protos = files('lockstep/v1/lockstep.proto', 'lockstep/v1/entities.proto', 'lockstep/v1/jobs.proto', 'lockstep/v1/shards.proto')
+subdir('api')
+
 lockstep_pb = custom_target('lockstep_pb',
   input: ['lockstep/v1/lockstep.proto', 'grpc/health/v1/health.proto'],
   output: ['lockstep.pb-c.h', 'lockstep.pb-c.c', 'health.pb-c.h', 'health.pb-c.c'],
@@ -12,12 +15,11 @@ lib_lockstep_pb = static_library('lockstep_pb', lockstep_pb, dependencies: dep_p
 
 reflection_v1alpha = custom_target(input: 'grpc/reflection/v1/reflection.proto', output: 'reflection_v1alpha.proto',
   command: ['sed', 's/^package grpc.reflection.v1;/package grpc.reflection.v1alpha;/', '@INPUT@'], capture: true)
-served_protos = [files('lockstep/v1/lockstep.proto', 'grpc/health/v1/health.proto', 'grpc/reflection/v1/reflection.proto'),
-  reflection_v1alpha]
+served_protos = [reflection_v1alpha, api_protos, files('grpc/health/v1/health.proto', 'grpc/reflection/v1/reflection.proto')]
 descriptor_set = custom_target('descriptor_set',
   input: served_protos,
   output: 'descriptors.pb',
-  command: [protoc, '--proto_path=@CURRENT_SOURCE_DIR@', '--proto_path=grpc/reflection/v1alpha/reflection.proto=@INPUT3@',
+  command: [protoc, '--proto_path=@CURRENT_SOURCE_DIR@', '--proto_path=grpc/reflection/v1alpha/reflection.proto=@INPUT0@',
     '--descriptor_set_out=@OUTPUT@', '@INPUT@'])
 descriptor_source = custom_target('descriptor_source',
   input: ['embed.py', descriptor_set],
@@ -38,7 +40,6 @@ proto_sources = files(
   'grpc/message.c',
   'grpc/server.c',
   'grpc/session.c',
-  'http/http1.c',
   'json.c',
   'peer/local_dial.c',
   'peer/local_packet.c',
@@ -58,7 +59,11 @@ lib_proto = static_library('proto', proto_sources, descriptor_source,
   c_args: '-DTRANSCODE_DIRECTORY="' + transcode_directory + '"',
   dependencies: [dep_base, dep_dl, dep_nghttp2, dep_protobuf_c, dep_ssl, dep_crypto], include_directories: inc)
 dep_proto = declare_dependency(include_directories: inc, sources: [lockstep_pb[0], lockstep_pb[2]],
-  link_with: [lib_proto, lib_lockstep_pb], dependencies: [dep_base, dep_nghttp2, dep_protobuf_c, dep_ssl, dep_crypto])
+  link_with: [lib_proto, lib_lockstep_pb], dependencies: [dep_pb, dep_nghttp2, dep_protobuf_c, dep_ssl, dep_crypto])
+
+# This is a library of its own, so that the client library does not need llhttp.
+dep_http = declare_dependency(dependencies: dep_proto,
+  link_with: static_library('http', 'http/http1.c', dependencies: [dep_base, dep_llhttp], include_directories: inc))
 
 # A program in C lacks the sanitizers' checks for C++, and ASan needs libstdc++ from the start to follow exceptions.
 lib_transcode = static_library('transcode', 'transcode.cc', dependencies: dep_protobuf, include_directories: inc,

@@ -2,6 +2,8 @@
 /* messages.c - the frequent messages. A field is identified by its number and wire type together. */
 #include "proto/messages.h"
 
+#include <sys/param.h>
+
 #define FIELD(number, type) ((uint32_t)(number) << 3 | (uint32_t)(type))
 
 /* For the functions that run for each command of a stream: a field then costs no call, and stays in registers. */
@@ -37,7 +39,7 @@ FLAT int propose_request_read(const uint8_t *bytes, size_t count, struct propose
             break;
         case FIELD(2, LOCKSTEP_WIRE_FIXED64): ret->session = field.value; break;
         case FIELD(3, LOCKSTEP_WIRE_FIXED64): ret->seq = field.value; break;
-        case FIELD(4, LOCKSTEP_WIRE_FIXED64): ret->entity = field.value; break;
+        case FIELD(4, LOCKSTEP_WIRE_VARINT): ret->kind = (uint32_t)MIN(field.value, UINT32_MAX); break;
         default: break;
         }
     }
@@ -47,7 +49,7 @@ FLAT int propose_request_read(const uint8_t *bytes, size_t count, struct propose
 size_t propose_request_bytes(const struct propose_request *request)
 {
     return lockstep_wire_bytes_bytes(request->command_bytes) + lockstep_wire_fixed64_bytes(request->session) +
-           lockstep_wire_fixed64_bytes(request->seq) + lockstep_wire_fixed64_bytes(request->entity);
+           lockstep_wire_fixed64_bytes(request->seq) + lockstep_wire_uint_bytes(request->kind);
 }
 
 uint8_t *propose_request_put(uint8_t *to, const struct propose_request *request)
@@ -55,7 +57,7 @@ uint8_t *propose_request_put(uint8_t *to, const struct propose_request *request)
     to = lockstep_wire_put_bytes(to, 1, request->command, request->command_bytes);
     to = lockstep_wire_put_fixed64(to, 2, request->session);
     to = lockstep_wire_put_fixed64(to, 3, request->seq);
-    return lockstep_wire_put_fixed64(to, 4, request->entity);
+    return lockstep_wire_put_uint(to, 4, request->kind);
 }
 
 /* Get the next item of a stream message: a nested message in field 1. */
@@ -104,6 +106,7 @@ int propose_response_read(const uint8_t *bytes, size_t count, struct propose_res
         case FIELD(4, LOCKSTEP_WIRE_FIXED64): ret->reply.position = field.value; break;
         case FIELD(5, LOCKSTEP_WIRE_VARINT): ret->durability = (uint32_t)field.value; break;
         case FIELD(6, LOCKSTEP_WIRE_FIXED64): ret->cluster_id = field.value; break;
+        case FIELD(7, LOCKSTEP_WIRE_VARINT): ret->reply.is_repeated = field.value != 0; break;
         default: break;
         }
     }
@@ -115,7 +118,8 @@ size_t propose_response_bytes(const struct propose_response *response)
     return lockstep_wire_bytes_bytes(response->reply.body_bytes) +
            lockstep_wire_uint_bytes(int32_out(response->reply.code)) +
            lockstep_wire_fixed64_bytes(response->reply.index) + lockstep_wire_fixed64_bytes(response->reply.position) +
-           lockstep_wire_uint_bytes(response->durability) + lockstep_wire_fixed64_bytes(response->cluster_id);
+           lockstep_wire_uint_bytes(response->reply.is_repeated) + lockstep_wire_uint_bytes(response->durability) +
+           lockstep_wire_fixed64_bytes(response->cluster_id);
 }
 
 uint8_t *propose_response_put(uint8_t *to, const struct propose_response *response)
@@ -125,7 +129,8 @@ uint8_t *propose_response_put(uint8_t *to, const struct propose_response *respon
     to = lockstep_wire_put_fixed64(to, 3, response->reply.index);
     to = lockstep_wire_put_fixed64(to, 4, response->reply.position);
     to = lockstep_wire_put_uint(to, 5, response->durability);
-    return lockstep_wire_put_fixed64(to, 6, response->cluster_id);
+    return lockstep_wire_put_uint(lockstep_wire_put_fixed64(to, 6, response->cluster_id), 7,
+                                  response->reply.is_repeated);
 }
 
 static int propose_result_read(const uint8_t *bytes, size_t count, struct propose_result *ret)
@@ -252,7 +257,7 @@ int query_request_read(const uint8_t *bytes, size_t count, struct query_request 
             ret->query = field.bytes;
             ret->query_bytes = field.count;
             break;
-        case FIELD(2, LOCKSTEP_WIRE_FIXED64): ret->entity = field.value; break;
+        case FIELD(2, LOCKSTEP_WIRE_VARINT): ret->kind = (uint32_t)MIN(field.value, UINT32_MAX); break;
         case FIELD(3, LOCKSTEP_WIRE_VARINT): ret->consistency = (uint32_t)field.value; break;
         case FIELD(4, LOCKSTEP_WIRE_FIXED64): ret->min_index = field.value; break;
         case FIELD(5, LOCKSTEP_WIRE_VARINT): ret->max_staleness_ms = (uint32_t)field.value; break;
@@ -265,7 +270,7 @@ int query_request_read(const uint8_t *bytes, size_t count, struct query_request 
 
 size_t query_request_bytes(const struct query_request *request)
 {
-    return lockstep_wire_bytes_bytes(request->query_bytes) + lockstep_wire_fixed64_bytes(request->entity) +
+    return lockstep_wire_bytes_bytes(request->query_bytes) + lockstep_wire_uint_bytes(request->kind) +
            lockstep_wire_uint_bytes(request->consistency) + lockstep_wire_fixed64_bytes(request->min_index) +
            lockstep_wire_uint_bytes(request->max_staleness_ms) + lockstep_wire_fixed64_bytes(request->cluster_id);
 }
@@ -273,7 +278,7 @@ size_t query_request_bytes(const struct query_request *request)
 uint8_t *query_request_put(uint8_t *to, const struct query_request *request)
 {
     to = lockstep_wire_put_bytes(to, 1, request->query, request->query_bytes);
-    to = lockstep_wire_put_fixed64(to, 2, request->entity);
+    to = lockstep_wire_put_uint(to, 2, request->kind);
     to = lockstep_wire_put_uint(to, 3, request->consistency);
     to = lockstep_wire_put_fixed64(to, 4, request->min_index);
     to = lockstep_wire_put_uint(to, 5, request->max_staleness_ms);

@@ -18,7 +18,8 @@
 struct propose_request {
     const uint8_t *command;
     size_t command_bytes;
-    uint64_t session, seq, entity;
+    uint64_t session, seq;
+    uint32_t kind;
 };
 int propose_request_read(const uint8_t *bytes, size_t count, struct propose_request *ret);
 size_t propose_request_bytes(const struct propose_request *request);
@@ -81,7 +82,7 @@ uint8_t *session_response_put(uint8_t *to, const struct session_response *respon
 struct query_request {
     const uint8_t *query;
     size_t query_bytes;
-    uint64_t entity;
+    uint32_t kind;
     uint32_t consistency; /* enum Consistency */
     uint64_t min_index;
     uint32_t max_staleness_ms;

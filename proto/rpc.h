@@ -31,6 +31,9 @@ enum permission {
 };
 enum { PERMISSIONS_ALL = 2 * PERMISSION_SHARD - 1 };
 
+/* F12: the first line of a TLS connection on which a node works for a client. The name and a newline follow. */
+#define RPC_WORKS_FOR "lockstep-for "
+
 /* X(name, handler, path, permission, flags). A file of server/api defines the handler: `const struct method
  * method_...`. If a row has several permissions, any of them opens the call. */
 #define RPCS(X)                                                                                                        \
@@ -40,6 +43,7 @@ enum { PERMISSIONS_ALL = 2 * PERMISSION_SHARD - 1 };
     X(RPC_QUERY, method_query, "/lockstep.v1.Lockstep/Query", PERMISSION_READ | PERMISSION_WRITE,                      \
       RPC_FORWARDED | RPC_IDEMPOTENT)                                                                                  \
     X(RPC_WATCH, method_watch, "/lockstep.v1.Lockstep/Watch", PERMISSION_READ | PERMISSION_TAIL, RPC_STREAMING)        \
+    X(RPC_ENTITY_WATCH, method_entity_watch, "/lockstep.v1.Entities/Watch", PERMISSION_READ, RPC_STREAMING)            \
     X(RPC_LOCATE, method_locate, "/lockstep.v1.Lockstep/Locate",                                                       \
       PERMISSION_READ | PERMISSION_WRITE | PERMISSION_TAIL | PERMISSION_MONITOR, RPC_IDEMPOTENT)                       \
     X(RPC_OPEN_SESSION, method_open_session, "/lockstep.v1.Lockstep/OpenSession", PERMISSION_WRITE,                    \

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* transcode.cc - see transcode.h. The only file that uses libprotobuf.
  * Hostile input can crash the library, or make it take any time and memory. So this file runs only in the process of
- * server/api/json_process.h, and checks only what changes the result. */
+ * server/api/http/json_process.h, and checks only what changes the result. */
 #include "proto/transcode.h"
 
 #include <stdio.h>
@@ -11,7 +11,7 @@
 #include <google/protobuf/descriptor.pb.h>
 #include <google/protobuf/dynamic_message.h>
 #include <google/protobuf/io/zero_copy_stream_impl_lite.h>
-#include <google/protobuf/struct.pb.h>
+#include <google/protobuf/unknown_field_set.h>
 #include <google/protobuf/util/json_util.h>
 #include <google/protobuf/util/type_resolver_util.h>
 
@@ -111,69 +111,6 @@ static void transcode_return(transcoder *transcoder, std::string &result, transc
     *ret = {(const uint8_t *)transcoder->result.data(), transcoder->result.size()};
 }
 
-static void transcode_check_enums(const transcoder *transcoder, const pb::Descriptor *type, const pb::Value &json);
-
-static void transcode_check_field_enums(const transcoder *transcoder, const pb::FieldDescriptor *field,
-                                        const pb::Value &json)
-{
-    const std::string &text = json.string_value();
-    if (json.has_list_value()) {
-        for (const pb::Value &element : json.list_value().values())
-            transcode_check_field_enums(transcoder, field, element);
-    } else if (field->is_map()) {
-        for (const auto &pair : json.struct_value().fields())
-            transcode_check_field_enums(transcoder, field->message_type()->map_value(), pair.second);
-    } else if (field->message_type() != nullptr) {
-        transcode_check_enums(transcoder, field->message_type(), json);
-    } else if (field->enum_type() != nullptr && json.has_string_value()) {
-        char *end;
-        const int number = (int)strtol(text.c_str(), &end, 10);
-        const bool is_number = !text.empty() && *end == 0;
-        if ((is_number ? field->enum_type()->FindValueByNumber(number) : field->enum_type()->FindValueByName(text)) ==
-            nullptr)
-            throw transcode_error{LOCKSTEP_EINVAL, field->name() + ": \"" + text + "\" is no value of " +
-                                                       field->enum_type()->full_name()};
-    }
-}
-
-/* Refuse a misspelt value of an enum. The library drops such a value whenever it ignores unknown fields. */
-static void transcode_check_enums(const transcoder *transcoder, const pb::Descriptor *type, const pb::Value &json)
-{
-    const auto &members = json.struct_value().fields();
-    if (type->well_known_type() == pb::Descriptor::WELLKNOWNTYPE_ANY && members.count("@type") != 0) {
-        const std::string &url = members.at("@type").string_value();
-        type = transcoder->pool.FindMessageTypeByName(url.substr(url.rfind('/') + 1));
-    }
-    if (type == nullptr || type->well_known_type() != pb::Descriptor::WELLKNOWNTYPE_UNSPECIFIED) return;
-    for (const auto &[name, value] : members)
-        for (int i = 0; i < type->field_count(); i++)
-            if (name == type->field(i)->name() || name == type->field(i)->json_name())
-                transcode_check_field_enums(transcoder, type->field(i), value);
-}
-
-static int transcode_to_protobuf(transcoder *transcoder, transcode_bytes type, transcode_bytes json,
-                                 transcode_bytes *ret, char why[TRANSCODE_WHY_BYTES])
-{
-    return transcode_guard(why, [&] {
-        const std::string url = transcode_url(type), text = json.count > 0 ? transcode_text(json) : "{}";
-        std::string message;
-        pb::util::JsonParseOptions options;
-        /* Most requests have no unknown field, so the first attempt is strict and needs no check of its enums. */
-        auto status = pb::util::JsonToBinaryString(transcoder->resolver.get(), url, text, &message, options);
-        if (status.message().ends_with("Cannot find field.")) {
-            pb::Value parsed;
-            if (!pb::util::JsonStringToMessage(text, &parsed).ok()) /* very deep, or with a repeated key */
-                throw transcode_error{LOCKSTEP_EINVAL, std::string(status.message())};
-            transcode_check_enums(transcoder, transcoder->pool.FindMessageTypeByName(transcode_text(type)), parsed);
-            options.ignore_unknown_fields = true;
-            message.clear();
-            status = pb::util::JsonToBinaryString(transcoder->resolver.get(), url, text, &message, options);
-        }
-        if (!status.ok()) throw transcode_error{LOCKSTEP_EINVAL, std::string(status.message())};
-        transcode_return(transcoder, message, ret);
-    });
-}
-
 /* Parse a message and write it again. That refuses garbage, drops default values, and joins the scattered parts of a field,
  * which the printer would write as several fields of the same name. */
 static std::string transcode_canonical(transcoder *transcoder, const std::string &type, transcode_bytes bytes)
@@ -186,6 +123,37 @@ static std::string transcode_canonical(transcoder *transcoder, const std::string
         throw transcode_error{LOCKSTEP_EINVAL, "the bytes are no valid " + type + ", or are nested too deeply"};
     message->DiscardUnknownFields();
     return message->SerializePartialAsString();
+}
+
+/* Refuse a field that the JSON has twice. The library writes both values, of which a reader would drop the first. */
+static void transcode_check_once(const pb::Descriptor *type, const std::string &message)
+{
+    pb::UnknownFieldSet fields;
+    std::string counts((size_t)type->field_count(), 0);
+    if (!fields.ParseFromString(message)) return;
+    for (int i = 0; i < fields.field_count(); i++) {
+        const pb::FieldDescriptor *field = type->FindFieldByNumber(fields.field(i).number());
+        if (field == nullptr) continue;
+        if (!field->is_repeated() && counts[(size_t)field->index()]++ > 0)
+            throw transcode_error{LOCKSTEP_EINVAL, field->name() + " is given twice"};
+        if (field->message_type() != nullptr && fields.field(i).type() == pb::UnknownField::TYPE_LENGTH_DELIMITED)
+            transcode_check_once(field->message_type(), fields.field(i).length_delimited());
+    }
+}
+
+static int transcode_to_protobuf(transcoder *transcoder, transcode_bytes type, transcode_bytes json,
+                                 transcode_bytes *ret, char why[TRANSCODE_WHY_BYTES])
+{
+    return transcode_guard(why, [&] {
+        const std::string url = transcode_url(type), text = json.count > 0 ? transcode_text(json) : "{}";
+        std::string message;
+        auto status = pb::util::JsonToBinaryString(transcoder->resolver.get(), url, text, &message);
+        if (!status.ok()) throw transcode_error{LOCKSTEP_EINVAL, std::string(status.message())};
+        std::string canonical =
+            transcode_canonical(transcoder, transcode_text(type), {(const uint8_t *)message.data(), message.size()});
+        transcode_check_once(transcoder->pool.FindMessageTypeByName(transcode_text(type)), message);
+        transcode_return(transcoder, canonical, ret);
+    });
 }
 
 /* Keeps the printer's output up to a limit. */

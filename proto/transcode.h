@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* transcode.h - converts messages between protobuf and protobuf's JSON mapping, by a descriptor set. C and C++.
  * transcode.cc is a shared module, because libprotobuf and libstdc++ would cost every process of lockstep memory and
- * time at its start. Input can crash it, so the product uses it through server/api/json_process.h.
+ * time at its start. Input can crash it, so the product uses it through server/api/http/json_process.h.
  * Thread: any; each transcoder has one owner.
  * Rule, worded in server/api/README.md: json-by-library. */
 #ifndef LOCKSTEP_PROTO_TRANSCODE_H
@@ -31,7 +31,8 @@ struct transcode_module {
     int (*open)(struct transcode_bytes descriptors, struct transcoder **ret, char why[TRANSCODE_WHY_BYTES]);
     /* Takes NULL. */
     void (*close)(struct transcoder *transcoder);
-    /* Unknown fields are ignored, and an empty text is the empty message.
+    /* An unknown field, or a field that comes twice, is an error. An empty text is the empty message. The result does not depend on
+     * the spelling, except for the order of the entries of a map.
      * type    "bank.v1.Account"
      * ret     valid until the transcoder's next call, and no input for that call
      * Errors  EINVAL; ENOMEM */

@@ -83,6 +83,10 @@ generate_descriptors() {
     protoc -I"${1%/*}" -I"$PWD" --include_imports --descriptor_set_out="$work/descriptors" "$@" ||
         refuse "protoc has failed; see its messages above. A type of another file needs a line such as" \
             'import "google/protobuf/timestamp.proto";'
+    if protoc --decode_raw <"$work/descriptors" | grep -q '^ *72295728 {'; then # the number of that option
+        echo "warning: the google.api.http rules are ignored; send POST to /PACKAGE.SERVICE/METHOD, or to a method's" \
+            "http_paths, with the whole request as the body" >&2
+    fi
     od -An -v -tu1 "$work/descriptors" | sed 's/[0-9][0-9]*/&,/g' >"$work/descriptors.inc"
 }
 

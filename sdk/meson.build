@@ -9,7 +9,7 @@ install_headers(machine_headers, subdir: 'lockstep')
 runtime_objects = []
 prelink_args = get_option('b_lto') ? ['-flto'] + cc.get_supported_arguments('-flinker-output=nolto-rel') : []
 foreach name : ['managed', 'entities']
-  runtime_objects += custom_target(input: [lib_runtime, lib_base], output: name + '.o',
+  runtime_objects += custom_target(input: [lib_runtime, lib_pb, lib_base], output: name + '.o',
     command: [find_program('prelink.sh'), '@OUTPUT@', 'lockstep_' + name + '_load', cc.cmd_array(), prelink_args, '@INPUT@'])
 endforeach
 lib_machine = static_library('lockstep-machine', runtime_objects, include_directories: 'include', install: true)

@@ -5,7 +5,7 @@
 #define LOCKSTEP_SERVER_CREDENTIALS_H
 
 #include "server/diagnostics.h"
-#include "server/api/access.h"
+#include "server/api/port/access.h"
 #include "server/node/common/telemetry.h"
 #include "server/server.h"
 

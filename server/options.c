@@ -6,7 +6,7 @@
  *   - Nothing is created, opened or resolved here: an error leaves no trace.
  *   - The same file serves every node; only the node's name differs. Paths are relative to the file. */
 #include "base/buffer.h"
-#include "server/api/access.h"
+#include "server/api/port/access.h"
 #include "server/server.h"
 
 #include <ctype.h>

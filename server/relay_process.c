@@ -43,22 +43,29 @@ static bool relay_process_has_files(struct relay_process *relay, const struct se
     return error == 0;
 }
 
-/* /proc/self/exe is this very build. Empty paths keep the relay from taking a client's files from the environment. */
+/* Empty paths keep the client from taking files from the environment. */
+void relay_process_files(const struct server_tls_options *tls, struct lockstep_client_options *ret)
+{
+    bool has_tls = relay_process_has_tls(tls);
+    ret->ca = has_tls ? tls->ca : "";
+    ret->certificate = has_tls ? tls->relay_certificate : "";
+    ret->key = has_tls ? tls->relay_key : "";
+    ret->crl = has_tls && access(tls->crl, F_OK) == 0 ? tls->crl : "";
+}
+
+/* /proc/self/exe is this very build. */
 static int relay_process_start(struct relay_process *relay, const struct server_options *options,
                                const struct node *node)
 {
     const struct node_options *members = node_options_of(node);
-    const struct server_tls_options *tls = &options->tls;
-    bool has_tls = relay_process_has_tls(tls);
+    struct lockstep_client_options files;
     char pid[16];
+    relay_process_files(&options->tls, &files);
     snprintf(pid, sizeof pid, "%d", (int)getpid());
     /* clang-format off */
     const char *arguments[] = {"lockstep", "shard", "relay", "--parent", pid,
                                "--to", members->members[members->self].client,
-                               "--ca", has_tls ? tls->ca : "",
-                               "--certificate", has_tls ? tls->relay_certificate : "",
-                               "--key", has_tls ? tls->relay_key : "",
-                               "--crl", has_tls && access(tls->crl, F_OK) == 0 ? tls->crl : "", NULL};
+                               "--ca", files.ca, "--certificate", files.certificate, "--key", files.key, "--crl", files.crl, NULL};
     /* clang-format on */
     posix_spawn_file_actions_t actions;
     int error = posix_spawn_file_actions_init(&actions);

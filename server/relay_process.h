@@ -6,6 +6,7 @@
 
 #include <sys/types.h>
 
+#include "lockstep/client.h"
 #include "server/diagnostics.h"
 #include "server/server.h"
 
@@ -21,5 +22,8 @@ uint64_t relay_process_look(struct relay_process *relay, const struct server_opt
                             struct diagnostics *log, uint64_t now_ns);
 /* Kill the relay, if one runs. A relay has no state, so it needs no orderly end. */
 void relay_process_stop(struct relay_process *relay);
+
+/* Set the files for TLS with which a node and its relay talk to other shards. */
+void relay_process_files(const struct server_tls_options *tls, struct lockstep_client_options *ret);
 
 #endif

@@ -249,6 +249,12 @@ static void api_log(void *context, enum node_log_level level, const char *module
     diagnostics_line(context, level, module, text);
 }
 
+static void server_relay_files(void *context, struct lockstep_client_options *ret)
+{
+    const struct server *server = context;
+    relay_process_files(&server->options.tls, ret);
+}
+
 static bool server_file_write(void *context, enum api_file file, struct buffer *to)
 {
     const struct server *server = context;
@@ -309,6 +315,7 @@ static int client_port_open(struct server *server, char *why, size_t why_capacit
         .audit_folder = o->tls.on ? o->node.data_directory : NULL,
         .file_context = server,
         .file_write = server_file_write,
+        .relay_files = server_relay_files,
         .log_context = server->log,
         .log = api_log,
     };

@@ -6,13 +6,14 @@ subdir('managed')
 # sdk/ makes the runtimes of machines from this library. The server uses only its readers of texts.
 lib_runtime = static_library('runtime', 'hash.c', 'hash_avx2.c', 'tree.c', entities_sources, managed_sources,
   c_args: ['-DLOCKSTEP_VERSION="' + meson.project_version() + '"', '-DXXH_NAMESPACE=runtime_', '-ffunction-sections'],
-  gnu_symbol_visibility: 'hidden', dependencies: dep_xxhash.partial_dependency(compile_args: true), include_directories: inc)
+  gnu_symbol_visibility: 'hidden', include_directories: inc,
+  dependencies: [dep_xxhash.partial_dependency(compile_args: true), dep_pb.partial_dependency(sources: true)])
 
 lib_statemachine = static_library('statemachine', 'runner/calls.c', 'runner/channel.c', 'runner/confinement.c', 'runner/events.c',
   'runner/keys.c', 'runner/mailbox.c', 'runner/metrics.c', 'runner/plugin.c', 'runner/runner.c', 'runner/service_table.c',
   'runner/sessions.c', 'runner/snapshot.c', 'runner/spool.c', 'runner/step.c',
   c_args: '-DLOCKSTEP_MACHINES_DIRECTORY="' + machines_directory + '"',
-  dependencies: [dep_storage, dep_xxhash, dep_threads, dep_dl, dep_seccomp], include_directories: inc)
+  dependencies: [dep_pb, dep_storage, dep_xxhash, dep_threads, dep_dl, dep_seccomp], include_directories: inc)
 dep_statemachine = declare_dependency(include_directories: inc, link_with: [lib_statemachine, lib_runtime],
   dependencies: [dep_base, dep_proto, dep_storage, dep_xxhash, dep_threads, dep_dl, dep_seccomp])
 

@@ -35,7 +35,7 @@ struct application_type {
 struct application_shard {
     uint64_t number;  /* 0 = the cluster is no shard */
     uint64_t shards;  /* that this shard knows, without removed ones */
-    uint64_t mode;    /* enum shard_mode */
+    uint64_t mode;    /* enum pb_shard_mode */
     uint64_t buckets; /* that this shard serves */
     uint64_t moves;   /* buckets that are leaving or arriving */
     uint64_t move_ns; /* since when the oldest of them is in its present state; 0 = none moves */
@@ -67,7 +67,7 @@ struct application {
         uint64_t oldest_message_ns; /* since when the first of those messages waits; 0 = none does */
         uint64_t type_count, queue_count, queues_left_out;
         struct application_shard shard;
-        uint64_t group, shard_status, map_row_count; /* as in base/shard_map.h; the status is this shard's */
+        uint64_t group, shard_status, map_row_count; /* as in proto/api/shard_map.h; the status is this shard's */
     } totals;
     /* By name. If queues are left out, the list has the most urgent of the 4,096 oldest queues. */
     struct application_queue queues[APPLICATION_QUEUES_MAX];
@@ -90,11 +90,13 @@ enum runtime_key {
 
 enum runtime_kind { RUNTIME_NONE, RUNTIME_MANAGED, RUNTIME_ENTITIES };
 
-/* N5: each runtime compares its hash with the bytes of a snapshot that it writes. The functions may be NULL. */
+/* N5: each runtime compares its hash with the bytes of a snapshot that it writes. The functions after `answer` may be NULL. */
 struct lockstep_runtime {
     uint32_t size;
     uint32_t kind; /* enum runtime_kind: the table's `definition` is a lockstep_managed, or a lockstep_entities */
     struct runtime_version version;
+    /* As query() of the table, for the request of a method. kind  enum Kind. A runtime gets the commands of methods in apply(). */
+    int (*answer)(void *machine, uint32_t kind, const uint8_t *request, size_t bytes, struct lockstep_replies *replies);
     /* Fill the figures, between two commands. */
     void (*report)(void *machine, struct application *ret);
     /* Y34: look up a command's idempotency key, between two commands. Returns an enum runtime_key. O(1). */
@@ -110,6 +112,9 @@ struct lockstep_runtime {
     void (*shuffle)(void *machine, uint64_t seed, bool delays);
 };
 
+#define RUNTIME_NO_METHOD                                                                                              \
+    "the machine's runtime lacks this method; build the machine with a newer lockstep, and upgrade"
+#define RUNTIME_NO_ENTITIES "the machine of this cluster has no entities"
 #define RUNTIME_OTHER_FORMAT                                                                                           \
     "its runtime cannot read the format of this snapshot; build the machine with another lockstep"
 

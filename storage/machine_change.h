@@ -101,7 +101,7 @@ bool fault_is_refusal(struct machine_fault fault);
 /* Identifies a command, its repetitions, and other commands with the same bytes (X7). */
 struct command_mark {
     uint64_t session, seq;
-    uint64_t hash;   /* of entity and payload */
+    uint64_t hash;   /* of kind, client and payload */
     uint64_t method; /* of a call: the hash of its path, only so that people can be told the method; otherwise 0 */
 };
 

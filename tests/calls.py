@@ -2,7 +2,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """calls.py BUILD: checks the calls between the files of the product, by the symbols of their objects.
 
-No cycle of calls has more than CYCLE_FILES_MAX files, and no file of server/node/ calls a layer above its own. Prints every cycle,
+No cycle of calls has more than CYCLE_FILES_MAX files, and no file of server/node/ or server/api/ calls a layer above its own. Prints every cycle,
 the largest first. First it shows itself that both rules still bite.
 """
 import json
@@ -11,11 +11,10 @@ import subprocess
 import sys
 
 sys.dont_write_bytecode = True
-from include_table import NODE_LAYERS
+from include_table import API_LAYERS, NODE_LAYERS
 
 CYCLE_FILES_MAX = 7
-WITHOUT_LAYERS = "server/api/"  # its files may form a larger cycle
-NODE = "server/node/"
+LAYERS = {"server/node/": NODE_LAYERS, "server/api/": API_LAYERS}
 
 
 def read_objects(build):
@@ -41,10 +40,10 @@ def read_calls(objects):
             for file, names in uses.items()}
 
 
-def height(file):
-    """Of a file of server/node/. The files outside the layers' folders are above all layers."""
-    folder, slash, _ = file.removeprefix(NODE).partition("/")
-    return NODE_LAYERS.index(folder) if slash else len(NODE_LAYERS)
+def height(part, file):
+    """Of a file of a part with layers. The files outside the layers' folders are above all layers."""
+    folder, slash, _ = file.removeprefix(part).partition("/")
+    return LAYERS[part].index(folder) if slash else len(LAYERS[part])
 
 
 def cycles(calls):
@@ -61,10 +60,10 @@ def cycles(calls):
 def violations(calls):
     for file in sorted(calls):
         for called, names in sorted(calls[file].items()):
-            if file.startswith(NODE) and called.startswith(NODE) and height(called) > height(file):
+            if any(file.startswith(part) and called.startswith(part) and height(part, called) > height(part, file) for part in LAYERS):
                 yield f"{file} calls upwards, {', '.join(names)} of {called}; move the function down, or raise an event"
     for cycle in cycles(calls):
-        if len(cycle) > CYCLE_FILES_MAX and not all(file.startswith(WITHOUT_LAYERS) for file in cycle):
+        if len(cycle) > CYCLE_FILES_MAX:
             yield f"{len(cycle)} files form one cycle of calls, more than {CYCLE_FILES_MAX}; move what they share to a file below them"
 
 
@@ -76,6 +75,7 @@ def self_test():
     assert "one cycle" in next(violations(ring(CYCLE_FILES_MAX + 1)))
     assert "upwards" in next(violations({"server/node/apply/a.c": {"server/node/requests/b.c": ["f"]}, "server/node/requests/b.c": {}}))
     assert "upwards" in next(violations({"server/node/health/a.c": {"server/node/node.c": ["f"]}, "server/node/node.c": {}}))
+    assert "upwards" in next(violations({"server/api/port/a.c": {"server/api/grpc/b.c": ["f"]}, "server/api/grpc/b.c": {}}))
 
 
 def main():

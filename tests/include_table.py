@@ -26,9 +26,12 @@ ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
 # The layers of server/node/, the lowest first. A layer includes only the layers before it.
 NODE_LAYERS = ["common", "replication", "apply", "requests", "membership", "health"]
+API_LAYERS = ["port", "calls", "monitoring", "grpc", "http"]
 ENTITY_LAYERS = ["records", "store", "actors", "shards"]
 NODE_PUBLIC = ["server/node/node.h", "server/node/node_env.h"]
 BELOW_NODE = ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/", "server/watch/"]
+BELOW_API = ["lockstep/", "base/", "proto/", "storage/", "transport/", "statemachine/", "server/watch/", "server/node/node.h",
+             "server/node/common/telemetry.h", "server/node/health/overview.h", "server/node/common/problems.h", "clients/c/call.h"]
 
 # folder: prefixes of what it may include, besides itself. The list of error codes is for everybody.
 FOR_ALL = ["lockstep/errors.h", "lockstep/wire.h"]
@@ -41,20 +44,21 @@ FOLDERS = {
     "storage": ["base/", "proto/log/entry.h", "proto/log/ring_segment.h"],
     "transport": ["base/", "proto/", "raft/message.h", "storage/log/ring.h", "storage/log/log.h"],
     "statemachine/machines": ["lockstep/"],
-    "statemachine/entities": ["base/", "lockstep/", "statemachine/runtime.h", "statemachine/tree.h"],
-    **{f"statemachine/entities/{layer}": ["base/", "lockstep/", "statemachine/tree.h", "statemachine/entities/entities.h"] +
+    "statemachine/entities": ["base/", "lockstep/", "proto/api/", "statemachine/runtime.h", "statemachine/tree.h"],
+    **{f"statemachine/entities/{layer}": ["base/", "lockstep/", "proto/api/", "statemachine/tree.h", "statemachine/entities/entities.h"] +
        [f"statemachine/entities/{lower}/" for lower in ENTITY_LAYERS[:height]] for height, layer in enumerate(ENTITY_LAYERS)},
-    "statemachine/runner": ["base/", "lockstep/", "proto/descriptors.h", "proto/log/entry.h", "storage/configuration.h",
+    "statemachine/runner": ["base/", "lockstep/", "proto/api/", "proto/descriptors.h", "proto/log/entry.h", "storage/configuration.h",
                             "storage/directory/version_file.h", "statemachine/runtime.h", "statemachine/entities/records/record.h"],
-    "statemachine/managed": ["base/", "lockstep/", "statemachine/runtime.h", "statemachine/tree.h", "statemachine/entities/records/json.h"],
+    "statemachine/managed": ["base/", "lockstep/", "proto/api/", "statemachine/runtime.h", "statemachine/tree.h", "statemachine/entities/records/json.h"],
     "sdk/sandbox": ["lockstep/"],
     "statemachine": ["base/", "lockstep/", "proto/descriptors.h", "proto/log/entry.h", "storage/configuration.h", "storage/directory/version_file.h"],
     "server/watch": ["base/", "lockstep/", "proto/log/", "statemachine/runner/channel.h"],
     "server/node": BELOW_NODE,
     **{f"server/node/{layer}": BELOW_NODE + NODE_PUBLIC + [f"server/node/{lower}/" for lower in NODE_LAYERS[:height]]
        for height, layer in enumerate(NODE_LAYERS)},
-    "server/api": ["lockstep/", "base/", "proto/", "storage/", "transport/", "statemachine/", "server/watch/", "server/node/node.h",
-                     "server/node/common/telemetry.h", "server/node/health/overview.h", "server/node/common/problems.h"],
+    "server/api": BELOW_API,
+    **{f"server/api/{layer}": BELOW_API + ["server/api/api.h", "server/api/page_policy.h"] + [f"server/api/{lower}/" for lower in API_LAYERS[:height]]
+       for height, layer in enumerate(API_LAYERS)},
     "server": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"],
     "clients/c": ["lockstep/", "base/", "proto/"],
     "cli/common": BELOW_CLI + ["cli/output.pb-c.h", "cli/output_types.h"],
@@ -72,6 +76,7 @@ HOMES = {
     "uv.h": ["transport/", "server/"],
     "lmdb.h": ["storage/"],
     "nghttp2/": ["proto/"],
+    "llhttp.h": ["proto/http/http1.c"],
     "protobuf-c/": ["proto/"],
     "google/protobuf/": ["proto/transcode.cc"],
     "openssl/": ["proto/tls/internal.h", "storage/directory/version_file.c"],

@@ -15,11 +15,11 @@
 
 #include "base/text.h"
 #include "cli/common/cli.h"
-#include "cli/common/output.h"
+#include "cli/common/entity_text.h"
 
-enum { ENTITY, NO_SESSION, KEY };
+enum { OPERATOR, NO_SESSION, KEY };
 static const struct cli_flag flags[] = {
-    [ENTITY] = {"entity", "N", "the entity that the command is for; 0 is the machine itself"},
+    [OPERATOR] = {"operator", NULL, "send messages to entities as an operator, as with 'lockstep ask'"},
     [NO_SESSION] = {"no-session", NULL, "saves a round trip; a command with an unknown outcome is not sent again"},
     [KEY] = {"idempotency-key", "KEY", CLI_KEY_HELP},
     {NULL, NULL, NULL},
@@ -55,16 +55,23 @@ static void print_reply(const struct cli *cli, const struct lockstep_result *res
     fputc('\n', stdout);
 }
 
+static enum notation_use propose_use(const struct cli *cli)
+{
+    return cli->values[OPERATOR] != NULL ? NOTATION_OPERATORS_COMMAND : NOTATION_COMMAND;
+}
+
 /* --- one command --- */
 
 struct propose_run {
     const struct cli *cli;
+    enum pb_kind kind;
     int exit_code;
 };
 
-static void propose_ended(void *context, const struct lockstep_result *result)
+static void propose_ended(void *context, const struct lockstep_result *answer)
 {
     struct propose_run *run = context;
+    const struct lockstep_result shown = entity_text_result(run->kind, answer), *result = &shown;
     run->exit_code = cli_exit_of(result);
     if (run->cli->json) {
         propose_print_json(result, 0);
@@ -78,18 +85,24 @@ static void propose_ended(void *context, const struct lockstep_result *result)
     }
 }
 
-static int propose_words(const struct cli *cli, struct lockstep_client *client, uint64_t entity, const char *key)
+static int propose_words(const struct cli *cli, struct lockstep_client *client, const char *key)
 {
     char *text = cli_join_words(cli);
     if (text == NULL) return cli_fail(cli, EXIT_FAILED, "propose", "", "out of memory");
-    struct propose_run run = {.cli = cli};
-    struct lockstep_proposal proposal = {
-        .command = text, .command_bytes = strlen(text), .entity = entity, .idempotency_key = key};
-    int started = lockstep_propose(client, &proposal, propose_ended, &run);
+    struct propose_run run = {.cli = cli, .exit_code = EXIT_USAGE};
+    struct buffer request;
+    buffer_open(&request, SIZE_MAX / 4);
+    const bool is_notation = entity_text_is_for(client, word_of(text));
+    if (is_notation) run.kind = entity_text_translate("propose", word_of(text), propose_use(cli), &request);
+    const struct word command = is_notation ? word_of_buffer(&request) : word_of(text);
+    const struct lockstep_proposal proposal = {
+        .command = command.text, .command_bytes = command.bytes, .kind = run.kind, .idempotency_key = key};
+    int started = !is_notation || run.kind != KIND_PLAIN ? lockstep_propose(client, &proposal, propose_ended, &run) : 0;
     if (started == 0)
         cli_wait(cli, client);
     else
         run.exit_code = cli_fail(cli, EXIT_REFUSED, "propose", "", "%s", lockstep_error_text(started));
+    buffer_close(&request);
     free(text);
     return run.exit_code;
 }
@@ -100,7 +113,10 @@ enum { LINES_COMMANDS_MAX = 256, LINES_MESSAGES_MAX = 16, LINES_BYTES = 2 << 20 
 
 struct lines {
     const struct cli *cli;
-    uint64_t entity;
+    struct lockstep_client *client;
+    bool has_looked, is_notation;                           /* at the first line */
+    struct buffer requests;                                 /* of the next message, for lines in the notation */
+    uint8_t kinds[LINES_COMMANDS_MAX * LINES_MESSAGES_MAX]; /* of the unanswered lines, as a ring */
     char *text; /* space for LINES_BYTES + 1: input that is not sent yet, from first to end */
     size_t first, end;
     bool at_end;  /* standard input has ended */
@@ -169,7 +185,11 @@ static void lines_answered(void *context, uint64_t tag, const struct lockstep_re
 {
     (void)tag;
     struct lines *lines = context;
-    for (uint32_t i = 0; i < count; i++) line_ended(lines, &results[i]);
+    for (uint32_t i = 0; i < count; i++) {
+        const struct lockstep_result shown =
+            entity_text_result(lines->kinds[lines->answered % sizeof lines->kinds], &results[i]);
+        line_ended(lines, &shown);
+    }
     /* A program that writes the input may wait for this answer; write errors are reported at the end. */
     (void)fflush(stdout);
     lines->heard_ns = cli_now_ns();
@@ -208,13 +228,24 @@ static uint32_t lines_split(struct lines *lines, size_t *ret_bytes)
 {
     uint32_t count = 0;
     size_t at = lines->first;
-    while (count < LINES_COMMANDS_MAX && at < lines->end) {
-        const char *line = lines->text + at;
-        const char *newline = memchr(line, '\n', lines->end - at);
-        if (newline == NULL) break;
-        lines->proposals[count++] = (struct lockstep_proposal){
-            .command = line, .command_bytes = (size_t)(newline - line), .entity = lines->entity};
-        at += (size_t)(newline - line) + 1;
+    buffer_clear(&lines->requests);
+    for (const char *newline;
+         count < LINES_COMMANDS_MAX && (newline = memchr(lines->text + at, '\n', lines->end - at)) != NULL; count++) {
+        struct word line = word_between(lines->text + at, newline);
+        const size_t begin = buffer_count(&lines->requests);
+        if (!lines->has_looked) lines->is_notation = entity_text_is_for(lines->client, line);
+        lines->has_looked = true;
+        at += line.bytes + 1;
+        /* A wrong line is sent as it is, so that its refusal has its place among the answers. */
+        const enum pb_kind kind =
+            lines->is_notation ? entity_text_translate("propose", line, propose_use(lines->cli), &lines->requests)
+                               : KIND_PLAIN;
+        if (kind != KIND_PLAIN)
+            line = (struct word){(const char *)buffer_bytes(&lines->requests) + begin,
+                                 buffer_count(&lines->requests) - begin};
+        lines->proposals[count] =
+            (struct lockstep_proposal){.command = line.text, .command_bytes = line.bytes, .kind = kind};
+        lines->kinds[(lines->sent + count) % sizeof lines->kinds] = (uint8_t)kind;
     }
     *ret_bytes = at - lines->first;
     return count;
@@ -278,10 +309,12 @@ static int lines_loop(struct lines *lines, struct lockstep_stream *stream, struc
     }
 }
 
-static int propose_lines(const struct cli *cli, struct lockstep_client *client, uint64_t entity)
+static int propose_lines(const struct cli *cli, struct lockstep_client *client)
 {
     static struct lines lines;
-    lines = (struct lines){.cli = cli, .entity = entity, .heard_ns = cli_now_ns()};
+    lines = (struct lines){.cli = cli, .client = client, .heard_ns = cli_now_ns()};
+    buffer_open(&lines.requests, 2 * LINES_BYTES);
+    (void)buffer_claim(&lines.requests, 2 * LINES_BYTES); /* so the requests never move */
     lines.text = malloc(LINES_BYTES + 1);
     struct lockstep_stream_options options = {
         .size = sizeof options,
@@ -303,17 +336,16 @@ static int propose_lines(const struct cli *cli, struct lockstep_client *client, 
     if (speaks) fprintf(stderr, "%s of %s lines applied", show_count(lines.applied), show_count(lines.sent));
     if (speaks && lines.refused > 0) fprintf(stderr, ", %s refused by the machine", show_count(lines.refused));
     if (speaks) fputc('\n', stderr);
+    buffer_close(&lines.requests);
     free(lines.text);
     return rc;
 }
 
 static int propose_run(struct cli *cli)
 {
-    uint64_t entity = 0;
-    int rc = cli_number(cli, ENTITY, 0, UINT64_MAX, &entity);
     const char *key = NULL;
     bool reads_lines = cli->word_count == 1 && strcmp(cli->words[0], "-") == 0;
-    if (rc == EXIT_OK) rc = cli_key(cli, KEY, &key);
+    int rc = cli_key(cli, KEY, &key);
     if (rc != EXIT_OK) return rc;
     if (key != NULL && reads_lines)
         return cli_fail(cli, EXIT_USAGE, "--idempotency-key", "give the command as an argument",
@@ -323,9 +355,9 @@ static int propose_run(struct cli *cli)
     rc = cli_connect(cli, &client);
     if (rc != EXIT_OK) return rc;
     if (reads_lines)
-        rc = propose_lines(cli, client, entity);
+        rc = propose_lines(cli, client);
     else
-        rc = propose_words(cli, client, entity, key);
+        rc = propose_words(cli, client, key);
     lockstep_client_close(client);
     return rc;
 }

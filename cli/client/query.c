@@ -5,9 +5,9 @@
 #include <string.h>
 
 #include "cli/common/cli.h"
-#include "cli/common/output.h"
+#include "cli/common/entity_text.h"
 
-enum { CONSISTENCY, MAX_STALENESS, LOCAL, MIN_INDEX, CLUSTER_ID, ENTITY };
+enum { CONSISTENCY, MAX_STALENESS, LOCAL, MIN_INDEX, CLUSTER_ID };
 static const struct cli_flag flags[] = {
     [CONSISTENCY] = {"consistency", "HOW",
                      "linearizable (the default: the leader answers), follower (also linearizable, but the contacted "
@@ -18,18 +18,19 @@ static const struct cli_flag flags[] = {
     [MIN_INDEX] = {"min-index", "N", "answer only from a state that has applied this index; wait for it"},
     [CLUSTER_ID] = {"cluster-id", "ID",
                     "the cluster_id that -o json showed beside that index; refused if the cluster has another"},
-    [ENTITY] = {"entity", "N", "the entity to query; 0 is the machine itself"},
     {NULL, NULL, NULL},
 };
 
 struct query_run {
     const struct cli *cli;
+    enum pb_kind kind;
     int exit_code;
 };
 
-static void query_ended(void *context, const struct lockstep_result *result)
+static void query_ended(void *context, const struct lockstep_result *answer)
 {
     struct query_run *run = context;
+    const struct lockstep_result shown = entity_text_result(run->kind, answer), *result = &shown;
     const struct cli *cli = run->cli;
     run->exit_code = cli_exit_of(result);
     if (result->error != 0) {
@@ -110,24 +111,29 @@ static int query_run(struct cli *cli)
         return cli_fail(cli, EXIT_USAGE, "--min-index",
                         "add --cluster-id with the cluster_id that -o json showed beside that index",
                         "a restored or recovered cluster has other commands at its indexes");
-    if (rc == EXIT_OK) rc = cli_number(cli, ENTITY, 0, UINT64_MAX, &query.entity);
     if (rc != EXIT_OK) return rc;
     bool from_input = cli->word_count == 1 && strcmp(cli->words[0], "-") == 0;
     char *text = from_input ? query_read_stdin(&query.query_bytes) : cli_join_words(cli);
     if (text == NULL) return cli_fail(cli, EXIT_FAILED, "query", "", "out of memory");
     if (!from_input) query.query_bytes = strlen(text);
     query.query = text;
-    struct lockstep_client *client;
+    struct lockstep_client *client = NULL;
     rc = cli_connect(cli, &client);
-    if (rc == EXIT_OK) {
-        int started = lockstep_query(client, &query, query_ended, &run);
-        if (started == 0)
-            cli_wait(cli, client);
-        else
-            run.exit_code = cli_fail(cli, EXIT_USAGE, "query", "", "%s", lockstep_error_text(started));
-        lockstep_client_close(client);
-        rc = run.exit_code;
+    struct buffer request;
+    buffer_open(&request, SIZE_MAX / 4);
+    if (rc == EXIT_OK && entity_text_is_for(client, word_of_bytes(text, query.query_bytes))) {
+        query.kind = run.kind =
+            entity_text_translate("query", word_of_bytes(text, query.query_bytes), NOTATION_QUERY, &request);
+        query.query = buffer_bytes(&request);
+        query.query_bytes = buffer_count(&request);
+        if (run.kind == KIND_PLAIN) rc = EXIT_USAGE;
     }
+    int started = rc == EXIT_OK ? lockstep_query(client, &query, query_ended, &run) : 0;
+    if (started != 0) rc = cli_fail(cli, EXIT_USAGE, "query", "", "%s", lockstep_error_text(started));
+    if (rc == EXIT_OK) cli_wait(cli, client);
+    if (rc == EXIT_OK) rc = run.exit_code;
+    lockstep_client_close(client);
+    buffer_close(&request);
     free(text);
     return rc;
 }

@@ -9,8 +9,9 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "cli/client/call_json.h"
 #include "cli/client/follow.h"
-#include "cli/common/output.h"
+#include "cli/common/entity_text.h"
 #include "statemachine/runner/keys.h"
 #include "transport/tcp/tcp.h"
 
@@ -32,7 +33,7 @@ static const char *tail_effect_name(enum lockstep_effect effect)
 }
 
 /* result  NULL = not known */
-static void tail_show_json(uint64_t cluster_id, const struct lockstep_tail_record *record,
+static void tail_show_json(uint64_t cluster_id, const struct lockstep_tail_record *record, struct shown_command shown,
                            const struct lockstep_watched_command *result)
 {
     Output__Command *command =
@@ -44,7 +45,7 @@ static void tail_show_json(uint64_t cluster_id, const struct lockstep_tail_recor
         command->code = result->code;
         if (result->reply != NULL) command->reply = output_bytes(result->reply, result->reply_bytes);
     }
-    output_print(output_command(command, record->entity, record->payload, record->payload_bytes));
+    output_print(output_command(command, shown));
 }
 
 static void tail_show_result(const struct lockstep_watched_command *result)
@@ -58,19 +59,17 @@ static void tail_show_result(const struct lockstep_watched_command *result)
     follow_print_bytes(result->reply, result->reply_bytes);
 }
 
-static void tail_show_text(const struct lockstep_tail_record *record, const struct lockstep_watched_command *result)
+static void tail_show_text(const struct lockstep_tail_record *record, struct shown_command shown,
+                           const struct lockstep_watched_command *result)
 {
-    const uint8_t *payload = record->payload;
-    uint32_t bytes = record->payload_bytes;
     printf("%12" PRIu64 "  %s index=%" PRIu64, record->position, show_command_kind(record->kind), record->index);
     if (record->client[0] != 0) printf(" client=%s", record->client);
     bool has_key = session_is_key(record->session);
     if (record->session != 0) printf(" %s=%016" PRIx64, has_key ? "key" : "session", record->session);
     if (record->seq != 0 && !has_key) printf(" seq=%" PRIu64, record->seq);
-    show_command_target(record->entity, &payload, &bytes);
-    printf(" bytes=%" PRIu32, bytes);
-    if (bytes > 0) fputs("  ", stdout);
-    follow_print_bytes(payload, bytes);
+    if (shown.method[0] != 0) printf(" method=%s", shown.method);
+    printf(" bytes=%zu%s", shown.bytes, shown.payload.bytes > 0 ? "  " : "");
+    follow_print_bytes((const uint8_t *)shown.payload.text, shown.payload.bytes);
     if (result != NULL) tail_show_result(result);
     putchar('\n');
 }
@@ -78,10 +77,25 @@ static void tail_show_text(const struct lockstep_tail_record *record, const stru
 static void tail_show(struct follow *follow, uint64_t cluster_id, const struct lockstep_tail_record *record,
                       const struct lockstep_watched_command *result)
 {
+    const bool is_call = record->kind == LOCKSTEP_COMMAND_CALL;
+    struct shown_command shown = show_command(record->kind, word_of_bytes(record->payload, record->payload_bytes));
+    struct lockstep_watched_command copy;
+    if (is_call) shown.payload = call_json(follow->cli, shown.method, CALL_REQUEST, shown.payload);
+    if (result != NULL && result->effect == LOCKSTEP_EFFECT_APPLIED && result->reply != NULL) {
+        const struct lockstep_result text = entity_text_result(
+            record->kind, &(struct lockstep_result){
+                              .code = result->code, .reply = result->reply, .reply_bytes = result->reply_bytes});
+        struct word reply = word_of_bytes(text.reply, text.reply_bytes);
+        if (is_call && result->code == 0) reply = call_json(follow->cli, shown.method, CALL_RESPONSE, reply);
+        copy = *result;
+        copy.reply = (const uint8_t *)reply.text;
+        copy.reply_bytes = reply.bytes;
+        result = &copy;
+    }
     if (follow->cli->json)
-        tail_show_json(cluster_id, record, result);
+        tail_show_json(cluster_id, record, shown, result);
     else
-        tail_show_text(record, result);
+        tail_show_text(record, shown, result);
     follow_count(follow);
 }
 
@@ -181,6 +195,8 @@ const struct command command_tail = {
                "From another host, or with --results, the commands come over the client port, each with its result: "
                "applied, refused, repeated, skipped or dropped. Then only the newest commands are available "
                "(limits.ring), and another member takes over if the node fails.\n"
+               "The request of a method is shown as JSON. For a machine's own service, the node must describe that "
+               "service to this client.\n"
                "To resume later, keep the position and the cluster_id that -o json shows: a cluster that was "
                "restored or recovered has another id, and other commands at the old positions.\n"
                "  lockstep tail --from 4711 --cluster-id 8ad31085d77dff74\n"

@@ -5,7 +5,9 @@
 #include <string.h>
 #include <time.h>
 
+#include "base/text.h"
 #include "cli/common/entity_text.h"
+#include "clients/c/call.h"
 #include "cli/client/follow.h"
 #include "lockstep/machine.h"
 
@@ -26,49 +28,38 @@ struct watching {
     struct lockstep_client *client;
     const char *name, *until;
     char shown[WHY_BYTES]; /* the name, for a message */
-    bool exact;
+    bool exact, has_entities;
     uint64_t epoch;                    /* --until: the highest of the entity's events */
     int exit_code;                     /* of a look during the watch */
     bool was_seen, reached, has_ended; /* --until: the entity has existed, is in a wanted phase, or has ended */
 };
 
-/* Split the first item off a list. */
-static struct word watching_split(struct word *list, char separator)
-{
-    const char *end = memchr(list->text, separator, list->bytes);
-    const struct word item = {list->text, end != NULL ? (size_t)(end - list->text) : list->bytes};
-    size_t used = item.bytes + (end != NULL);
-    *list = (struct word){list->text + used, list->bytes - used};
-    return item;
-}
-
 static bool watching_list_has(struct word list, char separator, struct word wanted)
 {
-    while (list.bytes > 0) {
-        const struct word item = watching_split(&list, separator);
-        if (item.bytes == wanted.bytes && memcmp(item.text, wanted.text, item.bytes) == 0) return true;
-    }
+    while (list.bytes > 0)
+        if (word_equals(word_split(&list, separator), wanted)) return true;
     return false;
 }
 
 /* --- lines --- */
 
-static void watching_print_entity(const struct entity_line *entity)
+static void watching_print_entity(const struct pb_entity *entity)
 {
     struct timespec now;
     clock_gettime(CLOCK_REALTIME, &now);
-    entity_line_print(stdout, entity, (uint64_t)now.tv_sec * 1000000000 + (uint64_t)now.tv_nsec);
+    entity_print(stdout, entity, (uint64_t)now.tv_sec * 1000000000 + (uint64_t)now.tv_nsec);
 }
 
-static void watching_show_text(const struct lockstep_event *event, const struct entity_line *entity)
+static void watching_show_text(const struct watching *w, const struct lockstep_event *event,
+                               const struct pb_entity *entity)
 {
-    struct dead_letter_line dead_letter;
+    struct pb_dead_letter dead_letter;
     printf("%10" PRIu64 ".%" PRIu32 "  ", event->at.position, event->at.number);
     if (entity != NULL) {
         watching_print_entity(entity);
-    } else if (word_is((struct word){(const char *)event->name, event->name_bytes}, ".dead-letter") &&
-               dead_letter_line_read((struct word){(const char *)event->data, event->data_bytes}, &dead_letter)) {
-        dead_letter_line_print(stdout, &dead_letter);
+    } else if (w->has_entities && word_is(word_of_bytes(event->name, event->name_bytes), EVENT_DEAD_LETTER) &&
+               pb_read(word_of_bytes(event->data, event->data_bytes), &dead_letter)) {
+        dead_letter_print(stdout, &dead_letter);
     } else {
         follow_print_bytes(event->name, event->name_bytes);
         if (event->data_bytes > 0) fputs("  ", stdout);
@@ -77,25 +68,33 @@ static void watching_show_text(const struct lockstep_event *event, const struct 
     putchar('\n');
 }
 
-static void watching_show_json(const struct lockstep_event *event, const struct entity_line *entity)
+static void watching_show_json(const struct watching *w, const struct lockstep_event *event,
+                               const struct pb_entity *entity)
 {
+    struct buffer text;
+    buffer_open(&text, SIZE_MAX / 4);
+    if (event != NULL && w->has_entities)
+        notation_write_event(&text, word_of_bytes(event->name, event->name_bytes),
+                             word_of_bytes(event->data, event->data_bytes));
     Output__Event *output =
         event == NULL ? OUTPUT(Event, .position = 0)
                       : OUTPUT(Event, .position = event->at.position, .number = event->at.number,
                                .cluster_id = event->at.cluster_id, .name = output_bytes(event->name, event->name_bytes),
                                .data = output_bytes(event->data, event->data_bytes));
+    if (event != NULL && w->has_entities) output->data = output_bytes(buffer_bytes(&text), buffer_count(&text));
     if (entity != NULL) output->entity = output_entity(entity);
     output_print(output);
+    buffer_close(&text);
 }
 
 /* event   NULL = the entity comes from a query
  * entity  NULL = the event is not about an entity */
-static void watching_show(struct watching *w, const struct lockstep_event *event, const struct entity_line *entity)
+static void watching_show(struct watching *w, const struct lockstep_event *event, const struct pb_entity *entity)
 {
     if (w->follow.cli->json) {
-        watching_show_json(event, entity);
+        watching_show_json(w, event, entity);
     } else if (event != NULL) {
-        watching_show_text(event, entity);
+        watching_show_text(w, event, entity);
     } else {
         printf("%12s  ", "now");
         watching_print_entity(entity);
@@ -105,7 +104,7 @@ static void watching_show(struct watching *w, const struct lockstep_event *event
     if (w->until == NULL || entity == NULL) return;
     w->was_seen = true;
     w->reached = watching_list_has(word_of(w->until), ',', entity->phase);
-    w->has_ended = word_is(entity->condition, "ended");
+    w->has_ended = entity->ended;
     if (w->reached || w->has_ended) w->follow.left = 0;
 }
 
@@ -114,9 +113,9 @@ static void watching_event_came(void *context, const struct lockstep_event *even
     struct watching *w = context;
     const struct word name = {(const char *)event->name, event->name_bytes},
                       data = {(const char *)event->data, event->data_bytes};
-    struct entity_line entity;
+    struct pb_entity entity;
     if (!follow_goes_on(&w->follow)) return;
-    bool is_entity = entity_line_read_event(name, data, &entity);
+    bool is_entity = w->has_entities && entity_event_read(name, data, &entity);
     if (is_entity && w->until != NULL && entity.epoch < w->epoch) return; /* the entity's new shard was faster */
     if (is_entity) w->epoch = entity.epoch;
     watching_show(w, event, is_entity ? &entity : NULL);
@@ -132,63 +131,58 @@ static void watching_follow(struct watching *w)
 
 /* --- until --- */
 
-/* The reply is valid until the next call on the client. Returns an exit code. */
-static int watching_query(struct watching *w, const char *text, const char *advice, struct word *ret_reply)
+/* The response is valid until the next call on the client. Returns an exit code. */
+static int watching_query(struct watching *w, enum pb_kind kind, const void *request, void *ret)
 {
+    const struct pb_method *method = pb_method_of(kind);
     struct lockstep_result result;
-    int rc =
-        lockstep_query_wait(w->client, &(struct lockstep_query){.query = text, .query_bytes = strlen(text)}, &result);
-    *ret_reply = result.reply_bytes > 0 ? (struct word){(const char *)result.reply, result.reply_bytes} : word_of("");
-    if (rc != 0) return cli_fail_result(w->follow.cli, "watch", &result);
-    if (result.code != 0)
-        return cli_fail(w->follow.cli, EXIT_REFUSED, "--until", advice, "%.*s", WORD_WHOLE(*ret_reply));
+    char bytes[LOCKSTEP_EVENT_NAME_BYTES_MAX + 16];
+    const struct method_request call = {.kind = kind,
+                                        .bytes = word_between(bytes, pb_write_as(method->request, bytes, request))};
+    if (client_request_wait(w->client, &call, &result) != 0) return cli_fail_result(w->follow.cli, "watch", &result);
     w->follow.start.cluster_id = result.cluster_id;
-    return EXIT_OK;
+    if (result.code == 0 && pb_read_as(method->response, result_reply(&result), ret)) return EXIT_OK;
+    return cli_fail(w->follow.cli, EXIT_REFUSED, "--until",
+                    result.code == LOCKSTEP_NO_METHOD ? "only entities have phases, so use --count here" : "", "%s",
+                    result.text);
 }
 
 /* A mistyped phase would never come. */
 static int watching_check_phases(struct watching *w)
 {
-    const struct word type = {w->name, strcspn(w->name, "/")};
-    struct word types, line;
-    char query[sizeof ".types " + LOCKSTEP_EVENT_NAME_BYTES_MAX];
-    snprintf(query, sizeof query, ".types %.*s", WORD_WHOLE(type));
-    int rc = watching_query(w, query, "only a machine of entities has phases, so use --count here", &types);
-    while (rc == EXIT_OK && entity_text_next_line(&types, &line)) {
-        if (!watching_list_has(watching_split(&line, ' '), ' ', type)) continue;
-        (void)watching_split(&line, ' '); /* the number of entities */
-        struct word wanted = word_of(w->until);
-        do {
-            const struct word phase = watching_split(&wanted, ',');
-            if (!watching_list_has(line, ' ', phase))
-                return cli_fail(w->follow.cli, EXIT_USAGE, "--until", "",
-                                "%.*s has no phase '%.*s'; its phases are %.*s", WORD_SHOWN(type), WORD_SHOWN(phase),
-                                WORD_WHOLE(line));
-        } while (wanted.bytes > 0);
-    }
-    return rc;
+    struct pb_list_types_response response;
+    struct pb_type_summary type;
+    char phases[LOCKSTEP_PHASES_MAX * LOCKSTEP_WORD_BYTES] = "";
+    int rc =
+        watching_query(w, KIND_LIST_TYPES, &(struct pb_type_request){word_before(word_of(w->name), '/')}, &response);
+    if (rc != EXIT_OK || !pb_next(&response.types, &type)) return rc;
+    for (struct word phase; pb_next_as(NULL, &type.phases, &phase);)
+        text_append(phases, sizeof phases, "%s%.*s", phases[0] != 0 ? " " : "", WORD_SHOWN(phase));
+    struct word wanted = word_of(w->until);
+    do {
+        const struct word phase = word_split(&wanted, ',');
+        if (!watching_list_has(word_of(phases), ' ', phase))
+            return cli_fail(w->follow.cli, EXIT_USAGE, "--until", "", "%.*s has no phase '%.*s'; its phases are %s",
+                            WORD_SHOWN(type.name), WORD_SHOWN(phase), phases);
+    } while (wanted.bytes > 0);
+    return EXIT_OK;
 }
 
 /* Show the entity, and let the watch begin right after the state that was read. */
 static int watching_look(struct watching *w)
 {
-    char query[sizeof ".show " + ADDRESS_ENCODED_BYTES];
-    struct word reply, line = word_of("");
-    struct entity_line entity;
-    uint64_t position = 0;
-    bool exists = false;
-    snprintf(query, sizeof query, ".show %s", entity_text_address(w->name).text);
-    int rc = watching_query(w, query, "", &reply);
+    struct pb_show_response shown;
+    int rc = watching_query(w, KIND_SHOW, &(struct pb_show_request){word_of(w->name), .allow_absent = true}, &shown);
     if (rc != EXIT_OK) return rc;
-    while (entity_text_next_line(&reply, &line) && !entity_text_read_number(line, "position", &position))
-        exists = entity_line_read(line, &entity);
-    (void)entity_text_read_number(line, "epoch", &w->epoch);
+    const bool exists = shown.entity.address.bytes > 0;
+    const uint64_t position = shown.position;
+    w->epoch = shown.epoch;
     if (!exists && w->was_seen)
         return cli_fail(w->follow.cli, EXIT_REFUSED, "watch", "", "%s has ended, and its last phase is no longer kept",
                         w->shown);
     if (!follow_goes_on(&w->follow)) return EXIT_OK;
     if (exists)
-        watching_show(w, NULL, &entity);
+        watching_show(w, NULL, &shown.entity);
     else
         fprintf(stderr, "lockstep: watch: %s does not exist yet; waiting\n", w->shown);
     /* The position is that of the machine's last command, which may be gone. But this linearizable query also reflects all
@@ -250,6 +244,7 @@ static int watching_run(struct cli *cli)
     int rc = follow_begin(cli, "events", &w.follow);
     if (rc == EXIT_OK) rc = cli_connect(cli, &w.client);
     if (rc != EXIT_OK) return rc;
+    w.has_entities = entity_text_is_for(w.client, word_of("."));
     if (w.until != NULL) {
         rc = watching_until(&w);
     } else {

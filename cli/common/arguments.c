@@ -71,9 +71,8 @@ int cli_error_exit(int error)
 
 int cli_exit_of(const struct lockstep_result *result)
 {
-    if (reply_is_pending(result->code, result->reply, result->reply_bytes)) return EXIT_UNKNOWN;
-    if (result->error == 0 && (result->code == LOCKSTEP_NO_REPLY || result->code == LOCKSTEP_ENDED))
-        return EXIT_UNKNOWN;
+    /* Only the refusal of a method has a text. A plain machine may use these codes for anything. */
+    if (result->code >= LOCKSTEP_PENDING && result->code <= LOCKSTEP_ENDED && result->text[0] != 0) return EXIT_UNKNOWN;
     if (result->error == 0) return result->code == 0 ? EXIT_OK : EXIT_REFUSED;
     if (result->fate == LOCKSTEP_UNKNOWN) return EXIT_UNKNOWN;
     return cli_error_exit(result->error);
@@ -105,7 +104,7 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
         advice = "read the state again and resume from there; a node keeps half of limits.ring";
     if (code == EXIT_UNKNOWN) advice = "it may have been applied: check before you send it again";
     char query[1024];
-    if (reply_is_pending(result->code, result->reply, result->reply_bytes)) {
+    if (result->code == LOCKSTEP_PENDING) { /* the reply is in the notation */
         strcpy(query, "do not send it again; wait on with: lockstep query '");
         for (size_t i = 0; i < result->reply_bytes; i++) /* a key may have any byte percent-encoded */
             text_append(query, sizeof query, result->reply[i] == '\'' || result->reply[i] < ' ' ? "%%%02X" : "%c",

@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "base/text.h"
+#include "clients/c/call.h"
 
 #define BLANKS " \t\r\n"
 
@@ -113,142 +114,43 @@ char *entity_text_from_line(const char *line, char why[WHY_BYTES])
     return draft_finish(&draft, is_right);
 }
 
-/* --- replies and events --- */
-
-/* A scan whose reasons are not needed. */
-static struct scan word_scan(struct word text)
+bool entity_text_is_for(struct lockstep_client *client, struct word text)
 {
-    static char why[WHY_BYTES];
-    return scan_of(text.bytes > 0 ? text.text : "", text.bytes, why);
+    const struct lockstep_query probe = {.kind = KIND_GET_MAP, .consistency = LOCKSTEP_LOCAL};
+    struct scan scan = scan_of(text.text, text.bytes, NULL);
+    const struct word first = scan_word(&scan);
+    struct lockstep_result result;
+    if (first.bytes == 0 || (first.text[0] != '.' && word_before(first, '/').bytes == first.bytes)) return false;
+    return lockstep_query_wait(client, &probe, &result) == 0 && result.code == 0;
 }
 
-static bool word_read_number(struct word word, uint64_t *ret)
+enum pb_kind entity_text_translate(const char *what, struct word line, enum notation_use use, struct buffer *to)
 {
-    char digits[24];
-    return snprintf(digits, sizeof digits, "%.*s", WORD_SHOWN(word)) < (int)sizeof digits &&
-           text_parse_u64(digits, ret);
+    char why[WHY_BYTES];
+    enum pb_kind kind = notation_read(line, use, to, why);
+    if (kind == KIND_PLAIN) fprintf(stderr, "lockstep: %s: %s\n", what, why);
+    return kind;
 }
 
-/* Take the rest of the text, which must be an object. */
-static bool fields_read(struct scan *scan, struct word *ret)
+struct lockstep_result entity_text_result(uint32_t kind, const struct lockstep_result *result)
 {
-    if (scan_is_at_end(scan)) return false;
-    *ret = (struct word){scan->at, (size_t)(scan->end - scan->at)};
-    return scan_any_record(scan);
+    static struct buffer text;
+    struct lockstep_result shown = *result;
+    if (pb_method_of(kind) == NULL || (result->error != 0 && result->code == 0)) return shown;
+    if (text.limit_bytes == 0) buffer_open(&text, SIZE_MAX / 4);
+    buffer_clear(&text);
+    notation_write_reply(&text, (enum pb_kind)kind, result->code, result_reply(result));
+    shown.reply = buffer_bytes(&text);
+    shown.reply_bytes = buffer_count(&text);
+    if (shown.code != 0 && shown.error == 0) shown.text = "refused";
+    return shown;
 }
 
-bool entity_text_next_line(struct word *rest, struct word *ret_line)
+bool entity_event_read(struct word name, struct word data, struct pb_entity *ret)
 {
-    if (rest->bytes == 0) return false;
-    *ret_line = word_split(rest, '\n');
-    return true;
-}
-
-static bool entity_epoch_read(struct scan *scan, uint64_t *ret)
-{
-    struct word word = scan_word(scan);
-    *ret = 0;
-    return word.bytes == 0 || word_read_number(word, ret);
-}
-
-bool entity_line_read_event(struct word name, struct word content, struct entity_line *ret)
-{
-    struct scan scan = word_scan(content);
-    address_set(&ret->address, name);
-    ret->phase = scan_word(&scan);
-    ret->condition = scan_word(&scan);
-    return ret->address.bytes == name.bytes &&
-           (word_is(ret->condition, "running") || word_is(ret->condition, "stopped") ||
-            word_is(ret->condition, "ended")) &&
-           word_read_number(scan_word(&scan), &ret->due_ns) && entity_epoch_read(&scan, &ret->epoch) &&
-           fields_read(&scan, &ret->fields);
-}
-
-bool entity_line_read(struct word line, struct entity_line *ret)
-{
-    struct address address;
-    return address_decode(&address, word_split(&line, ' ')) &&
-           entity_line_read_event(address_text(&address), line, ret);
-}
-
-bool dead_letter_line_read(struct word line, struct dead_letter_line *ret)
-{
-    struct scan scan = word_scan(word_split(&line, '\t'));
-    ret->why = line;
-    ret->id = scan_word(&scan);
-    if (!word_read_number(scan_word(&scan), &ret->count)) return false;
-    ret->kind = scan_word(&scan);
-    if (!address_decode(&ret->from, scan_word(&scan)) || !address_decode(&ret->to, scan_word(&scan))) return false;
-    if (word_is(address_text(&ret->from), "-")) address_set(&ret->from, word_of(""));
-    if (!word_read_number(scan_word(&scan), &ret->code)) return false;
-    (void)scan_is_at_end(&scan);
-    const struct word text = {scan.at, (size_t)(scan.end - scan.at)};
-    ret->message = scan_word(&scan);
-    if (fields_read(&scan, &ret->fields)) return true;
-    ret->message = text;
-    ret->fields = word_of("{}");
-    return word_is(ret->kind, "answer");
-}
-
-bool job_line_read(struct word line, struct job_line *ret)
-{
-    struct scan scan = word_scan(line);
-    ret->id = scan_word(&scan);
-    if (!word_read_number(scan_word(&scan), &ret->attempt)) return false;
-    if (!address_decode(&ret->address, scan_word(&scan))) return false;
-    ret->message = scan_word(&scan);
-    return fields_read(&scan, &ret->fields);
-}
-
-bool listed_job_read(struct word line, struct listed_job *ret)
-{
-    struct scan scan = word_scan(word_split(&line, '\t'));
-    ret->why = line;
-    ret->job.id = scan_word(&scan);
-    ret->state = scan_word(&scan);
-    if (!word_read_number(scan_word(&scan), &ret->job.attempt) || !word_read_number(scan_word(&scan), &ret->since_ns))
-        return false;
-    if (!address_decode(&ret->job.address, scan_word(&scan))) return false;
-    ret->job.message = scan_word(&scan);
-    return fields_read(&scan, &ret->job.fields);
-}
-
-bool pair_line_read(struct word line, struct pair_line *ret)
-{
-    struct word key = word_split(&line, ' '), size = word_split(&line, ' ');
-    ret->key_bytes = key.bytes / 2;
-    ret->listed_bytes = line.bytes / 2;
-    ret->value_bytes = word_to_number(size);
-    return ret->key_bytes <= sizeof ret->key && ret->listed_bytes <= sizeof ret->value &&
-           text_parse_hex(key.text, key.bytes, ret->key) && text_parse_hex(line.text, line.bytes, ret->value);
-}
-
-bool entity_text_read_reply(struct word reply, struct word *ret_word, struct word *ret_fields)
-{
-    struct scan scan = word_scan(reply);
-    *ret_word = scan_word(&scan);
-    *ret_fields = word_of("{}");
-    return scan_is_at_end(&scan) || fields_read(&scan, ret_fields);
-}
-
-bool entity_text_read_number(struct word fields, const char *name, uint64_t *ret)
-{
-    struct scan scan = word_scan(fields);
-    for (struct word found, value; scan_any_field(&scan, &found, &value);)
-        if (word_is(found, name)) return word_read_number(value, ret);
-    return false;
-}
-
-/* `.list` has a text as its cursor, and the other lists have a number. */
-bool entity_text_read_next(struct word line, char ret_argument[NEXT_PAGE_BYTES])
-{
-    struct scan scan = word_scan(line);
-    struct word name, value;
-    if (!scan_any_field(&scan, &name, &value) || !word_is(name, "next") || value.bytes == 0) return false;
-    ret_argument[0] = 0;
-    return word_is(value, "0") || word_is(value, "\"\"") ||
-           snprintf(ret_argument, NEXT_PAGE_BYTES, "\"%s\":%.*s", value.text[0] == '"' ? "page" : "from",
-                    WORD_WHOLE(value)) < NEXT_PAGE_BYTES;
+    bool is_entity = name.bytes > 0 && name.text[0] != '.' && pb_read(data, ret);
+    ret->address = name;
+    return is_entity;
 }
 
 /* --- printing --- */
@@ -259,10 +161,22 @@ static void word_print(FILE *to, const char *before, struct word word)
     show_reply(to, true, (const uint8_t *)word.text, word.bytes);
 }
 
-static void address_print(FILE *to, const char *before, const struct address *address)
+static void address_print(FILE *to, const char *before, struct word address)
 {
     fputs(before, to);
-    show_word(to, (const uint8_t *)address->text, address->bytes);
+    show_word(to, (const uint8_t *)address.text, address.bytes);
+}
+
+static const char *entity_condition(const struct pb_entity *entity)
+{
+    return entity->ended ? "ended" : entity->stopped ? "stopped" : "running";
+}
+
+/* An answer that could not be read has the worker's text in place of its fields. */
+static bool fields_are_json(struct word fields)
+{
+    struct scan scan = scan_of(fields.text, fields.bytes, (char[WHY_BYTES]){0});
+    return scan_any_record(&scan);
 }
 
 struct word entity_text_bare_list(struct word value)
@@ -281,7 +195,7 @@ static struct word value_shortened(struct word value)
 
 void entity_text_print_fields(FILE *to, struct word fields)
 {
-    struct scan scan = word_scan(fields);
+    struct scan scan = scan_of(fields.text, fields.bytes, (char[WHY_BYTES]){0});
     for (struct word name, value; scan_any_field(&scan, &name, &value);) {
         word_print(to, " ", name);
         word_print(to, "=", value_shortened(value));
@@ -303,47 +217,49 @@ struct span_text entity_text_span(uint64_t ns)
     return span;
 }
 
-void entity_line_print(FILE *to, const struct entity_line *entity, uint64_t now_ns)
+void entity_print(FILE *to, const struct pb_entity *entity, uint64_t now_ns)
 {
-    address_print(to, "", &entity->address);
+    address_print(to, "", entity->address);
     word_print(to, "  ", entity->phase);
-    if (!word_is(entity->condition, "running")) word_print(to, ", ", entity->condition);
-    if (!word_is(entity->fields, "{}")) fputc(' ', to);
-    entity_text_print_fields(to, entity->fields);
-    if (entity->due_ns > now_ns)
-        fprintf(to, "  timer in %s", entity_text_span(entity->due_ns - now_ns).text);
-    else if (entity->due_ns != 0)
+    if (entity->stopped || entity->ended) fprintf(to, ", %s", entity_condition(entity));
+    if (!word_is(entity->record, "{}")) fputc(' ', to);
+    entity_text_print_fields(to, entity->record);
+    if (entity->timer_ns > now_ns)
+        fprintf(to, "  timer in %s", entity_text_span(entity->timer_ns - now_ns).text);
+    else if (entity->timer_ns != 0)
         fputs("  timer due", to);
 }
 
-void pair_line_print(FILE *to, const struct pair_line *pair)
+void pair_print(FILE *to, const struct pb_stored_pair *pair)
 {
-    show_word(to, pair->key, pair->key_bytes);
-    fputc(' ', to);
-    show_word(to, pair->value, pair->listed_bytes);
-    if (pair->listed_bytes < pair->value_bytes) fprintf(to, " ... (%s in all)", show_bytes(pair->value_bytes));
+    address_print(to, "", pair->key);
+    address_print(to, " ", pair->value);
+    if (pair->value.bytes < pair->size) fprintf(to, " ... (%s in all)", show_bytes(pair->size));
 }
 
-void job_line_print(FILE *to, const struct job_line *job)
+void job_print(FILE *to, const struct pb_job *job)
 {
     word_print(to, "job ", job->id);
-    address_print(to, " of ", &job->address);
+    address_print(to, " of ", job->origin);
     word_print(to, ": ", job->message);
     entity_text_print_fields(to, job->fields);
 }
 
-void dead_letter_line_print(FILE *to, const struct dead_letter_line *dead_letter)
+void dead_letter_print(FILE *to, const struct pb_dead_letter *dead_letter)
 {
-    word_print(to, "dead letter ", dead_letter->id);
-    if (dead_letter->count > 1) fprintf(to, ", %s times", show_count(dead_letter->count));
+    const struct pb_kept_message *kept = &dead_letter->message;
+    fprintf(to, "dead letter %" PRIu64, dead_letter->id);
+    if (dead_letter->copies > 1) fprintf(to, ", %s times", show_count(dead_letter->copies));
     fputc(':', to);
-    bool is_reply = word_is(dead_letter->kind, "reply"); /* its receiver is a client */
-    if (is_reply || word_is(dead_letter->kind, "returned") || word_is(dead_letter->kind, "answer"))
-        word_print(to, " ", dead_letter->kind);
-    word_print(to, " ", dead_letter->message);
-    entity_text_print_fields(to, dead_letter->fields);
-    if (dead_letter->from.bytes != 0 && !is_reply) address_print(to, " from ", &dead_letter->from);
-    address_print(to, is_reply ? " of " : " to ", &dead_letter->to);
+    bool is_reply = word_is(kept->kind, "reply"); /* its receiver is a client */
+    if (is_reply || word_is(kept->kind, "returned") || word_is(kept->kind, "answer")) word_print(to, " ", kept->kind);
+    word_print(to, " ", kept->message);
+    if (fields_are_json(kept->fields))
+        entity_text_print_fields(to, kept->fields);
+    else if (kept->fields.bytes > 0)
+        word_print(to, " ", kept->fields);
+    if (kept->from.bytes != 0 && !is_reply) address_print(to, " from ", kept->from);
+    address_print(to, is_reply ? " of " : " to ", kept->to);
     word_print(to, ": ", dead_letter->why);
 }
 
@@ -354,29 +270,33 @@ ProtobufCBinaryData output_word(struct word word)
 
 Output__Json *output_json(struct word text)
 {
-    return OUTPUT(Json, .text = output_word(text));
+    return OUTPUT(Json, .text = output_word(text.bytes > 0 ? text : word_of("{}")));
 }
 
-Output__Entity *output_entity(const struct entity_line *entity)
+Output__Entity *output_entity(const struct pb_entity *entity)
 {
-    return OUTPUT(Entity, .address = output_word(address_text(&entity->address)), .phase = output_word(entity->phase),
-                  .condition = output_word(entity->condition), .due_ns = entity->due_ns, .epoch = entity->epoch,
-                  .fields = output_json(entity->fields));
+    return OUTPUT(Entity, .address = output_word(entity->address), .phase = output_word(entity->phase),
+                  .condition = output_word(word_of(entity_condition(entity))), .due_ns = entity->timer_ns,
+                  .epoch = entity->epoch, .fields = output_json(entity->record));
 }
 
-Output__Job *output_job(const struct job_line *job)
+Output__Job *output_job(const struct pb_job *job)
 {
-    return OUTPUT(Job, .job = output_word(job->id), .attempt = job->attempt,
-                  .address = output_word(address_text(&job->address)), .message = output_word(job->message),
-                  .fields = output_json(job->fields));
+    return OUTPUT(Job, .job = output_word(job->id), .attempt = job->attempt, .address = output_word(job->origin),
+                  .message = output_word(job->message), .fields = output_json(job->fields));
 }
 
-Output__DeadLetter *output_dead_letter(const struct dead_letter_line *line)
+Output__DeadLetter *output_dead_letter(const struct pb_dead_letter *dead_letter)
 {
+    static char id[24];
+    const struct pb_kept_message *kept = &dead_letter->message;
+    const bool is_read = fields_are_json(kept->fields);
     Output__DeadLetter *ret =
-        OUTPUT(DeadLetter, .dead_letter = output_word(line->id), .count = line->count, .kind = output_word(line->kind),
-               .to = output_word(address_text(&line->to)), .message = output_word(line->message),
-               .fields = output_json(line->fields), .code = line->code, .why = output_word(line->why));
-    if (line->from.bytes != 0) ret->from = output_word(address_text(&line->from));
+        OUTPUT(DeadLetter, .dead_letter = output_word(word_between(id, format_number(id, dead_letter->id))),
+               .count = dead_letter->copies, .kind = output_word(kept->kind), .to = output_word(kept->to),
+               .message = output_word(kept->message), .fields = output_json(is_read ? kept->fields : word_of("")),
+               .code = kept->code, .why = output_word(dead_letter->why));
+    if (kept->from.bytes != 0) ret->from = output_word(kept->from);
+    if (!is_read) ret->text = output_word(kept->fields);
     return ret;
 }

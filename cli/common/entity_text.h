@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* entity_text.h - translates between the entities' text (statemachine/entities/README.md) and the form for people:
+/* entity_text.h - translates between the notation of entities (statemachine/entities/records/notation.h) and a shorter form:
  *
  *     order/42 place {"note":"a gift","items":[1,2]}          order/42 place note="a gift" items=1,2
  *
@@ -9,10 +9,9 @@
 #define LOCKSTEP_CLI_COMMON_ENTITY_TEXT_H
 
 #include "cli/common/output.h"
+#include "lockstep/client.h"
 #include "statemachine/entities/records/address.h"
-#include "statemachine/managed/managed.h"
-
-#define WORD_WHOLE(word) (int)(word).bytes, (word).text /* for "%.*s" */
+#include "statemachine/entities/records/notation.h"
 
 /* --- commands --- */
 
@@ -28,63 +27,15 @@ char *entity_text_from_words(const char *const *words, int count, char why[WHY_B
 /* The same for a line. An address or a value with blanks is written as a JSON string. */
 char *entity_text_from_line(const char *line, char why[WHY_BYTES]);
 
-/* --- replies and events; the words point into the text that was read, and addresses are plain --- */
+/* Whether `propose` or `query` must translate this text, which looks like the notation, because the cluster has entities. */
+bool entity_text_is_for(struct lockstep_client *client, struct word text);
+/* Add the request for a line of the notation to `to`. Returns the kind; KIND_PLAIN after writing the error. */
+enum pb_kind entity_text_translate(const char *what, struct word line, enum notation_use use, struct buffer *to);
+/* The result of a request of this kind, with its reply in the notation. Valid until the next call. */
+struct lockstep_result entity_text_result(uint32_t kind, const struct lockstep_result *result);
 
-struct entity_line {
-    struct address address;
-    struct word phase;
-    struct word condition; /* running, stopped or ended */
-    uint64_t due_ns;       /* 0 = no timer */
-    uint64_t epoch;        /* only of an event, and only if the entity's bucket has moved */
-    struct word fields;    /* a JSON object */
-};
-
-struct dead_letter_line {
-    struct word id, kind, why;
-    struct address from, to;     /* from.bytes: 0 = no entity sent the message */
-    struct word message, fields; /* an answer that has not this form is all in `message`, and the fields are {} */
-    uint64_t count, code;
-};
-
-struct job_line {
-    struct word id, message, fields;
-    struct address address;
-    uint64_t attempt;
-};
-
-/* A line of `.jobs`. */
-struct listed_job {
-    struct job_line job;
-    struct word state, why;
-    uint64_t since_ns;
-};
-
-/* A line of a managed machine's `.pairs`: KEY SIZE VALUE, with the key and the value in hex. */
-struct pair_line {
-    uint8_t key[LOCKSTEP_STATE_KEY_BYTES_MAX], value[MANAGED_LISTED_BYTES_MAX];
-    size_t key_bytes, listed_bytes; /* of the two arrays */
-    uint64_t value_bytes;           /* of the whole value */
-};
-
-/* Split the first line off `rest`, without its newline. Returns false if nothing is left. */
-bool entity_text_next_line(struct word *rest, struct word *ret_line);
-
-/* These return false if the text has another form. */
-bool entity_line_read(struct word line, struct entity_line *ret);
-bool entity_line_read_event(struct word name, struct word content, struct entity_line *ret);
-bool dead_letter_line_read(struct word line, struct dead_letter_line *ret);
-bool job_line_read(struct word line, struct job_line *ret);
-bool listed_job_read(struct word line, struct listed_job *ret);
-bool pair_line_read(struct word line, struct pair_line *ret);
-/* A word, and perhaps fields: the reply `open {"balance":70}`. Missing fields are read as {}. */
-bool entity_text_read_reply(struct word reply, struct word *ret_word, struct word *ret_fields);
-/* A number in an object such as {"left":7}. */
-bool entity_text_read_number(struct word fields, const char *name, uint64_t *ret);
-
-/* The last line of a page of any list. ret_argument: the JSON member that asks for the next page, such as "page":"02af";
- * "" = the list has ended. */
-enum { NEXT_PAGE_BYTES = 2048 };
-bool entity_text_read_next(struct word line, char ret_argument[NEXT_PAGE_BYTES]);
+/* Read an event of a machine of entities. false = the event is not about an entity. */
+bool entity_event_read(struct word name, struct word data, struct pb_entity *ret);
 
 /* --- printing; no function ends the line --- */
 
@@ -100,18 +51,17 @@ struct word entity_text_bare_list(struct word value);
 void entity_text_print_fields(FILE *to, struct word fields);
 /* order/42  placed  customer=7 cents=1999  timer in 14m48s
  * now_ns  the time since 1970 from which the timer is counted */
-void entity_line_print(FILE *to, const struct entity_line *entity, uint64_t now_ns);
+void entity_print(FILE *to, const struct pb_entity *entity, uint64_t now_ns);
 /* job 3-1766740000000-354 of order/42: charge cents=1999 */
-void job_line_print(FILE *to, const struct job_line *job);
+void job_print(FILE *to, const struct pb_job *job);
 /* dead letter 6, 3 times: charged payment=5150 from order/42 to customer/7: there is no type customer */
-void dead_letter_line_print(FILE *to, const struct dead_letter_line *dead_letter);
+void dead_letter_print(FILE *to, const struct pb_dead_letter *dead_letter);
 /* colour/sky "dark blue" */
-void pair_line_print(FILE *to, const struct pair_line *pair);
+void pair_print(FILE *to, const struct pb_stored_pair *pair);
 
-/* These add fields to an open object. */
-Output__Entity *output_entity(const struct entity_line *entity);
-Output__Job *output_job(const struct job_line *job);
-Output__DeadLetter *output_dead_letter(const struct dead_letter_line *line);
+Output__Entity *output_entity(const struct pb_entity *entity);
+Output__Job *output_job(const struct pb_job *job);
+Output__DeadLetter *output_dead_letter(const struct pb_dead_letter *dead_letter);
 Output__Json *output_json(struct word text);
 ProtobufCBinaryData output_word(struct word word);
 

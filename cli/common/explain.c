@@ -113,7 +113,7 @@ static const struct refusal_text {
     {"1000", "no rule for this message", "The entity does not take this message in its present phase.",
      "'lockstep show' tells the entity's phase."},
     {"1001", "malformed request",
-     "The text is wrong, names an unknown field, or is a query for a machine without queries.",
+     "The request is wrong, names an unknown field, or is a query for a machine without queries.",
      "Correct the request. The reply says what is wrong."},
     {"1002", "the handler or the query failed", "An entity's handler, or a query of a managed machine, had a fault.",
      "Repair the machine. The reply has the reason."},
@@ -121,7 +121,7 @@ static const struct refusal_text {
      "Repair the machine. 'lockstep show' tells more about the entity."},
     {"1004", "no such entity, job or dead letter",
      "The entity, job or dead letter does not exist, or no longer exists.", "Check the name or the id."},
-    {"1005", "too many entities or messages", "The limit for the entities of a type, or for messages, is reached.",
+    {"1005", "too many entities", "A limit is reached, such as that of the entities of a type.",
      "The reply names the limit. Send less, or raise the limit."},
     {"1006", "a size is beyond its limits",
      "A key, a value, a reply or an event is beyond its limits. The call was undone.",
@@ -131,8 +131,9 @@ static const struct refusal_text {
     {"1008", "a query may only read", "A query has tried to change the state, or to emit an event. It changed nothing.",
      "Send the request with 'lockstep propose', or repair the machine's query()."},
     {"1009", "the reply is pending",
-     "The command was applied, and the entity has deferred its reply. The text is a query that gives the reply.",
-     "Send that query with 'lockstep query', which waits. Do not send the command again."},
+     "The command was applied, and the entity has deferred its reply. The error has the request for AwaitReply.",
+     "Send that request, which waits; 'lockstep propose' prints it for 'lockstep query'. Do not send the command "
+     "again."},
     {"1010", "no reply in time",
      "The command was applied, but the entity has not replied within its timeout, or the reply is no longer kept.",
      "The work may still happen. 'lockstep show' tells the entity's state."},
@@ -149,12 +150,20 @@ static const struct refusal_text {
      "The active machine has no such type, or the type has no such message or query in any phase.",
      "Correct the name. The reply lists the names that exist."},
     {"1015", "another shard has the entity", "The entity's bucket is in another shard, or is moving. Nothing was done.",
-     "Send the request to the shard that the reply names. The client libraries and this program do that by "
-     "themselves."},
+     "Send the request to the shard that the error names. The services Entities and Jobs, the client libraries and "
+     "this program do that by themselves."},
     {"1016", "the shard is fenced or paused",
      "The shard was restored or recovered, and serves no entity. During a pause, a move is refused in the same way. "
      "Nothing was done.",
      "Run 'lockstep shard rejoin' for a fenced shard, or 'lockstep shard resume' to end a pause."},
+    {"1017", "the machine has no such method",
+     "This kind of machine does not take the request: a machine of entities takes no plain bytes, and other machines "
+     "have no entities or jobs.",
+     "Check the endpoints. 'lockstep status' names the machine of this cluster."},
+    {"1018", "too many messages",
+     "One command or timer has caused more messages than its limit, so the others became dead letters. Entities "
+     "probably answer each other without end.",
+     "Read them with 'lockstep dead-letters'. End the cycle, or raise the limit with 'lockstep state limits'."},
 };
 
 static const struct exit_text {

@@ -13,7 +13,9 @@
 #include "base/text.h"
 #include "proto/json.h"
 #include "lockstep/client.h"
+#include "proto/api/methods.h"
 #include "proto/log/entry.h"
+#include "statemachine/entities/records/pb_json.h"
 
 /* --- JSON --- */
 
@@ -228,13 +230,14 @@ const char *show_bytes(uint64_t bytes)
 const char *show_command_kind(uint32_t kind)
 {
     switch (kind) {
-    case LOCKSTEP_COMMAND_MACHINE: return "machine";
+    case LOCKSTEP_COMMAND_MACHINE:
+    case LOCKSTEP_COMMAND_CALL: return "machine";
     case LOCKSTEP_COMMAND_SESSION_OPEN: return "session open";
     case LOCKSTEP_COMMAND_SESSION_KEEP: return "session keep";
     case LOCKSTEP_COMMAND_SESSION_CLOSE: return "session close";
     case LOCKSTEP_COMMAND_TICK:
     case LOCKSTEP_COMMAND_TICK_AFTER_SKIP: return "tick";
-    default: return "unknown";
+    default: return pb_method_of(kind) != NULL ? "machine" : "unknown";
     }
 }
 
@@ -248,35 +251,33 @@ static size_t plain_bytes(const uint8_t *at, const uint8_t *end)
     return n > 1 || *at == '\n' || *at == '\t' ? n : 0;
 }
 
-/* If the command is a call, write its method's path, and make *payload and *bytes its request. */
-static bool command_open_call(uint64_t entity, const uint8_t **payload, uint32_t *bytes, char ret_path[256])
+struct shown_command show_command(uint32_t kind, struct word payload)
 {
-    if (entity != ENTITY_CALL) return false;
-    const struct call_view call = call_view_of(*payload, *bytes);
-    text_printable(ret_path, 256, call.path, call.path_bytes);
-    *payload = call.request;
-    *bytes = (uint32_t)call.request_bytes;
-    return true;
+    static struct buffer text;
+    const struct pb_method *method = pb_method_of(kind);
+    struct shown_command shown = {"", payload, payload.bytes};
+    union pb_any request;
+    if (kind == COMMAND_CALL) {
+        const struct call_view call = call_view_of((const uint8_t *)payload.text, payload.bytes);
+        text_printable(shown.method, sizeof shown.method, call.path, call.path_bytes);
+        shown.payload = word_of_bytes(call.request, shown.bytes = call.request_bytes);
+    }
+    if (method != NULL) strcpy(shown.method, method->path);
+    if (method == NULL || !pb_read_as(method->request, payload, &request)) return shown;
+    if (text.limit_bytes == 0) buffer_open(&text, SIZE_MAX / 4);
+    buffer_clear(&text);
+    struct json json = json_to_buffer(&text);
+    pb_json_write(&json, NULL, method->request, &request);
+    if (!text.incomplete)
+        shown.payload = word_of_bytes(buffer_bytes(&text), buffer_count(&text) - 1); /* without the newline */
+    return shown;
 }
 
-Output__Command *output_command(Output__Command *command, uint64_t entity, const uint8_t *payload, uint32_t bytes)
+Output__Command *output_command(Output__Command *command, struct shown_command shown)
 {
-    char path[256];
-    if (command_open_call(entity, &payload, &bytes, path))
-        command->method = output_text(path);
-    else
-        command->entity = entity;
-    command->payload = output_bytes(payload, bytes);
+    if (shown.method[0] != 0) command->method = output_text(shown.method);
+    command->payload = output_bytes(shown.payload.text, shown.payload.bytes);
     return command;
-}
-
-void show_command_target(uint64_t entity, const uint8_t **payload, uint32_t *bytes)
-{
-    char path[256];
-    if (command_open_call(entity, payload, bytes, path))
-        printf(" method=%s", path);
-    else if (entity != 0)
-        printf(" entity=%" PRIu64, entity);
 }
 
 void show_reply(FILE *to, bool terminal, const uint8_t *bytes, size_t count)

@@ -9,8 +9,10 @@
 #include <stdint.h>
 #include <stdio.h>
 
+#include "base/word.h"
 #include "cli/output.pb-c.h"
 #include "cli/output_types.h"
+#include "lockstep/service.h"
 
 /* --- JSON: the messages of output.proto --- */
 
@@ -64,10 +66,14 @@ const char *show_bytes(uint64_t bytes); /* 64 B, 1.5 MiB */
 /* The name of a command's kind, as in the log. */
 const char *show_command_kind(uint32_t kind);
 
-/* Complete a command of the log with its entity and payload; for a call, with its method and request. */
-Output__Command *output_command(Output__Command *command, uint64_t entity, const uint8_t *payload, uint32_t bytes);
-/* Print " entity=7", or " method=PATH" for a call, whose *payload and *bytes become the request. */
-void show_command_target(uint64_t entity, const uint8_t **payload, uint32_t *bytes);
+/* A command of the log, for people. A request of lockstep's own methods is JSON, which is valid until the next call. */
+struct shown_command {
+    char method[LOCKSTEP_METHOD_PATH_BYTES_MAX + 1]; /* "" = the command is no call */
+    struct word payload;
+    size_t bytes; /* of the encoded command or request */
+};
+struct shown_command show_command(uint32_t kind, struct word payload);
+Output__Command *output_command(Output__Command *command, struct shown_command shown);
 
 /* Print a reply: unchanged to a pipe; to a terminal, control characters and invalid UTF-8 become \xHH. */
 void show_reply(FILE *to, bool terminal, const uint8_t *bytes, size_t count);

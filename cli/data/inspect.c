@@ -163,10 +163,11 @@ static void commands_show(Output__Entry *output, const uint8_t *entry, const str
     struct command_view view;
     while (entry_cursor_next(&cursor, &view)) {
         struct command_header *c = &view.header;
+        const struct shown_command shown = show_command(c->kind, word_of_bytes(view.payload, c->bytes));
         if (output != NULL) {
             Output__Command *command = OUTPUT(Command, .position = view.position, .kind = show_command_kind(c->kind),
                                               .session = c->session, .seq = c->seq, .client = view.client);
-            OUTPUT_ADD(output, commands_in, output_command(command, c->entity, view.payload, c->bytes));
+            OUTPUT_ADD(output, commands_in, output_command(command, shown));
             continue;
         }
         printf("%16" PRIu64 "  %s", view.position, show_command_kind(c->kind));
@@ -175,8 +176,10 @@ static void commands_show(Output__Entry *output, const uint8_t *entry, const str
             printf(" key=%016" PRIx64, c->session);
         else if (c->session != 0)
             printf(" session=%016" PRIx64 " seq=%" PRIu64, c->session, c->seq);
-        show_command_target(c->entity, &view.payload, &c->bytes);
-        printf(" bytes=%" PRIu32 "%s", c->bytes, c->bytes > 0 ? "  " : "");
+        if (shown.method[0] != 0) printf(" method=%s", shown.method);
+        view.payload = (const uint8_t *)shown.payload.text;
+        c->bytes = (uint32_t)shown.payload.bytes;
+        printf(" bytes=%zu%s", shown.bytes, c->bytes > 0 ? "  " : "");
         enum { SHOWN_BYTES_MAX = 120 };
         show_reply(stdout, true, view.payload, c->bytes < SHOWN_BYTES_MAX ? c->bytes : SHOWN_BYTES_MAX);
         printf("%s\n", c->bytes > SHOWN_BYTES_MAX ? "..." : "");

@@ -11,23 +11,15 @@ static const struct cli_flag flags[] = {
     {NULL, NULL, NULL},
 };
 
-struct question {
-    enum entity_call_kind kind;
-    const char *key;
-    char *text;
-};
-
-static int ask_send(struct entity_client *entities, void *context)
+static int ask_send(struct entity_client *entities, enum pb_kind kind, const struct pb_ask_request *request)
 {
-    const struct question *question = context;
     const struct cli *cli = entities->cli;
     char what[WHY_BYTES];
-    struct word phase, answer;
     why_say(what, "%s %.40s", cli->words[0], cli->words[1]);
-    entities->key = question->key;
-    int rc = entity_call(entities, question->kind, what, "%s", question->text);
+    int rc = entity_client_open(entities);
+    if (rc == EXIT_OK) rc = ENTITY_CALL(entities, kind, what, request);
     if (rc != EXIT_OK) return rc;
-    if (!entity_text_read_reply(entities->reply, &phase, &answer)) return entity_fail_reply(entities);
+    const struct word phase = entities->response.ask_response.phase, answer = entities->response.ask_response.answer;
     if (!cli->json) {
         printf("%.*s", WORD_WHOLE(phase));
         entity_text_print_fields(stdout, answer);
@@ -40,20 +32,28 @@ static int ask_send(struct entity_client *entities, void *context)
     return EXIT_OK;
 }
 
-int entity_ask(const struct cli *cli, enum entity_call_kind kind, const char *key)
+int entity_ask(const struct cli *cli, enum notation_use use, const char *key)
 {
     const char *name = cli->command->name;
-    const char *example = kind == ENTITY_QUERY ? "write it like 'lockstep show cart/ada total currency=eur'"
-                                               : "write it like 'lockstep ask order/42 place cents=1999'";
+    const char *example = use == NOTATION_QUERY ? "write it like 'lockstep show cart/ada total currency=eur'"
+                                                : "write it like 'lockstep ask order/42 place cents=1999'";
     char why[WHY_BYTES];
     if (strchr(cli->words[0], '/') == NULL || cli->words[0][0] == '.')
         return cli_fail(cli, EXIT_USAGE, name, example, "'%.60s' is not TYPE/KEY", cli->words[0]);
     if (cli->word_count > 2 && strpbrk(cli->words[2], "={") == NULL)
         return cli_fail(cli, EXIT_USAGE, name, example, "'%.60s' is not NAME=VALUE", cli->words[2]);
-    struct question question = {kind, key, entity_text_from_words(cli->words, cli->word_count, why)};
-    if (question.text == NULL) return cli_fail(cli, EXIT_USAGE, name, "", "%s", why);
-    int rc = entity_client_run(cli, ask_send, &question);
-    free(question.text);
+    char *text = entity_text_from_words(cli->words + 1, cli->word_count - 1, why);
+    if (text == NULL) return cli_fail(cli, EXIT_USAGE, name, "", "%s", why);
+    struct scan scan = scan_of(text, strlen(text), why);
+    const struct word message = scan_word(&scan);
+    struct entity_client entities = {.cli = cli, .key = key};
+    int rc = ask_send(&entities,
+                      use == NOTATION_QUERY     ? KIND_READ
+                      : use == NOTATION_COMMAND ? KIND_ASK
+                                                : KIND_ASK_AS_OPERATOR,
+                      &(struct pb_ask_request){word_of(cli->words[0]), message, scan_rest(&scan), 0});
+    lockstep_client_close(entities.client);
+    free(text);
     return rc;
 }
 
@@ -62,7 +62,7 @@ static int ask_run(struct cli *cli)
     const char *key;
     bool is_operator = cli->values[OPERATOR] != NULL || cli->words[1][0] == '.';
     int rc = cli_key(cli, KEY, &key);
-    return rc == EXIT_OK ? entity_ask(cli, is_operator ? ENTITY_OPERATION : ENTITY_COMMAND, key) : rc;
+    return rc == EXIT_OK ? entity_ask(cli, is_operator ? NOTATION_OPERATORS_COMMAND : NOTATION_COMMAND, key) : rc;
 }
 
 const struct command command_ask = {

@@ -4,11 +4,10 @@
 #include <stdlib.h>
 
 #include "base/buffer.h"
-#include "base/shard_map.h"
+#include "proto/api/shard_map.h"
 #include "base/text.h"
 #include "cli/entities/entity_client.h"
 #include "lockstep/entity.h"
-#include "lockstep/machine.h"
 
 enum { AGAIN, DROP, CONFIRM };
 static const struct cli_flag flags[] = {
@@ -18,14 +17,12 @@ static const struct cli_flag flags[] = {
     {NULL, NULL, NULL},
 };
 
-static bool dead_letters_print_line(struct entity_list *list, struct word line)
+static bool dead_letters_print_one(struct entity_list *list, const union pb_any *item)
 {
-    struct dead_letter_line dead_letter;
-    if (!dead_letter_line_read(line, &dead_letter)) return false;
     if (list->entities->cli->json) {
-        output_print(output_dead_letter(&dead_letter));
+        output_print(output_dead_letter(&item->dead_letter));
     } else {
-        dead_letter_line_print(stdout, &dead_letter);
+        dead_letter_print(stdout, &item->dead_letter);
         putchar('\n');
     }
     return true;
@@ -33,7 +30,7 @@ static bool dead_letters_print_line(struct entity_list *list, struct word line)
 
 static int dead_letters_print(struct entity_client *entities, void *context)
 {
-    struct entity_list list = {.entities = entities, .query = ".dead-letters", .visit = dead_letters_print_line};
+    struct entity_list list = {.entities = entities, .kind = KIND_LIST_DEAD_LETTERS, .visit = dead_letters_print_one};
     (void)context;
     int rc = entity_list_read(&list);
     if (rc == EXIT_OK && list.count == 0 && !entities->cli->json) fputs("no dead letters\n", stderr);
@@ -45,9 +42,9 @@ static int dead_letters_print(struct entity_client *entities, void *context)
 enum { BATCH_COMMANDS_MAX = 256 };
 
 struct listed_dead_letter {
-    char id[24];
+    uint64_t id;
     uint64_t count, settled; /* copies */
-    bool is_timer;           /* one `.again` settles all copies */
+    bool is_timer;           /* one command settles all copies */
     bool has_failed;
 };
 
@@ -55,19 +52,16 @@ struct listed_dead_letter {
 struct listed_dead_letters {
     struct buffer dead_letters; /* of struct listed_dead_letter */
     uint64_t count, settled;    /* copies */
-    bool is_full;
 };
 
-static bool dead_letters_list_line(struct entity_list *list, struct word line)
+static bool dead_letters_note(struct entity_list *list, const union pb_any *item)
 {
     struct listed_dead_letters *all = list->context;
-    struct dead_letter_line dead_letter;
-    if (!dead_letter_line_read(line, &dead_letter)) return false;
-    struct listed_dead_letter item = {.count = dead_letter.count, .is_timer = word_is(dead_letter.kind, "timer")};
-    snprintf(item.id, sizeof item.id, "%.*s", WORD_WHOLE(dead_letter.id));
-    all->is_full |= !buffer_append(&all->dead_letters, &item, sizeof item);
-    all->count += dead_letter.count;
-    return true;
+    const struct pb_dead_letter *dead_letter = &item->dead_letter;
+    const struct listed_dead_letter listed = {
+        .id = dead_letter->id, .count = dead_letter->copies, .is_timer = word_is(dead_letter->message.kind, "timer")};
+    all->count += listed.count;
+    return buffer_append(&all->dead_letters, &listed, sizeof listed);
 }
 
 /* The commands of one round trip. */
@@ -80,7 +74,7 @@ struct dead_letters_batch {
     struct dead_letter_command {
         struct listed_dead_letter *listed;
         uint64_t copies;
-        char text[64];
+        char request[32];
     } commands[BATCH_COMMANDS_MAX];
     struct lockstep_proposal proposals[BATCH_COMMANDS_MAX];
 };
@@ -98,8 +92,9 @@ static void dead_letters_take_result(struct dead_letters_batch *batch, const str
             batch->exit_code = cli_fail_result(batch->entities->cli, "dead-letters", result);
     } else if (!command->listed->has_failed) {
         command->listed->has_failed = true;
-        fprintf(stderr, "lockstep: dead letter %s: %s", command->listed->id, error != 0 ? result->text : "");
-        if (error == 0) show_reply(stderr, true, result->reply, result->reply_bytes);
+        fprintf(stderr, "lockstep: dead letter %" PRIu64 ": %s", command->listed->id, error != 0 ? result->text : "");
+        const struct word why = pb_error_of(result->code, result_reply(result)).message;
+        if (error == 0) show_reply(stderr, true, (const uint8_t *)why.text, why.bytes);
         fputc('\n', stderr);
     }
 }
@@ -138,10 +133,13 @@ static void dead_letters_add_commands(struct dead_letters_batch *batch, struct l
         if (batch->exit_code != EXIT_OK || listed->has_failed) return;
         struct dead_letter_command *command = &batch->commands[batch->count];
         *command = (struct dead_letter_command){.listed = listed, .copies = step};
-        text_append(command->text, sizeof command->text, ".%s %s", flags[batch->flag].name, listed->id);
-        if (batch->flag == DROP) text_append(command->text, sizeof command->text, " {\"count\":%" PRIu64 "}", step);
-        batch->proposals[batch->count++] = (struct lockstep_proposal){
-            .command = command->text, .command_bytes = strlen(command->text), .entity = LOCKSTEP_ENTITY_OPERATOR};
+        const char *end = batch->flag == DROP
+                              ? pb_write(command->request, &(struct pb_drop_dead_letter_request){listed->id, step})
+                              : pb_write(command->request, &(struct pb_dead_letter_id){listed->id});
+        batch->proposals[batch->count++] =
+            (struct lockstep_proposal){.command = command->request,
+                                       .command_bytes = (size_t)(end - command->request),
+                                       .kind = batch->flag == DROP ? KIND_DROP_DEAD_LETTER : KIND_RESEND_DEAD_LETTER};
     }
 }
 
@@ -160,7 +158,7 @@ static int dead_letters_settle_listed(struct entity_client *entities, struct loc
         return cli_fail(entities->cli, EXIT_FAILED, "dead-letters", "", "out of memory");
     struct listed_dead_letter *items = (void *)all->dead_letters.memory;
     for (size_t i = 0; i < buffer_count(&all->dead_letters) / sizeof *items; i++)
-        if (shard == 0 || strtoull(items[i].id, NULL, 10) / DEAD_LETTERS_OF_A_SHARD + 1 == shard)
+        if (shard == 0 || items[i].id / DEAD_LETTERS_OF_A_SHARD + 1 == shard)
             dead_letters_add_commands(&batch, &items[i]);
     dead_letters_flush(&batch);
     lockstep_stream_close(batch.stream);
@@ -184,11 +182,10 @@ static int dead_letters_settle_all(struct entity_client *entities, void *context
     int flag = cli->values[AGAIN] != NULL ? AGAIN : DROP;
     struct listed_dead_letters all = {.count = 0};
     struct entity_list list = {
-        .entities = entities, .query = ".dead-letters", .visit = dead_letters_list_line, .context = &all};
+        .entities = entities, .kind = KIND_LIST_DEAD_LETTERS, .visit = dead_letters_note, .context = &all};
     (void)context;
     buffer_open(&all.dead_letters, SIZE_MAX / 4);
     int rc = entity_list_read(&list);
-    if (rc == EXIT_OK && all.is_full) rc = cli_fail(cli, EXIT_FAILED, "dead-letters", "", "out of memory");
     if (rc == EXIT_OK && flag == DROP && all.count > 0)
         rc = entity_confirm_drop(entities, CONFIRM, all.count, "dead letters");
     struct lockstep_client *client;
@@ -210,13 +207,22 @@ static int dead_letters_settle(struct entity_client *entities, void *context)
     int flag = cli->values[AGAIN] != NULL ? AGAIN : DROP;
     const char *id = cli->values[flag];
     (void)context;
-    int rc = entity_call(entities, ENTITY_OPERATION, "dead-letters", ".%s %s", flags[flag].name, id);
+    const uint64_t number = word_to_number(word_of(id));
+    if (number == 0)
+        return cli_fail(cli, EXIT_REFUSED, "dead-letters", "'lockstep dead-letters' shows the ids",
+                        "there is no dead letter %.60s", id);
+    int rc = flag == AGAIN
+                 ? ENTITY_CALL(entities, KIND_RESEND_DEAD_LETTER, "dead-letters", &(struct pb_dead_letter_id){number})
+                 : ENTITY_CALL(entities, KIND_DROP_DEAD_LETTER, "dead-letters",
+                               &(struct pb_drop_dead_letter_request){.id = number});
     if (rc != EXIT_OK) return rc;
     if (cli->json) {
         output_print(OUTPUT(Settled, .target = id, .count = 1, .outcome = flag == AGAIN ? "handled" : "dropped",
-                            .phase = flag == AGAIN ? output_word(entities->reply) : (ProtobufCBinaryData){0}));
+                            .phase = flag == AGAIN ? output_word(entities->response.ask_response.phase)
+                                                   : (ProtobufCBinaryData){0}));
     } else if (flag == AGAIN) {
-        printf("dead letter %s was handled; its entity is %.*s\n", id, WORD_WHOLE(entities->reply));
+        printf("dead letter %s was handled; its entity is %.*s\n", id,
+               WORD_WHOLE(entities->response.ask_response.phase));
     } else {
         printf("dead letter %s was dropped\n", id);
     }

@@ -4,34 +4,24 @@
 
 #include <inttypes.h>
 #include <search.h>
-#include <stdarg.h>
 #include <stdlib.h>
 
+#include "base/assert.h"
 #include "base/text.h"
 #include "cli/common/explain.h"
 #include "lockstep/entity.h"
-#include "lockstep/machine.h"
-
-static void entity_call_wait(struct entity_client *entities, enum entity_call_kind kind, struct word text)
-{
-    struct lockstep_proposal proposal = {.command = text.text,
-                                         .command_bytes = text.bytes,
-                                         .entity = entities->entity,
-                                         .idempotency_key = entities->key};
-    struct lockstep_query query = {.query = text.text, .query_bytes = text.bytes, .entity = entities->entity};
-    struct lockstep_client *client = entities->shard != NULL ? entities->shard : entities->client;
-    if (kind == ENTITY_OPERATION) proposal.entity = LOCKSTEP_ENTITY_OPERATOR;
-    if (kind != ENTITY_QUERY)
-        (void)lockstep_propose_wait(client, &proposal, &entities->result);
-    else
-        (void)lockstep_query_wait(client, &query, &entities->result);
-}
 
 /* A refusal is written like every error, and has the machine's code besides. */
 static int entity_fail_call(const struct entity_client *entities, const char *what)
 {
-    if (entities->result.error != 0) return cli_fail_result(entities->cli, what, &entities->result);
-    const struct word why = entities->reply;
+    const struct lockstep_result shown = entity_text_result(KIND_ASK, &entities->result);
+    if (shown.error != 0) return cli_fail_result(entities->cli, what, &shown);
+    if (entities->result.code == LOCKSTEP_NO_METHOD)
+        return cli_fail(
+            entities->cli, EXIT_REFUSED, entities->cli->command->name,
+            "use 'lockstep propose' and 'lockstep query', or 'lockstep state list' for the keys of a managed machine",
+            "%s", entities->result.text);
+    const struct word why = word_of(entities->result.text);
     fprintf(stderr, "lockstep: %s: ", what);
     show_reply(stderr, true, (const uint8_t *)why.text, why.bytes);
     fprintf(stderr, " (code %" PRId32 ")%s\n", entities->result.code,
@@ -45,22 +35,25 @@ static int entity_fail_call(const struct entity_client *entities, const char *wh
     return rc;
 }
 
-int entity_call(struct entity_client *entities, enum entity_call_kind kind, const char *what, const char *format, ...)
+int entity_call(struct entity_client *entities, enum pb_kind kind, const char *what, const struct pb_type *type,
+                const void *request)
 {
+    const struct pb_method *method = pb_method_of(kind);
     struct lockstep_result *result = &entities->result;
-    char *text;
-    va_list arguments;
-    va_start(arguments, format);
-    int bytes = vasprintf(&text, format, arguments);
-    va_end(arguments);
-    if (bytes < 0) {
-        *result = (struct lockstep_result){.error = LOCKSTEP_ENOMEM, .text = "out of memory"};
-    } else {
-        entity_call_wait(entities, kind, (struct word){text, (size_t)bytes});
-        free(text);
-    }
-    bool has_reply = result->error == 0 && result->reply_bytes > 0;
-    entities->reply = has_reply ? (struct word){(const char *)result->reply, result->reply_bytes} : word_of("");
+    struct buffer bytes;
+    lk_assert(type == method->request);
+    buffer_open(&bytes, SIZE_MAX / 4);
+    *result = (struct lockstep_result){.error = LOCKSTEP_ENOMEM, .text = "out of memory"};
+    if (pb_append_as(type, &bytes, request))
+        (void)client_request_wait(
+            entities->shard != NULL ? entities->shard : entities->client,
+            &(struct method_request){.kind = kind, .bytes = word_of_buffer(&bytes), .idempotency_key = entities->key},
+            result);
+    buffer_close(&bytes);
+    if (result->error == 0 && result->code == 0 &&
+        !pb_read_as(method->response, result_reply(result), &entities->response))
+        *result = (struct lockstep_result){
+            .error = LOCKSTEP_EPROTO, .fate = result->fate, .text = "the reply is no valid message"};
     int rc = cli_exit_of(result);
     return rc == EXIT_OK || what == NULL ? rc : entity_fail_call(entities, what);
 }
@@ -71,46 +64,45 @@ bool entity_client_visit(struct entity_client *entities, uint32_t nth)
     return entities->shard != NULL;
 }
 
-int entity_fail_reply(const struct entity_client *entities)
-{
-    return cli_fail(entities->cli, EXIT_FAILED, entities->cli->command->name, "use the same lockstep as the nodes",
-                    "the reply has an unknown form");
-}
-
 static int entity_list_compare(const void *one, const void *other)
 {
     return strcmp(one, other);
 }
 
 /* ids  a tree of the ids that were visited */
-static int entity_list_visit(struct entity_list *list, struct word line, void **ids)
+static int entity_list_visit(struct entity_list *list, const union pb_any *item, void **ids)
 {
-    struct word rest = line, first = word_split(&rest, ' ');
-    char *id = strndup(first.text, first.bytes);
+    char number[24];
+    const struct word name = list->kind == KIND_LIST_JOBS ? item->listed_job.job.id
+                             : list->kind == KIND_LIST_QUEUES
+                                 ? item->queue.settings.queue
+                                 : word_between(number, format_number(number, item->dead_letter.id));
+    char *id = strndup(name.text, name.bytes);
     char **found = id != NULL ? tsearch(id, ids, entity_list_compare) : NULL;
-    if (found == NULL || *found != id) {
-        free(id);
-        return found != NULL ? EXIT_OK : cli_fail(list->entities->cli, EXIT_FAILED, list->query, "", "out of memory");
-    }
-    if (!list->visit(list, line)) return entity_fail_reply(list->entities);
-    list->count++;
-    return EXIT_OK;
+    const bool is_new = found != NULL && *found == id;
+    if (!is_new) free(id);
+    list->count += is_new;
+    if (found != NULL && (!is_new || list->visit(list, item))) return EXIT_OK;
+    return cli_fail(list->entities->cli, EXIT_FAILED, list->entities->cli->command->name, "", "out of memory");
 }
 
+/* The three responses have the same form. */
 static int entity_list_read_shard(struct entity_list *list)
 {
     struct entity_client *entities = list->entities;
+    const char *what = entities->cli->command->name;
+    struct pb_list_jobs_response *page = &entities->response.list_jobs_response;
+    struct pb_list_jobs_request request = list->jobs;
+    union pb_any item;
     void *ids = NULL;
-    uint64_t from = 0;
     int rc;
     do {
-        struct word line = word_of("");
-        rc = entity_call(entities, ENTITY_QUERY, entities->cli->command->name, "%s {\"from\":%" PRIu64 "%s}",
-                         list->query, from, list->fields != NULL ? list->fields : "");
-        while (rc == EXIT_OK && entity_text_next_line(&entities->reply, &line) && entities->reply.bytes > 0)
-            rc = entity_list_visit(list, line, &ids);
-        if (rc == EXIT_OK && !entity_text_read_number(line, "next", &from)) rc = entity_fail_reply(entities);
-    } while (rc == EXIT_OK && from != 0 && !ferror(stdout));
+        rc = list->kind == KIND_LIST_JOBS
+                 ? ENTITY_CALL(entities, list->kind, what, &request)
+                 : ENTITY_CALL(entities, list->kind, what, &(struct pb_page_request){request.page});
+        while (rc == EXIT_OK && pb_next_as(pb_method_of(list->kind)->response->fields->message, &page->jobs, &item))
+            rc = entity_list_visit(list, &item, &ids);
+    } while (rc == EXIT_OK && (request.page = page->next) != 0 && !ferror(stdout));
     tdestroy(ids, free);
     return rc;
 }
@@ -136,26 +128,23 @@ int entity_confirm_drop(struct entity_client *entities, int flag, uint64_t count
     return cli_confirm(cli, flag, status.cluster);
 }
 
-/* Ask a question that only entities can answer, so that another machine never gets a command that is meant for them. */
-static int entity_client_check(struct entity_client *entities)
+int entity_client_open(struct entity_client *entities)
 {
-    const char *what = entities->cli->command->name;
-    int rc = entity_call(entities, ENTITY_QUERY, NULL, ".engine");
-    if (entities->result.error != 0) return entity_fail_call(entities, what);
-    if (rc == EXIT_OK && word_is(entities->reply, "entities"))
-        return lockstep_client_shards_wait(entities->client, &entities->result) == 0 ? EXIT_OK
-                                                                                     : entity_fail_call(entities, what);
-    return cli_fail(
-        entities->cli, EXIT_REFUSED, what,
-        "use 'lockstep propose' and 'lockstep query', or 'lockstep state list' for the keys of a managed machine",
-        "the machine of this cluster has no entities");
+    const struct lockstep_query probe = {.kind = KIND_GET_MAP, .consistency = LOCKSTEP_LOCAL};
+    int rc = cli_connect(entities->cli, &entities->client);
+    if (rc != EXIT_OK ||
+        (lockstep_query_wait(entities->client, &probe, &entities->result) == 0 && entities->result.code == 0))
+        return rc;
+    return entity_fail_call(entities, entities->cli->command->name);
 }
 
 int entity_client_run(const struct cli *cli, int (*run)(struct entity_client *entities, void *context), void *context)
 {
     struct entity_client entities = {.cli = cli};
     int rc = cli_connect(cli, &entities.client);
-    if (rc == EXIT_OK) rc = entity_client_check(&entities);
+    if (rc == EXIT_OK &&
+        (lockstep_client_shards_wait(entities.client, &entities.result) != 0 || entities.result.code != 0))
+        rc = entity_fail_call(&entities, cli->command->name);
     if (rc == EXIT_OK) rc = run(&entities, context);
     lockstep_client_close(entities.client);
     return rc;

@@ -4,7 +4,7 @@
 #include <search.h>
 #include <stdlib.h>
 
-#include "base/shard_map.h"
+#include "proto/api/shard_map.h"
 #include "cli/entities/entity_client.h"
 #include "lockstep/entity.h"
 
@@ -24,28 +24,12 @@ static const struct cli_flag flags[] = {
 
 /* --- queues --- */
 
-struct queue_line {
-    struct word name;
-    uint64_t jobs, waiting, failed, oldest_ns, attempts, backoff_ms, backoff_max_ms;
-};
-
-static bool queue_line_read(struct word name, struct word fields, struct queue_line *ret)
+static void queue_print_json(const struct pb_queue *queue)
 {
-    ret->name = name;
-    return entity_text_read_number(fields, "jobs", &ret->jobs) &&
-           entity_text_read_number(fields, "waiting", &ret->waiting) &&
-           entity_text_read_number(fields, "failed", &ret->failed) &&
-           entity_text_read_number(fields, "oldest_ns", &ret->oldest_ns) &&
-           entity_text_read_number(fields, "attempts", &ret->attempts) &&
-           entity_text_read_number(fields, "backoff_ms", &ret->backoff_ms) &&
-           entity_text_read_number(fields, "backoff_max_ms", &ret->backoff_max_ms);
-}
-
-static void queue_line_json(const struct queue_line *queue)
-{
-    output_print(OUTPUT(Queue, .queue = output_word(queue->name), .jobs = queue->jobs, .waiting = queue->waiting,
-                        .failed = queue->failed, .oldest_ns = queue->oldest_ns, .attempts = queue->attempts,
-                        .backoff_ms = queue->backoff_ms, .backoff_max_ms = queue->backoff_max_ms));
+    output_print(OUTPUT(Queue, .queue = output_word(queue->settings.queue), .jobs = queue->jobs,
+                        .waiting = queue->waiting, .failed = queue->failed, .oldest_ns = queue->oldest_ns,
+                        .attempts = queue->settings.attempts, .backoff_ms = queue->settings.backoff_ms,
+                        .backoff_max_ms = queue->settings.backoff_max_ms));
 }
 
 static struct span_text jobs_show_pause(uint64_t ms)
@@ -61,24 +45,24 @@ static struct span_text jobs_show_age(uint64_t since_ns)
     return entity_text_span(now_ns > since_ns ? now_ns - since_ns : 0);
 }
 
-static void queue_line_print(const struct cli *cli, const struct queue_line *queue, bool is_first)
+static void queue_print(const struct cli *cli, const struct pb_queue *queue, bool is_first)
 {
     char backoff[2 * sizeof(struct span_text) + 4];
     if (cli->json) {
-        queue_line_json(queue);
+        queue_print_json(queue);
         return;
     }
     if (is_first)
         printf(QUEUE_ROW, WORD_WHOLE(word_of("QUEUE")), "OPEN", "WAITING", "FAILED", "OLDEST", "ATTEMPTS", "BACKOFF");
-    snprintf(backoff, sizeof backoff, "%s to %s", jobs_show_pause(queue->backoff_ms).text,
-             jobs_show_pause(queue->backoff_max_ms).text);
-    printf(QUEUE_ROW, WORD_WHOLE(queue->name), show_count(queue->jobs), show_count(queue->waiting),
+    snprintf(backoff, sizeof backoff, "%s to %s", jobs_show_pause(queue->settings.backoff_ms).text,
+             jobs_show_pause(queue->settings.backoff_max_ms).text);
+    printf(QUEUE_ROW, WORD_WHOLE(queue->settings.queue), show_count(queue->jobs), show_count(queue->waiting),
            show_count(queue->failed), queue->jobs > 0 ? jobs_show_age(queue->oldest_ns).text : "-",
-           show_count(queue->attempts), backoff);
+           show_count(queue->settings.attempts), backoff);
 }
 
 /* Add a shard's part of a queue. */
-static void queue_line_add(struct queue_line *sum, const struct queue_line *part)
+static void queue_add_part(struct pb_queue *sum, const struct pb_queue *part)
 {
     if (part->jobs > 0 && (sum->jobs == 0 || part->oldest_ns < sum->oldest_ns)) sum->oldest_ns = part->oldest_ns;
     sum->jobs += part->jobs;
@@ -88,7 +72,7 @@ static void queue_line_add(struct queue_line *sum, const struct queue_line *part
 
 struct named_queue {
     char name[LOCKSTEP_WORD_BYTES]; /* must be first, for the comparison */
-    struct queue_line line;
+    struct pb_queue line;
     struct named_queue *next;
 };
 
@@ -103,20 +87,21 @@ static int named_queue_compare(const void *one, const void *other)
     return strcmp(one, other);
 }
 
-static bool jobs_visit_queue(struct entity_list *list, struct word line)
+static bool jobs_visit_queue(struct entity_list *list, const union pb_any *item)
 {
     struct named_queues *all = list->context;
-    struct word name = word_split(&line, ' ');
-    struct named_queue *queue = calloc(1, sizeof *queue), **found = NULL;
-    if (queue != NULL && name.bytes < sizeof queue->name &&
-        queue_line_read((struct word){memcpy(queue->name, name.text, name.bytes), name.bytes}, line, &queue->line))
-        found = tsearch(queue, &all->tree, named_queue_compare);
+    struct named_queue *queue = calloc(1, sizeof *queue);
+    if (queue == NULL) return false;
+    snprintf(queue->name, sizeof queue->name, "%.*s", WORD_SHOWN(item->queue.settings.queue));
+    queue->line = item->queue;
+    queue->line.settings.queue = word_of(queue->name);
+    struct named_queue **found = tsearch(queue, &all->tree, named_queue_compare);
     if (found != NULL && *found == queue) {
         *all->end = queue;
         all->end = &queue->next;
         return true;
     }
-    if (found != NULL) queue_line_add(&(*found)->line, &queue->line);
+    if (found != NULL) queue_add_part(&(*found)->line, &queue->line);
     free(queue);
     return found != NULL;
 }
@@ -124,61 +109,51 @@ static bool jobs_visit_queue(struct entity_list *list, struct word line)
 static int jobs_list_queues(struct entity_client *entities, void *context)
 {
     struct named_queues all = {.end = &all.first};
-    struct entity_list list = {.entities = entities, .query = ".queues", .visit = jobs_visit_queue, .context = &all};
+    struct entity_list list = {
+        .entities = entities, .kind = KIND_LIST_QUEUES, .visit = jobs_visit_queue, .context = &all};
     (void)context;
     int rc = entity_list_read(&list);
     for (const struct named_queue *queue = all.first; rc == EXIT_OK && queue != NULL; queue = queue->next)
-        queue_line_print(entities->cli, &queue->line, queue == all.first);
+        queue_print(entities->cli, &queue->line, queue == all.first);
     if (rc == EXIT_OK && list.count == 0 && !entities->cli->json) fputs("no queue has jobs\n", stderr);
     tdestroy(all.tree, free);
     return rc;
 }
 
-/* 0 = the setting stays as it is. */
-struct queue_settings {
-    uint64_t attempts, backoff_ns, backoff_max_ns;
-};
-
 static int jobs_configure_queue(struct entity_client *entities, void *context)
 {
-    const struct queue_settings *settings = context;
-    const char *name = entities->cli->words[0];
-    struct queue_line queue, sum = {0};
+    const struct pb_queue_settings *settings = context;
+    struct pb_queue sum = {0};
     for (uint32_t nth = 0; entity_client_visit(entities, nth); nth++) {
-        int rc = entity_call(entities, ENTITY_OPERATION, "jobs",
-                             ".configure %s {\"attempts\":%" PRIu64 ",\"backoff_ms\":%" PRIu64
-                             ",\"backoff_max_ms\":%" PRIu64 "}",
-                             name, settings->attempts, settings->backoff_ns / LOCKSTEP_MILLISECONDS(1),
-                             settings->backoff_max_ns / LOCKSTEP_MILLISECONDS(1));
+        int rc = ENTITY_CALL(entities, KIND_CONFIGURE, "jobs", settings);
         if (rc != EXIT_OK) return rc;
-        if (!queue_line_read(word_of(name), entities->reply, &queue)) return entity_fail_reply(entities);
-        queue_line_add(&queue, &sum);
-        sum = queue;
+        queue_add_part(&entities->response.queue, &sum);
+        sum = entities->response.queue;
     }
-    queue_line_print(entities->cli, &sum, true);
+    queue_print(entities->cli, &sum, true);
     return EXIT_OK;
 }
 
 /* --- the jobs of a queue --- */
 
-static bool jobs_visit_job(struct entity_list *list, struct word line)
+static bool jobs_visit_job(struct entity_list *list, const union pb_any *item)
 {
-    struct listed_job job;
-    if (!listed_job_read(line, &job)) return false;
+    const struct pb_listed_job job = item->listed_job;
+    const char *state = pb_enum_name(&pb_job_state, job.state);
     if (list->entities->cli->json) {
         Output__Job *output = output_job(&job.job);
-        output->state = output_word(job.state);
+        output->state = output_word(word_of(state));
         output->since_ns = job.since_ns;
         output->why = output_word(job.why);
         output_print(output);
         return true;
     }
-    job_line_print(stdout, &job.job);
-    if (word_is(job.state, "failed"))
+    job_print(stdout, &job.job);
+    if (job.state == JOB_STATE_FAILED)
         printf("  failed %s ago", jobs_show_age(job.since_ns).text);
     else
-        printf("  open for %s, %.*s", jobs_show_age(job.since_ns).text, WORD_WHOLE(job.state));
-    if (job.job.attempt > 0) printf(", attempt %" PRIu64, job.job.attempt);
+        printf("  open for %s, %s", jobs_show_age(job.since_ns).text, state);
+    if (job.job.attempt > 0) printf(", attempt %" PRIu32, job.job.attempt);
     if (job.why.bytes > 0) fputs(": ", stdout);
     show_reply(stdout, true, (const uint8_t *)job.why.text, job.why.bytes);
     putchar('\n');
@@ -191,9 +166,9 @@ static int jobs_count_failed(struct entity_client *entities, const char *queue, 
 {
     *ret = 0;
     for (uint32_t nth = 0; entity_client_visit(entities, nth); *ret += ret_each[nth++]) {
-        int rc = entity_call(entities, ENTITY_QUERY, "jobs", ".queue %s", queue);
+        int rc = ENTITY_CALL(entities, KIND_GET_QUEUE, "jobs", &(struct pb_queue_name){word_of(queue)});
         if (rc != EXIT_OK) return rc;
-        if (!entity_text_read_number(entities->reply, "failed", &ret_each[nth])) return entity_fail_reply(entities);
+        ret_each[nth] = entities->response.queue.failed;
     }
     return EXIT_OK;
 }
@@ -203,12 +178,12 @@ static int jobs_list_queue(struct entity_client *entities, void *context)
     const struct cli *cli = entities->cli;
     const char *queue = cli->words[0];
     bool lists_failed = cli->values[FAILED] != NULL;
-    char query[2 * LOCKSTEP_WORD_BYTES];
     uint64_t failed = 0;
     (void)context;
-    snprintf(query, sizeof query, ".jobs %s", queue);
-    struct entity_list list = {
-        .entities = entities, .query = query, .fields = lists_failed ? ",\"failed\":1" : NULL, .visit = jobs_visit_job};
+    struct entity_list list = {.entities = entities,
+                               .kind = KIND_LIST_JOBS,
+                               .jobs = {word_of(queue), lists_failed, 0},
+                               .visit = jobs_visit_job};
     int rc = entity_list_read(&list);
     if (rc != EXIT_OK || cli->json) return rc;
     fflush(stdout);
@@ -248,12 +223,12 @@ static int jobs_settle_some(struct entity_client *entities, int flag, uint64_t w
 {
     uint64_t count = 0, left = wanted;
     for (uint64_t settled = 1; settled > 0 && left > 0 && count < wanted; count += settled) {
-        int rc = entity_call(entities, ENTITY_OPERATION, "jobs", "%s %s {\"count\":%" PRIu64 "}",
-                             flag == RETRY ? ".retry" : ".discard", entities->cli->values[flag], wanted - count);
+        struct pb_job_choice choice = {.count = wanted - count};
+        *(jobs_is_id(entities->cli->values[flag]) ? &choice.id : &choice.queue) = word_of(entities->cli->values[flag]);
+        int rc = ENTITY_CALL(entities, flag == RETRY ? KIND_RETRY : KIND_DISCARD, "jobs", &choice);
         if (rc != EXIT_OK) return rc;
-        if (!entity_text_read_number(entities->reply, "count", &settled) ||
-            !entity_text_read_number(entities->reply, "left", &left))
-            return entity_fail_reply(entities);
+        settled = entities->response.job_count.count;
+        left = entities->response.job_count.left;
     }
     *total += count;
     *total_left += left;
@@ -292,10 +267,12 @@ static int jobs_run_settle(const struct cli *cli, int flag)
 static int jobs_run_configure(const struct cli *cli)
 {
     const uint64_t min_ns = LOCKSTEP_MILLISECONDS(1), max_ns = LOCKSTEP_HOURS(24);
-    struct queue_settings settings = {0};
-    int rc = cli_number(cli, ATTEMPTS, 1, UINT32_MAX, &settings.attempts);
-    if (rc == EXIT_OK) rc = cli_duration(cli, BACKOFF, min_ns, max_ns, &settings.backoff_ns);
-    if (rc == EXIT_OK) rc = cli_duration(cli, BACKOFF_MAX, min_ns, max_ns, &settings.backoff_max_ns);
+    uint64_t attempts = 0, backoff_ns = 0, backoff_max_ns = 0; /* 0 = unchanged */
+    int rc = cli_number(cli, ATTEMPTS, 1, UINT32_MAX, &attempts);
+    if (rc == EXIT_OK) rc = cli_duration(cli, BACKOFF, min_ns, max_ns, &backoff_ns);
+    if (rc == EXIT_OK) rc = cli_duration(cli, BACKOFF_MAX, min_ns, max_ns, &backoff_max_ns);
+    struct pb_queue_settings settings = {word_of(cli->words[0]), (uint32_t)attempts, (uint32_t)(backoff_ns / min_ns),
+                                         (uint32_t)(backoff_max_ns / min_ns)};
     return rc == EXIT_OK ? entity_client_run(cli, jobs_configure_queue, &settings) : rc;
 }
 

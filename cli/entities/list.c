@@ -4,10 +4,10 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/text.h"
 #include "cli/entities/entity_client.h"
 #include "cli/common/prose.h"
 
-enum { VALUE_BYTES_MAX = 1000 }; /* of a flag; more than an indexed text can have */
 enum { PHASE, STOPPED, BY, EQUAL, FROM, BELOW, REVERSE, COUNT, TYPES };
 static const struct cli_flag flags[] = {
     [PHASE] = {"phase", "NAME", "only entities in this phase"},
@@ -22,37 +22,31 @@ static const struct cli_flag flags[] = {
     {NULL, NULL, NULL},
 };
 
-/* Returns false if the line is not that of an entity. */
-static bool list_print_entity(const struct cli *cli, struct word line)
+static void list_print_entity(const struct cli *cli, const struct pb_entity *entity)
 {
-    struct entity_line entity;
-    if (!entity_line_read(line, &entity)) return false;
     if (cli->json) {
-        output_print(output_entity(&entity));
+        output_print(output_entity(entity));
     } else {
-        entity_line_print(stdout, &entity, cli_wall_ns());
+        entity_print(stdout, entity, cli_wall_ns());
         putchar('\n');
     }
-    return true;
 }
 
 /* --- show --- */
 
-static int show_entity(struct entity_client *entities, void *context)
-{
-    (void)context;
-    int rc = entity_call(entities, ENTITY_QUERY, "show", "%s", entity_text_address(entities->cli->words[0]).text);
-    if (rc != EXIT_OK) return rc;
-    return list_print_entity(entities->cli, entities->reply) ? EXIT_OK : entity_fail_reply(entities);
-}
-
 static int show_run(struct cli *cli)
 {
-    if (cli->word_count > 1) return entity_ask(cli, ENTITY_QUERY, NULL);
+    if (cli->word_count > 1) return entity_ask(cli, NOTATION_QUERY, NULL);
     if (strchr(cli->words[0], '/') == NULL || cli->words[0][0] == '.')
         return cli_fail(cli, EXIT_USAGE, "show", "'lockstep list' prints many entities", "'%.60s' is not TYPE/KEY",
                         cli->words[0]);
-    return entity_client_run(cli, show_entity, NULL);
+    struct entity_client entities = {.cli = cli};
+    int rc = cli_connect(cli, &entities.client);
+    if (rc == EXIT_OK)
+        rc = ENTITY_CALL(&entities, KIND_SHOW, "show", &(struct pb_show_request){.address = word_of(cli->words[0])});
+    if (rc == EXIT_OK) list_print_entity(cli, &entities.response.show_response.entity);
+    lockstep_client_close(entities.client);
+    return rc;
 }
 
 const struct command command_show = {
@@ -70,23 +64,20 @@ const struct command command_show = {
 
 /* --- list --- */
 
-/* The line is: TYPE COUNT PHASE... */
-static void list_print_type(const struct cli *cli, struct word line, uint64_t entities)
+static void list_print_type(const struct cli *cli, struct pb_type_summary *type)
 {
-    char digits[20];
-    struct scan scan = scan_of(line.text, line.bytes, NULL);
-    struct word type = scan_word(&scan), count = word_between(digits, format_number(digits, entities));
-    (void)scan_word(&scan);
-    if (!cli->json) {
-        char left[128], *phases = strndup(scan.at, (size_t)(scan.end - scan.at));
-        int bytes = snprintf(left, sizeof left, "%-16.*s %9.*s", WORD_WHOLE(type), WORD_WHOLE(count));
-        prose_print_beside(left, bytes + 2, phases != NULL ? phases : "?");
-        free(phases);
-        return;
+    char left[128], phases[LOCKSTEP_PHASES_MAX * LOCKSTEP_WORD_BYTES] = "";
+    Output__EntityType *output =
+        cli->json ? OUTPUT(EntityType, .type = output_word(type->name), .entities = type->entities) : NULL;
+    for (struct word phase; pb_next_as(NULL, &type->phases, &phase);) {
+        text_append(phases, sizeof phases, " %.*s", WORD_SHOWN(phase));
+        if (cli->json) OUTPUT_ADD(output, phases, output_word(phase));
     }
-    Output__EntityType *output = OUTPUT(EntityType, .type = output_word(type), .entities = entities);
-    for (struct word phase; (phase = scan_word(&scan)).bytes > 0;) OUTPUT_ADD(output, phases, output_word(phase));
-    output_print(output);
+    if (cli->json)
+        output_print(output);
+    else
+        prose_print_beside(
+            left, 2 + snprintf(left, sizeof left, "%-16.*s %9" PRIu64, WORD_SHOWN(type->name), type->entities), phases);
 }
 
 /* The types are those of the last shard. */
@@ -99,49 +90,50 @@ static int list_types(struct entity_client *entities, void *context)
     (void)context;
     for (uint32_t nth = 0; entity_client_visit(entities, nth); nth++) {
         const bool is_last = lockstep_client_shard(entities->client, nth + 1, NULL) == NULL;
-        int rc = entity_call(entities, ENTITY_QUERY, "list", ".types");
+        int rc = ENTITY_CALL(entities, KIND_LIST_TYPES, "list", &(struct pb_type_request){0});
         if (rc != EXIT_OK) return rc;
         if (is_last && !entities->cli->json) printf("%-16s %9s  %s\n", "TYPE", "ENTITIES", "PHASES");
-        for (struct word line; entity_text_next_line(&entities->reply, &line);) {
-            struct word rest = line, name = word_split(&rest, ' ');
+        for (struct pb_type_summary type; pb_next(&entities->response.list_types_response.types, &type);) {
+            const struct word name = type.name;
             struct type_count *count = counts;
             while (count < end && count->name[0] != 0 && !word_is(name, count->name)) count++;
             snprintf(count->name, sizeof count->name, "%.*s", WORD_SHOWN(name));
-            count->entities += word_to_number(word_before(rest, ' '));
-            if (is_last) list_print_type(entities->cli, line, count->entities);
+            type.entities = count->entities += type.entities;
+            if (is_last) list_print_type(entities->cli, &type);
         }
     }
     return EXIT_OK;
 }
 
-/* Write the flags as JSON members, each with a comma after it. The machine takes a value of any kind as a string. */
-static void list_format_arguments(const struct cli *cli, char *to)
+static struct word list_flag(const struct cli *cli, int flag)
 {
-    for (int flag = PHASE; flag <= REVERSE; flag++) {
-        if (cli->values[flag] == NULL) continue;
-        to += sprintf(to, "\"%s\":", flag == BELOW ? "to" : flags[flag].name);
-        to = format_word(format_string(to, flags[flag].value != NULL ? cli->values[flag] : "true"), ",");
-    }
-    *to = 0;
+    return cli->values[flag] != NULL ? word_of(cli->values[flag]) : (struct word){NULL, 0};
 }
 
 /* Y18: each page ends with the place where the next page begins. */
 static int list_entities(struct entity_client *entities, void *context)
 {
     const struct cli *cli = entities->cli;
-    char arguments[COUNT * (6 * VALUE_BYTES_MAX + 32)], next[NEXT_PAGE_BYTES] = "";
+    struct pb_list_response *page = &entities->response.list_response;
+    struct word prefix = word_of(cli->word_count > 0 ? cli->words[0] : ""), type = word_split(&prefix, '/');
+    struct pb_list_request request = {.type = type,
+                                      .prefix = prefix,
+                                      .phase = list_flag(cli, PHASE),
+                                      .stopped = cli->values[STOPPED] != NULL,
+                                      .by = list_flag(cli, BY),
+                                      .equal = list_flag(cli, EQUAL),
+                                      .from = list_flag(cli, FROM),
+                                      .to = list_flag(cli, BELOW),
+                                      .reverse = cli->values[REVERSE] != NULL};
     uint64_t count = 0, count_max = *(const uint64_t *)context;
-    list_format_arguments(cli, arguments);
     do {
-        int rc = entity_call(entities, ENTITY_QUERY, "list", ".list %s {%s\"count\":%" PRIu64 "%s%s}",
-                             entity_text_address(cli->word_count > 0 ? cli->words[0] : "").text, arguments,
-                             count_max - count, next[0] != 0 ? "," : "", next);
+        request.count = count_max - count;
+        int rc = ENTITY_CALL(entities, KIND_LIST, "list", &request);
         if (rc != EXIT_OK) return rc;
-        struct word line = word_of("");
-        while (entity_text_next_line(&entities->reply, &line) && list_print_entity(cli, line))
-            if (++count == count_max) return EXIT_OK;
-        if (!entity_text_read_next(line, next)) return entity_fail_reply(entities);
-    } while (next[0] != 0 && !ferror(stdout));
+        for (struct pb_entity entity; count < count_max && pb_next(&page->entities, &entity); count++)
+            list_print_entity(cli, &entity);
+        request.page = page->next;
+    } while (request.page.bytes > 0 && count < count_max && !ferror(stdout));
     if (count == 0 && !cli->json) fputs("no such entities\n", stderr);
     return EXIT_OK;
 }
@@ -156,12 +148,7 @@ static int list_command_run(struct cli *cli)
         return cli_fail(cli, EXIT_USAGE, "--phase", "'lockstep list --types' names the phases",
                         "'%.60s' is not a valid name", values[PHASE]);
     bool selects = cli->word_count > 0;
-    for (int flag = PHASE; flag < TYPES; flag++) {
-        selects |= values[flag] != NULL;
-        if (values[flag] != NULL && strlen(values[flag]) > VALUE_BYTES_MAX)
-            return cli_fail(cli, EXIT_USAGE, "list", "no index holds so long a value", "--%s has more than %d bytes",
-                            flags[flag].name, VALUE_BYTES_MAX);
-    }
+    for (int flag = PHASE; flag < TYPES; flag++) selects |= values[flag] != NULL;
     if (values[TYPES] == NULL) return entity_client_run(cli, list_entities, &count_max);
     if (selects)
         return cli_fail(cli, EXIT_USAGE, "--types", "omit the other arguments", "it always counts all entities");

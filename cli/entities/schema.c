@@ -10,20 +10,25 @@ static const struct cli_flag schema_flags[] = {
     {NULL, NULL, NULL},
 };
 
-static int schema_of_machine(const struct cli *cli, const struct machine_under_test *machine, const char *query)
+static int schema_of_machine(const struct cli *cli, const struct machine_under_test *machine, const char *type)
 {
     static struct child_process child; /* large */
     if (machine->info.type_count == 0)
         return cli_fail(cli, EXIT_USAGE, machine->path, "only entities have a schema", "this is a %s machine",
                         machine->info.is_managed ? "managed" : "plain");
-    bool has_answered =
-        child_process_start(&child, machine, (struct child_setup){0}) && child_process_query(&child, word_of(query));
-    struct kit_message answer = kit_message_first(child.answer);
-    int rc = !has_answered ? cli_fail(cli, EXIT_FAILED, machine->path, "", "%s", child.failure)
-             : answer.number != 0
-                 ? cli_fail(cli, EXIT_REFUSED, machine->path, "", "%.*s", (int)answer.head.bytes, answer.head.text)
-                 : EXIT_OK;
-    if (rc == EXIT_OK) printf("%.*s\n", (int)answer.head.bytes, answer.head.text);
+    struct pb_schema schema;
+    const bool has_answered =
+        child_process_start(&child, machine, (struct child_setup){0}) &&
+        child_process_call(&child, KIND_GET_SCHEMA, &(struct pb_type_request){word_of(type)}, &schema);
+    const struct kit_message answer = kit_message_first(child.answer);
+    int rc = EXIT_OK;
+    if (!has_answered)
+        rc = cli_fail(cli, EXIT_FAILED, machine->path, "", "%s", child.failure);
+    else if (answer.number != 0)
+        rc = cli_fail(cli, EXIT_REFUSED, machine->path, "", "%.*s",
+                      WORD_WHOLE(pb_error_of(answer.number, answer.head).message));
+    else
+        printf("%.*s\n", WORD_WHOLE(schema.openapi));
     child_process_stop(&child);
     return rc;
 }
@@ -31,13 +36,11 @@ static int schema_of_machine(const struct cli *cli, const struct machine_under_t
 static int schema_run(struct cli *cli)
 {
     const char *type = cli->values[FLAG_TYPE];
-    char query[sizeof ".schema " + LOCKSTEP_WORD_BYTES];
     if (type != NULL && !name_is_valid(type))
         return cli_fail(cli, EXIT_USAGE, "--type", "", "the name of a type has " NAME_FORM);
-    snprintf(query, sizeof query, ".schema %s", type != NULL ? type : "");
     struct machine_under_test machine;
     int rc = machine_under_test_open(&machine, cli, cli->words[0]);
-    if (rc == EXIT_OK) rc = schema_of_machine(cli, &machine, query);
+    if (rc == EXIT_OK) rc = schema_of_machine(cli, &machine, type != NULL ? type : "");
     machine_under_test_close(&machine);
     return rc;
 }

@@ -1,11 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* state.c - `lockstep state list`, `quota` and `limits`: the machine's state, its size, and its limits.
- * These commands talk to the operator's entity. Any machine that answers `.usage` with bytes and a quota can serve them.
- * If that answer also counts keys, the machine is a managed machine. */
-#include <inttypes.h>
+ * Thread: main. */
+#include <sys/param.h>
 
 #include "base/text.h"
 #include "cli/entities/entity_client.h"
+#include "lockstep/state.h"
+#include "statemachine/entities/records/pb_json.h"
+#include "statemachine/runtime.h"
 
 /* A snapshot may double the memory of a state. Entities may also reach twice their quota. */
 enum { MANAGED_MEMORY_PER_QUOTA = 2, ENTITIES_MEMORY_PER_QUOTA = 4 };
@@ -19,122 +21,89 @@ static const struct cli_flag limits_flags[] = {
     {NULL, NULL, NULL},
 };
 
-/* The counts that are printed, if the machine has them. */
-static const struct {
-    const char *field, *label;
-} state_counts[] = {
-    {"keys", "keys"},
-    {"entities", "entities"},
-    {"jobs", "open jobs"},
-    {"failed_jobs", "failed jobs"},
-    {"dead_letters", "dead letters"},
-    {"waiting_messages", "waiting messages"},
-    {"pending_replies", "pending replies"},
-    {"kept_replies", "kept replies"},
-    {"turns", "limit of turns"},
-    {"messages", "limit of messages"},
-};
-
-struct state_usage {
-    uint64_t bytes, quota_bytes;
-    bool is_managed;
-};
-
-static bool state_usage_read(struct word reply, struct state_usage *ret)
+static void state_usage_print(const struct pb_usage *usage)
 {
-    uint64_t keys;
-    ret->is_managed = entity_text_read_number(reply, "keys", &keys);
-    return entity_text_read_number(reply, "bytes", &ret->bytes) &&
-           entity_text_read_number(reply, "quota", &ret->quota_bytes) && ret->quota_bytes > 0;
-}
-
-static void state_usage_print(struct word reply, const struct state_usage *usage)
-{
-    printf("%-18s %s of %s (%.0f %%)\n", "state", show_bytes(usage->bytes), show_bytes(usage->quota_bytes),
-           100.0 * (double)usage->bytes / (double)usage->quota_bytes);
-    uint64_t index_bytes;
-    if (entity_text_read_number(reply, "index_bytes", &index_bytes) && index_bytes > 0)
-        printf("%-18s %s\n", "of that, indexes", show_bytes(index_bytes));
-    for (size_t i = 0; i < sizeof state_counts / sizeof *state_counts; i++) {
+    const struct {
+        const char *label;
         uint64_t count;
-        if (entity_text_read_number(reply, state_counts[i].field, &count))
-            printf("%-18s %s\n", state_counts[i].label, show_count(count));
-    }
-    if (usage->bytes > usage->quota_bytes)
-        puts("The state is above its quota: commands that make it grow are refused.");
+    } counts[] = {{"keys", usage->keys},
+                  {"entities", usage->entities},
+                  {"open jobs", usage->jobs},
+                  {"failed jobs", usage->failed_jobs},
+                  {"dead letters", usage->dead_letters},
+                  {"waiting messages", usage->waiting_messages},
+                  {"pending replies", usage->pending_replies},
+                  {"kept replies", usage->kept_replies},
+                  {"limit of turns", usage->turns},
+                  {"limit of messages", usage->messages}};
+    printf("%-18s %s of %s (%.0f %%)\n", "state", show_bytes(usage->bytes), show_bytes(usage->quota),
+           100.0 * (double)usage->bytes / (double)usage->quota);
+    if (usage->index_bytes > 0) printf("%-18s %s\n", "of that, indexes", show_bytes(usage->index_bytes));
+    for (size_t i = !usage->managed; i < (usage->managed ? 1 : sizeof counts / sizeof *counts); i++)
+        printf("%-18s %s\n", counts[i].label, show_count(counts[i].count));
+    if (usage->bytes > usage->quota) puts("The state is above its quota: commands that make it grow are refused.");
 }
 
-/* Connect, and read the usage. This query comes first, so that a machine of the wrong kind never gets a command. */
-static int state_open(const struct cli *cli, struct entity_client *ret, struct state_usage *ret_usage)
+/* Connect, and read the usage. */
+static int state_open(const struct cli *cli, struct entity_client *ret)
 {
-    *ret = (struct entity_client){.cli = cli, .entity = LOCKSTEP_ENTITY_OPERATOR};
+    *ret = (struct entity_client){.cli = cli};
     int rc = cli_connect(cli, &ret->client);
-    if (rc != EXIT_OK) return rc;
-    rc = entity_call(ret, ENTITY_QUERY, NULL, ".usage");
-    if (ret->result.error != 0 && ret->result.error != LOCKSTEP_EINVAL)
-        return cli_fail_result(cli, cli->command->name, &ret->result);
-    if (rc == EXIT_OK && state_usage_read(ret->reply, ret_usage)) return EXIT_OK;
+    if (rc != EXIT_OK || ENTITY_CALL(ret, KIND_GET_USAGE, NULL, &(struct pb_empty){0}) == EXIT_OK) return rc;
+    if (ret->result.error != 0) return cli_fail_result(cli, cli->command->name, &ret->result);
     return cli_fail(cli, EXIT_REFUSED, cli->command->name,
                     "read its state with 'lockstep query', and limit its memory with runner.memory",
                     "this cluster has a plain machine, which keeps its own state and has no quota");
 }
 
-/* change  the fields of `.limits`; NULL = only show the usage */
-static int state_call(struct entity_client *entities, const struct state_usage *before, const char *change)
+/* change  all zero = only show the usage */
+static int state_call(struct entity_client *entities, const struct pb_limits *change)
 {
     const struct cli *cli = entities->cli;
-    struct state_usage usage;
-    if (before->is_managed && cli->command == &command_state_limits)
+    const struct pb_usage *usage = &entities->response.usage, before = *usage;
+    struct json json = json_to(stdout);
+    if (before.managed && cli->command == &command_state_limits)
         return cli_fail(cli, EXIT_REFUSED, cli->command->name,
-                        "'lockstep state quota SIZE' sets the only limit of a managed machine",
-                        "the machine of this cluster has no entities");
-    int rc =
-        change != NULL ? entity_call(entities, ENTITY_COMMAND, cli->command->name, ".limits {%s}", change) : EXIT_OK;
+                        "'lockstep state quota SIZE' sets the only limit of a managed machine", RUNTIME_NO_ENTITIES);
+    int rc = pb_bytes(change) > 0 ? ENTITY_CALL(entities, KIND_SET_LIMITS, cli->command->name, change) : EXIT_OK;
     if (rc != EXIT_OK) return rc;
-    if (!state_usage_read(entities->reply, &usage)) return entity_fail_reply(entities);
     if (cli->json) {
-        printf("%.*s\n", WORD_WHOLE(entities->reply)); /* the machine's own JSON */
+        pb_json_write(&json, NULL, &pb_usage, usage);
         return EXIT_OK;
     }
-    state_usage_print(entities->reply, &usage);
-    uint64_t factor = usage.is_managed ? MANAGED_MEMORY_PER_QUOTA : ENTITIES_MEMORY_PER_QUOTA;
-    if (usage.quota_bytes > before->quota_bytes)
+    state_usage_print(usage);
+    if (usage->quota > before.quota)
         printf("Each member's machine may now need %s: check the hosts and runner.memory.\n",
-               show_bytes(factor * usage.quota_bytes));
+               show_bytes((usage->managed ? MANAGED_MEMORY_PER_QUOTA : ENTITIES_MEMORY_PER_QUOTA) * usage->quota));
     return EXIT_OK;
 }
 
-static int state_connect_and_call(const struct cli *cli, const char *change)
+static int state_connect_and_call(const struct cli *cli, struct pb_limits change)
 {
     struct entity_client entities;
-    struct state_usage before = {0};
-    int rc = state_open(cli, &entities, &before);
-    if (rc == EXIT_OK) rc = state_call(&entities, &before, change);
+    int rc = state_open(cli, &entities);
+    if (rc == EXIT_OK) rc = state_call(&entities, &change);
     lockstep_client_close(entities.client);
     return rc;
 }
 
 static int state_quota_run(struct cli *cli)
 {
-    char change[64];
     uint64_t bytes;
-    if (cli->word_count == 0) return state_connect_and_call(cli, NULL);
+    if (cli->word_count == 0) return state_connect_and_call(cli, (struct pb_limits){0});
     if (!text_parse_bytes(cli->words[0], &bytes) || bytes == 0 || bytes > STATE_QUOTA_BYTES_MAX)
         return cli_fail(cli, EXIT_USAGE, "state quota", "give " TEXT_BYTES_FORM,
                         "'%.60s' is not a size from 1B to 64TiB", cli->words[0]);
-    snprintf(change, sizeof change, "\"quota\":%" PRIu64, bytes);
-    return state_connect_and_call(cli, change);
+    return state_connect_and_call(cli, (struct pb_limits){.quota = bytes});
 }
 
 static int state_limits_run(struct cli *cli)
 {
-    char change[96];
     uint64_t messages = 0, turns = 0; /* 0 = unchanged */
     int rc = cli_number(cli, MESSAGES, 1, UINT32_MAX, &messages);
     if (rc == EXIT_OK) rc = cli_number(cli, TURNS, 1, UINT32_MAX, &turns);
     if (rc != EXIT_OK) return rc;
-    snprintf(change, sizeof change, "\"messages\":%" PRIu64 ",\"turns\":%" PRIu64, messages, turns);
-    return state_connect_and_call(cli, messages != 0 || turns != 0 ? change : NULL);
+    return state_connect_and_call(cli, (struct pb_limits){.turns = turns, .messages = messages});
 }
 
 /* --- state list --- */
@@ -145,12 +114,12 @@ static const struct cli_flag list_flags[] = {
     {NULL, NULL, NULL},
 };
 
-/* Undo the escapes of show_word(), and write the bytes in hex. false = an escape is wrong, or the prefix is too long. */
-static bool state_prefix_read(const char *text, char ret_hex[2 * LOCKSTEP_STATE_KEY_BYTES_MAX + 1])
+/* Undo the escapes of show_word(). false = an escape is wrong, or the prefix is too long. */
+static bool state_prefix_read(const char *text, char to[LOCKSTEP_STATE_KEY_BYTES_MAX], struct word *ret)
 {
-    for (size_t count = 0; *text != 0; count++) {
+    for (*ret = (struct word){to, 0}; *text != 0;) {
         uint8_t byte = (uint8_t)*text++;
-        if (count == LOCKSTEP_STATE_KEY_BYTES_MAX) return false;
+        if (ret->bytes == LOCKSTEP_STATE_KEY_BYTES_MAX) return false;
         if (byte == '\\' && *text == 'x') {
             if (!text_parse_hex(text + 1, 2, &byte)) return false;
             text += 3;
@@ -159,66 +128,61 @@ static bool state_prefix_read(const char *text, char ret_hex[2 * LOCKSTEP_STATE_
             byte = (uint8_t)(*text == 'n' ? '\n' : *text == 't' ? '\t' : *text);
             text++;
         }
-        ret_hex = text_write_hex(ret_hex, &byte, 1);
+        to[ret->bytes++] = (char)byte;
     }
-    *ret_hex = 0;
     return true;
 }
 
-static void state_pair_print(const struct cli *cli, const struct pair_line *pair)
+static void state_pair_print(const struct cli *cli, const struct pb_stored_pair *pair)
 {
     if (cli->json) {
-        output_print(OUTPUT(Pair, .key = output_bytes(pair->key, pair->key_bytes),
-                            .value = output_bytes(pair->value, pair->listed_bytes), .value_bytes = pair->value_bytes));
+        output_print(
+            OUTPUT(Pair, .key = output_word(pair->key), .value = output_word(pair->value), .value_bytes = pair->size));
         return;
     }
-    pair_line_print(stdout, pair);
+    pair_print(stdout, pair);
     putchar('\n');
 }
 
-static int state_list_pages(struct entity_client *entities, const char *prefix_hex, uint64_t limit)
+static int state_list_pages(struct entity_client *entities, struct pb_list_keys_request request, uint64_t limit)
 {
     const struct cli *cli = entities->cli;
-    struct pair_line pair = {0};
-    char after_hex[2 * LOCKSTEP_STATE_KEY_BYTES_MAX + 1];
-    uint64_t count = 0, left;
+    struct pb_list_keys_response *page = &entities->response.list_keys_response;
+    uint64_t count = 0;
     do {
-        struct word line = word_of("");
-        *text_write_hex(after_hex, pair.key, pair.key_bytes) = 0;
-        int rc = entity_call(entities, ENTITY_QUERY, cli->command->name, ".pairs prefix=%s after=%s limit=%" PRIu64,
-                             prefix_hex, after_hex, limit - count);
+        request.count = (uint32_t)MIN(limit - count, UINT32_MAX);
+        int rc = ENTITY_CALL(entities, KIND_LIST_KEYS, cli->command->name, &request);
         if (rc != EXIT_OK) return rc;
-        for (; entity_text_next_line(&entities->reply, &line) && entities->reply.bytes > 0; count++) {
-            if (!pair_line_read(line, &pair)) return entity_fail_reply(entities);
+        for (struct pb_stored_pair pair; pb_next(&page->pairs, &pair); count++) {
             state_pair_print(cli, &pair);
             if (!output_is_read(false)) return EXIT_OK;
+            request.after = pair.key;
         }
-        if (!entity_text_read_number(line, "left", &left)) return entity_fail_reply(entities);
-    } while (left > 0 && count < limit);
+    } while (page->left > 0 && count < limit);
     fflush(stdout);
     if (!output_is_read(false) || cli->json) return EXIT_OK;
-    if (count == 0) fputs(prefix_hex[0] != 0 ? "no key has this prefix\n" : "the state has no keys\n", stderr);
-    if (left > 0) fprintf(stderr, "... and %s more\n", show_count(left));
+    if (count == 0) fputs(request.prefix.bytes > 0 ? "no key has this prefix\n" : "the state has no keys\n", stderr);
+    if (page->left > 0) fprintf(stderr, "... and %s more\n", show_count(page->left));
     return EXIT_OK;
 }
 
 static int state_list_run(struct cli *cli)
 {
     struct entity_client entities;
-    struct state_usage usage = {0};
-    char prefix_hex[2 * LOCKSTEP_STATE_KEY_BYTES_MAX + 1];
+    char prefix[LOCKSTEP_STATE_KEY_BYTES_MAX];
+    struct pb_list_keys_request request = {0};
     uint64_t limit = INT64_MAX;
     int rc = cli_number(cli, LIMIT, 1, INT64_MAX, &limit);
     if (rc != EXIT_OK) return rc;
-    if (!state_prefix_read(cli->word_count > 0 ? cli->words[0] : "", prefix_hex))
+    if (!state_prefix_read(cli->word_count > 0 ? cli->words[0] : "", prefix, &request.prefix))
         return cli_fail(cli, EXIT_USAGE, "state list",
                         "give up to 4096 bytes; the escapes are \\xHH, \\n, \\t, \\\" and \\\\",
                         "'%.60s' is not the beginning of a key", cli->words[0]);
-    rc = state_open(cli, &entities, &usage);
-    if (rc == EXIT_OK && !usage.is_managed)
+    rc = state_open(cli, &entities);
+    if (rc == EXIT_OK && !entities.response.usage.managed)
         rc = cli_fail(cli, EXIT_REFUSED, "state list", "use 'lockstep list'",
                       "the machine of this cluster has entities, and no keys");
-    if (rc == EXIT_OK) rc = state_list_pages(&entities, prefix_hex, limit);
+    if (rc == EXIT_OK) rc = state_list_pages(&entities, request, limit);
     lockstep_client_close(entities.client);
     return rc;
 }

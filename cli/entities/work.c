@@ -3,15 +3,16 @@
  * Thread: main. The worker outlives every outage of the cluster. It keeps an answer until the cluster has taken the answer,
  * which is safe because only the first answer counts (Y17). An idle worker only reads, so the log does not grow.
  * A job whose program has succeeded is never reported as failed, because it would run again. If the output is no answer, or
- * the cluster cannot take it, the output is sent as a text that no machine can read, and so becomes a dead letter. */
+ * the cluster cannot take it, the output is sent as a dead letter. */
 #include <inttypes.h>
 #include <poll.h>
 #include <signal.h>
 #include <stdlib.h>
+#include <sys/param.h>
 #include <sys/signalfd.h>
 #include <unistd.h>
 
-#include "base/shard_map.h"
+#include "proto/api/shard_map.h"
 #include "base/text.h"
 #include "cli/entities/entity_client.h"
 #include "cli/entities/work_program.h"
@@ -35,14 +36,13 @@ static const struct cli_flag flags[] = {
 
 /* A job that this worker has taken. */
 struct task {
-    struct job_line job;
+    struct pb_job job;
     uint64_t keep_ns; /* when the lease is prolonged next */
     uint64_t started_ns;
     unsigned refusals;           /* how often the cluster has not taken the answer */
-    bool is_readable;            /* the program's output is a message */
     char remark[FAIL_WHY_BYTES]; /* why the output is sent as a dead letter; "" = it is sent as an answer */
     struct work_program program;
-    char line[]; /* `job` points here */
+    char bytes[]; /* `job` points here */
 };
 
 struct work {
@@ -58,6 +58,7 @@ struct work {
     uint64_t unanswered;                   /* calls since the last answer of the cluster */
     uint32_t turn;                         /* selects the shard that is looked at first */
     uint64_t avoided_until_ns[SHARDS_MAX]; /* a shard that does not answer must not hold up the jobs of others */
+    bool has_met_fence;
     int signals_fd, interruptions, exit_code;
     uint32_t task_count;
     struct task *tasks[WORK_PARALLEL_MAX];
@@ -69,15 +70,18 @@ static void work_give_up(struct work *work, int exit_code)
     work->exit_code = exit_code;
 }
 
-/* Whether the last call has ended for good. After an error that would come again, the reply is the error's text. */
+/* Whether the last call has ended for good. */
 static bool work_was_answered(struct work *work)
 {
     const struct lockstep_result *result = &work->entities->result;
     bool is_final = result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EQUARANTINED ||
                     result->error == LOCKSTEP_EINVAL; /* such as an answer over limits.command */
     bool is_unreachable = result->error != 0 && !is_final;
-    if (is_final) work->entities->reply = word_of(result->text);
-    if (result->code == LOCKSTEP_FENCED) return false;
+    if (result->code == LOCKSTEP_FENCED) {
+        if (!work->has_met_fence) fprintf(stderr, "lockstep: work: still trying: %s\n", result->text);
+        work->has_met_fence = true;
+        return false;
+    }
     if (result->error == LOCKSTEP_EDENIED) { /* K2 */
         if (!work->is_denied) work_give_up(work, cli_fail_result(work->cli, "work", result));
         work->is_denied = true;
@@ -97,7 +101,7 @@ struct task_end {
     char why[2 * WHY_BYTES];
 };
 
-static void task_print_json(const struct job_line *job, const struct task_end *end)
+static void task_print_json(const struct pb_job *job, const struct task_end *end)
 {
     Output__Job *output = output_job(job);
     output->outcome = end->outcome;
@@ -106,13 +110,13 @@ static void task_print_json(const struct job_line *job, const struct task_end *e
     output_print(output);
 }
 
-static void task_print(const struct cli *cli, const struct job_line *job, const struct task_end *end)
+static void task_print(const struct cli *cli, const struct pb_job *job, const struct task_end *end)
 {
     if (cli->json) {
         task_print_json(job, end);
         return;
     }
-    job_line_print(stdout, job);
+    job_print(stdout, job);
     struct word result = end->answer.bytes > 0 ? end->answer : word_of(end->outcome);
     printf(" -> %.*s", WORD_WHOLE(result));
     entity_text_print_fields(stdout, end->fields);
@@ -123,16 +127,16 @@ static void task_print(const struct cli *cli, const struct job_line *job, const 
 /* Returns false if the cluster has to be told again. */
 static bool task_report_failure(struct work *work, const struct task *task)
 {
-    char why[FAIL_WHY_BYTES], quoted[6 * FAIL_WHY_BYTES];
-    struct task_end end = {.outcome = "failed", .answer = word_of("")};
-    uint64_t again_ms;
+    char why[FAIL_WHY_BYTES];
+    struct task_end end = {.outcome = "failed", .answer = word_of(""), .fields = word_of("")};
     snprintf(why, sizeof why, "%.*s", FAIL_WHY_BYTES - 1, task->program.failure);
-    *format_string(quoted, why) = 0;
-    (void)entity_call(work->entities, ENTITY_COMMAND, NULL, ".fail %s/%.*s {\"attempt\":%" PRIu64 ",\"why\":%s}",
-                      work->cli->words[0], WORD_WHOLE(task->job.id), task->job.attempt, quoted);
+    int rc = ENTITY_CALL(
+        work->entities, KIND_FAIL, NULL,
+        &(struct pb_fail_request){word_of(work->cli->words[0]), task->job.id, task->job.attempt, word_of(why)});
+    const uint64_t again_ms = work->entities->response.fail_response.again_ms;
     if (!work_was_answered(work)) return false;
-    if (!entity_text_read_number(work->entities->reply, "again_ms", &again_ms))
-        snprintf(end.why, sizeof end.why, "%s; %.*s", why, WORD_WHOLE(work->entities->reply));
+    if (rc != EXIT_OK)
+        snprintf(end.why, sizeof end.why, "%s; %.255s", why, work->entities->result.text);
     else if (again_ms == 0)
         snprintf(end.why, sizeof end.why, "%s; that was the last attempt", why);
     else
@@ -144,46 +148,30 @@ static bool task_report_failure(struct work *work, const struct task *task)
     return true;
 }
 
-/* The program's output after the remark in brackets, which makes it a dead letter. From malloc; NULL = out of memory. */
-static char *task_output_as_dead_letter(const struct task *task)
+/* Fill in the answer. Returns the memory to which the answer points, for free(); may be NULL. */
+static char *task_answer(struct task *task, struct pb_finish_request *ret)
 {
     const struct work_program *program = &task->program;
-    size_t bytes_max = task->refusals < 2 ? DEAD_LETTER_BYTES_MAX : DEAD_LETTER_BYTES_SHORT;
-    size_t bytes = program->output_bytes < bytes_max ? program->output_bytes : bytes_max;
-    char *text = malloc(strlen(task->remark) + bytes + sizeof "() ...");
-    if (text == NULL) return NULL;
-    char *end = text + sprintf(text, "(%s) ", task->remark);
-    for (size_t i = 0; i < bytes; i++) *end++ = program->output[i] != 0 ? program->output[i] : '?';
-    strcpy(end, bytes < program->output_bytes ? "..." : "");
+    const char *flaw = program->is_truncated                              ? "too long"
+                       : strlen(program->output) != program->output_bytes ? "with a zero byte"
+                                                                          : NULL;
+    char why[WHY_BYTES],
+        *text = flaw == NULL && task->refusals < 2 ? entity_text_from_line(program->output, why) : NULL;
+    if (text == NULL && task->remark[0] == 0) strcpy(task->remark, flaw != NULL ? flaw : "not NAME=VALUE");
+    const size_t bytes_max = task->refusals < 2 ? DEAD_LETTER_BYTES_MAX : DEAD_LETTER_BYTES_SHORT;
+    /* A dead letter that is a message can be sent again to a fixed machine. */
+    struct scan scan = text != NULL ? scan_of(text, strlen(text), why)
+                                    : scan_of(program->output, MIN(program->output_bytes, bytes_max), why);
+    ret->message = text != NULL ? scan_word(&scan) : word_of(program->output_bytes > bytes_max ? "(truncated)" : "");
+    ret->fields = scan_rest(&scan);
+    ret->dead_letter = word_of(task->remark);
     return text;
-}
-
-/* The text for `.done`. From malloc; NULL = out of memory. */
-static char *task_answer(struct task *task)
-{
-    const struct work_program *program = &task->program;
-    char why[WHY_BYTES], *answer = NULL;
-    if (task->refusals == 1 && task->is_readable) { /* the dead letter can be sent again to a fixed machine */
-        char *message = entity_text_from_line(program->output, why);
-        if (message != NULL && asprintf(&answer, "(%s) %s", task->remark, message) < 0) answer = NULL;
-        free(message);
-        return answer;
-    }
-    if (task->remark[0] != 0) return task_output_as_dead_letter(task);
-    if (program->is_truncated)
-        strcpy(task->remark, "too long");
-    else if (strlen(program->output) != program->output_bytes)
-        strcpy(task->remark, "with a zero byte");
-    else if ((answer = entity_text_from_line(program->output, why)) == NULL)
-        strcpy(task->remark, "not NAME=VALUE");
-    task->is_readable = answer != NULL;
-    return answer != NULL ? answer : task_output_as_dead_letter(task);
 }
 
 /* The work is done, but the cluster will not learn that. The user needs the answer to end the job by hand. */
 static void task_print_unreported(const struct work *work, const struct task *task, const char *why)
 {
-    struct task_end end = {.outcome = "unreported", .answer = word_of("")};
+    struct task_end end = {.outcome = "unreported", .answer = word_of(""), .fields = word_of("")};
     char output[FAIL_WHY_BYTES];
     if (task->program.pid != 0 || task->program.failure[0] != 0) return;
     text_printable(output, sizeof output, task->program.output, strcspn(task->program.output, "\n"));
@@ -192,28 +180,27 @@ static void task_print_unreported(const struct work *work, const struct task *ta
 }
 
 /* Returns false if the cluster has to be told again. */
-static bool task_report_answer(struct work *work, struct task *task, const char *answer)
+static bool task_report_answer(struct work *work, struct task *task, const struct pb_finish_request *answer)
 {
     struct entity_client *entities = work->entities;
     struct task_end end = {.outcome = "done"};
-    int rc = entity_call(entities, ENTITY_COMMAND, NULL, ".done %s/%.*s %s", work->cli->words[0],
-                         WORD_WHOLE(task->job.id), answer);
+    int rc = ENTITY_CALL(entities, KIND_FINISH, NULL, answer);
+    const struct word why = entities->response.finish_response.dead_letter;
     if (!work_was_answered(work)) return false;
     if (entities->result.code == LOCKSTEP_ABSENT) {
         end = (struct task_end){.outcome = "late", .why = "the job had ended already"};
     } else if (rc != EXIT_OK) {
         if (task->remark[0] == 0)
-            text_printable(task->remark, sizeof task->remark, entities->reply.text, entities->reply.bytes);
+            text_printable(task->remark, sizeof task->remark, entities->result.text, strlen(entities->result.text));
         if (++task->refusals <= 2) return false;
         task_print_unreported(work, task, "the cluster refuses the answer for this job");
         return true;
-    } else if (entities->reply.bytes > 0) {
+    } else if (why.bytes > 0) {
         end.outcome = "dead_letter";
-        const struct word why = task->remark[0] != 0 ? word_of(task->remark) : entities->reply;
         snprintf(end.why, sizeof end.why, "a dead letter: %.*s", WORD_WHOLE(why));
     }
-    if (task->remark[0] != 0 || !entity_text_read_reply(word_of(answer), &end.answer, &end.fields))
-        end.answer = end.fields = word_of("");
+    end.answer = task->remark[0] == 0 ? answer->message : word_of("");
+    end.fields = task->remark[0] == 0 ? answer->fields : word_of("");
     task_print(work->cli, &task->job, &end);
     return true;
 }
@@ -221,20 +208,26 @@ static bool task_report_answer(struct work *work, struct task *task, const char 
 static bool task_report(struct work *work, struct task *task)
 {
     if (task->program.failure[0] != 0) return task_report_failure(work, task);
-    char *answer = task_answer(task);
-    bool is_reported = answer != NULL && task_report_answer(work, task, answer);
-    free(answer);
+    struct pb_finish_request answer = {.queue = word_of(work->cli->words[0]), .id = task->job.id};
+    char *text = task_answer(task, &answer);
+    bool is_reported = task_report_answer(work, task, &answer);
+    free(text);
     return is_reported;
 }
 
 /* --- running jobs --- */
 
+static uint32_t work_lease_ms(const struct work *work)
+{
+    return (uint32_t)(work->lease_ns / LOCKSTEP_MILLISECONDS(1));
+}
+
 /* A program that has lost its lease goes on, because its answer may still be the first. */
 static void task_keep(struct work *work, struct task *task)
 {
-    int rc = entity_call(work->entities, ENTITY_COMMAND, NULL,
-                         ".keep %s/%.*s {\"attempt\":%" PRIu64 ",\"lease_ms\":%" PRIu64 "}", work->cli->words[0],
-                         WORD_WHOLE(task->job.id), task->job.attempt, work->lease_ns / LOCKSTEP_MILLISECONDS(1));
+    int rc = ENTITY_CALL(
+        work->entities, KIND_RENEW, NULL,
+        &(struct pb_renew_request){word_of(work->cli->words[0]), task->job.id, task->job.attempt, work_lease_ms(work)});
     if (work_was_answered(work)) task->keep_ns = rc == EXIT_OK ? cli_now_ns() + work->lease_ns / 3 : UINT64_MAX;
 }
 
@@ -263,12 +256,11 @@ static void work_advance_tasks(struct work *work)
 }
 
 /* A job whose lease has ended may come to the worker that still has it. The program must not run a second time. */
-static bool work_renew_task(struct work *work, const struct job_line *job)
+static bool work_renew_task(struct work *work, const struct pb_job *job)
 {
     for (uint32_t i = 0; i < work->task_count; i++) {
         struct task *task = work->tasks[i];
-        if (task->job.id.bytes != job->id.bytes || memcmp(task->job.id.text, job->id.text, job->id.bytes) != 0)
-            continue;
+        if (!word_equals(task->job.id, job->id)) continue;
         task->job.attempt = job->attempt;
         task->keep_ns = cli_now_ns() + work->lease_ns / 3;
         return true;
@@ -276,18 +268,12 @@ static bool work_renew_task(struct work *work, const struct job_line *job)
     return false;
 }
 
-static int task_start(struct work *work, struct word line)
+static int task_start(struct work *work, const struct pb_job *job)
 {
-    struct task *task = calloc(1, sizeof *task + line.bytes);
+    if (work_renew_task(work, job)) return EXIT_OK;
+    struct task *task = calloc(1, sizeof *task + pb_bytes(job));
     if (task == NULL) return cli_fail(work->cli, EXIT_FAILED, "work", "", "out of memory");
-    if (!job_line_read((struct word){memcpy(task->line, line.text, line.bytes), line.bytes}, &task->job)) {
-        free(task);
-        return entity_fail_reply(work->entities);
-    }
-    if (work_renew_task(work, &task->job)) {
-        free(task);
-        return EXIT_OK;
-    }
+    (void)pb_read(word_between(task->bytes, pb_write(task->bytes, job)), &task->job);
     task->started_ns = cli_now_ns();
     task->keep_ns = task->started_ns + work->lease_ns / 3;
     work_program_start(&task->program, work->cli->values[EXEC], &task->job);
@@ -307,15 +293,17 @@ static uint64_t work_capacity(const struct work *work)
 static int work_take_jobs(struct work *work)
 {
     struct entity_client *entities = work->entities;
-    int rc = entity_call(entities, ENTITY_COMMAND, NULL, ".take %s {\"count\":%" PRIu64 ",\"lease_ms\":%" PRIu64 "}",
-                         work->cli->words[0], work_capacity(work), work->lease_ns / LOCKSTEP_MILLISECONDS(1));
+    int rc = ENTITY_CALL(
+        entities, KIND_TAKE, NULL,
+        &(struct pb_take_request){word_of(work->cli->words[0]), (uint32_t)work_capacity(work), work_lease_ms(work)});
     if (!work_was_answered(work)) return EXIT_OK; /* jobs in a lost reply return when their lease ends */
     if (rc != EXIT_OK)
-        return cli_fail(work->cli, rc, "work", "see 'lockstep status'", "no job could be taken: %.*s",
-                        WORD_WHOLE(entities->reply));
+        return cli_fail(work->cli, rc, "work", "see 'lockstep status'", "no job could be taken: %s",
+                        entities->result.text);
     work->look_ns = 0;
-    for (struct word line; rc == EXIT_OK && work_capacity(work) > 0 && entity_text_next_line(&entities->reply, &line);)
-        rc = task_start(work, line);
+    for (struct pb_job job;
+         rc == EXIT_OK && work_capacity(work) > 0 && pb_next(&entities->response.take_response.jobs, &job);)
+        rc = task_start(work, &job);
     return rc;
 }
 
@@ -335,7 +323,7 @@ static void work_watch_ended(void *context, const struct lockstep_result *result
 static void work_watch_queue(struct work *work)
 {
     char name[2 * LOCKSTEP_WORD_BYTES];
-    snprintf(name, sizeof name, ".queue/%s", work->cli->words[0]);
+    snprintf(name, sizeof name, EVENT_QUEUE "%s", work->cli->words[0]);
     struct lockstep_watch_options options = {.size = sizeof options,
                                              .prefix = name,
                                              .prefix_bytes = strlen(name),
@@ -354,13 +342,12 @@ static void work_name_other_queues(struct work *work)
     struct entity_client *entities = work->entities;
     char names[256] = "";
     if (work->may_not_list_queues) return;
-    int rc = entity_call(entities, ENTITY_QUERY, NULL, ".queues");
+    int rc = ENTITY_CALL(entities, KIND_LIST_QUEUES, NULL, &(struct pb_page_request){0});
     work->may_not_list_queues = entities->result.error == LOCKSTEP_EDENIED;
     if (rc != EXIT_OK) return;
-    for (struct word line; entity_text_next_line(&entities->reply, &line);) {
-        uint64_t jobs;
-        struct word name = word_split(&line, ' ');
-        if (!entity_text_read_number(line, "jobs", &jobs) || jobs == 0) continue;
+    for (struct pb_queue queue; pb_next(&entities->response.list_queues_response.queues, &queue);) {
+        const struct word name = queue.settings.queue;
+        if (queue.jobs == 0) continue;
         if (word_is(name, work->cli->words[0])) return; /* the first job has just come */
         text_append(names, sizeof names, "%s%.*s", names[0] != 0 ? ", " : "", WORD_SHOWN(name));
     }
@@ -374,15 +361,14 @@ static void work_name_other_queues(struct work *work)
 static int work_look_at_shard(struct work *work, uint64_t *jobs)
 {
     struct entity_client *entities = work->entities;
-    uint64_t open = 1, waiting = 0;
-    (void)entity_call(entities, ENTITY_QUERY, NULL, ".queue %s", work->cli->words[0]);
-    bool is_answered = work_was_answered(work);
-    if (is_answered && (!entity_text_read_number(entities->reply, "jobs", &open) ||
-                        !entity_text_read_number(entities->reply, "waiting", &waiting)))
-        return entity_fail_reply(entities);
-    *jobs += open;
-    work->has_seen_jobs |= is_answered && open > 0;
-    return waiting > 0 ? work_take_jobs(work) : EXIT_OK;
+    const struct pb_queue *queue = &entities->response.queue;
+    bool is_read =
+        ENTITY_CALL(entities, KIND_GET_QUEUE, NULL, &(struct pb_queue_name){word_of(work->cli->words[0])}) == EXIT_OK;
+    if (work_was_answered(work) && !is_read)
+        return cli_fail(work->cli, EXIT_FAILED, "work", "", "%s", entities->result.text);
+    *jobs += is_read ? queue->jobs : 1;
+    work->has_seen_jobs |= is_read && queue->jobs > 0;
+    return is_read && queue->waiting > 0 ? work_take_jobs(work) : EXIT_OK;
 }
 
 /* Each look begins at another shard, so that no shard's jobs wait for ever. */

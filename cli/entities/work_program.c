@@ -32,22 +32,22 @@ static bool program_export_field(struct word name, struct word value)
                           scan_string(&scan, text, sizeof text) ? word_of(text) : entity_text_bare_list(value));
 }
 
-static bool program_export_job(const struct job_line *job)
+static bool program_export_job(const struct pb_job *job)
 {
     char attempt[24], why[WHY_BYTES];
     struct scan scan = scan_of(job->fields.text, job->fields.bytes, why);
     for (struct word name, value; scan_any_field(&scan, &name, &value);)
         if (!program_export_field(name, value)) return false;
-    snprintf(attempt, sizeof attempt, "%" PRIu64, job->attempt);
+    snprintf(attempt, sizeof attempt, "%" PRIu32, job->attempt);
     return program_export("JOB_", word_of("ID"), job->id) &&
            program_export("JOB_", word_of("ATTEMPT"), word_of(attempt)) &&
-           program_export("JOB_", word_of("ENTITY"), address_text(&job->address)) &&
+           program_export("JOB_", word_of("ENTITY"), job->origin) &&
            program_export("JOB_", word_of("MESSAGE"), job->message) &&
            program_export("JOB_", word_of("FIELDS"), job->fields);
 }
 
 /* The input is a file in memory, so nobody waits for a program that does not read. */
-static bool program_write_input(const struct job_line *job)
+static bool program_write_input(const struct pb_job *job)
 {
     int fd = memfd_create("job", MFD_CLOEXEC);
     FILE *input = fd >= 0 ? fdopen(fd, "w") : NULL;
@@ -58,7 +58,7 @@ static bool program_write_input(const struct job_line *job)
     return fflush(input) == 0 && lseek(fd, 0, SEEK_SET) == 0 && dup2(fd, STDIN_FILENO) >= 0;
 }
 
-static _Noreturn void program_become(const char *command, const struct job_line *job, int output_fd, pid_t parent)
+static _Noreturn void program_become(const char *command, const struct pb_job *job, int output_fd, pid_t parent)
 {
     sigset_t none;
     sigemptyset(&none);
@@ -78,7 +78,7 @@ static void program_close_output(struct work_program *program)
     program->output_fd = -1;
 }
 
-void work_program_start(struct work_program *program, const char *command, const struct job_line *job)
+void work_program_start(struct work_program *program, const char *command, const struct pb_job *job)
 {
     int ends[2] = {-1, -1};
     pid_t parent = getpid();

@@ -20,7 +20,7 @@ struct work_program {
 
 /* Run `sh -c command`, with the job on standard input and in the environment. After an error the program has ended, with a
  * failure. */
-void work_program_start(struct work_program *program, const char *command, const struct job_line *job);
+void work_program_start(struct work_program *program, const char *command, const struct pb_job *job);
 
 /* Read the output, and notice the program's end. Never waits. */
 void work_program_advance(struct work_program *program);

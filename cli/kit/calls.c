@@ -3,6 +3,7 @@
 #include "cli/kit/calls.h"
 
 #include "proto/grpc/grpc.h"
+#include "statemachine/managed/managed.h"
 #include "statemachine/runner/step.h"
 
 enum { CALL_JSON_BYTES_MAX = 64 << 20 };
@@ -124,7 +125,7 @@ void call_payload_write(const struct service_method *method, struct word request
 const struct service_method *interaction_method(const struct machine_under_test *machine,
                                                 const struct interaction *interaction)
 {
-    if (interaction->entity != ENTITY_CALL) return NULL;
+    if (interaction->request != KIND_CALL) return NULL;
     struct call_view view = call_view_of(buffer_bytes(&interaction->payload), buffer_count(&interaction->payload));
     return service_table_find(machine->service, (struct lockstep_bytes){view.path, view.path_bytes}, false);
 }

@@ -95,11 +95,10 @@ static int wrap_apply(void *machine, struct lockstep_batch *batch, struct lockst
     return table->apply(machine, &(struct lockstep_batch){batch->size, 0, wrap_next, wrap_peek}, replies);
 }
 
-static int wrap_query(void *machine, uint64_t entity, const uint8_t *bytes, size_t count,
-                      struct lockstep_replies *replies)
+static int wrap_query(void *machine, const uint8_t *bytes, size_t count, struct lockstep_replies *replies)
 {
     poison_fill_stack();
-    return table->query(machine, entity, bytes, count, replies);
+    return table->query(machine, bytes, count, replies);
 }
 
 static int wrap_serve(void *machine, struct lockstep_call *call)

@@ -385,13 +385,12 @@ static bool child_process_seal_entry(struct child_process *child)
     return true;
 }
 
-bool child_process_add_command(struct child_process *child, int32_t kind, uint64_t entity, const char *client,
+bool child_process_add_command(struct child_process *child, enum pb_kind kind, const char *client,
                                struct child_stamp stamp, struct word payload)
 {
     const struct command_header command = {.bytes = (uint32_t)payload.bytes,
                                            .kind = (uint16_t)kind,
-                                           .client_bytes = (uint16_t)(client[0] != 0 ? strlen(client) + 1 : 0),
-                                           .entity = entity};
+                                           .client_bytes = (uint16_t)(client[0] != 0 ? strlen(client) + 1 : 0)};
     size_t bytes = ENTRY_HEADER_BYTES + command_bytes(payload.bytes + command.client_bytes);
     if (bytes > ENTRY_BYTES_MAX) return child_process_fail(child, "the command is too long for a log entry");
     struct entry_header *header = &child->header;
@@ -418,7 +417,7 @@ bool child_process_apply(struct child_process *child)
 }
 
 /* The empty entry after the query makes the runner call hash() again (H3). */
-bool child_process_query_as(struct child_process *child, uint64_t entity, const char *client, struct word query)
+bool child_process_query(struct child_process *child, enum pb_kind kind, const char *client, struct word query)
 {
     size_t bytes = sizeof(struct query_record) + query.bytes;
     if (bytes > ENTRY_BYTES_MAX) return child_process_fail(child, "the query is too long");
@@ -427,41 +426,32 @@ bool child_process_query_as(struct child_process *child, uint64_t entity, const 
     if (place == NULL)
         return child_process_fail(child, fault_text((struct machine_fault){.cause = CAUSE_GARBAGE}).text);
     memset(place, 0, sizeof(struct query_record));
-    memcpy(place + offsetof(struct query_record, entity), &entity, sizeof entity);
+    memcpy(place + offsetof(struct query_record, kind), &(uint64_t){kind}, sizeof(uint64_t));
     strcpy((char *)place + offsetof(struct query_record, client), client);
     if (query.bytes > 0) memcpy(place + sizeof(struct query_record), query.text, query.bytes);
     child_process_mark_end(child, place + bytes);
     mailbox_publish(&child->channel.queries, RECORD_QUERY, bytes);
-    child->awaits_step = entity == ENTITY_CALL;
+    child->awaits_step = kind == KIND_CALL;
     return child_process_run(child, CHILD_WORK) && child_process_apply(child);
 }
 
-bool child_process_query(struct child_process *child, struct word query)
+bool child_process_call(struct child_process *child, enum pb_kind kind, const void *request, void *ret)
 {
-    return child_process_query_as(child, 0, "", query);
+    const struct pb_method *method = pb_method_of(kind);
+    struct buffer bytes = {0};
+    const bool is_alive = child_process_query(child, kind, "", kit_encode_as(method->request, &bytes, request));
+    const struct kit_message result = kit_message_first(is_alive ? child->answer : NO_BYTES);
+    if (result.number != 0 || !pb_read_as(method->response, result.head, ret))
+        (void)pb_read_as(method->response, NO_BYTES, ret);
+    buffer_close(&bytes);
+    return is_alive;
 }
 
-bool child_process_list(struct child_process *child, const char *query, const char *fields, struct buffer *to)
+struct pb_usage child_process_usage(struct child_process *child)
 {
-    char next[NEXT_PAGE_BYTES] = "";
-    do {
-        char text[256 + sizeof next];
-        snprintf(text, sizeof text, "%s {%s%s%s}", query, fields, fields[0] != 0 && next[0] != 0 ? "," : "", next);
-        if (!child_process_query(child, word_of(text))) return false;
-        next[0] = 0;
-        for (struct word rest = kit_message_first(child->answer).head, line; entity_text_next_line(&rest, &line);)
-            if (rest.bytes > 0 || !entity_text_read_next(line, next)) kit_print(to, "%.*s\n", WORD_WHOLE(line));
-    } while (next[0] != 0);
-    return true;
-}
-
-uint64_t child_process_usage(struct child_process *child, const char *name)
-{
-    uint64_t number;
-    return child_process_query(child, word_of(".usage")) &&
-                   entity_text_read_number(kit_message_first(child->answer).head, name, &number)
-               ? number
-               : 0;
+    struct pb_usage usage;
+    (void)child_process_call(child, KIND_GET_USAGE, &(struct pb_empty){0}, &usage);
+    return usage;
 }
 
 /* The log begins with an empty entry, because a snapshot needs an entry. */

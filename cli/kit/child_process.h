@@ -14,7 +14,7 @@
 #include "cli/kit/guard.h"
 #include "cli/kit/message.h"
 #include "lockstep/entity.h"
-#include "server/api/json_process.h"
+#include "server/api/http/json_process.h"
 #include "statemachine/runner/plugin.h"
 #include "statemachine/runner/runner.h"
 #include "statemachine/runner/service_table.h"
@@ -155,25 +155,23 @@ bool child_process_start(struct child_process *child, const struct machine_under
 /* Replace the machine of a child process by a machine that has restored this snapshot of the version `writer`. */
 bool child_process_restore(struct child_process *child, const struct machine_under_test *writer, struct word snapshot);
 /* Add a command to the next batch. */
-bool child_process_add_command(struct child_process *child, int32_t kind, uint64_t entity, const char *client,
+bool child_process_add_command(struct child_process *child, enum pb_kind kind, const char *client,
                                struct child_stamp stamp, struct word payload);
 /* Apply the batch. Like child_process_work(). */
 bool child_process_apply(struct child_process *child);
-/* Like child_process_work(). A query that the machine does not answer has the code CHILD_UNANSWERED. */
-bool child_process_query(struct child_process *child, struct word query);
-/* The same for an entity, and for a client with a name; "" = no name. */
-bool child_process_query_as(struct child_process *child, uint64_t entity, const char *client, struct word query);
+/* Like child_process_work(). A query that the machine does not answer has the code CHILD_UNANSWERED. client  "" = no name */
+bool child_process_query(struct child_process *child, enum pb_kind kind, const char *client, struct word query);
 enum { CHILD_UNANSWERED = -1 };
-/* A step, which is a query for ENTITY_CALL, has these messages in place of events. Its reply is the text of its status. */
+/* A step, which is a query of KIND_CALL, has these messages in place of events. Its reply is the text of its status. */
 enum {
     CHILD_STEP_RESPONSE, /* in the body */
     CHILD_STEP_CONTINUES,
     CHILD_STEP_WAITS /* for the prefix in the head */
 };
-/* For entities: add the lines of all pages of a list to the buffer. fields: "" or JSON members. */
-bool child_process_list(struct child_process *child, const char *query, const char *fields, struct buffer *to);
-/* For entities: a member of the reply to `.usage`; 0 after a failure. */
-uint64_t child_process_usage(struct child_process *child, const char *name);
+/* Call a method that is a query. *ret is its response, and is valid until the next call; after a refusal it is empty. */
+bool child_process_call(struct child_process *child, enum pb_kind kind, const void *request, void *ret);
+/* All zero after a failure. */
+struct pb_usage child_process_usage(struct child_process *child);
 
 /* --- between child_process.c and child_main.c --- */
 

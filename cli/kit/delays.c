@@ -3,8 +3,6 @@
  * outbox. This file is the relay. So the real outbox keeps the order of a pair (Y7), and carries returns (Y8). */
 #include "cli/kit/delays.h"
 
-#include <inttypes.h>
-
 #include "base/bucket.h"
 #include "base/text.h"
 
@@ -14,21 +12,21 @@ enum { DELIVERIES_MANY = 32, DELIVERIES_AT_END = 256 };
 struct delays_run {
     struct script_runner runner;
     struct random random;
-    struct buffer delivery; /* the command .deliver with a single message; empty = the outbox is empty */
+    struct buffer delivery; /* a Batch with a single message; empty = the outbox is empty */
     bool is_delivering;
 };
 
-bool dead_letter_examples_add(struct buffer *examples, struct word line)
+bool dead_letter_examples_add(struct buffer *examples, struct word encoded)
 {
-    struct dead_letter_line dead_letter;
+    struct pb_dead_letter dead_letter;
     char sort[4 * LOCKSTEP_WORD_BYTES];
-    if (!dead_letter_line_read(line, &dead_letter) || dead_letter.from.bytes == 0) return false;
-    snprintf(sort, sizeof sort, "%.*s %.*s %.*s", WORD_SHOWN(dead_letter.kind),
-             WORD_SHOWN(address_type(&dead_letter.to)), WORD_SHOWN(dead_letter.message));
+    if (!pb_read(encoded, &dead_letter) || dead_letter.message.from.bytes == 0) return false;
+    snprintf(sort, sizeof sort, "%.*s %.*s %.*s", WORD_SHOWN(dead_letter.message.kind),
+             WORD_SHOWN(word_before(dead_letter.message.to, '/')), WORD_SHOWN(dead_letter.message.message));
     struct word rest = word_of_buffer(examples);
     for (struct kit_message example; kit_message_take(&rest, &example);)
         if (word_is(example.head, sort)) return false;
-    kit_message_put(examples, 0, word_of(sort), line);
+    kit_message_put(examples, 0, word_of(sort), encoded);
     return true;
 }
 
@@ -46,14 +44,14 @@ static bool delays_go_on(const struct delays_run *run)
 /* Choose a pair of buckets at random, and take the pair's oldest message. Returns false if the outbox is empty. */
 static bool delays_choose(struct delays_run *run)
 {
-    char query[64];
-    snprintf(query, sizeof query, ".outbox 1 %" PRIu64, random_u64(&run->random) % (BUCKETS * BUCKETS));
-    if (!child_process_query_as(&run->runner.child, LOCKSTEP_ENTITY_OPERATOR, "", word_of(query))) return false;
-    struct word lines = kit_message_first(run->runner.child.answer).head, head = word_split(&lines, '\n');
+    const struct pb_read_outbox_request request = {1, (uint32_t)(random_u64(&run->random) % (BUCKETS * BUCKETS))};
+    struct pb_relay_step step;
+    struct pb_batch batch;
+    struct pb_carried_message first;
+    if (!child_process_call(&run->runner.child, KIND_READ_OUTBOX, &request, &step)) return false;
     buffer_clear(&run->delivery);
-    if (lines.bytes == 0) return false;
-    struct word first = word_split(&lines, '\n');
-    kit_append(&run->delivery, word_between(head.text, first.text + first.bytes));
+    if (!pb_read(step.request, &batch) || !pb_next(&batch.messages, &first)) return false;
+    KIT_ENCODE(&run->delivery, &(struct pb_batch){.origin = batch.origin, .messages = PB_ITEMS(&first, 1)});
     return true;
 }
 
@@ -64,25 +62,30 @@ static void delays_deliver(struct delays_run *run, unsigned count)
     while (delays_go_on(run) && delays_choose(run) && count-- > 0) {
         size_t at = ITEM_COUNT(struct interaction, runner->history);
         run->is_delivering = true;
-        if (!script_runner_operate(runner, word_of_buffer(&run->delivery)) || !delays_go_on(run)) return;
+        if (!script_runner_operate(runner, KIND_DELIVER, word_of_buffer(&run->delivery)) || !delays_go_on(run)) return;
         run->is_delivering = false;
-        /* The reply is the command .confirm. */
-        (void)script_runner_operate(runner, interaction_result(&ITEMS(struct interaction, runner->history)[at]).head);
+        const struct kit_message result = interaction_result(&ITEMS(struct interaction, runner->history)[at]);
+        struct pb_relay_step step;
+        if (result.number == 0 && pb_read(result.head, &step))
+            (void)script_runner_operate(runner, KIND_CONFIRM, step.request);
     }
 }
 
 static void delays_explain(const struct delays_run *run, struct violation *ret)
 {
     const struct child_process *child = &run->runner.child;
-    struct word rest = word_of_buffer(&run->delivery), words[8]; /* SEQ INCARNATION CAUSED KIND FROM TO CODE NAME */
-    (void)word_split(&rest, '\n');
-    for (size_t i = 0; i < sizeof words / sizeof *words; i++) words[i] = word_split(&rest, ' ');
+    struct pb_batch batch;
+    struct pb_carried_message carried;
+    struct word words[9]; /* four numbers, then KIND FROM TO CODE NAME; see message_format_carried() */
+    if (!pb_read(word_of_buffer(&run->delivery), &batch) || !pb_next(&batch.messages, &carried))
+        carried.content = NO_BYTES;
+    for (size_t i = 0; i < sizeof words / sizeof *words; i++) words[i] = word_split(&carried.content, ' ');
     if (words[0].bytes == 0)
         text_append(ret->text, sizeof ret->text, "after earlier messages were delayed, ");
     else
         text_append(ret->text, sizeof ret->text, "%s %s`%.*s` from %.*s to %.*s %s, ",
-                    run->is_delivering ? "when" : "while", word_is(words[3], "returned") ? "the returned " : "",
-                    WORD_SHOWN(words[7]), WORD_SHOWN(words[4]), WORD_SHOWN(words[5]),
+                    run->is_delivering ? "when" : "while", word_is(words[4], "returned") ? "the returned " : "",
+                    WORD_SHOWN(words[8]), WORD_SHOWN(words[5]), WORD_SHOWN(words[6]),
                     run->is_delivering ? "arrives after a delay" : "is still delayed");
     const struct interaction *faulty = delays_last_interaction(run);
     while (child->pid != 0 && faulty[-1].state.faulty_type[0] != 0) faulty--;
@@ -97,18 +100,29 @@ static void delays_collect_dead_letters(const struct script_runner *runner, stru
     for (size_t at = 0; at < ITEM_COUNT(struct interaction, runner->history); at++) {
         struct word events = interaction_result(&ITEMS(struct interaction, runner->history)[at]).body;
         for (struct kit_message event; kit_message_take(&events, &event);)
-            if (word_is(event.head, ".dead-letter")) (void)dead_letter_examples_add(examples, event.body);
+            if (word_is(event.head, EVENT_DEAD_LETTER)) (void)dead_letter_examples_add(examples, event.body);
     }
+}
+
+static bool delays_make_shard(struct script_runner *runner)
+{
+    const struct pb_shard_record shard = {
+        .number = 1, .status = SHARD_STATUS_ACTIVE, .version = 1, .endpoints = word_of("kit")};
+    const struct pb_owned_range range = {.count = BUCKETS, .shard = 1};
+    const struct pb_join_request join = {
+        .map = {.self = 1, .application = 1, .shards = PB_ITEMS(&shard, 1), .ranges = PB_ITEMS(&range, 1)}};
+    struct buffer request = {0};
+    const bool is_alive = script_runner_operate(runner, KIND_JOIN, KIT_ENCODE(&request, &join));
+    buffer_close(&request);
+    return is_alive;
 }
 
 bool delays_are_tolerated(const struct recording *recording, struct violation *ret)
 {
     static const unsigned deliveries[] = {0, 0, 1, 2, DELIVERIES_MANY};
-    static const char join[] = ".join self 1 1 serving\nshard 1 active 1 0 kit\nbuckets 0 1023 1 0";
     struct delays_run run = {0};
     size_t line_count = 0;
-    if (script_runner_open_test(&run.runner, recording->runner.machine) &&
-        script_runner_operate(&run.runner, word_of(join)))
+    if (script_runner_open_test(&run.runner, recording->runner.machine) && delays_make_shard(&run.runner))
         run.runner.child.page->setup.delays_messages = true;
     while (delays_go_on(&run) && line_count < recording->line_count) {
         const struct script_line *line = &SCRIPT_LINES(*recording->script)[line_count++];

@@ -32,36 +32,53 @@ static bool limits_fail(struct limits_run *run, const char *text)
     return false;
 }
 
-/* The items of a list; a dead letter counts once for each copy. */
-static uint64_t limits_count(struct limits_run *run, const char *query, const char *fields)
+static uint64_t limits_count_waiting(struct child_process *child)
 {
-    struct buffer lines = {0};
-    struct dead_letter_line dead_letter;
+    struct pb_list_waiting_response page = {0};
     uint64_t count = 0;
-    (void)child_process_list(&run->runner.child, query, fields, &lines);
-    for (struct word rest = word_of_buffer(&lines), line; entity_text_next_line(&rest, &line);)
-        count +=
-            strcmp(query, ".dead-letters") == 0 && dead_letter_line_read(line, &dead_letter) ? dead_letter.count : 1;
-    buffer_close(&lines);
+    do {
+        (void)child_process_call(child, KIND_LIST_WAITING, &(struct pb_page_request){page.next}, &page);
+        count += page.messages.count;
+    } while (page.next != 0);
+    return count;
+}
+
+/* A dead letter counts once for each copy. */
+static uint64_t limits_count_dead_letters(struct child_process *child)
+{
+    struct pb_list_dead_letters_response page = {0};
+    uint64_t count = 0;
+    do {
+        (void)child_process_call(child, KIND_LIST_DEAD_LETTERS, &(struct pb_page_request){page.next}, &page);
+        for (struct pb_dead_letter dead_letter; pb_next(&page.dead_letters, &dead_letter);) count += dead_letter.copies;
+    } while (page.next != 0);
     return count;
 }
 
 /* Call a function with the name of each queue. */
 static void limits_visit_queues(struct limits_run *run, void (*visit)(struct limits_run *run, struct word queue))
 {
-    struct buffer lines = {0};
-    (void)child_process_list(&run->runner.child, ".queues", "", &lines);
-    for (struct word rest = word_of_buffer(&lines), line; entity_text_next_line(&rest, &line);)
-        visit(run, word_split(&line, ' '));
-    buffer_close(&lines);
+    struct pb_list_queues_response page = {0};
+    struct buffer names = {0};
+    do {
+        (void)child_process_call(&run->runner.child, KIND_LIST_QUEUES, &(struct pb_page_request){page.next}, &page);
+        for (struct pb_queue queue; pb_next(&page.queues, &queue);)
+            kit_print(&names, "%.*s ", WORD_WHOLE(queue.settings.queue));
+    } while (page.next != 0);
+    for (struct word rest = word_of_buffer(&names); rest.bytes > 0;) visit(run, word_split(&rest, ' '));
+    buffer_close(&names);
 }
 
 static void limits_count_jobs(struct limits_run *run, struct word queue)
 {
-    char query[2 * LOCKSTEP_WORD_BYTES];
-    snprintf(query, sizeof query, ".jobs %.*s", WORD_WHOLE(queue));
-    run->listed.jobs += limits_count(run, query, "");
-    run->listed.failed_jobs += limits_count(run, query, "\"failed\":1");
+    for (int failed = 0; failed <= 1; failed++) {
+        struct pb_list_jobs_response page = {0};
+        do {
+            (void)child_process_call(&run->runner.child, KIND_LIST_JOBS,
+                                     &(struct pb_list_jobs_request){queue, failed, page.next}, &page);
+            *(failed ? &run->listed.failed_jobs : &run->listed.jobs) += page.jobs.count;
+        } while (page.next != 0);
+    }
 }
 
 /* A worker takes a job and dies. */
@@ -75,10 +92,10 @@ static bool limits_check_lists(struct limits_run *run)
 {
     struct child_process *child = &run->runner.child;
     struct limits_counts *listed = &run->listed;
-    uint64_t waiting = limits_count(run, ".waiting", "");
-    *listed = (struct limits_counts){.caused = child_process_usage(child, "caused"),
-                                     .settled = child_process_usage(child, "settled"),
-                                     .dead_letters = limits_count(run, ".dead-letters", "")};
+    uint64_t waiting = limits_count_waiting(child);
+    *listed = (struct limits_counts){.caused = child_process_usage(child).caused,
+                                     .settled = child_process_usage(child).settled,
+                                     .dead_letters = limits_count_dead_letters(child)};
     limits_visit_queues(run, limits_count_jobs);
     if (child->pid == 0) return false;
     if (listed->caused == listed->settled + waiting + listed->jobs + listed->failed_jobs + listed->dead_letters)
@@ -93,7 +110,7 @@ static bool limits_check_lists(struct limits_run *run)
 /* Y26: the state comes below its quota, just above, or above twice the quota. */
 static bool limits_change_quota(struct limits_run *run, uint64_t draw)
 {
-    uint64_t bytes = child_process_usage(&run->runner.child, "bytes");
+    uint64_t bytes = child_process_usage(&run->runner.child).bytes;
     const uint64_t quotas[] = {QUOTA_AMPLE, QUOTA_AMPLE, bytes + 1, bytes / 3 + 1};
     return limits_send(run, "! .limits quota=%" PRIu64, quotas[draw % (sizeof quotas / sizeof quotas[0])]);
 }
@@ -108,7 +125,7 @@ static bool limits_run_line(struct limits_run *run, const struct script_line *li
         if (interaction_result(&interactions[at]).number != LOCKSTEP_OVER_QUOTA) continue;
         counts->refusals++;
         if (interaction_result(&interactions[at]).body.bytes != 0 ||
-            !word_equal(BYTES_OF(interactions[at].state.hash), BYTES_OF(interactions[at - 1].state.hash)))
+            !word_equals(BYTES_OF(interactions[at].state.hash), BYTES_OF(interactions[at - 1].state.hash)))
             return limits_fail(run,
                                "lockstep has refused the command for the quota, and the command has had an effect");
     }
@@ -122,7 +139,7 @@ static bool limits_lift(struct limits_run *run)
 {
     run->runner.leaves_waiting = false;
     if (!limits_send(run, "! .limits quota=%" PRIu64 " turns=10000", QUOTA_AMPLE)) return false;
-    return child_process_usage(&run->runner.child, "waiting_messages") == 0 ||
+    return child_process_usage(&run->runner.child).waiting_messages == 0 ||
            limits_fail(run, "lockstep leaves messages waiting, though the limits were lifted");
 }
 

@@ -17,16 +17,6 @@ struct kit_message_header {
     uint32_t head_bytes, body_bytes;
 };
 
-struct word word_of_buffer(const struct buffer *buffer)
-{
-    return (struct word){(const char *)buffer_bytes(buffer), buffer_count(buffer)};
-}
-
-bool word_equal(struct word a, struct word b)
-{
-    return a.bytes == b.bytes && memcmp(a.text, b.text, a.bytes) == 0;
-}
-
 _Noreturn void kit_out_of_memory(void)
 {
     fputs("lockstep: out of memory, or more than 1 GiB of replies or state" TEXT_ADVICE_BREAK
@@ -39,6 +29,13 @@ void kit_append(struct buffer *to, struct word bytes)
 {
     if (to->limit_bytes == 0) buffer_open(to, KIT_BUFFER_BYTES_MAX);
     if (bytes.bytes > 0 && !buffer_append(to, bytes.text, bytes.bytes)) kit_out_of_memory();
+}
+
+struct word kit_encode_as(const struct pb_type *type, struct buffer *to, const void *message)
+{
+    kit_append(to, NO_BYTES);
+    if (!pb_append_as(type, to, message)) kit_out_of_memory();
+    return word_of_buffer(to);
 }
 
 void kit_print(struct buffer *to, const char *format, ...)

@@ -9,12 +9,12 @@
 #define NO_BYTES         ((struct word){"", 0})
 #define BYTES_OF(object) ((struct word){(const char *)&(object), sizeof(object)})
 
-struct word word_of_buffer(const struct buffer *buffer);
-bool word_equal(struct word a, struct word b);
-
 /* Add to a buffer, which may be zeroed instead of opened. The process ends with an error if there is no space. */
 void kit_append(struct buffer *to, struct word bytes);
 void kit_print(struct buffer *to, const char *format, ...) __attribute__((format(printf, 2, 3)));
+/* The same for a message of proto/api/pb.h. Returns all bytes of the buffer. */
+struct word kit_encode_as(const struct pb_type *type, struct buffer *to, const void *message);
+#define KIT_ENCODE(to, ...) kit_encode_as(PB_TYPE_OF((__VA_ARGS__)), to, __VA_ARGS__)
 _Noreturn void kit_out_of_memory(void);
 
 /* A buffer as an array. */

@@ -96,7 +96,7 @@ static void excerpt_write(char *to, size_t capacity, struct word bytes, size_t d
 static bool rerun_expect(struct rerun *r, size_t at, const char *text, struct word expected, struct word found)
 {
     size_t same = 0;
-    if (word_equal(expected, found)) return true;
+    if (word_equals(expected, found)) return true;
     while (same < expected.bytes && same < found.bytes && expected.text[same] == found.text[same]) same++;
     rerun_report(r, at, text);
     excerpt_write(r->violation->expected, sizeof r->violation->expected, expected, same);
@@ -131,14 +131,20 @@ static bool versions_share_records(const struct machine_info *old, const struct 
 static void result_mask(const struct rerun *r, size_t at, struct kit_message *result, struct buffer *scratch)
 {
     bool keeps_records = versions_share_records(&r->recorded->info, &r->machine->info);
-    struct word payload = word_of_buffer(&r->interactions[at].payload);
     if (result->number >= LOCKSTEP_NO_RULE ||
         (r->interactions[at].kind == INTERACTION_QUERY && r->interactions[at].deferred_by == 0) ||
-        word_is(word_split(&payload, ' '), ".done"))
+        r->interactions[at].request == KIND_FINISH)
         result->head = NO_BYTES;
-    for (struct kit_message event; keeps_records && kit_message_take(&result->body, &event);)
-        kit_message_put(scratch, 0, event.head,
-                        word_split(&event.body, '\t')); /* without the reason of a dead letter */
+    for (struct kit_message event; keeps_records && kit_message_take(&result->body, &event);) {
+        struct pb_dead_letter dead_letter;
+        struct buffer masked = {0};
+        if (event_read_dead_letter(event, &dead_letter)) {
+            dead_letter.why = NO_BYTES;
+            event.body = KIT_ENCODE(&masked, &dead_letter);
+        }
+        kit_message_put(scratch, 0, event.head, event.body);
+        buffer_close(&masked);
+    }
     result->body = word_of_buffer(scratch);
 }
 
@@ -149,7 +155,7 @@ static bool events_are_reordered(struct word these, struct word those)
     bool differs = false;
     for (struct kit_message a, b; kit_message_take(&these, &a);) {
         if (!kit_message_take(&those, &b)) return false;
-        differs |= !word_equal(a.head, b.head);
+        differs |= !word_equals(a.head, b.head);
         balance += crc32c(a.head.text, a.head.bytes) - crc32c(b.head.text, b.head.bytes);
     }
     return differs && balance == 0 && those.bytes == 0;
@@ -160,8 +166,8 @@ static bool rerun_compare_responses(struct rerun *r, size_t at, struct kit_messa
 {
     const struct service_method *method = interaction_method(r->recorded, &r->interactions[at]);
     struct buffer texts[2] = {0};
-    if (method == NULL || (expected.number == found.number && word_equal(expected.head, found.head) &&
-                           word_equal(expected.body, found.body)))
+    if (method == NULL || (expected.number == found.number && word_equals(expected.head, found.head) &&
+                           word_equals(expected.body, found.body)))
         return true;
     call_result_write(r->recorded, method, expected, &texts[0]);
     call_result_write(r->recorded, method, found, &texts[1]);
@@ -174,7 +180,7 @@ static bool rerun_compare_responses(struct rerun *r, size_t at, struct kit_messa
 static bool rerun_compare_result(struct rerun *r, size_t at, struct kit_message found)
 {
     struct kit_message expected = interaction_result(&r->interactions[at]);
-    struct buffer buffers[4] = {0};
+    struct buffer buffers[6] = {0};
     if (!rerun_compare_responses(r, at, expected, found)) return false;
     if (r->child.machine != r->recorded && r->recorded->info.type_count > 0) {
         /* Y12: the order of timers with equal times depends on the sizes of the records */
@@ -185,7 +191,12 @@ static bool rerun_compare_result(struct rerun *r, size_t at, struct kit_message 
         result_mask(r, at, &expected, &buffers[0]);
         result_mask(r, at, &found, &buffers[1]);
     }
-    bool has_same_reply = expected.number == found.number && word_equal(expected.head, found.head);
+    if (!word_equals(expected.head, found.head) || !word_equals(expected.body, found.body) ||
+        expected.number != found.number) {
+        expected = interaction_show(r->recorded, &r->interactions[at], expected, &buffers[4]);
+        found = interaction_show(r->recorded, &r->interactions[at], found, &buffers[5]);
+    }
+    bool has_same_reply = expected.number == found.number && word_equals(expected.head, found.head);
     if (!has_same_reply) expected.body = found.body = NO_BYTES;
     bool is_same = rerun_expect(r, at,
                                 has_same_reply && r->interactions[at].kind != INTERACTION_QUERY ? "an event differs"
@@ -209,7 +220,7 @@ static bool rerun_expect_state(struct rerun *r, size_t at, const struct child_st
     const struct child_state *found = &r->child.state;
     uint64_t now_ns = r->interactions[at].stamp.time_ns;
     char texts[2][128];
-    return (word_equal(BYTES_OF(expected->hash), BYTES_OF(found->hash)) ||
+    return (word_equals(BYTES_OF(expected->hash), BYTES_OF(found->hash)) ||
             rerun_expect(r, at, "a key or a value differs",
                          (struct word){expected->report.puts, expected->report.puts_bytes},
                          (struct word){found->report.puts, found->report.puts_bytes})) &&
@@ -281,7 +292,7 @@ static bool rerun_move(struct rerun *r, size_t at, bool changes_process)
         r->upgrade = (struct upgrade_note){.has_happened = true, .line_count = r->origins[at].line_count};
         r->upgrade_at = at;
         /* lockstep computes the hash of a managed machine, so here two versions can be compared. */
-        if (writer->info.is_managed && word_equal(BYTES_OF(before), BYTES_OF(r->child.state.hash)))
+        if (writer->info.is_managed && word_equals(BYTES_OF(before), BYTES_OF(r->child.state.hash)))
             r->upgrade.cause = upgrade_explain(&writer->info, &r->machine->info);
     }
     return rerun_check(r, at, has_worked);
@@ -384,14 +395,14 @@ static bool probe_addresses(struct rerun *r)
 {
     for (size_t at = 0; at < r->count; at++) {
         struct word events = interaction_result(&r->interactions[at]).body;
-        struct dead_letter_line dead_letter;
+        struct pb_dead_letter dead_letter;
         char text[2 * WHY_BYTES];
         for (struct kit_message event; kit_message_take(&events, &event);) {
-            if (!word_is(event.head, ".dead-letter") || !dead_letter_line_read(event.body, &dead_letter)) continue;
-            if (dead_letter.code != LOCKSTEP_MALFORMED && dead_letter.code != LOCKSTEP_NO_SUCH_NAME) continue;
-            if (dead_letter.from.bytes == 0) continue;
-            snprintf(text, sizeof text, "a message of %.*s can never arrive: %.*s",
-                     WORD_SHOWN(address_text(&dead_letter.from)), WORD_WHOLE(dead_letter.why));
+            const struct pb_kept_message *kept = &dead_letter.message;
+            if (!event_read_dead_letter(event, &dead_letter) || kept->from.bytes == 0) continue;
+            if (kept->code != LOCKSTEP_MALFORMED && kept->code != LOCKSTEP_NO_SUCH_NAME) continue;
+            snprintf(text, sizeof text, "a message of %.*s can never arrive: %.*s", WORD_SHOWN(kept->from),
+                     WORD_WHOLE(dead_letter.why));
             return rerun_report(r, at, text);
         }
     }
@@ -401,12 +412,12 @@ static bool probe_addresses(struct rerun *r)
 static bool probe_cycles(struct rerun *r)
 {
     for (size_t at = 0; r->recording->runner.has_cycle && at < r->count; at++) {
-        struct dead_letter_line dead_letter;
+        struct pb_dead_letter dead_letter;
         char text[3 * WHY_BYTES];
         if (!interaction_find_cycle(&r->interactions[at], &dead_letter)) continue;
-        snprintf(text, sizeof text, "%.*s still sends `%.*s` to %.*s: %.*s",
-                 WORD_SHOWN(address_text(&dead_letter.from)), WORD_WHOLE(dead_letter.message),
-                 WORD_SHOWN(address_text(&dead_letter.to)), WORD_WHOLE(dead_letter.why));
+        snprintf(text, sizeof text, "%.*s still sends `%.*s` to %.*s: %.*s", WORD_SHOWN(dead_letter.message.from),
+                 WORD_WHOLE(dead_letter.message.message), WORD_SHOWN(dead_letter.message.to),
+                 WORD_WHOLE(dead_letter.why));
         return rerun_report(r, at, text);
     }
     return true;
@@ -474,8 +485,16 @@ static bool probe_frozen(struct rerun *r)
 /* Add the lines of all entities to the buffer. While messages wait, the entities are not final, and may differ. */
 static bool rerun_list(struct rerun *r, size_t at, struct buffer *to, bool *has_waiting)
 {
-    *has_waiting |= child_process_usage(&r->child, "waiting_messages") > 0;
-    return rerun_check(r, at, child_process_list(&r->child, ".list", "", to));
+    struct pb_list_response page = {.next = NO_BYTES};
+    *has_waiting |= child_process_usage(&r->child).waiting_messages > 0;
+    do {
+        if (!child_process_call(&r->child, KIND_LIST, &(struct pb_list_request){.page = page.next}, &page))
+            return rerun_check(r, at, false);
+        for (struct pb_entity entity; pb_next(&page.entities, &entity);)
+            kit_print(to, "%.*s %.*s %s %" PRIu64 " %.*s\n", WORD_WHOLE(entity.address), WORD_WHOLE(entity.phase),
+                      entity.stopped ? "stopped" : "running", entity.timer_ns, WORD_WHOLE(entity.record));
+    } while (page.next.bytes > 0);
+    return true;
 }
 
 /* Y7. Another order gives jobs and dead letters other ids, which is no mistake. So at a different hash only the
@@ -489,7 +508,7 @@ static bool probe_order(struct rerun *r)
     for (size_t at = 0; passes && at < r->count && comparisons < SAMPLES_MAX; at++) {
         r->child.page->setup.mix_seed = r->origins[at].draw;
         passes = rerun_send(r, at, at + 1);
-        if (!passes || word_equal(BYTES_OF(r->child.state.hash), BYTES_OF(r->interactions[at].state.hash))) continue;
+        if (!passes || word_equals(BYTES_OF(r->child.state.hash), BYTES_OF(r->interactions[at].state.hash))) continue;
         comparisons++;
         bool has_waiting = false;
         passes = rerun_list(r, at, &mixed, &has_waiting) && rerun_start(r, at, r->machine) &&

@@ -2,6 +2,7 @@
 /* run.c - `machine run`: a prompt for a machine, without a cluster.
  * Thread: main. */
 #include <errno.h>
+#include <inttypes.h>
 #include <stdlib.h>
 #include <unistd.h>
 
@@ -16,58 +17,90 @@ static void prompt_print_bytes(struct word bytes)
     show_reply(stdout, true, (const uint8_t *)bytes.text, bytes.bytes);
 }
 
-/* A line of `.waiting`: the time, and then the line of a dead letter without its id, count and reason. */
-static void prompt_print_waiting(struct word line)
+static void prompt_print_waiting(const struct pb_kept_message *kept)
 {
-    struct word words[5], message, fields; /* time, kind, sender, receiver, code */
-    for (size_t i = 0; i < sizeof words / sizeof words[0]; i++) words[i] = word_split(&line, ' ');
-    if (!entity_text_read_reply(line, &message, &fields)) return;
-    printf("waiting: %s%.*s", word_is(words[1], "returned") ? "returned " : "", WORD_WHOLE(message));
-    entity_text_print_fields(stdout, fields);
-    printf(" from %.*s to %.*s", WORD_WHOLE(words[2]), WORD_WHOLE(words[3]));
+    printf("waiting: %s%.*s", word_is(kept->kind, "returned") ? "returned " : "", WORD_WHOLE(kept->message));
+    entity_text_print_fields(stdout, kept->fields);
+    fputs(" from ", stdout);
+    prompt_print_bytes(kept->from);
+    fputs(" to ", stdout);
+    prompt_print_bytes(kept->to);
 }
 
-/* Print a line of the entities' text as `show`, `dead-letters`, `work` and `ask` do. */
-static void prompt_print_entities(struct word verb, struct word line, uint64_t now_ns)
+/* Print a message as the commands of the command line do. */
+static void prompt_print_item(const struct pb_type *type, const union pb_any *item, uint64_t now_ns)
 {
-    struct entity_line entity;
-    struct dead_letter_line dead_letter;
-    struct job_line job;
-    struct listed_job listed;
-    struct word phase, fields;
-    if (word_is(verb, ".waiting") && line.text[0] != '{') {
-        prompt_print_waiting(line);
-    } else if (word_is(verb, ".jobs") && listed_job_read(line, &listed)) {
-        job_line_print(stdout, &listed.job);
-        printf("  %.*s%s", WORD_WHOLE(listed.state), listed.why.bytes > 0 ? "; " : "");
-        prompt_print_bytes(listed.why);
-    } else if (entity_line_read(line, &entity)) {
-        entity_line_print(stdout, &entity, now_ns);
-    } else if (dead_letter_line_read(line, &dead_letter)) {
-        dead_letter_line_print(stdout, &dead_letter);
-    } else if (job_line_read(line, &job)) {
-        job_line_print(stdout, &job);
-    } else if (entity_text_read_reply(line, &phase, &fields) && phase.bytes > 0) {
-        prompt_print_bytes(phase);
-        entity_text_print_fields(stdout, fields);
-    } else {
-        prompt_print_bytes(line);
+    if (type == &pb_entity) entity_print(stdout, &item->entity, now_ns);
+    if (type == &pb_job) job_print(stdout, &item->job);
+    if (type == &pb_dead_letter) dead_letter_print(stdout, &item->dead_letter);
+    if (type == &pb_stored_pair) pair_print(stdout, &item->stored_pair);
+    if (type == &pb_waiting_message) prompt_print_waiting(&item->waiting_message.message);
+    if (type == &pb_listed_job) {
+        job_print(stdout, &item->listed_job.job);
+        printf("  %s%s", pb_enum_name(&pb_job_state, item->listed_job.state),
+               item->listed_job.why.bytes > 0 ? "; " : "");
+        prompt_print_bytes(item->listed_job.why);
+    }
+    if (type == &pb_queue) {
+        const struct pb_queue *queue = &item->queue;
+        printf("%.*s jobs=%" PRIu64 " waiting=%" PRIu64 " failed=%" PRIu64 " attempts=%" PRIu32,
+               WORD_WHOLE(queue->settings.queue), queue->jobs, queue->waiting, queue->failed, queue->settings.attempts);
     }
     putchar('\n');
 }
 
+/* Print the first page of a list, which is the first field of its response. */
+static void prompt_print_list(enum pb_kind kind, union pb_any *response, uint64_t now_ns)
+{
+    const struct pb_type *type = pb_method_of(kind)->response->fields->message;
+    struct pb_list *list = (void *)response;
+    if (list->count == 0) puts(kind == KIND_TAKE ? "no job waits" : "none");
+    for (union pb_any item; pb_next_as(type, list, &item);) prompt_print_item(type, &item, now_ns);
+    if (kind == KIND_LIST_KEYS && response->list_keys_response.left > 0)
+        printf("... and %s more\n", show_count(response->list_keys_response.left));
+    if (kind == KIND_LIST && response->list_response.next.bytes > 0)
+        printf("... and more with page=%.*s\n", WORD_WHOLE(response->list_response.next));
+}
+
+/* Returns false if only the notation has a form for this response. */
+static bool prompt_print_response(enum pb_kind kind, struct word reply, uint64_t now_ns)
+{
+    const struct pb_type *type = pb_method_of(kind)->response;
+    union pb_any response;
+    if (!pb_read_as(type, reply, &response) || type->field_count == 0 || kind == KIND_LIST_TYPES ||
+        kind >= KIND_GET_MAP)
+        return false;
+    if (type->fields->is_repeated) {
+        prompt_print_list(kind, &response, now_ns);
+    } else if (type == &pb_ask_response) {
+        prompt_print_bytes(response.ask_response.phase);
+        entity_text_print_fields(stdout, response.ask_response.answer);
+        putchar('\n');
+    } else if (kind == KIND_SHOW && response.show_response.entity.address.bytes > 0) {
+        prompt_print_item(&pb_entity, &(union pb_any){.entity = response.show_response.entity}, now_ns);
+    } else if (type == &pb_usage && response.usage.managed) {
+        printf("{\"bytes\":%" PRIu64 ",\"quota\":%" PRIu64 ",\"keys\":%" PRIu64 "}\n", response.usage.bytes,
+               response.usage.quota, response.usage.keys);
+    } else if (type == &pb_queue) {
+        prompt_print_item(type, &response, now_ns);
+    } else {
+        return false;
+    }
+    return true;
+}
+
 static void prompt_print_event(struct kit_message event, bool has_entities, uint64_t now_ns)
 {
-    struct entity_line entity;
-    struct dead_letter_line dead_letter;
+    struct pb_entity entity;
+    struct pb_dead_letter dead_letter;
     struct word queue = event.head;
     if (has_entities && event_reply_number(event) != 0) return; /* the reply itself follows */
     fputs("  * ", stdout);
-    if (has_entities && entity_line_read_event(event.head, event.body, &entity)) {
-        entity_line_print(stdout, &entity, now_ns);
-    } else if (has_entities && dead_letter_line_read(event.body, &dead_letter)) {
-        dead_letter_line_print(stdout, &dead_letter);
-    } else if (has_entities && word_is(word_split(&queue, '/'), ".queue")) {
+    if (has_entities && entity_event_read(event.head, event.body, &entity)) {
+        entity_print(stdout, &entity, now_ns);
+    } else if (has_entities && event_read_dead_letter(event, &dead_letter)) {
+        dead_letter_print(stdout, &dead_letter);
+    } else if (has_entities && word_take(&queue, EVENT_QUEUE)) {
         printf("a job waits in the queue %.*s", WORD_WHOLE(queue));
     } else {
         prompt_print_bytes(event.head);
@@ -77,48 +110,24 @@ static void prompt_print_event(struct kit_message event, bool has_entities, uint
     putchar('\n');
 }
 
-/* The reply to `.pairs`, as `state list` prints it. The last line has the number of further pairs. */
-static void prompt_print_pairs(struct word lines)
-{
-    struct pair_line pair;
-    struct word line = NO_BYTES;
-    uint64_t count = 0, left;
-    for (; entity_text_next_line(&lines, &line) && lines.bytes > 0 && pair_line_read(line, &pair); count++) {
-        pair_line_print(stdout, &pair);
-        putchar('\n');
-    }
-    if (count == 0) puts("none");
-    if (entity_text_read_number(line, "left", &left) && left > 0) printf("... and %s more\n", show_count(left));
-}
-
-static bool prompt_is_list_end(struct word line)
-{
-    return word_is(line, "{\"next\":0}") || word_is(line, "{\"next\":\"\"}");
-}
-
-static void prompt_print_interaction(const struct interaction *interaction, bool has_entities)
+/* shown  the result, from interaction_show() */
+static void prompt_print_interaction(const struct interaction *interaction, struct kit_message shown, bool has_entities)
 {
     struct kit_message result = interaction_result(interaction);
-    struct word payload = word_of_buffer(&interaction->payload), verb = word_split(&payload, ' ');
+    const bool has_response = result.number == 0 && pb_method_of(interaction->request) != NULL;
     if (interaction->kind >= LOCKSTEP_TICK) {
         printf("tick at %s\n", text_write_duration(interaction->stamp.time_ns - SCRIPT_START_NS).text);
     } else if (result.number == CHILD_UNANSWERED) {
         puts("the machine does not answer this query");
-    } else if (has_entities && interaction_is_pending(interaction)) {
+    } else if (interaction_is_pending(interaction)) {
         puts("pending: the reply comes later");
-    } else if (result.number == 0 && result.head.bytes == 0) {
-        puts(has_entities && word_is(verb, ".take") ? "no job waits" : "ok");
-    } else if (result.number == 0 && interaction->kind == INTERACTION_QUERY && interaction->entity != 0 &&
-               word_is(verb, ".pairs")) {
-        prompt_print_pairs(result.head);
-    } else if (result.number == 0 && has_entities) {
-        if (prompt_is_list_end(result.head)) puts("none");
-        for (struct word line; entity_text_next_line(&result.head, &line);)
-            if (!prompt_is_list_end(line)) prompt_print_entities(verb, line, interaction->stamp.time_ns);
+    } else if (has_response && prompt_print_response(interaction->request, result.head, interaction->stamp.time_ns)) {
+    } else if (result.number == 0 && shown.head.bytes == 0) {
+        puts("ok");
     } else {
         bool is_unknown = has_entities && (result.number == LOCKSTEP_NO_REPLY || result.number == LOCKSTEP_ENDED);
         if (result.number != 0) printf("%s (code %d): ", is_unknown ? "unknown" : "refused", result.number);
-        prompt_print_bytes(result.head);
+        prompt_print_bytes(shown.head);
         putchar('\n');
     }
     for (struct kit_message event; kit_message_take(&result.body, &event);)
@@ -128,11 +137,11 @@ static void prompt_print_interaction(const struct interaction *interaction, bool
 /* Begin the line of a deferred reply with the address and the message of its command. */
 static void prompt_print_deferring(const struct interaction *command)
 {
-    struct scan scan = scan_of((const char *)buffer_bytes(&command->payload), buffer_count(&command->payload), NULL);
+    struct word line = word_of_buffer(&command->line);
     fputs("reply to ", stdout);
-    prompt_print_bytes(scan_word(&scan));
+    prompt_print_bytes(word_split(&line, ' '));
     putchar(' ');
-    prompt_print_bytes(scan_word(&scan));
+    prompt_print_bytes(word_split(&line, ' '));
     fputs(": ", stdout);
 }
 
@@ -150,10 +159,9 @@ static void prompt_print_call(const struct machine_under_test *machine, const st
 
 /* responses  a line of JSON for each response of a call; NULL = the interaction is no call
  * deferring  the command whose deferred reply the interaction has, or NULL */
-static void prompt_print_json(const struct interaction *interaction, const struct interaction *deferring,
-                              uint64_t line_number, const struct buffer *responses)
+static void prompt_print_json(const struct interaction *interaction, struct kit_message result,
+                              const struct interaction *deferring, uint64_t line_number, const struct buffer *responses)
 {
-    struct kit_message result = interaction_result(interaction);
     const char *kind = deferring != NULL                        ? "reply"
                        : interaction->kind == INTERACTION_QUERY ? "query"
                        : interaction->kind >= LOCKSTEP_TICK     ? "tick"
@@ -164,8 +172,8 @@ static void prompt_print_json(const struct interaction *interaction, const struc
                .time_ns = interaction->stamp.time_ns, .code = result.number);
     if (responses == NULL || result.number != 0) output->reply = output_word(result.head);
     if (responses != NULL)
-        for (struct word rest = word_of_buffer(responses), line; entity_text_next_line(&rest, &line);)
-            OUTPUT_ADD(output, responses, output_json(line));
+        for (struct word rest = word_of_buffer(responses); rest.bytes > 0;)
+            OUTPUT_ADD(output, responses, output_json(word_split(&rest, '\n')));
     for (struct kit_message event; interaction->kind != INTERACTION_QUERY && kit_message_take(&result.body, &event);)
         OUTPUT_ADD(output, events,
                    OUTPUT(Emitted, .name = output_word(event.head), .content = output_word(event.body)));
@@ -181,17 +189,19 @@ static const char *prompt_print(const struct cli *cli, const struct script_runne
         interaction->deferred_by != 0 ? &ITEMS(struct interaction, runner->history)[interaction->deferred_by - 1]
                                       : NULL;
     const struct service_method *method = interaction_method(machine, interaction);
-    struct buffer responses = {0};
+    struct buffer responses = {0}, text = {0};
+    const struct kit_message shown = interaction_show(machine, interaction, interaction_result(interaction), &text);
     bool is_right =
         method == NULL || call_responses_write(machine, method, interaction_result(interaction), &responses, why);
     if (!cli->json && deferring != NULL) prompt_print_deferring(deferring);
     if (cli->json)
-        prompt_print_json(interaction, deferring, line_number, method != NULL ? &responses : NULL);
+        prompt_print_json(interaction, shown, deferring, line_number, method != NULL ? &responses : NULL);
     else if (method != NULL)
         prompt_print_call(machine, method, interaction);
     else
-        prompt_print_interaction(interaction, machine->info.type_count > 0);
+        prompt_print_interaction(interaction, shown, machine->info.type_count > 0);
     buffer_close(&responses);
+    buffer_close(&text);
     return interaction->state.report.mistake != MISTAKE_NONE ? interaction->state.report.text : is_right ? NULL : why;
 }
 

@@ -113,10 +113,10 @@ struct generator {
     size_t queue_count, interactions_seen;
 };
 
-bool machine_under_test_locate(const struct machine_under_test *machine, const struct entity_line *entity,
+bool machine_under_test_locate(const struct machine_under_test *machine, const struct pb_entity *entity,
                                uint32_t *ret_type, uint32_t *ret_phase)
 {
-    struct word name = address_type(&entity->address);
+    struct word name = word_before(entity->address, '/');
     for (uint32_t t = 0; t < machine->info.type_count; t++) {
         const struct type_info *type = &machine->info.types[t];
         for (uint32_t phase = 0; word_is(name, type->name) && phase < type->phase_count; phase++) {
@@ -225,15 +225,15 @@ static void generate_message(struct generator *g)
 {
     uint32_t type = (uint32_t)random_below(g->random, g->machine->info.type_count), phase = 0;
     char address[2 * LOCKSTEP_WORD_BYTES];
-    struct entity_line entity;
+    struct pb_show_response shown;
     snprintf(address, sizeof address, "%s/%" PRIu64, g->machine->info.types[type].name, generate_key(g));
-    bool exists = child_process_query(&g->runner.child, word_of(address)) &&
-                  entity_line_read(kit_message_first(g->runner.child.answer).head, &entity) &&
-                  machine_under_test_locate(g->machine, &entity, &type, &phase);
+    bool exists = child_process_call(&g->runner.child, KIND_SHOW,
+                                     &(struct pb_show_request){.address = word_of(address)}, &shown) &&
+                  machine_under_test_locate(g->machine, &shown.entity, &type, &phase);
     const struct rule_info *rule =
         generate_choice(g, type, LOCKSTEP_MESSAGE, random_chance(g->random, 1, 10) ? LOCKSTEP_ANY : phase);
     bool may_work = exists && g->queue_count > 0;
-    if (exists && word_is(entity.condition, "stopped")) {
+    if (exists && shown.entity.stopped) {
         kit_print(&g->line, "! %s .resume", address);
         return;
     }
@@ -269,7 +269,7 @@ static void generator_learn_queues(struct generator *g)
             interaction_result(&ITEMS(struct interaction, g->runner.history)[g->interactions_seen]).body;
         for (struct kit_message event; kit_message_take(&events, &event);) {
             size_t i = 0;
-            if (!word_is(word_split(&event.head, '/'), ".queue")) continue;
+            if (!word_take(&event.head, EVENT_QUEUE)) continue;
             while (i < g->queue_count && !word_is(event.head, g->queues[i])) i++;
             if (i == g->queue_count && i < QUEUES_MAX)
                 text_printable(g->queues[g->queue_count++], LOCKSTEP_WORD_BYTES, event.head.text, event.head.bytes);

@@ -33,8 +33,8 @@ void script_generate(struct buffer *script, const struct machine_under_test *mac
 
 void script_close(struct buffer *script);
 
-/* The type and phase of an entity's line, as indexes. false = the machine has no such type or phase. */
-bool machine_under_test_locate(const struct machine_under_test *machine, const struct entity_line *entity,
+/* The type and phase of an entity, as indexes. false = the machine has no such type or phase. */
+bool machine_under_test_locate(const struct machine_under_test *machine, const struct pb_entity *entity,
                                uint32_t *ret_type, uint32_t *ret_phase);
 
 #endif

@@ -5,7 +5,6 @@
 #include <ctype.h>
 #include <stdlib.h>
 
-#include "base/reply.h"
 #include "base/text.h"
 #include "cli/kit/calls.h"
 
@@ -20,10 +19,17 @@ static const char *const line_marks[] = {[LINE_QUERY] = "?",     [LINE_JUMP] = "
 struct line {
     enum line_kind kind;
     char client[COMMAND_CLIENT_BYTES_MAX];
-    uint64_t duration_ns, entity;
+    uint64_t duration_ns;
+    enum pb_kind request;
     const struct service_method *method; /* not NULL: the line is a call, and the payload is its request */
-    struct buffer payload;
+    struct buffer notation, payload;
 };
+
+static void line_close(struct line *line)
+{
+    buffer_close(&line->notation);
+    buffer_close(&line->payload);
+}
 
 char *line_read(FILE *file, char **scratch)
 {
@@ -55,9 +61,8 @@ static bool line_parse_inspection(const char *text, struct line *ret)
 {
     struct word prefix = word_of(text), verb = word_split(&prefix, ' ');
     if (!word_is(verb, ".list") && !word_is(verb, ".usage")) return false;
-    ret->entity = LOCKSTEP_ENTITY_OPERATOR;
-    kit_print(&ret->payload, "%s", word_is(verb, ".list") ? ".pairs prefix=" : ".usage ");
-    for (size_t i = 0; i < prefix.bytes; i++) kit_print(&ret->payload, "%02x", (uint8_t)prefix.text[i]);
+    ret->request = word_is(verb, ".list") ? KIND_LIST_KEYS : KIND_GET_USAGE;
+    if (ret->request == KIND_LIST_KEYS) KIT_ENCODE(&ret->payload, &(struct pb_list_keys_request){.prefix = prefix});
     return true;
 }
 
@@ -69,12 +74,25 @@ static bool line_parse_call(const struct machine_under_test *machine, const char
     if (ret->kind == LINE_QUERY && ret->method->kind == LOCKSTEP_METHOD_COMMAND)
         return why_say(why, "%s is a command; leave out the ?", method_short_name(ret->method));
     ret->kind = ret->method->kind == LOCKSTEP_METHOD_COMMAND ? LINE_COMMAND : LINE_QUERY;
-    ret->entity = ENTITY_CALL;
+    ret->request = KIND_CALL;
     if (text[0] == '%') return line_parse_hex(text + 1, &ret->payload, why);
     return call_request_from_json(machine, ret->method, text, &ret->payload, why);
 }
 
-/* The caller closes ret->payload, also after a failure. */
+/* Translate ret->notation. */
+static bool line_translate(struct line *ret, char *why)
+{
+    const enum notation_use use = ret->kind == LINE_QUERY      ? NOTATION_QUERY
+                                  : ret->kind == LINE_OPERATOR ? NOTATION_OPERATORS_COMMAND
+                                                               : NOTATION_COMMAND;
+    kit_append(&ret->payload, NO_BYTES);
+    ret->request = notation_read(word_of_buffer(&ret->notation), use, &ret->payload, why);
+    if (ret->request == KIND_PLAIN) return false;
+    return use != NOTATION_COMMAND || pb_method_of(ret->request)->permission == 0 ||
+           why_say(why, "only an operator may send this command; begin the line with !");
+}
+
+/* The caller closes the line, also after a failure. */
 static bool line_parse(const struct machine_under_test *machine, const char *text, struct line *ret, char *why)
 {
     *ret = (struct line){0};
@@ -94,7 +112,6 @@ static bool line_parse(const struct machine_under_test *machine, const char *tex
     if ((ret->kind == LINE_QUERY || ret->kind == LINE_COMMAND) && call_line_is_meant(machine, text))
         return line_parse_call(machine, text, ret, why);
     if (ret->kind == LINE_QUERY && !machine->info.has_query) return why_say(why, "the machine has no query()");
-    if (ret->kind == LINE_OPERATOR) ret->entity = LOCKSTEP_ENTITY_OPERATOR;
     if (text[0] == '%') return line_parse_hex(text + 1, &ret->payload, why);
     if (machine->info.type_count == 0 && !(machine->info.is_managed && ret->kind == LINE_OPERATOR)) {
         kit_append(&ret->payload, word_of(text));
@@ -102,16 +119,16 @@ static bool line_parse(const struct machine_under_test *machine, const char *tex
     }
     char *command = entity_text_from_line(text, why);
     if (command == NULL) return false;
-    kit_append(&ret->payload, word_of(command));
+    kit_append(&ret->notation, word_of(command));
     free(command);
-    return true;
+    return ret->kind == LINE_WORK || line_translate(ret, why);
 }
 
 bool line_check(const struct machine_under_test *machine, const char *text, char why[WHY_BYTES])
 {
     struct line line;
     bool is_right = line_parse(machine, text, &line, why);
-    buffer_close(&line.payload);
+    line_close(&line);
     return is_right;
 }
 
@@ -128,7 +145,7 @@ bool line_truncate_call(const struct machine_under_test *machine, struct buffer 
     if (is_call) kit_print(text, "%s %%", line.method->path);
     for (size_t i = 0; is_call && i < kept % buffer_count(&line.payload); i++)
         kit_print(text, " %02x", buffer_bytes(&line.payload)[i]);
-    buffer_close(&line.payload);
+    line_close(&line);
     return is_call;
 }
 
@@ -137,11 +154,13 @@ bool line_truncate_call(const struct machine_under_test *machine, struct buffer 
 bool interactions_send(struct child_process *child, const struct interaction *first, size_t count)
 {
     if (first->kind == INTERACTION_QUERY)
-        return child_process_query_as(child, first->entity, first->client, word_of_buffer(&first->payload));
+        return child_process_query(child, first->request, first->client, word_of_buffer(&first->payload));
     for (const struct interaction *interaction = first; interaction < first + count; interaction++)
         if (interaction->kind != INTERACTION_QUERY &&
-            !child_process_add_command(child, interaction->kind, interaction->entity, interaction->client,
-                                       interaction->stamp, word_of_buffer(&interaction->payload)))
+            !child_process_add_command(child,
+                                       interaction->kind == LOCKSTEP_FROM_CLIENT ? interaction->request
+                                                                                 : (enum pb_kind)interaction->kind,
+                                       interaction->client, interaction->stamp, word_of_buffer(&interaction->payload)))
             return false;
     return child_process_apply(child);
 }
@@ -151,35 +170,59 @@ struct kit_message interaction_result(const struct interaction *interaction)
     return kit_message_first(word_of_buffer(&interaction->result));
 }
 
+struct kit_message interaction_show(const struct machine_under_test *machine, const struct interaction *interaction,
+                                    struct kit_message result, struct buffer *to)
+{
+    struct buffer text = {0};
+    if (machine->info.type_count == 0 && pb_method_of(interaction->request) == NULL) return result;
+    kit_append(to, NO_BYTES);
+    kit_append(&text, NO_BYTES);
+    if (pb_method_of(interaction->request) != NULL && result.number != CHILD_UNANSWERED)
+        notation_write_reply(to, interaction->request, result.number, result.head);
+    else
+        kit_append(to, result.number > 0 ? pb_error_of(result.number, result.head).message : result.head);
+    const size_t head_bytes = buffer_count(to);
+    for (struct kit_message event; kit_message_take(&result.body, &event); buffer_clear(&text)) {
+        notation_write_event(&text, event.head, event.body);
+        kit_message_put(to, event.number, event.head, word_of_buffer(&text));
+    }
+    buffer_close(&text);
+    const struct word all = word_of_buffer(to);
+    return (struct kit_message){result.number, {all.text, head_bytes}, {all.text + head_bytes, all.bytes - head_bytes}};
+}
+
 bool interaction_is_pending(const struct interaction *interaction)
 {
-    struct kit_message result = interaction_result(interaction);
-    return reply_is_pending(result.number, result.head.text, result.head.bytes);
+    return pb_method_of(interaction->request) != NULL && interaction_result(interaction).number == LOCKSTEP_PENDING;
 }
 
 uint64_t event_reply_number(struct kit_message event)
 {
-    return word_is(word_split(&event.head, '/'), ".reply") ? word_to_number(event.head) : 0;
+    return word_take(&event.head, EVENT_REPLY) ? word_to_number(event.head) : 0;
+}
+
+bool event_read_dead_letter(struct kit_message event, struct pb_dead_letter *ret)
+{
+    return word_is(event.head, EVENT_DEAD_LETTER) && pb_read(event.body, ret);
 }
 
 void interaction_explain_fault(const struct interaction *interaction, const char *type, char *text, size_t capacity)
 {
     struct kit_message result = interaction_result(interaction);
-    struct word why = result.number == LOCKSTEP_FAULTED ? result.head : word_of("its message went back to the sender");
-    struct dead_letter_line dead_letter;
+    struct word why = result.number == LOCKSTEP_FAULTED ? pb_error_of(result.number, result.head).message
+                                                        : word_of("its message went back to the sender");
+    struct pb_dead_letter dead_letter;
     for (struct kit_message event; result.number == 0 && kit_message_take(&result.body, &event);)
-        if (dead_letter_line_read(event.body, &dead_letter) && dead_letter.code == LOCKSTEP_FAULTED)
+        if (event_read_dead_letter(event, &dead_letter) && dead_letter.message.code == LOCKSTEP_FAULTED)
             why = dead_letter.why;
     text_append(text, capacity, "a handler of %s has a fault: %.*s", type, WORD_WHOLE(why));
 }
 
-bool interaction_find_cycle(const struct interaction *interaction, struct dead_letter_line *ret)
+bool interaction_find_cycle(const struct interaction *interaction, struct pb_dead_letter *ret)
 {
     struct word events = interaction_result(interaction).body;
     for (struct kit_message event; kit_message_take(&events, &event);)
-        if (word_is(event.head, ".dead-letter") && dead_letter_line_read(event.body, ret) &&
-            memmem(ret->why.text, ret->why.bytes, "look for a cycle", strlen("look for a cycle")) != NULL)
-            return true;
+        if (event_read_dead_letter(event, ret) && ret->message.code == LOCKSTEP_CYCLE) return true;
     return false;
 }
 
@@ -197,11 +240,11 @@ static void interaction_check_tick(struct interaction *interaction)
 
 /* --- running lines --- */
 
-/* Give the machine an interaction with this payload, and add the interaction to the history. */
-static bool script_runner_record(struct script_runner *runner, struct interaction *interaction, struct word payload)
+/* Give the machine an interaction, and add the interaction to the history, which then owns its buffers. */
+static bool script_runner_record(struct script_runner *runner, struct interaction *interaction)
 {
-    kit_append(&interaction->payload, payload);
     if (!interactions_send(&runner->child, interaction, 1)) {
+        buffer_close(&interaction->line);
         buffer_close(&interaction->payload);
         return false;
     }
@@ -213,16 +256,19 @@ static bool script_runner_record(struct script_runner *runner, struct interactio
     return true;
 }
 
+static struct pb_pending_reply interaction_pending_reply(const struct interaction *interaction)
+{
+    return pb_error_of(LOCKSTEP_PENDING, interaction_result(interaction).head).pending;
+}
+
 /* The place in the history of the command whose deferred reply has this number, plus 1; 0 = there is none. */
 static size_t script_runner_find_deferring(const struct script_runner *runner, uint64_t number)
 {
     for (size_t at = ITEM_COUNT(struct interaction, runner->history); at > 0; at--) {
         const struct interaction *interaction = &ITEMS(struct interaction, runner->history)[at - 1];
-        struct word query = interaction_result(interaction).head;
-        if (interaction->kind != LOCKSTEP_FROM_CLIENT || !interaction_is_pending(interaction)) continue;
-        (void)word_split(&query, ' '); /* .reply ADDRESS NUMBER */
-        (void)word_split(&query, ' ');
-        if (word_to_number(query) == number) return at;
+        if (interaction->kind == LOCKSTEP_FROM_CLIENT && interaction_is_pending(interaction) &&
+            interaction_pending_reply(interaction).number == number)
+            return at;
     }
     return 0;
 }
@@ -235,37 +281,40 @@ static bool script_runner_fetch_replies(struct script_runner *runner, struct wor
         size_t deferred_by = number != 0 ? script_runner_find_deferring(runner, number) : 0;
         if (deferred_by == 0) continue;
         const struct interaction *command = &ITEMS(struct interaction, runner->history)[deferred_by - 1];
-        struct interaction query = {.kind = INTERACTION_QUERY, .stamp = runner->now, .deferred_by = deferred_by};
+        struct interaction query = {
+            .kind = INTERACTION_QUERY, .request = KIND_AWAIT_REPLY, .stamp = runner->now, .deferred_by = deferred_by};
+        const struct pb_pending_reply pending = interaction_pending_reply(command);
         strcpy(query.client, command->client);
-        if (!script_runner_record(runner, &query, interaction_result(command).head)) return false;
+        KIT_ENCODE(&query.payload, &pending);
+        if (!script_runner_record(runner, &query)) return false;
     }
     return true;
 }
 
-static bool script_runner_submit_for(struct script_runner *runner, int32_t kind, uint64_t entity, struct word payload)
+static bool script_runner_submit(struct script_runner *runner, int32_t kind, const struct line *line)
 {
     runner->now.position += kind != INTERACTION_QUERY;
-    struct interaction interaction = {.kind = kind, .entity = entity, .stamp = runner->now};
+    struct interaction interaction = {.kind = kind, .request = line->request, .stamp = runner->now};
+    kit_append(&interaction.line, word_of_buffer(&line->notation));
+    if (line->method != NULL)
+        call_payload_write(line->method, word_of_buffer(&line->payload), &interaction.payload);
+    else
+        kit_append(&interaction.payload, word_of_buffer(&line->payload));
     if (kind == LOCKSTEP_FROM_CLIENT || kind == INTERACTION_QUERY) strcpy(interaction.client, runner->client);
-    if (!script_runner_record(runner, &interaction, payload)) return false;
+    if (!script_runner_record(runner, &interaction)) return false;
     if (runner->machine->info.type_count == 0) return true;
-    if (interaction_find_cycle(&interaction, &(struct dead_letter_line){0})) {
+    if (interaction_find_cycle(&interaction, &(struct pb_dead_letter){0})) {
         runner->has_cycle = true;
         runner->ticks_left = 0; /* a timer may begin the cycle again and again */
     }
     return script_runner_fetch_replies(runner, interaction_result(&interaction).body);
 }
 
-static bool script_runner_submit(struct script_runner *runner, int32_t kind, struct word payload)
-{
-    return script_runner_submit_for(runner, kind, 0, payload);
-}
-
 static bool script_runner_tick(struct script_runner *runner)
 {
     runner->tick_ns = runner->now.time_ns;
-    runner->has_tick_failed =
-        !script_runner_submit(runner, runner->has_tick_failed ? LOCKSTEP_TICK_AFTER_SKIP : LOCKSTEP_TICK, NO_BYTES);
+    runner->has_tick_failed = !script_runner_submit(
+        runner, runner->has_tick_failed ? LOCKSTEP_TICK_AFTER_SKIP : LOCKSTEP_TICK, &(struct line){0});
     return !runner->has_tick_failed;
 }
 
@@ -273,7 +322,7 @@ static bool script_runner_tick(struct script_runner *runner)
 bool script_runner_has_waiting(struct script_runner *runner)
 {
     return runner->machine->info.type_count > 0 && runner->child.state.due_ns <= runner->now.time_ns + 1 &&
-           child_process_usage(&runner->child, "waiting_messages") > 0;
+           child_process_usage(&runner->child).waiting_messages > 0;
 }
 
 /* The clock does not move, so no further timer becomes due, and the loop has an end. */
@@ -282,7 +331,7 @@ static bool script_runner_deliver(struct script_runner *runner)
     for (bool has_changed = true; has_changed && !runner->leaves_waiting && script_runner_has_waiting(runner);) {
         struct lockstep_hash before = runner->child.state.hash;
         if (!script_runner_tick(runner)) return false;
-        has_changed = !word_equal(BYTES_OF(before), BYTES_OF(runner->child.state.hash));
+        has_changed = !word_equals(BYTES_OF(before), BYTES_OF(runner->child.state.hash));
     }
     return runner->child.pid != 0;
 }
@@ -309,50 +358,55 @@ static bool script_runner_wait(struct script_runner *runner, uint64_t duration_n
     return true;
 }
 
+/* Send a command of the notation: the verb, and then both words. A command that is wrong does nothing. */
+static bool script_runner_submit_verb(struct script_runner *runner, const char *verb, struct word first,
+                                      struct word rest)
+{
+    char why[WHY_BYTES];
+    struct line line = {.kind = LINE_COMMAND};
+    kit_print(&line.notation, "%s %.*s %.*s", verb, WORD_WHOLE(first), WORD_WHOLE(rest));
+    bool is_alive = !line_translate(&line, why) || script_runner_submit(runner, LOCKSTEP_FROM_CLIENT, &line);
+    line_close(&line);
+    return is_alive;
+}
+
 /* A job's id depends on the jobs before it. `.work` names no id, so the line stays right when lines before it are removed. */
 static bool script_runner_work(struct script_runner *runner, struct word reply)
 {
-    struct word queue = word_split(&reply, ' ');
-    struct buffer take = {0}, done = {0};
-    struct job_line job;
     const size_t at = ITEM_COUNT(struct interaction, runner->history);
-    kit_print(&take, ".take %.*s", WORD_WHOLE(queue));
-    bool is_alive = script_runner_submit(runner, LOCKSTEP_FROM_CLIENT, word_of_buffer(&take));
-    if (is_alive && job_line_read(interaction_result(&ITEMS(struct interaction, runner->history)[at]).head, &job)) {
-        kit_print(&done, ".done %.*s %.*s", WORD_WHOLE(job.id), WORD_WHOLE(reply));
-        is_alive = script_runner_submit(runner, LOCKSTEP_FROM_CLIENT, word_of_buffer(&done));
-    }
-    buffer_close(&done);
-    buffer_close(&take);
-    return is_alive;
+    struct pb_take_response taken;
+    struct pb_job job;
+    if (!script_runner_submit_verb(runner, ".take", word_split(&reply, ' '), NO_BYTES)) return false;
+    if (at == ITEM_COUNT(struct interaction, runner->history)) return true;
+    const struct kit_message result = interaction_result(&ITEMS(struct interaction, runner->history)[at]);
+    return result.number != 0 || !pb_read(result.head, &taken) || !pb_next(&taken.jobs, &job) ||
+           script_runner_submit_verb(runner, ".done", job.id, reply);
 }
 
 bool script_runner_run_line(struct script_runner *runner, const char *text)
 {
     char why[WHY_BYTES];
     struct line line;
-    struct buffer call = {0};
     bool is_alive = true;
     if (line_parse(runner->machine, text, &line, why)) {
-        if (line.method != NULL) call_payload_write(line.method, word_of_buffer(&line.payload), &call);
-        struct word payload = word_of_buffer(line.method != NULL ? &call : &line.payload);
         strcpy(runner->client, line.client);
-        if (line.kind == LINE_QUERY)
-            is_alive = script_runner_submit_for(runner, INTERACTION_QUERY, line.entity, payload);
+        if (line.kind == LINE_QUERY) is_alive = script_runner_submit(runner, INTERACTION_QUERY, &line);
         if (line.kind == LINE_COMMAND || line.kind == LINE_OPERATOR)
-            is_alive = script_runner_submit_for(runner, LOCKSTEP_FROM_CLIENT, line.entity, payload);
-        if (line.kind == LINE_WORK) is_alive = script_runner_work(runner, payload);
+            is_alive = script_runner_submit(runner, LOCKSTEP_FROM_CLIENT, &line);
+        if (line.kind == LINE_WORK) is_alive = script_runner_work(runner, word_of_buffer(&line.notation));
     }
-    buffer_close(&call);
-    buffer_close(&line.payload);
+    line_close(&line);
     return is_alive && script_runner_deliver(runner) &&
            script_runner_wait(runner, line.duration_ns, line.kind == LINE_JUMP);
 }
 
-bool script_runner_operate(struct script_runner *runner, struct word command)
+bool script_runner_operate(struct script_runner *runner, enum pb_kind kind, struct word request)
 {
-    return script_runner_submit_for(runner, LOCKSTEP_FROM_CLIENT, LOCKSTEP_ENTITY_OPERATOR, command) &&
-           script_runner_deliver(runner);
+    struct line line = {.request = kind};
+    kit_append(&line.payload, request);
+    bool is_alive = script_runner_submit(runner, LOCKSTEP_FROM_CLIENT, &line) && script_runner_deliver(runner);
+    line_close(&line);
+    return is_alive;
 }
 
 bool script_runner_restart(struct script_runner *runner)
@@ -380,6 +434,7 @@ void script_runner_close(struct script_runner *runner)
 {
     struct interaction *history = ITEMS(struct interaction, runner->history);
     for (size_t i = 0; i < ITEM_COUNT(struct interaction, runner->history); i++) {
+        buffer_close(&history[i].line);
         buffer_close(&history[i].payload);
         buffer_close(&history[i].result);
     }

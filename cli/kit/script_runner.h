@@ -37,11 +37,12 @@
 enum { INTERACTION_QUERY = -1 };
 
 struct interaction {
-    int32_t kind;    /* enum lockstep_kind, or INTERACTION_QUERY */
-    uint64_t entity; /* 0, LOCKSTEP_ENTITY_OPERATOR or ENTITY_CALL */
+    int32_t kind;         /* enum lockstep_kind, or INTERACTION_QUERY */
+    enum pb_kind request; /* of a command or a query: what the payload is */
     char client[COMMAND_CLIENT_BYTES_MAX];
     struct child_stamp stamp;
     size_t deferred_by; /* of the query for a deferred reply: the place of its command in the history, plus 1; else 0 */
+    struct buffer line; /* the request of a method in the notation; empty for the kit's own requests */
     struct buffer payload, result;
     struct child_state state;
 };
@@ -65,8 +66,8 @@ bool script_runner_open(struct script_runner *runner, const struct machine_under
 bool script_runner_open_test(struct script_runner *runner, const struct machine_under_test *machine);
 /* A line that does not pass line_check() does nothing. */
 bool script_runner_run_line(struct script_runner *runner, const char *line);
-/* Like a line that begins with `!`, but the command is sent as it is. */
-bool script_runner_operate(struct script_runner *runner, struct word command);
+/* Send the encoded request of a method that is a command. */
+bool script_runner_operate(struct script_runner *runner, enum pb_kind kind, struct word request);
 /* Start again after a failure, and apply the history. So the failed command is skipped, as in a cluster (X5). */
 bool script_runner_restart(struct script_runner *runner);
 void script_runner_close(struct script_runner *runner);
@@ -85,13 +86,18 @@ bool line_truncate_call(const struct machine_under_test *machine, struct buffer 
 bool interactions_send(struct child_process *child, const struct interaction *first, size_t count);
 /* The code, the reply as head, and the events as body. */
 struct kit_message interaction_result(const struct interaction *interaction);
+/* A result of this interaction for people: the reply of a method and the events of entities are in the notation. `to` keeps the bytes. */
+struct kit_message interaction_show(const struct machine_under_test *machine, const struct interaction *interaction,
+                                    struct kit_message result, struct buffer *to);
 /* Whether the interaction's reply is deferred. */
 bool interaction_is_pending(const struct interaction *interaction);
 /* The number in the name of an event that announces a deferred reply; 0 = it is another event. */
 uint64_t event_reply_number(struct kit_message event);
+/* false = the event is no dead letter. */
+bool event_read_dead_letter(struct kit_message event, struct pb_dead_letter *ret);
 /* A handler of this type has had a fault in the interaction. Add a sentence with the reason to the text. */
 void interaction_explain_fault(const struct interaction *interaction, const char *type, char *text, size_t capacity);
 /* Find a dead letter that has ended a cycle. */
-bool interaction_find_cycle(const struct interaction *interaction, struct dead_letter_line *ret);
+bool interaction_find_cycle(const struct interaction *interaction, struct pb_dead_letter *ret);
 
 #endif

@@ -21,10 +21,13 @@ static bool simulator_write(const struct script_runner *runner, int32_t kind, co
     bool has_lines = false;
     for (size_t i = 0; file != NULL && i < ITEM_COUNT(struct interaction, runner->history); i++) {
         const struct interaction *interaction = &ITEMS(struct interaction, runner->history)[i];
-        struct word line = word_of_buffer(&interaction->payload);
-        if (interaction->kind == kind && memchr(line.text, 0, line.bytes) == NULL &&
+        const bool is_plain = interaction->request == KIND_PLAIN;
+        const struct word line = word_of_buffer(is_plain ? &interaction->payload : &interaction->line);
+        const bool is_operators = !is_plain && line.bytes > 0 && kind != INTERACTION_QUERY &&
+                                  pb_method_of(interaction->request)->permission != 0;
+        if (interaction->kind == kind && (is_plain || line.bytes > 0) && memchr(line.text, 0, line.bytes) == NULL &&
             memchr(line.text, '\n', line.bytes) == NULL)
-            has_lines |= fprintf(file, "%s%.*s\n", interaction->entity != 0 ? "! " : "", WORD_WHOLE(line)) > 1;
+            has_lines |= fprintf(file, "%s%.*s\n", is_operators ? "! " : "", WORD_WHOLE(line)) > 1;
     }
     return file != NULL && fclose(file) == 0 && has_lines;
 }

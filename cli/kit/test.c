@@ -132,16 +132,16 @@ static void test_record(struct machine_test *test, const struct machine_under_te
 /* A generated answer often does not fit its job. That says nothing about the machine. */
 static bool test_counts_dead_letter(const struct machine_test *test, struct kit_message event)
 {
-    struct dead_letter_line dead_letter;
-    return word_is(event.head, ".dead-letter") && dead_letter_line_read(event.body, &dead_letter) &&
-           (SCRIPT_COUNT(test->patterns) > 0 || !word_is(dead_letter.kind, "answer"));
+    struct pb_dead_letter dead_letter;
+    return event_read_dead_letter(event, &dead_letter) &&
+           (SCRIPT_COUNT(test->patterns) > 0 || !word_is(dead_letter.message.kind, "answer"));
 }
 
 /* These numbers tell the author how much a passed test is worth. */
 static void test_count(struct machine_test *test, const struct interaction *interaction)
 {
     struct kit_message result = interaction_result(interaction);
-    struct entity_line entity;
+    struct pb_entity entity;
     uint32_t type, phase;
     test->commands += interaction->kind == LOCKSTEP_FROM_CLIENT;
     test->refusals +=
@@ -150,16 +150,16 @@ static void test_count(struct machine_test *test, const struct interaction *inte
     test->queries += interaction->kind == INTERACTION_QUERY && interaction->deferred_by == 0;
     const struct service_method *method = interaction_method(&test->machine, interaction);
     if (method != NULL) test->has_answered[method - test->machine.service->methods] |= result.number == 0;
-    if (interaction->kind == INTERACTION_QUERY && interaction->entity == 0) {
+    if (interaction->kind == INTERACTION_QUERY && interaction->request == KIND_PLAIN) {
         test->own_queries++;
         test->own_answers += result.number == 0;
     }
     for (struct kit_message event; kit_message_take(&result.body, &event);) {
         if (test_counts_dead_letter(test, event) && test->dead_letters++ == 0)
             kit_append(&test->first_dead_letter, event.body);
-        if (word_is(event.head, ".dead-letter"))
+        if (word_is(event.head, EVENT_DEAD_LETTER))
             (void)dead_letter_examples_add(&test->dead_letter_examples, event.body);
-        if (entity_line_read_event(event.head, event.body, &entity) &&
+        if (test->machine.info.type_count > 0 && entity_event_read(event.head, event.body, &entity) &&
             machine_under_test_locate(&test->machine, &entity, &type, &phase))
             test->phases_seen[type] |= UINT64_C(1) << phase;
     }
@@ -217,13 +217,13 @@ static void test_print_delayed(const struct machine_test *test)
 {
     struct buffer known = {0};
     struct word rest = word_of_buffer(&test->delayed_dead_letters);
-    struct dead_letter_line dead_letter;
+    struct pb_dead_letter dead_letter;
     kit_append(&known, word_of_buffer(&test->dead_letter_examples));
     for (struct kit_message example; kit_message_take(&rest, &example);) {
         if (!dead_letter_examples_add(&known, example.body)) continue;
-        (void)dead_letter_line_read(example.body, &dead_letter);
+        (void)pb_read(example.body, &dead_letter);
         printf("warning: only with delayed messages: ");
-        dead_letter_line_print(stdout, &dead_letter);
+        dead_letter_print(stdout, &dead_letter);
         putchar('\n');
     }
     buffer_close(&known);
@@ -292,10 +292,10 @@ static void test_print_success(const struct machine_test *test)
                    method_short_name(&test->machine.service->methods[i]));
     if (test->machine.info.has_convert && strcmp(test->old.info.version, test->machine.info.version) == 0)
         printf("warning: both files have the version %s, so convert() does not run\n", test->old.info.version);
-    struct dead_letter_line dead_letter;
-    if (dead_letter_line_read(word_of_buffer(&test->first_dead_letter), &dead_letter)) {
+    struct pb_dead_letter dead_letter;
+    if (test->dead_letters > 0 && pb_read(word_of_buffer(&test->first_dead_letter), &dead_letter)) {
         printf("warning: %s dead letters, such as ", show_count(test->dead_letters));
-        dead_letter_line_print(stdout, &dead_letter);
+        dead_letter_print(stdout, &dead_letter);
         putchar('\n');
     }
     test_print_delayed(test);

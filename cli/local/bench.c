@@ -18,7 +18,7 @@
 #include "cli/local/generator.h"
 #include "cli/common/cli.h"
 #include "cli/local/local_cluster.h"
-#include "cli/common/output.h"
+#include "cli/common/entity_text.h"
 #include "server/folders.h"
 #include "storage/disk.h"
 
@@ -88,7 +88,8 @@ struct bench_result {
 /* The results, and the environment in which they were measured. */
 struct report {
     struct generator_options options;
-    const char *command; /* NULL = commands for kv */
+    const char *command;    /* NULL = commands for kv */
+    struct buffer forms[2]; /* the command as it is sent, with a 0 and with a 1 for each # */
     struct random digits;
     uint64_t warmup_ns, duration_ns;
     enum { BENCH_WARMING, BENCH_MEASURING, BENCH_DRAINING } phase;
@@ -208,8 +209,9 @@ static size_t bench_write(void *context, uint32_t connection, uint64_t number, c
 {
     struct report *r = context;
     if (r->command != NULL) {
-        for (const char *at = r->command; *at != 0; at++)
-            *to++ = *at == '#' ? (char)('0' + random_below(&r->digits, 10)) : *at;
+        const uint8_t *zeros = buffer_bytes(&r->forms[0]), *ones = buffer_bytes(&r->forms[1]);
+        for (uint32_t i = 0; i < r->options.bytes; i++)
+            to[i] = (char)(zeros[i] != ones[i] ? '0' + random_below(&r->digits, 10) : zeros[i]);
         return r->options.bytes;
     }
     if (to[0] == 0) {
@@ -333,6 +335,33 @@ static int bench_look_at_cluster(const struct cli *cli, const char *endpoints, s
     return EXIT_OK;
 }
 
+/* Make the forms of the user's command. A machine of entities gets a request, which is encoded only once. */
+static int bench_prepare_command(const struct cli *cli, struct report *r)
+{
+    const struct lockstep_client_options options = {
+        .size = sizeof options, .endpoints = r->endpoints, .deadline_ms = cli->timeout_ms};
+    struct lockstep_client *client;
+    char why[1024];
+    int error = lockstep_client_open(&options, &client, why, sizeof why);
+    if (error != 0) return cli_fail_open(cli, error, why);
+    const bool is_notation = entity_text_is_for(client, word_of(r->command));
+    lockstep_client_close(client);
+    for (int digit = 0; digit < 2; digit++) {
+        struct buffer line, *text = is_notation ? &line : &r->forms[digit];
+        buffer_open(&line, LOCKSTEP_MESSAGE_BYTES_MAX);
+        buffer_open(&r->forms[digit], LOCKSTEP_MESSAGE_BYTES_MAX);
+        for (const char *at = r->command; *at != 0; at++) buffer_append(text, *at == '#' ? &"01"[digit] : at, 1);
+        if (is_notation)
+            r->options.kind = entity_text_translate("bench", word_of_buffer(&line), NOTATION_COMMAND, &r->forms[digit]);
+        buffer_close(&line);
+        if (is_notation && r->options.kind == KIND_PLAIN) return EXIT_USAGE;
+    }
+    r->options.bytes = (uint32_t)buffer_count(&r->forms[0]);
+    if (r->options.bytes == buffer_count(&r->forms[1])) return EXIT_OK;
+    return cli_fail(cli, EXIT_USAGE, "--command", "",
+                    "a # can stand only in an address, a name, or the fields of a message");
+}
+
 static int run_against(const struct cli *cli, const char *endpoints, struct local_cluster *cluster, struct report *r)
 {
     uint64_t before = 0, after = 0;
@@ -344,7 +373,7 @@ static int run_against(const struct cli *cli, const char *endpoints, struct loca
                         "which command does the machine %s understand?", r->machine);
     const char *ca = getenv("LOCKSTEP_CA");
     r->tls = ca != NULL && ca[0] != 0;
-    if (r->command != NULL) r->options.bytes = (uint32_t)strlen(r->command);
+    if (r->command != NULL && (rc = bench_prepare_command(cli, r)) != EXIT_OK) return rc;
     r->options.client.endpoints = r->endpoints;
     char why[1024];
     int error = bench_measure(r, cluster, why, sizeof why);

@@ -77,6 +77,7 @@ static void generator_send(struct connection *connection, uint64_t now_ns)
         request->due_ns = due_ns;
         for (uint32_t i = 0; i < o->batch; i++) {
             char *to = connection->commands + (size_t)i * o->bytes;
+            connection->proposals[i].kind = o->kind;
             connection->proposals[i].command = to;
             connection->proposals[i].command_bytes = o->write(o->context, connection->number, request->number + i, to);
         }

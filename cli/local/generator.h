@@ -16,6 +16,7 @@ struct generator_options {
     uint32_t inflight; /* unary calls: commands in flight, over all connections; streams: messages in flight on each */
     uint32_t batch;    /* commands per message; 1 for unary calls */
     uint32_t bytes;    /* the size of the largest command */
+    uint32_t kind;     /* of all commands */
     bool stream;
     /* Commands a second over all connections. A latency begins when its command was due, so a stall counts for every
      * command that it delays. 0 = a closed loop: each answer starts the next command. */

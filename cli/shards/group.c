@@ -10,7 +10,6 @@
 #include <sys/param.h>
 
 #include "base/assert.h"
-#include "base/text.h"
 #include "lockstep/errors.h"
 
 enum { MOVE_ENTITIES_MAX = 4096 }; /* in buckets that move together */
@@ -34,60 +33,50 @@ int group_wait(struct group *group)
         "a move has not ended; it goes on by itself when both its shards work, see 'lockstep shard list'");
 }
 
-static int group_send(struct group *group, const char *endpoints, enum group_call_kind kind, const char *text)
+static int group_send(struct group *group, const char *endpoints, enum pb_kind kind, const void *request)
 {
-    int rc = group->env.call(group->env.context, endpoints, kind, text, &group->answer);
-    return rc == 0 ? 0 : group_fail(group, rc, "%s", group->answer.text);
+    const struct pb_method *method = pb_method_of(kind);
+    lk_assert(pb_bytes_as(method->request, request) <= sizeof group->request);
+    const struct word bytes = word_between(group->request, pb_write_as(method->request, group->request, request));
+    int rc = group->env.call(group->env.context, endpoints, kind, bytes, &group->answer);
+    if (rc == 0 && !pb_read_as(method->response, group->answer.reply, &group->response)) {
+        group->answer.why = "the reply is no valid message";
+        rc = LOCKSTEP_EPROTO;
+    }
+    return rc == 0 ? 0 : group_fail(group, rc, "%s", group->answer.why);
 }
 
-int group_call(struct group *group, uint32_t number, enum group_call_kind kind, const char *format, ...)
+int group_call(struct group *group, uint32_t number, enum pb_kind kind, const struct pb_type *type, const void *request)
 {
-    char *text;
-    va_list arguments;
-    va_start(arguments, format);
-    int bytes = vasprintf(&text, format, arguments);
-    va_end(arguments);
-    if (bytes < 0) return group_fail(group, LOCKSTEP_ENOMEM, "out of memory");
-    int rc = group_send(group, group->map.shards[number].endpoints, kind, text);
-    free(text);
-    return rc == 0 ? 0 : group_fail(group, rc, "shard %" PRIu32 ": %s", number, group->answer.text);
+    lk_assert(type == pb_method_of(kind)->request);
+    int rc = group_send(group, group->map.shards[number].endpoints, kind, request);
+    return rc == 0 ? 0 : group_fail(group, rc, "shard %" PRIu32 ": %s", number, group->answer.why);
 }
 
-/* Send a shard a command that consists of `start` and the map. */
-static int group_send_map(struct group *group, uint32_t number, const char *start)
+/* Send a shard the map, as KIND_TEACH or KIND_JOIN. */
+static int group_send_map(struct group *group, uint32_t number, enum pb_kind kind, struct word secret)
 {
-    struct buffer text;
-    buffer_open(&text, INT32_MAX);
-    group->map.self = number;
-    shard_map_print(&group->map, &text);
-    group->map.self = 0;
-    int rc = text.incomplete ? group_fail(group, LOCKSTEP_ENOMEM, "out of memory")
-                             : group_call(group, number, GROUP_OPERATORS_COMMAND, "%s\n%.*s", start,
-                                          (int)buffer_count(&text), (const char *)buffer_bytes(&text));
-    buffer_close(&text);
-    return rc;
+    struct pb_join_request join = {.secret = secret};
+    (void)pb_read(word_between(group->encoded_map, shard_map_write(group->encoded_map, &group->map)), &join.map);
+    join.map.self = number;
+    return kind == KIND_JOIN ? GROUP_CALL(group, number, kind, &join) : GROUP_CALL(group, number, kind, &join.map);
 }
 
 /* --- reading --- */
 
-bool group_has(const struct group *group, uint64_t number)
-{
-    return number <= group->map.last && group->map.shards[number].status % SHARD_REMOVED != SHARD_UNKNOWN;
-}
-
 /* A leaving shard that does not answer is left out, so that a lost shard without buckets can be removed. */
 static bool group_asks(const struct group *group, uint32_t number)
 {
-    return group_has(group, number) &&
-           (group->map.shards[number].status == SHARD_ACTIVE || group->members[number].error == 0);
+    return shard_map_has(&group->map, number) &&
+           (group->map.shards[number].status == SHARD_STATUS_ACTIVE || group->members[number].error == 0);
 }
 
 int group_read_one(struct group *group, const char *endpoints)
 {
     struct shard_map *map = &group->scratch;
     memset(map, 0, offsetof(struct shard_map, shards) + (map->last + 1) * sizeof *map->shards);
-    int rc = group_send(group, endpoints, GROUP_QUERY, ".shards");
-    if (rc < 0 || (rc == 0 && shard_map_read(map, group->answer.text, strlen(group->answer.text)))) return rc;
+    int rc = group_send(group, endpoints, KIND_GET_MAP, &(struct pb_empty){0});
+    if (rc < 0 || (rc == 0 && shard_map_read(map, &group->response.shard_map))) return rc;
     return group_fail(group, LOCKSTEP_EINVAL, "the machine at %s has no entities; only entities can be sharded",
                       endpoints);
 }
@@ -97,7 +86,7 @@ static int group_read_member(struct group *group, uint32_t number)
     const char *endpoints = group->map.shards[number].endpoints;
     int rc = group_read_one(group, endpoints);
     if (rc < 0 && rc != LOCKSTEP_EINVAL)
-        return group_fail(group, rc, "shard %" PRIu32 ": %s", number, group->answer.text);
+        return group_fail(group, rc, "shard %" PRIu32 ": %s", number, group->answer.why);
     if (rc != 0 || group->scratch.self != number || group->scratch.group != group->map.group)
         return group_fail(group, LOCKSTEP_EFOREIGN,
                           "the cluster at %s is not shard %" PRIu32
@@ -113,7 +102,7 @@ static int group_read_member(struct group *group, uint32_t number)
 void group_read_members(struct group *group)
 {
     for (uint32_t number = 1; number <= group->map.last; number++)
-        group->members[number].error = group_has(group, number) ? group_read_member(group, number) : 0;
+        group->members[number].error = shard_map_has(&group->map, number) ? group_read_member(group, number) : 0;
 }
 
 int group_read(struct group *group, const char *endpoints)
@@ -135,7 +124,7 @@ static int group_check_first(struct group *group)
     if (group->map.last == 0)
         return group_fail(group, LOCKSTEP_EINVAL,
                           "this cluster has no shards; 'lockstep shard add' gives it a second one");
-    if (!group_has(group, group->first) || first->error != 0 || first->is_located ||
+    if (!shard_map_has(&group->map, group->first) || first->error != 0 || first->is_located ||
         first->cluster_id == group->first_id)
         return 0;
     return group_fail(group, LOCKSTEP_EINVAL,
@@ -153,30 +142,14 @@ int group_check_members(struct group *group)
     return group_check_first(group);
 }
 
-/* A line of the query .buckets. */
-struct bucket_line {
-    uint32_t number, peer;
-    uint64_t epoch, entities;
-    char state[16], decline[16];
-};
-
-static bool bucket_line_read(const char **text, struct bucket_line *ret)
+static void group_note_bucket(struct group_bucket *bucket, uint32_t shard, const struct pb_bucket_record *line)
 {
-    char line[128];
-    size_t bytes = strcspn(*text, "\n");
-    snprintf(line, sizeof line, "%.*s", (int)MIN(bytes, sizeof line), *text);
-    *text += bytes + ((*text)[bytes] != 0);
-    return sscanf(line, "%4" SCNu32 " %15s %18" SCNu64 " %4" SCNu32 " %18" SCNu64 " %15s", &ret->number, ret->state,
-                  &ret->epoch, &ret->peer, &ret->entities, ret->decline) == 6 &&
-           ret->number < BUCKETS;
-}
-
-static void group_note_bucket(struct group_bucket *bucket, uint32_t shard, const struct bucket_line *line)
-{
-    bool is_served = strcmp(line->state, "served") == 0, is_away = strcmp(line->state, "away") == 0;
-    bool has_copy = !is_away && strcmp(line->state, "receiving") != 0 && strcmp(line->state, "deleting") != 0;
+    const enum pb_bucket_state state = line->state;
+    bool is_served = state == BUCKET_STATE_SERVED, is_away = state == BUCKET_STATE_AWAY;
+    bool has_copy = !is_away && state != BUCKET_STATE_RECEIVING && state != BUCKET_STATE_DELETING;
     bucket->last_epoch = MAX(bucket->last_epoch, line->epoch);
-    bucket->is_busy |= strstr(line->state, "packing") != NULL || strcmp(line->state, "deleting") == 0;
+    bucket->is_busy |=
+        state == BUCKET_STATE_PACKING || state == BUCKET_STATE_UNPACKING || state == BUCKET_STATE_DELETING;
     bucket->is_moving |= !is_served && !is_away;
     bucket->copies += is_served;
     bool is_newer = bucket->holder == 0 || line->epoch > bucket->epoch || (line->epoch == bucket->epoch && is_served);
@@ -189,13 +162,14 @@ static void group_note_bucket(struct group_bucket *bucket, uint32_t shard, const
 
 int group_survey(struct group *group)
 {
-    struct bucket_line line;
     int rc = group_check_members(group);
     memset(group->buckets, 0, sizeof group->buckets);
     for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++) {
-        if (!group_asks(group, number) || (rc = group_call(group, number, GROUP_QUERY, ".buckets")) != 0) continue;
-        for (const char *text = group->answer.text; bucket_line_read(&text, &line);)
-            group_note_bucket(&group->buckets[line.number], number, &line);
+        if (!group_asks(group, number) ||
+            (rc = GROUP_CALL(group, number, KIND_LIST_BUCKETS, &(struct pb_bucket_range){0})) != 0)
+            continue;
+        for (struct pb_bucket_record line; pb_next(&group->response.list_buckets_response.buckets, &line);)
+            group_note_bucket(&group->buckets[line.bucket % BUCKETS], number, &line);
     }
     return rc;
 }
@@ -203,8 +177,8 @@ int group_survey(struct group *group)
 int group_spread_map(struct group *group)
 {
     for (uint32_t number = 1; number <= group->map.last; number++) {
-        if (!group_has(group, number) || group->members[number].error != 0) continue;
-        int rc = group_send_map(group, number, ".learn");
+        if (!shard_map_has(&group->map, number) || group->members[number].error != 0) continue;
+        int rc = group_send_map(group, number, KIND_TEACH, word_of(""));
         if (rc != 0 && group_asks(group, number)) return rc;
     }
     return 0;
@@ -215,10 +189,10 @@ static int group_check_serving(struct group *group)
 {
     int rc = group_check_members(group);
     for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++)
-        if (group_asks(group, number) && group->members[number].mode != SHARD_SERVING)
+        if (group_asks(group, number) && group->members[number].mode != SHARD_MODE_SERVING)
             rc = group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " is %s; run 'lockstep shard %s' first", number,
-                            shard_mode_names[group->members[number].mode],
-                            group->members[number].mode == SHARD_PAUSED ? "resume" : "rejoin");
+                            pb_shard_mode.names[group->members[number].mode],
+                            group->members[number].mode == SHARD_MODE_PAUSED ? "resume" : "rejoin");
     return rc;
 }
 
@@ -231,7 +205,7 @@ static int group_record(struct group *group, uint32_t number, uint64_t cluster_i
     if (!shard_endpoints_are_valid(endpoints, strlen(endpoints)))
         return group_fail(group, LOCKSTEP_EINVAL, "the endpoints of a shard may have 1,023 bytes, without blanks");
     if (strcmp(shard->endpoints, endpoints) == 0) return 0;
-    *shard = (struct shard){MAX(shard->status, (uint64_t)SHARD_ACTIVE), shard->version + 1, cluster_id, ""};
+    *shard = (struct shard){MAX(shard->status, (uint64_t)SHARD_STATUS_ACTIVE), shard->version + 1, cluster_id, ""};
     strcpy(shard->endpoints, endpoints);
     group->map.last = MAX(group->map.last, number);
     return 0;
@@ -241,44 +215,34 @@ static int group_begin(struct group *group, const char *endpoints)
 {
     int rc = group_record(group, 1, group->map.group, endpoints);
     for (uint32_t bucket = 0; bucket < BUCKETS; bucket++) group->map.owners[bucket].shard = 1;
-    return rc == 0 ? group_send_map(group, 1, ".join") : rc;
+    return rc == 0 ? group_send_map(group, 1, KIND_JOIN, word_of("")) : rc;
 }
 
-/* The number with this name in a JSON object of numbers; 0 = there is none. */
-static uint64_t group_json_number(const char *json, const char *name)
-{
-    char quoted[32];
-    snprintf(quoted, sizeof quoted, "\"%s\":", name);
-    const char *at = strstr(json, quoted);
-    return at != NULL ? strtoull(at + strlen(quoted), NULL, 10) : 0;
-}
-
-/* The new shard gets the retries of a page of queues. Returns the next page in *page. */
+/* The new shard gets the settings of a page of queues. Returns the next page in *page. */
 static int group_copy_queues(struct group *group, uint32_t from, uint32_t to, uint64_t *page)
 {
-    int rc = group_call(group, from, GROUP_QUERY, ".queues {\"from\":%" PRIu64 "}", *page);
-    char *lines = rc == 0 ? strdup(group->answer.text) : NULL, *rest = lines, *line;
-    if (lines == NULL) return rc != 0 ? rc : group_fail(group, LOCKSTEP_ENOMEM, "out of memory");
-    while (rc == 0 && (line = strsep(&rest, "\n")) != NULL) {
-        const char *retries = strstr(line, "\"attempts\":");
-        *page = group_json_number(line, "next");
-        if (retries != NULL)
-            rc = group_call(group, to, GROUP_OPERATORS_COMMAND, ".configure %.*s {%s", (int)strcspn(line, " "), line,
-                            retries);
-    }
-    free(lines);
+    struct pb_list_queues_response response;
+    int rc = GROUP_CALL(group, from, KIND_LIST_QUEUES, &(struct pb_page_request){*page});
+    const struct word reply = group->answer.reply;
+    char *copy = rc == 0 ? malloc(reply.bytes + 1) : NULL;
+    if (copy == NULL) return rc != 0 ? rc : group_fail(group, LOCKSTEP_ENOMEM, "out of memory");
+    (void)pb_read(word_of_bytes(memcpy(copy, reply.text, reply.bytes), reply.bytes), &response);
+    for (struct pb_queue queue; rc == 0 && pb_next(&response.queues, &queue);)
+        rc = GROUP_CALL(group, to, KIND_CONFIGURE, &queue.settings);
+    *page = response.next;
+    free(copy);
     return rc;
 }
 
 /* The quota stays, because it depends on the shard's memory. */
 static int group_copy_settings(struct group *group, uint32_t from, uint32_t to)
 {
+    const struct pb_usage *usage = &group->response.usage;
     uint64_t page = 0;
-    int rc = group_call(group, from, GROUP_QUERY, ".usage");
+    int rc = GROUP_CALL(group, from, KIND_GET_USAGE, &(struct pb_empty){0});
     if (rc == 0)
-        rc = group_call(group, to, GROUP_OPERATORS_COMMAND, ".limits {\"turns\":%" PRIu64 ",\"messages\":%" PRIu64 "}",
-                        group_json_number(group->answer.text, "turns"),
-                        group_json_number(group->answer.text, "messages"));
+        rc = GROUP_CALL(group, to, KIND_SET_LIMITS,
+                        &(struct pb_limits){.turns = usage->turns, .messages = usage->messages});
     while (rc == 0 && (rc = group_copy_queues(group, from, to, &page)) == 0 && page != 0) continue;
     return rc;
 }
@@ -297,16 +261,14 @@ static int group_choose_number(struct group *group, const char *endpoints, uint6
                           endpoints);
     if (group->map.last == 0 && cluster_id == group->map.group)
         return group_fail(group, LOCKSTEP_EINVAL, "%s is the same cluster; name an empty second one", endpoints);
-    if (number > SHARDS_MAX || group->map.shards[number].status == SHARD_REMOVED)
+    if (number > SHARDS_MAX || group->map.shards[number].status == SHARD_STATUS_REMOVED)
         return group_fail(group, LOCKSTEP_EINVAL, "%s",
                           number > SHARDS_MAX ? "all 1,000 numbers of shards have been used"
                                               : "this cluster was removed; start it with an empty directory");
     if (own->self != 0) return 0;
-    int rc = group_send(group, endpoints, GROUP_QUERY, ".usage");
-    const char *usage = group->answer.text;
-    if (rc != 0 || (group_json_number(usage, "entities") == 0 &&
-                    group_json_number(usage, "caused") == group_json_number(usage, "settled")))
-        return rc;
+    int rc = group_send(group, endpoints, KIND_GET_USAGE, &(struct pb_empty){0});
+    const struct pb_usage *usage = &group->response.usage;
+    if (rc != 0 || (usage->entities == 0 && usage->caused == usage->settled)) return rc;
     return group_fail(group, LOCKSTEP_EINVAL,
                       "the cluster at %s has entities, jobs or dead letters; only an empty cluster can be added",
                       endpoints);
@@ -316,8 +278,8 @@ static int group_choose_number(struct group *group, const char *endpoints, uint6
  * different clusters, because both tell the first shard first. */
 int group_add(struct group *group, const char *first, const char *endpoints, uint32_t *ret_number)
 {
-    char join[128];
-    int rc = group_read_one(group, endpoints);
+    int rc = group->map.last != 0 ? group_check_first(group) : 0;
+    if (rc == 0) rc = group_read_one(group, endpoints);
     const uint64_t cluster_id = group->answer.cluster_id;
     const bool has_joined = group->scratch.self != 0;
     if (rc == 0) rc = group_choose_number(group, endpoints, cluster_id, ret_number);
@@ -334,11 +296,10 @@ int group_add(struct group *group, const char *first, const char *endpoints, uin
     if (rc != 0 || has_joined) return rc;
     while (source == number || !group_asks(group, source)) source = source % group->map.last + 1;
     rc = group_copy_settings(group, source, number);
-    if (rc == 0) rc = group_call(group, source, GROUP_OPERATORS_QUERY, ".secret");
+    if (rc == 0) rc = GROUP_CALL(group, source, KIND_GET_SECRET, &(struct pb_empty){0});
     if (rc != 0) return rc;
-    snprintf(join, sizeof join, ".join %s", group->answer.text);
     group->members[number] = (struct group_member){.cluster_id = cluster_id};
-    return group_send_map(group, number, join);
+    return group_send_map(group, number, KIND_JOIN, group->response.secret.secret);
 }
 
 /* --- moving --- */
@@ -350,11 +311,11 @@ static uint32_t group_plan(const struct group *group, uint32_t ret[BUCKETS])
     uint32_t counts[SHARDS_MAX + 1] = {0}, shares[SHARDS_MAX + 1] = {0}, active = 0, moves = 0;
     for (uint32_t bucket = 0; bucket < BUCKETS; bucket++) counts[group->buckets[bucket].holder]++;
     for (uint32_t number = 1; number <= group->map.last; number++)
-        active += group->map.shards[number].status == SHARD_ACTIVE;
+        active += group->map.shards[number].status == SHARD_STATUS_ACTIVE;
     /* The shards that have more than their share keep the remainder. */
     for (uint32_t pass = 0, left = active > 0 ? BUCKETS % active : 0; pass < 2; pass++)
         for (uint32_t number = 1; number <= group->map.last; number++) {
-            if (active == 0 || group->map.shards[number].status != SHARD_ACTIVE) continue;
+            if (active == 0 || group->map.shards[number].status != SHARD_STATUS_ACTIVE) continue;
             if ((counts[number] > BUCKETS / active) != (pass == 0)) continue;
             shares[number] = BUCKETS / active + (left > 0);
             left -= left > 0;
@@ -364,7 +325,7 @@ static uint32_t group_plan(const struct group *group, uint32_t ret[BUCKETS])
         while (receiver > 0 && counts[receiver] >= shares[receiver]) receiver--;
         ret[bucket] = counts[holder] > shares[holder] ? receiver : 0;
         if (ret[bucket] == 0) continue;
-        lk_assert(receiver != holder && group->map.shards[receiver].status == SHARD_ACTIVE);
+        lk_assert(receiver != holder && group->map.shards[receiver].status == SHARD_STATUS_ACTIVE);
         counts[holder]--;
         counts[receiver]++;
         moves++;
@@ -372,28 +333,28 @@ static uint32_t group_plan(const struct group *group, uint32_t ret[BUCKETS])
     return moves;
 }
 
-static const char *group_explain_decline(const char *name)
+static const char *group_explain_decline(enum pb_decline decline)
 {
-    static const char *const texts[][2] = {
-        {"version", "it runs another version of the machine; upgrade all shards to the same version"},
-        {"quota", "its quota is too low; see 'lockstep state quota' for that shard"},
-        {"clock", "its log time is over 5 s behind; check the clocks of both shards"},
-        {"skipped", "it could not apply a chunk; check its limits.command, and 'lockstep machine skip --list'"}};
-    for (size_t i = 0; i < sizeof texts / sizeof *texts; i++)
-        if (strcmp(name, texts[i][0]) == 0) return texts[i][1];
-    return "the chunks were corrupt; try again";
+    switch (decline) {
+    case DECLINE_VERSION: return "it runs another version of the machine; upgrade all shards to the same version";
+    case DECLINE_QUOTA: return "its quota is too low; see 'lockstep state quota' for that shard";
+    case DECLINE_CLOCK: return "its log time is over 5 s behind; check the clocks of both shards";
+    case DECLINE_SKIPPED:
+        return "it could not apply a chunk; check its limits.command, and 'lockstep machine skip --list'";
+    default: return "the chunks were corrupt; try again";
+    }
 }
 
 /* Wait until a shard's record of the bucket has reached this epoch, and is at rest. */
 static int group_await_bucket(struct group *group, uint32_t shard, uint32_t bucket, uint64_t epoch,
-                              struct group_progress progress, struct bucket_line *ret)
+                              struct group_progress progress, struct pb_bucket_record *ret)
 {
     for (progress.is_waiting = true;; group->env.progress(group->env.context, &progress)) {
-        int rc = group_call(group, shard, GROUP_QUERY, ".buckets %" PRIu32, bucket);
-        const char *text = group->answer.text;
+        int rc = GROUP_CALL(group, shard, KIND_LIST_BUCKETS, &(struct pb_bucket_range){bucket, 1});
         if (rc != 0) return rc;
-        if (!bucket_line_read(&text, ret)) return group_fail(group, LOCKSTEP_EPROTO, "a reply has an unknown form");
-        if (ret->epoch >= epoch && (strcmp(ret->state, "served") == 0 || strcmp(ret->state, "away") == 0)) return 0;
+        bool is_read = pb_next(&group->response.list_buckets_response.buckets, ret);
+        if (is_read && ret->epoch >= epoch && (ret->state == BUCKET_STATE_SERVED || ret->state == BUCKET_STATE_AWAY))
+            return 0;
         if ((rc = group_wait(group)) != 0) return rc;
     }
 }
@@ -404,20 +365,20 @@ static int group_move(struct group *group, const uint32_t plan[BUCKETS], uint32_
                       struct group_progress *progress)
 {
     const uint32_t first = *next, giver = group->buckets[first].holder, receiver = plan[first];
-    char text[MOVES_AT_ONCE * 32] = "";
+    struct pb_bucket_owner moves[MOVES_AT_ONCE];
     uint64_t entities = 0;
-    struct bucket_line line;
+    struct pb_bucket_record line;
     for (; *next < MIN(first + MOVES_AT_ONCE, (uint32_t)BUCKETS) && plan[*next] == receiver; ++*next) {
         const struct group_bucket *bucket = &group->buckets[*next];
         entities += bucket->entities;
         if (*next > first && (bucket->holder != giver || entities > MOVE_ENTITIES_MAX)) break;
-        text_append(text, sizeof text, " %" PRIu32 " %" PRIu64 " %" PRIu32, *next, bucket->epoch, receiver);
+        moves[*next - first] = (struct pb_bucket_owner){*next, bucket->epoch, receiver};
     }
-    int rc = group_call(group, giver, GROUP_OPERATORS_COMMAND, ".give%s", text);
+    int rc = GROUP_CALL(group, giver, KIND_GIVE, &(struct pb_give_request){PB_ITEMS(moves, *next - first)});
     for (uint32_t number = first; rc == 0 && number < *next; number++) {
         rc = group_await_bucket(group, receiver, number, group->buckets[number].epoch + 1, *progress, &line);
         if (rc != 0) return rc;
-        if (strcmp(line.decline, "-") != 0)
+        if (line.decline != DECLINE_NONE)
             return group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " has declined bucket %" PRIu32 ", because %s",
                               receiver, number, group_explain_decline(line.decline));
         progress->moved++;
@@ -479,13 +440,13 @@ int group_remove(struct group *group, uint32_t number)
 {
     uint32_t others = 0;
     for (uint32_t other = 1; other <= group->map.last; other++)
-        others += other != number && group->map.shards[other].status == SHARD_ACTIVE;
+        others += other != number && group->map.shards[other].status == SHARD_STATUS_ACTIVE;
     if (number == 0 || number > group->map.last)
         return group_fail(group, LOCKSTEP_EINVAL, "there is no shard %" PRIu32 "; see 'lockstep shard list'", number);
     if (others == 0)
         return group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " is the last one; add another shard first", number);
     struct shard *shard = &group->map.shards[number];
-    shard->status = MAX(shard->status, (uint64_t)SHARD_LEAVING);
+    shard->status = MAX(shard->status, (uint64_t)SHARD_STATUS_LEAVING);
     int rc = group_check_serving(group);
     if (rc == 0) rc = group_spread_map(group);
     if (rc == 0) rc = group_rebalance(group);
@@ -494,9 +455,9 @@ int group_remove(struct group *group, uint32_t number)
             rc = group_fail(group, LOCKSTEP_EINVAL, "all other shards are leaving, too; add a shard first");
     if (rc != 0) return rc;
     bool answers = group_asks(group, number);
-    shard->status = SHARD_REMOVED;
+    shard->status = SHARD_STATUS_REMOVED;
     rc = group_spread_map(group);
-    if (rc == 0 && answers) (void)group_send_map(group, number, ".learn");
+    if (rc == 0 && answers) (void)group_send_map(group, number, KIND_TEACH, word_of(""));
     return rc;
 }
 
@@ -507,7 +468,7 @@ int group_pause(struct group *group)
     int rc = group_check_members(group);
     for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++) {
         if (!group_asks(group, number)) continue;
-        rc = group_call(group, number, GROUP_OPERATORS_COMMAND, ".pause");
+        rc = GROUP_CALL(group, number, KIND_PAUSE, &(struct pb_empty){0});
         group->members[number].position = group->answer.position;
     }
     return rc;
@@ -520,11 +481,11 @@ int group_resume(struct group *group)
     int failure = group_check_first(group);
     if (failure != 0) return failure;
     for (uint32_t number = 1; number <= group->map.last; number++)
-        if (group_asks(group, number) && group->members[number].mode == SHARD_FENCED)
+        if (group_asks(group, number) && group->members[number].mode == SHARD_MODE_FENCED)
             return group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " is fenced; run 'lockstep shard rejoin'",
                               number);
     for (uint32_t number = 1; number <= group->map.last; number++) {
-        int rc = group_asks(group, number) ? group_call(group, number, GROUP_OPERATORS_COMMAND, ".unpause") : 0;
+        int rc = group_asks(group, number) ? GROUP_CALL(group, number, KIND_RESUME, &(struct pb_resume_request){0}) : 0;
         if (rc != 0 && failure == 0) strcpy(why, group->why);
         if (failure == 0) failure = rc;
     }

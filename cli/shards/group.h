@@ -7,14 +7,15 @@
 #ifndef LOCKSTEP_CLI_SHARDS_GROUP_H
 #define LOCKSTEP_CLI_SHARDS_GROUP_H
 
-#include "base/shard_map.h"
+#include "proto/api/methods.h"
+#include "proto/api/shard_map.h"
 
 enum { GROUP_WHY_BYTES = 2048 };
 
-enum group_call_kind { GROUP_QUERY, GROUP_OPERATORS_QUERY, GROUP_OPERATORS_COMMAND };
-
+/* Valid until the next call. */
 struct group_answer {
-    const char *text; /* the reply, or the reason of a failure; ends with a zero; valid until the next call */
+    struct word reply;
+    const char *why; /* of a failure or a refusal */
     uint64_t cluster_id, position;
 };
 
@@ -26,9 +27,8 @@ struct group_progress {
 
 struct group_env {
     void *context;
-    /* Send a text to the cluster at these endpoints. Returns as the functions of this header do. */
-    int (*call)(void *context, const char *endpoints, enum group_call_kind kind, const char *text,
-                struct group_answer *ret);
+    /* Send a request to the cluster at these endpoints. Returns as the functions of this header do. */
+    int (*call)(void *context, const char *endpoints, enum pb_kind kind, struct word request, struct group_answer *ret);
     /* Wait a millisecond or so. false = the operator has lost the wish to wait. */
     bool (*pause)(void *context);
     void (*progress)(void *context, const struct group_progress *progress);
@@ -55,25 +55,26 @@ struct group {
     uint64_t first_id;
     struct group_member {
         int error; /* of reading its map; 0 also for a removed shard */
-        enum shard_mode mode;
+        enum pb_shard_mode mode;
         uint64_t cluster_id;        /* that it has now */
         uint64_t position;          /* set by group_pause() */
         bool is_located, has_rival; /* by group_locate(); and the cluster that it replaces still serves */
     } members[SHARDS_MAX + 1];
     struct group_bucket buckets[BUCKETS]; /* set by group_survey() */
     struct group_answer answer;           /* of the last call */
+    union pb_any response;                /* of that call, if it has succeeded */
     struct shard_map scratch;
+    char request[SHARD_MAP_BYTES_MAX + 64], encoded_map[SHARD_MAP_BYTES_MAX];
     char why[GROUP_WHY_BYTES];
 };
 
 /* Read the map from the cluster at these endpoints, and then from all its shards. A shard that fails only gets an `error`.
  * map.last = 0: the cluster is no shard. Call this before the other functions. */
 int group_read(struct group *group, const char *endpoints);
-/* Whether the shard exists, and is not removed. */
-bool group_has(const struct group *group, uint64_t number);
-/* Send a text to one shard; the reply is in group->answer. */
-int group_call(struct group *group, uint32_t number, enum group_call_kind kind, const char *format, ...)
-    __attribute__((format(printf, 4, 5)));
+/* Send the request of a method to one shard. */
+#define GROUP_CALL(group, number, kind, ...) group_call(group, number, kind, PB_TYPE_OF((__VA_ARGS__)), __VA_ARGS__)
+int group_call(struct group *group, uint32_t number, enum pb_kind kind, const struct pb_type *type,
+               const void *request);
 /* Ask all shards for their buckets. A leaving shard may fail. */
 int group_survey(struct group *group);
 

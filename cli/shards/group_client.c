@@ -10,7 +10,7 @@
 #include "base/text.h"
 #include "cli/common/admin.h"
 #include "cli/common/output.h"
-#include "lockstep/machine.h"
+#include "clients/c/call.h"
 
 enum { MOVE_TIMEOUT_MS = 60000, DRAW_MS = 100, LINE_MS = 5000, BAR_COLUMNS = 30, SHARD_COMMAND_BYTES = 255 << 10 };
 enum { QUERY_TRIES = 5 };
@@ -40,35 +40,19 @@ struct lockstep_client *group_client_link(struct group_client *client, const cha
 }
 
 /* The library gives up a query that two lost nodes were running. These queries run no code of the machine's author. */
-static void group_client_query(struct lockstep_client *link, const struct lockstep_query *query,
-                               struct lockstep_result *ret)
-{
-    for (unsigned tries = 1; lockstep_query_wait(link, query, ret) == LOCKSTEP_ECLOSED && tries < QUERY_TRIES;
-         tries++) {
-    }
-}
-
-static int group_client_call(void *context, const char *endpoints, enum group_call_kind kind, const char *text,
+static int group_client_call(void *context, const char *endpoints, enum pb_kind kind, struct word bytes,
                              struct group_answer *ret)
 {
     struct group_client *client = context;
     struct lockstep_result *result = &client->result;
     struct lockstep_client *link = group_client_link(client, endpoints);
-    const uint64_t entity = kind == GROUP_QUERY ? 0 : LOCKSTEP_ENTITY_OPERATOR;
-    if (link != NULL && kind == GROUP_OPERATORS_COMMAND)
-        (void)lockstep_propose_wait(
-            link, &(struct lockstep_proposal){.command = text, .command_bytes = strlen(text), .entity = entity},
-            result);
-    else if (link != NULL)
-        group_client_query(link, &(struct lockstep_query){.query = text, .query_bytes = strlen(text), .entity = entity},
-                           result);
-    free(client->reply);
-    client->reply = result->error != 0
-                        ? strdup(result->text)
-                        : strndup(result->reply_bytes > 0 ? (const char *)result->reply : "", result->reply_bytes);
-    *ret = (struct group_answer){client->reply != NULL ? client->reply : "out of memory", result->cluster_id,
-                                 result->position};
-    return client->reply == NULL ? LOCKSTEP_ENOMEM : result->error != 0 ? result->error : result->code;
+    const struct method_request request = {.kind = kind, .bytes = bytes};
+    for (unsigned tries = 1;
+         link != NULL && client_request_wait(link, &request, result) == LOCKSTEP_ECLOSED && tries < QUERY_TRIES;
+         tries++) {
+    }
+    *ret = (struct group_answer){result_reply(result), result->text, result->cluster_id, result->position};
+    return result->error != 0 ? result->error : result->code;
 }
 
 /* --timeout is for one move. */
@@ -142,7 +126,6 @@ void group_client_close(struct group_client *client)
         lockstep_client_close(link->client);
         free(link->endpoints);
     }
-    free(client->reply);
     free(client);
 }
 
@@ -158,12 +141,15 @@ int group_client_status(struct group_client *client, const char *endpoints, stru
 /* A command that changes nothing shows whether the cluster takes the largest commands of a relay. */
 static int group_client_check_limit(struct group_client *client, const char *endpoints)
 {
-    static char command[SHARD_COMMAND_BYTES];
+    enum { HEAD_BYTES = 4, PADDING = SHARD_COMMAND_BYTES - HEAD_BYTES };
+    /* Limits has no field 15, so the machine skips these bytes. */
+    static uint8_t command[SHARD_COMMAND_BYTES];
+    memcpy(command, (uint8_t[HEAD_BYTES]){15 << 3 | 2, PADDING % 128 + 128, PADDING / 128 % 128 + 128, PADDING >> 14},
+           HEAD_BYTES);
     struct group_answer answer;
-    snprintf(command, sizeof command, "%-*s", SHARD_COMMAND_BYTES - 1, ".limits {}");
-    int error = group_client_call(client, endpoints, GROUP_OPERATORS_COMMAND, command, &answer);
+    int error = group_client_call(client, endpoints, KIND_SET_LIMITS, word_of_bytes(command, sizeof command), &answer);
     if (error != LOCKSTEP_ETOOBIG && error != LOCKSTEP_EINVAL)
-        return error == 0 ? 0 : group_fail(&client->group, error, "%s", answer.text);
+        return error == 0 ? 0 : group_fail(&client->group, error, "%s", answer.why);
     return group_fail(&client->group, LOCKSTEP_EINVAL,
                       "the cluster at %s has a limits.command below 256KiB; raise it on all its nodes", endpoints);
 }

@@ -18,7 +18,6 @@ struct group_client {
     /* For group_client.c. */
     uint64_t drawn_ns;
     struct lockstep_result result;
-    char *reply;
     uint32_t link_count;
     struct group_link {
         char *endpoints;

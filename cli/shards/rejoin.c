@@ -13,7 +13,8 @@
 #include "lockstep/errors.h"
 #include "cli/shards/group.h"
 
-enum { RAISED_MAX = 2048 }; /* counts in one command */
+/* SH13: a replaced cluster that still runs raises its record's version with each change of members, and must never catch up. */
+#define VERSION_STEP_OF_NEW_ID (UINT64_C(1) << 32)
 
 int group_locate(struct group *group, const char *endpoints)
 {
@@ -23,14 +24,14 @@ int group_locate(struct group *group, const char *endpoints)
     if (number == 0 || group->scratch.group != group->map.group)
         return group_fail(group, LOCKSTEP_EINVAL, "the cluster at %s is no shard of this application", endpoints);
     (void)shard_map_merge(&group->map, &group->scratch);
-    if (!group_has(group, number) || !shard_endpoints_are_valid(endpoints, strlen(endpoints)))
+    if (!shard_map_has(&group->map, number) || !shard_endpoints_are_valid(endpoints, strlen(endpoints)))
         return group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " was removed, or its endpoints are too long",
                           number);
     struct shard *shard = &group->map.shards[number];
     struct group_member *member = &group->members[number];
     member->is_located = true;
     member->has_rival =
-        member->error == 0 && member->mode != SHARD_FENCED && member->cluster_id != group->answer.cluster_id;
+        member->error == 0 && member->mode != SHARD_MODE_FENCED && member->cluster_id != group->answer.cluster_id;
     if (strcmp(shard->endpoints, endpoints) != 0) shard->version++;
     strcpy(shard->endpoints, endpoints);
     return 0;
@@ -60,7 +61,7 @@ static uint32_t rejoin_owner(const struct group *group, uint32_t number)
 {
     uint32_t owner = group->buckets[number].holder;
     if (owner == 0) owner = (uint32_t)group->map.owners[number].shard;
-    while (!group_has(group, owner)) owner = owner % group->map.last + 1;
+    while (!shard_map_has(&group->map, owner)) owner = owner % group->map.last + 1;
     return owner;
 }
 
@@ -92,9 +93,9 @@ static int rejoin_assign_at(struct group *group, uint32_t shard, uint32_t number
 {
     const struct bucket_owner *owner = &group->map.owners[number];
     for (;;) {
-        int rc = group_call(group, shard, GROUP_OPERATORS_COMMAND, ".assign %" PRIu32 " %" PRIu64 " %" PRIu64, number,
-                            owner->epoch, owner->shard);
-        if (rc != 0 || group->answer.text[0] == 0 || (rc = group_wait(group)) != 0) return rc;
+        int rc = GROUP_CALL(group, shard, KIND_ASSIGN,
+                            &(struct pb_bucket_owner){number, owner->epoch, (uint32_t)owner->shard});
+        if (rc != 0 || !group->response.assign_response.busy || (rc = group_wait(group)) != 0) return rc;
     }
 }
 
@@ -106,7 +107,7 @@ static int rejoin_assign(struct group *group, uint32_t number)
         (struct bucket_owner){MAX(owner->epoch, group->buckets[number].last_epoch) + 1, rejoin_owner(group, number)};
     int rc = rejoin_assign_at(group, (uint32_t)owner->shard, number);
     for (uint32_t shard = 1; rc == 0 && shard <= group->map.last; shard++)
-        if (shard != owner->shard && group_has(group, shard)) rc = rejoin_assign_at(group, shard, number);
+        if (shard != owner->shard && shard_map_has(&group->map, shard)) rc = rejoin_assign_at(group, shard, number);
     return rc;
 }
 
@@ -136,19 +137,11 @@ struct counts {
 
 static int rejoin_read_counts(struct group *group, uint32_t own, struct counts *counts)
 {
-    int rc = group_call(group, group->buckets[own].holder, GROUP_QUERY, ".counts %" PRIu32, own);
-    for (const char *at = group->answer.text; rc == 0 && *at != 0; at += strspn(at, "\n")) {
-        uint64_t numbers[4];
-        const char *line = at;
-        for (size_t i = 0; i < 4; i++) {
-            char *end;
-            numbers[i] = strtoull(at, &end, 10);
-            at = end;
-        }
-        if (at == line) return group_fail(group, LOCKSTEP_EPROTO, "a reply has an unknown form");
-        counts->pairs[own][numbers[0] % BUCKETS].sent = numbers[1];
-        counts->pairs[own][numbers[0] % BUCKETS].confirmed = numbers[2];
-        counts->pairs[numbers[0] % BUCKETS][own].handled = numbers[3];
+    int rc = GROUP_CALL(group, group->buckets[own].holder, KIND_LIST_COUNTS, &(struct pb_bucket_range){own, 1});
+    for (struct pb_pair_count count; rc == 0 && pb_next(&group->response.pair_counts.pairs, &count);) {
+        struct pair_counts *pair = &counts->pairs[count.from % BUCKETS][count.to % BUCKETS];
+        *pair = (struct pair_counts){pair->sent + count.sent, pair->confirmed + count.confirmed,
+                                     pair->handled + count.handled};
     }
     return rc;
 }
@@ -174,36 +167,23 @@ static void rejoin_describe_counts(const struct group *group, struct counts *cou
 }
 
 /* Send lines for .raise, until the shard has done all of them. */
-static int rejoin_send_lines(struct group *group, uint32_t shard, struct buffer *lines)
-{
-    int rc = lines->incomplete ? group_fail(group, LOCKSTEP_ENOMEM, "out of memory") : 0;
-    while (rc == 0 && buffer_count(lines) > 0) {
-        rc = group_call(group, shard, GROUP_OPERATORS_COMMAND, ".raise\n%.*s", (int)buffer_count(lines),
-                        (const char *)buffer_bytes(lines));
-        for (uint64_t done = strtoull(group->answer.text, NULL, 10); rc == 0 && done > 0 && buffer_count(lines) > 0;
-             done--)
-            buffer_consume(lines, (size_t)((const uint8_t *)memchr(buffer_bytes(lines), '\n', buffer_count(lines)) -
-                                           buffer_bytes(lines)) +
-                                      1);
-    }
-    return rc;
-}
-
 /* Raise the counts that one bucket keeps. */
 static int rejoin_raise(struct group *group, uint32_t own, const struct counts *counts)
 {
-    struct buffer lines;
-    buffer_open(&lines, 64 * RAISED_MAX);
+    struct pb_pair_count raised[2 * BUCKETS], *end = raised;
     for (uint32_t other = 0; other < BUCKETS; other++) {
         const struct pair_counts *out = &counts->pairs[own][other], *in = &counts->pairs[other][own];
-        if (out->sent < out->handled)
-            buffer_print(&lines, "sent %" PRIu32 " %" PRIu32 " %" PRIu64 "\n", own, other, out->handled);
+        if (out->sent < out->handled) *end++ = (struct pb_pair_count){.from = own, .to = other, .sent = out->handled};
         if (in->handled < in->confirmed)
-            buffer_print(&lines, "handled %" PRIu32 " %" PRIu32 " %" PRIu64 "\n", other, own, in->confirmed);
+            *end++ = (struct pb_pair_count){.from = other, .to = own, .handled = in->confirmed};
     }
-    int rc = rejoin_send_lines(group, group->buckets[own].holder, &lines);
-    buffer_close(&lines);
-    return rc;
+    for (const struct pb_pair_count *at = raised; at < end;
+         at += MIN(group->response.raise_counts_response.done, end - at)) {
+        int rc = GROUP_CALL(group, group->buckets[own].holder, KIND_RAISE_COUNTS,
+                            &(struct pb_pair_counts){PB_ITEMS(at, (size_t)(end - at))});
+        if (rc != 0) return rc;
+    }
+    return 0;
 }
 
 static int rejoin_counts(struct group *group)
@@ -230,7 +210,7 @@ static int rejoin_check_rivals(struct group *group)
     uint32_t replaced = 0, shared = 0;
     for (uint32_t number = 1; number <= group->map.last; number++) {
         if (group->members[number].has_rival) replaced = number;
-        if (group_has(group, number) && !group->members[number].is_located) shared = number;
+        if (shard_map_has(&group->map, number) && !group->members[number].is_located) shared = number;
     }
     if (replaced == 0 || shared == 0) return 0;
     return group_fail(group, LOCKSTEP_EINVAL,
@@ -246,12 +226,12 @@ static int rejoin_give_up_lost(struct group *group)
     buffer_open(&differences, INT32_MAX);
     for (uint32_t number = 1; number <= group->map.last; number++) {
         struct shard *shard = &group->map.shards[number];
-        if (shard->status != SHARD_LEAVING || group->members[number].error == 0) continue;
+        if (shard->status != SHARD_STATUS_LEAVING || group->members[number].error == 0) continue;
         buffer_print(&differences, "shard %" PRIu32 " does not answer, and is given up with all its entities\n",
                      number);
-        shard->status = SHARD_REMOVED;
+        shard->status = SHARD_STATUS_REMOVED;
         shard->cluster_id = ~shard->cluster_id;
-        shard->version++;
+        shard->version += VERSION_STEP_OF_NEW_ID;
     }
     int rc = rejoin_ask_operator(group, &differences, false);
     buffer_close(&differences);
@@ -269,19 +249,18 @@ int group_rejoin(struct group *group)
     if (rc == 0) rc = group_check_members(group);
     for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++) {
         struct shard *shard = &group->map.shards[number];
-        if (group_has(group, number) && group->members[number].error != 0)
+        if (shard_map_has(&group->map, number) && group->members[number].error != 0)
             return group_fail(group, group->members[number].error, "shard %" PRIu32 " has stopped answering; try again",
                               number);
-        if (!group_has(group, number) || shard->cluster_id == group->members[number].cluster_id) continue;
+        if (!shard_map_has(&group->map, number) || shard->cluster_id == group->members[number].cluster_id) continue;
         shard->cluster_id = group->members[number].cluster_id;
-        shard->version++;
+        shard->version += VERSION_STEP_OF_NEW_ID;
     }
     if (rc == 0) rc = group_spread_map(group);
     if (rc == 0) rc = rejoin_buckets(group);
     if (rc == 0) rc = rejoin_counts(group);
     for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++)
-        if (group_has(group, number))
-            rc = group_call(group, number, GROUP_OPERATORS_COMMAND, ".unpause %" PRIu64,
-                            group->members[number].cluster_id);
+        if (shard_map_has(&group->map, number))
+            rc = GROUP_CALL(group, number, KIND_RESUME, &(struct pb_resume_request){group->members[number].cluster_id});
     return rc;
 }

@@ -1,19 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* relay.c - see relay.h. Owns: the slots, with their texts.
+/* relay.c - see relay.h. Owns: the slots, with their requests.
  *
  * The *poller* asks the home shard for tasks. A task runs in a *slot*, of which each other shard has its own, so a shard that does not
- * answer delays no other shard. A task goes back and forth, and each reply is the request for the other side:
- *
- *              home        other shard   home
- *   messages   .outbox  ─> .deliver   ─> .confirm
- *   a bucket   .chunk   ─> .import    ─> .chunk again, or .settle
- *   the map    .gossip  ─> .news      ─> .learn
- *
- * The reply "done" ends a task that has made progress. After any other end the slot pauses. */
+ * answer delays no other shard. A task goes back and forth, and each RelayStep has the next request; shards.proto
+ * shows the sequences. After a task without progress, its slot pauses. */
 #include "cli/shards/relay.h"
 
-#include <inttypes.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -30,19 +22,20 @@ enum {
     START_STEP = 648047, /* about 0.618 of all pairs of buckets, and odd, so that the starts spread evenly */
 };
 
-enum slot_kind { SLOT_MESSAGES, SLOT_MAP, SLOT_BUCKET, SLOT_KINDS, SHARD_SLOTS = SLOT_BUCKET + MOVES_AT_ONCE };
-static const char *const slot_first_verbs[SLOT_KINDS] = {".outbox ", ".gossip", ".chunk "};
+enum slot_kind { SLOT_MESSAGES, SLOT_MAP, SLOT_BUCKET, SHARD_SLOTS = SLOT_BUCKET + MOVES_AT_ONCE };
 
 struct slot {
     enum { SLOT_IDLE, SLOT_READY, SLOT_SENT } state;
     bool is_at_home;
     uint32_t pause_ms;
     uint64_t idle_until_ns;
-    char *endpoints;       /* from malloc */
+    char *endpoints; /* from malloc */
+    uint64_t cluster_id;
+    enum pb_kind kind;
     struct buffer request; /* the next one, or the one that was sent */
-    /* A batch that broke the machine: its first line, and the messages that are still to be delivered one by one. */
+    /* A batch that broke the machine, and its messages that are still to be delivered one by one. */
     struct buffer batch;
-    size_t head_bytes, next_at;
+    struct pb_batch rest;
 };
 
 struct relay {
@@ -69,33 +62,17 @@ void relay_close(struct relay *relay)
     free(relay);
 }
 
-static bool relay_text_begins(const void *text, size_t bytes, const char *start)
-{
-    return bytes >= strlen(start) && memcmp(text, start, strlen(start)) == 0;
-}
-
-/* The bytes before the first newline, or all bytes. */
-static size_t relay_line_bytes(const uint8_t *text, size_t bytes)
-{
-    const uint8_t *end = bytes > 0 ? memchr(text, '\n', bytes) : NULL;
-    return end != NULL ? (size_t)(end - text) : bytes;
-}
-
 /* --- slots --- */
 
-static bool slot_asks(const struct slot *slot, const char *start)
-{
-    return relay_text_begins(buffer_bytes(&slot->request), buffer_count(&slot->request), start);
-}
-
-/* The slot's next request begins with these bytes. */
-static void slot_prepare(struct slot *slot, bool is_at_home, const void *text, size_t bytes)
+/* Returns the buffer for the slot's next request. */
+static struct buffer *slot_prepare(struct slot *slot, bool is_at_home, enum pb_kind kind)
 {
     if (slot->request.limit_bytes == 0) buffer_open(&slot->request, LOCKSTEP_MESSAGE_BYTES_MAX);
     buffer_clear(&slot->request);
-    buffer_append(&slot->request, text, bytes);
+    slot->kind = kind;
     slot->is_at_home = is_at_home;
     slot->state = SLOT_READY;
+    return &slot->request;
 }
 
 static void slot_end_task(struct relay *relay, struct slot *slot, bool has_progressed, uint64_t now_ns)
@@ -104,47 +81,37 @@ static void slot_end_task(struct relay *relay, struct slot *slot, bool has_progr
     slot->pause_ms = has_progressed ? 0 : MIN(2 * slot->pause_ms + 1, (uint32_t)PAUSE_MS_MAX);
     slot->idle_until_ns = now_ns + slot->pause_ms * MS_NS;
     buffer_close(&slot->batch);
+    slot->rest = (struct pb_batch){0};
     relay->is_woken |= has_progressed;
 }
 
 /* Returns false if the batch has no further message. */
 static bool slot_deliver_next(struct slot *slot)
 {
-    if (slot->next_at >= buffer_count(&slot->batch)) return false;
-    const uint8_t *batch = buffer_bytes(&slot->batch), *line = batch + slot->next_at; /* begins with the newline */
-    size_t bytes = 1 + relay_line_bytes(line + 1, buffer_count(&slot->batch) - slot->next_at - 1);
-    slot_prepare(slot, false, batch, slot->head_bytes);
-    lk_assert(line[0] == '\n' && slot->head_bytes <= slot->next_at);
-    buffer_append(&slot->request, line, bytes);
-    slot->next_at += bytes;
+    struct pb_carried_message message;
+    if (!pb_next(&slot->rest.messages, &message)) return false;
+    pb_append(slot_prepare(slot, false, KIND_DELIVER),
+              &(struct pb_batch){slot->rest.origin, PB_ITEMS(&message, 1), false});
     return true;
-}
-
-/* Send the same command as VERB-broken, with so many of its bytes. */
-static void slot_mark_broken(struct slot *slot, const char *verb, size_t bytes)
-{
-    struct buffer old = slot->request;
-    slot->request = (struct buffer){0};
-    slot_prepare(slot, false, verb, strlen(verb));
-    buffer_print(&slot->request, "-broken");
-    buffer_append(&slot->request, buffer_bytes(&old) + strlen(verb), bytes - strlen(verb));
-    buffer_close(&old);
 }
 
 /* SH5: the other shard cannot apply the slot's command. Returns false if there is no smaller command to try. */
 static bool slot_try_less(struct slot *slot, bool is_too_big)
 {
-    const size_t bytes = buffer_count(&slot->request),
-                 head_bytes = relay_line_bytes(buffer_bytes(&slot->request), bytes);
-    if (slot_asks(slot, ".import ")) {
-        slot_mark_broken(slot, ".import", head_bytes);
-    } else if (slot_asks(slot, ".deliver ") && buffer_count(&slot->batch) == 0) {
+    union pb_any sent;
+    if (!pb_read_as(pb_method_of(slot->kind)->request, word_of_buffer(&slot->request), &sent)) return false;
+    if (slot->kind == KIND_IMPORT && !sent.offer.broken) {
+        sent.offer.broken = true;
+        sent.offer.chunk = word_of("");
+        pb_append(slot_prepare(slot, false, KIND_IMPORT), &sent.offer);
+    } else if (slot->kind == KIND_DELIVER && buffer_count(&slot->batch) == 0) {
         slot->batch = slot->request;
         slot->request = (struct buffer){0};
-        slot->head_bytes = slot->next_at = head_bytes;
+        slot->rest = sent.batch;
         return slot_deliver_next(slot);
-    } else if (slot_asks(slot, ".deliver ") && !is_too_big) {
-        slot_mark_broken(slot, ".deliver", bytes);
+    } else if (slot->kind == KIND_DELIVER && !sent.batch.broken && !is_too_big) {
+        pb_append(&slot->request, &(struct pb_batch){.broken = true});
+        slot->state = SLOT_READY;
     } else {
         return false;
     }
@@ -154,52 +121,54 @@ static bool slot_try_less(struct slot *slot, bool is_too_big)
 static void slot_answered(struct relay *relay, struct slot *slot, const struct lockstep_result *result, uint64_t now_ns)
 {
     bool is_refused = result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EQUARANTINED;
+    struct pb_relay_step step;
     if (is_refused || result->error == LOCKSTEP_ETOOBIG) {
         if (!slot_try_less(slot, !is_refused)) slot_end_task(relay, slot, false, now_ns);
-    } else if (result->error != 0 || result->code != 0) {
+    } else if (result->error != 0 || result->code != 0 || !pb_read(result_reply(result), &step)) {
         slot_end_task(relay, slot, false, now_ns);
-    } else if (relay_text_begins(result->reply, result->reply_bytes, ".")) {
-        slot_prepare(slot, !slot->is_at_home, result->reply, result->reply_bytes);
+    } else if (pb_method_of(step.kind) != NULL && pb_method_of(step.kind)->permission == PERMISSION_SHARD) {
+        buffer_append(slot_prepare(slot, slot->is_at_home == step.stays, step.kind), step.request.text,
+                      step.request.bytes);
     } else if (!slot_deliver_next(slot)) {
-        slot_end_task(relay, slot, result->reply_bytes > 0, now_ns);
+        slot_end_task(relay, slot, step.progressed, now_ns);
     }
 }
 
 /* --- the poller --- */
 
-/* line  "SHARD ENDPOINTS QUERY". Returns false if the task is gossip, or cannot be read. */
-static bool poller_begin_task(struct relay *relay, const uint8_t *line, size_t bytes, uint64_t now_ns)
+static void poller_begin_task(struct relay *relay, const struct pb_relay_task *task, uint64_t now_ns)
 {
-    char text[SHARD_ENDPOINTS_BYTES + 128], endpoints[SHARD_ENDPOINTS_BYTES];
-    uint32_t shard, kind = 0;
-    int at = 0;
-    snprintf(text, sizeof text, "%.*s", (int)MIN(bytes, sizeof text), (const char *)line);
-    if (sscanf(text, "%4" SCNu32 " %1023s %n", &shard, endpoints, &at) != 2 || shard == 0 || shard > SHARDS_MAX)
-        return false;
-    while (kind < SLOT_KINDS && !relay_text_begins(text + at, strlen(text + at), slot_first_verbs[kind])) kind++;
-    if (kind == SLOT_KINDS) return false;
-    uint32_t number = shard * SHARD_SLOTS + kind;
-    if (kind == SLOT_BUCKET)
-        number += (uint32_t)(strtoul(text + at + strlen(slot_first_verbs[kind]), NULL, 10) % MOVES_AT_ONCE);
-    lk_assert(number != POLLER && number < RELAY_SLOTS);
+    const uint32_t shard = task->shard.number;
+    const uint32_t number =
+        shard * SHARD_SLOTS + (task->kind == KIND_READ_OUTBOX  ? SLOT_MESSAGES
+                               : task->kind == KIND_READ_CHUNK ? SLOT_BUCKET + task->chunk.bucket % MOVES_AT_ONCE
+                                                               : SLOT_MAP);
+    if (shard == 0 || shard > SHARDS_MAX) return;
     struct slot *slot = &relay->slots[number];
     relay->slot_count = MAX(relay->slot_count, number + 1);
-    if (slot->state == SLOT_IDLE && now_ns >= slot->idle_until_ns) {
-        free(slot->endpoints);
-        slot->endpoints = strdup(endpoints);
-        if (slot->endpoints != NULL) slot_prepare(slot, true, text + at, strlen(text + at));
-        relay->start = (relay->start + START_STEP) % (BUCKETS * BUCKETS);
-        if (slot->endpoints != NULL && kind == SLOT_MESSAGES) buffer_print(&slot->request, " %" PRIu64, relay->start);
-    }
-    return kind != SLOT_MAP;
+    if (slot->state != SLOT_IDLE || now_ns < slot->idle_until_ns) return;
+    free(slot->endpoints);
+    slot->endpoints = strndup(task->shard.endpoints.text, task->shard.endpoints.bytes);
+    slot->cluster_id = task->shard.cluster_id;
+    relay->start = (relay->start + START_STEP) % (BUCKETS * BUCKETS);
+    if (slot->endpoints == NULL) return;
+    if (task->kind == KIND_READ_OUTBOX)
+        pb_append(slot_prepare(slot, true, task->kind),
+                  &(struct pb_read_outbox_request){shard, (uint32_t)relay->start});
+    else if (task->kind == KIND_READ_CHUNK)
+        pb_append(slot_prepare(slot, true, task->kind), &task->chunk);
+    else
+        (void)slot_prepare(slot, true, KIND_GOSSIP);
 }
 
 static void poller_answered(struct relay *relay, const struct lockstep_result *result, uint64_t now_ns)
 {
-    bool has_failed = result->error != 0 || result->code != 0, has_work = false;
-    for (size_t at = 0, bytes; !has_failed && at < result->reply_bytes; at += bytes + 1) {
-        bytes = relay_line_bytes(result->reply + at, result->reply_bytes - at);
-        has_work |= poller_begin_task(relay, result->reply + at, bytes, now_ns);
+    struct pb_list_tasks_response response;
+    bool is_read = result->error == 0 && result->code == 0 && pb_read(result_reply(result), &response),
+         has_work = false;
+    for (struct pb_relay_task task; is_read && pb_next(&response.tasks, &task);) {
+        poller_begin_task(relay, &task, now_ns);
+        has_work |= task.kind != KIND_GOSSIP;
     }
     relay->slots[POLLER].state = SLOT_IDLE;
     relay->poller_ns = now_ns + (has_work ? POLLER_BUSY_MS : result->error != 0 ? PAUSE_MS_MAX : GOSSIP_MS) * MS_NS;
@@ -207,19 +176,17 @@ static void poller_answered(struct relay *relay, const struct lockstep_result *r
 
 static void poller_ask(struct relay *relay, uint64_t now_ns)
 {
-    struct slot *poller = &relay->slots[POLLER];
-    slot_prepare(poller, true, ".tasks", strlen(".tasks"));
+    struct buffer *request = slot_prepare(&relay->slots[POLLER], true, KIND_LIST_TASKS);
     relay->is_woken = false;
     if (now_ns < relay->gossip_ns) return;
     relay->gossip_ns = now_ns + GOSSIP_MS * MS_NS;
-    buffer_print(&poller->request, " %" PRIu64, ++relay->turn);
+    pb_append(request, &(struct pb_list_tasks_request){++relay->turn});
 }
 
 /* --- the functions of relay.h --- */
 
 bool relay_next(struct relay *relay, uint64_t now_ns, struct relay_request *ret)
 {
-    static const char *const queries[] = {".tasks", ".outbox ", ".chunk ", ".gossip", ".news\n"};
     if (relay_due_ns(relay) <= now_ns) poller_ask(relay, now_ns);
     for (uint32_t number = 0; number < relay->slot_count; number++) {
         struct slot *slot = &relay->slots[number];
@@ -230,9 +197,9 @@ bool relay_next(struct relay *relay, uint64_t now_ns, struct relay_request *ret)
         *ret = (struct relay_request){.slot = number,
                                       .shard = slot->is_at_home ? 0 : number / SHARD_SLOTS,
                                       .endpoints = slot->is_at_home ? NULL : slot->endpoints,
-                                      .text = buffer_bytes(&slot->request),
-                                      .bytes = buffer_count(&slot->request)};
-        for (size_t i = 0; i < sizeof queries / sizeof *queries; i++) ret->is_query |= slot_asks(slot, queries[i]);
+                                      .cluster_id = slot->cluster_id,
+                                      .kind = slot->kind,
+                                      .bytes = word_of_buffer(&slot->request)};
         return true;
     }
     return false;

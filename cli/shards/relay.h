@@ -1,17 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* relay.h - the decisions of a relay, which carries messages and buckets from its *home* shard to other shards. No I/O and no
- * clock: the caller sends the requests, as LOCKSTEP_ENTITY_RELAY, and hands in the results. One thread.
+ * clock: the caller sends the requests, and hands in the results. One thread.
  *
  * A relay keeps nothing that matters, and every request may be lost, late or repeated. So any number of relays may run for a
  * shard. Queries must be linearizable. Rule, worded in statemachine/entities/README.md: SH5 relay-has-no-state. */
 #ifndef LOCKSTEP_CLI_SHARDS_RELAY_H
 #define LOCKSTEP_CLI_SHARDS_RELAY_H
 
-#include "base/shard_map.h"
-#include "lockstep/client.h"
-
-/* The home shard's event that calls for relay_wake(). */
-#define RELAY_EVENT ".relay"
+#include "clients/c/call.h"
 
 enum { RELAY_SLOTS = (2 + MOVES_AT_ONCE) * (SHARDS_MAX + 1) };
 
@@ -20,9 +16,9 @@ struct relay_request {
     uint32_t slot;         /* below RELAY_SLOTS; a slot has one request at a time */
     uint32_t shard;        /* 0 = the home shard */
     const char *endpoints; /* of that shard; NULL for the home shard */
-    bool is_query;
-    const uint8_t *text;
-    size_t bytes;
+    uint64_t cluster_id;   /* of that shard */
+    enum pb_kind kind;
+    struct word bytes;
 };
 
 struct relay;
@@ -34,6 +30,7 @@ void relay_close(struct relay *relay); /* takes NULL */
 bool relay_next(struct relay *relay, uint64_t now_ns, struct relay_request *ret);
 /* Only the error, the code and the reply of the result count. Out of memory counts as a failed request. */
 void relay_answered(struct relay *relay, uint32_t slot, const struct lockstep_result *result, uint64_t now_ns);
+/* Call this for the home shard's EVENT_RELAY. */
 void relay_wake(struct relay *relay);
 /* When relay_next() has a request although no result and no event has come; UINT64_MAX = never. */
 uint64_t relay_due_ns(const struct relay *relay);

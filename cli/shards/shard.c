@@ -145,7 +145,7 @@ static int shard_pause(struct group_client *client)
     int rc = group_client_exit(client, group_pause(&client->group));
     if (rc == EXIT_OK && !client->cli->json) printf("%5s  %12s  %s\n", "SHARD", "POSITION", "ENDPOINTS");
     for (uint32_t number = 1; rc == EXIT_OK && number <= group->map.last; number++) {
-        if (!group_has(group, number)) continue;
+        if (!shard_map_has(&group->map, number)) continue;
         if (!client->cli->json) {
             printf("%5" PRIu32 "  %12" PRIu64 "  %s\n", number, group->members[number].position,
                    group->map.shards[number].endpoints);

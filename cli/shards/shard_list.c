@@ -6,7 +6,7 @@
 
 #include "base/text.h"
 #include "cli/common/admin.h"
-#include "cli/common/entity_text.h"
+#include "cli/common/output.h"
 #include "cli/shards/group_client.h"
 #include "cli/common/output.h"
 
@@ -27,13 +27,14 @@ struct shard_row {
 
 static int shard_row_read_numbers(struct group *group, uint32_t number, struct shard_row *row)
 {
-    int error = group_call(group, number, GROUP_QUERY, ".shard");
-    (void)entity_text_read_number(word_of(group->answer.text), "buckets", &row->buckets);
-    (void)entity_text_read_number(word_of(group->answer.text), "moves", &row->moves);
-    (void)entity_text_read_number(word_of(group->answer.text), "outbox_messages", &row->outbox);
-    if (error == 0) error = group_call(group, number, GROUP_QUERY, ".usage");
-    (void)entity_text_read_number(word_of(group->answer.text), "entities", &row->entities);
-    (void)entity_text_read_number(word_of(group->answer.text), "bytes", &row->bytes);
+    int error = GROUP_CALL(group, number, KIND_GET_SHARD_STATE, &(struct pb_empty){0});
+    const struct pb_shard_state state = error == 0 ? group->response.shard_state : (struct pb_shard_state){0};
+    row->buckets = state.buckets;
+    row->moves = state.moves;
+    row->outbox = state.outbox_messages;
+    if (error == 0) error = GROUP_CALL(group, number, KIND_GET_USAGE, &(struct pb_empty){0});
+    if (error == 0) row->entities = group->response.usage.entities;
+    if (error == 0) row->bytes = group->response.usage.bytes;
     return error;
 }
 
@@ -61,7 +62,7 @@ static void shard_row_read(struct group_client *client, uint32_t number, struct 
     static struct lockstep_status status; /* large */
     struct group *group = &client->group;
     const struct shard *shard = &group->map.shards[number];
-    const enum shard_mode mode = group->members[number].mode;
+    const enum pb_shard_mode mode = group->members[number].mode;
     if (row->error == 0) row->error = group->members[number].error;
     if (row->error == 0) row->error = shard_row_read_numbers(group, number, row);
     if (row->error == 0) row->error = group_client_status(client, shard->endpoints, &status);
@@ -77,11 +78,11 @@ static void shard_row_read(struct group_client *client, uint32_t number, struct 
     row->position = status.applied_position;
     row->read_ns = cli_now_ns();
     snprintf(row->leader, sizeof row->leader, "%s", status.leader);
-    if (mode == SHARD_SERVING && shard->status == SHARD_ACTIVE)
+    if (mode == SHARD_MODE_SERVING && shard->status == SHARD_STATUS_ACTIVE)
         shard_row_read_problems(client, shard->endpoints, row);
     else
         snprintf(row->health, sizeof row->health, "%s",
-                 mode != SHARD_SERVING ? shard_mode_names[mode] : shard_status_names[shard->status]);
+                 mode != SHARD_MODE_SERVING ? pb_shard_mode.names[mode] : pb_shard_status.names[shard->status]);
 }
 
 static void shard_row_print(const struct cli *cli, const struct shard *shard, uint32_t number,
@@ -108,13 +109,13 @@ static int shard_list_shards(struct group_client *client)
     for (int look = 0; look < 2; look++) {
         if (look > 0) (void)usleep(RATE_MS * 1000);
         for (uint32_t number = 1; number <= group->map.last; number++)
-            if (group_has(group, number)) shard_row_read(client, number, &rows[number]);
+            if (shard_map_has(&group->map, number)) shard_row_read(client, number, &rows[number]);
     }
     if (!client->cli->json) puts("SHARD  BUCKETS       ENTITIES  COMMANDS/S     OUTBOX  LEADER  HEALTH");
     for (uint32_t number = 1; number <= group->map.last; number++) {
-        if (!group_has(group, number)) continue;
+        if (!shard_map_has(&group->map, number)) continue;
         shard_row_print(client->cli, &group->map.shards[number], number, &rows[number]);
-        if (rows[number].error != 0 || group->members[number].mode == SHARD_FENCED) rc = EXIT_NOT_READY;
+        if (rows[number].error != 0 || group->members[number].mode == SHARD_MODE_FENCED) rc = EXIT_NOT_READY;
     }
     return rc;
 }

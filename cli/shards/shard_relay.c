@@ -10,8 +10,8 @@
 #include <sys/prctl.h>
 #include <unistd.h>
 
+#include "base/text.h"
 #include "cli/shards/group_client.h"
-#include "lockstep/machine.h"
 #include "cli/shards/relay.h"
 
 #define QUIET_NS   UINT64_C(60000000000) /* between two complaints about one shard */
@@ -29,7 +29,8 @@ static struct {
     struct relay *relay;
     struct lockstep_watch *watch;
     bool watches;
-    uint32_t last; /* the highest shard with a client */
+    char members[SHARD_ENDPOINTS_BYTES]; /* that the home shard was told last */
+    uint32_t last;                       /* the highest shard with a client */
     struct relay_link {
         struct lockstep_client *client;
         char *endpoints;
@@ -50,8 +51,7 @@ static void carrier_answered(void *context, const struct lockstep_result *result
         link->failing_ns = now_ns;
     } else if (now_ns - link->failing_ns > TROUBLE_NS && (link->said_ns == 0 || now_ns - link->said_ns > QUIET_NS)) {
         link->said_ns = now_ns;
-        fprintf(stderr, "lockstep: shard relay: still trying %s: %s%.*s\n", link->endpoints, result->text,
-                (int)MIN(result->reply_bytes, 200), result->reply_bytes > 0 ? (const char *)result->reply : "");
+        fprintf(stderr, "lockstep: shard relay: still trying %s: %s\n", link->endpoints, result->text);
     }
 }
 
@@ -77,17 +77,10 @@ static void carrier_send(const struct relay_request *request)
     struct relay_link **slot = &carrier.slots[request->slot], *link = *slot = &carrier.links[request->shard];
     int rc = request->shard != 0 ? carrier_connect(link, request->endpoints, why, sizeof why) : 0;
     carrier.last = MAX(carrier.last, request->shard);
-    if (rc == 0 && request->is_query)
-        rc = lockstep_query(link->client,
-                            &(struct lockstep_query){
-                                .query = request->text, .query_bytes = request->bytes, .entity = LOCKSTEP_ENTITY_RELAY},
+    if (rc == 0 && request->shard != 0) client_expect_shard(link->client, request->cluster_id);
+    if (rc == 0)
+        rc = client_request(link->client, &(struct method_request){.kind = request->kind, .bytes = request->bytes},
                             carrier_answered, slot);
-    else if (rc == 0)
-        rc = lockstep_propose(link->client,
-                              &(struct lockstep_proposal){.command = request->text,
-                                                          .command_bytes = request->bytes,
-                                                          .entity = LOCKSTEP_ENTITY_RELAY},
-                              carrier_answered, slot);
     if (rc != 0)
         carrier_answered(
             slot, &(struct lockstep_result){.error = rc, .text = link->client == NULL ? why : lockstep_error_text(rc)});
@@ -120,8 +113,8 @@ static void carrier_watch(uint64_t now_ns)
     static bool has_begun;
     if (carrier.watches || now_ns < next_ns) return;
     const struct lockstep_watch_options options = {.size = sizeof options,
-                                                   .prefix = RELAY_EVENT,
-                                                   .prefix_bytes = strlen(RELAY_EVENT),
+                                                   .prefix = EVENT_RELAY,
+                                                   .prefix_bytes = strlen(EVENT_RELAY),
                                                    .exact = true,
                                                    .one_shard = true,
                                                    .context = &has_begun,
@@ -133,6 +126,39 @@ static void carrier_watch(uint64_t now_ns)
     has_begun = false;
     next_ns = now_ns + TROUBLE_NS / 10;
     carrier.watches = lockstep_watch_open(carrier.links[0].client, &options, &carrier.watch) == 0;
+}
+
+static void carrier_published(void *context, const struct lockstep_result *result)
+{
+    (void)context;
+    if (result->error != 0 || result->code != 0) carrier.members[0] = 0;
+}
+
+/* SH13 */
+static void carrier_located(void *context, const struct lockstep_result *result, const struct lockstep_status *status)
+{
+    char members[SHARD_ENDPOINTS_BYTES] = "", request[SHARD_ENDPOINTS_BYTES + 8];
+    (void)context, (void)result;
+    for (uint32_t i = 0; status != NULL && strcmp(status->role, "leader") == 0 && i < status->member_count; i++) {
+        const struct lockstep_member *member = &status->members[i];
+        if (member->role[0] != 0 && strcmp(member->role, "dialled") != 0 &&
+            strlen(members) + 1 + strlen(member->client) < sizeof members)
+            text_append(members, sizeof members, "%s%s", members[0] != 0 ? "," : "", member->client);
+    }
+    const struct method_request publish = {
+        .kind = KIND_PUBLISH,
+        .bytes = word_between(request, pb_write(request, &(struct pb_endpoints){word_of(members)}))};
+    if (members[0] != 0 && strcmp(members, carrier.members) != 0 &&
+        client_request(carrier.links[0].client, &publish, carrier_published, NULL) == 0)
+        strcpy(carrier.members, members);
+}
+
+static void carrier_locate(uint64_t now_ns)
+{
+    static uint64_t next_ns;
+    if (now_ns < next_ns) return;
+    next_ns = now_ns + TROUBLE_NS / 3;
+    (void)lockstep_status(carrier.links[0].client, 0, carrier_located, NULL);
 }
 
 /* Wait for the clients, and poll those that have work. Returns false at a signal. */
@@ -172,6 +198,7 @@ static int shard_relay_run(struct cli *cli)
         rc = cli_fail(cli, EXIT_FAILED, "shard relay", "", "out of memory");
     for (bool goes_on = rc == EXIT_OK; goes_on; goes_on = carrier_wait(signals)) {
         carrier_watch(cli_now_ns());
+        carrier_locate(cli_now_ns());
         while (relay_next(carrier.relay, cli_now_ns(), &request)) carrier_send(&request);
     }
     for (uint32_t i = 0; i <= carrier.last; i++) {

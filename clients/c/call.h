@@ -7,7 +7,8 @@
 #include <sys/types.h>
 
 #include "lockstep/client.h"
-#include "proto/rpc.h"
+#include "proto/api/methods.h"
+#include "proto/api/shard_map.h"
 
 /* Start a call with the client's default deadline. The client follows the leader and repeats the request as the RPC's
  * flags allow. The encoded request is copied.
@@ -19,6 +20,36 @@ int client_call(struct lockstep_client *client, enum rpc rpc, const uint8_t *req
  * harm. The result's error is attempt_error() of the status, and ENOTFOUND for an unknown method. path  static text */
 int client_call_path(struct lockstep_client *client, const char *path, const uint8_t *request, size_t request_bytes,
                      lockstep_result_callback *callback, void *context);
+
+static inline struct word result_reply(const struct lockstep_result *result)
+{
+    return word_of_bytes(result->reply, result->reply_bytes);
+}
+
+/* The request of a method of proto/api/methods.h. */
+struct method_request {
+    enum pb_kind kind;
+    struct word bytes;
+    uint32_t deadline_ms;        /* 0 = the client's default */
+    const char *idempotency_key; /* NULL = none; at most 128 bytes */
+    bool key_is_brief;           /* the key may be forgotten after a minute */
+    bool leaves_reply;           /* a pending answer is the result */
+};
+/* Start a proposal or a linearizable query, whichever the method is. The second function also waits. */
+int client_request(struct lockstep_client *client, const struct method_request *request,
+                   lockstep_result_callback *callback, void *context);
+int client_request_wait(struct lockstep_client *client, const struct method_request *request,
+                        struct lockstep_result *ret);
+
+/* SH14: from now on, a node refuses this client's calls unless it is a member of the shard with this cluster id. */
+void client_expect_shard(struct lockstep_client *client, uint64_t cluster_id);
+/* F12: from now on, this client works for the client with this name. The name must stay valid. */
+void client_work_for(struct lockstep_client *client, const char *name);
+/* Ask for the map of shards, unless it has come lately. Returns the map that the client has now; NULL = it has none. */
+const struct shard_map *client_refresh_map(struct lockstep_client *client);
+/* Whether the client has no map, because a node has just answered that its cluster is fenced, or is no shard. */
+bool client_map_is_refused(const struct lockstep_client *client);
+
 /* TL2: from now on, also accept TLS 1.2. Only for a server that is no lockstep node. */
 void client_accept_tls_1_2(struct lockstep_client *client);
 

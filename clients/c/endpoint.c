@@ -227,6 +227,9 @@ static void greet(struct endpoint *endpoint, uint64_t now_ns)
         return;
     }
     endpoint->state = ENDPOINT_GREETING;
+    const char *works_for = client_root(endpoint->client)->works_for;
+    if (works_for != NULL && identity->context != NULL)
+        endpoint->out_end = (size_t)sprintf((char *)endpoint->out, RPC_WORKS_FOR "%s\n", works_for);
     endpoint_watch(endpoint, EPOLL_CTL_MOD, false);
 }
 
@@ -624,4 +627,13 @@ const char *lockstep_client_trouble(struct lockstep_client *client)
             previous = e->cause;
         }
     return client->trouble;
+}
+
+int endpoint_start_call(struct endpoint *endpoint, const char *path, uint64_t timeout_ns, struct grpc_pair *pairs,
+                        size_t pair_count, void *owner, struct grpc_client_call **ret)
+{
+    struct lockstep_client *client = endpoint->client;
+    if (client->cluster_id[0] != 0)
+        pairs[pair_count++] = (struct grpc_pair){grpc_text("lockstep-cluster-id"), grpc_text(client->cluster_id)};
+    return grpc_client_start(endpoint->codec, path, timeout_ns, pairs, pair_count, owner, ret);
 }

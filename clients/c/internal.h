@@ -8,6 +8,7 @@
  * search.c     looks for a new leader while the leader is silent
  * session.c    sessions, and the numbers of commands
  * operation.c  a request with one answer: attempts, retries, deadlines, results
+ * heap.c       the operations by their due times
  * shards.c     the map of shards, and a client for each
  * stream.c     many commands in a message, on a long call; stream_shards.c: the same across shards
  * watch.c      events on a long call, which goes on at another member
@@ -22,7 +23,7 @@
 #include <sys/socket.h>
 
 #include "base/arena.h"
-#include "base/shard_map.h"
+#include "clients/c/call.h"
 #include "clients/c/identity.h"
 #include "clients/c/resolve.h"
 #include "lockstep/client.h"
@@ -173,11 +174,14 @@ struct operation {
     } first;
     uint32_t key_bytes; /* 0 = the proposal has no idempotency key */
     /* C9 */
+    uint32_t kind;                         /* of a proposal or a query */
     bool is_routed;                        /* the operation may go to another shard */
+    bool awaits_map;                       /* in state SLEEPING: until the next request for the map has ended */
     enum lockstep_consistency consistency; /* of a query */
     bool leaves_reply;                     /* a pending answer ends the operation */
-    uint32_t hops, detours; /* redirects in a row; and how often the operation has left a shard that has failed */
-    uint32_t failed_shard;  /* the last such shard */
+    bool key_is_brief;
+    struct operation *next_to_reroute;
+    uint32_t hops, detours; /* redirects in a row; and how often the operation has awaited the map after a failure */
     union {
         lockstep_result_callback *result;
         lockstep_status_callback *status;
@@ -258,13 +262,12 @@ struct lockstep_stream {
 /* --- shards --- */
 
 struct shard_routes {
-    struct shard_map map; /* `self` is the root's shard */
+    struct shard_map map; /* `self` is the shard that has answered last */
     struct lockstep_client *clients[SHARDS_MAX + 1];
-    bool wants_map, is_asking;
-    uint64_t ask_ns;                      /* the map is not asked for before this time */
-    int error;                            /* of the last request for the map */
-    const struct lockstep_client *failed; /* got that request, if it has failed */
-    uint32_t turn;                        /* selects the shard that is asked next */
+    bool wants_map, is_asking, has_asked;
+    uint64_t ask_ns; /* the map is not asked for before this time */
+    int error;       /* of the last request for the map */
+    uint32_t turn;   /* selects the client that asks next */
 };
 
 /* --- the client --- */
@@ -273,8 +276,10 @@ struct lockstep_client {
     struct lockstep_client_options options;
     struct lockstep_client *root;       /* NULL = this is the application's client */
     struct lockstep_client *next_shard; /* the root, and then the clients of shards, are a list */
-    struct shard_routes *routes;        /* only of a root; NULL = no shard is known */
+    struct shard_routes *routes;        /* only of a root; NULL = no request has needed the map */
     uint32_t shard;                     /* 0 for a root */
+    char cluster_id[17];                /* that each call names, in hex; "" = none */
+    const char *works_for;              /* only of a root; NULL = nobody */
     struct client_identity identity;
     int epoll_fd;
     bool polling; /* lk_asserts that no callback calls lockstep_client_poll() */
@@ -321,12 +326,6 @@ static inline struct lockstep_client *client_root(struct lockstep_client *client
     return client->root != NULL ? client->root : client;
 }
 
-/* C9: the entity with which this client sends a request. */
-static inline uint64_t client_entity(const struct lockstep_client *client, uint64_t entity)
-{
-    return entity == 0 && client->root != NULL ? LOCKSTEP_ENTITY_ROUTED : entity;
-}
-
 /* Open a client with the root's options and epoll set. */
 int client_open_for_shard(struct lockstep_client *root, const char *endpoints, struct lockstep_client **ret);
 void client_free(struct lockstep_client *client); /* no operation, stream or watch is left */
@@ -334,24 +333,24 @@ void client_free(struct lockstep_client *client); /* no operation, stream or wat
 void client_learn_endpoints(struct lockstep_client *client, const char *endpoints);
 /* lockstep_propose(). is_of_stream: a pending answer is the result, and the stream's limits hold instead of the client's */
 int client_propose(struct lockstep_client *client, const struct lockstep_proposal *proposal, bool is_of_stream,
-                   lockstep_result_callback *callback, void *context);
+                   lockstep_result_callback *callback, void *context, struct operation **ret);
 
 /* The root's routes, which the first call makes. NULL = out of memory, or the root is closing. */
 struct shard_routes *shards_routes(struct lockstep_client *root);
-/* The client of a shard. endpoints: NULL = those of the map. Returns NULL if the client cannot be opened. */
-struct lockstep_client *shards_client(struct lockstep_client *root, uint32_t number, const char *endpoints);
-/* The next two need root->routes. The client for a command or a query; and that of any other active shard, or NULL. */
-struct lockstep_client *shards_choose(struct lockstep_client *root, const void *text, size_t bytes);
-struct lockstep_client *shards_other(struct lockstep_client *root, const struct lockstep_client *failed);
+/* The client of a shard. NULL = the map lacks the shard, or the client cannot be opened. */
+struct lockstep_client *shards_client(struct lockstep_client *root, uint32_t number);
+/* The client for a request. NULL = the request must wait for the map. */
+struct lockstep_client *shards_choose(struct lockstep_client *root, uint32_t kind, struct word request);
 bool shards_have_cluster(const struct lockstep_client *root, uint64_t cluster_id);
 /* Whether the first request for the map has not ended yet. */
 bool shards_await_map(const struct lockstep_client *root);
-/* Take the map from an answer to `.shards`. */
-bool shards_take_map(struct lockstep_client *root, const struct lockstep_result *result, bool is_roots);
+/* Take the map from an answer to GetMap. false = the answer has no map that may be used. */
+bool shards_take_map(struct lockstep_client *root, const struct lockstep_result *result);
 /* Let shards_step() ask for the map, once. */
 void shards_want_map(struct lockstep_client *root);
-/* Note the bucket's owner. is_first: the request's first redirect, so that other buckets may have moved as well. */
-void shards_take_redirect(struct lockstep_client *root, const struct redirect *redirect, bool is_first);
+/* If the answer is a redirect, note the bucket's owner, and return true. */
+bool shards_take_redirect(struct lockstep_client *root, uint32_t kind, const struct lockstep_result *result,
+                          struct pb_moved *ret);
 void shards_step(struct lockstep_client *root, uint64_t now_ns);
 uint64_t shards_deadline_ns(const struct lockstep_client *root);
 
@@ -374,6 +373,9 @@ void endpoint_pass(struct endpoint *endpoint, struct grpc_text leader);
 void endpoint_fail(struct endpoint *endpoint, const char *phase, const char *cause, uint64_t now_ns);
 /* Start no new calls on this connection. */
 void endpoint_drain(struct endpoint *endpoint);
+/* grpc_client_start(), with the metadata that all calls of the client have. pairs  has space for one more */
+int endpoint_start_call(struct endpoint *endpoint, const char *path, uint64_t timeout_ns, struct grpc_pair *pairs,
+                        size_t pair_count, void *owner, struct grpc_client_call **ret);
 /* Handle the events that epoll reported. */
 void endpoint_ready(struct endpoint *endpoint, uint32_t events);
 /* Send the bytes that the codec has ready. */
@@ -412,6 +414,7 @@ struct attempt {
     int error;
     bool not_appended; /* the server's trailer says that nothing was appended */
     bool is_pending;   /* the server's trailer says that the entity has not replied yet */
+    bool is_foreign;   /* the node is no member of the shard that the call has named */
     uint64_t position; /* with ESKIPPED; for a watch, the oldest position */
     uint32_t retry_after_ms;
     struct grpc_text leader; /* the leader's address from the trailer; empty = none */
@@ -423,6 +426,11 @@ void attempt_read(const struct grpc_client_result *result, struct attempt *ret);
 /* Whether a follower may forward this client's requests: yes, once the leader that the cluster named has been
  * unreachable for a while. */
 bool client_may_be_forwarded(const struct lockstep_client *client);
+
+/* Restore the heap's order after an operation's due time has changed, or move the operation into the free place `at`. */
+void due_heap_move(struct lockstep_client *client, uint32_t at, struct operation *operation);
+void due_heap_remove(struct lockstep_client *client, struct operation *operation);
+int due_heap_grow(struct lockstep_client *client); /* Errors  ENOMEM */
 
 /* Start an operation. The caller writes the request's request_bytes to (*ret)->request.
  * Errors  EFULL, ETOOBIG, ECLOSED. Allocates while the number of running operations grows. */
@@ -438,6 +446,8 @@ int operation_query(struct lockstep_client *client, const struct lockstep_query 
 void operation_drop(struct operation *operation);
 /* Send the waiting operations on the chosen endpoint. */
 void operation_place(struct lockstep_client *client, uint64_t now_ns);
+/* A request for the map has ended: wake the operations that await it, and move the unsent ones that are at the wrong shard. */
+void operations_reroute(struct lockstep_client *root);
 /* Handle the ends of pauses and deadlines. */
 void operation_step(struct lockstep_client *client, uint64_t now_ns);
 /* C8: end the pauses of requests for the leader, and repeat those that wait at other endpoints, if that is safe. */

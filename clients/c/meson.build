@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 lib_client = static_library('lockstep-client',
-  'client.c', 'endpoint.c', 'identity.c', 'message.c', 'open.c', 'operation.c', 'resolve.c', 'search.c', 'session.c', 'shards.c', 'status.c', 'stream.c',
+  'client.c', 'endpoint.c', 'heap.c', 'identity.c', 'message.c', 'open.c', 'operation.c', 'resolve.c', 'search.c', 'session.c', 'shards.c', 'status.c', 'stream.c',
   'stream_shards.c', 'tail.c', 'tail_reader.c', 'wait.c', 'watch.c',
   dependencies: [dep_base, dep_proto, dep_threads], include_directories: inc)
 dep_client = declare_dependency(include_directories: inc, link_with: lib_client, dependencies: [dep_base, dep_proto, dep_threads])

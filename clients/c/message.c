@@ -2,6 +2,7 @@
 /* message.c - converts between the structs of client.h and the messages of the data path: proposals, queries and their
  * answers. For speed they use proto/messages.h, which copies and allocates nothing; admin.c has the rare messages.
  * Pure functions. The server's data is input: texts are truncated to the size of their buffers. */
+#include <assert.h>
 #include <string.h>
 
 #include "base/assert.h"
@@ -38,7 +39,7 @@ static struct propose_request request_of(const struct lockstep_proposal *proposa
         .command_bytes = proposal->command_bytes,
         .session = proposal->session,
         .seq = proposal->seq,
-        .entity = proposal->entity,
+        .kind = proposal->kind,
     };
 }
 
@@ -105,6 +106,7 @@ static void applied(const struct propose_response *response, struct lockstep_res
         .index = response->reply.index,
         .position = response->reply.position,
         .cluster_id = response->cluster_id,
+        .repeated = response->reply.is_repeated,
         .reply = response->reply.body,
         .reply_bytes = response->reply.body_bytes,
         .endpoint = ret->endpoint,
@@ -203,26 +205,46 @@ int message_query_read(const uint8_t *bytes, size_t n, struct lockstep_result *r
     return 0;
 }
 
+static struct query_request query_request_of(const struct lockstep_query *query)
+{
+    return (struct query_request){.query = query->query,
+                                  .query_bytes = query->query_bytes,
+                                  .kind = query->kind,
+                                  .consistency = (uint32_t)query->consistency,
+                                  .min_index = query->min_index,
+                                  .cluster_id = query->cluster_id,
+                                  .max_staleness_ms = query->max_staleness_ms};
+}
+
 size_t message_query_bytes(const struct lockstep_query *query)
 {
-    struct query_request request = {.query = query->query,
-                                    .query_bytes = query->query_bytes,
-                                    .entity = query->entity,
-                                    .consistency = (uint32_t)query->consistency,
-                                    .min_index = query->min_index,
-                                    .cluster_id = query->cluster_id,
-                                    .max_staleness_ms = query->max_staleness_ms};
+    const struct query_request request = query_request_of(query);
     return query_request_bytes(&request);
 }
 
 size_t message_query_write(uint8_t *to, const struct lockstep_query *query)
 {
-    struct query_request request = {.query = query->query,
-                                    .query_bytes = query->query_bytes,
-                                    .entity = query->entity,
-                                    .consistency = (uint32_t)query->consistency,
-                                    .min_index = query->min_index,
-                                    .cluster_id = query->cluster_id,
-                                    .max_staleness_ms = query->max_staleness_ms};
+    const struct query_request request = query_request_of(query);
     return (size_t)(query_request_put(to, &request) - to);
+}
+
+size_t lockstep_ask_write(void *to, size_t capacity, const char *address, const char *message, const char *fields)
+{
+    static_assert((int)LOCKSTEP_COMMAND_ASK == KIND_ASK && (int)LOCKSTEP_QUERY_AWAIT_REPLY == KIND_AWAIT_REPLY &&
+                      (int)LOCKSTEP_QUERY_READ == KIND_READ,
+                  "as in the API");
+    const struct pb_ask_request request = {word_of(address), word_of(message), word_of(fields), 0};
+    const size_t bytes = pb_bytes(&request);
+    if (bytes <= capacity) (void)pb_write(to, &request);
+    return bytes;
+}
+
+int lockstep_answer_read(const struct lockstep_result *result, struct lockstep_answer *ret)
+{
+    struct pb_ask_response response;
+    if (result->error != 0 || result->code != 0) return LOCKSTEP_EINVAL;
+    if (!pb_read(result_reply(result), &response)) return LOCKSTEP_EPROTO;
+    *ret = (struct lockstep_answer){response.phase.text, response.answer.text, response.phase.bytes,
+                                    response.answer.bytes};
+    return 0;
 }

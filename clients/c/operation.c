@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* operation.c - operations with one request and one answer: attempts, pauses, deadlines, and the final result.
- * Thread: the owner's. Owns: the operations, the heap of their due times, the lists of waiting operations.
+ * Thread: the owner's. Owns: the operations, and the lists of waiting operations.
  *
  *   UNNUMBERED -> WAITING [operation_number] -> SENT [operation_place] -> free [operation_end]
  *                                                -> SLEEPING [attempt_failed] -> WAITING [operation_step]
@@ -16,7 +16,6 @@
 #include <sys/param.h>
 
 #include "base/assert.h"
-#include "clients/c/call.h"
 #include "clients/c/internal.h"
 #include "proto/messages.h"
 
@@ -24,42 +23,8 @@ static call_answer_handler operation_answer;
 static call_end_handler operation_call_end;
 
 /* After so many lost connections a query is not sent again (C2): it may crash every node that runs it. */
-enum { QUERY_LOSSES_MAX = 2, DETOURS_MAX = 3, MOVE_PAUSE_MS_MAX = 32 };
-
-/* --- the heap of due times: heap[0] is the earliest --- */
-
-static void heap_set(struct lockstep_client *client, uint32_t at, struct operation *operation)
-{
-    client->heap[at] = operation;
-    operation->heap_at = at;
-}
-
-/* Restore the heap order after an operation's due time has changed, or move the operation into the free place `at`. */
-static void heap_move(struct lockstep_client *client, uint32_t at, struct operation *operation)
-{
-    while (at > 0 && operation->due_ns < client->heap[(at - 1) / 2]->due_ns) {
-        heap_set(client, at, client->heap[(at - 1) / 2]);
-        at = (at - 1) / 2;
-    }
-    for (;;) {
-        uint32_t child = 2 * at + 1;
-        if (child >= client->heap_count) break;
-        if (child + 1 < client->heap_count && client->heap[child + 1]->due_ns < client->heap[child]->due_ns) child++;
-        if (operation->due_ns <= client->heap[child]->due_ns) break;
-        heap_set(client, at, client->heap[child]);
-        at = child;
-    }
-    heap_set(client, at, operation);
-}
-
-static void heap_remove(struct lockstep_client *client, struct operation *operation)
-{
-    uint32_t at = operation->heap_at;
-    lk_assert(at < client->heap_count);
-    lk_assert(client->heap[at] == operation);
-    struct operation *last = client->heap[--client->heap_count];
-    if (last != operation) heap_move(client, at, last);
-}
+enum { QUERY_LOSSES_MAX = 2, DETOURS_MAX = 3, MOVE_PAUSE_MS_MAX = 32, PENDING_ERROR_BYTES_MAX = 512 };
+#define PAUSE_FOR_MAP UINT32_MAX
 
 /* --- the lists of operations that wait for a connection or a session --- */
 
@@ -117,16 +82,6 @@ void operation_number(struct lockstep_client *client)
 
 /* --- starting and ending operations --- */
 
-static int heap_grow(struct lockstep_client *client)
-{
-    uint32_t capacity = client->heap_capacity == 0 ? 64 : client->heap_capacity * 2;
-    struct operation **heap = realloc(client->heap, capacity * sizeof heap[0]);
-    if (heap == NULL) return LOCKSTEP_ENOMEM;
-    client->heap = heap;
-    client->heap_capacity = capacity;
-    return 0;
-}
-
 static int operation_admit(struct lockstep_client *client, enum rpc rpc, size_t request_bytes, uint32_t deadline_ms,
                            bool internal, struct operation **ret)
 {
@@ -134,7 +89,7 @@ static int operation_admit(struct lockstep_client *client, enum rpc rpc, size_t 
     if (request_bytes > LOCKSTEP_MESSAGE_BYTES_MAX) return LOCKSTEP_ETOOBIG;
     bool is_full = client->running - client->internal >= client->options.operations_max || !client_has_memory(client);
     if (is_full && !internal) return LOCKSTEP_EFULL;
-    if (client->heap_count == client->heap_capacity && heap_grow(client) != 0) return LOCKSTEP_EFULL;
+    if (client->heap_count == client->heap_capacity && due_heap_grow(client) != 0) return LOCKSTEP_EFULL;
     struct operation *operation = client->free_operations;
     if (operation != NULL)
         client->free_operations = operation->next;
@@ -165,7 +120,7 @@ static int operation_admit(struct lockstep_client *client, enum rpc rpc, size_t 
     client->running++;
     client->internal += internal;
     client->heap_count++;
-    heap_move(client, client->heap_count - 1, operation);
+    due_heap_move(client, client->heap_count - 1, operation);
     wait_for_connection(client, operation);
     *ret = operation;
     return 0;
@@ -211,7 +166,7 @@ static void operation_retire(struct operation *operation)
         attempt_close(operation);
     }
     operation->state = OPERATION_FREE;
-    heap_remove(client, operation);
+    due_heap_remove(client, operation);
     client->running--;
     client->internal -= operation->internal;
     operation_leave_window(operation);
@@ -274,10 +229,12 @@ static void result_take_first(struct lockstep_result *result, const struct opera
     result->durability = operation->first.durability;
 }
 
-/* C7: the command stays applied, unless the cluster was restored. The application gets the query, to wait on with. */
-static void result_fail_pending(struct lockstep_result *result, const struct operation *operation)
+/* C7: the command stays applied, unless the cluster was restored. The application gets the request, to wait on with. */
+static void result_fail_pending(struct lockstep_result *result, const struct operation *operation,
+                                char error[PENDING_ERROR_BYTES_MAX])
 {
     struct query_request request;
+    struct pb_error pending = {.code = LOCKSTEP_PENDING, .message = word_of("the reply has not come yet")};
     int rc = query_request_read(operation->request, operation->request_bytes, &request);
     lk_assert(rc == 0);
     result->fate = result->error == LOCKSTEP_ENOTFOUND ? LOCKSTEP_UNKNOWN : LOCKSTEP_APPLIED;
@@ -287,58 +244,86 @@ static void result_fail_pending(struct lockstep_result *result, const struct ope
     }
     result_take_first(result, operation);
     result->code = LOCKSTEP_PENDING;
-    result->reply = request.query;
-    result->reply_bytes = request.query_bytes;
+    (void)pb_read(word_of_bytes(request.query, request.query_bytes), &pending.pending);
+    result->reply = (const uint8_t *)error;
+    result->reply_bytes =
+        pb_bytes(&pending) <= PENDING_ERROR_BYTES_MAX ? (size_t)(pb_write(error, &pending) - error) : 0;
 }
 
 /* --- shards --- */
 
 static void sleep_until(struct operation *operation, uint64_t due_ns);
 
-/* The query for another shard. An index means nothing there, and a linearizable read reflects at least as much. */
-static struct lockstep_query query_for_other_shard(struct lockstep_query query)
+/* The index of another shard means nothing at this client's shard, and a linearizable read reflects at least as much. */
+static struct lockstep_query query_for_shard(struct lockstep_client *to, struct lockstep_query query)
 {
-    if (query.min_index != 0 && query.consistency != LOCKSTEP_LINEARIZABLE) query.consistency = LOCKSTEP_FOLLOWER;
+    const struct lockstep_client *root = client_root(to);
+    if (query.min_index == 0 || to == root || !shards_have_cluster(root, query.cluster_id) ||
+        root->routes->map.shards[to->shard].cluster_id == query.cluster_id)
+        return query;
+    if (query.consistency != LOCKSTEP_LINEARIZABLE) query.consistency = LOCKSTEP_FOLLOWER;
     query.min_index = query.cluster_id = 0;
     return query;
 }
 
-static int operation_copy_request(const struct operation *old, struct lockstep_client *to,
-                                  const struct redirect *redirect, struct operation **ret)
+/* The command or the query. */
+static struct word operation_payload(const struct operation *operation)
+{
+    struct query_request query = {0};
+    struct propose_request proposal = {0};
+    lk_assert((appends(operation) ? propose_request_read(operation->request, operation->request_bytes, &proposal)
+                                  : query_request_read(operation->request, operation->request_bytes, &query)) == 0);
+    return appends(operation) ? word_of_bytes(proposal.command, proposal.command_bytes)
+                              : word_of_bytes(query.query, query.query_bytes);
+}
+
+static int operation_copy_request(const struct operation *old, struct lockstep_client *to, struct word payload,
+                                  struct operation **ret)
 {
     struct query_request request;
-    if (old->rpc == RPC_PROPOSE) {
-        struct propose_request sent;
-        lk_assert(propose_request_read(old->request, old->request_bytes, &sent) == 0);
+    if (appends(old)) {
         const struct lockstep_proposal proposal = {
-            .command = sent.command, .command_bytes = sent.command_bytes, .entity = client_entity(to, sent.entity)};
+            .command = payload.text, .command_bytes = payload.bytes, .kind = old->kind};
         int rc =
             operation_admit(to, RPC_PROPOSE, message_proposal_bytes(&proposal) + MESSAGE_NUMBER_BYTES, 0, true, ret);
         if (rc == 0) (*ret)->request_bytes = (uint32_t)message_proposal_write((*ret)->request, &proposal);
         return rc;
     }
     lk_assert(query_request_read(old->request, old->request_bytes, &request) == 0);
-    bool is_replaced = redirect != NULL && redirect->query_bytes > 0;
-    const struct lockstep_query query = query_for_other_shard(
-        (struct lockstep_query){.query = is_replaced ? (const void *)redirect->query : request.query,
-                                .query_bytes = is_replaced ? redirect->query_bytes : request.query_bytes,
-                                .entity = request.entity,
-                                .consistency = old->consistency,
-                                .min_index = request.min_index,
-                                .max_staleness_ms = request.max_staleness_ms});
+    const struct lockstep_query query =
+        query_for_shard(to, (struct lockstep_query){.query = payload.text,
+                                                    .query_bytes = payload.bytes,
+                                                    .kind = old->kind,
+                                                    .consistency = old->consistency,
+                                                    .min_index = request.min_index,
+                                                    .cluster_id = request.cluster_id,
+                                                    .max_staleness_ms = request.max_staleness_ms});
     return operation_query(to, &query, true, NULL, NULL, ret);
 }
 
+/* UNNUMBERED, WAITING -> SLEEPING. */
+static void operation_await_map(struct operation *operation)
+{
+    struct lockstep_client *client = operation->client;
+    if (operation->state == OPERATION_UNNUMBERED) operation_list_take(&client->unnumbered, operation);
+    if (operation->state == OPERATION_WAITING) operation_list_take(&client->waiting, operation);
+    lk_assert(operation->state != OPERATION_SENT);
+    operation->awaits_map = true;
+    sleep_until(operation, operation->deadline_ns);
+    shards_want_map(client_root(client));
+}
+
 /* C9: go on as a new operation of another client, after a pause. The old shard has certainly not applied the command, unless
- * the command has a key, which moves with its bucket. redirect: may be NULL. Returns the new operation; NULL = the old one stays. */
-static struct operation *operation_move(struct operation *old, struct lockstep_client *to,
-                                        const struct redirect *redirect, uint32_t pause_ms)
+ * the command has a key, which moves with its bucket. false = the old operation stays. */
+static bool operation_move(struct operation *old, struct lockstep_client *to, struct word payload, uint32_t pause_ms)
 {
     struct operation *new;
-    if (to == NULL || operation_copy_request(old, to, redirect, &new) != 0) return NULL;
+    if (to == NULL || operation_copy_request(old, to, payload, &new) != 0) return false;
     new->internal = old->internal; /* the limits were for the old operation */
     to->internal -= !old->internal;
+    new->kind = old->kind;
     new->is_routed = true;
+    new->key_is_brief = old->key_is_brief;
     new->numbers_itself = old->numbers_itself;
     new->leaves_reply = old->leaves_reply;
     new->may_be_applied = old->may_be_applied && (old->key_bytes > 0 || old->is_pending);
@@ -347,63 +332,68 @@ static struct operation *operation_move(struct operation *old, struct lockstep_c
     new->deadline_ns = old->deadline_ns;
     new->is_pending = old->is_pending;
     new->first = old->first;
-    new->hops = redirect != NULL && redirect->query_bytes == 0 ? old->hops + 1 : 1;
+    new->hops = old->hops;
     new->detours = old->detours;
-    new->failed_shard = old->failed_shard;
     new->callback = old->callback;
     new->context = old->context;
     memcpy(new->key, old->key, new->key_bytes = old->key_bytes);
     operation_list_take(&to->waiting, new);
-    sleep_until(new, client_now_ns() + pause_ms * CLIENT_MS_NS);
+    new->started_ns = old->started_ns;
+    sleep_until(new, pause_ms > 0 ? client_now_ns() + pause_ms * CLIENT_MS_NS : old->started_ns);
+    if (pause_ms == PAUSE_FOR_MAP) operation_await_map(new);
     operation_drop(old);
-    return new;
+    return true;
 }
 
-/* The first redirects are followed at once. More mean that the bucket is on its way. */
-static bool operation_follow(struct operation *operation, const struct redirect *redirect)
+/* Whether the operation may go to another shard: the old shard has not applied the command, or a copy does no harm. */
+static bool operation_may_move(const struct operation *operation)
 {
-    struct lockstep_client *root = client_root(operation->client);
-    struct lockstep_client *to = shards_client(root, redirect->shard, redirect->endpoints);
-    uint32_t hops = redirect->query_bytes > 0 ? 0 : operation->hops;
-    if (to == NULL) return false;
-    shards_take_redirect(root, redirect, hops == 0);
-    if (redirect->shard == operation->failed_shard) operation->detours = DETOURS_MAX;
-    return operation_move(operation, to, redirect, hops == 0 ? 0 : MIN(1u << MIN(hops, 8u), MOVE_PAUSE_MS_MAX)) != NULL;
+    return operation->is_routed && (!operation->may_be_applied || operation->key_bytes > 0 || operation->is_pending);
 }
 
-/* Whether every shard redirects this request, or answers it alike. */
-static bool operation_is_for_any_shard(const struct operation *operation)
+static void operation_reroute(struct operation *operation)
 {
-    struct query_request query;
-    struct propose_request proposal;
-    if (operation->hops > 0) return true;
-    if (appends(operation))
-        return propose_request_read(operation->request, operation->request_bytes, &proposal) == 0 &&
-               bucket_of_request(proposal.command, proposal.command_bytes) != BUCKET_NONE;
-    return query_request_read(operation->request, operation->request_bytes, &query) == 0 &&
-           (bucket_of_request(query.query, query.query_bytes) != BUCKET_NONE ||
-            (query.query_bytes >= 5 && memcmp(query.query, ".list", 5) == 0));
+    struct lockstep_client *client = operation->client, *root = client_root(client);
+    const struct word payload = operation_payload(operation);
+    /* A list has followed redirects, of which the map knows nothing. */
+    const bool stays = client != root && operation->kind == KIND_LIST && !operation->awaits_map;
+    struct lockstep_client *to = stays ? client : shards_choose(root, operation->kind, payload);
+    if ((to != client && to != root && operation_move(operation, to, payload, 0)) || !operation->awaits_map) return;
+    operation->awaits_map = false;
+    sleep_until(operation, operation->started_ns); /* so the operations go on in their order */
+}
+
+void operations_reroute(struct lockstep_client *root)
+{
+    struct operation *first = NULL;
+    for (const struct lockstep_client *client = root; client != NULL; client = client->next_shard)
+        for (uint32_t i = client->heap_count; i-- > 0;) {
+            struct operation *operation = client->heap[i];
+            if (operation->state == OPERATION_SENT || !operation_may_move(operation)) continue;
+            operation->next_to_reroute = first;
+            first = operation;
+        }
+    for (struct operation *next; first != NULL; first = next) {
+        next = first->next_to_reroute;
+        operation_reroute(first);
+    }
 }
 
 /* The shard may have been removed, or restored at other addresses. Another shard knows that. */
 static bool operation_take_detour(struct operation *operation)
 {
-    struct lockstep_client *failed = operation->client, *root = client_root(failed);
-    bool is_settled = !operation->may_be_applied || operation->key_bytes > 0 || operation->is_pending;
-    if (root->routes == NULL || !operation->is_routed || operation->detours >= DETOURS_MAX || !is_settled ||
-        !operation_is_for_any_shard(operation))
+    if (!operation_may_move(operation) || operation->state == OPERATION_SENT || operation->detours >= DETOURS_MAX ||
+        client_now_ns() >= operation->deadline_ns)
         return false;
-    shards_want_map(root);
-    struct operation *new = operation_move(operation, shards_other(root, failed), NULL, 0);
-    if (new == NULL) return false;
-    new->detours++;
-    if (new->failed_shard == 0) new->failed_shard = failed == root ? root->routes->map.self : failed->shard;
+    operation->detours++;
+    operation_await_map(operation);
     return true;
 }
 
 static void end_failed(struct operation *operation, int error, bool may_be_appended, const char *text)
 {
-    if (error == LOCKSTEP_EUNREACHABLE && !may_be_appended && client_now_ns() < operation->deadline_ns &&
+    char pending[PENDING_ERROR_BYTES_MAX];
+    if (error == LOCKSTEP_EUNREACHABLE && !may_be_appended && operation->client->root != NULL &&
         operation_take_detour(operation))
         return;
     bool unknown = appends(operation) && (may_be_appended || operation->may_be_applied);
@@ -416,7 +406,7 @@ static void end_failed(struct operation *operation, int error, bool may_be_appen
         .text = text,
         .retry_after_ms = operation->retry_after_ms,
     };
-    if (operation->is_pending) result_fail_pending(&result, operation);
+    if (operation->is_pending) result_fail_pending(&result, operation, pending);
     operation_end(operation, &result, NULL);
 }
 
@@ -469,7 +459,7 @@ static void check_silence_later(struct operation *operation, uint64_t now_ns)
 {
     uint64_t due_ns = now_ns + (operation->quiet_ms + 1) * CLIENT_MS_NS;
     operation->due_ns = due_ns < operation->deadline_ns ? due_ns : operation->deadline_ns;
-    heap_move(operation->client, operation->heap_at, operation);
+    due_heap_move(operation->client, operation->heap_at, operation);
 }
 
 /* Write the metadata of the next attempt, and return their count. */
@@ -478,8 +468,10 @@ static size_t attempt_metadata(const struct operation *operation, struct grpc_pa
     size_t count = 0;
     if (rpc_is(operation->rpc, RPC_FORWARDED) && !client_may_be_forwarded(operation->client))
         ret[count++] = (struct grpc_pair){{"lockstep-forward", 16}, {"no", 2}};
-    if ((operation->rpc == RPC_PROPOSE || operation->rpc == RPC_QUERY) && !operation->awaits)
+    if (operation->kind == KIND_AWAIT_REPLY && !operation->awaits)
         ret[count++] = (struct grpc_pair){{"lockstep-wait", 13}, {"no", 2}};
+    if (appends(operation) && operation->key_is_brief)
+        ret[count++] = (struct grpc_pair){{"lockstep-key-minutes", 20}, {"1", 1}};
     if (appends(operation) && operation->key_bytes > 0)
         ret[count++] = (struct grpc_pair){{"idempotency-key", 15}, {operation->key, operation->key_bytes}};
     return count;
@@ -495,8 +487,8 @@ static int attempt(struct operation *operation, struct endpoint *endpoint, uint6
     uint64_t timeout_ns = operation->deadline_ns - now_ns;
     operation->awaits = operation->is_pending && endpoint->awaiting + client->watch_count < CLIENT_AWAITING_MAX;
     if (operation->awaits && timeout_ns > CLIENT_AWAIT_MS * CLIENT_MS_NS) timeout_ns = CLIENT_AWAIT_MS * CLIENT_MS_NS;
-    int rc = grpc_client_start(endpoint->codec, path, timeout_ns, pairs, attempt_metadata(operation, pairs), operation,
-                               &call);
+    int rc =
+        endpoint_start_call(endpoint, path, timeout_ns, pairs, attempt_metadata(operation, pairs), operation, &call);
     if (rc != 0) return rc;
     rc = grpc_client_message(call, operation->request, operation->request_bytes);
     if (rc != 0) {
@@ -602,9 +594,9 @@ void operation_leader_found(const struct endpoint *leader, uint64_t now_ns)
         struct operation *o = client->heap[i];
         if (!o->is_for_leader || now_ns + CLIENT_LAST_ATTEMPT_MS * CLIENT_MS_NS > o->deadline_ns) continue;
         if (o->state == OPERATION_SENT && o->at != leader && is_repeatable(o)) attempt_abandon(o);
-        if (o->state != OPERATION_SLEEPING) continue;
+        if (o->state != OPERATION_SLEEPING || o->awaits_map) continue;
         o->due_ns = 0;
-        heap_move(client, i, o); /* only upwards, so the loop misses no operation */
+        due_heap_move(client, i, o); /* only upwards, so the loop misses no operation */
     }
 }
 
@@ -638,6 +630,12 @@ static void operation_deadline_passed(struct operation *operation)
         snprintf(text, sizeof text, "no answer within %" PRIu32 " ms", operation->deadline_ms);
         snprintf(operation->at->cause, sizeof operation->at->cause, "%s", text);
         end_failed(operation, LOCKSTEP_ETIMEDOUT, true, text);
+        return;
+    }
+    if (operation->awaits_map && operation->hops == 0 && !operation->may_be_applied) {
+        const char *trouble = lockstep_client_trouble(client);
+        end_failed(operation, client->has_met ? LOCKSTEP_EUNAVAILABLE : endpoint_all_failed_error(client), false,
+                   trouble[0] != 0 ? trouble : "no node has answered in time");
         return;
     }
     if (operation->state == OPERATION_SLEEPING && operation->hops > 0 && operation->attempts == 0) {
@@ -675,7 +673,7 @@ void operation_step(struct lockstep_client *client, uint64_t now_ns)
             operation_deadline_passed(operation);
         } else if (operation->state == OPERATION_SLEEPING) {
             operation->due_ns = operation->deadline_ns;
-            heap_move(client, 0, operation);
+            due_heap_move(client, 0, operation);
             bool needs_number = operation->numbers_itself && operation->seq == 0; /* it comes from another shard */
             (needs_number ? wait_for_session : wait_for_connection)(client, operation);
             if (needs_number) operation_number(client);
@@ -709,6 +707,7 @@ void attempt_read(const struct grpc_client_result *result, struct attempt *ret)
             ret->position = trailer_number(pair->value, UINT64_MAX / 10);
         } else if (grpc_text_equals(pair->name, "lockstep-cause")) {
             by_machine = grpc_text_equals(pair->value, "machine");
+            ret->is_foreign = grpc_text_equals(pair->value, "cluster");
         } else if (grpc_text_equals(pair->name, "lockstep-leader")) {
             ret->leader = pair->value;
         } else if (grpc_text_equals(pair->name, "lockstep-retry-after-ms")) {
@@ -738,7 +737,7 @@ static void sleep_until(struct operation *operation, uint64_t due_ns)
     bool too_late = due_ns + CLIENT_LAST_ATTEMPT_MS * CLIENT_MS_NS > operation->deadline_ns;
     operation->state = OPERATION_SLEEPING;
     operation->due_ns = too_late ? operation->deadline_ns : due_ns;
-    heap_move(operation->client, operation->heap_at, operation);
+    due_heap_move(operation->client, operation->heap_at, operation);
 }
 
 /* The session has ended, and this attempt was not applied. If no earlier attempt may have been applied, the command
@@ -756,7 +755,7 @@ static void number_again(struct operation *operation, const struct attempt *fail
     operation->request_bytes -= MESSAGE_NUMBER_BYTES;
     operation->session = operation->seq = 0;
     operation->due_ns = operation->deadline_ns;
-    heap_move(client, operation->heap_at, operation);
+    due_heap_move(client, operation->heap_at, operation);
     wait_for_session(client, operation);
 }
 
@@ -821,7 +820,7 @@ static void try_again(struct operation *operation, const struct attempt *failed,
     bool at_once = failed->leader.bytes > 0 && operation->redirects++ < CLIENT_REDIRECTS_AT_ONCE;
     if (at_once) {
         operation->due_ns = operation->deadline_ns;
-        heap_move(client, operation->heap_at, operation);
+        due_heap_move(client, operation->heap_at, operation);
         wait_for_connection(client, operation);
         return;
     }
@@ -856,6 +855,7 @@ static void attempt_failed(struct operation *operation, const struct attempt *fa
     }
     operation->may_be_applied = operation->may_be_applied || plan.may_be_applied;
     operation->last_error = plan.error;
+    if (failed->is_foreign) shards_want_map(client_root(operation->client));
     try_again(operation, failed, from_server);
 }
 
@@ -901,15 +901,19 @@ static void operation_ask_again(struct operation *operation, uint32_t pause_ms)
     sleep_until(operation, client_now_ns() + operation->pause_ms * CLIENT_MS_NS);
 }
 
-/* C7: the operation goes on as the query that this pending answer holds. */
+/* C7: the operation goes on as the query for the reply. */
 static void operation_await_reply(struct operation *operation, struct lockstep_result *pending)
 {
     struct pool_budget *requests = &operation->client->requests;
-    const struct lockstep_query query = {.query = pending->reply,
-                                         .query_bytes = pending->reply_bytes,
-                                         .consistency = LOCKSTEP_FOLLOWER,
-                                         .min_index = pending->index,
-                                         .cluster_id = pending->cluster_id};
+    const struct pb_pending_reply reply = pb_error_of(pending->code, result_reply(pending)).pending;
+    char bytes[PENDING_ERROR_BYTES_MAX];
+    const struct lockstep_query query = {
+        .query = bytes,
+        .query_bytes = pb_bytes(&reply) <= sizeof bytes ? (size_t)(pb_write(bytes, &reply) - bytes) : 0,
+        .kind = KIND_AWAIT_REPLY,
+        .consistency = LOCKSTEP_FOLLOWER,
+        .min_index = pending->index,
+        .cluster_id = pending->cluster_id};
     uint8_t *request = pool_take(requests, message_query_bytes(&query));
     if (request == NULL) {
         pending->error = LOCKSTEP_ENOMEM;
@@ -921,6 +925,7 @@ static void operation_await_reply(struct operation *operation, struct lockstep_r
     operation->request = request;
     operation->request_bytes = (uint32_t)message_query_write(request, &query);
     operation->rpc = RPC_QUERY;
+    operation->kind = query.kind;
     operation->is_for_leader = false;
     operation->consistency = query.consistency;
     operation->is_pending = operation->may_be_applied = true;
@@ -934,21 +939,23 @@ static void operation_await_reply(struct operation *operation, struct lockstep_r
     operation_leave_window(operation);
 }
 
-/* Returns false if the answer is no refusal of a shard. Otherwise the operation has moved, or has ended. */
-static bool operation_leave_shard(struct operation *operation, const struct lockstep_result *result)
+/* A shard has redirected the request, or is fenced. The first redirect is followed at once; more mean that the bucket is on its way.
+ * The old session keeps the refusal, so the request always goes on as a new operation. */
+static void operation_leave_shard(struct operation *operation, const struct lockstep_result *result)
 {
-    struct redirect redirect;
-    char text[LOCKSTEP_TEXT_BYTES_MAX];
-    bool is_moved = redirect_read(result->code, result->reply, result->reply_bytes, &redirect);
-    bool is_fenced =
-        result->code == LOCKSTEP_FENCED && result->reply_bytes > 6 && memcmp(result->reply, "shard ", 6) == 0;
-    if (!is_moved && !is_fenced) return false;
+    struct lockstep_client *root = client_root(operation->client);
+    struct pb_moved moved = {0};
+    const bool is_moved = shards_take_redirect(root, operation->kind, result, &moved);
+    struct lockstep_client *to = is_moved ? shards_client(root, moved.shard) : NULL;
+    const uint32_t hops = moved.request.bytes > 0 ? 0 : operation->hops;
+    const struct word payload = moved.request.bytes > 0 ? moved.request : operation_payload(operation);
     if (operation->key_bytes == 0 && !operation->is_pending) operation->may_be_applied = false;
-    snprintf(text, sizeof text, "%s%.*s", is_moved ? "no client could be opened for this: " : "",
-             (int)MIN(result->reply_bytes, 200), (const char *)result->reply);
-    if (!(is_moved ? operation_follow(operation, &redirect) : operation_take_detour(operation)))
-        end_failed(operation, LOCKSTEP_EUNAVAILABLE, false, text);
-    return true;
+    operation->hops = hops + is_moved;
+    operation->detours += !is_moved;
+    const uint32_t pause_ms = to == NULL ? PAUSE_FOR_MAP : hops == 0 ? 0 : MIN(1u << MIN(hops, 8u), MOVE_PAUSE_MS_MAX);
+    if (operation->detours > DETOURS_MAX ||
+        !operation_move(operation, to != NULL ? to : operation->client, payload, pause_ms))
+        end_failed(operation, LOCKSTEP_EUNAVAILABLE, false, result->text);
 }
 
 static void operation_call_end(void *owner, struct endpoint *from, const struct grpc_client_result *call_result)
@@ -994,9 +1001,16 @@ static void operation_call_end(void *owner, struct endpoint *from, const struct 
     result.session = operation->session;
     result.seq = operation->seq;
     if (operation->numbers_itself) session_touched(&operation->client->session, operation->session);
-    if (result.code >= LOCKSTEP_MOVED && operation->is_routed && operation_leave_shard(operation, &result)) return;
+    const int32_t code = operation->kind != KIND_PLAIN ? result.code : 0;
+    char why[LOCKSTEP_TEXT_BYTES_MAX];
+    if (code != 0) snprintf(why, sizeof why, "%.*s", WORD_WHOLE(pb_error_of(code, result_reply(&result)).message));
+    if (code != 0) result.text = why;
+    if ((code == LOCKSTEP_MOVED || code == LOCKSTEP_FENCED) && operation->is_routed) {
+        operation_leave_shard(operation, &result);
+        return;
+    }
     if (operation->first.position != 0) result_take_first(&result, operation);
-    if (operation->leaves_reply || !reply_is_pending(result.code, result.reply, result.reply_bytes))
+    if (operation->leaves_reply || code != LOCKSTEP_PENDING)
         operation_end(operation, &result, &status);
     else if (operation->is_pending)
         operation_ask_again(operation, CLIENT_RETRY_MS_MIN + 2 * operation->pause_ms);
@@ -1055,25 +1069,37 @@ bool client_key_is_valid(const char *key)
 int lockstep_propose(struct lockstep_client *client, const struct lockstep_proposal *proposal,
                      lockstep_result_callback *callback, void *context)
 {
-    return client_propose(client, proposal, false, callback, context);
+    const char *key = proposal->idempotency_key;
+    if (key != NULL && (!client_key_is_valid(key) || proposal->session != 0)) return LOCKSTEP_EINVAL;
+    return client_propose(client, proposal, false, callback, context, &(struct operation *){0});
+}
+
+/* Whether a shard may redirect such a request. */
+static bool kind_is_routed(uint32_t kind)
+{
+    const struct pb_method *method = pb_method_of(kind);
+    return method != NULL && (method->target == TARGET_ADDRESS || method->target == TARGET_JOB || kind == KIND_LIST ||
+                              kind == KIND_RESEND_DEAD_LETTER || kind == KIND_DROP_DEAD_LETTER);
 }
 
 int client_propose(struct lockstep_client *client, const struct lockstep_proposal *proposal, bool is_of_stream,
-                   lockstep_result_callback *callback, void *context)
+                   lockstep_result_callback *callback, void *context, struct operation **ret)
 {
     struct operation *operation;
-    bool is_routed = client->root == NULL && proposal->session == 0;
-    if (is_routed && client->routes != NULL) client = shards_choose(client, proposal->command, proposal->command_bytes);
+    bool is_routed = client->root == NULL && proposal->session == 0 && kind_is_routed(proposal->kind);
+    struct lockstep_client *to =
+        is_routed ? shards_choose(client, proposal->kind, word_of_bytes(proposal->command, proposal->command_bytes))
+                  : client;
+    if (to != NULL) client = to;
     const char *key = proposal->idempotency_key;
-    if (key != NULL && (!client_key_is_valid(key) || proposal->session != 0)) return LOCKSTEP_EINVAL;
     bool numbers_itself = !client->options.no_session && proposal->session == 0 && key == NULL;
-    struct lockstep_proposal sent = *proposal;
-    sent.entity = client_entity(client, sent.entity);
-    size_t bytes = message_proposal_bytes(&sent);
+    size_t bytes = message_proposal_bytes(proposal);
     int rc = operation_admit(client, RPC_PROPOSE, bytes + (numbers_itself ? MESSAGE_NUMBER_BYTES : 0),
                              proposal->deadline_ms, is_of_stream, &operation);
     if (rc != 0) return rc;
-    message_proposal_write(operation->request, &sent);
+    message_proposal_write(operation->request, proposal);
+    *ret = operation;
+    operation->kind = proposal->kind;
     operation->callback.result = callback;
     operation->context = context;
     operation->is_routed = is_routed;
@@ -1082,39 +1108,65 @@ int client_propose(struct lockstep_client *client, const struct lockstep_proposa
     operation->seq = proposal->session != 0 ? proposal->seq : 0;
     operation->key_bytes = key != NULL ? (uint32_t)strlen(key) : 0;
     if (key != NULL) memcpy(operation->key, key, operation->key_bytes);
-    if (!numbers_itself) return 0;
-    operation->numbers_itself = true;
+    operation->numbers_itself = numbers_itself;
     operation->request_bytes = (uint32_t)bytes;
+    if (to == NULL) operation_await_map(operation);
+    if (to == NULL || !numbers_itself) return 0;
     operation_list_take(&client->waiting, operation);
     wait_for_session(client, operation);
     operation_number(client);
     return 0;
 }
 
-int lockstep_query(struct lockstep_client *client, const struct lockstep_query *query,
-                   lockstep_result_callback *callback, void *context)
+static int client_query(struct lockstep_client *client, const struct lockstep_query *query,
+                        lockstep_result_callback *callback, void *context, struct operation **ret)
 {
     if ((unsigned)query->consistency > LOCKSTEP_BOUNDED_STALE) return LOCKSTEP_EINVAL;
     if (query->min_index != 0 && query->cluster_id == 0) return LOCKSTEP_EINVAL; /* C6 */
-    struct operation *operation;
+    const bool is_routed = client->root == NULL && kind_is_routed(query->kind);
     struct lockstep_client *to =
-        client->routes != NULL ? shards_choose(client, query->query, query->query_bytes) : client;
-    bool is_of_other_shard = query->min_index != 0 && to != client && shards_have_cluster(client, query->cluster_id) &&
-                             client->routes->map.shards[to->shard].cluster_id != query->cluster_id;
-    const struct lockstep_query sent = is_of_other_shard ? query_for_other_shard(*query) : *query;
-    int rc = operation_query(to, &sent, false, callback, context, &operation);
-    if (rc == 0) operation->is_routed = client->root == NULL;
+        is_routed ? shards_choose(client, query->kind, word_of_bytes(query->query, query->query_bytes)) : client;
+    const struct lockstep_query sent = to != NULL && to != client ? query_for_shard(to, *query) : *query;
+    int rc = operation_query(to != NULL ? to : client, &sent, false, callback, context, ret);
+    if (rc == 0) (*ret)->is_routed = is_routed;
+    if (rc == 0 && to == NULL) operation_await_map(*ret);
     return rc;
+}
+
+int lockstep_query(struct lockstep_client *client, const struct lockstep_query *query,
+                   lockstep_result_callback *callback, void *context)
+{
+    return client_query(client, query, callback, context, &(struct operation *){0});
+}
+
+int client_request(struct lockstep_client *client, const struct method_request *request,
+                   lockstep_result_callback *callback, void *context)
+{
+    const struct word bytes = request->bytes;
+    const struct lockstep_query query = {
+        .query = bytes.text, .query_bytes = bytes.bytes, .kind = request->kind, .deadline_ms = request->deadline_ms};
+    const struct lockstep_proposal proposal = {.command = bytes.text,
+                                               .command_bytes = bytes.bytes,
+                                               .kind = request->kind,
+                                               .deadline_ms = request->deadline_ms,
+                                               .idempotency_key = request->idempotency_key};
+    struct operation *operation;
+    int rc = pb_method_of(request->kind)->is_query
+                 ? client_query(client, &query, callback, context, &operation)
+                 : client_propose(client, &proposal, false, callback, context, &operation);
+    if (rc != 0) return rc;
+    operation->key_is_brief = request->key_is_brief;
+    operation->leaves_reply = request->leaves_reply;
+    return 0;
 }
 
 int operation_query(struct lockstep_client *client, const struct lockstep_query *query, bool internal,
                     lockstep_result_callback *callback, void *context, struct operation **ret)
 {
-    struct lockstep_query sent = *query;
-    sent.entity = client_entity(client, sent.entity);
-    int rc = operation_admit(client, RPC_QUERY, message_query_bytes(&sent), query->deadline_ms, internal, ret);
+    int rc = operation_admit(client, RPC_QUERY, message_query_bytes(query), query->deadline_ms, internal, ret);
     if (rc != 0) return rc;
-    message_query_write((*ret)->request, &sent);
+    message_query_write((*ret)->request, query);
+    (*ret)->kind = query->kind;
     (*ret)->is_for_leader = query->consistency == LOCKSTEP_LINEARIZABLE;
     (*ret)->consistency = query->consistency;
     (*ret)->callback.result = callback;

@@ -41,7 +41,8 @@ static void search_ask(struct endpoint *endpoint)
 {
     struct grpc_client_call *call;
     endpoint->locate = LOCATE_NONE;
-    if (grpc_client_start(endpoint->codec, rpc_path(RPC_LOCATE), 0, NULL, 0, &locate_owner, &call) != 0) return;
+    if (endpoint_start_call(endpoint, rpc_path(RPC_LOCATE), 0, (struct grpc_pair[1]){0}, 0, &locate_owner, &call) != 0)
+        return;
     if (grpc_client_message(call, (const uint8_t *)"", 0) != 0) {
         grpc_client_cancel(call);
         return;

@@ -1,15 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* shards.c - finds the shard for a request. Thread: the owner's. Owns: the map, and a client for each shard that was needed.
  *
- * The application's client is the *root*. It knows nothing of shards until a redirect or a status says that there are some. The
- * client of a shard is an ordinary client with its own endpoints and session, but shares the root's epoll set, and is polled and
- * closed with the root. operation.c moves an operation from one client to another.
+ * The application's client is the *root*. Before its first request for an entity, it asks any of its nodes for the map; that needs no
+ * leader. The client of a shard is an ordinary client with its own endpoints and session, but shares the root's epoll set, and is polled
+ * and closed with the root. operation.c moves an operation from one client to another.
  * Rule, worded in README.md: C9 repeat-where-it-was-sent. */
+#include <inttypes.h>
+#include <stdio.h>
 #include <stdlib.h>
 
 #include "clients/c/internal.h"
 
-enum { MAP_PAUSE_MS = 100, MAP_DEADLINE_MS = 2000 };
+enum { MAP_PAUSE_MS = 100, MAP_FRESH_MS = 400, MAP_DEADLINE_MS = 2000 };
 
 struct shard_routes *shards_routes(struct lockstep_client *root)
 {
@@ -17,15 +19,24 @@ struct shard_routes *shards_routes(struct lockstep_client *root)
     return root->routes;
 }
 
-struct lockstep_client *shards_client(struct lockstep_client *root, uint32_t number, const char *endpoints)
+void client_expect_shard(struct lockstep_client *client, uint64_t cluster_id)
 {
-    struct shard_routes *routes = shards_routes(root);
-    if (routes == NULL || root->closing) return NULL;
+    snprintf(client->cluster_id, sizeof client->cluster_id, "%016" PRIx64, cluster_id);
+}
+
+void client_work_for(struct lockstep_client *client, const char *name)
+{
+    client->works_for = name;
+}
+
+struct lockstep_client *shards_client(struct lockstep_client *root, uint32_t number)
+{
+    struct shard_routes *routes = root->routes;
+    if (routes == NULL || root->closing || number > routes->map.last) return NULL;
     struct lockstep_client **client = &routes->clients[number];
-    if (endpoints == NULL) endpoints = routes->map.shards[number].endpoints;
-    if (*client != NULL) {
-        client_learn_endpoints(*client, endpoints);
-    } else if (endpoints[0] != 0 && client_open_for_shard(root, endpoints, client) == 0) {
+    const struct shard *shard = &routes->map.shards[number];
+    if (*client == NULL && shard->endpoints[0] != 0 && client_open_for_shard(root, shard->endpoints, client) == 0) {
+        client_expect_shard(*client, shard->cluster_id);
         (*client)->shard = number;
         (*client)->next_shard = root->next_shard;
         root->next_shard = *client;
@@ -33,14 +44,16 @@ struct lockstep_client *shards_client(struct lockstep_client *root, uint32_t num
     return *client;
 }
 
-struct lockstep_client *shards_choose(struct lockstep_client *root, const void *text, size_t bytes)
+/* Any shard redirects a list, and a request for a dead letter. */
+struct lockstep_client *shards_choose(struct lockstep_client *root, uint32_t kind, struct word request)
 {
     const struct shard_routes *routes = root->routes;
-    uint32_t bucket = bucket_of_request(text, bytes);
-    uint32_t number = bucket != BUCKET_NONE ? (uint32_t)routes->map.owners[bucket].shard : 0;
-    if (number == 0) return root;
-    struct lockstep_client *client = routes->clients[number];
-    if (client == NULL) client = shards_client(root, number, NULL);
+    if (routes != NULL && routes->has_asked && routes->map.last == 0) return root;
+    const uint32_t bucket = target_of_request(kind, request).bucket;
+    if (bucket == BUCKET_NONE && kind != KIND_LIST) return root;
+    if (routes == NULL || routes->map.last == 0) return NULL;
+    struct lockstep_client *client =
+        shards_client(root, bucket != BUCKET_NONE ? (uint32_t)routes->map.owners[bucket].shard : routes->map.self);
     return client != NULL ? client : root;
 }
 
@@ -51,58 +64,56 @@ bool shards_have_cluster(const struct lockstep_client *root, uint64_t cluster_id
     return false;
 }
 
-struct lockstep_client *shards_other(struct lockstep_client *root, const struct lockstep_client *failed)
-{
-    struct shard_routes *routes = root->routes;
-    uint32_t avoided = failed == NULL ? 0 : failed == root ? routes->map.self : failed->shard;
-    for (uint32_t i = 0; i < routes->map.last; i++) {
-        uint32_t number = routes->turn++ % routes->map.last + 1;
-        if (number != avoided && routes->map.shards[number].status == SHARD_ACTIVE)
-            return shards_client(root, number, NULL);
-    }
-    return NULL;
-}
-
 /* --- the map --- */
 
-/* Returns false if the reply is no map of this application. */
-bool shards_take_map(struct lockstep_client *root, const struct lockstep_result *result, bool is_roots)
+/* SH14: the map of a fenced shard names the shards from which the shard was copied. */
+bool shards_take_map(struct lockstep_client *root, const struct lockstep_result *result)
 {
     struct shard_routes *routes = shards_routes(root);
-    struct shard_map *news = routes != NULL ? calloc(1, sizeof *news) : NULL;
-    bool is_map = news != NULL && result->error == 0 && result->code == 0 &&
-                  shard_map_read(news, result->reply, result->reply_bytes) && news->self != 0 &&
-                  (routes->map.group == 0 || routes->map.group == news->group);
+    struct pb_shard_map message;
+    if (routes == NULL || result->error != 0 || result->code != 0 || !pb_read(result_reply(result), &message) ||
+        message.self == 0 || message.mode == SHARD_MODE_FENCED ||
+        (routes->map.group != 0 && routes->map.group != message.application))
+        return false;
+    struct shard_map *news = calloc(1, sizeof *news);
+    const bool is_map = news != NULL && shard_map_read(news, &message);
     if (is_map) {
         routes->map.group = news->group;
-        if (is_roots) routes->map.self = news->self;
         (void)shard_map_merge(&routes->map, news);
-        for (struct lockstep_client *client = root->next_shard; client != NULL; client = client->next_shard)
+        if (shard_map_has(&routes->map, news->self) || routes->map.self == 0) routes->map.self = news->self;
+        for (struct lockstep_client *client = root->next_shard; client != NULL; client = client->next_shard) {
             client_learn_endpoints(client, routes->map.shards[client->shard].endpoints);
+            client_expect_shard(client, routes->map.shards[client->shard].cluster_id);
+        }
     }
     free(news);
     return is_map;
 }
 
-void shards_take_redirect(struct lockstep_client *root, const struct redirect *redirect, bool is_first)
+bool shards_take_redirect(struct lockstep_client *root, uint32_t kind, const struct lockstep_result *result,
+                          struct pb_moved *ret)
 {
-    if (shards_client(root, redirect->shard, redirect->endpoints) == NULL || redirect->bucket == BUCKET_NONE) return;
-    struct bucket_owner *owner = &root->routes->map.owners[redirect->bucket];
-    if (owner->shard == 0 || (redirect->epoch > owner->epoch && is_first)) shards_want_map(root);
-    *owner = (struct bucket_owner){redirect->epoch, redirect->shard};
+    if (result->error != 0 || result->code != LOCKSTEP_MOVED || kind == KIND_PLAIN) return false;
+    *ret = pb_error_of(result->code, result_reply(result)).moved;
+    const bool is_known = shards_client(root, ret->shard) != NULL;
+    struct bucket_owner *owner = is_known && ret->bucket < BUCKETS ? &root->routes->map.owners[ret->bucket] : NULL;
+    if (!is_known || (owner != NULL && ret->epoch > owner->epoch))
+        shards_want_map(root); /* other buckets may have moved as well */
+    if (owner != NULL) *owner = (struct bucket_owner){ret->epoch, ret->shard};
+    return true;
 }
 
 static void shards_map_came(void *context, const struct lockstep_result *result)
 {
-    struct lockstep_client *asked = context, *root = client_root(asked);
+    struct lockstep_client *root = context;
     struct shard_routes *routes = root->routes;
     routes->is_asking = false;
-    root->fresh = true; /* a stream may wait for the map */
+    routes->has_asked = root->fresh = true; /* a stream may wait for the map */
     routes->ask_ns = client_now_ns() + MAP_PAUSE_MS * CLIENT_MS_NS;
-    routes->failed = shards_take_map(root, result, asked == root) ? NULL : asked;
-    /* A client without the permission to read goes by redirects alone. */
-    if (result->error == LOCKSTEP_EDENIED) routes->ask_ns += 600 * MAP_PAUSE_MS * CLIENT_MS_NS;
-    routes->error = routes->failed == NULL ? 0 : result->error != 0 ? result->error : LOCKSTEP_EPROTO;
+    routes->error = shards_take_map(root, result) ? 0 : result->error != 0 ? result->error : LOCKSTEP_EPROTO;
+    if (routes->error == LOCKSTEP_EPROTO && result->code == 0)
+        (void)client_endpoint_leave(root); /* another node may know more */
+    if (!root->closing) operations_reroute(root);
 }
 
 bool shards_await_map(const struct lockstep_client *root)
@@ -123,17 +134,43 @@ uint64_t shards_deadline_ns(const struct lockstep_client *root)
     return routes != NULL && routes->wants_map && !routes->is_asking ? routes->ask_ns : UINT64_MAX;
 }
 
+/* The root and the active shards take turns, because any of them may be down or out of date. */
+static struct lockstep_client *shards_next_to_ask(struct lockstep_client *root)
+{
+    struct shard_routes *routes = root->routes;
+    for (;;) {
+        const uint32_t number = routes->turn++ % (routes->map.last + 1);
+        if (number == 0) return root;
+        if (routes->map.shards[number].status == SHARD_STATUS_ACTIVE && shards_client(root, number) != NULL)
+            return routes->clients[number];
+    }
+}
+
 void shards_step(struct lockstep_client *root, uint64_t now_ns)
 {
     struct shard_routes *routes = root->routes;
     if (now_ns < shards_deadline_ns(root)) return;
-    struct lockstep_client *asked = routes->map.self != 0 ? shards_other(root, routes->failed) : NULL;
-    if (asked == NULL) asked = root;
     const struct lockstep_query query = {
-        .query = ".shards", .query_bytes = 7, .consistency = LOCKSTEP_FOLLOWER, .deadline_ms = MAP_DEADLINE_MS};
-    routes->is_asking = operation_query(asked, &query, true, shards_map_came, asked, &(struct operation *){0}) == 0;
+        .kind = KIND_GET_MAP, .consistency = LOCKSTEP_LOCAL, .deadline_ms = MAP_DEADLINE_MS};
+    routes->is_asking =
+        operation_query(shards_next_to_ask(root), &query, true, shards_map_came, root, &(struct operation *){0}) == 0;
     routes->wants_map = !routes->is_asking;
     routes->ask_ns = now_ns + MAP_PAUSE_MS * CLIENT_MS_NS;
+}
+
+const struct shard_map *client_refresh_map(struct lockstep_client *client)
+{
+    const struct shard_routes *routes = client->routes;
+    if (routes == NULL || routes->map.last == 0 || client_now_ns() > routes->ask_ns + MAP_FRESH_MS * CLIENT_MS_NS)
+        shards_want_map(client);
+    return client->routes != NULL && client->routes->map.last > 0 ? &client->routes->map : NULL;
+}
+
+bool client_map_is_refused(const struct lockstep_client *client)
+{
+    const struct shard_routes *routes = client->routes;
+    return routes != NULL && routes->map.last == 0 && routes->error == LOCKSTEP_EPROTO &&
+           client_now_ns() < routes->ask_ns;
 }
 
 /* --- the functions of client.h --- */
@@ -147,7 +184,6 @@ struct lockstep_client *lockstep_client_shard(struct lockstep_client *client, ui
     *ret_number = 0;
     if (map == NULL || map->last == 0) return nth == 0 ? root : NULL;
     for (uint32_t number = 1; number <= map->last; number++)
-        if (map->shards[number].status % SHARD_REMOVED != SHARD_UNKNOWN && nth-- == 0)
-            return shards_client(root, *ret_number = number, NULL);
+        if (shard_map_has(map, number) && nth-- == 0) return shards_client(root, *ret_number = number);
     return NULL;
 }

@@ -173,11 +173,10 @@ static void stream_begin_routing(struct lockstep_stream *stream)
 
 static void open_call(struct lockstep_stream *stream, struct endpoint *endpoint, bool leads)
 {
-    static const struct grpc_pair forward = {{"lockstep-forward", 16}, {"yes", 3}};
+    struct grpc_pair pairs[2] = {{{"lockstep-forward", 16}, {"yes", 3}}};
     struct grpc_client_call *call;
     int rc = endpoint->state == ENDPOINT_READY && !endpoint->draining
-                 ? grpc_client_start(endpoint->codec, rpc_path(RPC_PROPOSE_STREAM), 0, &forward, leads ? 0 : 1, stream,
-                                     &call)
+                 ? endpoint_start_call(endpoint, rpc_path(RPC_PROPOSE_STREAM), 0, pairs, leads ? 0 : 1, stream, &call)
                  : LOCKSTEP_ECLOSED;
     if (rc != 0) {
         lose(stream, LOCKSTEP_EUNAVAILABLE, LOCKSTEP_NOT_APPENDED, lockstep_error_text(rc), false);
@@ -414,7 +413,6 @@ static void stream_answer(void *owner, struct endpoint *from, const uint8_t *byt
     struct stream_message message = {0};
     if (stream->sent_count > 0) message = *message_at(stream, 0);
     struct result_texts texts;
-    struct redirect redirect;
     if (stream->sent_count == 0 || message_results_read(bytes, n, stream->results, message.count, &texts) != 0) {
         grpc_client_cancel(stream->call);
         lose(stream, LOCKSTEP_EPROTO, LOCKSTEP_UNKNOWN, "the answer is not a valid lockstep.v1 message", false);
@@ -429,8 +427,7 @@ static void stream_answer(void *owner, struct endpoint *from, const uint8_t *byt
         if (stream->results[i].error == LOCKSTEP_EQUARANTINED && message.attempts > 1)
             stream->results[i].fate = LOCKSTEP_UNKNOWN;
         const struct lockstep_result *result = &stream->results[i];
-        if (result->code == LOCKSTEP_MOVED &&
-            redirect_read(result->code, result->reply, result->reply_bytes, &redirect))
+        if (result->code == LOCKSTEP_MOVED && pb_error_of(result->code, result_reply(result)).moved.shard != 0)
             stream_notice_shards(stream);
         if (open == NULL && is_open(&stream->results[i])) open = &stream->results[i];
         gone = gone || stream->results[i].error == LOCKSTEP_ENOTFOUND;

@@ -16,6 +16,7 @@
 
 enum { SUBSTREAM_OPENING_MS = 2000, SUBSTREAM_MESSAGES_MAX = 2 /* so that commands gather into large messages */ };
 enum {
+    EPOCH_BYTES = 1 + LOCKSTEP_WIRE_VARINT_BYTES_MAX,
     SUBSTREAM_COMMANDS_MAX = 512,
     SUBSTREAM_BYTES = 256 << 10 /* a message of this size takes no further command */
 };
@@ -25,6 +26,7 @@ struct routed_command {
     struct routed_command *next; /* of the same bucket */
     struct routed_command *next_in_substream;
     struct lockstep_proposal proposal;
+    char *end; /* of the copy of the command, with EPOCH_BYTES of space after it */
     uint32_t bucket;
     struct lockstep_result result;
     char *kept; /* from malloc: what the result points to */
@@ -209,11 +211,9 @@ static void routed_substream_answered(void *context, uint64_t tag, const struct 
                                       uint32_t count)
 {
     struct routed_substream *substream = context;
-    struct redirect redirect;
     (void)tag;
     for (const struct lockstep_result *at = results; at < results + count && substream->routed->is_started; at++) {
-        if (at->error == 0 && redirect_read(at->code, at->reply, at->reply_bytes, &redirect))
-            shards_take_redirect(substream->routed->stream->client, &redirect, true);
+        (void)shards_take_redirect(substream->routed->stream->client, KIND_ASK, at, &(struct pb_moved){0});
         routed_go_on(routed_queue_take(&substream->sent), at);
     }
 }
@@ -224,13 +224,13 @@ static struct routed_substream *routed_find_substream(struct routed_stream *rout
 {
     struct lockstep_client *root = routed->stream->client;
     if (root->routes == NULL || command->bucket == BUCKET_NONE) return NULL;
-    if (command->proposal.session != 0 || command->proposal.entity != 0) return NULL;
+    if (command->proposal.session != 0 || command->proposal.kind != KIND_ASK) return NULL;
     const uint32_t shard = (uint32_t)root->routes->map.owners[command->bucket].shard;
     struct routed_substream *substream = routed->substreams;
     while (substream != NULL && substream->stream->client->shard != shard) substream = substream->next;
     if (substream != NULL)
         return substream->stream->state == STREAM_OPEN || client_now_ns() < substream->awaited_ns ? substream : NULL;
-    struct lockstep_client *client = shard != 0 ? shards_client(root, shard, NULL) : NULL;
+    struct lockstep_client *client = shards_client(root, shard);
     if (client == NULL || (substream = calloc(1, sizeof *substream)) == NULL) return NULL;
     const struct lockstep_stream_options options = {.size = sizeof options,
                                                     .messages_max = SUBSTREAM_MESSAGES_MAX,
@@ -258,7 +258,8 @@ static uint32_t routed_substream_gather(const struct routed_substream *substream
         const struct routed_bucket *bucket = &substream->routed->buckets[command->bucket];
         if (bucket->flow > FLOW_STEADY) break;
         ret[count] = command->proposal;
-        ret[count].entity = LOCKSTEP_ENTITY_IN_EPOCH + bucket->epoch;
+        ret[count].command_bytes +=
+            (size_t)(pb_write(command->end, &(struct pb_ask_request){.below_epoch = bucket->epoch + 1}) - command->end);
         bytes += command->proposal.command_bytes;
         command = command->next_in_substream;
     }
@@ -297,7 +298,8 @@ static bool routed_send_next(struct routed_stream *routed, struct routed_bucket 
         routed_queue_add(&substream->unsent, command);
     else if (bucket->flow == FLOW_FAILED)
         rc = LOCKSTEP_EUNAVAILABLE;
-    else if ((rc = client_propose(root, &command->proposal, true, routed_proposal_ended, command)) == 0)
+    else if ((rc = client_propose(root, &command->proposal, true, routed_proposal_ended, command,
+                                  &(struct operation *){0})) == 0)
         routed->running++;
     routed->has_unsent |= substream != NULL;
     bucket->unsent = command->next;
@@ -335,7 +337,7 @@ static struct routed_message *routed_add_message(struct routed_stream *routed, u
                                                  uint64_t tag)
 {
     struct routed_message *message =
-        pool_take(routed->copies, sizeof *message + count * sizeof *message->commands + bytes);
+        pool_take(routed->copies, sizeof *message + count * (sizeof *message->commands + EPOCH_BYTES) + bytes);
     if (message == NULL) return NULL;
     *message = (struct routed_message){.routed = routed, .tag = tag, .count = count};
     *(routed->first != NULL ? &routed->last->next : &routed->first) = message;
@@ -350,12 +352,15 @@ static struct routed_command *routed_set_command(struct routed_message *message,
                                                  struct lockstep_proposal proposal, uint8_t **end)
 {
     struct routed_command *command = &message->commands[nth];
-    if (proposal.command_bytes > 0) proposal.command = memcpy(*end, proposal.command, proposal.command_bytes);
-    *end += proposal.command_bytes;
+    const struct word bytes = word_of_bytes(proposal.command, proposal.command_bytes);
+    proposal.command = memcpy(*end, bytes.text, bytes.bytes);
+    char *copy_end = (char *)*end + bytes.bytes;
+    *end += bytes.bytes + EPOCH_BYTES;
     proposal.deadline_ms = message->routed->stream->options.deadline_ms;
     *command = (struct routed_command){.message = message,
                                        .proposal = proposal,
-                                       .bucket = bucket_of_request(proposal.command, proposal.command_bytes)};
+                                       .end = copy_end,
+                                       .bucket = target_of_request(proposal.kind, bytes).bucket};
     return command;
 }
 
@@ -386,7 +391,6 @@ int routed_send(struct routed_stream *routed, const struct lockstep_proposal *pr
 bool routed_adopt(struct routed_stream *routed, const struct stream_message *answered,
                   const struct lockstep_result *results)
 {
-    struct redirect redirect;
     struct routed_message *message = routed_add_message(routed, answered->count, answered->bytes_count, answered->tag);
     if (message == NULL) return false;
     struct lockstep_wire wire = lockstep_wire_of(answered->bytes, answered->bytes != NULL ? answered->bytes_count : 0);
@@ -397,11 +401,10 @@ bool routed_adopt(struct routed_stream *routed, const struct stream_message *ans
         struct routed_command *command = routed_set_command(
             message, i,
             (struct lockstep_proposal){
-                .command = request.command, .command_bytes = request.command_bytes, .entity = request.entity},
+                .command = request.command, .command_bytes = request.command_bytes, .kind = request.kind},
             &end);
         routed_keep_result(command, &results[i]);
-        if (is_kept && results[i].error == 0 &&
-            redirect_read(results[i].code, results[i].reply, results[i].reply_bytes, &redirect))
+        if (is_kept && results[i].error == 0 && results[i].code == LOCKSTEP_MOVED && request.kind != KIND_PLAIN)
             routed_enqueue(routed, command);
         else
             while (command->bucket != BUCKET_NONE && routed->buckets[command->bucket].first != NULL)

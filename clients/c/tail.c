@@ -38,7 +38,8 @@
 static_assert((int)LOCKSTEP_COMMAND_MACHINE == COMMAND_MACHINE &&
                   (int)LOCKSTEP_COMMAND_SESSION_OPEN == COMMAND_SESSION_OPEN &&
                   (int)LOCKSTEP_COMMAND_SESSION_KEEP == COMMAND_SESSION_KEEP &&
-                  (int)LOCKSTEP_COMMAND_SESSION_CLOSE == COMMAND_SESSION_CLOSE,
+                  (int)LOCKSTEP_COMMAND_SESSION_CLOSE == COMMAND_SESSION_CLOSE &&
+                  (int)LOCKSTEP_COMMAND_CALL == COMMAND_CALL && (int)LOCKSTEP_COMMAND_ASK == COMMAND_METHOD_FIRST,
               "the values must be those in the log");
 
 enum {

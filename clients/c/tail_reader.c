@@ -247,7 +247,6 @@ bool tail_reader_record(struct tail_reader *reader, struct lockstep_tail_record 
                 .time_ns = reader->entry_time_ns,
                 .session = view.header.session,
                 .seq = view.header.seq,
-                .entity = view.header.entity,
                 .kind = view.header.kind,
                 .payload_bytes = view.header.bytes,
                 .payload = view.payload,

@@ -90,18 +90,24 @@ int lockstep_status_wait(struct lockstep_client *client, uint32_t deadline_ms, s
     return wait_for(&waiter, lockstep_status(client, deadline_ms, wait_status_came, &waiter));
 }
 
+/* The asked node's own map serves if its shard has no leader. */
 int lockstep_client_shards_wait(struct lockstep_client *client, struct lockstep_result *ret)
 {
-    struct lockstep_client *root = client_root(client), *asked = root;
-    const struct lockstep_query query = {.query = ".shards", .query_bytes = 7, .consistency = LOCKSTEP_FOLLOWER};
-    for (unsigned tries = 0; asked != NULL && tries < 3; tries++) {
-        if (lockstep_query_wait(asked, &query, ret) == 0) {
-            /* A cluster that is no shard needs no map. */
-            if (ret->reply_bytes > 7 && memcmp(ret->reply, "self 0 ", 7) != 0)
-                (void)shards_take_map(root, ret, asked == root);
-            return 0;
-        }
-        asked = root->routes != NULL && ret->error != LOCKSTEP_EDENIED ? shards_other(root, asked) : NULL;
-    }
+    struct lockstep_client *root = client_root(client);
+    struct lockstep_query query = {.kind = KIND_GET_MAP, .consistency = LOCKSTEP_LOCAL};
+    const bool had_map = root->routes != NULL && root->routes->map.last > 0;
+    if (lockstep_query_wait(root, &query, ret) != 0 && !had_map) return ret->error;
+    const bool has_map = shards_take_map(root, ret) || had_map;
+    query.consistency = LOCKSTEP_FOLLOWER;
+    query.deadline_ms = has_map ? 2 * CLIENT_QUIET_MS : 0;
+    if (lockstep_query_wait(root, &query, ret) == 0) (void)shards_take_map(root, ret);
+    if (has_map) *ret = (struct lockstep_result){.fate = LOCKSTEP_APPLIED, .endpoint = "", .text = ""};
     return ret->error;
+}
+
+int client_request_wait(struct lockstep_client *client, const struct method_request *request,
+                        struct lockstep_result *ret)
+{
+    struct waiter waiter = {.client = client, .result = ret};
+    return wait_for(&waiter, client_request(client, request, wait_result_came, &waiter));
 }

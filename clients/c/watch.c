@@ -107,7 +107,7 @@ static void watch_finish(struct lockstep_watch *watch, int error, const char *te
 
 static bool watch_is_at_removed_shard(const struct lockstep_watch *branch)
 {
-    return branch->client->root->routes->map.shards[branch->client->shard].status == SHARD_REMOVED;
+    return branch->client->root->routes->map.shards[branch->client->shard].status == SHARD_STATUS_REMOVED;
 }
 
 static void watch_pause(struct lockstep_watch *watch, int error, const char *text)
@@ -218,11 +218,13 @@ static int watch_add_branch(struct lockstep_watch *trunk, uint32_t number)
     struct lockstep_watch *branch = trunk->branches;
     while (branch != NULL && branch->client->shard != number) branch = branch->sibling;
     bool has_bookmark = watch_find_start(trunk, shard->cluster_id, &options.start);
-    if (branch != NULL || shard->status == SHARD_UNKNOWN || (shard->status == SHARD_REMOVED && !has_bookmark)) return 0;
-    struct lockstep_client *client = shards_client(trunk->client, number, NULL);
+    if (branch != NULL || shard->status == SHARD_STATUS_UNKNOWN ||
+        (shard->status == SHARD_STATUS_REMOVED && !has_bookmark))
+        return 0;
+    struct lockstep_client *client = shards_client(trunk->client, number);
     int rc = client != NULL ? lockstep_watch_open(client, &options, &branch) : LOCKSTEP_ENOMEM;
     if (rc != 0) return rc;
-    if (trunk->has_begun || shard->status == SHARD_REMOVED) branch->give_up_ns = UINT64_MAX;
+    if (trunk->has_begun || shard->status == SHARD_STATUS_REMOVED) branch->give_up_ns = UINT64_MAX;
     branch->trunk = trunk;
     branch->sibling = trunk->branches;
     trunk->branches = branch;
@@ -298,7 +300,6 @@ static struct lockstep_watched_command watch_command_of(const Lockstep__V1__Even
                    .time_ns = command->time_ns,
                    .session = command->session,
                    .seq = command->seq,
-                   .entity = command->entity,
                    .kind = command->kind,
                    .client = command->client,
                    .payload = watch_field(event->data),
@@ -362,7 +363,7 @@ static int watch_call_start(struct lockstep_watch *watch)
     request.commands = o->commands;
     request.exact = o->exact;
     if (watch->at->state != ENDPOINT_READY) return LOCKSTEP_ECLOSED;
-    int rc = grpc_client_start(watch->at->codec, rpc_path(RPC_WATCH), 0, NULL, 0, watch, &watch->call);
+    int rc = endpoint_start_call(watch->at, rpc_path(RPC_WATCH), 0, (struct grpc_pair[1]){0}, 0, watch, &watch->call);
     if (rc == 0) rc = grpc_client_message(watch->call, bytes, protobuf_c_message_pack(&request.base, bytes));
     if (rc == 0) grpc_client_half_close(watch->call);
     return rc;

@@ -78,10 +78,8 @@ static int state_apply(void *machine, struct lockstep_batch *batch, struct locks
     return 0;
 }
 
-static int state_query(void *machine, uint64_t entity, const uint8_t *query, size_t bytes,
-                       struct lockstep_replies *replies)
+static int state_query(void *machine, const uint8_t *query, size_t bytes, struct lockstep_replies *replies)
 {
-    (void)entity;
     if (bytes == strlen("get") && memcmp(query, "get", bytes) == 0)
         answer_total(machine, replies);
     else

@@ -34,7 +34,7 @@ enum {
     GRPC_PREFIX_BYTES = 5,               /* a flag byte (1 = compressed) and the length in four bytes, big-endian */
     GRPC_HEADER_LIST_BYTES_MAX = 8192,   /* names, values and 32 bytes for each entry, as HTTP/2 counts */
     GRPC_STATUS_MESSAGE_BYTES_MAX = 384, /* a longer grpc-message is truncated after percent-encoding */
-    GRPC_PAIRS_MAX = 4,                  /* metadata entries kept or sent for a call */
+    GRPC_PAIRS_MAX = 6,                  /* metadata entries kept or sent for a call */
     GRPC_PAIRS_BYTES_MAX = 432,          /* of all names and values of a call */
 };
 

@@ -1,13 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* http1.c - parses a request: request line, header lines, body. */
+/* http1.c - see http1.h. llhttp gets a copy of the whole head at once, and then the body as it comes.
+ * llhttp 8.1 takes some bare CRs and LFs, and folded lines (CVE-2023-30589, CVE-2024-27982). So this file checks the ends of all
+ * lines itself, and the result does not depend on the version. */
 #include "proto/http/http1.h"
 
 #include <stdio.h>
 #include <string.h>
 #include <strings.h>
+#include <sys/param.h>
+
+#include <llhttp.h>
 
 #include "base/assert.h"
-#include "base/text.h"
+#include "base/word.h"
 
 static const char PREFACE[] = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
@@ -18,248 +23,367 @@ enum sniff proto_sniff(const uint8_t *bytes, size_t n)
     return n < length ? SNIFF_MORE : SNIFF_HTTP2;
 }
 
-struct text {
-    const char *at;
-    size_t bytes;
+enum header {
+    HEADER_HOST,
+    HEADER_CONTENT_LENGTH,
+    HEADER_TRANSFER_ENCODING,
+    HEADER_CONTENT_ENCODING,
+    HEADER_EXPECT,
+    HEADER_IF_MATCH,
+    HEADER_ORIGIN,
+    HEADER_KEY,
+    HEADER_KEY_MINUTES,
+    HEADER_WAIT,
+    HEADER_CLUSTER_ID,
+    HEADER_TIMEOUT,
+    HEADER_LAST_EVENT_ID,
+    HEADERS
 };
 
-static bool http1_text_equals(struct text text, const char *expected)
-{
-    return text.bytes == strlen(expected) && memcmp(text.at, expected, text.bytes) == 0;
-}
-
-/* Compare without case, for header names and the words of Connection. */
-static bool http1_word_equals(struct text text, const char *expected)
-{
-    return text.bytes == strlen(expected) && strncasecmp(text.at, expected, text.bytes) == 0;
-}
-
-static bool is_token_char(char c)
-{
-    if ((c >= '0' && c <= '9') || (c >= 'A' && c <= 'Z') || (c >= 'a' && c <= 'z')) return true;
-    return c != 0 && strchr("!#$%&'*+-.^_`|~", c) != NULL;
-}
-
-static bool is_token(struct text text)
-{
-    for (size_t i = 0; i < text.bytes; i++)
-        if (!is_token_char(text.at[i])) return false;
-    return text.bytes > 0;
-}
-
-/* Whether a header value has no control characters except tab. CR, LF and NUL are the important ones. */
-static bool is_value(struct text text)
-{
-    for (size_t i = 0; i < text.bytes; i++) {
-        uint8_t byte = (uint8_t)text.at[i];
-        if ((byte < 0x20 && byte != '\t') || byte == 0x7f) return false;
-    }
-    return true;
-}
-
-/* Split the text at the first c. *ret gets the part before c, and *text keeps the part after it. False: there is no
- * c. */
-static bool http1_split(struct text *text, char c, struct text *ret)
-{
-    const char *found = memchr(text->at, c, text->bytes);
-    if (found == NULL) return false;
-    *ret = (struct text){text->at, (size_t)(found - text->at)};
-    text->bytes -= ret->bytes + 1;
-    text->at = found + 1;
-    return true;
-}
-
-static struct text http1_trimmed(struct text text)
-{
-    while (text.bytes > 0 && (text.at[0] == ' ' || text.at[0] == '\t')) {
-        text.at++;
-        text.bytes--;
-    }
-    while (text.bytes > 0 && (text.at[text.bytes - 1] == ' ' || text.at[text.bytes - 1] == '\t')) text.bytes--;
-    return text;
-}
-
-/* Take the next line of the head, which ends with CR LF. A CR or LF inside the line is refused by the later checks. */
-static bool take_line(struct text *head, struct text *ret)
-{
-    if (!http1_split(head, '\n', ret)) return false;
-    if (ret->bytes == 0 || ret->at[ret->bytes - 1] != '\r') return false;
-    ret->bytes--;
-    return true;
-}
-
-/* The relevant content of the header lines. */
-struct head {
-    int minor; /* x in HTTP/1.x */
-    unsigned hosts, lengths;
-    bool close, keep_alive, encoded, expects, expects_other, has_origin, refuses_to_wait;
-    size_t length;
-    struct text host, key, timeout, last_event_id;
+/* The known headers. Each may come once, and not after the body. */
+static const struct {
+    const char *name;
+    const char *values[2]; /* that are served; none: any value */
+    int status;            /* for another value */
+    const char *why;
+} http1_headers[HEADERS] = {
+    [HEADER_HOST] = {.name = "host"},
+    [HEADER_CONTENT_LENGTH] = {.name = "content-length"},
+    [HEADER_TRANSFER_ENCODING] = {"transfer-encoding", {"chunked"}, 501, "Transfer-Encoding may only be chunked"},
+    [HEADER_CONTENT_ENCODING] = {"content-encoding", {"identity", ""}, 415, "send the body without Content-Encoding"},
+    [HEADER_EXPECT] = {"expect", {"100-continue", ""}, 417, "Expect may only be 100-continue"},
+    [HEADER_IF_MATCH] = {"if-match", {""}, 412, "nothing here has an ETag; send the request without If-Match"},
+    [HEADER_ORIGIN] = {.name = "origin"},
+    [HEADER_KEY] = {.name = "idempotency-key"},
+    [HEADER_KEY_MINUTES] = {"lockstep-key-minutes", {"1", "60"}, 400, "Lockstep-Key-Minutes may be 1 or 60"},
+    [HEADER_WAIT] = {"lockstep-wait", {"yes", "no"}, 400, "Lockstep-Wait may be yes or no"},
+    [HEADER_CLUSTER_ID] = {.name = "lockstep-cluster-id"},
+    [HEADER_TIMEOUT] = {.name = "grpc-timeout"},
+    [HEADER_LAST_EVENT_ID] = {.name = "last-event-id"},
 };
 
-static int parse_request_line(struct text line, struct head *head, struct http1_request *ret)
+/* A request, from the end of its head on. */
+struct http1_message {
+    llhttp_t parser;
+    struct http1_reader *reader;
+    int status; /* as http1_read() returns it */
+    struct http1_request request;
+    struct word target, value, values[HEADERS];
+    char name[24]; /* of the present header; no known name fills this */
+    size_t name_bytes;
+    bool has_head;
+
+    const char *unchecked; /* the input that http1_check_lines() has not seen, and that is no data of the body */
+    char previous;         /* the byte before that input; 0: a byte of data */
+    size_t line_bytes;     /* since the end of the head, or the last data */
+
+    uint8_t *body;
+    size_t body_capacity, body_bytes_max;
+    char head[];
+};
+
+/* Keeps the first refusal. Returns an error for llhttp. */
+static int http1_refuse(struct http1_message *message, int status, const char *why)
 {
-    struct text method, target;
-    if (!http1_split(&line, ' ', &method) || !http1_split(&line, ' ', &target)) return 400;
-    if (!is_token(method)) return 400;
-    if (line.bytes != 8 || memcmp(line.at, "HTTP/", 5) != 0 || line.at[6] != '.') return 400;
-    if (line.at[5] < '0' || line.at[5] > '9' || line.at[7] < '0' || line.at[7] > '9') return 400;
-    if (line.at[5] != '1') return 505;
-    head->minor = line.at[7] - '0';
-    if (target.bytes == 0 || target.at[0] != '/') return 400;
-    for (size_t i = 0; i < target.bytes; i++)
-        if ((uint8_t)target.at[i] <= 0x20 || (uint8_t)target.at[i] >= 0x7f) return 400;
-    if (http1_text_equals(method, "GET"))
-        ret->method = HTTP1_GET;
-    else if (http1_text_equals(method, "HEAD"))
-        ret->method = HTTP1_HEAD;
-    else if (http1_text_equals(method, "POST"))
-        ret->method = HTTP1_POST;
+    if (message->status > 200) return -1;
+    message->status = status;
+    message->reader->why = why;
+    return -1;
+}
+
+/* Compare without case. */
+static bool http1_word_equals(struct word word, const char *expected)
+{
+    return word.text != NULL && expected != NULL && word.bytes == strlen(expected) &&
+           strncasecmp(word.text, expected, word.bytes) == 0;
+}
+
+static int http1_check_lines(struct http1_message *message, const char *end)
+{
+    for (; message->unchecked < end; message->previous = *message->unchecked++) {
+        const char c = *message->unchecked;
+        if ((c == '\n') != (message->previous == '\r') || (message->previous == '\n' && (c == ' ' || c == '\t')))
+            return http1_refuse(message, 400, "a line is folded, or does not end with CR LF");
+        if (++message->line_bytes > HTTP1_HEAD_BYTES_MAX)
+            return http1_refuse(message, 431, "the extensions of a chunk, and the trailers, may have 8 KiB");
+    }
+    return 0;
+}
+
+/* --- the head --- */
+
+static int http1_on_target(llhttp_t *parser, const char *at, size_t bytes)
+{
+    struct http1_message *message = parser->data;
+    message->target = (struct word){at, bytes};
+    return 0;
+}
+
+/* The name of a trailer may come in several parts. */
+static int http1_on_name(llhttp_t *parser, const char *at, size_t bytes)
+{
+    struct http1_message *message = parser->data;
+    bytes = MIN(bytes, sizeof message->name - message->name_bytes);
+    memcpy(message->name + message->name_bytes, at, bytes);
+    message->name_bytes += bytes;
+    message->value = word_of("");
+    return 0;
+}
+
+static int http1_on_value(llhttp_t *parser, const char *at, size_t bytes)
+{
+    struct http1_message *message = parser->data;
+    while (bytes > 0 && (at[bytes - 1] == ' ' || at[bytes - 1] == '\t')) bytes--;
+    message->value = (struct word){at, bytes};
+    return 0;
+}
+
+static int http1_on_header(llhttp_t *parser)
+{
+    struct http1_message *message = parser->data;
+    const struct word name = {message->name, message->name_bytes};
+    if (name.bytes == 0) return http1_refuse(message, 400, "a header has no name");
+    message->name_bytes = 0;
+    for (unsigned i = 0; i < HEADERS; i++) {
+        if (!http1_word_equals(name, http1_headers[i].name)) continue;
+        if (message->has_head || message->values[i].text != NULL)
+            return http1_refuse(message, 400,
+                                "a header such as Host or Idempotency-Key comes twice, or after the body");
+        message->values[i] = message->value;
+    }
+    return 0;
+}
+
+/* RFC 3986: a name or an address, and a port. */
+static bool http1_host_is_valid(struct word host)
+{
+    for (const char *c = host.text; c < host.text + host.bytes; c++)
+        if (!(*c >= '0' && *c <= '9') && !((*c | 0x20) >= 'a' && (*c | 0x20) <= 'z') &&
+            strchr("-._~%!$&'()*+,;=:[]", *c) == NULL)
+            return false;
+    return true;
+}
+
+/* Section 3.2: the origin form, or the absolute form, whose host counts instead of the header. */
+static int http1_read_target(struct http1_message *message)
+{
+    struct word query = message->target, path = word_split(&query, '?'), host = message->values[HEADER_HOST];
+    if (host.text == NULL && !message->request.takes_chunks) host = word_of("");
+    if (host.text == NULL || !http1_host_is_valid(host))
+        return http1_refuse(message, 400, "the header Host is missing or malformed");
+    bool is_valid = memchr(message->target.text, '#', message->target.bytes) == NULL;
+    if (path.text[0] != '/') {
+        const struct word scheme = word_split(&path, ':');
+        is_valid &= (http1_word_equals(scheme, "http") || http1_word_equals(scheme, "https")) && word_take(&path, "//");
+        const char *end = path.text + path.bytes;
+        host = word_split(&path, '/');
+        path = host.text + host.bytes < end ? word_between(host.text + host.bytes, end) : word_of("/");
+        is_valid &= host.bytes > 0 && http1_host_is_valid(host);
+    }
+    if (!is_valid) return http1_refuse(message, 400, "write the target as /PATH?QUERY, and a # in it as %23");
+    message->request.path = path.text;
+    message->request.path_bytes = path.bytes;
+    message->request.query = query.text;
+    message->request.query_bytes = query.bytes;
+    message->request.host = host.text;
+    message->request.host_bytes = host.bytes;
+    return 0;
+}
+
+/* llhttp also takes further spaces, and other protocols. */
+static int http1_check_request_line(struct http1_message *message)
+{
+    const llhttp_t *parser = &message->parser;
+    const struct word target = message->target;
+    if (target.bytes == 0 || target.text != message->head + strlen(llhttp_method_name(parser->method)) + 1 ||
+        strncmp(target.text + target.bytes, " HTTP/", 6) != 0)
+        return http1_refuse(message, 400, "write the first line as METHOD /PATH HTTP/1.1");
+    if (parser->http_major != 1) return http1_refuse(message, 505, "use HTTP/1.1");
+    if (parser->method == HTTP_CONNECT || word_is(target, "*"))
+        return http1_refuse(message, 501, "use GET, HEAD or POST, with a path");
+    return 0;
+}
+
+static int http1_check_headers(struct http1_message *message)
+{
+    /* Sections 6.1 and 6.3: the length of such a body is not certain. */
+    if (message->values[HEADER_TRANSFER_ENCODING].text != NULL &&
+        ((message->parser.flags & F_CHUNKED) == 0 || !message->request.takes_chunks ||
+         message->values[HEADER_CONTENT_LENGTH].text != NULL))
+        return http1_refuse(message, 400, "send the body with Content-Length, or in the chunks of HTTP/1.1");
+    for (unsigned i = 0; i < HEADERS; i++) {
+        const char *const *served = http1_headers[i].values;
+        const struct word value = message->values[i];
+        if (value.text != NULL && served[0] != NULL && !http1_word_equals(value, served[0]) &&
+            !http1_word_equals(value, served[1]))
+            return http1_refuse(message, http1_headers[i].status, http1_headers[i].why);
+    }
+    return 0;
+}
+
+static struct grpc_text http1_value(const struct http1_message *message, enum header header)
+{
+    return (struct grpc_text){message->values[header].text, message->values[header].bytes};
+}
+
+static int http1_on_head(llhttp_t *parser)
+{
+    struct http1_message *message = parser->data;
+    message->has_head = true;
+    message->request = (struct http1_request){
+        .method = parser->method == HTTP_GET    ? HTTP1_GET
+                  : parser->method == HTTP_HEAD ? HTTP1_HEAD
+                  : parser->method == HTTP_POST ? HTTP1_POST
+                                                : HTTP1_OTHER,
+        .body = (const uint8_t *)"",
+        .idempotency_key = http1_value(message, HEADER_KEY),
+        .grpc_timeout = http1_value(message, HEADER_TIMEOUT),
+        .last_event_id = http1_value(message, HEADER_LAST_EVENT_ID),
+        .cluster_id = http1_value(message, HEADER_CLUSTER_ID),
+        .has_origin = message->values[HEADER_ORIGIN].text != NULL,
+        .refuses_to_wait = http1_word_equals(message->values[HEADER_WAIT], "no"),
+        .key_is_brief = http1_word_equals(message->values[HEADER_KEY_MINUTES], "1"),
+        .takes_chunks = parser->http_minor > 0,
+        .keep_alive = (parser->flags & F_CONNECTION_CLOSE) == 0 && llhttp_should_keep_alive(parser) != 0};
+    if (http1_check_request_line(message) != 0 || http1_read_target(message) != 0 || http1_check_headers(message) != 0)
+        return -1;
+    if (parser->content_length > message->body_bytes_max) return http1_refuse(message, 413, "the body is too long");
+    if ((parser->flags & F_CHUNKED) == 0) message->body_bytes_max = parser->content_length;
+    if (message->request.takes_chunks && message->values[HEADER_EXPECT].bytes > 0) message->status = 100;
+    return 0;
+}
+
+/* --- the body --- */
+
+/* The memory grows with the bytes that have come, not with those that are announced. */
+static int http1_on_data(llhttp_t *parser, const char *at, size_t bytes)
+{
+    struct http1_message *message = parser->data;
+    const size_t before = message->request.body_bytes;
+    if (http1_check_lines(message, at) != 0) return -1;
+    if (bytes == 0) return 0;
+    if (message->previous != 0 && message->previous != '\n')
+        return http1_refuse(message, 400, "the size of a chunk does not end with CR LF");
+    if (bytes > message->body_bytes_max - before) return http1_refuse(message, 413, "the body is too long");
+    if (before + bytes > message->body_capacity) {
+        const size_t capacity = MIN(2 * (before + bytes), message->body_bytes_max);
+        uint8_t *body = pool_resize(message->reader->budget, message->body, capacity);
+        if (body == NULL) return http1_refuse(message, 429, "this client has used up its memory; send less at a time");
+        message->request.body = message->body = body;
+        message->body_capacity = capacity;
+    }
+    memcpy(message->body + before, at, bytes);
+    message->request.body_bytes += bytes;
+    message->unchecked = at + bytes;
+    message->previous = 0;
+    message->line_bytes = 0;
+    return 0;
+}
+
+static int http1_on_end(llhttp_t *parser)
+{
+    struct http1_message *message = parser->data;
+    message->status = 200;
+    return HPE_PAUSED;
+}
+
+/* --- the reader --- */
+
+static const llhttp_settings_t http1_settings = {.on_url = http1_on_target,
+                                                 .on_header_field = http1_on_name,
+                                                 .on_header_value = http1_on_value,
+                                                 .on_header_value_complete = http1_on_header,
+                                                 .on_headers_complete = http1_on_head,
+                                                 .on_body = http1_on_data,
+                                                 .on_message_complete = http1_on_end};
+
+/* Give llhttp these bytes. Returns how many belong to the request. */
+static size_t http1_feed(struct http1_message *message, const char *bytes, size_t n)
+{
+    message->unchecked = bytes;
+    const llhttp_errno_t error = llhttp_execute(&message->parser, bytes, n);
+    if (error == HPE_PAUSED) n = (size_t)(llhttp_get_error_pos(&message->parser) - bytes);
+    if (message->parser.method == HTTP_PRI) /* the preface of HTTP/2 */
+        (void)http1_refuse(message, 505, "use HTTP/1.1");
+    else if (error == HPE_OK || error == HPE_PAUSED)
+        (void)http1_check_lines(message, bytes + n);
+    else if (error == HPE_INVALID_METHOD && message->head[strspn(message->head, "ABCDEFGHIJKLMNOPQRSTUVWXYZ-")] == ' ')
+        (void)http1_refuse(message, 501, "use GET, HEAD or POST");
     else
-        return 501;
-    struct text path = target;
-    bool has_query = http1_split(&target, '?', &path);
-    ret->path = path.at;
-    ret->path_bytes = path.bytes;
-    ret->query = target.at;
-    ret->query_bytes = has_query ? target.bytes : 0;
+        (void)http1_refuse(message, 400, llhttp_get_error_reason(&message->parser));
+    return n;
+}
+
+/* Make the reader's message once the head is complete. Returns 0, or the status of a refusal. */
+static int http1_read_head(struct http1_reader *reader, const char *bytes, size_t n, size_t *used)
+{
+    struct word rest = {bytes, MIN(n, HTTP1_HEAD_BYTES_MAX)};
+    while (word_take(&rest, "\r\n")) continue; /* section 2.2: some clients send an empty line after a body */
+    /* Refuse bytes that cannot be HTTP at once, before they fill the buffer. */
+    reader->why = "this is no request of HTTP/1.1, whose lines end with CR LF";
+    if (rest.bytes > 0 && (rest.text[0] < 'A' || rest.text[0] > 'Z') && !word_is(rest, "\r")) return 400;
+    const char *end = memmem(rest.text, rest.bytes, "\r\n\r\n", 4);
+    if (end == NULL && memmem(rest.text, rest.bytes, "\n\n", 2) != NULL) return 400;
+    reader->why = "the first line and the headers may have 8 KiB together";
+    if (end == NULL) return n < HTTP1_HEAD_BYTES_MAX ? 0 : memchr(rest.text, '\n', rest.bytes) == NULL ? 414 : 431;
+    const size_t head_bytes = (size_t)(end + 4 - rest.text);
+    struct http1_message *message = reader->message = pool_take(reader->budget, sizeof *message + head_bytes + 1);
+    reader->why = "there is no memory for the request now; try again";
+    if (message == NULL) return 503;
+    *message = (struct http1_message){.reader = reader, .body_bytes_max = reader->body_bytes_max};
+    memcpy(message->head, rest.text, head_bytes);
+    message->head[head_bytes] = 0;
+    llhttp_init(&message->parser, HTTP_REQUEST, &http1_settings);
+    message->parser.data = message;
+    message->parser.lenient_flags = LENIENT_VERSION; /* RFC 9110, section 2.5: HTTP/1.2 counts as HTTP/1.1 */
+    if (http1_feed(message, message->head, head_bytes) < head_bytes || !message->has_head)
+        (void)http1_refuse(message, 400, "the head is malformed");
+    message->line_bytes = 0;
+    message->previous = 0;
+    *used = (size_t)(end + 4 - bytes);
     return 0;
 }
 
-static int parse_length(struct text value, struct head *head)
+int http1_read(struct http1_reader *reader, const uint8_t *bytes, size_t n, struct http1_request *ret, size_t *used)
 {
-    if (value.bytes == 0) return 400;
-    size_t length = 0;
-    for (size_t i = 0; i < value.bytes; i++) {
-        if (value.at[i] < '0' || value.at[i] > '9') return 400;
-        if (length <= HTTP1_BODY_BYTES_MAX) length = length * 10 + (size_t)(value.at[i] - '0');
-    }
-    head->length = length;
-    head->lengths++;
-    return 0;
+    *used = 0;
+    *ret = (struct http1_request){0};
+    int status = reader->message == NULL && n > 0 ? http1_read_head(reader, (const char *)bytes, n, used) : 0;
+    struct http1_message *message = reader->message;
+    if (message == NULL) return status;
+    if (message->status < 200 && *used < n) *used += http1_feed(message, (const char *)bytes + *used, n - *used);
+    *ret = message->request;
+    status = message->status;
+    if (status == 100) message->status = 0;
+    return status;
 }
 
-static void parse_connection(struct text value, struct head *head)
+void http1_reader_reset(struct http1_reader *reader)
 {
-    struct text word;
-    for (bool more = true; more;) {
-        more = http1_split(&value, ',', &word);
-        word = http1_trimmed(more ? word : value);
-        if (http1_word_equals(word, "close")) head->close = true;
-        if (http1_word_equals(word, "keep-alive")) head->keep_alive = true;
-    }
-}
-
-static int http1_parse_header(struct text line, struct head *head)
-{
-    struct text name;
-    if (!http1_split(&line, ':', &name)) return 400;
-    if (!is_token(name)) return 400; /* also refuses folded lines and a space before the colon */
-    struct text value = http1_trimmed(line);
-    if (!is_value(value)) return 400;
-    if (http1_word_equals(name, "content-length")) return parse_length(value, head);
-    if (http1_word_equals(name, "host")) {
-        head->host = value;
-        head->hosts++;
-    }
-    if (http1_word_equals(name, "idempotency-key")) {
-        if (head->key.at != NULL) return 400;
-        head->key = value;
-    }
-    if (http1_word_equals(name, "connection"))
-        parse_connection(value, head);
-    else if (http1_word_equals(name, "transfer-encoding"))
-        head->encoded = true;
-    else if (http1_word_equals(name, "expect") && http1_word_equals(value, "100-continue"))
-        head->expects = true;
-    else if (http1_word_equals(name, "expect"))
-        head->expects_other = true;
-    else if (http1_word_equals(name, "origin"))
-        head->has_origin = true;
-    else if (http1_word_equals(name, "grpc-timeout"))
-        head->timeout = value;
-    else if (http1_word_equals(name, "last-event-id"))
-        head->last_event_id = value;
-    else if (http1_word_equals(name, "lockstep-wait"))
-        head->refuses_to_wait = http1_word_equals(value, "no");
-    return 0;
-}
-
-static int http1_head_check(const struct head *head)
-{
-    if (head->hosts > 1 || (head->hosts == 0 && head->minor > 0)) return 400;
-    if (head->lengths > 1 || (head->lengths > 0 && head->encoded)) return 400;
-    if (head->encoded) return 501;
-    if (head->expects_other) return 417;
-    if (head->length > HTTP1_BODY_BYTES_MAX) return 413;
-    return 0;
-}
-
-int http1_parse(const uint8_t *bytes, size_t n, struct http1_request *ret, size_t *used)
-{
-    struct head head = {.host = {"", 0}};
-    struct http1_request request = {0};
-    struct text line, rest = {(const char *)bytes, n < HTTP1_HEAD_BYTES_MAX ? n : HTTP1_HEAD_BYTES_MAX};
-    const char *end = rest.bytes > 0 ? memmem(rest.at, rest.bytes, "\r\n\r\n", 4) : NULL;
-    if (end == NULL) {
-        /* Refuse bytes that cannot be HTTP at once, before they fill the buffer. */
-        if (n > 0 && !is_token_char(rest.at[0])) return 400;
-        return n >= HTTP1_HEAD_BYTES_MAX ? 431 : 0;
-    }
-    rest.bytes = (size_t)(end - rest.at) + 2;
-    size_t head_bytes = rest.bytes + 2;
-    if (!take_line(&rest, &line)) return 400;
-    int status = parse_request_line(line, &head, &request);
-    while (status == 0 && rest.bytes > 0) status = take_line(&rest, &line) ? http1_parse_header(line, &head) : 400;
-    if (status == 0) status = http1_head_check(&head);
-    if (status != 0) return status;
-    if (n - head_bytes < head.length) return head.expects && head.minor > 0 ? 100 : 0;
-    request.host = head.host.at;
-    request.host_bytes = head.host.bytes;
-    request.body = bytes + head_bytes;
-    request.body_bytes = head.length;
-    request.idempotency_key = (struct grpc_text){head.key.at, head.key.bytes};
-    request.grpc_timeout = (struct grpc_text){head.timeout.at, head.timeout.bytes};
-    request.last_event_id = (struct grpc_text){head.last_event_id.at, head.last_event_id.bytes};
-    request.has_origin = head.has_origin;
-    request.refuses_to_wait = head.refuses_to_wait;
-    request.takes_chunks = head.minor > 0;
-    request.keep_alive = !head.close && (head.minor > 0 || head.keep_alive);
-    *ret = request;
-    *used = head_bytes + head.length;
-    return 200;
-}
-
-bool http1_query_number(const struct http1_request *request, const char *name, uint64_t *ret)
-{
-    struct text rest = {request->query, request->query_bytes}, value, key;
-    for (bool more = true; more;) {
-        more = http1_split(&rest, '&', &value);
-        if (!more) value = rest;
-        if (!http1_split(&value, '=', &key) || !http1_text_equals(key, name)) continue;
-        char digits[24];
-        text_printable(digits, sizeof digits, value.at, value.bytes);
-        return value.bytes < sizeof digits && text_parse_u64(digits, ret);
-    }
-    return true;
+    if (reader->message == NULL) return;
+    pool_give(reader->budget, reader->message->body);
+    pool_give(reader->budget, reader->message);
+    reader->message = NULL;
 }
 
 bool http1_host_is_public(const struct http1_request *request)
 {
-    struct text rest = {request->host, request->host_bytes}, name = rest, label;
-    (void)http1_split(&rest, ':', &name); /* of an IPv6 address, this leaves a part without a dot */
-    if (!http1_split(&name, '.', &label)) return false;
-    while (http1_split(&name, '.', &label)) continue;
-    bool is_address = name.bytes > 0 && name.at[0] >= '0' && name.at[0] <= '9'; /* no top-level domain begins so */
-    return !is_address && !http1_word_equals(name, "localhost") && !http1_word_equals(name, "internal");
+    struct word rest = {request->host, request->host_bytes};
+    const struct word name = word_split(&rest, ':'); /* of an IPv6 address, this leaves a part without a dot */
+    const char *dot = memrchr(name.text, '.', name.bytes);
+    if (dot == NULL) return false;
+    const struct word last = word_between(dot + 1, name.text + name.bytes);
+    bool is_address = last.bytes > 0 && last.text[0] >= '0' && last.text[0] <= '9'; /* no top-level domain begins so */
+    return !is_address && !http1_word_equals(last, "localhost") && !http1_word_equals(last, "internal");
 }
+
+/* --- responses --- */
 
 const char *http1_reason(int status)
 {
     switch (status) {
     case 200: return "OK";
     case 202: return "Accepted";
-    case 307: return "Temporary Redirect";
     case 400: return "Bad Request";
     case 401: return "Unauthorized";
     case 403: return "Forbidden";
@@ -267,7 +391,10 @@ const char *http1_reason(int status)
     case 405: return "Method Not Allowed";
     case 409: return "Conflict";
     case 410: return "Gone";
+    case 412: return "Precondition Failed";
     case 413: return "Content Too Large";
+    case 414: return "URI Too Long";
+    case 415: return "Unsupported Media Type";
     case 417: return "Expectation Failed";
     case 422: return "Unprocessable Content";
     case 429: return "Too Many Requests";
@@ -283,17 +410,20 @@ const char *http1_reason(int status)
     }
 }
 
-size_t http1_response_head(char *to, int status, const char *content_type, const char *headers, const char *location,
-                           size_t body_bytes, bool keep_alive)
+size_t http1_response_head(char *to, int status, const char *content_type, const char *headers, size_t body_bytes,
+                           bool keep_alive, time_t now)
 {
-    char length[48] = "";
+    char length[48] = "", date[32] = "";
+    struct tm utc;
+    if (gmtime_r(&now, &utc) != NULL) (void)strftime(date, sizeof date, "%a, %d %b %Y %H:%M:%S GMT", &utc);
     if (body_bytes == HTTP1_CHUNKED) strcpy(length, "Transfer-Encoding: chunked\r\n");
     if (body_bytes < HTTP1_UNTIL_CLOSE) snprintf(length, sizeof length, "Content-Length: %zu\r\n", body_bytes);
-    const size_t capacity = HTTP1_RESPONSE_HEAD_BYTES_MAX + strlen(location);
-    int used = snprintf(to, capacity, "HTTP/1.1 %d %s%s%s\r\nContent-Type: %s\r\n%s%s%s\r\n", status,
-                        http1_reason(status), location[0] != 0 ? "\r\nLocation: " : "", location, content_type, length,
-                        headers, keep_alive ? "" : "Connection: close\r\n");
+    /* Without X-Accel-Buffering, nginx holds a stream back until its buffer is full. A client of HTTP/1.0 needs "keep-alive". */
+    int used = snprintf(to, HTTP1_RESPONSE_HEAD_BYTES_MAX,
+                        "HTTP/1.1 %d %s\r\nDate: %s\r\n%sContent-Type: %s\r\n%s%sConnection: %s\r\n\r\n", status,
+                        http1_reason(status), date, body_bytes >= HTTP1_UNTIL_CLOSE ? "X-Accel-Buffering: no\r\n" : "",
+                        content_type, length, headers, keep_alive ? "keep-alive" : "close");
     lk_assert(used > 0);
-    lk_assert((size_t)used < capacity);
+    lk_assert(used < HTTP1_RESPONSE_HEAD_BYTES_MAX);
     return (size_t)used;
 }

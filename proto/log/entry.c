@@ -21,7 +21,7 @@ static_assert(offsetof(struct entry_header, index) == 24, "the format in entry.h
 static_assert(offsetof(struct entry_header, first_position) == 48, "the format in entry.h");
 static_assert(offsetof(struct entry_header, previous_crc) == 60, "the format in entry.h");
 static_assert(offsetof(struct command_header, session) == 8, "the format in entry.h");
-static_assert(offsetof(struct command_header, entity) == 24, "the format in entry.h");
+static_assert(offsetof(struct command_header, mark) == 24, "the format in entry.h");
 
 enum { HEADER_CRC_FROM = offsetof(struct entry_header, body_crc) };
 

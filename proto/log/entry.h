@@ -8,7 +8,7 @@
  *   56 group u32        60 previous_crc u32 (header_crc of the previous entry)
  *
  * A command is a 32-byte header, its payload and its client's name, padded with zeros to a multiple of 8. The zeros are checked.
- *    0 bytes u32 (of the payload)  4 kind u16  6 client_bytes u16  8 session u64  16 seq u64  24 entity u64
+ *    0 bytes u32 (of the payload)  4 kind u16  6 client_bytes u16  8 session u64  16 seq u64  24 zero u64
  * client_bytes includes the name's final zero. It is 0 for a command without a name.
  *
  * A header is copied, checked, and only the copy is used. Nothing after a failed check is parsed.
@@ -49,7 +49,7 @@ enum entry_flag {
     ENTRY_REWINDS = 2, /* M12: log time may be earlier than that of the previous entry */
 };
 
-/* The receiver of a command: the user's machine, or the runner, which keeps the sessions. Commands for sessions have
+/* What a command or a query is, as in enum Kind of the client API. The runner keeps the sessions. Commands for sessions have
  * no payload, unless noted. */
 enum command_kind {
     COMMAND_MACHINE = 0,
@@ -62,6 +62,9 @@ enum command_kind {
     /* M9: from the leader to the machine, without a payload. See enum lockstep_kind. */
     COMMAND_TICK = 4,
     COMMAND_TICK_AFTER_SKIP = 5,
+    COMMAND_CALL = 6,          /* SV2: a call of the machine's service */
+    COMMAND_METHOD_FIRST = 16, /* the request of a method that the machine's runtime serves */
+    COMMAND_METHOD_LAST = 255,
 };
 
 static inline bool command_is_tick(uint32_t kind)
@@ -69,8 +72,15 @@ static inline bool command_is_tick(uint32_t kind)
     return kind == COMMAND_TICK || kind == COMMAND_TICK_AFTER_SKIP;
 }
 
-/* SV2: a command or a query for this entity is a call of the machine's service. */
-#define ENTITY_CALL (UINT64_MAX - 1)
+static inline bool command_is_method(uint32_t kind)
+{
+    return kind >= COMMAND_METHOD_FIRST && kind <= COMMAND_METHOD_LAST;
+}
+
+static inline bool command_is_for_machine(uint32_t kind)
+{
+    return kind == COMMAND_MACHINE || kind == COMMAND_CALL || command_is_method(kind);
+}
 
 /* The payload of a call: the method's path, a zero, and the request. */
 struct call_view {
@@ -107,7 +117,7 @@ struct command_header {
     uint16_t client_bytes;
     uint64_t session;
     uint64_t seq;
-    uint64_t entity;
+    uint64_t mark; /* 0 in the log; a node marks a skipped command in the machine's copy of an entry */
 };
 _Static_assert(sizeof(struct command_header) == COMMAND_HEADER_BYTES, "the struct must have the layout of the format");
 

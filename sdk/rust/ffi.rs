@@ -4,7 +4,7 @@
 
 use std::os::raw::{c_char, c_int, c_void};
 
-pub const LOCKSTEP_MACHINE_ABI: u32 = 2;
+pub const LOCKSTEP_MACHINE_ABI: u32 = 3;
 pub const LOCKSTEP_NEVER: u64 = u64::MAX;
 pub const LOCKSTEP_TICK_AFTER_SKIP: u32 = 5;
 pub const LOCKSTEP_EINVAL: c_int = -4;
@@ -54,7 +54,6 @@ pub struct lockstep_command {
     pub time_ns: u64,
     pub session: u64,
     pub seq: u64,
-    pub entity: u64,
     pub payload: *const u8,
     pub payload_bytes: usize,
     pub client: *const c_char,

@@ -100,11 +100,6 @@ impl View {
         unsafe { borrow_text(self.command().client) }
     }
 
-    /// The entity that the client has named; 0 = none.
-    pub fn entity(&self) -> u64 {
-        self.command().entity
-    }
-
     /// Write a line to the log of each node that makes this call.
     pub fn log(&self, line: &str) {
         let host = self.host();

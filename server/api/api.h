@@ -18,8 +18,9 @@
 #include <uv.h>
 
 #include "base/buffer.h"
+#include "lockstep/client.h"
 #include "proto/tls/tls.h"
-#include "server/api/access.h"
+#include "server/api/port/access.h"
 #include "server/node/node.h"
 
 struct api;
@@ -38,7 +39,7 @@ struct api_options {
     uint32_t connections_max;        /* of clients; a further connection replaces an idle one, or is closed */
     uint32_t quota_percent;          /* how much of the node's capacity a single client may use; 0: 100 */
     uint32_t grpc_message_bytes_max; /* larger messages get RESOURCE_EXHAUSTED, before memory is allocated */
-    uint32_t http_body_bytes_max;    /* a larger answer becomes the status 500; 0: 4 MiB */
+    uint32_t http_body_bytes_max;    /* a larger answer of monitoring or of entities becomes the status 500; 0: 4 MiB */
     uint32_t proposals_max; /* commands waiting for their outcome, over all connections: node_options.proposals_max */
     uint32_t queries_max;   /* queries waiting for their answer, over all connections */
     /* How long a connection may stay open before its first request, or an HTTP/1.1 connection between two requests that are no calls.
@@ -56,6 +57,8 @@ struct api_options {
     /* Write such a file, without waiting. Returns false if the client should ask again. NULL: the files stay empty. */
     void *file_context;
     bool (*file_write)(void *context, enum api_file file, struct buffer *to);
+    /* Set the files for TLS with which this node talks to other shards. Gets file_context. */
+    void (*relay_files)(void *context, struct lockstep_client_options *ret);
     /* Write a log line; contract as node_env.log. */
     void *log_context;
     void (*log)(void *context, enum node_log_level level, const char *module, const char *text);

@@ -230,7 +230,7 @@ bool node_journal_is_quick(const struct node *node);
 
 struct node_command {
     uint16_t kind; /* enum command_kind */
-    uint64_t session, seq, entity;
+    uint64_t session, seq;
     const char *client; /* the name in the client's certificate; NULL = none */
     const uint8_t *payload;
     uint32_t payload_bytes;
@@ -261,7 +261,7 @@ enum node_consistency {
     NODE_BOUNDED_STALE = 3,
 };
 struct node_query {
-    uint64_t entity;
+    uint16_t kind;      /* enum command_kind */
     const char *client; /* as in struct node_command */
     enum node_consistency consistency;
     raft_index min_index;      /* the state must include this entry; ETIMEDOUT if it is not committed here in time */

@@ -172,7 +172,6 @@ static bool history_decode_outcome(const struct history *history, const uint8_t 
         .time_ns = header.time_ns,
         .session = command.session,
         .seq = command.seq,
-        .entity = command.entity,
         .kind = (uint8_t)command.kind,
         .client_bytes = (uint8_t)(command.client_bytes > 0 ? command.client_bytes - 1 : 0),
         .error = (int16_t)MIN(outcome.result, 0),

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* entities.c - the machine's table: reads commands and queries, and hands them to the modules.
+/* entities.c - the machine's table: reads requests, and hands them to the modules.
  * Thread: the machine's. Owns: struct entities. */
 #include <stdlib.h>
 #include <sys/param.h>
@@ -11,225 +11,180 @@
 
 enum { LOOK_AHEAD = 16 };
 
-struct verb {
-    const char *name; /* empty in the first row, which is for a text that begins with an address */
-    verb_function *run;
-    /* Y31. People do not type the verbs for shards, so a refusal does not suggest those. */
-    enum { FOR_ALL, FOR_OPERATORS, FOR_SHARD_READERS, FOR_SHARD_OPERATORS, FOR_RELAYS } senders;
-    /* Y26: what happens to a command that would add to the state. */
-    enum { VERB_PASSES, VERB_REFUSED_ABOVE_QUOTA, VERB_DEFERRED_ABOVE_TWICE } growing;
-};
-
-/* Y31 */
-static int32_t entities_refuse_to_client(struct entities *e, struct word name)
-{
-    return REFUSE(
-        e, LOCKSTEP_NO_RULE,
-        "only an operator sends `%.*s`; use `lockstep ask`, `jobs`, `dead-letters` or `state`, or the entity 2^64 - 1",
-        WORD_SHOWN(name));
-}
-
 /* Y9: a client's message. A refusal goes to the client, so it needs no return and no dead letter. */
-static int32_t request_run(struct entities *e, struct scan *scan, struct envelope *envelope)
+static int32_t request_run(struct entities *e, const struct envelope *envelope, const void *record)
 {
-    envelope->kind = !scan_is_at_end(scan) && *scan->at == '.' ? ENVELOPE_CONTROL : LOCKSTEP_MESSAGE;
-    struct record_capacity record;
-    int32_t code = message_read(e, scan, envelope, &record);
-    if (code == 0 && envelope->kind == ENVELOPE_CONTROL && !e->is_for_operator)
-        code = entities_refuse_to_client(e, word_of(envelope->layout->name));
-    if (code == 0) code = turn_take(e, envelope, &record);
+    if (envelope->kind == ENVELOPE_CONTROL && !e->is_for_operator) /* Y31 */
+        return REFUSE(e, LOCKSTEP_NO_RULE, "only an operator sends `%s`; use `lockstep ask`, or State.AskAsOperator",
+                      envelope->layout->name);
+    int32_t code = turn_take(e, envelope, record);
     if (code != 0) return code;
     if (replies_are_deferred(e)) {
         dispatcher_drain(e, true);
         return replies_conclude(e);
     }
-    e->reply_end = turn_format_reply(e, e->reply_end);
+    turn_reply(e);
     return 0;
 }
 
-static int32_t entities_ask(struct entities *e, struct scan *scan)
+static int32_t entities_ask(struct entities *e, const struct pb_ask_request *request)
 {
     struct envelope envelope;
-    envelope_begin(&envelope, LOCKSTEP_MESSAGE, NULL);
+    struct record_capacity record;
+    envelope_begin(&envelope,
+                   request->message.bytes > 0 && request->message.text[0] == '.' ? ENVELOPE_CONTROL : LOCKSTEP_MESSAGE,
+                   NULL);
+    envelope.is_request = true;
     bool has_key = kept_id_of(e->command).high != 0;
-    int32_t code = address_read(e, scan_word(scan), &envelope.to);
-    if (code == 0) code = address_check_served(e, &envelope.to);
+    int32_t code = address_read(e, request->address, &envelope.to);
+    if (code == 0 && e->shards != NULL) {
+        const uint32_t bucket = address_bucket(&envelope.to);
+        bool is_in_epoch =
+            request->below_epoch == 0 || e->shards->buckets[bucket].epoch < request->below_epoch; /* SH8 */
+        if (!is_in_epoch || !bucket_is_served(e, bucket)) code = shards_refuse_bucket(e, bucket);
+    }
     if (code == 0 && has_key) code = kept_check_key(e, &envelope.to);
     if (code != 0) return code;
-    envelope.is_request = true;
-    code = request_run(e, scan, &envelope);
-    if (has_key) kept_add_key(e, &envelope.to, code);
+    code = message_read(e, request->message, request->fields, false, &envelope, &record);
+    const uint64_t meaning = code == 0 && has_key ? kept_meaning_of(&envelope, &record) : 0;
+    if (code == 0) code = request_run(e, &envelope, &record);
+    if (has_key) kept_add_key(e, &envelope.to, meaning, code);
     return code;
 }
 
-/* A client asks this to learn whether the machine consists of entities. */
-static int32_t entities_identify(struct entities *e, struct scan *scan)
+struct request {
+    enum pb_kind kind;
+    union pb_any message;
+};
+
+static int32_t entities_dispatch(struct entities *e, const struct request *request)
 {
-    (void)scan;
-    e->reply_end = format_word(e->reply_end, "entities");
-    return 0;
+    const union pb_any *m = &request->message;
+    switch (request->kind) {
+    case KIND_ASK:
+    case KIND_ASK_AS_OPERATOR: return entities_ask(e, &m->ask_request);
+    case KIND_AWAIT_REPLY: return replies_query(e, &m->pending_reply);
+    case KIND_READ: return queries_read(e, &m->ask_request);
+    case KIND_SHOW: return queries_show(e, &m->show_request);
+    case KIND_LIST: return listing_reply(e, &m->list_request);
+    case KIND_LIST_TYPES: return queries_types(e, m->type_request.type);
+    case KIND_GET_SCHEMA: return schema_describe(e, m->type_request.type);
+    case KIND_TAKE: return jobs_take(e, &m->take_request);
+    case KIND_RENEW: return jobs_renew(e, &m->renew_request);
+    case KIND_FINISH: return jobs_finish(e, &m->finish_request);
+    case KIND_FAIL: return jobs_fail(e, &m->fail_request);
+    case KIND_LIST_JOBS: return jobs_list(e, &m->list_jobs_request);
+    case KIND_GET_QUEUE: return queues_describe(e, m->queue_name.queue);
+    case KIND_LIST_QUEUES: return queues_list(e, m->page_request.page);
+    case KIND_RETRY: return jobs_retry(e, &m->job_choice);
+    case KIND_DISCARD: return jobs_discard(e, &m->job_choice);
+    case KIND_CONFIGURE: return queues_configure(e, &m->queue_settings);
+    case KIND_GET_USAGE: return usage_describe(e);
+    case KIND_SET_LIMITS: return usage_set_limits(e, &m->limits);
+    case KIND_LIST_WAITING: return waiting_list(e, m->page_request.page);
+    case KIND_LIST_DEAD_LETTERS: return dead_letters_list(e, m->page_request.page);
+    case KIND_RESEND_DEAD_LETTER: return dead_letters_resend(e, m->dead_letter_id.id);
+    case KIND_DROP_DEAD_LETTER: return dead_letters_drop(e, &m->drop_dead_letter_request);
+    case KIND_GET_MAP: return shards_describe_map(e);
+    case KIND_GET_SHARD_STATE: return shards_describe(e);
+    case KIND_LIST_BUCKETS: return shards_list_buckets(e, m->bucket_range);
+    case KIND_LIST_COUNTS: return outbox_list_counts(e, m->bucket_range);
+    case KIND_GET_SECRET: return shards_tell_secret(e);
+    case KIND_JOIN: return shards_join(e, &m->join_request);
+    case KIND_TEACH: return shards_learn(e, &m->shard_map, true);
+    case KIND_GIVE: return moves_give(e, m->give_request.moves);
+    case KIND_PAUSE: return shards_pause(e);
+    case KIND_RESUME: return shards_resume(e, m->resume_request.cluster_id);
+    case KIND_ASSIGN: return moves_assign(e, m->bucket_owner);
+    case KIND_RAISE_COUNTS: return outbox_raise_counts(e, m->pair_counts.pairs);
+    case KIND_LIST_TASKS: return shards_list_tasks(e, m->list_tasks_request.turn);
+    case KIND_READ_OUTBOX: return outbox_read(e, &m->read_outbox_request);
+    case KIND_DELIVER: return outbox_deliver(e, &m->batch);
+    case KIND_CONFIRM: return outbox_confirm(e, &m->confirmation);
+    case KIND_READ_CHUNK: return moves_read_chunk(e, m->chunk_id);
+    case KIND_IMPORT: return moves_import(e, &m->offer);
+    case KIND_SETTLE: return moves_settle(e, &m->settlement);
+    case KIND_GOSSIP: return shards_gossip(e);
+    case KIND_COMPARE: return shards_compare(e, &m->shard_map);
+    case KIND_LEARN: return shards_learn(e, &m->shard_map, false);
+    case KIND_PUBLISH: return shards_publish(e, m->endpoints.endpoints);
+    default: return REFUSE(e, LOCKSTEP_NO_METHOD, "this machine has entities, and no keys; use `lockstep list`");
+    }
 }
 
-/* clang-format off */
-static const struct verb command_verbs[] = {
-    {"",                 entities_ask,            FOR_ALL,             VERB_REFUSED_ABOVE_QUOTA},
-    {".take",            jobs_take,               FOR_ALL,             VERB_PASSES},
-    {".keep",            jobs_keep,               FOR_ALL,             VERB_PASSES},
-    {".done",            jobs_done,               FOR_ALL,             VERB_DEFERRED_ABOVE_TWICE},
-    {".fail",            jobs_fail,               FOR_ALL,             VERB_PASSES},
-    {".retry",           jobs_retry,              FOR_OPERATORS,       VERB_PASSES},
-    {".discard",         jobs_discard,            FOR_OPERATORS,       VERB_PASSES},
-    {".configure",       queues_configure,        FOR_OPERATORS,       VERB_REFUSED_ABOVE_QUOTA},
-    {".again",           dead_letters_again,      FOR_OPERATORS,       VERB_REFUSED_ABOVE_QUOTA},
-    {".drop",            dead_letters_drop,       FOR_OPERATORS,       VERB_PASSES},
-    {".limits",          usage_set_limits,        FOR_OPERATORS,       VERB_PASSES},
-    {".deliver",         outbox_deliver,          FOR_RELAYS,          VERB_PASSES},
-    {".deliver-broken",  outbox_deliver_broken,   FOR_RELAYS,          VERB_PASSES},
-    {".confirm",         outbox_confirm,          FOR_RELAYS,          VERB_PASSES},
-    {".import",          moves_import,            FOR_RELAYS,          VERB_PASSES},
-    {".import-broken",   moves_import_broken,     FOR_RELAYS,          VERB_PASSES},
-    {".settle",          moves_settle,            FOR_RELAYS,          VERB_PASSES},
-    {".learn",           shards_learn,            FOR_RELAYS,          VERB_PASSES},
-    {".join",            shards_join,             FOR_SHARD_OPERATORS, VERB_PASSES},
-    {".give",            moves_give,              FOR_SHARD_OPERATORS, VERB_PASSES},
-    {".pause",           shards_pause,            FOR_SHARD_OPERATORS, VERB_PASSES},
-    {".unpause",         shards_resume,           FOR_SHARD_OPERATORS, VERB_PASSES},
-    {".assign",          moves_assign,            FOR_SHARD_OPERATORS, VERB_PASSES},
-    {".raise",           outbox_raise_counts,     FOR_SHARD_OPERATORS, VERB_PASSES},
-    {0},
-};
-static const struct verb query_verbs[] = {
-    {"",                 queries_entity,          FOR_ALL,             VERB_PASSES},
-    {".show",            queries_show,            FOR_ALL,             VERB_PASSES},
-    {".list",            listing_reply,           FOR_ALL,             VERB_PASSES},
-    {".types",           queries_types,           FOR_ALL,             VERB_PASSES},
-    {".schema",          schema_describe,         FOR_ALL,             VERB_PASSES},
-    {".queue",           queues_describe,         FOR_ALL,             VERB_PASSES},
-    {".queues",          queues_list,             FOR_ALL,             VERB_PASSES},
-    {".jobs",            jobs_list,               FOR_ALL,             VERB_PASSES},
-    {".dead-letters",    dead_letters_list,       FOR_ALL,             VERB_PASSES},
-    {".waiting",         waiting_list,            FOR_ALL,             VERB_PASSES},
-    {".usage",           usage_describe,          FOR_ALL,             VERB_PASSES},
-    {".reply",           replies_query,           FOR_ALL,             VERB_PASSES},
-    {".engine",          entities_identify,       FOR_ALL,             VERB_PASSES},
-    {".shards",          shards_describe_map,     FOR_SHARD_READERS,   VERB_PASSES},
-    {".shard",           shards_describe,         FOR_SHARD_READERS,   VERB_PASSES},
-    {".buckets",         shards_list_buckets,     FOR_SHARD_READERS,   VERB_PASSES},
-    {".counts",          outbox_list_counts,      FOR_SHARD_READERS,   VERB_PASSES},
-    {".secret",          shards_tell_secret,      FOR_SHARD_OPERATORS, VERB_PASSES},
-    {".tasks",           shards_list_tasks,       FOR_RELAYS,          VERB_PASSES},
-    {".outbox",          outbox_read,             FOR_RELAYS,          VERB_PASSES},
-    {".chunk",           moves_read_chunk,        FOR_RELAYS,          VERB_PASSES},
-    {".gossip",          shards_gossip,           FOR_RELAYS,          VERB_PASSES},
-    {".news",            shards_news,             FOR_RELAYS,          VERB_PASSES},
-    {0},
-};
-/* clang-format on */
-
-struct verb_call {
-    const struct verb *verb;
-    struct scan scan;
-};
-
-static void verb_dry_run(struct entities *e, const void *context)
+static void request_dry_run(struct entities *e, const void *request)
 {
-    struct verb_call call = *(const struct verb_call *)context;
-    (void)call.verb->run(e, &call.scan);
+    (void)entities_dispatch(e, request);
     dispatcher_drain(e, true);
     e->reply_end = e->reply;
-    e->has_refusal_text = false;
+    e->has_error = false;
 }
 
-static int32_t verb_admit(struct entities *e, const struct verb *verb, struct scan *scan)
+/* Y26: above the quota, these commands are refused if they would add to the state. Y40: a worker's answer waits instead. */
+static int32_t request_admit(struct entities *e, const struct request *request)
 {
-    bool is_limited = verb->growing == VERB_REFUSED_ABOVE_QUOTA
-                          ? usage_is_above_quota(e)
-                          : verb->growing == VERB_DEFERRED_ABOVE_TWICE && usage_is_above_twice(e);
+    const enum pb_kind kind = request->kind;
+    bool may_refuse =
+        kind == KIND_ASK || kind == KIND_ASK_AS_OPERATOR || kind == KIND_CONFIGURE || kind == KIND_RESEND_DEAD_LETTER;
+    bool is_limited = may_refuse ? usage_is_above_quota(e) : kind == KIND_FINISH && usage_is_above_twice(e);
     e->defers_answer = false;
-    if (is_limited && run_queue_would_grow(e, verb_dry_run, &(struct verb_call){verb, *scan})) {
-        if (verb->growing == VERB_REFUSED_ABOVE_QUOTA) return usage_refuse(e);
+    if (is_limited && run_queue_would_grow(e, request_dry_run, request)) {
+        if (may_refuse) return usage_refuse(e);
         e->defers_answer = true;
     }
-    return verb->run(e, scan);
+    return entities_dispatch(e, request);
 }
 
-/* Read the verb, unless the text begins with an address. NULL = there is no verb with the name *ret_name. */
-static const struct verb *verbs_find(const struct verb *verbs, struct scan *scan, struct word *ret_name)
+static int32_t request_serve(struct entities *e, uint32_t kind, bool is_query, struct word bytes)
 {
-    bool has_verb = !scan_is_at_end(scan) && *scan->at == '.';
-    *ret_name = has_verb ? scan_word(scan) : word_of("");
-    const struct verb *verb = verbs;
-    while (has_verb && verb->name != NULL && !word_is(*ret_name, verb->name)) verb++;
-    return verb->name != NULL ? verb : NULL;
-}
-
-static bool verb_is_allowed(const struct entities *e, const struct verb *verb)
-{
-    if (verb->senders == FOR_ALL || verb->senders == FOR_SHARD_READERS) return true;
-    return verb->senders == FOR_RELAYS ? e->is_for_relay : e->is_for_operator;
-}
-
-static int32_t verbs_run(struct entities *e, const struct verb *verbs, struct scan *scan)
-{
-    struct word name;
-    if (e->is_routed && e->shards == NULL) /* SH2 */
-        return REFUSE(e, LOCKSTEP_FENCED,
-                      "shard maps name this address, but this cluster is no shard; see `lockstep shard list`");
-    const struct verb *verb = verbs_find(verbs, scan, &name);
-    if (verb != NULL && !verb_is_allowed(e, verb)) return entities_refuse_to_client(e, name);
-    if (verb != NULL) return verb_admit(e, verb, scan);
-    why_say(e->why, "there is no `%.*s` here; begin with an address", WORD_SHOWN(name));
-    for (verb = verbs + 1; verb->name != NULL && verb->senders <= FOR_OPERATORS; verb++)
-        text_append(e->why, WHY_BYTES, ", %s", verb->name);
-    return LOCKSTEP_MALFORMED;
+    const struct pb_method *method = pb_method_of(kind);
+    struct request request;
+    if (method == NULL || method->is_query != is_query) return REFUSE(e, LOCKSTEP_NO_METHOD, RUNTIME_NO_METHOD);
+    if (!pb_read_as(method->request, bytes, &request.message))
+        return REFUSE(e, LOCKSTEP_MALFORMED, "the request is no valid %s, or has a field twice", method->request->name);
+    request.kind = (enum pb_kind)kind;
+    return request_admit(e, &request);
 }
 
 /* Run a command or a query to its end, and answer. */
-static void entities_serve(struct entities *e, const struct verb *verbs, const uint8_t *text, size_t bytes,
+static void entities_serve(struct entities *e, uint32_t kind, bool is_query, struct word bytes,
                            struct lockstep_replies *replies)
 {
+    static const char only_methods[] =
+        "this machine has entities, and takes only the methods of entities.proto and jobs.proto; use `lockstep ask`";
+    if (kind == KIND_PLAIN) {
+        replies->answer(replies, LOCKSTEP_REJECT, LOCKSTEP_NO_METHOD, only_methods, strlen(only_methods));
+        return;
+    }
     e->reply_end = e->reply;
-    e->has_refusal_text = false;
-    struct scan scan = scan_of(text, bytes, e->why);
-    int32_t code = verbs_run(e, verbs, &scan);
-    if (code != 0 && !e->has_refusal_text) e->reply_end = format_word(e->reply, e->why);
+    e->has_error = false;
+    e->is_for_operator = kind == KIND_ASK_AS_OPERATOR;
+    int32_t code = request_serve(e, kind, is_query, bytes);
+    if (code != 0 && !e->has_error) (void)entities_reply_error(e, (struct pb_error){.code = (uint32_t)code});
     dispatcher_drain(e, true);
-    struct word reply = word_between(e->reply, e->reply_end);
+    const struct word reply = word_between(e->reply, e->reply_end);
     lk_assert(reply.bytes <= sizeof e->reply);
     lk_assert(code >= 0);
     lk_assert(!replies_are_deferred(e));
-    if (e->long_reply.memory != NULL)
-        reply = (struct word){(const char *)buffer_bytes(&e->long_reply), buffer_count(&e->long_reply)};
     if (!entities_have_failed(e))
         replies->answer(replies, code == 0 ? LOCKSTEP_OK : LOCKSTEP_REJECT, code, reply.text, reply.bytes);
-    if (e->long_reply.memory != NULL) buffer_close(&e->long_reply);
 }
 
-/* Fetch the entities of the next commands from memory together. Returns the number of those commands.
- * An address is decoded only if it has an escape, because that copy would slow all other commands. */
+/* Fetch the entities of the next commands from memory together. Returns the number of those commands. Encoders write the address first. */
 static size_t entities_look_ahead(const struct entities *e, struct lockstep_batch *batch)
 {
     struct lockstep_payload payloads[LOOK_AHEAD];
     uint64_t hashes[LOOK_AHEAD];
     size_t count = batch->peek != NULL ? batch->peek(batch, payloads, LOOK_AHEAD) : 0;
     for (size_t i = 0; i < count; i++) {
-        struct scan scan = scan_of(payloads[i].bytes, payloads[i].count, NULL);
-        struct word text = scan_word(&scan), type, key;
-        struct address decoded;
-        if (word_before(text, '%').bytes < text.bytes && address_decode(&decoded, text)) text = address_text(&decoded);
-        address_split(text, &type, &key);
+        struct lockstep_wire wire = lockstep_wire_of(payloads[i].bytes, payloads[i].count);
+        struct lockstep_wire_field first = {0};
+        (void)lockstep_wire_next(&wire, &first);
+        struct word key = word_of_bytes(first.bytes, first.count), type = word_split(&key, '/');
         hashes[i] = rows_address_hash(e->rows, types_find(e, type), key.text, key.bytes);
     }
     if (count > 0) rows_prefetch(e->rows, hashes, count);
     return count;
-}
-
-static void entities_set_sender(struct entities *e, uint64_t entity)
-{
-    e->is_for_operator = entity == LOCKSTEP_ENTITY_OPERATOR;
-    e->is_for_relay = e->is_for_operator || entity == LOCKSTEP_ENTITY_RELAY;
-    e->named_epoch = entity - LOCKSTEP_ENTITY_IN_EPOCH;
-    e->is_routed = entity == LOCKSTEP_ENTITY_ROUTED || e->named_epoch <= UINT32_MAX;
 }
 
 static void entities_tick(struct entities *e, bool follows_skip)
@@ -255,27 +210,30 @@ static int entities_apply(void *machine, struct lockstep_batch *batch, struct lo
         if (e->time_ns < old_ns) tick_rewind(e, old_ns);
         e->client = command->client;
         e->cluster_id = command->cluster_id;
-        entities_set_sender(e, command->entity);
         run_queue_begin(e);
-        if (command->kind == LOCKSTEP_FROM_CLIENT)
-            entities_serve(e, command_verbs, command->payload, command->payload_bytes, replies);
-        else
+        if (command->kind == LOCKSTEP_TICK || command->kind == LOCKSTEP_TICK_AFTER_SKIP)
             entities_tick(e, command->kind == LOCKSTEP_TICK_AFTER_SKIP);
+        else
+            entities_serve(e, command->kind, false, word_of_bytes(command->payload, command->payload_bytes), replies);
         if (entities_have_failed(e))
             replies->answer(replies, LOCKSTEP_FATAL, LOCKSTEP_ENOMEM, no_memory, strlen(no_memory));
     }
     return 0;
 }
 
-static int entities_query(void *machine, uint64_t entity, const uint8_t *query, size_t bytes,
-                          struct lockstep_replies *replies)
+static int entities_answer(void *machine, uint32_t kind, const uint8_t *query, size_t bytes,
+                           struct lockstep_replies *replies)
 {
     struct entities *e = machine;
-    entities_set_sender(e, entity);
     e->client = replies->client;
     e->cluster_id = e->host->cluster_id(e->host->context);
-    entities_serve(e, query_verbs, query, bytes, replies);
+    entities_serve(e, kind, true, word_of_bytes(query, bytes), replies);
     return 0;
+}
+
+static int entities_query(void *machine, const uint8_t *query, size_t bytes, struct lockstep_replies *replies)
+{
+    return entities_answer(machine, KIND_PLAIN, query, bytes, replies);
 }
 
 static struct lockstep_hash entities_hash(void *machine)
@@ -376,7 +334,8 @@ static void entities_shuffle(void *machine, uint64_t seed, bool delays)
 const struct lockstep_runtime entities_runtime = {
     .size = sizeof entities_runtime,
     .kind = RUNTIME_ENTITIES,
-    .version = {"entities " LOCKSTEP_VERSION, .format = 5, .format_min = 5},
+    .version = {"entities " LOCKSTEP_VERSION, .format = 6, .format_min = 6},
+    .answer = entities_answer,
     .report = entities_report,
     .recall_key = entities_recall_key,
     .publish_shards = entities_publish_shards,

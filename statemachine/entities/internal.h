@@ -5,9 +5,13 @@
 
 #include "statemachine/entities/shards/shards.h"
 
-/* Add an entity's line to the reply, without a newline. */
-void queries_format_entity(struct entities *e, const struct row *row);
-verb_function queries_entity, queries_show, queries_types, listing_reply, schema_describe;
+/* The message for a row. The result points into *address, and is valid as that of entity_describe(). */
+struct pb_entity queries_describe(struct entities *e, const struct row *row, struct address *address);
+int32_t queries_read(struct entities *e, const struct pb_ask_request *request);
+int32_t queries_show(struct entities *e, const struct pb_show_request *request);
+int32_t queries_types(struct entities *e, struct word name);
+int32_t listing_reply(struct entities *e, const struct pb_list_request *request);
+int32_t schema_describe(struct entities *e, struct word name);
 
 void entities_report(void *machine, struct application *ret);
 int entities_snapshot_begin(void *machine, void **ret_snapshot);

@@ -1,12 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* listing.c - the query .list: reads its arguments, chooses an index or a scan, and replies with one page.
+/* listing.c - the method List: checks its request, chooses an index or a scan, and replies with one page.
  *
  *   a cursor   in hex: enum cursor_kind · the last place that the page before has looked at · a checksum
  *
  * The checksum also covers the arguments, so it tells the cursor of another list. It keeps no secret: any place is only a bound
  * within the client's own list. A place in an index is an entry without its phase, because an upgrade can renumber phases.
  * Rules, worded in README.md: Y18 listed-once; Y38 order-of-an-index. */
-#include <stdio.h>
 #include <xxhash.h>
 
 #include "base/text.h"
@@ -16,25 +15,25 @@
 
 enum {
     LIST_ROWS_MAX = 4096,
+    LIST_REQUEST_BYTES_MAX = 2 * REPLY_BYTES_FULL, /* with the page so far; so the request fits into a refusal */
     CURSOR_CHECK_BYTES = 4,
     CURSOR_BYTES_MAX = INDEX_ENTRY_BYTES_MAX + CURSOR_CHECK_BYTES, /* the kind takes the place of the phase */
 };
 
 enum cursor_kind { CURSOR_NONE, CURSOR_OF_SCAN, CURSOR_OF_INDEX };
 
-enum argument { BY, EQUAL, FROM, TO, PHASE, REVERSE, STOPPED, COUNT, PAGE, ARGUMENTS };
-static const char *const argument_names[ARGUMENTS] = {"by",      "equal",   "from",  "to",  "phase",
-                                                      "reverse", "stopped", "count", "page"};
+enum bound { EQUAL, FROM, TO, BOUNDS };
+static const char *const bound_names[BOUNDS] = {"equal", "from", "to"};
 
 struct listing {
     struct entities *e;
+    const struct pb_list_request *request;
     uint8_t type; /* TYPE_UNKNOWN = all */
     struct word prefix;
-    /* The arguments without their quotes; "" = not given. Only `equal` can be given as an empty text. */
-    char arguments[ARGUMENTS][2 * CURSOR_BYTES_MAX + 1];
-    bool has_equal, is_reverse, wants_stopped;
-    uint64_t count_max;
-    const struct index *index; /* NULL = a scan */
+    struct word bounds[BOUNDS]; /* only `equal` can be given as an empty text */
+    bool has_equal;
+    char phase[LOCKSTEP_WORD_BYTES + 1]; /* a longer name is no phase */
+    const struct index *index;           /* NULL = a scan */
     struct cursor {
         enum cursor_kind kind;
         size_t bytes;
@@ -44,68 +43,9 @@ struct listing {
     struct gather *gather; /* NULL = this shard has all entities of the list */
 };
 
-/* --- arguments --- */
-
-/* A string loses its quotes. A number, true and false stay as they are spelled. value: valid JSON. */
-static bool argument_unquote(struct word value, char *to, uint32_t capacity)
-{
-    struct scan scan = scan_of(value.text, value.bytes, NULL);
-    if (value.text[0] == '"') return scan_string(&scan, to, capacity);
-    if (value.text[0] == '[' || value.text[0] == '{' || word_is(value, "null") || value.bytes >= capacity) return false;
-    *(char *)mempcpy(to, value.text, value.bytes) = 0;
-    return true;
-}
-
-static bool argument_read_bool(const char *text, bool *ret)
-{
-    *ret = strcmp(text, "true") == 0 || strcmp(text, "1") == 0;
-    return *ret || strcmp(text, "false") == 0 || strcmp(text, "0") == 0;
-}
-
-static bool listing_read_flag(struct listing *listing, enum argument argument, bool *ret)
-{
-    return listing->arguments[argument][0] == 0 || argument_read_bool(listing->arguments[argument], ret) ||
-           why_say(listing->e->why, "`%s` takes true or false", argument_names[argument]);
-}
-
-static bool listing_refuse_argument(char *why, struct word name)
-{
-    why_say(why, ".list has no argument `%.*s`; it has", WORD_SHOWN(name));
-    for (enum argument i = 0; i < ARGUMENTS; i++)
-        text_append(why, WHY_BYTES, "%s %s", i > 0 ? "," : "", argument_names[i]);
-    return false;
-}
-
-/* No layout describes the arguments, because the kind of three of them depends on `by`. */
-static bool listing_read_arguments(struct listing *listing, struct scan *scan)
-{
-    char *why = listing->e->why;
-    bool is_given[ARGUMENTS] = {false};
-    struct scan whole = *scan;
-    if (!scan_is_at_end(&whole) && !scan_any_record(&whole))
-        return why_say(why, "write the arguments of .list as a JSON object");
-    for (struct word name, value; scan_any_field(scan, &name, &value);) {
-        enum argument i = 0;
-        while (i < ARGUMENTS && !word_is(name, argument_names[i])) i++;
-        if (i == ARGUMENTS) return listing_refuse_argument(why, name);
-        if (is_given[i]) return why_say(why, "`%s` is given twice", argument_names[i]);
-        is_given[i] = true;
-        if (i != EQUAL && word_is(value, "null")) continue;
-        if (!argument_unquote(value, listing->arguments[i], sizeof listing->arguments[i]))
-            return why_say(why, "`%s` is too long, or is no string, number, true or false", argument_names[i]);
-    }
-    listing->has_equal = is_given[EQUAL];
-    if (listing->arguments[COUNT][0] != 0 && !text_parse_u64(listing->arguments[COUNT], &listing->count_max))
-        return why_say(why, "`count` takes a whole number");
-    if (listing->has_equal && (listing->arguments[FROM][0] != 0 || listing->arguments[TO][0] != 0))
-        return why_say(why, "give `equal`, or `from` and `to`, but not both");
-    return listing_read_flag(listing, REVERSE, &listing->is_reverse) &&
-           listing_read_flag(listing, STOPPED, &listing->wants_stopped);
-}
-
 static bool listing_check_phase(const struct listing *listing)
 {
-    const char *phase = listing->arguments[PHASE];
+    const char *phase = listing->phase;
     if (phase[0] == 0 || listing->type == TYPE_UNKNOWN) return true;
     const struct type *type = &listing->e->types[listing->type];
     if (type_phase(type, phase) < type->phase_count) return true;
@@ -119,29 +59,30 @@ static bool listing_check_phase(const struct listing *listing)
 
 static bool listing_needs_order(const struct listing *listing)
 {
-    return listing->arguments[BY][0] != 0 || listing->has_equal || listing->arguments[FROM][0] != 0 ||
-           listing->arguments[TO][0] != 0 || listing->is_reverse;
+    return listing->request->by.bytes > 0 || listing->has_equal || listing->bounds[FROM].bytes > 0 ||
+           listing->bounds[TO].bytes > 0 || listing->request->reverse;
 }
 
 /* Y18: without `by`, only the key may decide the order, because an entity never moves in that order. */
 static bool listing_choose_index(struct listing *listing)
 {
     char *why = listing->e->why;
-    const char *by = listing->arguments[BY][0] != 0 ? listing->arguments[BY] : "key";
+    const struct word by = listing->request->by.bytes > 0 ? listing->request->by : word_of("key");
     if (listing->type == TYPE_UNKNOWN)
         return !listing_needs_order(listing) || why_say(why, "only the list of one type has an order; name a type");
     const struct type *type = &listing->e->types[listing->type];
-    bool has_phase = listing->arguments[PHASE][0] != 0, lacks_phase = false;
+    bool has_phase = listing->phase[0] != 0, lacks_phase = false;
     for (const struct index *index = type->indexes; index < type->indexes + type->index_count; index++) {
-        if (strcmp(index->by, by) != 0) continue;
+        if (!word_is(by, index->by)) continue;
         lacks_phase |= index->has_phase && !has_phase;
         if (index->has_phase ? has_phase : listing->index == NULL) listing->index = index;
     }
     if (listing->index != NULL || !listing_needs_order(listing)) return true;
     if (lacks_phase)
-        return why_say(why, "%s has an index by %s only within a phase; give a phase, or add %s to its .indexes",
-                       type->behaviour->type, by, by);
-    why_say(why, "%s has no index by %.60s; add one to its .indexes, and upgrade", type->behaviour->type, by);
+        return why_say(why, "%s has an index by %.*s only within a phase; give a phase, or add %.*s to its .indexes",
+                       type->behaviour->type, WORD_WHOLE(by), WORD_WHOLE(by));
+    why_say(why, "%s has no index by %.*s; add one to its .indexes, and upgrade", type->behaviour->type,
+            WORD_SHOWN(by));
     if (type->index_count > 0) text_append(why, WHY_BYTES, "; it has %s", type->behaviour->indexes);
     return false;
 }
@@ -151,15 +92,16 @@ static bool listing_choose_index(struct listing *listing)
 static uint32_t cursor_checksum(const struct listing *listing, const uint8_t *cursor, size_t bytes)
 {
     uint32_t kind = listing->index != NULL ? listing->index->field.kind : 0;
-    const uint8_t flags[] = {listing->has_equal, listing->is_reverse, listing->wants_stopped,
+    const uint8_t flags[] = {listing->has_equal, listing->request->reverse, listing->request->stopped,
                              (uint8_t)(kind == LOCKSTEP_SIGNED ? LOCKSTEP_UNSIGNED : kind)};
     const char *type = listing->type != TYPE_UNKNOWN ? listing->e->types[listing->type].behaviour->type : "";
     uint64_t sum = XXH3_64bits(cursor, bytes);
     sum = XXH3_64bits_withSeed(flags, sizeof flags, sum);
     sum = XXH3_64bits_withSeed(type, strlen(type), sum);
-    sum = XXH3_64bits_withSeed(listing->prefix.text, listing->prefix.bytes, sum);
-    for (enum argument i = BY; i <= PHASE; i++)
-        sum = XXH3_64bits_withSeed(listing->arguments[i], strlen(listing->arguments[i]) + 1, sum);
+    const struct word arguments[] = {listing->prefix,        listing->request->by,  listing->request->phase,
+                                     listing->bounds[EQUAL], listing->bounds[FROM], listing->bounds[TO]};
+    for (size_t i = 0; i < sizeof arguments / sizeof *arguments; i++)
+        sum = XXH3_64bits_withSeed(arguments[i].text, arguments[i].bytes, sum);
     return (uint32_t)sum;
 }
 
@@ -176,11 +118,11 @@ static char *cursor_format(char *to, const struct listing *listing)
 /* A scan goes on as a scan, also if an upgrade has added an index meanwhile. */
 static bool cursor_read(struct listing *listing)
 {
-    const char *text = listing->arguments[PAGE];
+    const char *text = listing->request->page.text;
     uint8_t bytes[CURSOR_BYTES_MAX];
-    size_t digits = strlen(text), summed = digits / 2 - CURSOR_CHECK_BYTES;
+    size_t digits = listing->request->page.bytes, summed = digits / 2 - CURSOR_CHECK_BYTES;
     if (digits == 0) return true;
-    if (digits / 2 <= 1 + CURSOR_CHECK_BYTES || !text_parse_hex(text, digits, bytes) ||
+    if (digits / 2 <= 1 + CURSOR_CHECK_BYTES || digits > 2 * sizeof bytes || !text_parse_hex(text, digits, bytes) ||
         memcmp(bytes + summed, &(uint32_t){cursor_checksum(listing, bytes, summed)}, CURSOR_CHECK_BYTES) != 0)
         return why_say(listing->e->why, "`page` is no cursor of this list; pass the `next` of the page before, and "
                                         "change no argument but `count`");
@@ -196,27 +138,34 @@ static bool cursor_read(struct listing *listing)
 
 static bool listing_wants(const struct listing *listing, const struct row *row)
 {
-    const char *phase = listing->arguments[PHASE];
+    const char *phase = listing->phase;
     if (listing->type != TYPE_UNKNOWN && row->type != listing->type) return false;
     if (row->key_bytes < listing->prefix.bytes ||
         memcmp(row_key(row), listing->prefix.text, listing->prefix.bytes) != 0)
         return false;
-    if (listing->wants_stopped && row->condition == CONDITION_RUNNING) return false;
+    if (listing->request->stopped && row->condition == CONDITION_RUNNING) return false;
     return phase[0] == 0 || strcmp(phase, listing->e->types[row->type].behaviour->phases[row->phase]) == 0;
 }
 
 /* A page ends when the reply is half full. The other half is for entities with the same hash as the last entity of a scan. */
-static bool listing_visit(void *context, const struct row *row)
+static bool listing_add(struct listing *listing, const struct row *row, struct word place)
 {
-    struct listing *listing = context;
     struct entities *e = listing->e;
-    if (listing_wants(listing, row) && e->reply_end - e->reply < REPLY_BYTES_FULL) {
-        queries_format_entity(e, row);
-        *e->reply_end++ = '\n';
+    if (listing_wants(listing, row) && !entities_reply_is_full(e)) {
+        struct address address;
+        const struct pb_placed_entity item = {place, queries_describe(e, row, &address)};
+        (void)(listing->gather != NULL ? REPLY(e, &(struct pb_gathered){.entities = PB_ITEMS(&item, 1)})
+                                       : REPLY(e, &(struct pb_list_response){.entities = PB_ITEMS(&item.entity, 1)}));
         listing->listed++;
     }
-    return ++listing->visited < LIST_ROWS_MAX && (listing->count_max == 0 || listing->listed < listing->count_max) &&
+    return ++listing->visited < LIST_ROWS_MAX &&
+           (listing->request->count == 0 || listing->listed < listing->request->count) &&
            e->reply_end - e->reply < REPLY_BYTES_FULL / 2;
+}
+
+static bool listing_visit(void *listing, const struct row *row)
+{
+    return listing_add(listing, row, word_of(""));
 }
 
 /* The bucket of all keys with the list's prefix; BUCKET_NONE = the prefix has no whole partition key. */
@@ -247,16 +196,18 @@ static int32_t listing_scan(struct listing *listing)
 /* --- a page of an index --- */
 
 /* A bound may be any value of the field's kind, also one that the field is too small for. NULL = the text is no such value. */
-static uint8_t *bound_write_value(uint8_t *to, uint32_t kind, const char *text)
+static uint8_t *bound_write_value(uint8_t *to, uint32_t kind, struct word word)
 {
-    struct word word = word_of(text);
+    const char *text = word.text;
     struct decimal decimal;
     uint64_t whole;
-    bool is_true;
+    const bool is_true = word_is(word, "true") || word_is(word, "1");
+    if (word_before(word, 0).bytes < word.bytes) return NULL;
     if (kind == 0) return word.bytes <= LOCKSTEP_KEY_BYTES_MAX ? index_entry_write_key(to, word) : NULL;
     if (kind == LOCKSTEP_TEXT) return word.bytes < INDEX_TEXT_BYTES_MAX ? index_entry_write_text(to, word) : NULL;
     if (kind == LOCKSTEP_BOOL)
-        return argument_read_bool(text, &is_true) ? index_entry_write_number(to, is_true, false) : NULL;
+        return is_true || word_is(word, "false") || word_is(word, "0") ? index_entry_write_number(to, is_true, false)
+                                                                       : NULL;
     if (decimal_read(text, text + word.bytes, &decimal) != text + word.bytes) return NULL;
     if (kind == LOCKSTEP_DOUBLE) return index_entry_write_double(to, decimal_to_double(&decimal));
     if (!decimal_to_whole(&decimal, &whole) || (decimal.is_negative && whole > UINT64_C(1) << 63)) return NULL;
@@ -265,8 +216,8 @@ static uint8_t *bound_write_value(uint8_t *to, uint32_t kind, const char *text)
 
 /* The entries of a list have the prefix `equal`, and lie in from <= entry < to. Each begins with the phase if the index has one. */
 struct bounds {
-    uint8_t bytes[TO + 1][INDEX_ENTRY_BYTES_MAX];
-    size_t counts[TO + 1];
+    uint8_t bytes[BOUNDS][INDEX_ENTRY_BYTES_MAX];
+    size_t counts[BOUNDS];
 };
 
 static bool listing_write_bounds(const struct listing *listing, uint8_t phase, struct bounds *ret)
@@ -278,12 +229,12 @@ static bool listing_write_bounds(const struct listing *listing, uint8_t phase, s
                                         [LOCKSTEP_BOOL] = "true or false",
                                         [LOCKSTEP_DOUBLE] = "a number"};
     const struct index *index = listing->index;
-    for (enum argument i = EQUAL; i <= TO; i++) {
-        bool is_given = i == EQUAL ? listing->has_equal : listing->arguments[i][0] != 0;
+    for (enum bound i = EQUAL; i <= TO; i++) {
+        bool is_given = i == EQUAL ? listing->has_equal : listing->bounds[i].bytes > 0;
         uint8_t *end = ret->bytes[i] + index->has_phase;
         ret->bytes[i][0] = phase;
-        if (is_given && (end = bound_write_value(end, index->field.kind, listing->arguments[i])) == NULL)
-            return why_say(listing->e->why, "in a list by %s, `%s` takes %s", index->by, argument_names[i],
+        if (is_given && (end = bound_write_value(end, index->field.kind, listing->bounds[i])) == NULL)
+            return why_say(listing->e->why, "in a list by %s, `%s` takes %s", index->by, bound_names[i],
                            forms[index->field.kind]);
         ret->counts[i] = is_given || i == EQUAL ? (size_t)(end - ret->bytes[i]) : 0;
     }
@@ -307,18 +258,13 @@ static const struct row *listing_find_row(const struct listing *listing, const s
     return row;
 }
 
-/* For gather.c, a line begins with its place. */
 static bool listing_visit_entry(struct listing *listing, const struct pair *entry)
 {
-    struct entities *e = listing->e;
     const struct row *row = listing_find_row(listing, entry);
     const bool has_phase = listing->index->has_phase;
-    if (listing->gather == NULL) return listing_visit(listing, row);
-    if (!listing->gather->own[bucket_of_key(row_key(row), row->key_bytes)] || !listing_wants(listing, row))
+    if (listing->gather != NULL && !listing->gather->own[bucket_of_key(row_key(row), row->key_bytes)])
         return ++listing->visited < LIST_ROWS_MAX;
-    e->reply_end =
-        format_word(text_write_hex(e->reply_end, entry->bytes + has_phase, entry->key_bytes - has_phase), " ");
-    return listing_visit(listing, row);
+    return listing_add(listing, row, word_of_bytes(entry->bytes + has_phase, entry->key_bytes - has_phase));
 }
 
 /* Visit the entries after range->key. Returns false if the page is full, and a further entry waits. */
@@ -337,13 +283,12 @@ static bool listing_walk_index(struct listing *listing)
     const struct index *index = listing->index;
     struct cursor *cursor = &listing->cursor;
     struct bounds bounds;
-    uint8_t last[INDEX_ENTRY_BYTES_MAX] = {
-        (uint8_t)type_phase(&listing->e->types[listing->type], listing->arguments[PHASE])};
+    uint8_t last[INDEX_ENTRY_BYTES_MAX] = {(uint8_t)type_phase(&listing->e->types[listing->type], listing->phase)};
     if (!listing_write_bounds(listing, last[0], &bounds)) return false;
     memcpy(last + index->has_phase, cursor->place, cursor->bytes);
     struct lockstep_range range = {.from = {bounds.bytes[FROM], bounds.counts[FROM]},
                                    .to = {bounds.bytes[TO], bounds.counts[TO]},
-                                   .reverse = listing->is_reverse,
+                                   .reverse = listing->request->reverse,
                                    .key = {last, cursor->kind != CURSOR_NONE ? index->has_phase + cursor->bytes : 0}};
     /* The prefix of keys narrows the range if the key comes next in the entries. Otherwise it only filters. */
     struct word prefix = (index->field.kind == 0) != listing->has_equal ? listing->prefix : word_of("");
@@ -364,64 +309,62 @@ static bool listing_walk_index(struct listing *listing)
 }
 
 /* SH11: one shard's step for a page of an index. */
-static int32_t listing_gather(struct listing *listing, struct word query, struct word page)
+static int32_t listing_gather(struct listing *listing)
 {
-    static_assert(2 * sizeof listing->cursor.place <= GATHER_PLACE_BYTES_MAX, "a place fits");
     struct cursor *cursor = &listing->cursor;
-    struct gather gather = {.is_reverse = listing->is_reverse, .count_max = listing->count_max};
-    char own[GATHER_PLACE_BYTES_MAX], bound[GATHER_PLACE_BYTES_MAX + 1];
+    struct gather gather;
     listing->gather = &gather;
-    bool is_walked = gather_begin(listing->e, &gather, page) && listing_walk_index(listing);
+    bool is_walked = gather_begin(listing->e, &gather, listing->request) && listing_walk_index(listing);
     listing->gather = NULL;
     if (!is_walked) return LOCKSTEP_MALFORMED;
-    struct word own_bound = cursor->kind != CURSOR_NONE
-                                ? word_between(own, text_write_hex(own, cursor->place, cursor->bytes))
-                                : word_of("-");
-    int32_t code = gather_end(listing->e, &gather, query, own_bound, bound);
-    cursor->bytes = strlen(bound) / 2;
-    bool has_bound = cursor->bytes > 0 && cursor->bytes <= sizeof cursor->place &&
-                     text_parse_hex(bound, 2 * cursor->bytes, cursor->place);
-    cursor->kind = has_bound ? CURSOR_OF_INDEX : CURSOR_NONE;
+    struct word bound = word_of_bytes(cursor->place, cursor->bytes);
+    int32_t code = gather_end(listing->e, &gather, &bound);
+    cursor->bytes = code == 0 && bound.bytes <= sizeof cursor->place ? bound.bytes : 0;
+    cursor->kind = cursor->bytes > 0 ? CURSOR_OF_INDEX : CURSOR_NONE;
+    memmove(cursor->place, bound.text, cursor->bytes);
     return code;
 }
 
-static int32_t listing_read_index(struct listing *listing, struct word query, struct word page)
+static int32_t listing_read_page(struct listing *listing)
 {
     struct entities *e = listing->e;
-    uint32_t only = listing_bucket(listing);
-    if (only != BUCKET_NONE && !bucket_is_served(e, only)) return shards_refuse_bucket(e, only);
-    if (only == BUCKET_NONE && e->shards != NULL) return listing_gather(listing, query, page);
-    return listing_walk_index(listing) ? 0 : LOCKSTEP_MALFORMED;
+    const struct pb_gathered *gathered = &listing->request->gathered;
+    const uint32_t only = listing_bucket(listing);
+    if (gathered->must_scan && !listing_needs_order(listing) && listing->cursor.kind != CURSOR_OF_INDEX)
+        listing->index = NULL;
+    if (listing->index != NULL && only == BUCKET_NONE && e->shards != NULL) return listing_gather(listing);
+    if (listing->index != NULL && only != BUCKET_NONE && !bucket_is_served(e, only))
+        return shards_refuse_bucket(e, only);
+    if (listing->index != NULL) return listing_walk_index(listing) ? 0 : LOCKSTEP_MALFORMED;
+    int32_t code = listing_scan(listing);
+    /* During an upgrade, only the shard before may have had an index. Then all shards must scan. */
+    struct pb_list_request next = *listing->request;
+    next.gathered = (struct pb_gathered){.must_scan = true};
+    if (code == LOCKSTEP_MOVED && gathered->covered.bytes > 0) gather_send_on(e, &next);
+    return code;
 }
 
-int32_t listing_reply(struct entities *e, struct scan *scan)
+int32_t listing_reply(struct entities *e, const struct pb_list_request *request)
 {
-    struct address start;
-    struct word page = scan_rest(scan), query = word_split(&page, GATHER_MARK);
-    scan->end = query.text + query.bytes;
-    if (address_read_prefix(e, scan_word(scan), &start) != 0) return LOCKSTEP_MALFORMED;
-    if (address_type(&start).bytes > 0 && address_check_type(e, &start) != 0) return LOCKSTEP_NO_SUCH_NAME;
-    if (address_key(&start).bytes > LOCKSTEP_KEY_BYTES_MAX)
+    char next[2 * CURSOR_BYTES_MAX];
+    struct listing listing = {
+        .e = e,
+        .request = request,
+        .type = types_find(e, request->type),
+        .prefix = request->prefix,
+        .bounds = {word_of_bytes(request->equal.text, request->equal.bytes), request->from, request->to},
+        .has_equal = request->equal.text != NULL};
+    text_printable(listing.phase, sizeof listing.phase, request->phase.text, request->phase.bytes);
+    if (request->type.bytes > 0 && listing.type == TYPE_UNKNOWN) return types_refuse_unknown(e, request->type);
+    if (request->prefix.bytes > LOCKSTEP_KEY_BYTES_MAX)
         return REFUSE(e, LOCKSTEP_MALFORMED, "the prefix is longer than any key");
-    struct listing listing = {.e = e, .type = start.type, .prefix = address_key(&start)};
-    if (!listing_read_arguments(&listing, scan) || !listing_check_phase(&listing) || !listing_choose_index(&listing) ||
-        !cursor_read(&listing))
+    if (pb_bytes(request) > LIST_REQUEST_BYTES_MAX)
+        return REFUSE(e, LOCKSTEP_MALFORMED, "the request is too long for a list");
+    if (listing.has_equal && request->from.bytes + request->to.bytes > 0)
+        return REFUSE(e, LOCKSTEP_MALFORMED, "give `equal`, or `from` and `to`, but not both");
+    if (!listing_check_phase(&listing) || !listing_choose_index(&listing) || !cursor_read(&listing))
         return LOCKSTEP_MALFORMED;
-    bool needs_gathering = e->shards != NULL && listing.index != NULL && listing_bucket(&listing) == BUCKET_NONE;
-    if (needs_gathering && word_is(page, GATHER_NOTHING)) {
-        if (listing_needs_order(&listing) || listing.cursor.kind == CURSOR_OF_INDEX)
-            return REFUSE(e, LOCKSTEP_MALFORMED,
-                          "over HTTP, a list of several shards has no order; give a prefix such as "
-                          "42/, or use a client library or `lockstep list`");
-        listing.index = NULL;
-    }
-    int32_t code = listing.index == NULL ? listing_scan(&listing) : listing_read_index(&listing, query, page);
-    /* During an upgrade, only the shard before may have had an index. Then all shards must scan. */
-    if (code == LOCKSTEP_MOVED && listing.index == NULL && page.bytes > strlen(GATHER_NOTHING) &&
-        query.bytes < REPLY_BYTES_FULL)
-        e->reply_end +=
-            sprintf(e->reply_end, "\n.list %.*s%c" GATHER_NOTHING, (int)query.bytes, query.text, GATHER_MARK);
-    if (code != 0) return code;
-    e->reply_end = format_word(cursor_format(format_word(e->reply_end, "{\"next\":\""), &listing), "\"}");
-    return 0;
+    int32_t code = listing_read_page(&listing);
+    return code != 0 ? code
+                     : REPLY(e, &(struct pb_list_response){.next = word_between(next, cursor_format(next, &listing))});
 }

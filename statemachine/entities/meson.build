@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 entities_sources = files(
-  'records/address.c', 'records/conversion.c', 'records/decimal.c', 'records/json.c', 'records/record.c', 'records/scope.c',
+  'records/address.c', 'records/conversion.c', 'records/decimal.c', 'records/json.c', 'records/record.c', 'records/notation.c',
+  'records/pb_json.c',
   'store/buckets.c', 'store/entity.c', 'store/hash_table.c', 'store/index_entry.c', 'store/indexes.c', 'store/rows.c',
   'store/system_rows.c', 'store/timers.c', 'store/types.c', 'store/usage.c',
   'actors/causes.c', 'actors/dead_letters.c', 'actors/dispatcher.c', 'actors/jobs.c', 'actors/kept.c', 'actors/message.c',

@@ -1,74 +1,59 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* queries.c - shows entities and types. Nothing here changes the state. */
-#include <inttypes.h>
-#include <stdio.h>
-
 #include "statemachine/entities/internal.h"
 
-void queries_format_entity(struct entities *e, const struct row *row)
+struct pb_entity queries_describe(struct entities *e, const struct row *row, struct address *address)
 {
-    struct address address;
-    address_of_row(e, row, &address);
-    e->reply_end = entity_format(e, format_word(format_address(e->reply_end, &address), " "), row);
+    struct pb_entity entity = entity_describe(e, row);
+    address_of_row(e, row, address);
+    entity.address = address_text(address);
+    return entity;
+}
+
+static int32_t queries_address(struct entities *e, struct word text, struct address *ret)
+{
+    int32_t code = address_read(e, text, ret);
+    if (code == 0) code = address_check_type(e, ret);
+    return code != 0 ? code : address_check_served(e, ret);
 }
 
 /* Y36 */
-static int32_t queries_run_rule(struct entities *e, const struct address *address, struct scan *scan)
+int32_t queries_read(struct entities *e, const struct pb_ask_request *request)
 {
-    struct envelope envelope = {.kind = LOCKSTEP_QUERY, .to = *address};
+    struct envelope envelope = {.kind = LOCKSTEP_QUERY};
     struct record_capacity record;
     run_queue_begin(e);
-    int32_t code = message_read(e, scan, &envelope, &record);
+    int32_t code = queries_address(e, request->address, &envelope.to);
+    if (code == 0) code = message_read(e, request->message, request->fields, false, &envelope, &record);
     if (code == 0) code = turn_take(e, &envelope, &record);
-    if (code == 0) e->reply_end = turn_format_reply(e, e->reply_end);
+    if (code == 0) turn_reply(e);
     return code;
 }
 
-static int32_t queries_address(struct entities *e, struct scan *scan, bool may_run_rule, struct address *address)
+int32_t queries_show(struct entities *e, const struct pb_show_request *request)
 {
-    if (address_read(e, scan_word(scan), address) != 0) return LOCKSTEP_MALFORMED;
-    if (address_check_type(e, address) != 0) return LOCKSTEP_NO_SUCH_NAME;
-    int32_t code = address_check_served(e, address);
+    struct address address;
+    int32_t code = queries_address(e, request->address, &address);
     if (code != 0) return code;
-    if (!scan_is_at_end(scan))
-        return may_run_rule ? queries_run_rule(e, address, scan)
-                            : REFUSE(e, LOCKSTEP_MALFORMED, ".show takes only an address");
-    const struct row *row = entity_find(e, address).row;
-    if (row == NULL) return REFUSE(e, LOCKSTEP_ABSENT, "%s does not exist", address->text);
-    queries_format_entity(e, row);
-    return 0;
+    const struct row *row = entity_find(e, &address).row;
+    if (row == NULL && !request->allow_absent) return REFUSE(e, LOCKSTEP_ABSENT, "%s does not exist", address.text);
+    struct pb_show_response response = {
+        .position = e->position, .epoch = e->shards != NULL ? e->shards->buckets[address_bucket(&address)].epoch : 0};
+    if (row != NULL) response.entity = queries_describe(e, row, &address);
+    return REPLY(e, &response);
 }
 
-int32_t queries_entity(struct entities *e, struct scan *scan)
+int32_t queries_types(struct entities *e, struct word name)
 {
-    struct address address;
-    return queries_address(e, scan, true, &address);
-}
-
-int32_t queries_show(struct entities *e, struct scan *scan)
-{
-    struct address address;
-    int32_t code = queries_address(e, scan, false, &address);
-    if (code == LOCKSTEP_MOVED) return code;
-    e->reply_end += sprintf(e->reply_end, "%s{\"position\":%" PRIu64, code == 0 ? "\n" : "", e->position);
-    if (e->shards != NULL && (code == 0 || code == LOCKSTEP_ABSENT))
-        e->reply_end +=
-            sprintf(e->reply_end, ",\"epoch\":%" PRIu64, e->shards->buckets[address_bucket(&address)].epoch);
-    *e->reply_end++ = '}';
-    return code != LOCKSTEP_ABSENT ? code : 0;
-}
-
-int32_t queries_types(struct entities *e, struct scan *scan)
-{
-    struct word name = scan_word(scan);
-    if (!scan_is_at_end(scan)) return REFUSE(e, LOCKSTEP_MALFORMED, ".types takes at most one type");
     for (uint8_t i = 0; i < e->type_count; i++) {
         const struct lockstep_behaviour *behaviour = e->types[i].behaviour;
+        struct word phases[LOCKSTEP_PHASES_MAX];
         if (name.bytes != 0 && !word_is(name, behaviour->type)) continue;
-        e->reply_end += sprintf(e->reply_end, "%s %" PRIu64, behaviour->type, rows_count(e->rows, i));
-        for (const char *const *phase = behaviour->phases; *phase != NULL; phase++)
-            e->reply_end += sprintf(e->reply_end, " %s", *phase);
-        *e->reply_end++ = '\n';
+        for (uint32_t phase = 0; phase < e->types[i].phase_count; phase++)
+            phases[phase] = word_of(behaviour->phases[phase]);
+        const struct pb_type_summary type = {word_of(behaviour->type), rows_count(e->rows, i),
+                                             PB_ITEMS(phases, e->types[i].phase_count)};
+        (void)REPLY(e, &(struct pb_list_types_response){PB_ITEMS(&type, 1)});
     }
     return 0;
 }

@@ -82,7 +82,7 @@ static void report_map(const struct shard_map *map, struct application *ret)
     totals->shard_status = map->shards[map->self].status;
     for (uint32_t number = 1; number <= map->last && totals->map_row_count < APPLICATION_SHARDS_MAX; number++) {
         const struct shard *shard = &map->shards[number];
-        if (shard->status == SHARD_UNKNOWN || shard->status == SHARD_REMOVED) continue;
+        if (shard->status == SHARD_STATUS_UNKNOWN || shard->status == SHARD_STATUS_REMOVED) continue;
         struct application_map_row *row = &ret->map_rows[totals->map_row_count++];
         *row = (struct application_map_row){.number = number};
         for (uint32_t bucket = 0; bucket < BUCKETS; bucket++) row->buckets += map->owners[bucket].shard == number;
@@ -96,7 +96,7 @@ void entities_report(void *machine, struct application *ret)
 {
     struct entities *e = machine;
     e->cluster_id = e->host->cluster_id(e->host->context);
-    const struct usage usage = usage_read(e);
+    const struct pb_usage usage = usage_read(e);
     ret->totals = (struct application_totals){
         .bytes = usage.bytes,
         .quota_bytes = usage.quota,

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* schema.c - the query .schema: describes the types and their HTTP paths (docs/http.md) as an OpenAPI document.
+/* schema.c - the method GetSchema: describes the types and their HTTP paths (docs/http.md) as an OpenAPI document.
  *
  * The names of components:   line             a struct in an answer or a record, which has all its fields
  *                            line.input       the same struct in a request
  *                            line.2           another struct of that name, from another source file
- *                            order.entity     also order.phase and order.page, for each type
+ *                            order.entity     also order.phase, order.page and order.reply, for each type
  *
  * An author's names have no '.', so they collide with none of these, and they need no escapes (NAME_FORM).
  * Source: OpenAPI 3.0.3, because more generators read that version than 3.1. */
@@ -171,6 +171,9 @@ static void schema_begin_operation(struct schema *schema, const char *method, co
 #define RESPONSES(description, content)                                                                                \
     "'responses':{'default':" REFERENCE("responses", "error") ",'200':{'description':'" description "'," content
 #define RESPONSES_END "}}}}},"
+/* Up to the schema of the answer. Takes the type. */
+#define REPLY_SCHEMA(required)                                                                                         \
+    "{'type':'object','required':['phase'" required "],'properties':{'phase':" SCHEMA("%s.phase") ",'answer':"
 
 /* In a URL, a list or a struct is a text that holds its JSON. */
 static void schema_put_parameter(struct schema *schema, const struct lockstep_field *field)
@@ -195,20 +198,21 @@ static void schema_put_rule_operation(struct schema *schema, const char *type, c
         schema_put(schema, "],");
     } else {
         schema_begin_operation(schema, "post", "ask", type, message->name);
-        schema_put(schema, PARAMETER("key") PARAMETER("idempotency-key") PARAMETER("timeout") "],");
+        schema_put(schema,
+                   PARAMETER("key") PARAMETER("idempotency-key") PARAMETER("key-minutes") PARAMETER("timeout") "],");
         schema_put(schema, "'requestBody':{%s" JSON_CONTENT, layout_has_required(message) ? "'required':true," : "");
         schema_put_reference(schema, message, true);
         schema_put(schema, "}}},");
     }
-    schema_put(schema,
-               RESPONSES("The reply", JSON_CONTENT) "{'type':'object','required':['phase',%s],"
-                                                    "'properties':{'phase':" SCHEMA("%s.phase") ",'answer':",
-               rule->answer != NULL ? "'answer'" : "", type);
-    if (rule->answer != NULL)
+    schema_put(schema, RESPONSES("The reply", JSON_CONTENT));
+    if (rule->answer != NULL) {
+        schema_put(schema, REPLY_SCHEMA(",'answer'"), type);
         schema_put_reference(schema, rule->answer, false);
-    else
-        schema_put(schema, "{'type':'object','additionalProperties':true}");
-    schema_put(schema, "}}" RESPONSES_END);
+        schema_put(schema, "}}");
+    } else {
+        schema_put(schema, SCHEMA("%s.reply"), type);
+    }
+    schema_put(schema, RESPONSES_END);
 }
 
 /* A message and a query of one name share their path. */
@@ -297,10 +301,12 @@ static void schema_put_type_components(struct schema *schema, const struct locks
                        "'properties':{'type':{'type':'string','enum':['%s']},'key':{'type':'string'},"
                        "'phase':" SCHEMA("%s.phase") ",'stopped':{'type':'boolean'},"
                        "'ended':{'type':'boolean','description':'Only in the last event of an entity'},"
+                       "'epoch':{'type':'integer','description':'Only in an event; it rises when the entity moves to another shard'},"
                        "'timer':{'type':'string','format':'date-time','nullable':true},'record':",
                type, type, type);
     schema_put_reference(schema, behaviour->record, false);
     schema_put(schema, "}},");
+    schema_put(schema, "'%s.reply':" REPLY_SCHEMA("") "{'type':'object','additionalProperties':true}}},", type, type);
 }
 
 #define BOUND "{'anyOf':[{'type':'string'},{'type':'number'},{'type':'boolean'}]}"
@@ -310,6 +316,10 @@ static const struct {
 } schema_parameters[] = {
     {"key", "key", "path", "{'type':'string','minLength':1}", "The key of the entity"},
     {"idempotency-key", "Idempotency-Key", "header", "{'type':'string','minLength':1,'maxLength':128}", "A repeated request is handled once"},
+    {"key-minutes", "Lockstep-Key-Minutes", "header", "{'type':'integer','enum':[1]}", "Keep the idempotency key for only a minute"},
+    {"wait", "Lockstep-Wait", "header", "{'type':'string','enum':['no']}", "Answer at once, also without jobs"},
+    {"queue", "queue", "path", "{'type':'string','minLength':1}", "The name of the queue"},
+    {"id", "id", "path", "{'type':'string','minLength':1}", "The id of the job"},
     {"timeout", "Grpc-Timeout", "header", "{'type':'string'}", "The deadline, such as 30S or 500m"},
     {"equal", "equal", "query", BOUND, "Only this value of `by`"},
     {"from", "from", "query", BOUND, "No smaller value of `by`"},
@@ -322,6 +332,39 @@ static const struct {
     {"after", "after", "query", "{'type':'string'}", "Go on after the event with this id"},
     {"last-event-id", "Last-Event-ID", "header", "{'type':'string'}", "The same as `after`, which it overrides"},
 };
+
+#define STRING(name)  "'" name "':{'type':'string'},"
+#define INTEGER(name) "'" name "':{'type':'integer'},"
+#define OBJECT(name)  "'" name "':{'type':'object','additionalProperties':true},"
+
+/* The calls of a worker, as in jobs.proto. A response has all its properties. */
+static const struct {
+    const char *verb, *description, *request, *required, *response;
+} schema_job_operations[] = {
+    {"take", "The jobs that are now leased; none if the deadline is near", INTEGER("count") INTEGER("lease_ms"), "'jobs'",
+     "'jobs':{'type':'array','items':{'type':'object','required':['id','attempt','origin','message','fields'],'properties':{"
+     STRING("id") INTEGER("attempt") STRING("origin") STRING("message") OBJECT("fields") "}}}"},
+    {"renew", "The lease is renewed", INTEGER("attempt") INTEGER("lease_ms"), "", ""},
+    {"finish", "The job has ended; `dead_letter` tells why its answer was not handled", STRING("message") OBJECT("fields") STRING("dead_letter"),
+     "'dead_letter'", STRING("dead_letter")},
+    {"fail", "The time until the next attempt; 0 after the last attempt", INTEGER("attempt") STRING("why"), "'again_ms'", INTEGER("again_ms")},
+};
+
+static void schema_put_job_paths(struct schema *schema)
+{
+    for (size_t i = 0; i < sizeof schema_job_operations / sizeof schema_job_operations[0]; i++) {
+        const char *verb = schema_job_operations[i].verb, *required = schema_job_operations[i].required;
+        const bool has_id = i > 0;
+        schema_put(schema, "'/v1/jobs/{queue}%s/%s':{", has_id ? "/{id}" : "", verb);
+        schema_begin_operation(schema, "post", verb, "lockstep.jobs", "");
+        schema_put(schema, PARAMETER("queue") "%s" PARAMETER("timeout") "],", has_id ? PARAMETER("id") : PARAMETER("wait"));
+        schema_put(schema, "'requestBody':{" JSON_CONTENT "{'type':'object','additionalProperties':false,'properties':{%s}}}}},",
+                   schema_job_operations[i].request);
+        schema_put(schema, RESPONSES("%s", JSON_CONTENT) "{'type':'object',", schema_job_operations[i].description);
+        if (required[0] != 0) schema_put(schema, "'required':[%s],", required);
+        schema_put(schema, "'properties':{%s}}" RESPONSES_END "},", schema_job_operations[i].response);
+    }
+}
 
 /* All that is the same for every machine. The section `schemas` stays open. */
 static void schema_put_common_components(struct schema *schema)
@@ -397,6 +440,7 @@ static void schema_put_document(struct schema *schema, const struct lockstep_ent
     buffer_print(schema->text, "%s", version);
     schema_put(schema, "},'paths':{");
     for (const struct type *type = first; type < end; type++) schema_put_paths(schema, type);
+    schema_put_job_paths(schema);
     schema_put(schema, "},'components':{");
     schema_put_common_components(schema);
     for (const struct type *type = first; type < end; type++) schema_put_type_components(schema, type->behaviour);
@@ -407,20 +451,19 @@ static void schema_put_document(struct schema *schema, const struct lockstep_ent
     schema_put(schema, "}}");
 }
 
-int32_t schema_describe(struct entities *e, struct scan *scan)
+int32_t schema_describe(struct entities *e, struct word name)
 {
-    struct word name = scan_word(scan);
+    struct buffer text;
     uint8_t number = name.bytes > 0 ? types_find(e, name) : 0;
     if (number == TYPE_UNKNOWN) return types_refuse_unknown(e, name);
-    if (!scan_is_at_end(scan)) return REFUSE(e, LOCKSTEP_MALFORMED, ".schema takes at most one type");
-    struct schema schema = {.text = &e->long_reply};
-    buffer_open(schema.text, LOCKSTEP_REPLY_BYTES_MAX);
+    struct schema schema = {.text = &text};
+    buffer_open(&text, sizeof e->reply - lockstep_wire_head_bytes(sizeof e->reply));
     buffer_open(&schema.components, LOCKSTEP_REPLY_BYTES_MAX);
     schema_put_document(&schema, e->host->definition, &e->types[number],
                         &e->types[name.bytes > 0 ? number + 1 : e->type_count]);
     bool is_complete = !schema.text->incomplete && !schema.components.incomplete;
     buffer_close(&schema.components);
-    if (is_complete) return 0;
-    buffer_close(schema.text);
-    return REFUSE(e, LOCKSTEP_BAD_SIZE, "the schema exceeds 2 MiB; ask for one type at a time");
+    if (is_complete) (void)REPLY(e, &(struct pb_schema){word_of_buffer(&text)});
+    buffer_close(&text);
+    return is_complete ? 0 : REFUSE(e, LOCKSTEP_BAD_SIZE, "the schema exceeds 2 MiB; ask for one type at a time");
 }

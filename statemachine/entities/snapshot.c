@@ -193,8 +193,8 @@ static bool restore_shard(struct entities *e)
     const uint64_t layouts = types_hash(e);
     for (uint32_t number = 0; e->shards != NULL && number < BUCKETS; number++) {
         const struct bucket *bucket = &e->shards->buckets[number];
-        bool is_owned = bucket->state != BUCKET_AWAY && bucket->state != BUCKET_RECEIVING;
-        if (is_owned && bucket->state != BUCKET_SERVED && bucket->layouts != layouts)
+        bool is_owned = bucket->state != BUCKET_STATE_AWAY && bucket->state != BUCKET_STATE_RECEIVING;
+        if (is_owned && bucket->state != BUCKET_STATE_SERVED && bucket->layouts != layouts)
             return why_say(e->why, "bucket %u is moving, and this version has other records; upgrade after the move",
                            number);
     }

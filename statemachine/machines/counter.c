@@ -111,10 +111,8 @@ static int counter_apply(void *machine, struct lockstep_batch *batch, struct loc
     return 0;
 }
 
-static int counter_query(void *machine, uint64_t entity, const uint8_t *query, size_t query_bytes,
-                         struct lockstep_replies *replies)
+static int counter_query(void *machine, const uint8_t *query, size_t query_bytes, struct lockstep_replies *replies)
 {
-    (void)entity;
     if (is(query, without_newline(query, query_bytes), "get"))
         answer_value(machine, replies);
     else

@@ -123,10 +123,10 @@ static int managed_apply(void *machine, struct lockstep_batch *batch, struct loc
         int result;
         managed->time_ns = command->time_ns;
         (void)managed_call_begin(call, command, true);
-        if (command->kind != LOCKSTEP_FROM_CLIENT && command->kind != LOCKSTEP_CALL)
+        if (command->kind == LOCKSTEP_TICK || command->kind == LOCKSTEP_TICK_AFTER_SKIP)
             result = managed_run_tick(managed, events);
-        else if (command->entity == LOCKSTEP_ENTITY_OPERATOR)
-            result = managed_call_end(call, managed_operate(managed, payload), events);
+        else if (command->kind > LOCKSTEP_CALL)
+            result = managed_call_end(call, managed_operate(managed, command->kind, payload), events);
         else
             result = managed_call_end(call, managed_run_command(managed, payload), events);
         managed_answer(call, result, replies);
@@ -137,16 +137,16 @@ static int managed_apply(void *machine, struct lockstep_batch *batch, struct loc
     return 0;
 }
 
-static int managed_query(void *machine, uint64_t entity, const uint8_t *query, size_t query_bytes,
-                         struct lockstep_replies *replies)
+static int managed_query_as(void *machine, uint32_t kind, const uint8_t *query, size_t query_bytes,
+                            struct lockstep_replies *replies)
 {
     struct managed *managed = machine;
     const struct lockstep_bytes payload = {query, query_bytes};
-    const struct lockstep_command asker = {.size = sizeof asker, .entity = entity, .client = replies->client};
+    const struct lockstep_command asker = {.size = sizeof asker, .client = replies->client};
     struct lockstep_state *state = managed_call_begin(&managed->call, &asker, false);
     int returned = 0;
-    if (entity == LOCKSTEP_ENTITY_OPERATOR)
-        returned = managed_operate(managed, payload);
+    if (kind != 0)
+        returned = managed_operate(managed, kind, payload);
     else if (managed->definition->query != NULL)
         returned = managed->definition->query(state, payload);
     else if (managed->definition->service != NULL)
@@ -157,6 +157,11 @@ static int managed_query(void *machine, uint64_t entity, const uint8_t *query, s
     int result = managed_call_end(&managed->call, returned, NULL);
     managed_answer(&managed->call, result < 0 ? LOCKSTEP_FAULTED : result, replies);
     return 0;
+}
+
+static int managed_query(void *machine, const uint8_t *query, size_t query_bytes, struct lockstep_replies *replies)
+{
+    return managed_query_as(machine, 0, query, query_bytes, replies);
 }
 
 static int managed_serve(void *machine, struct lockstep_call *step)
@@ -219,6 +224,7 @@ const struct lockstep_runtime managed_runtime = {
     .size = sizeof managed_runtime,
     .kind = RUNTIME_MANAGED,
     .version = {"managed " LOCKSTEP_VERSION, .format = 1, .format_min = 1},
+    .answer = managed_query_as,
     .report = managed_report,
 };
 

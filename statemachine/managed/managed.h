@@ -8,7 +8,7 @@
 
 enum {
     MANAGED_CODE_MAX = 999,         /* the highest code with which an author may refuse */
-    MANAGED_LISTED_BYTES_MAX = 256, /* the operator's query .pairs shows so much of a value */
+    MANAGED_LISTED_BYTES_MAX = 256, /* ListKeys shows so much of a value */
 };
 
 extern const struct lockstep_runtime managed_runtime;

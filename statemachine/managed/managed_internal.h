@@ -63,8 +63,8 @@ int managed_call_end(struct managed_call *call, int returned, struct lockstep_re
 
 uint64_t managed_usage_bytes(const struct managed *managed);
 uint64_t managed_quota_bytes(const struct managed *managed);
-/* Run a command or a query for the operator's entity, within a call. Returns 0, or the code of a refusal. */
-int managed_operate(struct managed *managed, struct lockstep_bytes request);
+/* Serve the request of a method, within a call. Returns as a handler does. */
+int managed_operate(struct managed *managed, uint32_t kind, struct lockstep_bytes request);
 void managed_report(void *machine, struct application *ret);
 
 /* --- snapshot.c: members of struct lockstep_machine --- */

@@ -44,8 +44,6 @@ bool runner_call_stage(struct runner *runner, struct reply *ret_refusal)
         return false;
     }
     run->call = run->command;
-    run->call.kind = LOCKSTEP_CALL;
-    run->call.entity = 0;
     run->call.method = (uint64_t)(method - runner->service->methods);
     run->call.payload = view.request;
     run->call.payload_bytes = view.request_bytes;

@@ -9,7 +9,7 @@
 #include <xxhash.h>
 
 #include "base/crc32c.h"
-#include "base/shard_map.h"
+#include "proto/api/shard_map.h"
 #include "statemachine/entities/records/record.h"
 
 enum {
@@ -79,9 +79,9 @@ uint32_t channel_base_crc(const struct entry_base *base)
     return crc32c(words, sizeof words);
 }
 
-uint64_t channel_request_hash(uint64_t entity, const char *client, const uint8_t *bytes, size_t count)
+uint64_t channel_request_hash(uint64_t kind, const char *client, const uint8_t *bytes, size_t count)
 {
-    return XXH3_64bits_withSeed(bytes, count, XXH3_64bits_withSeed(client, strlen(client), entity));
+    return XXH3_64bits_withSeed(bytes, count, XXH3_64bits_withSeed(client, strlen(client), kind));
 }
 
 bool runner_hashes_differ(const struct runner_hashes *a, const struct runner_hashes *b)
@@ -162,10 +162,10 @@ void channel_application_take(struct channel *channel, struct application *ret)
 static bool channel_skip_covers(const struct skipped_command *skip, const struct command_view *view)
 {
     if (view->position == skip->position)
-        return view->header.kind == COMMAND_MACHINE || command_is_tick(view->header.kind);
-    return view->position > skip->position && view->position <= skip->last && view->header.kind == COMMAND_MACHINE &&
-           channel_request_hash(view->header.entity, view->client, view->payload, view->header.bytes) ==
-               skip->mark.hash;
+        return command_is_for_machine(view->header.kind) || command_is_tick(view->header.kind);
+    return view->position > skip->position && view->position <= skip->last &&
+           command_is_for_machine(view->header.kind) &&
+           channel_request_hash(view->header.kind, view->client, view->payload, view->header.bytes) == skip->mark.hash;
 }
 
 /* The commands are searched in the original entry, because the machine can change the copy at any time. */
@@ -177,7 +177,7 @@ static void channel_mark_skipped(uint8_t *copy, const uint8_t *entry, const stru
     while (entry_cursor_next(&cursor, &view)) {
         if (!channel_skip_covers(skip, &view)) continue;
         view.header.kind = COMMAND_SKIPPED;
-        memcpy(&view.header.entity, &skip->fault, sizeof view.header.entity);
+        memcpy(&view.header.mark, &skip->fault, sizeof view.header.mark);
         memcpy(copy + (view.payload - entry) - COMMAND_HEADER_BYTES, &view.header, COMMAND_HEADER_BYTES);
     }
 }
@@ -217,9 +217,12 @@ bool channel_peek_answer(struct channel *channel, struct runner_answer *ret)
     const uint8_t *body = record.bytes + sizeof head;
     *ret = (struct runner_answer){
         .position = head.copy_position,
-        .reply = {head.error, head.code, head.index, head.position, body, body_bytes, is_partial},
+        .reply = {head.error, head.code, head.index, head.position, body, body_bytes,
+                  .is_repeated = head.copy_position != 0 && head.position != head.copy_position,
+                  .is_partial = is_partial},
         .echo = body + body_bytes,
         .echo_bytes = head.echo_bytes,
+        .kind = head.echo_kind,
     };
     if (head.copy_position == 0 && head.echo_bytes == sizeof ret->query_ns)
         memcpy(&ret->query_ns, ret->echo, sizeof ret->query_ns);

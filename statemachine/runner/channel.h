@@ -32,7 +32,7 @@ enum {
     CHANNEL_TAGS_MAX = 16384,     /* of open queries */
     CHANNEL_TEXT_BYTES_MAX = 512, /* of a log line or a reason, with the final 0 */
     CHANNEL_HASH_SLOTS = 4,
-    /* The kind that a skipped command has in the inbox; never in the log. Its `entity` is the struct machine_fault. */
+    /* The kind that a skipped command has in the inbox; never in the log. Its `mark` is the struct machine_fault. */
     COMMAND_SKIPPED = 0xffff,
 };
 
@@ -180,7 +180,7 @@ struct state_begin {
 };
 
 struct query_record {
-    uint64_t entity;
+    uint64_t kind;                         /* enum command_kind */
     raft_index min_index;                  /* the query runs when this entry has been applied */
     uint64_t tag;                          /* the query's place in channel_board.abandoned */
     char client[COMMAND_CLIENT_BYTES_MAX]; /* "" = no name */
@@ -192,7 +192,8 @@ struct answer_record {
     log_position position;
     int32_t code;
     int16_t error;
-    uint16_t echo_bytes; /* after the reply */
+    uint8_t echo_bytes; /* after the reply */
+    uint8_t echo_kind;
 };
 
 /* A record in `events` counts only when applied_position has reached the record's position (W2). */
@@ -206,7 +207,7 @@ struct command_record {
     struct event_record head; /* the payload has the place of the name */
     raft_index index;
     raft_term term;
-    uint64_t time_ns, session, seq, entity;
+    uint64_t time_ns, session, seq;
     uint8_t kind;
     uint8_t client_bytes; /* without a final zero */
     int16_t error;        /* as in struct runner_answer; EREPLIED for every repetition of an applied command */
@@ -244,7 +245,7 @@ uint32_t channel_base_crc(const struct entry_base *base);
 bool channel_entry_is_unknown(uint16_t type);
 /* X7, X8: the hash by which commands or queries with the same bytes are recognised. The client's name counts,
  * because a machine may fail for one client only, and that client must not be able to block the requests of others. */
-uint64_t channel_request_hash(uint64_t entity, const char *client, const uint8_t *bytes, size_t count);
+uint64_t channel_request_hash(uint64_t kind, const char *client, const uint8_t *bytes, size_t count);
 
 /* --- for the runner --- */
 
@@ -274,6 +275,7 @@ struct runner_answer {
     struct reply reply;
     const uint8_t *echo; /* in a dry run: the beginning of the command */
     size_t echo_bytes;
+    uint32_t kind;     /* in a dry run: of the command */
     uint64_t query_ns; /* how long the runner needed for a query; 0 = not known */
 };
 /* mailbox_peek() for `answers`. A malformed answer breaks the mailbox. */

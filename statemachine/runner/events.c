@@ -61,7 +61,7 @@ void runner_events_add(struct lockstep_replies *replies, const void *name, size_
 void runner_events_add_command(struct runner *runner, const struct reply *answer)
 {
     const struct lockstep_command *command = &runner->run.command;
-    bool is_marked = command->kind == COMMAND_SKIPPED; /* the mark has replaced kind and entity */
+    bool is_marked = command->kind == COMMAND_SKIPPED; /* the mark has replaced the kind */
     bool is_repeated = answer->error == 0 && answer->position != command->position;
     int error = is_repeated ? LOCKSTEP_EREPLIED : answer->error;
     const struct lockstep_payload reply = {answer->body, is_repeated ? 0 : answer->body_bytes};
@@ -82,7 +82,6 @@ void runner_events_add_command(struct runner *runner, const struct reply *answer
         .time_ns = command->time_ns,
         .session = command->session,
         .seq = command->seq,
-        .entity = is_marked ? 0 : command->entity,
         .kind = (uint8_t)(is_marked ? COMMAND_MACHINE : command->kind),
         .client_bytes = (uint8_t)(command->client[0] != 0 ? strlen(command->client) : 0),
         .error = (int16_t)error,

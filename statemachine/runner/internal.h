@@ -53,7 +53,8 @@ struct run {
     struct entry_cursor cursor;
     /* The current command. */
     struct lockstep_command command;
-    struct lockstep_command call; /* for ENTITY_CALL: the command as the machine sees it */
+    struct lockstep_command call; /* for COMMAND_CALL: the command as the machine sees it */
+    uint64_t mark;                /* of the command's header */
     enum command_state state;
     bool leaves_key; /* Y34: the sessions do not keep the idempotency key of this command */
     uint8_t *answer; /* space for the answer in the queue `answers`; NULL = no answer is wanted */
@@ -105,7 +106,8 @@ struct runner {
     struct run run;
     struct lockstep_replies replies; /* given to the machine's apply */
     struct query_run query;
-    struct service_table *service; /* NULL = the machine has none */
+    char refusal[sizeof RUNTIME_NO_ENTITIES + 16]; /* of a method, by a plain machine */
+    struct service_table *service;                 /* NULL = the machine has none */
     struct step_run step;
     uint32_t unannounced; /* news since the node was last woken */
 
@@ -155,7 +157,7 @@ void runner_calls_start(struct runner *runner);
 void runner_calls_close(struct runner *runner);
 /* SV2: fill run.call from the current command. false = this version has no such command, and *ret_refusal is the answer. */
 bool runner_call_stage(struct runner *runner, struct reply *ret_refusal);
-/* Run a query for ENTITY_CALL. Then take chunks while step.is_pending; `to` has LOCKSTEP_REPLY_BYTES_MAX bytes. */
+/* Run a query of the kind COMMAND_CALL. Then take chunks while step.is_pending; `to` has LOCKSTEP_REPLY_BYTES_MAX bytes. */
 void runner_step_run(struct runner *runner, const char *client, const uint8_t *query, size_t query_bytes);
 void runner_step_take_chunk(struct runner *runner, uint8_t *to, struct reply *ret);
 

@@ -15,11 +15,13 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/param.h>
 
 #include <xxhash.h>
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
+#include "lockstep/wire.h"
 #include "proto/log/entry.h"
 #include "storage/directory/version_file.h"
 
@@ -46,6 +48,37 @@ struct keys {
     uint8_t *frozen_to;
 };
 
+/* The hash must outlast an upgrade, so it uses no descriptors. All bytes that are well-formed count as a message, and a message
+ * with only the fields 1 and 2 counts as an entry of a map. */
+static uint64_t key_message_hash(const uint8_t *bytes, size_t count, unsigned depth_left, bool *ret_is_entry)
+{
+    struct lockstep_wire wire = lockstep_wire_of(bytes, count);
+    struct lockstep_wire_field field;
+    uint64_t sum = 0, numbers = 0, field_count = 0, index = 0;
+    int rc = LOCKSTEP_EINVAL;
+    for (; depth_left > 0 && (rc = lockstep_wire_next(&wire, &field)) == 1; field_count++) numbers += field.number;
+    *ret_is_entry = rc == 0 && field_count == 2 && numbers == 1 + 2;
+    if (rc != 0) return XXH3_64bits(bytes, count);
+    wire = lockstep_wire_of(bytes, count);
+    for (uint32_t previous = 0; lockstep_wire_next(&wire, &field) == 1; previous = field.number) {
+        bool is_entry = false;
+        if (field.type == LOCKSTEP_WIRE_BYTES)
+            field.value = key_message_hash(field.bytes, field.count, depth_left - 1, &is_entry);
+        index = field.number == previous ? index + 1 : 0;
+        const uint64_t parts[] = {field.number, field.type, is_entry ? 0 : index, field.value};
+        sum += XXH3_64bits(parts, sizeof parts);
+    }
+    return sum;
+}
+
+uint64_t key_call_hash(const uint8_t *payload, size_t bytes)
+{
+    enum { DEPTH_MAX = 16 };
+    const size_t path_bytes = bytes > 0 ? MIN(strnlen((const char *)payload, bytes) + 1, bytes) : 0;
+    return XXH3_64bits_withSeed(payload, path_bytes,
+                                key_message_hash(payload + path_bytes, bytes - path_bytes, DEPTH_MAX, &(bool){false}));
+}
+
 struct key_id key_id_of(const char *client, const void *text, size_t text_bytes)
 {
     lk_assert(text_bytes <= KEY_TEXT_BYTES_MAX);
@@ -55,7 +88,7 @@ struct key_id key_id_of(const char *client, const void *text, size_t text_bytes)
     struct key_id id;
     const struct version_id digest = version_id_of(bytes, COMMAND_CLIENT_BYTES_MAX + text_bytes);
     memcpy(&id, digest.sha256, sizeof id);
-    return (struct key_id){id.session | UINT64_C(1) << 63, id.seq | 1};
+    return (struct key_id){(id.session & ~LOCKSTEP_KEY_IS_BRIEF) | UINT64_C(1) << 63, id.seq | 1};
 }
 
 /* Zeroed memory whose pages the system provides on first use. calloc() does not promise that. NULL = out of memory. */

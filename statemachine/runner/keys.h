@@ -30,6 +30,10 @@ static inline bool session_is_key(uint64_t session)
  * text_bytes  at most KEY_TEXT_BYTES_MAX */
 struct key_id key_id_of(const char *client, const void *text, size_t text_bytes);
 
+/* A hash of the payload of a service's command, which is a path, a zero and a message. The order of the fields does not count,
+ * nor that of the entries of a map. Any thread. O(bytes) */
+uint64_t key_call_hash(const uint8_t *payload, size_t bytes);
+
 /* A key, in the table and in a snapshot. */
 struct key {
     struct key_id id;

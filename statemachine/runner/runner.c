@@ -21,6 +21,7 @@
 #define XXH_INLINE_ALL
 #include <xxhash.h>
 
+#include "proto/api/pb.h"
 #include "statemachine/runner/internal.h"
 
 static_assert((int)LOCKSTEP_TICK == COMMAND_TICK && (int)LOCKSTEP_TICK_AFTER_SKIP == COMMAND_TICK_AFTER_SKIP,
@@ -292,8 +293,9 @@ static size_t answer_write(const struct runner *runner, uint8_t *place, const st
     uint8_t *body = place + sizeof record;
     if (reply->body_bytes > 0 && reply->body != body) memcpy(body, reply->body, reply->body_bytes);
     if (command != NULL && runner->setup.is_dry_run) {
-        record.echo_bytes = (uint16_t)(command->payload_bytes < CHANNEL_ECHO_BYTES_MAX ? command->payload_bytes
-                                                                                       : CHANNEL_ECHO_BYTES_MAX);
+        record.echo_kind = (uint8_t)command->kind;
+        record.echo_bytes = (uint8_t)(command->payload_bytes < CHANNEL_ECHO_BYTES_MAX ? command->payload_bytes
+                                                                                      : CHANNEL_ECHO_BYTES_MAX);
         memcpy(body + reply->body_bytes, command->payload, record.echo_bytes);
     }
     memcpy(place, &record, sizeof record);
@@ -313,8 +315,15 @@ static void answer_command(struct runner *runner, const struct reply *answer)
 static bool command_judge_key(struct runner *runner, struct reply *ret)
 {
     const struct lockstep_command *command = &runner->run.command;
-    return sessions_judge_key(runner->sessions, (struct key_id){command->session, command->seq}, command->payload,
-                              command->payload_bytes, ret);
+    const struct key_id id = {command->session, command->seq};
+    /* A skipped command has lost its kind, but the payload of a call begins with a path. */
+    const bool is_call =
+        command->kind == COMMAND_CALL ||
+        (command->kind == COMMAND_SKIPPED && command->payload_bytes > 0 && *(const char *)command->payload == '/' &&
+         memchr(command->payload, 0, command->payload_bytes) != NULL);
+    if (!is_call) return sessions_judge_key(runner->sessions, id, command->payload, command->payload_bytes, ret);
+    const uint64_t hash = key_call_hash(command->payload, command->payload_bytes);
+    return sessions_judge_key(runner->sessions, id, &hash, sizeof hash, ret);
 }
 
 /* Why the machine must not give this answer; NULL = the answer is allowed. */
@@ -402,6 +411,19 @@ static void open_session(struct runner *runner, struct reply *ret)
     ret->body_bytes = sizeof command->session;
 }
 
+/* Only a runtime serves methods. false = *ret has the refusal. */
+static bool runner_takes_kind(struct runner *runner, uint64_t kind, struct reply *ret)
+{
+    if (kind == COMMAND_MACHINE || runner->runtime->answer != NULL) return true;
+    const char *end = pb_write(runner->refusal,
+                               &(struct pb_error){.code = LOCKSTEP_NO_METHOD, .message = word_of(RUNTIME_NO_ENTITIES)});
+    ret->error = 0;
+    ret->code = LOCKSTEP_NO_METHOD;
+    ret->body = (const uint8_t *)runner->refusal;
+    ret->body_bytes = (size_t)(end - runner->refusal);
+    return false;
+}
+
 /* X7: a skipped command counts as seen. The reply is the fault. */
 static void skip_command(struct runner *runner, struct reply *ret)
 {
@@ -409,7 +431,7 @@ static void skip_command(struct runner *runner, struct reply *ret)
     *ret = (struct reply){.error = LOCKSTEP_ESKIPPED,
                           .index = command->index,
                           .position = command->position,
-                          .body = (const uint8_t *)&command->entity,
+                          .body = (const uint8_t *)&runner->run.mark,
                           .body_bytes = sizeof(struct machine_fault)};
 }
 
@@ -418,9 +440,10 @@ static void skip_command(struct runner *runner, struct reply *ret)
 static bool command_has_new_key(struct runner *runner, const struct lockstep_command *command, struct reply *ret)
 {
     struct runtime_answer first;
-    int key = runner->runtime->recall_key != NULL && command->entity != ENTITY_CALL
-                  ? runner->runtime->recall_key(runner->machine, command, &first)
-                  : RUNTIME_KEY_NOT_KEPT;
+    struct lockstep_command original = *command;
+    if (command->kind == COMMAND_SKIPPED) original.kind = KIND_ASK; /* the mark has replaced the kind */
+    int key = runner->runtime->recall_key != NULL ? runner->runtime->recall_key(runner->machine, &original, &first)
+                                                  : RUNTIME_KEY_NOT_KEPT;
     if (key == RUNTIME_KEY_REPEATED) {
         *ret = (struct reply){.code = first.code,
                               .index = first.index,
@@ -450,13 +473,14 @@ static bool apply_in_runner(struct runner *runner)
     const struct lockstep_command *command = &runner->run.command;
     struct reply answer = {.index = command->index, .position = command->position};
     runner->run.leaves_key = false;
-    switch (command->kind) {
+    switch (command_is_for_machine(command->kind) ? COMMAND_MACHINE : command->kind) {
     case COMMAND_MACHINE:
     case COMMAND_SKIPPED:
         if (command_is_new(runner, command, &answer)) {
             if (command->kind == COMMAND_SKIPPED)
                 skip_command(runner, &answer);
-            else if (command->entity != ENTITY_CALL || runner_call_stage(runner, &answer))
+            else if (command->kind == COMMAND_CALL ? runner_call_stage(runner, &answer)
+                                                   : runner_takes_kind(runner, command->kind, &answer))
                 return false;
             sessions_answered(runner->sessions, runner->run.leaves_key ? 0 : command->session, command->seq, &answer);
         } else if (answer.error == 0 || answer.error == LOCKSTEP_EREPLIED) {
@@ -496,11 +520,10 @@ static void suspect_publish(struct runner *runner)
         runner->board->had_memory = runner->env.has_memory(runner->env.context);
     board_set(&runner->board->suspect_session, command->session);
     board_set(&runner->board->suspect_seq, command->seq);
-    /* The kind counts, so that a skipped tick does not quarantine empty commands. */
-    board_set(&runner->board->suspect_hash, channel_request_hash(command->entity - command->kind, command->client,
-                                                                 command->payload, command->payload_bytes));
+    board_set(&runner->board->suspect_hash,
+              channel_request_hash(command->kind, command->client, command->payload, command->payload_bytes));
     board_set(&runner->board->suspect_method,
-              command->entity == ENTITY_CALL ? runner->service->methods[runner->run.call.method].path_hash : 0);
+              command->kind == COMMAND_CALL ? runner->service->methods[runner->run.call.method].path_hash : 0);
 }
 
 /* Find the next command for the machine. Commands that the runner handles itself are finished on the way. false = the run
@@ -517,7 +540,7 @@ static bool stage_command(struct runner *runner)
         run->command.position = view.position;
         run->command.session = view.header.session;
         run->command.seq = view.header.seq;
-        run->command.entity = view.header.entity;
+        run->mark = view.header.mark;
         run->command.payload = view.payload;
         run->command.payload_bytes = view.header.bytes;
         run->command.client = view.client;
@@ -544,7 +567,7 @@ static const struct lockstep_command *apply_next(struct lockstep_batch *batch)
         if (run->ended) return NULL;
     }
     run->state = COMMAND_TAKEN;
-    return run->command.entity == ENTITY_CALL ? &run->call : &run->command;
+    return run->command.kind == COMMAND_CALL ? &run->call : &run->command;
 }
 
 /* Only the commands of the current entry are shown. X3: nothing is shown up to the end of a suspect's entry. Otherwise
@@ -557,7 +580,8 @@ static size_t apply_peek(struct lockstep_batch *batch, struct lockstep_payload *
     size_t count = 0;
     if (run->ended || run->header.first_position <= run->runner->setup.suspects_last) return 0;
     while (count < capacity && entry_cursor_next(&cursor, &view))
-        if (view.header.kind == COMMAND_MACHINE && view.header.entity != ENTITY_CALL)
+        if (view.header.kind == COMMAND_MACHINE ||
+            (command_is_method(view.header.kind) && run->runner->runtime->answer != NULL))
             ret[count++] = (struct lockstep_payload){view.payload, view.header.bytes};
     return count;
 }
@@ -617,6 +641,21 @@ static void query_answer(struct lockstep_replies *replies, enum lockstep_outcome
     if (bytes_count > 0) memcpy(query->answer + sizeof(struct answer_record), bytes, bytes_count);
 }
 
+/* SV19: a runtime sees no command of a session, so the position in its ShowResponse may be older than any history. Replace that
+ * position, and return the new size of the response. */
+static size_t show_response_set_position(uint8_t *response, size_t bytes, log_position position)
+{
+    enum { POSITION_FIELD = 2 };
+    const struct pb_show_response part = {.position = position};
+    struct lockstep_wire wire = lockstep_wire_of(response, bytes);
+    struct lockstep_wire_field field;
+    uint8_t *end = response;
+    if (bytes + pb_bytes(&part) > LOCKSTEP_REPLY_BYTES_MAX) return bytes;
+    for (const uint8_t *at = wire.at; lockstep_wire_next(&wire, &field) == 1; at = wire.at)
+        if (field.number != POSITION_FIELD) end = (uint8_t *)memmove(end, at, (size_t)(wire.at - at)) + (wire.at - at);
+    return (size_t)(pb_write((char *)end, &part) - (char *)response);
+}
+
 /* Run a query. The machine's reply is written directly to its place in the queue. */
 static void run_query(struct runner *runner, const struct query_record *record, const uint8_t *bytes, size_t count,
                       uint8_t *place, struct reply *ret)
@@ -625,9 +664,15 @@ static void run_query(struct runner *runner, const struct query_record *record, 
     *query = (struct query_run){.face = {.size = sizeof query->face, .answer = query_answer, .client = record->client},
                                 .answer = place};
     ret->error = LOCKSTEP_EINVAL;
+    if (!runner_takes_kind(runner, record->kind, ret)) {
+        ret->body = memcpy(place + sizeof(struct answer_record), ret->body, ret->body_bytes);
+        return;
+    }
     if (runner->table.query == NULL) return;
     runner_enter(runner, CALL_QUERY);
-    int rc = runner->table.query(runner->machine, record->entity, bytes, count, &query->face);
+    int rc = record->kind == COMMAND_MACHINE
+                 ? runner->table.query(runner->machine, bytes, count, &query->face)
+                 : runner->runtime->answer(runner->machine, (uint32_t)record->kind, bytes, count, &query->face);
     runner_enter(runner, CALL_NONE);
     board_count(&runner->board->queries_run);
     if (rc != 0 || !query->answered || query->failed) return;
@@ -636,6 +681,9 @@ static void run_query(struct runner *runner, const struct query_record *record, 
     ret->position = runner->base.index != 0 ? runner->base.next_position - 1 : 0;
     ret->body = place + sizeof(struct answer_record);
     ret->body_bytes = query->reply_bytes;
+    if (record->kind == KIND_SHOW && ret->code == 0)
+        ret->body_bytes =
+            show_response_set_position(place + sizeof(struct answer_record), ret->body_bytes, ret->position);
 }
 
 /* H1: whether the state contains some commands of an entry, but not all. */
@@ -649,7 +697,7 @@ static bool is_within_entry(const struct runner *runner)
 /* Append the duration of a query to its answer of so many bytes. Returns the new size. */
 static size_t answer_add_duration(uint8_t *place, size_t bytes, uint64_t query_ns)
 {
-    const uint16_t added = sizeof query_ns;
+    const uint8_t added = sizeof query_ns;
     memcpy(place + offsetof(struct answer_record, echo_bytes), &added, sizeof added);
     memcpy(place + bytes, &query_ns, added);
     return bytes + added;
@@ -669,7 +717,7 @@ static bool query_take_next(struct runner *runner, uint8_t **ret_place, struct r
     *ret_began_ns = runner_clock_ns(runner);
     if (!reached || runner->board->abandoned[query.tag % CHANNEL_TAGS_MAX]) /* H8 */
         ret->error = LOCKSTEP_EUNAVAILABLE;
-    else if (query.entity == ENTITY_CALL)
+    else if (query.kind == COMMAND_CALL)
         runner_step_run(runner, query.client, record.bytes + sizeof query, record.count - sizeof query);
     else
         run_query(runner, &query, record.bytes + sizeof query, record.count - sizeof query, *ret_place, ret);

@@ -102,6 +102,17 @@ const struct service_method *service_table_find(const struct service_table *tabl
     return NULL;
 }
 
+enum service_verb service_rule_verb(const struct service_method *method, struct lockstep_bytes path)
+{
+    for (enum service_verb verb = VERB_GET; method != NULL && verb <= VERB_PATCH; verb++) {
+        const struct span pattern =
+            descriptor_field((struct span){method->http_rule.at, method->http_rule.count}, verb);
+        if (pattern.bytes > 0 && pattern.bytes == path.count && memcmp(pattern.at, path.at, path.count) == 0)
+            return verb;
+    }
+    return VERB_ANY;
+}
+
 struct lockstep_bytes service_name_of(const struct service_method *method)
 {
     return (struct lockstep_bytes){method->path + 1, strcspn(method->path + 1, "/")};
@@ -166,6 +177,9 @@ static int service_describe(struct span set, struct service_method *method, char
                             method->path);
     method->streams_requests = descriptor_value(found.element, DESCRIPTOR_METHOD_STREAMS_REQUESTS) != 0;
     method->streams_responses = descriptor_value(found.element, DESCRIPTOR_METHOD_STREAMS_RESPONSES) != 0;
+    const struct span rule =
+        descriptor_field(descriptor_field(found.element, DESCRIPTOR_METHOD_OPTIONS), DESCRIPTOR_OPTIONS_HTTP_RULE);
+    method->http_rule = (struct lockstep_bytes){rule.at, rule.bytes};
     method->request_type = service_find_type(set, found.element, DESCRIPTOR_METHOD_REQUEST);
     method->response_type = service_find_type(set, found.element, DESCRIPTOR_METHOD_RESPONSE);
     if (method->request_type.count == 0 || method->response_type.count == 0)

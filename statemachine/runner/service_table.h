@@ -24,6 +24,7 @@ struct service_method {
     bool needs_operate, is_pipelined;
     bool streams_requests, streams_responses;
     struct lockstep_bytes request_type, response_type; /* "bank.v1.Account"; within the descriptors */
+    struct lockstep_bytes http_rule; /* the option google.api.http, within the descriptors; may be empty */
 };
 
 /* One allocation, which free() releases. */
@@ -47,6 +48,10 @@ int service_table_make(const struct lockstep_service *service, struct service_ta
  * is_http  the path may also be one of a method's http_paths */
 const struct service_method *service_table_find(const struct service_table *table, struct lockstep_bytes path,
                                                 bool is_http);
+/* The fields of google.api.HttpRule that have a path. */
+enum service_verb { VERB_ANY, VERB_GET = 2, VERB_PUT, VERB_POST, VERB_DELETE, VERB_PATCH };
+/* The method of HTTP for which the method's rule has exactly this path; VERB_ANY = there is none, or `method` is NULL. */
+enum service_verb service_rule_verb(const struct service_method *method, struct lockstep_bytes path);
 /* The full name of the method's service, such as "bank.v1.Bank"; within `method`. */
 struct lockstep_bytes service_name_of(const struct service_method *method);
 /* The first method of the service with this name; NULL = there is none, or `table` is NULL. O(methods). */

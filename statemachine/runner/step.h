@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* step.h - a step of a service's query, on its way from the API server to the machine and back. Pure; any thread.
- * To the node, a step is an ordinary query for ENTITY_CALL:
+ * To the node, a step is an ordinary query of the kind COMMAND_CALL:
  *     query   the method's path, a zero, struct step_head, the cursor, the node's status, the request
  *     answer  struct chunk_head, a part of the responses, the cursor, the text
  * The responses are gRPC messages, each with its prefix. If they exceed STEP_CHUNK_BYTES_MAX, they come in several

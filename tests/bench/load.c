@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* load.c - one client for the machine kv and for etcd's API, so that both get the same keys and values at the same price.
  *
- *   bench_load kv|etcd put|batch|get|list|watch PORT,... [NAME=VALUE...]
+ *   bench_load kv|etcd|meters put|batch|get|list|watch PORT,... [NAME=VALUE...]
  *
  * `width` requests are in flight, and take turns among the keys and, in another order, the connections to 127.0.0.1.
  *   put, get  a unary call. The commands of kv have sessions, and all reads are linearizable.
  *   batch     many puts: a message of ProposeStream for kv, and a transaction for etcd
  *   list      etcd only: one Range of all keys
  *   watch     etcd only: `width` streams watch the keys; one Put is in flight, and lasts until its last event has come
+ * For the entities of meters.c, put is an Ask without an idempotency key, get is a Show, and the keys are the addresses.
  * The program prints a line when it begins, and its figures as JSON when it has ended. SIGTERM ends it early.
  * A failed call ends the program with an error. */
 #include <arpa/inet.h>
@@ -32,13 +33,13 @@ enum { WATCH_CREATED = 3, WATCH_CANCELED = 4, WATCH_EVENTS = 11, RANGE_KVS = 2, 
 enum mode { MODE_PUT, MODE_BATCH, MODE_GET, MODE_LIST, MODE_WATCH, MODES };
 
 static const struct {
-    const char *name, *kv_path, *etcd_path;
+    const char *name, *kv_path, *etcd_path, *meters_path;
 } modes[MODES] = {
-    [MODE_PUT] = {"put", "/lockstep.v1.Lockstep/Propose", "/etcdserverpb.KV/Put"},
-    [MODE_BATCH] = {"batch", "/lockstep.v1.Lockstep/ProposeStream", "/etcdserverpb.KV/Txn"},
-    [MODE_GET] = {"get", "/lockstep.v1.Lockstep/Query", "/etcdserverpb.KV/Range"},
-    [MODE_LIST] = {"list", NULL, "/etcdserverpb.KV/Range"},
-    [MODE_WATCH] = {"watch", NULL, "/etcdserverpb.KV/Put"},
+    [MODE_PUT] = {"put", "/lockstep.v1.Lockstep/Propose", "/etcdserverpb.KV/Put", "/lockstep.v1.Entities/Ask"},
+    [MODE_BATCH] = {"batch", "/lockstep.v1.Lockstep/ProposeStream", "/etcdserverpb.KV/Txn", NULL},
+    [MODE_GET] = {"get", "/lockstep.v1.Lockstep/Query", "/etcdserverpb.KV/Range", "/lockstep.v1.Entities/Show"},
+    [MODE_LIST] = {"list", NULL, "/etcdserverpb.KV/Range", NULL},
+    [MODE_WATCH] = {"watch", NULL, "/etcdserverpb.KV/Put", NULL},
 };
 
 static const char *prefix = "small";
@@ -83,7 +84,8 @@ struct connection {
     uint8_t out[IO_BYTES];
 };
 
-static bool is_kv, has_begun;
+static bool is_kv, is_meters, has_begun;
+static const char *mode_path;
 static enum mode mode;
 static struct connection *connections, *listed; /* listed: the connections that may have bytes to write */
 static struct flight *flights, *idle;
@@ -157,6 +159,12 @@ static uint8_t *etcd_request_put(uint8_t *to)
     return lockstep_wire_put_bytes(to, 2, range_end, (size_t)sprintf(range_end, "%s0", prefix));
 }
 
+static uint8_t *meters_request_put(uint8_t *to)
+{
+    to = key_put(lockstep_wire_put_head(to, 1, key_bytes));
+    return mode == MODE_GET ? to : lockstep_wire_put_bytes(lockstep_wire_put_bytes(to, 2, "add", 3), 3, "{\"n\":1}", 7);
+}
+
 static void connection_list(struct connection *connection)
 {
     if (connection->is_listed) return;
@@ -183,7 +191,7 @@ static void flight_start(struct flight *flight, uint64_t due_ns)
         (struct flight){due_ns, 1 + (mode == MODE_WATCH ? width / key_count + (key < width % key_count) : 0), NULL};
     struct grpc_client_call *call = connection->stream;
     if (call == NULL) {
-        call = call_start(connection, is_kv ? modes[mode].kv_path : modes[mode].etcd_path, flight);
+        call = call_start(connection, mode_path, flight);
     } else {
         *(connection->oldest == NULL ? &connection->oldest : &connection->newest->next) = flight;
         connection->newest = flight;
@@ -192,7 +200,8 @@ static void flight_start(struct flight *flight, uint64_t due_ns)
     uint8_t *request;
     need_success(grpc_client_claim(call, batch * (value_bytes + 4 * PREFIX_BYTES_MAX), &request));
     uint8_t *end = request;
-    for (uint64_t i = 0; i < batch; i++) end = is_kv ? kv_request_put(end, connection) : etcd_request_put(end);
+    for (uint64_t i = 0; i < batch; i++)
+        end = is_kv ? kv_request_put(end, connection) : is_meters ? meters_request_put(end) : etcd_request_put(end);
     grpc_client_commit(call, (size_t)(end - request));
     if (connection->stream == NULL) grpc_client_half_close(call);
 }
@@ -276,7 +285,7 @@ static void message_came(void *owner, struct grpc_client_call *call, const uint8
 {
     if (is_kv)
         kv_message_came(owner, bytes, count);
-    else
+    else if (!is_meters)
         etcd_message_came(grpc_client_user(call) == NULL, bytes, count);
     grpc_client_consumed(call, count);
 }
@@ -431,10 +440,13 @@ static void stop(int signal_number)
 
 int main(int argc, char **argv)
 {
-    need(argc >= 4, "usage: kv|etcd put|batch|get|list|watch PORT,... [NAME=VALUE...]");
+    need(argc >= 4, "usage: kv|etcd|meters put|batch|get|list|watch PORT,... [NAME=VALUE...]");
     is_kv = strcmp(argv[1], "kv") == 0;
+    is_meters = strcmp(argv[1], "meters") == 0;
     while (mode < MODES && strcmp(argv[2], modes[mode].name) != 0) mode++;
-    need(mode < MODES && (!is_kv || modes[mode].kv_path != NULL), "the mode is unknown");
+    if (mode < MODES)
+        mode_path = is_kv ? modes[mode].kv_path : is_meters ? modes[mode].meters_path : modes[mode].etcd_path;
+    need(mode_path != NULL, "the mode is unknown");
     for (int i = 4; i < argc; i++) setting_read(argv[i]);
     need(key_count > 0 && width > 0 && connections_per_port > 0 && value_bytes <= VALUE_BYTES_MAX &&
              strlen(prefix) <= PREFIX_BYTES_MAX && (batch == 1 || mode == MODE_BATCH),

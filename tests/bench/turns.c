@@ -13,9 +13,10 @@
 
 #include "base/assert.h"
 #include "base/random.h"
+#include "proto/api/pb.h"
 #include "statemachine/runner/plugin.h"
 
-enum { BATCH = 1000, MEASURED = 1000000, LOOKUPS = 10000, SUMS = 1000000000 };
+enum { BATCH = 1000, MEASURED = 1000000, LOOKUPS = 10000, SUMS = 1000000000, COMMAND_BYTES_MAX = 96 };
 enum load { CREATE, CHANGE, PASS, ARM, GAUGE, GET, APPEND, DELETE };
 
 static struct plugin plugin;
@@ -42,8 +43,9 @@ static double resident_bytes_each(void)
 
 /* --- commands --- */
 
+static char texts[BATCH][COMMAND_BYTES_MAX];
 static struct lockstep_payload payloads[BATCH];
-static struct lockstep_command command = {.size = sizeof command};
+static struct lockstep_command command = {.size = sizeof command, .client = ""};
 static size_t taken;
 static double slowest_s;
 
@@ -96,29 +98,40 @@ static bool type_measures_an_index(void)
     return strncmp(type, "by_", 3) == 0;
 }
 
-static int command_text(char *to, enum load load, uint64_t key)
+static int command_of_kv(char *to, enum load load, uint64_t key)
 {
     if (strcmp(type, "kv") == 0) return sprintf(to, "put %" PRIu64 " %024" PRIu64, key, command.position);
     uint64_t scattered = key * UINT64_C(0x9e3779b97f4a7c15);
     if (load == GET || load == DELETE) return sprintf(to, "%s %016" PRIx64, load == GET ? "get" : "del", scattered);
     if (load == APPEND) return sprintf(to, "append log %064" PRIu64, command.position);
-    if (strcmp(type, "kv64") == 0) return sprintf(to, "put %016" PRIx64 " %064" PRIu64, scattered, command.position);
-    if (type_measures_an_index() && load != ARM) /* each turn moves its entity to a random place in the order of sums */
-        return sprintf(to, "%s/%" PRIu64 " add {\"n\":%" PRIu64 "}", type, key, random_below(&source, SUMS));
-    if (load == PASS)
-        return sprintf(to, "%s/%" PRIu64 " pass {\"to\":%" PRIu64 "}", type, key, random_below(&source, count));
-    return sprintf(to, "%s/%" PRIu64 " %s", type, key, load == ARM ? "arm" : load == GAUGE ? "gauge" : "add {\"n\":1}");
+    return sprintf(to, "put %016" PRIx64 " %064" PRIu64, scattered, command.position);
+}
+
+/* Also sets the kind of the next commands. */
+static struct lockstep_payload command_make(char to[COMMAND_BYTES_MAX], enum load load, uint64_t key)
+{
+    char address[48], fields[32] = "";
+    const char *message = load == PASS ? "pass" : load == ARM ? "arm" : load == GAUGE ? "gauge" : "add";
+    if (strncmp(type, "kv", 2) == 0)
+        return (struct lockstep_payload){(uint8_t *)to, (size_t)command_of_kv(to, load, key)};
+    sprintf(address, "%s/%" PRIu64, type, key);
+    if (load == PASS) sprintf(fields, "{\"to\":%" PRIu64 "}", random_below(&source, count));
+    if (load == CREATE ||
+        load == CHANGE) /* with an index, each turn moves its entity to a random place in the order of sums */
+        sprintf(fields, "{\"n\":%" PRIu64 "}", type_measures_an_index() ? random_below(&source, SUMS) : 1);
+    command.kind = KIND_ASK;
+    const char *end = pb_write(to, &(struct pb_ask_request){word_of(address), word_of(message), word_of(fields), 0});
+    return (struct lockstep_payload){(uint8_t *)to, (size_t)(end - to)};
 }
 
 /* Microseconds a command. CREATE, ARM and DELETE take each key once; the other loads draw from the first `keys` keys. */
 static double run_us(enum load load, uint64_t commands, uint64_t keys)
 {
-    static char texts[BATCH][96];
     double took = 0;
     for (uint64_t done = 0; done < commands; done += BATCH) {
         for (size_t i = 0; i < BATCH; i++) {
             uint64_t key = load == CREATE || load == ARM || load == DELETE ? done + i : random_below(&source, keys);
-            payloads[i] = (struct lockstep_payload){(uint8_t *)texts[i], (size_t)command_text(texts[i], load, key)};
+            payloads[i] = command_make(texts[i], load, key);
         }
         took += apply_s(0);
     }
@@ -133,33 +146,47 @@ static void measure_timers(void)
     command.kind = LOCKSTEP_TICK;
     command.time_ns += UINT64_C(3600000000000);
     while (plugin.machine.due_ns(machine) != UINT64_MAX) took += apply_s(BATCH - 1);
-    command.kind = LOCKSTEP_FROM_CLIENT;
     printf("timer_us %f\n", took * 1e6 / (double)count);
 }
+
+static char taken_jobs[128 * BATCH];
+static size_t taken_jobs_bytes;
 
 static void answer_jobs(struct lockstep_replies *to, enum lockstep_outcome outcome, int32_t code, const void *bytes,
                         size_t size)
 {
-    static char texts[BATCH][64];
-    const char *line = bytes, *end = line + size;
     (void)to, (void)outcome, (void)code;
-    for (size_t i = 0; i < BATCH; i++, line = (const char *)memchr(line, '\n', (size_t)(end - line)) + 1) {
-        int length = sprintf(texts[i], ".done %.*s add {\"n\":1}", (int)strcspn(line, " "), line);
-        payloads[i] = (struct lockstep_payload){(uint8_t *)texts[i], (size_t)length};
+    lk_assert(size <= sizeof taken_jobs);
+    memcpy(taken_jobs, bytes, taken_jobs_bytes = size);
+}
+
+static void commands_finish_jobs(void)
+{
+    struct pb_take_response response;
+    struct pb_job job;
+    command.kind = KIND_FINISH;
+    lk_assert(pb_read(word_of_bytes(taken_jobs, taken_jobs_bytes), &response) && response.jobs.count == BATCH);
+    for (size_t i = 0; pb_next(&response.jobs, &job); i++) {
+        const char *end = pb_write(
+            texts[i],
+            &(struct pb_finish_request){.id = job.id, .message = word_of("add"), .fields = word_of("{\"n\":1}")});
+        payloads[i] = (struct lockstep_payload){(uint8_t *)texts[i], (size_t)(end - texts[i])};
     }
 }
 
 /* A thousand entities ask for a job each, one command takes those jobs, and a thousand commands answer. */
 static void measure_jobs(void)
 {
-    static const char take[] = ".take gauges {\"count\":1000}";
     double took_us = 0;
     for (uint64_t done = 0; done < MEASURED; done += BATCH) {
         took_us += run_us(GAUGE, BATCH, count) * BATCH;
-        payloads[BATCH - 1] = (struct lockstep_payload){(const uint8_t *)take, strlen(take)};
+        const char *end = pb_write(texts[0], &(struct pb_take_request){.queue = word_of("gauges"), .count = BATCH});
+        payloads[BATCH - 1] = (struct lockstep_payload){(uint8_t *)texts[0], (size_t)(end - texts[0])};
+        command.kind = KIND_TAKE;
         replies.answer = answer_jobs;
         took_us += apply_s(BATCH - 1) * 1e6;
         replies.answer = answer;
+        commands_finish_jobs();
         took_us += apply_s(0) * 1e6;
     }
     printf("job_us %f\n", took_us / MEASURED);
@@ -173,34 +200,30 @@ static uint64_t listed;
 static void answer_page(struct lockstep_replies *to, enum lockstep_outcome outcome, int32_t code, const void *bytes,
                         size_t size)
 {
-    const char *line = bytes, *end = line + size;
+    struct pb_list_response response;
     (void)to, (void)code;
-    lk_assert(outcome == LOCKSTEP_OK);
-    for (; *line != '{'; listed++) line = (const char *)memchr(line, '\n', (size_t)(end - line)) + 1;
-    line += strlen("{\"next\":");
-    snprintf(cursor, sizeof cursor, "%.*s", (int)(end - 1 - line), line);
+    lk_assert(outcome == LOCKSTEP_OK && pb_read(word_of_bytes(bytes, size), &response));
+    listed += response.entities.count;
+    snprintf(cursor, sizeof cursor, "%.*s", WORD_WHOLE(response.next));
 }
 
-static double list_s(const char *arguments)
+static double list_s(struct pb_list_request request)
 {
-    char text[256];
-    int bytes = sprintf(text, ".list %s {%s}", type, arguments);
+    char bytes[256];
+    request.type = word_of(type);
+    const size_t size = (size_t)(pb_write(bytes, &request) - bytes);
     struct lockstep_replies page = {.size = sizeof page, .answer = answer_page};
     double start = seconds();
-    lk_assert(plugin.machine.query(machine, 0, (const uint8_t *)text, (size_t)bytes, &page) == 0);
+    lk_assert(runtime_of(&plugin.machine)->answer(machine, KIND_LIST, (const uint8_t *)bytes, size, &page) == 0);
     return seconds() - start;
 }
 
 /* Without an index, finding the only entity in a phase takes all pages of a scan. */
 static void measure_scan(void)
 {
-    char arguments[128];
     double took = 0;
-    strcpy(cursor, "\"\"");
-    do {
-        sprintf(arguments, "\"phase\":\"armed\",\"page\":%s", cursor);
-        took += list_s(arguments);
-    } while (strcmp(cursor, "\"\"") != 0);
+    do took += list_s((struct pb_list_request){.phase = word_of("armed"), .page = word_of(cursor)});
+    while (cursor[0] != 0);
     lk_assert(listed == 1);
     printf("armed_us %f\n", took * 1e6);
 }
@@ -209,12 +232,14 @@ static void measure_scan(void)
 static void measure_lookups(const char *name, unsigned page_count)
 {
     bool is_by_sum = strcmp(type, "by_sum") == 0;
-    char arguments[128];
+    char from[24];
     double took = 0, slowest = 0;
     for (unsigned i = 0; i < LOOKUPS; i++) {
-        sprintf(arguments, "%s,\"from\":%" PRIu64 ",\"count\":%u", is_by_sum ? "\"by\":\"sum\"" : "\"phase\":\"idle\"",
-                random_below(&source, is_by_sum ? SUMS : count), page_count);
-        double one = list_s(arguments);
+        sprintf(from, "%" PRIu64, random_below(&source, is_by_sum ? SUMS : count));
+        double one = list_s((struct pb_list_request){.by = word_of(is_by_sum ? "sum" : ""),
+                                                     .phase = word_of(is_by_sum ? "" : "idle"),
+                                                     .from = word_of(from),
+                                                     .count = page_count});
         took += one;
         if (one > slowest) slowest = one;
     }
@@ -223,7 +248,7 @@ static void measure_lookups(const char *name, unsigned page_count)
 
 static void measure_lists(void)
 {
-    payloads[BATCH - 1].count = (size_t)command_text((char *)payloads[BATCH - 1].bytes, ARM, count);
+    payloads[BATCH - 1] = command_make(texts[0], ARM, count);
     (void)apply_s(BATCH - 1);
     if (strcmp(type, "by_none") == 0 || strcmp(type, "by_phase") == 0) measure_scan();
     if (strcmp(type, "by_none") == 0) return;
@@ -280,11 +305,26 @@ static void measure_snapshot(const char *name, double turn_us)
     printf("%s %f\n", name, sum_us / batches / turn_us);
 }
 
+static uint64_t host_cluster_id(void *context)
+{
+    (void)context;
+    return 0;
+}
+
+static void note_progress(void *context)
+{
+    (void)context;
+}
+
 static void open_machine(void)
 {
     static const uint8_t secret[LOCKSTEP_SECRET_BYTES] = "any";
-    static struct lockstep_host host = {
-        .size = sizeof host, .abi = LOCKSTEP_MACHINE_ABI, .first_quota_bytes = UINT64_MAX / 4, .secret = secret};
+    static struct lockstep_host host = {.size = sizeof host,
+                                        .abi = LOCKSTEP_MACHINE_ABI,
+                                        .first_quota_bytes = UINT64_MAX / 4,
+                                        .secret = secret,
+                                        .cluster_id = host_cluster_id};
+    host.progress = note_progress;
     host.definition = plugin.machine.definition;
     lk_assert(plugin.machine.open(&host, &machine) == 0);
 }

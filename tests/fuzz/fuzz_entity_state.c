@@ -28,8 +28,7 @@ static struct direct machine;
 
 static void run_commands(void)
 {
-    machine.entity = LOCKSTEP_ENTITY_OPERATOR;
-    for (size_t i = 0; i < sizeof commands / sizeof commands[0]; i++) (void)direct_say(&machine, commands[i]);
+    for (size_t i = 0; i < sizeof commands / sizeof commands[0]; i++) (void)direct_operate(&machine, commands[i]);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)

@@ -7,9 +7,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "server/api/internal.h"
-#include "server/api/resource.h"
-#include "statemachine/entities/records/scope.h"
+#include "server/api/http/http.h"
+#include "server/api/http/resource.h"
 #include "statemachine/runner/step.h"
 #include "tests/unit/server/api/rig.h"
 
@@ -52,7 +51,7 @@ static void node_answer(const uint8_t *bytes, size_t count)
     uint8_t framed[GRPC_PREFIX_BYTES + 256] = {[4] = (uint8_t)count}, body[1024];
     rig.node.reply = bytes;
     rig.node.reply_bytes = (uint32_t)count;
-    if (!asked->is_query || asked->cancelled || asked->query.entity != ENTITY_CALL) {
+    if (!asked->is_query || asked->cancelled || asked->query.kind != COMMAND_CALL) {
         fake_answer(&rig.node, 1, 0);
         return;
     }
@@ -69,27 +68,32 @@ static bool server_is_busy(void)
 {
     const struct connection *connection = LIST_FIRST(&rig.api->connections);
     if (connection == NULL || connection->http_call == NULL) return false;
-    return connection->running_call == NULL ||
-           connection->running_call->method != &method_watch; /* events have no end */
+    const struct call *call = connection->running_call;
+    /* Events have no end, and the fake node sends no job and no deferred reply. */
+    return call == NULL || (call->method != &method_watch && call->entity_watch == NULL && !method_call_waits(call));
 }
 
-/* HE1: the machine's own reader finds the type that the path names. The fake node has neither refusals nor events. */
+/* HE1: the machine's own reader finds the type or the queue that the path names. The fake node has neither refusals nor events. */
 static void resource_check(const uint8_t *bytes, size_t count, struct word reply)
 {
     struct http1_request request;
     struct resource resource;
     struct buffer text;
     char why[WHY_BYTES];
-    if (http1_parse(bytes, count, &request, &(size_t){0}) != 200 || !resource_has_path(&request)) return;
+    struct pool_budget budget = {.pool = &rig.api->pool, .bytes_max = 1 << 20};
+    struct http1_reader reader = {.budget = &budget, .body_bytes_max = 65536};
     buffer_open(&text, 1 << 20);
-    if (resource_read(&request, &resource, &text, why) == 0 && resource.type[0] != 0) {
-        const struct entities_scope scope =
-            (resource.kind == RESOURCE_MESSAGE ? entities_command_scope : entities_query_scope)(buffer_bytes(&text),
-                                                                                                buffer_count(&text));
-        lk_assert(scope.reach == REACH_TYPE && strcmp(scope.name, resource.type) == 0);
-        (void)resource_read_refusal(&resource, LOCKSTEP_MALFORMED, reply, &(const char *){NULL}, why);
-        resource_write_event(reply, reply, resource.start, &text);
+    if (http1_read(&reader, bytes, count, &request, &(size_t){0}) == 200 && resource_has_path(&request) &&
+        resource_read(&request, &resource, &text, why) == 0) {
+        const struct pb_method *method = pb_method_of(resource.kind);
+        const struct word named = word_before(address_text(&resource.address), '/');
+        if (method != NULL && resource.kind != KIND_GET_SCHEMA) {
+            const struct target target = target_of_request(resource.kind, word_of_buffer(&text));
+            lk_assert(target.kind == method->target && word_equals(target.name, named));
+        }
+        (void)resource_write(&resource, reply, &text);
     }
+    http1_reader_reset(&reader);
     buffer_close(&text);
 }
 

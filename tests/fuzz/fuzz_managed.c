@@ -359,12 +359,8 @@ static void play_command(void)
 
 static void play_quota(void)
 {
-    char text[64];
     model.quota_bytes = 1 + 1000 * (uint64_t)input_byte(&input);
-    snprintf(text, sizeof text, ".limits {\"quota\":%llu}", (unsigned long long)model.quota_bytes);
-    machine.entity = LOCKSTEP_ENTITY_OPERATOR;
-    lk_assert(direct_say(&machine, text) == 0);
-    machine.entity = 0;
+    lk_assert(direct_method(&machine, KIND_SET_LIMITS, &(struct pb_limits){.quota = model.quota_bytes}) == 0);
     quota_hash = hash_of_quota();
 }
 

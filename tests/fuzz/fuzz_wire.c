@@ -25,7 +25,7 @@ static void propose(const struct propose_request *request)
     lk_assert(again.command_bytes == request->command_bytes);
     lk_assert(again.session == request->session);
     lk_assert(again.seq == request->seq);
-    lk_assert(again.entity == request->entity);
+    lk_assert(again.kind == request->kind);
     free(to);
 }
 

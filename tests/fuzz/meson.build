@@ -5,12 +5,14 @@ fuzz_targets = {
   'config': [dep_base],
   'entry': [dep_proto],
   'peer_header': [dep_transport],
-  'http': [dep_proto],
+  'http': [dep_http],
   'http_calls': [dep_json_rig],
   'ring': [dep_proto],
   'grpc': [dep_proto],
   'tls': [dep_certificates],
   'wire': [dep_proto],
+  'pb': [dep_statemachine],
+  'notation': [dep_statemachine],
   'configuration': [dep_storage],
   'journal_frame': [dep_storage],
   'backup': [dep_storage],
@@ -21,6 +23,7 @@ fuzz_targets = {
   'managed_restore': [dep_kv_inside, dep_direct, dep_heap],
   'entity_text': [dep_zoo],
   'entity_state': [dep_zoo],
+  'entity_methods': [dep_rig],
   'raft': [dep_raft],
   'channel': [dep_statemachine],
   'sessions': [dep_statemachine],
@@ -41,6 +44,7 @@ fuzz_link_args = {
 fuzz_env = {
   'entity_text': environment({'MALLOC_PERTURB_': '0'}),
   'entity_state': environment({'MALLOC_PERTURB_': '0'}),
+  'entity_methods': environment({'MALLOC_PERTURB_': '0'}),
   'etcd_api': environment({'MALLOC_PERTURB_': '0'}),
   'managed': environment({'MALLOC_PERTURB_': '0'}),
   'managed_restore': environment({'MALLOC_PERTURB_': '0'}),
@@ -49,7 +53,7 @@ fuzz_env = {
 }
 
 # An input of these targets is a long run, so they get only one in so many mutations.
-fuzz_thinning = {'entity_state': '2', 'entity_text': '4', 'etcd_api': '4', 'tail': '4', 'http_calls': '10', 'managed': '40'}
+fuzz_thinning = {'entity_methods': '80', 'entity_state': '2', 'entity_text': '4', 'etcd_api': '4', 'tail': '4', 'http_calls': '10', 'managed': '40'}
 
 dep_driver = declare_dependency(dependencies: dep_base, link_args: quick_link,
   link_whole: static_library('driver', 'driver.c', dependencies: dep_base))

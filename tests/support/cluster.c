@@ -827,7 +827,7 @@ static uint32_t propose(struct cluster *cluster, struct cluster_proposal *p, uns
 {
     uint32_t tag = (uint32_t)(p - cluster->proposals);
     struct node_command command = p->command;
-    uint64_t wide = p->number;
+    uint64_t wide = p->number | (uint64_t)p->meaning << 32;
     uint8_t *payload = calloc(1, cluster->options.payload_bytes);
     lk_assert(payload != NULL);
     memcpy(payload, &wide, sizeof wide);
@@ -861,10 +861,19 @@ uint32_t cluster_propose_in(struct cluster *cluster, unsigned i, bool may_forwar
     return propose(cluster, p, i, may_forward);
 }
 
-uint32_t cluster_propose_to(struct cluster *cluster, unsigned i, uint64_t entity, uint64_t session, uint64_t seq)
+uint32_t cluster_propose_to(struct cluster *cluster, unsigned i, uint32_t meaning, uint64_t session, uint64_t seq)
 {
     struct cluster_proposal *p = proposal_add(cluster);
-    p->command = (struct node_command){.entity = entity, .session = session, .seq = seq};
+    p->meaning = meaning;
+    p->command = (struct node_command){.session = session, .seq = seq};
+    return propose(cluster, p, i, true);
+}
+
+uint32_t cluster_propose_by(struct cluster *cluster, unsigned i, uint32_t meaning, const char *client)
+{
+    struct cluster_proposal *p = proposal_add(cluster);
+    p->meaning = meaning;
+    p->command.client = client;
     return propose(cluster, p, i, true);
 }
 
@@ -888,6 +897,7 @@ uint32_t cluster_propose_again(struct cluster *cluster, uint32_t number, unsigne
     struct cluster_proposal *p = proposal_add(cluster);
     p->command = cluster->proposals[number].command;
     p->number = cluster->proposals[number].number;
+    p->meaning = cluster->proposals[number].meaning;
     return propose(cluster, p, i, may_forward);
 }
 
@@ -897,6 +907,7 @@ uint32_t cluster_propose_again_as(struct cluster *cluster, uint32_t number, unsi
     p->command = cluster->proposals[number].command;
     p->command.client = client;
     p->number = cluster->proposals[number].number;
+    p->meaning = cluster->proposals[number].meaning;
     return propose(cluster, p, i, true);
 }
 

@@ -23,12 +23,16 @@ enum cluster_version {
     CLUSTER_VERSIONS,
 };
 
-/* The entities that mean something to the machine. */
+/* What a command means to the machine; 0 = nothing special. The payload begins with two uint32_t: the number, and this meaning. */
 enum {
     CLUSTER_OVERDRAFT = 1000, /* the rules of CLUSTER_V1 refuse this command with code 4; later rules allow it */
-    CLUSTER_FAULTY,           /* only this command or query, and a tick, meets a cluster_fault */
+    CLUSTER_FAULTY,           /* only this command, CLUSTER_FAULTY_QUERY and a tick meet a cluster_fault */
     CLUSTER_CLOCK,            /* the result of this command depends on cluster_clock_set() */
 };
+
+/* Members of a struct node_query. The reply to the second query has the greatest size. */
+#define CLUSTER_FAULTY_QUERY  .query = (const uint8_t *)"f", .query_bytes = 1
+#define CLUSTER_LONGEST_QUERY .query = (const uint8_t *)"l", .query_bytes = 1
 
 struct cluster_options {
     unsigned nodes;
@@ -67,6 +71,7 @@ enum cluster_proposal_state {
 };
 
 struct cluster_proposal {
+    uint32_t meaning;
     uint8_t state;
     uint8_t node; /* the node that was asked */
     int error;
@@ -249,13 +254,15 @@ bool cluster_run_until_level(struct cluster *cluster, uint64_t ns);
 /* Propose a new command at node i and track its state. Returns the proposal's number, counted from 0. */
 uint32_t cluster_propose(struct cluster *cluster, unsigned i, bool may_forward);
 /* Variants of cluster_propose(): _in proposes command `seq` of a session; _kind opens, keeps alive or closes a session;
- * _again repeats the command of proposal `number`; _to names an entity, and takes session 0. */
-uint32_t cluster_propose_to(struct cluster *cluster, unsigned i, uint64_t entity, uint64_t session, uint64_t seq);
+ * _again repeats the command of proposal `number`; _to gives the command a meaning, and takes session 0. */
+uint32_t cluster_propose_to(struct cluster *cluster, unsigned i, uint32_t meaning, uint64_t session, uint64_t seq);
 uint32_t cluster_propose_in(struct cluster *cluster, unsigned i, bool may_forward, uint64_t session, uint64_t seq);
 uint32_t cluster_propose_kind(struct cluster *cluster, unsigned i, enum command_kind kind, uint64_t session);
 uint32_t cluster_propose_again(struct cluster *cluster, uint32_t number, unsigned i, bool may_forward);
 /* The same, but another client sends the command. */
 uint32_t cluster_propose_again_as(struct cluster *cluster, uint32_t number, unsigned i, const char *client);
+/* Propose a command with this meaning as this client. */
+uint32_t cluster_propose_by(struct cluster *cluster, unsigned i, uint32_t meaning, const char *client);
 /* Propose this command with the default payload. A follower forwards it. */
 uint32_t cluster_propose_as(struct cluster *cluster, unsigned i, struct node_command command);
 uint32_t cluster_proposal_count(const struct cluster *cluster);

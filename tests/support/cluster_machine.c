@@ -162,20 +162,22 @@ static int machine_apply(void *machine, struct lockstep_batch *batch, struct loc
         }
         sim_process_spend(m->cluster->options.command_ns);
         replies->event(replies, "rules", 5, &(uint8_t){(uint8_t)replica->rules}, 1);
-        int rc = command->entity == CLUSTER_FAULTY ? machine_misbehave(m, CALL_APPLY) : 0;
-        if (rc != 0) return rc;
-        lk_assert(command->position > replica->count);
         lk_assert(command->payload_bytes >= 8);
         uint64_t number;
         memcpy(&number, command->payload, sizeof number);
+        const uint64_t meaning = number >> 32;
+        number &= UINT32_MAX;
+        int rc = meaning == CLUSTER_FAULTY ? machine_misbehave(m, CALL_APPLY) : 0;
+        if (rc != 0) return rc;
+        lk_assert(command->position > replica->count);
         while (replica->count + 1 < command->position) remember(replica, CLUSTER_NOTHING);
         remember(replica, (uint32_t)number | (uint32_t)replica->rules << RULES_SHIFT);
         lk_assert(command->time_ns >= replica->time_ns); /* machine.h: log time falls only at a rewind's tick */
         replica->time_ns = command->time_ns;
         strcpy(replica->client, command->client);
-        if (command->entity == CLUSTER_CLOCK)
+        if (meaning == CLUSTER_CLOCK)
             *(m->cluster->clock_in_replies ? &number : &replica->hash_skew) += m->cluster->clock_number;
-        bool refuses = command->entity == CLUSTER_OVERDRAFT && replica->rules == CLUSTER_V1;
+        bool refuses = meaning == CLUSTER_OVERDRAFT && replica->rules == CLUSTER_V1;
         replies->answer(replies, refuses ? LOCKSTEP_REJECT : LOCKSTEP_OK, refuses ? 4 : 0, &number, sizeof number);
         static uint8_t padding[128 << 10];
         replies->event(replies, "padding", 7, padding, m->cluster->options.event_padding_bytes);
@@ -183,17 +185,16 @@ static int machine_apply(void *machine, struct lockstep_batch *batch, struct loc
     return 0;
 }
 
-static int machine_query(void *machine, uint64_t entity, const uint8_t *query, size_t query_bytes,
-                         struct lockstep_replies *replies)
+static int machine_query(void *machine, const uint8_t *query, size_t query_bytes, struct lockstep_replies *replies)
 {
     static uint8_t reply[LOCKSTEP_REPLY_BYTES_MAX];
-    (void)query;
-    (void)query_bytes;
+    const int meaning = query_bytes == 1 ? query[0] : 0;
     struct replica *replica = machine;
-    if (entity == CLUSTER_FAULTY && machine_misbehave(replica->member, CALL_QUERY) != 0) return -1;
+    if (meaning == 'f' && machine_misbehave(replica->member, CALL_QUERY) != 0) return -1;
     strcpy(replica->client, replies->client);
     memcpy(reply, &replica->count, sizeof replica->count);
-    replies->answer(replies, LOCKSTEP_OK, 0, reply, entity == 0 ? sizeof replica->count : sizeof reply);
+    replies->answer(replies, LOCKSTEP_OK, 0, reply,
+                    meaning != 'f' && meaning != 'l' ? sizeof replica->count : sizeof reply);
     return 0;
 }
 

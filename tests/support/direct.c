@@ -6,6 +6,9 @@
 #include <string.h>
 
 #include "base/assert.h"
+#include "lockstep/errors.h"
+#include "statemachine/entities/records/json.h"
+#include "statemachine/runtime.h"
 
 static const struct lockstep_command *take(struct lockstep_batch *batch)
 {
@@ -91,21 +94,25 @@ static void begin(struct direct *direct)
     direct->reply[0] = 0;
 }
 
-static void apply_kind(struct direct *direct, enum lockstep_kind kind, const void *payload, size_t bytes)
+static uint64_t direct_session(const struct direct *direct)
+{
+    return direct->key == 0 ? 0 : UINT64_C(1) << 63 | (direct->is_key_brief ? LOCKSTEP_KEY_IS_BRIEF : 0);
+}
+
+static void apply_kind(struct direct *direct, uint32_t kind, const void *payload, size_t bytes)
 {
     void *buffer;
     begin(direct);
     direct->position++;
     direct->command = (struct lockstep_command){
         .size = sizeof direct->command,
-        .entity = direct->entity,
         .kind = kind,
         .index = direct->position,
         .position = direct->position,
         .term = direct->term,
         .cluster_id = direct->cluster_id,
         .method = direct->method,
-        .session = direct->key != 0 ? UINT64_C(1) << 63 : 0,
+        .session = direct_session(direct),
         .seq = direct->key,
         .client = direct->client != NULL ? direct->client : "",
         .time_ns = direct->time_ns != 0 ? direct->time_ns : direct->position * 1000,
@@ -136,17 +143,24 @@ void direct_call(struct direct *direct, const void *request, size_t bytes)
     lk_assert(direct->answered == 1);
 }
 
-void direct_query(struct direct *direct, const void *query, size_t bytes)
+static void direct_query_kind(struct direct *direct, enum pb_kind kind, const void *query, size_t bytes)
 {
     void *buffer;
     begin(direct);
     uint8_t *copy = odd_copy(query, bytes, &buffer);
     direct->replies.client = direct->client != NULL ? direct->client : "";
-    int rc = direct->table->query(direct->machine, direct->entity, copy, bytes, &direct->replies);
+    int rc = kind == KIND_PLAIN
+                 ? direct->table->query(direct->machine, copy, bytes, &direct->replies)
+                 : runtime_of(direct->table)->answer(direct->machine, kind, copy, bytes, &direct->replies);
     direct->replies.client = NULL;
     free(buffer);
     lk_assert(rc == 0);
     lk_assert(direct->answered == 1);
+}
+
+void direct_query(struct direct *direct, const void *query, size_t bytes)
+{
+    direct_query_kind(direct, KIND_PLAIN, query, bytes);
 }
 
 struct lockstep_hash direct_hash(struct direct *direct)
@@ -154,16 +168,86 @@ struct lockstep_hash direct_hash(struct direct *direct)
     return direct->table->hash(direct->machine);
 }
 
+static void direct_set_reply(struct direct *direct, int32_t code, struct word reply)
+{
+    lk_assert(reply.bytes < sizeof direct->reply);
+    direct->outcome = code == 0 ? LOCKSTEP_OK : LOCKSTEP_REJECT;
+    direct->code = code;
+    direct->reply_bytes = reply.bytes;
+    *(char *)mempcpy(direct->reply, reply.text, reply.bytes) = 0;
+}
+
+int32_t direct_request(struct direct *direct, enum pb_kind kind, struct word request)
+{
+    const struct lockstep_runtime *runtime = runtime_of(direct->table);
+    const struct lockstep_command command = {.kind = kind,
+                                             .session = direct_session(direct),
+                                             .seq = direct->key,
+                                             .payload = (const uint8_t *)request.text,
+                                             .payload_bytes = request.bytes};
+    struct runtime_answer first;
+    if (pb_method_of(kind) != NULL && pb_method_of(kind)->is_query) {
+        direct_query_kind(direct, kind, request.text, request.bytes);
+    } else if (direct->key != 0 && runtime->recall_key != NULL &&
+               runtime->recall_key(direct->machine, &command, &first) == RUNTIME_KEY_REPEATED) {
+        direct_set_reply(direct, first.code, word_of_bytes(first.reply.bytes, first.reply.count));
+    } else {
+        apply_kind(direct, kind, request.text, request.bytes);
+        lk_assert(direct->answered == 1);
+    }
+    return direct->code;
+}
+
+int32_t direct_method(struct direct *direct, enum pb_kind kind, const void *request)
+{
+    struct buffer bytes;
+    buffer_open(&bytes, INT32_MAX);
+    lk_assert(pb_append_as(pb_method_of(kind)->request, &bytes, request));
+    (void)direct_request(direct, kind, word_of_buffer(&bytes));
+    buffer_close(&bytes);
+    return direct->code;
+}
+
+struct word direct_reply(const struct direct *direct)
+{
+    return word_of_bytes(direct->reply, direct->reply_bytes);
+}
+
+int32_t direct_line(struct direct *direct, enum notation_use use, struct word line)
+{
+    char why[WHY_BYTES] = "";
+    struct buffer bytes;
+    buffer_open(&bytes, INT32_MAX);
+    const enum pb_kind kind = notation_read(line, use, &bytes, why);
+    if (kind == KIND_PLAIN) {
+        direct_set_reply(direct, LOCKSTEP_MALFORMED, word_of(why));
+    } else if (direct_request(direct, kind, word_of_buffer(&bytes)) == 0 || direct->outcome == LOCKSTEP_REJECT) {
+        buffer_clear(&bytes);
+        notation_write_reply(&bytes, kind, direct->code, direct_reply(direct));
+        direct_set_reply(direct, direct->code, word_of_buffer(&bytes));
+    }
+    buffer_close(&bytes);
+    return direct->code;
+}
+
 int32_t direct_say(struct direct *direct, const char *command)
 {
+    if (runtime_of(direct->table)->kind == RUNTIME_ENTITIES)
+        return direct_line(direct, NOTATION_COMMAND, word_of(command));
     direct_apply(direct, command, strlen(command));
     return direct->code;
 }
 
 int32_t direct_ask(struct direct *direct, const char *query)
 {
+    if (runtime_of(direct->table)->kind == RUNTIME_ENTITIES) return direct_line(direct, NOTATION_QUERY, word_of(query));
     direct_query(direct, query, strlen(query));
     return direct->code;
+}
+
+int32_t direct_operate(struct direct *direct, const char *command)
+{
+    return direct_line(direct, NOTATION_OPERATORS_COMMAND, word_of(command));
 }
 
 struct sink {

@@ -10,6 +10,7 @@
 #include <stdint.h>
 
 #include "lockstep/machine.h"
+#include "statemachine/entities/records/notation.h"
 
 struct direct {
     const struct lockstep_machine *table;
@@ -20,10 +21,10 @@ struct direct {
     uint64_t resumed_ns;
     uint64_t term, cluster_id, method; /* of the next commands; the term begins at 1 */
     const char *client;                /* of the next commands and queries; NULL = no name */
-    uint64_t entity;                   /* of the next commands and queries */
     uint64_t key;                      /* the idempotency key of the next commands; 0 = none */
-    const char *written_by;            /* the version that wrote the next snapshot to restore; NULL = the same */
-    uint64_t progress;                 /* calls of host->progress() */
+    bool is_key_brief;
+    const char *written_by; /* the version that wrote the next snapshot to restore; NULL = the same */
+    uint64_t progress;      /* calls of host->progress() */
 
     /* The last answer. */
     enum lockstep_outcome outcome;
@@ -35,7 +36,7 @@ struct direct {
     struct lockstep_command command;
     unsigned taken, answered;
 
-    uint8_t reply[LOCKSTEP_REPLY_BYTES_MAX + 1]; /* of the last answer; ends with a zero, for text */
+    uint8_t reply[2 * LOCKSTEP_REPLY_BYTES_MAX]; /* of the last answer, or its lines; ends with a zero, for text */
 };
 
 void direct_open(struct direct *direct, const struct lockstep_machine *table);
@@ -56,8 +57,20 @@ uint8_t *direct_frozen_bytes(struct direct *direct, void *frozen, size_t *ret_by
  * machine's explanation becomes the reply. */
 int direct_restore(struct direct *direct, const uint8_t *bytes, size_t count, size_t chunk);
 
-/* Apply a command, or run a query, given as text. Returns the code; the reply is in direct->reply. */
+/* Call a method of the machine's runtime, as a command or a query, and return the code. The reply is the response or an Error.
+ * Y34: a repeated idempotency key is answered as the runner does. */
+int32_t direct_request(struct direct *direct, enum pb_kind kind, struct word request);
+/* The same for the struct of the method's request. */
+int32_t direct_method(struct direct *direct, enum pb_kind kind, const void *request);
+/* The last reply, for pb_read() or pb_error_of(). */
+struct word direct_reply(const struct direct *direct);
+/* The same for a line in the notation, in which the reply is written, too. A wrong line gives LOCKSTEP_MALFORMED. */
+int32_t direct_line(struct direct *direct, enum notation_use use, struct word line);
+
+/* Apply a command, or run a query, given as text; for entities, in the notation. Returns the code; the reply is in direct->reply. */
 int32_t direct_say(struct direct *direct, const char *command);
 int32_t direct_ask(struct direct *direct, const char *query);
+/* Apply an operator's command, in the notation. */
+int32_t direct_operate(struct direct *direct, const char *command);
 
 #endif

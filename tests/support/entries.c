@@ -21,7 +21,7 @@ uint32_t entries_make(uint8_t *to, struct entry_base *base, raft_term term, uint
     for (uint32_t i = 0; i < commands; i++) {
         uint64_t word = fill * 0x9e3779b97f4a7c15 + i;
         for (uint32_t j = 0; j < payload_bytes; j++) payload[j] = (uint8_t)(word >> (j % 8 * 8)) ^ (uint8_t)j;
-        const struct command_header command = {.bytes = payload_bytes, .kind = 1, .entity = fill};
+        const struct command_header command = {.bytes = payload_bytes, .kind = 1, .seq = fill};
         at += command_write(at, &command, payload, "");
     }
     struct entry_header header = {.bytes = (uint32_t)(at - to),

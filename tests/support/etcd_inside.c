@@ -243,12 +243,8 @@ unsigned etcd_inside_wait(struct etcd_inside *etcd, uint64_t ms)
 
 void etcd_inside_set_quota(struct etcd_inside *etcd, uint64_t bytes)
 {
-    char command[64];
-    snprintf(command, sizeof command, ".limits {\"quota\":%" PRIu64 "}", bytes);
-    etcd->direct.entity = LOCKSTEP_ENTITY_OPERATOR;
-    int32_t code = direct_say(&etcd->direct, command);
+    int32_t code = direct_method(&etcd->direct, KIND_SET_LIMITS, &(struct pb_limits){.quota = bytes});
     lk_assert(code == 0);
-    etcd->direct.entity = 0;
 }
 
 struct application_totals etcd_inside_totals(const struct etcd_inside *etcd)

@@ -14,8 +14,10 @@ endif
 dep_one_thread = threads_alone ? disabler() : declare_dependency(link_whole: static_library('one_thread', 'one_thread.c'))
 # lld links a large test much faster, but cannot do gcc's link-time optimisation.
 quick_link = get_option('b_lto') ? [] : cc.get_supported_link_arguments('-fuse-ld=lld')
-# A test spends its time in the product, so its own source is not worth the optimiser's time.
-dep_unit_threads = declare_dependency(include_directories: inc, dependencies: [dep_check, dep_threads], compile_args: '-O0',
+# A test spends its time in the product, so its own source is not worth the optimiser's time. check puts an assertion into a
+# string after its macros are expanded, and those of pb.h are long.
+dep_unit_threads = declare_dependency(include_directories: inc, dependencies: [dep_check, dep_threads],
+  compile_args: ['-O0', '-Wno-overlength-strings'],
   link_args: quick_link, link_with: static_library('unit', 'unit.c', dependencies: dep_check, include_directories: inc))
 dep_unit = declare_dependency(dependencies: [dep_unit_threads, dep_one_thread])
 # Replaces the monotonic clock of the whole program with a clock that the test moves.
@@ -32,10 +34,10 @@ dep_certificates = declare_dependency(include_directories: inc, dependencies: de
 # A machine without a runner around it, and kv not as a plugin but linked in.
 dep_kv_inside = declare_dependency(include_directories: inc, dependencies: dep_statemachine,
   link_with: static_library('kv_inside', machine_sources['kv'], c_args: '-Dlockstep_machine=kv_exported', include_directories: inc))
-dep_direct = declare_dependency(include_directories: inc, dependencies: dep_base,
-  link_with: static_library('direct', 'direct.c', dependencies: dep_base, include_directories: inc))
+dep_direct = declare_dependency(include_directories: inc, dependencies: dep_statemachine,
+  link_with: static_library('direct', 'direct.c', dependencies: dep_statemachine, include_directories: inc))
 dep_etcd_inside = declare_dependency(include_directories: inc, dependencies: [dep_statemachine, dep_direct],
-  link_with: static_library('etcd_inside', 'etcd_inside.c', machine_sources['etcd-api'], dependencies: dep_base,
+  link_with: static_library('etcd_inside', 'etcd_inside.c', machine_sources['etcd-api'], dependencies: dep_pb,
     include_directories: inc))
 dep_heap = declare_dependency(include_directories: inc, link_args: '-Wl,--wrap=malloc,--wrap=calloc,--wrap=realloc,--wrap=free',
   link_whole: static_library('heap', 'heap.c', include_directories: inc))

@@ -95,10 +95,8 @@ static int faulty_apply(void *machine, struct lockstep_batch *batch, struct lock
     return 0;
 }
 
-static int faulty_query(void *machine, uint64_t entity, const uint8_t *query, size_t query_bytes,
-                        struct lockstep_replies *replies)
+static int faulty_query(void *machine, const uint8_t *query, size_t query_bytes, struct lockstep_replies *replies)
 {
-    (void)entity;
     char text[24];
     crash_if(query_bytes >= 4 && memcmp(query, "null", 4) == 0);
     if (query_bytes == 5 && memcmp(query, "minus", 5) == 0) return -1;

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Makes the Python stubs in the build folder: make_stubs.py PROTOC PLUGIN STAMP LOCKSTEP HEALTH REFLECTION REFLECTION_V1ALPHA
+"""Makes the Python stubs in the build folder: make_stubs.py PROTOC PLUGIN STAMP FILE..., with the files in the order of NAMES
 
 gRPC's own services become the packages `health` and `reflection`, because a package `grpc` would hide grpcio.
 """
@@ -8,8 +8,8 @@ import shutil
 import subprocess
 import sys
 
-NAMES = ("lockstep/v1/lockstep.proto", "health/v1/health.proto", "reflection/v1/reflection.proto",
-         "reflection/v1alpha/reflection.proto")
+NAMES = ("reflection/v1alpha/reflection.proto", *(f"lockstep/v1/{name}.proto" for name in ("lockstep", "entities", "jobs", "shards")),
+         "health/v1/health.proto", "reflection/v1/reflection.proto")
 protoc, plugin, stamp, *files = sys.argv[1:]
 out = pathlib.Path(stamp).with_name("stubs")
 

@@ -92,10 +92,10 @@ static int apply(void *machine, struct lockstep_batch *batch, struct lockstep_re
     return makes("positive");
 }
 
-static int query(void *machine, uint64_t entity, const uint8_t *text, size_t bytes, struct lockstep_replies *replies)
+static int query(void *machine, const uint8_t *text, size_t bytes, struct lockstep_replies *replies)
 {
     struct state *state = machine;
-    (void)entity, (void)text, (void)bytes;
+    (void)text, (void)bytes;
     if (makes("refuses")) return -1;
     if (strcmp(replies->client, "stranger") == 0) {
         replies->answer(replies, LOCKSTEP_REJECT, 7, NULL, 0);

@@ -152,9 +152,10 @@ class Calls(Case):
         self.assertRegex(lockstep("tail", "--from", "1", "--count", "3", "--results"), r"index=\d+ key=\w{16} method=")
         self.assertIn("position 2, a call of /test.v1.Counter/AddEach: apply() ended", lockstep("machine", "skip", "--list"))
         self.assertIn('"method": "/test.v1.Counter/AddEach"', lockstep("machine", "skip", "--list", "-o", "json"))
-        shown = " method=/test.v1.Counter/Add bytes=5  \\x0a\\x03abc"
-        self.assertIn(shown + "  -> applied", lockstep("tail", "--from", "1", "--count", "1", "--results"))
-        self.assertIn('"method": "/test.v1.Counter/Add", "client": "", "payload": "\\n\\u0003abc"', lockstep("tail", "--from", "1", "--count", "1", "--results", "-o", "json"))
+        shown = ' method=/test.v1.Counter/Add bytes=5  {"text":"abc"}'
+        self.assertIn(shown + "\n", lockstep("tail", "--from", "1", "--count", "1"))
+        self.assertIn(shown + "  -> applied: {", lockstep("tail", "--from", "1", "--count", "1", "--results"))
+        self.assertIn('"method": "/test.v1.Counter/Add", "client": "", "payload": "{\\"text\\":\\"abc\\"}"', lockstep("tail", "--from", "1", "--count", "1", "--results", "-o", "json"))
         self.nodes.stop()
         self.assertIn(" method=/test.v1.Counter/Add bytes=5  ", lockstep("inspect", self.node.data, "--commands"))
 

@@ -63,7 +63,7 @@ class WithoutCluster(Case):
                               (["status", "--timeout", "5"], "such as"), (["status", "-o", "yaml"], "json or table"),
                               (["local", "--nodes", "0"], "from 1 to 16"), (["query", "--min-index", "x", "get a"], "not a whole number"),
                               (["status", "--to", "localhost"], "127.0.0.1:7401"), (["bench", "--batch", "3"], "--stream"),
-                              (["bench", "--to", "127.0.0.1:1", "--local", "3"], "--local"), (["propose", "--entity"], "missing"),
+                              (["bench", "--to", "127.0.0.1:1", "--local", "3"], "--local"), (["propose", "--idempotency-key"], "missing"),
                               (["propose", "put", "a", "-x"], "write -- before it if it is an argument")):
             code, _, err = run(*words)
             self.assertEqual(code, 2, words)

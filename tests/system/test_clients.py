@@ -3,7 +3,6 @@
 watches in test_watch.py, and a command that breaks the machine in test_machine.py."""
 import contextlib
 import itertools
-import json
 import pathlib
 import shutil
 import signal
@@ -15,12 +14,11 @@ from concurrent import futures
 
 import grpc
 
-from harness import process, settings
-from harness.api import again, pb, rpc
+from harness import privileges, process, settings
+from harness.api import again, entities_pb2, entities_pb2_grpc, jobs_pb2, pb, rpc
 from harness.case import Case, main
 from harness.clients import SECONDS, Failure, behaviour, start_drivers
 from harness.cluster import STEADY, Cluster
-from harness.shards import bucket_of
 from harness.waiting import until
 from test_machine import build
 
@@ -147,6 +145,8 @@ class Entities(SharedCluster):
             client.ask(address=client.box, message="set", fields={"text": "x" * 2000})
         with self.fails("Invalid"):
             client.propose(command=f"{client.box}\ud800 add")
+        with self.fails("Refused", "[a-z]", code=1017):
+            client.propose(command=f"{client.box} add")
         self.assertEqual(client.list(type=client.box), [])
 
     @behaviour
@@ -215,11 +215,12 @@ class Entities(SharedCluster):
             client.ask(address=client.box, message="hold", fields={"timeout_ms": 1})
 
     @behaviour
-    def test_the_index_of_a_deferred_reply_includes_the_turn_that_replied(self, client):  # C6
-        held = client.start("propose", command=f"{client.box} hold")
-        self.wait(lambda: client.show(address=client.box))
-        released = client.propose(command=f"{client.box} release")
-        self.assertGreaterEqual(held.result(SECONDS)["index"], released["index"])
+    def test_an_entity_is_shown_at_each_level_of_consistency(self, client):
+        client.ask(address=client.box, message="add")
+        for consistency in ("linearizable", "follower", "bounded-stale", "local"):
+            self.assertEqual(self.wait(lambda: client.show(address=client.box, consistency=consistency))["record"]["count"], 1)
+            with self.fails("Refused", "there is no type boxes", code=1014):
+                client.show(address="boxes/1", consistency=consistency)
 
     @behaviour
     def test_closing_ends_calls_and_watches(self, client):
@@ -233,7 +234,7 @@ class Entities(SharedCluster):
             client.ask(address=client.box, message="add")
 
     @behaviour
-    def test_the_leader_is_found_through_a_follower(self, client):
+    def test_the_next_endpoint_serves_although_it_is_a_follower(self, client):
         other = client.driver.open([DEAD, *(node.client_endpoint for node in self.nodes.followers(self.nodes.leader()))])
         self.assertEqual(other.ask(address=client.box, message="add")["answer"], {"count": 1})
         other.close()
@@ -290,7 +291,7 @@ class Faults(SharedCluster):
         yield lambda: self.pause(*self.nodes.nodes)
         self.wait(was_sent)
         with self.fails("Unavailable"):
-            client.query(query=client.box, timeout=0.1)
+            client.show(address=client.box, timeout=0.1)
         yield self.resume
         self.assertIn(client.ask(address=client.box, message="add")["answer"]["count"], (2, 3))
 
@@ -305,11 +306,21 @@ class Workers(SharedCluster):
         self.addCleanup(lambda: (worker.stop(grace=0), worker.ended.result(SECONDS)))
         return worker
 
+    def call(self, service, method, request):
+        return again(lambda: getattr(getattr(self.nodes.leader().client, service), method)(request, timeout=SECONDS))
+
     def queue(self, client):
-        return json.loads(client.query(query=f".queue {client.own}")["reply"])
+        return self.call("jobs", "GetQueue", jobs_pb2.QueueName(queue=client.own))
 
     def jobs(self, client):
-        return client.query(query=f".jobs {client.own}")["reply"]
+        return self.call("jobs", "ListJobs", jobs_pb2.ListJobsRequest(queue=client.own)).jobs
+
+    def take_away(self, method, request):
+        """End a lease in the worker's name. A repetition is refused, and so is the call if the lease has ended by itself."""
+        try:
+            self.call("jobs", method, request)
+        except grpc.RpcError as error:
+            self.assertIn(("lockstep-outcome", "refused"), [tuple(pair) for pair in error.trailing_metadata()])
 
     @behaviour
     def test_each_free_place_is_filled_while_other_jobs_still_run(self, client):
@@ -320,24 +331,24 @@ class Workers(SharedCluster):
         self.assertEqual(slow, {"id": slow["id"], "attempt": 1, "address": f"{client.box}/slow ü", "message": "times", "fields": {"factor": HIGH}})
         for waiting in (3, 2, 1, 0):
             job = worker.next_job()
-            self.assertEqual(self.queue(client)["waiting"], waiting)
+            self.assertEqual(self.queue(client).waiting, waiting)
             worker.finish(job=job["id"])
         worker.finish(job=slow["id"], answer=["set", {"high": HIGH}])
-        self.wait(lambda: self.queue(client)["jobs"] == 0)
+        self.wait(lambda: self.queue(client).jobs == 0)
         self.assertEqual(client.show(address=slow["address"])["record"]["high"], HIGH)
 
     @behaviour
     def test_a_lease_is_renewed_and_the_handler_learns_of_its_loss(self, client):
         def two_renewals():
-            request = pb.WatchRequest(prefix=f".keep {client.own}/{job['id']} ".encode(), commands=True)
+            request = pb.WatchRequest(prefix=jobs_pb2.RenewRequest(queue=client.own, id=job["id"]).SerializeToString(), commands=True)
             call = self.nodes.leader().client.lockstep.Watch(request, timeout=SECONDS)
             self.addCleanup(call.cancel)
-            return list(itertools.islice((event for response in call for event in response.events if event.command.code == 0), 2))
+            return list(itertools.islice((event for response in call for event in response.events if (event.command.kind, event.command.code) == (pb.KIND_RENEW, 0)), 2))
         self.order(client, 1)
         worker = self.work(client, concurrency=2, lease=1)
         job = worker.next_job()
         self.assertEqual(len(again(two_renewals)), 2)  # a node ends its watches if an election takes long
-        client.propose(command=f".done {job['id']}")
+        self.take_away("Finish", jobs_pb2.FinishRequest(id=job["id"]))
         worker.lost(job=job["id"])
         worker.finish(job=job["id"], answer=["add", {}])
 
@@ -346,7 +357,7 @@ class Workers(SharedCluster):
         self.order(client, 1)
         worker = self.work(client, lease=1)
         job = worker.next_job()
-        client.start("propose", command=f'.fail {job["id"]} {{"attempt":1}}').exception(SECONDS)  # unless the lease has ended by itself
+        self.take_away("Fail", jobs_pb2.FailRequest(id=job["id"], attempt=1))
         worker.lost(job=job["id"])
         worker.finish(job=job["id"])
         self.assertEqual(worker.next_job(), {**job, "attempt": 2})
@@ -358,7 +369,7 @@ class Workers(SharedCluster):
         first = worker.next_job()
         worker.finish(job=first["id"], crash="no\npower " + "é" * 200)
         self.assertEqual(worker.next_job(), {**first, "attempt": 2})
-        self.assertRegex(self.jobs(client), "\t.*power éé")
+        self.assertIn("power éé", self.jobs(client)[0].why)
 
     @behaviour
     def test_a_handler_that_returns_no_answer_but_another_value_has_failed(self, client):
@@ -367,16 +378,16 @@ class Workers(SharedCluster):
         worker = self.work(client, concurrency=len(values))
         for job, value in [(worker.next_job(), value) for value in values]:
             worker.finish(job=job["id"], answer=value)
-        self.wait(lambda: self.jobs(client).count("a handler returns ") == len(values) or self.queue(client)["jobs"] < len(values))
-        self.assertEqual(self.queue(client)["jobs"], len(values))
+        self.wait(lambda: sum("a handler returns " in job.why for job in self.jobs(client)) == len(values) or self.queue(client).jobs < len(values))
+        self.assertEqual(self.queue(client).jobs, len(values))
 
     @behaviour
     def test_a_job_that_comes_again_while_it_runs_is_not_begun_twice(self, client):
         self.order(client, 1)
         worker = self.work(client, concurrency=2)
         job = worker.next_job()
-        client.propose(command=f'.fail {job["id"]} {{"attempt":1}}')
-        self.wait(lambda: " taken 2 " in self.jobs(client))
+        self.take_away("Fail", jobs_pb2.FailRequest(id=job["id"], attempt=1))
+        self.wait(lambda: [(listed.state, listed.job.attempt) for listed in self.jobs(client)] == [(jobs_pb2.JOB_STATE_TAKEN, 2)])
         self.order(client, 2)
         self.assertEqual(worker.next_job()["address"], f"{client.box}/2")
 
@@ -387,8 +398,9 @@ class Workers(SharedCluster):
         worker = self.work(client)
         for answer in answers:
             worker.finish(job=worker.next_job()["id"], answer=answer)
-        self.wait(lambda: self.queue(client)["jobs"] == 0)
-        self.assertEqual(client.query(query=".dead-letters")["reply"].count(f" {client.box}/"), len(answers))
+        self.wait(lambda: self.queue(client).jobs == 0)
+        kept = self.call("state", "ListDeadLetters", entities_pb2.PageRequest()).dead_letters
+        self.assertEqual(sum(letter.message.to.startswith(f"{client.box}/") for letter in kept), len(answers))
 
     @behaviour
     def test_stop_and_sigterm_let_jobs_finish_and_no_more_are_taken(self, client):
@@ -400,7 +412,7 @@ class Workers(SharedCluster):
             worker.finish(job=job["id"], answer=["add", {}])
             worker.ended.result(SECONDS)
             self.assertEqual(client.show(address=job["address"])["record"]["count"], 1)
-            self.assertEqual(self.jobs(client).count(" waiting 0 "), waiting)
+            self.assertEqual([(listed.state, listed.job.attempt) for listed in self.jobs(client)], [(jobs_pb2.JOB_STATE_WAITING, 0)] * waiting)
 
     @behaviour
     def test_a_job_that_outlasts_the_grace_is_given_back(self, client):
@@ -410,7 +422,9 @@ class Workers(SharedCluster):
         worker.stop(grace=0.05)
         worker.lost(job=job["id"])
         worker.ended.result(SECONDS)
-        self.assertRegex(self.jobs(client), f"^{job['id']} (paused|waiting) 1 ")
+        (listed,) = self.jobs(client)
+        self.assertEqual((listed.job.id, listed.job.attempt), (job["id"], 1))
+        self.assertIn(listed.state, (jobs_pb2.JOB_STATE_PAUSED, jobs_pb2.JOB_STATE_WAITING))
 
     @behaviour
     def test_an_answer_is_kept_through_an_outage(self, client):
@@ -423,7 +437,7 @@ class Workers(SharedCluster):
         yield lambda: [node.kill() for node in self.nodes.nodes]
         worker.finish(job=job["id"], answer=["add", {}])
         with self.fails("Unavailable"):  # by now the worker's first call has failed, too
-            client.query(query=client.box, timeout=1.2)
+            client.show(address=client.box, timeout=1.2)
         yield self.nodes.start
         self.wait(lambda: client.show(address=job["address"])["record"]["count"] == 1)
         self.order(client, 2)
@@ -442,6 +456,24 @@ class OtherClusters(ClientsCase):
         for count, client in enumerate(self.clients, 1):
             self.assertEqual(client.propose(command="incr visits 1")["reply"], str(count))
             self.assertEqual(client.query(query="get visits")["reply"], str(count))
+
+    def test_a_name_is_resolved_again_when_its_nodes_have_moved(self):
+        def move(address):
+            hosts.write_text(f"127.0.0.9 nodes.test\n{address} nodes.test\n")  # nothing listens at the first address
+            server.environment["LOCKSTEP_LISTEN_CLIENT"] = f"{address}:{server.client_port}"
+            server.start()
+        hosts, server = pathlib.Path(self.directory, "hosts"), self.cluster(nodes=1).start().settled()
+        hosts.write_text("127.0.0.1 nodes.test\n")
+        self.drivers = start_drivers(self.addCleanup, prefix=privileges.with_mounts(f"mount --bind '{hosts}' /etc/hosts"))
+        self.connect([f"nodes.test:{server.client_port}"])
+        watches = [client.open_watch("watch_events", prefix=client.own) for client in self.clients]
+        for client in self.clients:
+            client.propose(command="put a 1")
+        server.kill()
+        move("127.0.0.2")
+        for client, watch in zip(self.clients, watches):
+            client.propose(command=f"put {client.own} 2")
+            self.assertEqual(watch.next()["data"], "put 2")
 
     def test_a_session_that_has_expired_is_replaced(self):  # C5
         server = self.cluster(nodes=1, sections={"testing": {"session_expiry": "500ms"}}).start().settled()
@@ -480,24 +512,40 @@ class OtherClusters(ClientsCase):
             client.close()
 
 
+PENDING = entities_pb2.Error(code=1009, pending=entities_pb2.PendingReply(address="a/b", number=HIGH))
+LOST, NOT_APPENDED = (grpc.StatusCode.ABORTED,), ("lockstep-outcome", "not-appended")
+STILL_PENDING = ("lockstep-outcome", "pending"), ("lockstep-code", "1009"), ("lockstep-error-bin", PENDING.SerializeToString())
+
+
+class FakeEntities(entities_pb2_grpc.EntitiesServicer):
+    def __init__(self, node):
+        self.node = node
+
+    def Ask(self, request, context):
+        self.node._serve(request, context)
+        return entities_pb2.AskResponse(phase="open")
+
+    AwaitReply = Ask
+
+    def Watch(self, request, context):
+        yield from self.node.changes[int(request.bookmark or 0):]
+
+
 class FakeNode(rpc.LockstepServicer):
     """Notes the requests, and fails calls with the statuses in `script`, as no healthy cluster would."""
 
     def __init__(self):
         self.script, self.requests, self.sessions = [], [], itertools.count(1)
         self.is_kept, self.is_closed = threading.Event(), threading.Event()
-        self.answer, self.located = pb.ProposeResponse(position=HIGH), pb.LocateResponse()
-        self.reply, self.events = b"", []
+        self.metadata, self.events, self.changes = [], [], []
 
     def _serve(self, request, context):
         self.requests.append(request)
+        self.metadata.append(dict(context.invocation_metadata()))
         if self.script:
             status, *trailers = self.script.pop(0)
             context.set_trailing_metadata(trailers)
             context.abort(status, "not today")
-
-    def Locate(self, request, context):
-        return self.located
 
     def OpenSession(self, request, context):
         return pb.OpenSessionResponse(session=next(self.sessions), expiry_ms=300, window=8)
@@ -512,12 +560,11 @@ class FakeNode(rpc.LockstepServicer):
 
     def Propose(self, request, context):
         self._serve(request, context)
-        return self.answer
+        return pb.ProposeResponse(position=HIGH)
 
     def Query(self, request, context):
-        if request.query != b".shards":
-            self._serve(request, context)
-        return pb.QueryResponse(reply=self.reply, index=7, cluster_id=HIGH)
+        self._serve(request, context)
+        return pb.QueryResponse(index=7, cluster_id=HIGH)
 
     def Watch(self, request, context):
         return self._respond(request, context)
@@ -562,6 +609,7 @@ class Protocol(ClientsCase):
     def start_fake(self):
         fake, server = FakeNode(), grpc.server(futures.ThreadPoolExecutor(4))
         rpc.add_LockstepServicer_to_server(fake, server)
+        entities_pb2_grpc.add_EntitiesServicer_to_server(FakeEntities(fake), server)
         endpoint = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
         server.start()
         self.addCleanup(server.stop, 0)
@@ -604,16 +652,18 @@ class Protocol(ClientsCase):
     @behaviour
     def test_an_unknown_command_is_not_repeated_once_its_key_may_be_forgotten(self, client):  # C2
         def serve(request, context):
-            if script := scripts[request.command]:
+            if script := scripts[request.command if isinstance(request, pb.ProposeRequest) else request.address]:
                 status, *trailers = script.pop(0)
                 context.set_trailing_metadata(trailers)
                 context.abort(status, "not today")
-        lost = (grpc.StatusCode.ABORTED,)
-        pause = (grpc.StatusCode.RESOURCE_EXHAUSTED, ("lockstep-outcome", "not-appended"), ("lockstep-retry-after-ms", "30100"))
-        scripts, client.fake._serve = {b"unknown": [lost, pause], b"unsent": [pause, lost], b"numbered": [lost, pause]}, serve
-        others = [client.start("propose", command="unsent", idempotency_key="a"), client.start("propose", command="numbered")]
-        with self.fails("OutcomeUnknown", "may forget its key"):
-            client.propose(command="unknown", idempotency_key="b")
+        pause = (grpc.StatusCode.RESOURCE_EXHAUSTED, NOT_APPENDED, ("lockstep-retry-after-ms", "30100"))
+        scripts, client.fake._serve = {b"unknown": [LOST, pause], b"unsent": [pause, LOST], b"numbered": [LOST, pause], "a/unknown": [LOST, pause],
+                                       "a/b": [LOST, (grpc.StatusCode.DEADLINE_EXCEEDED, *STILL_PENDING), pause]}, serve
+        others = [client.start("propose", command="unsent", idempotency_key="a"), client.start("propose", command="numbered"),
+                  client.start("ask", address="a/b", message="c")]
+        for unknown in (client.start("propose", command="unknown", idempotency_key="b"), client.start("ask", address="a/unknown", message="c")):
+            with self.fails("OutcomeUnknown", "may forget its key"):
+                unknown.result(SECONDS)
         results(others)
 
     @behaviour
@@ -641,45 +691,23 @@ class Protocol(ClientsCase):
         client.open_watch("watch_events", prefix="")
         self.wait(keeps_its_call)
 
-    def redirect_to_new_fake(self, client):
-        other, endpoint = self.start_fake()
-        client.fake.answer = pb.ProposeResponse(code=1015, reply=f"shard 2 at {endpoint} has bucket {bucket_of('a/b')} in epoch 1".encode())
-        return other
+    @behaviour
+    def test_each_ask_invents_a_brief_key_for_all_its_attempts(self, client):  # C2
+        client.fake.script = [LOST]
+        for message, options in (("first", {}), ("second", {}), ("own", {"idempotency_key": "a"})):
+            client.ask(address="a/b", message=message, **options)
+        sent = {(request.message, metadata["idempotency-key"], metadata.get("lockstep-key-minutes"))
+                for request, metadata in zip(client.fake.requests, client.fake.metadata)}
+        self.assertEqual([(message, minutes) for message, _, minutes in sorted(sent)], [("first", "1"), ("own", None), ("second", "1")])
+        self.assertEqual(len({key for _, key, _ in sent}), 3)
 
     @behaviour
-    def test_an_unknown_command_goes_to_another_shard_only_after_a_redirect(self, client):  # C9
-        def proposals(fake):
-            return [(request.session, request.seq) for request in fake.requests if isinstance(request, pb.ProposeRequest)]
-
-        def vanish(request, context):
-            other.server.stop(0)
-            context.abort(grpc.StatusCode.ABORTED, "gone")
-        other, client.fake.script = self.redirect_to_new_fake(client), [(grpc.StatusCode.ABORTED,)]
-        client.propose(command="a/b c")
-        self.assertEqual((proposals(client.fake), proposals(other)), ([(1, 1), (1, 1)], [(1, 1)]))
-        other._serve, client.fake.answer = vanish, pb.ProposeResponse()
-        with self.fails("OutcomeUnknown"):
-            client.propose(command="a/b c", timeout=settings.timeout(3))
-        self.assertEqual(len(proposals(client.fake)), 2)
-        client.propose(command="a/b c")  # this command was never sent to the shard that is gone
-        self.assertEqual(len(proposals(client.fake)), 3)
-
-    @behaviour
-    def test_a_redirect_settles_the_lost_attempts_of_a_session_but_not_those_of_a_key(self, client):  # C9
-        other = self.redirect_to_new_fake(client)
-        for options, failure in (({}, "Denied"), ({"idempotency_key": "a"}, "OutcomeUnknown")):
-            client.fake.script, other.script = [(grpc.StatusCode.ABORTED,)], [(grpc.StatusCode.PERMISSION_DENIED, ("lockstep-outcome", "not-appended"))]
+    def test_a_fenced_shard_is_left_but_does_not_settle_a_lost_attempt(self, client):  # C9
+        fenced = (grpc.StatusCode.UNAVAILABLE, ("lockstep-outcome", "refused"), ("lockstep-code", "1016"))
+        for earlier, failure in (([], "Denied"), ([LOST], "OutcomeUnknown")):
+            client.fake.script = [*earlier, fenced, (grpc.StatusCode.PERMISSION_DENIED, NOT_APPENDED)]
             with self.fails(failure):
-                (fresh := client.driver.open([client.endpoint])).propose(command="a/b c", **options)
-            fresh.close()
-
-    @behaviour
-    def test_a_fenced_shard_is_left_for_the_new_endpoints_that_another_shard_names(self, client):
-        old = self.redirect_to_new_fake(client)
-        client.propose(command="a/b c")
-        old.answer, new = pb.ProposeResponse(code=1016, reply=b"shard 2 was restored"), self.redirect_to_new_fake(client)
-        client.propose(command="a/b c")
-        self.assertEqual({(request.command, request.entity) for request in new.requests}, {(b"a/b c", 2**64 - 4)})
+                client.ask(address="a/b", message="c")
 
     @behaviour
     def test_a_watch_goes_on_from_its_bookmark_when_its_call_has_ended(self, client):  # W1
@@ -690,14 +718,11 @@ class Protocol(ClientsCase):
         self.assertEqual(watch.next()["position"], 2)
 
     @behaviour
-    def test_no_change_of_an_entity_comes_after_a_change_of_a_later_epoch(self, client):  # SH12
-        client.fake.reply = b'{"position":0,"epoch":1}'
-        client.fake.events = [pb.Event(position=position, name=b"a/b", data=f"p{position} running 0 {epoch} {{}}".encode())
-                              for position, epoch in enumerate((0, 2, 1, 2), 1)]
+    def test_an_entity_that_is_absent_after_a_move_has_ended(self, client):  # SV19
+        states = [{"absent": True}, {"entity": {"address": "a/b", "phase": "first"}}, {"absent": True}, {"absent": True}, {"entity": {"address": "a/b", "phase": "again"}}]
+        client.fake.changes = [entities_pb2.WatchEntitiesResponse(bookmark=str(number), **state) for number, state in enumerate(states, 1)]
         watch = client.open_watch("watch", target="a/b")
-        self.assertEqual(watch.next()["phase"], "p2")
-        resumed = client.open_watch("watch", target="a/b", resume=watch.name)
-        self.assertEqual([watch.next()["phase"], resumed.next()["phase"]], ["p4"] * 2)
+        self.assertEqual([(entity["phase"], entity["ended"]) for entity in (watch.next() for _ in range(3))], [("first", False), ("first", True), ("again", False)])
 
     @behaviour
     def test_no_command_is_sent_beyond_the_window(self, client):  # C5
@@ -722,17 +747,15 @@ class Protocol(ClientsCase):
         other.close()
 
     @behaviour
-    def test_a_silent_leader_is_left_for_the_leader_that_another_node_names(self, client):  # C8
+    def test_a_silent_node_is_left_for_the_next_endpoint(self, client):
         def hang(request, context):
             has_ended = threading.Event()
             if context.add_callback(has_ended.set):
                 has_ended.wait(SECONDS)
             context.abort(grpc.StatusCode.UNAVAILABLE, "too late")
-        (silent, silent_at), (follower, follower_at) = self.start_fake(), self.start_fake()
-        silent._serve = follower._serve = hang  # so only Locate leads to the leader
-        follower.located = pb.LocateResponse(member_id=2, role="follower", leader_client=client.endpoint)
-        client.fake.located = pb.LocateResponse(member_id=3, role="leader")
-        other = client.driver.open([silent_at, follower_at])
+        silent, silent_at = self.start_fake()
+        silent._serve = hang
+        other = client.driver.open([silent_at, client.endpoint])
         other.propose(command="a")
         other.close()
         self.assertEqual({request.seq for request in client.fake.requests}, {1})
@@ -740,23 +763,21 @@ class Protocol(ClientsCase):
     @behaviour
     def test_a_deferred_reply_is_asked_for_less_and_less_often(self, client):
         def serve(request, context):
-            if isinstance(request, pb.QueryRequest):
+            if request == PENDING.pending:
                 seconds.append(context.time_remaining())
-            if 1 <= len(seconds) <= 3:
+            if len(seconds) <= 3:
+                context.set_trailing_metadata(STILL_PENDING)
                 context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, "no reply yet")
         seconds, client.fake._serve = [], serve
-        client.fake.answer = pb.ProposeResponse(code=1009, reply=b".reply a/b 1")
-        client.propose(command="a")
+        client.ask(address="a/b", message="c")
         self.assertGreater(max(seconds), 6, "the deadlines of the attempts do not grow")
 
     @behaviour
-    def test_a_restore_while_a_reply_is_pending_is_named(self, client):
-        def serve(request, context):
-            if isinstance(request, pb.QueryRequest):
-                context.abort(grpc.StatusCode.NOT_FOUND, "read without min_index")
-        client.fake._serve, client.fake.answer = serve, pb.ProposeResponse(code=1009, reply=b".reply a/b 1")
-        with self.assertRaisesRegex(Failure, "^OutcomeUnknown: the cluster was restored"):
-            client.propose(command="a")
+    def test_no_failure_of_the_wait_for_a_reply_says_that_the_command_was_not_applied(self, client):  # SV17
+        for status in (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.PERMISSION_DENIED):
+            client.fake.script = [(grpc.StatusCode.DEADLINE_EXCEEDED, *STILL_PENDING), (status, NOT_APPENDED)]
+            with self.fails("OutcomeUnknown"):
+                client.ask(address="a/b", message="c")
 
     @behaviour
     def test_a_query_carries_its_bounds(self, client):  # C6

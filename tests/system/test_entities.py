@@ -10,6 +10,7 @@ import tempfile
 import time
 
 from harness import process, settings
+from harness.api import CALL_SECONDS, again, jobs_pb2
 from harness.case import main, say
 from harness.cluster import STEADY, Cluster
 from test_machine import MachineCase, build, metric
@@ -81,8 +82,10 @@ class Status(EntityCase):
         self.nodes.start().settled()
         self.see("jobs_stuck", "jobs_failed")
         self.wait_level()
-        jobs = [self.nodes.leader().read(f".jobs q{number:02}".encode()).reply.split()[0].decode() for number in range(39)]
-        self.propose_all([f".discard {name}" for name in (*jobs, "q39")], "--entity", 2**64 - 1)
+        client = self.nodes.leader().client
+        jobs = [again(lambda: client.jobs.ListJobs(jobs_pb2.ListJobsRequest(queue=f"q{number:02}"), timeout=CALL_SECONDS)).jobs[0].job.id
+                for number in range(39)]
+        self.propose_all([f".discard {name}" for name in (*jobs, "q39")])
         self.assertEqual(self.see()["health"]["text"], "Working normally")
         self.assertEqual(metric(self.nodes["n1"], 'app_queue_jobs{queue="q00"}'), -1)
 
@@ -201,12 +204,12 @@ class Commands(EntityCase):
         self.wait(lambda: metric(node, "client_calls") == 0)
         worker = self.background(self.command("work", "idle", "--exec", "true", "--count", "1"))
         self.wait(lambda: metric(node, "client_calls") == 1)
-        position = node.write(b"pump/idle service").position
+        position = node.ask("pump/idle", "service").position
         begin = time.monotonic()
         self.assertIn("-> done", worker.stdout.readline())
         say(f"the job was done after {1000 * (time.monotonic() - begin):.0f} ms")
         self.assertEqual(self.output_of(worker), "")
-        self.assertNotIn(".take idle", self.lockstep("tail", "--from", "1", "--count", position))
+        self.assertNotRegex(self.lockstep("tail", "--from", "1", "--count", position), '/Take .*"idle"')
 
     def test_a_signal_lets_parallel_jobs_finish_and_no_more_begin(self):
         self.propose_all(["pump/signal service"] * 4)
@@ -221,7 +224,7 @@ class Commands(EntityCase):
         self.lockstep("ask", "pump/lease", "service")
         worker = self.held_worker("lease", "--lease", "1s")
         tail = self.background(self.command("tail", "--from", "1"))
-        self.assertTrue(any(".keep " in line and '"lease_ms":1000' in line for line in tail.stdout))
+        self.assertTrue(any("/Renew " in line and '"lease_ms":1000' in line for line in tail.stdout))
         worker.send_signal(signal.SIGTERM)
         worker.send_signal(signal.SIGHUP)
         self.assertIn("left unfinished", self.output_of(worker, code=1))
@@ -234,7 +237,7 @@ class Faults(EntityCase):
         return self.nodes.start_steady() if steady else self.nodes.start().settled()
 
     def wait_done(self, address):
-        self.wait(lambda: b" done " in self.nodes.leader().read(address.encode()).reply, 60)
+        self.wait(lambda: self.nodes.leader().show(address).phase == "done", 60)
         self.assertEqual(self.fields(address)["runs"], 1)
 
     def test_another_kind_of_machine_gets_no_command(self):
@@ -275,7 +278,7 @@ class Faults(EntityCase):
         job = self.json("work", "1", "--exec", "printf 'service note=x%02000d' 0", "--count", "1")
         self.assertEqual(job["outcome"], "dead_letter")
         dead_letter = self.json("dead-letters")
-        self.assertRegex(dead_letter["message"], r"^service note=x0+\.\.\.$")
+        self.assertRegex(f"{dead_letter['message']} {dead_letter['text']}", r"^\(truncated\) service note=x0+$")
         self.assertIn("over the limit", dead_letter["why"])
         self.assertEqual(self.lockstep("work", "1", "--exec", "true", "--drain"), "the queue 1 has no jobs\n")
 
@@ -312,7 +315,9 @@ class Faults(EntityCase):
         self.wait_level()
         before, second = self.json("show", "pump/1"), pumps(self.directory, 2)
         self.assertIn("level", self.lockstep("machine", "upgrade", pumps(self.directory, 3), code=5))
-        self.assertIn("1 answered differently", self.lockstep("machine", "try", second))
+        report = self.lockstep("machine", "try", second)
+        self.assertIn("1 answered differently", report)
+        self.assertIn('"pump/1 set {"level":"-1"}": pumps 1 refuses it (7: too low), pumps 2 answers "running"', report)
         self.lockstep("machine", "upgrade", second)
         for node in self.nodes.nodes:
             node.kill()
@@ -330,13 +335,13 @@ class Faults(EntityCase):
             shutil.rmtree(node.data)
             offline("restore", backup, "--config", self.nodes.config, "--node", node.name)
             node.start()
-            self.nodes.leader().write(b"pump/1 service")
+            self.nodes.leader().ask("pump/1", "service")
             jobs = self.objects("work", "1", "--exec", "true", "--drain")
             self.nodes.stop()
             return [job["job"] for job in jobs]
 
         node, backup = self.start(nodes=1), f"{self.directory}/backup"
-        node.write(b"pump/1 service")  # the backup must hold this last command, too
+        node.ask("pump/1", "service")  # the backup must hold this last command, too
         self.nodes.stop()
         offline("create", node.data, "--to", backup)
         kept, lost = ids_of_an_incarnation()

@@ -112,8 +112,7 @@ class Operator(LimitCase):
                          for who in (self.nodes.grant("app", ["read", "write"]), self.nodes.identity))
         self.nodes.start().leader()
         self.assertIn('"operate"', self.lockstep("state", "quota", "1B", *writer, code=5))
-        self.assertIn('"operate"', self.lockstep("propose", "--entity", 2**64 - 1, '.limits {"quota":1}', *writer, code=5))
-        self.assertIn("only an operator", self.lockstep("propose", '.limits {"quota":1}', *writer, code=5))
+        self.assertIn('"operate"', self.lockstep("propose", '.limits {"quota":1}', *writer, code=5))
         self.lockstep("ask", "pump/1", "set", *writer)
         self.assertEqual(self.json("state", "quota", "1GiB", *admin)["quota"], 1 << 30)
 

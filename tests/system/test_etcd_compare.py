@@ -176,7 +176,6 @@ class Comparison(Case):
         """Return the request in one of the forms of JSON: bare numbers, or quoted numbers with either kind of names."""
         if self.requests.chance(0.6):
             request = MessageToDict(etcd.types(method)[0](**request), preserving_proto_field_name=self.requests.chance(0.5))
-        request = {**request, **self.requests.some(0.1, unknown={"a": [1, None]})}
         return json.dumps(request, default=lambda data: base64.b64encode(data).decode(), indent=self.requests.one(None, 1))
 
     def call(self, method, request, json_share=0.25):

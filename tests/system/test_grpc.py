@@ -68,8 +68,8 @@ class Conformance(SharedCase):
 
     def test_session_seq_and_entity_are_carried(self):
         session = self.leader.client.lockstep.OpenSession(pb.OpenSessionRequest(), timeout=api.CALL_SECONDS).session
-        first = self.leader.client.propose(b"append grpc.s x", session=session, seq=1, entity=7)
-        again = self.leader.client.propose(b"append grpc.s x", session=session, seq=1, entity=7)
+        first = self.leader.client.propose(b"append grpc.s x", session=session, seq=1)
+        again = self.leader.client.propose(b"append grpc.s x", session=session, seq=1)
         self.assertEqual((again.code, again.position), (0, first.position))
         self.assertEqual(self.leader.client.query(b"get grpc.s").reply, b"x")
         error = self.assert_fails(grpc.StatusCode.NOT_FOUND, self.leader.client.propose, b"put grpc.s y", session=1 << 62,

@@ -3,6 +3,7 @@
 import http.client
 import json
 import pathlib
+import re
 import shutil
 
 from harness import node as javascript
@@ -90,7 +91,7 @@ class Paths(Http):
         self.fails(400, 1001, "points", "POST", "entities/note/../vote")
         self.fails(400, 1001, "UTF-8", "GET", "entities/note/%FF")
         self.fails(400, 1001, "colour", "GET", "entities/note/../scale?colour=red")
-        self.fails(400, 1001, "colour", "GET", "entities/note?colour=red")
+        self.fails(400, None, "colour", "GET", "entities/note?colour=red")
         self.fails(400, 1001, "no phase", "GET", "entities/note?phase=closed")
         self.fails(403, 1013, "", "POST", "entities/note/../audit")
         for path in "entities/nope", "entities/nope/1", "entities/nope/1/scale", "events/nope", "openapi.json?type=nope":
@@ -115,9 +116,37 @@ class Paths(Http):
         self.assertEqual(self.call("POST", "entities/jar/1/fill", largest)[0], 200)
         self.assertEqual(self.call("GET", "entities/jar/1")[1]["record"], largest)
         self.fails(429, 1005, "limit", "POST", "entities/jar/2/fill")
-        self.assertEqual(self.send("POST", "entities/jar/1/fill", json.dumps(largest)).getresponse().status, 413)
+        self.assertEqual(self.send("POST", "entities/jar/1/fill", json.dumps(largest, indent=9)).getresponse().status, 200)
+        self.assertEqual(self.send("POST", "entities/jar/1/fill", " " * (5 << 20)).getresponse().status, 413)
+        self.assertEqual(self.fails(400, 1001, "", "POST", "entities/jar/1/fill", {"bytes": [0] * 500_000}), "refused")
         self.output(settings.PROGRAM, "state", "quota", "1KiB", "--to", self.node.client_endpoint)
         self.fails(507, 1007, "quota", "POST", "entities/note/3/note", {"owner": 1})
+
+    def test_a_worker_takes_jobs_and_can_send_back_what_it_has_read(self):  # HE1
+        self.begin(sections=STEADY)
+        self.node = self.nodes.start().ready()
+        self.assertEqual(self.call("POST", "jobs/reviews/take", Lockstep_Wait="no"), (200, {"jobs": []}))
+        waiting, text = self.send("POST", "jobs/reviews/take", {"lease_ms": 3_600_000}), "wait\u0085\x7f"
+        self.call("POST", "entities/note/1/note", {"owner": 1, "text": text})
+        self.call("POST", "entities/note/1/review")
+        [job] = self.answer(waiting)[1]["jobs"]
+        self.assertEqual(job, {"id": job["id"], "attempt": 1, "origin": "note/1", "message": "edit", "fields": {"text": text}})
+        self.fails(400, None, "colour", "POST", f"jobs/reviews/{job['id']}/finish", {"colour": "red"})
+        self.fails(404, None, "renew, finish or fail", "POST", f"jobs/reviews/{job['id']}/drop")
+        answer = {"message": "edit", "fields": {"text": job["fields"]["text"] + "!"}}
+        self.assertEqual(self.call("POST", f"jobs/reviews/{job['id']}/finish", answer), (200, {"dead_letter": ""}))
+        self.assertEqual(self.call("GET", "entities/note/1")[1]["record"]["text"], text + "!")
+        self.fails(404, 1004, "there is no job", "POST", f"jobs/reviews/{job['id']}/renew", {"attempt": 1})
+
+    def test_a_key_may_be_brief_and_its_repetition_is_marked(self):
+        self.begin(sections=STEADY)
+        self.node = self.nodes.start().ready()
+        self.call("POST", "entities/note/1/note", {"owner": 1}, Idempotency_Key="hour")
+        for fields, mark in ({"owner": 1, "score": 2}, None), ({"score": 2, "owner": 1}, "yes"):
+            response = self.send("POST", "entities/note/2/note", fields, Idempotency_Key="minute", Lockstep_Key_Minutes="1").getresponse()
+            self.assertEqual((response.status, response.getheader("lockstep-repeated")), (200, mark))
+        log = self.output(settings.PROGRAM, "tail", "--from", "1", "--count", "2", "--to", self.node.client_endpoint)
+        self.assertEqual([int(key, 16) >> 62 & 1 for key in re.findall(r" key=(\w+)", log)], [0, 1])  # LOCKSTEP_KEY_IS_BRIEF
 
     def test_a_client_reaches_only_its_types(self):  # F10
         self.begin(tls=True)

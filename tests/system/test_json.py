@@ -53,12 +53,12 @@ class Json(Case):
     def test_a_follower_serves_every_kind_of_method_until_an_upgrade_and_a_stop(self):  # SV13
         self.begin(nodes=3)
         totals = self.follow(number=1)
-        self.assertEqual(self.curl(COUNTER + "Add", "-d", '{"number":1,"unknown":true}'), '{"number":"1"}\n')
+        self.assertEqual(self.curl(COUNTER + "Add", "-d", '{"number":1}'), '{"number":"1"}\n')
         self.assertEqual(self.call("/v2/add", {"number": "1"}), (200, {"number": "2"}))
         self.assertEqual(self.call(COUNTER + "AddEach", {"number": 1}), (200, {"result": {"number": "3"}}))
         self.assertEqual([totals.read1() for _ in range(3)], [b'{"result":{"number":"%d"}}\n' % n for n in (1, 2, 3)])
         self.assertEqual(self.ask("/total", method="HEAD").read(), b"")
-        self.assertEqual(self.call("/total?ignored", method="GET"), (200, {"number": "3"}))
+        self.assertEqual(self.call("/total", method="GET"), (200, {"number": "3"}))
         self.assertEqual(self.curl(COUNTER + "Node", "-X", "POST"), '{"text":"%s"}\n' % self.node.name)
         self.assertEqual(self.curl(COUNTER + "Talk", "-0", "-d", '{"text":"bye"}'), '{"result":{"number":"1"}}\n')
         self.assertIn("< HTTP/1.1 100 Continue", self.curl("/total", "-v", "-H", "Expect: 100-continue", "-d", "{}"))
@@ -89,15 +89,32 @@ class Json(Case):
         self.fails(405, 12, "use POST", "/add", method="GET")
         self.fails(403, 7, "web page", "/add", {"number": 1}, Origin="null")
         self.fails(403, 7, "public name", "/add", {"number": 1}, Host="evil.example")
-        for size in (4 << 20) - 10, 40 << 20:
-            self.fails(500, 13, "use gRPC", "/total", {"text": "large", "number": size})
+        self.fails(405, 12, "use POST", "/total", method="DELETE")
+        self.assertEqual(self.fails(400, 3, "nubmer", "/add", {"nubmer": 1}), "not-appended")
+        self.assertEqual(self.fails(400, 3, "no parameters", "/add?number=1"), "not-appended")
+        self.assertEqual(self.fails(503, 14, "no member", "/add", **{"Lockstep-Cluster-Id": "0" * 16}), "not-appended")
         lines = [json.loads(line) for line in self.follow(text="refuse")]
         self.assertEqual(lines, [{"result": {}},
                                  {"error": {"grpc_code": 5, "http_code": 404, "message": "nö", "http_status": "Not Found"}}])
         huge = self.ask("/add", b" " * (20 << 20), connection=self.connect())
-        self.assertEqual((huge.status, huge.read()), (413, b"a body may have 64 KiB; use gRPC for a larger request\n"))
+        self.assertEqual((huge.status, huge.read()), (413, b"the body is too long\nthe limit is 4.0 MiB\n"))
         self.assertEqual(self.call("/total"), (200, {}))
         self.nodes.stop()
+
+    def test_json_has_the_limits_of_grpc(self):  # SV13, SV14
+        self.begin()
+        self.assertEqual(self.call("/add", {"number": 1, "text": "a" * (1500 << 10)}), (200, {"number": "1"}))
+        for size in 4 << 20, 40 << 20:
+            self.assertEqual(len(self.call("/total", {"text": "large", "number": size})[1]["text"]), size)
+        self.assertEqual(self.call("/total"), (200, {"number": "1"}))
+        self.nodes.stop()
+
+    def test_a_key_compares_messages_and_not_their_spelling(self):  # SV11
+        self.begin()
+        key = {"Idempotency-Key": "7f3a"}
+        for body in '{"number":5,"text":"a"}', '{ "text": "\\u0061", "number": "5" }':
+            self.assertEqual(self.call("/add", body, **key), (200, {"number": "5"}))
+        self.fails(400, 3, "another request", "/add", {"number": 6, "text": "a"}, **key)
 
     def test_a_call_needs_its_permission_for_as_long_as_it_runs(self):  # F3, F5, F10
         nodes = self.cluster(nodes=1, tls=True, machine=str(SUPPORT / "service_machine_1.so"))
@@ -126,7 +143,7 @@ class Json(Case):
         refused, expected = self.ask("/v1/propose", "nonsense"), self.node.write(b"nonsense")
         self.assertEqual((refused.status, int(refused.getheader("lockstep-code")), refused.read()),
                          (409, expected.code, expected.reply))
-        self.fails(400, 3, "malformed", f"/v1/query?entity={2**64 - 2}", "get greeting")
+        self.fails(400, 3, "no parameters", "/v1/query?kind=6", "get greeting")
         self.fails(405, 12, "use POST", "/v1/query", method="GET")
         self.nodes.stop()
 

@@ -70,12 +70,13 @@ class Commands(KitCase):
     def test_run_delivers_waiting_messages_and_shows_the_work_that_is_left(self):
         self.build("entities")
         out = self.machine("run entities.so", lines="! .limits turns=1\npoll/1 start\n? poll/1\n! .configure thanks attempts=1\n"
-                           ".take thanks lease_ms=1\n+ 1s\n? .jobs thanks failed=1\n? .queues\n.limits quota=1\n"
+                           ".take thanks lease_ms=1\n+ 1s\n? .jobs thanks failed=1\n? .queues\n"
                            "! .limits quota=1\npoll/2 start\n! .limits quota=1000\n? .usage\n")
         for part in ["> ? poll/1\npoll/1  open  sum=3", "of voter/1: vote weight=1  failed; the worker did not answer\n",
-                     "> ? .queues\nthanks jobs=1 waiting=1 failed=1", "> .limits quota=1\nrefused",
+                     "> ? .queues\nthanks jobs=1 waiting=1 failed=1",
                      "> poll/2 start\nrefused (code 1007)", '"failed_jobs":1']:
             self.assertIn(part, out)
+        self.assertIn("begin the line with !", self.machine("run entities.so", 2, ".limits quota=1\n"))
         out = self.machine("run entities.so", lines="! .limits turns=1 quota=1\npoll/1 start\n? .waiting\n")
         self.assertIn("> ? .waiting\nwaiting: start from poll/1 to voter/1\n", out)
 
@@ -365,6 +366,13 @@ class Services(KitCase):
             self.assertIn(old, file.read_text())
             file.write_text(file.read_text().replace(old, new, 1))
         return self.machine("build my_shop.c my_shop.proto --flags=-O0", code)
+
+    def test_the_build_says_that_http_rules_are_ignored(self):  # SV20
+        self.file("rules.proto").write_text("""syntax = "proto3"; package google.api; import "google/protobuf/descriptor.proto";
+            message HttpRule { string get = 2; } extend google.protobuf.MethodOptions { HttpRule http = 72295728; }""")
+        self.assertIn("google.api.http rules are ignored", self.build_changed(
+            ("proto", "\nservice ", '\nimport "rules.proto"; service '),
+            ("proto", "returns (AccountBalance);", 'returns (AccountBalance) { option (google.api.http).get = "/v1/a"; }')))
 
     def test_a_new_service_builds_passes_and_runs(self):
         self.assertIn("also name my_shop.proto", self.machine("build my_shop.c", 2))

@@ -163,7 +163,7 @@ class Crate(LanguageCase):
             ("delete d", "true"), ("delete d", "false"),
             ("? range a/2 c", "a/2=;b=y;"), ("? back a/2", "c=z;b=y;"), ("? ends", "a/1=x;c=z;2 between;b=y;a/2=;"),
             ("move a/ z", "ok * a/1 x * a/2"), ("refuse 999", "refused (code 999): with 999"), ("? all", "b=y;c=z;za/1=x;za/2=;"),
-            ("@ada stamp", "ada 0 1735689600000000000 true"), ("alarm", "ok"), ("+ 1h", "tick at 1s * alarm false")]
+            ("@ada stamp", "ada 1735689600000000000 true"), ("alarm", "ok"), ("+ 1h", "tick at 1s * alarm false")]
         out = self.machine("run exercise.so", "".join(f"{line}\n" for line, _ in script))
         self.assertEqual(" ".join(out.split()), " ".join(f"> {line} {answer}" for line, answer in script))
 

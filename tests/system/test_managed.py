@@ -47,7 +47,8 @@ class Quota(ManagedCase):
         self.nodes.stop()
         self.nodes.start().settled()
         self.see("quota bad")
-        self.assertEqual(self.json("state", "quota"), {"bytes": 20000, "quota": 20500, "keys": 20})
+        usage = {name: value for name, value in self.json("state", "quota").items() if value}
+        self.assertEqual(usage, {"bytes": 20000, "quota": 20500, "managed": True, "keys": 20})
         self.assertEqual((self.put(0), self.put(20)), (0, OVER_QUOTA))
 
         self.lockstep("propose", "del", "key000")

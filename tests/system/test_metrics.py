@@ -9,6 +9,7 @@ import signal
 import time
 
 from harness import process, settings
+from harness.api import pb, shards_pb2
 from harness.case import Case, main
 from harness.cluster import until
 from harness.prometheus import DIST, Prometheus, promtool
@@ -135,13 +136,14 @@ class Scraped(Case):
         self.prometheus = Prometheus(cluster.start(), "1s")
         self.addCleanup(self.prometheus.close)
         leader = cluster.settled()
-        cluster_id = f"{leader.status_now().cluster_id:016x}"  # the only shard of its application, so that it has all metrics
-        joined = leader.write(f".join\nself 1 {cluster_id} serving\nshard 1 active 1 {cluster_id} {','.join(cluster.endpoints())}\n"
-                              "buckets 0 1023 1 0\n".encode(), entity=2**64 - 1)
+        cluster_id = leader.status_now().cluster_id  # the only shard of its application, so that it has all metrics
+        shard = {"number": 1, "status": "SHARD_STATUS_ACTIVE", "version": 1, "cluster_id": cluster_id, "endpoints": ",".join(cluster.endpoints())}
+        join = shards_pb2.JoinRequest(map={"self": 1, "application": cluster_id, "shards": [shard], "ranges": [{"count": 1024, "shard": 1}]})
+        joined = leader.write(join.SerializeToString(), kind=pb.KIND_JOIN)
         self.assertEqual(joined.code, 0, joined.reply)
         self.prometheus.wait("count(lockstep_nodes_may_fail == 1) == 3")
-        leader.write(b"pump/repairs service")
-        leader.read(b"pump/repairs")
+        leader.ask("pump/repairs", "service")
+        leader.show("pump/repairs")
         self.prometheus.wait('ALERTS{alertname="LockstepProblem", subject="cluster", code="jobs_stuck"}')
         promtool("check", "metrics", stdin=leader.get("/metrics")[1])
         self.prometheus.wait('ALERTS{alertname="LockstepProblem", subject="n2", code="certificate_expiring", alertstate="pending"}')

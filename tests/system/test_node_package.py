@@ -24,7 +24,6 @@ class Package(Case):
         with tarfile.open(modules.parent / name) as tarball:
             tarball.extractall(modules)
         (modules / "package").rename(modules / "lockstep-client")
-        (modules / "@grpc").symlink_to(node.package() / "node_modules" / "@grpc")
         program = "".join(re.findall(r"(?s)```js\n(.*?)```", (node.package() / "README.md").read_text()))
         nodes = self.cluster(nodes=1, machine=build(settings.SOURCE / "examples/shop/order.c", modules.parent / "order.so")).start()
         out = self.succeed("node", "--input-type=module", "-e", program, directory=self.directory,

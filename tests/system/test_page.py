@@ -6,7 +6,6 @@ import re
 import subprocess
 import types
 import unittest
-import urllib.parse
 
 from harness import privileges, settings
 from harness.browser import Browser
@@ -167,8 +166,9 @@ class Views(PageCase):
         node = self.cluster(name="pumps", nodes=1, machine=pumps(self.directory, 1), sections={"runner": {"stuck_after": "1s"}}).start().leader()
         self.open(node)
         self.see_health()
-        for command in ("pump/repairs service", "pump/repairs service", f"pump/{'q' * 31} service", 'pump/a run {"ms":3600000}'):
-            node.write(command.encode())
+        for key in ("repairs", "repairs", "q" * 31):
+            node.ask(f"pump/{key}", "service")
+        node.ask("pump/a", "run", ms=3600000)
         view = self.see(lambda view: len(view.application) == 4 and "other queue" in view.text and "running" in view.text, "application")
         self.assertEqual((view.level, view.application["repairs"][:2]), ("warn", ["2", "2"]))
         self.assertEqual(view.application["pump"], ["3", "0", "2 idle, 1 running"])
@@ -182,11 +182,12 @@ class Views(PageCase):
     def test_an_entity_is_looked_up_and_followed_through_its_phases(self):  # O5
         node = self.cluster(name="post", nodes=1, machine=shipments(self.directory)).start().leader()
         key = f"Zoë 50% ?#&+ {HOSTILE}"
-        address = "shipment/" + urllib.parse.quote(key)
+        address = f"shipment/{key}"
         record = {"tracking": 2**64 - 1, "kg": 1.5, "to": {"name": HOSTILE, "zip": 0}, "stops": [500, 0],
                   "items": [{"name": "lamp", "cents": -2**63}, {"name": "42", "cents": 7}]}
-        for command in (f"{address} shipment {json.dumps(record)}", "shipment/2 shipment", "depot/north flood"):
-            node.write(command.encode())
+        node.ask(address, "shipment", **record)
+        node.ask("shipment/2", "shipment")
+        self.assertRaisesRegex(AssertionError, "code: 1002", node.ask, "depot/north", "flood")
         self.open(node)
         view = self.see(lambda view: view.phases.get("announced") == ["2"])
         self.assertEqual((len(view.phases), view.phases["on_the_road"], view.current, len(view.arrows)), (11, ["0", "scan"], [], 15))
@@ -200,7 +201,7 @@ class Views(PageCase):
         self.assertIn(f"tracking {2**64 - 1} kg 1.5 is_fragile false note empty to name {HOSTILE} zip 0 stops 500 0 "
                       f"items name lamp cents {-2**63} name 42 cents 7", view.entity)
         self.assertEqual(view.images, 0)
-        node.write(f"{address} collect".encode())
+        node.ask(address, "collect")
         self.see(lambda view: view.current == ["collected"] and view.phases["collected"] == ["1"] and "Timer none" in view.entity)
 
         for absent, reason in (("3", "shipment/3 does not exist"), ("x" * 201, "200 bytes"), ("..", "cannot ask for this key")):
@@ -219,7 +220,7 @@ class Views(PageCase):
         watcher, port = cluster.grant("watcher", ["monitor"]), free_port()
         cluster["n1"].environment["LOCKSTEP_LISTEN_MONITOR"] = f"127.0.0.1:{port}"
         node = cluster.start().leader()
-        node.write(b"shipment/1 shipment")
+        node.ask("shipment/1", "shipment")
         link = f"http://127.0.0.1:{port}/#type=shipment&key=1"
         self.browser.do("open", link)
         self.assertEqual(self.see(lambda view: "This port shows only figures" in view.entity, "entities-at-the-monitor-port").phases, {})
@@ -274,7 +275,7 @@ class OfShards(PageCase):
         self.assertEqual(self.browser.do("texts", "#shards tbody tr"), ["Shard 1 1,023 this shard", f"Shard 2 1 {two.client_endpoint}"])
 
         self.browser.do("open", page_of(one) + "#type=runner&key=2")
-        self.see(lambda view: "belongs to another shard" in view.entity)
+        self.see(lambda view: "runner/2 Phase" in view.entity and "batons 1" in view.entity)  # SV18
         shards.lockstep("shard", "pause")
         self.see(lambda view: "Shard 1 is paused" in view.text and "lockstep shard resume" in view.problems[0], "shards-paused")
 

@@ -23,11 +23,12 @@ next(lockstep.Client().watch("order")).data
 # The clients are made before a fork, share a package with the program's own stubs, serve several loops, and are never closed.
 LIFE = """
 import asyncio, contextlib, os, lockstep
-from lockstep.v1 import lockstep_pb2
+from lockstep.v1 import jobs_pb2
 client, shared = lockstep.Client(), lockstep.AsyncClient()
 if os.fork() != 0:
     os._exit(os.waitstatus_to_exitcode(os.wait()[1]))
-watch = asyncio.run(shared.watch("order/late"))
+watch, earlier = asyncio.run(shared.watch("order/late")), client.watch("order")
+earlier.close()
 for waiting in (lambda: watch.next(timeout=0.01), lambda: asyncio.wait_for(anext(watch), 0.01)):
     with contextlib.suppress(TimeoutError):
         asyncio.run(waiting())
@@ -35,11 +36,14 @@ client.ask("order/late", "place", {"cents": 1})
 print(asyncio.run(watch.next()).phase)
 client.ask("order/late", "cancel")
 print(next(client.watch("order/late", start=watch.bookmark)).phase)
-print(next(client.watch_events("order/late", start=watch.bookmark, commands=True)).command.effect)
+commands = client.watch_events(commands=True)
+client.ask("order/later", "place", {"cents": 1})
+print(next(event.command.effect for event in commands if b"order/later" in event.data))
+print(next(client.watch("order/later", prefix=True, start=earlier.bookmark)).address)
 try:
     client.watch("oder")
-except lockstep.Invalid as error:
-    print(error)
+except lockstep.Refused as error:
+    print(error.code)
 async def cancel_worker():
     async def handle(job):
         running.cancel()
@@ -47,7 +51,8 @@ async def cancel_worker():
     running = asyncio.create_task(lockstep.AsyncWorker(shared, "payments", handle, concurrency=1).run())
     await asyncio.wait([running])
 asyncio.run(cancel_worker())
-print(client.query(".jobs payments").reply.count(b"the worker was stopped"))
+listed = asyncio.run(shared._call("Jobs/ListJobs", jobs_pb2.ListJobsRequest(queue="payments").SerializeToString()))
+print([job.text(4) for job in listed.messages(1)].count("the worker was stopped"))
 """
 # A job comes again before its worker knows that the failure was taken. Then one signal stops both workers.
 WORKERS = """
@@ -55,9 +60,9 @@ import asyncio, logging, signal, lockstep
 logging.disable()
 failed, has_come_again = [], asyncio.Event()
 class Slow(lockstep.AsyncClient):
-    async def propose(self, command):
-        result = await super().propose(command)
-        if command.startswith(".fail"):
+    async def _call(self, method, request):
+        result = await super()._call(method, request)
+        if method == "Jobs/Fail":
             await has_come_again.wait()
         return result
 async def handle(job):
@@ -71,6 +76,34 @@ async def main():
     await asyncio.gather(*(lockstep.AsyncWorker(Slow(), queue, handle).run() for queue in ("payments", "refunds")))
 asyncio.run(main())
 print(signal.getsignal(signal.SIGTERM).name)
+"""
+# As a server with workers: the client is used before a fork, and then in both processes. With gevent, all threads are greenlets.
+FORKED = """
+import sys
+if sys.argv[1] == "gevent":
+    import gevent.monkey
+    gevent.monkey.patch_all()
+import asyncio, os, lockstep
+from concurrent import futures
+client, prefix = lockstep.Client(timeout=60), f"order/{sys.argv[1]}/"
+def place(key):
+    assert asyncio._get_running_loop() is None
+    return client.ask(f"{prefix}{key}", "place", {"cents": 1})
+def place_many():
+    with futures.ThreadPoolExecutor(10) as pool:
+        list(pool.map(place, (f"{os.getpid()}-{number}" for number in range(50))))
+place("first")
+watch = client.watch(f"{prefix}last")
+if os.fork() == 0:
+    place_many()
+    try:
+        next(watch)
+    except lockstep.Invalid as error:
+        sys.exit("before the fork" not in str(error))
+place_many()
+assert os.wait()[1] == 0
+place("last")
+print(next(watch).phase, len(list(client.list(prefix))))
 """
 
 
@@ -114,8 +147,10 @@ class Package(Case):
         self.check_service(environment)
         own_stubs = {"PYTHONPATH": str(settings.BUILD / "tests/system/stubs")}
         out = self.succeed(self.python, "-c", LIFE, environment=environment | own_stubs, directory=self.folder)
-        self.assertEqual(out.splitlines(), ["placed", "cancelled", "applied", "there is no type oder", "1"])
+        self.assertEqual(out.splitlines(), ["placed", "cancelled", "applied", "order/later", "1014", "1"])
         self.assertEqual(self.succeed(self.python, "-c", WORKERS, environment=environment, directory=self.folder), "SIG_DFL\n")
+        for threads in ("native", "gevent"):
+            self.assertEqual(self.succeed(self.python, "-c", FORKED, threads, environment=environment, directory=self.folder), "placed 102\n")
         self.check_types()
 
 

@@ -7,7 +7,7 @@ import tempfile
 import grpc
 
 from harness import process, settings
-from harness.api import pb, trailers
+from harness.api import entities_pb2, trailers
 from harness.case import main
 from harness.cluster import Cluster
 from test_entities import EntityCase
@@ -20,8 +20,8 @@ LONG = settings.timeout(60)
 
 def enter(node, gate, key):
     """A call from generated stubs, which know nothing of deferred replies."""
-    return node.client.lockstep.Propose.future(pb.ProposeRequest(command=f"gate/{gate} enter".encode()), timeout=LONG,
-                                                 metadata=[("idempotency-key", key)], wait_for_ready=True)
+    return node.client.entities.Ask.future(entities_pb2.AskRequest(address=f"gate/{gate}", message="enter"), timeout=LONG,
+                                           metadata=[("idempotency-key", key)], wait_for_ready=True)
 
 
 class Failover(EntityCase):
@@ -31,8 +31,8 @@ class Failover(EntityCase):
         leader = self.nodes.ready()  # the plain calls below are not repeated
         follower, other = self.nodes.followers(leader)
         at_leader, at_follower = enter(leader, 1, "one"), enter(follower, 2, "two")
-        curl = self.background(["curl", "-sS", "--noproxy", "*", "-d", "gate/3 enter", "-H", "Idempotency-Key: three",
-                                f"http://{follower.client_endpoint}/v1/propose"])
+        curl = self.background(["curl", "-sS", "--noproxy", "*", "-X", "POST", "-H", "Idempotency-Key: three",
+                                f"http://{follower.client_endpoint}/v1/entities/gate/3/enter"])
         ask = self.background(self.command("ask", "gate/4", "enter", "--timeout", f"{LONG}s"))
         self.wait(lambda: [metric(node, "client_calls_awaiting_replies") for node in (leader, follower)] == [2, 2])
         self.wait(lambda: metric(other, "app_pending_replies") == 4)
@@ -45,10 +45,10 @@ class Failover(EntityCase):
         self.assertEqual(self.output_of(ask), "shut visitor=1\n")
         # On a very slow host, the election takes longer than the follower waits. The follower must then tell the truth.
         if at_follower.exception() is None:
-            self.assertEqual(at_follower.result().reply.decode(), reply)
+            self.assertEqual(f"{at_follower.result().phase} {at_follower.result().answer}", reply)
         else:
             self.assertEqual(trailers(at_follower.exception())["lockstep-outcome"], "pending")
-        self.assertRegex(self.output_of(curl), f"^{reply}$|the command was applied")
+        self.assertRegex(self.output_of(curl), '^{"phase":"shut","answer":{"visitor":1}}$|the command was applied')
         for gate, key in (1, "one"), (2, "two"), (3, "three"):
             self.assertEqual(self.lockstep("propose", "--idempotency-key", key, f"gate/{gate} enter"), reply + "\n")
             self.assertEqual(self.lockstep("show", f"gate/{gate}", "count"), "shut visitor=1\n")
@@ -73,7 +73,7 @@ class Commands(EntityCase):
     def ask_until(self, gate, message, code):
         """Ask to enter, send the gate this message, and return what the first caller has printed."""
         ask = self.background(self.command("ask", gate, "enter"), stderr=subprocess.STDOUT)
-        self.wait(lambda: self.nodes["n1"].read(gate.encode()).code == 0)
+        self.wait(lambda: self.nodes["n1"].show(gate) is not None)
         self.lockstep("ask", gate, message)
         return self.output_of(ask, code)
 

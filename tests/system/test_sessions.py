@@ -101,6 +101,7 @@ class Installed(Case):
             within = [(i, seq) for i, seq in sorted(answers) if seq > seqs[i] - 1000]  # inside the session's window
             repeated = self.random.sample(within, min(60, len(within)))
             for i, seq in repeated:
+                answers[i, seq].is_repeated = True
                 self.assertEqual(self.apply(sessions[i], seq, i), answers[i, seq])
             say(f"{number + 1}/{ROUNDS}: {victim.name} was brought a snapshot, and answers {len(repeated)} commands as before")
         for i, seq in enumerate(seqs):

@@ -1,30 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
 """The client packages with several shards, of one node each. test_clients.py has the cases that need a node which misbehaves."""
 import itertools
-import json
 import pathlib
-import re
 import shutil
 import tempfile
 import threading
 import types
 from concurrent import futures
 
-from harness import node, process, settings
-from harness.api import pb
+from harness import settings
+from harness.api import again, jobs_pb2
 from harness.case import main
-from harness.clients import PYTHON, SECONDS, Failure, behaviour
+from harness.clients import SECONDS, Failure, behaviour
 from harness.cluster import Cluster
 from harness.shards import Shards, bucket_of
-from test_clients import ODD_KEYS, ClientsCase, results
+from test_clients import ClientsCase, results
 from test_machine import build
 
-BUCKETS_IN_PYTHON = """
-import json, sys
-from lockstep._shards import bucket_of_request
-print(json.dumps([bucket_of_request(text.encode()) for text in json.loads(sys.argv[1])]))
-"""
-BUCKETS_IN_NODE = "console.log(JSON.stringify(JSON.parse(process.argv[1]).map((text) => require('./lib/shards').bucketOf(Buffer.from(text)))))"
 keys = iter({bucket_of(f"box/k{number}"): f"k{number}" for number in range(1000)}.values())  # each has a bucket of its own
 
 
@@ -44,9 +36,9 @@ class ShardsCase(ClientsCase):
             self.shards.move(address, shard)
         return address
 
-    def another(self, client, shard):
-        """A client of the same package that knows only this shard."""
-        other = client.driver.open(self.shards[shard].endpoints())
+    def another(self, client, *shards):
+        """A client of the same package that knows only these shards."""
+        other = client.driver.open(endpoint for shard in shards for endpoint in self.shards[shard].endpoints())
         self.addCleanup(other.close)
         return other
 
@@ -57,6 +49,10 @@ class ShardsCase(ClientsCase):
         """The next changes of these entities. Those of other clients are left out."""
         own = (entity for entity in iter(watch.next, None) if entity["address"] in addresses)
         return [(entity["address"], entity["record"]["count"]) for entity in itertools.islice(own, count)]
+
+    def next_after(self, watch, field, known):
+        """The next phase or count in a watch of one entity, other than the known one, which comes again after a move (SV19)."""
+        return next(value for entity in iter(watch.next, None) if (value := {**entity, **entity["record"]}[field]) != known)
 
     def work(self, client, queue, **options):
         worker = client.open_worker(queue, **options)
@@ -82,25 +78,6 @@ class ThreeShards(ShardsCase):
         for cluster in self.shards.clusters.values():
             cluster.start().ready()
         self.connect(self.shards[1].endpoints())
-
-    def test_the_packages_compute_the_buckets_that_the_machine_names(self):
-        def named(text):
-            for cluster in self.shards.clusters.values():
-                stub = cluster.nodes[0].client.lockstep
-                answer = (stub.Propose(pb.ProposeRequest(command=text.encode()), timeout=SECONDS) if text.startswith(".done") else
-                          stub.Query(pb.QueryRequest(query=text.encode()), timeout=SECONDS))
-                if found := re.search(rb" has bucket (\d+) ", answer.reply):
-                    return int(found[1])
-            self.fail(f"no shard has redirected {text}")
-        written = [re.sub(r"[\0- \x7f%{]", lambda found: f"%{ord(found[0]):02x}", key) for key in ODD_KEYS]
-        texts = [form.format(key) for key in (*written, "à\xa0", "%C3%BC", "%c3%bc", "7%2F1", "7/1", "/7")
-                 for form in ("box/{}", ' box/{} times{{"factor":1}}', ".show box/{}", ".reply box/{} 1")]
-        texts += [".done 1-2-0", ".done mail/1-2-1023 add {}"]
-        expected = [named(text) for text in texts]
-        for command in ([*PYTHON, "-c", BUCKETS_IN_PYTHON], ["node", "-e", BUCKETS_IN_NODE]):
-            code, out, errors = process.run([*command, json.dumps(texts)], SECONDS, directory=node.package())
-            self.assertEqual(code, 0, errors)
-            self.assertEqual(dict(zip(texts, json.loads(out))), dict(zip(texts, expected)), command[0])
 
     @behaviour
     def test_each_shard_leads_to_each_entity(self, client):
@@ -137,7 +114,7 @@ class ThreeShards(ShardsCase):
         address = self.place(1)
         self.add(client, address)
         yield self.shards[2].nodes[0].kill
-        self.shards.lockstep("propose", f".give {bucket_of(address)} 0 2", "--entity", 2**64 - 1)
+        self.shards.give(address, 0, 2)
         waiting = client.start("ask", address=address, message="add")
         with self.assertRaisesRegex(Failure, "^(Unavailable|OutcomeUnknown): ") as caught:  # unknown only on a very slow host
             self.add(client, address, timeout=0.5)
@@ -168,17 +145,15 @@ class ThreeShards(ShardsCase):
         self.assertEqual(self.add(client, address), 2)
 
     @behaviour
-    def test_a_query_comes_after_a_result_of_any_shard(self, client):  # C6
-        address = self.place(2)
-        for _ in range(20):  # so that the index may be one that the other shards have not reached
-            applied = client.propose(command=f"{address} add")
-        after = {name: applied[name] for name in ("index", "cluster_id")}
-        for shard in (2, 3, 1):
-            self.shards.move(address, shard)
-            for caller in (client, self.another(client, 1), self.another(client, 2)):
-                self.assertIn('"count":20,', caller.query(query=address, consistency="local", after=after)["reply"])
-        with self.fails("(Invalid|Stale)", "restored or recovered"):
-            client.query(query=address, after={**after, "cluster_id": 7})
+    def test_a_local_read_finds_an_entity_of_another_shard(self, client):
+        self.add(client, address := self.place(2))
+        for shard in (1, 2):
+            self.assertEqual(self.another(client, shard).show(address=address, consistency="local")["record"]["count"], 1)
+
+    @behaviour
+    def test_a_watch_of_events_is_refused_because_it_would_cover_one_shard(self, client):
+        with self.fails("Invalid", "has shards"):
+            client.open_watch("watch_events", prefix="box/")
 
     @behaviour
     def test_a_worker_takes_the_jobs_of_all_shards_and_answers_where_each_job_is_now(self, client):  # Y17
@@ -192,7 +167,8 @@ class ThreeShards(ShardsCase):
             worker.finish(job=jobs[address]["id"], answer=["add", {}])
             self.wait(lambda: client.show(address=address)["record"]["count"] == 1)
         for shard in (1, 2, 3):
-            self.assertEqual(json.loads(self.another(client, shard).query(query=f".queue {client.own}")["reply"])["jobs"], 0)
+            jobs = self.shards[shard].nodes[0].client.jobs
+            self.assertEqual(again(lambda: jobs.GetQueue(jobs_pb2.QueueName(queue=client.own), timeout=SECONDS)).jobs, 0)
 
     @behaviour
     def test_a_list_has_the_entities_of_all_shards(self, client):  # SH11
@@ -219,10 +195,10 @@ class ThreeShards(ShardsCase):
             self.shards.move(address, shard)
             count = self.add(client, address)
             resumed = self.another(client, 3).open_watch("watch", target=address, resume=watch.name)
-            self.assertEqual([watch.next()["record"]["count"], resumed.next()["record"]["count"]], [count] * 2)
+            self.assertEqual([self.next_after(each, "count", count - 1) for each in (watch, resumed)], [count] * 2)
 
     @behaviour
-    def test_a_watch_that_is_resumed_after_moves_gives_the_changes_in_order(self, client):  # SH12
+    def test_a_watch_that_is_resumed_after_moves_gives_the_present_state_and_then_the_changes(self, client):  # SV19
         address = self.place(3)
         left = client.open_watch("watch", target=address)
         left.unwatch()
@@ -230,7 +206,9 @@ class ThreeShards(ShardsCase):
             self.shards.move(address, shard)
             self.add(client, address)
         resumed = client.open_watch("watch", target=address, resume=left.name)
-        self.assertEqual(self.changes(resumed, [address], 7), [(address, count) for count in range(1, 8)])
+        for _ in range(2):
+            self.add(client, address)
+        self.assertEqual(self.changes(resumed, [address], 3), [(address, count) for count in (7, 8, 9)])
 
     @behaviour
     def test_a_watch_of_a_type_gives_each_change_at_each_shard_once(self, client):
@@ -257,10 +235,10 @@ class ThreeShards(ShardsCase):
         self.assertEqual([entity["record"]["count"] for entity in sorted(seen, key=lambda entity: entity["epoch"])], list(range(1, 21)))
 
     @behaviour
-    def test_a_client_goes_on_while_the_shard_of_its_endpoints_hangs_or_is_down(self, client):
+    def test_a_client_goes_on_while_the_shard_of_its_first_endpoint_hangs_or_is_down(self, client):
         home, away, queue = self.shards[3].nodes[0], self.place(2), client.own
-        client = self.another(client, 3)
-        watch = client.open_watch("watch", target=away)  # has read the map
+        client = self.another(client, 3, 1)
+        watch = client.open_watch("watch", target=away)
         worker = self.work(client, queue)
         self.addCleanup(lambda: home.running() and home.resume())
         yield home.pause
@@ -296,21 +274,20 @@ class ChangingShards(ShardsCase):
             worker.finish(job=worker.next_job()["id"], answer=["add", {}])
             for watch in watches:
                 self.wait(lambda: self.changes(watch, [address], 1) == [(address, count)])
-            late.open_watch("watch", target=address, resume=watches[0].name).unwatch()  # the bookmark is newer than its map
+            late.open_watch("watch", target=address, resume=watches[0].name).unwatch()
             self.add(client, other := f"{address}/{shard}")
             self.assertEqual(self.changes(self.another(client, shard).open_watch("watch", target="box", resume=early.name), [other], 1), [(other, 1)])
 
     @behaviour
-    def test_a_client_goes_on_when_the_shard_of_its_endpoints_is_removed(self, client):
+    def test_a_client_goes_on_when_the_shard_of_its_first_endpoint_is_removed(self, client):
         def remove():
             self.shards.lockstep("shard", "remove", 2)
             self.shards[2].stop()
         yield self.shards.add
         address, queue = self.place(2), client.own
-        client, idle, watching = (self.another(client, 2) for _ in range(3))
+        client, idle, watching = (self.another(client, 2, 1) for _ in range(3))
         watch = watching.open_watch("watch", target=address)
-        idle.open_watch("watch", target=address).unwatch()  # has read the map, and does not hear of the removal
-        client.open_watch("watch", target=address).unwatch()
+        idle.open_watch("watch", target=address).unwatch()
         worker = self.work(watching, queue)
         held = client.start("ask", address=address, message="hold")
         self.assertEqual(watch.next()["phase"], "held")
@@ -318,7 +295,7 @@ class ChangingShards(ShardsCase):
         client.ask(address=address, message="release")
         self.assertEqual(held.result(SECONDS)["answer"], {"count": 1})
         resumed = idle.open_watch("watch", target=address, resume=watch.name)
-        self.assertEqual([watch.next()["phase"], resumed.next()["phase"]], ["open"] * 2)
+        self.assertEqual([self.next_after(each, "phase", "held") for each in (watch, resumed)], ["open"] * 2)
         self.assertIn(address, [entity["address"] for entity in idle.list(type="box")])
         changes = idle.open_watch("watch", target="box")
         client.ask(address=address, message="order", fields={"queue": queue})

@@ -1,16 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
 """Shards as an operator sees them: status, metrics and problems, `lockstep local`, and the relay with its
 certificate. runner/1 is in shard 1, and runner/2 in shard 2."""
+import contextlib
+import itertools
 import json
 import os
 import pathlib
 import re
 import signal
+import socket
+import ssl
 
 import grpc
 
 from harness import ports, process, settings
-from harness.api import Client
+from harness.api import CALL_SECONDS, Client, entities_pb2, jobs_pb2, pb
 from harness.case import Case, main
 from harness.cluster import Node
 from harness.shards import Shards, bucket_of, relays_of
@@ -18,7 +22,6 @@ from harness.waiting import until
 from test_machine import build
 from test_metrics import metrics, wait_for
 
-OPERATOR, RELAY = 2**64 - 1, 2**64 - 3
 PASS = 'pass {"to":2}'
 SOON_STUCK = {"runner": {"stuck_after": "1s"}}
 
@@ -82,8 +85,7 @@ class Problems(Case):
         for number, node, buckets in ((1, one, 1023), (2, two, 1)):
             wait_for(node, "shard_buckets", lambda count: count == buckets)
             self.assertEqual(metrics(node)[f'shard_info{{application_id="{one.status_now().cluster_id:016x}",shard="{number}"}}'], 1)
-        status = shards.lockstep("status")
-        self.assertRegex(status, "^s1, shard 1: working normally")
+        status = wait(lambda: (text := shards.run("status")[1]).startswith("s1, shard 1: working normally") and text, lambda: shards.run("status"))
         self.assertIn("This shard is serving. It has 1,023 of the 1,024 buckets.", status)
         self.assertRegex(status, f"\n +1 +1,023 +{one.client_endpoint}\n +2 +1 +{two.client_endpoint}\n")
 
@@ -100,7 +102,7 @@ class Problems(Case):
         two.kill()
         shards.lockstep("propose", "runner/1 " + PASS)
         see_problems(one, "shard_stuck")
-        shards.lockstep("propose", f".give {bucket_of('runner/3')} 0 2", "--entity", OPERATOR)
+        shards.give("runner/3", 0, 2)
         wait(lambda: "A bucket has been moving" in str(one.warnings()), one.warnings)
         see_problems(one, "shard_stuck")
         found = metrics(one)
@@ -154,7 +156,7 @@ class Relay(Case):
 
     def test_with_tls_the_relay_needs_its_certificate_and_the_permission_shard(self):
         shards, one, two = two_shards(self, SecureShards)
-        shards.lockstep("propose", f".give {bucket_of('runner/2')} 0 2", "--entity", OPERATOR)
+        shards.give("runner/2", 0, 2)
         see_problems(one, "shard_stuck")
         self.assertEqual(len(re.findall(r"relay cannot read \S*tls/relay.pem: No such file.*'lockstep cert client relay'",
                                         one.output.read_text())), 1)
@@ -166,14 +168,84 @@ class Relay(Case):
         shards.lockstep("propose", "runner/1 " + PASS)
         wait_for_baton(shards.run)
 
-        for call in (two.client.propose, two.client.query):  # the client admin has all other permissions
+        for call in (lambda: two.client.propose(b"", kind=pb.KIND_LEARN), lambda: two.client.query(b"", kind=pb.KIND_GOSSIP),
+                     lambda: two.client.shards.Gossip(entities_pb2.Empty(), CALL_SECONDS)):  # the client admin has all other permissions
             with self.assertRaises(grpc.RpcError) as caught:
-                call(b".gossip", entity=RELAY)
+                call()
             self.assertEqual(caught.exception.code(), grpc.StatusCode.PERMISSION_DENIED)
             self.assertIn('lacks the permission "shard"', caught.exception.details())
         with Client(two.client_endpoint, identity=relay) as client:
-            self.assertRegex(client.query(b".gossip", entity=RELAY).reply, rb"^\.news")
-        self.assertNotRegex(two.read(b".gossip").reply, rb"^\.news")
+            self.assertEqual(client.shards.Gossip(entities_pb2.Empty(), CALL_SECONDS).kind, pb.KIND_COMPARE)
+
+
+class Forwarding(Case):
+    """Two shards of boxes, with TLS. Shard 2 has the partition key `b`."""
+
+    def outcome(self, call):
+        try:
+            call()
+        except grpc.RpcError as error:
+            return error.code().name
+        return "OK"
+
+    def status_of(self, node, identity, target, first_line="", method="POST"):
+        """The status of an HTTP request, after this line within TLS. 0: the node has closed the connection."""
+        with socket.create_connection((node.host, node.client_port), CALL_SECONDS) as plain:
+            with identity.ssl().wrap_socket(plain, server_hostname=node.host) as secure, contextlib.suppress(ConnectionError, ssl.SSLError):
+                secure.sendall(f"{first_line}{method} {target} HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n".encode())
+                return int(secure.recv(12)[9:] or 0)
+        return 0
+
+    def test_a_client_has_its_own_name_and_permissions_at_every_shard(self):  # F12, SV18
+        shards, one, two = two_shards(self, SecureShards, machine=build(settings.SOURCE / "tests/system/clients/machine.c", f"{self.directory}/boxes.so"))
+        relay = shards[1].authority.client("relay")
+        ada, bob, eve = (shards[1].grant(name, permissions) for name, permissions in
+                         {"ada": ["read:box", "write:box", "work:q"], "bob": ["write:box", "work:q"], "eve": ["read:crate"]}.items())
+        shards[2].write_config()
+        shards.move("box/b", 2)
+        for node in one, two:
+            wait(lambda: node.get("/v1/entities/crate/a", eve)[0] != 403, node.tail)
+
+        for node, key in itertools.product((one, two), "ab"):
+            for identity, allowed in (ada, "ask show list watch take"), (bob, "ask take"), (eve, "crates"):
+                with self.subTest(node=node.name, key=key, client=identity.name), Client(node.client_endpoint, identity=identity) as client:
+                    stub = client.entities
+                    calls = {"ask": lambda: client.ask(f"box/{key}", "add"),
+                             "show": lambda: stub.Show(entities_pb2.ShowRequest(address=f"box/{key}"), CALL_SECONDS),
+                             "list": lambda: stub.List(entities_pb2.ListRequest(type="box"), CALL_SECONDS),
+                             "crates": lambda: stub.List(entities_pb2.ListRequest(type="crate"), CALL_SECONDS),
+                             "watch": lambda: next(stub.Watch(entities_pb2.WatchEntitiesRequest(address="box"), CALL_SECONDS)),
+                             "take": lambda: client.jobs.Take(jobs_pb2.TakeRequest(queue="q"), CALL_SECONDS, [("lockstep-wait", "no")])}
+                    self.assertEqual({name: self.outcome(call) for name, call in calls.items()},
+                                     {name: "OK" if name in allowed.split() else "PERMISSION_DENIED" for name in calls})
+
+        # Keys and leases belong to the client, and not to the node that passes its requests on.
+        with Client(one.client_endpoint, identity=ada) as ada_at_one, Client(two.client_endpoint, identity=ada) as ada_at_two, \
+                Client(one.client_endpoint, identity=bob) as bob_at_one:
+            answers = [client.ask("box/b/key", "add", metadata=[("idempotency-key", "k")]).answer for client in (ada_at_one, bob_at_one, ada_at_two)]
+            self.assertEqual(answers, ['{"count":1}', '{"count":2}', '{"count":1}'])
+            ada_at_one.ask("box/b", "order", '{"queue":"q"}')
+            job, = ada_at_one.jobs.Take(jobs_pb2.TakeRequest(queue="q", lease_ms=600_000), CALL_SECONDS).jobs
+            finish = jobs_pb2.FinishRequest(queue="q", id=job.id)
+            self.assertNotEqual(self.outcome(lambda: bob_at_one.jobs.Finish(finish, CALL_SECONDS)), "OK")
+            ada_at_two.jobs.Finish(finish, CALL_SECONDS)
+
+        # Only a relay can name a client. It gets no more than that client may do with entities and jobs, and is not passed on again.
+        add = "/v1/entities/box/b%2Fposed/add"
+        for node, identity in itertools.product((one, two), (eve, shards[1].identity)):
+            self.assertIn(self.status_of(node, identity, add, "lockstep-for ada\n"), (0, 400))
+        self.assertEqual(self.status_of(two, relay, add, "lockstep-for eve\n"), 403)
+        self.assertEqual(self.status_of(two, relay, add, "lockstep-for \n"), 401)
+        self.assertEqual(self.status_of(two, relay, "/status.json", "lockstep-for admin\n", "GET"), 403)
+        self.assertEqual(self.status_of(one, relay, add, "lockstep-for ada\n"), 503)
+        self.assertEqual(self.status_of(two, relay, add, "lockstep-for ada\n"), 200)
+        self.assertEqual(shards.objects("show", "box/b/posed")[0]["fields"]["count"], 1)
+
+        # The owner checks its own [access], too.
+        shards[2].sections = {**shards[1].sections, "access": {**shards[1].sections["access"], "ada": ["read:box"]}}
+        shards[2].write_config()
+        wait(lambda: self.status_of(one, ada, add) == 403, two.tail)
+        self.assertEqual(self.status_of(one, ada, "/v1/entities/box/a/add"), 200)
 
 
 class Local(Case):

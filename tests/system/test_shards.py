@@ -11,15 +11,19 @@ import pathlib
 import shutil
 import signal
 import subprocess
+import tempfile
 import threading
 import time
+import types
 import urllib.parse
 from concurrent import futures
 
 import grpc
 
 from harness import clients, process, settings
+from harness.api import CALL_SECONDS, UNKNOWN, Client, again, entities_pb2, fate, jobs_pb2, refusal, trailers
 from harness.case import main, say
+from harness.cluster import Cluster
 from harness.shards import Shards, relays_of
 from harness.waiting import until
 from test_entities import pumps
@@ -27,6 +31,8 @@ from test_machine import MachineCase, build
 
 SEATS, CYCLES = settings.by_length((20000, 1), (20000, 1), (400000, 10))
 VISITORS = 8
+STEADY = {"raft": {"election_timeout": f"{settings.timeout(5)}s"}, "testing": {"heartbeat": "200ms"}}  # a leader outlasts a stall of the host
+BOXES, TICKETS = settings.SOURCE / "tests/system/clients/machine.c", settings.SOURCE / "examples/tickets/tickets.c"
 # The payment's number is the seat's price, which no other seat has.
 PAY = 'echo "$JOB_ID $JOB_ENTITY $FIELD_cents" >>payments; echo charged payment=$FIELD_cents'
 
@@ -40,6 +46,24 @@ class ShardsCase(MachineCase):
         connection = self.enterContext(contextlib.closing(http.client.HTTPConnection(endpoint, timeout=settings.timeout(60))))
         connection.request(method, target, body, headers or {})
         return connection.getresponse()
+
+    def answer(self, node, method, target, body=None, headers=None):
+        """The JSON of a response with the status 200."""
+        response = self.request(node.client_endpoint, method, target, body, headers)
+        text = response.read()
+        self.assertEqual(response.status, 200, text)
+        return json.loads(text)
+
+    def events(self, node, target, bookmark=None):
+        """The fields of each server-sent event. Those without `data` are only bookmarks."""
+        response = self.request(node.client_endpoint, "GET", target, headers={"Last-Event-ID": bookmark} if bookmark else {})
+        self.assertEqual(response.status, 200)
+        while lines := list(itertools.takewhile(bytes.strip, response)):
+            yield dict(line.decode().strip().split(": ", 1) for line in lines if not line.startswith(b":"))
+
+
+def changes(events):
+    return (json.loads(event["data"]) for event in events if "data" in event)
 
 
 class TicketShop(ShardsCase):
@@ -108,7 +132,7 @@ class TicketShop(ShardsCase):
         self.assertEqual(self.shards.objects("dead-letters"), [])
 
     def test_the_shop_grows_to_four_shards_and_shrinks_to_two_while_nodes_and_relays_are_killed(self):
-        self.shards = Shards(self, machine=build(settings.SOURCE / "examples/tickets/tickets.c", f"{self.directory}/tickets.so"),
+        self.shards = Shards(self, machine=build(TICKETS, f"{self.directory}/tickets.so"),
                              sections={"storage": {"snapshot_work": "5s"}})  # the default; else each restart replays all cycles
         self.shards.lockstep("propose", "-", stdin="".join(f'ticket/{seat} stock {{"cents":{seat},"hold_seconds":3600}}\n'
                                                            for seat in range(1, SEATS + 1)).encode())
@@ -191,7 +215,8 @@ class Commands(ShardsCase):
             self.assertLess(after.applied_index - before.applied_index, 500)
             commands = self.shards.objects("tail", "--from", before.applied_position + 1, "--cluster-id", f"{after.cluster_id:016x}",
                                            "--count", after.applied_position - before.applied_position, shard=2)
-            self.assertIn(2**64 - 2**33 + epoch, {int(command.get("entity", 0)) for command in commands})  # relays write there, too
+            asks = [json.loads(command["payload"]) for command in commands if command.get("method") == "/lockstep.v1.Entities/Ask"]
+            self.assertIn(epoch + 1, {int(ask.get("below_epoch", 0)) for ask in asks})
             self.shards.move("pump/b", 1)
             self.shards.move("pump/b", 2)
 
@@ -221,39 +246,38 @@ class Commands(ShardsCase):
         self.shards.move("pump/a", 1)
         self.assertEqual(watch.wait(settings.timeout(60)), 0)
 
-    def test_http_clients_are_redirected_and_an_event_stream_ends_when_its_entity_leaves(self):  # HE4
-        first, second = (self.shards[number].endpoints()[0] for number in (1, 2))
-        target = "/v1/entities/pump/b%2F" + urllib.parse.quote("ä" * 40) + "/set"
-        answer = self.request(first, "POST", target, '{"level":3}')
-        self.assertEqual((answer.status, answer.getheader("Location")), (307, f"http://{second}{target}"))
-        self.assertEqual(self.request(second, "POST", target, '{"level":3}').status, 200)
-        self.assertEqual(self.request(second, "POST", "/v1/entities/pump/b/set", '{"level":4}').status, 200)
-        events = self.request(second, "GET", "/v1/events/pump/b")
-        self.shards.move("pump/b", 1)
-        self.assertIn(b'"level":4', events.read())
-        self.assertEqual(self.request(second, "GET", "/v1/events/pump/b").getheader("Location"), f"http://{first}/v1/events/pump/b")
+    def test_http_is_served_at_any_shard_and_an_event_stream_follows_its_entity(self):  # SV18, SV19
+        first, second = (self.shards[number]["n1"] for number in (1, 2))
+        key = "b/" + "ä" * 40
+        self.answer(first, "POST", f"/v1/entities/pump/{urllib.parse.quote(key, safe='')}/set", '{"level":3}')
+        self.assertEqual(self.shards.objects("show", f"pump/{key}")[0]["fields"]["level"], 3)
+        self.answer(second, "POST", "/v1/entities/pump/b/set", '{"level":4}')
+        streams = [changes(self.events(node, "/v1/events/pump/b")) for node in (first, second)]
+        for level, shard in (4, 1), (5, 2), (6, 2):
+            for stream in streams:
+                self.assertEqual(next(change for change in stream if change["record"]["level"] != level - 1)["record"]["level"], level)
+            self.shards.move("pump/b", shard)
+            self.shards.lockstep("ask", "pump/b", "set", f"level={level + 1}")
 
-    def test_an_event_stream_that_has_missed_a_stay_at_another_shard_begins_with_the_state(self):  # HE4
-        def first_event(**headers):
-            events = self.request(self.shards[2].endpoints()[0], "GET", "/v1/events/pump/b", headers=headers)
-            return dict(line.decode().strip().split(": ", 1) for line in itertools.takewhile(bytes.strip, events))
+    def test_an_event_stream_that_has_missed_a_stay_at_another_shard_begins_with_the_state(self):  # SV19
         self.shards.lockstep("ask", "pump/b", "set", "level=1")
-        bookmark = first_event()["id"]
+        bookmark = next(self.events(self.shards[2]["n1"], "/v1/events/pump/b"))["id"]
         self.shards.move("pump/b", 1)
         self.shards.lockstep("ask", "pump/b", "set", "level=2")
         self.shards.move("pump/b", 2)
-        self.assertIn('"level":2', first_event(**{"Last-Event-ID": bookmark})["data"])
+        for number in 1, 2:
+            self.assertIn('"level":2', next(self.events(self.shards[number]["n1"], "/v1/events/pump/b", bookmark))["data"])
 
     def test_a_new_client_reads_after_the_index_of_another_shard(self):  # C9
         written = self.shards.objects("propose", "pump/b set {}")[0]
         self.assertIn("pump/b", self.shards.lockstep("query", ".show pump/b", "--min-index", written["index"], "--cluster-id", written["cluster_id"]))
 
-    def test_an_empty_cluster_at_the_address_of_a_shard_gets_no_command(self):  # SH2
+    def test_an_empty_cluster_at_the_address_of_a_shard_gets_no_command(self):  # SH2, SH14
         node = self.shards[2]["n1"]
         node.close()
         shutil.rmtree(node.data)
         self.shards[2].start().settled()
-        self.assertIn("this cluster is no shard", self.shards.run("ask", "pump/b", "set")[2])
+        self.wait(lambda: "no member of the shard" in self.shards.run("ask", "pump/b", "set", "--timeout", "500ms")[2])
         self.assertEqual(self.shards.objects("list", "pump", shard=2), [])
 
     def test_a_shard_command_goes_on_when_two_nodes_are_lost_during_its_query(self):
@@ -286,21 +310,155 @@ class Commands(ShardsCase):
         self.assertEqual(len(self.shards.objects("shard", "list")), 2)
 
 
-class Replies(ShardsCase):
-    def test_a_request_with_a_key_follows_its_pending_reply(self):  # HE4
-        self.shards = Shards(self, nodes=1, machine=build(settings.SOURCE / "tests/system/clients/machine.c", f"{self.directory}/boxes.so"))
-        self.shards.add()
+class AnyNode(ShardsCase):
+    """The tests share two shards, and ask the leader and a follower of each. Shard 2 has the partition keys `b` and `d`."""
 
-        def ask(endpoint):
-            while (answer := self.request(endpoint, "POST", "/v1/entities/box/a/hold", "{}", {"Idempotency-Key": "k"})).status == 307:
-                endpoint = urllib.parse.urlsplit(answer.getheader("Location")).netloc
-            return answer.status
+    @classmethod
+    def setUpClass(cls):
+        settings.TEMPORARY.mkdir(parents=True, exist_ok=True)
+        folder = cls.enterClassContext(tempfile.TemporaryDirectory(prefix="shards-", dir=settings.TEMPORARY))
+        owner = types.SimpleNamespace(directory=folder, cluster=lambda **options: cls.enterClassContext(contextlib.closing(Cluster(**options))))
+        cls.shards = Shards(owner, nodes=2, machine=build(BOXES, f"{folder}/boxes.so"), sections=STEADY)
+        cls.shards.add()
+        for key in "bd":
+            cls.shards.move(f"box/{key}", 2)
+        cls.all = [node for cluster in cls.shards.clusters.values() for node in cluster.nodes]
+        for node in cls.all:
+            until(lambda: node.status_now().shards == 2, settings.timeout(30), node.tail)
+
+    def test_a_key_makes_one_command_at_whichever_node_it_is_repeated(self):  # SV18
+        for address in "box/a/once", "box/b/once":
+            for node in self.all:
+                response, call = node.client.entities.Ask.with_call(entities_pb2.AskRequest(address=address, message="add"), CALL_SECONDS,
+                                                                    [("idempotency-key", address)])
+                self.assertEqual((response.answer, "lockstep-repeated" in trailers(call)), ('{"count":1}', node is not self.all[0]))
+                with self.assertRaises(grpc.RpcError) as caught:
+                    node.client.entities.Read(entities_pb2.AskRequest(address=address, message="times"), CALL_SECONDS)
+                self.assertEqual(refusal(caught.exception), entities_pb2.Error(code=7, message="no factor"))
+
+    def test_ordered_lists_are_merged(self):  # SV18
+        keys = [f"{key}/{number}" for number in range(3) for key in "dacb"]
+        for high, key in enumerate(keys):
+            self.all[high % 4].client.ask(f"crate/{key}", "set", json.dumps({"high": high}))
+        for node, (by, expected) in itertools.product(self.all, {"high": keys, "key": sorted(keys)}.items()):
+            request, found = entities_pb2.ListRequest(type="crate", by=by, count=5), []
+            while not found or request.page:
+                page = node.client.entities.List(request, CALL_SECONDS)
+                found += [entity.address.removeprefix("crate/") for entity in page.entities]
+                request.page = page.next
+            self.assertEqual(found, expected)
+            page = self.answer(node, "GET", f"/v1/entities/crate?by={by}&reverse=true&count=7")
+            rest = self.answer(node, "GET", f"/v1/entities/crate?by={by}&reverse=true&page={page['next']}")
+            self.assertEqual([entity["key"] for entity in page["entities"] + rest["entities"]], expected[::-1])
+
+    def test_watches_of_a_type_are_merged_and_go_on_at_any_other_node(self):  # SV18
+        def watch(node, bookmark=""):
+            stream = node.client.entities.Watch(entities_pb2.WatchEntitiesRequest(address="pallet", bookmark=bookmark), settings.timeout(60))
+            self.addCleanup(stream.cancel)
+            return stream
+        bookmarks = [next(watch(self.all[0])).bookmark, next(self.events(self.all[3], "/v1/events/pallet"))["id"]]
+        for number, node in enumerate(self.all):
+            addresses = [f"pallet/{key}/{number}" for key in "abcd"]
+            for address in addresses:
+                node.client.ask(address, "pallet", '{"numbers":[1]}')
+            responses = list(itertools.islice((r for r in watch(node, bookmarks[0]) if r.HasField("entity")), 4))
+            events = list(itertools.islice((e for e in self.events(node, "/v1/events/pallet", bookmarks[1]) if "data" in e), 4))
+            self.assertCountEqual([response.entity.address for response in responses], addresses)
+            self.assertCountEqual([f"pallet/{change['key']}" for change in changes(events)], addresses)
+            bookmarks = [events[-1]["id"], responses[-1].bookmark]
+
+    def test_take_finds_and_awaits_the_jobs_of_all_shards(self):  # SV18
+        for number, (node, address) in enumerate(itertools.product(self.all[1:3], ("box/a/job", "box/b/job"))):
+            queue = f"q{number}"
+            request = jobs_pb2.TakeRequest(queue=queue, lease_ms=600_000)
+            self.assertEqual(list(node.client.jobs.Take(request, CALL_SECONDS, [("lockstep-wait", "no")]).jobs), [])
+            taking = node.client.jobs.Take.future(request, settings.timeout(60))
+            for _ in range(2):
+                self.all[0].client.ask(address, "order", json.dumps({"queue": queue}))
+            first, = taking.result().jobs
+            second, = self.answer(node, "POST", f"/v1/jobs/{queue}/take")["jobs"]
+            self.assertEqual((first.origin, second["origin"]), (address, address))
+            node.client.jobs.Renew(jobs_pb2.RenewRequest(id=first.id, attempt=first.attempt), CALL_SECONDS)
+            node.client.jobs.Finish(jobs_pb2.FinishRequest(id=first.id), CALL_SECONDS)
+            self.answer(node, "POST", f"/v1/jobs/{queue}/{second['id']}/finish")
+            self.assertEqual(self.shards.objects("jobs", queue), [])
+
+    def test_requests_follow_their_pending_replies(self):  # SV16, SV18
         with futures.ThreadPoolExecutor() as pool:
-            status = pool.submit(ask, self.shards[1].endpoints()[0])
+            answers = [pool.submit(self.answer, node, "POST", "/v1/entities/box/moving/hold", "{}", {"Idempotency-Key": "k"}) for node in self.all]
             self.wait(lambda: self.shards.objects("list", "box", "--phase", "held"))
-            self.shards.move("box/a", 2)
-            self.shards.lockstep("ask", "box/a", "release")
-        self.assertEqual(status.result(), 200)
+            self.shards.move("box/moving", 2)
+            self.shards.lockstep("ask", "box/moving", "release")
+        self.assertEqual([answer.result()["answer"] for answer in answers], [{"count": 1}] * 4)
+
+
+class Outages(ShardsCase):
+    """Shard 2 has the partition key `b`."""
+
+    def start_shards(self, first, second):
+        """With so many nodes."""
+        self.shards = Shards(self, nodes=first, machine=build(BOXES, f"{self.directory}/boxes.so"), sections=STEADY)
+        self.shards.add(self.shards.start_cluster("s2", nodes=second))
+        self.shards.move("box/b", 2)
+
+    def test_a_lost_follower_costs_no_request_and_a_node_without_a_leader_still_routes(self):  # SV18
+        self.start_shards(3, 1)
+        leader, other = self.shards[1].settled(), self.shards[2]["n1"]
+        lost, survivor = self.shards[1].followers(leader)
+        lost.kill()
+        for count in range(1, 7):
+            self.assertEqual(self.answer(other, "POST", "/v1/entities/box/a/add")["answer"], {"count": count})
+
+        self.wait(lambda: survivor.metrics().get("shard_buckets") == 1023)
+        leader.kill()
+        self.answer(survivor, "POST", "/v1/entities/box/b/order", '{"queue":"q"}')
+        self.assertEqual(self.shards.objects("show", "box/b")[0]["address"], "box/b")
+        jobs = again(lambda: survivor.client.jobs.Take(jobs_pb2.TakeRequest(queue="q"), settings.timeout(60)).jobs)
+        self.assertEqual([job.origin for job in jobs], ["box/b"])
+
+    def test_a_watch_of_a_type_outlasts_new_shards_and_a_client_that_does_not_read(self):  # SV18
+        self.shards = Shards(self, nodes=1, machine=build(BOXES, f"{self.directory}/boxes.so"))
+        node = self.shards[1]["n1"]
+        client = self.enterContext(Client(node.client_endpoint, [("grpc.http2.bdp_probe", 0)]))  # its window stays small
+        stream = client.entities.Watch(entities_pb2.WatchEntitiesRequest(address="box"), settings.timeout(120))
+        next(stream)
+        entities = (response.entity for response in stream if response.HasField("entity"))
+        for key, adds in ("a", 1), ("b", 15_000), ("c", 1):
+            if key != "a":
+                self.shards.move(f"box/{key}", self.shards.add())
+            self.shards.lockstep("propose", "-", stdin=f"box/{key} add\n".encode() * adds)
+            self.assertEqual([(entity.address, json.loads(entity.record)["count"]) for entity in itertools.islice(entities, adds)],
+                             [(f"box/{key}", count + 1) for count in range(adds)])
+
+    def test_a_node_stops_in_order_while_calls_wait_at_another_shard(self):  # SV17, SV18
+        self.start_shards(1, 1)
+        node, seconds = self.shards[1]["n1"], settings.timeout(60)
+        watches = [node.client.entities.Watch(entities_pb2.WatchEntitiesRequest(address=address), seconds) for address in ("box", "box/b")]
+        taking = node.client.jobs.Take.future(jobs_pb2.TakeRequest(queue="q"), seconds)
+        for watch in watches:
+            next(watch)
+        asking = node.client.entities.Ask.future(entities_pb2.AskRequest(address="box/b", message="hold"), seconds)
+        for watch in watches:
+            next(response for response in watch if response.entity.phase == "held")
+        self.assertEqual(node.terminate(), 0)
+        self.assertEqual([call.code() for call in (*watches, taking, asking)], [grpc.StatusCode.UNAVAILABLE] * 4)
+        self.assertEqual(fate(asking), UNKNOWN)
+
+    def test_the_other_shards_learn_the_new_members_of_a_shard(self):  # SH13
+        self.start_shards(1, 1)
+        first, cluster = self.shards[1]["n1"], self.shards[2]
+        self.answer(first, "POST", "/v1/entities/box/b/add")
+        old, new = cluster["n1"], cluster.newcomer("n2")
+        cluster.nodes.append(new)
+        new.start(bootstrap=False)
+        cluster.change("add", "n2", "--client", new.client_endpoint, "--peer", new.peer_endpoint)
+        cluster.hand_over(new)
+        cluster.change("remove", "n1")
+        cluster.nodes.remove(old)
+        old.close()
+        self.wait(lambda: first.client.shards.GetMap(entities_pb2.Empty(), CALL_SECONDS).shards[1].endpoints == new.client_endpoint)
+        self.assertEqual(self.answer(first, "POST", "/v1/entities/box/b/add")["answer"], {"count": 2})
+        self.assertEqual(self.shards.objects("show", "box/b")[0]["fields"]["count"], 2)
 
 
 class Backups(ShardsCase):
@@ -341,7 +499,7 @@ class Backups(ShardsCase):
         await_sum(3)
 
         self.restore(2)
-        self.assertIn("shard rejoin", self.shards.run("show", "meter/2")[2])
+        self.wait(lambda: "shard rejoin" in self.shards.run("show", "meter/2", "--timeout", "500ms")[2])
         code, out, errors = self.shards.run("shard", "rejoin")
         self.assertEqual(code, 5, errors)
         self.assertIn("shard 2 has lost 2 messages", out)
@@ -349,6 +507,82 @@ class Backups(ShardsCase):
         self.restore(1)
         self.assertEqual(self.shards.lockstep("shard", "rejoin"), "the shards fit together, and all of them serve\n")
         await_sum(2)
+
+    def test_a_restored_copy_passes_nothing_on_to_the_original_shards(self):  # SH14
+        self.shards = Shards(self, nodes=1, machine=build(BOXES, f"{self.directory}/boxes.so"))
+        self.shards.add()
+        self.shards.move("box/b", 2)
+        for address in "box/a", "box/b":
+            self.shards.lockstep("ask", address, "order", "queue=q")
+        self.back_up(1)
+        before = self.shards.objects("list", "box"), self.shards.objects("jobs", "q")
+        cluster = self.cluster(directory=pathlib.Path(self.directory, "copy"), name="s1", **self.shards.options)
+        self.lockstep_alone("backup", "restore", f"{self.directory}/1.backup", "--config", cluster.config, "--node", "n1")
+        copy = cluster.start().ready()
+        self.shards.clusters["copy"] = cluster
+        worker = self.start_at("copy", "work", "q", "--exec", "echo add", stderr=subprocess.STDOUT)
+        for words in ["ask", "box/a", "add"], ["ask", "box/b", "add"], ["shard", "add", self.shards.start_cluster("s3").endpoints()[0]]:
+            self.assertIn("shard rejoin", self.shards.run(*words, shard="copy")[2])
+        for target in "entities/box/a/add", "entities/box/b/add", "jobs/q/take":
+            self.wait(lambda: b"shard rejoin" in self.request(copy.client_endpoint, "POST", f"/v1/{target}").read())
+        self.assertIn("shard rejoin", worker.stdout.readline())
+        self.assertEqual((self.shards.objects("list", "box"), self.shards.objects("jobs", "q")), before)
+
+
+class Go(ShardsCase):
+    """examples/go. Only the full length has the compiler."""
+
+    def build_program(self):
+        lines = (settings.SOURCE / "examples/go/README.md").read_text().split("```")[1]
+        cache = settings.BUILD / "tests/system/go-cache"
+        subprocess.run(["sh", "-ec", lines], cwd=settings.SOURCE, env={"PATH": "/usr/bin:/bin", "HOME": self.directory, "GOCACHE": cache}, check=True)
+        return f"{self.directory}/buy"
+
+    if settings.FULL:
+        def test_generated_stubs_and_one_address_buy_each_seat_once_while_leaders_die_and_buckets_move(self):  # SV18
+            self.shards = Shards(self, machine=build(TICKETS, f"{self.directory}/tickets.so"))
+            self.shards.add()
+            program = self.background([self.build_program(), self.shards[1].endpoints()[0]])
+            seats, lines, ends = [], collections.defaultdict(list), threading.Event()
+
+            def want_seat():
+                seats.append(f"s{len(seats)}")
+                print(seats[-1], file=program.stdin, flush=True)
+
+            def buy():
+                for _ in range(VISITORS):
+                    want_seat()
+                for verb, *words in map(str.split, program.stdout):
+                    lines[verb].append(tuple(words))
+                    if verb == "bought":
+                        program.stdin.close() if ends.is_set() else want_seat()
+            threading.Thread(target=buy, daemon=True).start()
+
+            def buy_some():
+                count = len(lines["bought"]) + 2 * VISITORS
+                self.wait(lambda: len(lines["bought"]) > count or program.poll() is not None, 120)
+                self.assertIsNone(program.poll())
+            for words in ["rebalance"], ["remove", "2"]:
+                buy_some()
+                moves = self.start_at(1, "shard", *words)
+                for number in 1, 2, 1, 2:
+                    leader = self.shards[number].ready()
+                    leader.kill()
+                    leader.start()
+                    buy_some()
+                self.assertEqual(moves.wait(settings.timeout(300)), 0)
+            ends.set()
+            self.assertEqual(program.wait(settings.timeout(120)), 0)
+            self.wait(lambda: len(lines["listed"]) >= len(seats))
+
+            tickets = sorted(f"ticket/{seat}" for seat in seats)
+            self.assertEqual(lines["listed"], [(ticket, "sold") for ticket in tickets])
+            self.assertCountEqual(lines["bought"], [(seat, '{"payment":1}') for seat in seats])
+            self.assertCountEqual(lines["changed"], itertools.product(tickets, ("free", "held", "sold")))
+            self.assertCountEqual([cart for cart, _ in set(lines["charged"])], [f"cart/{seat}" for seat in seats], "one job for each payment")
+            self.assertCountEqual([job["address"] for job in self.shards.objects("jobs", "printing")], tickets)
+            self.assertEqual(self.shards.objects("dead-letters"), [])
+            say(f"{len(seats)} tickets sold")
 
 
 if __name__ == "__main__":

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """examples/shop, copied as its README says: a campaign of orders while nodes and workers are killed."""
 import collections
-import json
 import pathlib
 import shutil
 import signal
@@ -9,6 +8,7 @@ import time
 from concurrent import futures
 
 from harness import clients, node, process, settings
+from harness.api import CALL_SECONDS, again, jobs_pb2
 from harness.case import main, say
 from harness.waiting import until
 from test_entities import EntityCase
@@ -84,7 +84,8 @@ class Shop(EntityCase):
                     self.assertEqual(worker.returncode, -signal.SIGKILL, (self.shop / f"{kind}.log").read_text()[-2000:])
                     self.deaths += 1
                     self.start_worker(kind, fatal=997)
-            return json.loads(self.nodes.leader().read(b".queue payments").reply)[key] <= at_most
+            queue = again(lambda: self.nodes.leader().client.jobs.GetQueue(jobs_pb2.QueueName(queue="payments"), timeout=CALL_SECONDS))
+            return getattr(queue, key) <= at_most
         self.wait(is_reached, 100)
 
     def place_and_ship(self, numbers):

@@ -206,12 +206,12 @@ class Commands(ClientCase):
         payer = cluster.grant("payer", ["work:payments"])
         server = cluster.start().settled()
         for client in open_clients(self, cluster.endpoints(), payer.environment()):
-            order, worker = f"order/{client.driver.language}".encode(), client.open_worker("payments")
-            server.write(order + b' place {"cents":1}')
+            order, worker = f"order/{client.driver.language}", client.open_worker("payments")
+            server.ask(order, "place", cents=1)
             worker.finish(job=worker.next_job()["id"], answer=["charged", {}])
             worker.stop()
             worker.ended.result(settings.timeout(60))
-            self.assertIn(b" paid ", server.read(order).reply)
+            self.assertEqual(server.show(order).phase, "paid")
 
     def test_local_prints_the_page_and_the_variables_that_a_shell_needs(self):
         for flags in (["--tls", "--nodes", 1, "--port", ports.free_base()], []):  # the directory remembers TLS

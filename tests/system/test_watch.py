@@ -177,17 +177,18 @@ class Commands(WatchCase):
         self.assertEqual(self.records("watch", "--from", "4.1", "--cluster-id", cluster_id, "--count", "1"),
                          [{"position": 5, "number": 0, "cluster_id": cluster_id, "name": "ab", "data": "put 0", "entity": None}])
         self.assertIn(f"this is cluster {cluster_id}", self.lockstep("watch", "--from", "2", "--cluster-id", "1" * 16, code=5))
-        self.assertIn("only a machine of entities", self.lockstep("watch", "a", "--until", "paid", code=5))
+        self.assertIn("only entities have phases", self.lockstep("watch", "a", "--until", "paid", code=5))
 
     def test_until_waits_for_the_phase_of_one_entity(self):
         self.begin(settings.SOURCE / "examples/shop/order.c", events="64KiB", nodes=1)
-        self.leader.write(b'order/420 place {"customer":7,"cents":1}')
+        self.leader.ask("order/420", "place", customer=7, cents=1)
         session = self.leader.client.lockstep.OpenSession(pb.OpenSessionRequest(), timeout=settings.timeout(30)).session
-        self.flood(session=session, seq=1)  # the machine sees no repetition, so the position of `.show` leaves the history
+        self.flood(session=session, seq=1)  # the machine sees no repetition, so the position of Show leaves the history
         popen, output = self.spawn("until", self.command("watch", "order/42", "--until", "paid,cancelled"))
         self.wait_for("order/42 does not exist yet", output)
-        for command in (b"order/420 cancel", b'order/42 place {"customer":7,"cents":1}', b"order/42 cancel"):
-            self.leader.write(command)
+        self.leader.ask("order/420", "cancel")
+        self.leader.ask("order/42", "place", customer=7, cents=1)
+        self.leader.ask("order/42", "cancel")
         self.assertEqual(popen.wait(settings.timeout(30)), 0)
         self.assertRegex(output.read_text(), r"^.*waiting\n.* order/42  placed .*\n.* order/42  cancelled .*\n$")
 
@@ -200,7 +201,7 @@ class Commands(WatchCase):
 
     def test_until_fails_at_a_signal_even_if_nobody_reads_its_output(self):
         self.begin(settings.SOURCE / "examples/shop/order.c", nodes=1)
-        self.leader.write(b'order/42 place {"customer":7,"cents":1}')
+        self.leader.ask("order/42", "place", customer=7, cents=1)
         unread, full = os.pipe()
         self.addCleanup(os.close, unread)
         self.addCleanup(os.close, full)
@@ -216,24 +217,24 @@ class Commands(WatchCase):
 
     def test_until_ends_with_its_entity(self):
         self.begin(settings.SOURCE / "tests/unit/sandbox/zoo.c", events="64KiB", nodes=1)
-        for last, code, words in ((b'{"as":"end"}', 5, "has ended without becoming asleep"),
-                                  (b'{"as":"sleep end"}', 0, "asleep")):
-            self.leader.write(b"cat/1 act")
+        for last, code, words in (("end", 5, "has ended without becoming asleep"),
+                                  ("sleep end", 0, "asleep")):
+            self.leader.ask("cat/1", "act")
             popen, output = self.spawn(words, self.command("watch", "cat/1", "--until", "asleep"))
             self.wait_for("awake", output)
-            self.leader.write(b"cat/1 act " + last)
+            self.leader.ask("cat/1", "act", **{"as": last})
             self.wait_for(words, output)
             self.assertEqual(popen.wait(settings.timeout(30)), code)
 
     def test_until_looks_again_after_a_gap(self):
         self.begin(settings.SOURCE / "tests/unit/sandbox/zoo.c", events="64KiB", nodes=1)
-        self.leader.write(b"cat/1 act")
+        self.leader.ask("cat/1", "act")
         popen, output = self.spawn("until", self.command("watch", "cat/1", "--until", "asleep"))
         self.wait_for("awake", output)
         popen.send_signal(signal.SIGSTOP)
         self.leader.kill()  # the node forgets the watcher
         self.leader.start()
-        self.nodes.settled().write(b'cat/1 act {"as":"end"}')
+        self.nodes.settled().ask("cat/1", "act", **{"as": "end"})
         self.flood()
         popen.send_signal(signal.SIGCONT)
         self.assertEqual(popen.wait(settings.timeout(30)), 5)

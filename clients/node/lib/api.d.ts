@@ -1,43 +1,29 @@
 // SPDX-License-Identifier: Apache-2.0
 // The interface of the package, with its contracts. README.md is the guide. `npm test` compares this file with the code.
 
-/** A client of one cluster, and of all its shards. It connects when it is first used, finds the leader, and serves any number of concurrent calls. */
+/** A client of one cluster, and of all its shards. It connects when it is first used, and serves any number of concurrent calls. */
 export class Client {
   /** @param endpoints `HOST:PORT` of some nodes, as a list or with commas. Default: `$LOCKSTEP_ENDPOINTS`, or the nodes of `lockstep local`. */
   constructor(endpoints?: string | string[], options?: ClientOptions);
-
-  /** The numbers of the shards that this client has heard of; empty if the cluster is no shard. */
-  readonly shards: number[];
-
   /** Send a message to an entity, such as `order/42`. The message is handled once. A deferred reply is awaited, also across a
    * change of leader. Throws `Refused`, a kind of `NotApplied`, `OutcomeUnknown` or `ReplyGone`. */
-  ask<A = Fields>(address: string, message: string, fields?: object, options?: CommandOptions): Promise<Reply<A>>;
-
+  ask<A = Fields>(address: string, message: string, fields?: object, options?: AskOptions): Promise<Reply<A>>;
   /** Run a query rule of an entity. Nothing is written to the log. */
   read<A = Fields>(address: string, query: string, fields?: object, options?: QueryOptions): Promise<Reply<A>>;
-
   /** The entity; null if it does not exist. */
   show<R = Fields>(address: string, options?: QueryOptions): Promise<Entity<R> | null>;
-
   /** The entities of `TYPE`, or those of `TYPE/PREFIX` whose keys begin so. Each page is a read of its own, with its own timeout. */
   list<R = Fields>(type: string, options?: ListOptions): AsyncIterableIterator<Entity<R>>;
-
-  /** One page of `list()`. */
   page<R = Fields>(type: string, options?: ListOptions): Promise<Page<R>>;
-
   /** Follow an entity, `TYPE/KEY`: first its present state if it exists, then each change. Or follow the changes of all entities
    * of `TYPE`. With `start`, only the changes after that bookmark come. Resolves once no later change can be missed. */
   watch<R = Fields>(target: string, options?: WatchOptions): Promise<Watch<Entity<R>>>;
-
   /** Apply a command of any machine, once. Concurrent commands are applied in any order. Throws as `ask()` does. */
   propose(command: string | Uint8Array, options?: CommandOptions): Promise<Applied>;
-
   /** Read the state of any machine. Throws `Refused` or a kind of `NotApplied`. */
   query(query: string | Uint8Array, options?: QueryOptions): Promise<Result>;
-
-  /** Follow the events of any machine whose names begin with the prefix. */
+  /** Follow the events of any machine whose names begin with the prefix. Throws `Invalid` if there are shards, unless `commands` is set. */
   watchEvents(prefix?: string | Uint8Array, options?: EventOptions): Promise<Watch<Event>>;
-
   /** End all calls and watches, and close the session and the connections. Stop the client's workers first. */
   close(): Promise<void>;
 }
@@ -46,9 +32,7 @@ export interface ClientOptions {
   /** The time for one call, with all its attempts. Default: 10,000. `Infinity` is allowed. */
   timeoutMs?: number;
   /** The files for TLS, which are read again when they are renewed. Default: `$LOCKSTEP_CA`, `$LOCKSTEP_CERTIFICATE`, `$LOCKSTEP_KEY`. */
-  ca?: string;
-  certificate?: string;
-  key?: string;
+  ca?: string; certificate?: string; key?: string;
   /** `URI,...` for nodes whose certificates name no host. Default: `$LOCKSTEP_NODE_URIS`. */
   nodeUris?: string;
 }
@@ -60,148 +44,87 @@ export interface CallOptions {
   signal?: AbortSignal;
 }
 
-export interface CommandOptions extends CallOptions {
-  /** 1 to 128 ASCII characters. For an hour, the same command with this key gets the first result again, also from another process. */
-  idempotencyKey?: string;
-  /** Send as an operator, as `.resume` and `.retry` must be sent. This needs the permission `operate`. */
-  operator?: boolean;
-  /** With shards: send it to this one of `Client.shards`, and throw `Unavailable` in place of following a redirect. */
-  shard?: number;
-}
+/** `idempotencyKey`: 1 to 128 ASCII characters. For an hour, the same command with this key gets the first result, also in another process. */
+export interface CommandOptions extends CallOptions { idempotencyKey?: string }
+
+/** `operator`: as `.resume` must be sent. This needs the permission `operate`, and an endpoint of the entity's shard. */
+export interface AskOptions extends CommandOptions { operator?: boolean }
 
 export interface QueryOptions extends CallOptions {
-  /** Default: `linearizable`. `follower` is linearizable too, but any node reads. `local` may be arbitrarily old. */
+  /** Default: `linearizable`. `follower` is linearizable too, but any node reads. `local` may be arbitrarily old. `bounded-stale` takes `maxStalenessMs`. */
   consistency?: 'linearizable' | 'follower' | 'bounded-stale' | 'local';
-  /** For `bounded-stale`. */
   maxStalenessMs?: number;
   /** An earlier result. The query sees a state that is at least as new. Throws `Invalid` if the cluster was restored since. */
   after?: Pick<Result, 'index' | 'clusterId'>;
-  operator?: boolean;
-  /** As for a command. */
-  shard?: number;
 }
 
-export interface ListOptions extends QueryOptions {
-  /** `key`, or a field for which the type has an index. */
-  by?: string;
-  /** Values of `by`: `from` <= value < `to`. */
-  equal?: Scalar;
-  from?: Scalar;
-  to?: Scalar;
-  reverse?: boolean;
-  phase?: string;
-  /** Only the entities that are stopped after a fault. */
-  stopped?: boolean;
-  pageSize?: number;
-  /** The `next` of the previous page. */
-  cursor?: string | null;
+/** `by` is `key`, or a field for which the type has an index. Its values are `equal`, or `from` <= value < `to`.
+ * `stopped`: only the entities that are stopped after a fault. `cursor`: the `next` of the previous page. */
+export interface ListOptions extends CallOptions {
+  by?: string; equal?: Scalar; from?: Scalar; to?: Scalar; reverse?: boolean;
+  phase?: string; stopped?: boolean; pageSize?: number; cursor?: string | null;
 }
 
-export interface WatchOptions extends CallOptions {
-  /** The bookmark of an earlier watch. Default: from now on. */
-  start?: Bookmark;
-}
+/** `start`: the bookmark of an earlier watch. Default: from now on. */
+export interface WatchOptions extends CallOptions { start?: Bookmark }
 
-export interface EventOptions extends WatchOptions {
-  /** The prefix is a whole name. */
-  exact?: boolean;
-  /** Follow the commands of the log in place of the events. This needs the permission `tail`. */
-  commands?: boolean;
-}
-
-// --- values ---
+/** `exact`: the prefix is a whole name. `commands`: follow the commands of the log in place of the events; needs the permission `tail`. */
+export interface EventOptions extends WatchOptions { exact?: boolean; commands?: boolean }
 
 /** A whole number of a record. It is a bigint only beyond `Number.MAX_SAFE_INTEGER`. Requests take both. */
 export type Whole = number | bigint;
 export type Scalar = Whole | string | boolean;
 export type Value = Scalar | Value[] | Fields;
-export interface Fields {
-  [name: string]: Value;
-}
+export interface Fields { [name: string]: Value }
 
-export interface Reply<A = Fields> {
-  phase: string;
-  /** `{}` if the entity gave no answer. */
-  answer: A;
-}
+/** `answer` is `{}` if the entity gave no answer. */
+export interface Reply<A = Fields> { phase: string; answer: A }
 
-export interface Entity<R = Fields> {
-  /** `TYPE/KEY` */
-  address: string;
-  type: string;
-  key: string;
+export interface Address { address: string; type: string; key: string }
+export interface Entity<R = Fields> extends Address {
   phase: string;
-  /** Only in a watch, of an entity that has moved between shards: the higher epoch tells the later of two events. */
-  epoch?: number;
   record: R;
   /** The entity is stopped after a fault. */
   stopped: boolean;
-  /** Only in a watch: this change has removed the entity. */
-  ended: boolean;
   /** When the timer fires, in nanoseconds since 1970; null without a timer. */
   timerNs: bigint | null;
-}
-
-export interface Page<R = Fields> {
-  /** Without an index, a page before the last may be empty. */
-  entities: Entity<R>[];
-  /** The `cursor` of the next page, which is safe in a URL; null after the last page. */
-  next: string | null;
-}
-
-export interface Result {
-  reply: Buffer;
-  index: bigint;
-  /** An index or a position has a meaning only in this cluster. A restored or recovered cluster has another id. */
-  clusterId: bigint;
-}
-
-export interface Applied extends Result {
-  position: bigint;
-}
-
-export interface Bookmark {
-  clusterId: bigint;
-  position: bigint;
-  number: number;
-  /** With shards: the place in each further shard. */
-  others?: Bookmark[];
-  /** In a watch of one entity that has moved: the epoch of the last item. */
+  /** Only in a watch: this change has removed the entity. */
+  ended: boolean;
+  /** Only in a watch, of an entity that has moved between shards: the higher epoch tells the later of two changes. */
   epoch?: number;
 }
 
-export interface Event {
-  name: Buffer;
-  data: Buffer;
-  /** The position of the command that caused the event, and the event's number among those of that command. */
-  position: bigint;
-  number: number;
-  /** With the option `commands`: the message `Command` of lockstep.proto. `data` is then the command itself. */
-  command?: Record<'index' | 'term' | 'timeNs' | 'session' | 'seq' | 'entity', bigint> & Record<'kind' | 'effect' | 'code', number>
-    & { reply: Buffer; replyLeftOut: boolean; client: string };
-}
+/** `next` is the `cursor` of the next page, which is safe in a URL; null after the last page. Any page may be empty. */
+export interface Page<R = Fields> { entities: Entity<R>[]; next: string | null }
+
+/** An index or a position has a meaning only in the cluster of `clusterId`. A restored or recovered cluster has another id. */
+export interface Result { reply: Buffer; index: bigint; clusterId: bigint }
+export interface Applied extends Result { position: bigint }
+
+/** A place among the events. A watch of entities has only `text`, which is the node's own bookmark. */
+export interface Bookmark { clusterId: bigint; position: bigint; number: number; text?: string }
+
+/** `position` is that of the command that caused the event, and `number` counts the events of that command.
+ * With the option `commands`, `data` is the command itself, and `command` the message `Command` of lockstep.proto. */
+export interface Event { name: Buffer; data: Buffer; position: bigint; number: number; command?: Command }
+export type Command = Record<'index' | 'term' | 'timeNs' | 'session' | 'seq', bigint> & Record<'kind' | 'effect' | 'code', number>
+  & { reply: Buffer; replyLeftOut: boolean; client: string };
 
 /** Items for one `for await`, each once and in order, across all failures of nodes. The loop throws `Gap` rather than leave an
  * item out. It ends when the watch is closed, and leaving the loop closes the watch.
- * With shards, each shard's items are in order. A watch of one entity leaves out a change that a later change has overtaken. */
+ * With shards, each shard's items are in order. After its entity has moved, a watch of one entity goes on with the present state. */
 export interface Watch<T> extends AsyncIterable<T> {
   /** The place after the last item that was taken. */
   readonly bookmark: Bookmark;
   close(): void;
 }
 
-// --- workers ---
-
 /** Does the jobs of a queue. It renews their leases, and goes on through changes of leader and outages. */
 export class Worker<F = Fields> {
   constructor(client: Client, queue: string, handler: Handler<F>, options?: WorkerOptions);
-
-  /** Work until `stop()`. Throws what no retry can mend: `Denied`, `HandshakeFailed`, `Refused` for a wrong name of the queue, and
-   * `Invalid` if the client is closed. */
+  /** Work until `stop()`. Throws what no retry can mend: `Denied`, `HandshakeFailed`, `Refused` for a wrong name of the queue, and `Invalid` if the client is closed. */
   run(): Promise<void>;
-
-  /** Take no more jobs, and let the handlers finish. After `graceMs` (25,000), abort their signals and give their jobs back.
-   * Resolves when `run()` has ended. */
+  /** Take no more jobs, and let the handlers finish. After `graceMs` (25,000), abort their signals and give their jobs back. Resolves when `run()` has ended. */
   stop(graceMs?: number): Promise<void>;
 }
 
@@ -209,15 +132,11 @@ export class Worker<F = Fields> {
 export type Handler<F = Fields> = (job: Job<F>) => Answer | void | Promise<Answer | void>;
 export type Answer = [message: string, fields?: object];
 
-export interface Job<F = Fields> {
-  /** The same in every attempt. A job can run twice, so give this id to other services as idempotency key. */
+/** The address is that of the entity that has asked for the job. */
+export interface Job<F = Fields> extends Address {
+  /** The same in every attempt, which count from 1. A job can run twice, so give this id to other services as idempotency key. */
   id: string;
-  /** From 1. */
   attempt: number;
-  /** The entity that has asked for the job. */
-  address: string;
-  type: string;
-  key: string;
   message: string;
   fields: F;
   /** Aborts when the lease is lost, so that another worker may have the job. An answer still counts if it is the first,
@@ -234,19 +153,9 @@ export interface WorkerOptions {
   onError?: (error: Error) => void;
 }
 
-// --- errors ---
-
 export class LockstepError extends Error {}
-
-/** The machine has refused the request. The codes 1 to 999 are a handler's own, and `Code` has the others. */
-export class Refused extends LockstepError {
-  constructor(code: number, reply: Buffer);
-  code: number;
-  reason: string;
-  /** The reason as bytes. */
-  reply: Buffer;
-}
-
+/** The machine has refused. The codes 1 to 999 are a handler's own, and `Code` has the others. `reply` is the reason as bytes. */
+export class Refused extends LockstepError { constructor(code: number, reply: Buffer); code: number; reason: string; reply: Buffer }
 /** The command was surely not applied, or the query was not answered. */
 export class NotApplied extends LockstepError {}
 /** No leader took the request in time. Try again later. */
@@ -259,23 +168,13 @@ export class Skipped extends NotApplied {}
 export class Denied extends NotApplied {}
 /** No endpoint can be used, and TLS is a cause. */
 export class HandshakeFailed extends NotApplied {}
-
-/** The command may be applied, now or later; or it was applied, and its deferred reply has not come. Look at the state, or repeat
- * the command if it had an idempotency key. */
+/** The command may be applied, now or later; or it was applied, and its deferred reply has not come. Look at the state, or repeat the command if it had an idempotency key. */
 export class OutcomeUnknown extends LockstepError {}
-
 /** The command was applied once, but the cluster no longer keeps its reply. */
 export class ReplyGone extends LockstepError {}
-
-/** No node keeps the next event of a watch. Begin a new watch, and read the state again. */
-export class Gap extends LockstepError {
-  constructor(oldest: bigint);
-  /** The oldest position that a node keeps; 0 if the cluster was restored or recovered. */
-  oldest: bigint;
-}
+/** No node keeps a watch's next event. `oldest` is the oldest position that is kept; 0 after a restore, or for another shard. */
+export class Gap extends LockstepError { constructor(oldest: bigint, why?: string); oldest: bigint }
 
 /** The codes with which the entities machine refuses. docs/builtin-commands.md has their causes. */
-export const Code: Readonly<{
-  NO_RULE: 1000; MALFORMED: 1001; FAULTED: 1002; STOPPED: 1003; ABSENT: 1004; TOO_MANY: 1005; OVER_QUOTA: 1007;
-  ENDED: 1011; KEY_REUSED: 1012; INTERNAL: 1013; NO_SUCH_NAME: 1014;
-}>;
+export const Code: Readonly<{ NO_RULE: 1000; MALFORMED: 1001; FAULTED: 1002; STOPPED: 1003; ABSENT: 1004; TOO_MANY: 1005;
+  OVER_QUOTA: 1007; ENDED: 1011; KEY_REUSED: 1012; INTERNAL: 1013; NO_SUCH_NAME: 1014; NO_METHOD: 1017 }>;

@@ -1,216 +1,171 @@
 // SPDX-License-Identifier: Apache-2.0
-// The client: commands, queries and events of any machine, and on top of them the calls for entities. api.d.ts has the contracts.
+// The client: the calls for entities, and commands, queries and events of any machine. api.d.ts has the contracts.
 'use strict';
 
-const grpc = require('@grpc/grpc-js');
-const { FOREIGN_INDEX, finalKind } = require('./cluster');
-const { Invalid, OutcomeUnknown, Refused } = require('./errors');
+const { randomUUID } = require('node:crypto');
+const { Cluster, ELSEWHERE } = require('./cluster');
+const { Code, Invalid, Refused } = require('./errors');
 const { Session } = require('./session');
-const { Shards } = require('./shards');
-const text = require('./text');
 const { Watch } = require('./watch');
-const { rpc } = require('./wire');
+const { Message, encode, parse, record } = require('./wire');
 
 /** @import * as api from './api' */
-/** @import { Cluster } from './cluster' */
-/** @import { Request } from './request' */
 
 const LOCAL = '127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403'; // the nodes of `lockstep local`
 const CONSISTENCIES = ['linearizable', 'local', 'follower', 'bounded-stale']; // in the order of lockstep.proto
-const OPERATOR = 2n ** 64n - 1n;
-const PENDING = 1009, NO_REPLY = 1010;
-// After an attempt, a deferred reply is awaited at the next node, because this node may hang. The time doubles, so that
-// thousands of waiting calls do not keep the process busy.
-const REPLY_ATTEMPT_MS = 5000, REPLY_ATTEMPT_MS_MAX = 80000;
-const NO_WAIT = { 'lockstep-wait': 'no' }; // a command that waits for its reply would keep its place in the session's window
+const KINDS = { 'Entities/Read': 18, 'Entities/Show': 19 };
 
-/** @param {{code: number, reply: Buffer}} response */
-const isPending = ({ code, reply }) => code === PENDING && String(reply).startsWith('.reply ');
+/** The cluster of each client, for its workers. @type {WeakMap<api.Client, Cluster>} */
+const clusters = new WeakMap();
 
-/** @type {(response: api.Applied & {code: number}) => api.Applied} */
-function accepted({ code, ...result }) {
-  if (code === NO_REPLY) throw new OutcomeUnknown(String(result.reply));
-  if (code !== 0) throw new Refused(code, result.reply);
-  return result;
+/** The reply of Propose or Query. A machine of entities refuses with an Error, also if the request was plain. @param {Message} response */
+function accepted(response, isTyped = false) {
+  const reply = response.data(1), code = response.number(2);
+  if (code !== 0) throw new Refused(code, isTyped || reply.indexOf(encode(Code.NO_METHOD)) === 0 ? new Message(reply).data(2) : reply);
+  return reply;
 }
 
-/** @param {string | Uint8Array} value */
-function bytes(value) {
-  if (typeof value !== 'string' && !(value instanceof Uint8Array)) throw new Invalid('a command or a query is a string or a Uint8Array');
-  if (typeof value === 'string' && text.LONE_SURROGATE.test(value)) throw new Invalid('a text is not valid Unicode: it has a lone surrogate');
-  return Buffer.from(value);
+/** @template {string | Uint8Array} T @param {T} value */
+function checked(value, form = /(?:)/, rule = 'a command or a query is a string or a Uint8Array') {
+  if (typeof value === 'string' ? form.test(value) : value instanceof Uint8Array) return value;
+  throw new Invalid(`${JSON.stringify(value)}: ${rule}`);
 }
+
+/** An operator's message, such as .resume, begins with a dot. */
+const name = (/** @type {string} */ text) => checked(text, /^\.?\w+$/, 'the name of a type, a message or a queue has only a-z A-Z 0-9 _');
+const keyed = (/** @type {string} */ key) => ({ 'idempotency-key':
+  checked(key, /^(?! )[ -~]{1,128}(?<! )$/, 'an idempotency key has 1 to 128 printable ASCII characters, and no space at either end') });
+const split = (/** @type {string} */ address) => ({ address, type: address.split('/')[0], key: address.split('/').slice(1).join('/') });
+const replyOf = (/** @type {Message} */ response) => ({ phase: response.text(1), answer: parse(response.text(2)) });
+/** @type {(entity: Message) => api.Entity<any>} */
+const entityOf = (entity) => ({ ...split(entity.text(1)), phase: entity.text(2), stopped: entity.number(3) !== 0, ended: entity.number(4) !== 0,
+  timerNs: entity.big(5) || null, record: parse(entity.text(6)), ...(entity.number(7) && { epoch: entity.number(7) }) });
+/** @type {(event: Message) => api.Event} */
+const eventOf = (event) => ({ position: event.big(1), number: event.number(2), name: event.data(3), data: event.data(4),
+  command: event.messages(5).map((command) => ({ index: command.big(1), term: command.big(2), timeNs: command.big(3), session: command.big(4),
+    seq: command.big(5), kind: command.number(7), effect: command.number(8), code: command.number(9), reply: command.data(10),
+    replyLeftOut: command.number(11) !== 0, client: command.text(12) }))[0] });
 
 /** @implements {api.Client} */
 class Client {
-  /** @type {Map<Cluster, {session?: Session, opening?: Promise<void>}>} */
-  #sessions = new Map();
-  #shards;
+  #session = /** @type {Session | undefined} */ (undefined);
+  #opening = /** @type {Promise<unknown> | undefined} */ (undefined);
+  #cluster;
 
   /** @param {string | string[]} endpoints @param {api.ClientOptions} options */
   constructor(endpoints = process.env.LOCKSTEP_ENDPOINTS || LOCAL, options = {}) {
     const list = typeof endpoints === 'string' ? endpoints.split(',').map((endpoint) => endpoint.trim()) : endpoints;
-    if (!Array.isArray(list) || list.length === 0 || !list.every((endpoint) => /^\S+:\d+$/.test(endpoint) && !endpoint.includes('/'))) {
+    if (!Array.isArray(list) || list.length === 0 || !list.every((endpoint) => /^[^\s/]+:\d+$/.test(endpoint))) {
       throw new TypeError(`the endpoints must be a list of HOST:PORT, and not ${JSON.stringify(endpoints)}`);
     }
-    this.#shards = new Shards([...new Set(list)], options);
-  }
-
-  get shards() {
-    return this.#shards.numbers;
+    clusters.set(this, this.#cluster = new Cluster([...new Set(list)], options));
   }
 
   async close() {
-    if (this.#shards.home.isClosed) return;
-    const { clusters } = this.#shards;
-    for (const cluster of clusters) cluster.interrupt();
-    await Promise.all([...this.#sessions.values()].map(({ session }) => session?.close()));
-    for (const cluster of clusters) cluster.disconnect();
+    this.#cluster.interrupt();
+    await this.#session?.close();
+    this.#cluster.retireAll();
   }
 
-  // --- any machine ---
+  /** One request opens the session, and the others wait for it. If that request gives up, the next one tries. @param {import('./cluster').Request} request */
+  #openSession(request) {
+    const opened = this.#cluster.send('Lockstep/OpenSession', encode(), request).then((answer) => { this.#session = new Session(this.#cluster, answer); });
+    this.#opening = opened.catch(() => {}).then(() => { this.#opening = undefined; });
+    return opened;
+  }
 
   /** @type {api.Client['propose']} */
   async propose(command, options = {}) {
-    const { idempotencyKey: key } = options, values = { command: bytes(command), entity: options.operator && OPERATOR };
-    if (key !== undefined && !(typeof key === 'string' && /^(?! )[ -~]{1,128}(?<! )$/.test(key))) {
-      throw new Invalid('an idempotency key has 1 to 128 printable ASCII characters, and no space at either end');
-    }
-    /** @type {api.Applied & {code: number} | undefined} */
-    let pending;
-    const shards = this.#shards;
-    return accepted(await shards.home.within(options, (request) => shards.route(values.command, options.shard, request, async (cluster) => {
-      if (pending) return this.#deferredReply(cluster, pending, false, values.entity, request);
-      let answer = key && await cluster.call('Propose', values, request, { ...NO_WAIT, 'idempotency-key': key });
-      while (!answer) answer = await (await this.#liveSession(cluster, request)).propose(values, request, NO_WAIT);
-      if (!isPending(answer)) return answer;
-      pending = answer; // if the entity moves, its next shard has the reply
-      return this.#deferredReply(cluster, answer, true, values.entity, request);
-    })));
+    const cluster = this.#cluster, { idempotencyKey: key } = options;
+    const response = await cluster.within(options, async (request) => {
+      if (key !== undefined) return cluster.send('Lockstep/Propose', encode(checked(command)), request, keyed(key));
+      for (;;) {
+        const answer = this.#session?.hasEnded === false && await this.#session.propose(checked(command), request);
+        if (answer) return answer;
+        if (this.#opening) await request.wait(this.#opening);
+        else if (this.#session?.hasEnded !== false) await this.#openSession(request);
+      }
+    });
+    return { reply: accepted(response), index: response.big(3), position: response.big(4), clusterId: response.big(6) };
   }
 
-  /** One request opens the session, and the others wait for it. If that request gives up, the next one tries.
-   * @param {Cluster} cluster @param {Request} request */
-  async #liveSession(cluster, request) {
-    const own = this.#sessions.get(cluster) ?? {};
-    this.#sessions.set(cluster, own);
-    while (!own.session || own.session.hasEnded) {
-      if (own.opening) {
-        request.why = 'no node has opened a session';
-        await request.wait(own.opening);
-      } else {
-        const opened = cluster.call('OpenSession', {}, request).then((response) => {
-          own.session = new Session(cluster, response);
-        }).finally(() => { own.opening = undefined; });
-        own.opening = opened.catch(() => {});
-        await opened;
-      }
-    }
-    return own.session;
-  }
-
-  /** The command was applied, and its reply is the query for the result. Any node answers that query once the result is there.
-   * @param {Cluster} cluster @param {api.Applied} pending @param {boolean} isOrigin  this cluster has just given `pending`
-   * @param {unknown} entity @param {Request} request */
-  async #deferredReply(cluster, pending, isOrigin, entity, request) {
-    const floor = isOrigin && { minIndex: pending.index, clusterId: pending.clusterId };
-    const call = rpc('Query', { query: pending.reply, entity: entity || cluster.entity, ...floor, consistency: CONSISTENCIES.indexOf('follower') });
-    const pool = cluster.poolFor(request);
-    request.isPending = true;
-    for (let endpoint = cluster.current, attemptMs = REPLY_ATTEMPT_MS; ; endpoint = cluster.after(endpoint)) {
-      const { response, error } = await cluster.attempt(endpoint, pool, call, new grpc.Metadata(), attemptMs, request);
-      if (response && !isPending(response)) {
-        return { ...pending, code: response.code, reply: response.reply, index: (response.clusterId === pending.clusterId ? response : pending).index };
-      }
-      if (error?.code === grpc.status.NOT_FOUND) throw new OutcomeUnknown('the cluster was restored or recovered while the reply was pending');
-      if (error && finalKind(error)) throw request.failure();
-      if (error?.code === grpc.status.DEADLINE_EXCEEDED) attemptMs = Math.min(2 * attemptMs, REPLY_ATTEMPT_MS_MAX);
-      await request.sleep(50);
-    }
+  /** @param {string | Uint8Array} query @param {number} kind @param {api.QueryOptions} options @param {import('./cluster').Request} request */
+  async #query(query, kind, { consistency = 'linearizable', after, maxStalenessMs }, request) {
+    if (!CONSISTENCIES.includes(consistency)) throw new Invalid(`the consistency must be one of ${CONSISTENCIES.join(', ')}`);
+    return this.#cluster.send('Lockstep/Query', encode(query, kind, CONSISTENCIES.indexOf(consistency), after?.index, maxStalenessMs, after?.clusterId), request);
   }
 
   /** @type {api.Client['query']} */
   async query(query, options = {}) {
-    const consistency = CONSISTENCIES.indexOf(options.consistency ?? 'linearizable');
-    if (consistency < 0) throw new Invalid(`the consistency must be one of ${CONSISTENCIES.join(', ')}`);
-    const values = { query: bytes(query), entity: options.operator && OPERATOR, consistency, maxStalenessMs: options.maxStalenessMs,
-      minIndex: options.after?.index, clusterId: options.after?.clusterId };
-    const shards = this.#shards, origin = () => options.after && shards.find(options.after.clusterId)?.cluster;
-    return accepted(await shards.home.within(options, (request) => shards.route(values.query, options.shard, request, async (cluster, sent) => {
-      try {
-        if ((origin() ?? cluster) === cluster) return await cluster.call('Query', { ...values, query: sent }, request);
-      } catch (error) {
-        if (error instanceof Invalid && error.cause === FOREIGN_INDEX && await shards.exist(request)) await shards.readMap(request);
-        else throw error;
-        if (!origin()) throw error;
-      }
-      // An index means nothing to another shard, and a linearizable read reflects at least as much.
-      return cluster.call('Query', { query: sent, entity: values.entity }, request);
-    })));
+    const response = await this.#cluster.within(options, (request) => this.#query(checked(query), 0, options, request));
+    return { reply: accepted(response), index: response.big(3), clusterId: response.big(4) };
   }
 
   /** @type {api.Client['watchEvents']} */
   async watchEvents(prefix = '', options = {}) {
-    return new Watch(this.#shards, bytes(prefix), options, (event) => event).open();
+    if (options.start?.text) throw new Invalid('the bookmark is one of watch()');
+    const requestOf = (/** @type {api.Bookmark} */ at) => encode(checked(prefix), encode(at.clusterId, at.position, at.number), options.commands, options.exact);
+    return new Watch(this.#cluster, 'Lockstep/Watch', options, requestOf, (response) => {
+      if (response.number(3) && !options.commands) throw new Invalid('the application has shards, and watchEvents() would miss the events of all but one; use watch()');
+      const after = new Message(response.data(2)), clusterId = after.big(1);
+      return [response.messages(1).map(eventOf).map((event) => [{ clusterId, position: event.position, number: event.number }, event]),
+        { clusterId, position: after.big(2), number: after.number(3) }];
+    }).opened;
   }
 
-  // --- entities ---
+  /** The wait for a deferred reply is a call of its own, which may outlast the key. @type {api.Client['ask']} */
+  async ask(address, message, fields = {}, options = {}) {
+    const { idempotencyKey: key, operator } = options, bytes = encode(checked(address), name(message), record(fields));
+    const metadata = { ...keyed(key ?? randomUUID()), 'lockstep-wait': 'no', ...(key === undefined && { 'lockstep-key-minutes': '1' }) };
+    return replyOf(await this.#cluster.call(operator ? 'State/AskAsOperator' : 'Entities/Ask', bytes, options, metadata));
+  }
 
-  /** @type {api.Client['ask']} */
-  async ask(address, message, fields, options) {
-    return text.readReply((await this.propose(`${text.path(address)} ${text.message(message, fields)}`, options)).reply);
+  /** Only Query has the weaker levels of consistency. It does not leave its shard, and a linearizable read satisfies every level.
+   * @param {keyof KINDS} method @param {Buffer} bytes @param {api.QueryOptions} options */
+  #read(method, bytes, options = {}) {
+    return this.#cluster.within(options, async (request) => {
+      const response = !['linearizable', 'follower', undefined].includes(options.consistency) && await this.#query(bytes, KINDS[method], options, request);
+      return response && !ELSEWHERE.includes(response.number(2)) ? new Message(accepted(response, true)) : this.#cluster.send(method, bytes, request);
+    });
   }
 
   /** @type {api.Client['read']} */
-  async read(address, query, fields, options) {
-    return text.readReply((await this.query(`${text.path(address)} ${text.message(query, fields)}`, options)).reply);
+  async read(address, query, fields = {}, options = {}) {
+    return replyOf(await this.#read('Entities/Read', encode(checked(address), name(query), record(fields)), options));
   }
 
   /** @type {api.Client['show']} */
   async show(address, options) {
-    return (await this.#showAt(address, options)).entities[0] ?? null;
-  }
-
-  /** @param {string} address @param {api.QueryOptions} [options] */
-  async #showAt(address, options) {
-    const { reply, clusterId } = await this.query(`.show ${text.path(address)}`, options);
-    return { ...text.readEntities(reply), clusterId };
+    return (await this.#read('Entities/Show', encode(checked(address), true), options)).messages(1).map(entityOf)[0] ?? null;
   }
 
   /** @type {api.Client['page']} */
-  async page(type, options = {}) {
-    const { by, equal, from, to, reverse, phase, stopped, pageSize: count, cursor } = options;
-    const selection = text.record({ by, equal, from, to, reverse, phase, stopped, count, page: cursor || undefined }, 'options');
-    const { entities, next } = text.readEntities((await this.query(`.list ${text.path(type)} ${selection}`, options)).reply);
-    return { entities, next: next || null };
+  async page(prefix, options = {}) {
+    const { by, equal, from, to, reverse, phase, stopped, pageSize, cursor } = options, { type, key } = split(checked(prefix));
+    const bytes = encode(name(type), key, phase, stopped, by, ...[equal, from, to].map((value) => value?.toString()), reverse, pageSize, cursor);
+    const response = await this.#cluster.call('Entities/List', bytes, options);
+    return { entities: response.messages(1).map(entityOf), next: response.text(2) || null };
   }
 
   /** @template R @param {string} type @param {api.ListOptions} options @returns {AsyncGenerator<api.Entity<R>, void>} */
   async* list(type, options = {}) {
-    let { cursor } = options;
-    do {
-      /** @type {api.Page<R>} */
-      const page = await this.page(type, { ...options, cursor });
+    for (let page = /** @type {api.Page<R>} */ (await this.page(type, options)); ; page = await this.page(type, { ...options, cursor: page.next })) {
       yield* page.entities;
-      cursor = page.next;
-    } while (cursor);
+      if (!page.next) return;
+    }
   }
 
-  /** The watch begins before the entity is read, so no change can fall between the two.
-   * @type {api.Client['watch']} */
+  /** @type {api.Client['watch']} */
   async watch(target, options = {}) {
-    const exact = text.path(target).includes('/');
-    if (!exact) await this.page(target, { ...options, pageSize: 1 }); // a mistyped type is refused, and not watched in vain
-    const watch = await new Watch(this.#shards, exact ? target : `${target}/`, { ...options, exact, commands: false },
-      ({ name, data }) => text.readState(String(name), String(data)), exact).open();
-    if (!exact || options.start) return watch;
-    const shown = await this.#showAt(target, options).catch((error) => {
-      watch.close();
-      throw error;
-    });
-    watch.beginWith(shown.entities, shown.clusterId, BigInt(shown.position), shown.epoch ?? 0);
-    return watch;
+    if (options.start?.position) throw new Invalid('the bookmark is one of watchEvents()');
+    let last = options.start?.text ? entityOf(new Message(encode(target))) : undefined;
+    return new Watch(this.#cluster, 'Entities/Watch', options, ({ text }) => encode(checked(target), text), (response, before) => {
+      const hasEnded = response.number(2) && last?.ended === false; // at the shard to which the entity has moved
+      const entities = hasEnded && last ? [{ ...last, ended: true }] : response.messages(1).map(entityOf);
+      last = entities[0] ?? last;
+      return [entities.map((entity) => [before, entity]), { clusterId: 0n, position: 0n, number: 0, text: response.text(3) }];
+    }).opened;
   }
 }
 
-module.exports = { Client };
+module.exports = { Client, clusters, name, split };

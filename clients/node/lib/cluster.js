@@ -1,87 +1,128 @@
 // SPDX-License-Identifier: Apache-2.0
-// The connections to the nodes, the search for the leader, and the decision whether a request is sent again.
-// A request is sent only on a channel that is ready, so a failed connection never leaves an outcome unknown (K1). After that, only
-// the trailer `lockstep-outcome: not-appended` proves that an attempt is in no log.
+// Sends requests. Any node takes any request, so the client stays at one endpoint, and goes to the next after a failure. Every request
+// here is safe to repeat: a command has a session and a number, or an idempotency key, or is about a job. An attempt was surely not
+// applied only if the node says so.
 'use strict';
 
-const grpc = require('@grpc/grpc-js');
-const { Denied, HandshakeFailed, Invalid, ReplyGone, Skipped } = require('./errors');
+const { Connection, Status } = require('./connection');
+const { Denied, HandshakeFailed, Invalid, OutcomeUnknown, Refused, ReplyGone, Skipped, Unavailable } = require('./errors');
 const { Identity } = require('./identity');
-const { Request } = require('./request');
-const { Search } = require('./search');
-const { rpc } = require('./wire');
+const { Message } = require('./wire');
 
-const { status } = grpc;
-const CHANNEL = { 'grpc.enable_retries': 0, 'grpc.use_local_subchannel_pool': 1,
-  'grpc.initial_reconnect_backoff_ms': 100, 'grpc.max_reconnect_backoff_ms': 1000,
-  // TCP would keep a connection that a router has lost for a quarter of an hour.
-  'grpc.keepalive_time_ms': 5000, 'grpc.keepalive_timeout_ms': 5000 };
-const DIAL_MS = 1000;
-const ATTEMPT_MS = 2000, ATTEMPT_MS_MAX = 16000; // a node that is silent for so long may hang; the time doubles
-const CLOSED = 'the client is closed';
-const POOL_CALLS_MAX = 1000; // a connection carries 1,024 calls
-const FOREIGN_INDEX = 'the index belongs to another cluster';
+const REQUEST_BYTES_MAX = 4 << 20, PAUSE_MS_MAX = 160;
+const ATTEMPT_MS = 2000, ATTEMPT_MS_MAX = 16000; // a silent node may hang; each further attempt may take twice as long
+const ANSWER_MS = 500; // after an attempt's deadline, for the node to say what has become of the request
+const DIAL_WAIT_MS = 1000; // then the caller tries another node, while the dial goes on
+const NO_REPLY = 1010, ELSEWHERE = [1015, 1016]; // LOCKSTEP_MOVED and LOCKSTEP_FENCED
+const COMMANDS = ['Lockstep/Propose', 'Entities/Ask', 'State/AskAsOperator'];
+const TIMER_MS_MAX = 2 ** 31 - 1; // setTimeout() fires at once for a longer time
+const KEY_MS = 30000; // half of the minute for which an idempotency key is kept at least
 
-class SessionEnded extends Error {}
-/** No node of a shard can be reached. It may have been removed, or restored elsewhere, and other shards know that. */
-class Detour extends Error {}
+/** One call of the application, across all its attempts. A request ends at its deadline, when its signal aborts, or when the client closes.
+ * All waiting goes through wait(), so each of these takes effect at once. */
+class Request {
+  mayBeApplied = false; // an attempt of a command may be in a log
+  isPending = false; // the command was applied, and its reply is deferred
+  isOver = false;
+  why = 'no endpoint has answered';
+  tlsCauses = /** @type {Map<string, string | undefined>} */ (new Map()); // of the endpoints that have failed since the last connection
+  #interrupt = () => {};
+  #sentAt = 0; // when the first attempt began that may be in a log; if there is none, the last attempt
+  #pauseMs = 2.5;
+  #abort = () => this.end('the call was aborted');
 
-/** @type {(error: grpc.ServiceError, name: string) => string | undefined} */
-const trailer = (error, name) => error.metadata?.get(`lockstep-${name}`)[0]?.toString();
+  /** @param {number} timeoutMs @param {AbortSignal} [signal] @param {Set<Request>} [running]  has this request until it ends */
+  constructor(timeoutMs, signal, running) {
+    if (!(timeoutMs > 0)) throw new RangeError(`timeoutMs must be above 0, and not ${timeoutMs}`);
+    this.endsAt = performance.now() + timeoutMs;
+    this.running = running?.add(this);
+    this.signal = signal;
+    signal?.addEventListener('abort', this.#abort);
+    if (timeoutMs <= TIMER_MS_MAX) this.timer = setTimeout(() => this.end(), timeoutMs);
+    if (signal?.aborted) this.#abort();
+  }
 
-/** The kind of error for a status that a repetition would get, too.
- * @param {grpc.ServiceError} error */
-function finalKind(error) {
-  if (error.code === status.PERMISSION_DENIED) return Denied;
-  if (error.code === status.UNAUTHENTICATED) return HandshakeFailed; // we have sent plain text
-  const isFinal = [status.INVALID_ARGUMENT, status.UNIMPLEMENTED, status.OUT_OF_RANGE, status.NOT_FOUND].includes(error.code);
-  return isFinal || trailer(error, 'cause') === 'machine' ? Invalid : null;
+  /** C2: throws OutcomeUnknown if this attempt could apply the command a second time. @param {boolean} hasKey */
+  noteCommand(hasKey) {
+    if (!this.mayBeApplied) [this.mayBeApplied, this.#sentAt] = [true, performance.now()];
+    if (hasKey && performance.now() >= this.#sentAt + KEY_MS) throw new OutcomeUnknown('no answer within 30 s; the command is not sent again, because the cluster may forget its key');
+  }
+
+  end(why = this.why) {
+    if (this.isOver) return;
+    [this.isOver, this.why] = [true, why];
+    clearTimeout(this.timer);
+    this.signal?.removeEventListener('abort', this.#abort);
+    this.running?.delete(this);
+    this.#interrupt();
+  }
+
+  /** The error for a request that gives up. `Kind` applies only if no attempt can have taken effect.
+   * @param {new (message: string, options?: ErrorOptions) => Error} Kind */
+  failure(Kind = Unavailable) {
+    const why = this.isPending ? `the command was applied, but its reply has not come: ${this.why}` : this.why;
+    return new (this.mayBeApplied ? OutcomeUnknown : Kind)(why, this.signal?.aborted ? { cause: this.signal.reason } : {});
+  }
+
+  /** Like the promise, but throws failure() as soon as the request is over. @type {<T>(promise: Promise<T>) => Promise<T>} */
+  wait(promise) {
+    return new Promise((resolve, reject) => {
+      this.#interrupt = () => reject(this.failure());
+      if (this.isOver) this.#interrupt();
+      promise.finally(() => { this.#interrupt = () => {}; }).then(resolve, reject);
+    });
+  }
+
+  /** @param {number} ms @param {Promise<void>} [early]  ends the sleep, too */
+  async sleep(ms, early) {
+    let timer = /** @type {NodeJS.Timeout | undefined} */ (undefined);
+    await this.wait(new Promise((resolve) => { timer = setTimeout(resolve, ms), early?.then(resolve); })).finally(() => clearTimeout(timer));
+  }
+
+  /** Between attempts. A command is not sent just before the end, because that could only make its outcome unknown. @param {number} extraMs */
+  pause(extraMs) {
+    const ms = extraMs + (this.#pauseMs = Math.min(2 * this.#pauseMs, PAUSE_MS_MAX));
+    return this.sleep(this.#sentAt && performance.now() + ms + PAUSE_MS_MAX > this.endsAt ? TIMER_MS_MAX : ms);
+  }
+}
+
+/** NOT_FOUND: the session has ended, or an index belongs to another cluster. */
+class Stale extends Invalid { name = 'Invalid'; }
+
+const FINAL = { [Status.INVALID_ARGUMENT]: Invalid, [Status.OUT_OF_RANGE]: Invalid, [Status.UNIMPLEMENTED]: Invalid, [Status.NOT_FOUND]: Stale,
+  [Status.RESOURCE_EXHAUSTED]: Invalid, [Status.PERMISSION_DENIED]: Denied, [Status.UNAUTHENTICATED]: HandshakeFailed }; // the last: we have sent plain text
+
+/** Throws the error that every further attempt would get. Returns the milliseconds before an attempt at the same node; 0 = ask another node.
+ * @param {import('./connection').Failure} failure @param {Request} request */
+function judge({ status, why, trailers }, request) {
+  const code = Number(trailers['lockstep-code'] ?? 0), outcome = trailers['lockstep-outcome'];
+  if (outcome === 'pending' || ELSEWHERE.includes(code)) return outcome === 'pending' && status === Status.DEADLINE_EXCEEDED ? 1 : 0;
+  if (code) throw code === NO_REPLY ? new OutcomeUnknown(why) : new Refused(code, Buffer.from(why));
+  if (outcome === 'skipped') throw new Skipped(request.why);
+  if (status === Status.ALREADY_EXISTS) throw new ReplyGone(request.why);
+  if (trailers['lockstep-retry-after-ms']) return Number(trailers['lockstep-retry-after-ms']);
+  if (FINAL[status] || trailers['lockstep-cause'] === 'machine') throw request.failure(FINAL[status] ?? Invalid);
+  return 0;
 }
 
 class Cluster {
   isClosed = false;
-  /** @type {Set<Request>} */
-  #requests = new Set();
-  /** @type {Map<string, grpc.Client>} */
-  #channels = new Map();
-  /** The channels with the previous certificate, which may still carry calls.
-   * @type {grpc.Client[]} */
-  #retired = [];
-  /** A pool is a set of connections, one for each node. Pool 0 is for commands and queries. Watches and deferred replies stay open,
-   * so they fill the other pools, and never hold up a command. These are the numbers of calls in each pool. */
-  #pools = [Infinity];
-  /** @type {WeakMap<Request, number>} */
-  #poolOf = new WeakMap();
-  #named = ''; // the leader that a node has named last
-  #forwards = false; // the leader cannot be reached, so another node must forward the requests
+  #requests = /** @type {Set<Request>} */ (new Set());
+  #nodes;
   #identity;
-  #search;
 
-  /** @param {string[]} endpoints @param {import('./api').ClientOptions} options
-   * @param {bigint} [entity]  of the commands and queries that name none */
-  constructor(endpoints, options, entity) {
-    this.entity = entity;
+  /** @param {string[]} endpoints @param {import('./api').ClientOptions} options */
+  constructor(endpoints, options) {
     this.#identity = new Identity(options);
-    this.#search = new Search(endpoints, (endpoint) => this.within({}, async (request) =>
-      (await this.attempt(endpoint, 0, rpc('Locate', {}), new grpc.Metadata(), ATTEMPT_MS, request)).response));
+    this.#nodes = Object.fromEntries(endpoints.map((endpoint) => [endpoint, { dials: 0, connections: /** @type {Connection[]} */ ([]) }]));
     this.endpoints = endpoints;
-    this.current = endpoints[0]; // the leader, as far as this client knows
+    this.current = endpoints[0];
     this.timeoutMs = options.timeoutMs ?? 10000;
   }
 
-  /** @param {string[]} endpoints */
-  setEndpoints(endpoints) {
-    this.endpoints.splice(0, Infinity, ...endpoints); // the search shares the list
-    if (!endpoints.includes(this.current)) [this.current] = endpoints;
-  }
-
-  /** @param {import('./api').CallOptions} options */
-  begin({ timeoutMs = this.timeoutMs, signal }) {
-    if (this.isClosed) throw new Invalid(CLOSED);
-    const request = new Request(timeoutMs, signal);
-    this.#requests.add(request);
-    request.whenOver(() => this.#requests.delete(request));
-    return request;
+  begin(/** @type {import('./api').CallOptions} */ { timeoutMs = this.timeoutMs, signal }) {
+    if (this.isClosed) throw new Invalid('the client is closed');
+    return new Request(timeoutMs, signal, this.#requests);
   }
 
   /** @type {<T>(options: import('./api').CallOptions, action: (request: Request) => Promise<T>) => Promise<T>} */
@@ -90,145 +131,85 @@ class Cluster {
     return action(request).finally(() => request.end());
   }
 
-  /** The pool for a request that stays open. The request has its place there until it ends.
-   * @param {Request} request */
-  poolFor(request) {
-    const own = this.#poolOf.get(request); // a deferred reply comes again and again while its entity moves
-    if (own) return own;
-    if (this.#pools.every((calls) => calls >= POOL_CALLS_MAX)) this.#pools.push(0);
-    const pool = this.#pools.findIndex((calls) => calls < POOL_CALLS_MAX);
-    this.#pools[pool]++;
-    this.#poolOf.set(request, pool);
-    request.whenOver(() => this.#pools[pool]--);
-    return pool;
+  /** A request with one message. @param {string} method @param {Buffer} bytes @param {import('./api').CallOptions} options */
+  call(method, bytes, options = {}, metadata = {}, attemptMs = ATTEMPT_MS) {
+    return this.within(options, (request) => this.send(method, bytes, request, metadata, attemptMs));
   }
 
   /** End all requests, and refuse new requests. */
   interrupt() {
     this.isClosed = true;
-    for (const request of this.#requests) request.end(CLOSED);
+    for (const request of this.#requests) request.end('the client is closed');
   }
 
-  disconnect() {
-    for (const channel of [...this.#channels.values(), ...this.#retired]) channel.close();
+  retireAll() {
+    for (const { connections } of Object.values(this.#nodes)) for (const connection of connections) connection.retire();
   }
 
-  /** @param {string} endpoint */
-  after(endpoint) {
-    return this.endpoints[(this.endpoints.indexOf(endpoint) + 1) % this.endpoints.length];
-  }
-
-  /** K3: new calls use renewed certificate files.
-   * @param {number} ageMs */
-  #renew(ageMs) {
-    if (!this.#identity.renew(ageMs)) return false;
-    for (const channel of this.#retired) channel.close();
-    this.#retired = [...this.#channels.values()];
-    this.#channels.clear();
-    return true;
-  }
-
-  /** Resolves to null if the channel has failed, and to undefined at the deadline. It keeps dialling for the next attempt.
-   * @param {string} endpoint @param {number} pool @param {number} deadline */
-  async #dial(endpoint, pool, deadline) {
-    const name = `${pool} ${endpoint}`, client = this.#channels.get(name) ?? this.#identity.open(endpoint, CHANNEL);
-    this.#channels.set(name, client);
-    const { IDLE, CONNECTING, READY } = grpc.connectivityState, channel = client.getChannel();
-    for (;;) {
-      const state = channel.getConnectivityState(true);
-      if (state !== IDLE && state !== CONNECTING) return state === READY ? client : null;
-      if (await new Promise((resolve) => channel.watchConnectivityState(state, deadline, resolve))) return undefined;
-    }
-  }
-
-  /** Resolves to a channel that is ready, or to null. Throws HandshakeFailed if TLS keeps the request from all endpoints.
-   * @param {string} endpoint @param {number} pool @param {Request} request */
-  async connect(endpoint, pool, request) {
-    if (request.isOver) throw request.failure();
-    const deadline = Date.now() + DIAL_MS;
-    this.#renew(1000);
-    const channel = await request.wait(this.#dial(endpoint, pool, deadline));
-    if (channel || this.#renew(0)) {
-      request.failed.clear();
-      request.unreachable.clear();
-      return channel ?? null;
-    }
-    const leftMs = deadline - Date.now();
-    // A dial that is only slow goes on, and may still succeed. The clock cannot tell: a timer may fire a millisecond early.
-    if (channel === null && leftMs > 0) request.failed.set(endpoint, await request.wait(this.#identity.diagnose(endpoint, leftMs)));
-    const cause = [...request.failed].find(([, why]) => why)?.join(': TLS: ');
+  /** Resolves to what use() makes of a connection that takes a call now; to nothing if there is none.
+   * K1: throws HandshakeFailed once all endpoints have failed, if TLS is a cause. K3: new calls use the present certificate files.
+   * @type {<T>(endpoint: string, request: Request, use: (connection: Connection) => Promise<T>) => Promise<T | undefined>} */
+  async connect(endpoint, request, use) {
+    const node = this.#nodes[endpoint];
+    let connection;
+    if (this.#identity.renew(1000)) this.retireAll();
+    do {
+      if (request.isOver) throw request.failure();
+      node.connections = node.connections.filter(({ isRetired }) => !isRetired);
+      connection = node.connections.find(({ hasSpace }) => hasSpace);
+      if (!connection) node.connections.push(connection = new Connection(this.#identity, endpoint, node.dials++));
+      if (connection.state === 'ready') return (request.tlsCauses.clear(), use(connection));
+      await request.sleep(DIAL_WAIT_MS, connection.dialled);
+    } while (/** @type {string} */ (connection.state) === 'ready');
+    if (connection.state !== 'dialling') connection.retire();
+    if (this.#identity.renew(0)) this.retireAll();
+    else if (connection.state === 'failed') request.tlsCauses.set(endpoint, connection.tlsCause);
+    const cause = [...request.tlsCauses].find(([, why]) => why)?.join(': TLS: ');
     request.why = cause ?? `${endpoint}: cannot be reached`;
-    if (cause && !request.mayBeApplied && this.endpoints.every((listed) => request.failed.has(listed))) throw new HandshakeFailed(cause);
-    request.unreachable.add(endpoint);
-    if (request.mayLeave && request.isSafeElsewhere && this.endpoints.every((listed) => request.unreachable.has(listed))) {
-      request.unreachable.clear();
-      throw new Detour();
-    }
-    return null;
+    if (cause && !request.mayBeApplied && request.tlsCauses.size === this.endpoints.length) throw new HandshakeFailed(cause);
+    return undefined;
   }
 
-  /** One attempt. Resolves to the response or the error; to neither if nothing was sent.
-   * @param {string} endpoint @param {number} pool @param {ReturnType<rpc>} call @param {grpc.Metadata} metadata @param {number} ms
-   * @param {Request} request @param {boolean} isCommand
-   * @returns {Promise<{response?: any, error?: grpc.ServiceError | null}>} */
-  async attempt(endpoint, pool, call, metadata, ms, request, isCommand = false) {
-    const channel = await this.connect(endpoint, pool, request);
-    if (!channel || request.isOver) return {};
-    const mayBeApplied = request.mayBeApplied;
-    if (isCommand) request.noteCommand(metadata.get('idempotency-key').length > 0);
-    const [error, response] = await request.wait(new Promise((resolve) => {
-      request.running = channel.makeUnaryRequest(...call, metadata, { deadline: Date.now() + ms }, (...result) => resolve(result));
-    })).finally(() => request.isOver && request.running?.cancel());
-    if (!error) return { response };
-    request.why = `${endpoint}: ${error.details}`;
-    const isTooLarge = error.code === status.RESOURCE_EXHAUSTED && !trailer(error, 'retry-after-ms');
-    const isUnsent = trailer(error, 'outcome') === 'not-appended' || error.code === status.NOT_FOUND || error.code === status.UNIMPLEMENTED;
-    if (isUnsent) request.mayBeApplied = mayBeApplied;
-    return { error: Object.assign(error, isTooLarge && { code: status.INVALID_ARGUMENT }) };
+  /** Returns the next endpoint. The same endpoint is dialled anew later, because its name or its load balancer may lead to another node. @param {string} endpoint */
+  leave(endpoint) {
+    for (const old of this.#nodes[endpoint].connections) if (old.state === 'ready' && performance.now() > old.dialledAt + ATTEMPT_MS) old.retire();
+    const next = this.endpoints[(this.endpoints.indexOf(endpoint) + 1) % this.endpoints.length];
+    if (this.current === endpoint) this.current = next; // otherwise another request has moved on already
+    return next;
   }
 
-  /** Go to the named leader, or else to the next node, unless another request has left `endpoint` already.
-   * @param {string} endpoint @param {string} [leader] */
-  #leave(endpoint, leader) {
-    if (this.current !== endpoint) return;
-    if (leader && leader !== endpoint) this.current = this.#named = leader;
-    else this.current = this.after(endpoint);
-  }
-
-  /** Send a request until it is answered. A command must have a seq or an idempotency key, so that it is safe to repeat.
-   * @param {string} method @param {Record<string, unknown>} values @param {Request} request @param {Record<string, string>} headers */
-  async call(method, values, request, headers = {}) {
-    const call = rpc(method, { ...values, entity: values.entity || this.entity });
-    for (let pauseMs = 10, attemptMs = ATTEMPT_MS, lost = 0; ; pauseMs = Math.min(2 * pauseMs, 160)) {
-      const endpoint = this.current;
-      const metadata = new grpc.Metadata();
-      for (const [name, value] of Object.entries(headers)) metadata.set(name, value);
-      if (!this.#forwards) metadata.set('lockstep-forward', 'no'); // a follower names the leader instead
-      const unwatch = this.#search.watch(endpoint, (leader) => {
-        this.current = this.#named = leader;
-        request.running?.cancel();
+  /** Repeat a request until a node answers it, or refuses it for good.
+   * @param {string} method @param {Buffer} bytes @param {Request} request @param {Record<string, string>} metadata */
+  async send(method, bytes, request, metadata = {}, attemptMs = ATTEMPT_MS) {
+    if (bytes.length > REQUEST_BYTES_MAX) throw new Invalid(`the request is over the limit of ${REQUEST_BYTES_MAX} bytes; send a smaller one`);
+    for (let lost = 0; ;) {
+      const endpoint = this.current, wasUnsure = request.mayBeApplied;
+      const result = await this.connect(endpoint, request, async (connection) => {
+        if (COMMANDS.includes(method)) request.noteCommand('idempotency-key' in metadata);
+        const ms = Math.max(1, Math.ceil(Math.min(attemptMs, request.endsAt - performance.now())));
+        let call = connection.begin(method, bytes, { 'grpc-timeout': `${ms}m`, ...metadata }), read;
+        try { return read = await request.wait(call.read(ms + ANSWER_MS)); } finally { call.end(Buffer.isBuffer(read)); }
       });
-      const { response, error } = await this.attempt(endpoint, 0, call, metadata, attemptMs, request, method === 'Propose').finally(unwatch);
-      if (response) return response;
-      const retryAfterMs = Number(error && trailer(error, 'retry-after-ms')) || 0;
-      if (error) {
-        if (trailer(error, 'outcome') === 'skipped') throw new Skipped(request.why);
-        if (error.code === status.ALREADY_EXISTS) throw new ReplyGone(request.why);
-        if (error.code === status.NOT_FOUND && values.session) throw new SessionEnded();
-        if (error.code === status.NOT_FOUND && values.minIndex) throw new Invalid(request.why, { cause: FOREIGN_INDEX });
-        const Kind = finalKind(error);
-        if (Kind) throw request.failure(Kind);
-        const isLost = [status.UNAVAILABLE, status.ABORTED].includes(error.code) && trailer(error, 'outcome') !== 'not-appended';
-        if (method === 'Query' && isLost && ++lost === 2) request.end('two nodes were lost while they had this query: it may be what ends them');
-        if (error.code === status.DEADLINE_EXCEEDED) attemptMs = Math.min(2 * attemptMs, ATTEMPT_MS_MAX);
+      if (Buffer.isBuffer(result)) return new Message(result);
+      let waitMs = 0;
+      if (result) {
+        const { status, why, trailers } = result, outcome = trailers['lockstep-outcome'];
+        request.why = `${endpoint}: ${why}`;
+        if (outcome === 'pending' && !request.isPending) {
+          const error = new Message(Buffer.from(trailers['lockstep-error-bin'], 'base64'));
+          [method, bytes, metadata, request.isPending] = ['Entities/AwaitReply', error.data(3), {}, true];
+          continue;
+        }
+        if (['not-appended', 'refused'].includes(outcome) || [Status.NOT_FOUND, Status.UNIMPLEMENTED].includes(status)) request.mayBeApplied = wasUnsure;
+        if (status === Status.DEADLINE_EXCEEDED) attemptMs = Math.min(2 * attemptMs, ATTEMPT_MS_MAX);
+        waitMs = judge(result, request);
+        const isLost = !outcome && [Status.UNAVAILABLE, Status.ABORTED].includes(status);
+        if (method === 'Lockstep/Query' && isLost && ++lost === 2) request.end('two nodes were lost while they had this query: it may be what ends them');
       }
-      if (error?.code !== status.RESOURCE_EXHAUSTED) {
-        this.#forwards = !error && (this.#forwards || endpoint === this.#named);
-        this.#leave(endpoint, error ? trailer(error, 'leader') : undefined);
-      }
-      await request.sleep(retryAfterMs + pauseMs);
+      if (!waitMs) this.leave(endpoint);
+      await request.pause(waitMs);
     }
   }
 }
 
-module.exports = { Cluster, Detour, FOREIGN_INDEX, SessionEnded, finalKind, trailer };
+module.exports = { Cluster, ELSEWHERE, Request, Stale, judge };

@@ -2,13 +2,10 @@
 // The errors of a request. api.d.ts says what each of them means.
 'use strict';
 
-class LockstepError extends Error {
-  name = this.constructor.name;
-}
+class LockstepError extends Error { name = this.constructor.name; }
 
 class Refused extends LockstepError {
-  /** @param {number} code @param {Buffer} reply */
-  constructor(code, reply) {
+  constructor(/** @type {number} */ code, /** @type {Buffer} */ reply) {
     super(`${reply} (code ${code})`);
     this.code = code;
     this.reason = String(reply);
@@ -26,15 +23,14 @@ class OutcomeUnknown extends LockstepError {}
 class ReplyGone extends LockstepError {}
 
 class Gap extends LockstepError {
-  /** @param {bigint} oldest */
-  constructor(oldest) {
-    super(oldest ? `the events are no longer kept; the oldest position is ${oldest}` : 'the bookmark belongs to another cluster');
+  constructor(/** @type {bigint} */ oldest, why = '') {
+    super(oldest ? `the events are no longer kept; the oldest position is ${oldest}` : why);
     this.oldest = oldest;
   }
 }
 
 /** @type {typeof import('./api').Code} */
 const Code = Object.freeze({ NO_RULE: 1000, MALFORMED: 1001, FAULTED: 1002, STOPPED: 1003, ABSENT: 1004, TOO_MANY: 1005,
-  OVER_QUOTA: 1007, ENDED: 1011, KEY_REUSED: 1012, INTERNAL: 1013, NO_SUCH_NAME: 1014 });
+  OVER_QUOTA: 1007, ENDED: 1011, KEY_REUSED: 1012, INTERNAL: 1013, NO_SUCH_NAME: 1014, NO_METHOD: 1017 });
 
 module.exports = { Code, Denied, Gap, HandshakeFailed, LockstepError, NotApplied, OutcomeUnknown, Refused, Invalid, ReplyGone, Skipped, Unavailable };

@@ -1,19 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-// TLS: reads the certificate files, and finds out why a handshake fails. grpc-js hides the cause, so
-// diagnose() repeats the handshake with the module tls.
+// TLS: reads the certificate files, and words why a handshake has failed.
 'use strict';
 
 const { X509Certificate } = require('node:crypto');
+const { once } = require('node:events');
 const fs = require('node:fs');
 const net = require('node:net');
 const tls = require('node:tls');
 const { isDeepStrictEqual } = require('node:util');
-const grpc = require('@grpc/grpc-js');
 
-const PREFACE = 'PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n';
-/** By the end of OpenSSL's name for the error.
- * @type {Record<string, string>} */
-const CAUSES = {
+const CAUSES = { // by the end of OpenSSL's name for the error
   WRONG_VERSION_NUMBER: 'the other end answered TLS with plain text; turn TLS on at both ends or at neither',
   UNKNOWN_CA: "the other end does not trust the CA of our certificate ({}); make one with the cluster's CA",
   CERTIFICATE_EXPIRED: "the other end refused our certificate ({}) as expired; renew it with 'lockstep cert'",
@@ -22,8 +18,7 @@ const CAUSES = {
   UNSUPPORTED_CERTIFICATE: "the other end refused our certificate ({}); list its certificate_name, or use 'lockstep cert client'",
 };
 
-/** @param {Buffer} bytes */
-function describe(bytes) {
+function describe(/** @type {Buffer} */ bytes) {
   const { subject, subjectAltName, validFrom, validTo } = new X509Certificate(bytes);
   const name = subjectAltName?.match(/lockstep:[^,]*/)?.[0] ?? subjectAltName ?? subject;
   const date = (/** @type {string} */ text) => `${new Date(text).toISOString().slice(0, 19).replace('T', ' ')} UTC`;
@@ -31,8 +26,7 @@ function describe(bytes) {
 }
 
 /** Every CA of the file is trusted, also an intermediate CA. OpenSSL does so for a certificate that is followed by the
- * trust setting "serverAuth"; the option allowPartialTrustChain would need Node.js 20.18.
- * @param {Buffer} file */
+ * trust setting "serverAuth"; the option allowPartialTrustChain would need Node.js 20.18. @param {Buffer} file */
 function anchors(file) {
   const trust = Buffer.from('300c300a06082b06010505070301', 'hex');
   return file.toString().match(/-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----/g)?.map((pem) => {
@@ -41,27 +35,13 @@ function anchors(file) {
   });
 }
 
-/** @param {string} endpoint */
-function split(endpoint) {
-  const [, host, port] = endpoint.match(/^\[?(.*?)\]?:(\d+)$/) ?? [];
-  return { host, port: Number(port) };
-}
-
-// The files of a client. A path that is not given comes from the environment. Without any file: plain text.
+/** The files of a client. A path that is not given comes from the environment. Without any file: plain text. */
 class Identity {
-  /** @type {Map<string, Promise<string | undefined>>} */
-  diagnoses = new Map();
-  readAt = 0;
-
   /** @param {import('./api').ClientOptions} options */
-  constructor({ ca = process.env.LOCKSTEP_CA, certificate = process.env.LOCKSTEP_CERTIFICATE, key = process.env.LOCKSTEP_KEY,
-    nodeUris = process.env.LOCKSTEP_NODE_URIS }) {
-    if ((certificate || key) && !(ca && certificate && key))
-      throw new Error('TLS: a certificate needs its key and the CA; name all three files');
+  constructor({ ca = process.env.LOCKSTEP_CA, certificate = process.env.LOCKSTEP_CERTIFICATE, key = process.env.LOCKSTEP_KEY, nodeUris = process.env.LOCKSTEP_NODE_URIS }) {
+    if ((certificate || key) && !(ca && certificate && key)) throw new Error('TLS: a certificate needs its key and the CA; name all three files');
     if (nodeUris && !ca) throw new Error("TLS: the nodes' URIs need a CA file; name it");
-    this.ca = ca;
-    this.certificate = certificate;
-    this.key = key;
+    this.paths = [ca, certificate, key];
     this.nodeUris = nodeUris;
     try {
       this.read();
@@ -72,7 +52,7 @@ class Identity {
 
   read() {
     this.readAt = performance.now();
-    const [ca, cert, key] = [this.ca, this.certificate, this.key].map((path) => (path ? fs.readFileSync(path) : undefined));
+    const [ca, cert, key] = this.paths.map((path) => (path ? fs.readFileSync(path) : undefined));
     if (!ca || isDeepStrictEqual({ ca, cert, key }, this.content)) return false;
     describe(ca); // throws if the file has no certificate, which createSecureContext() would accept
     this.context = tls.createSecureContext({ ca: anchors(ca), cert, key });
@@ -80,11 +60,10 @@ class Identity {
     return true;
   }
 
-  /** Read the files if they were last read `ageMs` ago or earlier. Returns whether there is new content.
-   * @param {number} ageMs */
+  /** Read the files if they were last read `ageMs` ago or earlier. Returns whether there is new content. @param {number} ageMs */
   renew(ageMs) {
     try {
-      return performance.now() >= this.readAt + ageMs && this.read();
+      return performance.now() >= (this.readAt ?? 0) + ageMs && this.read();
     } catch {
       return false; // the files are half replaced, so the previous content stays
     }
@@ -100,43 +79,22 @@ class Identity {
     return new Error(`name mismatch: it has none of the URIs ${this.nodeUris}`);
   }
 
-  /** @param {string} endpoint @param {grpc.ClientOptions} options */
-  open(endpoint, options) {
-    if (!this.context) return new grpc.Client(endpoint, grpc.credentials.createInsecure(), options);
-    // grpc-js would send an IP address as the server's name, which TLS forbids. The dialled host is still checked.
-    const { host } = split(endpoint);
-    /** @type {typeof tls.checkServerIdentity} */
-    const checkServerIdentity = (_, certificate) => this.checkNode(host, certificate);
-    return new grpc.Client(endpoint, grpc.credentials.createFromSecureContext(this.context, { checkServerIdentity }),
-      net.isIP(host) ? { ...options, 'grpc.ssl_target_name_override': 'lockstep' } : options);
+  /** Resolves to the socket with TLS, or to the same socket. In TLS 1.3, a refusal of our certificate arrives later, as an error.
+   * @param {net.Socket} socket @param {string} host @param {AbortSignal} signal */
+  async secure(socket, host, signal) {
+    if (!this.context) return socket;
+    const secure = tls.connect({ socket, servername: net.isIP(host) ? undefined : host, secureContext: this.context, ALPNProtocols: ['h2'],
+      checkServerIdentity: (_, certificate) => this.checkNode(host, certificate), rejectUnauthorized: false }); // to name the refused certificate
+    await once(secure.on('error', () => {}), 'secureConnect', { signal });
+    if (secure.authorized) return secure;
+    throw Object.assign(new Error(), { tlsCause: `we do not trust the other end's certificate (${describe(secure.getPeerCertificate().raw)}) `
+      + `with the CA file ${this.paths[0]}: ${secure.authorizationError}` });
   }
 
-  /** Resolves to the reason why the handshake with this endpoint fails; to nothing if TLS is not the problem.
-   * All requests that wait for the endpoint share one handshake.
-   * @param {string} endpoint @param {number} timeout */
-  async diagnose(endpoint, timeout) {
-    if (this.ca && !this.diagnoses.has(endpoint))
-      this.diagnoses.set(endpoint, this.shakeHands(endpoint, timeout).finally(() => this.diagnoses.delete(endpoint)));
-    return this.diagnoses.get(endpoint);
-  }
-
-  /** @param {string} endpoint @param {number} timeout @returns {Promise<string | undefined>} */
-  shakeHands(endpoint, timeout) {
-    const socket = tls.connect({ ...split(endpoint), timeout, secureContext: this.context, ALPNProtocols: ['h2'],
-      checkServerIdentity: (host, certificate) => this.checkNode(host, certificate),
-      rejectUnauthorized: false }); // to see the refused certificate; no request uses this socket
-    return new Promise((resolve) => {
-      socket.on('secureConnect', () => { // in TLS 1.3, a refusal of our certificate arrives later, as an error
-        if (socket.authorized) return socket.write(PREFACE);
-        return resolve(`we do not trust the other end's certificate (${describe(socket.getPeerCertificate().raw)}) `
-          + `with the CA file ${this.ca}: ${socket.authorizationError}`);
-      });
-      socket.on('error', ({ code }) => {
-        const [, cause] = Object.entries(CAUSES).find(([end]) => code?.endsWith(end)) ?? [];
-        resolve(cause?.replace('{}', this.content?.cert ? describe(this.content.cert) : 'none'));
-      });
-      for (const event of ['data', 'timeout', 'close']) socket.on(event, () => resolve(undefined));
-    }).finally(() => socket.destroy());
+  /** The cause of a failed dial; nothing if TLS is not the problem. @param {{code?: unknown, tlsCause?: string}} error */
+  explain({ code, tlsCause }) {
+    const [, cause] = Object.entries(CAUSES).find(([end]) => String(code).endsWith(end)) ?? [];
+    return tlsCause ?? cause?.replace('{}', this.content?.cert ? describe(this.content.cert) : 'none');
   }
 }
 

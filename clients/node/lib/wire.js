@@ -1,99 +1,87 @@
 // SPDX-License-Identifier: Apache-2.0
-// The messages of proto/lockstep/v1/lockstep.proto that this package uses, as tables, and their protobuf encoding.
-// So the package reads no file when it starts, and every 64-bit number is a bigint. Field numbers never change.
+// Protobuf for the messages of proto/lockstep/v1/. They are few and flat, and their field numbers are final, so they are encoded by hand.
+// Records are JSON inside the messages. No whole number in them is rounded.
 'use strict';
 
-/** @typedef {'fixed64' | 'int32' | 'bool' | 'bytes' | 'string' | Message | [Message]} Kind  [Message] is a repeated field */
-/** @typedef {{[number: number]: [name: string, kind: Kind]}} Message */
+const { Invalid } = require('./errors');
 
-/** @type {Message} */
-const BOOKMARK = { 1: ['clusterId', 'fixed64'], 2: ['position', 'fixed64'], 3: ['number', 'int32'] };
-/** @type {Message} */
-const COMMAND = { 1: ['index', 'fixed64'], 2: ['term', 'fixed64'], 3: ['timeNs', 'fixed64'], 4: ['session', 'fixed64'],
-  5: ['seq', 'fixed64'], 6: ['entity', 'fixed64'], 7: ['kind', 'int32'], 8: ['effect', 'int32'], 9: ['code', 'int32'],
-  10: ['reply', 'bytes'], 11: ['replyLeftOut', 'bool'], 12: ['client', 'string'] };
-/** @type {Message} */
-const EVENT = { 1: ['position', 'fixed64'], 2: ['number', 'int32'], 3: ['name', 'bytes'], 4: ['data', 'bytes'], 5: ['command', COMMAND] };
-
-/** @type {Record<string, [request: Message, response: Message]>} */
-const METHODS = {
-  Propose: [
-    { 1: ['command', 'bytes'], 2: ['session', 'fixed64'], 3: ['seq', 'fixed64'], 4: ['entity', 'fixed64'] },
-    { 1: ['reply', 'bytes'], 2: ['code', 'int32'], 3: ['index', 'fixed64'], 4: ['position', 'fixed64'], 6: ['clusterId', 'fixed64'] }],
-  Query: [
-    { 1: ['query', 'bytes'], 2: ['entity', 'fixed64'], 3: ['consistency', 'int32'], 4: ['minIndex', 'fixed64'],
-      5: ['maxStalenessMs', 'int32'], 6: ['clusterId', 'fixed64'] },
-    { 1: ['reply', 'bytes'], 2: ['code', 'int32'], 3: ['index', 'fixed64'], 4: ['clusterId', 'fixed64'] }],
-  Watch: [
-    { 1: ['prefix', 'bytes'], 2: ['start', BOOKMARK], 3: ['commands', 'bool'], 4: ['exact', 'bool'] },
-    { 1: ['events', [EVENT]], 2: ['next', BOOKMARK], 3: ['shards', 'int32'] }],
-  Locate: [{}, { 4: ['memberId', 'fixed64'], 5: ['role', 'string'], 8: ['leaderClient', 'string'], 39: ['shards', 'int32'] }],
-  OpenSession: [{}, { 1: ['session', 'fixed64'], 2: ['expiryMs', 'fixed64'], 3: ['window', 'int32'] }],
-  KeepAlive: [{ 1: ['session', 'fixed64'] }, {}],
-  CloseSession: [{ 1: ['session', 'fixed64'] }, {}],
-};
-
-const VARINT = 0, I64 = 1, LEN = 2, I32 = 5; // protobuf's wire types
-/** @type {Record<string, unknown>} */
-const DEFAULTS = { fixed64: 0n, int32: 0, bool: false, bytes: Buffer.alloc(0), string: '' };
+const VARINT = 0, I64 = 1, LEN = 2; // protobuf's wire types
 
 /** @type {(value: number) => number[]} */
 const varint = (value) => (value < 128 ? [value] : [(value & 127) | 128, ...varint(value >>> 7)]);
 
-/** @type {(message: Message, values: Record<string, any>) => Buffer} */
-function encode(message, values) {
-  return Buffer.concat(Object.entries(message).flatMap(([number, [name, kind]]) => {
-    const value = values[name], tag = Number(number) << 3;
-    if (!value) return [];
-    if (kind === 'int32' || kind === 'bool') return [Buffer.from([tag | VARINT, ...varint(value >>> 0)])];
-    if (kind === 'fixed64') {
-      const field = Buffer.alloc(9, tag | I64);
-      field.writeBigUInt64LE(value, 1);
-      return [field];
-    }
-    const bytes = typeof kind === 'string' ? Buffer.from(value) : encode(/** @type {Message} */ (kind), value);
+/** The message with these values in the fields 1, 2 and so on. A bigint is a fixed64. Nothing, false and 0 are left out.
+ * @param {(string | Uint8Array | number | bigint | boolean | null | undefined)[]} values */
+function encode(...values) {
+  return Buffer.concat(values.flatMap((value, index) => {
+    const tag = (index + 1) << 3;
+    if (!value && value !== '') return [];
+    if (typeof value === 'number' || value === true) return [Buffer.from([tag | VARINT, ...varint(Math.min(Number(value), 2 ** 32 - 1) >>> 0)])];
+    if (typeof value === 'bigint') return [Buffer.from([tag | I64]), Buffer.from(value.toString(16).padStart(16, '0'), 'hex').reverse()];
+    if (typeof value === 'string' && /\p{Surrogate}/u.test(value)) throw new Invalid('a text is not valid Unicode: it has a lone surrogate');
+    const bytes = Buffer.from(value);
     return [Buffer.from([tag | LEN, ...varint(bytes.length)]), bytes];
   }));
 }
 
-/** Unknown fields are skipped. Throws if the bytes are no message.
- * @type {(message: Message, bytes: Buffer) => any} */
-function decode(message, bytes) {
-  let at = 0;
-  const take = (/** @type {number} */ count) => {
-    if (count < 0 || at + count > bytes.length) throw new RangeError('the message is truncated');
-    return bytes.subarray(at, at += count);
-  };
-  const int32 = () => {
-    let value = 0;
-    for (let shift = 0, byte = 128; byte >= 128; shift += 7) {
-      byte = bytes.readUInt8(at++);
-      if (shift < 32) value |= (byte & 127) << shift;
+/** A decoded message. A field that is absent is 0 or empty. */
+class Message {
+  #numbers = /** @type {bigint[]} */ ([]);
+  #bytes = /** @type {Buffer[][]} */ ([]);
+
+  /** Throws a RangeError if the message is truncated. @param {Buffer} bytes */
+  constructor(bytes) {
+    let at = 0;
+    const take = (/** @type {number} */ count) => {
+      if (at + count > bytes.length) throw new RangeError('the message is truncated');
+      return bytes.subarray(at, at += count);
+    };
+    /** @type {() => bigint} */
+    const whole = () => (bytes.readUInt8(at) < 128 ? BigInt(bytes[at++]) : BigInt(bytes[at++] & 127) | whole() << 7n);
+    while (at < bytes.length) {
+      const tag = Number(whole()), field = tag >> 3, type = tag & 7;
+      if (type === LEN) (this.#bytes[field] ??= []).push(take(Number(whole())));
+      else this.#numbers[field] = type === VARINT ? whole() : type === I64 ? take(8).readBigUInt64LE() : BigInt(take(4).readUInt32LE());
     }
-    return value;
-  };
-  /** @type {Record<number, () => any>} */
-  const readers = { [VARINT]: int32, [I64]: () => take(8).readBigUInt64LE(), [LEN]: () => take(int32()), [I32]: () => take(4) };
-  /** @type {Record<string, any>} */
-  const values = {};
-  for (const [name, kind] of Object.values(message)) {
-    values[name] = typeof kind === 'string' ? DEFAULTS[kind] : Array.isArray(kind) ? [] : undefined;
   }
-  while (at < bytes.length) {
-    const tag = int32(), value = readers[tag & 7]();
-    const [name, kind] = message[tag >> 3] ?? [];
-    if (Array.isArray(kind)) values[name].push(decode(kind[0], value));
-    else if (typeof kind === 'object') values[name] = decode(kind, value);
-    else if (kind) values[name] = kind === 'string' ? String(value) : kind === 'bool' ? value !== 0 : value;
-  }
-  return values;
+
+  big(/** @type {number} */ field) { return this.#numbers[field] ?? 0n; }
+  number(/** @type {number} */ field) { return Number(BigInt.asIntN(64, this.big(field))); }
+  data(/** @type {number} */ field) { return this.#bytes[field]?.at(-1) ?? Buffer.alloc(0); }
+  text(/** @type {number} */ field) { return String(this.data(field)); }
+  messages(/** @type {number} */ field) { return this.#bytes[field]?.map((bytes) => new Message(bytes)) ?? []; }
 }
 
-/** The first four arguments of grpc-js's makeUnaryRequest() and makeServerStreamRequest(). Throws for a value of a wrong type.
- * @type {(method: string, values: object) => [string, (bytes: Buffer) => Buffer, (bytes: Buffer) => any, Buffer]} */
-function rpc(method, values) {
-  const [request, response] = METHODS[method];
-  return [`/lockstep.v1.Lockstep/${method}`, (bytes) => bytes, (bytes) => decode(response, bytes), encode(request, values)];
+/** Like JSON.stringify(), but takes a bigint, and throws for a value that would arrive as something else.
+ * @param {unknown} value @param {string} name @returns {string} */
+function json(value, name) {
+  if (typeof value === 'bigint' || typeof value === 'boolean') return String(value);
+  if (typeof value === 'string') return JSON.stringify(value);
+  if (typeof value === 'number') {
+    if (!Number.isFinite(value)) throw new Invalid(`${name} is ${value}`);
+    if (Math.abs(value) <= Number.MAX_SAFE_INTEGER) return String(value);
+    if (Math.abs(value) > 2 ** 64) return value.toExponential(); // only a double takes such a number
+    throw new Invalid(`${name} is beyond 2^53, so it may have been rounded; pass a bigint`);
+  }
+  if (Array.isArray(value)) return `[${Array.from(value, (item, index) => json(item, `${name}[${index}]`))}]`;
+  return record(value, name);
 }
 
-module.exports = { rpc };
+/** @param {unknown} fields @returns {string} */
+function record(fields, name = 'fields') {
+  const kind = Object.prototype.toString.call(fields).slice('[object '.length, -1);
+  if (kind !== 'Object') throw new Invalid(`${name} cannot be sent: it is of the type ${kind}`);
+  const present = Object.entries(/** @type {object} */ (fields)).filter(([, value]) => value !== undefined);
+  return `{${present.map(([field, value]) => `${JSON.stringify(field)}:${json(value, `${name}.${field}`)}`)}}`;
+}
+
+/** Like JSON.parse(), but a whole number beyond 2^53 becomes a bigint. Such a number passes the parser as {"":"DIGITS"}, which
+ * cannot be a record, because every field has a name. @param {string} text @returns {any} */
+function parse(text) {
+  if (!/\d{16}/.test(text)) return JSON.parse(text || '{}');
+  const marked = text.replace(/"(?:[^"\\]|\\.)*"|-?\d[\d.eE+-]*/g,
+    (token) => (/^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? `{"":"${token}"}` : token));
+  return JSON.parse(marked, (_, value) => (value?.[''] ? BigInt(value['']) : value));
+}
+
+module.exports = { Message, encode, parse, record };

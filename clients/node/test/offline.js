@@ -7,34 +7,27 @@ const net = require('node:net');
 const { once } = require('node:events');
 const { test } = require('node:test');
 const { Client, Invalid, Unavailable, Worker } = require('lockstep-client');
-const text = require('../lib/text');
-const { rpc } = require('../lib/wire');
+const { Message, parse, record: write } = require('../lib/wire');
 
 test('a whole number is a bigint only beyond 2^53, and no text or double is taken for one', () => {
   const record = { safe: 2 ** 53 - 1, list: [2n ** 53n, -(2n ** 63n), 2n ** 64n - 1n], text: '"\\ 18446744073709551615', double: 1e300,
     nested: { fraction: 0.12345678901234568, yes: true } };
-  assert.deepEqual(text.parse(text.record(record)), record);
-  assert.deepEqual(text.parse('[12345678901234567890.0,1e+16]'), [12345678901234567890, 1e16]);
+  assert.deepEqual(parse(write(record)), record);
+  assert.deepEqual(parse('[12345678901234567890.0,1e+16]'), [12345678901234567890, 1e16]);
 });
 
 test('a value that would arrive as something else is not sent, and the error names its field', () => {
   for (const value of [2 ** 53, -(2 ** 63), 2 ** 64, NaN, Infinity, null, new Date(), new Set([1]), [undefined], () => 1]) {
-    assert.throws(() => text.record({ lines: [{ cents: value }] }), /fields\.lines\[0\]\.cents/);
+    assert.throws(() => write({ lines: [{ cents: value }] }), /fields\.lines\[0\]\.cents/);
   }
-  assert.equal(text.record({ cents: undefined }), '{}');
-});
-
-test('no address or name can add a word to a command', () => {
-  assert.equal(text.path('room/a b\n{%/é😀'), 'room/a%20b%0a%7b%25/é😀');
-  for (const address of ['.take payments', '.usage', 'a b/c', '', '/a', 'room/\ud800']) assert.throws(() => text.path(address), Invalid);
-  for (const name of ['say {}', 'say{', '(why)', '']) assert.throws(() => text.message(name), Invalid);
+  assert.equal(write({ cents: undefined }), '{}');
 });
 
 test('a response may have unknown fields and a negative code, but may not be truncated', () => {
-  const [, , decode] = rpc('Query', {});
   const response = Buffer.from('0a026869' + '10ffffffffffffffffff01' + '19ffffffffffffffff' + '78ac02' + '7a0100' + '7d00000000', 'hex');
-  assert.deepEqual(decode(response), { reply: Buffer.from('hi'), code: -1, index: 2n ** 64n - 1n, clusterId: 0n });
-  assert.throws(() => decode(response.subarray(0, 3)), RangeError);
+  const message = new Message(response);
+  assert.deepEqual([message.text(1), message.number(2), message.big(3), message.big(4)], ['hi', -1, 2n ** 64n - 1n, 0n]);
+  assert.throws(() => new Message(response.subarray(0, 3)), RangeError);
 });
 
 test('a signal or close() ends a call that waits for a silent node', async (t) => {
@@ -52,19 +45,4 @@ test('a signal or close() ends a call that waits for a silent node', async (t) =
   await closed;
   await assert.rejects(client.show('a/1'), Invalid);
   await assert.rejects(new Worker(client, 'payments', () => {}).run(), Invalid);
-});
-
-test('a handler that returns something else than an answer has failed', async () => {
-  const commands = /** @type {string[]} */ ([]);
-  const client = /** @type {any} */ ({
-    shards: [],
-    query: async () => ({ reply: '{"waiting":1}' }),
-    async propose(/** @type {string} */ command) {
-      if (commands.push(command) === 2) worker.stop();
-      return { reply: '1-2 1 order/7 charge {}' };
-    },
-  });
-  const worker = new Worker(client, 'payments', () => /** @type {any} */ ('charged'), { concurrency: 1, onError() {} });
-  await worker.run();
-  assert.match(commands[1], /^\.fail payments\/1-2 .*returns \[message, fields\] or nothing, and not 'charged'/);
 });

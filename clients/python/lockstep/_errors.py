@@ -26,16 +26,11 @@ class ReplyGone(LockstepError):
 
 
 class Gap(LockstepError):
-    """No node keeps the next event of a watch. `oldest` is the oldest position that is kept, or 0 if the cluster was restored."""
+    """No node keeps the next event of a watch. `oldest` is the oldest position that is kept; 0 after a restore, or for another shard."""
 
-    def __init__(self, oldest: int) -> None:
-        super().__init__(oldest)
+    def __init__(self, oldest: int, why: str = "") -> None:
+        super().__init__(f"the events are no longer kept; the oldest position is {oldest}" if oldest else why)
         self.oldest = oldest
-
-    def __str__(self) -> str:
-        if self.oldest == 0:
-            return "the events are of another cluster, or the cluster was restored or recovered"
-        return f"the events are no longer kept; the oldest position is {self.oldest}"
 
 
 class NotApplied(LockstepError):

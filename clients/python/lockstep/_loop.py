@@ -1,12 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """The package's own event loop, on one thread for the whole process. All connections, sessions and watches live on this loop, so
-they need no locks, and any thread or other loop may use a client. grpc.aio also needs that: it reports errors if two loops use it,
-and can hang once its loop has ended. The thread starts at the first call, so a program may fork before that."""
+they need no locks, and any thread or other loop may use a client. The thread starts at the first call. A forked process starts its
+own loop. Under gevent, the thread is a greenlet."""
 import asyncio
+import contextlib
 import functools
 import os
+import selectors
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from concurrent import futures
 from typing import Any, ParamSpec, TypeVar
 
@@ -14,25 +16,45 @@ P = ParamSpec("P")
 T = TypeVar("T")
 SIGNAL_SECONDS = 0.25  # A signal that reaches another thread, or comes just before a wait, is handled only when the wait ends.
 
-_lock = threading.Lock()
-_loop: asyncio.AbstractEventLoop | None = None
-_pid = 0  # of the process that has the loop's thread
+_loops: dict[int, asyncio.AbstractEventLoop] = {}  # by process id; the parent's loop is kept, so that nothing closes its connections
 _tasks: set[asyncio.Task[Any]] = set()
+_foreign: asyncio.AbstractEventLoop | None = None  # the running loop of other greenlets
 
 
-def is_running() -> bool:
-    return _pid == os.getpid()
+@contextlib.contextmanager
+def _giving_way() -> Iterator[None]:
+    """For the loop's thread, while it blocks. Greenlets share asyncio's running loop, and Django refuses to work if it sees one."""
+    global _foreign
+    loop = asyncio.get_running_loop()
+    asyncio._set_running_loop(_foreign)
+    try:
+        yield
+    finally:
+        if not is_ours(loop):  # a greenlet outlives a fork, but must leave the parent's connections alone
+            threading.Event().wait()
+        _foreign = asyncio._get_running_loop()
+        asyncio._set_running_loop(loop)
+
+
+def _run(loop: asyncio.AbstractEventLoop) -> None:
+    global _foreign
+    _foreign = asyncio._get_running_loop()
+    asyncio._set_running_loop(None)
+    loop.run_forever()
+
+
+def is_ours(loop: asyncio.AbstractEventLoop) -> bool:
+    return _loops.get(os.getpid()) is loop
 
 
 def get() -> asyncio.AbstractEventLoop:
-    global _loop, _pid
-    with _lock:
-        if _loop is None:
-            _loop, _pid = asyncio.SelectorEventLoop(), os.getpid()
-            threading.Thread(target=_loop.run_forever, name="lockstep", daemon=True).start()
-    if not is_running():
-        raise RuntimeError("lockstep was used before this process was forked, which gRPC does not survive; fork first, or use spawn")
-    return _loop
+    """Takes no lock, because a fork could copy it while it is held."""
+    if (pid := os.getpid()) not in _loops:
+        selector: Any = selectors.DefaultSelector()
+        selector.select = _giving_way()(selector.select)
+        if _loops.setdefault(pid, loop := asyncio.SelectorEventLoop(selector)) is loop:
+            threading.Thread(target=_run, args=[loop], name="lockstep", daemon=True).start()
+    return _loops[pid]
 
 
 def wait(coroutine: Coroutine[Any, Any, T]) -> T:
@@ -58,23 +80,21 @@ def on_loop(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Corout
 
 def spawn(coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     """Start a task that nobody needs to hold. asyncio itself keeps only a weak reference."""
-    task = asyncio.create_task(coroutine)
-    _tasks.add(task)
+    _tasks.add(task := asyncio.create_task(coroutine))
     task.add_done_callback(_tasks.discard)
     return task
 
 
-async def in_thread(function: Callable[[], T]) -> T:
+async def in_thread(function: Callable[..., T], *arguments: object) -> T:
     """Like asyncio.to_thread(), but without a limit of threads, and the process does not wait for the thread when it exits."""
     future: futures.Future[T] = futures.Future()
     future.set_running_or_notify_cancel()
 
     def run() -> None:
         try:
-            future.set_result(function())
-        except (StopIteration, SystemExit, KeyboardInterrupt) as error:  # asyncio would take these for its own
-            future.set_exception(RuntimeError(repr(error)))
-        except BaseException as error:
-            future.set_exception(error)
-    threading.Thread(target=run, daemon=True).start()
+            future.set_result(function(*arguments))
+        except BaseException as error:  # asyncio would take these three for its own
+            future.set_exception(RuntimeError(repr(error)) if isinstance(error, (StopIteration, SystemExit, KeyboardInterrupt)) else error)
+    with _giving_way():
+        threading.Thread(target=run, daemon=True).start()
     return await asyncio.wrap_future(future)

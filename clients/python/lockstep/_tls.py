@@ -1,19 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads the certificate files, and finds out why a handshake fails. grpcio hides the cause, so diagnose() repeats the handshake
-with the module ssl. find_node_uri() and diagnose() block, and any thread may call them."""
+"""Reads the certificate files, and words why a handshake has failed."""
 import os
 import pathlib
 import re
-import socket
 import ssl
 import time
 from typing import Any
 
-import grpc.aio
-
 Path = str | os.PathLike[str] | None
-PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-NO_URIS = f"grpcio {grpc.__version__} cannot check a node by its URI; add the host to the node's certificate, and omit node_uris"
 CAUSES = {  # by the end of OpenSSL's name for the error
     "WRONG_VERSION_NUMBER": "the other end answered TLS with plain text; turn TLS on at both ends or at neither",
     "UNKNOWN_CA": "the other end does not trust the CA of our certificate ({}); make one with the cluster's CA",
@@ -33,11 +27,6 @@ def describe(pem: str) -> str:
     return f"{name}, valid " + " to ".join("{}{}-{}-{} {}:{}:{} UTC".format(century or 20, *rest) for century, *rest in dates)
 
 
-def address_of(endpoint: str) -> tuple[str, int]:
-    host, _, port = endpoint.rpartition(":")
-    return host.strip("[]"), int(port)
-
-
 class Identity:
     """The files of a client. A path that is None comes from the environment. Without any file: plain text."""
 
@@ -50,6 +39,7 @@ class Identity:
         if self.node_uris and not self.ca:
             raise ValueError("TLS: the nodes' URIs need a CA file; name it")
         self.content: tuple[bytes | None, ...] = (None, None, None)
+        self.context: ssl.SSLContext | None = None
         try:
             self._read()
         except OSError as error:
@@ -61,9 +51,9 @@ class Identity:
         if content == self.content:
             return False
         context = ssl.create_default_context(cafile=self.ca)
-        context.verify_flags = ssl.VERIFY_X509_PARTIAL_CHAIN  # as grpcio: the file may have an intermediate CA
+        context.verify_flags = ssl.VERIFY_X509_PARTIAL_CHAIN  # the file may have an intermediate CA
         context.check_hostname = not self.node_uris
-        context.hostname_checks_common_name = False  # grpcio ignores it beside any alternative name
+        context.hostname_checks_common_name = False  # gRPC ignores it beside any alternative name
         context.set_alpn_protocols(["h2"])
         if self.certificate:
             context.load_cert_chain(self.certificate, self.key)
@@ -77,54 +67,20 @@ class Identity:
         except OSError:
             return False  # the files are half replaced, so the previous content stays
 
-    def find_node_uri(self, endpoint: str, seconds: float) -> str | None:
-        """Return the one of node_uris that the endpoint shows now. grpcio can expect only one name, so this handshake comes first."""
-        try:
-            with self._connect(endpoint, seconds) as secure:
-                return self._node_uri(secure)
-        except OSError:
-            return None
+    def check_uris(self, certificate: Any) -> None:
+        """K5: raises an SSLError unless the node's certificate has one of node_uris, if there are any."""
+        if self.node_uris and not any(kind == "URI" and name in self.node_uris.split(",") for kind, name in certificate.get("subjectAltName", ())):
+            error = ssl.SSLCertVerificationError()
+            error.verify_message = f"name mismatch: it has none of the URIs {self.node_uris}"
+            raise error
 
-    def channel(self, endpoint: str, options: list[tuple[str, int | str]], node_uri: str | None) -> grpc.aio.Channel:
-        if not self.ca:
-            return grpc.aio.insecure_channel(endpoint, options)
-        if node_uri:  # the brackets keep grpcio from taking the URI's colon for the beginning of a port
-            options = [*options, ("grpc.ssl_target_name_override", f"[{node_uri}]"), ("grpc.default_authority", address_of(endpoint)[0])]
-        return grpc.aio.secure_channel(endpoint, grpc.ssl_channel_credentials(*self.content), options)
-
-    def diagnose(self, endpoint: str, seconds: float, has_grpc_failed: bool) -> str | None:
-        """Return why the handshake with this endpoint fails; None if TLS is not the problem."""
-        try:
-            return self._shake_hands(endpoint, seconds, has_grpc_failed)
-        except OSError:
-            return None
-
-    def _connect(self, endpoint: str, seconds: float) -> ssl.SSLSocket:
-        with socket.create_connection(address_of(endpoint), seconds) as plain:
-            return self.context.wrap_socket(plain, server_hostname=address_of(endpoint)[0])
-
-    def _node_uri(self, secure: ssl.SSLSocket) -> str:
-        certificate: Any = secure.getpeercert()
-        for kind, name in certificate.get("subjectAltName", ()):
-            if kind == "URI" and name in self.node_uris.split(","):
-                return str(name)
-        error = ssl.SSLCertVerificationError()
-        error.verify_message = f"name mismatch: it has none of the URIs {self.node_uris}"
-        raise error
-
-    def _shake_hands(self, endpoint: str, seconds: float, has_grpc_failed: bool) -> str | None:
-        try:
-            with self._connect(endpoint, seconds) as secure:
-                if self.node_uris:
-                    self._node_uri(secure)
-                try:
-                    secure.sendall(PREFACE)
-                finally:
-                    secure.recv(1)  # in TLS 1.3, a refusal of our certificate arrives after the handshake
-                return NO_URIS if self.node_uris and has_grpc_failed else None
-        except ssl.SSLCertVerificationError as error:
-            theirs = describe(ssl.get_server_certificate(address_of(endpoint), timeout=seconds))
+    def explain(self, error: ssl.SSLError, host: str, port: int) -> str | None:
+        """Return the cause of a failed handshake; None if TLS is not the problem. Blocks, to fetch a certificate that we have refused."""
+        if isinstance(error, ssl.SSLCertVerificationError):
+            try:
+                theirs = describe(ssl.get_server_certificate((host, port), timeout=10))
+            except OSError:
+                theirs = "which it has not shown again"
             return f"we do not trust the other end's certificate ({theirs}) with the CA file {self.ca}: {error.verify_message}"
-        except ssl.SSLError as error:
-            ours = describe(self.content[2].decode(errors="replace")) if self.content[2] else "none"
-            return next((text.format(ours) for name, text in CAUSES.items() if str(error.reason).endswith(name)), None)
+        ours = describe(self.content[2].decode(errors="replace")) if self.content[2] else "none"
+        return next((text.format(ours) for name, text in CAUSES.items() if str(error.reason).endswith(name)), None)

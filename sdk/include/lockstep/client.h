@@ -26,8 +26,8 @@
  *
  * Deferred replies. An entity may reply to a command later. The proposal then waits for that reply until its deadline, at any
  * node, and no longer counts in the session's window. If the proposal fails meanwhile, its fate is LOCKSTEP_APPLIED, its code is
- * LOCKSTEP_PENDING, and its reply is a query. Streams do not wait, and give that code and query
- * with error 0. Pass the query to lockstep_query(), with the result's index and cluster_id, to wait for the reply.
+ * LOCKSTEP_PENDING, and its reply is an Error with the request for AwaitReply. Streams do not wait, and give that code and reply
+ * with error 0. Pass that request to lockstep_query(), with the result's index and cluster_id, to wait for the reply.
  *
  * Streams. A stream has its own session. After the loss of its server, a stream sends all unanswered commands
  * again, in order, to the new leader. Without a session, a stream repeats nothing, because later commands may be in
@@ -43,10 +43,10 @@
  * restored from a backup, or recovered from a surviving node, has a new cluster_id and may have lost acknowledged
  * commands. Such a cluster refuses older sessions and indexes with ENOTFOUND.
  *
- * Shards. Entities may be spread over several clusters (docs/shards.md). Name the endpoints of one of them. The library sends each
+ * Shards. Entities may be spread over several clusters (docs/shards.md). Name endpoints of any of them. The library sends each
  * proposal and query for an entity or a job to the right shard, in a session of that shard, and waits while the entity moves.
  * A stream keeps the order of the commands for each partition key, and a watch follows all shards. Other requests, and proposals
- * with a session of the application, go to the named cluster. The limits in the options hold for each shard.
+ * with a session of the application, go to a named node. The limits in the options hold for each shard.
  *
  * Functions return 0 or an error of errors.h. Nothing that a server sends can abort the program. Strings are UTF-8 and
  * end with a zero byte. */
@@ -134,7 +134,7 @@ uint32_t lockstep_client_running(const struct lockstep_client *client);
  * none. Valid until the next call on this client. */
 const char *lockstep_client_trouble(struct lockstep_client *client);
 
-/* The client for one shard, for requests such as `.take` that concern a whole shard. It follows no redirect. It belongs to
+/* The client for one shard, for requests such as Take that concern a whole shard. It follows no redirect. It belongs to
  * `client`, and is polled and closed with `client`. Call lockstep_client_shards_wait() first.
  * nth         counted from 0, without removed shards
  * ret_number  the shard's number; may be NULL
@@ -158,14 +158,28 @@ enum lockstep_durability {
     LOCKSTEP_DURABILITY_OS = 2,
 };
 
+/* Enum Kind in lockstep.proto has all kinds. From LOCKSTEP_COMMAND_ASK on, the bytes are the request of a method, and the reply is the
+ * method's response; or an Error, whose reason is also the result's text. */
+enum lockstep_command_kind {
+    LOCKSTEP_COMMAND_MACHINE = 0,
+    LOCKSTEP_COMMAND_SESSION_OPEN = 1,  /* session: the id of the new session */
+    LOCKSTEP_COMMAND_SESSION_KEEP = 2,  /* session: the id of the session to keep open */
+    LOCKSTEP_COMMAND_SESSION_CLOSE = 3, /* session: the id of the session to close */
+    LOCKSTEP_COMMAND_TICK = 4,          /* the machine's timers are due */
+    LOCKSTEP_COMMAND_TICK_AFTER_SKIP = 5,
+    LOCKSTEP_COMMAND_CALL = 6, /* of the machine's service */
+    LOCKSTEP_COMMAND_ASK = 16,
+    LOCKSTEP_QUERY_AWAIT_REPLY = 17,
+    LOCKSTEP_QUERY_READ = 18,
+};
+
 struct lockstep_proposal {
     const void *command;
     size_t command_bytes;
     /* 0 = the library numbers the command. Otherwise follow the rules for sessions in lockstep.proto. */
     uint64_t session, seq;
-    uint64_t entity;      /* 0 = the machine itself */
+    uint32_t kind;        /* enum lockstep_command_kind; 0 = the machine's own bytes */
     uint32_t deadline_ms; /* 0 = the client's default */
-    uint32_t reserved;
     /* NULL, or 1 to 128 printable ASCII characters without blanks, in place of a session. Proposals with the same key are applied
      * once, also if different processes send them (docs/limits.md). The library repeats such a proposal for at most 30 s
      * after an attempt of unknown fate, because a cluster may forget a key after a minute. Not for streams. */
@@ -183,13 +197,12 @@ enum lockstep_consistency {
 struct lockstep_query {
     const void *query;
     size_t query_bytes;
-    uint64_t entity;
+    uint32_t kind; /* as in a proposal */
     enum lockstep_consistency consistency;
     uint32_t deadline_ms;      /* 0 = the client's default */
     uint64_t min_index;        /* wait until the node has applied this index, then answer. 0 = do not wait */
     uint64_t cluster_id;       /* the cluster_id of the result that min_index comes from */
     uint32_t max_staleness_ms; /* for LOCKSTEP_BOUNDED_STALE */
-    uint32_t reserved;
 };
 
 /* How a proposal or a query ended. The pointers are valid during the callback; after a _wait function, until the next
@@ -219,9 +232,10 @@ struct lockstep_result {
     const uint8_t *reply;     /* when error is 0: the machine's reply */
     size_t reply_bytes;
     const char *endpoint;    /* the node that answered, or that was asked last. "" = no node was asked */
-    const char *text;        /* on failure: the reason, for people. Otherwise "" */
+    const char *text;        /* on failure, and if a method was refused: the reason, for people. Otherwise "" */
     uint32_t retry_after_ms; /* with EFULL: how long the server asks the client to wait */
     uint64_t session, seq;   /* the number under which the proposal was sent, as in a tail. 0 = none */
+    bool repeated;           /* the answer is that of an earlier copy of the proposal */
 };
 
 typedef void lockstep_result_callback(void *context, const struct lockstep_result *result);
@@ -235,6 +249,20 @@ int lockstep_propose(struct lockstep_client *client, const struct lockstep_propo
                      lockstep_result_callback *callback, void *context);
 int lockstep_query(struct lockstep_client *client, const struct lockstep_query *query,
                    lockstep_result_callback *callback, void *context);
+
+/* Encode a message to an entity, for LOCKSTEP_COMMAND_ASK or LOCKSTEP_QUERY_READ.
+ * address  TYPE/KEY
+ * fields   a JSON object, or ""
+ * Returns the size of the request. If that exceeds the capacity, nothing was written. Any thread. */
+size_t lockstep_ask_write(void *to, size_t capacity, const char *address, const char *message, const char *fields);
+
+/* The texts point into the result's reply, and do not end with a zero byte. */
+struct lockstep_answer {
+    const char *phase, *fields;
+    size_t phase_bytes, fields_bytes; /* fields_bytes 0 = the handler gave no answer */
+};
+/* Decode the reply to such a request. Errors  EINVAL: the result is a failure or a refusal; EPROTO. Any thread. */
+int lockstep_answer_read(const struct lockstep_result *result, struct lockstep_answer *ret);
 
 /* --- streams: many commands in a message, answered in order --- */
 
@@ -341,22 +369,13 @@ struct lockstep_tail_options {
     const char *ca, *certificate, *key, *crl, *node_uris; /* for the client port, as in lockstep_client_options */
 };
 
-enum lockstep_command_kind {
-    LOCKSTEP_COMMAND_MACHINE = 0,
-    LOCKSTEP_COMMAND_SESSION_OPEN = 1,    /* session: the id of the new session */
-    LOCKSTEP_COMMAND_SESSION_KEEP = 2,    /* session: the id of the session to keep open */
-    LOCKSTEP_COMMAND_SESSION_CLOSE = 3,   /* session: the id of the session to close */
-    LOCKSTEP_COMMAND_TICK = 4,            /* the machine's timers are due */
-    LOCKSTEP_COMMAND_TICK_AFTER_SKIP = 5, /* Skip kinds that you do not know. */
-};
-
 /* A command in the log. If the client had to send a command twice, two records may have the same session and seq; the
  * machine applies only the first. */
 struct lockstep_tail_record {
     uint64_t index; /* of the command's log entry */
     uint64_t position, term, time_ns;
-    uint64_t session, seq, entity; /* session 0 = none; entity 0 = the machine itself */
-    uint32_t kind;                 /* enum lockstep_command_kind */
+    uint64_t session, seq; /* 0 = none */
+    uint32_t kind;         /* enum lockstep_command_kind; skip kinds that you do not know */
     uint32_t payload_bytes;
     const void *payload; /* not aligned; valid until the next call on the tail */
     const char *client;  /* the name in the client's certificate, or ""; valid as long as the payload */
@@ -425,7 +444,7 @@ struct lockstep_bookmark {
 enum lockstep_effect {
     LOCKSTEP_EFFECT_APPLIED = 1,
     LOCKSTEP_EFFECT_REPEATED = 2, /* not applied, because an earlier copy was */
-    LOCKSTEP_EFFECT_SKIPPED = 3,  /* the command breaks the machine; the reply is the reason, kind and entity are 0 */
+    LOCKSTEP_EFFECT_SKIPPED = 3,  /* the command breaks the machine; the reply is the reason, and the kind is 0 */
     LOCKSTEP_EFFECT_DROPPED = 4,  /* not applied, because its session or key has refused the command */
 };
 
@@ -490,7 +509,7 @@ int lockstep_propose_wait(struct lockstep_client *client, const struct lockstep_
                           struct lockstep_result *ret);
 int lockstep_query_wait(struct lockstep_client *client, const struct lockstep_query *query,
                         struct lockstep_result *ret);
-/* Read which shards there are now. Only for a machine of entities. */
+/* Read which shards there are now. Without entities, ret->code is LOCKSTEP_NO_METHOD. */
 int lockstep_client_shards_wait(struct lockstep_client *client, struct lockstep_result *ret);
 int lockstep_status_wait(struct lockstep_client *client, uint32_t deadline_ms, struct lockstep_result *ret,
                          struct lockstep_status *ret_status);

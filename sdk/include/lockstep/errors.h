@@ -49,23 +49,25 @@ enum lockstep_error {
 /* The codes with which lockstep refuses a command for entities or for a managed machine. An author's codes are 1 to 999. */
 enum lockstep_refusal {
     LOCKSTEP_NO_RULE = 1000,    /* the entity does not take this message in its present phase */
-    LOCKSTEP_MALFORMED = 1001,  /* the text is wrong, or names an unknown field */
+    LOCKSTEP_MALFORMED = 1001,  /* the request is wrong, or names an unknown field */
     LOCKSTEP_FAULTED = 1002,    /* the handler or the query failed */
     LOCKSTEP_STOPPED = 1003,    /* the entity was stopped after a fault */
     LOCKSTEP_ABSENT = 1004,     /* there is no such entity, job or dead letter */
-    LOCKSTEP_TOO_MANY = 1005,   /* the limit of entities of a type, or of messages, is reached */
+    LOCKSTEP_TOO_MANY = 1005,   /* a limit is reached, such as that of the entities of a type */
     LOCKSTEP_BAD_SIZE = 1006,   /* a key, a value, a reply or an event is beyond its limits */
     LOCKSTEP_OVER_QUOTA = 1007, /* the command would add to a state that has reached its quota */
     LOCKSTEP_READ_ONLY = 1008,  /* a query has tried to change the state, or to emit an event */
     /* The next three are no refusals: the command was applied, and its handler has deferred the reply. */
-    LOCKSTEP_PENDING = 1009,      /* the text is a query that gives the reply */
+    LOCKSTEP_PENDING = 1009,      /* the reply has not come yet */
     LOCKSTEP_NO_REPLY = 1010,     /* the reply did not come in time, or is no longer kept: the outcome is unknown */
     LOCKSTEP_ENDED = 1011,        /* the entity has ended or restarted before it replied */
     LOCKSTEP_KEY_REUSED = 1012,   /* the idempotency key was used for another message */
     LOCKSTEP_INTERNAL = 1013,     /* clients may not send this message */
     LOCKSTEP_NO_SUCH_NAME = 1014, /* there is no such type, or the type has no such message or query */
-    LOCKSTEP_MOVED = 1015,        /* another shard has the entity; the text names that shard, and nothing was done */
-    LOCKSTEP_FENCED = 1016        /* the shard was restored, and waits for an operator */
+    LOCKSTEP_MOVED = 1015,        /* another shard has the entity; nothing was done */
+    LOCKSTEP_FENCED = 1016,       /* the shard was restored, and waits for an operator */
+    LOCKSTEP_NO_METHOD = 1017,    /* this kind of machine does not take such a request */
+    LOCKSTEP_CYCLE = 1018         /* only of a dead letter: its command or timer has caused too many messages */
 };
 
 /* The text of an error code, for people. Never NULL; the string is static. Any thread. */

@@ -40,7 +40,7 @@
 extern "C" {
 #endif
 
-#define LOCKSTEP_MACHINE_ABI    2
+#define LOCKSTEP_MACHINE_ABI    3
 #define LOCKSTEP_MACHINE_SYMBOL "lockstep_machine"
 
 /* The longest reply. This limit is fixed, not a setting: with different limits, nodes could give different replies. */
@@ -48,14 +48,8 @@ extern "C" {
 #define LOCKSTEP_EVENT_NAME_BYTES_MAX 1024
 #define LOCKSTEP_EVENT_BYTES_MAX      (LOCKSTEP_REPLY_BYTES_MAX + 1024)
 
-/* Commands and queries for this entity need the permission `operate`, so a machine may let them change its limits. */
-#define LOCKSTEP_ENTITY_OPERATOR UINT64_MAX
-/* The same with the permission `shard`, for the relays between shards of entities. */
-#define LOCKSTEP_ENTITY_RELAY (UINT64_MAX - 2)
-/* Needs no permission. A client has sent the request here because of a shard map, so entities that are no shard refuse it. */
-#define LOCKSTEP_ENTITY_ROUTED (UINT64_MAX - 3)
-/* Plus an epoch, which is below 2^32: the same, and a shard refuses the request unless it serves the bucket in that epoch. */
-#define LOCKSTEP_ENTITY_IN_EPOCH (UINT64_C(0xfffffffe) << 32)
+/* In the `session` of an idempotency key: the client needs the key for only a minute. */
+#define LOCKSTEP_KEY_IS_BRIEF (UINT64_C(1) << 62)
 
 #define LOCKSTEP_SECRET_BYTES        32
 #define LOCKSTEP_QUOTA_BYTES_DEFAULT (UINT64_C(2) << 30)
@@ -101,7 +95,6 @@ struct lockstep_command {
      * due_ns() then gets a tick, and may bring the times in its state forward. Other timers are late by the error. */
     uint64_t time_ns;
     uint64_t session, seq; /* 0 = none. If `session` has bit 63, both together stand for an idempotency key. */
-    uint64_t entity;       /* 0 = the machine itself */
     const uint8_t *payload;
     size_t payload_bytes;
     /* The name in the client's certificate, of up to 63 characters; valid as long as the payload. "" for a
@@ -148,8 +141,7 @@ struct lockstep_replies {
     uint32_t size;
     uint32_t reserved;
     /* Answer the query, or the command that batch->next returned last.
-     * code   with OK: 0. With REJECT: a code of the machine's choice, 1 or more; but clients take 1009 to 1011
-     *        for an unknown outcome (lockstep/errors.h). With POISON and FATAL: any number, for the log
+     * code   with OK: 0. With REJECT: a code of the machine's choice, 1 or more. With POISON and FATAL: any number, for the log
      * An OK with a code, or a REJECT without, counts as FATAL. After POISON or FATAL, next returns NULL. */
     void (*answer)(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code, const void *bytes,
                    size_t count);
@@ -257,7 +249,7 @@ struct lockstep_machine {
     /* Answer a query, once, without changing the state. `query` has no alignment and is valid until this function
      * returns. OK and REJECT mean the same as in apply; any other outcome, or a negative return value, fails only this
      * query. replies->client is the name of the client that asks. */
-    int (*query)(void *machine, uint64_t entity, const uint8_t *query, size_t query_bytes,
+    int (*query)(void *machine, const uint8_t *query, size_t query_bytes,
                  struct lockstep_replies *replies) LOCKSTEP_OPTIONAL;
     /* Offer these two if commands cannot wait for snapshot_write. snapshot_begin freezes the state in constant time, and
      * returns like snapshot_write. That function then writes the frozen state from another thread, while apply

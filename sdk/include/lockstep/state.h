@@ -84,8 +84,8 @@ struct lockstep_state_calls {
 struct lockstep_state {
     uint32_t size, reserved;
     const struct lockstep_state_calls *calls;
-    /* Never NULL. In apply() and tick(): the command, with its time_ns, position and client. In a query, only `client` and
-     * `entity` are set, and for a service also `method` and `cluster_id`. In due_ns() and convert(), all numbers are 0. */
+    /* Never NULL. In apply() and tick(): the command, with its time_ns, position and client. In a query, only `client` is
+     * set, and for a service also `method` and `cluster_id`. In due_ns() and convert(), all numbers are 0. */
     const struct lockstep_command *command;
     const struct lockstep_host *host; /* for log() and metric() */
     struct lockstep_call *call;       /* in a query of a service (lockstep/service.h): its step; otherwise NULL */

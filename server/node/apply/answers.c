@@ -69,8 +69,8 @@ void node_quarantine_lift(struct apply *apply)
 bool node_command_is_quarantined(const struct apply *apply, const struct node_command *command)
 {
     const struct quarantine *quarantine = &apply->answers->commands;
-    if (command->kind != COMMAND_MACHINE || quarantine_is_empty(apply, quarantine)) return false;
-    uint64_t hash = channel_request_hash(command->entity, command->client != NULL ? command->client : "",
+    if (!command_is_for_machine(command->kind) || quarantine_is_empty(apply, quarantine)) return false;
+    uint64_t hash = channel_request_hash(command->kind, command->client != NULL ? command->client : "",
                                          command->payload, command->payload_bytes);
     return quarantine_has(apply, quarantine,
                           (struct command_mark){.session = command->session, .seq = command->seq, .hash = hash});
@@ -82,8 +82,8 @@ bool node_command_is_quarantined(const struct apply *apply, const struct node_co
 static struct command_mark query_mark(const struct query_record *record, const uint8_t *bytes, size_t count)
 {
     struct step step;
-    if (record->entity != ENTITY_CALL || !step_read(bytes, count, &step))
-        return (struct command_mark){.hash = channel_request_hash(record->entity, record->client, bytes, count)};
+    if (record->kind != COMMAND_CALL || !step_read(bytes, count, &step))
+        return (struct command_mark){.hash = channel_request_hash(record->kind, record->client, bytes, count)};
     uint64_t hash = channel_request_hash(step.has_request, record->client, step.path.at, step.path.count);
     hash = channel_request_hash(hash, "", step.cursor.at, step.cursor.count);
     return (struct command_mark){.hash = channel_request_hash(hash, "", step.request.at, step.request.count)};

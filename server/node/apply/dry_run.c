@@ -11,6 +11,7 @@
 
 #include "base/text.h"
 #include "server/node/apply/apply.h"
+#include "statemachine/entities/records/notation.h"
 
 enum {
     DRY_RUN_ITERATION_BYTES_MAX = 256 << 10,
@@ -157,48 +158,81 @@ static void dry_run_pass(struct apply *apply)
 
 /* --- comparing ---------------------------------------------------------------------------------------------------- */
 
-static void dry_run_describe(const struct apply *apply, const struct child *child, const struct reply *reply,
-                             bool is_call, char line[DRY_RUN_LINE_BYTES])
+static bool dry_run_is_pending(const struct runner_answer *answer)
 {
+    return command_is_method(answer->kind) && answer->reply.code == LOCKSTEP_PENDING;
+}
+
+static void dry_run_describe(const struct apply *apply, const struct child *child, const struct runner_answer *answer,
+                             char line[DRY_RUN_LINE_BYTES])
+{
+    const struct reply *reply = &answer->reply;
+    struct word text = word_of_bytes(reply->body, reply->body_bytes);
+    struct buffer notation;
     char body[48], hex[2 * sizeof body + 1];
+    buffer_open(&notation, 2 * LOCKSTEP_REPLY_BYTES_MAX);
+    if (reply->error == 0 && pb_method_of(answer->kind) != NULL) {
+        notation_write_reply(&notation, (enum pb_kind)answer->kind, reply->code, text);
+        text = word_of_buffer(&notation);
+    }
     *text_write_hex(hex, reply->body, MIN(reply->body_bytes, sizeof body)) = 0;
-    text_printable(body, sizeof body, reply->body, reply->body_bytes);
+    text_printable(body, sizeof body, text.text, text.bytes);
+    buffer_close(&notation);
     text_append(line, DRY_RUN_LINE_BYTES, "%s %s ", apply->options.plugin->name, child->version.text);
     if (reply->error != 0)
         text_append(line, DRY_RUN_LINE_BYTES, "says: %s", lockstep_error_text(reply->error));
-    else if (reply_is_pending(reply->code, reply->body, reply->body_bytes))
+    else if (dry_run_is_pending(answer))
         text_append(line, DRY_RUN_LINE_BYTES, "defers its reply");
     else if (reply->code != 0)
         text_append(line, DRY_RUN_LINE_BYTES, "refuses it (%d: %s)", reply->code, body);
-    else if (is_call)
+    else if (answer->kind == COMMAND_CALL)
         text_append(line, DRY_RUN_LINE_BYTES, "answers with the message %s%s", reply->body_bytes > 0 ? hex : "{}",
                     reply->body_bytes > sizeof body ? "..." : "");
     else
-        text_append(line, DRY_RUN_LINE_BYTES, "answers \"%s\"%s", body, reply->body_bytes >= sizeof body ? "..." : "");
+        text_append(line, DRY_RUN_LINE_BYTES, "answers \"%s\"%s", body, text.bytes >= sizeof body ? "..." : "");
+}
+
+/* The echo may end within a request. So a request is shown as its method, and the texts that are complete. */
+static void dry_run_name_command(const struct runner_answer *answer, char *to, size_t capacity)
+{
+    const struct pb_method *method = pb_method_of(answer->kind);
+    struct lockstep_wire wire = lockstep_wire_of(answer->echo, answer->echo_bytes);
+    char text[CHANNEL_ECHO_BYTES_MAX + 1];
+    if (method == NULL) {
+        text_printable(to, capacity, answer->echo,
+                       answer->kind == COMMAND_CALL ? call_view_of(answer->echo, answer->echo_bytes).path_bytes
+                                                    : answer->echo_bytes);
+        return;
+    }
+    snprintf(to, capacity, "%s", answer->kind == KIND_ASK ? "" : strrchr(method->path, '/') + 1);
+    for (struct lockstep_wire_field field; lockstep_wire_next(&wire, &field) == 1;) {
+        if (field.type != LOCKSTEP_WIRE_BYTES || field.count == 0) continue;
+        text_printable(text, sizeof text, field.bytes, field.count);
+        text_append(to, capacity, "%s%s", to[0] != 0 ? " " : "", text);
+    }
+    if (answer->echo_bytes == CHANNEL_ECHO_BYTES_MAX) text_append(to, capacity, "...");
 }
 
 static void dry_run_note_difference(struct apply *apply, const struct runner_answer *old,
                                     const struct runner_answer *newer)
 {
     struct node_dry_run *t = apply->dry_run;
-    char line[DRY_RUN_LINE_BYTES], command[CHANNEL_ECHO_BYTES_MAX + 1];
+    char line[DRY_RUN_LINE_BYTES], command[2 * CHANNEL_ECHO_BYTES_MAX];
     t->differences++;
     if (strlen(t->lines) + sizeof line >= sizeof t->lines) return;
-    const struct call_view call = call_view_of(old->echo, old->echo_bytes);
-    bool is_call =
-        service_table_find(apply->machine->service, (struct lockstep_bytes){call.path, call.path_bytes}, false) != NULL;
-    text_printable(command, sizeof command, old->echo, is_call ? call.path_bytes : old->echo_bytes);
+    dry_run_name_command(old, command, sizeof command);
     snprintf(line, sizeof line, "position %" PRIu64 " \"%s\": ", old->position, command);
-    dry_run_describe(apply, t->active, &old->reply, is_call, line);
+    dry_run_describe(apply, t->active, old, line);
     text_append(line, sizeof line, ", ");
-    dry_run_describe(apply, t->candidate, &newer->reply, is_call, line);
+    dry_run_describe(apply, t->candidate, newer, line);
     text_append(t->lines, sizeof t->lines, "%s\n", line);
 }
 
 /* The number of a deferred reply depends on the replies before it, and means nothing to a client. */
-static bool dry_run_replies_equal(const struct reply *a, const struct reply *b)
+static bool dry_run_replies_equal(const struct runner_answer *old, const struct runner_answer *newer)
 {
-    if (reply_is_pending(a->code, a->body, a->body_bytes)) return reply_is_pending(b->code, b->body, b->body_bytes);
+    const struct reply *a = &old->reply, *b = &newer->reply;
+    if (dry_run_is_pending(old)) return dry_run_is_pending(newer);
     return a->error == b->error && a->code == b->code && a->body_bytes == b->body_bytes &&
            memcmp(a->body, b->body, a->body_bytes) == 0;
 }
@@ -213,7 +247,7 @@ static void dry_run_compare(struct apply *apply)
            channel_peek_answer(&b->channel, &newer)) {
         bytes += DRY_RUN_ANSWER_BYTES_MIN + old.reply.body_bytes;
         t->commands++;
-        if (!dry_run_replies_equal(&old.reply, &newer.reply)) dry_run_note_difference(apply, &old, &newer);
+        if (!dry_run_replies_equal(&old, &newer)) dry_run_note_difference(apply, &old, &newer);
         mailbox_pass(&a->channel.answers);
         mailbox_pass(&b->channel.answers);
     }

@@ -12,7 +12,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/shard_map.h"
+#include "proto/api/shard_map.h"
 #include "base/text.h"
 #include "server/node/health/health.h"
 
@@ -409,14 +409,14 @@ static void alerts_quota(struct health *health, const struct application_totals 
 static void alerts_shard(struct health *health, const struct overview_application *application)
 {
     const struct application_shard *shard = &application->figures->totals.shard;
-    if (shard->mode == SHARD_FENCED)
+    if (shard->mode == SHARD_MODE_FENCED)
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_SHARD_FENCED, 0,
                      "This shard was restored or recovered, and serves no entity");
-    if (shard->mode == SHARD_PAUSED)
+    if (shard->mode == SHARD_MODE_PAUSED)
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_SHARDS_PAUSED, 0,
                      "The shards are paused, and %s for other shards",
                      alerts_amount(shard->outbox_messages, "message waits", "messages wait").text);
-    if (shard->mode != SHARD_SERVING) return;
+    if (shard->mode != SHARD_MODE_SERVING) return;
     char facts[OVERVIEW_TEXT_BYTES] = "";
     if (application->outbox.is_stuck)
         text_append(facts, sizeof facts, "%s for other shards, some for %s",

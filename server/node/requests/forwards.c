@@ -3,7 +3,7 @@
  * for the index that its own reads have to wait for.
  * Thread: loop. Owns: the table of forwards that wait for the leader's answer, and the leader's answers that wait for
  * space in the transport.
- *   request  {id u64, kind u8, zero u8, client_bytes u16, command_kind u16, zero u16, session u64, seq u64, entity u64,
+ *   request  {id u64, kind u8, zero u8, client_bytes u16, command_kind u16, zero u16, session u64, seq u64,
  *             min_index u64}, the client's name as in an entry, and the payload
  *   reply    {id u64, error i32, code i32, index u64, position u64} and the machine's reply; for FORWARD_INDEX, `position` holds
  *             the leader's term
@@ -37,10 +37,10 @@ struct forward_request {
     uint16_t client_bytes;
     uint16_t command_kind;
     uint16_t zero16;
-    uint64_t session, seq, entity;
+    uint64_t session, seq;
     uint64_t min_index;
 };
-static_assert(sizeof(struct forward_request) == 48, "no padding on the wire");
+static_assert(sizeof(struct forward_request) == 40, "no padding on the wire");
 
 struct forward_named {
     struct forward_request request;
@@ -49,7 +49,8 @@ struct forward_named {
 
 struct forward_reply {
     uint64_t id;
-    int32_t error;
+    int16_t error;
+    uint16_t is_repeated;
     int32_t code;
     uint64_t index;
     uint64_t position;
@@ -160,7 +161,6 @@ int node_forward_command(struct requests *requests, const struct node_command *c
         .command_kind = command->kind,
         .session = command->session,
         .seq = command->seq,
-        .entity = command->entity,
     };
     forward_name(&named, command->client);
     return forward_send(requests, &named.request, command->payload, command->payload_bytes, tag);
@@ -170,7 +170,7 @@ int node_forward_query(struct requests *requests, const struct node_query *query
 {
     struct forward_named named;
     named.request =
-        (struct forward_request){.kind = FORWARD_QUERY, .entity = query->entity, .min_index = query->min_index};
+        (struct forward_request){.kind = FORWARD_QUERY, .command_kind = query->kind, .min_index = query->min_index};
     forward_name(&named, query->client);
     int rc = forward_send(requests, &named.request, query->query, query->query_bytes, tag);
     if (rc == 0 && query->ret_place != NULL)
@@ -239,8 +239,12 @@ void node_forward_answer(struct requests *requests, uint8_t origin, uint64_t id,
                          const struct reply *answer)
 {
     struct forward_backlog *backlog = &requests->forwards->backlogs[origin];
-    struct forward_reply head = {
-        .id = id, .error = answer->error, .code = answer->code, .index = answer->index, .position = answer->position};
+    struct forward_reply head = {.id = id,
+                                 .error = (int16_t)answer->error,
+                                 .is_repeated = answer->is_repeated,
+                                 .code = answer->code,
+                                 .index = answer->index,
+                                 .position = answer->position};
     if (backlog->bytes == 0 && forward_answer_send(requests, origin, &head, answer->body, answer->body_bytes)) return;
     if (forward_backlog_add(backlog, FORWARD_BACKLOG_BYTES_MAX, &head, answer->body, answer->body_bytes)) return;
     if (head.error == 0 && answer->body_bytes > 0 && is_command) head.error = LOCKSTEP_EREPLIED;
@@ -280,14 +284,13 @@ void node_forward_request_message(struct requests *requests, const struct transp
             .client = request.client_bytes != 0 ? client : NULL,
             .session = request.session,
             .seq = request.seq,
-            .entity = request.entity,
             .payload = payload,
             .payload_bytes = (uint32_t)bytes,
         };
         rc = node_propose_from(requests, &command, (uint8_t)message->peer, request.id);
     } else if (request.kind == FORWARD_QUERY) {
         struct node_query query = {
-            .entity = request.entity,
+            .kind = request.command_kind,
             .client = request.client_bytes != 0 ? client : NULL,
             .min_index = request.min_index,
             .query = payload,
@@ -323,6 +326,7 @@ void node_forward_reply_message(struct requests *requests, const struct transpor
     /* this forward has ended already */
     if (head.id == 0 || slot->id != head.id || slot->peer != message->peer) return;
     const struct reply reply = {.error = head.error,
+                                .is_repeated = head.is_repeated != 0,
                                 .code = head.code,
                                 .index = head.index,
                                 .position = head.position,

@@ -241,7 +241,6 @@ struct command_header node_command_header(const struct node_command *command)
         .kind = command->kind,
         .session = command->session,
         .seq = command->seq,
-        .entity = command->entity,
     };
 }
 
@@ -252,9 +251,10 @@ int node_propose_from(struct requests *requests, const struct node_command *comm
     if (!raft_is_leader(requests->raft)) return requests->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
     if (requests->options.is_read_only) return LOCKSTEP_EUNAVAILABLE;
     if (command->payload_bytes > replication_command_bytes_max(&requests->replication)) return LOCKSTEP_ETOOBIG;
-    if (command->kind > COMMAND_SESSION_CLOSE && origin != NODE_ORIGIN_TICKS && !command->rewinds)
+    if (command->kind > COMMAND_SESSION_CLOSE && !command_is_for_machine(command->kind) &&
+        origin != NODE_ORIGIN_TICKS && !command->rewinds)
         return LOCKSTEP_EINVAL;
-    if (command->kind == COMMAND_MACHINE && (command->session == 0) != (command->seq == 0)) return LOCKSTEP_EINVAL;
+    if (command_is_for_machine(command->kind) && (command->session == 0) != (command->seq == 0)) return LOCKSTEP_EINVAL;
     if (node_command_is_quarantined(&requests->apply, command)) return LOCKSTEP_EQUARANTINED;
     struct command_header header = node_command_header(command);
     if (header.client_bytes != 0 && !command_client_is_valid(command->client, header.client_bytes))

@@ -282,7 +282,7 @@ static int query_take(struct requests *requests, const struct node_query *query,
         return LOCKSTEP_EFULL;
     }
     struct node_read read = {
-        .record = {.entity = query->entity, .min_index = query->min_index > index ? query->min_index : index},
+        .record = {.kind = query->kind, .min_index = query->min_index > index ? query->min_index : index},
         .deadline_ns = now_ns + (query->timeout_ns != 0 ? query->timeout_ns : NODE_READ_WAIT_NS),
         .query = read_slot_take(requests, origin, tag),
         .bytes = query->query_bytes,

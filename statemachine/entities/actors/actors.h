@@ -8,15 +8,16 @@
 
 /* --- kept.c --- */
 
-/* Keep the result of a deferred reply. client  the check for kept_find() */
-void kept_add_result(struct entities *e, struct word key, uint32_t client, int32_t code, struct word text);
-/* false = no reply is kept, or one with another check. */
-bool kept_find(const struct entities *e, uint8_t type, struct word key, uint32_t check, struct runtime_answer *ret);
+/* Keep the result of a deferred reply, which is found only with the same hash of a client's name. */
+void kept_add_result(struct entities *e, struct word key, uint32_t client, int32_t code, struct word reply);
+bool kept_find_result(const struct entities *e, struct word key, uint32_t client, struct runtime_answer *ret);
 int entities_recall_key(void *machine, const struct lockstep_command *command, struct runtime_answer *ret);
 struct kept_id kept_id_of(const struct lockstep_command *command);
 /* Y34, for a message with an idempotency key that is no repetition: refuse a key that is in use; keep the present reply. */
 int32_t kept_check_key(struct entities *e, const struct address *address);
-void kept_add_key(struct entities *e, const struct address *address, int32_t code);
+void kept_add_key(struct entities *e, const struct address *address, uint64_t meaning, int32_t code);
+/* A hash of a message that was read, which does not depend on the message's spelling. */
+uint64_t kept_meaning_of(const struct envelope *envelope, const void *record);
 /* The key of a pending reply has no timer. Start that timer, because the result has come. Takes the id of no key. */
 void kept_start_key_timer(struct entities *e, const struct address *address, struct kept_id id);
 /* An outage or a rewind lies between the previous command at `old_ns` and this command. */
@@ -65,7 +66,7 @@ void replies_timer(struct entities *e, const struct row *row);
 uint64_t replies_rewind(const struct entities *e, uint64_t old_ns, char *record, size_t bytes);
 /* The record of a SYSTEM_ROW_PENDING arrives in the shard (1), or leaves the shard (-1). */
 void replies_account(struct entities *e, const char *record, size_t bytes, int sign);
-verb_function replies_query;
+int32_t replies_query(struct entities *e, const struct pb_pending_reply *request);
 
 /* --- supervision.c --- */
 
@@ -85,7 +86,7 @@ struct turn *turn_open(struct entities *e); /* for free(); NULL = out of memory 
 int32_t turn_take(struct entities *e, const struct envelope *envelope, const void *message);
 /* The name of the phase after the last turn, which was done; and the reply of that turn (Y9). */
 const char *turn_phase(const struct entities *e);
-char *turn_format_reply(const struct entities *e, char *to);
+void turn_reply(struct entities *e);
 
 /* --- waiting.c --- */
 
@@ -104,7 +105,7 @@ struct word waiting_take(struct entities *e, uint64_t number, struct envelope *r
  * return NULL. The second function adds such a message to the end of the list. */
 char *waiting_pack(struct entities *e, char *to, uint64_t number, uint32_t bucket);
 void waiting_unpack(struct entities *e, struct word item, uint32_t bucket);
-verb_function waiting_list;
+int32_t waiting_list(struct entities *e, uint64_t page);
 
 /* --- dead_letters.c --- */
 
@@ -113,7 +114,9 @@ void dead_letters_add(struct entities *e, const struct envelope *envelope, int32
 /* As waiting_pack() and waiting_unpack(). A dead letter belongs to the bucket of its receiver, and gets a new id. */
 char *dead_letters_pack(struct entities *e, char *to, uint64_t number, uint32_t bucket);
 void dead_letters_unpack(struct entities *e, struct word item);
-verb_function dead_letters_again, dead_letters_drop, dead_letters_list;
+int32_t dead_letters_resend(struct entities *e, uint64_t id);
+int32_t dead_letters_drop(struct entities *e, const struct pb_drop_dead_letter_request *request);
+int32_t dead_letters_list(struct entities *e, uint64_t page);
 
 /* --- queues.c --- */
 
@@ -130,15 +133,17 @@ struct job_queue {
     uint32_t padding; /* is not stored */
 };
 
-/* Read a queue by its number, by its name, or by the name that comes next. An unknown name gives an empty queue. */
+/* Read a queue by its number, by its name, or by a name that is input. An unknown name gives an empty queue. */
 void queue_load(const struct entities *e, uint64_t number, struct job_queue *ret);
 void queue_find(const struct entities *e, const char *name, struct job_queue *ret);
-int32_t queue_scan(struct entities *e, struct scan *scan, struct job_queue *ret);
+int32_t queue_read(struct entities *e, struct word name, struct job_queue *ret);
 /* Give a queue a number if it has none. queue_store() must follow. */
 void queue_create(struct entities *e, struct job_queue *queue);
 /* Write a queue back, or remove it if it has neither jobs nor settings. */
 void queue_store(struct entities *e, struct job_queue *queue);
-verb_function queues_configure, queues_describe, queues_list;
+int32_t queues_configure(struct entities *e, const struct pb_queue_settings *wanted);
+int32_t queues_describe(struct entities *e, struct word name);
+int32_t queues_list(struct entities *e, uint64_t page);
 
 /* --- jobs.c --- */
 
@@ -152,7 +157,13 @@ void jobs_rewind(const struct entities *e, char *record, size_t bytes); /* Y28 *
  * The second function adds such a job to the end of its queue. */
 bool jobs_pack(struct entities *e, const char *key, struct row *ret_head, char *to);
 void jobs_unpack(struct entities *e, const char *key, uint64_t due_ns, struct word item);
-verb_function jobs_take, jobs_keep, jobs_done, jobs_fail, jobs_retry, jobs_discard, jobs_list;
+int32_t jobs_take(struct entities *e, const struct pb_take_request *request);
+int32_t jobs_renew(struct entities *e, const struct pb_renew_request *request);
+int32_t jobs_finish(struct entities *e, const struct pb_finish_request *request);
+int32_t jobs_fail(struct entities *e, const struct pb_fail_request *request);
+int32_t jobs_retry(struct entities *e, const struct pb_job_choice *choice);
+int32_t jobs_discard(struct entities *e, const struct pb_job_choice *choice);
+int32_t jobs_list(struct entities *e, const struct pb_list_jobs_request *request);
 
 /* --- outbox.c. These functions need e->shards. --- */
 
@@ -180,7 +191,11 @@ void outbox_add(struct entities *e, const struct envelope *envelope, struct word
 /* A row of any type arrives in the shard (1), or leaves the shard (-1). */
 void outbox_account(struct entities *e, const struct row *head, const char *key, const void *record, int sign);
 void outbox_restore(struct entities *e);
-verb_function outbox_read, outbox_confirm, outbox_list_counts, outbox_raise_counts;
+/* These take a cluster that is no shard. */
+int32_t outbox_read(struct entities *e, const struct pb_read_outbox_request *request);
+int32_t outbox_confirm(struct entities *e, const struct pb_confirmation *confirmation);
+int32_t outbox_list_counts(struct entities *e, struct pb_bucket_range range);
+int32_t outbox_raise_counts(struct entities *e, struct pb_list pairs);
 
 /* --- dispatcher.c --- */
 

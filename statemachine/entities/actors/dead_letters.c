@@ -41,12 +41,14 @@ static uint64_t dead_letter_hash(const struct dead_letter *dead_letter)
     return XXH3_64bits_withSeed(dead_letter->text.text, dead_letter->text.bytes, dead_letter->head.incarnation);
 }
 
-static char *dead_letter_format(struct entities *e, char *to, uint64_t number)
+/* The result points into `addresses`, and is valid until the next dead letter is loaded. */
+static struct pb_dead_letter dead_letter_describe(struct entities *e, uint64_t number, struct address addresses[2])
 {
     struct dead_letter dead_letter;
     (void)dead_letter_load(e, number, &dead_letter);
-    to += sprintf(to, "%" PRIu64 " %" PRIu64 " ", number, dead_letter.head.copies);
-    return mempcpy(to, dead_letter.text.text, word_before(dead_letter.text, 0).bytes);
+    struct word why = word_before(dead_letter.text, 0);
+    const struct word envelope = word_split(&why, '\t');
+    return (struct pb_dead_letter){number, dead_letter.head.copies, envelope_describe(envelope, addresses), why};
 }
 
 /* Replace a new dead letter by the kept one that equals it. false = there is none. */
@@ -89,23 +91,23 @@ void dead_letters_add(struct entities *e, const struct envelope *envelope, int32
     if (e->client[0] != 0) end = stpcpy(end + 1, e->client);
     uint64_t number = dead_letter_insert(e, word_between(line, end), envelope->incarnation, 1);
     if (e->events == NULL) return;
-    end = dead_letter_format(e, line, number);
-    e->events->event(e->events, ".dead-letter", strlen(".dead-letter"), line, (size_t)(end - line));
+    struct address addresses[2];
+    const struct pb_dead_letter event = dead_letter_describe(e, number, addresses);
+    e->events->event(e->events, EVENT_DEAD_LETTER, strlen(EVENT_DEAD_LETTER), line,
+                     (size_t)(pb_write(line, &event) - line));
 }
 
-/* Find the dead letter whose id comes next in the command, and read its envelope. */
-static int32_t dead_letter_find(struct entities *e, struct scan *command, struct dead_letter *ret,
-                                struct envelope *ret_envelope, struct word *ret_message)
+/* Find the dead letter with this id, and read its envelope. */
+static int32_t dead_letter_find(struct entities *e, uint64_t id, struct dead_letter *ret, struct envelope *ret_envelope,
+                                struct word *ret_message)
 {
-    struct word id = scan_word(command);
-    int32_t code = shards_check_dead_letter(e, word_to_number(id));
+    int32_t code = shards_check_dead_letter(e, id);
     if (code == 0) code = shards_check_fence(e);
     if (code != 0) return code;
-    if (!dead_letter_load(e, word_to_number(id), ret))
-        return REFUSE(e, LOCKSTEP_ABSENT, "there is no dead letter %.*s", WORD_SHOWN(id));
+    if (!dead_letter_load(e, id, ret)) return REFUSE(e, LOCKSTEP_ABSENT, "there is no dead letter %" PRIu64, id);
     *ret_message = envelope_read(e, word_before(ret->text, '\t'), ret->head.incarnation, ret_envelope);
     if (bucket_is_served(e, address_bucket(&ret_envelope->to))) return 0;
-    return REFUSE(e, LOCKSTEP_ABSENT, "dead letter %.*s is moving to another shard, and gets a new id", WORD_SHOWN(id));
+    return REFUSE(e, LOCKSTEP_ABSENT, "dead letter %" PRIu64 " is moving to another shard, and gets a new id", id);
 }
 
 static void dead_letter_remove_copies(struct entities *e, struct dead_letter *dead_letter, uint64_t copies)
@@ -163,38 +165,42 @@ static void dead_letter_restore_client(struct entities *e, const struct dead_let
 }
 
 /* The dead letter stays if its message fails again. Y11: the missed periods of a timer count once. */
-int32_t dead_letters_again(struct entities *e, struct scan *scan)
+int32_t dead_letters_resend(struct entities *e, uint64_t id)
 {
     struct dead_letter dead_letter;
     struct envelope envelope;
     struct word message;
     struct record_capacity record;
-    int32_t code = dead_letter_find(e, scan, &dead_letter, &envelope, &message);
-    if (code == 0 && !scan_is_at_end(scan)) return REFUSE(e, LOCKSTEP_MALFORMED, "name a single dead letter");
+    int32_t code = dead_letter_find(e, id, &dead_letter, &envelope, &message);
     if (code == 0) dead_letter_restore_client(e, &dead_letter);
     if (code == 0) code = message_read_kept(e, message, &envelope, &record);
     if (code == 0) code = turn_take(e, &envelope, &record);
     if (code != 0) return code;
     dead_letter_settle(e, &dead_letter, &envelope, envelope.kind == LOCKSTEP_TIMER ? dead_letter.head.copies : 1);
-    e->reply_end = stpcpy(e->reply_end, turn_phase(e));
-    return 0;
+    return REPLY(e, &(struct pb_ask_response){.phase = word_of(turn_phase(e))});
 }
 
-int32_t dead_letters_drop(struct entities *e, struct scan *scan)
+int32_t dead_letters_drop(struct entities *e, const struct pb_drop_dead_letter_request *request)
 {
     struct dead_letter dead_letter;
     struct envelope envelope;
     struct word message;
-    uint64_t copies;
-    int32_t code = dead_letter_find(e, scan, &dead_letter, &envelope, &message);
-    if (code == 0) code = message_read_count(scan, &copies);
-    if (code == 0)
-        dead_letter_settle(e, &dead_letter, &envelope,
-                           copies < dead_letter.head.copies ? copies : dead_letter.head.copies);
-    return code;
+    int32_t code = dead_letter_find(e, request->id, &dead_letter, &envelope, &message);
+    if (code != 0) return code;
+    bool is_all = request->count == 0 || request->count > dead_letter.head.copies;
+    dead_letter_settle(e, &dead_letter, &envelope, is_all ? dead_letter.head.copies : request->count);
+    return 0;
 }
 
-int32_t dead_letters_list(struct entities *e, struct scan *scan)
+static void dead_letter_reply(struct entities *e, uint64_t number)
 {
-    return list_query(e, scan, &e->metadata.dead_letters, SYSTEM_ROW_DEAD_LETTER, dead_letter_format);
+    struct address addresses[2];
+    const struct pb_dead_letter item = dead_letter_describe(e, number, addresses);
+    (void)REPLY(e, &(struct pb_list_dead_letters_response){.dead_letters = PB_ITEMS(&item, 1)});
+}
+
+int32_t dead_letters_list(struct entities *e, uint64_t page)
+{
+    const uint64_t next = list_reply(e, &e->metadata.dead_letters, SYSTEM_ROW_DEAD_LETTER, page, dead_letter_reply);
+    return REPLY(e, &(struct pb_list_dead_letters_response){.next = next});
 }

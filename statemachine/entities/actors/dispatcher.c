@@ -28,10 +28,10 @@ static bool envelope_make_return(const struct entities *e, const struct envelope
 static int32_t dispatcher_check_total(struct entities *e)
 {
     if (e->cause->messages >= CAUSE_FILLED_STATE)
-        return REFUSE(e, LOCKSTEP_TOO_MANY,
+        return REFUSE(e, LOCKSTEP_CYCLE,
                       "the messages of one command or timer took over half the quota; look for a cycle");
     if (e->cause->messages <= e->metadata.limits.messages) return 0;
-    return REFUSE(e, LOCKSTEP_TOO_MANY,
+    return REFUSE(e, LOCKSTEP_CYCLE,
                   "one command or timer has caused more than %" PRIu64
                   " messages and jobs; look for a cycle, or see `lockstep state limits`",
                   e->metadata.limits.messages);
@@ -115,7 +115,7 @@ void dispatcher_drain(struct entities *e, bool may_deliver)
         else if (e->shards != NULL && outbox_must_take(e, &envelope))
             dispatcher_keep(e, &envelope, dispatcher_format(e, &envelope, &record));
         else if (dispatcher_check_total(e) != 0)
-            dead_letters_add(e, &envelope, LOCKSTEP_TOO_MANY, dispatcher_format(e, &envelope, &record));
+            dead_letters_add(e, &envelope, LOCKSTEP_CYCLE, dispatcher_format(e, &envelope, &record));
         else if (!may_deliver || !run_queue_has_budget(e) || sender_has_waiting(e, &envelope.from))
             waiting_add(e, &envelope, dispatcher_format(e, &envelope, &record));
         else

@@ -51,24 +51,18 @@ int32_t address_make(struct entities *e, struct word type, struct word key, stru
     return code;
 }
 
-int32_t address_read_prefix(struct entities *e, struct word text, struct address *ret)
-{
-    if (!address_decode(ret, text))
-        return REFUSE(e, LOCKSTEP_MALFORMED, "`%.*s` has a %% without two hex digits; write a %% of the key as %%25",
-                      WORD_SHOWN(text));
-    ret->type = types_find(e, address_type(ret));
-    return 0;
-}
-
 int32_t address_read(struct entities *e, struct word text, struct address *ret)
 {
-    int32_t code = address_read_prefix(e, text, ret);
-    return code != 0 ? code : address_check_parts(e, ret->type, address_type(ret), address_key(ret));
+    const struct word type = word_split(&text, '/');
+    return address_make(e, type, text, ret);
 }
 
 void address_read_kept(struct entities *e, struct word text, struct address *ret)
 {
-    if (!word_is(text, "-") && address_read(e, text, ret) == 0) return;
+    if (!word_is(text, "-") && address_decode(ret, text)) {
+        ret->type = types_find(e, address_type(ret));
+        if (address_check_parts(e, ret->type, address_type(ret), address_key(ret)) == 0) return;
+    }
     address_join(TYPE_UNKNOWN, word_of(""), word_of(""), ret);
     ret->bytes = 0;
 }
@@ -117,14 +111,18 @@ void message_name_choices(struct entities *e, const struct envelope *envelope, u
     if (count == 0) text_append(e->why, WHY_BYTES, envelope->kind == LOCKSTEP_QUERY ? " no query" : " no message");
 }
 
-int32_t message_read(struct entities *e, struct scan *scan, struct envelope *envelope, struct record_capacity *ret)
+int32_t message_read(struct entities *e, struct word name, struct word fields, bool is_kept, struct envelope *envelope,
+                     struct record_capacity *ret)
 {
     if (address_check_type(e, &envelope->to) != 0) return LOCKSTEP_NO_SUCH_NAME;
     if (envelope->kind == ENVELOPE_REPLY) return REFUSE(e, LOCKSTEP_NO_RULE, "no client waits for this reply; drop it");
     const struct type *type = &e->types[envelope->to.type];
-    struct word name = scan_word(scan);
+    struct scan scan = scan_of(fields.text, fields.bytes, e->why);
+    scan.is_kept = is_kept;
+    scan.ignores_required = is_kept && envelope->kind != ENVELOPE_ANSWER; /* only a worker writes a kept text itself */
+    scan.renamed = is_kept ? type->behaviour->renamed : NULL;
     envelope->layout = message_layout(type, envelope_rule_kind(envelope), name);
-    if (envelope->layout != NULL) return scan_record(scan, envelope->layout, ret) ? 0 : LOCKSTEP_MALFORMED;
+    if (envelope->layout != NULL) return scan_record(&scan, envelope->layout, ret) ? 0 : LOCKSTEP_MALFORMED;
     if (envelope->kind == ENVELOPE_CONTROL)
         return REFUSE(e, LOCKSTEP_MALFORMED, "there is no `%.*s`; write .resume, .restart or .end", WORD_SHOWN(name));
     if (envelope->kind == LOCKSTEP_RETURN)
@@ -133,7 +131,7 @@ int32_t message_read(struct entities *e, struct scan *scan, struct envelope *env
     why_say(e->why, "%s has no %s `%.*s`; it takes", type->behaviour->type,
             envelope->kind == LOCKSTEP_QUERY ? "query" : "message", WORD_SHOWN(name));
     message_name_choices(e, envelope, LOCKSTEP_ANY);
-    if (scan->is_kept) return LOCKSTEP_NO_RULE;
+    if (is_kept) return LOCKSTEP_NO_RULE;
     return name.bytes > 0 ? LOCKSTEP_NO_SUCH_NAME : LOCKSTEP_MALFORMED;
 }
 
@@ -141,23 +139,8 @@ int32_t message_read_kept(struct entities *e, struct word message, struct envelo
                           struct record_capacity *ret)
 {
     struct scan scan = scan_of(message.text, message.bytes, e->why);
-    scan.is_kept = true;
-    scan.ignores_required = envelope->kind != ENVELOPE_ANSWER; /* only a worker writes a kept text itself */
-    if (envelope->to.type != TYPE_UNKNOWN) scan.renamed = e->types[envelope->to.type].behaviour->renamed;
-    return message_read(e, &scan, envelope, ret);
-}
-
-struct amount {
-    uint64_t count;
-};
-LOCKSTEP_LAYOUT(amount, count);
-
-int32_t message_read_count(struct scan *scan, uint64_t *ret)
-{
-    struct amount amount;
-    if (!scan_record(scan, &amount_layout, &amount)) return LOCKSTEP_MALFORMED;
-    *ret = amount.count != 0 ? amount.count : UINT64_MAX;
-    return 0;
+    const struct word name = scan_word(&scan);
+    return message_read(e, name, scan_rest(&scan), true, envelope, ret);
 }
 
 struct word message_format(char *to, const struct lockstep_layout *layout, const void *record)
@@ -167,10 +150,13 @@ struct word message_format(char *to, const struct lockstep_layout *layout, const
     return text;
 }
 
-char *message_format_reply(char *to, const char *phase, const struct lockstep_layout *layout, const void *answer)
+char *message_write_reply(struct entities *e, char *to, const char *phase, const struct lockstep_layout *layout,
+                          const void *answer)
 {
-    to = format_word(to, phase);
-    return layout != NULL ? format_record(format_word(to, " "), layout, answer) : to;
+    char *text = e->scratch.message;
+    return pb_write(
+        to, &(struct pb_ask_response){word_of(phase),
+                                      word_between(text, layout != NULL ? format_record(text, layout, answer) : text)});
 }
 
 int32_t message_refuse_answer(struct entities *e, const struct lockstep_layout *given,
@@ -212,4 +198,18 @@ struct word envelope_read(struct entities *e, struct word text, uint64_t incarna
     uint16_t code = (uint16_t)word_to_number(scan_word(&scan));
     if (ret->kind == LOCKSTEP_RETURN) ret->code = code;
     return scan_rest(&scan);
+}
+
+struct pb_kept_message envelope_describe(struct word text, struct address addresses[2])
+{
+    struct scan scan = scan_of(text.text, text.bytes, NULL);
+    struct pb_kept_message message = {.kind = scan_word(&scan)};
+    (void)address_decode(&addresses[0], scan_word(&scan));
+    (void)address_decode(&addresses[1], scan_word(&scan));
+    if (strcmp(addresses[0].text, "-") != 0) message.from = address_text(&addresses[0]);
+    message.to = address_text(&addresses[1]);
+    message.code = (uint32_t)word_to_number(scan_word(&scan));
+    message.message = scan_word(&scan);
+    message.fields = scan_rest(&scan);
+    return message;
 }

@@ -31,24 +31,23 @@ struct envelope {
 extern const struct lockstep_layout layout_of_timer, layout_of_fault, layout_of_resume, layout_of_restart,
     layout_of_end;
 
-/* Y1: from a plain key, or from a percent-encoded text. These accept an unknown type. */
+/* Y1: from a type and a key, or from TYPE/KEY. These accept an unknown type. */
 int32_t address_make(struct entities *e, struct word type, struct word key, struct address *ret);
 int32_t address_read(struct entities *e, struct word text, struct address *ret);
-/* The same for TYPE/PREFIX, either of which may be any bytes, or none. */
-int32_t address_read_prefix(struct entities *e, struct word text, struct address *ret);
 int32_t address_check_type(struct entities *e, const struct address *address);
 void address_of_row(const struct entities *e, const struct row *row, struct address *ret);
-/* Read "NAME {FIELDS}" into envelope->layout and a record, for the envelope's kind and receiver. */
-int32_t message_read(struct entities *e, struct scan *scan, struct envelope *envelope, struct record_capacity *ret);
-/* Y24: the same for a text that another version, or a worker, has written. */
+/* Read a message into envelope->layout and a record, for the envelope's kind and receiver.
+ * is_kept  Y24: another version, or a worker, may have written the message */
+int32_t message_read(struct entities *e, struct word name, struct word fields, bool is_kept, struct envelope *envelope,
+                     struct record_capacity *ret);
+/* The same for a kept text "NAME {FIELDS}". */
 int32_t message_read_kept(struct entities *e, struct word message, struct envelope *envelope,
                           struct record_capacity *ret);
-/* Read {"count":N}, with which an operator deletes no more than was seen. 0 or nothing gives UINT64_MAX. */
-int32_t message_read_count(struct scan *scan, uint64_t *ret);
 /* Write "NAME {FIELDS}" to a buffer of ROW_BYTES_MAX. */
 struct word message_format(char *to, const struct lockstep_layout *layout, const void *record);
-/* Y9: write "PHASE" or "PHASE {ANSWER}". layout: NULL = there is no answer. */
-char *message_format_reply(char *to, const char *phase, const struct lockstep_layout *layout, const void *answer);
+/* Y9: encode an AskResponse. layout: NULL = there is no answer. */
+char *message_write_reply(struct entities *e, char *to, const char *phase, const struct lockstep_layout *layout,
+                          const void *answer);
 int32_t message_refuse_answer(struct entities *e, const struct lockstep_layout *given,
                               const struct lockstep_layout *declared);
 /* Add to `why` the names of the messages or queries that the envelope's receiver takes from its sender in this phase, or in
@@ -58,6 +57,8 @@ void message_name_choices(struct entities *e, const struct envelope *envelope, u
 char *envelope_format(char *to, const struct envelope *envelope, int32_t code, struct word message);
 /* Read such a text up to its message, and return the message. */
 struct word envelope_read(struct entities *e, struct word text, uint64_t incarnation, struct envelope *ret);
+/* The same for a client. The result points into the text and into `addresses`. */
+struct pb_kept_message envelope_describe(struct word text, struct address addresses[2]);
 /* Read an address from a system row. Any other text gives nobody's address, of an unknown type. */
 void address_read_kept(struct entities *e, struct word text, struct address *ret);
 

@@ -1,16 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* outbox.c - messages from one bucket to another, when the receiver's bucket is elsewhere.
  *
- *   sender's shard:   outbox_add ─> query .outbox ─┐                  ┌─> command .confirm ─> the message is deleted
- *   receiver's shard:                              └─> command .deliver
+ *   sender's shard:   outbox_add ─> ReadOutbox ─┐          ┌─> Confirm ─> the message is deleted
+ *   receiver's shard:                           └─> Deliver ┘
  *
- * Each reply is the text of the next request, so a relay only carries texts. A *pair* is a sending and a receiving bucket. A
+ * Each reply has the next request, so a relay only carries bytes. A *pair* is a sending and a receiving bucket. A
  * system row of the sending bucket counts the pair's sent and confirmed messages, and one of the receiving bucket counts the
  * handled messages. Each unconfirmed message is a system row under its pair and its number.
  * Owns: e->outbox, which follows from the rows.
  * Rules, worded in README.md: SH3 exactly-once-in-order; SH4 local-is-immediate; SH6 full-shard. */
-#include <inttypes.h>
-#include <stdio.h>
 #include <sys/param.h>
 
 #include "statemachine/entities/actors/actors.h"
@@ -139,9 +137,9 @@ void outbox_add(struct entities *e, const struct envelope *envelope, struct word
     e->metadata.caused--; /* the sender's turn has counted the message */
 }
 
-/* --- .outbox: a batch for one shard --- */
+/* --- a batch for one shard --- */
 
-/* Add a line "NUMBER MESSAGE" for each unconfirmed message of a pair. Returns false if the batch is full. */
+/* Add the unconfirmed messages of a pair to the reply. Returns false if the batch is full. */
 static bool outbox_read_pair(struct entities *e, struct bucket_pair pair, uint32_t *count)
 {
     const struct sent sent = sent_read(e, pair);
@@ -149,8 +147,8 @@ static bool outbox_read_pair(struct entities *e, struct bucket_pair pair, uint32
         const struct word key = NUMBER_KEY(outbox_number(pair, seq));
         const struct row *row = rows_find(e->system_rows, SYSTEM_ROW_OUTBOX, key.text, key.bytes).row;
         if (row == NULL) return true;
-        char *to = format_word(format_number(format_word(e->reply_end, "\n"), seq), " ");
-        e->reply_end = mempcpy(to, row_record(row), row->record_bytes);
+        const struct pb_carried_message message = {seq, {(const char *)row_record(row), row->record_bytes}};
+        (void)REPLY(e, &(struct pb_batch){.messages = PB_ITEMS(&message, 1)});
         if (++*count == OUTBOX_BATCH_MESSAGES_MAX || e->reply_end - e->reply >= BATCH_BYTES) return false;
     }
     return true;
@@ -170,23 +168,23 @@ static bool outbox_read_receiver(struct entities *e, uint32_t to, uint32_t first
 }
 
 /* The relay chooses the first pair, so that no pair waits for ever for others. */
-int32_t outbox_read(struct entities *e, struct scan *scan)
+int32_t outbox_read(struct entities *e, const struct pb_read_outbox_request *request)
 {
-    uint64_t shard = word_to_number(scan_word(scan)), start = word_to_number(scan_word(scan));
+    const uint64_t shard = request->shard, start = request->start;
     uint32_t count = 0;
     int32_t code = shards_check_running(e);
     if (code != 0) return code;
-    e->reply_end = shards_format_origin(e, e->reply, ".deliver");
     for (uint32_t i = 0; i < BUCKETS; i++) {
         uint32_t to = (uint32_t)((start + i) % BUCKETS);
         if (e->outbox->pair_counts[to] == 0 || e->shards->buckets[to].hint.shard != shard) continue;
         if (!outbox_read_receiver(e, to, start / BUCKETS % BUCKETS, &count)) break;
     }
-    if (count == 0) e->reply_end = e->reply;
-    return 0;
+    if (count == 0) return 0;
+    (void)REPLY(e, &(struct pb_batch){.origin = shards_origin(e)});
+    return shards_reply_step(e, KIND_DELIVER);
 }
 
-/* --- .confirm --- */
+/* --- confirmations --- */
 
 /* Delete the messages up to this number, but at most *budget. */
 static void outbox_confirm_pair(struct entities *e, struct bucket_pair pair, uint64_t handled, uint32_t *budget)
@@ -203,69 +201,61 @@ static void outbox_confirm_pair(struct entities *e, struct bucket_pair pair, uin
     e->outbox->since_ns[pair.to] = e->time_ns;
 }
 
-/* Read a line of three numbers, the first of which is a bucket. Returns the word before them, if there is one. */
-static struct word outbox_read_numbers(struct word line, uint64_t ret[3])
+static struct bucket_pair outbox_pair_of(const struct pb_pair_count *count)
 {
-    struct word name = line.bytes > 0 && line.text[0] > '9' ? word_split(&line, ' ') : word_of("");
-    for (size_t i = 0; i < 3; i++) ret[i] = word_to_number(word_split(&line, ' '));
-    ret[0] %= BUCKETS;
-    return name;
+    return (struct bucket_pair){count->from % BUCKETS, count->to % BUCKETS};
 }
 
-/* The reply is empty if the command has changed nothing, and the relay then pauses. */
-int32_t outbox_confirm(struct entities *e, struct scan *scan)
+/* The relay pauses if the command has changed nothing. */
+int32_t outbox_confirm(struct entities *e, const struct pb_confirmation *confirmation)
 {
-    uint32_t origin, budget = CONFIRMED_MAX;
+    uint32_t budget = CONFIRMED_MAX;
+    struct pb_list pairs = confirmation->pairs, moved = confirmation->moved;
     bool has_news = false;
-    int32_t code = shards_read_origin(e, scan, &origin);
+    int32_t code = shards_check_origin(e, confirmation->origin);
     if (code != 0) return code;
-    struct word lines = scan_rest(scan);
-    for (uint32_t i = 0; i < OUTBOX_BATCH_MESSAGES_MAX && lines.bytes > 0; i++) {
-        uint64_t n[3];
-        if (outbox_read_numbers(word_split(&lines, '\n'), n).bytes > 0) {
-            has_news |= n[2] > e->shards->buckets[n[0]].hint.epoch;
-            shards_hint(e, (uint32_t)n[0], (struct bucket_owner){.shard = n[1], .epoch = n[2]});
-        } else if (bucket_is_served(e, (uint32_t)n[0])) {
-            outbox_confirm_pair(e, (struct bucket_pair){(uint32_t)n[0], n[1] % BUCKETS}, n[2], &budget);
-        }
+    if (pairs.count + moved.count > OUTBOX_BATCH_MESSAGES_MAX)
+        return REFUSE(e, LOCKSTEP_TOO_MANY, "no batch has so many pairs");
+    for (struct pb_bucket_owner owner; pb_next(&moved, &owner);) {
+        has_news |= owner.epoch > e->shards->buckets[owner.bucket % BUCKETS].hint.epoch;
+        shards_hint(e, owner.bucket % BUCKETS, (struct bucket_owner){.shard = owner.shard, .epoch = owner.epoch});
     }
-    if (has_news || budget < CONFIRMED_MAX) e->reply_end = format_word(e->reply_end, "done");
-    return 0;
+    for (struct pb_pair_count count; pb_next(&pairs, &count);)
+        if (bucket_is_served(e, count.from % BUCKETS))
+            outbox_confirm_pair(e, outbox_pair_of(&count), count.handled, &budget);
+    return REPLY(e, &(struct pb_relay_step){.progressed = has_news || budget < CONFIRMED_MAX});
 }
 
 /* --- SH9: the counts after a restore --- */
 
-int32_t outbox_list_counts(struct entities *e, struct scan *scan)
+int32_t outbox_list_counts(struct entities *e, struct pb_bucket_range range)
 {
-    uint32_t own = word_to_number(scan_word(scan)) % BUCKETS;
+    const uint32_t own = range.first;
+    if (own >= BUCKETS || range.count > 1) return REFUSE(e, LOCKSTEP_MALFORMED, "name a single bucket, from 0 to 1023");
     for (uint32_t other = 0; other < BUCKETS; other++) {
         const struct sent sent = sent_read(e, (struct bucket_pair){own, other});
-        uint64_t handled = handled_read(e, (struct bucket_pair){other, own});
-        if (sent.sent != 0 || handled != 0)
-            e->reply_end += sprintf(e->reply_end, "%" PRIu32 " %" PRIu64 " %" PRIu64 " %" PRIu64 "\n", other, sent.sent,
-                                    sent.confirmed, handled);
+        const struct pb_pair_count out = {own, other, sent.sent, sent.confirmed, 0},
+                                   in = {other, own, 0, 0, handled_read(e, (struct bucket_pair){other, own})};
+        (void)REPLY(e, &(struct pb_pair_counts){PB_ITEMS(&out, out.sent != 0)});
+        (void)REPLY(e, &(struct pb_pair_counts){PB_ITEMS(&in, in.handled != 0)});
     }
     return 0;
 }
 
-/* Each line is "handled FROM TO COUNT" or "sent FROM TO COUNT", and raises that count. The reply is the number of lines that
- * were done. */
-int32_t outbox_raise_counts(struct entities *e, struct scan *scan)
+int32_t outbox_raise_counts(struct entities *e, struct pb_list pairs)
 {
     uint32_t budget = CONFIRMED_MAX, done = 0;
     if (shards_check_member(e) != 0) return LOCKSTEP_NO_RULE;
     if (!e->metadata.shard.is_paused) return REFUSE(e, LOCKSTEP_NO_RULE, "counts are raised only during a pause");
-    for (struct word lines = scan_rest(scan); lines.bytes > 0 && done < OUTBOX_BATCH_MESSAGES_MAX; done++) {
-        uint64_t n[3];
-        bool is_sent = word_is(outbox_read_numbers(word_split(&lines, '\n'), n), "sent");
-        const struct bucket_pair pair = {(uint32_t)n[0], n[1] % BUCKETS};
-        if (e->shards->buckets[is_sent ? pair.from : pair.to].state != BUCKET_SERVED) continue;
-        if (!is_sent && n[2] > handled_read(e, pair)) handled_write(e, pair, n[2]);
-        if (!is_sent || n[2] <= sent_read(e, pair).sent) continue;
-        outbox_confirm_pair(e, pair, n[2], &budget);
+    for (struct pb_pair_count count; done < OUTBOX_BATCH_MESSAGES_MAX && pb_next(&pairs, &count); done++) {
+        const struct bucket_pair pair = outbox_pair_of(&count);
+        if (e->shards->buckets[pair.to].state == BUCKET_STATE_SERVED && count.handled > handled_read(e, pair))
+            handled_write(e, pair, count.handled);
+        if (e->shards->buckets[pair.from].state != BUCKET_STATE_SERVED || count.sent <= sent_read(e, pair).sent)
+            continue;
+        outbox_confirm_pair(e, pair, count.sent, &budget);
         if (budget == 0) break;
-        sent_write(e, pair, (struct sent){n[2], n[2]});
+        sent_write(e, pair, (struct sent){count.sent, count.sent});
     }
-    e->reply_end = format_number(e->reply_end, done);
-    return 0;
+    return REPLY(e, &(struct pb_raise_counts_response){done});
 }

@@ -3,11 +3,9 @@
  * A queue is a numbered system row, and a second system row finds the number by the name.
  * Rule, worded in README.md: Y16 a-worker-does. */
 #include <inttypes.h>
-#include <stdio.h>
 
 #include "statemachine/entities/actors/actors.h"
 
-LOCKSTEP_LAYOUT(retries, attempts, backoff_ms, backoff_max_ms);
 static const struct retries default_retries = {.attempts = 20, .backoff_ms = 1000, .backoff_max_ms = 300000};
 
 void queue_load(const struct entities *e, uint64_t number, struct job_queue *ret)
@@ -27,12 +25,12 @@ void queue_find(const struct entities *e, const char *name, struct job_queue *re
     strcpy(ret->name, name);
 }
 
-int32_t queue_scan(struct entities *e, struct scan *scan, struct job_queue *ret)
+int32_t queue_read(struct entities *e, struct word word, struct job_queue *ret)
 {
     char name[LOCKSTEP_WORD_BYTES];
-    struct word word = scan_word(scan);
     *(char *)mempcpy(name, word.text, word.bytes < sizeof name ? word.bytes : 0) = 0;
-    if (!name_is_valid(name)) return REFUSE(e, LOCKSTEP_MALFORMED, "the name of a queue must have " NAME_FORM);
+    if (!name_is_valid(name) || strlen(name) != word.bytes)
+        return REFUSE(e, LOCKSTEP_MALFORMED, "the name of a queue must have " NAME_FORM);
     queue_find(e, name, ret);
     return 0;
 }
@@ -62,24 +60,24 @@ void queue_store(struct entities *e, struct job_queue *queue)
     }
 }
 
-static char *queue_format(const struct entities *e, char *to, const struct job_queue *queue)
+static struct pb_queue queue_describe(const struct entities *e, const struct job_queue *queue)
 {
-    return to + sprintf(to,
-                        "{\"jobs\":%" PRIu64 ",\"waiting\":%" PRIu64 ",\"failed\":%" PRIu64 ",\"oldest_ns\":%" PRIu64
-                        ",\"attempts\":%" PRIu32 ",\"backoff_ms\":%" PRIu32 ",\"backoff_max_ms\":%" PRIu32 "}",
-                        queue->open.count, queue->waiting.count, queue->failed.count, jobs_oldest_ns(e, queue),
-                        queue->retries.attempts, queue->retries.backoff_ms, queue->retries.backoff_max_ms);
+    const struct retries *retries = &queue->retries;
+    return (struct pb_queue){{word_of(queue->name), retries->attempts, retries->backoff_ms, retries->backoff_max_ms},
+                             queue->open.count,
+                             queue->waiting.count,
+                             queue->failed.count,
+                             jobs_oldest_ns(e, queue)};
 }
 
-int32_t queues_configure(struct entities *e, struct scan *scan)
+int32_t queues_configure(struct entities *e, const struct pb_queue_settings *wanted)
 {
     struct job_queue queue;
-    struct retries wanted;
-    if (queue_scan(e, scan, &queue) != 0 || !scan_record(scan, &retries_layout, &wanted)) return LOCKSTEP_MALFORMED;
+    if (queue_read(e, wanted->queue, &queue) != 0) return LOCKSTEP_MALFORMED;
     uint64_t others = e->metadata.configured_queues - queue_is_configured(&queue);
-    if (wanted.attempts != 0) queue.retries.attempts = wanted.attempts;
-    if (wanted.backoff_ms != 0) queue.retries.backoff_ms = wanted.backoff_ms;
-    if (wanted.backoff_max_ms != 0) queue.retries.backoff_max_ms = wanted.backoff_max_ms;
+    if (wanted->attempts != 0) queue.retries.attempts = wanted->attempts;
+    if (wanted->backoff_ms != 0) queue.retries.backoff_ms = wanted->backoff_ms;
+    if (wanted->backoff_max_ms != 0) queue.retries.backoff_max_ms = wanted->backoff_max_ms;
     if (queue.retries.backoff_ms > queue.retries.backoff_max_ms)
         return REFUSE(e, LOCKSTEP_MALFORMED,
                       "the first back-off, %" PRIu32 " ms, is above the longest, %" PRIu32 " ms; set both",
@@ -89,26 +87,27 @@ int32_t queues_configure(struct entities *e, struct scan *scan)
                       QUEUES_CONFIGURED_MAX);
     e->metadata.configured_queues = others + queue_is_configured(&queue);
     queue_store(e, &queue);
-    e->reply_end = queue_format(e, e->reply_end, &queue);
-    return 0;
+    return queues_describe(e, wanted->queue);
 }
 
-int32_t queues_describe(struct entities *e, struct scan *scan)
+int32_t queues_describe(struct entities *e, struct word name)
 {
     struct job_queue queue;
-    if (queue_scan(e, scan, &queue) != 0) return LOCKSTEP_MALFORMED;
-    e->reply_end = queue_format(e, e->reply_end, &queue);
-    return 0;
+    if (queue_read(e, name, &queue) != 0) return LOCKSTEP_MALFORMED;
+    const struct pb_queue response = queue_describe(e, &queue);
+    return REPLY(e, &response);
 }
 
-static char *queue_format_line(struct entities *e, char *to, uint64_t number)
+static void queue_reply(struct entities *e, uint64_t number)
 {
     struct job_queue queue;
     queue_load(e, number, &queue);
-    return queue_format(e, format_word(format_word(to, queue.name), " "), &queue);
+    const struct pb_queue item = queue_describe(e, &queue);
+    (void)REPLY(e, &(struct pb_list_queues_response){.queues = PB_ITEMS(&item, 1)});
 }
 
-int32_t queues_list(struct entities *e, struct scan *scan)
+int32_t queues_list(struct entities *e, uint64_t page)
 {
-    return list_query(e, scan, &e->metadata.queues, SYSTEM_ROW_QUEUE, queue_format_line);
+    const uint64_t next = list_reply(e, &e->metadata.queues, SYSTEM_ROW_QUEUE, page, queue_reply);
+    return REPLY(e, &(struct pb_list_queues_response){.next = next});
 }

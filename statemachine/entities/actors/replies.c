@@ -22,7 +22,7 @@ static_assert(sizeof(struct pending) == 40, "no padding is stored");
 static_assert(LOCKSTEP_PENDING_REPLIES_MAX * sizeof(struct pending) <= LINE_BYTES_MAX, "a restore takes the row");
 
 struct replies {
-    /* The reply that the present command has deferred; all zero = none. Once it is settled, its text is in e->reply. */
+    /* The reply that the present command has deferred; all zero = none. Once it is settled, its result is in e->reply. */
     struct pending request;
     const struct address *request_address;
     int32_t request_code;
@@ -104,25 +104,35 @@ static struct pending *pending_find(struct entities *e, const struct address *ad
 static void pending_announce(struct entities *e, uint64_t number)
 {
     char name[32];
-    if (e->events != NULL) e->events->event(e->events, name, (size_t)sprintf(name, ".reply/%" PRIu64, number), "", 0);
+    if (e->events != NULL)
+        e->events->event(e->events, name, (size_t)sprintf(name, EVENT_REPLY "%" PRIu64, number), "", 0);
 }
 
 /* Give the client its result. */
 static void pending_settle(struct entities *e, const struct address *address, struct pending *pending, int32_t code,
-                           struct word text)
+                           struct word result)
 {
     char key[UINT8_MAX];
     pending->deadline_ns = 0;
     if (pending == &e->replies->request) {
         e->replies->request_code = code;
-        e->reply_end = mempcpy(e->reply, text.text, text.bytes);
+        e->reply_end = mempcpy(e->reply, result.text, result.bytes);
         return;
     }
     e->metadata.pending_replies--;
     e->run_queue->turns++; /* Y5: one timer or turn can give thousands of results */
     kept_start_key_timer(e, address, pending->key);
-    kept_add_result(e, replies_result_key(address, pending->number, key), pending->client, code, text);
+    kept_add_result(e, replies_result_key(address, pending->number, key), pending->client, code, result);
     pending_announce(e, pending->number);
+}
+
+static void pending_fail(struct entities *e, const struct address *address, struct pending *pending, int32_t code,
+                         const char *why)
+{
+    char *error = e->replies->text;
+    pending_settle(
+        e, address, pending, code,
+        word_between(error, pb_write(error, &(struct pb_error){.code = (uint32_t)code, .message = word_of(why)})));
 }
 
 /* --- in a turn --- */
@@ -183,11 +193,12 @@ static bool reply_deliver(struct entities *e, const struct envelope *reply, cons
 {
     struct pending *pending = reply->kind == ENVELOPE_REPLY ? pending_find(e, &reply->to, reply->reply_number) : NULL;
     if (pending == NULL) return false;
-    struct word text =
-        reply->code != 0 ? word_of((const char *)record + offsetof(struct refusal, why))
-                         : word_between(e->replies->text, message_format_reply(e->replies->text, *(const char **)phase,
-                                                                               reply->layout, record));
-    pending_settle(e, &reply->to, pending, reply->code, text);
+    char *text = e->replies->text;
+    if (reply->code != 0)
+        pending_fail(e, &reply->to, pending, reply->code, (const char *)record + offsetof(struct refusal, why));
+    else
+        pending_settle(e, &reply->to, pending, 0,
+                       word_between(text, message_write_reply(e, text, *(const char **)phase, reply->layout, record)));
     return true;
 }
 
@@ -213,9 +224,9 @@ bool replies_are_deferred(const struct entities *e)
 
 static int32_t replies_say_pending(struct entities *e, const struct address *address, uint64_t number)
 {
-    e->reply_end = format_number(format_word(format_address(format_word(e->reply, ".reply "), address), " "), number);
-    e->has_refusal_text = true;
-    return LOCKSTEP_PENDING;
+    why_say(e->why, "it has taken the message, and has not replied yet");
+    return entities_reply_error(
+        e, (struct pb_error){.code = LOCKSTEP_PENDING, .pending = {address_text(address), number}});
 }
 
 int32_t replies_conclude(struct entities *e)
@@ -224,7 +235,7 @@ int32_t replies_conclude(struct entities *e)
     const struct pending request = replies->request;
     lk_assert(request.number != 0);
     replies->request = (struct pending){0};
-    e->has_refusal_text = true;
+    e->has_error = true;
     if (request.deadline_ns == 0) return replies->request_code;
     pending_load(e, replies->request_address);
     lk_assert(replies->count < LOCKSTEP_PENDING_REPLIES_MAX); /* only a command's first turn adds a reply */
@@ -236,11 +247,11 @@ int32_t replies_conclude(struct entities *e)
 
 void replies_end(struct entities *e, const struct address *address)
 {
-    const struct word why = word_of("it has taken the message, but has ended or restarted before it replied");
-    if (request_is_pending_at(e, address)) pending_settle(e, address, &e->replies->request, LOCKSTEP_ENDED, why);
+    const char *why = "it has taken the message, but has ended or restarted before it replied";
+    if (request_is_pending_at(e, address)) pending_fail(e, address, &e->replies->request, LOCKSTEP_ENDED, why);
     pending_load(e, address);
     for (size_t i = 0; i < e->replies->count; i++)
-        pending_settle(e, address, &e->replies->pending[i], LOCKSTEP_ENDED, why);
+        pending_fail(e, address, &e->replies->pending[i], LOCKSTEP_ENDED, why);
     if (e->replies->count != 0) pending_store(e, address);
 }
 
@@ -251,8 +262,8 @@ void replies_timer(struct entities *e, const struct row *row)
     pending_load(e, &address);
     for (struct pending *pending = e->replies->pending; pending < e->replies->pending + e->replies->count; pending++)
         if (pending->deadline_ns <= e->time_ns)
-            pending_settle(e, &address, pending, LOCKSTEP_NO_REPLY,
-                           word_of("it has taken the message, but has not replied in time; the outcome is unknown"));
+            pending_fail(e, &address, pending, LOCKSTEP_NO_REPLY,
+                         "it has taken the message, but has not replied in time; the outcome is unknown");
     pending_store(e, &address);
 }
 
@@ -277,20 +288,19 @@ void replies_account(struct entities *e, const char *record, size_t bytes, int s
     }
 }
 
-int32_t replies_query(struct entities *e, struct scan *scan)
+int32_t replies_query(struct entities *e, const struct pb_pending_reply *request)
 {
     struct address address;
     char key[UINT8_MAX];
-    int32_t code = address_read(e, scan_word(scan), &address);
-    uint64_t number = word_to_number(scan_word(scan));
+    int32_t code = address_read(e, request->address, &address);
+    const uint64_t number = request->number;
     if (code == 0) code = address_check_served(e, &address);
     if (code != 0) return code;
-    if (number == 0 || !scan_is_at_end(scan)) return REFUSE(e, LOCKSTEP_MALFORMED, "write .reply ADDRESS NUMBER");
     uint32_t client = replies_hash(e->client);
     struct runtime_answer result;
-    if (kept_find(e, KEPT_ROW_RESULT, replies_result_key(&address, number, key), client, &result)) {
+    if (kept_find_result(e, replies_result_key(&address, number, key), client, &result)) {
         e->reply_end = mempcpy(e->reply, result.reply.bytes, result.reply.count);
-        e->has_refusal_text = true;
+        e->has_error = true;
         return result.code;
     }
     pending_load(e, &address);

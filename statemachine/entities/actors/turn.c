@@ -314,9 +314,9 @@ const char *turn_phase(const struct entities *e)
     return type->behaviour->phases[e->turn->next_phase];
 }
 
-char *turn_format_reply(const struct entities *e, char *to)
+void turn_reply(struct entities *e)
 {
-    return message_format_reply(to, turn_phase(e), e->turn->answer, &e->turn->answer_record);
+    e->reply_end = message_write_reply(e, e->reply_end, turn_phase(e), e->turn->answer, &e->turn->answer_record);
 }
 
 static int32_t turn_call(struct entities *e, const struct envelope *envelope, const struct slot *slot,

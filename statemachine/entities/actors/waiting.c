@@ -132,15 +132,18 @@ void waiting_unpack(struct entities *e, struct word item, uint32_t bucket)
     e->client = "";
 }
 
-static char *waiting_format(struct entities *e, char *to, uint64_t number)
+static void waiting_reply(struct entities *e, uint64_t number)
 {
     struct waiting_head head;
     struct word text;
+    struct address addresses[2];
     (void)system_row_load(e, SYSTEM_ROW_WAITING, number, &head, sizeof head, e->scratch.waiting.loaded, &text);
-    return mempcpy(format_word(format_number(to, head.since_ns), " "), text.text, text.bytes);
+    const struct pb_waiting_message item = {head.since_ns, envelope_describe(text, addresses)};
+    (void)REPLY(e, &(struct pb_list_waiting_response){.messages = PB_ITEMS(&item, 1)});
 }
 
-int32_t waiting_list(struct entities *e, struct scan *scan)
+int32_t waiting_list(struct entities *e, uint64_t page)
 {
-    return list_query(e, scan, &e->metadata.waiting, SYSTEM_ROW_WAITING, waiting_format);
+    const uint64_t next = list_reply(e, &e->metadata.waiting, SYSTEM_ROW_WAITING, page, waiting_reply);
+    return REPLY(e, &(struct pb_list_waiting_response){.next = next});
 }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* address.h - the address of an entity, TYPE/KEY, and its spelling in texts. Pure functions; any thread.
+/* address.h - the address of an entity, TYPE/KEY, and its spelling in a line of text. Pure functions; any thread.
  *
- *     the plain address, in rows, turns and the names of events      room/50% off
- *     its spelling in commands, queries, replies and system rows     room/50%25%20off
+ *     the plain address, in rows, turns, requests and events         room/50% off
+ *     its spelling in system rows, and in lines for people           room/50%25%20off
  *
  * Rule, worded in README.md: Y1 one-address-one-entity. Source: RFC 3986, 2.1 (percent-encoding). */
 #ifndef LOCKSTEP_STATEMACHINE_ENTITIES_RECORDS_ADDRESS_H

@@ -15,19 +15,6 @@ enum { DEPTH_MAX = 2 * (1 + LOCKSTEP_NESTED_MAX), QUOTES_MAX = 2 };
 
 /* --- reading words and strings --- */
 
-uint64_t word_to_number(struct word word)
-{
-    uint64_t number = 0;
-    if (word.bytes == 0 || word.bytes > 20 || word.text[0] == '0') return 0;
-    if (word.bytes == 20 && memcmp(word.text, "18446744073709551615", 20) > 0) return 0;
-    for (const char *at = word.text; at < word.text + word.bytes; at++) {
-        unsigned digit = (unsigned)*at - '0';
-        if (digit > 9) return 0;
-        number = number * 10 + digit;
-    }
-    return number;
-}
-
 /* Pass blanks, and return whether this character comes next. */
 static inline bool scan_sees(struct scan *scan, char c)
 {
@@ -412,11 +399,14 @@ char *format_string(char *to, const char *text)
 {
     *to++ = '"';
     for (const uint8_t *at = (const uint8_t *)text, *end = at + strlen(text); at < end;) {
-        size_t count = *at < 0x80 ? *at >= ' ' : text_utf8_bytes(at, (size_t)(end - at));
+        size_t count = *at < 0x80 ? *at >= ' ' && *at != 0x7f : text_utf8_bytes(at, (size_t)(end - at));
+        const bool is_control = count == 2 && at[0] == 0xc2 && at[1] < 0xa0; /* U+0080 to U+009F */
         if (*at == '"' || *at == '\\') *to++ = '\\';
-        if (count == 0) {
-            to += sprintf(to, "\\u%04x", *at < 0x80 ? *at : (unsigned)LOW_SURROGATE + *at);
+        if (count == 0 || is_control) {
+            at += is_control;
+            to += sprintf(to, "\\u%04x", *at < 0x80 || is_control ? *at : (unsigned)LOW_SURROGATE + *at);
             at++;
+            continue;
         }
         for (; count > 0; count--) *to++ = (char)*at++;
     }

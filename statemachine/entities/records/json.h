@@ -6,6 +6,7 @@
 
 #include <string.h>
 
+#include "base/word.h"
 #include "statemachine/entities/records/decimal.h"
 #include "statemachine/entities/records/record.h"
 
@@ -23,49 +24,6 @@ struct scan {
     bool ignores_required;
     uint8_t quotes; /* the text is the content of a string, inside so many strings */
 };
-
-struct word {
-    const char *text;
-    size_t bytes; /* 0 = the text has no more words */
-};
-
-/* For "%.*s": at most 60 bytes, which end between two characters. */
-#define WORD_SHOWN(word) word_shown_bytes(word), (word).text
-static inline int word_shown_bytes(struct word word)
-{
-    size_t bytes = word.bytes < 60 ? word.bytes : 60;
-    while (bytes > 57 && bytes < word.bytes && (word.text[bytes] & 0xc0) == 0x80) bytes--;
-    return (int)bytes;
-}
-
-static inline struct word word_of(const char *text)
-{
-    return (struct word){text, strlen(text)};
-}
-
-static inline struct word word_between(const char *begin, const char *end)
-{
-    return (struct word){begin, (size_t)(end - begin)};
-}
-
-/* The text before the first `mark`, or the whole text. */
-static inline struct word word_before(struct word word, char mark)
-{
-    const char *end = memchr(word.text, mark, word.bytes);
-    return end != NULL ? word_between(word.text, end) : word;
-}
-
-/* Split off the text before the separator, or all of it. */
-static inline struct word word_split(struct word *rest, char separator)
-{
-    const char *found = rest->bytes > 0 ? memchr(rest->text, separator, rest->bytes) : NULL;
-    struct word first = {rest->text, found != NULL ? (size_t)(found - rest->text) : rest->bytes};
-    *rest = found != NULL ? (struct word){found + 1, rest->bytes - first.bytes - 1} : word_of("");
-    return first;
-}
-
-/* The number with these decimal digits; 0 = the word is no number of 64 bits, or begins with a 0. */
-uint64_t word_to_number(struct word word);
 
 static inline struct scan scan_of(const void *text, size_t bytes, char *why)
 {
@@ -96,13 +54,6 @@ static inline struct word scan_rest(struct scan *scan)
 {
     (void)scan_is_at_end(scan);
     return word_between(scan->at, scan->end);
-}
-
-static inline bool word_is(struct word word, const char *name)
-{
-    size_t i = 0;
-    while (i < word.bytes && name[i] != 0 && name[i] == word.text[i]) i++;
-    return i == word.bytes && name[i] == 0;
 }
 
 /* Read the rest of the text: nothing, or an object. A field that is missing or null is 0. Any value may also be written as a

@@ -34,7 +34,7 @@ struct word chunks_find(const struct entities *e, uint32_t bucket, uint32_t inde
 void chunks_append(struct entities *e, uint32_t number, struct bucket *bucket, struct word chunk)
 {
     lk_assert(chunk.bytes > 0 && chunk.bytes <= CHUNK_BYTES_MAX);
-    lk_assert(bucket->state == BUCKET_PACKING || bucket->state == BUCKET_RECEIVING);
+    lk_assert(bucket->state == BUCKET_STATE_PACKING || bucket->state == BUCKET_STATE_RECEIVING);
     system_row_write(e, SYSTEM_ROW_CHUNK, NUMBER_KEY(chunk_number(number, bucket->chunk_end++)), chunk.text,
                      chunk.bytes);
     bucket->bytes += chunk.bytes;
@@ -272,7 +272,7 @@ static void item_unpack(struct entities *e, struct item *item, uint32_t bucket, 
 
 bool chunks_unpack(struct entities *e, uint32_t number, struct bucket *bucket)
 {
-    lk_assert(bucket->state == BUCKET_UNPACKING);
+    lk_assert(bucket->state == BUCKET_STATE_UNPACKING);
     struct item item;
     for (unsigned rows = 0, chunks = 0;
          bucket->chunk_first < bucket->chunk_end && rows < STEP_ROWS && chunks < STEP_CHUNKS; chunks++) {

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* delivery.c - the command .deliver: handles a batch from another shard's outbox, and replies with a .confirm.
+/* delivery.c - handles a batch from another shard's outbox, and replies with the Confirmation.
  * Rules, worded in README.md: SH3 exactly-once-in-order; SH6 full-shard. */
 #include "statemachine/entities/shards/shards.h"
 
@@ -26,11 +26,12 @@ static void delivery_run(struct entities *e, const void *context)
     dispatcher_drain(e, true);
 }
 
-static bool delivery_read(struct entities *e, struct word line, struct delivery *ret)
+static bool delivery_read(struct entities *e, const struct pb_carried_message *carried, struct delivery *ret)
 {
     struct envelope envelope;
     struct word message;
-    ret->seq = word_to_number(word_split(&line, ' '));
+    const struct word line = carried->content;
+    ret->seq = carried->number;
     ret->text = line;
     if (!message_read_carried(e, line, &envelope, &message) || envelope.from.bytes == 0) return false;
     ret->pair = envelope_pair(&envelope);
@@ -41,30 +42,28 @@ static bool delivery_read(struct entities *e, struct word line, struct delivery 
     return envelope.kind == LOCKSTEP_MESSAGE || envelope.kind == LOCKSTEP_RETURN;
 }
 
-/* The line of the reply for a pair: "FROM TO HANDLED", or "moved BUCKET SHARD EPOCH". */
 static void delivery_report(struct entities *e, struct bucket_pair pair)
 {
     const struct bucket_owner *hint = &e->shards->buckets[pair.to].hint;
-    bool is_served = bucket_is_served(e, pair.to);
-    const uint64_t numbers[] = {is_served ? pair.from : pair.to, is_served ? pair.to : hint->shard,
-                                is_served ? handled_read(e, pair) : hint->epoch};
-    char *to = format_word(e->reply_end, is_served ? "\n" : "\nmoved ");
-    for (size_t i = 0; i < 3; i++) to = format_word(format_number(to, numbers[i]), i < 2 ? " " : "");
-    e->reply_end = to;
+    const struct pb_bucket_owner owner = {pair.to, hint->epoch, (uint32_t)hint->shard};
+    const struct pb_pair_count count = {.from = pair.from, .to = pair.to, .handled = handled_read(e, pair)};
+    const bool is_served = bucket_is_served(e, pair.to);
+    (void)REPLY(e,
+                &(struct pb_confirmation){.pairs = PB_ITEMS(&count, is_served), .moved = PB_ITEMS(&owner, !is_served)});
 }
 
-/* A line that cannot be read ends the batch. No machine writes such a line. */
-static int32_t outbox_take_batch(struct entities *e, struct scan *scan, bool is_blamed)
+/* A message that cannot be read ends the batch. No machine writes such a message. */
+int32_t outbox_deliver(struct entities *e, const struct pb_batch *batch)
 {
-    struct delivery delivery = {.is_blamed = is_blamed};
+    struct delivery delivery = {.is_blamed = batch->broken};
     struct bucket_pair previous = {BUCKET_NONE, BUCKET_NONE};
-    uint32_t origin;
-    int32_t code = shards_read_origin(e, scan, &origin);
+    struct pb_list messages = batch->messages;
+    struct pb_carried_message carried;
+    int32_t code = shards_check_origin(e, batch->origin);
     if (code != 0) return code;
-    e->reply_end = shards_format_origin(e, e->reply, ".confirm");
-    struct word lines = scan_rest(scan);
+    (void)REPLY(e, &(struct pb_confirmation){.origin = shards_origin(e)});
     for (uint32_t i = 0; i < OUTBOX_BATCH_MESSAGES_MAX && (i == 0 || run_queue_has_budget(e)); i++) {
-        if (!delivery_read(e, word_split(&lines, '\n'), &delivery)) break;
+        if (!pb_next(&messages, &carried) || !delivery_read(e, &carried, &delivery)) break;
         if (previous.from != BUCKET_NONE && (previous.from != delivery.pair.from || previous.to != delivery.pair.to))
             delivery_report(e, previous);
         previous = delivery.pair;
@@ -75,15 +74,5 @@ static int32_t outbox_take_batch(struct entities *e, struct scan *scan, bool is_
     }
     if (previous.from != BUCKET_NONE) delivery_report(e, previous);
     cause_end(e->cause);
-    return 0;
-}
-
-int32_t outbox_deliver(struct entities *e, struct scan *scan)
-{
-    return outbox_take_batch(e, scan, false);
-}
-
-int32_t outbox_deliver_broken(struct entities *e, struct scan *scan)
-{
-    return outbox_take_batch(e, scan, true);
+    return shards_reply_step(e, KIND_CONFIRM);
 }

@@ -4,15 +4,9 @@
  * Rules, worded in README.md: SH2 one-owner; SH9 restore-is-fenced; SH10 consistent-backup. */
 #include <inttypes.h>
 #include <stdatomic.h>
-#include <stdio.h>
 #include <stdlib.h>
 
-#include "base/text.h"
 #include "statemachine/entities/shards/shards.h"
-
-static const char *const bucket_state_names[BUCKET_STATES] = {"away",    "served",    "packing",
-                                                              "offered", "receiving", "unpacking"};
-static const char *const decline_names[DECLINES] = {"-", "version", "corrupt", "quota", "skipped", "clock"};
 
 /* Write the rows that differ from e->shards->map. */
 static void shards_store_map(struct entities *e)
@@ -21,7 +15,7 @@ static void shards_store_map(struct entities *e)
     shards->is_published = false;
     for (uint32_t number = 1; number <= shards->map.last; number++) {
         const struct shard *shard = &shards->map.shards[number];
-        if (shard->status != SHARD_UNKNOWN)
+        if (shard->status != SHARD_STATUS_UNKNOWN)
             system_row_write(e, SYSTEM_ROW_SHARD, NUMBER_KEY(number), shard,
                              offsetof(struct shard, endpoints) + strlen(shard->endpoints));
     }
@@ -54,14 +48,14 @@ bool shards_restore(struct entities *e)
     for (uint32_t number = 1; number <= SHARDS_MAX; number++) {
         struct shard shard;
         if (!system_row_read(e, SYSTEM_ROW_SHARD, NUMBER_KEY(number), &shard, sizeof shard)) continue;
-        if (shard.status >= SHARD_STATUSES || shard.endpoints[sizeof shard.endpoints - 1] != 0) return false;
+        if (shard.status >= pb_shard_status.count || shard.endpoints[sizeof shard.endpoints - 1] != 0) return false;
         map->shards[map->last = number] = shard;
     }
     for (uint32_t number = 0; number < BUCKETS; number++) {
         struct bucket bucket;
         (void)system_row_read(e, SYSTEM_ROW_BUCKET, NUMBER_KEY(number), &bucket, sizeof bucket);
-        if (bucket.state >= BUCKET_STATES || bucket.decline >= DECLINES || bucket.chunk_first > bucket.chunk_end ||
-            shards_find(e, bucket.hint.shard) == NULL)
+        if (bucket.state >= BUCKET_STATE_DELETING || bucket.decline >= pb_decline.count ||
+            bucket.chunk_first > bucket.chunk_end || shards_find(e, bucket.hint.shard) == NULL)
             return false;
         bucket_remember(e->shards, number, &bucket);
     }
@@ -69,47 +63,31 @@ bool shards_restore(struct entities *e)
     return shards_find(e, map->self) != NULL;
 }
 
-static enum shard_mode shards_mode(const struct entities *e)
+static enum pb_shard_mode shards_mode(const struct entities *e)
 {
     bool is_fenced = shards_are_fenced(e);
     for (uint32_t number = 0; e->metadata.shard.is_paused && number < BUCKETS; number++)
         is_fenced |= e->shards->buckets[number].is_held;
-    return is_fenced ? SHARD_FENCED : e->metadata.shard.is_paused ? SHARD_PAUSED : SHARD_SERVING;
+    return is_fenced ? SHARD_MODE_FENCED : e->metadata.shard.is_paused ? SHARD_MODE_PAUSED : SHARD_MODE_SERVING;
 }
 
 /* --- maps --- */
 
-static int32_t shards_reply_map(struct entities *e, const char *verb)
+int32_t shards_describe_map(struct entities *e)
 {
-    buffer_open(&e->long_reply, LOCKSTEP_REPLY_BYTES_MAX);
-    buffer_print(&e->long_reply, "%s", verb);
+    static_assert(SHARD_MAP_BYTES_MAX + 64 < sizeof e->reply, "the map fits, also into a RelayStep");
+    if (e->shards == NULL) return 0;
     e->shards->map.mode = shards_mode(e);
-    shard_map_print(&e->shards->map, &e->long_reply);
-    e->has_failed |= e->long_reply.incomplete;
+    e->reply_end = shard_map_write(e->reply_end, &e->shards->map);
     return 0;
 }
 
-int32_t shards_describe_map(struct entities *e, struct scan *scan)
+/* Read a map into *ret, which the caller frees also after a refusal. */
+static int32_t shards_read_map(struct entities *e, const struct pb_shard_map *message, struct shard_map **ret)
 {
-    (void)scan;
-    if (e->shards != NULL) return shards_reply_map(e, "");
-    e->reply_end = format_word(e->reply_end, "self 0 0000000000000000 serving");
-    return 0;
-}
-
-/* Read the rest of the text as a map, and let `use` look at the map. */
-static int32_t shards_with_map(struct entities *e, struct scan *scan,
-                               int32_t (*use)(struct entities *e, struct shard_map *map, struct word first))
-{
-    struct word first = scan_rest(scan).bytes > 0 && *scan->at != 's' ? scan_word(scan) : word_of("");
-    struct word text = scan_rest(scan);
-    struct shard_map *map = calloc(1, sizeof *map);
-    e->has_failed |= map == NULL;
-    int32_t code = map != NULL && shard_map_read(map, text.text, text.bytes)
-                       ? use(e, map, first)
-                       : REFUSE(e, LOCKSTEP_MALFORMED, "the text is no shard map");
-    free(map);
-    return code;
+    *ret = calloc(1, sizeof **ret);
+    e->has_failed |= *ret == NULL;
+    return *ret != NULL && shard_map_read(*ret, message) ? 0 : REFUSE(e, LOCKSTEP_MALFORMED, "the map is not valid");
 }
 
 static int32_t shards_check_map(struct entities *e, const struct shard_map *map)
@@ -137,54 +115,69 @@ static bool shards_map_is_outdated(const struct entities *e, const struct shard_
     return false;
 }
 
-static int32_t shards_learn_map(struct entities *e, struct shard_map *map, struct word first)
+int32_t shards_learn(struct entities *e, const struct pb_shard_map *message, bool is_from_operator)
 {
-    (void)first;
-    int32_t code = shards_check_map(e, map);
-    if (code == 0 && !e->is_for_operator) code = shards_check_running(e);
+    struct shard_map *map;
+    int32_t code = shards_read_map(e, message, &map);
+    if (code == 0) code = shards_check_map(e, map);
+    if (code == 0 && !is_from_operator) code = shards_check_running(e);
     if (code == 0 && shards_map_is_outdated(e, map)) memset(map->owners, 0, sizeof map->owners);
-    if (code != 0 || !shard_map_merge(&e->shards->map, map)) return code;
-    shards_store_map(e);
-    /* SH9: if a restored copy has taken this shard's place, this shard is fenced. */
-    uint64_t cluster_id = shards_find(e, e->metadata.shard.number)->cluster_id;
-    if (cluster_id != e->cluster_id) e->metadata.shard.cluster_id = cluster_id;
-    return 0;
+    if (code == 0 && shard_map_merge(&e->shards->map, map)) {
+        shards_store_map(e);
+        /* SH9: if a restored copy has taken this shard's place, this shard is fenced. */
+        uint64_t cluster_id = shards_find(e, e->metadata.shard.number)->cluster_id;
+        if (cluster_id != e->cluster_id) e->metadata.shard.cluster_id = cluster_id;
+    }
+    free(map);
+    return code;
 }
 
-int32_t shards_learn(struct entities *e, struct scan *scan)
+int32_t shards_gossip(struct entities *e)
 {
-    return shards_with_map(e, scan, shards_learn_map);
-}
-
-int32_t shards_gossip(struct entities *e, struct scan *scan)
-{
-    (void)scan;
     int32_t code = shards_check_running(e);
-    return code != 0 ? code : shards_reply_map(e, ".news\n");
+    if (code == 0) code = shards_describe_map(e);
+    return code != 0 ? code : shards_reply_step(e, KIND_COMPARE);
 }
 
-static int32_t shards_compare_map(struct entities *e, struct shard_map *map, struct word first)
+/* SH13: no other shard may be able to ask the writer of the map, so this shard learns the writer's record at once. */
+int32_t shards_compare(struct entities *e, const struct pb_shard_map *message)
 {
-    (void)first;
-    int32_t code = shards_check_map(e, map);
+    struct shard_map *map;
+    int32_t code = shards_read_map(e, message, &map);
+    if (code == 0) code = shards_check_map(e, map);
     if (code == 0) code = shards_check_running(e);
-    return code == 0 && shard_map_merge(map, &e->shards->map) ? shards_reply_map(e, ".learn\n") : code;
+    const struct shard *writer = code == 0 ? shards_find(e, map->self) : NULL;
+    const bool stays = writer != NULL && writer->version < map->shards[map->self].version;
+    if (stays || (code == 0 && shard_map_merge(map, &e->shards->map))) {
+        (void)(stays ? REPLY(e, message) : shards_describe_map(e));
+        (void)shards_reply_step(e, KIND_LEARN);
+        (void)REPLY(e, &(struct pb_relay_step){.stays = stays});
+    }
+    free(map);
+    return code;
 }
 
-int32_t shards_news(struct entities *e, struct scan *scan)
+int32_t shards_publish(struct entities *e, struct word endpoints)
 {
-    return shards_with_map(e, scan, shards_compare_map);
+    int32_t code = shards_check_running(e);
+    if (code != 0) return code;
+    if (!shard_endpoints_are_valid(endpoints.text, endpoints.bytes))
+        return REFUSE(e, LOCKSTEP_MALFORMED, "the endpoints of a shard have 1 to 1,023 bytes, without blanks");
+    struct shard *own = &e->shards->map.shards[e->metadata.shard.number];
+    if (word_is(endpoints, own->endpoints)) return 0;
+    own->version++;
+    memcpy(memset(own->endpoints, 0, sizeof own->endpoints), endpoints.text, endpoints.bytes);
+    shards_store_map(e);
+    return 0;
 }
 
 /* --- joining --- */
 
 /* Y18: all shards hash addresses with the secret of shard 1, so a scan can go on at another shard. */
-int32_t shards_tell_secret(struct entities *e, struct scan *scan)
+int32_t shards_tell_secret(struct entities *e)
 {
-    (void)scan;
     const uint8_t *secret = e->metadata.shard.number > 1 ? e->metadata.shard.secret : e->order_secret;
-    e->reply_end = text_write_hex(e->reply_end, secret, LOCKSTEP_SECRET_BYTES);
-    return 0;
+    return REPLY(e, &(struct pb_secret){word_of_bytes(secret, LOCKSTEP_SECRET_BYTES)});
 }
 
 static int32_t shards_check_join(struct entities *e, const struct shard_map *map)
@@ -206,9 +199,9 @@ static int32_t shards_check_join(struct entities *e, const struct shard_map *map
 static int32_t shards_join_map(struct entities *e, struct shard_map *map, struct word secret)
 {
     struct membership joined = {.number = map->self, .group = map->group, .cluster_id = e->cluster_id};
-    if (map->self != 1 &&
-        (secret.bytes != 2 * sizeof joined.secret || !text_parse_hex(secret.text, secret.bytes, joined.secret)))
-        return REFUSE(e, LOCKSTEP_MALFORMED, "the secret of shard 1 must come before the map");
+    if (secret.bytes != (map->self != 1 ? sizeof joined.secret : 0))
+        return REFUSE(e, LOCKSTEP_MALFORMED, "each shard but the first needs the secret of shard 1");
+    memcpy(joined.secret, secret.text, secret.bytes);
     int32_t code = shards_check_join(e, map);
     if (code != 0 || e->shards != NULL) return code;
     e->metadata.shard = joined;
@@ -216,42 +209,45 @@ static int32_t shards_join_map(struct entities *e, struct shard_map *map, struct
     shards_share_order(e);
     e->metadata.last_numbers[SYSTEM_ROW_DEAD_LETTER - SYSTEM_ROW_FIRST] += (map->self - 1) * DEAD_LETTERS_OF_A_SHARD;
     for (uint32_t number = 0; number < BUCKETS; number++)
-        bucket_store(
-            e, number,
-            &(struct bucket){.state = map->self == 1 ? BUCKET_SERVED : BUCKET_AWAY, .hint = map->owners[number]});
+        bucket_store(e, number,
+                     &(struct bucket){.state = map->self == 1 ? BUCKET_STATE_SERVED : BUCKET_STATE_AWAY,
+                                      .hint = map->owners[number]});
     (void)shard_map_merge(&e->shards->map, map);
     shards_store_map(e);
     return 0;
 }
 
-int32_t shards_join(struct entities *e, struct scan *scan)
+int32_t shards_join(struct entities *e, const struct pb_join_request *request)
 {
-    return shards_with_map(e, scan, shards_join_map);
+    struct shard_map *map;
+    int32_t code = shards_read_map(e, &request->map, &map);
+    if (code == 0) code = shards_join_map(e, map, request->secret);
+    free(map);
+    return code;
 }
 
 /* --- pausing --- */
 
-int32_t shards_pause(struct entities *e, struct scan *scan)
+int32_t shards_pause(struct entities *e)
 {
-    (void)scan;
     int32_t code = shards_check_member(e);
     if (code == 0) e->metadata.shard.is_paused = true;
     return code;
 }
 
 /* SH9: only a command that names the new cluster id lifts a fence. */
-int32_t shards_resume(struct entities *e, struct scan *scan)
+int32_t shards_resume(struct entities *e, uint64_t cluster_id)
 {
-    bool is_rejoined = word_to_number(scan_word(scan)) == e->cluster_id;
+    bool is_rejoined = cluster_id == e->cluster_id;
     if (shards_check_member(e) != 0) return LOCKSTEP_NO_RULE;
-    bool holds = shards_mode(e) == SHARD_FENCED;
+    bool holds = shards_mode(e) == SHARD_MODE_FENCED;
     if (holds && !is_rejoined) return shards_refuse_fenced(e);
     e->metadata.shard.cluster_id = e->cluster_id;
     e->metadata.shard.is_paused = false;
     for (uint32_t number = 0; holds && number < BUCKETS; number++) {
         struct bucket bucket = e->shards->buckets[number];
         bucket.is_held = false;
-        bucket.time_ns = bucket.state == BUCKET_SERVED ? e->time_ns : bucket.time_ns;
+        bucket.time_ns = bucket.state == BUCKET_STATE_SERVED ? e->time_ns : bucket.time_ns;
         bucket_store(e, number, &bucket);
     }
     shards_wake_relay(e);
@@ -260,9 +256,10 @@ int32_t shards_resume(struct entities *e, struct scan *scan)
 
 /* --- for the relay --- */
 
-static void shards_print_task(struct entities *e, uint64_t number)
+static void shards_reply_task(struct entities *e, uint64_t number, enum pb_kind kind, struct pb_chunk_id chunk)
 {
-    buffer_print(&e->long_reply, "%" PRIu64 " %s ", number, shards_find(e, number)->endpoints);
+    const struct pb_relay_task task = {shard_map_record(&e->shards->map, (uint32_t)number), kind, chunk};
+    (void)REPLY(e, &(struct pb_list_tasks_response){PB_ITEMS(&task, 1)});
 }
 
 /* The active shard after so many others, without this shard. 0 = there is none. */
@@ -271,35 +268,28 @@ static uint32_t shards_partner(const struct entities *e, uint64_t turn)
     const struct shard_map *map = &e->shards->map;
     for (uint32_t i = 0; i < map->last; i++) {
         uint32_t number = (uint32_t)((turn + i) % map->last) + 1;
-        if (number != map->self && map->shards[number].status == SHARD_ACTIVE) return number;
+        if (number != map->self && map->shards[number].status == SHARD_STATUS_ACTIVE) return number;
     }
     return 0;
 }
 
-/* SH5: a line for each task: the other shard, its endpoints, and the query with which the task begins. */
-int32_t shards_list_tasks(struct entities *e, struct scan *scan)
+/* SH5 */
+int32_t shards_list_tasks(struct entities *e, uint64_t turn)
 {
-    uint64_t turn = word_to_number(scan_word(scan));
     bool has_messages[SHARDS_MAX + 1] = {false};
     int32_t code = shards_check_running(e);
     if (code != 0) return code;
-    buffer_open(&e->long_reply, LOCKSTEP_REPLY_BYTES_MAX);
-    for (uint32_t number = 0; number < BUCKETS && buffer_count(&e->long_reply) < REPLY_BYTES_FULL; number++) {
+    for (uint32_t number = 0; number < BUCKETS && !entities_reply_is_full(e); number++) {
         const struct bucket *bucket = &e->shards->buckets[number];
         if (e->outbox->pair_counts[number] != 0 && !has_messages[bucket->hint.shard]) {
             has_messages[bucket->hint.shard] = true;
-            shards_print_task(e, bucket->hint.shard);
-            buffer_print(&e->long_reply, ".outbox %" PRIu64 "\n", bucket->hint.shard);
+            shards_reply_task(e, bucket->hint.shard, KIND_READ_OUTBOX, (struct pb_chunk_id){0});
         }
-        if (bucket->state == BUCKET_OFFERED && shards_find(e, bucket->peer) != NULL) {
-            shards_print_task(e, bucket->peer);
-            buffer_print(&e->long_reply, ".chunk %" PRIu32 " %" PRIu64 " 0\n", number, bucket->epoch);
-        }
+        if (bucket->state == BUCKET_STATE_OFFERED && shards_find(e, bucket->peer) != NULL)
+            shards_reply_task(e, bucket->peer, KIND_READ_CHUNK, (struct pb_chunk_id){number, bucket->epoch, 0});
     }
-    if (turn != 0 && shards_partner(e, turn) != 0) {
-        shards_print_task(e, shards_partner(e, turn));
-        buffer_print(&e->long_reply, ".gossip\n");
-    }
+    if (turn != 0 && shards_partner(e, turn) != 0)
+        shards_reply_task(e, shards_partner(e, turn), KIND_GOSSIP, (struct pb_chunk_id){0});
     return 0;
 }
 
@@ -312,23 +302,27 @@ void entities_publish_shards(void *machine, _Atomic uint64_t *last, _Atomic uint
     shards->is_published = true;
     for (uint32_t number = 0; number < BUCKETS; number++) {
         const struct bucket *bucket = &shards->buckets[number];
-        atomic_store_explicit(&served_epochs[number], bucket->state == BUCKET_SERVED ? (uint32_t)bucket->epoch + 1 : 0,
+        atomic_store_explicit(&served_epochs[number],
+                              bucket->state == BUCKET_STATE_SERVED ? (uint32_t)bucket->epoch + 1 : 0,
                               memory_order_relaxed);
     }
     *last = shards->map.last;
 }
 
-int32_t shards_list_buckets(struct entities *e, struct scan *scan)
+int32_t shards_list_buckets(struct entities *e, struct pb_bucket_range range)
 {
-    bool is_all = scan_is_at_end(scan);
-    uint32_t first = is_all ? 0 : word_to_number(scan_word(scan)) % BUCKETS;
-    for (uint32_t number = first; number < (is_all ? BUCKETS : first + 1); number++) {
+    for (uint32_t number = range.first; number < BUCKETS && (range.count == 0 || number - range.first < range.count);
+         number++) {
         const struct bucket *bucket =
-            e->shards != NULL ? &e->shards->buckets[number] : &(struct bucket){.state = BUCKET_SERVED};
-        e->reply_end += sprintf(
-            e->reply_end, "%" PRIu32 " %s %" PRIu64 " %" PRIu32 " %" PRIu32 " %s\n", number,
-            bucket->state == BUCKET_PACKING && bucket->peer == 0 ? "deleting" : bucket_state_names[bucket->state],
-            bucket->epoch, bucket->peer, rows_count_in_bucket(e->rows, number), decline_names[bucket->decline]);
+            e->shards != NULL ? &e->shards->buckets[number] : &(struct bucket){.state = BUCKET_STATE_SERVED};
+        const bool is_deleted = bucket->state == BUCKET_STATE_PACKING && bucket->peer == 0;
+        const struct pb_bucket_record record = {number,
+                                                is_deleted ? BUCKET_STATE_DELETING : bucket->state,
+                                                bucket->epoch,
+                                                bucket->peer,
+                                                rows_count_in_bucket(e->rows, number),
+                                                bucket->decline};
+        (void)REPLY(e, &(struct pb_list_buckets_response){PB_ITEMS(&record, 1)});
     }
     return 0;
 }
@@ -341,25 +335,22 @@ struct application_shard shards_report(const struct entities *e)
                                        .outbox_bytes = e->metadata.shard.outbox_bytes};
     for (uint32_t number = 0; e->shards != NULL && number < BUCKETS; number++) {
         const struct bucket *bucket = &e->shards->buckets[number];
-        bool is_moving = bucket->state != BUCKET_AWAY && bucket->state != BUCKET_SERVED;
+        bool is_moving = bucket->state != BUCKET_STATE_AWAY && bucket->state != BUCKET_STATE_SERVED;
         uint64_t since_ns = e->outbox->pair_counts[number] != 0 ? e->outbox->since_ns[number] : 0;
-        report.buckets += bucket->state == BUCKET_SERVED;
+        report.buckets += bucket->state == BUCKET_STATE_SERVED;
         report.moves += is_moving;
         if (is_moving && (report.move_ns == 0 || bucket->time_ns < report.move_ns)) report.move_ns = bucket->time_ns;
         if (since_ns != 0 && (report.outbox_ns == 0 || since_ns < report.outbox_ns)) report.outbox_ns = since_ns;
     }
     for (uint32_t number = 1; e->shards != NULL && number <= e->shards->map.last; number++)
-        report.shards += e->shards->map.shards[number].status % SHARD_REMOVED != SHARD_UNKNOWN;
+        report.shards += shard_map_has(&e->shards->map, number);
     return report;
 }
 
-LOCKSTEP_LAYOUT(application_shard, number, shards, mode, buckets, moves, move_ns, outbox_messages, outbox_bytes,
-                outbox_ns);
-
-int32_t shards_describe(struct entities *e, struct scan *scan)
+int32_t shards_describe(struct entities *e)
 {
-    (void)scan;
-    struct application_shard report = shards_report(e);
-    e->reply_end = format_record(e->reply_end, &application_shard_layout, &report);
-    return 0;
+    const struct application_shard own = shards_report(e);
+    return REPLY(e, &(struct pb_shard_state){(uint32_t)own.number, (uint32_t)own.shards, (enum pb_shard_mode)own.mode,
+                                             (uint32_t)own.buckets, (uint32_t)own.moves, own.move_ns,
+                                             own.outbox_messages, own.outbox_bytes, own.outbox_ns});
 }

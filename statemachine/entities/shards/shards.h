@@ -3,7 +3,6 @@
 #ifndef LOCKSTEP_STATEMACHINE_ENTITIES_SHARDS_SHARDS_H
 #define LOCKSTEP_STATEMACHINE_ENTITIES_SHARDS_SHARDS_H
 
-#include "statemachine/entities/records/scope.h"
 #include "statemachine/entities/actors/actors.h"
 
 /* --- shards.c --- */
@@ -13,12 +12,23 @@ void shards_share_order(struct entities *e);
 bool shards_restore(struct entities *e);
 void entities_publish_shards(void *machine, _Atomic uint64_t *last, _Atomic uint32_t *served_epochs);
 struct application_shard shards_report(const struct entities *e);
-verb_function shards_join, shards_learn, shards_pause, shards_resume, shards_describe, shards_describe_map,
-    shards_list_buckets, shards_tell_secret, shards_list_tasks, shards_gossip, shards_news;
+/* The methods of shards.proto. */
+int32_t shards_describe_map(struct entities *e);
+int32_t shards_describe(struct entities *e);
+int32_t shards_list_buckets(struct entities *e, struct pb_bucket_range range);
+int32_t shards_tell_secret(struct entities *e);
+int32_t shards_join(struct entities *e, const struct pb_join_request *request);
+int32_t shards_pause(struct entities *e);
+int32_t shards_resume(struct entities *e, uint64_t cluster_id);
+int32_t shards_list_tasks(struct entities *e, uint64_t turn);
+int32_t shards_gossip(struct entities *e);
+int32_t shards_compare(struct entities *e, const struct pb_shard_map *message);
+int32_t shards_learn(struct entities *e, const struct pb_shard_map *message, bool is_from_operator);
+int32_t shards_publish(struct entities *e, struct word endpoints);
 
 /* --- delivery.c --- */
 
-verb_function outbox_deliver, outbox_deliver_broken;
+int32_t outbox_deliver(struct entities *e, const struct pb_batch *batch);
 
 /* --- chunks.c. These functions need e->shards, and change a bucket that their caller stores. --- */
 
@@ -38,29 +48,29 @@ void chunks_append(struct entities *e, uint32_t number, struct bucket *bucket, s
 
 /* Do the next step of a move. Needs e->shards->busy_count > 0. */
 void moves_step(struct entities *e);
-verb_function moves_give, moves_read_chunk, moves_import, moves_import_broken, moves_settle, moves_assign;
+int32_t moves_give(struct entities *e, struct pb_list moves);
+int32_t moves_read_chunk(struct entities *e, struct pb_chunk_id id);
+int32_t moves_import(struct entities *e, const struct pb_offer *offer);
+int32_t moves_settle(struct entities *e, const struct pb_settlement *settlement);
+int32_t moves_assign(struct entities *e, struct pb_bucket_owner wanted);
 
 /* --- gather.c --- */
 
-enum { GATHER_PLACE_BYTES_MAX = 4096 };
-
 /* A shard's step in gathering a page. */
 struct gather {
-    bool is_reverse; /* the caller sets these two */
-    uint64_t count_max;
-    struct word bound, lines; /* of the page so far */
+    const struct pb_list_request *request; /* with the page so far, which is input */
     uint8_t covered[BUCKETS / 8];
     bool own[BUCKETS]; /* the buckets that this step covers */
     uint32_t own_count;
     uint32_t missing; /* a bucket that is left for a later step; BUCKET_NONE = none is */
 };
 
-/* page  the page so far, which is input; may be empty. false = the text is no page. */
-bool gather_begin(struct entities *e, struct gather *gather, struct word page);
-/* The reply has a line with its place for each own entity, up to own_bound. Merge those lines into the page. Returns 0 if the
- * reply is now the finished page, without places; or the refusal that sends the query on.
- * query  the text after ".list" */
-int32_t gather_end(struct entities *e, struct gather *gather, struct word query, struct word own_bound,
-                   char ret_bound[GATHER_PLACE_BYTES_MAX + 1]);
+/* false = the request has no valid page. */
+bool gather_begin(struct entities *e, struct gather *gather, const struct pb_list_request *request);
+/* The reply is a Gathered with the own entities up to *bound. Merge them into the page. Returns 0 if the reply is now the finished page,
+ * whose bound is *bound; or the refusal that sends the request on. */
+int32_t gather_end(struct entities *e, struct gather *gather, struct word *bound);
+/* Add the request for the next shard to a refusal LOCKSTEP_MOVED. */
+void gather_send_on(struct entities *e, const struct pb_list_request *request);
 
 #endif

@@ -8,13 +8,13 @@
 
 static bool bucket_is_busy(const struct bucket *bucket)
 {
-    if (bucket->state == BUCKET_PACKING || bucket->state == BUCKET_UNPACKING) return true;
-    return bucket->state == BUCKET_AWAY && bucket->chunk_first != bucket->chunk_end;
+    if (bucket->state == BUCKET_STATE_PACKING || bucket->state == BUCKET_STATE_UNPACKING) return true;
+    return bucket->state == BUCKET_STATE_AWAY && bucket->chunk_first != bucket->chunk_end;
 }
 
 void bucket_remember(struct shards *shards, uint32_t number, const struct bucket *bucket)
 {
-    lk_assert(bucket->state < BUCKET_STATES);
+    lk_assert(bucket->state < BUCKET_STATE_DELETING);
     lk_assert(bucket->chunk_first <= bucket->chunk_end);
     shards->busy_count += (uint32_t)(bucket_is_busy(bucket) - bucket_is_busy(&shards->buckets[number]));
     shards->buckets[number] = *bucket;
@@ -50,12 +50,12 @@ void shards_hint(struct entities *e, uint32_t number, struct bucket_owner owner)
 const struct shard *shards_find(const struct entities *e, uint64_t number)
 {
     const struct shard_map *map = &e->shards->map;
-    return number <= map->last && map->shards[number].status != SHARD_UNKNOWN ? &map->shards[number] : NULL;
+    return number <= map->last && map->shards[number].status != SHARD_STATUS_UNKNOWN ? &map->shards[number] : NULL;
 }
 
 void shards_wake_relay(struct entities *e)
 {
-    if (e->events != NULL) e->events->event(e->events, ".relay", strlen(".relay"), "", 0);
+    if (e->events != NULL) e->events->event(e->events, EVENT_RELAY, strlen(EVENT_RELAY), "", 0);
 }
 
 /* --- refusals --- */
@@ -67,12 +67,11 @@ int32_t shards_refuse_fenced(struct entities *e)
                   e->metadata.shard.number);
 }
 
-static int32_t shards_redirect(struct entities *e, uint64_t shard, const char *thing)
+static int32_t shards_redirect(struct entities *e, struct pb_moved moved, const char *thing)
 {
-    e->reply_end =
-        e->reply + sprintf(e->reply, "shard %" PRIu64 " at %s has %s", shard, shards_find(e, shard)->endpoints, thing);
-    e->has_refusal_text = true;
-    return LOCKSTEP_MOVED;
+    why_say(e->why, "shard %" PRIu32 " has %s; it is at %s", moved.shard, thing,
+            shards_find(e, moved.shard)->endpoints);
+    return entities_reply_error(e, (struct pb_error){.code = LOCKSTEP_MOVED, .moved = moved});
 }
 
 int32_t shards_refuse_bucket(struct entities *e, uint32_t number)
@@ -80,16 +79,17 @@ int32_t shards_refuse_bucket(struct entities *e, uint32_t number)
     const struct bucket *bucket = &e->shards->buckets[number];
     char thing[96];
     if (shards_are_fenced(e) || bucket->is_held) return shards_refuse_fenced(e);
-    sprintf(thing, "bucket %" PRIu32 " in epoch %" PRIu64 "%s", number, bucket->hint.epoch,
-            bucket->state != BUCKET_AWAY && bucket->state != BUCKET_SERVED ? REDIRECT_IS_MOVING : "");
-    return shards_redirect(e, bucket->hint.shard, thing);
+    sprintf(thing, "bucket %" PRIu32 "%s", number,
+            bucket->state != BUCKET_STATE_AWAY && bucket->state != BUCKET_STATE_SERVED ? ", once its move has ended"
+                                                                                       : "");
+    return shards_redirect(
+        e, (struct pb_moved){.shard = (uint32_t)bucket->hint.shard, .bucket = number, .epoch = bucket->hint.epoch},
+        thing);
 }
 
 int32_t bucket_check_served(struct entities *e, uint32_t number)
 {
-    if (e->shards == NULL) return 0;
-    bool is_in_epoch = e->named_epoch > UINT32_MAX || e->named_epoch == e->shards->buckets[number].epoch;
-    return is_in_epoch && bucket_is_served(e, number) ? 0 : shards_refuse_bucket(e, number);
+    return bucket_is_served(e, number) ? 0 : shards_refuse_bucket(e, number);
 }
 
 int32_t shards_check_fence(struct entities *e)
@@ -101,7 +101,7 @@ int32_t shards_check_dead_letter(struct entities *e, uint64_t number)
 {
     uint64_t shard = number / DEAD_LETTERS_OF_A_SHARD + 1;
     if (e->shards == NULL || shard == e->metadata.shard.number || shards_find(e, shard) == NULL) return 0;
-    return shards_redirect(e, shard, "this dead letter");
+    return shards_redirect(e, (struct pb_moved){.shard = (uint32_t)shard, .bucket = BUCKET_NONE}, "this dead letter");
 }
 
 int32_t shards_check_member(struct entities *e)
@@ -117,22 +117,24 @@ int32_t shards_check_running(struct entities *e)
     return REFUSE(e, LOCKSTEP_FENCED, "the shards are paused; `lockstep shard resume` ends the pause");
 }
 
-/* --- the relay's commands begin with their origin: the shard whose machine wrote them, and its cluster id --- */
+/* --- for the relay --- */
 
-char *shards_format_origin(const struct entities *e, char *to, const char *verb)
+int32_t shards_reply_step(struct entities *e, enum pb_kind kind)
 {
-    return to + sprintf(to, "%s %" PRIu64 " %" PRIu64, verb, e->metadata.shard.number, e->cluster_id);
+    const struct word request = entities_take_reply(e);
+    return REPLY(e, &(struct pb_relay_step){.kind = kind, .request = request});
 }
 
-int32_t shards_read_origin(struct entities *e, struct scan *scan, uint32_t *ret_shard)
+struct pb_origin shards_origin(const struct entities *e)
 {
-    uint64_t number = word_to_number(scan_word(scan)), cluster_id = word_to_number(scan_word(scan));
+    return (struct pb_origin){(uint32_t)e->metadata.shard.number, e->cluster_id};
+}
+
+int32_t shards_check_origin(struct entities *e, struct pb_origin origin)
+{
     int32_t code = shards_check_running(e);
-    if (code != 0) return code;
-    const struct shard *shard = shards_find(e, number);
-    if (shard == NULL || shard->cluster_id != cluster_id)
-        return REFUSE(e, LOCKSTEP_FENCED, "this shard knows no shard %" PRIu64 " with the cluster id %016" PRIx64,
-                      number, cluster_id);
-    *ret_shard = (uint32_t)number;
-    return 0;
+    const struct shard *shard = code == 0 ? shards_find(e, origin.shard) : NULL;
+    if (code != 0 || (shard != NULL && shard->cluster_id == origin.cluster_id)) return code;
+    return REFUSE(e, LOCKSTEP_FENCED, "this shard knows no shard %" PRIu32 " with the cluster id %016" PRIx64,
+                  origin.shard, origin.cluster_id);
 }

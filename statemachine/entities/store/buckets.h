@@ -4,29 +4,8 @@
 #ifndef LOCKSTEP_STATEMACHINE_ENTITIES_STORE_BUCKETS_H
 #define LOCKSTEP_STATEMACHINE_ENTITIES_STORE_BUCKETS_H
 
-#include "base/shard_map.h"
+#include "proto/api/shard_map.h"
 #include "statemachine/entities/store/store.h"
-
-enum bucket_state {
-    BUCKET_AWAY, /* chunks that are left are deleted by ticks */
-    BUCKET_SERVED,
-    BUCKET_PACKING,
-    BUCKET_OFFERED,
-    BUCKET_RECEIVING,
-    BUCKET_UNPACKING,
-    BUCKET_STATES
-};
-
-/* Why a shard has not taken a bucket. */
-enum decline {
-    DECLINE_NONE,
-    DECLINE_VERSION,
-    DECLINE_CORRUPT,
-    DECLINE_QUOTA,
-    DECLINE_SKIPPED,
-    DECLINE_CLOCK,
-    DECLINES
-};
 
 /* SH2: a shard's record of a bucket, which is a system row. */
 struct bucket {
@@ -37,7 +16,9 @@ struct bucket {
     uint64_t bytes, sum, layouts;    /* of the chunks: their size, their hash, and types_hash() of their writer */
     uint32_t chunk_first, chunk_end; /* the chunks that exist */
     uint32_t peer;                   /* the other shard of the last move; 0 = none */
-    uint8_t state, stage, decline;
+    /* enum pb_bucket_state, in which a bucket that is deleted is PACKING without a peer. Ticks delete the chunks of a bucket that is AWAY. */
+    uint8_t state;
+    uint8_t stage, decline;
     uint8_t is_held; /* SH9: an operator has assigned the bucket, and has not yet resumed the shard */
 };
 
@@ -61,13 +42,13 @@ static inline bool bucket_is_served(const struct entities *e, uint32_t number)
 {
     if (e->shards == NULL) return true;
     const struct bucket *bucket = &e->shards->buckets[number];
-    return bucket->state == BUCKET_SERVED && !bucket->is_held && !shards_are_fenced(e);
+    return bucket->state == BUCKET_STATE_SERVED && !bucket->is_held && !shards_are_fenced(e);
 }
 
 /* Write the refusal for a bucket that is not served: LOCKSTEP_MOVED with the hint, or LOCKSTEP_FENCED. */
 int32_t shards_refuse_bucket(struct entities *e, uint32_t number);
 
-/* SH2, SH8: refuses unless the bucket is served, in the request's epoch if that names one. Takes a cluster that is no shard. */
+/* SH2: refuses unless the bucket is served. Takes a cluster that is no shard. */
 int32_t bucket_check_served(struct entities *e, uint32_t number);
 
 static inline int32_t address_check_served(struct entities *e, const struct address *address)
@@ -90,9 +71,11 @@ uint32_t shards_first_busy(const struct entities *e);
 void shards_hint(struct entities *e, uint32_t number, struct bucket_owner owner);
 const struct shard *shards_find(const struct entities *e, uint64_t number); /* NULL = not known */
 void shards_wake_relay(struct entities *e);
-/* Write a verb and the origin of a relay's command; and read and check that origin after the verb. */
-char *shards_format_origin(const struct entities *e, char *to, const char *verb);
-int32_t shards_read_origin(struct entities *e, struct scan *scan, uint32_t *ret_shard);
+/* SH5: end the reply, which is the relay's next request so far. */
+int32_t shards_reply_step(struct entities *e, enum pb_kind kind);
+/* The origin of the requests that this shard writes; and the check of another shard's request. */
+struct pb_origin shards_origin(const struct entities *e);
+int32_t shards_check_origin(struct entities *e, struct pb_origin origin);
 /* The next functions take a cluster that is no shard. They refuse: if the shard is fenced; if another shard has the dead letter
  * with this id; if the cluster is no shard; and if it is no shard, or is fenced or paused. */
 int32_t shards_check_fence(struct entities *e);

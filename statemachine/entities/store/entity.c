@@ -22,37 +22,33 @@ void entity_load(const struct entities *e, uint8_t type, const struct row *row, 
     if (row != NULL) memcpy(ret, row_record(row), row->record_bytes);
 }
 
-static char *entity_format_as(const struct entities *e, char *to, const struct row *head, const char *condition,
-                              uint64_t epoch, const void *record)
+static struct pb_entity entity_describe_as(struct entities *e, const struct row *head, const void *record)
 {
     const struct lockstep_behaviour *behaviour = e->types[head->type].behaviour;
-    to = format_word(format_word(to, behaviour->phases[head->phase]), condition);
-    to = format_number(to, head->due_ns != NEVER ? head->due_ns : 0);
-    *to++ = ' ';
-    if (epoch != 0) to = format_word(format_number(to, epoch), " ");
-    return format_record(to, behaviour->record, record);
+    char *text = e->scratch.entity.record;
+    return (struct pb_entity){.phase = word_of(behaviour->phases[head->phase]),
+                              .stopped = head->condition != CONDITION_RUNNING,
+                              .timer_ns = head->due_ns != NEVER ? head->due_ns : 0,
+                              .record = word_between(text, format_record(text, behaviour->record, record))};
 }
 
-static const char *entity_condition(const struct row *head)
-{
-    return head->condition == CONDITION_RUNNING ? " running " : " stopped ";
-}
-
-char *entity_format(const struct entities *e, char *to, const struct row *row)
+struct pb_entity entity_describe(struct entities *e, const struct row *row)
 {
     struct record_capacity record;
     entity_load(e, row->type, row, &record);
-    return entity_format_as(e, to, row, entity_condition(row), 0, &record);
+    return entity_describe_as(e, row, &record);
 }
 
 /* Y19. SH12: an event names the epoch of a bucket that has moved. */
 static void entity_announce(struct entities *e, const struct address *address, const struct slot *slot,
-                            const struct row *head, const char *condition, const void *record)
+                            const struct row *head, bool has_ended, const void *record)
 {
     if (e->events == NULL) return;
-    uint64_t epoch = e->shards != NULL ? e->shards->buckets[slot_bucket(slot)].epoch : 0;
-    const char *end = entity_format_as(e, e->scratch.entity, head, condition, epoch, record);
-    e->events->event(e->events, address->text, address->bytes, e->scratch.entity, (size_t)(end - e->scratch.entity));
+    struct pb_entity entity = entity_describe_as(e, head, record);
+    entity.ended = has_ended;
+    entity.epoch = e->shards != NULL ? e->shards->buckets[slot_bucket(slot)].epoch : 0;
+    char *event = e->scratch.entity.event;
+    e->events->event(e->events, address->text, address->bytes, event, (size_t)(pb_write(event, &entity) - event));
 }
 
 void entity_store(struct entities *e, const struct address *address, const struct slot *slot, struct row head,
@@ -68,7 +64,7 @@ void entity_store(struct entities *e, const struct address *address, const struc
         return;
     if (e->types[slot->type].index_count > 0) indexes_update(e, slot, &head, record);
     rows_put(e->rows, slot, head, record);
-    entity_announce(e, address, slot, &head, entity_condition(&head), record);
+    entity_announce(e, address, slot, &head, false, record);
 }
 
 void entity_remove(struct entities *e, const struct address *address, const struct slot *slot, uint8_t phase,
@@ -77,7 +73,7 @@ void entity_remove(struct entities *e, const struct address *address, const stru
     struct row head = {.due_ns = NEVER, .type = slot->type, .phase = phase};
     indexes_update(e, slot, NULL, NULL);
     rows_remove(e->rows, slot);
-    entity_announce(e, address, slot, &head, " ended ", record);
+    entity_announce(e, address, slot, &head, true, record);
 }
 
 uint64_t entity_timer_ns(const struct entities *e, uint8_t type, uint32_t phase)

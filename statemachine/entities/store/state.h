@@ -8,13 +8,14 @@
 
 #include "base/assert.h"
 #include "base/buffer.h"
+#include "proto/api/methods.h"
 #include "statemachine/entities/entities.h"
 #include "statemachine/entities/records/address.h"
 #include "statemachine/entities/records/json.h"
 #include "statemachine/entities/store/rows.h"
 
 enum {
-    REPLY_BYTES_FULL = 256 << 10,     /* a reply of this size takes no further line */
+    REPLY_BYTES_FULL = 256 << 10,     /* a reply of this size takes no further item */
     INDEXES_MAX = 8,                  /* of a type */
     CLIENT_NAME_BYTES = 64,           /* with the final zero */
     TURNS_MAX = 10000,                /* of a command or a tick */
@@ -142,25 +143,24 @@ struct entities {
     struct lockstep_replies *events; /* NULL = the runner takes no events */
     const struct lockstep_command *command;
     const char *client;
-    char kept_client[CLIENT_NAME_BYTES]; /* `client` points here during .again and .deliver */
-    bool is_for_operator;                /* the command names LOCKSTEP_ENTITY_OPERATOR */
-    bool is_for_relay;                   /* the request names LOCKSTEP_ENTITY_RELAY, or is an operator's */
-    bool is_routed;                      /* the request names LOCKSTEP_ENTITY_ROUTED, or an epoch */
-    uint64_t named_epoch;                /* by LOCKSTEP_ENTITY_IN_EPOCH; above UINT32_MAX = none */
+    char kept_client[CLIENT_NAME_BYTES]; /* `client` points here while a kept message is delivered */
+    bool is_for_operator;                /* the command is KIND_ASK_AS_OPERATOR */
     bool defers_answer;                  /* Y40: a worker's answer becomes a waiting message */
     bool is_dry_run;                     /* all changes will be undone */
 
     /* The answer to that command or query. The memory from `reply` on is not zeroed. */
     char why[WHY_BYTES];
     char *reply_end;
-    struct buffer long_reply; /* takes the place of `reply` while it is open */
-    bool has_refusal_text;    /* `reply` is the text of a refusal, too, in place of `why` */
-    char reply[REPLY_BYTES_FULL + ROW_BYTES_MAX];
+    bool has_error; /* `reply` is the Error of a refusal, in place of `why` */
+    char reply[LOCKSTEP_REPLY_BYTES_MAX];
 
     /* Buffers that are too large for the stack. Only the file of a member's name uses that member. */
     struct {
-        char system_rows[ROW_BYTES_MAX], entity[ROW_BYTES_MAX], dispatcher[ROW_BYTES_MAX], jobs[ROW_BYTES_MAX],
-            outbox[ROW_BYTES_MAX];
+        char system_rows[ROW_BYTES_MAX], dispatcher[ROW_BYTES_MAX], jobs[ROW_BYTES_MAX], outbox[ROW_BYTES_MAX],
+            message[ROW_BYTES_MAX], reply[LOCKSTEP_REPLY_BYTES_MAX];
+        struct {
+            char record[ROW_BYTES_MAX], event[ROW_BYTES_MAX];
+        } entity;
         struct {
             char loaded[ROW_BYTES_MAX], added[ROW_BYTES_MAX];
         } waiting, dead_letters;
@@ -186,7 +186,34 @@ static inline struct rows *entities_store_of(const struct entities *e, uint8_t t
     return type < SYSTEM_ROW_FIRST ? e->rows : type < KEPT_ROW_RESULT ? e->system_rows : e->kept_rows;
 }
 
-/* A command or a query that begins with a '.'. The function gets the text after that word, and adds to the reply. */
-typedef int32_t verb_function(struct entities *e, struct scan *scan);
+/* Add fields to the reply: return REPLY(e, &(struct pb_job_count){.count = 1}); */
+#define REPLY(e, ...) entities_reply(e, PB_TYPE_OF((__VA_ARGS__)), __VA_ARGS__)
+static inline int32_t entities_reply(struct entities *e, const struct pb_type *type, const void *message)
+{
+    e->reply_end = pb_write_as(type, e->reply_end, message);
+    return 0;
+}
+
+static inline bool entities_reply_is_full(const struct entities *e)
+{
+    return e->reply_end - e->reply >= REPLY_BYTES_FULL;
+}
+
+/* Take the bytes out of the reply, so that they can become a part of another message. Valid until the next call. */
+static inline struct word entities_take_reply(struct entities *e)
+{
+    const char *end = mempcpy(e->scratch.reply, e->reply, (size_t)(e->reply_end - e->reply));
+    e->reply_end = e->reply;
+    return word_between(e->scratch.reply, end);
+}
+
+/* Make the reply this Error, with the reason in `why`. Returns the code. */
+static inline int32_t entities_reply_error(struct entities *e, struct pb_error error)
+{
+    error.message = word_of(e->why);
+    e->reply_end = pb_write(e->reply, &error);
+    e->has_error = true;
+    return (int32_t)error.code;
+}
 
 #endif

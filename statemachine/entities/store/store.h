@@ -38,8 +38,8 @@ void entity_store(struct entities *e, const struct address *address, const struc
                   const void *record);
 void entity_remove(struct entities *e, const struct address *address, const struct slot *slot, uint8_t phase,
                    const void *record);
-/* Write "PHASE CONDITION DUE_NS {FIELDS}". */
-char *entity_format(const struct entities *e, char *to, const struct row *row);
+/* The message for a row, without its address. Valid until the next call, or the next change of an entity. */
+struct pb_entity entity_describe(struct entities *e, const struct row *row);
 /* Y11: when the timer fires if the entity enters this phase now. */
 uint64_t entity_timer_ns(const struct entities *e, uint8_t type, uint32_t phase);
 /* When a repeating timer fires next: a whole number of periods later, so that late ticks do not add up. */
@@ -61,13 +61,7 @@ void indexes_update(struct entities *e, const struct slot *slot, const struct ro
 
 /* --- usage.c --- */
 
-/* The reply to .usage; docs/builtin-commands.md describes the members. */
-struct usage {
-    uint64_t bytes, index_bytes, quota, entities, jobs, failed_jobs, dead_letters, waiting_messages, turns, messages,
-        caused, settled;
-    uint64_t pending_replies, kept_replies;
-};
-struct usage usage_read(const struct entities *e);
+struct pb_usage usage_read(const struct entities *e);
 uint64_t usage_bytes(const struct entities *e);
 bool usage_is_above_quota(const struct entities *e);
 bool usage_is_above_twice(const struct entities *e);
@@ -82,7 +76,8 @@ bool usage_can_take(const struct entities *e, uint64_t bytes);
 /* SH6: whether messages from other shards may no longer add to the state. */
 bool usage_holds_deliveries(const struct entities *e);
 int32_t usage_refuse(struct entities *e);
-verb_function usage_describe, usage_set_limits;
+int32_t usage_describe(struct entities *e);
+int32_t usage_set_limits(struct entities *e, const struct pb_limits *wanted);
 
 /* --- system_rows.c: rows for the machine's own use --- */
 
@@ -110,12 +105,9 @@ void system_row_set_timer(struct entities *e, uint8_t type, struct word key, uin
  * links_at  the offset of the links in each row of the list */
 struct links list_append(struct entities *e, struct list *list, uint8_t type, size_t links_at, uint64_t number);
 void list_remove(struct entities *e, struct list *list, uint8_t type, size_t links_at, struct links links);
-/* Reply with a page of a list whose links are at offset 0: a line for each system row, then {"next":FROM}. If the row
- * `from` is gone, the page begins at the first row. list_query() reads {"from":FROM} for that. */
-typedef char *line_function(struct entities *e, char *to, uint64_t number);
-int32_t list_reply(struct entities *e, const struct list *list, uint8_t type, uint64_t from,
-                   line_function *format_line);
-int32_t list_query(struct entities *e, struct scan *scan, const struct list *list, uint8_t type,
-                   line_function *format_line);
+/* Let `add` put the system rows of a list into the reply, until that is full. The links are at offset 0. If the row `from` is gone, the
+ * page begins at the first row. Returns the row with which the next page begins; 0 = the list has ended. */
+uint64_t list_reply(struct entities *e, const struct list *list, uint8_t type, uint64_t from,
+                    void (*add)(struct entities *e, uint64_t number));
 
 #endif

@@ -2,8 +2,6 @@
 /* system_rows.c - rows for the machine's own use, and doubly linked lists of them. As rows they need no code for
  * snapshots. A system row from a snapshot is input: a short record reads as zeros, and a link to a missing row leads
  * nowhere. */
-#include <inttypes.h>
-#include <stdio.h>
 #include <sys/param.h>
 
 #include "statemachine/entities/store/store.h"
@@ -149,27 +147,14 @@ void list_remove(struct entities *e, struct list *list, uint8_t type, size_t lin
     list->count--;
 }
 
-int32_t list_reply(struct entities *e, const struct list *list, uint8_t type, uint64_t from, line_function *format_line)
+uint64_t list_reply(struct entities *e, const struct list *list, uint8_t type, uint64_t from,
+                    void (*add)(struct entities *e, uint64_t number))
 {
     struct links links;
     uint64_t number = system_row_find(e, type, NUMBER_KEY(from)).row != NULL ? from : list->first;
-    for (; number != 0 && e->reply_end - e->reply < REPLY_BYTES_FULL; number = links.next) {
+    for (; number != 0 && !entities_reply_is_full(e); number = links.next) {
         (void)system_row_read(e, type, NUMBER_KEY(number), &links, sizeof links);
-        e->reply_end = stpcpy(format_line(e, e->reply_end, number), "\n");
+        add(e, number);
     }
-    e->reply_end += sprintf(e->reply_end, "{\"next\":%" PRIu64 "}", number);
-    return 0;
-}
-
-struct page {
-    uint64_t from;
-};
-LOCKSTEP_LAYOUT(page, from);
-
-int32_t list_query(struct entities *e, struct scan *scan, const struct list *list, uint8_t type,
-                   line_function *format_line)
-{
-    struct page page;
-    return scan_record(scan, &page_layout, &page) ? list_reply(e, list, type, page.from, format_line)
-                                                  : LOCKSTEP_MALFORMED;
+    return number;
 }

@@ -6,8 +6,6 @@
 
 #include "statemachine/entities/store/store.h"
 
-LOCKSTEP_LAYOUT(limits, quota, turns, messages);
-
 enum { BYTES_SMALL = 1 << 20 }; /* every machine has so much to spare, whatever its quota */
 
 uint64_t usage_bytes(const struct entities *e)
@@ -70,10 +68,10 @@ int32_t usage_refuse(struct entities *e)
                   usage_bytes(e), usage_quota_bytes(e));
 }
 
-struct usage usage_read(const struct entities *e)
+struct pb_usage usage_read(const struct entities *e)
 {
     const struct metadata *metadata = &e->metadata;
-    return (struct usage){
+    return (struct pb_usage){
         .bytes = usage_bytes(e),
         .index_bytes = e->index_bytes,
         .quota = usage_quota_bytes(e),
@@ -91,25 +89,19 @@ struct usage usage_read(const struct entities *e)
     };
 }
 
-LOCKSTEP_LAYOUT(usage, bytes, index_bytes, quota, entities, jobs, failed_jobs, dead_letters, waiting_messages, turns,
-                messages, caused, settled, pending_replies, kept_replies);
-
-int32_t usage_describe(struct entities *e, struct scan *scan)
+int32_t usage_describe(struct entities *e)
 {
-    if (!scan_is_at_end(scan)) return REFUSE(e, LOCKSTEP_MALFORMED, ".usage takes no arguments");
-    struct usage usage = usage_read(e);
-    e->reply_end = format_record(e->reply_end, &usage_layout, &usage);
-    return 0;
+    const struct pb_usage usage = usage_read(e);
+    return REPLY(e, &usage);
 }
 
-int32_t usage_set_limits(struct entities *e, struct scan *scan)
+int32_t usage_set_limits(struct entities *e, const struct pb_limits *wanted)
 {
-    struct limits wanted, *limits = &e->metadata.limits;
-    if (!scan_record(scan, &limits_layout, &wanted)) return LOCKSTEP_MALFORMED;
-    if (wanted.turns > TURNS_MAX) return REFUSE(e, LOCKSTEP_MALFORMED, "`turns` may be %d at most", TURNS_MAX);
-    if (wanted.quota != 0) limits->quota = wanted.quota;
-    if (wanted.turns != 0) limits->turns = wanted.turns;
-    if (wanted.messages != 0) limits->messages = wanted.messages;
+    struct limits *limits = &e->metadata.limits;
+    if (wanted->turns > TURNS_MAX) return REFUSE(e, LOCKSTEP_MALFORMED, "`turns` may be %d at most", TURNS_MAX);
+    if (wanted->quota != 0) limits->quota = wanted->quota;
+    if (wanted->turns != 0) limits->turns = wanted->turns;
+    if (wanted->messages != 0) limits->messages = wanted->messages;
     e->metadata.waiting_due_ns = 0; /* a message that was held for the old quota is tried at once */
-    return usage_describe(e, scan);
+    return usage_describe(e);
 }

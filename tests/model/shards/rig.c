@@ -9,6 +9,7 @@
 #include <string.h>
 
 #include "base/assert.h"
+#include "statemachine/entities/records/pb_json.h"
 
 struct rig rig;
 static struct lockstep_machine tables[PURSES_VERSIONS];
@@ -17,7 +18,7 @@ static void rig_event(struct lockstep_replies *replies, const void *name, size_t
                       size_t count)
 {
     (void)bytes, (void)count;
-    if (name_bytes != strlen(RELAY_EVENT) || memcmp(name, RELAY_EVENT, name_bytes) != 0) return;
+    if (name_bytes != strlen(EVENT_RELAY) || memcmp(name, EVENT_RELAY, name_bytes) != 0) return;
     for (struct rig_cluster *cluster = rig.clusters; cluster < rig.clusters + RIG_CLUSTERS; cluster++)
         for (int i = 0; replies == &cluster->machine.replies && i < RIG_RELAYS; i++) relay_wake(cluster->relays[i]);
 }
@@ -46,6 +47,7 @@ void rig_open(uint64_t seed)
         rig_open_machine(i, &cluster->twin, 0);
         cluster->cluster_id = 100 + i;
         cluster->skew_ns = 0;
+        sprintf(cluster->endpoints, "c%u", i);
         cluster->is_down = false;
         for (int k = 0; k < RIG_RELAYS; k++) cluster->relays[k] = relay_open();
     }
@@ -58,60 +60,97 @@ void rig_close(void)
         direct_close(&cluster->twin);
         for (int k = 0; k < RIG_RELAYS; k++) relay_close(cluster->relays[k]);
     }
-    while (rig.packet_count > 0) free(rig.packets[--rig.packet_count].text);
-    for (int i = 0; i < RIG_OLD_PACKETS; i++) free(rig.old_packets[i].text);
+    while (rig.packet_count > 0) free(rig.packets[--rig.packet_count].bytes);
+    for (int i = 0; i < RIG_OLD_PACKETS; i++) free(rig.old_packets[i].bytes);
     memset(rig.old_packets, 0, sizeof rig.old_packets);
 }
 
 /* --- one cluster --- */
 
-/* Y34: a repetition is answered as the runner does it. text: NULL = a tick. */
-static void rig_apply_to(const struct rig_cluster *cluster, struct direct *direct, uint64_t entity, uint64_t key,
-                         const void *text, size_t bytes)
+static void rig_prepare(const struct rig_cluster *cluster, struct direct *direct, uint64_t key)
 {
-    const struct lockstep_command command = {
-        .session = UINT64_C(1) << 63, .seq = key, .payload = text, .payload_bytes = bytes};
-    struct runtime_answer first;
-    direct->entity = entity;
     direct->key = key;
     direct->cluster_id = cluster->cluster_id;
     direct->time_ns = rig.now_ns + (uint64_t)cluster->skew_ns;
-    if (text == NULL) {
-        direct_tick(direct, LOCKSTEP_TICK);
-    } else if (key == 0 || entities_runtime.recall_key(direct->machine, &command, &first) != RUNTIME_KEY_REPEATED) {
-        direct_apply(direct, text, bytes);
-    } else {
-        direct->code = first.code;
-        direct->reply_bytes = first.reply.count;
-        *(char *)mempcpy(direct->reply, first.reply.bytes, first.reply.count) = 0;
-    }
 }
 
-int32_t rig_request(uint32_t number, bool is_query, uint64_t entity, uint64_t key, const void *text, size_t bytes)
+static void rig_compare_replicas(struct rig_cluster *cluster)
+{
+    struct direct *machine = &cluster->machine, *twin = &cluster->twin;
+    lk_assert(machine->outcome <= LOCKSTEP_REJECT && machine->code == twin->code);
+    lk_assert(word_equals(direct_reply(machine), direct_reply(twin)));
+    lk_assert(direct_hash(machine).low == direct_hash(twin).low);
+}
+
+static void rig_tick(struct rig_cluster *cluster)
+{
+    rig_prepare(cluster, &cluster->machine, 0);
+    rig_prepare(cluster, &cluster->twin, 0);
+    direct_tick(&cluster->machine, LOCKSTEP_TICK);
+    direct_tick(&cluster->twin, LOCKSTEP_TICK);
+    rig_compare_replicas(cluster);
+}
+
+static void rig_log(uint32_t number, enum pb_kind kind, struct word bytes)
+{
+    const struct pb_method *method = pb_method_of(kind);
+    union pb_any request;
+    struct buffer text;
+    buffer_open(&text, INT32_MAX);
+    struct json json = json_to_buffer(&text);
+    if (pb_read_as(method->request, bytes, &request)) pb_json_write(&json, NULL, method->request, &request);
+    const struct word shown = word_before(word_of_buffer(&text), '\n');
+    fprintf(stderr, "%" PRIu64 " c%u %s %.*s -> %d %.200s\n", rig.now_ns / RIG_MS, number,
+            strrchr(method->path, '/') + 1, (int)(shown.bytes < 300 ? shown.bytes : 300), shown.text, rig.last->code,
+            rig_reply());
+    buffer_close(&text);
+}
+
+int32_t rig_request(uint32_t number, enum pb_kind kind, uint64_t key, struct word request)
 {
     struct rig_cluster *cluster = &rig.clusters[number];
-    struct direct *machine = rig.last = &cluster->machine, *twin = &cluster->twin;
-    if (is_query) {
-        machine->entity = entity;
-        machine->cluster_id = cluster->cluster_id;
-        direct_query(machine, text, bytes);
-    } else {
-        rig_apply_to(cluster, machine, entity, key, text, bytes);
-        rig_apply_to(cluster, twin, entity, key, text, bytes);
-        lk_assert(machine->outcome <= LOCKSTEP_REJECT && machine->code == twin->code);
-        lk_assert(machine->reply_bytes == twin->reply_bytes);
-        lk_assert(memcmp(machine->reply, twin->reply, twin->reply_bytes) == 0);
-        lk_assert(direct_hash(machine).low == direct_hash(twin).low);
+    rig.last = &cluster->machine;
+    rig.last_kind = kind;
+    rig_prepare(cluster, &cluster->machine, key);
+    (void)direct_request(&cluster->machine, kind, request);
+    if (!pb_method_of(kind)->is_query) {
+        rig_prepare(cluster, &cluster->twin, key);
+        (void)direct_request(&cluster->twin, kind, request);
+        rig_compare_replicas(cluster);
     }
-    if (getenv("LOCKSTEP_SIM_LOG") != NULL && text != NULL)
-        fprintf(stderr, "%" PRIu64 " c%u %.*s -> %d %.200s\n", rig.now_ns / RIG_MS, number,
-                (int)(bytes < 300 ? bytes : 300), (const char *)text, machine->code, machine->reply);
-    return machine->code;
+    if (getenv("LOCKSTEP_SIM_LOG") != NULL) rig_log(number, kind, request);
+    return cluster->machine.code;
+}
+
+int32_t rig_call(uint32_t cluster, enum pb_kind kind, const void *request)
+{
+    struct buffer bytes;
+    buffer_open(&bytes, INT32_MAX);
+    lk_assert(pb_append_as(pb_method_of(kind)->request, &bytes, request));
+    int32_t code = rig_request(cluster, kind, 0, word_of_buffer(&bytes));
+    buffer_close(&bytes);
+    return code;
+}
+
+union pb_any *rig_response(void)
+{
+    static union pb_any response;
+    const int32_t code = rig.last->code;
+    lk_assert(
+        pb_read_as(code != 0 ? &pb_error : pb_method_of(rig.last_kind)->response, direct_reply(rig.last), &response));
+    lk_assert(code == 0 || response.error.code == (uint32_t)code);
+    return &response;
 }
 
 const char *rig_reply(void)
 {
-    return (const char *)rig.last->reply;
+    static struct buffer lines;
+    if (rig.last_kind == KIND_PLAIN) return (const char *)rig.last->reply;
+    if (lines.limit_bytes == 0) buffer_open(&lines, INT32_MAX);
+    buffer_clear(&lines);
+    notation_write_reply(&lines, rig.last_kind, rig.last->code, direct_reply(rig.last));
+    lk_assert(buffer_append(&lines, "", 1));
+    return (const char *)buffer_bytes(&lines);
 }
 
 int64_t rig_number(const char *name)
@@ -123,47 +162,57 @@ int64_t rig_number(const char *name)
     return strtoll(at + strlen(quoted), NULL, 10);
 }
 
-static int32_t rig_send_text(uint32_t cluster, uint64_t key, const char *text)
+/* Opens `ret`. */
+__attribute__((format(printf, 2, 0))) static enum pb_kind rig_translate(struct buffer *ret, const char *format,
+                                                                        va_list arguments)
 {
-    return rig_request(cluster, text[0] == '?', text[0] == '!' ? LOCKSTEP_ENTITY_OPERATOR : 0, key, text + 2,
-                       strlen(text + 2));
+    char line[1024], why[WHY_BYTES];
+    const int bytes = vsnprintf(line, sizeof line, format, arguments);
+    lk_assert(bytes >= 2 && bytes < (int)sizeof line);
+    buffer_open(ret, INT32_MAX);
+    const enum notation_use use = line[0] == '?'   ? NOTATION_QUERY
+                                  : line[0] == '!' ? NOTATION_OPERATORS_COMMAND
+                                                   : NOTATION_COMMAND;
+    const enum pb_kind kind = notation_read(word_of(line + 2), use, ret, why);
+    lk_assert(kind != KIND_PLAIN);
+    return kind;
 }
-
-#define FORMAT_TEXT(text, format)                                                                                      \
-    va_list arguments;                                                                                                 \
-    va_start(arguments, format);                                                                                       \
-    lk_assert(vasprintf(&text, format, arguments) >= 2);                                                               \
-    va_end(arguments)
 
 int32_t rig_send(uint32_t cluster, const char *format, ...)
 {
-    char *text;
-    FORMAT_TEXT(text, format);
-    int32_t code = rig_send_text(cluster, 0, text);
-    free(text);
+    struct buffer request;
+    va_list arguments;
+    va_start(arguments, format);
+    const enum pb_kind kind = rig_translate(&request, format, arguments);
+    va_end(arguments);
+    int32_t code = rig_request(cluster, kind, 0, word_of_buffer(&request));
+    buffer_close(&request);
     return code;
 }
 
 int32_t rig_route(uint32_t cluster, uint64_t key, const char *format, ...)
 {
-    struct redirect redirect;
-    char *text;
+    struct buffer request;
     int32_t code = LOCKSTEP_MOVED;
-    FORMAT_TEXT(text, format);
+    va_list arguments;
+    va_start(arguments, format);
+    const enum pb_kind kind = rig_translate(&request, format, arguments);
+    va_end(arguments);
     for (unsigned hops = 0; hops < 3 * RIG_CLUSTERS && code == LOCKSTEP_MOVED; hops++) {
-        code = rig.clusters[cluster].is_down ? LOCKSTEP_EUNREACHABLE : rig_send_text(cluster, key, text);
+        code = rig.clusters[cluster].is_down ? LOCKSTEP_EUNREACHABLE
+                                             : rig_request(cluster, kind, key, word_of_buffer(&request));
         if (code != LOCKSTEP_MOVED) break;
-        lk_assert(redirect_read(code, rig.last->reply, rig.last->reply_bytes, &redirect));
-        uint32_t bucket = bucket_of_request(text + 2, strlen(text + 2));
-        lk_assert(bucket == redirect.bucket || bucket == BUCKET_NONE);
-        uint32_t previous = cluster;
-        cluster = (uint32_t)atoi(redirect.endpoints + 1);
-        if (cluster == previous) break;
-        if (redirect.query_bytes == 0) continue;
-        free(text);
-        lk_assert(asprintf(&text, "? %.*s", (int)redirect.query_bytes, redirect.query) > 0);
+        const struct pb_moved moved = rig_response()->error.moved;
+        const uint32_t bucket = target_of_request(kind, word_of_buffer(&request)).bucket;
+        lk_assert(bucket == moved.bucket || bucket == BUCKET_NONE);
+        lk_assert(moved.shard != 0);
+        if (moved.shard == cluster + 1 || moved.shard > RIG_CLUSTERS) break;
+        cluster = moved.shard - 1;
+        if (moved.request.bytes == 0) continue;
+        buffer_clear(&request);
+        lk_assert(buffer_append(&request, moved.request.text, moved.request.bytes));
     }
-    free(text);
+    buffer_close(&request);
     return code;
 }
 
@@ -177,6 +226,7 @@ static bool rig_load_into(uint32_t cluster, struct direct *direct, const uint8_t
     rig_open_machine(cluster, direct, version);
     direct->position = position;
     rig.last = direct;
+    rig.last_kind = KIND_PLAIN;
     return direct_restore(direct, snapshot, bytes, 1 << 16) == 0;
 }
 
@@ -201,6 +251,7 @@ bool rig_load(uint32_t cluster, const uint8_t *snapshot, size_t bytes, unsigned 
 {
     static struct direct trial;
     rig_open_machine(cluster, &trial, version);
+    rig.last_kind = KIND_PLAIN;
     bool is_accepted = direct_restore(rig.last = &trial, snapshot, bytes, 1 << 16) == 0;
     direct_close(&trial);
     if (!is_accepted) return false;
@@ -226,6 +277,18 @@ void rig_restore(uint32_t cluster, const uint8_t *snapshot, size_t bytes)
 
 /* --- the network --- */
 
+static uint32_t rig_find(const char *endpoints)
+{
+    uint32_t number = 0;
+    while (number < RIG_CLUSTERS && strcmp(rig.clusters[number].endpoints, endpoints) != 0) number++;
+    return number;
+}
+
+static bool rig_is_reachable(uint32_t number)
+{
+    return number < RIG_CLUSTERS && !rig.clusters[number].is_down;
+}
+
 static void rig_answer(const struct rig_packet *packet, struct lockstep_result result)
 {
     if (packet->relay != NULL) relay_answered(packet->relay, packet->slot, &result, rig.now_ns);
@@ -233,15 +296,16 @@ static void rig_answer(const struct rig_packet *packet, struct lockstep_result r
 
 static void rig_deliver(const struct rig_packet *packet)
 {
-    bool is_poison = rig.has_poison && memcmp(packet->text, ".deliver ", packet->bytes < 9 ? 1 : 9) == 0 &&
-                     memmem(packet->text, packet->bytes, " poison", 7) != NULL;
-    if (rig.clusters[packet->cluster].is_down || (rig.has_faults && random_chance(&rig.random, 1, 30))) {
+    const struct word request = {packet->bytes, packet->count};
+    struct pb_batch batch;
+    bool is_poison = rig.has_poison && packet->kind == KIND_DELIVER && pb_read(request, &batch) && !batch.broken &&
+                     memmem(request.text, request.bytes, " poison", 7) != NULL;
+    if (!rig_is_reachable(packet->cluster) || (rig.has_faults && random_chance(&rig.random, 1, 30))) {
         rig_answer(packet, (struct lockstep_result){.error = LOCKSTEP_EUNREACHABLE});
-    } else if (is_poison || (rig.has_faults && packet->text[1] == 'i' && random_chance(&rig.random, 1, 300))) {
+    } else if (is_poison || (rig.has_faults && packet->kind == KIND_IMPORT && random_chance(&rig.random, 1, 300))) {
         rig_answer(packet, (struct lockstep_result){.error = LOCKSTEP_ESKIPPED});
     } else {
-        int32_t code =
-            rig_request(packet->cluster, packet->is_query, LOCKSTEP_ENTITY_RELAY, 0, packet->text, packet->bytes);
+        int32_t code = rig_request(packet->cluster, packet->kind, 0, request);
         bool is_lost = rig.has_faults && random_chance(&rig.random, 1, 30);
         rig_answer(packet, (struct lockstep_result){.error = is_lost ? LOCKSTEP_EUNKNOWN : 0,
                                                     .code = code,
@@ -258,11 +322,11 @@ static void rig_deliver_one(void)
     rig_deliver(&packet);
     struct rig_packet *old =
         &rig.old_packets[random_below(&rig.random, 1 + random_below(&rig.random, RIG_OLD_PACKETS))];
-    if (packet.is_query || (old->text != NULL && random_chance(&rig.random, 3, 4))) {
-        free(packet.text);
+    if (pb_method_of(packet.kind)->is_query || (old->bytes != NULL && random_chance(&rig.random, 3, 4))) {
+        free(packet.bytes);
         return;
     }
-    free(old->text);
+    free(old->bytes);
     *old = packet;
     old->relay = NULL;
 }
@@ -280,10 +344,10 @@ static void rig_run_relay(uint32_t home, struct relay **relay)
         rig.packets[rig.packet_count++] =
             (struct rig_packet){*relay,
                                 request.slot,
-                                request.shard == 0 ? home : (uint32_t)atoi(request.endpoints + 1),
-                                request.is_query,
-                                memcpy(malloc(request.bytes), request.text, request.bytes),
-                                request.bytes};
+                                request.shard == 0 ? home : rig_find(request.endpoints),
+                                request.kind,
+                                memcpy(malloc(request.bytes.bytes + 1), request.bytes.text, request.bytes.bytes),
+                                request.bytes.bytes};
 }
 
 void rig_step(void)
@@ -294,14 +358,14 @@ void rig_step(void)
         if (cluster->is_down) continue;
         uint64_t due_ns = cluster->machine.table->due_ns(cluster->machine.machine);
         if (due_ns <= rig.now_ns + (uint64_t)cluster->skew_ns && (!rig.has_faults || random_chance(&rig.random, 1, 2)))
-            (void)rig_request(i, false, 0, 0, NULL, 0);
+            rig_tick(cluster);
         for (int k = 0; k < (rig.has_faults ? RIG_RELAYS : 1) && !rig.holds_relays; k++)
             rig_run_relay(i, &cluster->relays[k]);
     }
     for (uint64_t n = random_below(&rig.random, 8); n > 0 && rig.packet_count > 0 && !rig.holds_relays; n--)
         rig_deliver_one();
     const struct rig_packet *old = &rig.old_packets[random_below(&rig.random, RIG_OLD_PACKETS)];
-    if (rig.has_faults && old->text != NULL && random_chance(&rig.random, 1, 4)) rig_deliver(old);
+    if (rig.has_faults && old->bytes != NULL && random_chance(&rig.random, 1, 4)) rig_deliver(old);
     if (rig.on_step != NULL) rig.on_step();
 }
 
@@ -309,9 +373,11 @@ static bool rig_is_at_rest(void)
 {
     for (uint32_t i = 0; i < RIG_CLUSTERS; i++) {
         if (rig.clusters[i].is_down) continue;
-        if (rig_send(i, "? .shard") != 0 || rig_number("outbox_messages") != 0 || rig_number("moves") != 0)
+        if (rig_request(i, KIND_GET_SHARD_STATE, 0, word_of("")) != 0) return false;
+        const struct pb_shard_state state = rig_response()->shard_state;
+        if (state.outbox_messages != 0 || state.moves != 0) return false;
+        if (rig_request(i, KIND_GET_USAGE, 0, word_of("")) != 0 || rig_response()->usage.waiting_messages != 0)
             return false;
-        if (rig_send(i, "? .usage") != 0 || rig_number("waiting_messages") != 0) return false;
     }
     return true;
 }
@@ -326,19 +392,21 @@ void rig_settle(void)
 
 /* --- the operator --- */
 
-static int rig_call(void *context, const char *endpoints, enum group_call_kind kind, const char *text,
-                    struct group_answer *ret)
+static int rig_operate(void *context, const char *endpoints, enum pb_kind kind, struct word request,
+                       struct group_answer *ret)
 {
     static char reply[1 << 16];
-    const uint32_t number = (uint32_t)atoi(endpoints + 1);
+    const uint32_t number = rig_find(endpoints);
     (void)context;
     if (rig.has_faults && random_chance(&rig.random, 1, 8)) rig_step();
-    *ret = (struct group_answer){.text = "is down"};
-    if (rig.clusters[number].is_down) return LOCKSTEP_EUNREACHABLE;
-    int32_t code = rig_request(number, kind != GROUP_OPERATORS_COMMAND,
-                               kind == GROUP_QUERY ? 0 : LOCKSTEP_ENTITY_OPERATOR, 0, text, strlen(text));
-    lk_assert(rig.last->reply_bytes < sizeof reply);
-    *ret = (struct group_answer){strcpy(reply, rig_reply()), rig.clusters[number].cluster_id, rig.last->position};
+    *ret = (struct group_answer){.reply = word_of(""), .why = "is down"};
+    if (!rig_is_reachable(number)) return LOCKSTEP_EUNREACHABLE;
+    int32_t code = rig_request(number, kind, 0, request);
+    const struct word answer = code != 0 ? rig_response()->error.message : direct_reply(rig.last);
+    lk_assert(answer.bytes < sizeof reply);
+    *(char *)mempcpy(reply, answer.text, answer.bytes) = 0;
+    *ret = (struct group_answer){
+        {reply, answer.bytes}, code != 0 ? reply : "", rig.clusters[number].cluster_id, rig.last->position};
     return code;
 }
 
@@ -365,27 +433,26 @@ static bool rig_accepts(void *context, const char *differences)
 
 struct group *rig_group(void)
 {
-    char endpoints[8] = "c0";
+    uint32_t first = 0;
     for (uint32_t i = RIG_CLUSTERS; i-- > 0;)
-        if (!rig.clusters[i].is_down && rig_send(i, "? .shard") == 0 && rig_number("buckets") != 0)
-            endpoints[1] = (char)('0' + i);
+        if (!rig.clusters[i].is_down && rig_send(i, "? .shard") == 0 && rig_number("buckets") != 0) first = i;
     memset(&rig.group, 0, sizeof rig.group);
-    rig.group.env = (struct group_env){NULL, rig_call, rig_pause, rig_progress, rig_accepts};
+    rig.group.env = (struct group_env){NULL, rig_operate, rig_pause, rig_progress, rig_accepts};
     rig.waits_left = 200000;
-    lk_assert(group_read(&rig.group, endpoints) == 0);
+    lk_assert(group_read(&rig.group, rig.clusters[first].endpoints) == 0);
     return &rig.group;
 }
 
 void rig_add(uint32_t cluster)
 {
     uint32_t number;
-    lk_assert(group_add(rig_group(), "c0", (char[]){'c', (char)('0' + cluster), 0}, &number) == 0);
+    lk_assert(group_add(rig_group(), "c0", rig.clusters[cluster].endpoints, &number) == 0);
     lk_assert(number == cluster + 1);
 }
 
 uint32_t rig_owner(const char *address)
 {
-    lk_assert(rig_route(0, 0, "? .show %s", address) == 0);
+    lk_assert(rig_route(0, 0, "? .show %s {\"allow_absent\":true}", address) == 0);
     uint32_t cluster = 0;
     while (rig.last != &rig.clusters[cluster].machine) cluster++;
     return cluster;
@@ -393,12 +460,9 @@ uint32_t rig_owner(const char *address)
 
 int32_t rig_give(const char *address, uint32_t shard)
 {
-    uint32_t bucket = bucket_of_request(address, strlen(address));
-    int32_t code = rig_route(0, 0, "? .show %s", address);
+    const char *key = strchr(address, '/') + 1;
+    int32_t code = rig_route(0, 0, "? .show %s {\"allow_absent\":true}", address);
     if (code != 0) return code;
-    uint32_t cluster = rig_owner(address);
-    uint64_t epoch = 0;
-    (void)rig_send(cluster, "? .buckets %u", bucket);
-    lk_assert(sscanf(rig_reply(), "%*u served %" SCNu64, &epoch) == 1);
-    return rig_send(cluster, "! .give %u %" PRIu64 " %u", bucket, epoch, shard);
+    const struct pb_bucket_owner move = {bucket_of_key(key, strlen(key)), rig_response()->show_response.epoch, shard};
+    return rig_call(rig_owner(address), KIND_GIVE, &(struct pb_give_request){PB_ITEMS(&move, 1)});
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* rig.h - shards without Raft: real machines of entities, real relays and a network that loses, delays and repeats.
  * Each shard has two replicas, which must agree; the second one is restored from a snapshot now and then. The endpoints of
- * the cluster with the index I are "cI". All randomness comes from rig.random. */
+ * the cluster with the index I are "cI" at first. All randomness comes from rig.random. */
 #ifndef LOCKSTEP_TESTS_MODEL_SHARDS_RIG_H
 #define LOCKSTEP_TESTS_MODEL_SHARDS_RIG_H
 
@@ -9,7 +9,6 @@
 #include "cli/shards/group.h"
 #include "cli/shards/relay.h"
 #include "statemachine/entities/entities.h"
-#include "statemachine/entities/records/scope.h"
 #include "tests/model/shards/purses.h"
 #include "tests/support/direct.h"
 
@@ -20,17 +19,18 @@ struct rig_cluster {
     struct direct machine, twin;
     uint64_t cluster_id;
     int64_t skew_ns;
+    char endpoints[8];
     bool is_down; /* takes no request, and has no tick and no relay */
     struct relay *relays[RIG_RELAYS];
 };
 
 /* A request of a relay, on its way. */
 struct rig_packet {
-    struct relay *relay; /* NULL = nobody waits for the answer */
-    uint32_t slot, cluster;
-    bool is_query;
-    uint8_t *text;
-    size_t bytes;
+    struct relay *relay;    /* NULL = nobody waits for the answer */
+    uint32_t slot, cluster; /* RIG_CLUSTERS = no cluster has the endpoints */
+    enum pb_kind kind;
+    char *bytes;
+    size_t count;
 };
 
 extern struct rig {
@@ -47,7 +47,8 @@ extern struct rig {
     struct rig_packet packets[RIG_PACKETS], old_packets[RIG_OLD_PACKETS];
     unsigned packet_count;
     struct group group;
-    struct direct *last; /* has the last answer */
+    struct direct *last;    /* has the last answer */
+    enum pb_kind last_kind; /* of the last request */
 } rig;
 
 void rig_open(uint64_t seed);
@@ -58,14 +59,17 @@ void rig_step(void);
 /* Step until no cluster that is up has a message in its outbox, or a move. Fails if that takes too long. */
 void rig_settle(void);
 
-/* Send any bytes to one cluster. text  NULL = a tick; key  an idempotency key, 0 = none. Returns the code. */
-int32_t rig_request(uint32_t cluster, bool is_query, uint64_t entity, uint64_t key, const void *text, size_t bytes);
-/* Send a text to one cluster. It begins with '>' for a command, '!' for an operator's command, or '?' for a query.
- * Returns the code; rig_reply() has the reply. */
+/* Send any bytes to one cluster, as the request of a method. key  an idempotency key, 0 = none. Returns the code. */
+int32_t rig_request(uint32_t cluster, enum pb_kind kind, uint64_t key, struct word request);
+/* The same for the struct of the method's request. */
+int32_t rig_call(uint32_t cluster, enum pb_kind kind, const void *request);
+/* The same for a line in the notation, after '>' for a command, '!' for an operator's command, or '?' for a query. */
 int32_t rig_send(uint32_t cluster, const char *format, ...) __attribute__((format(printf, 2, 3)));
 /* The same, but follow redirects for as long as they lead on. Returns LOCKSTEP_MOVED if the bucket is on its way, and
  * LOCKSTEP_EUNREACHABLE if a cluster is down. key  an idempotency key; 0 = none */
 int32_t rig_route(uint32_t cluster, uint64_t key, const char *format, ...) __attribute__((format(printf, 3, 4)));
+/* The last reply: its message, or the Error of a refusal; and its lines in the notation. */
+union pb_any *rig_response(void);
 const char *rig_reply(void);
 /* The number with this name in the last reply. */
 int64_t rig_number(const char *name);

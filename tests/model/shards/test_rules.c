@@ -56,20 +56,55 @@ static void move(const char *address, uint32_t shard)
     rig_settle();
 }
 
-/* Do a relay's step by hand: send the text, and keep the reply in its place. */
-static int32_t carry(uint32_t cluster, bool is_query, struct buffer *text)
+/* A request of a relay, to be sent by hand. */
+struct step {
+    enum pb_kind kind;
+    char bytes[1 << 18];
+    size_t count;
+};
+
+/* Keep the request that the last reply names. */
+static void step_keep(struct step *step)
 {
-    int32_t code = rig_request(cluster, is_query, LOCKSTEP_ENTITY_RELAY, 0, buffer_bytes(text), buffer_count(text));
-    buffer_clear(text);
-    buffer_append(text, rig.last->reply, rig.last->reply_bytes);
-    return code;
+    const struct pb_relay_step next = rig_response()->relay_step;
+    ck_assert(next.kind != KIND_PLAIN && next.request.bytes <= sizeof step->bytes);
+    step->kind = next.kind;
+    step->count = next.request.bytes;
+    memcpy(step->bytes, next.request.text, step->count);
 }
 
-/* The command that delivers the outbox of shard 1 to shard 2. The caller frees it. */
-static char *batch_for_shard_2(void)
+static int32_t step_send(uint32_t cluster, const struct step *step)
 {
-    OK(rig_request(0, true, LOCKSTEP_ENTITY_RELAY, 0, ".outbox 2", 9));
-    return strdup(rig_reply());
+    return rig_request(cluster, step->kind, 0, (struct word){step->bytes, step->count});
+}
+
+/* The command that delivers the outbox of shard 1 to shard 2. */
+static const struct step *batch_for_shard_2(void)
+{
+    static struct step batch;
+    OK(rig_call(0, KIND_READ_OUTBOX, &(struct pb_read_outbox_request){.shard = 2}));
+    step_keep(&batch);
+    return &batch;
+}
+
+/* The command that imports the first chunk of this key's bucket. */
+static struct step *first_offer(uint32_t giver, const char *key, uint64_t epoch)
+{
+    static struct step offer;
+    OK(rig_call(giver, KIND_READ_CHUNK, &(struct pb_chunk_id){bucket_of_key(key, strlen(key)), epoch, 0}));
+    step_keep(&offer);
+    return &offer;
+}
+
+/* What a cluster knows of a shard. The endpoints are valid until the cluster's next request. */
+static struct pb_shard_record record_at(uint32_t cluster, uint32_t shard)
+{
+    struct pb_shard_record record;
+    OK(rig_send(cluster, "? .shards"));
+    struct pb_list shards = rig_response()->shard_map.shards;
+    do ck_assert(pb_next(&shards, &record));
+    while (record.number != shard);
+    return record;
 }
 
 /* Shard 2 has the bucket of purse/1, and shard 1 has all others. */
@@ -90,16 +125,12 @@ TEST(a_request_for_another_shards_bucket_is_redirected_and_changes_nothing) /* S
                                     "? .reply purse/1 5"};
     for (size_t i = 0; i < sizeof requests / sizeof *requests; i++) {
         ck_assert_int_eq(rig_send(0, "%s", requests[i]), LOCKSTEP_MOVED);
-        HAS(rig_reply(), "shard 2 at c1 has bucket ");
+        const struct pb_moved moved = rig_response()->error.moved;
+        ck_assert(moved.shard == 2 && moved.bucket == bucket_of_key("1", 1) && moved.epoch == 1);
+        HAS(rig_reply(), " at c1");
     }
     ck_assert_int_eq(number_at(0, ".usage", "entities"), 0);
     ck_assert_int_eq(rig_send(1, "> purse/0 pay {}"), LOCKSTEP_MOVED);
-}
-
-TEST(a_cluster_that_is_no_shard_refuses_what_a_shard_map_has_led_to_it) /* SH2 */
-{
-    ck_assert_int_eq(rig_request(2, false, LOCKSTEP_ENTITY_ROUTED, 0, "pad/1 pad {}", 12), LOCKSTEP_FENCED);
-    OK(rig_request(1, false, LOCKSTEP_ENTITY_ROUTED, 0, "pad/1 pad {}", 12));
 }
 
 TEST(a_message_within_a_shard_is_handled_at_once_and_one_to_another_shard_waits_for_a_relay) /* SH4 */
@@ -121,24 +152,24 @@ TEST(a_repeated_batch_is_handled_once_and_a_message_after_a_gap_is_not_handled) 
     rig.holds_relays = true;
     OK(PAY(0, 1, WAY_PLAIN));
     OK(PAY(0, 1, WAY_PLAIN));
-    char *batch = batch_for_shard_2();
-    OK(rig_send(1, "! %.*s%s", (int)strcspn(batch, "\n"), batch, strrchr(batch, '\n')));
+    const struct step *batch = batch_for_shard_2();
+    struct pb_batch rest;
+    struct pb_carried_message second;
+    ck_assert(pb_read(((struct word){batch->bytes, batch->count}), &rest));
+    for (int i = 0; i < 2; i++) ck_assert(pb_next(&rest.messages, &second));
+    rest.messages = PB_ITEMS(&second, 1);
+    OK(rig_call(1, KIND_DELIVER, &rest));
     ck_assert_int_eq(cents_of(1), 0);
-    for (int i = 0; i < 2; i++) OK(rig_send(1, "! %s", batch));
+    for (int i = 0; i < 2; i++) OK(step_send(1, batch));
     ck_assert_int_eq(cents_of(1), 10);
-    free(batch);
 }
 
 TEST(a_message_does_not_overtake_the_outbox_when_its_receiver_has_moved_here) /* SH4 */
 {
-    struct buffer text;
-    buffer_open(&text, 1 << 20);
     rig.holds_relays = true;
     OK(PAY(0, 1, WAY_PLAIN));
     OK(rig_give("purse/1", 1));
-    buffer_print(&text, ".chunk %u 2 0", bucket_of_key("1", 1));
-    OK(carry(1, true, &text));
-    OK(carry(0, false, &text));
+    OK(step_send(0, first_offer(1, "1", 2)));
     ck_assert_uint_eq(rig_owner("purse/1"), 0);
     OK(PAY(0, 1, WAY_PLAIN));
     ck_assert_int_eq(cents_of(1), 0);
@@ -146,7 +177,6 @@ TEST(a_message_does_not_overtake_the_outbox_when_its_receiver_has_moved_here) /*
     rig_settle();
     ck_assert_int_eq(cents_of(1), 10);
     ck_assert_int_eq(rig_number("mistakes"), 0);
-    buffer_close(&text);
 }
 
 TEST(a_cycle_of_messages_between_shards_ends_in_a_dead_letter) /* SH3 */
@@ -208,21 +238,17 @@ TEST(a_cycle_that_grows_until_the_shards_are_full_ends_in_dead_letters) /* SH6 *
     OK(PAY(0, 1, WAY_PLAIN));
 }
 
+/* A node checks the permission that a method's row names, and no other request reaches the method's code. */
 TEST(a_client_cannot_act_as_a_relay_and_a_relay_not_as_an_operator) /* SH5 */
 {
-    const char *const of_relays[] = {".deliver 2 101", ".confirm 2 101", ".import 2 101", ".settle 2 101", ".learn"};
-    const char *const of_operators[] = {".join", ".give 0 0 2", ".pause", ".unpause", ".assign 0 9 2", ".raise"};
-    for (size_t i = 0; i < sizeof of_relays / sizeof *of_relays; i++) {
-        ck_assert_int_ne(rig_send(0, "> %s", of_relays[i]), 0);
-        HAS(rig_reply(), "operator");
-    }
-    for (size_t i = 0; i < sizeof of_operators / sizeof *of_operators; i++) {
-        ck_assert_int_ne(rig_request(0, false, LOCKSTEP_ENTITY_RELAY, 0, of_operators[i], strlen(of_operators[i])), 0);
-        HAS(rig_reply(), "operator");
-    }
-    ck_assert_int_ne(rig_send(0, "? .outbox 2"), 0);
-    ck_assert_int_ne(rig_send(0, "? .chunk 0 0 0"), 0);
-    ck_assert_int_ne(rig_send(0, "? .secret"), 0);
+    for (uint32_t kind = KIND_GET_SECRET; kind <= KIND_PUBLISH; kind++)
+        ck_assert_int_eq(pb_method_of(kind)->permission,
+                         kind < KIND_LIST_TASKS ? PERMISSION_OPERATE : PERMISSION_SHARD);
+    struct direct *machine = &rig.clusters[0].machine;
+    OK(PAY(0, 1, WAY_PLAIN));
+    const struct step *batch = batch_for_shard_2();
+    direct_apply(machine, batch->bytes, batch->count);
+    ck_assert_int_eq(machine->code, LOCKSTEP_NO_METHOD);
 }
 
 /* --- moves --- */
@@ -256,12 +282,16 @@ TEST(a_bucket_takes_along_its_timers_jobs_keys_replies_and_dead_letters) /* SH1 
 
 TEST(a_repeated_key_names_a_place_in_the_log_of_its_new_shard) /* SH1 */
 {
-    const char text[] = "pad/0 pad {}";
-    const struct lockstep_command command = {
-        .session = UINT64_C(1) << 63, .seq = 9, .payload = (const void *)text, .payload_bytes = strlen(text)};
+    char bytes[32];
+    const char *end = pb_write(bytes, &(struct pb_ask_request){word_of("pad/0"), word_of("pad"), word_of("{}"), 0});
+    const struct lockstep_command command = {.kind = KIND_ASK,
+                                             .session = UINT64_C(1) << 63,
+                                             .seq = 9,
+                                             .payload = (const void *)bytes,
+                                             .payload_bytes = (size_t)(end - bytes)};
     struct runtime_answer first;
     rig.clusters[0].machine.position = rig.clusters[0].twin.position = 100000;
-    OK(rig_route(0, 9, "> %s", text));
+    OK(rig_route(0, 9, "> pad/0 pad {}"));
     move("pad/0", 2);
     ck_assert_int_eq(entities_runtime.recall_key(rig.clusters[1].machine.machine, &command, &first),
                      RUNTIME_KEY_REPEATED);
@@ -286,7 +316,7 @@ TEST(a_given_bucket_takes_no_turn_and_time_does_not_fall_at_its_receiver) /* SH7
 static void check_declined(const char *reason)
 {
     rig_settle();
-    OK(rig_send(1, "? .buckets %u", bucket_of_key("0", 1)));
+    OK(rig_send(1, "? .buckets %u {\"count\":1}", bucket_of_key("0", 1)));
     HAS(rig_reply(), reason);
     ck_assert_uint_eq(rig_owner("purse/0"), 0);
     ck_assert_int_eq(number_at(0, ".usage", "entities"), 3001);
@@ -307,64 +337,60 @@ TEST_LOOP(a_declined_bucket_is_whole_at_its_giver_again, 0, 3) /* SH7 */
 
 TEST(a_bucket_with_a_changed_byte_is_declined) /* SH7 */
 {
-    struct buffer text;
-    buffer_open(&text, 1 << 20);
     OK(rig_send(0, "> purse/0 fill {\"count\":3000}"));
     rig.holds_relays = true;
     OK(rig_give("purse/0", 2));
     steps(10);
-    buffer_print(&text, ".chunk %u 1 0", bucket_of_key("0", 1));
-    OK(carry(0, true, &text));
-    ((uint8_t *)memmem(text.memory, buffer_count(&text), "0/1234", 6))[5] = 'x';
-    OK(carry(1, false, &text));
+    struct step *offer = first_offer(0, "0", 1);
+    ((char *)memmem(offer->bytes, offer->count, "0/1234", 6))[5] = 'x';
+    OK(step_send(1, offer));
     rig.holds_relays = false;
     check_declined("corrupt");
-    buffer_close(&text);
 }
 
-static int32_t pad_in_epoch(uint32_t cluster, uint64_t epoch)
+static int32_t pad_below_epoch(uint32_t cluster, uint64_t epoch)
 {
-    return rig_request(cluster, false, LOCKSTEP_ENTITY_IN_EPOCH + epoch, 0, "pad/0 pad {}", 12);
+    return rig_call(cluster, KIND_ASK, &(struct pb_ask_request){word_of("pad/0"), word_of("pad"), word_of(""), epoch});
 }
 
 TEST(a_request_that_names_an_epoch_stays_refused_when_its_bucket_comes_back) /* SH8 */
 {
-    OK(pad_in_epoch(0, 0));
-    ck_assert_int_eq(pad_in_epoch(2, 0), LOCKSTEP_FENCED);
+    OK(pad_below_epoch(0, 1));
     move("pad/0", 2);
     move("pad/0", 1);
-    ck_assert_int_eq(pad_in_epoch(0, 0), LOCKSTEP_MOVED);
-    HAS(rig_reply(), "shard 1 at c0 has bucket ");
-    ck_assert_str_eq(strstr(rig_reply(), "in epoch"), "in epoch 2");
-    OK(pad_in_epoch(0, 2));
+    const uint64_t hash = direct_hash(&rig.clusters[0].machine).low;
+    for (uint64_t epoch = 1; epoch <= 2; epoch++) {
+        ck_assert_int_eq(pad_below_epoch(0, epoch), LOCKSTEP_MOVED);
+        const struct pb_moved moved = rig_response()->error.moved;
+        ck_assert(moved.shard == 1 && moved.bucket == bucket_of_key("0", 1) && moved.epoch == 2);
+    }
+    ck_assert_uint_eq(direct_hash(&rig.clusters[0].machine).low, hash);
+    OK(pad_below_epoch(0, 3));
+    OK(pad_below_epoch(0, 0));
+    ck_assert_int_eq(pad_below_epoch(1, 3), LOCKSTEP_MOVED);
 }
 
 TEST(an_old_offer_does_not_bring_a_bucket_back) /* SH7 */
 {
-    struct buffer text;
-    buffer_open(&text, 1 << 20);
     OK(PAY(0, 2, WAY_PLAIN));
     OK(rig_give("purse/0", 2));
-    buffer_print(&text, ".chunk %u 1 0", bucket_of_key("0", 1));
-    OK(carry(0, true, &text));
+    const struct step *offer = first_offer(0, "0", 1);
     rig_settle();
     move("purse/0", 1);
-    OK(carry(1, false, &text));
+    OK(step_send(1, offer));
     steps(10);
     ck_assert_int_eq(rig_send(1, "? purse/0"), LOCKSTEP_MOVED);
     ck_assert_int_eq(cents_of(0), -5);
-    buffer_close(&text);
 }
 
 TEST(a_bucket_that_moves_while_a_page_is_gathered_is_listed_once) /* SH11 */
 {
-    struct redirect redirect;
     OK(rig_send(0, "> pad/0 pad {}"));
     ck_assert_int_eq(rig_send(0, "? .list pad {\"by\":\"n\"}"), LOCKSTEP_MOVED);
-    ck_assert(redirect_read(LOCKSTEP_MOVED, rig.last->reply, rig.last->reply_bytes, &redirect));
-    char *query = strndup(redirect.query, redirect.query_bytes);
+    const struct word request = rig_response()->error.moved.request;
+    char *query = memcpy(malloc(request.bytes), request.text, request.bytes);
     move("pad/0", 2);
-    OK(rig_send(1, "? %s", query));
+    OK(rig_request(1, KIND_LIST, 0, (struct word){query, request.bytes}));
     ck_assert_str_eq(rig_reply(), "pad/0 open running 0 {\"count\":0,\"n\":0}\n{\"next\":\"\"}");
     free(query);
 }
@@ -388,26 +414,30 @@ TEST(an_upgrade_to_other_records_waits_for_the_end_of_a_move) /* SH7 */
     ck_assert_int_eq(cents_of(0), -5);
 }
 
-static char events[512];
+static unsigned event_count;
+static uint64_t event_epoch;
 
 static void note_event(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,
                        size_t count)
 {
-    (void)replies;
-    if (*(const char *)name != '.')
-        snprintf(events, sizeof events, "%.*s %.*s", (int)name_bytes, (const char *)name, (int)count,
-                 (const char *)bytes);
+    struct pb_entity entity;
+    (void)replies, (void)name_bytes;
+    if (*(const char *)name == '.') return;
+    ck_assert(pb_read(word_of_bytes(bytes, count), &entity));
+    event_count++;
+    event_epoch = entity.epoch;
 }
 
 TEST(a_move_makes_no_event_and_later_events_name_the_epoch) /* SH12 */
 {
     OK(rig_send(0, "> pad/0 pad {\"n\":1}"));
     rig.clusters[1].machine.replies.event = note_event;
-    events[0] = 0;
+    event_count = 0;
     move("pad/0", 2);
-    ck_assert_str_eq(events, "");
+    ck_assert_uint_eq(event_count, 0);
     OK(rig_send(1, "> pad/0 pad {\"n\":2}"));
-    HAS(events, " running 0 1 {");
+    ck_assert_uint_eq(event_count, 1);
+    ck_assert_uint_eq(event_epoch, 1);
 }
 
 /* --- the operator --- */
@@ -472,17 +502,70 @@ TEST(a_lost_shard_with_buckets_is_given_up_only_by_a_rejoin_and_then_fences_itse
 TEST(during_a_pause_clients_go_on_and_nothing_passes_between_shards) /* SH10 */
 {
     OK(PAY(0, 1, WAY_PLAIN));
-    char *batch = batch_for_shard_2();
+    const struct step *batch = batch_for_shard_2();
     ck_assert_int_eq(group_pause(rig_group()), 0);
     OK(PAY(0, 1, WAY_PLAIN));
-    ck_assert_int_eq(rig_send(1, "! %s", batch), LOCKSTEP_FENCED);
+    ck_assert_int_eq(step_send(1, batch), LOCKSTEP_FENCED);
     ck_assert_int_eq(rig_give("purse/0", 2), LOCKSTEP_FENCED);
     steps(100);
     ck_assert_int_eq(cents_of(1), 0);
     ck_assert_int_eq(group_resume(rig_group()), 0);
     rig_settle();
     ck_assert_int_eq(cents_of(1), 10);
-    free(batch);
+}
+
+/* --- members --- */
+
+static int32_t publish(uint32_t cluster, const char *endpoints)
+{
+    return rig_call(cluster, KIND_PUBLISH, &(struct pb_endpoints){word_of(endpoints)});
+}
+
+TEST(a_shard_that_nobody_can_reach_publishes_its_members_and_the_others_learn_them) /* SH13 */
+{
+    rig_add(2);
+    strcpy(rig.clusters[1].endpoints, "d1");
+    OK(PAY(0, 1, WAY_PLAIN));
+    steps(100);
+    ck_assert_int_eq(cents_of(1), 0);
+    OK(publish(1, "d1"));
+    rig_settle();
+    ck_assert_int_eq(cents_of(1), 5);
+    for (unsigned count = 0; !word_is(record_at(2, 2).endpoints, "d1"); count++) {
+        ck_assert_uint_lt(count, 100);
+        steps(100);
+    }
+    for (uint32_t i = 0; i < 3; i++) rig_restore_twin(i);
+    ck_assert_int_eq(group_rebalance(rig_group()), 0);
+}
+
+TEST(only_changed_members_get_a_new_version_and_an_older_map_does_not_undo_it) /* SH13 */
+{
+    static struct step older;
+    const uint64_t version = record_at(1, 2).version;
+    OK(rig_call(0, KIND_GOSSIP, &(struct pb_empty){0}));
+    step_keep(&older);
+    OK(publish(1, "c1"));
+    ck_assert_int_eq(publish(1, ""), LOCKSTEP_MALFORMED);
+    ck_assert_int_eq(publish(1, "a b"), LOCKSTEP_MALFORMED);
+    ck_assert_uint_eq(record_at(1, 2).version, version);
+    for (int i = 0; i < 2; i++) OK(publish(1, "c1,d1"));
+    older.kind = KIND_LEARN;
+    OK(step_send(1, &older));
+    const struct pb_shard_record record = record_at(1, 2);
+    ck_assert(record.version == version + 1 && word_is(record.endpoints, "c1,d1"));
+    ck_assert_uint_eq(record.cluster_id, rig.clusters[1].cluster_id);
+}
+
+TEST(a_restored_copy_of_a_shard_publishes_nothing_and_its_map_says_that_it_is_fenced) /* SH13, SH14 */
+{
+    backup_restore(2, backup_take(1));
+    ck_assert_int_eq(publish(2, "c2"), LOCKSTEP_FENCED);
+    ck_assert_int_eq(publish(3, "c3"), LOCKSTEP_NO_RULE);
+    steps(100);
+    ck_assert(word_is(record_at(0, 2).endpoints, "c1"));
+    ck_assert(word_is(record_at(2, 2).endpoints, "c1"));
+    ck_assert_int_eq(rig_response()->shard_map.mode, SHARD_MODE_FENCED);
 }
 
 /* --- restores --- */
@@ -510,12 +593,11 @@ TEST(after_a_rejoin_the_commands_of_the_old_cluster_are_refused) /* SH9 */
 {
     struct backup backup = backup_take(0);
     OK(PAY(0, 1, WAY_PLAIN));
-    char *batch = batch_for_shard_2();
+    const struct step *batch = batch_for_shard_2();
     backup_restore(0, backup);
     ck_assert_int_eq(group_rejoin(rig_group()), 0);
-    ck_assert_int_eq(rig_send(1, "! %s", batch), LOCKSTEP_FENCED);
+    ck_assert_int_eq(step_send(1, batch), LOCKSTEP_FENCED);
     ck_assert_int_eq(cents_of(1), 0);
-    free(batch);
 }
 
 TEST(a_map_from_before_a_rejoin_leads_no_message_astray) /* SH9 */
@@ -523,10 +605,11 @@ TEST(a_map_from_before_a_rejoin_leads_no_message_astray) /* SH9 */
     struct backup backups[] = {backup_take(0), backup_take(1)};
     move("purse/2", 2);
     OK(rig_send(0, "? .shards"));
-    char *map = strdup(rig_reply());
+    const size_t map_bytes = rig.last->reply_bytes;
+    char *map = memcpy(malloc(map_bytes), rig.last->reply, map_bytes);
     for (uint32_t i = 0; i < 2; i++) backup_restore(i, backups[i]);
     ck_assert_int_eq(group_rejoin(rig_group()), 0);
-    OK(rig_send(1, "! .learn\n%s", map));
+    OK(rig_request(1, KIND_LEARN, 0, (struct word){map, map_bytes}));
     OK(PAY(1, 2, WAY_PLAIN));
     steps(100);
     ck_assert_int_eq(cents_of(2), 5);
@@ -597,35 +680,48 @@ TEST(a_rejoin_keeps_the_newest_copy_of_a_bucket_and_shows_a_lost_bucket) /* SH9 
 /* Real commands of relays, with changed bytes. The rig checks that both replicas agree. */
 static void send_a_garbled_command(void)
 {
-    static const char *const words[] = {"0",  "1", "2",  "1023", "1024", "4294967295", "18446744073709551615",
-                                        "\n", " ", "\t", "-"};
+    static const char *const words[] = {
+        "0", "1",  "\1", "\2", "\377\7", "\200\10", "\377\377\377\377\17", "\377\377\377\377\377\377\377\377\377\1",
+        " ", "\t", "-"};
     const struct rig_packet *old = &rig.old_packets[random_below(&rig.random, RIG_OLD_PACKETS)];
     for (unsigned i = 0; i < rig.packet_count; i++)
-        if (!rig.packets[i].is_query) old = &rig.packets[i];
-    if (old->text == NULL) return;
-    const size_t at = random_below(&rig.random, old->bytes), cut = random_below(&rig.random, 3);
+        if (!pb_method_of(rig.packets[i].kind)->is_query) old = &rig.packets[i];
+    if (old->bytes == NULL || old->cluster == RIG_CLUSTERS) return;
+    const size_t at = random_below(&rig.random, old->count), cut = random_below(&rig.random, 3);
     const char *word = words[random_below(&rig.random, sizeof words / sizeof *words)];
     struct buffer text;
     buffer_open(&text, 1 << 20);
-    buffer_append(&text, old->text, at);
+    buffer_append(&text, old->bytes, at);
     if (random_chance(&rig.random, 1, 2))
         buffer_print(&text, "%s", word);
     else
         buffer_append(&text, &(uint64_t){random_u64(&rig.random)}, cut);
-    if (at + cut < old->bytes) buffer_append(&text, old->text + at + cut, old->bytes - at - cut);
-    (void)carry(old->cluster, false, &text);
+    /* With another length, a nested message would hardly ever be read. */
+    const size_t rest = random_chance(&rig.random, 3, 4) ? buffer_count(&text) : at + cut;
+    if (rest < old->count) buffer_append(&text, old->bytes + rest, old->count - rest);
+    (void)rig_request(old->cluster, old->kind, 0, word_of_buffer(&text));
     buffer_close(&text);
 }
 
 TEST(a_page_so_far_that_is_too_large_is_refused) /* SH11 */
 {
-    char covered[BUCKETS / 4 + 1] = "";
-    memset(covered, '0', BUCKETS / 4);
-    covered[bucket_of_key("1", 1) / 8 * 2] = covered[bucket_of_key("1", 1) / 8 * 2 + 1] = 'f';
+    static char record[LOCKSTEP_REPLY_BYTES_MAX];
+    char covered[BUCKETS / 8] = {0};
+    struct pb_placed_entity large = {word_of("\376"), {.record = {memset(record, ' ', sizeof record), sizeof record}}};
+    const struct pb_list_request request = {
+        .type = word_of("pad"),
+        .by = word_of("n"),
+        .count = 2000,
+        .gathered = {.covered = {covered, sizeof covered}, .entities = PB_ITEMS(&large, 1)}};
     OK(rig_send(0, "> purse/0 fill {\"count\":1000}"));
-    ck_assert_int_eq(
-        rig_send(0, "? .list pad {\"by\":\"n\",\"count\":2000}%c%s -\nfe %*d", GATHER_MARK, covered, 255 << 10, 0),
-        LOCKSTEP_BAD_SIZE);
+    for (int is_last = 0; is_last <= 1; is_last++) {
+        covered[bucket_of_key("1", 1) / 8] = (char)(is_last << bucket_of_key("1", 1) % 8);
+        large.entity.record.bytes = sizeof record;
+        ck_assert_int_eq(rig_call(0, KIND_LIST, &request), LOCKSTEP_MALFORMED);
+        HAS(rig_reply(), "too long");
+        large.entity.record.bytes = 511 << 10; /* just below the limit */
+        ck_assert_int_eq(rig_call(0, KIND_LIST, &request), is_last ? 0 : LOCKSTEP_MOVED);
+    }
 }
 
 TEST(garbled_commands_break_no_machine_and_no_snapshot)

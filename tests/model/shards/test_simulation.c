@@ -104,7 +104,8 @@ static void worker_step(void)
 static void check_one_owner(void)
 {
     uint32_t purse = below(PURSES), owners = 0;
-    for (uint32_t i = 0; i < shard_count; i++) owners += rig_send(i, "? .show purse/%u", purse) == 0;
+    for (uint32_t i = 0; i < shard_count; i++)
+        owners += rig_send(i, "? .show purse/%u {\"allow_absent\":true}", purse) == 0;
     lk_assert(owners <= 1);
 }
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* audit.c - see audit.h. The sums come from the lines of the machine's lists, not from the machine's own counters.
+/* audit.c - see audit.h. The sums come from the items of the machine's lists, not from the machine's own counters.
  * Rules, worded in README.md: A19 money-stays; A20 timers-as-set; A26 quota-refuses-only-growth; A27 right-receiver. */
 #include "tests/model/sim/audit.h"
 
@@ -10,8 +10,15 @@
 
 #include "base/assert.h"
 #include "lockstep/entity.h"
+#include "statemachine/entities/records/json.h"
+#include "statemachine/entities/records/notation.h"
+#include "tests/model/sim/workload.h"
+
+#define AUDIT_QUEUE "statements"
+enum { AUDIT_REQUEST_BYTES = 512, AUDIT_LINE_BYTES = 1024 };
 
 static char reply[LOCKSTEP_REPLY_BYTES_MAX + 1];
+static size_t reply_bytes;
 static int32_t reply_code;
 
 static void audit_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
@@ -20,16 +27,44 @@ static void audit_answer(struct lockstep_replies *replies, enum lockstep_outcome
     (void)replies;
     (void)outcome;
     reply_code = code;
-    *(char *)mempcpy(reply, bytes, count) = 0;
+    reply_bytes = count;
+    memcpy(reply, bytes, count);
+}
+
+/* The reply is valid until the next query. */
+static struct word audit_send(const struct audit *audit, enum pb_kind kind, struct word request)
+{
+    struct lockstep_replies replies = {
+        .size = sizeof replies, .answer = audit_answer, .client = clients_name(audit->m->world)};
+    int rc =
+        audit->table->runtime->answer(audit->machine, kind, (const uint8_t *)request.text, request.bytes, &replies);
+    lk_assert(rc == 0);
+    return word_of_bytes(reply, reply_bytes);
+}
+
+/* Tolerates no refusal. `request` and `ret` are the structs of the method's messages. */
+static void audit_call(const struct audit *audit, enum pb_kind kind, const void *request, void *ret)
+{
+    const struct pb_method *method = pb_method_of(kind);
+    char bytes[AUDIT_REQUEST_BYTES];
+    lk_assert(pb_bytes_as(method->request, request) <= sizeof bytes);
+    const struct word response =
+        audit_send(audit, kind, word_between(bytes, pb_write_as(method->request, bytes, request)));
+    if (reply_code != 0 || !pb_read_as(method->response, response, ret))
+        world_violated(audit->m->world, "n%u's machine gives no response to %s, with the code %d", audit->m->i + 1,
+                       method->path, reply_code);
 }
 
 char *audit_query(const struct audit *audit, const char *query, int32_t *ret_code)
 {
-    struct lockstep_replies replies = {
-        .size = sizeof replies, .answer = audit_answer, .client = clients_name(audit->m->world)};
-    int rc = audit->table->query(audit->machine, 0, (const uint8_t *)query, strlen(query), &replies);
-    lk_assert(rc == 0);
+    struct workload_operation operation = {.query = true};
+    workload_translate(&operation, word_of(query));
+    lk_assert(operation.kind != KIND_PLAIN);
+    const struct word response =
+        audit_send(audit, operation.kind, word_of_bytes(operation.payload, operation.payload_bytes));
+    free(operation.payload);
     *ret_code = reply_code;
+    (void)workload_copy_reply(operation.kind, reply_code, response, reply, sizeof reply);
     return reply;
 }
 
@@ -54,29 +89,37 @@ bool audit_has_start(const char *text, const char *start)
 
 /* --- the lists --- */
 
-enum audit_list { LIST_ENTITIES, LIST_WAITING, LIST_DEAD_LETTERS, LIST_OPEN_JOBS, LIST_FAILED_JOBS, LISTS };
-static const struct {
-    const char *query; /* without the end */
-    const char *label; /* of the list's length in `.usage` */
-} audit_lists[LISTS] = {
-    [LIST_ENTITIES] = {".list {", "\"entities\":"},
-    [LIST_WAITING] = {".waiting {", "\"waiting_messages\":"},
-    [LIST_DEAD_LETTERS] = {".dead-letters {", "\"dead_letters\":"},
-    [LIST_OPEN_JOBS] = {".jobs statements {", "\"jobs\":"},
-    [LIST_FAILED_JOBS] = {".jobs statements {\"failed\":1,", "\"failed_jobs\":"},
-};
-
 struct audit_sum {
     int64_t items, cents;
 };
 
-static void audit_entity(const struct audit *audit, const char *line)
+/* The money in a record, or in the fields of a message. */
+static int64_t audit_cents_in(struct word json)
+{
+    char text[AUDIT_LINE_BYTES];
+    snprintf(text, sizeof text, "%.*s", WORD_WHOLE(json));
+    return audit_number_after(text, "\"cents\":") + audit_number_after(text, "\"sum\":") +
+           audit_number_after(text, "\"amount\":") + audit_number_after(text, "\"tip\":");
+}
+
+/* A worker's answer holds the cent of its job. */
+static void audit_add_message(struct audit_sum *sum, const struct pb_kept_message *message, uint64_t copies)
+{
+    const bool is_of_worker = word_is(message->kind, "answer") && message->from.bytes == 0;
+    sum->items += (int64_t)copies;
+    sum->cents += (int64_t)copies * (is_of_worker ? 1 : audit_cents_in(message->fields));
+}
+
+static void audit_entity(const struct audit *audit, const struct pb_entity *entity)
 {
     const struct member *m = audit->m;
+    char line[AUDIT_LINE_BYTES];
+    snprintf(line, sizeof line, "%.*s %" PRIu64 " %.*s", WORD_WHOLE(entity->address), entity->timer_ns,
+             WORD_WHOLE(entity->record));
     /* Y12: after a skipped tick, a tick runs a single timer. After two, a timer may be off, and a client may send its dead
      * dead letter again at any time. */
     uint64_t skipped = m->world->counts[COUNT_TICKS_AFTER_SKIP];
-    int64_t due_ns = audit_number_after(line, " running ");
+    int64_t due_ns = entity->stopped ? 0 : (int64_t)entity->timer_ns;
     const char *wrong = NULL;
     if (skipped == 0 && due_ns != 0 && (uint64_t)due_ns <= audit->tick_ns) wrong = "was left out by a tick";
     if (skipped < 2 && strstr(line, "\"due\":") != NULL && audit_number_after(line, "\"due\":") != due_ns)
@@ -89,127 +132,129 @@ static void audit_entity(const struct audit *audit, const char *line)
         world_violated(m->world, "A27: an entity on n%u got what belongs to an earlier entity: %s", m->i + 1, line);
 }
 
-static void audit_add_line(struct audit_sum *sum, enum audit_list list, char *line)
-{
-    line[strcspn(line, "\t")] = 0; /* a reason may quote fields */
-    int64_t copies = list == LIST_DEAD_LETTERS ? audit_number_after(line, " ") : 1;
-    sum->items += copies;
-    if (list >= LIST_OPEN_JOBS || strstr(line, " answer - ") != NULL)
-        sum->cents += copies;
-    else
-        sum->cents += copies * (audit_number_after(line, "\"cents\":") + audit_number_after(line, "\"sum\":") +
-                                audit_number_after(line, "\"amount\":") + audit_number_after(line, "\"tip\":"));
-}
-
-/* Add up the lines that begin with `start`. */
-static struct audit_sum audit_add_up(const struct audit *audit, enum audit_list list, const char *start)
+static struct audit_sum audit_add_up_entities(const struct audit *audit)
 {
     struct audit_sum sum = {0};
-    const char *name = list == LIST_ENTITIES ? "page" : "from", *none = list == LIST_ENTITIES ? "\"\"" : "0";
-    char next[64];
-    strcpy(next, none);
+    struct pb_list_response page = {.next = word_of("")};
     do {
-        char query[160];
-        snprintf(query, sizeof query, "%s\"%s\":%s}", audit_lists[list].query, name, next);
-        char *rest = audit_ask(audit, query);
-        while (*rest != '{') {
-            char *line = strsep(&rest, "\n");
-            if (list == LIST_ENTITIES) audit_entity(audit, line);
-            if (audit_has_start(line, start)) audit_add_line(&sum, list, line);
+        audit_call(audit, KIND_LIST, &(struct pb_list_request){.page = page.next}, &page);
+        for (struct pb_entity entity; pb_next(&page.entities, &entity); sum.items++) {
+            audit_entity(audit, &entity);
+            sum.cents += audit_cents_in(entity.record);
         }
-        if (sscanf(rest, "{\"next\":%63[^}]", next) != 1) break;
-    } while (strcmp(next, none) != 0);
+    } while (page.next.bytes != 0);
     return sum;
+}
+
+static struct audit_sum audit_add_up_waiting(const struct audit *audit)
+{
+    struct audit_sum sum = {0};
+    struct pb_list_waiting_response page = {.next = 0};
+    do {
+        audit_call(audit, KIND_LIST_WAITING, &(struct pb_page_request){page.next}, &page);
+        for (struct pb_waiting_message waiting; pb_next(&page.messages, &waiting);)
+            audit_add_message(&sum, &waiting.message, 1);
+    } while (page.next != 0);
+    return sum;
+}
+
+/* id  NULL = all */
+static struct audit_sum audit_add_up_dead_letters(const struct audit *audit, const uint64_t *id)
+{
+    struct audit_sum sum = {0};
+    struct pb_list_dead_letters_response page = {.next = 0};
+    do {
+        audit_call(audit, KIND_LIST_DEAD_LETTERS, &(struct pb_page_request){page.next}, &page);
+        for (struct pb_dead_letter letter; pb_next(&page.dead_letters, &letter);)
+            if (id == NULL || letter.id == *id) audit_add_message(&sum, &letter.message, letter.copies);
+    } while (page.next != 0);
+    return sum;
+}
+
+/* Each job holds a cent. id  empty = all */
+static int64_t audit_count_jobs(const struct audit *audit, bool failed, struct word id)
+{
+    int64_t count = 0;
+    struct pb_list_jobs_response page = {.next = 0};
+    do {
+        audit_call(audit, KIND_LIST_JOBS, &(struct pb_list_jobs_request){word_of(AUDIT_QUEUE), failed, page.next},
+                   &page);
+        for (struct pb_listed_job listed; pb_next(&page.jobs, &listed);)
+            count += id.bytes == 0 || word_equals(listed.job.id, id);
+    } while (page.next != 0);
+    return count;
+}
+
+static struct pb_usage audit_read_usage(const struct audit *audit)
+{
+    struct pb_usage usage;
+    audit_call(audit, KIND_GET_USAGE, &(struct pb_empty){0}, &usage);
+    return usage;
 }
 
 void audit_accounts(const struct audit *audit, log_position position, int64_t dropped_cents, bool is_converted)
 {
     const struct member *m = audit->m;
-    struct audit_sum sums[LISTS];
-    int64_t cents = dropped_cents, work = 0;
     if (strcmp(audit->table->name, AUDIT_MACHINE) != 0) return;
-    for (enum audit_list list = 0; list < LISTS; list++) {
-        sums[list] = audit_add_up(audit, list, "");
-        cents += sums[list].cents;
-        work += list != LIST_ENTITIES ? sums[list].items : 0;
-    }
-    m->world->counts[COUNT_CONVERTED_WAITING] += is_converted && sums[LIST_WAITING].items > 0;
+    const struct audit_sum entities = audit_add_up_entities(audit), waiting = audit_add_up_waiting(audit),
+                           letters = audit_add_up_dead_letters(audit, NULL);
+    const int64_t open_jobs = audit_count_jobs(audit, false, word_of("")),
+                  failed_jobs = audit_count_jobs(audit, true, word_of(""));
+    const int64_t cents = dropped_cents + entities.cents + waiting.cents + letters.cents + open_jobs + failed_jobs;
+    const int64_t work = waiting.items + letters.items + open_jobs + failed_jobs;
+    const struct pb_usage usage = audit_read_usage(audit);
     lists_check(audit, position);
-    const char *usage = audit_ask(audit, ".usage");
-    m->world->counts[COUNT_CONVERTED_PENDING] += is_converted && audit_number_after(usage, "\"pending_replies\":") > 0;
+    m->world->counts[COUNT_CONVERTED_WAITING] += is_converted && waiting.items > 0;
+    m->world->counts[COUNT_CONVERTED_PENDING] += is_converted && usage.pending_replies > 0;
     if (cents != 0)
-        world_violated(m->world, "A19: the money on n%u adds up to %" PRId64 ", not to 0: %s", m->i + 1, cents, usage);
-    bool agrees = work == audit_number_after(usage, "\"caused\":") - audit_number_after(usage, "\"settled\":");
-    for (enum audit_list list = 0; list < LISTS; list++)
-        agrees &= sums[list].items == audit_number_after(usage, audit_lists[list].label);
-    if (!agrees)
+        world_violated(m->world, "A19: the money on n%u adds up to %" PRId64 ", not to 0: %s", m->i + 1, cents,
+                       audit_ask(audit, ".usage"));
+    if (work != (int64_t)(usage.caused - usage.settled) || entities.items != (int64_t)usage.entities ||
+        waiting.items != (int64_t)usage.waiting_messages || letters.items != (int64_t)usage.dead_letters ||
+        open_jobs != (int64_t)usage.jobs || failed_jobs != (int64_t)usage.failed_jobs)
         world_violated(m->world, "A19: n%u lists %" PRId64 " messages and jobs, and counts otherwise: %s", m->i + 1,
-                       work, usage);
+                       work, audit_ask(audit, ".usage"));
 }
 
 /* --- a single command --- */
 
-static struct audit_usage audit_read_usage(const struct audit *audit)
+/* The money in the dead letter or in the jobs that the request names for deletion. */
+static struct audit_sum audit_find_dropped(const struct audit *audit, uint32_t kind, const union pb_any *request)
 {
-    const char *usage = audit_ask(audit, ".usage");
-    return (struct audit_usage){
-        .bytes = audit_number_after(usage, "\"bytes\":"),
-        .quota = audit_number_after(usage, "\"quota\":"),
-        .entities = audit_number_after(usage, "\"entities\":"),
-        .failed_jobs = audit_number_after(usage, "\"failed_jobs\":"),
-        .waiting = audit_number_after(usage, "\"waiting_messages\":"),
-        .turns = audit_number_after(usage, "\"turns\":"),
-        .pending_replies = audit_number_after(usage, "\"pending_replies\":"),
-        .kept_replies = audit_number_after(usage, "\"kept_replies\":"),
-    };
-}
-
-/* The command's words, with one blank after each. A garbled command may have any control character for a blank. */
-static void audit_read_words(const struct lockstep_command *command, char *ret, size_t capacity)
-{
-    size_t count = 0;
-    for (size_t i = 0; i <= command->payload_bytes && count + 1 < capacity; i++) {
-        if (i < command->payload_bytes && command->payload[i] > ' ')
-            ret[count++] = (char)command->payload[i];
-        else if (count > 0 && ret[count - 1] != ' ')
-            ret[count++] = ' ';
-    }
-    ret[count] = 0;
-}
-
-/* The money in the dead letter or in the jobs that the command names for deletion. The text ends with a blank. */
-static struct audit_sum audit_find_dropped(const struct audit *audit, const char *text)
-{
-    const char *blank = strchr(text, ' '), *id = blank != NULL ? blank + 1 : "";
-    if (id[0] == 0) return (struct audit_sum){0};
-    if (audit_has_start(text, ".drop ")) return audit_add_up(audit, LIST_DEAD_LETTERS, id);
-    if (!audit_has_start(text, ".discard ")) return (struct audit_sum){0};
-    if (audit_has_start(id, "statements ")) return audit_add_up(audit, LIST_FAILED_JOBS, "");
-    struct audit_sum open = audit_add_up(audit, LIST_OPEN_JOBS, id);
-    return open.items > 0 ? open : audit_add_up(audit, LIST_FAILED_JOBS, id);
+    const struct pb_job_choice *choice = &request->job_choice;
+    if (kind == KIND_DROP_DEAD_LETTER) return audit_add_up_dead_letters(audit, &request->drop_dead_letter_request.id);
+    if (kind != KIND_DISCARD || (choice->id.bytes == 0 && !word_is(choice->queue, AUDIT_QUEUE)))
+        return (struct audit_sum){0};
+    const int64_t jobs = audit_count_jobs(audit, true, choice->id) +
+                         (choice->id.bytes != 0 ? audit_count_jobs(audit, false, choice->id) : 0);
+    return (struct audit_sum){jobs, jobs};
 }
 
 int64_t audit_begin(struct audit *audit, const struct lockstep_command *command, bool counts)
 {
     struct audit_command *c = &audit->command;
     struct world *world = audit->m->world;
-    char text[sizeof c->text];
+    const struct pb_method *method = pb_method_of(command->kind);
+    union pb_any request;
     if (strcmp(audit->table->name, AUDIT_MACHINE) != 0) return 0;
-    audit_read_words(command, text, sizeof text);
+    const bool is_read = method != NULL &&
+                         pb_read_as(method->request, word_of_bytes(command->payload, command->payload_bytes), &request);
+    const uint32_t kind = is_read ? command->kind : KIND_PLAIN;
     *c = (struct audit_command){.is_open = true,
                                 .is_first = counts && command->position > checks_applied_last(world),
-                                .kind = command_is_tick(command->kind)         ? AUDIT_TICK
-                                        : text[0] != '.'                       ? AUDIT_MESSAGE
-                                        : audit_has_start(text, ".configure ") ? AUDIT_CONFIGURE
-                                        : audit_has_start(text, ".done ")      ? AUDIT_ANSWER
-                                        : audit_has_start(text, ".again ")     ? AUDIT_AGAIN
-                                                                               : AUDIT_OTHER,
+                                .kind = command_is_tick(command->kind)                     ? AUDIT_TICK
+                                        : kind == KIND_ASK || kind == KIND_ASK_AS_OPERATOR ? AUDIT_MESSAGE
+                                        : kind == KIND_CONFIGURE                           ? AUDIT_CONFIGURE
+                                        : kind == KIND_FINISH                              ? AUDIT_ANSWER
+                                        : kind == KIND_RESEND_DEAD_LETTER                  ? AUDIT_AGAIN
+                                                                                           : AUDIT_OTHER,
+                                .method = kind,
                                 .position = command->position,
                                 .time_ns = command->time_ns,
                                 .usage = audit_read_usage(audit),
                                 .hash = audit->table->hash(audit->machine)};
-    strcpy(c->text, text);
-    struct audit_sum dropped = audit_find_dropped(audit, text);
+    if (c->kind == AUDIT_MESSAGE) snprintf(c->text, sizeof c->text, "%.*s", WORD_WHOLE(request.ask_request.fields));
+    struct audit_sum dropped = audit_find_dropped(audit, kind, &request);
     if (c->is_first) world->counts[COUNT_DROPPED] += (uint64_t)dropped.items;
     return dropped.cents;
 }
@@ -225,13 +270,17 @@ const struct lockstep_command *audit_mark(struct audit *audit, const struct lock
 void audit_event(struct audit *audit, struct lockstep_payload name, struct lockstep_payload content)
 {
     uint64_t *counts = audit->m->world->counts;
-    char title[64], line[1024];
+    char title[64], line[AUDIT_LINE_BYTES];
+    struct buffer text;
     audit->command.events++;
     if (!audit->command.is_first) return;
     snprintf(title, sizeof title, "%.*s", (int)name.count, (const char *)name.bytes);
-    snprintf(line, sizeof line, "%.*s", (int)content.count, (const char *)content.bytes);
+    buffer_open(&text, LOCKSTEP_EVENT_BYTES_MAX);
+    notation_write_event(&text, word_of(title), word_of_bytes(content.bytes, content.count));
+    snprintf(line, sizeof line, "%.*s", WORD_WHOLE(word_of_buffer(&text)));
+    buffer_close(&text);
     transfers_event(audit, title, line);
-    if (strcmp(title, ".dead-letter") != 0) return;
+    if (strcmp(title, EVENT_DEAD_LETTER) != 0) return;
     counts[COUNT_BEYOND_TOTAL] += strstr(line, "cycle") != NULL;
     counts[COUNT_LATE] += strstr(line, "ended or restarted") != NULL;
     counts[COUNT_UNREADABLE] += strstr(line, "no field") != NULL;
@@ -239,20 +288,20 @@ void audit_event(struct audit *audit, struct lockstep_payload name, struct locks
 
 void audit_answered(struct audit *audit, int32_t code, const void *bytes, size_t count)
 {
-    audit->command.code = code;
-    snprintf(audit->command.reply, sizeof audit->command.reply, "%.*s", (int)count,
-             count > 0 ? (const char *)bytes : "");
+    struct audit_command *c = &audit->command;
+    c->code = code;
+    if (c->is_first) (void)workload_copy_reply(c->method, code, word_of_bytes(bytes, count), c->reply, sizeof c->reply);
 }
 
 /* Y33: the growth that kept replies may cause above the quota. Their number shows whether they have an eighth of it already. */
-static int64_t audit_kept_growth(const struct audit_usage *before, const struct audit_usage *after)
+static int64_t audit_kept_growth(const struct pb_usage *before, const struct pb_usage *after)
 {
     enum { KEPT_BYTES_MIN = 48, KEPT_BYTES_MAX = 256 };
     if (before->kept_replies * KEPT_BYTES_MIN > before->quota / 8) return 0;
-    return (after->kept_replies - before->kept_replies) * KEPT_BYTES_MAX;
+    return ((int64_t)after->kept_replies - (int64_t)before->kept_replies) * KEPT_BYTES_MAX;
 }
 
-static void audit_check_quota(const struct audit *audit, const struct audit_usage *after)
+static void audit_check_quota(const struct audit *audit, const struct pb_usage *after)
 {
     const struct audit_command *c = &audit->command;
     struct lockstep_hash hash = audit->table->hash(audit->machine);
@@ -262,7 +311,7 @@ static void audit_check_quota(const struct audit *audit, const struct audit_usag
     const char *wrong = NULL;
     if (c->code == LOCKSTEP_OVER_QUOTA && has_effect) wrong = "is refused for the quota, and has had an effect";
     if (c->code == LOCKSTEP_OVER_QUOTA && !is_limited) wrong = "is refused for the quota, and had to pass";
-    if (is_limited && after->bytes > c->usage.bytes + audit_kept_growth(&c->usage, after) &&
+    if (is_limited && (int64_t)after->bytes > (int64_t)c->usage.bytes + audit_kept_growth(&c->usage, after) &&
         after->entities >= c->usage.entities)
         wrong = "grows the state above its quota";
     if (c->kind == AUDIT_ANSWER && c->code != 0 && c->code != LOCKSTEP_ABSENT)
@@ -270,19 +319,19 @@ static void audit_check_quota(const struct audit *audit, const struct audit_usag
     if (wrong != NULL) world_violated(audit->m->world, "A26: a command on n%u %s", audit->m->i + 1, wrong);
 }
 
-static void audit_count(const struct audit *audit, const struct audit_usage *after)
+static void audit_count(const struct audit *audit, const struct pb_usage *after)
 {
     const struct audit_command *c = &audit->command;
     struct world *world = audit->m->world;
     uint64_t *counts = world->counts;
-    counts[COUNT_WAITED] += after->waiting > c->usage.waiting;
+    counts[COUNT_WAITED] += after->waiting_messages > c->usage.waiting_messages;
     counts[COUNT_PASSED_QUOTA] += c->kind == AUDIT_ANSWER && c->code == 0 && c->usage.bytes > c->usage.quota;
     counts[COUNT_HELD_TICKS] += c->kind == AUDIT_TICK && after->bytes / 2 > after->quota;
     counts[COUNT_FAILED_JOBS] += after->failed_jobs > c->usage.failed_jobs;
     counts[COUNT_SENT_AGAIN] += c->kind == AUDIT_AGAIN && c->code == 0;
     world->accounts.is_audited = true;
     world->accounts.is_drained |=
-        after->quota == AUDIT_QUOTA_LAST && after->waiting == 0 && after->pending_replies == 0;
+        after->quota == AUDIT_QUOTA_LAST && after->waiting_messages == 0 && after->pending_replies == 0;
 }
 
 void audit_end(struct audit *audit)
@@ -292,13 +341,14 @@ void audit_end(struct audit *audit)
     }; /* with more turns and fewer waiting messages, a tick has the budget for all its work (Y12) */
     struct audit_command *c = &audit->command;
     if (!c->is_open) return;
-    struct audit_usage after = audit_read_usage(audit);
+    struct pb_usage after = audit_read_usage(audit);
     audit_check_quota(audit, &after);
     if (c->is_first) audit_count(audit, &after);
-    if (c->kind == AUDIT_TICK && after.turns > AMPLE && c->usage.waiting < AMPLE && after.bytes / 2 <= after.quota)
+    if (c->kind == AUDIT_TICK && after.turns > AMPLE && c->usage.waiting_messages < AMPLE &&
+        after.bytes / 2 <= after.quota)
         audit->tick_ns = c->time_ns;
     if (c->is_first)
-        transfers_end(audit, after.pending_replies,
+        transfers_end(audit, (int64_t)after.pending_replies,
                       audit->m->world->counts[COUNT_TICKS_AFTER_SKIP] == 0 ? audit->tick_ns : 0);
     *c = (struct audit_command){0};
 }

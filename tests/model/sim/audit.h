@@ -4,17 +4,13 @@
 #ifndef LOCKSTEP_TESTS_MODEL_SIM_AUDIT_H
 #define LOCKSTEP_TESTS_MODEL_SIM_AUDIT_H
 
+#include "proto/api/methods.h"
 #include "tests/model/sim/world.h"
 
 #define AUDIT_MACHINE "sim-accounts"
 /* The last command of a run. No other command sets this quota. */
 #define AUDIT_LAST_LINE "! .limits {\"quota\":999999999,\"turns\":10000}"
 enum { AUDIT_QUOTA_LAST = 999999999 };
-
-/* From the reply to `.usage`. */
-struct audit_usage {
-    int64_t bytes, quota, entities, failed_jobs, waiting, turns, pending_replies, kept_replies;
-};
 
 /* For one machine. The witness sets the first three members, and zeroes the others. */
 struct audit {
@@ -27,13 +23,14 @@ struct audit {
     struct audit_command {
         bool is_open, is_first; /* is_first: no other replica has applied the command */
         enum { AUDIT_TICK, AUDIT_MESSAGE, AUDIT_CONFIGURE, AUDIT_ANSWER, AUDIT_AGAIN, AUDIT_OTHER } kind;
+        uint32_t method; /* enum pb_kind */
         log_position position;
         uint64_t time_ns;
         int32_t code;
-        char text[128], reply[128]; /* their beginnings */
+        char text[128], reply[128]; /* the beginnings of a message's fields, and of the reply in the notation */
         unsigned events;
         unsigned replies, late_replies; /* that tellers have given; that have become dead letters */
-        struct audit_usage usage;       /* before the command */
+        struct pb_usage usage;          /* before the command */
         struct lockstep_hash hash;
     } command;
     struct lockstep_command marked;
@@ -53,7 +50,8 @@ void audit_accounts(const struct audit *audit, log_position position, int64_t dr
 
 /* --- for transfers.c and lists.c --- */
 
-/* Ask the machine under the clients' name. The reply is valid until the next query. audit_ask() tolerates no refusal. */
+/* Ask the machine under the clients' name, in the notation. The reply is valid until the next query.
+ * audit_ask() tolerates no refusal. */
 char *audit_query(const struct audit *audit, const char *query, int32_t *ret_code);
 char *audit_ask(const struct audit *audit, const char *query);
 /* The number after the label; 0 if the line has no such label. */

@@ -846,9 +846,9 @@ static uint64_t reply_hash_of(int outcome, int32_t code, const void *reply, size
     return trace_hash(trace_hash(0, head, sizeof head), reply, reply_bytes);
 }
 
-uint64_t checks_command_hash(uint64_t session, uint64_t seq, const void *payload, size_t payload_bytes)
+uint64_t checks_command_hash(uint32_t kind, uint64_t session, uint64_t seq, const void *payload, size_t payload_bytes)
 {
-    uint64_t head[2] = {session, session != 0 ? seq : 0};
+    uint64_t head[3] = {kind, session, session != 0 ? seq : 0};
     return trace_hash(trace_hash(0, head, sizeof head), payload, payload_bytes);
 }
 
@@ -896,7 +896,7 @@ static void check_tick(struct world *world, const struct lockstep_command *tick)
 static bool key_may_be_forgotten(const struct world *world, const struct lockstep_command *command,
                                  uint64_t payload_hash)
 {
-    if (!workload_has_transfers(world->workload) || !session_is_key(command->session) || command->entity == ENTITY_CALL)
+    if (!workload_has_transfers(world->workload) || !session_is_key(command->session) || command->kind == COMMAND_CALL)
         return false;
     for (log_position position = command->position - 1; position > 0; position--) {
         const struct command_applied *first = ITEM(world->truth->applied, position, struct command_applied);
@@ -915,9 +915,8 @@ void checks_applied(struct member *m, const struct lockstep_command *command, in
         world_violated(world, "n%u's machine says FATAL or POISON at position %llu", m->i + 1,
                        (unsigned long long)command->position);
     uint64_t payload_hash =
-        checks_command_hash(command->session, command->seq, command->payload, command->payload_bytes);
-    uint64_t head[6] = {command->index,  command->term,    command->time_ns,
-                        command->entity, command->session, command->seq};
+        checks_command_hash(command->kind, command->session, command->seq, command->payload, command->payload_bytes);
+    uint64_t head[5] = {command->index, command->term, command->time_ns, command->session, command->seq};
     struct command_applied here = {
         .command_hash = trace_hash(payload_hash, head, sizeof head),
         .payload_hash = payload_hash,
@@ -962,8 +961,9 @@ static void check_observed_command(struct world *world, const struct lockstep_ta
 {
     const struct command_applied *applied = ITEM(world->truth->applied, record->position, struct command_applied);
     if (!applied->there) return; /* not applied yet, or not a command for the machine */
-    uint64_t hash = checks_command_hash(record->session, record->seq, record->payload, record->payload_bytes);
-    uint64_t head[6] = {record->index, record->term, record->time_ns, record->entity, record->session, record->seq};
+    uint64_t hash =
+        checks_command_hash(record->kind, record->session, record->seq, record->payload, record->payload_bytes);
+    uint64_t head[5] = {record->index, record->term, record->time_ns, record->session, record->seq};
     if (trace_hash(hash, head, sizeof head) != applied->command_hash)
         world_violated(world, "A11: an observer is handed another command at position %llu than was applied",
                        (unsigned long long)record->position);

@@ -39,17 +39,16 @@ struct call {
     int32_t code;
     raft_index index;
     log_position position;
-    uint8_t reply[WORKLOAD_REPLY_BYTES_MAX + 1]; /* with a final 0 */
+    uint8_t reply[WORKLOAD_REPLY_BYTES_MAX + 1]; /* by workload_copy_reply() */
     uint32_t reply_bytes;
 };
 
 struct operation {
     struct workload_operation what;
-    uint16_t kind;                /* enum command_kind; not 0 = a session command */
-    bool is_call;                 /* of the method Apply; the payload begins with the path */
-    unsigned incarnation;         /* world.incarnations when the operation began */
-    uint64_t session, seq;        /* or the id of a key */
-    bool is_repeated;             /* a command that is sent again if its outcome is unknown */
+    uint16_t kind;         /* enum command_kind; a call is of the method Apply, and its payload begins with the path */
+    unsigned incarnation;  /* world.incarnations when the operation began */
+    uint64_t session, seq; /* or the id of a key */
+    bool is_repeated;      /* a command that is sent again if its outcome is unknown */
     unsigned session_incarnation; /* world.incarnations when the session was opened */
     uint64_t command_hash;        /* as checks.c sees the command */
     uint32_t travelling;          /* calls on their way to a node */
@@ -214,15 +213,15 @@ static void operation_take_key(struct world *world, struct operation *operation)
 static void operation_make_call(struct world *world, struct operation *operation)
 {
     struct workload_operation *what = &operation->what;
-    if (what->query || what->is_of_operator ||
-        sizeof SIM_APPLY_PATH + what->payload_bytes > world->plan.command_bytes_max)
-        return;
-    what->payload = realloc(what->payload, sizeof SIM_APPLY_PATH + what->payload_bytes);
+    const uint32_t head_bytes = (uint32_t)sizeof SIM_APPLY_PATH + workload_has_entities(world->workload);
+    if (what->query || what->is_of_operator || head_bytes + what->payload_bytes > world->plan.command_bytes_max) return;
+    what->payload = realloc(what->payload, head_bytes + what->payload_bytes);
     lk_assert(what->payload != NULL);
-    memmove(what->payload + sizeof SIM_APPLY_PATH, what->payload, what->payload_bytes);
+    memmove(what->payload + head_bytes, what->payload, what->payload_bytes);
     memcpy(what->payload, SIM_APPLY_PATH, sizeof SIM_APPLY_PATH);
-    what->payload_bytes += sizeof SIM_APPLY_PATH;
-    operation->is_call = true;
+    if (workload_has_entities(world->workload)) what->payload[sizeof SIM_APPLY_PATH] = (uint8_t)what->kind;
+    what->payload_bytes += head_bytes;
+    operation->kind = COMMAND_CALL;
     if (!random_chance(&world->random, 1, 4)) operation_take_key(world, operation);
 }
 
@@ -250,21 +249,25 @@ static void begin(struct world *world, struct client *client)
     } else if (client->has_sessions && random_chance(&world->random, 1, 16)) {
         operation->kind = random_chance(&world->random, 1, 3) ? COMMAND_SESSION_CLOSE : COMMAND_SESSION_KEEP;
         operation->session = client->session;
-    } else if (!transfers_make_query(world, &operation->what)) {
+    } else if (transfers_make_query(world, &operation->what)) {
+        operation->kind = KIND_AWAIT_REPLY;
+    } else {
         uint32_t number =
             client->operation + world->incarnations * WORKLOAD_WINDOW; /* no key of an older incarnation */
         workload_make(world->workload, &world->random, &world->plan, number, &operation->what);
+        operation->kind = (uint16_t)operation->what.kind;
         if (world->plan.has_service && (client - world->clients) % 2 == 0) operation_make_call(world, operation);
-        if (!operation->is_call && operation_wants_key(world, &operation->what)) operation_take_key(world, operation);
-        if (!operation->is_call && operation->session == 0 && client->has_sessions && !operation->what.query &&
+        const bool is_call = operation->kind == COMMAND_CALL;
+        if (!is_call && operation_wants_key(world, &operation->what)) operation_take_key(world, operation);
+        if (!is_call && operation->session == 0 && client->has_sessions && !operation->what.query &&
             !operation->what.is_of_operator) {
             operation->session = client->session;
             operation->seq = ++client->seq;
             operation->is_repeated = true;
         }
     }
-    operation->command_hash =
-        checks_command_hash(operation->session, operation->seq, operation->what.payload, operation->what.payload_bytes);
+    operation->command_hash = checks_command_hash(operation->kind, operation->session, operation->seq,
+                                                  operation->what.payload, operation->what.payload_bytes);
     client->give_up_ns = world->now_ns + 3 * world->plan.client_timeout_ns;
     call(world, client);
 }
@@ -316,7 +319,7 @@ static void end(struct world *world, struct client *client, bool known, bool non
             world->floor_position = c->position;
         if (c->incarnation == world->incarnations) told(world, c->index);
         world->applied_operations++;
-        world->counts[COUNT_CALLS] += operation->is_call;
+        world->counts[COUNT_CALLS] += operation->kind == COMMAND_CALL;
         world->counts[COUNT_REPEATED_KEYS] += session_is_key(operation->session) && operation->possible > 1;
         /* A node may answer LOCAL and BOUNDED_STALE reads alone, so those reads show no progress. */
         if (operation->what.consistency == NODE_LINEARIZABLE || operation->what.consistency == NODE_FOLLOWER)
@@ -410,9 +413,11 @@ static void answered(struct world *world, uint32_t number, int error, int32_t co
     c->code = code;
     c->index = index;
     c->position = position;
-    c->reply_bytes = reply_bytes < WORKLOAD_REPLY_BYTES_MAX ? reply_bytes : WORKLOAD_REPLY_BYTES_MAX;
-    if (c->reply_bytes > 0) memcpy(c->reply, reply, c->reply_bytes);
-    uint64_t reply_number = world->operations[c->operation].what.reply_number;
+    const struct workload_operation *what = &world->operations[c->operation].what;
+    c->reply_bytes =
+        (uint32_t)workload_copy_reply(error == 0 ? what->kind : KIND_PLAIN, code, word_of_bytes(reply, reply_bytes),
+                                      (char *)c->reply, sizeof c->reply);
+    uint64_t reply_number = what->reply_number;
     if (error == 0 && reply_number != 0) transfers_answered(world, reply_number, code, (const char *)c->reply);
     struct client *client = &world->clients[c->client];
     if (client->state != CLIENT_WAITS || client->call != number) return; /* the client gave up this call */
@@ -423,14 +428,14 @@ static void answered(struct world *world, uint32_t number, int error, int32_t co
 /* Count the calls that may put the command into the log. However many there are, the command may appear only once. */
 static void perhaps(struct world *world, struct operation *operation)
 {
-    if (operation->possible++ == 0 && operation->kind == COMMAND_MACHINE)
+    if (operation->possible++ == 0 && command_is_for_machine(operation->kind))
         checks_attempt(world, operation->command_hash, 1);
 }
 
 static void surely_not(struct world *world, struct operation *operation)
 {
     lk_assert(operation->possible > 0);
-    if (--operation->possible == 0 && operation->kind == COMMAND_MACHINE)
+    if (--operation->possible == 0 && command_is_for_machine(operation->kind))
         checks_attempt(world, operation->command_hash, -1);
 }
 
@@ -487,7 +492,7 @@ static void owner_proposed(void *context, uint64_t tag, const struct reply *outc
         (outcome->error != LOCKSTEP_EFULL || !world->plan.evicts_keys))
         world_violated(world, "L2: call %llu is refused for its key without a reason", (unsigned long long)tag);
     if (outcome->error == 0) {
-        if (operation->kind == COMMAND_MACHINE)
+        if (command_is_for_machine(operation->kind))
             checks_told(world, outcome->position, outcome->index, operation->command_hash, outcome->code, outcome->body,
                         outcome->body_bytes);
         if (outcome->position <= operation->floor_position || outcome->index <= operation->floor_index)
@@ -590,7 +595,8 @@ void clients_arrive(struct world *world, struct member *m)
     if (operation_has_seq(operation) && number % THIEF_CALLS == 0) thief_arrive(m, operation, number);
     int rc;
     if (what->query) {
-        struct node_query query = {.client = name,
+        struct node_query query = {.kind = operation->kind,
+                                   .client = name,
                                    .consistency = what->consistency,
                                    .min_index = c->min_index,
                                    .cluster_id = c->cluster_id,
@@ -604,9 +610,6 @@ void clients_arrive(struct world *world, struct member *m)
         struct node_command command = {.kind = operation->kind,
                                        .session = operation->session,
                                        .seq = operation->seq,
-                                       .entity = what->is_of_operator ? LOCKSTEP_ENTITY_OPERATOR
-                                                 : operation->is_call ? ENTITY_CALL
-                                                                      : 0,
                                        .client = what->is_of_operator ? "operator" : name,
                                        .payload = what->payload,
                                        .payload_bytes = what->payload_bytes};

@@ -89,14 +89,15 @@ static void machine_changes_add_copies(struct member *m, const struct machine_re
         for (struct entry_cursor cursor = entry_cursor(entry, &header); entry_cursor_next(&cursor, &view);) {
             if (view.position == d.is.at.position) skipped = view;
             if (view.position <= d.is.at.position) continue;
-            if (view.position == record->active_from || skipped.header.kind != COMMAND_MACHINE) return;
-            if (view.header.kind != COMMAND_MACHINE || view.header.entity != skipped.header.entity ||
-                view.header.bytes != skipped.header.bytes || strcmp(view.client, skipped.client) != 0 ||
+            if (view.position == record->active_from || !command_is_for_machine(skipped.header.kind)) return;
+            if (view.header.kind != skipped.header.kind || view.header.bytes != skipped.header.bytes ||
+                strcmp(view.client, skipped.client) != 0 ||
                 memcmp(view.payload, skipped.payload, view.header.bytes) != 0)
                 continue;
             d.position = view.position;
             d.mark = (struct command_mark){.session = view.header.session, .seq = view.header.seq};
-            d.copy_hash = checks_command_hash(d.mark.session, d.mark.seq, view.payload, view.header.bytes);
+            d.copy_hash =
+                checks_command_hash(view.header.kind, d.mark.session, d.mark.seq, view.payload, view.header.bytes);
             machine_changes_add(m->world, d);
         }
     }

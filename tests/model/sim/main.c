@@ -61,6 +61,7 @@ static void usage(FILE *to)
         "  --minutes M        no new seed begins after so many minutes\n"
         "  --second FILE.so   another version, to upgrade to and back from; each must restore the other's state\n"
         "  --commands FILE    lines, one of which is a command's payload; {1..9} becomes a number, {id} an unused one\n"
+        "                     for entities, lines as for `lockstep propose`, and \"! \" before those of an operator\n"
         "  --queries FILE     the same for queries\n"
         "  --jobs N           processes (default: as many as there are processors)\n"
         "  --keep-going       after a failure too\n"
@@ -438,7 +439,7 @@ int main(int argc, char **argv)
         fprintf(stderr, "lockstep-sim: %s\n", why);
         return 2;
     }
-    workload = workload_open(copies_fresh(copies, 0)->name, options.commands, options.queries, why, sizeof why);
+    workload = workload_open(copies_fresh(copies, 0), options.commands, options.queries, why, sizeof why);
     if (workload == NULL) {
         fprintf(stderr, "lockstep-sim: %s\n", why);
         return 2;

@@ -174,8 +174,12 @@ static void run_lag(struct world *world)
     if (world->plan.call_timeout_ns != 0 && world->plan.call_timeout_ns < 2 * SIM_SLOW_NS) return;
     if (world->plan.drift_ppm_max > 50000) return; /* the canary of leases: such clocks cannot measure a lag */
     phase(world, "lag", 7);
+    /* This phase cannot be shortened for a heavy load, and each replay of a long log of accounts would take many seconds. */
+    const uint64_t think_ns_max = world->plan.think_ns_max;
+    if (world->accounts.is_audited && think_ns_max < 200 * SIM_MS) world->plan.think_ns_max = 200 * SIM_MS;
     run_wake_clients(world);
     health_slow_follower(world);
+    world->plan.think_ns_max = think_ns_max;
     run_until_progress(world, "the nodes");
     (void)health_settle(world, true, bound_ns(world));
 }

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* service.c - the service that the witness adds to any machine, and clients that follow its stream.
- * The command Apply passes its request to the real machine. Each step of the stream Follow sends the witness's position and
+ * The command Apply passes its request to the real machine; for entities, a first byte has the kind.
+ * Each step of the stream Follow sends the witness's position and
  * lineage, at times in so many copies that they take several chunks. A client here asks for steps as the API server does.
  * Rule, worded in README.md: A28 streams-see-the-log. */
 #include <string.h>
@@ -77,7 +78,7 @@ static void stream_ask(struct world *world, struct stream *stream)
     struct buffer bytes;
     buffer_open(&bytes, 256);
     lk_assert(step_write(&step, &bytes));
-    const struct node_query query = {.entity = ENTITY_CALL,
+    const struct node_query query = {.kind = COMMAND_CALL,
                                      .consistency = is_first ? NODE_FOLLOWER : NODE_BOUNDED_STALE,
                                      .min_index = stream->index,
                                      .max_staleness_ns = 2 * SIM_S,

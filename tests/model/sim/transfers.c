@@ -209,14 +209,10 @@ bool transfers_make_query(struct world *world, struct workload_operation *ret)
     const struct transfers *all = &world->transfers;
     if (all->awaited_count == 0 || !random_chance(&world->random, 1, world->accounts.is_drained ? 1 : 5)) return false;
     const struct awaited *awaited = &all->awaited[random_below(&world->random, all->awaited_count)];
-    char *text;
-    int bytes = asprintf(&text, REPLY_QUERY, awaited->teller, awaited->number);
-    lk_assert(bytes > 0);
-    *ret = (struct workload_operation){.payload = (uint8_t *)text,
-                                       .payload_bytes = (uint32_t)bytes,
-                                       .query = true,
-                                       .consistency = NODE_FOLLOWER,
-                                       .reply_number = awaited->number};
+    char line[64];
+    snprintf(line, sizeof line, REPLY_QUERY, awaited->teller, awaited->number);
+    *ret = (struct workload_operation){.query = true, .consistency = NODE_FOLLOWER, .reply_number = awaited->number};
+    workload_translate(ret, word_of(line));
     return true;
 }
 

@@ -65,15 +65,15 @@ static void watcher_check_command(struct world *world, const struct history_item
 {
     const struct command_record *record = &item->record;
     log_position position = record->head.position;
-    bool is_applied = record->error == 0 && (record->kind == COMMAND_MACHINE || command_is_tick(record->kind));
+    bool is_applied = record->error == 0 && (command_is_for_machine(record->kind) || command_is_tick(record->kind));
     if (is_applied != (checks_events_of(world, position) != NULL) ||
         (machine_changes_skip_position(world, position) && record->error != LOCKSTEP_ESKIPPED))
         world_violated(world, "A21: a watcher is told the wrong outcome %d of position %" PRIu64, record->error,
                        position);
     if (is_applied)
         checks_told(world, position, record->index,
-                    checks_command_hash(record->session, record->seq, item->name.bytes, item->name.count), record->code,
-                    item->content.bytes, item->content.count);
+                    checks_command_hash(record->kind, record->session, record->seq, item->name.bytes, item->name.count),
+                    record->code, item->content.bytes, item->content.count);
 }
 
 static void watcher_take(struct world *world, struct watcher *w, const struct history_item *item)

@@ -12,6 +12,7 @@
 #include "base/assert.h"
 #include "server/node/layers.h"
 #include "tests/model/sim/audit.h"
+#include "tests/model/sim/workload.h"
 
 enum { AUDIT_EVERY = 16 }; /* positions */
 
@@ -225,10 +226,13 @@ static const struct lockstep_command *witness_unwrap(struct witness *w, const st
     buffer_clear(&w->logged_payload);
     lk_assert(buffer_append(&w->logged_payload, path, strlen(path) + 1));
     lk_assert(buffer_append(&w->logged_payload, command->payload, command->payload_bytes));
-    w->logged.entity = ENTITY_CALL;
     w->logged.payload = buffer_bytes(&w->logged_payload);
     w->logged.payload_bytes = buffer_count(&w->logged_payload);
     w->inner_command.kind = LOCKSTEP_FROM_CLIENT;
+    if (workload_has_entities(w->m->world->workload)) {
+        w->inner_command.kind = *w->inner_command.payload++;
+        w->inner_command.payload_bytes--;
+    }
     if (session_is_key(command->session)) w->inner_command.session = w->inner_command.seq = 0; /* the runner keeps it */
     return &w->inner_command;
 }
@@ -321,16 +325,22 @@ static void query_answer(struct lockstep_replies *replies, enum lockstep_outcome
     w->outer_replies->answer(w->outer_replies, outcome, code, bytes, count);
 }
 
-static int witness_query(void *machine, uint64_t entity, const uint8_t *query, size_t query_bytes,
-                         struct lockstep_replies *replies)
+static int witness_answer(void *machine, uint32_t kind, const uint8_t *query, size_t query_bytes,
+                          struct lockstep_replies *replies)
 {
     struct witness *w = machine;
     if (witness_fails(w, CALL_QUERY)) return -1;
-    w->query_hash = trace_hash(entity, query, query_bytes);
+    w->query_hash = trace_hash(kind, query, query_bytes);
     w->outer_replies = replies;
     w->replies =
         (struct lockstep_replies){.size = sizeof w->replies, .answer = query_answer, .client = replies->client};
-    return w->inner_table->query(w->inner, entity, query, query_bytes, &w->replies);
+    return kind == KIND_PLAIN ? w->inner_table->query(w->inner, query, query_bytes, &w->replies)
+                              : w->inner_table->runtime->answer(w->inner, kind, query, query_bytes, &w->replies);
+}
+
+static int witness_query(void *machine, const uint8_t *query, size_t query_bytes, struct lockstep_replies *replies)
+{
+    return witness_answer(machine, KIND_PLAIN, query, query_bytes, replies);
 }
 
 static int witness_serve(void *machine, struct lockstep_call *call)
@@ -517,8 +527,9 @@ void witness_open(struct world *world)
 {
     static const char *const contents[SIM_VERSIONS] = {"version 1", "version 2", "version 3", "version 4", "version 5"};
     /* The kind stays RUNTIME_NONE, so that the node verifies the snapshots, which the witness may falsify. */
-    static const struct lockstep_runtime runtime = {.size = sizeof runtime, .recall_key = witness_recall_key};
+    static struct lockstep_runtime runtime = {.size = sizeof runtime, .answer = witness_answer};
     const struct lockstep_machine *inner = copies_fresh(world->copies, 0);
+    runtime.recall_key = runtime_of(inner)->recall_key != NULL ? witness_recall_key : NULL;
     struct lockstep_machine table = {
         .size = sizeof table,
         .abi = inner->abi,
@@ -530,7 +541,7 @@ void witness_open(struct world *world)
         .query = inner->query != NULL ? witness_query : NULL,
         .hash = witness_hash,
         .restore = witness_restore,
-        .runtime = runtime_of(inner)->recall_key != NULL ? &runtime : NULL,
+        .runtime = inner->runtime != NULL ? &runtime : NULL,
         .due_ns = inner->due_ns != NULL ? witness_due_ns : NULL,
     };
     for (unsigned version = 0; version < SIM_VERSIONS; version++) {

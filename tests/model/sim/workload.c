@@ -6,12 +6,15 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
+#include "statemachine/entities/records/json.h"
+#include "statemachine/entities/records/notation.h"
 
 enum {
-    LINE_BYTES_MAX = 65536,
+    WORKLOAD_LINE_BYTES = 65536,
     KEYS_AT_A_TIME = 4,
     TOLD_WORDS = 2,
     BYTES_MAX = 64, /* of a random payload */
@@ -30,9 +33,9 @@ static const struct {
 enum { TOLD_KINDS = sizeof told_kinds / sizeof told_kinds[0] };
 
 struct workload {
-    bool kv, has_transfers;
+    bool kv, has_entities, has_transfers;
     struct lines commands, queries, transfers;
-    char text[LINE_BYTES_MAX];
+    char text[WORKLOAD_LINE_BYTES];
     char told[TOLD_KINDS][TOLD_WORDS][WORKLOAD_REPLY_BYTES_MAX + 1];
     unsigned told_counts[TOLD_KINDS];
     const char *only_line; /* NULL = none */
@@ -148,11 +151,13 @@ static bool lines_read(struct lines *lines, const char *path, char *why, size_t 
     return lines->count > 0;
 }
 
-struct workload *workload_open(const char *machine, const char *commands_path, const char *queries_path, char *why,
-                               size_t why_capacity)
+struct workload *workload_open(const struct lockstep_machine *table, const char *commands_path,
+                               const char *queries_path, char *why, size_t why_capacity)
 {
     struct workload *workload = calloc(1, sizeof *workload);
+    const char *machine = table->name;
     lk_assert(workload != NULL);
+    workload->has_entities = runtime_of(table)->kind == RUNTIME_ENTITIES;
     if (commands_path != NULL && !lines_read(&workload->commands, commands_path, why, why_capacity)) goto fail;
     if (queries_path != NULL && !lines_read(&workload->queries, queries_path, why, why_capacity)) goto fail;
     if (commands_path != NULL || queries_path != NULL) return workload;
@@ -199,6 +204,11 @@ bool workload_has_transfers(const struct workload *workload)
     return workload->has_transfers;
 }
 
+bool workload_has_entities(const struct workload *workload)
+{
+    return workload->has_entities;
+}
+
 void workload_reset(struct workload *workload, bool has_transfers)
 {
     workload->has_transfers = has_transfers && workload->transfers.count > 0;
@@ -218,6 +228,34 @@ static void payload_set(struct workload_operation *op, const void *bytes, size_t
     lk_assert(op->payload != NULL);
     if (count > 0) memcpy(op->payload, bytes, count);
     op->payload_bytes = (uint32_t)count;
+}
+
+void workload_translate(struct workload_operation *op, struct word line)
+{
+    const enum notation_use use = op->query            ? NOTATION_QUERY
+                                  : op->is_of_operator ? NOTATION_OPERATORS_COMMAND
+                                                       : NOTATION_COMMAND;
+    char why[WHY_BYTES];
+    struct buffer request;
+    buffer_open(&request, 2 * WORKLOAD_LINE_BYTES);
+    op->kind = notation_read(line, use, &request, why);
+    const struct word payload = op->kind != KIND_PLAIN ? word_of_buffer(&request) : line;
+    payload_set(op, payload.text, payload.bytes);
+    buffer_close(&request);
+}
+
+size_t workload_copy_reply(uint32_t kind, int32_t code, struct word reply, char *ret, size_t capacity)
+{
+    struct buffer lines;
+    buffer_open(&lines, INT32_MAX);
+    if (command_is_method(kind)) {
+        notation_write_reply(&lines, (enum pb_kind)kind, code, reply);
+        reply = word_of_buffer(&lines);
+    }
+    const size_t bytes = MIN(reply.bytes, capacity - 1);
+    *(char *)mempcpy(ret, reply.text, bytes) = 0;
+    buffer_close(&lines);
+    return bytes;
 }
 
 /* --- kv ------------------------------------------------------------------------------------------------------- */
@@ -344,7 +382,10 @@ static void any_make(struct workload *workload, struct random *r, const struct l
         bytes = (size_t)random_below(r, BYTES_MAX + 1);
         random_fill(r, workload->text, bytes);
     }
-    payload_set(op, workload->text, bytes);
+    if (line != NULL && (workload->has_entities || op->is_of_operator))
+        workload_translate(op, word_of_bytes(workload->text, bytes));
+    else
+        payload_set(op, workload->text, bytes);
 }
 
 static void read_make(struct random *r, struct workload_operation *op)
@@ -373,5 +414,5 @@ void workload_make(struct workload *workload, struct random *r, const struct sim
         any_make(workload, r, &workload->transfers, number, op);
     else
         any_make(workload, r, op->query ? &workload->queries : &workload->commands, number, op);
-    op->is_transfer = is_for_transfers && op->payload[0] != '.';
+    op->is_transfer = is_for_transfers && op->kind == KIND_ASK;
 }

@@ -9,7 +9,8 @@
  * In a line, {A..B} becomes a number from A to B, and {id} becomes the operation's number. {told} becomes the first word
  * of a recent reply that began with a digit, such as the id of a dead letter. If a dash follows the digits, as in the id of a
  * job, {job} stands for that word instead. {bytes} becomes a recent size of the state. A command after "! " is
- * sent by the client "operator", without a session, for LOCKSTEP_ENTITY_OPERATOR. */
+ * sent by the client "operator", without a session. Those lines, and all lines for entities, are in the notation of notation.h, and
+ * become the requests of methods. A line that cannot be read is sent as plain bytes. */
 #ifndef LOCKSTEP_TESTS_MODEL_SIM_WORKLOAD_H
 #define LOCKSTEP_TESTS_MODEL_SIM_WORKLOAD_H
 
@@ -18,6 +19,7 @@
 #include <stdint.h>
 
 #include "base/random.h"
+#include "proto/api/methods.h"
 #include "server/node/node.h"
 #include "tests/model/sim/linearizable.h"
 #include "tests/model/sim/plan.h"
@@ -32,6 +34,7 @@ struct workload;
 struct workload_operation {
     uint8_t *payload; /* owned by the operation; NULL after the operation has ended */
     uint32_t payload_bytes;
+    enum pb_kind kind;
     bool query, is_of_operator;
     bool is_transfer;                  /* a command whose reply is deferred */
     uint64_t reply_number;             /* not 0: the query for the result of such a command */
@@ -44,18 +47,23 @@ struct workload_operation {
     struct linearizable_operation seen;
 };
 
-/* `machine` is the machine's name. The paths may be NULL. On failure, returns NULL and fills `why`. Allocates. */
-struct workload *workload_open(const char *machine, const char *commands_path, const char *queries_path, char *why,
-                               size_t why_capacity);
+/* The paths may be NULL. On failure, returns NULL and fills `why`. Allocates. */
+struct workload *workload_open(const struct lockstep_machine *table, const char *commands_path,
+                               const char *queries_path, char *why, size_t why_capacity);
 void workload_close(struct workload *workload); /* takes NULL */
 /* Forget the replies of the previous run. has_transfers  as in the plan */
 void workload_reset(struct workload *workload, bool has_transfers);
 bool workload_has_transfers(const struct workload *workload); /* only for sim-accounts */
+bool workload_has_entities(const struct workload *workload);
 /* From now on, every operation is this command. The line is not copied. */
 void workload_repeat(struct workload *workload, const char *line);
 /* Make the operation with this number. Allocates its payload. */
 void workload_make(struct workload *workload, struct random *r, const struct sim_plan *plan, uint32_t number,
                    struct workload_operation *ret);
+/* Give the operation the kind and the payload for a line in the notation. Allocates the payload. */
+void workload_translate(struct workload_operation *operation, struct word line);
+/* Copy the beginning of a reply, for a method in the notation, and add a final zero. Returns the length. */
+size_t workload_copy_reply(uint32_t kind, int32_t code, struct word reply, char *ret, size_t capacity);
 /* Parse the reply into operation->seen, for an operation that has a history. */
 void workload_understand(struct workload *workload, struct workload_operation *operation, int32_t code,
                          const uint8_t *reply, uint32_t reply_bytes);

@@ -626,7 +626,7 @@ raft_index checks_committed(const struct world *world);
 const uint8_t *checks_entry(const struct member *m, raft_index index, struct entry_header *ret);
 /* Whether a command with this checks_command_hash() was applied at an earlier position. */
 bool checks_was_applied(const struct world *world, uint64_t payload_hash, log_position before);
-uint64_t checks_command_hash(uint64_t session, uint64_t seq, const void *payload, size_t payload_bytes);
+uint64_t checks_command_hash(uint32_t kind, uint64_t session, uint64_t seq, const void *payload, size_t payload_bytes);
 struct lockstep_tail_record;
 /* An observer received a command from an entry with this checksum. m is the node that the observer follows, or NULL if
  * that node's process has ended. */

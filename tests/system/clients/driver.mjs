@@ -3,7 +3,7 @@
 import { EventEmitter, on, once } from 'node:events';
 import readline from 'node:readline';
 import { Client, Worker } from 'lockstep-client';
-import text from '../../../clients/node/lib/text.js';
+import wire from '../../../clients/node/lib/wire.js';
 
 const named = new Map(), workers = [];
 const ms = (seconds) => (seconds == null ? undefined : Math.round(1000 * seconds));
@@ -27,7 +27,7 @@ const operations = {
   },
   ask: ({ client, address, message, fields, ...request }) => client.ask(address, message, fields, options(request)),
   read: ({ client, address, query, fields }) => client.read(address, query, fields),
-  show: async ({ client, address }) => entity(await client.show(address)),
+  show: async ({ client, address, consistency, ...request }) => entity(await client.show(address, { ...options(request), consistency })),
   async list({ client, type, limit, page_size: pageSize, ...selection }) {
     const entities = [];
     for await (const found of client.list(type, { ...selection, pageSize })) if (entities.push(entity(found)) === limit) break;
@@ -74,5 +74,5 @@ async function serve({ id, op, ...request }) {
 const exact = (value) => JSON.stringify(value, (_, item) => (typeof item === 'bigint' ? { '': String(item) } : item)).replace(/\{"":"(-?\d+)"\}/g, '$1');
 
 process.on('SIGTERM', () => workers.forEach((worker) => worker.stop()));
-for await (const line of readline.createInterface({ input: process.stdin })) serve(text.parse(line)).then((answer) => console.log(exact(answer)));
+for await (const line of readline.createInterface({ input: process.stdin })) serve(wire.parse(line)).then((answer) => console.log(exact(answer)));
 process.exit();

@@ -8,6 +8,7 @@ import grpc
 import grpc.aio
 
 from harness import settings  # it puts the stubs on the path
+from lockstep.v1 import entities_pb2, entities_pb2_grpc, jobs_pb2, jobs_pb2_grpc, shards_pb2, shards_pb2_grpc
 from lockstep.v1 import lockstep_pb2 as pb
 from lockstep.v1 import lockstep_pb2_grpc as rpc
 
@@ -64,6 +65,14 @@ def fate(error):
     return NOT_APPENDED if trailers(error).get("lockstep-outcome") == "not-appended" else UNKNOWN
 
 
+def refusal(error):
+    """The Error of a call that the machine has refused, with its message."""
+    assert "lockstep-error-bin" in trailers(error), error
+    found = entities_pb2.Error.FromString(trailers(error)["lockstep-error-bin"])
+    found.message = error.details()
+    return found
+
+
 OUTCOMES = {pb.OUTCOME_APPLIED: APPLIED, pb.OUTCOME_NOT_APPENDED: NOT_APPENDED, pb.OUTCOME_UNKNOWN: UNKNOWN}
 
 
@@ -95,6 +104,10 @@ class Client:
         self.channel = channel(grpc, endpoint, (*OPTIONS, *options), identity)
         self.lockstep = rpc.LockstepStub(self.channel)
         self.admin = rpc.AdminStub(self.channel)
+        self.entities = entities_pb2_grpc.EntitiesStub(self.channel)
+        self.state = entities_pb2_grpc.StateStub(self.channel)
+        self.jobs = jobs_pb2_grpc.JobsStub(self.channel)
+        self.shards = shards_pb2_grpc.ShardsStub(self.channel)
 
     def close(self):
         self.channel.close()
@@ -116,6 +129,9 @@ class Client:
     def query(self, query, timeout=CALL_SECONDS, forward=True, **fields):
         return self.lockstep.Query(pb.QueryRequest(query=query, **fields), timeout=timeout,
                                    metadata=() if forward else NO_FORWARD)
+
+    def ask(self, address, message, fields="", timeout=CALL_SECONDS, metadata=()):
+        return self.entities.Ask(entities_pb2.AskRequest(address=address, message=message, fields=fields), timeout=timeout, metadata=metadata)
 
     def transfer(self, target="", timeout=CALL_SECONDS):
         """Retries on UNAVAILABLE: the leader is not established yet, or has not heard from the target lately."""

@@ -28,9 +28,9 @@ class Failure(Exception):
 
 
 class Driver:
-    def __init__(self, language, environment=None):
+    def __init__(self, language, environment=None, prefix=()):
         self.language = language
-        self.popen = subprocess.Popen(process.dies_with_us(DRIVERS[language]()), stdin=subprocess.PIPE, stdout=subprocess.PIPE,
+        self.popen = subprocess.Popen(process.dies_with_us([*prefix, *DRIVERS[language]()]), stdin=subprocess.PIPE, stdout=subprocess.PIPE,
                                       env=process.clean_environment(environment))
         self._ids, self._pending, self._writing = itertools.count(1), {}, threading.Lock()
         threading.Thread(target=self._read, daemon=True).start()
@@ -87,8 +87,8 @@ class Handle:
         return worker
 
 
-def start_drivers(add_cleanup, environment=None, languages=tuple(DRIVERS)):
-    drivers = [Driver(language, environment) for language in languages]
+def start_drivers(add_cleanup, environment=None, languages=tuple(DRIVERS), prefix=()):
+    drivers = [Driver(language, environment, prefix) for language in languages]
     for driver in drivers:
         add_cleanup(driver.end)
     return drivers

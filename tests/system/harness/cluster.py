@@ -5,7 +5,6 @@ import json
 import pathlib
 import re
 import signal
-import time
 import urllib.error
 import urllib.request
 import uuid
@@ -13,7 +12,7 @@ import uuid
 import grpc
 
 from harness import privileges, process, settings
-from harness.api import Client, again, pb
+from harness.api import CALL_SECONDS, Client, again, entities_pb2, pb
 from harness.history import parse_dump
 from harness.ports import free_port
 from harness.tls import ALL_PERMISSIONS, Authority
@@ -193,6 +192,19 @@ class Node:
     def read(self, query, **fields):
         """Run a query, retrying while there is no leader."""
         return again(lambda: self.client.query(query, **fields))
+
+    def ask(self, address, message, **fields):
+        """As write(), for a message to an entity. The entity must not refuse, and no deferred reply is awaited."""
+        request = entities_pb2.AskRequest(address=address, message=message, fields=json.dumps(fields))
+        response = self.write(request.SerializeToString(), kind=pb.KIND_ASK)
+        assert response.code == 0, entities_pb2.Error.FromString(response.reply)
+        return response
+
+    def show(self, address):
+        """Return the Entity, or None if it does not exist."""
+        request = entities_pb2.ShowRequest(address=address, allow_absent=True)
+        response = again(lambda: self.client.entities.Show(request, timeout=CALL_SECONDS))
+        return response.entity if response.HasField("entity") else None
 
     def resident_bytes(self):
         """The memory of the node and its machine."""

@@ -2,8 +2,10 @@
 """Several clusters that are the shards of one application."""
 import json
 import pathlib
+import uuid
 
 from harness import process, settings
+from harness.api import CALL_SECONDS, again, shards_pb2
 
 
 def bucket_of(address):
@@ -47,7 +49,8 @@ class Shards:
         """`lockstep WORDS` at a shard: exit code, standard output, standard error."""
         cluster, seconds = self[shard], settings.timeout(60)
         flags = [*(cluster.identity.flags() if cluster.identity else []), "--to", ",".join(cluster.endpoints())]
-        return process.run_through_stalls([settings.PROGRAM, *words, *flags, "--timeout", f"{seconds}s"], 5 * seconds, stdin=stdin)
+        flags += [] if "--timeout" in words else ["--timeout", f"{seconds}s"]
+        return process.run_through_stalls([settings.PROGRAM, *words, *flags], 5 * seconds, stdin=stdin)
 
     def lockstep(self, *words, **options):
         code, out, errors = self.run(*words, **options)
@@ -69,9 +72,15 @@ class Shards:
         buckets = self.objects("shard", "list", "--buckets")
         return next((row["shard"], row["epoch"]) for row in buckets if row["bucket"] == bucket_of(address))
 
+    def give(self, address, epoch, to, shard=1):
+        """Begin to move this entity's bucket, which `shard` has in this epoch."""
+        request = shards_pb2.GiveRequest(moves=[shards_pb2.BucketOwner(bucket=bucket_of(address), epoch=epoch, shard=to)])
+        key = [("idempotency-key", uuid.uuid4().hex)]
+        again(lambda: self[shard].leader().client.shards.Give(request, timeout=CALL_SECONDS, metadata=key))
+
     def move(self, address, to):
         """Move only this entity's bucket, and wait until the move has ended."""
         giver, epoch = self.owner(address)
         if giver != to:
-            self.lockstep("propose", f".give {bucket_of(address)} {epoch} {to}", "--entity", 2**64 - 1, shard=giver)
-            self.lockstep("query", f".show {address}", shard=to)
+            self.give(address, epoch, to, shard=giver)
+            self.lockstep("query", f'.show {address} {{"allow_absent":true}}', shard=to)

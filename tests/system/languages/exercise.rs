@@ -33,7 +33,7 @@ fn apply(state: &State, command: &[u8]) -> Result {
             return Err(Refusal::new(code.parse().unwrap_or(1), format!("with {code}")));
         }
         ["stamp"] => {
-            write!(state, "{} {} {} {}", state.client(), state.entity(), state.time_ns(), state.resumed_ns() <= state.time_ns())?
+            write!(state, "{} {} {}", state.client(), state.time_ns(), state.resumed_ns() <= state.time_ns())?
         }
         ["alarm"] => state.put("due", (state.time_ns() + 1_000_000_000).to_be_bytes()),
         ["report"] => {

@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* board.c - notes on a board, with every kind of field and rule that the HTTP API shows. */
+#include <string.h>
+
 #include "lockstep/entity.h"
 
 /* clang-format off */
@@ -16,6 +18,8 @@ struct scale { double by; bool negates; char text[20]; struct place place; LOCKS
 LOCKSTEP_LAYOUT(scale, by, negates, text, STRUCT(place, place), LIST(digits));
 struct await { uint32_t ms; };    LOCKSTEP_LAYOUT(await, ms);
 struct fill { LOCKSTEP_LIST(uint8_t, 15996) bytes; }; LOCKSTEP_LAYOUT(fill, LIST(bytes));
+struct edit { char text[40]; };   LOCKSTEP_LAYOUT(edit, text);
+LOCKSTEP_LAYOUT_EMPTY(review);
 LOCKSTEP_LAYOUT_EMPTY(erase);
 LOCKSTEP_LAYOUT_EMPTY(audit);
 /* clang-format on */
@@ -56,6 +60,23 @@ static int on_scale(struct lockstep_turn *turn, void *record, const void *messag
     return 0;
 }
 
+/* A worker gets the text, and may answer with an edit. */
+static int on_review(struct lockstep_turn *turn, void *record, const void *message)
+{
+    struct edit edit;
+    (void)message;
+    memcpy(edit.text, ((struct note *)record)->text, sizeof edit.text);
+    lockstep_job(turn, "reviews", &edit_layout, &edit);
+    return 0;
+}
+
+static int on_edit(struct lockstep_turn *turn, void *record, const void *message)
+{
+    (void)turn;
+    memcpy(((struct note *)record)->text, message, sizeof(struct edit));
+    return 0;
+}
+
 static int on_erase(struct lockstep_turn *turn, void *record, const void *message)
 {
     (void)record, (void)message;
@@ -81,6 +102,8 @@ static const struct lockstep_behaviour note = {
                                             LOCKSTEP_ON(OPEN, scale, NULL, OPEN),
                                             LOCKSTEP_ON_QUERY(LOCKSTEP_ANY, scale, on_scale, scale),
                                             LOCKSTEP_ON_INTERNAL(OPEN, audit, NULL, LOCKSTEP_SAME),
+                                            LOCKSTEP_ON(OPEN, review, on_review, OPEN),
+                                            LOCKSTEP_ON(OPEN, edit, on_edit, OPEN),
                                             LOCKSTEP_ON(OPEN, erase, on_erase, OPEN),
                                             LOCKSTEP_AFTER(LOCKSTEP_HOURS(1), OPEN, on_erase, OPEN),
                                             {0}},

@@ -79,6 +79,13 @@ for (let page: string | null = ""; page !== null;) {
 }
 same(keys, ["n3", "n2", "n1"]);
 
+await client.POST("/v1/entities/note/{key}/review", { params: { path: { key: "n1" } } });
+const [job] = (await client.POST("/v1/jobs/{queue}/take", { params: { path: { queue: "reviews" } }, body: { lease_ms: 3600000 } })).data!.jobs;
+const leased = { path: { queue: "reviews", id: job.id } };
+same((await client.POST("/v1/jobs/{queue}/{id}/renew", { params: leased, body: { attempt: job.attempt } })).response.status, 200);
+same((await client.POST("/v1/jobs/{queue}/{id}/fail", { params: leased, body: { attempt: job.attempt, why: "tired" } })).data?.again_ms, 1000);
+same((await client.POST("/v1/jobs/{queue}/{id}/finish", { params: leased, body: { message: job.message, fields: job.fields } })).data?.dead_letter, "");
+
 await client.POST("/v1/entities/note/{key}/erase", { params });
 await ended;
 events.close();

@@ -42,52 +42,54 @@ TEST(people_write_plain_addresses)
 
 TEST(an_entity_is_printed_with_its_condition_fields_and_timer)
 {
-    static const char *const cases[][2] = {
-        {"a/1 new running 0 {}", "a/1  new"},
-        {"a/%7Bé%25 new running 0 {}", "a/{é%  new"},
-        {"a/x%20y%0A%1B\xc2\x9b new running 0 {}", "\"a/x y\\n\\x1b\\xc2\\x9b\"  new"},
-        {"a/1 on stopped 5 {\"n\":-1,\"l\":[1,2]}", "a/1  on, stopped  n=-1 l=1,2  timer due"},
-        {"a/1 on running 0 {\"b\":[true],\"d\":1.5,\"t\":[\"x,]\"],\"s\":{\"l\":[{\"t\":\"} \"}]}}",
+    static const struct {
+        const char *address, *phase;
+        bool stopped;
+        uint64_t timer_ns;
+        const char *record, *printed;
+    } cases[] = {
+        {"a/1", "new", false, 0, "{}", "a/1  new"},
+        {"a/{é%", "new", false, 0, "{}", "a/{é%  new"},
+        {"a/x y\n\x1b\xc2\x9b", "new", false, 0, "{}", "\"a/x y\\n\\x1b\\xc2\\x9b\"  new"},
+        {"a/1", "on", true, 5, "{\"n\":-1,\"l\":[1,2]}", "a/1  on, stopped  n=-1 l=1,2  timer due"},
+        {"a/1", "on", false, 0, "{\"b\":[true],\"d\":1.5,\"t\":[\"x,]\"],\"s\":{\"l\":[{\"t\":\"} \"}]}}",
          "a/1  on  b=true d=1.5 t=[\"x,]\"] s={\"l\":[{\"t\":\"} \"}]}"},
-        {"a/1 on running 888000000000 {\"s\":\"x\",\"t\":\"x, }\"}", "a/1  on  s=x t=\"x, }\"  timer in 14m48s"},
-        {"a/1 on running 90000000000000 {\"s\":\"\xc2\x9b\"}", "a/1  on  s=\\xc2\\x9b  timer in 1d1h"},
+        {"a/1", "on", false, 888000000000, "{\"s\":\"x\",\"t\":\"x, }\"}", "a/1  on  s=x t=\"x, }\"  timer in 14m48s"},
+        {"a/1", "on", false, 90000000000000, "{\"s\":\"\xc2\x9b\"}", "a/1  on  s=\\xc2\\x9b  timer in 1d1h"},
     };
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
-        struct entity_line entity;
+        const struct pb_entity entity = {.address = word_of(cases[i].address),
+                                         .phase = word_of(cases[i].phase),
+                                         .stopped = cases[i].stopped,
+                                         .timer_ns = cases[i].timer_ns,
+                                         .record = word_of(cases[i].record)};
         char printed[100];
         FILE *to = fmemopen(printed, sizeof printed, "w");
-        ck_assert(entity_line_read(word_of(cases[i][0]), &entity));
-        entity_line_print(to, &entity, 5);
+        entity_print(to, &entity, 5);
         fclose(to);
-        ck_assert_str_eq(printed, cases[i][1]);
+        ck_assert_str_eq(printed, cases[i].printed);
     }
 }
 
 TEST(a_dead_letter_is_printed_with_its_count_and_an_answer_may_be_any_text)
 {
-    static const char *const cases[][2] = {
-        {"7 1 message a/1 b/2 1002 put {\"n\":1}\tno", "dead letter 7: put n=1 from a/1 to b/2: no"},
-        {"7 1 message a/- b/%09 1002 put {}\tno", "dead letter 7: put from a/- to \"b/\\t\": no"},
-        {"8 1200 timer - b/2 1002 .timer {}\tno", "dead letter 8, 1,200 times: .timer to b/2: no"},
-        {"9 1 answer - b/2 1001 paid {\"n\": \x1b\tno", "dead letter 9: answer paid {\"n\": \\x1b to b/2: no"},
+    static const struct {
+        uint64_t id, copies;
+        const char *kind, *from, *to, *message, *fields, *printed;
+    } cases[] = {
+        {7, 1, "message", "a/1", "b/2", "put", "{\"n\":1}", "dead letter 7: put n=1 from a/1 to b/2: no"},
+        {7, 1, "message", "a/-", "b/\t", "put", "{}", "dead letter 7: put from a/- to \"b/\\t\": no"},
+        {8, 1200, "timer", "", "b/2", ".timer", "{}", "dead letter 8, 1,200 times: .timer to b/2: no"},
+        {9, 1, "answer", "", "b/2", "paid", "{\"n\": \x1b", "dead letter 9: answer paid {\"n\": \\x1b to b/2: no"},
     };
-    struct dead_letter_line dead_letter;
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+        const struct pb_kept_message message = {word_of(cases[i].kind),    word_of(cases[i].from),
+                                                word_of(cases[i].to),      1002,
+                                                word_of(cases[i].message), word_of(cases[i].fields)};
         char printed[100];
         FILE *to = fmemopen(printed, sizeof printed, "w");
-        ck_assert(dead_letter_line_read(word_of(cases[i][0]), &dead_letter));
-        dead_letter_line_print(to, &dead_letter);
+        dead_letter_print(to, &(struct pb_dead_letter){cases[i].id, cases[i].copies, message, word_of("no")});
         fclose(to);
-        ck_assert_str_eq(printed, cases[i][1]);
+        ck_assert_str_eq(printed, cases[i].printed);
     }
-    ck_assert(!dead_letter_line_read(word_of("9 1 message - b/2 1001 paid {\tno"), &dead_letter));
-}
-
-TEST(a_line_that_is_truncated_is_not_read)
-{
-    static const char entity[] = "a/1 on running 7 {\"s\":\"}\",\"l\":[1]}", job[] = "3-1 2 a/1 charge {\"cents\":5}";
-    for (size_t bytes = 0; bytes < sizeof entity; bytes++)
-        ck_assert_int_eq(entity_line_read((struct word){entity, bytes}, &(struct entity_line){0}), entity[bytes] == 0);
-    for (size_t bytes = 0; bytes < sizeof job; bytes++)
-        ck_assert_int_eq(job_line_read((struct word){job, bytes}, &(struct job_line){0}), job[bytes] == 0);
 }

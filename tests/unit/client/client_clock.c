@@ -19,7 +19,7 @@ static bool waits_for_a_server(const struct lockstep_client *client)
 {
     for (const struct endpoint *e = client->endpoints; e < client->endpoints + client->endpoint_count; e++)
         if (e->state == ENDPOINT_DIALLING || e->state == ENDPOINT_GREETING || e->owed + e->awaiting > 0) return true;
-    return false;
+    return client->next_shard != NULL && waits_for_a_server(client->next_shard);
 }
 
 void client_clock_wait(struct lockstep_client *client, int timeout_ms)

@@ -14,6 +14,7 @@ use gRPC, because a late copy of a repeated query could undo a later order. The 
     again (the cluster begins another incarnation with a new id and no sessions, and positions start again)
     mortal: the port of an extra node that closes each connection at the first call (seen mortal: counts these calls)
     reply X: gives a deferred reply
+    map serving N, map fenced N (the cluster is the only shard, and its map names only node N) · map none
     seen X, applied X: how often command X arrived, was applied · totals (of sessions)
 
 The first word of a command selects the outcome:
@@ -28,8 +29,6 @@ The first word of a command selects the outcome:
     invalid          INVALID_ARGUMENT, surely not appended
     skipped          the first copy is answered ABORTED; the second is skipped at position 5,000,000,000
     quarantined      INVALID_ARGUMENT because of the machine, surely not appended
-    defer X          applied, with a pending reply. The query `.reply X` gives that reply after the order `reply X`.
-                     Before, it waits; "restless" ends with the deadline of an attempt, and "shaky" fails in turn in four ways
 and in a session or with an idempotency key, where a command is applied once,
     lost1 X          applied; the first copy is answered ABORTED
     gone1 X          the first copy is not appended, and answered ABORTED
@@ -42,6 +41,9 @@ and in a stream also
     short            no result at all
 The query "reset X" fails once, and "lost X" always fails with ABORTED. "fault" breaks the machine.
 Other queries return their consistency, "linearizable" or "local".
+Ask for the address t/X is applied as "defer X", with a pending reply. AwaitReply, seen as "reply X", gives that reply after
+the order `reply X`. Before, it waits; "restless" ends with the deadline of an attempt, and "shaky" fails in turn in four ways.
+Read, seen as "read at N", tells its node and the cluster id that the call has named. A query that names another cluster is refused.
 A watch is refused with OUT_OF_RANGE, except by the leader, which is unavailable for the first N calls with the prefix N,
 and then sends one event.
 The first health check of "halves" sends a 4 KiB answer and then fails.
@@ -61,16 +63,25 @@ import grpc
 stubs = tempfile.TemporaryDirectory()
 subprocess.run(
     ["protoc", "-I", sys.argv[1], f"--python_out={stubs.name}", f"--grpc_out={stubs.name}",
-     "--plugin=protoc-gen-grpc=/usr/bin/grpc_python_plugin", "lockstep/v1/lockstep.proto"],
+     "--plugin=protoc-gen-grpc=/usr/bin/grpc_python_plugin",
+     *(f"lockstep/v1/{name}.proto" for name in ("lockstep", "entities", "shards"))],
     check=True)
 sys.path.insert(0, stubs.name)
 pb = importlib.import_module("lockstep.v1.lockstep_pb2")
+entities = importlib.import_module("lockstep.v1.entities_pb2")
+shards = importlib.import_module("lockstep.v1.shards_pb2")
 rpc = importlib.import_module("lockstep.v1.lockstep_pb2_grpc")
 
 NOT_APPENDED = ("lockstep-outcome", "not-appended")
 BY_MACHINE = ("lockstep-cause", "machine")
 WINDOW = 8
 PENDING = 1009
+FENCED = 1016
+
+
+def pending(address):
+    error = entities.Error(code=PENDING, message="no reply yet", pending=entities.PendingReply(address=address, number=7))
+    return error.SerializeToString()
 
 
 class Cluster:
@@ -84,6 +95,8 @@ class Cluster:
         self.seen = {}
         self.applied = {}
         self.replied = set()
+        self.map = shards.ShardMap()
+        self.maps = 0
         self.keys = {}  # idempotency key -> response
         self.sessions = {}  # id -> {seq: response}
         self.sessions_max = 1000
@@ -122,6 +135,14 @@ class Cluster:
         self.position += 1
         return pb.ProposeResponse(reply=reply, code=code, index=self.position + 100, position=self.position,
                                   durability=pb.DURABILITY_FSYNC, cluster_id=self.cluster_id)
+
+    def set_map(self, mode, node=0):
+        self.maps += 1
+        shard = shards.ShardRecord(number=1, status=shards.SHARD_STATUS_ACTIVE, version=self.maps, cluster_id=self.cluster_id,
+                                   endpoints=self.nodes[int(node)].address)
+        fields = dict(self=1, application=1, shards=[shard], ranges=[shards.OwnedRange(count=1024, shard=1)],
+                      mode=shards.SHARD_MODE_FENCED if mode == "fenced" else shards.SHARD_MODE_SERVING)
+        self.map = shards.ShardMap(**({} if mode == "none" else fields))
 
     def begin_again(self):
         with self.lock:
@@ -175,6 +196,9 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
         return False
 
     def Propose(self, request, context):
+        if request.kind == pb.KIND_ASK:
+            address = entities.AskRequest.FromString(request.command).address
+            request.command = b"defer " + address.removeprefix("t/").encode()
         word, _, rest = request.command.partition(b" ")
         led = self.lead_or_refuse(context)
         with self.cluster.lock:  # a second copy sees all effects of the first copy
@@ -202,8 +226,8 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
         if hangs or word in (b"hang", b"later"):
             self.hang(context)
         metadata = dict(context.invocation_metadata())
-        if word == b"defer" and metadata.get("lockstep-wait") == "no":
-            return self.cluster.append(b".reply " + rest, PENDING, request)
+        if request.kind == pb.KIND_ASK:
+            return self.cluster.append(pending(address), PENDING, request)
         if (key := metadata.get("idempotency-key")) and not request.session:
             if key not in self.cluster.keys:
                 self.cluster.keys[key] = self.cluster.append(b"once", 0, request)
@@ -302,6 +326,16 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
             yield pb.ProposeStreamResponse(results=results)
 
     def Query(self, request, context):
+        named = dict(context.invocation_metadata()).get("lockstep-cluster-id")
+        if named and named != f"{self.cluster.cluster_id:016x}":
+            self.refuse(context, grpc.StatusCode.UNAVAILABLE, "another cluster", NOT_APPENDED, ("lockstep-cause", "cluster"))
+        if request.kind == pb.KIND_GET_MAP:
+            return pb.QueryResponse(reply=self.cluster.map.SerializeToString())
+        if request.kind == pb.KIND_READ:
+            self.cluster.see(b"read at %d" % self.number)
+            if self.cluster.map.mode == shards.SHARD_MODE_FENCED:
+                return pb.QueryResponse(code=FENCED, reply=entities.Error(code=FENCED, message="fenced").SerializeToString())
+            return pb.QueryResponse(reply=f"at node {self.number} of {named}".encode())
         if request.query.startswith(b"reset ") and self.cluster.see(request.query) == 0:
             context.abort(grpc.StatusCode.UNAVAILABLE, "try again")
         if request.query.startswith(b"lost "):
@@ -312,7 +346,7 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
             self.refuse(context, grpc.StatusCode.INTERNAL, "a crash", BY_MACHINE)
         if request.min_index and request.cluster_id not in (0, self.cluster.cluster_id):
             self.refuse(context, grpc.StatusCode.NOT_FOUND, "min_index is of another cluster")
-        if request.query.startswith(b".reply "):
+        if request.kind == pb.KIND_AWAIT_REPLY:
             return self.deferred_reply(request, context)
         if request.consistency == pb.CONSISTENCY_LINEARIZABLE:
             self.lead_or_refuse(context)
@@ -320,8 +354,10 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
         return pb.QueryResponse(reply=b"local", index=7, cluster_id=self.cluster.cluster_id)
 
     def deferred_reply(self, request, context):
-        name = request.query.split()[1]
-        before = self.cluster.see(request.query)
+        asked = entities.PendingReply.FromString(request.query)
+        assert asked.number == 7
+        name = asked.address.removeprefix("t/").encode()
+        before = self.cluster.see(b"reply " + name)
         waits = dict(context.invocation_metadata()).get("lockstep-wait") != "no"
         if name == b"shaky" and before < 4:
             codes = grpc.StatusCode
@@ -330,7 +366,7 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
             self.refuse(context, grpc.StatusCode.DEADLINE_EXCEEDED, "no reply yet", ("lockstep-outcome", "pending"))
         while waits and name not in self.cluster.replied and context.is_active():
             time.sleep(0.005)
-        code, reply = (0, b"at node %d" % self.number) if name in self.cluster.replied else (PENDING, request.query)
+        code, reply = (0, b"at node %d" % self.number) if name in self.cluster.replied else (PENDING, pending(asked.address))
         return pb.QueryResponse(code=code, reply=reply, index=1 << 20, cluster_id=self.cluster.cluster_id)
 
     def Watch(self, request, context):
@@ -413,6 +449,8 @@ def obey(order):
         cluster.begin_again()
     elif word == "reply":
         cluster.replied.add(rest.encode())
+    elif word == "map":
+        cluster.set_map(*rest.split())
     elif word == "mortal":
         return mortal()
     elif word == "hints":

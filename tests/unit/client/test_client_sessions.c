@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_client_sessions.c - tests the client's sessions against fake_cluster.py, which has a window of 8. A command of
  * unknown fate is sent again with the same seq and applied once (M1). C2, C3 and C5 are client.h's rules. */
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -22,6 +23,7 @@ static void tear_down(void)
 {
     lockstep_client_close(client);
     client_clock_silence(NULL);
+    tell("map none");
     tell("sessions 1000");
     tell("refusals 1000000");
     callbacks_were_right();
@@ -126,6 +128,23 @@ TEST(an_unknown_proposal_is_not_repeated_once_its_key_may_be_forgotten) /* C2 */
     ck_assert_uint_lt(clock_now_ms() - begin_ms, 60000);
 }
 
+/* A message whose reply is deferred; valid until the next call. */
+static struct lockstep_proposal deferred(const char *address)
+{
+    static char bytes[64];
+    return (struct lockstep_proposal){.command = bytes,
+                                      .command_bytes = lockstep_ask_write(bytes, sizeof bytes, address, "defer", ""),
+                                      .kind = LOCKSTEP_COMMAND_ASK};
+}
+
+static struct lockstep_result defer(const char *address)
+{
+    const struct lockstep_proposal proposal = deferred(address);
+    struct lockstep_result result;
+    (void)lockstep_propose_wait(client, &proposal, &result);
+    return result;
+}
+
 static void count_reply(void *count, const struct lockstep_result *result)
 {
     expect(result->error == 0 && result->code == 0, "a deferred reply", result->code, result->text);
@@ -134,13 +153,14 @@ static void count_reply(void *count, const struct lockstep_result *result)
 
 TEST(proposals_that_wait_for_replies_hold_neither_the_window_nor_the_connection) /* C7 */
 {
-    const struct lockstep_proposal proposal = {.command = "defer many", .command_bytes = 10, .deadline_ms = 3600000};
+    struct lockstep_proposal proposal = deferred("t/many");
     int ended = 0;
+    proposal.deadline_ms = 3600000;
     check_reply(propose(client, "echo warm", 0), "warm");
     struct endpoint *leader = &client->endpoints[client->current];
     leader->awaiting = CLIENT_AWAITING_MAX - WINDOW - 1;
     for (int i = 0; i < 2 * WINDOW; i++) ck_assert_int_eq(lockstep_propose(client, &proposal, count_reply, &ended), 0);
-    POLL_UNTIL(client, seen(".reply many") >= 2 * WINDOW);
+    POLL_UNTIL(client, seen("reply many") >= 2 * WINDOW);
     check_reply(propose(client, "echo next", 0), "next");
     ck_assert_uint_eq(leader->awaiting, CLIENT_AWAITING_MAX);
     ck_assert_int_eq(ended, 0);
@@ -152,12 +172,12 @@ TEST(proposals_that_wait_for_replies_hold_neither_the_window_nor_the_connection)
 TEST(the_query_for_a_reply_is_repeated_and_its_command_is_not) /* C7 */
 {
     tell("reply restless");
-    check_reply(propose(client, "defer restless", 0), "at node 0");
+    check_reply(defer("t/restless"), "at node 0");
     tell("reply shaky");
-    struct lockstep_result result = propose(client, "defer shaky", 0);
+    struct lockstep_result result = defer("t/shaky");
     ck_assert(result.error == 0 && result.code == 0);
     ck_assert_uint_eq(result.index, result.position + 100); /* the command's, as the fake cluster counts */
-    ck_assert(seen("defer shaky") == 1 && seen(".reply shaky") == 5);
+    ck_assert(seen("defer shaky") == 1 && seen("reply shaky") == 5);
 }
 
 static bool awaits_reply(const struct lockstep_client *waiting)
@@ -170,13 +190,18 @@ TEST(a_reply_that_is_too_late_leaves_the_command_applied_and_can_be_asked_for) /
     uint64_t begin_ms = clock_now_ms();
     client->options.reply_deadline_ms = 2 * LOCKSTEP_DEADLINE_MS_DEFAULT;
     client_clock_silence(awaits_reply);
-    struct lockstep_result result = propose(client, "defer late", 0);
+    struct lockstep_result result = defer("t/late");
     ck_assert_uint_ge(clock_now_ms() - begin_ms, 2 * LOCKSTEP_DEADLINE_MS_DEFAULT);
     client_clock_silence(NULL);
     ck_assert(result.error == LOCKSTEP_ETIMEDOUT && result.fate == LOCKSTEP_APPLIED && result.code == LOCKSTEP_PENDING);
-    ck_assert_mem_eq(result.reply, ".reply late", result.reply_bytes);
+    char bytes[64];
+    const struct pb_pending_reply pending = pb_error_of(result.code, result_reply(&result)).pending;
+    ck_assert(word_is(pending.address, "t/late") && pending.number == 7);
+    const struct method_request request = {.kind = KIND_AWAIT_REPLY,
+                                           .bytes = word_between(bytes, pb_write(bytes, &pending))};
     tell("reply late");
-    ck_assert_int_eq(query(client, ".reply late", LOCKSTEP_FOLLOWER).code, 0);
+    ck_assert_int_eq(client_request_wait(client, &request, &result), 0);
+    ck_assert_int_eq(result.code, 0);
 }
 
 static void keep_result(void *kept, const struct lockstep_result *result)
@@ -186,16 +211,53 @@ static void keep_result(void *kept, const struct lockstep_result *result)
 
 TEST(a_restore_makes_the_fate_of_a_pending_command_unknown) /* C7 */
 {
-    const struct lockstep_proposal proposal = {.command = "defer restored", .command_bytes = 14};
+    const struct lockstep_proposal proposal = deferred("t/restored");
     struct lockstep_result result = {0};
     ck_assert_int_eq(lockstep_propose(client, &proposal, keep_result, &result), 0);
-    POLL_UNTIL(client, seen(".reply restored") > 0);
+    POLL_UNTIL(client, seen("reply restored") > 0);
     tell("again");
     tell("stop 0");
     POLL_UNTIL(client, result.fate != 0);
     tell("start 0");
     ck_assert(result.error == LOCKSTEP_ENOTFOUND && result.fate == LOCKSTEP_UNKNOWN);
     ck_assert_int_eq(seen("defer restored"), 1);
+}
+
+static struct lockstep_result read_entity(void)
+{
+    char bytes[64];
+    const struct lockstep_query query = {.query = bytes,
+                                         .query_bytes = lockstep_ask_write(bytes, sizeof bytes, "t/1", "total", ""),
+                                         .kind = LOCKSTEP_QUERY_READ};
+    struct lockstep_result result;
+    (void)lockstep_query_wait(client, &query, &result);
+    return result;
+}
+
+TEST(a_routed_call_names_its_shard_and_a_refusal_brings_a_newer_map) /* SH14 */
+{
+    for (unsigned incarnation = 0; incarnation < 2; incarnation++) {
+        char reply[64];
+        tell("again");
+        tell("map serving 1");
+        snprintf(reply, sizeof reply, "at node 1 of %016" PRIx64, query(client, "x", LOCKSTEP_LOCAL).cluster_id);
+        check_reply(read_entity(), reply);
+    }
+}
+
+TEST(the_map_of_a_fenced_shard_leads_nowhere) /* SH14 */
+{
+    struct lockstep_result result;
+    const int reads = seen("read at 1");
+    lockstep_client_close(client);
+    client = client_of_node(0);
+    tell("map fenced 1");
+    result = read_entity();
+    ck_assert(result.error == LOCKSTEP_EUNAVAILABLE && result.fate == LOCKSTEP_NOT_APPENDED);
+    ck_assert_int_eq(seen("read at 1"), reads);
+    ck_assert_int_eq(lockstep_client_shards_wait(client, &result), 0);
+    ck_assert_ptr_eq(lockstep_client_shard(client, 0, NULL), client);
+    ck_assert_ptr_null(client->next_shard);
 }
 
 static int read_after(uint64_t index, uint64_t cluster_id)

@@ -11,7 +11,7 @@
 
 enum { SHARDS = 3, KEYS = 3, COMMANDS = 2000, MESSAGE_COMMANDS_MAX = 8 };
 
-/* Command N is "t/KEY N". Each key has a bucket of its own. */
+/* Command N is the message "N" to the entity t/KEY. Each key has a bucket of its own. */
 static struct key {
     uint32_t bucket;
     struct bucket_owner owner;
@@ -23,7 +23,7 @@ static struct key {
 static struct command {
     int key;
     bool is_applied;
-    uint64_t entity;
+    uint64_t below_epoch;
     struct lockstep_result result;
     char reply[64];
 } commands[COMMANDS];
@@ -44,9 +44,14 @@ static struct random chance;
 static struct lockstep_stream stream;
 static int accepted, answered, failed, most_in_a_substream;
 
+/* Note that the command is sent, and return its number. */
 static int command_number(const struct lockstep_proposal *proposal)
 {
-    const int number = atoi((const char *)proposal->command + 4);
+    struct pb_ask_request request;
+    ck_assert(proposal->kind == KIND_ASK &&
+              pb_read(word_of_bytes(proposal->command, proposal->command_bytes), &request));
+    const int number = (int)word_to_number(request.message);
+    commands[number].below_epoch = request.below_epoch;
     ck_assert_int_ge(number, keys[commands[number].key].first_allowed);
     return number;
 }
@@ -55,8 +60,7 @@ int __wrap_lockstep_stream_open(struct lockstep_client *, const struct lockstep_
                                 struct lockstep_stream **);
 int __wrap_lockstep_stream_send(struct lockstep_stream *, const struct lockstep_proposal *, uint32_t, uint64_t);
 void __wrap_lockstep_stream_close(struct lockstep_stream *);
-int __wrap_client_propose(struct lockstep_client *, const struct lockstep_proposal *, bool, lockstep_result_callback *,
-                          void *);
+__typeof__(client_propose) __wrap_client_propose;
 
 int __wrap_lockstep_stream_open(struct lockstep_client *client, const struct lockstep_stream_options *options,
                                 struct lockstep_stream **ret)
@@ -72,8 +76,7 @@ int __wrap_lockstep_stream_send(struct lockstep_stream *to, const struct lockste
     struct substream *substream = &substreams[to->client->shard];
     (void)tag;
     if (to->state != STREAM_OPEN) return LOCKSTEP_EFULL;
-    for (uint32_t i = 0; i < count; i++)
-        commands[substream->sent[substream->sent_count++] = command_number(&sent[i])].entity = sent[i].entity;
+    for (uint32_t i = 0; i < count; i++) substream->sent[substream->sent_count++] = command_number(&sent[i]);
     substream->sizes[to->message_count++] = (int)count;
     if (substream->sent_count > most_in_a_substream) most_in_a_substream = substream->sent_count;
     return 0;
@@ -85,10 +88,11 @@ void __wrap_lockstep_stream_close(struct lockstep_stream *substream)
 }
 
 int __wrap_client_propose(struct lockstep_client *client, const struct lockstep_proposal *proposal, bool is_of_stream,
-                          lockstep_result_callback *callback, void *context)
+                          lockstep_result_callback *callback, void *context, struct operation **ret)
 {
     const int number = command_number(proposal);
-    (void)client;
+    (void)client, (void)ret;
+    ck_assert_uint_eq(commands[number].below_epoch, 0);
     ck_assert(is_of_stream && proposals[commands[number].key].callback == NULL);
     proposals[commands[number].key] = (struct proposal){callback, context, number};
     return 0;
@@ -115,9 +119,11 @@ static void command_serve(int number, bool is_at_owner)
     }
     command->result.code = LOCKSTEP_MOVED;
     command->result.reply = (const uint8_t *)command->reply;
-    command->result.reply_bytes =
-        (size_t)sprintf(command->reply, "shard %" PRIu64 " at h:1 has bucket %" PRIu32 " in epoch %" PRIu64,
-                        key->owner.shard, key->bucket, key->owner.epoch);
+    const struct pb_error error = {
+        .code = LOCKSTEP_MOVED,
+        .message = word_of("moved"),
+        .moved = {.shard = (uint32_t)key->owner.shard, .bucket = key->bucket, .epoch = key->owner.epoch}};
+    command->result.reply_bytes = (size_t)(pb_write(command->reply, &error) - command->reply);
 }
 
 static void substream_serve_next(struct substream *substream)
@@ -125,10 +131,9 @@ static void substream_serve_next(struct substream *substream)
     if (substream->served_count == substream->sent_count) return;
     const int number = substream->sent[substream->served_count++];
     const struct key *key = &keys[commands[number].key];
-    const uint64_t entity = commands[number].entity;
-    command_serve(number,
-                  !key->is_on_its_way && substream == &substreams[key->owner.shard] &&
-                      (entity == LOCKSTEP_ENTITY_ROUTED || entity == LOCKSTEP_ENTITY_IN_EPOCH + key->owner.epoch));
+    const uint64_t below_epoch = commands[number].below_epoch;
+    command_serve(number, !key->is_on_its_way && substream == &substreams[key->owner.shard] &&
+                              (below_epoch == 0 || key->owner.epoch < below_epoch));
 }
 
 /* is_late: the oldest message ends by its deadline, whatever has become of its commands. */
@@ -175,8 +180,13 @@ static int send_some(int first)
     const int count = (int)random_between(&chance, 1, MESSAGE_COMMANDS_MAX);
     for (int i = 0; i < count && first + i < COMMANDS; i++) {
         commands[first + i] = (struct command){.key = (int)random_below(&chance, KEYS)};
-        const int bytes = sprintf(texts[i], "t/%d %d", commands[first + i].key, first + i) + 1;
-        sent[i] = (struct lockstep_proposal){.command = texts[i], .command_bytes = (size_t)bytes};
+        char address[16], message[16];
+        sprintf(address, "t/%d", commands[first + i].key);
+        sprintf(message, "%d", first + i);
+        sent[i] = (struct lockstep_proposal){.command = texts[i],
+                                             .command_bytes =
+                                                 lockstep_ask_write(texts[i], sizeof texts[i], address, message, ""),
+                                             .kind = KIND_ASK};
     }
     const int taken = first + count <= COMMANDS ? count : COMMANDS - first;
     return taken > 0 && routed_send(stream.routed, sent, (uint32_t)taken, (uint64_t)first) == 0 ? taken : 0;
@@ -214,8 +224,9 @@ static void run_stream(bool has_outages)
         .options = {.messages_max = 8, .commands_max = MESSAGE_COMMANDS_MAX, .answered = results_check},
         .results = results};
     ck_assert_int_eq(lockstep_client_open(&options, &stream.client, NULL, 0), 0);
-    for (uint32_t shard = 1; shard <= SHARDS; shard++)
-        ck_assert_ptr_nonnull(shards_client(stream.client, shard, "h:1"));
+    struct shard_map *map = &shards_routes(stream.client)->map;
+    for (map->last = 0; map->last < SHARDS;)
+        map->shards[++map->last] = (struct shard){SHARD_STATUS_ACTIVE, 1, 1, "h:1"};
     for (int key = 0; key < KEYS; key++)
         keys[key] = (struct key){bucket_of_key(&"012"[key], 1), {.shard = 1}, .last_applied = -1};
     routed_start(stream.routed = routed_open(&stream));

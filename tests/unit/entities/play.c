@@ -6,7 +6,6 @@
 
 #include "base/assert.h"
 #include "statemachine/entities/records/json.h"
-#include "statemachine/entities/records/scope.h"
 #include "tests/unit/entities/zoo.h"
 
 static struct direct machines[2], *machine, *twin;
@@ -20,9 +19,13 @@ static void print_event(struct lockstep_replies *replies, const void *name, size
 {
     (void)replies;
     events++;
-    if (shows_events)
-        fprintf(output, "  event %.*s:%s%.*s\n", (int)name_bytes, (const char *)name, count > 0 ? " " : "", (int)count,
-                (const char *)bytes);
+    if (!shows_events) return;
+    struct buffer text;
+    buffer_open(&text, INT32_MAX);
+    notation_write_event(&text, word_of_bytes(name, name_bytes), word_of_bytes(bytes, count));
+    fprintf(output, "  event %.*s:%s%.*s\n", (int)name_bytes, (const char *)name, count > 0 ? " " : "",
+            WORD_WHOLE(word_of_buffer(&text)));
+    buffer_close(&text);
 }
 
 static void print_reply(void)
@@ -110,39 +113,41 @@ static void step_neglect(uint64_t times, uint64_t jobs)
     }
 }
 
-static uint64_t reply_number(const char *field)
+/* The items on all pages of a list, each copy of a dead letter as one. page  the member of the request */
+static uint64_t count_listed(enum pb_kind kind, const void *request, uint64_t *page)
 {
-    return strtoull(strchr(strstr((const char *)machine->reply, field), ':') + 1, NULL, 10);
+    const struct pb_type *type = pb_method_of(kind)->response;
+    union pb_any response, item;
+    uint64_t count = 0;
+    do {
+        lk_assert(direct_method(machine, kind, request) == 0);
+        lk_assert(pb_read_as(type, direct_reply(machine), &response));
+        for (struct pb_list *list = (void *)&response; pb_next_as(type->fields[0].message, list, &item);)
+            count += kind == KIND_LIST_DEAD_LETTERS ? item.dead_letter.copies : 1;
+        *page = pb_number(&type->fields[1], &response);
+    } while (*page != 0);
+    return count;
 }
 
-/* The lines on all pages of a list. A dead letter counts as often as its second word says. */
-static uint64_t count_listed(const char *query, const char *arguments)
+static uint64_t count_jobs(const char *queue, bool failed)
 {
-    uint64_t count = 0, from = 0;
-    do {
-        char text[80];
-        snprintf(text, sizeof text, "%s {%s\"from\":%" PRIu64 "}", query, arguments, from);
-        lk_assert(direct_ask(machine, text) == 0);
-        const char *line = (const char *)machine->reply;
-        for (; line[0] != '{'; line = strchr(line, '\n') + 1)
-            count += strcmp(query, ".dead-letters") == 0 ? strtoull(strchr(line, ' '), NULL, 10) : 1;
-        from = strtoull(strchr(line, ':') + 1, NULL, 10);
-    } while (from != 0);
-    return count;
+    struct pb_list_jobs_request request = {.queue = word_of(queue), .failed = failed};
+    return count_listed(KIND_LIST_JOBS, &request, &request.page);
 }
 
 /* Y27: the lists show all work that is not settled. The zoo has the queue `keepers`, and the seats have `printer`. */
 static void check_conservation(void)
 {
-    lk_assert(direct_ask(machine, ".usage") == 0);
-    uint64_t open = reply_number("caused") - reply_number("settled"), jobs = reply_number("jobs"),
-             failed = reply_number("failed_jobs"), dead_letters = reply_number("dead_letters"),
-             waiting = reply_number("waiting_messages");
-    lk_assert(open == jobs + failed + dead_letters + waiting);
-    lk_assert(count_listed(".jobs keepers", "") + count_listed(".jobs printer", "") == jobs);
-    lk_assert(count_listed(".jobs keepers", "\"failed\":1,") == failed);
-    lk_assert(count_listed(".dead-letters", "") == dead_letters);
-    lk_assert(count_listed(".waiting", "") == waiting);
+    struct pb_usage usage;
+    struct pb_page_request request = {0};
+    lk_assert(direct_request(machine, KIND_GET_USAGE, word_of("")) == 0);
+    lk_assert(pb_read(direct_reply(machine), &usage));
+    lk_assert(usage.caused - usage.settled ==
+              usage.jobs + usage.failed_jobs + usage.dead_letters + usage.waiting_messages);
+    lk_assert(count_jobs("keepers", false) + count_jobs("printer", false) == usage.jobs);
+    lk_assert(count_jobs("keepers", true) == usage.failed_jobs);
+    lk_assert(count_listed(KIND_LIST_DEAD_LETTERS, &request, &request.page) == usage.dead_letters);
+    lk_assert(count_listed(KIND_LIST_WAITING, &request, &request.page) == usage.waiting_messages);
 }
 
 /* A worker answers this job with more bytes than any dead letter holds. */
@@ -151,22 +156,24 @@ static void step_ramble(const char *id, size_t bytes)
     static char text[100000];
     memset(text, 'x', sizeof text);
     text[sprintf(text, ".done %.*s", (int)(bytes < 40 ? bytes : 40), id)] = ' ';
-    direct_apply(machine, text, sizeof text);
+    (void)direct_line(machine, NOTATION_COMMAND, (struct word){text, sizeof text});
     print_reply();
 }
 
 /* Y29: a query that is limited to a type shows no line about another type. The replies of handlers begin with a phase, and
  * name no type. */
-static void check_scope(const char *query, size_t bytes)
+static void check_target(struct word query)
 {
-    const struct entities_scope scope = entities_query_scope((const uint8_t *)query, bytes);
-    struct scan scan = scan_of(query, bytes, NULL);
-    struct word first = scan_word(&scan);
-    if (word_is(first, ".reply") || (first.bytes > 0 && first.text[0] != '.' && !scan_is_at_end(&scan))) return;
-    size_t length = strlen(scope.name);
-    const char *line = scope.reach == REACH_TYPE && machine->code == 0 ? (const char *)machine->reply : "";
-    for (; *line != 0 && *line != '{'; line += strcspn(line, "\n"), line += *line != 0)
-        lk_assert(strncmp(line, scope.name, length) == 0 && (line[length] == '/' || line[length] == ' '));
+    struct buffer request;
+    buffer_open(&request, INT32_MAX);
+    const enum pb_kind kind = notation_read(query, NOTATION_QUERY, &request, (char[WHY_BYTES]){0});
+    const struct target target = target_of_request(kind, word_of_buffer(&request));
+    const bool is_limited = (target.kind == TARGET_TYPE || kind == KIND_SHOW) && machine->code == 0;
+    const size_t length = target.name.bytes;
+    for (const char *line = is_limited ? (const char *)machine->reply : ""; *line != 0 && *line != '{';
+         line += strcspn(line, "\n"), line += *line != 0)
+        lk_assert(strncmp(line, target.name.text, length) == 0 && (line[length] == '/' || line[length] == ' '));
+    buffer_close(&request);
 }
 
 /* A refusal changes nothing, unless supervision follows, the refusal is a deferred reply, or it is kept for a key. */
@@ -174,21 +181,6 @@ static bool is_without_effect(void)
 {
     return machine->code != 0 && machine->code != LOCKSTEP_FAULTED && machine->code != ZOO_DEFERRED_CODE &&
            machine->code != LOCKSTEP_PENDING && machine->code != LOCKSTEP_ENDED && machine->key == 0;
-}
-
-/* Y34: answer a repetition as the runner does. */
-static void apply_once(struct direct *direct, const void *payload, size_t bytes)
-{
-    const struct lockstep_command command = {
-        .session = UINT64_C(1) << 63, .seq = direct->key, .payload = payload, .payload_bytes = bytes};
-    struct runtime_answer first;
-    if (direct->key == 0 || entities_runtime.recall_key(direct->machine, &command, &first) != RUNTIME_KEY_REPEATED) {
-        direct_apply(direct, payload, bytes);
-        return;
-    }
-    direct->code = first.code;
-    direct->reply_bytes = first.reply.count;
-    *(char *)mempcpy(direct->reply, first.reply.bytes, first.reply.count) = 0;
 }
 
 static void step_as(const char *text)
@@ -205,15 +197,20 @@ static void step(const char *line, size_t bytes)
     (void)sscanf(text, "%s %5" SCNu64 " %5" SCNu64, verb, &number, &second);
     number %= 100000;
     machine->replies.event = print_event;
-    machine->entity = line[0] == '!' ? LOCKSTEP_ENTITY_OPERATOR : 0;
     if (bytes >= 2 && (line[0] == '>' || line[0] == '!' || line[0] == '?')) {
-        (line[0] != '?' ? apply_once : direct_query)(machine, line + 2, bytes - 2);
+        const struct word request = {line + 2, bytes - 2};
+        (void)direct_line(machine,
+                          line[0] == '?'   ? NOTATION_QUERY
+                          : line[0] == '!' ? NOTATION_OPERATORS_COMMAND
+                                           : NOTATION_COMMAND,
+                          request);
         if (line[0] == '?' || is_without_effect()) lk_assert(direct_hash(machine).low == before);
-        if (line[0] == '?') check_scope(line + 2, bytes - 2);
+        if (line[0] == '?') check_target(request);
         print_reply();
     }
     if (strcmp(verb, "as") == 0) step_as(text);
     if (strcmp(verb, "key") == 0) machine->key = number;
+    if (strcmp(verb, "brief") == 0) machine->is_key_brief = number != 0;
     if (strcmp(verb, "tick") == 0) step_tick(LOCKSTEP_TICK, number);
     if (strcmp(verb, "skipped") == 0) step_tick(LOCKSTEP_TICK_AFTER_SKIP, number);
     if (strcmp(verb, "outage") == 0) step_resume(machine->time_ns + LOCKSTEP_SECONDS(number));

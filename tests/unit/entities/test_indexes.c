@@ -108,7 +108,6 @@ static void version_open(struct version *v)
     v->table = entities_machine(&v->definition);
     direct_open(&v->machine, &v->table);
     v->machine.host.log = log_nothing;
-    v->machine.entity = LOCKSTEP_ENTITY_OPERATOR;
     v->machine.time_ns = LOCKSTEP_HOURS(1);
 }
 
@@ -344,7 +343,7 @@ static void step_control(void)
     char text[128], key[TEXT_BYTES];
     key_choose(key);
     sprintf(text, "item/%s %s", key, ANY_OF(((const char *[]){".resume", ".restart", ".end"})));
-    (void)direct_say(&version->machine, text);
+    (void)direct_operate(&version->machine, text);
 }
 
 /* With the same indexes and records, the usage must be the same. */

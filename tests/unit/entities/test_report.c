@@ -16,7 +16,6 @@ static void begin(const struct lockstep_entities *definition)
     table = entities_machine(definition);
     direct_open(&machine, &table);
     machine.time_ns = LOCKSTEP_SECONDS(100);
-    machine.entity = LOCKSTEP_ENTITY_OPERATOR;
 }
 
 static void finish(void)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The query .schema. tests/system/test_http_entities.py gives a whole document to a generator. */
+/* The method GetSchema. tests/system/test_http_entities.py gives a whole document to a generator. */
 #include <stdio.h>
 #include <string.h>
 
@@ -39,7 +39,7 @@ static int32_t describe(size_t type_count, const char *query)
     ck_assert_msg(entities_check(&definition, why), "%s", why);
     const struct lockstep_machine table = entities_machine(&definition);
     direct_open(&machine, &table);
-    direct_query(&machine, query, strlen(query));
+    (void)direct_ask(&machine, query);
     direct_close(&machine);
     return machine.code;
 }

@@ -6,7 +6,9 @@
 #include <stdio.h>
 
 #include "statemachine/entities/entities.h"
+#ifndef __wasm__ /* zoo.c is also built for the sandbox, without the generated headers */
 #include "tests/support/direct.h"
+#endif
 
 /* Version 0 is the default version. The others differ in the types `box` and `nest`; see zoo.c. */
 enum { ZOO_VERSIONS = 6 };

@@ -4,10 +4,14 @@ test('proto_entry', executable('test_proto_entry', 'test_entry.c', dependencies:
 grpc_pair = static_library('grpc_pair', 'grpc_pair.c', dependencies: [dep_proto, dep_unit_threads])
 test('proto_grpc', executable('test_grpc', 'test_grpc.c', dependencies: [dep_proto, dep_unit], link_with: grpc_pair),
   suite: 'unit', env: test_env, timeout: 120)
-test('proto_http1', executable('test_http1', 'test_http1.c', dependencies: [dep_proto, dep_unit]),
+test('proto_http1', executable('test_http1', 'test_http1.c', dependencies: [dep_http, dep_unit]),
   suite: 'unit', env: test_env, timeout: 30)
 test('proto_json', executable('test_proto_json', 'test_json.c', dependencies: [dep_proto, dep_unit]),
   suite: 'unit', env: test_env, timeout: 30)
+test('proto_methods', executable('test_proto_methods', 'test_methods.c', dependencies: [dep_pb, dep_unit]),
+  suite: 'unit', env: test_env, timeout: 30)
+test('proto_pb', executable('test_proto_pb', 'test_pb.c', link_with: lib_transcode, dependencies: [dep_proto, dep_protobuf, dep_unit]),
+  suite: 'unit', env: test_env, timeout: 120)
 test('proto_wire', executable('test_wire', 'test_wire.c', dependencies: [dep_proto, dep_unit]),
   suite: 'unit', env: test_env, timeout: 60)
 test('proto_grpc_hostile', executable('test_grpc_hostile', 'test_grpc_hostile.c', dependencies: [dep_proto, dep_unit],

@@ -63,7 +63,7 @@ TEST(commands_are_walked_in_order_with_their_positions)
         ck_assert(entry_cursor_next(&cursor, &view));
         ck_assert_uint_eq(view.position, position);
         ck_assert_uint_eq(view.header.bytes, 13);
-        ck_assert_uint_eq(view.header.entity, 5);
+        ck_assert_uint_eq(view.header.seq, 5);
     }
     ck_assert(!entry_cursor_next(&cursor, &view));
 }

@@ -1,20 +1,57 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_http1.c - tests which requests the HTTP/1.1 parser accepts, and each refusal's status. Source: RFC 9112. */
-#include <stdlib.h>
 #include <string.h>
 
 #include "proto/http/http1.h"
 #include "tests/support/unit.h"
 
+static struct pool pool;
+static struct pool_budget budget;
+static struct http1_reader reader;
 static struct http1_request request;
 static size_t used;
 
-static int parse(const char *text)
+static void set_up(void)
 {
-    return http1_parse((const uint8_t *)text, strlen(text), &request, &used);
+    pool_open(&pool, 1 << 20);
+    budget = (struct pool_budget){.pool = &pool, .bytes_max = 1 << 20};
+    reader = (struct http1_reader){.budget = &budget, .body_bytes_max = 65536};
 }
 
-#define HOST "Host: a\r\n"
+static void tear_down(void)
+{
+    http1_reader_reset(&reader);
+    ck_assert_uint_eq(budget.bytes, 0);
+    pool_close(&pool);
+}
+
+TEST_FIXTURE(set_up, tear_down);
+
+static int parse_more(const char *text, size_t n)
+{
+    return http1_read(&reader, (const uint8_t *)text, n, &request, &used);
+}
+
+static int parse(const char *text)
+{
+    http1_reader_reset(&reader);
+    return parse_more(text, strlen(text));
+}
+
+/* Each call gets one new byte. `used` is then the sum. */
+static int parse_slowly(const char *text)
+{
+    size_t first = 0;
+    int status = 0;
+    http1_reader_reset(&reader);
+    for (size_t end = 1; status < 200 && end <= strlen(text); end++, first += used)
+        status = parse_more(text + first, end - first);
+    used = first;
+    return status;
+}
+
+#define CHUNKED "POST / HTTP/1.1\r\n" HOST "Transfer-Encoding: chunked\r\n\r\n"
+#define HOST    "Host: a\r\n"
 
 TEST(a_request_is_parsed)
 {
@@ -34,9 +71,8 @@ TEST(a_request_is_parsed)
 TEST(every_beginning_of_a_request_is_incomplete)
 {
     const char *text = "POST /x HTTP/1.1\r\n" HOST "Content-Length: 5\r\n\r\nhello";
-    for (size_t n = 0; n < strlen(text); n++)
-        ck_assert_int_eq(http1_parse((const uint8_t *)text, n, &request, &used), 0);
-    ck_assert_int_eq(parse(text), 200);
+    ck_assert_int_eq(parse_slowly(text), 200);
+    ck_assert_uint_eq(used, strlen(text));
     ck_assert_int_eq((int)request.method, HTTP1_POST);
     ck_assert_uint_eq(request.body_bytes, 5);
     ck_assert_mem_eq(request.body, "hello", 5);
@@ -46,8 +82,62 @@ TEST(a_client_that_expects_100_is_asked_for_its_body)
 {
 #define EXPECTING "Content-Length: 1\r\nExpect: 100-Continue\r\n\r\n"
     ck_assert_int_eq(parse("POST / HTTP/1.1\r\n" HOST EXPECTING), 100);
+    ck_assert_int_eq(parse_more("", 0), 0);
     ck_assert_int_eq(parse("POST / HTTP/1.1\r\n" HOST EXPECTING "a"), 200);
     ck_assert_int_eq(parse("POST / HTTP/1.0\r\n" EXPECTING), 0);
+}
+
+TEST_LOOP(chunks_are_joined_and_their_extensions_and_trailers_are_dropped, 0, 2)
+{
+    const char *text =
+        CHUNKED "2\r\n \n\r\n00A;a;c=\"d\";e=f\r\n\r\n0\r\n\r\nxyz\r\n0\r\nHosts: 1\r\nEmpty:\r\n\r\nGET";
+    ck_assert_msg((_i == 0 ? parse : parse_slowly)(text) == 200, "%s", reader.why);
+    ck_assert_str_eq(text + used, "GET");
+    ck_assert_uint_eq(request.body_bytes, 12);
+    ck_assert_mem_eq(request.body, " \n\r\n0\r\n\r\nxyz", 12);
+    ck_assert(request.keep_alive);
+    ck_assert_int_eq(parse_more("GET", 3), 200);
+    ck_assert_uint_eq(used, 0);
+}
+
+TEST(a_body_takes_memory_as_it_comes_and_has_limits)
+{
+    static char text[HTTP1_HEAD_BYTES_MAX];
+    memset(text, 'a', sizeof text);
+    ck_assert_int_eq(parse("POST / HTTP/1.1\r\n" HOST "Content-Length: 65536\r\n\r\na"), 0);
+    ck_assert_uint_lt(budget.bytes, 4096);
+    budget.bytes_max = 4096;
+    ck_assert_int_eq(parse_more(text, sizeof text), 429);
+    ck_assert_int_eq(parse(CHUNKED "1;"), 0);
+    ck_assert_int_eq(parse_more(text, sizeof text), 431);
+    reader.body_bytes_max = 3;
+    ck_assert_int_eq(parse(CHUNKED "2\r\nab\r\n1\r\nc\r\n0\r\n\r\n"), 200);
+    ck_assert_int_eq(parse(CHUNKED "2\r\nab\r\n2\r\ncd"), 413);
+}
+
+TEST(every_form_that_a_server_must_take_is_read)
+{
+    static const char *const rows[][4] = {
+        {"GET http://b:1/c?d HTTP/1.1\r\n" HOST "\r\n", "b:1", "/c", "d"},
+        {"GET HTTPS://[::1]?d/e HTTP/1.1\r\n" HOST "\r\n", "[::1]", "/", "d/e"},
+        {"\r\n\r\nGET //c HTTP/1.1\r\nHost:\t a \t\r\nX: \xff\r\n\r\n", "a", "//c", ""},
+        {"GET /?a?b HTTP/1.2\r\nHost:\r\n\r\n", "", "/", "a?b"},
+        {"GET / HTTP/1.1\r\n" HOST "Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\n\r\n", "a", "/", ""},
+        {"POST / HTTP/1.1\r\n" HOST
+         "Connection: Upgrade\r\nUpgrade: h2c\r\nContent-Length: 01\r\nContent-Encoding: identity\r\n\r\na",
+         "a", "/", ""},
+        {"DELETE / HTTP/1.1\r\n" HOST "\r\n", "a", "/", ""},
+    };
+    for (size_t i = 0; i < 2 * sizeof rows / sizeof *rows; i++) {
+        const char *const *row = rows[i / 2];
+        ck_assert_msg((i % 2 == 0 ? parse : parse_slowly)(row[0]) == 200, "%s: %s", row[0], reader.why);
+        ck_assert_uint_eq(used, strlen(row[0]));
+        ck_assert(request.keep_alive && request.takes_chunks);
+        ck_assert(grpc_text_equals((struct grpc_text){request.host, request.host_bytes}, row[1]));
+        ck_assert(grpc_text_equals((struct grpc_text){request.path, request.path_bytes}, row[2]));
+        ck_assert(grpc_text_equals((struct grpc_text){request.query, request.query_bytes}, row[3]));
+    }
+    ck_assert_int_eq((int)request.method, HTTP1_OTHER);
 }
 
 TEST(a_post_without_a_length_has_no_body)
@@ -99,9 +189,19 @@ static const struct {
     {"GET /\r\n" HOST "\r\n", 400},
     {"GET / HTTP/1.x\r\n" HOST "\r\n", 400},
     {"GET / HTTP/2.0\r\n" HOST "\r\n", 505},
-    {"GET http://a/ HTTP/1.1\r\n" HOST "\r\n", 400}, /* a proxy's form */
+    {"GET http://user@a/ HTTP/1.1\r\n" HOST "\r\n", 400},
+    {"GET http:///a HTTP/1.1\r\n" HOST "\r\n", 400},
+    {"GET ftp://a/ HTTP/1.1\r\n" HOST "\r\n", 400},
+    {"GET /a#b HTTP/1.1\r\n" HOST "\r\n", 400},
+    {"GET / RTSP/1.0\r\n" HOST "\r\n", 400},
+    {"GET / HTTP/1.1\r\nHost: a b\r\n\r\n", 400},
+    {"GET / HTTP/1.1\r\n " HOST "\r\n", 400},
+    {"GET / HTTP/1.0\n\n", 400},
+    {"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", 505},
     {"GET /\x80 HTTP/1.1\r\n" HOST "\r\n", 400},
-    {"DELETE / HTTP/1.1\r\n" HOST "\r\n", 501},
+    {"BREW / HTTP/1.1\r\n" HOST "\r\n", 501},
+    {"OPTIONS * HTTP/1.1\r\n" HOST "\r\n", 501},
+    {"CONNECT a:1 HTTP/1.1\r\n" HOST "\r\n", 501},
     {"G@T / HTTP/1.1\r\n" HOST "\r\n", 400},
     {"POST / HTTP/1.1\r\n" HOST "Idempotency-Key: a\r\nIdempotency-Key: b\r\n\r\n", 400},
     {"POST / HTTP/1.1\r\n" HOST "Content-Length: 1\r\nContent-Length: 1\r\n\r\na", 400},
@@ -111,27 +211,50 @@ static const struct {
     {"POST / HTTP/1.1\r\n" HOST "Content-Length:\r\n\r\na", 400},
     {"POST / HTTP/1.1\r\n" HOST "Content-Length: 0x1\r\n\r\na", 400},
     {"POST / HTTP/1.1\r\n" HOST "Content-Length: 65537\r\n\r\n", 413},
-    {"POST / HTTP/1.1\r\n" HOST "Content-Length: 18446744073709551617\r\n\r\na", 413}, /* 2^64 + 1 */
-    {"POST / HTTP/1.1\r\n" HOST "Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n", 501},
+    {"POST / HTTP/1.1\r\n" HOST "Content-Length: 18446744073709551617\r\n\r\na", 400}, /* 2^64 + 1 */
+    {"POST / HTTP/1.1\r\n" HOST "Transfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n", 501},
+    {"POST / HTTP/1.1\r\n" HOST "Transfer-Encoding: chunked, gzip\r\n\r\n0\r\n\r\n", 400},
+    {"POST / HTTP/1.1\r\n" HOST "Transfer-Encoding: xchunked\r\n\r\n0\r\n\r\n", 400},
+    {"POST / HTTP/1.1\r\n" HOST "Transfer-Encoding:\r\n\r\n0\r\n\r\n", 400},
+    {"POST / HTTP/1.1\r\n" HOST "X:\rxTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", 400},
+    {"POST / HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", 400},
+    {CHUNKED "1\na\r\n0\r\n\r\n", 400},
+    {CHUNKED "1\rxa\r\n0\r\n\r\n", 400},
+    {CHUNKED "1;a=\"\n\"\r\na\r\n0\r\n\r\n", 400},
+    {CHUNKED "1\r\naxx0\r\n\r\n", 400},
+    {CHUNKED "1\r\na\n0\r\n\r\n", 400},
+    {CHUNKED "0x1\r\na\r\n0\r\n\r\n", 400},
+    {CHUNKED "10000000000000001\r\na\r\n0\r\n\r\n", 400},
+    {CHUNKED "0\r\n\n", 400},
+    {CHUNKED "0\r\nX: a\r\n b\r\n\r\n", 400},
+    {CHUNKED "0\r\nIdempotency-Key: a\r\n\r\n", 400},
+    {"POST / HTTP/1.1\r\n" HOST "Content-Encoding: gzip\r\n\r\n", 415},
+    {"POST / HTTP/1.1\r\n" HOST "If-Match: \"7\"\r\n\r\n", 412},
+    {"POST / HTTP/1.1\r\n" HOST "Lockstep-Wait: false\r\n\r\n", 400},
+    {"POST / HTTP/1.1\r\n" HOST "Lockstep-Key-Minutes: 5\r\n\r\n", 400},
     {"POST / HTTP/1.1\r\n" HOST "Content-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", 400},
     {"POST / HTTP/1.1\r\n" HOST "Content-Length: 1\r\nExpect: more\r\n\r\n", 417},
 };
 
 TEST(what_two_parsers_could_see_differently_is_refused)
 {
-    for (size_t i = 0; i < sizeof refused / sizeof refused[0]; i++)
-        ck_assert_msg(parse(refused[i].text) == refused[i].status, "%s", refused[i].text);
-    ck_assert_int_eq(http1_parse((const uint8_t *)"GET /\0 HTTP/1.1\r\n" HOST "\r\n", 28, &request, &used), 400);
+    for (size_t i = 0; i < sizeof refused / sizeof refused[0]; i++) {
+        const int status = parse(refused[i].text);
+        ck_assert_msg(status == refused[i].status, "%d for %s: %s", status, refused[i].text, reader.why);
+        ck_assert_msg(parse_slowly(refused[i].text) == status, "%s", refused[i].text);
+    }
+    http1_reader_reset(&reader);
+    ck_assert_int_eq(parse_more("GET /\0 HTTP/1.1\r\n" HOST "\r\n", 28), 400);
 }
 
 TEST(a_head_over_8_KiB_is_refused_without_waiting_for_its_end)
 {
-    char *text = malloc(HTTP1_HEAD_BYTES_MAX);
-    ck_assert_ptr_nonnull(text);
-    memset(text, 'a', HTTP1_HEAD_BYTES_MAX);
-    ck_assert_int_eq(http1_parse((uint8_t *)text, HTTP1_HEAD_BYTES_MAX - 1, &request, &used), 0);
-    ck_assert_int_eq(http1_parse((uint8_t *)text, HTTP1_HEAD_BYTES_MAX, &request, &used), 431);
-    free(text);
+    static char text[HTTP1_HEAD_BYTES_MAX];
+    memset(text, 'A', sizeof text);
+    ck_assert_int_eq(parse_more(text, sizeof text - 1), 0);
+    ck_assert_int_eq(parse_more(text, sizeof text), 414);
+    text[20] = '\n';
+    ck_assert_int_eq(parse_more(text, sizeof text), 431);
 }
 
 TEST(a_connection_is_told_by_its_first_bytes)
@@ -148,30 +271,15 @@ TEST(a_connection_is_told_by_its_first_bytes)
 TEST(a_response_head_is_written)
 {
     char head[HTTP1_RESPONSE_HEAD_BYTES_MAX];
-    size_t n = http1_response_head(head, 404, "text/plain", "Allow: GET\r\n", "", 3, false);
-    const char *expected = "HTTP/1.1 404 Not Found\r\nContent-Type: text/plain\r\nContent-Length: 3\r\n"
+    size_t n = http1_response_head(head, 404, "text/plain", "Allow: GET\r\n", 3, false, 784111777);
+    const char *expected = "HTTP/1.1 404 Not Found\r\nDate: Sun, 06 Nov 1994 08:49:37 GMT\r\n"
+                           "Content-Type: text/plain\r\nContent-Length: 3\r\n"
                            "Allow: GET\r\nConnection: close\r\n\r\n";
     ck_assert_uint_eq(n, strlen(expected));
     ck_assert_mem_eq(head, expected, n);
-}
-
-static bool since_of(const char *text, uint64_t *ret)
-{
-    ck_assert_int_eq(parse(text), 200);
-    return http1_query_number(&request, "since", ret);
-}
-
-TEST(a_number_is_read_from_the_query)
-{
-    uint64_t since = 7;
-    ck_assert(since_of("GET /&since=1 HTTP/1.0\r\n\r\n", &since));
-    ck_assert(since_of("GET /?a&&ever_since=1 HTTP/1.0\r\n\r\n", &since));
-    ck_assert(!since_of("GET /?since= HTTP/1.0\r\n\r\n", &since));
-    ck_assert(!since_of("GET /?since=-1 HTTP/1.0\r\n\r\n", &since));
-    ck_assert(!since_of("GET /?since=000000000000000000000000001 HTTP/1.0\r\n\r\n", &since));
-    ck_assert_uint_eq(since, 7);
-    ck_assert(since_of("GET /?a=1&since=42&b HTTP/1.0\r\n\r\n", &since));
-    ck_assert_uint_eq(since, 42);
+    (void)http1_response_head(head, 200, "text/plain", "", HTTP1_CHUNKED, true, 0);
+    ck_assert(strstr(head, "\r\nX-Accel-Buffering: no\r\n") != NULL &&
+              strstr(head, "\r\nConnection: keep-alive\r\n") != NULL);
 }
 
 TEST(public_host_names_are_told_from_addresses_and_local_names)

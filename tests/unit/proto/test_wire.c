@@ -97,19 +97,19 @@ TEST(a_propose_request_is_what_protobuf_says)
                                        .command_bytes = i,
                                        .session = numbers[i],
                                        .seq = numbers[(i + 1) % NUMBERS],
-                                       .entity = numbers[(i + 2) % NUMBERS]};
+                                       .kind = (uint32_t)(numbers[(i + 2) % NUMBERS] & INT32_MAX)};
         size_t n = (size_t)(propose_request_put(bytes, &sent) - bytes);
         ck_assert_uint_eq(n, propose_request_bytes(&sent));
         Lockstep__V1__ProposeRequest *judge = decode(&lockstep__v1__propose_request__descriptor, bytes, n);
         ck_assert_uint_eq(judge->session, sent.session);
         ck_assert_uint_eq(judge->seq, sent.seq);
-        ck_assert_uint_eq(judge->entity, sent.entity);
+        ck_assert_uint_eq(judge->kind, sent.kind);
         ck_assert_uint_eq(judge->command.len, i);
         ck_assert_uint_eq(lockstep__v1__propose_request__pack(judge, again), n);
         ck_assert_int_eq(propose_request_read(again, n, &read), 0);
         ck_assert_uint_eq(read.session, sent.session);
         ck_assert_uint_eq(read.seq, sent.seq);
-        ck_assert_uint_eq(read.entity, sent.entity);
+        ck_assert_uint_eq(read.kind, sent.kind);
         ck_assert_uint_eq(read.command_bytes, i);
         if (i > 0) ck_assert_mem_eq(read.command, "put k v", i);
     }

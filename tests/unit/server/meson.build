@@ -41,9 +41,9 @@ test('server_process', executable('test_server_process', 'test_server.c', depend
   depends: machine_kv, suite: 'unit', env: process_env, timeout: 120)
 api_rig = static_library('api_rig', 'api/rig.c', 'api/fake_node.c', '../../../server/node/common/problems.c',
   dependencies: [dep_api, dep_unit_threads])
-foreach name : ['access', 'calls', 'entities', 'http', 'machine', 'quotas', 'replies', 'requests', 'stream', 'watch']
+foreach name : ['access', 'calls', 'entities', 'http', 'machine', 'methods', 'quotas', 'replies', 'requests', 'shards', 'stream', 'watch']
   test('server_api_' + name, executable('test_server_api_' + name, 'api/test_' + name + '.c', link_with: api_rig,
-    dependencies: [dep_api, dep_certificates, dep_clock, dep_service_machine, name == 'access' ? dep_unit_threads : dep_unit]),
+    dependencies: [dep_api, dep_certificates, dep_clock, dep_service_machine, name in ['access', 'shards'] ? dep_unit_threads : dep_unit]),
     suite: 'unit', env: test_env, timeout: 120)
 endforeach
 test('server_api_json_process', executable('test_json_process', 'api/test_json_process.c', dependencies: [dep_api, dep_shapes, dep_statemachine, dep_unit]),

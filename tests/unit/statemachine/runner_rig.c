@@ -61,7 +61,6 @@ static void probe_take(const struct lockstep_command *command)
             .time_ns = command->time_ns,
             .session = command->session,
             .seq = command->seq,
-            .entity = command->entity,
             .payload = command->payload,
             .payload_bytes = command->payload_bytes,
         };
@@ -124,8 +123,7 @@ static int probe_apply(void *machine, struct lockstep_batch *batch, struct locks
     return rc;
 }
 
-static int probe_query(void *machine, uint64_t entity, const uint8_t *query, size_t query_bytes,
-                       struct lockstep_replies *replies)
+static int probe_query(void *machine, const uint8_t *query, size_t query_bytes, struct lockstep_replies *replies)
 {
     char text[32] = "";
     lk_assert(machine == &probe);
@@ -136,8 +134,7 @@ static int probe_query(void *machine, uint64_t entity, const uint8_t *query, siz
     } else if (strncmp(text, "echo:", 5) == 0) {
         say(replies, LOCKSTEP_OK, 0, (const char *)query + 5, query_bytes - 5);
     } else if (text[0] == 'r') {
-        int count = snprintf(text, sizeof text, "entity %llu", (unsigned long long)entity);
-        say(replies, LOCKSTEP_REJECT, 7, text, (size_t)count);
+        say(replies, LOCKSTEP_REJECT, 7, "refused", 7);
     } else if (text[0] == 'E') {
         say(replies, LOCKSTEP_OK, 0, "ignored", 7);
         return -1;
@@ -277,8 +274,7 @@ void entry_begin(struct runner_rig *rig)
 
 void entry_add_bytes(struct runner_rig *rig, const void *payload, uint32_t bytes)
 {
-    struct command_header command = {
-        .bytes = bytes, .kind = rig->kind, .session = rig->session, .seq = rig->seq, .entity = rig->entity};
+    struct command_header command = {.bytes = bytes, .kind = rig->kind, .session = rig->session, .seq = rig->seq};
     lk_assert(rig->open.bytes + command_bytes(bytes) <= sizeof open_entry);
     rig->open.bytes += (uint32_t)command_write(open_entry + rig->open.bytes, &command, payload, "");
     rig->open.count++;

@@ -26,7 +26,7 @@ enum { RIG_ENTRIES_MAX = 65536, PROBE_SEEN_MAX = 8192 };
 struct probe_seen {
     raft_index index;
     log_position position;
-    uint64_t term, time_ns, session, seq, entity;
+    uint64_t term, time_ns, session, seq;
     const uint8_t *payload;
     size_t payload_bytes;
 };
@@ -48,10 +48,10 @@ struct runner_rig {
 
     uint8_t *entries[RIG_ENTRIES_MAX]; /* by index */
     struct entry_base last;
-    raft_index given;              /* the last entry in the inbox */
-    struct machine_record record;  /* the commands to skip */
-    struct entry_header open;      /* the entry being written */
-    uint64_t session, seq, entity; /* of the next command */
+    raft_index given;             /* the last entry in the inbox */
+    struct machine_record record; /* the commands to skip */
+    struct entry_header open;     /* the entry being written */
+    uint64_t session, seq;        /* of the next command */
     uint16_t kind;
 
     uint64_t look_ns, now_ns; /* look_ns passes at each look at the clock; 0 = the runner has no clock */

@@ -70,6 +70,23 @@ static int propose(const char *key)
     return propose_with(key, "request", reply_of(0, 5));
 }
 
+#define CALL_HASH(payload) key_call_hash((const uint8_t *)(payload), sizeof(payload) - 1)
+#define ENTRY_A            "\x1a\x05\x0a\x01k\x10\x01"
+#define ENTRY_B            "\x1a\x05\x10\x02\x0a\x01l"
+
+TEST(the_hash_of_a_call_ignores_the_order_of_fields_and_of_a_map)
+{
+    ck_assert_uint_eq(CALL_HASH("/a\0\x08\x01\x10\x02"), CALL_HASH("/a\0\x10\x02\x08\x01"));
+    ck_assert_uint_eq(CALL_HASH("/a\0\x22\x0e" ENTRY_A ENTRY_B), CALL_HASH("/a\0\x22\x0e" ENTRY_B ENTRY_A));
+    ck_assert_uint_ne(CALL_HASH("/a\0\x08\x01"), CALL_HASH("/b\0\x08\x01"));
+    ck_assert_uint_ne(CALL_HASH("/a\0\x08\x01\x10\x02"), CALL_HASH("/a\0\x08\x02\x10\x01"));
+    ck_assert_uint_ne(CALL_HASH("/a\0\x0a\x01x\x0a\x01y"), CALL_HASH("/a\0\x0a\x01y\x0a\x01x")); /* a list */
+    ck_assert_uint_ne(CALL_HASH("/a\0" ENTRY_A), CALL_HASH("/a\0" ENTRY_A ENTRY_A));
+    ck_assert_uint_ne(CALL_HASH("/a\0\x0a\x00"), CALL_HASH("/a\0"));
+    ck_assert_uint_ne(CALL_HASH("/a\0\x08\x01\xff"), CALL_HASH("/a\0\x08\x01\xfe"));
+    ck_assert_uint_ne(CALL_HASH("/a"), CALL_HASH(""));
+}
+
 static uint8_t *thawed(struct sessions *sessions, uint64_t *ret_bytes)
 {
     while (!sessions_freeze_step(sessions, SESSIONS_STEP_BYTES_MIN)) continue;

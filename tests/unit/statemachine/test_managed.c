@@ -179,11 +179,7 @@ static struct application_totals figures(void)
 
 static void set_quota(int bytes)
 {
-    char text[64];
-    snprintf(text, sizeof text, ".limits {\"quota\":%d}", bytes);
-    machine.entity = LOCKSTEP_ENTITY_OPERATOR;
-    ck_assert_int_eq(direct_say(&machine, text), 0);
-    machine.entity = 0;
+    ck_assert_int_eq(direct_method(&machine, KIND_SET_LIMITS, &(struct pb_limits){.quota = (uint64_t)bytes}), 0);
 }
 
 /* Hand the state to a new machine, as if version `written_by` had written it. Returns the result of restore(). */

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_managed_operator.c - the requests for the operator's entity of a managed machine, and the figures for `status`. */
+/* test_managed_operator.c - the operator's methods of a managed machine, and the figures for `status`. */
 #include "tests/support/direct.h"
 #include "tests/support/unit.h"
 
@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/text.h"
 #include "statemachine/managed/managed.h"
 
 static struct direct machine;
@@ -55,19 +56,33 @@ static void sized_close(void)
 
 TEST_FIXTURE(sized_open, sized_close);
 
-static int32_t operate(int32_t (*call)(struct direct *direct, const char *text), const char *text)
+static void expect_usage(uint64_t bytes, uint64_t quota, uint64_t keys)
 {
-    machine.entity = LOCKSTEP_ENTITY_OPERATOR;
-    int32_t code = call(&machine, text);
-    machine.entity = 0;
-    return code;
+    struct pb_usage usage;
+    ck_assert_int_eq(direct_request(&machine, KIND_GET_USAGE, word_of("")), 0);
+    ck_assert(pb_read(direct_reply(&machine), &usage));
+    ck_assert(usage.managed && usage.bytes == bytes && usage.quota == quota && usage.keys == keys);
 }
 
-#define expect_answer(query, expected)                                                                                 \
-    do {                                                                                                               \
-        ck_assert_int_eq(operate(direct_ask, query), 0);                                                               \
-        ck_assert_str_eq((const char *)machine.reply, expected);                                                       \
-    } while (0)
+static struct pb_list_keys_response list_keys(const char *prefix, const char *after, uint32_t count)
+{
+    struct pb_list_keys_response response;
+    ck_assert_int_eq(
+        direct_method(&machine, KIND_LIST_KEYS, &(struct pb_list_keys_request){word_of(prefix), word_of(after), count}),
+        0);
+    ck_assert(pb_read(direct_reply(&machine), &response));
+    return response;
+}
+
+/* expected  "KEY SIZE VALUE," for each pair */
+static void expect_page(struct pb_list_keys_response page, const char *expected, uint64_t left)
+{
+    char text[100] = "";
+    for (struct pb_stored_pair pair; pb_next(&page.pairs, &pair);)
+        text_append(text, sizeof text, "%.*s %d %.*s,", WORD_WHOLE(pair.key), (int)pair.size, WORD_WHOLE(pair.value));
+    ck_assert_str_eq(text, expected);
+    ck_assert_uint_eq(page.left, left);
+}
 
 static struct application_totals figures_now(void)
 {
@@ -79,45 +94,50 @@ static struct application_totals figures_now(void)
 TEST(usage_counts_keys_and_values_and_limits_sets_the_quota) /* MS6, MS8 */
 {
     direct_say(&machine, "ab 10");
-    expect_answer(".usage", "{\"bytes\":76,\"quota\":2147483648,\"keys\":1}");
-    ck_assert_int_eq(operate(direct_say, ".limits {\"quota\":100}"), 0);
-    ck_assert_int_eq(operate(direct_say, ".limits {\"quota\":0}"), 0);
-    expect_answer(".usage", "{\"bytes\":76,\"quota\":100,\"keys\":1}");
+    expect_usage(76, 2147483648, 1);
+    ck_assert_int_eq(direct_operate(&machine, ".limits {\"quota\":100}"), 0);
+    ck_assert_int_eq(direct_operate(&machine, ".limits {\"quota\":0}"), 0);
+    expect_usage(76, 100, 1);
     const struct application_totals figures = figures_now();
     ck_assert(figures.is_managed && figures.keys == 1 && figures.bytes == 76 && figures.quota_bytes == 100);
 }
 
 TEST(pairs_are_listed_by_prefix_after_a_key_up_to_a_limit)
 {
-    expect_answer(".pairs", "{\"left\":0}");
+    expect_page(list_keys("", "", 0), "", 0);
     direct_say(&machine, "a 0");
     direct_say(&machine, "b\xff 2");
     direct_say(&machine, "b 1");
-    expect_answer(".pairs prefix= after=", "61 0 \n62 1 76\n62ff 2 7676\n{\"left\":0}");
-    expect_answer(".pairs prefix=62 limit=1", "62 1 76\n{\"left\":1}");
-    expect_answer(".pairs prefix=62 after=62", "62ff 2 7676\n{\"left\":0}");
-    expect_answer(".pairs after=62FF", "{\"left\":0}");
+    expect_page(list_keys("", "", 0), "a 0 ,b 1 v,b\xff 2 vv,", 0);
+    expect_page(list_keys("b", "", 1), "b 1 v,", 1);
+    expect_page(list_keys("b", "b", 0), "b\xff 2 vv,", 0);
+    expect_page(list_keys("", "b\xff", 0), "", 0);
 }
 
 TEST(page_of_the_longest_keys_and_values_fits_into_a_reply)
 {
-    char text[2 * LOCKSTEP_STATE_KEY_BYTES_MAX + 32];
-    for (int i = 0; i < 250; i++) {
+    char text[LOCKSTEP_STATE_KEY_BYTES_MAX + 32];
+    for (int i = 0; i < 500; i++) {
         snprintf(text, sizeof text, "%0*d %d", LOCKSTEP_STATE_KEY_BYTES_MAX, i,
                  i == 0 ? LOCKSTEP_STATE_VALUE_BYTES_MAX : 300);
         ck_assert_int_eq(direct_say(&machine, text), 0);
     }
-    ck_assert_int_eq(operate(direct_ask, ".pairs"), 0);
-    const char *page = (const char *)machine.reply, *size = strchr(page, ' ');
-    ck_assert_int_eq(size - page, 2 * LOCKSTEP_STATE_KEY_BYTES_MAX);
-    ck_assert_mem_eq(size, " 2097152 76", 11);
-    ck_assert_uint_eq(strcspn(size + 9, "\n"), 2 * MANAGED_LISTED_BYTES_MAX);
-    ck_assert_str_eq(strrchr(page, '\n'), "\n{\"left\":11}");
+    struct pb_list_keys_response page = list_keys("", "", 0);
+    struct pb_stored_pair pair;
+    ck_assert_uint_eq(page.left, 21);
+    ck_assert_uint_eq(page.pairs.count + page.left, 500);
+    ck_assert(pb_next(&page.pairs, &pair));
+    ck_assert_uint_eq(pair.key.bytes, LOCKSTEP_STATE_KEY_BYTES_MAX);
+    ck_assert_uint_eq(pair.size, LOCKSTEP_STATE_VALUE_BYTES_MAX);
+    ck_assert_uint_eq(pair.value.bytes, MANAGED_LISTED_BYTES_MAX);
 
-    snprintf(text, sizeof text, ".pairs after=%0*d", 2 * LOCKSTEP_STATE_KEY_BYTES_MAX, 0);
-    ck_assert_int_eq(operate(direct_ask, text), 0);
-    strcat(text, "00");
-    ck_assert_int_eq(operate(direct_ask, text), LOCKSTEP_MALFORMED);
+    const struct word too_long = {text, LOCKSTEP_STATE_KEY_BYTES_MAX + 1};
+    ck_assert_int_eq(direct_method(&machine, KIND_LIST_KEYS, &(struct pb_list_keys_request){.after = too_long}),
+                     LOCKSTEP_MALFORMED);
+    ck_assert_int_eq(direct_method(&machine, KIND_LIST_KEYS, &(struct pb_list_keys_request){.prefix = too_long}),
+                     LOCKSTEP_MALFORMED);
+    text[LOCKSTEP_STATE_KEY_BYTES_MAX] = 0;
+    expect_page(list_keys(text, text, 0), "", 0);
 }
 
 TEST(page_has_at_most_10000_pairs)
@@ -127,45 +147,41 @@ TEST(page_has_at_most_10000_pairs)
         snprintf(text, sizeof text, "%d 0", i);
         direct_say(&machine, text);
     }
-    ck_assert_int_eq(operate(direct_ask, ".pairs limit=20000"), 0);
-    ck_assert_str_eq(strrchr((const char *)machine.reply, '\n'), "\n{\"left\":3}");
+    ck_assert_uint_eq(list_keys("", "", 20000).left, 3);
 }
 
 TEST(malformed_requests_are_refused_and_change_nothing)
 {
-    static const char *const queries[] = {"",
-                                          "a 1",
-                                          ".usage now",
-                                          ".limits {\"quota\":5}",
-                                          ".pairs {}",
-                                          ".pairs 61",
-                                          ".pairs prefix=6",
-                                          ".pairs prefix=6g",
-                                          ".pairs after=\xff\xff",
-                                          ".pairs limit",
-                                          ".pairs limit=0",
-                                          ".pairs limit=-1",
-                                          ".pairs limit=18446744073709551616",
-                                          ".pairs =",
-                                          ".pairs to=61"};
-    static const char *const commands[] = {"",
-                                           "a 1",
-                                           ".pairs",
-                                           ".limits 5",
-                                           ".limits {\"quota\":5",
-                                           ".limits {\"quota\":-5}",
-                                           ".limits {\"quota\":5,\"turns\":5}",
-                                           ".limits {\"quota\":5} x"};
-    for (size_t i = 0; i < sizeof queries / sizeof *queries; i++)
-        ck_assert_msg(operate(direct_ask, queries[i]) == LOCKSTEP_MALFORMED, "%s", queries[i]);
-    for (size_t i = 0; i < sizeof commands / sizeof *commands; i++)
-        ck_assert_msg(operate(direct_say, commands[i]) == LOCKSTEP_MALFORMED, "%s", commands[i]);
-    expect_answer(".usage", "{\"bytes\":0,\"quota\":2147483648,\"keys\":0}");
+    static const struct {
+        enum pb_kind kind;
+        const char *request;
+        int32_t code;
+    } cases[] = {
+        {KIND_GET_USAGE, "\10", LOCKSTEP_MALFORMED},
+        {KIND_LIST_KEYS, "\n\2a", LOCKSTEP_MALFORMED},
+        {KIND_LIST_KEYS, "\30\x80\x80\x80\x80\x10", LOCKSTEP_MALFORMED}, /* count: 2^32 */
+        {KIND_SET_LIMITS, "\10\5\10", LOCKSTEP_MALFORMED},
+        {KIND_SET_LIMITS, "\10\5\10\5", LOCKSTEP_MALFORMED},
+        {KIND_SET_LIMITS, "\10\5\20\5", LOCKSTEP_MALFORMED}, /* quota and turns */
+        {KIND_SET_LIMITS, "\10\5\20\1\30\xff\xff\xff\xff\xff\xff\xff\xff\xff\1",
+         LOCKSTEP_MALFORMED}, /* their sum wraps */
+        {KIND_ASK, "a 1", LOCKSTEP_NO_METHOD},
+        {KIND_SHOW, "", LOCKSTEP_NO_METHOD},
+        {(enum pb_kind)255, "", LOCKSTEP_NO_METHOD},
+    };
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        struct pb_error error;
+        ck_assert_msg(direct_request(&machine, cases[i].kind, word_of(cases[i].request)) == cases[i].code, "case %zu",
+                      i);
+        ck_assert(pb_read(direct_reply(&machine), &error) && error.code == (uint32_t)cases[i].code &&
+                  error.message.bytes > 0);
+    }
+    expect_usage(0, 2147483648, 0);
 }
 
 TEST(margin_is_a_hundredth_an_average_pair_or_the_refused_growth) /* MS10 */
 {
-    operate(direct_say, ".limits {\"quota\":10000}");
+    direct_operate(&machine, ".limits {\"quota\":10000}");
     direct_say(&machine, "a 5");
     ck_assert_uint_eq(figures_now().margin_bytes, 100);
     direct_say(&machine, "b 865");

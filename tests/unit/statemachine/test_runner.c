@@ -2,6 +2,7 @@
 /* test_runner.c - the runner on one thread: applying, answering, hashing and stopping (M2, M6, H1 to H7). */
 #include "base/text.h"
 #include "tests/support/unit.h"
+#include "proto/api/pb.h"
 #include "tests/unit/statemachine/runner_rig.h"
 
 #include <malloc.h>
@@ -51,7 +52,7 @@ static void expect_no_answer(void)
 
 static void ask(raft_index min_index, const char *query)
 {
-    ck_assert(rig_ask(&rig, (struct query_record){.entity = 5, .min_index = min_index}, query));
+    ck_assert(rig_ask(&rig, (struct query_record){.min_index = min_index}, query));
 }
 
 static void run(void)
@@ -71,7 +72,6 @@ TEST(committed_commands_are_applied_in_order_each_with_its_place)
 {
     start_world();
     rig.seq = 22; /* without a session, seq is only passed through */
-    rig.entity = 33;
     entry(&rig, "ea", "ebc");
     entry(&rig, "e");
     entry(&rig, "edef");
@@ -95,7 +95,6 @@ TEST(committed_commands_are_applied_in_order_each_with_its_place)
         ck_assert_uint_eq(seen->time_ns, 1000 * expected[i].index);
         ck_assert_uint_eq(seen->session, 0);
         ck_assert_uint_eq(seen->seq, 22);
-        ck_assert_uint_eq(seen->entity, 33);
     }
     ck_assert_uint_eq(rig_status(&rig).applied_position, 4);
     ck_assert_uint_eq(rig_status(&rig).commands, 4);
@@ -489,6 +488,30 @@ TEST(a_query_of_a_committed_index_is_answered_in_the_step_that_applies_it)
     rig_close(&rig);
 }
 
+TEST(a_plain_machine_never_sees_the_request_of_a_method)
+{
+    struct runner_answer answer;
+    struct pb_error error;
+    start_world();
+    rig.channel.board->answer_from = 1;
+    rig.kind = KIND_ASK;
+    entry(&rig, "F");
+    run();
+    ck_assert(rig_answer(&rig, &answer));
+    ck_assert(answer.reply.error == 0 && answer.reply.code == LOCKSTEP_NO_METHOD);
+    ck_assert(pb_read(word_of_bytes(answer.reply.body, answer.reply.body_bytes), &error));
+    ck_assert_uint_eq(error.code, LOCKSTEP_NO_METHOD);
+    ck_assert_uint_eq(rig_probe()->applied, 0);
+
+    ck_assert(rig_ask(&rig, (struct query_record){.kind = KIND_SHOW}, "count"));
+    rig_run(&rig);
+    ck_assert(rig_answer(&rig, &answer));
+    ck_assert(answer.reply.error == 0 && answer.reply.code == LOCKSTEP_NO_METHOD);
+    ck_assert(pb_read(word_of_bytes(answer.reply.body, answer.reply.body_bytes), &error));
+    ck_assert_uint_eq(error.code, LOCKSTEP_NO_METHOD);
+    rig_close(&rig);
+}
+
 TEST(a_query_that_fails_fails_alone)
 {
     start_world();
@@ -498,7 +521,7 @@ TEST(a_query_that_fails_fails_alone)
     ask(0, "echo:");
     rig_run(&rig);
     for (uint64_t i = 0; i < 5; i++) expect_query(LOCKSTEP_EINVAL, 0, 0, "");
-    expect_query(0, 7, 0, "entity 5");
+    expect_query(0, 7, 0, "refused");
     expect_query(0, 0, 0, "");
     ck_assert(!rig_status(&rig).failed);
     entry(&rig, "ea");
@@ -652,7 +675,6 @@ TEST(a_failure_after_the_batch_is_blamed_exactly_once_the_batch_is_suspected) /*
     entry(&rig, "ea");
     run();
     rig.seq = 22;
-    rig.entity = 33;
     entry(&rig, "eb", "late", "ec");
     entry(&rig, "ed");
     run();
@@ -671,7 +693,7 @@ TEST(a_failure_after_the_batch_is_blamed_exactly_once_the_batch_is_suspected) /*
     ck_assert_uint_eq(call.at.index, 2);
     ck_assert_uint_eq(call.at.position, 3);
     ck_assert_uint_eq(call.suspect.seq, 22);
-    ck_assert_uint_eq(call.suspect.hash, channel_request_hash(33, "", (const uint8_t *)"late", 4));
+    ck_assert_uint_eq(call.suspect.hash, channel_request_hash(COMMAND_MACHINE, "", (const uint8_t *)"late", 4));
     ck_assert_uint_eq(rig_status(&rig).applied_position, 2);
     expect_applied(2, 0, "b");
     expect_no_answer();

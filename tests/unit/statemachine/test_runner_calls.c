@@ -32,7 +32,7 @@ static void commit_call(const char *path)
 {
     uint8_t payload[128];
     memcpy(payload, path, strlen(path) + 1);
-    rig.entity = ENTITY_CALL;
+    rig.kind = COMMAND_CALL;
     entry_begin(&rig);
     entry_add_bytes(&rig, payload, (uint32_t)(lockstep_wire_put_uint(payload + strlen(path) + 1, 2, 1) - payload));
     entry_end(&rig, ENTRY_COMMANDS);
@@ -45,7 +45,7 @@ static void ask_step(const char *path, const char *text, uint64_t number, uint64
         *end = lockstep_wire_put_uint(lockstep_wire_put_bytes(request, 1, text, strlen(text)), 2, number);
     struct buffer query;
     buffer_open(&query, 1024);
-    ck_assert(buffer_append(&query, &(struct query_record){.entity = ENTITY_CALL}, sizeof(struct query_record)));
+    ck_assert(buffer_append(&query, &(struct query_record){.kind = COMMAND_CALL}, sizeof(struct query_record)));
     ck_assert(step_write(&(struct step){.path = lockstep_text(path),
                                         .request = {request, (size_t)(end - request)},
                                         .has_request = true,
@@ -93,6 +93,13 @@ TEST(wrong_table_is_refused_with_the_name_of_its_method) /* SV1 */
         ck_assert_int_eq(service_table_make(&service, &table, why, sizeof why), LOCKSTEP_EINVAL);
         ck_assert_msg(strstr(why, rows[i].why) != NULL, "%s", why);
     }
+}
+
+TEST(a_path_of_an_http_rule_has_the_verb_of_that_rule) /* SV20 */
+{
+    const struct service_method method = {.http_rule = lockstep_text("\x2a\x05/v1/a\x3a\x01*")};
+    ck_assert_int_eq((int)service_rule_verb(&method, lockstep_text("/v1/a")), VERB_DELETE);
+    ck_assert_int_eq((int)service_rule_verb(&method, lockstep_text("/v1/b")), VERB_ANY);
 }
 
 TEST(only_a_command_of_the_applying_version_is_applied) /* SV2 */

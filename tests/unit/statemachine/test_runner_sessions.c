@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "lockstep/errors.h"
+#include "proto/api/pb.h"
 #include "statemachine/entities/entities.h"
 
 static struct runner_rig rig;
@@ -356,6 +357,11 @@ TEST(a_skipped_command_counts_as_seen_in_its_session)
 }
 
 /* Run entities that every message `flip` takes to their other phase. */
+/* An encoded AskRequest for an address of 8 bytes, and the two responses. */
+#define FLIP(address) "\n\10" address "\22\4flip"
+#define IS_ON         "\n\2on"
+#define IS_OFF        "\n\3off"
+
 static void start_switches(void)
 {
     static const struct lockstep_layout flip_layout = {.name = "flip"};
@@ -375,18 +381,18 @@ TEST(a_repeated_message_to_an_entity_gets_the_first_answer_even_if_it_is_skipped
 {
     const struct key_id applied = key_id_of("", "a", 1), skipped = key_id_of("", "b", 1);
     start_switches();
-    put(0, applied.session, applied.seq, "switch/1 flip");
-    rig_skip(&rig, put(0, applied.session, applied.seq, "switch/1 flip"), applied.session, applied.seq);
-    put(0, applied.session, applied.seq, "switch/1 flip");
+    put(KIND_ASK, applied.session, applied.seq, FLIP("switch/1"));
+    rig_skip(&rig, put(KIND_ASK, applied.session, applied.seq, FLIP("switch/1")), applied.session, applied.seq);
+    put(KIND_ASK, applied.session, applied.seq, FLIP("switch/1"));
     run();
-    for (log_position position = 1; position <= 3; position++) expect(position, 0, 1, "on");
-    rig_skip(&rig, put(0, skipped.session, skipped.seq, "switch/1 flip"), skipped.session, skipped.seq);
-    put(0, skipped.session, skipped.seq, "switch/1 flip");
-    put(0, 0, 0, "switch/1 flip");
+    for (log_position position = 1; position <= 3; position++) expect(position, 0, 1, IS_ON);
+    rig_skip(&rig, put(KIND_ASK, skipped.session, skipped.seq, FLIP("switch/1")), skipped.session, skipped.seq);
+    put(KIND_ASK, skipped.session, skipped.seq, FLIP("switch/1"));
+    put(KIND_ASK, 0, 0, FLIP("switch/1"));
     run();
     expect_skipped(4, 4);
     expect_skipped(5, 4);
-    expect(6, 0, 6, "off");
+    expect(6, 0, 6, IS_OFF);
     rig_close(&rig);
 }
 
@@ -395,7 +401,7 @@ TEST(a_skipped_message_is_called_skipped_even_if_the_table_of_keys_is_full) /* Y
     start_switches();
     for (log_position position = 1; position <= rig.setup.sessions.keys_max + 1; position++) {
         const struct key_id key = key_id_of("", &position, sizeof position);
-        rig_skip(&rig, put(0, key.session, key.seq, "switch/1 flip"), key.session, key.seq);
+        rig_skip(&rig, put(KIND_ASK, key.session, key.seq, FLIP("switch/1")), key.session, key.seq);
         run();
         expect_skipped(position, position);
     }
@@ -403,11 +409,11 @@ TEST(a_skipped_message_is_called_skipped_even_if_the_table_of_keys_is_full) /* Y
     rig_close(&rig);
 }
 
-static void put_quota(const char *command)
+static void put_quota(uint64_t bytes)
 {
-    rig.entity = LOCKSTEP_ENTITY_OPERATOR;
-    put(0, 0, 0, command);
-    rig.entity = 0;
+    char request[16] = "";
+    (void)pb_write(request, &(struct pb_limits){.quota = bytes});
+    put(KIND_SET_LIMITS, 0, 0, request);
 }
 
 TEST(a_late_copy_of_a_message_that_the_quota_has_refused_is_not_applied) /* Y34 */
@@ -415,11 +421,11 @@ TEST(a_late_copy_of_a_message_that_the_quota_has_refused_is_not_applied) /* Y34 
     const struct key_id key = key_id_of("", "a", 1);
     const int32_t codes[] = {0, 0, LOCKSTEP_OVER_QUOTA, 0, LOCKSTEP_OVER_QUOTA};
     start_switches();
-    put(0, 0, 0, "switch/1 flip");
-    put_quota(".limits {\"quota\":1}");
-    put(0, key.session, key.seq, "switch/2 flip");
-    put_quota(".limits {\"quota\":99999}");
-    put(0, key.session, key.seq, "switch/2 flip");
+    put(KIND_ASK, 0, 0, FLIP("switch/1"));
+    put_quota(1);
+    put(KIND_ASK, key.session, key.seq, FLIP("switch/2"));
+    put_quota(99999);
+    put(KIND_ASK, key.session, key.seq, FLIP("switch/2"));
     run();
     for (size_t i = 0; i < sizeof codes / sizeof *codes; i++) {
         ck_assert(rig_answer(&rig, &answer));

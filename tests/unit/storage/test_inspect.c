@@ -445,8 +445,8 @@ TEST(an_older_state_record_is_refused_with_both_numbers) /* another layout, not 
 
 TEST(a_newer_entry_in_the_log_is_refused_with_both_numbers)
 {
-    patch_value(TABLE_ENTRIES, STORED, 16, 2, 2, ENTRY_HEADER_BYTES);
-    check_refused("data.mdb", 2, ENTRY_VERSION);
+    patch_value(TABLE_ENTRIES, STORED, 16, ENTRY_VERSION + 1, 2, ENTRY_HEADER_BYTES);
+    check_refused("data.mdb", ENTRY_VERSION + 1, ENTRY_VERSION);
 }
 
 TEST(a_newer_configuration_in_the_log_is_refused_with_both_numbers)

@@ -141,8 +141,8 @@ int node_machine_overview(const struct node *node, struct node_machine_overview 
 
 uint32_t node_bucket_served_epoch(const struct node *node, uint32_t bucket)
 {
-    (void)node, (void)bucket;
-    return 0;
+    (void)bucket;
+    return node->served_epoch;
 }
 
 uint32_t node_shards(const struct node *node)
@@ -303,6 +303,27 @@ void fake_answer(struct node *node, uint32_t count, int error)
         lk_assert(node->answered_count < node->asked_count);
         answer_one(node, error);
     }
+    node->draining = false;
+}
+
+uint32_t fake_open_count(const struct node *node)
+{
+    return node->asked_count - node->answered_count;
+}
+
+const struct fake_asked *fake_oldest(const struct node *node)
+{
+    lk_assert(fake_open_count(node) > 0);
+    return &node->asked[node->answered_count];
+}
+
+void fake_reply(struct node *node, struct reply reply)
+{
+    const struct fake_asked *asked = fake_oldest(node);
+    node->answered_count++;
+    node->draining = true;
+    if (!asked->cancelled)
+        (asked->is_query ? node->owner.queried : node->owner.proposed)(node->owner.context, asked->tag, &reply);
     node->draining = false;
 }
 

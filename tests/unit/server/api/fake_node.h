@@ -31,6 +31,7 @@ struct node {
     unsigned leader; /* slot */
     int refuse;      /* the result of node_propose, node_query and node_transfer; 0 = accepted */
     bool hands_over;
+    uint32_t served_epoch;                       /* of every bucket */
     uint64_t quarantined_seq;                    /* node_propose refuses this command; 0 = none */
     struct node_machine_request machine_request; /* the last one */
     struct node_machine_result machine_result;   /* the result to give */
@@ -48,6 +49,11 @@ struct node {
 void fake_node_init(struct node *node);
 /* Answer the `count` oldest open requests with their payloads, or fail them if `error` is not 0. */
 void fake_answer(struct node *node, uint32_t count, int error);
+/* The number of open requests, and the oldest of them. */
+uint32_t fake_open_count(const struct node *node);
+const struct fake_asked *fake_oldest(const struct node *node);
+/* Give the oldest open command or query this answer. */
+void fake_reply(struct node *node, struct reply reply);
 /* Run one iteration. With auto_answer, every request is answered. */
 void fake_drain(struct node *node);
 

@@ -13,6 +13,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "base/text.h"
+#include "proto/messages.h"
 #include "proto/own_socket.h"
 #include "tests/support/clock.h"
 #include "tests/support/unit.h"
@@ -77,6 +79,11 @@ bool client_pump(struct client *client)
     static uint8_t bytes[65536];
     bool moved = false;
     if (client->fd < 0 || client->grpc == NULL) return false;
+    if (client->preamble != NULL && tls_socket_is_ready(&client->socket)) {
+        const struct iovec preamble = {strcpy((char *)bytes, client->preamble), strlen(client->preamble)};
+        ck_assert_int_eq(tls_socket_send(&client->socket, &preamble, 1), (ssize_t)preamble.iov_len);
+        client->preamble = NULL;
+    }
     for (size_t n;
          tls_socket_is_ready(&client->socket) && (n = grpc_client_send(client->grpc, bytes, sizeof bytes)) > 0;
          moved = true)
@@ -156,7 +163,9 @@ static void on_message(void *owner, struct grpc_client_call *call, const uint8_t
 {
     (void)owner;
     struct client_call *seen = grpc_client_user(call);
-    seen->messages++;
+    if (seen->messages++ == 0)
+        memcpy(seen->first, bytes, seen->first_bytes = n < sizeof seen->first ? n : sizeof seen->first);
+    seen->long_messages += n > sizeof seen->first;
     seen->bytes += n;
     seen->last_bytes = n;
     if (n >= sizeof seen->tail) memcpy(seen->tail, bytes + n - sizeof seen->tail, sizeof seen->tail);
@@ -177,6 +186,11 @@ static void on_end(void *owner, struct grpc_client_call *call, const struct grpc
         struct grpc_pair pair = result->pairs[i];
         if (grpc_text_equals(pair.name, "lockstep-leader")) text_copy(seen->leader, sizeof seen->leader, pair.value);
         if (grpc_text_equals(pair.name, "lockstep-outcome")) text_copy(seen->outcome, sizeof seen->outcome, pair.value);
+        if (grpc_text_equals(pair.name, "lockstep-cause")) text_copy(seen->cause, sizeof seen->cause, pair.value);
+        if (grpc_text_equals(pair.name, "lockstep-code")) text_copy(seen->code, sizeof seen->code, pair.value);
+        if (grpc_text_equals(pair.name, "lockstep-error-bin")) text_copy(seen->error, sizeof seen->error, pair.value);
+        if (grpc_text_equals(pair.name, "lockstep-repeated"))
+            text_copy(seen->repeated, sizeof seen->repeated, pair.value);
         if (grpc_text_equals(pair.name, "lockstep-retry-after-ms"))
             text_copy(seen->retry_after, sizeof seen->retry_after, pair.value);
     }
@@ -197,6 +211,7 @@ struct client *client_open(struct rig *rig, unsigned index)
                                               .messages_bytes_max = 64 << 20};
     struct client *client = &rig->clients[index];
     client->fd = rig_connect(rig);
+    client->preamble = rig->preamble;
     ck_assert_int_eq(tls_socket_dial(&client->socket, client->fd, rig->tls, TLS_CLIENT_DIALS, NULL), 0);
     ck_assert_int_eq(grpc_client_open(&rig->pool, &limits, &ops, client, rig->address, &client->grpc), 0);
     rig_settle(rig);
@@ -225,12 +240,84 @@ struct grpc_client_call *client_call_with(struct client *client, unsigned index,
     return seen->call;
 }
 
-struct grpc_client_call *client_call(struct client *client, unsigned index, const char *path, const void *bytes,
-                                     size_t n, bool more)
+struct grpc_client_call *rig_call(struct client *client, unsigned index, const char *path, const void *bytes, size_t n,
+                                  bool more)
 {
     struct grpc_client_call *call = client_call_with(client, index, path, bytes, n, 0, false);
     if (!more) grpc_client_half_close(call);
     return call;
+}
+
+struct client_call *rig_request(struct client *client, unsigned index, const char *path, struct word request,
+                                uint64_t timeout_ns, const char *const *metadata)
+{
+    struct grpc_pair pairs[GRPC_PAIRS_MAX] = {0};
+    struct client_call *seen = &client->calls[index];
+    size_t count = 0;
+    for (; metadata != NULL && metadata[0] != NULL; metadata += 2)
+        pairs[count++] = (struct grpc_pair){grpc_text(metadata[0]), grpc_text(metadata[1])};
+    memset(seen, 0, sizeof *seen);
+    ck_assert_int_eq(grpc_client_start(client->grpc, path, timeout_ns, pairs, count, seen, &seen->call), 0);
+    ck_assert_int_eq(grpc_client_message(seen->call, (const uint8_t *)request.text, request.bytes), 0);
+    grpc_client_half_close(seen->call);
+    return seen;
+}
+
+static char *rig_memory(size_t bytes)
+{
+    static char memory[16][300 << 10];
+    static unsigned uses;
+    ck_assert_uint_le(bytes, sizeof *memory);
+    return memory[uses++ % 16];
+}
+
+struct word rig_encode(const struct pb_type *type, const void *message)
+{
+    char *to = rig_memory(pb_bytes_as(type, message));
+    return word_between(to, pb_write_as(type, to, message));
+}
+
+struct word rig_wrap(enum rpc rpc, uint32_t kind, struct word request)
+{
+    const struct propose_request command = {
+        .command = (const uint8_t *)request.text, .command_bytes = request.bytes, .kind = kind};
+    const struct query_request query = {.query = command.command, .query_bytes = request.bytes, .kind = kind};
+    uint8_t *to = (uint8_t *)rig_memory(request.bytes + 64), *end = to;
+    if (rpc == RPC_PROPOSE_STREAM) {
+        ck_assert_uint_lt(propose_request_bytes(&command), 128);
+        *end++ = '\n';
+        *end++ = (uint8_t)propose_request_bytes(&command);
+    }
+    end = rpc == RPC_QUERY ? query_request_put(end, &query) : propose_request_put(end, &command);
+    return word_of_bytes(to, (size_t)(end - to));
+}
+
+struct reply rig_reply(int32_t code, struct word body)
+{
+    return (struct reply){.code = code, .body = (const uint8_t *)body.text, .body_bytes = body.bytes};
+}
+
+void rig_expect_error(const struct client_call *call, enum grpc_status status, const char *outcome,
+                      struct pb_error error)
+{
+    char encoded[sizeof call->error];
+    error.message = word_of("");
+    const struct word bytes = ENCODED(error);
+    *text_write_base64(encoded, bytes.text, bytes.bytes) = 0;
+    ck_assert_uint_eq(call->ends, 1);
+    ck_assert_msg(call->status == (int)status, "status %d: %s", call->status, call->message);
+    ck_assert_str_eq(call->outcome, outcome);
+    ck_assert_uint_eq(word_to_number(word_of(call->code)), error.code);
+    ck_assert_str_eq(call->error, encoded);
+}
+
+void rig_add_event(struct rig *rig, const char *name, struct word data)
+{
+    static uint8_t bytes[8192];
+    const struct event_record head = {++rig->node.view.last, 0, (uint32_t)strlen(name)};
+    uint8_t *end = mempcpy(mempcpy(mempcpy(bytes, &head, sizeof head), name, head.name_bytes), data.text, data.bytes);
+    ck_assert(topics_add(rig->node.view.topics, &(struct mailbox_record){RECORD_EVENT, (uint32_t)(end - bytes), bytes},
+                         &(size_t){0}));
 }
 
 const char *rig_http(struct rig *rig, const char *request, bool *ret_closed)

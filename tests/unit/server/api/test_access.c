@@ -9,7 +9,7 @@
 #include <unistd.h>
 
 #include "proto/lockstep.pb-c.h"
-#include "server/api/internal.h"
+#include "server/api/http/http.h"
 #include "tests/support/certificates.h"
 #include "tests/support/clock.h"
 #include "tests/support/unit.h"
@@ -69,7 +69,7 @@ TEST_FIXTURE(set_up, tear_down);
 static const struct client_call *ask(struct client *client, enum rpc rpc, const ProtobufCMessage *request)
 {
     uint8_t bytes[4096] = {0};
-    client_call(client, 0, rpc_path(rpc), bytes, request != NULL ? protobuf_c_message_pack(request, bytes) : 0, false);
+    rig_call(client, 0, rpc_path(rpc), bytes, request != NULL ? protobuf_c_message_pack(request, bytes) : 0, false);
     rig_settle(&rig);
     RIG_IDLE_UNTIL(&rig, client->calls[0].ends > 0);
     return &client->calls[0];
@@ -251,6 +251,7 @@ TEST_LOOP(each_rpc_needs_exactly_its_permission_before_any_message, 0, __builtin
                                         [RPC_CLOSE_SESSION] = "write",
                                         [RPC_QUERY] = "read or write",
                                         [RPC_WATCH] = "read or tail",
+                                        [RPC_ENTITY_WATCH] = "read",
                                         [RPC_LOCATE] = "monitor or read or write or tail",
                                         [RPC_TRANSFER] = "operate",
                                         [RPC_REWIND_TIME] = "operate",
@@ -285,21 +286,27 @@ TEST_LOOP(each_rpc_needs_exactly_its_permission_before_any_message, 0, __builtin
     }
 }
 
-TEST_LOOP(the_operators_entity_needs_operate_on_every_way_in, 0, 3) /* F3, F7 */
+#define PLAIN_Y  "\x0a\x03\x0a\x01y"
+#define LIMITS_7 "\x0a\x02\x08\x07\x20\x32" /* SetLimits with the quota 7 */
+
+TEST_LOOP(an_operators_method_needs_operate_on_every_way_in, 0, 5) /* F3, F7, MS8 */
 {
-#define ENTITY "\xff\xff\xff\xff\xff\xff\xff\xff"
     static const struct {
-        enum rpc rpc;
-        const char *request;
+        const char *path, *request;
         unsigned allowed, all; /* commands or queries that reach the node, without and with the permission */
+        const char *line;      /* a part of the audit log's line */
     } ways[] = {
-        {RPC_PROPOSE, "\x0a\x01x\x21" ENTITY, 0, 1},
-        {RPC_QUERY, "\x0a\x01x\x11" ENTITY, 0, 1},
-        {RPC_PROPOSE_STREAM, "\x0a\x03\x0a\x01y\x0a\x0c\x0a\x01x\x21" ENTITY "\x0a\x03\x0a\x01z", 1, 3},
+#define SET_LIMITS "\"command\":\"/lockstep.v1.State/SetLimits {\\\"quota\\\":7,"
+#define LIST_KEYS  "\"query\":\"/lockstep.v1.State/ListKeys {\\\"prefix\\\":\\\"x\\\","
+        {"/lockstep.v1.Lockstep/Propose", LIMITS_7, 0, 1, SET_LIMITS},
+        {"/lockstep.v1.Lockstep/Query", "\x0a\x03\x0a\x01x\x10\x33", 0, 1, LIST_KEYS},
+        {"/lockstep.v1.Lockstep/ProposeStream", PLAIN_Y "\x0a\x06" LIMITS_7 PLAIN_Y, 1, 3, SET_LIMITS},
+        {"/lockstep.v1.State/SetLimits", "\x08\x07", 0, 1, SET_LIMITS},
+        {"/lockstep.v1.State/ListKeys", "\x0a\x01x", 0, 1, LIST_KEYS},
     };
     struct client *client = client_open(&rig, 0);
     ann.permissions = PERMISSIONS_ALL & ~PERMISSION_OPERATE;
-    client_call(client, 0, rpc_path(ways[_i].rpc), ways[_i].request, strlen(ways[_i].request), false);
+    rig_call(client, 0, ways[_i].path, ways[_i].request, strlen(ways[_i].request), false);
     RIG_RUN_UNTIL(&rig, client->calls[0].ends + rig.node.asked_count > 0);
     ck_assert_uint_eq(rig.node.asked_count, ways[_i].allowed);
     fake_answer(&rig.node, ways[_i].allowed, 0);
@@ -310,38 +317,50 @@ TEST_LOOP(the_operators_entity_needs_operate_on_every_way_in, 0, 3) /* F3, F7 */
     ck_assert_uint_eq(lines_with("refusals.log", "operate"), 1);
 
     ann.permissions = PERMISSIONS_ALL;
-    client_call(client, 1, rpc_path(ways[_i].rpc), ways[_i].request, strlen(ways[_i].request), false);
+    rig_call(client, 1, ways[_i].path, ways[_i].request, strlen(ways[_i].request), false);
     RIG_RUN_UNTIL(&rig, rig.node.asked_count - rig.node.answered_count == ways[_i].all);
     fake_answer(&rig.node, ways[_i].all, 0);
     RIG_RUN_UNTIL(&rig, client->calls[1].ends > 0);
     ck_assert_int_eq(client->calls[1].status, GRPC_OK);
-    ck_assert_uint_eq(lines_with("audit.log", ways[_i].rpc == RPC_QUERY ? "\"query\":\"x\"" : "\"command\":\"x\""), 1);
+    ck_assert_uint_eq(lines_with("audit.log", ways[_i].line), 1);
 }
 
 TEST(a_quarantined_command_does_not_hide_the_next_command_of_its_stream) /* F7 */
 {
-    static const char batch[] = "\x0a\x15\x0a\x01y\x11sessionA\x19\x07\0\0\0\0\0\0\0\x0a\x0c\x0a\x01x\x21" ENTITY;
+    static const char batch[] = "\x0a\x15\x0a\x01y\x11sessionA\x19\x07\0\0\0\0\0\0\0\x0a\x06" LIMITS_7;
     rig.node.quarantined_seq = 7;
-    client_call(client_open(&rig, 0), 0, rpc_path(RPC_PROPOSE_STREAM), batch, sizeof batch - 1, false);
+    rig_call(client_open(&rig, 0), 0, rpc_path(RPC_PROPOSE_STREAM), batch, sizeof batch - 1, false);
     RIG_RUN_UNTIL(&rig, rig.node.asked_count == 1);
-    ck_assert_uint_eq(lines_with("audit.log", "\"command\":\"x\""), 1);
+    ck_assert_uint_eq(lines_with("audit.log", SET_LIMITS), 1);
     fake_answer(&rig.node, 1, 0);
 }
 
 TEST(neither_padding_nor_length_hides_an_operators_command) /* F7 */
 {
-    static uint8_t text[AUDIT_REQUEST_BYTES_MAX + 1], bytes[sizeof text + 32];
-    struct propose_request request = {.command = text, .command_bytes = 4007, .entity = LOCKSTEP_ENTITY_OPERATOR};
+    static char text[AUDIT_REQUEST_BYTES_MAX + 1];
+    const char *path = pb_method_of(KIND_ASK_AS_OPERATOR)->path;
+    struct pb_ask_request request = {.fields = {text, 4007}};
     struct client *client = client_open(&rig, 0);
-    memcpy((uint8_t *)memset(text, ' ', sizeof text) + 4000, ".drop\xc3\xa9", 7);
-    client_call(client, 0, rpc_path(RPC_PROPOSE), bytes, (size_t)(propose_request_put(bytes, &request) - bytes), false);
+    memcpy((char *)memset(text, ' ', sizeof text) + 4000, ".drop\xc3\xa9", 7);
+    rig_request(client, 0, path, ENCODED(request), 0, NULL);
     RIG_RUN_UNTIL(&rig, rig.node.asked_count == 1);
-    ck_assert_uint_eq(lines_with("audit.log", " .drop\xc3\xa9\"}"), 1);
+    ck_assert_uint_eq(lines_with("audit.log", " .drop\xc3\xa9\\\","), 1);
     fake_answer(&rig.node, 1, 0);
-    request.command_bytes = sizeof text;
-    client_call(client, 1, rpc_path(RPC_PROPOSE), bytes, (size_t)(propose_request_put(bytes, &request) - bytes), false);
+    request.fields.bytes = sizeof text;
+    rig_request(client, 1, path, ENCODED(request), 0, NULL);
     RIG_RUN_UNTIL(&rig, client->calls[1].ends > 0);
     ck_assert_ptr_nonnull(strstr(client->calls[1].message, "too long for the audit log"));
+}
+
+TEST(traffic_between_shards_needs_the_permission_shard) /* F3 */
+{
+    struct client *client = client_open(&rig, 0);
+    ann.permissions = PERMISSIONS_ALL & ~PERMISSION_SHARD;
+    rig_request(client, 0, pb_method_of(KIND_DELIVER)->path, word_of(""), 0, NULL);
+    rig_request(client, 1, rpc_path(RPC_QUERY), rig_wrap(RPC_QUERY, KIND_READ_CHUNK, word_of("")), 0, NULL);
+    RIG_RUN_UNTIL(&rig, client->calls[0].ends + client->calls[1].ends + rig.node.asked_count == 2);
+    for (unsigned i = 0; i < 2; i++)
+        ck_assert_ptr_nonnull(strstr(client->calls[i].message, "lacks the permission \"shard\""));
 }
 
 TEST(every_request_reaches_the_node_with_the_name_of_its_client) /* Z4, E8 */
@@ -353,7 +372,7 @@ TEST(every_request_reaches_the_node_with_the_name_of_its_client) /* Z4, E8 */
     struct client *client = client_open(&rig, 0);
     for (unsigned i = 0; i < sizeof rpcs / sizeof *rpcs; i++) {
         size_t bytes = rpcs[i] != RPC_QUERY ? protobuf_c_message_pack(&session.base, request) : 0;
-        client_call(client, i, rpc_path(rpcs[i]), request, bytes, false);
+        rig_call(client, i, rpc_path(rpcs[i]), request, bytes, false);
         RIG_RUN_UNTIL(&rig, rig.node.asked_count == i + 1);
         const struct fake_asked *asked = &rig.node.asked[i];
         ck_assert_pstr_eq(asked->is_query ? asked->query.client : asked->command.client, "ann");
@@ -370,67 +389,102 @@ static void limit_ann(void)
     rig.node.status.runner.started = rig.node.status.runner.has_entities = true;
 }
 
-/* Send a request with this text in its first field, which all four kinds of requests have. more  further fields */
-static const struct client_call *call_with_text(struct client *client, unsigned number, enum rpc rpc, const char *text,
-                                                const char *more)
+/* Make a call, and let the node give an empty answer. */
+static const struct client_call *call_and_answer(struct client *client, unsigned number, const char *path,
+                                                 struct word request)
 {
-    char request[128];
-    int at = rpc == RPC_PROPOSE_STREAM ? sprintf(request, "\n%c", (int)strlen(text) + 2) : 0;
-    at += sprintf(request + at, "\n%c%s%s", (int)strlen(text), text, more);
-    const struct client_call *call = &client->calls[number];
-    size_t asked = rig.node.asked_count;
-    client_call(client, number, rpc_path(rpc), request, (size_t)at, false);
-    RIG_RUN_UNTIL(&rig, call->ends + call->messages > 0 || rig.node.asked_count > asked);
-    if (rig.node.asked_count > asked) fake_answer(&rig.node, 1, 0);
-    if (rpc != RPC_WATCH) RIG_RUN_UNTIL(&rig, call->ends > 0);
+    const struct client_call *call = rig_request(client, number, path, request, 0, METADATA("lockstep-wait", "no"));
+    const uint32_t open = fake_open_count(&rig.node);
+    RIG_RUN_UNTIL(&rig, call->ends + call->messages > 0 || fake_open_count(&rig.node) > open);
+    if (fake_open_count(&rig.node) > open) fake_reply(&rig.node, (struct reply){0});
+    RIG_RUN_UNTIL(&rig, call->ends > 0 || (call->messages > 0 && strstr(path, "/Watch") != NULL));
     return call;
 }
 
+/* A request with this text in its first field. more  further fields */
+static struct word request_with_text(struct word text, const char *more)
+{
+    static char request[128];
+    char *end = mempcpy(request + sprintf(request, "\n%c", (int)text.bytes), text.text, text.bytes);
+    return word_between(request, stpcpy(end, more));
+}
+
+static const struct client_call *call_with_text(struct client *client, unsigned number, enum rpc rpc, const char *text,
+                                                const char *more)
+{
+    return call_and_answer(client, number, rpc_path(rpc), request_with_text(word_of(text), more));
+}
+
+/* The same for Propose or Query with a request of this kind. */
+static const struct client_call *call_with_kind(struct client *client, unsigned number, enum rpc rpc, enum pb_kind kind,
+                                                const char *text)
+{
+    return call_and_answer(client, number, rpc_path(rpc), rig_wrap(rpc, kind, request_with_text(word_of(text), "")));
+}
+
+#define TEXT(text)                                                                                                     \
+    {                                                                                                                  \
+        text, sizeof text - 1                                                                                          \
+    }
+#define JOB_ID                                                                                                         \
+    "\x12\x05"                                                                                                         \
+    "1-2-3"
+static const struct limited_request {
+    enum pb_kind kind;
+    struct word text;
+    const char *more;
+    const char *lacks; /* NULL = allowed */
+} limited_requests[] = {
+    {KIND_ASK, TEXT("order/1"), "", NULL},
+    {KIND_ASK, TEXT("order/stock/1"), "", NULL},
+    {KIND_ASK, TEXT("stock/1"), "", "write:stock"},
+    {KIND_ASK, TEXT("stock/order/1"), "", "write:stock"},
+    {KIND_ASK, TEXT("orders/1"), "", "write:orders"},
+    {KIND_ASK, TEXT("orde/1"), "", "write:orde"},
+    {KIND_ASK, TEXT("pay/1"), "", "write:pay"},
+    {KIND_ASK, TEXT("order_of_more_than_thirty_one_bytes/1"), "", "write"},
+    {KIND_ASK, TEXT(" order/1"), "", "write"},
+    {KIND_ASK, TEXT("%6Frder/1"), "", "write"},
+    {KIND_ASK, TEXT("order\0s/1"), "", "write"},
+    {KIND_ASK, TEXT(""), "", "write"},
+    {KIND_ASK, TEXT("order/1"), "\n\x07stock/1", "write"},
+    {KIND_ASK, TEXT("stock/1"), "\n\x07order/1", "write"},
+    {KIND_ASK, TEXT("order/1"), "\x12", "write"},
+    {KIND_ASK_AS_OPERATOR, TEXT("order/1"), "", "write"},
+    {KIND_TAKE, TEXT("pay"), "", NULL},
+    {KIND_TAKE, TEXT("order"), "", "work:order"},
+    {KIND_FINISH, TEXT("pay"), JOB_ID, NULL},
+    {KIND_FINISH, TEXT("pay/x"), JOB_ID, "write"},
+    {KIND_FINISH, TEXT("p%61y"), JOB_ID, "write"},
+    {KIND_FINISH, TEXT("mail"), "\x12\x05pay/1", "work:mail"},
+    {KIND_RENEW, TEXT("mail"), JOB_ID, "work:mail"},
+    {KIND_FAIL, TEXT(""), JOB_ID, "write"},
+    {KIND_DISCARD, TEXT("pay"), "", "write"},
+    {KIND_SHOW, TEXT("stock/1"), "", NULL},
+    {KIND_SHOW, TEXT("user/1"), "", "read:user"},
+    {KIND_READ, TEXT("user/1"), "", "read:user"},
+    {KIND_LIST, TEXT("order"), "", NULL},
+    {KIND_LIST, TEXT(""), "\x12\x05order", "read"},
+    {KIND_LIST, TEXT("/order"), "", "read"},
+    {KIND_LIST_TYPES, TEXT("order"), "", NULL},
+    {KIND_LIST_TYPES, TEXT(""), "", "read"},
+    {KIND_GET_QUEUE, TEXT("pay"), "", NULL},
+    {KIND_LIST_JOBS, TEXT("order"), "", "work:order"},
+    {KIND_LIST_QUEUES, TEXT("pay"), "", "read"},
+    {KIND_LIST_DEAD_LETTERS, TEXT("order"), "", "read"},
+    {KIND_LIST_WAITING, TEXT("order"), "", "read"},
+    {KIND_GET_MAP, TEXT(""), "", NULL},
+};
+
 #define WATCH_COMMANDS "\x18\x01"
 #define WATCH_EXACT    "\x20\x01"
-static const struct limited_request {
+static const struct limited_call {
     enum rpc rpc;
     const char *text, *more;
     const char *lacks; /* NULL = allowed */
-} limited_requests[] = {
-    {RPC_PROPOSE, "order/1 place", "", NULL},
-    {RPC_PROPOSE, " \t\x01order/stock/1 place{}", "", NULL},
-    {RPC_PROPOSE, "stock/1 take", "", "write:stock"},
-    {RPC_PROPOSE, "\nstock/order/1 take", "", "write:stock"},
-    {RPC_PROPOSE, "orders/1 place", "", "write:orders"},
-    {RPC_PROPOSE, "orde/1 place", "", "write:orde"},
-    {RPC_PROPOSE, "pay/1 place", "", "write:pay"},
-    {RPC_PROPOSE, "order_of_more_than_thirty_one_bytes/1 place", "", "write"},
-    {RPC_PROPOSE, "%6Frder%2F%20 place", "", NULL},
-    {RPC_PROPOSE, "stock%2Forder/1 take", "", "write:stock"},
-    {RPC_PROPOSE, "order%00s/1 place", "", "write"},
-    {RPC_PROPOSE, ".done p%61y/1-2", "", "write"},
-    {RPC_PROPOSE, "", "", "write"},
-    {RPC_PROPOSE, ".take pay{}", "", NULL},
-    {RPC_PROPOSE, ".take order", "", "work:order"},
-    {RPC_PROPOSE, ".take pay/x", "", "write"},
-    {RPC_PROPOSE, ".done pay/1-2 charged", "", NULL},
-    {RPC_PROPOSE, ".keep mail/1-2", "", "work:mail"},
-    {RPC_PROPOSE, ".done mail/pay/1-2", "", "work:mail"},
-    {RPC_PROPOSE, ".fail 1-2", "", "write"},
-    {RPC_PROPOSE, ".discard pay", "", "write"},
-    {RPC_PROPOSE, ".unknown order/1", "", "write"},
-    {RPC_PROPOSE_STREAM, "order/1 place", "", NULL},
-    {RPC_PROPOSE_STREAM, "stock/1 take", "", "write:stock"},
-    {RPC_QUERY, "stock/1", "", NULL},
-    {RPC_QUERY, "user/1", "", "read:user"},
-    {RPC_QUERY, ".show user/1", "", "read:user"},
-    {RPC_QUERY, ".list order {}", "", NULL},
-    {RPC_QUERY, ".list {}", "", "read"},
-    {RPC_QUERY, ".list /order", "", "read"},
-    {RPC_QUERY, ".types order", "", NULL},
-    {RPC_QUERY, ".types", "", "read"},
-    {RPC_QUERY, ".queue pay", "", NULL},
-    {RPC_QUERY, ".jobs order", "", "work:order"},
-    {RPC_QUERY, ".queues pay", "", "read"},
-    {RPC_QUERY, ".dead-letters order", "", "read"},
-    {RPC_QUERY, ".waiting order", "", "read"},
-    {RPC_QUERY, ".engine", "", NULL},
+} limited_calls[] = {
+    {RPC_PROPOSE, "order/1 place", "", "write"},
+    {RPC_QUERY, "order/1", "", "read"},
     {RPC_WATCH, "order/", "", NULL},
     {RPC_WATCH, "order", "", "read"},
     {RPC_WATCH, "", "", "read"},
@@ -439,6 +493,11 @@ static const struct limited_request {
     {RPC_WATCH, ".queue/pay", WATCH_EXACT, NULL},
     {RPC_WATCH, ".queue/pay", "", "read"},
     {RPC_WATCH, "order/", WATCH_COMMANDS, "tail"},
+    {RPC_ENTITY_WATCH, "order", "", NULL},
+    {RPC_ENTITY_WATCH, "order/1", "", NULL},
+    {RPC_ENTITY_WATCH, "orders", "", "read:orders"},
+    {RPC_ENTITY_WATCH, "user/order/1", "", "read:user"},
+    {RPC_ENTITY_WATCH, "", "", "read"},
 };
 
 static void expect_lack(const struct client_call *call, const char *permission)
@@ -449,17 +508,33 @@ static void expect_lack(const struct client_call *call, const char *permission)
     ck_assert_msg(strstr(call->message, words) != NULL, "%s", call->message);
 }
 
-/* F10 */
-TEST_LOOP(a_limited_permission_allows_only_its_type_or_queue, 0, sizeof limited_requests / sizeof *limited_requests)
+static void expect_lack_or_response(const struct client_call *call, const char *lacks)
 {
-    const struct limited_request *request = &limited_requests[_i];
-    limit_ann();
-    const struct client_call *call =
-        call_with_text(client_open(&rig, 0), 0, request->rpc, request->text, request->more);
-    if (request->lacks != NULL)
-        expect_lack(call, request->lacks);
+    if (lacks != NULL)
+        expect_lack(call, lacks);
     else
-        ck_assert_uint_eq(call->messages, 1);
+        ck_assert_msg(call->messages > 0, "%s", call->message);
+}
+
+TEST(a_limited_permission_allows_only_its_type_or_queue) /* F10 */
+{
+    struct client *client = client_open(&rig, 0);
+    limit_ann();
+    ann.permissions = PERMISSION_OPERATE;
+    for (size_t i = 0; i < sizeof limited_requests / sizeof *limited_requests; i++) {
+        const struct limited_request *limited = &limited_requests[i];
+        const struct pb_method *method = pb_method_of(limited->kind);
+        const struct word request = request_with_text(limited->text, limited->more);
+        expect_lack_or_response(call_and_answer(client, 0, method->path, request), limited->lacks);
+        for (enum rpc rpc = RPC_PROPOSE; rpc <= RPC_QUERY; rpc++)
+            if (method->is_query == (rpc == RPC_QUERY))
+                expect_lack_or_response(
+                    call_and_answer(client, 0, rpc_path(rpc), rig_wrap(rpc, limited->kind, request)), limited->lacks);
+    }
+    for (unsigned i = 0; i < sizeof limited_calls / sizeof *limited_calls; i++) {
+        const struct limited_call *limited = &limited_calls[i];
+        expect_lack_or_response(call_with_text(client, i, limited->rpc, limited->text, limited->more), limited->lacks);
+    }
 }
 
 TEST(a_limited_permission_needs_a_machine_of_entities) /* F10 */
@@ -467,11 +542,11 @@ TEST(a_limited_permission_needs_a_machine_of_entities) /* F10 */
     limit_ann();
     struct client *client = client_open(&rig, 0);
     rig.node.status.runner.has_entities = false;
-    const struct client_call *call = call_with_text(client, 0, RPC_PROPOSE, "order/1 place", "");
+    const struct client_call *call = call_with_kind(client, 0, RPC_PROPOSE, KIND_ASK, "order/1");
     expect_lack(call, "write");
     ck_assert_ptr_nonnull(strstr(call->message, "no entity types"));
     rig.node.status.runner.started = false;
-    ck_assert_int_eq(call_with_text(client, 1, RPC_QUERY, "order/1", "")->status, GRPC_UNAVAILABLE);
+    ck_assert_int_eq(call_with_kind(client, 1, RPC_QUERY, KIND_SHOW, "order/1")->status, GRPC_UNAVAILABLE);
 }
 
 TEST(write_allows_the_query_of_a_deferred_reply_and_no_other) /* SV16 */
@@ -479,25 +554,23 @@ TEST(write_allows_the_query_of_a_deferred_reply_and_no_other) /* SV16 */
     struct client *client = client_open(&rig, 0);
     limit_ann();
     strcpy(ann.limited[0], "read:other"); /* in place of read:order */
-    ck_assert_uint_eq(call_with_text(client, 3, RPC_QUERY, ".reply order/1 7", "")->messages, 1);
-    expect_lack(call_with_text(client, 4, RPC_QUERY, ".reply user/1 7", ""), "read:user");
+    ck_assert_uint_eq(call_with_kind(client, 3, RPC_QUERY, KIND_AWAIT_REPLY, "order/1")->messages, 1);
+    expect_lack(call_with_kind(client, 4, RPC_QUERY, KIND_AWAIT_REPLY, "user/1"), "read:user");
     ann.permissions = PERMISSION_WRITE;
-    ck_assert_uint_eq(call_with_text(client, 0, RPC_QUERY, ".reply user/1 7", "")->messages, 1);
-    expect_lack(call_with_text(client, 1, RPC_QUERY, "user/1", ""), "read:user");
+    ck_assert_uint_eq(call_with_kind(client, 0, RPC_QUERY, KIND_AWAIT_REPLY, "user/1")->messages, 1);
+    expect_lack(call_with_kind(client, 1, RPC_QUERY, KIND_SHOW, "user/1"), "read:user");
     rig.node.status.runner.has_entities = false;
-    expect_lack(call_with_text(client, 2, RPC_QUERY, ".reply user/1 7", ""), "read");
+    expect_lack(call_with_kind(client, 2, RPC_QUERY, KIND_PLAIN, "user/1"), "read");
 }
 
 TEST(a_narrowed_permission_reaches_a_call_that_waits_for_its_reply) /* F5, SV17 */
 {
-    static const char command[] = "\n\x08user/1 x", pending[] = ".reply user/1 7";
+    const struct pb_error pending = {.message = word_of("not yet"), .pending = {word_of("user/1"), 7}};
     struct client *client = client_open(&rig, 0);
     rig.node.status.runner.started = rig.node.status.runner.has_entities = true;
-    client_call(client, 0, rpc_path(RPC_PROPOSE), command, sizeof command - 1, false);
+    rig_request(client, 0, pb_method_of(KIND_ASK)->path, request_with_text(word_of("user/1"), ""), 0, NULL);
     RIG_RUN_UNTIL(&rig, rig.node.asked_count == 1);
-    const struct reply answer = {
-        .code = LOCKSTEP_PENDING, .position = 1, .body = (const uint8_t *)pending, .body_bytes = sizeof pending - 1};
-    rig.node.owner.proposed(rig.node.owner.context, rig.node.asked[rig.node.answered_count++].tag, &answer);
+    fake_reply(&rig.node, rig_reply(LOCKSTEP_PENDING, ENCODED(pending)));
     limit_ann();
     table.generation++;
     RIG_RUN_UNTIL(&rig, client->calls[0].ends > 0);
@@ -517,17 +590,19 @@ TEST(watching_commands_and_watching_events_are_two_permissions) /* F3 */
 
 TEST(a_narrowed_permission_reaches_open_watches_and_streams) /* F5, F10 */
 {
-    static const uint8_t command[] = "\n\x0a\n\x08user/1 x";
+    static const uint8_t command[] = "\n\x0c\n\x08\n\x06user/1\x20\x10"; /* Ask */
     struct client *client = client_open(&rig, 0);
+    const struct client_call *entities = call_with_text(client, 4, RPC_ENTITY_WATCH, "user", "");
     const struct client_call *kept = call_with_text(client, 0, RPC_WATCH, "order/", "");
     const struct client_call *events = call_with_text(client, 1, RPC_WATCH, "user/", "");
     const struct client_call *commands = call_with_text(client, 2, RPC_WATCH, "order/", WATCH_COMMANDS);
-    client_call(client, 3, rpc_path(RPC_PROPOSE_STREAM), command, sizeof command - 1, true);
+    rig_call(client, 3, rpc_path(RPC_PROPOSE_STREAM), command, sizeof command - 1, true);
     RIG_RUN_UNTIL(&rig, rig.node.asked_count == 1);
     fake_answer(&rig.node, 1, 0);
     limit_ann();
     table.generation++;
-    RIG_RUN_UNTIL(&rig, events->ends + commands->ends == 2);
+    RIG_RUN_UNTIL(&rig, events->ends + commands->ends + entities->ends == 3);
+    expect_lack(entities, "read:user");
     expect_lack(events, "read:user");
     expect_lack(commands, "tail");
     ck_assert_uint_eq(kept->ends + client->calls[3].ends, 0);
@@ -584,7 +659,7 @@ TEST_LOOP(a_permission_for_methods_allows_only_those, 0, 2 * sizeof method_reque
     bool is_early = _i % 2 == 1 && strstr(path, COUNTER) != NULL; /* the call comes before the machine has started */
     rig.node.service = is_early ? NULL : service;
     rig.node.status.runner.started = !is_early;
-    client_call(client, 0, path, "", 0, false);
+    rig_call(client, 0, path, "", 0, false);
     RIG_IDLE_UNTIL(&rig, call->ends + rig.api->call_count > 0);
     rig.node.service = service;
     rig.node.status.runner.started = true;
@@ -601,9 +676,9 @@ TEST(a_stream_ends_when_its_method_is_taken_away) /* F5, F10 */
 {
     struct service_table *service = serve_counter();
     struct client *client = client_open(&rig, 0);
-    client_call(client, 0, COUNTER "Follow", "", 0, false);
-    client_call(client, 1, COUNTER "Talk", "", 0, true);
-    client_call(client, 2, COUNTER "AddEach", "", 0, true);
+    rig_call(client, 0, COUNTER "Follow", "", 0, false);
+    rig_call(client, 1, COUNTER "Talk", "", 0, true);
+    rig_call(client, 2, COUNTER "AddEach", "", 0, true);
     RIG_RUN_UNTIL(&rig, rig.node.asked_count == 3);
     limit_ann_to(COUNTER "Add", COUNTER "Follow");
     RIG_RUN_UNTIL(&rig, client->calls[1].ends + client->calls[2].ends == 2);
@@ -624,7 +699,7 @@ TEST(an_open_stream_needs_operate_once_an_upgrade_asks_for_that) /* F7 */
     struct client *client = client_open(&rig, 0);
     ann.permissions = PERMISSION_WRITE;
     rig.node.auto_answer = true;
-    client_call(client, 0, COUNTER "AddEach", "", 0, true);
+    rig_call(client, 0, COUNTER "AddEach", "", 0, true);
     RIG_RUN_UNTIL(&rig, client->calls[0].messages == 1);
     service->methods[1].needs_operate = true;
     ck_assert_int_eq(grpc_client_message(client->calls[0].call, (const uint8_t *)"y", 1), 0);
@@ -658,9 +733,9 @@ TEST(a_lost_permission_ends_only_the_open_calls_that_need_it) /* F5 */
 {
     static const uint8_t one_command[] = {0x0a, 3, 0x0a, 1, 'x'};
     struct client *client = client_open(&rig, 0);
-    client_call(client, 0, rpc_path(RPC_HEALTH_WATCH), "", 0, false);
-    client_call(client, 1, rpc_path(RPC_WATCH), "", 0, false);
-    client_call(client, 2, rpc_path(RPC_PROPOSE_STREAM), one_command, sizeof one_command, true);
+    rig_call(client, 0, rpc_path(RPC_HEALTH_WATCH), "", 0, false);
+    rig_call(client, 1, rpc_path(RPC_WATCH), "", 0, false);
+    rig_call(client, 2, rpc_path(RPC_PROPOSE_STREAM), one_command, sizeof one_command, true);
     RIG_RUN_UNTIL(&rig, rig.node.asked_count == 1);
     ann.permissions = PERMISSION_MONITOR;
     table.generation++;
@@ -690,7 +765,7 @@ TEST_LOOP(a_client_whose_certificate_is_no_longer_valid_is_closed_in_every_state
     rig.api->options.stall_ns_max = UINT64_MAX; /* as for a client that reads slowly */
     struct client *client = served_client_open(0);
     struct connection *connection = LIST_FIRST(&rig.api->connections);
-    client_call(client, 1, rpc_path(RPC_HEALTH_WATCH), "", 0, false);
+    rig_call(client, 1, rpc_path(RPC_HEALTH_WATCH), "", 0, false);
     RIG_RUN_UNTIL(&rig, client->calls[1].messages == 1);
     client->deaf = true;
     connection->writing = true; /* the socket takes no more */
@@ -707,7 +782,7 @@ TEST_LOOP(a_client_whose_certificate_is_no_longer_valid_is_closed_in_every_state
 TEST(a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed) /* F5, F6 */
 {
     struct client *client = client_open(&rig, 0);
-    client_call(client, 1, rpc_path(RPC_HEALTH_WATCH), "", 0, false);
+    rig_call(client, 1, rpc_path(RPC_HEALTH_WATCH), "", 0, false);
     RIG_RUN_UNTIL(&rig, client->calls[1].messages == 1);
     retire_ca();
     client->deaf = true; /* so that the next call crosses the GOAWAY */
@@ -751,7 +826,7 @@ TEST(a_flood_of_refusals_is_counted_and_costs_no_line_of_an_operator) /* F8 */
 
 TEST(an_operator_who_hangs_up_is_recorded) /* F7 */
 {
-    client_call(client_open(&rig, 0), 0, rpc_path(RPC_TRANSFER), "\n\003\xff\"\n", 5, false);
+    rig_call(client_open(&rig, 0), 0, rpc_path(RPC_TRANSFER), "\n\003\xff\"\n", 5, false);
     RIG_RUN_UNTIL(&rig, rig.node.asked_count == 1);
     client_close(&rig.clients[0]);
     RIG_RUN_UNTIL(&rig, rig.api->call_count == 0);

@@ -4,7 +4,7 @@
 
 #include "base/text.h"
 #include "proto/descriptors.h"
-#include "server/api/internal.h"
+#include "server/api/http/http.h"
 #include "statemachine/runner/step.h"
 #include "tests/unit/server/api/rig.h"
 
@@ -40,7 +40,7 @@ TEST_FIXTURE(begin, finish);
 
 static struct client_call *start(unsigned index, const char *path, bool more)
 {
-    client_call(client, index, path, "x", 1, more);
+    rig_call(client, index, path, "x", 1, more);
     rig_settle(&rig);
     return &client->calls[index];
 }
@@ -72,16 +72,6 @@ static void give(struct step_chunk chunk)
     rig_settle(&rig);
 }
 
-static void add_event(const char *name)
-{
-    uint8_t bytes[64];
-    const struct event_record head = {++rig.node.view.last, 0, (uint32_t)strlen(name)};
-    memcpy(bytes, &head, sizeof head);
-    memcpy(bytes + sizeof head, name, head.name_bytes);
-    ck_assert(topics_add(topics, &(struct mailbox_record){RECORD_EVENT, (uint32_t)sizeof head + head.name_bytes, bytes},
-                         &(size_t){0}));
-}
-
 TEST_LOOP(request_that_surely_did_nothing_waits_and_is_sent_again, 0, 3) /* SV4 */
 {
     static const int errors[] = {LOCKSTEP_EUNAVAILABLE, LOCKSTEP_ENOTLEADER, LOCKSTEP_EFULL};
@@ -93,7 +83,7 @@ TEST_LOOP(request_that_surely_did_nothing_waits_and_is_sent_again, 0, 3) /* SV4 
     fake_answer(&rig.node, 1, errors[_i]);
     RIG_RUN_UNTIL(&rig, open_count() == 1);
     ck_assert(newest()->may_forward);
-    ck_assert_uint_eq(newest()->command.entity, ENTITY_CALL);
+    ck_assert_uint_eq(newest()->command.kind, COMMAND_CALL);
     ck_assert_mem_eq(newest()->bytes, COUNTER "Add\0x", newest()->command.payload_bytes);
     fake_answer(&rig.node, 1, 0);
     rig_settle(&rig);
@@ -196,6 +186,18 @@ TEST_LOOP(answer_of_the_table_of_keys_says_what_became_of_the_command, 0, sizeof
     ck_assert_str_eq(call->outcome, key_answers[_i].outcome);
 }
 
+TEST_LOOP(repeated_answer_is_marked_and_a_repeated_refusal_asks_for_a_new_key, 0, 4) /* SV11 */
+{
+    struct client_call *call = start_with_key(0, COUNTER "Add", "7f3a", 1, "x");
+    struct reply reply = rig_reply(_i < 2 ? 0 : LOCKSTEP_OVER_QUOTA, word_of("over the quota"));
+    reply.is_repeated = _i % 2 == 1;
+    fake_reply(&rig.node, reply);
+    rig_settle(&rig);
+    ck_assert(call->ends == 1 && call->status == (_i < 2 ? GRPC_OK : GRPC_RESOURCE_EXHAUSTED));
+    ck_assert_str_eq(call->repeated, reply.is_repeated ? "yes" : "");
+    ck_assert_str_eq(call->message, _i < 2 ? "" : _i == 2 ? "over the quota" : CALL_REPEATED_REFUSAL "over the quota");
+}
+
 TEST(key_that_cannot_count_is_refused) /* SV11 */
 {
     static const char session_1[] = "\x11\1\1\1\1\1\1\1\1\x18\1", session_of_a_key[] = "\x11\1\1\1\1\1\1\1\x80\x18\1";
@@ -249,14 +251,18 @@ TEST_LOOP(refusal_ends_a_call_with_the_status_and_text_of_the_machine, 0, 2) /* 
     ck_assert_str_eq(call->outcome, "refused");
 }
 
-TEST(client_cannot_write_a_call_itself)
+TEST_LOOP(client_cannot_write_a_call_itself_nor_any_other_kind_without_a_method, 0, 3)
 {
-    uint8_t bytes[64];
-    const struct query_request request = {.entity = ENTITY_CALL};
-    client_call(client, 0, rpc_path(RPC_QUERY), bytes, (size_t)(query_request_put(bytes, &request) - bytes), false);
-    rig_settle(&rig);
-    ck_assert_int_eq(client->calls[0].status, GRPC_INVALID_ARGUMENT);
-    ck_assert_uint_eq(rig.node.asked_count, 0);
+    static const enum rpc rpcs[] = {RPC_QUERY, RPC_PROPOSE, RPC_PROPOSE_STREAM};
+    const uint32_t kinds[] = {KIND_CALL,    KIND_OPEN_SESSION,   KIND_TICK,
+                              KIND_ASK - 1, KIND_CALL + 0x10000, _i == 0 ? KIND_ASK : KIND_READ};
+    for (unsigned i = 0; i < sizeof kinds / sizeof *kinds; i++) {
+        const struct client_call *call =
+            rig_request(client, i, rpc_path(rpcs[_i]), rig_wrap(rpcs[_i], kinds[i], word_of("")), 0, NULL);
+        rig_settle(&rig);
+        ck_assert_int_eq(call->status, GRPC_INVALID_ARGUMENT);
+        ck_assert_uint_eq(rig.node.asked_count, 0);
+    }
 }
 
 TEST(stream_of_commands_has_one_command_in_the_node) /* SV10 */
@@ -352,14 +358,14 @@ TEST(stream_gets_a_step_for_its_events_and_once_a_second) /* SV7, SV8 */
 {
     struct step_chunk asleep = {
         .next = STEP_NEXT_AFTER_EVENT, .cursor = {"cursor", 6}, .text = {"a", 1}, .position = 1};
-    add_event("a1");
+    rig_add_event(&rig, "a1", word_of(""));
     start(0, COUNTER "Follow", false);
     ck_assert_int_eq(newest()->query.consistency, NODE_FOLLOWER);
     give(asleep);
-    add_event("b");
+    rig_add_event(&rig, "b", word_of(""));
     rig_settle(&rig);
     ck_assert_uint_eq(open_count(), 0);
-    add_event("a2");
+    rig_add_event(&rig, "a2", word_of(""));
     rig_settle(&rig);
     ck_assert_uint_eq(open_count(), 1);
     ck_assert_int_eq(newest()->query.consistency, NODE_BOUNDED_STALE);
@@ -369,7 +375,7 @@ TEST(stream_gets_a_step_for_its_events_and_once_a_second) /* SV7, SV8 */
     ck_assert(!step.has_request && step.origin == 1 && step.cursor.count == 6);
 
     asleep.position = rig.node.view.last;
-    add_event("a3"); /* while the answer is on its way */
+    rig_add_event(&rig, "a3", word_of("")); /* while the answer is on its way */
     give(asleep);
     ck_assert_uint_eq(open_count(), 1);
     asleep.position = rig.node.view.last;
@@ -435,7 +441,7 @@ TEST(stop_answers_more_waiting_calls_than_an_iteration_takes)
     enum { CALLS = 32 };
     static const uint8_t request[64 << 10];
     rig.node.refuse = LOCKSTEP_EUNAVAILABLE;
-    for (unsigned i = 0; i < CALLS; i++) client_call(client, i, COUNTER "Add", request, sizeof request, false);
+    for (unsigned i = 0; i < CALLS; i++) rig_call(client, i, COUNTER "Add", request, sizeof request, false);
     struct client_call *last = start(CALLS, COUNTER "Unknown", false);
     RIG_IDLE_UNTIL(&rig, last->ends == 1 && api_drained(rig.api));
     api_stop(rig.api);
@@ -465,7 +471,7 @@ static const char *reflected(uint32_t ask, const char *what)
     uint8_t request[128];
     size_t count = (size_t)(lockstep_wire_put_head(request, ask, strlen(what)) - request);
     memcpy(request + count, what, strlen(what));
-    client_call(client, 0, rpc_path(RPC_REFLECTION), request, count + strlen(what), false);
+    rig_call(client, 0, rpc_path(RPC_REFLECTION), request, count + strlen(what), false);
     rig_settle(&rig);
     const struct client_call *call = &client->calls[0];
     struct span list = descriptor_field((struct span){call->last, call->last_bytes}, ask == 7 ? 6 : 4), item;
@@ -488,9 +494,12 @@ TEST(reflection_gives_the_machines_files_with_their_imports) /* SV12 */
     end = file_put(end, none, "c", "a");
     end = file_put(end, none, "d", "");
     service->descriptors = (struct lockstep_bytes){set, (size_t)(end - set)};
-    ck_assert_str_eq(reflected(SERVICES, ""),
-                     "lockstep.v1.Lockstep lockstep.v1.Admin grpc.health.v1.Health grpc.reflection.v1.ServerReflection "
-                     "grpc.reflection.v1alpha.ServerReflection test.v1.Counter ");
+    ck_assert_str_eq(
+        reflected(SERVICES, ""),
+        "grpc.reflection.v1alpha.ServerReflection lockstep.v1.Lockstep lockstep.v1.Admin lockstep.v1.Entities "
+        "lockstep.v1.State lockstep.v1.Jobs lockstep.v1.Shards grpc.health.v1.Health "
+        "grpc.reflection.v1.ServerReflection test.v1.Counter ");
+    ck_assert_str_eq(reflected(SYMBOL, "lockstep.v1.Jobs"), "lockstep/v1/jobs.proto lockstep/v1/entities.proto ");
     ck_assert_str_eq(reflected(SYMBOL, "test.v1.Counter.Add"), "service_machine.proto a b c ");
     ck_assert_str_eq(reflected(FILE_NAMED, "c"), "c a b ");
     ck_assert_str_eq(reflected(SYMBOL, "Unused"), "b ");
@@ -508,9 +517,9 @@ TEST(health_follows_the_services_of_the_active_version) /* SV12 */
     enum { SERVING = 1, NOT_SERVING = 2, SERVICE_UNKNOWN = 3 };
     static const char counter[] = "\n\x0ftest.v1.Counter", other[] = "\n\x0etest.v1.Counte";
     const struct client_call *watch = &client->calls[0];
-    client_call(client, 0, rpc_path(RPC_HEALTH_WATCH), counter, strlen(counter), false);
-    client_call(client, 1, rpc_path(RPC_HEALTH_CHECK), counter, strlen(counter), false);
-    client_call(client, 2, rpc_path(RPC_HEALTH_CHECK), other, strlen(other), false);
+    rig_call(client, 0, rpc_path(RPC_HEALTH_WATCH), counter, strlen(counter), false);
+    rig_call(client, 1, rpc_path(RPC_HEALTH_CHECK), counter, strlen(counter), false);
+    rig_call(client, 2, rpc_path(RPC_HEALTH_CHECK), other, strlen(other), false);
     rig_wait(&rig, 2 * API_TICK_MS);
     ck_assert(watch->last[1] == SERVING && client->calls[1].last[1] == SERVING);
     ck_assert_int_eq(client->calls[2].status, GRPC_NOT_FOUND);

@@ -5,7 +5,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "server/api/internal.h"
+#include "server/api/http/http.h"
 #include "tests/support/unit.h"
 #include "tests/unit/server/api/rig.h"
 
@@ -89,6 +89,18 @@ TEST(history_wraps_around_and_an_unknown_since_gets_all_rows) /* O4 */
     rig_close(&rig);
 }
 
+TEST(a_parameter_a_body_or_a_method_that_is_not_served_is_refused) /* SV20 */
+{
+    static const char *const requests[] = {
+        GET("/metrics?name=a"),     GET("/status.json?since=0&a"), GET("/status.json?ever_since=1"),
+        GET("/status.json?since="), GET("/status.json?since=-1"),  "GET /livez HTTP/1.0\r\nContent-Length: 1\r\n\r\na"};
+    ports_set_up();
+    for (size_t i = 0; i < sizeof requests / sizeof *requests; i++) answer_has(requests[i], "HTTP/1.1 400");
+    answer_has("DELETE /livez HTTP/1.0\r\n\r\n", "HTTP/1.1 405");
+    answer_has("GET /livez HTTP/1.0\r\nContent-Length: 20000\r\n\r\n", "HTTP/1.1 413");
+    rig_close(&rig);
+}
+
 TEST_LOOP(a_loopback_port_tells_a_public_name_nothing, 0, 2) /* O5 */
 {
     ports_set_up();
@@ -162,7 +174,7 @@ TEST(a_probe_on_a_full_client_port_is_answered_and_displaces_no_client) /* F11 *
     rig.port = client_port;
     answer_has(GET("/livez"), "HTTP/1.1 200");
     ck_assert(!client->closed);
-    client_call(client, 0, rpc_path(RPC_HEALTH_WATCH), "", 0, false);
+    rig_call(client, 0, rpc_path(RPC_HEALTH_WATCH), "", 0, false);
     rig_settle(&rig);
     answer_has(GET("/livez"), "HTTP/1.1 200");
     answer_has(GET("/metrics"), "all connections are in use");

@@ -8,7 +8,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "server/api/internal.h"
+#include "server/api/http/http.h"
 #include "statemachine/runner/step.h"
 #include "tests/support/clock.h"
 #include "tests/unit/server/api/rig.h"
@@ -23,14 +23,14 @@ static char answer[8192];
 static bool is_closed;
 
 /* The transcoder is linked in, and the test can hold the thread inside a job. */
-static _Atomic bool is_held, is_inside;
+static _Atomic bool is_held, is_large_held, is_inside;
 static _Atomic unsigned slow_jobs,
     slow_jobs_before; /* a request with a blank is slow; those before the last other one */
 
 static int held_to_protobuf(struct transcoder *transcoder, struct transcode_bytes type, struct transcode_bytes json,
                             struct transcode_bytes *ret, char why[TRANSCODE_WHY_BYTES])
 {
-    for (is_inside = true; is_held;) usleep(100);
+    for (is_inside = true; is_held || (is_large_held && json.count > JSON_SMALL_JOB_BYTES);) usleep(100);
     if (memchr(json.at, ' ', json.count) != NULL) {
         clock_advance_ms(10);
         usleep(1000);
@@ -74,7 +74,7 @@ static void set_up(void)
     table_make();
     rig.node.reply = (const uint8_t *)"\x10\x09";
     rig.node.reply_bytes = 2;
-    is_held = is_inside = is_closed = false;
+    is_held = is_large_held = is_inside = is_closed = false;
     answer[0] = 0;
     rig_open(&rig);
 }
@@ -170,6 +170,44 @@ TEST(each_request_is_asked_for_its_body_once)
     close(fd);
 }
 
+/* Send a request whose body has 512 KiB, in chunks. */
+static int begin_long(void)
+{
+    static char chunk[6 + 4096 + 3] = "1000\r\n";
+    int fd = begin("POST /add HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n");
+    strcpy((char *)memset(chunk + 6, '\t', 4096) + 4096, "\r\n");
+    for (int i = 0; i < 128; i++) put(fd, chunk);
+    ck_assert_uint_ge(api_connection_count(rig.api), 1);
+    put(fd, "2\r\n{}\r\n0\r\n\r\n");
+    return fd;
+}
+
+TEST(a_long_body_counts_for_its_client) /* SV13, F11 */
+{
+    int fd = begin_long();
+    answer_next();
+    RIG_IDLE_UNTIL(&rig, has_come(fd, "\"9\""));
+    LIST_FIRST(&rig.api->connections)->quota->memory.bytes_max = 400000;
+    int second = begin_long();
+    RIG_IDLE_UNTIL(&rig, has_come(second, "HTTP/1.1 429"));
+    ck_assert_uint_eq(rig.api->call_count, 0);
+    close(second);
+    close(fd);
+}
+
+TEST(a_small_request_does_not_wait_for_a_large_one) /* SV14 */
+{
+    is_large_held = true;
+    int large = begin_long();
+    RIG_IDLE_UNTIL(&rig, is_inside);
+    int small = begin(ADD);
+    answer_next();
+    RIG_IDLE_UNTIL(&rig, has_come(small, "\"9\""));
+    is_large_held = false;
+    close(small);
+    close(large);
+}
+
 TEST(a_waiting_call_is_neither_silent_nor_idle_and_ends_at_its_deadline)
 {
     int fd = begin(POST("/add", "Grpc-Timeout: 15S\r\n") "GET");
@@ -244,6 +282,19 @@ TEST(a_caller_may_be_idle_for_long_but_not_slow)
     rig_wait(&rig, 5000);
     ck_assert_uint_eq(rig.api->counters.closed_silent, 0);
     RIG_RUN_UNTIL(&rig, rig.api->counters.closed_silent == 1);
+    close(fd);
+}
+
+TEST(a_slow_body_is_no_activity)
+{
+    int fd = begin(ADD);
+    answer_next();
+    RIG_IDLE_UNTIL(&rig, has_come(fd, "\"9\""));
+    put(fd, "POST /add HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n");
+    rig_wait(&rig, 7000);
+    put(fd, "{");
+    rig_wait(&rig, 7000);
+    ck_assert_uint_eq(rig.api->counters.closed_silent, 1);
     close(fd);
 }
 

@@ -8,7 +8,7 @@
 #include <unistd.h>
 
 #include "lockstep/errors.h"
-#include "server/api/json_process.h"
+#include "server/api/http/json_process.h"
 #include "tests/support/unit.h"
 
 extern const uint8_t shapes_descriptors[];
@@ -98,10 +98,9 @@ TEST(json_follows_the_conventions_of_grpc_gateway)
         {"{\"leaseId\": 9007199254740993}", "{\"lease_id\":\"9007199254740993\"}"},
         {"{\"lease_id\":\"0\",\"name\":null,\"maybe\":0}", "{\"maybe\":0}"},
         {"{\"color\":1,\"key\":\"_w\"}", "{\"key\":\"/w==\",\"color\":\"RED\"}"},
-        {"{\"color\":\"RED\",\"inner\":{\"color\":\"1\"},\"x\":1}",
-         "{\"inner\":{\"color\":\"RED\"},\"color\":\"RED\"}"},
-        {"{\"leaseId\":9223372036854775807,\"unknown\":1}", "{\"lease_id\":\"9223372036854775807\"}"},
-        {"{\"unknown\":[{}],\"name\":\"a\\nb\"}", "{\"name\":\"a\\nb\"}"},
+        {"{\"color\":\"RED\",\"inner\":{\"color\":\"1\"}}", "{\"inner\":{\"color\":\"RED\"},\"color\":\"RED\"}"},
+        {"{\"leaseId\":9223372036854775807}", "{\"lease_id\":\"9223372036854775807\"}"},
+        {"{\"name\":\"a\\nb\"}", "{\"name\":\"a\\nb\"}"},
         {"{\"any\":{\"@type\":\"type.googleapis.com/shapes.Shape\",\"flag\":true}}",
          "{\"any\":{\"@type\":\"type.googleapis.com/shapes.Shape\",\"flag\":true}}"},
         {"{\"value\":[1,{\"a\":null}],\"duration\":\"1.5s\"}", "{\"value\":[1,{\"a\":null}],\"duration\":\"1.500s\"}"},
@@ -110,6 +109,18 @@ TEST(json_follows_the_conventions_of_grpc_gateway)
         ck_assert_msg(to_protobuf(rows[i][0]) == 0, "%s: %s", rows[i][0], why);
         memcpy(space, result.at, result.count);
         assert_json((struct transcode_bytes){space, result.count}, rows[i][1]);
+    }
+}
+
+TEST(the_spelling_of_json_does_not_change_the_message) /* SV11 */
+{
+    static const char *const spellings[] = {
+        "{\"lease_id\":5,\"color\":\"RED\",\"numbers\":[1,2]}",
+        "{ \"numbers\": [\"1\", 2], \"name\": \"\", \"color\": 1, \"leaseId\": \"5\" }"};
+    for (size_t i = 0; i < sizeof spellings / sizeof *spellings; i++) {
+        ck_assert_int_eq(to_protobuf(spellings[i]), 0);
+        ck_assert_uint_eq(result.count, 8);
+        ck_assert_mem_eq(result.at, "\x10\x05\x28\x01\x32\x02\x01\x02", 8);
     }
 }
 
@@ -123,9 +134,11 @@ TEST(bad_json_is_refused_with_the_name_of_its_field)
     static const char *const rows[][2] = {
         {"{\"inner\":{\"lease_id\":\"x\"}}", "inner.lease_id"},
         {"{\"color\":\"REDD\"}", "color"},
-        {"{\"color\":\"REDD\",\"unknown\":1}", "color"},
-        {"{\"parts\":[{\"named\":{\"a\":{\"color\":\"REDD\"}}}],\"unknown\":1}", "color"},
-        {"{\"any\":{\"@type\":\"type.googleapis.com/shapes.Shape\",\"color\":\"REDD\"},\"unknown\":1}", "color"},
+        {"{\"inner\":{\"nmae\":\"a\"}}", "nmae"},
+        {"{\"unknown\":null}", "unknown"},
+        {"{\"parts\":[{\"leaseId\":1,\"lease_id\":2}]}", "lease_id is given twice"},
+        {"{\"parts\":[{\"named\":{\"a\":{\"color\":\"REDD\"}}}]}", "color"},
+        {"{\"any\":{\"@type\":\"type.googleapis.com/shapes.Shape\",\"color\":\"REDD\"}}", "color"},
         {"{\"flag\":true,\"ratio\":1}", "ratio"},
         {"{\"name\":\"\xff\"}", "UTF-8"},
         {"{}{}", ""},

@@ -6,7 +6,7 @@
 
 #include "proto/lockstep.pb-c.h"
 #include "proto/own_socket.h"
-#include "server/api/internal.h"
+#include "server/api/http/http.h"
 #include "tests/support/unit.h"
 #include "tests/unit/server/api/rig.h"
 
@@ -46,8 +46,7 @@ TEST(only_a_whole_request_about_the_machine_reaches_the_node)
         request.action = (Lockstep__V1__MachineAction)cases[i].action;
         request.sha256 = (ProtobufCBinaryData){cases[i].sha256_bytes, sha256};
         rig.node.machine_result.error = cases[i].error;
-        client_call(client, 0, rpc_path(RPC_CHANGE_MACHINE), bytes, protobuf_c_message_pack(&request.base, bytes),
-                    false);
+        rig_call(client, 0, rpc_path(RPC_CHANGE_MACHINE), bytes, protobuf_c_message_pack(&request.base, bytes), false);
         rig_settle(&rig);
         ck_assert_int_eq(client->calls[0].status, cases[i].status);
         ck_assert_int_eq(rig.node.machine_request.action, cases[i].error != 0 ? cases[i].action : 0);
@@ -63,7 +62,7 @@ static int action_status(struct client *client, int action, uint64_t ticket)
     request.sha256 = (ProtobufCBinaryData){sizeof sha256, sha256};
     request.ticket = ticket;
     rig.node.machine_request.action = 0;
-    client_call(client, 0, rpc_path(RPC_CHANGE_MACHINE), bytes, protobuf_c_message_pack(&request.base, bytes), false);
+    rig_call(client, 0, rpc_path(RPC_CHANGE_MACHINE), bytes, protobuf_c_message_pack(&request.base, bytes), false);
     RIG_IDLE_UNTIL(&rig, client->calls[0].ends > 0);
     ck_assert_int_eq(rig.node.machine_request.action, client->calls[0].status == GRPC_OK ? action : 0);
     return client->calls[0].status;

@@ -6,7 +6,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "server/api/internal.h"
+#include "server/api/http/http.h"
 #include "tests/support/unit.h"
 #include "tests/unit/server/api/rig.h"
 
@@ -39,7 +39,7 @@ static void set_up(void)
 static const struct client_call *ask(struct client *client, unsigned index, const char *path)
 {
     bool streams = strstr(path, "Stream") != NULL;
-    client_call(client, index, path, streams ? message : request, streams ? sizeof message : sizeof request, false);
+    rig_call(client, index, path, streams ? message : request, streams ? sizeof message : sizeof request, false);
     rig_settle(&rig);
     return &client->calls[index];
 }
@@ -223,7 +223,7 @@ TEST(memory_of_a_burst_goes_back_to_the_system_while_the_streams_stay_open) /* Z
 {
     static void *blocks[2000];
     set_up();
-    client_call(greedy, 0, LOCKSTEP "ProposeStream", message, sizeof message, true);
+    rig_call(greedy, 0, LOCKSTEP "ProposeStream", message, sizeof message, true);
     rig_settle(&rig);
     answer_all();
     struct pool_budget *budget = &LIST_FIRST(&rig.api->connections)->budget;

@@ -3,11 +3,17 @@
 #include <stdio.h>
 #include <unistd.h>
 
-#include "server/api/internal.h"
+#include "server/api/http/http.h"
 #include "tests/support/clock.h"
 #include "tests/unit/server/api/rig.h"
 
-#define PENDING ".reply cart/1 7"
+#define PENDING_REPLY ((struct pb_pending_reply){word_of("cart/1"), 7})
+#define PENDING_ERROR                                                                                                  \
+    ((struct pb_error){.code = LOCKSTEP_PENDING, .message = word_of("not yet"), .pending = PENDING_REPLY})
+#define PENDING       ENCODED(PENDING_ERROR)
+#define HOLD          ENCODED((struct pb_ask_request){.address = word_of("cart/1"), .message = word_of("hold")})
+#define HELD          ENCODED((struct pb_ask_response){.phase = word_of("held")})
+#define REFUSAL(text) ENCODED((struct pb_error){.message = word_of(text)})
 
 enum { CLUSTER_ID = 77, INDEX = 30, POSITION = 3 };
 
@@ -17,12 +23,7 @@ static struct topics *topics;
 
 static void add_event(const char *name)
 {
-    uint8_t bytes[64];
-    const struct event_record head = {++rig.node.view.last, 0, (uint32_t)strlen(name)};
-    memcpy(bytes, &head, sizeof head);
-    memcpy(bytes + sizeof head, name, head.name_bytes);
-    ck_assert(topics_add(topics, &(struct mailbox_record){RECORD_EVENT, (uint32_t)sizeof head + head.name_bytes, bytes},
-                         &(size_t){0}));
+    rig_add_event(&rig, name, word_of(""));
 }
 
 static void begin(void)
@@ -53,66 +54,69 @@ static uint32_t open_count(void)
 }
 
 /* Answer the oldest request. A query has seen all events so far. */
-static void answer_only(int32_t code, const char *text)
+static void answer_only(int32_t code, struct word body)
 {
-    ck_assert_uint_gt(open_count(), 0);
-    const struct fake_asked *asked = &rig.node.asked[rig.node.answered_count++];
-    const struct reply reply = {.code = code,
-                                .index = asked->is_query ? INDEX + 1 : INDEX,
-                                .position = asked->is_query ? rig.node.view.last : POSITION,
-                                .body = (const uint8_t *)text,
-                                .body_bytes = strlen(text)};
-    rig.node.draining = true;
-    (asked->is_query ? rig.node.owner.queried : rig.node.owner.proposed)(rig.node.owner.context, asked->tag, &reply);
-    rig.node.draining = false;
+    struct reply reply = rig_reply(code, body);
+    reply.index = fake_oldest(&rig.node)->is_query ? INDEX + 1 : INDEX;
+    reply.position = fake_oldest(&rig.node)->is_query ? rig.node.view.last : POSITION;
+    fake_reply(&rig.node, reply);
 }
 
-static void answer(int32_t code, const char *text)
+static void answer(int32_t code, struct word body)
 {
-    answer_only(code, text);
+    answer_only(code, body);
     rig_settle(&rig);
 }
 
-/* wait  the value of the metadata lockstep-wait */
-static void start(struct client_call *call, enum rpc rpc, uint64_t timeout_ns, const char *wait)
+static void start(struct client_call *call)
 {
-    const struct grpc_pair pair = {grpc_text("lockstep-wait"), grpc_text(wait)};
-    ck_assert_int_eq(grpc_client_start(client->grpc, rpc_path(rpc), timeout_ns, &pair, 1, call, &call->call), 0);
-    ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)"\n\x01x", 3), 0);
+    const struct word request = HOLD;
+    ck_assert_int_eq(grpc_client_start(client->grpc, pb_method_of(KIND_ASK)->path, 0, NULL, 0, call, &call->call), 0);
+    ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)request.text, request.bytes), 0);
 }
 
-/* Make a call whose first answer is pending. */
-static struct client_call *defer_with(unsigned index, enum rpc rpc, uint64_t timeout_ns, const char *wait)
+/* Make a call whose first answer is pending. wait  the value of the metadata lockstep-wait */
+static struct client_call *defer_at(unsigned index, const char *path, struct word request, uint64_t timeout_ns,
+                                    const char *wait)
 {
-    start(&client->calls[index], rpc, timeout_ns, wait);
+    struct client_call *call = rig_request(client, index, path, request, timeout_ns, METADATA("lockstep-wait", wait));
     rig_settle(&rig);
     answer(LOCKSTEP_PENDING, PENDING);
-    return &client->calls[index];
+    return call;
+}
+
+static struct client_call *defer_with(unsigned index, uint64_t timeout_ns, const char *wait)
+{
+    return defer_at(index, pb_method_of(KIND_ASK)->path, HOLD, timeout_ns, wait);
 }
 
 static struct client_call *defer(unsigned index)
 {
-    return defer_with(index, RPC_PROPOSE, 0, "yes");
+    return defer_with(index, 0, "yes");
 }
 
+/* The reply to a call of Query. */
 static struct reply reply_of(const struct client_call *call)
 {
-    struct propose_response response;
+    struct query_response response;
     ck_assert(call->ends == 1 && call->status == GRPC_OK);
-    ck_assert_int_eq(propose_response_read(call->last, call->last_bytes, &response), 0);
+    ck_assert_int_eq(query_response_read(call->last, call->last_bytes, &response), 0);
     return response.reply;
+}
+
+static void expect_held(const struct client_call *call)
+{
+    ck_assert(call->ends == 1 && call->status == GRPC_OK);
+    ck_assert(word_equals(word_of_bytes(call->last, call->last_bytes), HELD));
 }
 
 static void expect_given_up(const struct client_call *call, enum grpc_status status, const char *words)
 {
-    ck_assert_uint_eq(call->ends, 1);
-    ck_assert_int_eq(call->status, status);
-    ck_assert_str_eq(call->outcome, "pending");
-    ck_assert_msg(strstr(call->message, words) != NULL && strstr(call->message, "`" PENDING "`") != NULL, "%s",
-                  call->message);
+    rig_expect_error(call, status, "pending", PENDING_ERROR);
+    ck_assert_msg(strstr(call->message, words) != NULL, "%s", call->message);
 }
 
-TEST(call_sleeps_until_its_own_event_and_answers_with_the_place_of_its_command) /* SV16 */
+TEST(call_sleeps_until_its_own_event_and_reads_after_its_command) /* SV16 */
 {
     struct client_call *call = defer(0);
     add_event(".reply/70");
@@ -122,21 +126,21 @@ TEST(call_sleeps_until_its_own_event_and_answers_with_the_place_of_its_command) 
 
     add_event(".reply/7");
     rig_settle(&rig);
-    const struct fake_asked *asked = &rig.node.asked[rig.node.answered_count];
     ck_assert_uint_eq(open_count(), 1);
-    ck_assert_str_eq((const char *)asked->bytes, PENDING);
+    const struct fake_asked *asked = fake_oldest(&rig.node);
+    ck_assert_uint_eq(asked->query.kind, KIND_AWAIT_REPLY);
+    ck_assert(word_equals(word_of_bytes(asked->bytes, asked->query.query_bytes), ENCODED(PENDING_REPLY)));
     ck_assert_uint_eq(asked->query.min_index, INDEX);
     ck_assert_uint_eq(asked->query.cluster_id, CLUSTER_ID);
-    answer(5, "sold out");
-    const struct reply reply = reply_of(call);
-    ck_assert(reply.code == 5 && reply.index == INDEX && reply.position == POSITION);
-    ck_assert_mem_eq(reply.body, "sold out", reply.body_bytes);
-    ck_assert_uint_eq(rig.api->waiters.count + rig.api->watchers.count, 0);
+    answer(5, REFUSAL("sold out"));
+    rig_expect_error(call, GRPC_FAILED_PRECONDITION, "refused", (struct pb_error){.code = 5});
+    ck_assert_str_eq(call->message, "sold out");
+    ck_assert_uint_eq(rig.api->methods.count + rig.api->methods.waiting + rig.api->watchers.count, 0);
 }
 
 TEST(event_that_came_before_the_pending_answer_is_not_missed) /* SV7 */
 {
-    start(&client->calls[0], RPC_PROPOSE, 0, "yes");
+    start(&client->calls[0]);
     rig_settle(&rig);
     add_event(".reply/7");
     add_event("cart/2");
@@ -146,13 +150,16 @@ TEST(event_that_came_before_the_pending_answer_is_not_missed) /* SV7 */
 
 TEST(query_waits_like_a_command)
 {
-    struct query_response response;
-    struct client_call *call = defer_with(0, RPC_QUERY, 0, "yes");
+    const struct word request = ENCODED(PENDING_REPLY);
+    struct client_call *query =
+        defer_at(0, rpc_path(RPC_QUERY), rig_wrap(RPC_QUERY, KIND_AWAIT_REPLY, request), 0, "yes");
+    struct client_call *method = defer_at(1, pb_method_of(KIND_AWAIT_REPLY)->path, request, 0, "yes");
     add_event(".reply/7");
     rig_settle(&rig);
-    answer(0, "held");
-    ck_assert_int_eq(query_response_read(call->last, call->last_bytes, &response), 0);
-    ck_assert(response.reply.code == 0 && response.reply.body_bytes == 4);
+    answer(0, HELD);
+    answer(0, HELD);
+    ck_assert(reply_of(query).code == 0 && reply_of(query).body_bytes == HELD.bytes);
+    expect_held(method);
 }
 
 TEST(call_asks_again_whenever_its_event_may_be_lost) /* SV7 */
@@ -171,20 +178,30 @@ TEST(call_asks_again_whenever_its_event_may_be_lost) /* SV7 */
     answer(LOCKSTEP_PENDING, PENDING);
 
     RIG_RUN_UNTIL(&rig, open_count() == 1); /* for no reason */
-    answer(0, "held");
-    ck_assert_int_eq(reply_of(call).code, 0);
+    answer(0, HELD);
+    expect_held(call);
 }
 
 TEST(pending_answer_is_passed_on_if_the_client_asks_for_that_or_the_machine_is_plain)
 {
-    ck_assert_int_eq(reply_of(defer_with(0, RPC_PROPOSE, 0, "no")).code, LOCKSTEP_PENDING);
+    struct propose_response response;
+    expect_given_up(defer_with(0, 0, "no"), GRPC_DEADLINE_EXCEEDED, "not to wait");
+    const struct word query = rig_wrap(RPC_QUERY, KIND_AWAIT_REPLY, ENCODED(PENDING_REPLY));
+    ck_assert_int_eq(reply_of(defer_at(1, rpc_path(RPC_QUERY), query, 0, "no")).code, LOCKSTEP_PENDING);
+    const struct client_call *call =
+        defer_at(2, rpc_path(RPC_PROPOSE), rig_wrap(RPC_PROPOSE, KIND_ASK, HOLD), 0, "yes");
+    ck_assert_int_eq(propose_response_read(call->last, call->last_bytes, &response), 0);
+    ck_assert(response.reply.code == LOCKSTEP_PENDING && response.reply.index == INDEX &&
+              response.reply.position == POSITION);
     rig.node.status.runner.has_entities = false;
-    ck_assert_int_eq(reply_of(defer(1)).code, LOCKSTEP_PENDING);
+    ck_assert_int_eq(
+        reply_of(defer_at(3, rpc_path(RPC_QUERY), rig_wrap(RPC_QUERY, KIND_PLAIN, word_of("x")), 0, "yes")).code,
+        LOCKSTEP_PENDING);
 }
 
 TEST(call_without_a_deadline_waits_for_ten_minutes)
 {
-    struct client_call *patient = defer(0), *hasty = defer_with(1, RPC_PROPOSE, 500 * API_MS, "yes");
+    struct client_call *patient = defer(0), *hasty = defer_with(1, 500 * API_MS, "yes");
     RIG_RUN_UNTIL(&rig, hasty->ends == 1);
     expect_given_up(hasty, GRPC_DEADLINE_EXCEEDED, "deadline");
     clock_advance_ms(API_DEADLINE_MAX_MS - 5000);
@@ -192,7 +209,7 @@ TEST(call_without_a_deadline_waits_for_ten_minutes)
     ck_assert_uint_eq(patient->ends, 0);
     RIG_RUN_UNTIL(&rig, patient->ends == 1);
     expect_given_up(patient, GRPC_DEADLINE_EXCEEDED, "deadline");
-    ck_assert_uint_eq(rig.api->waiters.asking, 0);
+    ck_assert_uint_eq(rig.api->methods.asking, 0);
 }
 
 TEST(call_outlasts_an_election_but_not_an_isolation) /* SV17 */
@@ -231,6 +248,15 @@ TEST(call_does_not_go_back_to_sleep_in_a_node_that_stops) /* SV17 */
     expect_given_up(call, GRPC_UNAVAILABLE, "stopping");
 }
 
+TEST(fenced_shard_does_not_deny_an_applied_command) /* SV17 */
+{
+    struct client_call *call = defer(0);
+    add_event(".reply/7");
+    rig_settle(&rig);
+    answer(LOCKSTEP_FENCED, REFUSAL("fenced"));
+    expect_given_up(call, GRPC_UNAVAILABLE, "fenced");
+}
+
 TEST(restored_cluster_leaves_the_outcome_unknown) /* SV17 */
 {
     struct client_call *call = defer(0);
@@ -260,7 +286,7 @@ TEST(many_calls_that_wake_together_leave_the_queries_to_other_clients) /* SV16 *
 {
     enum { CALLS = 1000 };
     struct client_call *calls = &client->calls[0]; /* counts for all */
-    for (unsigned i = 0; i < CALLS; i++) start(calls, RPC_PROPOSE, 0, "yes");
+    for (unsigned i = 0; i < CALLS; i++) start(calls);
     RIG_IDLE_UNTIL(&rig, open_count() == CALLS);
     while (open_count() > 0) answer_only(LOCKSTEP_PENDING, PENDING);
     rig_wait(&rig, 2000);
@@ -270,7 +296,7 @@ TEST(many_calls_that_wake_together_leave_the_queries_to_other_clients) /* SV16 *
     for (unsigned answered = 0; answered < CALLS;) {
         rig_settle(&rig);
         ck_assert(open_count() > 0 && open_count() <= 256);
-        for (; open_count() > 0; answered++) answer_only(0, "held");
+        for (; open_count() > 0; answered++) answer_only(0, HELD);
     }
     RIG_IDLE_UNTIL(&rig, calls->ends == CALLS);
     ck_assert_uint_eq(calls->messages, CALLS);
@@ -280,7 +306,7 @@ TEST(many_calls_that_wake_together_leave_the_queries_to_other_clients) /* SV16 *
 static int defer_by_http(const char *header)
 {
     int fd = rig_connect(&rig);
-    dprintf(fd, "POST /v1/propose HTTP/1.1\r\nHost: localhost\r\n%sContent-Length: 1\r\n\r\nx", header);
+    dprintf(fd, "POST /v1/entities/cart/1/hold HTTP/1.1\r\nHost: localhost\r\n%s\r\n", header);
     RIG_IDLE_UNTIL(&rig, open_count() == 1);
     answer(LOCKSTEP_PENDING, PENDING);
     return fd;
@@ -299,12 +325,12 @@ TEST(http_request_waits_until_its_client_leaves)
     expect_status_line(defer_by_http("Lockstep-Wait: no\r\n"), "HTTP/1.1 202 Accepted");
 
     close(defer_by_http(""));
-    RIG_IDLE_UNTIL(&rig, rig.api->waiters.count == 0);
+    RIG_IDLE_UNTIL(&rig, rig.api->methods.count == 0);
 
     int fd = defer_by_http("");
     add_event(".reply/7");
     rig_settle(&rig);
-    answer(LOCKSTEP_NO_REPLY, "too late");
+    answer(LOCKSTEP_NO_REPLY, REFUSAL("too late"));
     expect_status_line(fd, "HTTP/1.1 504");
 }
 
@@ -313,6 +339,6 @@ TEST(entity_that_ends_without_a_reply_has_not_refused)
     int fd = defer_by_http("");
     add_event(".reply/7");
     rig_settle(&rig);
-    answer(LOCKSTEP_ENDED, "it has ended");
+    answer(LOCKSTEP_ENDED, REFUSAL("it has ended"));
     expect_status_line(fd, "HTTP/1.1 410");
 }

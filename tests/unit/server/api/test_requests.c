@@ -9,7 +9,7 @@
 #include "proto/lockstep.pb-c.h"
 #include "proto/messages.h"
 #include "tests/support/unit.h"
-#include "server/api/internal.h"
+#include "server/api/http/http.h"
 #include "tests/unit/server/api/rig.h"
 
 static struct rig rig;
@@ -31,15 +31,18 @@ static const struct client_call *seen(unsigned index)
 
 static size_t propose_bytes(uint8_t *to, const char *command)
 {
-    struct propose_request request = {
-        .command = (const uint8_t *)command, .command_bytes = strlen(command), .session = 3, .seq = 4, .entity = 5};
+    struct propose_request request = {.command = (const uint8_t *)command,
+                                      .command_bytes = strlen(command),
+                                      .session = 3,
+                                      .seq = 4,
+                                      .kind = KIND_ASK};
     return (size_t)(propose_request_put(to, &request) - to);
 }
 
 static void propose(unsigned index, const char *command)
 {
     uint8_t bytes[256];
-    client_call(client, index, LOCKSTEP "Propose", bytes, propose_bytes(bytes, command), false);
+    rig_call(client, index, LOCKSTEP "Propose", bytes, propose_bytes(bytes, command), false);
 }
 
 TEST(a_command_is_proposed_and_its_outcome_answered)
@@ -53,7 +56,7 @@ TEST(a_command_is_proposed_and_its_outcome_answered)
     ck_assert_mem_eq(rig.node.asked[0].bytes, "put k v", 7);
     ck_assert_uint_eq(command->session, 3);
     ck_assert_uint_eq(command->seq, 4);
-    ck_assert_uint_eq(command->entity, 5);
+    ck_assert_uint_eq(command->kind, KIND_ASK);
     ck_assert(rig.node.asked[0].may_forward);
     ck_assert_uint_eq(seen(0)->ends, 0);
     ck_assert(!api_drained(rig.api));
@@ -155,7 +158,7 @@ static void ask_about(const char *method, uint64_t session)
     uint8_t bytes[64];
     char path[64];
     snprintf(path, sizeof path, LOCKSTEP "%s", method);
-    client_call(client, 0, path, bytes, (size_t)(lockstep_wire_put_fixed64(bytes, 1, session) - bytes), false);
+    rig_call(client, 0, path, bytes, (size_t)(lockstep_wire_put_fixed64(bytes, 1, session) - bytes), false);
     rig_settle(&rig);
 }
 
@@ -169,7 +172,7 @@ static void propose_ends(struct reply outcome)
 TEST(sessions_are_commands_of_their_own_kind) /* M1 */
 {
     set_up();
-    client_call(client, 0, LOCKSTEP "OpenSession", "", 0, false);
+    rig_call(client, 0, LOCKSTEP "OpenSession", "", 0, false);
     rig_settle(&rig);
     ck_assert_uint_eq(rig.node.asked[0].command.kind, COMMAND_SESSION_OPEN);
     ck_assert(rig.node.asked[0].may_forward);
@@ -201,7 +204,7 @@ TEST(sessions_are_commands_of_their_own_kind) /* M1 */
         ask_about(others[i].method, 0);
         ck_assert_int_eq(seen(0)->status, GRPC_INVALID_ARGUMENT);
     }
-    client_call(client, 0, LOCKSTEP "OpenSession", "", 0, false);
+    rig_call(client, 0, LOCKSTEP "OpenSession", "", 0, false);
     rig_settle(&rig);
     propose_ends((struct reply){.error = LOCKSTEP_EFULL});
     ck_assert_int_eq(seen(0)->status, GRPC_RESOURCE_EXHAUSTED);
@@ -213,15 +216,15 @@ TEST(sessions_are_commands_of_their_own_kind) /* M1 */
 TEST(malformed_and_missing_and_second_messages_are_refused)
 {
     set_up();
-    client_call(client, 0, LOCKSTEP "Propose", "\x0a\x7f", 2, false);
+    rig_call(client, 0, LOCKSTEP "Propose", "\x0a\x7f", 2, false);
     struct grpc_client_call *call;
     client->calls[1] = (struct client_call){0};
     ck_assert_int_eq(grpc_client_start(client->grpc, LOCKSTEP "Propose", 0, NULL, 0, &client->calls[1], &call), 0);
     client->calls[1].call = call;
     grpc_client_half_close(call);
-    call = client_call(client, 2, LOCKSTEP "Propose", "", 0, true);
+    call = rig_call(client, 2, LOCKSTEP "Propose", "", 0, true);
     ck_assert_int_eq(grpc_client_message(call, NULL, 0), 0);
-    client_call(client, 3, LOCKSTEP "Nothing", "", 0, false);
+    rig_call(client, 3, LOCKSTEP "Nothing", "", 0, false);
     rig_settle(&rig);
     ck_assert_int_eq(seen(0)->status, GRPC_INVALID_ARGUMENT);
     ck_assert_int_eq(seen(1)->status, GRPC_INVALID_ARGUMENT);
@@ -240,7 +243,7 @@ TEST(a_message_over_the_limit_was_surely_not_appended)
     set_up();
     uint8_t *bytes = calloc(1, (4 << 20) + 1);
     ck_assert_ptr_nonnull(bytes);
-    client_call(client, 0, LOCKSTEP "Propose", bytes, (4 << 20) + 1, false);
+    rig_call(client, 0, LOCKSTEP "Propose", bytes, (4 << 20) + 1, false);
     RIG_IDLE_UNTIL(&rig, seen(0)->ends > 0);
     ck_assert_int_eq(seen(0)->status, GRPC_RESOURCE_EXHAUSTED);
     ck_assert_str_eq(seen(0)->outcome, "not-appended");
@@ -255,14 +258,14 @@ TEST(queries_are_asked_and_answered)
     uint8_t bytes[64];
     struct query_request request = {.query = (const uint8_t *)"get k",
                                     .query_bytes = 5,
-                                    .entity = 6,
+                                    .kind = KIND_READ,
                                     .consistency = 3,
                                     .min_index = 77,
                                     .max_staleness_ms = 250,
                                     .cluster_id = 0xc1};
     rig.node.status.identity.bootstrap.cluster_id = 0xc1;
     size_t n = (size_t)(query_request_put(bytes, &request) - bytes);
-    client_call(client, 0, LOCKSTEP "Query", bytes, n, false);
+    rig_call(client, 0, LOCKSTEP "Query", bytes, n, false);
     rig_settle(&rig);
     ck_assert(rig.node.asked[0].is_query);
     ck_assert_int_eq((int)rig.node.asked[0].query.consistency, NODE_BOUNDED_STALE);
@@ -272,7 +275,7 @@ TEST(queries_are_asked_and_answered)
                       UINT64_C(10000000000)); /* the node answers before the deadline */
     ck_assert_uint_eq(rig.node.asked[0].query.min_index, 77);
     ck_assert_uint_eq(rig.node.asked[0].query.cluster_id, 0xc1);
-    ck_assert_uint_eq(rig.node.asked[0].query.entity, 6);
+    ck_assert_uint_eq(rig.node.asked[0].query.kind, KIND_READ);
     fake_answer(&rig.node, 1, 0);
     rig_settle(&rig);
     struct query_response response;
@@ -281,8 +284,8 @@ TEST(queries_are_asked_and_answered)
     ck_assert_mem_eq(response.reply.body, "get k", 5);
     ck_assert_uint_eq(response.reply.index, 5);
     ck_assert_uint_eq(response.cluster_id, 0xc1);
-    client_call(client, 0, LOCKSTEP "Query", bytes, n, false);
-    client_call(client, 1, LOCKSTEP "Query", "\x18\x04", 2, false); /* consistency 4 does not exist */
+    rig_call(client, 0, LOCKSTEP "Query", bytes, n, false);
+    rig_call(client, 1, LOCKSTEP "Query", "\x18\x04", 2, false); /* consistency 4 does not exist */
     rig_settle(&rig);
     fake_answer(&rig.node, 1, LOCKSTEP_EINVAL);
     rig_settle(&rig);
@@ -299,7 +302,7 @@ TEST(a_query_about_another_clusters_index_is_told_both_ids)
     size_t n = (size_t)(query_request_put(bytes, &request) - bytes);
     rig.node.status.identity.bootstrap.cluster_id = 0xc2;
     rig.node.refuse = LOCKSTEP_ENOTFOUND;
-    client_call(client, 0, LOCKSTEP "Query", bytes, n, false);
+    rig_call(client, 0, LOCKSTEP "Query", bytes, n, false);
     rig_settle(&rig);
     ck_assert_int_eq(seen(0)->status, GRPC_NOT_FOUND);
     ck_assert_ptr_nonnull(
@@ -329,7 +332,7 @@ TEST(a_query_of_little_time_has_half_of_it_to_wait)
 TEST(locate_tells_what_the_node_knows_but_no_peer_address) /* K4 */
 {
     set_up();
-    client_call(client, 0, "/lockstep.v1.Lockstep/Locate", "", 0, false);
+    rig_call(client, 0, "/lockstep.v1.Lockstep/Locate", "", 0, false);
     rig_settle(&rig);
     Lockstep__V1__LocateResponse *status =
         lockstep__v1__locate_response__unpack(NULL, seen(0)->last_bytes, seen(0)->last);
@@ -353,7 +356,7 @@ TEST(locate_tells_what_the_node_knows_but_no_peer_address) /* K4 */
 TEST(leadership_is_transferred_on_request)
 {
     set_up();
-    client_call(client, 0, "/lockstep.v1.Admin/TransferLeader", "\x0a\x02n2", 4, false);
+    rig_call(client, 0, "/lockstep.v1.Admin/TransferLeader", "\x0a\x02n2", 4, false);
     rig_settle(&rig);
     ck_assert(rig.node.asked[0].is_transfer);
     ck_assert_str_eq(rig.node.asked[0].target, "n2");
@@ -363,13 +366,13 @@ TEST(leadership_is_transferred_on_request)
     rig_settle(&rig);
     ck_assert_int_eq(seen(0)->status, GRPC_OK);
     ck_assert_mem_eq(seen(0)->last, "\x0a\x02n2", 4);
-    client_call(client, 0, "/lockstep.v1.Admin/TransferLeader", "\x0a\x02n2", 4, false);
+    rig_call(client, 0, "/lockstep.v1.Admin/TransferLeader", "\x0a\x02n2", 4, false);
     rig_settle(&rig);
     fake_answer(&rig.node, 1, LOCKSTEP_ETIMEDOUT);
     rig_settle(&rig);
     ck_assert_int_eq(seen(0)->status, GRPC_ABORTED);
     rig.node.refuse = LOCKSTEP_ENOTFOUND;
-    client_call(client, 0, "/lockstep.v1.Admin/TransferLeader", "\x0a\x02n9", 4, false);
+    rig_call(client, 0, "/lockstep.v1.Admin/TransferLeader", "\x0a\x02n9", 4, false);
     rig_settle(&rig);
     ck_assert_int_eq(seen(0)->status, GRPC_NOT_FOUND);
     rig_close(&rig);
@@ -379,7 +382,7 @@ static void change_member(const Lockstep__V1__ChangeMemberRequest *request)
 {
     uint8_t bytes[1024];
     size_t n = lockstep__v1__change_member_request__pack(request, bytes);
-    client_call(client, 0, "/lockstep.v1.Admin/ChangeMember", bytes, n, false);
+    rig_call(client, 0, "/lockstep.v1.Admin/ChangeMember", bytes, n, false);
     rig_settle(&rig);
 }
 
@@ -443,7 +446,7 @@ static int health(const char *service)
 {
     uint8_t bytes[64];
     size_t n = (size_t)(lockstep_wire_put_bytes(bytes, 1, service, strlen(service)) - bytes);
-    client_call(client, 9, "/grpc.health.v1.Health/Check", bytes, n, false);
+    rig_call(client, 9, "/grpc.health.v1.Health/Check", bytes, n, false);
     rig_settle(&rig);
     return seen(9)->status == GRPC_OK ? seen(9)->last[1] : -seen(9)->status;
 }
@@ -468,8 +471,8 @@ TEST(health_tells_ready_and_leading_apart)
 TEST(a_health_watcher_is_told_every_change_once)
 {
     set_up();
-    client_call(client, 0, "/grpc.health.v1.Health/Watch", "\x0a\x0flockstep.leader", 17, false);
-    client_call(client, 1, "/grpc.health.v1.Health/Watch", "\x0a\x05other", 7, false);
+    rig_call(client, 0, "/grpc.health.v1.Health/Watch", "\x0a\x0flockstep.leader", 17, false);
+    rig_call(client, 1, "/grpc.health.v1.Health/Watch", "\x0a\x05other", 7, false);
     rig_settle(&rig);
     ck_assert_uint_eq(seen(0)->messages, 1);
     ck_assert_int_eq(seen(0)->last[1], 1);
@@ -509,7 +512,7 @@ TEST(reflection_tells_services_and_files)
                                            "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"};
     for (unsigned i = 0; i < 2; i++) {
         set_up();
-        struct grpc_client_call *call = client_call(client, 0, versions[i], "\x3a\x01*", 3, true); /* list_services */
+        struct grpc_client_call *call = rig_call(client, 0, versions[i], "\x3a\x01*", 3, true); /* list_services */
         rig_settle(&rig);
         ck_assert_uint_eq(seen(0)->messages, 1);
         ck_assert(last_has(0, "lockstep.v1.Lockstep"));
@@ -591,7 +594,7 @@ TEST(a_call_is_looked_at_when_its_deadline_is_due)
     set_up();
     uint8_t bytes[64];
     size_t n = propose_bytes(bytes, "x");
-    client_call(client, 0, LOCKSTEP "ProposeStream", "", 0, true);
+    rig_call(client, 0, LOCKSTEP "ProposeStream", "", 0, true);
     client_call_with(client, 1, LOCKSTEP "Propose", bytes, n, UINT64_C(60000000000), false);
     rig_settle(&rig);
     ck_assert_uint_eq(rig.api->call_count, 2);
@@ -631,7 +634,7 @@ TEST(a_query_that_waits_is_cancelled_with_its_call)
     struct query_request request = {.min_index = 77, .consistency = NODE_LOCAL};
     size_t n = (size_t)(query_request_put(bytes, &request) - bytes);
     for (unsigned i = 0; i < 40; i++) {
-        client_call(client, 0, LOCKSTEP "Query", bytes, n, false);
+        rig_call(client, 0, LOCKSTEP "Query", bytes, n, false);
         rig_settle(&rig);
         ck_assert_uint_eq(rig.node.asked_count, i + 1);
         if (i < 39) grpc_client_cancel(client->calls[0].call);
@@ -653,13 +656,13 @@ TEST(a_query_that_runs_counts_until_it_is_answered)
     struct query_request request = {.consistency = NODE_LOCAL};
     size_t n = (size_t)(query_request_put(bytes, &request) - bytes);
     for (unsigned i = 0; i < 17; i++) {
-        client_call(client, i, LOCKSTEP "Query", bytes, n, false);
+        rig_call(client, i, LOCKSTEP "Query", bytes, n, false);
         rig_settle(&rig);
         if (i < 16) grpc_client_cancel(client->calls[i].call);
     }
     ck_assert_int_eq(seen(16)->status, GRPC_RESOURCE_EXHAUSTED);
     fake_answer(&rig.node, 16, 0);
-    client_call(client, 0, LOCKSTEP "Query", bytes, n, false);
+    rig_call(client, 0, LOCKSTEP "Query", bytes, n, false);
     rig_settle(&rig);
     ck_assert_uint_eq(rig.node.asked_count, 1);
     rig_close(&rig);
@@ -721,9 +724,9 @@ TEST(http_paths_are_served)
     ck_assert_ptr_nonnull(strstr(text, "404"));
     text = rig_http(&rig, "POST /livez HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nhi", NULL);
     ck_assert_ptr_nonnull(strstr(text, "405"));
-    text = rig_http(&rig, "POST /livez HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n", &closed);
+    text = rig_http(&rig, "POST /livez HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: gzip, chunked\r\n\r\n", &closed);
     ck_assert_ptr_nonnull(strstr(text, "501"));
-    ck_assert_ptr_nonnull(strstr(text, "not in chunks"));
+    ck_assert_ptr_nonnull(strstr(text, "may only be chunked"));
     ck_assert(closed);
     ck_assert_int_eq(rig_metric(&rig, "applied_position"), 41);
     rig.node.status.observers =
@@ -795,7 +798,7 @@ TEST(connections_over_the_limit_are_closed_and_counted)
     rig_open(&rig);
     client = client_open(&rig, 0);
     propose(0, "an idle connection would make space");
-    client_call(client_open(&rig, 1), 0, LOCKSTEP "Propose", "", 0, false);
+    rig_call(client_open(&rig, 1), 0, LOCKSTEP "Propose", "", 0, false);
     rig_settle(&rig);
     client_open(&rig, 2);
     rig_settle(&rig);
@@ -816,7 +819,7 @@ TEST(silent_and_idle_connections_are_closed)
     rig_open(&rig);
     client = client_open(&rig, 0);
     client_open(&rig, 1);
-    client_call(&rig.clients[1], 0, LOCKSTEP "Propose", "", 0, false); /* an open call is not idle */
+    rig_call(&rig.clients[1], 0, LOCKSTEP "Propose", "", 0, false); /* an open call is not idle */
     int silent = rig_connect(&rig), slow = rig_connect(&rig);
     char byte;
     static const uint8_t ping[17] = {[2] = 8, [3] = 6};
@@ -931,10 +934,10 @@ TEST(connections_take_turns_when_time_is_short)
     struct propose_request request = {.command = command, .command_bytes = sizeof command};
     size_t n = propose_stream_request_item_bytes(&request);
     propose_stream_request_item_put(bytes, &request);
-    struct grpc_client_call *stream = client_call(client, 0, LOCKSTEP "ProposeStream", bytes, n, true);
+    struct grpc_client_call *stream = rig_call(client, 0, LOCKSTEP "ProposeStream", bytes, n, true);
     for (unsigned i = 1; i < MESSAGES; i++) ck_assert_int_eq(grpc_client_message(stream, bytes, n), 0);
     n = propose_bytes(bytes, "x");
-    client_call(other, 0, LOCKSTEP "Propose", bytes, n, false);
+    rig_call(other, 0, LOCKSTEP "Propose", bytes, n, false);
     for (unsigned i = 0; i < 20; i++) rig_settle(&rig);
     ck_assert_uint_eq(rig.node.asked_count, MESSAGES + 1); /* every command arrives in the end */
     unsigned place = 0;
@@ -953,12 +956,12 @@ TEST(a_client_that_never_stops_keeps_nobody_else_from_being_read)
     struct propose_request request = {.command = (const uint8_t *)"ab", .command_bytes = 2};
     size_t n = propose_stream_request_item_bytes(&request);
     propose_stream_request_item_put(bytes, &request);
-    struct grpc_client_call *stream = client_call(client, 0, LOCKSTEP "ProposeStream", bytes, n, true);
+    struct grpc_client_call *stream = rig_call(client, 0, LOCKSTEP "ProposeStream", bytes, n, true);
     rig_settle(&rig);
     rig.api->options.iteration_ns_max = 1; /* each iteration has time for one read */
     uint8_t one[64];
     size_t one_bytes = propose_bytes(one, "x");
-    client_call(other, 0, LOCKSTEP "Propose", one, one_bytes, false);
+    rig_call(other, 0, LOCKSTEP "Propose", one, one_bytes, false);
     bool is_read = false;
     for (unsigned k = 0; k < 50 && !is_read; k++) {
         ck_assert_int_eq(grpc_client_message(stream, bytes, n), 0); /* this client's socket is never empty */

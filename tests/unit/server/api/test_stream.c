@@ -344,18 +344,18 @@ TEST(many_streams_of_one_connection_leave_space_for_others)
     ck_assert_uint_eq(rig.node.asked_count, 16);
     const struct propose_request request = {.command = (const uint8_t *)"x", .command_bytes = 1};
     size_t n = (size_t)(propose_request_put(bytes, &request) - bytes);
-    client_call(client, 4, "/lockstep.v1.Lockstep/Propose", bytes, n, 0);
+    rig_call(client, 4, "/lockstep.v1.Lockstep/Propose", bytes, n, 0);
     rig_settle(&rig);
     ck_assert_int_eq(client->calls[4].status, GRPC_RESOURCE_EXHAUSTED);
     ck_assert_str_eq(client->calls[4].retry_after, "25");
     struct client *other = client_open(&rig, 1);
-    client_call(other, 0, "/lockstep.v1.Lockstep/Propose", bytes, n, 0);
+    rig_call(other, 0, "/lockstep.v1.Lockstep/Propose", bytes, n, 0);
     rig_settle(&rig);
     ck_assert_uint_eq(rig.node.asked_count, 17);
     /* A cancelled stream keeps its share until its commands are answered. */
     grpc_client_cancel(calls[0]);
     client->calls[0].call = NULL;
-    client_call(client, 4, "/lockstep.v1.Lockstep/Propose", bytes, n, 0);
+    rig_call(client, 4, "/lockstep.v1.Lockstep/Propose", bytes, n, 0);
     rig_settle(&rig);
     ck_assert_int_eq(client->calls[4].status, GRPC_RESOURCE_EXHAUSTED);
     while (rig.node.answered_count < rig.node.asked_count) {

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_watch.c - Watch on the client port, with a fake node and a real history. */
 #include "proto/lockstep.pb-c.h"
-#include "server/api/internal.h"
+#include "server/api/http/http.h"
 #include "tests/support/clock.h"
 #include "tests/support/unit.h"
 #include "tests/unit/server/api/rig.h"
@@ -56,7 +56,7 @@ static struct client_call *watch(struct client *client, unsigned index, size_t p
     start.position = position;
     request.start = &start;
     request.prefix = (ProtobufCBinaryData){prefix_bytes, prefix};
-    client_call(client, index, rpc_path(RPC_WATCH), bytes, protobuf_c_message_pack(&request.base, bytes), false);
+    rig_call(client, index, rpc_path(RPC_WATCH), bytes, protobuf_c_message_pack(&request.base, bytes), false);
     rig_settle(&rig);
     return &client->calls[index];
 }

@@ -62,9 +62,9 @@ static inline int answer_of(uint32_t query)
     return cluster_query_result(cluster, query)->error;
 }
 
-static inline uint32_t propose_to(uint64_t entity)
+static inline uint32_t propose_to(uint32_t meaning)
 {
-    return cluster_propose_to(cluster, leader_of(cluster), entity, 0, 0);
+    return cluster_propose_to(cluster, leader_of(cluster), meaning, 0, 0);
 }
 
 static inline uint64_t session_open(void)

@@ -540,7 +540,7 @@ TEST(a_query_waits_for_its_min_index_until_its_deadline)
 TEST(long_answers_are_given_in_several_iterations)
 {
     struct cluster *cluster = start(3, 36);
-    const struct node_query longest = {.entity = 1,
+    const struct node_query longest = {CLUSTER_LONGEST_QUERY,
                                        .consistency = NODE_LOCAL}; /* 1 MiB of reply, an iteration's budget */
     unsigned leader = leader_of(cluster);
     uint32_t first = cluster_query_with(cluster, leader, &longest, false);

@@ -93,11 +93,9 @@ UNUSED static int fixture_apply(void *machine, struct lockstep_batch *batch, str
     return 0;
 }
 
-static int fixture_query(void *machine, uint64_t entity, const uint8_t *query, size_t query_bytes,
-                         struct lockstep_replies *replies)
+static int fixture_query(void *machine, const uint8_t *query, size_t query_bytes, struct lockstep_replies *replies)
 {
     (void)machine;
-    (void)entity;
     (void)query;
     (void)query_bytes;
     (void)replies;

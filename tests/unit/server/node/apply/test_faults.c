@@ -46,7 +46,7 @@ TEST(several_faulty_commands_in_flight_cost_one_error_each) /* X5 */
     }
     for (uint32_t p = 0; p < cluster_proposal_count(cluster); p++) {
         struct cluster_proposal outcome = outcome_of(p);
-        ck_assert_int_eq(outcome.state, outcome.command.entity == CLUSTER_FAULTY ? PROPOSAL_SKIPPED : PROPOSAL_APPLIED);
+        ck_assert_int_eq(outcome.state, outcome.meaning == CLUSTER_FAULTY ? PROPOSAL_SKIPPED : PROPOSAL_APPLIED);
     }
     expect_words(cluster_reason(cluster), "apply() returned -1");
     expect_healthy(CLUSTER_V1);
@@ -150,14 +150,13 @@ TEST(a_request_that_broke_the_machine_is_refused_only_to_its_own_client) /* X7, 
 {
     begin();
     fault_everywhere(apply_crashes);
-    uint32_t command =
-        cluster_propose_as(cluster, leader, (struct node_command){.entity = CLUSTER_FAULTY, .client = "mallory"});
+    uint32_t command = cluster_propose_by(cluster, leader, CLUSTER_FAULTY, "mallory");
     ck_assert_int_eq(outcome_of(command).error, LOCKSTEP_ESKIPPED);
     ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, command, leader, false)).error, LOCKSTEP_EQUARANTINED);
     fault_everywhere((struct cluster_fault){.call = CALL_QUERY, .times = 1});
     ck_assert_int_eq(outcome_of(cluster_propose_again_as(cluster, command, leader, "billing")).error, 0);
 
-    struct node_query query = {.entity = CLUSTER_FAULTY, .client = "mallory"};
+    struct node_query query = {CLUSTER_FAULTY_QUERY, .client = "mallory"};
     for (unsigned i = 0; i < 2; i++)
         ck_assert_int_eq(answer_of(cluster_query_with(cluster, leader, &query, false)), LOCKSTEP_EMACHINE);
     query.client = "billing";
@@ -744,7 +743,7 @@ TEST(slow_snapshot_is_a_warning_and_is_not_blamed_for_a_crash_in_apply) /* X8, X
 
 TEST(query_that_crashes_fails_alone_and_is_refused_for_a_minute) /* X8 */
 {
-    const struct node_query query = {.entity = CLUSTER_FAULTY};
+    const struct node_query query = {CLUSTER_FAULTY_QUERY};
     begin();
     fault_everywhere((struct cluster_fault){.call = CALL_QUERY, .times = 1});
     uint32_t before = cluster_query(cluster, follower, NODE_LINEARIZABLE, true);

@@ -353,7 +353,7 @@ TEST(crashing_command_costs_one_replay_of_one_interval)
 
 TEST(second_crashing_query_costs_no_replay)
 {
-    const struct node_query query = {.entity = CLUSTER_FAULTY};
+    const struct node_query query = {CLUSTER_FAULTY_QUERY};
     begin_slowly();
     work_for(4 * SECOND);
     cluster_machine_fault(cluster, leader, (struct cluster_fault){.call = CALL_QUERY, .times = 1});

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* O3: a simulated cluster meets every problem of the table, shows it, and gets rid of it. */
-#include "base/shard_map.h"
+#include "proto/api/shard_map.h"
 #include "server/node/layers.h"
 #include "tests/unit/server/node/overviews.h"
 
@@ -475,14 +475,15 @@ static void messages_left_waiting(bool on)
 
 static void shard_restored(bool on)
 {
-    figures_begin()->totals.shard = (struct application_shard){.number = 2, .mode = on ? SHARD_FENCED : SHARD_SERVING};
+    figures_begin()->totals.shard =
+        (struct application_shard){.number = 2, .mode = on ? SHARD_MODE_FENCED : SHARD_MODE_SERVING};
     figures_publish();
 }
 
 static void shards_held(bool on)
 {
-    figures_begin()->totals.shard =
-        (struct application_shard){.number = 2, .mode = on ? SHARD_PAUSED : SHARD_SERVING, .outbox_messages = 1200};
+    figures_begin()->totals.shard = (struct application_shard){
+        .number = 2, .mode = on ? SHARD_MODE_PAUSED : SHARD_MODE_SERVING, .outbox_messages = 1200};
     figures_publish();
 }
 

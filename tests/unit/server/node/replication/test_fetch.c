@@ -333,7 +333,7 @@ TEST(forwarded_request_that_says_more_than_is_known_here_is_refused)
     uint64_t refused = cluster_node(a->cluster, 0)->counters.frames_refused;
     static const unsigned places[] = {9, 10, 14}; /* the reserved fields, and the size of a missing name */
     for (unsigned i = 0; i < 3; i++) {
-        uint8_t request[48] = {[0] = 1, [8] = 1};
+        uint8_t request[40] = {[0] = 1, [8] = 1};
         request[places[i]] = 1;
         const struct transport_send send = {
             .peer = 0, .type = MESSAGE_FORWARD, .body = request, .body_bytes = sizeof request};

@@ -1,0 +1,114 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* call_json.c - see call_json.h. The descriptors are fetched again every few seconds, because an upgrade may add fields. */
+#include "cli/client/call_json.h"
+
+#include <stdio.h>
+
+#include "clients/c/call.h"
+#include "lockstep/service.h"
+#include "proto/descriptors.h"
+#include "server/api/http/json_process.h"
+
+#define CALL_JSON_FRESH_NS UINT64_C(5000000000)
+enum { REFLECTION_ASK_SYMBOL = 4, REFLECTION_TELL_FILES = 4, CALL_JSON_BYTES_MAX = 16 << 20 };
+
+static struct {
+    struct buffer set;   /* the files of all services that were asked for; each file comes after its imports */
+    struct buffer asked; /* the names of those methods, each with a blank before and after */
+    struct transcoder *transcoder;
+    uint64_t fresh_until_ns;
+    struct buffer texts[CALL_PARTS];
+} known;
+
+static struct span call_json_set(void)
+{
+    return (struct span){(const uint8_t *)word_of_buffer(&known.set).text, buffer_count(&known.set)};
+}
+
+/* Returns true if the file was missing, and all its imports were there. */
+static bool call_json_add_file(struct span file)
+{
+    struct lockstep_wire imports = lockstep_wire_of(file.at, file.bytes);
+    struct span name, found;
+    uint8_t head[2 * LOCKSTEP_WIRE_VARINT_BYTES_MAX];
+    if (descriptors_find_file(call_json_set(), descriptor_field(file, DESCRIPTOR_NAME), &found)) return false;
+    while (descriptor_next(&imports, DESCRIPTOR_FILE_IMPORT, &name))
+        if (!descriptors_find_file(call_json_set(), name, &found)) return false;
+    return buffer_append(&known.set, head,
+                         (size_t)(lockstep_wire_put_head(head, DESCRIPTOR_SET_FILE, file.bytes) - head)) &&
+           buffer_append(&known.set, file.at, file.bytes);
+}
+
+static void call_json_take_files(void *context, const struct lockstep_result *result)
+{
+    (void)context;
+    if (result->error != 0) return;
+    const struct span files =
+        descriptor_field((struct span){result->reply, result->reply_bytes}, REFLECTION_TELL_FILES);
+    for (bool has_added = files.bytes > 0; has_added;) {
+        struct lockstep_wire wire = lockstep_wire_of(files.at, files.bytes);
+        has_added = false;
+        for (struct span file; descriptor_next(&wire, DESCRIPTOR_SET_FILE, &file);)
+            has_added |= call_json_add_file(file);
+    }
+}
+
+/* The stream of reflection ends after the answer to its only request, so a unary call will do. */
+static void call_json_fetch(const struct cli *cli, struct span symbol)
+{
+    uint8_t request[LOCKSTEP_METHOD_PATH_BYTES_MAX + 2 * LOCKSTEP_WIRE_VARINT_BYTES_MAX];
+    const size_t bytes =
+        (size_t)(lockstep_wire_put_bytes(request, REFLECTION_ASK_SYMBOL, symbol.at, symbol.bytes) - request);
+    struct lockstep_client *client;
+    char why[TRANSCODE_WHY_BYTES];
+    if (cli_connect(cli, &client) != EXIT_OK) return;
+    if (client_call_path(client, rpc_path(RPC_REFLECTION), request, bytes, call_json_take_files, NULL) == 0)
+        cli_wait(NULL, client);
+    lockstep_client_close(client);
+    json_process_module.close(known.transcoder);
+    known.transcoder = NULL;
+    if (call_json_set().bytes > 0)
+        (void)json_process_module.open((struct transcode_bytes){call_json_set().at, call_json_set().bytes},
+                                       &known.transcoder, why);
+}
+
+/* The full name of the type of a method's request or response, with a leading '.'; empty if it is not known. */
+static struct span call_json_type(const struct cli *cli, const char *path, enum call_part part)
+{
+    char name[LOCKSTEP_METHOD_PATH_BYTES_MAX + 3];
+    const size_t bytes =
+        (size_t)snprintf(name, sizeof name, " %.*s ", LOCKSTEP_METHOD_PATH_BYTES_MAX, path + (path[0] == '/'));
+    const struct span symbol = {(const uint8_t *)name + 1, bytes - 2};
+    for (char *slash; (slash = strchr(name, '/')) != NULL;) *slash = '.';
+    if (cli_now_ns() >= known.fresh_until_ns) {
+        buffer_clear(&known.set);
+        buffer_clear(&known.asked);
+    }
+    if (memmem(word_of_buffer(&known.asked).text, buffer_count(&known.asked), name, bytes) == NULL) {
+        const bool is_first = buffer_count(&known.asked) == 0;
+        buffer_append(&known.asked, name, bytes);
+        if (descriptors_find_symbol(call_json_set(), symbol).kind != DESCRIBES_METHOD) call_json_fetch(cli, symbol);
+        if (is_first) known.fresh_until_ns = cli_now_ns() + CALL_JSON_FRESH_NS;
+    }
+    const struct descriptor method = descriptors_find_symbol(call_json_set(), symbol);
+    if (method.kind != DESCRIBES_METHOD || known.transcoder == NULL) return (struct span){0};
+    return descriptor_field(method.element,
+                            part == CALL_REQUEST ? DESCRIPTOR_METHOD_REQUEST : DESCRIPTOR_METHOD_RESPONSE);
+}
+
+struct word call_json(const struct cli *cli, const char *path, enum call_part part, struct word message)
+{
+    struct buffer *const buffers[] = {&known.set, &known.asked, &known.texts[part]}, *text = &known.texts[part];
+    struct transcode_bytes json;
+    char why[TRANSCODE_WHY_BYTES];
+    for (size_t i = 0; i < sizeof buffers / sizeof *buffers; i++)
+        if (buffers[i]->limit_bytes == 0) buffer_open(buffers[i], CALL_JSON_BYTES_MAX);
+    const struct span type = call_json_type(cli, path, part);
+    buffer_clear(text);
+    if (type.bytes == 0 ||
+        json_process_module.to_json(known.transcoder, (struct transcode_bytes){type.at + 1, type.bytes - 1},
+                                    (struct transcode_bytes){(const uint8_t *)message.text, message.bytes},
+                                    CALL_JSON_BYTES_MAX, &json, why) != 0)
+        return message;
+    return buffer_append(text, json.at, json.count) ? word_of_buffer(text) : message;
+}

@@ -1,0 +1,77 @@
+#!/usr/bin/env python3
+# SPDX-License-Identifier: Apache-2.0
+"""generate.py HEADER SOURCE ENUMS.proto FILE.proto... - writes the structs and the tables for pb.h.
+
+Of the first file only the enums are taken. protoc checks the same files, so this reads only their usual layout: a field on each line.
+A string is JSON if its comment begins with that word.
+"""
+import re
+import sys
+
+SCALARS = {"uint32": "uint32_t", "uint64": "uint64_t", "fixed64": "uint64_t", "bool": "bool",
+           "string": "struct word", "bytes": "struct word"}
+FIELD = re.compile(r"^  (oneof \w+ \{ )?(repeated )?(\w+) (\w+) = (\d+);(?: \})? *(// JSON)?", re.M)
+
+
+def snake(name):
+    return re.sub(r"(?<!^)([A-Z])", r"_\1", name).lower()
+
+
+def blocks(keyword, text):
+    return dict(re.findall(rf"^{keyword} (\w+) \{{(|\n.*?^)\}}$", text, re.M | re.S))
+
+
+def write_enum(name, body):
+    values = re.findall(r"^  (\w+) = (\d+);", body, re.M)
+    header.append(f"enum pb_{snake(name)} {{ {', '.join(f'{value} = {number}' for value, number in values)} }};")
+    header.append(f"extern const struct pb_enum pb_{snake(name)};")
+    names = ", ".join(f'[{number}] = "{value[len(snake(name)) + 1:].lower()}"' for value, number in values)
+    source.append(f"const struct pb_enum pb_{snake(name)} = {{{int(values[-1][1]) + 1}, (const char *const[]){{{names}}}}};")
+
+
+def write_message(name):
+    """A struct contains its nested structs, so those come first."""
+    if name in empty:
+        return
+    own, members, rows, defaults = "pb_" + snake(name), [], [], []
+    for is_optional, is_repeated, kind, field, number, is_json in FIELD.findall(messages[name]):
+        assert int(number) == len(rows) + 1, f"{name}.{field}: number the fields in order"
+        other = "pb_" + snake(kind)
+        if kind in messages:
+            write_message(kind)
+            member, row = f"struct {other}", f".kind = PB_MESSAGE, .message = &{other}"
+        elif kind in enums:
+            member, row = f"enum {other}", f".kind = PB_ENUM, .values = &{other}"
+        else:
+            member, row = SCALARS[kind], f".kind = PB_{'JSON' if is_json else kind.upper()}"
+        if not is_repeated and not is_optional and (empty.get(kind) or member == "struct word"):
+            defaults.append(f".{field} = " + (empty[kind] if kind in messages else '{"", 0}'))
+        members.append(f"{'struct pb_list' if is_repeated else member} {field};")
+        flags = ", .is_repeated = true" * bool(is_repeated) + ", .is_optional = true" * bool(is_optional)
+        rows.append(f'{{.name = "{field}", .offset = offsetof(struct {own}, {field}), {row}{flags}}}')
+    header.append(f"struct {own} {{ {' '.join(members) or 'char nothing;'} }};\nextern const struct pb_type {own};")
+    fields = f"(const struct pb_field[]){{{', '.join(rows)}}}" if rows else "NULL"
+    empty[name] = f"{{{', '.join(defaults)}}}" if defaults else ""
+    unset = f"&(const struct {own}){empty[name]}" if defaults else "&pb_zeros"
+    source.append(f'const struct pb_type {own} = {{"{name}", sizeof(struct {own}), {len(rows)}, {fields}, {unset}}};')
+
+
+texts = [open(path, encoding="utf-8").read() for path in sys.argv[3:]]
+text = "\n".join(texts[1:])
+enums, messages, empty = {"Kind": blocks("enum", texts[0])["Kind"], **blocks("enum", text)}, blocks("message", text), {}
+header, source = [], ['#include "proto/api/pb.h"', "static const union pb_any pb_zeros;"]
+for enum in enums.items():
+    write_enum(*enum)
+for message in messages:
+    write_message(message)
+names = [snake(name) for name in empty]
+header.append(f"union pb_any {{ {' '.join(f'struct pb_{name} {name};' for name in names)} }};")
+choices = ", ".join(f"struct pb_{name}: &pb_{name}" for name in names)
+header.append(f"#define PB_TYPE_OF(message) _Generic(*(message), {choices})")
+for service, body in blocks("service", text).items():
+    for method, request, response in re.findall(r"^  rpc (\w+)\((\w+)\) returns \((\w+)\);", body, re.M):
+        header.append(f'#define PB_METHOD_KIND_{snake(method).upper()} "/lockstep.v1.{service}/{method}", '
+                      f"&pb_{snake(request)}, &pb_{snake(response)}")
+for path, lines in zip(sys.argv[1:], (header, source)):
+    with open(path, "w", encoding="utf-8") as file:
+        file.write("\n".join(lines) + "\n")

@@ -1,0 +1,129 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* methods.c - see methods.h. Rule, worded in statemachine/entities/README.md: Y29 one-reader. */
+#include "proto/api/methods.h"
+
+#include "base/bucket.h"
+
+#define COMMAND(kind, ...) [kind] = {PB_METHOD_##kind, .is_query = false, __VA_ARGS__}
+#define QUERY(kind, ...)   [kind] = {PB_METHOD_##kind, .is_query = true, __VA_ARGS__}
+#define OPERATE            .permission = PERMISSION_OPERATE
+#define RELAY              .permission = PERMISSION_SHARD
+#define ROUTED             .is_routed = true
+
+static const struct pb_method methods[] = {
+    COMMAND(KIND_ASK, TARGET_ADDRESS, ROUTED),
+    QUERY(KIND_AWAIT_REPLY, TARGET_ADDRESS, ROUTED),
+    QUERY(KIND_READ, TARGET_ADDRESS, ROUTED),
+    QUERY(KIND_SHOW, TARGET_ADDRESS, ROUTED),
+    QUERY(KIND_LIST, TARGET_TYPE, ROUTED),
+    QUERY(KIND_LIST_TYPES, .target = TARGET_TYPE),
+    QUERY(KIND_GET_SCHEMA, .target = TARGET_TYPE),
+
+    COMMAND(KIND_TAKE, TARGET_QUEUE, ROUTED),
+    COMMAND(KIND_RENEW, TARGET_JOB, ROUTED),
+    COMMAND(KIND_FINISH, TARGET_JOB, ROUTED),
+    COMMAND(KIND_FAIL, TARGET_JOB, ROUTED),
+    QUERY(KIND_LIST_JOBS, .target = TARGET_QUEUE),
+    QUERY(KIND_GET_QUEUE, .target = TARGET_QUEUE),
+    QUERY(KIND_LIST_QUEUES, .target = TARGET_STATE),
+    COMMAND(KIND_RETRY, TARGET_JOB, OPERATE),
+    COMMAND(KIND_DISCARD, TARGET_JOB, OPERATE),
+    COMMAND(KIND_CONFIGURE, OPERATE),
+
+    COMMAND(KIND_ASK_AS_OPERATOR, TARGET_ADDRESS, OPERATE),
+    QUERY(KIND_GET_USAGE, .target = TARGET_STATE),
+    COMMAND(KIND_SET_LIMITS, OPERATE),
+    QUERY(KIND_LIST_KEYS, OPERATE),
+    QUERY(KIND_LIST_WAITING, .target = TARGET_STATE),
+    QUERY(KIND_LIST_DEAD_LETTERS, .target = TARGET_STATE),
+    COMMAND(KIND_RESEND_DEAD_LETTER, OPERATE),
+    COMMAND(KIND_DROP_DEAD_LETTER, OPERATE),
+
+    QUERY(KIND_GET_MAP, .target = TARGET_NOTHING),
+    QUERY(KIND_GET_SHARD_STATE, .target = TARGET_STATE),
+    QUERY(KIND_LIST_BUCKETS, .target = TARGET_STATE),
+    QUERY(KIND_LIST_COUNTS, .target = TARGET_STATE),
+    QUERY(KIND_GET_SECRET, OPERATE),
+    COMMAND(KIND_JOIN, OPERATE),
+    COMMAND(KIND_TEACH, OPERATE),
+    COMMAND(KIND_GIVE, OPERATE),
+    COMMAND(KIND_PAUSE, OPERATE),
+    COMMAND(KIND_RESUME, OPERATE),
+    COMMAND(KIND_ASSIGN, OPERATE),
+    COMMAND(KIND_RAISE_COUNTS, OPERATE),
+    QUERY(KIND_LIST_TASKS, RELAY),
+    QUERY(KIND_READ_OUTBOX, RELAY),
+    COMMAND(KIND_DELIVER, RELAY),
+    COMMAND(KIND_CONFIRM, RELAY),
+    QUERY(KIND_READ_CHUNK, RELAY),
+    COMMAND(KIND_IMPORT, RELAY),
+    COMMAND(KIND_SETTLE, RELAY),
+    QUERY(KIND_GOSSIP, RELAY),
+    QUERY(KIND_COMPARE, RELAY),
+    COMMAND(KIND_LEARN, RELAY),
+    COMMAND(KIND_PUBLISH, RELAY),
+};
+enum { KINDS = sizeof methods / sizeof *methods };
+
+const struct pb_method *pb_method_of(uint32_t kind)
+{
+    return kind < KINDS && methods[kind].path != NULL ? &methods[kind] : NULL;
+}
+
+const struct pb_method *pb_method_at(struct word path)
+{
+    for (const struct pb_method *method = methods + KIND_ASK; method < methods + KINDS; method++)
+        if (method->path != NULL && word_is(path, method->path)) return method;
+    return NULL;
+}
+
+enum pb_kind pb_method_kind(const struct pb_method *method)
+{
+    return (enum pb_kind)(method - methods);
+}
+
+/* A job's id ends with a '-' and the bucket. */
+static uint32_t bucket_of_job(struct word id)
+{
+    const char *dash = memrchr(id.text, '-', id.bytes);
+    return dash != NULL ? word_to_number(word_between(dash + 1, id.text + id.bytes)) % BUCKETS : BUCKET_NONE;
+}
+
+struct target target_of_request(uint32_t kind, struct word bytes)
+{
+    const struct pb_method *method = pb_method_of(kind);
+    struct target target = {TARGET_STATE, {"", 0}, BUCKET_NONE};
+    union pb_any request;
+    if (method == NULL || method->target == TARGET_STATE || !pb_read_as(method->request, bytes, &request))
+        return target;
+    struct word names[2];
+    memcpy(names, &request, sizeof names);
+    if (method->target != TARGET_NOTHING) target.name = names[0];
+    if (method->target == TARGET_JOB) target.bucket = bucket_of_job(names[1]);
+    if (method->target == TARGET_ADDRESS) {
+        target.name = word_split(&names[0], '/');
+        target.bucket = bucket_of_key(names[0].text, names[0].bytes);
+    }
+    if (target.name.bytes > 0 || method->target == TARGET_NOTHING) target.kind = method->target;
+    return target;
+}
+
+/* The prefix `order` also matches the type `orders`, and `.queue/pay` the queue `payments`. */
+struct target target_of_events(struct word prefix, bool exact)
+{
+    struct word rest = prefix;
+    if (word_take(&rest, EVENT_QUEUE)) return (struct target){exact ? TARGET_QUEUE : TARGET_STATE, rest, BUCKET_NONE};
+    const struct word type = word_before(prefix, '/');
+    return (struct target){type.bytes < prefix.bytes ? TARGET_TYPE : TARGET_STATE, type, BUCKET_NONE};
+}
+
+struct pb_error pb_error_of(int32_t code, struct word reply)
+{
+    struct pb_error error;
+    if (!pb_read(reply, &error) || error.message.bytes == 0) {
+        (void)pb_read(word_of(""), &error);
+        error.message = word_of("the reason is no longer kept, or cannot be read");
+    }
+    error.code = (uint32_t)code;
+    return error;
+}

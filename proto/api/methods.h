@@ -1,0 +1,53 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* methods.h - the methods that the runtimes of machines serve, by their enum Kind, and the part of the state that a request names.
+ * Nodes, clients and machines share this table. Pure functions; any thread. */
+#ifndef LOCKSTEP_PROTO_API_METHODS_H
+#define LOCKSTEP_PROTO_API_METHODS_H
+
+#include "proto/api/pb.h"
+#include "proto/rpc.h"
+
+/* What the first fields of a request name. */
+enum target_kind {
+    TARGET_STATE,   /* nothing: the request is about the whole state of a shard */
+    TARGET_NOTHING, /* nothing, and the request touches no data */
+    TARGET_ADDRESS,
+    TARGET_TYPE,
+    TARGET_QUEUE,
+    TARGET_JOB, /* a queue, and the id of a job */
+};
+
+struct pb_method {
+    const char *path;
+    const struct pb_type *request, *response;
+    bool is_query;
+    enum target_kind target;
+    enum permission permission; /* that is needed besides `read` or `write`; 0 = none */
+    bool is_routed;             /* a node passes a call on to the right shard */
+};
+
+/* NULL = no method has this kind or this path. */
+const struct pb_method *pb_method_of(uint32_t kind);
+const struct pb_method *pb_method_at(struct word path);
+enum pb_kind pb_method_kind(const struct pb_method *method);
+
+/* Y29: the part of the state that a request touches. */
+struct target {
+    enum target_kind kind; /* TARGET_STATE also for a request that names no type or queue, or cannot be read */
+    struct word name;      /* of the type or the queue, which need not exist */
+    uint32_t bucket;       /* BUCKET_NONE = none, or several */
+};
+struct target target_of_request(uint32_t kind, struct word request);
+/* The same for all events whose names have this prefix. exact  the prefix is the whole name */
+struct target target_of_events(struct word prefix, bool exact);
+
+/* The names of the events that are about no entity. */
+#define EVENT_QUEUE       ".queue/" /* and the queue's name: a job waits in a queue in which none was waiting */
+#define EVENT_REPLY       ".reply/" /* and the reply's number: its result has come, or it leaves for another shard */
+#define EVENT_DEAD_LETTER ".dead-letter"
+#define EVENT_RELAY       ".relay" /* a shard has new work for its relay */
+
+/* The Error in the reply of a refusal. A reply that cannot be read gives a message that says so. */
+struct pb_error pb_error_of(int32_t code, struct word reply);
+
+#endif

@@ -1,0 +1,91 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* shard_map.c - see shard_map.h. */
+#include "proto/api/shard_map.h"
+
+bool shard_endpoints_are_valid(const char *text, size_t bytes)
+{
+    for (size_t i = 0; i < bytes; i++)
+        if (text[i] <= ' ' || text[i] > '~') return false;
+    return bytes > 0 && bytes < SHARD_ENDPOINTS_BYTES;
+}
+
+bool shard_map_has(const struct shard_map *map, uint64_t number)
+{
+    return number <= map->last && map->shards[number].status % SHARD_STATUS_REMOVED != SHARD_STATUS_UNKNOWN;
+}
+
+bool shard_map_read(struct shard_map *map, const struct pb_shard_map *message)
+{
+    struct pb_list shards = message->shards, ranges = message->ranges;
+    if (message->self > SHARDS_MAX || message->mode >= pb_shard_mode.count) return false;
+    map->self = message->self;
+    map->group = message->application;
+    map->mode = message->mode;
+    for (struct pb_shard_record shard; pb_next(&shards, &shard);) {
+        if (shard.number == 0 || shard.number > SHARDS_MAX || shard.version == 0 ||
+            shard.status == SHARD_STATUS_UNKNOWN || shard.status >= pb_shard_status.count ||
+            !shard_endpoints_are_valid(shard.endpoints.text, shard.endpoints.bytes))
+            return false;
+        map->shards[shard.number] = (struct shard){shard.status, shard.version, shard.cluster_id, ""};
+        memcpy(map->shards[shard.number].endpoints, shard.endpoints.text, shard.endpoints.bytes);
+        if (shard.number > map->last) map->last = shard.number;
+    }
+    for (struct pb_owned_range range; pb_next(&ranges, &range);) {
+        if ((uint64_t)range.first + range.count > BUCKETS || range.shard > map->last ||
+            map->shards[range.shard].status == SHARD_STATUS_UNKNOWN)
+            return false;
+        for (uint32_t i = 0; i < range.count; i++)
+            map->owners[range.first + i] = (struct bucket_owner){range.epoch, range.shard};
+    }
+    return true;
+}
+
+struct pb_shard_record shard_map_record(const struct shard_map *map, uint32_t number)
+{
+    const struct shard *shard = &map->shards[number];
+    return (struct pb_shard_record){number, (enum pb_shard_status)shard->status, shard->version, shard->cluster_id,
+                                    word_of(shard->endpoints)};
+}
+
+char *shard_map_write(char *to, const struct shard_map *map)
+{
+    to = pb_write(to, &(struct pb_shard_map){.self = map->self, .application = map->group, .mode = map->mode});
+    for (uint32_t number = 1; number <= map->last; number++) {
+        const struct pb_shard_record shard = shard_map_record(map, number);
+        if (shard.status != SHARD_STATUS_UNKNOWN)
+            to = pb_write(to, &(struct pb_shard_map){.shards = PB_ITEMS(&shard, 1)});
+    }
+    for (uint32_t first = 0, end; first < BUCKETS; first = end) {
+        const struct bucket_owner *owner = &map->owners[first];
+        for (end = first + 1; end < BUCKETS && memcmp(&map->owners[end], owner, sizeof *owner) == 0;) end++;
+        const struct pb_owned_range range = {first, end - first, (uint32_t)owner->shard, owner->epoch};
+        if (range.shard != 0) to = pb_write(to, &(struct pb_shard_map){.ranges = PB_ITEMS(&range, 1)});
+    }
+    return to;
+}
+
+bool shard_map_merge(struct shard_map *map, const struct shard_map *news)
+{
+    bool is_newer = false;
+    for (uint32_t number = 1; number <= news->last; number++) {
+        struct shard *shard = &map->shards[number];
+        const struct shard *other = &news->shards[number];
+        uint64_t status = other->status > shard->status ? other->status : shard->status;
+        /* An operator and the shard itself may have recorded other endpoints at the same time. */
+        bool replaces = other->version > shard->version ||
+                        (other->version == shard->version && other->cluster_id == shard->cluster_id &&
+                         strcmp(other->endpoints, shard->endpoints) > 0);
+        is_newer |= status != shard->status || replaces;
+        if (replaces) *shard = *other;
+        shard->status = status;
+    }
+    if (news->last > map->last) map->last = news->last;
+    for (uint32_t bucket = 0; bucket < BUCKETS; bucket++) {
+        const struct bucket_owner *other = &news->owners[bucket];
+        if (other->shard == 0 || (map->owners[bucket].shard != 0 && other->epoch <= map->owners[bucket].epoch))
+            continue;
+        map->owners[bucket] = *other;
+        is_newer = true;
+    }
+    return is_newer;
+}

@@ -1,0 +1,51 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* shard_map.h - the shards of an application and the owner of each bucket, as far as somebody knows: the message ShardMap as a table.
+ * A map is only a hint (SH2). Pure functions; any thread. */
+#ifndef LOCKSTEP_PROTO_API_SHARD_MAP_H
+#define LOCKSTEP_PROTO_API_SHARD_MAP_H
+
+#include "base/bucket.h"
+#include "proto/api/pb.h"
+
+enum { MOVES_AT_ONCE = 16 }; /* between two shards; of buckets whose numbers differ modulo this number */
+enum { SHARDS_MAX = 1000, SHARD_ENDPOINTS_BYTES = 1024 /* with the final zero */ };
+enum { SHARD_MAP_BYTES_MAX = SHARDS_MAX * (SHARD_ENDPOINTS_BYTES + 64) + BUCKETS * 32 }; /* encoded */
+
+/* Each shard counts its dead letters from a number of its own, so an id names its shard. */
+#define DEAD_LETTERS_OF_A_SHARD UINT64_C(1000000000000)
+
+struct shard {
+    uint64_t status;  /* enum pb_shard_status */
+    uint64_t version; /* of the next two members; a higher version replaces a lower one */
+    uint64_t cluster_id;
+    char endpoints[SHARD_ENDPOINTS_BYTES]; /* HOST:PORT, with commas */
+};
+
+struct bucket_owner {
+    uint64_t epoch;
+    uint64_t shard; /* 0 = not known */
+};
+
+/* All zero = nothing is known. About 1 MiB, of which only the shards up to `last` are touched. */
+struct shard_map {
+    uint64_t group; /* the application's id: the first cluster id of shard 1 */
+    uint32_t self, last;
+    enum pb_shard_mode mode;
+    struct bucket_owner owners[BUCKETS];
+    struct shard shards[SHARDS_MAX + 1]; /* by number, from 1 */
+};
+
+/* Read a message into a map that is all zero. false = the message is no valid map; `map` then has a part of the message. */
+bool shard_map_read(struct shard_map *map, const struct pb_shard_map *message);
+/* Encode a ShardMap, of at most SHARD_MAP_BYTES_MAX. Returns its end. */
+char *shard_map_write(char *to, const struct shard_map *map);
+/* The record of a shard, which points into the map. */
+struct pb_shard_record shard_map_record(const struct shard_map *map, uint32_t number);
+/* Take over all that is newer in `news`, a map of the same application. Returns whether anything was newer. */
+bool shard_map_merge(struct shard_map *map, const struct shard_map *news);
+/* Whether the map knows a shard with this number that is not removed. */
+bool shard_map_has(const struct shard_map *map, uint64_t number);
+/* Whether the text may be the endpoints of a shard. */
+bool shard_endpoints_are_valid(const char *text, size_t bytes);
+
+#endif

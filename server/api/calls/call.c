@@ -1,0 +1,255 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* call.c - the life of a call: its deadline, its responses, and its end. Thread: loop. Owns: the calls.
+ * If a call ends early, its query is cancelled while it still waits in the node. Other requests cannot be cancelled: the node
+ * answers them, and the answer is dropped. */
+#include <string.h>
+#include <sys/param.h>
+
+#include "server/api/calls/calls.h"
+
+/* ---- the lifecycle of a call ---- */
+
+/* The list of calls with a deadline in this tick, or a multiple of API_TICKS_AHEAD_MAX ticks later. */
+static struct call_list *tick_of(struct api *api, uint64_t deadline_ns)
+{
+    return &api->calls[deadline_ns / API_TICK_NS % API_TICKS_AHEAD_MAX];
+}
+
+static uint64_t deadline_of(const struct api *api, bool unary, uint64_t timeout_ns)
+{
+    static const uint64_t default_ns = (uint64_t)API_DEADLINE_DEFAULT_MS * API_MS;
+    static const uint64_t max_ns = (uint64_t)API_DEADLINE_MAX_MS * API_MS;
+    uint64_t now_ns = api_now_ns(api), deadline_ns;
+    if (timeout_ns == 0 && !unary) return UINT64_MAX;
+    if (timeout_ns == 0) timeout_ns = default_ns;
+    if (unary && timeout_ns > max_ns) timeout_ns = max_ns;
+    return __builtin_add_overflow(now_ns, timeout_ns, &deadline_ns) ? UINT64_MAX : deadline_ns;
+}
+
+struct call *call_begin(const struct call *first, uint64_t timeout_ns)
+{
+    struct connection *connection = first->connection;
+    const size_t state_bytes = first->method->state_bytes;
+    struct call *call = pool_take(&connection->budget, sizeof *call + state_bytes);
+    if (call == NULL) return NULL;
+    *call = *first;
+    call->state = state_bytes > 0 ? memset(call + 1, 0, state_bytes) : NULL;
+    call->audit = (struct audit_entry){.connection = connection, .path = call->path, .permission = call->permission};
+    call->work = WORK_NONE;
+    call->has_default_deadline = call->unary && timeout_ns == 0;
+    call->deadline_ns = deadline_of(connection->api, call->unary, timeout_ns);
+    if (call->deadline_ns != UINT64_MAX) LIST_INSERT_HEAD(tick_of(connection->api, call->deadline_ns), call, tick_link);
+    connection->api->call_count++;
+    if (call->grpc != NULL)
+        grpc_call_user_set(call->grpc, call);
+    else
+        connection->running_call = call;
+    return call;
+}
+
+void call_take_request(struct call *call, const uint8_t *bytes, size_t n)
+{
+    call->asked = call->half_closed = true;
+    call->method->message(call, bytes, n);
+}
+
+void call_move_deadline(struct call *call, uint64_t deadline_ns)
+{
+    call->has_default_deadline = false;
+    call->deadline_ns = deadline_ns;
+    LIST_REMOVE(call, tick_link);
+    LIST_INSERT_HEAD(tick_of(call->connection->api, deadline_ns), call, tick_link);
+}
+
+void call_lift_default_deadline(struct call *call)
+{
+    if (call->has_default_deadline)
+        call_move_deadline(call,
+                           call->deadline_ns + (uint64_t)(API_DEADLINE_MAX_MS - API_DEADLINE_DEFAULT_MS) * API_MS);
+}
+
+struct key_id call_key(const struct call *call, uint32_t kind)
+{
+    return (struct key_id){
+        call->key.session | (call->key.seq != 0 && call->key_is_brief && kind == KIND_ASK ? LOCKSTEP_KEY_IS_BRIEF : 0),
+        call->key.seq};
+}
+
+void call_enqueue(struct call *call, struct call_queue *queue)
+{
+    if (call->queue != NULL) TAILQ_REMOVE(call->queue, call, queue_link);
+    if (queue != NULL) TAILQ_INSERT_TAIL(queue, call, queue_link);
+    call->queue = queue;
+}
+
+void calls_retry(struct api *api)
+{
+    struct call *call;
+    while ((call = TAILQ_FIRST(&api->service_calls.delayed)) != NULL) call_enqueue(call, &api->service_calls.ready);
+    while ((call = TAILQ_FIRST(&api->methods.delayed)) != NULL) call_enqueue(call, &api->methods.ready);
+}
+
+static void call_release(struct call *call)
+{
+    struct api *api = call->connection->api;
+    if (call->method->end != NULL) call->method->end(call);
+    if (call->work != WORK_NONE) work_abandon(api, call->work);
+    call_enqueue(call, NULL);
+    if (call->deadline_ns != UINT64_MAX) LIST_REMOVE(call, tick_link);
+    api->call_count--;
+    if (!call->unary) call->connection->quota->used[QUOTA_STREAMS]--;
+    call->connection->active_ns = api_now_ns(api);
+    connection_touch(call->connection);
+    pool_give(&call->connection->budget, call->denial);
+    pool_give(&call->connection->budget, call);
+}
+
+void call_cancel(struct call *call)
+{
+    audit_outcome(&call->audit, GRPC_CANCELLED, "the call ended before its outcome was known", NULL);
+    call_release(call);
+}
+
+void call_finish_with(struct call *call, enum grpc_status status, const char *message, const struct grpc_pair *pairs,
+                      size_t pair_count)
+{
+    struct grpc_pair told[GRPC_PAIRS_MAX];
+    size_t count = 0;
+    for (size_t i = 0; i < pair_count; i++) /* HE2: "not appended" would be true only of the last copy */
+        if (!call->may_be_applied || !grpc_text_equals(pairs[i].value, "not-appended")) told[count++] = pairs[i];
+    audit_outcome(&call->audit, status, message, NULL);
+    if (call->grpc != NULL)
+        grpc_call_finish(call->grpc, status, grpc_text(message), told, count);
+    else
+        call->carrier->finish(call->connection, status, message, told, count);
+    call_release(call);
+}
+
+uint64_t call_left_ns(const struct call *call, unsigned answer_ms)
+{
+    uint64_t now_ns = api_now_ns(call->connection->api), answer_ns = (uint64_t)answer_ms * API_MS;
+    if (call->deadline_ns <= now_ns + 1) return 1; /* the call ends with the next tick */
+    uint64_t left_ns = call->deadline_ns - now_ns;
+    return left_ns > 2 * answer_ns ? left_ns - answer_ns : left_ns / 2;
+}
+
+void call_finish(struct call *call, enum grpc_status status, const char *message)
+{
+    call_finish_with(call, status, message, NULL, 0);
+}
+
+const void *call_request(struct call *call, const ProtobufCMessageDescriptor *type, const uint8_t *bytes, size_t n)
+{
+    struct arena *arena = &call->connection->api->unpack;
+    arena_reset(arena);
+    const ProtobufCMessage *request = unpack(arena, type, bytes, n);
+    if (request != NULL && audit_request(&call->audit, request)) return request;
+    if (request == NULL)
+        call_fail(call, LOCKSTEP_EINVAL, "the request");
+    else
+        call_fail_full(call, "the audit log has no space for this call; try again, and check the node's disk");
+    return NULL;
+}
+
+uint8_t *call_claim(struct call *call, size_t bytes)
+{
+    uint8_t *to;
+    if (grpc_call_claim(call->grpc, bytes, &to) == 0) return to;
+    call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too many answers wait on this connection; read them");
+    return NULL;
+}
+
+void call_respond(struct call *call, const ProtobufCMessage *response)
+{
+    audit_outcome(&call->audit, GRPC_OK, "", response);
+    uint8_t *to = call_claim(call, protobuf_c_message_get_packed_size(response));
+    if (to == NULL) return;
+    grpc_call_commit(call->grpc, protobuf_c_message_pack(response, to));
+    call_finish(call, GRPC_OK, "");
+}
+
+void call_answer(struct call *call, const uint8_t *bytes, size_t n)
+{
+    if (grpc_call_reply(call->grpc, bytes, n) == 0)
+        call_finish(call, GRPC_OK, "");
+    else
+        call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too many answers wait on this connection; read them");
+}
+
+void call_send(struct call *call, struct grpc_outbox *responses)
+{
+    if (responses->bytes == 0 && call->unary) return;
+    if (call->grpc != NULL)
+        grpc_call_send(call->grpc, responses);
+    else
+        call->carrier->send(call->connection, responses);
+    connection_touch(call->connection);
+}
+
+bool call_reply(struct call *call, struct word response)
+{
+    struct grpc_outbox outbox = {0};
+    uint8_t *to;
+    if (call->grpc != NULL && grpc_call_reply(call->grpc, (const uint8_t *)response.text, response.bytes) == 0) {
+        connection_touch(call->connection);
+        return true;
+    }
+    if (grpc_outbox_claim(&outbox, &call->connection->answers, response.bytes, &to) != 0) return false;
+    memcpy(to, response.text, response.bytes);
+    grpc_outbox_commit(&outbox, response.bytes);
+    call_send(call, &outbox);
+    return true;
+}
+
+bool call_is_full(struct call *call)
+{
+    return call->grpc != NULL ? grpc_call_is_full(call->grpc) : call->carrier->is_full(call->connection);
+}
+
+void call_consumed(struct call *call, size_t bytes)
+{
+    if (call->grpc != NULL) grpc_call_consumed(call->grpc, bytes);
+}
+
+uint32_t api_durability(const struct api *api)
+{
+    static_assert(DURABILITY_LEVEL_FSYNC == 1 && DURABILITY_LEVEL_OS == 2, "as in the API");
+    return node_options_of(api->node)->level;
+}
+
+char *response_text(const char *text)
+{
+    union {
+        const char *from;
+        char *to;
+    } cast = {.from = text};
+    return cast.to;
+}
+
+/* ---- deadlines ---- */
+
+/* End a call whose deadline has passed. The node may still apply the command of a complete request: its outcome is
+ * unknown. */
+static void call_deadline_passed(struct call *call)
+{
+    if (call->method->expire != NULL && call->method->expire(call)) return;
+    if (call->asked)
+        call_finish_with(call, GRPC_DEADLINE_EXCEEDED, "the deadline passed before the outcome was known", NULL, 0);
+    else
+        call_finish_with(call, GRPC_DEADLINE_EXCEEDED, "the deadline passed before the request was complete",
+                         &call_not_appended, call->unary ? 1 : 0);
+}
+
+void calls_expire(struct api *api, uint64_t now_ns)
+{
+    struct call *next;
+    uint64_t now = now_ns / API_TICK_NS;
+    if (now - api->ticked > API_TICKS_AHEAD_MAX) api->ticked = now - API_TICKS_AHEAD_MAX;
+    /* Including the tick checked last: a part of that tick was still to come. */
+    for (uint64_t tick = api->ticked; tick <= now; tick++)
+        for (struct call *call = LIST_FIRST(tick_of(api, tick * API_TICK_NS)); call != NULL; call = next) {
+            next = LIST_NEXT(call, tick_link);
+            if (call->deadline_ns <= now_ns) call_deadline_passed(call);
+        }
+    api->ticked = now;
+}

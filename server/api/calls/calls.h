@@ -1,0 +1,215 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* calls.h - what all calls share: their life, deadlines, permissions, requests to the node, responses and errors. This layer knows
+ * a handler only as a struct method, and HTTP/1.1 only as a struct call_carrier. Thread: loop. */
+#ifndef LOCKSTEP_SERVER_API_CALLS_CALLS_H
+#define LOCKSTEP_SERVER_API_CALLS_CALLS_H
+
+#include "server/api/calls/forward.h"
+#include "server/api/port/port.h"
+
+/* A request that the node is working on. Its index in api->works is the tag that the node returns with the
+ * outcome. */
+enum work_kind { WORK_FREE, WORK_COMMAND, WORK_QUERY, WORK_BATCH };
+#define WORK_NONE UINT32_MAX
+
+struct work {
+    enum work_kind kind;
+    uint32_t next_free;
+    uint32_t place;    /* the query's place in the node */
+    size_t bytes;      /* counted in the client's quota */
+    struct call *call; /* NULL: the call has ended, and the outcome is dropped */
+    /* The connection that asked; stays allocated until its requests in the node are finished. */
+    struct connection *connection;
+    struct batch *batch; /* for WORK_BATCH */
+};
+
+/* An open call, from call_begin() to its end. */
+struct call {
+    struct connection *connection;
+    struct grpc_call *grpc;             /* NULL: the call is the connection's HTTP call */
+    const struct call_carrier *carrier; /* of such a call */
+    const struct method *method;
+    const char *path;
+    enum permission permission;     /* any of these allows the call */
+    unsigned unlimited_permissions; /* of the client, so that no command needs a search in [access] */
+    struct admission_denial
+        *denial;                /* why a request was refused with EDENIED; NULL: none was, or there was no memory */
+    uint64_t deadline_ns;       /* UINT64_MAX: no deadline */
+    LIST_ENTRY(call) tick_link; /* list of calls with a deadline in the same tick */
+    struct call_queue *queue;   /* in which the call waits; NULL: none */
+    TAILQ_ENTRY(call) queue_link;
+    uint32_t work;     /* slot in api->works, of a unary call or a service call */
+    struct key_id key; /* SV11; zero: the call has no idempotency key */
+    bool unary, has_default_deadline, key_is_brief, may_forward, may_wait;
+    bool asked, half_closed; /* the first message has come; and the last */
+    bool may_be_applied;     /* an earlier copy of the command may be in the log */
+    bool asks_again;         /* the next command was granted before, but the node did not take it */
+    struct audit_entry audit;
+    struct watcher *watcher; /* of a watch; or of a call that sleeps until an event */
+    union {                  /* the method's part */
+        void *state;
+        struct propose_stream *stream;
+        struct service_call *service_call;
+        struct method_call *method_call;
+        struct entity_watch *entity_watch;
+        struct health_watch *health_watch;
+    };
+};
+
+/* The handler of an RPC. `message` must end a unary call, at once or when the node has answered. All other functions may be NULL. */
+struct method {
+    void (*message)(struct call *call, const uint8_t *bytes, size_t n);
+    void (*half_close)(struct call *call); /* NULL: the method takes exactly one message */
+    /* The node's answer to the call's command, and to its query. They may not ask the node. */
+    void (*applied)(struct call *call, const struct reply *outcome);
+    void (*queried)(struct call *call, const struct reply *answer);
+    void (*resume)(struct call *call);   /* it is the turn of a call in api.methods.ready */
+    void (*writable)(struct call *call); /* there is space to send again */
+    bool (*expire)(struct call *call);   /* the deadline has passed; false = the call ends as any other does */
+    void (*review)(struct call *call);   /* F5: end the call if its request is no longer allowed */
+    void (*stop)(struct call *call);     /* the node stops */
+    void (*end)(struct call *call);      /* free the method's part of the call */
+    size_t state_bytes;                  /* call.state gets so many zeroed bytes */
+    bool
+        is_for_stubs; /* generated stubs repeat a call only after UNAVAILABLE, so each error that passes by itself has that status */
+};
+
+#define METHOD(name, handler, path, permission, flags) extern const struct method handler;
+RPCS(METHOD)
+#undef METHOD
+
+/* Stands in for gRPC's codec, with the counterparts of grpc_call_send(), grpc_call_is_full() and grpc_call_finish(). */
+struct call_carrier {
+    void (*send)(struct connection *connection, struct grpc_outbox *responses);
+    bool (*is_full)(const struct connection *connection);
+    void (*finish)(struct connection *connection, enum grpc_status status, const char *message,
+                   const struct grpc_pair *pairs, size_t pair_count);
+    void (*reply)(struct call *call,
+                  const struct reply *reply); /* end Propose or Query with the machine's reply as the body */
+};
+
+/* call.c */
+/* Make a call from these first members, and count it. NULL = there is no memory. timeout_ns  0 = the client has given none */
+struct call *call_begin(const struct call *first, uint64_t timeout_ns);
+/* Free a call that gRPC's codec has ended. */
+void call_cancel(struct call *call);
+/* Hand the method the only message of an HTTP call. May end the call. */
+void call_take_request(struct call *call, const uint8_t *bytes, size_t n);
+void calls_expire(struct api *api, uint64_t now_ns); /* end the calls whose deadlines have passed */
+/* How long the node may take for this call, from now on. Ends answer_ms before the call's deadline, so that the
+ * answer arrives in time; at least half of the time left, and never 0. A duration and not a time, because the node
+ * has its own clock. */
+uint64_t call_left_ns(const struct call *call, unsigned answer_ms);
+/* Give a call without a deadline of its own the longest deadline. */
+void call_lift_default_deadline(struct call *call);
+void call_move_deadline(struct call *call, uint64_t deadline_ns); /* of a unary call */
+/* SV11: the session and the seq for the call's command of this kind; zero = the command has no key. */
+struct key_id call_key(const struct call *call, uint32_t kind);
+/* Move the call to the end of this queue; NULL: into no queue. */
+void call_enqueue(struct call *call, struct call_queue *queue);
+/* SV4: let the delayed calls try again. */
+void calls_retry(struct api *api);
+/* End the call. The pointer is invalid afterwards. */
+void call_finish(struct call *call, enum grpc_status status, const char *message);
+void call_finish_with(struct call *call, enum grpc_status status, const char *message, const struct grpc_pair *pairs,
+                      size_t pair_count);
+/* Send the responses, which leaves the outbox empty. */
+void call_send(struct call *call, struct grpc_outbox *responses);
+/* Send one response. false = there is no memory. */
+bool call_reply(struct call *call, struct word response);
+/* Whether the client has to read first. If so, the method's `writable` is called later. */
+bool call_is_full(struct call *call);
+/* A message of this size is done with, so the client may send more. */
+void call_consumed(struct call *call, size_t bytes);
+/* Decode a request with protobuf-c; the result is valid until the handler returns. NULL: the request is malformed, and
+ * the call has ended. */
+const void *call_request(struct call *call, const ProtobufCMessageDescriptor *type, const uint8_t *bytes, size_t n);
+/* End the call with OK and a response: a message of protobuf-c, or encoded bytes. */
+void call_respond(struct call *call, const ProtobufCMessage *response);
+void call_answer(struct call *call, const uint8_t *bytes, size_t n);
+/* Space for a response of this size, for grpc_call_commit(). NULL: there is no space, and the call has ended. */
+uint8_t *call_claim(struct call *call, size_t bytes);
+/* The cluster's durability, as enum Durability of the client API. */
+uint32_t api_durability(const struct api *api);
+
+/* A text as a field of a response. protobuf-c only reads the text, but its structs have non-const pointers. */
+char *response_text(const char *text);
+
+/* work.c */
+/* Whether this connection's streams must wait, because the connection or its client has used its part of the node's
+ * capacity. */
+bool has_reached_limit(const struct connection *connection);
+/* Register a request to the node and count it for the connection; the commands of a WORK_BATCH are counted
+ * separately.
+ * ret  its index in api->works; WORK_NONE: no slot is free, or the connection has reached its limit */
+uint32_t work_take(struct api *api, enum work_kind kind, struct call *call);
+/* The same for a unary call's command or query of this size, within the client's quota. WORK_NONE: the call has
+ * ended. */
+uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes);
+/* The same without ending the call, which may wait. WORK_NONE: a limit is reached. */
+uint32_t work_try(struct call *call, enum work_kind kind, size_t bytes);
+/* The node has returned rc for a unary call's work. With 0 the call waits for the answer; otherwise the work is freed,
+ * and the caller must end the call. Returns whether the call waits. */
+bool work_await(struct call *call, uint32_t work, int rc);
+/* The work's call has ended. A query that still waits in the node is cancelled; any other answer is dropped when it comes. */
+void work_abandon(struct api *api, uint32_t work);
+void work_free(struct api *api, uint32_t work);
+/* Free the work of a unary call. Returns the call that waits for the answer; NULL: the call has ended. */
+struct call *work_conclude(struct api *api, uint64_t work);
+
+/* errors.c */
+extern const struct grpc_pair call_not_appended, call_repeated;
+#define CALL_NO_SUCH_METHOD "there is no such method"
+/* Comes before the reason of a refusal that was kept for an idempotency key. */
+#define CALL_REPEATED_REFUSAL "this is the first answer for this idempotency key, so another try needs a new key: "
+/* End the call with an error of the node: status, message and trailers follow from the error.
+ * what  the subject of the message: "the command", "the query" */
+void call_fail(struct call *call, int error, const char *what);
+/* The same for an answer with an error, whose body may hold the reason. */
+void call_fail_reply(struct call *call, const struct reply *reply, const char *what);
+/* The same for a failure of forward.h. */
+void call_fail_forwarded(struct call *call, const struct lockstep_result *result);
+/* End the call because a resource is full that empties slowly; the client may try again in a second. Nothing was
+ * appended. */
+void call_fail_full(struct call *call, const char *message);
+/* End the call because its client has reached this limit. Nothing was appended. */
+void call_fail_quota(struct call *call, enum quota_kind kind);
+/* End the call because it cannot have this idempotency key. Nothing was appended. */
+void call_fail_key(struct call *call);
+/* End the call because no method has its path. */
+void call_fail_unknown(struct call *call);
+enum { API_ERROR_TEXT_BYTES_MAX = 512 };
+/* A command's outcome as a ProposeResult. An error's text is that of call_fail(), and may be in `scratch`. */
+struct propose_result outcome_result(struct api *api, const struct reply *outcome,
+                                     char scratch[API_ERROR_TEXT_BYTES_MAX]);
+/* Whether this error proves that the command is in no log. */
+bool error_is_not_appended(int error);
+
+/* permissions.c */
+/* F3, F10: check a query, a command, or the request of a Watch. Returns 0; EDENIED, which
+ * is recorded, and which call_fail() explains; or EUNAVAILABLE: the kind of the machine is not known yet. */
+int admission_check_request(struct call *call, uint32_t kind, struct word request, bool is_query);
+int admission_check_command(struct call *call, const struct propose_request *request);
+int admission_check_watch(struct call *call, const struct history_cursor *cursor);
+/* The same for a call of the machine's service. */
+int admission_check_method(struct call *call);
+/* F7: the same for the permission `operate`, which some requests need besides `read` or `write`. Granting it writes the
+ * line of the audit log, so the arguments are those of audit_operation(), and EFULL is possible. The checks above call this function. */
+int admission_grant_operate(struct call *call, const char *noun, const uint8_t *request, size_t bytes);
+/* The functions of struct port_owner. */
+void admission_call_review(struct call *call, void *unused);
+void admission_call_dismiss(struct call *call, void *why);
+
+/* retry.c */
+/* The attempts at one command or query. Zero before the first attempt. */
+struct retry {
+    uint64_t until_ns;   /* when to give up; 0: no attempt has failed */
+    uint64_t began_ns;   /* when the node got the first copy that may be applied */
+    bool may_be_applied; /* the outcome of an earlier copy is unknown */
+};
+/* Call this before each attempt. false = the outcome is unknown, and the cluster may have forgotten the call's key. */
+bool retry_may_propose(struct retry *retry, const struct call *call);
+/* An attempt has failed. Returns whether a later attempt can help, and can do no harm. */
+bool retry_may_wait(struct retry *retry, const struct call *call, const struct reply *reply);
+
+#endif

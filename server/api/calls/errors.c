@@ -1,0 +1,251 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* errors.c - the status, the sentence and the trailers for each error of the node. Thread: loop.
+ * Only the trailer `lockstep-outcome: not-appended` proves that a command is in no log. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/text.h"
+#include "server/api/calls/calls.h"
+
+bool error_is_not_appended(int error)
+{
+    switch (error) {
+    case LOCKSTEP_ENOTLEADER:
+    case LOCKSTEP_EFULL:
+    case LOCKSTEP_EUNAVAILABLE:
+    case LOCKSTEP_ETOOBIG:
+    case LOCKSTEP_EQUARANTINED:
+    case LOCKSTEP_EDENIED:
+    case LOCKSTEP_EINVAL: return true;
+    default: return false;
+    }
+}
+
+static uint32_t error_outcome(int error)
+{
+    switch (error) {
+    case 0: return PROPOSE_APPLIED;
+    case LOCKSTEP_EREPLIED: return PROPOSE_REPLY_DROPPED;
+    case LOCKSTEP_ESKIPPED: return PROPOSE_SKIPPED;
+    default: return error_is_not_appended(error) ? PROPOSE_NOT_APPENDED : PROPOSE_UNKNOWN;
+    }
+}
+
+/* The leader's member options; NULL while no leader is known. */
+static const struct node_member_options *leader_of(const struct api *api)
+{
+    unsigned peer = node_leader(api->node);
+    const struct node_options *options = node_options_of(api->node);
+    return peer < options->member_count ? &options->members[peer] : NULL;
+}
+
+static const char *error_text(struct api *api, int error, const char *what, char scratch[API_ERROR_TEXT_BYTES_MAX])
+{
+    const struct node_member_options *leader;
+    char why[TRANSPORT_REASON_BYTES_MAX];
+    switch (error) {
+    case LOCKSTEP_ENOTLEADER:
+        leader = leader_of(api);
+        if (leader == NULL) return "this node is not the leader and knows none; ask another node";
+        snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "this node is not the leader; ask %s at %s", leader->name,
+                 leader->client);
+        return scratch;
+    case LOCKSTEP_EFULL: return "the node is full; back off and try again";
+    case LOCKSTEP_EUNAVAILABLE:
+        if (api->stopping) return "this node is stopping; ask another node";
+        if (node_options_of(api->node)->is_read_only && node_is_leading(api->node))
+            return "this node is read-only; start it without read_only";
+        if (node_machine_refuses(api->node))
+            return "this node's machine has failed and cannot go on yet; try again, and look at `lockstep status` if "
+                   "that lasts";
+        return node_leader(api->node) < RAFT_MEMBERS_MAX ? "not ready to serve this yet; try again"
+                                                         : "no leader is known; try again";
+    case LOCKSTEP_ETOOBIG:
+        leader = leader_of(api);
+        if (node_limits_why(api->node, why))
+            snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "%s is over the limit of %u bytes: %s; send a smaller one",
+                     what, node_command_bytes_max(api->node), why);
+        else if (leader != NULL && leader != &node_options_of(api->node)->members[node_options_of(api->node)->self])
+            snprintf(scratch, API_ERROR_TEXT_BYTES_MAX,
+                     "%s is over the limit of %u bytes here, or over that of %s, which leads; send a smaller one", what,
+                     node_command_bytes_max(api->node), leader->name);
+        else
+            snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "%s is over the limit of %u bytes; send a smaller one", what,
+                     node_command_bytes_max(api->node));
+        return scratch;
+    case LOCKSTEP_EINVAL:
+        snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "%s was refused as malformed", what);
+        return scratch;
+    case LOCKSTEP_EUNKNOWN:
+        return "the command was appended and its outcome is unknown; retry only with the same session and seq, or "
+               "the same idempotency-key";
+    case LOCKSTEP_ENOTFOUND:
+        return "this client has no such session, or it has ended; the outcome of its unanswered commands is not known";
+    case LOCKSTEP_EWINDOW:
+        return "the seq is below the session's window: the client had already confirmed this command's reply";
+    case LOCKSTEP_EDENIED: return "the client lacks a permission for this request; the node's refusals.log names it";
+    case LOCKSTEP_EREPLIED: return "the command was applied, once; its reply is no longer kept";
+    case LOCKSTEP_EQUARANTINED:
+        return "a command of this client with the same bytes broke the machine less than a minute ago";
+    case LOCKSTEP_EMACHINE: return "the machine failed at this query, now or less than a minute ago";
+    default:
+        snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "%s failed: %s", what, lockstep_error_text(error));
+        return scratch;
+    }
+}
+
+/* SH8: at a shard, a reply that is gone may have been a redirect. The client must hear neither "applied" nor "try again". */
+static const struct reply *reply_as_told(const struct api *api, const struct reply *reply)
+{
+    static const struct reply unknown = {.error = LOCKSTEP_EWINDOW, .code = LOCKSTEP_MOVED};
+    if (reply->error != LOCKSTEP_EREPLIED || node_shards(api->node) == 0) return reply;
+    return reply->position == 0 || reply->code >= LOCKSTEP_MOVED ? &unknown : reply;
+}
+
+/* Like error_text(), with the reason from the reply's body. A forwarded reply's body came over the network. */
+static const char *reply_error_text(struct api *api, const struct reply *reply, const char *what,
+                                    char scratch[API_ERROR_TEXT_BYTES_MAX])
+{
+    struct fault_text why;
+    if (reply->error == LOCKSTEP_EINVAL && reply->code == SESSIONS_CODE_KEY)
+        return "this idempotency-key was used for another request; repeat that request, or take a new key for a new "
+               "request";
+    if (reply->error == LOCKSTEP_EFULL && reply->code == SESSIONS_CODE_KEY)
+        return "the cluster remembers as many idempotency keys as it can, and all are recent; try again "
+               "later";
+    if (reply->error == LOCKSTEP_EWINDOW && reply->code == LOCKSTEP_MOVED)
+        return "the outcome is unknown: the reply is no longer kept, and may have been a redirect to another shard";
+    if (reply->error == LOCKSTEP_EREPLIED && reply->code != 0) {
+        snprintf(scratch, API_ERROR_TEXT_BYTES_MAX,
+                 "the machine refused the command with code %" PRId32 "; its reply is no longer kept", reply->code);
+        return scratch;
+    }
+    if (reply->body_bytes == 0 || (reply->error != LOCKSTEP_ESKIPPED && reply->error != LOCKSTEP_EMACHINE))
+        return error_text(api, reply->error, what, scratch);
+    text_printable(why.text, sizeof why.text, reply->body, reply->body_bytes);
+    if (reply->error == LOCKSTEP_ESKIPPED)
+        snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "command %" PRIu64 " was skipped: %s", reply->position, why.text);
+    else
+        snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "the machine failed at this query: %s", why.text);
+    return scratch;
+}
+
+static enum grpc_status error_status(const struct api *api, int error)
+{
+    if (error == LOCKSTEP_ENOTLEADER && leader_of(api) == NULL) error = LOCKSTEP_EUNAVAILABLE;
+    switch (error) {
+#define STATUS(name, value, grpc_status, exit_code, text)                                                              \
+    case name: return GRPC_##grpc_status;
+        LOCKSTEP_ERRORS(STATUS)
+#undef STATUS
+    default: return GRPC_INTERNAL;
+    }
+}
+
+struct propose_result outcome_result(struct api *api, const struct reply *outcome,
+                                     char scratch[API_ERROR_TEXT_BYTES_MAX])
+{
+    outcome = reply_as_told(api, outcome);
+    struct propose_result result = {
+        .outcome = error_outcome(outcome->error),
+        .response = {.reply = *outcome, .durability = api_durability(api), .cluster_id = node_cluster_id(api->node)}};
+    if (outcome->error == 0) return result;
+    result.response.reply.body_bytes = 0;
+    result.error = reply_error_text(api, outcome, "the command", scratch);
+    result.error_bytes = strlen(result.error);
+    result.status = error_status(api, outcome->error);
+    result.quarantined = outcome->error == LOCKSTEP_EQUARANTINED;
+    return result;
+}
+
+void call_fail(struct call *call, int error, const char *what)
+{
+    call_fail_reply(call, &(struct reply){.error = error}, what);
+}
+
+void call_fail_reply(struct call *call, const struct reply *reply, const char *what)
+{
+    struct api *api = call->connection->api;
+    reply = reply_as_told(api, reply);
+    int error = reply->error;
+    char text[API_ERROR_TEXT_BYTES_MAX], retry[16], position[24];
+    struct grpc_pair pairs[3];
+    size_t count = 0;
+    const struct node_member_options *leader = leader_of(api);
+    if (error == LOCKSTEP_ENOTLEADER && leader != NULL)
+        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-leader"), grpc_text(leader->client)};
+    if (error == LOCKSTEP_EFULL) {
+        snprintf(retry, sizeof retry, "%u", node_retry_after_ms(api->node));
+        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-retry-after-ms"), grpc_text(retry)};
+    }
+    if (error_is_not_appended(error))
+        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-outcome"), grpc_text("not-appended")};
+    if (error == LOCKSTEP_EQUARANTINED || error == LOCKSTEP_EMACHINE)
+        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-cause"), grpc_text("machine")};
+    if (error == LOCKSTEP_ESKIPPED) {
+        snprintf(position, sizeof position, "%" PRIu64, reply->position);
+        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-outcome"), grpc_text("skipped")};
+        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-position"), grpc_text(position)};
+    }
+    const char *message = error == LOCKSTEP_EDENIED && call->denial != NULL ? call->denial->text
+                                                                            : reply_error_text(api, reply, what, text);
+    /* These errors pass by themselves, but only lockstep's own clients would repeat a request after their statuses. */
+    bool is_passing = (call->grpc == NULL || call->method->is_for_stubs) &&
+                      (error == LOCKSTEP_EUNKNOWN || error == LOCKSTEP_ENOTLEADER);
+    call_finish_with(call, is_passing ? GRPC_UNAVAILABLE : error_status(api, error), message, pairs, count);
+}
+
+void call_fail_forwarded(struct call *call, const struct lockstep_result *result)
+{
+    const int error = result->error;
+    const bool is_final = error == LOCKSTEP_EDENIED || error == LOCKSTEP_ESKIPPED || error == LOCKSTEP_EQUARANTINED ||
+                          error == LOCKSTEP_EMACHINE || error == LOCKSTEP_EREPLIED || error == LOCKSTEP_ETOOBIG ||
+                          error == LOCKSTEP_EINVAL ||
+                          (!call->unary && (error == LOCKSTEP_EGONE || error == LOCKSTEP_ENOTFOUND));
+    const struct grpc_pair pairs[] = {
+        {grpc_text("lockstep-cause"), grpc_text("machine")},
+        {grpc_text("lockstep-outcome"), grpc_text(result->fate == LOCKSTEP_SKIPPED ? "skipped" : "not-appended")}};
+    const bool is_by_machine = error == LOCKSTEP_EQUARANTINED || error == LOCKSTEP_EMACHINE;
+    char text[API_ERROR_TEXT_BYTES_MAX];
+    snprintf(text, sizeof text, "%s%s", is_final ? "" : "the shard of this request does not answer: ", result->text);
+    call_finish_with(call,
+                     error == LOCKSTEP_EGONE ? GRPC_OUT_OF_RANGE
+                     : is_final              ? error_status(call->connection->api, error)
+                                             : GRPC_UNAVAILABLE,
+                     text, pairs + !is_by_machine,
+                     (size_t)is_by_machine +
+                         (result->fate == LOCKSTEP_SKIPPED || result->fate == LOCKSTEP_NOT_APPENDED));
+}
+
+void call_fail_full(struct call *call, const char *message)
+{
+    static const struct grpc_pair pairs[] = {{{"lockstep-retry-after-ms", 23}, {"1000", 4}},
+                                             {{"lockstep-outcome", 16}, {"not-appended", 12}}};
+    call_finish_with(call, GRPC_RESOURCE_EXHAUSTED, message, pairs, 2);
+}
+
+void call_fail_quota(struct call *call, enum quota_kind kind)
+{
+    char retry[16];
+    bool empties_slowly = kind == QUOTA_STREAMS || kind == QUOTA_SESSIONS;
+    snprintf(retry, sizeof retry, "%u", empties_slowly ? 1000 : node_retry_after_ms(call->connection->api->node));
+    const struct grpc_pair pairs[] = {{grpc_text("lockstep-retry-after-ms"), grpc_text(retry)},
+                                      {grpc_text("lockstep-outcome"), grpc_text("not-appended")}};
+    call_finish_with(call, GRPC_RESOURCE_EXHAUSTED, quota_refusal(call->connection, kind).text, pairs, 2);
+}
+
+const struct grpc_pair call_not_appended = {{"lockstep-outcome", 16}, {"not-appended", 12}};
+const struct grpc_pair call_repeated = {{"lockstep-repeated", 17}, {"yes", 3}};
+
+void call_fail_unknown(struct call *call)
+{
+    call_finish_with(call, GRPC_UNIMPLEMENTED, CALL_NO_SUCH_METHOD, &call_not_appended, 1);
+}
+
+void call_fail_key(struct call *call)
+{
+    call_finish_with(call, GRPC_INVALID_ARGUMENT,
+                     "send one idempotency-key of 1 to 128 bytes, and none with a stream of commands or with a session",
+                     &call_not_appended, 1);
+}

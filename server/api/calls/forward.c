@@ -1,0 +1,238 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* forward.c - see forward.h. Owns: the forwarders, each with a C client, two handles of libuv, and its watches of queues. */
+#include "server/api/calls/forward.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/param.h>
+
+#include "server/api/calls/calls.h"
+
+enum {
+    FORWARDERS_MAX = 256,
+    FORWARDER_MEMORY_BYTES = 96 << 20,
+    FORWARDER_IDLE_MS = 60000, /* also of a queue's watch */
+    FORWARDER_QUEUES_MAX = 64, /* that are watched; calls for further queues only poll */
+};
+
+struct forwarder {
+    struct api *api;
+    LIST_ENTRY(forwarder) link;
+    char name[COMMAND_CLIENT_BYTES_MAX];
+    struct lockstep_client *client;
+    uv_poll_t poll;
+    uv_timer_t timer;
+    unsigned handles, holders, watches;
+    uint64_t used_ns;
+    struct queue_watch {
+        struct forwarder *forwarder;
+        struct lockstep_watch *watch; /* NULL = the slot is free */
+        char name[sizeof EVENT_QUEUE + LOCKSTEP_WORD_BYTES];
+        uint64_t events, used_ns;
+    } queues[FORWARDER_QUEUES_MAX];
+};
+
+struct forward {
+    struct call *call; /* NULL = the call has ended */
+    forward_callback *callback;
+    struct forward **holder;
+};
+
+/* --- forwarders --- */
+
+static void forwarder_handle_closed(uv_handle_t *handle)
+{
+    struct forwarder *forwarder = handle->data;
+    struct api *api = forwarder->api;
+    if (--forwarder->handles > 0) return;
+    lockstep_client_close(forwarder->client);
+    free(forwarder);
+    api_handle_closed(api);
+}
+
+static void forwarder_close(struct forwarder *forwarder)
+{
+    lk_assert(forwarder->holders == 0);
+    LIST_REMOVE(forwarder, link);
+    uv_close((uv_handle_t *)&forwarder->poll, forwarder_handle_closed);
+    uv_close((uv_handle_t *)&forwarder->timer, forwarder_handle_closed);
+}
+
+void forwarders_close(struct api *api)
+{
+    while (!LIST_EMPTY(&api->forwarders)) forwarder_close(LIST_FIRST(&api->forwarders));
+}
+
+static void forwarder_timer_fired(uv_timer_t *timer);
+
+static void forwarder_poll(struct forwarder *forwarder)
+{
+    const uint64_t now_ns = api_now_ns(forwarder->api), idle_ns = (uint64_t)FORWARDER_IDLE_MS * API_MS;
+    (void)lockstep_client_poll(forwarder->client, 0);
+    for (struct queue_watch *queue = forwarder->queues; queue < forwarder->queues + FORWARDER_QUEUES_MAX; queue++) {
+        if (queue->watch == NULL || (queue->used_ns != 0 && now_ns < queue->used_ns + idle_ns)) continue;
+        lockstep_watch_close(queue->watch);
+        queue->watch = NULL;
+    }
+    const int timeout_ms = lockstep_client_timeout_ms(forwarder->client);
+    if (forwarder->holders == 0 && now_ns > forwarder->used_ns + idle_ns)
+        forwarder_close(forwarder);
+    else /* A timer that starts itself again without a delay would keep libuv from all other work. */
+        uv_timer_start(&forwarder->timer, forwarder_timer_fired,
+                       timeout_ms < 0 ? FORWARDER_IDLE_MS : (uint64_t)MAX(timeout_ms, 1), 0);
+}
+
+static void forwarder_timer_fired(uv_timer_t *timer)
+{
+    forwarder_poll(timer->data);
+}
+
+static void forwarder_readable(uv_poll_t *poll, int status, int events)
+{
+    (void)status, (void)events;
+    forwarder_poll(poll->data);
+}
+
+struct lockstep_client *forwarder_client(struct forwarder *forwarder)
+{
+    uv_timer_start(&forwarder->timer, forwarder_timer_fired, 0, 0);
+    return forwarder->client;
+}
+
+struct lockstep_client *forwarder_root(const struct forwarder *forwarder)
+{
+    return forwarder->client;
+}
+
+/* The C client gets its first map from this very node. */
+static struct forwarder *forwarder_open(struct api *api, const char *name, char *why)
+{
+    const struct node_options *node = node_options_of(api->node);
+    struct lockstep_client_options options = {.size = sizeof options,
+                                              .endpoints = node->members[node->self].client,
+                                              .memory_bytes_max = FORWARDER_MEMORY_BYTES};
+    api->options.relay_files(api->options.file_context, &options);
+    if (name[0] != 0 &&
+        options.certificate[0] == 0) { /* F12: the owner would give the client the keys and the leases of others */
+        strcpy(why, "this node cannot name its client to another shard, because its relay has no certificate; make one "
+                    "with 'lockstep cert client'");
+        return NULL;
+    }
+    struct forwarder *forwarder = calloc(1, sizeof *forwarder);
+    strcpy(why, "out of memory");
+    if (forwarder == NULL || lockstep_client_open(&options, &forwarder->client, why, API_ERROR_TEXT_BYTES_MAX) != 0 ||
+        uv_poll_init(api->options.loop, &forwarder->poll, lockstep_client_fd(forwarder->client)) != 0) {
+        if (forwarder != NULL) lockstep_client_close(forwarder->client);
+        free(forwarder);
+        return NULL;
+    }
+    uv_timer_init(api->options.loop, &forwarder->timer);
+    uv_poll_start(&forwarder->poll, UV_READABLE, forwarder_readable);
+    forwarder->poll.data = forwarder->timer.data = forwarder;
+    forwarder->handles = 2;
+    forwarder->api = api;
+    client_work_for(forwarder->client, strcpy(forwarder->name, name));
+    api->handles++;
+    LIST_INSERT_HEAD(&api->forwarders, forwarder, link);
+    return forwarder;
+}
+
+struct forwarder *forwarder_hold(struct call *call, bool for_watch, char *why)
+{
+    struct api *api = call->connection->api;
+    const char *name = quota_name(call->connection->quota) != NULL ? quota_name(call->connection->quota) : "";
+    struct forwarder *forwarder, *idlest = NULL;
+    unsigned count = 0;
+    for (forwarder = LIST_FIRST(&api->forwarders); forwarder != NULL; forwarder = LIST_NEXT(forwarder, link), count++) {
+        if (strcmp(forwarder->name, name) == 0 && (!for_watch || forwarder->watches < LOCKSTEP_WATCHES_MAX / 2)) break;
+        if (forwarder->holders == 0 && (idlest == NULL || forwarder->used_ns < idlest->used_ns)) idlest = forwarder;
+    }
+    if (forwarder == NULL && count >= FORWARDERS_MAX && idlest == NULL) {
+        strcpy(why, "too many clients use other shards through this node; try again, or ask another node");
+        return NULL;
+    }
+    if (forwarder == NULL && count >= FORWARDERS_MAX) forwarder_close(idlest);
+    if (forwarder == NULL && (forwarder = forwarder_open(api, name, why)) == NULL) return NULL;
+    forwarder->holders++;
+    forwarder->watches += for_watch;
+    return forwarder;
+}
+
+void forwarder_release(struct forwarder *forwarder, bool for_watch)
+{
+    if (forwarder == NULL) return;
+    forwarder->holders--;
+    forwarder->watches -= for_watch;
+    forwarder->used_ns = api_now_ns(forwarder->api);
+}
+
+/* --- requests --- */
+
+static void forward_ended(void *context, const struct lockstep_result *result)
+{
+    const struct forward forward = *(struct forward *)context;
+    free(context);
+    if (forward.call == NULL) return;
+    *forward.holder = NULL;
+    forward.callback(forward.call, result);
+}
+
+int forward_begin(struct call *call, struct lockstep_client *client, const struct method_request *request,
+                  forward_callback *callback, struct forward **ret)
+{
+    struct forward *forward = malloc(sizeof *forward);
+    int rc = forward != NULL ? client_request(client, request, forward_ended, forward) : LOCKSTEP_EFULL;
+    if (rc != 0) {
+        free(forward);
+        return rc;
+    }
+    call->connection->api->counters.forwarded++;
+    *forward = (struct forward){call, callback, ret};
+    *ret = forward;
+    return 0;
+}
+
+void forward_abandon(struct forward *forward)
+{
+    if (forward != NULL) forward->call = NULL;
+}
+
+/* --- queues --- */
+
+static void queue_watch_woken(void *context, const struct lockstep_event *event)
+{
+    struct queue_watch *queue = context;
+    (void)event;
+    queue->events++;
+    calls_retry(queue->forwarder->api);
+}
+
+static void queue_watch_ended(void *context, const struct lockstep_result *result)
+{
+    (void)result;
+    ((struct queue_watch *)context)->used_ns = 0;
+}
+
+uint64_t forwarder_queue_events(struct forwarder *forwarder, struct word name)
+{
+    struct queue_watch wanted = {.forwarder = forwarder}, *queue, *free_slot = NULL;
+    snprintf(wanted.name, sizeof wanted.name, EVENT_QUEUE "%.*s", WORD_SHOWN(name));
+    for (queue = forwarder->queues; queue < forwarder->queues + FORWARDER_QUEUES_MAX; queue++) {
+        if (queue->watch == NULL) free_slot = queue;
+        if (queue->watch == NULL || strcmp(queue->name, wanted.name) != 0) continue;
+        if (queue->used_ns != 0) queue->used_ns = api_now_ns(forwarder->api);
+        return queue->events;
+    }
+    if ((queue = free_slot) == NULL) return 0;
+    *queue = wanted;
+    queue->used_ns = api_now_ns(forwarder->api);
+    const struct lockstep_watch_options options = {.size = sizeof options,
+                                                   .prefix = queue->name,
+                                                   .prefix_bytes = strlen(queue->name),
+                                                   .exact = true,
+                                                   .context = queue,
+                                                   .event = queue_watch_woken,
+                                                   .ended = queue_watch_ended};
+    (void)lockstep_watch_open(forwarder_client(forwarder), &options, &queue->watch);
+    return 0;
+}

@@ -1,0 +1,111 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* work.c - the requests that wait for the node, and their share of the clients' quotas. Thread: loop. Owns: api.works. */
+#include "server/api/calls/calls.h"
+
+static bool connection_has_its_commands(const struct connection *connection)
+{
+    return connection->asked >= connection->api->options.proposals_max / API_CONN_SHARE;
+}
+
+bool has_reached_limit(const struct connection *connection)
+{
+    return connection_has_its_commands(connection) || quota_holds_streams(connection);
+}
+
+uint32_t work_take(struct api *api, enum work_kind kind, struct call *call)
+{
+    uint32_t work = api->work_free;
+    struct connection *connection = call->connection;
+    if (work == WORK_NONE) return WORK_NONE;
+    if (kind == WORK_QUERY) {
+        if (connection->asked_queries >= api->options.queries_max / API_CONN_SHARE) return WORK_NONE;
+        connection->asked_queries++;
+        connection->quota->used[QUOTA_QUERIES]++;
+    } else if (kind != WORK_BATCH) {
+        if (connection_has_its_commands(connection)) return WORK_NONE;
+        connection->asked++;
+        connection->quota->used[QUOTA_COMMANDS]++;
+    }
+    api->work_free = api->works[work].next_free;
+    api->works[work] = (struct work){.kind = kind, .call = call, .connection = connection};
+    api->works_waiting++;
+    return work;
+}
+
+static uint64_t *work_bytes_used(const struct work *work)
+{
+    return &work->connection->quota->used[work->kind == WORK_QUERY ? QUOTA_QUERY_BYTES : QUOTA_COMMAND_BYTES];
+}
+
+uint32_t work_try(struct call *call, enum work_kind kind, size_t bytes)
+{
+    struct api *api = call->connection->api;
+    if (quota_reached(call->connection, kind == WORK_QUERY, bytes) != QUOTA_NONE) return WORK_NONE;
+    uint32_t work = work_take(api, kind, call);
+    if (work == WORK_NONE) return WORK_NONE;
+    api->works[work].bytes = bytes;
+    *work_bytes_used(&api->works[work]) += bytes;
+    return work;
+}
+
+uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes)
+{
+    uint32_t work = work_try(call, kind, bytes);
+    if (work != WORK_NONE) {
+        quota_note_request(call->connection);
+        return work;
+    }
+    enum quota_kind reached = quota_reached(call->connection, kind == WORK_QUERY, bytes);
+    if (reached != QUOTA_NONE)
+        call_fail_quota(call, reached);
+    else
+        call_fail(call, LOCKSTEP_EFULL, "the request");
+    return WORK_NONE;
+}
+
+bool work_await(struct call *call, uint32_t work, int rc)
+{
+    if (rc == 0)
+        call->work = work;
+    else
+        work_free(call->connection->api, work);
+    return rc == 0;
+}
+
+void work_free(struct api *api, uint32_t work)
+{
+    struct work *w = &api->works[work];
+    lk_assert(w->kind != WORK_FREE);
+    if (w->call != NULL) api->works_waiting--;
+    *work_bytes_used(w) -= w->bytes;
+    if (w->kind == WORK_QUERY) {
+        w->connection->asked_queries--;
+        w->connection->quota->used[QUOTA_QUERIES]--;
+    } else if (w->kind != WORK_BATCH) {
+        w->connection->asked--;
+        w->connection->quota->used[QUOTA_COMMANDS]--;
+    }
+    if (w->kind != WORK_BATCH) connection_answered(w->connection);
+    *w = (struct work){.kind = WORK_FREE, .next_free = api->work_free};
+    api->work_free = work;
+}
+
+void work_abandon(struct api *api, uint32_t work)
+{
+    struct work *w = &api->works[work];
+    if (w->kind == WORK_QUERY && !api->closing && node_query_cancel(api->node, w->place, work)) {
+        work_free(api, work);
+        return;
+    }
+    w->call = NULL;
+    api->works_waiting--;
+}
+
+struct call *work_conclude(struct api *api, uint64_t work)
+{
+    lk_assert(work < api->work_count);
+    struct call *call = api->works[work].call;
+    if (call != NULL) call->work = WORK_NONE;
+    work_free(api, (uint32_t)work);
+    return call;
+}

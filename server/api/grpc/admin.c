@@ -1,0 +1,185 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* admin.c - the small RPCs of the service Admin, and Locate. Thread: loop.
+ * They are called rarely, so protobuf-c encodes and decodes their messages. */
+
+#include "proto/lockstep.pb-c.h"
+#include "server/api/grpc/handlers.h"
+#include "server/node/health/overview.h"
+
+static const char *role_text(const struct node_status *status)
+{
+    if (!status->operational) return "starting";
+    switch (status->raft.role) {
+    case RAFT_FOLLOWER: return "follower";
+    case RAFT_PRECANDIDATE:
+    case RAFT_CANDIDATE: return "candidate";
+    case RAFT_LEADER: return "leader";
+    }
+    return "unknown";
+}
+
+bool api_locate_write(struct api *api, bool has_peer_addresses, struct buffer *to)
+{
+    const struct node_options *options = node_options_of(api->node);
+    struct node_status *status = &api->status;
+    node_status_read(api->node, status);
+
+    Lockstep__V1__LocateResponse response = LOCKSTEP__V1__LOCATE_RESPONSE__INIT;
+    Lockstep__V1__Member members[RAFT_MEMBERS_MAX], *member_pointers[RAFT_MEMBERS_MAX];
+    response.cluster = response_text(options->cluster);
+    response.cluster_id = node_cluster_id(api->node);
+    response.shards = node_shards(api->node);
+    response.name = response_text(options->members[options->self].name);
+    response.member_id = status->identity.member_id;
+    response.role = response_text(role_text(status));
+    response.term = status->raft.term;
+    response.last_index = status->raft.last_index;
+    response.commit_index = status->raft.commit;
+    response.applied_index = status->runner.applied_index;
+    response.applied_position = status->runner.applied_position;
+    response.machine = response_text(options->plugin->name);
+    response.machine_version = status->version.text;
+    response.durability = (Lockstep__V1__Durability)api_durability(api);
+    response.tls = api->options.tls != NULL;
+    response.members = member_pointers;
+    for (unsigned peer = 0; peer < options->member_count; peer++) {
+        if (options->members[peer].name[0] == 0) continue;
+        Lockstep__V1__Member *member = member_pointers[response.n_members++] = &members[peer];
+        lockstep__v1__member__init(member);
+        member->name = response_text(options->members[peer].name);
+        member->client = response_text(options->members[peer].client);
+        if (has_peer_addresses) member->peer = response_text(options->members[peer].peer);
+        member->id = status->members[peer].id;
+        member->voter = status->members[peer].voter;
+        member->role =
+            response_text(status->members[peer].joining ? "dialled" : member_role_text(status->members[peer].role));
+        if (peer != status->leader_peer) continue;
+        response.leader = member->name;
+        response.leader_client = member->client;
+    }
+
+    buffer_clear(to);
+    uint8_t *bytes = buffer_claim(to, protobuf_c_message_get_packed_size(&response.base));
+    if (bytes != NULL) buffer_commit(to, protobuf_c_message_pack(&response.base, bytes));
+    return bytes != NULL;
+}
+
+/* K4: an ordinary client does not learn the peer addresses. */
+static void locate_message(struct call *call, const uint8_t *bytes, size_t n)
+{
+    (void)bytes, (void)n; /* LocateRequest has no fields */
+    struct api *api = call->connection->api;
+    struct buffer *response = &api->service_calls.status;
+    if (api_locate_write(api, false, response))
+        call_answer(call, buffer_bytes(response), buffer_count(response));
+    else
+        call_fail(call, LOCKSTEP_EFULL, "the request");
+}
+
+static void init_cluster_message(struct call *call, const uint8_t *bytes, size_t n)
+{
+    struct node *node = call->connection->api->node;
+    const Lockstep__V1__InitClusterRequest *request =
+        call_request(call, &lockstep__v1__init_cluster_request__descriptor, bytes, n);
+    if (request == NULL) return;
+    int rc = node_cluster_init(node, request->at_once ? NODE_INIT_AT_ONCE : NODE_INIT_ORDERED);
+    if (rc == LOCKSTEP_EEXIST) {
+        call_finish(call, GRPC_FAILED_PRECONDITION,
+                    "nothing was changed: the cluster exists, and this node is no member; `lockstep status` shows how "
+                    "to admit it");
+        return;
+    }
+    Lockstep__V1__InitClusterResponse response = LOCKSTEP__V1__INIT_CLUSTER_RESPONSE__INIT;
+    response.cluster = response_text(node_options_of(node)->cluster);
+    if (rc == 0)
+        response.cluster_id = node_cluster_id(node);
+    else
+        response.text = response_text(node_overview(node)->headline);
+    call->audit.will_repeat = rc != 0;
+    call_respond(call, &response.base);
+}
+
+/* named  the request named a target */
+static void transfer_fail(struct call *call, int error, bool named)
+{
+    if (error == LOCKSTEP_ENOTFOUND)
+        call_finish(call, GRPC_NOT_FOUND,
+                    named ? "no other voter has this name; `lockstep status` shows the names"
+                          : "there is no other voter; `lockstep member add` adds one");
+    else if (error == LOCKSTEP_EEXIST)
+        call_finish(call, GRPC_ALREADY_EXISTS, "this member leads already");
+    else if (error == LOCKSTEP_ETIMEDOUT)
+        call_finish(call, GRPC_ABORTED, "the target did not take over in time; is it up, and caught up?");
+    else if (error == LOCKSTEP_EUNAVAILABLE)
+        call_finish(
+            call, GRPC_UNAVAILABLE,
+            "no transfer is possible now: there is no leader, one is under way, or the target is silent or behind");
+    else
+        call_fail(call, error, "the transfer");
+}
+
+static void transfer_message(struct call *call, const uint8_t *bytes, size_t n)
+{
+    struct api *api = call->connection->api;
+    const Lockstep__V1__TransferLeaderRequest *request =
+        call_request(call, &lockstep__v1__transfer_leader_request__descriptor, bytes, n);
+    if (request == NULL) return;
+    uint32_t work = work_take(api, WORK_COMMAND, call);
+    if (work == WORK_NONE) {
+        call_fail(call, LOCKSTEP_EFULL, "the transfer");
+        return;
+    }
+    int rc = node_transfer(api->node, request->target, work);
+    if (!work_await(call, work, rc)) transfer_fail(call, rc, request->target[0] != 0);
+}
+
+void transfer_answered(struct call *call, int error)
+{
+    if (error != 0) {
+        transfer_fail(call, error, true);
+        return;
+    }
+    struct api *api = call->connection->api;
+    const struct node_options *options = node_options_of(api->node);
+    Lockstep__V1__TransferLeaderResponse response = LOCKSTEP__V1__TRANSFER_LEADER_RESPONSE__INIT;
+    node_status_read(api->node, &api->status);
+    unsigned leader = api->status.leader_peer;
+    if (leader < RAFT_MEMBERS_MAX) response.leader = response_text(options->members[leader].name);
+    response.term = api->status.raft.term;
+    call_respond(call, &response.base);
+}
+
+/* Log time has gone back also if the tick was skipped. */
+static void rewind_answered(struct call *call, const struct reply *outcome)
+{
+    Lockstep__V1__RewindTimeResponse response = LOCKSTEP__V1__REWIND_TIME_RESPONSE__INIT;
+    response.rewound = outcome->error == 0 || outcome->error == LOCKSTEP_ESKIPPED;
+    if (response.rewound || outcome->error == LOCKSTEP_EEXIST)
+        call_respond(call, &response.base);
+    else
+        call_fail_reply(call, outcome, "the rewind");
+}
+
+static void rewind_message(struct call *call, const uint8_t *bytes, size_t n)
+{
+    struct api *api = call->connection->api;
+    const Lockstep__V1__RewindTimeRequest *request =
+        call_request(call, &lockstep__v1__rewind_time_request__descriptor, bytes, n);
+    if (request == NULL) return;
+    if (strcmp(request->cluster, node_options_of(api->node)->cluster) != 0) {
+        call_finish(call, GRPC_FAILED_PRECONDITION, "nothing was changed: the cluster has another name");
+        return;
+    }
+    uint32_t work = work_take(api, WORK_COMMAND, call);
+    if (work == WORK_NONE) {
+        call_fail(call, LOCKSTEP_EFULL, "the rewind");
+        return;
+    }
+    int rc = node_propose(api->node, &(struct node_command){.kind = COMMAND_TICK, .rewinds = true}, false, work);
+    if (!work_await(call, work, rc)) rewind_answered(call, &(struct reply){.error = rc});
+}
+
+const struct method method_locate = {.message = locate_message};
+const struct method method_init_cluster = {.message = init_cluster_message};
+const struct method method_transfer = {.message = transfer_message};
+const struct method method_rewind_time = {.message = rewind_message, .applied = rewind_answered};

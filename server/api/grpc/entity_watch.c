@@ -1,0 +1,407 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* entity_watch.c - Entities.Watch. Thread: loop. Owns: the state of these calls.
+ *
+ *   Show ─> for one entity, its present state ─> events, from this node's watcher or from a watch of forward.h
+ *     ^───────────── the entity has moved ─────────┘
+ *
+ * A bookmark has a place CLUSTER_ID-POSITION-NUMBER for each shard, with commas. One entity needs only the place at its shard. Its
+ * epoch is added to the id, because the entity may have been elsewhere in between.
+ * Rule, worded in README.md: SV19 state-then-changes. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <sys/param.h>
+
+#include "base/text.h"
+#include "server/api/grpc/handlers.h"
+#include "statemachine/entities/records/address.h"
+
+enum { PLACE_TEXT_BYTES = 16 + 1 + 20 + 1 + 10 + 1, SHOW_DEADLINE_MS = 3000, BOOKMARK_MS = 900 };
+
+struct entity_watch {
+    struct address address; /* the key of a type's watch is empty */
+    bool has_key;
+    enum entity_watch_state { WATCH_SHOWING, WATCH_FOLLOWING, WATCH_BLOCKED, WATCH_ENDING } state;
+    struct retry retry;
+    uint64_t epoch, told_ns;
+    struct forwarder *forwarder;
+    struct forward *forward;
+    struct lockstep_watch *upstream;
+    bool has_all_places;            /* otherwise the places of a watch from now on are still coming */
+    struct lockstep_result failure; /* of the upstream watch */
+    char failure_text[LOCKSTEP_TEXT_BYTES_MAX];
+    uint32_t place_count;
+    struct lockstep_bookmark *places; /* memory of the pool */
+};
+
+static struct api *entity_watch_api(const struct call *call)
+{
+    return call->connection->api;
+}
+
+/* Let entity_watch_advance() go on. A watch of the C client cannot be closed in its own callback. */
+static void entity_watch_change(struct call *call, enum entity_watch_state state)
+{
+    call->entity_watch->state = state;
+    call_enqueue(call, &entity_watch_api(call)->methods.ready);
+}
+
+/* --- bookmarks --- */
+
+/* false = there is no memory. */
+static bool entity_watch_note(struct call *call, struct lockstep_bookmark place)
+{
+    struct entity_watch *watch = call->entity_watch;
+    uint32_t i = 0;
+    while (i < watch->place_count && !watch->has_key && watch->places[i].cluster_id != place.cluster_id) i++;
+    if (i == watch->place_count) {
+        struct lockstep_bookmark *places =
+            i < SHARDS_MAX ? pool_resize(&call->connection->budget, watch->places, (i + 1) * sizeof place) : NULL;
+        if (places == NULL) return false;
+        watch->places = places;
+        watch->place_count++;
+    }
+    watch->places[i] = place;
+    return true;
+}
+
+static bool entity_watch_read_bookmark(struct call *call, struct word text)
+{
+    if (text.bytes > SHARDS_MAX * PLACE_TEXT_BYTES) return false;
+    while (text.bytes > 0) {
+        struct word number = word_split(&text, ','), id = word_split(&number, '-'), position = word_split(&number, '-');
+        struct lockstep_bookmark place = {.position = word_to_number(position),
+                                          .number = (uint32_t)word_to_number(number)};
+        if (id.bytes != 16 || !text_parse_hex(id.text, id.bytes, (uint8_t *)&place.cluster_id)) return false;
+        place.cluster_id = __builtin_bswap64(place.cluster_id);
+        if (place.cluster_id == 0 || place.position == 0 ||
+            (!word_is(number, "0") && (place.number == 0 || place.number != word_to_number(number))) ||
+            !entity_watch_note(call, place))
+            return false;
+    }
+    return true;
+}
+
+/* Send a response with the present bookmark. false = there is no memory. */
+static bool entity_watch_send(struct call *call, struct pb_watch_entities_response response)
+{
+    struct entity_watch *watch = call->entity_watch;
+    char bookmark[SHARDS_MAX * PLACE_TEXT_BYTES], *end = bookmark;
+    for (const struct lockstep_bookmark *place = watch->places;
+         place != NULL && place < watch->places + watch->place_count; place++)
+        end += sprintf(end, "%s%016" PRIx64 "-%" PRIu64 "-%" PRIu32, end > bookmark ? "," : "",
+                       place->cluster_id + watch->epoch, place->position, place->number);
+    response.bookmark = word_between(bookmark, end);
+    struct buffer *bytes = &entity_watch_api(call)->methods.scratch;
+    buffer_clear(bytes);
+    watch->told_ns = api_now_ns(entity_watch_api(call));
+    return pb_append(bytes, &response) && call_reply(call, word_of_buffer(bytes));
+}
+
+static bool entity_watch_send_event(struct call *call, struct lockstep_bookmark at, struct word name, struct word data)
+{
+    struct pb_watch_entities_response response = {0};
+    (void)pb_read(data, &response.entity);
+    response.entity.address = name;
+    at.number++;
+    return entity_watch_note(call, at) && entity_watch_send(call, response);
+}
+
+/* --- events of this node --- */
+
+static int entity_watch_take_response(struct call *call, const Lockstep__V1__WatchResponse *response)
+{
+    struct entity_watch *watch = call->entity_watch;
+    const Lockstep__V1__Bookmark *next = response->next;
+    bool is_sent = true;
+    if (watch->state != WATCH_FOLLOWING || call_is_full(call)) return LOCKSTEP_EFULL;
+    for (size_t i = 0; is_sent && i < response->n_events; i++) {
+        const Lockstep__V1__Event *event = response->events[i];
+        is_sent = entity_watch_send_event(
+            call, (struct lockstep_bookmark){next->cluster_id, event->position, event->number},
+            word_of_bytes(event->name.data, event->name.len), word_of_bytes(event->data.data, event->data.len));
+    }
+    /* A type needs all shards at once. One entity goes on at another shard when all its events of this shard are sent. */
+    if (response->shards != 0 &&
+        (!watch->has_key ||
+         (response->n_events == 0 &&
+          node_bucket_served_epoch(entity_watch_api(call)->node, address_bucket(&watch->address)) != watch->epoch + 1)))
+        entity_watch_change(call, WATCH_SHOWING);
+    if (response->n_events > 0) return is_sent ? 0 : LOCKSTEP_ENOMEM;
+    return entity_watch_note(call, (struct lockstep_bookmark){next->cluster_id, next->position, next->number}) &&
+                   entity_watch_send(call, (struct pb_watch_entities_response){0})
+               ? 0
+               : LOCKSTEP_ENOMEM;
+}
+
+/* --- events of other shards --- */
+
+static void entity_watch_upstream_ended(void *context, const struct lockstep_result *result)
+{
+    struct call *call = context;
+    struct entity_watch *watch = call->entity_watch;
+    watch->failure =
+        (struct lockstep_result){.error = result->error, .fate = LOCKSTEP_NOT_APPENDED, .text = watch->failure_text};
+    snprintf(watch->failure_text, sizeof watch->failure_text, "%s", result->text);
+    entity_watch_change(call, WATCH_ENDING);
+}
+
+static void entity_watch_check_output(struct call *call, bool is_sent)
+{
+    if (!is_sent)
+        entity_watch_upstream_ended(
+            call, &(struct lockstep_result){.error = LOCKSTEP_EFULL, .text = "this client has used up its memory"});
+    else if (call_is_full(call))
+        entity_watch_change(call, WATCH_BLOCKED);
+}
+
+/* Until every shard has a place, a bookmark would lack one. The watch begins only then, so earlier events are left out. */
+static void entity_watch_upstream_event(void *context, const struct lockstep_event *event)
+{
+    struct call *call = context;
+    if (call->entity_watch->state == WATCH_FOLLOWING && call->entity_watch->has_all_places)
+        entity_watch_check_output(call, entity_watch_send_event(call, event->at,
+                                                                word_of_bytes(event->name, event->name_bytes),
+                                                                word_of_bytes(event->data, event->data_bytes)));
+}
+
+static void entity_watch_upstream_progress(void *context, const struct lockstep_bookmark *next)
+{
+    struct call *call = context;
+    struct entity_watch *watch = call->entity_watch;
+    const struct shard_map *map = client_refresh_map(forwarder_root(watch->forwarder));
+    uint32_t shards = 0;
+    if (watch->state != WATCH_FOLLOWING) return;
+    bool is_noted = entity_watch_note(call, *next);
+    for (uint32_t number = 1; map != NULL && number <= map->last; number++) shards += shard_map_has(map, number);
+    watch->has_all_places |= watch->place_count >= shards;
+    if (!is_noted || (watch->has_all_places &&
+                      api_now_ns(entity_watch_api(call)) >= watch->told_ns + (uint64_t)BOOKMARK_MS * API_MS / 2))
+        entity_watch_check_output(call, is_noted && entity_watch_send(call, (struct pb_watch_entities_response){0}));
+    if (watch->state == WATCH_FOLLOWING && watch->has_key && map != NULL &&
+        map->owners[address_bucket(&watch->address)].epoch > watch->epoch)
+        entity_watch_change(call, WATCH_SHOWING);
+}
+
+/* --- steps --- */
+
+static bool entity_watch_hold_forwarder(struct call *call)
+{
+    struct entity_watch *watch = call->entity_watch;
+    char why[API_ERROR_TEXT_BYTES_MAX];
+    if (watch->forwarder == NULL && (watch->forwarder = forwarder_hold(call, true, why)) == NULL) {
+        call_finish(call, GRPC_UNAVAILABLE, why);
+        return false;
+    }
+    return true;
+}
+
+static struct history_cursor entity_watch_cursor(const struct entity_watch *watch)
+{
+    return (struct history_cursor){.exact = watch->has_key,
+                                   .prefix = {(const uint8_t *)watch->address.text, watch->address.bytes}};
+}
+
+static void entity_watch_follow(struct call *call)
+{
+    struct entity_watch *watch = call->entity_watch;
+    const struct node *node = entity_watch_api(call)->node;
+    struct history_cursor cursor = entity_watch_cursor(watch);
+    watch->has_all_places = watch->place_count > 0;
+    if (watch->place_count > 0 &&
+        (node_shards(node) == 0 || (watch->has_key && watch->places->cluster_id == node_cluster_id(node)))) {
+        cursor.position = watch->places->position;
+        cursor.number = watch->places->number;
+        watcher_begin(call, cursor, watch->places->cluster_id, entity_watch_take_response);
+        return;
+    }
+    if (!entity_watch_hold_forwarder(call)) return;
+    struct lockstep_client *root = forwarder_client(watch->forwarder), *client = root;
+    const struct shard_map *map = client_refresh_map(root);
+    for (uint32_t nth = 0, number; watch->has_key && (client = lockstep_client_shard(root, nth, &number)) != NULL;
+         nth++)
+        if (map != NULL && map->shards[number].cluster_id == watch->places->cluster_id) break;
+    const struct lockstep_watch_options options = {.size = sizeof options,
+                                                   .prefix = cursor.prefix.bytes,
+                                                   .prefix_bytes = cursor.prefix.count,
+                                                   .exact = cursor.exact,
+                                                   .context = call,
+                                                   .event = entity_watch_upstream_event,
+                                                   .progress = entity_watch_upstream_progress,
+                                                   .ended = entity_watch_upstream_ended,
+                                                   .start =
+                                                       watch->has_key ? *watch->places : (struct lockstep_bookmark){0},
+                                                   .starts = watch->places,
+                                                   .start_count = watch->has_key ? 0 : watch->place_count};
+    if (client == NULL || lockstep_watch_open(client, &options, &watch->upstream) != 0)
+        call_finish(call, GRPC_UNAVAILABLE, "this node cannot watch the other shards now; try again");
+}
+
+/* cluster_id  of the shard that has answered */
+static void entity_watch_shown(struct call *call, const struct reply *answer, uint64_t cluster_id)
+{
+    struct entity_watch *watch = call->entity_watch;
+    const bool is_shard = node_shards(entity_watch_api(call)->node) != 0;
+    struct pb_show_response shown;
+    if (answer->code != 0 || !pb_read(word_of_bytes(answer->body, answer->body_bytes), &shown)) {
+        call_refuse_as_machine(call, answer);
+        return;
+    }
+    const uint64_t marked_id = watch->place_count > 0 ? watch->places->cluster_id + watch->epoch : 0;
+    const bool has_moved = watch->has_key && is_shard && marked_id != cluster_id + shown.epoch;
+    const bool begins = watch->place_count == 0 || has_moved;
+    bool is_sent = true;
+    watch->retry = (struct retry){0};
+    if (watch->has_key && is_shard) watch->epoch = shown.epoch;
+    if (!begins && watch->has_key && is_shard) watch->places->cluster_id = cluster_id;
+    if (begins && (watch->has_key || !is_shard))
+        is_sent = entity_watch_note(call, (struct lockstep_bookmark){cluster_id, shown.position + 1, 0});
+    if (is_sent && begins && watch->has_key)
+        is_sent = entity_watch_send(call, (struct pb_watch_entities_response){
+                                              .entity = shown.entity, .absent = shown.entity.address.bytes == 0});
+    if (is_sent)
+        entity_watch_change(call, WATCH_FOLLOWING);
+    else
+        call_fail_quota(call, QUOTA_MEMORY);
+}
+
+static void entity_watch_forwarded(struct call *call, const struct lockstep_result *result)
+{
+    if (result->error != 0)
+        call_fail_forwarded(call, result);
+    else
+        entity_watch_shown(
+            call, &(struct reply){.code = result->code, .body = result->reply, .body_bytes = result->reply_bytes},
+            result->cluster_id);
+}
+
+static void entity_watch_answered(struct call *call, const struct reply *answer)
+{
+    struct api *api = entity_watch_api(call);
+    const struct reply *moved = &(struct reply){.error = LOCKSTEP_EUNAVAILABLE},
+                       *failure = answer->code == LOCKSTEP_MOVED ? moved : answer;
+    if (failure->error == 0)
+        entity_watch_shown(call, answer, node_cluster_id(api->node));
+    else if (retry_may_wait(&call->entity_watch->retry, call, failure))
+        call_enqueue(call, &api->methods.delayed);
+    else
+        call_fail_reply(call, failure, "the watch");
+}
+
+/* For a type, any key checks the name. */
+static void entity_watch_show(struct call *call)
+{
+    struct entity_watch *watch = call->entity_watch;
+    struct api *api = entity_watch_api(call);
+    char address[ADDRESS_BYTES + 1], bytes[ADDRESS_BYTES + 8];
+    snprintf(address, sizeof address, "%s%s", watch->address.text, watch->has_key ? "" : "-");
+    const struct word request = word_between(bytes, pb_write(bytes, &(struct pb_show_request){word_of(address), true}));
+    if (node_shards(api->node) != 0 &&
+        node_bucket_served_epoch(api->node, target_of_request(KIND_SHOW, request).bucket) == 0) {
+        if (!entity_watch_hold_forwarder(call)) return;
+        int rc = forward_begin(call, forwarder_client(watch->forwarder),
+                               &(struct method_request){KIND_SHOW, request, .deadline_ms = SHOW_DEADLINE_MS},
+                               entity_watch_forwarded, &watch->forward);
+        if (rc != 0) call_fail(call, rc, "the watch");
+        return;
+    }
+    uint32_t work = work_admit(call, WORK_QUERY, request.bytes);
+    if (work == WORK_NONE) return;
+    const struct node_query query = {.kind = KIND_SHOW,
+                                     .client = quota_name(call->connection->quota),
+                                     .consistency = NODE_FOLLOWER,
+                                     .query = (const uint8_t *)request.text,
+                                     .query_bytes = (uint32_t)request.bytes,
+                                     .ret_place = &api->works[work].place};
+    int rc = node_query(api->node, &query, true, work);
+    if (!work_await(call, work, rc)) entity_watch_answered(call, &(struct reply){.error = rc});
+}
+
+static void entity_watch_advance(struct call *call)
+{
+    struct entity_watch *watch = call->entity_watch;
+    watcher_end(call);
+    lockstep_watch_close(watch->upstream);
+    watch->upstream = NULL;
+    if (watch->state == WATCH_BLOCKED && !call_is_full(call)) watch->state = WATCH_FOLLOWING;
+    if (watch->state == WATCH_ENDING)
+        call_fail_forwarded(call, &watch->failure);
+    else if (watch->state == WATCH_SHOWING)
+        entity_watch_show(call);
+    else if (watch->state == WATCH_FOLLOWING)
+        entity_watch_follow(call);
+}
+
+/* --- the call --- */
+
+static void entity_watch_review(struct call *call)
+{
+    if (call->entity_watch == NULL) return;
+    const struct history_cursor cursor = entity_watch_cursor(call->entity_watch);
+    int rc = admission_check_watch(call, &cursor);
+    if (rc != 0) call_fail(call, rc, "the watch");
+}
+
+static void entity_watch_message(struct call *call, const uint8_t *bytes, size_t n)
+{
+    struct pb_watch_entities_request request;
+    char address[ADDRESS_BYTES];
+    if (call->entity_watch != NULL || !pb_read(word_of_bytes(bytes, n), &request) ||
+        request.address.bytes + 1 >= sizeof address || word_before(request.address, 0).bytes < request.address.bytes) {
+        call_finish_with(call, GRPC_INVALID_ARGUMENT, "send one request, whose address is TYPE or TYPE/KEY",
+                         &call_not_appended, 1);
+        return;
+    }
+    struct entity_watch *watch = call->entity_watch = pool_take(&call->connection->budget, sizeof *watch);
+    if (watch == NULL) {
+        call_fail_quota(call, QUOTA_MEMORY);
+        return;
+    }
+    *watch = (struct entity_watch){.has_key = word_before(request.address, '/').bytes < request.address.bytes};
+    snprintf(address, sizeof address, "%.*s%s", WORD_WHOLE(request.address), watch->has_key ? "" : "/");
+    address_set(&watch->address, word_of(address));
+    const struct history_cursor cursor = entity_watch_cursor(watch);
+    int rc = entity_watch_api(call)->stopping ? LOCKSTEP_EUNAVAILABLE : admission_check_watch(call, &cursor);
+    if (rc != 0)
+        call_fail(call, rc, "the watch");
+    else if (call->connection->pass.works_for) /* SV18: this call would be forwarded again */
+        call_finish_with(call, GRPC_PERMISSION_DENIED, "a node that works for a client must call Lockstep.Watch",
+                         &call_not_appended, 1);
+    else if (!entity_watch_read_bookmark(call, request.bookmark))
+        call_finish_with(call, GRPC_INVALID_ARGUMENT,
+                         "the bookmark is not that of a response; leave it out to start over", &call_not_appended, 1);
+    else
+        entity_watch_show(call);
+}
+
+static void entity_watch_writable(struct call *call)
+{
+    if (call->watcher != NULL) watcher_writable(call);
+    if (call->entity_watch != NULL && call->entity_watch->state == WATCH_BLOCKED)
+        entity_watch_change(call, WATCH_BLOCKED);
+}
+
+static void entity_watch_end(struct call *call)
+{
+    struct entity_watch *watch = call->entity_watch;
+    if (watch == NULL) return;
+    watcher_end(call);
+    lockstep_watch_close(watch->upstream);
+    forward_abandon(watch->forward);
+    forwarder_release(watch->forwarder, true);
+    pool_give(&call->connection->budget, watch->places);
+    pool_give(&call->connection->budget, watch);
+}
+
+static void entity_watch_stop(struct call *call)
+{
+    if (call->entity_watch != NULL) call_fail(call, LOCKSTEP_EUNAVAILABLE, "the watch");
+}
+
+const struct method method_entity_watch = {.message = entity_watch_message,
+                                           .queried = entity_watch_answered,
+                                           .resume = entity_watch_advance,
+                                           .stop = entity_watch_stop,
+                                           .is_for_stubs = true,
+                                           .writable = entity_watch_writable,
+                                           .end = entity_watch_end,
+                                           .review = entity_watch_review};

@@ -1,0 +1,588 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* methods.c - the calls of proto/api/methods.h. Thread: loop. Owns: a copy of each call's request.
+ *
+ *                  ┌─> this shard's node ─┐      a redirect; no leader yet (SV4) ──> ask again
+ *   request ─> ask ┤                      ├─ answer ─ a pending reply; no job ─────> sleep until an event, then ask again
+ *                  └─> forward.h ─────────┘      anything else ────────────────────> the response, or an Error
+ *
+ * The machine's reply is the response, so no message is encoded here. The node's callbacks may not ask the node, so they only queue
+ * the call. A Query for KIND_AWAIT_REPLY waits here, too.
+ * Rules, worded in README.md: SV7 events-wake; SV16 calls-wait-for-replies; SV17 applied-stays-applied; SV18 any-shard. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <sys/param.h>
+
+#include "base/text.h"
+#include "server/api/grpc/handlers.h"
+
+enum {
+    METHODS_ASKING_MAX =
+        256, /* in an iteration, and waiting calls in the node: a flood of wake-ups leaves the capacity to clients */
+    WAIT_CHECK_MS = 10000,  /* between two queries without an event */
+    WAIT_FAILING_MS = 5000, /* longer than an election */
+    WAIT_STALENESS_MS = 2000,
+    FORWARD_DEADLINE_MS = 10000,
+    TAKE_LOOK_MS =
+        1000, /* between two rounds over the shards without an event; and the time that a shard has for a look */
+    TAKE_ANSWER_MS = 1000,
+};
+
+struct method_call {
+    enum pb_kind kind; /* KIND_AWAIT_REPLY once the reply is pending */
+    struct word request;
+    char *memory; /* of the request */
+    char key[KEY_TEXT_BYTES_MAX + 1];
+    struct retry retry;
+    struct forwarder *forwarder;
+    struct forward *forward;
+    bool is_redirected; /* this shard has refused, although the node had taken the bucket for served */
+    bool is_waiting;    /* the call counts as a stream */
+    bool is_repeated;
+    uint64_t woken_ns;
+    raft_index index; /* a state before this entry does not know what the call waits for */
+    uint64_t cluster_id;
+    /* Take looks at the queue first, so that an idle worker adds nothing to the log. */
+    struct {
+        bool sees_jobs, has_seen_queue, is_late;
+        uint32_t nth, shards_left; /* of the present round */
+        uint64_t round_ns, events; /* the next round begins at this time, or when the number of events differs */
+        uint64_t deadline_ns;      /* the client's */
+    } take;
+};
+
+static struct api *method_call_api(const struct call *call)
+{
+    return call->connection->api;
+}
+
+/* false = there is no memory. */
+static bool method_call_keep_request(struct call *call, enum pb_kind kind, struct word request)
+{
+    struct method_call *m = call->method_call;
+    char *memory = pool_take(&call->connection->budget, request.bytes + 1);
+    if (memory == NULL) return false;
+    m->request = (struct word){memcpy(memory, request.text, request.bytes), request.bytes};
+    pool_give(&call->connection->budget, m->memory);
+    m->memory = memory;
+    m->kind = kind;
+    return true;
+}
+
+/* A worker's calls may be repeated anyway, and a Take without jobs must not be kept. */
+static struct key_id method_call_key(const struct call *call)
+{
+    const enum pb_kind kind = call->method_call->kind;
+    return kind != KIND_ASK && pb_method_of(kind)->is_routed ? (struct key_id){0, 0} : call_key(call, kind);
+}
+
+static bool method_call_may_forward(const struct call *call)
+{
+    return pb_method_of(call->method_call->kind)->is_routed && call->method != &method_query &&
+           !call->connection->pass.works_for;
+}
+
+/* --- the end of the call --- */
+
+static enum grpc_status method_status_of(int32_t code)
+{
+    switch (code) {
+    case LOCKSTEP_MALFORMED:
+    case LOCKSTEP_KEY_REUSED: return GRPC_INVALID_ARGUMENT;
+    case LOCKSTEP_ABSENT:
+    case LOCKSTEP_NO_SUCH_NAME: return GRPC_NOT_FOUND;
+    case LOCKSTEP_TOO_MANY:
+    case LOCKSTEP_OVER_QUOTA: return GRPC_RESOURCE_EXHAUSTED;
+    case LOCKSTEP_FAULTED:
+    case LOCKSTEP_BAD_SIZE:
+    case LOCKSTEP_READ_ONLY: return GRPC_INTERNAL;
+    case LOCKSTEP_INTERNAL: return GRPC_PERMISSION_DENIED;
+    case LOCKSTEP_NO_REPLY: return GRPC_UNKNOWN;
+    case LOCKSTEP_ENDED: return GRPC_ABORTED;
+    case LOCKSTEP_FENCED: return GRPC_UNAVAILABLE;
+    case LOCKSTEP_NO_METHOD: return GRPC_UNIMPLEMENTED;
+    default: return GRPC_FAILED_PRECONDITION;
+    }
+}
+
+static void call_finish_with_error(struct call *call, enum grpc_status status, struct pb_error error, bool is_repeated)
+{
+    enum { FIELDS_BYTES_MAX = 264 }; /* more than any address needs */
+    char text[API_ERROR_TEXT_BYTES_MAX], code[16], fields[FIELDS_BYTES_MAX], encoded[FIELDS_BYTES_MAX / 3 * 4];
+    const bool is_pending = error.code == LOCKSTEP_PENDING,
+               is_refusal = error.code < LOCKSTEP_PENDING || error.code > LOCKSTEP_ENDED;
+    snprintf(text, sizeof text, "%s%.*s", is_repeated && is_refusal && !call->key_is_brief ? CALL_REPEATED_REFUSAL : "",
+             WORD_WHOLE(error.message));
+    error.message = error.moved.request = word_of("");
+    const size_t bytes = pb_bytes(&error) <= sizeof fields ? (size_t)(pb_write(fields, &error) - fields) : 0;
+    struct grpc_pair pairs[4] = {
+        {grpc_text("lockstep-code"), {code, (size_t)sprintf(code, "%" PRIu32, error.code)}},
+        {grpc_text("lockstep-error-bin"), {encoded, (size_t)(text_write_base64(encoded, fields, bytes) - encoded)}}};
+    size_t count = 2;
+    if (is_pending || is_refusal)
+        pairs[count++] =
+            (struct grpc_pair){grpc_text("lockstep-outcome"), grpc_text(is_pending ? "pending" : "refused")};
+    if (is_repeated) pairs[count++] = call_repeated;
+    call_finish_with(call, status, text, pairs, count);
+}
+
+void call_refuse_as_machine(struct call *call, const struct reply *reply)
+{
+    call_finish_with_error(call, method_status_of(reply->code),
+                           pb_error_of(reply->code, word_of_bytes(reply->body, reply->body_bytes)), reply->is_repeated);
+}
+
+static void method_call_respond(struct call *call, struct reply reply)
+{
+    reply.is_repeated |= call->method_call->is_repeated;
+    if (call->method == &method_query)
+        query_respond(call, &reply);
+    else if (reply.code != 0)
+        call_refuse_as_machine(call, &reply);
+    else if (call_reply(call, word_of_bytes(reply.body, reply.body_bytes)))
+        call_finish_with(call, GRPC_OK, "", &call_repeated, reply.is_repeated);
+    else
+        call_finish(call, GRPC_UNAVAILABLE, "the call has run, but this client has used up its memory");
+}
+
+void method_call_give_up(struct call *call, enum grpc_status status, const char *why)
+{
+    const struct method_call *m = call->method_call;
+    struct pb_error error = {.code = LOCKSTEP_PENDING};
+    char text[GRPC_STATUS_MESSAGE_BYTES_MAX];
+    if (m->kind != KIND_AWAIT_REPLY) {
+        call_finish_with(call, status, why, &call_not_appended, m->forward == NULL && call->work == WORK_NONE);
+        return;
+    }
+    (void)pb_read(m->request, &error.pending);
+    snprintf(text, sizeof text, "the command was applied, but has no reply yet, and %s", why);
+    error.message = word_of(text);
+    call_finish_with_error(call, status, error, false);
+}
+
+/* The node has failed with the request: try again soon, or end the call. */
+static void method_call_failed(struct call *call, const struct reply *reply)
+{
+    struct method_call *m = call->method_call;
+    struct api *api = method_call_api(call);
+    const bool is_query = pb_method_of(m->kind)->is_query || (m->kind == KIND_TAKE && !m->take.sees_jobs);
+    bool may_pass = m->is_waiting ? !api->stopping && api_now_ns(api) - m->woken_ns < (uint64_t)WAIT_FAILING_MS * API_MS
+                                  : retry_may_wait(&m->retry, call,
+                                                   is_query && reply->error == LOCKSTEP_ECLOSED
+                                                       ? &(struct reply){.error = LOCKSTEP_EUNAVAILABLE}
+                                                       : reply);
+    call->may_be_applied |= reply->error == LOCKSTEP_EUNKNOWN;
+    if (m->is_waiting &&
+        reply->error == LOCKSTEP_ENOTFOUND) /* NOT_FOUND would make a client send the command again in a new session */
+        call_finish(call, GRPC_UNAVAILABLE,
+                    "the cluster was restored or recovered while the reply was pending; the outcome is unknown");
+    else if (may_pass)
+        call_enqueue(call, &api->methods.delayed);
+    else if (m->is_waiting)
+        method_call_give_up(call, GRPC_UNAVAILABLE,
+                            api->stopping                    ? "this node is stopping"
+                            : reply->error == LOCKSTEP_EFULL ? "this node is full"
+                                                             : "this node has no leader or no working machine");
+    else
+        call_fail_reply(call, reply, is_query ? "the query" : "the command");
+}
+
+/* --- waiting --- */
+
+/* Count the call as one that waits. false = the call has ended. */
+static bool method_call_begin_to_wait(struct call *call)
+{
+    struct connection *connection = call->connection;
+    if (call->method_call->is_waiting) return true;
+    call->method_call->is_waiting = true;
+    connection->api->methods.waiting++;
+    connection_touch(connection); /* a client of HTTP/1.1 may have closed its side already */
+    if (++connection->quota->used[QUOTA_STREAMS] <= quota_limit(connection->api, QUOTA_STREAMS)) return true;
+    method_call_give_up(call, GRPC_UNAVAILABLE, quota_refusal(connection, QUOTA_STREAMS).text);
+    return false;
+}
+
+static void method_call_wake(struct call *call)
+{
+    watcher_end(call);
+    call->method_call->woken_ns = api_now_ns(method_call_api(call));
+    call_enqueue(call, &method_call_api(call)->methods.ready);
+}
+
+/* SV7: the state after the command at this position was of no use, so the event comes later. */
+static void method_call_sleep(struct call *call, const char *event, log_position position)
+{
+    const struct history_cursor cursor = {
+        .exact = true, .prefix = {(const uint8_t *)event, strlen(event)}, .position = position + 1};
+    if (!method_call_begin_to_wait(call)) return;
+    if (method_call_api(call)->stopping)
+        method_call_give_up(call, GRPC_UNAVAILABLE, "this node is stopping");
+    else if (!watcher_sleep(call, cursor, WAIT_CHECK_MS, method_call_wake))
+        method_call_give_up(call, GRPC_UNAVAILABLE, "this node has no space for another waiting call");
+}
+
+/* SV16. is_local  the answer is this shard's */
+static void method_call_await_reply(struct call *call, const struct reply *answer, bool is_local)
+{
+    struct method_call *m = call->method_call;
+    const struct pb_pending_reply pending =
+        pb_error_of(answer->code, word_of_bytes(answer->body, answer->body_bytes)).pending;
+    char request[512], event[sizeof EVENT_REPLY + 20];
+    call->may_be_applied = true;
+    m->is_repeated |= answer->is_repeated;
+    m->index = is_local ? MAX(m->index, answer->index) : 0;
+    m->cluster_id = node_cluster_id(method_call_api(call)->node);
+    sprintf(event, EVENT_REPLY "%" PRIu64, pending.number);
+    call_lift_default_deadline(call);
+    if (pb_bytes(&pending) > sizeof request ||
+        !method_call_keep_request(call, KIND_AWAIT_REPLY, word_between(request, pb_write(request, &pending))))
+        call_finish(call, GRPC_UNAVAILABLE, "the command was applied, but this client has used up its memory");
+    else if (!call->may_wait)
+        method_call_give_up(call, GRPC_DEADLINE_EXCEEDED, "the call has asked not to wait");
+    else if (is_local)
+        method_call_sleep(call, event, answer->position);
+    else if (method_call_begin_to_wait(call))
+        method_call_wake(call);
+}
+
+/* --- taking jobs --- */
+
+static struct word take_queue(const struct method_call *m)
+{
+    return target_of_request(KIND_TAKE, m->request).name;
+}
+
+/* The present shard has no job, or has failed. position  0 = the shard is not this node's */
+static void take_found_nothing(struct call *call, log_position position)
+{
+    struct method_call *m = call->method_call;
+    char event[sizeof EVENT_QUEUE + LOCKSTEP_WORD_BYTES];
+    snprintf(event, sizeof event, EVENT_QUEUE "%.*s", WORD_SHOWN(take_queue(m)));
+    m->take.sees_jobs = false;
+    m->take.nth++;
+    if (m->take.shards_left > 0 && --m->take.shards_left > 0)
+        method_call_wake(call);
+    else if (!m->take.has_seen_queue)
+        method_call_give_up(call, GRPC_UNAVAILABLE, "no shard answers; see `lockstep shard list`");
+    else if (!call->may_wait || m->take.is_late)
+        method_call_respond(call, (struct reply){0});
+    else if (m->forwarder == NULL)
+        method_call_sleep(call, event, position);
+    else if (method_call_begin_to_wait(call))
+        call_enqueue(call, &method_call_api(call)->methods.delayed);
+}
+
+static void take_answered(struct call *call, const struct reply *answer)
+{
+    struct method_call *m = call->method_call;
+    struct pb_queue queue;
+    const bool was_look = !m->take.sees_jobs;
+    m->take.has_seen_queue = true;
+    m->take.sees_jobs =
+        was_look && pb_read(word_of_bytes(answer->body, answer->body_bytes), &queue) && queue.waiting > 0;
+    if (!was_look && m->forwarder == NULL) m->index = answer->index;
+    if (!was_look && answer->body_bytes > 0)
+        method_call_respond(call, *answer);
+    else if (m->take.sees_jobs || (!was_look && m->forwarder == NULL && call->may_wait && !m->take.is_late))
+        method_call_wake(call); /* to take the jobs; or to look again, which tells from where to sleep */
+    else
+        take_found_nothing(call, answer->position);
+}
+
+/* The client of the shard that is asked next. NULL = the call has been queued, or has ended. */
+static struct lockstep_client *take_choose_shard(struct call *call, struct lockstep_client *root)
+{
+    struct method_call *m = call->method_call;
+    struct api *api = method_call_api(call);
+    const struct shard_map *map = client_refresh_map(root);
+    uint32_t count = 0, number;
+    if (client_map_is_refused(root)) { /* SH14 */
+        method_call_give_up(call, GRPC_UNAVAILABLE,
+                            "this shard was restored or recovered, and waits for `lockstep shard rejoin` to end");
+        return NULL;
+    }
+    if (map == NULL || map->last < node_shards(api->node)) {
+        method_call_failed(call, &(struct reply){.error = LOCKSTEP_EUNAVAILABLE});
+        return NULL;
+    }
+    for (number = 1; number <= map->last; number++) count += shard_map_has(map, number);
+    if (m->take.shards_left == 0) {
+        const uint64_t events = m->is_waiting ? forwarder_queue_events(m->forwarder, take_queue(m)) : UINT64_MAX;
+        if (events == m->take.events && api_now_ns(api) < m->take.round_ns) {
+            call_enqueue(call, &api->methods.delayed);
+            return NULL;
+        }
+        m->take.events = events;
+        m->take.round_ns = api_now_ns(api) + (uint64_t)TAKE_LOOK_MS * API_MS;
+        m->take.shards_left = count;
+        m->take.nth = api->methods.take_turn++; /* so no shard's jobs wait for ever */
+    }
+    struct lockstep_client *client = lockstep_client_shard(root, m->take.nth %= MAX(count, 1), &number);
+    if (client != NULL && (m->take.sees_jobs || api_now_ns(api) >= api->methods.avoided_until_ns[m->take.nth]))
+        return client;
+    take_found_nothing(call, 0);
+    return NULL;
+}
+
+/* --- answers --- */
+
+static void method_call_conclude(struct call *call, const struct reply *answer, bool is_local)
+{
+    struct method_call *m = call->method_call;
+    if (answer->code == LOCKSTEP_PENDING) {
+        method_call_await_reply(call, answer, is_local);
+    } else if (answer->code == LOCKSTEP_MOVED && is_local && method_call_may_forward(call)) {
+        m->is_redirected = true;
+        method_call_wake(call);
+    } else if (answer->code >= LOCKSTEP_MOVED && call->may_be_applied && m->kind == KIND_AWAIT_REPLY &&
+               call->method != &method_query) {
+        /* SV17: as the answer to a command, this refusal would say that nothing was applied. */
+        method_call_give_up(call, GRPC_UNAVAILABLE, "its shard is fenced");
+    } else if (answer->code == 0 && m->kind == KIND_TAKE) {
+        take_answered(call, answer);
+    } else {
+        method_call_respond(call, *answer);
+    }
+}
+
+void method_call_answered(struct call *call, const struct reply *answer)
+{
+    method_call_api(call)->methods.asking -= call->method_call->is_waiting;
+    if (answer->error != 0)
+        method_call_failed(call, answer);
+    else
+        method_call_conclude(call, answer, true);
+}
+
+static void method_call_forwarded(struct call *call, const struct lockstep_result *result)
+{
+    struct method_call *m = call->method_call;
+    struct api *api = method_call_api(call);
+    const bool is_outage =
+        result->error == LOCKSTEP_EDENIED ? false : result->error != 0 || result->code == LOCKSTEP_FENCED;
+    if (m->kind == KIND_TAKE && is_outage) { /* a shard that does not answer must not hold up the jobs of others */
+        call->may_be_applied |= result->fate == LOCKSTEP_UNKNOWN;
+        if (result->error != LOCKSTEP_EFULL) /* one client's quota must not keep other clients from a shard */
+            api->methods.avoided_until_ns[m->take.nth] = api_now_ns(api) + (uint64_t)WAIT_FAILING_MS * API_MS;
+        take_found_nothing(call, 0);
+    } else if (result->error == 0 || result->code == LOCKSTEP_PENDING) {
+        method_call_conclude(call,
+                             &(struct reply){.code = result->code,
+                                             .body = result->reply,
+                                             .body_bytes = result->reply_bytes,
+                                             .is_repeated = result->repeated && method_call_key(call).seq != 0},
+                             false);
+    } else if (m->kind == KIND_AWAIT_REPLY && is_outage) {
+        method_call_give_up(call, GRPC_UNAVAILABLE, "its shard does not answer");
+    } else {
+        call_fail_forwarded(call, result);
+    }
+}
+
+/* --- asking --- */
+
+static int method_call_forward(struct call *call, struct method_request request)
+{
+    struct method_call *m = call->method_call;
+    char why[API_ERROR_TEXT_BYTES_MAX];
+    if (m->forwarder == NULL && (m->forwarder = forwarder_hold(call, false, why)) == NULL) {
+        method_call_give_up(call, GRPC_UNAVAILABLE, why);
+        return 0;
+    }
+    struct lockstep_client *client = forwarder_client(m->forwarder);
+    if (m->kind == KIND_TAKE && (client = take_choose_shard(call, client)) == NULL) return 0;
+    /* A waiting call ends by its own deadline, and any other call by that of its request, which tells the outcome. */
+    const uint64_t left_ms = m->is_waiting ? call_left_ns(call, 0) / API_MS + 4 * API_TICK_MS
+                                           : call_left_ns(call, 2 * API_TICK_MS) / API_MS + 1;
+    request.deadline_ms = request.kind == KIND_GET_QUEUE ? TAKE_LOOK_MS
+                          : m->kind == KIND_TAKE         ? FORWARD_DEADLINE_MS
+                                                         : (uint32_t)MIN(left_ms, FORWARD_DEADLINE_MS);
+    request.idempotency_key = call->key.seq != 0 && m->kind == KIND_ASK ? m->key : NULL;
+    request.key_is_brief = call->key_is_brief;
+    request.leaves_reply = !m->is_waiting;
+    return forward_begin(call, client, &request, method_call_forwarded, &m->forward);
+}
+
+/* As in SV3, a query's response does not cross the link between nodes. */
+static int method_call_ask_node(struct call *call, struct method_request request)
+{
+    struct method_call *m = call->method_call;
+    struct api *api = method_call_api(call);
+    const bool is_query = pb_method_of(request.kind)->is_query, may_be_stale = m->is_waiting || request.kind != m->kind;
+    const enum work_kind kind = is_query ? WORK_QUERY : WORK_COMMAND;
+    const bool is_waiting = m->is_waiting;
+    uint32_t work = (is_waiting ? work_try : work_admit)(call, kind, request.bytes.bytes);
+    if (work == WORK_NONE) return is_waiting ? LOCKSTEP_EFULL : 0;
+    const struct key_id key = method_call_key(call);
+    const struct node_command command = {.kind = (uint16_t)request.kind,
+                                         .session = key.session,
+                                         .seq = key.seq,
+                                         .client = quota_name(call->connection->quota),
+                                         .payload = (const uint8_t *)request.bytes.text,
+                                         .payload_bytes = (uint32_t)request.bytes.bytes};
+    const struct node_query query = {.kind = command.kind,
+                                     .client = command.client,
+                                     .consistency = may_be_stale ? NODE_BOUNDED_STALE : NODE_FOLLOWER,
+                                     .min_index = m->index,
+                                     .cluster_id = m->cluster_id,
+                                     .max_staleness_ns = (uint64_t)WAIT_STALENESS_MS * API_MS,
+                                     .timeout_ns = may_be_stale ? (uint64_t)WAIT_FAILING_MS * API_MS
+                                                                : call_left_ns(call, API_TICK_MS),
+                                     .query = command.payload,
+                                     .query_bytes = command.payload_bytes,
+                                     .ret_place = &api->works[work].place};
+    int rc = is_query ? node_query(api->node, &query, true, work) : node_propose(api->node, &command, true, work);
+    api->methods.asking += work_await(call, work, rc) && m->is_waiting;
+    return rc;
+}
+
+/* SV18: the node routes before its own log. */
+static bool method_call_is_for_others(const struct call *call)
+{
+    const struct method_call *m = call->method_call;
+    const struct node *node = method_call_api(call)->node;
+    if (!method_call_may_forward(call)) return false;
+    if (m->is_redirected || m->forwarder != NULL) return true;
+    if (node_shards(node) == 0) return false;
+    const uint32_t bucket = target_of_request(m->kind, m->request).bucket;
+    return bucket != BUCKET_NONE ? node_bucket_served_epoch(node, bucket) == 0
+                                 : m->kind == KIND_LIST || m->kind == KIND_TAKE;
+}
+
+void method_call_resume(struct call *call)
+{
+    struct method_call *m = call->method_call;
+    struct method_request request = {.kind = m->kind, .bytes = m->request};
+    const bool is_for_others = method_call_is_for_others(call);
+    char look[LOCKSTEP_WORD_BYTES + 8];
+    if (m->kind == KIND_TAKE && (take_queue(m).bytes >= LOCKSTEP_WORD_BYTES || (!call->may_wait && !is_for_others)))
+        m->take.sees_jobs = true;
+    if (m->kind == KIND_TAKE && !m->take.sees_jobs)
+        request = (struct method_request){
+            .kind = KIND_GET_QUEUE,
+            .bytes = word_between(look, pb_write(look, &(struct pb_queue_name){take_queue(m)}))};
+    int rc = m->is_waiting && method_call_api(call)->stopping        ? LOCKSTEP_EUNAVAILABLE
+             : !m->is_waiting && !retry_may_propose(&m->retry, call) ? LOCKSTEP_EUNKNOWN
+             : is_for_others                                         ? method_call_forward(call, request)
+                                                                     : method_call_ask_node(call, request);
+    if (rc != 0) method_call_failed(call, &(struct reply){.error = rc});
+}
+
+bool method_calls_are_due(const struct api *api)
+{
+    return !TAILQ_EMPTY(&api->methods.ready) && api->methods.asking < METHODS_ASKING_MAX;
+}
+
+void method_calls_serve(struct api *api)
+{
+    for (unsigned served = 0; served < METHODS_ASKING_MAX && method_calls_are_due(api); served++) {
+        struct call *call = TAILQ_FIRST(&api->methods.ready);
+        call_enqueue(call, NULL);
+        call->method->resume(call);
+    }
+}
+
+void method_call_stop(struct call *call)
+{
+    const struct method_call *m = call->method_call;
+    if (method_call_waits(call) && m->forward != NULL && !m->take.sees_jobs)
+        method_call_give_up(call, GRPC_UNAVAILABLE, "this node is stopping");
+}
+
+/* --- the call --- */
+
+bool method_call_open(struct call *call, enum pb_kind kind, struct grpc_text key)
+{
+    struct method_call *m = call->method_call = pool_take(&call->connection->budget, sizeof *m);
+    if (m == NULL) return false;
+    *m = (struct method_call){.kind = kind};
+    if (key.at != NULL) memcpy(m->key, key.at, key.bytes);
+    method_call_api(call)->methods.count++;
+    return true;
+}
+
+/* Take also reads its queue. */
+static int method_call_check(struct call *call, struct word request)
+{
+    const enum pb_kind kind = call->method_call->kind;
+    int rc = kind == KIND_TAKE ? admission_check_request(call, KIND_GET_QUEUE, request, true) : 0;
+    return rc != 0 ? rc : admission_check_request(call, kind, request, pb_method_of(kind)->is_query);
+}
+
+static void method_call_message(struct call *call, const uint8_t *bytes, size_t n)
+{
+    struct method_call *m = call->method_call;
+    const struct word request = word_of_bytes(bytes, n);
+    int rc = method_call_check(call, request);
+    if (rc == 0 && !method_call_keep_request(call, m->kind, request)) rc = LOCKSTEP_EFULL;
+    if (rc != 0) {
+        call_fail(call, rc, "the request");
+        return;
+    }
+    if (m->kind == KIND_TAKE) {
+        const uint64_t left_ns = call_left_ns(call, 0), answer_ns = MIN(left_ns / 4, (uint64_t)TAKE_ANSWER_MS * API_MS);
+        m->take.deadline_ns = call->deadline_ns;
+        m->take.is_late = answer_ns < 2 * API_TICK_NS;
+        if (!m->take.is_late) call_move_deadline(call, call->deadline_ns - answer_ns);
+    }
+    method_call_resume(call);
+}
+
+void method_call_await(struct call *call, const struct reply *pending)
+{
+    if (method_call_open(call, KIND_AWAIT_REPLY, (struct grpc_text){0}))
+        method_call_await_reply(call, pending, true);
+    else
+        query_respond(call, pending);
+}
+
+bool method_call_waits(const struct call *call)
+{
+    return call->method->resume == method_call_resume && call->method_call != NULL && call->method_call->is_waiting;
+}
+
+bool method_call_expire(struct call *call)
+{
+    struct method_call *m = call->method_call;
+    if (m != NULL && m->kind == KIND_TAKE && call->asked && !m->take.is_late) {
+        m->take.is_late = true;
+        call_move_deadline(call, m->take.deadline_ns);
+        if (m->take.has_seen_queue && !m->take.sees_jobs) method_call_respond(call, (struct reply){0});
+        return true;
+    }
+    if (m == NULL || m->kind != KIND_AWAIT_REPLY || !m->is_waiting) return false;
+    method_call_give_up(call, GRPC_DEADLINE_EXCEEDED, "the deadline has passed");
+    return true;
+}
+
+void method_call_review(struct call *call)
+{
+    const struct method_call *m = call->method_call;
+    if (method_call_waits(call) && method_call_check(call, m->request) == LOCKSTEP_EDENIED)
+        call_finish(call, GRPC_PERMISSION_DENIED, call->denial != NULL ? call->denial->text : "");
+}
+
+void method_call_end(struct call *call)
+{
+    struct method_call *m = call->method_call;
+    if (m == NULL) return;
+    struct method_calls *all = &method_call_api(call)->methods;
+    watcher_end(call);
+    forward_abandon(m->forward);
+    forwarder_release(m->forwarder, false);
+    all->asking -= m->is_waiting && call->work != WORK_NONE;
+    all->waiting -= m->is_waiting;
+    all->count--;
+    call->connection->quota->used[QUOTA_STREAMS] -= m->is_waiting;
+    pool_give(&call->connection->budget, m->memory);
+    pool_give(&call->connection->budget, m);
+}
+
+const struct method method_of_runtime = {.message = method_call_message,
+                                         .applied = method_call_answered,
+                                         .queried = method_call_answered,
+                                         .resume = method_call_resume,
+                                         .expire = method_call_expire,
+                                         .review = method_call_review,
+                                         .stop = method_call_stop,
+                                         .end = method_call_end,
+                                         .is_for_stubs = true};

@@ -1,0 +1,212 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* reflection.c - grpc.reflection v1 and v1alpha, which use the same messages: lists the services of lockstep and of
+ * the machine, and gives their descriptors. A stream in which every message gets an answer. Thread: loop.
+ *
+ *   request  {host = 1, file_by_filename = 3, file_containing_symbol = 4, file_containing_extension = 5,
+ *             all_extension_numbers_of_type = 6, list_services = 7}
+ *   response {valid_host = 1, original_request = 2, file_descriptor_response = 4, all_extension_numbers_response = 5,
+ *             list_services_response = 6, error_response = 7}
+ * Extensions are not searched.
+ * Rule, worded in README.md: SV12 reflection. */
+#include <stdio.h>
+#include <string.h>
+
+#include "proto/descriptors.h"
+#include "server/api/grpc/handlers.h"
+
+extern const uint8_t proto_descriptors[];
+extern const size_t proto_descriptors_bytes;
+
+enum { ASK_FILE = 3, ASK_SYMBOL = 4, ASK_EXTENSION = 5, ASK_EXTENSION_NUMBERS = 6, ASK_SERVICES = 7 };
+enum { TELL_HOST = 1, TELL_REQUEST = 2, TELL_FILE = 4, TELL_EXTENSION_NUMBERS = 5, TELL_SERVICES = 6, TELL_ERROR = 7 };
+/* An answer follows so many imports. A client asks for the remaining files by name. */
+enum { REFLECTION_IMPORTS_MAX = 512 };
+
+struct reflection {
+    struct span own, machine;          /* the sets of descriptors */
+    const struct service_table *table; /* NULL: the machine has no service */
+    struct span request, what;
+    uint32_t ask;
+    size_t file_count; /* of the answer */
+    struct span files[1 + REFLECTION_IMPORTS_MAX];
+};
+
+/* --- searching --- */
+
+/* Clients keep files by name, so a file of the machine hides lockstep's file of that name. */
+static bool reflection_find_file(const struct reflection *r, struct span name, struct span *ret)
+{
+    return descriptors_find_file(r->machine, name, ret) || descriptors_find_file(r->own, name, ret);
+}
+
+static bool reflection_find_symbol(const struct reflection *r, struct span symbol, struct span *ret)
+{
+    struct descriptor found = descriptors_find_symbol(r->own, symbol);
+    if (found.kind == DESCRIBES_NOTHING ||
+        descriptors_find_file(r->machine, descriptor_field(found.file, DESCRIPTOR_NAME), ret))
+        found = descriptors_find_symbol(r->machine, symbol);
+    *ret = found.file;
+    return found.kind != DESCRIBES_NOTHING;
+}
+
+/* Add the files that the answer's files import, each once. */
+static void reflection_add_imports(struct reflection *r)
+{
+    size_t imports = 0;
+    for (size_t i = 0; i < r->file_count; i++) {
+        struct lockstep_wire wire = lockstep_wire_of(r->files[i].at, r->files[i].bytes);
+        for (struct span name;
+             imports < REFLECTION_IMPORTS_MAX && descriptor_next(&wire, DESCRIPTOR_FILE_IMPORT, &name); imports++) {
+            struct span *file = &r->files[r->file_count], *first = r->files;
+            if (!reflection_find_file(r, name, file)) continue;
+            while (first->at != file->at) first++;
+            r->file_count += first == file;
+        }
+    }
+}
+
+/* --- writing --- */
+
+/* Each answer is made twice: first to measure its size, then to write it. */
+struct writer {
+    uint8_t *to; /* NULL: only measure */
+    size_t bytes;
+};
+
+static void reflection_write_bytes(struct writer *w, const void *bytes, size_t n)
+{
+    if (w->to != NULL && n > 0) memcpy(w->to + w->bytes, bytes, n);
+    w->bytes += n;
+}
+
+static void reflection_write_head(struct writer *w, uint32_t number, size_t n)
+{
+    if (w->to != NULL) lockstep_wire_put_head(w->to + w->bytes, number, n);
+    w->bytes += lockstep_wire_head_bytes(n);
+}
+
+static void reflection_write_span(struct writer *w, uint32_t number, struct span span)
+{
+    reflection_write_head(w, number, span.bytes);
+    reflection_write_bytes(w, span.at, span.bytes);
+}
+
+/* Write a nested message in which each span is a field 1. */
+static void write_nested(struct writer *w, uint32_t number, const struct span *spans, size_t count)
+{
+    size_t bytes = 0;
+    for (size_t i = 0; i < count; i++) bytes += lockstep_wire_head_bytes(spans[i].bytes) + spans[i].bytes;
+    reflection_write_head(w, number, bytes);
+    for (size_t i = 0; i < count; i++) reflection_write_span(w, 1, spans[i]);
+}
+
+static void write_services(struct writer *w, const struct reflection *r)
+{
+    struct lockstep_wire set = lockstep_wire_of(r->own.at, r->own.bytes);
+    for (struct span file, service, found; descriptor_next(&set, DESCRIPTOR_SET_FILE, &file);) {
+        struct lockstep_wire wire = lockstep_wire_of(file.at, file.bytes);
+        while (descriptor_next(&wire, DESCRIPTOR_FILE_SERVICE, &service)) {
+            char text[LOCKSTEP_METHOD_PATH_BYTES_MAX];
+            struct span package = descriptor_field(file, DESCRIPTOR_FILE_PACKAGE),
+                        name = descriptor_field(service, DESCRIPTOR_NAME);
+            snprintf(text, sizeof text, "%.*s.%.*s", (int)package.bytes, (const char *)package.at, (int)name.bytes,
+                     (const char *)name.at);
+            name = (struct span){(const uint8_t *)text, strlen(text)};
+            if (reflection_find_symbol(r, name, &found)) write_nested(w, 1, &name, 1);
+        }
+    }
+    for (size_t i = 0; r->table != NULL && i < r->table->method_count; i++) {
+        const struct lockstep_bytes name = service_name_of(&r->table->methods[i]);
+        if (service_table_find_service(r->table, name) == &r->table->methods[i])
+            write_nested(w, 1, &(struct span){name.at, name.count}, 1);
+    }
+}
+
+static void write_error(struct writer *w, enum grpc_status status, const char *text)
+{
+    struct span message = {(const uint8_t *)text, strlen(text)};
+    uint8_t code[LOCKSTEP_WIRE_VARINT_BYTES_MAX + 1];
+    size_t code_bytes = (size_t)(lockstep_wire_put_uint(code, 1, status) - code);
+    reflection_write_head(w, TELL_ERROR, code_bytes + lockstep_wire_head_bytes(message.bytes) + message.bytes);
+    reflection_write_bytes(w, code, code_bytes);
+    reflection_write_span(w, 2, message);
+}
+
+static void write_answer(struct writer *w, const struct reflection *r)
+{
+    struct writer services = {0};
+    switch (r->ask) {
+    case ASK_FILE:
+    case ASK_SYMBOL:
+        if (r->file_count > 0)
+            write_nested(w, TELL_FILE, r->files, r->file_count);
+        else
+            write_error(w, GRPC_NOT_FOUND, "no such file or symbol");
+        return;
+    case ASK_EXTENSION_NUMBERS:
+        if (r->file_count > 0)
+            write_nested(w, TELL_EXTENSION_NUMBERS, &r->what, 1);
+        else
+            write_error(w, GRPC_NOT_FOUND, "no such type");
+        return;
+    case ASK_SERVICES:
+        write_services(&services, r);
+        reflection_write_head(w, TELL_SERVICES, services.bytes);
+        write_services(w, r);
+        return;
+    case ASK_EXTENSION: write_error(w, GRPC_NOT_FOUND, "extensions are not served"); return;
+    default: write_error(w, GRPC_INVALID_ARGUMENT, "the request asks for nothing that is known here"); return;
+    }
+}
+
+static void write_response(struct writer *w, const struct reflection *r)
+{
+    struct span host = descriptor_field(r->request, 1);
+    if (host.bytes > 0) reflection_write_span(w, TELL_HOST, host);
+    reflection_write_span(w, TELL_REQUEST, r->request);
+    write_answer(w, r);
+}
+
+/* --- the call --- */
+
+static void reflection_message(struct call *call, const uint8_t *bytes, size_t n)
+{
+    struct reflection r = {.own = {proto_descriptors, proto_descriptors_bytes},
+                           .machine = {proto_descriptors, 0},
+                           .table = node_service(call->connection->api->node),
+                           .request = {bytes, n}};
+    if (r.table != NULL) r.machine = (struct span){r.table->descriptors.at, r.table->descriptors.count};
+    struct lockstep_wire wire = lockstep_wire_of(bytes, n);
+    struct lockstep_wire_field field;
+    struct writer w = {0};
+    int rc;
+    while ((rc = lockstep_wire_next(&wire, &field)) == 1) {
+        if (field.type != LOCKSTEP_WIRE_BYTES || field.number < ASK_FILE || field.number > ASK_SERVICES) continue;
+        r.ask = field.number;
+        r.what = (struct span){field.bytes, field.count};
+    }
+    if (rc != 0) {
+        call_fail(call, LOCKSTEP_EINVAL, "the request");
+        return;
+    }
+    if (r.ask == ASK_FILE) r.file_count = reflection_find_file(&r, r.what, r.files);
+    if (r.ask == ASK_SYMBOL || r.ask == ASK_EXTENSION_NUMBERS)
+        r.file_count = reflection_find_symbol(&r, r.what, r.files);
+    reflection_add_imports(&r);
+    write_response(&w, &r);
+    size_t size = w.bytes;
+    w = (struct writer){.to = call_claim(call, size)};
+    if (w.to == NULL) return;
+    write_response(&w, &r);
+    lk_assert(w.bytes == size);
+    grpc_call_commit(call->grpc, size);
+    grpc_call_consumed(call->grpc, n);
+    connection_touch(call->connection);
+}
+
+static void reflection_half_close(struct call *call)
+{
+    call_finish(call, GRPC_OK, "");
+}
+
+const struct method method_reflection = {.message = reflection_message, .half_close = reflection_half_close};

@@ -1,0 +1,538 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* service_calls.c - calls of the machine's own service. Thread: loop. Owns: their waiting messages, and the cursors of streams.
+ * No message is decoded here. A call has one command or step in the node at a time, unless it is pipelined:
+ *
+ *   a message, an event, space to send ──> service_call_advance() ──> in the node ──> answered ──> READY, or the call ends
+ *                                             │  ^                     │
+ *                       surely nothing done   v  │ next tick           │ surely nothing done
+ *                                            DELAYED <─────────────────┘
+ *
+ * The node's callbacks may not ask the node, so they only queue the call, and service_calls_serve() goes on.
+ * Rules, worded in README.md: SV3 any-node; SV4 wait-for-a-leader; SV5 statuses-for-strangers; SV7 events-wake;
+ * SV10 streams-of-commands; SV11 once-by-key. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <sys/param.h>
+
+#include "base/text.h"
+#include "server/api/grpc/handlers.h"
+#include "statemachine/runner/step.h"
+
+enum {
+    SERVICE_CALL_STALENESS_MS = 2000,
+    SERVICE_CALL_AHEAD_MAX = 255,
+    /* Work is counted in bytes of requests. */
+    SERVICE_CALLS_ITERATION_BYTES = 1 << 20,
+    SERVICE_CALL_BYTES_MIN = 512,
+};
+static_assert((int)STEP_PREFIX_BYTES == GRPC_PREFIX_BYTES, "the responses of a step are sent as they are");
+
+/* A message that is not answered yet. The bytes are a command's payload: the path, a zero, and the request. */
+struct service_call_message {
+    STAILQ_ENTRY(service_call_message) link;
+    size_t request_bytes;
+    uint32_t work; /* of a command that is ahead; else WORK_NONE */
+    uint8_t bytes[];
+};
+
+struct service_call {
+    struct call *call;
+    enum lockstep_method_kind kind; /* 0: the machine has not started, so the method is not known yet */
+    bool streams_requests, streams_responses, needs_operate, is_pipelined;
+    struct retry retry; /* of the present command or step */
+    bool is_repeated;   /* SV11: the answer is that of an earlier command with the call's key */
+    STAILQ_HEAD(, service_call_message) messages;
+    size_t message_count;   /* of all that have come */
+    bool has_asked_message; /* the command or step in the node has the first of `messages` */
+    uint64_t began_ns;      /* when the node got the first step */
+
+    /* SV10: call.work is the first message's command. The next messages may be in the node as well, and are then "ahead". */
+    unsigned ahead_count;
+    struct service_call_message *last_ahead;
+
+    /* A query. */
+    struct grpc_outbox responses; /* the chunks of the present step so far */
+    int chunk_error;              /* ENOMEM, EPROTO: the chunks are dropped */
+    bool is_step_due;
+    uint64_t origin;
+    raft_index index; /* of the previous step */
+    uint8_t *cursor;
+    size_t cursor_bytes;
+
+    size_t path_bytes;
+    char path[LOCKSTEP_METHOD_PATH_BYTES_MAX + 1];
+};
+
+static struct api *service_call_api(const struct service_call *service_call)
+{
+    return service_call->call->connection->api;
+}
+
+static void service_call_make_ready(struct service_call *service_call)
+{
+    if (service_call->call->queue == NULL)
+        call_enqueue(service_call->call, &service_call_api(service_call)->service_calls.ready);
+}
+
+/* SV7: the stream needs a step. */
+static void service_call_wake(struct call *call)
+{
+    watcher_end(call);
+    call->service_call->is_step_due = true;
+    service_call_make_ready(call->service_call);
+}
+
+/* --- the end of a call --- */
+
+/* SV5: end the call with the machine's refusal. */
+static void service_call_refuse(struct call *call, int32_t code, struct lockstep_bytes why)
+{
+    const struct grpc_pair pairs[] = {{grpc_text("lockstep-outcome"), grpc_text("refused")}, call_repeated};
+    const bool is_repeated = call->service_call->is_repeated;
+    char text[API_ERROR_TEXT_BYTES_MAX], number[24] = "";
+    enum grpc_status status = code > 0 && code <= GRPC_UNAUTHENTICATED ? (enum grpc_status)code : GRPC_UNKNOWN;
+    if (code == LOCKSTEP_OVER_QUOTA || code == LOCKSTEP_BAD_SIZE)
+        status = GRPC_RESOURCE_EXHAUSTED;
+    else if (code == LOCKSTEP_FAULTED || code == LOCKSTEP_READ_ONLY)
+        status = GRPC_INTERNAL;
+    else if ((int32_t)status != code)
+        snprintf(number, sizeof number, "code %" PRId32 ": ", code);
+    snprintf(text, sizeof text, "%s%s%.*s", is_repeated ? CALL_REPEATED_REFUSAL : "", number,
+             (int)MIN(why.count, sizeof text / 4 * 3), why.count > 0 ? (const char *)why.at : "");
+    call_finish_with(call, status, text, pairs, 1 + (size_t)is_repeated);
+}
+
+/* SV5: end the call with an error of the node. */
+static void service_call_fail(struct service_call *service_call, const struct reply *reply)
+{
+    struct call *call = service_call->call;
+    struct reply told = *reply;
+    if (told.error == LOCKSTEP_EUNKNOWN || (service_call->retry.may_be_applied && error_is_not_appended(told.error))) {
+        call_finish(call, GRPC_UNAVAILABLE,
+                    "the leader was lost, and the call may have been applied; repeat it only if it has an "
+                    "idempotency-key, or does no harm twice");
+        return;
+    }
+    bool is_streams_end =
+        service_call->streams_responses && (told.error == LOCKSTEP_EFULL || told.error == LOCKSTEP_ETIMEDOUT);
+    if (is_streams_end || told.error == LOCKSTEP_ENOTLEADER || told.error == LOCKSTEP_ECLOSED)
+        told.error = LOCKSTEP_EUNAVAILABLE;
+    call_fail_reply(call, &told, "the request");
+}
+
+/* SV10: a repetition would come after the commands that are ahead. */
+static void service_call_fail_pipeline(struct call *call)
+{
+    call_finish(call, GRPC_UNAVAILABLE,
+                "the leader could not answer a command; call again. Any unanswered message may have been applied");
+}
+
+/* End a call whose newest message exceeds the client's memory. SV10: an earlier command may be in the node. */
+static void service_call_fail_memory(struct service_call *service_call)
+{
+    struct call *call = service_call->call;
+    if (service_call->kind == LOCKSTEP_METHOD_COMMAND &&
+        (call->work != WORK_NONE || service_call->retry.may_be_applied))
+        call_finish(call, GRPC_UNAVAILABLE,
+                    "this client has used up its memory in the node; send less at a time. Any unanswered message may "
+                    "have been applied");
+    else
+        call_fail_quota(call, QUOTA_MEMORY);
+}
+
+/* SV4: try again later if that can help, and can do no harm. */
+static void service_call_delay(struct service_call *service_call, const struct reply *reply)
+{
+    if (retry_may_wait(&service_call->retry, service_call->call, reply))
+        call_enqueue(service_call->call, &service_call_api(service_call)->service_calls.delayed);
+    else
+        service_call_fail(service_call, reply);
+}
+
+/* --- asking the node --- */
+
+static int service_call_propose(struct service_call *service_call, const struct service_call_message *message)
+{
+    struct call *call = service_call->call;
+    if (!retry_may_propose(&service_call->retry, call)) return LOCKSTEP_EUNKNOWN;
+    const struct node_command command = {.session = call->key.session,
+                                         .seq = call->key.seq,
+                                         .kind = COMMAND_CALL,
+                                         .client = quota_name(call->connection->quota),
+                                         .payload = message->bytes,
+                                         .payload_bytes =
+                                             (uint32_t)(service_call->path_bytes + 1 + message->request_bytes)};
+    const struct service_method *method;
+    if (service_call->streams_requests && /* F7: the stream may be older than the active version */
+        service_call_find(service_call_api(service_call),
+                          (struct grpc_text){service_call->path, service_call->path_bytes}, &method) &&
+        method != NULL)
+        service_call->needs_operate = method->needs_operate;
+    /* The line names only the method, because the request may be secret. */
+    int rc = service_call->needs_operate ? admission_grant_operate(call, "command", NULL, 0) : 0;
+    if (rc != 0) return rc;
+    call->asks_again = service_call->needs_operate;
+    uint32_t work = work_try(call, WORK_COMMAND, command.payload_bytes);
+    if (work == WORK_NONE) return LOCKSTEP_EFULL;
+    rc = node_propose(service_call_api(service_call)->node, &command, true, work);
+    if (work_await(call, work, rc) || rc == LOCKSTEP_EQUARANTINED) call->asks_again = false;
+    return rc;
+}
+
+/* SV10: propose the waiting messages after the first. Each answer brings another attempt. Returns the copied bytes. */
+static size_t service_call_propose_ahead(struct service_call *service_call)
+{
+    struct call *call = service_call->call;
+    const uint32_t first_work = call->work;
+    size_t bytes = 0;
+    if (!service_call->is_pipelined || first_work == WORK_NONE || service_call_api(service_call)->stopping) return 0;
+    if (service_call->ahead_count == 0) service_call->last_ahead = STAILQ_FIRST(&service_call->messages);
+    for (struct service_call_message *message; (message = STAILQ_NEXT(service_call->last_ahead, link)) != NULL;) {
+        if (service_call->ahead_count == SERVICE_CALL_AHEAD_MAX || call_is_full(call)) break;
+        if (service_call_propose(service_call, message) != 0) break;
+        quota_note_request(call->connection);
+        message->work = call->work;
+        call->work = first_work;
+        service_call->last_ahead = message;
+        service_call->ahead_count++;
+        bytes += SERVICE_CALL_BYTES_MIN + message->request_bytes;
+    }
+    return bytes;
+}
+
+/* message  NULL: the stream is resumed */
+static int service_call_ask_step(struct service_call *service_call, const struct service_call_message *message)
+{
+    struct call *call = service_call->call;
+    struct api *api = service_call_api(service_call);
+    struct buffer *bytes = &api->service_calls.query, *status = &api->service_calls.status;
+    if (service_call->origin == 0) service_call->began_ns = api_now_ns(api);
+    struct step step = {.path = {service_call->path, service_call->path_bytes},
+                        .cursor = {service_call->cursor, service_call->cursor_bytes},
+                        .has_request = message != NULL,
+                        .age_ns = api_now_ns(api) - service_call->began_ns,
+                        .origin = service_call->origin};
+    if (message != NULL)
+        step.request = (struct lockstep_bytes){message->bytes + service_call->path_bytes + 1, message->request_bytes};
+    if (service_call->kind == LOCKSTEP_METHOD_NODE_QUERY) {
+        if (!api_locate_write(api, true, status)) return LOCKSTEP_EFULL;
+        step.node = (struct lockstep_bytes){buffer_bytes(status), buffer_count(status)};
+    }
+    buffer_clear(bytes);
+    uint32_t work = step_write(&step, bytes) ? work_try(call, WORK_QUERY, buffer_count(bytes)) : WORK_NONE;
+    if (work == WORK_NONE) return LOCKSTEP_EFULL;
+    /* SV3, SV8. The runner compares the cluster's id, as a part of `origin`. */
+    const struct node_query query = {.kind = COMMAND_CALL,
+                                     .client = quota_name(call->connection->quota),
+                                     .consistency = service_call->kind == LOCKSTEP_METHOD_NODE_QUERY ? NODE_LOCAL
+                                                    : message != NULL                                ? NODE_FOLLOWER
+                                                                      : NODE_BOUNDED_STALE,
+                                     .min_index = service_call->index,
+                                     .max_staleness_ns = (uint64_t)SERVICE_CALL_STALENESS_MS * API_MS,
+                                     .timeout_ns = call->unary ? call_left_ns(call, API_TICK_MS) : 0,
+                                     .query = buffer_bytes(bytes),
+                                     .query_bytes = (uint32_t)buffer_count(bytes),
+                                     .ret_place = &api->works[work].place};
+    int rc = node_query(api->node, &query, false, work);
+    (void)work_await(call, work, rc);
+    return rc;
+}
+
+static void service_call_set_method(struct service_call *service_call, const struct service_method *method)
+{
+    service_call->kind = method->kind;
+    service_call->needs_operate = method->needs_operate;
+    service_call->is_pipelined = method->is_pipelined && method->streams_requests;
+    service_call->streams_requests = method->streams_requests;
+    service_call->streams_responses = method->streams_responses;
+    service_call->call->permission = service_call_permission(method);
+}
+
+/* Find the method of a call that came before the machine had started. false = the call waits, or has ended. */
+static bool service_call_resolve(struct service_call *service_call)
+{
+    struct call *call = service_call->call;
+    const struct service_method *method;
+    if (!service_call_find(service_call_api(service_call),
+                           (struct grpc_text){service_call->path, service_call->path_bytes}, &method)) {
+        call_fail_unknown(call);
+        return false;
+    }
+    if (method != NULL) service_call_set_method(service_call, method);
+    int rc = method != NULL ? admission_check_method(call) : LOCKSTEP_EUNAVAILABLE;
+    if (rc != 0) service_call_delay(service_call, &(struct reply){.error = rc});
+    return rc == 0;
+}
+
+/* Give the node the call's next command or step, if one is due. Returns about how many bytes were copied. */
+static size_t service_call_advance(struct service_call *service_call)
+{
+    struct call *call = service_call->call;
+    if (call->queue != NULL) return 0;
+    if (call->work != WORK_NONE) return service_call_propose_ahead(service_call);
+    if (service_call->kind == 0 && !service_call_resolve(service_call)) return 0;
+    if (call->key.seq != 0 && service_call->kind == LOCKSTEP_METHOD_COMMAND && service_call->streams_requests) {
+        call_fail_key(call);
+        return 0;
+    }
+    const struct service_call_message *message = STAILQ_FIRST(&service_call->messages);
+    if (!service_call->streams_requests &&
+        (service_call->message_count > 1 || (service_call->message_count == 0 && call->half_closed))) {
+        call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message");
+        return 0;
+    }
+    if (message == NULL && !service_call->is_step_due) {
+        bool has_all_requests =
+            call->half_closed || (!service_call->streams_requests && service_call->message_count > 0);
+        if (has_all_requests && call->watcher == NULL)
+            call_finish_with(call, GRPC_OK, "", &call_repeated, service_call->is_repeated);
+        return 0;
+    }
+    if (service_call->streams_responses && call_is_full(call)) return 0;
+    size_t bytes = service_call->cursor_bytes + (message != NULL ? message->request_bytes : 0);
+    watcher_end(call);
+    service_call->has_asked_message = message != NULL;
+    if (message != NULL) quota_note_request(call->connection);
+    int rc = service_call_api(service_call)->stopping        ? LOCKSTEP_EUNAVAILABLE
+             : service_call->kind == LOCKSTEP_METHOD_COMMAND ? service_call_propose(service_call, message)
+                                                             : service_call_ask_step(service_call, message);
+    if (rc == 0) return bytes + service_call_propose_ahead(service_call);
+    service_call_delay(service_call, &(struct reply){.error = rc});
+    return bytes;
+}
+
+void service_calls_serve(struct api *api)
+{
+    struct call *call;
+    for (size_t bytes = 0;
+         bytes < SERVICE_CALLS_ITERATION_BYTES && (call = TAILQ_FIRST(&api->service_calls.ready)) != NULL;) {
+        call_enqueue(call, NULL);
+        bytes += SERVICE_CALL_BYTES_MIN + service_call_advance(call->service_call);
+    }
+}
+
+/* --- the node's answers --- */
+
+static void service_call_drop_message(struct service_call *service_call)
+{
+    struct service_call_message *message = STAILQ_FIRST(&service_call->messages);
+    STAILQ_REMOVE_HEAD(&service_call->messages, link);
+    if (message->work != WORK_NONE) work_abandon(service_call_api(service_call), message->work);
+    pool_give(&service_call->call->connection->budget, message);
+}
+
+/* The command or step is done, and its responses are queued. */
+static void service_call_go_on(struct service_call *service_call)
+{
+    if (!service_call->streams_responses) {
+        call_finish_with(service_call->call, GRPC_OK, "", &call_repeated, service_call->is_repeated);
+        return;
+    }
+    if (service_call->has_asked_message) {
+        call_consumed(service_call->call, STAILQ_FIRST(&service_call->messages)->request_bytes);
+        service_call_drop_message(service_call);
+    }
+    if (service_call->ahead_count > 0) {
+        struct service_call_message *first = STAILQ_FIRST(&service_call->messages);
+        service_call->call->work = first->work;
+        first->work = WORK_NONE;
+        service_call->ahead_count--;
+    }
+    service_call->retry.until_ns = 0;
+    service_call_make_ready(service_call);
+}
+
+void service_call_expect(struct call *call, uint32_t work)
+{
+    if (work != call->work) service_call_fail_pipeline(call);
+}
+
+static void service_call_applied(struct call *call, const struct reply *outcome)
+{
+    struct service_call *service_call = call->service_call;
+    uint8_t *to;
+    service_call->is_repeated = outcome->is_repeated || outcome->error == LOCKSTEP_EREPLIED;
+    if (outcome->error == LOCKSTEP_EREPLIED && outcome->code != 0) {
+        service_call_refuse(call, outcome->code,
+                            lockstep_text("the first copy was refused; its text is no longer kept"));
+    } else if (outcome->error != 0 && service_call->ahead_count > 0) {
+        service_call_fail_pipeline(call);
+    } else if (outcome->error != 0) {
+        service_call_delay(service_call, outcome);
+    } else if (outcome->code == GRPC_UNIMPLEMENTED && outcome->body_bytes == 0) { /* U12: the runner gives no text */
+        service_call_refuse(call, outcome->code, lockstep_text("the machine's version has no such command"));
+    } else if (outcome->code != 0) {
+        service_call_refuse(call, outcome->code, (struct lockstep_bytes){outcome->body, outcome->body_bytes});
+    } else if (grpc_outbox_claim(&service_call->responses, &call->connection->budget, outcome->body_bytes, &to) != 0) {
+        call_finish(call, GRPC_RESOURCE_EXHAUSTED, "applied, but too many responses wait for this client; read them");
+    } else {
+        if (outcome->body_bytes > 0) memcpy(to, outcome->body, outcome->body_bytes);
+        grpc_outbox_commit(&service_call->responses, outcome->body_bytes);
+        call_send(call, &service_call->responses);
+        service_call_go_on(service_call);
+    }
+}
+
+/* SV9: collect a chunk. Nothing is sent before the last chunk, because the machine may start again. */
+static void service_call_take_chunk(struct service_call *service_call, const struct reply *answer,
+                                    struct step_chunk *ret)
+{
+    struct connection *connection = service_call->call->connection;
+    bool is_valid = step_chunk_read(answer->body, answer->body_bytes, ret);
+    if (is_valid && ret->offset == 0) {
+        grpc_outbox_close(&service_call->responses);
+        service_call->chunk_error = connection_has_memory(connection, ret->total_bytes) ? 0 : LOCKSTEP_ENOMEM;
+    }
+    if (service_call->chunk_error != 0) return;
+    if (!is_valid || ret->offset != service_call->responses.bytes ||
+        answer->is_partial == (ret->offset + ret->responses.count == ret->total_bytes))
+        service_call->chunk_error = LOCKSTEP_EPROTO;
+    else
+        service_call->chunk_error =
+            grpc_outbox_append(&service_call->responses, &connection->budget, ret->responses.at, ret->responses.count);
+}
+
+void service_call_chunk_came(struct call *call, const struct reply *answer)
+{
+    service_call_take_chunk(call->service_call, answer, &(struct step_chunk){0});
+}
+
+/* Keep what the next step needs. false = there is no memory. */
+static bool service_call_await_step(struct service_call *service_call, const struct step_chunk *last)
+{
+    struct pool_budget *budget = &service_call->call->connection->budget;
+    pool_give(budget, service_call->cursor);
+    service_call->cursor = last->cursor.count > 0 ? pool_take(budget, last->cursor.count) : NULL;
+    if (service_call->cursor == NULL && last->cursor.count > 0) return false;
+    if (service_call->cursor != NULL) memcpy(service_call->cursor, last->cursor.at, last->cursor.count);
+    service_call->cursor_bytes = last->cursor.count;
+    service_call->origin = last->origin;
+    service_call->is_step_due = last->next == STEP_NEXT_AT_ONCE;
+    const struct history_cursor events = {.prefix = {last->text.at, last->text.count}, .position = last->position + 1};
+    return last->next != STEP_NEXT_AFTER_EVENT ||
+           watcher_sleep(service_call->call, events, 0, service_call_wake); /* SV7 */
+}
+
+static void service_call_stepped(struct call *call, const struct reply *answer)
+{
+    struct service_call *service_call = call->service_call;
+    struct step_chunk last;
+    if (answer->error != 0) {
+        grpc_outbox_close(&service_call->responses);
+        service_call_delay(service_call, answer);
+        return;
+    }
+    service_call_take_chunk(service_call, answer, &last);
+    if (service_call->chunk_error == LOCKSTEP_ENOMEM) {
+        call_finish(call, service_call->streams_responses ? GRPC_UNAVAILABLE : GRPC_RESOURCE_EXHAUSTED,
+                    "the response exceeds the memory that is left for this client; read earlier responses, or ask for "
+                    "less at a time");
+        return;
+    }
+    if (service_call->chunk_error != 0) {
+        call_finish(call, GRPC_INTERNAL, "the machine's process gave a corrupt answer");
+        return;
+    }
+    call_send(call, &service_call->responses);
+    service_call->index = answer->index;
+    if (last.status != 0 && last.is_refusal) {
+        service_call_refuse(call, last.status, last.text);
+    } else if (last.status != 0) {
+        char text[API_ERROR_TEXT_BYTES_MAX];
+        text_printable(text, sizeof text, last.text.at, last.text.count);
+        call_finish(call, (unsigned)last.status <= GRPC_UNAUTHENTICATED ? (enum grpc_status)last.status : GRPC_INTERNAL,
+                    text);
+    } else if (service_call->streams_responses && !service_call_await_step(service_call, &last)) {
+        call_finish(call, GRPC_UNAVAILABLE, "this node has no space for the stream; ask another node");
+    } else {
+        service_call_go_on(service_call);
+    }
+}
+
+/* --- the call --- */
+
+bool service_call_find(const struct api *api, struct grpc_text path, const struct service_method **ret)
+{
+    const struct lockstep_bytes bytes = {path.at, path.bytes};
+    *ret = service_table_find(node_service(api->node), bytes, false);
+    if (*ret != NULL) return true;
+    if (path.bytes > LOCKSTEP_METHOD_PATH_BYTES_MAX || service_path_is_reserved(bytes)) return false;
+    return node_machine_kind_of(api->node) == NODE_MACHINE_NOT_STARTED || !node_machine_has_caught_up(api->node);
+}
+
+enum permission service_call_permission(const struct service_method *method)
+{
+    if (method == NULL) return PERMISSION_READ | PERMISSION_WRITE;
+    return method->kind == LOCKSTEP_METHOD_COMMAND ? PERMISSION_WRITE : PERMISSION_READ;
+}
+
+void service_call_open(struct call *call, struct grpc_text path, const struct service_method *method)
+{
+    struct service_call *service_call = pool_take(&call->connection->budget, sizeof *service_call);
+    if (service_call == NULL) {
+        call_fail_quota(call, QUOTA_MEMORY);
+        return;
+    }
+    *service_call = (struct service_call){.call = call};
+    STAILQ_INIT(&service_call->messages);
+    text_printable(service_call->path, sizeof service_call->path, path.at, path.bytes);
+    service_call->path_bytes = strlen(service_call->path);
+    call->service_call = service_call;
+    call->path = service_call->path;
+    if (method != NULL) service_call_set_method(service_call, method);
+    int rc = admission_check_method(call);
+    if (rc != 0)
+        call_fail(call, rc, "the request");
+    else if (method == NULL)
+        service_call_make_ready(service_call);
+}
+
+static void service_call_message_came(struct call *call, const uint8_t *bytes, size_t n)
+{
+    struct service_call *service_call = call->service_call;
+    size_t message_bytes = sizeof(struct service_call_message) + service_call->path_bytes + 1 + n;
+    struct service_call_message *message = connection_has_memory(call->connection, message_bytes)
+                                               ? pool_take(&call->connection->budget, message_bytes)
+                                               : NULL;
+    if (message == NULL) {
+        service_call_fail_memory(service_call);
+        return;
+    }
+    message->request_bytes = n;
+    message->work = WORK_NONE;
+    memcpy(message->bytes, service_call->path, service_call->path_bytes + 1);
+    if (n > 0) memcpy(message->bytes + service_call->path_bytes + 1, bytes, n);
+    STAILQ_INSERT_TAIL(&service_call->messages, message, link);
+    service_call->message_count++;
+    (void)service_call_advance(service_call);
+}
+
+static void service_call_may_go_on(struct call *call)
+{
+    if (call->work == WORK_NONE) service_call_make_ready(call->service_call);
+}
+
+static void service_call_review(struct call *call)
+{
+    if (admission_check_method(call) != 0)
+        call_finish(call, GRPC_PERMISSION_DENIED, call->denial != NULL ? call->denial->text : "");
+}
+
+static void service_call_end(struct call *call)
+{
+    struct service_call *service_call = call->service_call;
+    if (service_call == NULL) return;
+    watcher_end(call);
+    while (!STAILQ_EMPTY(&service_call->messages)) service_call_drop_message(service_call);
+    grpc_outbox_close(&service_call->responses);
+    pool_give(&call->connection->budget, service_call->cursor);
+    pool_give(&call->connection->budget, service_call);
+}
+
+const struct method method_service_call = {.message = service_call_message_came,
+                                           .half_close = service_call_may_go_on,
+                                           .applied = service_call_applied,
+                                           .queried = service_call_stepped,
+                                           .writable = service_call_may_go_on,
+                                           .end = service_call_end,
+                                           .review = service_call_review};

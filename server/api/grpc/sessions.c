@@ -1,0 +1,85 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* sessions.c - OpenSession, KeepAlive, CloseSession: commands for the runner's session table.
+ * Thread: loop. Whether a session is valid is decided when its command is applied, not here. */
+#include <string.h>
+
+#include "server/api/grpc/handlers.h"
+
+static void session_propose(struct call *call, enum command_kind kind, uint64_t session)
+{
+    struct api *api = call->connection->api;
+    uint32_t work = work_admit(call, WORK_COMMAND, 0);
+    if (work == WORK_NONE) return;
+    struct node_command command = {
+        .kind = (uint16_t)kind, .session = session, .client = quota_name(call->connection->quota)};
+    uint64_t limit = quota_limit(api, QUOTA_SESSIONS);
+    if (kind == COMMAND_SESSION_OPEN && limit != UINT64_MAX) { /* E9 */
+        const char *address = command.client == NULL ? call->connection->quota->client : "";
+        command.seq = limit;
+        command.payload = (const uint8_t *)address;
+        command.payload_bytes = (uint32_t)strlen(address);
+    }
+    int rc = node_propose(api->node, &command, call->may_forward, work);
+    if (!work_await(call, work, rc)) call_fail(call, rc, "the request");
+}
+
+/* Propose the command for the session that the request names. */
+static void session_request_propose(struct call *call, enum command_kind kind, const uint8_t *bytes, size_t n)
+{
+    uint64_t session;
+    if (session_request_read(bytes, n, &session) == 0 && session != 0)
+        session_propose(call, kind, session);
+    else
+        call_fail(call, LOCKSTEP_EINVAL, "the request");
+}
+
+static void open_session_message(struct call *call, const uint8_t *bytes, size_t n)
+{
+    (void)bytes;
+    (void)n;
+    session_propose(call, COMMAND_SESSION_OPEN, 0);
+}
+
+static void keep_alive_message(struct call *call, const uint8_t *bytes, size_t n)
+{
+    session_request_propose(call, COMMAND_SESSION_KEEP, bytes, n);
+}
+
+static void close_session_message(struct call *call, const uint8_t *bytes, size_t n)
+{
+    session_request_propose(call, COMMAND_SESSION_CLOSE, bytes, n);
+}
+
+static void session_answered(struct call *call, const struct reply *outcome)
+{
+    struct api *api = call->connection->api;
+    if (outcome->error == LOCKSTEP_EFULL && outcome->code == SESSIONS_CODE_QUOTA) {
+        call_fail_quota(call, QUOTA_SESSIONS);
+        return;
+    }
+    if (outcome->error == LOCKSTEP_EFULL) {
+        call_fail_full(call, "as many sessions are open as the group allows; unused ones end after a while");
+        return;
+    }
+    if (outcome->error != 0) {
+        call_fail(call, outcome->error, "the request");
+        return;
+    }
+    const struct session_limits *limits = node_sessions(api->node);
+    uint8_t bytes[64];
+    size_t n = 0;
+    struct session_response response = {.expiry_ms = limits->expiry_ns / API_MS, .window = limits->window};
+    if (call->method == &method_open_session) {
+        /* checked, because a forwarded command's answer came over the network */
+        if (outcome->body_bytes == sizeof response.session)
+            memcpy(&response.session, outcome->body, sizeof response.session);
+        n = session_response_bytes(&response);
+        lk_assert(n <= sizeof bytes);
+        session_response_put(bytes, &response);
+    }
+    call_answer(call, bytes, n);
+}
+
+const struct method method_open_session = {.message = open_session_message, .applied = session_answered};
+const struct method method_keep_alive = {.message = keep_alive_message, .applied = session_answered};
+const struct method method_close_session = {.message = close_session_message, .applied = session_answered};

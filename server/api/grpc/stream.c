@@ -1,0 +1,456 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* stream.c - ProposeStream: a stream of messages with many commands each. Each message gets an answer, in
+ * the order sent.
+ * Thread: loop. Owns: the batches; a batch is a message that is not answered yet.
+ *
+ *   message -> propose as many commands as the node has space for -> all outcomes known -> answer, oldest message first
+ *                 |  no space (EFULL), or leadership is being handed over: the other commands wait, their credit is
+ *                 |  withheld, and every iteration tries again
+ *                 |  any other error: the other commands are NOT_APPENDED; the call ends when the node has answered
+ *
+ *   - The commands of a stream are proposed in order. After a command that was not appended, no later command is
+ *     proposed: the commands applied in a term are those that were sent, without gaps.
+ *   - X7 is the exception: a skipped or quarantined command fails alone, like a command that the machine refuses.
+ *   - With the metadata `lockstep-forward: yes` a follower forwards the commands, one after the other.
+ *   - An answer of the session table (session ended, seq below its window, reply dropped) is a result like any
+ *     other: the stream continues.
+ *   - The node answers the commands of an origin in the order proposed, so a batch's results are written as they come.
+ *   - The credit for a message is returned when all its commands are proposed. So the client holds back further
+ *     messages, and this process need not store them.
+ *   - A stream may have STREAM_BATCHES_MAX unanswered messages. A client that does not read gets no more credit.
+ *   - A stream may have STREAM_COMMANDS_MAX commands and STREAM_BYTES_MAX bytes of messages in the node; a single
+ *     message always fits. That is a part of the node's capacity, so that a busy stream waits before others have to.
+ *   - All streams and calls of a connection together may use a part of the node's capacity (has_reached_limit()).
+ *   - A message may have MESSAGE_COMMANDS_MAX commands. Its answer has at most ANSWER_BYTES_MAX bytes, the default
+ *     limit of gRPC's clients: every outcome is sent, but a reply that does not fit is left out, with an error that
+ *     says so.
+ *   - A batch stays allocated after its call has ended until the node has answered its commands. */
+#include <string.h>
+
+#include "lockstep/machine.h"
+#include "server/api/grpc/handlers.h"
+
+enum {
+    STREAM_BATCHES_MAX = 64,
+    STREAM_COMMANDS_MAX = 8192,
+    STREAM_BYTES_MAX = 2 << 20,
+    RESULTS_BYTES_MIN = 448,
+    REFUSED_TEXT_BYTES = 128,
+    MESSAGE_COMMANDS_MAX = 16384,
+    ANSWER_BYTES_MAX = 4 << 20,
+    BARE_RESULT_BYTES_MAX = 192, /* size of a result without a reply */
+};
+static_assert(REFUSED_TEXT_BYTES + 64 <= BARE_RESULT_BYTES_MAX, "a text, five numbers, a code and three heads");
+static_assert(MESSAGE_COMMANDS_MAX * BARE_RESULT_BYTES_MAX <= ANSWER_BYTES_MAX, "all outcomes fit");
+static_assert(MESSAGE_COMMANDS_MAX / 2 * BARE_RESULT_BYTES_MAX + LOCKSTEP_REPLY_BYTES_MAX <= ANSWER_BYTES_MAX,
+              "one reply of any size fits, if the message has at most half as many commands");
+
+struct propose_stream {
+    struct batch *first, *last; /* in the order sent, which is also the order of the answers */
+    struct batch *unproposed;   /* the first batch with commands that wait for space in the node */
+    uint32_t proposed_count;    /* number of batches before `unproposed` */
+    size_t proposed_bytes;      /* size of their messages */
+    uint32_t outstanding;       /* commands of all batches that are in the node */
+    bool too_many;              /* a message had too many commands, which ended the call */
+    /* 0, or the error that ends this call: nothing more is proposed, and the call ends when the node has answered */
+    int ending;
+};
+
+struct batch {
+    struct batch *next;
+    struct call *call;      /* NULL: the call has ended */
+    uint32_t work;          /* the tag of all its commands; WORK_NONE: no command was proposed yet */
+    uint32_t outstanding;   /* commands that are in the node */
+    uint32_t results_left;  /* commands of the message that have no result yet */
+    bool complete;          /* every command was proposed or refused */
+    bool waits_for_answers; /* see stream_waits_for_answers() */
+    uint32_t refused_count; /* commands at the message's end that were not appended */
+    int refused_error;
+    uint8_t *rest; /* copy of the commands that wait for space */
+    size_t rest_bytes;
+    size_t message_bytes; /* credit to return when complete */
+    uint8_t *results;     /* the answer so far */
+    size_t results_bytes, results_capacity;
+};
+
+static struct api *api_of(const struct call *call)
+{
+    return call->connection->api;
+}
+
+static void batch_free(struct api *api, struct batch *batch)
+{
+    lk_assert(batch->outstanding == 0);
+    struct connection *connection = batch->call != NULL ? batch->call->connection : api->works[batch->work].connection;
+    if (batch->work != WORK_NONE) work_free(api, batch->work);
+    pool_give(&connection->held, batch->rest);
+    pool_give(&connection->answers, batch->results);
+    pool_give(&connection->budget, batch);
+}
+
+/* Add a result to the batch's answer. ret  false: no memory */
+static bool result_add(struct batch *batch, const struct propose_result *result)
+{
+    static const char left_out[] = "applied; its reply is left out, for the answer would be over 4 MiB: send fewer "
+                                   "commands in a message";
+    struct propose_result bare;
+    size_t needed = batch->results_bytes + propose_stream_response_item_bytes(result);
+    lk_assert(batch->results_left > 0);
+    batch->results_left--;
+    if (needed + (size_t)batch->results_left * BARE_RESULT_BYTES_MAX > ANSWER_BYTES_MAX) {
+        bare = *result;
+        bare.response.reply.body_bytes = 0;
+        static_assert(sizeof left_out - 1 <= REFUSED_TEXT_BYTES, "as any other text");
+        bare.error = left_out;
+        bare.error_bytes = sizeof left_out - 1;
+        bare.status = GRPC_RESOURCE_EXHAUSTED;
+        result = &bare;
+        needed = batch->results_bytes + propose_stream_response_item_bytes(result);
+    }
+    if (needed > batch->results_capacity) {
+        size_t capacity = 2 * needed < RESULTS_BYTES_MIN ? RESULTS_BYTES_MIN : 2 * needed;
+        uint8_t *results = pool_resize(&batch->call->connection->answers, batch->results, capacity);
+        if (results == NULL) return false;
+        batch->results = results;
+        batch->results_capacity = capacity;
+    }
+    propose_stream_response_item_put(batch->results + batch->results_bytes, result);
+    batch->results_bytes = needed;
+    return true;
+}
+
+/* Add the result for a command's outcome. ret  false: no memory */
+static bool outcome_add(struct batch *batch, const struct reply *outcome)
+{
+    char scratch[API_ERROR_TEXT_BYTES_MAX];
+    struct propose_result result = outcome_result(api_of(batch->call), outcome, scratch);
+    if (result.error_bytes > REFUSED_TEXT_BYTES) result.error_bytes = REFUSED_TEXT_BYTES;
+    return result_add(batch, &result);
+}
+
+/* Queue a stream that waits for space in the node; first come, first served. */
+static void wait_for_space(struct call *call)
+{
+    if (call->queue == NULL) call_enqueue(call, &api_of(call)->waiting);
+}
+
+/* Refuse the stream's commands from here on. Their results follow after those of the appended commands. */
+static void refuse_rest(struct batch *batch, struct lockstep_wire wire, int error)
+{
+    struct propose_request request;
+    if (batch->call->stream->ending == 0) batch->call->stream->ending = error;
+    batch->refused_error = error;
+    while (propose_stream_request_next(&wire, &request) == 1) batch->refused_count++;
+}
+
+/* Add the results of the refused commands. ret  false: no memory */
+static bool refused_add(struct api *api, struct batch *batch)
+{
+    char scratch[API_ERROR_TEXT_BYTES_MAX];
+    if (batch->refused_count == 0) return true;
+    struct propose_result result = outcome_result(api, &(struct reply){.error = batch->refused_error}, scratch);
+    result.outcome = PROPOSE_NOT_APPENDED;
+    if (batch->refused_error == LOCKSTEP_EDENIED && batch->call->denial != NULL) {
+        result.error = batch->call->denial->text;
+        result.error_bytes = strlen(result.error);
+    }
+    if (result.error_bytes > REFUSED_TEXT_BYTES) result.error_bytes = REFUSED_TEXT_BYTES;
+    for (; batch->refused_count > 0; batch->refused_count--)
+        if (!result_add(batch, &result)) return false;
+    return true;
+}
+
+/* Whether the stream may have another message of n bytes in the node. */
+static bool has_quota(const struct call *call, size_t n)
+{
+    if (call->stream->proposed_count == 0) return true;
+    return call->stream->proposed_count < STREAM_BATCHES_MAX && call->stream->proposed_bytes + n <= STREAM_BYTES_MAX;
+}
+
+/* Whether the stream has as many commands in the node as allowed. A forwarded command may get lost while a later
+ * command arrives, so a stream that is forwarded has a single command in the node. */
+static bool has_its_window(const struct call *call)
+{
+    const struct node *node = call->connection->api->node;
+    bool forwards = call->may_forward && node_leader(node) != node_options_of(node)->self;
+    return call->stream->outstanding >= (forwards ? 1 : STREAM_COMMANDS_MAX);
+}
+
+static int propose_one(struct batch *batch, const struct propose_request *request)
+{
+    struct api *api = api_of(batch->call);
+    int rc = admission_check_command(batch->call, request);
+    if (rc != 0) return rc;
+    batch->call->asks_again = true;
+    if (has_its_window(batch->call) || has_reached_limit(batch->call->connection)) return LOCKSTEP_EFULL;
+    if (batch->work == WORK_NONE) {
+        batch->work = work_take(api, WORK_BATCH, batch->call);
+        if (batch->work == WORK_NONE) return LOCKSTEP_EFULL;
+        api->works[batch->work].batch = batch;
+    }
+    struct node_command command = {.session = request->session,
+                                   .seq = request->seq,
+                                   .kind = (uint16_t)request->kind,
+                                   .client = quota_name(batch->call->connection->quota),
+                                   .payload = request->command,
+                                   .payload_bytes = (uint32_t)request->command_bytes,
+                                   .waits = true};
+    rc = node_propose(api->node, &command, batch->call->may_forward, batch->work);
+    if (rc == 0) {
+        batch->outstanding++;
+        batch->call->stream->outstanding++;
+        batch->call->connection->asked++;
+        batch->call->connection->quota->used[QUOTA_COMMANDS]++;
+        batch->call->connection->quota->used[QUOTA_COMMAND_BYTES] += command.payload_bytes;
+        api->works[batch->work].bytes += command.payload_bytes;
+    }
+    return rc;
+}
+
+/* All commands of the message were proposed or refused. */
+static void completed(struct batch *batch)
+{
+    struct call *call = batch->call;
+    batch->complete = true;
+    call->stream->proposed_count++;
+    call->stream->proposed_bytes += batch->message_bytes;
+    call->stream->unproposed = batch->next;
+    grpc_call_consumed(call->grpc, batch->message_bytes);
+    pool_give(&call->connection->held, batch->rest);
+    batch->rest = NULL;
+}
+
+/* Whether a command that the node has refused is tried again when earlier commands have their answers. The refusal
+ * could not be sent before those answers anyway, and by then a halted machine has resumed. */
+static bool stream_waits_for_answers(const struct batch *batch, int error)
+{
+    const struct call *call = batch->call;
+    if (error == LOCKSTEP_EQUARANTINED) return batch->outstanding > 0;
+    return error == LOCKSTEP_EUNAVAILABLE && call->stream->ending == 0 && call->stream->outstanding > 0 &&
+           node_machine_refuses(api_of(call)->node);
+}
+
+/* Keep a copy of the batch's commands that are not proposed yet, and queue the stream. ret  0 or LOCKSTEP_ENOMEM */
+static int batch_postpone(struct batch *batch, struct lockstep_wire rest)
+{
+    batch->rest_bytes = (size_t)(rest.end - rest.at);
+    if (batch->rest == NULL) batch->rest = pool_take(&batch->call->connection->held, batch->rest_bytes);
+    if (batch->rest == NULL) return LOCKSTEP_ENOMEM;
+    memmove(batch->rest, rest.at, batch->rest_bytes); /* the commands may be the end of an earlier copy */
+    wait_for_space(batch->call);
+    return 0;
+}
+
+/* Propose as many commands of a batch as the node has space for.
+ * ret  0: the batch is complete, or its other commands wait; LOCKSTEP_ENOMEM: the call cannot continue */
+static int stream_propose_batch(struct batch *batch, struct lockstep_wire wire)
+{
+    struct call *call = batch->call;
+    struct propose_request request;
+    /* Only the end of the message ends the reading: stream_message() has checked the format. */
+    for (struct lockstep_wire rest = wire; propose_stream_request_next(&wire, &request) == 1; rest = wire) {
+        int rc = call->stream->ending != 0 ? call->stream->ending : propose_one(batch, &request);
+        batch->waits_for_answers = stream_waits_for_answers(batch, rc);
+        if (rc == LOCKSTEP_EFULL || batch->waits_for_answers) return batch_postpone(batch, rest);
+        if (rc == LOCKSTEP_EUNAVAILABLE && node_hands_over(api_of(call)->node)) return batch_postpone(batch, rest);
+        call->asks_again = false;
+        if (rc == LOCKSTEP_EQUARANTINED) {
+            if (!outcome_add(batch, &(struct reply){.error = rc})) return LOCKSTEP_ENOMEM;
+        } else if (rc != 0) {
+            refuse_rest(batch, rest, rc);
+            break;
+        }
+    }
+    completed(batch);
+    return 0;
+}
+
+static void no_memory(struct call *call)
+{
+    call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too much waits on this connection; send less at a time");
+}
+
+/* The error that ends the call. A new leader may be known by now, so that the answer can name it. */
+static int ending_now(const struct call *call)
+{
+    const struct node *node = call->connection->api->node;
+    if (call->stream->ending != LOCKSTEP_ENOTLEADER && call->stream->ending != LOCKSTEP_EUNAVAILABLE)
+        return call->stream->ending;
+    unsigned leader = node_leader(node);
+    return leader < RAFT_MEMBERS_MAX && leader != node_options_of(node)->self ? LOCKSTEP_ENOTLEADER
+                                                                              : LOCKSTEP_EUNAVAILABLE;
+}
+
+/* Send the answers that are due, oldest first. End the call when all is answered; then its pointer is invalid. */
+static void stream_answer_due(struct call *call)
+{
+    struct api *api = api_of(call);
+    while (call->stream->first != NULL) {
+        struct batch *batch = call->stream->first;
+        if (!batch->complete || batch->outstanding > 0) break;
+        int rc = refused_add(api, batch) ? 0 : LOCKSTEP_ENOMEM;
+        if (rc == 0) rc = grpc_call_reply(call->grpc, batch->results, batch->results_bytes);
+        if (rc == LOCKSTEP_EFULL) return; /* this runs again when the call is writable */
+        if (rc != 0) {
+            no_memory(call);
+            return;
+        }
+        connection_touch(call->connection);
+        call->stream->first = batch->next;
+        if (call->stream->first == NULL) call->stream->last = NULL;
+        call->stream->proposed_count--;
+        call->stream->proposed_bytes -= batch->message_bytes;
+        batch_free(api, batch);
+    }
+    if (call->stream->first != NULL) return;
+    if (call->stream->ending != 0)
+        call_fail(call, ending_now(call),
+                  call->stream->too_many ? "a message of more than 16384 commands" : "the command");
+    else if (call->half_closed)
+        call_finish(call, GRPC_OK, "");
+}
+
+/* Count a message's commands. ret  false: the message is malformed */
+static bool count_commands(struct lockstep_wire wire, uint32_t *ret)
+{
+    struct propose_request request;
+    int rc;
+    *ret = 0;
+    while ((rc = propose_stream_request_next(&wire, &request)) == 1) (*ret)++;
+    return rc == 0;
+}
+
+static void stream_message(struct call *call, const uint8_t *bytes, size_t n)
+{
+    if (call->stream->ending != 0) return; /* the error that ends the call also covers this message */
+    uint32_t count;
+    const struct lockstep_wire commands = lockstep_wire_of(bytes, n);
+    bool read = count_commands(commands, &count);
+    call->stream->too_many = read && count > MESSAGE_COMMANDS_MAX;
+    if (!read || call->stream->too_many) {
+        call->stream->ending = LOCKSTEP_EINVAL;
+        stream_answer_due(call);
+        return;
+    }
+    struct batch *batch = pool_take(&call->connection->budget, sizeof *batch);
+    if (batch == NULL) {
+        no_memory(call);
+        return;
+    }
+    *batch = (struct batch){.call = call, .work = WORK_NONE, .results_left = count, .message_bytes = n};
+    bool others_first = call->stream->unproposed != NULL || !has_quota(call, n);
+    if (call->stream->last != NULL)
+        call->stream->last->next = batch;
+    else
+        call->stream->first = batch;
+    call->stream->last = batch;
+    if (call->stream->unproposed == NULL) call->stream->unproposed = batch;
+    int rc = others_first ? batch_postpone(batch, commands) : stream_propose_batch(batch, commands);
+    if (rc != 0)
+        no_memory(call);
+    else
+        stream_answer_due(call); /* an empty or wholly refused message is answered at once */
+}
+
+static void stream_end(struct call *call)
+{
+    struct api *api = api_of(call);
+    while (call->stream->first != NULL) {
+        struct batch *batch = call->stream->first;
+        call->stream->first = batch->next;
+        if (batch->outstanding == 0) {
+            batch_free(api, batch);
+            continue;
+        }
+        pool_give(&call->connection->held, batch->rest);
+        pool_give(&call->connection->answers, batch->results);
+        batch->rest = batch->results = NULL;
+        api->works[batch->work].call = NULL;
+        api->works_waiting--;
+        batch->call = NULL;
+    }
+    call->stream->last = NULL;
+}
+
+/* A command of a batch has left the node. The size of a single command is not kept, so the client's quota gets the
+ * bytes back when the batch has no command in the node. */
+static void batch_count_answer(struct work *work)
+{
+    uint64_t *used = work->connection->quota->used;
+    lk_assert(work->batch->outstanding > 0);
+    work->connection->asked--;
+    used[QUOTA_COMMANDS]--;
+    if (--work->batch->outstanding > 0) return;
+    used[QUOTA_COMMAND_BYTES] -= work->bytes;
+    work->bytes = 0;
+}
+
+void stream_answered(struct api *api, uint32_t work, const struct reply *outcome)
+{
+    struct batch *batch = api->works[work].batch;
+    struct call *call = batch->call;
+    batch_count_answer(&api->works[work]);
+    if (call == NULL) {
+        struct connection *connection = api->works[work].connection;
+        if (batch->outstanding == 0) batch_free(api, batch);
+        connection_answered(connection);
+        return;
+    }
+    call->stream->outstanding--;
+    bool is_lost = error_is_not_appended(outcome->error) || outcome->error == LOCKSTEP_EUNKNOWN;
+    if (is_lost && outcome->error != LOCKSTEP_EQUARANTINED && call->stream->ending == 0)
+        call->stream->ending = LOCKSTEP_EUNAVAILABLE;
+    if (!outcome_add(batch, outcome)) {
+        no_memory(call);
+        return;
+    }
+    if (batch->complete && batch->outstanding == 0 && batch == call->stream->first) stream_answer_due(call);
+}
+
+/* Propose a stream's waiting messages. ret  false: the node is full */
+static bool propose_waiting_of(struct call *call)
+{
+    while (call->stream->unproposed != NULL) {
+        struct batch *batch = call->stream->unproposed;
+        if (call->stream->ending == 0 && !has_quota(call, batch->message_bytes)) return true;
+        if (stream_propose_batch(batch, lockstep_wire_of(batch->rest, batch->rest_bytes)) != 0) {
+            no_memory(call);
+            return true;
+        }
+        if (!batch->complete)
+            return batch->waits_for_answers || has_its_window(call) || has_reached_limit(call->connection);
+    }
+    call_enqueue(call, NULL);
+    stream_answer_due(call);
+    return true;
+}
+
+void stream_propose_waiting(struct api *api)
+{
+    /* A stream that has reached its own limit waits without stopping the streams that are queued after it. */
+    struct call *last = TAILQ_LAST(&api->waiting, call_queue), *call = TAILQ_FIRST(&api->waiting);
+    while (call != NULL) {
+        struct call *next = call == last ? NULL : TAILQ_NEXT(call, queue_link);
+        if (!propose_waiting_of(call)) return;
+        call = next;
+    }
+}
+
+void stream_forget(struct api *api)
+{
+    for (uint32_t i = 0; i < api->work_count; i++) {
+        if (api->works[i].kind != WORK_BATCH) continue;
+        struct batch *batch = api->works[i].batch;
+        lk_assert(batch->call == NULL);
+        batch->outstanding = 0;
+        batch_free(api, batch);
+    }
+}
+
+const struct method method_propose_stream = {
+    .message = stream_message,
+    .half_close = stream_answer_due,
+    .writable = stream_answer_due,
+    .end = stream_end,
+    .state_bytes = sizeof(struct propose_stream),
+};

@@ -1,0 +1,381 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* watch.c - Watch. Thread: loop. Owns: the watchers.
+ * A watcher is a subscriber of the node's topics. It is visited when its topic has news, and when its bookmark is due.
+ * A visit sends at most one response, and an iteration has a budget for all visits.
+ * Rules, worded in statemachine/README.md: W1 once-and-in-order; W5 slows-nobody; W6 progress. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/text.h"
+#include "proto/lockstep.pb-c.h"
+#include "server/api/grpc/handlers.h"
+
+enum {
+    WATCH_EVENTS_MAX = 256,                         /* in a response */
+    WATCH_DATA_BYTES_MAX = (4 << 20) - (256 << 10), /* of a command with its reply; a response must stay below 4 MiB */
+    /* Work is counted in bytes, as by history_next(). */
+    WATCH_ITERATION_BYTES = 1 << 20,
+    WATCH_VISIT_BYTES = 64 << 10,
+    WATCH_VISIT_BYTES_MIN = 256,
+    WATCH_RESPONSE_BYTES = 2048,
+    WATCH_PROGRESS_MS = 900,
+    WATCH_PROGRESS_MS_COMMANDS = 100, /* the log of names has no commands, so these bookmarks are gone sooner */
+    WATCH_CATCH_UP_MS = 2000,         /* longer than an election, and shorter than the timeout of clients */
+};
+
+struct watcher {
+    struct subscriber subscriber; /* must be first. Position 0 = from now on */
+    struct topics *topics;
+    struct call *call;
+    watcher_sender *send; /* NULL = the call sleeps */
+    void (*wake)(struct call *call);
+    TAILQ_ENTRY(watcher) link;
+    uint64_t cluster_id;
+    uint64_t behind_ms;     /* the pauses between the timed visits in a row at which the node was not current */
+    uint64_t due_ns, epoch; /* the next timed visit is at this time, or when watchers.epoch differs */
+    uint64_t wake_ns;       /* of watcher_sleep(): earlier timed visits do not wake the call */
+    bool greeted;           /* a response was queued */
+    bool blocked;           /* the connection has no space */
+    uint8_t prefix[];
+};
+
+/* The parts of a response. */
+struct watch_batch {
+    size_t count;
+    Lockstep__V1__Event *list[WATCH_EVENTS_MAX], events[WATCH_EVENTS_MAX];
+    Lockstep__V1__Command commands[WATCH_EVENTS_MAX];
+    char clients[WATCH_EVENTS_MAX][COMMAND_CLIENT_BYTES_MAX];
+    struct fault_text why; /* of a skipped command, which is the last of its batch */
+};
+
+/* --- a response --- */
+
+static ProtobufCBinaryData watch_bytes(struct lockstep_payload payload)
+{
+    return (ProtobufCBinaryData){payload.count, (uint8_t *)(uintptr_t)payload.bytes};
+}
+
+static Lockstep__V1__Effect watch_effect(int error)
+{
+    switch (error) {
+    case 0: return LOCKSTEP__V1__EFFECT__EFFECT_APPLIED;
+    case LOCKSTEP_EREPLIED: return LOCKSTEP__V1__EFFECT__EFFECT_REPEATED;
+    case LOCKSTEP_ESKIPPED: return LOCKSTEP__V1__EFFECT__EFFECT_SKIPPED;
+    default: return LOCKSTEP__V1__EFFECT__EFFECT_DROPPED;
+    }
+}
+
+static Lockstep__V1__Command *watch_batch_command(struct watch_batch *batch, const struct history_item *item)
+{
+    const struct command_record *record = &item->record;
+    Lockstep__V1__Command *command = &batch->commands[batch->count];
+    lockstep__v1__command__init(command);
+    command->index = record->index;
+    command->term = record->term;
+    command->time_ns = record->time_ns;
+    command->session = record->session;
+    command->seq = record->seq;
+    command->kind = (Lockstep__V1__Kind)record->kind;
+    command->client = batch->clients[batch->count];
+    text_printable(command->client, COMMAND_CLIENT_BYTES_MAX, item->client.bytes, item->client.count);
+    command->effect = watch_effect(record->error);
+    command->code = record->code;
+    command->reply_left_out = item->content.count > 0 && item->name.count + item->content.count > WATCH_DATA_BYTES_MAX;
+    if (command->reply_left_out) return command;
+    command->reply = watch_bytes(item->content);
+    if (record->error == LOCKSTEP_ESKIPPED && item->content.count == sizeof(struct machine_fault)) {
+        struct machine_fault fault;
+        memcpy(&fault, item->content.bytes, sizeof fault);
+        batch->why = fault_text(fault);
+        command->reply = (ProtobufCBinaryData){strlen(batch->why.text), (uint8_t *)batch->why.text};
+    }
+    return command;
+}
+
+/* Collect the subscriber's next events. Returns 0 or EGONE. */
+static int watch_batch_fill(struct watch_batch *batch, const struct node_watch_view *view,
+                            struct subscriber *subscriber, int64_t *budget)
+{
+    const struct history_cursor *cursor = &subscriber->cursor;
+    batch->why.text[0] = 0;
+    for (batch->count = 0; batch->count < WATCH_EVENTS_MAX && batch->why.text[0] == 0; batch->count++) {
+        struct history_item item;
+        int rc = topics_next(view->topics, subscriber, view->last, budget, &item);
+        if (rc != 1) return rc;
+        Lockstep__V1__Event *event = batch->list[batch->count] = &batch->events[batch->count];
+        lockstep__v1__event__init(event);
+        event->position = item.record.head.position;
+        event->number = item.record.head.number;
+        event->data = watch_bytes(cursor->commands ? item.name : item.content);
+        if (cursor->commands)
+            event->command = watch_batch_command(batch, &item);
+        else
+            event->name = watch_bytes(item.name);
+    }
+    return 0;
+}
+
+static uint64_t watcher_pause_ms(const struct watcher *watcher)
+{
+    return watcher->subscriber.cursor.commands ? WATCH_PROGRESS_MS_COMMANDS : WATCH_PROGRESS_MS;
+}
+
+/* Set the time of the next timed visit. */
+static void watcher_schedule(struct api *api, struct watcher *watcher)
+{
+    bool commands = watcher->subscriber.cursor.commands;
+    watcher->due_ns = api_now_ns(api) + watcher_pause_ms(watcher) * API_MS;
+    watcher->epoch = api->watchers.epoch;
+    TAILQ_REMOVE(&api->watchers.queues[commands], watcher, link);
+    TAILQ_INSERT_TAIL(&api->watchers.queues[commands], watcher, link);
+}
+
+static int watch_send_message(struct call *call, const Lockstep__V1__WatchResponse *response)
+{
+    uint8_t *to;
+    int rc = grpc_call_claim(call->grpc, protobuf_c_message_get_packed_size(&response->base), &to);
+    if (rc == 0) grpc_call_commit(call->grpc, protobuf_c_message_pack(&response->base, to));
+    return rc;
+}
+
+/* Queue a response. Errors as grpc_call_claim(). */
+static int watcher_send(struct api *api, struct watcher *watcher, struct watch_batch *batch)
+{
+    const struct history_cursor *cursor = &watcher->subscriber.cursor;
+    Lockstep__V1__Bookmark next = LOCKSTEP__V1__BOOKMARK__INIT;
+    Lockstep__V1__WatchResponse response = LOCKSTEP__V1__WATCH_RESPONSE__INIT;
+    next.cluster_id = watcher->cluster_id = node_cluster_id(api->node);
+    next.position = cursor->position;
+    next.number = cursor->number;
+    response.next = &next;
+    response.shards = node_shards(api->node);
+    response.events = batch->list;
+    response.n_events = batch->count;
+    int rc = watcher->send(watcher->call, &response);
+    if (rc != 0) return rc;
+    connection_touch(watcher->call->connection);
+    watcher->behind_ms = 0;
+    watcher_schedule(api, watcher);
+    watcher->greeted = true;
+    return 0;
+}
+
+/* --- visits --- */
+
+/* Send the watcher's next events; or else only its bookmark, if `is_timed`. Returns 0, or the error that ends the call. */
+static int watcher_visit(struct api *api, struct watcher *watcher, const struct node_watch_view *view, bool is_timed,
+                         int64_t *budget)
+{
+    struct subscriber *subscriber = &watcher->subscriber;
+    struct history_cursor *cursor = &subscriber->cursor;
+    uint64_t cluster_id = node_cluster_id(api->node);
+    if (api->stopping || cluster_id == 0) return LOCKSTEP_EUNAVAILABLE;
+    if (watcher->cluster_id != 0 && watcher->cluster_id != cluster_id) return LOCKSTEP_EFOREIGN;
+    if (watcher->blocked) return 0;
+    if (!view->is_current && (cursor->position == 0 || cursor->position > view->last)) {
+        if (cursor->position != 0) topics_wait(view->topics, subscriber, view->last);
+        /* Visits are counted instead of the clock, so that a stall of this process ends no watch. */
+        if (is_timed) watcher->behind_ms += watcher_pause_ms(watcher);
+        return watcher->behind_ms < WATCH_CATCH_UP_MS ? 0 : LOCKSTEP_EUNAVAILABLE;
+    }
+    if (cursor->position == 0) cursor->position = view->last + 1;
+
+    struct watch_batch batch;
+    const struct history_cursor before = *cursor;
+    int64_t left = WATCH_VISIT_BYTES;
+    int rc = watch_batch_fill(&batch, view, subscriber, &left);
+    if (rc != 0 && batch.count == 0) return rc;
+    *budget -= WATCH_VISIT_BYTES - left;
+    /* A client takes a response to mean that this member can serve its bookmark. */
+    bool tells_bookmark = watcher->greeted ? is_timed : !topics_may_have_lost(view->topics, subscriber);
+    if (batch.count > 0 || tells_bookmark) {
+        *budget -= WATCH_RESPONSE_BYTES;
+        rc = watcher_send(api, watcher, &batch);
+        if (rc != 0) {
+            *cursor = before;
+            watcher->blocked = rc == LOCKSTEP_EFULL;
+            return watcher->blocked ? 0 : rc;
+        }
+    }
+    topics_wait(view->topics, subscriber, view->last);
+    return 0;
+}
+
+static void watcher_fail(struct api *api, struct watcher *watcher, int error, log_position oldest)
+{
+    char text[API_ERROR_TEXT_BYTES_MAX], number[24];
+    if (error == LOCKSTEP_EGONE) {
+        snprintf(number, sizeof number, "%" PRIu64, oldest);
+        snprintf(text, sizeof text, "position %" PRIu64 " is no longer kept for watchers; the oldest position is %s",
+                 watcher->subscriber.cursor.position, number);
+        call_finish_with(watcher->call, GRPC_OUT_OF_RANGE, text,
+                         &(struct grpc_pair){grpc_text("lockstep-position"), grpc_text(number)}, 1);
+    } else if (error == LOCKSTEP_EFOREIGN) {
+        snprintf(text, sizeof text,
+                 "the position is of cluster %016" PRIx64 ", and this is cluster %016" PRIx64
+                 ", which has other commands",
+                 watcher->cluster_id, node_cluster_id(api->node));
+        call_finish(watcher->call, GRPC_NOT_FOUND, text);
+    } else {
+        call_fail(watcher->call, error == LOCKSTEP_ENOMEM ? LOCKSTEP_EFULL : error, "the watch");
+    }
+}
+
+/* A watcher whose timed visit is due, or NULL. */
+static struct watcher *watchers_first_due(const struct watchers *all)
+{
+    for (const struct watcher_queue *queue = all->queues; queue < all->queues + 2; queue++) {
+        struct watcher *watcher = TAILQ_FIRST(queue);
+        if (watcher != NULL && (watcher->due_ns <= all->tick_ns || watcher->epoch != all->epoch)) return watcher;
+    }
+    return NULL;
+}
+
+/* SV7: a sleeping call is woken by an event, by a gap in the history, and by the node's stop. A timed visit wakes it after
+ * its pause, or if the node may have missed events. */
+static void watcher_visit_sleeper(struct api *api, struct watcher *watcher, const struct node_watch_view *view,
+                                  bool is_timed, int64_t *budget)
+{
+    struct history_item item;
+    bool is_due =
+        is_timed ? api_now_ns(api) >= watcher->wake_ns || !view->is_current || watcher->epoch != api->watchers.epoch
+                 : topics_next(view->topics, &watcher->subscriber, view->last, budget, &item) != 0;
+    if (is_due || api->stopping)
+        watcher->wake(watcher->call);
+    else if (is_timed)
+        watcher_schedule(api, watcher);
+    else
+        topics_wait(view->topics, &watcher->subscriber, view->last);
+}
+
+static void watcher_serve(struct api *api, struct watcher *watcher, const struct node_watch_view *view, bool is_timed,
+                          int64_t *budget)
+{
+    *budget -= WATCH_VISIT_BYTES_MIN;
+    if (watcher->send == NULL) {
+        watcher_visit_sleeper(api, watcher, view, is_timed, budget);
+        return;
+    }
+    if (is_timed) watcher_schedule(api, watcher);
+    int error = watcher_visit(api, watcher, view, is_timed, budget);
+    if (error == 0) return;
+    watcher_fail(api, watcher, error,
+                 history_oldest(topics_history(view->topics), watcher->subscriber.cursor.commands));
+}
+
+/* Searches, events and bookmarks have a budget each, so that none of them starves. */
+void watchers_serve(struct api *api)
+{
+    struct watchers *all = &api->watchers;
+    if (all->count == 0) return;
+    const struct node_watch_view view = node_watch_view(api->node);
+    if (view.is_current && !all->is_current) all->epoch++;
+    all->is_current = view.is_current;
+    topics_work(view.topics, view.last, &(int64_t){WATCH_ITERATION_BYTES});
+    struct subscriber *ready;
+    for (int64_t budget = WATCH_ITERATION_BYTES; budget > 0 && (ready = topics_take_ready(view.topics)) != NULL;)
+        watcher_serve(api, (struct watcher *)(void *)ready, &view, false, &budget);
+    struct watcher *due;
+    for (int64_t budget = WATCH_ITERATION_BYTES / 2; budget > 0 && (due = watchers_first_due(all)) != NULL;)
+        watcher_serve(api, due, &view, true, &budget);
+}
+
+bool watchers_are_due(struct api *api)
+{
+    return api->watchers.count > 0 &&
+           (topics_are_busy(node_watch_view(api->node).topics) || watchers_first_due(&api->watchers) != NULL);
+}
+
+/* --- the call --- */
+
+static void watcher_review(struct call *call)
+{
+    int rc = call->watcher != NULL ? admission_check_watch(call, &call->watcher->subscriber.cursor) : 0;
+    if (rc != 0) call_fail(call, rc, "the watch");
+}
+
+static bool watcher_open(struct call *call, struct history_cursor cursor)
+{
+    struct api *api = call->connection->api;
+    struct watcher *watcher = api->watchers.count < API_WATCHERS_MAX
+                                  ? pool_take(&call->connection->budget, sizeof *watcher + cursor.prefix.count)
+                                  : NULL;
+    if (watcher == NULL) return false;
+    *watcher = (struct watcher){.subscriber.cursor = cursor, .topics = node_watch_view(api->node).topics, .call = call};
+    if (cursor.prefix.count > 0) memcpy(watcher->prefix, cursor.prefix.bytes, cursor.prefix.count);
+    watcher->subscriber.cursor.prefix.bytes = watcher->prefix;
+    if (!topics_subscribe(watcher->topics, &watcher->subscriber)) {
+        pool_give(&call->connection->budget, watcher);
+        return false;
+    }
+    call->watcher = watcher;
+    TAILQ_INSERT_TAIL(&api->watchers.queues[cursor.commands], watcher, link);
+    watcher_schedule(api, watcher);
+    api->watchers.count++;
+    return true;
+}
+
+bool watcher_sleep(struct call *call, struct history_cursor cursor, unsigned pause_ms, void (*wake)(struct call *call))
+{
+    if (!watcher_open(call, cursor)) return false;
+    call->watcher->wake = wake;
+    call->watcher->wake_ns = api_now_ns(call->connection->api) + (uint64_t)pause_ms * API_MS;
+    return true;
+}
+
+void watcher_begin(struct call *call, struct history_cursor cursor, uint64_t cluster_id, watcher_sender *send)
+{
+    int rc = admission_check_watch(call, &cursor);
+    if (rc != 0) {
+        call_fail(call, rc, "the watch");
+    } else if (watcher_open(call, cursor)) {
+        call->watcher->cluster_id = cluster_id;
+        call->watcher->send = send;
+    } else {
+        call_fail_full(call, "this node has no space for another watcher; ask another node");
+    }
+}
+
+static void watcher_message(struct call *call, const uint8_t *bytes, size_t n)
+{
+    static const Lockstep__V1__Bookmark now = LOCKSTEP__V1__BOOKMARK__INIT;
+    const Lockstep__V1__WatchRequest *request = call_request(call, &lockstep__v1__watch_request__descriptor, bytes, n);
+    if (request == NULL) return;
+    const Lockstep__V1__Bookmark *start = request->start != NULL ? request->start : &now;
+    const struct history_cursor cursor = {.commands = request->commands,
+                                          .exact = request->exact,
+                                          .prefix = {request->prefix.data, request->prefix.len},
+                                          .position = start->position,
+                                          .number = start->number};
+    if (call->watcher != NULL)
+        call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message");
+    else if (request->prefix.len > LOCKSTEP_EVENT_NAME_BYTES_MAX)
+        call_finish(call, GRPC_INVALID_ARGUMENT, "a prefix has at most 1024 bytes");
+    else if (start->position > 1 && start->cluster_id == 0)
+        call_finish(call, GRPC_INVALID_ARGUMENT, "a position above 1 needs the cluster_id that came with it");
+    else if (start->position == 0 && start->number != 0)
+        call_finish(call, GRPC_INVALID_ARGUMENT, "a number needs a position");
+    else
+        watcher_begin(call, cursor, start->cluster_id, watch_send_message);
+}
+
+void watcher_writable(struct call *call)
+{
+    call->watcher->blocked = false;
+    topics_wake(call->watcher->topics, &call->watcher->subscriber);
+}
+
+void watcher_end(struct call *call)
+{
+    struct api *api = call->connection->api;
+    if (call->watcher == NULL) return;
+    topics_unsubscribe(call->watcher->topics, &call->watcher->subscriber);
+    TAILQ_REMOVE(&api->watchers.queues[call->watcher->subscriber.cursor.commands], call->watcher, link);
+    pool_give(&call->connection->budget, call->watcher);
+    call->watcher = NULL;
+    api->watchers.count--;
+}
+
+const struct method method_watch = {
+    .message = watcher_message, .writable = watcher_writable, .end = watcher_end, .review = watcher_review};

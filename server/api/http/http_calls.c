@@ -1,0 +1,516 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* http_calls.c - HTTP/1.1 requests that are calls: the methods of the machine's service as JSON, /v1/propose and /v1/query.
+ * http_entities.c adds the paths of entities. Thread: loop. Owns: a connection's HTTP call, from the request to the end of its answer.
+ *
+ *   request ─> struct call ─> JSON thread ─> the method ─> responses ─> JSON thread ─> connection.http ─> socket
+ *
+ *   - The HTTP call stands in for gRPC's codec, so permissions, quotas, deadlines and errors are those of all calls.
+ *   - Responses are transcoded only when the earlier output is written, and a stream gets a step only when no response
+ *     waits. So a client that does not read holds the responses of a single step, and a single job's output.
+ *   - A response may have over 100 MiB, and consensus shares the thread. So the loop copies a response only in slices.
+ * Rules, worded in README.md: SV13 json; SV20 served-or-refused. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/json.h"
+#include "base/text.h"
+#include "server/api/http/http_calls.h"
+#include "server/api/http/json_process.h"
+
+enum { HTTP_CALL_ERROR_BYTES_MAX = 8192, HTTP_CALL_COPY_BYTES_MAX = 1 << 20 };
+
+static bool http_call_streams(const struct http_call *http_call)
+{
+    return http_call->form == JSON_LINES || http_call->form == JSON_CHUNKS;
+}
+
+static void http_call_free(struct http_call *http_call)
+{
+    struct pool_budget *budget = &http_call->connection->budget;
+    http_call->connection->http_call = NULL;
+    grpc_outbox_close(&http_call->responses);
+    json_method_release(&http_call->job.method);
+    pool_give(budget, http_call->job.input);
+    pool_give(budget, http_call);
+}
+
+/* --- the end of the call --- */
+
+static void http_call_finish(struct connection *connection, enum grpc_status status, const char *message,
+                             const struct grpc_pair *pairs, size_t pair_count)
+{
+    struct http_call *http_call = connection->http_call;
+    connection->running_call = NULL;
+    http_call->status = status;
+    http_call->http_status = grpc_status_to_http(status);
+    snprintf(http_call->message, sizeof http_call->message, "%s", message);
+    for (const struct grpc_pair *pair = pairs; pair_count-- > 0; pair++) {
+        char value[96];
+        text_printable(value, sizeof value, pair->value.at, pair->value.bytes);
+        if (grpc_text_equals(pair->name, "lockstep-error-bin")) continue;
+        if (grpc_text_equals(pair->name, "lockstep-code"))
+            http_call->entities.code = (int32_t)word_to_number(word_of(value));
+        if (grpc_text_equals(pair->name, "lockstep-outcome"))
+            text_printable(http_call->outcome, sizeof http_call->outcome, pair->value.at, pair->value.bytes);
+        text_append(http_call->headers, sizeof http_call->headers, "%.*s: %s\r\n", (int)pair->name.bytes, pair->name.at,
+                    value);
+    }
+    if (http_call->is_for_entities) entity_call_finish(http_call);
+    if (status != GRPC_OK && !http_call_streams(http_call)) grpc_outbox_close(&http_call->responses);
+    connection_touch(connection);
+}
+
+/* End the call if it is still open, and answer with this error instead of further responses.
+ * is_untouched  the request has not reached the node */
+static void http_call_fail(struct http_call *http_call, enum grpc_status status, const char *message, bool is_untouched)
+{
+    struct connection *connection = http_call->connection;
+    grpc_outbox_close(&http_call->responses);
+    if (connection->running_call != NULL) call_finish(connection->running_call, status, message);
+    http_call_finish(connection, status, message, &call_not_appended, is_untouched);
+}
+
+void http_call_refuse(struct http_call *http_call, int http_status, enum grpc_status status, const char *message)
+{
+    http_call_fail(http_call, status, message, true);
+    http_call->http_status = http_status;
+}
+
+void http_call_fail_response(struct http_call *http_call, int error, const char *why)
+{
+    char text[API_ERROR_TEXT_BYTES_MAX];
+    if (error == LOCKSTEP_ETOOBIG)
+        snprintf(text, sizeof text,
+                 "the call has run, but its response exceeds the %s that are left for this client as JSON; ask for "
+                 "less, or use gRPC",
+                 text_about_bytes(http_call->job.json_bytes_max).text);
+    else
+        snprintf(text, sizeof text, "the call has run, but its response cannot be sent: %s", why);
+    http_call_fail(http_call, GRPC_INTERNAL, text, false);
+}
+
+/* --- output --- */
+
+bool http_call_write(struct http_call *http_call, int status, const char *content_type, const void *bytes, size_t n)
+{
+    struct connection *connection = http_call->connection;
+    char headers[sizeof http_call->headers + sizeof HTTP_PRIVATE_HEADERS];
+    uint8_t *to = pool_take(&connection->budget, HTTP1_RESPONSE_HEAD_BYTES_MAX + n);
+    if (to == NULL) return false;
+    size_t end = 0;
+    if (!http_call->has_head) {
+        size_t body_bytes = !http_call_streams(http_call) || status != 200 ? n
+                            : http_call->form == JSON_CHUNKS               ? HTTP1_CHUNKED
+                                                                           : HTTP1_UNTIL_CLOSE;
+        http_call->keep_alive &= body_bytes != HTTP1_UNTIL_CLOSE && !connection->api->stopping;
+        snprintf(headers, sizeof headers, HTTP_PRIVATE_HEADERS "%s", http_call->headers);
+        end = http1_response_head((char *)to, status, content_type, headers, body_bytes, http_call->keep_alive,
+                                  time(NULL));
+        http_call->has_head = true;
+    }
+    if (bytes != NULL && n > 0 && !http_call->omits_body) {
+        memcpy(to + end, bytes, n);
+        end += n;
+    }
+    lk_assert(connection->http.bytes == NULL);
+    connection->http = (struct http_output){.bytes = to, .end = end};
+    return true;
+}
+
+/* An error has another form within a stream, as in grpc-gateway. */
+static void http_call_error_print(const struct http_call *http_call, struct buffer *to)
+{
+    struct json json = json_to_buffer(to);
+    json_object(&json, NULL);
+    if (http_call->has_head) {
+        json_object(&json, "error");
+        json_number(&json, "grpc_code", http_call->status);
+        json_number(&json, "http_code", (uint64_t)http_call->http_status);
+        json_text(&json, "message", http_call->message);
+        json_text(&json, "http_status", http1_reason(http_call->http_status));
+        json_end(&json);
+    } else {
+        json_text(&json, "error", http_call->message);
+        json_number(&json, "code", http_call->status);
+        json_text(&json, "message", http_call->message);
+    }
+    json_end(&json);
+}
+
+/* The call has ended and all responses are written: write the error, or the end of the stream. */
+static void http_call_conclude(struct http_call *http_call)
+{
+    struct buffer error, rest;
+    if (!http_call->has_head && !http_call_streams(http_call) && http_call->status == GRPC_OK)
+        http_call_fail_response(http_call, LOCKSTEP_EINVAL, "the machine gave none");
+    bool is_chunked = http_call->form == JSON_CHUNKS && (http_call->has_head || http_call->status == GRPC_OK);
+    buffer_open(&error, HTTP_CALL_ERROR_BYTES_MAX);
+    buffer_open(&rest, HTTP_CALL_ERROR_BYTES_MAX);
+    if (http_call->status != GRPC_OK)
+        (http_call->is_for_entities ? entity_call_error_print : http_call_error_print)(http_call, &error);
+    const int n = (int)buffer_count(&error);
+    if (n > 0 && is_chunked) buffer_print(&rest, "%x\r\n", (unsigned)n);
+    if (n > 0) buffer_print(&rest, "%.*s%s", n, (const char *)buffer_bytes(&error), is_chunked ? "\r\n" : "");
+    if (is_chunked) buffer_print(&rest, "0\r\n\r\n");
+    bool is_complete = !error.incomplete && !rest.incomplete;
+    if (is_complete && (buffer_count(&rest) > 0 || !http_call->has_head))
+        is_complete = http_call_write(http_call, http_call->http_status, HTTP_CALL_JSON, buffer_bytes(&rest),
+                                      buffer_count(&rest));
+    buffer_close(&error);
+    buffer_close(&rest);
+    http_call->connection->last_answer |= !is_complete || !http_call->keep_alive;
+    http_call_free(http_call);
+}
+
+/* --- jobs --- */
+
+static void http_call_request_transcoded(struct http_call *http_call, const struct buffer *output)
+{
+    const struct json_job *job = &http_call->job;
+    struct call *call = http_call->connection->running_call;
+    char text[API_ERROR_TEXT_BYTES_MAX];
+    if (call == NULL) return;
+    if (job->error == 0) {
+        call_take_request(call, buffer_bytes(output), buffer_count(output));
+    } else if (job->error == LOCKSTEP_EINVAL) {
+        snprintf(text, sizeof text, "the body is no valid %.*s: %s", (int)job->method.request_type.count,
+                 (const char *)job->method.request_type.at, job->why);
+        http_call_fail(http_call, GRPC_INVALID_ARGUMENT, text, true);
+    } else {
+        snprintf(text, sizeof text, "this node cannot serve JSON: %s", job->why);
+        http_call_fail(http_call, job->error == LOCKSTEP_ENOMEM ? GRPC_UNAVAILABLE : GRPC_INTERNAL, text, true);
+    }
+}
+
+static void http_call_responses_transcoded(struct http_call *http_call, struct buffer *output)
+{
+    const struct json_job *job = &http_call->job;
+    size_t n = job->error == 0 || http_call_streams(http_call) ? buffer_count(output) : 0;
+    const bool is_written = n > 0 && http_call_write(http_call, 200, HTTP_CALL_JSON, NULL, n);
+    if (is_written && !http_call->omits_body) {
+        http_call->connection->http.rest = *output;
+        *output = (struct buffer){0};
+    }
+    if (n > 0 && !is_written)
+        http_call_fail_response(http_call, LOCKSTEP_ENOMEM, "this client has used up its memory");
+    else if (job->error != 0)
+        http_call_fail_response(http_call, job->error, job->why);
+}
+
+static void http_call_job_done(struct json_job *job, struct buffer *output)
+{
+    struct http_call *http_call = (struct http_call *)((char *)job - offsetof(struct http_call, job));
+    struct connection *connection = http_call->connection;
+    if (connection->closing) {
+        http_call_free(http_call);
+        connection_answered(connection);
+        return;
+    }
+    pool_give(&connection->budget, job->input);
+    job->input = NULL;
+    if (job->form == JSON_REQUEST)
+        http_call_request_transcoded(http_call, output);
+    else
+        http_call_responses_transcoded(http_call, output);
+    connection_touch(connection);
+}
+
+static void http_call_thread_closed(void *api)
+{
+    api_handle_closed(api);
+}
+
+/* SV14: large jobs have a thread of their own, because a single one may take seconds. NULL: there is no memory. */
+static struct json_thread *http_call_thread(struct api *api, size_t input_bytes)
+{
+    struct json_thread **thread = &api->json[input_bytes > JSON_SMALL_JOB_BYTES];
+    if (*thread == NULL && (*thread = json_thread_open(api->options.loop, api->options.http_body_bytes_max,
+                                                       http_call_thread_closed, api)) != NULL)
+        api->handles++;
+    return *thread;
+}
+
+/* Submit the job, or give up its input. */
+static bool http_call_submit(struct http_call *http_call, bool is_complete)
+{
+    struct connection *connection = http_call->connection;
+    struct json_job *job = &http_call->job;
+    struct json_thread *thread = is_complete ? http_call_thread(connection->api, job->input_bytes) : NULL;
+    http_call->missing_bytes = 0;
+    if (thread != NULL) {
+        job->json_bytes_max =
+            MIN(connection_memory_left(connection) + job->input_bytes + JSON_SMALL_JOB_BYTES, JSON_BYTES_MAX);
+        json_job_submit(thread, job);
+        return true;
+    }
+    pool_give(&connection->budget, job->input);
+    job->input = NULL;
+    connection_touch(connection);
+    return false;
+}
+
+static void http_call_copy_slice(struct http_call *http_call)
+{
+    struct json_job *job = &http_call->job;
+    const size_t n = grpc_outbox_read(&http_call->responses, job->input + job->input_bytes,
+                                      MIN(http_call->missing_bytes, HTTP_CALL_COPY_BYTES_MAX));
+    job->input_bytes += n;
+    http_call->missing_bytes -= n;
+}
+
+/* Begin to move the next response to the end of the job's input. The machine's process has written the prefix.
+ * Errors  EINVAL and ENOMEM, with `why` */
+static int http_call_take_response(struct http_call *http_call, const char **why)
+{
+    struct json_job *job = &http_call->job;
+    uint8_t prefix[GRPC_PREFIX_BYTES] = {0};
+    size_t prefix_bytes = grpc_outbox_read(&http_call->responses, prefix, sizeof prefix),
+           n = grpc_prefix_length(prefix);
+    *why = "the machine's process gave a corrupt answer";
+    if (prefix_bytes < sizeof prefix || n > http_call->responses.bytes) return LOCKSTEP_EINVAL;
+    uint8_t *input = pool_resize(&http_call->connection->budget, job->input, job->input_bytes + sizeof prefix + n);
+    *why = "this client has used up its memory";
+    if (input == NULL) return LOCKSTEP_ENOMEM;
+    job->input = input;
+    memcpy(input + job->input_bytes, prefix, sizeof prefix);
+    job->input_bytes += sizeof prefix;
+    http_call->missing_bytes = n;
+    http_call_copy_slice(http_call);
+    return 0;
+}
+
+/* Submit the responses in the job's input once the last one is whole. An error of the call may have dropped its other bytes. */
+static void http_call_complete_job(struct http_call *http_call)
+{
+    if (http_call->missing_bytes > http_call->responses.bytes) {
+        (void)http_call_submit(http_call, false);
+    } else if (http_call->missing_bytes > 0) {
+        connection_touch(http_call->connection);
+    } else {
+        if (!http_call_streams(http_call)) grpc_outbox_close(&http_call->responses);
+        if (!http_call_submit(http_call, true))
+            http_call_fail_response(http_call, LOCKSTEP_ENOMEM, "there is no memory");
+    }
+}
+
+static void http_call_submit_responses(struct http_call *http_call)
+{
+    struct json_job *job = &http_call->job;
+    const char *why;
+    int rc = 0;
+    if (http_call->missing_bytes > 0) {
+        http_call_copy_slice(http_call);
+    } else {
+        job->form = http_call->form;
+        job->input_bytes = 0;
+        do rc = http_call_take_response(http_call, &why);
+        while (rc == 0 && http_call_streams(http_call) && http_call->responses.bytes > 0 &&
+               job->input_bytes < JSON_SMALL_JOB_BYTES / 2);
+    }
+    if (rc != 0) http_call_fail_response(http_call, rc, why);
+    if (job->input != NULL) http_call_complete_job(http_call);
+}
+
+/* --- for the lower layers --- */
+
+static void http_call_send(struct connection *connection, struct grpc_outbox *responses)
+{
+    connection->http_call->has_begun = http_call_streams(connection->http_call);
+    grpc_outbox_move(&connection->http_call->responses, responses);
+}
+
+static bool http_call_is_full(const struct connection *connection)
+{
+    return connection->http_call->responses.bytes >
+           (connection->http_call->is_for_entities ? ENTITY_CALL_RESPONSES_BYTES : 0);
+}
+
+static void http_call_reply(struct call *call, const struct reply *reply)
+{
+    struct http_call *http_call = call->connection->http_call;
+    snprintf(http_call->headers, sizeof http_call->headers,
+             "lockstep-code: %" PRId32 "\r\nlockstep-index: %" PRIu64 "\r\n%s", reply->code, reply->index,
+             reply->is_repeated ? "lockstep-repeated: yes\r\n" : "");
+    if (http_call_write(http_call, reply->code == 0 ? 200 : 409, "application/octet-stream", reply->body,
+                        reply->body_bytes))
+        call_finish(call, GRPC_OK, "");
+    else
+        http_call_fail_response(http_call, LOCKSTEP_ENOMEM, "this client has used up its memory");
+}
+
+void http_call_advance(struct connection *connection)
+{
+    struct http_call *http_call = connection->http_call;
+    if (http_call->is_for_entities) entity_call_advance(http_call);
+    if ((http_call->job.input != NULL && http_call->missing_bytes == 0) || connection->http.bytes != NULL) return;
+    if (http_call->responses.bytes > 0 || http_call->missing_bytes > 0) {
+        (http_call->is_for_entities ? entity_call_write_responses : http_call_submit_responses)(http_call);
+        struct call *call = connection->running_call;
+        if (call != NULL && http_call->responses.bytes == 0) call->method->writable(call);
+    } else if (connection->running_call == NULL) {
+        http_call_conclude(http_call);
+    } else if (method_call_waits(connection->running_call) && connection->half_closed) {
+        method_call_give_up(connection->running_call, GRPC_CANCELLED, "the client has closed the connection");
+    } else if (http_call_streams(http_call) && connection->half_closed) {
+        http_call_fail(http_call, GRPC_CANCELLED, "the client has closed the connection", false);
+    } else if (http_call->has_begun && !http_call->has_head &&
+               !http_call_write(http_call, 200, HTTP_CALL_JSON, NULL, 0)) {
+        http_call_fail_response(http_call, LOCKSTEP_ENOMEM, "this client has used up its memory");
+    }
+}
+
+bool http_call_has_output(const struct connection *connection)
+{
+    const struct http_call *http_call = connection->http_call;
+    return http_call != NULL &&
+           (connection->running_call == NULL || http_call->job.input != NULL || http_call->responses.bytes > 0);
+}
+
+void http_call_close(struct connection *connection)
+{
+    struct http_call *http_call = connection->http_call;
+    if (http_call == NULL) return;
+    http_call_fail(http_call, GRPC_CANCELLED, "", false);
+    if (http_call->job.input == NULL || http_call->missing_bytes > 0 || json_job_cancel(&http_call->job))
+        http_call_free(http_call);
+}
+
+/* --- requests --- */
+
+static const struct call_carrier http_carrier = {http_call_send, http_call_is_full, http_call_finish, http_call_reply};
+
+struct call *http_call_call_open(struct http_call *http_call, const struct http1_request *http, const char *path)
+{
+    struct connection *connection = http_call->connection;
+    const struct grpc_pair cluster = {grpc_text("lockstep-cluster-id"), http->cluster_id};
+    struct grpc_request request = {.path = grpc_text(path),
+                                   .idempotency_key = http->idempotency_key,
+                                   .pairs = &cluster,
+                                   .pair_count = http->cluster_id.at != NULL};
+    if (http->grpc_timeout.at != NULL && grpc_timeout_parse(http->grpc_timeout, &request.timeout_ns) != 0) {
+        http_call_fail(http_call, GRPC_INVALID_ARGUMENT, "Grpc-Timeout is malformed; write it like 30S or 500m", true);
+    } else if (connection->unidentified.is_listed && admission_permissions(connection) != 0 &&
+               !connection_admit(connection, NULL)) {
+        http_call_fail(http_call, GRPC_UNAVAILABLE, "all connections are in use; try again", true);
+        http_call->keep_alive = false;
+    } else {
+        call_open(connection, NULL, &http_carrier, &request);
+    }
+    if (connection->running_call != NULL) {
+        connection->running_call->may_wait = !http->refuses_to_wait;
+        connection->running_call->key_is_brief = http->key_is_brief;
+    }
+    connection->has_called |= connection->running_call != NULL;
+    return connection->running_call;
+}
+
+static void http_call_begin_plain(struct http_call *http_call, const struct http1_request *request, enum rpc rpc)
+{
+    const struct query_request query = {.query = request->body, .query_bytes = request->body_bytes};
+    const struct propose_request command = {.command = request->body, .command_bytes = request->body_bytes};
+    const size_t bytes = rpc == RPC_PROPOSE ? propose_request_bytes(&command) : query_request_bytes(&query);
+    struct call *call = http_call_call_open(http_call, request, rpc_path(rpc));
+    uint8_t *message = call != NULL ? pool_take(&http_call->connection->budget, bytes) : NULL;
+    if (call != NULL && message == NULL) call_fail_quota(call, QUOTA_MEMORY);
+    if (message == NULL) return;
+    (void)(rpc == RPC_PROPOSE ? propose_request_put(message, &command) : query_request_put(message, &query));
+    call_take_request(call, message, bytes);
+    pool_give(&http_call->connection->budget, message);
+}
+
+static void http_call_begin_json(struct http_call *http_call, const struct http1_request *request,
+                                 const struct service_method *method)
+{
+    struct api *api = http_call->connection->api;
+    struct json_job *job = &http_call->job;
+    if (method->streams_responses) http_call->form = request->takes_chunks ? JSON_CHUNKS : JSON_LINES;
+    struct call *call = http_call_call_open(http_call, request, method->path);
+    if (call == NULL) return;
+    struct json_thread *thread = http_call_thread(api, 0);
+    if (thread != NULL && json_method_take(thread, node_service(api->node), method, &job->method))
+        job->input = pool_take(&http_call->connection->budget, request->body_bytes);
+    if (job->input != NULL) memcpy(job->input, request->body, request->body_bytes);
+    job->input_bytes = request->body_bytes;
+    job->client = &http_call->connection->quota->json;
+    if (!http_call_submit(http_call, job->input != NULL)) call_fail(call, LOCKSTEP_EFULL, "the request");
+}
+
+static void http_call_begin(struct http_call *http_call, const struct http1_request *request,
+                            const struct http_call_target *target)
+{
+    const struct service_method *method = target->method;
+    const enum service_verb verb =
+        service_rule_verb(method, (struct lockstep_bytes){request->path, request->path_bytes});
+    const bool takes_get =
+        method != NULL && method->kind != LOCKSTEP_METHOD_COMMAND && (verb == VERB_ANY || verb == VERB_GET);
+    const bool takes[] = {[HTTP1_GET] = takes_get,
+                          [HTTP1_HEAD] = takes_get && !method->streams_responses,
+                          [HTTP1_POST] = verb == VERB_ANY || verb == VERB_POST,
+                          [HTTP1_OTHER] = false};
+    if (request->has_origin) {
+        http_call_fail(http_call, GRPC_PERMISSION_DENIED, "a web page may not call this node; send no Origin header",
+                       true);
+    } else if (http_is_rebound(http_call->connection, request)) {
+        http_call_fail(http_call, GRPC_PERMISSION_DENIED, HTTP_REBOUND_TEXT, true);
+    } else if (target->kind == HTTP_CALL_TOO_EARLY) {
+        /* HE3: a resumed stream gets this error as an event. */
+        if (http_call->is_for_entities) (void)entity_call_read(http_call, request, (char[WHY_BYTES]){0});
+        http_call_fail(http_call, GRPC_UNAVAILABLE,
+                       "this node's machine is not ready, so its paths are not known yet; try again", true);
+    } else if (target->kind == HTTP_CALL_ENTITIES) {
+        entity_call_begin(http_call, request);
+    } else if (target->kind == HTTP_CALL_UNKNOWN) {
+        http_call_refuse(http_call, 404, GRPC_UNIMPLEMENTED, "no method has this path; write /PACKAGE.SERVICE/METHOD");
+    } else if (!takes[request->method]) {
+        http_call_refuse(
+            http_call, 405, GRPC_UNIMPLEMENTED,
+            takes[HTTP1_POST]
+                ? "use POST"
+                : "the google.api.http rule of this path is not served; send POST to /PACKAGE.SERVICE/METHOD");
+        text_append(http_call->headers, sizeof http_call->headers, "Allow: %s%s%s%s\r\n", takes_get ? "GET" : "",
+                    takes[HTTP1_HEAD] ? ", HEAD" : "", takes_get && takes[HTTP1_POST] ? ", " : "",
+                    takes[HTTP1_POST] ? "POST" : "");
+    } else if (request->query_bytes > 0) {
+        http_call_fail(http_call, GRPC_INVALID_ARGUMENT, "this path has no parameters; send the request as the body",
+                       true);
+    } else if (method != NULL) {
+        http_call_begin_json(http_call, request, method);
+    } else {
+        http_call_begin_plain(http_call, request, target->kind == HTTP_CALL_PROPOSE ? RPC_PROPOSE : RPC_QUERY);
+    }
+}
+
+struct http_call_target http_call_target_of(const struct api *api, const struct http1_request *request)
+{
+    const struct grpc_text path = {request->path, request->path_bytes};
+    if (grpc_text_equals(path, "/v1/propose")) return (struct http_call_target){HTTP_CALL_PROPOSE, NULL};
+    if (grpc_text_equals(path, "/v1/query")) return (struct http_call_target){HTTP_CALL_QUERY, NULL};
+    const struct service_method *method =
+        service_table_find(node_service(api->node), (struct lockstep_bytes){path.at, path.bytes}, true);
+    if (method != NULL) return (struct http_call_target){HTTP_CALL_METHOD, method};
+    bool is_for_entities = resource_has_path(request);
+    if (is_for_entities && node_machine_kind_of(api->node) == NODE_MACHINE_ENTITIES)
+        return (struct http_call_target){HTTP_CALL_ENTITIES, NULL};
+    /* SV5: a node that lags may run an older version. A mistyped GET still gets the list of paths. */
+    bool is_early = request->method == HTTP1_POST ? service_call_find(api, path, &method)
+                                                  : node_machine_kind_of(api->node) == NODE_MACHINE_NOT_STARTED;
+    if (is_early) return (struct http_call_target){HTTP_CALL_TOO_EARLY, NULL};
+    return (struct http_call_target){is_for_entities ? HTTP_CALL_ENTITIES : HTTP_CALL_UNKNOWN, NULL};
+}
+
+bool http_call_open(struct connection *connection, const struct http1_request *request,
+                    const struct http_call_target *target)
+{
+    struct http_call *http_call = pool_take(&connection->budget, sizeof *http_call);
+    if (http_call == NULL) return false;
+    *http_call = (struct http_call){.connection = connection,
+                                    .job = {.form = JSON_REQUEST, .done = http_call_job_done},
+                                    .form = JSON_RESPONSE,
+                                    .is_for_entities = target->kind != HTTP_CALL_METHOD && resource_has_path(request),
+                                    .keep_alive = request->keep_alive,
+                                    .omits_body = request->method == HTTP1_HEAD};
+    connection->http_call = http_call;
+    http_call_begin(http_call, request, target);
+    return true;
+}

@@ -1,0 +1,289 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* json_process.c - see json_process.h. Owns: the child process, and the socket to it.
+ * The parent sends an order and reads the result, one at a time. Input may have taken over the child, so the parent checks
+ * all that it reads, and keeps the time itself. */
+#include "server/api/http/json_process.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <poll.h>
+#include <signal.h>
+#include <spawn.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/prctl.h>
+#include <sys/resource.h>
+#include <sys/socket.h>
+#include <sys/uio.h>
+#include <sys/wait.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/text.h"
+#include "lockstep/errors.h"
+#include "statemachine/runner/confinement.h"
+
+#define JSON_PROCESS_FLAG "--json-process"
+
+enum {
+    JSON_MEMORY_BYTES = 192 << 20, /* beyond what the process has at its start */
+    JSON_MEMORY_PER_BYTE = 10,     /* of a large input, in addition */
+    /* An order may take this much processor time, and more for large input. A busy host does not shorten that time. */
+    JSON_TIME_MS = 500,
+    JSON_BYTES_PER_MS = 1024,
+    JSON_LOOK_MS = 20,
+    JSON_LOOKS_MAX = 60000 / JSON_LOOK_MS, /* for a child that sleeps */
+};
+
+/* The type's name and the input follow. */
+struct json_order {
+    enum { ORDER_OPEN, ORDER_TO_PROTOBUF, ORDER_TO_JSON } kind;
+    uint32_t type_bytes;
+    uint64_t input_bytes, json_bytes_max;
+};
+
+/* The output follows, or after an error its text. */
+struct json_result {
+    int64_t error;
+    uint64_t bytes;
+};
+
+struct json_process {
+    pid_t pid; /* 0 = none runs */
+    int socket;
+    size_t memory_bytes;
+    uint64_t limit_ms, began_ms; /* of the present order, in the child's processor time; it is read at the first look */
+    unsigned looks;
+    uint8_t *output;
+    size_t descriptors_bytes;
+    uint8_t descriptors[];
+};
+
+/* --- the child --- */
+
+static void json_child_read(void *to, size_t bytes)
+{
+    for (ssize_t n; bytes > 0; to = (uint8_t *)to + n, bytes -= (size_t)n)
+        if ((n = read(STDIN_FILENO, to, bytes)) <= 0) _exit(0);
+}
+
+/* A blocking socket takes all bytes, unless the process is stopped meanwhile. */
+static void json_child_answer(int error, struct transcode_bytes output, const char *why)
+{
+    if (error != 0) output = (struct transcode_bytes){(const uint8_t *)why, strlen(why)};
+    struct json_result result = {error, output.count};
+    const struct iovec parts[] = {{&result, sizeof result}, {(void *)(uintptr_t)output.at, output.count}};
+    ssize_t n = writev(STDIN_FILENO, parts, 2);
+    if (n < (ssize_t)sizeof result) _exit(0);
+    for (size_t sent = (size_t)n - sizeof result; sent < output.count; sent += (size_t)n)
+        if ((n = write(STDIN_FILENO, output.at + sent, output.count - sent)) <= 0) _exit(0);
+}
+
+static void json_child_confine(size_t memory_bytes)
+{
+    char why[256];
+    unsigned long pages = 0;
+    FILE *sizes = fopen("/proc/self/statm", "re");
+    if (sizes != NULL) (void)!fscanf(sizes, "%*u %*u %*u %*u %*u %lu", &pages);
+    const rlim_t bytes = pages * (rlim_t)sysconf(_SC_PAGESIZE) + memory_bytes;
+    (void)setrlimit(RLIMIT_DATA, &(struct rlimit){bytes, bytes});
+    (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
+    /* On a host that refuses this, no machine starts either, unless the operator has turned confinement off. */
+    (void)confinement_enter(why, sizeof why);
+}
+
+void json_process_main(int argc, char **argv)
+{
+    char why[TRANSCODE_WHY_BYTES];
+    struct transcoder *transcoder = NULL;
+    if (argc != 4 || strcmp(argv[1], JSON_PROCESS_FLAG) != 0) return;
+    (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
+    (void)prctl(PR_SET_NAME, "ls-json");
+    if (getppid() != (pid_t)strtol(argv[2], NULL, 10)) _exit(1);
+    const struct transcode_module *module = transcode_module_load(why);
+    json_child_confine(strtoul(argv[3], NULL, 10));
+    for (;;) {
+        struct json_order order;
+        json_child_read(&order, sizeof order);
+        uint8_t *bytes = malloc(order.type_bytes + order.input_bytes + 1);
+        if (bytes == NULL) _exit(1);
+        json_child_read(bytes, order.type_bytes + order.input_bytes);
+        struct transcode_bytes type = {bytes, order.type_bytes}, input = {bytes + type.count, order.input_bytes};
+        struct transcode_bytes output = {NULL, 0};
+        int rc = module == NULL             ? LOCKSTEP_EINVAL
+                 : order.kind == ORDER_OPEN ? module->open(input, &transcoder, why)
+                 : order.kind == ORDER_TO_JSON
+                     ? module->to_json(transcoder, type, input, order.json_bytes_max, &output, why)
+                     : module->to_protobuf(transcoder, type, input, &output, why);
+        if (rc == LOCKSTEP_ENOMEM) _exit(1); /* the library does not clean up after an exception */
+        json_child_answer(rc, output, why);
+        free(bytes);
+    }
+}
+
+/* --- the parent --- */
+
+static void json_process_end(struct json_process *process)
+{
+    if (process->pid == 0) return;
+    (void)kill(process->pid, SIGKILL);
+    (void)waitpid(process->pid, NULL, 0);
+    (void)close(process->socket);
+    process->pid = 0;
+}
+
+/* /proc/self/exe is this very build. All signals are blocked, because a node that stops still needs its transcoder. Returns 0
+ * or an errno. */
+static int json_process_spawn(struct json_process *process)
+{
+    char name[] = "lockstep", flag[] = JSON_PROCESS_FLAG, parent[16], memory[24];
+    char *arguments[] = {name, flag, parent, memory, NULL};
+    int ends[2];
+    sigset_t all;
+    posix_spawnattr_t attributes;
+    posix_spawn_file_actions_t actions;
+    snprintf(parent, sizeof parent, "%d", (int)getpid());
+    snprintf(memory, sizeof memory, "%zu", process->memory_bytes);
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0) return errno;
+    (void)sigfillset(&all);
+    (void)posix_spawnattr_init(&attributes);
+    (void)posix_spawnattr_setsigmask(&attributes, &all);
+    (void)posix_spawnattr_setflags(&attributes, POSIX_SPAWN_SETSIGMASK);
+    (void)posix_spawn_file_actions_init(&actions);
+    int error = posix_spawn_file_actions_adddup2(&actions, ends[1], STDIN_FILENO);
+    for (int fd = STDOUT_FILENO; fd <= STDERR_FILENO && error == 0; fd++)
+        error = posix_spawn_file_actions_addopen(&actions, fd, "/dev/null", O_WRONLY, 0);
+    if (error == 0) error = posix_spawn_file_actions_addclosefrom_np(&actions, STDERR_FILENO + 1);
+    if (error == 0) error = posix_spawn(&process->pid, "/proc/self/exe", &actions, &attributes, arguments, environ);
+    (void)posix_spawn_file_actions_destroy(&actions);
+    (void)close(ends[1]);
+    if (error != 0) (void)close(ends[0]);
+    process->socket = ends[0];
+    return error;
+}
+
+/* Wait for the socket. Returns false if the order's time is over. */
+static bool json_process_wait(struct json_process *process, short event)
+{
+    while (poll(&(struct pollfd){.fd = process->socket, .events = event}, 1, JSON_LOOK_MS) <= 0) {
+        clockid_t clock;
+        struct timespec used;
+        if (clock_getcpuclockid(process->pid, &clock) != 0 || clock_gettime(clock, &used) != 0) return false;
+        const uint64_t used_ms = (uint64_t)used.tv_sec * 1000 + (uint64_t)used.tv_nsec / 1000000;
+        if (process->looks++ == 0) process->began_ms = used_ms;
+        if (used_ms - process->began_ms > process->limit_ms || process->looks > JSON_LOOKS_MAX) return false;
+    }
+    return true;
+}
+
+/* Send or receive all bytes of the parts, which are used up. Returns false if the child has ended or is out of time. */
+static bool json_process_move(struct json_process *process, short event, struct iovec *parts, size_t count)
+{
+    for (size_t moved = 0;;) {
+        for (; count > 0 && moved >= parts->iov_len; count--) moved -= parts++->iov_len;
+        if (count == 0) return true;
+        *parts = (struct iovec){(uint8_t *)parts->iov_base + moved, parts->iov_len - moved};
+        struct msghdr message = {.msg_iov = parts, .msg_iovlen = count};
+        ssize_t n = event == POLLIN ? recvmsg(process->socket, &message, MSG_DONTWAIT)
+                                    : sendmsg(process->socket, &message, MSG_DONTWAIT | MSG_NOSIGNAL);
+        if (n <= 0 && (n == 0 || errno != EAGAIN || !json_process_wait(process, event))) return false;
+        moved = n > 0 ? (size_t)n : 0;
+    }
+}
+
+static int json_process_ask(struct json_process *process, struct json_order order, struct transcode_bytes type,
+                            struct transcode_bytes input, struct transcode_bytes *ret, char why[TRANSCODE_WHY_BYTES])
+{
+    struct json_result result;
+    order.type_bytes = (uint32_t)type.count;
+    order.input_bytes = input.count;
+    struct iovec parts[] = {
+        {&order, sizeof order}, {(void *)(uintptr_t)type.at, type.count}, {(void *)(uintptr_t)input.at, input.count}};
+    process->looks = 0;
+    process->limit_ms = JSON_TIME_MS + input.count / JSON_BYTES_PER_MS;
+    bool has_answered = json_process_move(process, POLLOUT, parts, 3) &&
+                        json_process_move(process, POLLIN, &(struct iovec){&result, sizeof result}, 1) &&
+                        result.bytes <= JSON_BYTES_MAX;
+    uint8_t *output = has_answered ? malloc(result.bytes + 1) : NULL;
+    free(process->output);
+    process->output = output;
+    if (output == NULL || !json_process_move(process, POLLIN, &(struct iovec){output, result.bytes}, 1)) {
+        json_process_end(process);
+        return text_fail(LOCKSTEP_EINVAL, why, TRANSCODE_WHY_BYTES, "converting it takes too much time or memory");
+    }
+    *ret = (struct transcode_bytes){output, result.bytes};
+    if (result.error == 0) return 0;
+    return text_fail(result.error == LOCKSTEP_ETOOBIG ? LOCKSTEP_ETOOBIG : LOCKSTEP_EINVAL, why, TRANSCODE_WHY_BYTES,
+                     "%.*s", (int)result.bytes, (const char *)output);
+}
+
+/* Have a process that knows the descriptors. A process that was killed while it had no order costs no error. */
+static int json_process_prepare(struct json_process *process, size_t input_bytes, char why[TRANSCODE_WHY_BYTES])
+{
+    const size_t memory_bytes =
+        JSON_MEMORY_BYTES + (input_bytes > JSON_LARGE_INPUT_BYTES ? JSON_MEMORY_PER_BYTE * input_bytes : 0);
+    if (process->pid != 0 && process->memory_bytes == memory_bytes &&
+        poll(&(struct pollfd){.fd = process->socket, .events = POLLIN}, 1, 0) == 0)
+        return 0;
+    json_process_end(process);
+    process->memory_bytes = memory_bytes;
+    int error = json_process_spawn(process);
+    if (error != 0)
+        return text_fail(LOCKSTEP_ENOMEM, why, TRANSCODE_WHY_BYTES, "no process can be started: %s", strerror(error));
+    struct transcode_bytes none = {NULL, 0}, descriptors = {process->descriptors, process->descriptors_bytes};
+    int rc = json_process_ask(process, (struct json_order){.kind = ORDER_OPEN}, none, descriptors, &none, why);
+    if (rc != 0 && process->pid == 0) return LOCKSTEP_ENOMEM; /* no answer says nothing about the descriptors */
+    if (rc != 0) json_process_end(process);
+    return rc;
+}
+
+static void json_process_close(struct transcoder *transcoder)
+{
+    struct json_process *process = (struct json_process *)transcoder;
+    if (process == NULL) return;
+    json_process_end(process);
+    free(process->output);
+    free(process);
+}
+
+static int json_process_open(struct transcode_bytes descriptors, struct transcoder **ret, char why[TRANSCODE_WHY_BYTES])
+{
+    struct json_process *process = calloc(1, sizeof *process + descriptors.count);
+    if (process == NULL) return text_fail(LOCKSTEP_ENOMEM, why, TRANSCODE_WHY_BYTES, "there is no memory");
+    memcpy(process->descriptors, descriptors.at, process->descriptors_bytes = descriptors.count);
+    int rc = json_process_prepare(process, 0, why);
+    if (rc == 0)
+        *ret = (struct transcoder *)process;
+    else
+        json_process_close((struct transcoder *)process);
+    return rc;
+}
+
+static int json_process_convert(struct transcoder *transcoder, struct json_order order, struct transcode_bytes type,
+                                struct transcode_bytes input, struct transcode_bytes *ret,
+                                char why[TRANSCODE_WHY_BYTES])
+{
+    struct json_process *process = (struct json_process *)transcoder;
+    return json_process_prepare(process, input.count, why) != 0
+               ? LOCKSTEP_ENOMEM
+               : json_process_ask(process, order, type, input, ret, why);
+}
+
+static int json_process_to_protobuf(struct transcoder *transcoder, struct transcode_bytes type,
+                                    struct transcode_bytes json, struct transcode_bytes *ret,
+                                    char why[TRANSCODE_WHY_BYTES])
+{
+    return json_process_convert(transcoder, (struct json_order){.kind = ORDER_TO_PROTOBUF}, type, json, ret, why);
+}
+
+static int json_process_to_json(struct transcoder *transcoder, struct transcode_bytes type,
+                                struct transcode_bytes message, size_t json_bytes_max, struct transcode_bytes *ret,
+                                char why[TRANSCODE_WHY_BYTES])
+{
+    const struct json_order order = {.kind = ORDER_TO_JSON, .json_bytes_max = json_bytes_max};
+    return json_process_convert(transcoder, order, type, message, ret, why);
+}
+
+const struct transcode_module json_process_module = {json_process_open, json_process_close, json_process_to_protobuf,
+                                                     json_process_to_json};

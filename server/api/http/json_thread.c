@@ -1,0 +1,288 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* json_thread.c - see json_thread.h. The loop hands the thread a batch of jobs, and gets the whole batch back; so no
+ * list is shared. A batch has the jobs of the clients that have had the least time, and ends after JSON_TURN_NS.
+ * Source: start-time fair queueing (Goyal, Vin and Cheng, SIGCOMM 1996). */
+#include "server/api/http/json_thread.h"
+
+#include <pthread.h>
+#include <stdatomic.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/assert.h"
+#include "base/text.h"
+#include "lockstep/errors.h"
+#include "proto/grpc/message.h"
+#include "server/api/http/json_process.h"
+#include "server/api/port/quotas.h"
+#include "base/park.h"
+
+enum { JSON_BATCH_JOBS_MAX = 64, JSON_TURN_NS = 2000000 };
+
+TAILQ_HEAD(json_jobs, json_job);
+
+struct json_descriptors {
+    size_t references;
+    uint64_t hash;
+    size_t count;
+    uint8_t bytes[];
+};
+
+struct json_thread {
+    uv_async_t finished;
+    void (*closed)(void *context);
+    void *context;
+    size_t batch_bytes_max;
+    pthread_t id;
+    struct park park;
+    struct json_jobs waiting;
+    uint64_t least_ns; /* the lowest account when the last batch began */
+    struct json_descriptors *newest;
+    _Atomic bool is_working, is_ending;
+
+    /* These belong to the thread while is_working is set. */
+    struct json_jobs batch;
+    struct json_job *unstarted;    /* the first job of the batch that has not run */
+    struct transcoder *transcoder; /* NULL: see `why` */
+    uint64_t hash;                 /* of the transcoder's descriptors; 0: try again */
+    char why[TRANSCODE_WHY_BYTES];
+};
+
+/* --- on the thread --- */
+
+/* This also frees the memory of the transcoder's last result. */
+static void json_transcoder_end(struct json_thread *thread)
+{
+    json_process_module.close(thread->transcoder);
+    thread->transcoder = NULL;
+    thread->hash = 0;
+}
+
+static void json_transcoder_replace(struct json_thread *thread, const struct json_descriptors *descriptors)
+{
+    json_transcoder_end(thread);
+    int rc = json_process_module.open((struct transcode_bytes){descriptors->bytes, descriptors->count},
+                                      &thread->transcoder, thread->why);
+    thread->hash = rc == LOCKSTEP_ENOMEM ? 0 : descriptors->hash;
+}
+
+static int json_line_add(struct json_job *job, struct transcode_bytes json)
+{
+    const char *before = job->form == JSON_RESPONSE ? "" : "{\"result\":", *after = before[0] == 0 ? "\n" : "}\n";
+    size_t earlier_bytes = buffer_count(&job->output);
+    if (job->form == JSON_CHUNKS) buffer_print(&job->output, "%zx\r\n", strlen(before) + json.count + strlen(after));
+    buffer_print(&job->output, "%s", before);
+    buffer_append(&job->output, json.at, json.count);
+    buffer_print(&job->output, "%s%s", after, job->form == JSON_CHUNKS ? "\r\n" : "");
+    if (!job->output.incomplete) return 0;
+    buffer_truncate(&job->output, earlier_bytes);
+    return text_fail(LOCKSTEP_ETOOBIG, job->why, sizeof job->why, "the messages are too large");
+}
+
+static int json_job_run(struct json_thread *thread, struct json_job *job)
+{
+    struct transcode_bytes input = {job->input, job->input_bytes}, output;
+    if (thread->hash != job->method.descriptors->hash) json_transcoder_replace(thread, job->method.descriptors);
+    if (thread->transcoder == NULL)
+        return text_fail(thread->hash != 0 ? LOCKSTEP_EVERSION : LOCKSTEP_ENOMEM, job->why, sizeof job->why, "%s",
+                         thread->why);
+    if (job->form == JSON_REQUEST) {
+        int rc =
+            json_process_module.to_protobuf(thread->transcoder, job->method.request_type, input, &output, job->why);
+        if (rc != 0 || buffer_append(&job->output, output.at, output.count)) return rc;
+        return text_fail(LOCKSTEP_ENOMEM, job->why, sizeof job->why, "there is no memory");
+    }
+    int rc = 0;
+    while (rc == 0 && input.count > 0) {
+        const struct transcode_bytes message = {input.at + GRPC_PREFIX_BYTES, grpc_prefix_length(input.at)};
+        input = (struct transcode_bytes){message.at + message.count, input.count - GRPC_PREFIX_BYTES - message.count};
+        rc = json_process_module.to_json(thread->transcoder, job->method.response_type, message, job->json_bytes_max,
+                                         &output, job->why);
+        if (rc == 0) rc = json_line_add(job, output);
+    }
+    return rc;
+}
+
+static void *json_thread_run(void *context)
+{
+    struct json_thread *thread = context;
+    for (; !atomic_load(&thread->is_ending); park_sleep(&thread->park, UINT64_MAX)) {
+        /* acquire: pairs with the release in json_batch_start(). */
+        if (!atomic_load_explicit(&thread->is_working, memory_order_acquire)) continue;
+        struct json_job *job = TAILQ_FIRST(&thread->batch);
+        uint64_t now_ns = uv_hrtime(), end_ns = now_ns + JSON_TURN_NS;
+        for (size_t bytes = 0; job != NULL && bytes < thread->batch_bytes_max && now_ns < end_ns;
+             job = TAILQ_NEXT(job, link)) {
+            job->error = json_job_run(thread, job);
+            if (job->input_bytes > JSON_LARGE_INPUT_BYTES || buffer_count(&job->output) > 4 * JSON_LARGE_INPUT_BYTES)
+                json_transcoder_end(thread);
+            job->spent_ns = uv_hrtime() - now_ns;
+            now_ns += job->spent_ns;
+            bytes += buffer_count(&job->output);
+        }
+        thread->unstarted = job;
+        /* release: pairs with the acquire in json_batch_finished(). */
+        atomic_store_explicit(&thread->is_working, false, memory_order_release);
+        (void)uv_async_send(&thread->finished);
+    }
+    json_process_module.close(thread->transcoder);
+    return NULL;
+}
+
+/* --- on the loop --- */
+
+static void json_job_enqueue(struct json_thread *thread, struct json_job *job, bool is_first)
+{
+    job->queue = &thread->waiting;
+    if (is_first)
+        TAILQ_INSERT_HEAD(job->queue, job, link);
+    else
+        TAILQ_INSERT_TAIL(job->queue, job, link);
+}
+
+bool json_job_cancel(struct json_job *job)
+{
+    if (job->queue == NULL) return false;
+    TAILQ_REMOVE(job->queue, job, link);
+    job->queue = NULL;
+    return true;
+}
+
+static uint64_t *json_job_account(const struct json_job *job)
+{
+    return &job->client->served_ns[job->input_bytes > JSON_SMALL_JOB_BYTES];
+}
+
+static void json_batch_start(struct json_thread *thread)
+{
+    struct json_job *job, *next;
+    if (!TAILQ_EMPTY(&thread->batch) || TAILQ_EMPTY(&thread->waiting)) return;
+    thread->least_ns = UINT64_MAX;
+    TAILQ_FOREACH(job, &thread->waiting, link) thread->least_ns = MIN(thread->least_ns, *json_job_account(job));
+    job = TAILQ_FIRST(&thread->waiting);
+    for (unsigned count = 0; job != NULL && count < JSON_BATCH_JOBS_MAX; job = next) {
+        next = TAILQ_NEXT(job, link);
+        if (*json_job_account(job) > thread->least_ns + JSON_TURN_NS) continue;
+        (void)json_job_cancel(job);
+        TAILQ_INSERT_TAIL(&thread->batch, job, link);
+        count++;
+    }
+    /* release: pairs with the acquire in json_thread_run(). */
+    atomic_store_explicit(&thread->is_working, true, memory_order_release);
+    park_wake(&thread->park);
+}
+
+void json_job_submit(struct json_thread *thread, struct json_job *job)
+{
+    buffer_open(&job->output, 2 * job->json_bytes_max);
+    *json_job_account(job) = MAX(*json_job_account(job), thread->least_ns); /* an idle client saves up no time */
+    json_job_enqueue(thread, job, false);
+    json_batch_start(thread);
+}
+
+/* Tell the owners of the jobs. The thread works on the next batch meanwhile. */
+static void json_batch_return(struct json_thread *thread)
+{
+    struct json_jobs finished = TAILQ_HEAD_INITIALIZER(finished);
+    struct json_job *job;
+    TAILQ_CONCAT(&finished, &thread->batch, link);
+    for (job = TAILQ_FIRST(&finished); job != NULL; job = TAILQ_NEXT(job, link))
+        *json_job_account(job) += job->spent_ns;
+    json_batch_start(thread);
+    while ((job = TAILQ_FIRST(&finished)) != NULL) {
+        struct buffer output = job->output; /* `done` may free the job, or submit it again */
+        TAILQ_REMOVE(&finished, job, link);
+        job->done(job, &output);
+        buffer_close(&output);
+    }
+}
+
+static void json_batch_finished(uv_async_t *finished)
+{
+    struct json_thread *thread = finished->data;
+    /* acquire: pairs with the release in json_thread_run(). */
+    if (atomic_load_explicit(&thread->is_working, memory_order_acquire)) return;
+    for (struct json_job *job = NULL; thread->unstarted != NULL && job != thread->unstarted;) {
+        job = TAILQ_LAST(&thread->batch, json_jobs);
+        TAILQ_REMOVE(&thread->batch, job, link);
+        json_job_enqueue(thread, job, true);
+    }
+    thread->unstarted = NULL;
+    json_batch_return(thread);
+}
+
+static void json_descriptors_release(struct json_descriptors *descriptors)
+{
+    if (descriptors != NULL && --descriptors->references == 0) free(descriptors);
+}
+
+/* A text within the table's descriptors, at its place in their copy. */
+static struct transcode_bytes json_type_moved(const struct json_descriptors *copy, const struct service_table *table,
+                                              struct lockstep_bytes type)
+{
+    return (struct transcode_bytes){copy->bytes + ((const uint8_t *)type.at - (const uint8_t *)table->descriptors.at),
+                                    type.count};
+}
+
+bool json_method_take(struct json_thread *thread, const struct service_table *table,
+                      const struct service_method *method, struct json_method *ret)
+{
+    if (thread->newest == NULL || thread->newest->hash != table->hash) {
+        struct json_descriptors *copy = malloc(sizeof *copy + table->descriptors.count);
+        if (copy == NULL) return false;
+        *copy = (struct json_descriptors){.references = 1, .hash = table->hash, .count = table->descriptors.count};
+        memcpy(copy->bytes, table->descriptors.at, copy->count);
+        json_descriptors_release(thread->newest);
+        thread->newest = copy;
+    }
+    thread->newest->references++;
+    *ret = (struct json_method){thread->newest, json_type_moved(thread->newest, table, method->request_type),
+                                json_type_moved(thread->newest, table, method->response_type)};
+    return true;
+}
+
+void json_method_release(struct json_method *method)
+{
+    json_descriptors_release(method->descriptors);
+}
+
+struct json_thread *json_thread_open(uv_loop_t *loop, size_t batch_bytes_max, void (*closed)(void *context),
+                                     void *context)
+{
+    struct json_thread *thread = calloc(1, sizeof *thread);
+    if (thread == NULL) return NULL;
+    thread->batch_bytes_max = batch_bytes_max;
+    thread->closed = closed;
+    thread->context = context;
+    TAILQ_INIT(&thread->waiting);
+    TAILQ_INIT(&thread->batch);
+    park_open(&thread->park);
+    if (park_thread_start(&thread->id, "ls-json", json_thread_run, thread) != 0) {
+        free(thread);
+        return NULL;
+    }
+    int rc = uv_async_init(loop, &thread->finished, json_batch_finished);
+    lk_assert(rc == 0); /* all such handles share the descriptor that the loop has opened for itself */
+    thread->finished.data = thread;
+    return thread;
+}
+
+static void json_thread_closed(uv_handle_t *handle)
+{
+    struct json_thread *thread = handle->data;
+    thread->closed(thread->context);
+    free(thread);
+}
+
+void json_thread_close(struct json_thread *thread)
+{
+    if (thread == NULL) return;
+    atomic_store(&thread->is_ending, true);
+    park_wake(&thread->park);
+    int rc = pthread_join(thread->id, NULL);
+    lk_assert(rc == 0);
+    json_batch_return(thread);
+    json_descriptors_release(thread->newest);
+    uv_close((uv_handle_t *)&thread->finished, json_thread_closed);
+}

@@ -1,0 +1,351 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* resource.c - see resource.h. docs/http.md describes the requests. */
+#include "server/api/http/resource.h"
+
+#include <inttypes.h>
+#include <time.h>
+
+#include "base/text.h"
+#include "lockstep/errors.h"
+#include "statemachine/entities/records/pb_json.h"
+
+#define RESOURCE_EXACT_MAX ((UINT64_C(1) << 53) - 1) /* RFC 7493: a client may round larger numbers */
+
+#define REFUSE_REQUEST(status, why, ...) (why_say(why, __VA_ARGS__), status)
+
+/* Undo the percent-encoding, and add a final 0. false = an escape is wrong, or the text has a 0 or is too long.
+ * is_parameter  a '+' means a space, as in HTML's forms */
+static bool resource_decode(struct word word, bool is_parameter, char *to, size_t capacity)
+{
+    size_t used = 0;
+    for (size_t i = 0; i < word.bytes; i++) {
+        uint8_t byte = is_parameter && word.text[i] == '+' ? ' ' : (uint8_t)word.text[i];
+        if (byte == '%') {
+            if (word.bytes - i < 3 || !text_parse_hex(word.text + i + 1, 2, &byte)) return false;
+            i += 2;
+        }
+        if (byte == 0 || used + 1 == capacity) return false;
+        to[used++] = (char)byte;
+    }
+    to[used] = 0;
+    return true;
+}
+
+/* --- requests --- */
+
+static bool resource_read_name(struct word word, char ret[LOCKSTEP_WORD_BYTES])
+{
+    return resource_decode(word, false, ret, LOCKSTEP_WORD_BYTES) && name_is_valid(ret);
+}
+
+/* Take the next NAME=VALUE, and decode both. ret_value has HTTP1_HEAD_BYTES_MAX. Returns 1; 0 = there is none; -1 = see `why`. */
+static int resource_next_parameter(struct word *rest, char ret_name[LOCKSTEP_WORD_BYTES], char *ret_value, char *why)
+{
+    struct word value;
+    do value = word_split(rest, '&');
+    while (value.bytes == 0 && rest->bytes > 0);
+    if (value.bytes == 0) return 0;
+    const struct word name = word_split(&value, '=');
+    if (!resource_read_name(name, ret_name))
+        return REFUSE_REQUEST(-1, why, "there is no parameter `%.*s`", WORD_SHOWN(name));
+    return resource_decode(value, true, ret_value, HTTP1_HEAD_BYTES_MAX)
+               ? 1
+               : REFUSE_REQUEST(-1, why, "`%s` has %%00 or a wrong escape; write a %% as %%25", ret_name);
+}
+
+/* Make the parameters fields of the request. only  the single parameter of the path, as `field`; NULL = all fields; "" = none */
+static bool resource_put_parameters(struct pb_builder *builder, struct word parameters, const char *only,
+                                    const char *field)
+{
+    char name[LOCKSTEP_WORD_BYTES], value[HTTP1_HEAD_BYTES_MAX];
+    int rc;
+    while ((rc = resource_next_parameter(&parameters, name, value, builder->why)) == 1) {
+        if (only != NULL && strcmp(name, only) != 0)
+            return why_say(builder->why, "this path has no parameter `%s`%s%s", name,
+                           only[0] != 0 ? "; it has " : ", nor any other", only);
+        if (!pb_builder_put(builder, word_of(only != NULL ? field : name), word_of(value))) return false;
+    }
+    return rc == 0;
+}
+
+/* The parameters of a query rule, as an object of strings. The machine converts the values, and refuses unknown names. */
+static bool resource_put_query_fields(struct pb_builder *builder, struct word parameters)
+{
+    char name[LOCKSTEP_WORD_BYTES], value[HTTP1_HEAD_BYTES_MAX], fields[7 * HTTP1_HEAD_BYTES_MAX],
+        *end = format_word(fields, "{");
+    int rc;
+    while ((rc = resource_next_parameter(&parameters, name, value, builder->why)) == 1)
+        end =
+            format_string(format_word(format_string(format_word(end, end > fields + 1 ? "," : ""), name), ":"), value);
+    return rc == 0 && pb_builder_put(builder, word_of("fields"), word_between(fields, format_word(end, "}")));
+}
+
+/* A path after its first two parts. HE1: the path is split before it is decoded, so %2F is a part of a key. */
+struct resource_path {
+    unsigned count;
+    char first[LOCKSTEP_WORD_BYTES], middle[LOCKSTEP_KEY_BYTES_MAX + 1], last[LOCKSTEP_WORD_BYTES];
+};
+
+/* noun  of the first part */
+static int resource_split_path(struct word path, const char *noun, struct resource_path *ret, char *why)
+{
+    *ret = (struct resource_path){.count = 1};
+    for (size_t i = 0; i < path.bytes; i++) ret->count += path.text[i] == '/';
+    const struct word first = word_split(&path, '/'), middle = word_split(&path, '/');
+    if (ret->count > 3) return REFUSE_REQUEST(404, why, "the path has too many parts; write a / in a key as %%2F");
+    if (!resource_read_name(first, ret->first))
+        return REFUSE_REQUEST(404, why, "there is no %s `%.*s`", noun, WORD_SHOWN(first));
+    if (ret->count == 3 && !resource_read_name(path, ret->last))
+        return REFUSE_REQUEST(404, why, "there is no message or query `%.*s`", WORD_SHOWN(path));
+    if (resource_decode(middle, false, ret->middle, sizeof ret->middle)) return 0;
+    return REFUSE_REQUEST(400, why, "a key has up to %d bytes, without %%00; write a %% in a key as %%25",
+                          LOCKSTEP_KEY_BYTES_MAX);
+}
+
+enum root { ROOT_ENTITIES, ROOT_EVENTS, ROOT_JOBS, ROOT_SCHEMA, ROOT_NONE };
+
+static enum root resource_take_root(struct word *path)
+{
+    return word_take(path, "/v1/entities/")     ? ROOT_ENTITIES
+           : word_take(path, "/v1/events/")     ? ROOT_EVENTS
+           : word_take(path, "/v1/jobs/")       ? ROOT_JOBS
+           : word_is(*path, "/v1/openapi.json") ? ROOT_SCHEMA
+                                                : ROOT_NONE;
+}
+
+bool resource_has_path(const struct http1_request *request)
+{
+    return resource_take_root(&(struct word){request->path, request->path_bytes}) != ROOT_NONE;
+}
+
+static int resource_choose_kind(enum root root, const struct resource_path *path, bool is_post, struct resource *ret,
+                                char *why)
+{
+    static const char *const job_verbs[] = {"renew", "finish", "fail"};
+    static const enum pb_kind entity_kinds[] = {KIND_LIST, KIND_SHOW, KIND_READ};
+    if (root == ROOT_EVENTS && path->count == 3)
+        return REFUSE_REQUEST(404, why, "the path has too many parts; write a / in a key as %%2F");
+    if (root == ROOT_SCHEMA) ret->kind = KIND_GET_SCHEMA;
+    if (root == ROOT_ENTITIES) ret->kind = path->count == 3 && is_post ? KIND_ASK : entity_kinds[path->count - 1];
+    if (root == ROOT_JOBS && path->count == 2 && strcmp(path->middle, "take") == 0) ret->kind = KIND_TAKE;
+    for (unsigned i = 0; root == ROOT_JOBS && i < sizeof job_verbs / sizeof *job_verbs; i++)
+        if (strcmp(path->last, job_verbs[i]) == 0) ret->kind = KIND_RENEW + i;
+    if (root != ROOT_JOBS || ret->kind != KIND_PLAIN) return 0;
+    return REFUSE_REQUEST(404, why, "write /v1/jobs/QUEUE/take, or /v1/jobs/QUEUE/ID/renew, finish or fail");
+}
+
+static bool resource_build(const struct http1_request *request, const struct resource_path *path,
+                           struct resource *resource, struct pb_builder *builder)
+{
+    struct word parameters = {request->query, request->query_bytes};
+    const struct word body = word_of_bytes(request->body, request->body_bytes),
+                      id = word_of_bytes(request->last_event_id.at, request->last_event_id.bytes);
+    const enum pb_kind kind = resource->kind;
+    if (kind == KIND_GET_SCHEMA) return resource_put_parameters(builder, parameters, "type", "type");
+    if (!pb_builder_put(builder, word_of(builder->type->fields->name),
+                        kind >= KIND_TAKE ? word_of(path->first) : address_text(&resource->address)))
+        return false;
+    if (kind == KIND_LIST) return resource_put_parameters(builder, parameters, NULL, NULL);
+    if (kind ==
+        KIND_PLAIN) { /* when an EventSource connects again, it keeps its URL, and has the newer bookmark in the header */
+        const size_t before = buffer_count(builder->to);
+        if (!resource_put_parameters(builder, parameters, "after", "bookmark")) return false;
+        if (id.bytes > 0) buffer_truncate(builder->to, before);
+        pb_append(builder->to, &(struct pb_watch_entities_request){.bookmark = id});
+        resource->is_resumed = buffer_count(builder->to) > before;
+        return true;
+    }
+    if (path->count == 3 && !pb_builder_put(builder, word_of(kind >= KIND_TAKE ? "id" : "message"),
+                                            word_of(kind >= KIND_TAKE ? path->middle : path->last)))
+        return false;
+    if (kind == KIND_READ) return resource_put_query_fields(builder, parameters);
+    if (!resource_put_parameters(builder, parameters, "", NULL)) return false;
+    return kind == KIND_ASK ? pb_builder_put(builder, word_of("fields"), body) : pb_builder_read(builder, body);
+}
+
+int resource_read(const struct http1_request *request, struct resource *ret, struct buffer *to, char *why)
+{
+    struct word rest = {request->path, request->path_bytes};
+    struct resource_path path = {0};
+    char address[ADDRESS_BYTES + 1] = "";
+    const enum root root = resource_take_root(&rest);
+    *ret = (struct resource){0};
+    int status = root != ROOT_SCHEMA ? resource_split_path(rest, root == ROOT_JOBS ? "queue" : "type", &path, why) : 0;
+    if (status == 0) status = resource_choose_kind(root, &path, request->method == HTTP1_POST, ret, why);
+    if (status != 0) return status;
+    const struct pb_method *method = pb_method_of(ret->kind);
+    const bool is_command = method != NULL && !method->is_query;
+    if (is_command != (request->method == HTTP1_POST) || request->method == HTTP1_OTHER ||
+        (request->method == HTTP1_HEAD && root == ROOT_EVENTS)) {
+        ret->methods = is_command               ? "POST"
+                       : root == ROOT_EVENTS    ? "GET"
+                       : ret->kind == KIND_READ ? "GET, HEAD, POST"
+                                                : "GET, HEAD";
+        return REFUSE_REQUEST(
+            405, why, is_command ? "use POST" : "use GET; a message is a POST to /v1/entities/TYPE/KEY/MESSAGE");
+    }
+    if (!is_command && request->body_bytes > 0)
+        return REFUSE_REQUEST(400, why, "a GET has no body; send a message by POST, and a query's fields in the URL");
+    text_append(address, sizeof address, "%s%s%s", path.first, path.count > 1 ? "/" : "", path.middle);
+    address_set(&ret->address, word_of(address));
+    struct pb_builder builder = {method != NULL ? method->request : &pb_watch_entities_request, to, why, 0};
+    return resource_build(request, &path, ret, &builder) ? 0 : 400;
+}
+
+/* --- responses --- */
+
+/* Whether this value of JSON is a whole number that a client may round. */
+static bool resource_is_inexact(struct word value)
+{
+    (void)word_take(&value, "-");
+    return word_to_number(value) > RESOURCE_EXACT_MAX;
+}
+
+/* Copy JSON, with each such number as a string. */
+static void resource_write_record(struct json *json, const char *key, struct word record)
+{
+    const char *copied = record.text, *end = record.text + record.bytes;
+    json_verbatim(json, key, "", 0);
+    for (const char *at = record.text; at < end; at++) {
+        const char *value = at;
+        if (*at == '"') {
+            for (at++; at < end - 1 && *at != '"'; at++) at += *at == '\\';
+            if (at == end) break;
+        } else if (*at == '-' || (*at >= '0' && *at <= '9')) {
+            while (at + 1 < end && at[1] != ',' && at[1] != ']' && at[1] != '}') at++;
+            if (!resource_is_inexact(word_between(value, at + 1))) continue;
+            buffer_append(json->buffer, copied, (size_t)(value - copied));
+            buffer_print(json->buffer, "\"%.*s\"", (int)(at + 1 - value), value);
+            copied = at + 1;
+        }
+    }
+    buffer_append(json->buffer, copied, (size_t)(end - copied));
+}
+
+static void resource_write_word(struct json *json, const char *key, struct word word)
+{
+    json_bytes(json, key, (const uint8_t *)word.text, word.bytes);
+}
+
+/* RFC 3339, with all digits. */
+static void resource_write_timer(struct json *json, uint64_t due_ns)
+{
+    char text[48];
+    struct tm utc;
+    if (due_ns == 0 || gmtime_r(&(time_t){(time_t)(due_ns / 1000000000)}, &utc) == NULL) {
+        json_null(json, "timer");
+        return;
+    }
+    (void)strftime(text, sizeof text, "%Y-%m-%dT%H:%M:%S", &utc);
+    text_append(text, sizeof text, ".%09" PRIu64 "Z", due_ns % 1000000000);
+    json_text(json, "timer", text);
+}
+
+static void resource_write_address(struct json *json, struct word address)
+{
+    resource_write_word(json, "type", word_split(&address, '/'));
+    resource_write_word(json, "key", address);
+}
+
+static void resource_write_entity(struct json *json, const struct pb_entity *entity)
+{
+    json_object(json, NULL);
+    resource_write_address(json, entity->address);
+    resource_write_word(json, "phase", entity->phase);
+    json_bool(json, "stopped", entity->stopped);
+    if (entity->ended) json_bool(json, "ended", true);
+    resource_write_timer(json, entity->timer_ns);
+    if (entity->epoch != 0) json_number(json, "epoch", entity->epoch);
+    resource_write_record(json, "record", entity->record);
+    json_end(json);
+}
+
+/* A comment keeps the connection open. A client takes the id of such an event without telling its user. */
+static void resource_write_event(const struct resource *resource, const struct pb_watch_entities_response *event,
+                                 struct buffer *to)
+{
+    struct json json = json_to_buffer(to);
+    const bool has_data = event->absent || event->entity.address.bytes > 0;
+    buffer_print(to, "%sid: %.*s\n%s%s", has_data ? "" : ":\n", WORD_WHOLE(event->bookmark),
+                 event->absent ? "event: absent\n" : "", has_data ? "data: " : "");
+    if (event->absent) {
+        json_object(&json, NULL);
+        resource_write_address(&json, address_text(&resource->address));
+        json_end(&json);
+    } else if (has_data) {
+        resource_write_entity(&json, &event->entity);
+    }
+    buffer_print(to, "\n");
+}
+
+static void resource_write_members(enum pb_kind kind, union pb_any *response, struct json *json)
+{
+    if (kind == KIND_ASK || kind == KIND_READ) {
+        resource_write_word(json, "phase", response->ask_response.phase);
+        if (response->ask_response.answer.bytes > 0)
+            resource_write_record(json, "answer", response->ask_response.answer);
+        return;
+    }
+    json_array(json, kind == KIND_LIST ? "entities" : "jobs");
+    for (struct pb_entity entity; kind == KIND_LIST && pb_next(&response->list_response.entities, &entity);)
+        resource_write_entity(json, &entity);
+    for (struct pb_job job; kind == KIND_TAKE && pb_next(&response->take_response.jobs, &job);) {
+        json_object(json, NULL);
+        resource_write_word(json, "id", job.id);
+        json_number(json, "attempt", job.attempt);
+        resource_write_word(json, "origin", job.origin);
+        resource_write_word(json, "message", job.message);
+        resource_write_record(json, "fields", job.fields);
+        json_end(json);
+    }
+    json_end(json);
+    if (kind == KIND_LIST && response->list_response.next.bytes > 0)
+        resource_write_word(json, "next", response->list_response.next);
+    if (kind == KIND_LIST && response->list_response.next.bytes == 0) json_null(json, "next");
+}
+
+bool resource_write(const struct resource *resource, struct word bytes, struct buffer *to)
+{
+    const enum pb_kind kind = resource->kind;
+    const struct pb_type *type = kind != KIND_PLAIN ? pb_method_of(kind)->response : &pb_watch_entities_response;
+    struct json json = json_to_buffer(to);
+    union pb_any response;
+    if (!pb_read_as(type, bytes, &response)) return false;
+    if (kind == KIND_PLAIN) {
+        resource_write_event(resource, &response.watch_entities_response, to);
+    } else if (kind == KIND_GET_SCHEMA) {
+        buffer_print(to, "%.*s\n", WORD_WHOLE(response.schema.openapi));
+    } else if (kind == KIND_SHOW) {
+        resource_write_entity(&json, &response.show_response.entity);
+    } else if (kind > KIND_TAKE) {
+        pb_json_write(&json, NULL, type, &response);
+    } else {
+        json_object(&json, NULL);
+        resource_write_members(kind, &response, &json);
+        json_end(&json);
+    }
+    return true;
+}
+
+int resource_status_of(int32_t code)
+{
+    switch (code) {
+    case LOCKSTEP_MALFORMED: return 400;
+    case LOCKSTEP_INTERNAL: return 403;
+    case LOCKSTEP_NO_METHOD:
+    case LOCKSTEP_NO_SUCH_NAME:
+    case LOCKSTEP_ABSENT: return 404;
+    case LOCKSTEP_ENDED: return 410;
+    case LOCKSTEP_KEY_REUSED: return 422;
+    case LOCKSTEP_TOO_MANY: return 429;
+    case LOCKSTEP_FAULTED:
+    case LOCKSTEP_BAD_SIZE:
+    case LOCKSTEP_READ_ONLY: return 500;
+    case LOCKSTEP_MOVED:
+    case LOCKSTEP_FENCED: return 503;
+    case LOCKSTEP_OVER_QUOTA: return 507;
+    case LOCKSTEP_PENDING:
+    case LOCKSTEP_NO_REPLY: return 504;
+    default: return 409;
+    }
+}

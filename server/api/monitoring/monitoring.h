@@ -1,0 +1,22 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* monitoring.h - what operators read: metrics, the overview, the support bundle and health. Thread: loop. */
+#ifndef LOCKSTEP_SERVER_API_MONITORING_MONITORING_H
+#define LOCKSTEP_SERVER_API_MONITORING_MONITORING_H
+
+#include "server/api/calls/calls.h"
+
+/* metrics.c */
+void api_metrics_write(struct api *api, struct buffer *to);
+
+/* overview.c: the route /status.json. Returns the HTTP status. */
+int http_status_json(struct api *api, const struct http1_request *request, struct buffer *body);
+/* The same object with all history and the clients. */
+void overview_write_whole(struct api *api, struct buffer *to);
+
+/* role  enum configuration_role; 0 gives "" */
+const char *member_role_text(unsigned role);
+
+/* health.c */
+void health_tell(struct api *api);
+
+#endif

@@ -1,0 +1,491 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* overview.c - the node's overview as one message: the RPC Overview, and GET /status.json. Thread: loop.
+ * This file judges nothing. The message is on the stack and points into the node's overview, so it must be written out
+ * before the next call into the node. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/param.h>
+#include <time.h>
+
+#include "proto/api/shard_map.h"
+#include "base/text.h"
+#include "proto/json.h"
+#include "proto/lockstep.pb-c.h"
+#include "server/api/monitoring/monitoring.h"
+#include "server/node/health/overview.h"
+#include "transport/tcp/tcp.h"
+
+enum {
+    VIEW_FORMAT = 1,
+    VIEW_CLIENTS_MAX = 30,
+    VIEW_NOTES_MAX = RAFT_MEMBERS_MAX + CONFINEMENTS + 3,
+    VIEW_HEX_BYTES = 33
+};
+enum { VIEW_URL_BYTES = NODE_ADDRESS_BYTES_MAX + 16 };
+
+enum { VIEW_PHASES_MAX = LOCKSTEP_TYPES_MAX * LOCKSTEP_PHASES_MAX };
+
+struct view_application {
+    Lockstep__V1__Application message;
+    Lockstep__V1__Shard shard;
+    Lockstep__V1__MappedShard map[APPLICATION_SHARDS_MAX], *map_list[APPLICATION_SHARDS_MAX];
+    Lockstep__V1__JobQueue queues[APPLICATION_QUEUES_MAX], *queue_list[APPLICATION_QUEUES_MAX];
+    Lockstep__V1__EntityType types[LOCKSTEP_TYPES_MAX], *type_list[LOCKSTEP_TYPES_MAX];
+    Lockstep__V1__EntityPhase phases[VIEW_PHASES_MAX], *phase_list[VIEW_PHASES_MAX];
+};
+
+/* A response, and all that it points to. */
+struct view {
+    struct api *api;
+    const struct overview *overview;
+    Lockstep__V1__OverviewResponse response;
+    Lockstep__V1__ClusterHealth health;
+    Lockstep__V1__ClusterView cluster;
+    Lockstep__V1__Problem problems[OVERVIEW_PROBLEMS_MAX], *problem_list[OVERVIEW_PROBLEMS_MAX];
+    Lockstep__V1__NodeView nodes[RAFT_MEMBERS_MAX], *node_list[RAFT_MEMBERS_MAX];
+    Lockstep__V1__ClusterEvent events[EVENT_LOG_MAX], *event_list[EVENT_LOG_MAX];
+    Lockstep__V1__ClientView clients[VIEW_CLIENTS_MAX], *client_list[VIEW_CLIENTS_MAX];
+    Lockstep__V1__History history;
+    uint64_t columns[6][OVERVIEW_ROWS_MAX];
+    char notes[VIEW_NOTES_MAX][192], *note_list[VIEW_NOTES_MAX];
+    char pages[RAFT_MEMBERS_MAX][VIEW_URL_BYTES];
+    char client_names[VIEW_CLIENTS_MAX][QUOTA_CLIENT_BYTES];
+    char hex[1 + 3 * RAFT_MEMBERS_MAX][VIEW_HEX_BYTES]; /* the cluster's id; each node's id and two hashes */
+    unsigned hex_count;
+    struct view_application application; /* must be last: it is large, so view_fill() does not zero it */
+};
+
+/* --- values --- */
+
+const char *member_role_text(unsigned role)
+{
+    switch (role) {
+    case CONFIGURATION_VOTER: return "voter";
+    case CONFIGURATION_LEARNER: return "learner";
+    case CONFIGURATION_INCOMING: return "joining";
+    case CONFIGURATION_OUTGOING: return "demoted";
+    case CONFIGURATION_LEAVING: return "leaving";
+    default: return "";
+    }
+}
+
+static char *view_id(struct view *view, uint64_t id)
+{
+    char *text = view->hex[view->hex_count++];
+    if (id != 0) snprintf(text, VIEW_HEX_BYTES, "%016" PRIx64, id);
+    return text;
+}
+
+static char *view_hash(struct view *view, struct lockstep_hash hash)
+{
+    char *text = view->hex[view->hex_count++];
+    if ((hash.high | hash.low) != 0) snprintf(text, VIEW_HEX_BYTES, "%016" PRIx64 "%016" PRIx64, hash.high, hash.low);
+    return text;
+}
+
+static uint64_t view_time_ms(const struct view *view, uint64_t age_ms)
+{
+    return view->response.time_ms - MIN(age_ms, view->response.time_ms);
+}
+
+static char *view_name(const struct view *view, unsigned node)
+{
+    return response_text(node != OVERVIEW_NOBODY ? view->overview->nodes[node].listed.name : "");
+}
+
+static char *view_level(enum problem_level level)
+{
+    return response_text(problem_level_names[level]);
+}
+
+/* --- parts --- */
+
+static void view_health(struct view *view)
+{
+    Lockstep__V1__ClusterHealth *to = view->response.health = &view->health;
+    lockstep__v1__cluster_health__init(to);
+    to->level = view_level(view->overview->level);
+    to->text = response_text(view->overview->headline);
+    to->sentence = response_text(view->overview->sentence);
+}
+
+static void view_cluster(struct view *view)
+{
+    static const char *const durabilities[] = {"", "fsync", "os"};
+    const struct overview *from = view->overview;
+    const struct node_options *options = node_options_of(view->api->node);
+    struct node_status *status = &view->api->status;
+    Lockstep__V1__ClusterView *to = view->response.cluster = &view->cluster;
+    lockstep__v1__cluster_view__init(to);
+    to->name = response_text(options->cluster);
+    to->id = view_id(view, node_cluster_id(view->api->node));
+    to->machine = response_text(options->plugin->name);
+    to->machine_version = status->version.text;
+    to->machine_runtime = status->version.runtime.text;
+    if (from->backups.newest_ms != 0) to->backup_ms = view_time_ms(view, from->backups.newest_ms);
+    to->backup_is_continuous =
+        from->backups.continuous_ms != 0 && from->backups.continuous_ms == from->backups.newest_ms;
+    to->durability = response_text(durabilities[api_durability(view->api)]);
+    to->version = response_text(LOCKSTEP_VERSION);
+    to->term = status->raft.term;
+    to->leader = view_name(view, from->leader);
+    if (from->leader != OVERVIEW_NOBODY) to->leader_since_ms = view_time_ms(view, from->leader_ms);
+    to->voters = from->voters;
+    to->may_fail = from->may_fail;
+    to->configuration = status->configuration_index;
+    to->joint = status->joint;
+    to->change = status->change;
+}
+
+static void view_problems(struct view *view)
+{
+    view->response.problems = view->problem_list;
+    view->response.n_problems = view->overview->problem_count;
+    for (size_t i = 0; i < view->response.n_problems; i++) {
+        const struct overview_problem *from = &view->overview->problems[i];
+        Lockstep__V1__Problem *to = view->problem_list[i] = &view->problems[i];
+        lockstep__v1__problem__init(to);
+        to->code = response_text(problem_kinds[from->code].code);
+        to->level = view_level(from->level);
+        to->node = view_name(view, from->node);
+        to->since_ms = view_time_ms(view, from->age_ms);
+        to->text = response_text(from->text);
+        to->advice = response_text(from->advice);
+        to->command = response_text(from->command);
+    }
+}
+
+static char *view_note(struct view *view)
+{
+    size_t i = view->response.n_notes++;
+    return view->note_list[i] = view->notes[i];
+}
+
+/* X12: no problem, because it never passes, and the operator has chosen the setting or the kernel. */
+static void view_note_confinement(struct view *view, enum confinement confinement)
+{
+    const struct overview *o = view->overview;
+    char *note = NULL;
+    for (const struct overview_node *node = o->nodes; node < o->nodes + o->node_count; node++) {
+        if (node->confinement != confinement) continue;
+        if (note == NULL)
+            snprintf(note = view_note(view), sizeof *view->notes, "%s on", confinement_gap(confinement));
+        else
+            text_append(note, sizeof *view->notes, ",");
+        text_append(note, sizeof *view->notes, " %s", node->listed.name);
+    }
+    if (note != NULL) text_append(note, sizeof *view->notes, ".");
+}
+
+static void view_notes(struct view *view)
+{
+    enum { NOTED_LAG_BYTES = 1 << 20 };
+    const struct node_status *status = &view->api->status;
+    const struct node_options *options = node_options_of(view->api->node);
+    const struct transport_observers *observers = &status->observers;
+    view->response.notes = view->note_list;
+    for (enum confinement gap = CONFINEMENT_OFF; gap < CONFINEMENTS; gap++) view_note_confinement(view, gap);
+    if (status->may_upgrade) { /* U1: no problem, because the file may be older than the active version */
+        snprintf(view_note(view), sizeof *view->notes,
+                 "The members' configured file, version %s (%.12s), is not active. If that file is the newer one, run:",
+                 options->plugin->version, version_hex(&options->plugin->file.id).text);
+        snprintf(view_note(view), sizeof *view->notes, "$ lockstep machine upgrade --configured");
+    }
+    for (unsigned peer = 0; peer < options->member_count; peer++) {
+        if (status->members[peer].lag_bytes < NOTED_LAG_BYTES && status->members[peer].lapped == 0) continue;
+        const char *reader = peer == status->leader_peer ? view->response.node : options->members[peer].name;
+        snprintf(view_note(view), sizeof *view->notes,
+                 "%s: %" PRIu64 " bytes behind in shared memory, lapped %" PRIu64 " times", reader,
+                 status->members[peer].lag_bytes, status->members[peer].lapped);
+    }
+    if (observers->count == 0) return;
+    snprintf(view_note(view), sizeof *view->notes,
+             "%s: %" PRIu32 " %s, at most %" PRIu64 " bytes behind, lapped %" PRIu64 " times", view->response.node,
+             observers->count, observers->count == 1 ? "observer" : "observers", observers->lag_bytes,
+             observers->lapped);
+}
+
+static void view_figures(const struct view *view, const struct overview_figures *from, Lockstep__V1__NodeView *to)
+{
+    to->version = response_text(from->version);
+    to->machine_version = response_text(from->machine_version);
+    if (from->running_ms != 0) to->started_ms = view_time_ms(view, from->running_ms);
+    to->term = from->term;
+    to->commit = from->commit;
+    to->durable = from->durable;
+    to->apply_lag_us = from->apply_lag_us;
+    to->disk_free_bytes = from->disk_free_bytes;
+    to->disk_total_bytes = from->disk_total_bytes;
+    to->memory_bytes = from->memory_bytes;
+    to->flush_p99_us = from->flush_p99_us;
+}
+
+/* O6: prefer the monitor port, unless it is on the loopback of another computer. */
+static char *view_page(const struct view *view, const struct overview_node *node, char url[VIEW_URL_BYTES])
+{
+    const struct tls_policy *tls = view->api->options.tls;
+    const char *monitor = node->figures.monitor, *monitor_port = strrchr(monitor, ':');
+    const char *client = node->listed.client, *client_port = strrchr(client, ':');
+    if (client_port == NULL) return url;
+    if (monitor_port == NULL || (tcp_address_is_loopback(monitor) && !tcp_address_is_loopback(client)))
+        text_append(url, VIEW_URL_BYTES, "%s://%s/", tls != NULL && tls->clients == TLS_REQUIRE ? "https" : "http",
+                    client);
+    else if (tcp_address_is_any(monitor))
+        text_append(url, VIEW_URL_BYTES, "http://%.*s%s/", (int)(client_port - client), client, monitor_port);
+    else
+        text_append(url, VIEW_URL_BYTES, "http://%s/", monitor);
+    return url;
+}
+
+static void view_nodes(struct view *view)
+{
+    view->response.nodes = view->node_list;
+    view->response.n_nodes = view->overview->node_count;
+    for (size_t i = 0; i < view->response.n_nodes; i++) {
+        const struct overview_node *from = &view->overview->nodes[i];
+        Lockstep__V1__NodeView *to = view->node_list[i] = &view->nodes[i];
+        lockstep__v1__node_view__init(to);
+        to->name = response_text(from->listed.name);
+        to->id = view_id(view, from->id);
+        to->client = response_text(from->listed.client);
+        to->peer = response_text(from->listed.peer);
+        to->page = view_page(view, from, view->pages[i]);
+        to->member = response_text(member_role_text(from->member));
+        to->priority = from->priority;
+        to->state = response_text(from->state);
+        to->level = view_level(from->level);
+        to->note = response_text(from->note);
+        to->reachable = from->is_heard;
+        to->heard_ms = view_time_ms(view, from->heard_ms);
+        to->role = response_text(from->role);
+        to->path = response_text(from->path);
+        to->applied = from->applied;
+        to->state_hash = view_hash(view, from->hashes.state);
+        to->reply_hash = view_hash(view, from->hashes.replies);
+        to->hash_index = from->hashes.index;
+        to->same = from->is_same;
+        to->allows_shards = from->allows_shards;
+        view_figures(view, &from->figures, to);
+    }
+}
+
+static void view_events(struct view *view)
+{
+    view->response.events = view->event_list;
+    view->response.n_events = view->overview->event_count;
+    for (size_t i = 0; i < view->response.n_events; i++) {
+        const struct logged_event *from = &view->overview->events[i];
+        Lockstep__V1__ClusterEvent *to = view->event_list[i] = &view->events[i];
+        lockstep__v1__cluster_event__init(to);
+        to->seq = from->seq;
+        to->time_ms = view_time_ms(view, from->age_ms);
+        to->level = view_level(from->level);
+        to->node = response_text(from->node);
+        to->text = response_text(from->text);
+    }
+}
+
+/* Each process counts its rows from 0. Clients get these numbers plus a base, so that a `since` from another process
+ * names no row here. The base is a time in microseconds, which JavaScript can still hold exactly. */
+static void view_history(struct view *view, uint64_t since)
+{
+    const struct overview *from = view->overview;
+    uint64_t *base = &view->api->history_base;
+    if (*base == 0) *base = view->response.time_ms * 1000;
+    uint64_t first = since - *base;
+    if (first < from->rows_first || first > from->rows_next) first = from->rows_first;
+    size_t count = from->rows_next - first;
+    Lockstep__V1__History *to = view->response.history = &view->history;
+    lockstep__v1__history__init(to);
+    to->first = *base + first;
+    to->next = to->first + count;
+#define COLUMN(number, name)                                                                                           \
+    for (to->name = view->columns[number]; to->n_##name < count; to->n_##name++)                                       \
+    to->name[to->n_##name] = from->rows[(first + to->n_##name) % OVERVIEW_ROWS_MAX].name
+    COLUMN(0, commands);
+    COLUMN(1, commit_p50_us);
+    COLUMN(2, commit_p99_us);
+    COLUMN(3, flush_p99_us);
+    COLUMN(4, apply_lag_us);
+    COLUMN(5, leader);
+#undef COLUMN
+}
+
+static void view_clients(struct view *view)
+{
+    struct quota_use largest[VIEW_CLIENTS_MAX];
+    view->response.clients = view->client_list;
+    view->response.n_clients = quotas_largest(&view->api->quotas, largest, VIEW_CLIENTS_MAX);
+    for (size_t i = 0; i < view->response.n_clients; i++) {
+        const struct quota *from = largest[i].quota;
+        Lockstep__V1__ClientView *to = view->client_list[i] = &view->clients[i];
+        lockstep__v1__client_view__init(to);
+        to->name = view->client_names[i];
+        text_printable(to->name, QUOTA_CLIENT_BYTES, from->client, strlen(from->client));
+        to->connections = from->used[QUOTA_CONNECTIONS];
+        to->streams = from->used[QUOTA_STREAMS];
+        to->commands = from->used[QUOTA_COMMANDS];
+        to->queries = from->used[QUOTA_QUERIES];
+        to->memory_bytes = from->memory.bytes;
+        to->quota = response_text(largest[i].limit);
+        to->quota_percent = largest[i].percent;
+    }
+}
+
+static void view_types(struct view_application *view, const struct application *figures)
+{
+    size_t phase_count = 0;
+    view->message.types = view->type_list;
+    view->message.n_types = figures->totals.type_count;
+    for (size_t i = 0; i < view->message.n_types; i++) {
+        const struct application_type *from = &figures->types[i];
+        Lockstep__V1__EntityType *to = view->type_list[i] = &view->types[i];
+        lockstep__v1__entity_type__init(to);
+        to->name = response_text(from->name);
+        to->entities = from->entities;
+        to->stopped = from->stopped;
+        to->phases = &view->phase_list[phase_count];
+        for (; to->n_phases < from->phase_count; to->n_phases++) {
+            Lockstep__V1__EntityPhase *phase = to->phases[to->n_phases] = &view->phases[phase_count++];
+            lockstep__v1__entity_phase__init(phase);
+            phase->name = response_text(from->phases[to->n_phases].name);
+            phase->entities = from->phases[to->n_phases].entities;
+        }
+    }
+}
+
+/* Add the queues that have a problem, or the other queues. */
+static void view_queues(struct view *view, bool with_problem)
+{
+    const struct overview_application *application = &view->overview->application;
+    Lockstep__V1__Application *message = &view->application.message;
+    for (size_t i = 0; i < application->figures->totals.queue_count; i++) {
+        const struct application_queue *from = &application->figures->queues[i];
+        if ((from->failed > 0 || application->queues[i].is_stuck) != with_problem) continue;
+        Lockstep__V1__JobQueue *to = message->queues[message->n_queues++] = &view->application.queues[i];
+        lockstep__v1__job_queue__init(to);
+        to->name = response_text(from->name);
+        to->jobs = from->jobs;
+        to->waiting = from->waiting;
+        to->failed = from->failed;
+        if (from->jobs > 0) to->oldest_ms = view_time_ms(view, application->queues[i].age_ms);
+        to->stuck = application->queues[i].is_stuck;
+    }
+}
+
+static void view_shard(struct view *view, const struct application *figures)
+{
+    const struct tls_policy *tls = view->api->options.tls;
+    const struct application_shard *from = &figures->totals.shard;
+    const uint64_t mode = from->mode % pb_shard_mode.count,
+                   status = figures->totals.shard_status % pb_shard_status.count;
+    Lockstep__V1__Shard *to = view->application.message.shard = &view->application.shard;
+    lockstep__v1__shard__init(to);
+    to->number = (uint32_t)from->number;
+    to->shards = (uint32_t)from->shards;
+    to->mode = response_text(mode == SHARD_MODE_SERVING && status > SHARD_STATUS_ACTIVE ? pb_shard_status.names[status]
+                                                                                        : pb_shard_mode.names[mode]);
+    to->buckets = (uint32_t)from->buckets;
+    to->moves = (uint32_t)from->moves;
+    to->outbox_messages = from->outbox_messages;
+    to->outbox_bytes = from->outbox_bytes;
+    to->tls_required = tls != NULL && tls->clients == TLS_REQUIRE;
+    for (to->map = view->application.map_list; to->n_map < figures->totals.map_row_count; to->n_map++) {
+        const struct application_map_row *row = &figures->map_rows[to->n_map];
+        Lockstep__V1__MappedShard *shard = to->map[to->n_map] = &view->application.map[to->n_map];
+        lockstep__v1__mapped_shard__init(shard);
+        shard->number = row->number;
+        shard->buckets = row->buckets;
+        shard->endpoints = response_text(row->endpoints);
+    }
+}
+
+static void view_application(struct view *view)
+{
+    const struct overview_application *from = &view->overview->application;
+    if (from->figures == NULL) return;
+    const struct application_totals *totals = &from->figures->totals;
+    Lockstep__V1__Application *to = view->response.application = &view->application.message;
+    lockstep__v1__application__init(to);
+    to->bytes = totals->bytes;
+    to->quota_bytes = totals->quota_bytes;
+    to->managed = totals->is_managed != 0;
+    to->keys = totals->keys;
+    to->jobs = totals->jobs;
+    to->failed_jobs = totals->failed_jobs;
+    to->dead_letters = totals->dead_letters;
+    to->waiting_messages = totals->waiting_messages;
+    if (totals->waiting_messages > 0) to->oldest_message_ms = view_time_ms(view, from->messages.age_ms);
+    if (totals->shard.number != 0) view_shard(view, from->figures);
+    to->queues = view->application.queue_list;
+    to->queues_left_out = totals->queues_left_out;
+    view_queues(view, true);
+    view_queues(view, false);
+    view_types(&view->application, from->figures);
+}
+
+static void view_fill(struct api *api, const Lockstep__V1__OverviewRequest *request, struct view *ret)
+{
+    struct timespec now;
+    clock_gettime(CLOCK_REALTIME, &now);
+    node_status_read(api->node, &api->status);
+    memset(ret, 0, offsetof(struct view, application));
+    ret->api = api;
+    ret->overview = node_overview(api->node);
+    lockstep__v1__overview_response__init(&ret->response);
+    ret->response.format = VIEW_FORMAT;
+    ret->response.time_ms = (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / API_MS;
+    ret->response.node = view_name(ret, ret->overview->self);
+    view_health(ret);
+    view_cluster(ret);
+    view_problems(ret);
+    view_notes(ret);
+    view_nodes(ret);
+    view_events(ret);
+    view_application(ret);
+    if (request->history) view_history(ret, request->since);
+    if (request->clients) view_clients(ret);
+}
+
+/* --- the ways to ask --- */
+
+static void overview_message(struct call *call, const uint8_t *bytes, size_t n)
+{
+    const Lockstep__V1__OverviewRequest *request =
+        call_request(call, &lockstep__v1__overview_request__descriptor, bytes, n);
+    if (request == NULL) return;
+    struct view view;
+    view_fill(call->connection->api, request, &view);
+    call_respond(call, &view.response.base);
+}
+
+const struct method method_overview = {.message = overview_message};
+
+int http_status_json(struct api *api, const struct http1_request *http, struct buffer *body)
+{
+    Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
+    request.since = UINT64_MAX;
+    struct word since = {http->query, http->query_bytes};
+    if (since.bytes > 0 &&
+        (!word_take(&since, "since=") || ((request.since = word_to_number(since)) == 0 && !word_is(since, "0")))) {
+        buffer_print(body, "the only parameter is since, which is 0, or history.next of the previous answer\n");
+        return 400;
+    }
+    request.history = request.since != UINT64_MAX;
+    struct view view;
+    view_fill(api, &request, &view);
+    struct json json = json_to_buffer(body);
+    json_message(&json, NULL, &view.response.base);
+    return body->incomplete ? 500 : 200;
+}
+
+void overview_write_whole(struct api *api, struct buffer *to)
+{
+    Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
+    struct view view;
+    request.history = request.clients = true;
+    view_fill(api, &request, &view);
+    struct json json = json_to_buffer(to);
+    json_message(&json, NULL, &view.response.base);
+}

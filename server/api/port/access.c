@@ -1,0 +1,242 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* access.c - reads the table [access] and looks names up. Thread: loop. Owns: the rows. */
+#include "server/api/port/access.h"
+
+#include <assert.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/text.h"
+#include "lockstep/errors.h"
+#include "statemachine/entities/records/record.h"
+
+static const char *const permission_names[] = {"monitor", "read",   "write",  "operate",
+                                               "tail",    "deploy", "backup", "shard"};
+enum { PERMISSION_COUNT = sizeof permission_names / sizeof *permission_names };
+_Static_assert(PERMISSIONS_ALL == (1 << PERMISSION_COUNT) - 1, "each permission has a name");
+
+const char *access_permission_name(enum permission permission)
+{
+    return permission_names[__builtin_ctz(permission)];
+}
+
+/* Returns 0 if the value names no permission. */
+static unsigned access_permission_parse(const struct config_value *value)
+{
+    for (unsigned i = 0; value->type == CONFIG_STRING && i < PERMISSION_COUNT; i++)
+        if (strcmp(value->as.string.text, permission_names[i]) == 0) return 1u << i;
+    return 0;
+}
+
+/* Whether the text is the path of a machine's method, or such a path with a star in place of the method's name. */
+static bool access_path_is_valid(const char *text)
+{
+    static const char letters[] = ".0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ_abcdefghijklmnopqrstuvwxyz";
+    if (text[0] != '/' || strlen(text) > LOCKSTEP_METHOD_PATH_BYTES_MAX) return false;
+    const char *slash = text + 1 + strspn(text + 1, letters), *method = slash + 1;
+    if (slash == text + 1 || *slash != '/' || *method == 0) return false;
+    return strcmp(method, "*") == 0 || method[strspn(method, letters + 1)] == 0;
+}
+
+/* The calls that a limited permission such as "write:order" opens; 0 if the value is no such permission. */
+static unsigned access_limited_parse(const struct config_value *value)
+{
+    static const struct {
+        const char *prefix;
+        unsigned permissions;
+        bool (*is_valid)(const char *text);
+    } kinds[] = {{"read:", PERMISSION_READ, name_is_valid},
+                 {"write:", PERMISSION_WRITE, name_is_valid},
+                 {"work:", PERMISSION_READ | PERMISSION_WRITE, name_is_valid},
+                 {"read:", PERMISSION_READ, access_path_is_valid},
+                 {"write:", PERMISSION_WRITE, access_path_is_valid}};
+    static_assert(sizeof "write" + LOCKSTEP_WORD_BYTES <= ACCESS_LIMITED_BYTES, "the longest permission fits");
+    for (size_t i = 0; value->type == CONFIG_STRING && i < sizeof kinds / sizeof *kinds; i++) {
+        const char *text = value->as.string.text;
+        size_t bytes = strlen(kinds[i].prefix);
+        if (strncmp(text, kinds[i].prefix, bytes) == 0 && kinds[i].is_valid(text + bytes)) return kinds[i].permissions;
+    }
+    return 0;
+}
+
+/* Returns false if the row is full. */
+static bool access_limited_add(struct access_row *row, const char *permission)
+{
+    unsigned place = 0;
+    while (place < row->limited_count && strcmp(row->limited[place], permission) < 0) place++;
+    if (place < row->limited_count && strcmp(row->limited[place], permission) == 0) return true;
+    if (row->limited_count == ACCESS_LIMITED_MAX) return false;
+    memmove(row->limited + place + 1, row->limited + place, (row->limited_count++ - place) * sizeof *row->limited);
+    memset(row->limited[place], 0, sizeof *row->limited);
+    strcpy(row->limited[place], permission);
+    return true;
+}
+
+static bool access_row_read(const struct config *config, const struct config_value *list, struct access_row *row,
+                            struct config_error *error)
+{
+    if (!text_is_name(list->key)) {
+        config_complain(config, list->key_place, error, "client name \"%.80s\"; " TEXT_NAME_FORM, list->key);
+        return false;
+    }
+    if (list->type != CONFIG_ARRAY) {
+        config_complain(config, list->place, error,
+                        "%s is %s; write a list of permissions, such as [\"read\", \"write\"]", list->key,
+                        config_type_name(list->type));
+        return false;
+    }
+    text_append(row->name, sizeof row->name, "%s", list->key);
+    for (const struct config_value *value = list->as.children.first; value != NULL; value = value->next) {
+        unsigned permission = access_permission_parse(value), limited = access_limited_parse(value);
+        if (limited != 0 && !access_limited_add(row, value->as.string.text)) {
+            config_complain(config, value->place, error,
+                            "%s has more than %d limited permissions; grant \"read\" or \"write\" instead", list->key,
+                            ACCESS_LIMITED_MAX);
+            return false;
+        }
+        if (permission == 0 && limited == 0) {
+            char known[128] = "";
+            for (unsigned i = 0; i < PERMISSION_COUNT; i++)
+                text_append(known, sizeof known, "%s\"%s\"", i == 0 ? "" : ", ", permission_names[i]);
+            config_complain(
+                config, value->place, error,
+                "%s has an unknown permission; write one of %s, \"read:TYPE\", \"write:TYPE\", \"work:QUEUE\", "
+                "\"read:/SERVICE/METHOD\", \"write:/SERVICE/*\"",
+                list->key, known);
+            return false;
+        }
+        row->permissions |= permission;
+        row->limited_permissions |= limited;
+    }
+    return true;
+}
+
+/* A client is a list of permissions, or a table with that list and a certificate_name. */
+static bool access_client_read(const struct config *config, const struct config_value *client, struct access_row *row,
+                               struct config_error *error)
+{
+    if (client->type != CONFIG_TABLE) return access_row_read(config, client, row, error);
+    for (const struct config_value *value = client->as.children.first; value != NULL; value = value->next) {
+        if (strcmp(value->key, "permissions") == 0 || strcmp(value->key, "certificate_name") == 0) continue;
+        config_complain(
+            config, value->key_place, error,
+            "[access.%.64s] has no key \"%.64s\"; choose one of: certificate_name, permissions. A plain list "
+            "belongs under [access]",
+            client->key, value->key);
+        return false;
+    }
+    const struct config_value *permissions = config_find(client, "permissions");
+    if (permissions == NULL) {
+        config_complain(
+            config, client->place, error,
+            "[access.%.64s] has no permissions; write permissions = [\"read\"], or put a name with a dot in quotes",
+            client->key);
+        return false;
+    }
+    struct config_value list = *permissions;
+    list.key = client->key;
+    list.key_place = client->key_place;
+    return access_row_read(config, &list, row, error);
+}
+
+/* TL7: add the certificate_name of each table in [node] or [access]. The value is a string or a list of strings. */
+static bool access_map_read(const struct config *config, const char *table_name, enum holder_kind kind,
+                            struct certificate_map *map, struct config_error *error)
+{
+    const struct config_value *table = config_find(config_root(config), table_name);
+    if (table == NULL || table->type != CONFIG_TABLE) return true;
+    for (const struct config_value *holder = table->as.children.first; holder != NULL; holder = holder->next) {
+        const struct config_value *names =
+            holder->type == CONFIG_TABLE ? config_find(holder, "certificate_name") : NULL;
+        bool is_list = names != NULL && names->type == CONFIG_ARRAY && names->as.children.count > 0;
+        for (const struct config_value *name = is_list ? names->as.children.first : names; name != NULL;
+             name = is_list ? name->next : NULL) {
+            char why[TLS_WHY_BYTES_MAX] = "certificate_name has no string; write one, such as \"DNS:a.example.org\"";
+            if (name->type == CONFIG_STRING &&
+                certificate_map_add(map, name->as.string.text, kind, holder->key, why) == 0)
+                continue;
+            config_complain(config, name->place, error, "%s", why);
+            return false;
+        }
+    }
+    return true;
+}
+
+/* Compares rows or names, since a row begins with the name. */
+static int access_compare(const void *one, const void *other)
+{
+    return strcmp(one, other);
+}
+
+int access_read(struct access *access, const struct config *config, struct config_error *error)
+{
+    static const struct config_value empty = {.type = CONFIG_TABLE};
+    const struct config_value *table = config_find(config_root(config), "access");
+    if (table == NULL) table = &empty;
+    if (table->type != CONFIG_TABLE) {
+        config_complain(config, table->place, error, "access is %s; write a table [access]",
+                        config_type_name(table->type));
+        return LOCKSTEP_EINVAL;
+    }
+    struct access_row *rows = calloc(table->as.children.count + 1, sizeof *rows);
+    if (rows == NULL) {
+        config_complain(config, table->place, error, "out of memory");
+        return LOCKSTEP_ENOMEM;
+    }
+    size_t count = 0;
+    for (const struct config_value *list = table->as.children.first; list != NULL; list = list->next) {
+        if (access_client_read(config, list, &rows[count++], error)) continue;
+        free(rows);
+        return LOCKSTEP_EINVAL;
+    }
+    qsort(rows, count, sizeof *rows, access_compare);
+    struct access fresh = {.rows = rows, .count = count, .generation = access->generation + 1};
+    if (!access_map_read(config, "node", HOLDER_NODE, &fresh.map, error) ||
+        !access_map_read(config, "access", HOLDER_CLIENT, &fresh.map, error)) {
+        access_close(&fresh);
+        return LOCKSTEP_EINVAL;
+    }
+    fresh.map.generation = fresh.generation;
+    access_close(access);
+    *access = fresh;
+    return 0;
+}
+
+void access_close(struct access *access)
+{
+    certificate_map_close(&access->map);
+    free(access->rows);
+    *access = (struct access){0};
+}
+
+const struct access_row *access_row_of(const struct access *access, const struct holder *holder)
+{
+    static struct access_row none;
+    if (holder->kind != HOLDER_CLIENT || access->count == 0) return &none;
+    const struct access_row *row = bsearch(holder->name, access->rows, access->count, sizeof *row, access_compare);
+    return row != NULL ? row : &none;
+}
+
+bool access_row_has(const struct access_row *row, const char *word, const char *name)
+{
+    size_t bytes = strlen(word);
+    for (unsigned i = 0; i < row->limited_count; i++) {
+        const char *text = row->limited[i];
+        if (strncmp(text, word, bytes) == 0 && strcmp(text + bytes + 1, name) == 0) return true;
+    }
+    return false;
+}
+
+bool access_row_has_method(const struct access_row *row, enum permission permission, const char *path)
+{
+    const char *word = access_permission_name(permission);
+    char service[ACCESS_LIMITED_BYTES];
+    snprintf(service, sizeof service, "%.*s/*", (int)(strrchr(path, '/') - path), path);
+    return access_row_has(row, word, path) || access_row_has(row, word, service);
+}
+
+unsigned access_permissions(const struct access *access, const struct holder *holder)
+{
+    return access_row_of(access, holder)->permissions;
+}

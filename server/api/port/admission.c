@@ -1,0 +1,272 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* admission.c - see admission.h. Thread: loop. Owns: the TLS codecs of the connections.
+ * No connection remembers its permissions: each call looks them up when it opens, so a reloaded [access] counts at once
+ * for new calls. admission_review() brings the open calls up to date. */
+#include "server/api/port/admission.h"
+
+#include <stdio.h>
+#include <sys/param.h>
+#include <time.h>
+
+#include "base/text.h"
+#include "server/api/port/port.h"
+
+enum {
+    ADMISSION_QUIET_MS = 10000,
+    ADMISSION_RENEW_S = API_DEADLINE_MAX_MS / 1000, /* enough for any unary call to finish */
+    ADMISSION_GRACE_S = 3,
+};
+
+/* --- TLS handshakes --- */
+
+static void admission_move_on(struct connection *connection, enum connection_kind next)
+{
+    struct admission *admission = &connection->api->admission;
+    if (connection->kind == CONNECTION_HANDSHAKE) admission->handshakes--;
+    if (next == CONNECTION_HANDSHAKE) admission->handshakes++;
+    connection->kind = next;
+    connection->active_ns = api_now_ns(connection->api);
+    connection_touch(connection);
+}
+
+void admission_begin(struct connection *connection)
+{
+    admission_move_on(connection, CONNECTION_HANDSHAKE);
+    if (tls_open(connection->api->options.tls->context, TLS_CLIENT_PORT, NULL, &connection->tls) != 0)
+        admission_refuse(connection, "this node is out of memory");
+}
+
+bool admission_welcome(struct connection *connection)
+{
+    const struct holder *holder = tls_other(connection->tls);
+    int64_t expires_s = tls_expires_s(connection->tls);
+    admission_move_on(connection, CONNECTION_SNIFFING);
+    connection->api->counters.handshakes++;
+    /* F6: a client that returns with the same certificate is asked again after half of the remaining time. */
+    connection->pass.renew_s = expires_s - MIN(ADMISSION_RENEW_S, (expires_s - time(NULL)) / 2);
+    connection->pass.may_work_for = (admission_permissions(connection) & PERMISSION_SHARD) != 0;
+    return holder->kind != HOLDER_CLIENT || connection->pass.may_work_for || connection_admit(connection, holder->name);
+}
+
+int admission_read_client(struct connection *connection, struct word input)
+{
+    struct admission_state *pass = &connection->pass;
+    struct word rest = input, name = word_of("");
+    const bool has_line = word_take(&rest, RPC_WORKS_FOR);
+    if (!pass->may_work_for) return 0;
+    if (has_line) name = word_before(rest, '\n');
+    if (name.bytes >= COMMAND_CLIENT_BYTES_MAX) return LOCKSTEP_EPROTO;
+    if (has_line ? name.bytes == rest.bytes
+                 : memcmp(input.text, RPC_WORKS_FOR, MIN(input.bytes, strlen(RPC_WORKS_FOR))) == 0)
+        return LOCKSTEP_EUNAVAILABLE;
+    pass->may_work_for = false;
+    pass->works_for = has_line;
+    pass->client = has_line ? (struct holder){.kind = HOLDER_CLIENT} : *tls_other(connection->tls);
+    memcpy(pass->client.name, name.text, name.bytes);
+    if (name.bytes > 0 && !command_client_is_valid(pass->client.name, name.bytes + 1)) return LOCKSTEP_EPROTO;
+    if (!connection_admit(connection, pass->client.name[0] != 0 ? pass->client.name : NULL)) return LOCKSTEP_EFULL;
+    return has_line ? (int)(name.text + name.bytes + 1 - input.text) : 0;
+}
+
+void admission_refuse(struct connection *connection, const char *why)
+{
+    struct api *api = connection->api;
+    char text[TLS_WHY_BYTES_MAX + 128];
+    admission_move_on(connection, CONNECTION_REFUSED);
+    api->counters.handshakes_failed++;
+    audit_refusal(connection, "handshake", GRPC_UNAUTHENTICATED, why);
+    if (api_now_ns(api) < api->admission.quiet_until_ns) return;
+    api->admission.quiet_until_ns = api_now_ns(api) + (uint64_t)ADMISSION_QUIET_MS * API_MS;
+    snprintf(text, sizeof text, "no TLS handshake with the client at %s: %s", connection->address, why);
+    api->options.log(api->options.log_context, NODE_LOG_WARN, "tls", text);
+}
+
+void admission_leave(struct connection *connection)
+{
+    if (connection->kind == CONNECTION_WAITING && connection->unidentified.speaks_tls)
+        admission_refuse(connection, "the handshake could not begin, because too many others were running");
+    else if (connection->kind == CONNECTION_HANDSHAKE)
+        admission_refuse(connection,
+                         "the connection ended during the handshake; check the client's CA file, and that our "
+                         "certificate names the host that the client dials");
+    tls_close(connection->tls);
+    connection->tls = NULL;
+}
+
+/* --- permissions --- */
+
+/* The client whose permissions count. NULL = that client speaks plain text. */
+static const struct holder *admission_holder(const struct connection *connection)
+{
+    if (connection->pass.works_for) return connection->pass.client.name[0] != 0 ? &connection->pass.client : NULL;
+    return connection->tls != NULL ? tls_other(connection->tls) : NULL;
+}
+
+const struct access_row *admission_row(const struct connection *connection)
+{
+    static const struct holder nobody;
+    return access_row_of(connection->api->options.access,
+                         admission_holder(connection) != NULL ? admission_holder(connection) : &nobody);
+}
+
+/* F12: the permissions that a connection can have at most. */
+static unsigned admission_ceiling(const struct connection *connection)
+{
+    if (!connection->pass.works_for) return PERMISSIONS_ALL;
+    bool is_relay =
+        (access_permissions(connection->api->options.access, tls_other(connection->tls)) & PERMISSION_SHARD) != 0;
+    return is_relay && node_shards(connection->api->node) != 0 ? PERMISSION_READ | PERMISSION_WRITE : 0;
+}
+
+unsigned admission_unlimited_permissions(const struct connection *connection)
+{
+    const struct api_options *options = &connection->api->options;
+    if (connection->port == PORT_MONITOR) return PERMISSION_MONITOR; /* O6 */
+    if (connection->port == PORT_OWN) return PERMISSIONS_ALL;        /* U8 */
+    if (admission_holder(connection) != NULL)
+        return admission_row(connection)->permissions & admission_ceiling(connection);
+    return options->tls != NULL && options->tls->clients == TLS_REQUIRE
+               ? 0
+               : admission_ceiling(connection) & ~(unsigned)PERMISSION_DEPLOY; /* F4 */
+}
+
+unsigned admission_permissions(const struct connection *connection)
+{
+    const bool has_row = connection->port != PORT_MONITOR && admission_holder(connection) != NULL;
+    return admission_unlimited_permissions(connection) |
+           (has_row ? admission_row(connection)->limited_permissions & admission_ceiling(connection) : 0);
+}
+
+struct admission_denial admission_deny_named(struct connection *connection, const char *path, const char *word,
+                                             const char *reason)
+{
+    const struct holder *holder = admission_holder(connection);
+    struct admission_denial denial = {.status = holder != NULL ? GRPC_PERMISSION_DENIED : GRPC_UNAUTHENTICATED};
+    if (holder == NULL)
+        snprintf(denial.text, sizeof denial.text,
+                 "this node requires TLS, but the request came in plain text; connect with the cluster's CA and a "
+                 "certificate");
+    else if (holder->kind == HOLDER_CLIENT)
+        snprintf(denial.text, sizeof denial.text,
+                 "client %s lacks the permission \"%s\"%s; grant it under [access] in the nodes' configuration",
+                 holder->name, word, reason);
+    else if (holder->kind == HOLDER_NODE)
+        snprintf(denial.text, sizeof denial.text,
+                 "node %s is no client and lacks the permission \"%s\"; use a certificate from 'lockstep cert client'",
+                 holder->name, word);
+    else if (tls_expires_s(connection->tls) != INT64_MAX)
+        snprintf(
+            denial.text, sizeof denial.text,
+            "this certificate no longer names a client, and lacks the permission \"%s\"; see certificate_name in the "
+            "nodes' configuration",
+            word);
+    else
+        snprintf(denial.text, sizeof denial.text,
+                 "a client without a certificate lacks the permission \"%s\"; make one with 'lockstep cert client'",
+                 word);
+    connection->api->counters.denied++;
+    audit_refusal(connection, path, denial.status, denial.text);
+    return denial;
+}
+
+struct admission_denial admission_deny(struct connection *connection, const char *path, enum permission permission)
+{
+    char others[64] = "";
+    for (unsigned rest = permission & (permission - 1); rest != 0; rest &= rest - 1)
+        text_append(others, sizeof others, " or \"%s\"", access_permission_name(rest));
+    return admission_deny_named(connection, path, access_permission_name(permission), others);
+}
+
+/* --- open connections --- */
+
+static void admission_dismiss(struct connection *connection, char *why)
+{
+    audit_refusal(connection, "connection", GRPC_UNAUTHENTICATED, why);
+    connection_visit_calls(connection, connection->api->owner->call_dismiss, why);
+    if (connection->grpc != NULL) grpc_conn_drain(connection->grpc);
+    connection->last_answer = true;
+    connection_touch(connection);
+}
+
+/* Returns false if the client has had a second to read why it is dismissed. */
+static bool admission_certificate_review(struct connection *connection)
+{
+    struct admission_state *pass = &connection->pass;
+    char why[TLS_WHY_BYTES_MAX];
+    int64_t now_s = time(NULL);
+    bool is_valid = tls_is_valid(connection->tls, connection->api->options.tls->context, now_s, why);
+    if (connection->grpc != NULL && pass->renew_s != INT64_MAX && (!is_valid || now_s >= pass->renew_s)) {
+        pass->renew_s = INT64_MAX;
+        grpc_conn_announce_end(connection->grpc); /* F6: calls that are on their way are still served */
+        connection_touch(connection);
+    }
+    pass->invalid_seconds = is_valid ? 0 : pass->invalid_seconds + 1;
+    if (pass->invalid_seconds == ADMISSION_GRACE_S + 1) admission_dismiss(connection, why);
+    return pass->invalid_seconds <= ADMISSION_GRACE_S + 1;
+}
+
+bool admission_review(struct connection *connection)
+{
+    const struct api_options *options = &connection->api->options;
+    if (connection->kind == CONNECTION_HANDSHAKE &&
+        api_now_ns(connection->api) - connection->active_ns > options->handshake_ns_max)
+        admission_refuse(connection, "the other end did not finish the handshake in time");
+    if (connection->tls == NULL || !tls_is_ready(connection->tls)) return true;
+    if (connection->pass.generation != options->access->generation) {
+        connection->pass.generation = options->access->generation;
+        connection_visit_calls(connection, connection->api->owner->call_review, NULL);
+    }
+    return admission_certificate_review(connection);
+}
+
+/* --- warnings --- */
+
+/* Returns false if the date is still far away. */
+static bool admission_expiry_warning(const char *what, int64_t warn_s, int64_t expires_s, const char *advice,
+                                     struct node_owner_warning *ret)
+{
+    int64_t left_s = expires_s - time(NULL);
+    if (time(NULL) < warn_s) return false;
+    ret->code = PROBLEM_CERTIFICATE_EXPIRING;
+    snprintf(ret->line, sizeof ret->line, "%s %s on %s; %s", what, left_s > 0 ? "expires" : "expired",
+             certificate_date(expires_s).text, advice);
+    return true;
+}
+
+size_t admission_warnings(void *context, struct node_owner_warning ret[NODE_OWNER_WARNINGS_MAX])
+{
+    const struct api *api = context;
+    const struct tls_policy *tls = api->options.tls;
+    size_t count = 0;
+    if (tls == NULL) return 0;
+    count += admission_expiry_warning("this node's certificate", tls->warn_s, tls->expires_s,
+                                      "renew it with 'lockstep cert node', or see why its issuer has not", &ret[count]);
+    count += admission_expiry_warning("the CA", tls->ca_warn_s, tls->ca_expires_s,
+                                      "replace it with 'lockstep cert ca --rotate'", &ret[count]);
+    if (tls->relay_expires_s != 0 && node_shards(api->node) != 0)
+        count += admission_expiry_warning(
+            "the certificate of this node's relay", tls->relay_warn_s, tls->relay_expires_s,
+            "renew it with 'lockstep cert client', or see why its issuer has not", &ret[count]);
+    if (time(NULL) >= tls_context_revocations(tls->context)->outdated_s) /* TL6 */
+        ret[count++] = (struct node_owner_warning){
+            PROBLEM_CRL_OUTDATED, "this node's revocation list is outdated; get the current list from the CA"};
+    if (tls->clients != TLS_REQUIRE)
+        ret[count++] = (struct node_owner_warning){
+            PROBLEM_TLS_OPTIONAL, "clients without TLS have all permissions; set tls.clients = \"require\" when all "
+                                  "clients have certificates"};
+    if (tls->peers != TLS_REQUIRE)
+        ret[count++] = (struct node_owner_warning){
+            PROBLEM_TLS_OPTIONAL, "anybody can act as a node without TLS; set tls.peers = \"require\" when all "
+                                  "nodes run with \"prefer\""};
+    return count;
+}
+
+void admission_warn(struct api *api)
+{
+    struct node_owner_warning warnings[NODE_OWNER_WARNINGS_MAX];
+    size_t count = admission_warnings(api, warnings);
+    if (count > 0 && time(NULL) - api->admission.warned_s < CERTIFICATE_DAY_S) return;
+    api->admission.warned_s = count > 0 ? time(NULL) : 0;
+    for (size_t i = 0; i < count; i++)
+        api->options.log(api->options.log_context, NODE_LOG_WARN, "tls", warnings[i].line);
+}

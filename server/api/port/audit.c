@@ -1,0 +1,298 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* audit.c - see audit.h. Thread: loop; the files are written in libuv's pool. Owns: the lines that wait.
+ * 1  Anybody can cause refusals, so refusals share neither memory nor a file with the calls of operators.
+ * 2  A file is opened for each batch of lines, so that an operator may move the file away at any time.
+ * 3  A full disk must not prevent the repair of a cluster: lines that cannot be written go to the node's log. */
+#include "server/api/port/audit.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/text.h"
+#include "proto/json.h"
+#include "server/api/port/port.h"
+
+enum {
+    AUDIT_BACKLOG_BYTES_MAX = 512 << 10, /* beyond this, operators are refused */
+    AUDIT_WAITING_BYTES_MAX = 4 << 20, /* the backlog, the longest line, and the lines of the calls that run already */
+    AUDIT_LOGGED_BYTES_MAX = 640,      /* a longer line takes several lines of the node's log */
+    AUDIT_REFUSALS_PER_SECOND = 4,
+};
+
+/* --- files --- */
+
+/* Append all lines or none. Returns 0 or an errno. Thread: pool. */
+static int audit_file_append(int fd, const struct buffer *lines)
+{
+    off_t end = lseek(fd, 0, SEEK_END);
+    ssize_t written = write(fd, buffer_bytes(lines), buffer_count(lines));
+    if (written < 0) return errno;
+    if ((size_t)written < buffer_count(lines)) return ftruncate(fd, end) == 0 ? ENOSPC : errno;
+    return fdatasync(fd) == 0 ? 0 : errno;
+}
+
+/* Replace the older file by a full file. Thread: pool. */
+static bool audit_file_rotate(const struct audit_file *file)
+{
+    struct stat about;
+    char older[sizeof file->path + 2];
+    snprintf(older, sizeof older, "%s.1", file->path);
+    return stat(file->path, &about) != 0 || about.st_size < AUDIT_FILE_BYTES_MAX || rename(file->path, older) == 0;
+}
+
+/* Thread: pool. */
+static void audit_file_write(uv_work_t *work)
+{
+    struct audit_file *file = work->data;
+    int fd = audit_file_rotate(file) ? open(file->path, O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC, 0600) : -1;
+    file->error = fd >= 0 ? audit_file_append(fd, &file->writing) : errno;
+    if (fd >= 0) close(fd);
+}
+
+static void audit_log_instead(struct api *api, int error, const char *lines, size_t bytes)
+{
+    char entry[AUDIT_LOGGED_BYTES_MAX + 128];
+    for (size_t at = 0, count; at < bytes; at += count + (lines[at + count] == '\n')) {
+        for (count = 0; count < AUDIT_LOGGED_BYTES_MAX && lines[at + count] != '\n';) count++;
+        if (at == 0 || lines[at - 1] == '\n')
+            snprintf(entry, sizeof entry, "not written (%s): %.*s", strerror(error), (int)count, lines + at);
+        else
+            snprintf(entry, sizeof entry, "continued: %.*s", (int)count, lines + at);
+        api->options.log(api->options.log_context, NODE_LOG_WARN, "audit", entry);
+    }
+}
+
+static void audit_file_start(struct audit_file *file);
+
+static void audit_file_written(uv_work_t *work, int status)
+{
+    (void)status; /* no work is cancelled */
+    struct audit_file *file = work->data;
+    if (file->error != 0)
+        audit_log_instead(file->api, file->error, (const char *)buffer_bytes(&file->writing),
+                          buffer_count(&file->writing));
+    buffer_clear(&file->writing);
+    audit_file_start(file);
+    api_handle_closed(file->api);
+}
+
+static void audit_file_start(struct audit_file *file)
+{
+    if (buffer_count(&file->writing) > 0 || buffer_count(&file->waiting) == 0) return;
+    const struct buffer empty = file->writing;
+    file->writing = file->waiting;
+    file->waiting = empty;
+    file->api->handles++;
+    int rc = uv_queue_work(file->api->options.loop, &file->work, audit_file_write, audit_file_written);
+    lk_assert(rc == 0);
+}
+
+/* End the line that audit_line_begin() has begun, and queue the line. */
+static void audit_file_add(struct audit_file *file, struct json *line)
+{
+    json_end(line);
+    const char *bytes = (const char *)buffer_bytes(line->buffer);
+    const size_t count = buffer_count(line->buffer);
+    if (line->buffer->incomplete) /* only without memory: the texts are brief */
+        file->api->options.log(file->api->options.log_context, NODE_LOG_WARN, "audit", "a line is lost: no memory");
+    else if (!buffer_append(&file->waiting, bytes, count))
+        audit_log_instead(file->api, ENOBUFS, bytes, count);
+    audit_file_start(file);
+}
+
+static void audit_file_open(struct audit_file *file, struct api *api, const char *name)
+{
+    file->api = api;
+    file->work.data = file;
+    snprintf(file->path, sizeof file->path, "%s/%s", api->options.audit_folder, name);
+    buffer_open(&file->waiting, AUDIT_WAITING_BYTES_MAX);
+    buffer_open(&file->writing, AUDIT_WAITING_BYTES_MAX);
+}
+
+void audit_open(struct api *api)
+{
+    if (api->options.audit_folder == NULL) return;
+    audit_file_open(&api->audit.calls, api, "audit.log");
+    audit_file_open(&api->audit.refusals, api, "refusals.log");
+    audit_file_open(&api->audit.backups, api, "backups.log");
+    buffer_open(&api->audit.line, AUDIT_WAITING_BYTES_MAX);
+    buffer_open(&api->audit.previous, AUDIT_WAITING_BYTES_MAX);
+    api->audit.refusals_left = AUDIT_REFUSALS_BURST;
+}
+
+void audit_close(struct audit *audit)
+{
+    buffer_close(&audit->line);
+    buffer_close(&audit->previous);
+    buffer_close(&audit->calls.waiting);
+    buffer_close(&audit->calls.writing);
+    buffer_close(&audit->backups.waiting);
+    buffer_close(&audit->backups.writing);
+    buffer_close(&audit->refusals.waiting);
+    buffer_close(&audit->refusals.writing);
+}
+
+/* --- lines --- */
+
+static struct json audit_json(struct audit *audit)
+{
+    buffer_clear(&audit->line);
+    return json_to_buffer(&audit->line);
+}
+
+/* Begin a line with the present time. */
+static struct json audit_line_begin(struct audit *audit)
+{
+    char text[40];
+    struct timespec now;
+    struct tm utc;
+    clock_gettime(CLOCK_REALTIME, &now);
+    strftime(text, sizeof text, "%Y-%m-%dT%H:%M:%S", gmtime_r(&now.tv_sec, &utc));
+    text_append(text, sizeof text, ".%03ldZ", now.tv_nsec / API_MS);
+    struct json line = audit_json(audit);
+    json_object(&line, NULL);
+    json_text(&line, "time", text);
+    return line;
+}
+
+static void audit_put_caller(struct json *line, const struct connection *connection, const char *what)
+{
+    json_text(line, "name", connection->quota->is_named ? connection->quota->client : "");
+    json_text(line, "address", connection->address);
+    json_brief_text(line, "call", what);
+}
+
+static void audit_put_status(struct json *line, enum grpc_status status, const char *why)
+{
+    json_text(line, "outcome", grpc_status_name((int)status));
+    if (why[0] != 0) json_brief_text(line, "why", why);
+}
+
+/* --- calls --- */
+
+static bool audit_covers(const struct audit_entry *call)
+{
+    if (call->permission == PERMISSION_BACKUP && call->fields == NULL && call->connection->has_read_backup)
+        return false;
+    return (call->permission & (PERMISSION_OPERATE | PERMISSION_BACKUP)) != 0 && !call->is_written &&
+           call->connection->api->options.audit_folder != NULL;
+}
+
+/* A client that may only make backups must not push the operators' lines out of their file. */
+static struct audit_file *audit_file_of(const struct audit_entry *call)
+{
+    struct audit *audit = &call->connection->api->audit;
+    return call->permission == PERMISSION_BACKUP ? &audit->backups : &audit->calls;
+}
+
+static bool audit_has_space(const struct audit_file *file)
+{
+    return buffer_count(&file->waiting) <= AUDIT_BACKLOG_BYTES_MAX; /* F7 */
+}
+
+bool audit_request(struct audit_entry *call, const ProtobufCMessage *request)
+{
+    struct connection *connection = call->connection;
+    if (!audit_covers(call)) return true;
+    if (!audit_has_space(audit_file_of(call))) return false;
+    struct json fields = audit_json(&connection->api->audit);
+    fields.depth = 1; /* within the object of the line, which audit_outcome() writes */
+    audit_put_caller(&fields, connection, call->path);
+    json_brief_message(&fields, "arguments", request);
+    const size_t count = buffer_count(fields.buffer);
+    call->fields = fields.buffer->incomplete ? NULL : pool_take(&connection->budget, count + 1);
+    if (call->fields == NULL) return false;
+    memcpy(call->fields, buffer_bytes(fields.buffer), count);
+    call->fields[count] = 0;
+    return true;
+}
+
+void audit_outcome(struct audit_entry *call, enum grpc_status status, const char *message,
+                   const ProtobufCMessage *response)
+{
+    struct audit *audit = &call->connection->api->audit;
+    if (!audit_covers(call)) return;
+    call->is_written = true;
+    if (call->fields == NULL) { /* the call ended before it could run */
+        audit_refusal(call->connection, call->path, status, message);
+        return;
+    }
+    const size_t count = strlen(call->fields);
+    bool is_repeated =
+        count == buffer_count(&audit->previous) && memcmp(call->fields, buffer_bytes(&audit->previous), count) == 0;
+    if (!call->will_repeat || !is_repeated) {
+        buffer_clear(&audit->previous);
+        (void)buffer_append(&audit->previous, call->fields, count);
+        struct json line = audit_line_begin(audit);
+        json_verbatim(&line, NULL, call->fields, count);
+        audit_put_status(&line, status, message);
+        if (response != NULL) json_brief_message(&line, "result", response);
+        audit_file_add(audit_file_of(call), &line);
+    }
+    pool_give(&call->connection->budget, call->fields);
+}
+
+int audit_operation(const struct connection *connection, const char *path, const char *noun, const uint8_t *request,
+                    size_t bytes)
+{
+    struct api *api = connection->api;
+    if (api->options.audit_folder == NULL) return 0;
+    if (bytes > AUDIT_REQUEST_BYTES_MAX) return LOCKSTEP_ETOOBIG;
+    if (!audit_has_space(&api->audit.calls)) return LOCKSTEP_EFULL;
+    struct json fields = audit_line_begin(&api->audit);
+    audit_put_caller(&fields, connection, path);
+    if (bytes > 0) json_bytes(&fields, noun, request, bytes);
+    audit_file_add(&api->audit.calls, &fields);
+    return 0;
+}
+
+/* --- refusals --- */
+
+/* Whether a refusal gets a line. If the limit forbids the line, the refusal is counted. */
+static bool audit_refusal_admit(struct api *api)
+{
+    struct audit *audit = &api->audit;
+    if (api->options.audit_folder == NULL) return false;
+    if (audit->refusals_left == 0) {
+        audit->omitted++;
+        return false;
+    }
+    audit->refusals_left--;
+    return true;
+}
+
+void audit_refusal(const struct connection *connection, const char *what, enum grpc_status status, const char *why)
+{
+    if (!audit_refusal_admit(connection->api)) return;
+    struct json fields = audit_line_begin(&connection->api->audit);
+    audit_put_caller(&fields, connection, what);
+    audit_put_status(&fields, status, why);
+    audit_file_add(&connection->api->audit.refusals, &fields);
+}
+
+void api_audit_peer(struct api *api, const char *host, const char *why)
+{
+    if (!audit_refusal_admit(api)) return;
+    struct json fields = audit_line_begin(&api->audit);
+    json_brief_text(&fields, "name", "");
+    json_brief_text(&fields, "address", host);
+    json_brief_text(&fields, "call", "peer handshake");
+    audit_put_status(&fields, GRPC_UNAUTHENTICATED, why);
+    audit_file_add(&api->audit.refusals, &fields);
+}
+
+void audit_second(struct audit *audit)
+{
+    if (audit->refusals_left + AUDIT_REFUSALS_PER_SECOND <= AUDIT_REFUSALS_BURST)
+        audit->refusals_left += AUDIT_REFUSALS_PER_SECOND;
+    if (audit->omitted == 0) return;
+    struct json fields = audit_line_begin(audit);
+    json_number(&fields, "omitted", audit->omitted);
+    audit_file_add(&audit->refusals, &fields);
+    audit->omitted = 0;
+}

@@ -1,0 +1,306 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* quotas.c - see quotas.h. The table is a balanced tree, so that no choice of addresses makes a search slow. */
+#include "server/api/port/quotas.h"
+
+#include <inttypes.h>
+#include <search.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "server/api/port/port.h"
+
+enum {
+    QUOTA_MONITOR_BYTES_MAX = 64 << 20,
+    QUOTA_QUANTUM_NS = 250000,
+    QUOTA_ASKING_NS = 1000 * API_MS,
+    /* A longer visit means that the thread was not running, which is not the client's fault. */
+    QUOTA_DEBT_NS_MAX = 10 * API_MS,
+};
+
+static const char *const quota_units[] = {
+    [QUOTA_CONNECTIONS] = "connections",
+    [QUOTA_STREAMS] = "streams and watchers",
+    [QUOTA_COMMANDS] = "waiting commands",
+    [QUOTA_COMMAND_BYTES] = "bytes of waiting commands",
+    [QUOTA_QUERIES] = "waiting queries",
+    [QUOTA_QUERY_BYTES] = "bytes of waiting queries",
+    [QUOTA_FORWARDS] = "waiting requests at a follower",
+    [QUOTA_MEMORY] = "bytes of memory",
+    [QUOTA_SESSIONS] = "sessions",
+};
+static_assert(sizeof quota_units / sizeof *quota_units == QUOTA_NONE, "a row for each kind");
+
+/* --- limits --- */
+
+static uint64_t quota_of(const struct api *api, uint64_t whole)
+{
+    uint32_t percent = api->options.quota_percent;
+    return percent < 100 ? (whole * percent + 99) / 100 : UINT64_MAX;
+}
+
+void quotas_open(struct api *api)
+{
+    const uint64_t wholes[QUOTA_SESSIONS] = {
+        [QUOTA_CONNECTIONS] = api->options.connections_max,
+        [QUOTA_STREAMS] = API_WATCHERS_MAX,
+        [QUOTA_COMMANDS] = api->options.proposals_max,
+        [QUOTA_COMMAND_BYTES] = node_ring_share(node_options_of(api->node)->ring_bytes),
+        [QUOTA_QUERIES] = api->options.queries_max,
+        [QUOTA_QUERY_BYTES] = 4 << 20, /* the default capacity for parked queries */
+        [QUOTA_FORWARDS] = NODE_FORWARDS_MAX,
+        [QUOTA_MEMORY] = API_POOL_BYTES_MAX,
+    };
+    for (unsigned kind = 0; kind < QUOTA_SESSIONS; kind++) api->quotas.limits[kind] = quota_of(api, wholes[kind]);
+    memcpy(api->quotas.wholes, wholes, sizeof wholes);
+    TAILQ_INIT(&api->quotas.due[false]);
+    TAILQ_INIT(&api->quotas.due[true]);
+    TAILQ_INIT(&api->quotas.idle);
+    TAILQ_INIT(&api->quotas.monitor.dirty);
+    pool_open(&api->quotas.monitor.memory, QUOTA_MONITOR_BYTES_MAX);
+}
+
+uint64_t quota_limit(const struct api *api, enum quota_kind kind)
+{
+    if (kind != QUOTA_SESSIONS) return api->quotas.limits[kind];
+    return quota_of(api, quota_of(api, node_sessions(api->node)->sessions_max));
+}
+
+static bool quota_forwards_reach(const struct connection *connection, uint64_t limit)
+{
+    const struct node *node = connection->api->node;
+    const uint64_t *used = connection->quota->used;
+    return used[QUOTA_COMMANDS] + used[QUOTA_QUERIES] >= limit && node_leader(node) != node_options_of(node)->self;
+}
+
+enum quota_kind quota_reached(const struct connection *connection, bool is_query, size_t request_bytes)
+{
+    const uint64_t *used = connection->quota->used, *limits = connection->api->quotas.limits;
+    enum quota_kind count = is_query ? QUOTA_QUERIES : QUOTA_COMMANDS;
+    enum quota_kind bytes = is_query ? QUOTA_QUERY_BYTES : QUOTA_COMMAND_BYTES;
+    if (used[count] >= limits[count]) return count;
+    if (used[bytes] >= limits[bytes] && request_bytes > 0) return bytes;
+    return quota_forwards_reach(connection, limits[QUOTA_FORWARDS]) ? QUOTA_FORWARDS : QUOTA_NONE;
+}
+
+void quota_note_request(const struct connection *connection)
+{
+    struct quotas *all = &connection->api->quotas;
+    if (all->asker != connection->quota) all->others_until_ns = all->asker_until_ns;
+    all->asker = connection->quota;
+    all->asker_until_ns = api_now_ns(connection->api) + QUOTA_ASKING_NS;
+}
+
+static bool quota_others_ask(const struct connection *connection)
+{
+    const struct quotas *all = &connection->api->quotas;
+    return api_now_ns(connection->api) < (all->asker == connection->quota ? all->others_until_ns : all->asker_until_ns);
+}
+
+static uint64_t quota_for_streams(uint64_t limit)
+{
+    return limit - limit / 8;
+}
+
+bool quota_holds_streams(const struct connection *connection)
+{
+    const uint64_t *used = connection->quota->used, *limits = connection->api->quotas.limits;
+    if (used[QUOTA_COMMANDS] > limits[QUOTA_COMMANDS] / 4 && quota_others_ask(connection)) return true;
+    return used[QUOTA_COMMANDS] >= quota_for_streams(limits[QUOTA_COMMANDS]) ||
+           used[QUOTA_COMMAND_BYTES] >= quota_for_streams(limits[QUOTA_COMMAND_BYTES]) ||
+           quota_forwards_reach(connection, quota_for_streams(limits[QUOTA_FORWARDS]));
+}
+
+struct quota_text quota_refusal(const struct connection *connection, enum quota_kind kind)
+{
+    struct quota_text why;
+    connection->api->counters.over_quota++;
+    snprintf(why.text, sizeof why.text,
+             "client %s has reached its quota of %" PRIu64 " %s; use fewer, or raise limits.client_quota",
+             connection->quota->client, quota_limit(connection->api, kind), quota_units[kind]);
+    return why;
+}
+
+/* --- the table --- */
+
+const char *quota_name(const struct quota *quota)
+{
+    return quota->is_named ? quota->client : NULL;
+}
+
+static int quota_compare(const void *left, const void *right)
+{
+    const struct quota *a = left, *b = right;
+    if (a->is_unidentified != b->is_unidentified) return a->is_unidentified - b->is_unidentified;
+    return a->is_named != b->is_named ? a->is_named - b->is_named : strcmp(a->client, b->client);
+}
+
+/* Find a client's quota, or add it. Returns NULL without memory. */
+static struct quota *quota_find(struct api *api, const char *client, enum quota_holder holder)
+{
+    struct quota *fresh = calloc(1, sizeof *fresh);
+    if (fresh == NULL) return NULL;
+    snprintf(fresh->client, sizeof fresh->client, "%s", client);
+    fresh->is_named = holder == QUOTA_OF_NAME;
+    fresh->is_unidentified = holder == QUOTA_OF_UNIDENTIFIED;
+    pool_open_part(&fresh->memory, &api->pool, quota_limit(api, QUOTA_MEMORY));
+    TAILQ_INIT(&fresh->dirty);
+    TAILQ_INIT(&fresh->idle);
+    TAILQ_INIT(&fresh->unidentified);
+    TAILQ_INIT(&fresh->waiting);
+    struct quota **found = tsearch(fresh, &api->quotas.tree, quota_compare);
+    struct quota *quota = found != NULL ? *found : NULL;
+    if (quota != fresh) free(fresh);
+    return quota;
+}
+
+bool quota_join(struct connection *connection, const char *client, enum quota_holder holder)
+{
+    lk_assert(connection->grpc == NULL);
+    struct quota *quota = quota_find(connection->api, client, holder);
+    if (quota == NULL) return false;
+    unidentified_remove(connection);
+    quota->references++;
+    quota->used[QUOTA_CONNECTIONS]++;
+    pool_budget_move(&connection->budget, &quota->memory);
+    pool_budget_move(&connection->held, &quota->memory);
+    pool_budget_move(&connection->answers, &quota->memory);
+    quota_enqueue(connection, QUEUE_NONE);
+    if (connection->quota != NULL) connection->quota->used[QUOTA_CONNECTIONS]--;
+    quota_leave(connection);
+    connection->quota = quota;
+    return true;
+}
+
+void quota_join_monitor(struct connection *connection)
+{
+    connection->quota = &connection->api->quotas.monitor;
+    connection->quota->used[QUOTA_CONNECTIONS]++;
+    connection->budget.pool = &connection->quota->memory;
+}
+
+void quota_leave(struct connection *connection)
+{
+    struct quota *quota = connection->quota;
+    if (quota == NULL || connection->port == PORT_MONITOR || --quota->references > 0) return;
+    if (connection->api->quotas.asker == quota) connection->api->quotas.asker = NULL;
+    tdelete(quota, &connection->api->quotas.tree, quota_compare);
+    pool_close(&quota->memory);
+    free(quota);
+}
+
+/* --- the largest clients --- */
+
+static struct quota_use quota_use_of(const struct quotas *quotas, const struct quota *quota)
+{
+    static const char *const names[] = {[QUOTA_CONNECTIONS] = "connections",
+                                        [QUOTA_STREAMS] = "streams",
+                                        [QUOTA_COMMANDS] = "commands",
+                                        [QUOTA_COMMAND_BYTES] = "command bytes",
+                                        [QUOTA_QUERIES] = "queries",
+                                        [QUOTA_QUERY_BYTES] = "query bytes",
+                                        [QUOTA_MEMORY] = "memory"};
+    struct quota_use use = {.quota = quota, .limit = ""};
+    for (unsigned kind = 0; kind <= QUOTA_MEMORY; kind++) {
+        if (kind == QUOTA_FORWARDS) continue;
+        uint64_t used = kind == QUOTA_MEMORY ? quota->memory.bytes : quota->used[kind];
+        uint32_t percent = used > 0 ? (uint32_t)(100 * used / MIN(quotas->limits[kind], quotas->wholes[kind])) : 0;
+        if (percent > use.percent) use = (struct quota_use){quota, names[kind], percent};
+    }
+    return use;
+}
+
+static bool quota_use_exceeds(struct quota_use a, struct quota_use b)
+{
+    if (a.percent != b.percent) return a.percent > b.percent;
+    return a.quota->used[QUOTA_CONNECTIONS] > b.quota->used[QUOTA_CONNECTIONS];
+}
+
+struct quota_ranking {
+    const struct quotas *quotas;
+    struct quota_use *uses; /* the largest first */
+    size_t count, capacity;
+};
+
+static void quota_rank(const void *tree_node, VISIT visit, void *context)
+{
+    if (visit != postorder && visit != leaf) return; /* an inner node is visited three times */
+    struct quota_ranking *ranking = context;
+    struct quota_use use = quota_use_of(ranking->quotas, *(struct quota *const *)tree_node);
+    if (use.quota->is_unidentified) return;
+    size_t at = ranking->count;
+    while (at > 0 && quota_use_exceeds(use, ranking->uses[at - 1])) at--;
+    if (at == ranking->capacity) return;
+    if (ranking->count < ranking->capacity) ranking->count++;
+    memmove(&ranking->uses[at + 1], &ranking->uses[at], (ranking->count - 1 - at) * sizeof use);
+    ranking->uses[at] = use;
+}
+
+size_t quotas_largest(const struct quotas *quotas, struct quota_use *ret, size_t capacity)
+{
+    struct quota_ranking ranking = {.quotas = quotas, .uses = ret, .capacity = capacity};
+    twalk_r(quotas->tree, quota_rank, &ranking);
+    return ranking.count;
+}
+
+/* --- queues --- */
+
+void quota_enqueue(struct connection *connection, enum connection_queue queue)
+{
+    struct quotas *all = &connection->api->quotas;
+    struct quota *quota = connection->quota;
+    /* Idle connections are closed to make space for clients. Unidentified connections and those of the monitor port
+     * take none of that space. */
+    if (queue == QUEUE_IDLE && (connection->port == PORT_MONITOR || quota->is_unidentified)) queue = QUEUE_NONE;
+    if (connection->queue == queue) return;
+    struct quota_list *due = &all->due[quota->is_unidentified];
+    if (connection->queue == QUEUE_DIRTY) {
+        TAILQ_REMOVE(&quota->dirty, connection, quota_link);
+        if (TAILQ_EMPTY(&quota->dirty)) TAILQ_REMOVE(due, quota, link);
+    } else if (connection->queue == QUEUE_IDLE) {
+        TAILQ_REMOVE(&quota->idle, connection, quota_link);
+        TAILQ_REMOVE(&all->idle, connection, idle_link);
+    }
+    connection->queue = queue;
+    if (queue == QUEUE_DIRTY) {
+        /* At the head of the list, so that a client uses its credit up even if its queue is often empty. */
+        if (TAILQ_EMPTY(&quota->dirty) && quota->credit_ns > 0)
+            TAILQ_INSERT_HEAD(due, quota, link);
+        else if (TAILQ_EMPTY(&quota->dirty))
+            TAILQ_INSERT_TAIL(due, quota, link);
+        TAILQ_INSERT_TAIL(&quota->dirty, connection, quota_link);
+    } else if (queue == QUEUE_IDLE) {
+        TAILQ_INSERT_TAIL(&quota->idle, connection, quota_link);
+        TAILQ_INSERT_TAIL(&all->idle, connection, idle_link);
+    }
+}
+
+struct connection *quotas_next(struct quotas *quotas)
+{
+    /* Z2: while clients wait, all unidentified connections together get half of the time, however many addresses they
+     * have. */
+    bool unidentified_go =
+        TAILQ_EMPTY(&quotas->due[false]) || (!TAILQ_EMPTY(&quotas->due[true]) && quotas->unidentified_lead_ns < 0);
+    struct quota_list *due = &quotas->due[unidentified_go];
+    struct quota *quota;
+    while ((quota = TAILQ_FIRST(due)) != NULL && quota->credit_ns <= 0) {
+        if (quota->credit_ns < -QUOTA_DEBT_NS_MAX) quota->credit_ns = -QUOTA_DEBT_NS_MAX;
+        quota->credit_ns += QUOTA_QUANTUM_NS;
+        TAILQ_REMOVE(due, quota, link);
+        TAILQ_INSERT_TAIL(due, quota, link);
+    }
+    return quota != NULL ? TAILQ_FIRST(&quota->dirty) : NULL;
+}
+
+void quota_charge(struct quotas *quotas, struct quota *quota, int64_t spent_ns)
+{
+    int64_t lead_ns = quotas->unidentified_lead_ns + (quota->is_unidentified ? spent_ns : -spent_ns);
+    quotas->unidentified_lead_ns = MAX(-QUOTA_QUANTUM_NS, MIN(lead_ns, QUOTA_DEBT_NS_MAX));
+    quota->credit_ns -= spent_ns;
+}
+
+bool quotas_are_due(const struct quotas *quotas)
+{
+    return !TAILQ_EMPTY(&quotas->due[false]) || !TAILQ_EMPTY(&quotas->due[true]);
+}
