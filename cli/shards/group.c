@@ -205,7 +205,7 @@ static int group_record(struct group *group, uint32_t number, uint64_t cluster_i
     if (!shard_endpoints_are_valid(endpoints, strlen(endpoints)))
         return group_fail(group, LOCKSTEP_EINVAL, "the endpoints of a shard may have 1,023 bytes, without blanks");
     if (strcmp(shard->endpoints, endpoints) == 0) return 0;
-    *shard = (struct shard){MAX(shard->status, (uint64_t)SHARD_STATUS_ACTIVE), shard->version + 1, cluster_id, ""};
+    *shard = (struct shard){MAX(shard->status, (uint64_t)SHARD_STATUS_ACTIVE), 0, shard->version + 1, cluster_id, ""};
     strcpy(shard->endpoints, endpoints);
     group->map.last = MAX(group->map.last, number);
     return 0;
@@ -455,6 +455,10 @@ int group_remove(struct group *group, uint32_t number)
             rc = group_fail(group, LOCKSTEP_EINVAL, "all other shards are leaving, too; add a shard first");
     if (rc != 0) return rc;
     bool answers = group_asks(group, number);
+    if (shard->status != SHARD_STATUS_REMOVED) /* SH15 */
+        shard->last_position = answers && GROUP_CALL(group, number, KIND_GET_SHARD_STATE, &(struct pb_empty){0}) == 0
+                                   ? group->answer.position
+                                   : UINT64_MAX;
     shard->status = SHARD_STATUS_REMOVED;
     rc = group_spread_map(group);
     if (rc == 0 && answers) (void)group_send_map(group, number, KIND_TEACH, word_of(""));

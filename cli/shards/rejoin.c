@@ -230,6 +230,7 @@ static int rejoin_give_up_lost(struct group *group)
         buffer_print(&differences, "shard %" PRIu32 " does not answer, and is given up with all its entities\n",
                      number);
         shard->status = SHARD_STATUS_REMOVED;
+        shard->last_position = UINT64_MAX; /* SH15 */
         shard->cluster_id = ~shard->cluster_id;
         shard->version += VERSION_STEP_OF_NEW_ID;
     }

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* shard.c - `lockstep shard add`, `rebalance`, `remove`, `pause`, `resume` and `rejoin`. cli/shards/group.h does the work. */
 #include <inttypes.h>
+#include <time.h>
 
 #include "base/text.h"
 #include "cli/shards/group_client.h"
@@ -115,6 +116,8 @@ static int shard_remove(struct group_client *client)
         return cli_fail(cli, EXIT_USAGE, "shard remove", "'lockstep shard list' shows the numbers",
                         "'%.60s' is not the number of a shard", cli->words[0]);
     int rc = shard_print_moves(client, group_remove(&client->group, (uint32_t)number));
+    /* SH15: within this time each running watch gets a bookmark after the shard's last position. */
+    if (rc == EXIT_OK) (void)nanosleep(&(struct timespec){1, 200000000}, NULL);
     if (rc == EXIT_OK && !cli->json)
         printf("shard %" PRIu64 " is removed; stop its nodes once no client names them as its endpoints\n", number);
     return rc;

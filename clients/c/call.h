@@ -45,6 +45,8 @@ int client_request_wait(struct lockstep_client *client, const struct method_requ
 void client_expect_shard(struct lockstep_client *client, uint64_t cluster_id);
 /* F12: from now on, this client works for the client with this name. The name must stay valid. */
 void client_work_for(struct lockstep_client *client, const char *name);
+/* Let the deadline of a watch at one shard hold for each response, and not only for the first. */
+void watch_end_in_silence(struct lockstep_watch *watch);
 /* Ask for the map of shards, unless it has come lately. Returns the map that the client has now; NULL = it has none. */
 const struct shard_map *client_refresh_map(struct lockstep_client *client);
 /* Whether the client has no map, because a node has just answered that its cluster is fenced, or is no shard. */

@@ -34,6 +34,7 @@ struct lockstep_watch {
     struct endpoint *at;                   /* valid with `call` */
     uint64_t due_ns;                       /* the end of the pause, or of the timeout of `call`; UINT64_MAX = neither */
     uint64_t give_up_ns;                   /* UINT64_MAX after the first response */
+    bool ends_in_silence;                  /* instead, each response sets give_up_ns anew */
     /* Since the last response: */
     uint32_t failures, quiet_periods;
     uint64_t gone_endpoints; /* a bit for each endpoint that has answered OUT_OF_RANGE */
@@ -75,6 +76,11 @@ int lockstep_watch_open(struct lockstep_client *client, const struct lockstep_wa
     return 0;
 }
 
+void watch_end_in_silence(struct lockstep_watch *watch)
+{
+    watch->ends_in_silence = true;
+}
+
 void lockstep_watch_close(struct lockstep_watch *watch)
 {
     if (watch == NULL) return;
@@ -110,6 +116,17 @@ static bool watch_is_at_removed_shard(const struct lockstep_watch *branch)
     return branch->client->root->routes->map.shards[branch->client->shard].status == SHARD_STATUS_REMOVED;
 }
 
+/* SH15: a removed shard does not answer, and probably never will. */
+static void watch_leave_removed_shard(struct lockstep_watch *branch)
+{
+    const uint64_t position = branch->options.start.position;
+    branch->due_ns = UINT64_MAX;
+    if (position != 0 && position <= branch->client->root->routes->map.shards[branch->client->shard].last_position)
+        watch_finish(
+            branch, LOCKSTEP_EGONE,
+            "a shard was removed and stopped before this watch had its last events; start over without a bookmark");
+}
+
 static void watch_pause(struct lockstep_watch *watch, int error, const char *text)
 {
     uint64_t now_ns = client_now_ns();
@@ -118,7 +135,7 @@ static void watch_pause(struct lockstep_watch *watch, int error, const char *tex
     bool is_final = error == LOCKSTEP_EHANDSHAKE || error == LOCKSTEP_EDENIED; /* K1, K2 */
     if (watch->trunk != NULL && has_tried_all) shards_want_map(watch->trunk->client);
     if (watch->trunk != NULL && has_tried_all && watch_is_at_removed_shard(watch))
-        watch->due_ns = UINT64_MAX;
+        watch_leave_removed_shard(watch);
     else if (is_final || now_ns >= watch->give_up_ns)
         watch_finish(watch, error, text);
 }
@@ -337,7 +354,7 @@ static void watch_answer(void *owner, struct endpoint *from, const uint8_t *byte
     if (response->shards != 0 && watch_notice_shards(watch, response->shards)) return; /* a branch gets these events */
     watch->has_begun = true;
     o->start = (struct lockstep_bookmark){response->next->cluster_id, response->next->position, response->next->number};
-    watch->give_up_ns = UINT64_MAX;
+    watch->give_up_ns = watch->ends_in_silence ? client_now_ns() + o->deadline_ms * CLIENT_MS_NS : UINT64_MAX;
     watch->failures = 0;
     watch->gone_endpoints = 0;
     watch->at->cause[0] = 0;

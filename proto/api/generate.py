@@ -50,7 +50,7 @@ def write_message(name):
         flags = ", .is_repeated = true" * bool(is_repeated) + ", .is_optional = true" * bool(is_optional)
         rows.append(f'{{.name = "{field}", .offset = offsetof(struct {own}, {field}), {row}{flags}}}')
     header.append(f"struct {own} {{ {' '.join(members) or 'char nothing;'} }};\nextern const struct pb_type {own};")
-    fields = f"(const struct pb_field[]){{{', '.join(rows)}}}" if rows else "NULL"
+    fields = f"(const struct pb_field[]){{{', '.join(rows)}}}" if rows else "(const struct pb_field[1]){{.name = NULL}}"
     empty[name] = f"{{{', '.join(defaults)}}}" if defaults else ""
     unset = f"&(const struct {own}){empty[name]}" if defaults else "&pb_zeros"
     source.append(f'const struct pb_type {own} = {{"{name}", sizeof(struct {own}), {len(rows)}, {fields}, {unset}}};')

@@ -26,7 +26,8 @@ bool shard_map_read(struct shard_map *map, const struct pb_shard_map *message)
             shard.status == SHARD_STATUS_UNKNOWN || shard.status >= pb_shard_status.count ||
             !shard_endpoints_are_valid(shard.endpoints.text, shard.endpoints.bytes))
             return false;
-        map->shards[shard.number] = (struct shard){shard.status, shard.version, shard.cluster_id, ""};
+        map->shards[shard.number] =
+            (struct shard){shard.status, shard.last_position, shard.version, shard.cluster_id, ""};
         memcpy(map->shards[shard.number].endpoints, shard.endpoints.text, shard.endpoints.bytes);
         if (shard.number > map->last) map->last = shard.number;
     }
@@ -43,8 +44,12 @@ bool shard_map_read(struct shard_map *map, const struct pb_shard_map *message)
 struct pb_shard_record shard_map_record(const struct shard_map *map, uint32_t number)
 {
     const struct shard *shard = &map->shards[number];
-    return (struct pb_shard_record){number, (enum pb_shard_status)shard->status, shard->version, shard->cluster_id,
-                                    word_of(shard->endpoints)};
+    return (struct pb_shard_record){number,
+                                    (enum pb_shard_status)shard->status,
+                                    shard->version,
+                                    shard->cluster_id,
+                                    word_of(shard->endpoints),
+                                    shard->last_position};
 }
 
 char *shard_map_write(char *to, const struct shard_map *map)
@@ -71,13 +76,16 @@ bool shard_map_merge(struct shard_map *map, const struct shard_map *news)
         struct shard *shard = &map->shards[number];
         const struct shard *other = &news->shards[number];
         uint64_t status = other->status > shard->status ? other->status : shard->status;
+        uint64_t last_position =
+            other->last_position > shard->last_position ? other->last_position : shard->last_position;
         /* An operator and the shard itself may have recorded other endpoints at the same time. */
         bool replaces = other->version > shard->version ||
                         (other->version == shard->version && other->cluster_id == shard->cluster_id &&
                          strcmp(other->endpoints, shard->endpoints) > 0);
-        is_newer |= status != shard->status || replaces;
+        is_newer |= status != shard->status || last_position != shard->last_position || replaces;
         if (replaces) *shard = *other;
         shard->status = status;
+        shard->last_position = last_position;
     }
     if (news->last > map->last) map->last = news->last;
     for (uint32_t bucket = 0; bucket < BUCKETS; bucket++) {

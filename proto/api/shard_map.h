@@ -15,8 +15,9 @@ enum { SHARD_MAP_BYTES_MAX = SHARDS_MAX * (SHARD_ENDPOINTS_BYTES + 64) + BUCKETS
 #define DEAD_LETTERS_OF_A_SHARD UINT64_C(1000000000000)
 
 struct shard {
-    uint64_t status;  /* enum pb_shard_status */
-    uint64_t version; /* of the next two members; a higher version replaces a lower one */
+    uint64_t status;        /* enum pb_shard_status */
+    uint64_t last_position; /* of a removed shard: no later command of its log has an event of an entity */
+    uint64_t version;       /* of the next two members; a higher version replaces a lower one */
     uint64_t cluster_id;
     char endpoints[SHARD_ENDPOINTS_BYTES]; /* HOST:PORT, with commas */
 };

@@ -129,7 +129,7 @@ class Connection(asyncio.Protocol):
                 self._abort()
 
     def has_space(self) -> bool:
-        return len(self._calls) < min(CALLS_MAX, self._settings[MAX_CONCURRENT_STREAMS])
+        return len(self._calls) < min(CALLS_MAX, self._settings[MAX_CONCURRENT_STREAMS] or 1)  # at 0 the call is refused, and pauses
 
     def retire(self) -> None:
         """Take no more calls, and close after the last."""

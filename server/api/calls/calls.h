@@ -167,7 +167,9 @@ extern const struct grpc_pair call_not_appended, call_repeated;
 void call_fail(struct call *call, int error, const char *what);
 /* The same for an answer with an error, whose body may hold the reason. */
 void call_fail_reply(struct call *call, const struct reply *reply, const char *what);
-/* The same for a failure of forward.h. */
+/* Whether this error of forward.h is about the request, and is no outage of its shard. */
+bool forward_error_is_final(const struct call *call, int error);
+/* End the call with a failure of forward.h. */
 void call_fail_forwarded(struct call *call, const struct lockstep_result *result);
 /* End the call because a resource is full that empties slowly; the client may try again in a second. Nothing was
  * appended. */

@@ -142,7 +142,9 @@ static void entity_watch_upstream_ended(void *context, const struct lockstep_res
     watch->failure =
         (struct lockstep_result){.error = result->error, .fate = LOCKSTEP_NOT_APPENDED, .text = watch->failure_text};
     snprintf(watch->failure_text, sizeof watch->failure_text, "%s", result->text);
-    entity_watch_change(call, WATCH_ENDING);
+    /* One entity may have left the silent shard. If it has not, Show ends the call. */
+    const bool is_silent = result->error != LOCKSTEP_EFULL && !forward_error_is_final(call, result->error);
+    entity_watch_change(call, watch->has_key && is_silent ? WATCH_SHOWING : WATCH_ENDING);
 }
 
 static void entity_watch_check_output(struct call *call, bool is_sent)
@@ -221,6 +223,7 @@ static void entity_watch_follow(struct call *call)
          nth++)
         if (map != NULL && map->shards[number].cluster_id == watch->places->cluster_id) break;
     const struct lockstep_watch_options options = {.size = sizeof options,
+                                                   .deadline_ms = watch->has_key ? SHOW_DEADLINE_MS : 0,
                                                    .prefix = cursor.prefix.bytes,
                                                    .prefix_bytes = cursor.prefix.count,
                                                    .exact = cursor.exact,
@@ -234,6 +237,8 @@ static void entity_watch_follow(struct call *call)
                                                    .start_count = watch->has_key ? 0 : watch->place_count};
     if (client == NULL || lockstep_watch_open(client, &options, &watch->upstream) != 0)
         call_finish(call, GRPC_UNAVAILABLE, "this node cannot watch the other shards now; try again");
+    else if (watch->has_key)
+        watch_end_in_silence(watch->upstream);
 }
 
 /* cluster_id  of the shard that has answered */

@@ -358,7 +358,7 @@ static void method_call_forwarded(struct call *call, const struct lockstep_resul
     struct method_call *m = call->method_call;
     struct api *api = method_call_api(call);
     const bool is_outage =
-        result->error == LOCKSTEP_EDENIED ? false : result->error != 0 || result->code == LOCKSTEP_FENCED;
+        result->error != 0 ? !forward_error_is_final(call, result->error) : result->code == LOCKSTEP_FENCED;
     if (m->kind == KIND_TAKE && is_outage) { /* a shard that does not answer must not hold up the jobs of others */
         call->may_be_applied |= result->fate == LOCKSTEP_UNKNOWN;
         if (result->error != LOCKSTEP_EFULL) /* one client's quota must not keep other clients from a shard */
@@ -512,7 +512,11 @@ static void method_call_message(struct call *call, const uint8_t *bytes, size_t 
 {
     struct method_call *m = call->method_call;
     const struct word request = word_of_bytes(bytes, n);
+    struct pb_ask_request ask;
     int rc = method_call_check(call, request);
+    /* Only a stream's client can act on the refusal for an epoch; a node would follow it in a circle. */
+    if (rc == 0 && pb_method_of(m->kind)->request == &pb_ask_request && pb_read(request, &ask) && ask.below_epoch != 0)
+        rc = LOCKSTEP_EINVAL;
     if (rc == 0 && !method_call_keep_request(call, m->kind, request)) rc = LOCKSTEP_EFULL;
     if (rc != 0) {
         call_fail(call, rc, "the request");

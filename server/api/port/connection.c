@@ -419,7 +419,7 @@ static size_t produce(struct connection *connection, uint8_t *to, size_t capacit
     if (connection->kind == CONNECTION_GRPC) return grpc_conn_send(connection->grpc, to, capacity);
     if (connection->kind != CONNECTION_HTTP1) return 0;
     const struct port_owner *owner = connection->api->owner;
-    const uint8_t *input = connection->in != NULL ? connection->in + connection->in_first : NULL;
+    const uint8_t *input = connection->in != NULL ? connection->in + connection->in_first : (const uint8_t *)"";
     in_drop(connection, owner->http_advance(connection, input, in_count(connection), in_has_request(connection)));
     size_t n = owner->http_send(connection, to, capacity);
     /* An incomplete request does not count as activity: a slow client gets silence_ns_max for the whole request. Nor

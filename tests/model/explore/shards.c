@@ -12,9 +12,9 @@
 enum { SHARDS = 3, BUCKETS = 2, CHUNKS = 2, MOVES_MAX = 5, MESSAGES_MAX = 4, EPOCHS = 2 * MOVES_MAX + 1 };
 
 enum state { AWAY, SERVED, PACKING, OFFERED, RECEIVING, UNPACKING };
-/* The reply to .import: a decision, nothing, or ASKS plus the index of a chunk. */
+/* The reply to Import: a decision, nothing, or ASKS plus the index of a chunk. */
 enum reply { TAKEN, DECLINED, SILENT, ASKS };
-/* What the receiver meets during an .import. */
+/* What the receiver meets during an Import. */
 enum luck { LUCK_GOOD, LUCK_DECLINES, LUCK_CLOCK_BEHIND, LUCK_MANY_OLD_CHUNKS };
 
 struct hint {
@@ -28,7 +28,7 @@ struct record {
     uint8_t chunk_count, chunks[CHUNKS]; /* see model_chunk() */
 };
 
-/* The .import commands of a move, and the .settle commands that they have led to. */
+/* The Import commands of a move, and the Settle commands that they have led to. */
 struct offer {
     uint8_t epoch, giver, receiver;
     uint8_t decisions; /* a bit for TAKEN, and a bit for DECLINED */
@@ -37,7 +37,7 @@ struct offer {
 /* The rows of a bucket, for its pair with the other bucket. A message is its place in the order of sending, from 1. */
 struct contents {
     uint8_t sent, confirmed, handled;
-    uint8_t outbox[MESSAGES_MAX]; /* by number; confirmed messages stay here, for old .deliver commands */
+    uint8_t outbox[MESSAGES_MAX]; /* by number; confirmed messages stay here, for old Deliver commands */
     uint8_t waiting[MESSAGES_MAX + 1];
     uint8_t told, heard; /* messages that the bucket's entity has sent, and has handled */
 };
@@ -340,7 +340,7 @@ static void model_take_hint(struct record *r, struct hint hint)
     if (hint.epoch > r->hint.epoch || model_has(PLANT_ANY_HINT)) r->hint = hint;
 }
 
-/* A line "moved" of .confirm, or a map of .learn. */
+/* An item `moved` of Confirm, or the map of Learn. */
 static void model_learn(struct world *w, unsigned b, unsigned shard, unsigned epoch)
 {
     for (uint8_t owner = 0; owner < SHARDS; owner++)

@@ -31,6 +31,8 @@ static struct tls_context *contexts[ROWS];
 static struct access_row rows[SHARDS][ROWS];
 static struct access tables[SHARDS];
 static uint64_t waiting_jobs[SHARDS];
+static log_position
+    removed_at; /* not 0: the map says that the near shard has all buckets, and that the owner was removed here */
 static bool has_relay_certificate;
 static struct client *client;
 
@@ -53,6 +55,7 @@ static void begin(void)
     contexts[ANN] = certificates_context(&certificates, HOLDER_CLIENT, "ann");
     contexts[RELAY] = certificates_context(&certificates, HOLDER_CLIENT, "relay");
     has_relay_certificate = true;
+    removed_at = 0;
     for (unsigned i = 0; i < SHARDS; i++) {
         struct rig *rig = &rigs[i];
         rows[i][ANN] = (struct access_row){.name = "ann", .permissions = PERMISSIONS_ALL & ~PERMISSION_SHARD};
@@ -98,9 +101,10 @@ static uint32_t kind_of(const struct fake_asked *asked)
 static bool answer_routine(unsigned shard)
 {
     struct node *node = &rigs[shard].node;
-    const struct pb_shard_record shards[] = {{1, SHARD_STATUS_ACTIVE, 1, 0xa1, word_of(near->address)},
-                                             {2, SHARD_STATUS_ACTIVE, 1, 0xb2, word_of(owner->address)}};
-    const struct pb_owned_range all = {.count = BUCKETS, .shard = 2};
+    const struct pb_shard_record shards[] = {{1, SHARD_STATUS_ACTIVE, 1, 0xa1, word_of(near->address), 0},
+                                             {2, removed_at != 0 ? SHARD_STATUS_REMOVED : SHARD_STATUS_ACTIVE, 1, 0xb2,
+                                              word_of(owner->address), removed_at}};
+    const struct pb_owned_range all = {.count = BUCKETS, .shard = removed_at != 0 ? 1 : 2, .epoch = removed_at != 0};
     struct word response = word_of("");
     switch (fake_oldest(node)->cancelled ? KIND_KEEP_SESSION : kind_of(fake_oldest(node))) {
     case KIND_GET_MAP:
@@ -252,6 +256,12 @@ TEST(node_forwards_after_its_own_redirect_and_without_a_leader) /* SV18 */
     expect_response(call, PLACED);
 }
 
+TEST(ask_that_names_an_epoch_is_refused_before_any_log)
+{
+    const struct word ask = ENCODED((struct pb_ask_request){.address = word_of("order/1"), .below_epoch = 1});
+    expect_failure(start(ASK_PATH, ask, 0, NULL), GRPC_INVALID_ARGUMENT, "not-appended", "malformed");
+}
+
 TEST(client_may_leave_while_its_call_is_at_the_owner)
 {
     start(ASK_PATH, PLACE, 0, NULL);
@@ -324,6 +334,19 @@ TEST(shard_that_does_not_answer_holds_up_no_job_of_another_shard) /* SV18 */
         answer(near, KIND_TAKE, 0, JOBS);
         expect_response(call, JOBS);
     }
+}
+
+TEST(take_that_is_too_large_keeps_no_other_take_from_a_shard) /* SV18 */
+{
+    const char *path = pb_method_of(KIND_TAKE)->path;
+    waiting_jobs[OWNER] = 1;
+    const struct client_call *call = start(path, TAKE, 0, NULL);
+    (void)await_request(owner, KIND_TAKE);
+    fake_answer(&owner->node, 1, LOCKSTEP_ETOOBIG);
+    expect_failure(call, GRPC_INVALID_ARGUMENT, "not-appended", "limit");
+    start(path, TAKE, 0, METADATA("lockstep-wait", "no"));
+    answer(owner, KIND_TAKE, 0, JOBS);
+    expect_response(call, JOBS);
 }
 
 /* --- watches --- */
@@ -416,6 +439,35 @@ TEST(watch_goes_on_with_the_present_state_when_its_entity_has_moved) /* SV19 */
     RUN_UNTIL(word_is(last_response(call).entity.phase, "moved"));
     change(owner, call, "paid");
     ck_assert(word_is(word_before(last_response(call).bookmark, '-'), "00000000000000b3")); /* with the epoch */
+}
+
+TEST(watch_of_an_entity_asks_again_when_its_shard_is_silent) /* SV19 */
+{
+    const struct client_call *call = watch("order/1", "");
+    change(owner, call, "placed");
+    api_stop(owner->api);
+    near->node.served_epoch = 2;
+    answer(near, KIND_SHOW, 0,
+           ENCODED((struct pb_show_response){.entity = {.address = word_of("order/1"), .phase = word_of("moved")},
+                                             .epoch = 1}));
+    RUN_UNTIL(word_is(last_response(call).entity.phase, "moved"));
+}
+
+TEST_LOOP(watch_of_a_type_ends_if_it_lacks_events_of_a_shard_that_is_gone, 0, 2) /* SH15 */
+{
+    removed_at = 5;
+    near->node.served_epoch = 2;
+    api_stop(owner->api);
+    const char *bookmark = _i == 0 ? NEAR_ID "-1-0," OWNER_ID "-5-0" : NEAR_ID "-1-0," OWNER_ID "-6-0";
+    const struct client_call *call =
+        start(rpc_path(RPC_ENTITY_WATCH),
+              ENCODED((struct pb_watch_entities_request){word_of("order"), word_of(bookmark)}), 0, NULL);
+    answer(near, KIND_SHOW, 0, word_of(""));
+    run_for(2000);
+    if (_i == 0)
+        expect_failure(call, GRPC_OUT_OF_RANGE, "not-appended", "removed");
+    else
+        change(near, call, "a");
 }
 
 TEST(watch_whose_client_does_not_read_is_closed_upstream_and_misses_nothing) /* SV18, W5 */
