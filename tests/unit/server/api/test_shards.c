@@ -447,10 +447,12 @@ TEST(watch_of_an_entity_asks_again_when_its_shard_is_silent) /* SV19 */
     change(owner, call, "placed");
     api_stop(owner->api);
     near->node.served_epoch = 2;
+    (void)await_request(near, KIND_SHOW);
     answer(near, KIND_SHOW, 0,
            ENCODED((struct pb_show_response){.entity = {.address = word_of("order/1"), .phase = word_of("moved")},
                                              .epoch = 1}));
-    RUN_UNTIL(word_is(last_response(call).entity.phase, "moved"));
+    RUN_UNTIL(word_is(word_before(last_response(call).bookmark, '-'), "00000000000000a2")); /* with the epoch */
+    change(near, call, "paid");
 }
 
 TEST_LOOP(watch_of_a_type_ends_if_it_lacks_events_of_a_shard_that_is_gone, 0, 2) /* SH15 */
