@@ -16,6 +16,7 @@
 
 enum { SUBSTREAM_OPENING_MS = 2000, SUBSTREAM_MESSAGES_MAX = 2 /* so that commands gather into large messages */ };
 enum {
+    FIELD_BELOW_EPOCH = 4, /* of AskRequest */
     EPOCH_BYTES = 1 + LOCKSTEP_WIRE_VARINT_BYTES_MAX,
     SUBSTREAM_COMMANDS_MAX = 512,
     SUBSTREAM_BYTES = 256 << 10 /* a message of this size takes no further command */
@@ -26,7 +27,7 @@ struct routed_command {
     struct routed_command *next; /* of the same bucket */
     struct routed_command *next_in_substream;
     struct lockstep_proposal proposal;
-    char *end; /* of the copy of the command, with EPOCH_BYTES of space after it */
+    uint8_t *end; /* of the copy of the command, with EPOCH_BYTES of space after it */
     uint32_t bucket;
     struct lockstep_result result;
     char *kept; /* from malloc: what the result points to */
@@ -259,7 +260,7 @@ static uint32_t routed_substream_gather(const struct routed_substream *substream
         if (bucket->flow > FLOW_STEADY) break;
         ret[count] = command->proposal;
         ret[count].command_bytes +=
-            (size_t)(pb_write(command->end, &(struct pb_ask_request){.below_epoch = bucket->epoch + 1}) - command->end);
+            (size_t)(lockstep_wire_put_uint(command->end, FIELD_BELOW_EPOCH, bucket->epoch + 1) - command->end);
         bytes += command->proposal.command_bytes;
         command = command->next_in_substream;
     }
@@ -354,7 +355,7 @@ static struct routed_command *routed_set_command(struct routed_message *message,
     struct routed_command *command = &message->commands[nth];
     const struct word bytes = word_of_bytes(proposal.command, proposal.command_bytes);
     proposal.command = memcpy(*end, bytes.text, bytes.bytes);
-    char *copy_end = (char *)*end + bytes.bytes;
+    uint8_t *copy_end = *end + bytes.bytes;
     *end += bytes.bytes + EPOCH_BYTES;
     proposal.deadline_ms = message->routed->stream->options.deadline_ms;
     *command = (struct routed_command){.message = message,

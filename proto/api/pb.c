@@ -145,14 +145,16 @@ static size_t pb_put_message(const struct pb_type *type, uint8_t *to, const void
         const void *member = (const char *)message + field->offset;
         const struct word *word = member;
         uint8_t *at = to != NULL ? to + bytes : NULL;
-        if (field->kind <= PB_FIXED64)
-            bytes += pb_put_number(field, at, number, pb_number(field, message));
-        else if (field->is_repeated)
+        if (field->kind <= PB_FIXED64) {
+            const uint64_t value = pb_number(field, message);
+            if (value != 0) bytes += pb_put_number(field, at, number, value);
+        } else if (field->is_repeated) {
             bytes += pb_put_list(field, at, number, *(const struct pb_list *)member);
-        else if (field->kind == PB_MESSAGE)
+        } else if (field->kind == PB_MESSAGE) {
             bytes += pb_put_nested(field, at, number, member);
-        else if (word->bytes > 0 || (field->is_optional && word->text != NULL))
+        } else if (word->bytes > 0 || (field->is_optional && word->text != NULL)) {
             bytes += pb_put_word(at, number, *word);
+        }
     }
     return bytes;
 }

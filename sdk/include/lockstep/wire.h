@@ -71,12 +71,10 @@ static inline bool lockstep_wire_take_fixed(struct lockstep_wire *wire, unsigned
     return true;
 }
 
-/* Read the next field. 1: *ret is filled; 0: end of the message.
- * Errors  LOCKSTEP_EINVAL: truncated, a varint over 64 bits, field number 0, or a group (not part of proto3) */
-static inline int lockstep_wire_next(struct lockstep_wire *wire, struct lockstep_wire_field *ret)
+/* The part of lockstep_wire_next() that takes any field. */
+static inline int lockstep_wire_take_field(struct lockstep_wire *wire, struct lockstep_wire_field *ret)
 {
     uint64_t tag, count;
-    if (wire->at == wire->end) return 0;
     if (!lockstep_wire_take_varint(wire, &tag) || tag >> 3 == 0 || tag > UINT32_MAX) return LOCKSTEP_EINVAL;
     struct lockstep_wire_field field = {(uint32_t)(tag >> 3), (enum lockstep_wire_type)(tag & 7), 0, NULL, 0};
     bool is_valid = false;
@@ -92,6 +90,25 @@ static inline int lockstep_wire_next(struct lockstep_wire *wire, struct lockstep
     }
     if (!is_valid) return LOCKSTEP_EINVAL;
     *ret = field;
+    return 1;
+}
+
+/* Read the next field. 1: *ret is filled; 0: end of the message.
+ * Errors  LOCKSTEP_EINVAL: truncated, a varint over 64 bits, field number 0, or a group (not part of proto3) */
+static inline int lockstep_wire_next(struct lockstep_wire *wire, struct lockstep_wire_field *ret)
+{
+    const uint8_t *at = wire->at;
+    if (at == wire->end) return 0;
+    /* Most fields are a short text or a small number, whose head has two bytes. */
+    if (wire->end - at < 2 || (at[0] | at[1]) >= 0x80 || at[0] < 8) return lockstep_wire_take_field(wire, ret);
+    const bool is_text = (at[0] & 7) == LOCKSTEP_WIRE_BYTES && at[1] <= wire->end - at - 2;
+    if (!is_text && (at[0] & 7) != LOCKSTEP_WIRE_VARINT) return lockstep_wire_take_field(wire, ret);
+    ret->number = (uint32_t)at[0] >> 3;
+    ret->type = is_text ? LOCKSTEP_WIRE_BYTES : LOCKSTEP_WIRE_VARINT;
+    ret->value = is_text ? 0 : at[1];
+    ret->bytes = is_text ? at + 2 : NULL;
+    ret->count = is_text ? at[1] : 0;
+    wire->at = at + 2 + ret->count;
     return 1;
 }
 
