@@ -5,6 +5,7 @@
 #include "base/dial.h"
 
 #include <errno.h>
+#include <stdlib.h>
 #include <string.h>
 
 int dial_begin(int fd, const struct sockaddr *address, socklen_t bytes)
@@ -20,4 +21,27 @@ int dial_begin(int fd, const struct sockaddr *address, socklen_t bytes)
     (void)setsockopt(fd, SOL_SOCKET, SO_LINGER, &(struct linger){1, 0}, sizeof(struct linger)); /* no TIME_WAIT */
     errno = ECONNREFUSED;
     return -1;
+}
+
+bool dial_address_split(const char *address, char host[256], char port[8])
+{
+    const char *colon = strrchr(address, ':');
+    if (colon == NULL) return false;
+    const char *from = address;
+    size_t length = (size_t)(colon - address);
+    if (*from == '[') {
+        if (length < 3 || colon[-1] != ']') return false;
+        from++;
+        length -= 2;
+    } else if (memchr(from, ':', length) != NULL) {
+        return false; /* an IPv6 address without brackets is ambiguous */
+    }
+    size_t digits = strlen(colon + 1);
+    if (length == 0 || length > 255 || digits == 0 || digits > 5) return false;
+    if (strspn(colon + 1, "0123456789") != digits) return false;
+    if (strtoul(colon + 1, NULL, 10) > 65535) return false;
+    memcpy(host, from, length);
+    host[length] = 0;
+    memcpy(port, colon + 1, digits + 1);
+    return true;
 }

@@ -1,9 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* dial.h - connect() for TCP that never keeps a server of this host from its port. Any thread; never allocates. */
+/* dial.h - addresses, and a connect() for TCP that never keeps a server of this host from its port. Any thread; never allocates. */
 #ifndef LOCKSTEP_BASE_DIAL_H
 #define LOCKSTEP_BASE_DIAL_H
 
+#include <stdbool.h>
 #include <sys/socket.h>
+
+/* Split HOST:PORT or [IPV6]:PORT. False: another form, or a port that is not a decimal number up to 65535. */
+bool dial_address_split(const char *address, char host[256], char port[8]);
 
 /* Begin to connect a non-blocking socket. Returns 0, also if the connection is still in progress, or -1 with errno; the
  * caller then closes the socket. A socket that reaches itself gives ECONNREFUSED, because no server listens there. */

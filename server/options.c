@@ -6,6 +6,7 @@
  *   - Nothing is created, opened or resolved here: an error leaves no trace.
  *   - The same file serves every node; only the node's name differs. Paths are relative to the file. */
 #include "base/buffer.h"
+#include "base/dial.h"
 #include "server/api/port/access.h"
 #include "server/server.h"
 
@@ -293,7 +294,7 @@ static struct text_bytes number_write(enum kind kind, uint64_t value)
 static int address_check(struct reader *reader, const struct source *source, const char *key, const char *text)
 {
     char host[256], port[8];
-    if (!tcp_address_split(text, host, port))
+    if (!dial_address_split(text, host, port))
         return complain(reader, source, "%s is \"%s\"; write HOST:PORT, such as \"127.0.0.1:7401\" or \"[::1]:7401\"",
                         key, text);
     if (strtoul(port, NULL, 10) == 0)

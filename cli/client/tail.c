@@ -9,11 +9,11 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/dial.h"
 #include "cli/client/call_json.h"
 #include "cli/client/follow.h"
 #include "cli/common/entity_text.h"
 #include "statemachine/runner/keys.h"
-#include "transport/tcp/tcp.h"
 
 enum { RESULTS = FOLLOW_FLAGS };
 static const struct cli_flag flags[] = {
@@ -164,7 +164,7 @@ static bool tail_is_remote(const char *endpoints)
     struct addrinfo *found;
     if (endpoints == NULL) return false;
     snprintf(first, sizeof first, "%.*s", (int)strcspn(endpoints, ", "), endpoints);
-    if (!tcp_address_split(first, host, port) || getaddrinfo(host, NULL, NULL, &found) != 0) return false;
+    if (!dial_address_split(first, host, port) || getaddrinfo(host, NULL, NULL, &found) != 0) return false;
     int fd = socket(found->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
     bool is_remote = fd >= 0 && bind(fd, found->ai_addr, found->ai_addrlen) != 0 && errno == EADDRNOTAVAIL;
     if (fd >= 0) close(fd);

@@ -5,11 +5,11 @@
 #include <unistd.h>
 
 #include "base/config.h"
+#include "base/dial.h"
 #include "base/text.h"
 #include "cli/common/cli.h"
 #include "cli/common/output.h"
 #include "proto/tls/certificate.h"
-#include "transport/tcp/tcp.h"
 
 #define SECOND_NS    UINT64_C(1000000000)
 #define VALID_NS_MAX (SECOND_NS * CERTIFICATE_DAY_S * 36500)
@@ -127,7 +127,7 @@ static int cert_hosts(const struct cli *cli, const struct config_value *root, co
     const struct config_value *address = cert_setting(node, "client", CONFIG_STRING);
     struct certificate_file previous;
     char host[256], port[8], why[TLS_WHY_BYTES_MAX];
-    if (address != NULL && tcp_address_split(address->as.string.text, host, port))
+    if (address != NULL && dial_address_split(address->as.string.text, host, port))
         text_append(hosts, capacity, "%s,", host);
     if (cli->values[HOST] != NULL)
         text_append(hosts, capacity, "%s", cli->values[HOST]);

@@ -14,6 +14,7 @@
 #include <unistd.h>
 
 #include "base/buffer.h"
+#include "base/dial.h"
 #include "base/text.h"
 #include "cli/common/output.h"
 #include "cli/common/prose.h"
@@ -89,7 +90,7 @@ static struct addrinfo *checker_resolve(struct checker *c, const char *address)
     const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV};
     struct addrinfo *found;
     char host[256], port[8];
-    int error = tcp_address_split(address, host, port) ? getaddrinfo(host, port, &hints, &found) : EAI_NONAME;
+    int error = dial_address_split(address, host, port) ? getaddrinfo(host, port, &hints, &found) : EAI_NONAME;
     if (error == 0) return found;
     snprintf(c->text, sizeof c->text, "%s cannot be resolved: %s; check the name and the name service", address,
              gai_strerror(error));

@@ -33,29 +33,10 @@ static_assert((int)CLIENT_IO_BYTES >= TLS_SOCKET_SPACE_BYTES, "a read leaves no 
 
 /* --- addresses --- */
 
-/* Split HOST:PORT or [HOST]:PORT into host and port, without the brackets. */
-static bool split(const char *address, char host[LOCKSTEP_ENDPOINT_BYTES_MAX], char port[8])
+static bool split(const char *address, char host[256], char port[8])
 {
-    const char *colon = strrchr(address, ':');
-    if (colon == NULL || colon == address) return false;
-    const char *host_begin = address, *host_end = colon;
-    if (address[0] == '[') {
-        if (colon[-1] != ']') return false;
-        host_begin++;
-        host_end--;
-    } else if (memchr(address, ':', (size_t)(colon - address)) != NULL) {
-        return false; /* an IPv6 address without brackets: the port cannot be told apart */
-    }
-    size_t digits = strspn(colon + 1, "0123456789");
-    if (digits == 0 || digits > 5 || colon[1 + digits] != 0) return false;
-    long number = strtol(colon + 1, NULL, 10);
-    if (number < 1 || number > 65535) return false;
-    size_t host_bytes = (size_t)(host_end - host_begin);
-    if (host_bytes == 0 || host_bytes >= LOCKSTEP_ENDPOINT_BYTES_MAX) return false;
-    memcpy(host, host_begin, host_bytes);
-    host[host_bytes] = 0;
-    memcpy(port, colon + 1, digits + 1);
-    return true;
+    return strlen(address) < LOCKSTEP_ENDPOINT_BYTES_MAX && dial_address_split(address, host, port) &&
+           strtol(port, NULL, 10) != 0;
 }
 
 /* The unused learnt endpoint that was dialled longest ago, or NULL. The last named leader is never chosen, even if
@@ -88,8 +69,8 @@ static void endpoint_forget(struct endpoint *endpoint)
 int endpoint_add(struct lockstep_client *client, const char *address, bool listed, struct endpoint **ret, char *why,
                  size_t why_capacity)
 {
-    char host[LOCKSTEP_ENDPOINT_BYTES_MAX], port[8];
-    if (strlen(address) >= LOCKSTEP_ENDPOINT_BYTES_MAX || !split(address, host, port)) {
+    char host[256], port[8];
+    if (!split(address, host, port)) {
         snprintf(why, why_capacity, "endpoint '%.64s': not HOST:PORT; write it as 127.0.0.1:7401 or [::1]:7401",
                  address);
         return LOCKSTEP_EINVAL;
@@ -217,7 +198,7 @@ static void greet(struct endpoint *endpoint, uint64_t now_ns)
                                                       endpoint->address, &endpoint->codec);
     struct client_identity *identity = &endpoint->client->identity;
     (void)client_identity_read(identity); /* K3: the files may have been renewed */
-    char host[LOCKSTEP_ENDPOINT_BYTES_MAX], port[8];
+    char host[256], port[8];
     if (rc == 0 && !split(endpoint->address, host, port)) rc = LOCKSTEP_EINVAL;
     if (rc == 0)
         rc = tls_socket_dial(&endpoint->socket, endpoint->socket.fd, endpoint->is_own_socket ? NULL : identity->context,
@@ -300,7 +281,7 @@ void endpoint_dial(struct endpoint *endpoint, uint64_t now_ns)
         if (lookup_done(endpoint->lookup)) resolved(endpoint, now_ns);
         return;
     }
-    char host[LOCKSTEP_ENDPOINT_BYTES_MAX], port[8];
+    char host[256], port[8];
     bool is_address = split(endpoint->address, host, port);
     lk_assert(is_address);
     struct addrinfo *numeric = resolve_numeric(host, port);

@@ -167,7 +167,7 @@ static void peer_dial(struct peer *peer)
     lk_assert(peer->attempt == NULL);
     lk_assert(!peer->is_resolving);
     peer->dialled_ms = uv_now(tcp->loop);
-    bool split = tcp_address_split(peer->address, host, port);
+    bool split = dial_address_split(peer->address, host, port);
     lk_assert(split); /* tcp_open() and peer_set() have checked the address */
 
     struct sockaddr_in v4 = {.sin_family = AF_INET, .sin_port = htons((uint16_t)atoi(port))};

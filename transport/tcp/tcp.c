@@ -26,6 +26,7 @@
 
 #include "base/assert.h"
 #include "base/crc32c.h"
+#include "base/dial.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
 #include "transport/tcp/internal.h"
@@ -46,35 +47,12 @@ static void tcp_connection_event(uv_poll_t *poll, int status, int events);
 
 /* --- addresses --- */
 
-bool tcp_address_split(const char *address, char host[256], char port[8])
-{
-    const char *colon = strrchr(address, ':');
-    if (colon == NULL) return false;
-    const char *from = address;
-    size_t length = (size_t)(colon - address);
-    if (*from == '[') {
-        if (length < 3 || colon[-1] != ']') return false;
-        from++;
-        length -= 2;
-    } else if (memchr(from, ':', length) != NULL) {
-        return false; /* an IPv6 address without brackets is ambiguous */
-    }
-    size_t digits = strlen(colon + 1);
-    if (length == 0 || length > 255 || digits == 0 || digits > 5) return false;
-    if (strspn(colon + 1, "0123456789") != digits) return false;
-    if (strtoul(colon + 1, NULL, 10) > 65535) return false;
-    memcpy(host, from, length);
-    host[length] = 0;
-    memcpy(port, colon + 1, digits + 1);
-    return true;
-}
-
 bool tcp_address_is_any(const char *address)
 {
     char host[256], port[8];
     struct in_addr four;
     struct in6_addr six;
-    if (!tcp_address_split(address, host, port)) return false;
+    if (!dial_address_split(address, host, port)) return false;
     if (inet_aton(host, &four) != 0) return four.s_addr == htonl(INADDR_ANY);
     return inet_pton(AF_INET6, host, &six) == 1 && IN6_IS_ADDR_UNSPECIFIED(&six);
 }
@@ -84,7 +62,7 @@ bool tcp_address_is_loopback(const char *address)
     char host[256], port[8];
     struct in_addr four;
     struct in6_addr six;
-    if (!tcp_address_split(address, host, port)) return false;
+    if (!dial_address_split(address, host, port)) return false;
     if (inet_aton(host, &four) != 0) return ntohl(four.s_addr) >> IN_CLASSA_NSHIFT == IN_LOOPBACKNET;
     return strcmp(host, "localhost") == 0 || (inet_pton(AF_INET6, host, &six) == 1 && IN6_IS_ADDR_LOOPBACK(&six));
 }
@@ -418,7 +396,7 @@ static int tcp_peer_set(struct transport *t, unsigned number, const char *name, 
     char host[256], port[8];
     if (strcmp(peer->name, name) == 0 && strcmp(peer->address, address) == 0) return 0;
     if (strlen(name) >= sizeof peer->name || strlen(address) >= sizeof peer->address) return LOCKSTEP_EINVAL;
-    if (address[0] != 0 && !tcp_address_split(address, host, port)) return LOCKSTEP_EINVAL;
+    if (address[0] != 0 && !dial_address_split(address, host, port)) return LOCKSTEP_EINVAL;
     int rc = name[0] != 0 ? peer_memory(peer) : 0;
     if (rc != 0) return rc;
     tcp_in_lost(peer);
@@ -509,7 +487,7 @@ static int listen_on(const char *address, int *ret, char *why, size_t why_capaci
     const int on = 1;
     int fd = -1;
     int rc = LOCKSTEP_EINVAL;
-    if (!tcp_address_split(address, host, port)) {
+    if (!dial_address_split(address, host, port)) {
         (void)snprintf(why, why_capacity, "peer address %s: not HOST:PORT; write it like 127.0.0.1:7501", address);
         return LOCKSTEP_EINVAL;
     }
@@ -547,7 +525,7 @@ int tcp_open(const struct tcp_options *options, struct transport **ret, char *wh
     lk_assert(options->self < options->peer_count);
     char host[256], port[8];
     for (unsigned i = 0; i < options->peer_count; i++) {
-        if (options->peers[i].address[0] == 0 || tcp_address_split(options->peers[i].address, host, port)) continue;
+        if (options->peers[i].address[0] == 0 || dial_address_split(options->peers[i].address, host, port)) continue;
         (void)snprintf(why, why_capacity, "peer address %s of node %s: not HOST:PORT; write it like 127.0.0.1:7501",
                        options->peers[i].address, options->peers[i].name);
         return LOCKSTEP_EINVAL;

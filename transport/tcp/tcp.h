@@ -43,8 +43,6 @@ struct tcp_options {
  *         function and does not touch the ring, so the node may be freed before. */
 int tcp_open(const struct tcp_options *options, struct transport **ret, char *why, size_t why_capacity);
 
-/* Split HOST:PORT or [IPV6]:PORT. False: another form, or a port that is not a decimal number up to 65535. */
-bool tcp_address_split(const char *address, char host[256], char port[8]);
 /* Whether HOST is 0.0.0.0 or ::, in any spelling. A node can listen on such an address, but peers cannot use it to
  * connect. */
 bool tcp_address_is_any(const char *address);

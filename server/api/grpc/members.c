@@ -3,6 +3,7 @@
  * waits until the change has ended. If the call ends early, the change continues until the call's deadline. */
 #include <stdio.h>
 
+#include "base/dial.h"
 #include "base/text.h"
 #include "proto/lockstep.pb-c.h"
 #include "server/api/grpc/handlers.h"
@@ -43,8 +44,8 @@ static const char *request_read(const Lockstep__V1__ChangeMemberRequest *from, s
         !member_address_copy(ret->peer, sizeof ret->peer, from->peer))
         return "an address is longer than 271 bytes, or holds blanks or control characters";
     char host[256], port[8];
-    if ((ret->client[0] != 0 && !tcp_address_split(ret->client, host, port)) ||
-        (ret->peer[0] != 0 && !tcp_address_split(ret->peer, host, port)))
+    if ((ret->client[0] != 0 && !dial_address_split(ret->client, host, port)) ||
+        (ret->peer[0] != 0 && !dial_address_split(ret->peer, host, port)))
         return "an address is not HOST:PORT; write it like 127.0.0.1:7401";
     if (tcp_address_is_any(ret->client) || tcp_address_is_any(ret->peer))
         return "nobody can connect to 0.0.0.0 or [::]; give the new node's own address";

@@ -8,6 +8,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/dial.h"
 #include "base/fds.h"
 #include "base/text.h"
 #include "proto/own_socket.h"
@@ -147,7 +148,7 @@ static int bind_to(struct api *api, enum port_kind kind, const char *address, ch
     char host[256], port[8];
     struct addrinfo *found = NULL;
     const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE | AI_NUMERICSERV};
-    if (!tcp_address_split(address, host, port))
+    if (!dial_address_split(address, host, port))
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                          "%s address %s: not HOST:PORT; write it like 127.0.0.1:7401", name, address);
     int error = getaddrinfo(host, port, &hints, &found);

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_tcp.c - peers over loopback: messages arrive whole and in order; hostile input is bounded and counted. */
+#include "base/dial.h"
 #include "tests/unit/transport/ends.h"
 
 #include <arpa/inet.h>
@@ -754,16 +755,16 @@ TEST(corrupt_body_of_a_forwarded_command_is_refused)
 TEST(addresses_are_split_or_refused)
 {
     char host[256], port[8];
-    ck_assert(tcp_address_split("127.0.0.1:7501", host, port));
+    ck_assert(dial_address_split("127.0.0.1:7501", host, port));
     ck_assert_str_eq(host, "127.0.0.1");
     ck_assert_str_eq(port, "7501");
-    ck_assert(tcp_address_split("[::1]:80", host, port));
+    ck_assert(dial_address_split("[::1]:80", host, port));
     ck_assert_str_eq(host, "::1");
-    ck_assert(tcp_address_split("db-1.example.org:0", host, port));
+    ck_assert(dial_address_split("db-1.example.org:0", host, port));
     const char *const wrong[] = {"",           ":",      "host",    "host:", ":80",     "host:80a",
                                  "host:65536", "::1:80", "[::1]80", "[]:80", "host:-1", "host: 80"};
     for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++)
-        ck_assert_msg(!tcp_address_split(wrong[i], host, port), "%s", wrong[i]);
+        ck_assert_msg(!dial_address_split(wrong[i], host, port), "%s", wrong[i]);
 }
 
 TEST(addresses_that_nobody_can_connect_to_are_known)
