@@ -43,7 +43,6 @@ proto_sources = files(
   'json.c',
   'peer/local_dial.c',
   'peer/local_packet.c',
-  'messages.c',
   'own_socket.c',
   'pool.c',
   'log/ring_reader.c',

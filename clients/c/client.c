@@ -13,7 +13,7 @@
 static void client_close_one(struct lockstep_client *client)
 {
     client->closing = true;
-    while (client->streams != NULL) lockstep_stream_close(client->streams);
+    while (!LIST_EMPTY(&client->streams)) lockstep_stream_close(LIST_FIRST(&client->streams));
     while (client->watches != NULL) lockstep_watch_close(client->watches);
     for (struct lockstep_client *shard = client->next_shard; client->root == NULL && shard != NULL;
          shard = shard->next_shard)
@@ -43,7 +43,8 @@ static void client_iterate_one(struct lockstep_client *client, uint64_t now_ns)
     for (uint32_t i = 0; i < client->endpoint_count; i++) endpoint_step(&client->endpoints[i], now_ns);
     search_step(client, now_ns);
     /* A callback of stream_step() may close any stream except s. */
-    for (struct lockstep_stream *s = client->streams; s != NULL; s = s->next) stream_step(s, now_ns);
+    for (struct lockstep_stream *s = LIST_FIRST(&client->streams); s != NULL; s = LIST_NEXT(s, link))
+        stream_step(s, now_ns);
     watches_step(client, now_ns);
     operation_step(client, now_ns);
     operation_place(client, now_ns);
@@ -62,7 +63,8 @@ static bool client_iterate(struct lockstep_client *root)
         client->told = false;
     }
     /* The commands of a stream end at other clients. */
-    for (struct lockstep_stream *s = root->routes != NULL ? root->streams : NULL; s != NULL; s = s->next)
+    for (struct lockstep_stream *s = LIST_FIRST(&root->streams); s != NULL && root->routes != NULL;
+         s = LIST_NEXT(s, link))
         if (s->routed != NULL) routed_step(s->routed);
     return told || root->told;
 }
@@ -74,14 +76,14 @@ static uint64_t deadline_ns(const struct lockstep_client *client)
     uint64_t deadline = watches_deadline_ns(client);
     if (search_deadline_ns(client) < deadline) deadline = search_deadline_ns(client);
     if (client->heap_count > 0 && client->heap[0]->due_ns < deadline) deadline = client->heap[0]->due_ns;
-    if (client->waiting.first != NULL && client->choose_again_ns < deadline) deadline = client->choose_again_ns;
+    if (!TAILQ_EMPTY(&client->waiting) && client->choose_again_ns < deadline) deadline = client->choose_again_ns;
     for (uint32_t i = 0; i < client->endpoint_count; i++) {
         uint64_t due_ns = endpoint_deadline_ns(&client->endpoints[i]);
         if (due_ns < deadline) deadline = due_ns;
     }
-    uint64_t session_due_ns = session_deadline_ns(&client->session, client->unnumbered.first != NULL);
+    uint64_t session_due_ns = session_deadline_ns(&client->session, !TAILQ_EMPTY(&client->unnumbered));
     if (session_due_ns < deadline) deadline = session_due_ns;
-    for (const struct lockstep_stream *s = client->streams; s != NULL; s = s->next) {
+    for (const struct lockstep_stream *s = LIST_FIRST(&client->streams); s != NULL; s = LIST_NEXT(s, link)) {
         uint64_t due_ns = stream_deadline_ns(s);
         if (due_ns < deadline) deadline = due_ns;
     }

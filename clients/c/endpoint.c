@@ -59,7 +59,7 @@ static void endpoint_forget(struct endpoint *endpoint)
     struct lockstep_client *client = endpoint->client;
     for (uint32_t i = 0; i < client->heap_count; i++)
         if (client->heap[i]->at == endpoint) client->heap[i]->at = NULL;
-    for (struct lockstep_stream *s = client->streams; s != NULL; s = s->next)
+    for (struct lockstep_stream *s = LIST_FIRST(&client->streams); s != NULL; s = LIST_NEXT(s, link))
         if (s->at == endpoint) s->at = NULL;
     if (endpoint->lookup == NULL) return;
     (void)epoll_ctl(client->epoll_fd, EPOLL_CTL_DEL, lookup_fd(endpoint->lookup), NULL);
@@ -610,11 +610,30 @@ const char *lockstep_client_trouble(struct lockstep_client *client)
     return client->trouble;
 }
 
-int endpoint_start_call(struct endpoint *endpoint, const char *path, uint64_t timeout_ns, struct grpc_pair *pairs,
+int endpoint_start_call(struct endpoint *endpoint, const char *path, uint64_t timeout_ns, const struct grpc_pair *pairs,
                         size_t pair_count, void *owner, struct grpc_client_call **ret)
 {
-    struct lockstep_client *client = endpoint->client;
-    if (client->cluster_id[0] != 0)
-        pairs[pair_count++] = (struct grpc_pair){grpc_text("lockstep-cluster-id"), grpc_text(client->cluster_id)};
-    return grpc_client_start(endpoint->codec, path, timeout_ns, pairs, pair_count, owner, ret);
+    const char *cluster_id = endpoint->client->cluster_id;
+    struct grpc_pair all[GRPC_PAIRS_MAX];
+    for (size_t i = 0; i < pair_count; i++) all[i] = pairs[i];
+    if (cluster_id[0] != 0)
+        all[pair_count++] = (struct grpc_pair){grpc_text("lockstep-cluster-id"), grpc_text(cluster_id)};
+    return grpc_client_start(endpoint->codec, path, timeout_ns, all, pair_count, owner, ret);
+}
+
+int endpoint_start_unary(struct endpoint *endpoint, const char *path, uint64_t timeout_ns,
+                         const struct grpc_pair *pairs, size_t pair_count, struct word request, void *owner,
+                         struct grpc_client_call **ret)
+{
+    struct grpc_client_call *call;
+    int rc = endpoint_start_call(endpoint, path, timeout_ns, pairs, pair_count, owner, &call);
+    if (rc != 0) return rc;
+    rc = grpc_client_message(call, (const uint8_t *)request.text, request.bytes);
+    if (rc != 0) {
+        grpc_client_cancel(call);
+        return rc;
+    }
+    grpc_client_half_close(call);
+    *ret = call;
+    return 0;
 }

@@ -20,9 +20,10 @@
 #define LOCKSTEP_CLIENTS_C_INTERNAL_H
 
 #include <stdarg.h>
+#include <sys/param.h>
+#include <sys/queue.h>
 #include <sys/socket.h>
 
-#include "base/arena.h"
 #include "clients/c/call.h"
 #include "clients/c/identity.h"
 #include "clients/c/resolve.h"
@@ -38,7 +39,6 @@
 enum {
     CLIENT_WHY_BYTES_MAX = 1024,
     CLIENT_IO_BYTES = 256 << 10, /* size of a read, and of a connection's send buffer */
-    CLIENT_UNPACK_BYTES = LOCKSTEP_MESSAGE_BYTES_MAX + (1 << 20),
     /* A connection without the server's settings by then has failed, so that causes are known in under 1 s. A client
      * with a long deadline allows a twelfth of that deadline instead, up to the maximum. */
     CLIENT_DIAL_MS = 900,
@@ -136,7 +136,7 @@ enum operation_state {
 
 struct operation {
     struct call_owner owner;
-    struct operation *previous, *next; /* links in the list of the states UNNUMBERED, WAITING and FREE */
+    TAILQ_ENTRY(operation) link; /* in the list of the states UNNUMBERED, WAITING and FREE */
     struct lockstep_client *client;
     enum rpc rpc;
     const char *path; /* of a method outside proto/rpc.h; NULL = the path of `rpc` */
@@ -174,11 +174,10 @@ struct operation {
     } first;
     uint32_t key_bytes; /* 0 = the proposal has no idempotency key */
     /* C9 */
-    uint32_t kind;                         /* of a proposal or a query */
-    bool is_routed;                        /* the operation may go to another shard */
-    bool awaits_map;                       /* in state SLEEPING: until the next request for the map has ended */
-    enum lockstep_consistency consistency; /* of a query */
-    bool leaves_reply;                     /* a pending answer ends the operation */
+    uint32_t kind;     /* of a proposal or a query */
+    bool is_routed;    /* the operation may go to another shard */
+    bool awaits_map;   /* in state SLEEPING: until the next request for the map has ended */
+    bool leaves_reply; /* a pending answer ends the operation */
     bool key_is_brief;
     struct operation *next_to_reroute;
     uint32_t hops, detours; /* redirects in a row; and how often the operation has awaited the map after a failure */
@@ -191,9 +190,7 @@ struct operation {
     char key[LOCKSTEP_IDEMPOTENCY_KEY_BYTES_MAX];
 };
 
-struct operation_list {
-    struct operation *first, *last;
-};
+TAILQ_HEAD(operation_list, operation);
 
 /* --- sessions --- */
 
@@ -239,7 +236,7 @@ struct stream_message {
 struct lockstep_stream {
     struct call_owner owner;
     struct lockstep_client *client;
-    struct lockstep_stream *previous, *next;
+    LIST_ENTRY(lockstep_stream) link;
     struct lockstep_stream_options options;
     enum stream_state state;
     struct operation *asking; /* the status operation of state ASKING */
@@ -299,17 +296,15 @@ struct lockstep_client {
     uid_t own_user;
     struct endpoint endpoints[LOCKSTEP_ENDPOINTS_MAX];
     struct client_session session; /* for proposals outside of streams */
-    struct operation_list waiting, unnumbered;
-    struct operation *free_operations;
+    struct operation_list waiting, unnumbered, free_operations;
     struct operation **heap; /* all running operations, ordered by due_ns */
     uint32_t heap_count;
     uint32_t heap_capacity;
     uint32_t running, internal; /* all running operations; those among them that the library itself started */
-    struct lockstep_stream *streams;
+    LIST_HEAD(, lockstep_stream) streams;
     struct lockstep_watch *watches;
     uint32_t watch_count;
-    struct arena unpacked; /* the response that protobuf-c decoded last: of a watch, or of a call in admin.c */
-    uint8_t *in;           /* CLIENT_IO_BYTES */
+    uint8_t *in; /* CLIENT_IO_BYTES */
     char trouble[CLIENT_WHY_BYTES_MAX * 4];
     struct {
         uint8_t *reply; /* from malloc */
@@ -320,6 +315,12 @@ struct lockstep_client {
 };
 
 uint64_t client_now_ns(void);
+
+/* The pause after one more failure. */
+static inline uint32_t client_next_pause_ms(uint32_t pause_ms)
+{
+    return pause_ms == 0 ? CLIENT_RETRY_MS_MIN : MIN(2 * pause_ms, CLIENT_RETRY_MS_MAX);
+}
 
 static inline struct lockstep_client *client_root(struct lockstep_client *client)
 {
@@ -373,9 +374,12 @@ void endpoint_pass(struct endpoint *endpoint, struct grpc_text leader);
 void endpoint_fail(struct endpoint *endpoint, const char *phase, const char *cause, uint64_t now_ns);
 /* Start no new calls on this connection. */
 void endpoint_drain(struct endpoint *endpoint);
-/* grpc_client_start(), with the metadata that all calls of the client have. pairs  has space for one more */
-int endpoint_start_call(struct endpoint *endpoint, const char *path, uint64_t timeout_ns, struct grpc_pair *pairs,
+/* grpc_client_start(), with the metadata that all calls of the client have. The second function also sends the only request. */
+int endpoint_start_call(struct endpoint *endpoint, const char *path, uint64_t timeout_ns, const struct grpc_pair *pairs,
                         size_t pair_count, void *owner, struct grpc_client_call **ret);
+int endpoint_start_unary(struct endpoint *endpoint, const char *path, uint64_t timeout_ns,
+                         const struct grpc_pair *pairs, size_t pair_count, struct word request, void *owner,
+                         struct grpc_client_call **ret);
 /* Handle the events that epoll reported. */
 void endpoint_ready(struct endpoint *endpoint, uint32_t events);
 /* Send the bytes that the codec has ready. */
@@ -440,7 +444,7 @@ int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request
 int operation_locate(struct lockstep_client *client, uint32_t deadline_ms, lockstep_status_callback *callback,
                      void *context, struct operation **ret);
 /* Start a query at this very client. internal: as in struct operation */
-int operation_query(struct lockstep_client *client, const struct lockstep_query *query, bool internal,
+int operation_query(struct lockstep_client *client, struct pb_query_request query, uint32_t deadline_ms, bool internal,
                     lockstep_result_callback *callback, void *context, struct operation **ret);
 /* End the operation without calling its callback. */
 void operation_drop(struct operation *operation);
@@ -497,25 +501,17 @@ void routed_close(struct routed_stream *routed); /* answers all messages; takes 
 void watches_step(struct lockstep_client *client, uint64_t now_ns);
 uint64_t watches_deadline_ns(const struct lockstep_client *client);
 
-/* --- messages: the _bytes functions return exact sizes --- */
+/* --- messages --- */
 
-size_t message_proposal_bytes(const struct lockstep_proposal *proposal);
-size_t message_proposal_write(uint8_t *to, const struct lockstep_proposal *proposal);
+struct pb_propose_request message_of_proposal(const struct lockstep_proposal *proposal);
 /* The size of session and seq, which are appended to a proposal that was encoded without them. */
 enum { MESSAGE_NUMBER_BYTES = 18 };
-size_t message_number_write(uint8_t *to, uint64_t session, uint64_t seq);
-/* session 0: every proposal has a session and seq of its own. Otherwise the commands get this session and the seqs
- * first_seq, first_seq + 1, and so on. */
-size_t message_proposals_bytes(const struct lockstep_proposal *proposals, uint32_t count, uint64_t session,
-                               uint64_t first_seq);
+/* Write a message of a stream, and return its size. to  NULL = write nothing
+ * session  0 = every proposal has a session and seq of its own. Otherwise the seqs are first_seq, first_seq + 1, and so on. */
 size_t message_proposals_write(uint8_t *to, const struct lockstep_proposal *proposals, uint32_t count, uint64_t session,
                                uint64_t first_seq);
-size_t message_query_bytes(const struct lockstep_query *query);
-size_t message_query_write(uint8_t *to, const struct lockstep_query *query);
-
-/* Decode an answer into *ret, which then points into the input. LOCKSTEP_EPROTO: the bytes are not such a message. */
-int message_proposal_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret);
-int message_query_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret);
+/* The result points into the response's bytes. */
+struct lockstep_result result_of_response(const struct pb_propose_response *response, const char *endpoint);
 struct result_texts {
     unsigned count;
     char texts[16][LOCKSTEP_TEXT_BYTES_MAX];
@@ -526,7 +522,7 @@ struct result_texts {
 int message_results_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret, uint32_t count,
                          struct result_texts *texts);
 
-/* Decode the answer to Locate. LOCKSTEP_EPROTO: the bytes are not such a message. */
-int status_read(const struct operation *operation, struct lockstep_status *ret);
+/* Decode the answer to Locate. false = the bytes are no such message. */
+bool status_read(struct word bytes, struct lockstep_status *ret);
 
 #endif

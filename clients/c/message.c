@@ -1,14 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* message.c - converts between the structs of client.h and the messages of the data path: proposals, queries and their
- * answers. For speed they use proto/messages.h, which copies and allocates nothing; admin.c has the rare messages.
+/* message.c - converts between the structs of client.h and the messages of proposals and their answers.
  * Pure functions. The server's data is input: texts are truncated to the size of their buffers. */
 #include <assert.h>
-#include <string.h>
+#include <stdio.h>
 
-#include "base/assert.h"
 #include "clients/c/internal.h"
-#include "proto/messages.h"
-#include "lockstep/wire.h"
 
 int attempt_error(enum grpc_status status)
 {
@@ -32,132 +28,74 @@ int attempt_error(enum grpc_status status)
     }
 }
 
-static struct propose_request request_of(const struct lockstep_proposal *proposal)
+struct pb_propose_request message_of_proposal(const struct lockstep_proposal *proposal)
 {
-    return (struct propose_request){
-        .command = proposal->command,
-        .command_bytes = proposal->command_bytes,
-        .session = proposal->session,
-        .seq = proposal->seq,
-        .kind = proposal->kind,
-    };
-}
-
-size_t message_proposal_bytes(const struct lockstep_proposal *proposal)
-{
-    struct propose_request request = request_of(proposal);
-    return propose_request_bytes(&request);
-}
-
-size_t message_proposal_write(uint8_t *to, const struct lockstep_proposal *proposal)
-{
-    struct propose_request request = request_of(proposal);
-    return (size_t)(propose_request_put(to, &request) - to);
-}
-
-size_t message_number_write(uint8_t *to, uint64_t session, uint64_t seq)
-{
-    lk_assert(session != 0 && seq != 0);
-    struct propose_request number = {.session = session, .seq = seq};
-    lk_assert(propose_request_bytes(&number) == MESSAGE_NUMBER_BYTES);
-    /* protobuf merges two encoded messages that follow each other */
-    return (size_t)(propose_request_put(to, &number) - to);
-}
-
-static struct propose_request numbered(const struct lockstep_proposal *proposal, uint64_t session, uint64_t seq)
-{
-    struct propose_request request = request_of(proposal);
-    if (session != 0) {
-        request.session = session;
-        request.seq = seq;
-    }
-    return request;
-}
-
-size_t message_proposals_bytes(const struct lockstep_proposal *proposals, uint32_t count, uint64_t session,
-                               uint64_t first_seq)
-{
-    size_t bytes = 0;
-    for (uint32_t i = 0; i < count; i++) {
-        struct propose_request request = numbered(&proposals[i], session, first_seq + i);
-        bytes += propose_stream_request_item_bytes(&request);
-    }
-    return bytes;
+    return (struct pb_propose_request){word_of_bytes(proposal->command, proposal->command_bytes), proposal->session,
+                                       proposal->session != 0 ? proposal->seq : 0, proposal->kind};
 }
 
 size_t message_proposals_write(uint8_t *to, const struct lockstep_proposal *proposals, uint32_t count, uint64_t session,
                                uint64_t first_seq)
 {
-    uint8_t *at = to;
+    size_t bytes = 0;
     for (uint32_t i = 0; i < count; i++) {
-        struct propose_request request = numbered(&proposals[i], session, first_seq + i);
-        at = propose_stream_request_item_put(at, &request);
+        struct pb_propose_request request = message_of_proposal(&proposals[i]);
+        const struct pb_propose_stream_request item = {PB_ITEMS(&request, 1)};
+        if (session != 0) {
+            request.session = session;
+            request.seq = first_seq + i;
+        }
+        bytes = to != NULL ? (size_t)(pb_write(to + bytes, &item) - (char *)to) : bytes + pb_bytes(&item);
     }
-    return (size_t)(at - to);
+    return bytes;
 }
 
-static void applied(const struct propose_response *response, struct lockstep_result *ret)
+struct lockstep_result result_of_response(const struct pb_propose_response *response, const char *endpoint)
 {
-    *ret = (struct lockstep_result){
+    return (struct lockstep_result){
         .fate = LOCKSTEP_APPLIED,
-        .code = response->reply.code,
-        .durability = response->durability <= LOCKSTEP_DURABILITY_OS ? (enum lockstep_durability)response->durability
-                                                                     : LOCKSTEP_DURABILITY_UNSPECIFIED,
-        .index = response->reply.index,
-        .position = response->reply.position,
+        .code = response->code,
+        .durability = response->durability <= DURABILITY_OS ? (enum lockstep_durability)response->durability
+                                                            : LOCKSTEP_DURABILITY_UNSPECIFIED,
+        .index = response->index,
+        .position = response->position,
         .cluster_id = response->cluster_id,
-        .repeated = response->reply.is_repeated,
-        .reply = response->reply.body,
-        .reply_bytes = response->reply.body_bytes,
-        .endpoint = ret->endpoint,
+        .repeated = response->is_repeated,
+        .reply = (const uint8_t *)response->reply.text,
+        .reply_bytes = response->reply.bytes,
+        .endpoint = endpoint,
         .text = "",
     };
 }
 
-int message_proposal_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret)
-{
-    struct propose_response response;
-    if (propose_response_read(bytes, n, &response) != 0) return LOCKSTEP_EPROTO;
-    applied(&response, ret);
-    return 0;
-}
-
 /* Why the machine gave no answer to a command. */
-static int refusal_of(const struct propose_result *result)
+static int refusal_of(const struct pb_propose_result *result)
 {
     int error = attempt_error((enum grpc_status)result->status);
-    if (result->outcome == PROPOSE_REPLY_DROPPED) return LOCKSTEP_EREPLIED;
-    if (result->outcome == PROPOSE_SKIPPED) return LOCKSTEP_ESKIPPED;
+    if (result->outcome == OUTCOME_REPLY_DROPPED) return LOCKSTEP_EREPLIED;
+    if (result->outcome == OUTCOME_SKIPPED) return LOCKSTEP_ESKIPPED;
     if (result->quarantined) return LOCKSTEP_EQUARANTINED;
-    if (result->outcome == PROPOSE_NOT_APPENDED) return error != 0 ? error : LOCKSTEP_EUNAVAILABLE;
+    if (result->outcome == OUTCOME_NOT_APPENDED) return error != 0 ? error : LOCKSTEP_EUNAVAILABLE;
     return error == LOCKSTEP_ENOTFOUND || error == LOCKSTEP_EWINDOW ? error : LOCKSTEP_EUNKNOWN;
 }
 
-static enum lockstep_fate fate_of(const struct propose_result *result)
+static enum lockstep_fate fate_of(const struct pb_propose_result *result)
 {
     switch (result->outcome) {
-    case PROPOSE_APPLIED:
-    case PROPOSE_REPLY_DROPPED: return LOCKSTEP_APPLIED;
-    case PROPOSE_NOT_APPENDED: return LOCKSTEP_NOT_APPENDED;
-    case PROPOSE_SKIPPED: return LOCKSTEP_SKIPPED;
+    case OUTCOME_APPLIED:
+    case OUTCOME_REPLY_DROPPED: return LOCKSTEP_APPLIED;
+    case OUTCOME_NOT_APPENDED: return LOCKSTEP_NOT_APPENDED;
+    case OUTCOME_SKIPPED: return LOCKSTEP_SKIPPED;
     default: return LOCKSTEP_UNKNOWN;
     }
 }
 
-/* ret  LOCKSTEP_TEXT_BYTES_MAX bytes */
-static void result_copy_error(const struct propose_result *result, char *ret)
-{
-    size_t bytes = result->error_bytes < LOCKSTEP_TEXT_BYTES_MAX ? result->error_bytes : LOCKSTEP_TEXT_BYTES_MAX - 1;
-    if (bytes > 0) memcpy(ret, result->error, bytes);
-    ret[bytes] = 0;
-}
-
 /* The text of a failed command. Commands with the same text share a slot; if no slot is left, the error's general
  * text serves. */
-static const char *result_text(struct result_texts *texts, const struct propose_result *result)
+static const char *result_text(struct result_texts *texts, const struct pb_propose_result *result)
 {
     char text[LOCKSTEP_TEXT_BYTES_MAX];
-    result_copy_error(result, text);
+    snprintf(text, sizeof text, "%.*s", WORD_WHOLE(result->error));
     for (unsigned i = 0; i < texts->count; i++)
         if (strcmp(texts->texts[i], text) == 0) return texts->texts[i];
     if (texts->count == sizeof texts->texts / sizeof texts->texts[0]) return lockstep_error_text(refusal_of(result));
@@ -167,17 +105,13 @@ static const char *result_text(struct result_texts *texts, const struct propose_
 int message_results_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret, uint32_t count,
                          struct result_texts *texts)
 {
-    struct lockstep_wire wire = lockstep_wire_of(bytes, n);
-    struct propose_result result;
-    uint32_t at = 0;
+    struct pb_list results = PB_ITEMS_IN(bytes, n);
+    struct pb_propose_result result;
     texts->count = 0;
-    int rc;
-    while ((rc = propose_stream_response_next(&wire, &result)) == 1) {
-        if (at == count) return LOCKSTEP_EPROTO;
-        struct lockstep_result *r = &ret[at++];
-        if (result.outcome == PROPOSE_APPLIED) {
-            r->endpoint = "";
-            applied(&result.response, r);
+    for (struct lockstep_result *r = ret; r < ret + count; r++) {
+        if (!pb_next(&results, &result)) return LOCKSTEP_EPROTO;
+        if (result.outcome == OUTCOME_APPLIED) {
+            *r = result_of_response(&result.response, "");
             if (result.status == 0) continue;
             r->error = LOCKSTEP_ETOOBIG; /* the command was applied; only the reply was left out */
             r->text = "applied; the reply is left out: the answer to the whole message would be over 4 MiB";
@@ -186,46 +120,15 @@ int message_results_read(const uint8_t *bytes, size_t n, struct lockstep_result 
         *r = (struct lockstep_result){
             .error = refusal_of(&result),
             .fate = fate_of(&result),
-            .position = result.response.reply.position,
+            .position = result.response.position,
             .text = result_text(texts, &result),
         };
     }
-    return rc == 0 && at == count ? 0 : LOCKSTEP_EPROTO;
-}
-
-int message_query_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret)
-{
-    struct query_response response;
-    if (query_response_read(bytes, n, &response) != 0) return LOCKSTEP_EPROTO;
-    ret->code = response.reply.code;
-    ret->index = response.reply.index;
-    ret->cluster_id = response.cluster_id;
-    ret->reply = response.reply.body;
-    ret->reply_bytes = response.reply.body_bytes;
-    return 0;
-}
-
-static struct query_request query_request_of(const struct lockstep_query *query)
-{
-    return (struct query_request){.query = query->query,
-                                  .query_bytes = query->query_bytes,
-                                  .kind = query->kind,
-                                  .consistency = (uint32_t)query->consistency,
-                                  .min_index = query->min_index,
-                                  .cluster_id = query->cluster_id,
-                                  .max_staleness_ms = query->max_staleness_ms};
-}
-
-size_t message_query_bytes(const struct lockstep_query *query)
-{
-    const struct query_request request = query_request_of(query);
-    return query_request_bytes(&request);
-}
-
-size_t message_query_write(uint8_t *to, const struct lockstep_query *query)
-{
-    const struct query_request request = query_request_of(query);
-    return (size_t)(query_request_put(to, &request) - to);
+    struct pb_propose_stream_response rest;
+    return pb_read(word_of_bytes(results.rest.at, (size_t)(results.rest.end - results.rest.at)), &rest) &&
+                   rest.results.count == 0
+               ? 0
+               : LOCKSTEP_EPROTO;
 }
 
 size_t lockstep_ask_write(void *to, size_t capacity, const char *address, const char *message, const char *fields)

@@ -23,7 +23,6 @@ void client_free(struct lockstep_client *client)
     if (client->epoll_fd >= 0 && client->root == NULL) close(client->epoll_fd);
     free(client->routes);
     client_identity_close(&client->identity);
-    arena_close(&client->unpacked);
     free(client->kept.reply);
     free(client->in);
     free(client);
@@ -93,10 +92,11 @@ static int client_open_one(struct lockstep_client *root, const struct lockstep_c
     client->requests = (struct pool_budget){.pool = &client->pool, .bytes_max = o->memory_bytes_max};
     client->root = root;
     client->epoll_fd = -1;
-    client->dial_ms = o->deadline_ms / 12; /* C4 */
-    if (client->dial_ms < CLIENT_DIAL_MS) client->dial_ms = CLIENT_DIAL_MS;
-    if (client->dial_ms > CLIENT_DIAL_MS_MAX) client->dial_ms = CLIENT_DIAL_MS_MAX;
+    client->dial_ms = MIN(MAX(o->deadline_ms / 12, CLIENT_DIAL_MS), CLIENT_DIAL_MS_MAX); /* C4 */
     client->quiet_ms = CLIENT_QUIET_MS;
+    TAILQ_INIT(&client->waiting);
+    TAILQ_INIT(&client->unnumbered);
+    TAILQ_INIT(&client->free_operations);
     session_init(&client->session, client, NULL);
     int rc = add_listed(client, o->endpoints, why, why_capacity);
     o->endpoints = NULL; /* the string belongs to the caller; its content has been copied */
@@ -104,8 +104,8 @@ static int client_open_one(struct lockstep_client *root, const struct lockstep_c
     if (rc != 0) goto fail;
     rc = LOCKSTEP_ENOMEM;
     client->in = malloc(CLIENT_IO_BYTES);
-    if (client->in == NULL || !arena_open(&client->unpacked, CLIENT_UNPACK_BYTES)) {
-        say_no_memory(CLIENT_IO_BYTES + CLIENT_UNPACK_BYTES, why, why_capacity);
+    if (client->in == NULL) {
+        say_no_memory(CLIENT_IO_BYTES, why, why_capacity);
         goto fail;
     }
     client->epoll_fd = root != NULL ? root->epoll_fd : epoll_create1(EPOLL_CLOEXEC);

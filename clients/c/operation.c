@@ -17,7 +17,6 @@
 
 #include "base/assert.h"
 #include "clients/c/internal.h"
-#include "proto/messages.h"
 
 static call_answer_handler operation_answer;
 static call_end_handler operation_call_end;
@@ -28,40 +27,17 @@ enum { QUERY_LOSSES_MAX = 2, DETOURS_MAX = 3, MOVE_PAUSE_MS_MAX = 32, PENDING_ER
 
 /* --- the lists of operations that wait for a connection or a session --- */
 
-static void operation_list_add(struct operation_list *list, struct operation *operation)
-{
-    operation->next = NULL;
-    operation->previous = list->last;
-    if (list->last != NULL)
-        list->last->next = operation;
-    else
-        list->first = operation;
-    list->last = operation;
-}
-
-static void operation_list_take(struct operation_list *list, struct operation *operation)
-{
-    if (operation->previous != NULL)
-        operation->previous->next = operation->next;
-    else
-        list->first = operation->next;
-    if (operation->next != NULL)
-        operation->next->previous = operation->previous;
-    else
-        list->last = operation->previous;
-}
-
 static void wait_for_connection(struct lockstep_client *client, struct operation *operation)
 {
     operation->state = OPERATION_WAITING;
-    operation_list_add(&client->waiting, operation);
+    TAILQ_INSERT_TAIL(&client->waiting, operation, link);
     client->fresh = true;
 }
 
 static void wait_for_session(struct lockstep_client *client, struct operation *operation)
 {
     operation->state = OPERATION_UNNUMBERED;
-    operation_list_add(&client->unnumbered, operation);
+    TAILQ_INSERT_TAIL(&client->unnumbered, operation, link);
     client->fresh = true;
 }
 
@@ -70,14 +46,23 @@ void operation_number(struct lockstep_client *client)
     struct client_session *session = &client->session;
     struct operation *operation;
     uint64_t seq;
-    while ((operation = client->unnumbered.first) != NULL && session_next_seq(session, &seq)) {
-        operation_list_take(&client->unnumbered, operation);
+    while ((operation = TAILQ_FIRST(&client->unnumbered)) != NULL && session_next_seq(session, &seq)) {
+        TAILQ_REMOVE(&client->unnumbered, operation, link);
         operation->session = session->id;
         operation->seq = seq;
-        operation->request_bytes +=
-            (uint32_t)message_number_write(operation->request + operation->request_bytes, session->id, seq);
+        /* Two encoded messages that follow each other are one message. */
+        (void)pb_write(operation->request + operation->request_bytes,
+                       &(struct pb_propose_request){.session = session->id, .seq = seq});
+        operation->request_bytes += MESSAGE_NUMBER_BYTES;
         wait_for_connection(client, operation);
     }
+}
+
+/* Let operation_step() look at the operation at this time, or at its deadline if that comes first. */
+static void operation_schedule(struct operation *operation, uint64_t due_ns)
+{
+    operation->due_ns = MIN(due_ns, operation->deadline_ns);
+    due_heap_move(operation->client, operation->heap_at, operation);
 }
 
 /* --- starting and ending operations --- */
@@ -90,17 +75,14 @@ static int operation_admit(struct lockstep_client *client, enum rpc rpc, size_t 
     bool is_full = client->running - client->internal >= client->options.operations_max || !client_has_memory(client);
     if (is_full && !internal) return LOCKSTEP_EFULL;
     if (client->heap_count == client->heap_capacity && due_heap_grow(client) != 0) return LOCKSTEP_EFULL;
-    struct operation *operation = client->free_operations;
-    if (operation != NULL)
-        client->free_operations = operation->next;
-    else
-        operation = malloc(sizeof *operation);
-    if (operation == NULL) return LOCKSTEP_EFULL;
     /* + 1, because pool_take() needs a size and a message may be empty */
     uint8_t *request = pool_take(&client->requests, request_bytes + 1);
-    if (request == NULL) {
-        operation->next = client->free_operations;
-        client->free_operations = operation;
+    if (request == NULL) return LOCKSTEP_EFULL;
+    struct operation *operation = TAILQ_FIRST(&client->free_operations);
+    if (operation != NULL) {
+        TAILQ_REMOVE(&client->free_operations, operation, link);
+    } else if ((operation = malloc(sizeof *operation)) == NULL) {
+        pool_give(&client->requests, request);
         return LOCKSTEP_EFULL;
     }
     if (deadline_ms == 0) deadline_ms = client->options.deadline_ms;
@@ -159,8 +141,8 @@ static void operation_retire(struct operation *operation)
 {
     struct lockstep_client *client = operation->client;
     lk_assert(operation->state != OPERATION_FREE);
-    if (operation->state == OPERATION_UNNUMBERED) operation_list_take(&client->unnumbered, operation);
-    if (operation->state == OPERATION_WAITING) operation_list_take(&client->waiting, operation);
+    if (operation->state == OPERATION_UNNUMBERED) TAILQ_REMOVE(&client->unnumbered, operation, link);
+    if (operation->state == OPERATION_WAITING) TAILQ_REMOVE(&client->waiting, operation, link);
     if (operation->state == OPERATION_SENT) {
         if (operation->call != NULL) grpc_client_cancel(operation->call);
         attempt_close(operation);
@@ -184,8 +166,7 @@ static void operation_release(struct operation *operation)
     struct lockstep_client *client = operation->client;
     pool_give(&client->requests, operation->request);
     drop_answer(operation);
-    operation->next = client->free_operations;
-    client->free_operations = operation;
+    TAILQ_INSERT_HEAD(&client->free_operations, operation, link);
 }
 
 /* End the operation, then call its callback, which may start new operations. */
@@ -229,14 +210,20 @@ static void result_take_first(struct lockstep_result *result, const struct opera
     result->durability = operation->first.durability;
 }
 
+/* The command or the query. */
+static struct word operation_payload(const struct operation *operation)
+{
+    union pb_any request;
+    const struct pb_type *type = appends(operation) ? &pb_propose_request : &pb_query_request;
+    lk_assert(pb_read_as(type, word_of_bytes(operation->request, operation->request_bytes), &request));
+    return appends(operation) ? request.propose_request.command : request.query_request.query;
+}
+
 /* C7: the command stays applied, unless the cluster was restored. The application gets the request, to wait on with. */
 static void result_fail_pending(struct lockstep_result *result, const struct operation *operation,
                                 char error[PENDING_ERROR_BYTES_MAX])
 {
-    struct query_request request;
     struct pb_error pending = {.code = LOCKSTEP_PENDING, .message = word_of("the reply has not come yet")};
-    int rc = query_request_read(operation->request, operation->request_bytes, &request);
-    lk_assert(rc == 0);
     result->fate = result->error == LOCKSTEP_ENOTFOUND ? LOCKSTEP_UNKNOWN : LOCKSTEP_APPLIED;
     if (result->fate == LOCKSTEP_UNKNOWN) {
         result->text = "the cluster was restored or recovered while the reply was pending";
@@ -244,7 +231,7 @@ static void result_fail_pending(struct lockstep_result *result, const struct ope
     }
     result_take_first(result, operation);
     result->code = LOCKSTEP_PENDING;
-    (void)pb_read(word_of_bytes(request.query, request.query_bytes), &pending.pending);
+    (void)pb_read(operation_payload(operation), &pending.pending);
     result->reply = (const uint8_t *)error;
     result->reply_bytes =
         pb_bytes(&pending) <= PENDING_ERROR_BYTES_MAX ? (size_t)(pb_write(error, &pending) - error) : 0;
@@ -255,58 +242,47 @@ static void result_fail_pending(struct lockstep_result *result, const struct ope
 static void sleep_until(struct operation *operation, uint64_t due_ns);
 
 /* The index of another shard means nothing at this client's shard, and a linearizable read reflects at least as much. */
-static struct lockstep_query query_for_shard(struct lockstep_client *to, struct lockstep_query query)
+static struct pb_query_request query_for_shard(struct lockstep_client *to, struct pb_query_request query)
 {
     const struct lockstep_client *root = client_root(to);
     if (query.min_index == 0 || to == root || !shards_have_cluster(root, query.cluster_id) ||
         root->routes->map.shards[to->shard].cluster_id == query.cluster_id)
         return query;
-    if (query.consistency != LOCKSTEP_LINEARIZABLE) query.consistency = LOCKSTEP_FOLLOWER;
+    if (query.consistency != CONSISTENCY_LINEARIZABLE) query.consistency = CONSISTENCY_FOLLOWER;
     query.min_index = query.cluster_id = 0;
     return query;
 }
 
-/* The command or the query. */
-static struct word operation_payload(const struct operation *operation)
+/* Start a proposal at this very client, with space for a session and a seq. */
+static int operation_propose(struct lockstep_client *client, struct pb_propose_request proposal, uint32_t deadline_ms,
+                             bool internal, struct operation **ret)
 {
-    struct query_request query = {0};
-    struct propose_request proposal = {0};
-    lk_assert((appends(operation) ? propose_request_read(operation->request, operation->request_bytes, &proposal)
-                                  : query_request_read(operation->request, operation->request_bytes, &query)) == 0);
-    return appends(operation) ? word_of_bytes(proposal.command, proposal.command_bytes)
-                              : word_of_bytes(query.query, query.query_bytes);
+    const size_t bytes = pb_bytes(&proposal);
+    int rc = operation_admit(client, RPC_PROPOSE, bytes + MESSAGE_NUMBER_BYTES, deadline_ms, internal, ret);
+    if (rc != 0) return rc;
+    (void)pb_write((*ret)->request, &proposal);
+    (*ret)->request_bytes = (uint32_t)bytes;
+    (*ret)->kind = proposal.kind;
+    return 0;
 }
 
 static int operation_copy_request(const struct operation *old, struct lockstep_client *to, struct word payload,
                                   struct operation **ret)
 {
-    struct query_request request;
-    if (appends(old)) {
-        const struct lockstep_proposal proposal = {
-            .command = payload.text, .command_bytes = payload.bytes, .kind = old->kind};
-        int rc =
-            operation_admit(to, RPC_PROPOSE, message_proposal_bytes(&proposal) + MESSAGE_NUMBER_BYTES, 0, true, ret);
-        if (rc == 0) (*ret)->request_bytes = (uint32_t)message_proposal_write((*ret)->request, &proposal);
-        return rc;
-    }
-    lk_assert(query_request_read(old->request, old->request_bytes, &request) == 0);
-    const struct lockstep_query query =
-        query_for_shard(to, (struct lockstep_query){.query = payload.text,
-                                                    .query_bytes = payload.bytes,
-                                                    .kind = old->kind,
-                                                    .consistency = old->consistency,
-                                                    .min_index = request.min_index,
-                                                    .cluster_id = request.cluster_id,
-                                                    .max_staleness_ms = request.max_staleness_ms});
-    return operation_query(to, &query, true, NULL, NULL, ret);
+    struct pb_query_request query;
+    if (appends(old))
+        return operation_propose(to, (struct pb_propose_request){payload, .kind = old->kind}, 0, true, ret);
+    lk_assert(pb_read(word_of_bytes(old->request, old->request_bytes), &query));
+    query.query = payload;
+    return operation_query(to, query_for_shard(to, query), 0, true, NULL, NULL, ret);
 }
 
 /* UNNUMBERED, WAITING -> SLEEPING. */
 static void operation_await_map(struct operation *operation)
 {
     struct lockstep_client *client = operation->client;
-    if (operation->state == OPERATION_UNNUMBERED) operation_list_take(&client->unnumbered, operation);
-    if (operation->state == OPERATION_WAITING) operation_list_take(&client->waiting, operation);
+    if (operation->state == OPERATION_UNNUMBERED) TAILQ_REMOVE(&client->unnumbered, operation, link);
+    if (operation->state == OPERATION_WAITING) TAILQ_REMOVE(&client->waiting, operation, link);
     lk_assert(operation->state != OPERATION_SENT);
     operation->awaits_map = true;
     sleep_until(operation, operation->deadline_ns);
@@ -321,7 +297,6 @@ static bool operation_move(struct operation *old, struct lockstep_client *to, st
     if (to == NULL || operation_copy_request(old, to, payload, &new) != 0) return false;
     new->internal = old->internal; /* the limits were for the old operation */
     to->internal -= !old->internal;
-    new->kind = old->kind;
     new->is_routed = true;
     new->key_is_brief = old->key_is_brief;
     new->numbers_itself = old->numbers_itself;
@@ -337,7 +312,7 @@ static bool operation_move(struct operation *old, struct lockstep_client *to, st
     new->callback = old->callback;
     new->context = old->context;
     memcpy(new->key, old->key, new->key_bytes = old->key_bytes);
-    operation_list_take(&to->waiting, new);
+    TAILQ_REMOVE(&to->waiting, new, link);
     new->started_ns = old->started_ns;
     sleep_until(new, pause_ms > 0 ? client_now_ns() + pause_ms * CLIENT_MS_NS : old->started_ns);
     if (pause_ms == PAUSE_FOR_MAP) operation_await_map(new);
@@ -421,7 +396,7 @@ void operation_fail_unnumbered(struct lockstep_client *client, uint64_t started_
     struct operation *operation;
     /* OpenSession will be repeated; the proposals wait until their own deadlines. */
     if (is_passing(error) || error == LOCKSTEP_ETIMEDOUT || error == LOCKSTEP_EUNKNOWN) return;
-    while ((operation = client->unnumbered.first) != NULL && operation->started_ns <= started_ns)
+    while ((operation = TAILQ_FIRST(&client->unnumbered)) != NULL && operation->started_ns <= started_ns)
         end_failed(operation, error, false, text);
 }
 
@@ -435,11 +410,8 @@ void operation_close_all(struct lockstep_client *client)
 
 void operation_free_all(struct lockstep_client *client)
 {
-    while (client->free_operations != NULL) {
-        struct operation *next = client->free_operations->next;
-        free(client->free_operations);
-        client->free_operations = next;
-    }
+    for (struct operation *operation; (operation = TAILQ_FIRST(&client->free_operations)) != NULL; free(operation))
+        TAILQ_REMOVE(&client->free_operations, operation, link);
     free(client->heap);
 }
 
@@ -457,9 +429,7 @@ bool client_may_be_forwarded(const struct lockstep_client *client)
 /* Look at the operation again when the connection may have been silent for quiet_ms. */
 static void check_silence_later(struct operation *operation, uint64_t now_ns)
 {
-    uint64_t due_ns = now_ns + (operation->quiet_ms + 1) * CLIENT_MS_NS;
-    operation->due_ns = due_ns < operation->deadline_ns ? due_ns : operation->deadline_ns;
-    due_heap_move(operation->client, operation->heap_at, operation);
+    operation_schedule(operation, now_ns + (operation->quiet_ms + 1) * CLIENT_MS_NS);
 }
 
 /* Write the metadata of the next attempt, and return their count. */
@@ -482,22 +452,15 @@ static int attempt(struct operation *operation, struct endpoint *endpoint, uint6
 {
     struct lockstep_client *client = operation->client;
     struct grpc_pair pairs[GRPC_PAIRS_MAX];
-    struct grpc_client_call *call;
     const char *path = operation->path != NULL ? operation->path : rpc_path(operation->rpc);
     uint64_t timeout_ns = operation->deadline_ns - now_ns;
     operation->awaits = operation->is_pending && endpoint->awaiting + client->watch_count < CLIENT_AWAITING_MAX;
     if (operation->awaits && timeout_ns > CLIENT_AWAIT_MS * CLIENT_MS_NS) timeout_ns = CLIENT_AWAIT_MS * CLIENT_MS_NS;
     int rc =
-        endpoint_start_call(endpoint, path, timeout_ns, pairs, attempt_metadata(operation, pairs), operation, &call);
+        endpoint_start_unary(endpoint, path, timeout_ns, pairs, attempt_metadata(operation, pairs),
+                             word_of_bytes(operation->request, operation->request_bytes), operation, &operation->call);
     if (rc != 0) return rc;
-    rc = grpc_client_message(call, operation->request, operation->request_bytes);
-    if (rc != 0) {
-        grpc_client_cancel(call);
-        return rc;
-    }
-    grpc_client_half_close(call);
-    operation_list_take(&client->waiting, operation);
-    operation->call = call;
+    TAILQ_REMOVE(&client->waiting, operation, link);
     operation->at = endpoint;
     operation->state = OPERATION_SENT;
     operation->attempts++;
@@ -519,8 +482,8 @@ static int attempt(struct operation *operation, struct endpoint *endpoint, uint6
 /* The first waiting operation that started no later than before_ns and certainly was not applied. */
 static struct operation *first_unsent(const struct lockstep_client *client, uint64_t before_ns)
 {
-    struct operation *o = client->waiting.first;
-    while (o != NULL && (o->may_be_applied || o->started_ns > before_ns)) o = o->next;
+    struct operation *o = TAILQ_FIRST(&client->waiting);
+    while (o != NULL && (o->may_be_applied || o->started_ns > before_ns)) o = TAILQ_NEXT(o, link);
     return o;
 }
 
@@ -529,7 +492,7 @@ static struct operation *first_unsent(const struct lockstep_client *client, uint
  * still become known. A client that has met a node has the right addresses, so it tries on, unless it can ask another shard. */
 static void end_unreachable(struct lockstep_client *client)
 {
-    if (client->waiting.first == NULL || endpoint_any_hope(client)) return;
+    if (TAILQ_EMPTY(&client->waiting) || endpoint_any_hope(client)) return;
     const int error = endpoint_all_failed_error(client);
     const bool has_shards = client->root != NULL || (client->routes != NULL && client->routes->map.last > 1);
     if (client->has_met && !has_shards && error == LOCKSTEP_EUNREACHABLE) return;
@@ -550,9 +513,10 @@ static bool operation_outlives_key(const struct operation *operation, uint64_t n
 void operation_place(struct lockstep_client *client, uint64_t now_ns)
 {
     client->fresh = false;
-    while (client->waiting.first != NULL) {
+    while (!TAILQ_EMPTY(&client->waiting)) {
         struct endpoint *endpoint = endpoint_choose(client, now_ns);
-        struct operation *operation = client->waiting.first; /* read after endpoint_choose(), which may run callbacks */
+        struct operation *operation =
+            TAILQ_FIRST(&client->waiting); /* read after endpoint_choose(), which may run callbacks */
         if (endpoint == NULL || operation == NULL) break;
         if (operation_outlives_key(operation, now_ns)) {
             end_failed(operation, LOCKSTEP_EUNKNOWN, true,
@@ -595,8 +559,7 @@ void operation_leader_found(const struct endpoint *leader, uint64_t now_ns)
         if (!o->is_for_leader || now_ns + CLIENT_LAST_ATTEMPT_MS * CLIENT_MS_NS > o->deadline_ns) continue;
         if (o->state == OPERATION_SENT && o->at != leader && is_repeatable(o)) attempt_abandon(o);
         if (o->state != OPERATION_SLEEPING || o->awaits_map) continue;
-        o->due_ns = 0;
-        due_heap_move(client, i, o); /* only upwards, so the loop misses no operation */
+        operation_schedule(o, 0); /* only upwards, so the loop misses no operation */
     }
 }
 
@@ -666,14 +629,13 @@ static void operation_deadline_passed(struct operation *operation)
 
 void operation_step(struct lockstep_client *client, uint64_t now_ns)
 {
-    session_step(&client->session, client->unnumbered.first != NULL, now_ns);
+    session_step(&client->session, !TAILQ_EMPTY(&client->unnumbered), now_ns);
     while (client->heap_count > 0 && client->heap[0]->due_ns <= now_ns) {
         struct operation *operation = client->heap[0];
         if (now_ns >= operation->deadline_ns) {
             operation_deadline_passed(operation);
         } else if (operation->state == OPERATION_SLEEPING) {
-            operation->due_ns = operation->deadline_ns;
-            due_heap_move(client, 0, operation);
+            operation_schedule(operation, UINT64_MAX);
             bool needs_number = operation->numbers_itself && operation->seq == 0; /* it comes from another shard */
             (needs_number ? wait_for_session : wait_for_connection)(client, operation);
             if (needs_number) operation_number(client);
@@ -736,8 +698,7 @@ static void sleep_until(struct operation *operation, uint64_t due_ns)
 {
     bool too_late = due_ns + CLIENT_LAST_ATTEMPT_MS * CLIENT_MS_NS > operation->deadline_ns;
     operation->state = OPERATION_SLEEPING;
-    operation->due_ns = too_late ? operation->deadline_ns : due_ns;
-    due_heap_move(operation->client, operation->heap_at, operation);
+    operation_schedule(operation, too_late ? UINT64_MAX : due_ns);
 }
 
 /* The session has ended, and this attempt was not applied. If no earlier attempt may have been applied, the command
@@ -754,8 +715,7 @@ static void number_again(struct operation *operation, const struct attempt *fail
     attempt_close(operation);
     operation->request_bytes -= MESSAGE_NUMBER_BYTES;
     operation->session = operation->seq = 0;
-    operation->due_ns = operation->deadline_ns;
-    due_heap_move(client, operation->heap_at, operation);
+    operation_schedule(operation, UINT64_MAX);
     wait_for_session(client, operation);
 }
 
@@ -806,26 +766,21 @@ static struct retry_plan attempt_judge(const struct operation *operation, const 
 /* SENT -> WAITING or SLEEPING. Choose the endpoint and the time of the next attempt. */
 static void try_again(struct operation *operation, const struct attempt *failed, bool from_server)
 {
-    struct lockstep_client *client = operation->client;
     drop_answer(operation); /* the call may have failed after an answer had arrived */
     attempt_close(operation);
     uint64_t now_ns = client_now_ns();
     if (operation->last_error == LOCKSTEP_EFULL) {
-        uint32_t ms = failed->retry_after_ms;
-        if (ms < 1) ms = 1;
-        sleep_until(operation, now_ns + ms * CLIENT_MS_NS);
+        sleep_until(operation, now_ns + MAX(failed->retry_after_ms, 1) * CLIENT_MS_NS);
         return;
     }
     if (from_server) endpoint_pass(operation->at, failed->leader);
     bool at_once = failed->leader.bytes > 0 && operation->redirects++ < CLIENT_REDIRECTS_AT_ONCE;
     if (at_once) {
-        operation->due_ns = operation->deadline_ns;
-        due_heap_move(client, operation->heap_at, operation);
-        wait_for_connection(client, operation);
+        operation_schedule(operation, UINT64_MAX);
+        wait_for_connection(operation->client, operation);
         return;
     }
-    operation->pause_ms = operation->pause_ms == 0 ? CLIENT_RETRY_MS_MIN : operation->pause_ms * 2;
-    if (operation->pause_ms > CLIENT_RETRY_MS_MAX) operation->pause_ms = CLIENT_RETRY_MS_MAX;
+    operation->pause_ms = client_next_pause_ms(operation->pause_ms);
     sleep_until(operation, now_ns + operation->pause_ms * CLIENT_MS_NS);
 }
 
@@ -875,21 +830,19 @@ static void operation_answer(void *owner, struct endpoint *from, const uint8_t *
     operation->answer_bytes = (uint32_t)n;
 }
 
-static int read_answer(const struct operation *operation, struct lockstep_result *result,
-                       struct lockstep_status *status)
+/* false = the answer is not the RPC's response. */
+static bool read_answer(const struct operation *operation, struct lockstep_result *result,
+                        struct lockstep_status *status)
 {
-    const uint8_t *bytes = operation->answer;
-    size_t n = operation->answer_bytes;
-    if (operation->raw) {
-        result->reply = bytes;
-        result->reply_bytes = n;
-        return 0;
-    }
-    switch (operation->rpc) {
-    case RPC_PROPOSE: return message_proposal_read(bytes, n, result);
-    case RPC_QUERY: return message_query_read(bytes, n, result);
-    default: return status_read(operation, status);
-    }
+    const struct word bytes = word_of_bytes(operation->answer, operation->answer_bytes);
+    struct pb_query_response query = {.reply = bytes};
+    struct pb_propose_response response;
+    if (!operation->raw && operation->rpc == RPC_LOCATE) return status_read(bytes, status);
+    if (!operation->raw && operation->rpc == RPC_QUERY && !pb_read(bytes, &query)) return false;
+    response = (struct pb_propose_response){query.reply, query.code, query.index, .cluster_id = query.cluster_id};
+    if (!operation->raw && operation->rpc == RPC_PROPOSE && !pb_read(bytes, &response)) return false;
+    *result = result_of_response(&response, result->endpoint);
+    return true;
 }
 
 /* SENT -> SLEEPING. C7: the node works, and the reply is still pending. */
@@ -907,14 +860,13 @@ static void operation_await_reply(struct operation *operation, struct lockstep_r
     struct pool_budget *requests = &operation->client->requests;
     const struct pb_pending_reply reply = pb_error_of(pending->code, result_reply(pending)).pending;
     char bytes[PENDING_ERROR_BYTES_MAX];
-    const struct lockstep_query query = {
-        .query = bytes,
-        .query_bytes = pb_bytes(&reply) <= sizeof bytes ? (size_t)(pb_write(bytes, &reply) - bytes) : 0,
+    const struct pb_query_request query = {
+        .query = word_between(bytes, pb_bytes(&reply) <= sizeof bytes ? pb_write(bytes, &reply) : bytes),
         .kind = KIND_AWAIT_REPLY,
-        .consistency = LOCKSTEP_FOLLOWER,
+        .consistency = CONSISTENCY_FOLLOWER,
         .min_index = pending->index,
         .cluster_id = pending->cluster_id};
-    uint8_t *request = pool_take(requests, message_query_bytes(&query));
+    uint8_t *request = pool_take(requests, pb_bytes(&query));
     if (request == NULL) {
         pending->error = LOCKSTEP_ENOMEM;
         pending->text = "the command was applied, but there is no memory to wait for its reply";
@@ -923,11 +875,10 @@ static void operation_await_reply(struct operation *operation, struct lockstep_r
     }
     pool_give(requests, operation->request);
     operation->request = request;
-    operation->request_bytes = (uint32_t)message_query_write(request, &query);
+    operation->request_bytes = (uint32_t)(pb_write(request, &query) - (char *)request);
     operation->rpc = RPC_QUERY;
     operation->kind = query.kind;
     operation->is_for_leader = false;
-    operation->consistency = query.consistency;
     operation->is_pending = operation->may_be_applied = true;
     operation->first.index = pending->index;
     operation->first.position = pending->position;
@@ -992,8 +943,7 @@ static void operation_call_end(void *owner, struct endpoint *from, const struct 
     }
     struct lockstep_result result = {.fate = LOCKSTEP_APPLIED, .endpoint = operation->at->address, .text = ""};
     struct lockstep_status status;
-    int rc = operation->answered && !operation->broken ? read_answer(operation, &result, &status) : LOCKSTEP_EPROTO;
-    if (rc != 0) {
+    if (!operation->answered || operation->broken || !read_answer(operation, &result, &status)) {
         end_failed(operation, LOCKSTEP_EPROTO, true, "the answer is not a valid lockstep.v1 message");
         return;
     }
@@ -1093,13 +1043,9 @@ int client_propose(struct lockstep_client *client, const struct lockstep_proposa
     if (to != NULL) client = to;
     const char *key = proposal->idempotency_key;
     bool numbers_itself = !client->options.no_session && proposal->session == 0 && key == NULL;
-    size_t bytes = message_proposal_bytes(proposal);
-    int rc = operation_admit(client, RPC_PROPOSE, bytes + (numbers_itself ? MESSAGE_NUMBER_BYTES : 0),
-                             proposal->deadline_ms, is_of_stream, &operation);
+    int rc = operation_propose(client, message_of_proposal(proposal), proposal->deadline_ms, is_of_stream, &operation);
     if (rc != 0) return rc;
-    message_proposal_write(operation->request, proposal);
     *ret = operation;
-    operation->kind = proposal->kind;
     operation->callback.result = callback;
     operation->context = context;
     operation->is_routed = is_routed;
@@ -1109,10 +1055,9 @@ int client_propose(struct lockstep_client *client, const struct lockstep_proposa
     operation->key_bytes = key != NULL ? (uint32_t)strlen(key) : 0;
     if (key != NULL) memcpy(operation->key, key, operation->key_bytes);
     operation->numbers_itself = numbers_itself;
-    operation->request_bytes = (uint32_t)bytes;
     if (to == NULL) operation_await_map(operation);
     if (to == NULL || !numbers_itself) return 0;
-    operation_list_take(&client->waiting, operation);
+    TAILQ_REMOVE(&client->waiting, operation, link);
     wait_for_session(client, operation);
     operation_number(client);
     return 0;
@@ -1124,10 +1069,15 @@ static int client_query(struct lockstep_client *client, const struct lockstep_qu
     if ((unsigned)query->consistency > LOCKSTEP_BOUNDED_STALE) return LOCKSTEP_EINVAL;
     if (query->min_index != 0 && query->cluster_id == 0) return LOCKSTEP_EINVAL; /* C6 */
     const bool is_routed = client->root == NULL && kind_is_routed(query->kind);
-    struct lockstep_client *to =
-        is_routed ? shards_choose(client, query->kind, word_of_bytes(query->query, query->query_bytes)) : client;
-    const struct lockstep_query sent = to != NULL && to != client ? query_for_shard(to, *query) : *query;
-    int rc = operation_query(to != NULL ? to : client, &sent, false, callback, context, ret);
+    struct pb_query_request request = {.query = word_of_bytes(query->query, query->query_bytes),
+                                       .kind = query->kind,
+                                       .consistency = (enum pb_consistency)query->consistency,
+                                       .min_index = query->min_index,
+                                       .max_staleness_ms = query->max_staleness_ms,
+                                       .cluster_id = query->cluster_id};
+    struct lockstep_client *to = is_routed ? shards_choose(client, query->kind, request.query) : client;
+    if (to != NULL && to != client) request = query_for_shard(to, request);
+    int rc = operation_query(to != NULL ? to : client, request, query->deadline_ms, false, callback, context, ret);
     if (rc == 0) (*ret)->is_routed = is_routed;
     if (rc == 0 && to == NULL) operation_await_map(*ret);
     return rc;
@@ -1160,15 +1110,14 @@ int client_request(struct lockstep_client *client, const struct method_request *
     return 0;
 }
 
-int operation_query(struct lockstep_client *client, const struct lockstep_query *query, bool internal,
+int operation_query(struct lockstep_client *client, struct pb_query_request query, uint32_t deadline_ms, bool internal,
                     lockstep_result_callback *callback, void *context, struct operation **ret)
 {
-    int rc = operation_admit(client, RPC_QUERY, message_query_bytes(query), query->deadline_ms, internal, ret);
+    int rc = operation_admit(client, RPC_QUERY, pb_bytes(&query), deadline_ms, internal, ret);
     if (rc != 0) return rc;
-    message_query_write((*ret)->request, query);
-    (*ret)->kind = query->kind;
-    (*ret)->is_for_leader = query->consistency == LOCKSTEP_LINEARIZABLE;
-    (*ret)->consistency = query->consistency;
+    (void)pb_write((*ret)->request, &query);
+    (*ret)->kind = query.kind;
+    (*ret)->is_for_leader = query.consistency == CONSISTENCY_LINEARIZABLE;
     (*ret)->callback.result = callback;
     (*ret)->context = context;
     return 0;

@@ -9,8 +9,6 @@
 #include <sys/param.h>
 
 #include "clients/c/internal.h"
-#include "proto/lockstep.pb-c.h"
-#include "proto/unpack.h"
 
 static call_answer_handler search_answer;
 
@@ -39,16 +37,9 @@ static bool search_want(struct endpoint *endpoint, uint64_t now_ns)
 
 static void search_ask(struct endpoint *endpoint)
 {
-    struct grpc_client_call *call;
-    endpoint->locate = LOCATE_NONE;
-    if (endpoint_start_call(endpoint, rpc_path(RPC_LOCATE), 0, (struct grpc_pair[1]){0}, 0, &locate_owner, &call) != 0)
-        return;
-    if (grpc_client_message(call, (const uint8_t *)"", 0) != 0) {
-        grpc_client_cancel(call);
-        return;
-    }
-    grpc_client_half_close(call);
-    endpoint->locate = LOCATE_SENT;
+    int rc = endpoint_start_unary(endpoint, rpc_path(RPC_LOCATE), 0, NULL, 0, word_of(""), &locate_owner,
+                                  &(struct grpc_client_call *){0});
+    endpoint->locate = rc == 0 ? LOCATE_SENT : LOCATE_NONE;
 }
 
 void search_step(struct lockstep_client *client, uint64_t now_ns)
@@ -71,7 +62,8 @@ static void search_found(struct endpoint *leader, uint64_t now_ns)
     client->current = (uint32_t)(leader - client->endpoints);
     operation_leader_found(leader, now_ns);
     /* A callback of stream_leader_found() may close any stream except s. */
-    for (struct lockstep_stream *s = client->streams; s != NULL; s = s->next) stream_leader_found(s, leader);
+    for (struct lockstep_stream *s = LIST_FIRST(&client->streams); s != NULL; s = LIST_NEXT(s, link))
+        stream_leader_found(s, leader);
 }
 
 static void search_answer(void *owner, struct endpoint *endpoint, const uint8_t *bytes, size_t n)
@@ -79,18 +71,16 @@ static void search_answer(void *owner, struct endpoint *endpoint, const uint8_t 
     (void)owner;
     struct lockstep_client *client = endpoint->client;
     uint64_t now_ns = client_now_ns();
-    arena_reset(&client->unpacked);
-    const Lockstep__V1__LocateResponse *status =
-        (const void *)unpack(&client->unpacked, &lockstep__v1__locate_response__descriptor, bytes, n);
-    if (status == NULL) return;
-    endpoint->member_id = status->member_id;
+    struct lockstep_status status;
+    if (!status_read(word_of_bytes(bytes, n), &status)) return;
+    endpoint->member_id = status.member_id;
     if (now_ns < endpoint_leader_doubted_ns(client)) return; /* the presumed leader has answered meanwhile */
     if (endpoint->member_id == client->search.presumed->member_id) return; /* another address of that leader */
     char why[CLIENT_WHY_BYTES_MAX];
     struct endpoint *named;
-    if (strcmp(status->role, "leader") == 0)
+    if (strcmp(status.role, "leader") == 0)
         search_found(endpoint, now_ns);
     else if (client->search.may_follow &&
-             endpoint_add(client, status->leader_client, false, &named, why, sizeof why) == 0)
+             endpoint_add(client, status.leader_client, false, &named, why, sizeof why) == 0)
         client->search.may_follow = !search_want(named, now_ns);
 }

@@ -13,7 +13,6 @@
 #include <string.h>
 
 #include "clients/c/internal.h"
-#include "proto/messages.h"
 
 static struct call_owner nobody;
 
@@ -24,8 +23,7 @@ void session_init(struct client_session *session, struct lockstep_client *client
 
 static void pause_session(struct client_session *session)
 {
-    session->pause_ms = session->pause_ms == 0 ? CLIENT_RETRY_MS_MIN : session->pause_ms * 2;
-    if (session->pause_ms > CLIENT_RETRY_MS_MAX) session->pause_ms = CLIENT_RETRY_MS_MAX;
+    session->pause_ms = client_next_pause_ms(session->pause_ms);
     session->retry_ns = client_now_ns() + session->pause_ms * CLIENT_MS_NS;
 }
 
@@ -35,13 +33,13 @@ static void opened(void *context, const struct lockstep_result *result)
     struct lockstep_client *client = session->client;
     uint64_t asked_ns = session->asking->started_ns;
     const char *text = result->text;
-    struct session_response response = {0};
+    struct pb_open_session_response response = {0};
     session->asking = NULL;
     session->state = SESSION_NONE;
     session->error = result->error;
     if (client->closing) return;
-    if (result->error == 0 && (session_response_read(result->reply, result->reply_bytes, &response) != 0 ||
-                               response.session == 0 || response.window == 0 || response.expiry_ms == 0)) {
+    if (result->error == 0 && (!pb_read(result_reply(result), &response) || response.session == 0 ||
+                               response.window == 0 || response.expiry_ms == 0)) {
         session->error = LOCKSTEP_EPROTO;
         text = "the answer to OpenSession is not a valid lockstep.v1 message";
     }
@@ -97,14 +95,15 @@ void session_step(struct client_session *session, bool wanted, uint64_t now_ns)
     bool keeps = session->state == SESSION_OPEN;
     uint64_t keep_ms = session->expiry_ns / 3 / CLIENT_MS_NS + 1;
     uint32_t deadline_ms = keeps && keep_ms < session->client->options.deadline_ms ? (uint32_t)keep_ms : 0;
+    const struct pb_keep_alive_request request = {keeps ? session->id : 0};
     struct operation *operation;
-    int rc = operation_start(session->client, keeps ? RPC_KEEP_ALIVE : RPC_OPEN_SESSION,
-                             keeps ? SESSION_REQUEST_BYTES : 0, deadline_ms, &operation);
+    int rc = operation_start(session->client, keeps ? RPC_KEEP_ALIVE : RPC_OPEN_SESSION, pb_bytes(&request),
+                             deadline_ms, &operation);
     if (rc != 0) {
         pause_session(session);
         return;
     }
-    if (keeps) session_request_put(operation->request, session->id);
+    (void)pb_write(operation->request, &request);
     operation->callback.result = keeps ? kept : opened;
     operation->context = session;
     session->asking = operation;
@@ -132,20 +131,14 @@ void session_close(struct client_session *session)
     if (session->state != SESSION_OPEN) return;
     session->state = SESSION_NONE;
     struct lockstep_client *client = session->client;
-    uint8_t bytes[SESSION_REQUEST_BYTES];
-    size_t n = (size_t)(session_request_put(bytes, session->id) - bytes);
+    char bytes[16]; /* CloseSessionRequest has the form of KeepAliveRequest */
+    const struct word request = word_between(bytes, pb_write(bytes, &(struct pb_keep_alive_request){session->id}));
     for (uint32_t i = 0; i < client->endpoint_count; i++) {
         struct endpoint *endpoint = &client->endpoints[(client->current + i) % client->endpoint_count];
-        struct grpc_client_call *call;
         if (endpoint->state != ENDPOINT_READY || endpoint->draining) continue;
-        if (grpc_client_start(endpoint->codec, rpc_path(RPC_CLOSE_SESSION), CLIENT_GOODBYE_MS * CLIENT_MS_NS, NULL, 0,
-                              &nobody, &call) != 0)
-            continue;
-        if (grpc_client_message(call, bytes, n) == 0)
-            grpc_client_half_close(call);
-        else
-            grpc_client_cancel(call);
-        return;
+        if (endpoint_start_unary(endpoint, rpc_path(RPC_CLOSE_SESSION), CLIENT_GOODBYE_MS * CLIENT_MS_NS, NULL, 0,
+                                 request, &nobody, &(struct grpc_client_call *){0}) == 0)
+            return;
     }
 }
 

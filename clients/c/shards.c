@@ -150,10 +150,9 @@ void shards_step(struct lockstep_client *root, uint64_t now_ns)
 {
     struct shard_routes *routes = root->routes;
     if (now_ns < shards_deadline_ns(root)) return;
-    const struct lockstep_query query = {
-        .kind = KIND_GET_MAP, .consistency = LOCKSTEP_LOCAL, .deadline_ms = MAP_DEADLINE_MS};
-    routes->is_asking =
-        operation_query(shards_next_to_ask(root), &query, true, shards_map_came, root, &(struct operation *){0}) == 0;
+    const struct pb_query_request query = {.kind = KIND_GET_MAP, .consistency = CONSISTENCY_LOCAL};
+    routes->is_asking = operation_query(shards_next_to_ask(root), query, MAP_DEADLINE_MS, true, shards_map_came, root,
+                                        &(struct operation *){0}) == 0;
     routes->wants_map = !routes->is_asking;
     routes->ask_ns = now_ns + MAP_PAUSE_MS * CLIENT_MS_NS;
 }

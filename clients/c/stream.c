@@ -53,9 +53,7 @@ int lockstep_stream_open(struct lockstep_client *client, const struct lockstep_s
     session_init(&stream->session, client, stream);
     stream->quiet_ms = client->quiet_ms;
     stream->state = STREAM_SEEKING;
-    stream->next = client->streams;
-    if (client->streams != NULL) client->streams->previous = stream;
-    client->streams = stream;
+    LIST_INSERT_HEAD(&client->streams, stream, link);
     *ret = stream;
     return 0;
 fail:
@@ -106,11 +104,7 @@ static void fail_message(struct lockstep_stream *stream, int error, enum lockste
 static void lose(struct lockstep_stream *stream, int error, enum lockstep_fate fate, const char *text, bool at_once)
 {
     uint64_t now_ns = client_now_ns();
-    if (at_once)
-        stream->pause_ms = 0;
-    else
-        stream->pause_ms = stream->pause_ms == 0 ? CLIENT_RETRY_MS_MIN : stream->pause_ms * 2;
-    if (stream->pause_ms > CLIENT_RETRY_MS_MAX) stream->pause_ms = CLIENT_RETRY_MS_MAX;
+    stream->pause_ms = at_once ? 0 : client_next_pause_ms(stream->pause_ms);
     stream->seek_ns = now_ns + stream->pause_ms * CLIENT_MS_NS;
     if (stream->state == STREAM_OPEN) endpoint_paid(stream->at, stream->sent_count);
     stream->sent_count = 0;
@@ -126,7 +120,6 @@ static void lose(struct lockstep_stream *stream, int error, enum lockstep_fate f
 void lockstep_stream_close(struct lockstep_stream *stream)
 {
     if (stream == NULL) return;
-    struct lockstep_client *client = stream->client;
     if (stream->state == STREAM_ASKING) operation_drop(stream->asking);
     if (stream->state == STREAM_OPEN) {
         grpc_client_cancel(stream->call);
@@ -138,11 +131,7 @@ void lockstep_stream_close(struct lockstep_stream *stream)
     while (stream->message_count > 0) fail_message(stream, LOCKSTEP_ECLOSED, LOCKSTEP_UNKNOWN, "the stream was closed");
     routed_close(stream->routed);
     session_close(&stream->session);
-    if (stream->previous != NULL)
-        stream->previous->next = stream->next;
-    else
-        client->streams = stream->next;
-    if (stream->next != NULL) stream->next->previous = stream->previous;
+    LIST_REMOVE(stream, link);
     free(stream->messages);
     free(stream->results);
     free(stream);
@@ -173,11 +162,12 @@ static void stream_begin_routing(struct lockstep_stream *stream)
 
 static void open_call(struct lockstep_stream *stream, struct endpoint *endpoint, bool leads)
 {
-    struct grpc_pair pairs[2] = {{{"lockstep-forward", 16}, {"yes", 3}}};
+    const struct grpc_pair forward = {{"lockstep-forward", 16}, {"yes", 3}};
     struct grpc_client_call *call;
-    int rc = endpoint->state == ENDPOINT_READY && !endpoint->draining
-                 ? endpoint_start_call(endpoint, rpc_path(RPC_PROPOSE_STREAM), 0, pairs, leads ? 0 : 1, stream, &call)
-                 : LOCKSTEP_ECLOSED;
+    int rc =
+        endpoint->state == ENDPOINT_READY && !endpoint->draining
+            ? endpoint_start_call(endpoint, rpc_path(RPC_PROPOSE_STREAM), 0, &forward, leads ? 0 : 1, stream, &call)
+            : LOCKSTEP_ECLOSED;
     if (rc != 0) {
         lose(stream, LOCKSTEP_EUNAVAILABLE, LOCKSTEP_NOT_APPENDED, lockstep_error_text(rc), false);
         return;
@@ -228,8 +218,7 @@ static void found(void *context, const struct lockstep_result *result, const str
         open_call(stream, endpoint, false);
         return;
     }
-    stream->pause_ms = stream->pause_ms == 0 ? CLIENT_RETRY_MS_MIN : stream->pause_ms * 2;
-    if (stream->pause_ms > CLIENT_RETRY_MS_MAX) stream->pause_ms = CLIENT_RETRY_MS_MAX;
+    stream->pause_ms = client_next_pause_ms(stream->pause_ms);
     stream->seek_ns = at_once ? 0 : client_now_ns() + stream->pause_ms * CLIENT_MS_NS;
 }
 
@@ -303,14 +292,11 @@ uint64_t stream_deadline_ns(const struct lockstep_stream *stream)
         return routed_deadline_ns(stream->routed);
     if (stream->state >= STREAM_DENIED) return UINT64_MAX;
     uint64_t deadline_ns = stream->state == STREAM_SEEKING ? stream->seek_ns : UINT64_MAX;
-    uint64_t session_ns = stream->in_session ? session_deadline_ns(&stream->session, true) : UINT64_MAX;
-    if (session_ns < deadline_ns) deadline_ns = session_ns;
+    if (stream->in_session) deadline_ns = MIN(deadline_ns, session_deadline_ns(&stream->session, true));
     if (stream->message_count == 0) return deadline_ns;
-    uint64_t late_ns = stream->messages[stream->message_first].deadline_ns;
-    if (late_ns < deadline_ns) deadline_ns = late_ns;
+    deadline_ns = MIN(deadline_ns, stream->messages[stream->message_first].deadline_ns);
     if (stream->state != STREAM_OPEN || !stream->in_session || stream->at->owed == 0) return deadline_ns;
-    uint64_t quiet_ns = stream->at->heard_ns + (stream->quiet_ms + 1) * CLIENT_MS_NS;
-    return quiet_ns < deadline_ns ? quiet_ns : deadline_ns;
+    return MIN(deadline_ns, stream->at->heard_ns + (stream->quiet_ms + 1) * CLIENT_MS_NS);
 }
 
 /* --- messages --- */
@@ -350,7 +336,7 @@ int lockstep_stream_send(struct lockstep_stream *stream, const struct lockstep_p
             return LOCKSTEP_EINVAL;
     if (stream->routed != NULL) return routed_send(stream->routed, proposals, count, tag);
     if (!takes(stream, count)) return LOCKSTEP_EFULL;
-    size_t bytes = message_proposals_bytes(proposals, count, session, first_seq);
+    size_t bytes = message_proposals_write(NULL, proposals, count, session, first_seq);
     if (bytes > LOCKSTEP_MESSAGE_BYTES_MAX) return LOCKSTEP_ETOOBIG;
     uint8_t *kept = NULL, *to;
     if (!client_has_memory(stream->client)) return LOCKSTEP_EFULL;

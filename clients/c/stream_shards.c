@@ -12,7 +12,6 @@
 #include <sys/param.h>
 
 #include "clients/c/internal.h"
-#include "proto/messages.h"
 
 enum { SUBSTREAM_OPENING_MS = 2000, SUBSTREAM_MESSAGES_MAX = 2 /* so that commands gather into large messages */ };
 enum {
@@ -377,7 +376,7 @@ uint32_t routed_capacity(const struct routed_stream *routed, uint32_t count)
 
 int routed_send(struct routed_stream *routed, const struct lockstep_proposal *proposals, uint32_t count, uint64_t tag)
 {
-    size_t bytes = message_proposals_bytes(proposals, count, 0, 0);
+    size_t bytes = message_proposals_write(NULL, proposals, count, 0, 0);
     if (bytes > LOCKSTEP_MESSAGE_BYTES_MAX) return LOCKSTEP_ETOOBIG;
     struct routed_message *message = routed_capacity(routed, count) > 0 && client_has_memory(routed->stream->client)
                                          ? routed_add_message(routed, count, bytes, tag)
@@ -394,15 +393,15 @@ bool routed_adopt(struct routed_stream *routed, const struct stream_message *ans
 {
     struct routed_message *message = routed_add_message(routed, answered->count, answered->bytes_count, answered->tag);
     if (message == NULL) return false;
-    struct lockstep_wire wire = lockstep_wire_of(answered->bytes, answered->bytes != NULL ? answered->bytes_count : 0);
+    struct pb_list kept = PB_ITEMS_IN(answered->bytes, answered->bytes != NULL ? answered->bytes_count : 0);
     uint8_t *end = (uint8_t *)(message->commands + message->count);
     for (uint32_t i = 0; i < message->count; i++) {
-        struct propose_request request = {0};
-        bool is_kept = answered->bytes != NULL && propose_stream_request_next(&wire, &request) == 1;
+        struct pb_propose_request request = {0};
+        bool is_kept = pb_next(&kept, &request);
         struct routed_command *command = routed_set_command(
             message, i,
             (struct lockstep_proposal){
-                .command = request.command, .command_bytes = request.command_bytes, .kind = request.kind},
+                .command = request.command.text, .command_bytes = request.command.bytes, .kind = request.kind},
             &end);
         routed_keep_result(command, &results[i]);
         if (is_kept && results[i].error == 0 && results[i].code == LOCKSTEP_MOVED && request.kind != KIND_PLAIN)

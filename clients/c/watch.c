@@ -11,8 +11,6 @@
 #include <string.h>
 
 #include "clients/c/internal.h"
-#include "proto/lockstep.pb-c.h"
-#include "proto/unpack.h"
 
 static call_answer_handler watch_answer;
 static call_end_handler watch_call_end;
@@ -300,42 +298,33 @@ static void watch_await_response(struct lockstep_watch *watch, uint32_t quiet_pe
     if (watch->due_ns > watch->give_up_ns) watch->due_ns = watch->give_up_ns;
 }
 
-/* protobuf-c has NULL for an empty field, which memcpy() and its relatives do not allow. */
-static const uint8_t *watch_field(ProtobufCBinaryData field)
+static void watch_deliver(const struct lockstep_watch_options *o, const struct pb_event *event)
 {
-    return field.data != NULL ? field.data : (const uint8_t *)"";
-}
-
-static struct lockstep_watched_command watch_command_of(const Lockstep__V1__Event *event)
-{
-    static const Lockstep__V1__Command absent = LOCKSTEP__V1__COMMAND__INIT;
-    const Lockstep__V1__Command *command = event->command != NULL ? event->command : &absent;
-    return (struct lockstep_watched_command){
-        .record = {.index = command->index,
+    const struct pb_command *logged = &event->command;
+    const uint8_t *data = (const uint8_t *)event->data.text;
+    char client[LOCKSTEP_NAME_BYTES_MAX] = "";
+    if (o->commands) snprintf(client, sizeof client, "%.*s", WORD_WHOLE(logged->client));
+    const struct lockstep_watched_command command = {
+        .record = {.index = logged->index,
                    .position = event->position,
-                   .term = command->term,
-                   .time_ns = command->time_ns,
-                   .session = command->session,
-                   .seq = command->seq,
-                   .kind = command->kind,
-                   .client = command->client,
-                   .payload = watch_field(event->data),
-                   .payload_bytes = (uint32_t)event->data.len},
-        .effect = (enum lockstep_effect)command->effect,
-        .code = command->code,
-        .reply = command->reply_left_out ? NULL : watch_field(command->reply),
-        .reply_bytes = command->reply_left_out ? 0 : command->reply.len,
+                   .term = logged->term,
+                   .time_ns = logged->time_ns,
+                   .session = logged->session,
+                   .seq = logged->seq,
+                   .kind = logged->kind,
+                   .client = client,
+                   .payload = data,
+                   .payload_bytes = (uint32_t)event->data.bytes},
+        .effect = (enum lockstep_effect)logged->effect,
+        .code = logged->code,
+        .reply = logged->reply_left_out ? NULL : (const uint8_t *)logged->reply.text,
+        .reply_bytes = logged->reply_left_out ? 0 : logged->reply.bytes,
     };
-}
-
-static void watch_deliver(const struct lockstep_watch_options *o, const Lockstep__V1__Event *event)
-{
-    const struct lockstep_watched_command command = watch_command_of(event);
     o->event(o->context, &(struct lockstep_event){.at = {o->start.cluster_id, event->position, event->number},
-                                                  .name = watch_field(event->name),
-                                                  .name_bytes = event->name.len,
-                                                  .data = watch_field(event->data),
-                                                  .data_bytes = event->data.len,
+                                                  .name = (const uint8_t *)event->name.text,
+                                                  .name_bytes = event->name.bytes,
+                                                  .data = data,
+                                                  .data_bytes = event->data.bytes,
                                                   .command = o->commands ? &command : NULL});
 }
 
@@ -344,22 +333,20 @@ static void watch_answer(void *owner, struct endpoint *from, const uint8_t *byte
     struct lockstep_watch *watch = owner;
     (void)from;
     struct lockstep_watch_options *o = &watch->options;
-    arena_reset(&watch->client->unpacked);
-    const Lockstep__V1__WatchResponse *response =
-        (const void *)unpack(&watch->client->unpacked, &lockstep__v1__watch_response__descriptor, bytes, n);
-    if (response == NULL || response->next == NULL) {
+    struct pb_watch_response response;
+    if (!pb_read(word_of_bytes(bytes, n), &response) || pb_bytes(&response.next) == 0) {
         watch_move(watch, LOCKSTEP_EPROTO, "protocol: the response to Watch is malformed");
         return;
     }
-    if (response->shards != 0 && watch_notice_shards(watch, response->shards)) return; /* a branch gets these events */
+    if (response.shards != 0 && watch_notice_shards(watch, response.shards)) return; /* a branch gets these events */
     watch->has_begun = true;
-    o->start = (struct lockstep_bookmark){response->next->cluster_id, response->next->position, response->next->number};
+    o->start = (struct lockstep_bookmark){response.next.cluster_id, response.next.position, response.next.number};
     watch->give_up_ns = watch->ends_in_silence ? client_now_ns() + o->deadline_ms * CLIENT_MS_NS : UINT64_MAX;
     watch->failures = 0;
     watch->gone_endpoints = 0;
     watch->at->cause[0] = 0;
     watch->client->told = true;
-    for (size_t i = 0; i < response->n_events; i++) watch_deliver(o, response->events[i]);
+    for (struct pb_event event; pb_next(&response.events, &event);) watch_deliver(o, &event);
     if (o->progress != NULL) o->progress(o->context, &o->start);
     watch_await_response(watch, 0);
 }
@@ -369,21 +356,14 @@ static void watch_answer(void *owner, struct endpoint *from, const uint8_t *byte
 static int watch_call_start(struct lockstep_watch *watch)
 {
     const struct lockstep_watch_options *o = &watch->options;
-    Lockstep__V1__Bookmark start = LOCKSTEP__V1__BOOKMARK__INIT;
-    Lockstep__V1__WatchRequest request = LOCKSTEP__V1__WATCH_REQUEST__INIT;
-    uint8_t bytes[WATCH_PREFIX_BYTES_MAX + 64];
-    start.cluster_id = o->start.cluster_id;
-    start.position = o->start.position;
-    start.number = o->start.number;
-    request.start = &start;
-    request.prefix = (ProtobufCBinaryData){o->prefix_bytes, watch->prefix};
-    request.commands = o->commands;
-    request.exact = o->exact;
+    const struct pb_watch_request request = {.prefix = word_of_bytes(watch->prefix, o->prefix_bytes),
+                                             .start = {o->start.cluster_id, o->start.position, o->start.number},
+                                             .commands = o->commands,
+                                             .exact = o->exact};
+    char bytes[WATCH_PREFIX_BYTES_MAX + 64];
     if (watch->at->state != ENDPOINT_READY) return LOCKSTEP_ECLOSED;
-    int rc = endpoint_start_call(watch->at, rpc_path(RPC_WATCH), 0, (struct grpc_pair[1]){0}, 0, watch, &watch->call);
-    if (rc == 0) rc = grpc_client_message(watch->call, bytes, protobuf_c_message_pack(&request.base, bytes));
-    if (rc == 0) grpc_client_half_close(watch->call);
-    return rc;
+    return endpoint_start_unary(watch->at, rpc_path(RPC_WATCH), 0, NULL, 0,
+                                word_between(bytes, pb_write(bytes, &request)), watch, &watch->call);
 }
 
 static void watch_found(void *context, const struct lockstep_result *result, const struct lockstep_status *status)
@@ -397,11 +377,7 @@ static void watch_found(void *context, const struct lockstep_result *result, con
         return;
     }
     if (watch_notice_shards(watch, status->shards)) return;
-    for (uint32_t i = 0; i < status->member_count; i++) {
-        struct endpoint *learnt;
-        char why[CLIENT_WHY_BYTES_MAX];
-        (void)endpoint_add(watch->client, status->members[i].client, false, &learnt, why, sizeof why);
-    }
+    for (uint32_t i = 0; i < status->member_count; i++) client_endpoint_learn(watch->client, status->members[i].client);
     watch_await_response(watch, 0);
     int rc = watch_call_start(watch);
     if (rc != 0) watch_move(watch, rc, lockstep_error_text(rc));

@@ -1,14 +1,19 @@
 #!/usr/bin/env python3
 # SPDX-License-Identifier: Apache-2.0
-"""generate.py HEADER SOURCE ENUMS.proto FILE.proto... - writes the structs and the tables for pb.h.
+"""generate.py HEADER TABLES lockstep.proto FILE.proto... - writes the structs for pb.h, and the tables for pb.c.
 
-Of the first file only the enums are taken. protoc checks the same files, so this reads only their usual layout: a field on each line.
-A string is JSON if its comment begins with that word.
+Of the first file only the messages of the C client are taken. protoc checks the same files, so this reads only their usual layout: a
+field on each line. A string is JSON if its comment begins with that word.
 """
 import re
 import sys
 
-SCALARS = {"uint32": "uint32_t", "uint64": "uint64_t", "fixed64": "uint64_t", "bool": "bool",
+OF_C_CLIENT = ["ProposeStreamRequest", "ProposeStreamResponse", "QueryRequest", "QueryResponse", "OpenSessionResponse",
+               "KeepAliveRequest", "WatchRequest", "WatchResponse", "LocateResponse"]
+# These messages are read or written for each command, so they get functions of their own.
+FREQUENT = ["ProposeStreamRequest", "ProposeStreamResponse", "ProposeRequest", "ProposeResponse", "ProposeResult", "QueryRequest",
+            "QueryResponse", "AskRequest", "AskResponse", "Entity", "Event"]
+SCALARS = {"int32": "int32_t", "uint32": "uint32_t", "uint64": "uint64_t", "fixed64": "uint64_t", "bool": "bool",
            "string": "struct word", "bytes": "struct word"}
 FIELD = re.compile(r"^  (oneof \w+ \{ )?(repeated )?(\w+) (\w+) = (\d+);(?: \})? *(// JSON)?", re.M)
 
@@ -21,8 +26,8 @@ def blocks(keyword, text):
     return dict(re.findall(rf"^{keyword} (\w+) \{{(|\n.*?^)\}}$", text, re.M | re.S))
 
 
-def write_enum(name, body):
-    values = re.findall(r"^  (\w+) = (\d+);", body, re.M)
+def write_enum(name):
+    values = re.findall(r"^  (\w+) = (\d+);", enums.pop(name), re.M)
     header.append(f"enum pb_{snake(name)} {{ {', '.join(f'{value} = {number}' for value, number in values)} }};")
     header.append(f"extern const struct pb_enum pb_{snake(name)};")
     names = ", ".join(f'[{number}] = "{value[len(snake(name)) + 1:].lower()}"' for value, number in values)
@@ -30,17 +35,18 @@ def write_enum(name, body):
 
 
 def write_message(name):
-    """A struct contains its nested structs, so those come first."""
+    """A struct contains its enums and its nested structs, so those come first."""
     if name in empty:
         return
     own, members, rows, defaults = "pb_" + snake(name), [], [], []
     for is_optional, is_repeated, kind, field, number, is_json in FIELD.findall(messages[name]):
-        assert int(number) == len(rows) + 1, f"{name}.{field}: number the fields in order"
         other = "pb_" + snake(kind)
+        if kind in enums:
+            write_enum(kind)
         if kind in messages:
             write_message(kind)
             member, row = f"struct {other}", f".kind = PB_MESSAGE, .message = &{other}"
-        elif kind in enums:
+        elif kind not in SCALARS:
             member, row = f"enum {other}", f".kind = PB_ENUM, .values = &{other}"
         else:
             member, row = SCALARS[kind], f".kind = PB_{'JSON' if is_json else kind.upper()}"
@@ -48,21 +54,22 @@ def write_message(name):
             defaults.append(f".{field} = " + (empty[kind] if kind in messages else '{"", 0}'))
         members.append(f"{'struct pb_list' if is_repeated else member} {field};")
         flags = ", .is_repeated = true" * bool(is_repeated) + ", .is_optional = true" * bool(is_optional)
-        rows.append(f'{{.name = "{field}", .offset = offsetof(struct {own}, {field}), {row}{flags}}}')
+        rows.append(f'{{.name = "{field}", .number = {number}, .offset = offsetof(struct {own}, {field}), {row}{flags}}}')
     header.append(f"struct {own} {{ {' '.join(members) or 'char nothing;'} }};\nextern const struct pb_type {own};")
     fields = f"(const struct pb_field[]){{{', '.join(rows)}}}" if rows else "(const struct pb_field[1]){{.name = NULL}}"
     empty[name] = f"{{{', '.join(defaults)}}}" if defaults else ""
     unset = f"&(const struct {own}){empty[name]}" if defaults else "&pb_zeros"
-    source.append(f'const struct pb_type {own} = {{"{name}", sizeof(struct {own}), {len(rows)}, {fields}, {unset}}};')
+    assert len(rows) <= 32, f"{name}: the reader has 32 bits for the fields that it has seen"
+    source.append(f"PB_SPECIALIZE({own})" * (name in FREQUENT))
+    source.append(f'const struct pb_type {own} = {{"{name}", sizeof(struct {own}), {len(rows)}, {fields}, {unset}, '
+                  f'PB_FUNCTIONS({own if name in FREQUENT else "pb_any"})}};')
 
 
-texts = [open(path, encoding="utf-8").read() for path in sys.argv[3:]]
-text = "\n".join(texts[1:])
-enums, messages, empty = {"Kind": blocks("enum", texts[0])["Kind"], **blocks("enum", text)}, blocks("message", text), {}
-header, source = [], ['#include "proto/api/pb.h"', "static const union pb_any pb_zeros;"]
-for enum in enums.items():
-    write_enum(*enum)
-for message in messages:
+first, *others = [open(path, encoding="utf-8").read() for path in sys.argv[3:]]
+text = "\n".join(others)
+enums, messages, empty = blocks("enum", first + text), blocks("message", first + text), {}
+header, source = [], ["static const union pb_any pb_zeros;"]
+for message in [*OF_C_CLIENT, *blocks("message", text)]:
     write_message(message)
 names = [snake(name) for name in empty]
 header.append(f"union pb_any {{ {' '.join(f'struct pb_{name} {name};' for name in names)} }};")

@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* pb.c - see pb.h. No message contains itself, so the tables bound the recursion. */
+/* pb.c - see pb.h. No message contains itself, so the tables bound the recursion.
+ * Three functions interpret the table of any message. For a frequent message, the compiler inlines them with that constant table and
+ * unrolls their loops, which gives the code that one would write by hand. */
 #include "proto/api/pb.h"
 
 #include <assert.h>
@@ -17,6 +19,7 @@ uint64_t pb_number(const struct pb_field *field, const void *message)
 {
     const void *member = (const char *)message + field->offset;
     if (field->kind == PB_BOOL) return *(const bool *)member;
+    if (field->kind == PB_INT32) return (uint64_t) * (const int32_t *)member; /* protobuf extends the sign */
     return field->kind == PB_UINT32 || field->kind == PB_ENUM ? *(const uint32_t *)member : *(const uint64_t *)member;
 }
 
@@ -25,8 +28,8 @@ bool pb_set_number(const struct pb_field *field, void *message, uint64_t value)
     void *member = (char *)message + field->offset;
     if (field->kind == PB_BOOL)
         *(bool *)member = value != 0;
-    else if (field->kind == PB_UINT32 || field->kind == PB_ENUM)
-        return (*(uint32_t *)member = (uint32_t)value) == value;
+    else if (field->kind == PB_INT32 || field->kind == PB_UINT32 || field->kind == PB_ENUM)
+        return (*(uint32_t *)member = (uint32_t)value) == value || field->kind == PB_INT32;
     else
         *(uint64_t *)member = value;
     return true;
@@ -39,46 +42,53 @@ const char *pb_enum_name(const struct pb_enum *values, uint32_t value)
 
 /* --- reading --- */
 
-/* All items are checked here, so that pb_next() cannot fail. */
-static bool pb_read_item(const struct pb_field *field, struct word bytes, struct pb_list found, struct pb_list *list)
+#define FOR_EACH_FIELD(field, type)                                                                                    \
+    _Pragma("GCC unroll 8") for (const struct pb_field *field = (type)->fields;                                        \
+                                 field < (type)->fields + (type)->field_count; field++)
+
+/* All items of a list are checked here, so that pb_next() cannot fail. from_here  the bytes from this field on */
+static bool pb_read_field(const struct pb_field *field, const struct lockstep_wire_field *found,
+                          struct lockstep_wire from_here, void *ret)
 {
+    const struct word content = {(const char *)found->bytes, found->count};
+    void *member = (char *)ret + field->offset;
+    struct pb_list *list = member;
     union pb_any item;
-    if (list->count++ == 0) *list = found;
-    return field->kind != PB_MESSAGE || pb_read_as(field->message, bytes, &item);
+    if (found->type != pb_wire_type(field)) return false;
+    if (field->kind <= PB_FIXED64) return pb_set_number(field, ret, found->value);
+    if (field->is_repeated && list->count++ == 0) *list = (struct pb_list){1, NULL, from_here, field->number};
+    if (field->kind == PB_MESSAGE) return pb_read_as(field->message, content, field->is_repeated ? &item : member);
+    if (!field->is_repeated) *(struct word *)member = content;
+    return true;
 }
 
-bool pb_read_as(const struct pb_type *type, struct word bytes, void *ret)
+static bool read_pb_any(const struct pb_type *type, struct word bytes, void *ret)
 {
     struct lockstep_wire wire = lockstep_wire_of(bytes.text, bytes.bytes), before = wire;
     struct lockstep_wire_field found;
     uint32_t seen = 0;
     int rc;
     memcpy(ret, type->empty, type->bytes);
-    for (; (rc = lockstep_wire_next(&wire, &found)) == 1; before = wire) {
-        if (found.number > type->field_count) continue;
-        const struct pb_field *field = &type->fields[found.number - 1];
-        const struct word content = {(const char *)found.bytes, found.count};
-        void *member = (char *)ret + field->offset;
-        bool is_valid = found.type == pb_wire_type(field) && (field->is_repeated || (seen >> found.number & 1) == 0);
-        seen |= 1u << found.number;
-        if (!is_valid) return false;
-        if (field->is_repeated)
-            is_valid = pb_read_item(field, content, (struct pb_list){1, NULL, before, found.number}, member);
-        else if (field->kind == PB_MESSAGE)
-            is_valid = pb_read_as(field->message, content, member);
-        else if (found.type == LOCKSTEP_WIRE_BYTES)
-            *(struct word *)member = content;
-        else
-            is_valid = pb_set_number(field, ret, found.value);
-        if (!is_valid) return false;
-    }
+    for (; (rc = lockstep_wire_next(&wire, &found)) == 1; before = wire) FOR_EACH_FIELD(field, type)
+        {
+            if (field->number != found.number) continue;
+            const uint32_t bit = field->is_repeated ? 0 : 1u << (field - type->fields);
+            if ((seen & bit) != 0 || !pb_read_field(field, &found, before, ret)) return false;
+            seen |= bit;
+        }
     return rc == 0;
+}
+
+bool pb_read_as(const struct pb_type *type, struct word bytes, void *ret)
+{
+    return type->read(type, bytes, ret);
 }
 
 bool pb_next_as(const struct pb_type *type, struct pb_list *list, void *ret)
 {
     for (struct lockstep_wire_field found; lockstep_wire_next(&list->rest, &found) == 1;) {
         if (found.number != list->number) continue;
+        if (found.type != LOCKSTEP_WIRE_BYTES) return false;
         const struct word content = {(const char *)found.bytes, found.count};
         list->count--;
         if (type != NULL) return pb_read_as(type, content, ret);
@@ -88,92 +98,111 @@ bool pb_next_as(const struct pb_type *type, struct pb_list *list, void *ret)
     return false;
 }
 
-/* --- writing. With to = NULL these functions only count. They return the number of bytes. --- */
+/* --- writing. With counts = true these functions write nothing. They return `at` plus the number of bytes. --- */
 
-static size_t pb_put_message(const struct pb_type *type, uint8_t *to, const void *message);
-
-static size_t pb_put_head(uint8_t *to, uint32_t number, size_t count)
+static size_t pb_put_word(bool counts, uint8_t *to, size_t at, uint32_t number, struct word word)
 {
-    return to != NULL ? (size_t)(lockstep_wire_put_head(to, number, count) - to)
-                      : (number > 15) + lockstep_wire_head_bytes(count);
+    if (counts) return at + (number > 15) + lockstep_wire_head_bytes(word.bytes) + word.bytes;
+    uint8_t *content = lockstep_wire_put_head(to + at, number, word.bytes);
+    if (word.bytes > 0) memcpy(content, word.text, word.bytes);
+    return (size_t)(content - to) + word.bytes;
 }
 
-static size_t pb_put_word(uint8_t *to, uint32_t number, struct word word)
+static size_t pb_put_nested(bool counts, uint8_t *to, size_t at, const struct pb_field *field, const void *message)
 {
-    const size_t head_bytes = pb_put_head(to, number, word.bytes);
-    if (to != NULL && word.bytes > 0) memcpy(to + head_bytes, word.text, word.bytes);
-    return head_bytes + word.bytes;
+    const struct pb_type *type = field->message;
+    const size_t count = type->count(type, message);
+    if (count == 0 && !field->is_repeated) return at;
+    if (counts) return pb_put_word(true, to, at, field->number, (struct word){NULL, count});
+    return (size_t)(type->put(type, lockstep_wire_put_head(to + at, field->number, count), message) - to);
 }
 
-static size_t pb_put_nested(const struct pb_field *field, uint8_t *to, uint32_t number, const void *message)
+static size_t pb_put_list(bool counts, uint8_t *to, size_t at, const struct pb_field *field, struct pb_list list)
 {
-    const size_t count = pb_put_message(field->message, NULL, message);
-    if (count == 0 && !field->is_repeated) return 0;
-    const size_t head_bytes = pb_put_head(to, number, count);
-    if (to != NULL) (void)pb_put_message(field->message, to + head_bytes, message);
-    return head_bytes + count;
+    for (size_t i = 0; list.items != NULL && i < list.count; i++)
+        at = field->kind == PB_MESSAGE
+                 ? pb_put_nested(counts, to, at, field, (const char *)list.items + i * field->message->bytes)
+                 : pb_put_word(counts, to, at, field->number, ((const struct word *)list.items)[i]);
+    for (struct word item; list.items == NULL && pb_next_as(NULL, &list, &item);)
+        at = pb_put_word(counts, to, at, field->number, item);
+    return at;
 }
 
-static size_t pb_put_list(const struct pb_field *field, uint8_t *to, uint32_t number, struct pb_list list)
+static size_t pb_put_number(bool counts, uint8_t *to, size_t at, const struct pb_field *field, uint64_t value)
 {
-    size_t bytes = 0;
-    for (size_t i = 0; list.items != NULL && i < list.count; i++) {
-        uint8_t *at = to != NULL ? to + bytes : NULL;
-        bytes += field->kind == PB_MESSAGE
-                     ? pb_put_nested(field, at, number, (const char *)list.items + i * field->message->bytes)
-                     : pb_put_word(at, number, ((const struct word *)list.items)[i]);
-    }
-    for (struct word item; pb_next_as(NULL, &list, &item);)
-        bytes += pb_put_word(to != NULL ? to + bytes : NULL, number, item);
-    return bytes;
-}
-
-static size_t pb_put_number(const struct pb_field *field, uint8_t *to, uint32_t number, uint64_t value)
-{
-    uint8_t scratch[2 + LOCKSTEP_WIRE_VARINT_BYTES_MAX];
-    if (to == NULL) to = scratch;
-    return (size_t)((field->kind == PB_FIXED64 ? lockstep_wire_put_fixed64(to, number, value)
-                                               : lockstep_wire_put_uint(to, number, value)) -
+    const bool is_fixed = field->kind == PB_FIXED64;
+    if (value == 0) return at;
+    if (counts)
+        return at + (field->number > 15) +
+               (is_fixed ? lockstep_wire_fixed64_bytes(value) : lockstep_wire_uint_bytes(value));
+    return (size_t)((is_fixed ? lockstep_wire_put_fixed64(to + at, field->number, value)
+                              : lockstep_wire_put_uint(to + at, field->number, value)) -
                     to);
 }
 
-static size_t pb_put_message(const struct pb_type *type, uint8_t *to, const void *message)
+static size_t pb_put_fields(bool counts, uint8_t *to, const struct pb_type *type, const void *message)
 {
-    size_t bytes = 0;
-    for (uint32_t number = 1; number <= type->field_count; number++) {
-        const struct pb_field *field = &type->fields[number - 1];
+    size_t at = 0;
+    FOR_EACH_FIELD(field, type)
+    {
         const void *member = (const char *)message + field->offset;
         const struct word *word = member;
-        uint8_t *at = to != NULL ? to + bytes : NULL;
-        if (field->kind <= PB_FIXED64) {
-            const uint64_t value = pb_number(field, message);
-            if (value != 0) bytes += pb_put_number(field, at, number, value);
-        } else if (field->is_repeated) {
-            bytes += pb_put_list(field, at, number, *(const struct pb_list *)member);
-        } else if (field->kind == PB_MESSAGE) {
-            bytes += pb_put_nested(field, at, number, member);
-        } else if (word->bytes > 0 || (field->is_optional && word->text != NULL)) {
-            bytes += pb_put_word(at, number, *word);
-        }
+        if (field->kind <= PB_FIXED64)
+            at = pb_put_number(counts, to, at, field, pb_number(field, message));
+        else if (field->is_repeated)
+            at = pb_put_list(counts, to, at, field, *(const struct pb_list *)member);
+        else if (field->kind == PB_MESSAGE)
+            at = pb_put_nested(counts, to, at, field, member);
+        else if (word->bytes > 0 || (field->is_optional && word->text != NULL))
+            at = pb_put_word(counts, to, at, field->number, *word);
     }
-    return bytes;
+    return at;
+}
+
+static size_t count_pb_any(const struct pb_type *type, const void *message)
+{
+    return pb_put_fields(true, NULL, type, message);
+}
+
+static uint8_t *put_pb_any(const struct pb_type *type, uint8_t *to, const void *message)
+{
+    return to + pb_put_fields(false, to, type, message);
 }
 
 size_t pb_bytes_as(const struct pb_type *type, const void *message)
 {
-    return pb_put_message(type, NULL, message);
+    return type->count(type, message);
 }
 
-char *pb_write_as(const struct pb_type *type, char *to, const void *message)
+char *pb_write_as(const struct pb_type *type, void *to, const void *message)
 {
-    return to + pb_put_message(type, (uint8_t *)to, message);
+    return (char *)type->put(type, to, message);
 }
 
 bool pb_append_as(const struct pb_type *type, struct buffer *to, const void *message)
 {
     const size_t bytes = pb_bytes_as(type, message);
     uint8_t *place = bytes > 0 ? buffer_claim(to, bytes) : NULL;
-    if (place != NULL) buffer_commit(to, pb_put_message(type, place, message));
+    if (place != NULL) buffer_commit(to, (size_t)(type->put(type, place, message) - place));
     to->incomplete |= place == NULL && bytes > 0;
     return place != NULL || bytes == 0;
 }
+
+/* --- the tables --- */
+
+#define PB_SPECIALIZE(name)                                                                                            \
+    __attribute__((flatten)) static bool read_##name(const struct pb_type *type, struct word bytes, void *ret)         \
+    {                                                                                                                  \
+        return (void)type, read_pb_any(&name, bytes, ret);                                                             \
+    }                                                                                                                  \
+    __attribute__((flatten)) static size_t count_##name(const struct pb_type *type, const void *message)               \
+    {                                                                                                                  \
+        return (void)type, count_pb_any(&name, message);                                                               \
+    }                                                                                                                  \
+    __attribute__((flatten)) static uint8_t *put_##name(const struct pb_type *type, uint8_t *to, const void *message)  \
+    {                                                                                                                  \
+        return (void)type, put_pb_any(&name, to, message);                                                             \
+    }
+#define PB_FUNCTIONS(name) read_##name, count_##name, put_##name
+
+#include "proto/api/pb_tables.h"

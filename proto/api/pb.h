@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* pb.h - the messages of entities.proto, jobs.proto and shards.proto as plain structs: AskRequest is struct pb_ask_request.
- * Pure functions; any thread.
+/* pb.h - the messages of entities.proto, jobs.proto and shards.proto, and those of lockstep.proto that the C client needs, as plain
+ * structs: AskRequest is struct pb_ask_request. Pure functions; any thread.
  *
  * A machine's runtime uses these messages, too. So unlike protobuf-c, this needs no library, and copies and allocates nothing: a
  * struct that was read points into its bytes. generate.py writes the structs and their tables.
@@ -26,6 +26,7 @@ struct pb_enum {
 struct pb_field {
     const char *name;
     enum pb_field_kind {
+        PB_INT32,
         PB_UINT32,
         PB_UINT64,
         PB_BOOL,
@@ -36,19 +37,22 @@ struct pb_field {
         PB_BYTES,
         PB_MESSAGE
     } kind;
-    uint16_t offset;
+    uint16_t number, offset;
     bool is_repeated; /* only of strings and messages */
     bool is_optional; /* a string that is absent if its text is NULL, and otherwise present, also if empty */
     const struct pb_type *message;
     const struct pb_enum *values;
 };
 
-/* Field n is fields[n - 1]. A nested message is a member of the struct, and is absent if it is all zero. */
+/* A nested message is a member of the struct, and is absent if it is all zero. */
 struct pb_type {
     const char *name;
     uint32_t bytes, field_count;
     const struct pb_field *fields;
     const void *empty; /* the struct that no bytes give; its texts are "" */
+    bool (*read)(const struct pb_type *type, struct word bytes, void *ret);
+    size_t (*count)(const struct pb_type *type, const void *message);
+    uint8_t *(*put)(const struct pb_type *type, uint8_t *to, const void *message);
 };
 
 /* A repeated field: an array that is to be written, or the part of a message in which pb_next() finds the items. */
@@ -59,6 +63,8 @@ struct pb_list {
     uint32_t number;
 };
 #define PB_ITEMS(first, how_many) ((struct pb_list){.count = (how_many), .items = (first)})
+/* The items in field 1 of a message that was not read. pb_next() ends at the first item that is malformed. */
+#define PB_ITEMS_IN(bytes, how_many) ((struct pb_list){.rest = lockstep_wire_of(bytes, how_many), .number = 1})
 
 #include "proto/api/pb_messages.h"
 
@@ -75,7 +81,7 @@ size_t pb_bytes_as(const struct pb_type *type, const void *message);
 #define pb_bytes(...) pb_bytes_as(PB_TYPE_OF((__VA_ARGS__)), __VA_ARGS__)
 
 /* `to` has space for pb_bytes(). Returns the end of the message. */
-char *pb_write_as(const struct pb_type *type, char *to, const void *message);
+char *pb_write_as(const struct pb_type *type, void *to, const void *message);
 #define pb_write(to, ...) pb_write_as(PB_TYPE_OF((__VA_ARGS__)), to, __VA_ARGS__)
 
 /* Fails as buffer_append() does. */

@@ -11,7 +11,7 @@
 #include "base/assert.h"
 #include "proto/grpc/client.h"
 #include "proto/grpc/server.h"
-#include "proto/messages.h"
+#include "proto/api/pb.h"
 
 enum { COMMAND_BYTES = 64, COMMANDS_A_MESSAGE = 64, BUFFER_BYTES = 1 << 20 };
 
@@ -37,37 +37,33 @@ static void call_open(void *owner, struct grpc_call *call, const struct grpc_req
 
 static void unary_message(struct grpc_call *call, const uint8_t *bytes, size_t n)
 {
-    struct propose_request request;
-    lk_assert(propose_request_read(bytes, n, &request) == 0);
+    struct pb_propose_request request;
+    lk_assert(pb_read(word_of_bytes(bytes, n), &request));
     bench.commands++;
     grpc_call_consumed(call, n);
-    struct propose_response response = {.reply.body = request.command,
-                                        .reply.body_bytes = 4,
-                                        .reply.index = bench.commands,
-                                        .reply.position = bench.commands,
-                                        .durability = 1};
+    struct pb_propose_response response = {
+        .reply = {request.command.text, 4}, .index = bench.commands, .position = bench.commands, .durability = 1};
     uint8_t *to;
-    lk_assert(grpc_call_claim(call, propose_response_bytes(&response), &to) == 0);
-    grpc_call_commit(call, (size_t)(propose_response_put(to, &response) - to));
+    lk_assert(grpc_call_claim(call, pb_bytes(&response), &to) == 0);
+    grpc_call_commit(call, (size_t)(pb_write(to, &response) - (char *)to));
     grpc_call_finish(call, GRPC_OK, grpc_text(""), NULL, 0);
 }
 
 static void stream_message(struct grpc_call *call, const uint8_t *bytes, size_t n)
 {
-    struct lockstep_wire wire = lockstep_wire_of(bytes, n);
-    struct propose_request request;
+    struct pb_list items = PB_ITEMS_IN(bytes, n);
+    struct pb_propose_request request;
     uint8_t *to, *begin;
     lk_assert(grpc_call_claim(call, COMMANDS_A_MESSAGE * 48, &begin) == 0);
     to = begin;
-    while (propose_stream_request_next(&wire, &request) == 1) {
+    while (pb_next(&items, &request)) {
         bench.commands++;
-        struct propose_result result = {.outcome = PROPOSE_APPLIED,
-                                        .response = {.reply.body = request.command,
-                                                     .reply.body_bytes = 4,
-                                                     .reply.index = bench.commands,
-                                                     .reply.position = bench.commands,
-                                                     .durability = 1}};
-        to = propose_stream_response_item_put(to, &result);
+        struct pb_propose_result result = {.outcome = OUTCOME_APPLIED,
+                                           .response = {.reply = {request.command.text, 4},
+                                                        .index = bench.commands,
+                                                        .position = bench.commands,
+                                                        .durability = 1}};
+        to = (uint8_t *)pb_write(to, &(struct pb_propose_stream_response){PB_ITEMS(&result, 1)});
     }
     grpc_call_commit(call, (size_t)(to - begin));
     grpc_call_consumed(call, n);
@@ -131,8 +127,8 @@ static void bench_unary(unsigned in_flight)
 {
     uint8_t command[COMMAND_BYTES], message[COMMAND_BYTES + 64];
     memset(command, 'x', sizeof command);
-    struct propose_request request = {.command = command, .command_bytes = sizeof command, .session = 1, .seq = 1};
-    size_t bytes = (size_t)(propose_request_put(message, &request) - message);
+    struct pb_propose_request request = {.command = word_of_bytes(command, sizeof command), .session = 1, .seq = 1};
+    size_t bytes = (size_t)(pb_write(message, &request) - (char *)message);
     uint64_t spent_ns = 0, rounds = 400000 / in_flight;
     for (uint64_t round = 0; round < rounds; round++) {
         for (unsigned i = 0; i < in_flight; i++) {
@@ -153,8 +149,9 @@ static void bench_stream(unsigned messages)
     static uint8_t message[COMMANDS_A_MESSAGE * 128];
     uint8_t command[COMMAND_BYTES], *to = message;
     memset(command, 'x', sizeof command);
-    struct propose_request request = {.command = command, .command_bytes = sizeof command, .session = 1, .seq = 1};
-    for (int i = 0; i < COMMANDS_A_MESSAGE; i++) to = propose_stream_request_item_put(to, &request);
+    struct pb_propose_request request = {.command = word_of_bytes(command, sizeof command), .session = 1, .seq = 1};
+    for (int i = 0; i < COMMANDS_A_MESSAGE; i++)
+        to = (uint8_t *)pb_write(to, &(struct pb_propose_stream_request){PB_ITEMS(&request, 1)});
     struct grpc_client_call *call;
     lk_assert(grpc_client_start(bench.client, "/lockstep.v1.Lockstep/ProposeStream", 0, NULL, 0, NULL, &call) == 0);
     uint64_t spent_ns = 0;

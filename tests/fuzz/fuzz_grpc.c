@@ -7,7 +7,7 @@
 #include "base/assert.h"
 #include "proto/grpc/client.h"
 #include "proto/grpc/server.h"
-#include "proto/messages.h"
+#include "proto/api/pb.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
@@ -25,9 +25,9 @@ static void call_open(void *owner, struct grpc_call *call, const struct grpc_req
 static void call_message(void *owner, struct grpc_call *call, const uint8_t *bytes, size_t n)
 {
     (void)owner;
-    struct lockstep_wire wire = lockstep_wire_of(bytes, n);
-    struct propose_request request;
-    while (propose_stream_request_next(&wire, &request) == 1) {
+    struct pb_list items = PB_ITEMS_IN(bytes, n);
+    struct pb_propose_request request;
+    while (pb_next(&items, &request)) {
     }
     grpc_call_reply(call, bytes, n);
     grpc_call_consumed(call, n);

@@ -38,6 +38,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     buffer_open(&lines, INT32_MAX);
     buffer_open(&written, INT32_MAX);
     for (int i = 0; i < 2; i++) buffer_open(&shown[i], INT32_MAX);
+    const struct pb_type *const of_c_client[] = {
+        &pb_propose_stream_request, &pb_propose_stream_response, &pb_propose_request, &pb_propose_response,
+        &pb_query_request,          &pb_query_response,          &pb_watch_response,  &pb_locate_response};
+    for (size_t i = 0; i < sizeof of_c_client / sizeof *of_c_client; i++) message_check(of_c_client[i], input);
     for (uint32_t kind = 0; kind <= UINT8_MAX; kind++) {
         const struct pb_method *method = pb_method_of(kind);
         if (method == NULL) continue;

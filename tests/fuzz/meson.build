@@ -10,7 +10,6 @@ fuzz_targets = {
   'ring': [dep_proto],
   'grpc': [dep_proto],
   'tls': [dep_certificates],
-  'wire': [dep_proto],
   'pb': [dep_statemachine],
   'notation': [dep_statemachine],
   'configuration': [dep_storage],

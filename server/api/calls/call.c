@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* call.c - the life of a call: its deadline, its responses, and its end. Thread: loop. Owns: the calls.
+/* call.c - the lifecycle of a call: its deadline, its responses, and its end. Thread: loop. Owns: the calls.
  * If a call ends early, its query is cancelled while it still waits in the node. Other requests cannot be cancelled: the node
  * answers them, and the answer is dropped. */
 #include <string.h>
@@ -176,6 +176,14 @@ void call_answer(struct call *call, const uint8_t *bytes, size_t n)
         call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too many answers wait on this connection; read them");
 }
 
+int call_put_as(struct call *call, const struct pb_type *type, const void *response)
+{
+    uint8_t *to;
+    int rc = grpc_call_claim(call->grpc, pb_bytes_as(type, response), &to);
+    if (rc == 0) grpc_call_commit(call->grpc, (size_t)(pb_write_as(type, to, response) - (char *)to));
+    return rc;
+}
+
 void call_send(struct call *call, struct grpc_outbox *responses)
 {
     if (responses->bytes == 0 && call->unary) return;
@@ -211,10 +219,10 @@ void call_consumed(struct call *call, size_t bytes)
     if (call->grpc != NULL) grpc_call_consumed(call->grpc, bytes);
 }
 
-uint32_t api_durability(const struct api *api)
+enum pb_durability api_durability(const struct api *api)
 {
     static_assert(DURABILITY_LEVEL_FSYNC == 1 && DURABILITY_LEVEL_OS == 2, "as in the API");
-    return node_options_of(api->node)->level;
+    return (enum pb_durability)node_options_of(api->node)->level;
 }
 
 char *response_text(const char *text)

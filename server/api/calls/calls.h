@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* calls.h - what all calls share: their life, deadlines, permissions, requests to the node, responses and errors. This layer knows
+/* calls.h - what all calls share: their lifecycle, deadlines, permissions, requests to the node, responses and errors. This layer knows
  * a handler only as a struct method, and HTTP/1.1 only as a struct call_carrier. Thread: loop. */
 #ifndef LOCKSTEP_SERVER_API_CALLS_CALLS_H
 #define LOCKSTEP_SERVER_API_CALLS_CALLS_H
@@ -88,6 +88,11 @@ struct call_carrier {
                   const struct reply *reply); /* end Propose or Query with the machine's reply as the body */
 };
 
+static inline struct word reply_body(const struct reply *reply)
+{
+    return word_of_bytes(reply->body, reply->body_bytes);
+}
+
 /* call.c */
 /* Make a call from these first members, and count it. NULL = there is no memory. timeout_ns  0 = the client has given none */
 struct call *call_begin(const struct call *first, uint64_t timeout_ns);
@@ -129,8 +134,11 @@ void call_respond(struct call *call, const ProtobufCMessage *response);
 void call_answer(struct call *call, const uint8_t *bytes, size_t n);
 /* Space for a response of this size, for grpc_call_commit(). NULL: there is no space, and the call has ended. */
 uint8_t *call_claim(struct call *call, size_t bytes);
-/* The cluster's durability, as enum Durability of the client API. */
-uint32_t api_durability(const struct api *api);
+/* Queue a response of pb.h for gRPC. Fails as grpc_call_claim() does. */
+#define call_put(call, ...) call_put_as(call, PB_TYPE_OF((__VA_ARGS__)), __VA_ARGS__)
+int call_put_as(struct call *call, const struct pb_type *type, const void *response);
+/* The cluster's durability. */
+enum pb_durability api_durability(const struct api *api);
 
 /* A text as a field of a response. protobuf-c only reads the text, but its structs have non-const pointers. */
 char *response_text(const char *text);
@@ -181,9 +189,10 @@ void call_fail_key(struct call *call);
 /* End the call because no method has its path. */
 void call_fail_unknown(struct call *call);
 enum { API_ERROR_TEXT_BYTES_MAX = 512 };
-/* A command's outcome as a ProposeResult. An error's text is that of call_fail(), and may be in `scratch`. */
-struct propose_result outcome_result(struct api *api, const struct reply *outcome,
-                                     char scratch[API_ERROR_TEXT_BYTES_MAX]);
+/* A command's outcome as a ProposeResult. An error's text is that of call_fail(), and may be in `scratch`, which only
+ * an error needs. */
+struct pb_propose_result outcome_result(struct api *api, const struct reply *outcome,
+                                        char scratch[API_ERROR_TEXT_BYTES_MAX]);
 /* Whether this error proves that the command is in no log. */
 bool error_is_not_appended(int error);
 
@@ -191,7 +200,7 @@ bool error_is_not_appended(int error);
 /* F3, F10: check a query, a command, or the request of a Watch. Returns 0; EDENIED, which
  * is recorded, and which call_fail() explains; or EUNAVAILABLE: the kind of the machine is not known yet. */
 int admission_check_request(struct call *call, uint32_t kind, struct word request, bool is_query);
-int admission_check_command(struct call *call, const struct propose_request *request);
+int admission_check_command(struct call *call, const struct pb_propose_request *request);
 int admission_check_watch(struct call *call, const struct history_cursor *cursor);
 /* The same for a call of the machine's service. */
 int admission_check_method(struct call *call);

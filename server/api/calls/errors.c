@@ -22,13 +22,13 @@ bool error_is_not_appended(int error)
     }
 }
 
-static uint32_t error_outcome(int error)
+static enum pb_outcome error_outcome(int error)
 {
     switch (error) {
-    case 0: return PROPOSE_APPLIED;
-    case LOCKSTEP_EREPLIED: return PROPOSE_REPLY_DROPPED;
-    case LOCKSTEP_ESKIPPED: return PROPOSE_SKIPPED;
-    default: return error_is_not_appended(error) ? PROPOSE_NOT_APPENDED : PROPOSE_UNKNOWN;
+    case 0: return OUTCOME_APPLIED;
+    case LOCKSTEP_EREPLIED: return OUTCOME_REPLY_DROPPED;
+    case LOCKSTEP_ESKIPPED: return OUTCOME_SKIPPED;
+    default: return error_is_not_appended(error) ? OUTCOME_NOT_APPENDED : OUTCOME_UNKNOWN;
     }
 }
 
@@ -143,18 +143,22 @@ static enum grpc_status error_status(const struct api *api, int error)
     }
 }
 
-struct propose_result outcome_result(struct api *api, const struct reply *outcome,
-                                     char scratch[API_ERROR_TEXT_BYTES_MAX])
+struct pb_propose_result outcome_result(struct api *api, const struct reply *outcome,
+                                        char scratch[API_ERROR_TEXT_BYTES_MAX])
 {
     outcome = reply_as_told(api, outcome);
-    struct propose_result result = {
-        .outcome = error_outcome(outcome->error),
-        .response = {.reply = *outcome, .durability = api_durability(api), .cluster_id = node_cluster_id(api->node)}};
+    struct pb_propose_result result = {.outcome = error_outcome(outcome->error)};
+    if (outcome->error == 0 || outcome->error == LOCKSTEP_ESKIPPED)
+        result.response = (struct pb_propose_response){.reply = outcome->error == 0 ? reply_body(outcome) : word_of(""),
+                                                       .code = outcome->code,
+                                                       .index = outcome->index,
+                                                       .position = outcome->position,
+                                                       .durability = api_durability(api),
+                                                       .cluster_id = node_cluster_id(api->node),
+                                                       .is_repeated = outcome->is_repeated};
     if (outcome->error == 0) return result;
-    result.response.reply.body_bytes = 0;
-    result.error = reply_error_text(api, outcome, "the command", scratch);
-    result.error_bytes = strlen(result.error);
-    result.status = error_status(api, outcome->error);
+    result.error = word_of(reply_error_text(api, outcome, "the command", scratch));
+    result.status = (int32_t)error_status(api, outcome->error);
     result.quarantined = outcome->error == LOCKSTEP_EQUARANTINED;
     return result;
 }

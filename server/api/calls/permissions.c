@@ -96,10 +96,10 @@ int admission_check_request(struct call *call, uint32_t kind, struct word reques
     return admission_lets_writer_read(call, kind, target) ? 0 : admission_check_scope(call, permission, target);
 }
 
-int admission_check_command(struct call *call, const struct propose_request *request)
+int admission_check_command(struct call *call, const struct pb_propose_request *request)
 {
     if (session_is_key(request->session)) return LOCKSTEP_EINVAL; /* or a client could get another client's reply */
-    return admission_check_request(call, request->kind, word_of_bytes(request->command, request->command_bytes), false);
+    return admission_check_request(call, request->kind, request->command, false);
 }
 
 int admission_check_method(struct call *call)

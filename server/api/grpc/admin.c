@@ -24,44 +24,39 @@ bool api_locate_write(struct api *api, bool has_peer_addresses, struct buffer *t
     struct node_status *status = &api->status;
     node_status_read(api->node, status);
 
-    Lockstep__V1__LocateResponse response = LOCKSTEP__V1__LOCATE_RESPONSE__INIT;
-    Lockstep__V1__Member members[RAFT_MEMBERS_MAX], *member_pointers[RAFT_MEMBERS_MAX];
-    response.cluster = response_text(options->cluster);
-    response.cluster_id = node_cluster_id(api->node);
-    response.shards = node_shards(api->node);
-    response.name = response_text(options->members[options->self].name);
-    response.member_id = status->identity.member_id;
-    response.role = response_text(role_text(status));
-    response.term = status->raft.term;
-    response.last_index = status->raft.last_index;
-    response.commit_index = status->raft.commit;
-    response.applied_index = status->runner.applied_index;
-    response.applied_position = status->runner.applied_position;
-    response.machine = response_text(options->plugin->name);
-    response.machine_version = status->version.text;
-    response.durability = (Lockstep__V1__Durability)api_durability(api);
-    response.tls = api->options.tls != NULL;
-    response.members = member_pointers;
+    struct pb_member members[RAFT_MEMBERS_MAX];
+    struct pb_locate_response response = {.cluster = word_of(options->cluster),
+                                          .cluster_id = node_cluster_id(api->node),
+                                          .name = word_of(options->members[options->self].name),
+                                          .member_id = status->identity.member_id,
+                                          .role = word_of(role_text(status)),
+                                          .term = status->raft.term,
+                                          .last_index = status->raft.last_index,
+                                          .commit_index = status->raft.commit,
+                                          .applied_index = status->runner.applied_index,
+                                          .applied_position = status->runner.applied_position,
+                                          .machine = word_of(options->plugin->name),
+                                          .machine_version = word_of(status->version.text),
+                                          .durability = api_durability(api),
+                                          .members = PB_ITEMS(members, 0),
+                                          .tls = api->options.tls != NULL,
+                                          .shards = node_shards(api->node)};
     for (unsigned peer = 0; peer < options->member_count; peer++) {
         if (options->members[peer].name[0] == 0) continue;
-        Lockstep__V1__Member *member = member_pointers[response.n_members++] = &members[peer];
-        lockstep__v1__member__init(member);
-        member->name = response_text(options->members[peer].name);
-        member->client = response_text(options->members[peer].client);
-        if (has_peer_addresses) member->peer = response_text(options->members[peer].peer);
-        member->id = status->members[peer].id;
-        member->voter = status->members[peer].voter;
-        member->role =
-            response_text(status->members[peer].joining ? "dialled" : member_role_text(status->members[peer].role));
+        struct pb_member *member = &members[response.members.count++];
+        *member = (struct pb_member){
+            .name = word_of(options->members[peer].name),
+            .id = status->members[peer].id,
+            .client = word_of(options->members[peer].client),
+            .peer = word_of(has_peer_addresses ? options->members[peer].peer : ""),
+            .voter = status->members[peer].voter,
+            .role = word_of(status->members[peer].joining ? "dialled" : member_role_text(status->members[peer].role))};
         if (peer != status->leader_peer) continue;
         response.leader = member->name;
         response.leader_client = member->client;
     }
-
     buffer_clear(to);
-    uint8_t *bytes = buffer_claim(to, protobuf_c_message_get_packed_size(&response.base));
-    if (bytes != NULL) buffer_commit(to, protobuf_c_message_pack(&response.base, bytes));
-    return bytes != NULL;
+    return pb_append(to, &response);
 }
 
 /* K4: an ordinary client does not learn the peer addresses. */

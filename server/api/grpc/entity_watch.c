@@ -108,25 +108,24 @@ static bool entity_watch_send_event(struct call *call, struct lockstep_bookmark 
 
 /* --- events of this node --- */
 
-static int entity_watch_take_response(struct call *call, const Lockstep__V1__WatchResponse *response)
+static int entity_watch_take_response(struct call *call, const struct pb_watch_response *response)
 {
     struct entity_watch *watch = call->entity_watch;
-    const Lockstep__V1__Bookmark *next = response->next;
+    const struct pb_bookmark *next = &response->next;
+    const struct pb_event *events = response->events.items;
     bool is_sent = true;
     if (watch->state != WATCH_FOLLOWING || call_is_full(call)) return LOCKSTEP_EFULL;
-    for (size_t i = 0; is_sent && i < response->n_events; i++) {
-        const Lockstep__V1__Event *event = response->events[i];
-        is_sent = entity_watch_send_event(
-            call, (struct lockstep_bookmark){next->cluster_id, event->position, event->number},
-            word_of_bytes(event->name.data, event->name.len), word_of_bytes(event->data.data, event->data.len));
-    }
+    for (const struct pb_event *event = events; is_sent && event < events + response->events.count; event++)
+        is_sent =
+            entity_watch_send_event(call, (struct lockstep_bookmark){next->cluster_id, event->position, event->number},
+                                    event->name, event->data);
     /* A type needs all shards at once. One entity goes on at another shard when all its events of this shard are sent. */
     if (response->shards != 0 &&
         (!watch->has_key ||
-         (response->n_events == 0 &&
+         (response->events.count == 0 &&
           node_bucket_served_epoch(entity_watch_api(call)->node, address_bucket(&watch->address)) != watch->epoch + 1)))
         entity_watch_change(call, WATCH_SHOWING);
-    if (response->n_events > 0) return is_sent ? 0 : LOCKSTEP_ENOMEM;
+    if (response->events.count > 0) return is_sent ? 0 : LOCKSTEP_ENOMEM;
     return entity_watch_note(call, (struct lockstep_bookmark){next->cluster_id, next->position, next->number}) &&
                    entity_watch_send(call, (struct pb_watch_entities_response){0})
                ? 0
@@ -247,7 +246,7 @@ static void entity_watch_shown(struct call *call, const struct reply *answer, ui
     struct entity_watch *watch = call->entity_watch;
     const bool is_shard = node_shards(entity_watch_api(call)->node) != 0;
     struct pb_show_response shown;
-    if (answer->code != 0 || !pb_read(word_of_bytes(answer->body, answer->body_bytes), &shown)) {
+    if (answer->code != 0 || !pb_read(reply_body(answer), &shown)) {
         call_refuse_as_machine(call, answer);
         return;
     }

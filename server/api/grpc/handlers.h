@@ -75,7 +75,7 @@ void change_answered(struct call *call, const struct node_change_result *result)
 bool watcher_sleep(struct call *call, struct history_cursor cursor, unsigned pause_ms, void (*wake)(struct call *call));
 /* The same for a watcher that hands all events to `send`, which fails as grpc_call_claim() does. After EFULL it waits for
  * watcher_writable(). May end the call. cluster_id  of the cursor's position; 0 = not checked */
-typedef int watcher_sender(struct call *call, const Lockstep__V1__WatchResponse *response);
+typedef int watcher_sender(struct call *call, const struct pb_watch_response *response);
 void watcher_begin(struct call *call, struct history_cursor cursor, uint64_t cluster_id, watcher_sender *send);
 void watcher_writable(struct call *call);
 void watcher_end(struct call *call);    /* does nothing if the call has no watcher */

@@ -9,8 +9,8 @@
 static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct api *api = call->connection->api;
-    struct propose_request request;
-    if (propose_request_read(bytes, n, &request) != 0) {
+    struct pb_propose_request request;
+    if (!pb_read(word_of_bytes(bytes, n), &request)) {
         call_fail(call, LOCKSTEP_EINVAL, "the request");
         return;
     }
@@ -23,46 +23,40 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
         call_fail(call, rc, "the command");
         return;
     }
-    uint32_t work = work_admit(call, WORK_COMMAND, request.command_bytes);
+    uint32_t work = work_admit(call, WORK_COMMAND, request.command.bytes);
     if (work == WORK_NONE) return;
     struct node_command command = {.session =
                                        call->key.seq != 0 ? call_key(call, request.kind).session : request.session,
                                    .seq = call->key.seq != 0 ? call->key.seq : request.seq,
                                    .kind = (uint16_t)request.kind,
                                    .client = quota_name(call->connection->quota),
-                                   .payload = request.command,
-                                   .payload_bytes = (uint32_t)request.command_bytes};
+                                   .payload = (const uint8_t *)request.command.text,
+                                   .payload_bytes = (uint32_t)request.command.bytes};
     rc = node_propose(api->node, &command, call->may_forward, work);
     if (!work_await(call, work, rc)) call_fail(call, rc, "the command");
 }
 
-/* The connection has no space for the answer. Without the trailer, clients would take the request for too large. */
-static void fail_unread(struct call *call, const char *message)
+/* rc  of call_put(). Without the trailer, clients would take the request for too large. */
+static void call_finish_put(struct call *call, int rc, const char *if_unread)
 {
     static const struct grpc_pair retry = {{"lockstep-retry-after-ms", 23}, {"100", 3}};
-    call_finish_with(call, GRPC_RESOURCE_EXHAUSTED, message, &retry, 1);
+    if (rc == 0)
+        call_finish(call, GRPC_OK, "");
+    else
+        call_finish_with(call, GRPC_RESOURCE_EXHAUSTED, if_unread, &retry, 1);
 }
 
 static void propose_answered(struct call *call, const struct reply *outcome)
 {
-    struct api *api = call->connection->api;
-    uint8_t *to;
     if (outcome->error != 0) {
         call_fail_reply(call, outcome, "the command");
-        return;
-    }
-    if (call->grpc == NULL) {
+    } else if (call->grpc == NULL) {
         call->carrier->reply(call, outcome);
-        return;
+    } else {
+        const struct pb_propose_result result = outcome_result(call->connection->api, outcome, NULL);
+        call_finish_put(call, call_put(call, &result.response),
+                        "applied, but too many answers wait on this connection; read them");
     }
-    struct propose_response response = {
-        .reply = *outcome, .durability = api_durability(api), .cluster_id = node_cluster_id(api->node)};
-    if (grpc_call_claim(call->grpc, propose_response_bytes(&response), &to) != 0) {
-        fail_unread(call, "applied, but too many answers wait on this connection; read them");
-        return;
-    }
-    grpc_call_commit(call->grpc, (size_t)(propose_response_put(to, &response) - to));
-    call_finish(call, GRPC_OK, "");
 }
 
 static void fail_other_cluster(struct call *call, uint64_t cluster_id)
@@ -78,30 +72,30 @@ static void fail_other_cluster(struct call *call, uint64_t cluster_id)
 
 /* SH8: an index of another shard means nothing here. A linearizable read reflects at least as much, and is redirected if need be.
  * For a bucket of this shard, another cluster id still tells of a restore. */
-static void query_forget_other_shard(const struct node *node, struct query_request *request)
+static void query_forget_other_shard(const struct node *node, struct pb_query_request *request)
 {
     if (request->min_index == 0 || node_shards(node) == 0 || request->cluster_id == node_cluster_id(node)) return;
-    uint32_t bucket = target_of_request(request->kind, word_of_bytes(request->query, request->query_bytes)).bucket;
+    uint32_t bucket = target_of_request(request->kind, request->query).bucket;
     if (bucket != BUCKET_NONE && node_bucket_served_epoch(node, bucket) != 0) return;
     request->min_index = request->cluster_id = 0;
-    if (request->consistency != NODE_LINEARIZABLE) request->consistency = NODE_FOLLOWER;
+    if (request->consistency != CONSISTENCY_LINEARIZABLE) request->consistency = CONSISTENCY_FOLLOWER;
 }
 
 static void query_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct api *api = call->connection->api;
-    struct query_request request;
-    if (query_request_read(bytes, n, &request) != 0 || request.consistency > NODE_BOUNDED_STALE) {
+    struct pb_query_request request;
+    if (!pb_read(word_of_bytes(bytes, n), &request) || request.consistency > CONSISTENCY_BOUNDED_STALE) {
         call_fail(call, LOCKSTEP_EINVAL, "the request");
         return;
     }
     call->may_wait &= request.kind == KIND_AWAIT_REPLY;
-    int rc = admission_check_request(call, request.kind, word_of_bytes(request.query, request.query_bytes), true);
+    int rc = admission_check_request(call, request.kind, request.query, true);
     if (rc != 0) {
         call_fail(call, rc, "the query");
         return;
     }
-    uint32_t work = work_admit(call, WORK_QUERY, request.query_bytes);
+    uint32_t work = work_admit(call, WORK_QUERY, request.query.bytes);
     if (work == WORK_NONE) return;
     query_forget_other_shard(api->node, &request);
     struct node_query query = {.kind = (uint16_t)request.kind,
@@ -111,8 +105,8 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
                                .cluster_id = request.cluster_id,
                                .max_staleness_ns = (uint64_t)request.max_staleness_ms * API_MS,
                                .timeout_ns = call_left_ns(call, API_TICK_MS),
-                               .query = request.query,
-                               .query_bytes = (uint32_t)request.query_bytes,
+                               .query = (const uint8_t *)request.query.text,
+                               .query_bytes = (uint32_t)request.query.bytes,
                                .ret_place = &api->works[work].place};
     rc = node_query(api->node, &query, call->may_forward, work);
     if (work_await(call, work, rc)) return;
@@ -153,19 +147,12 @@ static void query_answered(struct call *call, const struct reply *answer)
 
 void query_respond(struct call *call, const struct reply *answer)
 {
-    struct api *api = call->connection->api;
-    if (call->grpc == NULL) {
+    const struct pb_query_response response = {reply_body(answer), answer->code, answer->index,
+                                               node_cluster_id(call->connection->api->node)};
+    if (call->grpc == NULL)
         call->carrier->reply(call, answer);
-        return;
-    }
-    struct query_response response = {.reply = *answer, .cluster_id = node_cluster_id(api->node)};
-    uint8_t *to;
-    if (grpc_call_claim(call->grpc, query_response_bytes(&response), &to) != 0) {
-        fail_unread(call, "too many answers wait on this connection; read them");
-        return;
-    }
-    grpc_call_commit(call->grpc, (size_t)(query_response_put(to, &response) - to));
-    call_finish(call, GRPC_OK, "");
+    else
+        call_finish_put(call, call_put(call, &response), "too many answers wait on this connection; read them");
 }
 
 const struct method method_propose = {.message = propose_message, .applied = propose_answered};

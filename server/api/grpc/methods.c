@@ -127,8 +127,8 @@ static void call_finish_with_error(struct call *call, enum grpc_status status, s
 
 void call_refuse_as_machine(struct call *call, const struct reply *reply)
 {
-    call_finish_with_error(call, method_status_of(reply->code),
-                           pb_error_of(reply->code, word_of_bytes(reply->body, reply->body_bytes)), reply->is_repeated);
+    call_finish_with_error(call, method_status_of(reply->code), pb_error_of(reply->code, reply_body(reply)),
+                           reply->is_repeated);
 }
 
 static void method_call_respond(struct call *call, struct reply reply)
@@ -138,7 +138,7 @@ static void method_call_respond(struct call *call, struct reply reply)
         query_respond(call, &reply);
     else if (reply.code != 0)
         call_refuse_as_machine(call, &reply);
-    else if (call_reply(call, word_of_bytes(reply.body, reply.body_bytes)))
+    else if (call_reply(call, reply_body(&reply)))
         call_finish_with(call, GRPC_OK, "", &call_repeated, reply.is_repeated);
     else
         call_finish(call, GRPC_UNAVAILABLE, "the call has run, but this client has used up its memory");
@@ -224,8 +224,7 @@ static void method_call_sleep(struct call *call, const char *event, log_position
 static void method_call_await_reply(struct call *call, const struct reply *answer, bool is_local)
 {
     struct method_call *m = call->method_call;
-    const struct pb_pending_reply pending =
-        pb_error_of(answer->code, word_of_bytes(answer->body, answer->body_bytes)).pending;
+    const struct pb_pending_reply pending = pb_error_of(answer->code, reply_body(answer)).pending;
     char request[512], event[sizeof EVENT_REPLY + 20];
     call->may_be_applied = true;
     m->is_repeated |= answer->is_repeated;
@@ -277,8 +276,7 @@ static void take_answered(struct call *call, const struct reply *answer)
     struct pb_queue queue;
     const bool was_look = !m->take.sees_jobs;
     m->take.has_seen_queue = true;
-    m->take.sees_jobs =
-        was_look && pb_read(word_of_bytes(answer->body, answer->body_bytes), &queue) && queue.waiting > 0;
+    m->take.sees_jobs = was_look && pb_read(reply_body(answer), &queue) && queue.waiting > 0;
     if (!was_look && m->forwarder == NULL) m->index = answer->index;
     if (!was_look && answer->body_bytes > 0)
         method_call_respond(call, *answer);

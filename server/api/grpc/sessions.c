@@ -26,9 +26,9 @@ static void session_propose(struct call *call, enum command_kind kind, uint64_t 
 /* Propose the command for the session that the request names. */
 static void session_request_propose(struct call *call, enum command_kind kind, const uint8_t *bytes, size_t n)
 {
-    uint64_t session;
-    if (session_request_read(bytes, n, &session) == 0 && session != 0)
-        session_propose(call, kind, session);
+    struct pb_keep_alive_request request; /* CloseSessionRequest has the same form */
+    if (pb_read(word_of_bytes(bytes, n), &request) && request.session != 0)
+        session_propose(call, kind, request.session);
     else
         call_fail(call, LOCKSTEP_EINVAL, "the request");
 }
@@ -66,18 +66,13 @@ static void session_answered(struct call *call, const struct reply *outcome)
         return;
     }
     const struct session_limits *limits = node_sessions(api->node);
+    struct pb_open_session_response response = {.expiry_ms = limits->expiry_ns / API_MS, .window = limits->window};
     uint8_t bytes[64];
-    size_t n = 0;
-    struct session_response response = {.expiry_ms = limits->expiry_ns / API_MS, .window = limits->window};
-    if (call->method == &method_open_session) {
-        /* checked, because a forwarded command's answer came over the network */
-        if (outcome->body_bytes == sizeof response.session)
-            memcpy(&response.session, outcome->body, sizeof response.session);
-        n = session_response_bytes(&response);
-        lk_assert(n <= sizeof bytes);
-        session_response_put(bytes, &response);
-    }
-    call_answer(call, bytes, n);
+    /* checked, because a forwarded command's answer came over the network */
+    if (outcome->body_bytes == sizeof response.session)
+        memcpy(&response.session, outcome->body, sizeof response.session);
+    call_answer(call, bytes,
+                call->method == &method_open_session ? (size_t)(pb_write(bytes, &response) - (char *)bytes) : 0);
 }
 
 const struct method method_open_session = {.message = open_session_message, .applied = session_answered};

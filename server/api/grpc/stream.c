@@ -26,6 +26,7 @@
  *     says so.
  *   - A batch stays allocated after its call has ended until the node has answered its commands. */
 #include <string.h>
+#include <sys/param.h>
 
 #include "lockstep/machine.h"
 #include "server/api/grpc/handlers.h"
@@ -88,24 +89,22 @@ static void batch_free(struct api *api, struct batch *batch)
     pool_give(&connection->budget, batch);
 }
 
-/* Add a result to the batch's answer. ret  false: no memory */
-static bool result_add(struct batch *batch, const struct propose_result *result)
+/* Add a result to the batch's answer, and shorten the result if need be. ret  false: no memory */
+static bool result_add(struct batch *batch, struct pb_propose_result *result)
 {
     static const char left_out[] = "applied; its reply is left out, for the answer would be over 4 MiB: send fewer "
                                    "commands in a message";
-    struct propose_result bare;
-    size_t needed = batch->results_bytes + propose_stream_response_item_bytes(result);
+    const struct pb_propose_stream_response item = {PB_ITEMS(result, 1)};
+    result->error.bytes = MIN(result->error.bytes, REFUSED_TEXT_BYTES);
+    size_t needed = batch->results_bytes + pb_bytes(&item);
     lk_assert(batch->results_left > 0);
     batch->results_left--;
     if (needed + (size_t)batch->results_left * BARE_RESULT_BYTES_MAX > ANSWER_BYTES_MAX) {
-        bare = *result;
-        bare.response.reply.body_bytes = 0;
         static_assert(sizeof left_out - 1 <= REFUSED_TEXT_BYTES, "as any other text");
-        bare.error = left_out;
-        bare.error_bytes = sizeof left_out - 1;
-        bare.status = GRPC_RESOURCE_EXHAUSTED;
-        result = &bare;
-        needed = batch->results_bytes + propose_stream_response_item_bytes(result);
+        result->response.reply.bytes = 0;
+        result->error = word_of(left_out);
+        result->status = GRPC_RESOURCE_EXHAUSTED;
+        needed = batch->results_bytes + pb_bytes(&item);
     }
     if (needed > batch->results_capacity) {
         size_t capacity = 2 * needed < RESULTS_BYTES_MIN ? RESULTS_BYTES_MIN : 2 * needed;
@@ -114,7 +113,7 @@ static bool result_add(struct batch *batch, const struct propose_result *result)
         batch->results = results;
         batch->results_capacity = capacity;
     }
-    propose_stream_response_item_put(batch->results + batch->results_bytes, result);
+    (void)pb_write(batch->results + batch->results_bytes, &item);
     batch->results_bytes = needed;
     return true;
 }
@@ -123,8 +122,7 @@ static bool result_add(struct batch *batch, const struct propose_result *result)
 static bool outcome_add(struct batch *batch, const struct reply *outcome)
 {
     char scratch[API_ERROR_TEXT_BYTES_MAX];
-    struct propose_result result = outcome_result(api_of(batch->call), outcome, scratch);
-    if (result.error_bytes > REFUSED_TEXT_BYTES) result.error_bytes = REFUSED_TEXT_BYTES;
+    struct pb_propose_result result = outcome_result(api_of(batch->call), outcome, scratch);
     return result_add(batch, &result);
 }
 
@@ -135,12 +133,12 @@ static void wait_for_space(struct call *call)
 }
 
 /* Refuse the stream's commands from here on. Their results follow after those of the appended commands. */
-static void refuse_rest(struct batch *batch, struct lockstep_wire wire, int error)
+static void refuse_rest(struct batch *batch, struct pb_list commands, int error)
 {
-    struct propose_request request;
+    struct pb_propose_request request;
     if (batch->call->stream->ending == 0) batch->call->stream->ending = error;
     batch->refused_error = error;
-    while (propose_stream_request_next(&wire, &request) == 1) batch->refused_count++;
+    while (pb_next(&commands, &request)) batch->refused_count++;
 }
 
 /* Add the results of the refused commands. ret  false: no memory */
@@ -148,13 +146,10 @@ static bool refused_add(struct api *api, struct batch *batch)
 {
     char scratch[API_ERROR_TEXT_BYTES_MAX];
     if (batch->refused_count == 0) return true;
-    struct propose_result result = outcome_result(api, &(struct reply){.error = batch->refused_error}, scratch);
-    result.outcome = PROPOSE_NOT_APPENDED;
-    if (batch->refused_error == LOCKSTEP_EDENIED && batch->call->denial != NULL) {
-        result.error = batch->call->denial->text;
-        result.error_bytes = strlen(result.error);
-    }
-    if (result.error_bytes > REFUSED_TEXT_BYTES) result.error_bytes = REFUSED_TEXT_BYTES;
+    struct pb_propose_result result = outcome_result(api, &(struct reply){.error = batch->refused_error}, scratch);
+    result.outcome = OUTCOME_NOT_APPENDED;
+    if (batch->refused_error == LOCKSTEP_EDENIED && batch->call->denial != NULL)
+        result.error = word_of(batch->call->denial->text);
     for (; batch->refused_count > 0; batch->refused_count--)
         if (!result_add(batch, &result)) return false;
     return true;
@@ -176,7 +171,7 @@ static bool has_its_window(const struct call *call)
     return call->stream->outstanding >= (forwards ? 1 : STREAM_COMMANDS_MAX);
 }
 
-static int propose_one(struct batch *batch, const struct propose_request *request)
+static int propose_one(struct batch *batch, const struct pb_propose_request *request)
 {
     struct api *api = api_of(batch->call);
     int rc = admission_check_command(batch->call, request);
@@ -192,8 +187,8 @@ static int propose_one(struct batch *batch, const struct propose_request *reques
                                    .seq = request->seq,
                                    .kind = (uint16_t)request->kind,
                                    .client = quota_name(batch->call->connection->quota),
-                                   .payload = request->command,
-                                   .payload_bytes = (uint32_t)request->command_bytes,
+                                   .payload = (const uint8_t *)request->command.text,
+                                   .payload_bytes = (uint32_t)request->command.bytes,
                                    .waits = true};
     rc = node_propose(api->node, &command, batch->call->may_forward, batch->work);
     if (rc == 0) {
@@ -236,23 +231,24 @@ static int batch_postpone(struct batch *batch, struct lockstep_wire rest)
     batch->rest_bytes = (size_t)(rest.end - rest.at);
     if (batch->rest == NULL) batch->rest = pool_take(&batch->call->connection->held, batch->rest_bytes);
     if (batch->rest == NULL) return LOCKSTEP_ENOMEM;
-    memmove(batch->rest, rest.at, batch->rest_bytes); /* the commands may be the end of an earlier copy */
+    if (batch->rest_bytes > 0)
+        memmove(batch->rest, rest.at, batch->rest_bytes); /* the commands may be the end of an earlier copy */
     wait_for_space(batch->call);
     return 0;
 }
 
 /* Propose as many commands of a batch as the node has space for.
  * ret  0: the batch is complete, or its other commands wait; LOCKSTEP_ENOMEM: the call cannot continue */
-static int stream_propose_batch(struct batch *batch, struct lockstep_wire wire)
+static int stream_propose_batch(struct batch *batch, struct pb_list commands)
 {
     struct call *call = batch->call;
-    struct propose_request request;
+    struct pb_propose_request request;
     /* Only the end of the message ends the reading: stream_message() has checked the format. */
-    for (struct lockstep_wire rest = wire; propose_stream_request_next(&wire, &request) == 1; rest = wire) {
+    for (struct pb_list rest = commands; pb_next(&commands, &request); rest = commands) {
         int rc = call->stream->ending != 0 ? call->stream->ending : propose_one(batch, &request);
         batch->waits_for_answers = stream_waits_for_answers(batch, rc);
-        if (rc == LOCKSTEP_EFULL || batch->waits_for_answers) return batch_postpone(batch, rest);
-        if (rc == LOCKSTEP_EUNAVAILABLE && node_hands_over(api_of(call)->node)) return batch_postpone(batch, rest);
+        if (rc == LOCKSTEP_EFULL || batch->waits_for_answers) return batch_postpone(batch, rest.rest);
+        if (rc == LOCKSTEP_EUNAVAILABLE && node_hands_over(api_of(call)->node)) return batch_postpone(batch, rest.rest);
         call->asks_again = false;
         if (rc == LOCKSTEP_EQUARANTINED) {
             if (!outcome_add(batch, &(struct reply){.error = rc})) return LOCKSTEP_ENOMEM;
@@ -310,22 +306,12 @@ static void stream_answer_due(struct call *call)
         call_finish(call, GRPC_OK, "");
 }
 
-/* Count a message's commands. ret  false: the message is malformed */
-static bool count_commands(struct lockstep_wire wire, uint32_t *ret)
-{
-    struct propose_request request;
-    int rc;
-    *ret = 0;
-    while ((rc = propose_stream_request_next(&wire, &request)) == 1) (*ret)++;
-    return rc == 0;
-}
-
 static void stream_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     if (call->stream->ending != 0) return; /* the error that ends the call also covers this message */
-    uint32_t count;
-    const struct lockstep_wire commands = lockstep_wire_of(bytes, n);
-    bool read = count_commands(commands, &count);
+    struct pb_propose_stream_request request;
+    const bool read = pb_read(word_of_bytes(bytes, n), &request);
+    const uint32_t count = (uint32_t)request.commands.count;
     call->stream->too_many = read && count > MESSAGE_COMMANDS_MAX;
     if (!read || call->stream->too_many) {
         call->stream->ending = LOCKSTEP_EINVAL;
@@ -345,7 +331,8 @@ static void stream_message(struct call *call, const uint8_t *bytes, size_t n)
         call->stream->first = batch;
     call->stream->last = batch;
     if (call->stream->unproposed == NULL) call->stream->unproposed = batch;
-    int rc = others_first ? batch_postpone(batch, commands) : stream_propose_batch(batch, commands);
+    int rc =
+        others_first ? batch_postpone(batch, request.commands.rest) : stream_propose_batch(batch, request.commands);
     if (rc != 0)
         no_memory(call);
     else
@@ -413,7 +400,7 @@ static bool propose_waiting_of(struct call *call)
     while (call->stream->unproposed != NULL) {
         struct batch *batch = call->stream->unproposed;
         if (call->stream->ending == 0 && !has_quota(call, batch->message_bytes)) return true;
-        if (stream_propose_batch(batch, lockstep_wire_of(batch->rest, batch->rest_bytes)) != 0) {
+        if (stream_propose_batch(batch, PB_ITEMS_IN(batch->rest, batch->rest_bytes)) != 0) {
             no_memory(call);
             return true;
         }

@@ -8,7 +8,6 @@
 #include <string.h>
 
 #include "base/text.h"
-#include "proto/lockstep.pb-c.h"
 #include "server/api/grpc/handlers.h"
 
 enum {
@@ -43,52 +42,45 @@ struct watcher {
 /* The parts of a response. */
 struct watch_batch {
     size_t count;
-    Lockstep__V1__Event *list[WATCH_EVENTS_MAX], events[WATCH_EVENTS_MAX];
-    Lockstep__V1__Command commands[WATCH_EVENTS_MAX];
+    struct pb_event events[WATCH_EVENTS_MAX];
     char clients[WATCH_EVENTS_MAX][COMMAND_CLIENT_BYTES_MAX];
     struct fault_text why; /* of a skipped command, which is the last of its batch */
 };
 
 /* --- a response --- */
 
-static ProtobufCBinaryData watch_bytes(struct lockstep_payload payload)
-{
-    return (ProtobufCBinaryData){payload.count, (uint8_t *)(uintptr_t)payload.bytes};
-}
-
-static Lockstep__V1__Effect watch_effect(int error)
+static enum pb_effect watch_effect(int error)
 {
     switch (error) {
-    case 0: return LOCKSTEP__V1__EFFECT__EFFECT_APPLIED;
-    case LOCKSTEP_EREPLIED: return LOCKSTEP__V1__EFFECT__EFFECT_REPEATED;
-    case LOCKSTEP_ESKIPPED: return LOCKSTEP__V1__EFFECT__EFFECT_SKIPPED;
-    default: return LOCKSTEP__V1__EFFECT__EFFECT_DROPPED;
+    case 0: return EFFECT_APPLIED;
+    case LOCKSTEP_EREPLIED: return EFFECT_REPEATED;
+    case LOCKSTEP_ESKIPPED: return EFFECT_SKIPPED;
+    default: return EFFECT_DROPPED;
     }
 }
 
-static Lockstep__V1__Command *watch_batch_command(struct watch_batch *batch, const struct history_item *item)
+static struct pb_command watch_batch_command(struct watch_batch *batch, const struct history_item *item)
 {
     const struct command_record *record = &item->record;
-    Lockstep__V1__Command *command = &batch->commands[batch->count];
-    lockstep__v1__command__init(command);
-    command->index = record->index;
-    command->term = record->term;
-    command->time_ns = record->time_ns;
-    command->session = record->session;
-    command->seq = record->seq;
-    command->kind = (Lockstep__V1__Kind)record->kind;
-    command->client = batch->clients[batch->count];
-    text_printable(command->client, COMMAND_CLIENT_BYTES_MAX, item->client.bytes, item->client.count);
-    command->effect = watch_effect(record->error);
-    command->code = record->code;
-    command->reply_left_out = item->content.count > 0 && item->name.count + item->content.count > WATCH_DATA_BYTES_MAX;
-    if (command->reply_left_out) return command;
-    command->reply = watch_bytes(item->content);
+    char *client = batch->clients[batch->count];
+    text_printable(client, COMMAND_CLIENT_BYTES_MAX, item->client.bytes, item->client.count);
+    struct pb_command command = {.index = record->index,
+                                 .term = record->term,
+                                 .time_ns = record->time_ns,
+                                 .session = record->session,
+                                 .seq = record->seq,
+                                 .kind = record->kind,
+                                 .effect = watch_effect(record->error),
+                                 .code = record->code,
+                                 .client = word_of(client)};
+    command.reply_left_out = item->content.count > 0 && item->name.count + item->content.count > WATCH_DATA_BYTES_MAX;
+    if (command.reply_left_out) return command;
+    command.reply = word_of_bytes(item->content.bytes, item->content.count);
     if (record->error == LOCKSTEP_ESKIPPED && item->content.count == sizeof(struct machine_fault)) {
         struct machine_fault fault;
         memcpy(&fault, item->content.bytes, sizeof fault);
         batch->why = fault_text(fault);
-        command->reply = (ProtobufCBinaryData){strlen(batch->why.text), (uint8_t *)batch->why.text};
+        command.reply = word_of(batch->why.text);
     }
     return command;
 }
@@ -103,15 +95,14 @@ static int watch_batch_fill(struct watch_batch *batch, const struct node_watch_v
         struct history_item item;
         int rc = topics_next(view->topics, subscriber, view->last, budget, &item);
         if (rc != 1) return rc;
-        Lockstep__V1__Event *event = batch->list[batch->count] = &batch->events[batch->count];
-        lockstep__v1__event__init(event);
-        event->position = item.record.head.position;
-        event->number = item.record.head.number;
-        event->data = watch_bytes(cursor->commands ? item.name : item.content);
+        const struct word name = word_of_bytes(item.name.bytes, item.name.count);
+        struct pb_event *event = &batch->events[batch->count];
+        *event = (struct pb_event){.position = item.record.head.position, .number = item.record.head.number};
+        event->data = cursor->commands ? name : word_of_bytes(item.content.bytes, item.content.count);
         if (cursor->commands)
             event->command = watch_batch_command(batch, &item);
         else
-            event->name = watch_bytes(item.name);
+            event->name = name;
     }
     return 0;
 }
@@ -131,27 +122,19 @@ static void watcher_schedule(struct api *api, struct watcher *watcher)
     TAILQ_INSERT_TAIL(&api->watchers.queues[commands], watcher, link);
 }
 
-static int watch_send_message(struct call *call, const Lockstep__V1__WatchResponse *response)
+static int watch_send_message(struct call *call, const struct pb_watch_response *response)
 {
-    uint8_t *to;
-    int rc = grpc_call_claim(call->grpc, protobuf_c_message_get_packed_size(&response->base), &to);
-    if (rc == 0) grpc_call_commit(call->grpc, protobuf_c_message_pack(&response->base, to));
-    return rc;
+    return call_put_as(call, &pb_watch_response, response);
 }
 
 /* Queue a response. Errors as grpc_call_claim(). */
 static int watcher_send(struct api *api, struct watcher *watcher, struct watch_batch *batch)
 {
     const struct history_cursor *cursor = &watcher->subscriber.cursor;
-    Lockstep__V1__Bookmark next = LOCKSTEP__V1__BOOKMARK__INIT;
-    Lockstep__V1__WatchResponse response = LOCKSTEP__V1__WATCH_RESPONSE__INIT;
-    next.cluster_id = watcher->cluster_id = node_cluster_id(api->node);
-    next.position = cursor->position;
-    next.number = cursor->number;
-    response.next = &next;
-    response.shards = node_shards(api->node);
-    response.events = batch->list;
-    response.n_events = batch->count;
+    watcher->cluster_id = node_cluster_id(api->node);
+    const struct pb_watch_response response = {.events = PB_ITEMS(batch->events, batch->count),
+                                               .next = {watcher->cluster_id, cursor->position, cursor->number},
+                                               .shards = node_shards(api->node)};
     int rc = watcher->send(watcher->call, &response);
     if (rc != 0) return rc;
     connection_touch(watcher->call->connection);
@@ -339,25 +322,26 @@ void watcher_begin(struct call *call, struct history_cursor cursor, uint64_t clu
 
 static void watcher_message(struct call *call, const uint8_t *bytes, size_t n)
 {
-    static const Lockstep__V1__Bookmark now = LOCKSTEP__V1__BOOKMARK__INIT;
-    const Lockstep__V1__WatchRequest *request = call_request(call, &lockstep__v1__watch_request__descriptor, bytes, n);
-    if (request == NULL) return;
-    const Lockstep__V1__Bookmark *start = request->start != NULL ? request->start : &now;
-    const struct history_cursor cursor = {.commands = request->commands,
-                                          .exact = request->exact,
-                                          .prefix = {request->prefix.data, request->prefix.len},
-                                          .position = start->position,
-                                          .number = start->number};
+    struct pb_watch_request request;
+    if (!pb_read(word_of_bytes(bytes, n), &request)) {
+        call_fail(call, LOCKSTEP_EINVAL, "the request");
+        return;
+    }
+    const struct history_cursor cursor = {.commands = request.commands,
+                                          .exact = request.exact,
+                                          .prefix = {(const uint8_t *)request.prefix.text, request.prefix.bytes},
+                                          .position = request.start.position,
+                                          .number = request.start.number};
     if (call->watcher != NULL)
         call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message");
-    else if (request->prefix.len > LOCKSTEP_EVENT_NAME_BYTES_MAX)
+    else if (request.prefix.bytes > LOCKSTEP_EVENT_NAME_BYTES_MAX)
         call_finish(call, GRPC_INVALID_ARGUMENT, "a prefix has at most 1024 bytes");
-    else if (start->position > 1 && start->cluster_id == 0)
+    else if (request.start.position > 1 && request.start.cluster_id == 0)
         call_finish(call, GRPC_INVALID_ARGUMENT, "a position above 1 needs the cluster_id that came with it");
-    else if (start->position == 0 && start->number != 0)
+    else if (request.start.position == 0 && request.start.number != 0)
         call_finish(call, GRPC_INVALID_ARGUMENT, "a number needs a position");
     else
-        watcher_begin(call, cursor, start->cluster_id, watch_send_message);
+        watcher_begin(call, cursor, request.start.cluster_id, watch_send_message);
 }
 
 void watcher_writable(struct call *call)

@@ -407,14 +407,13 @@ struct call *http_call_call_open(struct http_call *http_call, const struct http1
 
 static void http_call_begin_plain(struct http_call *http_call, const struct http1_request *request, enum rpc rpc)
 {
-    const struct query_request query = {.query = request->body, .query_bytes = request->body_bytes};
-    const struct propose_request command = {.command = request->body, .command_bytes = request->body_bytes};
-    const size_t bytes = rpc == RPC_PROPOSE ? propose_request_bytes(&command) : query_request_bytes(&query);
+    const struct pb_query_request query = {.query = word_of_bytes(request->body, request->body_bytes)};
+    const size_t bytes = pb_bytes(&query); /* a ProposeRequest has its command in the same field */
     struct call *call = http_call_call_open(http_call, request, rpc_path(rpc));
     uint8_t *message = call != NULL ? pool_take(&http_call->connection->budget, bytes) : NULL;
     if (call != NULL && message == NULL) call_fail_quota(call, QUOTA_MEMORY);
     if (message == NULL) return;
-    (void)(rpc == RPC_PROPOSE ? propose_request_put(message, &command) : query_request_put(message, &query));
+    (void)pb_write(message, &query);
     call_take_request(call, message, bytes);
     pool_give(&http_call->connection->budget, message);
 }

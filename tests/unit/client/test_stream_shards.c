@@ -258,3 +258,10 @@ TEST(in_outages_each_result_is_true_and_no_command_overtakes_another)
         ck_assert_int_gt(failed, 0);
     }
 }
+
+TEST(
+    a_seq_without_a_session_is_not_encoded) /* the library appends its own, and a node refuses a field that comes twice */
+{
+    ck_assert_uint_eq(message_of_proposal(&(struct lockstep_proposal){.seq = 77}).seq, 0);
+    ck_assert_uint_eq(message_of_proposal(&(struct lockstep_proposal){.session = 5, .seq = 77}).seq, 77);
+}

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_wire.c - checks the reading and writing of protobuf's wire format and the hot messages against protobuf-c. */
+/* test_wire.c - checks the reading and writing of protobuf's wire format and the frequent messages against protobuf-c. */
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/random.h"
 #include "lockstep/errors.h"
 #include "proto/lockstep.pb-c.h"
-#include "proto/messages.h"
+#include "proto/api/pb.h"
 #include "proto/unpack.h"
 #include "tests/support/unit.h"
 
@@ -74,167 +74,113 @@ TEST(varints_have_the_length_that_is_computed)
     }
 }
 
-static uint64_t numbers[] = {0, 1, 127, 128, UINT32_MAX, UINT64_MAX};
-enum { NUMBERS = sizeof numbers / sizeof numbers[0] };
-
 static struct arena arena;
 
-static void *decode(const ProtobufCMessageDescriptor *type, const uint8_t *bytes, size_t n)
+/* protobuf-c reads the bytes without an unknown field, and writes the same bytes again. So does pb.h. */
+static const void *judge(const ProtobufCMessageDescriptor *descriptor, const struct pb_type *type, const void *message)
 {
-    arena_reset(&arena);
-    ProtobufCMessage *message = unpack(&arena, type, bytes, n);
-    ck_assert_ptr_nonnull(message);
-    return message;
+    uint8_t bytes[512], again[sizeof bytes];
+    union pb_any read;
+    const size_t n = pb_bytes_as(type, message);
+    ck_assert_uint_le(n, sizeof bytes);
+    ck_assert_ptr_eq(pb_write_as(type, bytes, message), bytes + n);
+    const ProtobufCMessage *decoded = unpack(&arena, descriptor, bytes, n);
+    ck_assert(decoded != NULL && decoded->n_unknown_fields == 0);
+    ck_assert_uint_eq(protobuf_c_message_pack(decoded, again), n);
+    ck_assert_mem_eq(again, bytes, n);
+    ck_assert(pb_read_as(type, word_of_bytes(bytes, n), &read));
+    ck_assert_ptr_eq(pb_write_as(type, again, &read), again + n);
+    ck_assert_mem_eq(again, bytes, n);
+    return decoded;
 }
 
-TEST(a_propose_request_is_what_protobuf_says)
+TEST(a_stream_of_commands_is_what_protobuf_says)
 {
-    uint8_t bytes[512], again[512];
-    struct propose_request read;
+    static const uint64_t numbers[] = {0, 1, 127, 128, UINT32_MAX, UINT64_MAX};
+    enum { COUNT = sizeof numbers / sizeof *numbers };
+    struct pb_propose_request sent[COUNT + 1] = {0}; /* the last one is empty */
     ck_assert(arena_open(&arena, 1 << 16));
-    for (size_t i = 0; i < NUMBERS; i++) {
-        struct propose_request sent = {.command = (const uint8_t *)"put k v",
-                                       .command_bytes = i,
-                                       .session = numbers[i],
-                                       .seq = numbers[(i + 1) % NUMBERS],
-                                       .kind = (uint32_t)(numbers[(i + 2) % NUMBERS] & INT32_MAX)};
-        size_t n = (size_t)(propose_request_put(bytes, &sent) - bytes);
-        ck_assert_uint_eq(n, propose_request_bytes(&sent));
-        Lockstep__V1__ProposeRequest *judge = decode(&lockstep__v1__propose_request__descriptor, bytes, n);
-        ck_assert_uint_eq(judge->session, sent.session);
-        ck_assert_uint_eq(judge->seq, sent.seq);
-        ck_assert_uint_eq(judge->kind, sent.kind);
-        ck_assert_uint_eq(judge->command.len, i);
-        ck_assert_uint_eq(lockstep__v1__propose_request__pack(judge, again), n);
-        ck_assert_int_eq(propose_request_read(again, n, &read), 0);
-        ck_assert_uint_eq(read.session, sent.session);
-        ck_assert_uint_eq(read.seq, sent.seq);
-        ck_assert_uint_eq(read.kind, sent.kind);
-        ck_assert_uint_eq(read.command_bytes, i);
-        if (i > 0) ck_assert_mem_eq(read.command, "put k v", i);
+    for (size_t i = 0; i < COUNT; i++)
+        sent[i] = (struct pb_propose_request){
+            {"put k v", i}, numbers[i], numbers[(i + 1) % COUNT], numbers[(i + 2) % COUNT] & INT32_MAX};
+    const Lockstep__V1__ProposeStreamRequest *read =
+        judge(&lockstep__v1__propose_stream_request__descriptor, &pb_propose_stream_request,
+              &(struct pb_propose_stream_request){PB_ITEMS(sent, COUNT + 1)});
+    ck_assert_uint_eq(read->n_commands, COUNT + 1);
+    for (size_t i = 0; i <= COUNT; i++) {
+        const Lockstep__V1__ProposeRequest *command = read->commands[i];
+        ck_assert(word_equals(word_of_bytes(command->command.data, command->command.len), sent[i].command));
+        ck_assert(command->session == sent[i].session && command->seq == sent[i].seq);
+        ck_assert_uint_eq(command->kind, sent[i].kind);
     }
     arena_close(&arena);
 }
 
-TEST(a_stream_message_carries_many)
+TEST(a_stream_of_outcomes_is_what_protobuf_says)
 {
-    uint8_t bytes[512], *to = bytes;
-    ck_assert(arena_open(&arena, 1 << 16));
-    for (uint64_t i = 0; i < 5; i++) {
-        struct propose_request sent = {.command = (const uint8_t *)"abcde", .command_bytes = i, .seq = i};
-        size_t item = propose_stream_request_item_bytes(&sent);
-        uint8_t *end = propose_stream_request_item_put(to, &sent);
-        ck_assert_uint_eq((size_t)(end - to), item);
-        to = end;
-    }
-    size_t n = (size_t)(to - bytes);
-    Lockstep__V1__ProposeStreamRequest *judge = decode(&lockstep__v1__propose_stream_request__descriptor, bytes, n);
-    ck_assert_uint_eq(judge->n_commands, 5);
-    struct lockstep_wire wire = lockstep_wire_of(bytes, n);
-    struct propose_request read;
-    for (uint64_t i = 0; i < 5; i++) {
-        ck_assert_uint_eq(judge->commands[i]->seq, i);
-        ck_assert_int_eq(propose_stream_request_next(&wire, &read), 1);
-        ck_assert_uint_eq(read.seq, i);
-        ck_assert_uint_eq(read.command_bytes, i);
-    }
-    ck_assert_int_eq(propose_stream_request_next(&wire, &read), 0);
-    arena_close(&arena);
-}
-
-TEST(a_stream_response_carries_outcomes_in_order)
-{
-    uint8_t bytes[1024], *to = bytes;
-    ck_assert(arena_open(&arena, 1 << 16));
-    const struct propose_result sent[] = {
-        {.outcome = PROPOSE_APPLIED,
-         .response = {.reply.body = (const uint8_t *)"ok",
-                      .reply.body_bytes = 2,
-                      .reply.code = -5,
-                      .reply.index = 7,
-                      .reply.position = 8,
-                      .durability = 1,
+    const struct pb_propose_result sent[] = {
+        {.outcome = OUTCOME_APPLIED,
+         .response = {.reply = word_of("ok"),
+                      .code = -5,
+                      .index = 7,
+                      .position = 8,
+                      .durability = DURABILITY_FSYNC,
                       .cluster_id = 9}},
-        {.outcome = PROPOSE_NOT_APPENDED, .error = "full", .error_bytes = 4, .status = 8},
-        {.outcome = PROPOSE_APPLIED},
+        {.outcome = OUTCOME_NOT_APPENDED, .error = word_of("full"), .status = 8},
     };
-    for (size_t i = 0; i < 3; i++) {
-        uint8_t *end = propose_stream_response_item_put(to, &sent[i]);
-        ck_assert_uint_eq((size_t)(end - to), propose_stream_response_item_bytes(&sent[i]));
-        to = end;
-    }
-    size_t n = (size_t)(to - bytes);
-    Lockstep__V1__ProposeStreamResponse *judge = decode(&lockstep__v1__propose_stream_response__descriptor, bytes, n);
-    ck_assert_uint_eq(judge->n_results, 3);
-    ck_assert_int_eq(judge->results[0]->response->code, -5);
-    ck_assert_uint_eq(judge->results[0]->response->index, 7);
-    ck_assert_uint_eq(judge->results[0]->response->cluster_id, 9);
-    ck_assert_ptr_nonnull(judge->results[2]->response);
-    ck_assert_str_eq(judge->results[1]->error, "full");
-    struct lockstep_wire wire = lockstep_wire_of(bytes, n);
-    struct propose_result read;
-    ck_assert_int_eq(propose_stream_response_next(&wire, &read), 1);
-    ck_assert_int_eq(read.response.reply.code, -5);
-    ck_assert_uint_eq(read.response.reply.position, 8);
-    ck_assert_uint_eq(read.response.cluster_id, 9);
-    ck_assert_mem_eq(read.response.reply.body, "ok", 2);
-    ck_assert_int_eq(propose_stream_response_next(&wire, &read), 1);
-    ck_assert_uint_eq(read.outcome, PROPOSE_NOT_APPENDED);
-    ck_assert_uint_eq(read.status, 8);
-    ck_assert_mem_eq(read.error, "full", 4);
-    ck_assert_int_eq(propose_stream_response_next(&wire, &read), 1);
-    ck_assert_int_eq(propose_stream_response_next(&wire, &read), 0);
+    ck_assert(arena_open(&arena, 1 << 16));
+    const Lockstep__V1__ProposeStreamResponse *read =
+        judge(&lockstep__v1__propose_stream_response__descriptor, &pb_propose_stream_response,
+              &(struct pb_propose_stream_response){PB_ITEMS(sent, 2)});
+    const Lockstep__V1__ProposeResponse *applied = read->results[0]->response;
+    ck_assert_uint_eq(read->n_results, 2);
+    ck_assert(applied->code == -5 && applied->index == 7 && applied->position == 8 && applied->cluster_id == 9);
+    ck_assert(read->results[1]->response == NULL && read->results[1]->status == 8);
+    ck_assert_str_eq(read->results[1]->error, "full");
     arena_close(&arena);
 }
 
 TEST(queries_are_what_protobuf_says)
 {
-    uint8_t bytes[256];
     ck_assert(arena_open(&arena, 1 << 16));
-    struct query_request sent = {.query = (const uint8_t *)"get k",
-                                 .query_bytes = 5,
-                                 .consistency = 1,
-                                 .min_index = 9,
-                                 .max_staleness_ms = 7,
-                                 .cluster_id = 11};
-    size_t n = (size_t)(query_request_put(bytes, &sent) - bytes);
-    ck_assert_uint_eq(n, query_request_bytes(&sent));
-    Lockstep__V1__QueryRequest *judge = decode(&lockstep__v1__query_request__descriptor, bytes, n);
-    ck_assert_int_eq((int)judge->consistency, LOCKSTEP__V1__CONSISTENCY__CONSISTENCY_LOCAL);
-    ck_assert_uint_eq(judge->min_index, 9);
-    ck_assert_uint_eq(judge->max_staleness_ms, 7);
-    ck_assert_uint_eq(judge->cluster_id, 11);
-    struct query_request read;
-    ck_assert_int_eq(query_request_read(bytes, n, &read), 0);
-    ck_assert_uint_eq(read.min_index, 9);
-    ck_assert_uint_eq(read.max_staleness_ms, 7);
-    ck_assert_uint_eq(read.cluster_id, 11);
-    ck_assert_mem_eq(read.query, "get k", 5);
-    struct query_response answer = {.reply.body = (const uint8_t *)"v",
-                                    .reply.body_bytes = 1,
-                                    .reply.code = 3,
-                                    .reply.index = 4,
-                                    .cluster_id = 5},
-                          got;
-    n = (size_t)(query_response_put(bytes, &answer) - bytes);
-    ck_assert_uint_eq(n, query_response_bytes(&answer));
-    ck_assert_int_eq(query_response_read(bytes, n, &got), 0);
-    ck_assert_int_eq(got.reply.code, 3);
-    ck_assert_uint_eq(got.reply.index, 4);
-    ck_assert_uint_eq(got.cluster_id, 5);
-    Lockstep__V1__QueryResponse *answered = decode(&lockstep__v1__query_response__descriptor, bytes, n);
-    ck_assert_uint_eq(answered->cluster_id, 5);
+    const Lockstep__V1__QueryRequest *query = judge(&lockstep__v1__query_request__descriptor, &pb_query_request,
+                                                    &(struct pb_query_request){.query = word_of("get k"),
+                                                                               .consistency = CONSISTENCY_LOCAL,
+                                                                               .min_index = 9,
+                                                                               .max_staleness_ms = 7,
+                                                                               .cluster_id = 11});
+    ck_assert_int_eq((int)query->consistency, LOCKSTEP__V1__CONSISTENCY__CONSISTENCY_LOCAL);
+    ck_assert(query->query.len == 5 && query->min_index == 9 && query->max_staleness_ms == 7 &&
+              query->cluster_id == 11);
+    const Lockstep__V1__QueryResponse *answer =
+        judge(&lockstep__v1__query_response__descriptor, &pb_query_response,
+              &(struct pb_query_response){.reply = word_of("v"), .code = 3, .index = 4, .cluster_id = 5});
+    ck_assert(answer->reply.len == 1 && answer->code == 3 && answer->index == 4 && answer->cluster_id == 5);
+    arena_close(&arena);
+}
+
+TEST(field_numbers_may_have_gaps_and_tags_of_two_bytes)
+{
+    const struct pb_member member = {.name = word_of("n1"), .role = word_of("voter")};
+    ck_assert(arena_open(&arena, 1 << 16));
+    const Lockstep__V1__LocateResponse *read =
+        judge(&lockstep__v1__locate_response__descriptor, &pb_locate_response,
+              &(struct pb_locate_response){
+                  .machine = word_of("kv"), .members = PB_ITEMS(&member, 1), .tls = true, .shards = 300});
+    ck_assert(read->n_members == 1 && read->tls && read->shards == 300);
+    ck_assert_str_eq(read->machine, "kv");
+    ck_assert_str_eq(read->members[0]->role, "voter");
     arena_close(&arena);
 }
 
 TEST(unknown_fields_are_skipped)
 {
-    struct propose_request read;
-    /* field 20 as varint, field 1 as a varint instead of bytes, field 31 as bytes, then seq */
-    const char bytes[] = "\xa0\x01\x05\x08\x07\xfa\x01\x02xy\x19\x09\0\0\0\0\0\0";
-    ck_assert_int_eq(propose_request_read((const uint8_t *)bytes, sizeof bytes, &read), 0);
+    struct pb_propose_request read;
+    /* field 20 as varint, field 31 as bytes, then seq */
+    const char bytes[] = "\xa0\x01\x05\xfa\x01\x02xy\x19\x09\0\0\0\0\0\0";
+    ck_assert(pb_read(word_of_bytes(bytes, sizeof bytes), &read));
     ck_assert_uint_eq(read.seq, 9);
-    ck_assert_uint_eq(read.command_bytes, 0);
+    ck_assert_uint_eq(read.command.bytes, 0);
 }
 
 /* protobuf-c allocates about 60 bytes for each byte of this test's message. */
@@ -261,11 +207,10 @@ TEST(random_bytes_are_read_or_refused)
         uint8_t *exact = malloc(n + 1); /* so that a sanitizer sees a read past the end */
         ck_assert_ptr_nonnull(exact);
         memcpy(exact + 1, bytes, n);
-        struct propose_request request;
-        struct propose_result result;
-        struct lockstep_wire wire = lockstep_wire_of(exact + 1, n);
-        propose_request_read(exact + 1, n, &request);
-        while (propose_stream_response_next(&wire, &result) == 1) {
+        struct pb_propose_request request;
+        struct pb_propose_result result;
+        (void)pb_read(word_of_bytes(exact + 1, n), &request);
+        for (struct pb_list items = PB_ITEMS_IN(exact + 1, n); pb_next(&items, &result);) {
         }
         free(exact);
     }

@@ -14,7 +14,7 @@
 #include <unistd.h>
 
 #include "base/text.h"
-#include "proto/messages.h"
+#include "proto/api/pb.h"
 #include "proto/own_socket.h"
 #include "tests/support/clock.h"
 #include "tests/support/unit.h"
@@ -279,17 +279,12 @@ struct word rig_encode(const struct pb_type *type, const void *message)
 
 struct word rig_wrap(enum rpc rpc, uint32_t kind, struct word request)
 {
-    const struct propose_request command = {
-        .command = (const uint8_t *)request.text, .command_bytes = request.bytes, .kind = kind};
-    const struct query_request query = {.query = command.command, .query_bytes = request.bytes, .kind = kind};
-    uint8_t *to = (uint8_t *)rig_memory(request.bytes + 64), *end = to;
-    if (rpc == RPC_PROPOSE_STREAM) {
-        ck_assert_uint_lt(propose_request_bytes(&command), 128);
-        *end++ = '\n';
-        *end++ = (uint8_t)propose_request_bytes(&command);
-    }
-    end = rpc == RPC_QUERY ? query_request_put(end, &query) : propose_request_put(end, &command);
-    return word_of_bytes(to, (size_t)(end - to));
+    const struct pb_propose_request command = {.command = request, .kind = kind};
+    char *to = rig_memory(request.bytes + 64);
+    if (rpc == RPC_PROPOSE) return word_between(to, pb_write(to, &command));
+    if (rpc == RPC_QUERY)
+        return word_between(to, pb_write(to, &(struct pb_query_request){.query = request, .kind = kind}));
+    return word_between(to, pb_write(to, &(struct pb_propose_stream_request){PB_ITEMS(&command, 1)}));
 }
 
 struct reply rig_reply(int32_t code, struct word body)

@@ -200,7 +200,8 @@ TEST_LOOP(repeated_answer_is_marked_and_a_repeated_refusal_asks_for_a_new_key, 0
 
 TEST(key_that_cannot_count_is_refused) /* SV11 */
 {
-    static const char session_1[] = "\x11\1\1\1\1\1\1\1\1\x18\1", session_of_a_key[] = "\x11\1\1\1\1\1\1\1\x80\x18\1";
+    static const char session_1[] = "\x11\1\1\1\1\1\1\1\1\x19\1\1\1\1\1\1\1\1",
+                      session_of_a_key[] = "\x11\1\1\1\1\1\1\1\x80\x19\1\1\1\1\1\1\1\1";
     char key[KEY_TEXT_BYTES_MAX + 2] = "", batch[32];
     memset(key, 'k', KEY_TEXT_BYTES_MAX + 1);
     snprintf(batch, sizeof batch, "\n%c%s", (int)strlen(session_of_a_key), session_of_a_key);

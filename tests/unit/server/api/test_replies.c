@@ -98,10 +98,13 @@ static struct client_call *defer(unsigned index)
 /* The reply to a call of Query. */
 static struct reply reply_of(const struct client_call *call)
 {
-    struct query_response response;
+    struct pb_query_response response;
     ck_assert(call->ends == 1 && call->status == GRPC_OK);
-    ck_assert_int_eq(query_response_read(call->last, call->last_bytes, &response), 0);
-    return response.reply;
+    ck_assert(pb_read(word_of_bytes(call->last, call->last_bytes), &response));
+    return (struct reply){.code = response.code,
+                          .index = response.index,
+                          .body = (const uint8_t *)response.reply.text,
+                          .body_bytes = response.reply.bytes};
 }
 
 static void expect_held(const struct client_call *call)
@@ -184,15 +187,14 @@ TEST(call_asks_again_whenever_its_event_may_be_lost) /* SV7 */
 
 TEST(pending_answer_is_passed_on_if_the_client_asks_for_that_or_the_machine_is_plain)
 {
-    struct propose_response response;
+    struct pb_propose_response response;
     expect_given_up(defer_with(0, 0, "no"), GRPC_DEADLINE_EXCEEDED, "not to wait");
     const struct word query = rig_wrap(RPC_QUERY, KIND_AWAIT_REPLY, ENCODED(PENDING_REPLY));
     ck_assert_int_eq(reply_of(defer_at(1, rpc_path(RPC_QUERY), query, 0, "no")).code, LOCKSTEP_PENDING);
     const struct client_call *call =
         defer_at(2, rpc_path(RPC_PROPOSE), rig_wrap(RPC_PROPOSE, KIND_ASK, HOLD), 0, "yes");
-    ck_assert_int_eq(propose_response_read(call->last, call->last_bytes, &response), 0);
-    ck_assert(response.reply.code == LOCKSTEP_PENDING && response.reply.index == INDEX &&
-              response.reply.position == POSITION);
+    ck_assert(pb_read(word_of_bytes(call->last, call->last_bytes), &response));
+    ck_assert(response.code == LOCKSTEP_PENDING && response.index == INDEX && response.position == POSITION);
     rig.node.status.runner.has_entities = false;
     ck_assert_int_eq(
         reply_of(defer_at(3, rpc_path(RPC_QUERY), rig_wrap(RPC_QUERY, KIND_PLAIN, word_of("x")), 0, "yes")).code,

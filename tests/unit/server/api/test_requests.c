@@ -7,7 +7,7 @@
 #include <unistd.h>
 
 #include "proto/lockstep.pb-c.h"
-#include "proto/messages.h"
+#include "proto/api/pb.h"
 #include "tests/support/unit.h"
 #include "server/api/http/http.h"
 #include "tests/unit/server/api/rig.h"
@@ -31,12 +31,9 @@ static const struct client_call *seen(unsigned index)
 
 static size_t propose_bytes(uint8_t *to, const char *command)
 {
-    struct propose_request request = {.command = (const uint8_t *)command,
-                                      .command_bytes = strlen(command),
-                                      .session = 3,
-                                      .seq = 4,
-                                      .kind = KIND_ASK};
-    return (size_t)(propose_request_put(to, &request) - to);
+    struct pb_propose_request request = {
+        .command = {command, strlen(command)}, .session = 3, .seq = 4, .kind = KIND_ASK};
+    return (size_t)(pb_write(to, &request) - (char *)to);
 }
 
 static void propose(unsigned index, const char *command)
@@ -64,12 +61,12 @@ TEST(a_command_is_proposed_and_its_outcome_answered)
     rig_settle(&rig);
     ck_assert_uint_eq(seen(0)->ends, 1);
     ck_assert_int_eq(seen(0)->status, GRPC_OK);
-    struct propose_response response;
-    ck_assert_int_eq(propose_response_read(seen(0)->last, seen(0)->last_bytes, &response), 0);
-    ck_assert_uint_eq(response.reply.position, 1);
-    ck_assert_uint_eq(response.reply.index, 101);
+    struct pb_propose_response response;
+    ck_assert(pb_read(word_of_bytes(seen(0)->last, seen(0)->last_bytes), &response));
+    ck_assert_uint_eq(response.position, 1);
+    ck_assert_uint_eq(response.index, 101);
     ck_assert_uint_eq(response.durability, 1);
-    ck_assert_mem_eq(response.reply.body, "put k v", 7);
+    ck_assert_mem_eq(response.reply.text, "put k v", 7);
     ck_assert(api_drained(rig.api));
     rig_close(&rig);
 }
@@ -146,10 +143,10 @@ TEST(a_machines_refusal_is_an_answer)
     rig.node.answered_count = 1;
     rig.node.owner.proposed(rig.node.owner.context, rig.node.asked[0].tag, &outcome);
     rig_settle(&rig);
-    struct propose_response response;
+    struct pb_propose_response response;
     ck_assert_int_eq(seen(0)->status, GRPC_OK);
-    ck_assert_int_eq(propose_response_read(seen(0)->last, seen(0)->last_bytes, &response), 0);
-    ck_assert_int_eq(response.reply.code, -3);
+    ck_assert(pb_read(word_of_bytes(seen(0)->last, seen(0)->last_bytes), &response));
+    ck_assert_int_eq(response.code, -3);
     rig_close(&rig);
 }
 
@@ -178,9 +175,9 @@ TEST(sessions_are_commands_of_their_own_kind) /* M1 */
     ck_assert(rig.node.asked[0].may_forward);
     const uint64_t id = 0x4000000000000017;
     propose_ends((struct reply){.index = 3, .position = 17, .body = (const uint8_t *)&id, .body_bytes = sizeof id});
-    struct session_response response;
+    struct pb_open_session_response response;
     ck_assert_int_eq(seen(0)->status, GRPC_OK);
-    ck_assert_int_eq(session_response_read(seen(0)->last, seen(0)->last_bytes, &response), 0);
+    ck_assert(pb_read(word_of_bytes(seen(0)->last, seen(0)->last_bytes), &response));
     ck_assert_uint_eq(response.session, id);
     ck_assert_uint_eq(response.expiry_ms, 30000);
     ck_assert_uint_eq(response.window, 64);
@@ -256,15 +253,14 @@ TEST(queries_are_asked_and_answered)
 {
     set_up();
     uint8_t bytes[64];
-    struct query_request request = {.query = (const uint8_t *)"get k",
-                                    .query_bytes = 5,
-                                    .kind = KIND_READ,
-                                    .consistency = 3,
-                                    .min_index = 77,
-                                    .max_staleness_ms = 250,
-                                    .cluster_id = 0xc1};
+    struct pb_query_request request = {.query = {"get k", 5},
+                                       .kind = KIND_READ,
+                                       .consistency = 3,
+                                       .min_index = 77,
+                                       .max_staleness_ms = 250,
+                                       .cluster_id = 0xc1};
     rig.node.status.identity.bootstrap.cluster_id = 0xc1;
-    size_t n = (size_t)(query_request_put(bytes, &request) - bytes);
+    size_t n = (size_t)(pb_write(bytes, &request) - (char *)bytes);
     rig_call(client, 0, LOCKSTEP "Query", bytes, n, false);
     rig_settle(&rig);
     ck_assert(rig.node.asked[0].is_query);
@@ -278,11 +274,11 @@ TEST(queries_are_asked_and_answered)
     ck_assert_uint_eq(rig.node.asked[0].query.kind, KIND_READ);
     fake_answer(&rig.node, 1, 0);
     rig_settle(&rig);
-    struct query_response response;
+    struct pb_query_response response;
     ck_assert_int_eq(seen(0)->status, GRPC_OK);
-    ck_assert_int_eq(query_response_read(seen(0)->last, seen(0)->last_bytes, &response), 0);
-    ck_assert_mem_eq(response.reply.body, "get k", 5);
-    ck_assert_uint_eq(response.reply.index, 5);
+    ck_assert(pb_read(word_of_bytes(seen(0)->last, seen(0)->last_bytes), &response));
+    ck_assert_mem_eq(response.reply.text, "get k", 5);
+    ck_assert_uint_eq(response.index, 5);
     ck_assert_uint_eq(response.cluster_id, 0xc1);
     rig_call(client, 0, LOCKSTEP "Query", bytes, n, false);
     rig_call(client, 1, LOCKSTEP "Query", "\x18\x04", 2, false); /* consistency 4 does not exist */
@@ -297,9 +293,9 @@ TEST(queries_are_asked_and_answered)
 TEST(a_query_about_another_clusters_index_is_told_both_ids)
 {
     set_up();
-    struct query_request request = {.min_index = 77, .cluster_id = 0xc1, .consistency = NODE_LOCAL};
+    struct pb_query_request request = {.min_index = 77, .cluster_id = 0xc1, .consistency = CONSISTENCY_LOCAL};
     uint8_t bytes[64];
-    size_t n = (size_t)(query_request_put(bytes, &request) - bytes);
+    size_t n = (size_t)(pb_write(bytes, &request) - (char *)bytes);
     rig.node.status.identity.bootstrap.cluster_id = 0xc2;
     rig.node.refuse = LOCKSTEP_ENOTFOUND;
     rig_call(client, 0, LOCKSTEP "Query", bytes, n, false);
@@ -314,9 +310,9 @@ TEST(a_query_of_little_time_has_half_of_it_to_wait)
 {
     set_up();
     const uint64_t timeout_ns = 40000000; /* less than the API server's own ticks */
-    struct query_request request = {.min_index = 77, .consistency = NODE_LOCAL};
+    struct pb_query_request request = {.min_index = 77, .consistency = CONSISTENCY_LOCAL};
     uint8_t bytes[64];
-    size_t n = (size_t)(query_request_put(bytes, &request) - bytes);
+    size_t n = (size_t)(pb_write(bytes, &request) - (char *)bytes);
     grpc_client_half_close(client_call_with(client, 0, LOCKSTEP "Query", bytes, n, timeout_ns, false));
     rig_settle(&rig);
     ck_assert_uint_eq(rig.node.asked_count, 1);
@@ -631,8 +627,8 @@ TEST(a_query_that_waits_is_cancelled_with_its_call)
 {
     set_up(); /* a connection's share: 16 queries */
     uint8_t bytes[16];
-    struct query_request request = {.min_index = 77, .consistency = NODE_LOCAL};
-    size_t n = (size_t)(query_request_put(bytes, &request) - bytes);
+    struct pb_query_request request = {.min_index = 77, .consistency = CONSISTENCY_LOCAL};
+    size_t n = (size_t)(pb_write(bytes, &request) - (char *)bytes);
     for (unsigned i = 0; i < 40; i++) {
         rig_call(client, 0, LOCKSTEP "Query", bytes, n, false);
         rig_settle(&rig);
@@ -653,8 +649,8 @@ TEST(a_query_that_runs_counts_until_it_is_answered)
     set_up();
     rig.node.queries_run = true;
     uint8_t bytes[16];
-    struct query_request request = {.consistency = NODE_LOCAL};
-    size_t n = (size_t)(query_request_put(bytes, &request) - bytes);
+    struct pb_query_request request = {.consistency = CONSISTENCY_LOCAL};
+    size_t n = (size_t)(pb_write(bytes, &request) - (char *)bytes);
     for (unsigned i = 0; i < 17; i++) {
         rig_call(client, i, LOCKSTEP "Query", bytes, n, false);
         rig_settle(&rig);
@@ -931,9 +927,9 @@ TEST(connections_take_turns_when_time_is_short)
     rig_open(&rig);
     client = client_open(&rig, 0);
     struct client *other = client_open(&rig, 1);
-    struct propose_request request = {.command = command, .command_bytes = sizeof command};
-    size_t n = propose_stream_request_item_bytes(&request);
-    propose_stream_request_item_put(bytes, &request);
+    struct pb_propose_request request = {.command = word_of_bytes(command, sizeof command)};
+    size_t n = pb_bytes(&(struct pb_propose_stream_request){PB_ITEMS(&request, 1)});
+    (void)pb_write(bytes, &(struct pb_propose_stream_request){PB_ITEMS(&request, 1)});
     struct grpc_client_call *stream = rig_call(client, 0, LOCKSTEP "ProposeStream", bytes, n, true);
     for (unsigned i = 1; i < MESSAGES; i++) ck_assert_int_eq(grpc_client_message(stream, bytes, n), 0);
     n = propose_bytes(bytes, "x");
@@ -953,9 +949,9 @@ TEST(a_client_that_never_stops_keeps_nobody_else_from_being_read)
     rig_open(&rig);
     client = client_open(&rig, 0);
     struct client *other = client_open(&rig, 1);
-    struct propose_request request = {.command = (const uint8_t *)"ab", .command_bytes = 2};
-    size_t n = propose_stream_request_item_bytes(&request);
-    propose_stream_request_item_put(bytes, &request);
+    struct pb_propose_request request = {.command = {"ab", 2}};
+    size_t n = pb_bytes(&(struct pb_propose_stream_request){PB_ITEMS(&request, 1)});
+    (void)pb_write(bytes, &(struct pb_propose_stream_request){PB_ITEMS(&request, 1)});
     struct grpc_client_call *stream = rig_call(client, 0, LOCKSTEP "ProposeStream", bytes, n, true);
     rig_settle(&rig);
     rig.api->options.iteration_ns_max = 1; /* each iteration has time for one read */

@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "lockstep/machine.h"
-#include "proto/messages.h"
+#include "proto/api/pb.h"
 #include "tests/support/unit.h"
 #include "tests/unit/server/api/rig.h"
 
@@ -24,8 +24,8 @@ static size_t message_of(uint8_t *to, unsigned first, unsigned count)
     for (unsigned i = first; i < first + count; i++) {
         char text[16];
         int n = snprintf(text, sizeof text, "c%u", i);
-        struct propose_request request = {.command = (const uint8_t *)text, .command_bytes = (size_t)n, .seq = i};
-        at = propose_stream_request_item_put(at, &request);
+        struct pb_propose_request request = {.command = {text, (size_t)n}, .seq = i};
+        at = (uint8_t *)pb_write(at, &(struct pb_propose_stream_request){PB_ITEMS(&request, 1)});
     }
     return (size_t)(at - to);
 }
@@ -52,20 +52,20 @@ static const struct client_call *seen(void)
 }
 
 /* The nth result of the last answer. */
-static struct propose_result result_of(unsigned nth)
+static struct pb_propose_result result_of(unsigned nth)
 {
-    struct lockstep_wire wire = lockstep_wire_of(seen()->last, seen()->last_bytes);
-    struct propose_result result;
-    for (unsigned i = 0; i <= nth; i++) ck_assert_int_eq(propose_stream_response_next(&wire, &result), 1);
+    struct pb_list items = PB_ITEMS_IN(seen()->last, seen()->last_bytes);
+    struct pb_propose_result result;
+    for (unsigned i = 0; i <= nth; i++) ck_assert(pb_next(&items, &result));
     return result;
 }
 
 static unsigned result_count(void)
 {
-    struct lockstep_wire wire = lockstep_wire_of(seen()->last, seen()->last_bytes);
-    struct propose_result result;
+    struct pb_list items = PB_ITEMS_IN(seen()->last, seen()->last_bytes);
+    struct pb_propose_result result;
     unsigned count = 0;
-    while (propose_stream_response_next(&wire, &result) == 1) count++;
+    while (pb_next(&items, &result)) count++;
     return count;
 }
 
@@ -85,13 +85,13 @@ TEST(messages_are_answered_in_the_order_sent_when_all_their_outcomes_are_known)
     rig_settle(&rig);
     ck_assert_uint_eq(seen()->messages, 1);
     ck_assert_uint_eq(result_count(), 3);
-    ck_assert_uint_eq(result_of(0).outcome, PROPOSE_APPLIED);
-    ck_assert_uint_eq(result_of(2).response.reply.position, 3);
-    ck_assert_mem_eq(result_of(2).response.reply.body, "c3", 2);
+    ck_assert_uint_eq(result_of(0).outcome, OUTCOME_APPLIED);
+    ck_assert_uint_eq(result_of(2).response.position, 3);
+    ck_assert_mem_eq(result_of(2).response.reply.text, "c3", 2);
     fake_answer(&rig.node, 1, 0);
     rig_settle(&rig);
     ck_assert_uint_eq(seen()->messages, 2);
-    ck_assert_uint_eq(result_of(1).response.reply.position, 5);
+    ck_assert_uint_eq(result_of(1).response.position, 5);
     ck_assert_uint_eq(seen()->ends, 0);
     grpc_client_half_close(call);
     rig_settle(&rig);
@@ -227,7 +227,7 @@ TEST(at_a_follower_a_stream_names_the_leader)
     rig_settle(&rig);
     ck_assert_uint_eq(seen()->messages, 1);
     ck_assert_uint_eq(result_count(), 2);
-    ck_assert_uint_eq(result_of(1).outcome, PROPOSE_NOT_APPENDED);
+    ck_assert_uint_eq(result_of(1).outcome, OUTCOME_NOT_APPENDED);
     ck_assert_int_eq(seen()->status, GRPC_FAILED_PRECONDITION);
     ck_assert_str_eq(seen()->leader, "127.0.0.1:7403");
     ck_assert_str_eq(seen()->outcome, "not-appended");
@@ -273,7 +273,7 @@ TEST(a_lost_leadership_ends_the_stream_after_every_outcome)
     fake_answer(&rig.node, 1, LOCKSTEP_ENOTLEADER);
     rig_settle(&rig);
     ck_assert_uint_eq(seen()->messages, 2);
-    ck_assert_uint_eq(result_of(0).outcome, PROPOSE_NOT_APPENDED); /* of the last message */
+    ck_assert_uint_eq(result_of(0).outcome, OUTCOME_NOT_APPENDED); /* of the last message */
     ck_assert_int_eq(seen()->status, GRPC_FAILED_PRECONDITION);
     ck_assert_str_eq(seen()->leader, "127.0.0.1:7402");
     rig_close(&rig);
@@ -289,11 +289,11 @@ TEST(each_outcome_of_a_message_is_told)
     fake_answer(&rig.node, 1, LOCKSTEP_ENOTLEADER);
     rig_settle(&rig);
     ck_assert_uint_eq(seen()->messages, 1);
-    ck_assert_uint_eq(result_of(0).outcome, PROPOSE_APPLIED);
-    ck_assert_uint_eq(result_of(1).outcome, PROPOSE_UNKNOWN);
-    ck_assert_uint_eq(result_of(1).status, GRPC_ABORTED);
-    ck_assert_uint_gt(result_of(1).error_bytes, 10);
-    ck_assert_uint_eq(result_of(2).outcome, PROPOSE_NOT_APPENDED);
+    ck_assert_uint_eq(result_of(0).outcome, OUTCOME_APPLIED);
+    ck_assert_uint_eq(result_of(1).outcome, OUTCOME_UNKNOWN);
+    ck_assert_int_eq(result_of(1).status, GRPC_ABORTED);
+    ck_assert_uint_gt(result_of(1).error.bytes, 10);
+    ck_assert_uint_eq(result_of(2).outcome, OUTCOME_NOT_APPENDED);
     ck_assert_int_eq(seen()->status, GRPC_UNAVAILABLE);
     rig_close(&rig);
 }
@@ -309,14 +309,14 @@ TEST(what_a_session_answers_is_a_result_and_the_stream_goes_on) /* M1 */
     fake_answer(&rig.node, 1, 0);
     rig_settle(&rig);
     ck_assert_uint_eq(seen()->messages, 1);
-    ck_assert_uint_eq(result_of(0).outcome, PROPOSE_UNKNOWN); /* an earlier copy may have been applied */
-    ck_assert_uint_eq(result_of(0).status, GRPC_NOT_FOUND);
-    ck_assert_uint_eq(result_of(1).outcome, PROPOSE_UNKNOWN);
-    ck_assert_uint_eq(result_of(1).status, GRPC_OUT_OF_RANGE);
-    ck_assert_uint_eq(result_of(2).outcome, PROPOSE_REPLY_DROPPED);
-    ck_assert_uint_eq(result_of(2).status, GRPC_ALREADY_EXISTS);
-    ck_assert_uint_gt(result_of(2).error_bytes, 10);
-    ck_assert_uint_eq(result_of(3).outcome, PROPOSE_APPLIED);
+    ck_assert_uint_eq(result_of(0).outcome, OUTCOME_UNKNOWN); /* an earlier copy may have been applied */
+    ck_assert_int_eq(result_of(0).status, GRPC_NOT_FOUND);
+    ck_assert_uint_eq(result_of(1).outcome, OUTCOME_UNKNOWN);
+    ck_assert_int_eq(result_of(1).status, GRPC_OUT_OF_RANGE);
+    ck_assert_uint_eq(result_of(2).outcome, OUTCOME_REPLY_DROPPED);
+    ck_assert_int_eq(result_of(2).status, GRPC_ALREADY_EXISTS);
+    ck_assert_uint_gt(result_of(2).error.bytes, 10);
+    ck_assert_uint_eq(result_of(3).outcome, OUTCOME_APPLIED);
     send_commands(5, 1);
     rig_settle(&rig);
     fake_answer(&rig.node, 1, 0);
@@ -342,8 +342,8 @@ TEST(many_streams_of_one_connection_leave_space_for_others)
     }
     rig_settle(&rig);
     ck_assert_uint_eq(rig.node.asked_count, 16);
-    const struct propose_request request = {.command = (const uint8_t *)"x", .command_bytes = 1};
-    size_t n = (size_t)(propose_request_put(bytes, &request) - bytes);
+    const struct pb_propose_request request = {.command = {"x", 1}};
+    size_t n = (size_t)(pb_write(bytes, &request) - (char *)bytes);
     rig_call(client, 4, "/lockstep.v1.Lockstep/Propose", bytes, n, 0);
     rig_settle(&rig);
     ck_assert_int_eq(client->calls[4].status, GRPC_RESOURCE_EXHAUSTED);
@@ -393,7 +393,9 @@ TEST(a_message_of_too_many_commands_is_refused_whole)
     enum { COUNT = 16385 };
     uint8_t *bytes = calloc(COUNT, 2), *at = bytes; /* empty commands: tag, length 0 */
     ck_assert_ptr_nonnull(bytes);
-    for (unsigned i = 0; i < COUNT; i++) at = propose_stream_request_item_put(at, &(struct propose_request){0});
+    for (unsigned i = 0; i < COUNT; i++)
+        at = (uint8_t *)pb_write(
+            at, &(struct pb_propose_stream_request){PB_ITEMS(&(struct pb_propose_request){.seq = 0}, 1)});
     ck_assert_int_eq(grpc_client_message(call, bytes, (size_t)(at - bytes)), 0);
     rig_settle(&rig);
     ck_assert_uint_eq(rig.node.asked_count, 0);
@@ -416,10 +418,10 @@ TEST(nothing_after_a_refused_command_is_proposed)
     fake_answer(&rig.node, 2, 0);
     rig_settle(&rig);
     ck_assert_uint_eq(result_count(), 4);
-    ck_assert_uint_eq(result_of(1).outcome, PROPOSE_APPLIED);
-    ck_assert_uint_eq(result_of(2).outcome, PROPOSE_NOT_APPENDED);
-    ck_assert_uint_eq(result_of(2).status, GRPC_INVALID_ARGUMENT); /* the same status as for a single Propose */
-    ck_assert_uint_eq(result_of(3).outcome, PROPOSE_NOT_APPENDED);
+    ck_assert_uint_eq(result_of(1).outcome, OUTCOME_APPLIED);
+    ck_assert_uint_eq(result_of(2).outcome, OUTCOME_NOT_APPENDED);
+    ck_assert_int_eq(result_of(2).status, GRPC_INVALID_ARGUMENT); /* the same status as for a single Propose */
+    ck_assert_uint_eq(result_of(3).outcome, OUTCOME_NOT_APPENDED);
     ck_assert_int_eq(seen()->status, GRPC_INVALID_ARGUMENT);
     rig_close(&rig);
 }
@@ -479,14 +481,14 @@ TEST(a_busy_stream_stays_in_order)
             ck_assert_int_eq(grpc_client_message(call, bytes, message_of(bytes, sent + 1, 64)), 0);
         rig_settle(&rig);
         ck_assert_uint_eq(seen()->messages, 4 * (round + 1));
-        ck_assert_uint_eq(result_of(63).response.reply.position, sent);
+        ck_assert_uint_eq(result_of(63).response.position, sent);
     }
     rig_close(&rig);
 }
 
 TEST(a_skipped_or_quarantined_command_fails_alone_and_in_its_place) /* X7 */
 {
-    static const uint32_t outcomes[] = {PROPOSE_SKIPPED, PROPOSE_NOT_APPENDED, PROPOSE_NOT_APPENDED, PROPOSE_APPLIED};
+    static const uint32_t outcomes[] = {OUTCOME_SKIPPED, OUTCOME_NOT_APPENDED, OUTCOME_NOT_APPENDED, OUTCOME_APPLIED};
     set_up();
     rig.node.quarantined_seq = 2;
     send_commands(1, 4);
@@ -498,10 +500,10 @@ TEST(a_skipped_or_quarantined_command_fails_alone_and_in_its_place) /* X7 */
     rig_settle(&rig);
     for (unsigned i = 0; i < 4; i++) {
         ck_assert_uint_eq(result_of(i).outcome, outcomes[i]);
-        ck_assert_int_eq(result_of(i).quarantined, outcomes[i] == PROPOSE_NOT_APPENDED);
+        ck_assert_int_eq(result_of(i).quarantined, outcomes[i] == OUTCOME_NOT_APPENDED);
     }
-    ck_assert_uint_eq(result_of(0).response.reply.position, 1);
-    ck_assert_mem_eq(result_of(3).response.reply.body, "c4", 2);
+    ck_assert_uint_eq(result_of(0).response.position, 1);
+    ck_assert_mem_eq(result_of(3).response.reply.text, "c4", 2);
     ck_assert_uint_eq(seen()->ends, 0);
     rig_close(&rig);
 }
@@ -519,7 +521,7 @@ TEST(at_a_halted_leader_commands_wait_only_behind_unanswered_commands) /* X4 */
     rig.node.auto_answer = true;
     rig_settle(&rig);
     ck_assert_uint_eq(seen()->messages, 2);
-    ck_assert_uint_eq(result_of(0).outcome, PROPOSE_APPLIED);
+    ck_assert_uint_eq(result_of(0).outcome, OUTCOME_APPLIED);
     rig.node.refuse = LOCKSTEP_EUNAVAILABLE;
     send_commands(3, 1);
     rig_settle(&rig);
