@@ -47,8 +47,7 @@ static_assert(sizeof(struct head_bytes) + RAFT_MEMBERS_MAX * sizeof(struct membe
                   CONFIGURATION_BYTES_MAX,
               "the header promises space for every configuration");
 
-/* Whether the text is printable, not empty, and ends with a 0 within its capacity. */
-static bool text_valid(const char *text, size_t capacity)
+bool configuration_text_valid(const char *text, size_t capacity)
 {
     size_t bytes = strnlen(text, capacity);
     if (bytes == 0 || bytes == capacity) return false;
@@ -60,8 +59,8 @@ static bool text_valid(const char *text, size_t capacity)
 static bool member_valid(const struct configuration_member *m)
 {
     if (m->id == 0 || m->role < CONFIGURATION_VOTER || m->role > CONFIGURATION_LEAVING) return false;
-    return text_valid(m->name, sizeof m->name) && text_valid(m->client, sizeof m->client) &&
-           text_valid(m->peer, sizeof m->peer);
+    return configuration_text_valid(m->name, sizeof m->name) && configuration_text_valid(m->client, sizeof m->client) &&
+           configuration_text_valid(m->peer, sizeof m->peer);
 }
 
 bool configuration_valid(const struct configuration *c)
@@ -72,7 +71,7 @@ bool configuration_valid(const struct configuration *c)
     if ((c->cluster_id == 0) != (c->incarnation == 0)) return false;
     if (!machine_record_valid(&c->machine) || c->removed_count > CONFIGURATION_REMOVED_MAX) return false;
     for (uint32_t i = 0; i < c->removed_count; i++)
-        if (!text_valid(c->removed[i], sizeof c->removed[i])) return false;
+        if (!configuration_text_valid(c->removed[i], sizeof c->removed[i])) return false;
     for (uint32_t i = 0; i < c->member_count; i++) {
         const struct configuration_member *m = &c->members[i];
         if (!member_valid(m)) return false;
@@ -197,9 +196,9 @@ uint32_t configuration_version(const uint8_t *at)
     return version;
 }
 
-/* Copy a text. All bytes after its end must be 0, so that equal configurations have equal bytes. */
-static bool text_read(const char *from, size_t capacity, char *to)
+bool configuration_text_read(const void *at, size_t capacity, char *to)
 {
+    const char *from = at;
     size_t bytes = strnlen(from, capacity);
     for (size_t i = bytes; i < capacity; i++)
         if (from[i] != 0) return false;
@@ -213,9 +212,10 @@ static bool member_read(const uint8_t *at, struct configuration_member *ret)
     struct member_bytes bytes;
     memcpy(&bytes, at, sizeof bytes);
     *ret = (struct configuration_member){.id = bytes.id, .role = bytes.role, .priority = bytes.priority};
-    return memcmp(bytes.zero, zero, sizeof zero) == 0 && text_read(bytes.name, sizeof bytes.name, ret->name) &&
-           text_read(bytes.client, sizeof bytes.client, ret->client) &&
-           text_read(bytes.peer, sizeof bytes.peer, ret->peer);
+    return memcmp(bytes.zero, zero, sizeof zero) == 0 &&
+           configuration_text_read(bytes.name, sizeof bytes.name, ret->name) &&
+           configuration_text_read(bytes.client, sizeof bytes.client, ret->client) &&
+           configuration_text_read(bytes.peer, sizeof bytes.peer, ret->peer);
 }
 
 int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *ret)
@@ -252,7 +252,7 @@ int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *
     for (uint32_t i = 0; i < head.member_count; i++)
         if (!member_read(at + sizeof head + i * sizeof(struct member_bytes), &c.members[i])) return LOCKSTEP_ECORRUPT;
     for (uint32_t i = 0; i < head.removed_count; i++)
-        if (!text_read((const char *)at + removed_at + i * sizeof c.removed[i], sizeof c.removed[i], c.removed[i]))
+        if (!configuration_text_read(at + removed_at + i * sizeof c.removed[i], sizeof c.removed[i], c.removed[i]))
             return LOCKSTEP_ECORRUPT;
     if (!configuration_valid(&c)) return LOCKSTEP_ECORRUPT;
     *ret = c;

@@ -93,6 +93,11 @@ bool configuration_is_joint(const struct configuration *configuration);
 /* Turn a joint configuration into the configuration that follows it. Any other configuration stays as it is. */
 void configuration_end_joint(struct configuration *joint);
 
+/* Whether a name or an address is printable, not empty, and ends with a 0 within its capacity. */
+bool configuration_text_valid(const char *text, size_t capacity);
+/* Copy a stored text. All bytes after its end must be 0, so that equal records have equal bytes. */
+bool configuration_text_read(const void *at, size_t capacity, char *to);
+
 /* The member with this id; NULL = none. */
 const struct configuration_member *configuration_find(const struct configuration *configuration, raft_member id);
 bool configuration_has_name(const struct configuration *configuration, const char *name);

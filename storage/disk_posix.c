@@ -70,15 +70,10 @@ static int posix_disk_open(void *context, const char *path, int flags, struct di
     struct disk_file *file = calloc(1, sizeof *file);
     if (file == NULL) return LOCKSTEP_ENOMEM;
     file->fd = open(path, mode, 0600);
-    if (file->fd < 0) {
-        int rc = from_errno(errno);
-        free(file);
-        return rc;
-    }
     /* A flock belongs to the open file, so another open in the same process is refused, too. */
-    if ((flags & DISK_LOCK) != 0 && flock(file->fd, LOCK_EX | LOCK_NB) != 0) {
+    if (file->fd < 0 || ((flags & DISK_LOCK) != 0 && flock(file->fd, LOCK_EX | LOCK_NB) != 0)) {
         int rc = from_errno(errno);
-        close(file->fd);
+        if (file->fd >= 0) close(file->fd);
         free(file);
         return rc;
     }
@@ -258,12 +253,9 @@ static int posix_disk_exists(void *context, const char *path, bool *ret)
 {
     (void)context;
     struct stat status;
-    if (stat(path, &status) == 0) {
-        *ret = true;
-        return 0;
-    }
-    if (errno != ENOENT) return from_errno(errno);
-    *ret = false;
+    bool is_there = stat(path, &status) == 0;
+    if (!is_there && errno != ENOENT) return from_errno(errno);
+    *ret = is_there;
     return 0;
 }
 

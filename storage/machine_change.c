@@ -29,10 +29,7 @@ bool version_same(const struct version_id *a, const struct version_id *b)
 struct version_hex version_hex(const struct version_id *id)
 {
     struct version_hex hex = {""};
-    for (size_t i = 0; i < sizeof id->sha256; i++) {
-        hex.text[2 * i] = "0123456789abcdef"[id->sha256[i] >> 4];
-        hex.text[2 * i + 1] = "0123456789abcdef"[id->sha256[i] & 15];
-    }
+    text_write_hex(hex.text, id->sha256, sizeof id->sha256);
     return hex;
 }
 

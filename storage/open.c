@@ -28,9 +28,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/assert.h"
-#include "base/crc32c.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
 #include "storage/advice.h"
@@ -114,12 +114,11 @@ int storage_journal_absent(const struct disk *disk, const char *directory, const
         snprintf(why, why_capacity, "a journal in %s: cannot be looked for: %s; check the folder and its permissions",
                  journal_directory, lockstep_error_text(rc));
     if (rc != 0 || !there) return rc;
-    snprintf(
-        why, why_capacity,
+    return text_fail(
+        LOCKSTEP_EEXIST, why, why_capacity,
         "%s: already exists, and no log in %s belongs to it; it was not written to: move the journal away if it is "
         "what is left of this node, or name another journal_dir",
         path, directory);
-    return LOCKSTEP_EEXIST;
 }
 
 /* Until the first start has finished, every start creates the journal again. So only this directory's own journal may
@@ -310,12 +309,8 @@ static int log_patch(struct opening *o)
         o->txn = NULL;
         int rc = storage_grow(s, patch->bytes);
         if (rc == 0) rc = s->kv->begin_write(s->map, &txn);
-        if (rc == 0) rc = table_entry_put(s->kv, txn, patch->index, patch->entry, patch->bytes);
-        if (rc == 0) {
-            rc = s->kv->commit(txn);
-            txn = NULL;
-        }
-        s->kv->abort(txn);
+        if (rc == 0) rc = s->kv->put(txn, TABLE_ENTRIES, patch->index, patch->entry, patch->bytes);
+        rc = table_finish(s->kv, txn, rc);
         if (rc == 0) rc = s->kv->begin_read(s->map, &o->txn);
         if (rc != 0)
             return opening_refuse(o, rc, "entry %" PRIu64 " in data.mdb is corrupt and cannot be repaired: %s; %s",
@@ -504,7 +499,7 @@ static int ring_fill(struct opening *o, uint32_t entry_bytes_max)
         const struct recovery_entry *from = &recovery->entries[i];
         struct entry_header header;
         uint8_t *to = NULL;
-        size_t count = 0;
+        size_t count = from->bytes;
         struct entry_base last = ring_last(s->ring);
         int rc = from->bytes <= entry_bytes_max ? ring_claim(s->ring, from->bytes, &to) : LOCKSTEP_EFULL;
         if (rc != 0)
@@ -512,8 +507,6 @@ static int ring_fill(struct opening *o, uint32_t entry_bytes_max)
                                   "its journal holds an entry of %" PRIu32 " bytes, too large for a ring of %" PRIu64
                                   "; set [limits] ring to its old, larger size",
                                   from->bytes, s->ring_bytes);
-        rc = 0;
-        count = from->bytes;
         if (from->patch != NULL)
             memcpy(to, from->patch, from->bytes);
         else
@@ -542,8 +535,7 @@ static int ring_fill(struct opening *o, uint32_t entry_bytes_max)
     return 0;
 }
 
-/* --- a new incarnation
- * --------------------------------------------------------------------------------------------------- */
+/* --- a new incarnation -------------------------------------------------------------------------------------------- */
 
 static int configuration_append(struct opening *o, const struct configuration *configuration, raft_term term)
 {
@@ -616,11 +608,8 @@ static int opening_relocate(struct opening *o)
                                         .commit = o->recovery.commit};
     do {
         if (first <= last.index) {
-            struct ring_slot slot;
-            int found = ring_find(s->ring, first, &slot);
-            lk_assert(found == 0);
             request.first = first;
-            request.pos = slot.pos;
+            request.pos = ring_held(s->ring, first).pos;
             request.bytes = (uint32_t)ring_batch(s->ring, first, last.index,
                                                  s->shape.frame_bytes_max - FRAME_HEADER_BYTES_MAX, &request.last);
             request.count = (uint32_t)(request.last - first + 1);
@@ -651,17 +640,13 @@ static int boot_commit(struct opening *o)
     next.shape = s->shape;
     next.checkpoint = o->recovery.end;
     next.hard_state = o->recovery.hard_state;
-    next.flushed_seq = s->journal.flushed_seq;
+    next.flushed_seq = s->journal.last.seq;
     next.install_index = 0; /* it is about frames of the previous boot */
     struct kv_txn *txn = NULL;
     int rc = s->kv->grow(s->map, 1 << 18, 0);
     if (rc == 0) rc = s->kv->begin_write(s->map, &txn);
     if (rc == 0) rc = table_state_write(s->kv, txn, &next);
-    if (rc == 0) {
-        rc = s->kv->commit(txn);
-        txn = NULL;
-    }
-    s->kv->abort(txn);
+    rc = table_finish(s->kv, txn, rc);
     if (rc == LOCKSTEP_EFULL) rc = LOCKSTEP_ENOSPC; /* the map is closed after either error */
     if (rc != 0)
         return opening_refuse(o, rc, "data.mdb cannot be written: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
@@ -714,7 +699,7 @@ static int memory_open(struct opening *o, uint32_t entry_bytes_max)
     /* The most frames that fit between the checkpoint and the newest frame; each takes at least a page. */
     s->frame_capacity = journal_span(&s->shape) / FRAME_PAGE_BYTES + 2;
     s->frames = calloc(s->frame_capacity, sizeof *s->frames);
-    if (rc != 0 || s->frames == NULL || !spsc_open(&s->requests, STORAGE_REQUESTS_MAX, sizeof(struct request)) ||
+    if (rc != 0 || s->frames == NULL || !mpsc_open(&s->requests, STORAGE_REQUESTS_MAX, sizeof(struct request)) ||
         storage_snapshot_open(s) != 0)
         return opening_refuse(o, LOCKSTEP_ENOMEM,
                               "no memory for a ring of %" PRIu64 " bytes; free some or lower [limits] ring",
@@ -781,8 +766,7 @@ static int open_steps(struct opening *o, struct storage_recovered *ret)
 {
     const struct storage_options *options = o->options;
     struct storage *s = o->storage;
-    uint64_t quarter = options->ring_bytes / RING_PER_UNCOMMITTED;
-    uint32_t entry_bytes_max = quarter < options->entry_bytes_max ? (uint32_t)quarter : options->entry_bytes_max;
+    uint32_t entry_bytes_max = (uint32_t)MIN(options->ring_bytes / RING_PER_UNCOMMITTED, options->entry_bytes_max);
     uint32_t run_count = 0;
     int rc = check_options(o);
     if (rc == 0) rc = boot_look(o);
@@ -795,10 +779,8 @@ static int open_steps(struct opening *o, struct storage_recovered *ret)
     if (rc != 0) return rc;
     if (!o->has_table) table_bootstrap(o);
     /* An existing journal never shrinks, even if a smaller size is configured. */
-    uint64_t bytes = options->journal_bytes > s->table.shape.bytes ? options->journal_bytes : s->table.shape.bytes;
-    s->shape = journal_shape(bytes, entry_bytes_max);
-    if (s->shape.frame_bytes_max < s->table.shape.frame_bytes_max)
-        s->shape.frame_bytes_max = s->table.shape.frame_bytes_max;
+    s->shape = journal_shape(MAX(options->journal_bytes, s->table.shape.bytes), entry_bytes_max);
+    s->shape.frame_bytes_max = MAX(s->shape.frame_bytes_max, s->table.shape.frame_bytes_max);
     rc = log_patch(o);
     if (rc == 0) rc = log_check(o);
     if (rc == 0) rc = table_last(o);
@@ -850,17 +832,14 @@ int storage_open(const struct storage_options *options, struct storage **ret, st
                             options->journal_directory != NULL ? options->journal_directory : options->directory,
                         .why = why,
                         .why_capacity = why_capacity};
+    if (strlen(options->directory) >= sizeof o.storage->directory)
+        return opening_refuse(&o, LOCKSTEP_EINVAL, "its path is too long; give it a shorter one");
     o.storage = calloc(1, sizeof *o.storage);
     if (o.storage == NULL) return opening_refuse(&o, LOCKSTEP_ENOMEM, "out of memory; free some");
     pthread_mutex_init(&o.storage->boot_lock, NULL);
     o.storage->kv = options->kv;
     o.storage->disk = options->disk;
-    if (snprintf(o.storage->directory, sizeof o.storage->directory, "%s", options->directory) >=
-        (int)sizeof o.storage->directory) {
-        pthread_mutex_destroy(&o.storage->boot_lock);
-        free(o.storage);
-        return opening_refuse(&o, LOCKSTEP_EINVAL, "its path is too long; give it a shorter one");
-    }
+    snprintf(o.storage->directory, sizeof o.storage->directory, "%s", options->directory);
     o.storage->ring_bytes = options->ring_bytes;
     o.storage->group = options->group;
     o.storage->wake = options->wake;
@@ -934,7 +913,7 @@ void storage_close(struct storage *s)
     leave_clean(s);
     journal_close(&s->journal);
     if (s->map != NULL) s->kv->close(s->map);
-    spsc_close(&s->requests);
+    mpsc_close(&s->requests);
     storage_snapshot_close(s);
     ring_close(s->ring);
     pthread_mutex_destroy(&s->boot_lock);

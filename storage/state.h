@@ -60,7 +60,6 @@ struct request {
 /* Journal thread to log thread: a flushed frame. Only the log thread uses live_last. */
 struct frame_summary {
     struct journal_place place;
-    uint64_t end_lsn;
     struct storage_hard_state hard_state; /* after the frame */
     raft_index truncated_from;            /* lowest index that the frame's entries truncate; UINT64_MAX = none */
     raft_index last;                      /* highest entry in the frame, 0 = none */
@@ -73,7 +72,7 @@ struct frame_summary {
 /* Loop to log thread; only one command at a time. */
 enum install_command { INSTALL_NONE, INSTALL_CHUNK, INSTALL_DROP, INSTALL_ALL, INSTALL_BESIDE };
 
-/* A snapshot that this node takes. The snapshot's thread owns it while WRITING, the log thread once it is WHOLE. */
+/* A snapshot that this node takes. The snapshot's thread owns it while WRITING, the log thread once COMPLETE. */
 enum taken { TAKEN_NONE, TAKEN_WRITING, TAKEN_COMPLETE };
 
 /* The received part of a leader's snapshot. Log thread. */
@@ -129,7 +128,7 @@ struct storage {
     struct ticket tickets[STORAGE_REQUESTS_MAX];
 
     /* --- loop to others --- */
-    struct spsc requests;
+    struct mpsc requests;
     _Atomic uint64_t commit;
     _Atomic bool
         relocation_queued;     /* earlier hard states in the queue may then use the space that is reserved for them */
@@ -221,7 +220,7 @@ struct storage {
     _Atomic uint64_t corrupt_snapshot, corrupt_entry;
     _Atomic int failed;
     _Atomic(const char *) failed_why;
-    _Atomic uint64_t flushes, frame_count, entry_count, entry_bytes, transactions, relocations, snapshots, installs;
+    _Atomic uint64_t flushes, entry_count, entry_bytes, transactions, relocations, snapshots, installs;
 };
 
 /* J5: bytes of the journal that are reserved for hard state and installs. */
@@ -254,8 +253,6 @@ int storage_snapshot_recover(struct storage *storage);
 bool storage_snapshot_is_corrupt(const struct storage *storage, raft_index index);
 /* Do a bounded piece of work for snapshots or compaction. False: nothing to do. Log thread. */
 bool storage_snapshot_work(struct storage *storage);
-/* Show the loop the state of the incoming snapshot. Log thread, while a command is in progress; and the opener. */
-void storage_incoming_show(struct storage *storage);
 /* storage.c: send the record of an install to the journal. Loop. */
 void storage_submit_install(struct storage *storage, const struct entry_base *base);
 

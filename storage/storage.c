@@ -74,7 +74,7 @@ static void request_submit(struct storage *s, struct request *request)
     s->submitted_space_bytes += request->space_bytes;
     s->tickets[s->ticket % STORAGE_REQUESTS_MAX] = (struct ticket){
         .persist_seq = s->persist_seq, .pos = request->count == 0 || request->relocation ? UINT64_MAX : request->pos};
-    bool pushed = spsc_try_push(&s->requests, request);
+    bool pushed = mpsc_try_push(&s->requests, request);
     lk_assert(pushed); /* the caller has asked storage_persist_fits() */
 }
 
@@ -85,19 +85,15 @@ static uint32_t submit_ranges(struct storage *s, struct request *request, raft_i
 {
     uint32_t parts = 0;
     while (first <= last) {
-        struct ring_slot slot, end;
         raft_index range_last = 0;
         uint64_t bytes = ring_batch(s->ring, first, last, entries_in_frame_max(s), &range_last);
         lk_assert(bytes != 0 && bytes <= entries_in_frame_max(s));
         parts++;
         if (!dry) {
-            int rc = ring_find(s->ring, first, &slot);
-            lk_assert(rc == 0);
-            rc = ring_find(s->ring, range_last, &end);
-            lk_assert(rc == 0);
+            const struct ring_slot slot = ring_held(s->ring, first);
             request->first = first;
             request->last = range_last;
-            request->last_crc = end.header_crc;
+            request->last_crc = ring_held(s->ring, range_last).header_crc;
             request->pos = slot.pos;
             request->bytes = (uint32_t)bytes;
             request->count = (uint32_t)(range_last - first + 1);
@@ -177,9 +173,7 @@ void storage_commit(struct storage *s, raft_index commit)
 {
     if (commit <= atomic_load_explicit(&s->commit, memory_order_relaxed)) return;
     ring_commit(s->ring, commit);
-    struct ring_slot slot;
-    int rc = ring_find(s->ring, commit, &slot);
-    lk_assert(rc == 0);
+    const struct ring_slot slot = ring_held(s->ring, commit);
     atomic_store(&s->commit, commit); /* seq_cst, then load the flag; the log thread sets the flag, then loads commit */
     bool enough = slot.pos + slot.bytes - s->log_woken_pos >= storage_enough_bytes(s);
     if (!atomic_exchange(&s->log_idle, false) && !enough) return;
@@ -220,9 +214,7 @@ static void storage_relocate(struct storage *s)
         atomic_store_explicit(&s->relocation_wanted, false, memory_order_relaxed);
         return;
     }
-    struct ring_slot slot;
-    int rc = ring_find(s->ring, stored + 1, &slot);
-    lk_assert(rc == 0);
+    const struct ring_slot slot = ring_held(s->ring, stored + 1);
     uint64_t outstanding = s->ticket - atomic_load_explicit(&s->durable_ticket, memory_order_acquire);
     uint32_t parts = submit_ranges(s, &request, stored + 1, s->submitted_last, true, s->persist_seq);
     if (outstanding + parts > STORAGE_REQUESTS_BUSY) return; /* try again when requests complete */
@@ -260,7 +252,7 @@ void storage_status_read(const struct storage *s, struct storage_status *ret)
     *ret = (struct storage_status){
         .stored = storage_stored(s),
         .flushes = atomic_load_explicit(&s->flushes, memory_order_relaxed),
-        .frames = atomic_load_explicit(&s->frame_count, memory_order_relaxed),
+        .frames = atomic_load_explicit(&s->flushes, memory_order_relaxed),
         .entries = atomic_load_explicit(&s->entry_count, memory_order_relaxed),
         .bytes = atomic_load_explicit(&s->entry_bytes, memory_order_relaxed),
         .transactions = atomic_load_explicit(&s->transactions, memory_order_relaxed),

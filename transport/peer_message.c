@@ -15,8 +15,9 @@ enum {
     HANDSHAKE_TEXTS_AT = 64,
     HANDSHAKE_ADDRESS_AT = HANDSHAKE_TEXTS_AT + 4 * TRANSPORT_NAME_BYTES_MAX,
     HANDSHAKE_CLIENT_AT = HANDSHAKE_ADDRESS_AT + TRANSPORT_ADDRESS_BYTES_MAX,
-    HANDSHAKE_HOST_AT = HANDSHAKE_CLIENT_AT + TRANSPORT_ADDRESS_BYTES_MAX,
 };
+_Static_assert(offsetof(struct transport_handshake, cluster) == HANDSHAKE_TEXTS_AT, "the format in peer_message.h");
+_Static_assert(sizeof(struct transport_handshake) == PEER_HANDSHAKE_BYTES, "a handshake must have no padding");
 
 /* A member of struct raft_message. */
 struct field {
@@ -128,47 +129,22 @@ static void put_text(uint8_t *at, const char *text, size_t capacity)
 
 void peer_handshake_write(const struct transport_handshake *handshake, uint8_t to[PEER_HANDSHAKE_BYTES])
 {
-    little_put32(to, handshake->protocol);
-    little_put32(to + 4, handshake->format);
-    little_put32(to + 8, handshake->feature_level);
-    little_put32(to + 12, handshake->level);
-    little_put64(to + 16, handshake->cluster_id);
-    little_put64(to + 24, handshake->member_id);
-    little_put64(to + 32, handshake->boot);
-    little_put64(to + 40, handshake->configuration_index);
-    little_put64(to + 48, handshake->promise_ns);
-    little_put64(to + 56, handshake->ring_bytes);
+    memcpy(to, handshake, PEER_HANDSHAKE_BYTES);
     const char *texts[] = {handshake->cluster, handshake->name, handshake->machine, handshake->machine_version};
     for (size_t i = 0; i < 4; i++)
         put_text(to + HANDSHAKE_TEXTS_AT + i * TRANSPORT_NAME_BYTES_MAX, texts[i], TRANSPORT_NAME_BYTES_MAX);
     put_text(to + HANDSHAKE_ADDRESS_AT, handshake->address, TRANSPORT_ADDRESS_BYTES_MAX);
     put_text(to + HANDSHAKE_CLIENT_AT, handshake->client, TRANSPORT_ADDRESS_BYTES_MAX);
-    memcpy(to + HANDSHAKE_HOST_AT, handshake->listen_host, sizeof handshake->listen_host);
 }
 
 int peer_handshake_read(const uint8_t *at, size_t bytes, struct transport_handshake *ret)
 {
     if (bytes != PEER_HANDSHAKE_BYTES) return LOCKSTEP_EPROTO;
-    struct transport_handshake h = {
-        .protocol = little_get32(at),
-        .format = little_get32(at + 4),
-        .feature_level = little_get32(at + 8),
-        .level = little_get32(at + 12),
-        .cluster_id = little_get64(at + 16),
-        .member_id = little_get64(at + 24),
-        .boot = little_get64(at + 32),
-        .configuration_index = little_get64(at + 40),
-        .promise_ns = little_get64(at + 48),
-        .ring_bytes = little_get64(at + 56),
-    };
-    char *texts[] = {h.cluster, h.name, h.machine, h.machine_version};
-    for (size_t i = 0; i < 4; i++) {
-        memcpy(texts[i], at + HANDSHAKE_TEXTS_AT + i * TRANSPORT_NAME_BYTES_MAX, TRANSPORT_NAME_BYTES_MAX);
+    struct transport_handshake h;
+    memcpy(&h, at, sizeof h);
+    const char *texts[] = {h.cluster, h.name, h.machine, h.machine_version};
+    for (size_t i = 0; i < 4; i++)
         if (!text_ok(texts[i], TRANSPORT_NAME_BYTES_MAX)) return LOCKSTEP_EPROTO;
-    }
-    memcpy(h.address, at + HANDSHAKE_ADDRESS_AT, sizeof h.address);
-    memcpy(h.client, at + HANDSHAKE_CLIENT_AT, sizeof h.client);
-    memcpy(h.listen_host, at + HANDSHAKE_HOST_AT, sizeof h.listen_host);
     if (!text_ok(h.address, sizeof h.address) || !text_ok(h.client, sizeof h.client)) return LOCKSTEP_EPROTO;
     *ret = h;
     return 0;

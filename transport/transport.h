@@ -49,7 +49,8 @@ enum transport_message_type {
     MESSAGE_HANGUP = 255,
 };
 
-/* How a node introduces itself. Nodes with a different cluster, protocol, format or machine refuse each other. */
+/* How a node introduces itself. Nodes with a different cluster, protocol, format or machine refuse each other.
+ * The struct has the layout of the message (peer_message.h). */
 struct transport_handshake {
     uint32_t protocol;
     uint32_t format;

@@ -9,7 +9,7 @@
  *   GREETING -> FOLLOWING [greeted: ring and page are mapped]
  *   FOLLOWING <-> ASKING [tail_ask: only the log has the entry; told]
  *   GREETING, FOLLOWING, ASKING -> PAUSING [tail_lost: the node closed the connection, or refused for now]
- *   any -> FAILED [tail_fail: trying again would not help]
+ *   any -> FAILED [tail_stop: trying again would not help]
  *
  * S6  The node does only two things for a tail: it wakes a sleeping tail with a packet (the doorbell), and it answers
  *     one question at a time. To limit the doorbells to one per millisecond, a tail that was woken does not ask for the
@@ -29,11 +29,11 @@
 #include "base/assert.h"
 #include "base/fds.h"
 #include "base/ids.h"
+#include "base/text.h"
 #include "clients/c/internal.h"
 #include "clients/c/tail_reader.h"
 #include "proto/log/entry.h"
 #include "proto/peer/local_dial.h"
-#include "proto/log/ring_reader.h"
 
 static_assert((int)LOCKSTEP_COMMAND_MACHINE == COMMAND_MACHINE &&
                   (int)LOCKSTEP_COMMAND_SESSION_OPEN == COMMAND_SESSION_OPEN &&
@@ -86,8 +86,7 @@ struct lockstep_tail {
 
 /* --- errors ------------------------------------------------------------------------------------------------------- */
 
-static void tail_say(struct lockstep_tail *tail, const char *format, ...) __attribute__((format(printf, 2, 3)));
-static void tail_say(struct lockstep_tail *tail, const char *format, ...)
+__attribute__((format(printf, 2, 3))) static void tail_say(struct lockstep_tail *tail, const char *format, ...)
 {
     va_list arguments;
     va_start(arguments, format);
@@ -104,11 +103,22 @@ static void detach(struct lockstep_tail *tail)
 }
 
 /* Stop for good. Call tail_say() first. */
-static void tail_fail(struct lockstep_tail *tail, int error)
+static void tail_stop(struct lockstep_tail *tail, int error)
 {
     detach(tail);
     tail->error = error;
     tail->state = TAIL_FAILED;
+}
+
+/* Stop for good, with this text. */
+__attribute__((format(printf, 3, 4))) static void tail_fail(struct lockstep_tail *tail, int error, const char *format,
+                                                            ...)
+{
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(tail->text, sizeof tail->text, format, arguments);
+    va_end(arguments);
+    tail_stop(tail, error);
 }
 
 static void pause_then_look(struct lockstep_tail *tail)
@@ -133,7 +143,7 @@ static void not_yet(struct lockstep_tail *tail, int error, const char *why, cons
     if (tail->refused_since_ns == 0) tail->refused_since_ns = now_ns;
     tail_say(tail, "%s: %s; %s", tail->endpoint, why, advice);
     if (now_ns - tail->refused_since_ns >= timeout_ns)
-        tail_fail(tail, error == LOCKSTEP_EFULL ? error : LOCKSTEP_EUNREACHABLE);
+        tail_stop(tail, error == LOCKSTEP_EFULL ? error : LOCKSTEP_EUNREACHABLE);
     else
         pause_then_look(tail);
 }
@@ -141,9 +151,9 @@ static void not_yet(struct lockstep_tail *tail, int error, const char *why, cons
 /* This process has no descriptors left. Another try would need more of them, so stop. */
 static void no_descriptor(struct lockstep_tail *tail, int number)
 {
-    tail_say(tail, "no descriptor for the node's local socket or memory: %s; raise the limit of open files (ulimit -n)",
-             strerror(number));
-    tail_fail(tail, LOCKSTEP_ENOMEM);
+    tail_fail(tail, LOCKSTEP_ENOMEM,
+              "no descriptor for the node's local socket or memory: %s; raise the limit of open files (ulimit -n)",
+              strerror(number));
 }
 
 /* --- finding the node --------------------------------------------------------------------------------------------- */
@@ -163,8 +173,8 @@ static void tail_dial(struct lockstep_tail *tail)
     } else if (rc == LOCKSTEP_EUNREACHABLE) {
         not_yet(tail, rc, "the node shares no memory with this process", ADVICE_HOST);
     } else if (rc == LOCKSTEP_EFOREIGN) {
-        tail_say(tail, "%s: the node runs as another user; run this program as that user", tail->endpoint);
-        tail_fail(tail, LOCKSTEP_EUNREACHABLE);
+        tail_fail(tail, LOCKSTEP_EUNREACHABLE, "%s: the node runs as another user; run this program as that user",
+                  tail->endpoint);
     } else if (rc != 0) {
         tail_lost(tail, "the node hung up");
     } else {
@@ -179,24 +189,22 @@ static void tail_status_came(void *context, const struct lockstep_result *result
     if (result->error == LOCKSTEP_ECLOSED) return; /* the tail is being closed */
     if (result->error != 0 || status->cluster_id == 0) tail->refused_since_ns = 0;
     if (result->error == LOCKSTEP_EHANDSHAKE || result->error == LOCKSTEP_EDENIED) {
-        tail_say(tail, "%s", result->text);
-        tail_fail(tail, result->error);
+        tail_fail(tail, result->error, "%s", result->text);
     } else if (result->error != 0) {
         tail_say(tail, "%s; is the node running, and is this its client address?", result->text);
         if (tail->found || result->error == LOCKSTEP_ETIMEDOUT || result->error == LOCKSTEP_EUNAVAILABLE)
             pause_then_look(tail);
         else
-            tail_fail(tail, result->error);
+            tail_stop(tail, result->error);
     } else if (status->cluster_id == 0) {
         tail_say(tail, "%s: the node waits for the other nodes of its cluster; start them", tail->endpoint);
         pause_then_look(tail);
     } else if (tail->cluster_id != 0 && status->cluster_id != tail->cluster_id) {
-        tail_say(tail,
-                 "%s: cluster %016" PRIx64 " answers there, not %016" PRIx64
-                 ": the cluster was restored or recovered, and old positions may now have other commands; begin a new "
-                 "tail at position 1",
-                 tail->endpoint, status->cluster_id, tail->cluster_id);
-        tail_fail(tail, LOCKSTEP_EFOREIGN);
+        tail_fail(tail, LOCKSTEP_EFOREIGN,
+                  "%s: cluster %016" PRIx64 " answers there, not %016" PRIx64
+                  ": the cluster was restored or recovered, and old positions may now have other commands; begin a new "
+                  "tail at position 1",
+                  tail->endpoint, status->cluster_id, tail->cluster_id);
     } else {
         tail->cluster_id = status->cluster_id;
         tail->member_id = status->member_id;
@@ -220,8 +228,7 @@ static int client_open(struct lockstep_tail *tail, char *why, size_t why_capacit
     int rc = lockstep_client_open(&options, &tail->client, why, why_capacity);
     if (rc != 0) return rc;
     if (epoll_ctl(tail->epoll_fd, EPOLL_CTL_ADD, lockstep_client_fd(tail->client), &event) == 0) return 0;
-    snprintf(why, why_capacity, "%s", strerror(errno));
-    return LOCKSTEP_ENOMEM;
+    return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "%s", strerror(errno));
 }
 
 static void tail_look(struct lockstep_tail *tail)
@@ -236,16 +243,13 @@ static void tail_look(struct lockstep_tail *tail)
         int rc = tail->client != NULL ? 0 : client_open(tail, why, sizeof why);
         if (rc == 0) rc = operation_locate(tail->client, STATUS_MS, tail_status_came, tail, &asking);
         if (rc != 0) {
-            tail_say(tail, "%s: %s", tail->endpoint, why[0] != 0 ? why : lockstep_error_text(rc));
-            tail_fail(tail, rc);
+            tail_fail(tail, rc, "%s: %s", tail->endpoint, why[0] != 0 ? why : lockstep_error_text(rc));
             return;
         }
         tail->asked_status = true;
     }
-    if (lockstep_client_poll(tail->client, 0) != 0) {
-        tail_say(tail, "the system refused to wait for sockets (epoll)");
-        tail_fail(tail, LOCKSTEP_EIO);
-    }
+    if (lockstep_client_poll(tail->client, 0) != 0)
+        tail_fail(tail, LOCKSTEP_EIO, "the system refused to wait for sockets (epoll)");
 }
 
 static void attach(struct lockstep_tail *tail, const struct local_reply *reply, int ring_fd, int page_fd)
@@ -255,15 +259,12 @@ static void attach(struct lockstep_tail *tail, const struct local_reply *reply, 
     close(ring_fd);
     close(page_fd);
     if (rc == LOCKSTEP_EVERSION) {
-        tail_say(tail, "%s: the node's memory has the layout of another version; use its version of lockstep",
-                 tail->endpoint);
-        tail_fail(tail, rc);
+        tail_fail(tail, rc, "%s: the node's memory has the layout of another version; use its version of lockstep",
+                  tail->endpoint);
     } else if (rc == LOCKSTEP_ENOMEM) {
-        tail_say(tail, "no memory to map the node's ring; free some, or raise the limit (ulimit -v)");
-        tail_fail(tail, rc);
+        tail_fail(tail, rc, "no memory to map the node's ring; free some, or raise the limit (ulimit -v)");
     } else if (rc != 0) {
-        tail_say(tail, "%s: the memory that the node handed over is not its ring", tail->endpoint);
-        tail_fail(tail, LOCKSTEP_EPROTO);
+        tail_fail(tail, LOCKSTEP_EPROTO, "%s: the memory that the node handed over is not its ring", tail->endpoint);
     } else {
         tail->state = TAIL_FOLLOWING;
         tail->status.restarts += tail->found;
@@ -280,8 +281,7 @@ static void attach(struct lockstep_tail *tail, const struct local_reply *reply, 
 static void tail_refused(struct lockstep_tail *tail, const struct local_reply *reply)
 {
     if (reply->error == LOCKSTEP_EFULL && !tail->found) {
-        tail_say(tail, "%s: %s; end one of them", tail->endpoint, reply->why);
-        tail_fail(tail, reply->error);
+        tail_fail(tail, reply->error, "%s: %s; end one of them", tail->endpoint, reply->why);
     } else {
         not_yet(tail, reply->error, reply->why, "look at the node's status");
     }
@@ -298,12 +298,12 @@ static bool greeted(struct lockstep_tail *tail)
     } else if (rc == LOCKSTEP_ENOMEM) {
         no_descriptor(tail, EMFILE);
     } else if (rc == LOCKSTEP_EVERSION || (rc == 0 && reply.error == LOCKSTEP_EVERSION)) {
-        tail_say(tail, "%s: the node speaks another version of the local protocol; use its version of lockstep",
-                 tail->endpoint);
-        tail_fail(tail, LOCKSTEP_EVERSION);
+        tail_fail(tail, LOCKSTEP_EVERSION,
+                  "%s: the node speaks another version of the local protocol; use its version of lockstep",
+                  tail->endpoint);
     } else if (rc != 0) {
-        tail_say(tail, "%s: the program on the node's local socket does not speak the local protocol", tail->endpoint);
-        tail_fail(tail, LOCKSTEP_EPROTO);
+        tail_fail(tail, LOCKSTEP_EPROTO, "%s: the program on the node's local socket does not speak the local protocol",
+                  tail->endpoint);
     } else if (reply.error != 0) {
         tail_refused(tail, &reply);
     } else {
@@ -341,8 +341,8 @@ static void tail_ask(struct lockstep_tail *tail, const struct local_ask *questio
 
 static void stopped(struct lockstep_tail *tail)
 {
-    tail_say(tail, "%s: cluster %016" PRIx64 ": %s", tail->endpoint, tail->cluster_id, tail->reader.why);
-    tail_fail(tail, tail->reader.error);
+    tail_fail(tail, tail->reader.error, "%s: cluster %016" PRIx64 ": %s", tail->endpoint, tail->cluster_id,
+              tail->reader.why);
 }
 
 static bool moved(struct lockstep_tail *tail, enum tail_move move, const struct local_ask *question)
@@ -366,8 +366,7 @@ static bool tail_follow(struct lockstep_tail *tail)
     struct local_ask question;
     if (moved(tail, tail_reader_pull(&tail->reader, &question), &question)) return true;
     if (receive(tail) == 0) return tail->state != TAIL_FOLLOWING;
-    tail_say(tail, "%s: the node sent an unexpected packet", tail->endpoint);
-    tail_fail(tail, LOCKSTEP_EPROTO);
+    tail_fail(tail, LOCKSTEP_EPROTO, "%s: the node sent an unexpected packet", tail->endpoint);
     return true;
 }
 
@@ -402,8 +401,7 @@ static bool tail_advance(struct lockstep_tail *tail)
     if (tail->found || client_now_ns() < tail->find_deadline_ns) return false;
     char why[sizeof tail->text];
     memcpy(why, tail->text, sizeof why);
-    tail_say(tail, "the node was not found in time%s%.400s", why[0] != 0 ? ": " : "", why);
-    tail_fail(tail, LOCKSTEP_ETIMEDOUT);
+    tail_fail(tail, LOCKSTEP_ETIMEDOUT, "the node was not found in time%s%.400s", why[0] != 0 ? ": " : "", why);
     return true;
 }
 
@@ -452,10 +450,7 @@ int lockstep_tail_next(struct lockstep_tail *tail, struct lockstep_tail_record *
         int count = epoll_wait(tail->epoll_fd, &event, 1, min_timeout(left_ms, lockstep_tail_timeout_ms(tail)));
         /* return, because the application may want to end */
         if (count < 0 && errno == EINTR) return LOCKSTEP_EUNAVAILABLE;
-        if (count < 0) {
-            tail_say(tail, "the system refused to wait for sockets: %s", strerror(errno));
-            tail_fail(tail, LOCKSTEP_EIO);
-        }
+        if (count < 0) tail_fail(tail, LOCKSTEP_EIO, "the system refused to wait for sockets: %s", strerror(errno));
         tail_reader_wake(&tail->reader);
     }
 }
@@ -488,16 +483,11 @@ const char *lockstep_tail_text(const struct lockstep_tail *tail)
 
 static int endpoint_read(struct lockstep_tail *tail, const char *endpoint, char *why, size_t why_capacity)
 {
-    const char *several = endpoint == NULL ? NULL : strchr(endpoint, ',');
-    if (several != NULL) {
-        snprintf(why, why_capacity, "a tail follows one node: name one of '%.200s'", endpoint);
-        return LOCKSTEP_EINVAL;
-    }
+    if (endpoint != NULL && strchr(endpoint, ',') != NULL)
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "a tail follows one node: name one of '%.200s'", endpoint);
     if (endpoint == NULL) endpoint = getenv("LOCKSTEP_ENDPOINTS");
     if (endpoint == NULL || endpoint[0] == 0) endpoint = "127.0.0.1:7401";
-    size_t bytes = strcspn(endpoint, ",");
-    if (bytes >= sizeof tail->endpoint) bytes = sizeof tail->endpoint - 1;
-    memcpy(tail->endpoint, endpoint, bytes);
+    snprintf(tail->endpoint, sizeof tail->endpoint, "%.*s", (int)strcspn(endpoint, ","), endpoint);
     return 0;
 }
 

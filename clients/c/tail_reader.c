@@ -49,9 +49,8 @@ void tail_reader_detach(struct tail_reader *reader)
     reader->part_bytes = 0;
 }
 
-static enum tail_move reader_stop(struct tail_reader *reader, int error, const char *format, ...)
-    __attribute__((format(printf, 3, 4)));
-static enum tail_move reader_stop(struct tail_reader *reader, int error, const char *format, ...)
+__attribute__((format(printf, 3, 4))) static enum tail_move reader_stop(struct tail_reader *reader, int error,
+                                                                        const char *format, ...)
 {
     va_list arguments;
     va_start(arguments, format);
@@ -227,9 +226,6 @@ static bool entry_open(struct tail_reader *reader)
     reader->base = entry_base_after(&header);
     reader->chained = true;
     reader->next_index = header.index + 1;
-    reader->entry_index = header.index;
-    reader->entry_term = header.term;
-    reader->entry_time_ns = header.time_ns;
     reader->cursor = header.type == ENTRY_COMMANDS ? entry_cursor(entry, &header) : (struct entry_cursor){0};
     return true;
 }
@@ -241,10 +237,10 @@ bool tail_reader_record(struct tail_reader *reader, struct lockstep_tail_record 
         while (reader->cursor.at != NULL && entry_cursor_next(&reader->cursor, &view)) {
             if (view.position < reader->from_position) continue;
             *ret = (struct lockstep_tail_record){
-                .index = reader->entry_index,
+                .index = reader->base.index,
                 .position = view.position,
-                .term = reader->entry_term,
-                .time_ns = reader->entry_time_ns,
+                .term = reader->base.term,
+                .time_ns = reader->base.time_ns,
                 .session = view.header.session,
                 .seq = view.header.seq,
                 .kind = view.header.kind,

@@ -39,11 +39,8 @@ struct tail_reader {
     uint8_t *buffer;                /* ENTRY_BYTES_MAX bytes */
     size_t buffer_at, buffer_bytes; /* the entries that are not opened yet */
     size_t part_bytes;              /* how much has arrived of an entry that is larger than a packet */
-    raft_index entry_index;         /* of the entry that the next record comes from */
-    raft_term entry_term;
-    uint64_t entry_time_ns;
-    struct entry_cursor cursor;
-    uint64_t handed_position; /* of the last record; 0 = none */
+    struct entry_cursor cursor;     /* in the entry that `base` describes */
+    uint64_t handed_position;       /* of the last record; 0 = none */
 
     raft_index commit_index; /* the node's commit index at the last look */
     uint64_t lapped_count, oldest_position;

@@ -20,8 +20,7 @@ enum {
 /* The layout of the packets. */
 struct handshake_packet {
     uint32_t magic, version;
-    uint32_t kind, group;
-    uint64_t cluster_id, member_id, boot, wanted_id, wanted_boot;
+    struct local_handshake is;
     uint64_t zero;
 };
 static_assert(sizeof(struct handshake_packet) == LOCAL_HANDSHAKE_BYTES,
@@ -46,9 +45,8 @@ static_assert(sizeof(struct ask_packet) == LOCAL_ASK_BYTES, "the packet must hav
 
 struct answer_packet {
     uint32_t magic, version;
-    int32_t error;
-    uint32_t offset;
-    uint64_t number, index, oldest, zero;
+    struct local_answer is;
+    uint64_t zero;
 };
 static_assert(sizeof(struct answer_packet) == LOCAL_ANSWER_BYTES, "the packet must have no padding");
 
@@ -65,17 +63,7 @@ socklen_t local_address(uint64_t cluster_id, raft_member member_id, struct socka
 
 void local_handshake_write(const struct local_handshake *handshake, uint8_t to[LOCAL_HANDSHAKE_BYTES])
 {
-    const struct handshake_packet p = {
-        .magic = HANDSHAKE_MAGIC,
-        .version = LOCAL_PACKET_VERSION,
-        .kind = handshake->kind,
-        .group = handshake->group,
-        .cluster_id = handshake->cluster_id,
-        .member_id = handshake->member_id,
-        .boot = handshake->boot,
-        .wanted_id = handshake->wanted_id,
-        .wanted_boot = handshake->wanted_boot,
-    };
+    const struct handshake_packet p = {.magic = HANDSHAKE_MAGIC, .version = LOCAL_PACKET_VERSION, .is = *handshake};
     memcpy(to, &p, sizeof p);
 }
 
@@ -96,15 +84,9 @@ int local_handshake_read(const uint8_t *at, size_t bytes, struct local_handshake
     int rc = head_check(at, bytes, HANDSHAKE_MAGIC, sizeof p);
     if (rc != 0) return rc;
     memcpy(&p, at, sizeof p);
-    if (p.kind != LOCAL_FOLLOWER && p.kind != LOCAL_OBSERVER) return LOCKSTEP_EPROTO;
+    if (p.is.kind != LOCAL_FOLLOWER && p.is.kind != LOCAL_OBSERVER) return LOCKSTEP_EPROTO;
     if (p.zero != 0) return LOCKSTEP_EPROTO;
-    *ret = (struct local_handshake){.kind = p.kind,
-                                    .group = p.group,
-                                    .cluster_id = p.cluster_id,
-                                    .member_id = p.member_id,
-                                    .boot = p.boot,
-                                    .wanted_id = p.wanted_id,
-                                    .wanted_boot = p.wanted_boot};
+    *ret = p.is;
     return 0;
 }
 
@@ -166,15 +148,7 @@ int local_ask_read(const uint8_t *at, size_t bytes, struct local_ask *ret)
 
 void local_answer_write(const struct local_answer *answer, uint8_t to[LOCAL_ANSWER_BYTES])
 {
-    const struct answer_packet p = {
-        .magic = ANSWER_MAGIC,
-        .version = LOCAL_PACKET_VERSION,
-        .error = answer->error,
-        .offset = answer->offset,
-        .number = answer->number,
-        .index = answer->index,
-        .oldest = answer->oldest,
-    };
+    const struct answer_packet p = {.magic = ANSWER_MAGIC, .version = LOCAL_PACKET_VERSION, .is = *answer};
     memcpy(to, &p, sizeof p);
 }
 
@@ -185,8 +159,7 @@ int local_answer_read(const uint8_t *at, size_t bytes, struct local_answer *ret)
     int rc = head_check(at, bytes < sizeof p ? bytes : sizeof p, ANSWER_MAGIC, sizeof p);
     if (rc != 0) return rc;
     memcpy(&p, at, sizeof p);
-    if (p.zero != 0 || p.error > 0 || (p.error == 0) != (bytes > sizeof p)) return LOCKSTEP_EPROTO;
-    *ret = (struct local_answer){
-        .error = p.error, .offset = p.offset, .number = p.number, .index = p.index, .oldest = p.oldest};
+    if (p.zero != 0 || p.is.error > 0 || (p.is.error == 0) != (bytes > sizeof p)) return LOCKSTEP_EPROTO;
+    *ret = p.is;
     return 0;
 }

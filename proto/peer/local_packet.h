@@ -39,6 +39,7 @@ enum local_kind {
     LOCAL_OBSERVER = 2, /* any process of the same user; reads the committed log */
 };
 
+/* This struct and struct local_answer have no padding, and are sent as they are. */
 struct local_handshake {
     uint32_t kind, group;
     uint64_t cluster_id;

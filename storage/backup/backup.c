@@ -10,7 +10,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/assert.h"
 #include "base/crc32c.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
@@ -19,7 +18,6 @@
 enum {
     HEAD_MAGIC = 0x4b42534c, /* "LSBK" */
     PART_MAGIC = 0x5042534c, /* "LSBP" */
-    CRC_FROM = 8,
     FILE_CHUNK_BYTES = 1 << 20,
     FLUSH_BYTES = 4 << 20, /* flush this often, so that other writers on this disk wait for few bytes */
 };
@@ -54,12 +52,6 @@ static_assert(sizeof(struct end_bytes) == 48, "as documented");
 
 enum { PART_BYTES_MAX = ENTRY_BYTES_MAX };
 
-static bool base_same(const struct entry_base *a, const struct entry_base *b)
-{
-    return a->index == b->index && a->term == b->term && a->next_position == b->next_position &&
-           a->time_ns == b->time_ns && a->crc == b->crc;
-}
-
 /* --- head and summary --------------------------------------------------------------------------------------------- */
 
 uint32_t backup_head_write(const struct backup_head *head, uint8_t to[BACKUP_HEAD_BYTES_MAX])
@@ -80,17 +72,9 @@ uint32_t backup_head_write(const struct backup_head *head, uint8_t to[BACKUP_HEA
             configuration_write(&head->configuration.configuration, to + sizeof h + h.bootstrap_bytes);
     h.bytes = (uint32_t)sizeof h + h.bootstrap_bytes + h.configuration_bytes;
     memcpy(to, &h, sizeof h);
-    h.crc = crc32c(to + CRC_FROM, h.bytes - CRC_FROM);
+    h.crc = storage_record_crc(to, h.bytes);
     memcpy(to, &h, sizeof h);
     return h.bytes;
-}
-
-static bool name_valid(const char *name, size_t capacity)
-{
-    size_t bytes = strnlen(name, capacity);
-    for (size_t i = 0; i < bytes; i++)
-        if (name[i] <= ' ' || name[i] > '~') return false;
-    return bytes != 0 && bytes < capacity;
 }
 
 int backup_head_read(const uint8_t *bytes, size_t count, struct backup_head *ret)
@@ -99,7 +83,7 @@ int backup_head_read(const uint8_t *bytes, size_t count, struct backup_head *ret
     if (count < sizeof h) return LOCKSTEP_ECORRUPT;
     memcpy(&h, bytes, sizeof h);
     if (h.magic != HEAD_MAGIC || h.bytes < sizeof h || h.bytes > count) return LOCKSTEP_ECORRUPT;
-    if (h.crc != crc32c(bytes + CRC_FROM, h.bytes - CRC_FROM)) return LOCKSTEP_ECORRUPT;
+    if (h.crc != storage_record_crc(bytes, h.bytes)) return LOCKSTEP_ECORRUPT;
     *ret = (struct backup_head){.version = h.version,
                                 .made_ns = h.made_ns,
                                 .member_id = h.member_id,
@@ -110,7 +94,8 @@ int backup_head_read(const uint8_t *bytes, size_t count, struct backup_head *ret
                                 .configuration.index = h.configuration_index};
     if (!FORMAT_IS_READ(BACKUP, h.version)) return LOCKSTEP_EVERSION;
     if ((uint64_t)sizeof h + h.bootstrap_bytes + h.configuration_bytes != h.bytes || h.zero != 0 || h.base_zero != 0 ||
-        !name_valid(h.node, sizeof h.node) || (h.configuration_index != 0) != (h.configuration_bytes != 0))
+        !configuration_text_valid(h.node, sizeof h.node) ||
+        (h.configuration_index != 0) != (h.configuration_bytes != 0))
         return LOCKSTEP_ECORRUPT;
     memcpy(ret->node, h.node, sizeof ret->node);
     int rc = bootstrap_record_read(bytes + sizeof h, h.bootstrap_bytes, &ret->bootstrap);
@@ -268,7 +253,7 @@ int backup_write_head(struct backup_writer *w, const struct backup_head *head)
 
 static uint32_t part_crc(const struct part_head *part, const void *bytes)
 {
-    return crc32c_extend(crc32c((const uint8_t *)part + CRC_FROM, sizeof *part - CRC_FROM), bytes, part->bytes);
+    return crc32c_extend(storage_record_crc(part, sizeof *part), bytes, part->bytes);
 }
 
 static int write_part(struct backup_writer *w, enum part_kind kind, const void *bytes, size_t count)
@@ -315,43 +300,35 @@ static int backup_write_all(struct backup_writer *w, struct inspection *inspecti
     uint64_t offset = 0;
     int rc = backup_write_head(w, head);
     if (rc == 0 && head->snapshot.base.index != 0) {
-        rc = inspect_snapshot_read(inspection, STORAGE_SNAPSHOT_NEWEST, backup_write_chunk, w, &offset);
-        if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_ENOTFOUND) {
-            snprintf(why, why_capacity,
-                     "its snapshot is corrupt at byte %" PRIu64 "; make the backup from another node", offset);
-            return LOCKSTEP_ECORRUPT;
-        }
-        if (rc != 0 && w->error == 0) {
-            snprintf(why, why_capacity,
-                     "its snapshot cannot be read at byte %" PRIu64 ": %s; look at the disk, and make the backup from "
-                     "another node",
-                     offset, lockstep_error_text(rc));
-            return rc;
-        }
+        rc = inspect_snapshot_read(inspection, backup_write_chunk, w, &offset);
+        if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_ENOTFOUND)
+            return text_fail(LOCKSTEP_ECORRUPT, why, why_capacity,
+                             "its snapshot is corrupt at byte %" PRIu64 "; make the backup from another node", offset);
+        if (rc != 0 && w->error == 0)
+            return text_fail(rc, why, why_capacity,
+                             "its snapshot cannot be read at byte %" PRIu64
+                             ": %s; look at the disk, and make the backup from another node",
+                             offset, lockstep_error_text(rc));
     }
     for (raft_index index = summary->base.index + 1; rc == 0 && index <= head->last; index++) {
         const uint8_t *entry;
         struct entry_header header;
         rc = inspect_entry(inspection, index, &entry, &header, NULL, NULL);
         if (rc == 0) rc = backup_summary_add(summary, entry, &header);
-        if (rc != 0) {
-            snprintf(why, why_capacity, "entry %" PRIu64 ": %s; make the backup from another node", index,
-                     lockstep_error_text(rc));
-            return rc;
-        }
+        if (rc != 0)
+            return text_fail(rc, why, why_capacity, "entry %" PRIu64 ": %s; make the backup from another node", index,
+                             lockstep_error_text(rc));
         rc = backup_write_entry(w, entry, header.bytes);
     }
     for (unsigned i = 0; rc == 0 && i < summary->versions.count; i++) {
         const struct machine_version *version = &summary->versions.of[i].version;
         struct version_file file;
         rc = inspect_version(inspection, &version->id, &file);
-        if (rc != 0) {
-            snprintf(why, why_capacity,
-                     "the log needs version %s of the machine, and " VERSION_FOLDER
-                     "/%s.so %s; copy that file into the data directory, or make the backup from another node",
-                     version->text, version_hex(&version->id).text, version_file_problem(rc));
-            return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc;
-        }
+        if (rc != 0)
+            return text_fail(rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc, why, why_capacity,
+                             "the log needs version %s of the machine, and " VERSION_FOLDER
+                             "/%s.so %s; copy that file into the data directory, or make the backup from another node",
+                             version->text, version_hex(&version->id).text, version_file_problem(rc));
         rc = backup_write_file(w, &file);
         free(file.bytes);
     }
@@ -364,22 +341,18 @@ int backup_create(struct inspection *inspection, const struct backup_target *tar
     const struct inspect_view *v = inspect_view(inspection);
     size_t issues;
     (void)inspect_issues(inspection, &issues);
-    if (issues != 0) {
-        snprintf(why, why_capacity,
-                 "the directory is corrupt: 'lockstep inspect --verify' says where; make the backup from another node");
-        return LOCKSTEP_ECORRUPT;
-    }
-    if (!v->has_tail || v->identity.state != IDENTITY_COMPLETE) {
-        snprintf(why, why_capacity, "the node was never part of a cluster; there is nothing to back up");
-        return LOCKSTEP_EINVAL;
-    }
-    if (v->versions.outdated != 0) {
-        snprintf(why, why_capacity,
-                 "the machine change of entry %" PRIu64
-                 " has changed a command in this node's snapshot; make the backup from another node",
-                 v->versions.outdated);
-        return LOCKSTEP_ECORRUPT;
-    }
+    if (issues != 0)
+        return text_fail(
+            LOCKSTEP_ECORRUPT, why, why_capacity,
+            "the directory is corrupt: 'lockstep inspect --verify' says where; make the backup from another node");
+    if (!v->has_tail || v->identity.state != IDENTITY_COMPLETE)
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
+                         "the node was never part of a cluster; there is nothing to back up");
+    if (v->versions.outdated != 0)
+        return text_fail(LOCKSTEP_ECORRUPT, why, why_capacity,
+                         "the machine change of entry %" PRIu64
+                         " has changed a command in this node's snapshot; make the backup from another node",
+                         v->versions.outdated);
     struct backup_head head = {.made_ns = now_ns,
                                .version = BACKUP_VERSION,
                                .member_id = v->identity.member_id,
@@ -560,8 +533,8 @@ static int take_end(struct reading *r, uint32_t count)
     struct end_bytes end;
     if (count != sizeof end || r->file.count != 0) return backup_corrupt(r, "its end is corrupt");
     memcpy(&end, r->buffer, sizeof end);
-    struct entry_base base = base_from_bytes(&end.base);
-    if (end.zero != 0 || end.entries != r->summary.entries || !base_same(&base, &r->summary.base) ||
+    const struct base_bytes base = base_to_bytes(&r->summary.base);
+    if (end.zero != 0 || end.entries != r->summary.entries || memcmp(&base, &end.base, sizeof base) != 0 ||
         base.index != r->summary.head.last || r->snapshot_bytes != r->summary.head.snapshot.bytes)
         return backup_corrupt(r, "it is not all that its head names");
     for (unsigned i = 0; i < r->summary.versions.count; i++)
@@ -632,11 +605,9 @@ int backup_read_file(const struct disk *disk, const char *path, const struct bac
 {
     struct file_source from = {.disk = disk};
     int rc = disk->open(disk->context, path, DISK_READ_ONLY, &from.file);
-    if (rc != 0) {
-        snprintf(why, why_capacity, "cannot be opened: %s; check its path and its permissions",
-                 lockstep_error_text(rc));
-        return rc;
-    }
+    if (rc != 0)
+        return text_fail(rc, why, why_capacity, "cannot be opened: %s; check its path and its permissions",
+                         lockstep_error_text(rc));
     const struct backup_source source = {.context = &from, .read = backup_read_source};
     rc = backup_read(&source, sink, ret, ret_offset, why, why_capacity);
     disk->close(from.file);

@@ -9,7 +9,6 @@
 #include "base/text.h"
 #include "lockstep/errors.h"
 #include "storage/directory/builder.h"
-#include "storage/directory/record_file.h"
 
 static struct storage_options storage_of(const struct restore_options *options, const struct identity *identity)
 {

@@ -9,7 +9,6 @@
 #include <stddef.h>
 #include <string.h>
 
-#include "base/crc32c.h"
 #include "lockstep/errors.h"
 #include "storage/directory/record_file.h"
 
@@ -22,11 +21,6 @@ struct boot_bytes {
     uint32_t earlier[BOOT_EARLIER_MAX];
 };
 static_assert(sizeof(struct boot_bytes) == RECORD_FILE_PAGE_BYTES, "as documented");
-
-static uint32_t boot_crc(const uint8_t *at, uint32_t bytes)
-{
-    return crc32c(at + offsetof(struct boot_bytes, version), bytes - offsetof(struct boot_bytes, version));
-}
 
 void boot_advance(struct boot *boot, uint32_t random)
 {
@@ -57,7 +51,7 @@ static int boot_parse(void *context, const uint8_t *at, size_t capacity)
     memcpy(&bytes, at, sizeof bytes);
     if (bytes.magic != BOOT_MAGIC || bytes.bytes < offsetof(struct boot_bytes, boot) || bytes.bytes > capacity)
         return LOCKSTEP_ECORRUPT;
-    if (bytes.crc != boot_crc(at, bytes.bytes)) return LOCKSTEP_ECORRUPT;
+    if (bytes.crc != storage_record_crc(at, bytes.bytes)) return LOCKSTEP_ECORRUPT;
     *ret = (struct boot){.version = bytes.version};
     if (!FORMAT_IS_READ(BOOT, bytes.version)) return LOCKSTEP_EVERSION;
     if (bytes.bytes != sizeof bytes) return LOCKSTEP_ECORRUPT;
@@ -93,6 +87,6 @@ int boot_write(const struct disk *disk, const char *directory, const struct boot
                                .clean = boot->clean,
                                .outdated = boot->outdated};
     memcpy(bytes.earlier, boot->earlier, sizeof bytes.earlier);
-    bytes.crc = boot_crc((const uint8_t *)&bytes, sizeof bytes);
+    bytes.crc = storage_record_crc(&bytes, sizeof bytes);
     return record_file_replace(disk, directory, "boot", &bytes, sizeof bytes, 2);
 }

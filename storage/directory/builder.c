@@ -11,6 +11,7 @@
 #include <string.h>
 
 #include "base/assert.h"
+#include "base/text.h"
 #include "lockstep/errors.h"
 #include "storage/snapshot/file.h"
 
@@ -49,10 +50,7 @@ int builder_open(const struct storage_options *options, struct builder **ret, ch
 {
     struct storage_options own = *options;
     struct builder *b = calloc(1, sizeof *b);
-    if (b == NULL) {
-        snprintf(why, why_capacity, "out of memory; free some");
-        return LOCKSTEP_ENOMEM;
-    }
+    if (b == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory; free some");
     own.wake = no_wake;
     int rc = storage_open(&own, &b->storage, &b->recovered, why, why_capacity);
     if (rc != 0) {

@@ -18,9 +18,9 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "base/crc32c.h"
 #include "base/formats.h"
 #include "base/little.h"
+#include "base/text.h"
 #include "lockstep/errors.h"
 #include "storage/advice.h"
 #include "storage/directory/record_file.h"
@@ -30,7 +30,6 @@ enum {
     IDENTITY_HEADER_BYTES = 112,
     BOOTSTRAP_MAGIC = 0x5442534c, /* "LSBT" */
     BOOTSTRAP_HEADER_BYTES = 160,
-    CRC_FROM = 8,
 };
 enum identity_flag { HAS_HEARD = 2 };
 static_assert((int)BOOTSTRAP_RECORD_BYTES_MAX == BOOTSTRAP_HEADER_BYTES + (int)CONFIGURATION_BYTES_MAX,
@@ -54,17 +53,6 @@ static void put_name(uint8_t *at, const char *name)
     memcpy(at, name, bytes);
 }
 
-static int get_name(const uint8_t *at, char ret[IDENTITY_NAME_BYTES_MAX])
-{
-    const uint8_t *end = memchr(at, 0, IDENTITY_NAME_BYTES_MAX);
-    if (end == NULL) return LOCKSTEP_ECORRUPT;
-    for (const uint8_t *p = end; p < at + IDENTITY_NAME_BYTES_MAX; p++) {
-        if (*p != 0) return LOCKSTEP_ECORRUPT;
-    }
-    memcpy(ret, at, IDENTITY_NAME_BYTES_MAX);
-    return 0;
-}
-
 struct entry_base bootstrap_record_base(const struct bootstrap_record *record)
 {
     return (struct entry_base){.next_position = 1, .time_ns = record->time_ns};
@@ -80,22 +68,20 @@ uint32_t bootstrap_record_write(const struct bootstrap_record *record, uint8_t t
     little_put64(to + 24, record->time_ns);
     put_name(to + 32, record->cluster);
     put_name(to + 96, record->machine);
-    little_put32(to + 4, crc32c(to + CRC_FROM, bytes - CRC_FROM));
+    little_put32(to + 4, storage_record_crc(to, bytes));
     return bytes;
 }
 
 int bootstrap_record_read(const uint8_t *at, uint32_t bytes, struct bootstrap_record *ret)
 {
     if (bytes < BOOTSTRAP_HEADER_BYTES || little_get32(at) != BOOTSTRAP_MAGIC) return LOCKSTEP_ECORRUPT;
-    if (little_get32(at + 12) != bytes || little_get32(at + 4) != crc32c(at + CRC_FROM, bytes - CRC_FROM)) {
+    if (little_get32(at + 12) != bytes || little_get32(at + 4) != storage_record_crc(at, bytes))
         return LOCKSTEP_ECORRUPT;
-    }
     if (!FORMAT_IS_READ(BOOTSTRAP, little_get32(at + 8))) return LOCKSTEP_EVERSION;
     struct bootstrap_record record = {.cluster_id = little_get64(at + 16), .time_ns = little_get64(at + 24)};
-    int rc = get_name(at + 32, record.cluster);
-    if (rc == 0) rc = get_name(at + 96, record.machine);
-    if (rc == 0)
-        rc = configuration_read(at + BOOTSTRAP_HEADER_BYTES, bytes - BOOTSTRAP_HEADER_BYTES, &record.configuration);
+    if (!configuration_text_read(at + 32, sizeof record.cluster, record.cluster)) return LOCKSTEP_ECORRUPT;
+    if (!configuration_text_read(at + 96, sizeof record.machine, record.machine)) return LOCKSTEP_ECORRUPT;
+    int rc = configuration_read(at + BOOTSTRAP_HEADER_BYTES, bytes - BOOTSTRAP_HEADER_BYTES, &record.configuration);
     if (rc == 0) *ret = record;
     return rc;
 }
@@ -120,7 +106,7 @@ static size_t identity_write(const struct identity *identity, uint8_t to[RECORD_
     little_put64(to + 96, joined_bytes != 0 ? identity->joined.index : 0);
     little_put32(to + 104, joined_bytes);
     little_put32(to + 108, identity->has_heard ? HAS_HEARD : 0);
-    little_put32(to + 4, crc32c(to + CRC_FROM, bytes - CRC_FROM));
+    little_put32(to + 4, storage_record_crc(to, bytes));
     return bytes;
 }
 
@@ -137,8 +123,7 @@ static int identity_read(const uint8_t *at, size_t capacity, struct identity *re
 {
     if (capacity < IDENTITY_HEADER_BYTES || little_get32(at) != IDENTITY_MAGIC) return LOCKSTEP_ECORRUPT;
     uint32_t bytes = little_get32(at + 12);
-    if (bytes < IDENTITY_HEADER_BYTES || bytes > capacity ||
-        little_get32(at + 4) != crc32c(at + CRC_FROM, bytes - CRC_FROM))
+    if (bytes < IDENTITY_HEADER_BYTES || bytes > capacity || little_get32(at + 4) != storage_record_crc(at, bytes))
         return LOCKSTEP_ECORRUPT;
     if (!FORMAT_IS_READ(STORAGE, little_get32(at + 8))) return LOCKSTEP_EVERSION;
     struct identity identity = {.member_id = little_get64(at + 16)};
@@ -154,7 +139,7 @@ static int identity_read(const uint8_t *at, size_t capacity, struct identity *re
     if (identity.member_id == 0 || (state == IDENTITY_FRESH) != (bootstrap_bytes == 0)) return LOCKSTEP_ECORRUPT;
     identity.state = (enum identity_state)state;
     identity.has_heard = (flags & HAS_HEARD) != 0;
-    int rc = get_name(at + 32, identity.name);
+    int rc = configuration_text_read(at + 32, sizeof identity.name, identity.name) ? 0 : LOCKSTEP_ECORRUPT;
     if (rc == 0 && bootstrap_bytes != 0)
         rc = bootstrap_record_read(at + IDENTITY_HEADER_BYTES, bootstrap_bytes, &identity.bootstrap);
     if (rc == 0 && joined_bytes != 0)
@@ -207,11 +192,10 @@ static int others_absent(const struct identity_directory *directory, const char 
         bool there = false;
         int rc = storage_path(path, directory->path, others[i]);
         if (rc == 0) rc = directory->disk->exists(directory->disk->context, path, &there);
-        if (rc != 0) {
-            snprintf(why, why_capacity, "data directory %s: cannot look for %s: %s; check the disk and its permissions",
-                     directory->path, others[i], lockstep_error_text(rc));
-            return rc;
-        }
+        if (rc != 0)
+            return text_fail(rc, why, why_capacity,
+                             "data directory %s: cannot look for %s: %s; check the disk and its permissions",
+                             directory->path, others[i], lockstep_error_text(rc));
         *ret_name = others[i];
         if (there) return LOCKSTEP_EEXIST;
     }
@@ -223,12 +207,10 @@ static int identity_check_new(const struct identity_directory *directory, char *
 {
     const char *other = NULL;
     int rc = others_absent(directory, &other, why, why_capacity);
-    if (rc == LOCKSTEP_EEXIST) {
-        snprintf(why, why_capacity,
-                 "data directory %s: its file 'identity' is gone but '%s' is there: promises may be lost; %s",
-                 directory->path, other, ADVICE_LOST);
-        return LOCKSTEP_ECORRUPT;
-    }
+    if (rc == LOCKSTEP_EEXIST)
+        return text_fail(LOCKSTEP_ECORRUPT, why, why_capacity,
+                         "data directory %s: its file 'identity' is gone but '%s' is there: promises may be lost; %s",
+                         directory->path, other, ADVICE_LOST);
     return rc;
 }
 
@@ -241,12 +223,10 @@ static int identity_create(struct identity_directory *directory, const char *nam
     memcpy(identity.name, name, strlen(name) + 1);
     rc = storage_name_flush(directory->disk, directory->path);
     if (rc == 0) rc = identity_store(directory, &identity);
-    if (rc != 0) {
-        snprintf(why, why_capacity,
-                 "data directory %s: cannot store its identity: %s; check the disk and its permissions",
-                 directory->path, lockstep_error_text(rc));
-        return rc;
-    }
+    if (rc != 0)
+        return text_fail(rc, why, why_capacity,
+                         "data directory %s: cannot store its identity: %s; check the disk and its permissions",
+                         directory->path, lockstep_error_text(rc));
     *ret = identity;
     return 0;
 }
@@ -255,11 +235,10 @@ static int identity_check_name(const struct identity_directory *directory, const
                                const char *name, char *why, size_t why_capacity)
 {
     if (strcmp(identity->name, name) == 0) return 0;
-    snprintf(why, why_capacity,
-             "data directory %s: belongs to node '%s', but this is node '%s'; start with --node %s, or name "
-             "another directory",
-             directory->path, identity->name, name, identity->name);
-    return LOCKSTEP_EFOREIGN;
+    return text_fail(LOCKSTEP_EFOREIGN, why, why_capacity,
+                     "data directory %s: belongs to node '%s', but this is node '%s'; start with --node %s, or name "
+                     "another directory",
+                     directory->path, identity->name, name, identity->name);
 }
 
 /* ret_alike  false: one of the file's two copies is corrupt
@@ -273,23 +252,20 @@ static int identity_load(struct identity_directory *directory, struct identity *
     case 0:
     case LOCKSTEP_ENOTFOUND: return rc;
     case LOCKSTEP_EVERSION:
-        snprintf(why, why_capacity,
-                 parsed.format > parsed.known
-                     ? "data directory %s: %s in its file 'identity' was written by a newer version of "
-                       "lockstep (format %" PRIu32 ", this one reads up to %" PRIu32 "); install that version"
-                     : "data directory %s: %s in its file 'identity' was written by an older version of "
-                       "lockstep (format %" PRIu32 ", this one reads %" PRIu32 "); " ADVICE_OLDER,
-                 directory->path, parsed.part, parsed.format, parsed.known);
-        return rc;
+        return text_fail(rc, why, why_capacity,
+                         parsed.format > parsed.known
+                             ? "data directory %s: %s in its file 'identity' was written by a newer version of "
+                               "lockstep (format %" PRIu32 ", this one reads up to %" PRIu32 "); install that version"
+                             : "data directory %s: %s in its file 'identity' was written by an older version of "
+                               "lockstep (format %" PRIu32 ", this one reads %" PRIu32 "); " ADVICE_OLDER,
+                         directory->path, parsed.part, parsed.format, parsed.known);
     case LOCKSTEP_ECORRUPT:
-        snprintf(why, why_capacity, "data directory %s: both copies in its file 'identity' are corrupt; %s",
-                 directory->path, ADVICE_LOST);
-        return rc;
+        return text_fail(rc, why, why_capacity, "data directory %s: both copies in its file 'identity' are corrupt; %s",
+                         directory->path, ADVICE_LOST);
     default:
-        snprintf(why, why_capacity,
-                 "data directory %s: cannot read its identity: %s; check the disk and its permissions", directory->path,
-                 lockstep_error_text(rc));
-        return rc;
+        return text_fail(rc, why, why_capacity,
+                         "data directory %s: cannot read its identity: %s; check the disk and its permissions",
+                         directory->path, lockstep_error_text(rc));
     }
 }
 
@@ -306,11 +282,9 @@ static int identity_of(struct identity_directory *directory, const char *name, u
     if (rc != 0) return rc;
     directory->state = identity.state;
     if (!alike) rc = identity_replace(directory, &identity); /* repair the corrupt copy while the other copy is good */
-    if (rc != 0) {
-        snprintf(why, why_capacity, "data directory %s: cannot store its identity: %s; %s", directory->path,
-                 lockstep_error_text(rc), ADVICE_DISK);
-        return rc;
-    }
+    if (rc != 0)
+        return text_fail(rc, why, why_capacity, "data directory %s: cannot store its identity: %s; %s", directory->path,
+                         lockstep_error_text(rc), ADVICE_DISK);
     *ret = identity;
     return 0;
 }
@@ -335,31 +309,27 @@ static int directory_lock(struct identity_directory *directory, int flags, char 
 static int directory_make(const struct disk *disk, const char *path, struct identity_directory **ret, char *why,
                           size_t why_capacity)
 {
-    if (strlen(path) > STORAGE_PATH_BYTES_MAX / 2) {
-        snprintf(why, why_capacity, "data directory: its path is longer than %d bytes; choose a shorter one",
-                 STORAGE_PATH_BYTES_MAX / 2);
-        return LOCKSTEP_EINVAL;
-    }
+    if (strlen(path) > STORAGE_PATH_BYTES_MAX / 2)
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
+                         "data directory: its path is longer than %d bytes; choose a shorter one",
+                         STORAGE_PATH_BYTES_MAX / 2);
     struct identity_directory *directory = calloc(1, sizeof *directory);
-    if (directory == NULL) {
-        snprintf(why, why_capacity, "data directory %s: out of memory; free some", path);
-        return LOCKSTEP_ENOMEM;
-    }
+    if (directory == NULL)
+        return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "data directory %s: out of memory; free some", path);
     directory->disk = disk;
     memcpy(directory->path, path, strlen(path) + 1);
     *ret = directory;
     return 0;
 }
 
-static int directory_make_there(struct identity_directory *directory, char *why, size_t why_capacity)
+/* Create the directory if it is missing, and lock it. */
+static int directory_take(struct identity_directory *directory, char *why, size_t why_capacity)
 {
     int rc = directory->disk->make_directory(directory->disk->context, directory->path);
-    if (rc != 0)
-        snprintf(why, why_capacity,
-                 "data directory %s: cannot be made: %s; check that the folder above it exists and may "
-                 "be written",
-                 directory->path, lockstep_error_text(rc));
-    return rc;
+    if (rc == 0) return directory_lock(directory, DISK_CREATE, why, why_capacity);
+    return text_fail(rc, why, why_capacity,
+                     "data directory %s: cannot be made: %s; check that the folder above it exists and may be written",
+                     directory->path, lockstep_error_text(rc));
 }
 
 int identity_open(const struct disk *disk, const char *path, const char *name, uint64_t random_id,
@@ -367,16 +337,13 @@ int identity_open(const struct disk *disk, const char *path, const char *name, u
 {
     lk_assert(random_id != 0);
     size_t name_bytes = strlen(name);
-    if (name_bytes == 0 || name_bytes >= IDENTITY_NAME_BYTES_MAX) {
-        snprintf(why, why_capacity, "node name '%s': must have 1 to %d bytes; choose another", name,
-                 IDENTITY_NAME_BYTES_MAX - 1);
-        return LOCKSTEP_EINVAL;
-    }
+    if (name_bytes == 0 || name_bytes >= IDENTITY_NAME_BYTES_MAX)
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "node name '%s': must have 1 to %d bytes; choose another",
+                         name, IDENTITY_NAME_BYTES_MAX - 1);
     struct identity_directory *directory;
     int rc = directory_make(disk, path, &directory, why, why_capacity);
     if (rc != 0) return rc;
-    rc = directory_make_there(directory, why, why_capacity);
-    if (rc == 0) rc = directory_lock(directory, DISK_CREATE, why, why_capacity);
+    rc = directory_take(directory, why, why_capacity);
     if (rc == 0) rc = identity_of(directory, name, random_id, ret_identity, why, why_capacity);
     if (rc != 0) goto fail;
     *ret = directory;
@@ -395,8 +362,7 @@ int identity_claim(const struct disk *disk, const char *path, struct identity_di
     bool there = false;
     int rc = directory_make(disk, path, &directory, why, why_capacity);
     if (rc != 0) return rc;
-    rc = directory_make_there(directory, why, why_capacity);
-    if (rc == 0) rc = directory_lock(directory, DISK_CREATE, why, why_capacity);
+    rc = directory_take(directory, why, why_capacity);
     if (rc != 0) goto fail;
     rc = storage_name_flush(directory->disk, directory->path);
     if (rc == 0) rc = storage_path(file, path, other);

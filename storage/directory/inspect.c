@@ -12,6 +12,7 @@
 #include <string.h>
 
 #include "base/crc32c.h"
+#include "base/text.h"
 #include "lockstep/errors.h"
 #include "storage/advice.h"
 #include "storage/log/recovery.h"
@@ -29,10 +30,10 @@ struct inspection {
     struct recovery recovery;
     struct entry_base stored; /* after the last entry in data.mdb; only index and crc if that entry is corrupt */
     struct inspect_view view;
-    uint8_t *entry; /* ENTRY_BYTES_MAX: an entry from the journal, or a chunk of a snapshot */
     char snapshot_name[SNAPSHOT_NAME_BYTES];
-    struct inspect_issue *issues;
+    struct inspect_issue issues[ISSUES_MAX];
     size_t issue_count;
+    uint8_t entry[ENTRY_BYTES_MAX]; /* an entry from the journal, or a chunk of a snapshot */
 };
 
 /* Add an issue. Issues after the first ISSUES_MAX are dropped: the first ones already say which steps to
@@ -262,13 +263,7 @@ static void look_at_configuration(struct inspection *i)
 int inspect_open(const struct inspect_options *options, struct inspection **ret, char *why, size_t why_capacity)
 {
     struct inspection *i = calloc(1, sizeof *i);
-    if (i != NULL) i->entry = malloc(ENTRY_BYTES_MAX);
-    if (i != NULL) i->issues = calloc(ISSUES_MAX, sizeof *i->issues);
-    if (i == NULL || i->entry == NULL || i->issues == NULL) {
-        snprintf(why, why_capacity, "out of memory; free some");
-        inspect_close(i);
-        return LOCKSTEP_ENOMEM;
-    }
+    if (i == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory; free some");
     i->options = *options;
     if (i->options.journal_directory == NULL) i->options.journal_directory = i->options.directory;
     int rc = identity_look(options->disk, options->directory, &i->directory, &i->view.identity, why, why_capacity);
@@ -294,8 +289,6 @@ void inspect_close(struct inspection *i)
     i->options.kv->abort(i->txn);
     i->options.kv->close(i->map);
     identity_close(i->directory);
-    free(i->entry);
-    free(i->issues);
     free(i);
 }
 
@@ -442,28 +435,21 @@ static int verify_log(struct inspection *i)
     return 0;
 }
 
-static int no_chunk(void *context, const uint8_t *bytes, size_t count)
+/* Read the file of the newest snapshot. If `chunk` is NULL, the file is only checked. */
+static int inspect_snapshot_file(struct inspection *i, int (*chunk)(void *context, const uint8_t *bytes, size_t count),
+                                 void *context, struct snapshot_file_header *ret_file_header, uint64_t *ret_offset)
 {
-    (void)context;
-    (void)bytes;
-    (void)count;
-    return 0;
-}
-
-/* Read the file `name`, which must hold the snapshot `is`. */
-static int inspect_snapshot_file(struct inspection *i, const char *name, const struct storage_snapshot *is,
-                                 int (*chunk)(void *context, const uint8_t *bytes, size_t count), void *context,
-                                 struct snapshot_file_header *ret_file_header, uint64_t *ret_offset)
-{
+    const struct storage_snapshot *is = &i->view.table.snapshot;
     struct snapshot_file *file = NULL;
     uint32_t checksum = 0;
     *ret_offset = 0;
-    int rc = snapshot_file_open(i->options.disk, i->options.directory, name, false, &file, ret_file_header);
+    snapshot_file_name(i->snapshot_name, is->base.index);
+    int rc = snapshot_file_open(i->options.disk, i->options.directory, i->snapshot_name, false, &file, ret_file_header);
     if (rc == 0 && !snapshot_same(&ret_file_header->is, is)) rc = LOCKSTEP_ECORRUPT;
     while (rc == 0 && *ret_offset < is->bytes) {
         size_t count = 0;
         rc = snapshot_file_read(file, ret_file_header, *ret_offset, i->entry, &count);
-        if (rc == 0) rc = chunk(context, i->entry, count);
+        if (rc == 0 && chunk != NULL) rc = chunk(context, i->entry, count);
         if (rc != 0) break;
         checksum = crc32c_extend(checksum, i->entry, count);
         *ret_offset += count;
@@ -474,15 +460,13 @@ static int inspect_snapshot_file(struct inspection *i, const char *name, const s
     return LOCKSTEP_ECORRUPT;
 }
 
-void inspect_verify_snapshot(struct inspection *i)
+static void inspect_verify_snapshot(struct inspection *i)
 {
-    struct storage_snapshot is;
+    const struct storage_snapshot is = i->view.table.snapshot;
     struct snapshot_file_header file_header = {0};
-    uint64_t held, offset = UINT64_MAX;
-    inspect_snapshot(i, STORAGE_SNAPSHOT_NEWEST, &is, &held);
+    uint64_t offset;
     if (is.base.index == 0) return;
-    snapshot_file_name(i->snapshot_name, is.base.index);
-    int rc = inspect_snapshot_file(i, i->snapshot_name, &is, no_chunk, NULL, &file_header, &offset);
+    int rc = inspect_snapshot_file(i, NULL, NULL, &file_header, &offset);
     if (rc == 0) return;
     if (rc == LOCKSTEP_EVERSION) {
         found_format(i, i->snapshot_name, 0, 0, "is", file_header.version, SNAPSHOT_FILE_VERSION);
@@ -562,18 +546,9 @@ void inspect_snapshot(struct inspection *i, enum storage_which which, struct sto
     snapshot_file_close(file);
 }
 
-int inspect_snapshot_read(struct inspection *i, enum storage_which which,
-                          int (*chunk)(void *context, const uint8_t *bytes, size_t count), void *context,
-                          uint64_t *ret_offset)
+int inspect_snapshot_read(struct inspection *i, int (*chunk)(void *context, const uint8_t *bytes, size_t count),
+                          void *context, uint64_t *ret_offset)
 {
-    struct storage_snapshot is;
     struct snapshot_file_header file_header;
-    char name[SNAPSHOT_NAME_BYTES] = SNAPSHOT_NAME_INCOMING;
-    uint64_t held;
-    *ret_offset = 0;
-    inspect_snapshot(i, which, &is, &held);
-    if (is.base.index == 0 || held != is.bytes) return LOCKSTEP_ENOTFOUND;
-    if (which == STORAGE_SNAPSHOT_NEWEST) snapshot_file_name(name, is.base.index);
-    int rc = inspect_snapshot_file(i, name, &is, chunk, context, &file_header, ret_offset);
-    return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc; /* the file is gone */
+    return inspect_snapshot_file(i, chunk, context, &file_header, ret_offset);
 }

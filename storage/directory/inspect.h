@@ -74,8 +74,6 @@ const struct inspect_issue *inspect_issues(const struct inspection *inspection, 
 /* Read and check all data that is still in use: each entry of the log and its link to the previous entry, term runs,
  * configurations, the snapshot. O(bytes). ENOMEM. */
 int inspect_verify(struct inspection *inspection);
-/* Check only the snapshot. */
-void inspect_verify_snapshot(struct inspection *inspection);
 /* Check the files of view->versions. inspect_verify() leaves them out, because a node starts without them (U5). */
 void inspect_verify_versions(struct inspection *inspection);
 /* Read and check a version's file, as version_file_read() does. */
@@ -93,11 +91,11 @@ void inspect_configuration(struct inspection *inspection, raft_index at, struct 
 /* The directory's snapshots; index 0 = none. INCOMING: the part that was received from a leader. */
 void inspect_snapshot(struct inspection *inspection, enum storage_which which, struct storage_snapshot *ret,
                       uint64_t *ret_held_bytes);
-/* Read a snapshot and call `chunk` for each chunk, in order. Each chunk is checked before the call; the checksum of the
- * whole snapshot is checked at the end.
+/* Read the newest snapshot and call `chunk` for each chunk, in order. Each chunk is checked before the call; the
+ * checksum of the whole snapshot is checked at the end.
  * chunk  an error from this function ends the reading and is returned
- * ENOTFOUND: no snapshot, or an incomplete one; ECORRUPT: *ret_offset is the corrupt chunk's place; EIO. */
-int inspect_snapshot_read(struct inspection *inspection, enum storage_which which,
+ * ENOTFOUND: no snapshot, or its file is gone; ECORRUPT: *ret_offset is the corrupt chunk's place; EIO. */
+int inspect_snapshot_read(struct inspection *inspection,
                           int (*chunk)(void *context, const uint8_t *bytes, size_t count), void *context,
                           uint64_t *ret_offset);
 

@@ -18,6 +18,11 @@ int storage_path(char to[STORAGE_PATH_BYTES_MAX], const char *directory, const c
     return LOCKSTEP_EINVAL;
 }
 
+uint32_t storage_record_crc(const void *record, size_t bytes)
+{
+    return crc32c((const uint8_t *)record + 8, bytes - 8);
+}
+
 /* Read a copy and its checksum. parse  NULL: only the checksum is needed */
 static int copy_read(const struct disk *disk, struct disk_file *file, uint64_t from, uint64_t bytes,
                      int (*parse)(void *context, const uint8_t *at, size_t capacity), void *context, uint32_t *ret_sum)

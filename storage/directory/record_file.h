@@ -21,6 +21,9 @@ enum {
 /* Write directory/name. EINVAL: longer than STORAGE_PATH_BYTES_MAX; `to` is "" then. */
 int storage_path(char to[STORAGE_PATH_BYTES_MAX], const char *directory, const char *name);
 
+/* The checksum of a stored record: it covers all bytes after the first two words, the magic and the checksum itself. */
+uint32_t storage_record_crc(const void *record, size_t bytes);
+
 /* Read a file with two copies of its record, and use the first good copy. The file and its name are flushed, and its
  * cached pages dropped, before the read; so the result is certainly on the disk (J3).
  * parse      reads the record at `at`, where `capacity` bytes are readable. ECORRUPT: try the other copy. Any other

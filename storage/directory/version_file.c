@@ -9,6 +9,7 @@
 #include <openssl/evp.h>
 
 #include "base/assert.h"
+#include "base/text.h"
 #include "lockstep/errors.h"
 #include "storage/directory/record_file.h"
 
@@ -133,9 +134,7 @@ static void version_list_add(void *context, const char *name)
     struct version_id id;
     const size_t digits = 2 * sizeof id.sha256;
     if (strspn(name, "0123456789abcdef") != digits || strcmp(name + digits, ".so") != 0) return;
-    for (size_t i = 0; i < sizeof id.sha256; i++)
-        id.sha256[i] = (uint8_t)strtoul((char[]){name[2 * i], name[2 * i + 1], 0}, NULL, 16);
-    if (list->count < VERSION_FILES_MAX) list->ids[list->count++] = id;
+    if (list->count < VERSION_FILES_MAX && text_parse_hex(name, digits, id.sha256)) list->ids[list->count++] = id;
 }
 
 int version_files_list(const struct disk *disk, const char *directory, struct version_list *ret)

@@ -4,10 +4,10 @@
  * rule uses frame_bytes_max, not the frame's own size, because a reader does not know that size yet. */
 #include "storage/log/journal.h"
 
+#include <sys/param.h>
+
 #include "base/assert.h"
-#include "base/crc32c.h"
 #include "lockstep/errors.h"
-#include "proto/log/entry.h"
 #include "storage/directory/record_file.h"
 
 enum {
@@ -22,11 +22,6 @@ struct file_header {
 };
 static_assert(sizeof(struct file_header) == FRAME_PAGE_BYTES, "one page");
 
-static uint32_t file_header_crc(const struct file_header *header)
-{
-    return crc32c(&header->version, sizeof *header - offsetof(struct file_header, version));
-}
-
 static uint8_t zeros[JOURNAL_FILL_STEP_BYTES]; /* never written */
 
 static uint64_t page_up(uint64_t bytes)
@@ -38,10 +33,8 @@ struct journal_shape journal_shape(uint64_t bytes, uint32_t entry_bytes_max)
 {
     bytes &= ~(uint64_t)(FRAME_PAGE_BYTES - 1);
     uint64_t least = page_up(FRAME_HEADER_BYTES_MAX + (uint64_t)entry_bytes_max);
-    uint64_t frame_bytes_max = bytes / 16 & ~(uint64_t)(FRAME_PAGE_BYTES - 1);
-    if (frame_bytes_max > JOURNAL_FRAME_BYTES_MAX) frame_bytes_max = JOURNAL_FRAME_BYTES_MAX;
-    if (frame_bytes_max < least) frame_bytes_max = least;
-    return (struct journal_shape){.bytes = bytes, .frame_bytes_max = frame_bytes_max};
+    uint64_t most = MIN(bytes / 16 & ~(uint64_t)(FRAME_PAGE_BYTES - 1), (uint64_t)JOURNAL_FRAME_BYTES_MAX);
+    return (struct journal_shape){.bytes = bytes, .frame_bytes_max = MAX(most, least)};
 }
 
 uint64_t journal_span(const struct journal_shape *shape)
@@ -70,7 +63,7 @@ struct journal_place journal_bootstrap(void)
 int journal_create(const struct disk *disk, const char *directory, uint64_t id)
 {
     struct file_header header = {.magic = HEADER_MAGIC, .version = JOURNAL_VERSION, .journal_id = id};
-    header.crc = file_header_crc(&header);
+    header.crc = storage_record_crc(&header, sizeof header);
     return record_file_replace(disk, directory, "journal", &header, sizeof header, 1);
 }
 
@@ -95,7 +88,9 @@ int journal_open(struct journal *journal, const struct disk *disk, const char *d
     rc = disk->pread(journal->file, &header, sizeof header, 0, &count);
     if (rc != 0) goto fail;
     rc = LOCKSTEP_ECORRUPT;
-    if (count != sizeof header || header.magic != HEADER_MAGIC || header.crc != file_header_crc(&header)) goto fail;
+    if (count != sizeof header || header.magic != HEADER_MAGIC ||
+        header.crc != storage_record_crc(&header, sizeof header))
+        goto fail;
     version = header.version;
     rc = LOCKSTEP_EVERSION;
     if (!FORMAT_IS_READ(JOURNAL, version)) goto fail;
@@ -120,7 +115,6 @@ void journal_start(struct journal *journal, const struct journal_shape *shape, c
     journal->shape = *shape;
     journal->last = *place;
     journal->last.boot = boot;
-    journal->flushed_seq = place->seq;
     journal->last_has_group = false;
 }
 
@@ -137,8 +131,7 @@ static int fill_up_to(struct journal *journal, uint64_t end)
     uint64_t filled = journal->filled_bytes;
     if (end <= filled) return 0;
     while (filled < end) {
-        uint64_t step = JOURNAL_FILL_STEP_BYTES;
-        if (step > journal->shape.bytes - filled) step = journal->shape.bytes - filled;
+        uint64_t step = MIN(journal->shape.bytes - filled, (uint64_t)JOURNAL_FILL_STEP_BYTES);
         const struct iovec part = {.iov_base = zeros, .iov_len = step};
         int rc = journal->disk->pwritev(journal->file, &part, 1, filled);
         if (rc != 0) return rc;
@@ -157,7 +150,7 @@ int journal_append(struct journal *journal, struct frame_header *header, struct 
     header->lap = lap;
     header->boot = journal->last.boot;
     header->seq = journal->last.seq + 1;
-    header->flushed_seq = journal->flushed_seq;
+    header->flushed_seq = journal->last.seq; /* each frame is flushed before the next */
     header->previous_crc = journal->last.crc;
     header->has_repeat = journal->last_has_group;
     header->repeat = journal->last_group;
@@ -165,7 +158,6 @@ int journal_append(struct journal *journal, struct frame_header *header, struct 
     lk_assert(part_count <= JOURNAL_PARTS_MAX);
     lk_assert(bytes <= journal->shape.frame_bytes_max);
     lk_assert(offset + bytes <= journal->shape.bytes);
-    lk_assert(journal->flushed_seq == journal->last.seq); /* each frame is flushed before the next */
 
     uint8_t header_bytes[FRAME_HEADER_BYTES_MAX];
     frame_header_write(header, header_bytes);
@@ -180,7 +172,6 @@ int journal_append(struct journal *journal, struct frame_header *header, struct 
     if (rc != 0) return rc;
     journal->last = (struct journal_place){
         .seq = header->seq, .boot = header->boot, .lap = lap, .offset = offset + bytes, .crc = header->header_crc};
-    journal->flushed_seq = header->seq;
     journal->last_has_group = header->has_group;
     journal->last_group = header->group;
     return 0;
@@ -193,13 +184,10 @@ int journal_flush(struct journal *journal)
 
 bool journal_wants_fill(const struct journal *journal)
 {
-    uint64_t want = journal->last.offset + JOURNAL_FILL_AHEAD_BYTES;
-    if (want > journal->shape.bytes) want = journal->shape.bytes;
-    return journal->filled_bytes < want;
+    return journal->filled_bytes < MIN(journal->last.offset + JOURNAL_FILL_AHEAD_BYTES, journal->shape.bytes);
 }
 
 int journal_fill(struct journal *journal)
 {
-    uint64_t end = journal->filled_bytes + JOURNAL_FILL_STEP_BYTES;
-    return fill_up_to(journal, end < journal->shape.bytes ? end : journal->shape.bytes);
+    return fill_up_to(journal, MIN(journal->filled_bytes + JOURNAL_FILL_STEP_BYTES, journal->shape.bytes));
 }

@@ -48,8 +48,7 @@ struct journal {
     uint64_t id;
     struct journal_shape shape;
     struct journal_place last; /* after the last written frame */
-    uint64_t flushed_seq;
-    uint64_t filled_bytes; /* the file is written or filled with zeros up to here */
+    uint64_t filled_bytes;     /* the file is written or filled with zeros up to here */
     bool last_has_group;
     struct frame_group last_group; /* the next frame repeats this record */
 };

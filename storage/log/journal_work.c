@@ -44,7 +44,7 @@ static void take_requests(struct storage *s)
         if (!storage_batch_add(s, &s->next)) return;
         s->has_next = false;
     }
-    while (spsc_try_pop(&s->requests, &s->next)) {
+    while (mpsc_try_pop(&s->requests, &s->next)) {
         if (storage_batch_add(s, &s->next)) continue;
         s->has_next = true;
         return;
@@ -96,8 +96,7 @@ static struct frame_header batch_header(const struct storage *s, struct frame_su
             group->term = r->hard_state.term;
             group->vote = r->hard_state.vote;
         }
-        raft_index commit = r->commit < durable_last ? r->commit : durable_last;
-        if (commit > group->commit) group->commit = commit;
+        group->commit = MAX(group->commit, MIN(r->commit, durable_last));
         if (r->count == 0) continue;
         header.entry_count += r->count;
         header.entries_bytes += r->bytes;
@@ -137,13 +136,12 @@ static void frame_publish(struct storage *s, struct frame_summary *summary)
 {
     const struct journal_place *place = &s->journal.last;
     summary->place = *place;
-    summary->end_lsn = journal_lsn(&s->journal.shape, place->lap, place->offset);
+    const uint64_t end_lsn = journal_lsn(&s->journal.shape, place->lap, place->offset);
     s->frames[place->seq % s->frame_capacity] = *summary;
     /* release: pairs with the acquire load in storage_frames_look(). */
     atomic_store_explicit(&s->frames_flushed, place->seq, memory_order_release);
-    atomic_store_explicit(&s->journal_end, summary->end_lsn, memory_order_release);
+    atomic_store_explicit(&s->journal_end, end_lsn, memory_order_release);
     atomic_fetch_add_explicit(&s->flushes, 1, memory_order_relaxed);
-    atomic_fetch_add_explicit(&s->frame_count, 1, memory_order_relaxed);
 }
 
 int storage_frame_write(struct storage *s)

@@ -28,6 +28,7 @@
 #include <unistd.h>
 
 #include "base/assert.h"
+#include "base/text.h"
 #include "lockstep/errors.h"
 #include "storage/advice.h"
 #include "storage/disk.h"
@@ -56,8 +57,7 @@ struct kv_map {
     uint64_t file_bytes; /* at the open */
     uint32_t tables;
     MDB_dbi dbi[TABLES_MAX];
-    struct kv_txn write; /* the only write transaction */
-    uint8_t *zeros;
+    struct kv_txn write;  /* the only write transaction */
     uint64_t grown_bytes; /* size of the file that is certainly flushed */
     uint8_t *mapping;     /* where LMDB has mapped the file; NULL = not known */
     uint64_t map_bytes;   /* the mapping has at least this size */
@@ -206,12 +206,10 @@ static int data_file_check(struct kv_map *map, const char *path, bool read_only,
     int error = map->fd < 0 || (!read_only && fsync(map->fd) != 0) ? errno : 0;
     if (error == 0) error = posix_fadvise(map->fd, 0, 0, POSIX_FADV_DONTNEED); /* does not set errno */
     if (error == 0 && fstat(map->fd, &status) != 0) error = errno;
-    if (error != 0) {
-        int rc = from_mdb(error);
-        snprintf(why, why_capacity, "%s: cannot be read: %s; check the disk and its permissions", path,
-                 lockstep_error_text(rc));
-        return rc;
-    }
+    if (error != 0)
+        return text_fail(from_mdb(error), why, why_capacity,
+                         "%s: cannot be read: %s; check the disk and its permissions", path,
+                         lockstep_error_text(from_mdb(error)));
     map->file_bytes = (uint64_t)status.st_size;
     map->grown_bytes = (uint64_t)status.st_size;
     return kv_lmdb_check(map->fd, path, map->file_bytes, &map->page_bytes, why, why_capacity);
@@ -222,7 +220,6 @@ static void lmdb_close(struct kv_map *map)
     if (map == NULL) return;
     if (map->env != NULL) mdb_env_close(map->env);
     if (map->fd >= 0) close(map->fd);
-    free(map->zeros);
     free(map);
 }
 
@@ -242,26 +239,15 @@ static int lmdb_open(void *context, const char *directory, enum kv_mode mode, ui
     (void)context;
     lk_assert(tables <= TABLES_MAX);
     char path[STORAGE_PATH_BYTES_MAX];
+    int rc = storage_path(path, directory, "data.mdb");
+    if (rc != 0) return text_fail(rc, why, why_capacity, "%s: the path is too long; choose a shorter one", directory);
+    bool there = access(path, F_OK) == 0;
+    if (!there && mode != KV_CREATE)
+        return text_fail(LOCKSTEP_ENOTFOUND, why, why_capacity, "%s: is gone: the log was lost; " ADVICE_LOST, path);
     struct kv_map *map = calloc(1, sizeof *map);
-    if (map != NULL) map->zeros = calloc(1, GROW_STEP_BYTES);
-    if (map == NULL || map->zeros == NULL) {
-        snprintf(why, why_capacity, "%s: out of memory; free some", directory);
-        free(map);
-        return LOCKSTEP_ENOMEM;
-    }
+    if (map == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "%s: out of memory; free some", directory);
     map->fd = -1;
     map->tables = tables;
-    int rc = storage_path(path, directory, "data.mdb");
-    if (rc != 0) {
-        snprintf(why, why_capacity, "%s: the path is too long; choose a shorter one", directory);
-        goto fail;
-    }
-    bool there = access(path, F_OK) == 0;
-    if (!there && mode != KV_CREATE) {
-        rc = LOCKSTEP_ENOTFOUND;
-        snprintf(why, why_capacity, "%s: is gone: the log was lost; " ADVICE_LOST, path);
-        goto fail;
-    }
     if (!there) {
         int made = data_file_create(map, directory, path, map_bytes);
         rc = from_mdb(made);
@@ -481,6 +467,7 @@ static int may_take(const struct kv_map *map, uint64_t bytes, uint64_t left_byte
 
 static int lmdb_grow(struct kv_map *map, uint64_t bytes, uint64_t left_bytes)
 {
+    static uint8_t zeros[GROW_STEP_BYTES]; /* never written */
     uint64_t used = 0, map_bytes = 0;
     int rc = used_bytes(map, &used, &map_bytes);
     if (rc != 0) return rc;
@@ -493,7 +480,7 @@ static int lmdb_grow(struct kv_map *map, uint64_t bytes, uint64_t left_bytes)
         uint64_t now = end - size < GROW_STEP_BYTES ? end - size : GROW_STEP_BYTES;
         rc = may_take(map, now, left_bytes);
         if (rc != 0) break;
-        ssize_t n = pwrite(map->fd, map->zeros, now, (off_t)size);
+        ssize_t n = pwrite(map->fd, zeros, now, (off_t)size);
         if (n < 0 && errno == EINTR) continue;
         if (n < 0) {
             rc = from_mdb(errno);

@@ -29,6 +29,7 @@
 #include <unistd.h>
 
 #include "base/assert.h"
+#include "base/text.h"
 #include "lockstep/errors.h"
 
 enum {
@@ -121,11 +122,10 @@ __attribute__((format(printf, 3, 4))) static int corrupt(const struct walk *w, u
     va_start(args, format);
     vsnprintf(what, sizeof what, format, args);
     va_end(args);
-    snprintf(w->why, w->why_capacity,
-             "%s: corrupt: page %" PRIu64
-             " %s; keep it for examination, give the node an empty directory and run member replace",
-             w->path, page, what);
-    return LOCKSTEP_ECORRUPT;
+    return text_fail(LOCKSTEP_ECORRUPT, w->why, w->why_capacity,
+                     "%s: corrupt: page %" PRIu64
+                     " %s; keep it for examination, give the node an empty directory and run member replace",
+                     w->path, page, what);
 }
 
 static int walk_read_at(const struct walk *w, uint64_t offset, void *to, size_t bytes)
@@ -134,10 +134,9 @@ static int walk_read_at(const struct walk *w, uint64_t offset, void *to, size_t 
         ssize_t n = pread(w->fd, (uint8_t *)to + done, bytes - done, (off_t)(offset + done));
         if (n < 0 && errno == EINTR) continue;
         if (n == 0) return corrupt(w, offset / w->page_bytes, "lies past the end of the file");
-        if (n < 0) {
-            snprintf(w->why, w->why_capacity, "%s: cannot be read: %s; check the disk", w->path, strerror(errno));
-            return LOCKSTEP_EIO;
-        }
+        if (n < 0)
+            return text_fail(LOCKSTEP_EIO, w->why, w->why_capacity, "%s: cannot be read: %s; check the disk", w->path,
+                             strerror(errno));
         done += (size_t)n;
     }
     return 0;
@@ -343,13 +342,11 @@ static int meta_read(struct walk *w, uint64_t page, struct meta_page *ret)
     int rc = walk_read_at(w, page * w->page_bytes, ret, sizeof *ret);
     if (rc != 0) return rc;
     if (ret->magic != META_MAGIC) return corrupt(w, page, "is not one of a map's first two");
-    if (ret->version > META_VERSION) {
-        snprintf(w->why, w->why_capacity,
-                 "%s: written by a newer version of LMDB (format %" PRIu32 ", this one reads up to %d); "
-                 "install that version",
-                 w->path, ret->version, META_VERSION);
-        return LOCKSTEP_EVERSION;
-    }
+    if (ret->version > META_VERSION)
+        return text_fail(LOCKSTEP_EVERSION, w->why, w->why_capacity,
+                         "%s: written by a newer version of LMDB (format %" PRIu32 ", this one reads up to %d); "
+                         "install that version",
+                         w->path, ret->version, META_VERSION);
     const struct table *tables = ret->tables;
     uint32_t page_bytes = tables[FREE_PAGES].pad;
     bool size_good =
@@ -376,13 +373,11 @@ int kv_lmdb_check(int fd, const char *path, uint64_t file_bytes, uint64_t *ret_p
         newest->transaction - older->transaction != 1 || (metas[0].transaction & 1) != 0)
         return corrupt(&w, newest->page, "and the other one of the first two are not of one map");
     uint64_t least = (newest->last_page + 1) * w.page_bytes;
-    if (file_bytes < least) {
-        snprintf(why, why_capacity,
-                 "%s: truncated: %" PRIu64 " bytes of at least %" PRIu64 "; keep it for examination, give the node an "
-                 "empty directory and run member replace",
-                 path, file_bytes, least);
-        return LOCKSTEP_ECORRUPT;
-    }
+    if (file_bytes < least)
+        return text_fail(LOCKSTEP_ECORRUPT, why, why_capacity,
+                         "%s: truncated: %" PRIu64 " bytes of at least %" PRIu64
+                         "; keep it for examination, give the node an empty directory and run member replace",
+                         path, file_bytes, least);
     rc = walk_meta(&w, newest);
     *ret_page_bytes = w.page_bytes;
     return rc;

@@ -76,9 +76,7 @@ static uint64_t movable(struct storage *s, raft_index commit, ring_pos durable, 
     uint64_t bytes = 0;
     raft_index stored = s->table.last_index;
     for (raft_index i = stored + 1; i <= commit; i++) {
-        struct ring_slot slot;
-        int rc = ring_find(s->ring, i, &slot);
-        lk_assert(rc == 0); /* the entry is committed and not released, so the ring has it */
+        const struct ring_slot slot = ring_held(s->ring, i); /* the entry is committed and not released */
         if (slot.pos + slot.bytes > durable || (bytes != 0 && bytes + slot.bytes > bytes_max)) break;
         bytes += slot.bytes;
         *ret_last = i;
@@ -91,26 +89,24 @@ static int put_entries(struct storage *s, struct kv_txn *txn, raft_index last, b
                        struct entry_base *base)
 {
     for (raft_index i = s->table.last_index + 1; i <= last; i++) {
-        struct ring_slot slot;
         struct entry_header header;
-        int rc = ring_find(s->ring, i, &slot);
-        lk_assert(rc == 0);
-        const uint8_t *entry = ring_at(s->ring, slot.pos);
+        const uint8_t *entry = ring_at(s->ring, ring_held(s->ring, i).pos);
         memcpy(&header, entry, sizeof header);
         lk_assert(entry_chain_check(base, &header) == 0);
         if (!compacted) {
-            rc = table_entry_put(s->kv, txn, i, entry, header.bytes);
+            int rc = s->kv->put(txn, TABLE_ENTRIES, i, entry, header.bytes);
             if (rc != 0) return rc;
             next->entries_bytes += header.bytes;
         }
         if (!compacted && (header.term != base->term || next->run_count == 0)) {
             const struct storage_term_run run = {.first_index = i, .term = header.term};
-            rc = table_run_put(s->kv, txn, &run);
+            int rc = table_run_put(s->kv, txn, &run);
             if (rc != 0) return rc;
             next->run_count++;
         }
         if (header.type == ENTRY_CONFIGURATION) {
-            rc = table_configuration_put(s->kv, txn, i, entry + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES);
+            int rc =
+                s->kv->put(txn, TABLE_CONFIGURATIONS, i, entry + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES);
             if (rc != 0) return rc;
             next->configuration_index = i;
         }
@@ -140,11 +136,7 @@ int storage_transaction(struct storage *s, raft_index last, const struct storage
         rc = table_runs_trim(s->kv, txn, &next, true);
     }
     if (rc == 0) rc = table_state_write(s->kv, txn, &next);
-    if (rc != 0) {
-        s->kv->abort(txn);
-        return rc;
-    }
-    rc = s->kv->commit(txn);
+    rc = table_finish(s->kv, txn, rc);
     if (rc != 0) return rc;
     s->table = next;
     s->stored_base = base;
@@ -187,12 +179,10 @@ int storage_grow(struct storage *s, uint64_t bytes)
 
 bool storage_has_flushed(struct storage *s, raft_index index)
 {
-    struct ring_slot slot;
     /* acquire, and before the frames are read, as in entries_work() */
     ring_pos durable = atomic_load_explicit(&s->durable_pos, memory_order_acquire);
     storage_frames_look(s);
-    int rc = ring_find(s->ring, index, &slot);
-    lk_assert(rc == 0); /* the entry is applied and not released, so the ring has it */
+    const struct ring_slot slot = ring_held(s->ring, index); /* the entry is applied and not released */
     return slot.pos + slot.bytes <= durable;
 }
 
@@ -215,12 +205,7 @@ void storage_transaction_failed(struct storage *s, int error)
 static bool log_move_entries(struct storage *s, raft_index last, uint64_t bytes, uint64_t now_ns)
 {
     if (last > s->table.last_index) {
-        ring_pos pos;
-        struct ring_slot slot;
-        int found = ring_find(s->ring, s->table.last_index + 1, &slot);
-        lk_assert(found == 0);
-        pos = slot.pos;
-        int held = ring_pin(s->ring, RING_PIN_LOG, pos);
+        int held = ring_pin(s->ring, RING_PIN_LOG, ring_held(s->ring, s->table.last_index + 1).pos);
         lk_assert(held == 0); /* entries are released only after this thread has stored them */
     }
     int rc = storage_grow(s, bytes);

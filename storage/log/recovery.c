@@ -84,7 +84,7 @@ static int replay_refuse_newer(struct replay *r, const char *what, uint32_t form
                          what, offset, format, known);
 }
 
-/* Parse and check an entry at `at`, where `capacity` bytes are readable. Does not set ret->offset. */
+/* Parse and check an entry at `at`, where `capacity` bytes are readable. ret->offset is 0. */
 static int parse_entry(const uint8_t *at, uint32_t capacity, uint32_t group, struct recovery_entry *ret)
 {
     struct entry_header header;
@@ -93,13 +93,12 @@ static int parse_entry(const uint8_t *at, uint32_t capacity, uint32_t group, str
     if (header.bytes > capacity || header.group != group || header.index == 0) return LOCKSTEP_ECORRUPT;
     rc = entry_body_check(at, &header);
     if (rc != 0) return rc;
-    ret->index = header.index;
-    ret->term = header.term;
-    ret->bytes = header.bytes;
-    ret->crc = header.header_crc;
-    ret->previous_crc = header.previous_crc;
-    ret->crc_known = true;
-    ret->patch = NULL;
+    *ret = (struct recovery_entry){.index = header.index,
+                                   .term = header.term,
+                                   .bytes = header.bytes,
+                                   .crc = header.header_crc,
+                                   .previous_crc = header.previous_crc,
+                                   .crc_known = true};
     return 0;
 }
 

@@ -61,8 +61,7 @@ static struct ring_map_slot *ring_slot_of(const struct ring *ring, raft_index in
     return &ring->slots[index % ring->slot_count];
 }
 
-/* The slot of an entry that the ring certainly holds. Loop. */
-static struct ring_slot held_slot(const struct ring *ring, raft_index index)
+struct ring_slot ring_held(const struct ring *ring, raft_index index)
 {
     struct ring_slot slot;
     bool found = ring_map_read(ring_slot_of(ring, index), index, &slot);
@@ -164,19 +163,19 @@ void ring_start(struct ring *ring, const struct entry_base *base)
 static uint64_t reserve_bytes(const struct ring *ring)
 {
     if (ring->commit == ring->last.index) return 0;
-    return held_slot(ring, ring->commit + 1).pos < ring->truncated_end ? ring->uncommitted_bytes : 0;
+    return ring_held(ring, ring->commit + 1).pos < ring->truncated_end ? ring->uncommitted_bytes : 0;
 }
 
 static ring_pos first_held_pos(const struct ring *ring)
 {
-    return ring->first <= ring->last.index ? held_slot(ring, ring->first).pos : ring->tail;
+    return ring->first <= ring->last.index ? ring_held(ring, ring->first).pos : ring->tail;
 }
 
 /* Drop the oldest entry, and the dead bytes after it. */
 static void ring_drop_first(struct ring *ring)
 {
     lk_assert(ring->first <= ring->released);
-    struct ring_slot slot = held_slot(ring, ring->first);
+    struct ring_slot slot = ring_held(ring, ring->first);
     struct entry_header header;
     memcpy(&header, ring_at(ring, slot.pos), sizeof header);
     ring->before_first = entry_base_after(&header);
@@ -298,7 +297,7 @@ void ring_truncate(struct ring *ring, raft_index index)
     lk_assert(index > ring->commit);
     ring->truncated_end = ring->tail;
     for (raft_index i = ring->last.index; i >= index; i--) {
-        struct ring_slot slot = held_slot(ring, i);
+        struct ring_slot slot = ring_held(ring, i);
         ring_map_clear(ring_slot_of(ring, i));
         ring->held_bytes -= slot.bytes;
         ring->live_bytes -= slot.bytes;
@@ -311,7 +310,7 @@ void ring_truncate(struct ring *ring, raft_index index)
         return;
     }
     struct entry_header header;
-    memcpy(&header, ring_at(ring, held_slot(ring, index - 1).pos), sizeof header);
+    memcpy(&header, ring_at(ring, ring_held(ring, index - 1).pos), sizeof header);
     ring->last = entry_base_after(&header);
 }
 
@@ -337,11 +336,11 @@ int ring_republish(struct ring *ring, raft_index first)
     lk_assert(first > ring->commit);
     raft_index last = ring->last.index;
     uint64_t bytes = 0;
-    for (raft_index i = first; i <= last; i++) bytes += held_slot(ring, i).bytes;
+    for (raft_index i = first; i <= last; i++) bytes += ring_held(ring, i).bytes;
     ring_make_space(ring, bytes);
     if (free_bytes(ring) < bytes) return LOCKSTEP_EFULL;
     for (raft_index i = first; i <= last; i++) {
-        struct ring_slot slot = held_slot(ring, i);
+        struct ring_slot slot = ring_held(ring, i);
         struct entry_header header;
         ring_pos pos = ring->tail;
         ring_write(ring->bytes_at + pos % ring->bytes, ring_at(ring, slot.pos), slot.bytes);
@@ -401,7 +400,7 @@ void ring_commit(struct ring *ring, raft_index commit)
     if (commit <= ring->commit) return;
     while (ring->commit < commit) {
         ring->commit++;
-        ring->uncommitted_bytes -= held_slot(ring, ring->commit).bytes;
+        ring->uncommitted_bytes -= ring_held(ring, ring->commit).bytes;
     }
     ring_word_store(&ring->segment->commit, commit);
 }
@@ -411,7 +410,7 @@ void ring_release(struct ring *ring, raft_index stored)
     lk_assert(stored <= ring->commit);
     while (ring->released < stored) {
         ring->released++;
-        ring->live_bytes -= held_slot(ring, ring->released).bytes;
+        ring->live_bytes -= ring_held(ring, ring->released).bytes;
     }
 }
 
@@ -435,11 +434,11 @@ uint64_t ring_batch(const struct ring *ring, raft_index first, raft_index last, 
 {
     if (first < ring->first || first > ring->last.index || last < first) return 0;
     if (last > ring->last.index) last = ring->last.index;
-    struct ring_slot slot = held_slot(ring, first);
+    struct ring_slot slot = ring_held(ring, first);
     ring_pos start = slot.pos, end = slot.pos + slot.bytes;
     raft_index index = first;
     while (index < last) {
-        slot = held_slot(ring, index + 1);
+        slot = ring_held(ring, index + 1);
         if (slot.pos != end || slot.pos + slot.bytes - start > budget_bytes) break;
         end = slot.pos + slot.bytes;
         index++;

@@ -102,6 +102,8 @@ void ring_release(struct ring *ring, raft_index stored);
 /* Look up an entry. ENOTFOUND: not in the ring (any more). Any thread; threads other than the loop only for committed
  * entries. */
 int ring_find(const struct ring *ring, raft_index index, struct ring_slot *ret);
+/* Look up an entry that the ring certainly holds, and assert that. Threads as for ring_find(). */
+struct ring_slot ring_held(const struct ring *ring, raft_index index);
 /* The last published entry, or the base if no entry was published yet. Loop. */
 struct entry_base ring_last(const struct ring *ring);
 raft_index ring_first_index(const struct ring *ring); /* oldest entry held; last + 1 if none */

@@ -8,11 +8,11 @@
 #include "base/assert.h"
 #include "base/crc32c.h"
 #include "lockstep/errors.h"
+#include "storage/directory/record_file.h"
 
 enum {
     STATE_MAGIC = 0x5453534c, /* "LSST" */
     STATE_KEY = 1,
-    CRC_FROM = 8,
 };
 
 struct place_bytes {
@@ -42,11 +42,6 @@ struct run_bytes {
     uint32_t crc, zero;
 };
 
-static uint32_t state_crc(const struct state_bytes *bytes)
-{
-    return crc32c((const uint8_t *)bytes + CRC_FROM, sizeof *bytes - CRC_FROM);
-}
-
 static uint32_t run_crc(const struct storage_term_run *run)
 {
     const uint64_t words[2] = {run->first_index, run->term};
@@ -60,13 +55,12 @@ int table_state_read(const struct kv *kv, struct kv_txn *txn, struct table_state
     struct state_bytes bytes;
     int rc = kv->get(txn, TABLE_STATE, STATE_KEY, &value, &count);
     if (rc != 0) return rc;
-    if (count < CRC_FROM + sizeof bytes.format) return LOCKSTEP_ECORRUPT;
+    if (count < offsetof(struct state_bytes, group)) return LOCKSTEP_ECORRUPT;
     memset(&bytes, 0, sizeof bytes);
     memcpy(&bytes, value, count < sizeof bytes ? count : sizeof bytes);
     /* Magic, crc and format have the same place in all formats, so this recognizes a record of another format and
      * length. */
-    if (bytes.magic != STATE_MAGIC || bytes.crc != crc32c((const uint8_t *)value + CRC_FROM, count - CRC_FROM))
-        return LOCKSTEP_ECORRUPT;
+    if (bytes.magic != STATE_MAGIC || bytes.crc != storage_record_crc(value, count)) return LOCKSTEP_ECORRUPT;
     *ret = (struct table_state){.format = bytes.format};
     if (!FORMAT_IS_READ(STORAGE, bytes.format)) return LOCKSTEP_EVERSION;
     if (count != sizeof bytes || bytes.zero != 0) return LOCKSTEP_ECORRUPT;
@@ -120,8 +114,15 @@ int table_state_write(const struct kv *kv, struct kv_txn *txn, const struct tabl
                                 .entries_bytes = state->entries_bytes,
                                 .install_index = state->install_index,
                                 .snapshot = snapshot_to_bytes(&state->snapshot)};
-    bytes.crc = state_crc(&bytes);
+    bytes.crc = storage_record_crc(&bytes, sizeof bytes);
     return kv->put(txn, TABLE_STATE, STATE_KEY, &bytes, sizeof bytes);
+}
+
+int table_finish(const struct kv *kv, struct kv_txn *txn, int error)
+{
+    if (error == 0) return kv->commit(txn);
+    kv->abort(txn);
+    return error;
 }
 
 int table_entry_read(const struct kv *kv, struct kv_txn *txn, raft_index index, const uint8_t **ret_entry,
@@ -143,20 +144,10 @@ int table_entry_read(const struct kv *kv, struct kv_txn *txn, raft_index index, 
     return 0;
 }
 
-int table_entry_put(const struct kv *kv, struct kv_txn *txn, raft_index index, const void *entry, uint32_t bytes)
-{
-    return kv->put(txn, TABLE_ENTRIES, index, entry, bytes);
-}
-
 int table_run_put(const struct kv *kv, struct kv_txn *txn, const struct storage_term_run *run)
 {
     struct run_bytes bytes = {.term = run->term, .crc = run_crc(run)};
     return kv->put(txn, TABLE_RUNS, run->first_index, &bytes, sizeof bytes);
-}
-
-int table_configuration_put(const struct kv *kv, struct kv_txn *txn, raft_index index, const void *body, uint32_t bytes)
-{
-    return kv->put(txn, TABLE_CONFIGURATIONS, index, body, bytes);
 }
 
 int table_configuration_read(const struct kv *kv, struct kv_txn *txn, raft_index index, struct configuration *ret)

@@ -56,12 +56,13 @@ struct table_state {
 int table_state_read(const struct kv *kv, struct kv_txn *txn, struct table_state *ret);
 /* ENOSPC; EIO is final. */
 int table_state_write(const struct kv *kv, struct kv_txn *txn, const struct table_state *state);
+/* End a write transaction: commit if `error` is 0; otherwise abort, unless txn is NULL, and return `error`. */
+int table_finish(const struct kv *kv, struct kv_txn *txn, int error);
 
 /* Read and check a stored entry. *ret_entry points into LMDB's map and is valid until the transaction ends. ENOTFOUND;
  * ECORRUPT; EIO; EVERSION: see ret_header->version. */
 int table_entry_read(const struct kv *kv, struct kv_txn *txn, raft_index index, const uint8_t **ret_entry,
                      struct entry_header *ret_header);
-int table_entry_put(const struct kv *kv, struct kv_txn *txn, raft_index index, const void *entry, uint32_t bytes);
 
 int table_run_put(const struct kv *kv, struct kv_txn *txn, const struct storage_term_run *run);
 /* Erase the runs that end at or below the base; with `everything`, all runs. */
@@ -70,9 +71,6 @@ int table_runs_trim(const struct kv *kv, struct kv_txn *txn, struct table_state 
 int table_runs_read(const struct kv *kv, struct kv_txn *txn, const struct table_state *state, uint32_t space_for_more,
                     struct storage_term_run **ret);
 
-/* Store the row of the configuration entry at this index. */
-int table_configuration_put(const struct kv *kv, struct kv_txn *txn, raft_index index, const void *body,
-                            uint32_t bytes);
 /* ECORRUPT: corrupt or missing; EVERSION; EIO. */
 int table_configuration_read(const struct kv *kv, struct kv_txn *txn, raft_index index, struct configuration *ret);
 /* The configuration in force at entry `at`. Without a row up to there, *ret is unchanged. Errors as above. */

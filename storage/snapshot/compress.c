@@ -4,7 +4,6 @@
  * much memory a reader allocates, even for corrupt input. */
 #include "storage/snapshot/compress.h"
 
-#include <stdint.h>
 #include <stdlib.h>
 #include <zstd.h>
 #include <zstd_errors.h>

@@ -5,7 +5,6 @@
 
 #include "lockstep/errors.h"
 #include "storage/snapshot/compress.h"
-#include "storage/log/log.h"
 #include "storage/snapshot/snapshot.h"
 
 struct storage_content {

@@ -13,7 +13,7 @@
 #include "lockstep/errors.h"
 #include "storage/directory/record_file.h"
 
-enum { MAGIC = 0x4653534c /* "LSSF" */, HEADER_CRC_FROM = 8, CHUNK_CRC_FROM = 4 };
+enum { MAGIC = 0x4653534c /* "LSSF" */, CHUNK_CRC_FROM = 4 };
 
 struct header_bytes {
     uint32_t magic, crc, version, group;
@@ -69,11 +69,6 @@ bool snapshot_same(const struct storage_snapshot *a, const struct storage_snapsh
 {
     struct snapshot_bytes x = snapshot_to_bytes(a), y = snapshot_to_bytes(b);
     return memcmp(&x, &y, sizeof x) == 0;
-}
-
-static uint32_t snapshot_header_crc(const struct header_bytes *header)
-{
-    return crc32c((const uint8_t *)header + HEADER_CRC_FROM, sizeof *header - HEADER_CRC_FROM);
 }
 
 static uint32_t chunk_crc(const struct chunk_header *header, const void *bytes)
@@ -138,7 +133,7 @@ static int snapshot_header_read(struct snapshot_file *file, struct snapshot_file
     size_t count = 0;
     int rc = file->disk->pread(file->file, &bytes, sizeof bytes, 0, &count);
     if (rc != 0) return rc;
-    if (count != sizeof bytes || bytes.magic != MAGIC || bytes.crc != snapshot_header_crc(&bytes))
+    if (count != sizeof bytes || bytes.magic != MAGIC || bytes.crc != storage_record_crc(&bytes, sizeof bytes))
         return LOCKSTEP_ECORRUPT;
     *ret = (struct snapshot_file_header){.version = bytes.version};
     if (!FORMAT_IS_READ(SNAPSHOT_FILE, bytes.version)) return LOCKSTEP_EVERSION;
@@ -178,7 +173,7 @@ int snapshot_file_write_header(struct snapshot_file *file, const struct snapshot
                                  .group = header->group,
                                  .is = snapshot_to_bytes(&header->is),
                                  .chunk_bytes = header->chunk_bytes};
-    bytes.crc = snapshot_header_crc(&bytes);
+    bytes.crc = storage_record_crc(&bytes, sizeof bytes);
     const struct iovec part = {.iov_base = &bytes, .iov_len = sizeof bytes};
     return file->disk->pwritev(file->file, &part, 1, 0);
 }
@@ -190,8 +185,7 @@ int snapshot_file_write(struct snapshot_file *file, uint32_t chunk_bytes, uint32
     header.crc = chunk_crc(&header, bytes);
     const struct iovec parts[] = {{.iov_base = &header, .iov_len = sizeof header},
                                   {.iov_base = (void *)(uintptr_t)bytes, .iov_len = count}};
-    int rc = file->disk->pwritev(file->file, parts, 2, chunk_place(chunk_bytes, number));
-    return rc;
+    return file->disk->pwritev(file->file, parts, 2, chunk_place(chunk_bytes, number));
 }
 
 int snapshot_file_flush(struct snapshot_file *file)
@@ -253,12 +247,6 @@ int snapshot_file_scan(struct snapshot_file *file, const struct snapshot_file_he
         *ret_offset += count;
     }
     return 0;
-}
-
-int snapshot_file_refresh(struct snapshot_file *file)
-{
-    int rc = snapshot_file_flush(file);
-    return rc == 0 ? snapshot_file_uncache(file) : rc;
 }
 
 int snapshot_file_uncache(struct snapshot_file *file)

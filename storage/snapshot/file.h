@@ -93,8 +93,6 @@ int snapshot_file_read(struct snapshot_file *file, const struct snapshot_file_he
  * chunk_bytes. EIO. */
 int snapshot_file_scan(struct snapshot_file *file, const struct snapshot_file_header *header, void *buffer,
                        uint64_t *ret_offset, uint32_t *ret_checksum);
-/* J3: drop cached data that another process wrote, so that the next read comes from the disk. EIO. */
-int snapshot_file_refresh(struct snapshot_file *file);
 /* Drop all cached data of a flushed file. EIO: some data is still cached. */
 int snapshot_file_uncache(struct snapshot_file *file);
 

@@ -285,10 +285,7 @@ static int transact(struct storage *s, uint64_t bytes, fill *fill_it, void *cont
     if (rc == 0) rc = s->kv->begin_write(s->map, &txn);
     if (rc == 0) rc = fill_it(s, txn, &next, context);
     if (rc == 0) rc = table_state_write(s->kv, txn, &next);
-    if (rc == 0)
-        rc = s->kv->commit(txn);
-    else
-        s->kv->abort(txn);
+    rc = table_finish(s->kv, txn, rc);
     if (rc != 0) return transact_failed(s, rc);
     s->table = next;
     atomic_fetch_add_explicit(&s->transactions, 1, memory_order_relaxed);
@@ -398,7 +395,8 @@ static bool taken_count(struct storage *s)
     return true;
 }
 
-void storage_incoming_show(struct storage *s)
+/* Show the loop the state of the incoming snapshot. Log thread, while a command is in progress; and the opener. */
+static void storage_incoming_show(struct storage *s)
 {
     const struct incoming *in = &s->incoming;
     s->incoming_shown.snapshot = in->file != NULL ? in->header.is : (struct storage_snapshot){0};
@@ -480,7 +478,7 @@ static int fill_install(struct storage *s, struct kv_txn *txn, struct table_stat
     next->configuration_index = configuration->index;
     int rc = table_runs_trim(s->kv, txn, next, true);
     if (rc == 0 && configuration->index != 0)
-        rc = table_configuration_put(s->kv, txn, configuration->index, configuration->bytes, configuration->count);
+        rc = s->kv->put(txn, TABLE_CONFIGURATIONS, configuration->index, configuration->bytes, configuration->count);
     return rc;
 }
 
@@ -692,7 +690,9 @@ static int incoming_recover(struct storage *s)
 {
     struct incoming *in = &s->incoming;
     int rc = snapshot_file_open(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, true, &in->file, &in->header);
-    if (rc == 0) rc = snapshot_file_refresh(in->file);
+    /* J3: drop cached data that another process wrote, so that the next read comes from the disk. */
+    if (rc == 0) rc = snapshot_file_flush(in->file);
+    if (rc == 0) rc = snapshot_file_uncache(in->file);
     if (rc == 0) rc = snapshot_file_scan(in->file, &in->header, s->install.bytes, &in->offset, &in->checksum);
     bool usable = rc == 0 && in->offset > 0 && in->header.group == s->group &&
                   (in->offset < in->header.is.bytes || in->checksum == in->header.is.checksum);

@@ -33,6 +33,7 @@
 #include <unistd.h>
 
 #include "base/assert.h"
+#include "base/text.h"
 #include "lockstep/errors.h"
 #include "proto/log/ring_reader.h"
 #include "transport/shm/local_source.h"
@@ -213,32 +214,26 @@ static int link_judge(void *context, unsigned connection, const struct local_han
     *ret_reply = (struct local_reply){.cluster_id = local->handshake.cluster_id,
                                       .member_id = local->handshake.member_id,
                                       .boot = local->handshake.boot};
-    if (ring == NULL || local->own == NULL || local->handshake.cluster_id == 0) {
-        (void)snprintf(ret_reply->why, sizeof ret_reply->why, "this node is not ready yet");
-        return LOCKSTEP_EUNAVAILABLE;
-    }
+    if (ring == NULL || local->own == NULL || local->handshake.cluster_id == 0)
+        return text_fail(LOCKSTEP_EUNAVAILABLE, ret_reply->why, sizeof ret_reply->why, "this node is not ready yet");
     ret_reply->group = ring_reader_identity(local->own).group;
     if (handshake->cluster_id != local->handshake.cluster_id || handshake->wanted_id != local->handshake.member_id ||
         (handshake->wanted_boot != 0 && handshake->wanted_boot != local->handshake.boot) ||
-        handshake->group != ret_reply->group) {
-        (void)snprintf(ret_reply->why, sizeof ret_reply->why, "this is another cluster, member, start or group");
-        return LOCKSTEP_EFOREIGN;
-    }
+        handshake->group != ret_reply->group)
+        return text_fail(LOCKSTEP_EFOREIGN, ret_reply->why, sizeof ret_reply->why,
+                         "this is another cluster, member, start or group");
     struct reader *reader = reader_place(local, handshake);
     if (reader == NULL) {
         bool observes = handshake->kind == LOCAL_OBSERVER;
-        (void)snprintf(ret_reply->why, sizeof ret_reply->why,
-                       observes ? "there are %d observers already" : "no such member is connected to this node",
-                       LOCAL_OBSERVERS_MAX);
-        return observes ? LOCKSTEP_EFULL : LOCKSTEP_EFOREIGN;
+        return text_fail(observes ? LOCKSTEP_EFULL : LOCKSTEP_EFOREIGN, ret_reply->why, sizeof ret_reply->why,
+                         observes ? "there are %d observers already" : "no such member is connected to this node",
+                         LOCAL_OBSERVERS_MAX);
     }
     int page_fd;
     const struct ring_reader_page *page;
-    if (ring_reader_page_make(&page_fd, &page) != 0) {
-        (void)snprintf(ret_reply->why, sizeof ret_reply->why,
-                       "this node has no memory or descriptor left for another reader");
-        return LOCKSTEP_ENOMEM;
-    }
+    if (ring_reader_page_make(&page_fd, &page) != 0)
+        return text_fail(LOCKSTEP_ENOMEM, ret_reply->why, sizeof ret_reply->why,
+                         "this node has no memory or descriptor left for another reader");
     reader_end(local, reader); /* the newer connection belongs to the running process */
     raft_member member = handshake->kind == LOCAL_FOLLOWER ? handshake->member_id : 0;
     *reader = (struct reader){.connection = connection, .member = member, .page = page, .page_fd = page_fd};

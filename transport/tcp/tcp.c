@@ -379,15 +379,10 @@ static void tcp_flush(struct transport *t)
 static int peer_memory(struct peer *peer)
 {
     if (peer->queue != NULL) return 0;
-    struct sendq *queue = NULL;
-    int rc = sendq_open(RING_PIN_PEER + peer->number, peer->tcp->queued_bytes_max, &queue);
-    if (rc == 0) rc = receive_open(&peer->receive);
-    if (rc != 0) {
-        sendq_close(queue);
-        return rc;
-    }
-    peer->queue = queue;
-    return 0;
+    int rc = receive_open(&peer->receive);
+    if (rc == 0) rc = sendq_open(RING_PIN_PEER + peer->number, peer->tcp->queued_bytes_max, &peer->queue);
+    if (rc != 0) receive_close(&peer->receive);
+    return rc;
 }
 
 static int tcp_peer_set(struct transport *t, unsigned number, const char *name, const char *address)
@@ -485,20 +480,15 @@ static int listen_on(const char *address, int *ret, char *why, size_t why_capaci
     struct addrinfo *found = NULL;
     const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE | AI_NUMERICSERV};
     const int on = 1;
-    int fd = -1;
-    int rc = LOCKSTEP_EINVAL;
-    if (!dial_address_split(address, host, port)) {
-        (void)snprintf(why, why_capacity, "peer address %s: not HOST:PORT; write it like 127.0.0.1:7501", address);
-        return LOCKSTEP_EINVAL;
-    }
+    if (!dial_address_split(address, host, port))
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
+                         "peer address %s: not HOST:PORT; write it like 127.0.0.1:7501", address);
     int error = getaddrinfo(host, port, &hints, &found);
-    if (error != 0) {
-        (void)snprintf(why, why_capacity,
-                       "peer address %s: cannot resolve it: %s; write listen_peer with an address of this host",
-                       address, gai_strerror(error));
-        return LOCKSTEP_EIO; /* the name service may be late, so a service manager should try again */
-    }
-    fd = socket(found->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
+    if (error != 0) /* EIO: the name service may be late, so a service manager should try again */
+        return text_fail(LOCKSTEP_EIO, why, why_capacity,
+                         "peer address %s: cannot resolve it: %s; write listen_peer with an address of this host",
+                         address, gai_strerror(error));
+    int fd = socket(found->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     if (fd < 0) goto fail;
     /* Old connections may still be in TIME_WAIT when a node starts again on the same port. */
     (void)setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on);
@@ -510,13 +500,13 @@ static int listen_on(const char *address, int *ret, char *why, size_t why_capaci
     *ret = fd;
     return 0;
 fail:
-    rc = errno == EADDRINUSE ? LOCKSTEP_EEXIST : LOCKSTEP_EIO;
+    error = errno == EADDRINUSE ? LOCKSTEP_EEXIST : LOCKSTEP_EIO;
     (void)snprintf(why, why_capacity, "peer address %s: cannot listen: %s; %s", address, strerror(errno),
                    errno == EADDRINUSE ? "end the process that has it, or give this node another port"
                                        : "write listen_peer with an address of this host");
     if (fd >= 0) close(fd);
     freeaddrinfo(found);
-    return rc;
+    return error;
 }
 
 int tcp_open(const struct tcp_options *options, struct transport **ret, char *why, size_t why_capacity)
@@ -526,9 +516,9 @@ int tcp_open(const struct tcp_options *options, struct transport **ret, char *wh
     char host[256], port[8];
     for (unsigned i = 0; i < options->peer_count; i++) {
         if (options->peers[i].address[0] == 0 || dial_address_split(options->peers[i].address, host, port)) continue;
-        (void)snprintf(why, why_capacity, "peer address %s of node %s: not HOST:PORT; write it like 127.0.0.1:7501",
-                       options->peers[i].address, options->peers[i].name);
-        return LOCKSTEP_EINVAL;
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
+                         "peer address %s of node %s: not HOST:PORT; write it like 127.0.0.1:7501",
+                         options->peers[i].address, options->peers[i].name);
     }
     struct tcp *tcp = calloc(1, sizeof *tcp);
     if (tcp == NULL) goto no_memory;
@@ -570,8 +560,7 @@ int tcp_open(const struct tcp_options *options, struct transport **ret, char *wh
     *ret = &tcp->base;
     return 0;
 no_memory:
-    rc = LOCKSTEP_ENOMEM;
-    (void)snprintf(why, why_capacity, "peers: out of memory");
+    rc = text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "peers: out of memory");
 fail:
     for (unsigned i = 0; tcp != NULL && i < RAFT_MEMBERS_MAX; i++) {
         sendq_close(tcp->peers[i].queue);
