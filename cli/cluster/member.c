@@ -51,7 +51,7 @@ static void member_change_ended(void *context, const struct lockstep_result *res
     const uint64_t index = response != NULL ? response->configuration_index : 0;
     snprintf(text, sizeof text, "%s", response != NULL ? response->text : "");
     admin_free(response);
-    if (strcmp(text, "done") == 0) {
+    if (text[0] == 0) {
         bool learner = run->change.change == CHANGE(ADD) && run->change.learner;
         snprintf(text, sizeof text, "%s", learner ? "is a learner now" : done[run->change.change]);
     }

@@ -225,7 +225,7 @@ static void step_tell_core(struct node *node)
     if (node_snapshots_plan(&node->apply, node_backups_keep_bytes(&node->requests),
                             node_backups_hold_snapshot(&node->requests)))
         node_propose_snapshot(&node->requests);
-    node_clock_step(&node->replication);
+    node_step(&node->replication, (struct raft_event){.type = RAFT_EVENT_TIME});
 }
 
 /* 2. Make requests to the Raft core: a transfer of leadership, a read round, new entries. */

@@ -200,7 +200,7 @@ struct node_owner {
 struct node;
 
 /* Open a node: lock the directory, read the identity and, if the node has a complete bootstrap record, recover the
- * storage. This entries, so call it before the loop runs.
+ * storage. This blocks, so call it before the loop runs.
  * why  after an error, a sentence for people
  * Returns 0, EINVAL, or an error of storage_open() or identity_open(). */
 int node_open(const struct node_options *options, const struct node_env *env, const struct node_owner *owner,

@@ -2,7 +2,6 @@
 /* answers.c - queries on their way to the machine, and the machine's answers on their way back.
  * Owns: the open queries, in the node's own memory. The machine's process gets copies and answers them in order. So no
  * tag passes through memory that the machine can overwrite, and a new process can be asked again. */
-#include <stdlib.h>
 #include <string.h>
 
 #include "server/node/apply/apply.h"
@@ -233,19 +232,13 @@ void node_answers_step(struct apply *apply)
     node_queries_give(apply);
 }
 
-static void answers_close(struct apply *apply)
-{
-    free(apply->answers->added.bytes);
-}
-
 static int answers_open(struct apply *apply)
 {
     struct node_answers *a = apply->answers;
-    /* The queue is large and need not be zeroed. */
-    a->added =
-        (struct mailbox){.bytes = malloc(apply->options.queries_bytes), .capacity = apply->options.queries_bytes};
+    a->added.capacity = apply->options.queries_bytes;
+    a->added.bytes = node_reserve(&apply->common, a->added.capacity);
     queries_reset(a);
     return a->added.bytes != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 
-const struct apply_module node_answers_module = {NODE_STATE(answers), .open = answers_open, .close = answers_close};
+const struct apply_module node_answers_module = {NODE_STATE(answers), .open = answers_open};

@@ -235,7 +235,6 @@ void node_dry_run_begin(struct apply *apply, const struct version_id *id);
 void node_dry_run_end(struct apply *apply);
 /* The version that the dry run tests. Its text is known when the dry run has passed. */
 struct machine_version node_dry_run_version(const struct apply *apply);
-/* The last entry up to which all answers have been compared; UINT64_MAX = up to the dry run's end. */
 
 void node_dry_run_request(struct apply *apply, const struct node_machine_request *request,
                           struct node_machine_result *ret);

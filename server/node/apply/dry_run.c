@@ -32,7 +32,7 @@ struct node_dry_run {
     struct child *candidate, *reader, *active;
     unsigned starts;
     struct machine_version version;
-    raft_index compared;
+    raft_index compared; /* all answers up to this entry are compared; UINT64_MAX = up to the dry run's end */
     uint64_t commands, differences;
     char lines[DRY_RUN_LINES_BYTES]; /* the differences that nobody has been told yet, as far as they fit */
 };
@@ -254,8 +254,7 @@ static void dry_run_compare(struct apply *apply)
     child_answers_release(a);
     child_answers_release(b);
     /* Each status is older than the answers, so every command of an entry that both have applied is compared now. */
-    raft_index applied =
-        a->status.applied_index < b->status.applied_index ? a->status.applied_index : b->status.applied_index;
+    raft_index applied = MIN(a->status.applied_index, b->status.applied_index);
     if (a->status.at_end && b->status.at_end) applied = UINT64_MAX;
     if (bytes >= DRY_RUN_ITERATION_BYTES_MAX || applied != t->compared) node_wake(apply, NODE_LOOP);
     if (bytes < DRY_RUN_ITERATION_BYTES_MAX && !a->channel.answers.broken && !b->channel.answers.broken)
@@ -328,9 +327,8 @@ void node_dry_run_request(struct apply *apply, const struct node_machine_request
 {
     struct node_dry_run *t = apply->dry_run;
     if (t->is.number != 0 && (!t->is_try || t->is.number != request->ticket)) {
-        ret->error = LOCKSTEP_EINVAL;
-        snprintf(ret->text, sizeof ret->text, "%s is trying another version; try again in a few seconds",
-                 apply->identity.name);
+        ret->error = text_fail(LOCKSTEP_EINVAL, ret->text, sizeof ret->text,
+                               "%s is trying another version; try again in a few seconds", apply->identity.name);
         return;
     }
     if (t->is.number == 0) {

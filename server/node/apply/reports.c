@@ -384,22 +384,18 @@ static void reports_status(const struct apply *apply, struct node_status *ret)
     if (differing != 0 && r->majority != MAJORITY_HERE) node_warn(ret, PROBLEM_STATES_DISAGREE, "%s", r->why);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX && r->majority == MAJORITY_HERE; peer++) {
         if ((differing >> peer & 1) == 0) continue;
-        char line[NODE_WARNING_BYTES];
-        snprintf(line, sizeof line,
-                 "%s's state or replies differ at log entry %" PRIu64 ": a majority agrees with this node",
-                 apply->options.members[peer].name, r->peers[peer].ours.index);
-        node_warn_about(ret, peer, PROBLEM_STATE_DIVERGED, line);
+        node_warn_about(ret, peer, PROBLEM_STATE_DIVERGED,
+                        "%s's state or replies differ at log entry %" PRIu64 ": a majority agrees with this node",
+                        apply->options.members[peer].name, r->peers[peer].ours.index);
     }
     /* U9: an older build refuses the handshake of a raised cluster, but it may have connected just before the raise. */
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct report *report = node_report_of(apply, node_peer_at(&apply->replication, peer)->id);
         if (report == NULL || report->format_level >= node_format_level(&apply->replication)) continue;
-        char line[NODE_WARNING_BYTES];
-        snprintf(
-            line, sizeof line,
+        node_warn_about(
+            ret, peer, PROBLEM_BUILD_TOO_OLD,
             "%s runs a build that cannot read format level %u, so it cannot follow the log; restart it with this build",
             apply->options.members[peer].name, node_format_level(&apply->replication));
-        node_warn_about(ret, peer, PROBLEM_BUILD_TOO_OLD, line);
     }
 }
 

@@ -226,7 +226,7 @@ static int taking_write(struct apply *apply, struct node_taking *t, const struct
     if (t->offset < sizeof t->head)
         memcpy(t->head + t->offset, record->bytes, MIN(record->count, sizeof t->head - t->offset));
     for (size_t at = 0, step; at < record->count; at += step, t->offset += step) {
-        step = record->count - at < SNAPSHOT_STEP_BYTES ? record->count - at : SNAPSHOT_STEP_BYTES;
+        step = MIN(record->count - at, SNAPSHOT_STEP_BYTES);
         const struct iovec part = {(void *)(uintptr_t)(record->bytes + at), step};
         int rc = t->is_open ? storage_snapshot_write(apply->storage, part.iov_base, step)
                             : apply->options.disk->pwritev(t->evidence, &part, 1, t->offset);
@@ -310,8 +310,7 @@ static void snapshots_take(struct apply *apply)
     }
 }
 
-/* --- the step
- * ------------------------------------------------------------------------------------------------------ */
+/* --- the step ---------------------------------------------------------------------------------------------------- */
 
 static void snapshots_tell_base(struct apply *apply, const struct storage_status *status)
 {
@@ -332,8 +331,7 @@ static void snapshots_log(struct apply *apply, const struct storage_status *stat
     }
 }
 
-/* --- corruption that a new snapshot repairs
- * ----------------------------------------------------------------------------- */
+/* --- corruption that a new snapshot repairs ---------------------------------------------------------------------- */
 
 /* Report corruption in the log, and in the status from now on. index 0: the corruption reported before has been
  * repaired. */
@@ -442,8 +440,7 @@ bool node_snapshots_plan(struct apply *apply, uint64_t kept_bytes, bool is_held)
     if (kept_bytes != apply->snapshots->kept_bytes)
         storage_keep_more(apply->storage, apply->snapshots->kept_bytes = kept_bytes);
     if (!child_runs(child)) return false;
-    node_machine_changes_forget(apply, status.snapshot < child->status.applied_index ? status.snapshot
-                                                                                     : child->status.applied_index);
+    node_machine_changes_forget(apply, MIN(status.snapshot, child->status.applied_index));
     bool needed = (node_fetch_holds_snapshot(&apply->replication) || is_held) &&
                   status.log_bytes < kept_bytes + HOLD_MAX * child->status.snapshot_interval;
     bool allowed =
@@ -491,8 +488,7 @@ uint64_t node_snapshots_work(struct apply *apply)
     return snapshots_scrub(apply);
 }
 
-/* --- the module
- * ------------------------------------------------------------------------------------------------------ */
+/* --- the module -------------------------------------------------------------------------------------------------- */
 
 void node_snapshots_start(struct apply *apply, const struct storage_recovered *recovered)
 {
@@ -518,15 +514,14 @@ static void snapshots_status(const struct apply *apply, struct node_status *ret)
 static void snapshots_close(struct apply *apply)
 {
     free(apply->snapshots->look.chunk);
-    free(apply->snapshots->sink.bytes);
     apply->options.disk->close(apply->snapshots->taking.evidence);
 }
 
 static int snapshots_open(struct apply *apply)
 {
     struct node_snapshots *s = apply->snapshots;
-    s->sink = s->taking.records =
-        (struct mailbox){.counters = &s->counters, .bytes = malloc(SINK_BYTES), .capacity = SINK_BYTES};
+    s->sink = s->taking.records = (struct mailbox){
+        .counters = &s->counters, .bytes = node_reserve(&apply->common, SINK_BYTES), .capacity = SINK_BYTES};
     return s->sink.bytes != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 

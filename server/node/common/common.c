@@ -37,26 +37,30 @@ bool node_drop_machine_words(char *text, size_t capacity)
     return true;
 }
 
-void node_warn_about(struct node_status *ret, unsigned peer, enum problem_code code, const char *line)
+void node_warn_about(struct node_status *ret, unsigned peer, enum problem_code code, const char *format, ...)
 {
     if (ret->warning_count == NODE_WARNINGS_MAX) return;
     ret->warned[ret->warning_count] = (struct node_warned){.code = code, .peer = peer};
-    snprintf(ret->warnings[ret->warning_count], NODE_WARNING_BYTES, "%s", line);
+    va_list args;
+    va_start(args, format);
+    vsnprintf(ret->warnings[ret->warning_count], NODE_WARNING_BYTES, format, args);
+    va_end(args);
     (void)node_drop_machine_words(ret->warnings[ret->warning_count++], NODE_WARNING_BYTES);
 }
 
-void node_warn(struct node_status *ret, enum problem_code code, const char *format, ...)
+static void *common_own(struct common *common, void *memory)
 {
-    char line[NODE_WARNING_BYTES];
-    va_list args;
-    va_start(args, format);
-    vsnprintf(line, sizeof line, format, args);
-    va_end(args);
-    node_warn_about(ret, NODE_WARNING_OWN, code, line);
+    lk_assert(common->allocation_count < NODE_ALLOCATIONS_MAX);
+    if (memory != NULL) common->allocations[common->allocation_count++] = memory;
+    return memory;
 }
 
 void *node_alloc(struct common *common, size_t bytes)
 {
-    lk_assert(common->allocation_count < NODE_ALLOCATIONS_MAX);
-    return common->allocations[common->allocation_count++] = calloc(1, bytes);
+    return common_own(common, calloc(1, bytes));
+}
+
+void *node_reserve(struct common *common, size_t bytes)
+{
+    return common_own(common, malloc(bytes));
 }

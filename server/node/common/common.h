@@ -20,8 +20,8 @@
 /* What modules.c does for each module of a layer. Each member may be left out.
  * state_bytes   of the module's private struct, which is allocated and zeroed before `open`
  * open          prepares that struct. The data directory is not open yet. Returns 0 or ENOMEM.
- * close         frees all that node_alloc() did not give. Called only if open succeeded, and before the storage closes.
- *               Other modules may be closed already.
+ * close         frees all that node_alloc() and node_reserve() did not give. Called only if open succeeded, and before
+ *               the storage closes. Other modules may be closed already.
  * deadline_ns   when the module needs a loop iteration even if nothing happens; UINT64_MAX = never
  * control_work  does the work that may wait for the disk. Thread: control, after a node_wake() for NODE_CONTROL.
  * status        adds fields and warnings. If the node is operational, ret->raft, ret->storage and ret->runner are
@@ -38,7 +38,7 @@
 #define NODE_STATE(name) .state_bytes = sizeof(struct node_##name)
 
 #define NODE_MS UINT64_C(1000000)
-enum { NODE_ALLOCATIONS_MAX = 64 }; /* calls of node_alloc() */
+enum { NODE_ALLOCATIONS_MAX = 64 + RAFT_MEMBERS_MAX }; /* for the modules, and a buffer for each peer */
 
 /* How far a read is that the loop hands to the control thread. */
 enum node_load_state { NODE_LOAD_IDLE, NODE_LOAD_WANTED, NODE_LOAD_READING, NODE_LOAD_DONE };
@@ -94,15 +94,17 @@ void common_fail(struct common *common, int error, const char *format, ...) __at
 
 /* Zeroed memory for a module's `open`; node_close() frees it. NULL: not enough memory. */
 void *node_alloc(struct common *common, size_t bytes);
+/* The same for a large buffer, which is not zeroed. A module may also reserve a buffer when it first needs one. */
+void *node_reserve(struct common *common, size_t bytes);
 /* Truncate a text before the machine's own words, because people without the permission to read see problems and
  * events.
  * Returns whether the text had such words. */
 bool node_drop_machine_words(char *text, size_t capacity);
 /* O3: this node has a problem. The line is "FACT", "FACT; ADVICE" or "FACT: COMMAND". Other nodes show the
  * line with this node's name in place of the words "this node". Warnings without space are dropped. */
-void node_warn(struct node_status *ret, enum problem_code code, const char *format, ...)
-    __attribute__((format(printf, 3, 4)));
+#define node_warn(ret, ...) node_warn_about(ret, NODE_WARNING_OWN, __VA_ARGS__)
 /* The same for a problem of the member with this peer number. */
-void node_warn_about(struct node_status *ret, unsigned peer, enum problem_code code, const char *line);
+void node_warn_about(struct node_status *ret, unsigned peer, enum problem_code code, const char *format, ...)
+    __attribute__((format(printf, 4, 5)));
 
 #endif

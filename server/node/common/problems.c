@@ -4,8 +4,6 @@
 
 #include <assert.h>
 
-#include "server/node/common/common.h"
-
 static_assert(PROBLEM_CODES <= 64, "a set of codes is a uint64_t");
 
 const char *const problem_level_names[] = {"ok", "info", "warn", "bad"};

@@ -202,8 +202,7 @@ static void alerts_silent(struct health *health, unsigned peer)
     const struct member_view *view = node_view_of(health, peer);
     const char *name = alerts_name(health, peer);
     unsigned witness = alerts_witness(health, view);
-    struct transport_peer_status link;
-    health->transport->ops->peer_status(health->transport, peer, &link);
+    const struct transport_peer_status link = node_peer_link(&health->replication, peer);
     const char *why = link.connected_out    ? "it is connected, but sends nothing"
                       : link.reason[0] != 0 ? link.reason
                                             : "there is no connection";

@@ -37,8 +37,7 @@ bool node_view_misses(const struct member_view *view, raft_member id)
 
 uint64_t node_silence_ns(const struct health *health)
 {
-    uint64_t timeout_ns = health->options.election_timeout_ns;
-    return timeout_ns > CLUSTER_HEALTH_SILENCE_NS ? timeout_ns : CLUSTER_HEALTH_SILENCE_NS;
+    return MAX(health->options.election_timeout_ns, CLUSTER_HEALTH_SILENCE_NS);
 }
 
 /* --- reports --- */
@@ -48,16 +47,11 @@ static void report_clean_text(char *text, size_t capacity)
     text_printable(text, capacity, text, strnlen(text, capacity));
 }
 
-static void report_clean_age(uint64_t *age_ms)
-{
-    if (*age_ms > CLUSTER_HEALTH_AGE_MS_MAX) *age_ms = CLUSTER_HEALTH_AGE_MS_MAX;
-}
-
 static void report_clean_problem(struct reported_problem *problem)
 {
     if (problem->code >= PROBLEM_CODES) problem->code = PROBLEM_UNKNOWN;
     if (problem->level < LEVEL_INFO || problem->level > LEVEL_BAD) problem->level = LEVEL_WARN;
-    report_clean_age(&problem->age_ms);
+    problem->age_ms = MIN(problem->age_ms, CLUSTER_HEALTH_AGE_MS_MAX);
     report_clean_text(problem->line, sizeof problem->line);
 }
 
@@ -78,8 +72,8 @@ bool report_body_read(const uint8_t *bytes, size_t count, struct report_body *re
     report_clean_text(c.figures.version, sizeof c.figures.version);
     report_clean_text(c.figures.machine_version, sizeof c.figures.machine_version);
     report_clean_text(c.figures.monitor, sizeof c.figures.monitor);
-    report_clean_age(&c.figures.running_ms);
-    report_clean_age(&c.figures.leading_ms);
+    c.figures.running_ms = MIN(c.figures.running_ms, CLUSTER_HEALTH_AGE_MS_MAX);
+    c.figures.leading_ms = MIN(c.figures.leading_ms, CLUSTER_HEALTH_AGE_MS_MAX);
     ret->health = c;
     memcpy(ret->problems, bytes + c.bytes, c.problem_count * sizeof *ret->problems);
     for (uint32_t i = 0; i < c.problem_count; i++) report_clean_problem(&ret->problems[i]);
@@ -152,8 +146,7 @@ void node_report_message(struct health *health, const struct transport_message *
 /* O2: an open connection proves nothing, because a stopped process keeps it. But no report comes without one. */
 static void cluster_health_check_silence(struct health *health, unsigned peer, struct member_view *view)
 {
-    struct transport_peer_status link;
-    health->transport->ops->peer_status(health->transport, peer, &link);
+    const struct transport_peer_status link = node_peer_link(&health->replication, peer);
     bool has_hung_up = view->has_reported && !link.connected_in && !link.connected_out;
     bool is_late = health->now_ns - view->heard_ns > node_silence_ns(health);
     /* A pause of this process counts as one short step, because no report could be read meanwhile. */
@@ -237,8 +230,7 @@ struct presence node_cluster_presence(const struct health *health, const struct 
         present &= ~(1u << worst);
     struct presence ret = presence_count(status, present);
     /* One working machine must be left to answer the clients. */
-    int spare = presence_spare(ret), spare_machines = __builtin_popcount(present & applying) - 1;
-    if (spare_machines < spare) spare = spare_machines;
+    int spare = MIN(presence_spare(ret), __builtin_popcount(present & applying) - 1);
     ret.may_fail = spare > 0 ? (unsigned)spare : 0;
     return ret;
 }

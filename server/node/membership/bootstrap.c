@@ -364,10 +364,9 @@ static bool is_wiped(const struct membership *membership, const struct transport
 {
     const struct configuration *c = &node_configuration_known(&membership->replication)->configuration;
     const char *name = membership->options.members[message->peer].name;
-    uint32_t i = 0;
-    while (i < c->member_count && (strcmp(c->members[i].name, name) != 0 || c->members[i].id == message->member_id))
-        i++;
-    return i < c->member_count;
+    for (uint32_t i = 0; i < c->member_count; i++)
+        if (strcmp(c->members[i].name, name) == 0 && c->members[i].id != message->member_id) return true;
+    return false;
 }
 
 /* The cluster exists. Only a committed configuration admits a node: an uncommitted one may still be truncated, and a

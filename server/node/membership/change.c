@@ -135,8 +135,7 @@ static bool change_propose(struct membership *membership, const struct configura
     raft_member about;
     const struct configuration *now = &node_configuration(&membership->replication)->configuration;
     /* Seal the open entry first: no entry may come between the plan and the configuration. */
-    int rc = node_proposals_clear(&membership->requests);
-    if (rc != 0) return false;
+    if (node_proposals_clear(&membership->requests) != 0) return false;
     node_configuration_core(target, &wanted);
     enum raft_change may = raft_change_plan(membership->raft, &wanted, false, &plan, &about);
     /* the core knows no addresses, so a move looks unchanged to it */
@@ -235,8 +234,7 @@ static void dial_step(struct membership *membership)
 {
     struct node_change *c = membership->change;
     const struct configuration *now = &node_configuration(&membership->replication)->configuration;
-    struct transport_peer_status peer;
-    membership->transport->ops->peer_status(membership->transport, c->peer, &peer);
+    const struct transport_peer_status peer = node_peer_link(&membership->replication, c->peer);
     int refused = peer.refused != 0 ? peer.refused : peer.refuses;
     if (refused == LOCKSTEP_EFOREIGN || refused == LOCKSTEP_EVERSION || refused == LOCKSTEP_EHANDSHAKE ||
         refused == LOCKSTEP_EDENIED) {
@@ -342,7 +340,7 @@ static bool change_member_is_connected(const struct membership *membership)
     const struct node_change *c = membership->change;
     const unsigned number = node_peer_of(&membership->replication, c->id);
     struct transport_peer_status peer = {.connected_in = false};
-    if (number != RAFT_MEMBERS_MAX) membership->transport->ops->peer_status(membership->transport, number, &peer);
+    if (number != RAFT_MEMBERS_MAX) peer = node_peer_link(&membership->replication, number);
     return (peer.connected_in && peer.member_id == c->id) || membership->now_ns < c->dial_deadline_ns;
 }
 
@@ -368,7 +366,7 @@ static void catch_up_step(struct membership *membership)
             c->request.name, c->id);
     if (!status.peers[at].caught_up || !status.peers[at].recently_active) return;
     if (stays_learner(&c->request))
-        change_end(membership, 0, "done");
+        change_end(membership, 0, "%s", "");
     else
         change_step_to(membership, CHANGE_VOTE);
 }
@@ -472,20 +470,14 @@ static void move_step(struct membership *membership)
     change_progress(membership, "moving %s to %s", r->name, r->peer);
 }
 
-static void begin_move(struct membership *membership)
+static void begin_move(struct membership *membership, const struct configuration_member *m)
 {
     struct node_change *c = membership->change;
     const struct storage_configuration *newest = node_configuration(&membership->replication);
-    const struct configuration_member *m = configuration_member_named(&newest->configuration, c->request.name), *taken;
-    if (m == NULL) {
-        change_end(membership, LOCKSTEP_ENOTFOUND, "no member is called %s; `lockstep status` shows the names",
-                   c->request.name);
-        return;
-    }
     c->id = m->id;
     if (c->request.client[0] == 0) memcpy(c->request.client, m->client, sizeof c->request.client);
     if (c->request.peer[0] == 0) memcpy(c->request.peer, m->peer, sizeof c->request.peer);
-    taken = find_taken(&newest->configuration, &c->request, m->id);
+    const struct configuration_member *taken = find_taken(&newest->configuration, &c->request, m->id);
     if (taken != NULL) {
         change_end(membership, LOCKSTEP_EINVAL, "the member %s has this name or address already: client %s, peer %s",
                    taken->name, taken->client, taken->peer);
@@ -499,14 +491,16 @@ static void begin_move(struct membership *membership)
         c->waits_index = newest->index; /* the request was repeated: wait for the commit */
 }
 
+/* Admit the requested node, or go on with the learner of an earlier request. A replacement may share its name and
+ * addresses with the member c->old_id. */
 static void begin_add(struct membership *membership)
 {
     struct node_change *c = membership->change;
     const struct configuration *now = &node_configuration(&membership->replication)->configuration;
-    const struct configuration_member *taken = find_taken(now, &c->request, 0);
+    const struct configuration_member *taken = find_taken(now, &c->request, c->old_id);
     if (taken == NULL) {
         begin_dial(membership);
-    } else if (!is_as_asked(taken, &c->request)) {
+    } else if (!is_as_asked(taken, &c->request) || (c->old_id != 0 && taken->role != CONFIGURATION_LEARNER)) {
         change_end(membership, LOCKSTEP_EINVAL, "the member %s has this name or address already: client %s, peer %s",
                    taken->name, taken->client, taken->peer);
     } else if (taken->role == CONFIGURATION_VOTER) {
@@ -522,9 +516,9 @@ static void begin_replace(struct membership *membership)
 {
     struct node_change *c = membership->change;
     const struct configuration *now = &node_configuration(&membership->replication)->configuration;
-    const struct configuration_member *old = configuration_member_named(now, c->request.old_name), *taken;
+    const struct configuration_member *old = configuration_member_named(now, c->request.old_name);
     if (old == NULL) {
-        taken = configuration_member_named(now, c->request.name);
+        const struct configuration_member *taken = configuration_member_named(now, c->request.name);
         if (taken != NULL) c->id = taken->id;
         if (taken != NULL && is_as_asked(taken, &c->request)) /* the request was repeated */
             change_end(membership, 0, "it has taken the old one's place already");
@@ -542,16 +536,7 @@ static void begin_replace(struct membership *membership)
     if (c->request.priority == 0) c->request.priority = old->priority;
     if (c->request.client[0] == 0) memcpy(c->request.client, old->client, sizeof c->request.client);
     if (c->request.peer[0] == 0) memcpy(c->request.peer, old->peer, sizeof c->request.peer);
-    taken = find_taken(now, &c->request, old->id);
-    if (taken == NULL) {
-        begin_dial(membership);
-    } else if (!is_as_asked(taken, &c->request) || taken->role != CONFIGURATION_LEARNER) {
-        change_end(membership, LOCKSTEP_EINVAL, "the member %s has this name or address already: client %s, peer %s",
-                   taken->name, taken->client, taken->peer);
-    } else {
-        c->id = taken->id;
-        change_step_to(membership, CHANGE_CATCH_UP);
-    }
+    begin_add(membership);
 }
 
 static void begin_with_member(struct membership *membership)
@@ -562,6 +547,8 @@ static void begin_with_member(struct membership *membership)
     if (m == NULL) {
         change_end(membership, LOCKSTEP_ENOTFOUND, "no member is called %s; `lockstep status` shows the names",
                    c->request.name);
+    } else if (c->request.kind == NODE_CHANGE_MOVE) {
+        begin_move(membership, m);
     } else if (c->request.kind == NODE_CHANGE_PROMOTE && m->role == CONFIGURATION_VOTER) {
         c->id = m->id;
         change_end(membership, 0, "it is already a voter");
@@ -582,7 +569,7 @@ void node_change_step(struct membership *membership)
      * commit. So read the commit index from the core. */
     node_configurations_commit(&membership->replication, raft_commit_index(membership->raft));
     if (is_done(membership)) {
-        change_end(membership, 0, "done");
+        change_end(membership, 0, "%s", "");
         return;
     }
     if (!raft_is_leader(membership->raft)) {
@@ -619,13 +606,13 @@ void node_change_begin_step(struct membership *membership)
     c->peer = RAFT_MEMBERS_MAX;
     c->progress[0] = 0;
     c->hear_deadline_ns = membership->now_ns + 2 * membership->options.election_timeout_ns;
-    change_step_to(membership,
-                   CHANGE_VOTE); /* change_end() needs a running change; begin_*() below sets the real step */
+    /* change_end() needs a running change; begin_*() below sets the real step. */
+    change_step_to(membership, CHANGE_VOTE);
     if (!raft_is_leader(membership->raft)) return; /* node_change_step() reports the lost leadership */
     switch (c->request.kind) {
     case NODE_CHANGE_ADD: begin_add(membership); break;
     case NODE_CHANGE_REPLACE: begin_replace(membership); break;
-    case NODE_CHANGE_MOVE: begin_move(membership); break;
+    case NODE_CHANGE_MOVE:
     case NODE_CHANGE_PROMOTE:
     case NODE_CHANGE_REMOVE: begin_with_member(membership); break;
     }
@@ -661,14 +648,12 @@ int membership_change_members(struct membership *membership, const struct node_c
     if (c->step != CHANGE_NONE) {
         c->superseded = true;
         c->superseded_tag = c->tag;
-        c->tag = tag;
-        c->deadline_ns = node_clock_ns(membership) + request->timeout_ns;
-        return 0;
+    } else {
+        c->request = *request;
+        c->begins = true;
     }
-    c->request = *request;
-    c->deadline_ns = node_clock_ns(membership) + request->timeout_ns;
     c->tag = tag;
-    c->begins = true;
+    c->deadline_ns = node_clock_ns(membership) + request->timeout_ns;
     return 0;
 }
 

@@ -21,11 +21,10 @@ struct node_limits {
 /* The size of this member's ring; 0 = the member is not connected, so nobody knows. */
 static uint64_t ring_bytes_of(const struct membership *membership, raft_member id)
 {
-    struct transport_peer_status peer;
     if (id == membership->identity.member_id) return membership->options.ring_bytes;
     unsigned number = node_peer_of(&membership->replication, id);
     if (number == RAFT_MEMBERS_MAX) return 0;
-    membership->transport->ops->peer_status(membership->transport, number, &peer);
+    const struct transport_peer_status peer = node_peer_link(&membership->replication, number);
     return peer.connected_out && peer.member_id == id ? node_peer_at(&membership->replication, number)->ring_bytes : 0;
 }
 

@@ -55,12 +55,10 @@ static void repair_forget(struct node_repair *repair)
     repair->patch_count = 0;
 }
 
-/* Returns 0, ENOMEM, or ECORRUPT if there is no other member to ask. */
+/* Returns 0, or ECORRUPT if there is no other member to ask. */
 static int entries_begin(struct membership *membership, const struct storage_recovered *recovered)
 {
     struct node_repair *repair = membership->repair;
-    int rc = node_configurations_assume(&membership->replication, &recovered->members);
-    if (rc != 0) return rc;
     if (node_configuration(&membership->replication)->configuration.member_count < 2 && membership->listed_count < 2)
         return LOCKSTEP_ECORRUPT;
     memcpy(repair->missing, recovered->missing, sizeof repair->missing);
@@ -79,12 +77,10 @@ static int snapshot_begin(struct membership *membership, const struct storage_re
 {
     struct node_repair *repair = membership->repair;
     struct storage_options options;
-    int rc = node_configurations_assume(&membership->replication, &recovered->members);
-    if (rc != 0) return rc;
     if (node_configuration(&membership->replication)->configuration.member_count < 2) return LOCKSTEP_ECORRUPT;
     node_storage_options(membership, &options);
     options.without_snapshot = true;
-    rc = builder_open(&options, &repair->builder, why, why_capacity);
+    int rc = builder_open(&options, &repair->builder, why, why_capacity);
     if (rc != 0) return rc;
     repair->missing_count = 0;
     repair->needed = recovered->base.index != 0 ? recovered->base.index : 1;
@@ -101,7 +97,9 @@ int node_repair_begin(struct membership *membership, const struct storage_recove
     struct node_repair *repair = membership->repair;
     bool entries = recovered->missing_count != 0;
     if (!entries && !recovered->snapshot_corrupt) return LOCKSTEP_ECORRUPT;
-    int rc = entries ? entries_begin(membership, recovered) : snapshot_begin(membership, recovered, why, why_capacity);
+    int rc = node_configurations_assume(&membership->replication, &recovered->members);
+    if (rc != 0) return rc;
+    rc = entries ? entries_begin(membership, recovered) : snapshot_begin(membership, recovered, why, why_capacity);
     if (rc != 0) return rc;
     /* Log the corruption without the advice that follows it. That advice is for the case that no repair can begin. */
     const char *advice = strstr(why, "; " ADVICE_LOST);

@@ -72,14 +72,10 @@ bool membership_drained(const struct membership *membership)
         return false; /* J7, N1: the next start needs the snapshot that is being taken */
     /* An entry that other members made durable may be applied here before it is on this disk. A clean stop waits for
      * this disk. */
-    raft_index last = raft_last_index(membership->raft);
-    if (raft_durable_index(membership->raft) < (last < membership->stop->index ? last : membership->stop->index))
+    if (raft_durable_index(membership->raft) < MIN(raft_last_index(membership->raft), membership->stop->index))
         return false;
-    if (raft_is_leader(membership->raft)) {
-        struct raft_status status;
-        raft_status_read(membership->raft, &status);
-        return membership->stop->transfer_asked && !status.transferring;
-    }
+    if (raft_is_leader(membership->raft))
+        return membership->stop->transfer_asked && !raft_is_transferring(membership->raft);
     return node_proposals_waiting(&membership->requests) == 0 &&
            (node_forwards_idle(&membership->requests) || membership->now_ns >= membership->stop->deadline_ns);
 }

@@ -54,8 +54,3 @@ struct raft_result node_step(struct replication *replication, struct raft_event 
     if (result.truncated_from != 0) node_configurations_truncate(replication, result.truncated_from);
     return result;
 }
-
-void node_clock_step(struct replication *replication)
-{
-    node_step(replication, (struct raft_event){.type = RAFT_EVENT_TIME});
-}

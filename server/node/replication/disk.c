@@ -19,6 +19,7 @@
  * stalled because the process was stopped. */
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "server/node/replication/replication.h"
 
@@ -94,16 +95,15 @@ static uint64_t disk_stall_ns(const struct replication *replication)
 static void disk_measure(struct replication *replication, const struct storage_status *status)
 {
     struct node_disk *d = replication->disk;
-    uint64_t passed = replication->now_ns - d->iteration_ns, most = replication->options.election_timeout_ns;
+    /* Iterations are closer together than an election timeout, unless the process was stopped. */
+    uint64_t passed = MIN(replication->now_ns - d->iteration_ns, replication->options.election_timeout_ns);
     if (d->iteration_ns == 0) passed = 0;
-    if (passed > most) passed = most; /* iterations are closer together than this, unless the process was stopped */
     d->iteration_ns = replication->now_ns;
     bool journal_idle = replication->disk->persisted_seq >= d->asked_seq;
     d->journal_ns = journal_idle || replication->disk->persisted_seq != d->done_seq ? 0 : d->journal_ns + passed;
     d->done_seq = replication->disk->persisted_seq;
     /* Only entries that are durable here can be stored in the log. */
-    raft_index may = raft_commit_index(replication->raft);
-    if (raft_durable_index(replication->raft) < may) may = raft_durable_index(replication->raft);
+    raft_index may = MIN(raft_commit_index(replication->raft), raft_durable_index(replication->raft));
     bool log_idle = status->stored >= may || storage_installing(replication->storage);
     d->log_ns = log_idle || status->stored != d->stored ? 0 : d->log_ns + passed;
     d->stored = status->stored;
@@ -197,8 +197,8 @@ static void disk_offer_leadership(struct replication *replication)
     const struct configuration *c = &node_configuration(replication)->configuration;
     uint32_t self = 0;
     while (self < c->member_count && c->members[self].id != replication->identity.member_id) self++;
-    uint64_t wait_ns = disk_stall_ns(replication) << (d->offers < 16 ? d->offers : 16);
-    d->offer_ns = replication->now_ns + (wait_ns < NODE_HAND_OVER_NS_MAX ? wait_ns : NODE_HAND_OVER_NS_MAX);
+    uint64_t wait_ns = disk_stall_ns(replication) << MIN(d->offers, 16);
+    d->offer_ns = replication->now_ns + MIN(wait_ns, NODE_HAND_OVER_NS_MAX);
     for (uint32_t i = 1; i <= c->member_count; i++) {
         uint32_t next = (self + i + d->offers) % c->member_count;
         if (next == self || replication->member_lags(replication->listener, c->members[next].id)) continue;

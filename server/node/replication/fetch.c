@@ -9,7 +9,6 @@
  * - The donor reads one chunk at a time, and a member's newer request replaces its older request of that kind. So
  *   members that ask often delay only each other. */
 #include <inttypes.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "server/node/replication/replication.h"
@@ -246,7 +245,7 @@ void node_fetch_step(struct replication *replication, bool state_differs)
     int state = atomic_load_explicit(&f->state, memory_order_acquire);
     if (state == NODE_LOAD_READING) return;
     if (state == NODE_LOAD_DONE) fetch_reply_send(replication, &f->job);
-    if (f->queued > 0 && f->buffer == NULL) f->buffer = malloc(ENTRY_BYTES_MAX);
+    if (f->queued > 0 && f->buffer == NULL) f->buffer = node_reserve(&replication->common, ENTRY_BYTES_MAX);
     bool reads = false;
     while (!reads && f->queued > 0 && f->buffer != NULL) {
         f->job = f->queue[0];
@@ -285,10 +284,4 @@ bool node_fetch_holds_snapshot(const struct replication *replication)
     return false;
 }
 
-static void fetch_close(struct replication *replication)
-{
-    free(replication->fetch->buffer);
-}
-
-const struct replication_module node_fetch_module = {NODE_STATE(fetch), .close = fetch_close,
-                                                     .control_work = fetch_control_work};
+const struct replication_module node_fetch_module = {NODE_STATE(fetch), .control_work = fetch_control_work};

@@ -3,7 +3,6 @@
  * Thread: loop, except loads_control_work(): a page fault there delays no heartbeat. Owns: a buffer for each such peer.
  *
  *   IDLE -> WANTED [the core asks] -> READING [the transport has sent the buffer] -> DONE [control] -> IDLE [the core is told] */
-#include <stdlib.h>
 #include <string.h>
 
 #include "server/node/replication/replication.h"
@@ -62,7 +61,7 @@ static void load_begin(struct replication *replication, unsigned peer)
     struct node_load *load = &replication->loads->of[peer];
     if (load->on_its_way && !replication->transport->ops->entries_idle(replication->transport, peer)) return;
     load->on_its_way = false;
-    if (load->buffer == NULL) load->buffer = malloc(ENTRY_BYTES_MAX);
+    if (load->buffer == NULL) load->buffer = node_reserve(&replication->common, ENTRY_BYTES_MAX);
     if (load->buffer == NULL) return; /* every iteration tries again */
     /* release: pairs with the acquire load in loads_control_work; the request must be visible before the state. */
     atomic_store_explicit(&load->state, NODE_LOAD_READING, memory_order_release);
@@ -124,10 +123,4 @@ static void loads_control_work(struct replication *replication)
     }
 }
 
-static void loads_close(struct replication *replication)
-{
-    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) free(replication->loads->of[peer].buffer);
-}
-
-const struct replication_module node_loads_module = {NODE_STATE(loads), .close = loads_close,
-                                                     .control_work = loads_control_work};
+const struct replication_module node_loads_module = {NODE_STATE(loads), .control_work = loads_control_work};

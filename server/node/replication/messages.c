@@ -6,7 +6,6 @@
  *   - A send refers to entries by their ring position. Entries that have left the ring come from loads.c.
  *   - A node with a full ring continues to read messages: without space the core drops the entries and tells the leader
  *     so (R10). */
-#include <stdlib.h>
 #include <string.h>
 
 #include "server/node/replication/replication.h"
@@ -239,16 +238,10 @@ static uint64_t messages_deadline_ns(const struct replication *replication)
     return within_ns != UINT64_MAX ? replication->now_ns + within_ns : UINT64_MAX;
 }
 
-static void messages_close(struct replication *replication)
-{
-    free(replication->messages);
-}
-
 static int messages_open(struct replication *replication)
 {
-    replication->messages = malloc(sizeof *replication->messages); /* the lists are large and need not be zeroed */
+    replication->messages = node_reserve(&replication->common, sizeof *replication->messages);
     return replication->messages != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 
-const struct replication_module node_messages_module = {
-    .open = messages_open, .close = messages_close, .deadline_ns = messages_deadline_ns};
+const struct replication_module node_messages_module = {.open = messages_open, .deadline_ns = messages_deadline_ns};

@@ -66,6 +66,13 @@ unsigned node_peer_of(const struct replication *replication, raft_member id)
     return RAFT_MEMBERS_MAX;
 }
 
+struct transport_peer_status node_peer_link(const struct replication *replication, unsigned peer)
+{
+    struct transport_peer_status ret;
+    replication->transport->ops->peer_status(replication->transport, peer, &ret);
+    return ret;
+}
+
 int node_send(struct replication *replication, unsigned peer, enum transport_message_type type, const void *body,
               size_t body_bytes, const uint8_t *more, size_t more_bytes)
 {
@@ -93,8 +100,7 @@ void node_peers_handshake_update(struct replication *replication)
     replication->peers->handshake_due = true;
 }
 
-/* --- provisional peers (I4)
- * ------------------------------------------------------------------------------------------------ */
+/* --- provisional peers (I4) -------------------------------------------------------------------------------------- */
 
 static void vouched_forget(struct node_peers *peers)
 {
@@ -261,9 +267,12 @@ static void warn_of_claims(const struct replication *replication, struct node_st
 
 /* --- numbers --------------------------------------------------------------------------------------------------- */
 
-static bool peer_is_free(const struct replication *replication, unsigned peer)
+/* RAFT_MEMBERS_MAX = all numbers are taken. */
+static unsigned peers_first_free(const struct replication *replication)
 {
-    return peer != replication->options.self && replication->peers->table[peer].kind == NODE_PEER_FREE;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        if (peer != replication->options.self && replication->peers->table[peer].kind == NODE_PEER_FREE) return peer;
+    return RAFT_MEMBERS_MAX;
 }
 
 static void peers_assign(struct replication *replication, unsigned number, enum node_peer_kind kind, raft_member id,
@@ -290,22 +299,14 @@ static void peers_free(struct replication *replication, unsigned peer)
     node_peers_update(replication); /* the transport is told at the end of the iteration */
 }
 
-/* Whether a node answers at the address that this provisional peer named. At an invented address, none does. */
-static bool provisional_answers(const struct replication *replication, unsigned number)
-{
-    struct transport_peer_status peer;
-    replication->transport->ops->peer_status(replication->transport, number, &peer);
-    return peer.connected_out;
-}
-
 /* Free the number of a provisional peer and end its connections. For a member or a joining node any provisional peer
- * may lose its number; for another provisional peer, only one that does not answer. Returns the number, or
- * RAFT_MEMBERS_MAX: no provisional peer may lose its number. */
+ * may lose its number; for another provisional peer, only one at whose address no node answers, as at an invented
+ * address. Returns the number, or RAFT_MEMBERS_MAX: no provisional peer may lose its number. */
 static unsigned provisional_evict(struct replication *replication, bool for_provisional)
 {
     unsigned peer = 0;
     while (peer < RAFT_MEMBERS_MAX && (replication->peers->table[peer].kind != NODE_PEER_PROVISIONAL ||
-                                       (for_provisional && provisional_answers(replication, peer))))
+                                       (for_provisional && node_peer_link(replication, peer).connected_out)))
         peer++;
     if (peer == RAFT_MEMBERS_MAX) return peer;
     peers_free(replication, peer);
@@ -317,8 +318,7 @@ static unsigned provisional_evict(struct replication *replication, bool for_prov
 unsigned node_peer_take(struct replication *replication, enum node_peer_kind kind, const char *name, const char *client,
                         const char *address)
 {
-    unsigned number = 0;
-    while (number < RAFT_MEMBERS_MAX && !peer_is_free(replication, number)) number++;
+    unsigned number = peers_first_free(replication);
     if (number == RAFT_MEMBERS_MAX) number = provisional_evict(replication, kind == NODE_PEER_PROVISIONAL);
     if (number == RAFT_MEMBERS_MAX) return number;
     peers_assign(replication, number, kind, 0, name, client, address);
@@ -352,9 +352,7 @@ static unsigned peers_number_for(const struct replication *replication, const st
             continue;
         if (strcmp(options[peer].name, member->name) == 0) return peer;
     }
-    unsigned peer = 0;
-    while (peer < RAFT_MEMBERS_MAX && !peer_is_free(replication, peer)) peer++;
-    return peer;
+    return peers_first_free(replication);
 }
 
 static bool peer_stays(const struct replication *replication, unsigned peer, const struct storage_configuration *known)
@@ -533,8 +531,7 @@ static void presence_look(struct replication *replication)
         } else if (member->silent_since_ns == 0) {
             member->silent_since_ns = replication->now_ns;
         } else if (!member->lost && replication->now_ns - member->silent_since_ns >= NODE_LOST_NS) {
-            struct transport_peer_status peer;
-            replication->transport->ops->peer_status(replication->transport, at, &peer);
+            const struct transport_peer_status peer = node_peer_link(replication, at);
             node_log(replication, NODE_LOG_WARN, "member %s is unreachable: %s", name,
                      peer.reason[0] != 0 ? peer.reason : "it is connected, but does not answer");
             member->lost = true;
@@ -584,9 +581,8 @@ void node_peers_look(struct replication *replication)
 int node_peer_look(struct replication *replication, unsigned number)
 {
     struct node_peers *m = replication->peers;
-    struct transport_peer_status peer;
     if (number == replication->options.self || m->table[number].kind == NODE_PEER_FREE) return 0;
-    replication->transport->ops->peer_status(replication->transport, number, &peer);
+    const struct transport_peer_status peer = node_peer_link(replication, number);
     if (m->table[number].kind == NODE_PEER_MEMBER) dial_in_turns(replication, number, &peer);
     bool is_needed = peers_need_provisional(replication) && (peer.connected_in || peer.connected_out);
     if (m->table[number].kind == NODE_PEER_PROVISIONAL && !is_needed) peers_free(replication, number);
@@ -730,7 +726,6 @@ static int start_check(struct replication *replication, unsigned number, const s
                        bool dialled, char *reason)
 {
     uint64_t seen = replication->peers->table[number].boot_seen;
-    struct transport_peer_status peer;
     if (handshake->boot == 0 || handshake->boot == seen) return 0; /* 0: the node has no log yet and promises nothing */
     if (boot_counter(handshake->boot) <= boot_counter(seen))
         return node_handshake_refuse(
@@ -741,7 +736,7 @@ static int start_check(struct replication *replication, unsigned number, const s
         replication->peers->table[number].boot_seen = handshake->boot;
         return 0;
     }
-    replication->transport->ops->peer_status(replication->transport, number, &peer);
+    const struct transport_peer_status peer = node_peer_link(replication, number);
     if (!peer.connected_out || seen == 0) return 0;
     return node_handshake_refuse(
         replication, reason, LOCKSTEP_EUNAVAILABLE,
@@ -851,31 +846,28 @@ static void warn_of_differences(const struct replication *replication, struct no
         const struct configuration_member *m = &known->members[i];
         unsigned peer = node_peer_of(replication, m->id);
         char move[NODE_WHY_BYTES_MAX];
-        uint32_t k = 0;
         if (peer != RAFT_MEMBERS_MAX && advise_move(replication, peer, move, sizeof move)) {
             node_warn_about(ret, peer == replication->options.self ? NODE_WARNING_OWN : peer, PROBLEM_ADDRESS_DIFFERS,
-                            move);
+                            "%s", move);
             continue;
         }
-        while (k < replication->listed_count && strcmp(replication->peers->listed[k].name, m->name) != 0) k++;
-        if (k == replication->listed_count)
+        const struct node_member_options *listed = listed_find(replication, m->name);
+        if (listed == NULL)
             node_warn(ret, PROBLEM_SETTINGS_CHANGING, "member %.63s is not in the configuration file", m->name);
-        else if (strcmp(replication->peers->listed[k].peer, m->peer) != 0)
+        else if (strcmp(listed->peer, m->peer) != 0)
             node_warn(ret, PROBLEM_SETTINGS_CHANGING,
-                      "the file says that %.63s has peer address %.80s, the cluster says %.80s", m->name,
-                      replication->peers->listed[k].peer, m->peer);
-        else if (strcmp(replication->peers->listed[k].client, m->client) != 0)
+                      "the file says that %.63s has peer address %.80s, the cluster says %.80s", m->name, listed->peer,
+                      m->peer);
+        else if (strcmp(listed->client, m->client) != 0)
             node_warn(ret, PROBLEM_SETTINGS_CHANGING,
                       "the file says that %.63s has client address %.80s, the cluster says %.80s", m->name,
-                      replication->peers->listed[k].client, m->client);
+                      listed->client, m->client);
     }
     for (uint32_t k = 0; k < replication->listed_count; k++) {
-        uint32_t i = 0;
-        while (i < known->member_count && strcmp(known->members[i].name, replication->peers->listed[k].name) != 0) i++;
-        if (i == known->member_count)
+        const char *name = replication->peers->listed[k].name;
+        if (!configuration_has_name(known, name))
             node_warn(ret, PROBLEM_SETTINGS_CHANGING,
-                      "%.63s is in the configuration file, but is not a member of the cluster",
-                      replication->peers->listed[k].name);
+                      "%.63s is in the configuration file, but is not a member of the cluster", name);
     }
 }
 
@@ -898,7 +890,6 @@ static void peers_status(const struct replication *replication, struct node_stat
     const struct node_options *o = &replication->options;
     const struct storage_configuration *newest = node_configuration(replication);
     for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
-        struct transport_peer_status peer;
         if (o->members[number].name[0] == 0) continue;
         ret->members[number].id = replication->peers->table[number].id;
         ret->members[number].joining = replication->peers->table[number].kind == NODE_PEER_JOINING;
@@ -914,7 +905,7 @@ static void peers_status(const struct replication *replication, struct node_stat
             ret->members[number].match = ret->raft.durable_index;
             continue;
         }
-        replication->transport->ops->peer_status(replication->transport, number, &peer);
+        const struct transport_peer_status peer = node_peer_link(replication, number);
         ret->members[number].connected = peer.connected_in && peer.connected_out;
         ret->members[number].shared_memory = peer.shared_memory;
         ret->members[number].lag_bytes = peer.lag_bytes;

@@ -72,7 +72,7 @@ extern const struct replication_module node_clocks_module, node_configurations_m
 
 /* The work of these modules in each loop iteration; node.c has the order. */
 typedef void replication_step(struct replication *replication);
-replication_step node_loads_step, node_clock_step, node_promise_step, node_holds_step;
+replication_step node_loads_step, node_promise_step, node_holds_step;
 
 /* interface.c calls these for the public functions, which have node_ in place of the layer in their names. */
 void replication_transport_handshake(const struct replication *replication, struct transport_handshake *ret);
@@ -340,6 +340,8 @@ unsigned node_peer_of(const struct replication *replication, raft_member id);
 unsigned node_peer_take(struct replication *replication, enum node_peer_kind kind, const char *name, const char *client,
                         const char *address);
 void node_peer_release(struct replication *replication, unsigned number); /* does nothing unless the peer is JOINING */
+/* What the transport knows of the connections with this peer now. */
+struct transport_peer_status node_peer_link(const struct replication *replication, unsigned peer);
 /* Queue a message of two parts for a peer. Returns 0, or an error of the transport's `send`: the message is lost. */
 int node_send(struct replication *replication, unsigned peer, enum transport_message_type type, const void *body,
               size_t body_bytes, const uint8_t *more, size_t more_bytes);

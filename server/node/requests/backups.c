@@ -8,7 +8,6 @@
  *
  * A request says where to begin, so the node keeps no state for a backup. An answer has about a megabyte, and the control
  * thread reads one at a time, in turns with its work for peers. */
-#include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
@@ -238,7 +237,7 @@ int requests_backup(struct requests *requests, const struct backup_request *requ
     if (request->part == BACKUP_ENTRIES && (request->index == 0 || request->last < request->index))
         return LOCKSTEP_EINVAL;
     if (!node_is_operational(requests) || requests->stopping) return LOCKSTEP_EUNAVAILABLE;
-    if (b->buffer == NULL) b->buffer = malloc(BACKUP_BUFFER_BYTES);
+    if (b->buffer == NULL) b->buffer = node_reserve(&requests->common, BACKUP_BUFFER_BYTES);
     if (b->buffer == NULL || b->job_count == BACKUP_JOBS_MAX) return LOCKSTEP_EFULL;
     const struct backup_job job = {.request = *request,
                                    .tag = tag,
@@ -368,10 +367,5 @@ static void backups_status(const struct requests *requests, struct node_status *
                   text_about_duration(age_ms).text);
 }
 
-static void backups_close(struct requests *requests)
-{
-    free(requests->backups->buffer);
-}
-
-const struct requests_module node_backups_module = {NODE_STATE(backups), .close = backups_close,
-                                                    .control_work = backups_control_work, .status = backups_status};
+const struct requests_module node_backups_module = {NODE_STATE(backups), .control_work = backups_control_work,
+                                                    .status = backups_status};

@@ -5,8 +5,8 @@
  * space in the transport.
  *   request  {id u64, kind u8, zero u8, client_bytes u16, command_kind u16, zero u16, session u64, seq u64,
  *             min_index u64}, the client's name as in an entry, and the payload
- *   reply    {id u64, error i32, code i32, index u64, position u64} and the machine's reply; for FORWARD_INDEX, `position` holds
- *             the leader's term
+ *   reply    {id u64, error i16, is_repeated u16, code i32, index u64, position u64} and the machine's reply; for
+ *             FORWARD_INDEX, `position` holds the leader's term
  * The leader answers every request except a cancel, if only with a refusal, and never forwards a request again.
  * If no answer can come any more, a command's outcome is unknown; a query ends with an error and may be repeated, since reading
  * twice does no harm. This happens at once when the connection that carries the answers ends, or when another node becomes

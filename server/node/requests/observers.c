@@ -3,7 +3,7 @@
  * that have left the ring.
  * Thread: loop, except observers_control_work, which reads the log. Owns: the one question that is being answered.
  *
- *   IDLE -> READING [observer_read_begin] -> DONE [observers_control_work] -> IDLE [observers_step: answered]
+ *   IDLE -> READING [observer_read_begin] -> DONE [observers_control_work] -> IDLE [node_observers_step: answered]
  *
  * - Only one question of all observers is answered at a time, in turns, with one packet of at most 64 KiB. The control thread
  *   first reads for lagging peers, and interrupts a search for a position after SEARCH_READS_MAX reads. So observers mostly delay
@@ -192,7 +192,7 @@ static void observers_control_work(struct requests *requests)
         node_wake(requests, NODE_CONTROL);
         return;
     }
-    /* release: pairs with the acquire load in observers_step; the answer must be visible before the state. */
+    /* release: pairs with the acquire load in node_observers_step(); the answer must be visible before the state. */
     atomic_store_explicit(&o->state, NODE_LOAD_DONE, memory_order_release);
     node_wake(requests, NODE_LOOP);
 }

@@ -222,26 +222,12 @@ static int command_capacity(struct requests *requests, uint32_t payload_bytes)
         if (!raft_may_propose(requests->raft, ENTRY_HEADER_BYTES + bytes)) return LOCKSTEP_EFULL;
         if (!storage_persist_fits(requests->storage, entry_bytes_max)) return LOCKSTEP_EFULL;
         int rc = ring_claim(requests->ring, entry_bytes_max, &p->open);
-        if (rc != 0) {
-            p->open = NULL;
-            return rc;
-        }
+        if (rc != 0) return rc;
         p->open_bytes = ENTRY_HEADER_BYTES;
         p->open_count = 0;
         p->open_first = ring_last(requests->ring).next_position;
     }
     return raft_may_propose(requests->raft, p->open_bytes + bytes) ? 0 : LOCKSTEP_EFULL;
-}
-
-struct command_header node_command_header(const struct node_command *command)
-{
-    return (struct command_header){
-        .bytes = command->payload_bytes,
-        .client_bytes = (uint16_t)(command->client != NULL ? strlen(command->client) + 1 : 0),
-        .kind = command->kind,
-        .session = command->session,
-        .seq = command->seq,
-    };
 }
 
 int node_propose_from(struct requests *requests, const struct node_command *command, uint8_t origin, uint64_t tag)
@@ -256,7 +242,13 @@ int node_propose_from(struct requests *requests, const struct node_command *comm
         return LOCKSTEP_EINVAL;
     if (command_is_for_machine(command->kind) && (command->session == 0) != (command->seq == 0)) return LOCKSTEP_EINVAL;
     if (node_command_is_quarantined(&requests->apply, command)) return LOCKSTEP_EQUARANTINED;
-    struct command_header header = node_command_header(command);
+    struct command_header header = {
+        .bytes = command->payload_bytes,
+        .client_bytes = (uint16_t)(command->client != NULL ? strlen(command->client) + 1 : 0),
+        .kind = command->kind,
+        .session = command->session,
+        .seq = command->seq,
+    };
     if (header.client_bytes != 0 && !command_client_is_valid(command->client, header.client_bytes))
         return LOCKSTEP_EINVAL;
     int rc = command_capacity(requests, header.bytes + header.client_bytes);
@@ -327,8 +319,7 @@ void node_proposals_step(struct requests *requests)
         term_begin(requests);
         return;
     }
-    raft_index settled = raft_commit_index(requests->raft);
-    if (raft_durable_index(requests->raft) > settled) settled = raft_durable_index(requests->raft);
+    raft_index settled = MAX(raft_commit_index(requests->raft), raft_durable_index(requests->raft));
     if (raft_last_index(requests->raft) - settled >= NODE_SEALED_MAX) return;
     if (p->open != NULL && p->open_count > 0) {
         if (!may_seal(requests)) return;
@@ -452,8 +443,7 @@ void node_proposals_answer(struct requests *requests, log_position position, con
     /* the answer belongs to an earlier leadership */
     if (position < p->answered || position >= p->next) return;
     node_proposals_give_up(requests, position); /* the machine has started again from a snapshot that contains those */
-    struct node_pending pending = *pending_at(requests, p->answered++);
-    proposal_settle(requests, &pending, reply);
+    proposal_settle(requests, pending_at(requests, p->answered++), reply);
 }
 
 static void proposals_status(const struct requests *requests, struct node_status *ret)

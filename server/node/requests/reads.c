@@ -15,7 +15,6 @@
  * clock: the age of an index counts from when it was asked for, never from when the answer arrived.
  * Queries whose index is not committed here yet wait in a queue of their own, because they may wait long and must not delay
  * other queries. */
-#include <stdlib.h>
 #include <string.h>
 
 #include "server/node/requests/requests.h"
@@ -479,17 +478,11 @@ static int reads_open(struct requests *requests)
     for (uint32_t i = 0; i < requests->options.queries_max; i++)
         r->table[i].next_free = i + 1 < requests->options.queries_max ? i + 1 : UINT32_MAX;
     r->parked_due_ns = r->index_due_ns = UINT64_MAX;
-    /* The queues are large and need not be zeroed. */
-    uint8_t *bytes = malloc(NODE_READ_QUEUES * reads_capacity(requests));
+    uint8_t *bytes = node_reserve(&requests->common, NODE_READ_QUEUES * reads_capacity(requests));
     if (bytes == NULL) return LOCKSTEP_ENOMEM;
     for (unsigned i = 0; i < NODE_READ_QUEUES; i++) r->queues[i].bytes = bytes + i * reads_capacity(requests);
     return 0;
 }
 
-static void reads_close(struct requests *requests)
-{
-    free(requests->reads->queues[0].bytes);
-}
-
-const struct requests_module node_reads_module = {NODE_STATE(reads), .open = reads_open, .close = reads_close,
+const struct requests_module node_reads_module = {NODE_STATE(reads), .open = reads_open,
                                                   .deadline_ns = reads_deadline_ns};

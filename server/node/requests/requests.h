@@ -90,8 +90,6 @@ void node_forward_answer(struct requests *requests, uint8_t origin, uint64_t id,
                          const struct reply *answer);
 
 /* --- proposals.c: the leader's way into the log. */
-/* The header of a command, for the log or for the leader. */
-struct command_header node_command_header(const struct node_command *command);
 /* As node_propose(), but never forwards. origin: the peer that gets the outcome, or a NODE_ORIGIN_. */
 int node_propose_from(struct requests *requests, const struct node_command *command, uint8_t origin, uint64_t tag);
 /* Seal the open entry, so that a configuration can be planned and appended. Returns EFULL or EUNAVAILABLE if that is

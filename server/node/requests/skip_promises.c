@@ -106,10 +106,8 @@ static void exposures_update(struct requests *requests)
     if (is_due) p->look_ns = requests->now_ns + SKIP_PROMISES_LOOK_NS;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         struct exposure *e = &p->exposures[peer];
-        struct transport_peer_status status;
-        raft_member id = node_peer_at(&requests->replication, peer)->kind == NODE_PEER_MEMBER
-                             ? node_peer_at(&requests->replication, peer)->id
-                             : 0;
+        const struct node_peer *known = node_peer_at(&requests->replication, peer);
+        raft_member id = known->kind == NODE_PEER_MEMBER ? known->id : 0;
         bool is_silent = node_member_is_silent(&requests->replication, peer);
         if (e->connected && !is_silent) e->index = raft_last_index(requests->raft);
         if (e->id != id) {
@@ -119,7 +117,7 @@ static void exposures_update(struct requests *requests)
         }
         /* A new connection must be noticed at once; its end may be noticed later. */
         if (id == 0 || peer == requests->options.self || (e->connected && !is_silent && !is_due)) continue;
-        requests->transport->ops->peer_status(requests->transport, peer, &status);
+        const struct transport_peer_status status = node_peer_link(&requests->replication, peer);
         e->connected = status.connected_in || status.connected_out || status.shared_memory;
         bool has_read = is_silent && status.read_to != e->read_to;
         if (has_read) node_member_heard(requests, peer);
@@ -201,7 +199,7 @@ static bool skip_promises_collect(struct requests *requests, struct log_point at
 }
 
 /* Append the skip of the command at which the machine is halted, and of later commands with the same bytes (X7). */
-static int skip_append(struct requests *requests)
+int node_skip_halting_command(struct requests *requests)
 {
     const struct machine_halt *halt = &requests->machine->halt;
     struct configuration next;
@@ -214,12 +212,7 @@ static int skip_append(struct requests *requests)
         record->active_from > halt->at.position ? record->active_from : ring_last(requests->ring).next_position;
     record->skipped[0] = (struct skipped_command){halt->at.position, halt->mark, halt->shown_fault, end - 1};
     record->skipped_count++;
-    return node_propose_configuration(requests, &next);
-}
-
-int node_skip_halting_command(struct requests *requests)
-{
-    int rc = skip_append(requests);
+    rc = node_propose_configuration(requests, &next);
     if (rc == 0) requests->skip_promises->unanswered = node_proposals_unanswered(requests);
     return rc;
 }

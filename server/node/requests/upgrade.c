@@ -306,9 +306,8 @@ void node_upgrade_request(struct requests *requests, struct node_machine_request
     } else if (!raft_is_leader(requests->raft)) {
         ret->error = requests->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
     } else if (node_upgrade_has_priority(requests)) {
-        ret->error = LOCKSTEP_EINVAL;
-        snprintf(ret->text, sizeof ret->text, "an upgrade to %.12s is under way; wait for its end",
-                 version_hex(&u->request.id).text);
+        ret->error = text_fail(LOCKSTEP_EINVAL, ret->text, sizeof ret->text,
+                               "an upgrade to %.12s is under way; wait for its end", version_hex(&u->request.id).text);
     } else if (other != NULL) {
         ret->error = node_report_is_awaited(&requests->apply, other->id) ? 0 : LOCKSTEP_EINVAL;
         snprintf(ret->text, sizeof ret->text,

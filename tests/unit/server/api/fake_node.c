@@ -272,7 +272,7 @@ static void answer_one(struct node *node, int error)
     if (asked->cancelled) return;
     if (asked->is_change) {
         struct node_change_result result = {.error = error, .id = 77, .index = 9};
-        snprintf(result.why, sizeof result.why, "%s", error == 0 ? "done" : "because of this and that");
+        snprintf(result.why, sizeof result.why, "%s", error == 0 ? "" : "because of this and that");
         node->owner.member_changed(node->owner.context, asked->tag, &result);
     } else if (asked->is_transfer) {
         node->owner.transferred(node->owner.context, asked->tag, error);

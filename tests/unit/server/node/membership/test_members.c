@@ -728,7 +728,7 @@ TEST(learner_is_replaced_by_a_learner)
                                       .timeout_ns = 60 * SECOND};
     int number = cluster_change(cluster, leader_of(cluster), &add);
     ck_assert_int_eq(cluster_change_wait(cluster, number, 20 * SECOND), 0);
-    ck_assert_str_eq(why_of(cluster, number), "done");
+    ck_assert_str_eq(why_of(cluster, number), "");
     cluster_crash(cluster, 3);
     struct node_change_request replace = {.kind = NODE_CHANGE_REPLACE,
                                           .name = "n5",
