@@ -43,7 +43,7 @@
 #define STOP_TEXT "draining commands, and handing over leadership if this node leads"
 
 /* A node has some 200 files open if all 16 nodes of the cluster and their observers run on the same host. */
-enum { STOP_MS = 8000, FILES_BESIDES_CONNECTIONS = 256 };
+enum { STOP_MS = 8000 };
 
 struct server {
     struct server_options options; /* a copy, with plugin, disk and kv filled in */
@@ -96,8 +96,7 @@ static void on_reload_signal(int number)
 static uint32_t process_prepare(const struct server_options *options)
 {
     const uint32_t connections = options->connections_max;
-    const rlim_t besides =
-        FILES_BESIDES_CONNECTIONS + (options->listen_monitor[0] != 0 ? API_MONITOR_CONNECTIONS_MAX : 0);
+    const rlim_t besides = API_FILES_BESIDES + (options->listen_monitor[0] != 0 ? API_MONITOR_CONNECTIONS_MAX : 0);
     const struct sigaction bus = {.sa_handler = on_bus_error, .sa_flags = (int)SA_RESETHAND};
     const struct sigaction ignore = {.sa_handler = SIG_IGN};
     const struct sigaction reload = {.sa_handler = on_reload_signal, .sa_flags = SA_RESTART};
@@ -107,9 +106,8 @@ static uint32_t process_prepare(const struct server_options *options)
     struct rlimit files;
     if (getrlimit(RLIMIT_NOFILE, &files) != 0) return connections;
     rlim_t wanted = connections + API_SPARE(connections) + besides;
-    if (files.rlim_cur >= wanted) return connections;
     rlim_t before = files.rlim_cur;
-    files.rlim_cur = wanted < files.rlim_max ? wanted : files.rlim_max;
+    files.rlim_cur = files.rlim_max; /* connections to other shards take what is left */
     if (setrlimit(RLIMIT_NOFILE, &files) != 0) files.rlim_cur = before;
     if (files.rlim_cur >= wanted) return connections;
     bool few = files.rlim_cur < 2 * besides;
@@ -461,8 +459,7 @@ int server_run(const struct server_options *options)
         diagnostics_format(
             server->log, NODE_LOG_WARN, "server",
             "%u clients at a time, not %u: this process may open too few files; raise its limit (ulimit -n, "
-            "LimitNOFILE= of "
-            "systemd) or lower limits.connections",
+            "LimitNOFILE= of systemd) or lower limits.connections",
             server->options.connections_max, options->connections_max);
     rc = parts_open(server, why, sizeof why);
     if (rc != 0) return server_close(server, server_exit_code(rc), why);

@@ -28,6 +28,10 @@ struct api;
 enum { API_MONITOR_CONNECTIONS_MAX = 64 };
 /* F11: how many unidentified connections there may be beyond connections_max. */
 #define API_SPARE(connections_max) ((connections_max) / 16 + 8)
+/* How many files the node may have open besides its connections; and with them, but without those to other shards. */
+#define API_FILES_BESIDES 256
+#define API_FILES(connections_max)                                                                                     \
+    ((connections_max) + API_SPARE(connections_max) + API_FILES_BESIDES + API_MONITOR_CONNECTIONS_MAX)
 
 /* The files of a support bundle that only the process around the API server can write. */
 enum api_file { API_FILE_LOG, API_FILE_SETTINGS, API_FILE_SYSTEM, API_FILES };

@@ -176,7 +176,9 @@ void call_fail(struct call *call, int error, const char *what);
 /* The same for an answer with an error, whose body may hold the reason. */
 void call_fail_reply(struct call *call, const struct reply *reply, const char *what);
 /* Whether this error of forward.h is about the request, and is no outage of its shard. */
-bool forward_error_is_final(const struct call *call, int error);
+bool forward_error_is_final(int error, bool is_watch);
+/* Whether the shard of a request has not answered, or is fenced. */
+bool forward_met_outage(const struct lockstep_result *result);
 /* End the call with a failure of forward.h. */
 void call_fail_forwarded(struct call *call, const struct lockstep_result *result);
 /* End the call because a resource is full that empties slowly; the client may try again in a second. Nothing was

@@ -200,17 +200,22 @@ void call_fail_reply(struct call *call, const struct reply *reply, const char *w
     call_finish_with(call, is_passing ? GRPC_UNAVAILABLE : error_status(api, error), message, pairs, count);
 }
 
-bool forward_error_is_final(const struct call *call, int error)
+bool forward_error_is_final(int error, bool is_watch)
 {
     return error == LOCKSTEP_EDENIED || error == LOCKSTEP_ESKIPPED || error == LOCKSTEP_EQUARANTINED ||
            error == LOCKSTEP_EMACHINE || error == LOCKSTEP_EREPLIED || error == LOCKSTEP_ETOOBIG ||
-           error == LOCKSTEP_EINVAL || (!call->unary && (error == LOCKSTEP_EGONE || error == LOCKSTEP_ENOTFOUND));
+           error == LOCKSTEP_EINVAL || (is_watch && (error == LOCKSTEP_EGONE || error == LOCKSTEP_ENOTFOUND));
+}
+
+bool forward_met_outage(const struct lockstep_result *result)
+{
+    return result->error != 0 ? !forward_error_is_final(result->error, false) : result->code == LOCKSTEP_FENCED;
 }
 
 void call_fail_forwarded(struct call *call, const struct lockstep_result *result)
 {
     const int error = result->error;
-    const bool is_final = forward_error_is_final(call, error);
+    const bool is_final = forward_error_is_final(error, !call->unary);
     const struct grpc_pair pairs[] = {
         {grpc_text("lockstep-cause"), grpc_text("machine")},
         {grpc_text("lockstep-outcome"), grpc_text(result->fate == LOCKSTEP_SKIPPED ? "skipped" : "not-appended")}};

@@ -5,10 +5,12 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/param.h>
+#include <sys/resource.h>
 
 #include "server/api/calls/calls.h"
 
 enum {
+    FORWARDERS_MIN = 4,
     FORWARDERS_MAX = 256,
     FORWARDER_MEMORY_BYTES = 96 << 20,
     FORWARDER_IDLE_MS = 60000, /* also of a queue's watch */
@@ -20,6 +22,7 @@ struct forwarder {
     LIST_ENTRY(forwarder) link;
     char name[COMMAND_CLIENT_BYTES_MAX];
     struct lockstep_client *client;
+    struct pool_budget budget; /* stands for the copies of requests in the C client */
     uv_poll_t poll;
     uv_timer_t timer;
     unsigned handles, holders, watches;
@@ -34,7 +37,9 @@ struct forwarder {
 
 struct forward {
     struct call *call; /* NULL = the call has ended */
+    struct forwarder *forwarder;
     forward_callback *callback;
+    uint64_t *outage_ns;
     struct forward **holder;
 };
 
@@ -131,10 +136,20 @@ static struct forwarder *forwarder_open(struct api *api, const char *name, char 
     forwarder->poll.data = forwarder->timer.data = forwarder;
     forwarder->handles = 2;
     forwarder->api = api;
+    forwarder->budget = (struct pool_budget){.pool = &api->pool, .bytes_max = FORWARDER_MEMORY_BYTES};
     client_work_for(forwarder->client, strcpy(forwarder->name, name));
     api->handles++;
     LIST_INSERT_HEAD(&api->forwarders, forwarder, link);
     return forwarder;
+}
+
+/* A forwarder may connect to each member of each shard. It gets no descriptor that the node or its clients may need. */
+static uint64_t forwarders_max(const struct api *api)
+{
+    struct rlimit files;
+    if (getrlimit(RLIMIT_NOFILE, &files) != 0) return FORWARDERS_MIN;
+    const uint64_t spare = files.rlim_cur - MIN(files.rlim_cur, API_FILES(api->options.connections_max));
+    return MIN(MAX(spare / (2 + RAFT_MEMBERS_MAX * (uint64_t)node_shards(api->node)), FORWARDERS_MIN), FORWARDERS_MAX);
 }
 
 struct forwarder *forwarder_hold(struct call *call, bool for_watch, char *why)
@@ -147,11 +162,12 @@ struct forwarder *forwarder_hold(struct call *call, bool for_watch, char *why)
         if (strcmp(forwarder->name, name) == 0 && (!for_watch || forwarder->watches < LOCKSTEP_WATCHES_MAX / 2)) break;
         if (forwarder->holders == 0 && (idlest == NULL || forwarder->used_ns < idlest->used_ns)) idlest = forwarder;
     }
-    if (forwarder == NULL && count >= FORWARDERS_MAX && idlest == NULL) {
+    const bool is_full = forwarder == NULL && count >= forwarders_max(api);
+    if (is_full && idlest == NULL) {
         strcpy(why, "too many clients use other shards through this node; try again, or ask another node");
         return NULL;
     }
-    if (forwarder == NULL && count >= FORWARDERS_MAX) forwarder_close(idlest);
+    if (is_full) forwarder_close(idlest);
     if (forwarder == NULL && (forwarder = forwarder_open(api, name, why)) == NULL) return NULL;
     forwarder->holders++;
     forwarder->watches += for_watch;
@@ -171,23 +187,28 @@ void forwarder_release(struct forwarder *forwarder, bool for_watch)
 static void forward_ended(void *context, const struct lockstep_result *result)
 {
     const struct forward forward = *(struct forward *)context;
-    free(context);
+    pool_give(&forward.forwarder->budget, context);
+    /* One client's quota, or the end of its forwarder, must not keep other clients from a shard. */
+    if (forward.outage_ns != NULL && result->error != LOCKSTEP_EFULL && forward.forwarder->handles > 0 &&
+        forward_met_outage(result))
+        *forward.outage_ns = api_now_ns(forward.forwarder->api);
     if (forward.call == NULL) return;
     *forward.holder = NULL;
     forward.callback(forward.call, result);
 }
 
-int forward_begin(struct call *call, struct lockstep_client *client, const struct method_request *request,
-                  forward_callback *callback, struct forward **ret)
+int forward_begin(struct call *call, struct forwarder *forwarder, struct lockstep_client *client,
+                  const struct method_request *request, forward_callback *callback, uint64_t *ret_outage_ns,
+                  struct forward **ret)
 {
-    struct forward *forward = malloc(sizeof *forward);
+    struct forward *forward = pool_take(&forwarder->budget, sizeof *forward + 2 * request->bytes.bytes);
     int rc = forward != NULL ? client_request(client, request, forward_ended, forward) : LOCKSTEP_EFULL;
     if (rc != 0) {
-        free(forward);
+        pool_give(&forwarder->budget, forward);
         return rc;
     }
     call->connection->api->counters.forwarded++;
-    *forward = (struct forward){call, callback, ret};
+    *forward = (struct forward){call, forwarder, callback, ret_outage_ns, ret};
     *ret = forward;
     return 0;
 }

@@ -26,9 +26,13 @@ void forwarders_close(struct api *api);
 /* A request that runs. Its call may end first. */
 struct forward;
 typedef void forward_callback(struct call *call, const struct lockstep_result *result);
-/* client  forwarder_client(), or one of its shards. *ret is set to NULL before the callback. Errors as lockstep_propose(). */
-int forward_begin(struct call *call, struct lockstep_client *client, const struct method_request *request,
-                  forward_callback *callback, struct forward **ret);
+/* The request counts towards the node's memory until it has ended. Errors as lockstep_propose().
+ * client         forwarder_client(), or one of its shards
+ * ret_outage_ns  NULL, or gets the time if the shard does not answer, also after the call's end
+ * ret            is set to NULL before the callback */
+int forward_begin(struct call *call, struct forwarder *forwarder, struct lockstep_client *client,
+                  const struct method_request *request, forward_callback *callback, uint64_t *ret_outage_ns,
+                  struct forward **ret);
 void forward_abandon(struct forward *forward); /* takes NULL */
 
 /* A number that changes when a job comes into this queue, at any shard. A change may be missed. */

@@ -142,7 +142,7 @@ static void entity_watch_upstream_ended(void *context, const struct lockstep_res
         (struct lockstep_result){.error = result->error, .fate = LOCKSTEP_NOT_APPENDED, .text = watch->failure_text};
     snprintf(watch->failure_text, sizeof watch->failure_text, "%s", result->text);
     /* One entity may have left the silent shard. If it has not, Show ends the call. */
-    const bool is_silent = result->error != LOCKSTEP_EFULL && !forward_error_is_final(call, result->error);
+    const bool is_silent = result->error != LOCKSTEP_EFULL && !forward_error_is_final(result->error, true);
     entity_watch_change(call, watch->has_key && is_silent ? WATCH_SHOWING : WATCH_ENDING);
 }
 
@@ -302,9 +302,9 @@ static void entity_watch_show(struct call *call)
     if (node_shards(api->node) != 0 &&
         node_bucket_served_epoch(api->node, target_of_request(KIND_SHOW, request).bucket) == 0) {
         if (!entity_watch_hold_forwarder(call)) return;
-        int rc = forward_begin(call, forwarder_client(watch->forwarder),
+        int rc = forward_begin(call, watch->forwarder, forwarder_client(watch->forwarder),
                                &(struct method_request){KIND_SHOW, request, .deadline_ms = SHOW_DEADLINE_MS},
-                               entity_watch_forwarded, &watch->forward);
+                               entity_watch_forwarded, NULL, &watch->forward);
         if (rc != 0) call_fail(call, rc, "the watch");
         return;
     }

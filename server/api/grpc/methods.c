@@ -315,8 +315,9 @@ static struct lockstep_client *take_choose_shard(struct call *call, struct locks
         m->take.nth = api->methods.take_turn++; /* so no shard's jobs wait for ever */
     }
     struct lockstep_client *client = lockstep_client_shard(root, m->take.nth %= MAX(count, 1), &number);
-    if (client != NULL && (m->take.sees_jobs || api_now_ns(api) >= api->methods.avoided_until_ns[m->take.nth]))
-        return client;
+    const uint64_t outage_ns = api->methods.outage_ns[m->take.nth];
+    const bool is_avoided = outage_ns != 0 && api_now_ns(api) < outage_ns + (uint64_t)WAIT_FAILING_MS * API_MS;
+    if (client != NULL && (m->take.sees_jobs || !is_avoided)) return client;
     take_found_nothing(call, 0);
     return NULL;
 }
@@ -354,13 +355,9 @@ void method_call_answered(struct call *call, const struct reply *answer)
 static void method_call_forwarded(struct call *call, const struct lockstep_result *result)
 {
     struct method_call *m = call->method_call;
-    struct api *api = method_call_api(call);
-    const bool is_outage =
-        result->error != 0 ? !forward_error_is_final(call, result->error) : result->code == LOCKSTEP_FENCED;
+    const bool is_outage = forward_met_outage(result);
     if (m->kind == KIND_TAKE && is_outage) { /* a shard that does not answer must not hold up the jobs of others */
         call->may_be_applied |= result->fate == LOCKSTEP_UNKNOWN;
-        if (result->error != LOCKSTEP_EFULL) /* one client's quota must not keep other clients from a shard */
-            api->methods.avoided_until_ns[m->take.nth] = api_now_ns(api) + (uint64_t)WAIT_FAILING_MS * API_MS;
         take_found_nothing(call, 0);
     } else if (result->error == 0 || result->code == LOCKSTEP_PENDING) {
         method_call_conclude(call,
@@ -397,7 +394,8 @@ static int method_call_forward(struct call *call, struct method_request request)
     request.idempotency_key = call->key.seq != 0 && m->kind == KIND_ASK ? m->key : NULL;
     request.key_is_brief = call->key_is_brief;
     request.leaves_reply = !m->is_waiting;
-    return forward_begin(call, client, &request, method_call_forwarded, &m->forward);
+    uint64_t *outage_ns = m->kind == KIND_TAKE ? &method_call_api(call)->methods.outage_ns[m->take.nth] : NULL;
+    return forward_begin(call, m->forwarder, client, &request, method_call_forwarded, outage_ns, &m->forward);
 }
 
 /* As in SV3, a query's response does not cross the link between nodes. */

@@ -160,7 +160,8 @@ struct method_calls {
     uint32_t count, waiting;          /* without the watches; those that wait for a reply or a job */
     uint32_t asking;                  /* waiting calls whose request is in the node */
     uint32_t take_turn;
-    uint64_t avoided_until_ns[SHARDS_MAX]; /* Take leaves out the nth shard, which has failed */
+    uint64_t
+        outage_ns[SHARDS_MAX]; /* when the nth shard last failed a Take; Take then leaves that shard out for a while */
     struct buffer scratch;
 };
 

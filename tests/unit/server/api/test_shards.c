@@ -33,7 +33,7 @@ static struct access tables[SHARDS];
 static uint64_t waiting_jobs[SHARDS];
 static log_position
     removed_at; /* not 0: the map says that the near shard has all buckets, and that the owner was removed here */
-static bool has_relay_certificate;
+static bool has_relay_certificate, is_owner_frozen;
 static struct client *client;
 
 static void relay_files(void *context, struct lockstep_client_options *ret)
@@ -55,6 +55,7 @@ static void begin(void)
     contexts[ANN] = certificates_context(&certificates, HOLDER_CLIENT, "ann");
     contexts[RELAY] = certificates_context(&certificates, HOLDER_CLIENT, "relay");
     has_relay_certificate = true;
+    is_owner_frozen = false;
     removed_at = 0;
     for (unsigned i = 0; i < SHARDS; i++) {
         struct rig *rig = &rigs[i];
@@ -123,7 +124,7 @@ static bool answer_routine(unsigned shard)
 static void run_for_a_moment(void)
 {
     clock_advance_ms(5);
-    for (unsigned shard = 0; shard < SHARDS; shard++) {
+    for (unsigned shard = 0; shard < (is_owner_frozen ? OWNER : SHARDS); shard++) {
         rig_settle(&rigs[shard]);
         while (fake_open_count(&rigs[shard].node) > 0 && answer_routine(shard)) {
         }
@@ -307,6 +308,25 @@ TEST(node_that_stops_does_not_wait_for_a_reply_at_another_shard) /* SV17 */
     rig_expect_error(call, GRPC_UNAVAILABLE, "pending", PENDING);
 }
 
+TEST(forwarded_request_counts_as_memory_of_the_node_after_its_call_has_ended) /* SV18 */
+{
+    static char fields[200000];
+    const struct pb_ask_request ask = {
+        word_of("order/1"), word_of("place"), {memset(fields, ' ', sizeof fields), sizeof fields}, 0};
+    static char bytes[sizeof fields + 64];
+    struct grpc_client_call *call;
+    client->calls[0] = (struct client_call){0};
+    ck_assert_int_eq(grpc_client_start(client->grpc, ASK_PATH, 0, NULL, 0, &client->calls[0], &call), 0);
+    ck_assert_int_eq(grpc_client_message(call, (uint8_t *)bytes, (size_t)(pb_write(bytes, &ask) - bytes)), 0);
+    grpc_client_half_close(call);
+    (void)await_request(owner, KIND_ASK);
+    grpc_client_cancel(call);
+    RUN_UNTIL(near->api->methods.count == 0);
+    const size_t held = near->api->pool.bytes;
+    answer(owner, KIND_ASK, 0, PLACED);
+    RUN_UNTIL(near->api->pool.bytes + sizeof fields <= held);
+}
+
 /* --- jobs --- */
 
 TEST_LOOP(take_finds_the_job_of_any_shard_and_waits_for_one, 0, SHARDS) /* SV18 */
@@ -331,6 +351,22 @@ TEST(shard_that_does_not_answer_holds_up_no_job_of_another_shard) /* SV18 */
     waiting_jobs[NEAR] = 1;
     for (unsigned i = 0; i < 4; i++) {
         const struct client_call *call = start(pb_method_of(KIND_TAKE)->path, TAKE, 0, NULL);
+        answer(near, KIND_TAKE, 0, JOBS);
+        expect_response(call, JOBS);
+    }
+}
+
+TEST(takes_with_short_deadlines_learn_to_leave_out_a_frozen_shard) /* SV18 */
+{
+    const char *path = pb_method_of(KIND_TAKE)->path;
+    is_owner_frozen = true;
+    for (unsigned i = 0; i < 6; i++) {
+        const struct client_call *call = start(path, TAKE, 300, NULL);
+        RUN_UNTIL(call->ends == 1);
+    }
+    waiting_jobs[NEAR] = 1;
+    for (unsigned i = 0; i < 2 * SHARDS; i++) {
+        const struct client_call *call = start(path, TAKE, 300, NULL);
         answer(near, KIND_TAKE, 0, JOBS);
         expect_response(call, JOBS);
     }
