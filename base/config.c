@@ -8,15 +8,14 @@
 #include "base/arena.h"
 #include "base/assert.h"
 #include "base/text.h"
+#include "base/word.h"
 #include "lockstep/errors.h"
 
 #include <errno.h>
-#include <fcntl.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
 struct config {
     struct arena arena; /* holds all values and strings of the tree */
@@ -38,8 +37,7 @@ struct parser {
 
 /* A name in a key or a table header. */
 struct name {
-    const char *text;
-    size_t bytes;
+    struct word word;
     struct config_place place;
 };
 
@@ -60,40 +58,23 @@ static struct config_place place_of(struct parser *p, const char *at)
 
 /* Write a single line. Control characters, which a quoted name may contain, become '?'. A text that
  * is too long is truncated. */
-static void complain(const char *name, struct config_place place, struct config_error *error, const char *format,
-                     va_list arguments) __attribute__((format(printf, 4, 0)));
-static void complain(const char *name, struct config_place place, struct config_error *error, const char *format,
-                     va_list arguments)
+int config_complain(const struct config *config, struct config_place place, struct config_error *error,
+                    const char *format, ...)
 {
-    int used = snprintf(error->text, sizeof error->text, "%s:%u:%u: ", name, place.line, place.column);
+    va_list arguments;
+    va_start(arguments, format);
+    int used = snprintf(error->text, sizeof error->text, "%s:%u:%u: ", config->name, place.line, place.column);
     if (used > 0 && (size_t)used < sizeof error->text) {
         vsnprintf(error->text + used, sizeof error->text - (size_t)used, format, arguments);
     }
+    va_end(arguments);
     for (char *c = error->text; *c != '\0'; c++) {
         if ((unsigned char)*c < 0x20 || *c == 0x7f) *c = '?';
     }
-}
-
-void config_complain(const struct config *config, struct config_place place, struct config_error *error,
-                     const char *format, ...)
-{
-    va_list arguments;
-    va_start(arguments, format);
-    complain(config->name, place, error, format, arguments);
-    va_end(arguments);
-}
-
-/* ret  always LOCKSTEP_EINVAL, so that callers can write `return fail(...)` */
-static int fail_at(struct parser *p, struct config_place place, const char *format, ...)
-    __attribute__((format(printf, 3, 4)));
-static int fail_at(struct parser *p, struct config_place place, const char *format, ...)
-{
-    va_list arguments;
-    va_start(arguments, format);
-    complain(p->config->name, place, p->error, format, arguments);
-    va_end(arguments);
     return LOCKSTEP_EINVAL;
 }
+
+#define fail_at(p, place, ...) config_complain((p)->config, place, (p)->error, __VA_ARGS__)
 
 /* The character at `at`, which clean() has checked; 0 = the end. */
 static uint32_t parser_character(const struct parser *p)
@@ -139,8 +120,7 @@ static char peek(const struct parser *p)
 
 static bool starts_with(const struct parser *p, const char *prefix)
 {
-    size_t bytes = strlen(prefix);
-    return (size_t)(p->end - p->at) >= bytes && memcmp(p->at, prefix, bytes) == 0;
+    return word_take(&(struct word){p->at, (size_t)(p->end - p->at)}, prefix);
 }
 
 static void skip_blanks(struct parser *p)
@@ -209,40 +189,26 @@ static void append_child(struct config_value *parent, struct config_value *child
     parent->as.children.count++;
 }
 
-static bool is_name(const struct config_value *value, const struct name *name)
-{
-    return strncmp(value->key, name->text, name->bytes) == 0 && value->key[name->bytes] == '\0';
-}
-
-static struct config_value *find_named(const struct config_value *table, const struct name *name)
+static struct config_value *find_named(const struct config_value *table, struct word key)
 {
     struct config_value *child = table->as.children.first;
-    while (child != NULL && !is_name(child, name)) child = child->next;
+    while (child != NULL && !word_is(key, child->key)) child = child->next;
     return child;
 }
 
 /* ---- strings ---- */
-
-static int hex_digit(char c)
-{
-    if (c >= '0' && c <= '9') return c - '0';
-    if (c >= 'a' && c <= 'f') return c - 'a' + 10;
-    if (c >= 'A' && c <= 'F') return c - 'A' + 10;
-    return -1;
-}
 
 /* Parse \uXXXX or \UXXXXXXXX; `at` is on the u. */
 static int parse_unicode_escape(struct parser *p, char *to, size_t *ret_bytes)
 {
     struct config_place place = place_of(p, p->at - 1);
     int digits = *p->at++ == 'u' ? 4 : 8;
+    uint8_t bytes[4];
+    if (p->end - p->at < digits || !text_parse_hex(p->at, (size_t)digits, bytes))
+        return fail_at(p, place, "an escape with fewer than %d hexadecimal digits; add zeros", digits);
+    p->at += digits;
     uint32_t code = 0;
-    for (int i = 0; i < digits; i++) {
-        int digit = hex_digit(peek(p));
-        if (digit < 0) return fail_at(p, place, "an escape with fewer than %d hexadecimal digits; add zeros", digits);
-        code = code << 4 | (uint32_t)digit;
-        p->at++;
-    }
+    for (int i = 0; i < digits / 2; i++) code = code << 8 | bytes[i];
     if (code > 0x10ffff || (code >= 0xd800 && code <= 0xdfff)) {
         return fail_at(p, place, "an escape that is no Unicode character; write one of U+0001 to U+10FFFF");
     }
@@ -271,7 +237,7 @@ static int parse_escape(struct parser *p, char *to, size_t *ret_bytes)
 
 /* Parse a "basic" or 'literal' string; `at` is on the opening quote. The text is stored in the arena
  * and ends with NUL. */
-static int parse_string(struct parser *p, const char **ret, size_t *ret_bytes)
+static int parse_string(struct parser *p, struct word *ret)
 {
     char quote = *p->at;
     if (starts_with(p, "\"\"\"") || starts_with(p, "'''")) {
@@ -301,8 +267,7 @@ static int parse_string(struct parser *p, const char **ret, size_t *ret_bytes)
     lk_assert(p->at == close);
     p->at++;
     text[bytes] = '\0';
-    *ret = text;
-    *ret_bytes = bytes;
+    *ret = (struct word){text, bytes};
     return 0;
 }
 
@@ -316,22 +281,21 @@ static bool is_bare(char c)
 static int parse_name(struct parser *p, struct name *ret)
 {
     ret->place = place_of(p, p->at);
-    if (peek(p) == '"' || peek(p) == '\'') return parse_string(p, &ret->text, &ret->bytes);
+    if (peek(p) == '"' || peek(p) == '\'') return parse_string(p, &ret->word);
     const char *start = p->at;
     while (is_bare(peek(p))) p->at++;
     if (p->at == start) return fail(p, "a name is missing; write letters, digits, - and _, or a \"quoted name\"");
-    ret->text = start;
-    ret->bytes = (size_t)(p->at - start);
+    ret->word = word_between(start, p->at);
     return 0;
 }
 
 static void add_named(struct parser *p, struct config_value *table, const struct name *name, struct config_value *value)
 {
     value->key_place = name->place;
-    char *key = arena_allocate(&p->config->arena, name->bytes + 1);
+    char *key = arena_allocate(&p->config->arena, name->word.bytes + 1);
     lk_assert(key != NULL); /* tree_bytes() reserved the memory */
-    memcpy(key, name->text, name->bytes);
-    key[name->bytes] = '\0';
+    memcpy(key, name->word.text, name->word.bytes);
+    key[name->word.bytes] = '\0';
     value->key = key;
     append_child(table, value);
 }
@@ -409,13 +373,12 @@ static int parse_value(struct parser *p, uint32_t depth, struct config_value **r
     struct config_place place = place_of(p, p->at);
     char c = peek(p);
     if (c == '"' || c == '\'') {
-        const char *text;
-        size_t bytes;
-        int rc = parse_string(p, &text, &bytes);
+        struct word string;
+        int rc = parse_string(p, &string);
         if (rc == 0) rc = new_value(p, CONFIG_STRING, place, ret);
         if (rc != 0) return rc;
-        (*ret)->as.string.text = text;
-        (*ret)->as.string.bytes = bytes;
+        (*ret)->as.string.text = string.text;
+        (*ret)->as.string.bytes = string.bytes;
         return 0;
     }
     if (c == '[') return parse_array(p, depth, ret);
@@ -441,13 +404,13 @@ static int parse_pair(struct parser *p)
     if (rc != 0) return rc;
     skip_blanks(p);
     if (peek(p) == '.') return fail(p, "dotted keys are not supported; write the key under a [table] header");
-    if (peek(p) != '=') return fail(p, "no = after the key '%.*s'; write key = value", (int)name.bytes, name.text);
+    if (peek(p) != '=') return fail(p, "no = after the key '%.*s'; write key = value", WORD_WHOLE(name.word));
     p->at++;
     skip_blanks(p);
-    const struct config_value *earlier = find_named(p->table, &name);
+    const struct config_value *earlier = find_named(p->table, name.word);
     if (earlier != NULL) {
-        return fail_at(p, name.place, "'%.*s' is already set in line %u; keep only one of the two", (int)name.bytes,
-                       name.text, earlier->key_place.line);
+        return fail_at(p, name.place, "'%.*s' is already set in line %u; keep only one of the two",
+                       WORD_WHOLE(name.word), earlier->key_place.line);
     }
     struct config_value *value;
     rc = parse_value(p, 0, &value);
@@ -459,10 +422,10 @@ static int parse_pair(struct parser *p)
 /* Enter the table called `name` inside `table`. Make this table if it is new. */
 static int enter_table(struct parser *p, struct config_value *table, const struct name *name, struct config_value **ret)
 {
-    struct config_value *below = find_named(table, name);
+    struct config_value *below = find_named(table, name->word);
     if (below != NULL && below->type != CONFIG_TABLE) {
         return fail_at(p, name->place, "'%.*s' is already %s in line %u; choose another name for the table",
-                       (int)name->bytes, name->text, config_type_name(below->type), below->key_place.line);
+                       WORD_WHOLE(name->word), config_type_name(below->type), below->key_place.line);
     }
     if (below == NULL) {
         int rc = new_value(p, CONFIG_TABLE, name->place, &below);
@@ -561,11 +524,9 @@ static size_t tree_bytes(size_t name_bytes, size_t text_bytes)
 
 int config_parse(const char *name, const char *text, size_t bytes, struct config **ret, struct config_error *error)
 {
-    if (bytes > CONFIG_BYTES_MAX) {
-        snprintf(error->text, sizeof error->text, "%s:1:1: more than %d bytes, over the limit; write less", name,
-                 CONFIG_BYTES_MAX);
-        return LOCKSTEP_EINVAL;
-    }
+    if (bytes > CONFIG_BYTES_MAX)
+        return text_fail(LOCKSTEP_EINVAL, error->text, sizeof error->text,
+                         "%s:1:1: more than %d bytes, over the limit; write less", name, CONFIG_BYTES_MAX);
     struct config *config = calloc(1, sizeof *config);
     size_t name_bytes = strlen(name);
     if (config == NULL || !arena_open(&config->arena, tree_bytes(name_bytes, bytes))) {
@@ -601,41 +562,19 @@ int config_parse(const char *name, const char *text, size_t bytes, struct config
     return 0;
 }
 
-/* Read up to `capacity` bytes of the file. */
-static int read_whole_file(int fd, char *to, size_t capacity, size_t *ret_bytes)
-{
-    size_t bytes = 0;
-    while (bytes < capacity) {
-        ssize_t got = read(fd, to + bytes, capacity - bytes);
-        if (got == 0) break;
-        if (got < 0 && errno == EINTR) continue;
-        if (got < 0) return LOCKSTEP_EIO;
-        bytes += (size_t)got;
-    }
-    *ret_bytes = bytes;
-    return 0;
-}
-
 int config_read(const char *path, struct config **ret, struct config_error *error)
 {
-    int rc = LOCKSTEP_EIO;
     /* one byte more than allowed, so that config_parse() notices and refuses a longer file */
-    size_t capacity = CONFIG_BYTES_MAX + 1, bytes = 0;
-    char *text = NULL;
-    int fd = open(path, O_RDONLY | O_CLOEXEC);
-    if (fd < 0) goto fail_errno;
-    text = malloc(capacity);
-    if (text == NULL) goto fail_errno;
-    rc = read_whole_file(fd, text, capacity, &bytes);
-    if (rc != 0) goto fail_errno;
-    rc = config_parse(path, text, bytes, ret, error);
-    goto out;
-fail_errno:
-    snprintf(error->text, sizeof error->text, "%s: cannot be read: %s; give the path of a readable file", path,
-             strerror(errno));
-out:
+    const size_t capacity = CONFIG_BYTES_MAX + 1;
+    FILE *file = fopen(path, "re");
+    char *text = file != NULL ? malloc(capacity) : NULL;
+    size_t bytes = text != NULL ? fread(text, 1, capacity, file) : 0;
+    int rc = text != NULL && !ferror(file)
+                 ? config_parse(path, text, bytes, ret, error)
+                 : text_fail(LOCKSTEP_EIO, error->text, sizeof error->text,
+                             "%s: cannot be read: %s; give the path of a readable file", path, strerror(errno));
     free(text);
-    if (fd >= 0) close(fd);
+    if (file != NULL) (void)fclose(file);
     return rc;
 }
 
@@ -659,7 +598,7 @@ const char *config_name(const struct config *config)
 const struct config_value *config_find(const struct config_value *table, const char *key)
 {
     lk_assert(table->type == CONFIG_TABLE);
-    return find_named(table, &(struct name){.text = key, .bytes = strlen(key)});
+    return find_named(table, word_of(key));
 }
 
 const char *config_type_name(enum config_type type)

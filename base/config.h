@@ -86,8 +86,8 @@ const struct config_value *config_find(const struct config_value *table, const c
 /* "a string", "a table" and so on, for messages. */
 const char *config_type_name(enum config_type type);
 
-/* Fill error with the place and a formatted `problem; advice`. */
-void config_complain(const struct config *config, struct config_place place, struct config_error *error,
-                     const char *format, ...) __attribute__((format(printf, 4, 5)));
+/* Fill error with the place and a formatted `problem; advice`. Returns LOCKSTEP_EINVAL. */
+int config_complain(const struct config *config, struct config_place place, struct config_error *error,
+                    const char *format, ...) __attribute__((format(printf, 4, 5)));
 
 #endif

@@ -141,15 +141,6 @@ void json_id(struct json *json, const char *key, uint64_t id)
     json_text(json, key, text);
 }
 
-static void json_put_base64(struct json *json, const uint8_t *bytes, size_t count)
-{
-    char four[4];
-    json_put(json, "\"", 1);
-    for (size_t i = 0; i < count; i += 3)
-        json_put(json, four, (size_t)(text_write_base64(four, bytes + i, count - i < 3 ? count - i : 3) - four));
-    json_put(json, "\"", 1);
-}
-
 void json_bytes(struct json *json, const char *key, const uint8_t *bytes, size_t count)
 {
     size_t valid = 0;
@@ -159,8 +150,11 @@ void json_bytes(struct json *json, const char *key, const uint8_t *bytes, size_t
         json_put_string(json, bytes, count);
         return;
     }
-    char name[64];
+    char name[64], four[4];
     snprintf(name, sizeof name, "%s_base64", key);
     json_value_begin(json, name);
-    json_put_base64(json, bytes, count);
+    json_put(json, "\"", 1);
+    for (size_t i = 0; i < count; i += 3)
+        json_put(json, four, (size_t)(text_write_base64(four, bytes + i, count - i < 3 ? count - i : 3) - four));
+    json_put(json, "\"", 1);
 }

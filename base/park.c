@@ -2,7 +2,6 @@
 /* park.c - see park.h. */
 #include "base/park.h"
 
-#include <limits.h>
 #include <linux/futex.h>
 #include <signal.h>
 #include <sys/syscall.h>
@@ -10,11 +9,6 @@
 #include <unistd.h>
 
 enum { AWAKE, ASLEEP, WOKEN };
-
-void park_open(struct park *park)
-{
-    atomic_init(&park->state, AWAKE);
-}
 
 void park_sleep(struct park *park, uint64_t ns)
 {

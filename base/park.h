@@ -13,10 +13,9 @@
 #include <stdint.h>
 
 struct park {
-    _Atomic uint32_t state;
+    _Atomic uint32_t state; /* begins as 0, which is AWAKE */
 };
 
-void park_open(struct park *park);
 /* Sleep until woken, or for at most ns. UINT64_MAX: no limit. */
 void park_sleep(struct park *park, uint64_t ns);
 void park_wake(struct park *park);

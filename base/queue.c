@@ -6,89 +6,11 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 static_assert(ATOMIC_LLONG_LOCK_FREE == 2, "64-bit atomics without a lock");
 
 enum { RECORD_BYTES_MAX = 65536 };
-
-static uint64_t power_of_two_from(uint64_t count)
-{
-    lk_assert(count > 0);
-    lk_assert(count <= UINT64_C(1) << 31);
-    uint64_t power = 1;
-    while (power < count) power *= 2;
-    return power;
-}
-
-static uint8_t *allocate(uint64_t count, size_t each_bytes)
-{
-    size_t line = QUEUE_CACHE_LINE_BYTES;
-    size_t bytes = ((size_t)count * each_bytes + line - 1) / line * line;
-    uint8_t *memory = aligned_alloc(line, bytes);
-    if (memory != NULL) memset(memory, 0, bytes); /* touch every page now, so that the data path has no page faults */
-    return memory;
-}
-
-bool spsc_open(struct spsc *queue, uint64_t capacity, size_t record_bytes)
-{
-    lk_assert(record_bytes > 0);
-    lk_assert(record_bytes <= RECORD_BYTES_MAX);
-    memset(queue, 0, sizeof *queue);
-    uint64_t rounded = power_of_two_from(capacity);
-    queue->records = allocate(rounded, record_bytes);
-    if (queue->records == NULL) return false;
-    queue->capacity = rounded;
-    queue->record_bytes = record_bytes;
-    return true;
-}
-
-void spsc_close(struct spsc *queue)
-{
-    free(queue->records);
-    memset(queue, 0, sizeof *queue);
-}
-
-static uint8_t *spsc_record(const struct spsc *queue, uint64_t number)
-{
-    return queue->records + (number & (queue->capacity - 1)) * queue->record_bytes;
-}
-
-uint64_t spsc_space(struct spsc *queue)
-{
-    /* relaxed: only this thread writes pushed */
-    uint64_t pushed = atomic_load_explicit(&queue->pushed, memory_order_relaxed);
-    /* acquire: pairs with the release in spsc_try_pop(). The consumer has copied the record out
-     * before we overwrite it. */
-    queue->popped_seen = atomic_load_explicit(&queue->popped, memory_order_acquire);
-    lk_assert(pushed - queue->popped_seen <= queue->capacity);
-    return queue->capacity - (pushed - queue->popped_seen);
-}
-
-bool spsc_try_push(struct spsc *queue, const void *record)
-{
-    /* relaxed: only this thread writes pushed */
-    uint64_t pushed = atomic_load_explicit(&queue->pushed, memory_order_relaxed);
-    if (pushed - queue->popped_seen == queue->capacity && spsc_space(queue) == 0) return false;
-    memcpy(spsc_record(queue, pushed), record, queue->record_bytes);
-    /* release: pairs with the acquire in spsc_try_pop(). The record must be visible before the counter. */
-    atomic_store_explicit(&queue->pushed, pushed + 1, memory_order_release);
-    return true;
-}
-
-bool spsc_try_pop(struct spsc *queue, void *ret_record)
-{
-    /* relaxed: only this thread writes popped */
-    uint64_t popped = atomic_load_explicit(&queue->popped, memory_order_relaxed);
-    if (popped == queue->pushed_seen) {
-        /* acquire: pairs with the release in spsc_try_push() */
-        queue->pushed_seen = atomic_load_explicit(&queue->pushed, memory_order_acquire);
-        if (popped == queue->pushed_seen) return false;
-    }
-    memcpy(ret_record, spsc_record(queue, popped), queue->record_bytes);
-    /* release: pairs with the acquire in spsc_space(). The record is copied before its place may be overwritten. */
-    atomic_store_explicit(&queue->popped, popped + 1, memory_order_release);
-    return true;
-}
 
 /* The sequence of an mpsc slot tells its state. sequence == number: free for push `number`. sequence == number + 1:
  * holds that record. After the pop, sequence becomes number + capacity: free for the push of the next lap. */
@@ -106,13 +28,17 @@ bool mpsc_open(struct mpsc *queue, uint64_t capacity, size_t record_bytes)
 {
     lk_assert(record_bytes > 0);
     lk_assert(record_bytes <= RECORD_BYTES_MAX);
+    lk_assert(capacity > 0);
+    lk_assert(capacity <= UINT64_C(1) << 31);
     memset(queue, 0, sizeof *queue);
-    uint64_t rounded = power_of_two_from(capacity);
     /* with a single slot, "holds record n" and "free for push n + 1" would be the same sequence */
-    if (rounded < 2) rounded = 2;
-    size_t slot_bytes = sizeof(uint64_t) + (record_bytes + 7) / 8 * 8;
-    queue->slots = allocate(rounded, slot_bytes);
+    uint64_t rounded = 2;
+    while (rounded < capacity) rounded *= 2;
+    size_t slot_bytes = sizeof(uint64_t) + howmany(record_bytes, 8) * 8;
+    size_t bytes = howmany(rounded * slot_bytes, QUEUE_CACHE_LINE_BYTES) * QUEUE_CACHE_LINE_BYTES;
+    queue->slots = aligned_alloc(QUEUE_CACHE_LINE_BYTES, bytes);
     if (queue->slots == NULL) return false;
+    memset(queue->slots, 0, bytes); /* touch every page now, so that the data path has no page faults */
     queue->capacity = rounded;
     queue->record_bytes = record_bytes;
     queue->slot_bytes = slot_bytes;

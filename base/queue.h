@@ -1,12 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* queue.h - bounded queues for fixed-size records between threads. Records are copied into the queue and out of it. If
+/* queue.h - a bounded queue for fixed-size records between threads. Records are copied into the queue and out of it. If
  * the queue is full, a push returns false and changes nothing.
- * Thread: struct spsc has one producer and one consumer. struct mpsc has any number of producers and one consumer.
+ * Thread: any number of producers and one consumer.
  * Owns: the records' memory (capacity * record size, rounded up), allocated at open.
- * Rules, worded in README.md: Q1 popped once and in order; Q2 never wait, never allocate; Q3 spsc space stays reserved.
+ * Rules, worded in README.md: Q1 popped once and in order; Q2 never wait, never allocate.
  * A push does not wake the consumer: wake a sleeping consumer after the push (eventfd, uv_async_send).
- * Source: Lamport's single-producer ring with cached counters (as in DPDK and Aeron); Vyukov's bounded MPMC queue,
- * simplified for a single consumer. */
+ * Source: Vyukov's bounded MPMC queue, simplified for a single consumer. */
 #ifndef LOCKSTEP_BASE_QUEUE_H
 #define LOCKSTEP_BASE_QUEUE_H
 
@@ -19,20 +18,6 @@ enum { QUEUE_CACHE_LINE_BYTES = 64 };
 
 /* The gaps keep the counters of producer and consumer on separate cache lines. alignas would do the same, but malloc()
  * would not respect the alignment of a struct that contains a queue. */
-struct spsc {
-    uint8_t *records;
-    uint64_t capacity; /* a power of two */
-    size_t record_bytes;
-    uint8_t gap_before_producer[QUEUE_CACHE_LINE_BYTES];
-    _Atomic uint64_t pushed; /* cannot overflow: nobody pushes 2^64 records */
-    /* the producer's copy of popped, which avoids reading the consumer's cache line on every push */
-    uint64_t popped_seen;
-    uint8_t gap_before_consumer[QUEUE_CACHE_LINE_BYTES];
-    _Atomic uint64_t popped;
-    uint64_t pushed_seen; /* the consumer's copy of pushed */
-    uint8_t gap_after[QUEUE_CACHE_LINE_BYTES];
-};
-
 struct mpsc {
     uint8_t *slots; /* capacity slots of {sequence u64, record, padding to 8 bytes} */
     uint64_t capacity;
@@ -48,25 +33,18 @@ struct mpsc {
  * record_bytes  1..65,536. Records are copied with memcpy
  * ret           false: no memory
  * Allocates. Call this before the threads start. */
-bool spsc_open(struct spsc *queue, uint64_t capacity, size_t record_bytes);
 bool mpsc_open(struct mpsc *queue, uint64_t capacity, size_t record_bytes);
 
 /* Call this after the threads have ended. Also takes a zeroed queue. */
-void spsc_close(struct spsc *queue);
 void mpsc_close(struct mpsc *queue);
 
 /* ret     false: the queue is full and unchanged
- * Thread  spsc: the producer. mpsc: any. O(1). */
-bool spsc_try_push(struct spsc *queue, const void *record);
+ * Thread  any. O(1). */
 bool mpsc_try_push(struct mpsc *queue, const void *record);
 
-/* ret     false: the queue is empty, and ret_record is unchanged. An mpsc queue also looks empty while the oldest push
+/* ret     false: the queue is empty, and ret_record is unchanged. The queue also looks empty while the oldest push
  *         is unfinished; its producer wakes the consumer after the push, so the consumer will look again
  * Thread  the consumer. O(1). */
-bool spsc_try_pop(struct spsc *queue, void *ret_record);
 bool mpsc_try_pop(struct mpsc *queue, void *ret_record);
-
-/* How many pushes are certain to succeed now (Q3). Thread: the producer. */
-uint64_t spsc_space(struct spsc *queue);
 
 #endif

@@ -33,27 +33,16 @@ static const struct unit durations[] = {
     {"d", UINT64_C(86400) * 1000000000},
 };
 
-/* Parse the digits at the start of text; ret_rest points past them. */
-static bool parse_digits(const char *text, uint64_t *ret, const char **ret_rest)
-{
-    uint64_t number = 0;
-    const char *at = text;
-    for (; *at >= '0' && *at <= '9'; at++) {
-        uint64_t digit = (uint64_t)(*at - '0');
-        if (number > (UINT64_MAX - digit) / 10) return false;
-        number = number * 10 + digit;
-    }
-    if (at == text) return false;
-    *ret = number;
-    *ret_rest = at;
-    return true;
-}
-
 static bool parse_with_unit(const char *text, const struct unit *units, size_t unit_count, uint64_t *ret)
 {
     uint64_t number = 0;
-    const char *rest = NULL;
-    if (!parse_digits(text, &number, &rest)) return false;
+    const char *rest = text;
+    for (; *rest >= '0' && *rest <= '9'; rest++) {
+        uint64_t digit = (uint64_t)(*rest - '0');
+        if (number > (UINT64_MAX - digit) / 10) return false;
+        number = number * 10 + digit;
+    }
+    if (rest == text) return false;
     for (size_t i = 0; i < unit_count; i++) {
         if (strcmp(rest, units[i].name) != 0) continue;
         if (number > UINT64_MAX / units[i].factor) return false;
@@ -65,11 +54,7 @@ static bool parse_with_unit(const char *text, const struct unit *units, size_t u
 
 bool text_parse_u64(const char *text, uint64_t *ret)
 {
-    uint64_t number = 0;
-    const char *rest = NULL;
-    if (!parse_digits(text, &number, &rest) || *rest != '\0') return false;
-    *ret = number;
-    return true;
+    return parse_with_unit(text, &(struct unit){"", 1}, 1, ret);
 }
 
 bool text_parse_bytes(const char *text, uint64_t *ret_bytes)

@@ -9,15 +9,10 @@
 #include "base/assert.h"
 
 /* With AddressSanitizer all blocks go back to the heap, so that a use after pool_give() is found. */
-#ifdef __has_feature
-#if __has_feature(address_sanitizer)
-#define POOL_SANITIZED 1
+#ifndef __has_feature
+#define __has_feature(name) 0
 #endif
-#endif
-#ifdef __SANITIZE_ADDRESS__
-#define POOL_SANITIZED 1
-#endif
-#ifdef POOL_SANITIZED
+#if defined(__SANITIZE_ADDRESS__) || __has_feature(address_sanitizer)
 static const bool keeps_blocks = false;
 #else
 static const bool keeps_blocks = true;

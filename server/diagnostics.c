@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* diagnostics.c - see log.h. Thread: any, and the thread that writes the lines.
+/* diagnostics.c - see diagnostics.h. Thread: any, and the thread that writes the lines.
  * O_NONBLOCK would not do instead of a thread: the flag would also apply to the shell and other nodes that share the
  * terminal. Nor would poll(): with several writers to a pipe, the pipe may be full again before the write. */
 #include "server/diagnostics.h"
@@ -167,7 +167,6 @@ int diagnostics_open(const char *node, int fd, bool debug, struct diagnostics **
     log->to_journal = log_is_journal(fd);
     (void)snprintf(log->node, sizeof log->node, "%s", node);
     if (!mpsc_open(&log->lines, DIAGNOSTICS_LINES_MAX, sizeof(struct line))) goto fail;
-    park_open(&log->park);
     if (park_thread_start(&log->thread, "ls-log", log_thread_run, log) != 0) goto fail;
     *ret = log;
     return 0;

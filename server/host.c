@@ -107,7 +107,6 @@ int host_open(const struct node_options *options, struct host **ret)
     host_read_backup_mark(&host->data, &host->facts);
     host->facts.memory_bytes_max = system_memory_bytes();
     host_look(host);
-    park_open(&host->park);
     if (park_thread_start(&host->thread, "ls-host", host_thread_run, host) != 0) {
         free(host);
         return LOCKSTEP_ENOMEM;

@@ -107,8 +107,7 @@ static const struct setting settings[] = {
      "shows their removal. Set this for one start only, when 'lockstep status' asks for it."},
     {"limits.command", KIND_BYTES, FIELD(node.command_bytes_max), KIB, ENTRY_BYTES_MAX - KIB, "1600KiB",
      "The largest command. Must be below a quarter of ring. A member with a small ring can lower this limit for the "
-     "whole "
-     "cluster."},
+     "whole cluster."},
     {"limits.ring", KIND_BYTES, FIELD(node.ring_bytes), 8 * MIB, TIB / 4, "64MiB",
      "The size of the ring buffer that keeps the newest log entries in memory. The smallest ring in the cluster limits "
      "how much may be uncommitted. The journal takes four times this size on disk, and the events for watchers half of "
@@ -124,8 +123,7 @@ static const struct setting settings[] = {
      "Keep the journal here instead of in the data directory. Each node creates a subdirectory with its own name."},
     {"storage.snapshot_after", KIND_BYTES, FIELD(node.snapshot_after_bytes), 4 * KIB, 64 * TIB, "64MiB",
      "Take a snapshot after this many bytes of log entries, or after four times the last snapshot's size if that is "
-     "more. The log keeps a quarter of this amount before the "
-     "snapshot."},
+     "more. The log keeps a quarter of this amount before the snapshot."},
     {"storage.snapshot_age", KIND_DURATION, FIELD(node.snapshot_age_ns), 1000 * MS, UINT64_C(365) * 86400000 * MS,
      "24h",
      "When the last snapshot is this old, the next log entry triggers a new snapshot. The log keeps no entry that is "
@@ -235,21 +233,16 @@ __attribute__((format(printf, 3, 4))) static int complain(struct reader *reader,
     va_start(arguments, format);
     (void)vsnprintf(text, sizeof text, format, arguments);
     va_end(arguments);
-    switch (source->origin) {
-    case ORIGIN_FILE:
-        config_complain(reader->config, source->place, &error, "%s", text);
-        (void)snprintf(reader->why, SERVER_WHY_BYTES_MAX, "%s", error.text);
-        break;
-    case ORIGIN_ENVIRONMENT:
-        environment_name(source->key, name);
-        (void)snprintf(reader->why, SERVER_WHY_BYTES_MAX, "%s: %s", name, text);
-        break;
-    case ORIGIN_FLAG: (void)snprintf(reader->why, SERVER_WHY_BYTES_MAX, "--%s: %s", source->key, text); break;
-    case ORIGIN_DEFAULT: /* a default conflicts with another value; the user can set both in the file */
-        (void)snprintf(reader->why, SERVER_WHY_BYTES_MAX, "%s: %s", config_name(reader->config), text);
-        break;
+    if (source->origin == ORIGIN_FILE) {
+        (void)config_complain(reader->config, source->place, &error, "%s", text);
+        return text_fail(LOCKSTEP_EINVAL, reader->why, SERVER_WHY_BYTES_MAX, "%s", error.text);
     }
-    return LOCKSTEP_EINVAL;
+    if (source->origin == ORIGIN_FLAG)
+        return text_fail(LOCKSTEP_EINVAL, reader->why, SERVER_WHY_BYTES_MAX, "--%s: %s", source->key, text);
+    if (source->origin == ORIGIN_ENVIRONMENT) environment_name(source->key, name);
+    /* If a default conflicts with another value, the user can set both in the file. */
+    return text_fail(LOCKSTEP_EINVAL, reader->why, SERVER_WHY_BYTES_MAX, "%s: %s",
+                     source->origin == ORIGIN_DEFAULT ? config_name(reader->config) : name, text);
 }
 
 static const struct source whole_file = {.origin = ORIGIN_DEFAULT};

@@ -9,6 +9,7 @@
 #include <stdlib.h>
 #include <sys/eventfd.h>
 #include <sys/mman.h>
+#include <sys/queue.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -24,13 +25,13 @@ struct process {
     uint64_t cpu_ns;       /* counted so far */
     unsigned owners;       /* the node and libuv; the last of them frees the struct */
     struct processes *all; /* NULL: the process is no longer in the list */
-    struct process *next;
+    LIST_ENTRY(process) link;
 };
 
 struct processes {
     uv_poll_t poll;
     int doorbell;
-    struct process *first;
+    LIST_HEAD(, process) list;
     struct version_id crashed; /* the version of the newest crash */
 };
 
@@ -71,9 +72,7 @@ static void process_exited(uv_process_t *handle, int64_t status, int signal)
 static void process_kill(struct process *process)
 {
     if (process->all == NULL) return;
-    struct process **link = &process->all->first;
-    while (*link != process) link = &(*link)->next;
-    *link = process->next;
+    LIST_REMOVE(process, link);
     process->all = NULL;
     if (process->face.ended == CAUSE_NONE) (void)uv_process_kill(&process->handle, SIGKILL);
 }
@@ -112,7 +111,6 @@ static bool process_map(struct process *process, int fd, const struct runner_set
     if (memory == MAP_FAILED) return false;
     process->page = memory;
     process->face.memory = (uint8_t *)memory + MACHINE_PAGE_BYTES;
-    for (unsigned thread = 0; thread < RUNNER_THREADS; thread++) park_open(&process->page->parks[thread]);
     channel_prepare(process->face.memory, setup);
     return true;
 }
@@ -162,15 +160,14 @@ int processes_start(struct processes *all, const char *directory, const struct r
         return LOCKSTEP_ENOMEM;
     }
     process->all = all;
-    process->next = all->first;
-    all->first = process;
+    LIST_INSERT_HEAD(&all->list, process, link);
     *ret = &process->face;
     return 0;
 }
 
 void processes_awake(struct processes *all)
 {
-    for (struct process *process = all->first; process != NULL; process = process->next) {
+    for (struct process *process = LIST_FIRST(&all->list); process != NULL; process = LIST_NEXT(process, link)) {
         process->page->loop_asleep = false;
         (void)atomic_exchange(&process->page->loop_woken, false);
     }
@@ -178,7 +175,7 @@ void processes_awake(struct processes *all)
 
 bool processes_let_sleep(struct processes *all)
 {
-    for (struct process *process = all->first; process != NULL; process = process->next) {
+    for (struct process *process = LIST_FIRST(&all->list); process != NULL; process = LIST_NEXT(process, link)) {
         process->page->loop_asleep = true;
         if (process->page->loop_woken) return false;
     }
@@ -188,7 +185,7 @@ bool processes_let_sleep(struct processes *all)
 uint64_t processes_spent_ns(struct processes *all)
 {
     uint64_t spent_ns = 0;
-    for (struct process *process = all->first; process != NULL; process = process->next) {
+    for (struct process *process = LIST_FIRST(&all->list); process != NULL; process = LIST_NEXT(process, link)) {
         clockid_t clock;
         struct timespec used;
         if (process->face.ended != CAUSE_NONE) continue; /* another process may have the pid by now */
@@ -234,6 +231,6 @@ static void processes_closed(uv_handle_t *handle)
 void processes_close(struct processes *all)
 {
     if (all == NULL) return;
-    while (all->first != NULL) process_kill(all->first);
+    while (!LIST_EMPTY(&all->list)) process_kill(LIST_FIRST(&all->list));
     uv_close((uv_handle_t *)&all->poll, processes_closed);
 }

@@ -58,7 +58,6 @@ int threads_open(threads_work *work, void *context, struct threads **ret)
     if (threads == NULL) return LOCKSTEP_ENOMEM;
     threads->work = work;
     threads->context = context;
-    for (enum node_thread which = NODE_LOOP; which < NODE_THREADS; which++) park_open(&threads->thread[which].park);
     *ret = threads; /* set before the threads run, because they may wake each other */
     threads->started = NODE_LOOP + 1;
     for (enum node_thread which = NODE_LOOP + 1; which < NODE_THREADS; which++) {

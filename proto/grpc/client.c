@@ -11,6 +11,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/queue.h>
 
 #include <nghttp2/nghttp2.h>
 
@@ -20,41 +21,30 @@
 #include "proto/grpc/session.h"
 
 struct grpc_client_call {
+    struct grpc_stream stream; /* must be first */
     struct grpc_client *client;
-    struct grpc_client_call *previous, *next;
+    LIST_ENTRY(grpc_client_call) link;
     void *user;
-    int32_t stream;
     bool ended;       /* the call has ended for the owner; no callbacks follow */
     bool sent;        /* the request's headers were sent */
     bool half_closed; /* this side sends no more messages */
-    bool deferred;    /* nghttp2 waits for client_call_resume() */
     bool was_full;    /* the owner waits for call_writable */
     int http_status;  /* 0 = not received */
     int status;       /* grpc-status; -1 = not received */
-    size_t window;    /* of the stream; widened for large messages */
-    size_t header_bytes;
-    struct grpc_inbox inbox;
-    struct grpc_outbox outbox;
-    char *message; /* decoded grpc-message; NULL = none */
+    char *message;    /* decoded grpc-message; NULL = none */
     size_t message_bytes;
-    struct grpc_pairs *pairs; /* NULL = none */
 };
 
 struct grpc_client {
     struct grpc_client_limits limits;
     struct grpc_client_ops ops;
     void *owner;
-    struct pool_budget protocol; /* nghttp2, calls and metadata; limited by the server's limit of calls */
-    struct pool_budget messages; /* received and waiting messages */
-    nghttp2_mem mem;
-    nghttp2_session *session;
-    struct grpc_client_call *calls;  /* includes ended calls */
-    struct grpc_client_call *recent; /* call of the previous frame */
-    uint32_t call_count;             /* calls that have not ended */
-    uint32_t stream_count;           /* length of the list `calls` */
-    struct grpc_rest rest;
+    struct grpc_session session;         /* the server's limit of calls bounds the budget `protocol` */
+    LIST_HEAD(, grpc_client_call) calls; /* includes ended calls */
+    uint32_t call_count;                 /* calls that have not ended */
+    uint32_t stream_count;               /* length of the list `calls` */
     bool call_full;
-    bool greeted, draining, failed;
+    bool greeted, draining;
     char authority[272];
 };
 
@@ -62,19 +52,6 @@ enum {
     STATUS_NONE = -1,
     MESSAGE_BYTES_MAX = 1008 /* longer texts of other servers are truncated; fills a block of the pool */
 };
-
-static struct grpc_client_call *client_call_find(struct grpc_client *client, int32_t stream)
-{
-    if (client->recent != NULL && client->recent->stream == stream) return client->recent;
-    struct grpc_client_call *call = nghttp2_session_get_stream_user_data(client->session, stream);
-    if (call != NULL) client->recent = call;
-    return call;
-}
-
-static void client_submitted(struct grpc_client *client, int rc)
-{
-    if (nghttp2_is_fatal(rc)) client->failed = true;
-}
 
 /* ---- the end of a call ---- */
 
@@ -106,14 +83,14 @@ static void end_by_server(struct grpc_client_call *call)
                     "the answer is not gRPC; is this a lockstep port?", false);
     } else if (call->status == STATUS_NONE) {
         end_locally(call, GRPC_INTERNAL, "the answer ended without a status", false);
-    } else if (call->status == GRPC_OK && !grpc_inbox_idle(&call->inbox)) {
+    } else if (call->status == GRPC_OK && !grpc_inbox_idle(&call->stream.inbox)) {
         end_locally(call, GRPC_INTERNAL, "the answer ends inside a message", false);
     } else {
         struct grpc_client_result result = {
             .status = call->status, .message = {call->message, call->message_bytes}, .from_server = true};
-        if (call->pairs != NULL) {
-            result.pairs = call->pairs->pair;
-            result.pair_count = call->pairs->count;
+        if (call->stream.metadata != NULL) {
+            result.pairs = call->stream.metadata->pair;
+            result.pair_count = call->stream.metadata->count;
         }
         end_call(call, &result);
     }
@@ -136,27 +113,16 @@ static void end_by_reset(struct grpc_client_call *call, uint32_t error)
 static void client_call_reset(struct grpc_client_call *call)
 {
     struct grpc_client *client = call->client;
-    client_submitted(client,
-                     nghttp2_submit_rst_stream(client->session, NGHTTP2_FLAG_NONE, call->stream, NGHTTP2_CANCEL));
+    grpc_session_submitted(&client->session, nghttp2_submit_rst_stream(client->session.http2, NGHTTP2_FLAG_NONE,
+                                                                       call->stream.id, NGHTTP2_CANCEL));
 }
 
 /* ---- receiving ---- */
 
-static int keep_pair(struct grpc_client_call *call, struct grpc_text name, struct grpc_text value)
-{
-    if (call->pairs == NULL) {
-        call->pairs = pool_take(&call->client->protocol, sizeof *call->pairs);
-        if (call->pairs == NULL) return NGHTTP2_ERR_CALLBACK_FAILURE;
-        grpc_pairs_init(call->pairs);
-    }
-    grpc_pairs_add(call->pairs, name, value);
-    return 0;
-}
-
 static int keep_message(struct grpc_client_call *call, struct grpc_text value)
 {
     if (call->message == NULL) {
-        call->message = pool_take(&call->client->protocol, MESSAGE_BYTES_MAX);
+        call->message = pool_take(&call->client->session.protocol, MESSAGE_BYTES_MAX);
         if (call->message == NULL) return NGHTTP2_ERR_CALLBACK_FAILURE;
     }
     call->message_bytes = grpc_percent_decode(value, call->message, MESSAGE_BYTES_MAX);
@@ -178,8 +144,9 @@ static int small_number(struct grpc_text text, int fallback)
 static int client_on_begin_headers(nghttp2_session *session, const nghttp2_frame *frame, void *user)
 {
     (void)session;
-    struct grpc_client_call *call = client_call_find(user, frame->hd.stream_id);
-    if (call != NULL) call->header_bytes = 0;
+    struct grpc_client *client = user;
+    struct grpc_client_call *call = grpc_session_find(&client->session, frame->hd.stream_id);
+    if (call != NULL) call->stream.header_bytes = 0;
     return 0;
 }
 
@@ -191,18 +158,19 @@ static int client_on_header(nghttp2_session *session, const nghttp2_frame *frame
     (void)flags;
     struct grpc_text name = {(const char *)name_bytes, name_count};
     struct grpc_text value = {(const char *)value_bytes, value_count};
-    struct grpc_client_call *call = client_call_find(user, frame->hd.stream_id);
+    struct grpc_client *client = user;
+    struct grpc_client_call *call = grpc_session_find(&client->session, frame->hd.stream_id);
     if (call == NULL || call->ended) return 0;
-    call->header_bytes += name_count + value_count + 32;
-    if (call->header_bytes > GRPC_HEADER_LIST_BYTES_MAX) return 0;
+    call->stream.header_bytes += name_count + value_count + 32;
+    if (call->stream.header_bytes > GRPC_HEADER_LIST_BYTES_MAX) return 0;
     if (grpc_text_equals(name, "grpc-status"))
         call->status = small_number(value, GRPC_UNKNOWN);
     else if (grpc_text_equals(name, ":status"))
         call->http_status = small_number(value, 0);
     else if (grpc_text_equals(name, "grpc-message"))
         return keep_message(call, value);
-    else if (grpc_pairs_wanted(name))
-        return keep_pair(call, name, value);
+    else
+        return grpc_stream_keep_header(&client->session, &call->stream, name, value);
     return 0;
 }
 
@@ -218,7 +186,7 @@ static int client_on_frame(nghttp2_session *session, const nghttp2_frame *frame,
     if (frame->hd.type == NGHTTP2_SETTINGS) client->greeted = true;
     if (frame->hd.type != NGHTTP2_HEADERS && frame->hd.type != NGHTTP2_DATA) return 0;
     if ((frame->hd.flags & NGHTTP2_FLAG_END_STREAM) == 0) return 0;
-    struct grpc_client_call *call = client_call_find(client, frame->hd.stream_id);
+    struct grpc_client_call *call = grpc_session_find(&client->session, frame->hd.stream_id);
     if (call == NULL || call->ended) return 0;
     end_by_server(call);
     if (!call->half_closed)
@@ -244,14 +212,14 @@ static int client_on_data(nghttp2_session *session, uint8_t flags, int32_t strea
     struct grpc_client *client = user;
     int rc = nghttp2_session_consume_connection(session, n);
     if (rc != 0) return NGHTTP2_ERR_CALLBACK_FAILURE;
-    struct grpc_client_call *call = client_call_find(client, stream);
+    struct grpc_client_call *call = grpc_session_find(&client->session, stream);
     if (call == NULL) return 0;
     size_t prefixes_bytes = 0;
     while (!call->ended) {
         const uint8_t *message;
         size_t message_bytes;
-        rc = grpc_inbox_next(&call->inbox, &client->messages, client->limits.message_bytes_max, &bytes, &n, &message,
-                             &message_bytes);
+        rc = grpc_inbox_next(&call->stream.inbox, &client->session.messages, client->limits.message_bytes_max, &bytes,
+                             &n, &message, &message_bytes);
         if (rc < 0) answer_refused(call, rc);
         if (rc <= 0) break;
         prefixes_bytes += GRPC_PREFIX_BYTES;
@@ -259,7 +227,7 @@ static int client_on_data(nghttp2_session *session, uint8_t flags, int32_t strea
     }
     if (call->ended) return 0;
     if (prefixes_bytes > 0) rc = nghttp2_session_consume_stream(session, stream, prefixes_bytes);
-    if (rc == 0) rc = grpc_session_window_fits(session, stream, &call->inbox, &call->window);
+    if (rc == 0) rc = grpc_stream_fit_window(&client->session, &call->stream);
     return rc == 0 ? 0 : NGHTTP2_ERR_CALLBACK_FAILURE;
 }
 
@@ -267,7 +235,8 @@ static int client_on_frame_sent(nghttp2_session *session, const nghttp2_frame *f
 {
     (void)session;
     if (frame->hd.type != NGHTTP2_HEADERS) return 0;
-    struct grpc_client_call *call = client_call_find(user, frame->hd.stream_id);
+    struct grpc_client *client = user;
+    struct grpc_client_call *call = grpc_session_find(&client->session, frame->hd.stream_id);
     if (call != NULL) call->sent = true;
     return 0;
 }
@@ -275,24 +244,17 @@ static int client_on_frame_sent(nghttp2_session *session, const nghttp2_frame *f
 static void client_call_free(struct grpc_client_call *call)
 {
     struct grpc_client *client = call->client;
-    grpc_inbox_close(&call->inbox, &client->messages);
-    grpc_outbox_close(&call->outbox);
-    pool_give(&client->protocol, call->message);
-    pool_give(&client->protocol, call->pairs);
-    if (call->previous != NULL)
-        call->previous->next = call->next;
-    else
-        client->calls = call->next;
-    if (call->next != NULL) call->next->previous = call->previous;
-    if (client->recent == call) client->recent = NULL;
+    LIST_REMOVE(call, link);
     client->stream_count--;
-    pool_give(&client->protocol, call);
+    pool_give(&client->session.protocol, call->message);
+    grpc_stream_free(&client->session, &call->stream);
 }
 
 static int client_on_close(nghttp2_session *session, int32_t stream, uint32_t error, void *user)
 {
     (void)session;
-    struct grpc_client_call *call = client_call_find(user, stream);
+    struct grpc_client *client = user;
+    struct grpc_client_call *call = grpc_session_find(&client->session, stream);
     if (call == NULL) return 0;
     if (!call->ended) end_by_reset(call, error);
     client_call_free(call);
@@ -308,35 +270,28 @@ static ssize_t read_messages(nghttp2_session *session, int32_t stream, uint8_t *
     (void)stream;
     (void)user;
     struct grpc_client_call *call = source->ptr;
-    size_t used = grpc_outbox_read(&call->outbox, to, capacity);
-    if (call->outbox.bytes == 0 && call->half_closed) {
+    size_t used = grpc_outbox_read(&call->stream.outbox, to, capacity);
+    if (call->stream.outbox.bytes == 0 && call->half_closed) {
         *flags |= NGHTTP2_DATA_FLAG_EOF;
     } else if (used == 0) {
-        call->deferred = true;
+        call->stream.deferred = true;
         return NGHTTP2_ERR_DEFERRED;
     }
     return (ssize_t)used;
-}
-
-static void client_call_resume(struct grpc_client_call *call)
-{
-    if (!call->deferred) return;
-    call->deferred = false;
-    client_submitted(call->client, nghttp2_session_resume_data(call->client->session, call->stream));
 }
 
 int grpc_client_start(struct grpc_client *client, const char *path, uint64_t timeout_ns, const struct grpc_pair *pairs,
                       size_t pair_count, void *user, struct grpc_client_call **ret)
 {
     lk_assert(pair_count <= GRPC_PAIRS_MAX);
-    if (client->failed || client->draining) return LOCKSTEP_ECLOSED;
+    if (client->session.failed || client->draining) return LOCKSTEP_ECLOSED;
     if (client->stream_count >=
-        nghttp2_session_get_remote_settings(client->session, NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS))
+        nghttp2_session_get_remote_settings(client->session.http2, NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS))
         return LOCKSTEP_EFULL;
-    struct grpc_client_call *call = pool_take(&client->protocol, sizeof *call);
+    struct grpc_client_call *call = pool_take(&client->session.protocol, sizeof *call);
     if (call == NULL) return LOCKSTEP_EFULL;
     *call = (struct grpc_client_call){
-        .client = client, .user = user, .status = STATUS_NONE, .window = client->limits.call_window_bytes};
+        .client = client, .user = user, .status = STATUS_NONE, .stream.window = client->limits.call_window_bytes};
 
     nghttp2_nv nv[GRPC_PAIRS_MAX + 8];
     size_t count = 0;
@@ -354,16 +309,14 @@ int grpc_client_start(struct grpc_client *client, const char *path, uint64_t tim
     }
     for (size_t i = 0; i < pair_count; i++) nv[count++] = grpc_nv_copied(pairs[i].name, pairs[i].value);
     nghttp2_data_provider provider = {.source.ptr = call, .read_callback = read_messages};
-    call->stream = nghttp2_submit_request(client->session, NULL, nv, count, &provider, call);
-    if (call->stream < 0) {
-        int rc = call->stream == NGHTTP2_ERR_STREAM_ID_NOT_AVAILABLE ? LOCKSTEP_ECLOSED : LOCKSTEP_EFULL;
+    call->stream.id = nghttp2_submit_request(client->session.http2, NULL, nv, count, &provider, call);
+    if (call->stream.id < 0) {
+        int rc = call->stream.id == NGHTTP2_ERR_STREAM_ID_NOT_AVAILABLE ? LOCKSTEP_ECLOSED : LOCKSTEP_EFULL;
         client->draining |= rc == LOCKSTEP_ECLOSED; /* all 2^30 stream numbers of this connection are used */
-        pool_give(&client->protocol, call);
+        pool_give(&client->session.protocol, call);
         return rc;
     }
-    call->next = client->calls;
-    if (client->calls != NULL) client->calls->previous = call;
-    client->calls = call;
+    LIST_INSERT_HEAD(&client->calls, call, link);
     client->stream_count++;
     client->call_count++;
     *ret = call;
@@ -379,9 +332,9 @@ int grpc_client_claim(struct grpc_client_call *call, size_t bytes_max, uint8_t *
 {
     lk_assert(!call->ended);
     lk_assert(!call->half_closed);
-    size_t waiting = call->outbox.bytes;
+    size_t waiting = call->stream.outbox.bytes;
     if (waiting == 0 || waiting + bytes_max + GRPC_PREFIX_BYTES <= call->client->limits.call_send_bytes_max)
-        return grpc_outbox_claim(&call->outbox, &call->client->messages, bytes_max, ret);
+        return grpc_outbox_claim(&call->stream.outbox, &call->client->session.messages, bytes_max, ret);
     call->was_full = true;
     call->client->call_full = true;
     return LOCKSTEP_EFULL;
@@ -389,8 +342,8 @@ int grpc_client_claim(struct grpc_client_call *call, size_t bytes_max, uint8_t *
 
 void grpc_client_commit(struct grpc_client_call *call, size_t bytes)
 {
-    grpc_outbox_commit(&call->outbox, bytes);
-    client_call_resume(call);
+    grpc_outbox_commit(&call->stream.outbox, bytes);
+    grpc_stream_resume(&call->client->session, &call->stream);
 }
 
 int grpc_client_message(struct grpc_client_call *call, const uint8_t *bytes, size_t n)
@@ -407,13 +360,14 @@ void grpc_client_half_close(struct grpc_client_call *call)
 {
     lk_assert(!call->ended);
     call->half_closed = true;
-    client_call_resume(call);
+    grpc_stream_resume(&call->client->session, &call->stream);
 }
 
 void grpc_client_consumed(struct grpc_client_call *call, size_t n)
 {
     lk_assert(!call->ended);
-    client_submitted(call->client, nghttp2_session_consume_stream(call->client->session, call->stream, n));
+    grpc_session_submitted(&call->client->session,
+                           nghttp2_session_consume_stream(call->client->session.http2, call->stream.id, n));
 }
 
 void grpc_client_cancel(struct grpc_client_call *call)
@@ -424,28 +378,15 @@ void grpc_client_cancel(struct grpc_client_call *call)
 
 /* ---- the connection ---- */
 
-static int client_session_open(struct grpc_client *client)
+static void client_configure(void *client, nghttp2_session_callbacks *callbacks, nghttp2_option *option)
 {
-    nghttp2_session_callbacks *callbacks = NULL;
-    nghttp2_option *option = NULL;
-    int rc = nghttp2_session_callbacks_new(&callbacks);
-    if (rc != 0) goto done;
-    rc = nghttp2_option_new(&option);
-    if (rc != 0) goto done;
+    (void)client, (void)option;
     nghttp2_session_callbacks_set_on_begin_headers_callback(callbacks, client_on_begin_headers);
     nghttp2_session_callbacks_set_on_header_callback(callbacks, client_on_header);
     nghttp2_session_callbacks_set_on_frame_recv_callback(callbacks, client_on_frame);
     nghttp2_session_callbacks_set_on_data_chunk_recv_callback(callbacks, client_on_data);
     nghttp2_session_callbacks_set_on_frame_send_callback(callbacks, client_on_frame_sent);
     nghttp2_session_callbacks_set_on_stream_close_callback(callbacks, client_on_close);
-    nghttp2_option_set_no_auto_window_update(option, 1);
-    nghttp2_option_set_no_closed_streams(option, 1);
-    client->mem = grpc_session_memory(&client->protocol);
-    rc = nghttp2_session_client_new3(&client->session, callbacks, client, option, &client->mem);
-done:
-    nghttp2_option_del(option);
-    nghttp2_session_callbacks_del(callbacks);
-    return rc;
 }
 
 int grpc_client_open(struct pool *pool, const struct grpc_client_limits *limits, const struct grpc_client_ops *ops,
@@ -459,47 +400,44 @@ int grpc_client_open(struct pool *pool, const struct grpc_client_limits *limits,
     *client = (struct grpc_client){.limits = *limits,
                                    .ops = *ops,
                                    .owner = owner,
-                                   .protocol = {.pool = pool, .bytes_max = pool->bytes_max},
-                                   .messages = {.pool = pool, .bytes_max = limits->messages_bytes_max}};
+                                   .session.protocol = {.pool = pool, .bytes_max = pool->bytes_max},
+                                   .session.messages = {.pool = pool, .bytes_max = limits->messages_bytes_max}};
     memcpy(client->authority, authority, strlen(authority) + 1);
-    if (client_session_open(client) != 0) goto fail;
     const nghttp2_settings_entry settings[] = {
         {NGHTTP2_SETTINGS_ENABLE_PUSH, 0},
         {NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, (uint32_t)limits->call_window_bytes},
         {NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE, GRPC_HEADER_LIST_BYTES_MAX},
     };
-    if (nghttp2_submit_settings(client->session, NGHTTP2_FLAG_NONE, settings, sizeof settings / sizeof settings[0]) !=
-        0)
-        goto fail;
-    if (nghttp2_session_set_local_window_size(client->session, NGHTTP2_FLAG_NONE, 0, GRPC_CONNECTION_WINDOW_BYTES) != 0)
-        goto fail;
+    int rc = grpc_session_open(&client->session, false, client, client_configure, settings,
+                               sizeof settings / sizeof *settings);
+    if (rc != 0) {
+        grpc_client_close(client);
+        return LOCKSTEP_ENOMEM;
+    }
     *ret = client;
     return 0;
-fail:
-    grpc_client_close(client); /* the only possible error is missing memory */
-    return LOCKSTEP_ENOMEM;
 }
 
 void grpc_client_close(struct grpc_client *client)
 {
     if (client == NULL) return;
     client->draining = true; /* a callback that starts a call gets an error */
-    for (struct grpc_client_call *call = client->calls; call != NULL; call = call->next)
+    for (struct grpc_client_call *call = LIST_FIRST(&client->calls); call != NULL; call = LIST_NEXT(call, link))
         if (!call->ended) end_locally(call, GRPC_UNAVAILABLE, "the connection was lost", !call->sent);
-    nghttp2_session_del(client->session);
-    while (client->calls != NULL) client_call_free(client->calls);
+    nghttp2_session_del(client->session.http2);
+    while (!LIST_EMPTY(&client->calls)) client_call_free(LIST_FIRST(&client->calls));
     lk_assert(client->call_count == 0);
-    lk_assert(client->protocol.bytes == 0);
-    lk_assert(client->messages.bytes == 0);
+    lk_assert(client->session.protocol.bytes == 0);
+    lk_assert(client->session.messages.bytes == 0);
     free(client);
 }
 
 int grpc_client_receive(struct grpc_client *client, const uint8_t *bytes, size_t n)
 {
-    if (client->failed) return LOCKSTEP_EPROTO;
-    ssize_t rc = nghttp2_session_mem_recv(client->session, bytes, n);
-    if (rc >= 0 && !client->failed) return 0;
-    client->failed = true;
+    if (client->session.failed) return LOCKSTEP_EPROTO;
+    ssize_t rc = nghttp2_session_mem_recv(client->session.http2, bytes, n);
+    if (rc >= 0 && !client->session.failed) return 0;
+    client->session.failed = true;
     return rc == NGHTTP2_ERR_NOMEM || rc == NGHTTP2_ERR_CALLBACK_FAILURE ? LOCKSTEP_ENOMEM : LOCKSTEP_EPROTO;
 }
 
@@ -509,9 +447,9 @@ static void client_tell_writable(struct grpc_client *client)
 {
     if (!client->call_full) return;
     bool left = false;
-    for (struct grpc_client_call *call = client->calls; call != NULL; call = call->next) {
+    for (struct grpc_client_call *call = LIST_FIRST(&client->calls); call != NULL; call = LIST_NEXT(call, link)) {
         if (!call->was_full || call->ended) continue;
-        if (call->outbox.bytes <= client->limits.call_send_bytes_max / 2) {
+        if (call->stream.outbox.bytes <= client->limits.call_send_bytes_max / 2) {
             call->was_full = false;
             if (client->ops.call_writable != NULL) client->ops.call_writable(client->owner, call);
         }
@@ -522,14 +460,15 @@ static void client_tell_writable(struct grpc_client *client)
 
 size_t grpc_client_send(struct grpc_client *client, uint8_t *to, size_t capacity)
 {
-    size_t used = grpc_session_send(client->session, &client->rest, to, capacity, &client->failed);
+    size_t used = grpc_session_send(&client->session, to, capacity);
     if (used > 0) client_tell_writable(client);
     return used;
 }
 
 bool grpc_client_wants_write(const struct grpc_client *client)
 {
-    return client->rest.bytes > 0 || (!client->failed && nghttp2_session_want_write(client->session));
+    return client->session.rest_bytes > 0 ||
+           (!client->session.failed && nghttp2_session_want_write(client->session.http2));
 }
 
 bool grpc_client_greeted(const struct grpc_client *client)
@@ -539,9 +478,9 @@ bool grpc_client_greeted(const struct grpc_client *client)
 
 bool grpc_client_finished(const struct grpc_client *client)
 {
-    if (client->rest.bytes > 0) return false;
-    return client->failed || (client->draining && client->stream_count == 0) ||
-           (!nghttp2_session_want_read(client->session) && !nghttp2_session_want_write(client->session));
+    if (client->session.rest_bytes > 0) return false;
+    return client->session.failed || (client->draining && client->stream_count == 0) ||
+           (!nghttp2_session_want_read(client->session.http2) && !nghttp2_session_want_write(client->session.http2));
 }
 
 uint32_t grpc_client_call_count(const struct grpc_client *client)

@@ -2,6 +2,7 @@
 /* grpc.c - the text forms of gRPC, see grpc.h. */
 #include "proto/grpc/grpc.h"
 
+#include "base/text.h"
 #include "lockstep/errors.h"
 
 const char *grpc_status_name(int status)
@@ -35,25 +36,13 @@ size_t grpc_percent_encode(struct grpc_text text, char *to, size_t capacity)
     return used;
 }
 
-static int grpc_hex_digit(char c)
-{
-    if (c >= '0' && c <= '9') return c - '0';
-    if (c >= 'A' && c <= 'F') return c - 'A' + 10;
-    if (c >= 'a' && c <= 'f') return c - 'a' + 10;
-    return -1;
-}
-
 size_t grpc_percent_decode(struct grpc_text text, char *to, size_t capacity)
 {
     size_t used = 0;
     for (size_t i = 0; i < text.bytes && used < capacity; i++) {
-        int high = -1, low = -1;
-        if (text.at[i] == '%' && text.bytes - i > 2) {
-            high = grpc_hex_digit(text.at[i + 1]);
-            low = grpc_hex_digit(text.at[i + 2]);
-        }
-        if (high >= 0 && low >= 0) {
-            to[used++] = (char)(uint8_t)(high << 4 | low);
+        uint8_t byte;
+        if (text.at[i] == '%' && text.bytes - i > 2 && text_parse_hex(text.at + i + 1, 2, &byte)) {
+            to[used++] = (char)byte;
             i += 2;
         } else {
             to[used++] = text.at[i];

@@ -3,49 +3,37 @@
 #include "proto/grpc/message.h"
 
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
-
-static size_t smaller(size_t a, size_t b)
-{
-    return a < b ? a : b;
-}
 
 uint32_t grpc_prefix_length(const uint8_t prefix[GRPC_PREFIX_BYTES])
 {
     return (uint32_t)prefix[1] << 24 | (uint32_t)prefix[2] << 16 | (uint32_t)prefix[3] << 8 | prefix[4];
 }
 
-/* Check the complete prefix. */
-static int prefix_check(struct grpc_inbox *inbox, size_t message_bytes_max)
-{
-    inbox->length = grpc_prefix_length(inbox->prefix);
-    if (inbox->prefix[0] != 0) return LOCKSTEP_EINVAL;
-    if (inbox->length > message_bytes_max) return LOCKSTEP_ETOOBIG;
-    return 0;
-}
-
 static int prefix_take(struct grpc_inbox *inbox, size_t message_bytes_max, const uint8_t **at, size_t *n)
 {
-    size_t count = smaller(GRPC_PREFIX_BYTES - (size_t)inbox->prefix_bytes, *n);
+    size_t count = MIN(GRPC_PREFIX_BYTES - (size_t)inbox->prefix_bytes, *n);
     memcpy(inbox->prefix + inbox->prefix_bytes, *at, count);
     inbox->prefix_bytes = (uint8_t)(inbox->prefix_bytes + count);
     *at += count;
     *n -= count;
-    return inbox->prefix_bytes < GRPC_PREFIX_BYTES ? 0 : prefix_check(inbox, message_bytes_max);
+    if (inbox->prefix_bytes < GRPC_PREFIX_BYTES) return 0;
+    inbox->length = grpc_prefix_length(inbox->prefix);
+    if (inbox->prefix[0] != 0) return LOCKSTEP_EINVAL;
+    return inbox->length > message_bytes_max ? LOCKSTEP_ETOOBIG : 0;
 }
 
 enum { ASSEMBLY_BYTES_MIN = 1024 };
 
 static int body_hold(struct grpc_inbox *inbox, struct pool_budget *budget, const uint8_t **at, size_t *n)
 {
-    size_t count = smaller(inbox->length - inbox->held, *n);
+    size_t count = MIN(inbox->length - inbox->held, *n);
     size_t needed = inbox->held + count;
     if (needed > inbox->capacity) {
-        size_t capacity = 2 * needed;
-        if (capacity < ASSEMBLY_BYTES_MIN) capacity = ASSEMBLY_BYTES_MIN;
-        capacity = smaller(capacity, inbox->length);
+        size_t capacity = MIN(MAX(2 * needed, ASSEMBLY_BYTES_MIN), inbox->length);
         uint8_t *bytes = pool_resize(budget, inbox->bytes, capacity);
         if (bytes == NULL) return LOCKSTEP_ENOMEM;
         inbox->bytes = bytes;
@@ -187,7 +175,7 @@ size_t grpc_outbox_read(struct grpc_outbox *outbox, uint8_t *to, size_t capacity
     size_t used = 0;
     while (used < capacity && outbox->bytes > 0) {
         struct grpc_chunk *chunk = outbox->first;
-        size_t count = smaller(chunk->end - chunk->begin, capacity - used);
+        size_t count = MIN(chunk->end - chunk->begin, capacity - used);
         memcpy(to + used, chunk->bytes + chunk->begin, count);
         chunk->begin += (uint32_t)count;
         used += count;

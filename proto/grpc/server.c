@@ -23,6 +23,7 @@
 #include <nghttp2/nghttp2.h>
 
 #include "base/assert.h"
+#include "base/word.h"
 #include "lockstep/errors.h"
 #include "proto/grpc/message.h"
 #include "proto/grpc/session.h"
@@ -48,29 +49,23 @@ enum call_answer {
 };
 
 struct grpc_call {
+    struct grpc_stream stream; /* must be first */
     struct grpc_conn *conn;
-    struct grpc_call *previous, *next;
+    LIST_ENTRY(grpc_call) link;
     TAILQ_ENTRY(grpc_call) ready_link;
     void *user;
-    int32_t stream;
     enum call_answer answer;
     bool opened;      /* between call_open and finish or cancel */
     bool finished;    /* no callbacks follow; received data is dropped */
     bool half_closed; /* the client sends no more messages */
-    bool deferred;    /* nghttp2 waits for server_call_resume() */
     bool was_full;    /* the owner waits for call_writable */
     bool is_paced;    /* the owner asks grpc_call_is_full(), so a few replies need no space in the connection */
     bool is_post, is_grpc, timeout_bad, path_long, has_key;
     bool delivered; /* the owner has received a message */
     uint8_t path_bytes, encoding_bytes, key_bytes;
-    uint8_t seconds;     /* how long the present message has been incomplete */
-    size_t window;       /* of the stream; widened for large messages */
-    size_t header_bytes; /* as HTTP/2 counts them */
+    uint8_t seconds; /* how long the present message has been incomplete */
     uint64_t timeout_ns;
-    struct grpc_inbox inbox;
-    struct grpc_outbox outbox;
-    struct grpc_pairs *metadata; /* NULL = none */
-    enum grpc_status status;     /* from grpc_call_finish() */
+    enum grpc_status status; /* from grpc_call_finish() */
     /* From grpc_call_finish(), while replies wait. NULL = none. */
     struct grpc_pairs *trailers;
     char path[PATH_BYTES_MAX];
@@ -91,37 +86,16 @@ struct grpc_conn {
     struct grpc_conn_limits limits;
     struct grpc_conn_ops ops;
     void *owner;
-    struct pool_budget protocol; /* nghttp2, calls and metadata */
-    struct pool_budget messages; /* received and waiting messages */
-    nghttp2_mem mem;
-    nghttp2_session *session;
-    struct grpc_call *calls;       /* includes finished calls that still send */
-    struct grpc_call *recent;      /* call of the previous frame, because frames of a call come in groups */
+    struct grpc_session session;
+    LIST_HEAD(, grpc_call) calls;  /* includes finished calls that still send */
     TAILQ_HEAD(, grpc_call) ready; /* calls whose HEADERS the next grpc_conn_send() submits */
     uint32_t call_count;           /* calls that are open for the owner */
     size_t queued_bytes;
     size_t headers_bytes_left; /* decompressed headers that may still arrive */
     struct incoming_frame incoming;
-    struct grpc_rest rest;
     bool call_full; /* a call waits for call_writable */
     bool begun;     /* a message may be incomplete */
-    bool failed;
 };
-
-static struct grpc_call *server_call_find(struct grpc_conn *conn, int32_t stream)
-{
-    if (conn->recent != NULL && conn->recent->stream == stream) return conn->recent;
-    struct grpc_call *call = nghttp2_session_get_stream_user_data(conn->session, stream);
-    if (call != NULL) conn->recent = call;
-    return call;
-}
-
-/* Check the result of a submit to nghttp2. The only fatal error is missing memory (invariant 4). After any other
- * error the stream is closing already, and its close frees the call. */
-static void server_submitted(struct grpc_conn *conn, int rc)
-{
-    if (nghttp2_is_fatal(rc)) conn->failed = true;
-}
 
 /* ---- the end of an answer ---- */
 
@@ -131,7 +105,10 @@ static const char CONTENT_TYPE[] = "application/grpc";
 
 static size_t nv_add_trailers(nghttp2_nv *nv, size_t count, enum grpc_status status, const struct grpc_pairs *pairs)
 {
-    nv[count++] = grpc_nv_static("grpc-status", grpc_status_text(status));
+    static const char *const digits[] = {"0", "1",  "2",  "3",  "4",  "5",  "6",  "7", "8",
+                                         "9", "10", "11", "12", "13", "14", "15", "16"};
+    lk_assert((size_t)status < sizeof digits / sizeof digits[0]);
+    nv[count++] = grpc_nv_static("grpc-status", digits[status]);
     for (size_t i = 0; pairs != NULL && i < pairs->count; i++)
         nv[count++] = grpc_nv_copied(pairs->pair[i].name, pairs->pair[i].value);
     return count;
@@ -144,7 +121,8 @@ static void submit_only_trailers(struct grpc_call *call, enum grpc_status status
     nv[1] = grpc_nv_static("content-type", CONTENT_TYPE);
     size_t count = nv_add_trailers(nv, 2, status, pairs);
     call->answer = ANSWER_ENDED;
-    server_submitted(call->conn, nghttp2_submit_response(call->conn->session, call->stream, nv, count, NULL));
+    grpc_session_submitted(&call->conn->session,
+                           nghttp2_submit_response(call->conn->session.http2, call->stream.id, nv, count, NULL));
 }
 
 static int submit_trailers(struct grpc_call *call)
@@ -152,7 +130,7 @@ static int submit_trailers(struct grpc_call *call)
     nghttp2_nv nv[NV_MAX];
     size_t count = nv_add_trailers(nv, 0, call->status, call->trailers);
     call->answer = ANSWER_ENDED;
-    return nghttp2_submit_trailer(call->conn->session, call->stream, nv, count);
+    return nghttp2_submit_trailer(call->conn->session.http2, call->stream.id, nv, count);
 }
 
 /* Answer with an HTTP status only, because the request is not gRPC. */
@@ -161,14 +139,8 @@ static void server_call_refuse(struct grpc_call *call, const char *http_status)
     nghttp2_nv nv = grpc_nv_static(":status", http_status);
     call->finished = true;
     call->answer = ANSWER_ENDED;
-    server_submitted(call->conn, nghttp2_submit_response(call->conn->session, call->stream, &nv, 1, NULL));
-}
-
-static void server_call_resume(struct grpc_call *call)
-{
-    if (!call->deferred) return;
-    call->deferred = false;
-    server_submitted(call->conn, nghttp2_session_resume_data(call->conn->session, call->stream));
+    grpc_session_submitted(&call->conn->session,
+                           nghttp2_submit_response(call->conn->session.http2, call->stream.id, &nv, 1, NULL));
 }
 
 static void end_answer(struct grpc_call *call, enum grpc_status status, const struct grpc_pairs *pairs)
@@ -183,14 +155,16 @@ static void end_answer(struct grpc_call *call, enum grpc_status status, const st
     lk_assert(call->answer != ANSWER_ENDED);
     call->status = status;
     if (pairs->count > 0) {
-        call->trailers = pool_take(&conn->protocol, sizeof *pairs);
+        call->trailers = pool_take(&conn->session.protocol, sizeof *pairs);
         if (call->trailers == NULL) { /* without its trailers the status would be misleading */
-            conn->failed = true;
+            conn->session.failed = true;
             return;
         }
-        grpc_pairs_copy(call->trailers, pairs);
+        grpc_pairs_init(call->trailers);
+        for (size_t i = 0; i < pairs->count; i++)
+            grpc_pairs_add(call->trailers, pairs->pair[i].name, pairs->pair[i].value);
     }
-    server_call_resume(call);
+    grpc_stream_resume(&call->conn->session, &call->stream);
 }
 
 /* End the call for the owner. */
@@ -211,7 +185,8 @@ static void server_call_cancel(struct grpc_call *call)
 
 static void server_calls_cancel(struct grpc_conn *conn)
 {
-    for (struct grpc_call *call = conn->calls; call != NULL; call = call->next) server_call_cancel(call);
+    for (struct grpc_call *call = LIST_FIRST(&conn->calls); call != NULL; call = LIST_NEXT(call, link))
+        server_call_cancel(call);
 }
 
 /* End a call because of an error of the client. */
@@ -220,7 +195,7 @@ static void end_by_codec(struct grpc_call *call, enum grpc_status status, const 
     struct grpc_pairs pairs;
     grpc_pairs_init(&pairs);
     server_call_cancel(call);
-    grpc_inbox_close(&call->inbox, &call->conn->messages);
+    grpc_inbox_close(&call->stream.inbox, &call->conn->session.messages);
     grpc_pairs_add_message(&pairs, grpc_text(message));
     if (status == GRPC_UNIMPLEMENTED) grpc_pairs_add(&pairs, grpc_text("grpc-accept-encoding"), grpc_text("identity"));
     struct grpc_pair untouched = call->conn->limits.untouched;
@@ -234,39 +209,24 @@ static int server_on_begin_headers(nghttp2_session *session, const nghttp2_frame
 {
     struct grpc_conn *conn = user;
     if (frame->headers.cat != NGHTTP2_HCAT_REQUEST) return 0; /* trailers of a request have no meaning in gRPC */
-    struct grpc_call *call = pool_take(&conn->protocol, sizeof *call);
+    struct grpc_call *call = pool_take(&conn->session.protocol, sizeof *call);
     if (call == NULL) return NGHTTP2_ERR_CALLBACK_FAILURE;
     memset(call, 0, offsetof(struct grpc_call, path));
     call->conn = conn;
-    call->stream = frame->hd.stream_id;
-    call->window = conn->limits.call_window_bytes;
-    call->next = conn->calls;
-    if (conn->calls != NULL) conn->calls->previous = call;
-    conn->calls = call;
-    conn->recent = call;
-    return nghttp2_session_set_stream_user_data(session, call->stream, call);
+    call->stream.id = frame->hd.stream_id;
+    call->stream.window = conn->limits.call_window_bytes;
+    LIST_INSERT_HEAD(&conn->calls, call, link);
+    conn->session.recent = &call->stream;
+    return nghttp2_session_set_stream_user_data(session, call->stream.id, call);
 }
 
 /* "application/grpc" or "application/grpc+proto", with or without parameters. */
 static bool content_type_is_grpc(struct grpc_text value)
 {
-    static const char proto[] = "+proto";
-    size_t bytes = sizeof CONTENT_TYPE - 1;
-    if (value.bytes < bytes || memcmp(value.at, CONTENT_TYPE, bytes) != 0) return false;
-    if (value.bytes >= bytes + sizeof proto - 1 && memcmp(value.at + bytes, proto, sizeof proto - 1) == 0)
-        bytes += sizeof proto - 1;
-    return value.bytes == bytes || value.at[bytes] == ';' || value.at[bytes] == ' ';
-}
-
-static int keep_metadata(struct grpc_call *call, struct grpc_text name, struct grpc_text value)
-{
-    if (call->metadata == NULL) {
-        call->metadata = pool_take(&call->conn->protocol, sizeof *call->metadata);
-        if (call->metadata == NULL) return NGHTTP2_ERR_CALLBACK_FAILURE;
-        grpc_pairs_init(call->metadata);
-    }
-    grpc_pairs_add(call->metadata, name, value);
-    return 0;
+    struct word rest = {value.at, value.bytes};
+    if (!word_take(&rest, CONTENT_TYPE)) return false;
+    (void)word_take(&rest, "+proto");
+    return rest.bytes == 0 || rest.text[0] == ';' || rest.text[0] == ' ';
 }
 
 static int server_on_header(nghttp2_session *session, const nghttp2_frame *frame, const uint8_t *name_bytes,
@@ -279,16 +239,16 @@ static int server_on_header(nghttp2_session *session, const nghttp2_frame *frame
     struct grpc_text value = {(const char *)value_bytes, value_count};
     size_t bytes = name_count + value_count + 32;
     if (bytes > conn->headers_bytes_left) {
-        conn->failed = true;
+        conn->session.failed = true;
         nghttp2_session_terminate_session(session, NGHTTP2_ENHANCE_YOUR_CALM);
         return NGHTTP2_ERR_CALLBACK_FAILURE;
     }
     conn->headers_bytes_left -= bytes;
     if (frame->headers.cat != NGHTTP2_HCAT_REQUEST) return 0;
-    struct grpc_call *call = server_call_find(conn, frame->hd.stream_id);
+    struct grpc_call *call = grpc_session_find(&conn->session, frame->hd.stream_id);
     if (call == NULL) return 0;
-    call->header_bytes += bytes;
-    if (call->header_bytes > GRPC_HEADER_LIST_BYTES_MAX) return 0; /* refused when all headers have arrived */
+    call->stream.header_bytes += bytes;
+    if (call->stream.header_bytes > GRPC_HEADER_LIST_BYTES_MAX) return 0; /* refused when all headers have arrived */
     switch (name_count) { /* by length first, so that each name costs a single comparison */
     case 5:
         if (!grpc_text_equals(name, ":path")) return 0;
@@ -320,13 +280,13 @@ static int server_on_header(nghttp2_session *session, const nghttp2_frame *frame
         return 0;
     default: break;
     }
-    return grpc_pairs_wanted(name) ? keep_metadata(call, name, value) : 0;
+    return grpc_stream_keep_header(&conn->session, &call->stream, name, value);
 }
 
 static void request_complete(struct grpc_call *call)
 {
     struct grpc_conn *conn = call->conn;
-    if (call->header_bytes > GRPC_HEADER_LIST_BYTES_MAX) {
+    if (call->stream.header_bytes > GRPC_HEADER_LIST_BYTES_MAX) {
         end_by_codec(call, GRPC_RESOURCE_EXHAUSTED, "the header list is over 8192 bytes; send less metadata");
     } else if (!call->is_post) {
         server_call_refuse(call, "405");
@@ -339,9 +299,9 @@ static void request_complete(struct grpc_call *call)
     } else {
         struct grpc_request request = {.path = {call->path, call->path_bytes}, .timeout_ns = call->timeout_ns};
         if (call->has_key) request.idempotency_key = (struct grpc_text){call->key, call->key_bytes};
-        if (call->metadata != NULL) {
-            request.pairs = call->metadata->pair;
-            request.pair_count = call->metadata->count;
+        if (call->stream.metadata != NULL) {
+            request.pairs = call->stream.metadata->pair;
+            request.pair_count = call->stream.metadata->count;
         }
         call->opened = true;
         conn->call_count++;
@@ -353,7 +313,7 @@ static void half_close(struct grpc_call *call)
 {
     call->half_closed = true;
     if (call->finished) return;
-    if (!grpc_inbox_idle(&call->inbox))
+    if (!grpc_inbox_idle(&call->stream.inbox))
         end_by_codec(call, GRPC_INTERNAL, "the request ends inside a message");
     else
         call->conn->ops.call_half_close(call->conn->owner, call);
@@ -364,7 +324,7 @@ static int server_on_frame(nghttp2_session *session, const nghttp2_frame *frame,
     (void)session;
     struct grpc_conn *conn = user;
     if (frame->hd.type != NGHTTP2_HEADERS && frame->hd.type != NGHTTP2_DATA) return 0;
-    struct grpc_call *call = server_call_find(conn, frame->hd.stream_id);
+    struct grpc_call *call = grpc_session_find(&conn->session, frame->hd.stream_id);
     if (call == NULL) return 0;
     if (frame->hd.type == NGHTTP2_HEADERS && frame->headers.cat == NGHTTP2_HCAT_REQUEST) {
         /* Set before the owner can answer. An answer to a complete request needs no RST_STREAM. */
@@ -388,7 +348,7 @@ static void request_refused(struct grpc_call *call, int error)
         return;
     default: break;
     }
-    if (call->inbox.prefix[0] != 1)
+    if (call->stream.inbox.prefix[0] != 1)
         end_by_codec(call, GRPC_INTERNAL, "the message has unknown flags");
     else if (encoding.bytes == 0 || grpc_text_equals(encoding, "identity"))
         end_by_codec(call, GRPC_INTERNAL, "the message is compressed, and grpc-encoding names no compression");
@@ -403,13 +363,13 @@ static int server_on_data(nghttp2_session *session, uint8_t flags, int32_t strea
     struct grpc_conn *conn = user;
     int rc = nghttp2_session_consume_connection(session, n);
     if (rc != 0) return NGHTTP2_ERR_CALLBACK_FAILURE;
-    struct grpc_call *call = server_call_find(conn, stream);
+    struct grpc_call *call = grpc_session_find(&conn->session, stream);
     if (call == NULL) return 0;
     while (!call->finished) {
         const uint8_t *message;
         size_t message_bytes;
-        rc = grpc_inbox_next(&call->inbox, &conn->messages, conn->limits.message_bytes_max, &bytes, &n, &message,
-                             &message_bytes);
+        rc = grpc_inbox_next(&call->stream.inbox, &conn->session.messages, conn->limits.message_bytes_max, &bytes, &n,
+                             &message, &message_bytes);
         if (rc < 0) request_refused(call, rc);
         if (rc <= 0) break;
         call->seconds = 0;
@@ -417,8 +377,8 @@ static int server_on_data(nghttp2_session *session, uint8_t flags, int32_t strea
         conn->ops.call_message(conn->owner, call, message, message_bytes);
     }
     if (call->finished) return 0;
-    if (!grpc_inbox_idle(&call->inbox)) conn->begun = true;
-    rc = grpc_session_window_fits(session, stream, &call->inbox, &call->window);
+    if (!grpc_inbox_idle(&call->stream.inbox)) conn->begun = true;
+    rc = grpc_stream_fit_window(&conn->session, &call->stream);
     return rc == 0 ? 0 : NGHTTP2_ERR_CALLBACK_FAILURE;
 }
 
@@ -426,7 +386,7 @@ static int server_on_frame_sent(nghttp2_session *session, const nghttp2_frame *f
 {
     struct grpc_conn *conn = user;
     if (frame->hd.type != NGHTTP2_HEADERS || (frame->hd.flags & NGHTTP2_FLAG_END_STREAM) == 0) return 0;
-    struct grpc_call *call = server_call_find(conn, frame->hd.stream_id);
+    struct grpc_call *call = grpc_session_find(&conn->session, frame->hd.stream_id);
     if (call == NULL || call->half_closed) return 0;
     /* The answer is complete, but the client still sends: tell it to stop (RFC 9113, 8.1). */
     return nghttp2_submit_rst_stream(session, NGHTTP2_FLAG_NONE, frame->hd.stream_id, NGHTTP2_NO_ERROR);
@@ -435,27 +395,20 @@ static int server_on_frame_sent(nghttp2_session *session, const nghttp2_frame *f
 static void server_call_free(struct grpc_call *call)
 {
     struct grpc_conn *conn = call->conn;
-    lk_assert(conn->queued_bytes >= call->outbox.bytes);
-    conn->queued_bytes -= call->outbox.bytes;
+    lk_assert(conn->queued_bytes >= call->stream.outbox.bytes);
+    conn->queued_bytes -= call->stream.outbox.bytes;
     if (call->answer == ANSWER_READY) TAILQ_REMOVE(&conn->ready, call, ready_link);
-    grpc_inbox_close(&call->inbox, &conn->messages);
-    grpc_outbox_close(&call->outbox);
-    pool_give(&conn->protocol, call->metadata);
-    pool_give(&conn->protocol, call->trailers);
-    if (call->previous != NULL)
-        call->previous->next = call->next;
-    else
-        conn->calls = call->next;
-    if (call->next != NULL) call->next->previous = call->previous;
-    if (conn->recent == call) conn->recent = NULL;
-    pool_give(&conn->protocol, call);
+    LIST_REMOVE(call, link);
+    pool_give(&conn->session.protocol, call->trailers);
+    grpc_stream_free(&conn->session, &call->stream);
 }
 
 static int server_on_close(nghttp2_session *session, int32_t stream, uint32_t error, void *user)
 {
     (void)session;
     (void)error;
-    struct grpc_call *call = server_call_find(user, stream);
+    struct grpc_conn *conn = user;
+    struct grpc_call *call = grpc_session_find(&conn->session, stream);
     if (call == NULL) return 0;
     server_call_cancel(call);
     server_call_free(call);
@@ -471,16 +424,16 @@ static ssize_t read_replies(nghttp2_session *session, int32_t stream, uint8_t *t
     (void)stream;
     struct grpc_conn *conn = user;
     struct grpc_call *call = source->ptr;
-    size_t used = grpc_outbox_read(&call->outbox, to, capacity);
+    size_t used = grpc_outbox_read(&call->stream.outbox, to, capacity);
     conn->queued_bytes -= used;
-    if (call->outbox.bytes > 0) return (ssize_t)used;
+    if (call->stream.outbox.bytes > 0) return (ssize_t)used;
     if (call->finished) {
         *flags |= NGHTTP2_DATA_FLAG_EOF | NGHTTP2_DATA_FLAG_NO_END_STREAM;
         int rc = submit_trailers(call);
         return nghttp2_is_fatal(rc) ? NGHTTP2_ERR_CALLBACK_FAILURE : (ssize_t)used;
     }
     if (used > 0) return (ssize_t)used;
-    call->deferred = true;
+    call->stream.deferred = true;
     return NGHTTP2_ERR_DEFERRED;
 }
 
@@ -491,14 +444,16 @@ static void submit_headers(struct grpc_call *call)
     nghttp2_data_provider provider = {.source.ptr = call, .read_callback = read_replies};
     TAILQ_REMOVE(&conn->ready, call, ready_link);
     call->answer = ANSWER_MESSAGES;
-    server_submitted(conn, nghttp2_submit_response(conn->session, call->stream, nv, 2, &provider));
+    grpc_session_submitted(&conn->session,
+                           nghttp2_submit_response(conn->session.http2, call->stream.id, nv, 2, &provider));
 }
 
 static bool server_reply_fits(const struct grpc_call *call, size_t bytes)
 {
     const struct grpc_conn *conn = call->conn;
     size_t all = bytes + GRPC_PREFIX_BYTES;
-    if (call->outbox.bytes > 0 && call->outbox.bytes + all > conn->limits.call_send_bytes_max) return false;
+    if (call->stream.outbox.bytes > 0 && call->stream.outbox.bytes + all > conn->limits.call_send_bytes_max)
+        return false;
     return conn->queued_bytes == 0 || conn->queued_bytes + all <= conn->limits.conn_send_bytes_max;
 }
 
@@ -515,7 +470,7 @@ static bool server_reply_may_wait(struct grpc_call *call, size_t bytes)
 /* One large reply fills the connection. That must not stop the other streams, which may renew leases. */
 static bool server_has_few_replies(const struct grpc_call *call)
 {
-    return call->outbox.bytes < call->conn->limits.call_send_bytes_max / 8;
+    return call->stream.outbox.bytes < call->conn->limits.call_send_bytes_max / 8;
 }
 
 bool grpc_call_is_full(struct grpc_call *call)
@@ -527,7 +482,7 @@ bool grpc_call_is_full(struct grpc_call *call)
 int grpc_call_claim(struct grpc_call *call, size_t bytes_max, uint8_t **ret)
 {
     if (!server_reply_may_wait(call, bytes_max)) return LOCKSTEP_EFULL;
-    return grpc_outbox_claim(&call->outbox, &call->conn->messages, bytes_max, ret);
+    return grpc_outbox_claim(&call->stream.outbox, &call->conn->session.messages, bytes_max, ret);
 }
 
 /* So many bytes were added to the call's outbox. */
@@ -540,20 +495,20 @@ static void server_call_queued(struct grpc_call *call, size_t bytes)
         call->answer = ANSWER_READY;
         TAILQ_INSERT_TAIL(&conn->ready, call, ready_link);
     } else {
-        server_call_resume(call);
+        grpc_stream_resume(&call->conn->session, &call->stream);
     }
 }
 
 void grpc_call_commit(struct grpc_call *call, size_t bytes)
 {
-    grpc_outbox_commit(&call->outbox, bytes);
+    grpc_outbox_commit(&call->stream.outbox, bytes);
     server_call_queued(call, bytes + GRPC_PREFIX_BYTES);
 }
 
 void grpc_call_send(struct grpc_call *call, struct grpc_outbox *replies)
 {
     size_t bytes = replies->bytes;
-    grpc_outbox_move(&call->outbox, replies);
+    grpc_outbox_move(&call->stream.outbox, replies);
     server_call_queued(call, bytes);
 }
 
@@ -583,8 +538,8 @@ void grpc_call_consumed(struct grpc_call *call, size_t n)
 {
     lk_assert(call->opened);
     if (call->half_closed) return; /* no more data follows, so no credit is needed */
-    int rc = nghttp2_session_consume_stream(call->conn->session, call->stream, GRPC_PREFIX_BYTES + n);
-    server_submitted(call->conn, rc);
+    int rc = nghttp2_session_consume_stream(call->conn->session.http2, call->stream.id, GRPC_PREFIX_BYTES + n);
+    grpc_session_submitted(&call->conn->session, rc);
 }
 
 void grpc_call_user_set(struct grpc_call *call, void *user)
@@ -599,33 +554,19 @@ void *grpc_call_user(const struct grpc_call *call)
 
 /* ---- the connection ---- */
 
-static int server_session_open(struct grpc_conn *conn)
+static void server_configure(void *codec, nghttp2_session_callbacks *callbacks, nghttp2_option *option)
 {
-    nghttp2_session_callbacks *callbacks = NULL;
-    nghttp2_option *option = NULL;
-    int rc = nghttp2_session_callbacks_new(&callbacks);
-    if (rc != 0) goto done;
-    rc = nghttp2_option_new(&option);
-    if (rc != 0) goto done;
+    const struct grpc_conn *conn = codec;
     nghttp2_session_callbacks_set_on_begin_headers_callback(callbacks, server_on_begin_headers);
     nghttp2_session_callbacks_set_on_header_callback(callbacks, server_on_header);
     nghttp2_session_callbacks_set_on_frame_recv_callback(callbacks, server_on_frame);
     nghttp2_session_callbacks_set_on_data_chunk_recv_callback(callbacks, server_on_data);
     nghttp2_session_callbacks_set_on_frame_send_callback(callbacks, server_on_frame_sent);
     nghttp2_session_callbacks_set_on_stream_close_callback(callbacks, server_on_close);
-
-    nghttp2_option_set_no_auto_window_update(option, 1);
-    nghttp2_option_set_no_closed_streams(option, 1);
     nghttp2_option_set_max_continuations(option, 8);
     /* A client resets all its calls at once if their deadlines pass together, so this rate is allowed. A hostile
      * client resets without end. */
     nghttp2_option_set_stream_reset_rate_limit(option, 4 * (uint64_t)conn->limits.calls_max, conn->limits.calls_max);
-    conn->mem = grpc_session_memory(&conn->protocol);
-    rc = nghttp2_session_server_new3(&conn->session, callbacks, conn, option, &conn->mem);
-done:
-    nghttp2_option_del(option);
-    nghttp2_session_callbacks_del(callbacks);
-    return rc;
 }
 
 int grpc_conn_open(struct pool *pool, const struct grpc_conn_limits *limits, const struct grpc_conn_ops *ops,
@@ -641,37 +582,35 @@ int grpc_conn_open(struct pool *pool, const struct grpc_conn_limits *limits, con
         .owner = owner,
         .headers_bytes_left = HEADERS_AHEAD_BYTES_MAX,
         .incoming = {.payload_bytes_left = NGHTTP2_CLIENT_MAGIC_LEN},
-        .protocol = {.pool = pool, .bytes_max = GRPC_CONN_BYTES + (size_t)limits->calls_max * GRPC_CALL_BYTES},
-        .messages = {.pool = pool, .bytes_max = limits->messages_bytes_max}};
+        .session.protocol = {.pool = pool, .bytes_max = GRPC_CONN_BYTES + (size_t)limits->calls_max * GRPC_CALL_BYTES},
+        .session.messages = {.pool = pool, .bytes_max = limits->messages_bytes_max}};
     TAILQ_INIT(&conn->ready);
-    if (server_session_open(conn) != 0) goto fail;
     const nghttp2_settings_entry settings[] = {
         {NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS, limits->calls_max},
         {NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, (uint32_t)limits->call_window_bytes},
         {NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE, GRPC_HEADER_LIST_BYTES_MAX},
         {NGHTTP2_SETTINGS_NO_RFC7540_PRIORITIES, 1},
     };
-    if (nghttp2_submit_settings(conn->session, NGHTTP2_FLAG_NONE, settings, sizeof settings / sizeof settings[0]) != 0)
-        goto fail;
-    if (nghttp2_session_set_local_window_size(conn->session, NGHTTP2_FLAG_NONE, 0, GRPC_CONNECTION_WINDOW_BYTES) != 0)
-        goto fail;
+    int rc =
+        grpc_session_open(&conn->session, true, conn, server_configure, settings, sizeof settings / sizeof *settings);
+    if (rc != 0) {
+        grpc_conn_close(conn);
+        return LOCKSTEP_ENOMEM;
+    }
     *ret = conn;
     return 0;
-fail:
-    grpc_conn_close(conn); /* the only possible error is missing memory */
-    return LOCKSTEP_ENOMEM;
 }
 
 void grpc_conn_close(struct grpc_conn *conn)
 {
     if (conn == NULL) return;
     server_calls_cancel(conn);
-    nghttp2_session_del(conn->session);
-    while (conn->calls != NULL) server_call_free(conn->calls);
+    nghttp2_session_del(conn->session.http2);
+    while (!LIST_EMPTY(&conn->calls)) server_call_free(LIST_FIRST(&conn->calls));
     lk_assert(conn->call_count == 0);
     lk_assert(conn->queued_bytes == 0);
-    lk_assert(conn->protocol.bytes == 0);
-    lk_assert(conn->messages.bytes == 0);
+    lk_assert(conn->session.protocol.bytes == 0);
+    lk_assert(conn->session.messages.bytes == 0);
     free(conn);
 }
 
@@ -691,7 +630,7 @@ static void incoming_frame_begin(struct grpc_conn *conn)
     frame->header_bytes = 0;
     frame->payload_bytes_left = frame_payload_bytes(h);
     frame->ignored = h[3] == NGHTTP2_RST_STREAM && frame->payload_bytes_left == RESET_PAYLOAD_BYTES &&
-                     stream > nghttp2_session_get_last_proc_stream_id(conn->session);
+                     stream > nghttp2_session_get_last_proc_stream_id(conn->session.http2);
 }
 
 /* The size of the frames that begin in these bytes, up to the first reset or incomplete header. May exceed n. */
@@ -714,7 +653,7 @@ static ssize_t incoming_frames_pass(struct grpc_conn *conn, const uint8_t *bytes
         if (frame->payload_bytes_left > 0) {
             count = MIN(n, frame->payload_bytes_left);
             frame->payload_bytes_left -= count;
-            if (!frame->ignored) rc = nghttp2_session_mem_recv(conn->session, bytes, count);
+            if (!frame->ignored) rc = nghttp2_session_mem_recv(conn->session.http2, bytes, count);
             continue;
         }
         count = MIN(n, FRAME_HEADER_BYTES - frame->header_bytes);
@@ -722,19 +661,19 @@ static ssize_t incoming_frames_pass(struct grpc_conn *conn, const uint8_t *bytes
         frame->header_bytes += count;
         if (frame->header_bytes < FRAME_HEADER_BYTES) continue;
         incoming_frame_begin(conn);
-        if (!frame->ignored) rc = nghttp2_session_mem_recv(conn->session, frame->header, FRAME_HEADER_BYTES);
+        if (!frame->ignored) rc = nghttp2_session_mem_recv(conn->session.http2, frame->header, FRAME_HEADER_BYTES);
     }
     return rc;
 }
 
 int grpc_conn_receive(struct grpc_conn *conn, const uint8_t *bytes, size_t n)
 {
-    if (conn->failed) return LOCKSTEP_EPROTO;
+    if (conn->session.failed) return LOCKSTEP_EPROTO;
     if (conn->headers_bytes_left > HEADERS_AHEAD_BYTES_MAX) conn->headers_bytes_left = HEADERS_AHEAD_BYTES_MAX;
     conn->headers_bytes_left += HEADERS_TIMES_MAX * n;
     ssize_t rc = incoming_frames_pass(conn, bytes, n);
-    if (rc >= 0 && !conn->failed) return 0;
-    conn->failed = true;
+    if (rc >= 0 && !conn->session.failed) return 0;
+    conn->session.failed = true;
     server_calls_cancel(conn);
     return rc == NGHTTP2_ERR_NOMEM || rc == NGHTTP2_ERR_CALLBACK_FAILURE ? LOCKSTEP_ENOMEM : LOCKSTEP_EPROTO;
 }
@@ -745,9 +684,9 @@ static void server_tell_writable(struct grpc_conn *conn)
     if (!conn->call_full) return;
     const bool conn_has_space = conn->queued_bytes <= conn->limits.conn_send_bytes_max / 2;
     bool left = false;
-    for (struct grpc_call *call = conn->calls; call != NULL; call = call->next) {
+    for (struct grpc_call *call = LIST_FIRST(&conn->calls); call != NULL; call = LIST_NEXT(call, link)) {
         if (!call->was_full || !call->opened) continue;
-        if (conn_has_space ? call->outbox.bytes > conn->limits.call_send_bytes_max / 2
+        if (conn_has_space ? call->stream.outbox.bytes > conn->limits.call_send_bytes_max / 2
                            : !call->is_paced || !server_has_few_replies(call)) {
             left = true;
             continue;
@@ -766,9 +705,9 @@ size_t grpc_conn_send(struct grpc_conn *conn, uint8_t *to, size_t capacity)
     size_t used = 0;
     do {
         if (!TAILQ_EMPTY(&conn->ready)) submit_headers(TAILQ_FIRST(&conn->ready));
-        used += grpc_session_send(conn->session, &conn->rest, to + used, capacity - used, &conn->failed);
+        used += grpc_session_send(&conn->session, to + used, capacity - used);
     } while (!TAILQ_EMPTY(&conn->ready));
-    if (conn->failed) server_calls_cancel(conn);
+    if (conn->session.failed) server_calls_cancel(conn);
     if (used > 0) server_tell_writable(conn);
     return used;
 }
@@ -777,13 +716,14 @@ void grpc_conn_second(struct grpc_conn *conn)
 {
     if (!conn->begun) return;
     conn->begun = false;
-    for (struct grpc_call *call = conn->calls; call != NULL; call = call->next) { /* no call is freed in this loop */
-        if (call->finished || grpc_inbox_idle(&call->inbox)) continue;
+    /* No call is freed in this loop. */
+    for (struct grpc_call *call = LIST_FIRST(&conn->calls); call != NULL; call = LIST_NEXT(call, link)) {
+        if (call->finished || grpc_inbox_idle(&call->stream.inbox)) continue;
         conn->begun = true;
         /* While the window is full, the client cannot send more. The time then counts against the owner, not the
          * client. */
-        if (nghttp2_session_get_stream_effective_recv_data_length(conn->session, call->stream) >=
-            nghttp2_session_get_stream_effective_local_window_size(conn->session, call->stream))
+        if (nghttp2_session_get_stream_effective_recv_data_length(conn->session.http2, call->stream.id) >=
+            nghttp2_session_get_stream_effective_local_window_size(conn->session.http2, call->stream.id))
             continue;
         if (++call->seconds > GRPC_MESSAGE_SECONDS_MAX)
             end_by_codec(call, GRPC_DEADLINE_EXCEEDED,
@@ -793,26 +733,29 @@ void grpc_conn_second(struct grpc_conn *conn)
 
 void grpc_conn_visit(struct grpc_conn *conn, void (*visit)(void *context, struct grpc_call *call), void *context)
 {
-    for (struct grpc_call *call = conn->calls; call != NULL; call = call->next) /* no call is freed in this loop */
+    /* No call is freed in this loop. */
+    for (struct grpc_call *call = LIST_FIRST(&conn->calls); call != NULL; call = LIST_NEXT(call, link))
         if (call->opened) visit(context, call);
 }
 
 void grpc_conn_announce_end(struct grpc_conn *conn)
 {
-    server_submitted(conn, nghttp2_submit_shutdown_notice(conn->session));
+    grpc_session_submitted(&conn->session, nghttp2_submit_shutdown_notice(conn->session.http2));
 }
 
 void grpc_conn_drain(struct grpc_conn *conn)
 {
-    server_submitted(conn, nghttp2_submit_goaway(conn->session, NGHTTP2_FLAG_NONE,
-                                                 nghttp2_session_get_last_proc_stream_id(conn->session),
+    grpc_session_submitted(&conn->session,
+                           nghttp2_submit_goaway(conn->session.http2, NGHTTP2_FLAG_NONE,
+                                                 nghttp2_session_get_last_proc_stream_id(conn->session.http2),
                                                  NGHTTP2_NO_ERROR, NULL, 0));
 }
 
 bool grpc_conn_finished(const struct grpc_conn *conn)
 {
-    if (conn->rest.bytes > 0) return false;
-    return conn->failed || (!nghttp2_session_want_read(conn->session) && !nghttp2_session_want_write(conn->session));
+    if (conn->session.rest_bytes > 0) return false;
+    return conn->session.failed ||
+           (!nghttp2_session_want_read(conn->session.http2) && !nghttp2_session_want_write(conn->session.http2));
 }
 
 uint32_t grpc_conn_call_count(const struct grpc_conn *conn)
@@ -822,10 +765,10 @@ uint32_t grpc_conn_call_count(const struct grpc_conn *conn)
 
 size_t grpc_conn_queued_bytes(const struct grpc_conn *conn)
 {
-    return conn->queued_bytes + conn->rest.bytes;
+    return conn->queued_bytes + conn->session.rest_bytes;
 }
 
 size_t grpc_conn_held_bytes(const struct grpc_conn *conn)
 {
-    return conn->protocol.bytes + conn->messages.bytes;
+    return conn->session.protocol.bytes + conn->session.messages.bytes;
 }

@@ -1,10 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* session.c - connects both gRPC codecs to nghttp2, see session.h. */
+/* session.c - see session.h. */
 #include "proto/grpc/session.h"
 
 #include <string.h>
+#include <sys/param.h>
 
-#include "base/assert.h"
+#include "base/word.h"
+
+/* Flow-control credit of the whole connection. The credit is given back as bytes arrive, so it only needs to cover
+ * the bytes on their way. */
+enum { CONNECTION_WINDOW_BYTES = 4 << 20 };
 
 static void *session_memory_take(size_t bytes, void *budget)
 {
@@ -30,52 +35,82 @@ static void *session_memory_resize(void *block, size_t bytes, void *budget)
     return pool_resize(budget, block, bytes);
 }
 
-nghttp2_mem grpc_session_memory(struct pool_budget *budget)
+int grpc_session_open(struct grpc_session *session, bool is_server, void *codec,
+                      void (*configure)(void *codec, nghttp2_session_callbacks *callbacks, nghttp2_option *option),
+                      const nghttp2_settings_entry *settings, size_t setting_count)
 {
-    return (nghttp2_mem){.mem_user_data = budget,
-                         .malloc = session_memory_take,
-                         .free = session_memory_give,
-                         .calloc = session_memory_take_cleared,
-                         .realloc = session_memory_resize};
+    nghttp2_mem memory = {&session->protocol, session_memory_take, session_memory_give, session_memory_take_cleared,
+                          session_memory_resize};
+    nghttp2_session_callbacks *callbacks = NULL;
+    nghttp2_option *option = NULL;
+    int rc = nghttp2_session_callbacks_new(&callbacks);
+    if (rc == 0) rc = nghttp2_option_new(&option);
+    if (rc == 0) {
+        configure(codec, callbacks, option);
+        nghttp2_option_set_no_auto_window_update(option, 1);
+        nghttp2_option_set_no_closed_streams(option, 1);
+        rc = is_server ? nghttp2_session_server_new3(&session->http2, callbacks, codec, option, &memory)
+                       : nghttp2_session_client_new3(&session->http2, callbacks, codec, option, &memory);
+    }
+    nghttp2_option_del(option);
+    nghttp2_session_callbacks_del(callbacks);
+    if (rc == 0) rc = nghttp2_submit_settings(session->http2, NGHTTP2_FLAG_NONE, settings, setting_count);
+    if (rc != 0) return rc;
+    return nghttp2_session_set_local_window_size(session->http2, NGHTTP2_FLAG_NONE, 0, CONNECTION_WINDOW_BYTES);
 }
 
-size_t grpc_session_send(nghttp2_session *session, struct grpc_rest *rest, uint8_t *to, size_t capacity,
-                         bool *ret_failed)
+size_t grpc_session_send(struct grpc_session *session, uint8_t *to, size_t capacity)
 {
     size_t used = 0;
     while (used < capacity) {
-        if (rest->bytes == 0) {
-            ssize_t made = nghttp2_session_mem_send(session, &rest->at);
-            if (made < 0) *ret_failed = true;
+        if (session->rest_bytes == 0) {
+            ssize_t made = nghttp2_session_mem_send(session->http2, &session->rest);
+            if (made < 0) session->failed = true;
             if (made <= 0) break;
-            rest->bytes = (size_t)made;
+            session->rest_bytes = (size_t)made;
         }
-        size_t count = rest->bytes < capacity - used ? rest->bytes : capacity - used;
-        memcpy(to + used, rest->at, count);
-        rest->at += count;
-        rest->bytes -= count;
+        size_t count = MIN(session->rest_bytes, capacity - used);
+        memcpy(to + used, session->rest, count);
+        session->rest += count;
+        session->rest_bytes -= count;
         used += count;
     }
     return used;
 }
 
-int grpc_session_window_fits(nghttp2_session *session, int32_t stream, const struct grpc_inbox *inbox, size_t *window)
+int grpc_stream_keep_header(struct grpc_session *session, struct grpc_stream *stream, struct grpc_text name,
+                            struct grpc_text value)
 {
-    size_t needed = 2 * grpc_inbox_expected(inbox);
-    if (needed <= *window) return 0;
-    *window = needed;
-    return nghttp2_session_set_local_window_size(session, NGHTTP2_FLAG_NONE, stream, (int32_t)needed);
+    if (!word_take(&(struct word){name.at, name.bytes}, "lockstep-")) return 0;
+    if (stream->metadata == NULL) {
+        stream->metadata = pool_take(&session->protocol, sizeof *stream->metadata);
+        if (stream->metadata == NULL) return NGHTTP2_ERR_CALLBACK_FAILURE;
+        grpc_pairs_init(stream->metadata);
+    }
+    grpc_pairs_add(stream->metadata, name, value);
+    return 0;
+}
+
+int grpc_stream_fit_window(struct grpc_session *session, struct grpc_stream *stream)
+{
+    size_t needed = 2 * grpc_inbox_expected(&stream->inbox);
+    if (needed <= stream->window) return 0;
+    stream->window = needed;
+    return nghttp2_session_set_local_window_size(session->http2, NGHTTP2_FLAG_NONE, stream->id, (int32_t)needed);
+}
+
+void grpc_stream_free(struct grpc_session *session, struct grpc_stream *stream)
+{
+    grpc_inbox_close(&stream->inbox, &session->messages);
+    grpc_outbox_close(&stream->outbox);
+    pool_give(&session->protocol, stream->metadata);
+    if (session->recent == stream) session->recent = NULL;
+    pool_give(&session->protocol, stream);
 }
 
 void grpc_pairs_init(struct grpc_pairs *pairs)
 {
     pairs->count = pairs->bytes = 0;
-}
-
-void grpc_pairs_copy(struct grpc_pairs *to, const struct grpc_pairs *from)
-{
-    grpc_pairs_init(to);
-    for (size_t i = 0; i < from->count; i++) grpc_pairs_add(to, from->pair[i].name, from->pair[i].value);
 }
 
 static char *pairs_append_text(struct grpc_pairs *pairs, struct grpc_text text)
@@ -103,45 +138,18 @@ void grpc_pairs_add_message(struct grpc_pairs *pairs, struct grpc_text message)
     if (bytes > 0) grpc_pairs_add(pairs, grpc_text("grpc-message"), (struct grpc_text){encoded, bytes});
 }
 
-bool grpc_pairs_wanted(struct grpc_text name)
+/* nghttp2 declares the texts without const, but only reads them. */
+nghttp2_nv grpc_nv_copied(struct grpc_text name, struct grpc_text value)
 {
-    static const char prefix[] = "lockstep-";
-    return name.bytes >= sizeof prefix - 1 && memcmp(name.at, prefix, sizeof prefix - 1) == 0;
-}
-
-/* nghttp2 declares these texts without const, but only reads them. */
-static uint8_t *nv_text(const char *text)
-{
-    union {
-        const char *from;
-        uint8_t *to;
-    } cast = {.from = text};
-    return cast.to;
+    return (nghttp2_nv){.name = (uint8_t *)(uintptr_t)name.at,
+                        .value = (uint8_t *)(uintptr_t)value.at,
+                        .namelen = name.bytes,
+                        .valuelen = value.bytes};
 }
 
 nghttp2_nv grpc_nv_static(const char *name, const char *value)
 {
-    return (nghttp2_nv){.name = nv_text(name),
-                        .value = nv_text(value),
-                        .namelen = strlen(name),
-                        .valuelen = strlen(value),
-                        .flags = NGHTTP2_NV_FLAG_NO_COPY_NAME | NGHTTP2_NV_FLAG_NO_COPY_VALUE};
-}
-
-nghttp2_nv grpc_nv_copied(struct grpc_text name, struct grpc_text value)
-{
-    return (nghttp2_nv){.name = nv_text(name.at),
-                        .value = nv_text(value.at),
-                        .namelen = name.bytes,
-                        .valuelen = value.bytes,
-                        .flags = NGHTTP2_NV_FLAG_NONE};
-}
-
-const char *grpc_status_text(enum grpc_status status)
-{
-    static const char *const digits[] = {"0", "1",  "2",  "3",  "4",  "5",  "6",  "7", "8",
-                                         "9", "10", "11", "12", "13", "14", "15", "16"};
-    lk_assert((int)status >= 0);
-    lk_assert((size_t)status < sizeof digits / sizeof digits[0]);
-    return digits[status];
+    nghttp2_nv nv = grpc_nv_copied(grpc_text(name), grpc_text(value));
+    nv.flags = NGHTTP2_NV_FLAG_NO_COPY_NAME | NGHTTP2_NV_FLAG_NO_COPY_VALUE;
+    return nv;
 }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* session.h - connects both gRPC codecs to nghttp2: memory with a budget, sending, metadata.
+/* session.h - what both gRPC codecs share: an nghttp2 session with a budget for memory, its streams, and metadata.
  * Used only by server.c and client.c. Thread: the codec's. */
 #ifndef LOCKSTEP_PROTO_GRPC_SESSION_H
 #define LOCKSTEP_PROTO_GRPC_SESSION_H
@@ -10,26 +10,68 @@
 #include "proto/grpc/message.h"
 #include "proto/pool.h"
 
-/* Flow-control credit of the whole connection. The credit is given back as bytes arrive, so it only needs to cover
- * the bytes on their way. */
-enum { GRPC_CONNECTION_WINDOW_BYTES = 4 << 20 };
-
-/* An allocator for nghttp2 that takes its memory from the budget. The budget must outlive the session. */
-nghttp2_mem grpc_session_memory(struct pool_budget *budget);
-
-/* Bytes from nghttp2 that did not fit into the last send. Valid until the next call of nghttp2. */
-struct grpc_rest {
-    const uint8_t *at;
-    size_t bytes;
+/* The first member of a call of either codec. The call is memory of session.protocol, and the stream's user data. */
+struct grpc_stream {
+    int32_t id;
+    bool deferred;       /* nghttp2 waits for grpc_stream_resume() */
+    size_t window;       /* widened for large messages */
+    size_t header_bytes; /* as HTTP/2 counts them */
+    struct grpc_inbox inbox;
+    struct grpc_outbox outbox;
+    struct grpc_pairs *metadata; /* received; NULL = none */
 };
 
-/* Write at most `capacity` bytes to `to` and return their number. *ret_failed is set when the session has failed. */
-size_t grpc_session_send(nghttp2_session *session, struct grpc_rest *rest, uint8_t *to, size_t capacity,
-                         bool *ret_failed);
+/* A connection of either codec. The codec sets the budgets, and zeroes the rest. */
+struct grpc_session {
+    struct pool_budget protocol; /* nghttp2, calls and metadata */
+    struct pool_budget messages; /* received and waiting messages */
+    nghttp2_session *http2;
+    struct grpc_stream *recent; /* of the previous frame, because frames of a call come in groups */
+    /* Bytes from nghttp2 that did not fit into the last send. Valid until the next call of nghttp2. */
+    const uint8_t *rest;
+    size_t rest_bytes;
+    bool failed;
+};
 
-/* Widen the stream's window (*window bytes) if the incoming message needs it. nghttp2 gives credit back only when
+/* Start nghttp2, and queue the settings. Nonzero: there is no memory.
+ * configure  sets the callbacks, whose user data is `codec`, and the options that only this codec needs */
+int grpc_session_open(struct grpc_session *session, bool is_server, void *codec,
+                      void (*configure)(void *codec, nghttp2_session_callbacks *callbacks, nghttp2_option *option),
+                      const nghttp2_settings_entry *settings, size_t setting_count);
+/* Write at most `capacity` bytes to `to` and return their number. */
+size_t grpc_session_send(struct grpc_session *session, uint8_t *to, size_t capacity);
+
+/* The call with this stream id, or NULL. */
+static inline void *grpc_session_find(struct grpc_session *session, int32_t id)
+{
+    if (session->recent != NULL && session->recent->id == id) return session->recent;
+    struct grpc_stream *stream = nghttp2_session_get_stream_user_data(session->http2, id);
+    if (stream != NULL) session->recent = stream;
+    return stream;
+}
+
+/* Check the result of a submit to nghttp2. The only fatal error is missing memory. After any other error the stream is
+ * closing already, and its close frees the call. */
+static inline void grpc_session_submitted(struct grpc_session *session, int rc)
+{
+    if (nghttp2_is_fatal(rc)) session->failed = true;
+}
+
+static inline void grpc_stream_resume(struct grpc_session *session, struct grpc_stream *stream)
+{
+    if (!stream->deferred) return;
+    stream->deferred = false;
+    grpc_session_submitted(session, nghttp2_session_resume_data(session->http2, stream->id));
+}
+
+/* Keep a header for the owner if its name has the prefix "lockstep-". Nonzero: an error for nghttp2. */
+int grpc_stream_keep_header(struct grpc_session *session, struct grpc_stream *stream, struct grpc_text name,
+                            struct grpc_text value);
+/* Widen the stream's window if the incoming message needs it. nghttp2 gives credit back only when
  * half of a window is used, so a message must fit into half a window. Nonzero: nghttp2 has no memory. */
-int grpc_session_window_fits(nghttp2_session *session, int32_t stream, const struct grpc_inbox *inbox, size_t *window);
+int grpc_stream_fit_window(struct grpc_session *session, struct grpc_stream *stream);
+/* Free the stream's messages and metadata, and the call. */
+void grpc_stream_free(struct grpc_session *session, struct grpc_stream *stream);
 
 /* Names and values, copied, with bounded memory. */
 struct grpc_pairs {
@@ -39,20 +81,14 @@ struct grpc_pairs {
 };
 
 void grpc_pairs_init(struct grpc_pairs *pairs);
-void grpc_pairs_copy(struct grpc_pairs *to, const struct grpc_pairs *from);
 /* Add a pair. A pair that does not fit is left out. */
 void grpc_pairs_add(struct grpc_pairs *pairs, struct grpc_text name, struct grpc_text value);
 /* Add grpc-message, percent-encoded. */
 void grpc_pairs_add_message(struct grpc_pairs *pairs, struct grpc_text message);
-/* Whether a header is passed to the owner. Only names with the prefix "lockstep-" are. */
-bool grpc_pairs_wanted(struct grpc_text name);
 
 /* A header with static text. nghttp2 keeps the pointers. */
 nghttp2_nv grpc_nv_static(const char *name, const char *value);
 /* A header with text that may change later. nghttp2 copies the text. */
 nghttp2_nv grpc_nv_copied(struct grpc_text name, struct grpc_text value);
-
-/* The status as a decimal number; static text. */
-const char *grpc_status_text(enum grpc_status status);
 
 #endif

@@ -9,6 +9,7 @@
 #include <sys/mman.h>
 
 #include "lockstep/errors.h"
+#include "lockstep/wire.h"
 
 enum { NAME_PAGE_BYTES = 4096, NAME_HEAD_BYTES_MAX = 10 + 5 + 2 + 2 };
 
@@ -46,13 +47,6 @@ static void name_page_begin(struct name_log *log, uint64_t page, struct event_pl
     name_cursor_enter(log, page, &log->end);
 }
 
-static uint8_t *name_number_write(uint8_t *to, uint64_t number)
-{
-    for (; number >= 128; number >>= 7) *to++ = (uint8_t)(number | 128);
-    *to = (uint8_t)number;
-    return to + 1;
-}
-
 static uint64_t name_number_read(const uint8_t **at)
 {
     uint64_t number = 0;
@@ -71,10 +65,10 @@ void name_log_add(struct name_log *log, struct event_place place, struct lockste
         name_page_begin(log, end->page + 1, (struct event_place){end->place.position, end->place.number + 1});
     while (shared < bytes && shared < end->name_bytes && name.bytes[shared] == end->name[shared]) shared++;
     uint8_t *to = log->last_page->bytes + end->offset;
-    to = name_number_write(to, place.position - end->place.position);
-    to = name_number_write(to, place.number);
-    to = name_number_write(to, shared);
-    to = name_number_write(to, bytes - shared);
+    to = lockstep_wire_put_varint(to, place.position - end->place.position);
+    to = lockstep_wire_put_varint(to, place.number);
+    to = lockstep_wire_put_varint(to, shared);
+    to = lockstep_wire_put_varint(to, bytes - shared);
     for (size_t i = shared; i < bytes; i++) *to++ = end->name[i] = name.bytes[i];
     end->place = place;
     end->name_bytes = (uint32_t)bytes;

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* internal.h - the private parts of a runner. Only the files runner*.c include this header, and a hostile
- * machine of the tests.
- *   runner.c            applies entries, answers queries, publishes hashes
+/* internal.h - the private parts of a runner. Only these files include this header, and a hostile machine of the tests.
+ *   runner.c     applies entries, answers queries, publishes hashes
  *   calls.c      serves the calls of the machine's service
  *   events.c     passes events and commands to the node, for watchers
  *   snapshot.c   freezes, writes and restores the state */

@@ -14,7 +14,6 @@
 #include <fcntl.h>
 #include <limits.h>
 #include <link.h>
-#include <signal.h>
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -51,54 +50,45 @@ static int code_of_errno(int error)
     }
 }
 
+static int plugin_refuse_unreadable(int error, const char *path, char *why, size_t why_capacity)
+{
+    return text_fail(error, why, why_capacity, "plugin %s: cannot be read: %s; check the file and its permissions",
+                     path, strerror(errno));
+}
+
+static int plugin_read_open(FILE *file, const char *path, struct version_file *ret, char *why, size_t why_capacity)
+{
+    struct stat about;
+    if (fstat(fileno(file), &about) != 0) return plugin_refuse_unreadable(LOCKSTEP_EIO, path, why, why_capacity);
+    if (!S_ISREG(about.st_mode) || about.st_size <= 0 || about.st_size > VERSION_FILE_BYTES_MAX)
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
+                         "plugin %s: not a shared object: %s; name the .so file that `lockstep machine build` made",
+                         path,
+                         S_ISDIR(about.st_mode)    ? "it is a directory"
+                         : !S_ISREG(about.st_mode) ? "it is not a regular file"
+                         : about.st_size <= 0      ? "it is empty"
+                                                   : "it is larger than 1 GiB");
+    const size_t capacity = (size_t)about.st_size;
+    uint8_t *bytes = malloc(capacity);
+    if (bytes == NULL)
+        return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "plugin %s: no memory for its %zu bytes; free some", path,
+                         capacity);
+    /* If the file has become shorter, dlopen() will report a problem. */
+    const size_t count = fread(bytes, 1, capacity, file);
+    if (ferror(file)) {
+        free(bytes);
+        return plugin_refuse_unreadable(LOCKSTEP_EIO, path, why, why_capacity);
+    }
+    *ret = (struct version_file){version_id_of(bytes, count), bytes, count};
+    return 0;
+}
+
 int plugin_read(const char *path, struct version_file *ret, char *why, size_t why_capacity)
 {
-    int fd = open(path, O_RDONLY | O_CLOEXEC);
-    if (fd < 0)
-        return text_fail(code_of_errno(errno), why, why_capacity,
-                         "plugin %s: cannot be read: %s; check the file and its permissions", path, strerror(errno));
-    uint8_t *bytes = NULL;
-    int rc = 0;
-    struct stat about;
-    if (fstat(fd, &about) != 0) {
-        rc = text_fail(LOCKSTEP_EIO, why, why_capacity,
-                       "plugin %s: cannot be read: %s; check the file and its permissions", path, strerror(errno));
-        goto out;
-    }
-    if (!S_ISREG(about.st_mode) || about.st_size <= 0 || about.st_size > VERSION_FILE_BYTES_MAX) {
-        rc = text_fail(LOCKSTEP_EINVAL, why, why_capacity,
-                       "plugin %s: not a shared object: %s; name the .so file that `lockstep machine build` made", path,
-                       S_ISDIR(about.st_mode)    ? "it is a directory"
-                       : !S_ISREG(about.st_mode) ? "it is not a regular file"
-                       : about.st_size <= 0      ? "it is empty"
-                                                 : "it is larger than 1 GiB");
-        goto out;
-    }
-    size_t capacity = (size_t)about.st_size, count = 0;
-    bytes = malloc(capacity);
-    if (bytes == NULL) {
-        rc = text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "plugin %s: no memory for its %zu bytes; free some", path,
-                       capacity);
-        goto out;
-    }
-    while (count < capacity) {
-        ssize_t got = read(fd, bytes + count, capacity - count);
-        if (got < 0 && errno == EINTR) continue;
-        if (got < 0) {
-            rc = text_fail(LOCKSTEP_EIO, why, why_capacity,
-                           "plugin %s: cannot be read: %s; check the file and its permissions", path, strerror(errno));
-            goto out;
-        }
-        if (got == 0) break; /* the file has become shorter; dlopen() will report a problem */
-        count += (size_t)got;
-    }
-    ret->id = version_id_of(bytes, count);
-    ret->bytes = bytes;
-    ret->count = count;
-    bytes = NULL;
-out:
-    free(bytes);
-    close(fd);
+    FILE *file = fopen(path, "re");
+    if (file == NULL) return plugin_refuse_unreadable(code_of_errno(errno), path, why, why_capacity);
+    int rc = plugin_read_open(file, path, ret, why, why_capacity);
+    (void)fclose(file);
     return rc;
 }
 
@@ -452,14 +442,12 @@ int plugin_find(const char *machine, const char *base_directory, char *ret_path,
     program_directory(beside, sizeof beside);
     const char *places[] = {getenv("LOCKSTEP_MACHINES"), beside, LOCKSTEP_MACHINES_DIRECTORY};
     char tried[2048] = "";
-    size_t used = 0;
     for (size_t i = 0; i < sizeof places / sizeof places[0]; i++) {
         if (places[i] == NULL || places[i][0] == '\0') continue;
         int count = snprintf(ret_path, capacity, "%s/%s.so", places[i], machine);
         if (count < 0 || (size_t)count >= capacity) continue;
         if (is_file(ret_path)) return 0;
-        if (used < sizeof tried)
-            used += (size_t)snprintf(tried + used, sizeof tried - used, "%s%s", used > 0 ? ", " : "", places[i]);
+        text_append(tried, sizeof tried, "%s%s", tried[0] != 0 ? ", " : "", places[i]);
     }
     return text_fail(LOCKSTEP_ENOTFOUND, why, why_capacity,
                      "machine %s: there is no %s.so in %s; set LOCKSTEP_MACHINES, or name a file by a path with a '/'",

@@ -139,13 +139,6 @@ static uint64_t scramble(uint64_t x)
     return x ^ x >> 31;
 }
 
-static uint64_t power_of_two_above(uint64_t number)
-{
-    uint64_t power = 1;
-    while (power < number) power <<= 1;
-    return power;
-}
-
 /* --- the frozen state --- */
 
 static bool before_open(struct before *before, const void *now, size_t item_bytes, uint32_t count)
@@ -206,7 +199,8 @@ int sessions_open(const struct session_limits *limits, uint64_t hash_key, struct
         return LOCKSTEP_EINVAL;
     struct sessions *s = calloc(1, sizeof *s);
     if (s == NULL) return LOCKSTEP_ENOMEM;
-    uint64_t buckets = power_of_two_above(limits->sessions_max);
+    uint64_t buckets = 1;
+    while (buckets < limits->sessions_max) buckets *= 2;
     uint64_t reply_buckets = limits->replies_bytes / REPLY_BYTES_TYPICAL;
     s->limits = *limits;
     s->hash_key = hash_key;

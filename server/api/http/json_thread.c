@@ -257,7 +257,6 @@ struct json_thread *json_thread_open(uv_loop_t *loop, size_t batch_bytes_max, vo
     thread->context = context;
     TAILQ_INIT(&thread->waiting);
     TAILQ_INIT(&thread->batch);
-    park_open(&thread->park);
     if (park_thread_start(&thread->id, "ls-json", json_thread_run, thread) != 0) {
         free(thread);
         return NULL;

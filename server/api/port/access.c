@@ -73,67 +73,57 @@ static bool access_limited_add(struct access_row *row, const char *permission)
     return true;
 }
 
-static bool access_row_read(const struct config *config, const struct config_value *list, struct access_row *row,
-                            struct config_error *error)
+static int access_row_read(const struct config *config, const struct config_value *list, struct access_row *row,
+                           struct config_error *error)
 {
-    if (!text_is_name(list->key)) {
-        config_complain(config, list->key_place, error, "client name \"%.80s\"; " TEXT_NAME_FORM, list->key);
-        return false;
-    }
-    if (list->type != CONFIG_ARRAY) {
-        config_complain(config, list->place, error,
-                        "%s is %s; write a list of permissions, such as [\"read\", \"write\"]", list->key,
-                        config_type_name(list->type));
-        return false;
-    }
+    if (!text_is_name(list->key))
+        return config_complain(config, list->key_place, error, "client name \"%.80s\"; " TEXT_NAME_FORM, list->key);
+    if (list->type != CONFIG_ARRAY)
+        return config_complain(config, list->place, error,
+                               "%s is %s; write a list of permissions, such as [\"read\", \"write\"]", list->key,
+                               config_type_name(list->type));
     text_append(row->name, sizeof row->name, "%s", list->key);
     for (const struct config_value *value = list->as.children.first; value != NULL; value = value->next) {
         unsigned permission = access_permission_parse(value), limited = access_limited_parse(value);
-        if (limited != 0 && !access_limited_add(row, value->as.string.text)) {
-            config_complain(config, value->place, error,
-                            "%s has more than %d limited permissions; grant \"read\" or \"write\" instead", list->key,
-                            ACCESS_LIMITED_MAX);
-            return false;
-        }
+        if (limited != 0 && !access_limited_add(row, value->as.string.text))
+            return config_complain(config, value->place, error,
+                                   "%s has more than %d limited permissions; grant \"read\" or \"write\" instead",
+                                   list->key, ACCESS_LIMITED_MAX);
         if (permission == 0 && limited == 0) {
             char known[128] = "";
             for (unsigned i = 0; i < PERMISSION_COUNT; i++)
                 text_append(known, sizeof known, "%s\"%s\"", i == 0 ? "" : ", ", permission_names[i]);
-            config_complain(
+            return config_complain(
                 config, value->place, error,
                 "%s has an unknown permission; write one of %s, \"read:TYPE\", \"write:TYPE\", \"work:QUEUE\", "
                 "\"read:/SERVICE/METHOD\", \"write:/SERVICE/*\"",
                 list->key, known);
-            return false;
         }
         row->permissions |= permission;
         row->limited_permissions |= limited;
     }
-    return true;
+    return 0;
 }
 
 /* A client is a list of permissions, or a table with that list and a certificate_name. */
-static bool access_client_read(const struct config *config, const struct config_value *client, struct access_row *row,
-                               struct config_error *error)
+static int access_client_read(const struct config *config, const struct config_value *client, struct access_row *row,
+                              struct config_error *error)
 {
     if (client->type != CONFIG_TABLE) return access_row_read(config, client, row, error);
     for (const struct config_value *value = client->as.children.first; value != NULL; value = value->next) {
         if (strcmp(value->key, "permissions") == 0 || strcmp(value->key, "certificate_name") == 0) continue;
-        config_complain(
+        return config_complain(
             config, value->key_place, error,
             "[access.%.64s] has no key \"%.64s\"; choose one of: certificate_name, permissions. A plain list "
             "belongs under [access]",
             client->key, value->key);
-        return false;
     }
     const struct config_value *permissions = config_find(client, "permissions");
-    if (permissions == NULL) {
-        config_complain(
+    if (permissions == NULL)
+        return config_complain(
             config, client->place, error,
             "[access.%.64s] has no permissions; write permissions = [\"read\"], or put a name with a dot in quotes",
             client->key);
-        return false;
-    }
     struct config_value list = *permissions;
     list.key = client->key;
     list.key_place = client->key_place;
@@ -141,11 +131,11 @@ static bool access_client_read(const struct config *config, const struct config_
 }
 
 /* TL7: add the certificate_name of each table in [node] or [access]. The value is a string or a list of strings. */
-static bool access_map_read(const struct config *config, const char *table_name, enum holder_kind kind,
-                            struct certificate_map *map, struct config_error *error)
+static int access_map_read(const struct config *config, const char *table_name, enum holder_kind kind,
+                           struct certificate_map *map, struct config_error *error)
 {
     const struct config_value *table = config_find(config_root(config), table_name);
-    if (table == NULL || table->type != CONFIG_TABLE) return true;
+    if (table == NULL || table->type != CONFIG_TABLE) return 0;
     for (const struct config_value *holder = table->as.children.first; holder != NULL; holder = holder->next) {
         const struct config_value *names =
             holder->type == CONFIG_TABLE ? config_find(holder, "certificate_name") : NULL;
@@ -156,11 +146,10 @@ static bool access_map_read(const struct config *config, const char *table_name,
             if (name->type == CONFIG_STRING &&
                 certificate_map_add(map, name->as.string.text, kind, holder->key, why) == 0)
                 continue;
-            config_complain(config, name->place, error, "%s", why);
-            return false;
+            return config_complain(config, name->place, error, "%s", why);
         }
     }
-    return true;
+    return 0;
 }
 
 /* Compares rows or names, since a row begins with the name. */
@@ -174,29 +163,25 @@ int access_read(struct access *access, const struct config *config, struct confi
     static const struct config_value empty = {.type = CONFIG_TABLE};
     const struct config_value *table = config_find(config_root(config), "access");
     if (table == NULL) table = &empty;
-    if (table->type != CONFIG_TABLE) {
-        config_complain(config, table->place, error, "access is %s; write a table [access]",
-                        config_type_name(table->type));
-        return LOCKSTEP_EINVAL;
-    }
-    struct access_row *rows = calloc(table->as.children.count + 1, sizeof *rows);
-    if (rows == NULL) {
-        config_complain(config, table->place, error, "out of memory");
+    if (table->type != CONFIG_TABLE)
+        return config_complain(config, table->place, error, "access is %s; write a table [access]",
+                               config_type_name(table->type));
+    struct access fresh = {.rows = calloc(table->as.children.count + 1, sizeof *fresh.rows),
+                           .generation = access->generation + 1};
+    if (fresh.rows == NULL) {
+        (void)config_complain(config, table->place, error, "out of memory");
         return LOCKSTEP_ENOMEM;
     }
-    size_t count = 0;
-    for (const struct config_value *list = table->as.children.first; list != NULL; list = list->next) {
-        if (access_client_read(config, list, &rows[count++], error)) continue;
-        free(rows);
-        return LOCKSTEP_EINVAL;
-    }
-    qsort(rows, count, sizeof *rows, access_compare);
-    struct access fresh = {.rows = rows, .count = count, .generation = access->generation + 1};
-    if (!access_map_read(config, "node", HOLDER_NODE, &fresh.map, error) ||
-        !access_map_read(config, "access", HOLDER_CLIENT, &fresh.map, error)) {
+    int rc = 0;
+    for (const struct config_value *list = table->as.children.first; list != NULL && rc == 0; list = list->next)
+        rc = access_client_read(config, list, &fresh.rows[fresh.count++], error);
+    if (rc == 0) rc = access_map_read(config, "node", HOLDER_NODE, &fresh.map, error);
+    if (rc == 0) rc = access_map_read(config, "access", HOLDER_CLIENT, &fresh.map, error);
+    if (rc != 0) {
         access_close(&fresh);
-        return LOCKSTEP_EINVAL;
+        return rc;
     }
+    qsort(fresh.rows, fresh.count, sizeof *fresh.rows, access_compare);
     fresh.map.generation = fresh.generation;
     access_close(access);
     *access = fresh;

@@ -25,7 +25,6 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "base/text.h"
 #include "server/api/port/port.h"
 
 enum { REFUSALS_QUIET_MS = 10000 };

@@ -19,18 +19,21 @@ enum {
     QUOTA_DEBT_NS_MAX = 10 * API_MS,
 };
 
-static const char *const quota_units[] = {
-    [QUOTA_CONNECTIONS] = "connections",
-    [QUOTA_STREAMS] = "streams and watchers",
-    [QUOTA_COMMANDS] = "waiting commands",
-    [QUOTA_COMMAND_BYTES] = "bytes of waiting commands",
-    [QUOTA_QUERIES] = "waiting queries",
-    [QUOTA_QUERY_BYTES] = "bytes of waiting queries",
-    [QUOTA_FORWARDS] = "waiting requests at a follower",
-    [QUOTA_MEMORY] = "bytes of memory",
-    [QUOTA_SESSIONS] = "sessions",
+static const struct {
+    const char *name; /* for struct quota_use; NULL = this kind does not rank clients */
+    const char *unit; /* for a refusal */
+} quota_kinds[] = {
+    [QUOTA_CONNECTIONS] = {"connections", "connections"},
+    [QUOTA_STREAMS] = {"streams", "streams and watchers"},
+    [QUOTA_COMMANDS] = {"commands", "waiting commands"},
+    [QUOTA_COMMAND_BYTES] = {"command bytes", "bytes of waiting commands"},
+    [QUOTA_QUERIES] = {"queries", "waiting queries"},
+    [QUOTA_QUERY_BYTES] = {"query bytes", "bytes of waiting queries"},
+    [QUOTA_FORWARDS] = {NULL, "waiting requests at a follower"},
+    [QUOTA_MEMORY] = {"memory", "bytes of memory"},
+    [QUOTA_SESSIONS] = {NULL, "sessions"},
 };
-static_assert(sizeof quota_units / sizeof *quota_units == QUOTA_NONE, "a row for each kind");
+static_assert(sizeof quota_kinds / sizeof *quota_kinds == QUOTA_NONE, "a row for each kind");
 
 /* --- limits --- */
 
@@ -118,7 +121,7 @@ struct quota_text quota_refusal(const struct connection *connection, enum quota_
     connection->api->counters.over_quota++;
     snprintf(why.text, sizeof why.text,
              "client %s has reached its quota of %" PRIu64 " %s; use fewer, or raise limits.client_quota",
-             connection->quota->client, quota_limit(connection->api, kind), quota_units[kind]);
+             connection->quota->client, quota_limit(connection->api, kind), quota_kinds[kind].unit);
     return why;
 }
 
@@ -194,19 +197,12 @@ void quota_leave(struct connection *connection)
 
 static struct quota_use quota_use_of(const struct quotas *quotas, const struct quota *quota)
 {
-    static const char *const names[] = {[QUOTA_CONNECTIONS] = "connections",
-                                        [QUOTA_STREAMS] = "streams",
-                                        [QUOTA_COMMANDS] = "commands",
-                                        [QUOTA_COMMAND_BYTES] = "command bytes",
-                                        [QUOTA_QUERIES] = "queries",
-                                        [QUOTA_QUERY_BYTES] = "query bytes",
-                                        [QUOTA_MEMORY] = "memory"};
     struct quota_use use = {.quota = quota, .limit = ""};
     for (unsigned kind = 0; kind <= QUOTA_MEMORY; kind++) {
-        if (kind == QUOTA_FORWARDS) continue;
+        if (quota_kinds[kind].name == NULL) continue;
         uint64_t used = kind == QUOTA_MEMORY ? quota->memory.bytes : quota->used[kind];
         uint32_t percent = used > 0 ? (uint32_t)(100 * used / MIN(quotas->limits[kind], quotas->wholes[kind])) : 0;
-        if (percent > use.percent) use = (struct quota_use){quota, names[kind], percent};
+        if (percent > use.percent) use = (struct quota_use){quota, quota_kinds[kind].name, percent};
     }
     return use;
 }

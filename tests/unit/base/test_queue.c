@@ -1,12 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_queue.c - records arrive once, whole and in order, and a full queue refuses (README.md Q1 to Q3). */
+/* test_queue.c - records arrive once, whole and in order, and a full queue refuses (README.md Q1 and Q2). */
 #include "base/queue.h"
 
 #include "tests/support/unit.h"
 
 #include <pthread.h>
 #include <sched.h>
-#include <stdlib.h>
 
 struct record {
     uint64_t producer, number, copies[3]; /* all copies equal number, or the record was torn */
@@ -15,26 +14,6 @@ struct record {
 static struct record make(uint64_t producer, uint64_t number)
 {
     return (struct record){producer, number, {number, number, number}};
-}
-
-TEST(spsc_gives_back_in_order_what_was_pushed_and_refuses_when_full)
-{
-    struct spsc queue;
-    ck_assert(spsc_open(&queue, 5, sizeof(struct record))); /* rounded up to 8 */
-    struct record record;
-    for (uint64_t lap = 0; lap < 3; lap++) {
-        ck_assert(!spsc_try_pop(&queue, &record));
-        ck_assert_uint_eq(spsc_space(&queue), 8);
-        for (uint64_t i = 0; i < 8; i++) ck_assert(spsc_try_push(&queue, &(struct record){.number = lap * 8 + i}));
-        ck_assert_uint_eq(spsc_space(&queue), 0);
-        ck_assert(!spsc_try_push(&queue, &(struct record){.number = 999}));
-        for (uint64_t i = 0; i < 8; i++) {
-            ck_assert(spsc_try_pop(&queue, &record));
-            ck_assert_uint_eq(record.number, lap * 8 + i);
-        }
-    }
-    spsc_close(&queue);
-    spsc_close(&queue); /* the first close zeroed the queue */
 }
 
 TEST(mpsc_gives_back_in_order_what_was_pushed_and_refuses_when_full)
@@ -55,6 +34,7 @@ TEST(mpsc_gives_back_in_order_what_was_pushed_and_refuses_when_full)
             }
         }
         mpsc_close(&queue);
+        mpsc_close(&queue); /* the first close zeroed the queue */
     }
 }
 
@@ -62,64 +42,21 @@ TEST(records_of_any_size_come_back_whole)
 {
     static const size_t sizes[] = {1, 3, 8, 20, 64, 1000};
     for (size_t s = 0; s < sizeof sizes / sizeof sizes[0]; s++) {
-        struct spsc one;
         struct mpsc many;
-        ck_assert(spsc_open(&one, 4, sizes[s]));
         ck_assert(mpsc_open(&many, 4, sizes[s]));
         for (int lap = 0; lap < 9; lap++) {
             uint8_t in[1000], out[1000] = {0};
             for (size_t i = 0; i < sizes[s]; i++) in[i] = (uint8_t)(i * 7 + (size_t)lap);
-            ck_assert(spsc_try_push(&one, in) && spsc_try_pop(&one, out));
-            ck_assert_mem_eq(in, out, sizes[s]);
             ck_assert(mpsc_try_push(&many, in) && mpsc_try_pop(&many, out));
             ck_assert_mem_eq(in, out, sizes[s]);
         }
-        spsc_close(&one);
         mpsc_close(&many);
     }
 }
 
-/* The host may have a single core, so producer and consumer yield when they have nothing to do. */
-struct spsc_run {
-    struct spsc queue;
-    uint64_t count;
-};
-
-static void *spsc_produce(void *argument)
-{
-    struct spsc_run *run = argument;
-    for (uint64_t i = 0; i < run->count;) {
-        uint64_t slots = spsc_space(&run->queue);
-        if (slots == 0) sched_yield();
-        for (; slots > 0 && i < run->count; slots--, i++) {
-            struct record record = make(0, i);
-            if (!spsc_try_push(&run->queue, &record)) abort(); /* Q3: spsc_space() promised this space */
-        }
-    }
-    return NULL;
-}
-
-TEST(spsc_space_that_the_producer_saw_is_kept_while_the_consumer_runs) /* Q3 */
-{
-    struct spsc_run run = {.count = unit_rounds(1000000)};
-    ck_assert(spsc_open(&run.queue, 64, sizeof(struct record)));
-    pthread_t producer;
-    ck_assert_int_eq(pthread_create(&producer, NULL, spsc_produce, &run), 0);
-    for (uint64_t i = 0; i < run.count;) {
-        struct record record;
-        if (!spsc_try_pop(&run.queue, &record)) {
-            sched_yield();
-            continue;
-        }
-        if (record.number != i || record.copies[0] != i || record.copies[2] != i) ck_abort_msg("torn or out of order");
-        i++;
-    }
-    pthread_join(producer, NULL);
-    spsc_close(&run.queue);
-}
-
 enum { PRODUCERS = 4 };
 
+/* The host may have a single core, so producer and consumer yield when they have nothing to do. */
 struct mpsc_run {
     struct mpsc queue;
     uint64_t count_each;

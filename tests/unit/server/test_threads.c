@@ -45,16 +45,14 @@ static void sleep_ms(long ms)
 
 TEST(wake_before_sleep_makes_it_return_at_once)
 {
-    struct park park;
-    park_open(&park);
+    struct park park = {0};
     park_wake(&park);
     park_sleep(&park, UINT64_MAX); /* a lost wake-up hangs here */
 }
 
 TEST(sleep_ends_when_its_time_has_come)
 {
-    struct park park;
-    park_open(&park);
+    struct park park = {0};
     uint64_t from = now_ns();
     park_sleep(&park, 20000000);
     ck_assert_uint_ge(now_ns() - from, 19000000);
@@ -85,8 +83,6 @@ TEST(no_wake_up_is_lost_between_two_threads)
     static struct ping ping;
     pthread_t thread;
     ping.rounds = unit_rounds(20000);
-    park_open(&ping.here);
-    park_open(&ping.there);
     ck_assert_int_eq(park_thread_start(&thread, "test", answer, &ping), 0);
     for (uint64_t i = 1; i <= ping.rounds; i++) {
         atomic_store(&ping.asked, i);
