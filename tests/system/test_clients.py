@@ -605,6 +605,36 @@ class Relay:
                 end.shutdown(socket.SHUT_RDWR)
 
 
+class Proxy:
+    """Speaks just enough HTTP/2 to answer each call with this HTTP status; or, with None, to allow no call at all."""
+
+    def __init__(self, status):
+        self.listener, self.status, self.connections = socket.create_server(("127.0.0.1", 0)), status, 0
+        self.endpoint = f"127.0.0.1:{self.listener.getsockname()[1]}"
+        threading.Thread(target=self._accept, daemon=True).start()
+
+    def _accept(self):
+        with contextlib.suppress(OSError):
+            while True:
+                threading.Thread(target=self._serve, args=[self.listener.accept()[0]], daemon=True).start()
+                self.connections += 1
+
+    def _serve(self, connection):
+        def send(kind, flags, stream, payload):
+            connection.sendall(len(payload).to_bytes(3) + bytes([kind, flags]) + stream + payload)
+        with contextlib.suppress(OSError), connection, connection.makefile("rb") as frames:
+            frames.read(24)
+            send(4, 0, bytes(4), b"" if self.status else b"\0\3\0\0\0\0")  # SETTINGS, with MAX_CONCURRENT_STREAMS
+            while len(head := frames.read(9)) == 9:
+                frames.read(int.from_bytes(head[:3]))
+                if head[3] == 1:  # HEADERS; without a status, RST_STREAM with REFUSED_STREAM
+                    send(*((1, 5, head[5:], b"\x08\3%d" % self.status) if self.status else (3, 0, head[5:], (7).to_bytes(4))))
+
+    def close(self):
+        with self.listener:
+            self.listener.shutdown(socket.SHUT_RDWR)
+
+
 class Protocol(ClientsCase):
     def start_fake(self):
         fake, server = FakeNode(), grpc.server(futures.ThreadPoolExecutor(4))
@@ -624,6 +654,23 @@ class Protocol(ClientsCase):
             self.clients.append(client := driver.open([endpoint]))
             self.addCleanup(client.close)
             client.fake, client.endpoint = fake, endpoint
+
+    def behind(self, driver, proxy):
+        self.addCleanup(proxy.close)
+        self.addCleanup((client := driver.open([proxy.endpoint])).close)
+        return client
+
+    @behaviour
+    def test_a_request_that_a_proxy_refuses_for_good_is_not_repeated(self, client):
+        with self.fails("Invalid", "HTTP status 413"):
+            self.behind(client.driver, Proxy(413)).query(query="a")
+
+    @behaviour
+    def test_a_proxy_that_allows_no_call_is_not_flooded_with_connections(self, client):
+        began, proxy = time.monotonic(), Proxy(None)
+        with self.fails("Unavailable"):
+            self.behind(client.driver, proxy).query(query="a", timeout=0.5)
+        self.assertLess(proxy.connections, 5 + 20 * (time.monotonic() - began))
 
     @behaviour
     def test_an_idle_session_is_kept_alive_and_closed_with_its_client(self, client):  # C5

@@ -11,8 +11,8 @@ const { unescape } = require('node:querystring');
 
 const CALLS_MAX = 1000; // further calls get another connection, so watches never hold up commands
 const CONNECT_MS = 3000, DIAL_MS = 10000; // for one address of the name; for all of them, with the handshake
-const SILENCE_STEPS = 10; // a stall of this process counts as one step; else a busy client would repeat all its calls, and stay busy
 const HEAD_BYTES = 5; // of a message
+const SILENCE_STEPS = 10; // a stall of this process counts as one step; else a busy client would repeat all its calls, and stay busy
 const Status = { INVALID_ARGUMENT: 3, DEADLINE_EXCEEDED: 4, NOT_FOUND: 5, ALREADY_EXISTS: 6, PERMISSION_DENIED: 7, RESOURCE_EXHAUSTED: 8,
   ABORTED: 10, OUT_OF_RANGE: 11, UNIMPLEMENTED: 12, UNAVAILABLE: 14, UNAUTHENTICATED: 16 };
 
@@ -58,7 +58,7 @@ class Connection {
   }
 
   get hasSpace() {
-    return this.state !== 'ready' || (this.#session?.destroyed === false && this.#calls < Math.min(CALLS_MAX, this.#session.remoteSettings.maxConcurrentStreams ?? 0));
+    return this.state !== 'ready' || (this.#session?.destroyed === false && this.#calls < Math.min(CALLS_MAX, this.#session.remoteSettings.maxConcurrentStreams || 1));
   }
 
   /** Take no more calls, and close after the last. */
@@ -99,8 +99,8 @@ class Connection {
       }
       if (!isOver && this.#socket.bytesRead === heard) this.retire(); // TCP would keep a connection that a router has lost for a quarter of an hour
       if (stream.rstCode === http2.constants.NGHTTP2_REFUSED_STREAM) trailers['lockstep-outcome'] = 'not-appended';
-      return { status: Number(trailers['grpc-status'] ?? (isOver ? Status.UNAVAILABLE : Status.DEADLINE_EXCEEDED)), trailers,
-        why: unescape(trailers['grpc-message'] ?? (isOver ? 'the connection was lost' : 'does not answer')) };
+      const http = trailers[':status'], status = !isOver ? Status.DEADLINE_EXCEEDED : [401, 403, 413].includes(http) ? Status.INVALID_ARGUMENT : Status.UNAVAILABLE;
+      return { status: Number(trailers['grpc-status'] ?? status), trailers, why: unescape(trailers['grpc-message'] ?? (http > 200 ? `HTTP status ${http}` : isOver ? 'the connection was lost' : 'does not answer')) };
     };
     const end = (isAnswered = false) => {
       if (!isAnswered) stream.close(http2.constants.NGHTTP2_CANCEL);

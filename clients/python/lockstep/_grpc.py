@@ -25,7 +25,7 @@ FRAME_HEAD_BYTES, FRAME_BYTES_MAX, MESSAGE_HEAD_BYTES, SILENCE_STEPS = 9, 1 << 1
 DATA, HEADERS, _, RST_STREAM, SETTINGS, _, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
 END_STREAM, ACK, END_HEADERS, PADDED, PRIORITY, NO_TABLE = 1, 1, 4, 8, 32, b"\x20"  # flags; and HPACK's table size 0, which every node accepts
 ENABLE_PUSH, MAX_CONCURRENT_STREAMS, INITIAL_WINDOW_SIZE, REFUSED_STREAM, CANCEL = 2, 3, 4, 7, 8  # settings, and error codes
-UNSENT = {"lockstep-outcome": "not-appended"}
+UNSENT, FINAL_HTTP = {"lockstep-outcome": "not-appended"}, ("401", "403", "413")  # a proxy would give these statuses again
 Status = enum.IntEnum("Status", "OK CANCELLED UNKNOWN INVALID_ARGUMENT DEADLINE_EXCEEDED NOT_FOUND ALREADY_EXISTS PERMISSION_DENIED RESOURCE_EXHAUSTED "
                       "FAILED_PRECONDITION ABORTED OUT_OF_RANGE UNIMPLEMENTED INTERNAL UNAVAILABLE DATA_LOSS UNAUTHENTICATED", start=0)
 
@@ -152,8 +152,7 @@ class Connection(asyncio.Protocol):
         return call
 
     def end(self, call: Call) -> None:
-        del self._calls[call.id]
-        if call.unsent or "grpc-status" not in call.headers:
+        if self._calls.pop(call.id, None) and (call.unsent or "grpc-status" not in call.headers):  # a call that was reset is gone already
             self.send(RST_STREAM, 0, call.id, CANCEL.to_bytes(4))
         if self.is_retired:
             self.retire()
@@ -218,7 +217,7 @@ class Connection(asyncio.Protocol):
             flags, self._header_block, self._header_flags = self._header_flags, b"", 0
         if call and flags & END_STREAM:
             why = urllib.parse.unquote(call.headers.get("grpc-message", f"the call has ended with the HTTP status {call.headers.get(':status')}"))
-            call.finish(Failure(int(call.headers.get("grpc-status", Status.UNAVAILABLE)), why, call.headers))
+            call.finish(Failure(int(call.headers.get("grpc-status", Status.INVALID_ARGUMENT if call.headers.get(":status") in FINAL_HTTP else Status.UNAVAILABLE)), why, call.headers))
 
     def _take_control(self, kind: int, flags: int, call: Call | None, stream_id: int, payload: bytes) -> None:
         number = int.from_bytes(payload[:4])
@@ -232,7 +231,7 @@ class Connection(asyncio.Protocol):
         elif kind == WINDOW_UPDATE and stream_id == 0:
             self._window_bytes += number
         elif kind == RST_STREAM and call:
-            call.finish(Failure(Status.UNAVAILABLE, "the call was reset", UNSENT if number == REFUSED_STREAM else {}))
+            self._calls.pop(stream_id).finish(Failure(Status.UNAVAILABLE, "the call was reset", UNSENT if number == REFUSED_STREAM else {}))
         elif kind == GOAWAY:
             for refused in (call for call in self._calls.values() if call.id > number):
                 refused.finish(Failure(Status.UNAVAILABLE, "the node is closing the connection", UNSENT))
