@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* main.c - the program `lockstep`: finds the command, reads its arguments, runs it.
  * Thread: main. Help, the check of arguments and suggestions all come from the table of commands. */
-#include <ctype.h>
-#include <limits.h>
 #include <assert.h>
+#include <ctype.h>
 #include <fcntl.h>
+#include <limits.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -12,7 +12,8 @@
 #include <unistd.h>
 
 #include "base/text.h"
-#include "cli/common/cli.h"
+#include "base/word.h"
+#include "cli/help/help.h"
 #include "cli/kit/child_process.h"
 #include "server/api/http/json_process.h"
 #include "server/machine_process.h"
@@ -22,45 +23,24 @@ const struct command *const cli_commands[] = {CLI_COMMANDS(COMMAND) NULL};
 #undef COMMAND
 static_assert(sizeof cli_commands / sizeof cli_commands[0] <= CLI_COMMANDS_MAX, "all names fit into a list");
 
-/* Whether argv begins with the command's name. ret_words  the number of words in the name */
-static bool is_named(const struct command *command, char **argv, int argc, int *ret_words)
-{
-    const char *name = command->name;
-    for (int i = 0; i < argc; i++) {
-        size_t bytes = strcspn(name, " ");
-        if (strlen(argv[i]) != bytes || memcmp(argv[i], name, bytes) != 0) return false;
-        if (name[bytes] == 0) {
-            *ret_words = i + 1;
-            return true;
-        }
-        name += bytes + 1;
-    }
-    return false;
-}
-
 /* A wrong word gets a short error, not the whole help. */
 static int no_such_command(const struct cli *cli, char **argv, int argc)
 {
-    const char *names[CLI_COMMANDS_MAX];
     char given[128];
-    int count = 0, noun = -1;
     bool asks_help = argc > 1 && (strcmp(argv[1], "--help") == 0 || strcmp(argv[1], "-h") == 0);
     if (asks_help && cli_help_group(cli, argv[0])) return EXIT_OK;
     if (argc == 1 && cli_help_group(cli, argv[0])) return EXIT_USAGE;
-    for (; cli_commands[count] != NULL; count++) {
-        names[count] = cli_commands[count]->name;
-        size_t bytes = strlen(argv[0]);
-        if (noun < 0 && strncmp(names[count], argv[0], bytes) == 0 && names[count][bytes] == ' ') noun = count;
-    }
-    if (noun >= 0) { /* the first word of a command, such as "member", with a wrong second word */
+    for (int i = 0; cli_commands[i] != NULL; i++) {
+        if (help_name_after(cli_commands[i], (const char *const *)argv, 1) == NULL) continue;
+        /* The first word of a command, such as "member", has a wrong second word. */
         snprintf(given, sizeof given, "%.60s %.60s", argv[0], argv[1]);
-        const char *nearest = text_nearest(given, names, (size_t)count, true);
+        const char *nearest = help_nearest_command(given);
         return cli_fail(cli, EXIT_USAGE, given, "", "there is no such command; did you mean '%s'?",
-                        nearest != NULL ? nearest : names[noun]);
+                        nearest != NULL ? nearest : cli_commands[i]->name);
     }
     if (argv[0][0] == '-')
         return cli_fail(cli, EXIT_USAGE, argv[0], "", "flags come after the command, as in 'lockstep status -o json'");
-    const char *nearest = text_nearest(argv[0], names, (size_t)count, true);
+    const char *nearest = help_nearest_command(argv[0]);
     snprintf(given, sizeof given, "%.100s", argv[0]);
     if (nearest != NULL)
         return cli_fail(cli, EXIT_USAGE, given, "", "there is no such command; did you mean '%s'?", nearest);
@@ -69,38 +49,23 @@ static int no_such_command(const struct cli *cli, char **argv, int argc)
 
 /* --- flags --- */
 
-static const char *const common_names[] = {"output", "to", "timeout", "help"};
-
-static int find_flag(const struct command *command, const char *name, size_t bytes)
+/* The place of the flag in a list, which may be NULL; -1 = the list does not have the flag. */
+static int find_flag(const struct cli_flag *flags, struct word name)
 {
-    for (int i = 0; command->flags != NULL && command->flags[i].name != NULL; i++)
-        if (strlen(command->flags[i].name) == bytes && memcmp(command->flags[i].name, name, bytes) == 0) return i;
+    for (int i = 0; flags != NULL && flags[i].name != NULL; i++)
+        if (word_is(name, flags[i].name)) return i;
     return -1;
-}
-
-/* The variable that this flag sets, or NULL. */
-static const char *find_tls_variable(const char *name, size_t bytes)
-{
-    for (const struct cli_tls_flag *flag = cli_tls_flags; flag < cli_tls_flags + CLI_TLS_FLAGS; flag++)
-        if (strlen(flag->name) == bytes && memcmp(flag->name, name, bytes) == 0) return flag->variable;
-    return NULL;
 }
 
 static int no_such_flag(const struct cli *cli, const char *given)
 {
     const struct command *command = cli->command;
     const char *names[CLI_FLAGS_MAX + 4 + CLI_TLS_FLAGS];
-    int count = 0;
-    for (; command->flags != NULL && command->flags[count].name != NULL; count++)
-        names[count] = command->flags[count].name;
-    for (size_t i = 0; i < sizeof common_names / sizeof common_names[0]; i++) {
-        bool talking = strcmp(common_names[i], "to") == 0 || strcmp(common_names[i], "timeout") == 0;
-        if (command->talks || !talking)
-            names[count++] = strcmp(common_names[i], "to") == 0 ? cli_endpoints_flag(command) : common_names[i];
-    }
-    for (int i = 0; command->talks && i < CLI_TLS_FLAGS; i++) names[count++] = cli_tls_flags[i].name;
+    size_t count = 0;
+    for (const struct cli_flag *flag = help_flags(command); flag->name != NULL; flag++) names[count++] = flag->name;
+    names[count++] = "help";
     char advice[128];
-    const char *nearest = text_nearest(given + strspn(given, "-"), names, (size_t)count, true);
+    const char *nearest = text_nearest(given + strspn(given, "-"), names, count, true);
     if (nearest != NULL)
         snprintf(advice, sizeof advice, "did you mean --%s?", nearest);
     else if (command->words != NULL)
@@ -150,21 +115,15 @@ static int read_flag(struct cli *cli, char **argv, int argc, int *at)
     const char *name = strcmp(given, "-o") == 0 ? "output" : strcmp(given, "-h") == 0 ? "help" : given + 2;
     if (given[1] != '-' && name == given + 2) return no_such_flag(cli, given);
     const char *equals = strchr(name, '=');
-    size_t bytes = equals != NULL ? (size_t)(equals - name) : strlen(name);
+    const struct word word = word_before(word_of(name), '=');
     const struct command *command = cli->command;
-#define IS(word) (bytes == sizeof(word) - 1 && memcmp(name, word, sizeof(word) - 1) == 0)
-    if (IS("help")) {
+    if (word_is(word, "help")) {
         cli_help(cli, command);
         exit(EXIT_OK);
     }
-    int flag = find_flag(command, name, bytes);
-    bool is_output = IS("output"), is_to = command->talks && (command->reads_from ? IS("from") : IS("to")),
-         is_timeout = command->talks && IS("timeout");
-#undef IS
-    const char *variable = command->talks ? find_tls_variable(name, bytes) : NULL;
-    bool is_override = flag < 0 && command->overrides && memchr(name, '.', bytes) != NULL;
-    if (flag < 0 && !is_output && !is_to && !is_timeout && !is_override && variable == NULL)
-        return no_such_flag(cli, given);
+    int flag = find_flag(command->flags, word);
+    bool is_override = command->overrides && memchr(word.text, '.', word.bytes) != NULL;
+    if (!is_override && find_flag(help_flags(command), word) < 0) return no_such_flag(cli, given);
     if (flag >= 0 && command->flags[flag].value == NULL) {
         if (equals != NULL) return cli_fail(cli, EXIT_USAGE, given, "", "this flag takes no value");
         cli->values[flag] = "";
@@ -172,19 +131,21 @@ static int read_flag(struct cli *cli, char **argv, int argc, int *at)
     }
     const char *value = value_of(equals, argv, argc, at);
     if (value == NULL) return cli_fail(cli, EXIT_USAGE, given, help_of(command), "its value is missing");
-    if (is_output) return set_output(cli, value);
-    if (is_timeout) return set_timeout(cli, value);
-    if (is_to) {
-        cli->to = value;
-    } else if (variable != NULL) {
-        if (setenv(variable, value, 1) != 0) return cli_fail(cli, EXIT_FAILED, given, "", "out of memory");
-    } else if (flag >= 0) {
+    if (word_is(word, "output")) return set_output(cli, value);
+    if (flag < 0 && word_is(word, "timeout")) return set_timeout(cli, value);
+    for (const struct cli_tls_flag *tls = cli_tls_flags; flag < 0 && tls < cli_tls_flags + CLI_TLS_FLAGS; tls++)
+        if (word_is(word, tls->name))
+            return setenv(tls->variable, value, 1) == 0 ? EXIT_OK
+                                                        : cli_fail(cli, EXIT_FAILED, given, "", "out of memory");
+    if (flag >= 0) {
         cli->values[flag] = value;
+    } else if (!is_override) { /* --to or --from */
+        cli->to = value;
     } else {
         if (cli->override_count == CLI_OVERRIDES_MAX)
             return cli_fail(cli, EXIT_USAGE, given, "put them into the file", "more than %d settings",
                             CLI_OVERRIDES_MAX);
-        char *key = strndup(name, bytes); /* never freed: needed until the process ends */
+        char *key = strndup(word.text, word.bytes); /* never freed: needed until the process ends */
         if (key == NULL) return cli_fail(cli, EXIT_FAILED, given, "", "out of memory");
         cli->overrides[cli->override_count++] = (struct cli_override){key, value};
     }
@@ -273,16 +234,13 @@ int main(int argc, char **argv)
     static char help[] = "help", version[] = "version";
     if (strcmp(argv[0], "--help") == 0 || strcmp(argv[0], "-h") == 0) argv[0] = help;
     if (strcmp(argv[0], "--version") == 0) argv[0] = version;
-    int words = 0;
-    for (int i = 0; cli_commands[i] != NULL; i++) {
-        if (!is_named(cli_commands[i], argv, argc, &words)) continue;
-        cli.command = cli_commands[i];
-        int rc = read_arguments(&cli, argv + words, argc - words);
-        if (rc != EXIT_OK) return rc;
-        rc = cli.command->run(&cli);
-        bool unwritten = fflush(stdout) != 0 || ferror(stdout); /* an error now or in any earlier write */
-        if (unwritten && rc == EXIT_OK) rc = cli_fail(&cli, EXIT_FAILED, "standard output", "", "cannot be written");
-        return rc;
-    }
-    return no_such_command(&cli, argv, argc);
+    int words;
+    cli.command = help_find_command((const char *const *)argv, argc, &words);
+    if (cli.command == NULL) return no_such_command(&cli, argv, argc);
+    int rc = read_arguments(&cli, argv + words, argc - words);
+    if (rc != EXIT_OK) return rc;
+    rc = cli.command->run(&cli);
+    bool unwritten = fflush(stdout) != 0 || ferror(stdout); /* an error now or in any earlier write */
+    if (unwritten && rc == EXIT_OK) rc = cli_fail(&cli, EXIT_FAILED, "standard output", "", "cannot be written");
+    return rc;
 }

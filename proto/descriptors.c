@@ -2,62 +2,60 @@
 /* descriptors.c - see descriptors.h. */
 #include "proto/descriptors.h"
 
-bool descriptor_next(struct lockstep_wire *wire, uint32_t number, struct span *ret)
+bool descriptor_next(struct lockstep_wire *wire, uint32_t number, struct word *ret)
 {
     struct lockstep_wire_field field;
     while (lockstep_wire_next(wire, &field) == 1) {
         if (field.number != number || field.type != LOCKSTEP_WIRE_BYTES) continue;
-        *ret = (struct span){field.bytes, field.count};
+        *ret = (struct word){(const char *)field.bytes, field.count};
         return true;
     }
     return false;
 }
 
-struct span descriptor_field(struct span message, uint32_t number)
+struct word descriptor_field(struct word message, uint32_t number)
 {
-    struct lockstep_wire wire = lockstep_wire_of(message.at, message.bytes);
-    struct span found = {(const uint8_t *)"", 0};
+    struct lockstep_wire wire = lockstep_wire_of(message.text, message.bytes);
+    struct word found = word_of("");
     (void)descriptor_next(&wire, number, &found);
     return found;
 }
 
-uint64_t descriptor_value(struct span message, uint32_t number)
+uint64_t descriptor_value(struct word message, uint32_t number)
 {
-    struct lockstep_wire wire = lockstep_wire_of(message.at, message.bytes);
+    struct lockstep_wire wire = lockstep_wire_of(message.text, message.bytes);
     struct lockstep_wire_field field;
     while (lockstep_wire_next(&wire, &field) == 1)
         if (field.number == number && field.value != 0) return field.value;
     return 0;
 }
 
-bool descriptors_find_file(struct span set, struct span name, struct span *ret)
+bool descriptors_find_file(struct word set, struct word name, struct word *ret)
 {
-    struct lockstep_wire wire = lockstep_wire_of(set.at, set.bytes);
-    while (descriptor_next(&wire, DESCRIPTOR_SET_FILE, ret)) {
-        struct span found = descriptor_field(*ret, DESCRIPTOR_NAME);
-        if (found.bytes == name.bytes && memcmp(found.at, name.at, name.bytes) == 0) return true;
-    }
+    struct lockstep_wire wire = lockstep_wire_of(set.text, set.bytes);
+    while (descriptor_next(&wire, DESCRIPTOR_SET_FILE, ret))
+        if (word_equals(descriptor_field(*ret, DESCRIPTOR_NAME), name)) return true;
     return false;
 }
 
 /* If `symbol` begins with the whole word `name`, remove the word and the dot after it from `symbol`. Returns whether
  * the word was there. */
-static bool symbol_take_name(struct span *symbol, struct span name)
+static bool symbol_take_name(struct word *symbol, struct word name)
 {
-    if (symbol->bytes < name.bytes || memcmp(symbol->at, name.at, name.bytes) != 0) return false;
-    if (symbol->bytes > name.bytes && symbol->at[name.bytes] != '.') return false;
+    if (symbol->bytes < name.bytes || memcmp(symbol->text, name.text, name.bytes) != 0) return false;
+    if (symbol->bytes > name.bytes && symbol->text[name.bytes] != '.') return false;
     size_t skip = symbol->bytes > name.bytes ? name.bytes + 1 : name.bytes;
-    symbol->at += skip;
+    symbol->text += skip;
     symbol->bytes -= skip;
     return true;
 }
 
 /* Replace *element by the element in its fields `number` whose name `symbol` begins with, and remove that name from
  * `symbol`. false = there is none. */
-static bool symbol_descend(struct span *symbol, struct span *element, uint32_t number)
+static bool symbol_descend(struct word *symbol, struct word *element, uint32_t number)
 {
-    struct lockstep_wire wire = lockstep_wire_of(element->at, element->bytes);
-    for (struct span inner; symbol->bytes > 0 && descriptor_next(&wire, number, &inner);) {
+    struct lockstep_wire wire = lockstep_wire_of(element->text, element->bytes);
+    for (struct word inner; symbol->bytes > 0 && descriptor_next(&wire, number, &inner);) {
         if (!symbol_take_name(symbol, descriptor_field(inner, DESCRIPTOR_NAME))) continue;
         *element = inner;
         return true;
@@ -66,9 +64,9 @@ static bool symbol_descend(struct span *symbol, struct span *element, uint32_t n
 }
 
 /* *element is a file at first. */
-static enum descriptor_kind symbol_find_in_file(struct span *symbol, struct span *element)
+static enum descriptor_kind symbol_find_in_file(struct word *symbol, struct word *element)
 {
-    struct span package = descriptor_field(*element, DESCRIPTOR_FILE_PACKAGE);
+    struct word package = descriptor_field(*element, DESCRIPTOR_FILE_PACKAGE);
     if (package.bytes > 0 && !symbol_take_name(symbol, package)) return DESCRIBES_NOTHING;
     if (symbol_descend(symbol, element, DESCRIPTOR_FILE_SERVICE))
         return symbol_descend(symbol, element, DESCRIPTOR_SERVICE_METHOD) ? DESCRIBES_METHOD : DESCRIBES_SERVICE;
@@ -78,11 +76,11 @@ static enum descriptor_kind symbol_find_in_file(struct span *symbol, struct span
     return symbol_descend(symbol, element, DESCRIPTOR_MESSAGE_ENUM) ? DESCRIBES_ENUM : DESCRIBES_MESSAGE;
 }
 
-struct descriptor descriptors_find_symbol(struct span set, struct span symbol)
+struct descriptor descriptors_find_symbol(struct word set, struct word symbol)
 {
-    struct lockstep_wire wire = lockstep_wire_of(set.at, set.bytes);
+    struct lockstep_wire wire = lockstep_wire_of(set.text, set.bytes);
     for (struct descriptor found; descriptor_next(&wire, DESCRIPTOR_SET_FILE, &found.file);) {
-        struct span rest = symbol;
+        struct word rest = symbol;
         found.element = found.file;
         found.kind = symbol_find_in_file(&rest, &found.element);
         if (found.kind != DESCRIBES_NOTHING && rest.bytes == 0) return found;

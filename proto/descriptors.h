@@ -6,6 +6,7 @@
 #ifndef LOCKSTEP_PROTO_DESCRIPTORS_H
 #define LOCKSTEP_PROTO_DESCRIPTORS_H
 
+#include "base/word.h"
 #include "lockstep/wire.h"
 
 /* The numbers of the fields. Every descriptor has its name in field 1. */
@@ -32,29 +33,23 @@ enum {
     DESCRIPTOR_OPTIONS_HTTP_RULE = 72295728, /* google/api/annotations.proto */
 };
 
-/* An encoded message, or a text. */
-struct span {
-    const uint8_t *at;
-    size_t bytes;
-};
-
 enum descriptor_kind { DESCRIBES_NOTHING, DESCRIBES_MESSAGE, DESCRIBES_ENUM, DESCRIBES_SERVICE, DESCRIBES_METHOD };
 
 struct descriptor {
     enum descriptor_kind kind;
-    struct span file, element;
+    struct word file, element;
 };
 
 /* The next field of bytes with this number. false = there is none. */
-bool descriptor_next(struct lockstep_wire *wire, uint32_t number, struct span *ret);
+bool descriptor_next(struct lockstep_wire *wire, uint32_t number, struct word *ret);
 /* The first field of bytes with this number; empty if there is none. */
-struct span descriptor_field(struct span message, uint32_t number);
+struct word descriptor_field(struct word message, uint32_t number);
 /* The value of an integer, an enum or a bool with this number; 0 if there is none. */
-uint64_t descriptor_value(struct span message, uint32_t number);
+uint64_t descriptor_value(struct word message, uint32_t number);
 
 /* Find a file by its name, such as "bank.proto". */
-bool descriptors_find_file(struct span set, struct span name, struct span *ret);
+bool descriptors_find_file(struct word set, struct word name, struct word *ret);
 /* Find what a full name, such as "bank.v1.Bank.Deposit", stands for. */
-struct descriptor descriptors_find_symbol(struct span set, struct span symbol);
+struct descriptor descriptors_find_symbol(struct word set, struct word symbol);
 
 #endif

@@ -20,45 +20,41 @@ static struct {
     struct buffer texts[CALL_PARTS];
 } known;
 
-static struct span call_json_set(void)
-{
-    return (struct span){(const uint8_t *)word_of_buffer(&known.set).text, buffer_count(&known.set)};
-}
-
 /* Returns true if the file was missing, and all its imports were there. */
-static bool call_json_add_file(struct span file)
+static bool call_json_add_file(struct word file)
 {
-    struct lockstep_wire imports = lockstep_wire_of(file.at, file.bytes);
-    struct span name, found;
+    struct lockstep_wire imports = lockstep_wire_of(file.text, file.bytes);
+    struct word name, found;
     uint8_t head[2 * LOCKSTEP_WIRE_VARINT_BYTES_MAX];
-    if (descriptors_find_file(call_json_set(), descriptor_field(file, DESCRIPTOR_NAME), &found)) return false;
+    if (descriptors_find_file(word_of_buffer(&known.set), descriptor_field(file, DESCRIPTOR_NAME), &found))
+        return false;
     while (descriptor_next(&imports, DESCRIPTOR_FILE_IMPORT, &name))
-        if (!descriptors_find_file(call_json_set(), name, &found)) return false;
+        if (!descriptors_find_file(word_of_buffer(&known.set), name, &found)) return false;
     return buffer_append(&known.set, head,
                          (size_t)(lockstep_wire_put_head(head, DESCRIPTOR_SET_FILE, file.bytes) - head)) &&
-           buffer_append(&known.set, file.at, file.bytes);
+           buffer_append(&known.set, file.text, file.bytes);
 }
 
 static void call_json_take_files(void *context, const struct lockstep_result *result)
 {
     (void)context;
     if (result->error != 0) return;
-    const struct span files =
-        descriptor_field((struct span){result->reply, result->reply_bytes}, REFLECTION_TELL_FILES);
+    const struct word files =
+        descriptor_field(word_of_bytes(result->reply, result->reply_bytes), REFLECTION_TELL_FILES);
     for (bool has_added = files.bytes > 0; has_added;) {
-        struct lockstep_wire wire = lockstep_wire_of(files.at, files.bytes);
+        struct lockstep_wire wire = lockstep_wire_of(files.text, files.bytes);
         has_added = false;
-        for (struct span file; descriptor_next(&wire, DESCRIPTOR_SET_FILE, &file);)
+        for (struct word file; descriptor_next(&wire, DESCRIPTOR_SET_FILE, &file);)
             has_added |= call_json_add_file(file);
     }
 }
 
 /* The stream of reflection ends after the answer to its only request, so a unary call will do. */
-static void call_json_fetch(const struct cli *cli, struct span symbol)
+static void call_json_fetch(const struct cli *cli, struct word symbol)
 {
     uint8_t request[LOCKSTEP_METHOD_PATH_BYTES_MAX + 2 * LOCKSTEP_WIRE_VARINT_BYTES_MAX];
     const size_t bytes =
-        (size_t)(lockstep_wire_put_bytes(request, REFLECTION_ASK_SYMBOL, symbol.at, symbol.bytes) - request);
+        (size_t)(lockstep_wire_put_bytes(request, REFLECTION_ASK_SYMBOL, symbol.text, symbol.bytes) - request);
     struct lockstep_client *client;
     char why[TRANSCODE_WHY_BYTES];
     if (cli_connect(cli, &client) != EXIT_OK) return;
@@ -67,31 +63,32 @@ static void call_json_fetch(const struct cli *cli, struct span symbol)
     lockstep_client_close(client);
     json_process_module.close(known.transcoder);
     known.transcoder = NULL;
-    if (call_json_set().bytes > 0)
-        (void)json_process_module.open((struct transcode_bytes){call_json_set().at, call_json_set().bytes},
+    if (buffer_count(&known.set) > 0)
+        (void)json_process_module.open((struct transcode_bytes){buffer_bytes(&known.set), buffer_count(&known.set)},
                                        &known.transcoder, why);
 }
 
 /* The full name of the type of a method's request or response, with a leading '.'; empty if it is not known. */
-static struct span call_json_type(const struct cli *cli, const char *path, enum call_part part)
+static struct word call_json_type(const struct cli *cli, const char *path, enum call_part part)
 {
     char name[LOCKSTEP_METHOD_PATH_BYTES_MAX + 3];
     const size_t bytes =
         (size_t)snprintf(name, sizeof name, " %.*s ", LOCKSTEP_METHOD_PATH_BYTES_MAX, path + (path[0] == '/'));
-    const struct span symbol = {(const uint8_t *)name + 1, bytes - 2};
+    const struct word symbol = {name + 1, bytes - 2};
     for (char *slash; (slash = strchr(name, '/')) != NULL;) *slash = '.';
     if (cli_now_ns() >= known.fresh_until_ns) {
         buffer_clear(&known.set);
         buffer_clear(&known.asked);
     }
-    if (memmem(word_of_buffer(&known.asked).text, buffer_count(&known.asked), name, bytes) == NULL) {
+    if (memmem(buffer_bytes(&known.asked), buffer_count(&known.asked), name, bytes) == NULL) {
         const bool is_first = buffer_count(&known.asked) == 0;
         buffer_append(&known.asked, name, bytes);
-        if (descriptors_find_symbol(call_json_set(), symbol).kind != DESCRIBES_METHOD) call_json_fetch(cli, symbol);
+        if (descriptors_find_symbol(word_of_buffer(&known.set), symbol).kind != DESCRIBES_METHOD)
+            call_json_fetch(cli, symbol);
         if (is_first) known.fresh_until_ns = cli_now_ns() + CALL_JSON_FRESH_NS;
     }
-    const struct descriptor method = descriptors_find_symbol(call_json_set(), symbol);
-    if (method.kind != DESCRIBES_METHOD || known.transcoder == NULL) return (struct span){0};
+    const struct descriptor method = descriptors_find_symbol(word_of_buffer(&known.set), symbol);
+    if (method.kind != DESCRIBES_METHOD || known.transcoder == NULL) return (struct word){0};
     return descriptor_field(method.element,
                             part == CALL_REQUEST ? DESCRIPTOR_METHOD_REQUEST : DESCRIPTOR_METHOD_RESPONSE);
 }
@@ -103,10 +100,11 @@ struct word call_json(const struct cli *cli, const char *path, enum call_part pa
     char why[TRANSCODE_WHY_BYTES];
     for (size_t i = 0; i < sizeof buffers / sizeof *buffers; i++)
         if (buffers[i]->limit_bytes == 0) buffer_open(buffers[i], CALL_JSON_BYTES_MAX);
-    const struct span type = call_json_type(cli, path, part);
+    const struct word type = call_json_type(cli, path, part);
     buffer_clear(text);
     if (type.bytes == 0 ||
-        json_process_module.to_json(known.transcoder, (struct transcode_bytes){type.at + 1, type.bytes - 1},
+        json_process_module.to_json(known.transcoder,
+                                    (struct transcode_bytes){(const uint8_t *)type.text + 1, type.bytes - 1},
                                     (struct transcode_bytes){(const uint8_t *)message.text, message.bytes},
                                     CALL_JSON_BYTES_MAX, &json, why) != 0)
         return message;

@@ -108,15 +108,11 @@ bool follow_goes_on(const struct follow *follow)
 
 void follow_print_bytes(const void *text, size_t count)
 {
-    const uint8_t *at = text, *end = at + count;
-    while (at < end) {
-        const uint8_t *newline = memchr(at, '\n', (size_t)(end - at));
-        size_t bytes = (size_t)((newline != NULL ? newline : end) - at);
-        show_reply(stdout, true, at, bytes);
-        at += bytes;
-        if (newline == NULL) break;
-        fputs("\\x0a", stdout);
-        at++;
+    for (struct word rest = word_of_bytes(text, count); rest.bytes > 0;) {
+        const size_t bytes = rest.bytes;
+        const struct word line = word_split(&rest, '\n');
+        show_reply(stdout, true, (const uint8_t *)line.text, line.bytes);
+        if (line.bytes < bytes) fputs("\\x0a", stdout);
     }
 }
 

@@ -5,11 +5,9 @@
  * no more lines are sent, and its number is printed so that the user can go on from there. A line that breaks the
  * machine fails alone, like a line that the machine refuses. */
 #include <errno.h>
-#include <fcntl.h>
 #include <inttypes.h>
 #include <poll.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -87,23 +85,26 @@ static void propose_ended(void *context, const struct lockstep_result *answer)
 
 static int propose_words(const struct cli *cli, struct lockstep_client *client, const char *key)
 {
-    char *text = cli_join_words(cli);
-    if (text == NULL) return cli_fail(cli, EXIT_FAILED, "propose", "", "out of memory");
     struct propose_run run = {.cli = cli, .exit_code = EXIT_USAGE};
-    struct buffer request;
+    struct buffer text, request;
+    buffer_open(&text, SIZE_MAX / 4);
     buffer_open(&request, SIZE_MAX / 4);
-    const bool is_notation = entity_text_is_for(client, word_of(text));
-    if (is_notation) run.kind = entity_text_translate("propose", word_of(text), propose_use(cli), &request);
-    const struct word command = is_notation ? word_of_buffer(&request) : word_of(text);
+    cli_join_words(cli, &text);
+    const bool is_notation = entity_text_is_for(client, word_of_buffer(&text));
+    if (is_notation) run.kind = entity_text_translate("propose", word_of_buffer(&text), propose_use(cli), &request);
+    const struct word command = word_of_buffer(is_notation ? &request : &text);
     const struct lockstep_proposal proposal = {
         .command = command.text, .command_bytes = command.bytes, .kind = run.kind, .idempotency_key = key};
-    int started = !is_notation || run.kind != KIND_PLAIN ? lockstep_propose(client, &proposal, propose_ended, &run) : 0;
+    int started = text.incomplete ? LOCKSTEP_ENOMEM : 0;
+    if (started == 0 && (!is_notation || run.kind != KIND_PLAIN))
+        started = lockstep_propose(client, &proposal, propose_ended, &run);
     if (started == 0)
         cli_wait(cli, client);
     else
-        run.exit_code = cli_fail(cli, EXIT_REFUSED, "propose", "", "%s", lockstep_error_text(started));
+        run.exit_code = cli_fail(cli, text.incomplete ? EXIT_FAILED : EXIT_REFUSED, "propose", "", "%s",
+                                 lockstep_error_text(started));
     buffer_close(&request);
-    free(text);
+    buffer_close(&text);
     return run.exit_code;
 }
 
@@ -117,10 +118,9 @@ struct lines {
     bool has_looked, is_notation;                           /* at the first line */
     struct buffer requests;                                 /* of the next message, for lines in the notation */
     uint8_t kinds[LINES_COMMANDS_MAX * LINES_MESSAGES_MAX]; /* of the unanswered lines, as a ring */
-    char *text; /* space for LINES_BYTES + 1: input that is not sent yet, from first to end */
-    size_t first, end;
-    bool at_end;  /* standard input has ended */
-    bool stopped; /* send no more lines */
+    struct buffer input;                                    /* up to LINES_BYTES that are not sent yet */
+    bool at_end;                                            /* standard input has ended */
+    bool stopped;                                           /* send no more lines */
     int exit_code;
     uint64_t sent, answered, applied, refused; /* numbers of lines */
     uint64_t unnamed;                          /* the first of the failed lines since the last applied line; 0 = none */
@@ -205,21 +205,14 @@ static void lines_lost(void *context, int error, const char *text)
 /* Read the available input. ret  false: the line is too long */
 static bool read_some(struct lines *lines)
 {
-    if (lines->first > 0) {
-        memmove(lines->text, lines->text + lines->first, lines->end - lines->first);
-        lines->end -= lines->first;
-        lines->first = 0;
-    }
-    if (lines->end == LINES_BYTES) return false;
-    ssize_t n = read(0, lines->text + lines->end, LINES_BYTES - lines->end);
-    if (n < 0 && (errno == EINTR || errno == EAGAIN)) return true;
-    if (n > 0) {
-        lines->end += (size_t)n;
-        return true;
-    }
+    struct buffer *input = &lines->input;
+    const size_t capacity = LINES_BYTES - buffer_count(input);
+    if (capacity == 0) return false;
+    ssize_t n = read(0, buffer_claim(input, capacity), capacity);
+    if (n > 0) buffer_commit(input, (size_t)n);
+    if (n > 0 || (n < 0 && (errno == EINTR || errno == EAGAIN))) return true;
     lines->at_end = true;
-    if (lines->end > 0 && lines->text[lines->end - 1] != '\n')
-        lines->text[lines->end++] = '\n'; /* the buffer has a spare byte for this newline */
+    if (buffer_count(input) > 0 && buffer_bytes(input)[buffer_count(input) - 1] != '\n') buffer_append(input, "\n", 1);
     return true;
 }
 
@@ -227,33 +220,30 @@ static bool read_some(struct lines *lines)
 static uint32_t lines_split(struct lines *lines, size_t *ret_bytes)
 {
     uint32_t count = 0;
-    size_t at = lines->first;
+    struct word rest = word_of_buffer(&lines->input);
     buffer_clear(&lines->requests);
-    for (const char *newline;
-         count < LINES_COMMANDS_MAX && (newline = memchr(lines->text + at, '\n', lines->end - at)) != NULL; count++) {
-        struct word line = word_between(lines->text + at, newline);
+    for (; count < LINES_COMMANDS_MAX && memchr(rest.text, '\n', rest.bytes) != NULL; count++) {
+        struct word line = word_split(&rest, '\n');
         const size_t begin = buffer_count(&lines->requests);
         if (!lines->has_looked) lines->is_notation = entity_text_is_for(lines->client, line);
         lines->has_looked = true;
-        at += line.bytes + 1;
         /* A wrong line is sent as it is, so that its refusal has its place among the answers. */
         const enum pb_kind kind =
             lines->is_notation ? entity_text_translate("propose", line, propose_use(lines->cli), &lines->requests)
                                : KIND_PLAIN;
         if (kind != KIND_PLAIN)
-            line = (struct word){(const char *)buffer_bytes(&lines->requests) + begin,
-                                 buffer_count(&lines->requests) - begin};
+            line = word_of_bytes(buffer_bytes(&lines->requests) + begin, buffer_count(&lines->requests) - begin);
         lines->proposals[count] =
             (struct lockstep_proposal){.command = line.text, .command_bytes = line.bytes, .kind = kind};
         lines->kinds[(lines->sent + count) % sizeof lines->kinds] = (uint8_t)kind;
     }
-    *ret_bytes = at - lines->first;
+    *ret_bytes = buffer_count(&lines->input) - rest.bytes;
     return count;
 }
 
 static bool has_line(const struct lines *lines)
 {
-    return lines->first < lines->end && memchr(lines->text + lines->first, '\n', lines->end - lines->first) != NULL;
+    return memchr(buffer_bytes(&lines->input), '\n', buffer_count(&lines->input)) != NULL;
 }
 
 static void propose_send_lines(struct lines *lines, struct lockstep_stream *stream)
@@ -262,7 +252,7 @@ static void propose_send_lines(struct lines *lines, struct lockstep_stream *stre
         size_t bytes;
         uint32_t count = lines_split(lines, &bytes);
         if (count == 0 || lockstep_stream_send(stream, lines->proposals, count, 0) != 0) return;
-        lines->first += bytes;
+        buffer_consume(&lines->input, bytes);
         lines->sent += count;
         lines->heard_ns = cli_now_ns();
     }
@@ -315,7 +305,7 @@ static int propose_lines(const struct cli *cli, struct lockstep_client *client)
     lines = (struct lines){.cli = cli, .client = client, .heard_ns = cli_now_ns()};
     buffer_open(&lines.requests, 2 * LINES_BYTES);
     (void)buffer_claim(&lines.requests, 2 * LINES_BYTES); /* so the requests never move */
-    lines.text = malloc(LINES_BYTES + 1);
+    buffer_open(&lines.input, 2 * LINES_BYTES);
     struct lockstep_stream_options options = {
         .size = sizeof options,
         .messages_max = LINES_MESSAGES_MAX,
@@ -327,7 +317,8 @@ static int propose_lines(const struct cli *cli, struct lockstep_client *client)
     };
     struct lockstep_stream *stream = NULL;
     int rc;
-    if (lines.text == NULL || lockstep_stream_open(client, &options, &stream) != 0)
+    /* A buffer that is at most half full never grows, so no later claim fails. */
+    if (buffer_claim(&lines.input, 2 * LINES_BYTES) == NULL || lockstep_stream_open(client, &options, &stream) != 0)
         rc = cli_fail(cli, EXIT_FAILED, "propose", "", "out of memory");
     else
         rc = lines_loop(&lines, stream, client);
@@ -337,7 +328,7 @@ static int propose_lines(const struct cli *cli, struct lockstep_client *client)
     if (speaks && lines.refused > 0) fprintf(stderr, ", %s refused by the machine", show_count(lines.refused));
     if (speaks) fputc('\n', stderr);
     buffer_close(&lines.requests);
-    free(lines.text);
+    buffer_close(&lines.input);
     return rc;
 }
 

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* query.c - `lockstep query`: reads the machine's state. */
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "cli/common/cli.h"
@@ -35,41 +34,29 @@ static void query_ended(void *context, const struct lockstep_result *answer)
     run->exit_code = cli_exit_of(result);
     if (result->error != 0) {
         run->exit_code = cli_fail_result(cli, "query", result);
-        return;
-    }
-    if (cli->json) {
+    } else if (cli->json) {
         output_print(OUTPUT(Queried, .code = result->code, .reply = output_bytes(result->reply, result->reply_bytes),
                             .index = result->index, .cluster_id = result->cluster_id, .endpoint = result->endpoint,
                             .exit = run->exit_code));
-        return;
-    }
-    if (result->code != 0) {
+    } else if (result->code != 0) {
         (void)cli_fail_code("query", result);
-        return;
+    } else if (result->reply_bytes > 0) {
+        show_reply(stdout, cli->terminal, result->reply, result->reply_bytes);
+        fputc('\n', stdout);
+    } else if (cli->terminal) { /* an empty list has no line */
+        fputs("the reply is empty\n", stderr);
     }
-    if (result->reply_bytes == 0) { /* an empty list has no line */
-        if (cli->terminal) fputs("the reply is empty\n", stderr);
-        return;
-    }
-    show_reply(stdout, cli->terminal, result->reply, result->reply_bytes);
-    fputc('\n', stdout);
 }
 
-/* Read all of standard input, without a newline at its end. From malloc. */
-static char *query_read_stdin(size_t *ret_bytes)
+/* Read standard input, without a newline at its end. Stops when the query is too long for a message. */
+static void query_read_stdin(struct buffer *to)
 {
-    size_t bytes = 0, capacity = 65536;
-    char *text = malloc(capacity);
-    while (text != NULL) {
-        bytes += fread(text + bytes, 1, capacity - bytes, stdin);
-        if (bytes < capacity || capacity > LOCKSTEP_MESSAGE_BYTES_MAX) break;
-        char *larger = realloc(text, capacity *= 2);
-        if (larger == NULL) free(text);
-        text = larger;
-    }
-    if (bytes > 0 && text != NULL && text[bytes - 1] == '\n') bytes--;
-    *ret_bytes = bytes;
-    return text;
+    char chunk[65536];
+    for (size_t bytes;
+         buffer_count(to) <= 2 * LOCKSTEP_MESSAGE_BYTES_MAX && (bytes = fread(chunk, 1, sizeof chunk, stdin)) > 0;)
+        if (!buffer_append(to, chunk, bytes)) return;
+    if (buffer_count(to) > 0 && buffer_bytes(to)[buffer_count(to) - 1] == '\n')
+        buffer_truncate(to, buffer_count(to) - 1);
 }
 
 static int consistency_read(const struct cli *cli, struct lockstep_query *query)
@@ -112,29 +99,30 @@ static int query_run(struct cli *cli)
                         "add --cluster-id with the cluster_id that -o json showed beside that index",
                         "a restored or recovered cluster has other commands at its indexes");
     if (rc != EXIT_OK) return rc;
-    bool from_input = cli->word_count == 1 && strcmp(cli->words[0], "-") == 0;
-    char *text = from_input ? query_read_stdin(&query.query_bytes) : cli_join_words(cli);
-    if (text == NULL) return cli_fail(cli, EXIT_FAILED, "query", "", "out of memory");
-    if (!from_input) query.query_bytes = strlen(text);
-    query.query = text;
     struct lockstep_client *client = NULL;
-    rc = cli_connect(cli, &client);
-    struct buffer request;
+    struct buffer text, request;
+    buffer_open(&text, SIZE_MAX / 4);
     buffer_open(&request, SIZE_MAX / 4);
-    if (rc == EXIT_OK && entity_text_is_for(client, word_of_bytes(text, query.query_bytes))) {
-        query.kind = run.kind =
-            entity_text_translate("query", word_of_bytes(text, query.query_bytes), NOTATION_QUERY, &request);
-        query.query = buffer_bytes(&request);
-        query.query_bytes = buffer_count(&request);
+    if (cli->word_count == 1 && strcmp(cli->words[0], "-") == 0)
+        query_read_stdin(&text);
+    else
+        cli_join_words(cli, &text);
+    struct word bytes = word_of_buffer(&text);
+    rc = text.incomplete ? cli_fail(cli, EXIT_FAILED, "query", "", "out of memory") : cli_connect(cli, &client);
+    if (rc == EXIT_OK && entity_text_is_for(client, bytes)) {
+        query.kind = run.kind = entity_text_translate("query", bytes, NOTATION_QUERY, &request);
+        bytes = word_of_buffer(&request);
         if (run.kind == KIND_PLAIN) rc = EXIT_USAGE;
     }
+    query.query = bytes.text;
+    query.query_bytes = bytes.bytes;
     int started = rc == EXIT_OK ? lockstep_query(client, &query, query_ended, &run) : 0;
     if (started != 0) rc = cli_fail(cli, EXIT_USAGE, "query", "", "%s", lockstep_error_text(started));
     if (rc == EXIT_OK) cli_wait(cli, client);
     if (rc == EXIT_OK) rc = run.exit_code;
     lockstep_client_close(client);
     buffer_close(&request);
-    free(text);
+    buffer_close(&text);
     return rc;
 }
 

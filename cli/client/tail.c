@@ -7,7 +7,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
 #include "base/dial.h"
 #include "cli/client/call_json.h"
@@ -165,9 +164,7 @@ static bool tail_is_remote(const char *endpoints)
     if (endpoints == NULL) return false;
     snprintf(first, sizeof first, "%.*s", (int)strcspn(endpoints, ", "), endpoints);
     if (!dial_address_split(first, host, port) || getaddrinfo(host, NULL, NULL, &found) != 0) return false;
-    int fd = socket(found->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    bool is_remote = fd >= 0 && bind(fd, found->ai_addr, found->ai_addrlen) != 0 && errno == EADDRNOTAVAIL;
-    if (fd >= 0) close(fd);
+    bool is_remote = cli_try_bind(found->ai_addr, found->ai_addrlen) == EADDRNOTAVAIL;
     freeaddrinfo(found);
     return is_remote;
 }

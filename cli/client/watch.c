@@ -3,7 +3,6 @@
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
-#include <time.h>
 
 #include "base/text.h"
 #include "cli/common/entity_text.h"
@@ -43,20 +42,13 @@ static bool watching_list_has(struct word list, char separator, struct word want
 
 /* --- lines --- */
 
-static void watching_print_entity(const struct pb_entity *entity)
-{
-    struct timespec now;
-    clock_gettime(CLOCK_REALTIME, &now);
-    entity_print(stdout, entity, (uint64_t)now.tv_sec * 1000000000 + (uint64_t)now.tv_nsec);
-}
-
 static void watching_show_text(const struct watching *w, const struct lockstep_event *event,
                                const struct pb_entity *entity)
 {
     struct pb_dead_letter dead_letter;
     printf("%10" PRIu64 ".%" PRIu32 "  ", event->at.position, event->at.number);
     if (entity != NULL) {
-        watching_print_entity(entity);
+        entity_print(stdout, entity, cli_wall_ns());
     } else if (w->has_entities && word_is(word_of_bytes(event->name, event->name_bytes), EVENT_DEAD_LETTER) &&
                pb_read(word_of_bytes(event->data, event->data_bytes), &dead_letter)) {
         dead_letter_print(stdout, &dead_letter);
@@ -68,23 +60,18 @@ static void watching_show_text(const struct watching *w, const struct lockstep_e
     putchar('\n');
 }
 
-static void watching_show_json(const struct watching *w, const struct lockstep_event *event,
-                               const struct pb_entity *entity)
+static Output__Event *watching_output_event(const struct watching *w, const struct lockstep_event *event)
 {
+    const struct word name = word_of_bytes(event->name, event->name_bytes),
+                      data = word_of_bytes(event->data, event->data_bytes);
     struct buffer text;
     buffer_open(&text, SIZE_MAX / 4);
-    if (event != NULL && w->has_entities)
-        notation_write_event(&text, word_of_bytes(event->name, event->name_bytes),
-                             word_of_bytes(event->data, event->data_bytes));
+    if (w->has_entities) notation_write_event(&text, name, data);
     Output__Event *output =
-        event == NULL ? OUTPUT(Event, .position = 0)
-                      : OUTPUT(Event, .position = event->at.position, .number = event->at.number,
-                               .cluster_id = event->at.cluster_id, .name = output_bytes(event->name, event->name_bytes),
-                               .data = output_bytes(event->data, event->data_bytes));
-    if (event != NULL && w->has_entities) output->data = output_bytes(buffer_bytes(&text), buffer_count(&text));
-    if (entity != NULL) output->entity = output_entity(entity);
-    output_print(output);
+        OUTPUT(Event, .position = event->at.position, .number = event->at.number, .cluster_id = event->at.cluster_id,
+               .name = output_word(name), .data = output_word(w->has_entities ? word_of_buffer(&text) : data));
     buffer_close(&text);
+    return output;
 }
 
 /* event   NULL = the entity comes from a query
@@ -92,12 +79,14 @@ static void watching_show_json(const struct watching *w, const struct lockstep_e
 static void watching_show(struct watching *w, const struct lockstep_event *event, const struct pb_entity *entity)
 {
     if (w->follow.cli->json) {
-        watching_show_json(w, event, entity);
+        Output__Event *output = event != NULL ? watching_output_event(w, event) : OUTPUT(Event, .position = 0);
+        if (entity != NULL) output->entity = output_entity(entity);
+        output_print(output);
     } else if (event != NULL) {
         watching_show_text(w, event, entity);
     } else {
         printf("%12s  ", "now");
-        watching_print_entity(entity);
+        entity_print(stdout, entity, cli_wall_ns());
         putchar('\n');
     }
     follow_count(&w->follow);
@@ -244,7 +233,7 @@ static int watching_run(struct cli *cli)
     int rc = follow_begin(cli, "events", &w.follow);
     if (rc == EXIT_OK) rc = cli_connect(cli, &w.client);
     if (rc != EXIT_OK) return rc;
-    w.has_entities = entity_text_is_for(w.client, word_of("."));
+    w.has_entities = entity_text_probe(w.client, &(struct lockstep_result){0});
     if (w.until != NULL) {
         rc = watching_until(&w);
     } else {

@@ -22,8 +22,7 @@ static int init_ask(const struct cli *cli, Lockstep__V1__InitClusterResponse **r
     if (code != EXIT_OK) return code;
     client_prefer_own_sockets(client, geteuid());
     request.at_once = cli->values[INIT_AT_ONCE] != NULL;
-    *ret = admin_ask(cli, client, RPC_INIT_CLUSTER, &request.base, &lockstep__v1__init_cluster_response__descriptor,
-                     failure);
+    *ret = admin_ask(cli, client, RPC_INIT_CLUSTER, &request.base, failure);
     lockstep_client_close(client);
     return EXIT_OK;
 }

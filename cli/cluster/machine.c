@@ -1,17 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* machine.c - `lockstep machine try`, `upgrade`, `store`, `skip`, and `lockstep cluster finalize-upgrade`. Thread:
- * main.
+/* machine.c - `lockstep machine try`, `upgrade`, `store`, `versions`, `skip`, and `lockstep cluster finalize-upgrade`.
+ * Thread: main.
  *   check the file ─> DescribeMachine ─> ChangeMachine, again and again until the action is done
  * A response may ask for the file or for a confirmation first. The client library follows the leader, and a new leader
  * continues the action when it gets the same request. */
+#include <inttypes.h>
 #include <signal.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
 #include <unistd.h>
 
 #include "base/text.h"
-#include "cli/cluster/machine_show.h"
 #include "cli/common/admin.h"
 #include "cli/kit/check.h"
 #include "cli/common/output.h"
@@ -22,7 +21,7 @@
 #define ACTION(name) LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_##name
 #define MS_NS        UINT64_C(1000000)
 
-enum { CHUNK_BYTES = 32 << 10, ASK_AGAIN_MS = 25, PROGRESS_MS = 1000, FOLLOWER_MS = 1000, LAST_ANSWER_SECONDS = 3 };
+enum { CHUNK_BYTES = 32 << 10, ASK_AGAIN_US = 25000, PROGRESS_MS = 1000, FOLLOWER_MS = 1000, LAST_ANSWER_SECONDS = 3 };
 enum { FOLLOW = 0, CONFIRM = 0, CONFIGURED = 1, LIST = 1 }; /* places in the commands' tables of flags */
 
 struct action {
@@ -61,11 +60,6 @@ static void upgrade_on_signal(int number)
     raise(number);
 }
 
-static void action_pause(void)
-{
-    (void)nanosleep(&(struct timespec){.tv_nsec = ASK_AGAIN_MS * MS_NS}, NULL);
-}
-
 /* Show the present step on standard error: at most a line a second, and none for a quick action. */
 static void action_progress(struct action *a, const char *text)
 {
@@ -90,8 +84,7 @@ static int action_ask(struct action *a, const Lockstep__V1__ChangeMachineRequest
     admin_free(a->response);
     a->response = NULL;
     if (request->follow || !action_is_late(a))
-        a->response = admin_ask(cli, a->client, RPC_CHANGE_MACHINE, &request->base,
-                                &lockstep__v1__change_machine_response__descriptor, &failure);
+        a->response = admin_ask(cli, a->client, RPC_CHANGE_MACHINE, &request->base, &failure);
     if (a->response != NULL)
         return a->response->failed ? cli_fail(cli, EXIT_REFUSED, cli->command->name, "", "%s", a->response->text)
                                    : EXIT_OK;
@@ -111,7 +104,8 @@ static int action_store(struct action *a)
         request.chunk = (ProtobufCBinaryData){left < CHUNK_BYTES ? left : CHUNK_BYTES, file->bytes + request.offset};
         int code = action_ask(a, &request);
         if (code != EXIT_OK || a->response->done) return code;
-        if (a->response->offset == request.offset) action_pause(); /* the node writes this file, or receives another */
+        if (a->response->offset == request.offset)
+            usleep(ASK_AGAIN_US); /* the node writes this file, or receives another */
         request.offset = a->response->offset < file->count ? a->response->offset : file->count;
         char text[128];
         snprintf(text, sizeof text, "sent %s of %s", show_bytes(request.offset), show_bytes(file->count));
@@ -172,7 +166,7 @@ static int action_repeat(struct action *a)
             code = action_confirm(a);
         } else if (a->request.action == ACTION(TRY)) {
             bool is_last = a->response->done || (follow_is_over && !a->request.follow);
-            if (!is_last) action_pause();
+            if (!is_last) usleep(ASK_AGAIN_US);
             try_show(a);
             if (is_last) return EXIT_OK;
         } else if (a->response->done) {
@@ -180,7 +174,7 @@ static int action_repeat(struct action *a)
         } else {
             a->may_have_changed = true;
             action_progress(a, a->response->text[0] != 0 ? a->response->text : "waiting for the leader");
-            action_pause();
+            usleep(ASK_AGAIN_US);
         }
         if (code != EXIT_OK) return code;
     }
@@ -212,14 +206,6 @@ static void action_print_result(const struct action *a)
                         .commands = r->commands, .differences = r->differences));
 }
 
-static Lockstep__V1__DescribeMachineResponse *action_describe(const struct cli *cli, struct lockstep_client *client,
-                                                              struct admin_failure *ret_failure)
-{
-    Lockstep__V1__DescribeMachineRequest request = LOCKSTEP__V1__DESCRIBE_MACHINE_REQUEST__INIT;
-    return admin_ask(cli, client, RPC_DESCRIBE_MACHINE, &request.base,
-                     &lockstep__v1__describe_machine_response__descriptor, ret_failure);
-}
-
 static bool action_needs_deploy(const struct action *a)
 {
     return a->request.action == ACTION(STORE) || a->request.action == ACTION(TRY) ||
@@ -237,7 +223,7 @@ static int action_connect(struct action *a)
     int code = cli_connect(a->cli, &a->client);
     if (code != EXIT_OK) return code;
     if (action_needs_deploy(a)) client_prefer_own_sockets(a->client, a->user);
-    a->node = action_describe(a->cli, a->client, &failure);
+    a->node = admin_ask(a->cli, a->client, RPC_DESCRIBE_MACHINE, NULL, &failure);
     if (a->node != NULL && a->node->active != NULL && a->node->configured != NULL) return EXIT_OK;
     if (a->node != NULL) admin_failure_set(&failure, LOCKSTEP_EPROTO, NULL);
     return admin_fail(a->cli, &failure);
@@ -246,16 +232,15 @@ static int action_connect(struct action *a)
 /* Whether a follower of the same cluster runs at this address and takes our code. If so, it replaces a->node. */
 static bool try_moves_to(struct action *a, const char *address)
 {
-    struct lockstep_client_options options = {.size = sizeof options, .endpoints = address, .deadline_ms = FOLLOWER_MS};
     struct lockstep_client *client;
     struct admin_failure failure;
-    if (lockstep_client_open(&options, &client, NULL, 0) != 0) return false;
+    if (cli_open_client(address, FOLLOWER_MS, &client, NULL, 0) != 0) return false;
     client_prefer_own_sockets(client, a->user);
-    Lockstep__V1__DescribeMachineResponse *node = action_describe(a->cli, client, &failure);
+    Lockstep__V1__DescribeMachineResponse *node = admin_ask(a->cli, client, RPC_DESCRIBE_MACHINE, NULL, &failure);
     lockstep_client_close(client);
-    options.deadline_ms = a->cli->timeout_ms;
     if (node == NULL || node->active == NULL || node->leads || !node->may_change ||
-        node->cluster_id != a->node->cluster_id || lockstep_client_open(&options, &client, NULL, 0) != 0) {
+        node->cluster_id != a->node->cluster_id ||
+        cli_open_client(address, a->cli->timeout_ms, &client, NULL, 0) != 0) {
         admin_free(node);
         return false;
     }
@@ -386,11 +371,74 @@ static int action_run(const struct cli *cli, Lockstep__V1__MachineAction kind, c
     return code;
 }
 
+/* --- views of DescribeMachine --- */
+
+static void versions_print_members(const Lockstep__V1__DescribeMachineResponse *d)
+{
+    static struct table table;
+    table_begin(&table, "NODE|HAS ACTIVE VERSION|STARTED WITH|HIGHEST FORMAT LEVEL");
+    for (size_t i = 0; i < d->n_members && i < LOCKSTEP_MEMBERS_MAX; i++) {
+        const Lockstep__V1__MachineMember *member = d->members[i];
+        table_row(&table);
+        table_cell(&table, "%s", member->name);
+        table_cell(&table, "%s", !member->heard ? "not heard" : member->has_active ? "yes" : "no");
+        table_cell(&table, "%.12s", member->configured);
+        table_cell(&table, "%s", member->heard ? show_count(member->format_level) : "-");
+    }
+    table_print(&table, stdout);
+}
+
+static void versions_print_one(const char *label, const char *machine, const Lockstep__V1__MachineVersion *version)
+{
+    if (version == NULL) return;
+    printf("%-12s%s %s (%.12s)%s%s\n", label, machine, version->version, version->sha256,
+           version->runtime[0] != 0 ? ", runtime " : "", version->runtime);
+}
+
+static void versions_print(const void *response)
+{
+    const Lockstep__V1__DescribeMachineResponse *d = response;
+    versions_print_one("active", d->machine, d->active);
+    printf("%12sfrom position %" PRIu64 " on; format level %" PRIu32 "\n", "", d->active_from != 0 ? d->active_from : 1,
+           d->format_level);
+    versions_print_one("previous", d->machine, d->previous);
+    versions_print_one("configured", d->machine, d->configured);
+    printf("%-12son %s:", "stored", d->node);
+    for (size_t i = 0; i < d->n_stored; i++)
+        printf("%s %.12s", i > 0 && i % 4 == 0 ? "\n           " : "", d->stored[i]);
+    printf("\n");
+    versions_print_members(d);
+}
+
+static void skipped_print(const void *response)
+{
+    const Lockstep__V1__DescribeMachineResponse *d = response;
+    for (size_t i = 0; i < d->n_skipped; i++) {
+        printf("position %" PRIu64, d->skipped[i]->position);
+        if (d->skipped[i]->last_position > d->skipped[i]->position)
+            printf(", and the same bytes up to position %" PRIu64, d->skipped[i]->last_position);
+        if (d->skipped[i]->method[0] != 0) printf(", a call of %s", d->skipped[i]->method);
+        printf(": %s\n", d->skipped[i]->reason);
+    }
+    printf("%s %s skipped since the cluster was bootstrapped\n", show_count(d->skipped_total),
+           d->skipped_total == 1 ? "command was" : "commands were");
+    if (d->n_skipped > 0)
+        printf("to see a command's bytes:\n  lockstep tail --from %" PRIu64 " --count 1 --cluster-id %016" PRIx64 "\n",
+               d->skipped[0]->position, d->cluster_id);
+}
+
 /* --- the commands --- */
 
-static int machine_try_run(struct cli *cli)
+/* For the actions whose arguments need no check. */
+static int machine_action_run(struct cli *cli)
 {
-    return action_run(cli, ACTION(TRY), cli->words[0], 0);
+    return action_run(cli, (Lockstep__V1__MachineAction)cli->command->variant,
+                      cli->word_count > 0 ? cli->words[0] : NULL, 0);
+}
+
+static int machine_versions_run(struct cli *cli)
+{
+    return admin_call(cli, RPC_DESCRIBE_MACHINE, NULL, versions_print);
 }
 
 static int machine_upgrade_run(struct cli *cli)
@@ -402,27 +450,17 @@ static int machine_upgrade_run(struct cli *cli)
                          : action_run(cli, ACTION(UPGRADE), cli->words[0], 0);
 }
 
-static int machine_store_run(struct cli *cli)
-{
-    return action_run(cli, ACTION(STORE), cli->words[0], 0);
-}
-
 static int machine_skip_run(struct cli *cli)
 {
     uint64_t position;
     if ((cli->values[LIST] != NULL) == (cli->word_count > 0))
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "'lockstep status' says where a machine is halted",
                         "give either a POSITION or --list");
-    if (cli->values[LIST] != NULL) return machine_show_skipped(cli);
+    if (cli->values[LIST] != NULL) return admin_call(cli, RPC_DESCRIBE_MACHINE, NULL, skipped_print);
     if (!text_parse_u64(cli->words[0], &position) || position == 0)
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "'lockstep status' says where a machine is halted",
                         "'%.60s' is not a position", cli->words[0]);
     return action_run(cli, ACTION(SKIP), NULL, position);
-}
-
-static int cluster_finalize_upgrade_run(struct cli *cli)
-{
-    return action_run(cli, ACTION(FINALIZE_UPGRADE), NULL, 0);
 }
 
 static const struct cli_flag try_flags[] = {
@@ -466,7 +504,8 @@ const struct command command_machine_try = {
     .talks = true,
     .timeout = "no limit while the cluster answers",
     .flags = try_flags,
-    .run = machine_try_run,
+    .variant = ACTION(TRY),
+    .run = machine_action_run,
 };
 
 const struct command command_machine_upgrade = {
@@ -501,7 +540,17 @@ const struct command command_machine_store = {
                "change.\n" DETAILS_DEPLOY "A node removes a file that has not been needed for an hour.\n",
     .talks = true,
     .timeout = "no limit while the cluster answers",
-    .run = machine_store_run,
+    .variant = ACTION(STORE),
+    .run = machine_action_run,
+};
+
+const struct command command_machine_versions = {
+    .name = "machine versions",
+    .text = "list the machine's active, configured and stored versions",
+    .details = "A version is named by the SHA-256 of its file. The log decides which version is active. A restart with "
+               "another file changes nothing until 'lockstep machine upgrade --configured'.\n",
+    .talks = true,
+    .run = machine_versions_run,
 };
 
 const struct command command_machine_skip = {
@@ -528,5 +577,6 @@ const struct command command_cluster_finalize_upgrade = {
         "It is refused unless every member answers and reads the new level.\n" DETAILS_LEADER,
     .talks = true,
     .timeout = "no limit while the cluster answers",
-    .run = cluster_finalize_upgrade_run,
+    .variant = ACTION(FINALIZE_UPGRADE),
+    .run = machine_action_run,
 };

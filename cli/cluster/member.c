@@ -10,7 +10,6 @@
 
 #include "cli/common/admin.h"
 #include "cli/common/output.h"
-#include "clients/c/call.h"
 
 #define CHANGE(kind) LOCKSTEP__V1__MEMBER_CHANGE__MEMBER_CHANGE_##kind
 
@@ -46,8 +45,7 @@ static void member_change_ended(void *context, const struct lockstep_result *res
     const char *name = run->cli->command->name;
     char text[LOCKSTEP_TEXT_BYTES_MAX];
     run->done = true;
-    Lockstep__V1__ChangeMemberResponse *response =
-        admin_unpack(&lockstep__v1__change_member_response__descriptor, result);
+    Lockstep__V1__ChangeMemberResponse *response = admin_unpack(RPC_CHANGE_MEMBER, result);
     const uint64_t index = response != NULL ? response->configuration_index : 0;
     snprintf(text, sizeof text, "%s", response != NULL ? response->text : "");
     admin_free(response);
@@ -91,7 +89,7 @@ static void progress_came(void *context, const struct lockstep_result *result)
 {
     struct member_run *run = context;
     if (result->error != 0 || run->done) return;
-    Lockstep__V1__OverviewResponse *overview = admin_unpack(&lockstep__v1__overview_response__descriptor, result);
+    Lockstep__V1__OverviewResponse *overview = admin_unpack(RPC_OVERVIEW, result);
     const char *change = overview != NULL && overview->cluster != NULL ? overview->cluster->change : "";
     const char *obstacle = change[0] != 0 ? progress_obstacle(run, overview) : NULL;
     run->is_held_up = obstacle != NULL;
@@ -108,16 +106,13 @@ static void progress_came(void *context, const struct lockstep_result *result)
 static void member_show_progress(struct member_run *run, struct lockstep_client *client, struct lockstep_client *watch)
 {
     while (!run->done) {
-        struct pollfd fds[2] = {{.fd = lockstep_client_fd(client), .events = POLLIN}};
-        nfds_t count = 1;
-        if (watch != NULL) {
-            if (lockstep_client_running(watch) == 0)
-                (void)client_call(watch, RPC_OVERVIEW, (const uint8_t *)"", 0, progress_came, run);
-            fds[count++] = (struct pollfd){.fd = lockstep_client_fd(watch), .events = POLLIN};
-        }
+        struct pollfd fds[2] = {{.fd = lockstep_client_fd(client), .events = POLLIN},
+                                {.fd = watch != NULL ? lockstep_client_fd(watch) : -1, .events = POLLIN}};
+        if (watch != NULL && lockstep_client_running(watch) == 0)
+            (void)admin_start(watch, RPC_OVERVIEW, NULL, progress_came, run);
         int wait_ms = lockstep_client_timeout_ms(client);
         if (wait_ms < 0 || wait_ms > LOOK_MS) wait_ms = LOOK_MS;
-        (void)poll(fds, count, wait_ms);
+        (void)poll(fds, 2, wait_ms);
         (void)lockstep_client_poll(client, 0);
         if (watch != NULL) (void)lockstep_client_poll(watch, 0);
     }
@@ -139,15 +134,13 @@ static int member_run(struct member_run *run)
     struct lockstep_client *client, *watch = NULL;
     static struct lockstep_status status;
     struct lockstep_result result;
-    char why[512], old_id[17];
+    char old_id[17];
     int rc = cli_connect(cli, &client);
     if (rc != EXIT_OK) return rc;
     if (lockstep_status_wait(client, 2000, &result, &status) == 0) {
         for (uint32_t i = 0; i < status.member_count; i++)
             if (strcmp(status.members[i].name, run->change.name) == 0) run->was_there = true;
-        struct lockstep_client_options options = {
-            .size = sizeof options, .endpoints = status.leader_client, .deadline_ms = LOOK_MS * 3};
-        if (status.leader_client[0] != 0 && lockstep_client_open(&options, &watch, why, sizeof why) != 0)
+        if (status.leader_client[0] != 0 && cli_open_client(status.leader_client, LOOK_MS * 3, &watch, NULL, 0) != 0)
             watch = NULL; /* go on without progress */
     }
     /* The old and the new node may have the same name. So name the old node by its id: the leader can then tell them
@@ -170,71 +163,33 @@ static int member_run(struct member_run *run)
 /* --- the commands --- */
 
 enum { FLAG_CLIENT, FLAG_PEER, FLAG_LEARNER, FLAG_PRIORITY };
-enum { FLAG_FORCE = 0 };
+enum { FLAG_FORCE = 0, FLAG_REPLACE_PRIORITY = 2 };
 
-static struct member_run member_run_of(struct cli *cli, Lockstep__V1__MemberChange change)
+static int member_command_run(struct cli *cli)
 {
-    struct member_run ret = {.cli = cli, .change = LOCKSTEP__V1__CHANGE_MEMBER_REQUEST__INIT};
-    if (cli->timeout_ms == 0) cli->timeout_ms = DEADLINE_MS;
-    ret.change.change = change;
-    ret.change.name = (char *)cli->words[0];
-    return ret;
-}
-
-static int read_priority(const struct cli *cli, int flag, struct member_run *run)
-{
+    const Lockstep__V1__MemberChange change = (Lockstep__V1__MemberChange)cli->command->variant;
+    struct member_run run = {.cli = cli, .change = LOCKSTEP__V1__CHANGE_MEMBER_REQUEST__INIT};
     uint64_t priority = 0;
-    int rc = cli_number(cli, flag, 0, 255, &priority);
-    run->change.priority = (uint32_t)priority;
-    return rc;
-}
-
-static int add_run(struct cli *cli)
-{
-    struct member_run run = member_run_of(cli, CHANGE(ADD));
-    run.change.client = (char *)cli->values[FLAG_CLIENT];
-    run.change.peer = (char *)cli->values[FLAG_PEER];
-    run.change.learner = cli->values[FLAG_LEARNER] != NULL;
-    if (run.change.client == NULL || run.change.peer == NULL)
+    if (cli->timeout_ms == 0) cli->timeout_ms = DEADLINE_MS;
+    run.change.change = change;
+    run.change.name = (char *)cli->words[cli->word_count - 1]; /* a replacement may have the old member's name */
+    if (change == CHANGE(REPLACE)) run.change.old_name = (char *)cli->words[0];
+    if (change == CHANGE(ADD)) run.change.learner = cli->values[FLAG_LEARNER] != NULL;
+    if (change == CHANGE(REMOVE)) {
+        run.change.force = cli->values[FLAG_FORCE] != NULL;
+    } else {
+        run.change.client = (char *)cli->values[FLAG_CLIENT];
+        run.change.peer = (char *)cli->values[FLAG_PEER];
+    }
+    if (change == CHANGE(ADD) && (run.change.client == NULL || run.change.peer == NULL))
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "give --client HOST:PORT and --peer HOST:PORT",
                         "%s is missing", run.change.client == NULL ? "--client" : "--peer");
-    int rc = read_priority(cli, FLAG_PRIORITY, &run);
-    return rc != EXIT_OK ? rc : member_run(&run);
-}
-
-static int promote_run(struct cli *cli)
-{
-    struct member_run run = member_run_of(cli, CHANGE(PROMOTE));
-    return member_run(&run);
-}
-
-static int remove_run(struct cli *cli)
-{
-    struct member_run run = member_run_of(cli, CHANGE(REMOVE));
-    run.change.force = cli->values[FLAG_FORCE] != NULL;
-    return member_run(&run);
-}
-
-static int replace_run(struct cli *cli)
-{
-    struct member_run run = member_run_of(cli, CHANGE(REPLACE));
-    run.change.old_name = (char *)cli->words[0];
-    run.change.name = (char *)cli->words[cli->word_count - 1]; /* the same name, if only one is given */
-    run.change.client = (char *)cli->values[FLAG_CLIENT];
-    run.change.peer = (char *)cli->values[FLAG_PEER];
-    int rc = read_priority(cli, FLAG_LEARNER, &run); /* replace has no --learner: its third flag is the priority */
-    return rc != EXIT_OK ? rc : member_run(&run);
-}
-
-static int move_run(struct cli *cli)
-{
-    struct member_run run = member_run_of(cli, CHANGE(MOVE));
-    run.change.client = (char *)cli->values[FLAG_CLIENT];
-    run.change.peer = (char *)cli->values[FLAG_PEER];
-    if (run.change.client == NULL && run.change.peer == NULL)
+    if (change == CHANGE(MOVE) && run.change.client == NULL && run.change.peer == NULL)
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "give --client HOST:PORT, --peer HOST:PORT or both",
                         "its new address is missing");
-    return member_run(&run);
+    int rc = cli_number(cli, change == CHANGE(REPLACE) ? FLAG_REPLACE_PRIORITY : FLAG_PRIORITY, 0, 255, &priority);
+    run.change.priority = (uint32_t)priority;
+    return rc != EXIT_OK ? rc : member_run(&run);
 }
 
 #define DETAILS_ENDS                                                                                                   \
@@ -256,9 +211,10 @@ static const struct cli_flag remove_flags[] = {
 };
 
 static const struct cli_flag replace_flags[] = {
-    {"client", "HOST:PORT", "the new node's client address; default: that of OLD"},
-    {"peer", "HOST:PORT", "the new node's peer address; default: that of OLD"},
-    {"priority", "0..255", "a higher priority is preferred as leader; 0 or default: the priority of OLD"},
+    [FLAG_CLIENT] = {"client", "HOST:PORT", "the new node's client address; default: that of OLD"},
+    [FLAG_PEER] = {"peer", "HOST:PORT", "the new node's peer address; default: that of OLD"},
+    [FLAG_REPLACE_PRIORITY] = {"priority", "0..255",
+                               "a higher priority is preferred as leader; 0 or default: the priority of OLD"},
     {NULL, NULL, NULL},
 };
 
@@ -279,7 +235,8 @@ const struct command command_member_add = {
     .talks = true,
     .timeout = "60s",
     .flags = add_flags,
-    .run = add_run,
+    .variant = CHANGE(ADD),
+    .run = member_command_run,
 };
 
 const struct command command_member_promote = {
@@ -289,7 +246,8 @@ const struct command command_member_promote = {
     .details = DETAILS_ENDS,
     .talks = true,
     .timeout = "60s",
-    .run = promote_run,
+    .variant = CHANGE(PROMOTE),
+    .run = member_command_run,
 };
 
 const struct command command_member_remove = {
@@ -302,7 +260,8 @@ const struct command command_member_remove = {
     .talks = true,
     .timeout = "60s",
     .flags = remove_flags,
-    .run = remove_run,
+    .variant = CHANGE(REMOVE),
+    .run = member_command_run,
 };
 
 const struct command command_member_replace = {
@@ -316,7 +275,8 @@ const struct command command_member_replace = {
     .talks = true,
     .timeout = "60s",
     .flags = replace_flags,
-    .run = replace_run,
+    .variant = CHANGE(REPLACE),
+    .run = member_command_run,
 };
 
 const struct command command_member_move = {
@@ -331,5 +291,6 @@ const struct command command_member_move = {
     .talks = true,
     .timeout = "60s",
     .flags = move_flags,
-    .run = move_run,
+    .variant = CHANGE(MOVE),
+    .run = member_command_run,
 };

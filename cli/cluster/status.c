@@ -5,7 +5,6 @@
 #include <ctype.h>
 #include <inttypes.h>
 #include <stdarg.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/text.h"
@@ -21,8 +20,7 @@ Lockstep__V1__OverviewResponse *status_ask(const struct cli *cli, struct lockste
 {
     Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
     request.clients = cli->command == &command_status && cli->values[CLIENTS] != NULL;
-    Lockstep__V1__OverviewResponse *overview =
-        admin_ask(cli, client, RPC_OVERVIEW, &request.base, &lockstep__v1__overview_response__descriptor, ret_failure);
+    Lockstep__V1__OverviewResponse *overview = admin_ask(cli, client, RPC_OVERVIEW, &request.base, ret_failure);
     if (overview == NULL) return NULL;
     if (overview->health != NULL && overview->cluster != NULL && overview->n_nodes <= LOCKSTEP_MEMBERS_MAX)
         return overview;
@@ -307,12 +305,13 @@ const struct command command_status = {
 
 /* --- member list --- */
 
-static void member_list_print(const Lockstep__V1__OverviewResponse *overview)
+static int member_list_show(const struct cli *cli, const Lockstep__V1__OverviewResponse *overview)
 {
     static struct table table;
     table_begin(&table, "NODE|ID|CLIENT|PEER|MEMBER|PRIORITY");
     for (size_t i = 0; i < overview->n_nodes; i++) {
         const Lockstep__V1__NodeView *node = overview->nodes[i];
+        if (cli->json) output_print(node);
         table_row(&table);
         table_cell(&table, "%s", node->name);
         table_cell(&table, "%s", node->id);
@@ -321,13 +320,7 @@ static void member_list_print(const Lockstep__V1__OverviewResponse *overview)
         table_cell(&table, "%s", node->member);
         table_cell(&table, "%" PRIu32, node->priority);
     }
-    (table_width(&table) <= PROSE_COLUMNS ? table_print : table_print_blocks)(&table, stdout);
-}
-
-static int member_list_show(const struct cli *cli, const Lockstep__V1__OverviewResponse *overview)
-{
-    if (!cli->json) member_list_print(overview);
-    for (size_t i = 0; cli->json && i < overview->n_nodes; i++) output_print(overview->nodes[i]);
+    if (!cli->json) (table_width(&table) <= PROSE_COLUMNS ? table_print : table_print_blocks)(&table, stdout);
     return EXIT_OK;
 }
 

@@ -44,9 +44,7 @@ static bool support_names_are_valid(const Lockstep__V1__SupportResponse *respons
 /* Closes the client. */
 static void bundle_ask(const struct cli *cli, struct lockstep_client *client, struct bundle_node *node)
 {
-    Lockstep__V1__SupportRequest request = LOCKSTEP__V1__SUPPORT_REQUEST__INIT;
-    node->response =
-        admin_ask(cli, client, RPC_SUPPORT, &request.base, &lockstep__v1__support_response__descriptor, &node->failure);
+    node->response = admin_ask(cli, client, RPC_SUPPORT, NULL, &node->failure);
     lockstep_client_close(client);
     if (node->response == NULL || support_names_are_valid(node->response)) return;
     node->failure = (struct admin_failure){LOCKSTEP_EPROTO, "the node's answer has an invalid name"};
@@ -57,11 +55,9 @@ static void bundle_ask(const struct cli *cli, struct lockstep_client *client, st
 static void bundle_ask_member(const struct cli *cli, const char *cluster, const Lockstep__V1__Member *member,
                               struct bundle_node *node)
 {
-    const struct lockstep_client_options options = {
-        .size = sizeof options, .endpoints = member->client, .deadline_ms = cli->timeout_ms};
     struct lockstep_client *client;
     node->name = member->name;
-    if (lockstep_client_open(&options, &client, node->failure.text, sizeof node->failure.text) == 0)
+    if (cli_open_client(member->client, cli->timeout_ms, &client, node->failure.text, sizeof node->failure.text) == 0)
         bundle_ask(cli, client, node);
     const Lockstep__V1__SupportResponse *r = node->response;
     if (r == NULL || (strcmp(r->node, member->name) == 0 && strcmp(r->cluster, cluster) == 0)) return;

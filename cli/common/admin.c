@@ -5,12 +5,13 @@
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "cli/common/output.h"
 #include "clients/c/call.h"
 
 struct admin_question {
-    const ProtobufCMessageDescriptor *response_type;
+    enum rpc rpc;
     ProtobufCMessage *response;
     struct admin_failure *failure;
 };
@@ -41,9 +42,12 @@ static void admin_message_clean(ProtobufCMessage *message)
     }
 }
 
-void *admin_unpack(const ProtobufCMessageDescriptor *type, const struct lockstep_result *result)
+void *admin_unpack(enum rpc rpc, const struct lockstep_result *result)
 {
-    ProtobufCMessage *response = protobuf_c_message_unpack(type, NULL, result->reply_bytes, result->reply);
+    const char *name = strrchr(rpc_path(rpc), '/') + 1;
+    const ProtobufCMethodDescriptor *method =
+        protobuf_c_service_descriptor_get_method_by_name(&lockstep__v1__admin__descriptor, name);
+    ProtobufCMessage *response = protobuf_c_message_unpack(method->output, NULL, result->reply_bytes, result->reply);
     admin_message_clean(response);
     return response;
 }
@@ -62,13 +66,14 @@ static void admin_question_ended(void *context, const struct lockstep_result *re
         admin_failure_set(question->failure, result->error, result->text);
         return;
     }
-    question->response = admin_unpack(question->response_type, result);
+    question->response = admin_unpack(question->rpc, result);
     if (question->response == NULL) admin_failure_set(question->failure, LOCKSTEP_EPROTO, NULL);
 }
 
 int admin_start(struct lockstep_client *client, enum rpc rpc, const ProtobufCMessage *request,
                 lockstep_result_callback *callback, void *context)
 {
+    if (request == NULL) return client_call(client, rpc, (const uint8_t *)"", 0, callback, context);
     uint8_t *bytes = malloc(protobuf_c_message_get_packed_size(request) + 1); /* a message may be empty */
     if (bytes == NULL) return LOCKSTEP_ENOMEM;
     int rc = client_call(client, rpc, bytes, protobuf_c_message_pack(request, bytes), callback, context);
@@ -77,9 +82,9 @@ int admin_start(struct lockstep_client *client, enum rpc rpc, const ProtobufCMes
 }
 
 void *admin_ask(const struct cli *cli, struct lockstep_client *client, enum rpc rpc, const ProtobufCMessage *request,
-                const ProtobufCMessageDescriptor *response_type, struct admin_failure *ret_failure)
+                struct admin_failure *ret_failure)
 {
-    struct admin_question question = {.response_type = response_type, .failure = ret_failure};
+    struct admin_question question = {.rpc = rpc, .failure = ret_failure};
     int rc = admin_start(client, rpc, request, admin_question_ended, &question);
     if (rc == 0)
         cli_wait(cli, client);
@@ -100,14 +105,13 @@ int admin_fail(const struct cli *cli, const struct admin_failure *failure)
     return cli_fail_result(cli, cli->command->name, &result);
 }
 
-int admin_call(const struct cli *cli, enum rpc rpc, const ProtobufCMessage *request,
-               const ProtobufCMessageDescriptor *response_type, admin_print *print)
+int admin_call(const struct cli *cli, enum rpc rpc, const ProtobufCMessage *request, admin_print *print)
 {
     struct lockstep_client *client;
     struct admin_failure failure;
     int code = cli_connect(cli, &client);
     if (code != EXIT_OK) return code;
-    void *response = admin_ask(cli, client, rpc, request, response_type, &failure);
+    void *response = admin_ask(cli, client, rpc, request, &failure);
     lockstep_client_close(client);
     if (response == NULL) return admin_fail(cli, &failure);
     if (cli->json)
@@ -130,8 +134,7 @@ static int transfer_run(struct cli *cli)
 {
     Lockstep__V1__TransferLeaderRequest request = LOCKSTEP__V1__TRANSFER_LEADER_REQUEST__INIT;
     if (cli->word_count > 0) request.target = (char *)cli->words[0];
-    return admin_call(cli, RPC_TRANSFER, &request.base, &lockstep__v1__transfer_leader_response__descriptor,
-                      transfer_print);
+    return admin_call(cli, RPC_TRANSFER, &request.base, transfer_print);
 }
 
 const struct command command_leader_transfer = {
@@ -163,8 +166,7 @@ static int rewind_run(struct cli *cli)
         return cli_fail(cli, EXIT_REFUSED, cli->command->name,
                         "check that the hosts' clocks are right, then give --confirm with the cluster's name",
                         "nothing was changed: the machine would see time go backwards");
-    return admin_call(cli, RPC_REWIND_TIME, &request.base, &lockstep__v1__rewind_time_response__descriptor,
-                      rewind_print);
+    return admin_call(cli, RPC_REWIND_TIME, &request.base, rewind_print);
 }
 
 static const struct cli_flag rewind_flags[] = {

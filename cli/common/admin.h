@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* admin.h - makes an RPC of the service Admin and waits for its response. Thread: main. */
+/* admin.h - makes an RPC of the service Admin and waits for its response. NULL stands for an empty request.
+ * Thread: main. */
 #ifndef LOCKSTEP_CLI_COMMON_ADMIN_H
 #define LOCKSTEP_CLI_COMMON_ADMIN_H
 
@@ -14,12 +15,12 @@ struct admin_failure {
 
 /* text  NULL = the error's default text */
 void admin_failure_set(struct admin_failure *failure, int error, const char *text);
-/* Decode a reply, and make its strings safe for a terminal. Returns a response for admin_free(); NULL = malformed. */
-void *admin_unpack(const ProtobufCMessageDescriptor *type, const struct lockstep_result *result);
+/* Decode the reply of an RPC, and make its strings safe for a terminal. Returns a response for admin_free(); NULL = malformed. */
+void *admin_unpack(enum rpc rpc, const struct lockstep_result *result);
 
 /* Send the request and wait. Returns the decoded response, for admin_free(); or NULL, with the reason in ret_failure. */
 void *admin_ask(const struct cli *cli, struct lockstep_client *client, enum rpc rpc, const ProtobufCMessage *request,
-                const ProtobufCMessageDescriptor *response_type, struct admin_failure *ret_failure);
+                struct admin_failure *ret_failure);
 /* Takes NULL. */
 void admin_free(void *response);
 /* Print the failure. Returns the exit code. */
@@ -32,7 +33,6 @@ int admin_start(struct lockstep_client *client, enum rpc rpc, const ProtobufCMes
 /* Print a decoded response for people. With -o json, admin_call() prints the response itself. */
 typedef void admin_print(const void *response);
 /* Send the request to the cluster of --to, wait, and print the response or the error. Returns the exit code. */
-int admin_call(const struct cli *cli, enum rpc rpc, const ProtobufCMessage *request,
-               const ProtobufCMessageDescriptor *response_type, admin_print *print);
+int admin_call(const struct cli *cli, enum rpc rpc, const ProtobufCMessage *request, admin_print *print);
 
 #endif

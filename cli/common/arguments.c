@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* arguments.c - reads the values of flags, finds the nearest word, prints errors with their exit codes, connects to
  * a cluster. See cli.h. */
+#include <errno.h>
 #include <inttypes.h>
 #include <signal.h>
 #include <stdarg.h>
@@ -128,63 +129,59 @@ int cli_key(const struct cli *cli, int flag, const char **ret)
     return EXIT_OK;
 }
 
+/* "--count". Valid until the next call. */
+static const char *cli_flag_name(const struct cli *cli, int flag)
+{
+    static char name[64];
+    snprintf(name, sizeof name, "--%s", cli->command->flags[flag].name);
+    return name;
+}
+
+/* Returns true, and leaves *ret unchanged, if the text is NULL. */
+static bool cli_read_range(const char *text, bool (*parse)(const char *, uint64_t *), uint64_t min, uint64_t max,
+                           uint64_t *ret)
+{
+    uint64_t value;
+    if (text == NULL) return true;
+    if (!parse(text, &value) || value < min || value > max) return false;
+    *ret = value;
+    return true;
+}
+
 int cli_number(const struct cli *cli, int flag, uint64_t min, uint64_t max, uint64_t *ret)
 {
-    const char *text = cli->values[flag];
-    if (text == NULL) return EXIT_OK;
-    uint64_t value;
-    if (text_parse_u64(text, &value) && value >= min && value <= max) {
-        *ret = value;
-        return EXIT_OK;
-    }
-    char what[64];
-    snprintf(what, sizeof what, "--%s", cli->command->flags[flag].name);
-    return cli_fail(cli, EXIT_USAGE, what, "", "'%.60s' is not a whole number from %" PRIu64 " to %" PRIu64, text, min,
-                    max);
+    if (cli_read_range(cli->values[flag], text_parse_u64, min, max, ret)) return EXIT_OK;
+    return cli_fail(cli, EXIT_USAGE, cli_flag_name(cli, flag), "",
+                    "'%.60s' is not a whole number from %" PRIu64 " to %" PRIu64, cli->values[flag], min, max);
 }
 
 int cli_id(const struct cli *cli, int flag, uint64_t *ret)
 {
     const char *text = cli->values[flag];
     if (text == NULL) return EXIT_OK;
-    if (strlen(text) == 16 && strspn(text, "0123456789abcdefABCDEF") == 16) {
-        *ret = strtoull(text, NULL, 16);
-        return EXIT_OK;
-    }
-    char what[64];
-    snprintf(what, sizeof what, "--%s", cli->command->flags[flag].name);
-    return cli_fail(cli, EXIT_USAGE, what, "", "'%.60s' is not an id of 16 hexadecimal digits", text);
+    if (strlen(text) != 16 || strspn(text, "0123456789abcdefABCDEF") != 16)
+        return cli_fail(cli, EXIT_USAGE, cli_flag_name(cli, flag), "", "'%.60s' is not an id of 16 hexadecimal digits",
+                        text);
+    *ret = strtoull(text, NULL, 16);
+    return EXIT_OK;
 }
 
+/* Payloads are small, so a number without a unit is accepted as bytes. */
 int cli_bytes(const struct cli *cli, int flag, uint64_t min, uint64_t max, uint64_t *ret)
 {
     const char *text = cli->values[flag];
-    if (text == NULL) return EXIT_OK;
-    uint64_t value;
-    /* Payloads are small, so a number without a unit is accepted as bytes. */
-    if ((text_parse_u64(text, &value) || text_parse_bytes(text, &value)) && value >= min && value <= max) {
-        *ret = value;
+    if (cli_read_range(text, text_parse_u64, min, max, ret) || cli_read_range(text, text_parse_bytes, min, max, ret))
         return EXIT_OK;
-    }
-    char what[64];
-    snprintf(what, sizeof what, "--%s", cli->command->flags[flag].name);
-    return cli_fail(cli, EXIT_USAGE, what, "give bytes, or a whole number with KiB or MiB",
+    return cli_fail(cli, EXIT_USAGE, cli_flag_name(cli, flag), "give bytes, or a whole number with KiB or MiB",
                     "'%.60s' is not a size from %" PRIu64 " to %" PRIu64 " bytes", text, min, max);
 }
 
 int cli_duration(const struct cli *cli, int flag, uint64_t min_ns, uint64_t max_ns, uint64_t *ret_ns)
 {
-    const char *text = cli->values[flag];
-    if (text == NULL) return EXIT_OK;
-    uint64_t value;
-    if (text_parse_duration(text, &value) && value >= min_ns && value <= max_ns) {
-        *ret_ns = value;
-        return EXIT_OK;
-    }
-    char what[64];
-    snprintf(what, sizeof what, "--%s", cli->command->flags[flag].name);
-    return cli_fail(cli, EXIT_USAGE, what, "give " TEXT_DURATION_FORM, "'%.60s' is not a duration from %s to %s", text,
-                    show_duration(min_ns), show_duration(max_ns));
+    if (cli_read_range(cli->values[flag], text_parse_duration, min_ns, max_ns, ret_ns)) return EXIT_OK;
+    return cli_fail(cli, EXIT_USAGE, cli_flag_name(cli, flag), "give " TEXT_DURATION_FORM,
+                    "'%.60s' is not a duration from %s to %s", cli->values[flag], show_duration(min_ns),
+                    show_duration(max_ns));
 }
 
 int cli_confirm(const struct cli *cli, int flag, const char *cluster)
@@ -207,32 +204,25 @@ int cli_confirm(const struct cli *cli, int flag, const char *cluster)
                     given);
 }
 
-/* Write a word in quotes, in the syntax of the machine kv. ret  the end of the written text */
-static char *quote_word(char *to, const char *word)
+/* Write a word in quotes, in the syntax of the machine kv. */
+static void quote_word(struct buffer *to, const char *word)
 {
-    *to++ = '"';
-    for (; *word != 0; word++) {
-        if (*word == '"' || *word == '\\' || *word == '\n') *to++ = '\\';
-        *to++ = *word == '\n' ? 'n' : *word;
-    }
-    *to++ = '"';
-    return to;
+    buffer_print(to, "\"");
+    for (; *word != 0; word++)
+        buffer_print(to, strchr("\"\\\n", *word) != NULL ? "\\%c" : "%c", *word == '\n' ? 'n' : *word);
+    buffer_print(to, "\"");
 }
 
-char *cli_join_words(const struct cli *cli)
+void cli_join_words(const struct cli *cli, struct buffer *to)
 {
-    size_t bytes = 1;
-    for (int i = 0; i < cli->word_count; i++) bytes += 2 * strlen(cli->words[i]) + sizeof "\"\" " - 1;
-    char *text = malloc(bytes), *at = text;
-    if (text == NULL) return NULL;
     for (int i = 0; i < cli->word_count; i++) {
         const char *word = cli->words[i];
-        bool is_plain = word[0] != 0 && strpbrk(word, " \t\n\"") == NULL;
-        if (i > 0) *at++ = ' ';
-        at = is_plain || cli->word_count == 1 ? stpcpy(at, word) : quote_word(at, word);
+        if (i > 0) buffer_print(to, " ");
+        if (cli->word_count == 1 || (word[0] != 0 && strpbrk(word, " \t\n\"") == NULL))
+            buffer_print(to, "%s", word);
+        else
+            quote_word(to, word);
     }
-    *at = 0;
-    return text;
 }
 
 /* --- connecting to a cluster --- */
@@ -256,6 +246,14 @@ bool cli_is_shut_out(int error)
     return error == LOCKSTEP_EUNREACHABLE || error == LOCKSTEP_EHANDSHAKE || error == LOCKSTEP_EDENIED;
 }
 
+int cli_open_client(const char *endpoints, uint32_t deadline_ms, struct lockstep_client **ret, char *why,
+                    size_t why_capacity)
+{
+    const struct lockstep_client_options options = {
+        .size = sizeof options, .endpoints = endpoints, .deadline_ms = deadline_ms};
+    return lockstep_client_open(&options, ret, why, why_capacity);
+}
+
 int cli_connect(const struct cli *cli, struct lockstep_client **ret)
 {
     struct lockstep_client_options options = {.size = sizeof options,
@@ -266,6 +264,16 @@ int cli_connect(const struct cli *cli, struct lockstep_client **ret)
     char why[1024];
     int rc = lockstep_client_open(&options, ret, why, sizeof why);
     return rc == 0 ? EXIT_OK : cli_fail_open(cli, rc, why);
+}
+
+int cli_try_bind(const struct sockaddr *address, socklen_t bytes)
+{
+    int fd = socket(address->sa_family, SOCK_STREAM | SOCK_CLOEXEC, 0), on = 1;
+    if (fd < 0) return errno;
+    (void)setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on);
+    int error = bind(fd, address, bytes) == 0 ? 0 : errno;
+    close(fd);
+    return error;
 }
 
 int cli_signals_open(void)

@@ -9,7 +9,9 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <sys/socket.h>
 
+#include "base/buffer.h"
 #include "lockstep/client.h"
 
 enum {
@@ -64,6 +66,7 @@ struct command {
     bool overrides;               /* takes --TABLE.KEY VALUE */
     const char *timeout;          /* the default of --timeout, for help; NULL = 10s */
     const struct cli_flag *flags; /* NULL = none */
+    int variant;                  /* tells apart the commands that share a `run` */
     int (*run)(struct cli *cli);  /* returns the exit code */
 };
 
@@ -172,8 +175,8 @@ int cli_duration(const struct cli *cli, int flag, uint64_t min_ns, uint64_t max_
 
 /* Make a command or query from the arguments. A single argument is taken unchanged. Several are joined by spaces,
  * and each that is empty or contains a blank or a quote is quoted: the machine sees the same words as the shell.
- * From malloc; the caller frees the text. */
-char *cli_join_words(const struct cli *cli);
+ * The text is added to `to`. */
+void cli_join_words(const struct cli *cli, struct buffer *to);
 
 /* Let the user confirm a risky step with the cluster's name: as the value of this flag, or typed at a terminal.
  * ret  EXIT_OK, or EXIT_REFUSED after writing the error */
@@ -203,11 +206,17 @@ static inline const char *cli_endpoints_flag(const struct command *command)
 int cli_fail_open(const struct cli *cli, int error, const char *why);
 /* Whether waiting is useless: no endpoint can be used, or the client lacks a permission. */
 bool cli_is_shut_out(int error);
+/* lockstep_client_open() for a client that needs no other option. deadline_ms  0 = the library's default */
+int cli_open_client(const char *endpoints, uint32_t deadline_ms, struct lockstep_client **ret, char *why,
+                    size_t why_capacity);
 /* Open a client for the endpoints in --to. ret  EXIT_OK, or the exit code after writing the error */
 int cli_connect(const struct cli *cli, struct lockstep_client **ret);
 /* Poll the client until all operations have ended. After 900 ms, say once on standard error why it takes so
  * long, unless cli is NULL. */
 void cli_wait(const struct cli *cli, struct lockstep_client *client);
+
+/* Whether a node could bind this address. The test does not listen, so it keeps no node from the address. ret  0, or errno */
+int cli_try_bind(const struct sockaddr *address, socklen_t bytes);
 
 /* Block SIGINT, SIGTERM, SIGHUP and SIGCHLD. ret  a signalfd for them that never waits, or -1 */
 int cli_signals_open(void);

@@ -6,7 +6,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/text.h"
 #include "clients/c/call.h"
 
 #define BLANKS " \t\r\n"
@@ -21,15 +20,6 @@ static char *draft_allocate(size_t input_bytes, char *why)
     return text;
 }
 
-struct encoded_address entity_text_address(const char *plain)
-{
-    struct encoded_address encoded;
-    struct address address;
-    address_set(&address, word_of(plain));
-    *format_address(encoded.text, &address) = 0;
-    return encoded;
-}
-
 /* A command that is being written. */
 struct draft {
     char *text, *end;
@@ -40,10 +30,13 @@ struct draft {
 static bool draft_add_address(struct draft *draft, const char *word, bool is_quoted, char *why)
 {
     char plain[4 * ADDRESS_BYTES];
+    struct address address;
     struct scan scan = scan_of(word, strlen(word), why);
     if (is_quoted && scan_string(&scan, plain, sizeof plain) && scan_is_at_end(&scan)) word = plain;
     if (draft->has_fields || word[strcspn(word, "/={\"" BLANKS)] != '/') return false;
-    draft->end += sprintf(draft->end, "%s%s", draft->end > draft->text ? " " : "", entity_text_address(word).text);
+    if (draft->end > draft->text) *draft->end++ = ' ';
+    address_set(&address, word_of(word));
+    draft->end = format_address(draft->end, &address);
     return true;
 }
 
@@ -114,14 +107,19 @@ char *entity_text_from_line(const char *line, char why[WHY_BYTES])
     return draft_finish(&draft, is_right);
 }
 
-bool entity_text_is_for(struct lockstep_client *client, struct word text)
+bool entity_text_probe(struct lockstep_client *client, struct lockstep_result *ret)
 {
     const struct lockstep_query probe = {.kind = KIND_GET_MAP, .consistency = LOCKSTEP_LOCAL};
+    return lockstep_query_wait(client, &probe, ret) == 0 && ret->code == 0;
+}
+
+bool entity_text_is_for(struct lockstep_client *client, struct word text)
+{
     struct scan scan = scan_of(text.text, text.bytes, NULL);
     const struct word first = scan_word(&scan);
     struct lockstep_result result;
     if (first.bytes == 0 || (first.text[0] != '.' && word_before(first, '/').bytes == first.bytes)) return false;
-    return lockstep_query_wait(client, &probe, &result) == 0 && result.code == 0;
+    return entity_text_probe(client, &result);
 }
 
 enum pb_kind entity_text_translate(const char *what, struct word line, enum notation_use use, struct buffer *to)
@@ -170,13 +168,6 @@ static void address_print(FILE *to, const char *before, struct word address)
 static const char *entity_condition(const struct pb_entity *entity)
 {
     return entity->ended ? "ended" : entity->stopped ? "stopped" : "running";
-}
-
-/* An answer that could not be read has the worker's text in place of its fields. */
-static bool fields_are_json(struct word fields)
-{
-    struct scan scan = scan_of(fields.text, fields.bytes, (char[WHY_BYTES]){0});
-    return scan_any_record(&scan);
 }
 
 struct word entity_text_bare_list(struct word value)
@@ -254,7 +245,7 @@ void dead_letter_print(FILE *to, const struct pb_dead_letter *dead_letter)
     bool is_reply = word_is(kept->kind, "reply"); /* its receiver is a client */
     if (is_reply || word_is(kept->kind, "returned") || word_is(kept->kind, "answer")) word_print(to, " ", kept->kind);
     word_print(to, " ", kept->message);
-    if (fields_are_json(kept->fields))
+    if (word_is_json_object(kept->fields)) /* an answer that could not be read has the worker's text instead */
         entity_text_print_fields(to, kept->fields);
     else if (kept->fields.bytes > 0)
         word_print(to, " ", kept->fields);
@@ -290,7 +281,7 @@ Output__DeadLetter *output_dead_letter(const struct pb_dead_letter *dead_letter)
 {
     static char id[24];
     const struct pb_kept_message *kept = &dead_letter->message;
-    const bool is_read = fields_are_json(kept->fields);
+    const bool is_read = word_is_json_object(kept->fields);
     Output__DeadLetter *ret =
         OUTPUT(DeadLetter, .dead_letter = output_word(word_between(id, format_number(id, dead_letter->id))),
                .count = dead_letter->copies, .kind = output_word(kept->kind), .to = output_word(kept->to),

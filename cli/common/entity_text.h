@@ -15,18 +15,14 @@
 
 /* --- commands --- */
 
-/* A plain address, or TYPE/PREFIX, as a command has it. */
-struct encoded_address {
-    char text[ADDRESS_ENCODED_BYTES];
-};
-struct encoded_address entity_text_address(const char *plain);
-
 /* Make a command from the words of a shell: plain words and addresses, then NAME=VALUE for each field, or a JSON object.
  * Returns text from malloc, or NULL after writing the reason to `why`. */
 char *entity_text_from_words(const char *const *words, int count, char why[WHY_BYTES]);
 /* The same for a line. An address or a value with blanks is written as a JSON string. */
 char *entity_text_from_line(const char *line, char why[WHY_BYTES]);
 
+/* Whether the cluster's machine has entities. ret  the result of the query that tells */
+bool entity_text_probe(struct lockstep_client *client, struct lockstep_result *ret);
 /* Whether `propose` or `query` must translate this text, which looks like the notation, because the cluster has entities. */
 bool entity_text_is_for(struct lockstep_client *client, struct word text);
 /* Add the request for a line of the notation to `to`. Returns the kind; KIND_PLAIN after writing the error. */

@@ -25,8 +25,7 @@ static const struct error_text {
     {LOCKSTEP_EFULL, "A queue, a limit of the node, or the client quota is used up. The request was rejected.",
      CLIENT_RETRIES,
      "Send fewer requests at a time. The status page shows the fullest queue, and 'lockstep status --clients' shows "
-     "the "
-     "quotas."},
+     "the quotas."},
     {LOCKSTEP_ENOTLEADER, "The request needs the leader, but reached another node. Nothing was changed.",
      "The client goes to the leader that the node names.",
      "Check that the client can reach the addresses in 'lockstep member list'."},
@@ -37,8 +36,7 @@ static const struct error_text {
     {LOCKSTEP_ECORRUPT, "Stored or received bytes are not those that were written.",
      "A running node fetches a corrupt log entry or snapshot from another member.",
      "Run 'lockstep inspect --verify' on the stopped node's directory, and check its disk. If the node cannot start, "
-     "empty "
-     "its directory and run 'lockstep member replace'."},
+     "empty its directory and run 'lockstep member replace'."},
     {LOCKSTEP_EIO, "The operating system could not read, write or flush.",
      "A node exits after a failed flush, because a second flush would prove nothing.",
      "Read the kernel's log, repair the disk, and start again."},
@@ -328,8 +326,6 @@ const struct command command_explain = {
     .words = "[CODE]",
     .text = "say what a problem, error or exit code means",
     .details = "CODE is a problem such as disk_full, an error such as EFULL, a refusal such as 1007, or an exit code "
-               "such as 3. Without CODE, "
-               "lists all "
-               "codes. Needs no cluster.\n",
+               "such as 3. Without CODE, lists all codes. Needs no cluster.\n",
     .run = explain_run,
 };

@@ -178,15 +178,7 @@ static char *next_shown(void)
 
 const char *show_count(uint64_t value)
 {
-    char digits[24];
-    int count = snprintf(digits, sizeof digits, "%" PRIu64, value);
-    char *shown = next_shown(), *at = shown;
-    for (int i = 0; i < count; i++) {
-        if (i > 0 && (count - i) % 3 == 0) *at++ = ',';
-        *at++ = digits[i];
-    }
-    *at = 0;
-    return shown;
+    return strcpy(next_shown(), text_write_count(value).text);
 }
 
 /* Print a value with three significant digits. */

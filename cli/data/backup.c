@@ -316,14 +316,12 @@ static int restore_run(struct cli *cli)
         printf("overdue timers fire at the start; to read the state first, use `serve --read-only`, or the setting "
                "read_only\n");
     }
-    const struct offline_next next = offline_restore_next(cli, &server, config);
-    if (cli->json)
-        output_print(OUTPUT(Restored, .directory = options.storage.directory, .node = options.node,
-                            .member_id = result.member_id, .cluster = result.bootstrap.cluster,
-                            .cluster_id = result.configuration.configuration.cluster_id,
-                            .old_cluster_id = backup_cluster_id(summary), .last = result.last.index,
-                            .term = result.last.term, .last_position = summary->base.next_position - 1,
-                            .last_time_ns = summary->base.time_ns, .n_next = next.n_lines, .next = next.lines));
+    offline_print_restored(
+        cli, &server, config,
+        OUTPUT(Restored, .directory = options.storage.directory, .node = options.node, .member_id = result.member_id,
+               .cluster = result.bootstrap.cluster, .cluster_id = result.configuration.configuration.cluster_id,
+               .old_cluster_id = backup_cluster_id(summary), .last = result.last.index, .term = result.last.term,
+               .last_position = summary->base.next_position - 1, .last_time_ns = summary->base.time_ns));
     return EXIT_OK;
 }
 

@@ -42,7 +42,7 @@ static int link_call(struct backup_link *link, const Lockstep__V1__BackupRequest
         return text_fail(LOCKSTEP_ECLOSED, why, why_capacity, "stopped");
     admin_free(link->response);
     link->response = admin_ask(link->is_quiet || link->shown_ns != 0 ? NULL : link->cli, link->client, RPC_BACKUP,
-                               &request->base, &lockstep__v1__backup_response__descriptor, &failure);
+                               &request->base, &failure);
     link->has_failed = link->response == NULL;
     if (link->has_failed) return text_fail(failure.error, why, why_capacity, "%s", failure.text);
     for (size_t i = 0; i < link->response->n_members && i < LOCKSTEP_MEMBERS_MAX; i++)

@@ -122,11 +122,9 @@ static void import_call_ended(void *context, const struct lockstep_result *resul
 static void import_call_start(struct import *import, struct lockstep_client *client, const char *path,
                               struct buffer *request, lockstep_result_callback *callback)
 {
-    size_t bytes = buffer_count(request);
     int rc = request->incomplete
                  ? LOCKSTEP_ENOMEM
-                 : client_call_path(client, path, bytes > 0 ? buffer_bytes(request) : (const uint8_t *)"", bytes,
-                                    callback, import);
+                 : client_call_path(client, path, buffer_bytes(request), buffer_count(request), callback, import);
     if (rc != 0) import_error_set(import, rc, lockstep_error_text(rc));
     buffer_clear(request);
 }

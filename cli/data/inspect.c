@@ -2,6 +2,7 @@
 /* inspect.c - `lockstep inspect DIR`: shows and checks the data directory of a stopped node. */
 #include <inttypes.h>
 #include <stdio.h>
+#include <sys/param.h>
 
 #include "cli/data/offline.h"
 #include "lockstep/errors.h"
@@ -162,7 +163,7 @@ static void commands_show(Output__Entry *output, const uint8_t *entry, const str
     struct entry_cursor cursor = entry_cursor(entry, header);
     struct command_view view;
     while (entry_cursor_next(&cursor, &view)) {
-        struct command_header *c = &view.header;
+        const struct command_header *c = &view.header;
         const struct shown_command shown = show_command(c->kind, word_of_bytes(view.payload, c->bytes));
         if (output != NULL) {
             Output__Command *command = OUTPUT(Command, .position = view.position, .kind = show_command_kind(c->kind),
@@ -177,12 +178,10 @@ static void commands_show(Output__Entry *output, const uint8_t *entry, const str
         else if (c->session != 0)
             printf(" session=%016" PRIx64 " seq=%" PRIu64, c->session, c->seq);
         if (shown.method[0] != 0) printf(" method=%s", shown.method);
-        view.payload = (const uint8_t *)shown.payload.text;
-        c->bytes = (uint32_t)shown.payload.bytes;
-        printf(" bytes=%zu%s", shown.bytes, c->bytes > 0 ? "  " : "");
         enum { SHOWN_BYTES_MAX = 120 };
-        show_reply(stdout, true, view.payload, c->bytes < SHOWN_BYTES_MAX ? c->bytes : SHOWN_BYTES_MAX);
-        printf("%s\n", c->bytes > SHOWN_BYTES_MAX ? "..." : "");
+        printf(" bytes=%zu%s", shown.bytes, shown.payload.bytes > 0 ? "  " : "");
+        show_reply(stdout, true, (const uint8_t *)shown.payload.text, MIN(shown.payload.bytes, SHOWN_BYTES_MAX));
+        puts(shown.payload.bytes > SHOWN_BYTES_MAX ? "..." : "");
     }
 }
 

@@ -6,7 +6,6 @@
 
 #include <inttypes.h>
 #include <signal.h>
-#include <stdarg.h>
 #include <sys/random.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -147,45 +146,41 @@ int offline_restore_options(const struct cli *cli, const char *config, const cha
     return EXIT_OK;
 }
 
-void offline_next_add(struct offline_next *next, const char *format, ...)
-{
-    char line[1024];
-    va_list arguments;
-    va_start(arguments, format);
-    vsnprintf(line, sizeof line, format, arguments);
-    va_end(arguments);
-    OUTPUT_ADD(next, lines, output_text(line));
-}
-
 /* The image and the unit set STATE_DIRECTORY, and so must the operator who uses their directories. */
-static void offline_next_start(struct offline_next *next, const char *config, const char *node)
+static void offline_write_start(char *line, size_t capacity, const char *config, const char *node)
 {
     const char *directory = getenv("STATE_DIRECTORY");
     char of_unit[128];
     snprintf(of_unit, sizeof of_unit, "/var/lib/lockstep/%s", node);
     if (getenv("KUBERNETES_SERVICE_HOST") != NULL)
-        offline_next_add(
-            next, "start the pod %s; with the Helm chart, an upgrade without restore.enabled does all of this", node);
+        snprintf(line, capacity,
+                 "start the pod %s; with the Helm chart, an upgrade without restore.enabled does all of this", node);
     else if (directory != NULL && strcmp(directory, of_unit) == 0)
-        offline_next_add(next, "systemctl start lockstep@%s", node);
+        snprintf(line, capacity, "systemctl start lockstep@%s", node);
     else if (directory != NULL)
-        offline_next_add(next, "start the container or the service of %s", node);
+        snprintf(line, capacity, "start the container or the service of %s", node);
     else
-        offline_next_add(next, "lockstep serve --config %s --node %s", config, node);
+        snprintf(line, capacity, "lockstep serve --config %s --node %s", config, node);
 }
 
-struct offline_next offline_restore_next(const struct cli *cli, const struct server_options *server, const char *config)
+void offline_print_restored(const struct cli *cli, const struct server_options *server, const char *config,
+                            Output__Restored *output)
 {
     const struct node_options *o = &server->node;
     const struct node_member_options *self = &o->members[o->self];
-    struct offline_next next = {0};
-    offline_next_start(&next, config, self->name);
-    for (const struct node_member_options *m = o->members; m < o->members + o->member_count; m++)
-        if (m != self) offline_next_add(&next, OFFLINE_MEMBER_ADD, m->name, m->client, m->peer, self->client);
-    if (!cli->json) printf("next, in this order:\n");
-    for (size_t i = 0; !cli->json && i < next.n_lines; i++)
-        printf("  %s%s\n", next.lines[i], i > 0 ? "   # started with an empty directory" : "");
-    return next;
+    char line[1024];
+    offline_write_start(line, sizeof line, config, self->name);
+    OUTPUT_ADD(output, next, output_text(line));
+    if (!cli->json) printf("next, in this order:\n  %s\n", line);
+    for (const struct node_member_options *m = o->members; m < o->members + o->member_count; m++) {
+        if (m == self) continue;
+        line[0] = 0;
+        text_append(line, sizeof line, "lockstep member add %s --client %s --peer %s --to %s", m->name, m->client,
+                    m->peer, self->client);
+        OUTPUT_ADD(output, next, output_text(line));
+        if (!cli->json) printf("  %s   # started with an empty directory\n", line);
+    }
+    if (cli->json) output_print(output);
 }
 
 const char *offline_level_name(uint32_t level)

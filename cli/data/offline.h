@@ -35,16 +35,10 @@ int offline_issues(const struct cli *cli, const struct inspection *inspection, O
 int offline_restore_options(const struct cli *cli, const char *config, const char *node,
                             struct server_options *ret_server, struct restore_options *ret);
 
-/* The commands that come next after a restore or a recovery. They live as long as a message of OUTPUT(). */
-struct offline_next {
-    size_t n_lines;
-    const char **lines;
-};
-#define OFFLINE_MEMBER_ADD "lockstep member add %s --client %s --peer %s --to %s"
-void offline_next_add(struct offline_next *next, const char *format, ...) __attribute__((format(printf, 2, 3)));
-/* Start the node, and admit the others. Without -o json, the commands are also printed. */
-struct offline_next offline_restore_next(const struct cli *cli, const struct server_options *server,
-                                         const char *config);
+/* End a restore or a recovery: tell the commands that start the node and admit the others. With -o json, they are added to the
+ * message, which is then printed. */
+void offline_print_restored(const struct cli *cli, const struct server_options *server, const char *config,
+                            Output__Restored *output);
 
 /* The active version, the count of skipped commands, and the versions whose files are needed. */
 void offline_show_machine(const struct configuration *committed, const struct version_needs *needs);

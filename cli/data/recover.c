@@ -4,17 +4,10 @@
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
-#include <unistd.h>
 
 #include "cli/data/offline.h"
 
 enum { CONFIG, NODE, CONFIRM };
-
-struct plan {
-    const char *directory;
-    struct inspect_view view;
-    struct entry_header last; /* index 0: the log has no entries after its base */
-};
 
 static void recover_plan_show(const Output__RecoveryPlan *plan)
 {
@@ -43,42 +36,44 @@ static void recover_plan_show(const Output__RecoveryPlan *plan)
         plan->power_lost ? "" : "  restart a majority of the members: then nothing is lost\n");
 }
 
-static Output__RecoveryPlan *recover_plan(const struct plan *plan)
+/* last  the header of the last entry; index 0 = the log has no entries after its base */
+static Output__RecoveryPlan *recover_plan(const char *directory, const struct inspect_view *v,
+                                          const struct entry_header *last)
 {
-    const struct inspect_view *v = &plan->view;
     const struct configuration *c = &v->configuration.configuration;
-    Output__RecoveryPlan *output =
-        OUTPUT(RecoveryPlan, .directory = plan->directory, .node = v->identity.name,
-               .cluster = v->identity.bootstrap.cluster, .cluster_id = c->cluster_id, .last = v->last,
-               .last_term = plan->last.index != 0 ? plan->last.term : v->table.base.term,
-               .last_time_ns = plan->last.index != 0 ? plan->last.time_ns : v->table.base.time_ns, .commit = v->commit,
-               .power_lost = v->power_lost);
+    Output__RecoveryPlan *output = OUTPUT(
+        RecoveryPlan, .directory = directory, .node = v->identity.name, .cluster = v->identity.bootstrap.cluster,
+        .cluster_id = c->cluster_id, .last = v->last, .last_term = last->index != 0 ? last->term : v->table.base.term,
+        .last_time_ns = last->index != 0 ? last->time_ns : v->table.base.time_ns, .commit = v->commit,
+        .power_lost = v->power_lost);
     for (uint32_t i = 0; i < c->member_count; i++)
-        if (c->members[i].id != v->identity.member_id) OUTPUT_ADD(output, left_behind, c->members[i].name);
+        if (c->members[i].id != v->identity.member_id) OUTPUT_ADD(output, left_behind, output_text(c->members[i].name));
     return output;
 }
 
 /* Read the directory. Refuses a directory that cannot be read completely. */
-static int recover_look(const struct cli *cli, const struct restore_options *options, struct plan *ret)
+static int recover_look(const struct cli *cli, const struct restore_options *options, Output__RecoveryPlan **ret)
 {
     const char *word = options->storage.directory;
     struct inspection *inspection;
     int code = offline_open(cli, word, options->storage.journal_directory, &inspection);
     if (code != EXIT_OK) return code;
+    const struct inspect_view *view = inspect_view(inspection);
+    struct entry_header last = {0};
     size_t count;
     (void)inspect_issues(inspection, &count);
-    *ret = (struct plan){.directory = options->storage.directory, .view = *inspect_view(inspection)};
-    if (count > ret->view.power_lost) /* a loss of power also counts as an issue, but is not corruption */
+    if (count > view->power_lost) /* a loss of power also counts as an issue, but is not corruption */
         code = cli_fail(cli, EXIT_DIVERGED, "recover",
                         "'lockstep inspect --verify' says where; recover another survivor, or restore a backup",
                         "%s is corrupt", word);
-    else if (!ret->view.has_tail || ret->view.identity.state != IDENTITY_COMPLETE)
+    else if (!view->has_tail || view->identity.state != IDENTITY_COMPLETE)
         code = cli_fail(cli, EXIT_REFUSED, "recover", "start it as it is", "%s was never part of a cluster", word);
-    else if (ret->view.last >= ret->view.first) {
+    else if (view->last >= view->first) {
         const uint8_t *entry;
-        int rc = inspect_entry(inspection, ret->view.last, &entry, &ret->last, NULL, NULL);
+        int rc = inspect_entry(inspection, view->last, &entry, &last, NULL, NULL);
         if (rc != 0) code = offline_fail(cli, rc, "the last log entry cannot be read");
     }
+    if (code == EXIT_OK) *ret = recover_plan(word, view, &last);
     inspect_close(inspection);
     return code;
 }
@@ -86,7 +81,7 @@ static int recover_look(const struct cli *cli, const struct restore_options *opt
 static int recover_run(struct cli *cli)
 {
     static struct server_options server;
-    static struct plan plan;
+    Output__RecoveryPlan *plan = NULL;
     struct restore_options options;
     struct restore_result result;
     const char *config = cli->values[CONFIG] != NULL ? cli->values[CONFIG] : "lockstep.toml";
@@ -94,14 +89,14 @@ static int recover_run(struct cli *cli)
     int code = offline_restore_options(cli, config, cli->values[NODE], &server, &options);
     if (code == EXIT_OK) code = recover_look(cli, &options, &plan);
     if (code != EXIT_OK) return code;
-    if (strcmp(plan.view.identity.bootstrap.cluster, options.cluster) != 0)
+    if (strcmp(plan->cluster, options.cluster) != 0)
         return cli_fail(cli, EXIT_REFUSED, "recover", "give the configuration file of that cluster",
-                        "%s belongs to cluster \"%s\", %s says \"%s\"", plan.directory,
-                        plan.view.identity.bootstrap.cluster, config, options.cluster);
+                        "%s belongs to cluster \"%s\", %s says \"%s\"", plan->directory, plan->cluster, config,
+                        options.cluster);
     if (cli->json)
-        output_print_only(recover_plan(&plan));
+        output_print_only(plan);
     else
-        recover_plan_show(recover_plan(&plan));
+        recover_plan_show(plan);
     code = cli_confirm(cli, CONFIRM, options.cluster);
     if (code != EXIT_OK) return code;
     int rc = restore_from_survivor(&options, &result, why, sizeof why);
@@ -110,14 +105,12 @@ static int recover_run(struct cli *cli)
     if (!cli->json)
         printf("done: cluster %s has the new id %016" PRIx64 ", and %s is its only member\n", result.bootstrap.cluster,
                cluster_id, options.node);
-    const struct offline_next next = offline_restore_next(cli, &server, config);
-    if (cli->json)
-        output_print(OUTPUT(Restored, .directory = plan.directory, .node = options.node, .member_id = result.member_id,
-                            .cluster = options.cluster, .cluster_id = cluster_id,
-                            .old_cluster_id = plan.view.configuration.configuration.cluster_id,
-                            .last = result.last.index, .term = result.last.term,
-                            .last_position = result.last.next_position - 1, .last_time_ns = result.last.time_ns,
-                            .n_next = next.n_lines, .next = next.lines));
+    offline_print_restored(cli, &server, config,
+                           OUTPUT(Restored, .directory = plan->directory, .node = options.node,
+                                  .member_id = result.member_id, .cluster = options.cluster, .cluster_id = cluster_id,
+                                  .old_cluster_id = plan->cluster_id, .last = result.last.index,
+                                  .term = result.last.term, .last_position = result.last.next_position - 1,
+                                  .last_time_ns = result.last.time_ns));
     return EXIT_OK;
 }
 

@@ -16,7 +16,10 @@ static int ask_send(struct entity_client *entities, enum pb_kind kind, const str
     const struct cli *cli = entities->cli;
     char what[WHY_BYTES];
     why_say(what, "%s %.40s", cli->words[0], cli->words[1]);
-    int rc = entity_client_open(entities);
+    int rc = cli_connect(cli, &entities->client);
+    /* The log of another kind of machine must get no command that is meant for entities. */
+    if (rc == EXIT_OK && !entity_text_probe(entities->client, &entities->result))
+        rc = entity_fail_call(entities, cli->command->name);
     if (rc == EXIT_OK) rc = ENTITY_CALL(entities, kind, what, request);
     if (rc != EXIT_OK) return rc;
     const struct word phase = entities->response.ask_response.phase, answer = entities->response.ask_response.answer;

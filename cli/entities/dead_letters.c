@@ -1,11 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* dead_letters.c - `lockstep dead-letters`: prints the dead letters, sends them again, or drops them. */
 #include <inttypes.h>
-#include <stdlib.h>
 
 #include "base/buffer.h"
 #include "proto/api/shard_map.h"
-#include "base/text.h"
 #include "cli/entities/entity_client.h"
 #include "lockstep/entity.h"
 
@@ -28,10 +26,9 @@ static bool dead_letters_print_one(struct entity_list *list, const union pb_any 
     return true;
 }
 
-static int dead_letters_print(struct entity_client *entities, void *context)
+static int dead_letters_print(struct entity_client *entities)
 {
     struct entity_list list = {.entities = entities, .kind = KIND_LIST_DEAD_LETTERS, .visit = dead_letters_print_one};
-    (void)context;
     int rc = entity_list_read(&list);
     if (rc == EXIT_OK && list.count == 0 && !entities->cli->json) fputs("no dead letters\n", stderr);
     return rc;
@@ -176,14 +173,13 @@ static void dead_letters_print_settled(const struct cli *cli, int flag, const st
     }
 }
 
-static int dead_letters_settle_all(struct entity_client *entities, void *context)
+static int dead_letters_settle_all(struct entity_client *entities)
 {
     const struct cli *cli = entities->cli;
     int flag = cli->values[AGAIN] != NULL ? AGAIN : DROP;
     struct listed_dead_letters all = {.count = 0};
     struct entity_list list = {
         .entities = entities, .kind = KIND_LIST_DEAD_LETTERS, .visit = dead_letters_note, .context = &all};
-    (void)context;
     buffer_open(&all.dead_letters, SIZE_MAX / 4);
     int rc = entity_list_read(&list);
     if (rc == EXIT_OK && flag == DROP && all.count > 0)
@@ -201,12 +197,11 @@ static int dead_letters_settle_all(struct entity_client *entities, void *context
 
 /* --- one dead letter --- */
 
-static int dead_letters_settle(struct entity_client *entities, void *context)
+static int dead_letters_settle(struct entity_client *entities)
 {
     const struct cli *cli = entities->cli;
     int flag = cli->values[AGAIN] != NULL ? AGAIN : DROP;
     const char *id = cli->values[flag];
-    (void)context;
     const uint64_t number = word_to_number(word_of(id));
     if (number == 0)
         return cli_fail(cli, EXIT_REFUSED, "dead-letters", "'lockstep dead-letters' shows the ids",

@@ -9,10 +9,9 @@
 #include "base/assert.h"
 #include "base/text.h"
 #include "cli/common/explain.h"
-#include "lockstep/entity.h"
 
 /* A refusal is written like every error, and has the machine's code besides. */
-static int entity_fail_call(const struct entity_client *entities, const char *what)
+int entity_fail_call(const struct entity_client *entities, const char *what)
 {
     const struct lockstep_result shown = entity_text_result(KIND_ASK, &entities->result);
     if (shown.error != 0) return cli_fail_result(entities->cli, what, &shown);
@@ -128,24 +127,14 @@ int entity_confirm_drop(struct entity_client *entities, int flag, uint64_t count
     return cli_confirm(cli, flag, status.cluster);
 }
 
-int entity_client_open(struct entity_client *entities)
+int entity_client_run(const struct cli *cli, int (*run)(struct entity_client *entities), void *context)
 {
-    const struct lockstep_query probe = {.kind = KIND_GET_MAP, .consistency = LOCKSTEP_LOCAL};
-    int rc = cli_connect(entities->cli, &entities->client);
-    if (rc != EXIT_OK ||
-        (lockstep_query_wait(entities->client, &probe, &entities->result) == 0 && entities->result.code == 0))
-        return rc;
-    return entity_fail_call(entities, entities->cli->command->name);
-}
-
-int entity_client_run(const struct cli *cli, int (*run)(struct entity_client *entities, void *context), void *context)
-{
-    struct entity_client entities = {.cli = cli};
+    struct entity_client entities = {.cli = cli, .context = context};
     int rc = cli_connect(cli, &entities.client);
     if (rc == EXIT_OK &&
         (lockstep_client_shards_wait(entities.client, &entities.result) != 0 || entities.result.code != 0))
         rc = entity_fail_call(&entities, cli->command->name);
-    if (rc == EXIT_OK) rc = run(&entities, context);
+    if (rc == EXIT_OK) rc = run(&entities);
     lockstep_client_close(entities.client);
     return rc;
 }

@@ -13,16 +13,16 @@ struct entity_client {
     struct lockstep_client *client;
     struct lockstep_client *shard; /* gets the calls in place of `client`; NULL = each call finds its shard */
     const char *key;               /* the idempotency key of the next command; NULL = none */
+    void *context;                 /* of entity_client_run() */
     /* The end of the last call; valid until the next call. */
     struct lockstep_result result;
     union pb_any response; /* if the call has succeeded */
 };
 
-/* Connect to entities->cli's cluster. Fails if its machine has no entities, so that its log gets no command that is meant for them.
- * The caller closes entities->client, also after a failure. */
-int entity_client_open(struct entity_client *entities);
+/* Write the error of the last call; `what` begins its line. */
+int entity_fail_call(const struct entity_client *entities, const char *what);
 /* Connect, read the shards, call `run`, and disconnect. Fails if the cluster's machine has no entities. */
-int entity_client_run(const struct cli *cli, int (*run)(struct entity_client *entities, void *context), void *context);
+int entity_client_run(const struct cli *cli, int (*run)(struct entity_client *entities), void *context);
 
 /* Let the next calls go to the nth shard, counted from 0. After the last one, returns false, and calls find their shard again.
  * A cluster that is no shard counts as one. */

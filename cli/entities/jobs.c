@@ -24,14 +24,6 @@ static const struct cli_flag flags[] = {
 
 /* --- queues --- */
 
-static void queue_print_json(const struct pb_queue *queue)
-{
-    output_print(OUTPUT(Queue, .queue = output_word(queue->settings.queue), .jobs = queue->jobs,
-                        .waiting = queue->waiting, .failed = queue->failed, .oldest_ns = queue->oldest_ns,
-                        .attempts = queue->settings.attempts, .backoff_ms = queue->settings.backoff_ms,
-                        .backoff_max_ms = queue->settings.backoff_max_ms));
-}
-
 static struct span_text jobs_show_pause(uint64_t ms)
 {
     struct span_text shown = entity_text_span(LOCKSTEP_MILLISECONDS(ms));
@@ -49,7 +41,10 @@ static void queue_print(const struct cli *cli, const struct pb_queue *queue, boo
 {
     char backoff[2 * sizeof(struct span_text) + 4];
     if (cli->json) {
-        queue_print_json(queue);
+        output_print(OUTPUT(Queue, .queue = output_word(queue->settings.queue), .jobs = queue->jobs,
+                            .waiting = queue->waiting, .failed = queue->failed, .oldest_ns = queue->oldest_ns,
+                            .attempts = queue->settings.attempts, .backoff_ms = queue->settings.backoff_ms,
+                            .backoff_max_ms = queue->settings.backoff_max_ms));
         return;
     }
     if (is_first)
@@ -72,7 +67,7 @@ static void queue_add_part(struct pb_queue *sum, const struct pb_queue *part)
 
 struct named_queue {
     char name[LOCKSTEP_WORD_BYTES]; /* must be first, for the comparison */
-    struct pb_queue line;
+    struct pb_queue sum;            /* over the shards */
     struct named_queue *next;
 };
 
@@ -93,36 +88,35 @@ static bool jobs_visit_queue(struct entity_list *list, const union pb_any *item)
     struct named_queue *queue = calloc(1, sizeof *queue);
     if (queue == NULL) return false;
     snprintf(queue->name, sizeof queue->name, "%.*s", WORD_SHOWN(item->queue.settings.queue));
-    queue->line = item->queue;
-    queue->line.settings.queue = word_of(queue->name);
+    queue->sum = item->queue;
+    queue->sum.settings.queue = word_of(queue->name);
     struct named_queue **found = tsearch(queue, &all->tree, named_queue_compare);
     if (found != NULL && *found == queue) {
         *all->end = queue;
         all->end = &queue->next;
         return true;
     }
-    if (found != NULL) queue_add_part(&(*found)->line, &queue->line);
+    if (found != NULL) queue_add_part(&(*found)->sum, &queue->sum);
     free(queue);
     return found != NULL;
 }
 
-static int jobs_list_queues(struct entity_client *entities, void *context)
+static int jobs_list_queues(struct entity_client *entities)
 {
     struct named_queues all = {.end = &all.first};
     struct entity_list list = {
         .entities = entities, .kind = KIND_LIST_QUEUES, .visit = jobs_visit_queue, .context = &all};
-    (void)context;
     int rc = entity_list_read(&list);
     for (const struct named_queue *queue = all.first; rc == EXIT_OK && queue != NULL; queue = queue->next)
-        queue_print(entities->cli, &queue->line, queue == all.first);
+        queue_print(entities->cli, &queue->sum, queue == all.first);
     if (rc == EXIT_OK && list.count == 0 && !entities->cli->json) fputs("no queue has jobs\n", stderr);
     tdestroy(all.tree, free);
     return rc;
 }
 
-static int jobs_configure_queue(struct entity_client *entities, void *context)
+static int jobs_configure_queue(struct entity_client *entities)
 {
-    const struct pb_queue_settings *settings = context;
+    const struct pb_queue_settings *settings = entities->context;
     struct pb_queue sum = {0};
     for (uint32_t nth = 0; entity_client_visit(entities, nth); nth++) {
         int rc = ENTITY_CALL(entities, KIND_CONFIGURE, "jobs", settings);
@@ -173,13 +167,12 @@ static int jobs_count_failed(struct entity_client *entities, const char *queue, 
     return EXIT_OK;
 }
 
-static int jobs_list_queue(struct entity_client *entities, void *context)
+static int jobs_list_queue(struct entity_client *entities)
 {
     const struct cli *cli = entities->cli;
     const char *queue = cli->words[0];
     bool lists_failed = cli->values[FAILED] != NULL;
     uint64_t failed = 0;
-    (void)context;
     struct entity_list list = {.entities = entities,
                                .kind = KIND_LIST_JOBS,
                                .jobs = {word_of(queue), lists_failed, 0},
@@ -235,10 +228,10 @@ static int jobs_settle_some(struct entity_client *entities, int flag, uint64_t w
     return EXIT_OK;
 }
 
-static int jobs_settle(struct entity_client *entities, void *context)
+static int jobs_settle(struct entity_client *entities)
 {
     const struct cli *cli = entities->cli;
-    int flag = *(const int *)context;
+    int flag = *(const int *)entities->context;
     const bool is_id = jobs_is_id(cli->values[flag]);
     uint64_t each[SHARDS_MAX] = {0}, wanted = 0, count = 0, left = 0;
     int rc = is_id ? jobs_settle_some(entities, flag, 1, &count, &left)

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* list.c - `lockstep show` and `lockstep list`: print entities, a line each. */
 #include <inttypes.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/text.h"
@@ -81,13 +80,12 @@ static void list_print_type(const struct cli *cli, struct pb_type_summary *type)
 }
 
 /* The types are those of the last shard. */
-static int list_types(struct entity_client *entities, void *context)
+static int list_types(struct entity_client *entities)
 {
     struct type_count {
         char name[LOCKSTEP_WORD_BYTES];
         uint64_t entities;
     } counts[2 * LOCKSTEP_TYPES_MAX] = {0}, *const end = counts + 2 * LOCKSTEP_TYPES_MAX - 1;
-    (void)context;
     for (uint32_t nth = 0; entity_client_visit(entities, nth); nth++) {
         const bool is_last = lockstep_client_shard(entities->client, nth + 1, NULL) == NULL;
         int rc = ENTITY_CALL(entities, KIND_LIST_TYPES, "list", &(struct pb_type_request){0});
@@ -111,7 +109,7 @@ static struct word list_flag(const struct cli *cli, int flag)
 }
 
 /* Y18: each page ends with the place where the next page begins. */
-static int list_entities(struct entity_client *entities, void *context)
+static int list_entities(struct entity_client *entities)
 {
     const struct cli *cli = entities->cli;
     struct pb_list_response *page = &entities->response.list_response;
@@ -125,7 +123,7 @@ static int list_entities(struct entity_client *entities, void *context)
                                       .from = list_flag(cli, FROM),
                                       .to = list_flag(cli, BELOW),
                                       .reverse = cli->values[REVERSE] != NULL};
-    uint64_t count = 0, count_max = *(const uint64_t *)context;
+    uint64_t count = 0, count_max = *(const uint64_t *)entities->context;
     do {
         request.count = count_max - count;
         int rc = ENTITY_CALL(entities, KIND_LIST, "list", &request);

@@ -89,9 +89,9 @@ static int state_connect_and_call(const struct cli *cli, struct pb_limits change
 
 static int state_quota_run(struct cli *cli)
 {
-    uint64_t bytes;
-    if (cli->word_count == 0) return state_connect_and_call(cli, (struct pb_limits){0});
-    if (!text_parse_bytes(cli->words[0], &bytes) || bytes == 0 || bytes > STATE_QUOTA_BYTES_MAX)
+    uint64_t bytes = 0; /* unchanged */
+    if (cli->word_count > 0 &&
+        (!text_parse_bytes(cli->words[0], &bytes) || bytes == 0 || bytes > STATE_QUOTA_BYTES_MAX))
         return cli_fail(cli, EXIT_USAGE, "state quota", "give " TEXT_BYTES_FORM,
                         "'%.60s' is not a size from 1B to 64TiB", cli->words[0]);
     return state_connect_and_call(cli, (struct pb_limits){.quota = bytes});

@@ -4,7 +4,6 @@
  * which is safe because only the first answer counts (Y17). An idle worker only reads, so the log does not grow.
  * A job whose program has succeeded is never reported as failed, because it would run again. If the output is no answer, or
  * the cluster cannot take it, the output is sent as a dead letter. */
-#include <inttypes.h>
 #include <poll.h>
 #include <signal.h>
 #include <stdlib.h>
@@ -101,19 +100,14 @@ struct task_end {
     char why[2 * WHY_BYTES];
 };
 
-static void task_print_json(const struct pb_job *job, const struct task_end *end)
-{
-    Output__Job *output = output_job(job);
-    output->outcome = end->outcome;
-    output->answer = output_word(end->answer);
-    output->why = output_bytes(end->why, strlen(end->why));
-    output_print(output);
-}
-
 static void task_print(const struct cli *cli, const struct pb_job *job, const struct task_end *end)
 {
     if (cli->json) {
-        task_print_json(job, end);
+        Output__Job *output = output_job(job);
+        output->outcome = end->outcome;
+        output->answer = output_word(end->answer);
+        output->why = output_bytes(end->why, strlen(end->why));
+        output_print(output);
         return;
     }
     job_print(stdout, job);
@@ -286,8 +280,7 @@ static int task_start(struct work *work, const struct pb_job *job)
 
 static uint64_t work_capacity(const struct work *work)
 {
-    uint64_t capacity = work->parallel - work->task_count;
-    return capacity < work->jobs_left ? capacity : work->jobs_left;
+    return MIN(work->parallel - work->task_count, work->jobs_left);
 }
 
 static int work_take_jobs(struct work *work)
@@ -444,9 +437,9 @@ static int work_abandon_tasks(struct work *work)
                     "jobs were left unfinished");
 }
 
-static int work_loop(struct entity_client *entities, void *context)
+static int work_loop(struct entity_client *entities)
 {
-    struct work *work = context;
+    struct work *work = entities->context;
     work->entities = entities;
     if (work->cli->terminal && !work->cli->json)
         printf("taking the jobs of %s; press Ctrl-C to stop\n", work->cli->words[0]);

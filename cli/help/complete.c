@@ -49,17 +49,6 @@ static const char *completion_given(const struct completion *c, const char *flag
     return otherwise;
 }
 
-/* The rest of a command's name after the first `count` words. NULL: the name begins with other words. */
-static const char *completion_rest(const struct completion *c, int count, const char *name)
-{
-    for (int i = 0; i < count; i++) {
-        size_t bytes = strcspn(name, " ");
-        if (bytes == 0 || strlen(c->words[i]) != bytes || strncmp(c->words[i], name, bytes) != 0) return NULL;
-        name += bytes + (name[bytes] == ' ');
-    }
-    return name;
-}
-
 /* --- the kinds of words --- */
 
 /* The commands of a noun are next to each other in the table. */
@@ -68,7 +57,7 @@ static void complete_commands(const struct completion *c)
     const char *previous = "";
     for (int i = 0; cli_commands[i] != NULL; i++) {
         if (cli_commands[i]->is_helper) continue;
-        const char *rest = completion_rest(c, c->count, cli_commands[i]->name);
+        const char *rest = help_name_after(cli_commands[i], c->words, c->count);
         if (rest == NULL || strncmp(rest, previous, strcspn(rest, " ") + 1) == 0) continue;
         completion_offer(c, "", rest);
         previous = rest;
@@ -104,16 +93,13 @@ static void complete_nodes_of_file(const struct completion *c)
 static void complete_members(const struct completion *c)
 {
     static struct lockstep_status status; /* large */
-    const struct lockstep_client_options options = {.size = sizeof options,
-                                                    .endpoints = completion_given(c, "to", NULL)};
     struct lockstep_client *client;
     struct lockstep_result result;
-    char why[1024];
     for (const struct cli_tls_flag *flag = cli_tls_flags; flag < cli_tls_flags + CLI_TLS_FLAGS; flag++) {
         const char *path = completion_given(c, flag->name, NULL);
         if (path != NULL) setenv(flag->variable, path, 1);
     }
-    if (lockstep_client_open(&options, &client, why, sizeof why) != 0) return;
+    if (cli_open_client(completion_given(c, "to", NULL), 0, &client, NULL, 0) != 0) return;
     if (lockstep_status_wait(client, COMPLETE_ASK_MS, &result, &status) == 0)
         for (uint32_t i = 0; i < status.member_count; i++) completion_offer(c, "", status.members[i].name);
     lockstep_client_close(client);
@@ -164,26 +150,18 @@ static const struct cli_flag *completion_open_flag(const struct completion *c, c
     return NULL;
 }
 
-/* Take the command's name off the words. NULL: the words name no command yet. */
-static const struct command *completion_take_command(struct completion *c)
-{
-    for (int i = 0; cli_commands[i] != NULL; i++) {
-        int count = strchr(cli_commands[i]->name, ' ') != NULL ? 2 : 1;
-        if (count > c->count || completion_rest(c, count, cli_commands[i]->name) == NULL) continue;
-        c->words += count;
-        c->count -= count;
-        return cli_commands[i];
-    }
-    return NULL;
-}
-
 static void complete_line(struct completion *c)
 {
-    const struct command *command = completion_take_command(c);
-    const struct cli_flag *flag = command != NULL ? completion_open_flag(c, command) : NULL;
-    if (command == NULL)
+    int taken;
+    const struct command *command = help_find_command(c->words, c->count, &taken);
+    if (command == NULL) {
         complete_commands(c);
-    else if (flag != NULL)
+        return;
+    }
+    c->words += taken;
+    c->count -= taken;
+    const struct cli_flag *flag = completion_open_flag(c, command);
+    if (flag != NULL)
         complete_value(c, flag);
     else if (c->begun[0] == '-' || command->words == NULL)
         complete_flags(c, command);

@@ -43,6 +43,31 @@ const char help_kv[] = "kv, the default machine, maps keys of 1 to 1,024 bytes t
                        "'lockstep watch' prints changes, 'lockstep state list' prints all keys without pages, and "
                        "'lockstep state quota' shows the size and the quota.\n";
 
+const char *help_name_after(const struct command *command, const char *const *words, int count)
+{
+    struct word rest = word_of(command->name);
+    for (int i = 0; i < count; i++)
+        if (rest.bytes == 0 || !word_is(word_split(&rest, ' '), words[i])) return NULL;
+    return rest.text;
+}
+
+const struct command *help_find_command(const char *const *words, int count, int *ret_words)
+{
+    for (int i = 0; cli_commands[i] != NULL; i++) {
+        *ret_words = strchr(cli_commands[i]->name, ' ') != NULL ? 2 : 1;
+        if (*ret_words <= count && help_name_after(cli_commands[i], words, *ret_words) != NULL) return cli_commands[i];
+    }
+    return NULL;
+}
+
+const char *help_nearest_command(const char *given)
+{
+    const char *names[CLI_COMMANDS_MAX];
+    size_t count = 0;
+    for (; cli_commands[count] != NULL; count++) names[count] = cli_commands[count]->name;
+    return text_nearest(given, names, count, true);
+}
+
 const struct cli_flag *help_flags(const struct command *command)
 {
     static char timeout[128];
@@ -191,16 +216,12 @@ static int help_run(struct cli *cli)
     char name[128];
     snprintf(name, sizeof name, "%.60s%s%.60s", cli->words[0], cli->word_count > 1 ? " " : "",
              cli->word_count > 1 ? cli->words[1] : "");
-    const char *names[CLI_COMMANDS_MAX];
-    int count = 0;
-    for (; cli_commands[count] != NULL; count++) {
-        names[count] = cli_commands[count]->name;
-        if (strcmp(names[count], name) == 0) {
-            cli_help(cli, cli_commands[count]);
-            return EXIT_OK;
-        }
+    for (int i = 0; cli_commands[i] != NULL; i++) {
+        if (strcmp(cli_commands[i]->name, name) != 0) continue;
+        cli_help(cli, cli_commands[i]);
+        return EXIT_OK;
     }
-    const char *nearest = text_nearest(name, names, (size_t)count, true);
+    const char *nearest = help_nearest_command(name);
     if (nearest != NULL)
         return cli_fail(cli, EXIT_USAGE, "help", "", "there is no command '%s'; did you mean '%s'?", name, nearest);
     return cli_fail(cli, EXIT_USAGE, "help", "'lockstep help' lists all commands", "there is no command '%s'", name);

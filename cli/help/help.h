@@ -1,9 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* help.h - shared by help, the manual and completion, which all come from the table of commands. Thread: main. */
+/* help.h - what main(), help, the manual and completion read from the table of commands. Thread: main. */
 #ifndef LOCKSTEP_CLI_HELP_HELP_H
 #define LOCKSTEP_CLI_HELP_HELP_H
 
 #include "cli/common/cli.h"
+
+/* The rest of a command's name after these words. NULL: the name begins with other words. */
+const char *help_name_after(const struct command *command, const char *const *words, int count);
+/* The command with whose name the words begin, or NULL. ret_words  the number of words in its name */
+const struct command *help_find_command(const char *const *words, int count, int *ret_words);
+/* The name of the command that is most similar, or NULL. */
+const char *help_nearest_command(const char *given);
 
 /* All flags of a command: its own, then the common flags. The list is valid until the next call. */
 const struct cli_flag *help_flags(const struct command *command);

@@ -10,6 +10,7 @@
 
 #include "base/text.h"
 #include "cli/kit/calls.h"
+#include "proto/descriptors.h"
 
 enum hazard {
     HAZARD_CLOCK,
@@ -179,6 +180,45 @@ static void lint_read_symbols(struct lint *lint, const struct version_file *file
         for (enum hazard hazard = 0; hazard < HAZARDS; hazard++)
             if (symbol_is_among(name.text, hazards[hazard].functions)) lint_add(lint, hazard, name.text);
     }
+}
+
+/* --- the descriptors of a service, which are untrusted --- */
+
+enum { NESTING_MAX = 100 }; /* the limit of libprotobuf */
+
+static struct word lint_span(struct lockstep_bytes bytes)
+{
+    return (struct word){bytes.at, bytes.count};
+}
+
+/* Whether messages can be nested deeper than `levels` in a message of this type.
+ * shallow  the descriptors that were searched without success, so that none is searched twice */
+static bool message_nests_deeply(struct word set, struct word type, unsigned levels, struct buffer *shallow)
+{
+    const struct descriptor found = descriptors_find_symbol(set, type);
+    if (found.kind != DESCRIBES_MESSAGE) return false;
+    if (levels == 0) return true;
+    for (size_t i = 0; i < ITEM_COUNT(const char *, *shallow); i++)
+        if (ITEMS(const char *, *shallow)[i] == found.element.text) return false;
+    struct lockstep_wire wire = lockstep_wire_of(found.element.text, found.element.bytes);
+    for (struct word field; descriptor_next(&wire, DESCRIPTOR_MESSAGE_FIELD, &field);) {
+        const struct word name = descriptor_field(field, DESCRIPTOR_FIELD_TYPE_NAME); /* begins with a dot */
+        if (name.bytes > 1 &&
+            message_nests_deeply(set, (struct word){name.text + 1, name.bytes - 1}, levels - 1, shallow))
+            return true;
+    }
+    kit_append(shallow, BYTES_OF(found.element.text));
+    return false;
+}
+
+/* Add to a text, separated by commas, the methods with a request in which a message can contain itself. */
+static void lint_list_recursive(const struct service_table *service, char *list, size_t capacity)
+{
+    struct buffer shallow = {0};
+    for (const struct service_method *row = service->methods; row < service->methods + service->method_count; row++)
+        if (message_nests_deeply(lint_span(service->descriptors), lint_span(row->request_type), NESTING_MAX, &shallow))
+            text_append(list, capacity, "%s%s", list[0] != 0 ? ", " : "", method_short_name(row));
+    buffer_close(&shallow);
 }
 
 /* --- diagnostics --- */

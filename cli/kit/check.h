@@ -12,9 +12,4 @@ unsigned lint_print(const struct machine_under_test *machine, Output__Checked *o
 /* Print each diagnostic as a warning on standard error. Libraries are left out, because an upgrade refuses them. */
 void lint_warn(const struct plugin_file *plugin);
 
-/* --- check_service.c --- */
-
-/* Add to a text, separated by commas, the methods with a request in which a message can contain itself. */
-void lint_list_recursive(const struct service_table *service, char *list, size_t capacity);
-
 #endif

@@ -217,13 +217,8 @@ static void child_main_describe_type(const struct lockstep_behaviour *behaviour,
     for (const char *const *phase = behaviour->phases; *phase != NULL; phase++)
         strcpy(type->phases[type->phase_count++], *phase);
     for (const struct lockstep_rule *rule = behaviour->rules; rule->kind != 0; rule++) {
-        struct rule_info flat = {.type = info->type_count,
-                                 .kind = rule->kind,
-                                 .phase = rule->phase,
-                                 .next = rule->next,
-                                 .access = (uint8_t)rule->access,
-                                 .after_ns = rule->after_ns};
-        if (rule->answer != NULL) strcpy(flat.answer, rule->answer->name);
+        struct rule_info flat = {
+            .type = info->type_count, .kind = rule->kind, .phase = rule->phase, .access = rule->access};
         if (rule->message != NULL) flat.message = child_main_describe_layout(rule->message, layouts);
         kit_append(rules, BYTES_OF(flat));
     }

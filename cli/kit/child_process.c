@@ -141,8 +141,7 @@ static void child_process_take_chunk(struct child_process *child, const struct r
     kit_message_put(&child->output, chunk.status == 0 || chunk.is_refusal ? chunk.status : CHILD_UNANSWERED,
                     chunk.status != 0 ? text : NO_BYTES, word_of_buffer(&parts));
     buffer_close(&parts);
-    buffer_close(&child->responses);
-    child->responses = (struct buffer){0};
+    buffer_clear(&child->responses);
     child->awaits_step = false;
 }
 
@@ -254,7 +253,7 @@ static bool child_process_put_record(struct child_process *child, enum record_ty
 bool child_process_put_state(struct child_process *child, const void *bytes, size_t count)
 {
     for (size_t at = 0, now; at < count; at += now) {
-        now = count - at < CHANNEL_STATE_BYTES_MAX ? count - at : CHANNEL_STATE_BYTES_MAX;
+        now = MIN(count - at, CHANNEL_STATE_BYTES_MAX);
         if (!child_process_put_record(child, RECORD_STATE, (const uint8_t *)bytes + at, now)) return false;
     }
     return true;
@@ -347,12 +346,9 @@ bool child_process_load(struct child_process *child, const struct machine_under_
 
 /* --- a log that the kit generates --- */
 
-static struct runner_setup child_process_test_setup(void)
-{
-    return (struct runner_setup){.sessions = {1, 1, SESSIONS_REPLIES_BYTES_MIN, 1, 0},
-                                 .constants = {LOCKSTEP_QUOTA_BYTES_DEFAULT, "the same in every test"},
-                                 .keeps_events = true};
-}
+static const struct runner_setup test_setup = {.sessions = {1, 1, SESSIONS_REPLIES_BYTES_MIN, 1, 0},
+                                               .constants = {LOCKSTEP_QUOTA_BYTES_DEFAULT, "the same in every test"},
+                                               .keeps_events = true};
 
 /* A payload has no final 0. The bytes after a call's last payload show a machine that expects one. */
 static void child_process_mark_end(const struct child_process *child, uint8_t *at)
@@ -460,13 +456,13 @@ bool child_process_start(struct child_process *child, const struct machine_under
 {
     if (!child_process_load(child, machine, setup)) return false;
     child->base.next_position = 1;
-    return child_process_open(child, child_process_test_setup()) && child_process_apply(child);
+    return child_process_open(child, test_setup) && child_process_apply(child);
 }
 
 bool child_process_restore(struct child_process *child, const struct machine_under_test *writer, struct word snapshot)
 {
     static struct runner_configuration none;
-    struct runner_setup setup = child_process_test_setup();
+    struct runner_setup setup = test_setup;
     setup.restores = true;
     setup.converts = writer != child->machine;
     memcpy(setup.written_by, writer->info.version, sizeof setup.written_by);

@@ -29,10 +29,7 @@ struct type_info {
 };
 
 struct rule_info {
-    uint32_t type, kind, phase, next;
-    uint8_t access;                   /* enum lockstep_access */
-    char answer[LOCKSTEP_WORD_BYTES]; /* the name of the declared answer; "" = none */
-    uint64_t after_ns;
+    uint32_t type, kind, phase, access; /* the last three as in struct lockstep_rule */
     struct lockstep_layout message;
 };
 

@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* delays.c - see delays.h. The machine becomes the only shard of an application, and puts each message between buckets into its
- * outbox. This file is the relay. So the real outbox keeps the order of a pair (Y7), and carries returns (Y8). */
-#include "cli/kit/delays.h"
-
+/* delays.c - runs a script of entities as if each bucket were on a shard of its own (SH4): a message to another bucket arrives at
+ * a random later time. The probe fails if the machine fails, or if a handler has a fault. Thread: main.
+ * The machine becomes the only shard of an application, and puts each message between buckets into its outbox. This file is the
+ * relay. So the real outbox keeps the order of a pair (Y7), and carries returns (Y8). */
 #include "base/bucket.h"
 #include "base/text.h"
+#include "cli/kit/probes.h"
 
 /* Entities may answer each other for a long time, so a script can end with messages in the outbox. */
 enum { DELIVERIES_MANY = 32, DELIVERIES_AT_END = 256 };
@@ -28,11 +29,6 @@ bool dead_letter_examples_add(struct buffer *examples, struct word encoded)
         if (word_is(example.head, sort)) return false;
     kit_message_put(examples, 0, word_of(sort), encoded);
     return true;
-}
-
-static const struct interaction *delays_last_interaction(const struct delays_run *run)
-{
-    return &ITEMS(struct interaction, run->runner.history)[ITEM_COUNT(struct interaction, run->runner.history) - 1];
 }
 
 static bool delays_go_on(const struct delays_run *run)
@@ -60,11 +56,11 @@ static void delays_deliver(struct delays_run *run, unsigned count)
 {
     struct script_runner *runner = &run->runner;
     while (delays_go_on(run) && delays_choose(run) && count-- > 0) {
-        size_t at = ITEM_COUNT(struct interaction, runner->history);
+        size_t at = HISTORY_COUNT(*runner);
         run->is_delivering = true;
         if (!script_runner_operate(runner, KIND_DELIVER, word_of_buffer(&run->delivery)) || !delays_go_on(run)) return;
         run->is_delivering = false;
-        const struct kit_message result = interaction_result(&ITEMS(struct interaction, runner->history)[at]);
+        const struct kit_message result = interaction_result(&HISTORY(*runner)[at]);
         struct pb_relay_step step;
         if (result.number == 0 && pb_read(result.head, &step))
             (void)script_runner_operate(runner, KIND_CONFIRM, step.request);
@@ -87,7 +83,7 @@ static void delays_explain(const struct delays_run *run, struct violation *ret)
                     run->is_delivering ? "when" : "while", word_is(words[4], "returned") ? "the returned " : "",
                     WORD_SHOWN(words[8]), WORD_SHOWN(words[5]), WORD_SHOWN(words[6]),
                     run->is_delivering ? "arrives after a delay" : "is still delayed");
-    const struct interaction *faulty = delays_last_interaction(run);
+    const struct interaction *faulty = &HISTORY(run->runner)[HISTORY_COUNT(run->runner) - 1];
     while (child->pid != 0 && faulty[-1].state.faulty_type[0] != 0) faulty--;
     if (child->pid != 0)
         interaction_explain_fault(faulty, faulty->state.faulty_type, ret->text, sizeof ret->text);
@@ -97,8 +93,8 @@ static void delays_explain(const struct delays_run *run, struct violation *ret)
 
 static void delays_collect_dead_letters(const struct script_runner *runner, struct buffer *examples)
 {
-    for (size_t at = 0; at < ITEM_COUNT(struct interaction, runner->history); at++) {
-        struct word events = interaction_result(&ITEMS(struct interaction, runner->history)[at]).body;
+    for (size_t at = 0; at < HISTORY_COUNT(*runner); at++) {
+        struct word events = interaction_result(&HISTORY(*runner)[at]).body;
         for (struct kit_message event; kit_message_take(&events, &event);)
             if (word_is(event.head, EVENT_DEAD_LETTER)) (void)dead_letter_examples_add(examples, event.body);
     }

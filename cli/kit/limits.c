@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* limits.c - see limits.h. A command or a tick has a single turn, so messages wait while later lines are run. After
- * some lines the quota changes, a job of each queue loses its only attempt, and the lists are counted. */
-#include "cli/kit/limits.h"
-
+/* limits.c - runs a script of entities with tiny limits, and checks through the machine's lists that no work is lost (Y27).
+ * A command or a tick has a single turn, so messages wait while later lines are run. After some lines the quota changes, a job of
+ * each queue loses its only attempt, and the lists are counted. Thread: main. */
 #include <inttypes.h>
 #include <stdarg.h>
+
+#include "cli/kit/probes.h"
 
 enum { LINES_PER_CHECK = 8 };
 #define QUOTA_AMPLE (UINT64_C(1) << 40)
@@ -12,7 +13,7 @@ enum { LINES_PER_CHECK = 8 };
 struct limits_run {
     struct script_runner runner;
     struct limits_counts listed; /* by the last check */
-    struct limits_failure *failure;
+    struct violation failure;
 };
 
 /* Run a line of the kit's own. */
@@ -28,7 +29,7 @@ __attribute__((format(printf, 2, 3))) static bool limits_send(struct limits_run 
 
 static bool limits_fail(struct limits_run *run, const char *text)
 {
-    snprintf(run->failure->text, sizeof run->failure->text, "%s", text);
+    snprintf(run->failure.text, sizeof run->failure.text, "%s", text);
     return false;
 }
 
@@ -100,7 +101,7 @@ static bool limits_check_lists(struct limits_run *run)
     if (child->pid == 0) return false;
     if (listed->caused == listed->settled + waiting + listed->jobs + listed->failed_jobs + listed->dead_letters)
         return true;
-    snprintf(run->failure->text, sizeof run->failure->text,
+    snprintf(run->failure.text, sizeof run->failure.text,
              "lockstep's sums are wrong: of %" PRIu64 " messages and jobs, %" PRIu64 " are handled, %" PRIu64
              " wait, %" PRIu64 " are open jobs, %" PRIu64 " failed jobs, and %" PRIu64 " dead letters",
              listed->caused, listed->settled, waiting, listed->jobs, listed->failed_jobs, listed->dead_letters);
@@ -118,10 +119,9 @@ static bool limits_change_quota(struct limits_run *run, uint64_t draw)
 static bool limits_run_line(struct limits_run *run, const struct script_line *line, struct limits_counts *counts)
 {
     struct script_runner *runner = &run->runner;
-    size_t at = ITEM_COUNT(struct interaction, runner->history);
+    size_t at = HISTORY_COUNT(*runner);
     if (!script_runner_run_line(runner, line->text)) return false;
-    for (const struct interaction *interactions = ITEMS(struct interaction, runner->history);
-         at < ITEM_COUNT(struct interaction, runner->history); at++) {
+    for (const struct interaction *interactions = HISTORY(*runner); at < HISTORY_COUNT(*runner); at++) {
         if (interaction_result(&interactions[at]).number != LOCKSTEP_OVER_QUOTA) continue;
         counts->refusals++;
         if (interaction_result(&interactions[at]).body.bytes != 0 ||
@@ -143,17 +143,19 @@ static bool limits_lift(struct limits_run *run)
            limits_fail(run, "lockstep leaves messages waiting, though the limits were lifted");
 }
 
-bool limits_hold(const struct machine_under_test *machine, const struct buffer *script, size_t line_count,
-                 struct limits_counts *counts, struct limits_failure *ret)
+bool limits_hold(const struct recording *recording, struct violation *ret)
 {
-    struct limits_run run = {.failure = ret};
-    *ret = (struct limits_failure){0};
-    bool holds = script_runner_open_test(&run.runner, machine) && limits_send(&run, "! .limits turns=1");
+    struct limits_run run = {0};
+    struct limits_counts ignored = {0},
+                         *counts = recording->limits_counts != NULL ? recording->limits_counts : &ignored;
+    bool holds =
+        script_runner_open_test(&run.runner, recording->runner.machine) && limits_send(&run, "! .limits turns=1");
     run.runner.leaves_waiting = true;
-    while (holds && ret->line_count < line_count)
-        holds = limits_run_line(&run, &SCRIPT_LINES(*script)[ret->line_count++], counts);
+    while (holds && run.failure.line_count < recording->line_count)
+        holds = limits_run_line(&run, &SCRIPT_LINES(*recording->script)[run.failure.line_count++], counts);
     holds = holds && limits_lift(&run) && limits_check_lists(&run);
     if (run.runner.child.pid == 0) holds = limits_fail(&run, run.runner.child.failure);
+    if (!holds) *ret = run.failure;
     counts->caused += run.listed.caused;
     counts->settled += run.listed.settled;
     counts->jobs += run.listed.jobs;

@@ -14,15 +14,13 @@ enum { FLAG_ENTITIES, FLAG_PLAIN, FLAG_SERVICE };
 enum { STARTER_FILES_MAX = 4, STARTER_STEPS = 6, FILE_NAME_BYTES = 2 * LOCKSTEP_WORD_BYTES };
 
 struct starter {
-    size_t file_count;
-    const char *templates[STARTER_FILES_MAX];
+    const char *templates[STARTER_FILES_MAX + 1]; /* ends with NULL */
     struct {
         const char *command, *comment;
     } steps[STARTER_STEPS];
 };
 
 static const struct starter starter_managed = {
-    2,
     {"managed.c", "managed.txt"},
     {
         {"machine build NAME.c", "makes NAME.so"},
@@ -34,7 +32,6 @@ static const struct starter starter_managed = {
     }};
 
 static const struct starter starter_entities = {
-    1,
     {"entities.c"},
     {
         {"machine build NAME.c", "makes NAME.so"},
@@ -46,7 +43,6 @@ static const struct starter starter_entities = {
     }};
 
 static const struct starter starter_plain = {
-    2,
     {"plain.c", "plain.txt"},
     {
         {"machine build NAME.c", "makes NAME.so"},
@@ -58,7 +54,6 @@ static const struct starter starter_plain = {
     }};
 
 static const struct starter starter_service = {
-    4,
     {"bank.proto", "bank.c", "bank.txt", "Makefile"},
     {
         {"machine build NAME.c NAME.proto", "makes NAME.so; so does `make`"},
@@ -117,8 +112,8 @@ static void starter_print(const struct cli *cli, const struct starter *starter, 
     const char *name = cli->words[0];
     struct buffer scratch = {0};
     size_t width = 0;
-    for (size_t i = 0; i < starter->file_count; i++)
-        printf("%s %s", i == 0 ? "wrote" : i + 1 < starter->file_count ? "," : " and", paths[i]);
+    for (size_t i = 0; starter->templates[i] != NULL; i++)
+        printf("%s %s", i == 0 ? "wrote" : starter->templates[i + 1] != NULL ? "," : " and", paths[i]);
     puts(". Next:");
     for (size_t i = 0; i < STARTER_STEPS; i++) {
         size_t bytes = strlen(starter_fill(&scratch, starter->steps[i].command, name));
@@ -135,7 +130,7 @@ static void starter_print_json(const struct cli *cli, const struct starter *star
 {
     struct buffer scratch = {0};
     Output__Created *output = OUTPUT(Created, .n_files = 0);
-    for (size_t i = 0; i < starter->file_count; i++) OUTPUT_ADD(output, files, paths[i]);
+    for (size_t i = 0; starter->templates[i] != NULL; i++) OUTPUT_ADD(output, files, paths[i]);
     for (size_t i = 0; i < STARTER_STEPS; i++)
         OUTPUT_ADD(output, next, output_text(starter_fill(&scratch, starter->steps[i].command, cli->words[0])));
     output_print(output);
@@ -160,7 +155,7 @@ static int starter_run(struct cli *cli)
     if (has_service && !islower(name[0]))
         return cli_fail(cli, EXIT_USAGE, "machine new", "begin the name with a letter",
                         "'%s' cannot name a package of protobuf", name);
-    for (size_t i = 0; i < starter->file_count; i++) {
+    for (size_t i = 0; starter->templates[i] != NULL; i++) {
         const char *ending = strchr(starter->templates[i], '.');
         snprintf(paths[i], sizeof paths[i], "%s%s", ending != NULL ? name : "",
                  ending != NULL ? ending : starter->templates[i]);

@@ -7,7 +7,6 @@
 #include "base/crc32c.h"
 #include "base/text.h"
 #include "cli/kit/calls.h"
-#include "cli/kit/delays.h"
 
 enum { SAMPLES_MAX = 8, FROZEN_INTERACTIONS = 16, EXCERPT_COLUMNS_BEFORE = 60 };
 
@@ -36,8 +35,7 @@ static void recording_mark(struct recording *recording, uint64_t seed)
 {
     struct random random;
     random_seed(&random, seed);
-    while (ITEM_COUNT(struct interaction_origin, recording->origins) <
-           ITEM_COUNT(struct interaction, recording->runner.history)) {
+    while (ITEM_COUNT(struct interaction_origin, recording->origins) < HISTORY_COUNT(recording->runner)) {
         struct interaction_origin origin = {recording->line_count, random_u64(&random)};
         kit_append(&recording->origins, BYTES_OF(origin));
     }
@@ -523,14 +521,7 @@ static bool probe_order(struct rerun *r)
 
 static bool probe_limits(struct rerun *r)
 {
-    const struct recording *recording = r->recording;
-    struct limits_counts ignored = {0},
-                         *counts = recording->limits_counts != NULL ? recording->limits_counts : &ignored;
-    struct limits_failure failure;
-    if (limits_hold(r->machine, recording->script, recording->line_count, counts, &failure)) return true;
-    rerun_report(r, r->count, failure.text);
-    r->violation->line_count = failure.line_count;
-    return false;
+    return limits_hold(r->recording, r->violation);
 }
 
 static bool probe_delays(struct rerun *r)
@@ -692,9 +683,9 @@ bool probe_finds(const struct probe *probe, const struct recording *recording, c
                  struct violation *ret)
 {
     struct rerun r = {.recording = recording,
-                      .interactions = ITEMS(struct interaction, recording->runner.history),
+                      .interactions = HISTORY(recording->runner),
                       .origins = ITEMS(struct interaction_origin, recording->origins),
-                      .count = ITEM_COUNT(struct interaction, recording->runner.history),
+                      .count = HISTORY_COUNT(recording->runner),
                       .recorded = recording->runner.machine,
                       .machine = machine,
                       .violation = ret};

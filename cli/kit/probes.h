@@ -7,7 +7,13 @@
 #ifndef LOCKSTEP_CLI_KIT_PROBES_H
 #define LOCKSTEP_CLI_KIT_PROBES_H
 
-#include "cli/kit/limits.h"
+#include "cli/kit/script.h"
+
+/* These numbers tell the author what the probe `limits` has checked. The lists are counted at the end of each round. */
+struct limits_counts {
+    uint64_t caused, settled, jobs, failed_jobs, dead_letters;
+    uint64_t lines_with_waiting, refusals;
+};
 
 struct recording {
     struct script_runner runner;
@@ -60,5 +66,15 @@ bool probe_fits(const struct probe *probe, const struct machine_under_test *reco
 /* machine  the version under test. *ret is set only if the probe finds a mistake. */
 bool probe_finds(const struct probe *probe, const struct recording *recording, const struct machine_under_test *machine,
                  struct violation *ret);
+
+/* --- limits.c and delays.c run the lines of a recording again. Their results may differ, so they are not compared. --- */
+
+/* Both add to the recording's counts or examples, and return false after filling *ret. */
+bool limits_hold(const struct recording *recording, struct violation *ret);
+bool delays_are_tolerated(const struct recording *recording, struct violation *ret);
+
+/* `examples` has a kit_message for each sort of dead letter, whose body is the first such DeadLetter. Dead letters are of the same
+ * sort if their kinds, their messages' names and their receivers' types are equal. Returns whether this dead letter was added. */
+bool dead_letter_examples_add(struct buffer *examples, struct word encoded);
 
 #endif

@@ -186,8 +186,7 @@ static const char *prompt_print(const struct cli *cli, const struct script_runne
 {
     const struct machine_under_test *machine = runner->machine;
     const struct interaction *deferring =
-        interaction->deferred_by != 0 ? &ITEMS(struct interaction, runner->history)[interaction->deferred_by - 1]
-                                      : NULL;
+        interaction->deferred_by != 0 ? &HISTORY(*runner)[interaction->deferred_by - 1] : NULL;
     const struct service_method *method = interaction_method(machine, interaction);
     struct buffer responses = {0}, text = {0};
     const struct kit_message shown = interaction_show(machine, interaction, interaction_result(interaction), &text);
@@ -209,15 +208,15 @@ static const char *prompt_print(const struct cli *cli, const struct script_runne
 static int prompt_run_line(const struct cli *cli, struct script_runner *runner, const char *line, unsigned number)
 {
     char where[32], why[WHY_BYTES];
-    size_t shown = ITEM_COUNT(struct interaction, runner->history);
+    size_t shown = HISTORY_COUNT(*runner);
     snprintf(where, sizeof where, "line %u", number);
     fflush(stdout); /* errors and the machine's own output come after their line */
     if (!line_check(runner->machine, line, why)) return cli_fail(cli, EXIT_USAGE, where, "", "%s", why);
     runner->ticks_left = TICKS_PER_LINE;
     const char *mistake = NULL;
     bool is_alive = script_runner_run_line(runner, line);
-    for (; shown < ITEM_COUNT(struct interaction, runner->history); shown++) {
-        const struct interaction *interaction = &ITEMS(struct interaction, runner->history)[shown];
+    for (; shown < HISTORY_COUNT(*runner); shown++) {
+        const struct interaction *interaction = &HISTORY(*runner)[shown];
         const char *found = prompt_print(cli, runner, interaction, number, why);
         if (mistake == NULL) mistake = found;
     }

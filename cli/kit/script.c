@@ -264,9 +264,8 @@ static void generate_pause(struct generator *g)
 /* No rule names a queue, so the names come from events. */
 static void generator_learn_queues(struct generator *g)
 {
-    for (; g->interactions_seen < ITEM_COUNT(struct interaction, g->runner.history); g->interactions_seen++) {
-        struct word events =
-            interaction_result(&ITEMS(struct interaction, g->runner.history)[g->interactions_seen]).body;
+    for (; g->interactions_seen < HISTORY_COUNT(g->runner); g->interactions_seen++) {
+        struct word events = interaction_result(&HISTORY(g->runner)[g->interactions_seen]).body;
         for (struct kit_message event; kit_message_take(&events, &event);) {
             size_t i = 0;
             if (!word_take(&event.head, EVENT_QUEUE)) continue;

@@ -48,9 +48,9 @@ char *line_read(FILE *file, char **scratch)
 static bool line_parse_hex(const char *text, struct buffer *payload, char *why)
 {
     for (; *(text += strspn(text, " ")) != 0; text += 2) {
-        if (!isxdigit((unsigned char)text[0]) || !isxdigit((unsigned char)text[1]))
+        uint8_t byte;
+        if (!text_parse_hex(text, 2, &byte))
             return why_say(why, "after %%, write two hexadecimal digits for each byte");
-        uint8_t byte = (uint8_t)strtoul((char[]){text[0], text[1], 0}, NULL, 16);
         kit_append(payload, BYTES_OF(byte));
     }
     return true;
@@ -264,8 +264,8 @@ static struct pb_pending_reply interaction_pending_reply(const struct interactio
 /* The place in the history of the command whose deferred reply has this number, plus 1; 0 = there is none. */
 static size_t script_runner_find_deferring(const struct script_runner *runner, uint64_t number)
 {
-    for (size_t at = ITEM_COUNT(struct interaction, runner->history); at > 0; at--) {
-        const struct interaction *interaction = &ITEMS(struct interaction, runner->history)[at - 1];
+    for (size_t at = HISTORY_COUNT(*runner); at > 0; at--) {
+        const struct interaction *interaction = &HISTORY(*runner)[at - 1];
         if (interaction->kind == LOCKSTEP_FROM_CLIENT && interaction_is_pending(interaction) &&
             interaction_pending_reply(interaction).number == number)
             return at;
@@ -280,7 +280,7 @@ static bool script_runner_fetch_replies(struct script_runner *runner, struct wor
         uint64_t number = event_reply_number(event);
         size_t deferred_by = number != 0 ? script_runner_find_deferring(runner, number) : 0;
         if (deferred_by == 0) continue;
-        const struct interaction *command = &ITEMS(struct interaction, runner->history)[deferred_by - 1];
+        const struct interaction *command = &HISTORY(*runner)[deferred_by - 1];
         struct interaction query = {
             .kind = INTERACTION_QUERY, .request = KIND_AWAIT_REPLY, .stamp = runner->now, .deferred_by = deferred_by};
         const struct pb_pending_reply pending = interaction_pending_reply(command);
@@ -373,12 +373,12 @@ static bool script_runner_submit_verb(struct script_runner *runner, const char *
 /* A job's id depends on the jobs before it. `.work` names no id, so the line stays right when lines before it are removed. */
 static bool script_runner_work(struct script_runner *runner, struct word reply)
 {
-    const size_t at = ITEM_COUNT(struct interaction, runner->history);
+    const size_t at = HISTORY_COUNT(*runner);
     struct pb_take_response taken;
     struct pb_job job;
     if (!script_runner_submit_verb(runner, ".take", word_split(&reply, ' '), NO_BYTES)) return false;
-    if (at == ITEM_COUNT(struct interaction, runner->history)) return true;
-    const struct kit_message result = interaction_result(&ITEMS(struct interaction, runner->history)[at]);
+    if (at == HISTORY_COUNT(*runner)) return true;
+    const struct kit_message result = interaction_result(&HISTORY(*runner)[at]);
     return result.number != 0 || !pb_read(result.head, &taken) || !pb_next(&taken.jobs, &job) ||
            script_runner_submit_verb(runner, ".done", job.id, reply);
 }
@@ -411,9 +411,9 @@ bool script_runner_operate(struct script_runner *runner, enum pb_kind kind, stru
 
 bool script_runner_restart(struct script_runner *runner)
 {
-    const struct interaction *history = ITEMS(struct interaction, runner->history);
+    const struct interaction *history = HISTORY(*runner);
     bool is_alive = child_process_start(&runner->child, runner->machine, (struct child_setup){0});
-    for (size_t i = 0; is_alive && i < ITEM_COUNT(struct interaction, runner->history); i++)
+    for (size_t i = 0; is_alive && i < HISTORY_COUNT(*runner); i++)
         is_alive = history[i].kind == INTERACTION_QUERY || interactions_send(&runner->child, &history[i], 1);
     return is_alive;
 }
@@ -432,8 +432,8 @@ bool script_runner_open_test(struct script_runner *runner, const struct machine_
 
 void script_runner_close(struct script_runner *runner)
 {
-    struct interaction *history = ITEMS(struct interaction, runner->history);
-    for (size_t i = 0; i < ITEM_COUNT(struct interaction, runner->history); i++) {
+    struct interaction *history = HISTORY(*runner);
+    for (size_t i = 0; i < HISTORY_COUNT(*runner); i++) {
         buffer_close(&history[i].line);
         buffer_close(&history[i].payload);
         buffer_close(&history[i].result);

@@ -59,6 +59,8 @@ struct script_runner {
     bool leaves_waiting; /* false: after each line, ticks deliver the waiting messages, as in a quiet cluster */
     bool has_cycle;      /* a command or a timer has caused too many messages (Y5) */
 };
+#define HISTORY(runner)       ITEMS(struct interaction, (runner).history)
+#define HISTORY_COUNT(runner) ITEM_COUNT(struct interaction, (runner).history)
 
 /* These return false if the machine has failed; runner->child.failure says how. */
 bool script_runner_open(struct script_runner *runner, const struct machine_under_test *machine);

@@ -19,8 +19,8 @@ static bool simulator_write(const struct script_runner *runner, int32_t kind, co
 {
     FILE *file = fopen(strchr(flag, '=') + 1, "we");
     bool has_lines = false;
-    for (size_t i = 0; file != NULL && i < ITEM_COUNT(struct interaction, runner->history); i++) {
-        const struct interaction *interaction = &ITEMS(struct interaction, runner->history)[i];
+    for (size_t i = 0; file != NULL && i < HISTORY_COUNT(*runner); i++) {
+        const struct interaction *interaction = &HISTORY(*runner)[i];
         const bool is_plain = interaction->request == KIND_PLAIN;
         const struct word line = word_of_buffer(is_plain ? &interaction->payload : &interaction->line);
         const bool is_operators = !is_plain && line.bytes > 0 && kind != INTERACTION_QUERY &&

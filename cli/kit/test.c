@@ -6,7 +6,6 @@
 
 #include "cli/kit/calls.h"
 #include "cli/kit/check.h"
-#include "cli/kit/delays.h"
 #include "cli/kit/shrink.h"
 #include "cli/kit/simulate.h"
 
@@ -174,9 +173,8 @@ static void test_rounds(struct machine_test *test, struct machine_under_test *re
         recording.limits_counts = &test->limits;
         recording.delayed_dead_letters = &test->delayed_dead_letters;
         /* With entities, the first interaction is the kit's own. */
-        for (size_t i = recorded->info.type_count > 0; i < ITEM_COUNT(struct interaction, recording.runner.history);
-             i++)
-            test_count(test, &ITEMS(struct interaction, recording.runner.history)[i]);
+        for (size_t i = recorded->info.type_count > 0; i < HISTORY_COUNT(recording.runner); i++)
+            test_count(test, &HISTORY(recording.runner)[i]);
         for (unsigned i = 0; failure->probe == NULL && probes[i].name != NULL; i++)
             if ((wanted >> i & 1) != 0 && probe_finds(&probes[i], &recording, &test->machine, &failure->violation))
                 failure->probe = &probes[i];

@@ -108,15 +108,6 @@ struct report {
     uint64_t entries; /* that were committed during the run, with its warm-up */
 };
 
-/* --- the disk --- */
-
-/* The median time of a flush; 0 = unknown. */
-static uint64_t measure_flush(const char *directory)
-{
-    uint64_t took_ns[BENCH_FLUSHES];
-    return folder_time_flushes(directory, took_ns, BENCH_FLUSHES) == 0 ? took_ns[BENCH_FLUSHES / 2] : 0;
-}
-
 static uint64_t own_cpu_ns(void)
 {
     struct rusage usage;
@@ -281,13 +272,14 @@ static int bench_measure(struct report *r, struct local_cluster *cluster, char *
     int error = generator_open(&r->options, &generator, why, why_capacity);
     if (error != 0) return error;
     (void)bench_run_phase(r, generator, &error);
-    uint64_t servers_ns = cluster != NULL ? cluster_cpu_ns(cluster) : 0, client_ns = own_cpu_ns();
+    uint64_t servers_ns = cluster != NULL ? cluster_use_read(cluster).cpu_ns : 0, client_ns = own_cpu_ns();
     r->phase = BENCH_MEASURING;
     r->result.window_ns = bench_run_phase(r, generator, &error);
     r->client_cpu_ns = own_cpu_ns() - client_ns;
     if (cluster != NULL) {
-        r->server_cpu_ns = cluster_cpu_ns(cluster) - servers_ns;
-        r->resident_bytes = cluster_resident_bytes(cluster);
+        const struct cluster_use use = cluster_use_read(cluster);
+        r->server_cpu_ns = use.cpu_ns - servers_ns;
+        r->resident_bytes = use.resident_bytes;
     }
     r->phase = BENCH_DRAINING;
     (void)bench_run_phase(r, generator, &error);
@@ -303,12 +295,10 @@ static int bench_measure(struct report *r, struct local_cluster *cluster, char *
 static int bench_look_at_cluster(const struct cli *cli, const char *endpoints, struct report *r, uint64_t *ret_commit)
 {
     static struct lockstep_status status; /* large */
-    struct lockstep_client_options options = {
-        .size = sizeof options, .endpoints = endpoints, .deadline_ms = cli->timeout_ms};
     struct lockstep_client *client;
     struct lockstep_result result;
     char why[1024], leader[LOCKSTEP_ENDPOINT_BYTES_MAX];
-    int error = lockstep_client_open(&options, &client, why, sizeof why);
+    int error = cli_open_client(endpoints, cli->timeout_ms, &client, why, sizeof why);
     if (error != 0) return cli_fail_open(cli, error, why);
     /* On a busy host, bench's own cluster may be in an election, or the asked node may not know the leader yet. */
     uint64_t until_ns = r->own ? cli_now_ns() + BENCH_START_MS * UINT64_C(1000000) : 0;
@@ -326,9 +316,8 @@ static int bench_look_at_cluster(const struct cli *cli, const char *endpoints, s
     if (leader[0] == 0)
         return cli_fail(cli, EXIT_NOT_READY, "bench", "'lockstep status' says what is missing", "there is no leader");
     snprintf(r->endpoints, sizeof r->endpoints, "%s", endpoints);
-    options.endpoints = leader;
     /* The leader's address cannot be used from here: go on with the given endpoints. */
-    if (lockstep_client_open(&options, &client, why, sizeof why) != 0) return EXIT_OK;
+    if (cli_open_client(leader, cli->timeout_ms, &client, why, sizeof why) != 0) return EXIT_OK;
     if (lockstep_status_wait(client, 2000, &result, &status) == 0)
         snprintf(r->endpoints, sizeof r->endpoints, "%s,%s", leader, endpoints);
     lockstep_client_close(client);
@@ -338,11 +327,9 @@ static int bench_look_at_cluster(const struct cli *cli, const char *endpoints, s
 /* Make the forms of the user's command. A machine of entities gets a request, which is encoded only once. */
 static int bench_prepare_command(const struct cli *cli, struct report *r)
 {
-    const struct lockstep_client_options options = {
-        .size = sizeof options, .endpoints = r->endpoints, .deadline_ms = cli->timeout_ms};
     struct lockstep_client *client;
     char why[1024];
-    int error = lockstep_client_open(&options, &client, why, sizeof why);
+    int error = cli_open_client(r->endpoints, cli->timeout_ms, &client, why, sizeof why);
     if (error != 0) return cli_fail_open(cli, error, why);
     const bool is_notation = entity_text_is_for(client, word_of(r->command));
     lockstep_client_close(client);
@@ -405,7 +392,8 @@ static int run_own(const struct cli *cli, uint32_t nodes, struct report *r)
         cluster_remove(directory);
         return rc;
     }
-    r->flush_ns = measure_flush(directory);
+    uint64_t took_ns[BENCH_FLUSHES];
+    if (folder_time_flushes(directory, took_ns, BENCH_FLUSHES) == 0) r->flush_ns = took_ns[BENCH_FLUSHES / 2];
     struct cluster_options options = {
         .directory = directory,
         .name = "bench",
@@ -424,7 +412,7 @@ static int run_own(const struct cli *cli, uint32_t nodes, struct report *r)
         rc = run_against(cli, cluster.endpoints, &cluster, r);
     else
         rc = cli_fail(cli, rc == LOCKSTEP_EINVAL ? EXIT_USAGE : EXIT_FAILED, "bench", "", "%s", why);
-    (void)cluster_stop(&cluster, -1, BENCH_STOP_MS); /* the data are deleted next, so the result does not matter */
+    (void)cluster_stop(&cluster, BENCH_STOP_MS); /* the data are deleted next, so the result does not matter */
     cluster_remove(directory);
     return rc;
 }
@@ -478,7 +466,7 @@ static int bench_run(struct cli *cli)
         if (cli->values[own_only[i]] != NULL)
             return cli_fail(cli, EXIT_USAGE, "bench", "omit one of them",
                             "--to names a cluster, and --%s is only for a temporary cluster", flags[own_only[i]].name);
-    cluster_catch_signals();
+    (void)cli_signals_open(); /* for cluster_interrupted() */
     if (cli->to != NULL) return run_against(cli, cli->to, NULL, &report);
     return run_own(cli, (uint32_t)nodes, &report);
 }

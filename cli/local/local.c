@@ -36,8 +36,7 @@ struct node_title {
 
 static struct node_title local_title(const struct local_cluster *cluster, const struct cluster_node *node)
 {
-    struct node_title title;
-    title.text[0] = 0;
+    struct node_title title = {""};
     if (cluster->shard > 1) text_append(title.text, sizeof title.text, "shard%" PRIu32 "/", cluster->shard);
     text_append(title.text, sizeof title.text, "%s", node->name);
     return title;
@@ -83,15 +82,10 @@ static int local_start_node(const struct cli *cli, struct local_cluster *cluster
 /* Print a line if the configured file is not the active version. */
 static void print_inactive_file(const struct cli *cli, const struct local_cluster *cluster, uint32_t leader)
 {
-    struct lockstep_client_options options = {
-        .size = sizeof options, .endpoints = cluster->nodes[leader].client, .deadline_ms = LOCAL_ASK_MS};
     struct lockstep_client *client;
     struct admin_failure failure;
-    if (lockstep_client_open(&options, &client, NULL, 0) != 0) return;
-    Lockstep__V1__DescribeMachineRequest request = LOCKSTEP__V1__DESCRIBE_MACHINE_REQUEST__INIT;
-    Lockstep__V1__DescribeMachineResponse *d =
-        admin_ask(cli, client, RPC_DESCRIBE_MACHINE, &request.base,
-                  &lockstep__v1__describe_machine_response__descriptor, &failure);
+    if (cli_open_client(cluster->nodes[leader].client, LOCAL_ASK_MS, &client, NULL, 0) != 0) return;
+    Lockstep__V1__DescribeMachineResponse *d = admin_ask(cli, client, RPC_DESCRIBE_MACHINE, NULL, &failure);
     lockstep_client_close(client);
     if (d != NULL && d->active != NULL && d->configured != NULL &&
         strcmp(d->configured->sha256, d->active->sha256) != 0)
@@ -365,7 +359,7 @@ static int local_run(struct cli *cli)
     fflush(stdout);
     bool is_late = false;
     for (uint32_t i = 0; i < local.count; i++)
-        is_late |= cluster_stop(&local.clusters[i], -1, LOCAL_STOP_MS) == LOCKSTEP_ETIMEDOUT;
+        is_late |= cluster_stop(&local.clusters[i], LOCAL_STOP_MS) == LOCKSTEP_ETIMEDOUT;
     close(signals);
     if (rc == EXIT_OK && is_late)
         rc = cli_fail(cli, EXIT_FAILED, "local", "check the logs", "a node did not stop in time and was killed");

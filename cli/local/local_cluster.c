@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* local_cluster.c - see cluster.h. The configuration file is an ordinary one: `lockstep serve --config` with this file
+/* local_cluster.c - see local_cluster.h. The configuration file is an ordinary one: `lockstep serve --config` with this file
  * runs the same node. */
 #include "cli/local/local_cluster.h"
 
@@ -13,7 +13,6 @@
 #include <netinet/in.h>
 #include <poll.h>
 #include <signal.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -32,39 +31,14 @@
 
 enum { PORT_DEFAULT = 7401, PORT_ANY_FIRST = 10000, PORT_ANY_LAST = 14500, NODES_DEFAULT = 3 };
 
-static volatile sig_atomic_t interrupted;
-
-static void on_signal(int number)
-{
-    (void)number;
-    interrupted = 1;
-}
-
-void cluster_catch_signals(void)
-{
-    const struct sigaction action = {.sa_handler = on_signal};
-    static const int numbers[] = {SIGINT, SIGTERM, SIGHUP};
-    for (size_t i = 0; i < sizeof numbers / sizeof numbers[0]; i++) (void)sigaction(numbers[i], &action, NULL);
-}
-
 bool cluster_interrupted(void)
 {
-    sigset_t pending; /* for callers that block the signals and read them from a descriptor */
-    if (interrupted != 0) return true;
+    sigset_t pending;
     return sigpending(&pending) == 0 && (sigismember(&pending, SIGINT) == 1 || sigismember(&pending, SIGTERM) == 1 ||
                                          sigismember(&pending, SIGHUP) == 1);
 }
 
-static void text_to(char *to, size_t capacity, const char *format, ...) __attribute__((format(printf, 3, 4)));
-static void text_to(char *to, size_t capacity, const char *format, ...)
-{
-    va_list arguments;
-    va_start(arguments, format);
-    vsnprintf(to, capacity, format, arguments);
-    va_end(arguments);
-}
-
-#define COMPLAIN(...) text_to(why, CLUSTER_WHY_BYTES_MAX, __VA_ARGS__)
+#define CLUSTER_FAIL(error, ...) text_fail(error, why, CLUSTER_WHY_BYTES_MAX, __VA_ARGS__)
 
 /* --- ports --- */
 
@@ -72,14 +46,7 @@ static bool port_is_free(uint32_t port)
 {
     struct sockaddr_in address = {
         .sin_family = AF_INET, .sin_port = htons((uint16_t)port), .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
-    int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    if (fd < 0) return false;
-    int on = 1;
-    /* As the server does: a port in TIME_WAIT is free. */
-    (void)setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on);
-    bool is_free = bind(fd, (struct sockaddr *)&address, sizeof address) == 0;
-    close(fd);
-    return is_free;
+    return cli_try_bind((struct sockaddr *)&address, sizeof address) == 0;
 }
 
 static uint32_t any_ports(uint32_t nodes)
@@ -104,10 +71,10 @@ static int check_ports(const struct local_cluster *cluster, char why[CLUSTER_WHY
         for (int k = 0; k < 3; k++) {
             const char *colon = strrchr(addresses[k], ':');
             if (colon == NULL || port_is_free((uint32_t)strtoul(colon + 1, NULL, 10))) continue;
-            COMPLAIN("%s of %s: the port is in use by another process; %s", addresses[k], cluster->nodes[i].name,
-                     cluster->was_there ? "stop that process first: it may be this same cluster"
-                                        : "choose others with --port");
-            return LOCKSTEP_EEXIST;
+            return CLUSTER_FAIL(LOCKSTEP_EEXIST, "%s of %s: the port is in use by another process; %s", addresses[k],
+                                cluster->nodes[i].name,
+                                cluster->was_there ? "stop that process first: it may be this same cluster"
+                                                   : "choose others with --port");
         }
     }
     return 0;
@@ -119,7 +86,7 @@ static int check_ports(const struct local_cluster *cluster, char why[CLUSTER_WHY
 static int cluster_certify(const struct local_cluster *cluster, const char *name, char why[CLUSTER_WHY_BYTES_MAX])
 {
     char folder[sizeof cluster->directory + 8];
-    text_to(folder, sizeof folder, "%s/tls", cluster->directory);
+    snprintf(folder, sizeof folder, "%s/tls", cluster->directory);
     int rc = certificate_make(&(struct certificate_request){.folder = folder, .kind = HOLDER_CA, .cluster = name}, why);
     if (rc != 0 && rc != LOCKSTEP_EEXIST) return rc;
     struct certificate_request request = {.folder = folder, .kind = HOLDER_CLIENT, .name = "admin"};
@@ -141,11 +108,10 @@ static int cluster_set_variables(const struct local_cluster *cluster, char why[C
     bool good = realpath(cluster->directory, directory) != NULL;
     for (const struct cli_tls_flag *flag = cli_tls_flags; good && flag < cli_tls_flags + CLI_TLS_FLAGS; flag++) {
         bool is_set = cluster->tls && flag->local_file != NULL;
-        if (is_set) text_to(path, sizeof path, "%s/tls/%s", directory, flag->local_file);
+        if (is_set) snprintf(path, sizeof path, "%s/tls/%s", directory, flag->local_file);
         good = (is_set ? setenv(flag->variable, path, 1) : unsetenv(flag->variable)) == 0;
     }
-    if (!good) COMPLAIN("directory %s: %s", cluster->directory, strerror(errno));
-    return good ? 0 : LOCKSTEP_EIO;
+    return good ? 0 : CLUSTER_FAIL(LOCKSTEP_EIO, "directory %s: %s", cluster->directory, strerror(errno));
 }
 
 /* --- the file --- */
@@ -189,8 +155,7 @@ static int write_config(const struct local_cluster *cluster, const struct cluste
     bool written = ferror(file) == 0;
     if (fclose(file) == 0 && written && rename(path, cluster->config) == 0) return 0;
 fail:
-    COMPLAIN("%s: cannot be written: %s", path, strerror(errno));
-    return LOCKSTEP_EIO;
+    return CLUSTER_FAIL(LOCKSTEP_EIO, "%s: cannot be written: %s", path, strerror(errno));
 }
 
 /* Store the machine's name or absolute path: the configuration file is in another directory. */
@@ -205,10 +170,9 @@ static int set_machine(struct local_cluster *cluster, const char *machine, char 
         return plugin_find(machine, ".", found, sizeof found, why, CLUSTER_WHY_BYTES_MAX) == 0 ? 0 : LOCKSTEP_EINVAL;
     }
     char *path = realpath(machine, NULL);
-    if (path == NULL) {
-        COMPLAIN("machine %s: %s; build it first, or give the name of one that is shipped", machine, strerror(errno));
-        return LOCKSTEP_EINVAL;
-    }
+    if (path == NULL)
+        return CLUSTER_FAIL(LOCKSTEP_EINVAL, "machine %s: %s; build it first, or give the name of one that is shipped",
+                            machine, strerror(errno));
     snprintf(cluster->machine, sizeof cluster->machine, "%s", path);
     free(path);
     return 0;
@@ -222,7 +186,7 @@ static void set_node(struct local_cluster *cluster, uint32_t at, const char *nam
     snprintf(node->client, sizeof node->client, "%s", client);
     snprintf(node->peer, sizeof node->peer, "%s", peer);
     snprintf(node->monitor, sizeof node->monitor, "%s", monitor != NULL ? monitor : "");
-    text_to(node->log, sizeof node->log, "%s/%s.log", cluster->directory, node->name);
+    text_append(node->log, sizeof node->log, "%s/%s.log", cluster->directory, node->name);
 }
 
 static int make_config(struct local_cluster *cluster, const struct cluster_options *options,
@@ -231,18 +195,14 @@ static int make_config(struct local_cluster *cluster, const struct cluster_optio
     cluster->count = options->nodes != 0 ? options->nodes : NODES_DEFAULT;
     cluster->tls = options->tls;
     if (options->durability != NULL && strcmp(options->durability, "fsync") != 0 &&
-        strcmp(options->durability, "os") != 0) {
-        COMPLAIN("durability is \"%s\"; write \"fsync\" or \"os\"", options->durability);
-        return LOCKSTEP_EINVAL;
-    }
+        strcmp(options->durability, "os") != 0)
+        return CLUSTER_FAIL(LOCKSTEP_EINVAL, "durability is \"%s\"; write \"fsync\" or \"os\"", options->durability);
     int rc = set_machine(cluster, options->machine != NULL ? options->machine : "kv", why);
     if (rc != 0) return rc;
     uint32_t port = options->port != 0 ? options->port : PORT_DEFAULT;
     if (options->any_port) port = any_ports(cluster->count);
-    if (port == 0) {
-        COMPLAIN("ports: none are free from %d to %d", PORT_ANY_FIRST, PORT_ANY_LAST);
-        return LOCKSTEP_EEXIST;
-    }
+    if (port == 0)
+        return CLUSTER_FAIL(LOCKSTEP_EEXIST, "ports: none are free from %d to %d", PORT_ANY_FIRST, PORT_ANY_LAST);
     for (uint32_t i = 0; i < cluster->count; i++) {
         char name[8], client[32], peer[32], monitor[32];
         snprintf(name, sizeof name, "n%" PRIu32, (i + 1) % 100);
@@ -274,46 +234,41 @@ static int read_nodes(struct local_cluster *cluster, const struct config *config
         const char *client = node->type == CONFIG_TABLE ? text_of(node, "client") : NULL;
         const char *peer = node->type == CONFIG_TABLE ? text_of(node, "peer") : NULL;
         if (client == NULL || peer == NULL || strlen(node->key) >= sizeof cluster->nodes[0].name ||
-            strchr(client, ':') == NULL || strchr(peer, ':') == NULL) {
-            COMPLAIN("%s: node '%.60s' is not one that 'local' made; start it with 'serve'", cluster->config,
-                     node->key);
-            return LOCKSTEP_EINVAL;
-        }
+            strchr(client, ':') == NULL || strchr(peer, ':') == NULL)
+            return CLUSTER_FAIL(LOCKSTEP_EINVAL, "%s: node '%.60s' is not one that 'local' made; start it with 'serve'",
+                                cluster->config, node->key);
         set_node(cluster, cluster->count++, node->key, client, peer, text_of(node, "listen_monitor"));
     }
     if (cluster->count > 0) return 0;
-    COMPLAIN("%s: names no nodes; give another directory", cluster->config);
-    return LOCKSTEP_EINVAL;
+    return CLUSTER_FAIL(LOCKSTEP_EINVAL, "%s: names no nodes; give another directory", cluster->config);
 }
 
 static int check_agrees(const struct local_cluster *cluster, const struct cluster_options *options,
                         char why[CLUSTER_WHY_BYTES_MAX])
 {
-    if (options->nodes != 0 && options->nodes != cluster->count) {
-        COMPLAIN("%s has %" PRIu32 " nodes, --nodes says %" PRIu32 "; omit the flag, or give another directory",
-                 cluster->directory, cluster->count, options->nodes);
-        return LOCKSTEP_EINVAL;
-    }
-    if (options->tls && !cluster->tls) {
-        COMPLAIN("%s was made without --tls; omit the flag, or give another directory", cluster->directory);
-        return LOCKSTEP_EINVAL;
-    }
+    if (options->nodes != 0 && options->nodes != cluster->count)
+        return CLUSTER_FAIL(LOCKSTEP_EINVAL,
+                            "%s has %" PRIu32 " nodes, --nodes says %" PRIu32
+                            "; omit the flag, or give another directory",
+                            cluster->directory, cluster->count, options->nodes);
+    if (options->tls && !cluster->tls)
+        return CLUSTER_FAIL(LOCKSTEP_EINVAL, "%s was made without --tls; omit the flag, or give another directory",
+                            cluster->directory);
     char first[32];
     snprintf(first, sizeof first, "127.0.0.1:%" PRIu32, options->port);
-    if (options->port != 0 && strcmp(first, cluster->nodes[0].client) != 0) {
-        COMPLAIN("%s begins at %s, --port says %" PRIu32 "; omit the flag, or give another directory",
-                 cluster->directory, cluster->nodes[0].client, options->port);
-        return LOCKSTEP_EINVAL;
-    }
+    if (options->port != 0 && strcmp(first, cluster->nodes[0].client) != 0)
+        return CLUSTER_FAIL(LOCKSTEP_EINVAL,
+                            "%s begins at %s, --port says %" PRIu32 "; omit the flag, or give another directory",
+                            cluster->directory, cluster->nodes[0].client, options->port);
     if (options->machine == NULL) return 0;
     static struct local_cluster asked; /* too large for the stack */
     int rc = set_machine(&asked, options->machine, why);
     if (rc != 0) return rc;
     if (strcmp(asked.machine, cluster->machine) == 0) return 0;
-    COMPLAIN("%s runs the machine %.200s, --machine says %.200s; omit the flag and change the version with "
-             "'lockstep machine upgrade', or give another directory",
-             cluster->directory, cluster->machine, asked.machine);
-    return LOCKSTEP_EINVAL;
+    return CLUSTER_FAIL(LOCKSTEP_EINVAL,
+                        "%s runs the machine %.200s, --machine says %.200s; omit the flag and change the version with "
+                        "'lockstep machine upgrade', or give another directory",
+                        cluster->directory, cluster->machine, asked.machine);
 }
 
 int cluster_open(const struct cluster_options *options, struct local_cluster *ret, char why[CLUSTER_WHY_BYTES_MAX])
@@ -322,22 +277,17 @@ int cluster_open(const struct cluster_options *options, struct local_cluster *re
     ret->substitute_for = options->substitute_for;
     ret->executable = options->executable;
     bool made = mkdir(options->directory, 0777) == 0;
-    if (!made && errno != EEXIST) {
-        COMPLAIN("directory %s: %s; name another one with --dir", options->directory, strerror(errno));
-        return LOCKSTEP_EINVAL;
-    }
+    if (!made && errno != EEXIST)
+        return CLUSTER_FAIL(LOCKSTEP_EINVAL, "directory %s: %s; name another one with --dir", options->directory,
+                            strerror(errno));
     snprintf(ret->directory, sizeof ret->directory, "%.4000s", options->directory);
-    text_to(ret->config, sizeof ret->config, "%s/lockstep.toml", ret->directory);
+    text_append(ret->config, sizeof ret->config, "%s/lockstep.toml", ret->directory);
     ret->was_there = access(ret->config, F_OK) == 0;
     int rc;
     if (ret->was_there) {
         struct config *config;
         struct config_error error;
-        rc = config_read(ret->config, &config, &error);
-        if (rc != 0) {
-            COMPLAIN("%s", error.text);
-            return LOCKSTEP_EINVAL;
-        }
+        if (config_read(ret->config, &config, &error) != 0) return CLUSTER_FAIL(LOCKSTEP_EINVAL, "%s", error.text);
         rc = read_nodes(ret, config, why);
         config_close(config);
         if (rc == 0) rc = check_agrees(ret, options, why);
@@ -357,11 +307,12 @@ int cluster_open(const struct cluster_options *options, struct local_cluster *re
 
 struct cluster_page cluster_page_of(const struct local_cluster *cluster, uint32_t node)
 {
-    struct cluster_page page;
+    struct cluster_page page = {""};
     if (cluster->nodes[node].monitor[0] != 0)
-        text_to(page.url, sizeof page.url, "http://%s/", cluster->nodes[node].monitor);
+        text_append(page.url, sizeof page.url, "http://%s/", cluster->nodes[node].monitor);
     else
-        text_to(page.url, sizeof page.url, "%s://%s/", cluster->tls ? "https" : "http", cluster->nodes[node].client);
+        text_append(page.url, sizeof page.url, "%s://%s/", cluster->tls ? "https" : "http",
+                    cluster->nodes[node].client);
     return page;
 }
 
@@ -373,7 +324,7 @@ static bool is_new(const struct local_cluster *cluster)
 {
     char path[sizeof cluster->directory + 32];
     uint32_t i = 0;
-    do text_to(path, sizeof path, "%s/%s/data.mdb", cluster->directory, cluster->nodes[i].name);
+    do snprintf(path, sizeof path, "%s/%s/data.mdb", cluster->directory, cluster->nodes[i].name);
     while (access(path, F_OK) != 0 && ++i < cluster->count);
     return i == cluster->count;
 }
@@ -448,8 +399,6 @@ int cluster_start(struct local_cluster *cluster, uint32_t at)
     if (pid == 0) become_program(cluster, words, node->log, parent);
     if (at == 0 && is_first_start) cluster_init_begin(cluster);
     node->pid = pid;
-    node->starts++;
-    node->started_ns = cli_now_ns();
     return 0;
 }
 
@@ -484,20 +433,15 @@ void cluster_kill(struct local_cluster *cluster, uint32_t at)
     node_process_ended(node, status);
 }
 
-int cluster_stop(struct local_cluster *cluster, int which, uint32_t timeout_ms)
+int cluster_stop(struct local_cluster *cluster, uint32_t timeout_ms)
 {
     uint64_t until_ns = cli_now_ns() + timeout_ms * 1000000ull;
     int rc = 0;
-    bool told[CLUSTER_NODES_MAX] = {false};
-    if (which < 0) cluster_init_end(cluster);
-    for (uint32_t i = 0; i < cluster->count; i++) {
-        if (cluster->nodes[i].pid == 0 || (which >= 0 && (int)i != which)) continue;
-        kill(cluster->nodes[i].pid, SIGTERM);
-        told[i] = true;
-    }
+    cluster_init_end(cluster);
+    for (uint32_t i = 0; i < cluster->count; i++)
+        if (cluster->nodes[i].pid != 0) kill(cluster->nodes[i].pid, SIGTERM);
     for (uint32_t i = 0; i < cluster->count; i++) {
         struct cluster_node *node = &cluster->nodes[i];
-        if (!told[i]) continue;
         int status;
         while (node->pid != 0) {
             if (waitpid(node->pid, &status, WNOHANG) == node->pid) {
@@ -512,15 +456,6 @@ int cluster_stop(struct local_cluster *cluster, int which, uint32_t timeout_ms)
         }
     }
     return rc;
-}
-
-int cluster_find(const struct local_cluster *cluster, const char *name_or_client)
-{
-    for (uint32_t i = 0; i < cluster->count; i++)
-        if (strcmp(cluster->nodes[i].name, name_or_client) == 0 ||
-            strcmp(cluster->nodes[i].client, name_or_client) == 0)
-            return (int)i;
-    return -1;
 }
 
 void cluster_last_words(const struct local_cluster *cluster, uint32_t node, char *ret, size_t capacity)
@@ -549,42 +484,20 @@ void cluster_last_words(const struct local_cluster *cluster, uint32_t node, char
 
 /* --- waiting until the cluster takes commands --- */
 
-struct writable {
-    struct local_cluster *cluster;
-    int leader; /* -1 = none */
-    int error;  /* not 0: this process cannot talk to the nodes, and waiting is useless */
-    char *why;
-};
-
-static void cluster_status_came(void *context, const struct lockstep_result *result,
-                                const struct lockstep_status *status)
+/* Returns 0 if the node leads and takes commands; ETIMEDOUT if it does not; EIO if this process cannot talk to it, so that
+ * waiting is useless. Each node has its own client: a client with all endpoints would ask only one of them. */
+static int cluster_ask_node(const struct cluster_node *node, struct lockstep_client **client,
+                            char why[CLUSTER_WHY_BYTES_MAX])
 {
-    struct writable *writable = context;
-    if (result->error == LOCKSTEP_EHANDSHAKE || result->error == LOCKSTEP_EDENIED) {
-        writable->error = result->error;
-        text_to(writable->why, CLUSTER_WHY_BYTES_MAX, "%s", result->text);
-    }
-    if (result->error != 0 || strcmp(status->role, "leader") != 0) return;
+    static struct lockstep_status status; /* large */
+    struct lockstep_result result;
+    if (*client == NULL && cli_open_client(node->client, 0, client, why, CLUSTER_WHY_BYTES_MAX) != 0)
+        return LOCKSTEP_EIO;
+    int error = lockstep_status_wait(*client, 300, &result, &status);
+    if (error == LOCKSTEP_EHANDSHAKE || error == LOCKSTEP_EDENIED) return CLUSTER_FAIL(LOCKSTEP_EIO, "%s", result.text);
+    bool leads = error == 0 && strcmp(status.role, "leader") == 0 && strcmp(status.name, node->name) == 0;
     /* The last entry of a leader is of its own term, so the leader has committed an entry of its term. */
-    if (status->last_index == 0 || status->commit_index < status->last_index) return;
-    writable->leader = cluster_find(writable->cluster, status->name);
-}
-
-/* Ask each node with its own client: a client with all endpoints would ask only one of them. */
-static struct writable cluster_ask_all(struct local_cluster *cluster, struct lockstep_client **clients, char *why)
-{
-    struct writable writable = {.cluster = cluster, .leader = -1, .why = why};
-    for (uint32_t i = 0; writable.error == 0 && i < cluster->count; i++) {
-        if (clients[i] == NULL) {
-            struct lockstep_client_options options = {.size = sizeof options, .endpoints = cluster->nodes[i].client};
-            writable.error = lockstep_client_open(&options, &clients[i], why, CLUSTER_WHY_BYTES_MAX);
-            if (writable.error != 0) break;
-        }
-        if (lockstep_status(clients[i], 300, cluster_status_came, &writable) != 0) continue;
-        while (lockstep_client_running(clients[i]) > 0)
-            if (lockstep_client_poll(clients[i], -1) != 0) break;
-    }
-    return writable;
+    return leads && status.last_index != 0 && status.commit_index >= status.last_index ? 0 : LOCKSTEP_ETIMEDOUT;
 }
 
 int cluster_wait_writable(struct local_cluster *cluster, uint32_t timeout_ms, uint32_t *ret_leader,
@@ -592,27 +505,21 @@ int cluster_wait_writable(struct local_cluster *cluster, uint32_t timeout_ms, ui
 {
     struct lockstep_client *clients[CLUSTER_NODES_MAX] = {NULL};
     uint64_t until_ns = cli_now_ns() + timeout_ms * 1000000ull;
-    int rc = LOCKSTEP_ETIMEDOUT;
-    COMPLAIN("no leader within %" PRIu32 " s; the nodes' logs are in %s", timeout_ms / 1000, cluster->directory);
+    int rc = CLUSTER_FAIL(LOCKSTEP_ETIMEDOUT, "no leader within %" PRIu32 " s; the nodes' logs are in %s",
+                          timeout_ms / 1000, cluster->directory);
     while (rc == LOCKSTEP_ETIMEDOUT && cli_now_ns() < until_ns && !cluster_interrupted()) {
         int gone = cluster_reap(cluster);
         if (gone >= 0) {
             char words[600];
             cluster_last_words(cluster, (uint32_t)gone, words, sizeof words);
-            COMPLAIN("%s ended with exit code %d: %s", cluster->nodes[gone].name, cluster->nodes[gone].exit_code,
-                     words);
-            rc = LOCKSTEP_EIO;
-            break;
+            rc = CLUSTER_FAIL(LOCKSTEP_EIO, "%s ended with exit code %d: %s", cluster->nodes[gone].name,
+                              cluster->nodes[gone].exit_code, words);
         }
-        struct writable writable = cluster_ask_all(cluster, clients, why);
-        if (writable.error != 0) {
-            rc = LOCKSTEP_EIO;
-        } else if (writable.leader >= 0) {
-            *ret_leader = (uint32_t)writable.leader;
-            rc = 0;
-        } else {
-            (void)poll(NULL, 0, 10);
+        for (uint32_t i = 0; rc == LOCKSTEP_ETIMEDOUT && i < cluster->count; i++) {
+            rc = cluster_ask_node(&cluster->nodes[i], &clients[i], why);
+            if (rc == 0) *ret_leader = i;
         }
+        if (rc == LOCKSTEP_ETIMEDOUT) (void)poll(NULL, 0, 10);
     }
     for (uint32_t i = 0; i < cluster->count; i++) lockstep_client_close(clients[i]);
     return rc;
@@ -647,32 +554,22 @@ static bool process_use_read(const char *name, struct process_use *ret)
     return true;
 }
 
-/* The sum over the nodes and their machines' processes. Shared pages count once for each process. */
-static struct process_use cluster_use(const struct local_cluster *cluster)
+struct cluster_use cluster_use_read(const struct local_cluster *cluster)
 {
-    struct process_use sum = {0}, use;
+    struct cluster_use sum = {0};
+    struct process_use use;
     DIR *all = opendir("/proc");
     if (all == NULL) return sum;
     for (const struct dirent *entry; (entry = readdir(all)) != NULL;) {
         if (!process_use_read(entry->d_name, &use)) continue;
         for (const struct cluster_node *node = cluster->nodes; node < cluster->nodes + cluster->count; node++) {
             if (node->pid == 0 || (node->pid != use.pid && node->pid != use.parent)) continue;
-            sum.ticks += use.ticks;
-            sum.pages += use.pages;
+            sum.cpu_ns += use.ticks * (1000000000u / (uint64_t)sysconf(_SC_CLK_TCK));
+            sum.resident_bytes += use.pages * (uint64_t)sysconf(_SC_PAGESIZE);
         }
     }
     closedir(all);
     return sum;
-}
-
-uint64_t cluster_cpu_ns(const struct local_cluster *cluster)
-{
-    return cluster_use(cluster).ticks * (1000000000u / (uint64_t)sysconf(_SC_CLK_TCK));
-}
-
-uint64_t cluster_resident_bytes(const struct local_cluster *cluster)
-{
-    return cluster_use(cluster).pages * (uint64_t)sysconf(_SC_PAGESIZE);
 }
 
 /* --- temporary directories --- */
@@ -683,8 +580,7 @@ int cluster_temporary(const char *parent, const char *what, char *ret, size_t ca
     if (parent == NULL || parent[0] == 0) parent = "/var/tmp";
     snprintf(ret, capacity, "%.3900s/lockstep-%s-XXXXXX", parent, what);
     if (mkdtemp(ret) != NULL) return 0;
-    COMPLAIN("directory %s: %s; name another one with --dir", ret, strerror(errno));
-    return LOCKSTEP_EIO;
+    return CLUSTER_FAIL(LOCKSTEP_EIO, "directory %s: %s; name another one with --dir", ret, strerror(errno));
 }
 
 static int remove_one(const char *path, const struct stat *info, int type, struct FTW *walk)

@@ -31,9 +31,8 @@ struct cluster_options {
     const char *snapshot_after; /* as in the configuration; NULL = not given */
     /* The first client port; peer ports are CLUSTER_PEER_PORTS above. 0 = not given: 7401, or the directory's ports. */
     uint32_t port;
-    bool any_port;       /* for a new directory, choose free ports */
-    bool tls;            /* false = not given: plain text, or as the directory has it */
-    const char *program; /* the name of this program, for messages */
+    bool any_port; /* for a new directory, choose free ports */
+    bool tls;      /* false = not given: plain text, or as the directory has it */
 };
 
 struct cluster_node {
@@ -43,8 +42,7 @@ struct cluster_node {
     char log[4096];   /* the file that takes its log lines */
     pid_t pid;        /* 0 = not running */
     int exit_code;    /* of its last run; negative: the signal that ended the process */
-    uint64_t started_ns, ended_ns;
-    uint32_t starts;
+    uint64_t ended_ns;
 };
 
 struct local_cluster {
@@ -76,18 +74,15 @@ int cluster_reap(struct local_cluster *cluster);
 /* Kill a node with SIGKILL and wait for the end of the process. */
 void cluster_kill(struct local_cluster *cluster, uint32_t node);
 
-/* Send SIGTERM to a node, or to all (-1), and wait until they have ended. After timeout_ms, send SIGKILL.
+/* Send SIGTERM to all nodes, and wait until they have ended. After timeout_ms, send SIGKILL.
  * ret  0; LOCKSTEP_ETIMEDOUT: a node had to be killed; LOCKSTEP_EIO: a node ended with an exit code other than 0 */
-int cluster_stop(struct local_cluster *cluster, int node, uint32_t timeout_ms);
+int cluster_stop(struct local_cluster *cluster, uint32_t timeout_ms);
 
 /* Poll until a leader has committed an entry of its own term: from then on the cluster takes commands.
  * ret_leader  the leader's number
  * ETIMEDOUT · EIO: a node ended meanwhile, and why has its last log line; or this process is refused as a client */
 int cluster_wait_writable(struct local_cluster *cluster, uint32_t timeout_ms, uint32_t *ret_leader,
                           char why[CLUSTER_WHY_BYTES_MAX]);
-
-/* The number of the node with this name or client address; -1 = none. */
-int cluster_find(const struct local_cluster *cluster, const char *name_or_client);
 
 /* The address of a node's page, for a browser. */
 struct cluster_page {
@@ -98,9 +93,12 @@ struct cluster_page cluster_page_of(const struct local_cluster *cluster, uint32_
 /* The last line in the node's log file. */
 void cluster_last_words(const struct local_cluster *cluster, uint32_t node, char *ret, size_t capacity);
 
-/* Processor time of all running nodes since each started, and their resident memory now. From /proc. */
-uint64_t cluster_cpu_ns(const struct local_cluster *cluster);
-uint64_t cluster_resident_bytes(const struct local_cluster *cluster);
+/* The processor time of all running nodes and their machines since each started, and their resident memory now. Shared pages
+ * count once for each process. */
+struct cluster_use {
+    uint64_t cpu_ns, resident_bytes;
+};
+struct cluster_use cluster_use_read(const struct local_cluster *cluster);
 
 /* Create a directory under `parent`. NULL: $TMPDIR, else /var/tmp, which is rarely in memory.
  * ret  0, EIO */
@@ -109,9 +107,7 @@ int cluster_temporary(const char *parent, const char *what, char *ret, size_t ca
 /* Remove a directory with all content. Only for directories made by cluster_temporary(). */
 void cluster_remove(const char *directory);
 
-/* From now on SIGINT, SIGTERM and SIGHUP do not end the process: cluster_interrupted() becomes true, and the caller
- * cleans up. */
-void cluster_catch_signals(void);
+/* Whether SIGINT, SIGTERM or SIGHUP is pending, after cli_signals_open() has blocked them. The caller then cleans up. */
 bool cluster_interrupted(void);
 
 #endif

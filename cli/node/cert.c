@@ -198,9 +198,13 @@ static int cert_revoke(const struct cli *cli, const char *folder)
     return EXIT_OK;
 }
 
-/* kind  of the certificate to make; HOLDER_NOBODY = revoke */
-static int cert_run(const struct cli *cli, enum holder_kind kind)
+/* The command's variant is the kind of the certificate to make; HOLDER_NOBODY = revoke. */
+static int cert_run(struct cli *cli)
 {
+    const enum holder_kind kind = (enum holder_kind)cli->command->variant;
+    if (kind == HOLDER_CA && cli->values[ROTATE] != NULL && cli->values[RETIRE] != NULL)
+        return cli_fail(cli, EXIT_USAGE, cli->command->name, "renew all certificates between them",
+                        "--rotate and --retire are separate steps");
     const char *path = cli->values[CONFIG] != NULL ? cli->values[CONFIG] : "lockstep.toml";
     struct config *config = NULL;
     struct config_error error;
@@ -214,29 +218,6 @@ static int cert_run(const struct cli *cli, enum holder_kind kind)
                                      : cert_make(cli, kind, config != NULL ? config_root(config) : NULL, folder);
     config_close(config);
     return code;
-}
-
-static int cert_ca_run(struct cli *cli)
-{
-    if (cli->values[ROTATE] != NULL && cli->values[RETIRE] != NULL)
-        return cli_fail(cli, EXIT_USAGE, cli->command->name, "renew all certificates between them",
-                        "--rotate and --retire are separate steps");
-    return cert_run(cli, HOLDER_CA);
-}
-
-static int cert_node_run(struct cli *cli)
-{
-    return cert_run(cli, HOLDER_NODE);
-}
-
-static int cert_client_run(struct cli *cli)
-{
-    return cert_run(cli, HOLDER_CLIENT);
-}
-
-static int cert_revoke_run(struct cli *cli)
-{
-    return cert_run(cli, HOLDER_NOBODY);
 }
 
 static int cert_show_run(struct cli *cli)
@@ -263,7 +244,8 @@ const struct command command_cert_ca = {
                "To replace the CA: --rotate, distribute ca.pem, renew every certificate, --retire, distribute "
                "ca.pem.\n",
     .flags = ca_flags,
-    .run = cert_ca_run,
+    .variant = HOLDER_CA,
+    .run = cert_run,
 };
 
 const struct command command_cert_node = {
@@ -275,7 +257,8 @@ const struct command command_cert_node = {
         "also names the host of the node's client address, localhost, and the hosts of --host.\n"
         "\n  lockstep cert node n1\n  lockstep cert node n4 --host 10.0.0.4,db.example.org --valid 90d\n",
     .flags = node_flags,
-    .run = cert_node_run,
+    .variant = HOLDER_NODE,
+    .run = cert_run,
 };
 
 const struct command command_cert_client = {
@@ -285,7 +268,8 @@ const struct command command_cert_client = {
     .details = "Writes NAME.pem and NAME.key. The client has the permissions that [access] lists for NAME.\n"
                "\n  lockstep cert client billing --valid 30d\n",
     .flags = client_flags,
-    .run = cert_client_run,
+    .variant = HOLDER_CLIENT,
+    .run = cert_run,
 };
 
 const struct command command_cert_revoke = {
@@ -301,7 +285,8 @@ const struct command command_cert_revoke = {
                "\n"
                "  lockstep cert revoke n1 --old-keys\n",
     .flags = revoke_flags,
-    .run = cert_revoke_run,
+    .variant = HOLDER_NOBODY,
+    .run = cert_run,
 };
 
 const struct command command_cert_show = {

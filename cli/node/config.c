@@ -97,17 +97,6 @@ static struct addrinfo *checker_resolve(struct checker *c, const char *address)
     return NULL;
 }
 
-/* A socket with SO_REUSEADDR that does not listen keeps no node from the address. ret  0, or errno */
-static int address_try_bind(const struct addrinfo *address)
-{
-    int fd = socket(address->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0), on = 1;
-    if (fd < 0) return errno;
-    (void)setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on);
-    int error = bind(fd, address->ai_addr, address->ai_addrlen) == 0 ? 0 : errno;
-    close(fd);
-    return error;
-}
-
 /* Whether two addresses would take the same port, as 127.0.0.1:7401 and localhost:7401 or 0.0.0.0:7401 do. */
 static bool checker_addresses_collide(struct checker *c, const char *one, const char *other)
 {
@@ -133,7 +122,7 @@ static enum check_result config_check_addresses(struct checker *c)
                                    own[i]);
         struct addrinfo *found = checker_resolve(c, own[i]);
         if (found == NULL) return CHECK_FAILED;
-        int error = address_try_bind(found);
+        int error = cli_try_bind(found->ai_addr, found->ai_addrlen);
         freeaddrinfo(found);
         if (error != 0 && !(error == EADDRINUSE && runs))
             return checker_say(c, CHECK_FAILED, "%s cannot be bound: %s; name a free port and an address of this host",
@@ -289,7 +278,7 @@ static const struct {
     {"disk", config_check_disk},
 };
 
-/* json  NULL = for people */
+/* output  NULL = for people */
 static void config_check_print(Output__Checks *output, const char *name, enum check_result result, char *text)
 {
     static const char *const results[] = {"ok", "warning", "failed", "skipped"};

@@ -142,22 +142,23 @@ int group_check_members(struct group *group)
     return group_check_first(group);
 }
 
-static void group_note_bucket(struct group_bucket *bucket, uint32_t shard, const struct pb_bucket_record *line)
+static void group_note_bucket(struct group_bucket *bucket, uint32_t shard, const struct pb_bucket_record *record)
 {
-    const enum pb_bucket_state state = line->state;
+    const enum pb_bucket_state state = record->state;
     bool is_served = state == BUCKET_STATE_SERVED, is_away = state == BUCKET_STATE_AWAY;
     bool has_copy = !is_away && state != BUCKET_STATE_RECEIVING && state != BUCKET_STATE_DELETING;
-    bucket->last_epoch = MAX(bucket->last_epoch, line->epoch);
+    bucket->last_epoch = MAX(bucket->last_epoch, record->epoch);
     bucket->is_busy |=
         state == BUCKET_STATE_PACKING || state == BUCKET_STATE_UNPACKING || state == BUCKET_STATE_DELETING;
     bucket->is_moving |= !is_served && !is_away;
     bucket->copies += is_served;
-    bool is_newer = bucket->holder == 0 || line->epoch > bucket->epoch || (line->epoch == bucket->epoch && is_served);
+    bool is_newer =
+        bucket->holder == 0 || record->epoch > bucket->epoch || (record->epoch == bucket->epoch && is_served);
     if (!has_copy || !is_newer) return;
     bucket->holder = shard;
     bucket->is_served = is_served;
-    bucket->epoch = line->epoch;
-    bucket->entities = line->entities;
+    bucket->epoch = record->epoch;
+    bucket->entities = record->entities;
 }
 
 int group_survey(struct group *group)
@@ -168,8 +169,8 @@ int group_survey(struct group *group)
         if (!group_asks(group, number) ||
             (rc = GROUP_CALL(group, number, KIND_LIST_BUCKETS, &(struct pb_bucket_range){0})) != 0)
             continue;
-        for (struct pb_bucket_record line; pb_next(&group->response.list_buckets_response.buckets, &line);)
-            group_note_bucket(&group->buckets[line.bucket % BUCKETS], number, &line);
+        for (struct pb_bucket_record record; pb_next(&group->response.list_buckets_response.buckets, &record);)
+            group_note_bucket(&group->buckets[record.bucket % BUCKETS], number, &record);
     }
     return rc;
 }
@@ -367,7 +368,7 @@ static int group_move(struct group *group, const uint32_t plan[BUCKETS], uint32_
     const uint32_t first = *next, giver = group->buckets[first].holder, receiver = plan[first];
     struct pb_bucket_owner moves[MOVES_AT_ONCE];
     uint64_t entities = 0;
-    struct pb_bucket_record line;
+    struct pb_bucket_record record;
     for (; *next < MIN(first + MOVES_AT_ONCE, (uint32_t)BUCKETS) && plan[*next] == receiver; ++*next) {
         const struct group_bucket *bucket = &group->buckets[*next];
         entities += bucket->entities;
@@ -376,13 +377,13 @@ static int group_move(struct group *group, const uint32_t plan[BUCKETS], uint32_
     }
     int rc = GROUP_CALL(group, giver, KIND_GIVE, &(struct pb_give_request){PB_ITEMS(moves, *next - first)});
     for (uint32_t number = first; rc == 0 && number < *next; number++) {
-        rc = group_await_bucket(group, receiver, number, group->buckets[number].epoch + 1, *progress, &line);
+        rc = group_await_bucket(group, receiver, number, group->buckets[number].epoch + 1, *progress, &record);
         if (rc != 0) return rc;
-        if (line.decline != DECLINE_NONE)
+        if (record.decline != DECLINE_NONE)
             return group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " has declined bucket %" PRIu32 ", because %s",
-                              receiver, number, group_explain_decline(line.decline));
+                              receiver, number, group_explain_decline(record.decline));
         progress->moved++;
-        progress->entities += line.entities;
+        progress->entities += record.entities;
     }
     if (rc == 0) group->env.progress(group->env.context, progress);
     return rc;

@@ -27,12 +27,11 @@ struct lockstep_client *group_client_link(struct group_client *client, const cha
     struct group_link *link = client->links;
     while (link < client->links + client->link_count && strcmp(link->endpoints, endpoints) != 0) link++;
     if (link < client->links + client->link_count) return link->client;
-    const struct lockstep_client_options options = {
-        .size = sizeof options, .endpoints = endpoints, .deadline_ms = client->cli->timeout_ms};
     strcpy(why, "out of memory");
     bool has_space =
         client->link_count < sizeof client->links / sizeof *link && (link->endpoints = strdup(endpoints)) != NULL;
-    int rc = has_space ? lockstep_client_open(&options, &link->client, why, sizeof why) : LOCKSTEP_ENOMEM;
+    int rc = has_space ? cli_open_client(endpoints, client->cli->timeout_ms, &link->client, why, sizeof why)
+                       : LOCKSTEP_ENOMEM;
     if (rc == 0) return client->links[client->link_count++].client;
     if (has_space) free(link->endpoints);
     client->result = (struct lockstep_result){.error = rc, .text = why};
@@ -144,8 +143,7 @@ static int group_client_check_limit(struct group_client *client, const char *end
     enum { HEAD_BYTES = 4, PADDING = SHARD_COMMAND_BYTES - HEAD_BYTES };
     /* Limits has no field 15, so the machine skips these bytes. */
     static uint8_t command[SHARD_COMMAND_BYTES];
-    memcpy(command, (uint8_t[HEAD_BYTES]){15 << 3 | 2, PADDING % 128 + 128, PADDING / 128 % 128 + 128, PADDING >> 14},
-           HEAD_BYTES);
+    lockstep_wire_put_head(command, 15, PADDING);
     struct group_answer answer;
     int error = group_client_call(client, endpoints, KIND_SET_LIMITS, word_of_bytes(command, sizeof command), &answer);
     if (error != LOCKSTEP_ETOOBIG && error != LOCKSTEP_EINVAL)
@@ -157,11 +155,9 @@ static int group_client_check_limit(struct group_client *client, const char *end
 /* A node without allow_shards would halt its replica at the first command that makes the cluster a shard. */
 static int group_client_check_allowed(struct group_client *client, const char *endpoints)
 {
-    const Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
     struct admin_failure failure;
     Lockstep__V1__OverviewResponse *overview =
-        admin_ask(client->cli, group_client_link(client, endpoints), RPC_OVERVIEW, &request.base,
-                  &lockstep__v1__overview_response__descriptor, &failure);
+        admin_ask(client->cli, group_client_link(client, endpoints), RPC_OVERVIEW, NULL, &failure);
     if (overview == NULL) return group_fail(&client->group, failure.error, "%s", failure.text);
     int error = 0;
     for (size_t i = 0; i < overview->n_nodes && error == 0; i++)

@@ -166,7 +166,6 @@ static void rejoin_describe_counts(const struct group *group, struct counts *cou
     }
 }
 
-/* Send lines for .raise, until the shard has done all of them. */
 /* Raise the counts that one bucket keeps. */
 static int rejoin_raise(struct group *group, uint32_t own, const struct counts *counts)
 {

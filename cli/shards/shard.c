@@ -9,14 +9,8 @@
 
 #define MOVE_TIMEOUT "10s for a request, 60s for a move"
 
-static int shard_run(const struct cli *cli, int (*run)(struct group_client *client))
-{
-    struct group_client *client;
-    int rc = group_client_open(cli, NULL, &client);
-    if (rc == EXIT_OK) rc = run(client);
-    group_client_close(client);
-    return rc;
-}
+enum { SHARD_ADD, SHARD_REBALANCE, SHARD_REMOVE, SHARD_PAUSE, SHARD_RESUME, SHARD_REJOIN };
+static int shard_run(struct cli *cli);
 
 static void shard_print_outcome(const struct cli *cli, const char *outcome, const char *sentence)
 {
@@ -46,11 +40,6 @@ static int shard_add(struct group_client *client)
     return EXIT_OK;
 }
 
-static int shard_add_run(struct cli *cli)
-{
-    return shard_run(cli, shard_add);
-}
-
 const struct command command_shard_add = {
     .name = "shard add",
     .words = "HOST:PORT",
@@ -62,7 +51,8 @@ const struct command command_shard_add = {
         "Run the command again after you have changed a shard's members, so that all learn their addresses.\n"
         "Exit: 5 if the cluster has entities, runs another machine, or is a shard of another application.\n",
     .talks = true,
-    .run = shard_add_run,
+    .variant = SHARD_ADD,
+    .run = shard_run,
 };
 
 /* --- rebalance and remove --- */
@@ -92,11 +82,6 @@ static int shard_rebalance(struct group_client *client)
     return shard_print_moves(client, group_rebalance(&client->group));
 }
 
-static int shard_rebalance_run(struct cli *cli)
-{
-    return shard_run(cli, shard_rebalance);
-}
-
 const struct command command_shard_rebalance = {
     .name = "shard rebalance",
     .text = "move buckets until all shards have equal shares",
@@ -105,7 +90,8 @@ const struct command command_shard_rebalance = {
                "Exit: 5 if a shard declines a bucket, 3 if a move has not ended within --timeout.\n",
     .talks = true,
     .timeout = MOVE_TIMEOUT,
-    .run = shard_rebalance_run,
+    .variant = SHARD_REBALANCE,
+    .run = shard_run,
 };
 
 static int shard_remove(struct group_client *client)
@@ -123,11 +109,6 @@ static int shard_remove(struct group_client *client)
     return rc;
 }
 
-static int shard_remove_run(struct cli *cli)
-{
-    return shard_run(cli, shard_remove);
-}
-
 const struct command command_shard_remove = {
     .name = "shard remove",
     .words = "NUMBER",
@@ -137,7 +118,8 @@ const struct command command_shard_remove = {
                "Exit: as for 'lockstep shard rebalance'.\n",
     .talks = true,
     .timeout = MOVE_TIMEOUT,
-    .run = shard_remove_run,
+    .variant = SHARD_REMOVE,
+    .run = shard_run,
 };
 
 /* --- pause, resume and rejoin --- */
@@ -163,11 +145,6 @@ static int shard_pause(struct group_client *client)
     return rc;
 }
 
-static int shard_pause_run(struct cli *cli)
-{
-    return shard_run(cli, shard_pause);
-}
-
 const struct command command_shard_pause = {
     .name = "shard pause",
     .text = "hold the messages between shards, for a consistent backup",
@@ -176,7 +153,8 @@ const struct command command_shard_pause = {
         "between the printed positions and 'lockstep shard resume' fit together. With continuous backups, resume "
         "at once, and restore each shard to its position. A pause never ends by itself.\n",
     .talks = true,
-    .run = shard_pause_run,
+    .variant = SHARD_PAUSE,
+    .run = shard_run,
 };
 
 static int shard_resume(struct group_client *client)
@@ -186,17 +164,13 @@ static int shard_resume(struct group_client *client)
     return rc;
 }
 
-static int shard_resume_run(struct cli *cli)
-{
-    return shard_run(cli, shard_resume);
-}
-
 const struct command command_shard_resume = {
     .name = "shard resume",
     .text = "end the pause of the shards",
     .details = "Exit: 5 if a shard was restored; 'lockstep shard rejoin' ends the pause then.\n",
     .talks = true,
-    .run = shard_resume_run,
+    .variant = SHARD_RESUME,
+    .run = shard_run,
 };
 
 enum { CONFIRM };
@@ -216,11 +190,6 @@ static int shard_rejoin(struct group_client *client)
     return rc;
 }
 
-static int shard_rejoin_run(struct cli *cli)
-{
-    return shard_run(cli, shard_rejoin);
-}
-
 const struct command command_shard_rejoin = {
     .name = "shard rejoin",
     .words = "[ENDPOINTS...]",
@@ -235,5 +204,18 @@ const struct command command_shard_rejoin = {
         "Exit: 5 if a difference was not accepted. The shards then stay paused.\n",
     .talks = true,
     .flags = rejoin_flags,
-    .run = shard_rejoin_run,
+    .variant = SHARD_REJOIN,
+    .run = shard_run,
 };
+
+static int shard_run(struct cli *cli)
+{
+    static int (*const runs[])(struct group_client * client) = {
+        [SHARD_ADD] = shard_add,     [SHARD_REBALANCE] = shard_rebalance, [SHARD_REMOVE] = shard_remove,
+        [SHARD_PAUSE] = shard_pause, [SHARD_RESUME] = shard_resume,       [SHARD_REJOIN] = shard_rejoin};
+    struct group_client *client;
+    int rc = group_client_open(cli, NULL, &client);
+    if (rc == EXIT_OK) rc = runs[cli->command->variant](client);
+    group_client_close(client);
+    return rc;
+}

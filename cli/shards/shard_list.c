@@ -8,7 +8,6 @@
 #include "cli/common/admin.h"
 #include "cli/common/output.h"
 #include "cli/shards/group_client.h"
-#include "cli/common/output.h"
 
 enum { RATE_MS = 300, BUCKETS_SHOWN = 20 };
 
@@ -41,11 +40,9 @@ static int shard_row_read_numbers(struct group *group, uint32_t number, struct s
 /* The codes of the problems, which `lockstep explain` knows. */
 static void shard_row_read_problems(struct group_client *client, const char *endpoints, struct shard_row *row)
 {
-    const Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
     struct admin_failure failure;
     Lockstep__V1__OverviewResponse *overview =
-        admin_ask(client->cli, group_client_link(client, endpoints), RPC_OVERVIEW, &request.base,
-                  &lockstep__v1__overview_response__descriptor, &failure);
+        admin_ask(client->cli, group_client_link(client, endpoints), RPC_OVERVIEW, NULL, &failure);
     row->health[0] = 0;
     for (size_t i = 0; overview != NULL && i < overview->n_problems; i++) {
         const Lockstep__V1__Problem *problem = overview->problems[i];

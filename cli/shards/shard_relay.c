@@ -60,15 +60,13 @@ static int carrier_connect(struct relay_link *link, const char *endpoints, char 
 {
     if (link->client != NULL && strcmp(link->endpoints, endpoints) == 0) return 0;
     char *copy = strdup(endpoints); /* closing ends requests, and so changes the relay's texts */
-    const struct lockstep_client_options options = {
-        .size = sizeof options, .endpoints = copy, .deadline_ms = RELAY_DEADLINE_MS};
     snprintf(why, why_capacity, "out of memory");
     if (copy == NULL) return LOCKSTEP_ENOMEM;
     lockstep_client_close(link->client);
     free(link->endpoints);
     link->client = NULL;
     link->endpoints = copy;
-    return lockstep_client_open(&options, &link->client, why, why_capacity);
+    return cli_open_client(copy, RELAY_DEADLINE_MS, &link->client, why, why_capacity);
 }
 
 static void carrier_send(const struct relay_request *request)

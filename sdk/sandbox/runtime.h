@@ -13,7 +13,6 @@
 #define LOCKSTEP_SDK_SANDBOX_RUNTIME_H
 
 #include <setjmp.h>
-#include <stdbool.h>
 #include <stdint.h>
 #include <string.h>
 

@@ -76,8 +76,8 @@ static int32_t entities_dispatch(struct entities *e, const struct request *reque
     case KIND_LIST_JOBS: return jobs_list(e, &m->list_jobs_request);
     case KIND_GET_QUEUE: return queues_describe(e, m->queue_name.queue);
     case KIND_LIST_QUEUES: return queues_list(e, m->page_request.page);
-    case KIND_RETRY: return jobs_retry(e, &m->job_choice);
-    case KIND_DISCARD: return jobs_discard(e, &m->job_choice);
+    case KIND_RETRY: return jobs_retry_or_discard(e, &m->job_choice, true);
+    case KIND_DISCARD: return jobs_retry_or_discard(e, &m->job_choice, false);
     case KIND_CONFIGURE: return queues_configure(e, &m->queue_settings);
     case KIND_GET_USAGE: return usage_describe(e);
     case KIND_SET_LIMITS: return usage_set_limits(e, &m->limits);

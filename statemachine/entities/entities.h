@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* entities.h - the runtime of lockstep/entity.h. README.md has its commands, its queries and its rules. */
+/* entities.h - the runtime of lockstep/entity.h. README.md has its rules, and docs/api.md its methods. */
 #ifndef LOCKSTEP_STATEMACHINE_ENTITIES_ENTITIES_H
 #define LOCKSTEP_STATEMACHINE_ENTITIES_ENTITIES_H
 

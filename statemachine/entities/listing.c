@@ -238,8 +238,8 @@ static bool listing_write_bounds(const struct listing *listing, uint8_t phase, s
                            forms[index->field.kind]);
         ret->counts[i] = is_given || i == EQUAL ? (size_t)(end - ret->bytes[i]) : 0;
     }
-    if (listing->has_equal &&
-        index->field.kind == 0) { /* longer keys have the same prefix, so end the range before them */
+    /* Longer keys have the same prefix as the key `equal`, so the range ends before them. */
+    if (listing->has_equal && index->field.kind == 0) {
         *(uint8_t *)mempcpy(ret->bytes[TO], ret->bytes[EQUAL], ret->counts[EQUAL]) = 0;
         ret->counts[TO] = ret->counts[EQUAL] + 1;
     }

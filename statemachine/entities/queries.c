@@ -4,7 +4,9 @@
 
 struct pb_entity queries_describe(struct entities *e, const struct row *row, struct address *address)
 {
-    struct pb_entity entity = entity_describe(e, row);
+    struct record_capacity record;
+    entity_load(e, row->type, row, &record);
+    struct pb_entity entity = entity_describe(e, row, &record);
     address_of_row(e, row, address);
     entity.address = address_text(address);
     return entity;

@@ -105,10 +105,9 @@ const struct service_method *service_table_find(const struct service_table *tabl
 enum service_verb service_rule_verb(const struct service_method *method, struct lockstep_bytes path)
 {
     for (enum service_verb verb = VERB_GET; method != NULL && verb <= VERB_PATCH; verb++) {
-        const struct span pattern =
-            descriptor_field((struct span){method->http_rule.at, method->http_rule.count}, verb);
-        if (pattern.bytes > 0 && pattern.bytes == path.count && memcmp(pattern.at, path.at, path.count) == 0)
-            return verb;
+        const struct word pattern =
+            descriptor_field((struct word){method->http_rule.at, method->http_rule.count}, verb);
+        if (pattern.bytes > 0 && word_equals(pattern, word_of_bytes(path.at, path.count))) return verb;
     }
     return VERB_ANY;
 }
@@ -154,32 +153,32 @@ static int service_check_path(const struct service_table *table, const struct se
 /* --- reading --- */
 
 /* The full name in a method's descriptor, without its first dot; empty if the set has no such message. */
-static struct lockstep_bytes service_find_type(struct span set, struct span method, uint32_t number)
+static struct lockstep_bytes service_find_type(struct word set, struct word method, uint32_t number)
 {
     enum { TYPE_BYTES_MAX = 512 };
-    struct span name = descriptor_field(method, number);
-    if (name.bytes < 2 || name.bytes > TYPE_BYTES_MAX || name.at[0] != '.') return lockstep_text("");
-    name = (struct span){name.at + 1, name.bytes - 1};
+    struct word name = descriptor_field(method, number);
+    if (name.bytes < 2 || name.bytes > TYPE_BYTES_MAX || name.text[0] != '.') return lockstep_text("");
+    name = (struct word){name.text + 1, name.bytes - 1};
     bool exists = descriptors_find_symbol(set, name).kind == DESCRIBES_MESSAGE;
-    return (struct lockstep_bytes){name.at, exists ? name.bytes : 0};
+    return (struct lockstep_bytes){name.text, exists ? name.bytes : 0};
 }
 
 /* Fill in what the descriptors say about a method. */
-static int service_describe(struct span set, struct service_method *method, char *why, size_t why_capacity)
+static int service_describe(struct word set, struct service_method *method, char *why, size_t why_capacity)
 {
     char symbol[sizeof method->path];
     strcpy(symbol, method->path + 1);
     char *slash = strchr(symbol, '/');
     if (slash != NULL) *slash = '.';
-    struct descriptor found = descriptors_find_symbol(set, (struct span){(const uint8_t *)symbol, strlen(symbol)});
+    struct descriptor found = descriptors_find_symbol(set, word_of(symbol));
     if (found.kind != DESCRIBES_METHOD || slash != strrchr(symbol, '.') || slash == NULL)
         return SERVICE_FAIL("its method %s is not in the descriptors; write /PACKAGE.SERVICE/METHOD as in the .proto",
                             method->path);
     method->streams_requests = descriptor_value(found.element, DESCRIPTOR_METHOD_STREAMS_REQUESTS) != 0;
     method->streams_responses = descriptor_value(found.element, DESCRIPTOR_METHOD_STREAMS_RESPONSES) != 0;
-    const struct span rule =
+    const struct word rule =
         descriptor_field(descriptor_field(found.element, DESCRIPTOR_METHOD_OPTIONS), DESCRIPTOR_OPTIONS_HTTP_RULE);
-    method->http_rule = (struct lockstep_bytes){rule.at, rule.bytes};
+    method->http_rule = (struct lockstep_bytes){rule.text, rule.bytes};
     method->request_type = service_find_type(set, found.element, DESCRIPTOR_METHOD_REQUEST);
     method->response_type = service_find_type(set, found.element, DESCRIPTOR_METHOD_RESPONSE);
     if (method->request_type.count == 0 || method->response_type.count == 0)
@@ -230,7 +229,7 @@ static int service_add(struct service_table *table, const uint8_t *encoded, char
         rc = service_check_path(table, method, path, why, why_capacity);
     if (rc == 0)
         rc =
-            service_describe((struct span){table->descriptors.at, table->descriptors.count}, method, why, why_capacity);
+            service_describe((struct word){table->descriptors.at, table->descriptors.count}, method, why, why_capacity);
     if (rc != 0) return rc;
     const char *mistake = service_kind_mistake(method);
     if (mistake != NULL) return SERVICE_FAIL("its method %s %s", method->path, mistake);
@@ -276,7 +275,7 @@ int service_table_make(const struct lockstep_service *service, struct service_ta
 /* --- an example --- */
 
 /* A value in JSON for a field; NULL = the field is a list, a message or an enum. */
-static const char *service_example_value(struct span field)
+static const char *service_example_value(struct word field)
 {
     enum { LABEL_REPEATED = 3, TYPE_BOOL = 8, TYPE_STRING = 9, TYPE_BYTES = 12 };
     if (descriptor_value(field, DESCRIPTOR_FIELD_LABEL) == LABEL_REPEATED ||
@@ -296,41 +295,38 @@ void service_table_example(const struct service_table *table, char *to, size_t c
     const struct service_method *method = table->methods;
     for (size_t i = table->method_count; i-- > 0;)
         if (table->methods[i].kind == LOCKSTEP_METHOD_COMMAND) method = &table->methods[i];
-    const struct span request =
-        descriptors_find_symbol((struct span){table->descriptors.at, table->descriptors.count},
-                                (struct span){method->request_type.at, method->request_type.count})
+    const struct word request =
+        descriptors_find_symbol((struct word){table->descriptors.at, table->descriptors.count},
+                                (struct word){method->request_type.at, method->request_type.count})
             .element;
-    struct lockstep_wire wire = lockstep_wire_of(request.at, request.bytes);
-    struct span field;
+    struct lockstep_wire wire = lockstep_wire_of(request.text, request.bytes);
+    struct word field;
     snprintf(to, capacity, "%s {", method->path);
     for (int count = 0; count < EXAMPLE_FIELDS_MAX && descriptor_next(&wire, DESCRIPTOR_MESSAGE_FIELD, &field);) {
-        const struct span name = descriptor_field(field, DESCRIPTOR_NAME);
+        const struct word name = descriptor_field(field, DESCRIPTOR_NAME);
         const char *value = service_example_value(field);
-        if (value != NULL)
-            text_append(to, capacity, "%s\"%.*s\":%s", count++ > 0 ? "," : "", (int)name.bytes, (const char *)name.at,
-                        value);
+        if (value != NULL) text_append(to, capacity, "%s\"%.*s\":%s", count++ > 0 ? "," : "", WORD_WHOLE(name), value);
     }
     text_append(to, capacity, "}");
 }
 
 void service_table_list_unserved(const struct service_table *table, char *list, size_t capacity)
 {
-    const struct span set = {table->descriptors.at, table->descriptors.count};
+    const struct word set = {table->descriptors.at, table->descriptors.count};
     for (const struct service_method *row = table->methods; row < table->methods + table->method_count; row++) {
         size_t prefix_bytes = (size_t)(strrchr(row->path, '/') + 1 - row->path); /* of "/bank.v1.Bank/" */
         const struct service_method *first = table->methods;
         while (strncmp(first->path, row->path, prefix_bytes) != 0) first++;
         if (first != row) continue;
-        const struct span symbol = {(const uint8_t *)row->path + 1, prefix_bytes - 2};
-        const struct span element = descriptors_find_symbol(set, symbol).element;
-        struct lockstep_wire wire = lockstep_wire_of(element.at, element.bytes);
-        for (struct span method; descriptor_next(&wire, DESCRIPTOR_SERVICE_METHOD, &method);) {
-            const struct span name = descriptor_field(method, DESCRIPTOR_NAME);
+        const struct word symbol = {row->path + 1, prefix_bytes - 2};
+        const struct word element = descriptors_find_symbol(set, symbol).element;
+        struct lockstep_wire wire = lockstep_wire_of(element.text, element.bytes);
+        for (struct word method; descriptor_next(&wire, DESCRIPTOR_SERVICE_METHOD, &method);) {
+            const struct word name = descriptor_field(method, DESCRIPTOR_NAME);
             char path[2 * sizeof row->path];
-            snprintf(path, sizeof path, "%.*s%.*s", (int)prefix_bytes, row->path, (int)name.bytes,
-                     (const char *)name.at);
+            snprintf(path, sizeof path, "%.*s%.*s", (int)prefix_bytes, row->path, WORD_WHOLE(name));
             if (service_table_find(table, lockstep_text(path), false) != NULL) continue;
-            text_printable(path, sizeof path, (const char *)name.at, name.bytes);
+            text_printable(path, sizeof path, name.text, name.bytes);
             text_append(list, capacity, "%s%s", list[0] != 0 ? ", " : "", path);
         }
     }

@@ -14,14 +14,14 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
 static void method_check(const struct service_table *table, const struct service_method *method)
 {
-    const struct span set = {table->descriptors.at, table->descriptors.count};
+    const struct word set = {table->descriptors.at, table->descriptors.count};
     const struct lockstep_bytes types[] = {method->request_type, method->response_type};
     lk_assert(method->path[0] == '/');
     lk_assert(!service_path_is_reserved(lockstep_text(method->path)));
     lk_assert(service_table_find(table, lockstep_text(method->path), true) == method);
     lk_assert(service_table_find_service(table, service_name_of(method)) != NULL);
     for (size_t i = 0; i < 2; i++) {
-        struct descriptor found = descriptors_find_symbol(set, (struct span){types[i].at, types[i].count});
+        struct descriptor found = descriptors_find_symbol(set, (struct word){types[i].at, types[i].count});
         lk_assert(found.kind == DESCRIBES_MESSAGE);
         lk_assert(descriptors_find_file(set, descriptor_field(found.file, DESCRIPTOR_NAME), &found.file));
     }
@@ -51,9 +51,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
         right_bytes = service_table_encode(lockstep_machine.service, right, why, sizeof why);
     }
     table_check(bytes, count);
-    const struct span set = {bytes, count}, end = {bytes + count - count % 8, count % 8};
+    const struct word set = {(const char *)bytes, count}, end = {set.text + count - count % 8, count % 8};
     (void)descriptors_find_symbol(set, end);
-    (void)descriptors_find_file(set, end, &(struct span){NULL, 0});
+    (void)descriptors_find_file(set, end, &(struct word){NULL, 0});
 
     /* Most bytes of a table are padding, so every second change is made in the descriptors, which are at its end. */
     uint8_t *table = malloc(right_bytes);

@@ -59,10 +59,6 @@ void stream_forget(struct api *api);
 bool api_locate_write(struct api *api, bool has_peer_addresses, struct buffer *to);
 void transfer_answered(struct call *call, int error);
 
-/* machine.c */
-/* A version's id as a field of a response, which points into the id; empty if there is no version. */
-ProtobufCBinaryData response_version(struct version_id *id);
-
 /* backup.c */
 void backup_call_answered(struct call *call, int error, const struct backup_answer *answer);
 

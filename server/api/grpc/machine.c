@@ -137,12 +137,6 @@ struct machine_description {
     struct fault_text reasons[SKIPPED_KEPT];
 };
 
-ProtobufCBinaryData response_version(struct version_id *id)
-{
-    static const struct version_id none;
-    return (ProtobufCBinaryData){version_same(id, &none) ? 0 : sizeof id->sha256, id->sha256};
-}
-
 /* "" = the id names no version. */
 static char *description_add_id(struct machine_description *d, const struct version_id *id)
 {

@@ -95,7 +95,6 @@ static enum grpc_status member_error_status(int error)
 
 void change_answered(struct call *call, const struct node_change_result *result)
 {
-
     if (result->error != 0) {
         call_finish(call, member_error_status(result->error), result->why);
         return;

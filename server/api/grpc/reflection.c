@@ -23,23 +23,23 @@ enum { TELL_HOST = 1, TELL_REQUEST = 2, TELL_FILE = 4, TELL_EXTENSION_NUMBERS = 
 enum { REFLECTION_IMPORTS_MAX = 512 };
 
 struct reflection {
-    struct span own, machine;          /* the sets of descriptors */
+    struct word own, machine;          /* the sets of descriptors */
     const struct service_table *table; /* NULL: the machine has no service */
-    struct span request, what;
+    struct word request, what;
     uint32_t ask;
     size_t file_count; /* of the answer */
-    struct span files[1 + REFLECTION_IMPORTS_MAX];
+    struct word files[1 + REFLECTION_IMPORTS_MAX];
 };
 
 /* --- searching --- */
 
 /* Clients keep files by name, so a file of the machine hides lockstep's file of that name. */
-static bool reflection_find_file(const struct reflection *r, struct span name, struct span *ret)
+static bool reflection_find_file(const struct reflection *r, struct word name, struct word *ret)
 {
     return descriptors_find_file(r->machine, name, ret) || descriptors_find_file(r->own, name, ret);
 }
 
-static bool reflection_find_symbol(const struct reflection *r, struct span symbol, struct span *ret)
+static bool reflection_find_symbol(const struct reflection *r, struct word symbol, struct word *ret)
 {
     struct descriptor found = descriptors_find_symbol(r->own, symbol);
     if (found.kind == DESCRIBES_NOTHING ||
@@ -54,12 +54,12 @@ static void reflection_add_imports(struct reflection *r)
 {
     size_t imports = 0;
     for (size_t i = 0; i < r->file_count; i++) {
-        struct lockstep_wire wire = lockstep_wire_of(r->files[i].at, r->files[i].bytes);
-        for (struct span name;
+        struct lockstep_wire wire = lockstep_wire_of(r->files[i].text, r->files[i].bytes);
+        for (struct word name;
              imports < REFLECTION_IMPORTS_MAX && descriptor_next(&wire, DESCRIPTOR_FILE_IMPORT, &name); imports++) {
-            struct span *file = &r->files[r->file_count], *first = r->files;
+            struct word *file = &r->files[r->file_count], *first = r->files;
             if (!reflection_find_file(r, name, file)) continue;
-            while (first->at != file->at) first++;
+            while (first->text != file->text) first++;
             r->file_count += first == file;
         }
     }
@@ -85,14 +85,14 @@ static void reflection_write_head(struct writer *w, uint32_t number, size_t n)
     w->bytes += lockstep_wire_head_bytes(n);
 }
 
-static void reflection_write_span(struct writer *w, uint32_t number, struct span span)
+static void reflection_write_span(struct writer *w, uint32_t number, struct word span)
 {
     reflection_write_head(w, number, span.bytes);
-    reflection_write_bytes(w, span.at, span.bytes);
+    reflection_write_bytes(w, span.text, span.bytes);
 }
 
 /* Write a nested message in which each span is a field 1. */
-static void write_nested(struct writer *w, uint32_t number, const struct span *spans, size_t count)
+static void write_nested(struct writer *w, uint32_t number, const struct word *spans, size_t count)
 {
     size_t bytes = 0;
     for (size_t i = 0; i < count; i++) bytes += lockstep_wire_head_bytes(spans[i].bytes) + spans[i].bytes;
@@ -102,29 +102,28 @@ static void write_nested(struct writer *w, uint32_t number, const struct span *s
 
 static void write_services(struct writer *w, const struct reflection *r)
 {
-    struct lockstep_wire set = lockstep_wire_of(r->own.at, r->own.bytes);
-    for (struct span file, service, found; descriptor_next(&set, DESCRIPTOR_SET_FILE, &file);) {
-        struct lockstep_wire wire = lockstep_wire_of(file.at, file.bytes);
+    struct lockstep_wire set = lockstep_wire_of(r->own.text, r->own.bytes);
+    for (struct word file, service, found; descriptor_next(&set, DESCRIPTOR_SET_FILE, &file);) {
+        struct lockstep_wire wire = lockstep_wire_of(file.text, file.bytes);
         while (descriptor_next(&wire, DESCRIPTOR_FILE_SERVICE, &service)) {
             char text[LOCKSTEP_METHOD_PATH_BYTES_MAX];
-            struct span package = descriptor_field(file, DESCRIPTOR_FILE_PACKAGE),
+            struct word package = descriptor_field(file, DESCRIPTOR_FILE_PACKAGE),
                         name = descriptor_field(service, DESCRIPTOR_NAME);
-            snprintf(text, sizeof text, "%.*s.%.*s", (int)package.bytes, (const char *)package.at, (int)name.bytes,
-                     (const char *)name.at);
-            name = (struct span){(const uint8_t *)text, strlen(text)};
+            snprintf(text, sizeof text, "%.*s.%.*s", WORD_WHOLE(package), WORD_WHOLE(name));
+            name = word_of(text);
             if (reflection_find_symbol(r, name, &found)) write_nested(w, 1, &name, 1);
         }
     }
     for (size_t i = 0; r->table != NULL && i < r->table->method_count; i++) {
         const struct lockstep_bytes name = service_name_of(&r->table->methods[i]);
         if (service_table_find_service(r->table, name) == &r->table->methods[i])
-            write_nested(w, 1, &(struct span){name.at, name.count}, 1);
+            write_nested(w, 1, &(struct word){name.at, name.count}, 1);
     }
 }
 
 static void write_error(struct writer *w, enum grpc_status status, const char *text)
 {
-    struct span message = {(const uint8_t *)text, strlen(text)};
+    struct word message = word_of(text);
     uint8_t code[LOCKSTEP_WIRE_VARINT_BYTES_MAX + 1];
     size_t code_bytes = (size_t)(lockstep_wire_put_uint(code, 1, status) - code);
     reflection_write_head(w, TELL_ERROR, code_bytes + lockstep_wire_head_bytes(message.bytes) + message.bytes);
@@ -161,7 +160,7 @@ static void write_answer(struct writer *w, const struct reflection *r)
 
 static void write_response(struct writer *w, const struct reflection *r)
 {
-    struct span host = descriptor_field(r->request, 1);
+    struct word host = descriptor_field(r->request, 1);
     if (host.bytes > 0) reflection_write_span(w, TELL_HOST, host);
     reflection_write_span(w, TELL_REQUEST, r->request);
     write_answer(w, r);
@@ -171,11 +170,11 @@ static void write_response(struct writer *w, const struct reflection *r)
 
 static void reflection_message(struct call *call, const uint8_t *bytes, size_t n)
 {
-    struct reflection r = {.own = {proto_descriptors, proto_descriptors_bytes},
-                           .machine = {proto_descriptors, 0},
+    struct reflection r = {.own = word_of_bytes(proto_descriptors, proto_descriptors_bytes),
+                           .machine = word_of_bytes(proto_descriptors, 0),
                            .table = node_service(call->connection->api->node),
-                           .request = {bytes, n}};
-    if (r.table != NULL) r.machine = (struct span){r.table->descriptors.at, r.table->descriptors.count};
+                           .request = word_of_bytes(bytes, n)};
+    if (r.table != NULL) r.machine = (struct word){r.table->descriptors.at, r.table->descriptors.count};
     struct lockstep_wire wire = lockstep_wire_of(bytes, n);
     struct lockstep_wire_field field;
     struct writer w = {0};
@@ -183,7 +182,7 @@ static void reflection_message(struct call *call, const uint8_t *bytes, size_t n
     while ((rc = lockstep_wire_next(&wire, &field)) == 1) {
         if (field.type != LOCKSTEP_WIRE_BYTES || field.number < ASK_FILE || field.number > ASK_SERVICES) continue;
         r.ask = field.number;
-        r.what = (struct span){field.bytes, field.count};
+        r.what = word_of_bytes(field.bytes, field.count);
     }
     if (rc != 0) {
         call_fail(call, LOCKSTEP_EINVAL, "the request");

@@ -149,10 +149,8 @@ static void overview_metrics(const struct overview *o, struct buffer *to)
 static void machine_metrics(const struct api *api, struct buffer *to)
 {
     const struct node_status *s = &api->status;
-    buffer_print(to,
-                 "# HELP lockstep_machine_info The version of the machine that runs here.\n"
-                 "# TYPE lockstep_machine_info gauge\n"
-                 "lockstep_machine_info{name=\"%s\",version=\"%s\",sha256=\"%s\"} 1\n",
+    metric_head(to, "gauge", "machine_info", "The version of the machine that runs here.");
+    buffer_print(to, "lockstep_machine_info{name=\"%s\",version=\"%s\",sha256=\"%s\"} 1\n",
                  label_of(node_options_of(api->node)->plugin->name).text, label_of(s->version.text).text,
                  version_hex(&s->version.id).text);
     counter(to, "commands_skipped_total", "Commands skipped since the cluster was bootstrapped.", s->commands_skipped);

@@ -161,8 +161,7 @@ int32_t jobs_take(struct entities *e, const struct pb_take_request *request);
 int32_t jobs_renew(struct entities *e, const struct pb_renew_request *request);
 int32_t jobs_finish(struct entities *e, const struct pb_finish_request *request);
 int32_t jobs_fail(struct entities *e, const struct pb_fail_request *request);
-int32_t jobs_retry(struct entities *e, const struct pb_job_choice *choice);
-int32_t jobs_discard(struct entities *e, const struct pb_job_choice *choice);
+int32_t jobs_retry_or_discard(struct entities *e, const struct pb_job_choice *choice, bool retries);
 int32_t jobs_list(struct entities *e, const struct pb_list_jobs_request *request);
 
 /* --- outbox.c. These functions need e->shards. --- */

@@ -59,8 +59,7 @@ static bool dead_letter_find_equal(struct entities *e, struct dead_letter *dead_
     if (!system_row_read(e, SYSTEM_ROW_DEAD_LETTER_HASH, NUMBER_KEY(dead_letter_hash(dead_letter)), &number,
                          sizeof number) ||
         !dead_letter_load(e, number, &kept) || kept.head.incarnation != dead_letter->head.incarnation ||
-        kept.text.bytes != dead_letter->text.bytes ||
-        memcmp(kept.text.text, dead_letter->text.text, kept.text.bytes) != 0)
+        !word_equals(kept.text, dead_letter->text))
         return false;
     *dead_letter = kept;
     return true;

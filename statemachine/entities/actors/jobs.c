@@ -225,7 +225,7 @@ void jobs_add(struct entities *e, const struct envelope *envelope, const void *r
     struct job job = {.number = system_row_new_number_in(e, SYSTEM_ROW_JOB, address_bucket(&envelope->from)),
                       .head = {.incarnation = envelope->incarnation, .made_ms = e->time_ns / LOCKSTEP_MILLISECONDS(1)}};
     char *message = format_word(format_address(e->scratch.jobs, &envelope->from), " ");
-    job.text = word_between(e->scratch.jobs, format_message(message, envelope->layout, record));
+    job.text = word_between(e->scratch.jobs, message + message_format(message, envelope->layout, record).bytes);
     queue_find(e, envelope->to.text, &job.queue);
     queue_create(e, &job.queue);
     job.head.queue = job.queue.number;
@@ -287,7 +287,7 @@ bool jobs_pack(struct entities *e, const char *key, struct row *ret_head, char *
     char scratch[TAKERS_BYTES];
     struct job job;
     memcpy(&job.number, key, sizeof job.number);
-    const struct row *row = rows_find(e->system_rows, SYSTEM_ROW_JOB, key, sizeof job.number).row;
+    const struct row *row = system_row_find(e, SYSTEM_ROW_JOB, NUMBER_KEY(job.number)).row;
     if (row == NULL) {
         system_row_remove(e, SYSTEM_ROW_WORKER, NUMBER_KEY(job.number));
         return false;
@@ -482,8 +482,7 @@ static void job_discard(struct entities *e, struct job *job)
     job_remove(e, job);
 }
 
-static int32_t jobs_act(struct entities *e, const struct pb_job_choice *choice,
-                        void (*act)(struct entities *e, struct job *job))
+int32_t jobs_retry_or_discard(struct entities *e, const struct pb_job_choice *choice, bool retries)
 {
     struct job job;
     const bool is_job = choice->id.bytes > 0;
@@ -495,25 +494,13 @@ static int32_t jobs_act(struct entities *e, const struct pb_job_choice *choice,
     if (code == 0)
         code = is_job ? job_find(e, choice->queue, choice->id, &job) : queue_read(e, choice->queue, &job.queue);
     if (code != 0) return code;
-    if (is_job && act == job_retry && job.head.state != JOB_STATE_FAILED)
+    if (is_job && retries && job.head.state != JOB_STATE_FAILED)
         return REFUSE(e, LOCKSTEP_NO_RULE, "job %.*s has not failed; it is %s", WORD_SHOWN(choice->id),
                       pb_job_state.names[job.head.state]);
-    for (; count < count_max; count++) {
-        if (!is_job && !job_load(e, job.queue.failed.first, &job)) break;
-        act(e, &job);
-    }
+    for (; count < count_max && (is_job || job_load(e, job.queue.failed.first, &job)); count++)
+        (retries ? job_retry : job_discard)(e, &job);
     queue_store(e, &job.queue);
     return REPLY(e, &(struct pb_job_count){count, job.queue.failed.count});
-}
-
-int32_t jobs_retry(struct entities *e, const struct pb_job_choice *choice)
-{
-    return jobs_act(e, choice, job_retry);
-}
-
-int32_t jobs_discard(struct entities *e, const struct pb_job_choice *choice)
-{
-    return jobs_act(e, choice, job_discard);
 }
 
 static void job_reply(struct entities *e, uint64_t number)

@@ -48,7 +48,7 @@ static bool kept_load(const struct entities *e, uint8_t type, struct word key, s
                       struct runtime_answer *ret)
 {
     const size_t head_bytes = kept_head_bytes(type);
-    const struct row *row = rows_find(e->kept_rows, type, key.text, key.bytes).row;
+    const struct row *row = system_row_find(e, type, key).row;
     if (row == NULL || row->record_bytes < head_bytes) return false;
     *head = (struct kept_head){0};
     memcpy(head, row_record(row), head_bytes);
@@ -158,7 +158,7 @@ int32_t kept_check_key(struct entities *e, const struct address *address)
 {
     char bytes[UINT8_MAX];
     struct word key = kept_key_of(address, kept_id_of(e->command), bytes);
-    if (rows_find(e->kept_rows, KEPT_ROW_KEY, key.text, key.bytes).row == NULL) return 0;
+    if (system_row_find(e, KEPT_ROW_KEY, key).row == NULL) return 0;
     return REFUSE(
         e, LOCKSTEP_KEY_REUSED,
         "this idempotency key was used for another message; repeat that message, or take a new key for a new message");

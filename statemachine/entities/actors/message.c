@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* message.c - reads addresses and messages from text, and writes the text in which a message is kept. */
+/* message.c - reads the addresses and the messages of requests, and writes and reads the text in which a message is kept. */
 #include "base/text.h"
 #include "statemachine/entities/actors/message.h"
 
@@ -145,7 +145,8 @@ int32_t message_read_kept(struct entities *e, struct word message, struct envelo
 
 struct word message_format(char *to, const struct lockstep_layout *layout, const void *record)
 {
-    const struct word text = word_between(to, format_message(to, layout, record));
+    const char *end = format_record(format_word(format_word(to, layout->name), " "), layout, record);
+    const struct word text = word_between(to, end);
     lk_assert(text.bytes <= LINE_BYTES_MAX);
     return text;
 }

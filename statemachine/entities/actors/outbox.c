@@ -144,8 +144,7 @@ static bool outbox_read_pair(struct entities *e, struct bucket_pair pair, uint32
 {
     const struct sent sent = sent_read(e, pair);
     for (uint64_t seq = sent.confirmed + 1; seq <= sent.sent; seq++) {
-        const struct word key = NUMBER_KEY(outbox_number(pair, seq));
-        const struct row *row = rows_find(e->system_rows, SYSTEM_ROW_OUTBOX, key.text, key.bytes).row;
+        const struct row *row = system_row_find(e, SYSTEM_ROW_OUTBOX, NUMBER_KEY(outbox_number(pair, seq))).row;
         if (row == NULL) return true;
         const struct pb_carried_message message = {seq, {(const char *)row_record(row), row->record_bytes}};
         (void)REPLY(e, &(struct pb_batch){.messages = PB_ITEMS(&message, 1)});
@@ -192,8 +191,7 @@ static void outbox_confirm_pair(struct entities *e, struct bucket_pair pair, uin
     struct sent sent = sent_read(e, pair);
     if (handled <= sent.confirmed || sent.confirmed >= sent.sent) return;
     for (; sent.confirmed < MIN(handled, sent.sent) && *budget > 0; --*budget) {
-        const struct word key = NUMBER_KEY(outbox_number(pair, ++sent.confirmed));
-        struct slot slot = rows_find(e->system_rows, SYSTEM_ROW_OUTBOX, key.text, key.bytes);
+        struct slot slot = system_row_find(e, SYSTEM_ROW_OUTBOX, NUMBER_KEY(outbox_number(pair, ++sent.confirmed)));
         if (slot.row != NULL) outbox_account(e, slot.row, NULL, NULL, -1);
         rows_remove(e->system_rows, &slot);
     }

@@ -53,9 +53,8 @@ static struct word replies_result_key(const struct address *address, uint64_t nu
 
 static void pending_load(struct entities *e, const struct address *address)
 {
-    const struct row *row = e->metadata.pending_replies != 0
-                                ? rows_find(e->system_rows, SYSTEM_ROW_PENDING, address->text, address->bytes).row
-                                : NULL;
+    const struct row *row =
+        e->metadata.pending_replies != 0 ? system_row_find(e, SYSTEM_ROW_PENDING, address_text(address)).row : NULL;
     e->replies->count =
         row != NULL ? MIN(row->record_bytes / sizeof *e->replies->pending, LOCKSTEP_PENDING_REPLIES_MAX) : 0;
     if (row != NULL) memcpy(e->replies->pending, row_record(row), e->replies->count * sizeof *e->replies->pending);
@@ -73,7 +72,7 @@ static void pending_store(struct entities *e, const struct address *address)
         *end++ = *pending;
     }
     head.record_bytes = (uint32_t)((char *)end - (char *)e->replies->pending);
-    struct slot slot = rows_find(e->system_rows, SYSTEM_ROW_PENDING, address->text, address->bytes);
+    struct slot slot = system_row_find(e, SYSTEM_ROW_PENDING, address_text(address));
     if (head.record_bytes != 0)
         rows_put(e->system_rows, &slot, head, e->replies->pending);
     else

@@ -205,35 +205,28 @@ static uint64_t rewind_timer_ns(const struct rewind *rewind, uint64_t due_ns, ui
     return wait_ns < due_ns - now_ns ? now_ns + wait_ns : due_ns;
 }
 
-static uint64_t rewind_entity(void *context, const struct row *row, char *record)
+static uint64_t rewind_row(void *context, const struct row *row, char *record)
 {
     const struct rewind *rewind = context;
-    const struct lockstep_rule *rule = rewind->e->types[row->type].timers[row->phase];
-    (void)record;
+    const struct entities *e = rewind->e;
+    const struct lockstep_rule *rule = row->type < SYSTEM_ROW_FIRST ? e->types[row->type].timers[row->phase] : NULL;
+    if (row->type == SYSTEM_ROW_PENDING) return replies_rewind(e, rewind->old_ns, record, row->record_bytes);
+    if (row->type == SYSTEM_ROW_JOB) jobs_rewind(e, record, row->record_bytes);
+    if (row->type == SYSTEM_ROW_WAITING) waiting_rewind(e, record, row->record_bytes);
     return rewind_timer_ns(rewind, row->due_ns, rule != NULL ? rule->after_ns : 0);
-}
-
-static uint64_t rewind_system_row(void *context, const struct row *row, char *record)
-{
-    const struct rewind *rewind = context;
-    if (row->type == SYSTEM_ROW_PENDING) return replies_rewind(rewind->e, rewind->old_ns, record, row->record_bytes);
-    if (row->type == SYSTEM_ROW_JOB) jobs_rewind(rewind->e, record, row->record_bytes);
-    if (row->type == SYSTEM_ROW_WAITING) waiting_rewind(rewind->e, record, row->record_bytes);
-    return rewind_timer_ns(rewind, row->due_ns, 0);
 }
 
 uint64_t tick_rewind_row(const struct entities *e, uint64_t old_ns, const struct row *head, char *record)
 {
-    return (head->type < SYSTEM_ROW_FIRST ? rewind_entity : rewind_system_row)(&(struct rewind){e, old_ns}, head,
-                                                                               record);
+    return rewind_row(&(struct rewind){e, old_ns}, head, record);
 }
 
 void tick_rewind(struct entities *e, uint64_t old_ns)
 {
     lk_assert(e->time_ns < old_ns);
     struct rewind rewind = {e, old_ns};
-    rows_change_all(e->rows, rewind_entity, &rewind);
-    rows_change_all(e->system_rows, rewind_system_row, &rewind);
+    rows_change_all(e->rows, rewind_row, &rewind);
+    rows_change_all(e->system_rows, rewind_row, &rewind);
     e->metadata.waiting_due_ns = e->tick_ns = 0;
     for (struct type *type = e->types; type < e->types + e->type_count; type++) type->quiet_until_ns = 0;
 }

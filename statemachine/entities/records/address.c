@@ -23,20 +23,12 @@ const char *key_flaw(struct word key)
     return NULL;
 }
 
-void address_split(struct word text, struct word *ret_type, struct word *ret_key)
-{
-    const char *slash = memchr(text.text, '/', text.bytes), *end = text.text + text.bytes;
-    *ret_type = word_between(text.text, slash != NULL ? slash : end);
-    *ret_key = word_between(slash != NULL ? slash + 1 : end, end);
-}
-
 void address_set(struct address *address, struct word plain)
 {
-    struct word type, key;
     if (plain.bytes >= ADDRESS_BYTES) plain.bytes = ADDRESS_BYTES - 1;
-    address_split(plain, &type, &key);
+    const size_t type_bytes = word_before(plain, '/').bytes;
     address->bytes = (uint8_t)plain.bytes;
-    address->key_at = (uint8_t)(key.text - plain.text);
+    address->key_at = (uint8_t)(type_bytes < plain.bytes ? type_bytes + 1 : type_bytes);
     *(char *)mempcpy(address->text, plain.text, plain.bytes) = 0;
 }
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* address.h - the address of an entity, TYPE/KEY, and its spelling in a line of text. Pure functions; any thread.
+/* address.h - the address of an entity, TYPE/KEY, and its spelling as one word of a longer text. Pure functions; any thread.
  *
  *     the plain address, in rows, turns, requests and events         room/50% off
  *     its spelling in system rows, and in lines for people           room/50%25%20off
@@ -28,9 +28,7 @@ struct address {
 /* What is wrong with a plain key, as in "the key is empty". NULL = the key is valid. */
 const char *key_flaw(struct word key);
 
-/* Split TYPE/KEY. Without a '/' the key is empty. */
-void address_split(struct word text, struct word *ret_type, struct word *ret_key);
-/* Fill in all but the type's number from a plain text, which is truncated to fit. Nothing is checked. */
+/* Fill in all but the type's number from a plain text, which is truncated to fit. Nothing is checked. Without a '/' the key is empty. */
 void address_set(struct address *address, struct word plain);
 /* The same from a percent-encoded text. false = a % lacks its two hex digits; that % is then taken as it is. */
 bool address_decode(struct address *address, struct word text);

@@ -32,10 +32,9 @@ static inline bool scan_take(struct scan *scan, char c)
 /* The same for true, false or null. */
 static inline bool scan_take_literal(struct scan *scan, const char *literal)
 {
-    size_t bytes = strlen(literal);
-    if (!scan_sees(scan, literal[0]) || (size_t)(scan->end - scan->at) < bytes || memcmp(scan->at, literal, bytes) != 0)
-        return false;
-    scan->at += bytes;
+    struct word rest = scan_rest(scan);
+    if (!word_take(&rest, literal)) return false;
+    scan->at = rest.text;
     return true;
 }
 
@@ -55,19 +54,14 @@ static bool scan_misses(const struct scan *scan, const char *expected)
 /* The UTF-16 unit of the escape that comes next, or WRONG_ESCAPE. */
 static uint32_t scan_escape(struct scan *scan)
 {
-    static const char letters[] = "\"\\/bfnrt", meanings[] = "\"\\/\b\f\n\r\t",
-                      digits[] = "0123456789abcdef0123456789ABCDEF";
+    static const char letters[] = "\"\\/bfnrt", meanings[] = "\"\\/\b\f\n\r\t";
+    uint8_t unit[2];
     if (scan->end - scan->at < 2 || *scan->at++ != '\\') return WRONG_ESCAPE;
     const char *letter = memchr(letters, *scan->at++, sizeof letters - 1);
     if (letter != NULL) return (uint32_t)meanings[letter - letters];
-    if (scan->at[-1] != 'u' || scan->end - scan->at < 4) return WRONG_ESCAPE;
-    uint32_t unit = 0;
-    for (int i = 0; i < 4; i++) {
-        const char *digit = memchr(digits, *scan->at++, sizeof digits - 1);
-        if (digit == NULL) return WRONG_ESCAPE;
-        unit = unit << 4 | (uint32_t)(digit - digits) % 16;
-    }
-    return unit;
+    if (scan->at[-1] != 'u' || scan->end - scan->at < 4 || !text_parse_hex(scan->at, 4, unit)) return WRONG_ESCAPE;
+    scan->at += 4;
+    return (uint32_t)unit[0] << 8 | unit[1];
 }
 
 /* Read the next character of a string as UTF-8. Returns what is wrong with the character; NULL = nothing. */
@@ -169,9 +163,10 @@ bool scan_any_field(struct scan *scan, struct word *ret_name, struct word *ret_v
     return true;
 }
 
-bool scan_any_record(struct scan *scan)
+bool word_is_json_object(struct word text)
 {
-    return scan_sees(scan, '{') && scan_pass_value(scan, 0, &(bool){false}) && scan_is_at_end(scan);
+    struct scan scan = scan_of(text.text, text.bytes, NULL);
+    return scan_sees(&scan, '{') && scan_pass_value(&scan, 0, &(bool){false}) && scan_is_at_end(&scan);
 }
 
 /* --- reading by a layout --- */
@@ -459,9 +454,4 @@ char *format_record(char *to, const struct lockstep_layout *layout, const void *
     }
     *to++ = '}';
     return to;
-}
-
-char *format_message(char *to, const struct lockstep_layout *layout, const void *record)
-{
-    return format_record(format_word(format_word(to, layout->name), " "), layout, record);
 }

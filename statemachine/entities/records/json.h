@@ -1,16 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* json.h - reads and writes the text of commands: words, and records as JSON objects. Pure functions; any thread.
+/* json.h - reads and writes records as JSON objects, and the words before them in a kept message or in the notation. Pure functions; any thread.
  * The layout leads the reader, so nothing is allocated, and all 64 bits of a number are kept. Source: RFC 8259. */
 #ifndef LOCKSTEP_STATEMACHINE_ENTITIES_RECORDS_JSON_H
 #define LOCKSTEP_STATEMACHINE_ENTITIES_RECORDS_JSON_H
-
-#include <string.h>
 
 #include "base/word.h"
 #include "statemachine/entities/records/decimal.h"
 #include "statemachine/entities/records/record.h"
 
-/* A record as JSON, with space for some words and a `why`. */
+/* The longest record of a system row, except a chunk: a record as JSON, with space for some words and a `why`. */
 enum { LINE_BYTES_MAX = RECORD_TEXT_BYTES_MAX + 3072 };
 
 /* Untrusted text, which need not end with a 0. A function that returns false has written the reason to `why`. */
@@ -61,8 +59,8 @@ static inline struct word scan_rest(struct scan *scan)
 bool scan_record(struct scan *scan, const struct lockstep_layout *layout, void *ret_record);
 /* For a client, which has no layout: the next field of an object. The value stays JSON. */
 bool scan_any_field(struct scan *scan, struct word *ret_name, struct word *ret_value);
-/* The same for all fields. Returns whether the rest of the text is such an object. Gives no reason. */
-bool scan_any_record(struct scan *scan);
+/* Whether the whole text is a single object. */
+bool word_is_json_object(struct word text);
 /* Read a string into `capacity` bytes, with a final 0. to: NULL = only pass the string. Gives no reason. */
 bool scan_string(struct scan *scan, char *to, uint32_t capacity);
 
@@ -70,7 +68,6 @@ bool scan_string(struct scan *scan, char *to, uint32_t capacity);
  * PEP 383; scan_record() reads that back. */
 char *format_string(char *to, const char *text);
 char *format_record(char *to, const struct lockstep_layout *layout, const void *record);
-char *format_message(char *to, const struct lockstep_layout *layout, const void *record); /* the name, and the record */
 
 static inline char *format_word(char *to, const char *word)
 {

@@ -164,18 +164,20 @@ void notation_write_reply(struct buffer *to, enum pb_kind kind, int32_t code, st
     const size_t begin = buffer_count(to);
     struct pb_type type = *pb_method_of(kind)->response;
     union pb_any response, item;
-    if (code != 0) {
-        const struct pb_error error = pb_error_of(code, reply);
-        buffer_print(to, "%s", code == LOCKSTEP_PENDING ? ".reply " : "");
-        if (code == LOCKSTEP_PENDING) notation_write_address(to, error.pending.address);
-        if (code == LOCKSTEP_PENDING) buffer_print(to, "%" PRIu64, error.pending.number);
-        if (code != LOCKSTEP_PENDING) buffer_append(to, error.message.text, error.message.bytes);
+    if (code == LOCKSTEP_PENDING) {
+        const struct pb_pending_reply pending = pb_error_of(code, reply).pending;
+        buffer_print(to, ".reply ");
+        notation_write_address(to, pending.address);
+        buffer_print(to, "%" PRIu64, pending.number);
+    } else if (code != 0) {
+        const struct word why = pb_error_of(code, reply).message;
+        buffer_append(to, why.text, why.bytes);
     } else if (!pb_read_as(&type, reply, &response)) {
         buffer_print(to, "(no valid %s)", type.name);
     } else if (kind == KIND_SHOW && response.show_response.entity.address.bytes > 0) {
         notation_write_message(to, &pb_entity, &response.show_response.entity);
-    } else if (type.field_count > 0 &&
-               type.fields->is_repeated) { /* a line for each item, and one for the other fields */
+    } else if (type.field_count > 0 && type.fields->is_repeated) {
+        /* Each item gets a line, and the other fields share the last line. */
         for (struct pb_list *list = (void *)&response; pb_next_as(type.fields->message, list, &item);)
             notation_write_message(to, type.fields->message, &item);
         type.fields++;

@@ -67,8 +67,8 @@ static bool pb_builder_read_member(struct pb_builder *builder, struct word name,
 
 bool pb_builder_read(struct pb_builder *builder, struct word object)
 {
-    struct scan scan = scan_of(object.text, object.bytes, builder->why), whole = scan;
-    if (!scan_is_at_end(&whole) && !scan_any_record(&whole))
+    struct scan scan = scan_of(object.text, object.bytes, builder->why);
+    if (!scan_is_at_end(&scan) && !word_is_json_object(object))
         return why_say(builder->why, "write the fields as a JSON object");
     for (struct word name, value; scan_any_field(&scan, &name, &value);)
         if (!pb_builder_read_member(builder, name, value)) return false;
@@ -79,8 +79,7 @@ bool pb_builder_read(struct pb_builder *builder, struct word object)
 
 static void pb_json_write_word(struct json *json, const char *key, enum pb_field_kind kind, struct word word)
 {
-    struct scan scan = scan_of(word.text, word.bytes, (char[WHY_BYTES]){0});
-    if (kind == PB_JSON && scan_any_record(&scan))
+    if (kind == PB_JSON && word_is_json_object(word))
         json_verbatim(json, key, word.text, word.bytes);
     else
         json_bytes(json, key, (const uint8_t *)word.text, word.bytes);

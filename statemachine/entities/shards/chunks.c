@@ -26,8 +26,7 @@ static uint64_t chunk_number(uint32_t bucket, uint32_t index)
 
 struct word chunks_find(const struct entities *e, uint32_t bucket, uint32_t index)
 {
-    const struct word key = NUMBER_KEY(chunk_number(bucket, index));
-    const struct row *row = rows_find(e->system_rows, SYSTEM_ROW_CHUNK, key.text, key.bytes).row;
+    const struct row *row = system_row_find(e, SYSTEM_ROW_CHUNK, NUMBER_KEY(chunk_number(bucket, index))).row;
     return row != NULL ? (struct word){row_record(row), row->record_bytes} : word_of("");
 }
 
@@ -137,13 +136,9 @@ static void packing_take(struct packing *packing, struct rows *rows, const struc
 static void packing_choose(void *context, const struct row *row)
 {
     struct packing *packing = context;
-    struct chosen_row *chosen = (void *)buffer_claim(&packing->chosen, sizeof *chosen);
-    packing->e->has_failed |= chosen == NULL;
-    if (chosen == NULL) return;
-    chosen->type = row->type;
-    chosen->key_bytes = row->key_bytes;
-    memcpy(chosen->key, row_key(row), row->key_bytes);
-    buffer_commit(&packing->chosen, sizeof *chosen);
+    struct chosen_row chosen = {.type = row->type, .key_bytes = row->key_bytes};
+    memcpy(chosen.key, row_key(row), row->key_bytes);
+    packing->e->has_failed |= !buffer_append(&packing->chosen, &chosen, sizeof chosen);
 }
 
 /* Numbered rows come in the order of their numbers, so the jobs of one step keep their order. */

@@ -8,7 +8,7 @@ struct delivery {
     struct bucket_pair pair;
     uint64_t seq;
     bool is_blamed;
-    bool has_filled_state; /* Y41: the message's cascade has, so the message becomes a dead letter */
+    bool has_filled_state; /* Y41: the message's cascade has filled the state, so the message becomes a dead letter */
 };
 
 static void delivery_run(struct entities *e, const void *context)
@@ -30,15 +30,14 @@ static bool delivery_read(struct entities *e, const struct pb_carried_message *c
 {
     struct envelope envelope;
     struct word message;
-    const struct word line = carried->content;
     ret->seq = carried->number;
-    ret->text = line;
-    if (!message_read_carried(e, line, &envelope, &message) || envelope.from.bytes == 0) return false;
+    ret->text = carried->content;
+    if (!message_read_carried(e, ret->text, &envelope, &message) || envelope.from.bytes == 0) return false;
     ret->pair = envelope_pair(&envelope);
     const struct cause *cause = e->cause;
     ret->has_filled_state =
         usage_is_above_twice(e) && usage_can_take_dead_letters(e) &&
-        (cause->messages >= CAUSE_FILLED_STATE || usage_is_too_much_for_one(e, line.bytes, cause->fan_out));
+        (cause->messages >= CAUSE_FILLED_STATE || usage_is_too_much_for_one(e, ret->text.bytes, cause->fan_out));
     return envelope.kind == LOCKSTEP_MESSAGE || envelope.kind == LOCKSTEP_RETURN;
 }
 

@@ -4,9 +4,8 @@
  * The query visits the shards in turn. Each shard merges the entities of its own buckets into the page so far, and redirects
  * the query with that page added, until all buckets are covered. So a bucket counts once, also if it moves meanwhile.
  * Rule, worded in README.md: SH11 lists-across-shards. */
-#include <sys/param.h>
-
 #include "statemachine/entities/shards/shards.h"
+#include "statemachine/tree.h"
 
 bool gather_begin(struct entities *e, struct gather *gather, const struct pb_list_request *request)
 {
@@ -29,8 +28,7 @@ bool gather_begin(struct entities *e, struct gather *gather, const struct pb_lis
 static bool gather_is_before(const struct gather *gather, struct word a, struct word b)
 {
     if (a.bytes == 0 || b.bytes == 0) return a.bytes != 0;
-    int order = memcmp(a.text, b.text, MIN(a.bytes, b.bytes));
-    if (order == 0) order = (a.bytes > b.bytes) - (a.bytes < b.bytes);
+    int order = tree_compare_keys((struct lockstep_bytes){a.text, a.bytes}, (struct lockstep_bytes){b.text, b.bytes});
     return gather->request->reverse ? order > 0 : order < 0;
 }
 

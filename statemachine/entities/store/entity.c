@@ -22,7 +22,7 @@ void entity_load(const struct entities *e, uint8_t type, const struct row *row, 
     if (row != NULL) memcpy(ret, row_record(row), row->record_bytes);
 }
 
-static struct pb_entity entity_describe_as(struct entities *e, const struct row *head, const void *record)
+struct pb_entity entity_describe(struct entities *e, const struct row *head, const void *record)
 {
     const struct lockstep_behaviour *behaviour = e->types[head->type].behaviour;
     char *text = e->scratch.entity.record;
@@ -32,19 +32,12 @@ static struct pb_entity entity_describe_as(struct entities *e, const struct row 
                               .record = word_between(text, format_record(text, behaviour->record, record))};
 }
 
-struct pb_entity entity_describe(struct entities *e, const struct row *row)
-{
-    struct record_capacity record;
-    entity_load(e, row->type, row, &record);
-    return entity_describe_as(e, row, &record);
-}
-
 /* Y19. SH12: an event names the epoch of a bucket that has moved. */
 static void entity_announce(struct entities *e, const struct address *address, const struct slot *slot,
                             const struct row *head, bool has_ended, const void *record)
 {
     if (e->events == NULL) return;
-    struct pb_entity entity = entity_describe_as(e, head, record);
+    struct pb_entity entity = entity_describe(e, head, record);
     entity.ended = has_ended;
     entity.epoch = e->shards != NULL ? e->shards->buckets[slot_bucket(slot)].epoch : 0;
     char *event = e->scratch.entity.event;

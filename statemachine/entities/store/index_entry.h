@@ -9,8 +9,8 @@
 #ifndef LOCKSTEP_STATEMACHINE_ENTITIES_STORE_INDEX_ENTRY_H
 #define LOCKSTEP_STATEMACHINE_ENTITIES_STORE_INDEX_ENTRY_H
 
+#include "base/word.h"
 #include "lockstep/entity.h"
-#include "statemachine/entities/records/json.h"
 
 enum {
     INDEX_TEXT_BYTES_MAX = 512,                           /* of an indexed text, with its final 0 */

@@ -157,16 +157,11 @@ static struct row *rows_unfreeze(struct rows *rows, uint64_t place)
 
 uint64_t rows_freeze(struct rows *rows)
 {
-    uint64_t count = 0;
-    for (struct size_class *size_class = rows->size_classes; size_class < rows->size_classes + SIZE_CLASSES;
-         size_class++) {
-        size_class->frozen_count = size_class->count;
-        count += size_class->count;
-    }
+    for (unsigned i = 0; i < SIZE_CLASSES; i++) rows->size_classes[i].frozen_count = rows->size_classes[i].count;
     rows->snapshot++;
     rows->is_written = false;
     rows->unwritten = rows->hash;
-    return count;
+    return rows->total;
 }
 
 static int page_write(struct rows *rows, const struct size_class *size_class, const uint8_t *copy, size_t bytes,

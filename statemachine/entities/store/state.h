@@ -7,7 +7,6 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "base/buffer.h"
 #include "proto/api/methods.h"
 #include "statemachine/entities/entities.h"
 #include "statemachine/entities/records/address.h"

@@ -38,8 +38,8 @@ void entity_store(struct entities *e, const struct address *address, const struc
                   const void *record);
 void entity_remove(struct entities *e, const struct address *address, const struct slot *slot, uint8_t phase,
                    const void *record);
-/* The message for a row, without its address. Valid until the next call, or the next change of an entity. */
-struct pb_entity entity_describe(struct entities *e, const struct row *row);
+/* The message for an entity with this whole record, without its address. Valid until the next call, or the next change of an entity. */
+struct pb_entity entity_describe(struct entities *e, const struct row *head, const void *record);
 /* Y11: when the timer fires if the entity enters this phase now. */
 uint64_t entity_timer_ns(const struct entities *e, uint8_t type, uint32_t phase);
 /* When a repeating timer fires next: a whole number of periods later, so that late ticks do not add up. */
@@ -90,6 +90,7 @@ uint64_t system_row_new_number_in(struct entities *e, uint8_t type, uint32_t buc
 row_bucket_function system_row_bucket;
 /* Whether a system row or a kept reply with this head, which is input, may be stored. */
 bool system_row_is_sound(const struct row *head);
+struct slot system_row_find(const struct entities *e, uint8_t type, struct word key); /* as rows_find() */
 /* Copy a system row; the rest of `bytes` becomes 0. false = there is no such row. */
 bool system_row_read(const struct entities *e, uint8_t type, struct word key, void *to, size_t bytes);
 void system_row_write(struct entities *e, uint8_t type, struct word key, const void *from, size_t bytes);

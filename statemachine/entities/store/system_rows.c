@@ -55,7 +55,7 @@ bool system_row_is_sound(const struct row *head)
     }
 }
 
-static struct slot system_row_find(const struct entities *e, uint8_t type, struct word key)
+struct slot system_row_find(const struct entities *e, uint8_t type, struct word key)
 {
     lk_assert(type >= SYSTEM_ROW_FIRST && type < TYPE_UNKNOWN);
     return rows_find(entities_store_of(e, type), type, key.text, key.bytes);
@@ -66,7 +66,7 @@ static const struct row *system_row_copy(const struct entities *e, uint8_t type,
 {
     const struct row *row = system_row_find(e, type, key).row;
     memset(to, 0, bytes);
-    if (row != NULL) memcpy(to, row_record(row), row->record_bytes < bytes ? row->record_bytes : bytes);
+    if (row != NULL) memcpy(to, row_record(row), MIN(row->record_bytes, bytes));
     return row;
 }
 

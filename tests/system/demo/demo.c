@@ -399,7 +399,7 @@ static int read_log(struct demo *demo, uint32_t node, struct log_extent *ret)
 static int read_logs(struct demo *demo)
 {
     struct local_cluster *cluster = &demo->cluster;
-    int rc = cluster_stop(cluster, -1, DEMO_WAIT_MS);
+    int rc = cluster_stop(cluster, DEMO_WAIT_MS);
     if (rc != 0) return untrue(demo, "a node did not end in order on SIGTERM: %s", lockstep_error_text(rc));
     demo_say(demo, "all nodes have ended in order");
     const char *broken = getenv("LOCKSTEP_DEMO_BREAK");
@@ -470,7 +470,7 @@ static int demo_run(struct cli *cli)
     snprintf(server, sizeof server, "%s/lockstep", dirname(own));
     if (cluster_temporary(cli->values[DIR], "demo", directory, sizeof directory, why) != 0)
         return cli_fail(cli, EXIT_USAGE, "demo", "", "%s", why);
-    cluster_catch_signals();
+    (void)cli_signals_open(); /* for cluster_interrupted() */
     demo.began_ns = cli_now_ns();
     struct cluster_options options = {
         .directory = directory,
@@ -488,7 +488,7 @@ static int demo_run(struct cli *cli)
         admin_free(demo.overview);
         generator_close(demo.generator);
         demo_record_close(demo.record);
-        (void)cluster_stop(&demo.cluster, -1, DEMO_WAIT_MS); /* after a failed check, nodes may still run */
+        (void)cluster_stop(&demo.cluster, DEMO_WAIT_MS); /* after a failed check, nodes may still run */
     }
     if (rc == EXIT_OK && cli->values[KEEP] == NULL)
         cluster_remove(directory);

@@ -456,10 +456,10 @@ TEST(stop_answers_more_waiting_calls_than_an_iteration_takes)
 /* --- reflection and health --- */
 
 /* Append a file to a set. start  the file's first fields; imports  names of a single letter */
-static uint8_t *file_put(uint8_t *to, struct span start, const char *name, const char *imports)
+static uint8_t *file_put(uint8_t *to, struct word start, const char *name, const char *imports)
 {
     uint8_t file[2048], *end = file + start.bytes;
-    if (start.bytes > 0) memcpy(file, start.at, start.bytes);
+    if (start.bytes > 0) memcpy(file, start.text, start.bytes);
     end = lockstep_wire_put_bytes(end, DESCRIPTOR_NAME, name, strlen(name));
     for (; *imports != 0; imports++) end = lockstep_wire_put_bytes(end, DESCRIPTOR_FILE_IMPORT, imports, 1);
     return lockstep_wire_put_bytes(to, DESCRIPTOR_SET_FILE, file, (size_t)(end - file));
@@ -475,11 +475,11 @@ static const char *reflected(uint32_t ask, const char *what)
     rig_call(client, 0, rpc_path(RPC_REFLECTION), request, count + strlen(what), false);
     rig_settle(&rig);
     const struct client_call *call = &client->calls[0];
-    struct span list = descriptor_field((struct span){call->last, call->last_bytes}, ask == 7 ? 6 : 4), item;
+    struct word list = descriptor_field(word_of_bytes(call->last, call->last_bytes), ask == 7 ? 6 : 4), item;
     names[0] = 0;
-    for (struct lockstep_wire wire = lockstep_wire_of(list.at, list.bytes); descriptor_next(&wire, 1, &item);) {
+    for (struct lockstep_wire wire = lockstep_wire_of(list.text, list.bytes); descriptor_next(&wire, 1, &item);) {
         item = descriptor_field(item, DESCRIPTOR_NAME);
-        text_append(names, sizeof names, "%.*s ", (int)item.bytes, (const char *)item.at);
+        text_append(names, sizeof names, "%.*s ", WORD_WHOLE(item));
     }
     return names;
 }
@@ -488,10 +488,10 @@ TEST(reflection_gives_the_machines_files_with_their_imports) /* SV12 */
 {
     enum { FILE_NAMED = 3, SYMBOL = 4, SERVICES = 7 };
     static const uint8_t unserved[] = "\x32\x08\n\x06Unused";
-    const struct span none = {NULL, 0}, before = {service->descriptors.at, service->descriptors.count};
+    const struct word none = {NULL, 0}, before = {service->descriptors.at, service->descriptors.count};
     uint8_t set[4096], *end = file_put(set, descriptor_field(before, DESCRIPTOR_SET_FILE), "", "abz");
     end = file_put(end, none, "a", "bc");
-    end = file_put(end, (struct span){unserved, sizeof unserved - 1}, "b", "");
+    end = file_put(end, word_of_bytes(unserved, sizeof unserved - 1), "b", "");
     end = file_put(end, none, "c", "a");
     end = file_put(end, none, "d", "");
     service->descriptors = (struct lockstep_bytes){set, (size_t)(end - set)};
