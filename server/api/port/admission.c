@@ -53,7 +53,8 @@ int admission_read_client(struct connection *connection, struct word input)
     struct admission_state *pass = &connection->pass;
     struct word rest = input, name = word_of("");
     const bool has_line = word_take(&rest, RPC_WORKS_FOR);
-    if (!pass->may_work_for) return 0;
+    if (!pass->may_work_for && has_line) (void)admission_deny(connection, "working for a client", PERMISSION_SHARD);
+    if (!pass->may_work_for) return has_line ? LOCKSTEP_EPROTO : 0;
     if (has_line) name = word_before(rest, '\n');
     if (name.bytes >= COMMAND_CLIENT_BYTES_MAX) return LOCKSTEP_EPROTO;
     if (has_line ? name.bytes == rest.bytes
@@ -109,13 +110,21 @@ const struct access_row *admission_row(const struct connection *connection)
                          admission_holder(connection) != NULL ? admission_holder(connection) : &nobody);
 }
 
+/* F12: whether the connection works for a client, although its own certificate lacks a permission of a relay. */
+static bool admission_has_false_relay(const struct connection *connection)
+{
+    const unsigned needed = PERMISSION_READ | PERMISSION_WRITE | PERMISSION_SHARD;
+    return connection->pass.works_for &&
+           (access_permissions(connection->api->options.access, tls_other(connection->tls)) & needed) != needed;
+}
+
 /* F12: the permissions that a connection can have at most. */
 static unsigned admission_ceiling(const struct connection *connection)
 {
     if (!connection->pass.works_for) return PERMISSIONS_ALL;
-    bool is_relay =
-        (access_permissions(connection->api->options.access, tls_other(connection->tls)) & PERMISSION_SHARD) != 0;
-    return is_relay && node_shards(connection->api->node) != 0 ? PERMISSION_READ | PERMISSION_WRITE : 0;
+    return !admission_has_false_relay(connection) && node_shards(connection->api->node) != 0
+               ? PERMISSION_READ | PERMISSION_WRITE
+               : 0;
 }
 
 unsigned admission_unlimited_permissions(const struct connection *connection)
@@ -142,7 +151,12 @@ struct admission_denial admission_deny_named(struct connection *connection, cons
 {
     const struct holder *holder = admission_holder(connection);
     struct admission_denial denial = {.status = holder != NULL ? GRPC_PERMISSION_DENIED : GRPC_UNAUTHENTICATED};
-    if (holder == NULL)
+    if (admission_has_false_relay(connection)) denial.status = GRPC_UNAVAILABLE; /* the client is not at fault */
+    if (admission_has_false_relay(connection))
+        snprintf(denial.text, sizeof denial.text,
+                 "the relay %s needs the permissions read, write and shard at this shard; grant them under [access]",
+                 tls_other(connection->tls)->name);
+    else if (holder == NULL)
         snprintf(denial.text, sizeof denial.text,
                  "this node requires TLS, but the request came in plain text; connect with the cluster's CA and a "
                  "certificate");

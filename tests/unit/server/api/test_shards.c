@@ -556,11 +556,16 @@ TEST(only_a_client_with_the_permission_shard_works_for_another) /* F12 */
     const struct client_call *call = start(ASK_PATH, PLACE, 0, NULL);
     answer(owner, KIND_ASK, 0, PLACED);
     expect_response(call, PLACED);
-    rows[OWNER][RELAY].permissions &= ~(unsigned)PERMISSION_SHARD;
-    expect_failure(start(ASK_PATH, PLACE, 0, NULL), GRPC_PERMISSION_DENIED, "not-appended", "\"write\"");
+    const unsigned needed[] = {PERMISSION_READ, PERMISSION_WRITE, PERMISSION_SHARD};
+    for (unsigned i = 0; i < sizeof needed / sizeof *needed; i++) {
+        rows[OWNER][RELAY].permissions = PERMISSIONS_ALL & ~needed[i];
+        expect_failure(start(ASK_PATH, PLACE, 0, NULL), GRPC_UNAVAILABLE, "not-appended", "the relay relay needs");
+    }
 
+    const uint64_t denied = owner->api->counters.denied;
     connect_to_owner(ANN, RPC_WORKS_FOR "relay\n");
     RUN_UNTIL(client->closed);
+    ck_assert_uint_eq(owner->api->counters.denied, denied + 1);
     ck_assert_uint_eq(owner->api->call_count, 0);
 }
 
