@@ -5,7 +5,8 @@
  *     ^───────────── the entity has moved ─────────┘
  *
  * A bookmark has a place CLUSTER_ID-POSITION-NUMBER for each shard, with commas. One entity needs only the place at its shard. Its
- * epoch is added to the id, because the entity may have been elsewhere in between.
+ * epoch is added to the id, because the entity may have been elsewhere in between. An x before the place says that the
+ * entity does not exist there, so a move of its bucket is no news.
  * Rule, worded in README.md: SV19 state-then-changes. */
 #include <inttypes.h>
 #include <stdio.h>
@@ -19,7 +20,7 @@ enum { PLACE_TEXT_BYTES = 16 + 1 + 20 + 1 + 10 + 1, SHOW_DEADLINE_MS = 3000, BOO
 
 struct entity_watch {
     struct address address; /* the key of a type's watch is empty */
-    bool has_key;
+    bool has_key, is_absent;
     enum entity_watch_state { WATCH_SHOWING, WATCH_FOLLOWING, WATCH_BLOCKED, WATCH_ENDING } state;
     struct retry retry;
     uint64_t epoch, told_ns;
@@ -67,6 +68,7 @@ static bool entity_watch_note(struct call *call, struct lockstep_bookmark place)
 static bool entity_watch_read_bookmark(struct call *call, struct word text)
 {
     if (text.bytes > SHARDS_MAX * PLACE_TEXT_BYTES) return false;
+    call->entity_watch->is_absent = call->entity_watch->has_key && text.bytes > 1 && word_take(&text, "x");
     while (text.bytes > 0) {
         struct word number = word_split(&text, ','), id = word_split(&number, '-'), position = word_split(&number, '-');
         struct lockstep_bookmark place = {.position = word_to_number(position),
@@ -86,9 +88,12 @@ static bool entity_watch_send(struct call *call, struct pb_watch_entities_respon
 {
     struct entity_watch *watch = call->entity_watch;
     char bookmark[SHARDS_MAX * PLACE_TEXT_BYTES], *end = bookmark;
+    if (watch->has_key && (response.absent || response.entity.address.bytes > 0))
+        watch->is_absent = response.absent || response.entity.ended;
+    if (watch->is_absent) *end++ = 'x';
     for (const struct lockstep_bookmark *place = watch->places;
          place != NULL && place < watch->places + watch->place_count; place++)
-        end += sprintf(end, "%s%016" PRIx64 "-%" PRIu64 "-%" PRIu32, end > bookmark ? "," : "",
+        end += sprintf(end, "%s%016" PRIx64 "-%" PRIu64 "-%" PRIu32, place > watch->places ? "," : "",
                        place->cluster_id + watch->epoch, place->position, place->number);
     response.bookmark = word_between(bookmark, end);
     struct buffer *bytes = &entity_watch_api(call)->methods.scratch;
@@ -260,8 +265,9 @@ static void entity_watch_shown(struct call *call, const struct reply *answer, ui
     if (begins && (watch->has_key || !is_shard))
         is_sent = entity_watch_note(call, (struct lockstep_bookmark){cluster_id, shown.position + 1, 0});
     if (is_sent && begins && watch->has_key)
-        is_sent = entity_watch_send(call, (struct pb_watch_entities_response){
-                                              .entity = shown.entity, .absent = shown.entity.address.bytes == 0});
+        is_sent = entity_watch_send(
+            call, (struct pb_watch_entities_response){.entity = shown.entity,
+                                                      .absent = shown.entity.address.bytes == 0 && !watch->is_absent});
     if (is_sent)
         entity_watch_change(call, WATCH_FOLLOWING);
     else

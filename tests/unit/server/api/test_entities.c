@@ -374,9 +374,9 @@ TEST(stream_of_an_entity_has_its_state_and_then_each_later_change) /* SV19 */
     ck_assert(has_come("id: " ID("3-1") "\ndata: " ORDER("42", "paid")));
     ck_assert(!has_come("\"new\"") && !has_come("other") && !has_come(ID("2-1")));
     add_event("order/7", "other");
-    EXPECT(":\nid: " ID("7-0") "\n\n");
+    EXPECT(":\nid: x" ID("7-0") "\n\n");
     answer[0] = 0;
-    EXPECT("\r\n:\nid: " ID("7-0") "\n\n\r\n"); /* also without any news */
+    EXPECT("\r\n:\nid: x" ID("7-0") "\n\n\r\n"); /* also without any news */
 }
 
 TEST(stream_begins_although_the_last_change_is_older_than_the_history)

@@ -447,6 +447,20 @@ TEST(busy_watch_of_a_type_spreads_when_its_cluster_becomes_a_shard) /* SV18 */
     change(owner, call, "b");
 }
 
+TEST_LOOP(move_tells_that_an_entity_is_absent_only_if_it_has_existed, 0, 2) /* SV19 */
+{
+    const char *bookmark = _i ? NEAR_ID "-1-0" : "x" NEAR_ID "-1-0";
+    const struct client_call *call =
+        start(rpc_path(RPC_ENTITY_WATCH),
+              ENCODED((struct pb_watch_entities_request){word_of("order/1"), word_of(bookmark)}), 0, NULL);
+    answer(owner, KIND_SHOW, 0, word_of(""));
+    RUN_UNTIL(call->messages + call->ends > 0);
+    ck_assert_int_eq(last_response(call).absent, _i);
+    ck_assert(word_is(last_response(call).bookmark, "x" OWNER_ID "-1-0"));
+    change(owner, call, "placed");
+    ck_assert_int_ne(last_response(call).bookmark.text[0], 'x');
+}
+
 TEST(watch_of_an_entity_follows_it_at_its_owner_until_the_node_stops) /* SV18, SV19 */
 {
     const struct client_call *call = watch("order/1", "");
