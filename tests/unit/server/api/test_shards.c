@@ -359,6 +359,7 @@ TEST(shard_that_does_not_answer_holds_up_no_job_of_another_shard) /* SV18 */
 TEST(takes_with_short_deadlines_learn_to_leave_out_a_frozen_shard) /* SV18 */
 {
     const char *path = pb_method_of(KIND_TAKE)->path;
+    expect_response(start(path, TAKE, 0, METADATA("lockstep-wait", "no")), word_of("")); /* connects to both shards */
     is_owner_frozen = true;
     for (unsigned i = 0; i < 6; i++) {
         const struct client_call *call = start(path, TAKE, 300, NULL);
