@@ -210,7 +210,7 @@ const struct command command_shard_rejoin = {
 
 static int shard_run(struct cli *cli)
 {
-    static int (*const runs[])(struct group_client * client) = {
+    static int (*const runs[])(struct group_client *) = {
         [SHARD_ADD] = shard_add,     [SHARD_REBALANCE] = shard_rebalance, [SHARD_REMOVE] = shard_remove,
         [SHARD_PAUSE] = shard_pause, [SHARD_RESUME] = shard_resume,       [SHARD_REJOIN] = shard_rejoin};
     struct group_client *client;

@@ -19,7 +19,7 @@ uint64_t pb_number(const struct pb_field *field, const void *message)
 {
     const void *member = (const char *)message + field->offset;
     if (field->kind == PB_BOOL) return *(const bool *)member;
-    if (field->kind == PB_INT32) return (uint64_t) * (const int32_t *)member; /* protobuf extends the sign */
+    if (field->kind == PB_INT32) return (uint64_t)(*(const int32_t *)member); /* protobuf extends the sign */
     return field->kind == PB_UINT32 || field->kind == PB_ENUM ? *(const uint32_t *)member : *(const uint64_t *)member;
 }
 

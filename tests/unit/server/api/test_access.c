@@ -422,10 +422,9 @@ static const struct client_call *call_with_kind(struct client *client, unsigned 
     return call_and_answer(client, number, rpc_path(rpc), rig_wrap(rpc, kind, request_with_text(word_of(text), "")));
 }
 
-#define TEXT(text)                                                                                                     \
-    {                                                                                                                  \
-        text, sizeof text - 1                                                                                          \
-    }
+/* clang-format off */
+#define TEXT(text) {text, sizeof text - 1}
+/* clang-format on */
 #define JOB_ID                                                                                                         \
     "\x12\x05"                                                                                                         \
     "1-2-3"

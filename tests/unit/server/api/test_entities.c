@@ -15,14 +15,10 @@
 #define RESUME(place)          REQUEST("GET /v1/events/order/42", "Last-Event-ID: " ID(place) "\r\n")
 #define ORDER(key, phase)      "{\"type\":\"order\",\"key\":\"" key "\",\"phase\":\"" phase "\",\"stopped\":false,"
 
-#define W(text)                                                                                                        \
-    {                                                                                                                  \
-        text, sizeof text - 1                                                                                          \
-    }
-#define ENTITY(key, phase_)                                                                                            \
-    {                                                                                                                  \
-        .address = W("order/" key), .phase = W(phase_), .record = W("{}")                                              \
-    }
+/* clang-format off */
+#define W(text) {text, sizeof text - 1}
+#define ENTITY(key, phase_) {.address = W("order/" key), .phase = W(phase_), .record = W("{}")}
+/* clang-format on */
 #define PLACED ENCODED((struct pb_ask_response){.phase = W("placed")})
 
 /* --- the translation --- */
