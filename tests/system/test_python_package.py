@@ -83,8 +83,9 @@ import sys
 if sys.argv[1] == "gevent":
     import gevent.monkey
     gevent.monkey.patch_all()
-import asyncio, os, lockstep
+import asyncio, os, warnings, lockstep
 from concurrent import futures
+warnings.filterwarnings("ignore", "This process .* is multi-threaded, use of fork", DeprecationWarning)  # Python 3.12 and later
 client, prefix = lockstep.Client(timeout=60), f"order/{sys.argv[1]}/"
 def place(key):
     assert asyncio._get_running_loop() is None
