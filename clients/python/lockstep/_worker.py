@@ -4,6 +4,7 @@ It keeps an answer until the cluster has taken it, which is safe because only th
 succeeded is never reported as failed, because it would run again: an answer that the cluster cannot take becomes a dead letter."""
 import asyncio
 import contextlib
+import functools
 import inspect
 import json
 import logging
@@ -71,7 +72,7 @@ class _Worker(Generic[E]):
         self._is_stopping = True
         if taking := self._taking:
             for seconds, action in ((0, self._is_woken.set), (LAST_TAKE_SECONDS, taking.cancel), (grace, self._is_overdue.set)):
-                taking.get_loop().call_soon_threadsafe(taking.get_loop().call_later, seconds, action)
+                taking.get_loop().call_soon_threadsafe(functools.partial(taking.get_loop().call_later, seconds, action))
 
     @contextlib.contextmanager
     def _stopped_by_signals(self, is_wanted: bool) -> Iterator[None]:
