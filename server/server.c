@@ -42,11 +42,13 @@
 
 #define STOP_TEXT "draining commands, and handing over leadership if this node leads"
 
-/* A node has some 200 files open if all 16 nodes of the cluster and their observers run on the same host. */
 enum { STOP_MS = 8000 };
+/* A node has some 200 files open if all 16 nodes of the cluster and their observers run on the same host. */
+enum { NODE_FILES_MAX = 256 };
 
 struct server {
     struct server_options options; /* a copy, with plugin, disk and kv filled in */
+    uint64_t forward_files;        /* see api_options */
     struct plugin_file plugin;
     struct crash_loop crash_loop;
     struct notify notify;
@@ -91,12 +93,11 @@ static void on_reload_signal(int number)
     reload_asked = true;
 }
 
-/* Set up signals and the limit of open files. Returns how many clients may connect: `connections`, or fewer if the
- * process may not open enough files. */
-static uint32_t process_prepare(const struct server_options *options)
+/* Set up signals and the limit of open files. Of the descriptors that the node does not need itself, clients get up to
+ * three quarters, which may lower connections_max. Connections to other shards get the rest. */
+static void process_prepare(struct server *server)
 {
-    const uint32_t connections = options->connections_max;
-    const rlim_t besides = API_FILES_BESIDES + (options->listen_monitor[0] != 0 ? API_MONITOR_CONNECTIONS_MAX : 0);
+    struct server_options *options = &server->options;
     const struct sigaction bus = {.sa_handler = on_bus_error, .sa_flags = (int)SA_RESETHAND};
     const struct sigaction ignore = {.sa_handler = SIG_IGN};
     const struct sigaction reload = {.sa_handler = on_reload_signal, .sa_flags = SA_RESTART};
@@ -104,15 +105,13 @@ static uint32_t process_prepare(const struct server_options *options)
     (void)sigaction(SIGBUS, &bus, NULL);
     (void)sigaction(SIGPIPE, &ignore, NULL);
     struct rlimit files;
-    if (getrlimit(RLIMIT_NOFILE, &files) != 0) return connections;
-    rlim_t wanted = connections + API_SPARE(connections) + besides;
-    rlim_t before = files.rlim_cur;
-    files.rlim_cur = files.rlim_max; /* connections to other shards take what is left */
-    if (setrlimit(RLIMIT_NOFILE, &files) != 0) files.rlim_cur = before;
-    if (files.rlim_cur >= wanted) return connections;
-    bool few = files.rlim_cur < 2 * besides;
-    uint32_t sockets = (uint32_t)(few ? files.rlim_cur / 2 : files.rlim_cur - besides);
-    return MIN(connections, sockets - MIN(API_SPARE(sockets), sockets / 2));
+    (void)getrlimit(RLIMIT_NOFILE, &files); /* fails only for a wrong argument */
+    if (setrlimit(RLIMIT_NOFILE, &(struct rlimit){files.rlim_max, files.rlim_max}) == 0)
+        files.rlim_cur = files.rlim_max;
+    const rlim_t own = NODE_FILES_MAX + (options->listen_monitor[0] != 0 ? API_MONITOR_CONNECTIONS_MAX : 0);
+    const rlim_t sockets = files.rlim_cur - MIN(own, files.rlim_cur / 2), clients = sockets - sockets / 4;
+    options->connections_max = (uint32_t)MIN(options->connections_max, clients - MIN(API_SPARE(clients), clients / 2));
+    server->forward_files = sockets - MIN(sockets, options->connections_max + API_SPARE(options->connections_max));
 }
 
 /* --- iterations --- */
@@ -304,6 +303,7 @@ static int client_port_open(struct server *server, char *why, size_t why_capacit
         .listen = o->listen_client,
         .listen_monitor = o->listen_monitor[0] != 0 ? o->listen_monitor : NULL,
         .connections_max = o->connections_max,
+        .forward_files = server->forward_files,
         .quota_percent = o->client_quota_percent,
         .grpc_message_bytes_max = o->grpc_message_bytes_max,
         .proposals_max = o->node.proposals_max,
@@ -444,7 +444,7 @@ int server_run(const struct server_options *options)
     server->options = *options;
     const struct node_options *o = &server->options.node;
     const char *debug = getenv("LOCKSTEP_DEBUG");
-    server->options.connections_max = process_prepare(options);
+    process_prepare(server);
     system_describe(server->system);
 
     int rc = server_files_prepare(server, why, sizeof why);

@@ -28,10 +28,6 @@ struct api;
 enum { API_MONITOR_CONNECTIONS_MAX = 64 };
 /* F11: how many unidentified connections there may be beyond connections_max. */
 #define API_SPARE(connections_max) ((connections_max) / 16 + 8)
-/* How many files the node may have open besides its connections; and with them, but without those to other shards. */
-#define API_FILES_BESIDES 256
-#define API_FILES(connections_max)                                                                                     \
-    ((connections_max) + API_SPARE(connections_max) + API_FILES_BESIDES + API_MONITOR_CONNECTIONS_MAX)
 
 /* The files of a support bundle that only the process around the API server can write. */
 enum api_file { API_FILE_LOG, API_FILE_SETTINGS, API_FILE_SYSTEM, API_FILES };
@@ -41,6 +37,7 @@ struct api_options {
     const char *listen;              /* HOST:PORT to bind */
     const char *listen_monitor;      /* O6: the same for the monitor port; NULL: there is none */
     uint32_t connections_max;        /* of clients; a further connection replaces an idle one, or is closed */
+    uint64_t forward_files;          /* descriptors for passing calls on to other shards */
     uint32_t quota_percent;          /* how much of the node's capacity a single client may use; 0: 100 */
     uint32_t grpc_message_bytes_max; /* larger messages get RESOURCE_EXHAUSTED, before memory is allocated */
     uint32_t http_body_bytes_max;    /* a larger answer of monitoring or of entities becomes the status 500; 0: 4 MiB */

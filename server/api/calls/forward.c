@@ -5,12 +5,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/param.h>
-#include <sys/resource.h>
 
 #include "server/api/calls/calls.h"
 
 enum {
-    FORWARDERS_MIN = 4,
     FORWARDERS_MAX = 256,
     FORWARDER_MEMORY_BYTES = 96 << 20,
     FORWARDER_IDLE_MS = 60000, /* also of a queue's watch */
@@ -143,15 +141,6 @@ static struct forwarder *forwarder_open(struct api *api, const char *name, char 
     return forwarder;
 }
 
-/* A forwarder may connect to each member of each shard. It gets no descriptor that the node or its clients may need. */
-static uint64_t forwarders_max(const struct api *api)
-{
-    struct rlimit files;
-    if (getrlimit(RLIMIT_NOFILE, &files) != 0) return FORWARDERS_MIN;
-    const uint64_t spare = files.rlim_cur - MIN(files.rlim_cur, API_FILES(api->options.connections_max));
-    return MIN(MAX(spare / (2 + RAFT_MEMBERS_MAX * (uint64_t)node_shards(api->node)), FORWARDERS_MIN), FORWARDERS_MAX);
-}
-
 struct forwarder *forwarder_hold(struct call *call, bool for_watch, char *why)
 {
     struct api *api = call->connection->api;
@@ -162,9 +151,13 @@ struct forwarder *forwarder_hold(struct call *call, bool for_watch, char *why)
         if (strcmp(forwarder->name, name) == 0 && (!for_watch || forwarder->watches < LOCKSTEP_WATCHES_MAX / 2)) break;
         if (forwarder->holders == 0 && (idlest == NULL || forwarder->used_ns < idlest->used_ns)) idlest = forwarder;
     }
-    const bool is_full = forwarder == NULL && count >= forwarders_max(api);
+    /* A forwarder may connect to each member of each shard. */
+    const uint64_t files_each = 2 + RAFT_MEMBERS_MAX * (uint64_t)node_shards(api->node);
+    const bool is_full = forwarder == NULL && count >= MIN(api->options.forward_files / files_each, FORWARDERS_MAX);
     if (is_full && idlest == NULL) {
-        strcpy(why, "too many clients use other shards through this node; try again, or ask another node");
+        strcpy(why, count == FORWARDERS_MAX ? "too many clients use other shards through this node; ask another node"
+                                            : "this node has no descriptors left for calls to other shards; ask "
+                                              "another node, or raise this node's limit of open files (ulimit -Hn)");
         return NULL;
     }
     if (is_full) forwarder_close(idlest);

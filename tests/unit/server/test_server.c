@@ -7,6 +7,7 @@
 #include <glob.h>
 #include <glob.h>
 #include <netinet/in.h>
+#include <inttypes.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -33,7 +34,8 @@ static struct api no_clients;
 
 int api_open(const struct api_options *options, struct api **ret, char *why, size_t why_capacity)
 {
-    fprintf(stderr, "space for %u clients\n", options->connections_max);
+    fprintf(stderr, "space for %u clients, and %" PRIu64 " files for shards\n", options->connections_max,
+            options->forward_files);
     (void)why;
     (void)why_capacity;
     *ret = &no_clients;
@@ -264,12 +266,12 @@ TEST(node_outlives_its_machine_but_no_machine_outlives_its_node) /* X1 */
     ck_assert_int_eq(WTERMSIG(status), SIGKILL);
 }
 
-TEST(clients_get_the_files_that_the_node_does_not_need)
+TEST(clients_and_other_shards_share_the_files_that_the_node_does_not_need)
 {
     static const struct {
         rlim_t files;
         const char *said;
-    } cases[] = {{1024, "space for 712 clients"}, {200, "space for 86 clients"}};
+    } cases[] = {{1024, "space for 532 clients, and 195 files"}, {200, "space for 63 clients, and 26 files"}};
     for (unsigned i = 0; i < 2; i++) {
         set_up();
         files_max = cases[i].files;

@@ -47,6 +47,7 @@ void rig_init(struct rig *rig)
     rig->options = (struct api_options){.loop = &rig->loop,
                                         .listen = rig->address,
                                         .connections_max = 2000,
+                                        .forward_files = 2000,
                                         .grpc_message_bytes_max = 4 << 20,
                                         .proposals_max = 1024,
                                         .queries_max = 64,

@@ -622,6 +622,19 @@ TEST(node_whose_relay_has_no_certificate_does_not_forward_a_named_client_without
     expect_failure(start(ASK_PATH, PLACE, 0, NULL), GRPC_UNAVAILABLE, "not-appended", "relay has no certificate");
 }
 
+TEST(node_takes_no_more_descriptors_for_other_shards_than_it_was_given)
+{
+    near->api->options.forward_files = 2 + SHARDS * RAFT_MEMBERS_MAX - 1;
+    expect_failure(start(ASK_PATH, PLACE, 0, NULL), GRPC_UNAVAILABLE, "not-appended", "limit of open files");
+    ck_assert(LIST_EMPTY(&near->api->forwarders));
+
+    near->api->options.forward_files++;
+    const struct client_call *call = start(ASK_PATH, PLACE, 0, NULL);
+    answer(owner, KIND_ASK, 0, PLACED);
+    RUN_UNTIL(call->ends == 1);
+    ck_assert_int_eq(call->status, GRPC_OK);
+}
+
 TEST(forwarded_request_is_never_forwarded_again) /* SV18 */
 {
     owner->node.served_epoch = 0;
