@@ -3,6 +3,7 @@
 #include "server/relay_process.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <signal.h>
 #include <spawn.h>
 #include <stdio.h>
@@ -13,11 +14,15 @@
 #define RELAY_LOOK_NS    UINT64_C(100000000)
 #define RELAY_RESTART_NS (100 * RELAY_LOOK_NS) /* after a relay has ended by itself, which is a wrong setting */
 
+/* A relay writes a byte each second. Looks are counted in place of time, so that a stall of the host ends no relay. */
+enum { RELAY_SILENT_LOOKS_MAX = 100 };
+
 void relay_process_stop(struct relay_process *relay)
 {
     if (relay->pid != 0) {
         (void)kill(relay->pid, SIGKILL);
         (void)waitpid(relay->pid, NULL, 0);
+        close(relay->heartbeats);
     }
     *relay = (struct relay_process){0};
 }
@@ -68,14 +73,30 @@ static int relay_process_start(struct relay_process *relay, const struct server_
                                "--ca", files.ca, "--certificate", files.certificate, "--key", files.key, "--crl", files.crl, NULL};
     /* clang-format on */
     posix_spawn_file_actions_t actions;
-    int error = posix_spawn_file_actions_init(&actions);
+    int ends[2] = {-1, -1}, error = posix_spawn_file_actions_init(&actions);
     if (error != 0) return error;
-    error = posix_spawn_file_actions_addclosefrom_np(&actions, STDERR_FILENO + 1);
+    error = pipe2(ends, O_CLOEXEC | O_NONBLOCK) == 0
+                ? posix_spawn_file_actions_adddup2(&actions, ends[1], STDOUT_FILENO)
+                : errno;
+    if (error == 0) error = posix_spawn_file_actions_addclosefrom_np(&actions, STDERR_FILENO + 1);
     if (error == 0)
         error =
             posix_spawn(&relay->pid, "/proc/self/exe", &actions, NULL, (char *const *)(uintptr_t)arguments, environ);
     (void)posix_spawn_file_actions_destroy(&actions);
+    close(ends[1]);
+    if (error != 0) close(ends[0]);
+    relay->heartbeats = ends[0];
+    relay->silent_looks = 0;
     return error;
+}
+
+static void relay_process_kill_if_hung(struct relay_process *relay, struct diagnostics *log)
+{
+    char bytes[64];
+    if (read(relay->heartbeats, bytes, sizeof bytes) > 0) relay->silent_looks = 0;
+    if (++relay->silent_looks != RELAY_SILENT_LOOKS_MAX) return;
+    diagnostics_line(log, NODE_LOG_WARN, "relay", "the relay has hung for 10 s, and is killed");
+    (void)kill(relay->pid, SIGKILL);
 }
 
 uint64_t relay_process_look(struct relay_process *relay, const struct server_options *options, const struct node *node,
@@ -88,11 +109,13 @@ uint64_t relay_process_look(struct relay_process *relay, const struct server_opt
     }
     if (now_ns < relay->look_ns) return relay->look_ns;
     relay->look_ns = now_ns + RELAY_LOOK_NS;
+    if (relay->pid != 0) relay_process_kill_if_hung(relay, log);
     if (relay->pid != 0 && waitpid(relay->pid, &status, WNOHANG) == relay->pid) {
         diagnostics_format(log, NODE_LOG_WARN, "relay", "the relay has ended with %s %d, and is started again",
                            WIFEXITED(status) ? "exit code" : "signal",
                            WIFEXITED(status) ? WEXITSTATUS(status) : WTERMSIG(status));
         relay->pid = 0;
+        close(relay->heartbeats);
         if (WIFEXITED(status)) relay->look_ns = now_ns + RELAY_RESTART_NS;
     } else if (relay->pid == 0 && relay_process_has_files(relay, &options->tls, log) &&
                (error = relay_process_start(relay, options, node)) != 0) {

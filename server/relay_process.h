@@ -14,7 +14,9 @@
 struct relay_process {
     pid_t pid;
     uint64_t look_ns; /* the next look at a running relay, or the earliest start */
-    bool lacks_file;  /* the log has said so */
+    int heartbeats;   /* while a relay runs: the pipe of its standard output */
+    unsigned silent_looks;
+    bool lacks_file; /* the log has said so */
 };
 
 /* Call this in every iteration. Returns when to call it again. */

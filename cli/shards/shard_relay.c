@@ -21,7 +21,7 @@ enum { RELAY_DEADLINE_MS = 5000 };
 
 enum { PARENT };
 static const struct cli_flag flags[] = {
-    [PARENT] = {"parent", "PID", "end with this process, which has started the relay"},
+    [PARENT] = {"parent", "PID", "end with this process, and write a byte to standard output each second"},
     {NULL, NULL, NULL},
 };
 
@@ -151,11 +151,12 @@ static void carrier_located(void *context, const struct lockstep_result *result,
         strcpy(carrier.members, members);
 }
 
-static void carrier_locate(uint64_t now_ns)
+static void carrier_each_second(uint64_t now_ns, bool has_parent)
 {
     static uint64_t next_ns;
     if (now_ns < next_ns) return;
     next_ns = now_ns + TROUBLE_NS / 3;
+    if (has_parent) (void)!write(STDOUT_FILENO, ".", 1);
     (void)lockstep_status(carrier.links[0].client, 0, carrier_located, NULL);
 }
 
@@ -196,7 +197,7 @@ static int shard_relay_run(struct cli *cli)
         rc = cli_fail(cli, EXIT_FAILED, "shard relay", "", "out of memory");
     for (bool goes_on = rc == EXIT_OK; goes_on; goes_on = carrier_wait(signals)) {
         carrier_watch(cli_now_ns());
-        carrier_locate(cli_now_ns());
+        carrier_each_second(cli_now_ns(), parent != 0);
         while (relay_next(carrier.relay, cli_now_ns(), &request)) carrier_send(&request);
     }
     for (uint32_t i = 0; i <= carrier.last; i++) {

@@ -136,7 +136,7 @@ class Relay(Case):
     def relay_of(self, node):
         return wait(lambda: relays_of(node), node.tail)[0]
 
-    def test_only_the_leader_of_a_shard_has_a_relay_which_ends_with_its_node(self):
+    def test_only_the_leader_of_a_shard_has_a_relay_which_is_replaced_and_ends_with_its_node(self):
         shards = Shards(self, nodes=2, machine=runners(self.directory))
         first = shards[1].settled()
         second, = shards[1].followers(first)
@@ -144,9 +144,10 @@ class Relay(Case):
         self.assertFalse([name for name in metrics(first) if name.startswith("shard_")])
         shards.add(shards.start_cluster("s2", nodes=1))
         shards[1].hand_over(first)
-        killed = self.relay_of(first)
-        os.kill(killed, signal.SIGKILL)
-        wait(lambda: relays_of(first) not in ([], [killed]), first.tail)
+        for fault in signal.SIGKILL, signal.SIGSTOP:
+            old = self.relay_of(first)
+            os.kill(old, fault)
+            wait(lambda: relays_of(first) not in ([], [old]), first.tail)
 
         wait(lambda: shards[1].hand_over(second) or (relays_of(second) and not relays_of(first)), shards[1].tails)
         for node, end in ((second, Node.kill), (shards[2].nodes[0], Node.terminate)):
