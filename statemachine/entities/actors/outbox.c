@@ -14,7 +14,6 @@
 #include "statemachine/entities/actors/actors.h"
 
 enum {
-    HOPS_MAX = 10000,
     BATCH_BYTES = 128 << 10,                       /* a batch of this size takes no further message */
     CONFIRMED_MAX = 4 * OUTBOX_BATCH_MESSAGES_MAX, /* by one command */
 };
@@ -127,10 +126,8 @@ void outbox_add(struct entities *e, const struct envelope *envelope, struct word
     struct sent sent = sent_read(e, pair);
     sent.sent++;
     sent_write(e, pair, sent);
-    /* Y39: a hop counts as so many messages that a cycle ends after HOPS_MAX hops. */
-    uint64_t caused = e->cause->messages + e->metadata.limits.messages / HOPS_MAX;
-    struct word text =
-        word_between(e->scratch.outbox, message_format_carried(e, e->scratch.outbox, envelope, caused, message));
+    struct word text = word_between(
+        e->scratch.outbox, message_format_carried(e, e->scratch.outbox, envelope, e->cause->messages, message));
     struct row head = {.type = SYSTEM_ROW_OUTBOX, .key_bytes = sizeof(uint64_t), .record_bytes = (uint32_t)text.bytes};
     system_row_write(e, SYSTEM_ROW_OUTBOX, NUMBER_KEY(outbox_number(pair, sent.sent)), text.text, text.bytes);
     outbox_account(e, &head, NULL, NULL, 1);

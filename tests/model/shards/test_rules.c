@@ -179,11 +179,13 @@ TEST(a_message_does_not_overtake_the_outbox_when_its_receiver_has_moved_here) /*
     ck_assert_int_eq(rig_number("mistakes"), 0);
 }
 
-TEST(a_cycle_of_messages_between_shards_ends_in_a_dead_letter) /* SH3 */
+TEST(a_cycle_of_messages_between_shards_ends_in_a_dead_letter_at_the_limit_of_one_cluster) /* Y39 */
 {
-    for (uint32_t i = 0; i < 2; i++) OK(rig_send(i, "! .limits {\"messages\":200}"));
+    for (uint32_t i = 0; i < 2; i++) OK(rig_send(i, "! .limits {\"messages\":10000}"));
     OK(rig_send(0, "> purse/0 ball {}"));
     rig_settle();
+    /* Both shards count each hop. */
+    ck_assert_int_ge(number_at(0, ".usage", "caused") + number_at(1, ".usage", "caused"), 2 * 10000 - 2);
     ck_assert_int_eq(number_at(0, ".usage", "dead_letters") + number_at(1, ".usage", "dead_letters"), 1);
 }
 
