@@ -9,6 +9,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/signalfd.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -20,12 +21,14 @@
 #include "cli/common/output.h"
 #include "statemachine/runner/confinement.h"
 #include "statemachine/runner/plugin.h"
+#include "storage/directory/version_file.h"
 
-enum { LOCAL_WRITABLE_MS = 30000, LOCAL_STOP_MS = 12000, LOCAL_ASK_MS = 2000, LOCAL_SHARDS_MAX = 16 };
+enum { LOCAL_WRITABLE_MS = 30000, LOCAL_STOP_MS = 12000, LOCAL_SHARDS_MAX = 16 };
 
 /* The first cluster is in the directory itself, so it can get shards later. Each further one is in a folder shardN there. */
 struct local {
-    uint32_t count;
+    struct cluster_options options;
+    uint32_t count, wanted; /* of clusters; 0 = as many as the directory has */
     struct local_cluster clusters[LOCAL_SHARDS_MAX];
 };
 
@@ -79,16 +82,26 @@ static int local_start_node(const struct cli *cli, struct local_cluster *cluster
     return EXIT_OK;
 }
 
-/* Print a line if the configured file is not the active version. */
-static void print_inactive_file(const struct cli *cli, const struct local_cluster *cluster, uint32_t leader)
+/* Returns NULL unless the node says that its configured file is not the active version. */
+static Lockstep__V1__DescribeMachineResponse *local_describe_upgraded(const struct cli *cli,
+                                                                      const struct cluster_node *node)
 {
     struct lockstep_client *client;
     struct admin_failure failure;
-    if (cli_open_client(cluster->nodes[leader].client, LOCAL_ASK_MS, &client, NULL, 0) != 0) return;
+    if (cli_open_client(node->client, 0, &client, NULL, 0) != 0) return NULL;
     Lockstep__V1__DescribeMachineResponse *d = admin_ask(cli, client, RPC_DESCRIBE_MACHINE, NULL, &failure);
     lockstep_client_close(client);
     if (d != NULL && d->active != NULL && d->configured != NULL &&
         strcmp(d->configured->sha256, d->active->sha256) != 0)
+        return d;
+    admin_free(d);
+    return NULL;
+}
+
+static void print_inactive_file(const struct cli *cli, const struct local_cluster *cluster, uint32_t leader)
+{
+    Lockstep__V1__DescribeMachineResponse *d = local_describe_upgraded(cli, &cluster->nodes[leader]);
+    if (d != NULL)
         printf("%s is not the active version, %s %s is; 'lockstep machine upgrade --configured' %s\n", cluster->machine,
                d->machine, d->active->version,
                d->previous != NULL && strcmp(d->configured->sha256, d->previous->sha256) == 0
@@ -255,55 +268,32 @@ static int local_join(const struct cli *cli, const struct local *local)
     return rc;
 }
 
-static int local_serve(const struct cli *cli, struct local *local, int signals)
-{
-    struct local_cluster *first = local->clusters, *end = first + local->count;
-    if (!cli->json && local->count > 1) printf("%" PRIu32 " shards of ", local->count);
-    if (!cli->json)
-        printf("%" PRIu32 " %s on this host, machine %s, in %s%s\n", first->count, first->count == 1 ? "node" : "nodes",
-               first->machine, first->directory, first->was_there ? ", reusing the existing data" : "");
-    for (struct local_cluster *cluster = first; cluster < end; cluster++)
-        for (uint32_t i = 0; i < cluster->count; i++) {
-            int rc = local_start_node(cli, cluster, i);
-            if (rc != EXIT_OK) return rc;
-        }
-    fflush(stdout);
-    uint64_t began_ns = cli_now_ns();
-    char why[CLUSTER_WHY_BYTES_MAX];
-    uint32_t leader = 0;
-    for (struct local_cluster *cluster = end; cluster-- > first;) {
-        int rc = cluster_wait_writable(cluster, LOCAL_WRITABLE_MS, &leader, why);
-        if (rc == LOCKSTEP_ETIMEDOUT && cluster_interrupted()) return EXIT_OK;
-        if (rc == LOCKSTEP_EIO) return cli_fail(cli, local_exit_code(cluster), "local", "", "%s", why);
-        if (rc != 0) return cli_fail(cli, EXIT_NOT_READY, "local", "", "%s", why);
-    }
-    int rc = local->count > 1 ? local_join(cli, local) : EXIT_OK;
-    if (rc != EXIT_OK) return rc;
-    uint64_t took_ns = cli_now_ns() - began_ns;
-    if (first->was_there && first->substitute_for == NULL && !cli->json) print_inactive_file(cli, first, leader);
-    print_ready(cli, first, leader, took_ns);
-    return local_watch(cli, local, signals);
-}
-
-/* Open the next cluster like the first one. With TLS all shards share one folder of certificates. */
-static int local_open_shard(struct local *local, struct cluster_options options, const char *directory,
-                            char why[CLUSTER_WHY_BYTES_MAX])
+/* Open the next cluster like the first one. With TLS all shards share one folder of certificates.
+ * machine  of a new cluster; NULL = open only a cluster that exists */
+static int local_open_shard(struct local *local, const char *machine, char why[CLUSTER_WHY_BYTES_MAX])
 {
     struct local_cluster *first = local->clusters, *cluster = &local->clusters[local->count];
-    char link[sizeof first->directory + 32];
+    struct cluster_options options = local->options;
+    char directory[sizeof first->directory + 16], link[sizeof directory + 16];
     const uint32_t port = (uint32_t)atoi(strrchr(first->nodes[0].client, ':') + 1);
+    snprintf(directory, sizeof directory, "%s/shard%" PRIu32, first->directory, local->count + 1);
+    const bool is_new = access(directory, F_OK) != 0 || rmdir(directory) == 0;
+    const bool is_surplus = local->wanted != 0 && local->count >= local->wanted;
+    if (is_new && (machine == NULL || local->count >= local->wanted)) return LOCKSTEP_ENOTFOUND;
+    if (is_surplus)
+        return text_fail(LOCKSTEP_EINVAL, why, CLUSTER_WHY_BYTES_MAX,
+                         "%.800s exists; omit --shards, or run 'lockstep shard remove' and delete that folder",
+                         directory);
     if ((local->count + 1) * first->count > CLUSTER_PEER_PORTS)
         return text_fail(LOCKSTEP_EINVAL, why, CLUSTER_WHY_BYTES_MAX, "all shards may have 100 nodes; ask for fewer");
     options.directory = directory;
-    if (access(directory, F_OK) != 0 || rmdir(directory) == 0) {
-        options.machine = first->machine;
+    options.machine = is_new ? machine : NULL;
+    options.port = is_new ? port + local->count * first->count : 0;
+    if (is_new) {
         options.nodes = first->count;
         options.tls = first->tls;
-        options.port = port + local->count * first->count;
         snprintf(link, sizeof link, "%s/tls", directory);
         if (first->tls && mkdir(directory, 0777) == 0) (void)!symlink("../tls", link);
-    } else {
-        options.port = 0;
     }
     int rc = cluster_open(&options, cluster, why);
     first->shard = 1;
@@ -312,21 +302,82 @@ static int local_open_shard(struct local *local, struct cluster_options options,
     return rc;
 }
 
-static int local_open_all(struct local *local, const struct cluster_options *options, uint64_t shards,
-                          char why[CLUSTER_WHY_BYTES_MAX])
+static int local_fail_open(const struct cli *cli, int error, const char *why)
 {
-    char directory[sizeof local->clusters[0].directory + 16];
-    int rc = cluster_open(options, &local->clusters[0], why);
-    for (local->count = 1; rc == 0 && local->count < LOCAL_SHARDS_MAX;) {
-        snprintf(directory, sizeof directory, "%s/shard%" PRIu32, local->clusters[0].directory, local->count + 1);
-        if (local->count >= shards && access(directory, F_OK) != 0) break;
-        if (shards != 0 && local->count >= shards)
-            return text_fail(LOCKSTEP_EINVAL, why, CLUSTER_WHY_BYTES_MAX,
-                             "%.800s exists; omit --shards, or run 'lockstep shard remove' and delete that folder",
-                             directory);
-        rc = local_open_shard(local, *options, directory, why);
+    return cli_fail(cli, error == LOCKSTEP_EINVAL || error == LOCKSTEP_EEXIST ? EXIT_USAGE : EXIT_FAILED, "local", "",
+                    "%s", why);
+}
+
+static int local_open_shards(const struct cli *cli, struct local *local, const char *machine)
+{
+    char why[CLUSTER_WHY_BYTES_MAX];
+    int rc = 0;
+    while (rc == 0 && local->count < LOCAL_SHARDS_MAX) rc = local_open_shard(local, machine, why);
+    return rc == 0 || rc == LOCKSTEP_ENOTFOUND ? EXIT_OK : local_fail_open(cli, rc, why);
+}
+
+/* New shards must run the active version. After an upgrade they get a copy of its file, which no node removes. */
+static int local_open_new_shards(const struct cli *cli, struct local *local, uint32_t leader)
+{
+    const struct local_cluster *first = local->clusters;
+    Lockstep__V1__DescribeMachineResponse *d = local_describe_upgraded(cli, &first->nodes[leader]);
+    if (d == NULL) return local_open_shards(cli, local, first->machine);
+    char path[sizeof first->directory + 128];
+    struct version_id id = {{0}};
+    struct version_file file = {.bytes = NULL};
+    if (strlen(d->active->sha256) == 2 * sizeof id.sha256)
+        (void)text_parse_hex(d->active->sha256, 2 * sizeof id.sha256, id.sha256);
+    admin_free(d);
+    snprintf(path, sizeof path, "%s/%s", first->directory, first->nodes[leader].name);
+    int rc = version_file_read(disk_posix(), path, &id, &file);
+    if (rc == 0) rc = version_file_store(disk_posix(), first->directory, &file);
+    free(file.bytes);
+    snprintf(path, sizeof path, "%s/" VERSION_FOLDER "/%s.so", first->directory, version_hex(&id).text);
+    return rc == 0 ? local_open_shards(cli, local, path)
+                   : cli_fail(cli, EXIT_FAILED, "local", "check the disk", "%s cannot be made: %s", path,
+                              lockstep_error_text(rc));
+}
+
+/* Start the clusters from this one on, and wait until they are writable. *ret_leader: of that first cluster. */
+static int local_start_from(const struct cli *cli, struct local *local, struct local_cluster *first,
+                            uint32_t *ret_leader)
+{
+    struct local_cluster *end = local->clusters + local->count;
+    char why[CLUSTER_WHY_BYTES_MAX];
+    for (struct local_cluster *cluster = first; cluster < end; cluster++)
+        for (uint32_t i = 0; i < cluster->count; i++) {
+            int rc = local_start_node(cli, cluster, i);
+            if (rc != EXIT_OK) return rc;
+        }
+    fflush(stdout);
+    for (struct local_cluster *cluster = end; cluster-- > first;) {
+        int rc = cluster_wait_writable(cluster, LOCAL_WRITABLE_MS, ret_leader, why);
+        if (rc == LOCKSTEP_ETIMEDOUT && cluster_interrupted()) return EXIT_OK;
+        if (rc == LOCKSTEP_EIO) return cli_fail(cli, local_exit_code(cluster), "local", "", "%s", why);
+        if (rc != 0) return cli_fail(cli, EXIT_NOT_READY, "local", "", "%s", why);
     }
-    return rc;
+    return EXIT_OK;
+}
+
+static int local_serve(const struct cli *cli, struct local *local, int signals)
+{
+    struct local_cluster *first = local->clusters, *end = first + local->count;
+    const uint32_t count = MAX(local->count, local->wanted);
+    if (!cli->json && count > 1) printf("%" PRIu32 " shards of ", count);
+    if (!cli->json)
+        printf("%" PRIu32 " %s on this host, machine %s, in %s%s\n", first->count, first->count == 1 ? "node" : "nodes",
+               first->machine, first->directory, first->was_there ? ", reusing the existing data" : "");
+    const uint64_t began_ns = cli_now_ns();
+    uint32_t leader = 0;
+    int rc = local_start_from(cli, local, first, &leader);
+    if (rc == EXIT_OK && !cluster_interrupted() && local->count < count) rc = local_open_new_shards(cli, local, leader);
+    if (rc == EXIT_OK) rc = local_start_from(cli, local, end, &(uint32_t){0});
+    if (rc == EXIT_OK && !cluster_interrupted() && count > 1) rc = local_join(cli, local);
+    if (rc != EXIT_OK || cluster_interrupted()) return rc;
+    uint64_t took_ns = cli_now_ns() - began_ns;
+    if (first->was_there && first->substitute_for == NULL && !cli->json) print_inactive_file(cli, first, leader);
+    print_ready(cli, first, leader, took_ns);
+    return local_watch(cli, local, signals);
 }
 
 static int local_run(struct cli *cli)
@@ -336,7 +387,10 @@ static int local_run(struct cli *cli)
     if (rc == EXIT_OK) rc = cli_number(cli, SHARDS, 1, LOCAL_SHARDS_MAX, &shards);
     if (rc == EXIT_OK) rc = cli_number(cli, PORT, 1024, 65535 - CLUSTER_MONITOR_PORTS - CLUSTER_NODES_MAX, &port);
     if (rc != EXIT_OK) return rc;
-    struct cluster_options options = {
+    static struct local local; /* large */
+    local.count = 1;
+    local.wanted = (uint32_t)shards;
+    local.options = (struct cluster_options){
         .directory = cli->values[DIR] != NULL ? cli->values[DIR] : "./lockstep-data",
         .name = "local",
         .nodes = (uint32_t)nodes,
@@ -346,11 +400,12 @@ static int local_run(struct cli *cli)
         .port = (uint32_t)port,
         .tls = cli->values[TLS] != NULL,
     };
-    static struct local local; /* large */
     char why[CLUSTER_WHY_BYTES_MAX];
-    rc = local_open_all(&local, &options, shards, why);
-    if (rc == LOCKSTEP_EINVAL || rc == LOCKSTEP_EEXIST) return cli_fail(cli, EXIT_USAGE, "local", "", "%s", why);
-    if (rc != 0) return cli_fail(cli, EXIT_FAILED, "local", "", "%s", why);
+    rc = cluster_open(&local.options, local.clusters, why);
+    if (rc != 0) return local_fail_open(cli, rc, why);
+    /* Only a running cluster tells its active version. */
+    rc = local_open_shards(cli, &local, local.clusters[0].was_there ? NULL : local.clusters[0].machine);
+    if (rc != EXIT_OK) return rc;
 
     int signals = cli_signals_open();
     if (signals < 0) return cli_fail(cli, EXIT_FAILED, "local", "", "signalfd() failed");

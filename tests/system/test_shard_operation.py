@@ -19,6 +19,7 @@ from harness.case import Case, main
 from harness.cluster import Node
 from harness.shards import Shards, bucket_of, relays_of
 from harness.waiting import until
+from test_entities import pumps
 from test_machine import build
 from test_metrics import metrics, wait_for
 
@@ -279,6 +280,14 @@ class Local(Case):
 
     def test_shards_are_made_and_continued(self):
         self.check()
+
+    def test_a_shard_that_is_added_after_an_upgrade_runs_the_active_version(self):
+        local, run = self.start_local("--nodes", 1, "--machine", pumps(self.directory, 1), "--durability", "os", "--port", ports.free_base())
+        self.assertEqual(run("machine", "upgrade", pumps(self.directory, 2))[0], 0)
+        local.terminate()
+        self.assertEqual(local.wait(settings.timeout(30)), 0)
+        _, run = self.start_local("--shards", 2)
+        self.assertEqual([json.loads(row)["buckets"] for row in run("shard", "list", "-o", "json")[1].splitlines()], [512, 512])
 
     def test_shards_with_tls_are_made_and_continued(self):
         self.check("--tls")
