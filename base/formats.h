@@ -18,6 +18,7 @@ enum {
     FORMAT(FRAME, 1, 1),         /* storage/log/frame.h */
     FORMAT(SNAPSHOT_FILE, 1, 1), /* storage/snapshot/file.h */
     FORMAT(BACKUP, 3, 3),        /* storage/backup/backup.h */
+    FORMAT(BACKUP_POINTS, 1, 1), /* storage/backup/points.h */
     FORMAT(BACKUP_LOG, 1, 1),    /* storage/backup/archive.h */
 
     /* Records that are stored in files and also sent to peers. */

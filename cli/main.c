@@ -15,6 +15,7 @@
 #include "base/word.h"
 #include "cli/help/help.h"
 #include "cli/kit/child_process.h"
+#include "cli/shards/group_client.h"
 #include "server/api/http/json_process.h"
 #include "server/machine_process.h"
 
@@ -60,7 +61,7 @@ static int find_flag(const struct cli_flag *flags, struct word name)
 static int no_such_flag(const struct cli *cli, const char *given)
 {
     const struct command *command = cli->command;
-    const char *names[CLI_FLAGS_MAX + 4 + CLI_TLS_FLAGS];
+    const char *names[CLI_FLAGS_MAX + 5 + CLI_TLS_FLAGS];
     size_t count = 0;
     for (const struct cli_flag *flag = help_flags(command); flag->name != NULL; flag++) names[count++] = flag->name;
     names[count++] = "help";
@@ -102,6 +103,16 @@ static int set_timeout(struct cli *cli, const char *value)
     return EXIT_OK;
 }
 
+static int set_shard(struct cli *cli, const char *value)
+{
+    uint64_t number;
+    if (!text_parse_u64(value, &number) || number == 0 || number > SHARDS_MAX)
+        return cli_fail(cli, EXIT_USAGE, "--shard", "'lockstep shard list' shows the numbers",
+                        "'%.60s' is not the number of a shard", value);
+    cli->shard = (uint32_t)number;
+    return EXIT_OK;
+}
+
 /* The value of a flag: the text after =, or the next argument. */
 static const char *value_of(const char *equals, char **argv, int argc, int *at)
 {
@@ -133,6 +144,7 @@ static int read_flag(struct cli *cli, char **argv, int argc, int *at)
     if (value == NULL) return cli_fail(cli, EXIT_USAGE, given, help_of(command), "its value is missing");
     if (word_is(word, "output")) return set_output(cli, value);
     if (flag < 0 && word_is(word, "timeout")) return set_timeout(cli, value);
+    if (flag < 0 && word_is(word, "shard")) return set_shard(cli, value);
     for (const struct cli_tls_flag *tls = cli_tls_flags; flag < 0 && tls < cli_tls_flags + CLI_TLS_FLAGS; tls++)
         if (word_is(word, tls->name))
             return setenv(tls->variable, value, 1) == 0 ? EXIT_OK
@@ -238,6 +250,7 @@ int main(int argc, char **argv)
     cli.command = help_find_command((const char *const *)argv, argc, &words);
     if (cli.command == NULL) return no_such_command(&cli, argv, argc);
     int rc = read_arguments(&cli, argv + words, argc - words);
+    if (rc == EXIT_OK && cli.shard != 0) rc = group_client_select_shard(&cli);
     if (rc != EXIT_OK) return rc;
     rc = cli.command->run(&cli);
     bool unwritten = fflush(stdout) != 0 || ferror(stdout); /* an error now or in any earlier write */

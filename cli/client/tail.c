@@ -202,6 +202,7 @@ const struct command command_tail = {
                "memory; 5 the position is compacted away, or belongs to another cluster_id: the message says where "
                "to begin.\n",
     .talks = true,
+    .takes_shard = true,
     .timeout = "no limit",
     .flags = flags,
     .run = tail_run,

@@ -14,6 +14,7 @@
 #include "cli/common/admin.h"
 #include "cli/kit/check.h"
 #include "cli/common/output.h"
+#include "cli/shards/group_client.h"
 #include "clients/c/call.h"
 #include "statemachine/runner/confinement.h"
 #include "statemachine/runner/plugin.h"
@@ -33,6 +34,7 @@ struct action {
     Lockstep__V1__ChangeMachineRequest request;
     Lockstep__V1__ChangeMachineResponse *response; /* the newest */
     const char *map;       /* what happens to a managed machine's map, as a word for scripts; NULL = not known */
+    uint32_t shard;        /* of an upgrade of all shards, that is asked now; otherwise 0 */
     bool may_have_changed; /* a leader has begun the action */
     uint64_t began_ns, progress_ns;
     char progress[512]; /* the line that was shown last */
@@ -172,7 +174,7 @@ static int action_repeat(struct action *a)
         } else if (a->response->done) {
             return EXIT_OK;
         } else {
-            a->may_have_changed = true;
+            a->may_have_changed = !a->request.dry_run;
             action_progress(a, a->response->text[0] != 0 ? a->response->text : "waiting for the leader");
             usleep(ASK_AGAIN_US);
         }
@@ -197,13 +199,16 @@ static void action_print_result(const struct action *a)
     else
         snprintf(text, sizeof text, "%s", r->text);
     if (!a->cli->json) {
+        if (a->shard != 0) printf("shard %" PRIu32 ": ", a->shard);
         puts(text);
+        fflush(stdout);
         return;
     }
     bool has_file = a->plugin.file.bytes != NULL, is_try = a->request.action == ACTION(TRY);
-    output_print(OUTPUT(MachineStep, .step = "done", .text = text, .version = has_file ? a->plugin.version : NULL,
-                        .sha256 = has_file ? id.text : NULL, .map = a->map, .node = is_try ? a->node->node : NULL,
-                        .commands = r->commands, .differences = r->differences));
+    output_print(OUTPUT(MachineStep, .step = a->request.dry_run ? "dry_run" : "done", .shard = a->shard, .text = text,
+                        .version = has_file ? a->plugin.version : NULL, .sha256 = has_file ? id.text : NULL,
+                        .map = a->map, .node = is_try ? a->node->node : NULL, .commands = r->commands,
+                        .differences = r->differences));
 }
 
 static bool action_needs_deploy(const struct action *a)
@@ -227,6 +232,15 @@ static int action_connect(struct action *a)
     if (a->node != NULL && a->node->active != NULL && a->node->configured != NULL) return EXIT_OK;
     if (a->node != NULL) admin_failure_set(&failure, LOCKSTEP_EPROTO, NULL);
     return admin_fail(a->cli, &failure);
+}
+
+static int action_connect_as_user(struct action *a)
+{
+    a->user = geteuid();
+    int code = action_connect(a);
+    if (code != EXIT_OK || a->user != 0 || a->node->may_change || !action_needs_deploy(a)) return code;
+    a->user = a->node->user_id; /* root may use every node's socket, but must not believe every socket */
+    return action_connect(a);
 }
 
 /* Whether a follower of the same cluster runs at this address and takes our code. If so, it replaces a->node. */
@@ -330,12 +344,7 @@ static int action_prepare(struct action *a, const char *word)
             return cli_fail(cli, EXIT_USAGE, cli->command->name, "", "%s", failure.text);
         a->request.sha256 = (ProtobufCBinaryData){sizeof a->plugin.file.id.sha256, a->plugin.file.id.sha256};
     }
-    a->user = geteuid();
-    int code = action_connect(a);
-    if (code == EXIT_OK && a->user == 0 && !a->node->may_change && action_needs_deploy(a)) {
-        a->user = a->node->user_id; /* root may use every node's socket, but must not believe every socket */
-        code = action_connect(a);
-    }
+    int code = action_connect_as_user(a);
     if (code != EXIT_OK) return code;
     if (path != NULL && strcmp(a->plugin.name, a->node->machine) != 0)
         return cli_fail(cli, EXIT_REFUSED, cli->command->name, "check the file and --to",
@@ -351,19 +360,55 @@ static int action_prepare(struct action *a, const char *word)
     return is_id ? action_find_version(a, word) : EXIT_OK;
 }
 
+static int action_perform(struct action *a)
+{
+    action_begin_attempt(a);
+    int code = a->request.action == ACTION(STORE) ? action_store(a) : action_repeat(a);
+    if (code == EXIT_OK) action_print_result(a);
+    return code;
+}
+
+/* No shard switches before all shards have passed their dry runs. A shard that has the version already passes at once, so the command can be repeated. */
+static int upgrade_shards(struct action *a, const struct shard_map *map)
+{
+    const struct cli *given = a->cli;
+    struct cli cli = *given;
+    int code = EXIT_OK;
+    a->cli = &cli;
+    for (uint32_t step = 0; code == EXIT_OK && step < 2 * map->last; step++) {
+        const struct shard *shard = &map->shards[a->shard = step % map->last + 1];
+        if (!shard_map_has(map, a->shard)) continue;
+        cli.to = shard->endpoints;
+        a->request.dry_run = step < map->last;
+        a->request.confirmed = a->may_have_changed = false;
+        code = action_connect_as_user(a);
+        if (code == EXIT_OK && shard->cluster_id != 0 && shard->cluster_id != a->node->cluster_id)
+            code = cli_fail(&cli, EXIT_REFUSED, cli.command->name, "see 'lockstep shard list'",
+                            "another cluster is at %s", cli.to);
+        if (code == EXIT_OK) code = action_perform(a);
+    }
+    if (code != EXIT_OK)
+        fprintf(stderr, "  this concerns shard %" PRIu32 "; %s\n", a->shard,
+                a->request.dry_run ? "no shard has switched"
+                                   : "the shards before it have switched, so repeat the command, or go back");
+    a->cli = given;
+    return code;
+}
+
 /* path: the version's file or id, or NULL. position: for SKIP. */
 static int action_run(const struct cli *cli, Lockstep__V1__MachineAction kind, const char *path, uint64_t position)
 {
     struct action a = {.cli = cli, .request = LOCKSTEP__V1__CHANGE_MACHINE_REQUEST__INIT};
+    const bool is_upgrade = kind == ACTION(UPGRADE) || kind == ACTION(CONFIGURED);
+    const struct shard_map *map = NULL;
     a.request.action = kind;
     a.request.position = position;
     a.request.follow = kind == ACTION(TRY) && cli->values[FOLLOW] != NULL;
     int code = action_prepare(&a, path);
     if (a.request.follow) signal(SIGINT, follow_on_signal);
-    if (kind == ACTION(UPGRADE) || kind == ACTION(CONFIGURED)) signal(SIGINT, upgrade_on_signal);
-    action_begin_attempt(&a);
-    if (code == EXIT_OK) code = kind == ACTION(STORE) ? action_store(&a) : action_repeat(&a);
-    if (code == EXIT_OK) action_print_result(&a);
+    if (is_upgrade) signal(SIGINT, upgrade_on_signal);
+    if (code == EXIT_OK && is_upgrade && cli->shard == 0) code = group_client_find_shards(cli, a.client, &map);
+    if (code == EXIT_OK) code = map != NULL && map->last != 0 ? upgrade_shards(&a, map) : action_perform(&a);
     admin_free(a.response);
     admin_free(a.node);
     lockstep_client_close(a.client);
@@ -502,6 +547,7 @@ const struct command command_machine_try = {
                "\n"
                "  lockstep machine try ./bank-2.so\n",
     .talks = true,
+    .takes_shard = true,
     .timeout = "no limit while the cluster answers",
     .flags = try_flags,
     .variant = ACTION(TRY),
@@ -518,6 +564,8 @@ const struct command command_machine_upgrade = {
         "To roll back, name the older file, or its SHA-256 from 'lockstep machine versions'. That works even "
         "if the active version crashes on new commands. If the new file's runtime writes snapshots that the "
         "active file cannot read, the upgrade needs a confirmation.\n"
+        "With shards, all make their dry runs first, and then one after the other switches. Repeat the command if it "
+        "is interrupted.\n"
         "With a FILE, the diagnostics of 'lockstep machine check' are shown as warnings; they do not stop the "
         "upgrade. For a managed machine, a line says whether convert() runs; -o json has it as \"map\": converted, "
         "same_version or no_convert. At a terminal, no_convert needs a confirmation.\n" DETAILS_DEPLOY
@@ -526,6 +574,7 @@ const struct command command_machine_upgrade = {
         "  lockstep machine upgrade ./bank-2.so\n"
         "  lockstep machine upgrade --configured     # after a new package or image\n",
     .talks = true,
+    .takes_shard = true,
     .timeout = "no limit while the cluster answers",
     .flags = upgrade_flags,
     .run = machine_upgrade_run,
@@ -539,6 +588,7 @@ const struct command command_machine_store = {
                "with that node as --to, before 'lockstep machine upgrade'. The active version does not "
                "change.\n" DETAILS_DEPLOY "A node removes a file that has not been needed for an hour.\n",
     .talks = true,
+    .takes_shard = true,
     .timeout = "no limit while the cluster answers",
     .variant = ACTION(STORE),
     .run = machine_action_run,
@@ -550,6 +600,7 @@ const struct command command_machine_versions = {
     .details = "A version is named by the SHA-256 of its file. The log decides which version is active. A restart with "
                "another file changes nothing until 'lockstep machine upgrade --configured'.\n",
     .talks = true,
+    .takes_shard = true,
     .run = machine_versions_run,
 };
 
@@ -563,6 +614,7 @@ const struct command command_machine_skip = {
                "allows skipping every other failing command that is already in the log.\n"
                "Better, if possible: upgrade to a fixed version.\n" DETAILS_LEADER,
     .talks = true,
+    .takes_shard = true,
     .timeout = "no limit while the cluster answers",
     .flags = skip_flags,
     .run = machine_skip_run,
@@ -576,6 +628,7 @@ const struct command command_cluster_finalize_upgrade = {
         "This command raises the level, which cannot be undone.\n"
         "It is refused unless every member answers and reads the new level.\n" DETAILS_LEADER,
     .talks = true,
+    .takes_shard = true,
     .timeout = "no limit while the cluster answers",
     .variant = ACTION(FINALIZE_UPGRADE),
     .run = machine_action_run,

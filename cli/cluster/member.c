@@ -233,6 +233,7 @@ const struct command command_member_add = {
                "The leader connects to the node, and changes nothing unless cluster, versions, machine and "
                "durability match.\n" DETAILS_ENDS,
     .talks = true,
+    .takes_shard = true,
     .timeout = "60s",
     .flags = add_flags,
     .variant = CHANGE(ADD),
@@ -245,6 +246,7 @@ const struct command command_member_promote = {
     .text = "promote a learner to a voter once it has caught up",
     .details = DETAILS_ENDS,
     .talks = true,
+    .takes_shard = true,
     .timeout = "60s",
     .variant = CHANGE(PROMOTE),
     .run = member_command_run,
@@ -258,6 +260,7 @@ const struct command command_member_remove = {
                "--force. A removal that would lose the quorum is always refused. The member's data directory cannot "
                "be used again.\n" DETAILS_ENDS,
     .talks = true,
+    .takes_shard = true,
     .timeout = "60s",
     .flags = remove_flags,
     .variant = CHANGE(REMOVE),
@@ -273,6 +276,7 @@ const struct command command_member_replace = {
                "The new node catches up as a learner, and then replaces the old member by joint consensus, so the "
                "number of voters never drops.\n" DETAILS_ENDS,
     .talks = true,
+    .takes_shard = true,
     .timeout = "60s",
     .flags = replace_flags,
     .variant = CHANGE(REPLACE),
@@ -289,6 +293,7 @@ const struct command command_member_move = {
                "Move one member at a time, or write the new addresses into all files first: without a majority "
                "nothing can be changed.\n" DETAILS_ENDS,
     .talks = true,
+    .takes_shard = true,
     .timeout = "60s",
     .flags = move_flags,
     .variant = CHANGE(MOVE),

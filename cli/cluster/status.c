@@ -6,9 +6,11 @@
 #include <inttypes.h>
 #include <stdarg.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/text.h"
 #include "cli/common/prose.h"
+#include "statemachine/runtime.h"
 
 enum { STATUS_TEXT_BYTES = 1024, STATUS_INDENT = 3 };
 enum { WIDE, CLIENTS }; /* the flags of `status` */
@@ -193,12 +195,13 @@ static bool status_problems_are_alike(const Lockstep__V1__Problem *a, const Lock
 }
 
 /* Problems that differ only in their facts share a heading and their advice. */
-static void status_print_problems(const Lockstep__V1__OverviewResponse *overview)
+static void status_print_problems(const Lockstep__V1__OverviewResponse *overview, const char *prefix)
 {
     Lockstep__V1__Problem *const *problems = overview->problems;
     for (size_t i = 0; i < overview->n_problems;) {
         const Lockstep__V1__Problem *first = problems[i];
-        printf("\n%.32s, for %s:\n", first->code, text_about_duration(overview->time_ms - first->since_ms).text);
+        printf("\n%s%.32s, for %s:\n", prefix, first->code,
+               text_about_duration(overview->time_ms - first->since_ms).text);
         for (; i < overview->n_problems && status_problems_are_alike(first, problems[i]); i++)
             prose_print_beside("", STATUS_INDENT, problems[i]->text);
         if (first->advice[0] != 0) prose_print_beside("", STATUS_INDENT, first->advice);
@@ -253,8 +256,124 @@ static int status_exit(const Lockstep__V1__OverviewResponse *overview)
     return overview->cluster->leader[0] != 0 ? EXIT_OK : EXIT_NOT_READY;
 }
 
+/* --- all shards --- */
+
+/* Returns NULL, with the reason in `why`, unless the mapped shard answers. */
+static Lockstep__V1__OverviewResponse *status_ask_shard(const struct cli *cli, const Lockstep__V1__MappedShard *shard,
+                                                        char *why, size_t capacity)
+{
+    struct lockstep_client *client;
+    struct admin_failure failure;
+    if (cli_open_client(shard->endpoints, cli->timeout_ms, &client, why, capacity) != 0) return NULL;
+    Lockstep__V1__OverviewResponse *overview = status_ask(cli, client, &failure);
+    lockstep_client_close(client);
+    const Lockstep__V1__Application *application = overview != NULL ? overview->application : NULL;
+    if (application != NULL && application->shard != NULL && application->shard->number == shard->number)
+        return overview;
+    snprintf(why, capacity, "%.900s",
+             overview != NULL ? "its machine has not started, or another cluster answers" : failure.text);
+    admin_free(overview);
+    return NULL;
+}
+
+/* The worst problem comes first. */
+static bool status_has_trouble(const Lockstep__V1__OverviewResponse *overview)
+{
+    return overview == NULL || (overview->n_problems > 0 && strcmp(overview->problems[0]->level, "info") != 0);
+}
+
+/* all  in the order of own->map; NULL = the shard has not answered */
+static void status_print_shards_together(const Lockstep__V1__OverviewResponse *asked,
+                                         Lockstep__V1__OverviewResponse *const *all, bool is_wide)
+{
+    static struct table table;
+    const Lockstep__V1__Shard *own = asked->application->shard;
+    size_t troubled = 0;
+    uint64_t backup_age_ms = 0; /* of the oldest; UINT64_MAX = a shard has none */
+    bool versions_differ = false;
+    for (size_t i = 0; i < own->n_map; i++) {
+        troubled += status_has_trouble(all[i]);
+        if (all[i] != NULL)
+            backup_age_ms = MAX(backup_age_ms, all[i]->cluster->backup_ms != 0
+                                                   ? all[i]->time_ms - MIN(all[i]->time_ms, all[i]->cluster->backup_ms)
+                                                   : UINT64_MAX);
+        versions_differ |=
+            all[i] != NULL && strcmp(all[i]->cluster->machine_sha256, asked->cluster->machine_sha256) != 0;
+    }
+    char trouble[64] = "working normally";
+    if (versions_differ) strcpy(trouble, "with different versions");
+    if (troubled > 0) snprintf(trouble, sizeof trouble, "%zu with problems", troubled);
+    status_say("%s: %" PRIu32 " shard%s, %s", asked->cluster->machine, own->shards, own->shards == 1 ? "" : "s",
+               trouble);
+    if (versions_differ)
+        status_say(
+            "The shards run different versions of the machine. 'lockstep machine upgrade' gives all of them the same.");
+    if (backup_age_ms == UINT64_MAX)
+        status_say("No backup of all shards is known.");
+    else
+        status_say("The newest backup is %s old.", text_about_duration(backup_age_ms).text);
+    for (size_t i = 0; i < own->n_map; i++) {
+        if (i % (TABLE_ROWS_MAX - 1) == 0) table_begin(&table, " |SHARD|BUCKETS|LEADER|VERSION|QUOTA USED|HEALTH");
+        table_row(&table);
+        table_cell(&table, "%s", status_has_trouble(all[i]) ? "!" : " ");
+        table_cell(&table, "%" PRIu32, own->map[i]->number);
+        if (all[i] != NULL) {
+            const Lockstep__V1__Application *application = all[i]->application;
+            table_cell(&table, "%s", text_write_count(application->shard->buckets).text);
+            table_cell(&table, "%s", all[i]->cluster->leader);
+            table_cell(&table, "%s (%.12s)", all[i]->cluster->machine_version, all[i]->cluster->machine_sha256);
+            table_cell(&table, "%.0f%%", 100 * (double)application->bytes / (double)MAX(application->quota_bytes, 1));
+            table_cell(&table, "%s", all[i]->health->text);
+        }
+        if (table.rows < TABLE_ROWS_MAX && i + 1 < own->n_map) continue;
+        putchar('\n');
+        table_print(&table, stdout);
+    }
+    if (own->n_map < own->shards)
+        status_say("'lockstep shard list' has the further shards, which are not counted here.");
+    status_print_sum(asked, all, own->n_map, is_wide);
+    for (size_t i = 0; i < own->n_map; i++) {
+        char prefix[32];
+        snprintf(prefix, sizeof prefix, "shard %" PRIu32 ": ", own->map[i]->number);
+        if (all[i] != NULL) status_print_problems(all[i], prefix);
+    }
+    putchar('\n');
+    status_say("'lockstep status --shard N' shows the nodes of a shard.");
+}
+
+static int status_show_shards(const struct cli *cli, const Lockstep__V1__OverviewResponse *asked)
+{
+    static char reasons[APPLICATION_SHARDS_MAX][STATUS_TEXT_BYTES];
+    Lockstep__V1__OverviewResponse *all[APPLICATION_SHARDS_MAX];
+    const Lockstep__V1__Shard *own = asked->application->shard;
+    int code = EXIT_OK;
+    for (size_t i = 0; i < own->n_map; i++) {
+        all[i] = status_ask_shard(cli, own->map[i], reasons[i], sizeof reasons[i]);
+        code = MAX(code, all[i] != NULL ? status_exit(all[i]) : EXIT_NOT_READY);
+        if (cli->json && all[i] != NULL) output_print(all[i]);
+    }
+    if (!cli->json) status_print_shards_together(asked, all, cli->values[WIDE] != NULL);
+    fflush(stdout);
+    for (size_t i = 0; i < own->n_map; i++) {
+        char what[32];
+        snprintf(what, sizeof what, "shard %" PRIu32, own->map[i]->number);
+        if (all[i] == NULL) cli_complain(what, reasons[i], NULL);
+        admin_free(all[i]);
+    }
+    return code;
+}
+
+/* SH14: the map of a fenced shard may name the shards from which it was copied. */
+static bool status_means_all_shards(const struct cli *cli, const Lockstep__V1__OverviewResponse *overview)
+{
+    const Lockstep__V1__Shard *own = overview->application != NULL ? overview->application->shard : NULL;
+    return own != NULL && own->n_map <= APPLICATION_SHARDS_MAX && cli->shard == 0 && cli->values[CLIENTS] == NULL &&
+           strcmp(own->mode, "fenced") != 0 && strcmp(own->mode, "removed") != 0;
+}
+
 static int status_show(const struct cli *cli, const Lockstep__V1__OverviewResponse *overview)
 {
+    if (status_means_all_shards(cli, overview)) return status_show_shards(cli, overview);
     int code = status_exit(overview);
     if (cli->json) {
         output_print(overview);
@@ -274,7 +393,7 @@ static int status_show(const struct cli *cli, const Lockstep__V1__OverviewRespon
         status_print_positions(overview, stdout);
     }
     status_print_application(overview, is_wide);
-    status_print_problems(overview);
+    status_print_problems(overview, "");
     status_print_notes(overview);
     fflush(stdout);
     if (code == EXIT_DIVERGED)
@@ -296,8 +415,10 @@ const struct command command_status = {
     .details = "Asks one node, which answers for all members; its figures for the other members are up to a second "
                "old. * marks the leader. 'lockstep explain CODE' says more about a problem. -o json prints the "
                "object of /status.json.\n"
+               "With shards, asks one node of each shard; -o json then prints a line for each.\n"
                "Exit: 3 without a leader, 7 if states differ; other problems do not change the exit code.\n",
     .talks = true,
+    .takes_shard = true,
     .timeout = "2s",
     .flags = status_flags,
     .run = status_run,
@@ -334,6 +455,7 @@ const struct command command_member_list = {
     .text = "list the members with their ids, addresses and roles",
     .details = "Any node answers, even without a leader.\n",
     .talks = true,
+    .takes_shard = true,
     .timeout = "2s",
     .run = member_list_run,
 };

@@ -17,5 +17,8 @@ Lockstep__V1__OverviewResponse *status_ask(const struct cli *cli, struct lockste
 void status_print_positions(const Lockstep__V1__OverviewResponse *overview, FILE *to);
 /* Print shards, quota, keys, entities and queues, if the machine has them. */
 void status_print_application(const Lockstep__V1__OverviewResponse *overview, bool is_wide);
+/* The same for the sum of these shards, of which some may be NULL. asked  tells the time */
+void status_print_sum(const Lockstep__V1__OverviewResponse *asked, Lockstep__V1__OverviewResponse *const *shards,
+                      size_t count, bool is_wide);
 
 #endif

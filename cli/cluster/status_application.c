@@ -7,6 +7,7 @@
 #include "base/text.h"
 #include "cli/common/prose.h"
 #include "cli/cluster/status.h"
+#include "statemachine/runtime.h"
 
 enum { ROWS_SHOWN = 10 }; /* of shards, of types, and of queues, without --wide */
 
@@ -88,7 +89,7 @@ static void status_print_shards(const Lockstep__V1__Shard *shard, bool is_wide)
     if (shard->outbox_messages > 0)
         text_append(text, sizeof text, " Messages for other shards: %s.",
                     text_write_count(shard->outbox_messages).text);
-    text_append(text, sizeof text, " For the health of all shards, run 'lockstep shard list'.");
+    text_append(text, sizeof text, " For the load of all shards, run 'lockstep shard list'.");
     putchar('\n');
     prose_print_beside("", 0, text);
     printf("\n   SHARD  BUCKETS  ENDPOINTS\n");
@@ -109,4 +110,61 @@ void status_print_application(const Lockstep__V1__OverviewResponse *overview, bo
     prose_print_beside("", 0, status_usage(overview->application));
     status_print_types(overview->application, is_wide);
     status_print_queues(overview, is_wide);
+}
+
+/* --- the sum of shards. The first type or queue with a name takes the figures of the others. --- */
+
+static void status_add_type(Lockstep__V1__Application *sum, Lockstep__V1__EntityType *type)
+{
+    Lockstep__V1__EntityType **found = sum->types, **end = found + sum->n_types;
+    while (found < end && strcmp((*found)->name, type->name) != 0) found++;
+    if (found == end) {
+        if (sum->n_types < LOCKSTEP_TYPES_MAX) sum->types[sum->n_types++] = type;
+        return;
+    }
+    (*found)->entities += type->entities;
+    (*found)->stopped += type->stopped;
+    for (size_t i = 0; i < (*found)->n_phases; i++)
+        for (size_t k = 0; k < type->n_phases; k++)
+            if (strcmp((*found)->phases[i]->name, type->phases[k]->name) == 0)
+                (*found)->phases[i]->entities += type->phases[k]->entities;
+}
+
+static void status_add_queue(Lockstep__V1__Application *sum, Lockstep__V1__JobQueue *queue)
+{
+    Lockstep__V1__JobQueue **found = sum->queues, **end = found + sum->n_queues;
+    while (found < end && strcmp((*found)->name, queue->name) != 0) found++;
+    if (found == end) {
+        if (sum->n_queues < APPLICATION_QUEUES_MAX) sum->queues[sum->n_queues++] = queue;
+        sum->queues_left_out += found == sum->queues + sum->n_queues;
+        return;
+    }
+    if (queue->jobs > 0 && ((*found)->jobs == 0 || queue->oldest_ms < (*found)->oldest_ms))
+        (*found)->oldest_ms = queue->oldest_ms;
+    (*found)->jobs += queue->jobs;
+    (*found)->waiting += queue->waiting;
+    (*found)->failed += queue->failed;
+    (*found)->stuck |= queue->stuck;
+}
+
+void status_print_sum(const Lockstep__V1__OverviewResponse *asked, Lockstep__V1__OverviewResponse *const *shards,
+                      size_t count, bool is_wide)
+{
+    Lockstep__V1__EntityType *types[LOCKSTEP_TYPES_MAX];
+    Lockstep__V1__JobQueue *queues[APPLICATION_QUEUES_MAX];
+    Lockstep__V1__Application sum = {.types = types, .queues = queues};
+    Lockstep__V1__OverviewResponse whole = {.time_ms = asked->time_ms, .application = &sum};
+    for (size_t i = 0; i < count; i++) {
+        if (shards[i] == NULL) continue;
+        const Lockstep__V1__Application *application = shards[i]->application;
+        whole.time_ms = MAX(whole.time_ms, shards[i]->time_ms);
+        sum.bytes += application->bytes;
+        sum.quota_bytes += application->quota_bytes;
+        sum.dead_letters += application->dead_letters;
+        sum.waiting_messages += application->waiting_messages;
+        sum.queues_left_out += application->queues_left_out;
+        for (size_t k = 0; k < application->n_types; k++) status_add_type(&sum, application->types[k]);
+        for (size_t k = 0; k < application->n_queues; k++) status_add_queue(&sum, application->queues[k]);
+    }
+    status_print_application(&whole, is_wide);
 }

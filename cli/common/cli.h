@@ -45,6 +45,7 @@ struct cli {
     bool json;                         /* -o json */
     bool terminal;                     /* standard output is a terminal */
     const char *to;                    /* NULL = not given */
+    uint32_t shard;                    /* --shard, whose endpoints are in `to` when the command runs; 0 = not given */
     uint32_t timeout_ms;               /* 0 = not given */
     bool no_session;                   /* the client opens no session and never repeats a command */
     const char *values[CLI_FLAGS_MAX]; /* in the order of command->flags; "" = a flag without a value was given */
@@ -62,6 +63,7 @@ struct command {
     const char *details;          /* NULL, or paragraphs for `help NAME` (prose.h), ending in a newline */
     bool talks;                   /* takes --to, --timeout and cli_tls_flags */
     bool reads_from;              /* with `talks`: the members are named by --from, and not by --to */
+    bool takes_shard;             /* with `talks`: takes --shard */
     bool is_helper;               /* other programs run the command, so lists for people leave it out */
     bool overrides;               /* takes --TABLE.KEY VALUE */
     const char *timeout;          /* the default of --timeout, for help; NULL = 10s */
@@ -110,9 +112,8 @@ struct command {
     X(command_shard_list)                                                                                              \
     X(command_shard_add)                                                                                               \
     X(command_shard_rebalance)                                                                                         \
+    X(command_shard_move)                                                                                              \
     X(command_shard_remove)                                                                                            \
-    X(command_shard_pause)                                                                                             \
-    X(command_shard_resume)                                                                                            \
     X(command_shard_rejoin)                                                                                            \
     X(command_shard_relay)                                                                                             \
     X(command_cluster_init)                                                                                            \

@@ -150,10 +150,11 @@ static const struct refusal_text {
     {"1015", "another shard has the entity", "The entity's bucket is in another shard, or is moving. Nothing was done.",
      "Send the request to the shard that the error names. The services Entities and Jobs, the client libraries and "
      "this program do that by themselves."},
-    {"1016", "the shard is fenced or paused",
-     "The shard was restored or recovered, and serves no entity. During a pause, a move is refused in the same way. "
+    {"1016", "the shard is fenced or rejoining",
+     "The shard was restored, recovered or left out, and serves no entity. During a rejoin, a move is refused in the "
+     "same way. "
      "Nothing was done.",
-     "Run 'lockstep shard rejoin' for a fenced shard, or 'lockstep shard resume' to end a pause."},
+     "Run 'lockstep shard rejoin', also if an earlier run was interrupted."},
     {"1017", "the machine has no such method",
      "This kind of machine does not take the request: a machine of entities takes no plain bytes, and other machines "
      "have no entities or jobs.",

@@ -12,6 +12,7 @@
 
 #include "base/text.h"
 #include "cli/data/backup_client.h"
+#include "cli/data/backup_points.h"
 #include "cli/data/backup_replay.h"
 #include "cli/kit/child_process.h"
 #include "cli/data/offline.h"
@@ -61,7 +62,7 @@ static void backup_summary_show(const char *file, const struct backup_summary *s
 
 /* --- create ----------------------------------------------------------------------------------------------------------- */
 
-enum { CREATE_TO, CREATE_STALE, CREATE_JOURNAL };
+enum { CREATE_TO, CREATE_STALE, CREATE_ALONE, CREATE_JOURNAL };
 
 static int create_offline(const struct cli *cli, const struct backup_target *target, struct backup_summary *ret)
 {
@@ -79,7 +80,8 @@ static int create_online(const struct cli *cli, const struct backup_target *targ
 {
     struct backup_link link;
     char why[BACKUP_WHY_BYTES];
-    int code = backup_link_open(&link, cli, isatty(STDERR_FILENO));
+    backup_link_prepare(&link, cli, isatty(STDERR_FILENO));
+    int code = cli_connect(cli, &link.client);
     if (code != EXIT_OK) return code;
     struct backup_fetch fetch = {.client = &link.face, .why = why, .why_capacity = sizeof why};
     int rc = backup_fetch_create(&fetch, cli->values[CREATE_STALE] != NULL, target, ret);
@@ -115,6 +117,15 @@ static int create_run(struct cli *cli)
         return cli_fail(cli, EXIT_USAGE, what,
                         "name the members with --from; for such a file, write ./ before its name",
                         "--to names the backup's file, but '%.60s' looks like an address", path);
+    bool has_shards = false;
+    int code = is_offline || cli->values[CREATE_STALE] != NULL || cli->values[CREATE_ALONE] != NULL
+                   ? EXIT_OK
+                   : backup_ask_for_shards(cli, &has_shards);
+    if (code != EXIT_OK) return code;
+    if (has_shards && strcmp(path, "-") == 0)
+        return cli_fail(cli, EXIT_USAGE, what, "name a new folder",
+                        "the backup of shards is a folder, and cannot go to standard output");
+    if (has_shards) return backup_create_of_shards(cli, path);
     struct backup_target target = {disk_posix(), path, NULL};
     if (strcmp(path, "-") == 0) {
         if (cli->terminal)
@@ -131,7 +142,7 @@ static int create_run(struct cli *cli)
         signal(SIGINT, create_on_signal);
         signal(SIGTERM, create_on_signal);
     }
-    int code = (is_offline ? create_offline : create_online)(cli, &target, &summary);
+    code = (is_offline ? create_offline : create_online)(cli, &target, &summary);
     if (target.stream != NULL && fclose(target.stream) != 0 && code == EXIT_OK)
         code = cli_fail(cli, EXIT_FAILED, what, "check the disk", "standard output cannot be written: %s",
                         strerror(errno));
@@ -146,6 +157,8 @@ static int create_run(struct cli *cli)
 /* --- the backup that a command reads ------------------------------------------------------------------------------------ */
 
 #define UNTIL_FLAG "until", "POSITION|TIME", "the last command to keep; a time is written as 2031-05-17T09:30:00Z"
+#define SHARD_FLAG "shard", "N", "of a backup with shards: only this shard's part of the restore point"
+#define ALONE_FLAG "alone", NULL, "with --shard: take all that the backup has of that shard, and no restore point"
 
 static int backup_until_read(const struct cli *cli, int flag, struct backup_until *ret)
 {
@@ -186,11 +199,58 @@ static const char *backup_input_path(const struct cli *cli)
     return NULL;
 }
 
-static int backup_open_input(const struct cli *cli, const char *path, struct backup_until until,
-                             struct backup_plan *plan, char why[BACKUP_WHY_BYTES])
+/* The backups of single clusters that a command reads: one, or those of a restore point. */
+struct backup_input {
+    struct backup_point chosen;
+    const char *path;
+    struct archive_path part; /* this member and the next three: as backup_input_select() has set them */
+    struct archive_path all;  /* the folder with all incarnations of that shard */
+    const char *name;         /* for people */
+    struct backup_until until;
+    uint64_t first, count; /* in chosen.point.shards */
+};
+
+/* flags  the place of --until, after which come --shard and --alone */
+static int backup_input_open(const struct cli *cli, int flags, struct backup_input *in)
 {
-    int rc = backup_plan_open(plan, disk_posix(), path, until, why, BACKUP_WHY_BYTES);
-    if (rc != 0 && path != cli->words[0] && strncmp(why, path, strlen(path)) == 0) {
+    const struct restore_point *point = &in->chosen.point;
+    const bool is_alone = cli->values[flags + 2] != NULL;
+    uint64_t shard = 0;
+    if (backup_until_read(cli, flags, &in->until) != EXIT_OK ||
+        cli_number(cli, flags + 1, 1, SHARDS_MAX, &shard) != EXIT_OK)
+        return EXIT_USAGE;
+    if (is_alone && shard == 0) return cli_fail(cli, EXIT_USAGE, "--alone", "give --shard N", "it needs a shard");
+    if ((in->path = backup_input_path(cli)) == NULL) return EXIT_FAILED;
+    in->all = in->part = points_shard_folder(in->path, is_alone ? (uint32_t)shard : 1);
+    in->name = is_alone ? in->part.text : cli->words[0];
+    in->count = 1;
+    int code = is_alone ? EXIT_OK : backup_point_choose(cli, in->path, in->until, &in->chosen);
+    if (code != EXIT_OK || is_alone || (point->count == 0 && shard <= 1)) return code;
+    if (point->count != 0) backup_point_show(cli, in->path, point, in->chosen.ends);
+    if (shard == 0) in->count = point->count;
+    while (shard != 0 && in->first < point->count && point->shards[in->first].number != shard) in->first++;
+    if (in->first < point->count) return EXIT_OK;
+    return cli_fail(cli, EXIT_REFUSED, cli->command->name,
+                    "that shard was added later or removed before, so keep its nodes stopped",
+                    "%s has no shard %" PRIu64 " at that point", cli->words[0], shard);
+}
+
+static void backup_input_select(struct backup_input *in, uint64_t nth)
+{
+    const struct point_shard *shard = &in->chosen.point.shards[in->first + nth];
+    if (in->chosen.point.count == 0) return;
+    in->part = backup_point_archive(in->path, shard);
+    in->all = points_shard_folder(in->path, shard->number);
+    in->name = in->part.text;
+    in->until = (struct backup_until){BACKUP_UNTIL_POSITION, shard->position};
+}
+
+static int backup_input_plan(const struct cli *cli, const struct backup_input *in, struct backup_plan *plan,
+                             char why[BACKUP_WHY_BYTES])
+{
+    const char *path = in->part.text;
+    int rc = backup_plan_open(plan, disk_posix(), path, in->until, why, BACKUP_WHY_BYTES);
+    if (rc != 0 && in->path != cli->words[0] && strncmp(why, path, strlen(path)) == 0) {
         char rest[BACKUP_WHY_BYTES];
         snprintf(rest, sizeof rest, "%s", why + strlen(path));
         (void)text_fail(rc, why, BACKUP_WHY_BYTES, "standard input%s", rest);
@@ -203,7 +263,7 @@ static int backup_open_input(const struct cli *cli, const char *path, struct bac
 
 /* --- verify ----------------------------------------------------------------------------------------------------------- */
 
-enum { VERIFY_RESTORE, VERIFY_CALL_TIMEOUT, VERIFY_UNTIL, VERIFY_LIST };
+enum { VERIFY_RESTORE, VERIFY_CALL_TIMEOUT, VERIFY_UNTIL, VERIFY_SHARD, VERIFY_ALONE, VERIFY_LIST };
 
 static void backup_replay_show(Output__Backup *output, const struct backup_head *head,
                                const struct backup_replay *replay)
@@ -242,24 +302,15 @@ static int backup_verify_folders(const char *path, char why[BACKUP_WHY_BYTES])
     return rc;
 }
 
-static int backup_verify_run(struct cli *cli)
+static int backup_verify_part(const struct cli *cli, const struct backup_input *in, uint64_t call_timeout_ns)
 {
     static struct backup_plan plan;
-    char why[BACKUP_WHY_BYTES];
-    const bool restores = cli->values[VERIFY_RESTORE] != NULL, lists = cli->values[VERIFY_LIST] != NULL;
-    if (lists && (restores || cli->values[VERIFY_UNTIL] != NULL))
-        return cli_fail(cli, EXIT_USAGE, "--list", "omit it", "it checks nothing, so it takes no --restore or --until");
-    if (lists) return backup_list_run(cli);
     struct backup_replay replay;
-    struct backup_until until;
-    uint64_t call_timeout_ns = LOCKSTEP_SECONDS(30);
-    if (cli_duration(cli, VERIFY_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX, &call_timeout_ns) != EXIT_OK ||
-        backup_until_read(cli, VERIFY_UNTIL, &until) != EXIT_OK)
-        return EXIT_USAGE;
-    const char *path = cli->words[0], *input = backup_input_path(cli);
-    if (input == NULL) return EXIT_FAILED;
-    int rc = backup_open_input(cli, input, until, &plan, why);
-    if (rc == 0 && plan.is_folder && until.kind == BACKUP_UNTIL_END) rc = backup_verify_folders(path, why);
+    char why[BACKUP_WHY_BYTES];
+    const bool restores = cli->values[VERIFY_RESTORE] != NULL, is_whole = cli->values[VERIFY_UNTIL] == NULL;
+    const char *path = in->name;
+    int rc = backup_input_plan(cli, in, &plan, why);
+    if (rc == 0 && plan.is_folder && is_whole) rc = backup_verify_folders(in->all.text, why);
     if (rc == 0 && restores) rc = backup_replay(&plan, call_timeout_ns, &replay, why, sizeof why);
     backup_plan_close(&plan);
     if (rc != 0) {
@@ -271,8 +322,7 @@ static int backup_verify_run(struct cli *cli)
     const char *name = plan.is_folder ? plan.archive.folder.text : path;
     Output__Backup *output = cli->json ? output_backup(name, &plan.summary) : NULL;
     if (!cli->json) backup_summary_show(name, &plan.summary);
-    if (!cli->json)
-        printf("intact    every byte %swas checked\n", until.kind != BACKUP_UNTIL_END ? "that is needed " : "");
+    if (!cli->json) printf("intact    every byte %swas checked\n", is_whole ? "" : "that is needed ");
     if (restores)
         backup_replay_show(output, &plan.summary.head, &replay);
     else if (!cli->json)
@@ -281,30 +331,74 @@ static int backup_verify_run(struct cli *cli)
     return EXIT_OK;
 }
 
+static int backup_verify_run(struct cli *cli)
+{
+    static struct backup_input in; /* large */
+    uint64_t call_timeout_ns = LOCKSTEP_SECONDS(30);
+    if (cli->values[VERIFY_LIST] != NULL &&
+        (cli->values[VERIFY_RESTORE] != NULL || cli->values[VERIFY_UNTIL] != NULL || cli->values[VERIFY_SHARD] != NULL))
+        return cli_fail(cli, EXIT_USAGE, "--list", "omit it",
+                        "it checks nothing, so it takes no --restore, --until or --shard");
+    if (cli->values[VERIFY_LIST] != NULL) return backup_list_run(cli);
+    int code = cli_duration(cli, VERIFY_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX, &call_timeout_ns);
+    if (code == EXIT_OK) code = backup_input_open(cli, VERIFY_UNTIL, &in);
+    if (code == EXIT_OK && cli->values[VERIFY_UNTIL] == NULL) code = backup_points_verify(cli, in.path);
+    for (uint64_t i = 0; code == EXIT_OK && i < in.count; i++) {
+        backup_input_select(&in, i);
+        code = backup_verify_part(cli, &in, call_timeout_ns);
+    }
+    return code;
+}
+
 /* --- restore ---------------------------------------------------------------------------------------------------------- */
 
-enum { RESTORE_CONFIG, RESTORE_NODE, RESTORE_UNTIL };
+enum { RESTORE_CONFIG, RESTORE_NODE, RESTORE_UNTIL, RESTORE_SHARD, RESTORE_ALONE };
 
-static int restore_run(struct cli *cli)
+/* The nth item of a list with commas, or its last item. NULL stays NULL. */
+static const char *restore_item(const char *list, uint64_t nth, char ret[STORAGE_PATH_BYTES_MAX])
+{
+    if (list == NULL) return NULL;
+    for (; nth > 0 && strchr(list, ',') != NULL; nth--) list = strchr(list, ',') + 1;
+    snprintf(ret, STORAGE_PATH_BYTES_MAX, "%.*s", (int)strcspn(list, ","), list);
+    return ret;
+}
+
+/* Call this for each shard in turn. */
+static int restore_check_directory(const char *directory, uint64_t nth, char why[BACKUP_WHY_BYTES])
+{
+    static struct archive_path taken[SHARDS_MAX];
+    char identity[STORAGE_PATH_BYTES_MAX];
+    for (uint64_t i = 0; i < nth; i++)
+        if (strcmp(taken[i].text, directory) == 0)
+            return text_fail(LOCKSTEP_EEXIST, why, BACKUP_WHY_BYTES,
+                             "%s: is the directory of two shards; restore each on its host, with --shard", directory);
+    snprintf(taken[nth].text, sizeof taken[nth].text, "%s", directory);
+    if (storage_path(identity, directory, "identity") != 0 || access(identity, F_OK) != 0) return 0;
+    return text_fail(LOCKSTEP_EEXIST, why, BACKUP_WHY_BYTES, "%s: has the files of a node; move them away", directory);
+}
+
+/* only_checks  create nothing */
+static int restore_part(const struct cli *cli, const struct backup_input *in, uint64_t nth, bool only_checks)
 {
     static struct server_options server;
     static struct backup_plan plan;
     const struct backup_summary *summary = &plan.summary;
-    struct backup_until until;
     struct restore_options options;
     struct restore_result result;
-    const char *config = cli->values[RESTORE_CONFIG] != NULL ? cli->values[RESTORE_CONFIG] : "lockstep.toml";
-    char why[BACKUP_WHY_BYTES];
-    int code = backup_until_read(cli, RESTORE_UNTIL, &until);
-    if (code == EXIT_OK) code = offline_restore_options(cli, config, cli->values[RESTORE_NODE], &server, &options);
+    char why[BACKUP_WHY_BYTES], items[2][STORAGE_PATH_BYTES_MAX];
+    const char *config = cli->values[RESTORE_CONFIG] != NULL ? cli->values[RESTORE_CONFIG] : "lockstep.toml",
+               *node = cli->values[RESTORE_NODE];
+    if (in->count > 1) config = restore_item(config, nth, items[0]);
+    if (in->count > 1) node = restore_item(node, nth, items[1]);
+    int code = offline_restore_options(cli, config, node, &server, &options);
     if (code != EXIT_OK) return code;
-    const char *input = backup_input_path(cli);
-    if (input == NULL) return EXIT_FAILED;
-    int rc = backup_open_input(cli, input, until, &plan, why);
+    int rc = only_checks ? restore_check_directory(options.storage.directory, nth, why) : 0;
+    if (rc == 0) rc = backup_input_plan(cli, in, &plan, why);
     const struct archive_path folder = plan.archive.folder;
-    if (rc == 0) rc = restore_from_backup(&options, &plan, &result, why, sizeof why);
+    if (rc == 0 && !only_checks) rc = restore_from_backup(&options, &plan, &result, why, sizeof why);
     backup_plan_close(&plan);
     if (rc != 0) return offline_fail(cli, rc, why);
+    if (only_checks) return EXIT_OK;
     if (!cli->json) {
         printf("%s: restored from %s: all that was committed up to position %" PRIu64 ", %s\n",
                options.storage.directory, plan.is_folder ? folder.text : cli->words[0], summary->base.next_position - 1,
@@ -325,9 +419,40 @@ static int restore_run(struct cli *cli)
     return EXIT_OK;
 }
 
+static int restore_run(struct cli *cli)
+{
+    static struct backup_input in; /* large */
+    const struct restore_point *point = &in.chosen.point;
+    uint64_t configs = 1;
+    int code = backup_input_open(cli, RESTORE_UNTIL, &in);
+    for (const char *at = cli->values[RESTORE_CONFIG]; at != NULL && *at != 0; at++) configs += *at == ',';
+    if (code == EXIT_OK && in.count > 1 && configs != in.count)
+        return cli_fail(cli, EXIT_USAGE, cli->command->name, "",
+                        "the restore point needs these %" PRIu64 " shards; give --config their files, "
+                        "with commas, or restore each on its host with --shard N --until %s",
+                        in.count, offline_time(point->time_ns));
+    for (uint64_t i = 0; code == EXIT_OK && in.count > 1 && i < in.count; i++) {
+        backup_input_select(&in, i);
+        code = restore_part(cli, &in, i, true);
+    }
+    for (uint64_t i = 0; code == EXIT_OK && i < in.count; i++) {
+        backup_input_select(&in, i);
+        code = restore_part(cli, &in, i, false);
+        if (code != EXIT_OK && i > 0)
+            fprintf(stderr, "  the shards before are restored; go on with --shard %" PRIu32 " --until %s\n",
+                    point->shards[i].number, offline_time(point->time_ns));
+    }
+    if (code != EXIT_OK || cli->json || (point->count == 0 && cli->values[RESTORE_ALONE] == NULL)) return code;
+    if (in.count < point->count) printf("restore the other shards with --until %s\n", offline_time(point->time_ns));
+    if (point->count != 0) puts("stop all shards that this restore point lacks");
+    puts("when all shards run:\n  lockstep shard rejoin");
+    return EXIT_OK;
+}
+
 static const struct cli_flag create_flags[] = {
-    [CREATE_TO] = {"to", "FILE", "the backup, a new file; - is standard output"},
+    [CREATE_TO] = {"to", "FILE", "the backup: a new file, or with shards a new folder; - is standard output"},
     [CREATE_STALE] = {"stale", NULL, "back up what one member knows to be committed; needs no leader"},
+    [CREATE_ALONE] = {"alone", NULL, "of shards, back up only the shard of --from, to a file; so does --stale"},
     [CREATE_JOURNAL] = {OFFLINE_JOURNAL_FLAG},
     {NULL, NULL, NULL},
 };
@@ -336,6 +461,8 @@ static const struct cli_flag verify_flags[] = {
     [VERIFY_RESTORE] = {"restore", NULL, "also restore the snapshot and apply the log; runs the backup's code"},
     [VERIFY_CALL_TIMEOUT] = {"call-timeout", "TIME", "with --restore: a longer call counts as hanging; default: 30s"},
     [VERIFY_UNTIL] = {UNTIL_FLAG},
+    [VERIFY_SHARD] = {SHARD_FLAG},
+    [VERIFY_ALONE] = {ALONE_FLAG},
     [VERIFY_LIST] = {"list", NULL, "only list the restore points of a continuous backup"},
     {NULL, NULL, NULL},
 };
@@ -344,6 +471,8 @@ static const struct cli_flag restore_flags[] = {
     [RESTORE_CONFIG] = {"config", "FILE", "the new cluster's configuration file; default: lockstep.toml"},
     [RESTORE_NODE] = {"node", "NAME", "the first node, whose data directory is created; default: LOCKSTEP_NODE"},
     [RESTORE_UNTIL] = {UNTIL_FLAG},
+    [RESTORE_SHARD] = {SHARD_FLAG},
+    [RESTORE_ALONE] = {ALONE_FLAG},
     {NULL, NULL, NULL},
 };
 
@@ -354,6 +483,7 @@ const struct command command_backup_create = {
     .details = "The backup has every command that was acknowledged before it began: snapshot, log and the machine's "
                "files, with checksums. Any member serves it, while the cluster keeps running. Needs the permission "
                "\"backup\". The file appears when it is complete and durable.\n"
+               "With shards, the backup is a folder with a restore point of all shards. No client waits for that.\n"
                "With DIR, the backup is made from the data directory of a stopped node. DIR is not modified.\n"
                "Exit: 3 no leader; 5 DIR is in use, or the file exists; 7 DIR is corrupt.\n"
                "\n"
@@ -392,6 +522,9 @@ const struct command command_backup_restore = {
                "of the old cluster are refused. Add the other nodes afterwards, with empty directories.\n"
                "DIR is the folder of a continuous backup; - is standard input. --until goes back to before a "
                "mistake: 'lockstep tail' shows positions, and 'lockstep backup verify --list' what can be reached.\n"
+               "A backup of shards is restored to its last restore point, or the last before the time of --until. Give "
+               "--config and "
+               "--node an item for each shard, with commas, or restore each shard on its own host with --shard.\n"
                "Exit: 5 the directory holds a node's files, or that point is not in the backup; 7 the backup is "
                "corrupt. In both cases nothing is created.\n"
                "\n"

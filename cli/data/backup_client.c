@@ -99,11 +99,22 @@ static uint64_t link_wall_ns(void *context)
     return cli_wall_ns();
 }
 
-int backup_link_open(struct backup_link *link, const struct cli *cli, bool shows_progress)
+void backup_link_prepare(struct backup_link *link, const struct cli *cli, bool shows_progress)
 {
     *link = (struct backup_link){
         .face = {link, link_ask, link_now_ns, link_wall_ns, shows_progress ? link_progress : NULL}, .cli = cli};
-    return cli_connect(cli, &link->client);
+}
+
+int backup_link_redirect(struct backup_link *link, const char *endpoints, uint64_t cluster_id, char *why,
+                         size_t why_capacity)
+{
+    struct lockstep_client *client;
+    int rc = cli_open_client(endpoints, link->cli->timeout_ms, &client, why, why_capacity);
+    if (rc != 0) return rc;
+    lockstep_client_close(link->client);
+    link->client = client;
+    if (cluster_id != 0) client_expect_shard(client, cluster_id);
+    return 0;
 }
 
 void backup_link_close(struct backup_link *link)

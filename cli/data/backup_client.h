@@ -22,13 +22,23 @@ struct backup_link {
     uint64_t shown_ns;                      /* when the progress bar was drawn; 0 = it is not on the screen */
 };
 
-/* shows_progress  draw a bar on standard error. Returns EXIT_OK, or the exit code after writing the error. */
-int backup_link_open(struct backup_link *link, const struct cli *cli, bool shows_progress);
+/* Give a link a new client, also while its `meanwhile` runs. cluster_id  of a shard; 0 = any cluster.
+ * Returns an error of errors.h. */
+int backup_link_redirect(struct backup_link *link, const char *endpoints, uint64_t cluster_id, char *why,
+                         size_t why_capacity);
+/* The link has no client yet. shows_progress  draw a bar on standard error */
+void backup_link_prepare(struct backup_link *link, const struct cli *cli, bool shows_progress);
 void backup_link_close(struct backup_link *link); /* also takes a zeroed link */
 /* Write the error of a backup that has used this link. Returns the exit code. */
 int backup_link_fail(const struct backup_link *link, int error, const char *why);
 
-/* List the restore points in the folder of a continuous backup (backup_continuous.c). Returns the exit code. */
+/* --- backup_continuous.c --- */
+
+/* List what the folder of a continuous backup can restore. Returns the exit code. */
 int backup_list_run(const struct cli *cli);
+/* Whether the cluster of --from is a shard. Both functions return the exit code, after writing the error. */
+int backup_ask_for_shards(const struct cli *cli, bool *ret);
+/* Make a new folder with a restore point of all shards. */
+int backup_create_of_shards(const struct cli *cli, const char *directory);
 
 #endif

@@ -1,38 +1,66 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* backup_continuous.c - `lockstep backup follow | list`: keeps a continuous backup, and shows what it can restore. */
+/* backup_continuous.c - `lockstep backup follow | list`: keeps a continuous backup, and shows what it can restore. A single
+ * backup of shards is a continuous one that ends with its first restore point.
+ *
+ *   a round   read the marks ─> raise them ─> copy each shard's log ─> write the restore point (SH10, BK8) */
+#include <errno.h>
 #include <inttypes.h>
 #include <poll.h>
 #include <signal.h>
+#include <stdlib.h>
+#include <string.h>
 #include <sys/param.h>
 #include <sys/signalfd.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/text.h"
 #include "cli/data/backup_client.h"
+#include "cli/data/backup_points.h"
 #include "cli/data/offline.h"
+#include "cli/shards/group_client.h"
 #include "lockstep/machine.h"
 #include "storage/backup/follow.h"
 
 /* --- follow --- */
 
 enum { FOLLOW_EVERY, FOLLOW_BASE_EVERY, FOLLOW_BASE_AFTER, FOLLOW_KEEP };
-enum { RETRY_NS = 200000000, REMIND_S = 60 };
+enum { RETRY_NS = 200000000, REMIND_S = 60, SINGLE_ROUNDS_MAX = 100 };
 
+/* The backup of one cluster. */
 struct follower {
-    const struct cli *cli;
     struct backup_follow *follow;
     struct backup_link for_log, for_bases;
-    int signals;
-    uint64_t every_ns, due_ns;
+    struct archive_path directory;
+    struct shard shard;        /* to which the links go; cluster_id 0 = they go to --from */
+    bool is_idle;              /* the cluster is no shard of the application now */
+    uint64_t mark;             /* of the last restore point */
     uint64_t complained_ns[2]; /* about the log, and about a base; 0 = it works */
-    bool has_begun, stops;
-    int final; /* the error that ends the process */
-    char why[BACKUP_WHY_BYTES];
+    char name[24];             /* "", or "shard 2: " */
 };
 
-static void follower_say(const struct follower *f, const char *level, const char *event, const char *text)
+static struct {
+    const struct cli *cli;
+    struct follow_options options;
+    enum { SOURCE_UNKNOWN, SOURCE_WITHOUT_ENTITIES, SOURCE_CLUSTER, SOURCE_SHARDS } source;
+    struct group_client *group;
+    struct follower *followers[SHARDS_MAX + 1]; /* by shard; a cluster that is no shard has the number 1 */
+    uint32_t last, asked; /* the highest follower; the follower that tells the map, 0 = --from does */
+    struct points_writer points;
+    struct restore_point point; /* the newest; all zero = there is none */
+    int signals;
+    uint64_t every_ns, due_ns, failed_for_ns, complained_ns;
+    bool has_begun, has_folder, stops;
+    bool has_point;                   /* the last round has made a restore point, or needed none */
+    int final;                        /* the error that ends the process */
+    const struct backup_link *failed; /* whose request has that error */
+    char why[BACKUP_WHY_BYTES];
+} backup;
+
+static void follower_say(const char *level, const char *event, const char *text)
 {
-    if (!f->cli->json) {
+    if (backup.options.is_single) return;
+    if (!backup.cli->json) {
         fprintf(stderr, "%s %s %s\n", offline_time(cli_wall_ns()), level, text);
         return;
     }
@@ -47,98 +75,401 @@ static void follower_on_event(void *context, enum follow_event event, const char
                                         [FOLLOW_GAP] = "gap",
                                         [FOLLOW_CORRUPT] = "corrupt",
                                         [FOLLOW_EXPIRED] = "expired"};
-    follower_say(context, event == FOLLOW_GAP || event == FOLLOW_CORRUPT ? "warn" : "info", names[event], text);
+    char line[BACKUP_WHY_BYTES] = "";
+    text_append(line, sizeof line, "%s%s", event == FOLLOW_GAP ? ((struct follower *)context)->name : "", text);
+    follower_say(event == FOLLOW_GAP || event == FOLLOW_CORRUPT ? "warn" : "info", names[event], line);
 }
 
-/* Tell of a failure once a minute, and of its end. */
-static void follower_judge(struct follower *f, bool is_base, int error, const char *why)
+/* Tell of a failure once a minute, and of its end unless `resumed` is NULL. */
+static void follower_judge(uint64_t *complained_ns, const char *name, const char *failure, const char *resumed,
+                           int error, const char *why)
 {
-    char text[BACKUP_WHY_BYTES + 64] = "";
-    uint64_t *complained_ns = &f->complained_ns[is_base], now_ns = cli_now_ns();
+    char text[BACKUP_WHY_BYTES + 128] = "";
+    const uint64_t now_ns = cli_now_ns();
     if (error == 0 ? *complained_ns == 0 : *complained_ns != 0 && now_ns < *complained_ns + LOCKSTEP_SECONDS(REMIND_S))
         return;
     *complained_ns = error != 0 ? now_ns : 0;
     if (error != 0)
-        text_append(text, sizeof text, "%s is not copied, and is tried again: %s", is_base ? "a base" : "the log", why);
-    if (error != 0 || !is_base)
-        follower_say(f, error != 0 ? "warn" : "info", error != 0 ? "stalls" : "resumes",
-                     error != 0 ? text : "the log is copied again");
+        text_append(text, sizeof text, "%s%s, and is tried again: %s", name, failure, why);
+    else if (resumed != NULL)
+        text_append(text, sizeof text, "%s%s", name, resumed);
+    if (text[0] != 0) follower_say(error != 0 ? "warn" : "info", error != 0 ? "stalls" : "resumes", text);
 }
 
-/* Copy the log if that is due. Returns whether the process goes on. */
-static bool follower_step(void *context)
+/* Returns whether the error ends the process. A wrong certificate or a missing permission is told at once. Later it may be a mistake
+ * that is soon fixed. */
+static bool follower_is_final(int error, const struct backup_link *link, const char *why)
 {
-    struct follower *f = context;
-    struct signalfd_siginfo signal;
-    uint64_t now_ns = cli_now_ns();
-    if (f->stops) return false;
-    while (read(f->signals, &signal, sizeof signal) == sizeof signal)
-        f->stops |= signal.ssi_signo == SIGINT || signal.ssi_signo == SIGTERM;
-    if (now_ns < f->due_ns && !f->stops) return true;
-    int rc = backup_follow_log(f->follow, f->why, sizeof f->why);
-    /* The pause leaves time for a base, however long the log takes. */
-    f->due_ns = rc == 0 ? MAX(now_ns + f->every_ns, cli_now_ns() + f->every_ns / 4) : cli_now_ns() + RETRY_NS;
-    /* A wrong certificate or a missing permission is told at once. Later it may be a mistake that is soon fixed. */
-    bool is_refused = !f->has_begun && (rc == LOCKSTEP_EDENIED || rc == LOCKSTEP_EHANDSHAKE);
-    f->has_begun |= rc == 0;
-    if (is_refused || f->stops || rc == LOCKSTEP_EEXIST || rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EVERSION)
-        f->final = rc;
-    if (f->final == 0) follower_judge(f, false, rc, f->why);
-    f->stops |= f->final != 0;
-    return !f->stops;
+    const bool is_refused = !backup.has_begun && (error == LOCKSTEP_EDENIED || error == LOCKSTEP_EHANDSHAKE);
+    const bool needs_person = error == LOCKSTEP_ECORRUPT || error == LOCKSTEP_EVERSION || error == LOCKSTEP_EEXIST;
+    if (error == 0 ||
+        !(is_refused || needs_person || backup.stops || (backup.options.is_single && error != LOCKSTEP_EGONE)))
+        return false;
+    if (backup.final != 0) return true;
+    backup.final = error;
+    backup.failed = link;
+    snprintf(backup.why, sizeof backup.why, "%s", why);
+    return true;
 }
 
-static int follower_loop(struct follower *f)
+static bool follower_step(void *context);
+
+static void follower_close(struct follower *f)
+{
+    if (f == NULL) return;
+    backup_follow_close(f->follow);
+    backup_link_close(&f->for_bases);
+    backup_link_close(&f->for_log);
+    free(f);
+}
+
+static int follower_open(uint32_t number, char *why, size_t why_capacity)
+{
+    struct follower *f = calloc(1, sizeof *f);
+    struct follow_options options = backup.options;
+    if (f == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory; free some");
+    f->directory = points_shard_folder(options.directory, number);
+    options.directory = f->directory.text;
+    options.for_log = &f->for_log.face;
+    options.for_bases = &f->for_bases.face;
+    options.takes_any_cluster = number > 1; /* after a restore, another cluster may get a shard's number */
+    options.context = f;
+    backup_link_prepare(&f->for_log, backup.cli, false);
+    backup_link_prepare(&f->for_bases, backup.cli, false);
+    f->for_log.is_quiet = f->for_bases.is_quiet = true;
+    f->for_bases.meanwhile = follower_step;
+    f->for_bases.context = f;
+    int rc = backup_follow_open(&options, &f->follow, why, why_capacity);
+    if (rc != 0) follower_close(f);
+    if (rc == 0) backup.followers[number] = f;
+    if (rc == 0) backup.last = MAX(backup.last, number);
+    return rc;
+}
+
+/* --- restore points --- */
+
+static void round_tell_followers(void)
+{
+    for (uint32_t number = 1; number <= backup.last; number++) {
+        struct follow_point point = {.is_outdated = backup.source == SOURCE_SHARDS && !backup.has_point};
+        for (const struct point_shard *shard = backup.point.shards; shard < backup.point.shards + backup.point.count;
+             shard++)
+            if (shard->number == number)
+                point = (struct follow_point){shard->cluster_id, shard->position, point.is_outdated};
+        if (backup.followers[number] != NULL) backup_follow_set_point(backup.followers[number]->follow, point);
+    }
+}
+
+/* Give each shard of the map up to `last` a follower, whose links go to that shard. */
+static int round_follow_map(const struct shard_map *map, uint32_t last, char *why, size_t why_capacity)
+{
+    int rc = 0;
+    for (uint32_t number = 1; rc == 0 && number <= last; number++) {
+        const struct shard *shard = &map->shards[number];
+        if (shard_map_has(map, number) && backup.followers[number] == NULL)
+            rc = follower_open(number, why, why_capacity);
+        struct follower *f = backup.followers[number];
+        if (f == NULL) continue;
+        f->is_idle = !shard_map_has(map, number);
+        if (f->is_idle ||
+            (f->shard.cluster_id == shard->cluster_id && strcmp(f->shard.endpoints, shard->endpoints) == 0))
+            continue;
+        snprintf(f->name, sizeof f->name, "shard %" PRIu32 ": ", number);
+        rc = backup_link_redirect(&f->for_log, shard->endpoints, shard->cluster_id, why, why_capacity);
+        if (rc == 0) rc = backup_link_redirect(&f->for_bases, shard->endpoints, shard->cluster_id, why, why_capacity);
+        if (rc == 0) f->shard = *shard;
+        f->is_idle = rc != 0;
+    }
+    return rc;
+}
+
+/* The cluster of --from is no shard, perhaps after a restore from before its first `shard add`. */
+static int round_follow_cluster(char *why, size_t why_capacity)
+{
+    struct follower *f = backup.followers[1];
+    int rc = 0;
+    if (backup.source == SOURCE_SHARDS) rc = backup_link_redirect(&f->for_log, backup.cli->to, 0, why, why_capacity);
+    if (backup.source == SOURCE_SHARDS && rc == 0)
+        rc = backup_link_redirect(&f->for_bases, backup.cli->to, 0, why, why_capacity);
+    if (rc != 0) return rc;
+    for (uint32_t number = 1; number <= backup.last; number++)
+        if (backup.followers[number] != NULL) backup.followers[number]->is_idle = number != 1;
+    f->shard.cluster_id = 0;
+    backup.source = SOURCE_CLUSTER;
+    return 0;
+}
+
+/* BK3: shard 1 shows whether the folder is this application's, before anything else is written there. */
+static int round_take_folder(const struct shard_map *map, char *why, size_t why_capacity)
+{
+    int rc = round_follow_map(map, 1, why, why_capacity);
+    round_tell_followers();
+    if (rc == 0 && backup.point.count == 0 && shard_map_has(map, 1))
+        rc = backup_follow_log(backup.followers[1]->follow, why, why_capacity);
+    if (rc == 0) rc = points_begin(&backup.points, why, why_capacity);
+    backup.has_folder = rc == 0;
+    return rc;
+}
+
+/* Learn what is backed up. If the asked cluster tells no map, the next round asks another shard. */
+static int round_read(char *why, size_t why_capacity)
+{
+    struct group *group = &backup.group->group;
+    const struct follower *asked = backup.followers[backup.asked];
+    int rc = group_read_marks(group, asked != NULL ? asked->shard.endpoints : group_client_endpoints(backup.cli));
+    snprintf(why, why_capacity, "%s", group->why);
+    if (backup.source == SOURCE_UNKNOWN && rc == LOCKSTEP_ENOTFOUND) backup.source = SOURCE_WITHOUT_ENTITIES;
+    if (rc == 0 && group->first == 0 && asked == NULL) return round_follow_cluster(why, why_capacity);
+    if (group->first != 0 && backup.source != SOURCE_SHARDS) {
+        backup.followers[1]->is_idle = true;
+        backup.source = SOURCE_SHARDS;
+    }
+    if (backup.source != SOURCE_SHARDS) return backup.source == SOURCE_UNKNOWN ? rc : 0;
+    if (group->map.last == 0) {
+        do backup.asked = (backup.asked + 1) % (backup.last + 1);
+        while (backup.asked != 0 &&
+               (backup.followers[backup.asked] == NULL || backup.followers[backup.asked]->is_idle));
+        return rc != 0 ? rc
+                       : text_fail(LOCKSTEP_EFOREIGN, why, why_capacity, "another cluster answers in place of a shard");
+    }
+    if (backup.point.count != 0 && backup.point.application != group->map.group)
+        return text_fail(LOCKSTEP_EEXIST, why, why_capacity,
+                         "%s: has the backup of another application; name another folder", backup.options.directory);
+    int followed = backup.has_folder ? 0 : round_take_folder(&group->map, why, why_capacity);
+    if (followed == 0) followed = round_follow_map(&group->map, MAX(group->map.last, backup.last), why, why_capacity);
+    return followed != 0 ? followed : rc;
+}
+
+/* Whether no shard has had a command since the mark of the newest restore point. */
+static bool round_is_needless(const struct group *group)
+{
+    for (uint32_t number = 1; number <= group->map.last; number++) {
+        const struct group_member *member = &group->members[number];
+        if (shard_map_has(&group->map, number) &&
+            (member->mark != backup.followers[number]->mark || member->last_position != member->mark_position + 1))
+            return false;
+    }
+    return backup.has_point;
+}
+
+/* Write the restore point of the raised marks, or else one that says that there are no shards any more. */
+static int round_write_point(const struct group *group, char *why, size_t why_capacity)
+{
+    static struct restore_point point; /* large */
+    point.time_ns = group->map.last == 0 ? cli_wall_ns() : 0;
+    point.application = group->map.group;
+    point.count = 0;
+    for (uint32_t number = 1; number <= group->map.last; number++) {
+        const struct group_member *member = &group->members[number];
+        if (!shard_map_has(&group->map, number)) continue;
+        struct point_shard *shard = &point.shards[point.count++];
+        *shard = (struct point_shard){number,
+                                      (uint32_t)backup_follow_folder_with(backup.followers[number]->follow,
+                                                                          member->cluster_id, member->mark_position),
+                                      member->cluster_id, member->mark_position, ""};
+        if (shard->folder == 0)
+            return text_fail(LOCKSTEP_EGONE, why, why_capacity,
+                             "the backup of shard %" PRIu32 " lacks a base or the newest log", number);
+        text_append(shard->version, sizeof shard->version, "%s", member->version);
+        point.time_ns = MAX(point.time_ns, member->time_ns);
+        backup.followers[number]->mark = member->mark;
+    }
+    int rc = points_add(&backup.points, &point, cli_wall_ns(), why, why_capacity);
+    if (rc == 0) backup.point = point;
+    return rc;
+}
+
+static bool followers_are_whole(void)
+{
+    for (uint32_t number = 1; number <= backup.last; number++) {
+        const struct follower *f = backup.followers[number];
+        if (f != NULL && !f->is_idle && !backup_follow_is_whole(f->follow)) return false;
+    }
+    return true;
+}
+
+static bool followers_copy_logs(void)
 {
     char why[BACKUP_WHY_BYTES];
-    while (follower_step(f)) {
-        int rc = f->complained_ns[0] != 0 && f->for_log.has_failed ? 0 : backup_follow_tend(f->follow, why, sizeof why);
-        if (f->stops) break;
-        follower_judge(f, true, rc, why);
-        uint64_t now_ns = cli_now_ns();
-        if (now_ns < f->due_ns)
-            (void)poll(&(struct pollfd){f->signals, POLLIN, 0}, 1, (int)((f->due_ns - now_ns) / 1000000 + 1));
+    bool have_copied = true;
+    round_tell_followers();
+    for (uint32_t number = 1; number <= backup.last; number++) {
+        struct follower *f = backup.followers[number];
+        if (f == NULL || f->is_idle) continue;
+        int rc = backup_follow_log(f->follow, why, sizeof why);
+        if (!follower_is_final(rc, &f->for_log, why))
+            follower_judge(&f->complained_ns[0], f->name, "the log is not copied", "the log is copied again", rc, why);
+        backup.has_begun |= rc == 0;
+        have_copied &= rc == 0;
     }
-    if (f->final != 0) return backup_link_fail(&f->for_log, f->final, f->why);
-    if (backup_follow_is_whole(f->follow)) return EXIT_OK;
-    return cli_fail(f->cli, EXIT_FAILED, f->cli->command->name, "start it again, and wait for the base",
-                    "stopped without a base, so the newest log cannot be restored");
+    return have_copied;
+}
+
+/* Returns whether all logs were copied. A round that another backup has overtaken is no fault. */
+static bool round_run(void)
+{
+    char why[BACKUP_WHY_BYTES];
+    struct group *group = &backup.group->group;
+    int rc = backup.source != SOURCE_WITHOUT_ENTITIES ? round_read(why, sizeof why) : 0;
+    if (backup.source == SOURCE_UNKNOWN) { /* the folder for the log depends on the answer */
+        if (!follower_is_final(rc, NULL, why))
+            follower_judge(&backup.followers[1]->complained_ns[0], "", "the log is not copied", NULL, rc, why);
+        return false;
+    }
+    const bool has_shards = backup.source == SOURCE_SHARDS, has_bases = followers_are_whole();
+    bool writes = rc == 0 && has_bases &&
+                  (has_shards ? !round_is_needless(group) : backup.source == SOURCE_CLUSTER && backup.point.count != 0);
+    if (writes && has_shards && (rc = group_raise_marks(group)) != 0) snprintf(why, sizeof why, "%s", group->why);
+    const bool is_overtaken = rc == LOCKSTEP_EGONE;
+    if (follower_is_final(rc, NULL, why) && !backup.stops) return false;
+    backup.has_point &= rc == 0;
+    const bool have_copied = followers_copy_logs();
+    if (!has_shards) writes &= have_copied && followers_are_whole(); /* BK3: the cluster may be another one */
+    if (rc == 0 && writes) rc = round_write_point(group, why, sizeof why);
+    backup.has_point = rc == 0 && has_bases;
+    if (!follower_is_final(rc, NULL, why) && has_bases && !is_overtaken)
+        follower_judge(&backup.complained_ns, "", "no restore point is made", "restore points are made again", rc, why);
+    round_tell_followers();
+    return have_copied && !is_overtaken;
+}
+
+/* Make a round if that is due. Returns whether the process goes on.
+ * context  not NULL while a base is copied, which gets as much time as a shard that is down has cost */
+static bool follower_step(void *context)
+{
+    struct signalfd_siginfo signal;
+    const uint64_t now_ns = cli_now_ns();
+    if (backup.stops) return false;
+    while (read(backup.signals, &signal, sizeof signal) == sizeof signal)
+        backup.stops |= signal.ssi_signo == SIGINT || signal.ssi_signo == SIGTERM;
+    if (now_ns < backup.due_ns + (context != NULL ? backup.failed_for_ns : 0) && !backup.stops) return true;
+    /* The pause leaves time for a base, however long the log takes. */
+    const bool has_copied = round_run();
+    backup.due_ns =
+        has_copied ? MAX(now_ns + backup.every_ns, cli_now_ns() + backup.every_ns / 4) : cli_now_ns() + RETRY_NS;
+    backup.failed_for_ns = has_copied ? 0 : cli_now_ns() - now_ns;
+    backup.stops |= backup.final != 0;
+    return !backup.stops;
+}
+
+/* Tend the archives, and wait for the next round. */
+static void followers_tend(void)
+{
+    char why[BACKUP_WHY_BYTES];
+    const bool were_whole = followers_are_whole();
+    for (uint32_t number = 1; number <= backup.last && !backup.stops && backup.source != SOURCE_UNKNOWN; number++) {
+        struct follower *f = backup.followers[number];
+        if (f == NULL || f->is_idle || (f->complained_ns[0] != 0 && f->for_log.has_failed)) continue;
+        int rc = backup_follow_tend(f->follow, why, sizeof why);
+        if (backup.options.is_single && follower_is_final(rc, &f->for_bases, why)) backup.stops = true;
+        if (!backup.stops) follower_judge(&f->complained_ns[1], f->name, "a base is not copied", NULL, rc, why);
+    }
+    const uint64_t now_ns = cli_now_ns();
+    if (backup.source == SOURCE_SHARDS && !were_whole && followers_are_whole()) backup.due_ns = now_ns;
+    if (!backup.stops && now_ns < backup.due_ns)
+        (void)poll(&(struct pollfd){backup.signals, POLLIN, 0}, 1, (int)((backup.due_ns - now_ns) / 1000000 + 1));
+}
+
+static bool backup_keep_point(void *context, const struct restore_point *point)
+{
+    *(struct restore_point *)context = *point;
+    return false;
+}
+
+/* Call followers_end() in any case. */
+static int followers_begin(const struct cli *cli, const char *directory)
+{
+    backup.cli = cli;
+    backup.options.disk = disk_posix();
+    backup.options.directory = directory;
+    backup.options.tell = follower_on_event;
+    backup.options.meanwhile = follower_step;
+    backup.points =
+        (struct points_writer){.disk = disk_posix(), .directory = directory, .keep_ns = backup.options.keep_ns};
+    backup.signals = cli_signals_open();
+    if (backup.signals < 0)
+        return cli_fail(cli, EXIT_FAILED, cli->command->name, "raise the limit of open files", "signalfd() failed");
+    int rc = follower_open(1, backup.why, sizeof backup.why);
+    if (rc != 0) return offline_fail(cli, rc, backup.why);
+    rc = points_read(disk_posix(), directory, backup_keep_point, &backup.point, backup.why, sizeof backup.why);
+    if (rc != 0 && rc != LOCKSTEP_ENOTFOUND && rc != LOCKSTEP_ECORRUPT) return offline_fail(cli, rc, backup.why);
+    int code = cli_connect(cli, &backup.followers[1]->for_log.client);
+    if (code == EXIT_OK) code = cli_connect(cli, &backup.followers[1]->for_bases.client);
+    return code == EXIT_OK ? group_client_make(cli, &backup.group) : code;
+}
+
+static int followers_end(int code)
+{
+    struct admin_failure failure;
+    admin_failure_set(&failure, backup.final, backup.why);
+    if (code == EXIT_OK && backup.final != 0)
+        code = backup.failed != NULL ? backup_link_fail(backup.failed, backup.final, backup.why)
+                                     : admin_fail(backup.cli, &failure);
+    for (uint32_t number = 1; number <= backup.last; number++) follower_close(backup.followers[number]);
+    group_client_close(backup.group);
+    buffer_close(&backup.points.points);
+    close(backup.signals);
+    return code;
 }
 
 static int backup_follow_run(struct cli *cli)
 {
-    static struct follower f;
     const uint64_t day_ns = LOCKSTEP_SECONDS(86400);
-    struct follow_options options = {.disk = disk_posix(),
-                                     .directory = cli->words[0],
-                                     .for_log = &f.for_log.face,
-                                     .for_bases = &f.for_bases.face,
-                                     .base_every_ns = day_ns,
-                                     .keep_ns = 7 * day_ns,
-                                     .base_after_bytes = UINT64_C(1) << 30,
-                                     .context = &f,
-                                     .tell = follower_on_event,
-                                     .meanwhile = follower_step};
-    f = (struct follower){.cli = cli, .every_ns = LOCKSTEP_SECONDS(1)};
-    if (cli_duration(cli, FOLLOW_EVERY, LOCKSTEP_MILLISECONDS(50), LOCKSTEP_SECONDS(120), &f.every_ns) != EXIT_OK ||
-        cli_duration(cli, FOLLOW_BASE_EVERY, LOCKSTEP_SECONDS(1), 365 * day_ns, &options.base_every_ns) != EXIT_OK ||
-        cli_bytes(cli, FOLLOW_BASE_AFTER, 4096, UINT64_C(1) << 39, &options.base_after_bytes) != EXIT_OK ||
-        cli_duration(cli, FOLLOW_KEEP, LOCKSTEP_SECONDS(1), 3650 * day_ns, &options.keep_ns) != EXIT_OK)
+    struct follow_options *options = &backup.options;
+    *options =
+        (struct follow_options){.base_every_ns = day_ns, .keep_ns = 7 * day_ns, .base_after_bytes = UINT64_C(1) << 30};
+    backup.every_ns = LOCKSTEP_SECONDS(1);
+    if (cli_duration(cli, FOLLOW_EVERY, LOCKSTEP_MILLISECONDS(50), LOCKSTEP_SECONDS(120), &backup.every_ns) !=
+            EXIT_OK ||
+        cli_duration(cli, FOLLOW_BASE_EVERY, LOCKSTEP_SECONDS(1), 365 * day_ns, &options->base_every_ns) != EXIT_OK ||
+        cli_bytes(cli, FOLLOW_BASE_AFTER, 4096, UINT64_C(1) << 39, &options->base_after_bytes) != EXIT_OK ||
+        cli_duration(cli, FOLLOW_KEEP, LOCKSTEP_SECONDS(1), 3650 * day_ns, &options->keep_ns) != EXIT_OK)
         return EXIT_USAGE;
-    f.signals = cli_signals_open();
-    if (f.signals < 0)
-        return cli_fail(cli, EXIT_FAILED, cli->command->name, "raise the limit of open files", "signalfd() failed");
-    int code = backup_link_open(&f.for_log, cli, false);
-    if (code == EXIT_OK) code = backup_link_open(&f.for_bases, cli, false);
-    f.for_log.is_quiet = f.for_bases.is_quiet = true;
-    f.for_bases.meanwhile = follower_step;
-    f.for_bases.context = &f;
-    int rc = code == EXIT_OK ? backup_follow_open(&options, &f.follow, f.why, sizeof f.why) : 0;
-    if (code == EXIT_OK) code = rc == 0 ? follower_loop(&f) : offline_fail(cli, rc, f.why);
-    backup_follow_close(f.follow);
-    backup_link_close(&f.for_bases);
-    backup_link_close(&f.for_log);
-    close(f.signals);
+    int code = followers_begin(cli, cli->words[0]);
+    while (code == EXIT_OK && follower_step(NULL)) followers_tend();
+    if (code == EXIT_OK && backup.final == 0 && !followers_are_whole())
+        code = cli_fail(cli, EXIT_FAILED, cli->command->name, "start it again, and wait for the base",
+                        "stopped without a base, so the newest log cannot be restored");
+    return followers_end(code);
+}
+
+int backup_ask_for_shards(const struct cli *cli, bool *ret)
+{
+    struct group_client *client;
+    struct admin_failure failure;
+    if (group_client_make(cli, &client) != EXIT_OK) return EXIT_FAILED;
+    const int rc = group_read_marks(&client->group, group_client_endpoints(cli));
+    *ret = client->group.first != 0;
+    admin_failure_set(&failure, rc, client->group.why);
+    group_client_close(client);
+    if (rc == 0 || rc == LOCKSTEP_ENOTFOUND) return EXIT_OK;
+    if (cli_error_exit(rc) != EXIT_NOT_READY) return admin_fail(cli, &failure);
+    return cli_fail(cli, EXIT_NOT_READY, cli->command->name,
+                    "see 'lockstep status'; --stale takes what a member knows to be committed", "%s", failure.text);
+}
+
+/* The next run goes on in a folder that an interrupted run has left. */
+int backup_create_of_shards(const struct cli *cli, const char *directory)
+{
+    static char unfinished[STORAGE_PATH_BYTES_MAX];
+    if (access(directory, F_OK) == 0)
+        return cli_fail(cli, EXIT_REFUSED, cli->command->name, "name a new folder", "%s: already exists", directory);
+    text_append(unfinished, sizeof unfinished, "%s.new", directory);
+    backup.options = (struct follow_options){
+        .base_every_ns = UINT64_MAX, .keep_ns = UINT64_MAX, .base_after_bytes = UINT64_MAX, .is_single = true};
+    backup.every_ns = RETRY_NS;
+    int code = followers_begin(cli, unfinished);
+    for (unsigned rounds = 0; code == EXIT_OK && rounds < SINGLE_ROUNDS_MAX && follower_step(NULL) && !backup.has_point;
+         rounds++)
+        followers_tend();
+    if (code == EXIT_OK && backup.final == 0 && (!backup.has_point || backup.source != SOURCE_SHARDS))
+        code = cli_fail(cli, EXIT_FAILED, cli->command->name, "run the command again", "no restore point was made");
+    if (code == EXIT_OK && backup.final == 0) (void)followers_copy_logs(); /* BK5 */
+    code = followers_end(code);
+    if (code == EXIT_OK && (rename(unfinished, directory) != 0 || storage_name_flush(disk_posix(), directory) != 0))
+        code = cli_fail(cli, EXIT_FAILED, cli->command->name, "check the disk", "%s: cannot be written: %s", directory,
+                        strerror(errno));
+    if (code == EXIT_OK) backup_point_show(cli, directory, &backup.point, NULL);
     return code;
 }
 
@@ -159,6 +490,7 @@ const struct command command_backup_follow = {
                "failovers and its own restarts. If the members no longer have the next entries, it reports the gap "
                "and continues with a new base. A file never changes once it has its name, so any tool can copy DIR. "
                "Needs the permission \"backup\".\n"
+               "With shards, DIR gets all of them, and a restore point for each round. No client waits for that.\n"
                "It runs until SIGTERM or Ctrl-C, and then copies the log one last time; exit 0 means that this copy "
                "succeeded.\n"
                "Exit: 5 DIR is in use or has another cluster's backup; 7 the cluster has lost entries that DIR "
@@ -225,29 +557,57 @@ static int archive_show(Output__Incarnations *all, const char *folder, char why[
     return rc;
 }
 
+/* Returns the number of archives in *shown. */
+static int archives_show(Output__Incarnations *output, const char *directory, size_t *shown, char why[BACKUP_WHY_BYTES])
+{
+    struct buffer folders;
+    int rc = archive_folders(disk_posix(), directory, &folders, why, BACKUP_WHY_BYTES);
+    const size_t count = ARCHIVE_COUNT(struct archive_folder, folders);
+    for (size_t i = 0; rc == 0 && (i < count || i == 0); i++) {
+        rc = archive_show(output, count > 0 ? ARCHIVE_ITEMS(struct archive_folder, folders)[i].path.text : directory,
+                          why);
+        *shown += rc == 0;
+        if (rc == LOCKSTEP_ENOTFOUND) rc = 0;
+    }
+    buffer_close(&folders);
+    return rc;
+}
+
+static bool points_count(void *context, const struct restore_point *point)
+{
+    Output__Incarnations *all = context;
+    if (point->count == 0) return true;
+    if (all->restore_points++ == 0) all->last_point_ns = point->time_ns;
+    all->first_point_ns = point->time_ns;
+    return true;
+}
+
 int backup_list_run(const struct cli *cli)
 {
     char why[BACKUP_WHY_BYTES];
-    struct buffer folders;
+    struct stat info;
     size_t shown = 0;
-    int rc = archive_folders(disk_posix(), cli->words[0], &folders, why, sizeof why);
-    if (rc != 0) {
-        buffer_close(&folders);
+    if (stat(cli->words[0], &info) != 0 || !S_ISDIR(info.st_mode))
         return cli_fail(
             cli, EXIT_FAILED, cli->words[0],
             "name a folder that 'lockstep backup follow' has written; 'lockstep backup verify' shows a file",
             "cannot be read as a folder");
+    Output__Incarnations *all = OUTPUT(Incarnations, .n_incarnations = 0), *output = cli->json ? all : NULL;
+    int rc = points_read(disk_posix(), cli->words[0], points_count, all, why, sizeof why);
+    const bool has_shards = rc != LOCKSTEP_ENOTFOUND;
+    if (rc == LOCKSTEP_ECORRUPT) cli_complain(cli->command->name, why, NULL);
+    if (rc == LOCKSTEP_ENOTFOUND || rc == LOCKSTEP_ECORRUPT) rc = 0;
+    for (uint32_t shard = 1; rc == 0 && shard <= (has_shards ? SHARDS_MAX : 1); shard++) {
+        const struct archive_path folder = points_shard_folder(cli->words[0], shard);
+        if (access(folder.text, F_OK) == 0) rc = archives_show(output, folder.text, &shown, why);
     }
-    Output__Incarnations *output = cli->json ? OUTPUT(Incarnations, .n_incarnations = 0) : NULL;
-    size_t count = ARCHIVE_COUNT(struct archive_folder, folders);
-    for (size_t i = 0; rc == 0 && (i < count || i == 0); i++) {
-        rc = archive_show(output,
-                          count > 0 ? ARCHIVE_ITEMS(struct archive_folder, folders)[i].path.text : cli->words[0], why);
-        shown += rc == 0;
-        if (rc == LOCKSTEP_ENOTFOUND) rc = 0;
-    }
-    buffer_close(&folders);
-    if (output != NULL) output_print(output);
+    if (output != NULL)
+        output_print(output);
+    else if (has_shards && all->restore_points == 0)
+        puts("no restore point of all shards yet");
+    else if (has_shards)
+        printf("restore points of all shards: %s, from %s to %s\n", show_count(all->restore_points),
+               offline_time(all->first_point_ns), offline_time(all->last_point_ns));
     fflush(stdout);
     if (rc != 0) cli_complain(cli->command->name, why, NULL);
     if (rc == 0 && shown == 0)

@@ -243,6 +243,7 @@ const struct command command_dead_letters = {
                "Exit: 5 if there is no such dead letter, a message fails again, or nobody has confirmed --drop "
                "all.\n",
     .talks = true,
+    .takes_shard = true,
     .flags = flags,
     .run = dead_letters_run,
 };

@@ -57,9 +57,20 @@ int entity_call(struct entity_client *entities, enum pb_kind kind, const char *w
     return rc == EXIT_OK || what == NULL ? rc : entity_fail_call(entities, what);
 }
 
+int entity_client_read_shards(struct entity_client *entities)
+{
+    if (lockstep_client_shards_wait(entities->client, &entities->result) == 0 && entities->result.code == 0)
+        return EXIT_OK;
+    return entity_fail_call(entities, entities->cli->command->name);
+}
+
 bool entity_client_visit(struct entity_client *entities, uint32_t nth)
 {
-    entities->shard = lockstep_client_shard(entities->client, nth, NULL);
+    const uint32_t only = entities->cli->shard;
+    uint32_t number = 0;
+    entities->shard = only == 0 || nth == 0 ? lockstep_client_shard(entities->client, nth, &number) : NULL;
+    while (entities->shard != NULL && number != 0 && number < only)
+        entities->shard = lockstep_client_shard(entities->client, ++nth, &number);
     return entities->shard != NULL;
 }
 
@@ -131,9 +142,7 @@ int entity_client_run(const struct cli *cli, int (*run)(struct entity_client *en
 {
     struct entity_client entities = {.cli = cli, .context = context};
     int rc = cli_connect(cli, &entities.client);
-    if (rc == EXIT_OK &&
-        (lockstep_client_shards_wait(entities.client, &entities.result) != 0 || entities.result.code != 0))
-        rc = entity_fail_call(&entities, cli->command->name);
+    if (rc == EXIT_OK) rc = entity_client_read_shards(&entities);
     if (rc == EXIT_OK) rc = run(&entities);
     lockstep_client_close(entities.client);
     return rc;

@@ -24,8 +24,10 @@ int entity_fail_call(const struct entity_client *entities, const char *what);
 /* Connect, read the shards, call `run`, and disconnect. Fails if the cluster's machine has no entities. */
 int entity_client_run(const struct cli *cli, int (*run)(struct entity_client *entities), void *context);
 
+/* Needed before entity_client_visit(); entity_client_run() has called it. */
+int entity_client_read_shards(struct entity_client *entities);
 /* Let the next calls go to the nth shard, counted from 0. After the last one, returns false, and calls find their shard again.
- * A cluster that is no shard counts as one. */
+ * A cluster that is no shard counts as one, and so does the shard of --shard. */
 bool entity_client_visit(struct entity_client *entities, uint32_t nth);
 
 /* Send the request of a method, and wait. A refusal is an error, too; `what` begins its line. what: NULL = write no error. */

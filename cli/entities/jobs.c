@@ -299,6 +299,7 @@ const struct command command_jobs = {
                "drop it. A retried job keeps its id, and has all its attempts again.\n"
                "Exit: 5 if there is no such job, or nobody has confirmed --drop QUEUE.\n",
     .talks = true,
+    .takes_shard = true,
     .flags = flags,
     .run = jobs_command_run,
 };

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* state.c - `lockstep state list`, `quota` and `limits`: the machine's state, its size, and its limits.
  * Thread: main. */
+#include <inttypes.h>
 #include <sys/param.h>
 
 #include "base/text.h"
@@ -41,7 +42,6 @@ static void state_usage_print(const struct pb_usage *usage)
     if (usage->index_bytes > 0) printf("%-18s %s\n", "of that, indexes", show_bytes(usage->index_bytes));
     for (size_t i = !usage->managed; i < (usage->managed ? 1 : sizeof counts / sizeof *counts); i++)
         printf("%-18s %s\n", counts[i].label, show_count(counts[i].count));
-    if (usage->bytes > usage->quota) puts("The state is above its quota: commands that make it grow are refused.");
 }
 
 /* Connect, and read the usage. */
@@ -56,25 +56,59 @@ static int state_open(const struct cli *cli, struct entity_client *ret)
                     "this cluster has a plain machine, which keeps its own state and has no quota");
 }
 
+static void state_usage_add(struct pb_usage *sum, const struct pb_usage *usage)
+{
+    for (const struct pb_field *field = pb_usage.fields; field < pb_usage.fields + pb_usage.field_count; field++)
+        (void)pb_set_number(field, sum, pb_number(field, sum) + pb_number(field, usage));
+    sum->turns = usage->turns;
+    sum->messages = usage->messages;
+}
+
+/* Change the limits of the shard that the calls go to, and add its usage. */
+static int state_call_shard(struct entity_client *entities, const struct pb_limits *change, struct pb_usage *sum,
+                            struct pb_usage *fullest)
+{
+    const struct pb_usage *usage = &entities->response.usage;
+    const char *what = entities->cli->command->name;
+    int rc = pb_bytes(change) > 0 ? ENTITY_CALL(entities, KIND_SET_LIMITS, what, change)
+                                  : ENTITY_CALL(entities, KIND_GET_USAGE, what, &(struct pb_empty){0});
+    if (rc != EXIT_OK) return rc;
+    state_usage_add(sum, usage);
+    if ((double)usage->bytes * (double)fullest->quota >= (double)fullest->bytes * (double)usage->quota)
+        *fullest = *usage;
+    return EXIT_OK;
+}
+
 /* change  all zero = only show the usage */
 static int state_call(struct entity_client *entities, const struct pb_limits *change)
 {
     const struct cli *cli = entities->cli;
-    const struct pb_usage *usage = &entities->response.usage, before = *usage;
+    const struct pb_usage before = entities->response.usage;
+    struct pb_usage sum = {0}, fullest = {0};
     struct json json = json_to(stdout);
+    uint32_t shards = 0;
     if (before.managed && cli->command == &command_state_limits)
         return cli_fail(cli, EXIT_REFUSED, cli->command->name,
                         "'lockstep state quota SIZE' sets the only limit of a managed machine", RUNTIME_NO_ENTITIES);
-    int rc = pb_bytes(change) > 0 ? ENTITY_CALL(entities, KIND_SET_LIMITS, cli->command->name, change) : EXIT_OK;
+    const bool is_alone = before.managed || cli->shard != 0;
+    int rc = is_alone ? state_call_shard(entities, change, &sum, &fullest) : entity_client_read_shards(entities);
+    while (rc == EXIT_OK && !is_alone && entity_client_visit(entities, shards)) {
+        rc = state_call_shard(entities, change, &sum, &fullest);
+        shards++;
+    }
     if (rc != EXIT_OK) return rc;
     if (cli->json) {
-        pb_json_write(&json, NULL, &pb_usage, usage);
+        pb_json_write(&json, NULL, &pb_usage, &sum);
         return EXIT_OK;
     }
-    state_usage_print(usage);
-    if (usage->quota > before.quota)
+    state_usage_print(&sum);
+    if (shards > 1)
+        printf("Each of the %" PRIu32 " shards has a quota of its own. The fullest uses %s of %s.\n", shards,
+               show_bytes(fullest.bytes), show_bytes(fullest.quota));
+    if (fullest.bytes > fullest.quota) puts("The state is above its quota: commands that make it grow are refused.");
+    if (change->quota > before.quota)
         printf("Each member's machine may now need %s: check the hosts and runner.memory.\n",
-               show_bytes((usage->managed ? MANAGED_MEMORY_PER_QUOTA : ENTITIES_MEMORY_PER_QUOTA) * usage->quota));
+               show_bytes((sum.managed ? MANAGED_MEMORY_PER_QUOTA : ENTITIES_MEMORY_PER_QUOTA) * change->quota));
     return EXIT_OK;
 }
 
@@ -217,6 +251,7 @@ const struct command command_state_quota = {
     .details = "  lockstep state quota 8GiB\n"
                "Keys and values count towards the quota, with 64 bytes more for each key. So do entities, jobs, dead "
                "letters and waiting messages.\n"
+               "With shards, SIZE is the quota of each shard, and the figures are sums.\n"
                "When the quota is reached, commands that make the state grow are refused. Reads and deletions are "
                "always accepted, and lockstep deletes nothing.\n"
                "A managed machine, such as kv, refuses each command that would take the state above the quota. Its "
@@ -225,6 +260,7 @@ const struct command command_state_quota = {
                "twice the quota, timers and waiting messages are paused. Allow each member's machine four times the "
                "quota in memory.\n" STATE_EXIT("a plain machine"),
     .talks = true,
+    .takes_shard = true,
     .run = state_quota_run,
 };
 
@@ -235,6 +271,7 @@ const struct command command_state_limits = {
                "Messages beyond --turns wait in the state, and the next ticks handle them. Messages beyond --messages\n"
                "become dead letters, which ends a cycle of messages.\n" STATE_EXIT("a machine without entities"),
     .talks = true,
+    .takes_shard = true,
     .flags = limits_flags,
     .run = state_limits_run,
 };

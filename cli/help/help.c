@@ -81,11 +81,12 @@ const struct cli_flag *help_flags(const struct command *command)
         {"crl", "FILE", "refuse nodes that this list revokes; default: LOCKSTEP_CRL"},
         {"node-uris", "URI,...", "a node must have one of these; default: LOCKSTEP_NODE_URIS"},
     };
-    static struct cli_flag flags[CLI_FLAGS_MAX + sizeof talking / sizeof talking[0] + 2];
+    static struct cli_flag flags[CLI_FLAGS_MAX + sizeof talking / sizeof talking[0] + 3];
     size_t count = 0;
     snprintf(timeout, sizeof timeout, "give up after this long, such as 500ms; default: %s",
              command->timeout != NULL ? command->timeout : "10s");
     for (; command->flags != NULL && command->flags[count].name != NULL; count++) flags[count] = command->flags[count];
+    if (command->takes_shard) flags[count++] = (struct cli_flag){"shard", "N", "only this shard of the application"};
     for (size_t i = 0; command->talks && i < sizeof talking / sizeof talking[0]; i++) flags[count++] = talking[i];
     flags[count++] = (struct cli_flag){"output", "json|table", "the output format, also -o; default: table"};
     flags[count] = (struct cli_flag){NULL, NULL, NULL};

@@ -260,6 +260,7 @@ static int local_join(const struct cli *cli, const struct local *local)
     const char *first = local->clusters[0].endpoints;
     int rc = group_client_open(cli, first, &client);
     const uint32_t known = rc == EXIT_OK ? client->group.map.last : 0;
+    if (rc == EXIT_OK) client->is_quiet = true;
     for (uint32_t i = 1, number; rc == EXIT_OK && i < local->count; i++)
         if (i >= known || client->group.members[i + 1].error == LOCKSTEP_EFOREIGN)
             rc = group_client_add(client, first, local->clusters[i].endpoints, &number);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* group.c - see group.h: reading the shards, adding and removing shards, moving buckets, pausing. */
+/* group.c - see group.h: reading the shards, adding and removing shards, moving buckets. */
 #include "cli/shards/group.h"
 
 #include <inttypes.h>
@@ -10,9 +10,11 @@
 #include <sys/param.h>
 
 #include "base/assert.h"
+#include "base/text.h"
 #include "lockstep/errors.h"
 
 enum { MOVE_ENTITIES_MAX = 4096 }; /* in buckets that move together */
+#define CLOCKS_APART_NS_MAX UINT64_C(5000000000)
 
 /* --- calls --- */
 
@@ -33,7 +35,18 @@ int group_wait(struct group *group)
         "a move has not ended; it goes on by itself when both its shards work, see 'lockstep shard list'");
 }
 
-static int group_send(struct group *group, const char *endpoints, enum pb_kind kind, const void *request)
+void group_clear_map(struct shard_map *map)
+{
+    memset(map, 0, offsetof(struct shard_map, shards) + (map->last + 1) * sizeof *map->shards);
+}
+
+static const char *group_endpoints(const struct group *group, uint32_t number)
+{
+    return group->members[number].located != NULL ? group->members[number].located
+                                                  : group->map.shards[number].endpoints;
+}
+
+int group_send(struct group *group, const char *endpoints, enum pb_kind kind, const void *request)
 {
     const struct pb_method *method = pb_method_of(kind);
     lk_assert(pb_bytes_as(method->request, request) <= sizeof group->request);
@@ -49,7 +62,7 @@ static int group_send(struct group *group, const char *endpoints, enum pb_kind k
 int group_call(struct group *group, uint32_t number, enum pb_kind kind, const struct pb_type *type, const void *request)
 {
     lk_assert(type == pb_method_of(kind)->request);
-    int rc = group_send(group, group->map.shards[number].endpoints, kind, request);
+    int rc = group_send(group, group_endpoints(group, number), kind, request);
     return rc == 0 ? 0 : group_fail(group, rc, "shard %" PRIu32 ": %s", number, group->answer.why);
 }
 
@@ -74,16 +87,16 @@ static bool group_asks(const struct group *group, uint32_t number)
 int group_read_one(struct group *group, const char *endpoints)
 {
     struct shard_map *map = &group->scratch;
-    memset(map, 0, offsetof(struct shard_map, shards) + (map->last + 1) * sizeof *map->shards);
+    group_clear_map(map);
     int rc = group_send(group, endpoints, KIND_GET_MAP, &(struct pb_empty){0});
     if (rc < 0 || (rc == 0 && shard_map_read(map, &group->response.shard_map))) return rc;
     return group_fail(group, LOCKSTEP_EINVAL, "the machine at %s has no entities; only entities can be sharded",
                       endpoints);
 }
 
-static int group_read_member(struct group *group, uint32_t number)
+static int group_look_at_member(struct group *group, uint32_t number)
 {
-    const char *endpoints = group->map.shards[number].endpoints;
+    const char *endpoints = group_endpoints(group, number);
     int rc = group_read_one(group, endpoints);
     if (rc < 0 && rc != LOCKSTEP_EINVAL)
         return group_fail(group, rc, "shard %" PRIu32 ": %s", number, group->answer.why);
@@ -91,12 +104,24 @@ static int group_read_member(struct group *group, uint32_t number)
         return group_fail(group, LOCKSTEP_EFOREIGN,
                           "the cluster at %s is not shard %" PRIu32
                           "; repeat an interrupted 'lockstep shard add', restore the shard, or "
-                          "give it up with 'lockstep shard remove %" PRIu32 "'",
+                          "remove it with 'lockstep shard remove %" PRIu32 "'",
                           endpoints, number, number);
     group->members[number].mode = group->scratch.mode;
     group->members[number].cluster_id = group->answer.cluster_id;
-    (void)shard_map_merge(&group->map, &group->scratch);
     return 0;
+}
+
+static int group_read_member(struct group *group, uint32_t number)
+{
+    int rc = group_look_at_member(group, number);
+    const uint64_t known = shard_map_generation(&group->map), told = shard_map_generation(&group->scratch);
+    if (rc == 0 && told > known) { /* SH17 */
+        group_clear_map(&group->map);
+        group->map.group = group->scratch.group;
+    }
+    if (rc == 0 && told >= known) (void)shard_map_merge(&group->map, &group->scratch);
+    if (rc == 0) group->map.mark = MAX(group->map.mark, group->scratch.mark);
+    return rc;
 }
 
 void group_read_members(struct group *group)
@@ -113,7 +138,11 @@ int group_read(struct group *group, const char *endpoints)
     group->first_id = group->answer.cluster_id;
     group->map.group = group->scratch.self != 0 ? group->scratch.group : group->answer.cluster_id;
     (void)shard_map_merge(&group->map, &group->scratch);
-    group_read_members(group);
+    /* SH14: the map of a fenced shard may name the shards from which it was copied, whose later changes do not concern the copy. */
+    const bool is_fenced = group->scratch.mode == SHARD_MODE_FENCED;
+    if (!is_fenced) group_read_members(group);
+    for (uint32_t number = 1; is_fenced && number <= group->map.last; number++)
+        group->members[number].error = shard_map_has(&group->map, number) ? group_look_at_member(group, number) : 0;
     return 0;
 }
 
@@ -124,7 +153,11 @@ static int group_check_first(struct group *group)
     if (group->map.last == 0)
         return group_fail(group, LOCKSTEP_EINVAL,
                           "this cluster has no shards; 'lockstep shard add' gives it a second one");
-    if (!shard_map_has(&group->map, group->first) || first->error != 0 || first->is_located ||
+    if (group->first > group->map.last)
+        return group_fail(group, LOCKSTEP_EINVAL,
+                          "the application has gone back to a backup that lacks this shard; stop its nodes for good, "
+                          "and ask another shard");
+    if (!shard_map_has(&group->map, group->first) || first->error != 0 || first->located != NULL ||
         first->cluster_id == group->first_id)
         return 0;
     return group_fail(group, LOCKSTEP_EINVAL,
@@ -151,12 +184,14 @@ static void group_note_bucket(struct group_bucket *bucket, uint32_t shard, const
     bucket->is_busy |=
         state == BUCKET_STATE_PACKING || state == BUCKET_STATE_UNPACKING || state == BUCKET_STATE_DELETING;
     bucket->is_moving |= !is_served && !is_away;
-    bucket->copies += is_served;
+    if (is_served)
+        bucket->first_epoch = bucket->copies++ == 0 ? record->epoch : MIN(bucket->first_epoch, record->epoch);
     bool is_newer =
         bucket->holder == 0 || record->epoch > bucket->epoch || (record->epoch == bucket->epoch && is_served);
     if (!has_copy || !is_newer) return;
     bucket->holder = shard;
     bucket->is_served = is_served;
+    bucket->is_pinned = record->pinned;
     bucket->epoch = record->epoch;
     bucket->entities = record->entities;
 }
@@ -175,26 +210,58 @@ int group_survey(struct group *group)
     return rc;
 }
 
-int group_spread_map(struct group *group)
+/* SH16: the changes of a shard's status reach that shard last. */
+static int group_spread_map_before(struct group *group, uint32_t last)
 {
     for (uint32_t number = 1; number <= group->map.last; number++) {
-        if (!shard_map_has(&group->map, number) || group->members[number].error != 0) continue;
+        if (number == last || !shard_map_has(&group->map, number) || group->members[number].error != 0) continue;
         int rc = group_send_map(group, number, KIND_TEACH, word_of(""));
         if (rc != 0 && group_asks(group, number)) return rc;
     }
     return 0;
 }
 
-/* Fails unless all shards answer, and none is paused or fenced. */
+int group_spread_map(struct group *group)
+{
+    return group_spread_map_before(group, 0);
+}
+
+/* Fails unless all shards answer, and none waits for a rejoin. */
 static int group_check_serving(struct group *group)
 {
     int rc = group_check_members(group);
     for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++)
         if (group_asks(group, number) && group->members[number].mode != SHARD_MODE_SERVING)
-            rc = group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " is %s; run 'lockstep shard %s' first", number,
-                            pb_shard_mode.names[group->members[number].mode],
-                            group->members[number].mode == SHARD_MODE_PAUSED ? "resume" : "rejoin");
+            rc = group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " is %s; run 'lockstep shard rejoin' first",
+                            number, pb_shard_mode.names[group->members[number].mode]);
     return rc;
+}
+
+/* Fails unless the cluster at `other` runs the same file as the cluster at `first`, and has about the same log time. Its clock is read
+ * between two readings of the first clock, so a slow request is no difference. */
+static int group_check_alike(struct group *group, const char *first, const char *other)
+{
+    struct group_version versions[2];
+    uint64_t times_ns[3];
+    int rc = group->env.version(group->env.context, first, &versions[0]);
+    if (rc == 0) rc = group->env.version(group->env.context, other, &versions[1]);
+    if (rc == 0 && strcmp(versions[0].sha256, versions[1].sha256) != 0)
+        return group_fail(
+            group, LOCKSTEP_EINVAL,
+            "the cluster at %s runs %s (%.12s), but the cluster at %s runs %s (%.12s); give both the same "
+            "version, with 'lockstep machine upgrade' and one file",
+            other, versions[1].text, versions[1].sha256, first, versions[0].text, versions[0].sha256);
+    for (int i = 0; rc == 0 && i < 3; i++)
+        if ((rc = group_send(group, i == 1 ? other : first, KIND_READ_CLOCK, &(struct pb_empty){0})) == 0)
+            times_ns[i] = group->response.clock.time_ns;
+    if (rc != 0) return rc;
+    const bool is_ahead = times_ns[1] > times_ns[2];
+    const uint64_t apart_ns = is_ahead ? times_ns[1] - times_ns[2] : times_ns[0] - MIN(times_ns[0], times_ns[1]);
+    if (apart_ns <= CLOCKS_APART_NS_MAX) return 0;
+    return group_fail(group, LOCKSTEP_EINVAL,
+                      "the log time at %s is %s %s that at %s, so timers would fire at the wrong time; correct the "
+                      "clocks, and run 'lockstep time rewind' at a cluster whose clocks were ahead",
+                      other, text_about_duration(apart_ns / 1000000).text, is_ahead ? "ahead of" : "behind", first);
 }
 
 /* --- adding --- */
@@ -206,7 +273,8 @@ static int group_record(struct group *group, uint32_t number, uint64_t cluster_i
     if (!shard_endpoints_are_valid(endpoints, strlen(endpoints)))
         return group_fail(group, LOCKSTEP_EINVAL, "the endpoints of a shard may have 1,023 bytes, without blanks");
     if (strcmp(shard->endpoints, endpoints) == 0) return 0;
-    *shard = (struct shard){MAX(shard->status, (uint64_t)SHARD_STATUS_ACTIVE), 0, shard->version + 1, cluster_id, ""};
+    *shard = (struct shard){
+        MAX(shard->status, (uint64_t)SHARD_STATUS_ACTIVE), shard->returns, 0, shard->version + 1, cluster_id, ""};
     strcpy(shard->endpoints, endpoints);
     group->map.last = MAX(group->map.last, number);
     return 0;
@@ -284,6 +352,7 @@ int group_add(struct group *group, const char *first, const char *endpoints, uin
     const uint64_t cluster_id = group->answer.cluster_id;
     const bool has_joined = group->scratch.self != 0;
     if (rc == 0) rc = group_choose_number(group, endpoints, cluster_id, ret_number);
+    if (rc == 0 && !has_joined) rc = group_check_alike(group, first, endpoints);
     if (rc != 0) return rc;
     const uint32_t number = *ret_number;
     uint32_t source = 1;
@@ -324,7 +393,8 @@ static uint32_t group_plan(const struct group *group, uint32_t ret[BUCKETS])
     for (uint32_t bucket = BUCKETS, receiver = group->map.last; bucket-- > 0;) {
         const uint32_t holder = group->buckets[bucket].holder;
         while (receiver > 0 && counts[receiver] >= shares[receiver]) receiver--;
-        ret[bucket] = counts[holder] > shares[holder] ? receiver : 0;
+        const bool stays = group->buckets[bucket].is_pinned && group->map.shards[holder].status == SHARD_STATUS_ACTIVE;
+        ret[bucket] = counts[holder] > shares[holder] && !stays ? receiver : 0;
         if (ret[bucket] == 0) continue;
         lk_assert(receiver != holder && group->map.shards[receiver].status == SHARD_STATUS_ACTIVE);
         counts[holder]--;
@@ -332,6 +402,66 @@ static uint32_t group_plan(const struct group *group, uint32_t ret[BUCKETS])
         moves++;
     }
     return moves;
+}
+
+/* What a plan means for a shard. */
+struct group_change {
+    int32_t buckets;
+    uint64_t entities, bytes, quota; /* before the moves */
+    double gained_bytes;
+};
+
+/* Entities of one shard count as equally large. */
+static int group_weigh_plan(struct group *group, const uint32_t plan[BUCKETS], struct group_change *changes)
+{
+    const char *first = NULL;
+    for (uint32_t number = 1; number <= group->map.last; number++) {
+        const char *endpoints = group->map.shards[number].endpoints;
+        if (!group_asks(group, number)) continue;
+        int rc = first != NULL ? group_check_alike(group, first, endpoints) : 0;
+        if (rc != 0 || (rc = GROUP_CALL(group, number, KIND_GET_USAGE, &(struct pb_empty){0})) != 0) return rc;
+        const struct pb_usage *usage = &group->response.usage;
+        changes[number] =
+            (struct group_change){.entities = usage->entities, .bytes = usage->bytes, .quota = usage->quota};
+        if (first == NULL) first = endpoints;
+    }
+    for (uint32_t bucket = 0; bucket < BUCKETS; bucket++) {
+        struct group_change *giver = &changes[group->buckets[bucket].holder], *receiver = &changes[plan[bucket]];
+        if (plan[bucket] == 0) continue;
+        const double bytes =
+            (double)giver->bytes * (double)group->buckets[bucket].entities / (double)MAX(giver->entities, 1);
+        giver->buckets--;
+        giver->gained_bytes -= bytes;
+        receiver->buckets++;
+        receiver->gained_bytes += bytes;
+    }
+    return 0;
+}
+
+static int group_check_plan(struct group *group, const uint32_t plan[BUCKETS], bool announces)
+{
+    struct group_change changes[SHARDS_MAX + 1] = {{0}};
+    int rc = group_weigh_plan(group, plan, changes);
+    for (int is_checked = 0; rc == 0 && is_checked <= announces; is_checked++)
+        for (uint32_t number = 1; number <= group->map.last; number++) {
+            const struct group_change *change = &changes[number];
+            const double bytes = MAX((double)change->bytes + change->gained_bytes, 0);
+            char line[256] = "";
+            if (change->buckets == 0) continue;
+            text_append(line, sizeof line,
+                        "shard %" PRIu32 " %s %d bucket%s, and then uses about %s of its quota of %s", number,
+                        change->buckets > 0 ? "takes" : "gives", abs(change->buckets),
+                        abs(change->buckets) > 1 ? "s" : "", text_about_bytes((uint64_t)bytes).text,
+                        text_about_bytes(change->quota).text);
+            if (is_checked)
+                group->env.announce(group->env.context, line);
+            else if (change->gained_bytes > 0 && bytes > 0.9 * (double)change->quota)
+                return group_fail(
+                    group, LOCKSTEP_EINVAL,
+                    "%s, but a tenth must stay free; raise that quota with 'lockstep state quota', or add a shard",
+                    line);
+        }
+    return rc;
 }
 
 static const char *group_explain_decline(enum pb_decline decline)
@@ -411,7 +541,7 @@ static int group_survey_at_rest(struct group *group)
         if (rounds_without_move == 100)
             return group_fail(group, LOCKSTEP_EUNAVAILABLE,
                               "no shard that answers has bucket %" PRIu32 "; start or restore shard %" PRIu64
-                              ", or give up its entities with 'lockstep shard rejoin'",
+                              ", or give up its entities with 'lockstep shard rejoin --give-up'",
                               missing, group->map.owners[missing].shard);
         if ((rc = group_wait(group)) != 0) return rc;
     }
@@ -425,6 +555,7 @@ int group_rebalance(struct group *group)
     while (rc == 0 && (rc = group_survey_at_rest(group)) == 0) {
         progress.planned = progress.moved + group_plan(group, plan);
         if (progress.planned == progress.moved) return group_spread_map(group);
+        rc = group_check_plan(group, plan, progress.moved == 0);
         for (uint32_t number = 0; rc == 0 && number < BUCKETS;)
             if (plan[number] != 0)
                 rc = group_move(group, plan, &number, &progress);
@@ -436,21 +567,64 @@ int group_rebalance(struct group *group)
     return rc;
 }
 
+static int group_check_number(struct group *group, uint32_t number)
+{
+    if (number != 0 && number <= group->map.last) return 0;
+    return group_fail(group, LOCKSTEP_EINVAL, "there is no shard %" PRIu32 "; see 'lockstep shard list'", number);
+}
+
+int group_place(struct group *group, uint32_t bucket, uint32_t number, bool pins)
+{
+    struct group_progress progress = {.planned = 1};
+    uint32_t plan[BUCKETS] = {0};
+    int rc = group_check_serving(group);
+    if (rc == 0 && (number > group->map.last || group->map.shards[number].status != SHARD_STATUS_ACTIVE))
+        return group_fail(group, LOCKSTEP_EINVAL, "there is no active shard %" PRIu32 "; see 'lockstep shard list'",
+                          number);
+    if (rc == 0) rc = group_survey_at_rest(group);
+    plan[bucket] = number;
+    if (rc == 0 && group->buckets[bucket].holder != number && (rc = group_check_plan(group, plan, true)) == 0)
+        rc = group_move(group, plan, &(uint32_t){bucket}, &progress);
+    return rc == 0 ? GROUP_CALL(group, number, KIND_PIN, &(struct pb_pin_request){bucket, pins}) : rc;
+}
+
+int group_cancel_removal(struct group *group, uint32_t number)
+{
+    int rc = group_check_number(group, number);
+    if (rc != 0) return rc;
+    struct shard *shard = &group->map.shards[number];
+    if (shard->status == SHARD_STATUS_REMOVED)
+        return group_fail(group, LOCKSTEP_EINVAL,
+                          "shard %" PRIu32 " is removed already; add an empty cluster as a new shard", number);
+    shard->returns += shard->status == SHARD_STATUS_LEAVING;
+    shard->status = SHARD_STATUS_ACTIVE;
+    rc = group_check_members(group);
+    if (rc == 0) rc = group_spread_map_before(group, number);
+    return rc == 0 ? group_send_map(group, number, KIND_TEACH, word_of("")) : rc;
+}
+
 /* No shard gives a bucket to a shard that it knows to be leaving. So the shard stays empty once no bucket moves. */
 int group_remove(struct group *group, uint32_t number)
 {
-    uint32_t others = 0;
+    uint32_t others = 0, plan[BUCKETS];
     for (uint32_t other = 1; other <= group->map.last; other++)
         others += other != number && group->map.shards[other].status == SHARD_STATUS_ACTIVE;
-    if (number == 0 || number > group->map.last)
-        return group_fail(group, LOCKSTEP_EINVAL, "there is no shard %" PRIu32 "; see 'lockstep shard list'", number);
+    if (group_check_number(group, number) != 0) return LOCKSTEP_EINVAL;
     if (others == 0)
         return group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " is the last one; add another shard first", number);
     struct shard *shard = &group->map.shards[number];
     shard->status = MAX(shard->status, (uint64_t)SHARD_STATUS_LEAVING);
     int rc = group_check_serving(group);
+    /* A lost shard becomes leaving without a check, so that a rejoin can give it up. */
+    if (rc == 0 && group_asks(group, number) && (rc = group_survey_at_rest(group)) == 0 && group_plan(group, plan) > 0)
+        rc = group_check_plan(group, plan, false);
     if (rc == 0) rc = group_spread_map(group);
     if (rc == 0) rc = group_rebalance(group);
+    if (rc == 0)
+        group_read_members(group); /* SH10: the news carries the marks of the shards that have taken the buckets */
+    if (rc == 0) rc = group_check_members(group);
+    if (rc == 0 && shard->status == SHARD_STATUS_ACTIVE)
+        rc = group_fail(group, LOCKSTEP_EINVAL, "the removal has been taken back meanwhile");
     for (uint32_t bucket = 0; rc == 0 && bucket < BUCKETS; bucket++)
         if (group->buckets[bucket].holder == number)
             rc = group_fail(group, LOCKSTEP_EINVAL, "all other shards are leaving, too; add a shard first");
@@ -464,35 +638,4 @@ int group_remove(struct group *group, uint32_t number)
     rc = group_spread_map(group);
     if (rc == 0 && answers) (void)group_send_map(group, number, KIND_TEACH, word_of(""));
     return rc;
-}
-
-/* --- pausing --- */
-
-int group_pause(struct group *group)
-{
-    int rc = group_check_members(group);
-    for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++) {
-        if (!group_asks(group, number)) continue;
-        rc = GROUP_CALL(group, number, KIND_PAUSE, &(struct pb_empty){0});
-        group->members[number].position = group->answer.position;
-    }
-    return rc;
-}
-
-/* A shard that does not answer must not keep the others paused. */
-int group_resume(struct group *group)
-{
-    char why[GROUP_WHY_BYTES] = "";
-    int failure = group_check_first(group);
-    if (failure != 0) return failure;
-    for (uint32_t number = 1; number <= group->map.last; number++)
-        if (group_asks(group, number) && group->members[number].mode == SHARD_MODE_FENCED)
-            return group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " is fenced; run 'lockstep shard rejoin'",
-                              number);
-    for (uint32_t number = 1; number <= group->map.last; number++) {
-        int rc = group_asks(group, number) ? GROUP_CALL(group, number, KIND_RESUME, &(struct pb_resume_request){0}) : 0;
-        if (rc != 0 && failure == 0) strcpy(why, group->why);
-        if (failure == 0) failure = rc;
-    }
-    return why[0] != 0 ? group_fail(group, failure, "%s", why) : failure;
 }

@@ -2,6 +2,7 @@
 /* group_client.c - see group_client.h. Owns: a client for each list of endpoints that was used. */
 #include "cli/shards/group_client.h"
 
+#include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -13,7 +14,7 @@
 #include "clients/c/call.h"
 
 enum { MOVE_TIMEOUT_MS = 60000, DRAW_MS = 100, LINE_MS = 5000, BAR_COLUMNS = 30, SHARD_COMMAND_BYTES = 255 << 10 };
-enum { QUERY_TRIES = 5 };
+enum { QUERY_TRIES = 5, MAP_TIMEOUT_MS = 3000 };
 
 const char *group_client_endpoints(const struct cli *cli)
 {
@@ -38,6 +39,29 @@ struct lockstep_client *group_client_link(struct group_client *client, const cha
     return NULL;
 }
 
+static void group_client_path_ended(void *context, const struct lockstep_result *result)
+{
+    struct group_client *client = context;
+    buffer_clear(&client->reply);
+    snprintf(client->text, sizeof client->text, "%s", result->text);
+    client->result = (struct lockstep_result){.error = result->error, .text = client->text};
+    if (result->error == 0 && !buffer_append(&client->reply, result->reply, result->reply_bytes))
+        client->result = (struct lockstep_result){.error = LOCKSTEP_ENOMEM, .text = "out of memory"};
+    client->result.reply = buffer_bytes(&client->reply);
+    client->result.reply_bytes = buffer_count(&client->reply);
+}
+
+/* A client that may only make backups can use neither Propose and Query nor a session, so it calls the method by its path. */
+static void group_client_call_path(struct group_client *client, struct lockstep_client *link, const char *path,
+                                   struct word bytes)
+{
+    int rc = client_call_path(link, path, (const uint8_t *)bytes.text, bytes.bytes, group_client_path_ended, client);
+    if (rc == 0)
+        cli_wait(NULL, link);
+    else
+        client->result = (struct lockstep_result){.error = rc, .text = lockstep_error_text(rc)};
+}
+
 /* The library gives up a query that two lost nodes were running. These queries run no code of the machine's author. */
 static int group_client_call(void *context, const char *endpoints, enum pb_kind kind, struct word bytes,
                              struct group_answer *ret)
@@ -46,12 +70,35 @@ static int group_client_call(void *context, const char *endpoints, enum pb_kind 
     struct lockstep_result *result = &client->result;
     struct lockstep_client *link = group_client_link(client, endpoints);
     const struct method_request request = {.kind = kind, .bytes = bytes};
-    for (unsigned tries = 1;
-         link != NULL && client_request_wait(link, &request, result) == LOCKSTEP_ECLOSED && tries < QUERY_TRIES;
+    const bool is_for_backup = pb_method_of(kind)->permission == PERMISSION_BACKUP;
+    if (link != NULL && is_for_backup) group_client_call_path(client, link, pb_method_of(kind)->path, bytes);
+    for (unsigned tries = 1; link != NULL && !is_for_backup &&
+                             client_request_wait(link, &request, result) == LOCKSTEP_ECLOSED && tries < QUERY_TRIES;
          tries++) {
     }
     *ret = (struct group_answer){result_reply(result), result->text, result->cluster_id, result->position};
     return result->error != 0 ? result->error : result->code;
+}
+
+static int group_client_version(void *context, const char *endpoints, struct group_version *ret)
+{
+    struct group_client *client = context;
+    struct admin_failure failure = {LOCKSTEP_EPROTO, "the reply is no valid message"};
+    struct lockstep_client *link = group_client_link(client, endpoints);
+    if (link == NULL) return group_fail(&client->group, client->result.error, "%s", client->result.text);
+    Lockstep__V1__DescribeMachineResponse *d = admin_ask(client->cli, link, RPC_DESCRIBE_MACHINE, NULL, &failure);
+    const bool is_read = d != NULL && d->active != NULL;
+    if (is_read) snprintf(ret->sha256, sizeof ret->sha256, "%s", d->active->sha256);
+    if (is_read) snprintf(ret->text, sizeof ret->text, "%s %s", d->machine, d->active->version);
+    admin_free(d);
+    return is_read ? 0 : group_fail(&client->group, failure.error, "%s", failure.text);
+}
+
+static void group_client_announce(void *context, const char *line)
+{
+    const struct group_client *client = context;
+    if (!client->is_quiet && !client->cli->json) puts(line);
+    fflush(stdout);
 }
 
 /* --timeout is for one move. */
@@ -89,7 +136,7 @@ static bool group_client_accepts(void *context, const char *differences)
 {
     struct group_client *client = context;
     static struct lockstep_status status; /* large */
-    fprintf(client->cli->json ? stderr : stdout, "The shards do not fit together:\n%s", differences);
+    fprintf(client->cli->json ? stderr : stdout, "The shards are not consistent:\n%s", differences);
     fflush(stdout);
     bool accepts = group_client_status(client, group_client_endpoints(client->cli), &status) == 0 &&
                    cli_confirm(client->cli, client->confirm_flag, status.cluster) == EXIT_OK;
@@ -106,13 +153,26 @@ int group_client_exit(struct group_client *client, int error)
     return cli_fail(client->cli, code, client->cli->command->name, "", "%s", client->group.why);
 }
 
-int group_client_open(const struct cli *cli, const char *endpoints, struct group_client **ret)
+int group_client_make(const struct cli *cli, struct group_client **ret)
 {
     struct group_client *client = *ret = calloc(1, sizeof *client);
     if (client == NULL) return cli_fail(cli, EXIT_FAILED, cli->command->name, "", "out of memory");
     client->cli = cli;
-    client->group.env =
-        (struct group_env){client, group_client_call, group_client_pause, group_client_progress, group_client_accepts};
+    client->group.env = (struct group_env){client,
+                                           group_client_call,
+                                           group_client_version,
+                                           group_client_announce,
+                                           group_client_pause,
+                                           group_client_progress,
+                                           group_client_accepts};
+    buffer_open(&client->reply, LOCKSTEP_MESSAGE_BYTES_MAX);
+    return EXIT_OK;
+}
+
+int group_client_open(const struct cli *cli, const char *endpoints, struct group_client **ret)
+{
+    if (group_client_make(cli, ret) != EXIT_OK) return EXIT_FAILED;
+    struct group_client *client = *ret;
     int error = group_read(&client->group, endpoints != NULL ? endpoints : group_client_endpoints(cli));
     client->began_ns = client->move_began_ns = client->drawn_ns = cli_now_ns();
     return group_client_exit(client, error);
@@ -125,7 +185,71 @@ void group_client_close(struct group_client *client)
         lockstep_client_close(link->client);
         free(link->endpoints);
     }
+    buffer_close(&client->reply);
     free(client);
+}
+
+/* --- finding the shards --- */
+
+/* A node shows the map that its machine has reported last. */
+static int group_client_read_overview(const struct cli *cli, struct lockstep_client *link, struct shard_map *map)
+{
+    struct admin_failure failure;
+    Lockstep__V1__OverviewResponse *overview = admin_ask(cli, link, RPC_OVERVIEW, NULL, &failure);
+    if (overview == NULL) return admin_fail(cli, &failure);
+    const Lockstep__V1__Shard *own = overview->application != NULL ? overview->application->shard : NULL;
+    const bool is_whole = own != NULL && own->n_map == own->shards;
+    group_clear_map(map);
+    if (own != NULL) map->self = own->number;
+    if (own != NULL && strcmp(own->mode, pb_shard_mode.names[SHARD_MODE_FENCED]) == 0) map->mode = SHARD_MODE_FENCED;
+    for (size_t i = 0; is_whole && i < own->n_map && own->map[i]->number <= SHARDS_MAX; i++) {
+        struct shard *shard = &map->shards[own->map[i]->number];
+        map->last = MAX(map->last, own->map[i]->number);
+        shard->status = SHARD_STATUS_ACTIVE;
+        snprintf(shard->endpoints, sizeof shard->endpoints, "%s", own->map[i]->endpoints);
+    }
+    admin_free(overview);
+    if (is_whole || (cli->shard != 0 && cli->shard == map->self)) return EXIT_OK;
+    return cli_fail(cli, EXIT_NOT_READY, cli->command->name,
+                    "ask another shard, or give --shard with the number of the shard of --to",
+                    "this shard cannot tell the other shards now");
+}
+
+int group_client_find_shards(const struct cli *cli, struct lockstep_client *link, const struct shard_map **ret)
+{
+    static struct shard_map map;          /* large */
+    static struct lockstep_status status; /* large */
+    struct lockstep_result result;
+    struct pb_shard_map message;
+    const struct method_request request = {.kind = KIND_GET_MAP, .bytes = word_of(""), .deadline_ms = MAP_TIMEOUT_MS};
+    int code = EXIT_OK;
+    group_clear_map(&map);
+    /* A node that lags may not know yet that its cluster is a shard. */
+    if (lockstep_status_wait(link, 0, &result, &status) != 0)
+        code = cli_fail_result(cli, cli->command->name, &result);
+    else if ((status.shards != 0 || status.applied_index == 0 || status.applied_index < status.commit_index) &&
+             (client_request_wait(link, &request, &result) != 0 || result.code != 0 ||
+              !pb_read(result_reply(&result), &message) || !shard_map_read(&map, &message)))
+        code = status.shards != 0 ? group_client_read_overview(cli, link, &map) : EXIT_OK;
+    if (map.mode == SHARD_MODE_FENCED) map.last = 0;
+    *ret = &map;
+    return code;
+}
+
+int group_client_select_shard(struct cli *cli)
+{
+    const struct shard_map *map;
+    struct lockstep_client *link;
+    int code = cli_connect(cli, &link);
+    if (code != EXIT_OK) return code;
+    code = group_client_find_shards(cli, link, &map);
+    lockstep_client_close(link);
+    if (code != EXIT_OK || cli->shard == MAX(map->self, 1)) return code;
+    if (!shard_map_has(map, cli->shard))
+        return cli_fail(cli, EXIT_REFUSED, "--shard", "see 'lockstep shard list'", "this cluster %s shard %" PRIu32,
+                        map->mode == SHARD_MODE_FENCED ? "is fenced, and so does not lead to" : "knows no", cli->shard);
+    cli->to = map->shards[cli->shard].endpoints;
+    return EXIT_OK;
 }
 
 /* --- adding a shard --- */
@@ -186,11 +310,10 @@ int group_client_add(struct group_client *client, const char *known, const char 
     char first[2 * SHARD_ENDPOINTS_BYTES], added[2 * SHARD_ENDPOINTS_BYTES];
     int error = group_client_status(client, known, &old);
     if (error == 0) error = group_client_status(client, endpoints, &new);
-    if (error == 0 && (strcmp(old.machine, new.machine) != 0 || strcmp(old.machine_version, new.machine_version) != 0))
-        error =
-            group_fail(&client->group, LOCKSTEP_EINVAL,
-                       "the cluster at %s runs %s %s, but the application runs %s %s; start it with the same machine",
-                       endpoints, new.machine, new.machine_version, old.machine, old.machine_version);
+    if (error == 0 && strcmp(old.machine, new.machine) != 0)
+        error = group_fail(&client->group, LOCKSTEP_EINVAL,
+                           "the cluster at %s runs %s, but the application runs %s; start it with the same machine",
+                           endpoints, new.machine, old.machine);
     if (error == 0) error = group_client_check_allowed(client, endpoints);
     if (error == 0) error = group_client_check_allowed(client, known);
     if (error == 0) error = group_client_check_limit(client, endpoints);

@@ -1,20 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* rejoin.c - see group.h: lets restored shards serve again.
  *
- *   pause all shards ─> all refuse the old cluster ids ─> one owner for each bucket ─> counts of messages that fit ─> resume
+ *   compare ─> the operator accepts ─> hold all shards ─> compare again ─> all refuse the old cluster ids
+ *       ─> one owner for each bucket ─> counts of messages that fit ─> release
  *
- * Nothing is compared before no shard can change it any more. A bucket that gets an owner here is held until the end, so it sends
- * no message with a wrong number. Rule, worded in statemachine/entities/README.md: SH9 restore-is-fenced. */
+ * Comparing changes nothing. A bucket that gets an owner here is held until the end, so it sends no message with a wrong number.
+ * Rules, worded in statemachine/entities/README.md: SH9 restore-is-fenced; SH17 later-rejoin-wins. */
 #include <inttypes.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
+#include <time.h>
 
-#include "lockstep/errors.h"
+#include "base/text.h"
 #include "cli/shards/group.h"
-
-/* SH13: a replaced cluster that still runs raises its record's version with each change of members, and must never catch up. */
-#define VERSION_STEP_OF_NEW_ID (UINT64_C(1) << 32)
+#include "lockstep/errors.h"
 
 int group_locate(struct group *group, const char *endpoints)
 {
@@ -27,24 +28,8 @@ int group_locate(struct group *group, const char *endpoints)
     if (!shard_map_has(&group->map, number) || !shard_endpoints_are_valid(endpoints, strlen(endpoints)))
         return group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " was removed, or its endpoints are too long",
                           number);
-    struct shard *shard = &group->map.shards[number];
-    struct group_member *member = &group->members[number];
-    member->is_located = true;
-    member->has_rival =
-        member->error == 0 && member->mode != SHARD_MODE_FENCED && member->cluster_id != group->answer.cluster_id;
-    if (strcmp(shard->endpoints, endpoints) != 0) shard->version++;
-    strcpy(shard->endpoints, endpoints);
+    group->members[number].located = endpoints;
     return 0;
-}
-
-static int rejoin_ask_operator(struct group *group, struct buffer *differences, bool is_paused)
-{
-    if (buffer_count(differences) == 0) return 0;
-    if (!buffer_append(differences, "", 1) || differences->incomplete)
-        return group_fail(group, LOCKSTEP_ENOMEM, "out of memory");
-    if (group->env.accepts(group->env.context, (const char *)buffer_bytes(differences))) return 0;
-    return group_fail(group, LOCKSTEP_ECLOSED, "%srestore a later backup, or accept the differences",
-                      is_paused ? "the shards stay paused; " : "");
 }
 
 /* --- buckets --- */
@@ -65,18 +50,35 @@ static uint32_t rejoin_owner(const struct group *group, uint32_t number)
     return owner;
 }
 
-/* A move that the pause has interrupted loses nothing. Neither does an older copy that is deleted. */
-static void rejoin_describe_bucket(const struct group *group, uint32_t number, struct buffer *to)
+/* Print a line with the chosen buckets as ranges, unless there are none. */
+static void rejoin_list_buckets(struct buffer *to, const char *words, const bool is_chosen[BUCKETS])
 {
-    const struct group_bucket *bucket = &group->buckets[number];
-    if (bucket->holder == 0)
-        buffer_print(to, "bucket %" PRIu32 " is lost, and begins empty at shard %" PRIu32 "\n", number,
-                     rejoin_owner(group, number));
-    else if (bucket->epoch < bucket->last_epoch)
-        buffer_print(to,
-                     "bucket %" PRIu32 " goes back from epoch %" PRIu64 " to the copy of epoch %" PRIu64
-                     " at shard %" PRIu32 "\n",
-                     number, bucket->last_epoch, bucket->epoch, bucket->holder);
+    const char *before = words;
+    for (uint32_t first = 0, end; first < BUCKETS; first = end + 1) {
+        for (end = first; end < BUCKETS && is_chosen[end];) end++;
+        if (end == first) continue;
+        buffer_print(to, "%s %" PRIu32, before, first);
+        if (end > first + 1) buffer_print(to, "-%" PRIu32, end - 1);
+        before = ",";
+    }
+    if (before != words) buffer_print(to, "\n");
+}
+
+/* A move that was under way loses nothing. */
+static void rejoin_describe_buckets(const struct group *group, struct buffer *to)
+{
+    bool is_lost[BUCKETS], goes_back[BUCKETS], has_left[BUCKETS];
+    for (uint32_t number = 0; number < BUCKETS; number++) {
+        const struct group_bucket *bucket = &group->buckets[number];
+        is_lost[number] = bucket->holder == 0;
+        goes_back[number] = bucket->holder != 0 && bucket->epoch < bucket->last_epoch;
+        has_left[number] = bucket->copies > 0 && bucket->first_epoch < bucket->epoch;
+    }
+    rejoin_list_buckets(to, "buckets that are lost, and begin empty:", is_lost);
+    rejoin_list_buckets(to, "buckets that go back to an older copy:", goes_back);
+    rejoin_list_buckets(
+        to,
+        "buckets that have moved on, and keep the effects of messages that their old shard has forgotten:", has_left);
 }
 
 static int rejoin_survey(struct group *group)
@@ -113,13 +115,7 @@ static int rejoin_assign(struct group *group, uint32_t number)
 
 static int rejoin_buckets(struct group *group)
 {
-    struct buffer differences;
-    buffer_open(&differences, INT32_MAX);
-    int rc = rejoin_survey(group);
-    for (uint32_t number = 0; rc == 0 && number < BUCKETS; number++)
-        rejoin_describe_bucket(group, number, &differences);
-    if (rc == 0) rc = rejoin_ask_operator(group, &differences, true);
-    buffer_close(&differences);
+    int rc = 0;
     for (uint32_t number = 0; rc == 0 && number < BUCKETS; number++)
         if (!rejoin_is_in_order(group, number)) rc = rejoin_assign(group, number);
     return rc == 0 ? rejoin_survey(group) : rc;
@@ -131,11 +127,11 @@ struct counts {
     struct pair_counts {
         uint64_t sent, confirmed, handled;
     } pairs[BUCKETS][BUCKETS]; /* by the sending bucket, then by the receiving bucket */
-    /* By the shard of the sending bucket, for people. */
+    /* By shard, for people. */
     uint64_t lost[SHARDS_MAX + 1], forgotten[SHARDS_MAX + 1];
 };
 
-static int rejoin_read_counts(struct group *group, uint32_t own, struct counts *counts)
+static int rejoin_read_bucket(struct group *group, uint32_t own, struct counts *counts)
 {
     int rc = GROUP_CALL(group, group->buckets[own].holder, KIND_LIST_COUNTS, &(struct pb_bucket_range){own, 1});
     for (struct pb_pair_count count; rc == 0 && pb_next(&group->response.pair_counts.pairs, &count);) {
@@ -146,13 +142,35 @@ static int rejoin_read_counts(struct group *group, uint32_t own, struct counts *
     return rc;
 }
 
+static int rejoin_read_counts(struct group *group, struct counts *counts)
+{
+    int rc = 0;
+    memset(counts, 0, sizeof *counts);
+    for (uint32_t number = 0; rc == 0 && number < BUCKETS; number++)
+        if (group->buckets[number].is_served) rc = rejoin_read_bucket(group, number, counts);
+    return rc;
+}
+
+/* The counts of two serving shards change while they are read, and those of a packed bucket cannot be read. */
+static bool rejoin_can_compare(const struct group *group, uint32_t from, uint32_t to)
+{
+    const struct group_bucket *a = &group->buckets[from], *b = &group->buckets[to];
+    return a->is_served && b->is_served &&
+           (group->members[a->holder].mode == SHARD_MODE_FENCED || group->members[b->holder].mode == SHARD_MODE_FENCED);
+}
+
 static void rejoin_describe_counts(const struct group *group, struct counts *counts, struct buffer *to)
 {
+    bool differs[BUCKETS] = {false};
     for (uint32_t from = 0; from < BUCKETS; from++)
         for (uint32_t to_bucket = 0; to_bucket < BUCKETS; to_bucket++) {
             const struct pair_counts *pair = &counts->pairs[from][to_bucket];
+            if ((pair->confirmed <= pair->handled && pair->handled <= pair->sent) ||
+                !rejoin_can_compare(group, from, to_bucket))
+                continue;
             counts->lost[group->buckets[to_bucket].holder] += pair->confirmed - MIN(pair->confirmed, pair->handled);
             counts->forgotten[group->buckets[from].holder] += pair->handled - MIN(pair->handled, pair->sent);
+            differs[from] = differs[to_bucket] = true;
         }
     for (uint32_t shard = 1; shard <= group->map.last; shard++) {
         if (counts->lost[shard] != 0)
@@ -164,6 +182,7 @@ static void rejoin_describe_counts(const struct group *group, struct counts *cou
                          "and may repeat that work\n",
                          shard, counts->forgotten[shard], counts->forgotten[shard] > 1 ? "s" : "");
     }
+    rejoin_list_buckets(to, "buckets that have sent or received those messages:", differs);
 }
 
 /* Raise the counts that one bucket keeps. */
@@ -185,20 +204,66 @@ static int rejoin_raise(struct group *group, uint32_t own, const struct counts *
     return 0;
 }
 
-static int rejoin_counts(struct group *group)
+/* --- comparing --- */
+
+struct rejoin_time {
+    char text[32];
+};
+
+static struct rejoin_time rejoin_show_time(uint64_t time_ns)
 {
-    struct buffer differences;
-    struct counts *counts = calloc(1, sizeof *counts);
-    if (counts == NULL) return group_fail(group, LOCKSTEP_ENOMEM, "out of memory");
-    int rc = 0;
-    buffer_open(&differences, INT32_MAX);
-    for (uint32_t number = 0; rc == 0 && number < BUCKETS; number++) rc = rejoin_read_counts(group, number, counts);
-    if (rc == 0) rejoin_describe_counts(group, counts, &differences);
-    if (rc == 0) rc = rejoin_ask_operator(group, &differences, true);
-    for (uint32_t number = 0; rc == 0 && number < BUCKETS; number++) rc = rejoin_raise(group, number, counts);
-    buffer_close(&differences);
-    free(counts);
-    return rc;
+    struct rejoin_time ret = {""};
+    struct tm parts;
+    if (gmtime_r(&(time_t){(time_t)(time_ns / 1000000000)}, &parts) != NULL)
+        strftime(ret.text, sizeof ret.text, "%FT%T", &parts);
+    text_append(ret.text, sizeof ret.text, ".%03uZ", (unsigned)(time_ns / 1000000 % 1000));
+    return ret;
+}
+
+/* Positions count only within one incarnation of a cluster. */
+static bool rejoin_is_later(const struct pb_origin *seen, const struct pb_origin *end)
+{
+    return seen->cluster_id == end->cluster_id ? seen->position > end->position : seen->time_ns > end->time_ns;
+}
+
+/* Tell of each fenced shard whose state ends before a request that another shard has seen. */
+static int rejoin_describe_histories(struct group *group, struct buffer *to)
+{
+    struct pb_origin ends[SHARDS_MAX + 1] = {{0}};
+    uint64_t seen_ns[SHARDS_MAX + 1] = {0};
+    for (int has_ends = 0; has_ends <= 1; has_ends++)
+        for (uint32_t number = 1; number <= group->map.last; number++) {
+            if (!shard_map_has(&group->map, number)) continue;
+            int rc = GROUP_CALL(group, number, KIND_GET_HISTORY, &(struct pb_empty){0});
+            if (rc != 0) return rc;
+            if (group->members[number].mode == SHARD_MODE_FENCED) ends[number] = group->response.shard_history.own;
+            for (struct pb_origin seen; has_ends && pb_next(&group->response.shard_history.seen, &seen);)
+                if (seen.shard <= SHARDS_MAX && ends[seen.shard].shard != 0 &&
+                    rejoin_is_later(&seen, &ends[seen.shard]))
+                    seen_ns[seen.shard] = MAX(seen_ns[seen.shard], seen.time_ns);
+        }
+    for (uint32_t number = 1; number <= group->map.last; number++)
+        if (seen_ns[number] != 0)
+            buffer_print(to,
+                         "shard %" PRIu32 " has lost its work from %s to at least %s, which other shards have seen\n",
+                         number, rejoin_show_time(ends[number].time_ns).text, rejoin_show_time(seen_ns[number]).text);
+    return 0;
+}
+
+/* Write the differences as a text with a final zero. */
+static int rejoin_compare(struct group *group, struct counts *counts, struct buffer *to)
+{
+    buffer_clear(to);
+    for (uint32_t number = 1; number <= group->map.last; number++)
+        if (group->members[number].is_given_up)
+            buffer_print(to, "shard %" PRIu32 " does not answer, and is given up with all its entities\n", number);
+    int rc = rejoin_survey(group);
+    if (rc == 0) rc = rejoin_describe_histories(group, to);
+    if (rc == 0) rc = rejoin_read_counts(group, counts);
+    if (rc != 0) return rc;
+    rejoin_describe_counts(group, counts, to);
+    rejoin_describe_buckets(group, to);
+    return buffer_append(to, "", 1) && !to->incomplete ? 0 : group_fail(group, LOCKSTEP_ENOMEM, "out of memory");
 }
 
 /* --- the whole --- */
@@ -208,8 +273,12 @@ static int rejoin_check_rivals(struct group *group)
 {
     uint32_t replaced = 0, shared = 0;
     for (uint32_t number = 1; number <= group->map.last; number++) {
-        if (group->members[number].has_rival) replaced = number;
-        if (shard_map_has(&group->map, number) && !group->members[number].is_located) shared = number;
+        const struct group_member *member = &group->members[number];
+        if (member->located != NULL && member->error == 0 &&
+            group_read_one(group, group->map.shards[number].endpoints) == 0 && group->scratch.self == number &&
+            group->scratch.mode != SHARD_MODE_FENCED && group->answer.cluster_id != member->cluster_id)
+            replaced = number;
+        if (shard_map_has(&group->map, number) && group->members[number].located == NULL) shared = number;
     }
     if (replaced == 0 || shared == 0) return 0;
     return group_fail(group, LOCKSTEP_EINVAL,
@@ -217,50 +286,141 @@ static int rejoin_check_rivals(struct group *group)
                       replaced, shared);
 }
 
-/* An operator who has no backup of a lost shard removes the shard, and then rejoins. With another cluster id in the map, the shard
- * is refused and fences itself if it ever comes back. */
-static int rejoin_give_up_lost(struct group *group)
+/* SH17: a shard that was added after the backup has buckets that the restored shards have, too. */
+static int rejoin_check_strangers(struct group *group)
 {
-    struct buffer differences;
-    buffer_open(&differences, INT32_MAX);
     for (uint32_t number = 1; number <= group->map.last; number++) {
-        struct shard *shard = &group->map.shards[number];
-        if (shard->status != SHARD_STATUS_LEAVING || group->members[number].error == 0) continue;
-        buffer_print(&differences, "shard %" PRIu32 " does not answer, and is given up with all its entities\n",
-                     number);
-        shard->status = SHARD_STATUS_REMOVED;
-        shard->last_position = UINT64_MAX; /* SH15 */
-        shard->cluster_id = ~shard->cluster_id;
-        shard->version += VERSION_STEP_OF_NEW_ID;
+        char endpoints[SHARD_ENDPOINTS_BYTES];
+        if (!shard_map_has(&group->map, number) || group->members[number].error != 0) continue;
+        int rc = GROUP_CALL(group, number, KIND_GET_HISTORY, &(struct pb_empty){0});
+        if (rc != 0) return rc;
+        snprintf(endpoints, sizeof endpoints, "%.*s", WORD_WHOLE(group->response.shard_history.stranger));
+        const struct shard_map *map = &group->scratch;
+        if (endpoints[0] != 0 && group_read_one(group, endpoints) == 0 && map->group == group->map.group &&
+            map->mode != SHARD_MODE_FENCED && map->self > group->map.last)
+            return group_fail(group, LOCKSTEP_EINVAL,
+                              "the backup lacks shard %" PRIu32
+                              ", which still serves at %s; stop its nodes for good, and run this command again",
+                              map->self, endpoints);
     }
-    int rc = rejoin_ask_operator(group, &differences, false);
-    buffer_close(&differences);
+    return 0;
+}
+
+static int rejoin_give_up(struct group *group, uint32_t number)
+{
+    struct shard *shard = &group->map.shards[number];
+    uint32_t others = 0;
+    for (uint32_t other = 1; other <= group->map.last; other++)
+        others += other != number && shard_map_has(&group->map, other);
+    if (!shard_map_has(&group->map, number) || group->members[number].error == 0 || others == 0)
+        return group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " is no lost shard; see 'lockstep shard list'",
+                          number);
+    group->members[number].is_given_up = true;
+    shard->status = SHARD_STATUS_REMOVED;
+    shard->last_position = UINT64_MAX; /* SH15 */
+    return 0;
+}
+
+/* From now on no hint is made, no move is decided, and no message is handled or confirmed. */
+static int rejoin_hold(struct group *group)
+{
+    for (uint32_t number = 1; number <= group->map.last; number++) {
+        if (!shard_map_has(&group->map, number)) continue;
+        group->members[number].is_held |= group->members[number].mode == SHARD_MODE_SERVING;
+        int rc = GROUP_CALL(group, number, KIND_HOLD, &(struct pb_empty){0});
+        if (rc != 0) return rc;
+    }
+    group_read_members(group);
+    for (uint32_t number = 1; number <= group->map.last; number++)
+        if (group->members[number].error != 0)
+            return group_fail(group, group->members[number].error, "shard %" PRIu32 " has stopped answering; try again",
+                              number);
+    return 0;
+}
+
+/* Release the shards that were serving before this run. An interrupted run may have changed the other shards. */
+static void rejoin_undo_hold(struct group *group)
+{
+    char why[GROUP_WHY_BYTES];
+    strcpy(why, group->why);
+    for (uint32_t number = 1; number <= group->map.last; number++)
+        if (group->members[number].is_held &&
+            GROUP_CALL(group, number, KIND_RELEASE, &(struct pb_release_request){0}) == 0)
+            group->members[number].mode = SHARD_MODE_SERVING;
+    strcpy(group->why, why);
+}
+
+/* Ends with all shards held, and with differences that the operator has accepted. */
+static int rejoin_agree(struct group *group, struct counts *counts, bool *ret_differ)
+{
+    struct buffer accepted, now;
+    buffer_open(&accepted, INT32_MAX);
+    buffer_open(&now, INT32_MAX);
+    int rc = rejoin_compare(group, counts, &now);
+    while (rc == 0 && !word_equals(word_of_buffer(&now), word_of_buffer(&accepted))) {
+        const struct buffer spare = accepted;
+        accepted = now;
+        now = spare;
+        rejoin_undo_hold(group);
+        *ret_differ = buffer_count(&accepted) > 1;
+        if (*ret_differ && !group->env.accepts(group->env.context, (const char *)buffer_bytes(&accepted)))
+            rc = group_fail(
+                group, LOCKSTEP_ECLOSED,
+                "the shards are as they were; restore all of them to one restore point, or accept the differences");
+        if (rc == 0) rc = rejoin_hold(group);
+        if (rc == 0) rc = rejoin_compare(group, counts, &now);
+    }
+    if (rc != 0) rejoin_undo_hold(group);
+    buffer_close(&accepted);
+    buffer_close(&now);
     return rc;
 }
 
-int group_rejoin(struct group *group)
+/* SH17: the clock orders the generations of two restores of the same backup. A shard that was given up gets an id that it never had. */
+static int rejoin_record_clusters(struct group *group)
 {
+    uint32_t asked = 1;
+    while (!shard_map_has(&group->map, asked) && asked < group->map.last) asked++;
+    int rc = GROUP_CALL(group, asked, KIND_READ_CLOCK, &(struct pb_empty){0});
+    if (rc != 0) return rc;
+    const uint64_t generation = MAX(shard_map_generation(&group->map) + 1, group->response.clock.time_ns / 1000000);
+    for (uint32_t number = 1; number <= group->map.last; number++) {
+        const struct group_member *member = &group->members[number];
+        struct shard *shard = &group->map.shards[number];
+        const uint64_t cluster_id = member->is_given_up                  ? ~shard->cluster_id
+                                    : shard_map_has(&group->map, number) ? member->cluster_id
+                                                                         : shard->cluster_id;
+        if (cluster_id != shard->cluster_id || member->located != NULL)
+            shard->version = generation * SHARD_VERSION_STEP;
+        if (member->located != NULL) strcpy(shard->endpoints, member->located);
+        shard->cluster_id = cluster_id;
+    }
+    return group_spread_map(group);
+}
+
+int group_rejoin(struct group *group, uint32_t lost, bool *ret_differ)
+{
+    struct counts *counts = malloc(sizeof *counts);
+    if (counts == NULL) return group_fail(group, LOCKSTEP_ENOMEM, "out of memory");
     group_read_members(group); /* at the endpoints of group_locate() */
     int rc = rejoin_check_rivals(group);
+    if (rc == 0 && lost != 0) rc = rejoin_give_up(group, lost);
     if (rc == 0) rc = group_check_members(group);
-    if (rc == 0) rc = rejoin_give_up_lost(group);
-    if (rc == 0) rc = group_pause(group);
-    if (rc == 0) group_read_members(group); /* from now on no hint is made */
-    if (rc == 0) rc = group_check_members(group);
-    for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++) {
-        struct shard *shard = &group->map.shards[number];
-        if (shard_map_has(&group->map, number) && group->members[number].error != 0)
-            return group_fail(group, group->members[number].error, "shard %" PRIu32 " has stopped answering; try again",
-                              number);
-        if (!shard_map_has(&group->map, number) || shard->cluster_id == group->members[number].cluster_id) continue;
-        shard->cluster_id = group->members[number].cluster_id;
-        shard->version += VERSION_STEP_OF_NEW_ID;
-    }
-    if (rc == 0) rc = group_spread_map(group);
+    for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++)
+        if (group->members[number].error != 0 && shard_map_has(&group->map, number))
+            rc =
+                group_fail(group, group->members[number].error,
+                           "shard %" PRIu32 " does not answer; start or restore it, or name it with --give-up", number);
+    if (rc == 0) rc = rejoin_check_strangers(group);
+    if (rc == 0) rc = rejoin_agree(group, counts, ret_differ);
+    if (rc == 0) rc = rejoin_record_clusters(group);
     if (rc == 0) rc = rejoin_buckets(group);
-    if (rc == 0) rc = rejoin_counts(group);
+    if (rc == 0) rc = rejoin_read_counts(group, counts);
+    for (uint32_t number = 0; rc == 0 && number < BUCKETS; number++) rc = rejoin_raise(group, number, counts);
     for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++)
         if (shard_map_has(&group->map, number))
-            rc = GROUP_CALL(group, number, KIND_RESUME, &(struct pb_resume_request){group->members[number].cluster_id});
+            rc = GROUP_CALL(group, number, KIND_RELEASE,
+                            &(struct pb_release_request){group->members[number].cluster_id});
+    free(counts);
     return rc;
 }

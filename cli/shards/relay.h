@@ -16,7 +16,7 @@ struct relay_request {
     uint32_t slot;         /* below RELAY_SLOTS; a slot has one request at a time */
     uint32_t shard;        /* 0 = the home shard */
     const char *endpoints; /* of that shard; NULL for the home shard */
-    uint64_t cluster_id;   /* of that shard */
+    uint64_t cluster_id;   /* of that shard; 0 = whichever cluster is at the endpoints (SH17) */
     enum pb_kind kind;
     struct word bytes;
 };

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* shard.c - `lockstep shard add`, `rebalance`, `remove`, `pause`, `resume` and `rejoin`. cli/shards/group.h does the work. */
+/* shard.c - `lockstep shard add`, `rebalance`, `move`, `remove` and `rejoin`. cli/shards/group.h does the work. */
 #include <inttypes.h>
 #include <time.h>
 
@@ -9,7 +9,7 @@
 
 #define MOVE_TIMEOUT "10s for a request, 60s for a move"
 
-enum { SHARD_ADD, SHARD_REBALANCE, SHARD_REMOVE, SHARD_PAUSE, SHARD_RESUME, SHARD_REJOIN };
+enum { SHARD_ADD, SHARD_REBALANCE, SHARD_MOVE, SHARD_REMOVE, SHARD_REJOIN };
 static int shard_run(struct cli *cli);
 
 static void shard_print_outcome(const struct cli *cli, const char *outcome, const char *sentence)
@@ -48,8 +48,8 @@ const struct command command_shard_add = {
         "  lockstep shard add 10.0.0.7:7401\n"
         "HOST:PORT is a member of an empty cluster that runs the same machine. The cluster of --to becomes shard 1 "
         "if it is no shard yet. The new shard gets the settings of the queues and the limits, but keeps its quota.\n"
-        "Run the command again after you have changed a shard's members, so that all learn their addresses.\n"
-        "Exit: 5 if the cluster has entities, runs another machine, or is a shard of another application.\n",
+        "Exit: 5 if the cluster has entities, runs another file of the machine, has another time, or is a shard of "
+        "another application.\n",
     .talks = true,
     .variant = SHARD_ADD,
     .run = shard_run,
@@ -85,12 +85,51 @@ static int shard_rebalance(struct group_client *client)
 const struct command command_shard_rebalance = {
     .name = "shard rebalance",
     .text = "move buckets until all shards have equal shares",
-    .details = "Buckets move a few at a time, while the application runs. A command for a moving bucket waits. If this "
+    .details = "First checks that all shards run the same file, agree on the time, and have space for the plan, which "
+               "it prints. "
+               "Buckets move a few at a time, while the application runs. A command for a moving bucket waits. If this "
                "command is interrupted, the current move ends by itself; run the command again for the rest.\n"
-               "Exit: 5 if a shard declines a bucket, 3 if a move has not ended within --timeout.\n",
+               "Exit: 5 if a check fails or a shard declines a bucket, 3 if a move has not ended within --timeout.\n",
     .talks = true,
     .timeout = MOVE_TIMEOUT,
     .variant = SHARD_REBALANCE,
+    .run = shard_run,
+};
+
+enum { UNPIN = 0, CANCEL = 0 }; /* places in the commands' tables of flags */
+
+static int shard_read_number(const struct cli *cli, int word, const char *noun, uint64_t max, uint64_t *ret)
+{
+    if (text_parse_u64(cli->words[word], ret) && *ret <= max) return EXIT_OK;
+    return cli_fail(cli, EXIT_USAGE, cli->command->name, "'lockstep shard list' shows the numbers",
+                    "'%.60s' is not the number of a %s", cli->words[word], noun);
+}
+
+static int shard_move(struct group_client *client)
+{
+    const struct cli *cli = client->cli;
+    uint64_t bucket, number;
+    if (shard_read_number(cli, 0, "bucket", BUCKETS - 1, &bucket) != EXIT_OK ||
+        shard_read_number(cli, 1, "shard", SHARDS_MAX, &number) != EXIT_OK)
+        return EXIT_USAGE;
+    return shard_print_moves(
+        client, group_place(&client->group, (uint32_t)bucket, (uint32_t)number, cli->values[UNPIN] == NULL));
+}
+
+const struct command command_shard_move = {
+    .name = "shard move",
+    .words = "BUCKET SHARD",
+    .text = "move one bucket to a shard, and keep it there",
+    .details =
+        "  lockstep shard move 784 2\n"
+        "'lockstep shard list' shows the buckets of the busiest keys. The bucket is then pinned: 'lockstep shard "
+        "rebalance' moves other buckets in its place. Only the removal of its shard moves a pinned bucket.\n"
+        "Exit: as for 'lockstep shard rebalance'.\n",
+    .talks = true,
+    .timeout = MOVE_TIMEOUT,
+    .flags = (const struct cli_flag[]){[UNPIN] = {"unpin", NULL, "let a rebalance move the bucket again"},
+                                       {NULL, NULL, NULL}},
+    .variant = SHARD_MOVE,
     .run = shard_run,
 };
 
@@ -98,9 +137,13 @@ static int shard_remove(struct group_client *client)
 {
     const struct cli *cli = client->cli;
     uint64_t number;
-    if (!text_parse_u64(cli->words[0], &number) || number > SHARDS_MAX)
-        return cli_fail(cli, EXIT_USAGE, "shard remove", "'lockstep shard list' shows the numbers",
-                        "'%.60s' is not the number of a shard", cli->words[0]);
+    if (shard_read_number(cli, 0, "shard", SHARDS_MAX, &number) != EXIT_OK) return EXIT_USAGE;
+    if (cli->values[CANCEL] != NULL) {
+        int rc = group_client_exit(client, group_cancel_removal(&client->group, (uint32_t)number));
+        if (rc == EXIT_OK)
+            shard_print_outcome(cli, "active", "the shard stays; 'lockstep shard rebalance' gives it its share again");
+        return rc;
+    }
     int rc = shard_print_moves(client, group_remove(&client->group, (uint32_t)number));
     /* SH15: within this time each running watch gets a bookmark after the shard's last position. */
     if (rc == EXIT_OK) (void)nanosleep(&(struct timespec){1, 200000000}, NULL);
@@ -113,80 +156,49 @@ const struct command command_shard_remove = {
     .name = "shard remove",
     .words = "NUMBER",
     .text = "move all buckets off a shard, and remove the shard",
-    .details = "The other shards get equal shares of its buckets. If this command is interrupted, the shard is "
-               "'leaving'; run the command again. A removed shard only redirects clients.\n"
-               "Exit: as for 'lockstep shard rebalance'.\n",
+    .details =
+        "The other shards get equal shares of its buckets. If this command is interrupted, the shard is "
+        "'leaving'; run the command again, or take it back with --cancel. A removed shard only redirects clients.\n"
+        "Exit: as for 'lockstep shard rebalance'.\n",
     .talks = true,
     .timeout = MOVE_TIMEOUT,
+    .flags = (const struct cli_flag[]){[CANCEL] = {"cancel", NULL, "take back a removal that has not ended"},
+                                       {NULL, NULL, NULL}},
     .variant = SHARD_REMOVE,
     .run = shard_run,
 };
 
-/* --- pause, resume and rejoin --- */
+/* --- rejoin --- */
 
-static int shard_pause(struct group_client *client)
-{
-    const struct group *group = &client->group;
-    int rc = group_client_exit(client, group_pause(&client->group));
-    if (rc == EXIT_OK && !client->cli->json) printf("%5s  %12s  %s\n", "SHARD", "POSITION", "ENDPOINTS");
-    for (uint32_t number = 1; rc == EXIT_OK && number <= group->map.last; number++) {
-        if (!shard_map_has(&group->map, number)) continue;
-        if (!client->cli->json) {
-            printf("%5" PRIu32 "  %12" PRIu64 "  %s\n", number, group->members[number].position,
-                   group->map.shards[number].endpoints);
-            continue;
-        }
-        output_print(OUTPUT(ShardChanged, .outcome = "paused", .shard = number,
-                            .position = group->members[number].position,
-                            .endpoints = group->map.shards[number].endpoints));
-    }
-    if (rc == EXIT_OK && !client->cli->json)
-        printf("back up each shard, and then run '%s shard resume'\n", client->cli->program);
-    return rc;
-}
-
-const struct command command_shard_pause = {
-    .name = "shard pause",
-    .text = "hold the messages between shards, for a consistent backup",
-    .details =
-        "Clients go on, but messages to other shards wait, and no bucket moves. Backups of all shards that end "
-        "between the printed positions and 'lockstep shard resume' fit together. With continuous backups, resume "
-        "at once, and restore each shard to its position. A pause never ends by itself.\n",
-    .talks = true,
-    .variant = SHARD_PAUSE,
-    .run = shard_run,
-};
-
-static int shard_resume(struct group_client *client)
-{
-    int rc = group_client_exit(client, group_resume(&client->group));
-    if (rc == EXIT_OK) shard_print_outcome(client->cli, "resumed", "messages between shards flow again");
-    return rc;
-}
-
-const struct command command_shard_resume = {
-    .name = "shard resume",
-    .text = "end the pause of the shards",
-    .details = "Exit: 5 if a shard was restored; 'lockstep shard rejoin' ends the pause then.\n",
-    .talks = true,
-    .variant = SHARD_RESUME,
-    .run = shard_run,
-};
-
-enum { CONFIRM };
+enum { CONFIRM, GIVE_UP };
 static const struct cli_flag rejoin_flags[] = {
     [CONFIRM] = {"confirm", "CLUSTER", "accept all differences, without a question; the name of the cluster of --to"},
+    [GIVE_UP] = {"give-up", "N", "go on without this shard, which is lost and has no backup; its buckets begin empty"},
     {NULL, NULL, NULL},
 };
 
 static int shard_rejoin(struct group_client *client)
 {
+    struct group *group = &client->group;
     int error = 0;
+    uint64_t lost = 0;
+    if (cli_number(client->cli, GIVE_UP, 1, SHARDS_MAX, &lost) != EXIT_OK) return EXIT_USAGE;
     client->confirm_flag = CONFIRM;
-    for (int i = 0; error == 0 && i < client->cli->word_count; i++)
-        error = group_locate(&client->group, client->cli->words[i]);
-    int rc = group_client_exit(client, error != 0 ? error : group_rejoin(&client->group));
-    if (rc == EXIT_OK) shard_print_outcome(client->cli, "rejoined", "the shards fit together, and all of them serve");
+    for (int i = 0; error == 0 && i < client->cli->word_count; i++) error = group_locate(group, client->cli->words[i]);
+    /* SH17: if no shard remembers the later shards, their relays get the time to call. */
+    bool are_all_fenced = error == 0, is_needed = false, differ = false;
+    for (uint32_t number = 1; number <= group->map.last; number++) {
+        are_all_fenced &= !shard_map_has(&group->map, number) || group->members[number].mode == SHARD_MODE_FENCED;
+        is_needed |= group->members[number].mode == SHARD_MODE_FENCED || client->cli->word_count > 0;
+    }
+    if (are_all_fenced) (void)nanosleep(&(struct timespec){2, 500000000}, NULL);
+    int rc = group_client_exit(client, error != 0 ? error : group_rejoin(group, (uint32_t)lost, &differ));
+    if (rc == EXIT_OK && differ)
+        shard_print_outcome(client->cli, "rejoined", "all shards serve, with these differences");
+    else if (rc == EXIT_OK && is_needed)
+        shard_print_outcome(client->cli, "consistent", "the shards are consistent, and all of them serve");
+    else if (rc == EXIT_OK) /* an earlier run may have accepted differences */
+        shard_print_outcome(client->cli, "serving", "all shards serve");
     return rc;
 }
 
@@ -196,12 +208,13 @@ const struct command command_shard_rejoin = {
     .words_max = SHARDS_MAX,
     .text = "let restored or recovered shards serve again",
     .details =
-        "A restored shard serves nothing until this command has compared all shards. It pauses them, shows each "
-        "bucket and the messages that are lost, asks whether you accept that, and resumes them. Backups from one "
-        "'lockstep shard pause' have no differences.\n"
-        "A lost shard for which 'lockstep shard remove' has failed is given up, with all its entities.\n"
+        "A restored shard serves nothing until this command has compared all shards. Shards from one restore point are "
+        "consistent. Otherwise the command names the time and the buckets that are affected, and asks whether you "
+        "accept that. "
+        "Stop all shards that were added after the backup; such a shard fences itself when it meets the rejoined "
+        "shards.\n"
         "For each shard that is at new addresses, give its ENDPOINTS as HOST:PORT,HOST:PORT,...\n"
-        "Exit: 5 if a difference was not accepted. The shards then stay paused.\n",
+        "Exit: 5 if a difference was not accepted. Nothing has changed then.\n",
     .talks = true,
     .flags = rejoin_flags,
     .variant = SHARD_REJOIN,
@@ -210,9 +223,11 @@ const struct command command_shard_rejoin = {
 
 static int shard_run(struct cli *cli)
 {
-    static int (*const runs[])(struct group_client *) = {
-        [SHARD_ADD] = shard_add,     [SHARD_REBALANCE] = shard_rebalance, [SHARD_REMOVE] = shard_remove,
-        [SHARD_PAUSE] = shard_pause, [SHARD_RESUME] = shard_resume,       [SHARD_REJOIN] = shard_rejoin};
+    static int (*const runs[])(struct group_client *) = {[SHARD_ADD] = shard_add,
+                                                         [SHARD_REBALANCE] = shard_rebalance,
+                                                         [SHARD_MOVE] = shard_move,
+                                                         [SHARD_REMOVE] = shard_remove,
+                                                         [SHARD_REJOIN] = shard_rejoin};
     struct group_client *client;
     int rc = group_client_open(cli, NULL, &client);
     if (rc == EXIT_OK) rc = runs[cli->command->variant](client);

@@ -9,7 +9,7 @@
 #include "cli/common/output.h"
 #include "cli/shards/group_client.h"
 
-enum { RATE_MS = 300, BUCKETS_SHOWN = 20 };
+enum { RATE_MS = 300, BUCKETS_SHOWN = 20, KEYS_SHOWN = 3 };
 
 enum { BUCKETS_FLAG };
 static const struct cli_flag flags[] = {
@@ -22,15 +22,27 @@ struct shard_row {
     uint64_t position, read_ns; /* of the first look */
     uint64_t buckets, moves, entities, bytes, outbox, rate;
     char leader[LOCKSTEP_NAME_BYTES_MAX], health[LOCKSTEP_TEXT_BYTES_MAX];
+    struct group_version version;
+    uint32_t key_count;
+    struct shard_key {
+        char text[128];
+        uint32_t bucket, percent;
+    } keys[KEYS_SHOWN];
 };
 
 static int shard_row_read_numbers(struct group *group, uint32_t number, struct shard_row *row)
 {
     int error = GROUP_CALL(group, number, KIND_GET_SHARD_STATE, &(struct pb_empty){0});
-    const struct pb_shard_state state = error == 0 ? group->response.shard_state : (struct pb_shard_state){0};
+    struct pb_shard_state state = error == 0 ? group->response.shard_state : (struct pb_shard_state){0};
     row->buckets = state.buckets;
     row->moves = state.moves;
     row->outbox = state.outbox_messages;
+    row->key_count = 0;
+    for (struct pb_busy_key busy; error == 0 && row->key_count < KEYS_SHOWN && pb_next(&state.busiest, &busy);) {
+        struct shard_key *key = &row->keys[row->key_count++];
+        *key = (struct shard_key){"", busy.bucket, busy.percent};
+        text_printable(key->text, sizeof key->text, busy.key.text, busy.key.bytes);
+    }
     if (error == 0) error = GROUP_CALL(group, number, KIND_GET_USAGE, &(struct pb_empty){0});
     if (error == 0) row->entities = group->response.usage.entities;
     if (error == 0) row->bytes = group->response.usage.bytes;
@@ -63,6 +75,7 @@ static void shard_row_read(struct group_client *client, uint32_t number, struct 
     if (row->error == 0) row->error = group->members[number].error;
     if (row->error == 0) row->error = shard_row_read_numbers(group, number, row);
     if (row->error == 0) row->error = group_client_status(client, shard->endpoints, &status);
+    if (row->error == 0) row->error = group->env.version(client, shard->endpoints, &row->version);
     if (row->error != 0) {
         const char *health = row->error == LOCKSTEP_EFOREIGN  ? "another cluster answers"
                              : row->error == LOCKSTEP_EDENIED ? "permission denied"
@@ -86,15 +99,22 @@ static void shard_row_print(const struct cli *cli, const struct shard *shard, ui
                             const struct shard_row *row)
 {
     if (!cli->json && row->error != 0) {
-        printf("%5" PRIu32 "  %7s  %13s  %10s  %9s  %-6s  %s\n", number, "-", "-", "-", "-", "-", row->health);
+        printf("%5" PRIu32 "  %7s  %13s  %10s  %9s  %-6s  %-12s  %s\n", number, "-", "-", "-", "-", "-", "-",
+               row->health);
     } else if (!cli->json) {
         printf("%5" PRIu32 "  %7s  %13s", number, show_count(row->buckets), show_count(row->entities));
-        printf("  %10s  %9s  %-6s  %s\n", show_count(row->rate), show_count(row->outbox), row->leader, row->health);
+        printf("  %10s  %9s  %-6s  %.12s  %s\n", show_count(row->rate), show_count(row->outbox), row->leader,
+               row->version.sha256, row->health);
     } else {
-        output_print(OUTPUT(Shard, .shard = number, .endpoints = shard->endpoints, .cluster_id = shard->cluster_id,
-                            .health = row->health, .leader = row->leader, .buckets = row->buckets, .moves = row->moves,
-                            .entities = row->entities, .bytes = row->bytes, .commands_per_second = row->rate,
-                            .outbox = row->outbox));
+        Output__Shard *output =
+            OUTPUT(Shard, .shard = number, .endpoints = shard->endpoints, .cluster_id = shard->cluster_id,
+                   .health = row->health, .leader = row->leader, .buckets = row->buckets, .moves = row->moves,
+                   .entities = row->entities, .bytes = row->bytes, .commands_per_second = row->rate,
+                   .outbox = row->outbox, .version = row->version.text, .sha256 = row->version.sha256);
+        for (const struct shard_key *key = row->keys; key < row->keys + row->key_count; key++)
+            OUTPUT_ADD(output, busiest,
+                       OUTPUT(BusyKey, .key = key->text, .bucket = key->bucket, .percent = key->percent));
+        output_print(output);
     }
 }
 
@@ -108,12 +128,18 @@ static int shard_list_shards(struct group_client *client)
         for (uint32_t number = 1; number <= group->map.last; number++)
             if (shard_map_has(&group->map, number)) shard_row_read(client, number, &rows[number]);
     }
-    if (!client->cli->json) puts("SHARD  BUCKETS       ENTITIES  COMMANDS/S     OUTBOX  LEADER  HEALTH");
+    if (!client->cli->json) puts("SHARD  BUCKETS       ENTITIES  COMMANDS/S     OUTBOX  LEADER  VERSION       HEALTH");
     for (uint32_t number = 1; number <= group->map.last; number++) {
         if (!shard_map_has(&group->map, number)) continue;
         shard_row_print(client->cli, &group->map.shards[number], number, &rows[number]);
         if (rows[number].error != 0 || group->members[number].mode == SHARD_MODE_FENCED) rc = EXIT_NOT_READY;
     }
+    const char *heading = "\nSHARD  BUCKET  TURNS  BUSIEST PARTITION KEYS\n";
+    for (uint32_t number = 1; !client->cli->json && number <= group->map.last; number++)
+        for (const struct shard_key *key = rows[number].keys; key < rows[number].keys + rows[number].key_count;
+             key++, heading = "")
+            printf("%s%5" PRIu32 "  %6" PRIu32 "  %3" PRIu32 " %%  %s\n", heading, number, key->bucket, key->percent,
+                   key->text);
     return rc;
 }
 
@@ -137,11 +163,14 @@ static int shard_list_buckets(struct group_client *client)
         const struct group_bucket *bucket = &client->group.buckets[order[i]];
         if (!client->cli->json) {
             printf("%6" PRIu32 "  %5" PRIu32 "  %5" PRIu64 "  %13s%s\n", order[i], bucket->holder, bucket->epoch,
-                   show_count(bucket->entities), bucket->is_moving ? "  moving" : "");
+                   show_count(bucket->entities),
+                   bucket->is_moving   ? "  moving"
+                   : bucket->is_pinned ? "  pinned"
+                                       : "");
             continue;
         }
         output_print(OUTPUT(Bucket, .bucket = order[i], .shard = bucket->holder, .epoch = bucket->epoch,
-                            .entities = bucket->entities, .moving = bucket->is_moving));
+                            .entities = bucket->entities, .moving = bucket->is_moving, .pinned = bucket->is_pinned));
     }
     return EXIT_OK;
 }
@@ -160,9 +189,11 @@ static int shard_list_run(struct cli *cli)
 const struct command command_shard_list = {
     .name = "shard list",
     .text = "list the shards with their buckets, load and health",
-    .details = "OUTBOX counts the messages that other shards have not confirmed yet. 'lockstep status --to' with the "
-               "endpoints of a shard, which -o json shows, says more about its health.\n"
-               "Exit: 3 if a shard does not serve, 5 if the cluster is no shard.\n",
+    .details =
+        "OUTBOX counts the messages that other shards have not confirmed yet, and VERSION begins the SHA-256 of the "
+        "machine's file. A second table has the partition keys with the most turns in about the last 20 s of each "
+        "shard's work, if any stand out. 'lockstep shard move' moves their buckets.\n"
+        "Exit: 3 if a shard does not serve, 5 if the cluster is no shard.\n",
     .talks = true,
     .flags = flags,
     .run = shard_list_run,

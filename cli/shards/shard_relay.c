@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* shard_relay.c - `lockstep shard relay`: the connections and the clock for cli/shards/relay.h.
- * Thread: main. Owns: a client for the home shard, and one for each other shard. */
+ * Thread: main. Owns: a client for the home shard, and two for each other shard, of which only the first names a cluster id. */
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>
@@ -30,12 +30,12 @@ static struct {
     struct lockstep_watch *watch;
     bool watches;
     char members[SHARD_ENDPOINTS_BYTES]; /* that the home shard was told last */
-    uint32_t last;                       /* the highest shard with a client */
+    uint32_t last;                       /* the highest link with a client */
     struct relay_link {
         struct lockstep_client *client;
         char *endpoints;
         uint64_t failing_ns, said_ns;      /* 0 = the last request has not failed; nothing was said */
-    } links[SHARDS_MAX + 1];               /* 0 = home */
+    } links[2 * SHARDS_MAX + 1];           /* 0 = home */
     struct relay_link *slots[RELAY_SLOTS]; /* that has the slot's request */
 } carrier;
 
@@ -44,7 +44,7 @@ static void carrier_answered(void *context, const struct lockstep_result *result
     struct relay_link **slot = context, *link = *slot;
     const uint64_t now_ns = cli_now_ns();
     relay_answered(carrier.relay, (uint32_t)(slot - carrier.slots), result, now_ns);
-    /* A pause and a fence are the operator's own doing. */
+    /* A rejoin and a fence are the operator's own doing. */
     if (result->error == 0 && (result->code == 0 || result->code == LOCKSTEP_FENCED)) {
         link->failing_ns = 0;
     } else if (link->failing_ns == 0) {
@@ -72,10 +72,12 @@ static int carrier_connect(struct relay_link *link, const char *endpoints, char 
 static void carrier_send(const struct relay_request *request)
 {
     char why[1024] = "";
-    struct relay_link **slot = &carrier.slots[request->slot], *link = *slot = &carrier.links[request->shard];
+    const bool names_cluster = request->shard != 0 && request->cluster_id != 0;
+    const uint32_t number = 2 * request->shard - names_cluster;
+    struct relay_link **slot = &carrier.slots[request->slot], *link = *slot = &carrier.links[number];
     int rc = request->shard != 0 ? carrier_connect(link, request->endpoints, why, sizeof why) : 0;
-    carrier.last = MAX(carrier.last, request->shard);
-    if (rc == 0 && request->shard != 0) client_expect_shard(link->client, request->cluster_id);
+    carrier.last = MAX(carrier.last, number);
+    if (rc == 0 && names_cluster) client_expect_shard(link->client, request->cluster_id);
     if (rc == 0)
         rc = client_request(link->client, &(struct method_request){.kind = request->kind, .bytes = request->bytes},
                             carrier_answered, slot);
@@ -163,7 +165,7 @@ static void carrier_each_second(uint64_t now_ns, bool has_parent)
 /* Wait for the clients, and poll those that have work. Returns false at a signal. */
 static bool carrier_wait(int signals)
 {
-    static struct pollfd fds[SHARDS_MAX + 2];
+    static struct pollfd fds[2 * SHARDS_MAX + 2];
     const uint64_t now_ns = cli_now_ns(), due_ns = relay_due_ns(carrier.relay);
     int wait_ms = (int)MIN(due_ns > now_ns ? (due_ns - now_ns) / 1000000 + 1 : 0, 1000);
     for (uint32_t i = 0; i <= carrier.last; i++) {

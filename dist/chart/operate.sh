@@ -12,11 +12,11 @@ endpoints() { for number in $(seq 0 $((nodes - 1))); do echo "$(host "$number"):
 ask() { until lockstep "$@" --to "$(endpoints)" --timeout 1h; do sleep 5; done; }
 is_member() { echo "$members" | grep -q -E "\"name\": *\"$shard-$1\".*\"member\": *\"($2)\""; }
 
-# Only a node that has a leader knows the members.
+# Only a node that has a leader knows the members. With --clients, the status concerns only that node.
 members_read() {
     while :; do
         for endpoint in $(endpoints | tr , ' '); do
-            lockstep status --to "$endpoint" >/dev/null && members=$(lockstep member list --to "$endpoint" -o json) && return
+            lockstep status --clients --to "$endpoint" >/dev/null && members=$(lockstep member list --to "$endpoint" -o json) && return
         done
         sleep 2
     done

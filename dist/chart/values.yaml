@@ -40,7 +40,9 @@ backup:
 
 restore:
   enabled: false # stop all pods, and restore the backup into a new volume for each shard's first node
-  until: "" # a position or a time; by default the backup's end
+  until: "" # a time, or without shards a position; by default the backup's end
+  alone: false # take no restore point of all shards; needed to go back to before the cluster had shards
+  shards: [] # the numbers of the shards in the backup, if a removal has left a gap, such as [1, 2, 4]
   readOnly: false # fire no timer and offer no job, so that the restored state can be read
 
 monitoring: # for the Prometheus Operator

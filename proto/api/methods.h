@@ -22,7 +22,7 @@ struct pb_method {
     const struct pb_type *request, *response;
     bool is_query;
     enum target_kind target;
-    enum permission permission; /* that is needed besides `read` or `write`; 0 = none */
+    enum permission permission; /* that is needed besides `read` or `write`, but `backup` suffices alone; 0 = none */
     bool is_routed;             /* a node passes a call on to the right shard */
 };
 

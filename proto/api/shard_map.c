@@ -14,6 +14,14 @@ bool shard_map_has(const struct shard_map *map, uint64_t number)
     return number <= map->last && map->shards[number].status % SHARD_STATUS_REMOVED != SHARD_STATUS_UNKNOWN;
 }
 
+uint64_t shard_map_generation(const struct shard_map *map)
+{
+    uint64_t version = 0;
+    for (uint32_t number = 1; number <= map->last; number++)
+        if (map->shards[number].version > version) version = map->shards[number].version;
+    return version / SHARD_VERSION_STEP;
+}
+
 bool shard_map_read(struct shard_map *map, const struct pb_shard_map *message)
 {
     struct pb_list shards = message->shards, ranges = message->ranges;
@@ -21,13 +29,14 @@ bool shard_map_read(struct shard_map *map, const struct pb_shard_map *message)
     map->self = message->self;
     map->group = message->application;
     map->mode = message->mode;
+    map->mark = message->mark;
     for (struct pb_shard_record shard; pb_next(&shards, &shard);) {
         if (shard.number == 0 || shard.number > SHARDS_MAX || shard.version == 0 ||
             shard.status == SHARD_STATUS_UNKNOWN || shard.status >= pb_shard_status.count ||
             !shard_endpoints_are_valid(shard.endpoints.text, shard.endpoints.bytes))
             return false;
         map->shards[shard.number] =
-            (struct shard){shard.status, shard.last_position, shard.version, shard.cluster_id, ""};
+            (struct shard){shard.status, shard.returns, shard.last_position, shard.version, shard.cluster_id, ""};
         memcpy(map->shards[shard.number].endpoints, shard.endpoints.text, shard.endpoints.bytes);
         if (shard.number > map->last) map->last = shard.number;
     }
@@ -49,12 +58,14 @@ struct pb_shard_record shard_map_record(const struct shard_map *map, uint32_t nu
                                     shard->version,
                                     shard->cluster_id,
                                     word_of(shard->endpoints),
-                                    shard->last_position};
+                                    shard->last_position,
+                                    shard->returns};
 }
 
 char *shard_map_write(char *to, const struct shard_map *map)
 {
-    to = pb_write(to, &(struct pb_shard_map){.self = map->self, .application = map->group, .mode = map->mode});
+    to = pb_write(
+        to, &(struct pb_shard_map){.self = map->self, .application = map->group, .mode = map->mode, .mark = map->mark});
     for (uint32_t number = 1; number <= map->last; number++) {
         const struct pb_shard_record shard = shard_map_record(map, number);
         if (shard.status != SHARD_STATUS_UNKNOWN)
@@ -69,24 +80,35 @@ char *shard_map_write(char *to, const struct shard_map *map)
     return to;
 }
 
+/* SH16 */
+static bool shard_status_is_later(const struct shard *one, const struct shard *other)
+{
+    if (one->status == SHARD_STATUS_REMOVED || other->status == SHARD_STATUS_REMOVED || one->returns == other->returns)
+        return one->status > other->status;
+    return one->returns > other->returns;
+}
+
 bool shard_map_merge(struct shard_map *map, const struct shard_map *news)
 {
     bool is_newer = false;
     for (uint32_t number = 1; number <= news->last; number++) {
         struct shard *shard = &map->shards[number];
         const struct shard *other = &news->shards[number];
-        uint64_t status = other->status > shard->status ? other->status : shard->status;
+        const struct shard *later = shard_status_is_later(other, shard) ? other : shard;
+        const uint64_t status = later->status, returns = later->returns;
         uint64_t last_position =
             other->last_position > shard->last_position ? other->last_position : shard->last_position;
         /* An operator and the shard itself may have recorded other endpoints at the same time. */
         bool replaces = other->version > shard->version ||
                         (other->version == shard->version && other->cluster_id == shard->cluster_id &&
                          strcmp(other->endpoints, shard->endpoints) > 0);
-        is_newer |= status != shard->status || last_position != shard->last_position || replaces;
+        is_newer |= later == other || last_position != shard->last_position || replaces;
         if (replaces) *shard = *other;
         shard->status = status;
+        shard->returns = returns;
         shard->last_position = last_position;
     }
+    if (news->mark > map->mark) map->mark = news->mark;
     if (news->last > map->last) map->last = news->last;
     for (uint32_t bucket = 0; bucket < BUCKETS; bucket++) {
         const struct bucket_owner *other = &news->owners[bucket];

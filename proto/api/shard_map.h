@@ -9,13 +9,14 @@
 
 enum { MOVES_AT_ONCE = 16 }; /* between two shards; of buckets whose numbers differ modulo this number */
 enum { SHARDS_MAX = 1000, SHARD_ENDPOINTS_BYTES = 1024 /* with the final zero */ };
-enum { SHARD_MAP_BYTES_MAX = SHARDS_MAX * (SHARD_ENDPOINTS_BYTES + 64) + BUCKETS * 32 }; /* encoded */
+enum { SHARD_MAP_BYTES_MAX = SHARDS_MAX * (SHARD_ENDPOINTS_BYTES + 72) + BUCKETS * 32 }; /* encoded */
 
 /* Each shard counts its dead letters from a number of its own, so an id names its shard. */
 #define DEAD_LETTERS_OF_A_SHARD UINT64_C(1000000000000)
 
 struct shard {
     uint64_t status;        /* enum pb_shard_status */
+    uint64_t returns;       /* SH16: how often its removal was taken back */
     uint64_t last_position; /* of a removed shard: no later command of its log has an event of an entity */
     uint64_t version;       /* of the next two members; a higher version replaces a lower one */
     uint64_t cluster_id;
@@ -30,6 +31,7 @@ struct bucket_owner {
 /* All zero = nothing is known. About 1 MiB, of which only the shards up to `last` are touched. */
 struct shard_map {
     uint64_t group; /* the application's id: the first cluster id of shard 1 */
+    uint64_t mark;  /* SH10 */
     uint32_t self, last;
     enum pb_shard_mode mode;
     struct bucket_owner owners[BUCKETS];
@@ -42,8 +44,12 @@ bool shard_map_read(struct shard_map *map, const struct pb_shard_map *message);
 char *shard_map_write(char *to, const struct shard_map *map);
 /* The record of a shard, which points into the map. */
 struct pb_shard_record shard_map_record(const struct shard_map *map, uint32_t number);
-/* Take over all that is newer in `news`, a map of the same application. Returns whether anything was newer. */
+/* Take over all that is newer in `news`, a map of the same application. Returns whether anything but the mark was newer. */
 bool shard_map_merge(struct shard_map *map, const struct shard_map *news);
+/* SH17: a rejoin gives each new cluster id a version that is a multiple of this step, and higher than those of all earlier rejoins.
+ * The map's *generation* is its highest version in these steps. */
+#define SHARD_VERSION_STEP (UINT64_C(1) << 20)
+uint64_t shard_map_generation(const struct shard_map *map);
 /* Whether the map knows a shard with this number that is not removed. */
 bool shard_map_has(const struct shard_map *map, uint64_t number);
 /* Whether the text may be the endpoints of a shard. */

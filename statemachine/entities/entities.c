@@ -93,8 +93,13 @@ static int32_t entities_dispatch(struct entities *e, const struct request *reque
     case KIND_JOIN: return shards_join(e, &m->join_request);
     case KIND_TEACH: return shards_learn(e, &m->shard_map, true);
     case KIND_GIVE: return moves_give(e, m->give_request.moves);
-    case KIND_PAUSE: return shards_pause(e);
-    case KIND_RESUME: return shards_resume(e, m->resume_request.cluster_id);
+    case KIND_PIN: return moves_pin(e, m->pin_request);
+    case KIND_READ_CLOCK: return REPLY(e, &(struct pb_clock){e->time_ns});
+    case KIND_GET_HISTORY: return shards_describe_history(e);
+    case KIND_GET_MARK: return shards_describe_mark(e);
+    case KIND_RAISE_MARK: return shards_mark_for_backup(e, m->mark.mark);
+    case KIND_HOLD: return shards_hold(e);
+    case KIND_RELEASE: return shards_release(e, m->release_request.cluster_id);
     case KIND_ASSIGN: return moves_assign(e, m->bucket_owner);
     case KIND_RAISE_COUNTS: return outbox_raise_counts(e, m->pair_counts.pairs);
     case KIND_LIST_TASKS: return shards_list_tasks(e, m->list_tasks_request.turn);
@@ -107,6 +112,7 @@ static int32_t entities_dispatch(struct entities *e, const struct request *reque
     case KIND_GOSSIP: return shards_gossip(e);
     case KIND_COMPARE: return shards_compare(e, &m->shard_map);
     case KIND_LEARN: return shards_learn(e, &m->shard_map, false);
+    case KIND_FENCE: return shards_fence(e, m->fence_request);
     case KIND_PUBLISH: return shards_publish(e, m->endpoints.endpoints);
     default: return REFUSE(e, LOCKSTEP_NO_METHOD, "this machine has entities, and no keys; use `lockstep list`");
     }
@@ -201,6 +207,7 @@ static int entities_apply(void *machine, struct lockstep_batch *batch, struct lo
     e->events = replies->event != NULL ? replies : NULL;
     for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;) {
         fetched = fetched > 1 ? fetched - 1 : entities_look_ahead(e, batch);
+        if (e->shards != NULL && command->cluster_id != e->metadata.shard.cluster_id) shards_note_fence(e);
         e->command = command;
         e->position = command->position;
         uint64_t old_ns = e->time_ns;
@@ -334,7 +341,7 @@ static void entities_shuffle(void *machine, uint64_t seed, bool delays)
 const struct lockstep_runtime entities_runtime = {
     .size = sizeof entities_runtime,
     .kind = RUNTIME_ENTITIES,
-    .version = {"entities " LOCKSTEP_VERSION, .format = 6, .format_min = 6},
+    .version = {"entities " LOCKSTEP_VERSION, .format = 7, .format_min = 7},
     .answer = entities_answer,
     .report = entities_report,
     .recall_key = entities_recall_key,

@@ -17,6 +17,7 @@ enum { MERGE_PERIOD_S = 300 };                 /* BK7 */
 
 struct backup_follow {
     struct follow_options options;
+    struct follow_point point;
     struct disk_file *lock;
     struct backup_fetch fetch;
     struct archive_folder folder; /* cluster_id 0 = no archive is open */
@@ -62,7 +63,7 @@ int backup_follow_open(const struct follow_options *options, struct backup_follo
     struct backup_follow *f = calloc(1, sizeof *f);
     if (f == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory; free some");
     f->options = *options;
-    f->fetch = (struct backup_fetch){.client = options->for_log, .is_continuous = true};
+    f->fetch = (struct backup_fetch){.client = options->for_log, .is_continuous = !options->is_single};
     buffer_open(&f->expired, SIZE_MAX / 4);
     int rc = follow_make_folder(disk, options->directory, why, why_capacity);
     if (rc != 0) goto fail;
@@ -97,14 +98,31 @@ void backup_follow_close(struct backup_follow *f)
     free(f);
 }
 
-/* The newest base that can be restored and that the log continues; NULL = there is none. */
-static const struct archive_base *follow_base(const struct backup_follow *f)
+/* The newest base up to this position that can be restored and that the log continues; NULL = there is none. */
+static const struct archive_base *follow_base_for(const struct backup_follow *f, log_position position)
 {
     for (size_t i = ARCHIVE_COUNT(struct archive_base, f->archive.bases); i-- > 0;) {
         const struct archive_base *base = &ARCHIVE_ITEMS(struct archive_base, f->archive.bases)[i];
+        if (base->snapshot.next_position - 1 > position) continue;
         if (base->snapshot.index >= f->unbroken && !archive_base_is_outdated(&f->archive, base)) return base;
     }
     return NULL;
+}
+
+static const struct archive_base *follow_base(const struct backup_follow *f)
+{
+    return follow_base_for(f, UINT64_MAX);
+}
+
+uint64_t backup_follow_folder_with(const struct backup_follow *f, uint64_t cluster_id, log_position position)
+{
+    const bool has_log = f->folder.cluster_id == cluster_id && f->cursor.next_position > position;
+    return has_log && follow_base_for(f, position) != NULL ? f->folder.number : 0;
+}
+
+void backup_follow_set_point(struct backup_follow *f, struct follow_point point)
+{
+    f->point = point;
 }
 
 bool backup_follow_is_whole(const struct backup_follow *f)
@@ -118,7 +136,8 @@ static void follow_report(struct backup_follow *f, char *why, size_t why_capacit
     struct backup_fetch fetch = f->fetch;
     fetch.why = why;
     fetch.why_capacity = why_capacity;
-    if (follow_base(f) != NULL && f->cursor.index >= fetch.newest && fetch.cluster_id == f->folder.cluster_id)
+    if (!f->point.is_outdated && follow_base(f) != NULL && f->cursor.index >= fetch.newest &&
+        fetch.cluster_id == f->folder.cluster_id)
         backup_fetch_done(&fetch);
 }
 
@@ -203,7 +222,7 @@ static int follow_attach(struct backup_follow *f)
         folder = archive_folder_of(o->directory, last->number + is_new, f->fetch.cluster_id);
     }
     if (rc == 0 && is_new) rc = backup_fetch_head(&f->fetch, 0, &head);
-    if (rc == 0 && is_new) rc = follow_check_owner(f, &folders, &head);
+    if (rc == 0 && is_new && !o->takes_any_cluster) rc = follow_check_owner(f, &folders, &head);
     buffer_close(&folders);
     archive_close(&f->archive);
     archive_open(&f->archive, o->disk, folder.path.text);
@@ -437,16 +456,19 @@ static void follow_expire_incarnation(struct backup_follow *f, struct archive *o
 }
 
 /* BK3: an archive's newest base that is older than `limit_ns` stays with all that follows. It is read before anything else is
- * removed. Returns whether there is such a base. */
-static bool follow_expire_archive(struct backup_follow *f, struct archive *a, uint64_t limit_ns, bool has_earlier)
+ * removed. Returns whether there is such a base, and so no earlier archive is needed. BK8: the newest restore point keeps its base. */
+static bool follow_expire_archive(struct backup_follow *f, struct archive *a, uint64_t cluster_id, uint64_t limit_ns,
+                                  bool has_earlier)
 {
+    const bool has_point = f->point.cluster_id == cluster_id;
     for (size_t i = ARCHIVE_COUNT(struct archive_base, a->bases); i-- > 0;) {
         const struct archive_base base = ARCHIVE_ITEMS(struct archive_base, a->bases)[i];
         if (MAX(base.snapshot.time_ns, base.made_ns) > limit_ns || archive_base_is_outdated(a, &base)) continue;
         if (a == &f->archive && base.snapshot.index > f->cursor.index) continue;
+        if (has_point && base.snapshot.next_position - 1 > f->point.position) continue;
         if ((i == 0 && !has_earlier) || !follow_base_is_good(f, a, base.snapshot.index, true)) return false;
         follow_expire_before(f, a, base.snapshot.index);
-        return true;
+        return has_point || f->point.cluster_id == 0;
     }
     return false;
 }
@@ -460,7 +482,8 @@ static void follow_find_expired(struct backup_follow *f)
     const bool is_full = f->is_full, is_attached = f->folder.cluster_id != 0;
     f->is_full = false;
     if (is_attached) follow_expire_merged(f, &f->archive, is_full ? UINT64_MAX : 0, now_ns / 1000000000);
-    bool has_kept = is_attached && follow_expire_archive(f, &f->archive, limit_ns, f->has_earlier);
+    bool has_kept =
+        is_attached && follow_expire_archive(f, &f->archive, f->folder.cluster_id, limit_ns, f->has_earlier);
     if (has_kept ? !f->has_earlier : !is_full) return;
     /* A new incarnation may find the disk full before it has a base. Then the earlier incarnations lose their oldest files. */
     struct buffer folders;
@@ -474,7 +497,7 @@ static void follow_find_expired(struct backup_follow *f)
         const bool is_loaded = archive_load(&earlier, (char[1]){0}, 1) == 0;
         if (is_loaded) follow_expire_merged(f, &earlier, UINT64_MAX, 0);
         if (is_loaded && has_kept) follow_expire_incarnation(f, &earlier);
-        if (is_loaded && !has_kept) has_kept = follow_expire_archive(f, &earlier, limit_ns, i > 0);
+        if (is_loaded && !has_kept) has_kept = follow_expire_archive(f, &earlier, folder->cluster_id, limit_ns, i > 0);
         archive_close(&earlier);
     }
     buffer_close(&folders);
@@ -508,7 +531,8 @@ static void follow_merge(struct backup_follow *f)
 
 static int follow_fetch_base(struct backup_follow *f, raft_index index_min, char *why, size_t why_capacity)
 {
-    struct backup_fetch fetch = {f->options.for_bases, true, why, why_capacity, .cluster_id = f->folder.cluster_id};
+    struct backup_fetch fetch = {f->options.for_bases, !f->options.is_single, why, why_capacity,
+                                 .cluster_id = f->folder.cluster_id};
     struct backup_head head;
     struct backup_summary summary;
     int rc = backup_fetch_head(&fetch, index_min, &head);

@@ -17,6 +17,13 @@ enum follow_event {
     FOLLOW_EXPIRED, /* old files are being removed */
 };
 
+/* BK8: what the backup of an application tells the backup of one of its shards. All zero = the cluster is no shard. */
+struct follow_point {
+    uint64_t cluster_id; /* with the position: the newest restore point, which expiry must keep; 0 = there is none */
+    log_position position;
+    bool is_outdated; /* the log has commands that no restore point has, so the cluster is not told of a backup */
+};
+
 struct follow_options {
     const struct disk *disk;
     const char *directory;
@@ -25,6 +32,8 @@ struct follow_options {
     uint64_t base_every_ns, keep_ns;
     /* A base is also due after so many bytes of log, or four times the size of a snapshot if that is more. */
     uint64_t base_after_bytes;
+    bool is_single;         /* the cluster shall not expect further rounds */
+    bool takes_any_cluster; /* the caller checks the owner of the directory */
     void *context;
     void (*tell)(void *context, enum follow_event event, const char *text);
     /* Called while a base is read, and may call backup_follow_log(). false: give the reading up. May be NULL. */
@@ -47,5 +56,8 @@ int backup_follow_log(struct backup_follow *follow, char *why, size_t why_capaci
 int backup_follow_tend(struct backup_follow *follow, char *why, size_t why_capacity);
 /* Whether the end of the copied log can be restored, which needs a base. */
 bool backup_follow_is_whole(const struct backup_follow *follow);
+/* The number of the folder from which this position of the present incarnation can be restored; 0 = it cannot be restored. */
+uint64_t backup_follow_folder_with(const struct backup_follow *follow, uint64_t cluster_id, log_position position);
+void backup_follow_set_point(struct backup_follow *follow, struct follow_point point);
 
 #endif

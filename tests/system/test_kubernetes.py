@@ -239,12 +239,31 @@ class Pods(Case):
     def shards(self):
         """With TLS, and then without."""
         for release, mode in (("sealed", "own"), ("plain", "none")):
-            values = {**SMALL, "image": "entities:1", "machine": "/runners.so", "nodes": 1, "shards": 2, "certificates": {"mode": mode}}
+            values = {**SMALL, "image": "entities:1", "machine": "/runners.so", "nodes": 1, "shards": 2, "certificates": {"mode": mode},
+                      "backup": {"enabled": mode == "own"}}
             self.run_("helm", "install", release, "chart", "--values", "-", "--wait", "--wait-for-jobs", stdin=json.dumps(values))
             for key in range(10):
                 self.assertTrue(self.lockstep("ask", f"runner/{key}", "pass", "to=2", release=release))
             until(lambda: '"batons":10' in self.lockstep("show", "runner/2", "-o", "json", release=release), settings.timeout(60), "all batons")
             self.assertEqual(self.lockstep("shard", "list", release=release).count(" 512 "), 2)
+            if mode == "own":
+                self.restore_shards(release, values)
+
+    def restore_shards(self, release, values):
+        def upgrade(**changes):
+            self.run_("helm", "upgrade", release, "chart", "--values", "-", "--wait", "--wait-for-jobs", stdin=json.dumps({**values, **changes}))
+
+        def last_point_ns():
+            listing = ("kubectl", "exec", f"deploy/{release}-backup", "--", "lockstep", "backup", "verify", "--list", "/backup/follow", "-o", "json")
+            return int(json.loads(self.run_(*listing, check=False) or "{}").get("last_point_ns", 0))
+        now_ns = time.time_ns()
+        until(lambda: self.lockstep("ask", "runner/0", "pass", "to=3", release=release) and last_point_ns() > now_ns, settings.timeout(120), "a point", pause=1)
+        upgrade(stopped=True)
+        self.run_("kubectl", "delete", "pvc", "--selector", f"app.kubernetes.io/instance={release}")
+        upgrade(restore={"enabled": True})
+        upgrade()
+        until(lambda: "consistent, and all" in self.lockstep("shard", "rejoin", release=release), settings.timeout(120), "a rejoin", pause=1)
+        self.assertIn('"batons":10', self.lockstep("show", "runner/2", "-o", "json", release=release))
 
 
 if __name__ == "__main__":

@@ -262,10 +262,8 @@ class Installed(Case):
         self.sh(ops + "for key in $(seq 20); do lockstep ask runner/$key pass to=2; done")
         self.wait(ops + """lockstep show runner/2 -o json | grep '"batons":20'""")
 
-        self.sh(ops + "env | grep LOCKSTEP_ >/etc/lockstep/backup2.env; echo LOCKSTEP_ENDPOINTS=127.0.0.1:7402 >>/etc/lockstep/backup2.env; "
-                "cp /lib/systemd/system/lockstep-backup.service /etc/systemd/system/lockstep-backup2.service; systemctl start lockstep-backup2")
-        self.wait("lockstep backup verify /var/lib/lockstep-backup2")
-        self.sh("systemctl stop lockstep-backup2; rm /etc/systemd/system/lockstep-backup2.service")
+        self.sh(ops + "lockstep backup create --to /tmp/shards")
+        self.assertIn("shard-2/", self.sh("lockstep backup verify /tmp/shards"))
 
     def purge(self):
         self.assertIn("data stays in /var/lib/lockstep", self.sh("apt-get purge --yes lockstep"))

@@ -276,8 +276,8 @@ class OfShards(PageCase):
 
         self.browser.do("open", page_of(one) + "#type=runner&key=2")
         self.see(lambda view: "runner/2 Phase" in view.entity and "batons 1" in view.entity)  # SV18
-        shards.lockstep("shard", "pause")
-        self.see(lambda view: "Shard 1 is paused" in view.text and "lockstep shard resume" in view.problems[0], "shards-paused")
+        shards.hold(1)
+        self.see(lambda view: "Shard 1 is rejoining" in view.text and "lockstep shard rejoin" in view.problems[0], "shard-rejoining")
 
     def test_with_tls_the_links_lead_to_monitor_ports(self):
         shards, one, two = two_shards(self, SecureShards)

@@ -40,12 +40,12 @@ class Runtimes(LanguageCase):
             loading = pool.submit(load)
             try:
                 for step, wording in ((None, sentence), (other, sentence.upper()), (file, sentence)):
-                    for self.nodes in clusters if step else []:
-                        self.lockstep("machine", "upgrade", step)
+                    for shard, self.nodes in enumerate(clusters if step else [], 1):
+                        self.lockstep("machine", "upgrade", step, "--shard", shard)
                         runtime = self.json("machine", "versions")["active"]["runtime"]
                         self.assertEqual(runtime.endswith(" 9.9.9"), step == other, runtime)
                         self.assertIn(f"runtime {runtime}", self.lockstep("machine", "versions"))
-                        self.wait(lambda: f"runtime is {runtime}" in self.lockstep("status"))
+                        self.wait(lambda: f"runtime is {runtime}" in self.lockstep("status", "--shard", shard))
                     seen = len(refusals)
                     self.wait(lambda: loading.done() or len(refusals) > seen + 5 and wording in refusals[-1])
             finally:

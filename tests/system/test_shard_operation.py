@@ -14,7 +14,7 @@ import ssl
 import grpc
 
 from harness import ports, process, settings
-from harness.api import CALL_SECONDS, Client, entities_pb2, jobs_pb2, pb
+from harness.api import CALL_SECONDS, Client, entities_pb2, jobs_pb2, pb, shards_pb2
 from harness.case import Case, main
 from harness.cluster import Node
 from harness.shards import Shards, bucket_of, relays_of
@@ -80,27 +80,30 @@ def two_shards(case, kind=Shards, **options):
 
 
 class Problems(Case):
-    def test_status_and_metrics_show_the_shards_a_pause_and_a_shard_that_is_down(self):
+    def test_status_and_metrics_show_the_shards_an_interrupted_rejoin_and_a_shard_that_is_down(self):
         shards, one, two = two_shards(self)
         shards.move("runner/2", 2)
         for number, node, buckets in ((1, one, 1023), (2, two, 1)):
             wait_for(node, "shard_buckets", lambda count: count == buckets)
             self.assertEqual(metrics(node)[f'shard_info{{application_id="{one.status_now().cluster_id:016x}",shard="{number}"}}'], 1)
-        status = wait(lambda: (text := shards.run("status")[1]).startswith("s1, shard 1: working normally") and text, lambda: shards.run("status"))
+        status = wait(lambda: (text := shards.run("status", "--shard", 1)[1]).startswith("s1, shard 1: working normally") and text, lambda: shards.run("status"))
         self.assertIn("This shard is serving. It has 1,023 of the 1,024 buckets.", status)
         self.assertRegex(status, f"\n +1 +1,023 +{one.client_endpoint}\n +2 +1 +{two.client_endpoint}\n")
 
-        shards.lockstep("shard", "pause")
+        shards.hold(1)  # as an interrupted rejoin does
         shards.lockstep("propose", "runner/1 " + PASS)
         wait_for(one, "shard_outbox_stalled_seconds", lambda seconds: seconds > 1)
-        self.assertIn("1 message waits", see_problems(one, "shards_paused")["shards_paused"])
-        see_problems(two, "shards_paused")
-        self.assertIn("Messages for other shards: 1.", " ".join(shards.lockstep("status").split()))
+        self.assertIn("1 message waits", see_problems(one, "shard_rejoining")["shard_rejoining"])
+        self.assertIn("Messages for other shards: 1.", " ".join(shards.lockstep("status", "--shard", 1, shard=2).split()))
+        self.assertRegex(shards.lockstep("status", shard=2), r"(?s)^runners: 2 shards, [12] with problems\n.*\nshard 1: shard_rejoining, for")
 
-        shards.lockstep("shard", "resume")
+        shards.lockstep("shard", "rejoin")
         wait_for_baton(shards.run)
         see_problems(one)
+        wait(lambda: re.search(r"\n +runner +2 ", shards.lockstep("status")), lambda: shards.run("status"))
         two.kill()
+        code, _, errors = shards.run("status", "--timeout", f"{settings.timeout(5)}s")
+        self.assertEqual((code, "lockstep: shard 2: " in errors), (3, True), errors)
         shards.lockstep("propose", "runner/1 " + PASS)
         see_problems(one, "shard_stuck")
         shards.give("runner/3", 0, 2)
@@ -130,7 +133,32 @@ class Problems(Case):
 
         shards.lockstep("shard", "remove", 2)
         wait(lambda: "This shard is removed." in shards.lockstep("status", shard=2), "status says that the shard is removed")
-        wait(lambda: two.client_endpoint not in shards.lockstep("status"), "status leaves the shard out")
+        wait(lambda: two.client_endpoint not in shards.lockstep("status", "--shard", 1), "status leaves the shard out")
+
+
+class WholeApplication(Case):
+    def test_an_upgrade_and_the_quota_concern_all_shards_unless_one_is_named(self):
+        shards, _, two = two_shards(self, machine=pumps(self.directory, 1))
+        second = pumps(self.directory, 2)
+
+        def versions():
+            return [row["version"].split()[-1] for row in shards.objects("shard", "list")]
+        shards.lockstep("machine", "upgrade", second, "--shard", 2)
+        self.assertEqual(versions(), ["1", "2"])
+        wait(lambda: "different versions" in shards.lockstep("status"), lambda: shards.run("status"))
+        self.assertIn("give both the same version", shards.run("shard", "rebalance")[2])
+
+        two.terminate()
+        self.assertIn("no shard has switched", shards.run("machine", "upgrade", second, "--timeout", f"{settings.timeout(5)}s")[2])
+        two.start()
+        shards[2].settled()
+        self.assertEqual(versions(), ["1", "2"])
+        steps = [(step["shard"], step["step"]) for step in shards.objects("machine", "upgrade", second)]
+        self.assertEqual((steps, versions()), ([(1, "dry_run"), (2, "dry_run"), (1, "done"), (2, "done")], ["2", "2"]))
+
+        self.assertEqual(shards.objects("state", "quota", "2MiB")[0]["quota"], 4 << 20)
+        self.assertEqual(shards.objects("state", "quota", "1MiB", "--shard", 2)[0]["quota"], 1 << 20)
+        self.assertEqual(shards.objects("state", "quota")[0]["quota"], 3 << 20)
 
 
 class Relay(Case):
@@ -178,6 +206,14 @@ class Relay(Case):
             self.assertIn('lacks the permission "shard"', caught.exception.details())
         with Client(two.client_endpoint, identity=relay) as client:
             self.assertEqual(client.shards.Gossip(entities_pb2.Empty(), CALL_SECONDS).kind, pb.KIND_COMPARE)
+            client.shards.Fence(shards_pb2.FenceRequest(), CALL_SECONDS)
+        wait(lambda: "Shards/Fence" in pathlib.Path(two.data, "audit.log").read_text(), two.tail)
+
+        backup = shards[1].grant("backup", ["backup"])
+        shards[2].write_config()
+        words = [settings.PROGRAM, "backup", "create", "--from", two.client_endpoint, "--to", f"{self.directory}/all"]
+        self.assertIn('lacks the permission "backup"', process.run([*words, *relay.flags()], settings.timeout(60))[2])
+        wait(lambda: process.run([*words, *backup.flags()], settings.timeout(60))[0] == 0, lambda: process.run([*words, *backup.flags()]))
 
 
 class Forwarding(Case):

@@ -3,11 +3,13 @@
 How long commands wait is measured and printed, not asserted."""
 import collections
 import contextlib
+import datetime
 import http.client
 import itertools
 import json
 import os
 import pathlib
+import random
 import shutil
 import signal
 import subprocess
@@ -24,13 +26,14 @@ from harness import clients, process, settings
 from harness.api import CALL_SECONDS, UNKNOWN, Client, again, entities_pb2, fate, jobs_pb2, refusal, trailers
 from harness.case import main, say
 from harness.cluster import Cluster
-from harness.shards import Shards, relays_of
+from harness.shards import Shards, bucket_of, relays_of
 from harness.waiting import until
 from test_entities import pumps
 from test_machine import MachineCase, build
 
 SEATS, CYCLES = settings.by_length((20000, 1), (20000, 1), (400000, 10))
 VISITORS = 8
+BANK, ACCOUNTS, RESTORES = settings.SOURCE / "tests/system/accounts.c", 6, settings.by_length(2, 2, 20)
 STEADY = {"raft": {"election_timeout": f"{settings.timeout(5)}s"}, "testing": {"heartbeat": "200ms"}}  # a leader outlasts a stall of the host
 BOXES, TICKETS = settings.SOURCE / "tests/system/clients/machine.c", settings.SOURCE / "examples/tickets/tickets.c"
 # The payment's number is the seat's price, which no other seat has.
@@ -292,11 +295,11 @@ class Commands(ShardsCase):
         port = server.add_insecure_port("127.0.0.1:0")
         server.start()
         self.addCleanup(server.stop, 0)
-        code, _, errors = process.run([settings.PROGRAM, "shard", "pause", "--to", f"127.0.0.1:{port}"], settings.timeout(60))
+        code, _, errors = process.run([settings.PROGRAM, "shard", "list", "--buckets", "--to", f"127.0.0.1:{port}"], settings.timeout(60))
         self.assertEqual(code, 0, errors)
 
     def test_a_cluster_that_does_not_fit_is_not_added(self):
-        for name, options, why in [("other", {"machine": pumps(self.directory, 2)}, "start it with the same machine"),
+        for name, options, why in [("other", {"machine": pumps(self.directory, 2)}, "give both the same version"),
                                    ("small", {"sections": {"limits": {"command": "128KiB"}}}, "limits.command below 256KiB")]:
             code, _, errors = self.shards.run("shard", "add", self.shards.start_cluster(name, **options).endpoints()[0])
             self.assertEqual(code, 5, errors)
@@ -462,51 +465,97 @@ class Outages(ShardsCase):
 
 
 class Backups(ShardsCase):
-    def back_up(self, number):
-        self.lockstep_alone("backup", "create", "--from", self.shards[number].endpoints()[0], "--to", f"{self.directory}/{number}.backup")
+    def lockstep_alone(self, *words, code=0):
+        result, out, errors = process.run([settings.PROGRAM, *words], settings.timeout(120))
+        self.assertEqual(result, code, out + errors)
+        return out + errors
 
-    def restore(self, number):
-        node = self.shards[number]["n1"]
-        node.close()
-        shutil.rmtree(node.data)
-        self.lockstep_alone("backup", "restore", f"{self.directory}/{number}.backup", "--config", node.config, "--node", "n1")
-        node.start(bootstrap=False)
-        self.shards[number].settled()
+    def restore(self, folder, numbers, *flags):
+        nodes = [self.shards[number]["n1"] for number in numbers]
+        for node in nodes:
+            node.close()
+            shutil.rmtree(node.data)
+        self.lockstep_alone("backup", "restore", folder, "--config", ",".join(str(node.config) for node in nodes), "--node", "n1", *flags)
+        for node in nodes:
+            node.start(bootstrap=False)
+        for number in numbers:
+            self.shards[number].settled()
 
-    def lockstep_alone(self, *words):
-        code, out, errors = process.run([settings.PROGRAM, *words], settings.timeout(120))
-        self.assertEqual(code, 0, out + errors)
+    def points(self, folder):
+        out = process.run([settings.PROGRAM, "backup", "verify", "--list", folder, "-o", "json"], settings.timeout(60))[1]
+        return {name: int(json.loads(out or "{}").get(name, 0)) for name in ("restore_points", "first_point_ns", "last_point_ns")}
 
-    def test_backups_of_one_pause_fit_together_and_a_single_restored_shard_shows_what_it_has_lost(self):  # SH9, SH10
-        self.shards = Shards(self, nodes=1, machine=build(settings.SOURCE / "tests/bench/meters.c", f"{self.directory}/meters.so"))
+    def test_a_bank_has_all_its_money_at_each_restore_point(self):  # SH10, BK8
+        self.shards = Shards(self, nodes=1, machine=build(BANK, f"{self.directory}/bank.so"))
+        folder, chance, stops = f"{self.directory}/backup", random.Random(settings.SEED), threading.Event()
+        follow = self.background([settings.PROGRAM, "backup", "follow", folder, "--from", self.shards[1].endpoints()[0], "--every", "50ms"])
+        for _ in range(2):
+            self.shards.add()
+        for key in range(ACCOUNTS):
+            self.shards.move(f"account/{key}", 1 + key % 3)
+        self.wait(lambda: self.points(folder)["restore_points"], 60)
+
+        def pay():
+            while not stops.is_set():
+                lines = (f'account/{random.randrange(ACCOUNTS)} pay {{"to":{random.randrange(ACCOUNTS)},"cents":{cents}}}\n' for cents in range(200))
+                self.shards.run("propose", "-", stdin="".join(lines).encode())
+        with futures.ThreadPoolExecutor() as pool:
+            payer, began_ns = pool.submit(pay), time.time_ns()
+            try:
+                for _ in range(RESTORES):
+                    self.shards.lockstep("shard", "move", bucket_of(f"account/{chance.randrange(ACCOUNTS)}"), chance.randint(1, 3))
+                    node = self.shards[chance.randint(1, 3)]["n1"]
+                    node.kill()
+                    node.start()
+                    count = self.points(folder)["restore_points"]
+                    self.wait(lambda: self.points(folder)["restore_points"] > count + 3, 60)
+            finally:
+                stops.set()
+            payer.result()
+        self.wait(lambda: self.points(folder) == (time.sleep(1) or self.points(folder)), 60)  # an idle application gets no points
+        follow.terminate()
+        self.assertEqual(follow.wait(settings.timeout(60)), 0)
+
+        def balances():
+            return [account["fields"]["cents"] for account in self.shards.objects("list", "account")]
+        points = self.points(folder)
+        for until_ns in (chance.randint(max(began_ns, points["first_point_ns"]), points["last_point_ns"]) for _ in range(RESTORES)):
+            self.restore(folder, (1, 2, 3), "--until", datetime.datetime.fromtimestamp(until_ns / 1e9 + 0.001, datetime.timezone.utc).isoformat())
+            self.assertEqual(self.shards.lockstep("shard", "rejoin"), "the shards are consistent, and all of them serve\n")
+            self.wait(lambda: not any(row["outbox"] for row in self.shards.objects("shard", "list")), 60)
+            say(f"{until_ns}: {balances()}")
+            self.assertEqual(sum(balances()), 0)
+
+    def test_one_restored_shard_shows_its_loss_and_a_shard_that_the_backup_lacks_fences_itself(self):  # SH9, SH17
+        self.shards = Shards(self, nodes=1, machine=build(BANK, f"{self.directory}/bank.so"))
+        folder = f"{self.directory}/backup"
         self.shards.add()
-        self.shards.move("meter/2", 2)
+        self.shards.move("account/2", 2)
 
-        def send():
-            self.shards.lockstep("ask", "meter/1", "pass", "to=2")
+        def pay(total):
+            self.shards.lockstep("ask", "account/1", "pay", "to=2", "cents=1")
+            self.wait(lambda: [account["fields"]["cents"] for account in self.shards.objects("list", "account")] in ([-total, total], [total, -total]), 60)
+        pay(1)
+        self.lockstep_alone("backup", "create", "--from", self.shards[2].endpoints()[0], "--to", folder)
+        self.assertEqual(self.lockstep_alone("backup", "verify", "--restore", folder).count("applied "), 2)
+        self.assertIn("needs these 2 shards", self.lockstep_alone("backup", "restore", folder, code=2))
+        pay(2)
+        self.shards.add()
+        self.shards.move("account/3", 3)
 
-        def await_sum(total):
-            self.wait(lambda: [meter["fields"]["sum"] for meter in self.shards.objects("list", "meter")] == [total] * 2, 60)
-
-        send()
-        await_sum(1)
-        self.shards.lockstep("shard", "pause")
-        self.back_up(2)
-        send()
-        self.back_up(1)
-        self.shards.lockstep("shard", "resume")
-        send()
-        await_sum(3)
-
-        self.restore(2)
-        self.wait(lambda: "shard rejoin" in self.shards.run("show", "meter/2", "--timeout", "500ms")[2])
+        self.restore(folder, [2], "--shard", 2, "--alone")
         code, out, errors = self.shards.run("shard", "rejoin")
         self.assertEqual(code, 5, errors)
-        self.assertIn("shard 2 has lost 2 messages", out)
+        self.assertIn("shard 2 has lost 1 message", out)
+        self.shards.lockstep("ask", "account/1", "pay", "to=3", "cents=7")
+        self.wait(lambda: "cents=7" in self.shards.run("show", "account/3")[1], 60)
 
-        self.restore(1)
-        self.assertEqual(self.shards.lockstep("shard", "rejoin"), "the shards fit together, and all of them serve\n")
-        await_sum(2)
+        self.shards[3]["n1"].kill()
+        self.restore(folder, (1, 2))
+        self.assertEqual(self.shards.lockstep("shard", "rejoin"), "the shards are consistent, and all of them serve\n")
+        pay(2)
+        self.shards[3]["n1"].start()
+        self.wait(lambda: "shard_fenced" in self.shards.run("status", shard=3)[1], 60)
 
     def test_a_restored_copy_passes_nothing_on_to_the_original_shards(self):  # SH14
         self.shards = Shards(self, nodes=1, machine=build(BOXES, f"{self.directory}/boxes.so"))
@@ -514,7 +563,8 @@ class Backups(ShardsCase):
         self.shards.move("box/b", 2)
         for address in "box/a", "box/b":
             self.shards.lockstep("ask", address, "order", "queue=q")
-        self.back_up(1)
+        self.assertEqual([job["address"] for job in self.shards.objects("jobs", "q", "--shard", 2)], ["box/b"])
+        self.lockstep_alone("backup", "create", "--alone", "--from", self.shards[1].endpoints()[0], "--to", f"{self.directory}/1.backup")
         before = self.shards.objects("list", "box"), self.shards.objects("jobs", "q")
         cluster = self.cluster(directory=pathlib.Path(self.directory, "copy"), name="s1", **self.shards.options)
         self.lockstep_alone("backup", "restore", f"{self.directory}/1.backup", "--config", cluster.config, "--node", "n1")

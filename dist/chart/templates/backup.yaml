@@ -1,5 +1,4 @@
-{{- range $shard := include "lockstep.shards" . | splitList " " }}
-{{- $name := print $shard "-backup" }}
+{{- $name := print .Release.Name "-backup" }}
 {{- if $.Values.backup.enabled }}
 {{- $claim := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $name }}
 {{- if or (not $claim) (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $claim) }}{{/* Helm refuses a claim that was made by hand */}}
@@ -22,10 +21,10 @@ spec:
   selector: {matchLabels: { {{ include "lockstep.labels" (list $ $name) }} }}
   template:
     {{- $command := list "lockstep" "backup" "follow" "/backup/follow" "--keep" $.Values.backup.keep }}
-    {{- include "lockstep.client" (dict "root" $ "component" $name "client" "backup" "shard" $shard "command" $command "claim" $name) | nindent 4 }}
+    {{- include "lockstep.client" (dict "root" $ "component" $name "client" "backup" "shard" $.Release.Name "command" $command "claim" $name) | nindent 4 }}
 {{- end }}
 
-{{- if $.Values.restore.enabled }}
+{{- range $at, $shard := .Values.restore.enabled | ternary (include "lockstep.shards" . | splitList " ") list }}
 {{- /* The restore refuses a volume that has a node's files, so the chart never destroys data. */}}
 {{- if not (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (print "data-" $shard "-0")) }}
 ---
@@ -51,7 +50,7 @@ spec:
       {{- include "lockstep.pod" $ | nindent 6 }}
       restartPolicy: Never
       containers:
-      - args: [backup, restore, /backup/follow, --config, /etc/lockstep/lockstep.toml, --node, {{ $shard }}-0
+      - args: [backup, restore, /backup/follow, --config, /etc/lockstep/lockstep.toml, --node, {{ $shard }}-0, --shard, "{{ with $.Values.restore.shards }}{{ index . $at }}{{ else }}{{ add1 $at }}{{ end }}"{{ if $.Values.restore.alone }}, --alone{{ end }}
           {{- $until := $.Values.restore.until }}{{ if ne (toString $until) "" }}, --until, {{ kindIs "string" $until | ternary $until (int64 $until) | quote }}{{ end }}]
         {{- include "lockstep.container" $ | nindent 8 }}
         resources: {{ toJson $.Values.resources }}
@@ -63,5 +62,4 @@ spec:
       - {name: data, persistentVolumeClaim: {claimName: data-{{ $shard }}-0}}
       - {name: backup, persistentVolumeClaim: {claimName: {{ $name }}}}
       - {name: config, configMap: {name: {{ $shard }}}}
-{{- end }}
 {{- end }}

@@ -43,33 +43,42 @@ static int admission_check_scope(struct call *call, enum permission permission, 
     return admission_deny_request(call, limited, "");
 }
 
-int admission_grant_operate(struct call *call, const char *noun, const uint8_t *request, size_t bytes)
+static int admission_need(struct call *call, enum permission permission)
 {
-    if ((admission_permissions(call->connection) & PERMISSION_OPERATE) == 0)
-        return admission_deny_request(call, access_permission_name(PERMISSION_OPERATE), "");
+    if ((admission_permissions(call->connection) & permission) != 0) return 0;
+    return admission_deny_request(call, access_permission_name(permission), "");
+}
+
+static int admission_grant_audited(struct call *call, enum permission permission, const char *noun,
+                                   const uint8_t *request, size_t bytes)
+{
+    if (admission_need(call, permission) != 0) return LOCKSTEP_EDENIED;
     static const struct admission_denial too_long = {
         GRPC_PERMISSION_DENIED, "this operator's request is too long for the audit log; send at most 256 KiB"};
     int rc = call->asks_again ? 0 : audit_operation(call->connection, call->path, noun, request, bytes);
     return rc == LOCKSTEP_ETOOBIG ? admission_denial_keep(call, too_long) : rc;
 }
 
-/* F7: the audit log gets the request as JSON. */
+int admission_grant_operate(struct call *call, const char *noun, const uint8_t *request, size_t bytes)
+{
+    return admission_grant_audited(call, PERMISSION_OPERATE, noun, request, bytes);
+}
+
+/* F7: the audit log gets the request as JSON. Of a relay's requests, only Fence ends a service. */
 static int admission_grant_method(struct call *call, const struct pb_method *method, struct word request)
 {
     struct buffer *text = &call->connection->api->methods.scratch;
     struct json json = json_to_buffer(text);
     union pb_any message;
-    if (method->permission == PERMISSION_SHARD)
-        return admission_permissions(call->connection) & PERMISSION_SHARD
-                   ? 0
-                   : admission_deny_request(call, access_permission_name(PERMISSION_SHARD), "");
+    if (method->permission == PERMISSION_SHARD && pb_method_kind(method) != KIND_FENCE)
+        return admission_need(call, PERMISSION_SHARD);
     if (!pb_read_as(method->request, request, &message)) return LOCKSTEP_EINVAL;
     buffer_clear(text);
     buffer_print(text, "%s ", method->path);
     if (call->connection->api->options.audit_folder != NULL) pb_json_write(&json, NULL, method->request, &message);
     return text->incomplete ? LOCKSTEP_EFULL
-                            : admission_grant_operate(call, method->is_query ? "query" : "command", buffer_bytes(text),
-                                                      buffer_count(text) - 1);
+                            : admission_grant_audited(call, method->permission, method->is_query ? "query" : "command",
+                                                      buffer_bytes(text), buffer_count(text) - 1);
 }
 
 /* A client may wait for the reply to its own command, and any client needs the map. */
@@ -88,6 +97,10 @@ int admission_check_request(struct call *call, uint32_t kind, struct word reques
     const enum permission permission = is_query ? PERMISSION_READ : PERMISSION_WRITE;
     /* A client could forge the cursor of a service's query. */
     if (kind != KIND_PLAIN && (method == NULL || method->is_query != is_query)) return LOCKSTEP_EINVAL;
+    if (method != NULL && method->permission == PERMISSION_BACKUP) {
+        call->audit.is_written = true; /* a mark comes each second, and reads no data */
+        return admission_need(call, PERMISSION_BACKUP);
+    }
     int rc = method != NULL && method->permission != 0 ? admission_grant_method(call, method, request) : 0;
     if (kind != KIND_AWAIT_REPLY && kind != KIND_GET_MAP) call->permission = permission; /* for F5 */
     if (rc != 0 || (call->unlimited_permissions & permission) != 0) return rc;

@@ -103,6 +103,7 @@ static void change_machine_message(struct call *call, const uint8_t *bytes, size
                                            .ticket = message->ticket,
                                            .follows = message->follow,
                                            .confirmed = message->confirmed,
+                                           .is_dry_run = message->dry_run,
                                            .position = message->position,
                                            .chunk = message->chunk.data,
                                            .chunk_bytes = message->chunk.len,

@@ -75,7 +75,9 @@ static struct route route_of(const struct api *api, struct grpc_text path)
     if (typed != NULL)
         return (struct route){&method_of_runtime,
                               typed->path,
-                              rpc_permission(typed->is_query ? RPC_QUERY : RPC_PROPOSE),
+                              rpc_permission(typed->permission == PERMISSION_BACKUP ? RPC_BACKUP
+                                             : typed->is_query                      ? RPC_QUERY
+                                                                                    : RPC_PROPOSE),
                               true,
                               typed,
                               NULL};

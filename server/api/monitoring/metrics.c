@@ -238,7 +238,8 @@ static void shard_metrics(const struct overview_application *application, struct
     gauge(to, "shard_known_shards", "Shards that this shard knows.", shard->shards);
     gauge(to, "shard_buckets", "Buckets that this shard serves, of 1,024; 0 while it is fenced.",
           shard->mode == SHARD_MODE_FENCED ? 0 : shard->buckets);
-    gauge(to, "shard_paused", "1 while the messages between shards are held.", shard->mode == SHARD_MODE_PAUSED);
+    gauge(to, "shard_rejoining", "1 while a rejoin holds the messages between shards.",
+          shard->mode == SHARD_MODE_REJOINING);
     gauge(to, "shard_fenced", "1 while this shard waits for a rejoin.", shard->mode == SHARD_MODE_FENCED);
     gauge(to, "shard_moves", "Buckets that are leaving this shard, or arriving.", shard->moves);
     line_of_seconds(to, "gauge", "shard_move_seconds",

@@ -42,6 +42,7 @@ struct view {
     Lockstep__V1__OverviewResponse response;
     Lockstep__V1__ClusterHealth health;
     Lockstep__V1__ClusterView cluster;
+    char machine_sha256[sizeof(struct version_hex)];
     Lockstep__V1__Problem problems[OVERVIEW_PROBLEMS_MAX], *problem_list[OVERVIEW_PROBLEMS_MAX];
     Lockstep__V1__NodeView nodes[RAFT_MEMBERS_MAX], *node_list[RAFT_MEMBERS_MAX];
     Lockstep__V1__ClusterEvent events[EVENT_LOG_MAX], *event_list[EVENT_LOG_MAX];
@@ -123,6 +124,7 @@ static void view_cluster(struct view *view)
     to->machine = response_text(options->plugin->name);
     to->machine_version = status->version.text;
     to->machine_runtime = status->version.runtime.text;
+    to->machine_sha256 = strcpy(view->machine_sha256, version_hex(&status->version.id).text);
     if (from->backups.newest_ms != 0) to->backup_ms = view_time_ms(view, from->backups.newest_ms);
     to->backup_is_continuous =
         from->backups.continuous_ms != 0 && from->backups.continuous_ms == from->backups.newest_ms;

@@ -561,27 +561,28 @@ const struct problem_kind problem_kinds[] = {
             .code = "shard_fenced",
             .level = LEVEL_BAD,
             .cell = "shard fenced",
-            .sentence = "This shard serves no entity, because it was restored or recovered.",
+            .sentence = "This shard serves no entity, because it was restored, recovered, or left out of a rejoin.",
             .advice = "When all shards run, compare them and let this shard serve again.",
             .command = "lockstep shard rejoin",
             .meaning = "A restored shard may have buckets that other shards have taken since, and may lack messages "
                        "that it has confirmed.",
             .by_itself = "Nothing. Other shards keep their messages for this shard.",
-            .to_do = "Restore every shard that you mean to restore. Then rejoin, and read the differences before you "
-                     "accept them.",
+            .to_do =
+                "Restore every shard that you mean to restore. Then rejoin, and read the differences before you "
+                "accept them. If the other shards have gone back to a backup that lacks this shard, stop its nodes.",
         },
-    [PROBLEM_SHARDS_PAUSED] =
+    [PROBLEM_SHARD_REJOINING] =
         {
-            .code = "shards_paused",
+            .code = "shard_rejoining",
             .level = LEVEL_WARN,
-            .cell = "shards paused",
-            .sentence = "Messages between shards are held, because an operator has paused the shards.",
-            .advice = "End the pause when the backups are made.",
-            .command = "lockstep shard resume",
-            .meaning = "A pause lets the backups of all shards fit together. Clients are served, but no message "
-                       "reaches another shard, and no bucket moves.",
-            .by_itself = "Nothing: a pause never ends by itself. The held messages count for the quota.",
-            .to_do = "Make the backups, and resume. If a rejoin was interrupted, run that again.",
+            .cell = "shard rejoining",
+            .sentence = "Messages between shards are held, because a rejoin has begun and has not ended.",
+            .advice = "If the rejoin was interrupted, run it again.",
+            .command = "lockstep shard rejoin",
+            .meaning = "A rejoin holds the messages and the buckets for a few seconds, while it gives each bucket one "
+                       "owner. Clients are served.",
+            .by_itself = "Nothing, if the command has ended. The held messages count for the quota.",
+            .to_do = "Run the rejoin again, when all shards answer.",
         },
     [PROBLEM_SHARD_STUCK] =
         {
@@ -589,7 +590,7 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_WARN,
             .cell = "shard stuck",
             .sentence = "Messages or buckets do not reach another shard.",
-            .advice = "Look for a shard that is down, full, paused or fenced.",
+            .advice = "Look for a shard that is down, full or fenced.",
             .command = "lockstep shard list",
             .meaning = "For 10 s, some bucket has confirmed none of the messages that wait for it, or a move has not "
                        "ended. The other shard does not work or is far above its quota, or the relay cannot connect. "

@@ -410,10 +410,10 @@ static void alerts_shard(struct health *health, const struct overview_applicatio
     const struct application_shard *shard = &application->figures->totals.shard;
     if (shard->mode == SHARD_MODE_FENCED)
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_SHARD_FENCED, 0,
-                     "This shard was restored or recovered, and serves no entity");
-    if (shard->mode == SHARD_MODE_PAUSED)
-        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_SHARDS_PAUSED, 0,
-                     "The shards are paused, and %s for other shards",
+                     "This shard was restored, recovered or left out of a rejoin, and serves no entity");
+    if (shard->mode == SHARD_MODE_REJOINING)
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_SHARD_REJOINING, 0,
+                     "A rejoin has not ended, and %s for other shards",
                      alerts_amount(shard->outbox_messages, "message waits", "messages wait").text);
     if (shard->mode != SHARD_MODE_SERVING) return;
     char facts[OVERVIEW_TEXT_BYTES] = "";

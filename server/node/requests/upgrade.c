@@ -192,6 +192,11 @@ static void upgrade_append_change(struct requests *requests)
     log_position from = at.position != 0 ? at.position : node_record(&requests->apply)->active_from;
     snprintf(u->result.text, sizeof u->result.text, "waiting for the other members");
     if (!node_reports_majority(&requests->apply, report_passed_dry_run, requests)) return; /* U2 */
+    if (u->request.is_dry_run) {
+        upgrade_end(requests, 0, "%s %s (%.12s) %snothing has changed yet", requests->options.plugin->name,
+                    node_dry_run_version(&requests->apply).text, version_hex(&u->request.id).text, u->tried);
+        return;
+    }
     if (at.index != 0 && !upgrade_may_pass_halt(requests)) return;
     /* The version before must have started here, or a fault of that version would be blamed on this one. */
     if (at.index == 0 &&

@@ -227,7 +227,7 @@ int32_t outbox_list_counts(struct entities *e, struct pb_bucket_range range)
 {
     const uint32_t own = range.first;
     if (own >= BUCKETS || range.count > 1) return REFUSE(e, LOCKSTEP_MALFORMED, "name a single bucket, from 0 to 1023");
-    for (uint32_t other = 0; other < BUCKETS; other++) {
+    for (uint32_t other = 0; other < BUCKETS && rows_count_in_bucket(e->system_rows, own) > 0; other++) {
         const struct sent sent = sent_read(e, (struct bucket_pair){own, other});
         const struct pb_pair_count out = {own, other, sent.sent, sent.confirmed, 0},
                                    in = {other, own, 0, 0, handled_read(e, (struct bucket_pair){other, own})};
@@ -241,7 +241,7 @@ int32_t outbox_raise_counts(struct entities *e, struct pb_list pairs)
 {
     uint32_t budget = CONFIRMED_MAX, done = 0;
     if (shards_check_member(e) != 0) return LOCKSTEP_NO_RULE;
-    if (!e->metadata.shard.is_paused) return REFUSE(e, LOCKSTEP_NO_RULE, "counts are raised only during a pause");
+    if (!e->metadata.shard.is_rejoining) return REFUSE(e, LOCKSTEP_NO_RULE, "counts are raised only during a rejoin");
     for (struct pb_pair_count count; done < OUTBOX_BATCH_MESSAGES_MAX && pb_next(&pairs, &count); done++) {
         const struct bucket_pair pair = outbox_pair_of(&count);
         if (e->shards->buckets[pair.to].state == BUCKET_STATE_SERVED && count.handled > handled_read(e, pair))

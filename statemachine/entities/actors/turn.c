@@ -375,6 +375,7 @@ int32_t turn_take(struct entities *e, const struct envelope *envelope, const voi
     lk_assert(envelope->kind != ENVELOPE_JOB && envelope->kind != ENVELOPE_REPLY);
     lk_assert(envelope->layout != NULL);
     e->run_queue->turns++;
+    if (e->shards != NULL) load_sample(e, &envelope->to);
     if (address_check_type(e, &envelope->to) != 0) return LOCKSTEP_NO_SUCH_NAME;
     if (envelope->kind != LOCKSTEP_MESSAGE && envelope->incarnation != 0 &&
         !sender_is_present(e, &envelope->to, envelope->incarnation))

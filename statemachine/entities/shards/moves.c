@@ -70,7 +70,7 @@ static void bucket_begin(const struct entities *e, struct bucket *bucket, enum p
     lk_assert(epoch > bucket->epoch);
     *bucket = (struct bucket){.state = (uint8_t)state,
                               .epoch = epoch,
-                              .peer = peer,
+                              .peer = (uint16_t)peer,
                               .hint = bucket->hint,
                               .time_ns = e->time_ns,
                               .layouts = types_hash(e)};
@@ -105,6 +105,19 @@ int32_t moves_give(struct entities *e, struct pb_list moves)
                                                 : REFUSE(e, LOCKSTEP_TOO_MANY, "give fewer buckets at once");
     for (struct pb_bucket_owner move; code == 0 && pb_next(&moves, &move);) code = moves_give_one(e, move);
     return code;
+}
+
+int32_t moves_pin(struct entities *e, struct pb_pin_request request)
+{
+    int32_t code = shards_check_running(e);
+    if (code == 0) code = moves_check_bucket(e, request.bucket, 0);
+    if (code != 0) return code;
+    struct bucket bucket = e->shards->buckets[request.bucket];
+    if (!bucket_is_served(e, request.bucket))
+        return REFUSE(e, LOCKSTEP_ABSENT, "bucket %" PRIu32 " has moved on; try again", request.bucket);
+    bucket.is_pinned = request.pinned;
+    bucket_store(e, request.bucket, &bucket);
+    return 0;
 }
 
 int32_t moves_read_chunk(struct entities *e, struct pb_chunk_id id)
@@ -248,7 +261,7 @@ int32_t moves_import(struct entities *e, const struct pb_offer *offer)
 
 /* --- SH9: an operator names the owner --- */
 
-/* The named shard keeps its copy of the bucket, or begins an empty bucket, and serves nothing of it before Resume. Every
+/* The named shard keeps its copy of the bucket, or begins an empty bucket, and serves nothing of it before Release. Every
  * other shard deletes its copy. */
 int32_t moves_assign(struct entities *e, struct pb_bucket_owner wanted)
 {
@@ -259,8 +272,8 @@ int32_t moves_assign(struct entities *e, struct pb_bucket_owner wanted)
     if (code != 0) return code;
     struct bucket bucket = e->shards->buckets[number];
     bool is_own = owner == e->metadata.shard.number;
-    if (!e->metadata.shard.is_paused || shards_find(e, owner) == NULL || epoch <= bucket.epoch)
-        return REFUSE(e, LOCKSTEP_NO_RULE, "a bucket is assigned during a pause, to a shard, with a higher epoch");
+    if (!e->metadata.shard.is_rejoining || shards_find(e, owner) == NULL || epoch <= bucket.epoch)
+        return REFUSE(e, LOCKSTEP_NO_RULE, "a bucket is assigned during a rejoin, to a shard, with a higher epoch");
     if (is_own && bucket.state == BUCKET_STATE_RECEIVING) bucket.state = BUCKET_STATE_AWAY;
     if (bucket.state == BUCKET_STATE_PACKING || bucket.state == BUCKET_STATE_UNPACKING ||
         (bucket.state == BUCKET_STATE_AWAY && !chunks_drop(e, number, &bucket))) {

@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* shards.c - the map of the shards; joining, pausing and fencing. Nothing here runs in a dry run.
+/* shards.c - the map of the shards; joining, marks and fencing. Nothing here runs in a dry run.
  * A cluster that is no shard has none of these rows, and serves all buckets.
- * Rules, worded in README.md: SH2 one-owner; SH9 restore-is-fenced; SH10 consistent-backup. */
+ * Rules, worded in README.md: SH2 one-owner; SH9 restore-is-fenced; SH10 restore-point; SH16 removal-or-return; SH17 later-rejoin-wins. */
 #include <inttypes.h>
 #include <stdatomic.h>
 #include <stdlib.h>
+#include <sys/param.h>
+#include <xxhash.h>
 
 #include "statemachine/entities/shards/shards.h"
 
@@ -34,6 +36,12 @@ static bool shards_open(struct entities *e)
     return true;
 }
 
+/* Y18: all shards hash addresses with the secret of shard 1, so a scan can go on at another shard. */
+static const uint8_t *shards_secret(const struct entities *e)
+{
+    return e->metadata.shard.number > 1 ? e->metadata.shard.secret : e->order_secret;
+}
+
 void shards_share_order(struct entities *e)
 {
     if (e->metadata.shard.number > 1) rows_change_secret(e->rows, e->metadata.shard.secret);
@@ -41,7 +49,7 @@ void shards_share_order(struct entities *e)
 
 bool shards_restore(struct entities *e)
 {
-    if (e->metadata.shard.number == 0) return !e->metadata.shard.is_paused;
+    if (e->metadata.shard.number == 0) return !e->metadata.shard.is_rejoining;
     if (e->metadata.shard.number > SHARDS_MAX || !shards_open(e)) return false;
     struct shard_map *map = &e->shards->map;
     e->cluster_id = e->metadata.shard.cluster_id;
@@ -66,18 +74,19 @@ bool shards_restore(struct entities *e)
 static enum pb_shard_mode shards_mode(const struct entities *e)
 {
     bool is_fenced = shards_are_fenced(e);
-    for (uint32_t number = 0; e->metadata.shard.is_paused && number < BUCKETS; number++)
+    for (uint32_t number = 0; e->metadata.shard.is_rejoining && number < BUCKETS; number++)
         is_fenced |= e->shards->buckets[number].is_held;
-    return is_fenced ? SHARD_MODE_FENCED : e->metadata.shard.is_paused ? SHARD_MODE_PAUSED : SHARD_MODE_SERVING;
+    return is_fenced ? SHARD_MODE_FENCED : e->metadata.shard.is_rejoining ? SHARD_MODE_REJOINING : SHARD_MODE_SERVING;
 }
 
 /* --- maps --- */
 
 int32_t shards_describe_map(struct entities *e)
 {
-    static_assert(SHARD_MAP_BYTES_MAX + 64 < sizeof e->reply, "the map fits, also into a RelayStep");
+    static_assert(SHARD_MAP_BYTES_MAX + 256 < sizeof e->reply, "the map fits, also into a RelayStep or a MarkState");
     if (e->shards == NULL) return 0;
     e->shards->map.mode = shards_mode(e);
+    e->shards->map.mark = e->metadata.shard.mark;
     e->reply_end = shard_map_write(e->reply_end, &e->shards->map);
     return 0;
 }
@@ -90,11 +99,18 @@ static int32_t shards_read_map(struct entities *e, const struct pb_shard_map *me
     return *ret != NULL && shard_map_read(*ret, message) ? 0 : REFUSE(e, LOCKSTEP_MALFORMED, "the map is not valid");
 }
 
-static int32_t shards_check_map(struct entities *e, const struct shard_map *map)
+static int32_t shards_check_application(struct entities *e, const struct shard_map *map)
 {
     if (shards_check_member(e) != 0) return LOCKSTEP_NO_RULE;
-    if (map->group != e->metadata.shard.group)
-        return REFUSE(e, LOCKSTEP_NO_RULE, "this cluster is a shard of another application");
+    if (map->group == e->metadata.shard.group) return 0;
+    return REFUSE(e, LOCKSTEP_NO_RULE, "this cluster is a shard of another application");
+}
+
+static int32_t shards_check_ids(struct entities *e, const struct shard_map *map)
+{
+    if (map->shards[e->metadata.shard.number].cluster_id != e->cluster_id)
+        return REFUSE(e, LOCKSTEP_FENCED,
+                      "the map does not name this cluster; after a restore, run `lockstep shard rejoin`");
     for (uint32_t number = 1; number <= map->last; number++) {
         const struct shard *own = shards_find(e, number), *other = &map->shards[number];
         if (own != NULL && own->version == other->version && own->cluster_id != other->cluster_id)
@@ -104,30 +120,54 @@ static int32_t shards_check_map(struct entities *e, const struct shard_map *map)
     return 0;
 }
 
-/* SH9: a map from before a rejoin may name moves that the restore has undone. */
+/* SH17: a map from before a rejoin may name moves and shards that the restore has undone. */
 static bool shards_map_is_outdated(const struct entities *e, const struct shard_map *map)
+{
+    return shard_map_generation(map) < shard_map_generation(&e->shards->map);
+}
+
+/* SH17: whether this shard was restored from a backup that lacks the writer of the map. */
+static bool shards_meet_stranger(const struct entities *e, const struct shard_map *map)
+{
+    return shards_are_fenced(e) && shard_map_has(map, map->self) && shards_find(e, map->self) == NULL;
+}
+
+/* SH16: of a removal and its cancellation, the first one to arrive here counts. */
+static int32_t shards_check_removals(struct entities *e, const struct shard_map *map)
 {
     for (uint32_t number = 1; number <= map->last; number++) {
         const struct shard *own = shards_find(e, number), *other = &map->shards[number];
-        if (own != NULL && other->version != 0 && own->version > other->version && own->cluster_id != other->cluster_id)
-            return true;
+        if (own == NULL || (own->status == SHARD_STATUS_REMOVED) == (other->status == SHARD_STATUS_REMOVED)) continue;
+        if (own->status == SHARD_STATUS_REMOVED ? other->returns > own->returns : own->returns > other->returns)
+            return REFUSE(e, LOCKSTEP_NO_RULE, "the removal of shard %" PRIu32 " has %s meanwhile", number,
+                          own->status == SHARD_STATUS_REMOVED ? "ended" : "been taken back");
     }
-    return false;
+    return 0;
+}
+
+static int32_t shards_learn_map(struct entities *e, const struct shard_map *map, bool is_from_operator)
+{
+    if (!is_from_operator && shards_meet_stranger(e, map)) {
+        const char *endpoints = map->shards[map->self].endpoints;
+        system_row_write(e, SYSTEM_ROW_STRANGER, word_of(""), endpoints, strlen(endpoints));
+        return 0;
+    }
+    if (shards_map_is_outdated(e, map))
+        return REFUSE(e, LOCKSTEP_NO_RULE, "the shards have rejoined meanwhile; try again");
+    int32_t code = is_from_operator ? shards_check_removals(e, map) : shards_check_running(e);
+    if (code == 0) code = shards_check_ids(e, map);
+    if (code != 0) return code;
+    shards_raise_mark(e, map->mark);
+    if (shard_map_merge(&e->shards->map, map)) shards_store_map(e);
+    return 0;
 }
 
 int32_t shards_learn(struct entities *e, const struct pb_shard_map *message, bool is_from_operator)
 {
     struct shard_map *map;
     int32_t code = shards_read_map(e, message, &map);
-    if (code == 0) code = shards_check_map(e, map);
-    if (code == 0 && !is_from_operator) code = shards_check_running(e);
-    if (code == 0 && shards_map_is_outdated(e, map)) memset(map->owners, 0, sizeof map->owners);
-    if (code == 0 && shard_map_merge(&e->shards->map, map)) {
-        shards_store_map(e);
-        /* SH9: if a restored copy has taken this shard's place, this shard is fenced. */
-        uint64_t cluster_id = shards_find(e, e->metadata.shard.number)->cluster_id;
-        if (cluster_id != e->cluster_id) e->metadata.shard.cluster_id = cluster_id;
-    }
+    if (code == 0) code = shards_check_application(e, map);
+    if (code == 0) code = shards_learn_map(e, map, is_from_operator);
     free(map);
     return code;
 }
@@ -135,25 +175,59 @@ int32_t shards_learn(struct entities *e, const struct pb_shard_map *message, boo
 int32_t shards_gossip(struct entities *e)
 {
     int32_t code = shards_check_running(e);
-    if (code == 0) code = shards_describe_map(e);
-    return code != 0 ? code : shards_reply_step(e, KIND_COMPARE);
+    if (code != 0) return code;
+    (void)shards_describe_map(e);
+    (void)REPLY(e, &(struct pb_shard_map){.secret_hash = XXH3_64bits(shards_secret(e), LOCKSTEP_SECRET_BYTES)});
+    return shards_reply_step(e, KIND_COMPARE);
 }
 
-/* SH13: no other shard may be able to ask the writer of the map, so this shard learns the writer's record at once. */
+/* stays  this shard learns the message; otherwise the writer of the message learns this shard's map */
+static int32_t shards_reply_learn(struct entities *e, const struct pb_shard_map *message, bool stays)
+{
+    (void)(stays ? REPLY(e, message) : shards_describe_map(e));
+    (void)shards_reply_step(e, KIND_LEARN);
+    return REPLY(e, &(struct pb_relay_step){.stays = stays});
+}
+
+static int32_t shards_reply_fence(struct entities *e, const struct shard_map *map, uint64_t generation)
+{
+    (void)REPLY(e, &(struct pb_fence_request){map->shards[map->self].cluster_id, generation});
+    return shards_reply_step(e, KIND_FENCE);
+}
+
+static int32_t shards_compare_map(struct entities *e, const struct pb_shard_map *message, struct shard_map *map)
+{
+    /* SH17: this cluster has gone back to before it became shard 1, and serves all buckets. */
+    if (e->shards == NULL && message->secret_hash == XXH3_64bits(shards_secret(e), LOCKSTEP_SECRET_BYTES))
+        return shards_reply_fence(e, map, UINT64_MAX);
+    if (shards_check_application(e, map) != 0) return LOCKSTEP_NO_RULE;
+    if (shards_meet_stranger(e, map)) return shards_reply_learn(e, message, true);
+    int32_t code = shards_check_running(e);
+    if (code != 0) return code;
+    const struct shard *writer = shards_find(e, map->self), *said = &map->shards[map->self];
+    const bool is_outdated = shards_map_is_outdated(e, map);
+    if (is_outdated && (writer == NULL || writer->cluster_id != said->cluster_id)) /* SH17 */
+        return shards_reply_fence(e, map, shard_map_generation(&e->shards->map));
+    if (!is_outdated && (code = shards_check_ids(e, map)) != 0) return code;
+    /* SH13: no other shard may be able to ask the writer of the map, so this shard learns the writer's record at once. */
+    const bool stays = !is_outdated && writer != NULL && writer->version < said->version;
+    return stays || shard_map_merge(map, &e->shards->map) ? shards_reply_learn(e, message, stays) : 0;
+}
+
 int32_t shards_compare(struct entities *e, const struct pb_shard_map *message)
 {
     struct shard_map *map;
     int32_t code = shards_read_map(e, message, &map);
-    if (code == 0) code = shards_check_map(e, map);
-    if (code == 0) code = shards_check_running(e);
-    const struct shard *writer = code == 0 ? shards_find(e, map->self) : NULL;
-    const bool stays = writer != NULL && writer->version < map->shards[map->self].version;
-    if (stays || (code == 0 && shard_map_merge(map, &e->shards->map))) {
-        (void)(stays ? REPLY(e, message) : shards_describe_map(e));
-        (void)shards_reply_step(e, KIND_LEARN);
-        (void)REPLY(e, &(struct pb_relay_step){.stays = stays});
-    }
+    if (code == 0) code = shards_compare_map(e, message, map);
     free(map);
+    return code;
+}
+
+int32_t shards_fence(struct entities *e, struct pb_fence_request request)
+{
+    int32_t code = shards_check_running(e);
+    if (code == 0 && request.cluster_id == e->cluster_id && request.generation > shard_map_generation(&e->shards->map))
+        e->metadata.shard.cluster_id = ~e->cluster_id;
     return code;
 }
 
@@ -173,11 +247,9 @@ int32_t shards_publish(struct entities *e, struct word endpoints)
 
 /* --- joining --- */
 
-/* Y18: all shards hash addresses with the secret of shard 1, so a scan can go on at another shard. */
 int32_t shards_tell_secret(struct entities *e)
 {
-    const uint8_t *secret = e->metadata.shard.number > 1 ? e->metadata.shard.secret : e->order_secret;
-    return REPLY(e, &(struct pb_secret){word_of_bytes(secret, LOCKSTEP_SECRET_BYTES)});
+    return REPLY(e, &(struct pb_secret){word_of_bytes(shards_secret(e), LOCKSTEP_SECRET_BYTES)});
 }
 
 static int32_t shards_check_join(struct entities *e, const struct shard_map *map)
@@ -226,24 +298,79 @@ int32_t shards_join(struct entities *e, const struct pb_join_request *request)
     return code;
 }
 
-/* --- pausing --- */
+/* --- SH10: marks --- */
 
-int32_t shards_pause(struct entities *e)
+int32_t shards_describe_mark(struct entities *e)
+{
+    const struct lockstep_entities *definition = e->host->definition;
+    struct pb_mark_state state = {.cluster_id = e->cluster_id,
+                                  .position = e->metadata.shard.mark_position,
+                                  .last_position = e->position,
+                                  .time_ns = e->time_ns,
+                                  .version = word_of(definition->version)};
+    (void)shards_describe_map(e);
+    (void)pb_read(entities_take_reply(e), &state.map);
+    return REPLY(e, &state);
+}
+
+int32_t shards_mark_for_backup(struct entities *e, uint64_t mark)
+{
+    if (shards_check_member(e) != 0) return LOCKSTEP_NO_RULE;
+    /* This limit rises by itself, so no request can leave a mark that later rounds cannot exceed. */
+    if (mark > e->time_ns) return REFUSE(e, LOCKSTEP_MALFORMED, "the mark is higher than the log time in nanoseconds");
+    shards_raise_mark(e, mark);
+    return shards_describe_mark(e);
+}
+
+/* --- SH9: rejoining --- */
+
+void shards_note_fence(struct entities *e)
+{
+    if (e->metadata.shard.fenced_position != 0) return;
+    e->metadata.shard.fenced_position = e->position;
+    e->metadata.shard.fenced_ns = e->time_ns;
+}
+
+int32_t shards_describe_history(struct entities *e)
+{
+    const struct membership *own = &e->metadata.shard;
+    if (shards_check_member(e) != 0) return LOCKSTEP_NO_RULE;
+    const struct row *stranger = system_row_find(e, SYSTEM_ROW_STRANGER, word_of("")).row;
+    for (uint32_t number = 1; number <= e->shards->map.last; number++) {
+        struct seen seen;
+        const bool is_there = system_row_read(e, SYSTEM_ROW_SEEN, NUMBER_KEY(number), &seen, sizeof seen);
+        const struct pb_origin origin = {number, seen.cluster_id, seen.position, seen.time_ns, 0};
+        (void)REPLY(e, &(struct pb_shard_history){.seen = PB_ITEMS(&origin, is_there)});
+    }
+    return REPLY(e, &(struct pb_shard_history){
+                        .own = {.shard = (uint32_t)own->number,
+                                .cluster_id = own->cluster_id,
+                                .position = own->fenced_position != 0 ? own->fenced_position : e->position,
+                                .time_ns = own->fenced_position != 0 ? own->fenced_ns : e->time_ns},
+                        .stranger = stranger != NULL
+                                        ? word_of_bytes(row_record(stranger),
+                                                        MIN(stranger->record_bytes, (size_t)SHARD_ENDPOINTS_BYTES - 1))
+                                        : word_of("")});
+}
+
+int32_t shards_hold(struct entities *e)
 {
     int32_t code = shards_check_member(e);
-    if (code == 0) e->metadata.shard.is_paused = true;
+    if (code == 0) e->metadata.shard.is_rejoining = true;
     return code;
 }
 
 /* SH9: only a command that names the new cluster id lifts a fence. */
-int32_t shards_resume(struct entities *e, uint64_t cluster_id)
+int32_t shards_release(struct entities *e, uint64_t cluster_id)
 {
     bool is_rejoined = cluster_id == e->cluster_id;
     if (shards_check_member(e) != 0) return LOCKSTEP_NO_RULE;
     bool holds = shards_mode(e) == SHARD_MODE_FENCED;
     if (holds && !is_rejoined) return shards_refuse_fenced(e);
     e->metadata.shard.cluster_id = e->cluster_id;
-    e->metadata.shard.is_paused = false;
+    e->metadata.shard.is_rejoining = false;
+    e->metadata.shard.fenced_position = e->metadata.shard.fenced_ns = 0;
+    system_row_remove(e, SYSTEM_ROW_STRANGER, word_of(""));
     for (uint32_t number = 0; holds && number < BUCKETS; number++) {
         struct bucket bucket = e->shards->buckets[number];
         bucket.is_held = false;
@@ -321,7 +448,8 @@ int32_t shards_list_buckets(struct entities *e, struct pb_bucket_range range)
                                                 bucket->epoch,
                                                 bucket->peer,
                                                 rows_count_in_bucket(e->rows, number),
-                                                bucket->decline};
+                                                bucket->decline,
+                                                bucket->is_pinned != 0};
         (void)REPLY(e, &(struct pb_list_buckets_response){PB_ITEMS(&record, 1)});
     }
     return 0;
@@ -350,7 +478,15 @@ struct application_shard shards_report(const struct entities *e)
 int32_t shards_describe(struct entities *e)
 {
     const struct application_shard own = shards_report(e);
-    return REPLY(e, &(struct pb_shard_state){(uint32_t)own.number, (uint32_t)own.shards, (enum pb_shard_mode)own.mode,
-                                             (uint32_t)own.buckets, (uint32_t)own.moves, own.move_ns,
-                                             own.outbox_messages, own.outbox_bytes, own.outbox_ns});
+    if (e->shards != NULL) load_describe(e);
+    return REPLY(e, &(struct pb_shard_state){(uint32_t)own.number,
+                                             (uint32_t)own.shards,
+                                             (enum pb_shard_mode)own.mode,
+                                             (uint32_t)own.buckets,
+                                             (uint32_t)own.moves,
+                                             own.move_ns,
+                                             own.outbox_messages,
+                                             own.outbox_bytes,
+                                             own.outbox_ns,
+                                             {0}});
 }

@@ -12,14 +12,20 @@ void shards_share_order(struct entities *e);
 bool shards_restore(struct entities *e);
 void entities_publish_shards(void *machine, _Atomic uint64_t *last, _Atomic uint32_t *served_epochs);
 struct application_shard shards_report(const struct entities *e);
+/* Call this before each command of a fenced shard, while e->position is that of the command before. */
+void shards_note_fence(struct entities *e);
 /* The methods of shards.proto. */
 int32_t shards_describe_map(struct entities *e);
 int32_t shards_describe(struct entities *e);
 int32_t shards_list_buckets(struct entities *e, struct pb_bucket_range range);
 int32_t shards_tell_secret(struct entities *e);
 int32_t shards_join(struct entities *e, const struct pb_join_request *request);
-int32_t shards_pause(struct entities *e);
-int32_t shards_resume(struct entities *e, uint64_t cluster_id);
+int32_t shards_describe_mark(struct entities *e);
+int32_t shards_mark_for_backup(struct entities *e, uint64_t mark);
+int32_t shards_describe_history(struct entities *e);
+int32_t shards_hold(struct entities *e);
+int32_t shards_release(struct entities *e, uint64_t cluster_id);
+int32_t shards_fence(struct entities *e, struct pb_fence_request request);
 int32_t shards_list_tasks(struct entities *e, uint64_t turn);
 int32_t shards_gossip(struct entities *e);
 int32_t shards_compare(struct entities *e, const struct pb_shard_map *message);
@@ -49,6 +55,7 @@ void chunks_append(struct entities *e, uint32_t number, struct bucket *bucket, s
 /* Do the next step of a move. Needs e->shards->busy_count > 0. */
 void moves_step(struct entities *e);
 int32_t moves_give(struct entities *e, struct pb_list moves);
+int32_t moves_pin(struct entities *e, struct pb_pin_request request);
 int32_t moves_read_chunk(struct entities *e, struct pb_chunk_id id);
 int32_t moves_import(struct entities *e, const struct pb_offer *offer);
 int32_t moves_settle(struct entities *e, const struct pb_settlement *settlement);

@@ -15,12 +15,15 @@ struct bucket {
     uint64_t cursor;                 /* while packing: the next row of a list */
     uint64_t bytes, sum, layouts;    /* of the chunks: their size, their hash, and types_hash() of their writer */
     uint32_t chunk_first, chunk_end; /* the chunks that exist */
-    uint32_t peer;                   /* the other shard of the last move; 0 = none */
+    uint16_t peer;                   /* the other shard of the last move; 0 = none */
+    uint16_t is_pinned;              /* a rebalance leaves the bucket here */
     /* enum pb_bucket_state, in which a bucket that is deleted is PACKING without a peer. Ticks delete the chunks of a bucket that is AWAY. */
     uint8_t state;
     uint8_t stage, decline;
-    uint8_t is_held; /* SH9: an operator has assigned the bucket, and has not yet resumed the shard */
+    uint8_t is_held; /* SH9: an operator has assigned the bucket, and has not yet released the shard */
 };
+
+enum { LOAD_KEYS = 64 };
 
 /* A copy of the system rows of buckets and shards. */
 struct shards {
@@ -28,7 +31,25 @@ struct shards {
     bool is_published;   /* by entities_publish_shards(), since the last change */
     bool delays_all;     /* for an author's tests */
     uint32_t busy_count; /* of the buckets with work for moves_step() */
+    /* A sample of the turns, which is no part of the state. Source: Misra and Gries, "Finding repeated elements" (1982). */
+    struct load {
+        uint64_t random, halved_ns, samples;
+        struct busy_key {
+            uint64_t samples; /* at least; 0 = the slot is free */
+            struct address address;
+        } keys[LOAD_KEYS];
+    } load;
     struct shard_map map;
+};
+
+/* Count a turn of this entity, now and then. */
+void load_sample(struct entities *e, const struct address *address);
+/* Add the busiest partition keys to a reply that is a ShardState. */
+void load_describe(struct entities *e);
+
+/* SH9: the system row for the newest request that has come from another shard. */
+struct seen {
+    uint64_t cluster_id, position, time_ns;
 };
 
 /* SH9. Takes a cluster that is no shard. */
@@ -73,11 +94,13 @@ const struct shard *shards_find(const struct entities *e, uint64_t number); /* N
 void shards_wake_relay(struct entities *e);
 /* SH5: end the reply, which is the relay's next request so far. */
 int32_t shards_reply_step(struct entities *e, enum pb_kind kind);
-/* The origin of the requests that this shard writes; and the check of another shard's request. */
+/* SH10: call this before a command changes anything for a request with this mark. */
+void shards_raise_mark(struct entities *e, uint64_t mark);
+/* The origin of the requests that this shard writes; and the check of another shard's command, which also records its origin. */
 struct pb_origin shards_origin(const struct entities *e);
 int32_t shards_check_origin(struct entities *e, struct pb_origin origin);
 /* The next functions take a cluster that is no shard. They refuse: if the shard is fenced; if another shard has the dead letter
- * with this id; if the cluster is no shard; and if it is no shard, or is fenced or paused. */
+ * with this id; if the cluster is no shard; and if it is no shard, or is fenced or rejoining. */
 int32_t shards_check_fence(struct entities *e);
 int32_t shards_check_dead_letter(struct entities *e, uint64_t number);
 int32_t shards_check_member(struct entities *e);

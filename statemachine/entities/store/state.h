@@ -40,6 +40,8 @@ enum {
     SYSTEM_ROW_OUTBOX,
     SYSTEM_ROW_SENT,
     SYSTEM_ROW_HANDLED,
+    SYSTEM_ROW_SEEN,
+    SYSTEM_ROW_STRANGER,
     KEPT_ROW_RESULT,
     KEPT_ROW_KEY,
     TYPE_UNKNOWN
@@ -104,9 +106,11 @@ struct metadata {
     } search;
     /* All zero = the cluster is no shard. */
     struct membership {
-        uint64_t number, group; /* as in struct shard_map */
-        uint64_t cluster_id;    /* SH9: with any other id the shard is fenced */
-        uint64_t is_paused, outbox_bytes;
+        uint64_t number, group;              /* as in struct shard_map */
+        uint64_t cluster_id;                 /* SH9: with any other id the shard is fenced */
+        uint64_t fenced_position, fenced_ns; /* of the last command before the fence; 0 = no command has come since */
+        uint64_t mark, mark_position;        /* SH10 */
+        uint64_t is_rejoining, outbox_bytes;
         uint64_t ended[CASCADES_ENDED];        /* SH6: the latest cascades whose messages become dead letters */
         uint8_t secret[LOCKSTEP_SECRET_BYTES]; /* that of shard 1; all zero in shard 1 itself */
     } shard;

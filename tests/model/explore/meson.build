@@ -27,4 +27,5 @@ endif
 shards_model_exe = executable('shards', 'shards.c', 'intern.c', dependencies: dep_base)
 if get_option('b_sanitize') == 'none'
   test('shards_model_short', shards_model_exe, args: '--short', suite: ['explore', 'slow'], timeout: 120)
+  test('marks_model', executable('marks', 'marks.c', 'intern.c', dependencies: dep_base), suite: ['explore', 'slow'], timeout: 120)
 endif

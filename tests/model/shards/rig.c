@@ -9,7 +9,9 @@
 #include <string.h>
 
 #include "base/assert.h"
+#include "base/text.h"
 #include "statemachine/entities/records/pb_json.h"
+#include "statemachine/entities/store/state.h"
 
 struct rig rig;
 static struct lockstep_machine tables[PURSES_VERSIONS];
@@ -58,6 +60,8 @@ void rig_close(void)
     for (struct rig_cluster *cluster = rig.clusters; cluster < rig.clusters + RIG_CLUSTERS; cluster++) {
         direct_close(&cluster->machine);
         direct_close(&cluster->twin);
+        free(cluster->cut.bytes);
+        cluster->cut.bytes = NULL;
         for (int k = 0; k < RIG_RELAYS; k++) relay_close(cluster->relays[k]);
     }
     while (rig.packet_count > 0) free(rig.packets[--rig.packet_count].bytes);
@@ -106,6 +110,11 @@ static void rig_log(uint32_t number, enum pb_kind kind, struct word bytes)
     buffer_close(&text);
 }
 
+static uint64_t rig_mark_of(const struct direct *direct)
+{
+    return ((const struct entities *)direct->machine)->metadata.shard.mark;
+}
+
 int32_t rig_request(uint32_t number, enum pb_kind kind, uint64_t key, struct word request)
 {
     struct rig_cluster *cluster = &rig.clusters[number];
@@ -114,6 +123,11 @@ int32_t rig_request(uint32_t number, enum pb_kind kind, uint64_t key, struct wor
     rig_prepare(cluster, &cluster->machine, key);
     (void)direct_request(&cluster->machine, kind, request);
     if (!pb_method_of(kind)->is_query) {
+        if (rig_mark_of(&cluster->machine) != rig_mark_of(&cluster->twin)) {
+            free(cluster->cut.bytes);
+            cluster->cut.bytes = direct_snapshot(&cluster->twin, &cluster->cut.count);
+            cluster->cut.position = cluster->twin.position;
+        }
         rig_prepare(cluster, &cluster->twin, key);
         (void)direct_request(&cluster->twin, kind, request);
         rig_compare_replicas(cluster);
@@ -300,7 +314,9 @@ static void rig_deliver(const struct rig_packet *packet)
     struct pb_batch batch;
     bool is_poison = rig.has_poison && packet->kind == KIND_DELIVER && pb_read(request, &batch) && !batch.broken &&
                      memmem(request.text, request.bytes, " poison", 7) != NULL;
-    if (!rig_is_reachable(packet->cluster) || (rig.has_faults && random_chance(&rig.random, 1, 30))) {
+    if (!rig_is_reachable(packet->cluster) ||
+        (packet->cluster_id != 0 && packet->cluster_id != rig.clusters[packet->cluster].cluster_id) ||
+        (rig.has_faults && random_chance(&rig.random, 1, 30))) {
         rig_answer(packet, (struct lockstep_result){.error = LOCKSTEP_EUNREACHABLE});
     } else if (is_poison || (rig.has_faults && packet->kind == KIND_IMPORT && random_chance(&rig.random, 1, 300))) {
         rig_answer(packet, (struct lockstep_result){.error = LOCKSTEP_ESKIPPED});
@@ -345,6 +361,7 @@ static void rig_run_relay(uint32_t home, struct relay **relay)
             (struct rig_packet){*relay,
                                 request.slot,
                                 request.shard == 0 ? home : rig_find(request.endpoints),
+                                request.shard == 0 ? 0 : request.cluster_id,
                                 request.kind,
                                 memcpy(malloc(request.bytes.bytes + 1), request.bytes.text, request.bytes.bytes),
                                 request.bytes.bytes};
@@ -399,6 +416,7 @@ static int rig_operate(void *context, const char *endpoints, enum pb_kind kind, 
     const uint32_t number = rig_find(endpoints);
     (void)context;
     if (rig.has_faults && random_chance(&rig.random, 1, 8)) rig_step();
+    for (uint64_t n = rig.steps_at_each_call ? random_below(&rig.random, 30) : 0; n > 0; n--) rig_step();
     *ret = (struct group_answer){.reply = word_of(""), .why = "is down"};
     if (!rig_is_reachable(number)) return LOCKSTEP_EUNREACHABLE;
     int32_t code = rig_request(number, kind, 0, request);
@@ -408,6 +426,20 @@ static int rig_operate(void *context, const char *endpoints, enum pb_kind kind, 
     *ret = (struct group_answer){
         {reply, answer.bytes}, code != 0 ? reply : "", rig.clusters[number].cluster_id, rig.last->position};
     return code;
+}
+
+static int rig_describe(void *context, const char *endpoints, struct group_version *ret)
+{
+    (void)context;
+    if (!rig_is_reachable(rig_find(endpoints))) return group_fail(&rig.group, LOCKSTEP_EUNREACHABLE, "is down");
+    *ret = (struct group_version){{(char)('0' + rig_version(rig_find(endpoints)))}, "purses"};
+    return 0;
+}
+
+static void rig_announce(void *context, const char *line)
+{
+    (void)context;
+    text_append(rig.plan, sizeof rig.plan, "%s\n", line);
 }
 
 static bool rig_pause(void *context)
@@ -437,10 +469,34 @@ struct group *rig_group(void)
     for (uint32_t i = RIG_CLUSTERS; i-- > 0;)
         if (!rig.clusters[i].is_down && rig_send(i, "? .shard") == 0 && rig_number("buckets") != 0) first = i;
     memset(&rig.group, 0, sizeof rig.group);
-    rig.group.env = (struct group_env){NULL, rig_operate, rig_pause, rig_progress, rig_accepts};
+    rig.group.env =
+        (struct group_env){NULL, rig_operate, rig_describe, rig_announce, rig_pause, rig_progress, rig_accepts};
     rig.waits_left = 200000;
     lk_assert(group_read(&rig.group, rig.clusters[first].endpoints) == 0);
     return &rig.group;
+}
+
+int rig_rejoin(void)
+{
+    bool differ;
+    int rc = group_rejoin(rig_group(), 0, &differ);
+    lk_assert(rc != 0 || !differ || rig.differences[0] != 0);
+    return rc;
+}
+
+int rig_mark(void)
+{
+    struct group *group = rig_group();
+    int rc = group_read_marks(group, rig.clusters[group->first - 1].endpoints);
+    return rc == 0 ? group_raise_marks(group) : rc;
+}
+
+struct rig_cut rig_take_cut(uint32_t cluster)
+{
+    const struct rig_cut cut = rig.clusters[cluster].cut;
+    lk_assert(cut.bytes != NULL && cut.position == rig.group.members[cluster + 1].mark_position);
+    rig.clusters[cluster].cut.bytes = NULL;
+    return cut;
 }
 
 void rig_add(uint32_t cluster)

@@ -22,12 +22,18 @@ struct rig_cluster {
     char endpoints[8];
     bool is_down; /* takes no request, and has no tick and no relay */
     struct relay *relays[RIG_RELAYS];
+    struct rig_cut { /* SH10: the state just before the mark last rose */
+        uint8_t *bytes;
+        size_t count;
+        uint64_t position;
+    } cut;
 };
 
 /* A request of a relay, on its way. */
 struct rig_packet {
     struct relay *relay;    /* NULL = nobody waits for the answer */
     uint32_t slot, cluster; /* RIG_CLUSTERS = no cluster has the endpoints */
+    uint64_t cluster_id;    /* that the request names; 0 = none */
     enum pb_kind kind;
     char *bytes;
     size_t count;
@@ -39,9 +45,10 @@ extern struct rig {
     bool has_faults; /* the network misbehaves, and relays restart */
     bool has_poison; /* a batch with the message `poison` is skipped */
     bool holds_relays;
-    void (*on_step)(void); /* may be NULL */
-    unsigned waits_left;   /* for the group's pauses */
-    char differences[4096];
+    bool steps_at_each_call;            /* much happens between the requests of the group */
+    void (*on_step)(void);              /* may be NULL */
+    unsigned waits_left;                /* for the group's pauses */
+    char differences[4096], plan[4096]; /* that the operator was shown */
     bool accepts_differences;
     struct rig_cluster clusters[RIG_CLUSTERS];
     struct rig_packet packets[RIG_PACKETS], old_packets[RIG_OLD_PACKETS];
@@ -76,6 +83,11 @@ int64_t rig_number(const char *name);
 
 /* A newly read group, by the first cluster that is up and is a shard, or else by cluster 0. */
 struct group *rig_group(void);
+/* Rejoin the group of rig_group(). */
+int rig_rejoin(void);
+/* One round of a backup. After success, rig_take_cut() hands over each shard's snapshot for free(). */
+int rig_mark(void);
+struct rig_cut rig_take_cut(uint32_t cluster);
 void rig_add(uint32_t cluster);
 /* The cluster that serves this entity; and a move of the entity's bucket, which only begins. */
 uint32_t rig_owner(const char *address);

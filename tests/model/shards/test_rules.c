@@ -107,6 +107,14 @@ static struct pb_shard_record record_at(uint32_t cluster, uint32_t shard)
     return record;
 }
 
+static struct group *group_at(const char *endpoints)
+{
+    struct group *group = rig_group();
+    group_clear_map(&group->map);
+    ck_assert_int_eq(group_read(group, endpoints), 0);
+    return group;
+}
+
 /* Shard 2 has the bucket of purse/1, and shard 1 has all others. */
 static void two_shards(void)
 {
@@ -181,11 +189,11 @@ TEST(a_message_does_not_overtake_the_outbox_when_its_receiver_has_moved_here) /*
 
 TEST(a_cycle_of_messages_between_shards_ends_in_a_dead_letter_at_the_limit_of_one_cluster) /* Y39 */
 {
-    for (uint32_t i = 0; i < 2; i++) OK(rig_send(i, "! .limits {\"messages\":10000}"));
+    for (uint32_t i = 0; i < 2; i++) OK(rig_send(i, "! .limits {\"messages\":200}"));
     OK(rig_send(0, "> purse/0 ball {}"));
     rig_settle();
     /* Both shards count each hop. */
-    ck_assert_int_ge(number_at(0, ".usage", "caused") + number_at(1, ".usage", "caused"), 2 * 10000 - 2);
+    ck_assert_int_ge(number_at(0, ".usage", "caused") + number_at(1, ".usage", "caused"), 2 * 200 - 2);
     ck_assert_int_eq(number_at(0, ".usage", "dead_letters") + number_at(1, ".usage", "dead_letters"), 1);
 }
 
@@ -243,7 +251,7 @@ TEST(a_cycle_that_grows_until_the_shards_are_full_ends_in_dead_letters) /* SH6 *
 /* A node checks the permission that a method's row names, and no other request reaches the method's code. */
 TEST(a_client_cannot_act_as_a_relay_and_a_relay_not_as_an_operator) /* SH5 */
 {
-    for (uint32_t kind = KIND_GET_SECRET; kind <= KIND_PUBLISH; kind++)
+    for (uint32_t kind = KIND_GET_SECRET; kind <= KIND_FENCE; kind++)
         ck_assert_int_eq(pb_method_of(kind)->permission,
                          kind < KIND_LIST_TASKS ? PERMISSION_OPERATE : PERMISSION_SHARD);
     struct direct *machine = &rig.clusters[0].machine;
@@ -449,9 +457,7 @@ TEST(only_an_empty_cluster_of_no_other_application_is_added)
     uint32_t number;
     OK(rig_send(2, "> pad/1 pad {}"));
     FAILS(group_add(rig_group(), "c0", "c2", &number), "only an empty cluster");
-    struct group *other = rig_group();
-    memset(&other->map, 0, sizeof other->map);
-    ck_assert_int_eq(group_read(other, "c2"), 0);
+    struct group *other = group_at("c2");
     FAILS(group_add(other, "c2", "c2", &number), "the same cluster");
     ck_assert_int_eq(group_add(other, "c2", "c3", &number), 0);
     FAILS(group_add(rig_group(), "c0", "c3", &number), "another application");
@@ -485,35 +491,154 @@ TEST(shards_get_equal_shares_and_a_removed_shard_only_redirects)
     ck_assert_int_eq(number_at(2, ".shard", "buckets"), BUCKETS);
 }
 
+TEST_LOOP(no_step_begins_between_clusters_whose_clocks_or_files_differ, 0, 3)
+{
+    static const char *const reasons[] = {"is 60 min ahead of", "is 60 min behind", "give both the same version"};
+    uint32_t number;
+    for (uint32_t i = 1; i <= 2; i++) {
+        if (_i == 0) rig.clusters[i].skew_ns = (int64_t)LOCKSTEP_SECONDS(3600);
+        if (_i == 1) rig.clusters[0].skew_ns = (int64_t)LOCKSTEP_SECONDS(3600);
+        if (_i == 2) ck_assert(rig_upgrade(i, 1));
+    }
+    FAILS(group_add(rig_group(), "c0", "c2", &number), reasons[_i]);
+    FAILS(group_rebalance(rig_group()), reasons[_i]);
+    FAILS(group_place(rig_group(), 0, 2, true), reasons[_i]);
+    FAILS(group_remove(rig_group(), 2), reasons[_i]);
+    ck_assert_int_eq(number_at(1, ".shard", "buckets"), 1);
+    ck_assert_int_eq(rig_number("shards"), 2);
+    ck_assert_int_eq(record_at(0, 2).status, SHARD_STATUS_ACTIVE);
+}
+
+TEST(a_removal_that_would_fill_another_shard_is_refused_before_it_changes_anything)
+{
+    for (uint32_t i = 0; i < 2; i++) {
+        OK(rig_send(i, "> purse/%u fill {\"count\":3000}", i));
+        OK(rig_send(i, "! .limits {\"quota\":%" PRId64 "}", number_at(i, ".usage", "bytes") * 10 / 6));
+    }
+    FAILS(group_remove(rig_group(), 2), "a tenth must stay free");
+    ck_assert_int_eq(record_at(0, 2).status, SHARD_STATUS_ACTIVE);
+    ck_assert_str_eq(rig.plan, "");
+    OK(rig_send(0, "! .limits {\"quota\":1073741824}"));
+    ck_assert_int_eq(group_remove(rig_group(), 2), 0);
+    HAS(rig.plan, "shard 1 takes 1 bucket, and then uses about ");
+}
+
+TEST(a_removal_is_taken_back_or_ends_but_never_both) /* SH16 */
+{
+    static struct group late;
+    rig.clusters[1].is_down = true;
+    FAILS(group_remove(rig_group(), 2), "start or restore shard 2");
+    FAILS(group_cancel_removal(rig_group(), 2), "is down");
+    rig.clusters[1].is_down = false;
+    late = *rig_group();
+    ck_assert_int_eq(group_cancel_removal(rig_group(), 2), 0);
+    late.map.shards[2].status = SHARD_STATUS_REMOVED;
+    ck_assert_int_eq(group_spread_map(&late), LOCKSTEP_NO_RULE);
+    move("purse/2", 2);
+
+    rig.clusters[1].is_down = true;
+    FAILS(group_remove(rig_group(), 2), "start or restore shard 2");
+    rig.clusters[1].is_down = false;
+    late = *rig_group();
+    ck_assert_int_eq(group_remove(rig_group(), 2), 0);
+    ck_assert_int_eq(group_cancel_removal(&late, 2), LOCKSTEP_NO_RULE);
+    FAILS(group_cancel_removal(rig_group(), 2), "removed already");
+}
+
+TEST(a_rebalance_leaves_a_placed_bucket_where_it_is)
+{
+    ck_assert_int_eq(group_place(rig_group(), BUCKETS - 1, 1, true), 0);
+    ck_assert_int_eq(group_place(rig_group(), 0, 2, true), 0);
+    rig_restore_twin(0);
+    ck_assert_int_eq(group_rebalance(rig_group()), 0);
+    ck_assert(rig.group.buckets[BUCKETS - 1].holder == 1 && rig.group.buckets[0].holder == 2);
+    ck_assert_int_eq(number_at(0, ".shard", "buckets"), BUCKETS / 2);
+    ck_assert_int_eq(group_remove(rig_group(), 2), 0);
+}
+
+TEST(a_shard_names_its_busiest_partition_keys_and_forgets_them)
+{
+    struct pb_busy_key busy;
+    for (uint32_t hot = 0; hot <= 2; hot += 2) {
+        for (uint32_t i = 0; i < 3000; i++)
+            (void)(i % 2 ? rig_send(0, "> pad/%u/%u pad {}", hot, i) : rig_send(0, "> pad/k%u pad {}", i));
+        OK(rig_send(0, "? .shard"));
+        struct pb_list keys = rig_response()->shard_state.busiest;
+        ck_assert(keys.count == 1 && pb_next(&keys, &busy) && word_to_number(busy.key) == hot && busy.key.bytes == 1);
+        ck_assert(busy.percent >= 35 && busy.percent <= 60);
+        rig.now_ns += LOCKSTEP_SECONDS(100);
+    }
+}
+
 TEST(a_lost_shard_with_buckets_is_given_up_only_by_a_rejoin_and_then_fences_itself)
 {
     rig.clusters[1].is_down = true;
-    FAILS(group_remove(rig_group(), 2), "start or restore shard 2");
     OK(PAY(0, 1, WAY_PLAIN));
-    ck_assert_int_eq(group_rejoin(rig_group()), LOCKSTEP_ECLOSED);
+    backup_restore(0, backup_take(0));
+    FAILS(rig_rejoin(), "shard 2: is down");
+    FAILS(group_rejoin(rig_group(), 1, &(bool){false}), "no lost shard");
+    ck_assert_int_eq(group_rejoin(rig_group(), 2, &(bool){false}), LOCKSTEP_ECLOSED);
     HAS(rig.differences, "shard 2 does not answer, and is given up");
     rig.accepts_differences = true;
-    ck_assert_int_eq(group_rejoin(rig_group()), 0);
+    ck_assert_int_eq(group_rejoin(rig_group(), 2, &(bool){false}), 0);
     rig_settle();
     ck_assert_int_eq(cents_of(1), 5);
     rig.clusters[1].is_down = false;
-    steps(3000);
+    steps(5000);
     ck_assert_int_eq(rig_send(1, "? purse/1"), LOCKSTEP_FENCED);
 }
 
-TEST(during_a_pause_clients_go_on_and_nothing_passes_between_shards) /* SH10 */
+/* --- restore points --- */
+
+static uint64_t mark_at(uint32_t cluster)
 {
+    OK(rig_call(cluster, KIND_GET_MARK, &(struct pb_empty){0}));
+    return rig_response()->mark_state.map.mark;
+}
+
+static void raise_mark(uint32_t cluster, uint64_t mark)
+{
+    OK(rig_call(cluster, KIND_RAISE_MARK, &(struct pb_mark){mark}));
+}
+
+TEST(a_message_that_overtakes_a_backups_round_is_after_the_restore_point) /* SH10 */
+{
+    ck_assert_int_eq(group_read_marks(rig_group(), "c0"), 0);
+    raise_mark(0, 1);
     OK(PAY(0, 1, WAY_PLAIN));
-    const struct step *batch = batch_for_shard_2();
-    ck_assert_int_eq(group_pause(rig_group()), 0);
-    OK(PAY(0, 1, WAY_PLAIN));
-    ck_assert_int_eq(step_send(1, batch), LOCKSTEP_FENCED);
-    ck_assert_int_eq(rig_give("purse/0", 2), LOCKSTEP_FENCED);
-    steps(100);
-    ck_assert_int_eq(cents_of(1), 0);
-    ck_assert_int_eq(group_resume(rig_group()), 0);
     rig_settle();
-    ck_assert_int_eq(cents_of(1), 10);
+    ck_assert_int_eq(group_raise_marks(&rig.group), 0);
+    for (uint32_t i = 0; i < 2; i++) {
+        const struct rig_cut cut = rig_take_cut(i);
+        backup_restore(i, (struct backup){cut.bytes, cut.count});
+    }
+    ck_assert_int_eq(rig_rejoin(), 0);
+    ck_assert_int_eq(cents_of(1), 0);
+}
+
+TEST(maps_and_the_news_of_a_removal_carry_the_mark) /* SH10 */
+{
+    ck_assert_int_eq(group_place(rig_group(), bucket_of_key("1", 1), 1, false), 0);
+    rig_settle();
+    struct group *group = rig_group();
+    rig.holds_relays = true;
+    raise_mark(1, 1);
+    ck_assert_int_eq(group_remove(group, 2), 0);
+    ck_assert_uint_eq(mark_at(0), 1);
+    ck_assert_int_eq(rig_call(0, KIND_RAISE_MARK, &(struct pb_mark){UINT64_MAX}), LOCKSTEP_MALFORMED);
+}
+
+TEST(a_round_is_void_if_another_backup_or_a_new_shard_comes_between) /* SH10 */
+{
+    static struct group round;
+    for (int adds = 0; adds <= 1; adds++) {
+        ck_assert_int_eq(group_read_marks(rig_group(), "c0"), 0);
+        round = rig.group;
+        if (adds) rig_add(2);
+        if (!adds) raise_mark(1, 2);
+        ck_assert_int_eq(group_raise_marks(&round), LOCKSTEP_EGONE);
+        ck_assert_int_eq(rig_mark(), 0);
+    }
 }
 
 /* --- members --- */
@@ -584,8 +709,9 @@ TEST(a_restored_shard_does_nothing_until_it_has_rejoined) /* SH9 */
     ck_assert_int_eq(rig_send(1, "> .take books {}"), LOCKSTEP_FENCED);
     ck_assert_int_eq(number_at(1, ".usage", "entities"), 2); /* the escrow's timer has not run */
     ck_assert_int_eq(cents_of(0), 0);
-    FAILS(group_resume(rig_group()), "rejoin");
-    ck_assert_int_eq(group_rejoin(rig_group()), 0);
+    FAILS(group_rebalance(rig_group()), "rejoin");
+    FAILS(rig_mark(), "shard 2 is fenced");
+    ck_assert_int_eq(rig_rejoin(), 0);
     ck_assert_str_eq(rig.differences, "");
     rig_settle();
     ck_assert_int_eq(cents_of(0), 5);
@@ -597,7 +723,7 @@ TEST(after_a_rejoin_the_commands_of_the_old_cluster_are_refused) /* SH9 */
     OK(PAY(0, 1, WAY_PLAIN));
     const struct step *batch = batch_for_shard_2();
     backup_restore(0, backup);
-    ck_assert_int_eq(group_rejoin(rig_group()), 0);
+    ck_assert_int_eq(rig_rejoin(), 0);
     ck_assert_int_eq(step_send(1, batch), LOCKSTEP_FENCED);
     ck_assert_int_eq(cents_of(1), 0);
 }
@@ -610,8 +736,8 @@ TEST(a_map_from_before_a_rejoin_leads_no_message_astray) /* SH9 */
     const size_t map_bytes = rig.last->reply_bytes;
     char *map = memcpy(malloc(map_bytes), rig.last->reply, map_bytes);
     for (uint32_t i = 0; i < 2; i++) backup_restore(i, backups[i]);
-    ck_assert_int_eq(group_rejoin(rig_group()), 0);
-    OK(rig_request(1, KIND_LEARN, 0, (struct word){map, map_bytes}));
+    ck_assert_int_eq(rig_rejoin(), 0);
+    ck_assert_int_eq(rig_request(1, KIND_LEARN, 0, (struct word){map, map_bytes}), LOCKSTEP_NO_RULE);
     OK(PAY(1, 2, WAY_PLAIN));
     steps(100);
     ck_assert_int_eq(cents_of(2), 5);
@@ -624,12 +750,10 @@ TEST(a_copy_of_running_shards_cannot_act_on_them) /* SH9 */
     for (uint32_t i = 0; i < 2; i++) backup_restore(2 + i, backups[i]);
     const char *const failures[] = {"is a copy of shard 1", "the original of shard 1 still runs"};
     for (uint32_t named = 0; named <= 2; named++) {
-        struct group *group = rig_group();
-        memset(&group->map, 0, sizeof group->map);
-        ck_assert_int_eq(group_read(group, "c2"), 0);
+        struct group *group = group_at("c2");
         for (uint32_t i = 0; i < named; i++) ck_assert_int_eq(group_locate(group, i == 0 ? "c2" : "c3"), 0);
-        if (named < 2) FAILS(group_rejoin(group), failures[named]);
-        if (named == 2) ck_assert_int_eq(group_rejoin(group), 0);
+        if (named < 2) FAILS(group_rejoin(group, 0, &(bool){false}), failures[named]);
+        if (named == 2) ck_assert_int_eq(group_rejoin(group, 0, &(bool){false}), 0);
     }
     OK(rig_send(2, "> purse/0 pay {\"to\":1,\"cents\":7}"));
     OK(PAY(0, 1, WAY_PLAIN));
@@ -646,12 +770,17 @@ TEST(a_rejoin_shows_lost_and_forgotten_messages_and_then_messages_flow_again) /*
     OK(PAY(1, 0, WAY_PLAIN));
     rig_settle();
     backup_restore(1, backup);
-    ck_assert_int_eq(group_rejoin(rig_group()), LOCKSTEP_ECLOSED);
+    ck_assert_int_eq(rig_rejoin(), LOCKSTEP_ECLOSED);
+    char buckets[64];
+    const uint32_t zero = bucket_of_key("0", 1), one = bucket_of_key("1", 1);
+    snprintf(buckets, sizeof buckets, "those messages: %u, %u\n", zero < one ? zero : one, zero < one ? one : zero);
+    HAS(rig.differences, buckets);
+    HAS(rig.differences, "shard 2 has lost its work from 1970-01-01T00:01:40.");
     HAS(rig.differences, "shard 2 has lost 10 messages");
     HAS(rig.differences, "shard 2 has forgotten 1 message");
     ck_assert_int_eq(PAY(1, 0, WAY_PLAIN), LOCKSTEP_FENCED);
     rig.accepts_differences = true;
-    ck_assert_int_eq(group_rejoin(rig_group()), 0);
+    ck_assert_int_eq(rig_rejoin(), 0);
     OK(PAY(0, 1, WAY_PLAIN));
     OK(PAY(1, 0, WAY_BURST));
     rig_settle();
@@ -669,12 +798,104 @@ TEST(a_rejoin_keeps_the_newest_copy_of_a_bucket_and_shows_a_lost_bucket) /* SH9 
     move("purse/2", 2);
     backup_restore(1, backup);
     rig.accepts_differences = true;
-    ck_assert_int_eq(group_rejoin(rig_group()), 0);
-    snprintf(lost, sizeof lost, "bucket %u is lost, and begins empty at shard 2\n", bucket_of_key("2", 1));
-    ck_assert_str_eq(rig.differences, lost);
+    ck_assert_int_eq(rig_rejoin(), 0);
+    snprintf(lost, sizeof lost, "buckets that are lost, and begin empty: %u\n", bucket_of_key("2", 1));
+    HAS(rig.differences, lost);
+    snprintf(lost, sizeof lost, "their old shard has forgotten: %u\n", bucket_of_key("1", 1));
+    HAS(rig.differences, lost);
     ck_assert_int_eq(cents_of(1), -10);
     ck_assert_int_eq(cents_of(2), 0);
     ck_assert_int_eq(number_at(1, ".usage", "entities") + rig_number("jobs"), 0);
+}
+
+TEST(a_rejoin_that_is_not_accepted_changes_no_shard) /* SH9 */
+{
+    struct backup backup = backup_take(1);
+    OK(PAY(0, 1, WAY_PLAIN));
+    rig_settle();
+    backup_restore(1, backup);
+    const uint64_t position = rig.clusters[0].machine.position;
+    ck_assert_int_eq(rig_rejoin(), LOCKSTEP_ECLOSED);
+    ck_assert_uint_eq(rig.clusters[0].machine.position, position);
+}
+
+/* No count and no epoch shows that purse/2 has paid purse/1 while it was at shard 2. */
+TEST(a_rejoin_finds_work_that_only_a_visiting_bucket_has_seen) /* SH9 */
+{
+    rig_add(2);
+    struct backup backup = backup_take(1);
+    move("purse/2", 2);
+    OK(PAY(2, 1, WAY_PLAIN));
+    move("purse/2", 3);
+    move("purse/2", 1);
+    backup_restore(1, backup);
+    ck_assert_int_eq(rig_rejoin(), LOCKSTEP_ECLOSED);
+    HAS(rig.differences, "shard 2 has lost its work from");
+}
+
+static const struct step *late_batch;
+
+static bool accept_once_while_a_batch_arrives(void *context, const char *differences)
+{
+    const struct step *batch = late_batch;
+    (void)context, (void)differences;
+    late_batch = NULL;
+    return batch != NULL && step_send(1, batch) == 0;
+}
+
+TEST(a_rejoin_asks_again_if_the_differences_have_grown_meanwhile) /* SH9 */
+{
+    struct backup backup = backup_take(0);
+    OK(PAY(0, 1, WAY_PLAIN));
+    rig_settle();
+    OK(PAY(0, 1, WAY_PLAIN));
+    late_batch = batch_for_shard_2();
+    backup_restore(0, backup);
+    rig_group()->env.accepts = accept_once_while_a_batch_arrives;
+    ck_assert_int_eq(group_rejoin(&rig.group, 0, &(bool){false}), LOCKSTEP_ECLOSED);
+    ck_assert_int_eq(number_at(1, ".shard", "buckets"), 1);
+    ck_assert_int_eq(rig_response()->shard_state.mode, SHARD_MODE_SERVING);
+}
+
+/* The second time, the operator goes back to the same backup again, after a further shard was added. */
+TEST(a_shard_that_the_backup_lacks_holds_up_the_rejoin_or_else_fences_itself) /* SH17 */
+{
+    struct backup backups[] = {backup_take(0), backup_take(1)};
+    for (uint32_t added = 2, number; added <= 3; added++) {
+        ck_assert_int_eq(group_add(rig_group(), "c0", rig.clusters[added].endpoints, &number), 0);
+        OK(rig_give("purse/2", number));
+        rig_settle();
+        for (uint32_t i = 0; i < 2; i++) rig_restore(i, backups[i].bytes, backups[i].count);
+        steps(7000);
+        FAILS(rig_rejoin(), "the backup lacks shard 3, which still serves");
+        rig.clusters[added].is_down = true;
+        ck_assert_int_eq(rig_rejoin(), 0);
+        rig.clusters[added].is_down = false;
+        FAILS(group_rebalance(group_at(rig.clusters[added].endpoints)), "lacks this shard");
+        steps(7000);
+        ck_assert_int_eq(rig_send(added, "? purse/2"), LOCKSTEP_FENCED);
+        FAILS(group_rejoin(group_at(rig.clusters[added].endpoints), 0, &(bool){false}), "lacks this shard");
+        OK(PAY(2, 1, WAY_PLAIN));
+        rig_settle();
+    }
+    for (uint32_t i = 0; i < 2; i++) free(backups[i].bytes);
+}
+
+TEST(a_shard_fences_itself_when_shard_1_goes_back_to_before_it_was_a_shard) /* SH17 */
+{
+    rig_close();
+    rig_open(1);
+    const struct backup backup = backup_take(0);
+    rig_add(1);
+    move("purse/1", 2);
+    strcpy(rig.clusters[0].endpoints, "d0");
+    strcpy(rig.clusters[2].endpoints, "c0"); /* any other cluster */
+    steps(5000);
+    OK(rig_send(1, "> purse/1 fill {}"));
+    strcpy(rig.clusters[0].endpoints, "c0");
+    backup_restore(0, backup);
+    steps(5000);
+    ck_assert_int_eq(rig_send(1, "? purse/1"), LOCKSTEP_FENCED);
 }
 
 /* --- bad input --- */

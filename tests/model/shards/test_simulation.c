@@ -22,6 +22,7 @@ static struct known {
     uint32_t payment_count, pays[PURSES], poisons, dead_letters;
     char jobs[JOBS_MAX][96]; /* the answers that workers have not handed in */
     uint32_t job_count;
+    bool is_partial; /* the state has payments that are not known */
 } known;
 
 static bool clients_pay, operator_gives;
@@ -218,7 +219,7 @@ static void check_the_end(void)
     for (uint32_t purse = 0; purse < PURSES; purse++) {
         lk_assert(rig_route(0, 0, "? purse/%u", purse) == 0);
         lk_assert(rig_number("mistakes") == 0);
-        lk_assert(rig_number("pays") == known.pays[purse]);
+        lk_assert(known.is_partial ? rig_number("pays") >= known.pays[purse] : rig_number("pays") == known.pays[purse]);
         cents += rig_number("cents");
         poisons += rig_number("poisons");
     }
@@ -227,7 +228,7 @@ static void check_the_end(void)
         dead_letters += rig_number("dead_letters");
     }
     lk_assert(cents == 0);
-    lk_assert(poisons + dead_letters == known.poisons + known.dead_letters);
+    lk_assert(known.is_partial || poisons + dead_letters == known.poisons + known.dead_letters);
     lk_assert(check_list("", NULL) == pad_count);
     lk_assert(check_list("\"by\":\"key\",\"reverse\":true,", "key") == pad_count);
     lk_assert(check_list("\"by\":\"n\",\"reverse\":true,", "n") == pad_count);
@@ -235,30 +236,38 @@ static void check_the_end(void)
 
 /* --- the operator --- */
 
-/* SH10: the backups are taken at different times of the pause. Clients wait meanwhile only so that the known fits. */
+/* During a backup's round. Workers wait, so that all leases are known. */
+static void busy_step(void)
+{
+    char address[16];
+    sprintf(address, "purse/%u", below(PURSES));
+    if (one_in(4)) (void)rig_give(address, 1 + below(shard_count));
+    if (known.is_partial) client_step();
+}
+
+/* SH10. If the clients pay during the round, nobody knows which of their payments the restore point has. */
 static void backup_and_restore(void)
 {
     static struct known saved;
-    uint8_t *snapshots[RIG_CLUSTERS];
-    size_t bytes[RIG_CLUSTERS];
-    lk_assert(group_pause(rig_group()) == 0);
-    rig.on_step = NULL;
+    struct rig_cut cuts[RIG_CLUSTERS];
+    known.is_partial = one_in(2);
     saved = known;
-    for (uint32_t i = 0; i < shard_count; i++) {
-        for (uint32_t steps = below(50); steps > 0; steps--) rig_step();
-        snapshots[i] = direct_snapshot(&rig.clusters[i].machine, &bytes[i]);
-    }
+    rig.on_step = busy_step;
+    rig.steps_at_each_call = true;
+    lk_assert(rig_mark() == 0);
+    rig.steps_at_each_call = false;
+    for (uint32_t i = 0; i < shard_count; i++) cuts[i] = rig_take_cut(i);
     rig.on_step = world_step;
-    lk_assert(group_resume(rig_group()) == 0);
     world_run(300);
     known = saved;
+    if (known.is_partial) known.payment_count = clients_pay = 0;
     for (uint32_t i = 0; i < shard_count; i++) {
-        rig_restore(i, snapshots[i], bytes[i]);
-        free(snapshots[i]);
+        rig_restore(i, cuts[i].bytes, cuts[i].count);
+        free(cuts[i].bytes);
     }
     for (uint32_t steps = below(50); steps > 0; steps--) rig_step();
     lk_assert(rig_route(below(shard_count), 0, "? .show purse/%u", below(PURSES)) == LOCKSTEP_FENCED);
-    lk_assert(group_rejoin(rig_group()) == 0);
+    lk_assert(rig_rejoin() == 0);
     lk_assert(rig.differences[0] == 0);
 }
 

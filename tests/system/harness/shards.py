@@ -5,7 +5,7 @@ import pathlib
 import uuid
 
 from harness import process, settings
-from harness.api import CALL_SECONDS, again, shards_pb2
+from harness.api import CALL_SECONDS, again, entities_pb2, shards_pb2
 
 
 def bucket_of(address):
@@ -77,6 +77,9 @@ class Shards:
         request = shards_pb2.GiveRequest(moves=[shards_pb2.BucketOwner(bucket=bucket_of(address), epoch=epoch, shard=to)])
         key = [("idempotency-key", uuid.uuid4().hex)]
         again(lambda: self[shard].leader().client.shards.Give(request, timeout=CALL_SECONDS, metadata=key))
+
+    def hold(self, shard):
+        again(lambda: self[shard].leader().client.shards.Hold(entities_pb2.Empty(), timeout=CALL_SECONDS))
 
     def move(self, address, to):
         """Move only this entity's bucket, and wait until the move has ended."""

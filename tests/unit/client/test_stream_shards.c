@@ -226,7 +226,7 @@ static void run_stream(bool has_outages)
     ck_assert_int_eq(lockstep_client_open(&options, &stream.client, NULL, 0), 0);
     struct shard_map *map = &shards_routes(stream.client)->map;
     for (map->last = 0; map->last < SHARDS;)
-        map->shards[++map->last] = (struct shard){SHARD_STATUS_ACTIVE, 0, 1, 1, "h:1"};
+        map->shards[++map->last] = (struct shard){SHARD_STATUS_ACTIVE, 0, 0, 1, 1, "h:1"};
     for (int key = 0; key < KEYS; key++)
         keys[key] = (struct key){bucket_of_key(&"012"[key], 1), {.shard = 1}, .last_applied = -1};
     routed_start(stream.routed = routed_open(&stream));

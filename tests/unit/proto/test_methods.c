@@ -32,7 +32,10 @@ TEST(only_the_commands_of_clients_and_workers_need_no_further_permission) /* Y31
     {
         const struct pb_method *method = pb_method_of(kind);
         const bool is_common = kind == KIND_ASK || (kind >= KIND_TAKE && kind <= KIND_FAIL);
-        const enum permission needed = is_common ? 0 : kind >= KIND_LIST_TASKS ? PERMISSION_SHARD : PERMISSION_OPERATE;
+        const enum permission needed = is_common || kind == KIND_GET_HISTORY              ? 0
+                                       : kind == KIND_GET_MARK || kind == KIND_RAISE_MARK ? PERMISSION_BACKUP
+                                       : kind >= KIND_LIST_TASKS && kind <= KIND_FENCE    ? PERMISSION_SHARD
+                                                                                          : PERMISSION_OPERATE;
         if (!method->is_query || kind >= KIND_GET_SECRET || kind == KIND_LIST_KEYS)
             ck_assert_msg(method->permission == needed, "%s", method->path);
         ck_assert_msg(!method->is_routed || method->permission == 0, "%s", method->path);

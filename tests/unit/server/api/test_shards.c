@@ -102,9 +102,9 @@ static uint32_t kind_of(const struct fake_asked *asked)
 static bool answer_routine(unsigned shard)
 {
     struct node *node = &rigs[shard].node;
-    const struct pb_shard_record shards[] = {{1, SHARD_STATUS_ACTIVE, 1, 0xa1, word_of(near->address), 0},
+    const struct pb_shard_record shards[] = {{1, SHARD_STATUS_ACTIVE, 1, 0xa1, word_of(near->address), 0, 0},
                                              {2, removed_at != 0 ? SHARD_STATUS_REMOVED : SHARD_STATUS_ACTIVE, 1, 0xb2,
-                                              word_of(owner->address), removed_at}};
+                                              word_of(owner->address), removed_at, 0}};
     const struct pb_owned_range all = {.count = BUCKETS, .shard = removed_at != 0 ? 1 : 2, .epoch = removed_at != 0};
     struct word response = word_of("");
     switch (fake_oldest(node)->cancelled ? KIND_KEEP_SESSION : kind_of(fake_oldest(node))) {

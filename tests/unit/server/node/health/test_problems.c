@@ -483,7 +483,7 @@ static void shard_restored(bool on)
 static void shards_held(bool on)
 {
     figures_begin()->totals.shard = (struct application_shard){
-        .number = 2, .mode = on ? SHARD_MODE_PAUSED : SHARD_MODE_SERVING, .outbox_messages = 1200};
+        .number = 2, .mode = on ? SHARD_MODE_REJOINING : SHARD_MODE_SERVING, .outbox_messages = 1200};
     figures_publish();
 }
 
@@ -598,8 +598,8 @@ static const struct {
      "payments --exec PROGRAM`, or see why the jobs do not finish.|lockstep jobs payments"},
     {PROBLEM_MESSAGES_STUCK, messages_left_waiting, LEVEL_WARN, 1, "3,904 messages wait, the oldest for 5 min.|"},
     {PROBLEM_SHARD_FENCED, shard_restored, LEVEL_WARN, 1, "serve again.|lockstep shard rejoin"},
-    {PROBLEM_SHARDS_PAUSED, shards_held, LEVEL_WARN, 1,
-     "The shards are paused, and 1,200 messages wait for other shards.|"},
+    {PROBLEM_SHARD_REJOINING, shards_held, LEVEL_WARN, 1,
+     "A rejoin has not ended, and 1,200 messages wait for other shards.|"},
     {PROBLEM_SHARD_STUCK, messages_unconfirmed, LEVEL_WARN, 1, "1 message waits for other shards"},
     {PROBLEM_SHARD_STUCK, bucket_not_taken, LEVEL_WARN, 1, "A bucket has been moving for 1"},
     {PROBLEM_TIMERS_LATE, timers_overdue, LEVEL_WARN, 1, "Timers fire 5 min late.|"},

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_backups.c - backups of a running cluster (BK1 to BK6): whole nodes on simulated hosts, and a simulated disk for
+/* test_backups.c - backups of a running cluster (BK1 to BK8): whole nodes on simulated hosts, and a simulated disk for
  * the backup. A restored node must apply each position as the cluster did. */
 #include <stdlib.h>
 
@@ -8,6 +8,7 @@
 #include "server/node/health/overview.h"
 #include "storage/backup/follow.h"
 #include "storage/backup/plan.h"
+#include "storage/backup/points.h"
 #include "tests/support/sim_disk.h"
 #include "tests/unit/server/node/machines.h"
 
@@ -418,6 +419,81 @@ TEST(files_expire_by_both_clocks_and_the_kept_time_stays_whole)
     ck_assert_uint_eq(range.logs, ARCHIVE_COUNT(struct archive_log, plan.archive.logs));
     ck_assert_uint_lt(range.bases, events[FOLLOW_BASE]);
     expect_restored("b", position(range.from.next_position), range.from.next_position);
+}
+
+TEST(the_newest_restore_point_outlasts_the_kept_time) /* BK8 */
+{
+    options.base_every_ns = options.keep_ns = SECOND;
+    begin();
+    write_and_follow();
+    expect_ok(plan_for("b", the_end));
+    const struct follow_point point = {plan.summary.head.bootstrap.cluster_id, plan.summary.base.next_position - 1,
+                                       true};
+    ck_assert_uint_eq(backup_follow_folder_with(follow, point.cluster_id, point.position), 1);
+    ck_assert_uint_eq(backup_follow_folder_with(follow, point.cluster_id, point.position + 1), 0);
+    backup_follow_set_point(follow, point);
+    for (int i = 0; i < 3; i++) {
+        let_hold_end();
+        write_and_follow();
+    }
+    expect_ok(plan_for("b", position(point.position)));
+    backup_follow_set_point(follow, (struct follow_point){0});
+    expect_ok(follow_round());
+    ck_assert_int_eq(plan_for("b", position(point.position)), LOCKSTEP_EGONE);
+}
+
+struct points_seen {
+    uint64_t newest_s, oldest_s;
+};
+
+static bool expect_earlier_point(void *context, const struct restore_point *point)
+{
+    struct points_seen *seen = context;
+    const uint64_t time_s = point->time_ns / SECOND;
+    ck_assert(seen->newest_s == 0 || time_s == seen->oldest_s - 1);
+    ck_assert(point->count == 2 && point->shards[1].position == time_s);
+    *seen = (struct points_seen){seen->newest_s != 0 ? seen->newest_s : time_s, time_s};
+    return true;
+}
+
+static void count_point_file(void *count, const char *name)
+{
+    (void)name;
+    ++*(unsigned *)count;
+}
+
+TEST(restore_points_are_merged_and_expire_and_a_corrupt_file_gives_way) /* BK8 */
+{
+    static struct restore_point point = {.count = 2, .shards = {{.number = 1}, {.number = 2}}};
+    const struct disk *d = sim_disk(disk);
+    struct points_writer writer = {.disk = d, .directory = "b", .keep_ns = 400 * SECOND};
+    struct points_seen seen = {0};
+    struct disk_file *file;
+    unsigned files = 0;
+    begin();
+    expect_ok(d->make_directory(d->context, "b"));
+    expect_ok(points_begin(&writer, why, sizeof why));
+    for (uint64_t time_s = 1; time_s <= 770; time_s++) {
+        point.time_ns = time_s * SECOND;
+        point.shards[1].position = time_s;
+        expect_ok(points_add(&writer, &point, 1000 * SECOND, why, sizeof why));
+    }
+    buffer_close(&writer.points);
+    expect_ok(d->list(d->context, "b/points", count_point_file, &files));
+    ck_assert_uint_eq(files, 1 + 256 + 2);
+    expect_ok(d->open(d->context, "b/points/00000004-002-770", 0, &file));
+    expect_ok(d->pwritev(file, &(struct iovec){&files, 1}, 1, 17));
+    d->close(file);
+    ck_assert_int_eq(points_read(d, "b", expect_earlier_point, &seen, why, sizeof why), LOCKSTEP_ECORRUPT);
+    ck_assert(seen.newest_s == 769 && seen.oldest_s == 257);
+
+    writer.count = 0; /* a restart, and a shard whose clocks are far ahead */
+    point.time_ns = 1000 * HOUR;
+    expect_ok(points_add(&writer, &point, 771 * SECOND, why, sizeof why));
+    buffer_close(&writer.points);
+    files = 0;
+    expect_ok(d->list(d->context, "b/points", count_point_file, &files));
+    ck_assert_uint_eq(files, 1 + 1 + 2 + 1);
 }
 
 static size_t incarnation_count(struct archive_path *ret_first)

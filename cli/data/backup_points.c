@@ -1,0 +1,134 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* backup_points.c - see backup_points.h. */
+#include "cli/data/backup_points.h"
+
+#include <inttypes.h>
+#include <string.h>
+
+#include "base/text.h"
+#include "cli/data/backup_client.h"
+#include "cli/data/offline.h"
+
+#define ALONE_ADVICE                                                                                                   \
+    "'lockstep backup verify --list' shows what can be reached; --shard N --alone takes one shard without a restore "  \
+    "point"
+
+struct point_choice {
+    const char *directory;
+    uint64_t until_ns;
+    struct backup_point *ret;
+    bool is_found;
+    char passed_over[BACKUP_WHY_BYTES]; /* why a newer point is not used */
+    struct point_archive {
+        uint32_t folder;
+        struct buffer ranges;
+    } archives[SHARDS_MAX + 1]; /* that was read last, for each shard */
+};
+
+struct archive_path backup_point_archive(const char *directory, const struct point_shard *shard)
+{
+    const struct archive_path folder = points_shard_folder(directory, shard->number);
+    return archive_folder_of(folder.text, shard->folder, shard->cluster_id).path;
+}
+
+/* An archive that cannot be read reaches nothing. */
+static bool point_is_reached(struct point_choice *choice, const struct point_shard *shard, log_position *ret_end)
+{
+    struct point_archive *known = &choice->archives[shard->number];
+    const struct archive_path path = backup_point_archive(choice->directory, shard);
+    bool is_reached = false;
+    if (known->folder != shard->folder) {
+        struct archive archive;
+        buffer_close(&known->ranges);
+        *known = (struct point_archive){.folder = shard->folder};
+        archive_open(&archive, disk_posix(), path.text);
+        if (archive_load(&archive, (char[1]){0}, 1) == 0)
+            (void)archive_ranges(&archive, &known->ranges, (char[1]){0}, 1);
+        archive_close(&archive);
+    }
+    for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_range, known->ranges); i++) {
+        const struct archive_range *range = &ARCHIVE_ITEMS(struct archive_range, known->ranges)[i];
+        *ret_end = range->to.next_position - 1;
+        is_reached |= range->from.next_position - 1 <= shard->position && shard->position <= *ret_end;
+    }
+    if (!is_reached && choice->passed_over[0] == 0)
+        text_append(choice->passed_over, sizeof choice->passed_over, "%s does not reach position %" PRIu64, path.text,
+                    shard->position);
+    return is_reached;
+}
+
+static bool point_consider(void *context, const struct restore_point *point)
+{
+    struct point_choice *choice = context;
+    if (point->time_ns > choice->until_ns) return true;
+    for (uint64_t i = 0; i < point->count; i++)
+        if (!point_is_reached(choice, &point->shards[i], &choice->ret->ends[i])) return true;
+    choice->ret->point = *point;
+    choice->is_found = true;
+    return false;
+}
+
+int backup_point_choose(const struct cli *cli, const char *directory, struct backup_until until,
+                        struct backup_point *ret)
+{
+    static struct point_choice choice; /* large */
+    char why[BACKUP_WHY_BYTES];
+    choice = (struct point_choice){
+        .directory = directory, .until_ns = until.kind == BACKUP_UNTIL_TIME ? until.value : UINT64_MAX, .ret = ret};
+    ret->point.count = 0;
+    const int rc = points_read(disk_posix(), directory, point_consider, &choice, why, sizeof why);
+    for (uint32_t shard = 1; shard <= SHARDS_MAX; shard++) buffer_close(&choice.archives[shard].ranges);
+    if (rc == LOCKSTEP_ECORRUPT && choice.is_found)
+        cli_complain(cli->command->name, why, "an older restore point may be used");
+    else if (rc != 0)
+        return rc == LOCKSTEP_ENOTFOUND ? EXIT_OK : offline_fail(cli, rc, why);
+    if (!choice.is_found)
+        return cli_fail(cli, EXIT_REFUSED, cli->command->name, ALONE_ADVICE,
+                        "%s: has no restore point of all shards%s%s%s", directory,
+                        until.kind == BACKUP_UNTIL_TIME ? " up to that time" : "",
+                        choice.passed_over[0] != 0 ? ": " : "", choice.passed_over);
+    if (ret->point.count != 0 && until.kind == BACKUP_UNTIL_POSITION)
+        return cli_fail(cli, EXIT_USAGE, "--until", "give a time, or add --shard N --alone",
+                        "a position belongs to one shard");
+    if (choice.passed_over[0] != 0)
+        cli_complain(cli->command->name, choice.passed_over, "an older restore point is used");
+    return EXIT_OK;
+}
+
+static bool point_pass(void *context, const struct restore_point *point)
+{
+    (void)context, (void)point;
+    return true;
+}
+
+int backup_points_verify(const struct cli *cli, const char *directory)
+{
+    char why[BACKUP_WHY_BYTES];
+    const int rc = points_read(disk_posix(), directory, point_pass, NULL, why, sizeof why);
+    return rc == 0 || rc == LOCKSTEP_ENOTFOUND ? EXIT_OK : offline_fail(cli, rc, why);
+}
+
+void backup_point_show(const struct cli *cli, const char *directory, const struct restore_point *point,
+                       const log_position *ends)
+{
+    Output__ShardsBackup *output = OUTPUT(ShardsBackup, .folder = directory, .time_ns = point->time_ns);
+    if (!cli->json)
+        printf("%s: restore point %s\nSHARD  CLUSTER ID            POSITION  %sVERSION\n", directory,
+               offline_time(point->time_ns), ends != NULL ? "COMMANDS LOST  " : "");
+    for (uint64_t i = 0; i < point->count; i++) {
+        const struct point_shard *shard = &point->shards[i];
+        /* The command that has raised the mark is no loss. */
+        const uint64_t later = ends != NULL && ends[i] > shard->position + 1 ? ends[i] - shard->position : 0;
+        char version[sizeof shard->version];
+        text_printable(version, sizeof version, shard->version, strlen(shard->version));
+        OUTPUT_ADD(output, shards,
+                   OUTPUT(BackedUpShard, .shard = shard->number, .cluster_id = shard->cluster_id,
+                          .version = shard->version, .position = shard->position, .later_commands = later));
+        if (cli->json) continue;
+        printf("%5" PRIu32 "  %016" PRIx64 "  %12" PRIu64 "  ", shard->number, shard->cluster_id, shard->position);
+        if (ends != NULL) printf("%13s  ", show_count(later));
+        puts(version);
+    }
+    if (cli->json) output_print(output);
+    fflush(stdout);
+}

@@ -1,0 +1,216 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* points.c - see points.h. */
+#include "storage/backup/points.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/text.h"
+#include "lockstep/errors.h"
+
+enum { POINTS_MAGIC = 0x5052534c /* "LSRP" */, BLOCK_POINTS = 256, BLOCK_BYTES = 256 << 10 };
+
+struct points_head {
+    uint32_t magic, crc, version, zero;
+};
+
+struct points_file {
+    uint64_t block, count, time_s;
+    bool is_unfinished;
+};
+
+static size_t point_bytes(uint64_t count)
+{
+    return offsetof(struct restore_point, shards) + count * sizeof(struct point_shard);
+}
+
+struct archive_path points_shard_folder(const char *directory, uint32_t shard)
+{
+    struct archive_path path = {""};
+    text_append(path.text, sizeof path.text, "%s", directory);
+    if (shard > 1) text_append(path.text, sizeof path.text, "/shard-%" PRIu32, shard);
+    return path;
+}
+
+/* file  NULL = the folder */
+static struct archive_path points_path(const char *directory, const struct points_file *file)
+{
+    struct archive_path path = {""};
+    text_append(path.text, sizeof path.text, "%s/points", directory);
+    if (file != NULL)
+        text_append(path.text, sizeof path.text, "/%08" PRIu64 "-%03" PRIu64 "-%" PRIu64 "%s", file->block, file->count,
+                    file->time_s, file->is_unfinished ? ".new" : "");
+    return path;
+}
+
+/* A name counts only if it is exactly what this file would write. */
+static void points_on_name(void *files, const char *name)
+{
+    uint64_t numbers[3] = {0};
+    char *end = (char *)(uintptr_t)name;
+    for (int i = 0; i < 3; i++) numbers[i] = strtoull(end + (*end == '-'), &end, 10);
+    const struct points_file file = {numbers[0], numbers[1], numbers[2], *end != 0};
+    const struct archive_path path = points_path("", &file);
+    if (strcmp(strrchr(path.text, '/') + 1, name) == 0) (void)buffer_append(files, &file, sizeof file);
+}
+
+static int points_compare_files(const void *one, const void *other)
+{
+    const struct points_file *a = one, *b = other;
+    return a->block != b->block ? (a->block < b->block) - (a->block > b->block)
+                                : (a->count < b->count) - (a->count > b->count);
+}
+
+/* The newest first. The caller closes *ret. */
+static int points_list(const struct disk *disk, const char *directory, struct buffer *ret)
+{
+    const struct archive_path folder = points_path(directory, NULL);
+    buffer_open(ret, SIZE_MAX / 4);
+    int rc = disk->list(disk->context, folder.text, points_on_name, ret);
+    if (buffer_count(ret) > 0)
+        qsort(ARCHIVE_ITEMS(struct points_file, *ret), ARCHIVE_COUNT(struct points_file, *ret),
+              sizeof(struct points_file), points_compare_files);
+    return rc == 0 && ret->incomplete ? LOCKSTEP_ENOMEM : rc;
+}
+
+/* --- reading --- */
+
+struct points_reading {
+    struct restore_point point;
+    uint8_t bytes[sizeof(struct points_head) + BLOCK_BYTES + sizeof(struct restore_point)];
+    size_t count;
+};
+
+static int points_load(const struct disk *disk, const char *path, struct points_reading *r)
+{
+    struct disk_file *file = NULL;
+    struct points_head head;
+    int rc = disk->open(disk->context, path, DISK_READ_ONLY, &file);
+    if (rc == 0) rc = disk->pread(file, r->bytes, sizeof r->bytes, 0, &r->count);
+    disk->close(file);
+    if (rc != 0) return rc;
+    memcpy(&head, r->bytes, sizeof head);
+    if (r->count < sizeof head || head.magic != POINTS_MAGIC || head.crc != storage_record_crc(r->bytes, r->count))
+        return LOCKSTEP_ECORRUPT;
+    return FORMAT_IS_READ(BACKUP_POINTS, head.version) ? 0 : LOCKSTEP_EVERSION;
+}
+
+/* Copy the point at *at, and move on. false = there is none. */
+static bool points_next(struct points_reading *r, size_t *at)
+{
+    if (r->count - *at < point_bytes(0)) return false;
+    memcpy(&r->point, r->bytes + *at, point_bytes(0));
+    if (r->point.count > POINT_SHARDS_MAX || r->count - *at < point_bytes(r->point.count)) return false;
+    memcpy(&r->point, r->bytes + *at, point_bytes(r->point.count));
+    *at += point_bytes(r->point.count);
+    for (struct point_shard *shard = r->point.shards; shard < r->point.shards + r->point.count; shard++) {
+        shard->version[sizeof shard->version - 1] = 0;
+        if (shard->number == 0 || shard->number > POINT_SHARDS_MAX) return false;
+    }
+    return true;
+}
+
+int points_read(const struct disk *disk, const char *directory,
+                bool (*visit)(void *context, const struct restore_point *point), void *context, char *why,
+                size_t why_capacity)
+{
+    struct buffer list;
+    struct points_reading *r = calloc(1, sizeof *r);
+    struct archive_path path = points_path(directory, NULL);
+    int rc = points_list(disk, directory, &list);
+    if (r == NULL) rc = LOCKSTEP_ENOMEM;
+    const struct points_file *files = ARCHIVE_ITEMS(struct points_file, list), *read = NULL;
+    bool goes_on = true;
+    int corruption = 0;
+    for (size_t i = 0; rc == 0 && goes_on && i < ARCHIVE_COUNT(struct points_file, list); i++) {
+        if (files[i].is_unfinished || (read != NULL && read->block == files[i].block)) continue;
+        path = points_path(directory, &files[i]);
+        rc = points_load(disk, path.text, r);
+        if (rc == 0) read = &files[i];
+        for (size_t at = sizeof(struct points_head); rc == 0 && goes_on && points_next(r, &at);)
+            goes_on = visit(context, &r->point);
+        if (rc == LOCKSTEP_ECORRUPT)
+            corruption =
+                text_fail(rc, why, why_capacity, "%s: is corrupt; take the file from a copy of the backup", path.text);
+        if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_ENOTFOUND) rc = 0;
+    }
+    free(r);
+    buffer_close(&list);
+    if (rc == 0 || rc == LOCKSTEP_ENOTFOUND || rc == LOCKSTEP_EINVAL) return rc == 0 ? corruption : LOCKSTEP_ENOTFOUND;
+    return text_fail(rc, why, why_capacity, "%s: cannot be read: %s; check the disk, and the version of lockstep",
+                     path.text, lockstep_error_text(rc));
+}
+
+/* --- writing --- */
+
+static int points_fail(int rc, const char *directory, char *why, size_t why_capacity)
+{
+    return text_fail(rc, why, why_capacity, "%s/points: cannot be written: %s; check the folder and the disk",
+                     directory, lockstep_error_text(rc));
+}
+
+int points_begin(const struct points_writer *w, char *why, size_t why_capacity)
+{
+    const struct archive_path folder = points_path(w->directory, NULL);
+    int rc = w->disk->make_directory(w->disk->context, folder.text);
+    if (rc == 0) rc = storage_name_flush(w->disk, folder.text);
+    return rc == 0 ? 0 : points_fail(rc, w->directory, why, why_capacity);
+}
+
+/* The newest block stays whole. */
+static int points_begin_block(struct points_writer *w, uint64_t now_ns)
+{
+    struct buffer list;
+    int rc = points_list(w->disk, w->directory, &list);
+    const struct points_file *files = ARCHIVE_ITEMS(struct points_file, list), *kept = NULL, *newest = NULL;
+    const size_t count = ARCHIVE_COUNT(struct points_file, list);
+    for (size_t i = 0; rc == 0 && i < count; i++) {
+        const struct points_file *file = &files[i];
+        if (newest == NULL && !file->is_unfinished) newest = file;
+        const bool is_merged = kept != NULL && kept->block == file->block;
+        const bool has_expired = file->time_s < (now_ns - MIN(now_ns, w->keep_ns)) / 1000000000;
+        const struct archive_path path = points_path(w->directory, file);
+        if (file->is_unfinished || (file->block != newest->block && (is_merged || has_expired)))
+            (void)w->disk->unlink(w->disk->context, path.text);
+        else
+            kept = file;
+    }
+    if (rc == 0) w->block = MAX(w->block, count > 0 ? files->block : 0) + 1;
+    if (rc == 0) w->count = 0;
+    buffer_close(&list);
+    return rc;
+}
+
+int points_add(struct points_writer *w, const struct restore_point *point, uint64_t wall_ns, char *why,
+               size_t why_capacity)
+{
+    struct points_head head = {POINTS_MAGIC, 0, BACKUP_POINTS_VERSION, 0};
+    struct backup_writer writer;
+    struct buffer next;
+    const bool is_full = w->count == BLOCK_POINTS || buffer_count(&w->points) >= BLOCK_BYTES;
+    int rc = w->count == 0 || is_full ? points_begin_block(w, MIN(point->time_ns, wall_ns)) : 0;
+    buffer_open(&next, SIZE_MAX / 4);
+    (void)buffer_append(&next, &head, sizeof head);
+    (void)buffer_append(&next, point, point_bytes(point->count));
+    if (w->count > 0) (void)buffer_append(&next, buffer_bytes(&w->points), buffer_count(&w->points));
+    if (rc == 0 && next.incomplete) rc = LOCKSTEP_ENOMEM;
+    if (rc != 0) {
+        buffer_close(&next);
+        return points_fail(rc, w->directory, why, why_capacity);
+    }
+    const struct archive_path path =
+        points_path(w->directory, &(struct points_file){w->block, w->count + 1, point->time_ns / 1000000000, false});
+    head.crc = storage_record_crc(buffer_bytes(&next), buffer_count(&next));
+    buffer_consume(&next, sizeof head);
+    rc = backup_writer_open(&writer, &(struct backup_target){w->disk, path.text, NULL}, why, why_capacity);
+    if (rc == 0)
+        rc = backup_writer_close(
+            &writer, backup_write_bytes(&writer, &head, sizeof head, buffer_bytes(&next), buffer_count(&next)), why,
+            why_capacity);
+    buffer_close(&w->points);
+    w->points = next;
+    w->count = rc == 0 ? w->count + 1 : 0;
+    return rc;
+}

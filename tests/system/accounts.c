@@ -1,0 +1,42 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* accounts.c - entities that pay each other, so that the sum of all cents is 0 when no message is on its way. */
+#include "lockstep/entity.h"
+
+struct account {
+    int64_t cents;
+};
+LOCKSTEP_LAYOUT(account, cents);
+
+struct pay {
+    uint64_t to;
+    int64_t cents;
+};
+LOCKSTEP_LAYOUT(pay, to, cents);
+
+struct credit {
+    int64_t cents;
+};
+LOCKSTEP_LAYOUT(credit, cents);
+
+static int account_pay(struct lockstep_turn *turn, void *record, const void *message)
+{
+    const struct pay *pay = message;
+    ((struct account *)record)->cents -= pay->cents;
+    LOCKSTEP_TELL(turn, "account", pay->to, credit, pay->cents);
+    return 0;
+}
+
+static int account_credit(struct lockstep_turn *turn, void *record, const void *message)
+{
+    (void)turn;
+    ((struct account *)record)->cents += ((const struct credit *)message)->cents;
+    return 0;
+}
+
+static const char *const phases[] = {"open", NULL};
+static const struct lockstep_rule rules[] = {
+    LOCKSTEP_ON(0, pay, account_pay, 0), LOCKSTEP_ON(0, credit, account_credit, 0), {0}};
+static const struct lockstep_behaviour account = {
+    .size = sizeof account, .type = "account", .record = &account_layout, .phases = phases, .rules = rules};
+
+LOCKSTEP_ENTITIES("bank", "1", &account);
