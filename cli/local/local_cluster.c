@@ -150,7 +150,7 @@ static int write_config(const struct local_cluster *cluster, const struct cluste
     }
     if (cluster->tls)
         fputs("\n[tls]\n\n[access]\nadmin = [\"monitor\", \"read\", \"write\", \"tail\", \"operate\", "
-              "\"backup\", \"deploy\"]\nrelay = [\"read\", \"write\", \"shard\"]\n",
+              "\"backup\", \"deploy\"]\nrelay = [\"monitor\", \"read\", \"write\", \"shard\"]\n",
               file);
     bool written = ferror(file) == 0;
     if (fclose(file) == 0 && written && rename(path, cluster->config) == 0) return 0;

@@ -137,6 +137,7 @@ static void api_free(struct api *api)
     buffer_close(&api->service_calls.status);
     buffer_close(&api->http_call_text);
     buffer_close(&api->methods.scratch);
+    shard_answers_free(api->shard_answers);
     free(api->works);
     free(api);
 }

@@ -297,7 +297,7 @@ listen_monitor = "127.0.0.1:760{n}"
 [tls]
 [access]
 ops = ["monitor", "read", "write", "operate", "backup"]
-relay = ["read", "write", "shard"]
+relay = ["monitor", "read", "write", "shard"]
 """
 
 CLIENT = """

@@ -265,24 +265,28 @@ class Views(PageCase):
 
 
 class OfShards(PageCase):
-    def test_the_page_lists_all_shards_and_links_to_their_pages(self):
+    def test_the_page_shows_all_shards_and_links_to_their_pages(self):
         shards, one, two = two_shards(self)
         shards.move("runner/2", 2)
         shards.lockstep("propose", "runner/1 " + PASS)
         self.open(one)
-        view = self.see(lambda view: "Shard 1 is serving" in view.text and "1,023" in view.text, "shards")
+        view = self.see(lambda view: "1,023" in view.text and view.application.get("runner", [0])[0] == "2" and "unknown" not in view.text, "shards")
         self.assertEqual((self.browser.do("texts", "h1"), view.links), (["s1, shard 1"], [page_of(two)]))
-        self.assertEqual(self.browser.do("texts", "#shards tbody tr"), ["Shard 1 1,023 this shard", f"Shard 2 1 {two.client_endpoint}"])
+        self.assertEqual(self.browser.do("texts", "#shards tbody tr"), 
+                         ["Shard 1 1,023 1 Working normally this shard", f"Shard 2 1 1 Working normally {two.client_endpoint}"])
 
         self.browser.do("open", page_of(one) + "#type=runner&key=2")
         self.see(lambda view: "runner/2 Phase" in view.entity and "batons 1" in view.entity)  # SV18
+        two.terminate()
+        view = self.see(lambda view: view.level == "bad" and "Application, in 1 of 2 shards" in view.text, "shard-down")
+        self.assertEqual((view.headline, view.problems[-1][:25]), ("Another shard has a problem", "Shard 2: No figures come."))
         shards.hold(1)
         self.see(lambda view: "Shard 1 is rejoining" in view.text and "lockstep shard rejoin" in view.problems[0], "shard-rejoining")
 
-    def test_with_tls_the_links_lead_to_monitor_ports(self):
+    def test_with_tls_the_monitor_port_shows_all_shards_and_links_to_monitor_ports(self):
         shards, one, two = two_shards(self, SecureShards)
         self.browser.do("open", f"http://{one.monitor}/")
-        self.assertEqual(self.see(lambda view: view.links).links, [f"http://{two.monitor}/"])
+        self.assertEqual(self.see(lambda view: view.links and "unknown" not in view.text).links, [f"http://{two.monitor}/"])
 
 
 if __name__ == "__main__":

@@ -67,7 +67,7 @@ class SecureShards(Shards):
             cluster.authority.node(node.name)
         else:
             cluster.identity = cluster.secure()
-            cluster.sections["access"]["relay"] = ["read", "write", "shard"]
+            cluster.sections["access"]["relay"] = ["monitor", "read", "write", "shard"]
         cluster.write_config()
         cluster.start().settled()
         return cluster

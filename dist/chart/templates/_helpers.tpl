@@ -17,7 +17,7 @@ app.kubernetes.io/name: lockstep, app.kubernetes.io/instance: {{ (first .).Relea
 
 {{/* The clients, as YAML. The leader of a shard runs a relay, which is a client of all shards. */}}
 {{- define "lockstep.access" -}}
-{{ merge dict .Values.access (ternary (dict "relay" (list "read" "write" "shard")) dict (gt (int .Values.shards) 1)) | toYaml }}
+{{ merge dict .Values.access (ternary (dict "relay" (list "monitor" "read" "write" "shard")) dict (gt (int .Values.shards) 1)) | toYaml }}
 {{- end }}
 
 {{- define "lockstep.pod" -}}

@@ -13,7 +13,10 @@ enum {
     FORWARDER_MEMORY_BYTES = 96 << 20,
     FORWARDER_IDLE_MS = 60000, /* also of a queue's watch */
     FORWARDER_QUEUES_MAX = 64, /* that are watched; calls for further queues only poll */
+    FORWARDER_NODE_DEADLINE_MS = 4000,
 };
+
+#define FORWARDER_OF_NODE "\n" /* no client has this name */
 
 struct forwarder {
     struct api *api;
@@ -111,12 +114,14 @@ struct lockstep_client *forwarder_root(const struct forwarder *forwarder)
 static struct forwarder *forwarder_open(struct api *api, const char *name, char *why)
 {
     const struct node_options *node = node_options_of(api->node);
+    const bool is_of_node = strcmp(name, FORWARDER_OF_NODE) == 0;
     struct lockstep_client_options options = {.size = sizeof options,
+                                              .deadline_ms = is_of_node ? FORWARDER_NODE_DEADLINE_MS : 0,
                                               .endpoints = node->members[node->self].client,
                                               .memory_bytes_max = FORWARDER_MEMORY_BYTES};
     api->options.relay_files(api->options.file_context, &options);
-    if (name[0] != 0 &&
-        options.certificate[0] == 0) { /* F12: the owner would give the client the keys and the leases of others */
+    /* F12: the owner would give the client the keys and the leases of others. */
+    if (name[0] != 0 && !is_of_node && options.certificate[0] == 0) {
         strcpy(why, "this node cannot name its client to another shard, because its relay has no certificate; make one "
                     "with 'lockstep cert client'");
         return NULL;
@@ -135,16 +140,15 @@ static struct forwarder *forwarder_open(struct api *api, const char *name, char 
     forwarder->handles = 2;
     forwarder->api = api;
     forwarder->budget = (struct pool_budget){.pool = &api->pool, .bytes_max = FORWARDER_MEMORY_BYTES};
-    client_work_for(forwarder->client, strcpy(forwarder->name, name));
+    strcpy(forwarder->name, name);
+    if (!is_of_node) client_work_for(forwarder->client, forwarder->name);
     api->handles++;
     LIST_INSERT_HEAD(&api->forwarders, forwarder, link);
     return forwarder;
 }
 
-struct forwarder *forwarder_hold(struct call *call, bool for_watch, char *why)
+static struct forwarder *forwarder_find(struct api *api, const char *name, bool for_watch, char *why)
 {
-    struct api *api = call->connection->api;
-    const char *name = quota_name(call->connection->quota) != NULL ? quota_name(call->connection->quota) : "";
     struct forwarder *forwarder, *idlest = NULL;
     unsigned count = 0;
     for (forwarder = LIST_FIRST(&api->forwarders); forwarder != NULL; forwarder = LIST_NEXT(forwarder, link), count++) {
@@ -161,7 +165,22 @@ struct forwarder *forwarder_hold(struct call *call, bool for_watch, char *why)
         return NULL;
     }
     if (is_full) forwarder_close(idlest);
-    if (forwarder == NULL && (forwarder = forwarder_open(api, name, why)) == NULL) return NULL;
+    return forwarder != NULL ? forwarder : forwarder_open(api, name, why);
+}
+
+struct lockstep_client *forwarder_of_node(struct api *api, char *why)
+{
+    struct forwarder *forwarder = forwarder_find(api, FORWARDER_OF_NODE, false, why);
+    if (forwarder == NULL) return NULL;
+    forwarder->used_ns = api_now_ns(api);
+    return forwarder_client(forwarder);
+}
+
+struct forwarder *forwarder_hold(struct call *call, bool for_watch, char *why)
+{
+    const char *name = quota_name(call->connection->quota);
+    struct forwarder *forwarder = forwarder_find(call->connection->api, name != NULL ? name : "", for_watch, why);
+    if (forwarder == NULL) return NULL;
     forwarder->holders++;
     forwarder->watches += for_watch;
     return forwarder;

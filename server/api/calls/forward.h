@@ -21,6 +21,9 @@ void forwarder_release(struct forwarder *forwarder, bool for_watch); /* takes NU
 struct lockstep_client *forwarder_client(struct forwarder *forwarder);
 /* The same within one of its callbacks. */
 struct lockstep_client *forwarder_root(const struct forwarder *forwarder);
+/* A C client for the node's own requests, with the relay's permissions. Use the client only within this iteration; the client may be closed
+ * after that, which ends its requests. Fails as forwarder_hold() does. */
+struct lockstep_client *forwarder_of_node(struct api *api, char *why);
 void forwarders_close(struct api *api);
 
 /* A request that runs. Its call may end first. */

@@ -71,6 +71,7 @@ static const struct http_route {
 } http_routes[] = {
     {"/", PERMISSION_MONITOR, false, "text/html; charset=utf-8", http_page},
     {"/status.json", PERMISSION_MONITOR, true, "application/json", http_status_json},
+    {"/shards.json", PERMISSION_MONITOR, false, "application/json", http_shards_json},
     {"/metrics", PERMISSION_MONITOR, false, "text/plain; version=0.0.4; charset=utf-8", http_metrics},
     {"/livez", 0, false, HTTP_TEXT, http_livez},
     {"/readyz", 0, false, HTTP_TEXT, http_readyz},

@@ -13,6 +13,11 @@ int http_status_json(struct api *api, const struct http1_request *request, struc
 /* The same object with all history and the clients. */
 void overview_write_whole(struct api *api, struct buffer *to);
 
+/* other_shards.c: the route /shards.json. Returns the HTTP status. */
+int http_shards_json(struct api *api, const struct http1_request *request, struct buffer *body);
+/* Call this after all forwarders have closed. Takes NULL. */
+void shard_answers_free(struct shard_answer *answers);
+
 /* role  enum configuration_role; 0 gives "" */
 const char *member_role_text(unsigned role);
 

@@ -210,12 +210,13 @@ struct api {
     struct service_calls service_calls;
     struct method_calls methods;
     LIST_HEAD(, forwarder) forwarders;
-    struct buffer http_call_text; /* scratch memory of http_entities.c */
-    struct json_thread *json[2];  /* for small jobs, and for large jobs; NULL before the first such job */
-    struct call_queue watches;    /* of health */
-    uint8_t health[3];            /* the last status sent to watchers, by service */
-    uint64_t health_table_hash;   /* of the machine's service at that time */
-    bool changed;                 /* the node's status may have changed: tell the watchers at the next flush */
+    struct shard_answer *shard_answers; /* for the page; NULL until a page has asked */
+    struct buffer http_call_text;       /* scratch memory of http_entities.c */
+    struct json_thread *json[2];        /* for small jobs, and for large jobs; NULL before the first such job */
+    struct call_queue watches;          /* of health */
+    uint8_t health[3];                  /* the last status sent to watchers, by service */
+    uint64_t health_table_hash;         /* of the machine's service at that time */
+    bool changed;                       /* the node's status may have changed: tell the watchers at the next flush */
     uint64_t scanned_ns;
     size_t heap_peak_bytes;   /* see api_memory_return() */
     uint64_t history_base;    /* see view_history(); 0: not chosen yet */

@@ -1,0 +1,87 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* other_shards.c - GET /shards.json: what each shard has last said about itself, so that the page shows the whole application.
+ * Thread: loop. Owns: the last answer of each shard. Rule, worded in README.md: O4 polling. */
+#include <stdlib.h>
+
+#include "base/json.h"
+#include "proto/json.h"
+#include "proto/lockstep.pb-c.h"
+#include "server/api/calls/forward.h"
+#include "server/api/monitoring/monitoring.h"
+#include "statemachine/runtime.h"
+
+enum { ANSWER_FRESH_MS = 900, ANSWER_OUTDATED_MS = 15000, ANSWER_BYTES_MAX = 256 << 10 };
+
+/* There is one for each of the first APPLICATION_SHARDS_MAX shards. */
+struct shard_answer {
+    uint32_t number;
+    bool is_asked;
+    uint64_t asked_ns;
+    struct buffer json; /* an overview, or a text that says why there is none; empty = nothing is known */
+};
+
+static void shard_answer_take(void *context, const struct lockstep_result *result)
+{
+    struct shard_answer *answer = context;
+    struct json json = json_to_buffer(&answer->json);
+    Lockstep__V1__OverviewResponse *whole =
+        result->error == 0 ? lockstep__v1__overview_response__unpack(NULL, result->reply_bytes, result->reply) : NULL;
+    answer->is_asked = false;
+    buffer_close(&answer->json);
+    buffer_open(&answer->json, ANSWER_BYTES_MAX);
+    if (whole == NULL) {
+        json_text(&json, NULL, result->error != 0 ? result->text : "the reply is no valid message");
+        return;
+    }
+    Lockstep__V1__OverviewResponse brief = *whole;
+    brief.n_nodes = brief.n_events = 0;
+    json_message(&json, NULL, &brief.base);
+    lockstep__v1__overview_response__free_unpacked(whole, NULL);
+}
+
+static void shard_answer_refresh(struct shard_answer *answer, struct lockstep_client *shard, uint32_t number,
+                                 uint64_t now_ns)
+{
+    const uint64_t age_ms = (now_ns - answer->asked_ns) / API_MS;
+    if (answer->is_asked || (answer->number == number && age_ms < ANSWER_FRESH_MS)) return;
+    if (answer->number != number || age_ms > ANSWER_OUTDATED_MS) buffer_clear(&answer->json);
+    answer->number = number;
+    answer->asked_ns = now_ns;
+    answer->is_asked = client_call(shard, RPC_OVERVIEW, (const uint8_t *)"", 0, shard_answer_take, answer) == 0;
+}
+
+int http_shards_json(struct api *api, const struct http1_request *request, struct buffer *body)
+{
+    char why[API_ERROR_TEXT_BYTES_MAX] = "this cluster is no shard";
+    struct json json = json_to_buffer(body);
+    (void)request;
+    if (api->shard_answers == NULL) api->shard_answers = calloc(APPLICATION_SHARDS_MAX, sizeof *api->shard_answers);
+    if (api->shard_answers == NULL) return 500;
+    struct lockstep_client *root = node_shards(api->node) != 0 ? forwarder_of_node(api, why) : NULL, *shard;
+    if (root == NULL) {
+        buffer_print(body, "%s\n", why);
+        return node_shards(api->node) != 0 ? 503 : 404;
+    }
+    const bool has_map = client_refresh_map(root) != NULL;
+    json_array(&json, NULL);
+    for (uint32_t nth = 0, number;
+         has_map && nth < APPLICATION_SHARDS_MAX && (shard = lockstep_client_shard(root, nth, &number)) != NULL;
+         nth++) {
+        struct shard_answer *answer = &api->shard_answers[nth];
+        const char *text = (const char *)buffer_bytes(&answer->json);
+        shard_answer_refresh(answer, shard, number, api_now_ns(api));
+        if (buffer_count(&answer->json) == 0 || answer->json.incomplete) continue;
+        json_object(&json, NULL);
+        json_number(&json, "number", answer->number);
+        json_verbatim(&json, text[0] == '{' ? "overview" : "error", text, buffer_count(&answer->json));
+        json_end(&json);
+    }
+    json_end(&json);
+    return 200;
+}
+
+void shard_answers_free(struct shard_answer *answers)
+{
+    for (size_t i = 0; answers != NULL && i < APPLICATION_SHARDS_MAX; i++) buffer_close(&answers[i].json);
+    free(answers);
+}
