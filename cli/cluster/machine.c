@@ -408,7 +408,9 @@ static int action_run(const struct cli *cli, Lockstep__V1__MachineAction kind, c
     if (a.request.follow) signal(SIGINT, follow_on_signal);
     if (is_upgrade) signal(SIGINT, upgrade_on_signal);
     if (code == EXIT_OK && is_upgrade && cli->shard == 0) code = group_client_find_shards(cli, a.client, &map);
-    if (code == EXIT_OK) code = map != NULL && map->last != 0 ? upgrade_shards(&a, map) : action_perform(&a);
+    const bool is_for_all = map != NULL && map->last != 0;
+    a.request.of_shard = is_for_all || cli->shard != 0;
+    if (code == EXIT_OK) code = is_for_all ? upgrade_shards(&a, map) : action_perform(&a);
     admin_free(a.response);
     admin_free(a.node);
     lockstep_client_close(a.client);

@@ -231,6 +231,7 @@ static int dead_letters_run(struct cli *cli)
         return cli_fail(cli, EXIT_USAGE, "dead-letters", "give one of them", "--again and --drop exclude each other");
     if (!again && !drop) return entity_client_run(cli, dead_letters_print, NULL);
     bool is_all = strcmp(cli->values[again ? AGAIN : DROP], "all") == 0;
+    if (!is_all && cli->shard != 0) return entity_refuse_shard_flag(cli);
     return entity_client_run(cli, is_all ? dead_letters_settle_all : dead_letters_settle, NULL);
 }
 

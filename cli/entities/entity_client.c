@@ -138,6 +138,11 @@ int entity_confirm_drop(struct entity_client *entities, int flag, uint64_t count
     return cli_confirm(cli, flag, status.cluster);
 }
 
+int entity_refuse_shard_flag(const struct cli *cli)
+{
+    return cli_fail(cli, EXIT_USAGE, "--shard", "omit it", "an id leads to its shard by itself");
+}
+
 int entity_client_run(const struct cli *cli, int (*run)(struct entity_client *entities), void *context)
 {
     struct entity_client entities = {.cli = cli, .context = context};

@@ -21,6 +21,8 @@ struct entity_client {
 
 /* Write the error of the last call; `what` begins its line. */
 int entity_fail_call(const struct entity_client *entities, const char *what);
+/* For a command that names one job or dead letter. Returns the exit code. */
+int entity_refuse_shard_flag(const struct cli *cli);
 /* Connect, read the shards, call `run`, and disconnect. Fails if the cluster's machine has no entities. */
 int entity_client_run(const struct cli *cli, int (*run)(struct entity_client *entities), void *context);
 

@@ -254,6 +254,7 @@ static int jobs_run_settle(const struct cli *cli, int flag)
     if (!jobs_is_id(target) && !name_is_valid(target))
         return cli_fail(cli, EXIT_USAGE, "jobs", "'lockstep jobs' lists the queues",
                         "'%.60s' is neither a job nor a queue", target);
+    if (jobs_is_id(target) && cli->shard != 0) return entity_refuse_shard_flag(cli);
     return entity_client_run(cli, jobs_settle, &flag);
 }
 

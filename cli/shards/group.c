@@ -615,7 +615,7 @@ int group_remove(struct group *group, uint32_t number)
     struct shard *shard = &group->map.shards[number];
     shard->status = MAX(shard->status, (uint64_t)SHARD_STATUS_LEAVING);
     int rc = group_check_serving(group);
-    /* A lost shard becomes leaving without a check, so that a rejoin can give it up. */
+    /* A shard that does not answer has no plan to check. The rebalance fails if that shard has buckets. */
     if (rc == 0 && group_asks(group, number) && (rc = group_survey_at_rest(group)) == 0 && group_plan(group, plan) > 0)
         rc = group_check_plan(group, plan, false);
     if (rc == 0) rc = group_spread_map(group);

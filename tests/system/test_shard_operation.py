@@ -138,8 +138,8 @@ class Problems(Case):
 
 class WholeApplication(Case):
     def test_an_upgrade_and_the_quota_concern_all_shards_unless_one_is_named(self):
-        shards, _, two = two_shards(self, machine=pumps(self.directory, 1))
-        second = pumps(self.directory, 2)
+        first, second = pumps(self.directory, 1), pumps(self.directory, 2)
+        shards, _, two = two_shards(self, machine=first)
 
         def versions():
             return [row["version"].split()[-1] for row in shards.objects("shard", "list")]
@@ -159,6 +159,13 @@ class WholeApplication(Case):
         self.assertEqual(shards.objects("state", "quota", "2MiB")[0]["quota"], 4 << 20)
         self.assertEqual(shards.objects("state", "quota", "1MiB", "--shard", 2)[0]["quota"], 1 << 20)
         self.assertEqual(shards.objects("state", "quota")[0]["quota"], 3 << 20)
+        self.assertIn("an id leads to its shard", shards.run("dead-letters", "--drop", 1, "--shard", 2)[2])
+
+        shards[2].stop()  # A fenced shard names no other shards.
+        self.assertEqual(process.run([settings.PROGRAM, "recover", "--confirm", "s2", "--config", two.config, "--node", two.name])[0], 0)
+        shards[2].start().settled()
+        self.assertIn("nothing has changed", shards.run("machine", "upgrade", first, shard=2)[2])
+        shards.lockstep("machine", "upgrade", first, "--shard", 2, shard=2)
 
 
 class Relay(Case):

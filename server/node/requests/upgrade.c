@@ -192,6 +192,13 @@ static void upgrade_append_change(struct requests *requests)
     log_position from = at.position != 0 ? at.position : node_record(&requests->apply)->active_from;
     snprintf(u->result.text, sizeof u->result.text, "waiting for the other members");
     if (!node_reports_majority(&requests->apply, report_passed_dry_run, requests)) return; /* U2 */
+    /* The caller may have asked a fenced shard, or a node whose machine had not started yet. */
+    if (node_machine_status(&requests->apply)->shards != 0 && !u->request.is_of_shard) {
+        upgrade_end(requests, LOCKSTEP_EINVAL,
+                    "this cluster is a shard, but has not named the other shards, so nothing has changed; repeat the "
+                    "command when it serves, or give --shard N to upgrade it alone");
+        return;
+    }
     if (u->request.is_dry_run) {
         upgrade_end(requests, 0, "%s %s (%.12s) %snothing has changed yet", requests->options.plugin->name,
                     node_dry_run_version(&requests->apply).text, version_hex(&u->request.id).text, u->tried);
