@@ -16,6 +16,7 @@ struct interaction_origin {
 };
 
 struct rerun {
+    const struct probe *probe;
     const struct recording *recording;
     const struct interaction *interactions;
     const struct interaction_origin *origins;
@@ -305,20 +306,6 @@ static bool rerun_has_snapshot(const struct rerun *r, size_t at, unsigned snapsh
     return lower < snapshots;
 }
 
-/* frozen_interactions  are applied between freezing and writing, and again after the restore */
-static bool rerun_with_snapshots(struct rerun *r, unsigned snapshots, size_t frozen_interactions, bool changes_process)
-{
-    bool passes = rerun_start(r, 0, r->recorded);
-    for (size_t at = 0; passes && at < r->count; at++) {
-        passes = rerun_singly(r, at, at + 1);
-        if (!passes || !rerun_has_snapshot(r, at, snapshots)) continue;
-        size_t end = at + frozen_interactions < r->count ? at + frozen_interactions + 1 : r->count;
-        passes = rerun_check(r, at, child_process_freeze(&r->child)) && rerun_singly(r, at + 1, end) &&
-                 rerun_move(r, at, changes_process) && rerun_compare_state(r, at);
-    }
-    return passes;
-}
-
 /* Some queries stay, because only they show the state of a machine without hash(). */
 static bool rerun_omits(const struct rerun *r, size_t at)
 {
@@ -332,14 +319,6 @@ static bool rerun_report_fault(struct rerun *r, size_t at, const char *type)
     return rerun_report(r, at, text);
 }
 
-static bool recording_lacks(struct rerun *r, enum guard_mistake mistake)
-{
-    for (size_t at = 0; at < r->count; at++)
-        if (r->interactions[at].state.report.mistake == mistake)
-            return rerun_report(r, at, r->interactions[at].state.report.text);
-    return true;
-}
-
 /* --- the probes --- */
 
 static bool probe_crashes(struct rerun *r)
@@ -348,19 +327,12 @@ static bool probe_crashes(struct rerun *r)
     return child->pid != 0 || rerun_report(r, r->count, child->failure);
 }
 
-static bool probe_pointers(struct rerun *r)
+static bool probe_guard(struct rerun *r)
 {
-    return recording_lacks(r, MISTAKE_POINTER);
-}
-
-static bool probe_read_only(struct rerun *r)
-{
-    return recording_lacks(r, MISTAKE_QUERY);
-}
-
-static bool probe_ticks(struct rerun *r)
-{
-    return recording_lacks(r, MISTAKE_TICK);
+    for (size_t at = 0; at < r->count; at++)
+        if (r->interactions[at].state.report.mistake == r->probe->mistake)
+            return rerun_report(r, at, r->interactions[at].state.report.text);
+    return true;
 }
 
 static bool probe_responses(struct rerun *r)
@@ -426,12 +398,6 @@ static bool probe_again(struct rerun *r)
     return rerun_start(r, 0, r->machine) && rerun_singly(r, 0, r->count);
 }
 
-static bool probe_process(struct rerun *r)
-{
-    r->setup.has_wrong_clock = true;
-    return probe_again(r);
-}
-
 static bool probe_poison(struct rerun *r)
 {
     r->setup.poison_seed = r->count > 0 ? r->origins[r->count - 1].draw | 1 : 1;
@@ -459,25 +425,18 @@ static bool probe_batches(struct rerun *r)
     return passes;
 }
 
-static bool probe_restore(struct rerun *r)
+static bool probe_snapshots(struct rerun *r)
 {
-    return rerun_with_snapshots(r, SAMPLES_MAX, 0, false);
-}
-
-static bool probe_chunks(struct rerun *r)
-{
-    r->setup.read_bytes_max = 3;
-    return rerun_with_snapshots(r, 2, 0, false);
-}
-
-static bool probe_restart(struct rerun *r)
-{
-    return rerun_with_snapshots(r, 3, 0, true);
-}
-
-static bool probe_frozen(struct rerun *r)
-{
-    return rerun_with_snapshots(r, SAMPLES_MAX, FROZEN_INTERACTIONS, false);
+    const struct probe *probe = r->probe;
+    bool passes = rerun_start(r, 0, r->recorded);
+    for (size_t at = 0; passes && at < r->count; at++) {
+        passes = rerun_singly(r, at, at + 1);
+        if (!passes || !rerun_has_snapshot(r, at, probe->snapshots)) continue;
+        size_t end = at + probe->frozen_interactions < r->count ? at + probe->frozen_interactions + 1 : r->count;
+        passes = rerun_check(r, at, child_process_freeze(&r->child)) && rerun_singly(r, at + 1, end) &&
+                 rerun_move(r, at, probe->changes_process) && rerun_compare_state(r, at);
+    }
+    return passes;
 }
 
 /* Add the lines of all entities to the buffer. While messages wait, the entities are not final, and may differ. */
@@ -558,113 +517,109 @@ static bool probe_convert_twice(struct rerun *r)
            rerun_expect_state(r, at, &first);
 }
 
-static bool probe_conversion(struct rerun *r)
-{
-    return rerun_with_snapshots(r, 1, 0, true);
-}
-
 const struct probe probes[] = {
     {"crashes", "one command after the other",
      "In a cluster, such a call holds up all clients while the machine starts again. Refuse wrong input instead.", 0,
-     probe_crashes},
+     .passes = probe_crashes},
     {"pointers", "the bytes from the map are only read",
      "The bytes from lockstep_get() and lockstep_next() are read-only. In a cluster, such a write stops all\n"
      "snapshots. Copy the bytes, change the copy, and call lockstep_put().",
-     NEEDS_MANAGED, probe_pointers},
+     NEEDS_MANAGED, .passes = probe_guard, .mistake = MISTAKE_POINTER},
     {"queries", "query() and due_ns() change nothing",
      "Only apply(), tick() and convert() may change the map, or emit events; other calls are refused with\n"
      "code 1008. query() must return 0, or a code of 1 to 999.",
-     NEEDS_MANAGED, probe_read_only},
+     NEEDS_MANAGED, .passes = probe_guard, .mistake = MISTAKE_QUERY},
     {"ticks", "each tick does the work that is due",
      "In a cluster, such ticks come again without end. tick() must return 0, and must remove or postpone the\n"
      "work that due_ns() reports, including work that is due exactly at time_ns.\n"
      "If so many ticks are intended, add --skip ticks.",
-     NEEDS_MANAGED, probe_ticks},
+     NEEDS_MANAGED, .passes = probe_guard, .mistake = MISTAKE_TICK},
     {"responses", "each call ends with a valid message or a status",
      "A client gets an error instead. Reply with the encoded message that the .proto file names, and put only\n"
      "UTF-8 into its strings. Refuse with a status of 1 to 16. Only a stream may send twice, or resume.",
-     NEEDS_SERVICE, probe_responses},
+     NEEDS_SERVICE, .passes = probe_responses},
     {"faults", "every turn of a handler",
      "A fault is a mistake of the behaviour. For a wrong message, return lockstep_refuse() with a code of 1 to 999.\n"
      "If the fault is intended, add --skip faults.",
-     NEEDS_ENTITIES, probe_faults},
+     NEEDS_ENTITIES, .passes = probe_faults},
     {"addresses", "every message between entities", "Check the type and the message in LOCKSTEP_TELL.", NEEDS_ENTITIES,
-     probe_addresses},
+     .passes = probe_addresses},
     {"cycles", "the messages of each command and timer come to an end",
      "Entities probably answer each other without end. In a cluster, that takes 1,000,000 turns and leaves "
      "dead letters.\n"
      "If so many messages are intended, add --skip cycles.",
-     NEEDS_ENTITIES, probe_cycles},
+     NEEDS_ENTITIES, .passes = probe_cycles},
     {"processes", "in a second process",
      "The machine is not deterministic. It probably uses an address, a clock, random numbers, or bytes that it\n"
      "has not written, such as a struct's padding.\n"
      "Take the time from time_ns, seed random numbers with the position, and clear structs with memset().",
-     0, probe_process},
+     0, .passes = probe_again, .setup.has_wrong_clock = true},
     {"processes", "with other bytes in unused memory",
      "The machine probably reads memory that it has not written: a variable without a value, padding, a freed block,\n"
      "or the byte after a payload, which has no final 0. Or it sorts by addresses, or calls rand().",
-     NEEDS_PLAIN | NEEDS_ENTITIES, probe_poison},
+     NEEDS_PLAIN | NEEDS_ENTITIES, .passes = probe_poison},
     {"processes", "with other bytes in unused memory",
      "The machine probably uses bytes that it has not written: a struct's padding, the rest of an array, or a\n"
      "variable without a value. Clear them with memset(). Commands and values have no final 0, so read texts\n"
      "with lockstep_string(). The machine may also keep a pointer from an earlier call, or call rand().",
-     NEEDS_MANAGED, probe_poison},
+     NEEDS_MANAGED, .passes = probe_poison},
     {"queries", "with fewer queries",
      "A query changes the state. Each replica gets other queries, so query() must only read.",
-     NEEDS_PLAIN | NEEDS_QUERY, probe_queries},
+     NEEDS_PLAIN | NEEDS_QUERY, .passes = probe_queries},
     {"batches", "with many commands in a batch",
      "The machine depends on where a batch ends, which differs between replicas. Look for a variable of apply() that\n"
      "lasts from one command to the next, and for work before or after its loop.",
-     NEEDS_PLAIN, probe_batches},
+     NEEDS_PLAIN, .passes = probe_batches},
     {"snapshots", "restored from a snapshot",
      "The snapshot loses a part of the state. Compare snapshot_write() and restore() with all that apply() changes.",
-     NEEDS_PLAIN, probe_restore},
+     NEEDS_PLAIN, .passes = probe_snapshots, .snapshots = SAMPLES_MAX},
     {"snapshots", "restored from a snapshot that comes in small chunks",
-     "reader->read() may give fewer bytes than there is space for. Call it in a loop.", NEEDS_PLAIN, probe_chunks},
+     "reader->read() may give fewer bytes than there is space for. Call it in a loop.", NEEDS_PLAIN,
+     .passes = probe_snapshots, .snapshots = 2, .setup.read_bytes_max = 3},
     {"snapshots", "restored in a new process",
      "A part of the state lives only in the process: probably in a static variable, or through a pointer in the "
      "snapshot.\n"
      "Keep all state in the record of an entity, or in the machine that open() returns.",
-     NEEDS_PLAIN | NEEDS_ENTITIES, probe_restart},
+     NEEDS_PLAIN | NEEDS_ENTITIES, .passes = probe_snapshots, .snapshots = 3, .changes_process = true},
     {"snapshots", "restored in a new process",
      "A part of the state is outside the map: probably in a static variable, or behind\n"
      "a pointer from an earlier call. Only the map survives a restart, so keep all state in the map.",
-     NEEDS_MANAGED, probe_restart},
+     NEEDS_MANAGED, .passes = probe_snapshots, .snapshots = 3, .changes_process = true},
     {"snapshots", "with commands while a snapshot is written",
      "snapshot_begin() does not freeze the state. Commands go on until snapshot_end(), and must not show in the "
      "snapshot.\n"
      "Or leave both functions out: then commands wait while snapshot_write() runs.",
-     NEEDS_PLAIN, probe_frozen},
+     NEEDS_PLAIN, .passes = probe_snapshots, .snapshots = SAMPLES_MAX, .frozen_interactions = FROZEN_INTERACTIONS},
     {"order", "with messages in another order",
      "The result depends on an order that is not promised: only messages between the same two entities keep their "
      "order.\n"
      "If both results are right, add --skip order.",
-     NEEDS_ENTITIES, probe_order},
+     NEEDS_ENTITIES, .passes = probe_order},
     {"limits", "with a turn a tick, a small quota and one attempt for a job",
      "After a large command, messages wait while other commands and timers come first. A job can fail, and come back.\n"
      "A handler must tolerate both. 'lockstep machine run' has the default limits, so it may not show this failure.",
-     NEEDS_ENTITIES, probe_limits},
+     NEEDS_ENTITIES, .passes = probe_limits},
     {"delays", "with delayed messages between partition keys",
      "With shards, a message to another partition key can arrive after the reply, and after later commands and "
      "timers.\n"
      "Let the handlers tolerate that, or give both entities the same key up to the first /.",
-     NEEDS_ENTITIES, probe_delays},
+     NEEDS_ENTITIES, .passes = probe_delays},
     {"upgrade", "upgraded from the old version", "The new version cannot go on from a state of the old version.",
-     NEEDS_OLD, probe_upgrade},
+     NEEDS_OLD, .passes = probe_upgrade},
     {"upgrade", "converted in two processes",
      "Every replica runs convert(), and must get the same map. Change the map only with lockstep_put() and\n"
      "lockstep_delete(), use no clock or random numbers, and clear structs with memset().",
-     NEEDS_OLD | NEEDS_MANAGED, probe_convert_twice},
+     NEEDS_OLD | NEEDS_MANAGED, .passes = probe_convert_twice},
     {"answers", "in the new version instead of the old version",
-     "The versions behave differently. If that is intended, add --skip answers.", NEEDS_OLD, probe_again},
+     "The versions behave differently. If that is intended, add --skip answers.", NEEDS_OLD, .passes = probe_again},
     {"answers", "before and after an upgrade",
      "The upgrade loses or changes a part of the state. Look for a dropped field, or at how restore() reads the old "
      "version.",
-     NEEDS_OLD | NEEDS_PLAIN | NEEDS_ENTITIES, probe_conversion},
+     NEEDS_OLD | NEEDS_PLAIN | NEEDS_ENTITIES, .passes = probe_snapshots, .snapshots = 1, .changes_process = true},
     {"answers", "before and after an upgrade",
      "The new version misreads the map of the old version. If keys or values have changed their form, give the new\n"
      "version another version text, and rewrite them in convert().",
-     NEEDS_OLD | NEEDS_MANAGED, probe_conversion},
+     NEEDS_OLD | NEEDS_MANAGED, .passes = probe_snapshots, .snapshots = 1, .changes_process = true},
     {0},
 };
 
@@ -682,7 +637,9 @@ bool probe_fits(const struct probe *probe, const struct machine_under_test *reco
 bool probe_finds(const struct probe *probe, const struct recording *recording, const struct machine_under_test *machine,
                  struct violation *ret)
 {
-    struct rerun r = {.recording = recording,
+    struct rerun r = {.probe = probe,
+                      .setup = probe->setup,
+                      .recording = recording,
                       .interactions = HISTORY(recording->runner),
                       .origins = ITEMS(struct interaction_origin, recording->origins),
                       .count = HISTORY_COUNT(recording->runner),

@@ -56,6 +56,11 @@ struct probe {
     const char *advice;    /* the probable mistake */
     unsigned needs;        /* enum probe_need */
     bool (*passes)(struct rerun *rerun);
+    struct child_setup setup;   /* of the probe's child processes */
+    enum guard_mistake mistake; /* for probe_guard() */
+    /* For probe_snapshots(). The frozen interactions are applied between freezing and writing, and again after the restore. */
+    unsigned snapshots, frozen_interactions;
+    bool changes_process;
 };
 
 /* A probe's advice holds only if the probes before it have passed. */

@@ -216,8 +216,7 @@ static int prompt_run_line(const struct cli *cli, struct script_runner *runner, 
     const char *mistake = NULL;
     bool is_alive = script_runner_run_line(runner, line);
     for (; shown < HISTORY_COUNT(*runner); shown++) {
-        const struct interaction *interaction = &HISTORY(*runner)[shown];
-        const char *found = prompt_print(cli, runner, interaction, number, why);
+        const char *found = prompt_print(cli, runner, &HISTORY(*runner)[shown], number, why);
         if (mistake == NULL) mistake = found;
     }
     fflush(stdout);

@@ -305,8 +305,7 @@ static Output__TestFailure *test_output_failure(const struct failure *f)
     Output__TestFailure *ret =
         OUTPUT(TestFailure, .probe = f->probe->name, .condition = f->probe->condition, .line = f->violation.line_count,
                .text = f->violation.text, .expected = f->violation.expected, .found = f->violation.found,
-               .advice = f->probe->advice,
-               .upgrade_after_line = f->violation.upgrade.has_happened ? f->violation.upgrade.line_count : 0,
+               .advice = f->probe->advice, .upgrade_after_line = f->violation.upgrade.line_count,
                .cause = f->violation.upgrade.cause);
     for (size_t i = 0; i < SCRIPT_COUNT(f->lines); i++) OUTPUT_ADD(ret, lines, SCRIPT_LINES(f->lines)[i].text);
     return ret;
