@@ -10,7 +10,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/resource.h>
 #include <unistd.h>
 
 #include "base/histogram.h"
@@ -20,6 +19,7 @@
 #include "cli/local/local_cluster.h"
 #include "cli/common/entity_text.h"
 #include "server/folders.h"
+#include "server/host.h"
 #include "storage/disk.h"
 
 enum {
@@ -107,14 +107,6 @@ struct report {
     uint64_t resident_bytes;
     uint64_t entries; /* that were committed during the run, with its warm-up */
 };
-
-static uint64_t own_cpu_ns(void)
-{
-    struct rusage usage;
-    getrusage(RUSAGE_SELF, &usage);
-    return ((uint64_t)usage.ru_utime.tv_sec + (uint64_t)usage.ru_stime.tv_sec) * 1000000000u +
-           ((uint64_t)usage.ru_utime.tv_usec + (uint64_t)usage.ru_stime.tv_usec) * 1000u;
-}
 
 /* --- printing --- */
 
@@ -272,10 +264,11 @@ static int bench_measure(struct report *r, struct local_cluster *cluster, char *
     int error = generator_open(&r->options, &generator, why, why_capacity);
     if (error != 0) return error;
     (void)bench_run_phase(r, generator, &error);
-    uint64_t servers_ns = cluster != NULL ? cluster_use_read(cluster).cpu_ns : 0, client_ns = own_cpu_ns();
+    uint64_t servers_ns = cluster != NULL ? cluster_use_read(cluster).cpu_ns : 0;
+    uint64_t client_ns = host_clock_ns(CLOCK_PROCESS_CPUTIME_ID);
     r->phase = BENCH_MEASURING;
     r->result.window_ns = bench_run_phase(r, generator, &error);
-    r->client_cpu_ns = own_cpu_ns() - client_ns;
+    r->client_cpu_ns = host_clock_ns(CLOCK_PROCESS_CPUTIME_ID) - client_ns;
     if (cluster != NULL) {
         const struct cluster_use use = cluster_use_read(cluster);
         r->server_cpu_ns = use.cpu_ns - servers_ns;

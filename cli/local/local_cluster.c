@@ -158,24 +158,20 @@ fail:
     return CLUSTER_FAIL(LOCKSTEP_EIO, "%s: cannot be written: %s", path, strerror(errno));
 }
 
-/* Store the machine's name or absolute path: the configuration file is in another directory. */
-static int set_machine(struct local_cluster *cluster, const char *machine, char why[CLUSTER_WHY_BYTES_MAX])
+/* Write the machine's name or absolute path: the configuration file is in another directory. */
+static int resolve_machine(const char *machine, char ret[PATH_MAX], char why[CLUSTER_WHY_BYTES_MAX])
 {
     size_t bytes = strlen(machine);
     bool is_path = strchr(machine, '/') != NULL || (bytes > 3 && strcmp(machine + bytes - 3, ".so") == 0);
     /* Look for the plug-in here as the nodes will, to get a single error and not an error from each node. */
     if (!is_path) {
         char found[4096];
-        snprintf(cluster->machine, sizeof cluster->machine, "%s", machine);
+        snprintf(ret, PATH_MAX, "%s", machine);
         return plugin_find(machine, ".", found, sizeof found, why, CLUSTER_WHY_BYTES_MAX) == 0 ? 0 : LOCKSTEP_EINVAL;
     }
-    char *path = realpath(machine, NULL);
-    if (path == NULL)
-        return CLUSTER_FAIL(LOCKSTEP_EINVAL, "machine %s: %s; build it first, or give the name of one that is shipped",
-                            machine, strerror(errno));
-    snprintf(cluster->machine, sizeof cluster->machine, "%s", path);
-    free(path);
-    return 0;
+    if (realpath(machine, ret) != NULL) return 0;
+    return CLUSTER_FAIL(LOCKSTEP_EINVAL, "machine %s: %s; build it first, or give the name of one that is shipped",
+                        machine, strerror(errno));
 }
 
 static void set_node(struct local_cluster *cluster, uint32_t at, const char *name, const char *client, const char *peer,
@@ -197,7 +193,7 @@ static int make_config(struct local_cluster *cluster, const struct cluster_optio
     if (options->durability != NULL && strcmp(options->durability, "fsync") != 0 &&
         strcmp(options->durability, "os") != 0)
         return CLUSTER_FAIL(LOCKSTEP_EINVAL, "durability is \"%s\"; write \"fsync\" or \"os\"", options->durability);
-    int rc = set_machine(cluster, options->machine != NULL ? options->machine : "kv", why);
+    int rc = resolve_machine(options->machine != NULL ? options->machine : "kv", cluster->machine, why);
     if (rc != 0) return rc;
     uint32_t port = options->port != 0 ? options->port : PORT_DEFAULT;
     if (options->any_port) port = any_ports(cluster->count);
@@ -261,14 +257,13 @@ static int check_agrees(const struct local_cluster *cluster, const struct cluste
                             "%s begins at %s, --port says %" PRIu32 "; omit the flag, or give another directory",
                             cluster->directory, cluster->nodes[0].client, options->port);
     if (options->machine == NULL) return 0;
-    static struct local_cluster asked; /* too large for the stack */
-    int rc = set_machine(&asked, options->machine, why);
-    if (rc != 0) return rc;
-    if (strcmp(asked.machine, cluster->machine) == 0) return 0;
+    char asked[PATH_MAX];
+    int rc = resolve_machine(options->machine, asked, why);
+    if (rc != 0 || strcmp(asked, cluster->machine) == 0) return rc;
     return CLUSTER_FAIL(LOCKSTEP_EINVAL,
                         "%s runs the machine %.200s, --machine says %.200s; omit the flag and change the version with "
                         "'lockstep machine upgrade', or give another directory",
-                        cluster->directory, cluster->machine, asked.machine);
+                        cluster->directory, cluster->machine, asked);
 }
 
 int cluster_open(const struct cluster_options *options, struct local_cluster *ret, char why[CLUSTER_WHY_BYTES_MAX])
@@ -296,11 +291,8 @@ int cluster_open(const struct cluster_options *options, struct local_cluster *re
         rc = make_config(ret, options, why);
     }
     if (rc == 0) rc = cluster_set_variables(ret, why);
-    char *at = ret->endpoints; /* has space for all endpoints */
-    for (uint32_t i = 0; rc == 0 && i < ret->count; i++) {
-        if (i > 0) *at++ = ',';
-        at = stpcpy(at, ret->nodes[i].client);
-    }
+    for (uint32_t i = 0; rc == 0 && i < ret->count; i++)
+        text_append(ret->endpoints, sizeof ret->endpoints, "%s%s", i > 0 ? "," : "", ret->nodes[i].client);
     if (rc != 0 && made) rmdir(options->directory); /* after an error, no new directory is left */
     return rc;
 }
@@ -428,8 +420,7 @@ void cluster_kill(struct local_cluster *cluster, uint32_t at)
     int status;
     if (node->pid == 0) return;
     kill(node->pid, SIGKILL);
-    while (waitpid(node->pid, &status, 0) < 0 && errno == EINTR) {
-    }
+    while (waitpid(node->pid, &status, 0) < 0 && errno == EINTR) continue;
     node_process_ended(node, status);
 }
 
