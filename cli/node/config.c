@@ -144,19 +144,18 @@ static enum check_result config_check_addresses(struct checker *c)
 
 /* Whether the node can use the folder, or make it.
  * ret_place  the folder if it exists, else the folder above */
-static bool checker_find_place(struct checker *c, const char *folder, char ret_place[4096])
+static enum check_result checker_find_place(struct checker *c, const char *folder, char ret_place[4096])
 {
     char copy[4096], inside[4096 + 2];
     bool is_missing = access(folder, F_OK) != 0 && errno == ENOENT;
     snprintf(copy, sizeof copy, "%s", folder);
     snprintf(ret_place, 4096, "%s", is_missing ? dirname(copy) : folder);
     snprintf(inside, sizeof inside, "%s/.", ret_place);
-    if (folder_check_owner(folder, c->text, sizeof c->text) != 0) return false;
-    if (folder_check_mount(folder, c->text, sizeof c->text) != 0) return false;
-    if (access(inside, W_OK) == 0) return true;
-    checker_say(c, CHECK_FAILED, "%s cannot be written: %s; make it a folder that the node's user may write", ret_place,
-                strerror(errno));
-    return false;
+    if (folder_check_owner(folder, c->text, sizeof c->text) != 0) return CHECK_FAILED;
+    if (folder_check_mount(folder, c->text, sizeof c->text) != 0) return CHECK_FAILED;
+    if (access(inside, W_OK) == 0) return CHECK_OK;
+    return checker_say(c, CHECK_FAILED, "%s cannot be written: %s; make it a folder that the node's user may write",
+                       ret_place, strerror(errno));
 }
 
 static bool folder_has(const char *folder, const char *name)
@@ -173,27 +172,25 @@ static const char *journal_folder(const struct node_options *o)
 
 /* Whether a member's files are there, and its ring is large enough (R10). The log is not read, so the ring is compared
  * with the members' agreement at the time when this member came. */
-static bool checker_fits_member(struct checker *c, const struct identity *identity)
+static enum check_result checker_fits_member(struct checker *c, const struct identity *identity)
 {
     const struct node_options *o = &c->options.node;
     const struct configuration *first =
         identity->joined.index != 0 ? &identity->joined.configuration : &identity->bootstrap.configuration;
     uint64_t ring_bytes_min = RING_PER_UNCOMMITTED * first->uncommitted_bytes_max;
     if (!folder_has(o->data_directory, "data.mdb"))
-        checker_say(
+        return checker_say(
             c, CHECK_FAILED,
             "%s has no data.mdb; unless the node is in its first start, see what 'lockstep inspect --verify' says",
             o->data_directory);
-    else if (!folder_has(journal_folder(o), "journal"))
-        checker_say(c, CHECK_FAILED,
-                    "there is no journal in %s; mount its disk, or stop the node and move its journal there",
-                    journal_folder(o));
-    else if (o->ring_bytes < ring_bytes_min)
-        checker_say(c, CHECK_FAILED, "the members agreed on rings of at least %s; raise limits.ring again",
-                    text_write_bytes(ring_bytes_min).text);
-    else
-        return true;
-    return false;
+    if (!folder_has(journal_folder(o), "journal"))
+        return checker_say(c, CHECK_FAILED,
+                           "there is no journal in %s; mount its disk, or stop the node and move its journal there",
+                           journal_folder(o));
+    if (o->ring_bytes < ring_bytes_min)
+        return checker_say(c, CHECK_FAILED, "the members agreed on rings of at least %s; raise limits.ring again",
+                           text_write_bytes(ring_bytes_min).text);
+    return CHECK_OK;
 }
 
 static enum check_result config_check_directory(struct checker *c)
@@ -201,8 +198,9 @@ static enum check_result config_check_directory(struct checker *c)
     static struct identity identity; /* large */
     const struct node_options *o = &c->options.node;
     char place[4096];
-    if (!checker_find_place(c, o->data_directory, place)) return CHECK_FAILED;
-    if (o->journal_directory[0] != 0 && !checker_find_place(c, o->journal_directory, place)) return CHECK_FAILED;
+    if (checker_find_place(c, o->data_directory, place) != CHECK_OK) return CHECK_FAILED;
+    if (o->journal_directory[0] != 0 && checker_find_place(c, o->journal_directory, place) != CHECK_OK)
+        return CHECK_FAILED;
     memcpy(c->journal_place, place, sizeof place);
     int rc = folders_check_writers(&c->options, c->text, sizeof c->text);
     if (rc == 0)
@@ -212,7 +210,7 @@ static enum check_result config_check_directory(struct checker *c)
     if (identity.state == IDENTITY_FRESH) return checker_say(c, CHECK_OK, "%s has no data yet", o->data_directory);
     if (o->plugin != NULL && node_check_bootstrap(o, &identity.bootstrap, c->text, sizeof c->text) != 0)
         return CHECK_FAILED;
-    if (identity.state == IDENTITY_COMPLETE && !checker_fits_member(c, &identity)) return CHECK_FAILED;
+    if (identity.state == IDENTITY_COMPLETE && checker_fits_member(c, &identity) != CHECK_OK) return CHECK_FAILED;
     return checker_say(c, CHECK_OK, "%s belongs to %s of cluster %s", o->data_directory, identity.name,
                        identity.bootstrap.cluster);
 }
