@@ -27,11 +27,10 @@ struct member_run {
 
 static void member_tell(const struct member_run *run, const char *text, uint64_t index)
 {
-    if (run->cli->json) {
+    if (run->cli->json)
         output_print(OUTPUT(MemberChanged, .member = run->change.name, .text = text, .configuration = index));
-        return;
-    }
-    printf("%s: %s\n", run->change.name, text);
+    else
+        printf("%s: %s\n", run->change.name, text);
 }
 
 static void member_change_ended(void *context, const struct lockstep_result *result)
@@ -192,6 +191,8 @@ static int member_command_run(struct cli *cli)
     return rc != EXIT_OK ? rc : member_run(&run);
 }
 
+#define MEMBER_COMMAND(kind)                                                                                           \
+    .talks = true, .takes_shard = true, .timeout = "60s", .variant = CHANGE(kind), .run = member_command_run
 #define DETAILS_ENDS                                                                                                   \
     "Progress is shown on standard error. Repeating the command resumes an unfinished change. Exit: 3 not "            \
     "ready (another change is in progress, or the new node is unreachable), 5 refused, with the reason, "              \
@@ -232,12 +233,8 @@ const struct command command_member_add = {
                "section. The node waits to be added.\n"
                "The leader connects to the node, and changes nothing unless cluster, versions, machine and "
                "durability match.\n" DETAILS_ENDS,
-    .talks = true,
-    .takes_shard = true,
-    .timeout = "60s",
     .flags = add_flags,
-    .variant = CHANGE(ADD),
-    .run = member_command_run,
+    MEMBER_COMMAND(ADD),
 };
 
 const struct command command_member_promote = {
@@ -245,11 +242,7 @@ const struct command command_member_promote = {
     .words = "NAME",
     .text = "promote a learner to a voter once it has caught up",
     .details = DETAILS_ENDS,
-    .talks = true,
-    .takes_shard = true,
-    .timeout = "60s",
-    .variant = CHANGE(PROMOTE),
-    .run = member_command_run,
+    MEMBER_COMMAND(PROMOTE),
 };
 
 const struct command command_member_remove = {
@@ -259,12 +252,8 @@ const struct command command_member_remove = {
     .details = "NAME can also be the id that 'lockstep member list' shows. Removing an unreachable voter needs "
                "--force. A removal that would lose the quorum is always refused. The member's data directory cannot "
                "be used again.\n" DETAILS_ENDS,
-    .talks = true,
-    .takes_shard = true,
-    .timeout = "60s",
     .flags = remove_flags,
-    .variant = CHANGE(REMOVE),
-    .run = member_command_run,
+    MEMBER_COMMAND(REMOVE),
 };
 
 const struct command command_member_replace = {
@@ -275,12 +264,8 @@ const struct command command_member_replace = {
                "directory.\n"
                "The new node catches up as a learner, and then replaces the old member by joint consensus, so the "
                "number of voters never drops.\n" DETAILS_ENDS,
-    .talks = true,
-    .takes_shard = true,
-    .timeout = "60s",
     .flags = replace_flags,
-    .variant = CHANGE(REPLACE),
-    .run = member_command_run,
+    MEMBER_COMMAND(REPLACE),
 };
 
 const struct command command_member_move = {
@@ -292,10 +277,6 @@ const struct command command_member_move = {
                "leader's log and 'lockstep status' show the exact command line.\n"
                "Move one member at a time, or write the new addresses into all files first: without a majority "
                "nothing can be changed.\n" DETAILS_ENDS,
-    .talks = true,
-    .takes_shard = true,
-    .timeout = "60s",
     .flags = move_flags,
-    .variant = CHANGE(MOVE),
-    .run = member_command_run,
+    MEMBER_COMMAND(MOVE),
 };
