@@ -259,7 +259,7 @@ static void propose_send_lines(struct lines *lines, struct lockstep_stream *stre
 }
 
 /* Whether to give up: lines are waiting, but no leader was found in time. */
-static bool in_vain(struct lines *lines, const struct lockstep_stream *stream, struct lockstep_client *client)
+static bool in_vain(struct lines *lines, const struct lockstep_stream *stream)
 {
     if (lines->sent > lines->answered || !has_line(lines) || lockstep_stream_capacity(stream) > 0) return false;
     bool is_shut_out = cli_is_shut_out(lines->lost_error);
@@ -267,29 +267,29 @@ static bool in_vain(struct lines *lines, const struct lockstep_stream *stream, s
     if (!is_shut_out && cli_now_ns() < lines->heard_ns + timeout_ms * 1000000) return false;
     struct lockstep_result result = {.error = is_shut_out ? lines->lost_error : LOCKSTEP_EUNAVAILABLE,
                                      .fate = LOCKSTEP_NOT_APPENDED,
-                                     .text = is_shut_out ? lines->lost_text : lockstep_client_trouble(client)};
+                                     .text = is_shut_out ? lines->lost_text : lockstep_client_trouble(lines->client)};
     if (result.text[0] == 0) result.text = "no leader was found in time";
     lines->exit_code = cli_fail_result(lines->cli, "propose", &result);
     return true;
 }
 
-static int lines_loop(struct lines *lines, struct lockstep_stream *stream, struct lockstep_client *client)
+static int lines_loop(struct lines *lines, struct lockstep_stream *stream)
 {
     for (;;) {
         propose_send_lines(lines, stream);
         bool all_answered = lines->sent == lines->answered;
         if (all_answered && (lines->stopped || (lines->at_end && !has_line(lines)))) return lines->exit_code;
-        if (in_vain(lines, stream, client)) return lines->exit_code;
+        if (in_vain(lines, stream)) return lines->exit_code;
         /* Read only while the stream has space for more commands, so that the program that writes the input has to
          * wait. */
         bool reads = !lines->at_end && !lines->stopped && !has_line(lines);
         fflush(stdout); /* a program that writes line by line also reads the answers line by line */
-        int wait_ms = lockstep_client_timeout_ms(client);
-        struct pollfd fds[2] = {{.fd = lockstep_client_fd(client), .events = POLLIN},
+        int wait_ms = lockstep_client_timeout_ms(lines->client);
+        struct pollfd fds[2] = {{.fd = lockstep_client_fd(lines->client), .events = POLLIN},
                                 {.fd = reads ? 0 : -1, .events = POLLIN}};
         if (poll(fds, 2, wait_ms < 0 || wait_ms > 100 ? 100 : wait_ms) < 0 && errno != EINTR)
             return cli_fail(lines->cli, EXIT_FAILED, "poll", "", "%s", strerror(errno));
-        if (lockstep_client_poll(client, 0) != 0)
+        if (lockstep_client_poll(lines->client, 0) != 0)
             return cli_fail(lines->cli, EXIT_FAILED, "poll", "", "epoll is not available");
         if (fds[1].revents != 0 && !read_some(lines)) {
             lines->exit_code = cli_fail(lines->cli, EXIT_REFUSED, "propose", "write one command per line",
@@ -321,7 +321,7 @@ static int propose_lines(const struct cli *cli, struct lockstep_client *client)
     if (buffer_claim(&lines.input, 2 * LINES_BYTES) == NULL || lockstep_stream_open(client, &options, &stream) != 0)
         rc = cli_fail(cli, EXIT_FAILED, "propose", "", "out of memory");
     else
-        rc = lines_loop(&lines, stream, client);
+        rc = lines_loop(&lines, stream);
     lockstep_stream_close(stream);
     bool speaks = !cli->json || rc != EXIT_OK;
     if (speaks) fprintf(stderr, "%s of %s lines applied", show_count(lines.applied), show_count(lines.sent));

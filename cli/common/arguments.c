@@ -12,12 +12,12 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "base/reply.h"
 #include "base/text.h"
 #include "cli/common/cli.h"
 #include "cli/common/explain.h"
 #include "cli/common/output.h"
 #include "clients/c/call.h"
+#include "server/host.h"
 
 /* --- errors --- */
 
@@ -32,8 +32,7 @@ static int error_print(const struct cli *cli, int code, const char *error, const
                        const char *why)
 {
     cli_complain(what, why, advice);
-    if (!cli->json) return code;
-    output_print_only(OUTPUT(Error, .error = error, .what = what, .text = why, .exit = code));
+    if (cli->json) output_print_only(OUTPUT(Error, .error = error, .what = what, .text = why, .exit = code));
     return code;
 }
 
@@ -291,16 +290,12 @@ int cli_signals_open(void)
 
 uint64_t cli_now_ns(void)
 {
-    struct timespec t;
-    clock_gettime(CLOCK_MONOTONIC, &t);
-    return (uint64_t)t.tv_sec * 1000000000u + (uint64_t)t.tv_nsec;
+    return host_clock_ns(CLOCK_MONOTONIC);
 }
 
 uint64_t cli_wall_ns(void)
 {
-    struct timespec t;
-    clock_gettime(CLOCK_REALTIME, &t);
-    return (uint64_t)t.tv_sec * 1000000000u + (uint64_t)t.tv_nsec;
+    return host_clock_ns(CLOCK_REALTIME);
 }
 
 void cli_wait(const struct cli *cli, struct lockstep_client *client)

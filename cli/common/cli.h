@@ -197,12 +197,6 @@ extern const struct cli_tls_flag {
     const char *local_file; /* in the folder tls of a cluster that this program makes; NULL = none */
 } cli_tls_flags[CLI_TLS_FLAGS];
 
-/* The flag that names the members: "to" or "from". */
-static inline const char *cli_endpoints_flag(const struct command *command)
-{
-    return command->reads_from ? "from" : "to";
-}
-
 /* Write why a client or a tail could not be opened. ret  the exit code */
 int cli_fail_open(const struct cli *cli, int error, const char *why);
 /* Whether waiting is useless: no endpoint can be used, or the client lacks a permission. */

@@ -72,7 +72,7 @@ const struct cli_flag *help_flags(const struct command *command)
 {
     static char timeout[128];
     const struct cli_flag talking[] = {
-        {cli_endpoints_flag(command), "HOST:PORT,...",
+        {command->reads_from ? "from" : "to", "HOST:PORT,...",
          "members to ask; default: LOCKSTEP_ENDPOINTS, or 127.0.0.1:7401"},
         {"timeout", "TIME", timeout},
         {"ca", "FILE", "connect with TLS, and trust this CA; default: LOCKSTEP_CA"},
@@ -230,11 +230,10 @@ static int help_run(struct cli *cli)
 
 static int version_run(struct cli *cli)
 {
-    if (!cli->json) {
+    if (cli->json)
+        output_print(OUTPUT(Program, .version = LOCKSTEP_VERSION));
+    else
         printf("lockstep %s\n", LOCKSTEP_VERSION);
-        return EXIT_OK;
-    }
-    output_print(OUTPUT(Program, .version = LOCKSTEP_VERSION));
     return EXIT_OK;
 }
 
