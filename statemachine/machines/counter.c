@@ -78,18 +78,15 @@ static size_t without_newline(const uint8_t *text, size_t count)
 
 static void add(struct counter *counter, const uint8_t *text, size_t count, struct lockstep_replies *replies)
 {
-    int64_t amount = 0;
+    int64_t amount = 0, sum = 0;
     int32_t code = counter_parse_number(text, count, &amount);
-    if (code == 0) {
-        bool fits = amount >= 0 ? counter->value <= INT64_MAX - amount : counter->value >= INT64_MIN - amount;
-        if (!fits) code = REJECT_RANGE;
-    }
+    if (code == 0 && __builtin_add_overflow(counter->value, amount, &sum)) code = REJECT_RANGE;
     if (code == REJECT_NOT_A_NUMBER) {
         counter_reject(replies, code, "not a number");
     } else if (code == REJECT_RANGE) {
         counter_reject(replies, code, "out of range");
     } else {
-        counter->value += amount;
+        counter->value = sum;
         answer_value(counter, replies);
     }
 }
@@ -123,8 +120,7 @@ static int counter_query(void *machine, const uint8_t *query, size_t query_bytes
 static struct lockstep_hash counter_hash(void *machine)
 {
     const struct counter *counter = machine;
-    struct lockstep_hash hash = {.low = (uint64_t)counter->value, .high = 0};
-    return hash;
+    return (struct lockstep_hash){.low = (uint64_t)counter->value};
 }
 
 static int counter_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
