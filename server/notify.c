@@ -48,15 +48,8 @@ void notify_open(struct notify *notify, struct diagnostics *log)
     if (watched == 0 || watched == (uint64_t)getpid()) notify->watchdog_us = notify_variable("WATCHDOG_USEC");
 }
 
-void notify_close(struct notify *notify)
-{
-    if (notify->socket >= 0) (void)close(notify->socket);
-    notify->socket = -1;
-}
-
 static void notify_send(const struct notify *notify, const char *message)
 {
-    if (notify->socket < 0) return;
     (void)sendto(notify->socket, message, strlen(message), MSG_NOSIGNAL, (const struct sockaddr *)&notify->address,
                  notify->address_bytes);
 }
@@ -94,6 +87,8 @@ uint64_t notify_look(struct notify *notify, struct node *node, uint64_t now_ns)
 
 void notify_stop(struct notify *notify)
 {
+    if (notify->socket < 0) return;
     notify_send(notify, "STOPPING=1\nSTATUS=Stopping\n");
-    notify_close(notify);
+    (void)close(notify->socket);
+    notify->socket = -1;
 }

@@ -22,12 +22,11 @@ struct notify {
 
 /* Read the environment. A NOTIFY_SOCKET that cannot be used gets a log line, and the node runs without it. */
 void notify_open(struct notify *notify, struct diagnostics *log);
-void notify_close(struct notify *notify);
 
 /* Call this in every iteration, so that the watchdog ends a node whose loop hangs.
  * Returns the time of the next message, on the clock of now_ns; UINT64_MAX = never. */
 uint64_t notify_look(struct notify *notify, struct node *node, uint64_t now_ns);
-/* Say that the process is about to end. No message follows. */
+/* Say that the process is about to end, and close the socket. No message follows. */
 void notify_stop(struct notify *notify);
 
 #endif

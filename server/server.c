@@ -119,7 +119,6 @@ static void process_prepare(struct server *server)
 static int server_exit_code(int error)
 {
     switch (error) {
-    case 0: return SERVER_EXIT_OK;
     case LOCKSTEP_EINVAL: return SERVER_EXIT_USAGE;
     case LOCKSTEP_ECORRUPT: return SERVER_EXIT_CORRUPT;
     default: return SERVER_EXIT_FAILED;
@@ -473,7 +472,6 @@ int server_run(const struct server_options *options)
                                      .stop = server_stop_signal,
                                      .journal_is_quick = server_journal_is_quick};
     loop_run(server->loop, &owner);
-    notify_close(&server->notify);
     crash_loop_clear(&server->crash_loop);
     diagnostics_line(server->log, NODE_LOG_INFO, "server", "stopped");
     return server_close(server, SERVER_EXIT_OK, NULL);
