@@ -116,34 +116,24 @@ static int write_all(struct disk_file *file, const struct iovec *parts, int coun
 {
     enum { PARTS_A_CALL = 64 };
     struct iovec now[PARTS_A_CALL];
-    size_t done_in_part = 0;
+    size_t done = 0; /* bytes that are written, counted from the beginning of parts[0] */
     while (count > 0) {
-        if (done_in_part == parts->iov_len) { /* also skips empty parts */
+        if (done >= parts->iov_len) { /* also skips empty parts */
+            done -= parts->iov_len;
             parts++;
             count--;
-            done_in_part = 0;
             continue;
         }
         int now_count = count < PARTS_A_CALL ? count : PARTS_A_CALL;
         memcpy(now, parts, (size_t)now_count * sizeof *now);
-        now[0].iov_base = (uint8_t *)now[0].iov_base + done_in_part;
-        now[0].iov_len -= done_in_part;
+        now[0].iov_base = (uint8_t *)now[0].iov_base + done;
+        now[0].iov_len -= done;
         ssize_t n = pwritev(file->fd, now, now_count, (off_t)offset);
         if (n < 0 && errno == EINTR) continue;
         if (n < 0) return from_errno(errno);
         if (n == 0) return LOCKSTEP_EIO;
         offset += (uint64_t)n;
-        for (size_t left = (size_t)n; left > 0;) {
-            size_t here = parts->iov_len - done_in_part;
-            if (left < here) {
-                done_in_part += left;
-                break;
-            }
-            left -= here;
-            parts++;
-            count--;
-            done_in_part = 0;
-        }
+        done += (size_t)n;
     }
     return 0;
 }
