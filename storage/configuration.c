@@ -17,6 +17,7 @@
 
 #include "base/assert.h"
 #include "base/crc32c.h"
+#include "base/little.h"
 #include "lockstep/errors.h"
 
 enum { MAGIC = 0x4743534c /* "LSCG" */, CRC_FROM = 8 };
@@ -191,9 +192,7 @@ uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURA
 
 uint32_t configuration_version(const uint8_t *at)
 {
-    uint32_t version;
-    memcpy(&version, at + offsetof(struct head_bytes, version), sizeof version);
-    return version;
+    return little_get32(at + offsetof(struct head_bytes, version));
 }
 
 bool configuration_text_read(const void *at, size_t capacity, char *to)

@@ -51,9 +51,7 @@ struct opening {
     bool has_table;     /* data.mdb holds a state record */
     struct kv_txn *txn;
     struct recovery recovery;
-    struct storage_missing missing[STORAGE_MISSING_MAX];
-    uint32_t missing_count;
-    bool snapshot_corrupt;
+    struct storage_recovered *result; /* collects what is corrupt */
     char *why;
     size_t why_capacity;
 };
@@ -67,6 +65,12 @@ __attribute__((format(printf, 3, 4))) static int opening_refuse(struct opening *
         vsnprintf(o->why + count, o->why_capacity - (size_t)count, format, arguments);
     va_end(arguments);
     return rc;
+}
+
+/* Returns 0 if rc is 0. */
+static int opening_check_disk(struct opening *o, int rc, const char *failure)
+{
+    return rc == 0 ? 0 : opening_refuse(o, rc, "%s: %s; %s", failure, lockstep_error_text(rc), ADVICE_DISK);
 }
 
 static int refuse_format(struct opening *o, const char *what, uint32_t format, uint32_t known)
@@ -87,17 +91,14 @@ static int first_start_check(struct opening *o)
 {
     static const char *const others[] = {"data.mdb", "journal"};
     for (size_t i = 0; i < sizeof others / sizeof others[0]; i++) {
-        char path[STORAGE_PATH_BYTES_MAX];
-        bool there = false;
-        int rc = storage_path(path, o->options->directory, others[i]);
-        if (rc == 0) rc = o->options->disk->exists(o->options->disk->context, path, &there);
-        if (rc != 0)
-            return opening_refuse(o, rc, "cannot look for '%s': %s; %s", others[i], lockstep_error_text(rc),
-                                  ADVICE_DISK);
-        if (there)
+        int rc = storage_file_absent(o->options->disk, o->options->directory, others[i]);
+        if (rc == LOCKSTEP_EEXIST)
             return opening_refuse(o, LOCKSTEP_ECORRUPT,
                                   "its file 'boot' is gone but '%s' is there: promises were lost; %s", others[i],
                                   ADVICE_LOST);
+        if (rc != 0)
+            return opening_refuse(o, rc, "cannot look for '%s': %s; %s", others[i], lockstep_error_text(rc),
+                                  ADVICE_DISK);
     }
     return 0;
 }
@@ -105,20 +106,16 @@ static int first_start_check(struct opening *o)
 int storage_journal_absent(const struct disk *disk, const char *directory, const char *journal_directory, char *why,
                            size_t why_capacity)
 {
-    char path[STORAGE_PATH_BYTES_MAX];
-    bool there = false;
-    if (journal_directory == NULL) return 0;
-    int rc = storage_path(path, journal_directory, "journal");
-    if (rc == 0) rc = disk->exists(disk->context, path, &there);
-    if (rc != 0)
+    int rc = journal_directory != NULL ? storage_file_absent(disk, journal_directory, "journal") : 0;
+    if (rc == LOCKSTEP_EEXIST)
+        snprintf(why, why_capacity,
+                 "%s/journal: already exists, and no log in %s belongs to it; it was not written to: move the journal "
+                 "away if it is what is left of this node, or name another journal_dir",
+                 journal_directory, directory);
+    else if (rc != 0)
         snprintf(why, why_capacity, "a journal in %s: cannot be looked for: %s; check the folder and its permissions",
                  journal_directory, lockstep_error_text(rc));
-    if (rc != 0 || !there) return rc;
-    return text_fail(
-        LOCKSTEP_EEXIST, why, why_capacity,
-        "%s: already exists, and no log in %s belongs to it; it was not written to: move the journal away if it is "
-        "what is left of this node, or name another journal_dir",
-        path, directory);
+    return rc;
 }
 
 /* Until the first start has finished, every start creates the journal again. So only this directory's own journal may
@@ -164,8 +161,7 @@ static int boot_look(struct opening *o)
     case 0: break;
     case LOCKSTEP_ECORRUPT: return opening_refuse(o, rc, "both copies in its file 'boot' are corrupt; %s", ADVICE_LOST);
     case LOCKSTEP_EVERSION: return refuse_format(o, "its file 'boot' is", boot.version, BOOT_VERSION);
-    default:
-        return opening_refuse(o, rc, "its file 'boot' cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
+    default: return opening_check_disk(o, rc, "its file 'boot' cannot be read");
     }
     o->boot = boot;
     if (boot.member_id != options->member_id)
@@ -195,8 +191,7 @@ static int boot_store(struct opening *o, uint64_t stored)
 {
     o->next.stored = stored;
     int rc = boot_write(o->options->disk, o->options->directory, &o->next);
-    if (rc != 0)
-        return opening_refuse(o, rc, "its file 'boot' cannot be written: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
+    if (rc != 0) return opening_check_disk(o, rc, "its file 'boot' cannot be written");
     o->boot = o->next;
     return 0;
 }
@@ -211,7 +206,7 @@ static int table_open(struct opening *o)
                                options->map_bytes, TABLES, &s->map, o->why, o->why_capacity);
     if (rc != 0) return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc;
     rc = options->kv->begin_read(s->map, &o->txn);
-    if (rc != 0) return opening_refuse(o, rc, "data.mdb cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
+    if (rc != 0) return opening_check_disk(o, rc, "data.mdb cannot be read");
     rc = table_state_read(options->kv, o->txn, &s->table);
     if (rc == LOCKSTEP_ENOTFOUND && o->boot.stored == 0) return 0;
     switch (rc) {
@@ -251,7 +246,7 @@ static int snapshots_check(struct opening *o)
     uint32_t version = 0;
     if (!o->has_table) return 0;
     int rc = storage_snapshot_check(o->storage, o->options->without_snapshot, name, &version);
-    o->snapshot_corrupt = rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO;
+    o->result->snapshot_corrupt = rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO;
     switch (rc) {
     case 0: return 0;
     case LOCKSTEP_EVERSION: {
@@ -269,10 +264,8 @@ static int snapshots_check(struct opening *o)
 
 static int snapshots_recover(struct opening *o)
 {
-    int rc = storage_snapshot_recover(o->storage);
-    if (rc == 0) return 0;
-    return opening_refuse(o, rc, "what was left of snapshots cannot be read or removed: %s; %s",
-                          lockstep_error_text(rc), ADVICE_DISK);
+    return opening_check_disk(o, storage_snapshot_recover(o->storage),
+                              "what was left of snapshots cannot be read or removed");
 }
 
 static void table_bootstrap(struct opening *o)
@@ -289,7 +282,7 @@ static void table_bootstrap(struct opening *o)
 
 static void missing_add(struct opening *o, const struct storage_missing *missing)
 {
-    if (o->missing_count < STORAGE_MISSING_MAX) o->missing[o->missing_count++] = *missing;
+    if (o->result->missing_count < STORAGE_MISSING_MAX) o->result->missing[o->result->missing_count++] = *missing;
 }
 
 /* Store patches for entries that are corrupt or missing in data.mdb. The state record, or the next entry, has named the
@@ -333,8 +326,7 @@ static int log_check(struct opening *o)
         struct entry_header header;
         int rc = table_entry_read(s->kv, o->txn, i, &entry, &header);
         if (rc == LOCKSTEP_EVERSION) return refuse_format(o, "data.mdb holds an entry", header.version, ENTRY_VERSION);
-        if (rc == LOCKSTEP_EIO || rc == LOCKSTEP_ENOMEM)
-            return opening_refuse(o, rc, "data.mdb cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
+        if (rc == LOCKSTEP_EIO || rc == LOCKSTEP_ENOMEM) return opening_check_disk(o, rc, "data.mdb cannot be read");
         bool good = rc == 0 && (run.index != 0 || header.header_crc == expected);
         if (good && run.index != 0) missing_add(o, &run);
         if (good) {
@@ -368,8 +360,7 @@ static int table_last(struct opening *o)
     struct entry_header header;
     if (rc == 0) rc = table_entry_read(s->kv, o->txn, s->table.last_index, &entry, &header);
     if (rc == LOCKSTEP_EVERSION) return refuse_format(o, "data.mdb holds an entry", header.version, ENTRY_VERSION);
-    if (rc == LOCKSTEP_EIO)
-        return opening_refuse(o, rc, "data.mdb cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
+    if (rc == LOCKSTEP_EIO) return opening_check_disk(o, rc, "data.mdb cannot be read");
     if (rc != 0 || last != s->table.last_index || header.header_crc != s->table.last_crc)
         return opening_refuse(o, LOCKSTEP_ECORRUPT, "entry %" PRIu64 " in data.mdb is corrupt or missing; %s",
                               s->table.last_index, ADVICE_LOST);
@@ -511,8 +502,7 @@ static int ring_fill(struct opening *o, uint32_t entry_bytes_max)
             memcpy(to, from->patch, from->bytes);
         else
             rc = s->journal.disk->pread(s->journal.file, to, from->bytes, from->offset, &count);
-        if (rc != 0)
-            return opening_refuse(o, rc, "its journal cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
+        if (rc != 0) return opening_check_disk(o, rc, "its journal cannot be read");
         rc = entry_header_read(to, count, &header);
         if (rc == 0) rc = header.header_crc == from->crc ? entry_body_check(to, &header) : LOCKSTEP_ECORRUPT;
         if (rc == 0) rc = entry_chain_check(&last, &header);
@@ -622,8 +612,7 @@ static int opening_relocate(struct opening *o)
                                   " bytes of live entries; set [storage] journal to a larger size",
                                   s->shape.bytes, o->recovery.entries_bytes);
         int rc = storage_frame_write(s);
-        if (rc != 0)
-            return opening_refuse(o, rc, "its journal cannot be written: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
+        if (rc != 0) return opening_check_disk(o, rc, "its journal cannot be written");
     } while (first <= last.index);
     s->relocation_from_seq = 0;
     return 0;
@@ -648,8 +637,7 @@ static int boot_commit(struct opening *o)
     if (rc == 0) rc = table_state_write(s->kv, txn, &next);
     rc = table_finish(s->kv, txn, rc);
     if (rc == LOCKSTEP_EFULL) rc = LOCKSTEP_ENOSPC; /* the map is closed after either error */
-    if (rc != 0)
-        return opening_refuse(o, rc, "data.mdb cannot be written: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
+    if (rc != 0) return opening_check_disk(o, rc, "data.mdb cannot be written");
     s->table = next;
     return 0;
 }
@@ -699,8 +687,9 @@ static int memory_open(struct opening *o, uint32_t entry_bytes_max)
     /* The most frames that fit between the checkpoint and the newest frame; each takes at least a page. */
     s->frame_capacity = journal_span(&s->shape) / FRAME_PAGE_BYTES + 2;
     s->frames = calloc(s->frame_capacity, sizeof *s->frames);
-    if (rc != 0 || s->frames == NULL || !mpsc_open(&s->requests, STORAGE_REQUESTS_MAX, sizeof(struct request)) ||
-        storage_snapshot_open(s) != 0)
+    s->install.bytes = malloc(SNAPSHOT_CHUNK_BYTES_MAX);
+    if (rc != 0 || s->frames == NULL || s->install.bytes == NULL ||
+        !mpsc_open(&s->requests, STORAGE_REQUESTS_MAX, sizeof(struct request)))
         return opening_refuse(o, LOCKSTEP_ENOMEM,
                               "no memory for a ring of %" PRIu64 " bytes; free some or lower [limits] ring",
                               o->options->ring_bytes);
@@ -762,7 +751,7 @@ static int recovered_runs(struct opening *o, uint32_t *ret_count)
     return 0;
 }
 
-static int open_steps(struct opening *o, struct storage_recovered *ret)
+static int open_steps(struct opening *o)
 {
     const struct storage_options *options = o->options;
     struct storage *s = o->storage;
@@ -809,18 +798,18 @@ static int open_steps(struct opening *o, struct storage_recovered *ret)
     s->boot = o->boot;
     s->promise_ns = options->promise_ns;
     counters_start(o);
-    *ret = (struct storage_recovered){.hard_state = o->recovery.hard_state,
-                                      .base = s->table.base,
-                                      .snapshot = s->table.snapshot,
-                                      .last = ring_last(s->ring),
-                                      .commit = o->recovery.commit,
-                                      .stored = s->stored_base.index,
-                                      .boot = o->boot.boot,
-                                      .promise_ns = o->boot.promise_ns,
-                                      .runs = s->runs,
-                                      .run_count = run_count,
-                                      .configurations = s->configurations,
-                                      .configuration_count = s->configuration_count};
+    *o->result = (struct storage_recovered){.hard_state = o->recovery.hard_state,
+                                            .base = s->table.base,
+                                            .snapshot = s->table.snapshot,
+                                            .last = ring_last(s->ring),
+                                            .commit = o->recovery.commit,
+                                            .stored = s->stored_base.index,
+                                            .boot = o->boot.boot,
+                                            .promise_ns = o->boot.promise_ns,
+                                            .runs = s->runs,
+                                            .run_count = run_count,
+                                            .configurations = s->configurations,
+                                            .configuration_count = s->configuration_count};
     return 0;
 }
 
@@ -830,6 +819,7 @@ int storage_open(const struct storage_options *options, struct storage **ret, st
     struct opening o = {.options = options,
                         .journal_directory =
                             options->journal_directory != NULL ? options->journal_directory : options->directory,
+                        .result = ret_recovered,
                         .why = why,
                         .why_capacity = why_capacity};
     if (strlen(options->directory) >= sizeof o.storage->directory)
@@ -851,20 +841,19 @@ int storage_open(const struct storage_options *options, struct storage **ret, st
     o.storage->keep_bytes = options->keep_bytes;
     o.storage->keep_ns = options->keep_ns;
     lk_assert(o.storage->chunk_bytes <= SNAPSHOT_CHUNK_BYTES_MAX);
-    int rc = open_steps(&o, ret_recovered);
+    *ret_recovered = (struct storage_recovered){0};
+    int rc = open_steps(&o);
     if (o.txn != NULL) options->kv->abort(o.txn);
     recovery_free(&o.recovery);
-    if (rc != 0) {
+    if (rc == LOCKSTEP_ECORRUPT) {
+        ret_recovered->boot = o.boot.boot;
+        ret_recovered->base = o.storage->table.base;
+        uint32_t count = o.storage->configuration_count;
+        if (count != 0) ret_recovered->members = o.storage->configurations[count - 1];
+    } else if (rc != 0) {
         *ret_recovered = (struct storage_recovered){0};
-        if (rc == LOCKSTEP_ECORRUPT) {
-            ret_recovered->boot = o.boot.boot;
-            ret_recovered->missing_count = o.missing_count;
-            memcpy(ret_recovered->missing, o.missing, sizeof o.missing);
-            ret_recovered->snapshot_corrupt = o.snapshot_corrupt;
-            ret_recovered->base = o.storage->table.base;
-            uint32_t count = o.storage->configuration_count;
-            if (count != 0) ret_recovered->members = o.storage->configurations[count - 1];
-        }
+    }
+    if (rc != 0) {
         storage_close(o.storage);
         return rc;
     }
@@ -917,6 +906,7 @@ void storage_close(struct storage *s)
     storage_snapshot_close(s);
     ring_close(s->ring);
     pthread_mutex_destroy(&s->boot_lock);
+    free(s->install.bytes);
     free(s->frames);
     free(s->runs);
     free(s->configurations);

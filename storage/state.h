@@ -240,7 +240,6 @@ static inline uint64_t storage_enough_bytes(const struct storage *storage)
 void storage_fail(struct storage *storage, int error, const char *why);
 
 /* snapshot.c */
-int storage_snapshot_open(struct storage *storage); /* ENOMEM */
 void storage_snapshot_close(struct storage *storage);
 /* Read and check the newest snapshot. without: the snapshot is known to be corrupt, so skip it. Opener.
  * ECORRUPT, EVERSION, EIO, EINVAL, ENOMEM: `name` is the file; after EVERSION, *ret_version is its version. */

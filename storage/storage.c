@@ -252,7 +252,6 @@ void storage_status_read(const struct storage *s, struct storage_status *ret)
     *ret = (struct storage_status){
         .stored = storage_stored(s),
         .flushes = atomic_load_explicit(&s->flushes, memory_order_relaxed),
-        .frames = atomic_load_explicit(&s->flushes, memory_order_relaxed),
         .entries = atomic_load_explicit(&s->entry_count, memory_order_relaxed),
         .bytes = atomic_load_explicit(&s->entry_bytes, memory_order_relaxed),
         .transactions = atomic_load_explicit(&s->transactions, memory_order_relaxed),

@@ -181,13 +181,13 @@ void storage_finish(struct storage *storage, uint64_t now_ns);
 
 struct storage_status {
     raft_index stored;
-    uint64_t flushes, frames, entries, bytes; /* journal, since start */
-    uint64_t transactions;                    /* LMDB, since start */
-    raft_index base, snapshot;                /* last compacted entry; entry of the newest snapshot, 0 = none */
-    uint64_t snapshot_bytes, snapshot_ns;     /* its size on the disk; the log time of its entry */
-    uint64_t log_bytes;                       /* of entries in LMDB */
-    uint64_t snapshots, installs;             /* since start */
-    bool snapshot_failed;                     /* no space for the newest snapshot that this node tried to take */
+    uint64_t flushes, entries, bytes;     /* journal, since start */
+    uint64_t transactions;                /* LMDB, since start */
+    raft_index base, snapshot;            /* last compacted entry; entry of the newest snapshot, 0 = none */
+    uint64_t snapshot_bytes, snapshot_ns; /* its size on the disk; the log time of its entry */
+    uint64_t log_bytes;                   /* of entries in LMDB */
+    uint64_t snapshots, installs;         /* since start */
+    bool snapshot_failed;                 /* no space for the newest snapshot that this node tried to take */
     bool install_full; /* no space for the newest chunk of a leader's snapshot, or to install the snapshot */
     /* J7: corruption that a reader found on this disk: the newest snapshot, and the highest entry of the log; 0 = none.
      * The next snapshot at or above these indexes replaces both. */

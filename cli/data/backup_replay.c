@@ -6,6 +6,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
+#include "base/text.h"
 #include "cli/kit/child_process.h"
 #include "lockstep/errors.h"
 #include "storage/snapshot/compress.h"
@@ -30,8 +31,8 @@ struct replay {
     struct child_process children[2], *child;
     struct expand *stream;   /* of the snapshot */
     uint64_t skipped_before; /* commands up to the snapshot; a machine change may skip several */
-    int error;
-    char why[1400];
+    char *why;
+    size_t why_capacity;
 };
 
 /* --- the first reading: versions, skips and files --- */
@@ -99,9 +100,8 @@ static int replay_check(struct replay *r, const struct child_process *child)
     if (child->pid != 0) return 0;
     if (child->status.started)
         snprintf(place, sizeof place, "fails after command %" PRIu64, child->status.applied_position);
-    snprintf(r->why, sizeof r->why, "version %s of the machine %s: %s", child->machine->info.version, place,
-             child->failure);
-    return r->error = child->status.call.kind == CALL_LOAD ? LOCKSTEP_EABI : LOCKSTEP_ECORRUPT;
+    return text_fail(child->status.call.kind == CALL_LOAD ? LOCKSTEP_EABI : LOCKSTEP_ECORRUPT, r->why, r->why_capacity,
+                     "version %s of the machine %s: %s", child->machine->info.version, place, child->failure);
 }
 
 /* Start the next version. It waits for a snapshot of `writer` if setup.restores is set. */
@@ -116,10 +116,9 @@ static int replay_start_version(struct replay *r, const struct machine_version *
     for (size_t i = 0; i < ITEM_COUNT(struct version_file, r->files); i++)
         if (version_same(&ITEMS(struct version_file, r->files)[i].id, &version->is.id))
             machine->file = ITEMS(struct version_file, r->files)[i];
-    if (machine->file.bytes == NULL) {
-        snprintf(r->why, sizeof r->why, "the backup lacks the file of the machine's version %s", version->is.text);
-        return r->error = LOCKSTEP_ECORRUPT;
-    }
+    if (machine->file.bytes == NULL)
+        return text_fail(LOCKSTEP_ECORRUPT, r->why, r->why_capacity,
+                         "the backup lacks the file of the machine's version %s", version->is.text);
     r->setup.converts = !version_same(&writer->id, &version->is.id);
     r->setup.first_position = version->from.position;
     memcpy(r->setup.written_by, writer->text, sizeof r->setup.written_by);
@@ -192,7 +191,7 @@ int backup_replay(struct backup_plan *backup, uint64_t call_timeout_ns, struct b
         .context = &r, .head = replay_plan_head, .entry = replay_plan_entry, .file = replay_plan_file};
     const struct backup_sink run = {
         .context = &r, .chunk = replay_on_chunk, .snapshot_end = replay_on_snapshot_end, .entry = replay_on_entry};
-    r = (struct replay){.call_timeout_ns = call_timeout_ns};
+    r = (struct replay){.call_timeout_ns = call_timeout_ns, .why = why, .why_capacity = why_capacity};
     snprintf(why, why_capacity, "not enough memory");
     int rc = expand_open(&r.stream);
     if (rc == 0) rc = backup_plan_read(backup, &plan, why, why_capacity);
@@ -203,7 +202,6 @@ int backup_replay(struct backup_plan *backup, uint64_t call_timeout_ns, struct b
         *ret =
             (struct backup_replay){r.result.compared_hash, r.result.commands + r.child->status.commands,
                                    r.child->status.skipped - r.skipped_before, (unsigned)r.next, r.child->state.hash};
-    if (r.error != 0) snprintf(why, why_capacity, "%s", r.why);
     for (size_t i = 0; i < 2; i++) child_process_stop(&r.children[i]);
     for (size_t i = 0; i < ITEM_COUNT(struct version_file, r.files); i++)
         free(ITEMS(struct version_file, r.files)[i].bytes);

@@ -11,6 +11,13 @@
 
 enum { INSPECT_VERIFY, INSPECT_JOURNAL, INSPECT_FROM, INSPECT_TO, INSPECT_COMMANDS };
 
+/* configuration_read() refuses any other role. */
+static const char *const role_names[] = {[CONFIGURATION_VOTER] = "voter",
+                                         [CONFIGURATION_LEARNER] = "learner",
+                                         [CONFIGURATION_INCOMING] = "incoming",
+                                         [CONFIGURATION_OUTGOING] = "outgoing",
+                                         [CONFIGURATION_LEAVING] = "leaving"};
+
 /* The cluster id of the newest configuration; before the bootstrap, the id that was drawn for the new cluster. */
 static uint64_t log_cluster_id(const struct inspect_view *v)
 {
@@ -49,7 +56,7 @@ static Output__Directory *output_directory(struct inspection *inspection, const 
         char id[17];
         snprintf(id, sizeof id, "%016" PRIx64, m->id);
         OUTPUT_ADD(ret, members,
-                   OUTPUT(Member, .name = m->name, .id = id, .member = offline_role_name(m->role), .client = m->client,
+                   OUTPUT(Member, .name = m->name, .id = id, .member = role_names[m->role], .client = m->client,
                           .peer = m->peer));
     }
     return ret;
@@ -59,11 +66,11 @@ static Output__Directory *output_directory(struct inspection *inspection, const 
 static void snapshot_show(struct inspection *inspection, enum storage_which which, Output__Directory *output)
 {
     char file[SNAPSHOT_NAME_BYTES] = SNAPSHOT_NAME_INCOMING;
-    struct storage_snapshot is;
+    struct storage_snapshot is = inspect_view(inspection)->table.snapshot;
     struct storage_configuration there;
-    uint64_t held;
+    uint64_t held = is.bytes;
     const bool counts = which == STORAGE_SNAPSHOT_NEWEST;
-    inspect_snapshot(inspection, which, &is, &held);
+    if (!counts) inspect_incoming(inspection, &is, &held);
     if (is.base.index == 0 && counts && output == NULL) printf("snapshot  none\n");
     if (is.base.index == 0) return;
     inspect_configuration(inspection, is.base.index, &there);
@@ -102,7 +109,7 @@ static void members_show(const struct inspect_view *v)
         table_row(&table);
         table_cell(&table, "%s", m->name);
         table_cell(&table, "%016" PRIx64, m->id);
-        table_cell(&table, "%s", offline_role_name(m->role));
+        table_cell(&table, "%s", role_names[m->role]);
         table_cell(&table, "%s", m->client);
         table_cell(&table, "%s", m->peer);
     }
@@ -157,6 +164,18 @@ static void log_summary_show(struct inspection *inspection, const char *director
 }
 
 /* --- entries --- */
+
+static const char *offline_entry_type_name(uint16_t type)
+{
+    switch (type) {
+    case ENTRY_COMMANDS: return "commands";
+    case ENTRY_TERM: return "term";
+    case ENTRY_SNAPSHOT: return "snapshot";
+    case ENTRY_SILENCE: return "silence";
+    case ENTRY_CONFIGURATION: return "configuration";
+    default: return "unknown";
+    }
+}
 
 static void commands_show(Output__Entry *output, const uint8_t *entry, const struct entry_header *header)
 {

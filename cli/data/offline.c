@@ -192,30 +192,6 @@ const char *offline_level_name(uint32_t level)
     }
 }
 
-const char *offline_role_name(uint8_t role)
-{
-    switch (role) {
-    case CONFIGURATION_VOTER: return "voter";
-    case CONFIGURATION_LEARNER: return "learner";
-    case CONFIGURATION_INCOMING: return "incoming";
-    case CONFIGURATION_OUTGOING: return "outgoing";
-    case CONFIGURATION_LEAVING: return "leaving";
-    default: return "unknown";
-    }
-}
-
-const char *offline_entry_type_name(uint16_t type)
-{
-    switch (type) {
-    case ENTRY_COMMANDS: return "commands";
-    case ENTRY_TERM: return "term";
-    case ENTRY_SNAPSHOT: return "snapshot";
-    case ENTRY_SILENCE: return "silence";
-    case ENTRY_CONFIGURATION: return "configuration";
-    default: return "unknown";
-    }
-}
-
 const char *offline_time(uint64_t time_ns)
 {
     static char buffers[4][40];

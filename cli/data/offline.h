@@ -45,10 +45,8 @@ void offline_show_machine(const struct configuration *committed, const struct ve
 Output__Machine *output_machine(const struct configuration *committed, const struct version_needs *needs);
 Output__Version *output_version(const struct machine_version *version);
 
-/* Names for numbers in files. */
+/* The name of a durability level. */
 const char *offline_level_name(uint32_t level);
-const char *offline_role_name(uint8_t role);
-const char *offline_entry_type_name(uint16_t type);
 /* A log entry's time as UTC text, in one of a few static buffers used in turn. */
 const char *offline_time(uint64_t time_ns);
 

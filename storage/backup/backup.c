@@ -357,12 +357,11 @@ int backup_create(struct inspection *inspection, const struct backup_target *tar
                                .version = BACKUP_VERSION,
                                .member_id = v->identity.member_id,
                                .bootstrap = v->identity.bootstrap,
+                               .snapshot = v->table.snapshot,
                                .last = v->commit};
     struct backup_writer writer;
     char reason[512] = "";
-    uint64_t held;
     memcpy(head.node, v->identity.name, sizeof head.node);
-    inspect_snapshot(inspection, STORAGE_SNAPSHOT_NEWEST, &head.snapshot, &held);
     inspect_configuration(inspection, head.snapshot.base.index, &head.configuration);
     backup_summary_begin(ret, &head);
     int rc = backup_writer_open(&writer, target, why, why_capacity);
@@ -375,8 +374,9 @@ int backup_create(struct inspection *inspection, const struct backup_target *tar
 /* --- reading ------------------------------------------------------------------------------------------------------ */
 
 struct reading {
-    const struct backup_source *source;
-    const struct backup_sink *sink;
+    const struct disk *disk;
+    struct disk_file *source;
+    struct backup_sink sink;
     struct backup_summary summary;
     uint64_t offset, number, snapshot_bytes;
     uint32_t snapshot_checksum;
@@ -427,7 +427,7 @@ static int reserve(struct reading *r, size_t bytes)
 static int read_exactly(struct reading *r, void *to, size_t bytes, uint64_t offset)
 {
     size_t count = 0;
-    int rc = r->source->read(r->source->context, to, bytes, offset, &count);
+    int rc = r->disk->pread(r->source, to, bytes, offset, &count);
     if (rc != 0) return backup_refuse(r, rc, "cannot be read: %s; look at the disk", lockstep_error_text(rc));
     return count == bytes ? 0 : backup_corrupt(r, "it ends here: it was truncated, or never finished");
 }
@@ -453,10 +453,8 @@ static int backup_read_head(struct reading *r)
             head.version, BACKUP_VERSION);
     if (rc != 0) return backup_corrupt(r, "its header is corrupt");
     backup_summary_begin(&r->summary, &head);
-    if (r->sink != NULL && r->sink->head != NULL) {
-        rc = r->sink->head(r->sink->context, &head);
-        if (rc != 0) return backup_sink_refused(r, rc);
-    }
+    if (r->sink.head != NULL) rc = r->sink.head(r->sink.context, &head);
+    if (rc != 0) return backup_sink_refused(r, rc);
     r->offset = h.bytes;
     return 0;
 }
@@ -464,7 +462,7 @@ static int backup_read_head(struct reading *r)
 static int backup_take_chunk(struct reading *r, uint32_t count)
 {
     const struct storage_snapshot *is = &r->summary.head.snapshot;
-    if (r->summary.entries != 0 || count == 0 || count > BACKUP_SNAPSHOT_CHUNK_BYTES_MAX ||
+    if (r->summary.entries != 0 || count == 0 || count > SNAPSHOT_CHUNK_BYTES_MAX ||
         count > is->bytes - r->snapshot_bytes)
         return backup_corrupt(r, "a chunk of the snapshot where none can be");
     r->snapshot_checksum = crc32c_extend(r->snapshot_checksum, r->buffer, count);
@@ -473,9 +471,8 @@ static int backup_take_chunk(struct reading *r, uint32_t count)
     if (last && r->snapshot_checksum != is->checksum)
         return backup_corrupt(r, "the snapshot is not the one that the head names");
     int rc = 0;
-    if (r->sink != NULL && r->sink->chunk != NULL) rc = r->sink->chunk(r->sink->context, r->buffer, count);
-    if (rc == 0 && last && r->sink != NULL && r->sink->snapshot_end != NULL)
-        rc = r->sink->snapshot_end(r->sink->context);
+    if (r->sink.chunk != NULL) rc = r->sink.chunk(r->sink.context, r->buffer, count);
+    if (rc == 0 && last && r->sink.snapshot_end != NULL) rc = r->sink.snapshot_end(r->sink.context);
     return rc == 0 ? 0 : backup_sink_refused(r, rc);
 }
 
@@ -497,8 +494,8 @@ static int backup_take_entry(struct reading *r, uint32_t count)
                              header.index, r->summary.base.index);
     if (backup_summary_add(&r->summary, r->buffer, &header) != 0)
         return backup_corrupt(r, "a configuration is corrupt");
-    if (r->sink == NULL || r->sink->entry == NULL) return 0;
-    rc = r->sink->entry(r->sink->context, r->buffer, &header);
+    if (r->sink.entry == NULL) return 0;
+    rc = r->sink.entry(r->sink.context, r->buffer, &header);
     return rc == 0 ? 0 : backup_sink_refused(r, rc);
 }
 
@@ -523,7 +520,7 @@ static int backup_take_file_end(struct reading *r, uint32_t count)
     if (memcmp(&file->id, r->buffer, count) != 0) return backup_corrupt(r, "a machine's file is corrupt");
     for (unsigned i = 0; i < r->summary.versions.count; i++)
         r->has_file[i] |= version_same(&r->summary.versions.of[i].version.id, &file->id);
-    int rc = r->sink != NULL && r->sink->file != NULL ? r->sink->file(r->sink->context, file) : 0;
+    int rc = r->sink.file != NULL ? r->sink.file(r->sink.context, file) : 0;
     file->count = 0;
     return rc == 0 ? 0 : backup_sink_refused(r, rc);
 }
@@ -571,45 +568,26 @@ static int read_part(struct reading *r)
     return 0;
 }
 
-int backup_read(const struct backup_source *source, const struct backup_sink *sink, struct backup_summary *ret,
-                uint64_t *ret_offset, char *why, size_t why_capacity)
+int backup_read_file(const struct disk *disk, const char *path, const struct backup_sink *sink,
+                     struct backup_summary *ret, uint64_t *ret_offset, char *why, size_t why_capacity)
 {
-    struct reading r = {.source = source, .sink = sink, .why = why, .why_capacity = why_capacity};
-    int rc = backup_read_head(&r);
+    struct reading r = {.disk = disk, .why = why, .why_capacity = why_capacity};
+    if (sink != NULL) r.sink = *sink;
+    int rc = disk->open(disk->context, path, DISK_READ_ONLY, &r.source);
+    if (rc != 0)
+        return text_fail(rc, why, why_capacity, "cannot be opened: %s; check its path and its permissions",
+                         lockstep_error_text(rc));
+    rc = backup_read_head(&r);
     while (rc == 0 && !r.ended) rc = read_part(&r);
     uint8_t more;
     size_t count = 0;
-    if (rc == 0) rc = source->read(source->context, &more, 1, r.offset, &count);
+    if (rc == 0) rc = disk->pread(r.source, &more, 1, r.offset, &count);
     if (rc == 0 && count != 0) rc = backup_corrupt(&r, "there is more after its end");
+    disk->close(r.source);
     free(r.buffer);
     free(r.file.bytes);
     r.summary.bytes = r.offset;
     *ret = r.summary;
     *ret_offset = r.offset;
-    return rc;
-}
-
-struct file_source {
-    const struct disk *disk;
-    struct disk_file *file;
-};
-
-static int backup_read_source(void *context, void *to, size_t bytes, uint64_t offset, size_t *ret_count)
-{
-    const struct file_source *from = context;
-    return from->disk->pread(from->file, to, bytes, offset, ret_count);
-}
-
-int backup_read_file(const struct disk *disk, const char *path, const struct backup_sink *sink,
-                     struct backup_summary *ret, uint64_t *ret_offset, char *why, size_t why_capacity)
-{
-    struct file_source from = {.disk = disk};
-    int rc = disk->open(disk->context, path, DISK_READ_ONLY, &from.file);
-    if (rc != 0)
-        return text_fail(rc, why, why_capacity, "cannot be opened: %s; check its path and its permissions",
-                         lockstep_error_text(rc));
-    const struct backup_source source = {.context = &from, .read = backup_read_source};
-    rc = backup_read(&source, sink, ret, ret_offset, why, why_capacity);
-    disk->close(from.file);
     return rc;
 }

@@ -28,8 +28,6 @@
 #include "storage/directory/record_file.h"
 #include "storage/snapshot/snapshot.h"
 
-enum { BACKUP_SNAPSHOT_CHUNK_BYTES_MAX = SNAPSHOT_CHUNK_BYTES_MAX };
-
 /* A file in a data directory, as old as the newest backup that was made at this node; empty unless that backup is
  * continuous. It is only shown. */
 #define BACKUP_MARK "backed-up"
@@ -117,17 +115,9 @@ struct backup_sink {
     int (*file)(void *context, const struct version_file *file);
 };
 
-/* Reads the bytes of a backup. A read past the end is short and sets *ret_count. */
-struct backup_source {
-    void *context;
-    int (*read)(void *context, void *to, size_t bytes, uint64_t offset, size_t *ret_count);
-};
-
 /* Read and check the whole backup. Each part is checked before the sink gets it, so the parts before an error are good.
- * ECORRUPT (why and *ret_offset say where), EVERSION (why names both versions), EIO, ENOMEM, and the sink's errors. */
-int backup_read(const struct backup_source *source, const struct backup_sink *sink, struct backup_summary *ret,
-                uint64_t *ret_offset, char *why, size_t why_capacity);
-/* Like backup_read(), from a file. Also returns ENOTFOUND. */
+ * ECORRUPT (why and *ret_offset say where), EVERSION (why names both versions), ENOTFOUND, EIO, ENOMEM, and the
+ * sink's errors. */
 int backup_read_file(const struct disk *disk, const char *path, const struct backup_sink *sink,
                      struct backup_summary *ret, uint64_t *ret_offset, char *why, size_t why_capacity);
 

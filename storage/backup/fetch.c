@@ -152,8 +152,7 @@ static int fetch_copy_snapshot(struct backup_fetch *f, struct backup_writer *w, 
         struct backup_answer a;
         int rc = fetch_part(f, request, &a);
         if (rc != 0) return rc;
-        if (a.chunk_bytes == 0 || a.chunk_bytes > BACKUP_SNAPSHOT_CHUNK_BYTES_MAX ||
-            a.count > is->bytes - request.offset)
+        if (a.chunk_bytes == 0 || a.chunk_bytes > SNAPSHOT_CHUNK_BYTES_MAX || a.count > is->bytes - request.offset)
             return fetch_malformed(f, "a corrupt snapshot");
         for (size_t at = 0; at < a.count; at += a.chunk_bytes)
             if (backup_write_chunk(w, a.bytes + at, MIN(a.chunk_bytes, a.count - at)) != 0) return w->error;

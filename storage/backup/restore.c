@@ -45,8 +45,7 @@ static int restore_begin(const struct restore_options *options, const struct ide
                                    .last = recovered->last};
     /* The new incarnation has begun. If a full disk keeps entries out of data.mdb, they stay in the journal, and the
      * node stores them later. */
-    struct entry_base last;
-    (void)builder_finish(builder, &last);
+    (void)builder_finish(builder);
     builder_close(builder);
     return 0;
 }
@@ -148,8 +147,7 @@ int restore_from_backup(const struct restore_options *options, struct backup_pla
     r.identity = (struct identity){.member_id = options->random_id, .state = IDENTITY_COMPLETE};
     snprintf(r.identity.name, sizeof r.identity.name, "%s", options->node);
     rc = backup_plan_read(backup, &sink, why, why_capacity);
-    struct entry_base last;
-    if (rc == 0) rc = took(&r, builder_finish(r.builder, &last));
+    if (rc == 0) rc = took(&r, builder_finish(r.builder));
     builder_close(r.builder);
     if (rc == 0) rc = restore_begin(options, &r.identity, ret, why, why_capacity);
     if (rc == 0) {
@@ -177,13 +175,10 @@ int restore_from_survivor(const struct restore_options *options, struct restore_
     int rc = identity_open(options->storage.disk, path, options->node, options->random_id, &directory, &identity, why,
                            why_capacity);
     if (rc != 0) return rc;
-    if (identity.state != IDENTITY_COMPLETE) {
-        snprintf(why, why_capacity, "data directory %s: the node was never part of a cluster; start it as it is", path);
-        rc = LOCKSTEP_EINVAL;
-        goto out;
-    }
-    rc = restore_begin(options, &identity, ret, why, why_capacity);
-out:
+    if (identity.state != IDENTITY_COMPLETE)
+        rc = text_fail(LOCKSTEP_EINVAL, why, why_capacity,
+                       "data directory %s: the node was never part of a cluster; start it as it is", path);
+    if (rc == 0) rc = restore_begin(options, &identity, ret, why, why_capacity);
     identity_close(directory);
     return rc;
 }

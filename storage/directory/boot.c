@@ -13,14 +13,7 @@
 #include "storage/directory/record_file.h"
 
 enum { BOOT_MAGIC = 0x5442534c /* "LSBT" */ };
-
-struct boot_bytes {
-    uint32_t magic, crc, version, bytes;
-    uint64_t boot, stored, journal_id, member_id, host_boot, promise_ns;
-    uint32_t clean, outdated;
-    uint32_t earlier[BOOT_EARLIER_MAX];
-};
-static_assert(sizeof(struct boot_bytes) == RECORD_FILE_PAGE_BYTES, "as documented");
+static_assert(sizeof(struct boot) == RECORD_FILE_PAGE_BYTES, "as documented");
 
 void boot_advance(struct boot *boot, uint32_t random)
 {
@@ -45,25 +38,16 @@ bool boot_counts_as_wiped(const struct boot *boot, enum durability_level level, 
 
 static int boot_parse(void *context, const uint8_t *at, size_t capacity)
 {
-    struct boot *ret = context;
-    struct boot_bytes bytes;
-    if (capacity < sizeof bytes) return LOCKSTEP_ECORRUPT;
-    memcpy(&bytes, at, sizeof bytes);
-    if (bytes.magic != BOOT_MAGIC || bytes.bytes < offsetof(struct boot_bytes, boot) || bytes.bytes > capacity)
+    struct boot *ret = context, boot;
+    if (capacity < sizeof boot) return LOCKSTEP_ECORRUPT;
+    memcpy(&boot, at, sizeof boot);
+    if (boot.magic != BOOT_MAGIC || boot.bytes < offsetof(struct boot, boot) || boot.bytes > capacity)
         return LOCKSTEP_ECORRUPT;
-    if (bytes.crc != storage_record_crc(at, bytes.bytes)) return LOCKSTEP_ECORRUPT;
-    *ret = (struct boot){.version = bytes.version};
-    if (!FORMAT_IS_READ(BOOT, bytes.version)) return LOCKSTEP_EVERSION;
-    if (bytes.bytes != sizeof bytes) return LOCKSTEP_ECORRUPT;
-    ret->boot = bytes.boot;
-    ret->stored = bytes.stored;
-    ret->journal_id = bytes.journal_id;
-    ret->member_id = bytes.member_id;
-    ret->host_boot = bytes.host_boot;
-    ret->promise_ns = bytes.promise_ns;
-    ret->clean = bytes.clean != 0;
-    ret->outdated = bytes.outdated != 0;
-    memcpy(ret->earlier, bytes.earlier, sizeof ret->earlier);
+    if (boot.crc != storage_record_crc(at, boot.bytes)) return LOCKSTEP_ECORRUPT;
+    *ret = (struct boot){.version = boot.version};
+    if (!FORMAT_IS_READ(BOOT, boot.version)) return LOCKSTEP_EVERSION;
+    if (boot.bytes != sizeof boot) return LOCKSTEP_ECORRUPT;
+    *ret = boot;
     return 0;
 }
 
@@ -75,18 +59,10 @@ int boot_read(const struct disk *disk, const char *directory, struct boot *ret)
 
 int boot_write(const struct disk *disk, const char *directory, const struct boot *boot)
 {
-    struct boot_bytes bytes = {.magic = BOOT_MAGIC,
-                               .version = BOOT_VERSION,
-                               .bytes = sizeof bytes,
-                               .boot = boot->boot,
-                               .stored = boot->stored,
-                               .journal_id = boot->journal_id,
-                               .member_id = boot->member_id,
-                               .host_boot = boot->host_boot,
-                               .promise_ns = boot->promise_ns,
-                               .clean = boot->clean,
-                               .outdated = boot->outdated};
-    memcpy(bytes.earlier, boot->earlier, sizeof bytes.earlier);
-    bytes.crc = storage_record_crc(&bytes, sizeof bytes);
-    return record_file_replace(disk, directory, "boot", &bytes, sizeof bytes, 2);
+    struct boot record = *boot;
+    record.magic = BOOT_MAGIC;
+    record.version = BOOT_VERSION;
+    record.bytes = sizeof record;
+    record.crc = storage_record_crc(&record, sizeof record);
+    return record_file_replace(disk, directory, "boot", &record, sizeof record, 2);
 }

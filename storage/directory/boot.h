@@ -16,8 +16,10 @@
 
 enum { BOOT_EARLIER_MAX = 1006 /* so the record fits a page */ };
 
+/* The struct has no padding, and is stored as it is. */
 struct boot {
-    uint64_t boot; /* the newest start (boot_counter(), base/ids.h); 0 = never started */
+    uint32_t magic, crc, version, bytes; /* set by boot_write(); after EVERSION, only `version` is valid */
+    uint64_t boot;                       /* the newest start (boot_counter(), base/ids.h); 0 = never started */
     /* The start that data.mdb named when `boot` began; equal to `boot` once that start has finished opening. 0 = there
      * was no data.mdb. Then the node has promised nothing yet, and the directory's other files may be missing. */
     uint64_t stored;
@@ -25,9 +27,8 @@ struct boot {
     raft_member member_id;
     uint64_t host_boot;  /* boot id of the host (disk.h) at this write; 0 = unknown, or a failed flush lost promises */
     uint64_t promise_ns; /* R5: how long a leader may rely on the last answer from this directory; 0 = no leases */
-    bool clean;          /* the process flushed everything before its end, or had nothing to flush */
-    bool outdated;       /* this directory is an older copy: other members know newer promises of this node */
-    uint32_t version;    /* of the file; the only field that is set after EVERSION */
+    uint32_t clean;      /* 1: the process flushed everything before its end, or had nothing to flush */
+    uint32_t outdated;   /* 1: this directory is an older copy: other members know newer promises of this node */
     uint32_t earlier[BOOT_EARLIER_MAX]; /* random bits of the starts before `boot`, newest first */
 };
 

@@ -266,15 +266,14 @@ int builder_entry(struct builder *b, const uint8_t *entry, const struct entry_he
     return 0;
 }
 
-int builder_finish(struct builder *b, struct entry_base *ret)
+int builder_finish(struct builder *b)
 {
+    const raft_index last = ring_last(b->ring).index;
     int rc = builder_persist(b);
-    if (rc == 0 && storage_stored(b->storage) != ring_last(b->ring).index) {
-        storage_commit(b->storage, ring_last(b->ring).index);
+    if (rc == 0 && storage_stored(b->storage) != last) {
+        storage_commit(b->storage, last);
         rc = builder_work(b);
     }
-    if (rc != 0) return rc;
-    *ret = ring_last(b->ring);
-    if (storage_stored(b->storage) == ret->index) return 0;
-    return builder_refuse(b, LOCKSTEP_EIO, "entry %" PRIu64 " did not reach data.mdb", ret->index);
+    if (rc != 0 || storage_stored(b->storage) == last) return rc;
+    return builder_refuse(b, LOCKSTEP_EIO, "entry %" PRIu64 " did not reach data.mdb", last);
 }

@@ -39,8 +39,8 @@ struct storage *builder_storage(struct builder *builder);
 
 /* Append a whole, checked entry. ECORRUPT: the entry does not follow the last entry. EFULL: too large for the ring. */
 int builder_entry(struct builder *builder, const uint8_t *entry, const struct entry_header *header);
-/* Commit all entries and store them durably in data.mdb. ret: the last entry. */
-int builder_finish(struct builder *builder, struct entry_base *ret);
+/* Commit all entries and store them durably in data.mdb. */
+int builder_finish(struct builder *builder);
 
 /* A sentence about the last error. Every function above may also return EIO, ENOSPC and ENOMEM. */
 const char *builder_why(const struct builder *builder);

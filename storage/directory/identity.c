@@ -188,16 +188,12 @@ static int others_absent(const struct identity_directory *directory, const char 
 {
     static const char *const others[] = {"boot", "journal", "data.mdb"};
     for (size_t i = 0; i < sizeof others / sizeof others[0]; i++) {
-        char path[STORAGE_PATH_BYTES_MAX];
-        bool there = false;
-        int rc = storage_path(path, directory->path, others[i]);
-        if (rc == 0) rc = directory->disk->exists(directory->disk->context, path, &there);
-        if (rc != 0)
-            return text_fail(rc, why, why_capacity,
-                             "data directory %s: cannot look for %s: %s; check the disk and its permissions",
-                             directory->path, others[i], lockstep_error_text(rc));
         *ret_name = others[i];
-        if (there) return LOCKSTEP_EEXIST;
+        int rc = storage_file_absent(directory->disk, directory->path, others[i]);
+        if (rc == LOCKSTEP_EEXIST) return rc;
+        if (rc != 0)
+            return text_fail(rc, why, why_capacity, "data directory %s: cannot look for %s: %s; %s", directory->path,
+                             others[i], lockstep_error_text(rc), ADVICE_DISK);
     }
     return 0;
 }
@@ -212,23 +208,6 @@ static int identity_check_new(const struct identity_directory *directory, char *
                          "data directory %s: its file 'identity' is gone but '%s' is there: promises may be lost; %s",
                          directory->path, other, ADVICE_LOST);
     return rc;
-}
-
-static int identity_create(struct identity_directory *directory, const char *name, uint64_t random_id,
-                           struct identity *ret, char *why, size_t why_capacity)
-{
-    int rc = identity_check_new(directory, why, why_capacity);
-    if (rc != 0) return rc;
-    struct identity identity = {.member_id = random_id, .state = IDENTITY_FRESH};
-    memcpy(identity.name, name, strlen(name) + 1);
-    rc = storage_name_flush(directory->disk, directory->path);
-    if (rc == 0) rc = identity_store(directory, &identity);
-    if (rc != 0)
-        return text_fail(rc, why, why_capacity,
-                         "data directory %s: cannot store its identity: %s; check the disk and its permissions",
-                         directory->path, lockstep_error_text(rc));
-    *ret = identity;
-    return 0;
 }
 
 static int identity_check_name(const struct identity_directory *directory, const struct identity *identity,
@@ -276,12 +255,20 @@ static int identity_of(struct identity_directory *directory, const char *name, u
     struct identity identity;
     bool alike;
     int rc = identity_load(directory, &identity, &alike, why, why_capacity);
-    if (rc == LOCKSTEP_ENOTFOUND) return identity_create(directory, name, random_id, ret, why, why_capacity);
-    if (rc != 0) return rc;
-    rc = identity_check_name(directory, &identity, name, why, why_capacity);
-    if (rc != 0) return rc;
-    directory->state = identity.state;
-    if (!alike) rc = identity_replace(directory, &identity); /* repair the corrupt copy while the other copy is good */
+    if (rc == LOCKSTEP_ENOTFOUND) {
+        rc = identity_check_new(directory, why, why_capacity);
+        if (rc != 0) return rc;
+        identity = (struct identity){.member_id = random_id, .state = IDENTITY_FRESH};
+        memcpy(identity.name, name, strlen(name) + 1);
+        rc = storage_name_flush(directory->disk, directory->path);
+        if (rc == 0) rc = identity_store(directory, &identity);
+    } else {
+        if (rc == 0) rc = identity_check_name(directory, &identity, name, why, why_capacity);
+        if (rc != 0) return rc;
+        directory->state = identity.state;
+        /* Repair a corrupt copy while the other copy is good. */
+        if (!alike) rc = identity_replace(directory, &identity);
+    }
     if (rc != 0)
         return text_fail(rc, why, why_capacity, "data directory %s: cannot store its identity: %s; %s", directory->path,
                          lockstep_error_text(rc), ADVICE_DISK);
@@ -345,11 +332,28 @@ int identity_open(const struct disk *disk, const char *path, const char *name, u
     if (rc != 0) return rc;
     rc = directory_take(directory, why, why_capacity);
     if (rc == 0) rc = identity_of(directory, name, random_id, ret_identity, why, why_capacity);
-    if (rc != 0) goto fail;
-    *ret = directory;
-    return 0;
-fail:
-    identity_close(directory);
+    if (rc == 0)
+        *ret = directory;
+    else
+        identity_close(directory);
+    return rc;
+}
+
+/* Flush the directory's name, and check that the directory has no file of a node. */
+static int directory_check_unused(const struct identity_directory *directory, char *why, size_t why_capacity)
+{
+    const char *other = "identity";
+    int rc = storage_name_flush(directory->disk, directory->path);
+    if (rc == 0) rc = storage_file_absent(directory->disk, directory->path, other);
+    if (rc != 0 && rc != LOCKSTEP_EEXIST)
+        return text_fail(rc, why, why_capacity, "data directory %s: cannot be looked at: %s; check its permissions",
+                         directory->path, lockstep_error_text(rc));
+    if (rc == 0) rc = others_absent(directory, &other, why, why_capacity);
+    if (rc == LOCKSTEP_EEXIST)
+        snprintf(why, why_capacity,
+                 "data directory %s: holds a node's files already ('%s'); nothing was changed: name an empty or a new "
+                 "directory",
+                 directory->path, other);
     return rc;
 }
 
@@ -357,31 +361,14 @@ int identity_claim(const struct disk *disk, const char *path, struct identity_di
                    size_t why_capacity)
 {
     struct identity_directory *directory;
-    const char *other = "identity";
-    char file[STORAGE_PATH_BYTES_MAX];
-    bool there = false;
     int rc = directory_make(disk, path, &directory, why, why_capacity);
     if (rc != 0) return rc;
     rc = directory_take(directory, why, why_capacity);
-    if (rc != 0) goto fail;
-    rc = storage_name_flush(directory->disk, directory->path);
-    if (rc == 0) rc = storage_path(file, path, other);
-    if (rc == 0) rc = disk->exists(disk->context, file, &there);
-    if (rc != 0)
-        snprintf(why, why_capacity, "data directory %s: cannot be looked at: %s; check its permissions", path,
-                 lockstep_error_text(rc));
+    if (rc == 0) rc = directory_check_unused(directory, why, why_capacity);
+    if (rc == 0)
+        *ret = directory;
     else
-        rc = there ? LOCKSTEP_EEXIST : others_absent(directory, &other, why, why_capacity);
-    if (rc == LOCKSTEP_EEXIST)
-        snprintf(why, why_capacity,
-                 "data directory %s: holds a node's files already ('%s'); nothing was changed: name an empty or a new "
-                 "directory",
-                 path, other);
-    if (rc != 0) goto fail;
-    *ret = directory;
-    return 0;
-fail:
-    identity_close(directory);
+        identity_close(directory);
     return rc;
 }
 

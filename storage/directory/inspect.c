@@ -30,7 +30,8 @@ struct inspection {
     struct recovery recovery;
     struct entry_base stored; /* after the last entry in data.mdb; only index and crc if that entry is corrupt */
     struct inspect_view view;
-    char snapshot_name[SNAPSHOT_NAME_BYTES];
+    char snapshot_name[SNAPSHOT_NAME_BYTES]; /* this field and the next: of the last inspect_snapshot_read() */
+    struct snapshot_file_header snapshot_header;
     struct inspect_issue issues[ISSUES_MAX];
     size_t issue_count;
     uint8_t entry[ENTRY_BYTES_MAX]; /* an entry from the journal, or a chunk of a snapshot */
@@ -435,20 +436,21 @@ static int verify_log(struct inspection *i)
     return 0;
 }
 
-/* Read the file of the newest snapshot. If `chunk` is NULL, the file is only checked. */
-static int inspect_snapshot_file(struct inspection *i, int (*chunk)(void *context, const uint8_t *bytes, size_t count),
-                                 void *context, struct snapshot_file_header *ret_file_header, uint64_t *ret_offset)
+int inspect_snapshot_read(struct inspection *i, int (*chunk)(void *context, const uint8_t *bytes, size_t count),
+                          void *context, uint64_t *ret_offset)
 {
     const struct storage_snapshot *is = &i->view.table.snapshot;
     struct snapshot_file *file = NULL;
+    struct snapshot_file_header *header = &i->snapshot_header;
     uint32_t checksum = 0;
+    *header = (struct snapshot_file_header){0};
     *ret_offset = 0;
     snapshot_file_name(i->snapshot_name, is->base.index);
-    int rc = snapshot_file_open(i->options.disk, i->options.directory, i->snapshot_name, false, &file, ret_file_header);
-    if (rc == 0 && !snapshot_same(&ret_file_header->is, is)) rc = LOCKSTEP_ECORRUPT;
+    int rc = snapshot_file_open(i->options.disk, i->options.directory, i->snapshot_name, false, &file, header);
+    if (rc == 0 && !snapshot_same(&header->is, is)) rc = LOCKSTEP_ECORRUPT;
     while (rc == 0 && *ret_offset < is->bytes) {
         size_t count = 0;
-        rc = snapshot_file_read(file, ret_file_header, *ret_offset, i->entry, &count);
+        rc = snapshot_file_read(file, header, *ret_offset, i->entry, &count);
         if (rc == 0 && chunk != NULL) rc = chunk(context, i->entry, count);
         if (rc != 0) break;
         checksum = crc32c_extend(checksum, i->entry, count);
@@ -463,13 +465,12 @@ static int inspect_snapshot_file(struct inspection *i, int (*chunk)(void *contex
 static void inspect_verify_snapshot(struct inspection *i)
 {
     const struct storage_snapshot is = i->view.table.snapshot;
-    struct snapshot_file_header file_header = {0};
     uint64_t offset;
     if (is.base.index == 0) return;
-    int rc = inspect_snapshot_file(i, NULL, NULL, &file_header, &offset);
+    int rc = inspect_snapshot_read(i, NULL, NULL, &offset);
     if (rc == 0) return;
     if (rc == LOCKSTEP_EVERSION) {
-        found_format(i, i->snapshot_name, 0, 0, "is", file_header.version, SNAPSHOT_FILE_VERSION);
+        found_format(i, i->snapshot_name, 0, 0, "is", i->snapshot_header.version, SNAPSHOT_FILE_VERSION);
         return;
     }
     if (rc == LOCKSTEP_ENOTFOUND) {
@@ -477,10 +478,8 @@ static void inspect_verify_snapshot(struct inspection *i)
               "is missing, and data.mdb names it; %s", ADVICE_LOST);
         return;
     }
-    uint64_t at = 0; /* of the corrupt chunk in the file */
-    if (file_header.chunk_bytes != 0)
-        at = SNAPSHOT_FILE_HEADER_BYTES +
-             offset / file_header.chunk_bytes * (SNAPSHOT_CHUNK_HEADER_BYTES + file_header.chunk_bytes);
+    const uint32_t chunk_bytes = i->snapshot_header.chunk_bytes;
+    uint64_t at = chunk_bytes != 0 ? snapshot_chunk_place(chunk_bytes, offset / chunk_bytes) : 0;
     found(i, rc, i->snapshot_name, at, is.base.index,
           "the state after entry %" PRIu64 " is corrupt at its byte %" PRIu64 "; %s", is.base.index, offset,
           ADVICE_REPAIR);
@@ -526,29 +525,16 @@ int inspect_verify(struct inspection *i)
 
 /* --- snapshots ---------------------------------------------------------------------------------------------------- */
 
-void inspect_snapshot(struct inspection *i, enum storage_which which, struct storage_snapshot *ret,
-                      uint64_t *ret_held_bytes)
+void inspect_incoming(struct inspection *i, struct storage_snapshot *ret, uint64_t *ret_held_bytes)
 {
     struct snapshot_file *file = NULL;
     struct snapshot_file_header file_header;
     uint32_t checksum;
     *ret = (struct storage_snapshot){0};
     *ret_held_bytes = 0;
-    if (which == STORAGE_SNAPSHOT_NEWEST) {
-        if (i->view.has_table) *ret = i->view.table.snapshot;
-        *ret_held_bytes = ret->bytes;
-        return;
-    }
     int rc =
         snapshot_file_open(i->options.disk, i->options.directory, SNAPSHOT_NAME_INCOMING, false, &file, &file_header);
     if (rc == 0) rc = snapshot_file_scan(file, &file_header, i->entry, ret_held_bytes, &checksum);
     if (rc == 0) *ret = file_header.is;
     snapshot_file_close(file);
-}
-
-int inspect_snapshot_read(struct inspection *i, int (*chunk)(void *context, const uint8_t *bytes, size_t count),
-                          void *context, uint64_t *ret_offset)
-{
-    struct snapshot_file_header file_header;
-    return inspect_snapshot_file(i, chunk, context, &file_header, ret_offset);
 }

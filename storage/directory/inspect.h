@@ -88,12 +88,11 @@ int inspect_entry(struct inspection *inspection, raft_index index, const uint8_t
  * record's. */
 void inspect_configuration(struct inspection *inspection, raft_index at, struct storage_configuration *ret);
 
-/* The directory's snapshots; index 0 = none. INCOMING: the part that was received from a leader. */
-void inspect_snapshot(struct inspection *inspection, enum storage_which which, struct storage_snapshot *ret,
-                      uint64_t *ret_held_bytes);
+/* The snapshot that is arriving from a leader, and how much of it is here; index 0 = none. */
+void inspect_incoming(struct inspection *inspection, struct storage_snapshot *ret, uint64_t *ret_held_bytes);
 /* Read the newest snapshot and call `chunk` for each chunk, in order. Each chunk is checked before the call; the
  * checksum of the whole snapshot is checked at the end.
- * chunk  an error from this function ends the reading and is returned
+ * chunk  an error from this function ends the reading and is returned. NULL: the file is only checked
  * ENOTFOUND: no snapshot, or its file is gone; ECORRUPT: *ret_offset is the corrupt chunk's place; EIO. */
 int inspect_snapshot_read(struct inspection *inspection,
                           int (*chunk)(void *context, const uint8_t *bytes, size_t count), void *context,

@@ -18,6 +18,15 @@ int storage_path(char to[STORAGE_PATH_BYTES_MAX], const char *directory, const c
     return LOCKSTEP_EINVAL;
 }
 
+int storage_file_absent(const struct disk *disk, const char *directory, const char *name)
+{
+    char path[STORAGE_PATH_BYTES_MAX];
+    bool there = false;
+    int rc = storage_path(path, directory, name);
+    if (rc == 0) rc = disk->exists(disk->context, path, &there);
+    return rc == 0 && there ? LOCKSTEP_EEXIST : rc;
+}
+
 uint32_t storage_record_crc(const void *record, size_t bytes)
 {
     return crc32c((const uint8_t *)record + 8, bytes - 8);
@@ -66,16 +75,11 @@ int record_file_read(const struct disk *disk, const char *directory, const char 
     if (rc != 0) return rc;
     uint64_t size = 0;
     rc = disk->flush(file, true);
-    if (rc != 0) goto out;
     /* Flush the name, too: the process that renamed the file may have died before it flushed the directory. */
-    rc = disk->flush_directory(disk->context, directory);
-    if (rc != 0) goto out;
-    rc = disk->drop_cache(file);
-    if (rc != 0) goto out;
-    rc = disk->size(file, &size);
-    if (rc != 0) goto out;
-    rc = copies_read(disk, file, size, parse, context, ret_alike);
-out:
+    if (rc == 0) rc = disk->flush_directory(disk->context, directory);
+    if (rc == 0) rc = disk->drop_cache(file);
+    if (rc == 0) rc = disk->size(file, &size);
+    if (rc == 0) rc = copies_read(disk, file, size, parse, context, ret_alike);
     disk->close(file);
     return rc;
 }
@@ -115,13 +119,9 @@ int record_file_replace(const struct disk *disk, const char *directory, const ch
                                              RECORD_FILE_PAGE_BYTES};
     const struct iovec parts[] = {record, padding, record, padding};
     rc = disk->pwritev(file, parts, 2 * copies, 0);
-    if (rc != 0) goto out;
-    rc = disk->flush(file, true);
-    if (rc != 0) goto out;
-    rc = disk->rename(disk->context, path_new, path);
-    if (rc != 0) goto out;
-    rc = disk->flush_directory(disk->context, directory);
-out:
+    if (rc == 0) rc = disk->flush(file, true);
+    if (rc == 0) rc = disk->rename(disk->context, path_new, path);
+    if (rc == 0) rc = disk->flush_directory(disk->context, directory);
     disk->close(file);
     return rc;
 }

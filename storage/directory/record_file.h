@@ -20,6 +20,8 @@ enum {
 
 /* Write directory/name. EINVAL: longer than STORAGE_PATH_BYTES_MAX; `to` is "" then. */
 int storage_path(char to[STORAGE_PATH_BYTES_MAX], const char *directory, const char *name);
+/* Check that there is no file directory/name. EEXIST: the file is there. EIO, EINVAL. */
+int storage_file_absent(const struct disk *disk, const char *directory, const char *name);
 
 /* The checksum of a stored record: it covers all bytes after the first two words, the magic and the checksum itself. */
 uint32_t storage_record_crc(const void *record, size_t bytes);

@@ -20,14 +20,11 @@ struct storage_content {
 
 int storage_content_open(struct storage_reader *reader, enum storage_which which, struct storage_content **ret)
 {
-    struct storage_content *content = malloc(sizeof *content);
+    struct storage_content *content = calloc(1, sizeof *content);
     if (content == NULL) return LOCKSTEP_ENOMEM;
     content->reader = reader;
     content->which = which;
-    content->is = (struct storage_snapshot){0};
-    content->next = 0;
-    content->in = (struct compress_in){.bytes = content->chunk};
-    content->ended = false;
+    content->in.bytes = content->chunk;
     int rc = expand_open(&content->stream);
     if (rc != 0) {
         free(content);

@@ -77,7 +77,7 @@ static uint32_t chunk_crc(const struct chunk_header *header, const void *bytes)
     return crc32c_extend(crc, bytes, header->count);
 }
 
-static uint64_t chunk_place(uint32_t chunk_bytes, uint64_t number)
+uint64_t snapshot_chunk_place(uint32_t chunk_bytes, uint64_t number)
 {
     return SNAPSHOT_FILE_HEADER_BYTES + number * (SNAPSHOT_CHUNK_HEADER_BYTES + (uint64_t)chunk_bytes);
 }
@@ -185,7 +185,7 @@ int snapshot_file_write(struct snapshot_file *file, uint32_t chunk_bytes, uint32
     header.crc = chunk_crc(&header, bytes);
     const struct iovec parts[] = {{.iov_base = &header, .iov_len = sizeof header},
                                   {.iov_base = (void *)(uintptr_t)bytes, .iov_len = count}};
-    return file->disk->pwritev(file->file, parts, 2, chunk_place(chunk_bytes, number));
+    return file->disk->pwritev(file->file, parts, 2, snapshot_chunk_place(chunk_bytes, number));
 }
 
 int snapshot_file_flush(struct snapshot_file *file)
@@ -219,7 +219,7 @@ int snapshot_file_read(struct snapshot_file *file, const struct snapshot_file_he
 {
     if (offset >= header->is.bytes || offset % header->chunk_bytes != 0) return LOCKSTEP_ENOTFOUND;
     uint64_t left = header->is.bytes - offset, number = offset / header->chunk_bytes;
-    uint64_t place = chunk_place(header->chunk_bytes, number);
+    uint64_t place = snapshot_chunk_place(header->chunk_bytes, number);
     size_t expected = left < header->chunk_bytes ? (size_t)left : header->chunk_bytes, count = 0;
     struct chunk_header chunk;
     int rc = file->disk->pread(file->file, &chunk, sizeof chunk, place, &count);

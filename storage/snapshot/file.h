@@ -58,6 +58,9 @@ struct snapshot_file_header {
     struct storage_snapshot is;
 };
 
+/* Where chunk `number` begins in its file. */
+uint64_t snapshot_chunk_place(uint32_t chunk_bytes, uint64_t number);
+
 /* Write the name snapshot-INDEX. */
 void snapshot_file_name(char to[SNAPSHOT_NAME_BYTES], raft_index index);
 /* Read the index from such a name. False: the name has another form. */

@@ -35,12 +35,6 @@ enum {
     COMPACT_ENTRIES_MAX = 1024, /* in a transaction */
 };
 
-int storage_snapshot_open(struct storage *s)
-{
-    s->install.bytes = malloc(SNAPSHOT_CHUNK_BYTES_MAX);
-    return s->install.bytes != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
 static void taking_free(struct storage *s)
 {
     snapshot_file_close(s->taking.file);
@@ -55,7 +49,6 @@ void storage_snapshot_close(struct storage *s)
 {
     snapshot_file_close(s->incoming.file);
     taking_free(s);
-    free(s->install.bytes);
 }
 
 /* Handle an error of a snapshot file: ENOSPC is temporary (J8), any different error is final (R8). Any thread. */

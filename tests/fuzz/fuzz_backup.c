@@ -20,9 +20,23 @@ struct memory {
     unsigned files;
 };
 
-static int read_memory(void *context, void *to, size_t bytes, uint64_t offset, size_t *ret_count)
+/* A disk whose only file is the struct memory in its context. */
+static int open_memory(void *context, const char *path, int flags, struct disk_file **ret)
 {
-    const struct memory *from = context;
+    (void)path;
+    (void)flags;
+    *ret = context;
+    return 0;
+}
+
+static void close_memory(struct disk_file *file)
+{
+    (void)file;
+}
+
+static int read_memory(struct disk_file *file, void *to, size_t bytes, uint64_t offset, size_t *ret_count)
+{
+    const struct memory *from = (const void *)file;
     *ret_count = 0;
     if (offset >= from->count) return 0;
     *ret_count = bytes < from->count - offset ? bytes : from->count - (size_t)offset;
@@ -58,12 +72,12 @@ static int take_file(void *context, const struct version_file *file)
 static int look(const uint8_t *bytes, size_t count)
 {
     struct memory memory = {.bytes = bytes, .count = count};
-    const struct backup_source source = {.context = &memory, .read = read_memory};
+    const struct disk disk = {.context = &memory, .open = open_memory, .close = close_memory, .pread = read_memory};
     const struct backup_sink sink = {.context = &memory, .head = take_head, .entry = take_entry, .file = take_file};
     struct backup_summary summary;
     uint64_t offset;
     char why[512] = "";
-    int rc = backup_read(&source, &sink, &summary, &offset, why, sizeof why);
+    int rc = backup_read_file(&disk, "memory", &sink, &summary, &offset, why, sizeof why);
     lk_assert(offset <= count);
     lk_assert(rc != 0 || (summary.bytes == count && memory.last == summary.head.last));
     lk_assert(rc != 0 || memory.files >= summary.versions.count);

@@ -546,7 +546,7 @@ void exerciser_end(struct exerciser *l)
 {
     struct storage_status status;
     storage_status_read(l->store->storage, &status);
-    l->counts.frames += status.frames; /* each frame takes at least a page */
+    l->counts.frames += status.flushes; /* each frame takes at least a page */
     l->counts.relocations += status.relocations;
     l->counts.refusals += !storage_persist_fits(l->store->storage, 16384);
 }

@@ -133,8 +133,8 @@ static void old_directory_at(const char *directory, bool snapshot, const struct 
         }
         check(builder, builder_entry(builder, entry, &header));
     }
-    check(builder, builder_finish(builder, &base));
-    ck_assert_uint_eq(base.index, ENTRIES);
+    check(builder, builder_finish(builder));
+    ck_assert_uint_eq(storage_stored(builder_storage(builder)), ENTRIES);
     builder_close(builder);
     struct identity identity = {.member_id = SELF, .name = "n1", .state = IDENTITY_COMPLETE, .bootstrap = bootstrap};
     ck_assert_int_eq(identity_store(own, &identity), 0);
@@ -427,9 +427,23 @@ struct memory {
     size_t count;
 };
 
-static int read_memory(void *context, void *to, size_t bytes, uint64_t offset, size_t *ret_count)
+/* A disk whose only file is the struct memory in its context. */
+static int open_memory(void *context, const char *name, int flags, struct disk_file **ret)
 {
-    const struct memory *from = context;
+    (void)name;
+    (void)flags;
+    *ret = context;
+    return 0;
+}
+
+static void close_memory(struct disk_file *file)
+{
+    (void)file;
+}
+
+static int read_memory(struct disk_file *file, void *to, size_t bytes, uint64_t offset, size_t *ret_count)
+{
+    const struct memory *from = (const void *)file;
     *ret_count = 0;
     if (offset >= from->count) return 0;
     *ret_count = bytes < from->count - offset ? bytes : from->count - (size_t)offset;
@@ -440,11 +454,11 @@ static int read_memory(void *context, void *to, size_t bytes, uint64_t offset, s
 static int read_bytes(const uint8_t *bytes, size_t count)
 {
     struct memory memory = {bytes, count};
-    const struct backup_source source = {.context = &memory, .read = read_memory};
+    const struct disk disk = {.context = &memory, .open = open_memory, .close = close_memory, .pread = read_memory};
     struct backup_summary summary;
     uint64_t offset;
     why[0] = 0;
-    int rc = backup_read(&source, NULL, &summary, &offset, why, sizeof why);
+    int rc = backup_read_file(&disk, "memory", NULL, &summary, &offset, why, sizeof why);
     ck_assert_uint_le(offset, count);
     return rc;
 }

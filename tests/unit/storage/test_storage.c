@@ -433,13 +433,13 @@ TEST(marker_follows_after_an_idle_moment) /* J2 */
     append_durable(1, 1, 64);
     store_run_journal(&store, 4999999);
     storage_status_read(store.storage, &after);
-    ck_assert_uint_eq(after.frames - before.frames, 1);
+    ck_assert_uint_eq(after.flushes - before.flushes, 1);
     store_run_journal(&store, 5000000);
     storage_status_read(store.storage, &after);
-    ck_assert_uint_eq(after.frames - before.frames, 2);
+    ck_assert_uint_eq(after.flushes - before.flushes, 2);
     store_run_journal(&store, 100000000);
     storage_status_read(store.storage, &after);
-    ck_assert_uint_eq(after.frames - before.frames, 2); /* a single marker, not one per ms */
+    ck_assert_uint_eq(after.flushes - before.flushes, 2); /* a single marker, not one per ms */
 }
 
 TEST(ring_made_smaller_than_the_live_tail_holds_it_all_the_same) /* J5 */
