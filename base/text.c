@@ -292,6 +292,17 @@ bool text_parse_time(const char *text, uint64_t *ret_ns)
     return true;
 }
 
+struct text_bytes text_write_time(uint64_t ns, int digits)
+{
+    struct text_bytes ret = {""};
+    struct tm utc;
+    (void)strftime(ret.text, sizeof ret.text, "%FT%T", gmtime_r(&(time_t){(time_t)(ns / 1000000000)}, &utc));
+    const size_t point = strlen(ret.text);
+    text_append(ret.text, sizeof ret.text, ".%09" PRIu64, ns % 1000000000);
+    strcpy(ret.text + point + 1 + digits, "Z");
+    return ret;
+}
+
 char *text_write_base64(char *to, const void *bytes, size_t count)
 {
     static const char digits[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";

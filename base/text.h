@@ -31,6 +31,8 @@ struct text_bytes text_write_duration(uint64_t ns);
 /* A time of RFC 3339 from 1970 to 2500, such as 2031-05-17T09:30:00Z or "2031-05-17 11:30:00.25+02:00". The zone is
  * required. ret_ns  since 1970 */
 bool text_parse_time(const char *text, uint64_t *ret_ns);
+/* The reverse, in UTC, rounded down to 1 to 9 digits after the point: "2031-05-17T09:30:00.250Z". */
+struct text_bytes text_write_time(uint64_t ns, int digits);
 
 /* Two hex digits for each byte, without a final 0. Returns the end of the text. */
 char *text_write_hex(char *to, const void *bytes, size_t count);

@@ -13,10 +13,11 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
-#include <time.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "base/queue.h"
+#include "base/text.h"
 #include "lockstep/errors.h"
 #include "base/park.h"
 
@@ -105,13 +106,8 @@ static void line_make(const struct diagnostics *log, struct line *line, enum nod
                       const char *text)
 {
     static const char *const levels[] = {"error", "warn", "info", "debug"};
-    struct timespec now;
-    struct tm utc;
-    clock_gettime(CLOCK_REALTIME, &now);
-    gmtime_r(&now.tv_sec, &utc);
-    size_t at = strftime(line->text, sizeof line->text, "%Y-%m-%dT%H:%M:%S", &utc);
-    at +=
-        (size_t)snprintf(line->text + at, sizeof line->text - at, ".%03ldZ %s ", now.tv_nsec / 1000000, levels[level]);
+    size_t at = (size_t)snprintf(line->text, sizeof line->text, "%s %s ",
+                                 text_write_time(clock_read_ns(CLOCK_REALTIME), 3).text, levels[level]);
     line->node_at = (uint16_t)at;
     line->level = level;
     line->is_of_machine = strcmp(module, NODE_MODULE_MACHINE) == 0 || strcmp(module, NODE_MODULE_DRY_RUN) == 0;

@@ -12,6 +12,7 @@
 #include <uv.h>
 
 #include "base/assert.h"
+#include "base/clock.h"
 #include "server/build.h"
 #include "base/park.h"
 #include "server/system.h"
@@ -35,14 +36,6 @@ struct host {
     _Atomic uint32_t descriptors;
     uint32_t looks_unlisted;
 };
-
-uint64_t host_clock_ns(clockid_t clock)
-{
-    struct timespec time;
-    int rc = clock_gettime(clock, &time);
-    lk_assert(rc == 0);
-    return (uint64_t)time.tv_sec * 1000000000 + (uint64_t)time.tv_nsec;
-}
 
 static void host_disk_look(struct host_disk *disk)
 {
@@ -103,7 +96,7 @@ int host_open(const struct node_options *options, struct host **ret)
     (void)snprintf(host->journal.path, sizeof host->journal.path, "%s", options->journal_directory);
     (void)snprintf(host->facts.version, sizeof host->facts.version, "%s", build_version);
     (void)snprintf(host->facts.commit, sizeof host->facts.commit, "%s", build_commit);
-    host->facts.started_ns = host_clock_ns(CLOCK_REALTIME);
+    host->facts.started_ns = clock_read_ns(CLOCK_REALTIME);
     host_read_backup_mark(&host->data, &host->facts);
     host->facts.memory_bytes_max = system_memory_bytes();
     host_look(host);
@@ -128,7 +121,7 @@ struct node_host host_read(struct host *host, uint64_t machine_spent_ns)
     struct node_host *facts = &host->facts;
     struct rlimit files;
     size_t resident_bytes;
-    host->facts.cpu_ns = host_clock_ns(CLOCK_PROCESS_CPUTIME_ID);
+    host->facts.cpu_ns = clock_read_ns(CLOCK_PROCESS_CPUTIME_ID);
     host->facts.machine_cpu_ns += machine_spent_ns;
     if (uv_resident_set_memory(&resident_bytes) == 0) facts->memory_bytes = resident_bytes;
     if (getrlimit(RLIMIT_NOFILE, &files) == 0) facts->descriptors_max = (uint32_t)files.rlim_cur;

@@ -4,8 +4,6 @@
 #ifndef LOCKSTEP_SERVER_HOST_H
 #define LOCKSTEP_SERVER_HOST_H
 
-#include <time.h>
-
 #include "server/node/common/telemetry.h"
 
 #define HOST_LOOK_NS UINT64_C(1000000000)
@@ -19,8 +17,5 @@ void host_close(struct host *host);
 /* The facts about build, process, disks and backup; the other fields are zero. Never waits for a disk.
  * machine_spent_ns  the processor time of the machine's processes since the previous call */
 struct node_host host_read(struct host *host, uint64_t machine_spent_ns);
-
-/* Read a clock that every host has. Thread: any. */
-uint64_t host_clock_ns(clockid_t clock);
 
 #endif

@@ -12,11 +12,10 @@
 #include <stdbool.h>
 #include <stdlib.h>
 #include <sys/random.h>
-#include <time.h>
 
 #include "base/assert.h"
+#include "base/clock.h"
 #include "lockstep/errors.h"
-#include "server/host.h"
 
 enum { SLEEP_MS_MAX = 3600 * 1000 };
 
@@ -54,13 +53,13 @@ static uint64_t env_now_ns(void *context)
 {
     (void)context;
     /* This clock also counts while the host is suspended, so that no lease outlives a suspend. */
-    return host_clock_ns(CLOCK_BOOTTIME);
+    return clock_read_ns(CLOCK_BOOTTIME);
 }
 
 static uint64_t env_wall_ns(void *context)
 {
     (void)context;
-    return host_clock_ns(CLOCK_REALTIME);
+    return clock_read_ns(CLOCK_REALTIME);
 }
 
 static uint64_t env_random(void *context)

@@ -9,15 +9,14 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/signalfd.h>
-#include <time.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "base/text.h"
 #include "cli/common/cli.h"
 #include "cli/common/explain.h"
 #include "cli/common/output.h"
 #include "clients/c/call.h"
-#include "server/host.h"
 
 /* --- errors --- */
 
@@ -290,12 +289,12 @@ int cli_signals_open(void)
 
 uint64_t cli_now_ns(void)
 {
-    return host_clock_ns(CLOCK_MONOTONIC);
+    return clock_read_ns(CLOCK_MONOTONIC);
 }
 
 uint64_t cli_wall_ns(void)
 {
-    return host_clock_ns(CLOCK_REALTIME);
+    return clock_read_ns(CLOCK_REALTIME);
 }
 
 void cli_wait(const struct cli *cli, struct lockstep_client *client)

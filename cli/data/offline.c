@@ -10,7 +10,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
 #include <unistd.h>
 
 #include "base/text.h"
@@ -194,14 +193,9 @@ const char *offline_level_name(uint32_t level)
 
 const char *offline_time(uint64_t time_ns)
 {
-    static char buffers[4][40];
+    static struct text_bytes texts[4];
     static unsigned next;
-    char *to = buffers[next++ % 4];
-    time_t seconds = (time_t)(time_ns / 1000000000u);
-    struct tm parts;
-    char date[32];
-    if (time_ns == 0 || gmtime_r(&seconds, &parts) == NULL) return "-";
-    strftime(date, sizeof date, "%Y-%m-%dT%H:%M:%S", &parts);
-    snprintf(to, sizeof buffers[0], "%s.%03uZ", date, (unsigned)(time_ns / 1000000 % 1000));
-    return to;
+    struct text_bytes *to = &texts[next++ % 4];
+    *to = text_write_time(time_ns, 3);
+    return time_ns != 0 ? to->text : "-";
 }

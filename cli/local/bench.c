@@ -12,6 +12,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "base/histogram.h"
 #include "base/random.h"
 #include "cli/local/generator.h"
@@ -19,7 +20,6 @@
 #include "cli/local/local_cluster.h"
 #include "cli/common/entity_text.h"
 #include "server/folders.h"
-#include "server/host.h"
 #include "storage/disk.h"
 
 enum {
@@ -265,10 +265,10 @@ static int bench_measure(struct report *r, struct local_cluster *cluster, char *
     if (error != 0) return error;
     (void)bench_run_phase(r, generator, &error);
     uint64_t servers_ns = cluster != NULL ? cluster_use_read(cluster).cpu_ns : 0;
-    uint64_t client_ns = host_clock_ns(CLOCK_PROCESS_CPUTIME_ID);
+    uint64_t client_ns = clock_read_ns(CLOCK_PROCESS_CPUTIME_ID);
     r->phase = BENCH_MEASURING;
     r->result.window_ns = bench_run_phase(r, generator, &error);
-    r->client_cpu_ns = host_clock_ns(CLOCK_PROCESS_CPUTIME_ID) - client_ns;
+    r->client_cpu_ns = clock_read_ns(CLOCK_PROCESS_CPUTIME_ID) - client_ns;
     if (cluster != NULL) {
         const struct cluster_use use = cluster_use_read(cluster);
         r->server_cpu_ns = use.cpu_ns - servers_ns;

@@ -11,7 +11,6 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
-#include <time.h>
 
 #include "base/text.h"
 #include "cli/shards/group.h"
@@ -206,20 +205,6 @@ static int rejoin_raise(struct group *group, uint32_t own, const struct counts *
 
 /* --- comparing --- */
 
-struct rejoin_time {
-    char text[32];
-};
-
-static struct rejoin_time rejoin_show_time(uint64_t time_ns)
-{
-    struct rejoin_time ret = {""};
-    struct tm parts;
-    if (gmtime_r(&(time_t){(time_t)(time_ns / 1000000000)}, &parts) != NULL)
-        strftime(ret.text, sizeof ret.text, "%FT%T", &parts);
-    text_append(ret.text, sizeof ret.text, ".%03uZ", (unsigned)(time_ns / 1000000 % 1000));
-    return ret;
-}
-
 /* Positions count only within one incarnation of a cluster. */
 static bool rejoin_is_later(const struct pb_origin *seen, const struct pb_origin *end)
 {
@@ -244,9 +229,9 @@ static int rejoin_describe_histories(struct group *group, struct buffer *to)
         }
     for (uint32_t number = 1; number <= group->map.last; number++)
         if (seen_ns[number] != 0)
-            buffer_print(to,
-                         "shard %" PRIu32 " has lost its work from %s to at least %s, which other shards have seen\n",
-                         number, rejoin_show_time(ends[number].time_ns).text, rejoin_show_time(seen_ns[number]).text);
+            buffer_print(
+                to, "shard %" PRIu32 " has lost its work from %s to at least %s, which other shards have seen\n",
+                number, text_write_time(ends[number].time_ns, 3).text, text_write_time(seen_ns[number], 3).text);
     return 0;
 }
 

@@ -3,7 +3,6 @@
 #include "server/api/http/resource.h"
 
 #include <inttypes.h>
-#include <time.h>
 
 #include "base/text.h"
 #include "lockstep/errors.h"
@@ -227,18 +226,12 @@ static void resource_write_word(struct json *json, const char *key, struct word 
     json_bytes(json, key, (const uint8_t *)word.text, word.bytes);
 }
 
-/* RFC 3339, with all digits. */
 static void resource_write_timer(struct json *json, uint64_t due_ns)
 {
-    char text[48];
-    struct tm utc;
-    if (due_ns == 0 || gmtime_r(&(time_t){(time_t)(due_ns / 1000000000)}, &utc) == NULL) {
+    if (due_ns == 0)
         json_null(json, "timer");
-        return;
-    }
-    (void)strftime(text, sizeof text, "%Y-%m-%dT%H:%M:%S", &utc);
-    text_append(text, sizeof text, ".%09" PRIu64 "Z", due_ns % 1000000000);
-    json_text(json, "timer", text);
+    else
+        json_text(json, "timer", text_write_time(due_ns, 9).text);
 }
 
 static void resource_write_address(struct json *json, struct word address)

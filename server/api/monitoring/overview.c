@@ -6,8 +6,8 @@
 #include <stdio.h>
 #include <string.h>
 #include <sys/param.h>
-#include <time.h>
 
+#include "base/clock.h"
 #include "proto/api/shard_map.h"
 #include "base/text.h"
 #include "proto/json.h"
@@ -429,15 +429,13 @@ static void view_application(struct view *view)
 
 static void view_fill(struct api *api, const Lockstep__V1__OverviewRequest *request, struct view *ret)
 {
-    struct timespec now;
-    clock_gettime(CLOCK_REALTIME, &now);
     node_status_read(api->node, &api->status);
     memset(ret, 0, offsetof(struct view, application));
     ret->api = api;
     ret->overview = node_overview(api->node);
     lockstep__v1__overview_response__init(&ret->response);
     ret->response.format = VIEW_FORMAT;
-    ret->response.time_ms = (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / API_MS;
+    ret->response.time_ms = clock_read_ns(CLOCK_REALTIME) / API_MS;
     ret->response.node = view_name(ret, ret->overview->self);
     view_health(ret);
     view_cluster(ret);

@@ -10,9 +10,9 @@
 #include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
-#include <time.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "base/text.h"
 #include "proto/json.h"
 #include "server/api/port/port.h"
@@ -148,15 +148,9 @@ static struct json audit_json(struct audit *audit)
 /* Begin a line with the present time. */
 static struct json audit_line_begin(struct audit *audit)
 {
-    char text[40];
-    struct timespec now;
-    struct tm utc;
-    clock_gettime(CLOCK_REALTIME, &now);
-    strftime(text, sizeof text, "%Y-%m-%dT%H:%M:%S", gmtime_r(&now.tv_sec, &utc));
-    text_append(text, sizeof text, ".%03ldZ", now.tv_nsec / API_MS);
     struct json line = audit_json(audit);
     json_object(&line, NULL);
-    json_text(&line, "time", text);
+    json_text(&line, "time", text_write_time(clock_read_ns(CLOCK_REALTIME), 3).text);
     return line;
 }
 

@@ -116,6 +116,9 @@ TEST(a_time_needs_its_zone)
     uint64_t ns;
     ck_assert(text_parse_time("2001-09-09T01:46:40Z", &ns));
     ck_assert_uint_eq(ns, UINT64_C(1000000000000000000));
+    const struct text_bytes brief = text_write_time(ns + 999999, 3), whole = text_write_time(ns + 1, 9);
+    ck_assert_str_eq(brief.text, "2001-09-09T01:46:40.000Z");
+    ck_assert_str_eq(whole.text, "2001-09-09T01:46:40.000000001Z");
     ck_assert(text_parse_time("2001-09-08 23:16:40.2500000019-02:30", &ns));
     ck_assert_uint_eq(ns, UINT64_C(1000000000250000001));
     for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) ck_assert_msg(!text_parse_time(bad[i], &ns), "%s", bad[i]);
