@@ -272,7 +272,7 @@ class OfShards(PageCase):
         self.open(one)
         view = self.see(lambda view: "1,023" in view.text and view.application.get("runner", [0])[0] == "2" and "unknown" not in view.text, "shards")
         self.assertEqual((self.browser.do("texts", "h1"), view.links), (["s1, shard 1"], [page_of(two)]))
-        self.assertEqual(self.browser.do("texts", "#shards tbody tr"), 
+        self.assertEqual(self.browser.do("texts", "#shards tbody tr"),
                          ["Shard 1 1,023 1 Working normally this shard", f"Shard 2 1 1 Working normally {two.client_endpoint}"])
 
         self.browser.do("open", page_of(one) + "#type=runner&key=2")
