@@ -279,13 +279,15 @@ class OfShards(PageCase):
         self.see(lambda view: "runner/2 Phase" in view.entity and "batons 1" in view.entity)  # SV18
         two.terminate()
         view = self.see(lambda view: view.level == "bad" and "Application, in 1 of 2 shards" in view.text, "shard-down")
-        self.assertEqual((view.headline, view.problems[-1][:25]), ("Another shard has a problem", "Shard 2: No figures come."))
+        self.assertEqual((view.headline, view.problems[-1][:32]), ("Another shard has a problem", "Shard 2: Its figures are missing"))
         shards.hold(1)
         self.see(lambda view: "Shard 1 is rejoining" in view.text and "lockstep shard rejoin" in view.problems[0], "shard-rejoining")
 
     def test_with_tls_the_monitor_port_shows_all_shards_and_links_to_monitor_ports(self):
         shards, one, two = two_shards(self, SecureShards)
         self.browser.do("open", f"http://{one.monitor}/")
+        self.see(lambda view: "relay.pem cannot be read" in view.text)
+        shards[1].authority.client("relay")
         self.assertEqual(self.see(lambda view: view.links and "unknown" not in view.text).links, [f"http://{two.monitor}/"])
 
 
