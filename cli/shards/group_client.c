@@ -209,9 +209,10 @@ static int group_client_read_overview(const struct cli *cli, struct lockstep_cli
         snprintf(shard->endpoints, sizeof shard->endpoints, "%s", own->map[i]->endpoints);
     }
     admin_free(overview);
-    if (is_whole || (cli->shard != 0 && cli->shard == map->self)) return EXIT_OK;
+    if (is_whole || cli->shard == map->self) return EXIT_OK;
     return cli_fail(cli, EXIT_NOT_READY, cli->command->name,
-                    "ask another shard, or give --shard with the number of the shard of --to",
+                    map->self != 0 ? "ask another shard, or give --shard with the number of the shard of --to"
+                                   : "ask another shard, or omit --shard",
                     "this shard cannot tell the other shards now");
 }
 
@@ -230,7 +231,7 @@ int group_client_find_shards(const struct cli *cli, struct lockstep_client *link
     else if ((status.shards != 0 || status.applied_index == 0 || status.applied_index < status.commit_index) &&
              (client_request_wait(link, &request, &result) != 0 || result.code != 0 ||
               !pb_read(result_reply(&result), &message) || !shard_map_read(&map, &message)))
-        code = status.shards != 0 ? group_client_read_overview(cli, link, &map) : EXIT_OK;
+        code = status.shards != 0 || result.error != 0 ? group_client_read_overview(cli, link, &map) : EXIT_OK;
     if (map.mode == SHARD_MODE_FENCED) map.last = 0;
     *ret = &map;
     return code;

@@ -43,7 +43,7 @@ int group_client_status(struct group_client *client, const char *endpoints, stru
 /* Check the empty cluster at `endpoints`, and make it a shard of the group that was read at `known`. */
 int group_client_add(struct group_client *client, const char *known, const char *endpoints, uint32_t *ret_number);
 /* Read the shards that the cluster of `link` knows, also if its machine is halted. Their cluster ids are 0 then.
- * ret  static. `last` is 0 if the cluster is no shard, or is fenced and so may be a copy */
+ * ret  static. `last` is 0 if the cluster is no shard, does not know that yet, or is fenced and so may be a copy */
 int group_client_find_shards(const struct cli *cli, struct lockstep_client *link, const struct shard_map **ret);
 /* Set cli->to to the endpoints of cli->shard. */
 int group_client_select_shard(struct cli *cli);

@@ -13,7 +13,7 @@ enum {
 };
 
 /* The node's own paths for HTTP/1.1, separated by spaces. */
-#define SERVICE_RESERVED_HTTP_PATHS "/ /status.json /metrics /livez /readyz /v1/propose /v1/query"
+#define SERVICE_RESERVED_HTTP_PATHS "/ /status.json /shards.json /metrics /livez /readyz /v1/propose /v1/query"
 
 struct service_method {
     size_t path_bytes;

@@ -10,7 +10,7 @@
 #include "server/api/monitoring/monitoring.h"
 #include "statemachine/runtime.h"
 
-enum { ANSWER_FRESH_MS = 900, ANSWER_OUTDATED_MS = 15000, ANSWER_BYTES_MAX = 256 << 10 };
+enum { ANSWER_FRESH_MS = 900, ANSWER_BYTES_MAX = 256 << 10 };
 
 /* There is one for each of the first APPLICATION_SHARDS_MAX shards. */
 struct shard_answer {
@@ -42,9 +42,8 @@ static void shard_answer_take(void *context, const struct lockstep_result *resul
 static void shard_answer_refresh(struct shard_answer *answer, struct lockstep_client *shard, uint32_t number,
                                  uint64_t now_ns)
 {
-    const uint64_t age_ms = (now_ns - answer->asked_ns) / API_MS;
-    if (answer->is_asked || (answer->number == number && age_ms < ANSWER_FRESH_MS)) return;
-    if (answer->number != number || age_ms > ANSWER_OUTDATED_MS) buffer_clear(&answer->json);
+    if (answer->is_asked || now_ns < answer->asked_ns + (uint64_t)ANSWER_FRESH_MS * API_MS) return;
+    if (answer->number != number) buffer_clear(&answer->json);
     answer->number = number;
     answer->asked_ns = now_ns;
     answer->is_asked = client_call(shard, RPC_OVERVIEW, (const uint8_t *)"", 0, shard_answer_take, answer) == 0;
@@ -64,13 +63,12 @@ int http_shards_json(struct api *api, const struct http1_request *request, struc
     }
     const bool has_map = client_refresh_map(root) != NULL;
     json_array(&json, NULL);
-    for (uint32_t nth = 0, number;
-         has_map && nth < APPLICATION_SHARDS_MAX && (shard = lockstep_client_shard(root, nth, &number)) != NULL;
-         nth++) {
+    for (uint32_t nth = 0, number; nth < APPLICATION_SHARDS_MAX; nth++) {
         struct shard_answer *answer = &api->shard_answers[nth];
-        const char *text = (const char *)buffer_bytes(&answer->json);
-        shard_answer_refresh(answer, shard, number, api_now_ns(api));
+        if (has_map && (shard = lockstep_client_shard(root, nth, &number)) == NULL) break;
+        if (has_map) shard_answer_refresh(answer, shard, number, api_now_ns(api));
         if (buffer_count(&answer->json) == 0 || answer->json.incomplete) continue;
+        const char *text = (const char *)buffer_bytes(&answer->json);
         json_object(&json, NULL);
         json_number(&json, "number", answer->number);
         json_verbatim(&json, text[0] == '{' ? "overview" : "error", text, buffer_count(&answer->json));

@@ -281,6 +281,7 @@ struct node_machine {
     struct child *child;            /* answers clients; NULL = none. It may be starting, or have just ended. */
     struct child *successor;
     enum node_machine_kind kind;
+    bool is_shard;                  /* as any machine of this process has said */
     struct service_table *service;  /* of the machine that has started last; NULL = it has none */
     const log_position *unanswered; /* see node_machine_answer_from() */
     struct log_point reached;       /* the furthest that any machine of this process has applied */

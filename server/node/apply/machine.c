@@ -33,6 +33,7 @@ static void machine_note_progress(struct node_machine *m, const struct runner_st
 {
     if (m->reached.index < status->applied_index) m->reached.index = status->applied_index;
     if (m->reached.position < status->applied_position) m->reached.position = status->applied_position;
+    m->is_shard |= status->shards != 0;
 }
 
 void node_machine_end(struct apply *apply)

@@ -185,6 +185,12 @@ static bool upgrade_may_pass_halt(struct requests *requests)
     return false;
 }
 
+/* The caller may have asked a fenced shard, or a node whose machine is halted or had not started yet. */
+static bool upgrade_leaves_shards_out(const struct requests *requests)
+{
+    return requests->machine->is_shard && !requests->upgrade->request.is_of_shard;
+}
+
 static void upgrade_append_change(struct requests *requests)
 {
     struct node_upgrade *u = requests->upgrade;
@@ -192,8 +198,8 @@ static void upgrade_append_change(struct requests *requests)
     log_position from = at.position != 0 ? at.position : node_record(&requests->apply)->active_from;
     snprintf(u->result.text, sizeof u->result.text, "waiting for the other members");
     if (!node_reports_majority(&requests->apply, report_passed_dry_run, requests)) return; /* U2 */
-    /* The caller may have asked a fenced shard, or a node whose machine had not started yet. */
-    if (node_machine_status(&requests->apply)->shards != 0 && !u->request.is_of_shard) {
+    /* A halted shard cannot name the other shards until it is repaired. */
+    if (at.index == 0 && upgrade_leaves_shards_out(requests)) {
         upgrade_end(requests, LOCKSTEP_EINVAL,
                     "this cluster is a shard, but has not named the other shards, so nothing has changed; repeat the "
                     "command when it serves, or give --shard N to upgrade it alone");
@@ -227,9 +233,12 @@ static void upgrade_switch(struct requests *requests)
     if (requests->effects.commit < u->index) return;
     if (version_same(&record->active.id, &u->request.id)) {
         if (node_machine_status(&requests->apply)->applied_index >= record->active_index)
-            upgrade_end(requests, 0, "%s %s (%.12s) %sactive from position %" PRIu64 " on",
+            upgrade_end(requests, 0, "%s %s (%.12s) %sactive from position %" PRIu64 " on%s",
                         requests->options.plugin->name, record->active.text, version_hex(&record->active.id).text,
-                        u->tried[0] != 0 ? u->tried : "is already ", record->active_from);
+                        u->tried[0] != 0 ? u->tried : "is already ", record->active_from,
+                        upgrade_leaves_shards_out(requests)
+                            ? ", in this shard only; repeat the command for the other shards"
+                            : "");
         else if (raft_is_leader(requests->raft) && upgrade_is_blocked(requests))
             upgrade_wait(requests); /* a second machine change lets the version begin at that command */
         else if (halt->at.index != 0 && !raft_is_leader(requests->raft))
