@@ -454,7 +454,9 @@ int backup_create_of_shards(const struct cli *cli, const char *directory)
     static char unfinished[STORAGE_PATH_BYTES_MAX];
     if (access(directory, F_OK) == 0)
         return cli_fail(cli, EXIT_REFUSED, cli->command->name, "name a new folder", "%s: already exists", directory);
-    text_append(unfinished, sizeof unfinished, "%s.new", directory);
+    size_t name_bytes = strlen(directory);
+    while (name_bytes > 1 && directory[name_bytes - 1] == '/') name_bytes--;
+    text_append(unfinished, sizeof unfinished, "%.*s.new", (int)name_bytes, directory);
     backup.options = (struct follow_options){
         .base_every_ns = UINT64_MAX, .keep_ns = UINT64_MAX, .base_after_bytes = UINT64_MAX, .is_single = true};
     backup.every_ns = RETRY_NS;

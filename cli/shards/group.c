@@ -103,7 +103,8 @@ static int group_look_at_member(struct group *group, uint32_t number)
     if (rc != 0 || group->scratch.self != number || group->scratch.group != group->map.group)
         return group_fail(group, LOCKSTEP_EFOREIGN,
                           "the cluster at %s is not shard %" PRIu32
-                          "; repeat an interrupted 'lockstep shard add', restore the shard, or "
+                          "; repeat an interrupted 'lockstep shard add', give 'lockstep shard rejoin' the shard's new "
+                          "endpoints, restore the shard, or "
                           "remove it with 'lockstep shard remove %" PRIu32 "'",
                           endpoints, number, number);
     group->members[number].mode = group->scratch.mode;
@@ -128,6 +129,13 @@ void group_read_members(struct group *group)
 {
     for (uint32_t number = 1; number <= group->map.last; number++)
         group->members[number].error = shard_map_has(&group->map, number) ? group_read_member(group, number) : 0;
+    /* SH17: a cluster that a rejoin has replaced is about to fence itself. */
+    for (uint32_t number = 1; number <= group->map.last; number++) {
+        struct group_member *member = &group->members[number];
+        if (member->error == 0 && shard_map_has(&group->map, number) &&
+            member->cluster_id != group->map.shards[number].cluster_id)
+            member->mode = SHARD_MODE_FENCED;
+    }
 }
 
 int group_read(struct group *group, const char *endpoints)
@@ -280,9 +288,13 @@ static int group_record(struct group *group, uint32_t number, uint64_t cluster_i
     return 0;
 }
 
+/* SH17: an earlier application may have begun from the same cluster, so this one gets a later generation. */
 static int group_begin(struct group *group, const char *endpoints)
 {
-    int rc = group_record(group, 1, group->map.group, endpoints);
+    int rc = group_send(group, endpoints, KIND_READ_CLOCK, &(struct pb_empty){0});
+    if (rc != 0) return rc;
+    group->map.shards[1].version = group->response.clock.time_ns / 1000000 * SHARD_VERSION_STEP;
+    rc = group_record(group, 1, group->map.group, endpoints);
     for (uint32_t bucket = 0; bucket < BUCKETS; bucket++) group->map.owners[bucket].shard = 1;
     return rc == 0 ? group_send_map(group, 1, KIND_JOIN, word_of("")) : rc;
 }
@@ -325,8 +337,10 @@ static int group_choose_number(struct group *group, const char *endpoints, uint6
     *ret = MAX(number, group->map.last == 0 ? 2u : 1u);
     if (own->self != 0 && own->group != group->map.group)
         return group_fail(group, LOCKSTEP_EINVAL, "the cluster at %s is a shard of another application", endpoints);
-    if (own->self != 0 && own->self != number)
-        return group_fail(group, LOCKSTEP_EINVAL, "the cluster at %s is a restored shard; run 'lockstep shard rejoin'",
+    if (own->self > group->map.last || (own->self != 0 && own->self != number))
+        return group_fail(group, LOCKSTEP_EINVAL,
+                          "the cluster at %s has been a shard; if it is restored, run 'lockstep shard rejoin'. If a "
+                          "restore has left it out, stop it, and start it with empty directories",
                           endpoints);
     if (group->map.last == 0 && cluster_id == group->map.group)
         return group_fail(group, LOCKSTEP_EINVAL, "%s is the same cluster; name an empty second one", endpoints);

@@ -27,7 +27,6 @@ enum slot_kind { SLOT_MESSAGES, SLOT_MAP, SLOT_BUCKET, SHARD_SLOTS = SLOT_BUCKET
 struct slot {
     enum { SLOT_IDLE, SLOT_READY, SLOT_SENT } state;
     bool is_at_home;
-    bool misses_cluster; /* of a slot for the map: the expected cluster has not answered the last Compare */
     uint32_t pause_ms;
     uint64_t idle_until_ns;
     char *endpoints; /* from malloc */
@@ -123,11 +122,10 @@ static void slot_answered(struct relay *relay, struct slot *slot, const struct l
 {
     bool is_refused = result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EQUARANTINED;
     struct pb_relay_step step;
-    /* SH17: a rejoined shard may be at the same endpoints, with another id. */
-    if (slot->kind == KIND_COMPARE)
-        slot->misses_cluster =
-            result->error != 0 || result->code != 0 || (slot->cluster_id == 0 && result->reply_bytes > 0);
-    if (is_refused || result->error == LOCKSTEP_ETOOBIG) {
+    if (slot->kind == KIND_COMPARE && slot->cluster_id != 0 && result->error != 0) {
+        slot->cluster_id = 0; /* SH17: a restored shard may be at the same endpoints, with another id */
+        slot->state = SLOT_READY;
+    } else if (is_refused || result->error == LOCKSTEP_ETOOBIG) {
         if (!slot_try_less(slot, !is_refused)) slot_end_task(relay, slot, false, now_ns);
     } else if (result->error != 0 || result->code != 0 || !pb_read(result_reply(result), &step)) {
         slot_end_task(relay, slot, false, now_ns);
@@ -154,7 +152,7 @@ static void poller_begin_task(struct relay *relay, const struct pb_relay_task *t
     if (slot->state != SLOT_IDLE || now_ns < slot->idle_until_ns) return;
     free(slot->endpoints);
     slot->endpoints = strndup(task->shard.endpoints.text, task->shard.endpoints.bytes);
-    slot->cluster_id = slot->misses_cluster ? 0 : task->shard.cluster_id;
+    slot->cluster_id = task->shard.cluster_id;
     relay->start = (relay->start + START_STEP) % (BUCKETS * BUCKETS);
     if (slot->endpoints == NULL) return;
     if (task->kind == KIND_READ_OUTBOX)

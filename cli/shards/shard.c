@@ -195,7 +195,7 @@ static int shard_rejoin(struct group_client *client)
     int rc = group_client_exit(client, error != 0 ? error : group_rejoin(group, (uint32_t)lost, &differ));
     if (rc == EXIT_OK && differ)
         shard_print_outcome(client->cli, "rejoined", "all shards serve, with these differences");
-    else if (rc == EXIT_OK && is_needed)
+    else if (rc == EXIT_OK && is_needed && shard_map_has(&group->map, group->first))
         shard_print_outcome(client->cli, "consistent", "the shards are consistent, and all of them serve");
     else if (rc == EXIT_OK) /* an earlier run may have accepted differences */
         shard_print_outcome(client->cli, "serving", "all shards serve");

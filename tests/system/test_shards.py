@@ -536,7 +536,7 @@ class Backups(ShardsCase):
             self.shards.lockstep("ask", "account/1", "pay", "to=2", "cents=1")
             self.wait(lambda: [account["fields"]["cents"] for account in self.shards.objects("list", "account")] in ([-total, total], [total, -total]), 60)
         pay(1)
-        self.lockstep_alone("backup", "create", "--from", self.shards[2].endpoints()[0], "--to", folder)
+        self.lockstep_alone("backup", "create", "--from", self.shards[2].endpoints()[0], "--to", folder + "/")
         self.assertEqual(self.lockstep_alone("backup", "verify", "--restore", folder).count("applied "), 2)
         self.assertIn("needs these 2 shards", self.lockstep_alone("backup", "restore", folder, code=2))
         pay(2)

@@ -197,9 +197,12 @@ static int32_t shards_reply_fence(struct entities *e, const struct shard_map *ma
 
 static int32_t shards_compare_map(struct entities *e, const struct pb_shard_map *message, struct shard_map *map)
 {
-    /* SH17: this cluster has gone back to before it became shard 1, and serves all buckets. */
-    if (e->shards == NULL && message->secret_hash == XXH3_64bits(shards_secret(e), LOCKSTEP_SECRET_BYTES))
-        return shards_reply_fence(e, map, UINT64_MAX);
+    /* SH17: shard 1 has gone back to before it became a shard. It serves all buckets, or has begun a later application. */
+    const bool has_same_origin = message->secret_hash == XXH3_64bits(shards_secret(e), LOCKSTEP_SECRET_BYTES);
+    if (has_same_origin && e->shards == NULL) return shards_reply_fence(e, map, UINT64_MAX);
+    if (has_same_origin && map->group != e->metadata.shard.group && !shards_are_fenced(e) &&
+        shards_map_is_outdated(e, map))
+        return shards_reply_fence(e, map, shard_map_generation(&e->shards->map));
     if (shards_check_application(e, map) != 0) return LOCKSTEP_NO_RULE;
     if (shards_meet_stranger(e, map)) return shards_reply_learn(e, message, true);
     int32_t code = shards_check_running(e);

@@ -872,6 +872,7 @@ TEST(a_shard_that_the_backup_lacks_holds_up_the_rejoin_or_else_fences_itself) /*
         ck_assert_int_eq(rig_rejoin(), 0);
         rig.clusters[added].is_down = false;
         FAILS(group_rebalance(group_at(rig.clusters[added].endpoints)), "lacks this shard");
+        FAILS(group_add(rig_group(), "c0", rig.clusters[added].endpoints, &number), "start it with empty directories");
         steps(7000);
         ck_assert_int_eq(rig_send(added, "? purse/2"), LOCKSTEP_FENCED);
         FAILS(group_rejoin(group_at(rig.clusters[added].endpoints), 0, &(bool){false}), "lacks this shard");
@@ -881,7 +882,24 @@ TEST(a_shard_that_the_backup_lacks_holds_up_the_rejoin_or_else_fences_itself) /*
     for (uint32_t i = 0; i < 2; i++) free(backups[i].bytes);
 }
 
-TEST(a_shard_fences_itself_when_shard_1_goes_back_to_before_it_was_a_shard) /* SH17 */
+TEST(an_original_that_is_put_back_after_a_rejoin_is_compared_before_it_has_fenced_itself) /* SH17 */
+{
+    const struct backup backups[] = {backup_take(0), backup_take(1)};
+    OK(PAY(0, 1, WAY_PLAIN));
+    rig_settle();
+    const struct backup original = backup_take(1);
+    const uint64_t original_id = rig.clusters[1].cluster_id;
+    for (uint32_t i = 0; i < 2; i++) backup_restore(i, backups[i]);
+    ck_assert_int_eq(rig_rejoin(), 0);
+    rig.holds_relays = true;
+    backup_restore(1, original);
+    rig.clusters[1].cluster_id = original_id;
+    ck_assert_int_eq(rig_rejoin(), LOCKSTEP_ECLOSED);
+    HAS(rig.differences, "shard 1 has forgotten 1 message");
+}
+
+/* The second time, the restored cluster has a new shard before the old shard returns. */
+TEST_LOOP(a_shard_fences_itself_when_shard_1_goes_back_to_before_it_was_a_shard, 0, 2) /* SH17 */
 {
     rig_close();
     rig_open(1);
@@ -894,8 +912,12 @@ TEST(a_shard_fences_itself_when_shard_1_goes_back_to_before_it_was_a_shard) /* S
     OK(rig_send(1, "> purse/1 fill {}"));
     strcpy(rig.clusters[0].endpoints, "c0");
     backup_restore(0, backup);
+    rig.clusters[1].is_down = true;
+    if (_i == 1) ck_assert_int_eq(group_add(group_at("c0"), "c0", "c3", &(uint32_t){0}), 0);
+    rig.clusters[1].is_down = false;
     steps(5000);
     ck_assert_int_eq(rig_send(1, "? purse/1"), LOCKSTEP_FENCED);
+    OK(rig_send(0, "> purse/1 fill {}"));
 }
 
 /* --- bad input --- */
