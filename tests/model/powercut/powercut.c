@@ -553,12 +553,12 @@ static bool parse(int count, char **words, bool *ret_canary)
     return true;
 }
 
-/* A short run checks only every seventh point, to reach more than one or two worlds. */
-static void choose_length(void)
+/* A short run checks only every seventh point, to reach more than one or two worlds. So does the canary, at any length. */
+static void choose_length(bool is_canary)
 {
     uint64_t images_default = getenv("LOCKSTEP_FULL") != NULL ? 10000 : getenv("LOCKSTEP_SHORT") != NULL ? 60 : 250;
     if (run.images_wanted == 0) run.images_wanted = images_default;
-    if (run.every == 0) run.every = run.images_wanted < 2000 ? 7 : 1;
+    if (run.every == 0) run.every = is_canary || run.images_wanted < 2000 ? 7 : 1;
 }
 
 /* Prefer a file system in memory, because the flushed files are removed a moment later. */
@@ -579,7 +579,7 @@ int main(int count, char **words)
 {
     bool is_canary = false;
     if (!parse(count, words, &is_canary)) return usage();
-    choose_length();
+    choose_length(is_canary);
     if (recorder_start == NULL) {
         fprintf(stderr, "powercut: the recorder is not preloaded; start it by ./dev powercut\n");
         return 2;
