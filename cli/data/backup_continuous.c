@@ -96,7 +96,7 @@ static void follower_judge(uint64_t *complained_ns, const char *name, const char
     if (text[0] != 0) follower_say(error != 0 ? "warn" : "info", error != 0 ? "stalls" : "resumes", text);
 }
 
-/* Returns whether the error ends the process. A wrong certificate or a missing permission is told at once. Later it may be a mistake
+/* Returns whether the error ends the process. A wrong certificate or a missing permission is told at once. Later such an error may be a mistake
  * that is soon fixed. */
 static bool follower_is_final(int error, const struct backup_link *link, const char *why)
 {

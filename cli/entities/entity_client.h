@@ -26,7 +26,7 @@ int entity_refuse_shard_flag(const struct cli *cli);
 /* Connect, read the shards, call `run`, and disconnect. Fails if the cluster's machine has no entities. */
 int entity_client_run(const struct cli *cli, int (*run)(struct entity_client *entities), void *context);
 
-/* Needed before entity_client_visit(); entity_client_run() has called it. */
+/* Needed before entity_client_visit(); entity_client_run() makes this call. */
 int entity_client_read_shards(struct entity_client *entities);
 /* Let the next calls go to the nth shard, counted from 0. After the last one, returns false, and calls find their shard again.
  * A cluster that is no shard counts as one, and so does the shard of --shard. */

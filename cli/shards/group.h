@@ -68,7 +68,7 @@ struct group {
     struct group_member {
         int error; /* of reading its map; 0 also for a removed shard */
         enum pb_shard_mode mode;
-        uint64_t cluster_id; /* that it has now */
+        uint64_t cluster_id; /* that the shard has now */
         /* Set by group_read_marks() and group_raise_marks(), as in MarkState. */
         uint64_t mark, mark_position, last_position, time_ns;
         char version[LOCKSTEP_WORD_BYTES];

@@ -6,7 +6,7 @@
  * Thread: the loop calls every function except node_work(). Callbacks are called from node_drain(), never from the
  * function that made the request.
  *
- * One iteration is one call of node_drain(). It gives all received events to the core and performs the effects. Then,
+ * One iteration is one call of node_drain(). That call gives all received events to the core and performs the effects. Then,
  * if this node still leads, it seals and publishes the open entry. Then it sends. No I/O callback does any of this
  * work. */
 #ifndef LOCKSTEP_SERVER_NODE_H
@@ -372,10 +372,10 @@ enum node_machine_kind { NODE_MACHINE_NOT_STARTED, NODE_MACHINE_PLAIN, NODE_MACH
 enum node_machine_kind node_machine_kind_of(const struct node *node);
 /* The highest number of a shard that the running machine knows; 0 = the cluster is no shard. */
 uint32_t node_shards(const struct node *node);
-/* A number that changes when the bucket leaves this shard or comes back; 0 = the machine is no shard, or does not serve it. */
+/* A number that changes when the bucket leaves this shard or comes back; 0 = the machine is no shard, or does not serve the bucket. */
 uint32_t node_bucket_served_epoch(const struct node *node, uint32_t bucket);
 bool node_is_leading(const struct node *node);
-/* The service of that machine, valid until the next iteration; NULL = it has none. */
+/* The service of that machine, valid until the next iteration; NULL = the machine has none. */
 const struct service_table *node_service(const struct node *node);
 /* Whether the machine has applied all that was committed before this process started. */
 bool node_machine_has_caught_up(const struct node *node);
@@ -455,7 +455,7 @@ struct node_status {
     struct node_counters counters;
     struct ring_status ring;
     struct node_hold {
-        /* From the oldest byte that this reader needs to the newest byte; 0 = it needs none. */
+        /* From the oldest byte that this reader needs to the newest byte; 0 = the reader needs none. */
         uint64_t bytes;
         uint64_t held_ns; /* for how long that byte has been the oldest one */
     } holds[NODE_HOLDERS];

@@ -56,7 +56,7 @@ int backup_follow_log(struct backup_follow *follow, char *why, size_t why_capaci
 int backup_follow_tend(struct backup_follow *follow, char *why, size_t why_capacity);
 /* Whether the end of the copied log can be restored, which needs a base. */
 bool backup_follow_is_whole(const struct backup_follow *follow);
-/* The number of the folder from which this position of the present incarnation can be restored; 0 = it cannot be restored. */
+/* The number of the folder from which this position of the present incarnation can be restored; 0 = there is no such folder. */
 uint64_t backup_follow_folder_with(const struct backup_follow *follow, uint64_t cluster_id, log_position position);
 void backup_follow_set_point(struct backup_follow *follow, struct follow_point point);
 

@@ -45,7 +45,7 @@ static struct archive_path points_path(const char *directory, const struct point
     return path;
 }
 
-/* A name counts only if it is exactly what this file would write. */
+/* Only the very names that this file would write count. */
 static void points_on_name(void *files, const char *name)
 {
     uint64_t numbers[3] = {0};

@@ -16,7 +16,7 @@
 
 enum { BOOT_EARLIER_MAX = 1006 /* so the record fits a page */ };
 
-/* The struct has no padding, and is stored as it is. */
+/* The struct has no padding, and is stored byte for byte. */
 struct boot {
     uint32_t magic, crc, version, bytes; /* set by boot_write(); after EVERSION, only `version` is valid */
     uint64_t boot;                       /* the newest start (boot_counter(), base/ids.h); 0 = never started */

@@ -88,7 +88,7 @@ int inspect_entry(struct inspection *inspection, raft_index index, const uint8_t
  * record's. */
 void inspect_configuration(struct inspection *inspection, raft_index at, struct storage_configuration *ret);
 
-/* The snapshot that is arriving from a leader, and how much of it is here; index 0 = none. */
+/* The snapshot that is arriving from a leader, and how many of its bytes are here; index 0 = none. */
 void inspect_incoming(struct inspection *inspection, struct storage_snapshot *ret, uint64_t *ret_held_bytes);
 /* Read the newest snapshot and call `chunk` for each chunk, in order. Each chunk is checked before the call; the
  * checksum of the whole snapshot is checked at the end.

@@ -198,7 +198,7 @@ static void upgrade_append_change(struct requests *requests)
     log_position from = at.position != 0 ? at.position : node_record(&requests->apply)->active_from;
     snprintf(u->result.text, sizeof u->result.text, "waiting for the other members");
     if (!node_reports_majority(&requests->apply, report_passed_dry_run, requests)) return; /* U2 */
-    /* A halted shard cannot name the other shards until it is repaired. */
+    /* A halted shard can name the other shards only after its repair. */
     if (at.index == 0 && upgrade_leaves_shards_out(requests)) {
         upgrade_end(requests, LOCKSTEP_EINVAL,
                     "this cluster is a shard, but has not named the other shards, so nothing has changed; repeat the "

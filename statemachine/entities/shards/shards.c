@@ -197,7 +197,7 @@ static int32_t shards_reply_fence(struct entities *e, const struct shard_map *ma
 
 static int32_t shards_compare_map(struct entities *e, const struct pb_shard_map *message, struct shard_map *map)
 {
-    /* SH17: shard 1 has gone back to before it became a shard. It serves all buckets, or has begun a later application. */
+    /* SH17: shard 1 has gone back to before the first `shard add`. That cluster serves all buckets, or has begun a later application. */
     const bool has_same_origin = message->secret_hash == XXH3_64bits(shards_secret(e), LOCKSTEP_SECRET_BYTES);
     if (has_same_origin && e->shards == NULL) return shards_reply_fence(e, map, UINT64_MAX);
     if (has_same_origin && map->group != e->metadata.shard.group && !shards_are_fenced(e) &&
