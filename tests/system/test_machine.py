@@ -740,7 +740,7 @@ class OtherComputers(BankCase):
         stored = f"stored the file {sha256(self.second)} with {self.second.stat().st_size} bytes, from "
         self.wait(lambda: stored + "client ci at" in leader.output.read_text() and stored + leader.name in follower.output.read_text())
         audited = lambda pattern: self.wait(lambda: re.search(pattern, (leader.data / "audit.log").read_text()))
-        audited(f'"name":"ci".*STORE.*{sha256(self.second)}.*"total_bytes":{self.second.stat().st_size},"dry_run":false}}')
+        audited(f'"name":"ci".*STORE.*{sha256(self.second)}.*"total_bytes":{self.second.stat().st_size},"dry_run":false,"of_shard":false}}')
         self.lockstep("machine", "upgrade", self.first, *operator.flags(), prefix=leader.prefix, to=leader.client_endpoint)
         audited(f'"address":"user .*UPGRADE.*{sha256(self.first)}')
 
