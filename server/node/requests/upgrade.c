@@ -2,7 +2,7 @@
 /* upgrade.c - the leader makes another version the active version.
  *
  *   the operator asks ──> DRY_RUN on every member that is heard (U2, U6)
- *       ──> APPEND the machine-change entry ──> SWITCH: wait until the version runs here, or was rolled back
+ *       ──> append the machine-change entry ──> SWITCH: wait until the version runs here, or was rolled back
  *
  * The new version counts from its machine-change entry on. If the machine is halted, it counts from that place (X5).
  * The leader skips no command meanwhile, so a version that fails under load is halted at one command and stays there.
@@ -16,7 +16,7 @@
 
 #define UPGRADE_JOIN_NS (5000 * NODE_MS) /* a member that hears the leader begins the dry run within this time */
 
-enum upgrade_step { UPGRADE_NONE, UPGRADE_WAIT, UPGRADE_DRY_RUN, UPGRADE_APPEND, UPGRADE_SWITCH };
+enum upgrade_step { UPGRADE_NONE, UPGRADE_WAIT, UPGRADE_DRY_RUN, UPGRADE_SWITCH };
 
 struct node_upgrade {
     enum upgrade_step step;
@@ -31,14 +31,9 @@ struct node_upgrade {
     char tried[NODE_WHY_BYTES_MAX]; /* the result of the dry run, as the beginning of a sentence */
 };
 
-static bool upgrade_is_in_dry_run(const struct node_upgrade *u)
-{
-    return u->step == UPGRADE_DRY_RUN || u->step == UPGRADE_APPEND;
-}
-
 bool node_upgrade_has_priority(const struct requests *requests)
 {
-    return requests->upgrade->step == UPGRADE_WAIT || upgrade_is_in_dry_run(requests->upgrade);
+    return requests->upgrade->step == UPGRADE_WAIT || requests->upgrade->step == UPGRADE_DRY_RUN;
 }
 
 /* Whether an earlier version is halted at a command, and so never reaches the place where the active version begins. */
@@ -86,7 +81,7 @@ int node_append_version_change(struct requests *requests, enum machine_change_ki
 static void upgrade_wait(struct requests *requests)
 {
     struct node_upgrade *u = requests->upgrade;
-    if (upgrade_is_in_dry_run(u)) node_dry_run_end(&requests->apply);
+    if (u->step == UPGRADE_DRY_RUN) node_dry_run_end(&requests->apply);
     u->step = UPGRADE_WAIT;
     u->term = raft_current_term(requests->raft);
     u->result = (struct node_machine_result){.text = "waiting for the leader's machine to start"};
@@ -102,7 +97,7 @@ __attribute__((format(printf, 3, 4))) static void upgrade_end(struct requests *r
     va_end(arguments);
     u->result.error = error;
     u->result.done = error == 0;
-    if (upgrade_is_in_dry_run(u)) node_dry_run_end(&requests->apply);
+    if (u->step == UPGRADE_DRY_RUN) node_dry_run_end(&requests->apply);
     u->step = UPGRADE_NONE;
     node_log(requests, error == 0 ? NODE_LOG_INFO : NODE_LOG_WARN, "upgrade to %.12s: %s",
              version_hex(&u->request.id).text, u->result.text);
@@ -132,7 +127,8 @@ static bool report_passed_dry_run(const void *context, const struct report *repo
            report->dry_run.state == DRY_RUN_PASSED;
 }
 
-static void upgrade_collect(struct requests *requests)
+/* Whether each member that takes part has passed. A late member takes part if the upgrade still waits by then. */
+static bool upgrade_collect(struct requests *requests)
 {
     struct node_upgrade *u = requests->upgrade;
     const struct configuration *c = &node_configuration(&requests->replication)->configuration;
@@ -147,10 +143,10 @@ static void upgrade_collect(struct requests *requests)
         if (report->dry_run.number == own->number && report->dry_run.state == DRY_RUN_FAILED) {
             upgrade_end(requests, LOCKSTEP_EINVAL, "the dry run failed on %s, so nothing has changed: %s", member->name,
                         report->dry_run.why);
-            return;
+            return false;
         }
         snprintf(u->result.text, sizeof u->result.text, "trying the new version on %s", member->name);
-        if (!report_passed_dry_run(requests, report)) return;
+        if (!report_passed_dry_run(requests, report)) return false;
         text_append(names, sizeof names, "%s%s", names[0] != 0 ? ", " : "", member->name);
         if (start_ns < report->dry_run.start_ns) start_ns = report->dry_run.start_ns;
         if (resident_bytes < report->dry_run.resident_bytes) resident_bytes = report->dry_run.resident_bytes;
@@ -158,7 +154,7 @@ static void upgrade_collect(struct requests *requests)
     snprintf(u->tried, sizeof u->tried,
              "starts on %s in %" PRIu64 " ms with %" PRIu64 " MiB of memory, from %" PRIu64 " KiB of state; ", names,
              start_ns / NODE_MS, (resident_bytes + (1 << 20) - 1) >> 20, (own->state_bytes + 1023) >> 10);
-    u->step = UPGRADE_APPEND;
+    return true;
 }
 
 /* X5: a version that counts from the place where the machine is halted needs the same care as a skip. */
@@ -228,17 +224,17 @@ static void upgrade_switch(struct requests *requests)
     struct node_upgrade *u = requests->upgrade;
     const struct machine_record *record = node_record(&requests->apply);
     const struct machine_halt *halt = &requests->machine->halt;
+    const bool is_partial = upgrade_leaves_shards_out(requests);
     snprintf(u->result.text, sizeof u->result.text, "switching to the new version%s%s", halt->at.index != 0 ? ": " : "",
              halt->at.index != 0 ? halt->why : "");
     if (requests->effects.commit < u->index) return;
     if (version_same(&record->active.id, &u->request.id)) {
         if (node_machine_status(&requests->apply)->applied_index >= record->active_index)
-            upgrade_end(requests, 0, "%s %s (%.12s) %sactive from position %" PRIu64 " on%s",
-                        requests->options.plugin->name, record->active.text, version_hex(&record->active.id).text,
+            upgrade_end(requests, is_partial ? LOCKSTEP_EINVAL : 0,
+                        "%s %s (%.12s) %sactive from position %" PRIu64 " on%s", requests->options.plugin->name,
+                        record->active.text, version_hex(&record->active.id).text,
                         u->tried[0] != 0 ? u->tried : "is already ", record->active_from,
-                        upgrade_leaves_shards_out(requests)
-                            ? ", in this shard only; repeat the command for the other shards"
-                            : "");
+                        is_partial ? ", in this shard only; repeat the command for the other shards" : "");
         else if (raft_is_leader(requests->raft) && upgrade_is_blocked(requests))
             upgrade_wait(requests); /* a second machine change lets the version begin at that command */
         else if (halt->at.index != 0 && !raft_is_leader(requests->raft))
@@ -294,13 +290,13 @@ void node_upgrade_step(struct requests *requests)
         (!raft_is_leader(requests->raft) || raft_current_term(requests->raft) != u->term))
         upgrade_end(requests, LOCKSTEP_EUNAVAILABLE, "the leader has changed during the dry run");
     u->halted_at = requests->machine->halt.at;
-    if (upgrade_is_in_dry_run(u) && node_dry_run_report(&requests->apply)->state == DRY_RUN_FAILED)
+    if (u->step == UPGRADE_DRY_RUN && node_dry_run_report(&requests->apply)->state == DRY_RUN_FAILED)
         upgrade_end(requests, LOCKSTEP_EINVAL, "the dry run failed on %s, so nothing has changed: %s",
                     requests->identity.name, node_dry_run_report(&requests->apply)->why);
     if (u->step == UPGRADE_WAIT && upgrade_may_begin(requests)) upgrade_begin(requests, &u->request);
-    if (u->step == UPGRADE_DRY_RUN && node_dry_run_report(&requests->apply)->state == DRY_RUN_PASSED)
-        upgrade_collect(requests);
-    if (u->step == UPGRADE_APPEND) upgrade_append_change(requests);
+    if (u->step == UPGRADE_DRY_RUN && node_dry_run_report(&requests->apply)->state == DRY_RUN_PASSED &&
+        upgrade_collect(requests))
+        upgrade_append_change(requests);
     if (u->step == UPGRADE_SWITCH) upgrade_switch(requests);
     if (node_is_operational(requests)) u->has_used_configured |= upgrade_configured_is_active(requests);
 }

@@ -174,6 +174,25 @@ TEST(upgrade_does_not_wait_for_a_member_that_reports_but_hears_nothing) /* U6 */
     expect_healthy(CLUSTER_V2);
 }
 
+TEST(dry_run_that_begins_late_on_the_other_members_can_still_fail) /* U6 */
+{
+    begin();
+    for (unsigned i = 0; i < node_count; i++) cluster_election_timeout(cluster, i, 10 * SECOND);
+    power_cut_everywhere();
+    ck_assert_int_ge(cluster_run_until_writable(cluster, MINUTE), 0);
+    expect_healthy(CLUSTER_V1);
+    leader = leader_of(cluster);
+    for (unsigned i = 0; i < node_count; i++) {
+        if (i == leader) continue;
+        cluster_machine_fault(cluster, i, (struct cluster_fault){.call = CALL_OPEN, .version = CLUSTER_V2});
+        cluster_pause(cluster, i, true);
+    }
+    struct node_machine_request request = upgrade_ask(CLUSTER_V2);
+    cluster_run(cluster, 6 * SECOND);
+    for (unsigned i = 0; i < node_count; i++) cluster_pause(cluster, i, false);
+    expect_refusal(operate(leader, request), "the dry run failed on");
+}
+
 TEST(version_that_starts_nowhere_is_taken_back_also_after_a_later_skip) /* X5 */
 {
     begin();
@@ -214,6 +233,20 @@ TEST_LOOP(upgrade_can_be_repeated_whenever_the_leader_dies, 0, 4) /* U1 */
     start_node(leader);
     expect_healthy(CLUSTER_V2);
     ck_assert_uint_eq(record_at(leader).newest.previous, 0); /* the log has a single machine change */
+}
+
+TEST(shard_is_upgraded_without_the_callers_knowledge_only_if_halted_and_that_is_no_success)
+{
+    begin_with((struct cluster_options){.stops_on_fault = true});
+    cluster_node(cluster, leader)->apply.machine->is_shard = true;
+    expect_refusal(upgrade(CLUSTER_V2), "has not named the other shards");
+    expect_healthy(CLUSTER_V1);
+
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
+    propose_to(CLUSTER_FAULTY);
+    run_until(is_halted(leader), SECOND);
+    expect_refusal(upgrade(CLUSTER_V2), "in this shard only");
+    expect_healthy(CLUSTER_V2);
 }
 
 TEST(of_two_upgrades_at_once_the_first_wins) /* U1 */
