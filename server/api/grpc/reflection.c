@@ -34,6 +34,12 @@ struct reflection {
 /* --- searching --- */
 
 /* Clients keep files by name, so a file of the machine hides lockstep's file of that name. */
+static bool reflection_is_hidden(const struct reflection *r, struct word own_file)
+{
+    struct word hiding;
+    return descriptors_find_file(r->machine, descriptor_field(own_file, DESCRIPTOR_NAME), &hiding);
+}
+
 static bool reflection_find_file(const struct reflection *r, struct word name, struct word *ret)
 {
     return descriptors_find_file(r->machine, name, ret) || descriptors_find_file(r->own, name, ret);
@@ -42,8 +48,7 @@ static bool reflection_find_file(const struct reflection *r, struct word name, s
 static bool reflection_find_symbol(const struct reflection *r, struct word symbol, struct word *ret)
 {
     struct descriptor found = descriptors_find_symbol(r->own, symbol);
-    if (found.kind == DESCRIBES_NOTHING ||
-        descriptors_find_file(r->machine, descriptor_field(found.file, DESCRIPTOR_NAME), ret))
+    if (found.kind == DESCRIBES_NOTHING || reflection_is_hidden(r, found.file))
         found = descriptors_find_symbol(r->machine, symbol);
     *ret = found.file;
     return found.kind != DESCRIBES_NOTHING;
@@ -111,7 +116,7 @@ static void write_services(struct writer *w, const struct reflection *r)
                         name = descriptor_field(service, DESCRIPTOR_NAME);
             snprintf(text, sizeof text, "%.*s.%.*s", WORD_WHOLE(package), WORD_WHOLE(name));
             name = word_of(text);
-            if (reflection_find_symbol(r, name, &found)) write_nested(w, 1, &name, 1);
+            if (!reflection_is_hidden(r, file) || reflection_find_symbol(r, name, &found)) write_nested(w, 1, &name, 1);
         }
     }
     for (size_t i = 0; r->table != NULL && i < r->table->method_count; i++) {
