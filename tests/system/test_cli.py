@@ -170,7 +170,9 @@ class WithCluster(SharedCase):
         answers = lines(out)
         self.assertEqual([a["line"] for a in answers], list(range(1, 5002)))
         positions = [a["position"] for a in answers]
-        self.assertEqual(positions, list(range(positions[0], positions[0] + 5001)))
+        tail = self.run_to("tail", "--results", "-o", "json", "--from", 1, "--count", positions[-1])[1]
+        # A line that the client has sent twice takes a second position, without an effect.
+        self.assertEqual(positions, [c["position"] for c in lines(tail)[positions[0] - 1:] if c["effect"] != "repeated"])
         self.assertEqual(answers[-1]["reply"], "".join(f"{i}." for i in range(5000)))
         code, out, err = self.run_to("propose", "-", stdin=b"put a 1\nnonsense\nincr a 1\n")
         self.assertEqual(code, 5)
