@@ -151,8 +151,7 @@ void node_divergence_step(struct apply *apply)
 static void divergence_status(const struct apply *apply, struct node_status *ret)
 {
     ret->state_differs = node_state_differs(apply);
-    if (!ret->state_differs) return;
-    node_warn(ret, PROBLEM_STATE_DIVERGED, "%s", apply->divergence->why);
+    if (ret->state_differs) node_warn(ret, PROBLEM_STATE_DIVERGED, "%s", apply->divergence->why);
 }
 
 const struct apply_module node_divergence_module = {NODE_STATE(divergence), .status = divergence_status};

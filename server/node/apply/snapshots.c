@@ -13,11 +13,12 @@
 #include <sys/param.h>
 
 #include "server/node/apply/apply.h"
-#include "server/node/common/pace.h"
 #include "storage/snapshot/file.h"
 
 #define NODE_HEAL_RETRY_NS  (1000 * NODE_MS)
 #define NODE_SPACE_RETRY_NS (10000 * NODE_MS)
+#define PACE_STEP_NS        UINT64_C(50000) /* about the time of a wake-up: shorter steps would mostly rest */
+#define PACE_REST_NS_MAX    (100 * NODE_MS) /* for the case that the disk or the host was paused meanwhile */
 
 /* N1: applying may take so many times as long as the snapshots. A replica waits as long again for the leader's marker,
  * and at least for a short replay: a part of the interval that is not worth a snapshot of its own. */
@@ -208,6 +209,16 @@ uint64_t node_snapshot_worth_ns(const struct apply *apply)
 }
 
 /* --- taking: thread snapshots --------------------------------------------------------------------------------------- */
+
+/* How long to rest after working this long without a rest; 0 = go on working. The rests let background work give way to
+ * urgent work. A low priority alone was not enough. A thread that wakes up waits until the running thread sleeps or its
+ * time slice ends, even if the running thread has a low priority; tests/bench/README.md has the figures. (The kernel's
+ * idle class gives way at once, but gets no time on a busy host, and a process without privileges cannot leave that
+ * class.) */
+static uint64_t pace_rest_ns(uint64_t worked_ns)
+{
+    return worked_ns < PACE_STEP_NS ? 0 : MIN(worked_ns, PACE_REST_NS_MAX);
+}
 
 static void taking_begin(struct apply *apply, struct node_taking *t, const struct mailbox_record *record)
 {

@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/text.h"
 #include "server/node/apply/apply.h"
 
 #define FILE_SILENCE_NS (3000 * NODE_MS)        /* without a chunk, before a file counts as missing */
@@ -168,9 +169,9 @@ void node_version_store_request(struct apply *apply, const struct node_machine_r
                           request->chunk, request->chunk_bytes, request->client);
     ret->offset = arriving_offset(v, &request->id);
     if (rc == 0 || rc == LOCKSTEP_EFULL) return;
-    ret->error = LOCKSTEP_EINVAL;
-    snprintf(ret->text, sizeof ret->text, "%s cannot store the file beside its %u others: %s", apply->identity.name,
-             v->stored.count, lockstep_error_text(rc));
+    ret->error =
+        text_fail(LOCKSTEP_EINVAL, ret->text, sizeof ret->text, "%s cannot store the file beside its %u others: %s",
+                  apply->identity.name, v->stored.count, lockstep_error_text(rc));
 }
 
 int node_version_want(struct apply *apply, const struct version_id *id, uint64_t since_ns, char why[NODE_WHY_BYTES_MAX])
@@ -186,11 +187,10 @@ int node_version_want(struct apply *apply, const struct version_id *id, uint64_t
                            configured->count, "the configuration");
     if (rc == 0 && v->arriving.bytes == NULL && (!may_come || apply->now_ns - since_ns > FILE_SILENCE_NS))
         rc = LOCKSTEP_ENOTFOUND;
-    if (rc != 0) {
-        snprintf(why, NODE_WHY_BYTES_MAX, "run `lockstep machine store FILE` with version %.12s on the computer of %s",
-                 version_hex(id).text, apply->identity.name);
-        return rc;
-    }
+    if (rc != 0)
+        return text_fail(rc, why, NODE_WHY_BYTES_MAX,
+                         "run `lockstep machine store FILE` with version %.12s on the computer of %s",
+                         version_hex(id).text, apply->identity.name);
     bool is_next = v->arriving.bytes == NULL || (version_same(&v->arriving.id, id) && !arriving_is_complete(v));
     const struct fetch_request request = {.kind = FETCH_FILE, .sha256 = *id, .offset = arriving_offset(v, id)};
     if (apply->options.files_travel && is_next) node_fetch(&apply->replication, &request, 0); /* U8 */

@@ -141,8 +141,7 @@ void node_watchdog_step(struct apply *apply, bool commands_wait)
 static void watchdog_status(const struct apply *apply, struct node_status *ret)
 {
     ret->machine_is_slow = apply->watchdog->why[0] != 0;
-    if (!ret->machine_is_slow) return;
-    node_warn(ret, PROBLEM_MACHINE_STALLED, "%s", apply->watchdog->why);
+    if (ret->machine_is_slow) node_warn(ret, PROBLEM_MACHINE_STALLED, "%s", apply->watchdog->why);
 }
 
 const struct apply_module node_watchdog_module = {NODE_STATE(watchdog), .status = watchdog_status};
