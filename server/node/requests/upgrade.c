@@ -24,8 +24,7 @@ struct node_upgrade {
     struct node_machine_result result;
     raft_term term;
     uint64_t began_ns;
-    struct log_point halted_at;     /* where the machine is halted; index 0 = nowhere */
-    struct log_point confirmed_at;  /* where it was halted when the operator confirmed */
+    struct log_point confirmed_at;  /* where the machine was halted when the operator confirmed */
     raft_index index;               /* of the machine change, in step SWITCH */
     bool has_used_configured;       /* the configured file has been the active version since this node started */
     char tried[NODE_WHY_BYTES_MAX]; /* the result of the dry run, as the beginning of a sentence */
@@ -111,7 +110,6 @@ static void upgrade_begin(struct requests *requests, const struct node_machine_r
                                .request = *request,
                                .began_ns = requests->now_ns,
                                .term = raft_current_term(requests->raft),
-                               .halted_at = requests->machine->halt.at,
                                .confirmed_at = u->confirmed_at,
                                .has_used_configured = u->has_used_configured,
                                .index = newest->active_index};
@@ -158,21 +156,21 @@ static bool upgrade_collect(struct requests *requests)
 }
 
 /* X5: a version that counts from the place where the machine is halted needs the same care as a skip. */
-static bool upgrade_may_pass_halt(struct requests *requests)
+static bool upgrade_may_pass_halt(struct requests *requests, struct log_point at)
 {
     const char *why;
     enum skip_safety safety = node_skip_safety(requests, &why);
     /* D3: another member has come further, and this node is about to take its state. */
-    if (node_member_past(&requests->apply, requests->upgrade->halted_at, false) != 0) return false;
-    bool is_confirmed = requests->upgrade->request.confirmed &&
-                        log_point_compare(requests->upgrade->confirmed_at, requests->upgrade->halted_at) == 0;
+    if (node_member_past(&requests->apply, at, false) != 0) return false;
+    bool is_confirmed =
+        requests->upgrade->request.confirmed && log_point_compare(requests->upgrade->confirmed_at, at) == 0;
     if (safety == SKIP_SAFE || (safety == SKIP_IN_DOUBT && is_confirmed)) return true;
     requests->upgrade->result.needs_confirmation = safety == SKIP_IN_DOUBT;
     if (safety == SKIP_IN_DOUBT)
         upgrade_end(requests, LOCKSTEP_EINVAL,
                     "the new version would apply the log from entry %" PRIu64
                     " on, and a client may have seen results from there: %s",
-                    requests->upgrade->halted_at.index, why);
+                    at.index, why);
     if (safety == SKIP_NOT_NEEDED && !node_machine_change_is_pending(&requests->apply))
         upgrade_end(requests, LOCKSTEP_EINVAL,
                     "the active version cannot hand its state over: %s; if the new file gives the same answers, start "
@@ -190,7 +188,7 @@ static bool upgrade_leaves_shards_out(const struct requests *requests)
 static void upgrade_append_change(struct requests *requests)
 {
     struct node_upgrade *u = requests->upgrade;
-    struct log_point at = u->halted_at;
+    struct log_point at = requests->machine->halt.at;
     log_position from = at.position != 0 ? at.position : node_record(&requests->apply)->active_from;
     snprintf(u->result.text, sizeof u->result.text, "waiting for the other members");
     if (!node_reports_majority(&requests->apply, report_passed_dry_run, requests)) return; /* U2 */
@@ -206,7 +204,7 @@ static void upgrade_append_change(struct requests *requests)
                     node_dry_run_version(&requests->apply).text, version_hex(&u->request.id).text, u->tried);
         return;
     }
-    if (at.index != 0 && !upgrade_may_pass_halt(requests)) return;
+    if (at.index != 0 && !upgrade_may_pass_halt(requests, at)) return;
     /* The version before must have started here, or a fault of that version would be blamed on this one. */
     if (at.index == 0 &&
         node_machine_status(&requests->apply)->applied_index < node_machine_change_index(&requests->apply))
@@ -289,7 +287,6 @@ void node_upgrade_step(struct requests *requests)
     if (node_upgrade_has_priority(requests) &&
         (!raft_is_leader(requests->raft) || raft_current_term(requests->raft) != u->term))
         upgrade_end(requests, LOCKSTEP_EUNAVAILABLE, "the leader has changed during the dry run");
-    u->halted_at = requests->machine->halt.at;
     if (u->step == UPGRADE_DRY_RUN && node_dry_run_report(&requests->apply)->state == DRY_RUN_FAILED)
         upgrade_end(requests, LOCKSTEP_EINVAL, "the dry run failed on %s, so nothing has changed: %s",
                     requests->identity.name, node_dry_run_report(&requests->apply)->why);
