@@ -491,6 +491,15 @@ static void begin_move(struct membership *membership, const struct configuration
         c->waits_index = newest->index; /* the request was repeated: wait for the commit */
 }
 
+static void begin_promote(struct membership *membership, const struct configuration_member *m)
+{
+    membership->change->id = m->id;
+    if (m->role == CONFIGURATION_VOTER)
+        change_end(membership, 0, "it is already a voter");
+    else
+        change_step_to(membership, CHANGE_CATCH_UP);
+}
+
 /* Admit the requested node, or go on with the learner of an earlier request. A replacement may share its name and
  * addresses with the member c->old_id. */
 static void begin_add(struct membership *membership)
@@ -498,18 +507,13 @@ static void begin_add(struct membership *membership)
     struct node_change *c = membership->change;
     const struct configuration *now = &node_configuration(&membership->replication)->configuration;
     const struct configuration_member *taken = find_taken(now, &c->request, c->old_id);
-    if (taken == NULL) {
+    if (taken == NULL)
         begin_dial(membership);
-    } else if (!is_as_asked(taken, &c->request) || (c->old_id != 0 && taken->role != CONFIGURATION_LEARNER)) {
+    else if (!is_as_asked(taken, &c->request) || (c->old_id != 0 && taken->role != CONFIGURATION_LEARNER))
         change_end(membership, LOCKSTEP_EINVAL, "the member %s has this name or address already: client %s, peer %s",
                    taken->name, taken->client, taken->peer);
-    } else if (taken->role == CONFIGURATION_VOTER) {
-        c->id = taken->id;
-        change_end(membership, 0, "it is already a voter");
-    } else {
-        c->id = taken->id;
-        change_step_to(membership, CHANGE_CATCH_UP);
-    }
+    else
+        begin_promote(membership, taken);
 }
 
 static void begin_replace(struct membership *membership)
@@ -549,12 +553,8 @@ static void begin_with_member(struct membership *membership)
                    c->request.name);
     } else if (c->request.kind == NODE_CHANGE_MOVE) {
         begin_move(membership, m);
-    } else if (c->request.kind == NODE_CHANGE_PROMOTE && m->role == CONFIGURATION_VOTER) {
-        c->id = m->id;
-        change_end(membership, 0, "it is already a voter");
     } else if (c->request.kind == NODE_CHANGE_PROMOTE) {
-        c->id = m->id;
-        change_step_to(membership, CHANGE_CATCH_UP);
+        begin_promote(membership, m);
     } else {
         c->old_id = m->id;
         change_step_to(membership, CHANGE_VOTE);

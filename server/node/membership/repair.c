@@ -333,8 +333,7 @@ static uint64_t repair_deadline_ns(const struct membership *membership)
 
 static void repair_status(const struct membership *membership, struct node_status *ret)
 {
-    if (!membership->repair->opening) return;
-    node_warn(ret, PROBLEM_REPAIRING, "%s", membership->repair->why);
+    if (membership->repair->opening) node_warn(ret, PROBLEM_REPAIRING, "%s", membership->repair->why);
 }
 
 static void repair_close(struct membership *membership)
