@@ -75,8 +75,7 @@ void node_leader_changed(struct replication *replication, const struct raft_effe
     if (effects->role == RAFT_CANDIDATE) replication->counters.elections++;
     bool other = effects->leader != replication->leader;
     if (other) {
-        unsigned peer = node_peer_of(replication, effects->leader),
-                 before = node_peer_of(replication, replication->leader);
+        unsigned peer = node_peer_of(replication, effects->leader), before = replication_leader(replication);
         char why[NODE_WHY_BYTES_MAX] = "";
         if (before < RAFT_MEMBERS_MAX)
             snprintf(why, sizeof why, ": %s %s", o->members[before].name, leader_end(replication, effects));
