@@ -315,8 +315,8 @@ static int backup_verify_part(const struct cli *cli, const struct backup_input *
     backup_plan_close(&plan);
     if (rc != 0) {
         if (!cli->json) return offline_fail(cli, rc, why);
-        output_print(
-            OUTPUT(Issue, .error = cli_error_name(rc), .file = path, .offset = (int64_t)plan.offset, .text = why));
+        output_print(OUTPUT(Issue, .error = cli_error_name(rc), .file = path, .offset = (int64_t)plan.summary.bytes,
+                            .text = why));
         return offline_exit_of(rc);
     }
     const char *name = plan.is_folder ? plan.archive.folder.text : path;

@@ -474,16 +474,6 @@ int archive_ranges(struct archive *a, struct buffer *ret, char *why, size_t why_
     return 0;
 }
 
-static int archive_verify_base(const struct archive *a, const struct archive_base *base, char *why, size_t why_capacity)
-{
-    const struct archive_path path = archive_base_path(a, base->snapshot.index);
-    struct backup_summary summary;
-    char reason[512];
-    uint64_t offset;
-    int rc = backup_read_file(a->disk, path.text, NULL, &summary, &offset, reason, sizeof reason);
-    return rc == 0 ? 0 : text_fail(rc, why, why_capacity, "%s: %s", path.text, reason);
-}
-
 static int archive_verify_logs(struct archive *a, char *why, size_t why_capacity)
 {
     struct entry_base last = {0};
@@ -518,8 +508,12 @@ int archive_verify(struct archive *a, char *why, size_t why_capacity)
         if (strchr(name, '.') == NULL) return archive_fail(LOCKSTEP_ECORRUPT, path.text, why, why_capacity);
         at += strlen(name) + 1;
     }
-    for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_base, a->bases); i++)
-        rc = archive_verify_base(a, &ARCHIVE_ITEMS(struct archive_base, a->bases)[i], why, why_capacity);
+    for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_base, a->bases); i++) {
+        const struct archive_path path =
+            archive_base_path(a, ARCHIVE_ITEMS(struct archive_base, a->bases)[i].snapshot.index);
+        struct backup_summary summary;
+        rc = backup_read_file(a->disk, path.text, NULL, &summary, why, why_capacity);
+    }
     if (rc == 0) rc = archive_verify_logs(a, why, why_capacity);
     for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_change, a->changes); i++) {
         const struct archive_change *change = &ARCHIVE_ITEMS(struct archive_change, a->changes)[i];

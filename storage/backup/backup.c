@@ -5,11 +5,11 @@
 #include <assert.h>
 #include <errno.h>
 #include <inttypes.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/buffer.h"
 #include "base/crc32c.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
@@ -380,47 +380,19 @@ struct reading {
     struct backup_summary summary;
     uint64_t offset, number, snapshot_bytes;
     uint32_t snapshot_checksum;
-    struct version_file file;         /* the chunks of the next file */
+    struct buffer file;               /* the chunks of the next file */
     bool has_file[VERSION_FILES_MAX]; /* for each element of summary.versions */
     bool entries_ended, ended;
-    uint8_t *buffer; /* the part that was read last */
-    size_t capacity;
-    char *why;
-    size_t why_capacity;
+    struct buffer space;
+    uint8_t *buffer;  /* the part that was read last, in `space` */
+    char reason[256]; /* of an error at `offset`; "" = there is no error, or the sink has returned the error */
 };
 
-__attribute__((format(printf, 3, 4))) static int backup_refuse(struct reading *r, int rc, const char *format, ...)
-{
-    va_list arguments;
-    int count = snprintf(r->why, r->why_capacity, "at byte %" PRIu64 ": ", r->offset);
-    if (count < 0 || (size_t)count >= r->why_capacity) return rc;
-    va_start(arguments, format);
-    vsnprintf(r->why + count, r->why_capacity - (size_t)count, format, arguments);
-    va_end(arguments);
-    return rc;
-}
+#define BACKUP_REFUSE(r, rc, ...) text_fail(rc, (r)->reason, sizeof((r)->reason), __VA_ARGS__)
 
 static int backup_corrupt(struct reading *r, const char *what)
 {
-    return backup_refuse(r, LOCKSTEP_ECORRUPT, "%s; use a different backup", what);
-}
-
-/* The sink returned an error. The sink also sets the error's text. */
-static int backup_sink_refused(struct reading *r, int rc)
-{
-    r->why[0] = 0;
-    return rc;
-}
-
-/* Make the buffer at least this large. Callers need at most PART_BYTES_MAX. */
-static int reserve(struct reading *r, size_t bytes)
-{
-    if (bytes <= r->capacity) return 0;
-    uint8_t *more = realloc(r->buffer, bytes);
-    if (more == NULL) return backup_refuse(r, LOCKSTEP_ENOMEM, "out of memory; free some");
-    r->buffer = more;
-    r->capacity = bytes;
-    return 0;
+    return BACKUP_REFUSE(r, LOCKSTEP_ECORRUPT, "%s; use a different backup", what);
 }
 
 /* Read exactly `bytes`. A shorter file is corrupt. */
@@ -428,8 +400,16 @@ static int read_exactly(struct reading *r, void *to, size_t bytes, uint64_t offs
 {
     size_t count = 0;
     int rc = r->disk->pread(r->source, to, bytes, offset, &count);
-    if (rc != 0) return backup_refuse(r, rc, "cannot be read: %s; look at the disk", lockstep_error_text(rc));
+    if (rc != 0) return BACKUP_REFUSE(r, rc, "cannot be read: %s; look at the disk", lockstep_error_text(rc));
     return count == bytes ? 0 : backup_corrupt(r, "it ends here: it was truncated, or never finished");
+}
+
+/* Read exactly `bytes` into r->buffer. Callers need at most PART_BYTES_MAX. */
+static int backup_read_content(struct reading *r, size_t bytes, uint64_t offset)
+{
+    r->buffer = buffer_claim(&r->space, bytes);
+    if (r->buffer == NULL) return BACKUP_REFUSE(r, LOCKSTEP_ENOMEM, "out of memory; free some");
+    return read_exactly(r, r->buffer, bytes, offset);
 }
 
 static int backup_read_head(struct reading *r)
@@ -439,24 +419,22 @@ static int backup_read_head(struct reading *r)
     int rc = read_exactly(r, &h, sizeof h, 0);
     if (rc != 0) return rc;
     if (h.magic != HEAD_MAGIC)
-        return backup_refuse(r, LOCKSTEP_ECORRUPT, "this is no backup of lockstep; name another file");
+        return BACKUP_REFUSE(r, LOCKSTEP_ECORRUPT, "this is no backup of lockstep; name another file");
     if (h.bytes < sizeof h || h.bytes > BACKUP_HEAD_BYTES_MAX) return backup_corrupt(r, "its header is corrupt");
-    rc = reserve(r, h.bytes);
-    if (rc == 0) rc = read_exactly(r, r->buffer, h.bytes, 0);
+    rc = backup_read_content(r, h.bytes, 0);
     if (rc != 0) return rc;
     rc = backup_head_read(r->buffer, h.bytes, &head);
     if (rc == LOCKSTEP_EVERSION && FORMAT_IS_READ(BACKUP, head.version))
-        return backup_refuse(r, rc, "its configuration is of another version of lockstep; use that version");
+        return BACKUP_REFUSE(r, rc, "its configuration is of another version of lockstep; use that version");
     if (rc == LOCKSTEP_EVERSION)
-        return backup_refuse(
+        return BACKUP_REFUSE(
             r, rc, "made by another version of lockstep (format %" PRIu32 ", this one knows %d); use that version",
             head.version, BACKUP_VERSION);
     if (rc != 0) return backup_corrupt(r, "its header is corrupt");
     backup_summary_begin(&r->summary, &head);
     if (r->sink.head != NULL) rc = r->sink.head(r->sink.context, &head);
-    if (rc != 0) return backup_sink_refused(r, rc);
-    r->offset = h.bytes;
-    return 0;
+    if (rc == 0) r->offset = h.bytes;
+    return rc;
 }
 
 static int backup_take_chunk(struct reading *r, uint32_t count)
@@ -473,7 +451,7 @@ static int backup_take_chunk(struct reading *r, uint32_t count)
     int rc = 0;
     if (r->sink.chunk != NULL) rc = r->sink.chunk(r->sink.context, r->buffer, count);
     if (rc == 0 && last && r->sink.snapshot_end != NULL) rc = r->sink.snapshot_end(r->sink.context);
-    return rc == 0 ? 0 : backup_sink_refused(r, rc);
+    return rc;
 }
 
 static int backup_take_entry(struct reading *r, uint32_t count)
@@ -484,51 +462,46 @@ static int backup_take_entry(struct reading *r, uint32_t count)
     if (r->entries_ended) return backup_corrupt(r, "an entry follows a machine's file");
     int rc = backup_entry_read(r->buffer, count, &header);
     if (rc == LOCKSTEP_EVERSION)
-        return backup_refuse(
+        return BACKUP_REFUSE(
             r, rc, "an entry of a newer version of lockstep (format %d, this one reads up to %d); use that version",
             header.version, ENTRY_VERSION);
     if (rc != 0 || header.bytes != count) return backup_corrupt(r, "an entry is corrupt");
     if (entry_chain_check(&r->summary.base, &header) != 0)
-        return backup_refuse(r, LOCKSTEP_ECORRUPT,
+        return BACKUP_REFUSE(r, LOCKSTEP_ECORRUPT,
                              "entry %" PRIu64 " does not follow entry %" PRIu64 "; use a different backup",
                              header.index, r->summary.base.index);
     if (backup_summary_add(&r->summary, r->buffer, &header) != 0)
         return backup_corrupt(r, "a configuration is corrupt");
-    if (r->sink.entry == NULL) return 0;
-    rc = r->sink.entry(r->sink.context, r->buffer, &header);
-    return rc == 0 ? 0 : backup_sink_refused(r, rc);
+    return r->sink.entry != NULL ? r->sink.entry(r->sink.context, r->buffer, &header) : 0;
 }
 
 static int backup_take_file_chunk(struct reading *r, uint32_t count)
 {
-    if (count == 0 || count > VERSION_FILE_BYTES_MAX - r->file.count)
+    if (count == 0 || count > VERSION_FILE_BYTES_MAX - buffer_count(&r->file))
         return backup_corrupt(r, "a chunk of a machine's file where none can be");
-    uint8_t *more = realloc(r->file.bytes, r->file.count + count);
-    if (more == NULL) return backup_refuse(r, LOCKSTEP_ENOMEM, "out of memory; free some");
-    memcpy(more + r->file.count, r->buffer, count);
-    r->file.bytes = more;
-    r->file.count += count;
+    if (!buffer_append(&r->file, r->buffer, count))
+        return BACKUP_REFUSE(r, LOCKSTEP_ENOMEM, "out of memory; free some");
     r->entries_ended = true;
     return 0;
 }
 
 static int backup_take_file_end(struct reading *r, uint32_t count)
 {
-    struct version_file *file = &r->file;
-    if (file->count == 0 || count != sizeof file->id) return backup_corrupt(r, "a machine's file is corrupt");
-    file->id = version_id_of(file->bytes, file->count);
-    if (memcmp(&file->id, r->buffer, count) != 0) return backup_corrupt(r, "a machine's file is corrupt");
+    struct version_file file = {.bytes = r->file.memory, .count = buffer_count(&r->file)};
+    if (file.count == 0 || count != sizeof file.id) return backup_corrupt(r, "a machine's file is corrupt");
+    file.id = version_id_of(file.bytes, file.count);
+    if (memcmp(&file.id, r->buffer, count) != 0) return backup_corrupt(r, "a machine's file is corrupt");
     for (unsigned i = 0; i < r->summary.versions.count; i++)
-        r->has_file[i] |= version_same(&r->summary.versions.of[i].version.id, &file->id);
-    int rc = r->sink.file != NULL ? r->sink.file(r->sink.context, file) : 0;
-    file->count = 0;
-    return rc == 0 ? 0 : backup_sink_refused(r, rc);
+        r->has_file[i] |= version_same(&r->summary.versions.of[i].version.id, &file.id);
+    int rc = r->sink.file != NULL ? r->sink.file(r->sink.context, &file) : 0;
+    buffer_clear(&r->file);
+    return rc;
 }
 
 static int take_end(struct reading *r, uint32_t count)
 {
     struct end_bytes end;
-    if (count != sizeof end || r->file.count != 0) return backup_corrupt(r, "its end is corrupt");
+    if (count != sizeof end || buffer_count(&r->file) != 0) return backup_corrupt(r, "its end is corrupt");
     memcpy(&end, r->buffer, sizeof end);
     const struct base_bytes base = base_to_bytes(&r->summary.base);
     if (end.zero != 0 || end.entries != r->summary.entries || memcmp(&base, &end.base, sizeof base) != 0 ||
@@ -536,7 +509,7 @@ static int take_end(struct reading *r, uint32_t count)
         return backup_corrupt(r, "it is not all that its head names");
     for (unsigned i = 0; i < r->summary.versions.count; i++)
         if (!r->has_file[i])
-            return backup_refuse(r, LOCKSTEP_ECORRUPT,
+            return BACKUP_REFUSE(r, LOCKSTEP_ECORRUPT,
                                  "version %.12s of the machine is missing; use a different backup",
                                  version_hex(&r->summary.versions.of[i].version.id).text);
     r->ended = true;
@@ -550,8 +523,7 @@ static int read_part(struct reading *r)
     if (rc != 0) return rc;
     if (part.magic != PART_MAGIC || part.bytes > PART_BYTES_MAX || part.number != r->number + 1)
         return backup_corrupt(r, "a part is corrupt or missing");
-    rc = reserve(r, part.bytes);
-    if (rc == 0) rc = read_exactly(r, r->buffer, part.bytes, r->offset + sizeof part);
+    rc = backup_read_content(r, part.bytes, r->offset + sizeof part);
     if (rc != 0) return rc;
     if (part.crc != part_crc(&part, r->buffer)) return backup_corrupt(r, "a part is corrupt");
     switch (part.kind) {
@@ -569,14 +541,16 @@ static int read_part(struct reading *r)
 }
 
 int backup_read_file(const struct disk *disk, const char *path, const struct backup_sink *sink,
-                     struct backup_summary *ret, uint64_t *ret_offset, char *why, size_t why_capacity)
+                     struct backup_summary *ret, char *why, size_t why_capacity)
 {
-    struct reading r = {.disk = disk, .why = why, .why_capacity = why_capacity};
+    struct reading r = {.disk = disk};
     if (sink != NULL) r.sink = *sink;
     int rc = disk->open(disk->context, path, DISK_READ_ONLY, &r.source);
     if (rc != 0)
-        return text_fail(rc, why, why_capacity, "cannot be opened: %s; check its path and its permissions",
+        return text_fail(rc, why, why_capacity, "%s: cannot be opened: %s; check its path and its permissions", path,
                          lockstep_error_text(rc));
+    buffer_open(&r.space, SIZE_MAX / 4);
+    buffer_open(&r.file, VERSION_FILE_BYTES_MAX);
     rc = backup_read_head(&r);
     while (rc == 0 && !r.ended) rc = read_part(&r);
     uint8_t more;
@@ -584,10 +558,10 @@ int backup_read_file(const struct disk *disk, const char *path, const struct bac
     if (rc == 0) rc = disk->pread(r.source, &more, 1, r.offset, &count);
     if (rc == 0 && count != 0) rc = backup_corrupt(&r, "there is more after its end");
     disk->close(r.source);
-    free(r.buffer);
-    free(r.file.bytes);
+    buffer_close(&r.space);
+    buffer_close(&r.file);
     r.summary.bytes = r.offset;
     *ret = r.summary;
-    *ret_offset = r.offset;
-    return rc;
+    if (r.reason[0] == 0) return rc;
+    return text_fail(rc, why, why_capacity, "%s: at byte %" PRIu64 ": %s", path, r.offset, r.reason);
 }

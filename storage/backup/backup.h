@@ -116,9 +116,9 @@ struct backup_sink {
 };
 
 /* Read and check the whole backup. Each part is checked before the sink gets it, so the parts before an error are good.
- * ECORRUPT (why and *ret_offset say where), EVERSION (why names both versions), ENOTFOUND, EIO, ENOMEM, and the
- * sink's errors. */
+ * ECORRUPT (why and ret->bytes say where), EVERSION (why names both versions), ENOTFOUND, EIO, ENOMEM; `why` begins with
+ * the path. The sink's errors leave `why` unchanged. */
 int backup_read_file(const struct disk *disk, const char *path, const struct backup_sink *sink,
-                     struct backup_summary *ret, uint64_t *ret_offset, char *why, size_t why_capacity);
+                     struct backup_summary *ret, char *why, size_t why_capacity);
 
 #endif

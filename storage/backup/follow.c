@@ -386,10 +386,9 @@ static bool follow_base_is_good(struct backup_follow *f, struct archive *a, raft
     const struct archive_folder folder = f->folder;
     struct backup_summary summary;
     char why[512];
-    uint64_t offset;
     bool is_there = true;
     int rc = reads ? backup_read_file(disk, path.text, &(struct backup_sink){&f->options, .chunk = follow_on_chunk},
-                                      &summary, &offset, why, sizeof why)
+                                      &summary, why, sizeof why)
                    : disk->exists(disk->context, path.text, &is_there);
     if (folder.number != f->folder.number || folder.cluster_id != f->folder.cluster_id) return false;
     if (rc != LOCKSTEP_ECORRUPT && rc != LOCKSTEP_ENOTFOUND && is_there) return rc == 0;

@@ -168,9 +168,7 @@ static int plan_give_version(struct plan_reading *r, const struct machine_versio
 static int plan_read_base(struct backup_plan *plan, const struct backup_sink *sink, char *why, size_t why_capacity)
 {
     struct backup_summary whole = {.bytes = 0};
-    char reason[512] = "";
-    int rc = backup_read_file(plan->archive.disk, plan->base.text, sink, &whole, &plan->offset, reason, sizeof reason);
-    if (rc != 0 && reason[0] != 0) snprintf(why, why_capacity, "%s: %s", plan->base.text, reason);
+    int rc = backup_read_file(plan->archive.disk, plan->base.text, sink, &whole, why, why_capacity);
     plan->summary.bytes = whole.bytes;
     return rc;
 }

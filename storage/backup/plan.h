@@ -15,13 +15,13 @@ struct backup_until {
 };
 
 struct backup_plan {
-    struct backup_summary summary; /* of the history that backup_plan_read() gives */
-    struct archive archive;        /* of a file: its one base and its changes */
-    struct archive_path base;      /* the file with the snapshot */
+    /* Of the history that backup_plan_read() gives. After an error in the file `base`, summary.bytes is the place. */
+    struct backup_summary summary;
+    struct archive archive;   /* of a file: its one base and its changes */
+    struct archive_path base; /* the file with the snapshot */
     bool is_folder;
     char avoided[STORAGE_PATH_BYTES_MAX + 512]; /* why a newer base is not used; "" = there is no such reason */
     char doubts[1024];    /* lines "problem; advice" about what may differ from what the user has asked for */
-    uint64_t offset;      /* after an error in the file `base`: the place */
     struct log_point end; /* the last entry and the last command; UINT64_MAX = no limit */
 };
 

@@ -75,10 +75,9 @@ static int look(const uint8_t *bytes, size_t count)
     const struct disk disk = {.context = &memory, .open = open_memory, .close = close_memory, .pread = read_memory};
     const struct backup_sink sink = {.context = &memory, .head = take_head, .entry = take_entry, .file = take_file};
     struct backup_summary summary;
-    uint64_t offset;
     char why[512] = "";
-    int rc = backup_read_file(&disk, "memory", &sink, &summary, &offset, why, sizeof why);
-    lk_assert(offset <= count);
+    int rc = backup_read_file(&disk, "memory", &sink, &summary, why, sizeof why);
+    lk_assert(summary.bytes <= count);
     lk_assert(rc != 0 || (summary.bytes == count && memory.last == summary.head.last));
     lk_assert(rc != 0 || memory.files >= summary.versions.count);
     lk_assert(rc == 0 || why[0] != 0);

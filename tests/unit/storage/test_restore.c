@@ -456,10 +456,9 @@ static int read_bytes(const uint8_t *bytes, size_t count)
     struct memory memory = {bytes, count};
     const struct disk disk = {.context = &memory, .open = open_memory, .close = close_memory, .pread = read_memory};
     struct backup_summary summary;
-    uint64_t offset;
     why[0] = 0;
-    int rc = backup_read_file(&disk, "memory", NULL, &summary, &offset, why, sizeof why);
-    ck_assert_uint_le(offset, count);
+    int rc = backup_read_file(&disk, "memory", NULL, &summary, why, sizeof why);
+    ck_assert_uint_le(summary.bytes, count);
     return rc;
 }
 
