@@ -146,25 +146,13 @@ int backup_entry_read(const uint8_t *bytes, size_t count, struct entry_header *r
 
 /* --- writing ------------------------------------------------------------------------------------------------------ */
 
-struct unfinished_path {
-    char text[STORAGE_PATH_BYTES_MAX + sizeof ".new"];
-};
-
-static struct unfinished_path backup_unfinished_path(const struct backup_target *target)
-{
-    struct unfinished_path path;
-    snprintf(path.text, sizeof path.text, "%s.new", target->path);
-    return path;
-}
-
 int backup_writer_open(struct backup_writer *w, const struct backup_target *target, char *why, size_t why_capacity)
 {
     const struct disk *disk = target->disk;
-    const struct unfinished_path unfinished = backup_unfinished_path(target);
     bool there = false;
     *w = (struct backup_writer){.target = *target};
     if (target->stream != NULL) return 0;
-    if (strlen(unfinished.text) >= STORAGE_PATH_BYTES_MAX)
+    if (snprintf(w->unfinished, sizeof w->unfinished, "%s.new", target->path) >= (int)sizeof w->unfinished)
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                          "the file's path is longer than %zu bytes; choose a shorter one",
                          STORAGE_PATH_BYTES_MAX - sizeof ".new");
@@ -175,17 +163,17 @@ int backup_writer_open(struct backup_writer *w, const struct backup_target *targ
     if (there)
         return text_fail(LOCKSTEP_EEXIST, why, why_capacity, "%s: already exists; name another file", target->path);
     /* A crash during an earlier backup may have left the file. A backup that is still running holds its lock. */
-    rc = disk->open(disk->context, unfinished.text, DISK_READ_ONLY | DISK_LOCK, &w->file);
+    rc = disk->open(disk->context, w->unfinished, DISK_READ_ONLY | DISK_LOCK, &w->file);
     if (rc == LOCKSTEP_ELOCKED)
         return text_fail(rc, why, why_capacity, "%s: another process is writing this backup; name another file",
                          target->path);
     if (rc == 0) disk->close(w->file);
-    rc = disk->unlink(disk->context, unfinished.text);
+    rc = disk->unlink(disk->context, w->unfinished);
     if (rc == 0 || rc == LOCKSTEP_ENOTFOUND)
-        rc = disk->open(disk->context, unfinished.text, DISK_CREATE | DISK_EXCLUSIVE | DISK_LOCK, &w->file);
+        rc = disk->open(disk->context, w->unfinished, DISK_CREATE | DISK_EXCLUSIVE | DISK_LOCK, &w->file);
     if (rc == 0) return 0;
     return text_fail(rc, why, why_capacity, "%s: cannot be made: %s; check the folder and its permissions",
-                     unfinished.text, lockstep_error_text(rc));
+                     w->unfinished, lockstep_error_text(rc));
 }
 
 static int backup_stream_error(FILE *stream)
@@ -225,7 +213,7 @@ static int backup_writer_publish(struct backup_writer *w)
     snprintf(directory, sizeof directory, "%.*s", slash == NULL ? 1 : (int)(slash - path + 1),
              slash == NULL ? "." : path);
     int rc = disk->flush(w->file, true);
-    if (rc == 0) rc = disk->rename(disk->context, backup_unfinished_path(&w->target).text, path);
+    if (rc == 0) rc = disk->rename(disk->context, w->unfinished, path);
     if (rc != 0) return rc;
     rc = disk->flush_directory(disk->context, directory);
     if (rc != 0) (void)disk->unlink(disk->context, path);
@@ -240,7 +228,7 @@ int backup_writer_close(struct backup_writer *w, int error, char *why, size_t wh
         error = text_fail(w->error, why, why_capacity, "%s: cannot be written: %s; check the %s", w->target.path,
                           lockstep_error_text(w->error), w->file != NULL ? "disk" : "program that reads the backup");
     if (w->file == NULL) return error;
-    if (error != 0) (void)disk->unlink(disk->context, backup_unfinished_path(&w->target).text);
+    if (error != 0) (void)disk->unlink(disk->context, w->unfinished);
     disk->close(w->file);
     return error;
 }

@@ -77,6 +77,7 @@ struct backup_target {
 struct backup_writer {
     struct backup_target target;
     struct disk_file *file;
+    char unfinished[STORAGE_PATH_BYTES_MAX]; /* the path of `file` until the backup is complete */
     uint64_t offset, flushed, number;
     int error;
 };
