@@ -292,9 +292,9 @@ static int backup_verify_folders(const char *path, char why[BACKUP_WHY_BYTES])
     int rc = archive_folders(disk_posix(), path, &folders, why, BACKUP_WHY_BYTES);
     for (size_t i = 0, count = ARCHIVE_COUNT(struct archive_folder, folders); rc == 0 && (i < count || i == 0); i++) {
         struct archive archive;
-        archive_open(&archive, disk_posix(),
-                     count > 0 ? ARCHIVE_ITEMS(struct archive_folder, folders)[i].path.text : path);
-        rc = archive_load(&archive, why, BACKUP_WHY_BYTES);
+        rc = archive_load(&archive, disk_posix(),
+                          count > 0 ? ARCHIVE_ITEMS(struct archive_folder, folders)[i].path.text : path, why,
+                          BACKUP_WHY_BYTES);
         if (rc == 0) rc = archive_verify(&archive, why, BACKUP_WHY_BYTES);
         archive_close(&archive);
     }

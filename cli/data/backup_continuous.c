@@ -534,8 +534,7 @@ static int archive_show(Output__Incarnations *all, const char *folder, char why[
 {
     struct archive archive;
     struct buffer ranges = {0};
-    archive_open(&archive, disk_posix(), folder);
-    int rc = archive_load(&archive, why, BACKUP_WHY_BYTES);
+    int rc = archive_load(&archive, disk_posix(), folder, why, BACKUP_WHY_BYTES);
     if (rc == 0 && buffer_count(&archive.bases) + buffer_count(&archive.logs) == 0) rc = LOCKSTEP_ENOTFOUND;
     if (rc == 0) rc = archive_ranges(&archive, &ranges, why, BACKUP_WHY_BYTES);
     if (rc == 0) {

@@ -41,8 +41,7 @@ static bool point_is_reached(struct point_choice *choice, const struct point_sha
         struct archive archive;
         buffer_close(&known->ranges);
         *known = (struct point_archive){.folder = shard->folder};
-        archive_open(&archive, disk_posix(), path.text);
-        if (archive_load(&archive, (char[1]){0}, 1) == 0)
+        if (archive_load(&archive, disk_posix(), path.text, (char[1]){0}, 1) == 0)
             (void)archive_ranges(&archive, &known->ranges, (char[1]){0}, 1);
         archive_close(&archive);
     }

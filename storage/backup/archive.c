@@ -258,8 +258,9 @@ bool archive_log_has_left(struct archive *a, struct archive_log log)
     return has_left;
 }
 
-int archive_load(struct archive *a, char *why, size_t why_capacity)
+int archive_load(struct archive *a, const struct disk *disk, const char *folder, char *why, size_t why_capacity)
 {
+    archive_open(a, disk, folder);
     struct archive_path path = a->folder;
     int rc = archive_list(a);
     struct buffer names = a->strays;

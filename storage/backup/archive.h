@@ -75,8 +75,8 @@ struct archive_folder archive_folder_of(const char *directory, uint64_t number, 
 
 /* Prepare an empty archive. archive_close() must follow. */
 void archive_open(struct archive *archive, const struct disk *disk, const char *folder);
-/* Read the folder. A corrupt file is no error here: it is found when a restore needs it. EIO, ENOMEM, EVERSION. */
-int archive_load(struct archive *archive, char *why, size_t why_capacity);
+/* The same, and read the folder. A corrupt file is no error here: it is found when a restore needs it. EIO, ENOMEM, EVERSION. */
+int archive_load(struct archive *archive, const struct disk *disk, const char *folder, char *why, size_t why_capacity);
 void archive_close(struct archive *archive); /* also takes a zeroed archive */
 
 struct archive_path archive_base_path(const struct archive *archive, raft_index index);

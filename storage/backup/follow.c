@@ -67,8 +67,7 @@ int backup_follow_open(const struct follow_options *options, struct backup_follo
     buffer_open(&f->expired, SIZE_MAX / 4);
     int rc = follow_make_folder(disk, options->directory, why, why_capacity);
     if (rc != 0) goto fail;
-    archive_open(&f->archive, disk, options->directory);
-    if (archive_load(&f->archive, why, why_capacity) == 0 &&
+    if (archive_load(&f->archive, disk, options->directory, why, why_capacity) == 0 &&
         buffer_count(&f->archive.bases) + buffer_count(&f->archive.logs) > 0) {
         rc = text_fail(LOCKSTEP_EEXIST, why, why_capacity,
                        "%s: is the folder of one incarnation; name the folder above it", options->directory);
@@ -150,8 +149,8 @@ static int follow_check_owner(struct backup_follow *f, const struct buffer *fold
     int rc = 0;
     for (size_t i = ARCHIVE_COUNT(struct archive_folder, *folders); rc == 0 && owner == 0 && i-- > 0;) {
         struct archive other;
-        archive_open(&other, f->options.disk, ARCHIVE_ITEMS(struct archive_folder, *folders)[i].path.text);
-        rc = archive_load(&other, f->fetch.why, f->fetch.why_capacity);
+        rc = archive_load(&other, f->options.disk, ARCHIVE_ITEMS(struct archive_folder, *folders)[i].path.text,
+                          f->fetch.why, f->fetch.why_capacity);
         if (buffer_count(&other.bases) > 0) owner = ARCHIVE_ITEMS(struct archive_base, other.bases)->first_cluster_id;
         archive_close(&other);
     }
@@ -225,12 +224,11 @@ static int follow_attach(struct backup_follow *f)
     if (rc == 0 && is_new && !o->takes_any_cluster) rc = follow_check_owner(f, &folders, &head);
     buffer_close(&folders);
     archive_close(&f->archive);
-    archive_open(&f->archive, o->disk, folder.path.text);
     if (rc == 0) rc = follow_make_folder(o->disk, folder.path.text, why, why_capacity);
     /* A process that was killed may have left a name that is not durable yet. */
     if (rc == 0 && (rc = o->disk->flush_directory(o->disk->context, folder.path.text)) != 0)
         rc = follow_disk_fail(rc, folder.path.text, why, why_capacity);
-    if (rc == 0) rc = archive_load(&f->archive, why, why_capacity);
+    if (rc == 0) rc = archive_load(&f->archive, o->disk, folder.path.text, why, why_capacity);
     if (rc != 0) return rc;
     rc = follow_resume(f);
     if (rc == LOCKSTEP_ENOTFOUND) {
@@ -492,8 +490,7 @@ static void follow_find_expired(struct backup_follow *f)
         const struct archive_folder *folder = &ARCHIVE_ITEMS(struct archive_folder, folders)[i];
         struct archive earlier;
         if (is_attached && folder->number >= f->folder.number) continue;
-        archive_open(&earlier, f->options.disk, folder->path.text);
-        const bool is_loaded = archive_load(&earlier, (char[1]){0}, 1) == 0;
+        const bool is_loaded = archive_load(&earlier, f->options.disk, folder->path.text, (char[1]){0}, 1) == 0;
         if (is_loaded) follow_expire_merged(f, &earlier, UINT64_MAX, 0);
         if (is_loaded && has_kept) follow_expire_incarnation(f, &earlier);
         if (is_loaded && !has_kept) has_kept = follow_expire_archive(f, &earlier, folder->cluster_id, limit_ns, i > 0);

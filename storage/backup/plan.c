@@ -271,8 +271,7 @@ static bool plan_is_earlier(struct archive *a, const struct archive_folder *fold
     uint64_t ended_ns = 0;
     for (size_t i = 0; i < count; i++) {
         struct archive earlier;
-        archive_open(&earlier, a->disk, folders[i].path.text);
-        if (archive_load(&earlier, (char[1]){0}, 1) == 0) {
+        if (archive_load(&earlier, a->disk, folders[i].path.text, (char[1]){0}, 1) == 0) {
             const struct archive_log *logs = ARCHIVE_ITEMS(struct archive_log, earlier.logs);
             const size_t files = ARCHIVE_COUNT(struct archive_log, earlier.logs);
             const uint64_t read_ns = plan_timely_ns(&earlier, UINT64_MAX); /* the last file may be corrupt */
@@ -294,8 +293,7 @@ static int plan_load_folder(struct backup_plan *plan, const struct disk *disk, c
     size_t left = ARCHIVE_COUNT(struct archive_folder, *list);
     do {
         archive_close(&plan->archive);
-        archive_open(&plan->archive, disk, left > 0 ? folders[--left].path.text : path);
-        int rc = archive_load(&plan->archive, why, why_capacity);
+        int rc = archive_load(&plan->archive, disk, left > 0 ? folders[--left].path.text : path, why, why_capacity);
         if (rc == 0 && until.kind == BACKUP_UNTIL_TIME && plan_is_earlier(&plan->archive, folders, left, until.value))
             continue;
         if (rc != 0 || buffer_count(&plan->archive.bases) > 0) return rc;

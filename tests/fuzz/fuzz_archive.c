@@ -53,8 +53,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     put_file(disk, "a/base-000000000000", bytes, count);
     put_file(disk, "a/log-000000000001-000000000001-0", bytes, count);
     put_sealed_entry(disk, bytes, count);
-    archive_open(&archive, disk, "a");
-    (void)archive_load(&archive, why, sizeof why);
+    (void)archive_load(&archive, disk, "a", why, sizeof why);
     for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_log, archive.logs); i++) {
         const struct archive_log *log = &ARCHIVE_ITEMS(struct archive_log, archive.logs)[i];
         struct entry_header header;

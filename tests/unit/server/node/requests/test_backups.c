@@ -604,8 +604,7 @@ TEST(log_files_are_merged_under_the_eyes_of_a_restore_and_of_a_check) /* BK7 */
     follow_for_minutes(2);
     expect_ok(backup_plan_open(&reading, sim_disk(disk), "b", the_end, why, sizeof why));
     const raft_index end = reading.summary.base.index;
-    archive_open(&checked, sim_disk(disk), reading.archive.folder.text);
-    expect_ok(archive_load(&checked, why, sizeof why));
+    expect_ok(archive_load(&checked, sim_disk(disk), reading.archive.folder.text, why, sizeof why));
     follow_for_minutes(18);
     follow_stop();
     follow_for_minutes(18);
