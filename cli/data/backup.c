@@ -18,20 +18,13 @@
 #include "cli/data/offline.h"
 #include "lockstep/errors.h"
 
-/* Backups from builds without incarnations have the cluster id only in the bootstrap record. */
-static uint64_t backup_cluster_id(const struct backup_summary *s)
-{
-    uint64_t id = s->configuration.configuration.cluster_id;
-    return id != 0 ? id : s->head.bootstrap.cluster_id;
-}
-
 static Output__Backup *output_backup(const char *file, const struct backup_summary *s)
 {
     const struct backup_head *head = &s->head;
     const struct configuration *members = &s->configuration.configuration;
     Output__Backup *ret = OUTPUT(
         Backup, .file = file, .format = head->version, .made_ns = head->made_ns, .node = head->node,
-        .member_id = head->member_id, .cluster = head->bootstrap.cluster, .cluster_id = backup_cluster_id(s),
+        .member_id = head->member_id, .cluster = head->bootstrap.cluster, .cluster_id = members->cluster_id,
         .machine = head->bootstrap.machine, .durability = offline_level_name(head->bootstrap.configuration.level),
         .snapshot = head->snapshot.base.index, .snapshot_bytes = head->snapshot.bytes, .last = head->last,
         .last_position = s->base.next_position - 1, .last_term = s->base.term, .last_time_ns = s->base.time_ns,
@@ -44,7 +37,7 @@ static void backup_summary_show(const char *file, const struct backup_summary *s
 {
     const struct backup_head *head = &s->head;
     const struct configuration *members = &s->configuration.configuration;
-    printf("%s: cluster %s, id %016" PRIx64 ", machine %s\n", file, head->bootstrap.cluster, backup_cluster_id(s),
+    printf("%s: cluster %s, id %016" PRIx64 ", machine %s\n", file, head->bootstrap.cluster, members->cluster_id,
            head->bootstrap.machine);
     printf("made      %s, from %s\n", offline_time(head->made_ns), head->node);
     printf("holds     committed entries up to %" PRIu64 ", position %" PRIu64 ", %s\n", head->last,
@@ -399,14 +392,14 @@ static int restore_part(const struct cli *cli, const struct backup_input *in, ui
     backup_plan_close(&plan);
     if (rc != 0) return offline_fail(cli, rc, why);
     if (only_checks) return EXIT_OK;
+    const uint64_t old_id = summary->configuration.configuration.cluster_id;
     if (!cli->json) {
         printf("%s: restored from %s: all that was committed up to position %" PRIu64 ", %s\n",
                options.storage.directory, plan.is_folder ? folder.text : cli->words[0], summary->base.next_position - 1,
                offline_time(summary->base.time_ns));
         printf("cluster %s has a new id: %016" PRIx64 " (it was %016" PRIx64
                "), with %s alone; members of the old one are refused\n",
-               result.bootstrap.cluster, result.configuration.configuration.cluster_id, backup_cluster_id(summary),
-               options.node);
+               result.bootstrap.cluster, result.configuration.configuration.cluster_id, old_id, options.node);
         printf("overdue timers fire at the start; to read the state first, use `serve --read-only`, or the setting "
                "read_only\n");
     }
@@ -414,7 +407,7 @@ static int restore_part(const struct cli *cli, const struct backup_input *in, ui
         cli, &server, config,
         OUTPUT(Restored, .directory = options.storage.directory, .node = options.node, .member_id = result.member_id,
                .cluster = result.bootstrap.cluster, .cluster_id = result.configuration.configuration.cluster_id,
-               .old_cluster_id = backup_cluster_id(summary), .last = result.last.index, .term = result.last.term,
+               .old_cluster_id = old_id, .last = result.last.index, .term = result.last.term,
                .last_position = summary->base.next_position - 1, .last_time_ns = summary->base.time_ns));
     return EXIT_OK;
 }

@@ -87,22 +87,10 @@ static int link_ask(void *context, const struct backup_request *request, struct 
     }
 }
 
-static uint64_t link_now_ns(void *context)
-{
-    (void)context;
-    return cli_now_ns();
-}
-
-static uint64_t link_wall_ns(void *context)
-{
-    (void)context;
-    return cli_wall_ns();
-}
-
 void backup_link_prepare(struct backup_link *link, const struct cli *cli, bool shows_progress)
 {
     *link = (struct backup_link){
-        .face = {link, link_ask, link_now_ns, link_wall_ns, shows_progress ? link_progress : NULL}, .cli = cli};
+        .face = {link, link_ask, cli_now_ns, cli_wall_ns, shows_progress ? link_progress : NULL}, .cli = cli};
 }
 
 int backup_link_redirect(struct backup_link *link, const char *endpoints, uint64_t cluster_id, char *why,

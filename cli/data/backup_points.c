@@ -94,16 +94,10 @@ int backup_point_choose(const struct cli *cli, const char *directory, struct bac
     return EXIT_OK;
 }
 
-static bool point_pass(void *context, const struct restore_point *point)
-{
-    (void)context, (void)point;
-    return true;
-}
-
 int backup_points_verify(const struct cli *cli, const char *directory)
 {
     char why[BACKUP_WHY_BYTES];
-    const int rc = points_read(disk_posix(), directory, point_pass, NULL, why, sizeof why);
+    const int rc = points_read(disk_posix(), directory, NULL, NULL, why, sizeof why);
     return rc == 0 || rc == LOCKSTEP_ENOTFOUND ? EXIT_OK : offline_fail(cli, rc, why);
 }
 

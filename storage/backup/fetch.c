@@ -47,7 +47,7 @@ static int fetch_part(struct backup_fetch *f, struct backup_request request, str
 int backup_fetch_newest(struct backup_fetch *f, bool is_stale)
 {
     struct backup_answer answer;
-    uint64_t asked_ns = f->client->now_ns(f->client->context);
+    uint64_t asked_ns = f->client->now_ns();
     int rc = fetch_part(f, (struct backup_request){.part = BACKUP_NEWEST, .is_stale = is_stale}, &answer);
     if (rc != 0) return rc;
     f->cluster_id = answer.cluster_id;
@@ -60,7 +60,7 @@ int backup_fetch_newest(struct backup_fetch *f, bool is_stale)
 void backup_fetch_done(struct backup_fetch *f)
 {
     struct backup_answer answer;
-    uint64_t age_ms = (f->client->now_ns(f->client->context) - f->asked_ns) / 1000000;
+    uint64_t age_ms = (f->client->now_ns() - f->asked_ns) / 1000000;
     (void)fetch_part(f, (struct backup_request){.part = BACKUP_DONE, .age_ms = age_ms}, &answer);
 }
 
@@ -78,7 +78,7 @@ int backup_fetch_head(struct backup_fetch *f, raft_index index_min, struct backu
     rc = backup_head_read(answer.bytes, answer.count, ret);
     if (rc == LOCKSTEP_EVERSION) return fetch_other_format(f);
     if (rc != 0 || ret->snapshot.base.index < index_min) return fetch_malformed(f, "a corrupt head");
-    ret->made_ns = f->client->wall_ns(f->client->context);
+    ret->made_ns = f->client->wall_ns();
     ret->last = ret->snapshot.base.index;
     return 0;
 }

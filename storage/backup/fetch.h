@@ -41,8 +41,8 @@ struct backup_client {
     /* Ask the members until one gives the part. EGONE: no member has the part. Any other error comes with `why`. */
     int (*ask)(void *context, const struct backup_request *request, struct backup_answer *ret, char *why,
                size_t why_capacity);
-    uint64_t (*now_ns)(void *context);  /* monotonic */
-    uint64_t (*wall_ns)(void *context); /* since 1970 */
+    uint64_t (*now_ns)(void);  /* monotonic */
+    uint64_t (*wall_ns)(void); /* since 1970 */
     /* So much of a backup's snapshot and log has come. May be NULL. */
     void (*progress)(void *context, const struct backup_summary *summary, uint64_t snapshot_bytes);
 };

@@ -474,7 +474,7 @@ static bool follow_expire_archive(struct backup_follow *f, struct archive *a, ui
 static void follow_find_expired(struct backup_follow *f)
 {
     const struct backup_client *client = f->options.for_log;
-    const uint64_t now_ns = MIN(client->wall_ns(client->context), MAX(f->cursor.time_ns, f->fetch.time_ns));
+    const uint64_t now_ns = MIN(client->wall_ns(), MAX(f->cursor.time_ns, f->fetch.time_ns));
     const uint64_t limit_ns = now_ns - MIN(now_ns, f->options.keep_ns);
     const bool is_full = f->is_full, is_attached = f->folder.cluster_id != 0;
     f->is_full = false;
@@ -564,9 +564,9 @@ int backup_follow_tend(struct backup_follow *f, char *why, size_t why_capacity)
         base = follow_base(f);
     }
     if (f->folder.cluster_id == 0) return 0;
-    uint64_t now_ns = o->for_bases->now_ns(o->for_bases->context);
+    uint64_t now_ns = o->for_bases->now_ns();
     /* A base from the future counts as old, too. */
-    bool is_due = base == NULL || o->for_bases->wall_ns(o->for_bases->context) - base->made_ns >= o->base_every_ns ||
+    bool is_due = base == NULL || o->for_bases->wall_ns() - base->made_ns >= o->base_every_ns ||
                   f->bytes_since_base >= MAX(o->base_after_bytes, LOG_PER_SNAPSHOT * base->snapshot_bytes);
     if (!is_due || now_ns < f->base_again_ns) return 0;
     size_t count = ARCHIVE_COUNT(struct archive_base, f->archive.bases);
@@ -574,7 +574,7 @@ int backup_follow_tend(struct backup_follow *f, char *why, size_t why_capacity)
         count > 0 ? ARCHIVE_ITEMS(struct archive_base, f->archive.bases)[count - 1].snapshot.index + 1 : 0;
     bool has_base = base != NULL;
     int rc = follow_fetch_base(f, MAX(newer, f->unbroken), why, why_capacity);
-    uint64_t ended_ns = o->for_bases->now_ns(o->for_bases->context);
+    uint64_t ended_ns = o->for_bases->now_ns();
     f->is_full |= rc == LOCKSTEP_ENOSPC;
     /* A base that cannot be stored must leave disk and members to the log for most of the time. */
     if (rc != 0)

@@ -129,7 +129,7 @@ int points_read(const struct disk *disk, const char *directory,
         path = points_path(directory, &files[i]);
         rc = points_load(disk, path.text, r);
         if (rc == 0) read = &files[i];
-        for (size_t at = sizeof(struct points_head); rc == 0 && goes_on && points_next(r, &at);)
+        for (size_t at = sizeof(struct points_head); rc == 0 && goes_on && visit != NULL && points_next(r, &at);)
             goes_on = visit(context, &r->point);
         if (rc == LOCKSTEP_ECORRUPT)
             corruption =

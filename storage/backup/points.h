@@ -32,7 +32,7 @@ struct restore_point {
 /* The folder with the archives of a shard. */
 struct archive_path points_shard_folder(const char *directory, uint32_t shard);
 
-/* Call `visit` for each point, the newest first, until `visit` returns false.
+/* Call `visit` for each point, the newest first, until `visit` returns false. visit  NULL = only check the files
  * ECORRUPT: a corrupt file was left out, and the other points were visited. ENOTFOUND: this is no backup of shards. EVERSION, EIO, ENOMEM. */
 int points_read(const struct disk *disk, const char *directory,
                 bool (*visit)(void *context, const struct restore_point *point), void *context, char *why,

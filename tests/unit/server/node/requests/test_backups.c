@@ -41,15 +41,14 @@ static int client_ask(void *context, const struct backup_request *request, struc
     return text_fail(LOCKSTEP_EUNAVAILABLE, text, capacity, "no member answers");
 }
 
-static uint64_t client_now_ns(void *context)
+static uint64_t client_now_ns(void)
 {
-    (void)context;
     return cluster_wall_ns(cluster);
 }
 
-static uint64_t client_wall_ns(void *context)
+static uint64_t client_wall_ns(void)
 {
-    return client_now_ns(context) + (uint64_t)wall_offset_ns;
+    return client_now_ns() + (uint64_t)wall_offset_ns;
 }
 
 static const struct backup_client clients[] = {{&asked[0], client_ask, client_now_ns, client_wall_ns, NULL},
