@@ -6,6 +6,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #ifndef __has_feature
 #define __has_feature(name) 0
@@ -17,19 +18,14 @@
 #define ASAN_UNPOISON_MEMORY_REGION(at, bytes) ((void)(at), (void)(bytes))
 #endif
 
-static size_t aligned(size_t bytes)
-{
-    return (bytes + ARENA_ALIGNMENT - 1) / ARENA_ALIGNMENT * ARENA_ALIGNMENT;
-}
-
 bool arena_open(struct arena *arena, size_t limit_bytes)
 {
     lk_assert(limit_bytes > 0);
     lk_assert(limit_bytes <= SIZE_MAX / 2);
-    memset(arena, 0, sizeof *arena);
-    arena->memory = aligned_alloc(ARENA_ALIGNMENT, aligned(limit_bytes));
+    limit_bytes = roundup(limit_bytes, (size_t)ARENA_ALIGNMENT);
+    *arena = (struct arena){.memory = aligned_alloc(ARENA_ALIGNMENT, limit_bytes)};
     if (arena->memory == NULL) return false;
-    arena->limit_bytes = aligned(limit_bytes);
+    arena->limit_bytes = limit_bytes;
     ASAN_POISON_MEMORY_REGION(arena->memory, arena->limit_bytes);
     return true;
 }
@@ -47,7 +43,7 @@ void *arena_allocate(struct arena *arena, size_t bytes)
     if (bytes == 0) bytes = 1;
     if (bytes > capacity) return NULL; /* checked before the size is rounded up, which could overflow */
     uint8_t *block = arena->memory + arena->used_bytes;
-    arena->used_bytes += aligned(bytes);
+    arena->used_bytes += roundup(bytes, (size_t)ARENA_ALIGNMENT);
     /* capacity is a multiple of ARENA_ALIGNMENT, so the rounded size fits too */
     lk_assert(arena->used_bytes <= arena->limit_bytes);
     ASAN_UNPOISON_MEMORY_REGION(block, bytes);

@@ -479,8 +479,9 @@ static int parse_lines(struct parser *p)
 
 /* ---- the whole text ---- */
 
-/* Refuse bytes that are not allowed anywhere in the file. Drop a byte order mark and replace \r\n by \n, in place. */
-static int clean(struct parser *p, char *text, size_t bytes, size_t *ret_bytes)
+/* Refuse bytes that are not allowed anywhere in the file. Drop a byte order mark and replace \r\n by \n, in place.
+ * Afterwards the parser is at the start of the text. */
+static int clean(struct parser *p, char *text, size_t bytes)
 {
     size_t kept = 0;
     p->line_start = text;
@@ -503,7 +504,9 @@ static int clean(struct parser *p, char *text, size_t bytes, size_t *ret_bytes)
             p->line_start = text + kept;
         }
     }
-    *ret_bytes = kept;
+    p->at = p->line_start = text;
+    p->end = text + kept;
+    p->line = 1;
     return 0;
 }
 
@@ -530,30 +533,18 @@ int config_parse(const char *name, const char *text, size_t bytes, struct config
     struct config *config = calloc(1, sizeof *config);
     size_t name_bytes = strlen(name);
     if (config == NULL || !arena_open(&config->arena, tree_bytes(name_bytes, bytes))) {
-        snprintf(error->text, sizeof error->text, "%s:1:1: out of memory; free some", name);
         free(config);
-        return LOCKSTEP_ENOMEM;
+        return text_fail(LOCKSTEP_ENOMEM, error->text, sizeof error->text, "%s:1:1: out of memory; free some", name);
     }
-    char *name_copy = arena_allocate(&config->arena, name_bytes + 1);
-    memcpy(name_copy, name, name_bytes + 1);
-    config->name = name_copy;
+    config->name = memcpy(arena_allocate(&config->arena, name_bytes + 1), name, name_bytes + 1);
     char *copy = arena_allocate(&config->arena, bytes);
     if (bytes > 0) memcpy(copy, text, bytes);
 
     struct parser p = {.config = config, .line = 1, .error = error};
-    size_t clean_bytes = 0;
-    int rc = clean(&p, copy, bytes, &clean_bytes);
-    if (rc == 0) {
-        p.at = copy;
-        p.end = copy + clean_bytes;
-        p.line = 1;
-        p.line_start = copy;
-        rc = new_value(&p, CONFIG_TABLE, (struct config_place){1, 1}, &config->root);
-    }
-    if (rc == 0) {
-        p.table = config->root;
-        rc = parse_lines(&p);
-    }
+    int rc = clean(&p, copy, bytes);
+    if (rc == 0) rc = new_value(&p, CONFIG_TABLE, (struct config_place){1, 1}, &config->root);
+    p.table = config->root;
+    if (rc == 0) rc = parse_lines(&p);
     if (rc != 0) {
         config_close(config);
         return rc;
