@@ -28,7 +28,6 @@ struct grpc_client_call {
     bool ended;       /* the call has ended for the owner; no callbacks follow */
     bool sent;        /* the request's headers were sent */
     bool half_closed; /* this side sends no more messages */
-    bool was_full;    /* the owner waits for call_writable */
     int http_status;  /* 0 = not received */
     int status;       /* grpc-status; -1 = not received */
     char *message;    /* decoded grpc-message; NULL = none */
@@ -43,7 +42,6 @@ struct grpc_client {
     LIST_HEAD(, grpc_client_call) calls; /* includes ended calls */
     uint32_t call_count;                 /* calls that have not ended */
     uint32_t stream_count;               /* length of the list `calls` */
-    bool call_full;
     bool greeted, draining;
     char authority[272];
 };
@@ -335,8 +333,6 @@ int grpc_client_claim(struct grpc_client_call *call, size_t bytes_max, uint8_t *
     size_t waiting = call->stream.outbox.bytes;
     if (waiting == 0 || waiting + bytes_max + GRPC_PREFIX_BYTES <= call->client->limits.call_send_bytes_max)
         return grpc_outbox_claim(&call->stream.outbox, &call->client->session.messages, bytes_max, ret);
-    call->was_full = true;
-    call->client->call_full = true;
     return LOCKSTEP_EFULL;
 }
 
@@ -441,28 +437,9 @@ int grpc_client_receive(struct grpc_client *client, const uint8_t *bytes, size_t
     return rc == NGHTTP2_ERR_NOMEM || rc == NGHTTP2_ERR_CALLBACK_FAILURE ? LOCKSTEP_ENOMEM : LOCKSTEP_EPROTO;
 }
 
-/* The callback may end calls and start new calls. The list stays valid: calls are freed only inside nghttp2, and new
- * calls are added at the front. */
-static void client_tell_writable(struct grpc_client *client)
-{
-    if (!client->call_full) return;
-    bool left = false;
-    for (struct grpc_client_call *call = LIST_FIRST(&client->calls); call != NULL; call = LIST_NEXT(call, link)) {
-        if (!call->was_full || call->ended) continue;
-        if (call->stream.outbox.bytes <= client->limits.call_send_bytes_max / 2) {
-            call->was_full = false;
-            if (client->ops.call_writable != NULL) client->ops.call_writable(client->owner, call);
-        }
-        left |= call->was_full;
-    }
-    client->call_full = left;
-}
-
 size_t grpc_client_send(struct grpc_client *client, uint8_t *to, size_t capacity)
 {
-    size_t used = grpc_session_send(&client->session, to, capacity);
-    if (used > 0) client_tell_writable(client);
-    return used;
+    return grpc_session_send(&client->session, to, capacity);
 }
 
 bool grpc_client_wants_write(const struct grpc_client *client)

@@ -8,8 +8,7 @@
  *    the pointer is invalid and no callback follows.
  * 3  The owner gives the flow-control credit for a response back with grpc_client_consumed(). A slow owner therefore
  *    slows the server down instead of filling memory here.
- * 4  Each call has a limit for queued requests. At the limit the answer is LOCKSTEP_EFULL, and call_writable follows
- *    when there is space. */
+ * 4  Each call has a limit for queued requests. At the limit the answer is LOCKSTEP_EFULL. */
 #ifndef LOCKSTEP_PROTO_GRPC_CLIENT_H
 #define LOCKSTEP_PROTO_GRPC_CLIENT_H
 
@@ -44,8 +43,6 @@ struct grpc_client_ops {
     void (*call_message)(void *owner, struct grpc_client_call *call, const uint8_t *bytes, size_t n);
     /* The call has ended. The pointer is invalid after this callback. */
     void (*call_end)(void *owner, struct grpc_client_call *call, const struct grpc_client_result *result);
-    /* There is space again after LOCKSTEP_EFULL. May be NULL. */
-    void (*call_writable)(void *owner, struct grpc_client_call *call);
     /* The server accepts no new calls on this connection (GOAWAY). Running calls continue. May be NULL. */
     void (*draining)(void *owner);
 };
@@ -90,8 +87,8 @@ int grpc_client_start(struct grpc_client *client, const char *path, uint64_t tim
                       size_t pair_count, void *user, struct grpc_client_call **ret);
 void *grpc_client_user(const struct grpc_client_call *call);
 
-/* Queue a message. Errors  LOCKSTEP_EFULL: wait for call_writable; LOCKSTEP_ENOMEM: the budget is spent; cancel the
- * call. */
+/* Queue a message. Errors  LOCKSTEP_EFULL: try again after grpc_client_send(); LOCKSTEP_ENOMEM: the budget is
+ * spent; cancel the call. */
 int grpc_client_message(struct grpc_client_call *call, const uint8_t *bytes, size_t n);
 
 /* Queue a message without a copy: claim space for bytes_max, fill it, and commit the number of bytes used. Do not use

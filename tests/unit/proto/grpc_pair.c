@@ -109,13 +109,6 @@ static void started_end(void *owner, struct grpc_client_call *call, const struct
     text_copy(seen->leader, sizeof seen->leader, leader);
 }
 
-static void started_writable(void *owner, struct grpc_client_call *call)
-{
-    (void)owner;
-    struct pair_call *seen = grpc_client_user(call);
-    seen->writables++;
-}
-
 static void draining(void *owner)
 {
     struct pair *pair = owner;
@@ -129,7 +122,7 @@ static const struct grpc_conn_ops server_ops = {.call_open = served_open,
                                                 .call_writable = served_writable};
 
 static const struct grpc_client_ops client_ops = {
-    .call_message = started_message, .call_end = started_end, .call_writable = started_writable, .draining = draining};
+    .call_message = started_message, .call_end = started_end, .draining = draining};
 
 void pair_init(struct pair *pair)
 {

@@ -301,7 +301,6 @@ TEST(a_client_is_full_and_then_writable_again)
     while (grpc_client_message(call, bytes, 10000) == 0) queued++;
     ck_assert_uint_eq(queued, 9);
     ck_assert(pair_run(&pair));
-    ck_assert_uint_eq(pair.at_client[0].writables, 1);
     ck_assert_int_eq(grpc_client_message(call, bytes, 10000), 0);
     free(bytes);
     pair_close(&pair);
