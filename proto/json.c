@@ -23,7 +23,7 @@ static void json_brief_bytes(struct json *json, const char *key, ProtobufCBinary
     if (bytes.len > JSON_BRIEF_HEX_BYTES)
         text_append(text, sizeof text, "%zu bytes", bytes.len);
     else
-        for (size_t i = 0; i < bytes.len; i++) text_append(text, sizeof text, "%02x", bytes.data[i]);
+        *text_write_hex(text, bytes.data, bytes.len) = 0;
     json_text(json, key, text);
 }
 

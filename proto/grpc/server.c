@@ -338,17 +338,12 @@ static int server_on_frame(nghttp2_session *session, const nghttp2_frame *frame,
 static void request_refused(struct grpc_call *call, int error)
 {
     struct grpc_text encoding = {call->encoding, call->encoding_bytes};
-    switch (error) {
-    case LOCKSTEP_ETOOBIG:
+    if (error == LOCKSTEP_ETOOBIG)
         end_by_codec(call, GRPC_RESOURCE_EXHAUSTED, "the message is over this server's limit; send a smaller one");
-        return;
-    case LOCKSTEP_ENOMEM:
+    else if (error == LOCKSTEP_ENOMEM)
         end_by_codec(call, GRPC_RESOURCE_EXHAUSTED,
                      "this connection has too many unfinished messages under way; send fewer at a time");
-        return;
-    default: break;
-    }
-    if (call->stream.inbox.prefix[0] != 1)
+    else if (call->stream.inbox.prefix[0] != 1)
         end_by_codec(call, GRPC_INTERNAL, "the message has unknown flags");
     else if (encoding.bytes == 0 || grpc_text_equals(encoding, "identity"))
         end_by_codec(call, GRPC_INTERNAL, "the message is compressed, and grpc-encoding names no compression");

@@ -83,31 +83,21 @@ int entry_header_read(const uint8_t *at, size_t capacity, struct entry_header *r
     return 0;
 }
 
-/* Check the command at `at`, of which `capacity` bytes may be read. */
-static int command_check(const uint8_t *at, size_t capacity, size_t *ret_bytes)
-{
-    if (capacity < COMMAND_HEADER_BYTES) return LOCKSTEP_ECORRUPT;
-    struct command_header command;
-    memcpy(&command, at, sizeof command);
-    if (command.bytes > capacity - COMMAND_HEADER_BYTES) return LOCKSTEP_ECORRUPT;
-    size_t used = command.bytes + command.client_bytes; /* cannot overflow, because command.bytes was checked above */
-    size_t bytes = command_bytes(used);
-    if (bytes > capacity) return LOCKSTEP_ECORRUPT;
-    if (!command_client_is_valid(at + COMMAND_HEADER_BYTES + command.bytes, command.client_bytes))
-        return LOCKSTEP_ECORRUPT;
-    for (size_t i = COMMAND_HEADER_BYTES + used; i < bytes; i++) {
-        if (at[i] != 0) return LOCKSTEP_ECORRUPT;
-    }
-    *ret_bytes = bytes;
-    return 0;
-}
-
+/* Check that exactly `count` commands fill these `capacity` bytes. */
 static int commands_check(const uint8_t *at, size_t capacity, uint32_t count)
 {
-    for (uint32_t i = 0; i < count; i++) {
-        size_t bytes = 0;
-        int rc = command_check(at, capacity, &bytes);
-        if (rc != 0) return rc;
+    for (; count > 0; count--) {
+        if (capacity < COMMAND_HEADER_BYTES) return LOCKSTEP_ECORRUPT;
+        struct command_header command;
+        memcpy(&command, at, sizeof command);
+        if (command.bytes > capacity - COMMAND_HEADER_BYTES) return LOCKSTEP_ECORRUPT;
+        size_t used = command.bytes + command.client_bytes; /* cannot overflow: command.bytes was checked above */
+        size_t bytes = command_bytes(used);
+        if (bytes > capacity) return LOCKSTEP_ECORRUPT;
+        if (!command_client_is_valid(at + COMMAND_HEADER_BYTES + command.bytes, command.client_bytes))
+            return LOCKSTEP_ECORRUPT;
+        for (size_t i = COMMAND_HEADER_BYTES + used; i < bytes; i++)
+            if (at[i] != 0) return LOCKSTEP_ECORRUPT;
         at += bytes;
         capacity -= bytes;
     }

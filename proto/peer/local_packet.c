@@ -38,8 +38,7 @@ static_assert(sizeof(struct reply_packet) == LOCAL_REPLY_BYTES, "the packet must
 
 struct ask_packet {
     uint32_t magic, version;
-    uint64_t number, position, index;
-    uint32_t offset, zero;
+    struct local_ask is;
 };
 static_assert(sizeof(struct ask_packet) == LOCAL_ASK_BYTES, "the packet must have no padding");
 
@@ -67,23 +66,25 @@ void local_handshake_write(const struct local_handshake *handshake, uint8_t to[L
     memcpy(to, &p, sizeof p);
 }
 
-/* Check the beginning of a packet. Magic and version have the same place in all packets of all versions. */
-static int head_check(const uint8_t *at, size_t bytes, uint32_t magic, size_t whole_bytes)
+/* Check the beginning and the size of a packet, and copy the packet to `ret`. Magic and version have the same place in
+ * all packets of all versions. */
+static int local_packet_copy(const uint8_t *at, size_t bytes, uint32_t magic, void *ret, size_t whole_bytes)
 {
     uint32_t head[2];
     if (bytes < sizeof head) return LOCKSTEP_EPROTO;
     memcpy(head, at, sizeof head);
     if (head[0] != magic) return LOCKSTEP_EPROTO;
     if (!FORMAT_IS_READ(LOCAL_PACKET, head[1])) return LOCKSTEP_EVERSION;
-    return bytes == whole_bytes ? 0 : LOCKSTEP_EPROTO;
+    if (bytes != whole_bytes) return LOCKSTEP_EPROTO;
+    memcpy(ret, at, whole_bytes);
+    return 0;
 }
 
 int local_handshake_read(const uint8_t *at, size_t bytes, struct local_handshake *ret)
 {
     struct handshake_packet p;
-    int rc = head_check(at, bytes, HANDSHAKE_MAGIC, sizeof p);
+    int rc = local_packet_copy(at, bytes, HANDSHAKE_MAGIC, &p, sizeof p);
     if (rc != 0) return rc;
-    memcpy(&p, at, sizeof p);
     if (p.is.kind != LOCAL_FOLLOWER && p.is.kind != LOCAL_OBSERVER) return LOCKSTEP_EPROTO;
     if (p.zero != 0) return LOCKSTEP_EPROTO;
     *ret = p.is;
@@ -108,9 +109,8 @@ void local_reply_write(const struct local_reply *reply, uint8_t to[LOCAL_REPLY_B
 int local_reply_read(const uint8_t *at, size_t bytes, struct local_reply *ret)
 {
     struct reply_packet p;
-    int rc = head_check(at, bytes, REPLY_MAGIC, sizeof p);
+    int rc = local_packet_copy(at, bytes, REPLY_MAGIC, &p, sizeof p);
     if (rc != 0) return rc;
-    memcpy(&p, at, sizeof p);
     size_t length = strnlen(p.why, sizeof p.why);
     if (p.zero != 0 || p.error > 0 || length == sizeof p.why) return LOCKSTEP_EPROTO;
     for (size_t i = 0; i < length; i++) /* the text goes into logs */
@@ -123,26 +123,19 @@ int local_reply_read(const uint8_t *at, size_t bytes, struct local_reply *ret)
 
 void local_ask_write(const struct local_ask *ask, uint8_t to[LOCAL_ASK_BYTES])
 {
-    const struct ask_packet p = {
-        .magic = ASK_MAGIC,
-        .version = LOCAL_PACKET_VERSION,
-        .number = ask->number,
-        .position = ask->position,
-        .index = ask->index,
-        .offset = ask->offset,
-    };
+    const struct ask_packet p = {.magic = ASK_MAGIC, .version = LOCAL_PACKET_VERSION, .is = *ask};
     memcpy(to, &p, sizeof p);
 }
 
 int local_ask_read(const uint8_t *at, size_t bytes, struct local_ask *ret)
 {
     struct ask_packet p;
-    int rc = head_check(at, bytes, ASK_MAGIC, sizeof p);
+    int rc = local_packet_copy(at, bytes, ASK_MAGIC, &p, sizeof p);
     if (rc != 0) return rc;
-    memcpy(&p, at, sizeof p);
-    bool by_position = p.position != 0 && p.index == 0 && p.offset == 0, by_index = p.position == 0 && p.index != 0;
-    if (p.zero != 0 || !(by_position || by_index)) return LOCKSTEP_EPROTO;
-    *ret = (struct local_ask){.number = p.number, .position = p.position, .index = p.index, .offset = p.offset};
+    bool by_position = p.is.position != 0 && p.is.index == 0 && p.is.offset == 0;
+    bool by_index = p.is.position == 0 && p.is.index != 0;
+    if (p.is.zero != 0 || !(by_position || by_index)) return LOCKSTEP_EPROTO;
+    *ret = p.is;
     return 0;
 }
 
@@ -156,9 +149,8 @@ int local_answer_read(const uint8_t *at, size_t bytes, struct local_answer *ret)
 {
     struct answer_packet p;
     if (bytes > LOCAL_ANSWER_BYTES_MAX) return LOCKSTEP_EPROTO;
-    int rc = head_check(at, bytes < sizeof p ? bytes : sizeof p, ANSWER_MAGIC, sizeof p);
+    int rc = local_packet_copy(at, bytes < sizeof p ? bytes : sizeof p, ANSWER_MAGIC, &p, sizeof p);
     if (rc != 0) return rc;
-    memcpy(&p, at, sizeof p);
     if (p.zero != 0 || p.is.error > 0 || (p.is.error == 0) != (bytes > sizeof p)) return LOCKSTEP_EPROTO;
     *ret = p.is;
     return 0;

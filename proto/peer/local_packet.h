@@ -39,7 +39,7 @@ enum local_kind {
     LOCAL_OBSERVER = 2, /* any process of the same user; reads the committed log */
 };
 
-/* This struct and struct local_answer have no padding, and are sent as they are. */
+/* This struct, struct local_ask and struct local_answer have no padding, and are sent as they are. */
 struct local_handshake {
     uint32_t kind, group;
     uint64_t cluster_id;
@@ -63,7 +63,7 @@ struct local_ask {
     uint64_t number;       /* repeated in the answer */
     log_position position; /* 0 = use index and offset */
     raft_index index;
-    uint32_t offset;
+    uint32_t offset, zero;
 };
 
 /* The answer. error is 0: followed by bytes of the log from `offset` of entry `index` on, either complete entries or

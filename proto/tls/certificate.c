@@ -191,10 +191,8 @@ int x509_verify(X509_STORE_CTX *store, int64_t *ret_ca_expires_s, char *why)
     if (X509_verify_cert(store) != 1) return x509_explain_fault(store, why);
     const STACK_OF(X509) *chain = X509_STORE_CTX_get0_chain(store);
     *ret_ca_expires_s = INT64_MAX;
-    for (int i = 1; i < sk_X509_num(chain); i++) {
-        int64_t expires_s = x509_seconds(X509_get0_notAfter(sk_X509_value(chain, i)));
-        if (expires_s < *ret_ca_expires_s) *ret_ca_expires_s = expires_s;
-    }
+    for (int i = 1; i < sk_X509_num(chain); i++)
+        *ret_ca_expires_s = MIN(*ret_ca_expires_s, x509_seconds(X509_get0_notAfter(sk_X509_value(chain, i))));
     return 0;
 }
 

@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "base/text.h"
+#include "base/word.h"
 #include "proto/tls/internal.h"
 
 enum name_kind { NAME_URI, NAME_DNS, NAME_COMMON, NAME_KINDS };
@@ -200,13 +201,9 @@ struct uri_search {
 static void uri_search_name(void *context, const char *name)
 {
     struct uri_search *search = context;
-    if (strncmp(name, name_prefixes[NAME_URI], strlen(name_prefixes[NAME_URI])) != 0) return;
-    name += strlen(name_prefixes[NAME_URI]);
-    for (const char *uri = search->uris; *uri != 0; uri += *uri == ',') {
-        size_t bytes = strcspn(uri, ",");
-        search->found |= bytes == strlen(name) && memcmp(uri, name, bytes) == 0;
-        uri += bytes;
-    }
+    struct word uri = word_of(name), listed = word_of(search->uris);
+    if (!word_take(&uri, name_prefixes[NAME_URI])) return;
+    while (listed.bytes > 0) search->found |= word_equals(word_split(&listed, ','), uri);
 }
 
 bool x509_has_uri(const X509 *x509, const char *uris)

@@ -131,8 +131,7 @@ void tls_context_use_secret(struct tls_context *context, const void *secret, siz
         ERR_clear_error();
         return;
     }
-    text_append(context->pass, sizeof context->pass, "pass/");
-    for (unsigned i = 0; i < 12; i++) text_append(context->pass, sizeof context->pass, "%02x", digest[i]);
+    *text_write_hex(stpcpy(context->pass, "pass/"), digest, 12) = 0;
 }
 
 bool tls_context_finds_pass(const struct tls_context *context, const void *first, size_t bytes)
