@@ -3,7 +3,7 @@
  * connections.
  *
  *   dialled                                              accepted
- *   FREE -> GREETING [unix_dial: connected, handshake]   FREE -> UNIDENTIFIED [unix_accept_all: same user]
+ *   FREE -> GREETING [unix_dial: connected, handshake]   FREE -> UNIDENTIFIED [unix_listener_event: same user]
  *   GREETING -> OPEN [place_greeted: granted]            UNIDENTIFIED -> OPEN [place_handshake: judged, answered]
  *   any -> CLOSING -> FREE  [refused, slow, invalid, hung up, ended by the owner]
  *
@@ -219,8 +219,10 @@ static void unix_unidentified_crowd_out(struct unix_link *link)
     if (oldest->state == PLACE_UNIDENTIFIED) place_lost(oldest, "");
 }
 
-static void unix_accept_all(struct unix_link *link)
+static void unix_listener_event(uv_poll_t *poll, int status, int events)
 {
+    (void)status, (void)events;
+    struct unix_link *link = poll->data;
     for (unsigned i = 0; i < ACCEPTS_PER_ITERATION_MAX; i++) {
         int fd = accept4(link->listen_fd, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
         if (fd < 0) {
@@ -328,13 +330,6 @@ static void place_event(uv_poll_t *poll, int status, int events)
     }
     /* Polling has stopped, but the calls above found no error. Without polling the connection is of no use. */
     if (status != 0 && place->state != PLACE_CLOSING) place_lost(place, "its connection failed");
-}
-
-static void unix_listener_event(uv_poll_t *poll, int status, int events)
-{
-    (void)status;
-    (void)events;
-    unix_accept_all(poll->data);
 }
 
 static void unix_tick(uv_timer_t *timer)
