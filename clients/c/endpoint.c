@@ -19,10 +19,10 @@
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/param.h>
-#include <time.h>
 #include <unistd.h>
 
 #include "base/assert.h"
+#include "base/clock.h"
 #include "base/dial.h"
 #include "base/text.h"
 #include "clients/c/call.h"
@@ -32,12 +32,6 @@
 static_assert((int)CLIENT_IO_BYTES >= TLS_SOCKET_SPACE_BYTES, "a read leaves no decrypted bytes behind");
 
 /* --- addresses --- */
-
-static bool split(const char *address, char host[256], char port[8])
-{
-    return strlen(address) < LOCKSTEP_ENDPOINT_BYTES_MAX && dial_address_split(address, host, port) &&
-           strtol(port, NULL, 10) != 0;
-}
 
 /* The unused learnt endpoint that was dialled longest ago, or NULL. The last named leader is never chosen, even if
  * unreachable: client_may_be_forwarded() needs its failure count. */
@@ -69,12 +63,11 @@ static void endpoint_forget(struct endpoint *endpoint)
 int endpoint_add(struct lockstep_client *client, const char *address, bool listed, struct endpoint **ret, char *why,
                  size_t why_capacity)
 {
-    char host[256], port[8];
-    if (!split(address, host, port)) {
-        snprintf(why, why_capacity, "endpoint '%.64s': not HOST:PORT; write it as 127.0.0.1:7401 or [::1]:7401",
-                 address);
-        return LOCKSTEP_EINVAL;
-    }
+    struct endpoint added = {.client = client, .listed = listed, .socket.fd = -1};
+    if (strlen(address) >= sizeof added.address || !dial_address_split(address, added.host, added.port) ||
+        strtol(added.port, NULL, 10) == 0)
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
+                         "endpoint '%.64s': not HOST:PORT; write it as 127.0.0.1:7401 or [::1]:7401", address);
     for (uint32_t i = 0; i < client->endpoint_count; i++) {
         if (strcmp(client->endpoints[i].address, address) != 0) continue;
         *ret = &client->endpoints[i];
@@ -86,10 +79,10 @@ int endpoint_add(struct lockstep_client *client, const char *address, bool liste
     } else if ((endpoint = least_used(client)) != NULL) {
         endpoint_forget(endpoint);
     } else {
-        snprintf(why, why_capacity, "endpoint '%s': more than %d endpoints", address, LOCKSTEP_ENDPOINTS_MAX);
-        return listed ? LOCKSTEP_EINVAL : LOCKSTEP_EFULL;
+        return text_fail(listed ? LOCKSTEP_EINVAL : LOCKSTEP_EFULL, why, why_capacity,
+                         "endpoint '%s': more than %d endpoints", address, LOCKSTEP_ENDPOINTS_MAX);
     }
-    *endpoint = (struct endpoint){.client = client, .listed = listed, .socket.fd = -1};
+    *endpoint = added;
     snprintf(endpoint->address, sizeof endpoint->address, "%s", address);
     *ret = endpoint;
     return 0;
@@ -159,7 +152,7 @@ void endpoint_close(struct endpoint *endpoint)
 void endpoint_fail(struct endpoint *endpoint, const char *phase, const char *cause, uint64_t now_ns)
 {
     bool dialled = endpoint->state != ENDPOINT_READY;
-    if (phase != NULL) snprintf(endpoint->cause, sizeof endpoint->cause, "%s: %.1000s", phase, cause);
+    snprintf(endpoint->cause, sizeof endpoint->cause, "%s: %.1000s", phase, cause);
     endpoint->handshake_failed = false;
     if (dialled) {
         uint64_t pause_ms = (uint64_t)CLIENT_DIAL_BACKOFF_MS_MIN << (endpoint->failures < 8 ? endpoint->failures : 8);
@@ -198,11 +191,9 @@ static void greet(struct endpoint *endpoint, uint64_t now_ns)
                                                       endpoint->address, &endpoint->codec);
     struct client_identity *identity = &endpoint->client->identity;
     (void)client_identity_read(identity); /* K3: the files may have been renewed */
-    char host[256], port[8];
-    if (rc == 0 && !split(endpoint->address, host, port)) rc = LOCKSTEP_EINVAL;
     if (rc == 0)
         rc = tls_socket_dial(&endpoint->socket, endpoint->socket.fd, endpoint->is_own_socket ? NULL : identity->context,
-                             TLS_CLIENT_DIALS, identity->node_uris[0] != 0 ? identity->node_uris : host);
+                             TLS_CLIENT_DIALS, identity->node_uris[0] != 0 ? identity->node_uris : endpoint->host);
     if (rc != 0) {
         endpoint_fail(endpoint, "connect", lockstep_error_text(rc), now_ns);
         return;
@@ -281,16 +272,13 @@ void endpoint_dial(struct endpoint *endpoint, uint64_t now_ns)
         if (lookup_done(endpoint->lookup)) resolved(endpoint, now_ns);
         return;
     }
-    char host[256], port[8];
-    bool is_address = split(endpoint->address, host, port);
-    lk_assert(is_address);
-    struct addrinfo *numeric = resolve_numeric(host, port);
+    struct addrinfo *numeric = resolve_numeric(endpoint->host, endpoint->port);
     if (numeric != NULL) {
         connect_to(endpoint, numeric, now_ns);
         freeaddrinfo(numeric);
         return;
     }
-    int rc = lookup_start(host, port, &endpoint->lookup);
+    int rc = lookup_start(endpoint->host, endpoint->port, &endpoint->lookup);
     if (rc != 0) {
         endpoint_fail(endpoint, "resolve", strerror(rc), now_ns);
         return;
@@ -395,13 +383,13 @@ void endpoint_pass(struct endpoint *endpoint, struct grpc_text leader)
 {
     struct lockstep_client *client = endpoint->client;
     uint32_t self = (uint32_t)(endpoint - client->endpoints);
-    char address[LOCKSTEP_ENDPOINT_BYTES_MAX], why[CLIENT_WHY_BYTES_MAX];
+    char address[LOCKSTEP_ENDPOINT_BYTES_MAX];
     if (leader.bytes > 0 && leader.bytes < sizeof address) {
         memcpy(address, leader.at, leader.bytes);
         address[leader.bytes] = 0;
-        struct endpoint *to;
+        struct endpoint *to = NULL;
         /* The address comes from a server: if it is not valid, ignore it. */
-        if (endpoint_add(client, address, false, &to, why, sizeof why) == 0 && to != endpoint) {
+        if (endpoint_add(client, address, false, &to, NULL, 0) == 0 && to != endpoint) {
             client->leader_hint = to;
             client->current = (uint32_t)(to - client->endpoints);
             endpoint_presume_leader(to);
@@ -547,9 +535,8 @@ uint64_t endpoint_deadline_ns(const struct endpoint *endpoint)
 
 void client_endpoint_learn(struct lockstep_client *client, const char *address)
 {
-    char why[CLIENT_WHY_BYTES_MAX];
     struct endpoint *endpoint;
-    (void)endpoint_add(client, address, false, &endpoint, why, sizeof why);
+    (void)endpoint_add(client, address, false, &endpoint, NULL, 0);
 }
 
 uint32_t client_endpoint_leave(struct lockstep_client *client)
@@ -584,9 +571,7 @@ void endpoint_presume_leader(struct endpoint *leader)
 
 uint64_t client_now_ns(void)
 {
-    struct timespec t;
-    clock_gettime(CLOCK_MONOTONIC, &t);
-    return (uint64_t)t.tv_sec * 1000000000u + (uint64_t)t.tv_nsec;
+    return clock_read_ns(CLOCK_MONOTONIC);
 }
 
 bool client_has_memory(const struct lockstep_client *client)

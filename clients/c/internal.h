@@ -19,7 +19,6 @@
 #ifndef LOCKSTEP_CLIENTS_C_INTERNAL_H
 #define LOCKSTEP_CLIENTS_C_INTERNAL_H
 
-#include <stdarg.h>
 #include <sys/param.h>
 #include <sys/queue.h>
 #include <sys/socket.h>
@@ -82,6 +81,7 @@ enum locate_state { LOCATE_NONE, LOCATE_WANTED, LOCATE_SENT };
 struct endpoint {
     struct lockstep_client *client;
     char address[LOCKSTEP_ENDPOINT_BYTES_MAX]; /* HOST:PORT, as given */
+    char host[256], port[8];                   /* the parts of the address */
     bool listed;                               /* given by the application. false = learnt from a redirect */
     enum endpoint_state state;
     bool watched_for_writing;  /* epoll reports when the socket can be written */
@@ -194,7 +194,7 @@ TAILQ_HEAD(operation_list, operation);
 
 /* --- sessions --- */
 
-enum session_state { SESSION_NONE, SESSION_OPENING, SESSION_OPEN };
+enum session_state { SESSION_NONE, SESSION_OPEN };
 
 struct client_session {
     struct lockstep_client *client;
@@ -360,7 +360,7 @@ bool client_has_memory(const struct lockstep_client *client);
 
 /* Find an endpoint by address, or add it. If there is no space, the new endpoint replaces a learnt endpoint
  * that is not in use.
- * Errors  LOCKSTEP_EINVAL, with why; LOCKSTEP_EFULL: all endpoints are listed or in use. */
+ * Errors  LOCKSTEP_EINVAL, with why unless why_capacity is 0; LOCKSTEP_EFULL: all endpoints are listed or in use. */
 int endpoint_add(struct lockstep_client *client, const char *address, bool listed, struct endpoint **ret, char *why,
                  size_t why_capacity);
 /* Choose a READY endpoint for the next call; dial endpoints if necessary. NULL = wait. */
@@ -436,10 +436,10 @@ void due_heap_move(struct lockstep_client *client, uint32_t at, struct operation
 void due_heap_remove(struct lockstep_client *client, struct operation *operation);
 int due_heap_grow(struct lockstep_client *client); /* Errors  ENOMEM */
 
-/* Start an operation. The caller writes the request's request_bytes to (*ret)->request.
+/* Start an operation. The caller writes the request's request_bytes to (*ret)->request. internal: as in struct operation
  * Errors  EFULL, ETOOBIG, ECLOSED. Allocates while the number of running operations grows. */
 int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request_bytes, uint32_t deadline_ms,
-                    struct operation **ret);
+                    bool internal, struct operation **ret);
 /* Ask any node for its ids, its role, the leader and the members' addresses. Needs no permission to monitor (K4). */
 int operation_locate(struct lockstep_client *client, uint32_t deadline_ms, lockstep_status_callback *callback,
                      void *context, struct operation **ret);

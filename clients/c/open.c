@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/assert.h"
+#include "base/text.h"
 #include "clients/c/internal.h"
 
 void client_free(struct lockstep_client *client)
@@ -38,11 +39,9 @@ static int add_listed(struct lockstep_client *client, const char *endpoints, cha
         while (bytes > 0 && at[0] == ' ') at++, bytes--;
         while (bytes > 0 && at[bytes - 1] == ' ') bytes--;
         char address[LOCKSTEP_ENDPOINT_BYTES_MAX];
-        if (bytes >= sizeof address) {
-            snprintf(why, why_capacity, "endpoint '%.40s...': longer than %d bytes", at,
-                     LOCKSTEP_ENDPOINT_BYTES_MAX - 1);
-            return LOCKSTEP_EINVAL;
-        }
+        if (bytes >= sizeof address)
+            return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "endpoint '%.40s...': longer than %d bytes", at,
+                             LOCKSTEP_ENDPOINT_BYTES_MAX - 1);
         memcpy(address, at, bytes);
         address[bytes] = 0;
         struct endpoint *endpoint;
@@ -53,10 +52,10 @@ static int add_listed(struct lockstep_client *client, const char *endpoints, cha
     }
 }
 
-static void say_no_memory(size_t bytes, char *why, size_t why_capacity)
+static int say_no_memory(size_t bytes, char *why, size_t why_capacity)
 {
-    snprintf(why, why_capacity, "no memory for the %zu KiB of a client; free some, or raise the limit (ulimit -v)",
-             bytes / 1024);
+    return text_fail(LOCKSTEP_ENOMEM, why, why_capacity,
+                     "no memory for the %zu KiB of a client; free some, or raise the limit (ulimit -v)", bytes / 1024);
 }
 
 static int client_identify(struct lockstep_client *client, char *why, size_t why_capacity)
@@ -76,10 +75,7 @@ static int client_open_one(struct lockstep_client *root, const struct lockstep_c
                            struct lockstep_client **ret, char *why, size_t why_capacity)
 {
     struct lockstep_client *client = calloc(1, sizeof *client);
-    if (client == NULL) {
-        say_no_memory(sizeof *client, why, why_capacity);
-        return LOCKSTEP_ENOMEM;
-    }
+    if (client == NULL) return say_no_memory(sizeof *client, why, why_capacity);
     struct lockstep_client_options *o = &client->options;
     if (options != NULL) memcpy(o, options, options->size < sizeof *o ? options->size : sizeof *o);
     if (o->deadline_ms == 0) o->deadline_ms = LOCKSTEP_DEADLINE_MS_DEFAULT;
@@ -101,37 +97,28 @@ static int client_open_one(struct lockstep_client *root, const struct lockstep_c
     int rc = add_listed(client, o->endpoints, why, why_capacity);
     o->endpoints = NULL; /* the string belongs to the caller; its content has been copied */
     if (rc == 0) rc = client_identify(client, why, why_capacity);
-    if (rc != 0) goto fail;
-    rc = LOCKSTEP_ENOMEM;
-    client->in = malloc(CLIENT_IO_BYTES);
-    if (client->in == NULL) {
-        say_no_memory(CLIENT_IO_BYTES, why, why_capacity);
-        goto fail;
-    }
-    client->epoll_fd = root != NULL ? root->epoll_fd : epoll_create1(EPOLL_CLOEXEC);
-    if (client->epoll_fd < 0) {
-        snprintf(why, why_capacity,
-                 "epoll_create1: %s; close what is not needed, or raise the limit of open files (ulimit -n)",
-                 strerror(errno));
-        goto fail;
-    }
-    *ret = client;
-    return 0;
-fail:
-    client_free(client);
+    if (rc == 0 && (client->in = malloc(CLIENT_IO_BYTES)) == NULL)
+        rc = say_no_memory(CLIENT_IO_BYTES, why, why_capacity);
+    if (rc == 0) client->epoll_fd = root != NULL ? root->epoll_fd : epoll_create1(EPOLL_CLOEXEC);
+    if (rc == 0 && client->epoll_fd < 0)
+        rc = text_fail(LOCKSTEP_ENOMEM, why, why_capacity,
+                       "epoll_create1: %s; close what is not needed, or raise the limit of open files (ulimit -n)",
+                       strerror(errno));
+    if (rc == 0)
+        *ret = client;
+    else
+        client_free(client);
     return rc;
 }
 
 int lockstep_client_open(const struct lockstep_client_options *options, struct lockstep_client **ret, char *why,
                          size_t why_capacity)
 {
-    char unused[CLIENT_WHY_BYTES_MAX];
-    return client_open_one(NULL, options, ret, why != NULL ? why : unused, why != NULL ? why_capacity : sizeof unused);
+    return client_open_one(NULL, options, ret, why, why != NULL ? why_capacity : 0);
 }
 
 int client_open_for_shard(struct lockstep_client *root, const char *endpoints, struct lockstep_client **ret)
 {
-    char why[CLIENT_WHY_BYTES_MAX];
     const struct client_identity *identity = &root->identity;
     struct lockstep_client_options options = root->options;
     options.size = sizeof options;
@@ -141,11 +128,10 @@ int client_open_for_shard(struct lockstep_client *root, const char *endpoints, s
     options.key = identity->key;
     options.crl = identity->crl;
     options.node_uris = identity->node_uris;
-    return client_open_one(root, &options, ret, why, sizeof why);
+    return client_open_one(root, &options, ret, NULL, 0);
 }
 
 void client_learn_endpoints(struct lockstep_client *client, const char *endpoints)
 {
-    char why[CLIENT_WHY_BYTES_MAX];
-    if (endpoints[0] != 0) (void)add_listed(client, endpoints, why, sizeof why);
+    if (endpoints[0] != 0) (void)add_listed(client, endpoints, NULL, 0);
 }

@@ -65,10 +65,19 @@ static void operation_schedule(struct operation *operation, uint64_t due_ns)
     due_heap_move(operation->client, operation->heap_at, operation);
 }
 
+/* Pause until due_ns. No attempt begins shortly before the deadline: if it were still running at the deadline, the
+ * outcome would be unknown, while now the command is certainly not appended. */
+static void sleep_until(struct operation *operation, uint64_t due_ns)
+{
+    bool too_late = due_ns + CLIENT_LAST_ATTEMPT_MS * CLIENT_MS_NS > operation->deadline_ns;
+    operation->state = OPERATION_SLEEPING;
+    operation_schedule(operation, too_late ? UINT64_MAX : due_ns);
+}
+
 /* --- starting and ending operations --- */
 
-static int operation_admit(struct lockstep_client *client, enum rpc rpc, size_t request_bytes, uint32_t deadline_ms,
-                           bool internal, struct operation **ret)
+int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request_bytes, uint32_t deadline_ms,
+                    bool internal, struct operation **ret)
 {
     if (client->closing) return LOCKSTEP_ECLOSED;
     if (request_bytes > LOCKSTEP_MESSAGE_BYTES_MAX) return LOCKSTEP_ETOOBIG;
@@ -106,15 +115,6 @@ static int operation_admit(struct lockstep_client *client, enum rpc rpc, size_t 
     wait_for_connection(client, operation);
     *ret = operation;
     return 0;
-}
-
-int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request_bytes, uint32_t deadline_ms,
-                    struct operation **ret)
-{
-    bool for_session = rpc == RPC_OPEN_SESSION || rpc == RPC_KEEP_ALIVE;
-    int rc = operation_admit(client, rpc, request_bytes, deadline_ms, for_session, ret);
-    if (rc == 0) (*ret)->raw = for_session; /* session.c decodes its responses */
-    return rc;
 }
 
 /* The call of a SENT operation has ended. */
@@ -239,8 +239,6 @@ static void result_fail_pending(struct lockstep_result *result, const struct ope
 
 /* --- shards --- */
 
-static void sleep_until(struct operation *operation, uint64_t due_ns);
-
 /* The index of another shard means nothing at this client's shard, and a linearizable read reflects at least as much. */
 static struct pb_query_request query_for_shard(struct lockstep_client *to, struct pb_query_request query)
 {
@@ -258,7 +256,7 @@ static int operation_propose(struct lockstep_client *client, struct pb_propose_r
                              bool internal, struct operation **ret)
 {
     const size_t bytes = pb_bytes(&proposal);
-    int rc = operation_admit(client, RPC_PROPOSE, bytes + MESSAGE_NUMBER_BYTES, deadline_ms, internal, ret);
+    int rc = operation_start(client, RPC_PROPOSE, bytes + MESSAGE_NUMBER_BYTES, deadline_ms, internal, ret);
     if (rc != 0) return rc;
     (void)pb_write((*ret)->request, &proposal);
     (*ret)->request_bytes = (uint32_t)bytes;
@@ -692,15 +690,6 @@ void attempt_read(const struct grpc_client_result *result, struct attempt *ret)
                  grpc_status_name(result->status));
 }
 
-/* Pause until due_ns. No attempt begins shortly before the deadline: if it were still running at the deadline, the
- * outcome would be unknown, while now the command is certainly not appended. */
-static void sleep_until(struct operation *operation, uint64_t due_ns)
-{
-    bool too_late = due_ns + CLIENT_LAST_ATTEMPT_MS * CLIENT_MS_NS > operation->deadline_ns;
-    operation->state = OPERATION_SLEEPING;
-    operation_schedule(operation, too_late ? UINT64_MAX : due_ns);
-}
-
 /* The session has ended, and this attempt was not applied. If no earlier attempt may have been applied, the command
  * moves to a new session. Otherwise the application gets ENOTFOUND. */
 static void number_again(struct operation *operation, const struct attempt *failed)
@@ -973,7 +962,7 @@ static int operation_start_raw(struct lockstep_client *client, enum rpc rpc, con
 {
     struct operation *operation;
     lk_assert(!rpc_is(rpc, RPC_STREAMING));
-    int rc = operation_start(client, rpc, request_bytes, 0, &operation);
+    int rc = operation_start(client, rpc, request_bytes, 0, false, &operation);
     if (rc != 0) return rc;
     memcpy(operation->request, request, request_bytes);
     operation->path = path;
@@ -999,7 +988,7 @@ int client_call_path(struct lockstep_client *client, const char *path, const uin
 int operation_locate(struct lockstep_client *client, uint32_t deadline_ms, lockstep_status_callback *callback,
                      void *context, struct operation **ret)
 {
-    int rc = operation_admit(client, RPC_LOCATE, 0, deadline_ms, true, ret);
+    int rc = operation_start(client, RPC_LOCATE, 0, deadline_ms, true, ret);
     if (rc != 0) return rc;
     (*ret)->callback.status = callback;
     (*ret)->context = context;
@@ -1113,7 +1102,7 @@ int client_request(struct lockstep_client *client, const struct method_request *
 int operation_query(struct lockstep_client *client, struct pb_query_request query, uint32_t deadline_ms, bool internal,
                     lockstep_result_callback *callback, void *context, struct operation **ret)
 {
-    int rc = operation_admit(client, RPC_QUERY, pb_bytes(&query), deadline_ms, internal, ret);
+    int rc = operation_start(client, RPC_QUERY, pb_bytes(&query), deadline_ms, internal, ret);
     if (rc != 0) return rc;
     (void)pb_write((*ret)->request, &query);
     (*ret)->kind = query.kind;

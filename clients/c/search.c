@@ -76,11 +76,9 @@ static void search_answer(void *owner, struct endpoint *endpoint, const uint8_t 
     endpoint->member_id = status.member_id;
     if (now_ns < endpoint_leader_doubted_ns(client)) return; /* the presumed leader has answered meanwhile */
     if (endpoint->member_id == client->search.presumed->member_id) return; /* another address of that leader */
-    char why[CLIENT_WHY_BYTES_MAX];
-    struct endpoint *named;
+    struct endpoint *named = NULL;
     if (strcmp(status.role, "leader") == 0)
         search_found(endpoint, now_ns);
-    else if (client->search.may_follow &&
-             endpoint_add(client, status.leader_client, false, &named, why, sizeof why) == 0)
+    else if (client->search.may_follow && endpoint_add(client, status.leader_client, false, &named, NULL, 0) == 0)
         client->search.may_follow = !search_want(named, now_ns);
 }

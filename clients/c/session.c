@@ -2,7 +2,7 @@
 /* session.c - opens sessions, keeps them alive, closes them, and numbers the proposals that are not in a stream.
  * Thread: the owner's. Owns: nothing; sessions are members of the client and of streams.
  *
- *   NONE -> OPENING [session_step] -> OPEN [opened] -> NONE [session_ended: the cluster no longer knows the session]
+ *   NONE -> OPEN [session_step asks; opened] -> NONE [session_ended: the cluster no longer knows the session]
  *
  * 1  A session is opened when a proposal or a stream needs it. A KeepAlive is sent when the cluster has
  *    answered nothing in the session for a third of its lifetime. If OpenSession is sent twice, the unused
@@ -35,7 +35,6 @@ static void opened(void *context, const struct lockstep_result *result)
     const char *text = result->text;
     struct pb_open_session_response response = {0};
     session->asking = NULL;
-    session->state = SESSION_NONE;
     session->error = result->error;
     if (client->closing) return;
     if (result->error == 0 && (!pb_read(result_reply(result), &response) || response.session == 0 ||
@@ -53,7 +52,7 @@ static void opened(void *context, const struct lockstep_result *result)
     }
     session->state = SESSION_OPEN;
     session->id = response.session;
-    session->window = response.window < CLIENT_WINDOW_MAX ? response.window : CLIENT_WINDOW_MAX;
+    session->window = MIN(response.window, CLIENT_WINDOW_MAX);
     session->expiry_ns = response.expiry_ms * CLIENT_MS_NS;
     session->touched_ns = client_now_ns();
     session->pause_ms = 0;
@@ -76,16 +75,10 @@ static void kept(void *context, const struct lockstep_result *result)
     }
 }
 
-static uint64_t keep_due_ns(const struct client_session *session)
-{
-    uint64_t due_ns = session->touched_ns + session->expiry_ns / 3;
-    return due_ns > session->retry_ns ? due_ns : session->retry_ns;
-}
-
 uint64_t session_deadline_ns(const struct client_session *session, bool wanted)
 {
     if (session->asking != NULL) return UINT64_MAX;
-    if (session->state == SESSION_OPEN) return keep_due_ns(session);
+    if (session->state == SESSION_OPEN) return MAX(session->touched_ns + session->expiry_ns / 3, session->retry_ns);
     return wanted ? session->retry_ns : UINT64_MAX;
 }
 
@@ -98,16 +91,16 @@ void session_step(struct client_session *session, bool wanted, uint64_t now_ns)
     const struct pb_keep_alive_request request = {keeps ? session->id : 0};
     struct operation *operation;
     int rc = operation_start(session->client, keeps ? RPC_KEEP_ALIVE : RPC_OPEN_SESSION, pb_bytes(&request),
-                             deadline_ms, &operation);
+                             deadline_ms, true, &operation);
     if (rc != 0) {
         pause_session(session);
         return;
     }
     (void)pb_write(operation->request, &request);
+    operation->raw = true; /* opened() decodes the response */
     operation->callback.result = keeps ? kept : opened;
     operation->context = session;
     session->asking = operation;
-    if (!keeps) session->state = SESSION_OPENING;
 }
 
 void session_touched(struct client_session *session, uint64_t id)

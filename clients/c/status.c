@@ -43,7 +43,7 @@ int lockstep_status(struct lockstep_client *client, uint32_t deadline_ms, lockst
                     void *context)
 {
     struct operation *operation;
-    int rc = operation_start(client, RPC_LOCATE, 0, deadline_ms, &operation);
+    int rc = operation_start(client, RPC_LOCATE, 0, deadline_ms, false, &operation);
     if (rc != 0) return rc;
     operation->callback.status = callback;
     operation->context = context;

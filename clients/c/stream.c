@@ -316,8 +316,7 @@ uint32_t lockstep_stream_capacity(const struct lockstep_stream *stream)
     if (!takes(stream, stream->options.commands_max)) return 0;
     uint32_t capacity = stream->options.messages_max - stream->message_count;
     if (!stream->in_session) return capacity;
-    uint32_t by_window = (stream->session.window - stream->command_count) / stream->options.commands_max;
-    return by_window < capacity ? by_window : capacity;
+    return MIN(capacity, (stream->session.window - stream->command_count) / stream->options.commands_max);
 }
 
 const char *lockstep_stream_endpoint(const struct lockstep_stream *stream)

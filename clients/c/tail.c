@@ -278,15 +278,6 @@ static void attach(struct lockstep_tail *tail, const struct local_reply *reply, 
     }
 }
 
-static void tail_refused(struct lockstep_tail *tail, const struct local_reply *reply)
-{
-    if (reply->error == LOCKSTEP_EFULL && !tail->found) {
-        tail_fail(tail, reply->error, "%s: %s; end one of them", tail->endpoint, reply->why);
-    } else {
-        not_yet(tail, reply->error, reply->why, "look at the node's status");
-    }
-}
-
 static bool greeted(struct lockstep_tail *tail)
 {
     struct local_reply reply;
@@ -304,8 +295,10 @@ static bool greeted(struct lockstep_tail *tail)
     } else if (rc != 0) {
         tail_fail(tail, LOCKSTEP_EPROTO, "%s: the program on the node's local socket does not speak the local protocol",
                   tail->endpoint);
+    } else if (reply.error == LOCKSTEP_EFULL && !tail->found) {
+        tail_fail(tail, reply.error, "%s: %s; end one of them", tail->endpoint, reply.why);
     } else if (reply.error != 0) {
-        tail_refused(tail, &reply);
+        not_yet(tail, reply.error, reply.why, "look at the node's status");
     } else {
         attach(tail, &reply, fds[0], fds[1]);
     }
@@ -494,22 +487,16 @@ static int endpoint_read(struct lockstep_tail *tail, const char *endpoint, char 
 int lockstep_tail_open(const struct lockstep_tail_options *given, struct lockstep_tail **ret, char *why,
                        size_t why_capacity)
 {
-    char unused[CLIENT_WHY_BYTES_MAX];
     struct lockstep_tail_options options = {0};
-    if (why == NULL) {
-        why = unused;
-        why_capacity = sizeof unused;
-    }
+    if (why == NULL) why_capacity = 0;
     if (given != NULL) memcpy(&options, given, given->size < sizeof options ? given->size : sizeof options);
     if (options.deadline_ms == 0) options.deadline_ms = LOCKSTEP_DEADLINE_MS_DEFAULT;
-    if (options.from_position > 1 && options.cluster_id == 0) { /* C6 */
-        snprintf(why, why_capacity, "position %" PRIu64 " needs the cluster_id that it belongs to; give both",
-                 options.from_position);
-        return LOCKSTEP_EINVAL;
-    }
+    if (options.from_position > 1 && options.cluster_id == 0) /* C6 */
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
+                         "position %" PRIu64 " needs the cluster_id that it belongs to; give both",
+                         options.from_position);
     struct lockstep_tail *tail = calloc(1, sizeof *tail);
-    int rc = LOCKSTEP_ENOMEM;
-    snprintf(why, why_capacity, "no memory or descriptor for a tail; free some");
+    int rc = text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "no memory or descriptor for a tail; free some");
     if (tail == NULL) return rc;
     tail->socket = -1;
     tail->find_deadline_ns = client_now_ns() + options.deadline_ms * CLIENT_MS_NS;
@@ -522,8 +509,7 @@ int lockstep_tail_open(const struct lockstep_tail_options *given, struct lockste
                               (struct tls_files){options.ca, options.certificate, options.key, options.crl, false},
                               options.node_uris);
     if (rc == 0) rc = endpoint_read(tail, options.endpoint, why, why_capacity);
-    if (rc != 0) goto fail;
-    rc = client_open(tail, why, why_capacity); /* already here, because the client checks the address */
+    if (rc == 0) rc = client_open(tail, why, why_capacity); /* already here, because the client checks the address */
     if (rc != 0) goto fail;
     *ret = tail;
     return 0;

@@ -15,8 +15,9 @@ struct waiter {
     bool ended;
 };
 
-static void keep(struct waiter *waiter, const struct lockstep_result *result)
+static void wait_result_came(void *context, const struct lockstep_result *result)
 {
+    struct waiter *waiter = context;
     struct lockstep_client *client = waiter->client;
     *waiter->result = *result;
     waiter->ended = true;
@@ -42,15 +43,10 @@ static void keep(struct waiter *waiter, const struct lockstep_result *result)
     waiter->result->reply_bytes = result->reply_bytes;
 }
 
-static void wait_result_came(void *context, const struct lockstep_result *result)
-{
-    keep(context, result);
-}
-
 static void wait_status_came(void *context, const struct lockstep_result *result, const struct lockstep_status *status)
 {
     struct waiter *waiter = context;
-    keep(waiter, result);
+    wait_result_came(waiter, result);
     if (status != NULL) *waiter->status = *status;
 }
 
