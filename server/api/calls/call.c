@@ -227,11 +227,7 @@ enum pb_durability api_durability(const struct api *api)
 
 char *response_text(const char *text)
 {
-    union {
-        const char *from;
-        char *to;
-    } cast = {.from = text};
-    return cast.to;
+    return (char *)(uintptr_t)text;
 }
 
 /* ---- deadlines ---- */

@@ -88,6 +88,11 @@ struct call_carrier {
                   const struct reply *reply); /* end Propose or Query with the machine's reply as the body */
 };
 
+static inline struct api *call_api(const struct call *call)
+{
+    return call->connection->api;
+}
+
 static inline struct word reply_body(const struct reply *reply)
 {
     return word_of_bytes(reply->body, reply->body_bytes);
@@ -157,7 +162,7 @@ uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes);
 /* The same without ending the call, which may wait. WORK_NONE: a limit is reached. */
 uint32_t work_try(struct call *call, enum work_kind kind, size_t bytes);
 /* The node has returned rc for a unary call's work. With 0 the call waits for the answer; otherwise the work is freed,
- * and the caller must end the call. Returns whether the call waits. */
+ * and the caller must end the call. With an error, the work may be WORK_NONE. Returns whether the call waits. */
 bool work_await(struct call *call, uint32_t work, int rc);
 /* The work's call has ended. A query that still waits in the node is cancelled; any other answer is dropped when it comes. */
 void work_abandon(struct api *api, uint32_t work);
@@ -188,8 +193,6 @@ void call_fail_full(struct call *call, const char *message);
 void call_fail_quota(struct call *call, enum quota_kind kind);
 /* End the call because it cannot have this idempotency key. Nothing was appended. */
 void call_fail_key(struct call *call);
-/* End the call because no method has its path. */
-void call_fail_unknown(struct call *call);
 enum { API_ERROR_TEXT_BYTES_MAX = 512 };
 /* A command's outcome as a ProposeResult. An error's text is that of call_fail(), and may be in `scratch`, which only
  * an error needs. */
@@ -206,9 +209,10 @@ int admission_check_command(struct call *call, const struct pb_propose_request *
 int admission_check_watch(struct call *call, const struct history_cursor *cursor);
 /* The same for a call of the machine's service. */
 int admission_check_method(struct call *call);
-/* F7: the same for the permission `operate`, which some requests need besides `read` or `write`. Granting it writes the
- * line of the audit log, so the arguments are those of audit_operation(), and EFULL is possible. The checks above call this function. */
-int admission_grant_operate(struct call *call, const char *noun, const uint8_t *request, size_t bytes);
+/* F7: the same for a permission such as `operate`, which some requests need besides `read` or `write`. Granting it writes the
+ * line of the audit log, so the last arguments are those of audit_operation(), and EFULL is possible. The checks above call this function. */
+int admission_grant_audited(struct call *call, enum permission permission, const char *noun, const uint8_t *request,
+                            size_t bytes);
 /* The functions of struct port_owner. */
 void admission_call_review(struct call *call, void *unused);
 void admission_call_dismiss(struct call *call, void *why);

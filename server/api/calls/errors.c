@@ -183,8 +183,7 @@ void call_fail_reply(struct call *call, const struct reply *reply, const char *w
         snprintf(retry, sizeof retry, "%u", node_retry_after_ms(api->node));
         pairs[count++] = (struct grpc_pair){grpc_text("lockstep-retry-after-ms"), grpc_text(retry)};
     }
-    if (error_is_not_appended(error))
-        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-outcome"), grpc_text("not-appended")};
+    if (error_is_not_appended(error)) pairs[count++] = call_not_appended;
     if (error == LOCKSTEP_EQUARANTINED || error == LOCKSTEP_EMACHINE)
         pairs[count++] = (struct grpc_pair){grpc_text("lockstep-cause"), grpc_text("machine")};
     if (error == LOCKSTEP_ESKIPPED) {
@@ -233,8 +232,7 @@ void call_fail_forwarded(struct call *call, const struct lockstep_result *result
 
 void call_fail_full(struct call *call, const char *message)
 {
-    static const struct grpc_pair pairs[] = {{{"lockstep-retry-after-ms", 23}, {"1000", 4}},
-                                             {{"lockstep-outcome", 16}, {"not-appended", 12}}};
+    const struct grpc_pair pairs[] = {{grpc_text("lockstep-retry-after-ms"), grpc_text("1000")}, call_not_appended};
     call_finish_with(call, GRPC_RESOURCE_EXHAUSTED, message, pairs, 2);
 }
 
@@ -243,18 +241,12 @@ void call_fail_quota(struct call *call, enum quota_kind kind)
     char retry[16];
     bool empties_slowly = kind == QUOTA_STREAMS || kind == QUOTA_SESSIONS;
     snprintf(retry, sizeof retry, "%u", empties_slowly ? 1000 : node_retry_after_ms(call->connection->api->node));
-    const struct grpc_pair pairs[] = {{grpc_text("lockstep-retry-after-ms"), grpc_text(retry)},
-                                      {grpc_text("lockstep-outcome"), grpc_text("not-appended")}};
+    const struct grpc_pair pairs[] = {{grpc_text("lockstep-retry-after-ms"), grpc_text(retry)}, call_not_appended};
     call_finish_with(call, GRPC_RESOURCE_EXHAUSTED, quota_refusal(call->connection, kind).text, pairs, 2);
 }
 
 const struct grpc_pair call_not_appended = {{"lockstep-outcome", 16}, {"not-appended", 12}};
 const struct grpc_pair call_repeated = {{"lockstep-repeated", 17}, {"yes", 3}};
-
-void call_fail_unknown(struct call *call)
-{
-    call_finish_with(call, GRPC_UNIMPLEMENTED, CALL_NO_SUCH_METHOD, &call_not_appended, 1);
-}
 
 void call_fail_key(struct call *call)
 {

@@ -49,19 +49,14 @@ static int admission_need(struct call *call, enum permission permission)
     return admission_deny_request(call, access_permission_name(permission), "");
 }
 
-static int admission_grant_audited(struct call *call, enum permission permission, const char *noun,
-                                   const uint8_t *request, size_t bytes)
+int admission_grant_audited(struct call *call, enum permission permission, const char *noun, const uint8_t *request,
+                            size_t bytes)
 {
     if (admission_need(call, permission) != 0) return LOCKSTEP_EDENIED;
     static const struct admission_denial too_long = {
         GRPC_PERMISSION_DENIED, "this operator's request is too long for the audit log; send at most 256 KiB"};
     int rc = call->asks_again ? 0 : audit_operation(call->connection, call->path, noun, request, bytes);
     return rc == LOCKSTEP_ETOOBIG ? admission_denial_keep(call, too_long) : rc;
-}
-
-int admission_grant_operate(struct call *call, const char *noun, const uint8_t *request, size_t bytes)
-{
-    return admission_grant_audited(call, PERMISSION_OPERATE, noun, request, bytes);
 }
 
 /* F7: the audit log gets the request as JSON. Of a relay's requests, only Fence ends a service. */

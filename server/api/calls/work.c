@@ -67,7 +67,7 @@ bool work_await(struct call *call, uint32_t work, int rc)
 {
     if (rc == 0)
         call->work = work;
-    else
+    else if (work != WORK_NONE)
         work_free(call->connection->api, work);
     return rc == 0;
 }

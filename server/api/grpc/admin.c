@@ -120,11 +120,7 @@ static void transfer_message(struct call *call, const uint8_t *bytes, size_t n)
         call_request(call, &lockstep__v1__transfer_leader_request__descriptor, bytes, n);
     if (request == NULL) return;
     uint32_t work = work_take(api, WORK_COMMAND, call);
-    if (work == WORK_NONE) {
-        call_fail(call, LOCKSTEP_EFULL, "the transfer");
-        return;
-    }
-    int rc = node_transfer(api->node, request->target, work);
+    int rc = work != WORK_NONE ? node_transfer(api->node, request->target, work) : LOCKSTEP_EFULL;
     if (!work_await(call, work, rc)) transfer_fail(call, rc, request->target[0] != 0);
 }
 
@@ -165,12 +161,9 @@ static void rewind_message(struct call *call, const uint8_t *bytes, size_t n)
         call_finish(call, GRPC_FAILED_PRECONDITION, "nothing was changed: the cluster has another name");
         return;
     }
+    const struct node_command tick = {.kind = COMMAND_TICK, .rewinds = true};
     uint32_t work = work_take(api, WORK_COMMAND, call);
-    if (work == WORK_NONE) {
-        call_fail(call, LOCKSTEP_EFULL, "the rewind");
-        return;
-    }
-    int rc = node_propose(api->node, &(struct node_command){.kind = COMMAND_TICK, .rewinds = true}, false, work);
+    int rc = work != WORK_NONE ? node_propose(api->node, &tick, false, work) : LOCKSTEP_EFULL;
     if (!work_await(call, work, rc)) rewind_answered(call, &(struct reply){.error = rc});
 }
 

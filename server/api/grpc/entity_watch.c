@@ -34,16 +34,11 @@ struct entity_watch {
     struct lockstep_bookmark *places; /* memory of the pool */
 };
 
-static struct api *entity_watch_api(const struct call *call)
-{
-    return call->connection->api;
-}
-
 /* Let entity_watch_advance() go on. A watch of the C client cannot be closed in its own callback. */
 static void entity_watch_change(struct call *call, enum entity_watch_state state)
 {
     call->entity_watch->state = state;
-    call_enqueue(call, &entity_watch_api(call)->methods.ready);
+    call_enqueue(call, &call_api(call)->methods.ready);
 }
 
 /* --- bookmarks --- */
@@ -96,9 +91,9 @@ static bool entity_watch_send(struct call *call, struct pb_watch_entities_respon
         end += sprintf(end, "%s%016" PRIx64 "-%" PRIu64 "-%" PRIu32, place > watch->places ? "," : "",
                        place->cluster_id + watch->epoch, place->position, place->number);
     response.bookmark = word_between(bookmark, end);
-    struct buffer *bytes = &entity_watch_api(call)->methods.scratch;
+    struct buffer *bytes = &call_api(call)->methods.scratch;
     buffer_clear(bytes);
-    watch->told_ns = api_now_ns(entity_watch_api(call));
+    watch->told_ns = api_now_ns(call_api(call));
     return pb_append(bytes, &response) && call_reply(call, word_of_buffer(bytes));
 }
 
@@ -128,7 +123,7 @@ static int entity_watch_take_response(struct call *call, const struct pb_watch_r
     if (response->shards != 0 &&
         (!watch->has_key ||
          (response->events.count == 0 &&
-          node_bucket_served_epoch(entity_watch_api(call)->node, address_bucket(&watch->address)) != watch->epoch + 1)))
+          node_bucket_served_epoch(call_api(call)->node, address_bucket(&watch->address)) != watch->epoch + 1)))
         entity_watch_change(call, WATCH_SHOWING);
     if (response->events.count > 0) return is_sent ? 0 : LOCKSTEP_ENOMEM;
     return entity_watch_note(call, (struct lockstep_bookmark){next->cluster_id, next->position, next->number}) &&
@@ -180,8 +175,8 @@ static void entity_watch_upstream_progress(void *context, const struct lockstep_
     bool is_noted = entity_watch_note(call, *next);
     for (uint32_t number = 1; map != NULL && number <= map->last; number++) shards += shard_map_has(map, number);
     watch->has_all_places |= watch->place_count >= shards;
-    if (!is_noted || (watch->has_all_places &&
-                      api_now_ns(entity_watch_api(call)) >= watch->told_ns + (uint64_t)BOOKMARK_MS * API_MS / 2))
+    if (!is_noted ||
+        (watch->has_all_places && api_now_ns(call_api(call)) >= watch->told_ns + (uint64_t)BOOKMARK_MS * API_MS / 2))
         entity_watch_check_output(call, is_noted && entity_watch_send(call, (struct pb_watch_entities_response){0}));
     if (watch->state == WATCH_FOLLOWING && watch->has_key && map != NULL &&
         map->owners[address_bucket(&watch->address)].epoch > watch->epoch)
@@ -210,7 +205,7 @@ static struct history_cursor entity_watch_cursor(const struct entity_watch *watc
 static void entity_watch_follow(struct call *call)
 {
     struct entity_watch *watch = call->entity_watch;
-    const struct node *node = entity_watch_api(call)->node;
+    const struct node *node = call_api(call)->node;
     struct history_cursor cursor = entity_watch_cursor(watch);
     watch->has_all_places = watch->place_count > 0;
     if (watch->place_count > 0 &&
@@ -249,7 +244,7 @@ static void entity_watch_follow(struct call *call)
 static void entity_watch_shown(struct call *call, const struct reply *answer, uint64_t cluster_id)
 {
     struct entity_watch *watch = call->entity_watch;
-    const bool is_shard = node_shards(entity_watch_api(call)->node) != 0;
+    const bool is_shard = node_shards(call_api(call)->node) != 0;
     struct pb_show_response shown;
     if (answer->code != 0 || !pb_read(reply_body(answer), &shown)) {
         call_refuse_as_machine(call, answer);
@@ -286,7 +281,7 @@ static void entity_watch_forwarded(struct call *call, const struct lockstep_resu
 
 static void entity_watch_answered(struct call *call, const struct reply *answer)
 {
-    struct api *api = entity_watch_api(call);
+    struct api *api = call_api(call);
     const struct reply *moved = &(struct reply){.error = LOCKSTEP_EUNAVAILABLE},
                        *failure = answer->code == LOCKSTEP_MOVED ? moved : answer;
     if (failure->error == 0)
@@ -301,7 +296,7 @@ static void entity_watch_answered(struct call *call, const struct reply *answer)
 static void entity_watch_show(struct call *call)
 {
     struct entity_watch *watch = call->entity_watch;
-    struct api *api = entity_watch_api(call);
+    struct api *api = call_api(call);
     char address[ADDRESS_BYTES + 1], bytes[ADDRESS_BYTES + 8];
     snprintf(address, sizeof address, "%s%s", watch->address.text, watch->has_key ? "" : "-");
     const struct word request = word_between(bytes, pb_write(bytes, &(struct pb_show_request){word_of(address), true}));
@@ -370,7 +365,7 @@ static void entity_watch_message(struct call *call, const uint8_t *bytes, size_t
     snprintf(address, sizeof address, "%.*s%s", WORD_WHOLE(request.address), watch->has_key ? "" : "/");
     address_set(&watch->address, word_of(address));
     const struct history_cursor cursor = entity_watch_cursor(watch);
-    int rc = entity_watch_api(call)->stopping ? LOCKSTEP_EUNAVAILABLE : admission_check_watch(call, &cursor);
+    int rc = call_api(call)->stopping ? LOCKSTEP_EUNAVAILABLE : admission_check_watch(call, &cursor);
     if (rc != 0)
         call_fail(call, rc, "the watch");
     else if (call->connection->pass.works_for) /* SV18: this call would be forwarded again */

@@ -118,26 +118,18 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
 
 static void query_answered(struct call *call, const struct reply *answer)
 {
-    if (call->method_call != NULL) {
+    if (call->method_call != NULL)
         method_call_answered(call, answer);
-        return;
-    }
-    if (answer->error == LOCKSTEP_EINVAL) {
+    else if (answer->error == LOCKSTEP_EINVAL)
         call_finish(call, GRPC_UNIMPLEMENTED, "the machine does not answer this query; check the query's text");
-        return;
-    }
-    if (answer->error == LOCKSTEP_ETIMEDOUT) {
+    else if (answer->error == LOCKSTEP_ETIMEDOUT)
         call_finish(call, GRPC_DEADLINE_EXCEEDED,
                     "this node did not reach the index that was asked for in time; wait longer, or ask another node");
-        return;
-    }
-    if (answer->error == LOCKSTEP_ECLOSED) {
+    else if (answer->error == LOCKSTEP_ECLOSED)
         call_finish(call, GRPC_ABORTED,
                     "the leader was lost while it had this query, which may be the reason: look at its log before you "
                     "ask again");
-        return;
-    }
-    if (answer->error != 0)
+    else if (answer->error != 0)
         call_fail_reply(call, answer, "the query");
     else if (answer->code == LOCKSTEP_PENDING && call->may_wait)
         method_call_await(call, answer);

@@ -71,11 +71,7 @@ static void change_member_message(struct call *call, const uint8_t *bytes, size_
     }
     request.timeout_ns = call_left_ns(call, ANSWER_MS);
     uint32_t work = work_take(api, WORK_COMMAND, call);
-    if (work == WORK_NONE) {
-        call_fail(call, LOCKSTEP_EFULL, "the change");
-        return;
-    }
-    int rc = node_change_members(api->node, &request, work);
+    int rc = work != WORK_NONE ? node_change_members(api->node, &request, work) : LOCKSTEP_EFULL;
     if (work_await(call, work, rc)) return;
     if (rc == LOCKSTEP_EUNAVAILABLE && !api->stopping && node_leader(api->node) < RAFT_MEMBERS_MAX)
         call_finish(call, GRPC_UNAVAILABLE, "another change of members is under way; `lockstep status` shows it");

@@ -50,11 +50,6 @@ struct method_call {
     } take;
 };
 
-static struct api *method_call_api(const struct call *call)
-{
-    return call->connection->api;
-}
-
 /* false = there is no memory. */
 static bool method_call_keep_request(struct call *call, enum pb_kind kind, struct word request)
 {
@@ -163,7 +158,7 @@ void method_call_give_up(struct call *call, enum grpc_status status, const char 
 static void method_call_failed(struct call *call, const struct reply *reply)
 {
     struct method_call *m = call->method_call;
-    struct api *api = method_call_api(call);
+    struct api *api = call_api(call);
     const bool is_query = pb_method_of(m->kind)->is_query || (m->kind == KIND_TAKE && !m->take.sees_jobs);
     bool may_pass = m->is_waiting ? !api->stopping && api_now_ns(api) - m->woken_ns < (uint64_t)WAIT_FAILING_MS * API_MS
                                   : retry_may_wait(&m->retry, call,
@@ -204,8 +199,8 @@ static bool method_call_begin_to_wait(struct call *call)
 static void method_call_wake(struct call *call)
 {
     watcher_end(call);
-    call->method_call->woken_ns = api_now_ns(method_call_api(call));
-    call_enqueue(call, &method_call_api(call)->methods.ready);
+    call->method_call->woken_ns = api_now_ns(call_api(call));
+    call_enqueue(call, &call_api(call)->methods.ready);
 }
 
 /* SV7: the state after the command at this position was of no use, so the event comes later. */
@@ -214,7 +209,7 @@ static void method_call_sleep(struct call *call, const char *event, log_position
     const struct history_cursor cursor = {
         .exact = true, .prefix = {(const uint8_t *)event, strlen(event)}, .position = position + 1};
     if (!method_call_begin_to_wait(call)) return;
-    if (method_call_api(call)->stopping)
+    if (call_api(call)->stopping)
         method_call_give_up(call, GRPC_UNAVAILABLE, "this node is stopping");
     else if (!watcher_sleep(call, cursor, WAIT_CHECK_MS, method_call_wake))
         method_call_give_up(call, GRPC_UNAVAILABLE, "this node has no space for another waiting call");
@@ -229,7 +224,7 @@ static void method_call_await_reply(struct call *call, const struct reply *answe
     call->may_be_applied = true;
     m->is_repeated |= answer->is_repeated;
     m->index = is_local ? MAX(m->index, answer->index) : 0;
-    m->cluster_id = node_cluster_id(method_call_api(call)->node);
+    m->cluster_id = node_cluster_id(call_api(call)->node);
     sprintf(event, EVENT_REPLY "%" PRIu64, pending.number);
     call_lift_default_deadline(call);
     if (pb_bytes(&pending) > sizeof request ||
@@ -267,7 +262,7 @@ static void take_found_nothing(struct call *call, log_position position)
     else if (m->forwarder == NULL)
         method_call_sleep(call, event, position);
     else if (method_call_begin_to_wait(call))
-        call_enqueue(call, &method_call_api(call)->methods.delayed);
+        call_enqueue(call, &call_api(call)->methods.delayed);
 }
 
 static void take_answered(struct call *call, const struct reply *answer)
@@ -290,7 +285,7 @@ static void take_answered(struct call *call, const struct reply *answer)
 static struct lockstep_client *take_choose_shard(struct call *call, struct lockstep_client *root)
 {
     struct method_call *m = call->method_call;
-    struct api *api = method_call_api(call);
+    struct api *api = call_api(call);
     const struct shard_map *map = client_refresh_map(root);
     uint32_t count = 0, number;
     if (client_map_is_refused(root)) { /* SH14 */
@@ -345,7 +340,7 @@ static void method_call_conclude(struct call *call, const struct reply *answer, 
 
 void method_call_answered(struct call *call, const struct reply *answer)
 {
-    method_call_api(call)->methods.asking -= call->method_call->is_waiting;
+    call_api(call)->methods.asking -= call->method_call->is_waiting;
     if (answer->error != 0)
         method_call_failed(call, answer);
     else
@@ -394,7 +389,7 @@ static int method_call_forward(struct call *call, struct method_request request)
     request.idempotency_key = call->key.seq != 0 && m->kind == KIND_ASK ? m->key : NULL;
     request.key_is_brief = call->key_is_brief;
     request.leaves_reply = !m->is_waiting;
-    uint64_t *outage_ns = m->kind == KIND_TAKE ? &method_call_api(call)->methods.outage_ns[m->take.nth] : NULL;
+    uint64_t *outage_ns = m->kind == KIND_TAKE ? &call_api(call)->methods.outage_ns[m->take.nth] : NULL;
     return forward_begin(call, m->forwarder, client, &request, method_call_forwarded, outage_ns, &m->forward);
 }
 
@@ -402,7 +397,7 @@ static int method_call_forward(struct call *call, struct method_request request)
 static int method_call_ask_node(struct call *call, struct method_request request)
 {
     struct method_call *m = call->method_call;
-    struct api *api = method_call_api(call);
+    struct api *api = call_api(call);
     const bool is_query = pb_method_of(request.kind)->is_query, may_be_stale = m->is_waiting || request.kind != m->kind;
     const enum work_kind kind = is_query ? WORK_QUERY : WORK_COMMAND;
     const bool is_waiting = m->is_waiting;
@@ -435,7 +430,7 @@ static int method_call_ask_node(struct call *call, struct method_request request
 static bool method_call_is_for_others(const struct call *call)
 {
     const struct method_call *m = call->method_call;
-    const struct node *node = method_call_api(call)->node;
+    const struct node *node = call_api(call)->node;
     if (!method_call_may_forward(call)) return false;
     if (m->is_redirected || m->forwarder != NULL) return true;
     if (node_shards(node) == 0) return false;
@@ -456,7 +451,7 @@ void method_call_resume(struct call *call)
         request = (struct method_request){
             .kind = KIND_GET_QUEUE,
             .bytes = word_between(look, pb_write(look, &(struct pb_queue_name){take_queue(m)}))};
-    int rc = m->is_waiting && method_call_api(call)->stopping        ? LOCKSTEP_EUNAVAILABLE
+    int rc = m->is_waiting && call_api(call)->stopping               ? LOCKSTEP_EUNAVAILABLE
              : !m->is_waiting && !retry_may_propose(&m->retry, call) ? LOCKSTEP_EUNKNOWN
              : is_for_others                                         ? method_call_forward(call, request)
                                                                      : method_call_ask_node(call, request);
@@ -492,7 +487,7 @@ bool method_call_open(struct call *call, enum pb_kind kind, struct grpc_text key
     if (m == NULL) return false;
     *m = (struct method_call){.kind = kind};
     if (key.at != NULL) memcpy(m->key, key.at, key.bytes);
-    method_call_api(call)->methods.count++;
+    call_api(call)->methods.count++;
     return true;
 }
 
@@ -565,7 +560,7 @@ void method_call_end(struct call *call)
 {
     struct method_call *m = call->method_call;
     if (m == NULL) return;
-    struct method_calls *all = &method_call_api(call)->methods;
+    struct method_calls *all = &call_api(call)->methods;
     watcher_end(call);
     forward_abandon(m->forward);
     forwarder_release(m->forwarder, false);

@@ -169,7 +169,7 @@ static int service_call_propose(struct service_call *service_call, const struct 
         method != NULL)
         service_call->needs_operate = method->needs_operate;
     /* The line names only the method, because the request may be secret. */
-    int rc = service_call->needs_operate ? admission_grant_operate(call, "command", NULL, 0) : 0;
+    int rc = service_call->needs_operate ? admission_grant_audited(call, PERMISSION_OPERATE, "command", NULL, 0) : 0;
     if (rc != 0) return rc;
     call->asks_again = service_call->needs_operate;
     uint32_t work = work_try(call, WORK_COMMAND, command.payload_bytes);
@@ -255,7 +255,7 @@ static bool service_call_resolve(struct service_call *service_call)
     const struct service_method *method;
     if (!service_call_find(service_call_api(service_call),
                            (struct grpc_text){service_call->path, service_call->path_bytes}, &method)) {
-        call_fail_unknown(call);
+        call_finish_with(call, GRPC_UNIMPLEMENTED, CALL_NO_SUCH_METHOD, &call_not_appended, 1);
         return false;
     }
     if (method != NULL) service_call_set_method(service_call, method);

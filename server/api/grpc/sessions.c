@@ -23,31 +23,17 @@ static void session_propose(struct call *call, enum command_kind kind, uint64_t 
     if (!work_await(call, work, rc)) call_fail(call, rc, "the request");
 }
 
-/* Propose the command for the session that the request names. */
-static void session_request_propose(struct call *call, enum command_kind kind, const uint8_t *bytes, size_t n)
+static void session_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct pb_keep_alive_request request; /* CloseSessionRequest has the same form */
-    if (pb_read(word_of_bytes(bytes, n), &request) && request.session != 0)
-        session_propose(call, kind, request.session);
-    else
+    if (call->method == &method_open_session)
+        session_propose(call, COMMAND_SESSION_OPEN, 0);
+    else if (!pb_read(word_of_bytes(bytes, n), &request) || request.session == 0)
         call_fail(call, LOCKSTEP_EINVAL, "the request");
-}
-
-static void open_session_message(struct call *call, const uint8_t *bytes, size_t n)
-{
-    (void)bytes;
-    (void)n;
-    session_propose(call, COMMAND_SESSION_OPEN, 0);
-}
-
-static void keep_alive_message(struct call *call, const uint8_t *bytes, size_t n)
-{
-    session_request_propose(call, COMMAND_SESSION_KEEP, bytes, n);
-}
-
-static void close_session_message(struct call *call, const uint8_t *bytes, size_t n)
-{
-    session_request_propose(call, COMMAND_SESSION_CLOSE, bytes, n);
+    else if (call->method == &method_keep_alive)
+        session_propose(call, COMMAND_SESSION_KEEP, request.session);
+    else
+        session_propose(call, COMMAND_SESSION_CLOSE, request.session);
 }
 
 static void session_answered(struct call *call, const struct reply *outcome)
@@ -75,6 +61,6 @@ static void session_answered(struct call *call, const struct reply *outcome)
                 call->method == &method_open_session ? (size_t)(pb_write(bytes, &response) - (char *)bytes) : 0);
 }
 
-const struct method method_open_session = {.message = open_session_message, .applied = session_answered};
-const struct method method_keep_alive = {.message = keep_alive_message, .applied = session_answered};
-const struct method method_close_session = {.message = close_session_message, .applied = session_answered};
+const struct method method_open_session = {.message = session_message, .applied = session_answered};
+const struct method method_keep_alive = {.message = session_message, .applied = session_answered};
+const struct method method_close_session = {.message = session_message, .applied = session_answered};

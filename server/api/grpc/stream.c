@@ -74,11 +74,6 @@ struct batch {
     size_t results_bytes, results_capacity;
 };
 
-static struct api *api_of(const struct call *call)
-{
-    return call->connection->api;
-}
-
 static void batch_free(struct api *api, struct batch *batch)
 {
     lk_assert(batch->outstanding == 0);
@@ -122,14 +117,8 @@ static bool result_add(struct batch *batch, struct pb_propose_result *result)
 static bool outcome_add(struct batch *batch, const struct reply *outcome)
 {
     char scratch[API_ERROR_TEXT_BYTES_MAX];
-    struct pb_propose_result result = outcome_result(api_of(batch->call), outcome, scratch);
+    struct pb_propose_result result = outcome_result(call_api(batch->call), outcome, scratch);
     return result_add(batch, &result);
-}
-
-/* Queue a stream that waits for space in the node; first come, first served. */
-static void wait_for_space(struct call *call)
-{
-    if (call->queue == NULL) call_enqueue(call, &api_of(call)->waiting);
 }
 
 /* Refuse the stream's commands from here on. Their results follow after those of the appended commands. */
@@ -173,7 +162,7 @@ static bool has_its_window(const struct call *call)
 
 static int propose_one(struct batch *batch, const struct pb_propose_request *request)
 {
-    struct api *api = api_of(batch->call);
+    struct api *api = call_api(batch->call);
     int rc = admission_check_command(batch->call, request);
     if (rc != 0) return rc;
     batch->call->asks_again = true;
@@ -222,10 +211,11 @@ static bool stream_waits_for_answers(const struct batch *batch, int error)
     const struct call *call = batch->call;
     if (error == LOCKSTEP_EQUARANTINED) return batch->outstanding > 0;
     return error == LOCKSTEP_EUNAVAILABLE && call->stream->ending == 0 && call->stream->outstanding > 0 &&
-           node_machine_refuses(api_of(call)->node);
+           node_machine_refuses(call_api(call)->node);
 }
 
-/* Keep a copy of the batch's commands that are not proposed yet, and queue the stream. ret  0 or LOCKSTEP_ENOMEM */
+/* Keep a copy of the batch's commands that are not proposed yet, and queue the stream; first come, first served.
+ * ret  0 or LOCKSTEP_ENOMEM */
 static int batch_postpone(struct batch *batch, struct lockstep_wire rest)
 {
     batch->rest_bytes = (size_t)(rest.end - rest.at);
@@ -233,7 +223,7 @@ static int batch_postpone(struct batch *batch, struct lockstep_wire rest)
     if (batch->rest == NULL) return LOCKSTEP_ENOMEM;
     if (batch->rest_bytes > 0)
         memmove(batch->rest, rest.at, batch->rest_bytes); /* the commands may be the end of an earlier copy */
-    wait_for_space(batch->call);
+    if (batch->call->queue == NULL) call_enqueue(batch->call, &call_api(batch->call)->waiting);
     return 0;
 }
 
@@ -248,7 +238,8 @@ static int stream_propose_batch(struct batch *batch, struct pb_list commands)
         int rc = call->stream->ending != 0 ? call->stream->ending : propose_one(batch, &request);
         batch->waits_for_answers = stream_waits_for_answers(batch, rc);
         if (rc == LOCKSTEP_EFULL || batch->waits_for_answers) return batch_postpone(batch, rest.rest);
-        if (rc == LOCKSTEP_EUNAVAILABLE && node_hands_over(api_of(call)->node)) return batch_postpone(batch, rest.rest);
+        if (rc == LOCKSTEP_EUNAVAILABLE && node_hands_over(call_api(call)->node))
+            return batch_postpone(batch, rest.rest);
         call->asks_again = false;
         if (rc == LOCKSTEP_EQUARANTINED) {
             if (!outcome_add(batch, &(struct reply){.error = rc})) return LOCKSTEP_ENOMEM;
@@ -280,7 +271,7 @@ static int ending_now(const struct call *call)
 /* Send the answers that are due, oldest first. End the call when all is answered; then its pointer is invalid. */
 static void stream_answer_due(struct call *call)
 {
-    struct api *api = api_of(call);
+    struct api *api = call_api(call);
     while (call->stream->first != NULL) {
         struct batch *batch = call->stream->first;
         if (!batch->complete || batch->outstanding > 0) break;
@@ -341,7 +332,7 @@ static void stream_message(struct call *call, const uint8_t *bytes, size_t n)
 
 static void stream_end(struct call *call)
 {
-    struct api *api = api_of(call);
+    struct api *api = call_api(call);
     while (call->stream->first != NULL) {
         struct batch *batch = call->stream->first;
         call->stream->first = batch->next;
@@ -352,11 +343,9 @@ static void stream_end(struct call *call)
         pool_give(&call->connection->held, batch->rest);
         pool_give(&call->connection->answers, batch->results);
         batch->rest = batch->results = NULL;
-        api->works[batch->work].call = NULL;
-        api->works_waiting--;
+        work_abandon(api, batch->work);
         batch->call = NULL;
     }
-    call->stream->last = NULL;
 }
 
 /* A command of a batch has left the node. The size of a single command is not kept, so the client's quota gets the
