@@ -30,7 +30,7 @@ static void http_call_free(struct http_call *http_call)
     struct pool_budget *budget = &http_call->connection->budget;
     http_call->connection->http_call = NULL;
     grpc_outbox_close(&http_call->responses);
-    json_method_release(&http_call->job.method);
+    json_descriptors_release(http_call->job.method.descriptors);
     pool_give(budget, http_call->job.input);
     pool_give(budget, http_call);
 }
@@ -216,18 +216,11 @@ static void http_call_job_done(struct json_job *job, struct buffer *output)
     connection_touch(connection);
 }
 
-static void http_call_thread_closed(void *api)
-{
-    api_handle_closed(api);
-}
-
 /* SV14: large jobs have a thread of their own, because a single one may take seconds. NULL: there is no memory. */
 static struct json_thread *http_call_thread(struct api *api, size_t input_bytes)
 {
     struct json_thread **thread = &api->json[input_bytes > JSON_SMALL_JOB_BYTES];
-    if (*thread == NULL && (*thread = json_thread_open(api->options.loop, api->options.http_body_bytes_max,
-                                                       http_call_thread_closed, api)) != NULL)
-        api->handles++;
+    if (*thread == NULL) *thread = json_thread_open(api);
     return *thread;
 }
 

@@ -15,7 +15,7 @@
 #include "lockstep/errors.h"
 #include "proto/grpc/message.h"
 #include "server/api/http/json_process.h"
-#include "server/api/port/quotas.h"
+#include "server/api/port/port.h"
 #include "base/park.h"
 
 enum { JSON_BATCH_JOBS_MAX = 64, JSON_TURN_NS = 2000000 };
@@ -31,9 +31,8 @@ struct json_descriptors {
 
 struct json_thread {
     uv_async_t finished;
-    void (*closed)(void *context);
-    void *context;
-    size_t batch_bytes_max;
+    struct api *api;
+    size_t batch_bytes_max; /* the thread begins no job while it holds so much output, which counts for no client yet */
     pthread_t id;
     struct park park;
     struct json_jobs waiting;
@@ -132,15 +131,6 @@ static void *json_thread_run(void *context)
 
 /* --- on the loop --- */
 
-static void json_job_enqueue(struct json_thread *thread, struct json_job *job, bool is_first)
-{
-    job->queue = &thread->waiting;
-    if (is_first)
-        TAILQ_INSERT_HEAD(job->queue, job, link);
-    else
-        TAILQ_INSERT_TAIL(job->queue, job, link);
-}
-
 bool json_job_cancel(struct json_job *job)
 {
     if (job->queue == NULL) return false;
@@ -177,7 +167,8 @@ void json_job_submit(struct json_thread *thread, struct json_job *job)
 {
     buffer_open(&job->output, 2 * job->json_bytes_max);
     *json_job_account(job) = MAX(*json_job_account(job), thread->least_ns); /* an idle client saves up no time */
-    json_job_enqueue(thread, job, false);
+    job->queue = &thread->waiting;
+    TAILQ_INSERT_TAIL(job->queue, job, link);
     json_batch_start(thread);
 }
 
@@ -206,13 +197,14 @@ static void json_batch_finished(uv_async_t *finished)
     for (struct json_job *job = NULL; thread->unstarted != NULL && job != thread->unstarted;) {
         job = TAILQ_LAST(&thread->batch, json_jobs);
         TAILQ_REMOVE(&thread->batch, job, link);
-        json_job_enqueue(thread, job, true);
+        job->queue = &thread->waiting;
+        TAILQ_INSERT_HEAD(job->queue, job, link);
     }
     thread->unstarted = NULL;
     json_batch_return(thread);
 }
 
-static void json_descriptors_release(struct json_descriptors *descriptors)
+void json_descriptors_release(struct json_descriptors *descriptors)
 {
     if (descriptors != NULL && --descriptors->references == 0) free(descriptors);
 }
@@ -242,35 +234,29 @@ bool json_method_take(struct json_thread *thread, const struct service_table *ta
     return true;
 }
 
-void json_method_release(struct json_method *method)
-{
-    json_descriptors_release(method->descriptors);
-}
-
-struct json_thread *json_thread_open(uv_loop_t *loop, size_t batch_bytes_max, void (*closed)(void *context),
-                                     void *context)
+struct json_thread *json_thread_open(struct api *api)
 {
     struct json_thread *thread = calloc(1, sizeof *thread);
     if (thread == NULL) return NULL;
-    thread->batch_bytes_max = batch_bytes_max;
-    thread->closed = closed;
-    thread->context = context;
+    thread->api = api;
+    thread->batch_bytes_max = api->options.http_body_bytes_max;
     TAILQ_INIT(&thread->waiting);
     TAILQ_INIT(&thread->batch);
     if (park_thread_start(&thread->id, "ls-json", json_thread_run, thread) != 0) {
         free(thread);
         return NULL;
     }
-    int rc = uv_async_init(loop, &thread->finished, json_batch_finished);
+    int rc = uv_async_init(api->options.loop, &thread->finished, json_batch_finished);
     lk_assert(rc == 0); /* all such handles share the descriptor that the loop has opened for itself */
     thread->finished.data = thread;
+    api->handles++;
     return thread;
 }
 
 static void json_thread_closed(uv_handle_t *handle)
 {
     struct json_thread *thread = handle->data;
-    thread->closed(thread->context);
+    api_handle_closed(thread->api);
     free(thread);
 }
 

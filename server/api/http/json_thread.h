@@ -6,12 +6,12 @@
 #define LOCKSTEP_SERVER_API_HTTP_JSON_THREAD_H
 
 #include <sys/queue.h>
-#include <uv.h>
 
 #include "base/buffer.h"
 #include "proto/transcode.h"
 #include "statemachine/runner/service_table.h"
 
+struct api;
 struct json_client;
 struct json_thread;
 struct json_descriptors;
@@ -52,17 +52,15 @@ struct json_job {
     struct json_jobs *queue; /* NULL: the thread has the job */
 };
 
-/* Start the thread. `closed` is called from the loop when json_thread_close() has freed everything. NULL: no memory.
- * batch_bytes_max  the thread begins no job while it holds so much output, which counts for no client yet */
-struct json_thread *json_thread_open(uv_loop_t *loop, size_t batch_bytes_max, void (*closed)(void *context),
-                                     void *context);
+/* Start the thread, which counts as a handle of the API server. NULL: no memory. */
+struct json_thread *json_thread_open(struct api *api);
 /* Wait for the running job, and call `done` for the jobs that could not be cancelled. No job may wait. Takes NULL. */
 void json_thread_close(struct json_thread *thread);
 
 /* Returns false without memory. Copies the descriptors once for each version of the machine. */
 bool json_method_take(struct json_thread *thread, const struct service_table *table,
                       const struct service_method *method, struct json_method *ret);
-void json_method_release(struct json_method *method);
+void json_descriptors_release(struct json_descriptors *descriptors); /* of such a method; takes NULL */
 
 void json_job_submit(struct json_thread *thread, struct json_job *job);
 /* Returns false if the thread has the job already; `done` is then still called. */
