@@ -220,8 +220,3 @@ bool access_row_has_method(const struct access_row *row, enum permission permiss
     snprintf(service, sizeof service, "%.*s/*", (int)(strrchr(path, '/') - path), path);
     return access_row_has(row, word, path) || access_row_has(row, word, service);
 }
-
-unsigned access_permissions(const struct access *access, const struct holder *holder)
-{
-    return access_row_of(access, holder)->permissions;
-}

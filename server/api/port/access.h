@@ -36,15 +36,13 @@ struct access {
 int access_read(struct access *access, const struct config *config, struct config_error *error);
 void access_close(struct access *access);
 
-/* The holder's row; a row without permissions if the holder has none. Valid until the next access_read(). O(log
- * count). */
+/* The holder's row; a row without permissions if the holder has none, or is no client. Valid until the next
+ * access_read(). O(log count). */
 const struct access_row *access_row_of(const struct access *access, const struct holder *holder);
 /* Whether the row has a limited permission with this word and this name. */
 bool access_row_has(const struct access_row *row, const char *word, const char *name);
 /* Whether the row has this permission, limited to the method with this path or to the method's service. */
 bool access_row_has_method(const struct access_row *row, enum permission permission, const char *path);
-/* The holder's set of permissions, without the limited ones. Only clients have permissions. O(log count). */
-unsigned access_permissions(const struct access *access, const struct holder *holder);
 /* The word for one permission, as in the file. */
 const char *access_permission_name(enum permission permission);
 

@@ -115,7 +115,7 @@ static bool admission_has_false_relay(const struct connection *connection)
 {
     const unsigned needed = PERMISSION_READ | PERMISSION_WRITE | PERMISSION_SHARD;
     return connection->pass.works_for &&
-           (access_permissions(connection->api->options.access, tls_other(connection->tls)) & needed) != needed;
+           (access_row_of(connection->api->options.access, tls_other(connection->tls))->permissions & needed) != needed;
 }
 
 /* F12: the permissions that a connection can have at most. */

@@ -60,7 +60,7 @@ static void look(int times)
 
 static unsigned permissions_of_ops(enum holder_kind kind)
 {
-    return access_permissions(credentials_access(credentials), &(struct holder){kind, "demo", "ops"});
+    return access_row_of(credentials_access(credentials), &(struct holder){kind, "demo", "ops"})->permissions;
 }
 
 TEST(a_wrong_start_is_refused_with_the_reason)
@@ -182,10 +182,10 @@ TEST_LOOP(an_open_connection_loses_its_name_with_the_mapping, 0, 2) /* TL7 */
     ck_assert_int_eq(tls_open(node, TLS_CLIENT_PORT, NULL, &port), 0);
     certificates_handshake(dialler, port);
     ck_assert(!reload_is_refused(SECURED OPS_IS("['CN:new', 'CN:ops']"), "keeps"));
-    ck_assert_uint_eq(access_permissions(credentials_access(credentials), tls_other(port)), PERMISSION_READ);
+    ck_assert_uint_eq(access_row_of(credentials_access(credentials), tls_other(port))->permissions, PERMISSION_READ);
     ck_assert(tls_is_valid(port, node, time(NULL), why));
     ck_assert(!reload_is_refused(SECURED OPS_IS("'CN:new'"), "keeps"));
-    ck_assert_uint_eq(access_permissions(credentials_access(credentials), tls_other(port)), 0);
+    ck_assert_uint_eq(access_row_of(credentials_access(credentials), tls_other(port))->permissions, 0);
     ck_assert(!tls_is_valid(port, node, time(NULL), why));
     tls_close(dialler);
     tls_close(port);
