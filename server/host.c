@@ -11,7 +11,6 @@
 
 #include <uv.h>
 
-#include "base/assert.h"
 #include "base/clock.h"
 #include "server/build.h"
 #include "base/park.h"

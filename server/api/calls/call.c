@@ -3,7 +3,6 @@
  * If a call ends early, its query is cancelled while it still waits in the node. Other requests cannot be cancelled: the node
  * answers them, and the answer is dropped. */
 #include <string.h>
-#include <sys/param.h>
 
 #include "server/api/calls/calls.h"
 

@@ -10,7 +10,6 @@
  * Rule, worded in README.md: SV19 state-then-changes. */
 #include <inttypes.h>
 #include <stdio.h>
-#include <sys/param.h>
 
 #include "base/text.h"
 #include "server/api/grpc/handlers.h"

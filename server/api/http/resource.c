@@ -2,8 +2,6 @@
 /* resource.c - see resource.h. docs/http.md describes the requests. */
 #include "server/api/http/resource.h"
 
-#include <inttypes.h>
-
 #include "base/text.h"
 #include "lockstep/errors.h"
 #include "statemachine/entities/records/pb_json.h"
