@@ -2,7 +2,7 @@
 /* watch.c - Watch. Thread: loop. Owns: the watchers.
  * A watcher is a subscriber of the node's topics. It is visited when its topic has news, and when its bookmark is due.
  * A visit sends at most one response, and an iteration has a budget for all visits.
- * Rules, worded in statemachine/README.md: W1 once-and-in-order; W5 slows-nobody; W6 progress. */
+ * Rules, worded in server/watch/README.md: W1 once-and-in-order; W5 slows-nobody; W6 progress. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>

@@ -23,7 +23,7 @@ size_t http_advance(struct connection *connection, const uint8_t *bytes, size_t 
 size_t http_send(struct connection *connection, uint8_t *to, size_t capacity);
 
 /* http_calls.c */
-/* The meaning of a path that has no route in http.c. */
+/* The meaning of a path that has no route in routes.c. */
 struct http_call_target {
     enum {
         HTTP_CALL_METHOD,
