@@ -383,12 +383,18 @@ static int backup_corrupt(struct reading *r, const char *what)
     return BACKUP_REFUSE(r, LOCKSTEP_ECORRUPT, "%s; use a different backup", what);
 }
 
+static int backup_read_some(struct reading *r, void *to, size_t bytes, uint64_t offset, size_t *ret_count)
+{
+    int rc = r->disk->pread(r->source, to, bytes, offset, ret_count);
+    return rc == 0 ? 0 : BACKUP_REFUSE(r, rc, "cannot be read: %s; look at the disk", lockstep_error_text(rc));
+}
+
 /* Read exactly `bytes`. A shorter file is corrupt. */
 static int read_exactly(struct reading *r, void *to, size_t bytes, uint64_t offset)
 {
     size_t count = 0;
-    int rc = r->disk->pread(r->source, to, bytes, offset, &count);
-    if (rc != 0) return BACKUP_REFUSE(r, rc, "cannot be read: %s; look at the disk", lockstep_error_text(rc));
+    int rc = backup_read_some(r, to, bytes, offset, &count);
+    if (rc != 0) return rc;
     return count == bytes ? 0 : backup_corrupt(r, "it ends here: it was truncated, or never finished");
 }
 
@@ -543,7 +549,7 @@ int backup_read_file(const struct disk *disk, const char *path, const struct bac
     while (rc == 0 && !r.ended) rc = read_part(&r);
     uint8_t more;
     size_t count = 0;
-    if (rc == 0) rc = disk->pread(r.source, &more, 1, r.offset, &count);
+    if (rc == 0) rc = backup_read_some(&r, &more, 1, r.offset, &count);
     if (rc == 0 && count != 0) rc = backup_corrupt(&r, "there is more after its end");
     disk->close(r.source);
     buffer_close(&r.space);

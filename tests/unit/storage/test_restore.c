@@ -427,6 +427,8 @@ struct memory {
     size_t count;
 };
 
+static int error_at_the_end; /* of a read after the last byte */
+
 /* A disk whose only file is the struct memory in its context. */
 static int open_memory(void *context, const char *name, int flags, struct disk_file **ret)
 {
@@ -445,7 +447,7 @@ static int read_memory(struct disk_file *file, void *to, size_t bytes, uint64_t 
 {
     const struct memory *from = (const void *)file;
     *ret_count = 0;
-    if (offset >= from->count) return 0;
+    if (offset >= from->count) return error_at_the_end;
     *ret_count = bytes < from->count - offset ? bytes : from->count - (size_t)offset;
     memcpy(to, from->bytes + offset, *ret_count);
     return 0;
@@ -493,6 +495,10 @@ TEST(a_backup_with_any_byte_changed_or_missing_is_refused_with_its_place)
     for (size_t i = 0; i < count; i += 13) ck_assert_int_eq(read_bytes(bytes, i), LOCKSTEP_ECORRUPT);
     bytes[count] = 0;
     ck_assert_int_eq(read_bytes(bytes, count + 1), LOCKSTEP_ECORRUPT);
+    error_at_the_end = LOCKSTEP_EIO;
+    ck_assert_int_eq(read_bytes(bytes, count), LOCKSTEP_EIO);
+    error_at_the_end = 0;
+    ck_assert_ptr_nonnull(strstr(why, "cannot be read"));
     free(bytes);
 }
 
