@@ -71,7 +71,7 @@ uint32_t node_bucket_served_epoch(const struct node *node, uint32_t bucket)
 
 bool node_is_leading(const struct node *node)
 {
-    return raft_is_leader(node->replication.raft);
+    return node_is_operational(node) && raft_is_leader(node->raft);
 }
 
 const struct service_table *node_service(const struct node *node)

@@ -9,6 +9,7 @@ import time
 import grpc
 
 from harness import process, settings
+from harness.api import entities_pb2, jobs_pb2, pb, shards_pb2
 from harness.case import Case, main, say
 from harness.cluster import until
 
@@ -107,6 +108,17 @@ class AfterBootstrap(Clusters):
         for node in cluster.nodes:
             node.start(bootstrap=False)
         self.assert_waits(cluster["n1"], "restore a backup")
+
+    def test_a_read_only_node_without_a_cluster_survives_every_method(self):
+        node, = self.cluster(nodes=1).nodes
+        node.start(["--read-only"], bootstrap=False)
+        self.assert_waits(node, "empty data directory")
+        services = [service for module in (pb, entities_pb2, jobs_pb2, shards_pb2) for service in module.DESCRIPTOR.services_by_name.values()]
+        paths = [f"/{service.full_name}/{method.name}" for service in services for method in service.methods if method.name != "InitCluster"]
+        for call in [node.client.channel.unary_stream(path)(b"", timeout=1) for path in paths]:
+            with contextlib.suppress(grpc.RpcError):
+                next(call, None)
+        self.assertEqual(node.status_now().role, "starting")
 
     def test_cluster_init_outlasts_a_node_that_opens_its_ports_during_the_first_dial(self):
         """That dial has missed the node's own socket, and reaches the port with TLS."""
