@@ -17,7 +17,6 @@
 enum {
     POLLER = 0,         /* the slot; no shard has the number 0 */
     POLLER_BUSY_MS = 5, /* no event comes while the outbox is not empty */
-    GOSSIP_MS = 2000,
     PAUSE_MS_MAX = 64,
     START_STEP = 648047, /* about 0.618 of all pairs of buckets, and odd, so that the starts spread evenly */
 };
@@ -174,7 +173,8 @@ static void poller_answered(struct relay *relay, const struct lockstep_result *r
         has_work |= task.kind != KIND_GOSSIP;
     }
     relay->slots[POLLER].state = SLOT_IDLE;
-    relay->poller_ns = now_ns + (has_work ? POLLER_BUSY_MS : result->error != 0 ? PAUSE_MS_MAX : GOSSIP_MS) * MS_NS;
+    const uint64_t pause_ms = has_work ? POLLER_BUSY_MS : result->error != 0 ? PAUSE_MS_MAX : RELAY_GOSSIP_MS;
+    relay->poller_ns = now_ns + pause_ms * MS_NS;
 }
 
 static void poller_ask(struct relay *relay, uint64_t now_ns)
@@ -182,7 +182,7 @@ static void poller_ask(struct relay *relay, uint64_t now_ns)
     struct buffer *request = slot_prepare(&relay->slots[POLLER], true, KIND_LIST_TASKS);
     relay->is_woken = false;
     if (now_ns < relay->gossip_ns) return;
-    relay->gossip_ns = now_ns + GOSSIP_MS * MS_NS;
+    relay->gossip_ns = now_ns + RELAY_GOSSIP_MS * MS_NS;
     pb_append(request, &(struct pb_list_tasks_request){++relay->turn});
 }
 

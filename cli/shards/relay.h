@@ -9,7 +9,13 @@
 
 #include "clients/c/call.h"
 
-enum { RELAY_SLOTS = (2 + MOVES_AT_ONCE) * (SHARDS_MAX + 1) };
+enum {
+    RELAY_SLOTS = (2 + MOVES_AT_ONCE) * (SHARDS_MAX + 1),
+    RELAY_DEADLINE_MS = 5000, /* of each request */
+    RELAY_GOSSIP_MS = 2000,
+    /* SH17: a relay reaches a restored shard within this time, because the relay first tries the cluster that it expects. */
+    RELAY_CALLS_WITHIN_MS = 2 * RELAY_GOSSIP_MS + RELAY_DEADLINE_MS,
+};
 
 /* The pointers are valid until the next call on the relay. */
 struct relay_request {

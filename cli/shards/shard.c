@@ -5,6 +5,7 @@
 
 #include "base/text.h"
 #include "cli/shards/group_client.h"
+#include "cli/shards/relay.h"
 #include "cli/common/output.h"
 
 #define MOVE_TIMEOUT "10s for a request, 60s for a move"
@@ -191,7 +192,11 @@ static int shard_rejoin(struct group_client *client)
         are_all_fenced &= !shard_map_has(&group->map, number) || group->members[number].mode == SHARD_MODE_FENCED;
         is_needed |= group->members[number].mode == SHARD_MODE_FENCED || client->cli->word_count > 0;
     }
-    if (are_all_fenced) (void)nanosleep(&(struct timespec){2, 500000000}, NULL);
+    if (are_all_fenced) {
+        fprintf(stderr, "waiting %d s for calls of shards that the backup lacks\n", RELAY_CALLS_WITHIN_MS / 1000);
+        (void)nanosleep(&(struct timespec){.tv_sec = RELAY_CALLS_WITHIN_MS / 1000}, NULL);
+        client->move_began_ns = cli_now_ns();
+    }
     int rc = group_client_exit(client, error != 0 ? error : group_rejoin(group, (uint32_t)lost, &differ));
     if (rc == EXIT_OK && differ)
         shard_print_outcome(client->cli, "rejoined", "all shards serve, with these differences");

@@ -17,8 +17,6 @@
 #define QUIET_NS   UINT64_C(60000000000) /* between two complaints about one shard */
 #define TROUBLE_NS UINT64_C(3000000000)  /* longer than an election */
 
-enum { RELAY_DEADLINE_MS = 5000 };
-
 enum { PARENT };
 static const struct cli_flag flags[] = {
     [PARENT] = {"parent", "PID", "end with this process, and write a byte to standard output each second"},
