@@ -236,6 +236,15 @@ static int guard_convert(struct lockstep_state *state, const char *from_version)
     return returned;
 }
 
+static int guard_invariant(struct lockstep_state *state)
+{
+    guard_begin(state, "invariant", false);
+    guard_fill_stack();
+    int returned = guard.author->invariant(state);
+    guard_end(state);
+    return returned;
+}
+
 static int guard_tick(struct lockstep_state *state)
 {
     guard_begin(state, "tick", true);
@@ -293,6 +302,7 @@ const struct lockstep_managed *guard_open(const struct lockstep_managed *definit
         .tick = definition->tick != NULL ? guard_tick : NULL,
         .convert = definition->convert != NULL ? guard_convert : NULL,
         .service = definition->service != NULL ? guard_wrap_service(definition->service) : NULL,
+        .invariant = definition->invariant != NULL ? guard_invariant : NULL,
     };
     return &guard.table;
 }

@@ -181,6 +181,15 @@ static int managed_serve(void *machine, struct lockstep_call *step)
     return 0;
 }
 
+static int managed_invariant(void *machine, char *why, size_t why_capacity)
+{
+    struct managed *managed = machine;
+    struct managed_call *call = &managed->call;
+    int result = managed_call_end(call, managed->definition->invariant(managed_call_begin(call, NULL, false)), NULL);
+    if (result != 0) snprintf(why, why_capacity, "%.*s", (int)call->reply_bytes, call->reply);
+    return result;
+}
+
 static uint64_t managed_due_ns(void *machine)
 {
     struct managed *managed = machine;
@@ -248,6 +257,7 @@ struct lockstep_machine managed_machine(const struct lockstep_managed *definitio
         .definition = definition,
         .service = definition->service,
         .serve = managed_serve,
+        .invariant = definition->invariant != NULL ? managed_invariant : NULL,
         .runtime = &managed_runtime,
     };
 }

@@ -266,6 +266,9 @@ struct lockstep_machine {
     /* Run one step of a query of the service, without changing the state. Returns 0; a negative number
      * fails only this call. May be NULL if the service has only commands. */
     int (*serve)(void *machine, struct lockstep_call *call) LOCKSTEP_OPTIONAL;
+    /* Check what must be true of the state after every command, without changing the state. Only the kit, the simulator and
+     * `lockstep machine replay` call this, also from within batch->next. Returns 0; or another number, with the reason in `why`. */
+    int (*invariant)(void *machine, char *why, size_t why_capacity) LOCKSTEP_OPTIONAL;
     /* Set by a runtime: its version, and the figures that it shows to the operator. */
     const struct lockstep_runtime *runtime LOCKSTEP_OPTIONAL;
 };

@@ -113,6 +113,9 @@ struct lockstep_managed {
     int (*convert)(struct lockstep_state *state, const char *from_version) LOCKSTEP_OPTIONAL;
     /* The machine's own gRPC service, in which each method has a handler (lockstep/service.h). */
     const struct lockstep_service *service LOCKSTEP_OPTIONAL;
+    /* Check what must be true after every command, such as "all balances add up to zero"; otherwise return lockstep_reject().
+     * The call may only read. No node makes it, so it may visit every key. */
+    int (*invariant)(struct lockstep_state *state) LOCKSTEP_OPTIONAL;
 };
 
 /* Export the machine, outside any namespace: LOCKSTEP_MANAGED("bank", "1", .apply = bank_apply, .query = bank_query); */
