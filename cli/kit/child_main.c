@@ -27,6 +27,8 @@ static struct {
     struct runner *runner;
     struct lockstep_batch *batch; /* the runner's, during a call */
     struct lockstep_reader *reader;
+    void *machine;
+    uint64_t position; /* of the command that the machine has taken; 0 = none */
 } self;
 
 static const struct lockstep_machine *const table = &self.plugin.machine;
@@ -67,13 +69,33 @@ static int poison_read_clock(clockid_t clock, struct timespec *ret)
 
 /* --- between the runner and the machine --- */
 
+/* The machine has finished the command at self.position. A crash in here is reported under the name of the invariant. */
+static void wrap_check_invariant(void)
+{
+    struct child_page *page = self.page;
+    char caller[sizeof page->report.function], why[sizeof page->broken.why] = "";
+    if (table->invariant == NULL || !page->setup.checks_invariant || page->broken.position != 0 ||
+        (self.board->flags & RUNNER_FAILED) != 0)
+        return;
+    memcpy(caller, page->report.function, sizeof caller);
+    strcpy(page->report.function, "invariant()");
+    int result = table->invariant(self.machine, why, sizeof why);
+    memcpy(page->report.function, caller, sizeof caller);
+    if (result == 0) return;
+    if (why[0] == 0) snprintf(why, sizeof why, "invariant() returned %d", result);
+    memcpy(page->broken.why, why, sizeof why);
+    page->broken.position = self.position;
+}
+
 /* The probes divide the same commands into different entries, so the machine gets the position as the index. */
 static const struct lockstep_command *wrap_next(struct lockstep_batch *batch)
 {
     static struct lockstep_command command;
-    const struct lockstep_command *next = self.batch->next(self.batch);
     (void)batch;
-    if (next == NULL) return NULL;
+    if (self.position != 0) wrap_check_invariant();
+    const struct lockstep_command *next = self.batch->next(self.batch);
+    self.position = next != NULL ? next->position : 0;
+    if (next == NULL || self.page->setup.is_unwrapped) return next;
     command = *next;
     command.index = command.position;
     poison_fill_stack();
@@ -89,6 +111,7 @@ static size_t wrap_peek(struct lockstep_batch *batch, struct lockstep_payload *r
 static int wrap_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
 {
     self.batch = batch;
+    self.machine = machine;
     if (runtime_of(table)->shuffle != NULL)
         runtime_of(table)->shuffle(machine, self.page->setup.mix_seed, self.page->setup.delays_messages);
     poison_fill_stack();
@@ -170,6 +193,7 @@ static void child_main_do_load(uint8_t *memory)
     int rc = plugin_load(&file, self.page->path, NULL, &self.plugin, why, sizeof why);
     if (rc != 0) child_main_give_up(CAUSE_FILE, rc, why);
     self.wrapped = *table;
+    if (table->invariant != NULL) self.wrapped.apply = wrap_apply;
     if (self.page->setup.is_unwrapped) return;
     if (self.page->setup.has_wrong_clock)
         plugin_redirect(&self.plugin, "clock_gettime", (void (*)(void))poison_read_clock);
@@ -240,6 +264,7 @@ static void child_main_do_describe(void)
     const struct lockstep_entities *entities = runtime_definition(table, RUNTIME_ENTITIES);
     const struct lockstep_managed *managed = runtime_definition(table, RUNTIME_MANAGED);
     struct machine_info info = {.has_query = table->query != NULL,
+                                .has_invariant = table->invariant != NULL,
                                 .is_managed = managed != NULL,
                                 .has_convert = managed != NULL && managed->convert != NULL,
                                 .has_only_service =

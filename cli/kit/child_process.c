@@ -92,6 +92,12 @@ static bool child_process_report_fault(struct child_process *child, enum child_r
     return false;
 }
 
+bool child_state_keeps_invariant(const struct child_state *state, char *text, size_t capacity)
+{
+    if (state->broken.position != 0) text_append(text, capacity, "the invariant is broken: %s", state->broken.why);
+    return state->broken.position == 0;
+}
+
 /* --- running the process --- */
 
 /* Wait for the process. false = a call has made no progress within the call timeout. */
@@ -226,7 +232,11 @@ static bool child_process_finish(struct child_process *child, enum child_request
     child->finished = child->output;
     child->output = (struct buffer){0};
     child->answer = word_of_buffer(&child->finished);
-    child->state = (struct child_state){child->status.state_hash, child->status.tick_due_ns, "", child->page->report};
+    struct broken_invariant *broken = &child->page->broken;
+    child->state = (struct child_state){
+        child->status.state_hash, child->status.tick_due_ns, "", child->page->report, {broken->position, ""}};
+    text_printable(child->state.broken.why, sizeof broken->why, broken->why, strnlen(broken->why, sizeof broken->why));
+    *broken = (struct broken_invariant){0};
     child->state.report.text[sizeof child->state.report.text - 1] = 0;
     child->state.report.puts_bytes = MIN(child->state.report.puts_bytes, sizeof child->state.report.puts);
     child->page->report = (struct guard_report){0};
@@ -324,6 +334,7 @@ bool child_process_load(struct child_process *child, const struct machine_under_
     int ends[2] = {-1, -1}, memory = memfd_create("lockstep-kit", MFD_CLOEXEC);
     struct child_page *page = MAP_FAILED;
     child_process_stop(child);
+    setup.checks_invariant &= machine->info.has_invariant;
     if (memory >= 0 && ftruncate(memory, (off_t)bytes) == 0)
         page = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_SHARED, memory, 0);
     pid_t pid = page != MAP_FAILED && socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) == 0 ? fork() : -1;

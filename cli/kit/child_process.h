@@ -35,7 +35,7 @@ struct rule_info {
 
 struct machine_info {
     char name[64], version[64], foreign_library[64];
-    bool has_query;
+    bool has_query, has_invariant;
     bool is_managed, has_convert;
     bool has_only_service; /* a managed machine without apply() and query() */
     size_t service_bytes;  /* of the encoded table; 0 = no service */
@@ -76,10 +76,18 @@ struct child_setup {
     bool delays_messages;    /* the same; may be set in the page between calls */
     bool has_wrong_clock;    /* the machine's clock_gettime() is far ahead, and runs fast */
     bool is_unwrapped;       /* for a real log: none of the above, no limit of memory, and commands keep their index */
+    bool
+        checks_invariant; /* after each command and tick, also if is_unwrapped; may be changed in the page between calls */
 };
 
 struct child_stamp {
     uint64_t position, time_ns, resumed_ns;
+};
+
+/* The first command or tick after which the machine's invariant did not hold. The machine goes on. */
+struct broken_invariant {
+    uint64_t position; /* 0 = the invariant has held, or was not checked */
+    char why[256];     /* the author's reason */
 };
 
 /* The machine after a call. */
@@ -88,7 +96,11 @@ struct child_state {
     uint64_t due_ns;
     char faulty_type[LOCKSTEP_WORD_BYTES]; /* a handler of this type has had a fault; "" = none had */
     struct guard_report report;            /* about a managed machine's calls since the previous state */
+    struct broken_invariant broken;        /* since the previous state */
 };
+
+/* If the invariant was broken, add a sentence with the author's reason to the text, and return false. */
+bool child_state_keeps_invariant(const struct child_state *state, char *text, size_t capacity);
 
 #define CHILD_HANGS " hangs" /* the end of a failure's text */
 
@@ -98,6 +110,7 @@ struct child_page {
     char path[PATH_MAX];
     size_t file_at, file_bytes;
     struct guard_report report;
+    struct broken_invariant broken;
 };
 enum { CHILD_PAGE_BYTES = 64 << 10 };
 

@@ -237,7 +237,9 @@ static bool rerun_compare_state(struct rerun *r, size_t at)
 
 static bool rerun_check(struct rerun *r, size_t at, bool has_worked)
 {
-    return has_worked || rerun_report(r, at, r->child.failure);
+    char text[sizeof r->violation->text] = "";
+    if (!has_worked) return rerun_report(r, at, r->child.failure);
+    return child_state_keeps_invariant(&r->child.state, text, sizeof text) || rerun_report(r, at, text);
 }
 
 static bool rerun_start(struct rerun *r, size_t at, const struct machine_under_test *machine)
@@ -563,6 +565,10 @@ const struct probe probes[] = {
      "variable without a value. Clear them with memset(). Commands and values have no final 0, so read texts\n"
      "with lockstep_string(). The machine may also keep a pointer from an earlier call, or call rand().",
      NEEDS_MANAGED, .passes = probe_poison},
+    {"invariant", "the invariant holds after every command and tick",
+     "The commands lead to a state that the invariant forbids, or the invariant itself has a mistake. The invariant\n"
+     "must only read.",
+     NEEDS_INVARIANT, .passes = probe_again, .setup.checks_invariant = true},
     {"queries", "with fewer queries",
      "A query changes the state. Each replica gets other queries, so query() must only read.",
      NEEDS_PLAIN | NEEDS_QUERY, .passes = probe_queries},
@@ -594,7 +600,7 @@ const struct probe probes[] = {
      "The result depends on an order that is not promised: only messages between the same two entities keep their "
      "order.\n"
      "If both results are right, add --skip order.",
-     NEEDS_ENTITIES, .passes = probe_order},
+     NEEDS_ENTITIES, .passes = probe_order, .setup.checks_invariant = true},
     {"limits", "with a turn a tick, a small quota and one attempt for a job",
      "After a large command, messages wait while other commands and timers come first. A job can fail, and come back.\n"
      "A handler must tolerate both. 'lockstep machine run' has the default limits, so it may not show this failure.",
@@ -605,7 +611,7 @@ const struct probe probes[] = {
      "Let the handlers tolerate that, or give both entities the same key up to the first /.",
      NEEDS_ENTITIES, .passes = probe_delays},
     {"upgrade", "upgraded from the old version", "The new version cannot go on from a state of the old version.",
-     NEEDS_OLD, .passes = probe_upgrade},
+     NEEDS_OLD, .passes = probe_upgrade, .setup.checks_invariant = true},
     {"upgrade", "converted in two processes",
      "Every replica runs convert(), and must get the same map. Change the map only with lockstep_put() and\n"
      "lockstep_delete(), use no clock or random numbers, and clear structs with memset().",
@@ -630,6 +636,7 @@ bool probe_fits(const struct probe *probe, const struct machine_under_test *reco
                                                     : NEEDS_PLAIN;
     unsigned offers = NEEDS_OLD | ((probe->needs & kind) != 0 ? NEEDS_KINDS : 0);
     if (recorded->info.has_query) offers |= NEEDS_QUERY;
+    if (recorded->info.has_invariant) offers |= NEEDS_INVARIANT;
     if (recorded->service != NULL) offers |= NEEDS_QUERY | NEEDS_SERVICE;
     return (probe->needs & ~offers) == 0;
 }

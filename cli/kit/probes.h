@@ -40,6 +40,7 @@ struct violation {
 
 enum probe_need {
     NEEDS_QUERY = 1,
+    NEEDS_INVARIANT = 2,
     NEEDS_OLD = 4, /* the recording is of the old version */
     /* The machine must be of one of the kinds that a probe names; no kind = any. No probe looks at lockstep's own code. */
     NEEDS_MANAGED = 8,

@@ -11,8 +11,8 @@
 
 enum { FLAG_FROM, FLAG_ROUNDS, FLAG_LENGTH, FLAG_SKIP, FLAG_SIMULATE, FLAG_CALL_TIMEOUT, FLAG_SEED };
 #define SKIP_NAMES                                                                                                     \
-    "pointers, queries, ticks, responses, faults, addresses, cycles, processes, batches, snapshots, order, limits, "   \
-    "delays, upgrade, answers, symbols"
+    "pointers, queries, ticks, responses, faults, addresses, cycles, processes, invariant, batches, snapshots, "       \
+    "order, limits, delays, upgrade, answers, symbols"
 
 struct machine_test {
     const struct cli *cli;
@@ -50,6 +50,7 @@ static int test_choose_probes(struct machine_test *test)
                             WORD_SHOWN(name));
         test->skips_symbols |= named == 0;
         test->machine.has_intended_faults |= word_is(name, "faults");
+        test->machine.info.has_invariant &= !word_is(name, "invariant"); /* for all probes */
         skipped |= named;
     }
     for (unsigned i = 0; probes[i].name != NULL; i++) {
@@ -65,6 +66,7 @@ static int test_open_old(struct machine_test *test, const char *name)
 {
     const struct machine_info *old = &test->old.info, *new = &test->machine.info;
     int rc = machine_under_test_open(&test->old, test->cli, name);
+    test->old.info.has_invariant = false; /* the mistakes of the old version are not under test */
     test->old.call_timeout_ns = test->machine.call_timeout_ns;
     if (rc != EXIT_OK || (strcmp(old->name, new->name) == 0 && old->is_managed == new->is_managed &&
                           (old->type_count > 0) == (new->type_count > 0)))

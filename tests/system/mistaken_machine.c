@@ -65,6 +65,7 @@ static void mark(struct state *state, struct lockstep_replies *replies)
     if (makes("clock")) replies->event(replies, "now", 3, &now, sizeof now);
     if (makes("rand")) state->mark = (uint64_t)rand();
     if (makes("unwritten")) state->mark = unwritten_number();
+    if (makes("high mark")) state->mark++;
     if (makes("print")) puts("marked");
 }
 
@@ -105,6 +106,15 @@ static int query(void *machine, const uint8_t *text, size_t bytes, struct lockst
     state->mark += makes("hidden query");
     recall(state, replies);
     return 0;
+}
+
+static int invariant(void *machine, char *why, size_t why_capacity)
+{
+    struct state *state = machine;
+    state->total += makes("invariant writes");
+    if (makes("invariant crash") && state->mark > 0) abort();
+    snprintf(why, why_capacity, "the mark is %lu above the total", state->mark - state->total);
+    return makes("high mark") && state->mark > state->total;
 }
 
 /* The mark is left out, so only replies show a wrong mark. */
@@ -156,4 +166,5 @@ const struct lockstep_machine lockstep_machine = {
     .snapshot_write = snapshot_write,
     .snapshot_end = snapshot_end,
     .restore = restore,
+    .invariant = invariant,
 };

@@ -211,6 +211,9 @@ class Mistakes(KitCase):
                     ("static", "snapshots", "static variable", 3), ("unfrozen", "snapshots", "does not freeze", 2),
                     ("positive", "crashes", "apply() returned 1", 1), ("null reply", "crashes", "its reply is NULL", 2),
                     ("overflow", "crashes", "signal 11", 1), ("peek", "batches", "the state differs", 2),
+                    ("high mark", "invariant", "the invariant is broken: the mark is 1 above the total", 2),
+                    ("invariant crash", "invariant", "invariant() ended with signal 6", 2),
+                    ("invariant writes", "invariant", "must only read", 1),
                     ("writes more", "snapshots", "must read exactly", 1), ("no snapshot", "snapshots", "returned an error", 1)]:
             self.finds("machine.so -", *row)
 
@@ -259,6 +262,18 @@ class Mistakes(KitCase):
             self.assertIn("\n\n    a    <- the upgrade follows this line\n", out)
             self.assertIn("'lockstep machine run' makes no upgrade", out)
             self.assertEqual(re.findall(r"Likely cause: (.*)\.", out), [cause] if cause else [])
+
+    def test_the_invariant_of_a_managed_machine_is_checked_after_commands_and_after_an_upgrade(self):
+        invariant = '''static int invariant(struct lockstep_state *state)
+            { return lockstep_get(state, lockstep_text("b"), NULL) ? lockstep_reject(state, 1, "b is stored") : 0; }
+            static int convert(struct lockstep_state *state, const char *from)
+            { lockstep_put(state, lockstep_text("b"), lockstep_text("")); return 0; }'''
+        for version in "12":
+            self.build_tiny(f"v{version}", "lockstep_put(state, command, command); return 0;", version,
+                            ".invariant = invariant, .convert = convert", invariant)
+        self.finds("v1.so -", "", "invariant", "the invariant is broken: b is stored", 1, lines="a\nb\nc\n")
+        self.run_machine_test("v1.so - --rounds 1", 0, skip="invariant", lines="a\nb\nc\n")
+        self.finds("v2.so - --from v1.so", "", "upgrade", "b is stored", 3, rounds=2, lines="a\na\na\n")
 
     def test_lines_without_effect_give_warnings(self):
         self.build_tiny("tiny", "return 0;")
