@@ -16,6 +16,7 @@
 #include <unistd.h>
 
 #include "base/text.h"
+#include "cli/kit/debugger.h"
 #include "lockstep/errors.h"
 #include "statemachine/runner/step.h"
 
@@ -30,6 +31,7 @@ static int child_process_kill(struct child_process *child)
 {
     int status = 0;
     if (child->pid == 0) return 0;
+    debugger_on_end(child);
     (void)kill(child->pid, SIGKILL);
     while (waitpid(child->pid, &status, 0) < 0 && errno == EINTR) continue;
     (void)close(child->socket);
@@ -107,7 +109,7 @@ static bool child_process_wait(struct child_process *child)
     uint64_t call_timeout_ns = child->machine->call_timeout_ns + (child->status.started ? 0 : CALL_TIMEOUT_NS_START);
     for (uint64_t seen = UINT64_MAX, since_ns = 0; poll(&(struct pollfd){child->socket, POLLIN, 0}, 1, 20) <= 0;) {
         uint64_t progress = board->call_number + board->call_progress + board->commands;
-        if (progress != seen) since_ns = cli_now_ns();
+        if (progress != seen || debugger_holds(child->pid)) since_ns = cli_now_ns();
         if (cli_now_ns() - since_ns >= call_timeout_ns) return false;
         seen = progress;
     }
@@ -318,6 +320,8 @@ _Noreturn static void child_process_execute(int socket, int memory, bool shows_o
     char number[16];
     snprintf(number, sizeof number, "%d", dup(memory)); /* the copy survives the exec */
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
+    (void)prctl(PR_SET_PTRACER, getppid()); /* Yama then lets a gdb attach that the kit has started */
+    (void)setsid();                         /* Ctrl-C is for the kit or for gdb */
     (void)dup2(socket, STDIN_FILENO);
     if (!shows_output) (void)dup2(open("/dev/null", O_WRONLY | O_CLOEXEC), STDERR_FILENO);
     (void)dup2(STDERR_FILENO, STDOUT_FILENO);
@@ -352,7 +356,8 @@ bool child_process_load(struct child_process *child, const struct machine_under_
     memcpy(page->path, machine->path, sizeof page->path);
     memcpy((uint8_t *)page + file_at, machine->file.bytes, machine->file.count);
     child_process_prepare(child, sizes);
-    return child_process_run(child, CHILD_LOAD);
+    if (child_process_run(child, CHILD_LOAD)) debugger_on_load(child);
+    return child->pid != 0;
 }
 
 /* --- a log that the kit generates --- */
@@ -537,6 +542,8 @@ int machine_under_test_open(struct machine_under_test *machine, const struct cli
     *machine = (struct machine_under_test){.call_timeout_ns = CALL_TIMEOUT_NS_DEFAULT};
     if (ending != NULL && strcmp(ending, ".c") == 0)
         return cli_fail(cli, EXIT_USAGE, name, "'lockstep machine build' makes the .so file", "this is source text");
+    if (debugger_holds(getpid()))
+        fputs("warning: the machine runs in a child process; to debug the machine, use --gdb\n", stderr);
     if (!machine_under_test_read(machine, name, child.failure, sizeof child.failure) ||
         !child_process_load(&child, machine, (struct child_setup){0}) ||
         !child_process_finish(&child, CHILD_DESCRIBE) ||

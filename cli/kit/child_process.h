@@ -116,7 +116,8 @@ enum { CHILD_PAGE_BYTES = 64 << 10 };
 
 struct child_process {
     const struct machine_under_test *machine;
-    pid_t pid; /* 0 = no process */
+    pid_t pid;      /* 0 = no process */
+    pid_t debugger; /* see debugger.h; 0 = none */
     int socket;
     struct child_page *page;
     size_t memory_bytes;

@@ -8,8 +8,9 @@
 
 #include "base/text.h"
 #include "cli/kit/calls.h"
+#include "cli/kit/debugger.h"
 
-enum { FLAG_CALL_TIMEOUT };
+enum { FLAG_CALL_TIMEOUT, FLAG_GDB };
 enum { TICKS_PER_LINE = 100000 };
 
 static void prompt_print_bytes(struct word bytes)
@@ -268,7 +269,11 @@ static int prompt_run(struct cli *cli)
     struct machine_under_test machine;
     FILE *input = cli->word_count > 1 && strcmp(cli->words[1], "-") != 0 ? fopen(cli->words[1], "re") : stdin;
     if (input == NULL) return cli_fail(cli, EXIT_USAGE, cli->words[1], "", "cannot be read: %s", strerror(errno));
+    if (cli->values[FLAG_GDB] != NULL && input == stdin)
+        return cli_fail(cli, EXIT_USAGE, "--gdb", "put the lines into a file, and name that file",
+                        "gdb needs the terminal");
     int rc = machine_under_test_open(&machine, cli, cli->words[0]);
+    if (cli->values[FLAG_GDB] != NULL) debugger_await_child(debugger_child_count() + 1);
     machine.shows_output = true;
     if (rc == EXIT_OK)
         rc = cli_duration(cli, FLAG_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX, &machine.call_timeout_ns);
@@ -285,6 +290,8 @@ const struct command command_machine_run = {
     .details = "Reads the file LINES, or standard input. A line is one of these:\n" LINES_HELP
                "Prints each reply, and each event after a *. The clock begins at 2025-01-01 00:00 UTC and moves only\n"
                "with +, so the same lines always give the same output. Nothing is stored.\n",
-    .flags = (const struct cli_flag[]){[FLAG_CALL_TIMEOUT] = {"call-timeout", "TIME", CALL_TIMEOUT_HELP}, {0}},
+    .flags = (const struct cli_flag[]){[FLAG_CALL_TIMEOUT] = {"call-timeout", "TIME", CALL_TIMEOUT_HELP},
+                                       [FLAG_GDB] = {"gdb", NULL, "run the machine under gdb"},
+                                       {0}},
     .run = prompt_run,
 };

@@ -6,10 +6,11 @@
 
 #include "cli/kit/calls.h"
 #include "cli/kit/check.h"
+#include "cli/kit/debugger.h"
 #include "cli/kit/shrink.h"
 #include "cli/kit/simulate.h"
 
-enum { FLAG_FROM, FLAG_ROUNDS, FLAG_LENGTH, FLAG_SKIP, FLAG_SIMULATE, FLAG_CALL_TIMEOUT, FLAG_SEED };
+enum { FLAG_FROM, FLAG_ROUNDS, FLAG_LENGTH, FLAG_SKIP, FLAG_SIMULATE, FLAG_CALL_TIMEOUT, FLAG_SEED, FLAG_GDB };
 #define SKIP_NAMES                                                                                                     \
     "pointers, queries, ticks, responses, faults, addresses, cycles, processes, invariant, batches, snapshots, "       \
     "order, limits, delays, upgrade, answers, symbols"
@@ -341,6 +342,26 @@ static int test_report(const struct machine_test *test)
     return test->failure.probe == NULL && test->simulator_failure == NULL && errors == 0 ? EXIT_OK : EXIT_FAILED;
 }
 
+static void test_repeat_failure(const struct machine_test *test)
+{
+    const struct failure *f = &test->failure;
+    struct recording recording;
+    struct violation violation;
+    recording_open(&recording, (f->probe->needs & NEEDS_OLD) != 0 ? &test->old : &test->machine, &f->lines);
+    (void)probe_finds(f->probe, &recording, &test->machine, &violation);
+    recording_close(&recording);
+}
+
+/* A failure shows in the last process that its probe starts. The first repetition counts the processes. */
+static void test_debug_failure(const struct machine_test *test)
+{
+    const unsigned before = debugger_child_count();
+    test_repeat_failure(test);
+    const unsigned started = debugger_child_count() - before;
+    debugger_await_child(debugger_child_count() + started);
+    test_repeat_failure(test);
+}
+
 static int test_run(struct cli *cli)
 {
     static struct machine_test test; /* large */
@@ -354,6 +375,7 @@ static int test_run(struct cli *cli)
         test_rounds(&test, &test.old, test.wanted_old);
         if (test.failure.probe == NULL && test.simulations > 0) test_simulate(&test);
         rc = test_report(&test);
+        if (test.failure.probe != NULL && cli->values[FLAG_GDB] != NULL) test_debug_failure(&test);
     }
     test_close(&test);
     return rc;
@@ -367,6 +389,7 @@ static const struct cli_flag test_flags[] = {
     [FLAG_SIMULATE] = {"simulate", "N", "afterwards, run N simulated clusters with faults (lockstep-sim)"},
     [FLAG_CALL_TIMEOUT] = {"call-timeout", "TIME", CALL_TIMEOUT_HELP},
     [FLAG_SEED] = {"seed", "N", "repeat the test that printed this seed"},
+    [FLAG_GDB] = {"gdb", NULL, "after a failure, run its lines again under gdb"},
     {0},
 };
 

@@ -19,6 +19,7 @@ system_stubs = custom_target('system_stubs', output: 'stubs.stamp',
 # name: the file test_FILE.py, and its classes; none = all
 system_tests = {
   'access': ['access'],
+  'backtraces': ['backtraces'],
   'backups': ['backups', 'Single'],
   'backups_continuous': ['backups', 'Continuous'],
   'bad_disk': ['bad_disk'],
