@@ -93,18 +93,24 @@ const struct service_method *call_line_take_method(const struct machine_under_te
     return found;
 }
 
-bool call_request_from_json(const struct machine_under_test *machine, const struct service_method *method,
-                            const char *json, struct buffer *to, char why[WHY_BYTES])
+static bool call_message_from_json(const struct machine_under_test *machine, struct lockstep_bytes type,
+                                   struct word json, struct buffer *to, char why[WHY_BYTES])
 {
     char cause[TRANSCODE_WHY_BYTES];
     struct transcode_bytes message;
     if (machine->transcoder == NULL) return why_say(why, "JSON cannot be used: %s", machine->transcoder_failure);
-    if (json_process_module.to_protobuf(
-            machine->transcoder, (struct transcode_bytes){method->request_type.at, method->request_type.count},
-            (struct transcode_bytes){(const uint8_t *)json, strlen(json)}, &message, cause) != 0)
-        return why_say(why, "the JSON is no %.*s: %s", TYPE_WHOLE(method->request_type), cause);
+    if (json_process_module.to_protobuf(machine->transcoder, (struct transcode_bytes){type.at, type.count},
+                                        (struct transcode_bytes){(const uint8_t *)json.text, json.bytes}, &message,
+                                        cause) != 0)
+        return why_say(why, "the JSON is no %.*s: %s", TYPE_WHOLE(type), cause);
     kit_append(to, (struct word){(const char *)message.at, message.count});
     return true;
+}
+
+bool call_request_from_json(const struct machine_under_test *machine, const struct service_method *method,
+                            const char *json, struct buffer *to, char why[WHY_BYTES])
+{
+    return call_message_from_json(machine, method->request_type, word_of(json), to, why);
 }
 
 void call_payload_write(const struct service_method *method, struct word request, struct buffer *to)
@@ -150,6 +156,16 @@ static bool call_response_write(const struct machine_under_test *machine, const 
     for (size_t i = 0; i < response.bytes && i < 256; i++) kit_print(to, " %02x", (uint8_t)response.text[i]);
     kit_print(to, "%s\"\n", response.bytes > 256 ? " ..." : "");
     return rc != LOCKSTEP_EINVAL || why_say(why, "the response of %s is wrong: %s", method_short_name(method), cause);
+}
+
+bool call_response_respell(const struct machine_under_test *machine, const struct service_method *method,
+                           struct word json, struct buffer *to, char why[WHY_BYTES])
+{
+    struct buffer response = {0};
+    const bool is_right = call_message_from_json(machine, method->response_type, json, &response, why) &&
+                          call_response_write(machine, method, word_of_buffer(&response), to, why);
+    buffer_close(&response);
+    return is_right;
 }
 
 bool call_responses_write(const struct machine_under_test *machine, const struct service_method *method,

@@ -28,6 +28,9 @@ const struct service_method *interaction_method(const struct machine_under_test 
 /* Add a line of JSON for each response of the result. false = the result breaks a rule of services, and `why` says how. */
 bool call_responses_write(const struct machine_under_test *machine, const struct service_method *method,
                           struct kit_message result, struct buffer *to, char why[WHY_BYTES]);
+/* Add the JSON of a response as the function above spells it. false = the JSON is no response of the method, and `why` says so. */
+bool call_response_respell(const struct machine_under_test *machine, const struct service_method *method,
+                           struct word json, struct buffer *to, char why[WHY_BYTES]);
 /* Add the lines for people: the responses, and the refusal or the stream's next step. */
 void call_result_write(const struct machine_under_test *machine, const struct service_method *method,
                        struct kit_message result, struct buffer *to);

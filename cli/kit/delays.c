@@ -118,7 +118,7 @@ bool delays_are_tolerated(const struct recording *recording, struct violation *r
     static const unsigned deliveries[] = {0, 0, 1, 2, DELIVERIES_MANY};
     struct delays_run run = {0};
     size_t line_count = 0;
-    if (script_runner_open_test(&run.runner, recording->runner.machine) && delays_make_shard(&run.runner))
+    if (script_runner_open_test(&run.runner, recording->runner.machine, true) && delays_make_shard(&run.runner))
         run.runner.child.page->setup.delays_messages = true;
     while (delays_go_on(&run) && line_count < recording->line_count) {
         const struct script_line *line = &SCRIPT_LINES(*recording->script)[line_count++];

@@ -149,7 +149,7 @@ bool limits_hold(const struct recording *recording, struct violation *ret)
     struct limits_counts ignored = {0},
                          *counts = recording->limits_counts != NULL ? recording->limits_counts : &ignored;
     bool holds =
-        script_runner_open_test(&run.runner, recording->runner.machine) && limits_send(&run, "! .limits turns=1");
+        script_runner_open_test(&run.runner, recording->runner.machine, true) && limits_send(&run, "! .limits turns=1");
     run.runner.leaves_waiting = true;
     while (holds && run.failure.line_count < recording->line_count)
         holds = limits_run_line(&run, &SCRIPT_LINES(*recording->script)[run.failure.line_count++], counts);

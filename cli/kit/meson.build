@@ -2,7 +2,7 @@
 templates = '../../examples/templates'
 service = '../../examples/service'
 kit_sources = [
-  files('build.c', 'calls.c', 'check.c', 'debugger.c', 'delays.c', 'guard.c', 'child_process.c', 'child_main.c', 'limits.c',
+  files('build.c', 'calls.c', 'check.c', 'debugger.c', 'delays.c', 'expectations.c', 'guard.c', 'child_process.c', 'child_main.c', 'limits.c',
     'new.c', 'message.c', 'script_runner.c', 'probes.c', 'run.c', 'script.c', 'shrink.c', 'simulate.c', 'test.c'),
   custom_target(input: [templates / 'managed.c', templates / 'managed.txt', templates / 'entities.c', templates / 'plain.c',
     templates / 'plain.txt', service / 'bank.proto', service / 'bank.c', service / 'bank.txt', service / 'Makefile'],

@@ -45,7 +45,7 @@ static void recording_mark(struct recording *recording, uint64_t seed)
 void recording_open(struct recording *recording, const struct machine_under_test *machine, const struct buffer *script)
 {
     *recording = (struct recording){.script = script};
-    bool is_alive = script_runner_open_test(&recording->runner, machine);
+    bool is_alive = script_runner_open_test(&recording->runner, machine, false);
     recording_mark(recording, 0);
     while (is_alive && !recording->runner.has_cycle && recording->line_count < SCRIPT_COUNT(*script)) {
         const struct script_line *line = &SCRIPT_LINES(*script)[recording->line_count++];

@@ -7,64 +7,65 @@
 #include <unistd.h>
 
 #include "base/text.h"
-#include "cli/kit/calls.h"
 #include "cli/kit/debugger.h"
+#include "cli/kit/expectations.h"
 
 enum { FLAG_CALL_TIMEOUT, FLAG_GDB };
 enum { TICKS_PER_LINE = 100000 };
 
-static void prompt_print_bytes(struct word bytes)
+static void prompt_print_bytes(FILE *to, struct word bytes)
 {
-    show_reply(stdout, true, (const uint8_t *)bytes.text, bytes.bytes);
+    show_reply(to, true, (const uint8_t *)bytes.text, bytes.bytes);
 }
 
-static void prompt_print_waiting(const struct pb_kept_message *kept)
+static void prompt_print_waiting(FILE *to, const struct pb_kept_message *kept)
 {
-    printf("waiting: %s%.*s", word_is(kept->kind, "returned") ? "returned " : "", WORD_WHOLE(kept->message));
-    entity_text_print_fields(stdout, kept->fields);
-    fputs(" from ", stdout);
-    prompt_print_bytes(kept->from);
-    fputs(" to ", stdout);
-    prompt_print_bytes(kept->to);
+    fprintf(to, "waiting: %s%.*s", word_is(kept->kind, "returned") ? "returned " : "", WORD_WHOLE(kept->message));
+    entity_text_print_fields(to, kept->fields);
+    fputs(" from ", to);
+    prompt_print_bytes(to, kept->from);
+    fputs(" to ", to);
+    prompt_print_bytes(to, kept->to);
 }
 
 /* Print a message as the commands of the command line do. */
-static void prompt_print_item(const struct pb_type *type, const union pb_any *item, uint64_t now_ns)
+static void prompt_print_item(FILE *to, const struct pb_type *type, const union pb_any *item, uint64_t now_ns)
 {
-    if (type == &pb_entity) entity_print(stdout, &item->entity, now_ns);
-    if (type == &pb_job) job_print(stdout, &item->job);
-    if (type == &pb_dead_letter) dead_letter_print(stdout, &item->dead_letter);
-    if (type == &pb_stored_pair) pair_print(stdout, &item->stored_pair);
-    if (type == &pb_waiting_message) prompt_print_waiting(&item->waiting_message.message);
+    if (type == &pb_entity) entity_print(to, &item->entity, now_ns);
+    if (type == &pb_job) job_print(to, &item->job);
+    if (type == &pb_dead_letter) dead_letter_print(to, &item->dead_letter);
+    if (type == &pb_stored_pair) pair_print(to, &item->stored_pair);
+    if (type == &pb_waiting_message) prompt_print_waiting(to, &item->waiting_message.message);
     if (type == &pb_listed_job) {
-        job_print(stdout, &item->listed_job.job);
-        printf("  %s%s", pb_enum_name(&pb_job_state, item->listed_job.state),
-               item->listed_job.why.bytes > 0 ? "; " : "");
-        prompt_print_bytes(item->listed_job.why);
+        job_print(to, &item->listed_job.job);
+        fprintf(to, "  %s%s", pb_enum_name(&pb_job_state, item->listed_job.state),
+                item->listed_job.why.bytes > 0 ? "; " : "");
+        prompt_print_bytes(to, item->listed_job.why);
     }
     if (type == &pb_queue) {
         const struct pb_queue *queue = &item->queue;
-        printf("%.*s jobs=%" PRIu64 " waiting=%" PRIu64 " failed=%" PRIu64 " attempts=%" PRIu32,
-               WORD_WHOLE(queue->settings.queue), queue->jobs, queue->waiting, queue->failed, queue->settings.attempts);
+        fprintf(to, "%.*s jobs=%" PRIu64 " waiting=%" PRIu64 " failed=%" PRIu64 " attempts=%" PRIu32,
+                WORD_WHOLE(queue->settings.queue), queue->jobs, queue->waiting, queue->failed,
+                queue->settings.attempts);
     }
-    putchar('\n');
+    fputc('\n', to);
 }
 
 /* Print the first page of a list, which is the first field of its response. */
-static void prompt_print_list(enum pb_kind kind, union pb_any *response, uint64_t now_ns)
+static void prompt_print_list(FILE *to, enum pb_kind kind, union pb_any *response, uint64_t now_ns)
 {
     const struct pb_type *type = pb_method_of(kind)->response->fields->message;
     struct pb_list *list = (void *)response;
-    if (list->count == 0) puts(kind == KIND_TAKE ? "no job waits" : "none");
-    for (union pb_any item; pb_next_as(type, list, &item);) prompt_print_item(type, &item, now_ns);
+    if (list->count == 0) fputs(kind == KIND_TAKE ? "no job waits\n" : "none\n", to);
+    for (union pb_any item; pb_next_as(type, list, &item);) prompt_print_item(to, type, &item, now_ns);
     if (kind == KIND_LIST_KEYS && response->list_keys_response.left > 0)
-        printf("... and %s more\n", show_count(response->list_keys_response.left));
+        fprintf(to, "... and %s more\n", show_count(response->list_keys_response.left));
     if (kind == KIND_LIST && response->list_response.next.bytes > 0)
-        printf("... and more with page=%.*s\n", WORD_WHOLE(response->list_response.next));
+        fprintf(to, "... and more with page=%.*s\n", WORD_WHOLE(response->list_response.next));
 }
 
 /* Returns false if only the notation has a form for this response. */
-static bool prompt_print_response(enum pb_kind kind, struct word reply, uint64_t now_ns)
+static bool prompt_print_response(FILE *to, enum pb_kind kind, struct word reply, uint64_t now_ns)
 {
     const struct pb_type *type = pb_method_of(kind)->response;
     union pb_any response;
@@ -72,90 +73,92 @@ static bool prompt_print_response(enum pb_kind kind, struct word reply, uint64_t
         kind >= KIND_GET_MAP)
         return false;
     if (type->fields->is_repeated) {
-        prompt_print_list(kind, &response, now_ns);
+        prompt_print_list(to, kind, &response, now_ns);
     } else if (type == &pb_ask_response) {
-        prompt_print_bytes(response.ask_response.phase);
-        entity_text_print_fields(stdout, response.ask_response.answer);
-        putchar('\n');
+        prompt_print_bytes(to, response.ask_response.phase);
+        entity_text_print_fields(to, response.ask_response.answer);
+        fputc('\n', to);
     } else if (kind == KIND_SHOW && response.show_response.entity.address.bytes > 0) {
-        prompt_print_item(&pb_entity, &(union pb_any){.entity = response.show_response.entity}, now_ns);
+        prompt_print_item(to, &pb_entity, &(union pb_any){.entity = response.show_response.entity}, now_ns);
     } else if (type == &pb_usage && response.usage.managed) {
-        printf("{\"bytes\":%" PRIu64 ",\"quota\":%" PRIu64 ",\"keys\":%" PRIu64 "}\n", response.usage.bytes,
-               response.usage.quota, response.usage.keys);
+        fprintf(to, "{\"bytes\":%" PRIu64 ",\"quota\":%" PRIu64 ",\"keys\":%" PRIu64 "}\n", response.usage.bytes,
+                response.usage.quota, response.usage.keys);
     } else if (type == &pb_queue) {
-        prompt_print_item(type, &response, now_ns);
+        prompt_print_item(to, type, &response, now_ns);
     } else {
         return false;
     }
     return true;
 }
 
-static void prompt_print_event(struct kit_message event, bool has_entities, uint64_t now_ns)
+static void prompt_print_event(FILE *to, struct kit_message event, bool has_entities, uint64_t now_ns)
 {
     struct pb_entity entity;
     struct pb_dead_letter dead_letter;
     struct word queue = event.head;
     if (has_entities && event_reply_number(event) != 0) return; /* the reply itself follows */
-    fputs("  * ", stdout);
+    fputs("  * ", to);
     if (has_entities && entity_event_read(event.head, event.body, &entity)) {
-        entity_print(stdout, &entity, now_ns);
+        entity_print(to, &entity, now_ns);
     } else if (has_entities && event_read_dead_letter(event, &dead_letter)) {
-        dead_letter_print(stdout, &dead_letter);
+        dead_letter_print(to, &dead_letter);
     } else if (has_entities && word_take(&queue, EVENT_QUEUE)) {
-        printf("a job waits in the queue %.*s", WORD_WHOLE(queue));
+        fprintf(to, "a job waits in the queue %.*s", WORD_WHOLE(queue));
     } else {
-        prompt_print_bytes(event.head);
-        fputs(event.body.bytes > 0 ? "  " : "", stdout);
-        prompt_print_bytes(event.body);
+        prompt_print_bytes(to, event.head);
+        fputs(event.body.bytes > 0 ? "  " : "", to);
+        prompt_print_bytes(to, event.body);
     }
-    putchar('\n');
+    fputc('\n', to);
 }
 
 /* shown  the result, from interaction_show() */
-static void prompt_print_interaction(const struct interaction *interaction, struct kit_message shown, bool has_entities)
+static void prompt_print_interaction(FILE *to, const struct interaction *interaction, struct kit_message shown,
+                                     bool has_entities)
 {
     struct kit_message result = interaction_result(interaction);
     const bool has_response = result.number == 0 && pb_method_of(interaction->request) != NULL;
     if (interaction->kind >= LOCKSTEP_TICK) {
-        printf("tick at %s\n", text_write_duration(interaction->stamp.time_ns - SCRIPT_START_NS).text);
+        fprintf(to, "tick at %s\n", text_write_duration(interaction->stamp.time_ns - SCRIPT_START_NS).text);
     } else if (result.number == CHILD_UNANSWERED) {
-        puts("the machine does not answer this query");
+        fputs("the machine does not answer this query\n", to);
     } else if (interaction_is_pending(interaction)) {
-        puts("pending: the reply comes later");
-    } else if (has_response && prompt_print_response(interaction->request, result.head, interaction->stamp.time_ns)) {
+        fputs("pending: the reply comes later\n", to);
+    } else if (has_response &&
+               prompt_print_response(to, interaction->request, result.head, interaction->stamp.time_ns)) {
     } else if (result.number == 0 && shown.head.bytes == 0) {
-        puts("ok");
+        fputs("ok\n", to);
     } else {
         bool is_unknown = has_entities && (result.number == LOCKSTEP_NO_REPLY || result.number == LOCKSTEP_ENDED);
-        if (result.number != 0) printf("%s (code %d): ", is_unknown ? "unknown" : "refused", result.number);
-        prompt_print_bytes(shown.head);
-        putchar('\n');
+        if (result.number != 0) fprintf(to, "%s (code %d): ", is_unknown ? "unknown" : "refused", result.number);
+        prompt_print_bytes(to, shown.head);
+        fputc('\n', to);
     }
     for (struct kit_message event; kit_message_take(&result.body, &event);)
-        prompt_print_event(event, has_entities, interaction->stamp.time_ns);
+        prompt_print_event(to, event, has_entities, interaction->stamp.time_ns);
 }
 
 /* Begin the line of a deferred reply with the address and the message of its command. */
-static void prompt_print_deferring(const struct interaction *command)
+static void prompt_print_deferring(FILE *to, const struct interaction *command)
 {
     struct word line = word_of_buffer(&command->line);
-    fputs("reply to ", stdout);
-    prompt_print_bytes(word_split(&line, ' '));
-    putchar(' ');
-    prompt_print_bytes(word_split(&line, ' '));
-    fputs(": ", stdout);
+    fputs("reply to ", to);
+    prompt_print_bytes(to, word_split(&line, ' '));
+    fputc(' ', to);
+    prompt_print_bytes(to, word_split(&line, ' '));
+    fputs(": ", to);
 }
 
-static void prompt_print_call(const struct machine_under_test *machine, const struct service_method *method,
+static void prompt_print_call(FILE *to, const struct machine_under_test *machine, const struct service_method *method,
                               const struct interaction *interaction)
 {
     struct kit_message result = interaction_result(interaction);
     struct buffer text = {0};
     call_result_write(machine, method, result, &text);
-    prompt_print_bytes(word_of_buffer(&text));
+    prompt_print_bytes(to, word_of_buffer(&text));
     buffer_close(&text);
     for (struct kit_message event; interaction->kind != INTERACTION_QUERY && kit_message_take(&result.body, &event);)
-        prompt_print_event(event, false, 0);
+        prompt_print_event(to, event, false, 0);
 }
 
 /* responses  a line of JSON for each response of a call; NULL = the interaction is no call
@@ -181,8 +184,9 @@ static void prompt_print_json(const struct interaction *interaction, struct kit_
     output_print(output);
 }
 
-/* Print an interaction. Returns the mistake that the machine has made in it, or NULL. */
-static const char *prompt_print(const struct cli *cli, const struct script_runner *runner,
+/* Write an interaction for people to `to`, and print its JSON if that is wanted. Returns the mistake that the machine has made in
+ * the interaction, or NULL. */
+static const char *prompt_print(FILE *to, const struct cli *cli, const struct script_runner *runner,
                                 const struct interaction *interaction, unsigned line_number, char why[WHY_BYTES])
 {
     const struct machine_under_test *machine = runner->machine;
@@ -193,36 +197,62 @@ static const char *prompt_print(const struct cli *cli, const struct script_runne
     const struct kit_message shown = interaction_show(machine, interaction, interaction_result(interaction), &text);
     bool is_right =
         method == NULL || call_responses_write(machine, method, interaction_result(interaction), &responses, why);
-    if (!cli->json && deferring != NULL) prompt_print_deferring(deferring);
-    if (cli->json)
-        prompt_print_json(interaction, shown, deferring, line_number, method != NULL ? &responses : NULL);
-    else if (method != NULL)
-        prompt_print_call(machine, method, interaction);
+    if (cli->json) prompt_print_json(interaction, shown, deferring, line_number, method != NULL ? &responses : NULL);
+    if (deferring != NULL) prompt_print_deferring(to, deferring);
+    if (method != NULL)
+        prompt_print_call(to, machine, method, interaction);
     else
-        prompt_print_interaction(interaction, shown, machine->info.type_count > 0);
+        prompt_print_interaction(to, interaction, shown, machine->info.type_count > 0);
     buffer_close(&responses);
     buffer_close(&text);
     return interaction->state.report.mistake != MISTAKE_NONE ? interaction->state.report.text : is_right ? NULL : why;
 }
 
+/* Whether a command or a tick from this place of the history on has broken the invariant, which held before. Then `why` says so. */
+static bool prompt_breaks_invariant(const struct script_runner *runner, size_t first, char why[WHY_BYTES])
+{
+    const struct interaction *history = HISTORY(*runner);
+    size_t at = first;
+    while (at > 0 && history[at - 1].kind == INTERACTION_QUERY) at--;
+    bool has_held = at == 0 || history[at - 1].state.broken.position == 0;
+    for (at = first; at < HISTORY_COUNT(*runner); at++) {
+        if (history[at].kind == INTERACTION_QUERY) continue;
+        why[0] = 0;
+        const bool holds = child_state_keeps_invariant(&history[at].state, why, WHY_BYTES);
+        if (has_held && !holds) return true;
+        has_held = holds;
+    }
+    return false;
+}
+
 /* Returns the exit code that the line deserves. */
-static int prompt_run_line(const struct cli *cli, struct script_runner *runner, const char *line, unsigned number)
+static int prompt_run_line(const struct cli *cli, struct script_runner *runner, struct expectations *expectations,
+                           const char *line, unsigned number)
 {
     char where[32], why[WHY_BYTES];
-    size_t shown = HISTORY_COUNT(*runner);
+    const size_t first = HISTORY_COUNT(*runner);
     snprintf(where, sizeof where, "line %u", number);
     fflush(stdout); /* errors and the machine's own output come after their line */
-    if (!line_check(runner->machine, line, why)) return cli_fail(cli, EXIT_USAGE, where, "", "%s", why);
+    if (line_is_expectation(line)) return expectations_check(expectations, cli, runner->machine, line, number);
     runner->ticks_left = TICKS_PER_LINE;
     const char *mistake = NULL;
-    bool is_alive = script_runner_run_line(runner, line);
-    for (; shown < HISTORY_COUNT(*runner); shown++) {
-        const char *found = prompt_print(cli, runner, &HISTORY(*runner)[shown], number, why);
+    const bool is_right = line_check(runner->machine, line, why),
+               is_alive = !is_right || script_runner_run_line(runner, line);
+    FILE *output = expectations_begin_output(expectations);
+    for (size_t at = first; at < HISTORY_COUNT(*runner); at++) {
+        const char *found = prompt_print(output, cli, runner, &HISTORY(*runner)[at], number, why);
         if (mistake == NULL) mistake = found;
+        if (at == first) expectations->method = interaction_method(runner->machine, &HISTORY(*runner)[at]);
     }
+    if (fclose(output) != 0) kit_out_of_memory();
+    if (!is_right) return cli_fail(cli, EXIT_USAGE, where, "", "%s", why);
+    if (!cli->json) fputs(expectations->output, stdout);
     fflush(stdout);
     if (is_alive && mistake != NULL)
         return cli_fail(cli, EXIT_FAILED, where, "'lockstep machine test' explains this mistake", "%s", mistake);
+    if (is_alive && prompt_breaks_invariant(runner, first, why))
+        return cli_fail(cli, EXIT_FAILED, where, "the line has had its effect, so queries show the wrong state", "%s",
+                        why);
     if (is_alive) return EXIT_OK;
     (void)cli_fail(cli, EXIT_FAILED, where, "the machine starts again without that call", "%s%s",
                    runner->has_tick_failed && !runner->machine->info.is_managed ? "in a tick, " : "",
@@ -235,6 +265,7 @@ static int prompt_loop(const struct cli *cli, const struct machine_under_test *m
 {
     bool is_typed = isatty(fileno(input)) == 1;
     struct script_runner runner;
+    struct expectations expectations = {0};
     char *scratch = NULL;
     int rc = EXIT_OK;
     if (script_runner_open(&runner, machine) && is_typed) {
@@ -251,14 +282,15 @@ static int prompt_loop(const struct cli *cli, const struct machine_under_test *m
         const char *line = line_read(input, &scratch);
         if (line == NULL) break;
         if (line[0] == 0) continue;
-        if (!is_typed && !cli->json) printf("> %s\n", line);
-        int line_rc = prompt_run_line(cli, &runner, line, number);
+        if (!is_typed && !cli->json) printf("%s%s\n", line_is_expectation(line) ? "" : "> ", line);
+        int line_rc = prompt_run_line(cli, &runner, &expectations, line, number);
         if (rc == EXIT_OK && !is_typed) rc = line_rc;
     }
     if (ferror(input)) rc = cli_fail(cli, EXIT_USAGE, "the lines", "", "cannot be read: %s", strerror(errno));
     if (is_typed) fputc('\n', stderr);
     if (runner.child.pid == 0)
         rc = cli_fail(cli, EXIT_FAILED, machine->path, "", "does not start: %s", runner.child.failure);
+    expectations_close(&expectations, cli);
     free(scratch);
     script_runner_close(&runner);
     return rc;
@@ -289,7 +321,8 @@ const struct command command_machine_run = {
     .text = "give a machine commands at a prompt, without a cluster",
     .details = "Reads the file LINES, or standard input. A line is one of these:\n" LINES_HELP
                "Prints each reply, and each event after a *. The clock begins at 2025-01-01 00:00 UTC and moves only\n"
-               "with +, so the same lines always give the same output. Nothing is stored.\n",
+               "with +, so the same lines always give the same output. Nothing is stored.\n"
+               "An expectation that does not hold, a broken invariant and a crash give the exit code 1.\n",
     .flags = (const struct cli_flag[]){[FLAG_CALL_TIMEOUT] = {"call-timeout", "TIME", CALL_TIMEOUT_HELP},
                                        [FLAG_GDB] = {"gdb", NULL, "run the machine under gdb"},
                                        {0}},

@@ -64,7 +64,7 @@ int script_read(struct buffer *patterns, const struct cli *cli, const struct mac
     if (file == NULL) return cli_fail(cli, EXIT_USAGE, path, "", "cannot be read: %s", strerror(errno));
     for (unsigned number = 1; rc == EXIT_OK && (line = line_read(file, &scratch)) != NULL; number++) {
         struct buffer text = {0};
-        if (line[0] == 0) continue;
+        if (line[0] == 0 || line_is_expectation(line)) continue;
         kit_append(&text, word_of(line));
         if (!pattern_check(machine, script_add(patterns, text, 0), why))
             rc = cli_fail(cli, EXIT_USAGE, path, "", "line %u: %s", number, why);
@@ -280,7 +280,7 @@ void script_generate(struct buffer *script, const struct machine_under_test *mac
                      size_t count)
 {
     struct generator g = {.machine = machine, .random = random};
-    bool is_alive = script_runner_open_test(&g.runner, machine);
+    bool is_alive = script_runner_open_test(&g.runner, machine, false);
     for (size_t i = 0; is_alive && !g.runner.has_cycle && i < count; i++) {
         g.first_key = 1 + i / LINES_PER_KEY;
         g.line = (struct buffer){0};

@@ -45,6 +45,11 @@ char *line_read(FILE *file, char **scratch)
     return line;
 }
 
+bool line_is_expectation(const char *line)
+{
+    return line[0] == '=' && (line[1] == ' ' || line[1] == 0);
+}
+
 static bool line_parse_hex(const char *text, struct buffer *payload, char *why)
 {
     for (; *(text += strspn(text, " ")) != 0; text += 2) {
@@ -412,7 +417,8 @@ bool script_runner_operate(struct script_runner *runner, enum pb_kind kind, stru
 bool script_runner_restart(struct script_runner *runner)
 {
     const struct interaction *history = HISTORY(*runner);
-    bool is_alive = child_process_start(&runner->child, runner->machine, (struct child_setup){0});
+    bool is_alive =
+        child_process_start(&runner->child, runner->machine, (struct child_setup){.checks_invariant = true});
     for (size_t i = 0; is_alive && i < HISTORY_COUNT(*runner); i++)
         is_alive = history[i].kind == INTERACTION_QUERY || interactions_send(&runner->child, &history[i], 1);
     return is_alive;
@@ -424,10 +430,12 @@ bool script_runner_open(struct script_runner *runner, const struct machine_under
     return script_runner_restart(runner);
 }
 
-bool script_runner_open_test(struct script_runner *runner, const struct machine_under_test *machine)
+bool script_runner_open_test(struct script_runner *runner, const struct machine_under_test *machine,
+                             bool checks_invariant)
 {
-    return script_runner_open(runner, machine) &&
-           (machine->info.type_count == 0 || script_runner_run_line(runner, "! .limits messages=100000"));
+    if (!script_runner_open(runner, machine)) return false;
+    runner->child.page->setup.checks_invariant &= checks_invariant;
+    return machine->info.type_count == 0 || script_runner_run_line(runner, "! .limits messages=100000");
 }
 
 void script_runner_close(struct script_runner *runner)

@@ -16,6 +16,7 @@
     "  @NAME LINE         a command or a query of the client with this name\n"                                         \
     "  ! COMMAND          as an operator, such as: ! .limits quota=BYTES\n"                                            \
     "  % 01 ff            bytes in hexadecimal, as a command or after ?\n"                                             \
+    "  = TEXT             for 'machine run': the line before must print TEXT; ... is any text\n"                       \
     "  # a comment\n"
 #define LINES_HELP_MANAGED                                                                                             \
     "For a managed machine:\n"                                                                                         \
@@ -65,7 +66,8 @@ struct script_runner {
 /* These return false if the machine has failed; runner->child.failure says how. */
 bool script_runner_open(struct script_runner *runner, const struct machine_under_test *machine);
 /* For `machine test`: a cycle of messages ends sooner than in a cluster. */
-bool script_runner_open_test(struct script_runner *runner, const struct machine_under_test *machine);
+bool script_runner_open_test(struct script_runner *runner, const struct machine_under_test *machine,
+                             bool checks_invariant);
 /* A line that does not pass line_check() does nothing. */
 bool script_runner_run_line(struct script_runner *runner, const char *line);
 /* Send the encoded request of a method that is a command. */
@@ -79,6 +81,8 @@ bool script_runner_has_waiting(struct script_runner *runner);
 /* Read a line into *scratch, which the caller frees. Returns the line without the blanks around it, "" for a comment,
  * and NULL at the end of the file. */
 char *line_read(FILE *file, char **scratch);
+/* Whether the line is `= TEXT`. Only expectations.h takes such a line. */
+bool line_is_expectation(const char *line);
 bool line_check(const struct machine_under_test *machine, const char *line, char why[WHY_BYTES]);
 /* If the line is a call with a request, replace the line by a call with at most `kept` bytes of that request, and return
  * true. */

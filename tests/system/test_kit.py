@@ -90,6 +90,29 @@ class Commands(KitCase):
         self.assertEqual(out.count("tick at"), 2, out)
         self.assertIn("mistaken 1, managed machine: ", self.machine("check managed.so", 1))
 
+    def test_expectations_match_the_printed_lines_in_their_order(self):
+        self.build("entities")
+        right = ("poll/1 start\n= open\n=  * poll/1 open sum=3 ...\npoll/1 start\n# a comment\n= open\n"
+                 "+ 2h\n= * poll/1 closed sum=3\npoll/1 start\n= refused (code 1000): ...\n")
+        self.assertRegex(self.machine("run entities.so", 0, right), "\n5 of 5 expectations held\n$")
+        self.run_machine_test("entities.so - --rounds 2", 0, lines=right)
+        wrong = "+ 1s\n= ...\npoll/1 start\n= ope\n= op*\n= * poll/1 open sum=3 ...\n= open\n? .list\n= poll/1 ...\n"
+        out = self.machine("run entities.so", 1, wrong)
+        self.assertEqual(re.findall(r"FAILED  line (\d)", out), ["2", "4", "5", "7"])
+        self.assertIn("FAILED  line 4\n    expected  ope\n    found     open\n", out)
+        self.assertIn("2 of 6 expectations held", out)
+        self.assertEqual([json.loads(line) for line in self.machine("run kv -o json", 1, "put a 1\n? get a\n= 2\n").splitlines()[2:]],
+                         [{"line": 3, "kind": "expectation", "holds": False, "expected": "2", "found": "1\n", "why": None},
+                          {"kind": "summary", "expectations": 1, "held": 0}])
+        self.assertIn("line 1: the expectation has no line before it", self.machine("run kv", 2, "= ok\n"))
+        self.assertIn("line 2: the expectation has no text", self.machine("run kv", 2, "put a 1\n=\n"))
+
+    def test_run_names_each_line_that_breaks_the_invariant_and_goes_on(self):
+        self.build("machine")
+        out = self.machine("run machine.so", 1, "add 1\nmark\n? mark\nrecall\nadd 1\nmark\n", "high mark")
+        self.assertIn("> ? mark\n2\n", out)
+        self.assertEqual(re.findall(r"line (\d): the invariant is broken: the mark is 1 above", out), ["2", "6"])
+
     def test_a_line_can_name_its_client(self):
         self.build("machine")
         out = self.machine("run machine.so", lines="@stranger ? mark\n@friend ? mark\n? mark\n")
@@ -402,6 +425,15 @@ class Services(KitCase):
         for line, sentence in [("posit {}", "there is no method 'posit'"), ("? Deposit", "leave out the ?"), ("? list", "no method 'list'"),
                                ('Deposit {"cents":"x"}', "the JSON is no my_shop.v1.DepositRequest: (cents)")]:
             self.assertIn(sentence, self.machine("run my_shop.so", 2, line))
+
+    def test_an_expected_response_is_compared_by_its_meaning(self):
+        self.build_changed()
+        cases = [('{ "cents": 5, "name": "ann" }', True), ('{"cents": 5, ...}', True), ('{"name":"a...', True),
+                 ('{"cents": 5}', False), ('{"cents": 0, ...}', False), ('{"cent": 5, ...}', False)]
+        lines = self.DEPOSIT + "".join(f'Balance {{"name":"ann"}}\n= {text}\n' for text, _ in cases)
+        results = [o for o in map(json.loads, self.machine("run my_shop.so -o json", 1, lines).splitlines()) if "holds" in o]
+        self.assertEqual([(o["expected"], o["holds"]) for o in results], cases)
+        self.assertIn("the JSON is no my_shop.v1.AccountBalance", results[-1]["why"])
 
     def test_each_mistake_of_a_handler_is_found_and_named(self):
         mistake = '#define IS(name) (strcmp(getenv("MACHINE_MISTAKE"), name) == 0)\n'
