@@ -73,6 +73,23 @@ static inline uint64_t word_to_number(struct word word)
     return number;
 }
 
+/* Write the decimal digits of a number, without a final 0. Returns the end of the text. */
+static inline char *format_number(char *to, uint64_t number)
+{
+    char *end = to + 1;
+    *to = (char)('0' + number);
+    if (number < 10) return end;
+    for (uint64_t power = 10; end < to + 20 && number >= power; power *= 10) end++;
+    char *at = end;
+    for (; number >= 10; number /= 100) { /* two digits for each division of 64 bits */
+        uint8_t pair = (uint8_t)(number % 100);
+        *--at = (char)('0' + pair % 10);
+        *--at = (char)('0' + pair / 10);
+    }
+    if (at > to) *to = (char)('0' + number);
+    return end;
+}
+
 static inline bool word_is(struct word word, const char *name)
 {
     size_t i = 0;

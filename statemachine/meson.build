@@ -1,11 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
 machines_directory = get_option('prefix') / get_option('libdir') / 'lockstep' / 'machines'
 
+# A struct may have another struct as an unnamed member, as in background/background.h and server/node/common/common.h.
+embedding_args = ['-fms-extensions'] + cc.get_supported_arguments('-Wno-microsoft-anon-tag')
+
+subdir('background')
 subdir('entities')
 subdir('managed')
 # sdk/ makes the runtimes of machines from this library. The server uses only its readers of texts.
-lib_runtime = static_library('runtime', 'hash.c', 'hash_avx2.c', 'tree.c', entities_sources, managed_sources,
-  c_args: ['-DLOCKSTEP_VERSION="' + meson.project_version() + '"', '-DXXH_NAMESPACE=runtime_', '-ffunction-sections'],
+lib_runtime = static_library('runtime', 'hash.c', 'hash_avx2.c', 'tree.c', background_sources, entities_sources, managed_sources,
+  c_args: ['-DLOCKSTEP_VERSION="' + meson.project_version() + '"', '-DXXH_NAMESPACE=runtime_', '-ffunction-sections'] +
+    embedding_args,
   gnu_symbol_visibility: 'hidden', include_directories: inc,
   dependencies: [dep_xxhash.partial_dependency(compile_args: true), dep_pb.partial_dependency(sources: true)])
 
@@ -14,7 +19,7 @@ lib_statemachine = static_library('statemachine', 'runner/calls.c', 'runner/chan
   'runner/sessions.c', 'runner/snapshot.c', 'runner/spool.c', 'runner/step.c',
   c_args: '-DLOCKSTEP_MACHINES_DIRECTORY="' + machines_directory + '"',
   dependencies: [dep_pb, dep_storage, dep_xxhash, dep_threads, dep_dl, dep_seccomp], include_directories: inc)
-dep_statemachine = declare_dependency(include_directories: inc, link_with: [lib_statemachine, lib_runtime],
+dep_statemachine = declare_dependency(include_directories: inc, link_with: [lib_statemachine, lib_runtime], compile_args: embedding_args,
   dependencies: [dep_base, dep_proto, dep_storage, dep_xxhash, dep_threads, dep_dl, dep_seccomp])
 
 subdir('machines')

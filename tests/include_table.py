@@ -44,12 +44,13 @@ FOLDERS = {
     "storage": ["base/", "proto/log/entry.h", "proto/log/ring_segment.h"],
     "transport": ["base/", "proto/", "raft/message.h", "storage/log/ring.h", "storage/log/log.h"],
     "statemachine/machines": ["lockstep/"],
+    "statemachine/background": ["base/", "lockstep/", "proto/api/", "statemachine/runtime.h"],
     "statemachine/entities": ["base/", "lockstep/", "proto/api/", "statemachine/runtime.h", "statemachine/tree.h"],
-    **{f"statemachine/entities/{layer}": ["base/", "lockstep/", "proto/api/", "statemachine/tree.h", "statemachine/entities/entities.h"] +
+    **{f"statemachine/entities/{layer}": ["base/", "lockstep/", "proto/api/", "statemachine/tree.h", "statemachine/background/", "statemachine/entities/entities.h"] +
        [f"statemachine/entities/{lower}/" for lower in ENTITY_LAYERS[:height]] for height, layer in enumerate(ENTITY_LAYERS)},
     "statemachine/runner": ["base/", "lockstep/", "proto/api/", "proto/descriptors.h", "proto/log/entry.h", "storage/configuration.h",
                             "storage/directory/version_file.h", "statemachine/runtime.h", "statemachine/entities/records/record.h"],
-    "statemachine/managed": ["base/", "lockstep/", "proto/api/", "statemachine/runtime.h", "statemachine/tree.h", "statemachine/entities/records/json.h"],
+    "statemachine/managed": ["base/", "lockstep/", "proto/api/", "statemachine/runtime.h", "statemachine/tree.h", "statemachine/background/"],
     "sdk/sandbox": ["lockstep/"],
     "statemachine": ["base/", "lockstep/", "proto/descriptors.h", "proto/log/entry.h", "storage/configuration.h", "storage/directory/version_file.h"],
     "server/watch": ["base/", "lockstep/", "proto/log/", "statemachine/runner/channel.h"],

@@ -1,6 +1,4 @@
 # SPDX-License-Identifier: Apache-2.0
-# The struct of a layer has the struct below it as an unnamed member (common/common.h).
-layer_args = ['-fms-extensions'] + cc.get_supported_arguments('-Wno-microsoft-anon-tag')
 
 # The node alone, without loop, threads or sockets: what the simulator runs too.
 lib_node = static_library('node',
@@ -58,8 +56,8 @@ lib_node = static_library('node',
   'modules.c',
   'node.c',
   'receive.c',
-  c_args: layer_args,
+  c_args: embedding_args,
   include_directories: inc,
   dependencies: [dep_base, dep_raft, dep_proto, dep_storage, dep_watch])
-dep_node = declare_dependency(include_directories: inc, link_with: lib_node, compile_args: layer_args,
+dep_node = declare_dependency(include_directories: inc, link_with: lib_node, compile_args: embedding_args,
   dependencies: [dep_base, dep_raft, dep_proto, dep_storage, dep_transport, dep_watch])

@@ -57,6 +57,15 @@ struct request {
     union pb_any message;
 };
 
+/* SH2, SH9: only the shard that serves a job may change that job. id  empty = the request is about a queue */
+static int32_t entities_serve_job(struct entities *e, const struct request *request, struct word id)
+{
+    const int32_t code = id.bytes > 0 ? bucket_check_served(e, job_number_of(id) % BUCKETS) : shards_check_fence(e);
+    if (code != 0) return code;
+    return request->kind == KIND_FINISH ? jobs_answer(e, &request->message.finish_request)
+                                        : background_serve(&e->background, request->kind, &request->message);
+}
+
 static int32_t entities_dispatch(struct entities *e, const struct request *request)
 {
     const union pb_any *m = &request->message;
@@ -69,20 +78,15 @@ static int32_t entities_dispatch(struct entities *e, const struct request *reque
     case KIND_LIST: return listing_reply(e, &m->list_request);
     case KIND_LIST_TYPES: return queries_types(e, m->type_request.type);
     case KIND_GET_SCHEMA: return schema_describe(e, m->type_request.type);
-    case KIND_TAKE: return jobs_take(e, &m->take_request);
-    case KIND_RENEW: return jobs_renew(e, &m->renew_request);
-    case KIND_FINISH: return jobs_finish(e, &m->finish_request);
-    case KIND_FAIL: return jobs_fail(e, &m->fail_request);
-    case KIND_LIST_JOBS: return jobs_list(e, &m->list_jobs_request);
-    case KIND_GET_QUEUE: return queues_describe(e, m->queue_name.queue);
-    case KIND_LIST_QUEUES: return queues_list(e, m->page_request.page);
-    case KIND_RETRY: return jobs_retry_or_discard(e, &m->job_choice, true);
-    case KIND_DISCARD: return jobs_retry_or_discard(e, &m->job_choice, false);
-    case KIND_CONFIGURE: return queues_configure(e, &m->queue_settings);
+    case KIND_TAKE: return entities_serve_job(e, request, word_of(""));
+    case KIND_RENEW: return entities_serve_job(e, request, m->renew_request.id);
+    case KIND_FINISH: return entities_serve_job(e, request, m->finish_request.id);
+    case KIND_FAIL: return entities_serve_job(e, request, m->fail_request.id);
+    case KIND_RETRY:
+    case KIND_DISCARD: return entities_serve_job(e, request, m->job_choice.id);
     case KIND_GET_USAGE: return usage_describe(e);
     case KIND_SET_LIMITS: return usage_set_limits(e, &m->limits);
     case KIND_LIST_WAITING: return waiting_list(e, m->page_request.page);
-    case KIND_LIST_DEAD_LETTERS: return dead_letters_list(e, m->page_request.page);
     case KIND_RESEND_DEAD_LETTER: return dead_letters_resend(e, m->dead_letter_id.id);
     case KIND_DROP_DEAD_LETTER: return dead_letters_drop(e, &m->drop_dead_letter_request);
     case KIND_GET_MAP: return shards_describe_map(e);
@@ -114,7 +118,9 @@ static int32_t entities_dispatch(struct entities *e, const struct request *reque
     case KIND_LEARN: return shards_learn(e, &m->shard_map, false);
     case KIND_FENCE: return shards_fence(e, m->fence_request);
     case KIND_PUBLISH: return shards_publish(e, m->endpoints.endpoints);
-    default: return REFUSE(e, LOCKSTEP_NO_METHOD, "this machine has entities, and no keys; use `lockstep list`");
+    case KIND_LIST_KEYS:
+        return REFUSE(e, LOCKSTEP_NO_METHOD, "this machine has entities, and no keys; use `lockstep list`");
+    default: return background_serve(&e->background, request->kind, m);
     }
 }
 
@@ -143,13 +149,10 @@ static int32_t request_admit(struct entities *e, const struct request *request)
 
 static int32_t request_serve(struct entities *e, uint32_t kind, bool is_query, struct word bytes)
 {
-    const struct pb_method *method = pb_method_of(kind);
     struct request request;
-    if (method == NULL || method->is_query != is_query) return REFUSE(e, LOCKSTEP_NO_METHOD, RUNTIME_NO_METHOD);
-    if (!pb_read_as(method->request, bytes, &request.message))
-        return REFUSE(e, LOCKSTEP_MALFORMED, "the request is no valid %s, or has a field twice", method->request->name);
     request.kind = (enum pb_kind)kind;
-    return request_admit(e, &request);
+    const int32_t code = background_read_request(&e->background, kind, is_query, bytes, &request.message);
+    return code != 0 ? code : request_admit(e, &request);
 }
 
 /* Run a command or a query to its end, and answer. */
@@ -196,7 +199,8 @@ static size_t entities_look_ahead(const struct entities *e, struct lockstep_batc
 static void entities_tick(struct entities *e, bool follows_skip)
 {
     if (e->shards != NULL && e->shards->busy_count > 0) moves_step(e);
-    tick_run(e, follows_skip);
+    kept_forget(e);
+    background_tick(&e->background, follows_skip);
 }
 
 static int entities_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
@@ -256,8 +260,7 @@ static struct lockstep_hash entities_hash(void *machine)
 static uint64_t entities_due_ns(void *machine)
 {
     const struct entities *e = machine;
-    uint64_t due_ns = tick_due_ns(e);
-    return due_ns > e->tick_ns ? due_ns : e->tick_ns + 1;
+    return background_due_ns(&e->background, tick_due_ns(e));
 }
 
 static void entities_close(void *machine)
@@ -280,12 +283,27 @@ static void entities_close(void *machine)
     free(e);
 }
 
+static const struct background_hooks entities_hooks = {
+    .find = system_rows_on_find,
+    .write = system_rows_on_write,
+    .remove = system_rows_on_remove,
+    .describe_job = jobs_on_describe,
+    .describe_dead_letter = dead_letters_on_describe,
+    .return_job = jobs_on_return,
+    .discard_job = jobs_on_discard,
+    .has_budget = tick_on_has_budget,
+    .find_work = tick_on_find_work,
+    .do_work = tick_on_do_work,
+};
+
 static int entities_open(const struct lockstep_host *host, void **ret_machine)
 {
     struct entities *e = malloc(sizeof *e);
     if (e == NULL) return LOCKSTEP_ENOMEM;
     memset(e, 0, offsetof(struct entities, reply));
     e->host = host;
+    e->hooks = &entities_hooks;
+    e->state = &e->metadata.background;
     e->turn = turn_open(e);
     e->replies = replies_open();
     e->run_queue = calloc(1, sizeof *e->run_queue);
@@ -341,7 +359,7 @@ static void entities_shuffle(void *machine, uint64_t seed, bool delays)
 const struct lockstep_runtime entities_runtime = {
     .size = sizeof entities_runtime,
     .kind = RUNTIME_ENTITIES,
-    .version = {"entities " LOCKSTEP_VERSION, .format = 7, .format_min = 7},
+    .version = {"entities " LOCKSTEP_VERSION, .format = 8, .format_min = 8},
     .answer = entities_answer,
     .report = entities_report,
     .recall_key = entities_recall_key,

@@ -151,7 +151,7 @@ static bool listing_wants(const struct listing *listing, const struct row *row)
 static bool listing_add(struct listing *listing, const struct row *row, struct word place)
 {
     struct entities *e = listing->e;
-    if (listing_wants(listing, row) && !entities_reply_is_full(e)) {
+    if (listing_wants(listing, row) && !background_reply_is_full(&e->background)) {
         struct address address;
         const struct pb_placed_entity item = {place, queries_describe(e, row, &address)};
         (void)(listing->gather != NULL ? REPLY(e, &(struct pb_gathered){.entities = PB_ITEMS(&item, 1)})

@@ -23,7 +23,7 @@ struct state_head {
     struct metadata metadata;
 };
 
-static_assert(sizeof(struct state_head) == 456 && sizeof(struct stored_type) == 3672, "no padding is written");
+static_assert(sizeof(struct state_head) == 440 && sizeof(struct stored_type) == 3672, "no padding is written");
 
 /* --- writing --- */
 

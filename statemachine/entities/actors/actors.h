@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* actors.h - turns, and the work that they leave: replies, waiting messages, dead letters, jobs and the outbox.
- * Each module calls only those before it in this header, apart from queues.c. */
+ * Each module calls only those before it in this header. The functions named _on_ are members of struct background_hooks. */
 #ifndef LOCKSTEP_STATEMACHINE_ENTITIES_ACTORS_ACTORS_H
 #define LOCKSTEP_STATEMACHINE_ENTITIES_ACTORS_ACTORS_H
 
@@ -116,53 +116,19 @@ char *dead_letters_pack(struct entities *e, char *to, uint64_t number, uint32_t 
 void dead_letters_unpack(struct entities *e, struct word item);
 int32_t dead_letters_resend(struct entities *e, uint64_t id);
 int32_t dead_letters_drop(struct entities *e, const struct pb_drop_dead_letter_request *request);
-int32_t dead_letters_list(struct entities *e, uint64_t page);
-
-/* --- queues.c --- */
-
-enum { QUEUES_CONFIGURED_MAX = 2048 }; /* queues with settings of their own, which stay while they are empty */
-
-struct job_queue {
-    struct links links; /* in metadata.queues */
-    uint64_t number;    /* 0 = the queue has no system row yet */
-    struct list open, waiting, failed;
-    char name[LOCKSTEP_WORD_BYTES];
-    struct retries {
-        uint32_t attempts, backoff_ms, backoff_max_ms;
-    } retries;
-    uint32_t padding; /* is not stored */
-};
-
-/* Read a queue by its number, by its name, or by a name that is input. An unknown name gives an empty queue. */
-void queue_load(const struct entities *e, uint64_t number, struct job_queue *ret);
-void queue_find(const struct entities *e, const char *name, struct job_queue *ret);
-int32_t queue_read(struct entities *e, struct word name, struct job_queue *ret);
-/* Give a queue a number if it has none. queue_store() must follow. */
-void queue_create(struct entities *e, struct job_queue *queue);
-/* Write a queue back, or remove it if it has neither jobs nor settings. */
-void queue_store(struct entities *e, struct job_queue *queue);
-int32_t queues_configure(struct entities *e, const struct pb_queue_settings *wanted);
-int32_t queues_describe(struct entities *e, struct word name);
-int32_t queues_list(struct entities *e, uint64_t page);
+struct pb_dead_letter dead_letters_on_describe(struct background *b, struct word text);
 
 /* --- jobs.c --- */
 
-void jobs_add(struct entities *e, const struct envelope *envelope, const void *message);
-/* A job's timer fired. is_blamed: that has broken the machine before, so no handler may run. */
-void jobs_timer(struct entities *e, const struct row *row, bool is_blamed);
-/* Since when the oldest open job of a queue is open; 0 = the queue has none. */
-uint64_t jobs_oldest_ns(const struct entities *e, const struct job_queue *queue);
-void jobs_rewind(const struct entities *e, char *record, size_t bytes); /* Y28 */
+void jobs_post(struct entities *e, const struct envelope *envelope, const void *message);
+int32_t jobs_answer(struct entities *e, const struct pb_finish_request *answer);
 /* For a move: remove the job with this key, and write the head and the record of its item. false = there is no such job.
  * The second function adds such a job to the end of its queue. */
 bool jobs_pack(struct entities *e, const char *key, struct row *ret_head, char *to);
 void jobs_unpack(struct entities *e, const char *key, uint64_t due_ns, struct word item);
-int32_t jobs_take(struct entities *e, const struct pb_take_request *request);
-int32_t jobs_renew(struct entities *e, const struct pb_renew_request *request);
-int32_t jobs_finish(struct entities *e, const struct pb_finish_request *request);
-int32_t jobs_fail(struct entities *e, const struct pb_fail_request *request);
-int32_t jobs_retry_or_discard(struct entities *e, const struct pb_job_choice *choice, bool retries);
-int32_t jobs_list(struct entities *e, const struct pb_list_jobs_request *request);
+struct pb_job jobs_on_describe(struct background *b, struct word request);
+enum job_return jobs_on_return(struct background *b, const struct job *job);
+void jobs_on_discard(struct background *b, const struct job *job);
 
 /* --- outbox.c. These functions need e->shards. --- */
 
@@ -216,6 +182,8 @@ uint64_t tick_timer_ns(const struct entities *e);
 void tick_rewind(struct entities *e, uint64_t old_ns);
 /* The same for one row, whose record may change. Returns the row's timer. */
 uint64_t tick_rewind_row(const struct entities *e, uint64_t old_ns, const struct row *head, char *record);
-void tick_run(struct entities *e, bool follows_skip);
+bool tick_on_has_budget(struct background *b);
+bool tick_on_find_work(struct background *b, uint64_t *ret_mark);
+void tick_on_do_work(struct background *b, bool is_blamed);
 
 #endif

@@ -16,10 +16,10 @@ void cause_leave(struct entities *e)
 {
     struct cause *cause = e->cause;
     if (cause->number != 0 && cause->waiting != 0)
-        system_row_write(e, SYSTEM_ROW_CAUSE, NUMBER_KEY(cause->number), cause,
+        system_row_write(&e->background, SYSTEM_ROW_CAUSE, NUMBER_KEY(cause->number), cause,
                          offsetof(struct cause, client) + strlen(cause->client));
     else if (cause->number != 0)
-        system_row_remove(e, SYSTEM_ROW_CAUSE, NUMBER_KEY(cause->number));
+        system_row_remove(&e->background, SYSTEM_ROW_CAUSE, NUMBER_KEY(cause->number));
     cause_end(cause);
 }
 

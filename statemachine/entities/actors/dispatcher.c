@@ -109,7 +109,7 @@ void dispatcher_drain(struct entities *e, bool may_deliver)
     if (e->run_queue->count == 0 && e->cause->number == 0) return;
     while (run_queue_take(e, &envelope, &record)) {
         if (envelope.kind == ENVELOPE_JOB)
-            jobs_add(e, &envelope, &record);
+            jobs_post(e, &envelope, &record);
         else if (envelope.kind == ENVELOPE_REPLY)
             dispatcher_keep_late_reply(e, &envelope, &record);
         else if (e->shards != NULL && outbox_must_take(e, &envelope))

@@ -39,7 +39,7 @@ static uint64_t kept_timer_ns(const struct entities *e, struct kept_id id)
 
 void kept_add_result(struct entities *e, struct word key, uint32_t client, int32_t code, struct word reply)
 {
-    system_row_store(e, KEPT_ROW_RESULT, key, &(struct kept_head){.check = client, .code = code},
+    system_row_store(&e->background, KEPT_ROW_RESULT, key, &(struct kept_head){.check = client, .code = code},
                      kept_head_bytes(KEPT_ROW_RESULT), reply, kept_timer_ns(e, (struct kept_id){0, 0}));
 }
 
@@ -86,7 +86,8 @@ void kept_forget(struct entities *e)
     for (unsigned i = 0; i < KEPT_FORGOTTEN_MAX && kept_due_ns(e) <= e->time_ns && !entities_have_failed(e); i++) {
         const struct row *row = rows_earliest(e->kept_rows);
         char key[UINT8_MAX];
-        system_row_remove(e, row->type, (struct word){memcpy(key, row_key(row), row->key_bytes), row->key_bytes});
+        system_row_remove(&e->background, row->type,
+                          (struct word){memcpy(key, row_key(row), row->key_bytes), row->key_bytes});
     }
 }
 
@@ -170,7 +171,7 @@ void kept_add_key(struct entities *e, const struct address *address, uint64_t me
     const struct kept_head head = {kept_check_of(command), code, meaning, command->index, command->position};
     char key[UINT8_MAX];
     if (code != 0 && !e->has_error) (void)entities_reply_error(e, (struct pb_error){.code = (uint32_t)code});
-    system_row_store(e, KEPT_ROW_KEY, kept_key_of(address, kept_id_of(command), key), &head, sizeof head,
+    system_row_store(&e->background, KEPT_ROW_KEY, kept_key_of(address, kept_id_of(command), key), &head, sizeof head,
                      word_between(e->reply, e->reply_end),
                      code == LOCKSTEP_PENDING ? NEVER : kept_timer_ns(e, kept_id_of(command)));
 }
@@ -178,5 +179,6 @@ void kept_add_key(struct entities *e, const struct address *address, uint64_t me
 void kept_start_key_timer(struct entities *e, const struct address *address, struct kept_id id)
 {
     char bytes[UINT8_MAX];
-    if (id.high != 0) system_row_set_timer(e, KEPT_ROW_KEY, kept_key_of(address, id, bytes), kept_timer_ns(e, id));
+    if (id.high != 0)
+        system_row_set_timer(&e->background, KEPT_ROW_KEY, kept_key_of(address, id, bytes), kept_timer_ns(e, id));
 }

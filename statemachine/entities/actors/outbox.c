@@ -42,20 +42,21 @@ static uint64_t outbox_number(struct bucket_pair pair, uint64_t seq)
 static struct sent sent_read(const struct entities *e, struct bucket_pair pair)
 {
     struct sent sent;
-    (void)system_row_read(e, SYSTEM_ROW_SENT, NUMBER_KEY(sent_number(pair)), &sent, sizeof sent);
+    (void)system_row_read(&e->background, SYSTEM_ROW_SENT, NUMBER_KEY(sent_number(pair)), &sent, sizeof sent);
     return sent;
 }
 
 uint64_t handled_read(const struct entities *e, struct bucket_pair pair)
 {
     uint64_t handled;
-    (void)system_row_read(e, SYSTEM_ROW_HANDLED, NUMBER_KEY(handled_number(pair)), &handled, sizeof handled);
+    (void)system_row_read(&e->background, SYSTEM_ROW_HANDLED, NUMBER_KEY(handled_number(pair)), &handled,
+                          sizeof handled);
     return handled;
 }
 
 void handled_write(struct entities *e, struct bucket_pair pair, uint64_t handled)
 {
-    system_row_write(e, SYSTEM_ROW_HANDLED, NUMBER_KEY(handled_number(pair)), &handled, sizeof handled);
+    system_row_write(&e->background, SYSTEM_ROW_HANDLED, NUMBER_KEY(handled_number(pair)), &handled, sizeof handled);
 }
 
 static void outbox_mark(struct entities *e, struct bucket_pair pair, bool has_messages)
@@ -72,7 +73,7 @@ static void outbox_mark(struct entities *e, struct bucket_pair pair, bool has_me
 
 static void sent_write(struct entities *e, struct bucket_pair pair, struct sent sent)
 {
-    system_row_write(e, SYSTEM_ROW_SENT, NUMBER_KEY(sent_number(pair)), &sent, sizeof sent);
+    system_row_write(&e->background, SYSTEM_ROW_SENT, NUMBER_KEY(sent_number(pair)), &sent, sizeof sent);
     outbox_mark(e, pair, sent.sent != sent.confirmed);
 }
 
@@ -129,7 +130,8 @@ void outbox_add(struct entities *e, const struct envelope *envelope, struct word
     struct word text = word_between(
         e->scratch.outbox, message_format_carried(e, e->scratch.outbox, envelope, e->cause->messages, message));
     struct row head = {.type = SYSTEM_ROW_OUTBOX, .key_bytes = sizeof(uint64_t), .record_bytes = (uint32_t)text.bytes};
-    system_row_write(e, SYSTEM_ROW_OUTBOX, NUMBER_KEY(outbox_number(pair, sent.sent)), text.text, text.bytes);
+    system_row_write(&e->background, SYSTEM_ROW_OUTBOX, NUMBER_KEY(outbox_number(pair, sent.sent)), text.text,
+                     text.bytes);
     outbox_account(e, &head, NULL, NULL, 1);
     e->metadata.caused--; /* the sender's turn has counted the message */
 }

@@ -15,7 +15,7 @@ static struct sender sender_read(const struct entities *e, const struct address 
 {
     struct sender sender = {0};
     if (rows_count(e->system_rows, SYSTEM_ROW_SENDER) != 0)
-        (void)system_row_read(e, SYSTEM_ROW_SENDER, address_text(address), &sender, sizeof sender);
+        (void)system_row_read(&e->background, SYSTEM_ROW_SENDER, address_text(address), &sender, sizeof sender);
     return sender;
 }
 
@@ -23,9 +23,9 @@ static void sender_write(struct entities *e, const struct address *address, stru
 {
     if (sender.references == 0) sender.incarnation = 0;
     if (sender.references == 0 && sender.waiting == 0)
-        system_row_remove(e, SYSTEM_ROW_SENDER, address_text(address));
+        system_row_remove(&e->background, SYSTEM_ROW_SENDER, address_text(address));
     else
-        system_row_write(e, SYSTEM_ROW_SENDER, address_text(address), &sender, sizeof sender);
+        system_row_write(&e->background, SYSTEM_ROW_SENDER, address_text(address), &sender, sizeof sender);
 }
 
 uint64_t sender_hold(struct entities *e, const struct address *address, uint64_t references)

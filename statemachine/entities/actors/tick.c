@@ -1,15 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tick.c - runs the timers that are due and the messages that wait, and searches for one of them that breaks the machine.
- *
- * A tick that crashes is skipped as a whole, so its work stays due. In the search, each tick therefore does only the work
- * that the tick before has named, and all messages that follow from it wait. If that tick is skipped, too, then the named work
- * is to blame.
- * Rules, worded in README.md: Y11 timer-of-the-phase; Y12 bounded-ticks; Y28 rewind; Y40 three-levels. */
+/* tick.c - finds and runs the timers that are due and the messages that wait. While statemachine/background/ searches for the work
+ * that breaks the machine, all messages that follow from a tick's work wait.
+ * Rules: Y11 timer-of-the-phase; Y12 bounded-ticks; Y28 rewind; Y40 three-levels. */
 #include <xxhash.h>
 
 #include "statemachine/entities/actors/actors.h"
-
-enum { TICK_WORK_MAX = 4096 };
 
 /* The oldest work. */
 struct work {
@@ -53,12 +48,6 @@ uint64_t tick_due_ns(const struct entities *e)
     if (e->shards != NULL && e->shards->busy_count > 0) return e->time_ns;
     uint64_t work_ns = tick_next(e).due_ns, kept_ns = kept_due_ns(e);
     return work_ns < kept_ns ? work_ns : kept_ns;
-}
-
-static bool tick_find_work(const struct entities *e, struct work *ret)
-{
-    *ret = tick_next(e);
-    return ret->due_ns <= e->time_ns && !entities_have_failed(e);
 }
 
 /* Set the timer of an entity that has had no successful turn. */
@@ -111,7 +100,7 @@ static void tick_entity(struct entities *e, const struct row *row, bool is_blame
 static void tick_deliver(struct entities *e, const void *is_blamed)
 {
     dispatcher_deliver_waiting(e, *(const bool *)is_blamed);
-    dispatcher_drain(e, e->metadata.search.ticks_left == 0);
+    dispatcher_drain(e, e->metadata.background.search.ticks_left == 0);
 }
 
 /* Y40: whether the oldest message must go on waiting. An answer waits because it would add more than its job took. The test
@@ -119,7 +108,7 @@ static void tick_deliver(struct entities *e, const void *is_blamed)
 static bool tick_holds_message(struct entities *e)
 {
     const bool is_blamed = false;
-    if (e->metadata.search.ticks_left != 0 || !usage_is_above_twice(e)) return false;
+    if (e->metadata.background.search.ticks_left != 0 || !usage_is_above_twice(e)) return false;
     if (usage_can_take_dead_letters(e) && waiting_ends_first_cause(e)) return false;
     return waiting_first_is_answer(e) || run_queue_would_grow(e, tick_deliver, &is_blamed);
 }
@@ -135,8 +124,17 @@ static void tick_message(struct entities *e, bool is_blamed)
     e->client = client;
 }
 
-static void tick_do(struct entities *e, struct work work, bool is_blamed)
+static void tick_job(struct entities *e, const struct row *row, bool is_blamed)
 {
+    uint64_t number;
+    memcpy(&number, row_key(row), sizeof number);
+    jobs_timer(&e->background, number, bucket_resumed_ns(e, number % BUCKETS), is_blamed);
+}
+
+void tick_on_do_work(struct background *b, bool is_blamed)
+{
+    struct entities *e = entities_of(b);
+    const struct work work = tick_next(e);
     lk_assert(work.due_ns <= e->time_ns); /* Y11: never early */
     const struct row *row = work.timers != NULL ? rows_earliest(work.timers) : NULL;
     if (row == NULL)
@@ -144,13 +142,12 @@ static void tick_do(struct entities *e, struct work work, bool is_blamed)
     else if (work.timers == e->rows)
         tick_entity(e, row, is_blamed);
     else if (row->type == SYSTEM_ROW_JOB)
-        jobs_timer(e, row, is_blamed);
+        tick_job(e, row, is_blamed);
     else
         replies_timer(e, row);
-    dispatcher_drain(e, e->metadata.search.ticks_left == 0);
+    dispatcher_drain(e, e->metadata.background.search.ticks_left == 0);
 }
 
-/* A number that tells this work from other work, also in another version. */
 static uint64_t tick_mark(const struct entities *e, struct work work)
 {
     if (work.timers == NULL) return e->metadata.waiting.first;
@@ -159,33 +156,18 @@ static uint64_t tick_mark(const struct entities *e, struct work work)
     return XXH3_64bits_withSeed(row_key(row), row->key_bytes, XXH3_64bits(type, strlen(type))) ^ row->due_ns;
 }
 
-static void tick_search(struct entities *e, bool follows_skip)
+bool tick_on_find_work(struct background *b, uint64_t *ret_mark)
 {
-    struct search *search = &e->metadata.search;
-    struct work work;
-    if (search->ticks_left == 0) {
-        search->ticks_left = TICK_WORK_MAX;
-    } else if (tick_find_work(e, &work) && search->suspect == tick_mark(e, work)) {
-        tick_do(e, work, follows_skip);
-        search->ticks_left--;
-    }
-    if (search->ticks_left != 0 && tick_find_work(e, &work))
-        search->suspect = tick_mark(e, work);
-    else
-        *search = (struct search){0};
+    const struct entities *e = entities_of(b);
+    const struct work work = tick_next(e);
+    if (work.due_ns > e->time_ns || entities_have_failed(e)) return false;
+    if (ret_mark != NULL) *ret_mark = tick_mark(e, work);
+    return true;
 }
 
-void tick_run(struct entities *e, bool follows_skip)
+bool tick_on_has_budget(struct background *b)
 {
-    struct work work;
-    e->tick_ns = e->time_ns;
-    kept_forget(e);
-    if (e->metadata.search.ticks_left != 0 || follows_skip) {
-        tick_search(e, follows_skip);
-        return;
-    }
-    for (unsigned i = 0; i < TICK_WORK_MAX && run_queue_has_budget(e) && tick_find_work(e, &work); i++)
-        tick_do(e, work, false);
+    return run_queue_has_budget(entities_of(b));
 }
 
 /* --- a rewind of log time --- */
@@ -195,25 +177,15 @@ struct rewind {
     uint64_t old_ns;
 };
 
-/* Y28: the state does not say whether a timer was set by the wrong time. So a timer moves only if it would otherwise wait longer
- * than its period, and more than twice the time that it had left. */
-static uint64_t rewind_timer_ns(const struct rewind *rewind, uint64_t due_ns, uint64_t period_ns)
-{
-    uint64_t now_ns = rewind->e->time_ns, left_ns = due_ns > rewind->old_ns ? due_ns - rewind->old_ns : 0;
-    if (due_ns == NEVER || due_ns <= now_ns || left_ns >= rewind->old_ns - now_ns) return due_ns;
-    uint64_t wait_ns = 2 * left_ns > period_ns ? 2 * left_ns : period_ns;
-    return wait_ns < due_ns - now_ns ? now_ns + wait_ns : due_ns;
-}
-
 static uint64_t rewind_row(void *context, const struct row *row, char *record)
 {
     const struct rewind *rewind = context;
     const struct entities *e = rewind->e;
     const struct lockstep_rule *rule = row->type < SYSTEM_ROW_FIRST ? e->types[row->type].timers[row->phase] : NULL;
     if (row->type == SYSTEM_ROW_PENDING) return replies_rewind(e, rewind->old_ns, record, row->record_bytes);
-    if (row->type == SYSTEM_ROW_JOB) jobs_rewind(e, record, row->record_bytes);
+    if (row->type == SYSTEM_ROW_JOB) jobs_rewind(&e->background, record, row->record_bytes);
     if (row->type == SYSTEM_ROW_WAITING) waiting_rewind(e, record, row->record_bytes);
-    return rewind_timer_ns(rewind, row->due_ns, rule != NULL ? rule->after_ns : 0);
+    return background_rewind_ns(&e->background, rewind->old_ns, row->due_ns, rule != NULL ? rule->after_ns : 0);
 }
 
 uint64_t tick_rewind_row(const struct entities *e, uint64_t old_ns, const struct row *head, char *record)

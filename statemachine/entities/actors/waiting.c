@@ -38,11 +38,11 @@ void waiting_add(struct entities *e, const struct envelope *envelope, struct wor
     }
     cause->waiting++;
     uint64_t number = system_row_new_number_in(e, SYSTEM_ROW_WAITING, waiting_bucket(envelope));
-    struct waiting_head head = {list_append(e, &e->metadata.waiting, SYSTEM_ROW_WAITING, 0, number), e->time_ns,
-                                cause->number, envelope->incarnation};
+    struct waiting_head head = {list_append(&e->background, &e->metadata.waiting, SYSTEM_ROW_WAITING, 0, number),
+                                e->time_ns, cause->number, envelope->incarnation};
     char *to = e->scratch.waiting.added;
     const struct word text = word_between(to, envelope_format(to, envelope, 0, message));
-    system_row_store(e, SYSTEM_ROW_WAITING, NUMBER_KEY(number), &head, sizeof head, text, NEVER);
+    system_row_store(&e->background, SYSTEM_ROW_WAITING, NUMBER_KEY(number), &head, sizeof head, text, NEVER);
     cause->waiting_bytes += waiting_size(text);
     sender_count_waiting(e, &envelope->from, 1);
 }
@@ -60,8 +60,9 @@ uint64_t waiting_since_ns(const struct entities *e)
 {
     struct waiting_head head;
     uint64_t first = e->metadata.waiting.first;
-    return first != 0 && system_row_read(e, SYSTEM_ROW_WAITING, NUMBER_KEY(first), &head, sizeof head) ? head.since_ns
-                                                                                                       : NEVER;
+    return first != 0 && system_row_read(&e->background, SYSTEM_ROW_WAITING, NUMBER_KEY(first), &head, sizeof head)
+               ? head.since_ns
+               : NEVER;
 }
 
 bool waiting_first_is_answer(struct entities *e)
@@ -69,7 +70,7 @@ bool waiting_first_is_answer(struct entities *e)
     struct waiting_head head;
     struct envelope envelope;
     struct word text;
-    (void)system_row_load(e, SYSTEM_ROW_WAITING, e->metadata.waiting.first, &head, sizeof head,
+    (void)system_row_load(&e->background, SYSTEM_ROW_WAITING, NUMBER_KEY(e->metadata.waiting.first), &head, sizeof head,
                           e->scratch.waiting.loaded, &text);
     (void)envelope_read(e, text, head.incarnation, &envelope);
     return envelope.kind == ENVELOPE_ANSWER;
@@ -79,13 +80,14 @@ bool waiting_ends_first_cause(struct entities *e)
 {
     struct waiting_head head;
     struct cause cause;
-    (void)system_row_read(e, SYSTEM_ROW_WAITING, NUMBER_KEY(e->metadata.waiting.first), &head, sizeof head);
-    (void)system_row_read(e, SYSTEM_ROW_CAUSE, NUMBER_KEY(head.cause), &cause, sizeof cause);
+    (void)system_row_read(&e->background, SYSTEM_ROW_WAITING, NUMBER_KEY(e->metadata.waiting.first), &head,
+                          sizeof head);
+    (void)system_row_read(&e->background, SYSTEM_ROW_CAUSE, NUMBER_KEY(head.cause), &cause, sizeof cause);
     cause_match_cascade(e, &cause);
     if (cause.messages > e->metadata.limits.messages || cause.messages >= CAUSE_FILLED_STATE) return true;
     if (!usage_is_too_much_for_one(e, cause.waiting_bytes, cause.fan_out)) return false;
     cause.messages = CAUSE_FILLED_STATE;
-    system_row_write(e, SYSTEM_ROW_CAUSE, NUMBER_KEY(head.cause), &cause, sizeof cause);
+    system_row_write(&e->background, SYSTEM_ROW_CAUSE, NUMBER_KEY(head.cause), &cause, sizeof cause);
     return true;
 }
 
@@ -94,10 +96,11 @@ struct word waiting_take(struct entities *e, uint64_t number, struct envelope *r
     struct cause *cause = e->cause;
     struct waiting_head head;
     struct word text;
-    (void)system_row_load(e, SYSTEM_ROW_WAITING, number, &head, sizeof head, e->scratch.waiting.loaded, &text);
-    list_remove(e, &e->metadata.waiting, SYSTEM_ROW_WAITING, 0, head.links);
-    system_row_remove(e, SYSTEM_ROW_WAITING, NUMBER_KEY(number));
-    (void)system_row_read(e, SYSTEM_ROW_CAUSE, NUMBER_KEY(head.cause), cause, sizeof *cause);
+    (void)system_row_load(&e->background, SYSTEM_ROW_WAITING, NUMBER_KEY(number), &head, sizeof head,
+                          e->scratch.waiting.loaded, &text);
+    list_remove(&e->background, &e->metadata.waiting, SYSTEM_ROW_WAITING, 0, head.links);
+    system_row_remove(&e->background, SYSTEM_ROW_WAITING, NUMBER_KEY(number));
+    (void)system_row_read(&e->background, SYSTEM_ROW_CAUSE, NUMBER_KEY(head.cause), cause, sizeof *cause);
     cause->client[sizeof cause->client - 1] = 0;
     e->client = cause->client;
     cause_match_cascade(e, cause);
@@ -132,18 +135,20 @@ void waiting_unpack(struct entities *e, struct word item, uint32_t bucket)
     e->client = "";
 }
 
-static void waiting_reply(struct entities *e, uint64_t number)
+static void waiting_reply(struct background *b, uint64_t number)
 {
+    struct entities *e = entities_of(b);
     struct waiting_head head;
     struct word text;
     struct address addresses[2];
-    (void)system_row_load(e, SYSTEM_ROW_WAITING, number, &head, sizeof head, e->scratch.waiting.loaded, &text);
+    (void)system_row_load(&e->background, SYSTEM_ROW_WAITING, NUMBER_KEY(number), &head, sizeof head,
+                          e->scratch.waiting.loaded, &text);
     const struct pb_waiting_message item = {head.since_ns, envelope_describe(text, addresses)};
     (void)REPLY(e, &(struct pb_list_waiting_response){.messages = PB_ITEMS(&item, 1)});
 }
 
 int32_t waiting_list(struct entities *e, uint64_t page)
 {
-    const uint64_t next = list_reply(e, &e->metadata.waiting, SYSTEM_ROW_WAITING, page, waiting_reply);
+    const uint64_t next = list_reply(&e->background, &e->metadata.waiting, SYSTEM_ROW_WAITING, page, waiting_reply);
     return REPLY(e, &(struct pb_list_waiting_response){.next = next});
 }

@@ -34,8 +34,8 @@ void chunks_append(struct entities *e, uint32_t number, struct bucket *bucket, s
 {
     lk_assert(chunk.bytes > 0 && chunk.bytes <= CHUNK_BYTES_MAX);
     lk_assert(bucket->state == BUCKET_STATE_PACKING || bucket->state == BUCKET_STATE_RECEIVING);
-    system_row_write(e, SYSTEM_ROW_CHUNK, NUMBER_KEY(chunk_number(number, bucket->chunk_end++)), chunk.text,
-                     chunk.bytes);
+    system_row_write(&e->background, SYSTEM_ROW_CHUNK, NUMBER_KEY(chunk_number(number, bucket->chunk_end++)),
+                     chunk.text, chunk.bytes);
     bucket->bytes += chunk.bytes;
     bucket->sum = XXH3_64bits_withSeed(chunk.text, chunk.bytes, bucket->sum);
 }
@@ -43,7 +43,7 @@ void chunks_append(struct entities *e, uint32_t number, struct bucket *bucket, s
 bool chunks_drop(struct entities *e, uint32_t number, struct bucket *bucket)
 {
     for (unsigned i = 0; i < STEP_CHUNKS_DROPPED && bucket->chunk_first < bucket->chunk_end; i++)
-        system_row_remove(e, SYSTEM_ROW_CHUNK, NUMBER_KEY(chunk_number(number, bucket->chunk_first++)));
+        system_row_remove(&e->background, SYSTEM_ROW_CHUNK, NUMBER_KEY(chunk_number(number, bucket->chunk_first++)));
     return bucket->chunk_first == bucket->chunk_end;
 }
 
@@ -97,10 +97,10 @@ static bool packing_walk(struct packing *packing, const struct list *list, uint8
     struct entities *e = packing->e;
     struct links links;
     uint64_t *next = &packing->bucket->cursor;
-    if (!system_row_read(e, type, NUMBER_KEY(*next), &links, sizeof links)) *next = list->first;
+    if (!system_row_read(&e->background, type, NUMBER_KEY(*next), &links, sizeof links)) *next = list->first;
     for (unsigned i = 0; *next != 0 && i < STEP_LINKS && packing_goes_on(packing); i++, *next = links.next) {
         char *item = e->scratch.chunks.item, *end = NULL;
-        if (system_row_read(e, type, NUMBER_KEY(*next), &links, sizeof links))
+        if (system_row_read(&e->background, type, NUMBER_KEY(*next), &links, sizeof links))
             end = pack(e, item, *next, packing->number);
         if (end != NULL) packing_add(packing, (struct row){.type = type, .record_bytes = (uint32_t)(end - item)}, "");
     }
@@ -171,7 +171,7 @@ static bool packing_do_stage(struct packing *packing)
     switch (packing->bucket->stage) {
     case STAGE_WAITING: return packing_walk(packing, &e->metadata.waiting, SYSTEM_ROW_WAITING, waiting_pack);
     case STAGE_DEAD_LETTERS:
-        return packing_walk(packing, &e->metadata.dead_letters, SYSTEM_ROW_DEAD_LETTER, dead_letters_pack);
+        return packing_walk(packing, &e->metadata.background.dead_letters, SYSTEM_ROW_DEAD_LETTER, dead_letters_pack);
     case STAGE_ENTITIES: return packing_empty(packing, e->rows);
     case STAGE_SYSTEM_ROWS: return packing_empty(packing, e->system_rows);
     default: return packing_empty(packing, e->kept_rows);
@@ -273,7 +273,7 @@ bool chunks_unpack(struct entities *e, uint32_t number, struct bucket *bucket)
          bucket->chunk_first < bucket->chunk_end && rows < STEP_ROWS && chunks < STEP_CHUNKS; chunks++) {
         struct word chunk = chunks_find(e, number, bucket->chunk_first);
         chunk.text = memcpy(e->scratch.chunks.chunk, chunk.text, chunk.bytes);
-        system_row_remove(e, SYSTEM_ROW_CHUNK, NUMBER_KEY(chunk_number(number, bucket->chunk_first++)));
+        system_row_remove(&e->background, SYSTEM_ROW_CHUNK, NUMBER_KEY(chunk_number(number, bucket->chunk_first++)));
         for (; !entities_have_failed(e) && item_read(e, number, &chunk, &item); rows++)
             item_unpack(e, &item, number, bucket->time_ns);
     }

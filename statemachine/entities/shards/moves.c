@@ -139,8 +139,8 @@ int32_t moves_read_chunk(struct entities *e, struct pb_chunk_id id)
                                       .layouts = bucket->layouts,
                                       .version = moves_version(e),
                                       .time_ns = bucket->time_ns,
-                                      .jobs = last[SYSTEM_ROW_JOB - SYSTEM_ROW_FIRST],
-                                      .incarnations = last[SYSTEM_ROW_SENDER - SYSTEM_ROW_FIRST],
+                                      .jobs = e->metadata.background.last_job,
+                                      .incarnations = last[SYSTEM_ROW_SENDER - SYSTEM_ROW_OWN],
                                       .replies = e->metadata.last_reply});
     return shards_reply_step(e, KIND_IMPORT);
 }
@@ -188,8 +188,8 @@ static enum pb_decline import_judge(struct entities *e, const struct pb_offer *o
 
 static void import_raise_numbers(struct entities *e, const struct pb_offer *offer)
 {
-    uint64_t *jobs = &e->metadata.last_numbers[SYSTEM_ROW_JOB - SYSTEM_ROW_FIRST];
-    uint64_t *incarnations = &e->metadata.last_numbers[SYSTEM_ROW_SENDER - SYSTEM_ROW_FIRST];
+    uint64_t *jobs = &e->metadata.background.last_job;
+    uint64_t *incarnations = &e->metadata.last_numbers[SYSTEM_ROW_SENDER - SYSTEM_ROW_OWN];
     const uint64_t highest = UINT64_C(1) << 53; /* no count overflows, whatever the offer says */
     *jobs = MAX(*jobs, MIN(offer->jobs, highest));
     *incarnations = MAX(*incarnations, MIN(offer->incarnations, highest));

@@ -18,7 +18,7 @@ static void shards_store_map(struct entities *e)
     for (uint32_t number = 1; number <= shards->map.last; number++) {
         const struct shard *shard = &shards->map.shards[number];
         if (shard->status != SHARD_STATUS_UNKNOWN)
-            system_row_write(e, SYSTEM_ROW_SHARD, NUMBER_KEY(number), shard,
+            system_row_write(&e->background, SYSTEM_ROW_SHARD, NUMBER_KEY(number), shard,
                              offsetof(struct shard, endpoints) + strlen(shard->endpoints));
     }
     for (uint32_t number = 0; number < BUCKETS; number++) shards_hint(e, number, shards->map.owners[number]);
@@ -55,13 +55,13 @@ bool shards_restore(struct entities *e)
     e->cluster_id = e->metadata.shard.cluster_id;
     for (uint32_t number = 1; number <= SHARDS_MAX; number++) {
         struct shard shard;
-        if (!system_row_read(e, SYSTEM_ROW_SHARD, NUMBER_KEY(number), &shard, sizeof shard)) continue;
+        if (!system_row_read(&e->background, SYSTEM_ROW_SHARD, NUMBER_KEY(number), &shard, sizeof shard)) continue;
         if (shard.status >= pb_shard_status.count || shard.endpoints[sizeof shard.endpoints - 1] != 0) return false;
         map->shards[map->last = number] = shard;
     }
     for (uint32_t number = 0; number < BUCKETS; number++) {
         struct bucket bucket;
-        (void)system_row_read(e, SYSTEM_ROW_BUCKET, NUMBER_KEY(number), &bucket, sizeof bucket);
+        (void)system_row_read(&e->background, SYSTEM_ROW_BUCKET, NUMBER_KEY(number), &bucket, sizeof bucket);
         if (bucket.state >= BUCKET_STATE_DELETING || bucket.decline >= pb_decline.count ||
             bucket.chunk_first > bucket.chunk_end || shards_find(e, bucket.hint.shard) == NULL)
             return false;
@@ -149,7 +149,7 @@ static int32_t shards_learn_map(struct entities *e, const struct shard_map *map,
 {
     if (!is_from_operator && shards_meet_stranger(e, map)) {
         const char *endpoints = map->shards[map->self].endpoints;
-        system_row_write(e, SYSTEM_ROW_STRANGER, word_of(""), endpoints, strlen(endpoints));
+        system_row_write(&e->background, SYSTEM_ROW_STRANGER, word_of(""), endpoints, strlen(endpoints));
         return 0;
     }
     if (shards_map_is_outdated(e, map))
@@ -282,7 +282,7 @@ static int32_t shards_join_map(struct entities *e, struct shard_map *map, struct
     e->metadata.shard = joined;
     if (!shards_open(e)) return 0;
     shards_share_order(e);
-    e->metadata.last_numbers[SYSTEM_ROW_DEAD_LETTER - SYSTEM_ROW_FIRST] += (map->self - 1) * DEAD_LETTERS_OF_A_SHARD;
+    e->metadata.background.last_dead_letter += (map->self - 1) * DEAD_LETTERS_OF_A_SHARD;
     for (uint32_t number = 0; number < BUCKETS; number++)
         bucket_store(e, number,
                      &(struct bucket){.state = map->self == 1 ? BUCKET_STATE_SERVED : BUCKET_STATE_AWAY,
@@ -341,7 +341,7 @@ int32_t shards_describe_history(struct entities *e)
     const struct row *stranger = system_row_find(e, SYSTEM_ROW_STRANGER, word_of("")).row;
     for (uint32_t number = 1; number <= e->shards->map.last; number++) {
         struct seen seen;
-        const bool is_there = system_row_read(e, SYSTEM_ROW_SEEN, NUMBER_KEY(number), &seen, sizeof seen);
+        const bool is_there = system_row_read(&e->background, SYSTEM_ROW_SEEN, NUMBER_KEY(number), &seen, sizeof seen);
         const struct pb_origin origin = {number, seen.cluster_id, seen.position, seen.time_ns, 0};
         (void)REPLY(e, &(struct pb_shard_history){.seen = PB_ITEMS(&origin, is_there)});
     }
@@ -373,7 +373,7 @@ int32_t shards_release(struct entities *e, uint64_t cluster_id)
     e->metadata.shard.cluster_id = e->cluster_id;
     e->metadata.shard.is_rejoining = false;
     e->metadata.shard.fenced_position = e->metadata.shard.fenced_ns = 0;
-    system_row_remove(e, SYSTEM_ROW_STRANGER, word_of(""));
+    system_row_remove(&e->background, SYSTEM_ROW_STRANGER, word_of(""));
     for (uint32_t number = 0; holds && number < BUCKETS; number++) {
         struct bucket bucket = e->shards->buckets[number];
         bucket.is_held = false;
@@ -409,7 +409,7 @@ int32_t shards_list_tasks(struct entities *e, uint64_t turn)
     bool has_messages[SHARDS_MAX + 1] = {false};
     int32_t code = shards_check_running(e);
     if (code != 0) return code;
-    for (uint32_t number = 0; number < BUCKETS && !entities_reply_is_full(e); number++) {
+    for (uint32_t number = 0; number < BUCKETS && !background_reply_is_full(&e->background); number++) {
         const struct bucket *bucket = &e->shards->buckets[number];
         if (e->outbox->pair_counts[number] != 0 && !has_messages[bucket->hint.shard]) {
             has_messages[bucket->hint.shard] = true;

@@ -29,7 +29,7 @@ void bucket_store(struct entities *e, uint32_t number, const struct bucket *buck
     lk_assert(number < BUCKETS);
     lk_assert(!e->is_dry_run);                                    /* the copy could not be undone */
     lk_assert(bucket->epoch >= e->shards->buckets[number].epoch); /* SH2 */
-    system_row_write(e, SYSTEM_ROW_BUCKET, NUMBER_KEY(number), bucket, sizeof *bucket);
+    system_row_write(&e->background, SYSTEM_ROW_BUCKET, NUMBER_KEY(number), bucket, sizeof *bucket);
     bucket_remember(e->shards, number, bucket);
 }
 
@@ -203,9 +203,9 @@ int32_t shards_check_origin(struct entities *e, struct pb_origin origin)
                       origin.shard, origin.cluster_id);
     struct seen seen;
     shards_raise_mark(e, origin.mark);
-    (void)system_row_read(e, SYSTEM_ROW_SEEN, NUMBER_KEY(origin.shard), &seen, sizeof seen);
+    (void)system_row_read(&e->background, SYSTEM_ROW_SEEN, NUMBER_KEY(origin.shard), &seen, sizeof seen);
     if (seen.cluster_id != origin.cluster_id || seen.position < origin.position)
-        system_row_write(e, SYSTEM_ROW_SEEN, NUMBER_KEY(origin.shard),
+        system_row_write(&e->background, SYSTEM_ROW_SEEN, NUMBER_KEY(origin.shard),
                          &(struct seen){origin.cluster_id, origin.position, origin.time_ns}, sizeof seen);
     return 0;
 }

@@ -4,35 +4,23 @@
 #ifndef LOCKSTEP_STATEMACHINE_ENTITIES_STORE_STATE_H
 #define LOCKSTEP_STATEMACHINE_ENTITIES_STORE_STATE_H
 
-#include <string.h>
-
-#include "base/assert.h"
-#include "proto/api/methods.h"
+#include "statemachine/background/background.h"
 #include "statemachine/entities/entities.h"
 #include "statemachine/entities/records/address.h"
 #include "statemachine/entities/records/json.h"
 #include "statemachine/entities/store/rows.h"
 
 enum {
-    REPLY_BYTES_FULL = 256 << 10,     /* a reply of this size takes no further item */
     INDEXES_MAX = 8,                  /* of a type */
-    CLIENT_NAME_BYTES = 64,           /* with the final zero */
     TURNS_MAX = 10000,                /* of a command or a tick */
     CAUSE_MESSAGES_DEFAULT = 1000000, /* that a command or a timer may cause in all */
 };
 
-/* The types of system rows, after the author's types. These numbers are part of a snapshot. */
+/* The further types of system rows. These numbers are part of a snapshot. The author's types come before all of them. */
 enum {
-    SYSTEM_ROW_FIRST = 224,
-    SYSTEM_ROW_JOB = SYSTEM_ROW_FIRST,
-    SYSTEM_ROW_QUEUE,
-    SYSTEM_ROW_QUEUE_NAME,
-    SYSTEM_ROW_DEAD_LETTER,
-    SYSTEM_ROW_DEAD_LETTER_HASH,
-    SYSTEM_ROW_WAITING,
+    SYSTEM_ROW_WAITING = SYSTEM_ROW_OWN,
     SYSTEM_ROW_CAUSE,
     SYSTEM_ROW_SENDER,
-    SYSTEM_ROW_WORKER,
     SYSTEM_ROW_PENDING, /* this and the later types have no counter in the metadata */
     SYSTEM_ROW_SHARD,
     SYSTEM_ROW_BUCKET,
@@ -80,30 +68,18 @@ struct kept_id {
 
 enum { CASCADES_ENDED = 7 };
 
-/* A list of numbered system rows, and a row's place in a list. 0 = no row. */
-struct list {
-    uint64_t first, last, count;
-};
-struct links {
-    uint64_t previous, next;
-};
-
 /* The state besides the rows. Snapshots and the hash take these bytes as they are. */
 struct metadata {
     struct limits {
         uint64_t quota; /* in bytes; 0 = no operator has set one */
         uint64_t turns, messages;
     } limits;
-    uint64_t last_numbers[SYSTEM_ROW_PENDING - SYSTEM_ROW_FIRST]; /* by the type of system row */
+    struct background_state background;
+    uint64_t last_numbers[SYSTEM_ROW_PENDING - SYSTEM_ROW_OWN]; /* by the type of system row */
     uint64_t last_reply, pending_replies;
-    struct list queues, dead_letters, waiting;
-    uint64_t failed_jobs, dead_letter_copies, configured_queues;
+    struct list waiting;
     uint64_t caused, settled; /* Y27: messages, jobs and failed timers */
     uint64_t waiting_due_ns;  /* Y26: no waiting message is tried before this time */
-    struct search {
-        uint64_t ticks_left; /* 0 = no tick has been skipped lately */
-        uint64_t suspect;    /* tick_mark() of the work that the next tick does */
-    } search;
     /* All zero = the cluster is no shard. */
     struct membership {
         uint64_t number, group;              /* as in struct shard_map */
@@ -124,12 +100,11 @@ struct entities {
     /* The state: the entities, the machine's own data, the kept replies, and the newest command's place in the log. */
     struct rows *rows, *system_rows, *kept_rows;
     struct metadata metadata;
-    uint64_t position, time_ns, resumed_ns;
+    uint64_t position, resumed_ns;
     /* Y33: log time minus the clock of the kept replies, modulo 2^64. Like log time, this is not hashed. */
     uint64_t kept_lag_ns;
 
     uint64_t index_bytes;                        /* Y37: the indexes follow from the rows */
-    uint64_t tick_ns;                            /* of the last tick; only decides when the next tick comes */
     uint64_t cluster_id;                         /* of the present command or query */
     uint8_t order_secret[LOCKSTEP_SECRET_BYTES]; /* Y18: made from the cluster's secret, which so stays here */
     bool has_failed;                             /* out of memory, outside the rows */
@@ -143,38 +118,40 @@ struct entities {
     struct outbox *outbox;
 
     /* The present command or query. */
-    struct lockstep_replies *events; /* NULL = the runner takes no events */
     const struct lockstep_command *command;
-    const char *client;
     char kept_client[CLIENT_NAME_BYTES]; /* `client` points here while a kept message is delivered */
     bool is_for_operator;                /* the command is KIND_ASK_AS_OPERATOR */
     bool defers_answer;                  /* Y40: a worker's answer becomes a waiting message */
     bool is_dry_run;                     /* all changes will be undone */
+    bool has_error;                      /* `reply` is the Error of a refusal, in place of `why` */
 
-    /* The answer to that command or query. The memory from `reply` on is not zeroed. */
-    char why[WHY_BYTES];
-    char *reply_end;
-    bool has_error; /* `reply` is the Error of a refusal, in place of `why` */
-    char reply[LOCKSTEP_REPLY_BYTES_MAX];
+    /* The members of struct background are members of this struct, too. The memory from `reply` on is not zeroed. */
+    union {
+        struct background background;
+        struct background;
+    };
 
     /* Buffers that are too large for the stack. Only the file of a member's name uses that member. */
     struct {
         char system_rows[ROW_BYTES_MAX], dispatcher[ROW_BYTES_MAX], jobs[ROW_BYTES_MAX], outbox[ROW_BYTES_MAX],
-            message[ROW_BYTES_MAX], reply[LOCKSTEP_REPLY_BYTES_MAX];
+            message[ROW_BYTES_MAX], dead_letters[ROW_BYTES_MAX], reply[LOCKSTEP_REPLY_BYTES_MAX];
         struct {
             char record[ROW_BYTES_MAX], event[ROW_BYTES_MAX];
         } entity;
         struct {
             char loaded[ROW_BYTES_MAX], added[ROW_BYTES_MAX];
-        } waiting, dead_letters;
+        } waiting;
         struct {
             char chunk[ROW_BYTES_MAX], item[ROW_BYTES_MAX];
         } chunks;
+        struct address described[2]; /* of a job or a dead letter */
     } scratch;
 };
 
-/* Refuse with this code and this reason: return REFUSE(e, LOCKSTEP_ABSENT, "there is no job %s", id); */
-#define REFUSE(e, code, ...) (why_say((e)->why, __VA_ARGS__), (int32_t)(code))
+static inline struct entities *entities_of(const struct background *b)
+{
+    return (struct entities *)((uintptr_t)b - offsetof(struct entities, background));
+}
 
 /* Whether memory has run out. The state must then be thrown away. */
 static inline bool entities_have_failed(const struct entities *e)
@@ -187,19 +164,6 @@ static inline bool entities_have_failed(const struct entities *e)
 static inline struct rows *entities_store_of(const struct entities *e, uint8_t type)
 {
     return type < SYSTEM_ROW_FIRST ? e->rows : type < KEPT_ROW_RESULT ? e->system_rows : e->kept_rows;
-}
-
-/* Add fields to the reply: return REPLY(e, &(struct pb_job_count){.count = 1}); */
-#define REPLY(e, ...) entities_reply(e, PB_TYPE_OF((__VA_ARGS__)), __VA_ARGS__)
-static inline int32_t entities_reply(struct entities *e, const struct pb_type *type, const void *message)
-{
-    e->reply_end = pb_write_as(type, e->reply_end, message);
-    return 0;
-}
-
-static inline bool entities_reply_is_full(const struct entities *e)
-{
-    return e->reply_end - e->reply >= REPLY_BYTES_FULL;
 }
 
 /* Take the bytes out of the reply, so that they can become a part of another message. Valid until the next call. */

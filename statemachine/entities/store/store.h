@@ -81,8 +81,6 @@ int32_t usage_set_limits(struct entities *e, const struct pb_limits *wanted);
 
 /* --- system_rows.c: rows for the machine's own use --- */
 
-/* The key of a numbered system row. It is valid until the end of the enclosing block. */
-#define NUMBER_KEY(number) ((struct word){(const char *)&(const uint64_t){number}, sizeof(uint64_t)})
 /* A number above 0 that no system row of this type has had. */
 uint64_t system_row_new_number(struct entities *e, uint8_t type);
 /* The same for a row of a bucket, which is then the remainder of the number by BUCKETS. */
@@ -91,24 +89,10 @@ row_bucket_function system_row_bucket;
 /* Whether a system row or a kept reply with this head, which is input, may be stored. */
 bool system_row_is_sound(const struct row *head);
 struct slot system_row_find(const struct entities *e, uint8_t type, struct word key); /* as rows_find() */
-/* Copy a system row; the rest of `bytes` becomes 0. false = there is no such row. */
-bool system_row_read(const struct entities *e, uint8_t type, struct word key, void *to, size_t bytes);
-void system_row_write(struct entities *e, uint8_t type, struct word key, const void *from, size_t bytes);
-void system_row_remove(struct entities *e, uint8_t type, struct word key);
-/* The same for a row with a head, a text and a timer. The text is copied to `to`, which has ROW_BYTES_MAX. */
-bool system_row_load(struct entities *e, uint8_t type, uint64_t number, void *head, size_t head_bytes, char *to,
-                     struct word *ret_text);
-void system_row_store(struct entities *e, uint8_t type, struct word key, const void *head, size_t head_bytes,
-                      struct word text, uint64_t due_ns);
-void system_row_set_timer(struct entities *e, uint8_t type, struct word key, uint64_t due_ns); /* if the row exists */
-
-/* Change a list, and the neighbours of a system row. The caller stores the list and the row itself.
- * links_at  the offset of the links in each row of the list */
-struct links list_append(struct entities *e, struct list *list, uint8_t type, size_t links_at, uint64_t number);
-void list_remove(struct entities *e, struct list *list, uint8_t type, size_t links_at, struct links links);
-/* Let `add` put the system rows of a list into the reply, until that is full. The links are at offset 0. If the row `from` is gone, the
- * page begins at the first row. Returns the row with which the next page begins; 0 = the list has ended. */
-uint64_t list_reply(struct entities *e, const struct list *list, uint8_t type, uint64_t from,
-                    void (*add)(struct entities *e, uint64_t number));
+/* Members of struct background_hooks. */
+bool system_rows_on_find(const struct background *b, uint8_t type, struct word key, struct system_row *ret);
+void system_rows_on_write(struct background *b, uint8_t type, struct word key, struct word head, struct word text,
+                          uint64_t due_ns);
+void system_rows_on_remove(struct background *b, uint8_t type, struct word key);
 
 #endif

@@ -7,7 +7,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#define NEVER UINT64_MAX
+#include "statemachine/background/background.h"
 
 /* All zero = nothing is allocated yet. */
 struct timers {
