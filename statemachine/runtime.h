@@ -58,14 +58,15 @@ struct application {
         uint64_t bytes, quota_bytes; /* quota 0 = the machine has no figures */
         uint64_t timer_ns;   /* of the next timer that the quota does not hold back; UINT64_MAX = there is none */
         uint64_t is_managed; /* 0 = entities. No bool, because the machine may write any bits here (X1) */
+        uint64_t jobs, failed_jobs; /* also of the queues that are left out */
+        uint64_t dead_letters, queue_count, queues_left_out;
         /* Only for a managed machine: */
         uint64_t keys;
         uint64_t margin_bytes; /* with less free space than this, the quota counts as reached */
         /* Only for entities: */
-        uint64_t jobs, failed_jobs; /* also of the queues that are left out */
-        uint64_t dead_letters, waiting_messages, pending_replies;
+        uint64_t waiting_messages, pending_replies;
         uint64_t oldest_message_ns; /* since when the first of those messages waits; 0 = none does */
-        uint64_t type_count, queue_count, queues_left_out;
+        uint64_t type_count;
         struct application_shard shard;
         uint64_t group, shard_status, map_row_count; /* as in proto/api/shard_map.h; the status is this shard's */
     } totals;
@@ -115,6 +116,7 @@ struct lockstep_runtime {
 #define RUNTIME_NO_METHOD                                                                                              \
     "the machine's runtime lacks this method; build the machine with a newer lockstep, and upgrade"
 #define RUNTIME_NO_ENTITIES "the machine of this cluster has no entities"
+#define RUNTIME_PLAIN       "the machine of this cluster is a plain machine, which has no entities, keys or jobs"
 #define RUNTIME_OTHER_FORMAT                                                                                           \
     "its runtime cannot read the format of this snapshot; build the machine with another lockstep"
 

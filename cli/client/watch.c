@@ -42,14 +42,13 @@ static bool watching_list_has(struct word list, char separator, struct word want
 
 /* --- lines --- */
 
-static void watching_show_text(const struct watching *w, const struct lockstep_event *event,
-                               const struct pb_entity *entity)
+static void watching_show_text(const struct lockstep_event *event, const struct pb_entity *entity)
 {
     struct pb_dead_letter dead_letter;
     printf("%10" PRIu64 ".%" PRIu32 "  ", event->at.position, event->at.number);
     if (entity != NULL) {
         entity_print(stdout, entity, cli_wall_ns());
-    } else if (w->has_entities && word_is(word_of_bytes(event->name, event->name_bytes), EVENT_DEAD_LETTER) &&
+    } else if (word_is(word_of_bytes(event->name, event->name_bytes), EVENT_DEAD_LETTER) &&
                pb_read(word_of_bytes(event->data, event->data_bytes), &dead_letter)) {
         dead_letter_print(stdout, &dead_letter);
     } else {
@@ -66,10 +65,12 @@ static Output__Event *watching_output_event(const struct watching *w, const stru
                       data = word_of_bytes(event->data, event->data_bytes);
     struct buffer text;
     buffer_open(&text, SIZE_MAX / 4);
-    if (w->has_entities) notation_write_event(&text, name, data);
+    const bool is_encoded =
+        w->has_entities || (word_is(name, EVENT_DEAD_LETTER) && pb_read(data, &(struct pb_dead_letter){0}));
+    if (is_encoded) notation_write_event(&text, name, data);
     Output__Event *output =
         OUTPUT(Event, .position = event->at.position, .number = event->at.number, .cluster_id = event->at.cluster_id,
-               .name = output_word(name), .data = output_word(w->has_entities ? word_of_buffer(&text) : data));
+               .name = output_word(name), .data = output_word(is_encoded ? word_of_buffer(&text) : data));
     buffer_close(&text);
     return output;
 }
@@ -83,7 +84,7 @@ static void watching_show(struct watching *w, const struct lockstep_event *event
         if (entity != NULL) output->entity = output_entity(entity);
         output_print(output);
     } else if (event != NULL) {
-        watching_show_text(w, event, entity);
+        watching_show_text(event, entity);
     } else {
         printf("%12s  ", "now");
         entity_print(stdout, entity, cli_wall_ns());

@@ -208,6 +208,16 @@ struct span_text entity_text_span(uint64_t ns)
     return span;
 }
 
+static void timer_print(FILE *to, uint64_t due_ns, uint64_t now_ns)
+{
+    if (due_ns == UINT64_MAX)
+        fputs("  timer off", to);
+    else if (due_ns > now_ns)
+        fprintf(to, "  timer in %s", entity_text_span(due_ns - now_ns).text);
+    else if (due_ns != 0)
+        fputs("  timer due", to);
+}
+
 void entity_print(FILE *to, const struct pb_entity *entity, uint64_t now_ns)
 {
     address_print(to, "", entity->address);
@@ -215,33 +225,42 @@ void entity_print(FILE *to, const struct pb_entity *entity, uint64_t now_ns)
     if (entity->stopped || entity->ended) fprintf(to, ", %s", entity_condition(entity));
     if (!word_is(entity->record, "{}")) fputc(' ', to);
     entity_text_print_fields(to, entity->record);
-    if (entity->timer_ns > now_ns)
-        fprintf(to, "  timer in %s", entity_text_span(entity->timer_ns - now_ns).text);
-    else if (entity->timer_ns != 0)
-        fputs("  timer due", to);
+    timer_print(to, entity->timer_ns, now_ns);
 }
 
-void pair_print(FILE *to, const struct pb_stored_pair *pair)
+void pair_print(FILE *to, const struct pb_stored_pair *pair, uint64_t now_ns)
 {
     address_print(to, "", pair->key);
     address_print(to, " ", pair->value);
     if (pair->value.bytes < pair->size) fprintf(to, " ... (%s in all)", show_bytes(pair->size));
+    timer_print(to, pair->due_ns, now_ns);
 }
 
 void job_print(FILE *to, const struct pb_job *job)
 {
     word_print(to, "job ", job->id);
+    if (job->origin.bytes == 0) {
+        address_print(to, ": ", job->data);
+        return;
+    }
     address_print(to, " of ", job->origin);
     word_print(to, ": ", job->message);
     entity_text_print_fields(to, job->fields);
 }
 
-void dead_letter_print(FILE *to, const struct pb_dead_letter *dead_letter)
+static void dead_letter_print_managed(FILE *to, const struct pb_kept_message *kept)
 {
-    const struct pb_kept_message *kept = &dead_letter->message;
-    fprintf(to, "dead letter %" PRIu64, dead_letter->id);
-    if (dead_letter->copies > 1) fprintf(to, ", %s times", show_count(dead_letter->copies));
-    fputc(':', to);
+    word_print(to, " ", kept->kind);
+    if (kept->timer.bytes > 0) address_print(to, " ", kept->timer);
+    if (kept->timer.bytes == 0 || kept->data.bytes > 0) address_print(to, " ", kept->data);
+    if (kept->timer.bytes > 0) return;
+    word_print(to, " to job ", kept->job);
+    word_print(to, " of ", kept->queue);
+    address_print(to, ", ", kept->request);
+}
+
+static void dead_letter_print_message(FILE *to, const struct pb_kept_message *kept)
+{
     bool is_reply = word_is(kept->kind, "reply"); /* its receiver is a client */
     if (is_reply || word_is(kept->kind, "returned") || word_is(kept->kind, "answer")) word_print(to, " ", kept->kind);
     word_print(to, " ", kept->message);
@@ -251,6 +270,15 @@ void dead_letter_print(FILE *to, const struct pb_dead_letter *dead_letter)
         word_print(to, " ", kept->fields);
     if (kept->from.bytes != 0 && !is_reply) address_print(to, " from ", kept->from);
     address_print(to, is_reply ? " of " : " to ", kept->to);
+}
+
+void dead_letter_print(FILE *to, const struct pb_dead_letter *dead_letter)
+{
+    const struct pb_kept_message *kept = &dead_letter->message;
+    fprintf(to, "dead letter %" PRIu64, dead_letter->id);
+    if (dead_letter->copies > 1) fprintf(to, ", %s times", show_count(dead_letter->copies));
+    fputc(':', to);
+    (kept->timer.bytes + kept->job.bytes > 0 ? dead_letter_print_managed : dead_letter_print_message)(to, kept);
     word_print(to, ": ", dead_letter->why);
 }
 
@@ -273,6 +301,8 @@ Output__Entity *output_entity(const struct pb_entity *entity)
 
 Output__Job *output_job(const struct pb_job *job)
 {
+    if (job->origin.bytes == 0)
+        return OUTPUT(Job, .job = output_word(job->id), .attempt = job->attempt, .data = output_word(job->data));
     return OUTPUT(Job, .job = output_word(job->id), .attempt = job->attempt, .address = output_word(job->origin),
                   .message = output_word(job->message), .fields = output_json(job->fields));
 }
@@ -284,9 +314,21 @@ Output__DeadLetter *output_dead_letter(const struct pb_dead_letter *dead_letter)
     const bool is_read = word_is_json_object(kept->fields);
     Output__DeadLetter *ret =
         OUTPUT(DeadLetter, .dead_letter = output_word(word_between(id, format_number(id, dead_letter->id))),
-               .count = dead_letter->copies, .kind = output_word(kept->kind), .to = output_word(kept->to),
-               .message = output_word(kept->message), .fields = output_json(is_read ? kept->fields : word_of("")),
-               .code = kept->code, .why = output_word(dead_letter->why));
+               .count = dead_letter->copies, .kind = output_word(kept->kind), .code = kept->code,
+               .why = output_word(dead_letter->why));
+    if (kept->timer.bytes > 0) ret->timer = output_word(kept->timer);
+    if (kept->job.bytes > 0) {
+        ret->queue = output_word(kept->queue);
+        ret->job = output_word(kept->job);
+        ret->request = output_word(kept->request);
+    }
+    if (kept->timer.bytes + kept->job.bytes > 0) {
+        ret->data = output_word(kept->data);
+        return ret;
+    }
+    ret->to = output_word(kept->to);
+    ret->message = output_word(kept->message);
+    ret->fields = output_json(is_read ? kept->fields : word_of(""));
     if (kept->from.bytes != 0) ret->from = output_word(kept->from);
     if (!is_read) ret->text = output_word(kept->fields);
     return ret;

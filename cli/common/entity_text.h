@@ -53,7 +53,7 @@ void job_print(FILE *to, const struct pb_job *job);
 /* dead letter 6, 3 times: charged payment=5150 from order/42 to customer/7: there is no type customer */
 void dead_letter_print(FILE *to, const struct pb_dead_letter *dead_letter);
 /* colour/sky "dark blue" */
-void pair_print(FILE *to, const struct pb_stored_pair *pair);
+void pair_print(FILE *to, const struct pb_stored_pair *pair, uint64_t now_ns);
 
 Output__Entity *output_entity(const struct pb_entity *entity);
 Output__Job *output_job(const struct pb_job *job);

@@ -215,11 +215,11 @@ static int dead_letters_settle(struct entity_client *entities)
         output_print(OUTPUT(Settled, .target = id, .count = 1, .outcome = flag == AGAIN ? "handled" : "dropped",
                             .phase = flag == AGAIN ? output_word(entities->response.ask_response.phase)
                                                    : (ProtobufCBinaryData){0}));
-    } else if (flag == AGAIN) {
+    } else if (flag == AGAIN && entities->response.ask_response.phase.bytes > 0) {
         printf("dead letter %s was handled; its entity is %.*s\n", id,
                WORD_WHOLE(entities->response.ask_response.phase));
     } else {
-        printf("dead letter %s was dropped\n", id);
+        printf("dead letter %s was %s\n", id, flag == AGAIN ? "handled" : "dropped");
     }
     return EXIT_OK;
 }
@@ -237,7 +237,7 @@ static int dead_letters_run(struct cli *cli)
 
 const struct command command_dead_letters = {
     .name = "dead-letters",
-    .text = "list, resend or drop messages that no entity could handle",
+    .text = "list, resend or drop messages, timers and answers that have failed",
     .details = "Prints each dead letter with its reason, oldest first. Identical ones are listed once, with a count. "
                "A dead letter stays until you resend or drop it: remove the cause, for example by an upgrade, and "
                "then use --again. --again ID sends one of the counted copies, and --drop ID deletes all copies.\n"

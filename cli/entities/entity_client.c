@@ -59,8 +59,9 @@ int entity_call(struct entity_client *entities, enum pb_kind kind, const char *w
 
 int entity_client_read_shards(struct entity_client *entities)
 {
-    if (lockstep_client_shards_wait(entities->client, &entities->result) == 0 && entities->result.code == 0)
-        return EXIT_OK;
+    if (lockstep_client_shards_wait(entities->client, &entities->result) == 0 &&
+        (entities->result.code == 0 || entities->result.code == LOCKSTEP_NO_METHOD))
+        return EXIT_OK; /* a managed machine has jobs and dead letters, but no shards */
     return entity_fail_call(entities, entities->cli->command->name);
 }
 

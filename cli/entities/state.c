@@ -27,21 +27,23 @@ static void state_usage_print(const struct pb_usage *usage)
     const struct {
         const char *label;
         uint64_t count;
-    } counts[] = {{"keys", usage->keys},
-                  {"entities", usage->entities},
-                  {"open jobs", usage->jobs},
-                  {"failed jobs", usage->failed_jobs},
-                  {"dead letters", usage->dead_letters},
-                  {"waiting messages", usage->waiting_messages},
-                  {"pending replies", usage->pending_replies},
-                  {"kept replies", usage->kept_replies},
-                  {"limit of turns", usage->turns},
-                  {"limit of messages", usage->messages}};
+        bool is_shown;
+    } counts[] = {{"keys", usage->keys, usage->managed},
+                  {"timers", usage->timers, usage->managed && usage->timers > 0},
+                  {"entities", usage->entities, !usage->managed},
+                  {"open jobs", usage->jobs, !usage->managed || usage->jobs > 0},
+                  {"failed jobs", usage->failed_jobs, !usage->managed || usage->failed_jobs > 0},
+                  {"dead letters", usage->dead_letters, !usage->managed || usage->dead_letters > 0},
+                  {"waiting messages", usage->waiting_messages, !usage->managed || usage->waiting_messages > 0},
+                  {"pending replies", usage->pending_replies, !usage->managed},
+                  {"kept replies", usage->kept_replies, !usage->managed},
+                  {"limit of turns", usage->turns, !usage->managed},
+                  {"limit of messages", usage->messages, !usage->managed}};
     printf("%-18s %s of %s (%.0f %%)\n", "state", show_bytes(usage->bytes), show_bytes(usage->quota),
            100.0 * (double)usage->bytes / (double)usage->quota);
     if (usage->index_bytes > 0) printf("%-18s %s\n", "of that, indexes", show_bytes(usage->index_bytes));
-    for (size_t i = !usage->managed; i < (usage->managed ? 1 : sizeof counts / sizeof *counts); i++)
-        printf("%-18s %s\n", counts[i].label, show_count(counts[i].count));
+    for (size_t i = 0; i < sizeof counts / sizeof *counts; i++)
+        if (counts[i].is_shown) printf("%-18s %s\n", counts[i].label, show_count(counts[i].count));
 }
 
 /* Connect, and read the usage. */
@@ -142,9 +144,10 @@ static int state_limits_run(struct cli *cli)
 
 /* --- state list --- */
 
-enum { LIMIT };
+enum { LIMIT, TIMERS };
 static const struct cli_flag list_flags[] = {
     [LIMIT] = {"limit", "N", "list at most N keys"},
+    [TIMERS] = {"timers", NULL, "list the timers by their names, in place of the keys"},
     {NULL, NULL, NULL},
 };
 
@@ -169,13 +172,16 @@ static bool state_prefix_read(const char *text, char to[LOCKSTEP_STATE_KEY_BYTES
 
 static void state_pair_print(const struct cli *cli, const struct pb_stored_pair *pair)
 {
-    if (cli->json) {
+    if (!cli->json) {
+        pair_print(stdout, pair, cli_wall_ns());
+        putchar('\n');
+    } else if (pair->due_ns != 0) {
+        output_print(OUTPUT(Timer, .timer = output_word(pair->key), .due_ns = pair->due_ns,
+                            .data = output_word(pair->value), .data_bytes = pair->size));
+    } else {
         output_print(
             OUTPUT(Pair, .key = output_word(pair->key), .value = output_word(pair->value), .value_bytes = pair->size));
-        return;
     }
-    pair_print(stdout, pair);
-    putchar('\n');
 }
 
 static int state_list_pages(struct entity_client *entities, struct pb_list_keys_request request, uint64_t limit)
@@ -195,7 +201,9 @@ static int state_list_pages(struct entity_client *entities, struct pb_list_keys_
     } while (page->left > 0 && count < limit);
     fflush(stdout);
     if (!output_is_read(false) || cli->json) return EXIT_OK;
-    if (count == 0) fputs(request.prefix.bytes > 0 ? "no key has this prefix\n" : "the state has no keys\n", stderr);
+    if (count == 0)
+        fprintf(stderr, request.prefix.bytes > 0 ? "no %s has this prefix\n" : "the state has no %ss\n",
+                request.timers ? "timer" : "key");
     if (page->left > 0) fprintf(stderr, "... and %s more\n", show_count(page->left));
     return EXIT_OK;
 }
@@ -204,7 +212,7 @@ static int state_list_run(struct cli *cli)
 {
     struct entity_client entities;
     char prefix[LOCKSTEP_STATE_KEY_BYTES_MAX];
-    struct pb_list_keys_request request = {0};
+    struct pb_list_keys_request request = {.timers = cli->values[TIMERS] != NULL};
     uint64_t limit = INT64_MAX;
     int rc = cli_number(cli, LIMIT, 1, INT64_MAX, &limit);
     if (rc != EXIT_OK) return rc;
@@ -248,17 +256,19 @@ const struct command command_state_quota = {
     .name = "state quota",
     .words = "[SIZE]",
     .text = "show the size of the state, or set how large it may grow",
-    .details = "  lockstep state quota 8GiB\n"
-               "Keys and values count towards the quota, with 64 bytes more for each key. So do entities, jobs, dead "
-               "letters and waiting messages.\n"
-               "With shards, SIZE is the quota of each shard, and the figures are sums.\n"
-               "When the quota is reached, commands that make the state grow are refused. Reads and deletions are "
-               "always accepted, and lockstep deletes nothing.\n"
-               "A managed machine, such as kv, refuses each command that would take the state above the quota. Its "
-               "timer may add data up to twice the quota. Allow each member's machine twice its state in memory.\n"
-               "Entities refuse commands once the state is above the quota, but accept the answers of workers. Above "
-               "twice the quota, timers and waiting messages are paused. Allow each member's machine four times the "
-               "quota in memory.\n" STATE_EXIT("a plain machine"),
+    .details =
+        "  lockstep state quota 8GiB\n"
+        "Keys and values count towards the quota, with 64 bytes more for each key. So do entities, timers, jobs, dead "
+        "letters and waiting messages.\n"
+        "With shards, SIZE is the quota of each shard, and the figures are sums.\n"
+        "When the quota is reached, commands that make the state grow are refused. Reads and deletions are "
+        "always accepted, and lockstep deletes nothing.\n"
+        "A managed machine, such as kv, refuses each command that would take the state above the quota. Its "
+        "timers and the answers of its workers may add data up to twice the quota. Allow each member's machine twice "
+        "its state in memory.\n"
+        "Entities refuse commands once the state is above the quota, but accept the answers of workers. Above "
+        "twice the quota, timers and waiting messages are paused. Allow each member's machine four times the "
+        "quota in memory.\n" STATE_EXIT("a plain machine"),
     .talks = true,
     .takes_shard = true,
     .run = state_quota_run,

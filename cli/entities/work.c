@@ -16,11 +16,14 @@
 #include "cli/entities/entity_client.h"
 #include "cli/entities/work_program.h"
 #include "lockstep/entity.h"
+#include "lockstep/state.h"
 
 enum { WORK_PARALLEL_MAX = 256, WORK_ROUND_MS = 100, WORK_LOOK_MS = 1000, WORK_AVOID_MS = 10000, FAIL_WHY_BYTES = 200 };
 
 /* How much of an output is kept as a dead letter. The second size fits into the lowest limits.command. */
 enum { DEAD_LETTER_BYTES_MAX = 90000, DEAD_LETTER_BYTES_SHORT = 640 };
+
+static_assert((int)LINE_BYTES_MAX > LOCKSTEP_WORK_BYTES_MAX, "a managed machine gets no truncated output as an answer");
 
 enum { EXEC, PARALLEL, LEASE, LIMIT, COUNT, DRAIN };
 static const struct cli_flag flags[] = {
@@ -112,7 +115,8 @@ static void task_print(const struct cli *cli, const struct pb_job *job, const st
     }
     job_print(stdout, job);
     struct word result = end->answer.bytes > 0 ? end->answer : word_of(end->outcome);
-    printf(" -> %.*s", WORD_WHOLE(result));
+    fputs(" -> ", stdout);
+    show_word(stdout, (const uint8_t *)result.text, result.bytes);
     entity_text_print_fields(stdout, end->fields);
     printf("%s%s\n", end->why[0] != 0 ? ": " : "", end->why);
     fflush(stdout);
@@ -142,7 +146,19 @@ static bool task_report_failure(struct work *work, const struct task *task)
     return true;
 }
 
-/* Fill in the answer. Returns the memory to which the answer points, for free(); may be NULL. */
+/* For a managed machine the output is the answer. If the cluster cannot take the output, a part is sent as a text, which no
+ * operator can hand to the machine. */
+static void task_answer_bytes(struct task *task, struct pb_finish_request *ret)
+{
+    const struct work_program *program = &task->program;
+    if (task->refusals < 2)
+        ret->data = (struct word){program->output, program->output_bytes};
+    else
+        ret->fields = (struct word){program->output, MIN(program->output_bytes, DEAD_LETTER_BYTES_SHORT)};
+    ret->dead_letter = word_of(task->remark);
+}
+
+/* Fill in the answer for an entity. Returns the memory to which the answer points, for free(); may be NULL. */
 static char *task_answer(struct task *task, struct pb_finish_request *ret)
 {
     const struct work_program *program = &task->program;
@@ -193,7 +209,7 @@ static bool task_report_answer(struct work *work, struct task *task, const struc
         end.outcome = "dead_letter";
         snprintf(end.why, sizeof end.why, "a dead letter: %.*s", WORD_WHOLE(why));
     }
-    end.answer = task->remark[0] == 0 ? answer->message : word_of("");
+    end.answer = task->remark[0] != 0 ? word_of("") : answer->data.bytes > 0 ? answer->data : answer->message;
     end.fields = task->remark[0] == 0 ? answer->fields : word_of("");
     task_print(work->cli, &task->job, &end);
     return true;
@@ -203,7 +219,8 @@ static bool task_report(struct work *work, struct task *task)
 {
     if (task->program.failure[0] != 0) return task_report_failure(work, task);
     struct pb_finish_request answer = {.queue = word_of(work->cli->words[0]), .id = task->job.id};
-    char *text = task_answer(task, &answer);
+    char *text = task->job.origin.bytes > 0 ? task_answer(task, &answer) : NULL;
+    if (task->job.origin.bytes == 0) task_answer_bytes(task, &answer);
     bool is_reported = task_report_answer(work, task, &answer);
     free(text);
     return is_reported;
@@ -483,20 +500,23 @@ const struct command command_work = {
     .name = "work",
     .words = "QUEUE",
     .text = "run a worker that passes each job to your program",
-    .details = "  lockstep work payments --exec ./charge.sh\n"
-               "The program reads a line such as `charge cents=1999`. Its environment has JOB_ID, JOB_ATTEMPT, "
-               "JOB_ENTITY, JOB_MESSAGE, JOB_FIELDS (JSON), and a variable such as FIELD_cents for each field.\n"
-               "The program prints a message for the entity, such as `charged payment=5150` or `charged "
-               "{\"payment\": 5150}`, or nothing. All other output belongs on standard error; output that is not a "
-               "valid message becomes a dead letter.\n"
-               "After an exit code other than 0 the job is tried again, in 1 s, 2 s and so on up to 5 min, 20 times "
-               "in all.\n"
-               "'lockstep jobs' changes these numbers, and retries the jobs that have failed.\n"
-               "A job may run twice, so pass JOB_ID on as idempotency key. The lease is renewed while the program "
-               "runs.\n"
-               "Ctrl-C or SIGTERM lets the running jobs finish.\n"
-               "Exit: 1 if the shell cannot run the program (126, 127). Jobs that fail do not change the exit "
-               "code.\n",
+    .details =
+        "  lockstep work payments --exec ./charge.sh\n"
+        "For a managed machine, the program reads the job's bytes, and all that it prints is the answer, byte for "
+        "byte. Its environment has JOB_ID and JOB_ATTEMPT.\n"
+        "For entities, the program reads a line such as `charge cents=1999`. Its environment has JOB_ID, JOB_ATTEMPT, "
+        "JOB_ENTITY, JOB_MESSAGE, JOB_FIELDS (JSON), and a variable such as FIELD_cents for each field.\n"
+        "The program prints a message for the entity, such as `charged payment=5150` or `charged "
+        "{\"payment\": 5150}`, or nothing. All other output belongs on standard error; output that is not a "
+        "valid message becomes a dead letter.\n"
+        "After an exit code other than 0 the job is tried again, in 1 s, 2 s and so on up to 5 min, 20 times "
+        "in all.\n"
+        "'lockstep jobs' changes these numbers, and retries the jobs that have failed.\n"
+        "A job may run twice, so pass JOB_ID on as idempotency key. The lease is renewed while the program "
+        "runs.\n"
+        "Ctrl-C or SIGTERM lets the running jobs finish.\n"
+        "Exit: 1 if the shell cannot run the program (126, 127). Jobs that fail do not change the exit "
+        "code.\n",
     .talks = true,
     .flags = flags,
     .run = work_run,

@@ -54,7 +54,8 @@ static bool program_write_input(const struct pb_job *job)
     if (input == NULL) return false;
     fprintf(input, "%.*s", WORD_WHOLE(job->message));
     entity_text_print_fields(input, job->fields);
-    fputc('\n', input);
+    if (job->origin.bytes > 0) fputc('\n', input);
+    fwrite(job->data.text, 1, job->data.bytes, input);
     return fflush(input) == 0 && lseek(fd, 0, SEEK_SET) == 0 && dup2(fd, STDIN_FILENO) >= 0;
 }
 

@@ -13,7 +13,7 @@ enum {
     LOANS_BYTES_MAX =
         64 << 20, /* beyond this, a call gets the map's own bytes: an endless loop must not fill the memory */
     LOAN_TAIL_BYTES = 2,
-    STUCK_TICKS_MAX = 500, /* in a row, after which due_ns() still returns the same time */
+    STUCK_TICKS_MAX = 500, /* in a row, in each of which a timer is set to fire at once */
 };
 
 /* Scratch memory that the machine may use until the call ends. */
@@ -35,11 +35,11 @@ static struct {
     /* The call. */
     const struct lockstep_state_calls *real;
     struct lockstep_state_calls calls;
-    bool may_change, has_changed;
+    bool may_change;
     struct loan *loans;
     size_t loans_bytes;
-    /* The timer. */
-    uint64_t due_ns, tick_ns; /* tick_ns: 0 = the last call was no tick */
+    /* The timers. */
+    uint64_t hurried_ns; /* the time of the last call that has set a timer to fire at once */
     unsigned stuck_ticks;
 } guard;
 
@@ -94,6 +94,21 @@ static struct lockstep_bytes guard_copy(struct lockstep_state *state, struct loc
     return (struct lockstep_bytes){memcpy(loan->bytes, bytes.at, bytes.count), bytes.count};
 }
 
+/* An argument has no final 0. The filling after this copy shows a machine that expects one. */
+static struct lockstep_bytes guard_lend_copy(struct lockstep_state *state, struct lockstep_bytes bytes)
+{
+    struct loan *loan = guard_lend(state, bytes.count);
+    return loan != NULL ? (struct lockstep_bytes){memcpy(loan->bytes, bytes.at, bytes.count), bytes.count} : bytes;
+}
+
+static const struct lockstep_job *guard_lend_job(struct lockstep_state *state, const struct lockstep_job *job)
+{
+    static struct lockstep_job copy;
+    copy = *job;
+    copy.request = guard_lend_copy(state, job->request);
+    return &copy;
+}
+
 static void *guard_scratch(struct lockstep_state *state, size_t bytes)
 {
     struct loan *loan = guard_lend(state, bytes);
@@ -143,7 +158,6 @@ static void guard_put(struct lockstep_state *state, struct lockstep_bytes key, s
         report->puts_bytes += (uint32_t)count;
     }
     guard_expect_command("lockstep_put");
-    guard.has_changed = true;
     guard.real->put(state, key, value);
     guard_fill_stack();
 }
@@ -151,9 +165,7 @@ static void guard_put(struct lockstep_state *state, struct lockstep_bytes key, s
 static bool guard_remove(struct lockstep_state *state, struct lockstep_bytes key)
 {
     guard_expect_command("lockstep_delete");
-    bool has_existed = guard.real->remove(state, key);
-    guard.has_changed |= has_existed;
-    return has_existed;
+    return guard.real->remove(state, key);
 }
 
 static void guard_emit(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
@@ -162,14 +174,42 @@ static void guard_emit(struct lockstep_state *state, struct lockstep_bytes name,
     guard.real->emit(state, name, bytes);
 }
 
+/* Work may be left after a timer's call, but the calls must bring the work to an end. */
+static void guard_timer_set(struct lockstep_state *state, struct lockstep_bytes name, uint64_t time_ns,
+                            struct lockstep_bytes bytes)
+{
+    const uint64_t now_ns = state->command->time_ns;
+    guard_expect_command("lockstep_timer_set");
+    guard.real->timer_set(state, name, time_ns, bytes);
+    guard_fill_stack();
+    if (time_ns > now_ns + 1 || now_ns == guard.hurried_ns) return;
+    guard.stuck_ticks = now_ns == guard.hurried_ns + 1 ? guard.stuck_ticks + 1 : 0;
+    guard.hurried_ns = now_ns;
+    if (guard.stuck_ticks >= STUCK_TICKS_MAX)
+        guard_complain(MISTAKE_TICK, "%s still sets a timer that fires at once, after %d ticks", guard.report->function,
+                       STUCK_TICKS_MAX);
+}
+
+static bool guard_timer_cancel(struct lockstep_state *state, struct lockstep_bytes name)
+{
+    guard_expect_command("lockstep_timer_cancel");
+    return guard.real->timer_cancel(state, name);
+}
+
+static const char *guard_job(struct lockstep_state *state, const char *queue, struct lockstep_bytes request)
+{
+    guard_expect_command("lockstep_job");
+    const char *id = guard.real->job(state, queue, request);
+    guard_fill_stack();
+    return id;
+}
+
 /* --- the author's functions --- */
 
 static void guard_begin(struct lockstep_state *state, const char *function, bool may_change)
 {
     snprintf(guard.report->function, sizeof guard.report->function, "%.60s()", function);
     guard.may_change = may_change;
-    guard.has_changed = false;
-    guard.tick_ns = 0;
     guard.real = state->calls;
     guard.calls = *guard.real;
     guard.calls.get = guard_get;
@@ -179,11 +219,15 @@ static void guard_begin(struct lockstep_state *state, const char *function, bool
     guard.calls.emit = guard_emit;
     guard.calls.scratch = guard_scratch;
     guard.calls.format = guard_format;
+    guard.calls.timer_set = guard_timer_set;
+    guard.calls.timer_cancel = guard_timer_cancel;
+    guard.calls.job = guard_job;
     state->calls = &guard.calls;
+    guard_fill_stack();
 }
 
 /* MS3: the originals are still valid. A pointer that the machine keeps finds only the filling. */
-static void guard_end(struct lockstep_state *state)
+static int guard_end(struct lockstep_state *state, int returned)
 {
     for (struct loan *loan = guard.loans; loan != NULL; loan = loan->older) {
         if (loan->original != NULL && memcmp(loan->bytes, loan->original, loan->count) != 0) {
@@ -197,15 +241,14 @@ static void guard_end(struct lockstep_state *state)
     guard.loans = NULL;
     guard.loans_bytes = 0;
     state->calls = guard.real;
+    return returned;
 }
 
 static int guard_request(struct lockstep_state *state, const char *function, bool is_command,
                          int (*handler)(struct lockstep_state *, struct lockstep_bytes), struct lockstep_bytes request)
 {
     guard_begin(state, function, is_command);
-    guard_fill_stack();
-    int returned = handler(state, request);
-    guard_end(state);
+    int returned = guard_end(state, handler(state, request));
     if (!is_command && (returned < 0 || returned > MANAGED_CODE_MAX))
         guard_complain(MISTAKE_QUERY, "%s() returns %d, which is neither 0 nor a code of 1 to 999", function, returned);
     return returned;
@@ -230,48 +273,37 @@ static int guard_method(struct lockstep_state *state, struct lockstep_bytes requ
 static int guard_convert(struct lockstep_state *state, const char *from_version)
 {
     guard_begin(state, "convert", true);
-    guard_fill_stack();
-    int returned = guard.author->convert(state, from_version);
-    guard_end(state);
-    return returned;
+    return guard_end(state, guard.author->convert(state, from_version));
 }
 
 static int guard_invariant(struct lockstep_state *state)
 {
     guard_begin(state, "invariant", false);
-    guard_fill_stack();
-    int returned = guard.author->invariant(state);
-    guard_end(state);
-    return returned;
+    return guard_end(state, guard.author->invariant(state));
 }
 
-static int guard_tick(struct lockstep_state *state)
+static int guard_init(struct lockstep_state *state)
 {
-    guard_begin(state, "tick", true);
-    guard_fill_stack();
-    int returned = guard.author->tick(state);
-    guard_end(state);
-    guard.tick_ns = state->command->time_ns;
-    return returned;
+    guard_begin(state, "init", true);
+    return guard_end(state, guard.author->init(state));
 }
 
-/* Work may be left after a tick, but the ticks must bring it to an end. */
-static uint64_t guard_due_ns(struct lockstep_state *state)
+static int guard_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
 {
-    uint64_t tick_ns = guard.tick_ns;
-    bool has_changed = guard.has_changed;
-    guard_begin(state, "due_ns", false);
-    guard_fill_stack();
-    uint64_t due_ns = guard.author->due_ns(state);
-    guard_end(state);
-    bool is_stuck = tick_ns != 0 && due_ns <= MIN(tick_ns, guard.due_ns);
-    guard.stuck_ticks = is_stuck ? guard.stuck_ticks + 1 : 0;
-    guard.due_ns = due_ns;
-    if (is_stuck && !has_changed)
-        guard_complain(MISTAKE_TICK, "tick() changes nothing, and due_ns() asks for another tick at once");
-    if (guard.stuck_ticks >= STUCK_TICKS_MAX)
-        guard_complain(MISTAKE_TICK, "due_ns() still returns the same time after %d ticks", STUCK_TICKS_MAX);
-    return due_ns;
+    guard_begin(state, "on_timer", true);
+    return guard_end(state, guard.author->on_timer(state, guard_lend_copy(state, name), guard_lend_copy(state, bytes)));
+}
+
+static int guard_on_answer(struct lockstep_state *state, const struct lockstep_job *job, struct lockstep_bytes answer)
+{
+    guard_begin(state, "on_answer", true);
+    return guard_end(state, guard.author->on_answer(state, guard_lend_job(state, job), guard_lend_copy(state, answer)));
+}
+
+static int guard_on_failure(struct lockstep_state *state, const struct lockstep_job *job, struct lockstep_bytes why)
+{
+    guard_begin(state, "on_failure", true);
+    return guard_end(state, guard.author->on_failure(state, guard_lend_job(state, job), guard_lend_copy(state, why)));
 }
 
 /* plugin_load() has checked the service. */
@@ -298,8 +330,10 @@ const struct lockstep_managed *guard_open(const struct lockstep_managed *definit
         .version = definition->version,
         .apply = definition->apply != NULL ? guard_apply : NULL,
         .query = definition->query != NULL ? guard_query : NULL,
-        .due_ns = definition->due_ns != NULL ? guard_due_ns : NULL,
-        .tick = definition->tick != NULL ? guard_tick : NULL,
+        .on_timer = definition->on_timer != NULL ? guard_on_timer : NULL,
+        .on_answer = definition->on_answer != NULL ? guard_on_answer : NULL,
+        .on_failure = definition->on_failure != NULL ? guard_on_failure : NULL,
+        .init = definition->init != NULL ? guard_init : NULL,
         .convert = definition->convert != NULL ? guard_convert : NULL,
         .service = definition->service != NULL ? guard_wrap_service(definition->service) : NULL,
         .invariant = definition->invariant != NULL ? guard_invariant : NULL,

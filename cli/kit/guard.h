@@ -11,7 +11,7 @@ enum guard_mistake { MISTAKE_NONE, MISTAKE_POINTER, MISTAKE_QUERY, MISTAKE_TICK 
 
 /* The guard adds to a report; the kit takes the report, and zeroes it. */
 struct guard_report {
-    char function[64];          /* that was called last, such as "tick()" */
+    char function[64];          /* that was called last, such as "on_timer()" */
     enum guard_mistake mistake; /* the first */
     char text[256];             /* describes the mistake */
     uint32_t puts_bytes;

@@ -527,14 +527,13 @@ const struct probe probes[] = {
      "The bytes from lockstep_get() and lockstep_next() are read-only. In a cluster, such a write stops all\n"
      "snapshots. Copy the bytes, change the copy, and call lockstep_put().",
      NEEDS_MANAGED, .passes = probe_guard, .mistake = MISTAKE_POINTER},
-    {"queries", "query() and due_ns() change nothing",
-     "Only apply(), tick() and convert() may change the map, or emit events; other calls are refused with\n"
+    {"queries", "query() changes nothing",
+     "A query may not change the map, a timer or a job, nor emit an event; such a query is refused with\n"
      "code 1008. query() must return 0, or a code of 1 to 999.",
      NEEDS_MANAGED, .passes = probe_guard, .mistake = MISTAKE_QUERY},
-    {"ticks", "each tick does the work that is due",
-     "In a cluster, such ticks come again without end. tick() must return 0, and must remove or postpone the\n"
-     "work that due_ns() reports, including work that is due exactly at time_ns.\n"
-     "If so many ticks are intended, add --skip ticks.",
+    {"timers", "each timer's call succeeds, and the timers come to rest",
+     "In a cluster, a refused timer becomes a dead letter, and a timer that always sets itself for the past keeps\n"
+     "the log busy. If that is intended, add --skip timers.",
      NEEDS_MANAGED, .passes = probe_guard, .mistake = MISTAKE_TICK},
     {"responses", "each call ends with a valid message or a status",
      "A client gets an error instead. Reply with the encoded message that the .proto file names, and put only\n"

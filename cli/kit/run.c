@@ -34,7 +34,7 @@ static void prompt_print_item(FILE *to, const struct pb_type *type, const union 
     if (type == &pb_entity) entity_print(to, &item->entity, now_ns);
     if (type == &pb_job) job_print(to, &item->job);
     if (type == &pb_dead_letter) dead_letter_print(to, &item->dead_letter);
-    if (type == &pb_stored_pair) pair_print(to, &item->stored_pair);
+    if (type == &pb_stored_pair) pair_print(to, &item->stored_pair, now_ns);
     if (type == &pb_waiting_message) prompt_print_waiting(to, &item->waiting_message.message);
     if (type == &pb_listed_job) {
         job_print(to, &item->listed_job.job);
@@ -75,7 +75,7 @@ static bool prompt_print_response(FILE *to, enum pb_kind kind, struct word reply
     if (type->fields->is_repeated) {
         prompt_print_list(to, kind, &response, now_ns);
     } else if (type == &pb_ask_response) {
-        prompt_print_bytes(to, response.ask_response.phase);
+        prompt_print_bytes(to, response.ask_response.phase.bytes > 0 ? response.ask_response.phase : word_of("ok"));
         entity_text_print_fields(to, response.ask_response.answer);
         fputc('\n', to);
     } else if (kind == KIND_SHOW && response.show_response.entity.address.bytes > 0) {
@@ -100,9 +100,9 @@ static void prompt_print_event(FILE *to, struct kit_message event, bool has_enti
     fputs("  * ", to);
     if (has_entities && entity_event_read(event.head, event.body, &entity)) {
         entity_print(to, &entity, now_ns);
-    } else if (has_entities && event_read_dead_letter(event, &dead_letter)) {
+    } else if (event_read_dead_letter(event, &dead_letter)) {
         dead_letter_print(to, &dead_letter);
-    } else if (has_entities && word_take(&queue, EVENT_QUEUE)) {
+    } else if (word_take(&queue, EVENT_QUEUE)) {
         fprintf(to, "a job waits in the queue %.*s", WORD_WHOLE(queue));
     } else {
         prompt_print_bytes(to, event.head);

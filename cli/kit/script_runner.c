@@ -12,7 +12,7 @@ enum { TICKS_DEFAULT = 1000 };
 
 /* --- lines --- */
 
-enum line_kind { LINE_QUERY, LINE_JUMP, LINE_WAIT, LINE_WORK, LINE_OPERATOR, LINE_COMMAND };
+enum line_kind { LINE_QUERY, LINE_JUMP, LINE_WAIT, LINE_WORK, LINE_OPERATOR, LINE_COMMAND, LINE_FAIL };
 static const char *const line_marks[] = {[LINE_QUERY] = "?",     [LINE_JUMP] = "++",     [LINE_WAIT] = "+",
                                          [LINE_WORK] = ".work ", [LINE_OPERATOR] = "! ", [LINE_COMMAND] = ""};
 
@@ -62,12 +62,32 @@ static bool line_parse_hex(const char *text, struct buffer *payload, char *why)
 }
 
 /* MS8: lockstep itself answers these queries for a managed machine. Returns whether the text is such a query. */
-static bool line_parse_inspection(const char *text, struct line *ret)
+static bool line_parse_listing(const char *text, struct line *ret)
 {
     struct word prefix = word_of(text), verb = word_split(&prefix, ' ');
-    if (!word_is(verb, ".list") && !word_is(verb, ".usage")) return false;
-    ret->request = word_is(verb, ".list") ? KIND_LIST_KEYS : KIND_GET_USAGE;
-    if (ret->request == KIND_LIST_KEYS) KIT_ENCODE(&ret->payload, &(struct pb_list_keys_request){.prefix = prefix});
+    if (!word_is(verb, ".list") && !word_is(verb, ".timers")) return false;
+    ret->request = KIND_LIST_KEYS;
+    KIT_ENCODE(&ret->payload, &(struct pb_list_keys_request){.prefix = prefix, .timers = word_is(verb, ".timers")});
+    return true;
+}
+
+/* Whether the line of a managed machine is in the notation, like every line of entities. */
+static bool line_is_for_runtime(const struct line *line, const char *text)
+{
+    const struct word verb = word_before(word_of(text), ' ');
+    return line->kind == LINE_OPERATOR ||
+           (line->kind == LINE_QUERY && (word_is(verb, ".usage") || word_is(verb, ".jobs") ||
+                                         word_is(verb, ".queues") || word_is(verb, ".dead-letters")));
+}
+
+/* The notation becomes the queue's name, and the payload becomes the worker's answer or the reason of the failure. */
+static bool line_parse_worker(const char *text, struct line *ret, char *why)
+{
+    const size_t queue_bytes = strcspn(text, " ");
+    const char *rest = text + queue_bytes + strspn(text + queue_bytes, " ");
+    kit_append(&ret->notation, (struct word){text, queue_bytes});
+    if (rest[0] == '%') return line_parse_hex(rest + 1, &ret->payload, why);
+    kit_append(&ret->payload, word_of(rest));
     return true;
 }
 
@@ -113,14 +133,20 @@ static bool line_parse(const struct machine_under_test *machine, const char *tex
     text += strspn(text, " ");
     if (ret->kind == LINE_JUMP || ret->kind == LINE_WAIT)
         return text_parse_duration(text, &ret->duration_ns) || why_say(why, "after +, write " TEXT_DURATION_FORM);
-    if (ret->kind == LINE_QUERY && machine->info.is_managed && line_parse_inspection(text, ret)) return true;
-    if ((ret->kind == LINE_QUERY || ret->kind == LINE_COMMAND) && call_line_is_meant(machine, text))
+    const bool is_managed = machine->info.is_managed, is_for_runtime = is_managed && line_is_for_runtime(ret, text);
+    if (is_managed && ret->kind == LINE_QUERY && line_parse_listing(text, ret)) return true;
+    if (is_managed && ret->kind == LINE_COMMAND && strncmp(text, ".fail ", strlen(".fail ")) == 0) {
+        ret->kind = LINE_FAIL;
+        text += strlen(".fail ");
+    }
+    if (is_managed && (ret->kind == LINE_WORK || ret->kind == LINE_FAIL)) return line_parse_worker(text, ret, why);
+    if ((ret->kind == LINE_QUERY || ret->kind == LINE_COMMAND) && !is_for_runtime && call_line_is_meant(machine, text))
         return line_parse_call(machine, text, ret, why);
     if (ret->kind == LINE_QUERY && !machine->info.has_query) return why_say(why, "the machine has no query()");
     if (text[0] == '%') return line_parse_hex(text + 1, &ret->payload, why);
-    if (machine->info.type_count == 0 && !(machine->info.is_managed && ret->kind == LINE_OPERATOR)) {
+    if (machine->info.type_count == 0 && !is_for_runtime) {
         kit_append(&ret->payload, word_of(text));
-        return ret->kind != LINE_WORK || why_say(why, "only entities have jobs");
+        return ret->kind != LINE_WORK || why_say(why, "a plain machine has no jobs");
     }
     char *command = entity_text_from_line(text, why);
     if (command == NULL) return false;
@@ -179,16 +205,20 @@ struct kit_message interaction_show(const struct machine_under_test *machine, co
                                     struct kit_message result, struct buffer *to)
 {
     struct buffer text = {0};
-    if (machine->info.type_count == 0 && pb_method_of(interaction->request) == NULL) return result;
+    const bool has_entities = machine->info.type_count > 0;
     kit_append(to, NO_BYTES);
     kit_append(&text, NO_BYTES);
     if (pb_method_of(interaction->request) != NULL && result.number != CHILD_UNANSWERED)
         notation_write_reply(to, interaction->request, result.number, result.head);
     else
-        kit_append(to, result.number > 0 ? pb_error_of(result.number, result.head).message : result.head);
+        kit_append(to,
+                   has_entities && result.number > 0 ? pb_error_of(result.number, result.head).message : result.head);
     const size_t head_bytes = buffer_count(to);
     for (struct kit_message event; kit_message_take(&result.body, &event); buffer_clear(&text)) {
-        notation_write_event(&text, event.head, event.body);
+        if (has_entities || event_read_dead_letter(event, &(struct pb_dead_letter){0}))
+            notation_write_event(&text, event.head, event.body);
+        else
+            kit_append(&text, event.body);
         kit_message_put(to, event.number, event.head, word_of_buffer(&text));
     }
     buffer_close(&text);
@@ -231,16 +261,18 @@ bool interaction_find_cycle(const struct interaction *interaction, struct pb_dea
     return false;
 }
 
-/* No client sees that the tick of a managed machine is refused. */
+/* No client sees that the timer of a managed machine is refused. */
 static void interaction_check_tick(struct interaction *interaction)
 {
-    struct kit_message result = interaction_result(interaction);
+    struct word events = interaction_result(interaction).body;
     struct guard_report *report = &interaction->state.report;
-    char why[160];
-    if (result.number == 0) return;
-    text_printable(why, sizeof why, result.head.text, result.head.bytes);
-    report->mistake = MISTAKE_TICK;
-    snprintf(report->text, sizeof report->text, "tick() is refused with code %d: %s", result.number, why);
+    struct pb_dead_letter dead_letter;
+    for (struct kit_message event; report->mistake == MISTAKE_NONE && kit_message_take(&events, &event);) {
+        if (!event_read_dead_letter(event, &dead_letter) || dead_letter.message.code == LOCKSTEP_FAULTED) continue;
+        report->mistake = MISTAKE_TICK;
+        why_say(report->text, "on_%.*s() is refused with code %u: %.*s", WORD_SHOWN(dead_letter.message.kind),
+                dead_letter.message.code, WORD_WHOLE(dead_letter.why));
+    }
 }
 
 /* --- running lines --- */
@@ -255,8 +287,8 @@ static bool script_runner_record(struct script_runner *runner, struct interactio
     }
     kit_append(&interaction->result, runner->child.answer);
     interaction->state = runner->child.state;
-    if (runner->machine->info.is_managed && interaction->kind >= LOCKSTEP_TICK) interaction_check_tick(interaction);
     if (interaction->state.report.mistake == MISTAKE_TICK) runner->ticks_left = 0; /* such ticks have no end */
+    if (runner->machine->info.is_managed && interaction->kind >= LOCKSTEP_TICK) interaction_check_tick(interaction);
     kit_append(&runner->history, BYTES_OF(*interaction));
     return true;
 }
@@ -376,16 +408,26 @@ static bool script_runner_submit_verb(struct script_runner *runner, const char *
 }
 
 /* A job's id depends on the jobs before it. `.work` names no id, so the line stays right when lines before it are removed. */
-static bool script_runner_work(struct script_runner *runner, struct word reply)
+static bool script_runner_work(struct script_runner *runner, const struct line *line)
 {
     const size_t at = HISTORY_COUNT(*runner);
+    struct word reply = word_of_buffer(&line->notation);
     struct pb_take_response taken;
     struct pb_job job;
     if (!script_runner_submit_verb(runner, ".take", word_split(&reply, ' '), NO_BYTES)) return false;
     if (at == HISTORY_COUNT(*runner)) return true;
     const struct kit_message result = interaction_result(&HISTORY(*runner)[at]);
-    return result.number != 0 || !pb_read(result.head, &taken) || !pb_next(&taken.jobs, &job) ||
-           script_runner_submit_verb(runner, ".done", job.id, reply);
+    if (result.number != 0 || !pb_read(result.head, &taken) || !pb_next(&taken.jobs, &job)) return true;
+    if (!runner->machine->info.is_managed) return script_runner_submit_verb(runner, ".done", job.id, reply);
+    struct line end = {.request = line->kind == LINE_FAIL ? KIND_FAIL : KIND_FINISH};
+    if (line->kind == LINE_FAIL)
+        KIT_ENCODE(&end.payload, &(struct pb_fail_request){
+                                     .id = job.id, .attempt = job.attempt, .why = word_of_buffer(&line->payload)});
+    else
+        KIT_ENCODE(&end.payload, &(struct pb_finish_request){.id = job.id, .data = word_of_buffer(&line->payload)});
+    const bool is_alive = script_runner_submit(runner, LOCKSTEP_FROM_CLIENT, &end);
+    line_close(&end);
+    return is_alive;
 }
 
 bool script_runner_run_line(struct script_runner *runner, const char *text)
@@ -398,7 +440,7 @@ bool script_runner_run_line(struct script_runner *runner, const char *text)
         if (line.kind == LINE_QUERY) is_alive = script_runner_submit(runner, INTERACTION_QUERY, &line);
         if (line.kind == LINE_COMMAND || line.kind == LINE_OPERATOR)
             is_alive = script_runner_submit(runner, LOCKSTEP_FROM_CLIENT, &line);
-        if (line.kind == LINE_WORK) is_alive = script_runner_work(runner, word_of_buffer(&line.notation));
+        if (line.kind == LINE_WORK || line.kind == LINE_FAIL) is_alive = script_runner_work(runner, &line);
     }
     line_close(&line);
     return is_alive && script_runner_deliver(runner) &&

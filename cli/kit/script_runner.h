@@ -21,7 +21,9 @@
 #define LINES_HELP_MANAGED                                                                                             \
     "For a managed machine:\n"                                                                                         \
     "  ? .list [PREFIX]   show the keys and values in the map\n"                                                       \
-    "  ? .usage           show the size of the map, and its quota\n"
+    "  ? .timers [PREFIX] show the timers; also .jobs QUEUE, .dead-letters and .usage\n"                               \
+    "  .work QUEUE BYTES  answer the oldest job, as a worker\n"                                                        \
+    "  .fail QUEUE WHY    let an attempt of the oldest job fail\n"
 #define LINES_HELP_SERVICE                                                                                             \
     "For a machine with its own service:\n"                                                                            \
     "  METHOD {JSON}      a command, a query, or the first step of a stream\n"                                         \

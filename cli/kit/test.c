@@ -286,7 +286,7 @@ static void test_print_success(const struct machine_test *test)
     if (test->machine.info.type_count == 0 && test->own_queries > 0 && test->own_answers == 0)
         puts("warning: the machine answered no query; check that its table has .query");
     if (test->machine.info.type_count == 0 && test->ticks == 0 && test_lets_time_pass(test))
-        puts("warning: no timer fired; the table lacks .due_ns, or the + lines are too short");
+        puts("warning: no timer fired; the machine sets none, or the + lines are too short");
     for (size_t i = 0; test->machine.service != NULL && i < test->machine.service->method_count; i++)
         if (!test->has_answered[i])
             printf("warning: no call of %s succeeded; add a line for that method\n",

@@ -32,7 +32,7 @@ static int seat_buy(lockstep_turn *turn, void *record, const void *message)
     if (guest != wish.guest) return lockstep_refuse(turn, 1, ("it is held for " + guest).c_str());
     ticket paper{};
     ("seat " + key + " for " + guest).copy(paper.text, sizeof paper.text - 1);
-    lockstep_job(turn, "printer", &ticket_layout, &paper);
+    lockstep_turn_job(turn, "printer", &ticket_layout, &paper);
     LOCKSTEP_ANSWER(turn, receipt, .cents_each = self.cents / wish.instalments); // a bug to try: 0 instalments
     return 0;
 }

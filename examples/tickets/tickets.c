@@ -195,7 +195,7 @@ static int cart_pay(struct lockstep_turn *turn, void *record, const void *messag
     struct cart *cart = record;
     struct charge charge = {.cents = cart_bill(cart).cents};
     strcpy(charge.card, ((const struct pay *)message)->card);
-    lockstep_job(turn, "payments", &charge_layout, &charge);
+    lockstep_turn_job(turn, "payments", &charge_layout, &charge);
     cart->reply = lockstep_defer(turn, LOCKSTEP_HOURS(2));
     return 0;
 }

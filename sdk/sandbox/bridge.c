@@ -145,7 +145,7 @@ void IMPORTED(tell, uint32_t turn, uint32_t to_at, uint32_t layout_at, uint32_t 
 void IMPORTED(job, uint32_t turn, uint32_t queue, uint32_t layout_at, uint32_t message)
 {
     const struct lockstep_layout *layout = bridge_layout(layout_at);
-    lockstep_job(bridge_call(), bridge_text(queue), layout, bridge_message(layout, message));
+    lockstep_turn_job(bridge_call(), bridge_text(queue), layout, bridge_message(layout, message));
 }
 
 void IMPORTED(answer, uint32_t turn, uint32_t layout_at, uint32_t message)

@@ -368,7 +368,7 @@ int node_machine_overview(const struct node *node, struct node_machine_overview 
 /* Whether the machine refuses commands and queries: the machine is halted (X4), or its state differs (D2). */
 bool node_machine_refuses(const struct node *node);
 /* The kind of the machine that has started here last. */
-enum node_machine_kind { NODE_MACHINE_NOT_STARTED, NODE_MACHINE_PLAIN, NODE_MACHINE_ENTITIES };
+enum node_machine_kind { NODE_MACHINE_NOT_STARTED, NODE_MACHINE_PLAIN, NODE_MACHINE_MANAGED, NODE_MACHINE_ENTITIES };
 enum node_machine_kind node_machine_kind_of(const struct node *node);
 /* The highest number of a shard that the running machine knows; 0 = the cluster is no shard. */
 uint32_t node_shards(const struct node *node);

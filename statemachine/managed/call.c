@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* call.c - the functions of lockstep/state.h, and the end of a call, which keeps or undoes their effects.
- * Thread: the machine's. Owns: the tree, and a call's reply, events, scratch memory and replaced pairs.
+ * Thread: the machine's. Owns: the trees, and a call's reply, events, scratch memory and replaced pairs.
  * A change goes into the tree at once. The pair that it replaces is kept until the call ends, for the undo and for the author.
  * Rules, worded in README.md: MS2 all-or-nothing; MS3 valid-for-the-call; MS11 long-is-not-hung. */
 #include <errno.h>
@@ -16,6 +16,7 @@ enum {
 };
 
 struct change {
+    struct tree *tree;
     struct pair *removed;     /* belongs to the call; NULL = the key was absent */
     const struct pair *added; /* NULL = the key was deleted */
 };
@@ -33,6 +34,11 @@ struct scratch_chunk {
 static struct managed_call *managed_call_of(struct lockstep_state *state)
 {
     return (struct managed_call *)(void *)state;
+}
+
+static struct managed *managed_of_call(struct managed_call *call)
+{
+    return (struct managed *)((uintptr_t)call - offsetof(struct managed, call));
 }
 
 /* --- failures --- */
@@ -77,20 +83,45 @@ static bool managed_call_allows_change(struct managed_call *call, const char *fu
     return call->may_change;
 }
 
-/* --- the map --- */
+/* --- changes --- */
 
-static bool managed_get(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes *ret_value)
-{
-    struct managed_call *call = managed_call_of(state);
-    const struct pair *pair = managed_call_allows_key(call, key) ? tree_find(call->tree, key) : NULL;
-    if (pair != NULL && ret_value != NULL) *ret_value = pair_value(pair);
-    return pair != NULL;
-}
-
-/* MS11 */
-static void managed_call_progresses(const struct managed_call *call)
+void managed_call_progresses(const struct managed_call *call)
 {
     call->face.host->progress(call->face.host->context);
+}
+
+static struct change *managed_changes(struct managed_call *call, size_t *ret_count)
+{
+    *ret_count = buffer_count(&call->changes) / sizeof(struct change);
+    return (struct change *)(void *)call->changes.memory;
+}
+
+/* Put the removed pairs back, the newest first. Each change then owns the pair that it had added. false = out of memory. */
+static bool managed_changes_undo(struct managed_call *call)
+{
+    size_t count;
+    struct change *changes = managed_changes(call, &count);
+    while (count > 0) {
+        struct change *change = &changes[--count];
+        managed_call_progresses(call);
+        if (change->removed != NULL ? !tree_put(change->tree, change->removed, &change->removed)
+                                    : !tree_remove(change->tree, pair_key(change->added), &change->removed))
+            return false;
+    }
+    return true;
+}
+
+/* false = out of memory; the list keeps the pairs that are left. */
+static bool managed_changes_release(struct managed_call *call)
+{
+    size_t count;
+    struct change *changes = managed_changes(call, &count);
+    for (size_t i = 0; i < count; i++) {
+        if (!tree_release(changes[i].tree, changes[i].removed)) return false;
+        changes[i].removed = NULL;
+        managed_call_progresses(call);
+    }
+    return true;
 }
 
 /* The list only ever grows by whole changes, so they are aligned. */
@@ -103,37 +134,73 @@ static struct change *managed_change_claim(struct managed_call *call)
     return (struct change *)(void *)buffer_claim(&call->changes, sizeof(struct change));
 }
 
-static void managed_put(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes value)
+static void managed_change_commit(struct managed_call *call, size_t bytes)
 {
-    struct managed_call *call = managed_call_of(state);
-    if (!managed_call_allows_change(call, "lockstep_put") || !managed_call_allows_key(call, key) ||
-        !managed_call_allows_size(call, "a value", value.count, 0, LOCKSTEP_STATE_VALUE_BYTES_MAX))
-        return;
+    call->change_count += 1 + bytes / 1024;
+    buffer_commit(&call->changes, sizeof(struct change));
+    if (call->is_open) return;
+    if (managed_changes_release(call))
+        buffer_clear(&call->changes);
+    else
+        managed_call_lacks_memory(call);
+}
+
+inline void managed_call_put(struct managed_call *call, struct tree *tree, struct lockstep_bytes key, const struct lockstep_bytes *parts, size_t part_count)
+{
+    size_t value_bytes = 0;
+    for (size_t i = 0; i < part_count; i++) value_bytes += parts[i].count;
     struct change *change = managed_change_claim(call);
-    struct pair *pair = pair_allocate(key.count, value.count);
-    if (pair != NULL) memcpy(pair->bytes, key.at, key.count);
-    if (pair != NULL && value.count > 0) memcpy(pair->bytes + key.count, value.at, value.count);
-    if (change == NULL || pair == NULL || !tree_put(call->tree, pair, &change->removed)) {
+    struct pair *pair = pair_allocate(key.count, value_bytes);
+    uint8_t *end = pair != NULL ? mempcpy(pair->bytes, key.at, key.count) : NULL;
+    for (size_t i = 0; pair != NULL && i < part_count; i++)
+        if (parts[i].count > 0) end = mempcpy(end, parts[i].at, parts[i].count);
+    if (change == NULL || pair == NULL || !tree_put(tree, pair, &change->removed)) {
         free(pair);
         managed_call_lacks_memory(call);
         return;
     }
+    change->tree = tree;
     change->added = pair;
-    buffer_commit(&call->changes, sizeof *change);
+    managed_change_commit(call, value_bytes);
+}
+
+bool managed_call_remove(struct managed_call *call, struct tree *tree, struct lockstep_bytes key)
+{
+    struct change *change = managed_change_claim(call);
+    if (change == NULL || !tree_remove(tree, key, &change->removed)) {
+        managed_call_lacks_memory(call);
+        return false;
+    }
+    if (change->removed == NULL) return false;
+    change->tree = tree;
+    change->added = NULL;
+    managed_change_commit(call, change->removed->value_bytes);
+    return true;
+}
+
+/* --- the map --- */
+
+static bool managed_get(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes *ret_value)
+{
+    struct managed_call *call = managed_call_of(state);
+    const struct pair *pair = managed_call_allows_key(call, key) ? tree_find(call->tree, key) : NULL;
+    if (pair != NULL && ret_value != NULL) *ret_value = pair_value(pair);
+    return pair != NULL;
+}
+
+static void managed_put(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes value)
+{
+    struct managed_call *call = managed_call_of(state);
+    if (managed_call_allows_change(call, "lockstep_put") && managed_call_allows_key(call, key) &&
+        managed_call_allows_size(call, "a value", value.count, 0, LOCKSTEP_STATE_VALUE_BYTES_MAX))
+        managed_call_put(call, call->tree, key, &value, 1);
 }
 
 static bool managed_remove(struct lockstep_state *state, struct lockstep_bytes key)
 {
     struct managed_call *call = managed_call_of(state);
-    if (!managed_call_allows_change(call, "lockstep_delete") || !managed_call_allows_key(call, key)) return false;
-    struct change *change = managed_change_claim(call);
-    if (change == NULL || !tree_remove(call->tree, key, &change->removed)) {
-        managed_call_lacks_memory(call);
-        return false;
-    }
-    change->added = NULL;
-    if (change->removed != NULL) buffer_commit(&call->changes, sizeof *change);
-    return change->removed != NULL;
+    return managed_call_allows_change(call, "lockstep_delete") && managed_call_allows_key(call, key) &&
+           managed_call_remove(call, call->tree, key);
 }
 
 /* After a failure there is no next pair. So a loop ends even if its deletions do nothing, or its reply is too long already. */
@@ -155,7 +222,7 @@ static uint64_t managed_count(struct lockstep_state *state, const struct lockste
 
 static struct lockstep_usage managed_usage(struct lockstep_state *state)
 {
-    const struct managed *managed = (const void *)((const char *)state - offsetof(struct managed, call));
+    const struct managed *managed = managed_of_call(managed_call_of(state));
     return (struct lockstep_usage){managed_usage_bytes(managed), managed_quota_bytes(managed)};
 }
 
@@ -240,6 +307,70 @@ static void managed_emit(struct lockstep_state *state, struct lockstep_bytes nam
     buffer_commit(&call->events, sizeof event + name.count + bytes.count);
 }
 
+/* --- timers and jobs --- */
+
+static bool managed_call_allows_timer(struct managed_call *call, struct lockstep_bytes name)
+{
+    return managed_call_allows_size(call, "the name of a timer", name.count, 1, LOCKSTEP_TIMER_NAME_BYTES_MAX);
+}
+
+/* MS13: a timer is due only after the present command. So no timer that sets itself again can keep the others from firing. */
+static void managed_timer_set(struct lockstep_state *state, struct lockstep_bytes name, uint64_t time_ns, struct lockstep_bytes bytes)
+{
+    struct managed_call *call = managed_call_of(state);
+    struct managed *managed = managed_of_call(call);
+    if (!managed_call_allows_change(call, "lockstep_timer_set") || !managed_call_allows_timer(call, name) ||
+        !managed_call_allows_size(call, "a timer", bytes.count, 0, LOCKSTEP_WORK_BYTES_MAX))
+        return;
+    if (managed->definition->on_timer == NULL)
+        managed_call_refuse(call, LOCKSTEP_NO_RULE, "a timer needs .on_timer in LOCKSTEP_MANAGED");
+    system_row_store(&managed->background, MANAGED_ROW_TIMER, word_of_bytes(name.at, name.count), "", 0,
+                     word_of_bytes(bytes.at, bytes.count), MAX(time_ns, managed->time_ns + 1));
+}
+
+static bool managed_timer_get(struct lockstep_state *state, struct lockstep_bytes name, uint64_t *ret_time_ns)
+{
+    struct managed_call *call = managed_call_of(state);
+    struct system_row row;
+    const bool exists = managed_call_allows_timer(call, name) &&
+        managed_rows_find(&managed_of_call(call)->background, MANAGED_ROW_TIMER, word_of_bytes(name.at, name.count), &row);
+    if (exists && ret_time_ns != NULL) *ret_time_ns = row.due_ns;
+    return exists;
+}
+
+static bool managed_timer_cancel(struct lockstep_state *state, struct lockstep_bytes name)
+{
+    struct managed_call *call = managed_call_of(state);
+    if (!managed_call_allows_change(call, "lockstep_timer_cancel") || !managed_timer_get(state, name, NULL)) return false;
+    system_row_remove(&managed_of_call(call)->background, MANAGED_ROW_TIMER, word_of_bytes(name.at, name.count));
+    return true;
+}
+
+static void managed_hold_job_event(struct lockstep_replies *events, const void *name, size_t name_bytes, const void *bytes, size_t count)
+{
+    struct managed_call *call = (void *)((char *)events - offsetof(struct managed_call, job_events));
+    managed_emit(&call->face, (struct lockstep_bytes){name, name_bytes}, (struct lockstep_bytes){bytes, count});
+}
+
+static const char *managed_job(struct lockstep_state *state, const char *queue, struct lockstep_bytes request)
+{
+    struct managed_call *call = managed_call_of(state);
+    struct managed *managed = managed_of_call(call);
+    struct lockstep_replies *events = managed->events;
+    struct job job;
+    char id[JOB_ID_BYTES];
+    if (!name_is_valid(queue)) managed_call_refuse(call, LOCKSTEP_BAD_SIZE, "the name of a queue must have " NAME_FORM);
+    if (!managed_call_allows_change(call, "lockstep_job") ||
+        !managed_call_allows_size(call, "the request of a job", request.count, 0, LOCKSTEP_WORK_BYTES_MAX) || call->failure != 0)
+        return "";
+    if (!call->has_jobs) call->before_jobs = managed->counts;
+    call->has_jobs = true;
+    managed->events = &call->job_events;
+    jobs_add(&managed->background, queue, 0, 0, word_of_bytes(request.at, request.count), &job);
+    managed->events = events;
+    return lockstep_string(state, bytes_of_word(job_id(&job, id)));
+}
+
 static const struct lockstep_state_calls managed_calls = {
     .size = sizeof managed_calls,
     .get = managed_get,
@@ -253,6 +384,10 @@ static const struct lockstep_state_calls managed_calls = {
     .scratch = managed_scratch,
     .format = managed_format,
     .usage = managed_usage,
+    .timer_set = managed_timer_set,
+    .timer_get = managed_timer_get,
+    .timer_cancel = managed_timer_cancel,
+    .job = managed_job,
 };
 
 /* --- the beginning and the end of a call --- */
@@ -260,48 +395,16 @@ static const struct lockstep_state_calls managed_calls = {
 struct lockstep_state *managed_call_begin(struct managed_call *call, const struct lockstep_command *command,
                                           bool may_change)
 {
-    static const struct lockstep_command no_command = {.size = sizeof no_command, .client = ""};
-    call->face.command = command != NULL ? command : &no_command;
+    call->no_command.time_ns = managed_of_call(call)->time_ns;
+    call->face.command = command != NULL ? command : &call->no_command;
     call->face.call = NULL;
+    call->is_open = true;
     call->may_change = may_change;
-    call->progress_left = PROGRESS_CHANGES_PER_PAIR * tree_totals(call->tree)->count;
+    call->has_jobs = false;
+    call->progress_left = PROGRESS_CHANGES_PER_PAIR * (tree_totals(call->tree)->count + tree_totals(call->rows)->count);
     call->failure = 0;
     call->reply_bytes = 0;
     return &call->face;
-}
-
-static struct change *managed_changes(struct managed_call *call, size_t *ret_count)
-{
-    *ret_count = buffer_count(&call->changes) / sizeof(struct change);
-    return (struct change *)(void *)call->changes.memory;
-}
-
-/* Put the removed pairs back, the newest first. Each change then owns the pair that it had added. false = out of memory. */
-static bool managed_changes_undo(struct managed_call *call)
-{
-    size_t count;
-    struct change *changes = managed_changes(call, &count);
-    while (count > 0) {
-        struct change *change = &changes[--count];
-        managed_call_progresses(call);
-        if (change->removed != NULL ? !tree_put(call->tree, change->removed, &change->removed)
-                                    : !tree_remove(call->tree, pair_key(change->added), &change->removed))
-            return false;
-    }
-    return true;
-}
-
-/* false = out of memory; the list keeps the pairs that are left. */
-static bool managed_changes_release(struct managed_call *call)
-{
-    size_t count;
-    struct change *changes = managed_changes(call, &count);
-    for (size_t i = 0; i < count; i++) {
-        if (!tree_release(call->tree, changes[i].removed)) return false;
-        changes[i].removed = NULL;
-        managed_call_progresses(call);
-    }
-    return true;
 }
 
 static void managed_events_publish(const struct managed_call *call, struct lockstep_replies *replies)
@@ -339,6 +442,8 @@ int managed_call_end(struct managed_call *call, int returned, struct lockstep_re
         managed_call_refuse(call, returned < 0 ? returned : LOCKSTEP_EINVAL,
                             "it returned %d; return 0, or a code of 1 to %d to refuse", returned, MANAGED_CODE_MAX);
     int result = call->failure != 0 ? call->failure : returned;
+    call->is_open = false;
+    if (result > 0 && call->has_jobs) managed_of_call(call)->counts = call->before_jobs;
     if ((result > 0 && !managed_changes_undo(call)) || !managed_changes_release(call)) {
         managed_call_lacks_memory(call);
         return LOCKSTEP_ENOMEM;
@@ -356,8 +461,11 @@ bool managed_call_open(struct managed_call *call, const struct lockstep_host *ho
     call->face = (struct lockstep_state){.size = sizeof call->face, .calls = &managed_calls, .host = host};
     buffer_open(&call->changes, SIZE_MAX / 4);
     buffer_open(&call->events, SIZE_MAX / 4);
+    call->job_events.event = managed_hold_job_event;
+    call->no_command = (struct lockstep_command){.size = sizeof call->no_command, .client = ""};
     call->tree = tree_open();
-    return call->tree != NULL;
+    call->rows = tree_open();
+    return call->tree != NULL && call->rows != NULL;
 }
 
 void managed_call_close(struct managed_call *call)
@@ -369,4 +477,5 @@ void managed_call_close(struct managed_call *call)
     buffer_close(&call->events);
     managed_scratch_free(call);
     tree_close(call->tree);
+    tree_close(call->rows);
 }

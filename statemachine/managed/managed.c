@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* managed.c - the machine's table: hands each command, tick and query to the author's function, as a call.
+/* managed.c - the machine's table: hands each command and query to the author's function, as a call.
  * Thread: the machine's. Owns: struct managed. */
-#include <inttypes.h>
 #include <malloc.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -21,18 +20,6 @@ static void managed_answer(const struct managed_call *call, int result, struct l
     replies->answer(replies, outcome, result, call->reply, call->reply_bytes);
 }
 
-/* No client sees the failure of a timer, and the timer is tried again each second. So the log tells of the first failure. */
-static void managed_log_failure(struct managed *managed, const char *function, int result)
-{
-    const struct managed_call *call = &managed->call;
-    char line[300];
-    if (managed->has_logged_failure) return;
-    managed->has_logged_failure = true;
-    snprintf(line, sizeof line, "%s() was refused with code %d, and is tried again: %.*s", function, result,
-             (int)call->reply_bytes, call->reply);
-    call->face.host->log(call->face.host->context, line);
-}
-
 static int managed_run_handler(struct managed *managed, struct lockstep_bytes payload)
 {
     const struct lockstep_managed *definition = managed->definition;
@@ -44,55 +31,42 @@ static int managed_run_handler(struct managed *managed, struct lockstep_bytes pa
     return 0;
 }
 
-/* MS6: only the end of the command counts, and a command that does not add to the state always passes. */
-static int managed_run_command(struct managed *managed, struct lockstep_bytes payload)
-{
-    uint64_t before_bytes = managed_usage_bytes(managed);
-    int returned = managed_run_handler(managed, payload);
-    uint64_t bytes = managed_usage_bytes(managed), quota_bytes = managed_quota_bytes(managed);
-    if (returned != 0 || managed->call.failure != 0 || bytes <= before_bytes) return returned;
-    managed->refused_bytes = bytes > quota_bytes ? bytes - before_bytes : 0;
-    if (bytes > quota_bytes)
-        managed_call_refuse(&managed->call, LOCKSTEP_OVER_QUOTA,
-                            "the state has %" PRIu64 " bytes, its quota is %" PRIu64
-                            ", and this command would add %" PRIu64
-                            "; see `lockstep state quota`, and delete data or run `lockstep state quota SIZE`",
-                            before_bytes, quota_bytes, bytes - before_bytes);
-    return 0;
-}
-
-/* MS6: a timer is promised work, so it may exceed the quota. Above twice the quota it waits, rather than use up the memory. */
-static int managed_run_tick(struct managed *managed, struct lockstep_replies *events)
+static void managed_run_command(struct managed *managed, const struct lockstep_command *command, struct lockstep_replies *replies)
 {
     struct managed_call *call = &managed->call;
-    const struct lockstep_hash before = tree_totals(call->tree)->hash;
-    uint64_t before_bytes = managed_usage_bytes(managed);
-    int returned = managed->definition->tick(&call->face);
-    uint64_t bytes = managed_usage_bytes(managed);
-    if (returned == 0 && bytes > before_bytes && bytes / 2 > managed_quota_bytes(managed))
-        managed_call_refuse(
-            call, LOCKSTEP_OVER_QUOTA,
-            "the state would grow above twice its quota; delete data or run `lockstep state quota SIZE`");
-    int result = managed_call_end(call, returned, events);
-    bool has_changed = memcmp(&before, &tree_totals(call->tree)->hash, sizeof before) != 0;
-    managed->busy_tick_ns = has_changed ? call->face.command->time_ns : 0;
-    if (result > 0) managed_log_failure(managed, "tick", result);
-    if (result == 0 && has_changed) managed->has_logged_failure = false;
-    return result;
+    const uint64_t before_bytes = managed_usage_bytes(managed);
+    (void)managed_call_begin(call, command, true);
+    const int returned = managed_run_handler(managed, (struct lockstep_bytes){command->payload, command->payload_bytes});
+    if (returned == 0) managed_check_quota(managed, before_bytes, GROWTH_OF_COMMAND);
+    managed_answer(call, managed_call_end(call, returned, managed->events), replies);
 }
 
-/* A time that is not after the last tick gets only a tick a second. That is right only if the tick has achieved nothing. */
-static void managed_ask_due(struct managed *managed)
+/* Answer a request that the runtime has served itself. A call or a change of a row may have had a fault meanwhile. */
+static void managed_answer_request(struct managed *managed, int32_t code, struct lockstep_replies *replies)
 {
-    uint64_t due_ns = managed->definition->due_ns(managed_call_begin(&managed->call, NULL, false));
-    int result = managed_call_end(&managed->call, 0, NULL);
-    if (result != 0) managed_log_failure(managed, "due_ns", result);
-    if (result != 0) due_ns = 0;
-    /* A machine may name any past time, such as 0, to get a tick now. Such a timer is due since the command that has set it. */
-    uint64_t since_ns = managed->timer_ns != 0 ? MIN(managed->timer_ns, managed->time_ns) : managed->time_ns;
-    managed->timer_ns = MAX(due_ns, since_ns);
-    managed->has_asked_due = true;
-    managed->due_ns = managed->busy_tick_ns != 0 ? MAX(due_ns, managed->busy_tick_ns + 1) : due_ns;
+    if (managed->call.failure < 0)
+        managed_answer(&managed->call, managed->call.failure, replies);
+    else
+        replies->answer(replies, code == 0 ? LOCKSTEP_OK : LOCKSTEP_REJECT, code, managed->reply, (size_t)(managed->reply_end - managed->reply));
+}
+
+static void managed_request_begin(struct managed *managed, const char *client)
+{
+    managed->client = client;
+    managed->reply_end = managed->reply;
+    managed->call.failure = 0;
+}
+
+/* A tick, or the command of a worker or an operator. */
+static void managed_run_request(struct managed *managed, const struct lockstep_command *command, struct lockstep_replies *replies)
+{
+    int32_t code = 0;
+    managed->command = command;
+    if (command->kind == LOCKSTEP_TICK || command->kind == LOCKSTEP_TICK_AFTER_SKIP)
+        managed_tick(managed, command->kind == LOCKSTEP_TICK_AFTER_SKIP);
+    else
+        code = managed_operate(managed, command->kind, false, word_of_bytes(command->payload, command->payload_bytes));
+    managed_answer_request(managed, code, replies);
 }
 
 /* MS12. glibc keeps freed chunks in an unsorted list, and malloc_trim() visits each. A request that no cache can
@@ -115,39 +89,40 @@ static void managed_return_memory(struct managed *managed)
 static int managed_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
 {
     struct managed *managed = machine;
-    struct managed_call *call = &managed->call;
-    struct lockstep_replies *events = replies->event != NULL ? replies : NULL;
+    managed->events = replies->event != NULL ? replies : NULL;
     if (managed_usage_bytes(managed) < managed->peak_bytes) managed_sort_free_chunks();
     for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;) {
-        const struct lockstep_bytes payload = {command->payload, command->payload_bytes};
-        int result;
+        const uint64_t old_ns = managed->time_ns;
         managed->time_ns = command->time_ns;
-        (void)managed_call_begin(call, command, true);
-        if (command->kind == LOCKSTEP_TICK || command->kind == LOCKSTEP_TICK_AFTER_SKIP)
-            result = managed_run_tick(managed, events);
-        else if (command->kind > LOCKSTEP_CALL)
-            result = managed_call_end(call, managed_operate(managed, command->kind, payload), events);
+        managed_request_begin(managed, command->client);
+        if (command->time_ns < old_ns) managed_rows_rewind(managed, old_ns);
+        if (managed->call.failure < 0)
+            managed_answer_request(managed, 0, replies);
+        else if (command->kind == LOCKSTEP_FROM_CLIENT || command->kind == LOCKSTEP_CALL)
+            managed_run_command(managed, command, replies);
         else
-            result = managed_call_end(call, managed_run_command(managed, payload), events);
-        managed_answer(call, result, replies);
-        /* H7: no client has seen the answer yet. So a command that makes due_ns() crash can still be skipped. */
-        if (result >= 0 && managed->definition->due_ns != NULL) managed_ask_due(managed);
+            managed_run_request(managed, command, replies);
     }
     managed_return_memory(managed);
     return 0;
 }
 
-static int managed_query_as(void *machine, uint32_t kind, const uint8_t *query, size_t query_bytes,
-                            struct lockstep_replies *replies)
+static int managed_query_method(void *machine, uint32_t kind, const uint8_t *request, size_t bytes, struct lockstep_replies *replies)
+{
+    struct managed *managed = machine;
+    managed_request_begin(managed, replies->client);
+    managed_answer_request(managed, managed_operate(managed, kind, true, word_of_bytes(request, bytes)), replies);
+    return 0;
+}
+
+static int managed_query(void *machine, const uint8_t *query, size_t query_bytes, struct lockstep_replies *replies)
 {
     struct managed *managed = machine;
     const struct lockstep_bytes payload = {query, query_bytes};
-    const struct lockstep_command asker = {.size = sizeof asker, .client = replies->client};
+    const struct lockstep_command asker = {.size = sizeof asker, .time_ns = managed->time_ns, .client = replies->client};
     struct lockstep_state *state = managed_call_begin(&managed->call, &asker, false);
     int returned = 0;
-    if (kind != 0)
-        returned = managed_operate(managed, kind, payload);
-    else if (managed->definition->query != NULL)
+    if (managed->definition->query != NULL)
         returned = managed->definition->query(state, payload);
     else if (managed->definition->service != NULL)
         managed_call_refuse(&managed->call, LOCKSTEP_MALFORMED, MANAGED_ONLY_SERVICE);
@@ -159,17 +134,13 @@ static int managed_query_as(void *machine, uint32_t kind, const uint8_t *query, 
     return 0;
 }
 
-static int managed_query(void *machine, const uint8_t *query, size_t query_bytes, struct lockstep_replies *replies)
-{
-    return managed_query_as(machine, 0, query, query_bytes, replies);
-}
-
 static int managed_serve(void *machine, struct lockstep_call *step)
 {
     struct managed *managed = machine;
     struct managed_call *call = &managed->call;
     const struct lockstep_command asker = {.size = sizeof asker,
                                            .kind = LOCKSTEP_CALL,
+.time_ns = managed->time_ns,
                                            .client = step->client,
                                            .cluster_id = step->cluster_id,
                                            .method = step->method};
@@ -192,19 +163,22 @@ static int managed_invariant(void *machine, char *why, size_t why_capacity)
 
 static uint64_t managed_due_ns(void *machine)
 {
-    struct managed *managed = machine;
-    if (!managed->has_asked_due) managed_ask_due(managed);
-    managed->has_asked_due = false;
-    return managed->due_ns;
+    const struct managed *managed = machine;
+    return background_due_ns(&managed->background, managed_rows_earliest(managed).due_ns);
 }
 
 /* MS4 */
 static struct lockstep_hash managed_hash(void *machine)
 {
     const struct managed *managed = machine;
-    struct lockstep_hash pairs = tree_totals(managed->call.tree)->hash;
-    XXH128_hash_t quota = XXH3_128bits(&managed->quota_bytes, sizeof managed->quota_bytes);
-    return (struct lockstep_hash){pairs.low + quota.low64, pairs.high + quota.high64};
+    const struct {
+        uint64_t quota_bytes;
+        struct lockstep_hash rows;
+        struct background_state counts;
+    } rest = {managed->quota_bytes, tree_totals(managed->call.rows)->hash, managed->counts};
+    const struct lockstep_hash pairs = tree_totals(managed->call.tree)->hash;
+    const XXH128_hash_t hash = XXH3_128bits(&rest, sizeof rest);
+    return (struct lockstep_hash){pairs.low + hash.low64, pairs.high + hash.high64};
 }
 
 static void managed_close(void *machine)
@@ -214,26 +188,39 @@ static void managed_close(void *machine)
     free(managed);
 }
 
+static int managed_init(struct managed *managed)
+{
+    struct managed_call *call = &managed->call;
+    char line[300];
+    const int result = managed_call_end(call, managed->definition->init(managed_call_begin(call, NULL, true)), NULL);
+    if (result == 0) return 0;
+    snprintf(line, sizeof line, "init() has failed with code %d: %.*s", result, (int)call->reply_bytes, call->reply);
+    call->face.host->log(call->face.host->context, line);
+    return result < 0 ? result : LOCKSTEP_EINVAL;
+}
+
 static int managed_open(const struct lockstep_host *host, void **ret_machine)
 {
     struct managed *managed = malloc(sizeof *managed);
     if (managed == NULL) return LOCKSTEP_ENOMEM;
-    memset(managed, 0, offsetof(struct managed, call));
+    memset(managed, 0, offsetof(struct managed, reply));
     managed->definition = host->definition;
-    managed->timer_ns = LOCKSTEP_NEVER;
-    if (!managed_call_open(&managed->call, host)) {
+    managed->hooks = &managed_hooks;
+    managed->state = &managed->counts;
+    int rc = managed_call_open(&managed->call, host) ? 0 : LOCKSTEP_ENOMEM;
+    if (rc == 0 && managed->definition->init != NULL) rc = managed_init(managed);
+    if (rc == 0)
+        *ret_machine = managed;
+    else
         managed_close(managed);
-        return LOCKSTEP_ENOMEM;
-    }
-    *ret_machine = managed;
-    return 0;
+    return rc;
 }
 
 const struct lockstep_runtime managed_runtime = {
     .size = sizeof managed_runtime,
     .kind = RUNTIME_MANAGED,
-    .version = {"managed " LOCKSTEP_VERSION, .format = 1, .format_min = 1},
-    .answer = managed_query_as,
+    .version = {"managed " LOCKSTEP_VERSION, .format = 2, .format_min = 2},
+    .answer = managed_query_method,
     .report = managed_report,
 };
 
@@ -253,7 +240,7 @@ struct lockstep_machine managed_machine(const struct lockstep_managed *definitio
         .snapshot_write = managed_snapshot_write,
         .snapshot_end = managed_snapshot_end,
         .restore = managed_restore,
-        .due_ns = definition->due_ns != NULL ? managed_due_ns : NULL,
+        .due_ns = managed_due_ns,
         .definition = definition,
         .service = definition->service,
         .serve = managed_serve,
@@ -276,8 +263,6 @@ int lockstep_managed_load(const void *definition, struct lockstep_machine *ret, 
     const struct lockstep_service *service = managed->service;
     if (managed->apply == NULL && service == NULL)
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "it has no apply; see lockstep/state.h");
-    if ((managed->due_ns == NULL) != (managed->tick == NULL))
-        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "due_ns and tick come together or not at all");
     for (uint32_t i = 0; service != NULL && service->methods != NULL && i < service->method_count; i++)
         if (service->methods[i].handler == NULL && service->methods[i].path != NULL)
             return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "its method %s needs a handler",

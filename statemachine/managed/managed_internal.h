@@ -5,19 +5,37 @@
 
 #include "base/buffer.h"
 #include "lockstep/service.h"
+#include "statemachine/background/background.h"
 #include "statemachine/managed/managed.h"
 #include "statemachine/tree.h"
 
-enum { SCRATCH_INLINE_BYTES = 64 << 10 };
+enum {
+    SCRATCH_INLINE_BYTES = 64 << 10,
+    MANAGED_ROW_KEY_BYTES_MAX = LOCKSTEP_TIMER_NAME_BYTES_MAX + 10,
+    MANAGED_ROW_BYTES_MAX = 2 * LOCKSTEP_WORK_BYTES_MAX + 2048, /* the longest row has a request and an answer */
+};
+static_assert(MANAGED_ROW_BYTES_MAX + 2048 <= SYSTEM_ROW_BYTES_MAX, "any row can become a dead letter, with a name and a reason");
+
+/* The further types of system rows. These numbers are part of a snapshot. */
+enum {
+    MANAGED_ROW_DUE = 0, /* no row, but the timer of a row */
+    MANAGED_ROW_TIMER = SYSTEM_ROW_OWN,
+    MANAGED_ROW_ANSWER, /* MS6: waits for space */
+};
 
 /* One run of one of the author's functions, and all that the run has done so far. */
 struct managed_call {
     struct lockstep_state face; /* must be first: the author gets a pointer to this member */
-    struct tree *tree;
-    bool may_change;
+    struct tree *tree, *rows; /* the map, and the system rows */
+    bool is_open;             /* false: the runtime itself changes the rows, and nothing is undone */
+    bool may_change, has_jobs;
+    struct background_state before_jobs; /* if has_jobs: for the undo */
+    struct lockstep_replies job_events;  /* holds the events of a queue back with the author's */
+    struct lockstep_command no_command;
     /* 0; or lockstep's own result, which overrides the author's: a code of enum lockstep_refusal, or LOCKSTEP_ENOMEM. */
     int failure;
     uint64_t progress_left; /* MS11: so many further changes count as progress */
+    uint64_t change_count; /* since the start; a change counts once more for each KiB */
     struct buffer changes, events;
     struct scratch_chunk *scratch_chunks; /* from malloc, the newest first */
     size_t scratch_used_bytes, reply_bytes;
@@ -27,19 +45,35 @@ struct managed_call {
 
 struct managed {
     const struct lockstep_managed *definition;
-    uint64_t quota_bytes; /* replicated, like the tree. 0 = no operator has set a quota */
+    uint64_t quota_bytes; /* replicated, like the trees. 0 = no operator has set a quota */
+    struct background_state counts; /* replicated */
 
-    /* These only decide when a tick comes, and what the operator sees. */
-    uint64_t time_ns;         /* of the last command or tick; 0 = none has come since the start */
-    uint64_t timer_ns;        /* when the timer becomes due, or since when it has been due */
+    /* The present command. */
+    const struct lockstep_command *command;
+    uint64_t tick_first_change; /* call.change_count when the tick began */
+
+    /* These only decide what the operator sees, and when memory goes back. */
     uint64_t refused_bytes;   /* what the quota has refused to add; 0 = a later command has added something */
     uint64_t peak_bytes;      /* MS12: the highest usage since memory was last given back */
-    uint64_t busy_tick_ns;    /* the time of the last tick, if that tick has changed the map; else 0 */
-    uint64_t due_ns;          /* for the runner */
-    bool has_asked_due;       /* due_ns was set since the runner has read it last */
-    bool has_logged_failure;  /* of tick() or due_ns(), since the last good tick */
-    struct managed_call call; /* must be last: it is large, so open does not zero all of it */
+
+    /* The rest is large, so open does not zero all of it. The members of struct background are members of this struct, too. */
+    union {
+        struct background background;
+        struct background;
+    };
+    char loaded[SYSTEM_ROW_BYTES_MAX], written[SYSTEM_ROW_BYTES_MAX]; /* a row's record; the text of a delivery */
+    struct managed_call call;
 };
+
+static inline struct managed *managed_of(const struct background *b)
+{
+    return (struct managed *)((uintptr_t)b - offsetof(struct managed, background));
+}
+
+static inline struct lockstep_bytes bytes_of_word(struct word word)
+{
+    return (struct lockstep_bytes){word.text, word.bytes};
+}
 
 /* --- call.c --- */
 
@@ -59,12 +93,52 @@ __attribute__((format(printf, 3, 4))) void managed_call_refuse(struct managed_ca
  * Returns 0, the code of a refusal, or a negative number for a fault. After a fault the state must not be used any more. */
 int managed_call_end(struct managed_call *call, int returned, struct lockstep_replies *events);
 
-/* --- operator.c: MS6, MS8 --- */
+/* Change one of the call's trees, without a check of sizes. The value consists of the parts. A lack of memory sets call->failure. */
+void managed_call_put(struct managed_call *call, struct tree *tree, struct lockstep_bytes key, const struct lockstep_bytes *parts, size_t part_count);
+bool managed_call_remove(struct managed_call *call, struct tree *tree, struct lockstep_bytes key);
+void managed_call_progresses(const struct managed_call *call); /* MS11 */
+
+/* --- rows.c --- */
+
+struct due_row {
+    uint64_t due_ns; /* NEVER = no row has a timer */
+    uint8_t type;
+    struct word key; /* valid until the next change */
+};
+
+/* Members of struct background_hooks. */
+bool managed_rows_find(const struct background *b, uint8_t type, struct word key, struct system_row *ret);
+void managed_rows_write(struct background *b, uint8_t type, struct word key, struct word head, struct word text, uint64_t due_ns);
+void managed_rows_remove(struct background *b, uint8_t type, struct word key);
+/* The row in a pair of call.rows. false = the pair is NULL, or is no row. */
+bool managed_row_read(const struct pair *pair, struct system_row *ret);
+/* Whether a pair with a key may be stored in call.rows. */
+bool managed_row_fits(const struct pair *pair);
+uint64_t managed_rows_count(const struct managed *managed, uint8_t type);
+struct due_row managed_rows_earliest(const struct managed *managed);
+/* Y28: log time has fallen from `old_ns`. O(rows). */
+void managed_rows_rewind(struct managed *managed, uint64_t old_ns);
+
+/* --- quota.c: MS6 --- */
+
+enum managed_growth { GROWTH_OF_COMMAND, GROWTH_OF_PROMISED_WORK };
 
 uint64_t managed_usage_bytes(const struct managed *managed);
 uint64_t managed_quota_bytes(const struct managed *managed);
-/* Serve the request of a method, within a call. Returns as a handler does. */
-int managed_operate(struct managed *managed, uint32_t kind, struct lockstep_bytes request);
+/* Refuse the open call if the usage has risen from `before_bytes` to more than such growth may reach. */
+void managed_check_quota(struct managed *managed, uint64_t before_bytes, enum managed_growth growth);
+
+/* --- delivery.c. After a fault of the author's function, call.failure is negative. --- */
+
+extern const struct background_hooks managed_hooks;
+void managed_tick(struct managed *managed, bool follows_skip);
+int32_t managed_finish_job(struct managed *managed, const struct pb_finish_request *answer);
+int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id);
+
+/* --- operator.c: MS8 --- */
+
+/* Serve the request of a method, outside a call. The reply is the response, or an Error. Returns 0, or the code of the refusal. */
+int32_t managed_operate(struct managed *managed, uint32_t kind, bool is_query, struct word request);
 void managed_report(void *machine, struct application *ret);
 
 /* --- snapshot.c: members of struct lockstep_machine --- */

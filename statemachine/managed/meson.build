@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-managed_sources = files('call.c', 'managed.c', 'operator.c', 'snapshot.c')
+managed_sources = files('call.c', 'delivery.c', 'managed.c', 'operator.c', 'quota.c', 'rows.c', 'snapshot.c')

@@ -1,10 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* operator.c - the size of the state, its quota, and the requests with which `lockstep state` shows and sets them.
+/* operator.c - serves the methods of workers and operators, and gives the figures for `status`.
  * Thread: the machine's.
- * Rules, worded in README.md: MS6 quota; MS8 operator's-methods; MS10 full-before-the-quota. */
+ * Rules, worded in README.md: MS8 operator's-methods; MS10 full-before-the-quota. */
 #include <sys/param.h>
 
-#include "proto/api/methods.h"
 #include "statemachine/managed/managed_internal.h"
 
 enum {
@@ -12,68 +11,91 @@ enum {
     PAGE_ITEM_BYTES_MAX = LOCKSTEP_STATE_KEY_BYTES_MAX + MANAGED_LISTED_BYTES_MAX + 32,
 };
 
-uint64_t managed_usage_bytes(const struct managed *managed)
+static struct pb_stored_pair managed_describe_pair(const struct pair *pair, bool is_timer)
 {
-    const struct tree_totals *totals = tree_totals(managed->call.tree);
-    return totals->bytes + LOCKSTEP_STATE_OVERHEAD_BYTES * totals->count;
+    struct word key = word_of_bytes(pair->bytes, pair->key_bytes);
+    struct system_row row = {word_of_bytes(pair_value(pair).at, pair->value_bytes), 0};
+    if (is_timer) key = word_between(key.text + 1, key.text + key.bytes);
+    if (is_timer) (void)managed_row_read(pair, &row);
+    return (struct pb_stored_pair){key, row.record.bytes, {row.record.text, MIN(row.record.bytes, MANAGED_LISTED_BYTES_MAX)}, row.due_ns};
 }
 
-uint64_t managed_quota_bytes(const struct managed *managed)
+/* The key of a timer's row begins with the row's type. */
+static struct lockstep_bytes managed_list_bound(const struct pb_list_keys_request *request, struct word key, char *to)
 {
-    return managed->quota_bytes != 0 ? managed->quota_bytes : managed->call.face.host->first_quota_bytes;
+    to[0] = (char)MANAGED_ROW_TIMER;
+    memcpy(to + request->timers, key.text, key.bytes);
+    return (struct lockstep_bytes){to, request->timers + key.bytes};
 }
 
-/* message  of at most PAGE_ITEM_BYTES_MAX */
-static int managed_reply_as(struct lockstep_state *state, const struct pb_type *type, const void *message)
+static int32_t managed_list_keys(struct managed *managed, const struct pb_list_keys_request *request)
 {
-    char bytes[PAGE_ITEM_BYTES_MAX];
-    return lockstep_reply(state, (struct lockstep_bytes){bytes, (size_t)(pb_write_as(type, bytes, message) - bytes)});
-}
-
-static int managed_list_keys(struct managed_call *call, const struct pb_list_keys_request *request)
-{
-    struct lockstep_state *state = &call->face;
-    struct lockstep_range range = {.prefix = {request->prefix.text, request->prefix.bytes},
-                                   .key = {request->after.text, request->after.bytes}};
-    const uint32_t count_max = request->count != 0 ? MIN(request->count, PAGE_PAIRS_MAX) : PAGE_PAIRS_MAX;
-    for (uint32_t count = 0; count < count_max; count++) {
-        if (call->reply_bytes + 2 * PAGE_ITEM_BYTES_MAX > sizeof call->reply || !lockstep_next(state, &range)) break;
-        const struct pb_stored_pair pair = {
-            word_of_bytes(range.key.at, range.key.count), range.value.count,
-            word_of_bytes(range.value.at, MIN(range.value.count, MANAGED_LISTED_BYTES_MAX))};
-        (void)managed_reply_as(state, &pb_list_keys_response,
-                               &(struct pb_list_keys_response){.pairs = PB_ITEMS(&pair, 1)});
+    char prefix[LOCKSTEP_STATE_KEY_BYTES_MAX + 1], after[LOCKSTEP_STATE_KEY_BYTES_MAX + 1];
+    if (MAX(request->prefix.bytes, request->after.bytes) > LOCKSTEP_STATE_KEY_BYTES_MAX)
+        return REFUSE(managed, LOCKSTEP_MALFORMED, "a key has at most %d bytes", LOCKSTEP_STATE_KEY_BYTES_MAX);
+    const struct tree *tree = request->timers ? managed->call.rows : managed->call.tree;
+    struct lockstep_range range = {.prefix = managed_list_bound(request, request->prefix, prefix),
+                                   .key = managed_list_bound(request, request->after, after)};
+    const char *full = managed->reply + sizeof managed->reply - 2 * PAGE_ITEM_BYTES_MAX;
+    uint32_t count_left = request->count != 0 ? MIN(request->count, PAGE_PAIRS_MAX) : PAGE_PAIRS_MAX;
+    for (const struct pair *pair; count_left-- > 0 && managed->reply_end <= full && (pair = tree_next(tree, &range)) != NULL;) {
+        const struct pb_stored_pair item = managed_describe_pair(pair, request->timers);
+        (void)REPLY(managed, &(struct pb_list_keys_response){.pairs = PB_ITEMS(&item, 1)});
+        range.key = pair_key(pair);
     }
-    return managed_reply_as(state, &pb_list_keys_response,
-                            &(struct pb_list_keys_response){.left = lockstep_count(state, &range)});
+    return REPLY(managed, &(struct pb_list_keys_response){.left = tree_count(tree, &range)});
 }
 
-static int managed_refuse_method(struct managed_call *call, int32_t code, const char *why)
+static int32_t managed_describe_usage(struct managed *managed)
 {
-    (void)managed_reply_as(&call->face, &pb_error, &(struct pb_error){.code = (uint32_t)code, .message = word_of(why)});
-    call->failure = code;
-    return 0;
-}
-
-int managed_operate(struct managed *managed, uint32_t kind, struct lockstep_bytes bytes)
-{
-    struct managed_call *call = &managed->call;
-    union pb_any request;
-    if (call->may_change ? kind != KIND_SET_LIMITS : kind != KIND_GET_USAGE && kind != KIND_LIST_KEYS)
-        return managed_refuse_method(call, LOCKSTEP_NO_METHOD, RUNTIME_NO_ENTITIES);
-    if (!pb_read_as(pb_method_of(kind)->request, word_of_bytes(bytes.at, bytes.count), &request) ||
-        (kind == KIND_LIST_KEYS && MAX(request.list_keys_request.prefix.bytes, request.list_keys_request.after.bytes) >
-                                       LOCKSTEP_STATE_KEY_BYTES_MAX))
-        return managed_refuse_method(call, LOCKSTEP_MALFORMED, "the request cannot be read, or its key is too long");
-    if (kind == KIND_SET_LIMITS && (request.limits.turns != 0 || request.limits.messages != 0))
-        return managed_refuse_method(call, LOCKSTEP_MALFORMED, "the only limit of a managed machine is its quota");
-    if (kind == KIND_SET_LIMITS && request.limits.quota != 0) managed->quota_bytes = request.limits.quota;
     const struct pb_usage usage = {.bytes = managed_usage_bytes(managed),
                                    .quota = managed_quota_bytes(managed),
                                    .managed = true,
-                                   .keys = tree_totals(call->tree)->count};
-    return kind == KIND_LIST_KEYS ? managed_list_keys(call, &request.list_keys_request)
-                                  : managed_reply_as(&call->face, &pb_usage, &usage);
+                                   .keys = tree_totals(managed->call.tree)->count,
+                                   .timers = managed_rows_count(managed, MANAGED_ROW_TIMER),
+                                   .jobs = managed->counts.jobs - managed->counts.failed_jobs,
+                                   .failed_jobs = managed->counts.failed_jobs,
+                                   .dead_letters = managed->counts.dead_letter_copies,
+                                   .waiting_messages = managed_rows_count(managed, MANAGED_ROW_ANSWER)};
+    return REPLY(managed, &usage);
+}
+
+static int32_t managed_set_limits(struct managed *managed, const struct pb_limits *limits)
+{
+    if (limits->turns != 0 || limits->messages != 0)
+        return REFUSE(managed, LOCKSTEP_MALFORMED, "the only limit of a managed machine is its quota");
+    if (limits->quota != 0) managed->quota_bytes = limits->quota;
+    return managed_describe_usage(managed);
+}
+
+static int32_t managed_drop_dead_letter(struct managed *managed, uint64_t id)
+{
+    struct dead_letter dead_letter;
+    const int32_t code = dead_letter_find(&managed->background, id, &dead_letter);
+    if (code == 0) dead_letter_remove_copies(&managed->background, &dead_letter, dead_letter.head.copies);
+    return code;
+}
+
+static int32_t managed_dispatch(struct managed *managed, enum pb_kind kind, const union pb_any *request)
+{
+    switch (kind) {
+    case KIND_GET_USAGE: return managed_describe_usage(managed);
+    case KIND_SET_LIMITS: return managed_set_limits(managed, &request->limits);
+    case KIND_LIST_KEYS: return managed_list_keys(managed, &request->list_keys_request);
+    case KIND_FINISH: return managed_finish_job(managed, &request->finish_request);
+    case KIND_RESEND_DEAD_LETTER: return managed_resend_dead_letter(managed, request->dead_letter_id.id);
+    case KIND_DROP_DEAD_LETTER: return managed_drop_dead_letter(managed, request->drop_dead_letter_request.id);
+    default: return background_serve(&managed->background, kind, request);
+    }
+}
+
+int32_t managed_operate(struct managed *managed, uint32_t kind, bool is_query, struct word bytes)
+{
+    union pb_any request;
+    int32_t code = background_read_request(&managed->background, kind, is_query, bytes, &request);
+    if (code == 0) code = managed_dispatch(managed, (enum pb_kind)kind, &request);
+    if (code > 0) (void)REPLY(managed, &(struct pb_error){.code = (uint32_t)code, .message = word_of(managed->why)});
+    return code;
 }
 
 /* MS10: a snapshot does not hold refused_bytes, so the other two margins follow from the state alone. */
@@ -81,13 +103,15 @@ void managed_report(void *machine, struct application *ret)
 {
     const struct managed *managed = machine;
     uint64_t bytes = managed_usage_bytes(managed), quota_bytes = managed_quota_bytes(managed);
-    uint64_t keys = tree_totals(managed->call.tree)->count, average_bytes = keys > 0 ? bytes / keys : 0;
+    uint64_t keys = tree_totals(managed->call.tree)->count;
+    uint64_t average_bytes = bytes / MAX(keys + tree_totals(managed->call.rows)->count, 1);
     ret->totals = (struct application_totals){
         .bytes = bytes,
         .quota_bytes = quota_bytes,
-        .timer_ns = managed->timer_ns,
+        .timer_ns = managed->time_ns != 0 ? managed_rows_earliest(managed).due_ns : NEVER,
         .is_managed = true,
         .keys = keys,
         .margin_bytes = MAX(managed->refused_bytes, MAX(average_bytes, quota_bytes / 100)),
     };
+    queues_report(&managed->background, ret);
 }

@@ -2,8 +2,8 @@
 /* snapshot.c - writes the state of a managed machine, restores it, and lets a new version convert it.
  * Thread: the machine's; managed_snapshot_write() runs on the writer's, and reads only the frozen state.
  *
- *   a snapshot   head (48 bytes), then each struct pair, in the order of the keys
- *   head         0 magic u32  4 version u32  8 quota u64  16 pairs u64  24 bytes of keys and values u64  32 hash: two u64
+ *   a snapshot   struct managed_head, each struct pair of the map, and each struct pair of the system rows
+ *   the pairs of a tree are in the order of their keys
  *
  * Rules, worded in README.md: MS5 checked-while-written; MS7 same-map-after-upgrade. */
 #include <stdio.h>
@@ -13,13 +13,15 @@
 #include "statemachine/managed/managed_internal.h"
 
 enum { MANAGED_MAGIC = 0x534d534c }; /* "LSMS" */
+#define MANAGED_WRONG_HASH "the snapshot does not match its hash"
 
 struct managed_head {
     uint32_t magic, version;
-    uint64_t quota_bytes;
-    struct tree_totals totals;
+    uint64_t quota_bytes, time_ns;
+    struct tree_totals map, rows;
+    struct background_state counts;
 };
-static_assert(sizeof(struct managed_head) == 48, "no padding is written");
+static_assert(sizeof(struct managed_head) == 208, "no padding is written");
 
 static bool managed_totals_equal(const struct tree_totals *a, const struct tree_totals *b)
 {
@@ -37,8 +39,9 @@ int managed_snapshot_begin(void *machine, void **ret_snapshot)
         free(head);
         return LOCKSTEP_EINVAL;
     }
-    *head = (struct managed_head){MANAGED_MAGIC, managed_runtime.version.format, managed->quota_bytes,
-                                  *tree_totals(managed->call.tree)};
+    (void)tree_freeze(managed->call.rows);
+    *head = (struct managed_head){MANAGED_MAGIC, managed_runtime.version.format, managed->quota_bytes, managed->time_ns,
+                                  *tree_totals(managed->call.tree), *tree_totals(managed->call.rows), managed->counts};
     *ret_snapshot = head;
     return 0;
 }
@@ -59,10 +62,11 @@ int managed_snapshot_write(void *machine, void *snapshot, struct lockstep_writer
 {
     const struct managed *managed = machine;
     const struct managed_head *head = snapshot;
-    struct managed_output output = {.writer = writer};
+    struct managed_output map = {.writer = writer}, rows = {.writer = writer};
     int rc = writer->write(writer, head, sizeof *head);
-    if (rc == 0) rc = tree_frozen_each(managed->call.tree, managed_write_pair, &output);
-    if (rc != 0 || managed_totals_equal(&output.totals, &head->totals)) return rc;
+    if (rc == 0) rc = tree_frozen_each(managed->call.tree, managed_write_pair, &map);
+    if (rc == 0) rc = tree_frozen_each(managed->call.rows, managed_write_pair, &rows);
+    if (rc != 0 || (managed_totals_equal(&map.totals, &head->map) && managed_totals_equal(&rows.totals, &head->rows))) return rc;
     /* MS5: the process ends, so the machine starts again from the previous snapshot. */
     const struct lockstep_host *host = managed->call.face.host;
     host->log(host->context, "the map in memory is corrupt; a machine must not write to the bytes that lockstep_get() "
@@ -74,6 +78,7 @@ void managed_snapshot_end(void *machine, void *snapshot)
 {
     struct managed *managed = machine;
     tree_thaw(managed->call.tree);
+    tree_thaw(managed->call.rows);
     free(snapshot);
 }
 
@@ -96,7 +101,7 @@ static int managed_read(struct lockstep_reader *reader, void *to, size_t bytes)
 }
 
 /* last_key  the key that was read before; becomes the key of this pair */
-static int managed_read_pair(struct lockstep_reader *reader, struct tree *tree, struct lockstep_bytes *last_key)
+static int managed_read_pair(struct lockstep_reader *reader, struct tree *tree, bool is_row, struct lockstep_bytes *last_key)
 {
     struct pair sizes;
     int rc = managed_read(reader, &sizes, sizeof sizes);
@@ -108,6 +113,8 @@ static int managed_read_pair(struct lockstep_reader *reader, struct tree *tree, 
     rc = managed_read(reader, pair->bytes, pair_bytes(pair) - sizeof *pair);
     if (rc == 0 && tree_compare_keys(*last_key, pair_key(pair)) >= 0)
         rc = managed_explain(reader, LOCKSTEP_ECORRUPT, "the keys in the snapshot are out of order");
+    if (rc == 0 && is_row && !managed_row_fits(pair))
+        rc = managed_explain(reader, LOCKSTEP_ECORRUPT, "a timer or a job in the snapshot is too long");
     if (rc == 0 && !tree_append(tree, pair)) rc = LOCKSTEP_ENOMEM;
     if (rc == 0)
         *last_key = pair_key(pair);
@@ -116,24 +123,37 @@ static int managed_read_pair(struct lockstep_reader *reader, struct tree *tree, 
     return rc;
 }
 
+/* The new tree replaces what init() has made. */
+static int managed_read_tree(struct lockstep_reader *reader, const struct tree_totals *totals, bool is_rows, struct tree **tree)
+{
+    struct lockstep_bytes last_key = {0};
+    tree_close(*tree);
+    *tree = tree_open();
+    int rc = *tree != NULL ? 0 : LOCKSTEP_ENOMEM;
+    for (uint64_t i = 0; rc == 0 && i < totals->count; i++) rc = managed_read_pair(reader, *tree, is_rows, &last_key);
+    if (rc != 0 || managed_totals_equal(tree_totals(*tree), totals)) return rc;
+    return managed_explain(reader, LOCKSTEP_ECORRUPT, MANAGED_WRONG_HASH);
+}
+
 static int managed_read_state(struct managed *managed, struct lockstep_reader *reader)
 {
-    struct tree *tree = managed->call.tree;
+    enum { FORMAT_BYTES = offsetof(struct managed_head, quota_bytes) };
     struct managed_head head;
-    struct lockstep_bytes last_key = {0};
-    if (managed_read(reader, &head, sizeof head) != 0 || head.magic != MANAGED_MAGIC)
+    if (managed_read(reader, &head, FORMAT_BYTES) != 0 || head.magic != MANAGED_MAGIC)
         return managed_explain(reader, LOCKSTEP_ECORRUPT, "the snapshot was not written by a managed machine");
     if (!runtime_reads_format(&managed_runtime.version, head.version))
         return managed_explain(reader, LOCKSTEP_EVERSION, RUNTIME_OTHER_FORMAT);
+    int rc = managed_read(reader, (char *)&head + FORMAT_BYTES, sizeof head - FORMAT_BYTES);
+    if (rc != 0) return rc;
     managed->quota_bytes = head.quota_bytes;
-    int rc = 0;
-    for (uint64_t i = 0; rc == 0 && i < head.totals.count; i++) rc = managed_read_pair(reader, tree, &last_key);
+    managed->time_ns = head.time_ns;
+    managed->counts = head.counts;
+    rc = managed_read_tree(reader, &head.map, false, &managed->call.tree);
+    if (rc == 0) rc = managed_read_tree(reader, &head.rows, true, &managed->call.rows);
     uint8_t extra;
     size_t extra_bytes = 0;
     if (rc == 0) rc = reader->read(reader, &extra, sizeof extra, &extra_bytes);
-    if (rc == 0 && (extra_bytes != 0 || !managed_totals_equal(tree_totals(tree), &head.totals)))
-        rc = managed_explain(reader, LOCKSTEP_ECORRUPT, "the snapshot does not match its hash");
-    return rc;
+    return rc == 0 && extra_bytes != 0 ? managed_explain(reader, LOCKSTEP_ECORRUPT, MANAGED_WRONG_HASH) : rc;
 }
 
 /* MS7 */

@@ -240,7 +240,7 @@ void channel_status_read(const struct channel *channel, struct runner_status *re
         .started = (flags & RUNNER_STARTED) != 0,
         .has_state_hash = (flags & RUNNER_HAS_HASH) != 0,
         .spools = (flags & RUNNER_SPOOLS) != 0,
-        .checks_snapshots = (flags & RUNNER_CHECKS_SNAPSHOTS) != 0,
+        .has_runtime = (flags & RUNNER_HAS_RUNTIME) != 0,
         .has_entities = (flags & RUNNER_HAS_ENTITIES) != 0,
         .parked = (flags & RUNNER_PARKED) != 0,
         .at_end = (flags & RUNNER_AT_END) != 0,

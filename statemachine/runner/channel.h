@@ -92,15 +92,15 @@ struct hash_board {
 };
 
 enum runner_flag {
-    RUNNER_STARTED = 1,            /* the machine is open and restored; `version` is set */
-    RUNNER_HAS_HASH = 2,           /* X8 */
-    RUNNER_PARKED = 8,             /* the next entry has a required type that this build does not know */
-    RUNNER_AT_END = 16,            /* the runner has reached `end_index` and `end_position` */
-    RUNNER_FAILED = 32,            /* the machine is never called again; `fault` and `why` are set */
-    RUNNER_HAS_ENTITIES = 64,      /* the machine's runtime is that of entities */
-    RUNNER_HASH_COMPARED = 128,    /* N4: the snapshot that the runner started from had a hash to compare with */
-    RUNNER_CHECKS_SNAPSHOTS = 256, /* N5: a runtime, which compares its hash with the bytes that it writes */
-    RUNNER_SPOOLS = 512,           /* N6: the machine writes its snapshots into memory, between two commands */
+    RUNNER_STARTED = 1,         /* the machine is open and restored; `version` is set */
+    RUNNER_HAS_HASH = 2,        /* X8 */
+    RUNNER_PARKED = 8,          /* the next entry has a required type that this build does not know */
+    RUNNER_AT_END = 16,         /* the runner has reached `end_index` and `end_position` */
+    RUNNER_FAILED = 32,         /* the machine is never called again; `fault` and `why` are set */
+    RUNNER_HAS_ENTITIES = 64,   /* the machine's runtime is that of entities */
+    RUNNER_HASH_COMPARED = 128, /* N4: the snapshot that the runner started from had a hash to compare with */
+    RUNNER_HAS_RUNTIME = 256,   /* N5: a runtime compares its hash with the bytes that it writes */
+    RUNNER_SPOOLS = 512,        /* N6: the machine writes its snapshots into memory, between two commands */
 };
 
 /* The use of a snapshot, from the least urgent to the most urgent. */
@@ -294,7 +294,7 @@ struct runner_call {
 };
 
 struct runner_status {
-    bool started, has_state_hash, spools, checks_snapshots, has_entities, parked, at_end, failed; /* enum runner_flag */
+    bool started, has_state_hash, spools, has_runtime, has_entities, parked, at_end, failed; /* enum runner_flag */
     raft_index applied_index;
     log_position applied_position;
     raft_index hash_index; /* the index at which both hashes were taken (H3) */

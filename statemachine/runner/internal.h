@@ -105,8 +105,8 @@ struct runner {
     struct run run;
     struct lockstep_replies replies; /* given to the machine's apply */
     struct query_run query;
-    char refusal[sizeof RUNTIME_NO_ENTITIES + 16]; /* of a method, by a plain machine */
-    struct service_table *service;                 /* NULL = the machine has none */
+    char refusal[sizeof RUNTIME_PLAIN + 16]; /* of a method, by a plain machine */
+    struct service_table *service;           /* NULL = the machine has none */
     struct step_run step;
     uint32_t unannounced; /* news since the node was last woken */
 

@@ -415,8 +415,8 @@ static void open_session(struct runner *runner, struct reply *ret)
 static bool runner_takes_kind(struct runner *runner, uint64_t kind, struct reply *ret)
 {
     if (kind == COMMAND_MACHINE || runner->runtime->answer != NULL) return true;
-    const char *end = pb_write(runner->refusal,
-                               &(struct pb_error){.code = LOCKSTEP_NO_METHOD, .message = word_of(RUNTIME_NO_ENTITIES)});
+    const char *end =
+        pb_write(runner->refusal, &(struct pb_error){.code = LOCKSTEP_NO_METHOD, .message = word_of(RUNTIME_PLAIN)});
     ret->error = 0;
     ret->code = LOCKSTEP_NO_METHOD;
     ret->body = (const uint8_t *)runner->refusal;
@@ -786,7 +786,7 @@ static void runner_start(struct runner *runner)
     board_flag(runner, RUNNER_STARTED | (runner->table.hash != NULL ? RUNNER_HAS_HASH : 0u) |
                            (runner->table.snapshot_begin == NULL ? RUNNER_SPOOLS : 0u) |
                            (runner->runtime->kind == RUNTIME_ENTITIES ? RUNNER_HAS_ENTITIES : 0u) |
-                           (runner->runtime->kind != RUNTIME_NONE ? RUNNER_CHECKS_SNAPSHOTS : 0u));
+                           (runner->runtime->kind != RUNTIME_NONE ? RUNNER_HAS_RUNTIME : 0u));
     announce(runner);
 }
 

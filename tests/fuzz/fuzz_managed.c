@@ -111,10 +111,11 @@ static uint64_t model_usage(const struct model *of)
 /* The bytes are valid until the next call. */
 static struct lockstep_bytes model_snapshot(const struct model *of)
 {
-    static uint8_t bytes[48 + STEMS * TAILS * (8 + KEY_BYTES_MAX + VALUE_BYTES_MAX)] = "LSMS\1";
-    size_t count = 48;
+    static uint8_t bytes[208 + STEMS * TAILS * (8 + KEY_BYTES_MAX + VALUE_BYTES_MAX)] = "LSMS\2";
+    size_t count = 208;
     memcpy(bytes + 8, &of->quota_bytes, 8);
-    memcpy(bytes + 16, &of->totals, 32);
+    memcpy(bytes + 16, &machine.time_ns, 8);
+    memcpy(bytes + 24, &of->totals, 32);
     for (size_t i = 0; i < key_count; i++)
         if (of->values[i] != 0) count += pair_write(bytes + count, i, of->values[i]);
     return (struct lockstep_bytes){bytes, count};
@@ -325,9 +326,10 @@ static void machine_close(void)
 /* Open the machine with the model's state. countdown: see heap.h. */
 static void machine_open(unsigned countdown)
 {
-    struct lockstep_bytes snapshot = model_snapshot(&model);
     direct_open(&machine, &table);
     machine.replies.event = count_event;
+    machine.time_ns = 1;
+    struct lockstep_bytes snapshot = model_snapshot(&model);
     heap_countdown = countdown;
     int rc = direct_restore(&machine, snapshot.at, snapshot.count, 50);
     lk_assert(rc == (countdown != 0 && heap_countdown == 0 ? LOCKSTEP_ENOMEM : 0));

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* fuzz_managed_restore.c - feeds the restore() of a managed machine. The first three bytes of the input choose a fault, and each
- * line KEY=VALUE after them is a pair. The head gets the right totals, so that the hash does not hide the other checks.
+ * line KEY=VALUE after them is a pair of the map or of the system rows. The head gets the right totals, so that the hash does not hide the other checks.
  * A sound snapshot must be taken, and a snapshot that is taken must be written again byte for byte. */
 #include <stdlib.h>
 
@@ -13,13 +13,13 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
-enum { HEAD_BYTES = 48 };
+enum { HEAD_BYTES = 208, MAP_TOTALS_AT = 24, COUNTS_AT = 88 };
 enum fault { FAULT_NONE, FAULT_BYTE, FAULT_SHORTER, FAULT_LONGER, FAULT_MEMORY, FAULTS = 8 };
 
 /* Returns whether the pairs obey the rules. */
-static bool snapshot_make(struct input input, struct buffer *to)
+static bool snapshot_make(struct input input, bool is_rows, struct buffer *to)
 {
-    static const uint8_t head[HEAD_BYTES] = "LSMS\1";
+    static const uint8_t head[HEAD_BYTES] = "LSMS\2";
     struct tree_totals totals = {0};
     struct lockstep_bytes last = {0};
     bool is_sound = true;
@@ -32,12 +32,13 @@ static bool snapshot_make(struct input input, struct buffer *to)
         memcpy(pair->bytes, input.at, count);
         tree_totals_add(&totals, pair);
         lk_assert(buffer_append(to, pair, pair_bytes(pair)));
+        is_sound = is_sound && (!is_rows || key.count == 0 || managed_row_fits(pair));
         free(pair);
         is_sound = is_sound && key.count <= LOCKSTEP_STATE_KEY_BYTES_MAX && tree_compare_keys(last, key) < 0;
         last = key;
         input = (struct input){end + 1, input.left - count - 1};
     }
-    memcpy(to->memory + HEAD_BYTES - sizeof totals, &totals, sizeof totals);
+    memcpy(to->memory + MAP_TOTALS_AT + is_rows * sizeof totals, &totals, sizeof totals);
     return is_sound;
 }
 
@@ -47,16 +48,19 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     const struct lockstep_machine table = kv_machine();
     const int64_t before_bytes = heap_bytes;
     struct input input = {bytes, count};
-    const uint8_t fault = input_byte(&input) % FAULTS, place = input_byte(&input), bits = input_byte(&input) | 1;
+    const uint8_t first = input_byte(&input), fault = first % FAULTS, place = input_byte(&input),
+                  bits = input_byte(&input) | 1;
     struct buffer snapshot;
     buffer_open(&snapshot, SIZE_MAX / 4);
-    bool is_sound = snapshot_make(input, &snapshot);
+    bool is_sound = snapshot_make(input, first >= 128, &snapshot);
     size_t at = place % buffer_count(&snapshot);
     if (fault == FAULT_BYTE) snapshot.memory[at] ^= bits;
     if (fault == FAULT_SHORTER) buffer_truncate(&snapshot, at);
     if (fault == FAULT_LONGER) lk_assert(buffer_append(&snapshot, &bits, 1));
-    /* Any quota is sound. The runner notices a changed quota, because the state's hash covers it. */
-    if (fault == FAULT_SHORTER || fault == FAULT_LONGER || (fault == FAULT_BYTE && at / 8 != 1)) is_sound = false;
+    /* Any quota, time and counts are sound. The runner notices a change, because a snapshot has a hash of its bytes. */
+    if (fault == FAULT_SHORTER || fault == FAULT_LONGER ||
+        (fault == FAULT_BYTE && (at < 8 || at >= MAP_TOTALS_AT) && (at < COUNTS_AT || at >= HEAD_BYTES)))
+        is_sound = false;
 
     direct_open(&machine, &table);
     heap_countdown = fault == FAULT_MEMORY ? 1u + place % 32 : 0;
@@ -66,12 +70,15 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     lk_assert((rc == LOCKSTEP_ENOMEM) == lacks_memory);
     lk_assert((rc == 0) == (is_sound && !lacks_memory));
     lk_assert(rc == 0 || lacks_memory || machine.reply[0] != 0); /* the operator gets a reason */
-    tree_check(((struct managed *)machine.machine)->call.tree);
+    const struct tree *map = ((struct managed *)machine.machine)->call.tree;
+    if (map != NULL) tree_check(map);
     if (rc == 0) {
         uint8_t *again = direct_snapshot(&machine, &count);
         lk_assert(count == buffer_count(&snapshot));
         lk_assert(memcmp(again, snapshot.memory, count) == 0);
         free(again);
+        for (machine.time_ns = INT64_MAX; machine.time_ns > 0; machine.time_ns >>= 32)
+            direct_tick(&machine, LOCKSTEP_TICK);
     }
     direct_close(&machine);
     buffer_close(&snapshot);

@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* careless.c - a managed machine with mistakes, for test_managed.py. Each command stores itself as a key.
  *   scribble   writes through the pointer that lockstep_get() has returned
- *   bomb       makes the next tick() return -1
  *   fail, deny return -1 and 1, without a reason
- *   timer      sets a timer whose tick() is refused until the key "repaired" exists */
+ *   bomb       sets a timer whose call returns -1, and a later timer that stores the key "later"
+ *   timer      sets a timer whose call is refused until the key "repaired" exists
+ *   job ...    asks the queue `chores` for a job, whose answer becomes the value of the command's key. "boom" returns -1 */
 #include "lockstep/state.h"
 
 static int careless_apply(struct lockstep_state *state, struct lockstep_bytes command)
@@ -12,24 +13,32 @@ static int careless_apply(struct lockstep_state *state, struct lockstep_bytes co
     struct lockstep_bytes value;
     if (strcmp(lockstep_string(state, command), "fail") == 0) return -1;
     if (strcmp(lockstep_string(state, command), "deny") == 0) return 1;
+    const char *line = lockstep_string(state, command);
     lockstep_put(state, command, lockstep_text("value"));
+    if (strcmp(line, "bomb") == 0 || strcmp(line, "timer") == 0)
+        lockstep_timer_set(state, command, 0, lockstep_text("its bytes"));
+    if (strcmp(line, "bomb") == 0) lockstep_timer_set(state, lockstep_text("later"), 0, lockstep_text("fired"));
+    if (strncmp(line, "job", 3) == 0) (void)lockstep_job(state, "chores", command);
     if (strcmp(lockstep_string(state, command), "scribble") == 0 && lockstep_get(state, command, &value))
         *(char *)(uintptr_t)value.at = 'V';
     state->host->metric(state->host->context, "jobs", "",
-                        lockstep_count(state, &all)); /* entities have this name, too */
+                        lockstep_count(state, &all)); /* lockstep has this name, too */
     return 0;
 }
 
-static uint64_t careless_due_ns(struct lockstep_state *state)
+static int careless_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
 {
-    return lockstep_get(state, lockstep_text("timer"), NULL) ? 0 : LOCKSTEP_NEVER;
+    lockstep_put(state, name, bytes);
+    if (strcmp(lockstep_string(state, name), "bomb") == 0) return -1;
+    if (strcmp(lockstep_string(state, name), "later") == 0) return 0;
+    return lockstep_get(state, lockstep_text("repaired"), NULL) ? 0 : lockstep_reject(state, 1, "not repaired");
 }
 
-static int careless_tick(struct lockstep_state *state)
+static int careless_on_answer(struct lockstep_state *state, const struct lockstep_job *job,
+                              struct lockstep_bytes answer)
 {
-    if (lockstep_get(state, lockstep_text("bomb"), NULL)) return -1;
-    (void)lockstep_delete(state, lockstep_text("timer"));
-    return lockstep_get(state, lockstep_text("repaired"), NULL) ? 0 : lockstep_reject(state, 1, "not repaired");
+    lockstep_put(state, job->request, answer);
+    return strcmp(lockstep_string(state, answer), "boom") == 0 ? -1 : 0;
 }
 
 #ifdef CONVERTS /* the condition under which convert() changes the map */
@@ -47,5 +56,5 @@ static int careless_convert(struct lockstep_state *state, const char *from)
 #define VERSION "1"
 #endif
 
-LOCKSTEP_MANAGED("careless", VERSION, .apply = careless_apply, .due_ns = careless_due_ns, .tick = careless_tick,
-                 .convert = careless_convert);
+LOCKSTEP_MANAGED("careless", VERSION, .apply = careless_apply, .on_timer = careless_on_timer,
+                 .on_answer = careless_on_answer, .convert = careless_convert);

@@ -20,7 +20,7 @@ static int gate_enter(struct lockstep_turn *turn, void *record, const void *mess
 {
     uint32_t seconds = ((const struct enter *)message)->seconds % 3600;
     ((struct gate *)record)->reply = lockstep_defer(turn, LOCKSTEP_SECONDS(seconds != 0 ? seconds : 3600));
-    lockstep_job(turn, "guards", &enter_layout, message);
+    lockstep_turn_job(turn, "guards", &enter_layout, message);
     return 0;
 }
 

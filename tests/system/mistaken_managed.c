@@ -69,6 +69,7 @@ static int mistaken_query(struct lockstep_state *state, struct lockstep_bytes qu
     if (makes("query next") && lockstep_next(state, &all)) *(char *)all.value.at = 'x';
     if (makes("query put") && state->command->position == 0) number_put(state, "asked", 1);
     if (makes("query emit") && state->command->position == 0) lockstep_emit(state, lockstep_text("asked"), query);
+    if (makes("query timer") && state->command->position == 0) lockstep_timer_cancel(state, lockstep_text("due"));
     if (makes("query code") && state->command->position == 0) return -1;
     if (makes("kept") && kept_mark != NULL) return lockstep_printf(state, "%d", *kept_mark);
     if (makes("new key") && strcmp(VERSION, "1") != 0) return lockstep_printf(state, "%ld", number_at(state, "mark2"));
@@ -89,30 +90,33 @@ static int mistaken_apply(struct lockstep_state *state, struct lockstep_bytes co
     static_mark = number_at(state, "total");
     number_put(state, "mark", static_mark);
     if (makes("new key") && strcmp(VERSION, "1") != 0) number_put(state, "mark2", static_mark);
-    number_put(state, "due", (long)state->command->time_ns + 1000000000);
+    lockstep_timer_set(state, lockstep_text("due"), state->command->time_ns + 1000000000, lockstep_text("3"));
+    (void)lockstep_job(state, "audits", lockstep_format(state, "%ld", static_mark));
     if (lockstep_get(state, lockstep_text("mark"), &mark)) kept_mark = mark.at;
     if (!SPOILS_CONVERT) spoil(state);
     return 0;
 }
 
-static uint64_t mistaken_due_ns(struct lockstep_state *state)
+/* A timer may leave work for its next call. The bytes are the number of calls that are left. */
+static int mistaken_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
 {
-    long due_ns = number_at(state, "due");
-    if (makes("due delete") && due_ns != 0) lockstep_delete(state, lockstep_text("due"));
-    return due_ns != 0 ? (uint64_t)due_ns : LOCKSTEP_NEVER;
-}
-
-static int mistaken_tick(struct lockstep_state *state)
-{
-    if (makes("tick crash")) abort();
-    if (makes("tick refusal")) return lockstep_reject(state, 7, "not now");
-    if (makes("tick late") && (uint64_t)number_at(state, "due") == state->command->time_ns) return 0;
-    /* A tick may leave work for the next tick. */
-    number_put(state, "ticks", number_at(state, "ticks") + 1);
-    if (makes("tick endless") || number_at(state, "ticks") % 3 != 0) return 0;
-    lockstep_delete(state, lockstep_text("due"));
+    if (makes("timer crash")) abort();
+    if (makes("timer refusal")) return lockstep_reject(state, 7, "not now");
+    const long left = atol(makes("timer unterminated") ? (const char *)bytes.at : lockstep_string(state, bytes)) -
+                      !makes("timer endless");
+    if (left > 0) {
+        lockstep_timer_set(state, name, 0, lockstep_format(state, "%ld", left));
+        return 0;
+    }
     lockstep_delete(state, lockstep_text("mark"));
     lockstep_delete(state, lockstep_text("mark2"));
+    return 0;
+}
+
+static int mistaken_on_answer(struct lockstep_state *state, const struct lockstep_job *job,
+                              struct lockstep_bytes answer)
+{
+    lockstep_emit(state, lockstep_format(state, "%s/%s", job->queue, lockstep_string(state, job->request)), answer);
     return 0;
 }
 
@@ -124,5 +128,5 @@ static int mistaken_convert(struct lockstep_state *state, const char *from_versi
     return 0;
 }
 
-LOCKSTEP_MANAGED("mistaken", VERSION, .apply = mistaken_apply, .query = mistaken_query, .due_ns = mistaken_due_ns,
-                 .tick = mistaken_tick, .convert = mistaken_convert);
+LOCKSTEP_MANAGED("mistaken", VERSION, .apply = mistaken_apply, .query = mistaken_query, .on_timer = mistaken_on_timer,
+                 .on_answer = mistaken_on_answer, .on_failure = mistaken_on_answer, .convert = mistaken_convert);

@@ -59,7 +59,7 @@ static int pump_service(struct lockstep_turn *turn, void *record, const void *me
 {
     char queue[LOCKSTEP_KEY_BYTES_MAX + 1] = "";
     memcpy(queue, turn->self.text, strcspn(turn->self.text, "/"));
-    lockstep_job(turn, queue, &service_layout, message);
+    lockstep_turn_job(turn, queue, &service_layout, message);
     lockstep_answer(turn, &service_layout, message);
     return 0;
 }

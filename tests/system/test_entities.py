@@ -87,7 +87,7 @@ class Status(EntityCase):
                 for number in range(39)]
         self.propose_all([f".discard {name}" for name in (*jobs, "q39")])
         self.assertEqual(self.see()["health"]["text"], "Working normally")
-        self.assertEqual(metric(self.nodes["n1"], 'app_queue_jobs{queue="q00"}'), -1)
+        self.assertEqual(metric(self.nodes["n1"], 'queue_jobs{queue="q00"}'), -1)
 
 
 class Commands(EntityCase):

@@ -82,12 +82,16 @@ class Commands(KitCase):
 
     def test_run_shows_the_map_and_the_mistakes_of_a_managed_machine(self):
         self.build("managed")
-        out = self.machine("run managed.so", 0, "? .list\nadd 5\nmark\n? .list ma\n! .limits quota=9\nadd 10\n? .usage\n")
-        for part in ["> ? .list\nnone\n", "> ? .list ma\nmark 5\n>", "> add 10\nrefused (code 1007)", '"quota":9,"keys":3}']:
+        out = self.machine("run managed.so", 0, "? .list\nadd 5\nmark\n? .list ma\n? .timers\n! .limits quota=9\nadd 10\n? .usage\n")
+        for part in ["> ? .list\nnone\n", "> ? .list ma\nmark 5\n>", "due 3  timer in 1s\n", "> add 10\nrefused (code 1007)", '"quota":9,"keys":2}']:
             self.assertIn(part, out)
-        out = self.machine("run managed.so", 1, "mark\n+ 1h\n", "tick refusal")
-        self.assertIn("line 2: tick() is refused with code 7: not now", out)
-        self.assertEqual(out.count("tick at"), 2, out)
+        out = self.machine("run managed.so", 0, "mark\nadd 5\nmark\n? .jobs audits\n.work audits % 00 ff\n! .configure audits attempts=1\n"
+                                                ".fail audits no luck\n.work audits late\n")
+        for part in ["  * a job waits in the queue audits\n", "-0: 5  waiting\n", "  * audits/0  \\x00\\xff\n", "  * audits/5  no luck\n", "no job waits"]:
+            self.assertIn(part, out)
+        out = self.machine("run managed.so", 1, "mark\n+ 1h\n? .dead-letters\n", "timer refusal")
+        self.assertIn("line 2: on_timer() is refused with code 7: not now", out)
+        self.assertEqual([out.count("tick at"), out.count("dead letter 1: timer due 3: not now")], [1, 2], out)
         self.assertIn("mistaken 1, managed machine: ", self.machine("check managed.so", 1))
 
     def test_expectations_match_the_printed_lines_in_their_order(self):
@@ -246,12 +250,12 @@ class Mistakes(KitCase):
                     ("next key", "pointers", "at the key due", 1), ("query next", "pointers", "() writes into", 2),
                     ("query put", "queries", "query() calls lockstep_put()", 1),
                     ("query emit", "queries", "query() calls lockstep_emit()", 1),
-                    ("due delete", "queries", "due_ns() calls lockstep_delete()", 1),
+                    ("query timer", "queries", "query() calls lockstep_timer_cancel()", 1),
                     ("code", "crashes", "apply() has a fault: it returned 1000", 1),
                     ("query code", "queries", "query() returns -1", 1),
-                    ("tick crash", "crashes", "tick() ended with signal 6", 2),
-                    ("tick refusal", "ticks", "tick() is refused with code 7: not now", 2),
-                    ("tick late", "ticks", "tick() changes nothing", 2), ("tick endless", "ticks", "after 500 ticks", 3),
+                    ("timer crash", "crashes", "on_timer() ended with signal 6", 2),
+                    ("timer refusal", "timers", "on_timer() is refused with code 7: not now", 2),
+                    ("timer endless", "timers", "after 500 ticks", 2),
                     ("clock", "processes", "a clock", 1), ("rand", "processes", "rand()", 1),
                     ("padded value", "processes", "a key or a value differs", 1), ("padded key", "processes", "padding", 1),
                     ("scratch", "processes", "has not written", 1), ("unterminated", "processes", "no final 0", 3),
@@ -306,7 +310,7 @@ class Mistakes(KitCase):
 
     def test_a_warning_that_means_a_bug_fails_the_build(self):
         for body, table, more, warning in [
-                ("return 0;", ".tick = tick", "static void tick(struct lockstep_state *state) {}", "pointer-types"),
+                ("return 0;", ".init = init", "static void init(struct lockstep_state *state) {}", "pointer-types"),
                 ("if (command.count > 0) return 0;", "", "", "return-type"), ("return unknown();", "", "", "implicit-function"),
                 ('return "refused";', "", "", "int-conversion"), ('return lockstep_printf(state, "%s", command);', "", "", "format")]:
             self.assertRegex(self.build_tiny("tiny", body, "1", table, more, code=1), rf"error: .*\[-W.*{warning}")

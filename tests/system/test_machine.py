@@ -656,7 +656,7 @@ class Metrics(MachineCase):
         follower = self.nodes.followers(self.nodes.settled())[0]
         self.lockstep("propose", 'account/1 pay {"type":"account","to":2,"cents":13}')  # the deposit is a fault
         self.lockstep("propose", "account/1 print")
-        self.wait(lambda: metric(follower, "app_jobs") == metric(follower, 'app_faults_total{type="account"}') == 1)
+        self.wait(lambda: metric(follower, "jobs") == metric(follower, 'app_faults_total{type="account"}') == 1)
         self.assertIn("# TYPE lockstep_app_faults_total counter", metric_lines(follower))
 
         self.lockstep("machine", "upgrade", second)

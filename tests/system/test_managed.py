@@ -2,8 +2,10 @@
 """Managed machines as an operator meets them: the quota, `lockstep state`, the figures, and the mistakes of careless.c."""
 import base64
 import json
+import json
 import os
 import subprocess
+from urllib.request import urlopen
 
 from harness import process, settings
 from harness.case import main, say
@@ -147,18 +149,41 @@ class Mistakes(ManagedCase):
         self.assertRegex(self.lockstep("propose", "deny", code=5), r"refused with code 1\n")
         self.assertIn("apply() reported a fault with code -1", self.lockstep("propose", "fail", "--timeout", "60s", code=5))
         node.write(b"bomb")
-        node.write(b"timer")
-        self.wait(lambda: ": a timer's tick reported a fault" in self.lockstep("machine", "skip", "--list"))
+        self.wait(lambda: self.lockstep("state", "list", "later") == "later fired\n")  # MS13
+        self.assertIn("dead letter 1: timer bomb \"its bytes\": this timer broke the machine", self.lockstep("dead-letters"))
+        self.assertIn(": a timer's tick reported a fault", self.lockstep("machine", "skip", "--list"))
         self.assertIn("a timer's tick reported a fault with code -1, saying: it returned -1", node.tail(200))
 
-    def test_a_refused_tick_is_a_problem_and_the_machine_s_metric_stands_alone(self):  # O8, O9
-        node = self.start_careless(runner={"stuck_after": "1s"})
+    def test_a_refused_timer_is_a_problem_until_it_is_sent_again_and_the_machine_s_metric_stands_alone(self):  # O8, O9
+        node = self.start_careless()
         node.write(b"timer")
-        self.see("timers_late warn")
-        self.assertIn("tick() was refused with code 1, and is tried again: not repaired", node.tail())
+        self.see("dead_letters warn")
+        self.assertEqual(self.json("dead-letters"), {"dead_letter": "1", "count": 1, "kind": "timer", "code": 1, "why": "not repaired",
+                                                     "timer": "timer", "data": "its bytes"})
         self.assertEqual([line for line in metric_lines(node) if line.startswith("lockstep_app_")], ["lockstep_app_jobs 1"])
+        self.see_metrics(dead_letters=1, jobs=0)
+        self.assertIn("not repaired", self.lockstep("dead-letters", "--again", 1, code=5))
         node.write(b"repaired")
+        self.assertEqual(self.lockstep("dead-letters", "--again", 1), "dead letter 1 was handled\n")
         self.see()
+
+    def test_workers_get_the_bytes_of_a_job_and_no_answer_runs_its_job_again(self):  # MS14
+        node = self.start_careless()
+        self.nodes.machine_may_fail = True
+        node.write(b"job \0\xff\n")
+        self.assertRegex(self.lockstep("jobs", "chores"), r'job 1-\d+-0: "job \\x00\\xff\\n"')
+        self.lockstep("work", "chores", "--count", 1, "--exec", "tr j J")
+        self.assertIn('"Job \\x00\\xff\\n"', self.lockstep("state", "list", "job"))
+        for program, why in ("printf boom", "was skipped"), ("head -c 70000 /dev/zero", "an answer may have 65536 bytes"):
+            node.write(b"job")
+            self.assertRegex(self.lockstep("work", "chores", "--count", 1, "--exec", program), "a dead letter: .*" + why)
+        self.assertIn("cannot take this answer", self.lockstep("dead-letters", "--again", 2, code=5))
+        node.write(b"job by curl")
+        job, = json.load(urlopen(f"http://{node.client}/v1/jobs/chores/take", b""))["jobs"]
+        self.assertEqual(job["data"], "job by curl")
+        urlopen(f"http://{node.client}/v1/jobs/chores/{job['id']}/finish", b'{"data": "done"}').close()
+        self.assertEqual(self.lockstep("state", "list", "job by"), '"job by curl" done\n')
+        self.see_metrics(dead_letters=2, jobs=0)
 
     def test_a_machine_that_writes_into_the_map_gets_no_snapshot_and_the_log_is_kept(self):  # MS5, X8
         node = self.start_careless(storage={"snapshot_after": "64KiB"})

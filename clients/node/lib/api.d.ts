@@ -128,12 +128,13 @@ export class Worker<F = Fields> {
   stop(graceMs?: number): Promise<void>;
 }
 
-/** Returns the message for the job's entity, or nothing. After an exception or another result, the job is offered again later. */
+/** Returns the message for the job's entity, bytes or a string for a managed machine, or nothing. After an exception or another result, the job is offered again later. */
 export type Handler<F = Fields> = (job: Job<F>) => Answer | void | Promise<Answer | void>;
-export type Answer = [message: string, fields?: object];
+export type Answer = [message: string, fields?: object] | Uint8Array | string;
 
-/** The address is that of the entity that has asked for the job. */
+/** The address is that of the entity that has asked for the job. It is empty for a managed machine, whose job has only `data`. */
 export interface Job<F = Fields> extends Address {
+  data: Buffer;
   /** The same in every attempt, which count from 1. A job can run twice, so give this id to other services as idempotency key. */
   id: string;
   attempt: number;

@@ -19,7 +19,8 @@ const RETRY_MS = 200, TAKE_MAX = 1024, WHY_BYTES = 255, DEAD_LETTER_BYTES = 512;
 
 const shortened = (text = '', bytes = WHY_BYTES) => new TextDecoder().decode(Buffer.from(text.replaceAll('\0', '?')).subarray(0, bytes), { stream: true });
 const describe = (/** @type {unknown} */ error) => (error instanceof Error ? error.message : typeof error === 'string' ? error : inspect(error));
-const isAnswer = (/** @type {unknown} */ value) => Array.isArray(value) && typeof value[0] === 'string' && value.length <= 2;
+const isMessage = (/** @type {unknown} */ value) => Array.isArray(value) && typeof value[0] === 'string' && value.length <= 2;
+const isBytes = (/** @type {unknown} */ value) => typeof value === 'string' || value instanceof Uint8Array;
 
 /** @template F @implements {api.Worker<F>} */
 class Worker {
@@ -76,7 +77,9 @@ class Worker {
     const bytes = encode(queue, Math.min(concurrency - this.#tasks.size, TAKE_MAX), leaseMs);
     try {
       const taken = await cluster.call('Jobs/Take', bytes, { timeoutMs: cluster.timeoutMs + TAKE_MS, signal: this.#taking.signal }, {}, TAKE_MS);
-      for (const job of taken.messages(1)) this.#do({ id: job.text(1), attempt: job.number(2), ...split(job.text(3)), message: job.text(4), fields: parse(job.text(5)) });
+      for (const job of taken.messages(1)) {
+        this.#do({ id: job.text(1), attempt: job.number(2), ...split(job.text(3)), message: job.text(4), fields: parse(job.text(5)), data: job.data(6) });
+      }
       this.#isCutOff = false;
     } catch (error) {
       if (!(error instanceof Unavailable)) this.#die(error);
@@ -119,10 +122,12 @@ class Worker {
       try {
         answer = await this.#options.handler.call(undefined, { ...job = task.job, signal: task.lease.signal });
         if (answer == null) task.lease.signal.throwIfAborted(); // the handler has given up
-        else if (!isAnswer(answer)) throw new TypeError(`a handler returns [message, fields] or nothing, and not ${inspect(answer)}`);
+        else if (!(job.address ? isMessage : isBytes)(answer)) {
+          throw new TypeError(`a handler returns ${job.address ? '[message, fields]' : 'bytes, a string'} or nothing, and not ${inspect(answer)}`);
+        }
       } catch (error) {
         if (!job || !this.#tasks.has(job.id)) return;
-        this.#report(`the job ${job.id} of ${job.address} has failed`, error);
+        this.#report(`the job ${job.id} of ${job.address || this.#options.queue} has failed`, error);
         await this.#tell('Fail', job.id, job.attempt, shortened(describe(error))).catch(() => {}); // otherwise its lease ends
         continue;
       }
@@ -139,7 +144,7 @@ class Worker {
   }
 
   /** Repeat a call until the cluster has answered. Resolves to nothing if the job has ended already, or if the worker has given up.
-   * @param {string} method @param {string} id @param {(string | number)[]} values */
+   * @param {string} method @param {string} id @param {(string | number | Uint8Array)[]} values */
   async #tell(method, id, ...values) {
     do {
       try {
@@ -155,7 +160,8 @@ class Worker {
 
   /** A dead letter keeps the whole answer if it can, so that an operator can send it again. @param {string} id @param {api.Answer | void} answer */
   async #answer(id, answer) {
-    const finish = async (why = '') => this.#tell('Finish', id, answer ? name(answer[0]) : '', answer ? record(answer[1] ?? {}) : '', why);
+    const finish = async (why = '') => (Array.isArray(answer) ? this.#tell('Finish', id, name(answer[0]), record(answer[1] ?? {}), why)
+      : this.#tell('Finish', id, '', '', why, answer ?? ''));
     const response = await finish().catch((error) => finish(shortened(describe(error)))
       .catch(() => this.#tell('Finish', id, '', shortened(inspect(answer, { breakLength: Infinity }), DEAD_LETTER_BYTES), shortened(describe(error)))));
     if (response?.text(1)) this.#report(`the answer to the job ${id} is a dead letter`, response.text(1));

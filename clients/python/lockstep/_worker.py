@@ -20,7 +20,7 @@ from ._cluster import Attempts
 from ._errors import Invalid, LockstepError, Refused, Skipped, Unavailable
 from ._wire import Fields, Message, checked_name, encode, json_of
 
-Answer = tuple[str, Fields] | None  # a message for the job's entity, with its fields
+Answer = tuple[str, Fields] | bytes | str | None  # a message for the job's entity, with its fields; or bytes for a managed machine
 ABSENT = 1004  # LOCKSTEP_ABSENT
 TAKE_SECONDS = 4.0  # that a node may wait for a job
 LAST_TAKE_SECONDS = 0.3  # after stop(), for jobs that are on their way; they would wait for the end of their leases
@@ -32,13 +32,15 @@ E = TypeVar("E", threading.Event, asyncio.Event)
 
 @dataclass
 class _Job(Generic[E]):
-    """`id` is the same in every attempt. `address` is the entity that asks. `lost` is set when the worker no longer has the job."""
+    """`id` is the same in every attempt. `lost` is set when the worker no longer has the job.
+    `address` is the entity that asks, with `message` and `fields`. The job of a managed machine has `data` instead."""
     id: str
     attempt: int
     address: str
     message: str
     fields: dict[str, Any]
     lost: E = field(repr=False)
+    data: bytes = b""
 
 
 Job = _Job[threading.Event]
@@ -121,7 +123,8 @@ class _Worker(Generic[E]):
                 continue
             self._note(None)
             for taken in response.messages(1):
-                job = _Job(taken.text(1), taken.number(2), taken.text(3), taken.text(4), json.loads(taken.text(5) or "{}"), self._event())
+                job = _Job(taken.text(1), taken.number(2), taken.text(3), taken.text(4), json.loads(taken.text(5) or "{}"), self._event(),
+                           taken.data(6))
                 if self._jobs.setdefault(job.id, job) is job:  # a job whose lease has ended may come again while its handler runs
                     tasks.create_task(self._do(job))
                 self._jobs[job.id].attempt = job.attempt
@@ -137,14 +140,14 @@ class _Worker(Generic[E]):
                 handling.cancel()
                 await self._fail(job, "the worker was stopped")
             elif crash := handling.exception():
-                log.error("job %s of %s has failed", job.id, job.address, exc_info=crash)
+                log.error("job %s of %s has failed", job.id, job.address or self._queue, exc_info=crash)
                 await self._fail(job, f"{type(crash).__name__}: {crash}")
             elif handling.result() is None and job.lost.is_set():
                 await self._fail(job, "the handler gave up after it had lost the lease")
             else:
                 await self._answer(job, handling.result())
         except LockstepError as error:
-            log.error("job %s of %s is not reported, and will run again: %s", job.id, job.address, error)
+            log.error("job %s of %s is not reported, and will run again: %s", job.id, job.address or self._queue, error)
             self._note(error)
         finally:
             for task in (handling, overdue, keeping):
@@ -158,9 +161,13 @@ class _Worker(Generic[E]):
 
     async def _get_answer(self, job: _Job[E]) -> Answer:
         match answer := await self._handle(job):
-            case None | (str(), _):
+            case None:
                 return answer
-        raise TypeError(f"a handler returns (message, fields) or None, and not {answer!r}")
+            case (str(), _) if job.address:
+                return answer
+            case bytes() | str() if not job.address:
+                return answer
+        raise TypeError(f"a handler returns {'(message, fields)' if job.address else 'bytes, a str'} or None, and not {answer!r}")
 
     async def _keep(self, job: _Job[E]) -> None:
         """A handler that has lost its lease may go on, because its answer can still be the first."""
@@ -182,18 +189,22 @@ class _Worker(Generic[E]):
 
     async def _answer(self, job: _Job[E], answer: Answer) -> None:
         """A dead letter keeps the whole answer if it can, so that an operator can send the answer again."""
-        forms = [("", _shortened(repr(answer), DEAD_LETTER_BYTES).encode(), "not taken")]
+        forms: list[tuple[str | bytes, ...]] = [("", _shortened(repr(answer), DEAD_LETTER_BYTES).encode(), "not taken")]
         with contextlib.suppress(TypeError, ValueError):
-            forms[:0] = [(checked_name(answer[0]), json_of(answer[1]), why) for why in ("", "not taken")] if answer else [("", b"", "")]
+            if isinstance(answer, tuple | list):
+                forms[:0] = [(checked_name(answer[0]), json_of(answer[1]), why) for why in ("", "not taken")]
+            else:
+                data = answer.encode() if isinstance(answer, str) else answer or b""
+                forms[:0] = [("", "", why, data) for why in ("", "not taken")]
         for form in forms:
             try:
                 if why := (await self._tell("Finish", job, *form)).text(1):
-                    log.error("the answer to job %s of %s is a dead letter: %s", job.id, job.address, why)
+                    log.error("the answer to job %s of %s is a dead letter: %s", job.id, job.address or self._queue, why)
                 return
             except (Refused, Invalid, Skipped) as error:
                 if isinstance(error, Refused) and error.code == ABSENT:
                     return  # another answer was the first
-                log.error("the cluster does not take the answer to job %s of %s: %s", job.id, job.address, error)
+                log.error("the cluster does not take the answer to job %s of %s: %s", job.id, job.address or self._queue, error)
 
     async def _tell(self, method: str, job: _Job[E], *values: str | bytes | int) -> Message:
         """Repeat a call about a job until the cluster has answered, or the time to stop is over."""
@@ -209,7 +220,8 @@ class _Worker(Generic[E]):
 
 class Worker(_Worker[threading.Event]):
     """Runs handler(job) on a thread for each job of the queue, at most `concurrency` at a time. The handler returns
-    (message, fields) for the job's entity, or None. After an exception or another result, the job is offered again later.
+    (message, fields) for the job's entity, bytes or a str for a managed machine, or None.
+    After an exception or another result, the job is offered again later.
     lease: how many seconds a job stays with this worker if the worker dies. The worker renews it while the handler runs."""
 
     def __init__(self, client: Client, queue: str, handler: Callable[[Job], Answer], *, concurrency: int = 16, lease: float = 30.0) -> None:

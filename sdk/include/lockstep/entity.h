@@ -195,7 +195,7 @@ static inline void lockstep_tell(struct lockstep_turn *turn, struct lockstep_add
 }
 
 /* Ask a worker of this queue for work outside the cluster. The worker's answer is a message to this entity. */
-static inline void lockstep_job(struct lockstep_turn *turn, const char *queue, const struct lockstep_layout *layout,
+static inline void lockstep_turn_job(struct lockstep_turn *turn, const char *queue, const struct lockstep_layout *layout,
                                 const void *message)
 {
     turn->calls->job(turn, queue, layout, message);
@@ -301,7 +301,7 @@ template <typename Record> const Record *lockstep_temporary(const Record &record
 
 #define LOCKSTEP_TELL(turn, type, key, message, ...) \
     lockstep_tell(turn, LOCKSTEP_ADDRESS(type, key), LOCKSTEP_RECORD(message, __VA_ARGS__))
-#define LOCKSTEP_JOB(turn, queue, message, ...) lockstep_job(turn, queue, LOCKSTEP_RECORD(message, __VA_ARGS__))
+#define LOCKSTEP_JOB(turn, queue, message, ...) lockstep_turn_job(turn, queue, LOCKSTEP_RECORD(message, __VA_ARGS__))
 #define LOCKSTEP_ANSWER(turn, message, ...)     lockstep_answer(turn, LOCKSTEP_RECORD(message, __VA_ARGS__))
 #define LOCKSTEP_ANSWER_DEFERRED(turn, number, message, ...) \
     lockstep_answer_deferred(turn, number, LOCKSTEP_RECORD(message, __VA_ARGS__))

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* state.h - the plugin interface for managed machines: you write apply(), and lockstep keeps the data. C11 and C++20.
  *
- * The whole state is an ordered map from keys to values. lockstep hashes the map, snapshots and restores it, limits its size,
- * and hands it to the next version. docs/managed-machine.md is the guide.
+ * The state is an ordered map from keys to values, with timers and jobs. lockstep hashes the state, snapshots and restores it, limits
+ * its size, and hands it to the next version. docs/managed-machine.md is the guide.
  * That runtime is linked into the machine's file, so a new lockstep never changes what a file does:
  *     lockstep machine build bank.c
  *
- * A call is one run of a function in struct lockstep_managed. A call reads its own writes. Its changes and events take effect
+ * A call is one run of a function in struct lockstep_managed. A call reads its own writes. Its changes, timers, jobs and events take effect
  * together if it returns 0. If it returns a code of 1 to 999, they are undone, and the client gets the code. Any other
  * number is a fault (see "Faults" in machine.h); a query with a fault is refused with LOCKSTEP_FAULTED.
  *
@@ -33,12 +33,14 @@
 extern "C" {
 #endif
 
-/* The due_ns() of a machine that wants no tick. */
+/* The time of a timer that never fires. */
 #define LOCKSTEP_NEVER UINT64_MAX
 
 enum {
     LOCKSTEP_STATE_KEY_BYTES_MAX = 4096, /* a key has at least 1 byte */
     LOCKSTEP_STATE_VALUE_BYTES_MAX = 2 << 20,
+    LOCKSTEP_TIMER_NAME_BYTES_MAX = 1024, /* a name has at least 1 byte */
+    LOCKSTEP_WORK_BYTES_MAX = 64 << 10, /* of a timer, of a job's request, and of a worker's answer */
     LOCKSTEP_STATE_OVERHEAD_BYTES = 64 /* towards the quota, a pair counts so much more than its key and its value */
 };
 
@@ -58,8 +60,15 @@ struct lockstep_range {
 
 /* The same on every replica. */
 struct lockstep_usage {
-    uint64_t bytes; /* of all keys and values, and LOCKSTEP_STATE_OVERHEAD_BYTES for each pair */
+    uint64_t bytes; /* of all keys and values, with LOCKSTEP_STATE_OVERHEAD_BYTES for each pair; and of timers, jobs and dead letters */
     uint64_t quota_bytes;
+};
+
+/* A job that has ended. Valid until the call returns. */
+struct lockstep_job {
+    uint32_t size, reserved;
+    const char *id, *queue;
+    struct lockstep_bytes request; /* the bytes of lockstep_job() */
 };
 
 struct lockstep_state;
@@ -78,20 +87,25 @@ struct lockstep_state_calls {
     void *(*scratch)(struct lockstep_state *state, size_t bytes);
     struct lockstep_bytes (*format)(struct lockstep_state *state, const char *format, va_list arguments);
     struct lockstep_usage (*usage)(struct lockstep_state *state);
+    void (*timer_set)(struct lockstep_state *state, struct lockstep_bytes name, uint64_t time_ns, struct lockstep_bytes bytes);
+    bool (*timer_get)(struct lockstep_state *state, struct lockstep_bytes name, uint64_t *ret_time_ns);
+    bool (*timer_cancel)(struct lockstep_state *state, struct lockstep_bytes name);
+    const char *(*job)(struct lockstep_state *state, const char *queue, struct lockstep_bytes request);
 };
 
 /* The first argument of every call; valid until the call returns. */
 struct lockstep_state {
     uint32_t size, reserved;
     const struct lockstep_state_calls *calls;
-    /* Never NULL. In apply() and tick(): the command, with its time_ns, position and client. In a query, only `client` is
-     * set, and for a service also `method` and `cluster_id`. In due_ns() and convert(), all numbers are 0. */
+    /* Never NULL. The command, with its time_ns, position and client; a timer has the client "", and an answer has its worker.
+     * Every other call has the time_ns of the newest command, or 0 before the first. A query also has `client`, and in a service
+     * `method` and `cluster_id`. */
     const struct lockstep_command *command;
     const struct lockstep_host *host; /* for log() and metric() */
     struct lockstep_call *call;       /* in a query of a service (lockstep/service.h): its step; otherwise NULL */
 };
 
-/* A machine needs apply or a service. All other members may be NULL; due_ns and tick come together. */
+/* A machine needs apply or a service. All other members may be NULL. */
 struct lockstep_managed {
     uint32_t size;
     const char *name, *version; /* as in struct lockstep_machine */
@@ -99,13 +113,17 @@ struct lockstep_managed {
     int (*apply)(struct lockstep_state *state, struct lockstep_bytes command) LOCKSTEP_OPTIONAL;
     /* Answer a query. A query may not change the map, nor emit an event. */
     int (*query)(struct lockstep_state *state, struct lockstep_bytes query) LOCKSTEP_OPTIONAL;
-    /* The log time, in ns since 1970, at which the machine wants a tick, or LOCKSTEP_NEVER. Read the time from the map.
-     * lockstep asks after every command and tick. */
-    uint64_t (*due_ns)(struct lockstep_state *state) LOCKSTEP_OPTIONAL;
-    /* Do the work that is due at state->command->time_ns; there may be none. Commands wait meanwhile, so do a bounded amount:
-     * after a tick that has changed the map, the next one comes at once if work is still due. A tick that adds to the state
-     * is undone only above twice the quota, and is then tried again each second. */
-    int (*tick)(struct lockstep_state *state) LOCKSTEP_OPTIONAL;
+    /* A timer is due, and is removed. If this call refuses or crashes, the timer becomes a dead letter, and the others fire.
+     * This call and the next two may take the state up to twice its quota. Beyond that they are undone, and made again later. */
+    int (*on_timer)(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes) LOCKSTEP_OPTIONAL;
+    /* A worker has done a job, which is removed. Only the first answer counts. If this call refuses or crashes, the answer
+     * becomes a dead letter. So does an answer that is not empty, if this function is missing. */
+    int (*on_answer)(struct lockstep_state *state, const struct lockstep_job *job, struct lockstep_bytes answer) LOCKSTEP_OPTIONAL;
+    /* A job's last attempt has failed, for this reason. Unless this call returns 0, the job stays for `lockstep jobs --retry`. */
+    int (*on_failure)(struct lockstep_state *state, const struct lockstep_job *job, struct lockstep_bytes why) LOCKSTEP_OPTIONAL;
+    /* Make the first state of a new cluster, such as a timer that repeats. The time is 0, so such a timer fires at once. No quota
+     * applies, and events are dropped. A refusal keeps the machine from starting. */
+    int (*init)(struct lockstep_state *state) LOCKSTEP_OPTIONAL;
     /* Adapt the map of a version with another `version` text. Runs once, at an upgrade or a rollback, before any other call.
      * No quota applies, and events are dropped. To refuse the upgrade, return lockstep_reject(); the operator sees the reason.
      * Without this function, the map is taken as it is. To find a forgotten `version` text, a dry run may also call it
@@ -158,10 +176,40 @@ static inline uint64_t lockstep_count(struct lockstep_state *state, const struct
     return state->calls->count(state, range);
 }
 
-/* The size of the map with the call's changes, and its quota. For a machine that makes space before lockstep refuses a command. */
+/* The size of the state with the call's changes, and its quota. For a machine that makes space before lockstep refuses a command. */
 static inline struct lockstep_usage lockstep_usage(struct lockstep_state *state)
 {
     return state->calls->usage(state);
+}
+
+/* --- timers and jobs. They count towards the quota, and outlive upgrades. --- */
+
+/* Let on_timer() get this name and these bytes once, at this log time or later. A timer of the same name is replaced.
+ * Timers fire in the order of their times, and then of their names. A time that has passed counts as the next nanosecond.
+ * time_ns  since 1970, such as state->command->time_ns + 10000000000 */
+static inline void lockstep_timer_set(struct lockstep_state *state, struct lockstep_bytes name, uint64_t time_ns, struct lockstep_bytes bytes)
+{
+    state->calls->timer_set(state, name, time_ns, bytes);
+}
+
+/* Whether the timer exists. ret_time_ns may be NULL, and is unchanged if the timer does not exist. */
+static inline bool lockstep_timer_get(struct lockstep_state *state, struct lockstep_bytes name, uint64_t *ret_time_ns)
+{
+    return state->calls->timer_get(state, name, ret_time_ns);
+}
+
+/* Returns whether the timer has existed. */
+static inline bool lockstep_timer_cancel(struct lockstep_state *state, struct lockstep_bytes name)
+{
+    return state->calls->timer_cancel(state, name);
+}
+
+/* Ask a worker outside the cluster for work, which is done at least once. on_answer() or on_failure() then gets the request back.
+ * queue  1 to 31 of a-z A-Z 0-9 _
+ * Returns the job's id, which its worker sees, too, and which no other job gets; "" if the call has failed. */
+static inline const char *lockstep_job(struct lockstep_state *state, const char *queue, struct lockstep_bytes request)
+{
+    return state->calls->job(state, queue, request);
 }
 
 /* --- making keys and values --- */

@@ -33,6 +33,8 @@ static int admission_check_scope(struct call *call, enum permission permission, 
     if (kind == NODE_MACHINE_PLAIN)
         return admission_deny_request(call, word, ", and this machine has no entity types or queues");
     if (target.kind == TARGET_NOTHING) return 0;
+    if (kind == NODE_MACHINE_MANAGED && target.kind != TARGET_QUEUE && target.kind != TARGET_JOB)
+        return admission_deny_request(call, word, ", and the request is not limited to one queue");
     char name[LOCKSTEP_WORD_BYTES + 1], limited[ACCESS_LIMITED_BYTES];
     text_printable(name, sizeof name, target.name.text, target.name.bytes);
     if (target.kind == TARGET_STATE || !name_is_valid(name) || strlen(name) != target.name.bytes)

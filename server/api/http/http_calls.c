@@ -481,14 +481,12 @@ struct http_call_target http_call_target_of(const struct api *api, const struct 
     const struct service_method *method =
         service_table_find(node_service(api->node), (struct lockstep_bytes){path.at, path.bytes}, true);
     if (method != NULL) return (struct http_call_target){HTTP_CALL_METHOD, method};
-    bool is_for_entities = resource_has_path(request);
-    if (is_for_entities && node_machine_kind_of(api->node) == NODE_MACHINE_ENTITIES)
-        return (struct http_call_target){HTTP_CALL_ENTITIES, NULL};
+    if (entity_call_is_served(api, request)) return (struct http_call_target){HTTP_CALL_ENTITIES, NULL};
     /* SV5: a node that lags may run an older version. A mistyped GET still gets the list of paths. */
     bool is_early = request->method == HTTP1_POST ? service_call_find(api, path, &method)
                                                   : node_machine_kind_of(api->node) == NODE_MACHINE_NOT_STARTED;
     if (is_early) return (struct http_call_target){HTTP_CALL_TOO_EARLY, NULL};
-    return (struct http_call_target){is_for_entities ? HTTP_CALL_ENTITIES : HTTP_CALL_UNKNOWN, NULL};
+    return (struct http_call_target){resource_has_path(request) ? HTTP_CALL_ENTITIES : HTTP_CALL_UNKNOWN, NULL};
 }
 
 bool http_call_open(struct connection *connection, const struct http1_request *request,

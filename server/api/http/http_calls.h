@@ -53,6 +53,8 @@ void http_call_fail_response(struct http_call *http_call, int error, const char 
 /* resource_read() for an HTTP call. The request is in api.http_call_text. */
 int entity_call_read(struct http_call *http_call, const struct http1_request *request, char *why);
 /* These do for entities what the functions of the same names in http_calls.c do. */
+/* Whether the machine's runtime serves the request's path. */
+bool entity_call_is_served(const struct api *api, const struct http1_request *request);
 void entity_call_begin(struct http_call *http_call, const struct http1_request *request);
 void entity_call_write_responses(struct http_call *http_call);
 void entity_call_finish(struct http_call *http_call);

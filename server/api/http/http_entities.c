@@ -32,13 +32,20 @@ int entity_call_read(struct http_call *http_call, const struct http1_request *re
     return status;
 }
 
+bool entity_call_is_served(const struct api *api, const struct http1_request *request)
+{
+    const enum node_machine_kind kind = node_machine_kind_of(api->node);
+    return kind == NODE_MACHINE_MANAGED ? resource_is_for_jobs(request)
+                                        : kind == NODE_MACHINE_ENTITIES && resource_has_path(request);
+}
+
 void entity_call_begin(struct http_call *http_call, const struct http1_request *request)
 {
     const struct resource *resource = &http_call->entities.resource;
     const struct buffer *bytes = &http_call->connection->api->http_call_text;
     char why[WHY_BYTES] = "this machine has no entities; use its service, or /v1/propose and /v1/query";
-    bool has_entities = node_machine_kind_of(http_call->connection->api->node) == NODE_MACHINE_ENTITIES;
-    int status = has_entities ? entity_call_read(http_call, request, why) : 404;
+    int status =
+        entity_call_is_served(http_call->connection->api, request) ? entity_call_read(http_call, request, why) : 404;
     if (status != 0) {
         http_call_refuse(http_call, status, GRPC_INVALID_ARGUMENT, why);
         if (status == 405)

@@ -115,6 +115,11 @@ bool resource_has_path(const struct http1_request *request)
     return resource_take_root(&(struct word){request->path, request->path_bytes}) != ROOT_NONE;
 }
 
+bool resource_is_for_jobs(const struct http1_request *request)
+{
+    return resource_take_root(&(struct word){request->path, request->path_bytes}) == ROOT_JOBS;
+}
+
 static int resource_choose_kind(enum root root, const struct resource_path *path, bool is_post, struct resource *ret,
                                 char *why)
 {
@@ -269,6 +274,21 @@ static void resource_write_event(const struct resource *resource, const struct p
     buffer_print(to, "\n");
 }
 
+static void resource_write_job(struct json *json, const struct pb_job *job)
+{
+    json_object(json, NULL);
+    resource_write_word(json, "id", job->id);
+    json_number(json, "attempt", job->attempt);
+    if (job->origin.bytes == 0) {
+        resource_write_word(json, "data", job->data);
+    } else {
+        resource_write_word(json, "origin", job->origin);
+        resource_write_word(json, "message", job->message);
+        resource_write_record(json, "fields", job->fields);
+    }
+    json_end(json);
+}
+
 static void resource_write_members(enum pb_kind kind, union pb_any *response, struct json *json)
 {
     if (kind == KIND_ASK || kind == KIND_READ) {
@@ -280,15 +300,8 @@ static void resource_write_members(enum pb_kind kind, union pb_any *response, st
     json_array(json, kind == KIND_LIST ? "entities" : "jobs");
     for (struct pb_entity entity; kind == KIND_LIST && pb_next(&response->list_response.entities, &entity);)
         resource_write_entity(json, &entity);
-    for (struct pb_job job; kind == KIND_TAKE && pb_next(&response->take_response.jobs, &job);) {
-        json_object(json, NULL);
-        resource_write_word(json, "id", job.id);
-        json_number(json, "attempt", job.attempt);
-        resource_write_word(json, "origin", job.origin);
-        resource_write_word(json, "message", job.message);
-        resource_write_record(json, "fields", job.fields);
-        json_end(json);
-    }
+    for (struct pb_job job; kind == KIND_TAKE && pb_next(&response->take_response.jobs, &job);)
+        resource_write_job(json, &job);
     json_end(json);
     if (kind == KIND_LIST && response->list_response.next.bytes > 0)
         resource_write_word(json, "next", response->list_response.next);

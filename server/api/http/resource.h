@@ -19,6 +19,7 @@ struct resource {
 
 /* Whether the path is below /v1/entities, /v1/events or /v1/jobs, or is /v1/openapi.json. */
 bool resource_has_path(const struct http1_request *request);
+bool resource_is_for_jobs(const struct http1_request *request);
 
 /* Read a request with such a path, and add the method's request to `to`.
  * Returns 0, or the HTTP status of a refusal, with the reason in `why`, of WHY_BYTES. */

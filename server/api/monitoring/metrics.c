@@ -208,11 +208,11 @@ static void entity_metrics(const struct application *figures, struct buffer *to)
 static void job_queue_metrics(const struct overview_application *application, struct buffer *to)
 {
     static const char *const columns[][2] = {
-        {"app_queue_jobs", "Open jobs."},
-        {"app_queue_waiting_jobs", "Open jobs that a worker could take now."},
-        {"app_queue_failed_jobs", "Jobs that have used up their attempts."},
-        {"app_queue_oldest_job_seconds", "How long the oldest open job has been open; 0 = none is."},
-        {"app_queue_stuck", "1 while that job is older than runner.stuck_after."},
+        {"queue_jobs", "Open jobs."},
+        {"queue_waiting_jobs", "Open jobs that a worker could take now."},
+        {"queue_failed_jobs", "Jobs that have used up their attempts."},
+        {"queue_oldest_job_seconds", "How long the oldest open job has been open; 0 = none is."},
+        {"queue_stuck", "1 while that job is older than runner.stuck_after."},
     };
     for (size_t column = 0; column < sizeof columns / sizeof *columns; column++) {
         metric_head(to, "gauge", columns[column][0], columns[column][1]);
@@ -252,8 +252,7 @@ static void shard_metrics(const struct overview_application *application, struct
                     application->outbox.age_ms * API_MS);
 }
 
-/* O8: the figures of a built-in machine. Only entities get names that begin with app_. They never call host->metric,
- * so no name occurs twice. */
+/* O8: the figures of a runtime. Only entities get names that begin with app_. They never call host->metric, so no name occurs twice. */
 static void application_metrics(const struct overview_application *application, struct buffer *to)
 {
     if (application->figures == NULL) return;
@@ -261,22 +260,22 @@ static void application_metrics(const struct overview_application *application, 
     gauge(to, "state_bytes", "Bytes of the state that count for the quota.", totals->bytes);
     gauge(to, "state_quota_bytes", "Above this size of the state, commands that add data are refused.",
           totals->quota_bytes);
+    gauge(to, "jobs", "Open jobs of all queues.", totals->jobs);
+    gauge(to, "failed_jobs", "Failed jobs of all queues.", totals->failed_jobs);
+    gauge(to, "dead_letters", "Messages, timers and answers that are dead letters.", totals->dead_letters);
+    gauge(to, "queues_left_out", "Queues that have no metrics of their own, because there are too many.",
+          totals->queues_left_out);
+    job_queue_metrics(application, to);
     if (totals->is_managed) {
         gauge(to, "state_keys", "Keys in the state of a managed machine.", totals->keys);
         return;
     }
-    gauge(to, "app_jobs", "Open jobs of all queues.", totals->jobs);
-    gauge(to, "app_failed_jobs", "Failed jobs of all queues.", totals->failed_jobs);
-    gauge(to, "app_dead_letters", "Messages that are dead letters.", totals->dead_letters);
     gauge(to, "app_waiting_messages", "Messages between entities that wait for a tick.", totals->waiting_messages);
     line_of_seconds(to, "gauge", "app_oldest_message_seconds",
                     "How long the first of those messages has waited; 0 = none does.",
                     application->messages.age_ms * API_MS);
     gauge(to, "app_pending_replies", "Replies that entities have deferred and not given yet.", totals->pending_replies);
-    gauge(to, "app_queues_left_out", "Queues that have no metrics of their own, because there are too many.",
-          totals->queues_left_out);
     shard_metrics(application, to);
-    job_queue_metrics(application, to);
     entity_metrics(application->figures, to);
 }
 

@@ -116,7 +116,7 @@ static void dry_run_start(struct apply *apply)
     } else if (writes) {
         plan.source = CHILD_FROM_PARENT;
         plan.parent = apply->machine->child;
-        if (running->has_state_hash && !running->checks_snapshots && !is_verified) {
+        if (running->has_state_hash && !running->has_runtime && !is_verified) {
             t->active = node_child_open(apply, &plan);
             return;
         }

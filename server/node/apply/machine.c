@@ -265,7 +265,9 @@ static void machine_learn_service(struct apply *apply)
     if (rc != 0) node_log(apply, NODE_LOG_ERROR, "the machine's methods are not served: %s", why);
     free(m->service);
     m->service = service;
-    m->kind = m->child->status.has_entities ? NODE_MACHINE_ENTITIES : NODE_MACHINE_PLAIN;
+    m->kind = m->child->status.has_entities  ? NODE_MACHINE_ENTITIES
+              : m->child->status.has_runtime ? NODE_MACHINE_MANAGED
+                                             : NODE_MACHINE_PLAIN;
     m->child->has_shown_service = true;
 }
 

@@ -40,7 +40,7 @@ void node_verification_expect(struct apply *apply, const struct child *writer, c
     v->expected_ns = apply->now_ns;
     if (!version_same(&v->version, &writer->version.id)) v->flaw = FLAW_NONE;
     v->version = writer->version.id;
-    v->is_checked = writer->status.checks_snapshots;
+    v->is_checked = writer->status.has_runtime;
     v->was_paused = was_paused || writer->status.spools;
     v->is_provable = v->was_paused || v->is_checked || writer->status.has_state_hash;
     v->pauses &= !writer->status.spools; /* an earlier version has needed the pause */

@@ -392,10 +392,10 @@ static bool alerts_is_above(const struct health *health, enum problem_code code,
 static void alerts_quota(struct health *health, const struct application_totals *totals)
 {
     const struct text_bytes used = text_about_bytes(totals->bytes), quota = text_about_bytes(totals->quota_bytes);
-    const char *effect = totals->is_managed ? "Commands whose data does not fit are refused"
-                         : totals->bytes / 2 > totals->quota_bytes
+    const char *effect = totals->bytes / 2 > totals->quota_bytes
                              ? "Above twice the quota, timers and messages wait, and commands that add data are refused"
-                             : "Above the quota, commands that add data are refused";
+                         : totals->is_managed ? "Commands whose data does not fit are refused"
+                                              : "Above the quota, commands that add data are refused";
     if (alerts_is_above(health, PROBLEM_QUOTA_REACHED, totals->bytes + totals->margin_bytes, totals->quota_bytes))
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_QUOTA_REACHED, 0, "The state uses %s, and its quota is %s. %s",
                      used.text, quota.text, effect);
@@ -437,13 +437,15 @@ static void alerts_application(struct health *health, const struct overview_appl
     alerts_old_jobs(health, application);
     alerts_stopped_entities(health, application->figures);
     if (totals->dead_letters > 0)
-        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_DEAD_LETTERS, 0, "%s",
-                     alerts_amount(totals->dead_letters, "message is a dead letter", "messages are dead letters").text);
+        alerts_raise(
+            health, OVERVIEW_NOBODY, PROBLEM_DEAD_LETTERS, 0, "%s",
+            totals->is_managed
+                ? alerts_amount(totals->dead_letters, "timer or answer is a dead letter",
+                                "timers or answers are dead letters")
+                      .text
+                : alerts_amount(totals->dead_letters, "message is a dead letter", "messages are dead letters").text);
     if (application->timers.is_stuck)
-        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_TIMERS_LATE, 0,
-                     totals->is_managed
-                         ? "The machine's timer has been due for %s, and tick() has not finished the work"
-                         : "Timers fire %s late",
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_TIMERS_LATE, 0, "Timers fire %s late",
                      text_about_duration(application->timers.age_ms).text);
     if (application->messages.is_stuck)
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_MESSAGES_STUCK, 0, "%s, the oldest for %s",

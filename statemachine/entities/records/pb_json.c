@@ -8,7 +8,7 @@
 
 static bool pb_field_is_simple(const struct pb_field *field)
 {
-    return field->kind != PB_MESSAGE && field->kind != PB_BYTES && !field->is_repeated;
+    return field->kind != PB_MESSAGE && !field->is_repeated;
 }
 
 static const struct pb_field *pb_builder_find(const struct pb_builder *builder, struct word name)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* head.c - the beginning and the end of every call, and all that only the head decides: the clock, compaction and ticks.
+/* head.c - the beginning and the end of every call, and all that only the head decides: the clock, compaction and the timer.
  * Rules, worded in README.md: ET5 compaction-with-grace; ET6 bounded; ET7 lease-clock; ET9 another-incarnation. */
 #include "etcd.h"
 
@@ -10,7 +10,7 @@
 #define RESERVE_DIVISOR    128     /* ET6: live data leaves this part of the quota free */
 
 static const uint8_t head_table = ETCD_HEAD;
-static const struct lockstep_bytes head_key = {&head_table, 1};
+static const struct lockstep_bytes head_key = {&head_table, 1}, timer_name = {"clock", 5};
 
 /* false = no command or tick has come yet. */
 static bool etcd_head_read(struct lockstep_state *state, struct etcd_head *ret)
@@ -25,8 +25,9 @@ static bool etcd_head_read(struct lockstep_state *state, struct etcd_head *ret)
 void etcd_revision_jump(struct etcd *etcd, int64_t revision)
 {
     struct etcd_head *head = &etcd->head;
-    /* A query has only the head's time, so only a command or a tick passes every store that has had the same origin. */
-    const int64_t time_us = (int64_t)(MAX(etcd->state->command->time_ns, head->time_ns) / 1000);
+    /* A query has only an old time, so only a command or a tick passes every store that has had the same origin. */
+    const uint64_t now_ns = etcd->state->call == NULL ? etcd->state->command->time_ns : 0;
+    const int64_t time_us = (int64_t)(MAX(now_ns, head->time_ns) / 1000);
     head->revision = MAX(head->revision, MAX(revision + JUMP_REVISIONS_MIN, time_us));
     head->compacted = head->freeable = head->revision;
     head->freed = head->revision - 1;
@@ -70,6 +71,28 @@ static void etcd_keep_limits(struct etcd *etcd)
     }
 }
 
+/* When the next tick has work, or has to advance the clock for later work. */
+static uint64_t etcd_due_ns(const struct etcd *etcd)
+{
+    const struct etcd_head *head = &etcd->head;
+    if (etcd_is_importing(head)) return LOCKSTEP_NEVER; /* ET10 */
+    if (head->freeable != 0) return head->time_ns + 1;
+    uint64_t deadline_ns = etcd_leases_deadline_ns(etcd->state);
+    if (head->in_grace != 0) deadline_ns = MIN(deadline_ns, head->grace_end_ns);
+    if (deadline_ns == LOCKSTEP_NEVER) return LOCKSTEP_NEVER;
+    return head->time_ns + MIN(deadline_ns - MIN(deadline_ns, head->clock_ns), TICK_NS);
+}
+
+/* The timer always exists, so that a full store can set the timer. A timer that comes too early only advances the clock. */
+static void etcd_end(struct etcd *etcd)
+{
+    const uint64_t due_ns = etcd_due_ns(etcd);
+    uint64_t timer_ns;
+    lockstep_put(etcd->state, head_key, (struct lockstep_bytes){&etcd->head, sizeof etcd->head});
+    if (!lockstep_timer_get(etcd->state, timer_name, &timer_ns) || due_ns < timer_ns)
+        lockstep_timer_set(etcd->state, timer_name, due_ns, lockstep_text(""));
+}
+
 int etcd_run(struct lockstep_state *state, struct lockstep_bytes request,
              void (*function)(struct etcd *etcd, struct lockstep_bytes request))
 {
@@ -84,7 +107,7 @@ int etcd_run(struct lockstep_state *state, struct lockstep_bytes request,
     if (etcd.status == 0) function(&etcd, request);
     if (etcd.status == 0 && is_command) etcd_keep_limits(&etcd);
     if (etcd.status != 0) return lockstep_reject(state, etcd.status, etcd.why);
-    if (is_command) lockstep_put(state, head_key, (struct lockstep_bytes){&etcd.head, sizeof etcd.head});
+    if (is_command) etcd_end(&etcd);
     etcd_write_flush(&etcd);
     return 0;
 }
@@ -129,27 +152,24 @@ static void etcd_free_compacted(struct etcd *etcd)
 
 /* --- ticks --- */
 
-uint64_t etcd_due_ns(struct lockstep_state *state)
+/* ET9: the first tick records the cluster's id, so that even a backup of an empty store is recognised. */
+int etcd_init(struct lockstep_state *state)
 {
-    struct etcd_head head;
-    /* ET9: the first tick records the cluster's id, so that even a backup of an empty store is recognised. */
-    if (!etcd_head_read(state, &head)) return head.time_ns;
-    if (etcd_is_importing(&head)) return LOCKSTEP_NEVER; /* ET10 */
-    if (head.freeable != 0) return head.time_ns;
-    uint64_t deadline_ns = etcd_leases_deadline_ns(state);
-    if (head.in_grace != 0) deadline_ns = MIN(deadline_ns, head.grace_end_ns);
-    if (deadline_ns == LOCKSTEP_NEVER) return LOCKSTEP_NEVER;
-    return head.time_ns + MIN(deadline_ns - MIN(deadline_ns, head.clock_ns), TICK_NS);
+    lockstep_timer_set(state, timer_name, 0, lockstep_text(""));
+    return 0;
 }
 
-static void etcd_serve_tick(struct etcd *etcd, struct lockstep_bytes bytes)
+/* A tick adds no live data, and is never refused: a refusal would end the timer. */
+int etcd_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
 {
-    (void)bytes;
-    etcd_leases_expire(etcd);
-    etcd_free_compacted(etcd);
-}
-
-int etcd_tick(struct lockstep_state *state)
-{
-    return etcd_run(state, (struct lockstep_bytes){0}, etcd_serve_tick);
+    struct etcd etcd;
+    (void)name, (void)bytes;
+    etcd_begin(&etcd, state);
+    if (!etcd_is_importing(&etcd.head)) {
+        etcd_leases_expire(&etcd);
+        etcd_free_compacted(&etcd);
+        etcd_keep_limits(&etcd);
+    }
+    etcd_end(&etcd);
+    return 0;
 }

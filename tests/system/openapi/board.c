@@ -66,7 +66,7 @@ static int on_review(struct lockstep_turn *turn, void *record, const void *messa
     struct edit edit;
     (void)message;
     memcpy(edit.text, ((struct note *)record)->text, sizeof edit.text);
-    lockstep_job(turn, "reviews", &edit_layout, &edit);
+    lockstep_turn_job(turn, "reviews", &edit_layout, &edit);
     return 0;
 }
 

@@ -93,7 +93,7 @@ LOCKSTEP_LAYOUT_EMPTY(task);
 static int desk_give(struct lockstep_turn *turn, void *record, const void *message)
 {
     (void)record;
-    lockstep_job(turn, turn->self.text, &task_layout, message);
+    lockstep_turn_job(turn, turn->self.text, &task_layout, message);
     return 0;
 }
 

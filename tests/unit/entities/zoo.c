@@ -156,7 +156,7 @@ static int nest_act(struct lockstep_turn *turn, void *record, const void *messag
     if (strstr(act->as, "divide")) nest->weight /= nest->sizes.items[8];
     if (strstr(act->as, "overrun")) memset(nest->best.name, 'x', sizeof nest->best.name);
     if (strstr(act->as, "tell")) lockstep_tell(turn, turn->self, &nest_layout, nest);
-    if (strstr(act->as, "job")) lockstep_job(turn, "keepers", &egg_layout, &nest->best);
+    if (strstr(act->as, "job")) lockstep_turn_job(turn, "keepers", &egg_layout, &nest->best);
     return 0;
 }
 

@@ -639,7 +639,8 @@ TEST(an_outage_ends_no_lease_and_an_election_renews_none)
     ck_assert_int_eq(time_to_live(5), 5);
     etcd.direct.time_ns -= 9000 * SECOND_NS; /* an operator rewinds log time */
     direct_tick(&etcd.direct, LOCKSTEP_TICK);
-    (void)etcd_inside_wait(&etcd, 5999);
+    (void)etcd_inside_wait(&etcd,
+                           6999); /* Y28: the timer waits twice its half second, and only then does the clock go on */
     ck_assert_int_eq(time_to_live(5), 0);
     (void)etcd_inside_wait(&etcd, 1);
     ck_assert_int_eq(time_to_live(5), -1);

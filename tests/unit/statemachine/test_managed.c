@@ -3,6 +3,7 @@
  * tests/fuzz/fuzz_managed.c tests the map at size. The texts and numbers that are compared here are replicated (MS9). */
 #include "statemachine/managed/managed.h"
 
+#include <ctype.h>
 #include <malloc.h>
 #include <signal.h>
 #include <stdio.h>
@@ -12,6 +13,7 @@
 #include <unistd.h>
 
 #include "base/assert.h"
+#include "statemachine/background/reason.h"
 #include "tests/support/direct.h"
 #include "tests/support/heap.h"
 #include "tests/support/unit.h"
@@ -60,6 +62,13 @@ static int script_run(struct lockstep_state *state, const char *script)
         STEP("pad")(void) lockstep_printf(state, "%*d", number, 7);
         STEP("wide")(void) lockstep_printf(state, "%ls", L"\xd800");
         STEP("emit") lockstep_emit(state, a, b);
+        STEP("timer") lockstep_timer_set(state, a, strtoull(second, NULL, 10), held);
+        STEP("cancel")(void) lockstep_printf(state, "%d ", lockstep_timer_cancel(state, a));
+        uint64_t due_ns = 0;
+        STEP("when") if (lockstep_timer_get(state, a, &due_ns))(void) lockstep_printf(state, "%d ", (int)due_ns);
+        STEP("timers")
+        for (int i = 0; i < number; i++) lockstep_timer_set(state, lockstep_format(state, "%d", i), 500, b);
+        STEP("job")(void) lockstep_printf(state, "%s ", lockstep_job(state, first, b));
         STEP("starve") heap_countdown = (unsigned)number;
         STEP("client")(void) lockstep_printf(state, "%s at %d", state->command->client, (int)state->command->time_ns);
         STEP("reject") return lockstep_reject(state, number, second);
@@ -69,24 +78,37 @@ static int script_run(struct lockstep_state *state, const char *script)
     return 0;
 }
 
-static const char *tick_script, *due_script, *convert_script;
+static const char *tick_script, *init_script, *convert_script;
 
 static int script_apply(struct lockstep_state *state, struct lockstep_bytes command)
 {
     return script_run(state, lockstep_string(state, command));
 }
 
-static int script_tick(struct lockstep_state *state)
+/* A timer with a capital letter runs tick_script. */
+static int script_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
 {
+    lockstep_emit(state, name, bytes);
+    return isupper(*(const char *)name.at) ? script_run(state, tick_script) : 0;
+}
+
+/* The answer is a script. */
+static int script_on_answer(struct lockstep_state *state, const struct lockstep_job *job, struct lockstep_bytes answer)
+{
+    lockstep_emit(state, lockstep_format(state, "%s/%s by %s", job->queue, job->id, state->command->client),
+                  job->request);
+    return script_apply(state, answer);
+}
+
+static int script_on_failure(struct lockstep_state *state, const struct lockstep_job *job, struct lockstep_bytes why)
+{
+    lockstep_emit(state, job->request, why);
     return script_run(state, tick_script);
 }
 
-static uint64_t script_due_ns(struct lockstep_state *state)
+static int script_init(struct lockstep_state *state)
 {
-    struct lockstep_bytes due;
-    (void)script_run(state, due_script);
-    return lockstep_get(state, lockstep_text("due"), &due) ? strtoull(lockstep_string(state, due), NULL, 10)
-                                                           : LOCKSTEP_NEVER;
+    return script_run(state, init_script);
 }
 
 static int script_convert(struct lockstep_state *state, const char *from_version)
@@ -100,8 +122,10 @@ static const struct lockstep_managed scripted = {.size = sizeof(struct lockstep_
                                                  .version = "2",
                                                  .apply = script_apply,
                                                  .query = script_apply,
-                                                 .due_ns = script_due_ns,
-                                                 .tick = script_tick,
+                                                 .on_timer = script_on_timer,
+                                                 .on_answer = script_on_answer,
+                                                 .on_failure = script_on_failure,
+                                                 .init = script_init,
                                                  .convert = script_convert};
 static const struct lockstep_managed least = {
     .size = sizeof(struct lockstep_managed), .name = "scripted", .version = "2", .apply = script_apply};
@@ -111,12 +135,15 @@ static const struct lockstep_managed least = {
 static struct lockstep_machine table;
 static struct direct machine;
 static char events[256], logged[1024];
+static unsigned event_count;
 
 static void note_event(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,
                        size_t count)
 {
     (void)replies;
     size_t used = strlen(events);
+    event_count++;
+    if (word_is(word_of_bytes(name, name_bytes), EVENT_DEAD_LETTER)) count = 0;
     snprintf(events + used, sizeof events - used, "%.*s=%.*s ", (int)name_bytes, (const char *)name, (int)count,
              (const char *)bytes);
 }
@@ -139,7 +166,7 @@ static void open_as(const struct lockstep_managed *definition)
 
 static void setup(void)
 {
-    tick_script = due_script = convert_script = "";
+    tick_script = init_script = convert_script = "";
     open_as(&scripted);
 }
 
@@ -256,7 +283,9 @@ TEST(a_call_knows_its_client_and_its_time)
     machine.client = "alice";
     machine.time_ns = 42;
     says("client", 0, "alice at 42");
-    asked("client", 0, "alice at 0");
+    asked("client", 0, "alice at 42");
+    ck_assert_int_eq(restart(&scripted, "2"), 0);
+    asked("client", 0, " at 42");
 }
 
 static const struct {
@@ -272,6 +301,11 @@ static const struct {
     {"emit x", "emit *0", "the name of an event must have 1 to 1024 bytes, but has 0"},
     {"emit *1024", "emit *1025", "the name of an event must have 1 to 1024 bytes, but has 1025"},
     {"emit x *2098176", "emit x *2098177", "an event must have 0 to 2098176 bytes, but has 2098177"},
+    {"timer *1024 5", "timer *1025 5", "the name of a timer must have 1 to 1024 bytes, but has 1025"},
+    {"cancel x", "cancel *0", "the name of a timer must have 1 to 1024 bytes, but has 0"},
+    {"timers 1 *65536", "timers 1 *65537", "a timer must have 0 to 65536 bytes, but has 65537"},
+    {"job q *65536", "job q *65537", "the request of a job must have 0 to 65536 bytes, but has 65537"},
+    {"job q_1", "job q-1", "the name of a queue must have 1 to 31 of a-z A-Z 0-9 _"},
     {"pad 1", "wide", "printf cannot format this text"},
 };
 
@@ -303,6 +337,9 @@ TEST(a_query_changes_nothing)
     says("put a 1", 0, "");
     asked("put a 2", 1008, "only a command may call lockstep_put(); use `lockstep propose`");
     asked("emit e", 1008, "only a command may call lockstep_emit(); use `lockstep propose`");
+    asked("timer t 5", 1008, "only a command may call lockstep_timer_set(); use `lockstep propose`");
+    asked("cancel t", 1008, "only a command may call lockstep_timer_cancel(); use `lockstep propose`");
+    asked("job q", 1008, "only a command may call lockstep_job(); use `lockstep propose`");
     asked("drain, count", 1008,
           "only a command may call lockstep_delete(); use `lockstep propose`"); /* the loop ends */
     asked("return -1", 1002, "it returned -1; return 0, or a code of 1 to 999 to refuse");
@@ -315,7 +352,8 @@ TEST(a_machine_with_only_apply_has_no_queries_and_no_timer_and_takes_any_map)
     says("put a 1", 0, "");
     ck_assert_int_eq(restart(&least, "1"), 0);
     asked("list", 1001, "this machine has no queries; use `lockstep propose`");
-    ck_assert(table.due_ns == NULL);
+    says("timer a 5", 1000, "a timer needs .on_timer in LOCKSTEP_MANAGED");
+    ck_assert_uint_eq(due_ns(), LOCKSTEP_NEVER);
     says("list", 0, "a=1 ");
 }
 
@@ -364,55 +402,259 @@ TEST(a_large_call_leaves_no_memory_behind)
     ck_assert_int_lt(heap_bytes - before_bytes, 10000);
 }
 
-/* --- ticks --- */
+/* --- MS13: timers --- */
 
-TEST(a_tick_that_makes_progress_gets_the_next_tick_at_once)
+/* The reply to a line of the notation. */
+static const char *shown(enum notation_use use, const char *line)
+{
+    events[0] = 0;
+    (void)direct_line(&machine, use, word_of(line));
+    return (const char *)machine.reply;
+}
+#define shows(query, expected)      ck_assert_str_eq(shown(NOTATION_QUERY, query), expected)
+#define operates(command, expected) ck_assert_str_eq(shown(NOTATION_OPERATORS_COMMAND, command), expected)
+
+TEST(timers_fire_once_by_time_and_name_and_never_early)
 {
     ck_assert_uint_eq(due_ns(), LOCKSTEP_NEVER);
-    says("put due 500", 0, "");
-    ck_assert_uint_eq(due_ns(), 500);
-    tick_at(600, "put done 1, emit rang");
-    ck_assert_str_eq(events, "rang= ");
-    ck_assert_uint_eq(due_ns(), 601);
-    tick_at(700, "put done 1");
-    ck_assert_uint_eq(due_ns(), 500); /* M9: a tick a second */
-    tick_at(800, "put due 5000");
-    ck_assert_uint_eq(due_ns(), 5000);
-    tick_at(5000, "delete due");
+    machine.time_ns = 100;
+    says("timer c 500, timer gone 400, timer a 900, put k v, get k, timer b 500, timer a 600, timer past 7", 0, "");
+    says("cancel gone, cancel gone, when a, when gone, when past", 0, "1 0 600 101 ");
+    ck_assert_uint_eq(due_ns(), 101);
+    ck_assert_uint_eq(figures().timer_ns, 101);
+    tick_at(599, "");
+    ck_assert_str_eq(events, "past=v b=v c= ");
+    ck_assert_uint_eq(due_ns(), 600);
+    tick_at(5000, "");
+    ck_assert_str_eq(events, "a=v ");
     ck_assert_uint_eq(due_ns(), LOCKSTEP_NEVER);
+    says("delete k, usage", 0, "0 of -2147483648");
 }
 
-TEST(a_refused_tick_is_undone_and_logged_once_until_a_tick_makes_progress)
+TEST(timers_and_jobs_are_undone_with_their_call)
 {
-    says("put due 500", 0, "");
-    tick_at(600, "delete due, emit rang, reject 3 not now");
-    ck_assert_int_eq(machine.outcome, LOCKSTEP_REJECT);
+    says("timer a 5000, timer b 6000, job q first", 0, "1-0-0 ");
+    const struct lockstep_hash before = direct_hash(&machine);
+    says("timer a 7000, cancel b, timer c 1, job q second, job other third, reject 3 no", 3, "no");
+    ck_assert(has_hash(before));
     ck_assert_str_eq(events, "");
-    ck_assert_uint_eq(due_ns(), 500);
-    tick_at(700, "reject 4 nor now");
-    ck_assert_str_eq(logged, "tick() was refused with code 3, and is tried again: not now\n");
-    logged[0] = 0;
-    tick_at(800, "put done 1");
-    tick_at(900, "reject 5 again");
-    ck_assert_str_eq(logged, "tick() was refused with code 5, and is tried again: again\n");
+    says("when a, when b, when c, job other fourth", 0, "5000 6000 2-0-0 ");
+    ck_assert_str_eq(events, ".queue/other= ");
+    ck_assert(!has_hash(before));
 }
 
-TEST(due_ns_runs_once_and_before_its_command_is_finished) /* so that a crash there is blamed on the command */
+TEST(a_timer_that_sets_itself_again_lets_the_others_fire)
 {
-    due_script = "delete due";
-    says("put due 500", 0, "");
-    ck_assert_ptr_nonnull(strstr(logged, "due_ns()"));
-    due_script = "";
-    ck_assert_uint_eq(due_ns(), 0);
+    says("timer A 0, timer b 2000", 0, "");
+    tick_at(3000, "timer A 0");
+    ck_assert_str_eq(events, "A= b= ");
+    ck_assert_uint_eq(due_ns(), 3001);
 }
 
-TEST(due_ns_changes_nothing_and_its_failure_is_logged)
+TEST(a_tick_is_bounded_and_the_next_comes_at_once)
 {
-    due_script = "delete due";
-    says("put due 500", 0, "");
-    ck_assert_uint_eq(due_ns(), 0); /* so the timer is not lost */
-    ck_assert_ptr_nonnull(strstr(logged, "due_ns() was refused with code 1008"));
-    asked("list", 0, "due=500 ");
+    machine.time_ns = 100;
+    says("timers 5000", 0, "");
+    event_count = 0;
+    tick_at(600, "");
+    ck_assert_uint_eq(event_count, 2048);
+    ck_assert_uint_eq(due_ns(), 601);
+    tick_at(601, "");
+    tick_at(602, "");
+    ck_assert_uint_eq(event_count, 5000);
+}
+
+TEST(a_refused_timer_is_a_dead_letter_that_can_be_sent_again_or_dropped)
+{
+    says("put k v, get k, timer A 2000, timer b 3000", 0, "");
+    tick_at(4000, "delete k, reject 3 not now");
+    ck_assert_str_eq(events, ".dead-letter= b=v ");
+    says("get k, timer A 0", 0, "");
+    tick_at(5000, "reject 3 not now");
+    shows(".dead-letters", "1 1 timer - 3 A v not now\n2 1 timer - 3 A v not now\n{\"next\":0}");
+    ck_assert_uint_eq(figures().dead_letters, 2);
+    operates(".again 1", "not now");
+    tick_script = "delete k";
+    operates(".again 1", "");
+    ck_assert_str_eq(events, "A=v ");
+    operates(".again 1", "there is no dead letter 1");
+    operates(".drop 2", "");
+    says("usage", 0, "0 of -2147483648");
+}
+
+TEST(a_timer_that_breaks_the_machine_costs_two_skipped_ticks_and_no_other_timer) /* Y12 */
+{
+    says("timer a 2000, timer B 3000, timer c 4000", 0, "");
+    machine.time_ns = 5000;
+    tick_script = "return -1";
+    direct_tick(&machine, LOCKSTEP_TICK_AFTER_SKIP);
+    direct_tick(&machine, LOCKSTEP_TICK);
+    direct_tick(&machine, LOCKSTEP_TICK_AFTER_SKIP);
+    direct_tick(&machine, LOCKSTEP_TICK);
+    ck_assert_str_eq(events, "a= .dead-letter= c= ");
+    shows(".dead-letters",
+          "1 1 timer - 1002 B this timer broke the machine; see `lockstep machine skip --list`\n{\"next\":0}");
+    says("timer B 0, timer c 0", 0, "");
+    tick_at(6000, "return -1");
+    ck_assert_int_eq(machine.outcome, LOCKSTEP_FATAL);
+    ck_assert_str_eq(events, "");
+}
+
+TEST(a_rewind_brings_timers_and_leases_back_from_the_wrong_future) /* Y28 */
+{
+    machine.time_ns = LOCKSTEP_HOURS(1000);
+    says("timer a 3600000000000100, job q x", 0, "1-3600000000-0 ");
+    operates(".take q", "1-3600000000-0 1 x");
+    ck_assert_int_eq(restart(&scripted, "2"), 0);
+    tick_at(1000, "");
+    says("when a, cancel a", 0, "1200 1 ");
+    ck_assert_uint_eq(due_ns(), 1000 + LOCKSTEP_SECONDS(60));
+    shows(".jobs q", "1-3600000000-0 1 x taken 1000\n{\"next\":0}");
+}
+
+TEST(timers_are_listed_by_the_prefix_of_their_names)
+{
+    struct pb_list_keys_response page;
+    struct pb_stored_pair timer;
+    says("put bk v, get bk, timer a 5000, timer b1 7000, timer b2 6000, timer b3 8000, job b x", 0, "1-0-0 ");
+    ck_assert_int_eq(
+        direct_method(&machine, KIND_LIST_KEYS, &(struct pb_list_keys_request){word_of("b"), word_of("b1"), 1, true}),
+        0);
+    ck_assert(pb_read(direct_reply(&machine), &page) && pb_next(&page.pairs, &timer) && page.left == 1);
+    ck_assert(word_is(timer.key, "b2") && word_is(timer.value, "v") && timer.due_ns == 6000);
+}
+
+TEST(init_makes_the_state_of_a_new_cluster_only)
+{
+    direct_close(&machine);
+    init_script = "put a 1, timer first 0, job q x";
+    open_as(&scripted);
+    asked("list, when first", 0, "a=1 1 ");
+    says("delete a, cancel first, put b 2", 0, "1 ");
+    const struct lockstep_hash before = direct_hash(&machine);
+    ck_assert_int_eq(restart(&scripted, "2"), 0);
+    ck_assert(has_hash(before));
+    init_script = "reject 4 no start";
+    ck_assert_int_eq(table.open(&machine.host, &(void *){NULL}), LOCKSTEP_EINVAL);
+    ck_assert_str_eq(logged, "init() has failed with code 4: no start\n");
+}
+
+/* --- MS14: jobs. tests/unit/entities/ has the attempts, the leases and the back-off. --- */
+
+static const char *finish(const char *id, struct word answer)
+{
+    static char why[WHY_BYTES];
+    struct pb_finish_response response;
+    events[0] = 0;
+    if (direct_method(&machine, KIND_FINISH, &(struct pb_finish_request){.id = word_of(id), .data = answer}) != 0)
+        return "refused";
+    ck_assert(pb_read(direct_reply(&machine), &response));
+    why_say(why, "%.*s", WORD_WHOLE(response.dead_letter));
+    return why;
+}
+
+TEST(the_first_answer_ends_a_job_and_may_ask_for_the_next)
+{
+    says("job q one", 0, "1-0-0 ");
+    machine.client = "ada";
+    operates(".take q", "1-0-0 1 one");
+    ck_assert_str_eq(finish("1-0-0", word_of("job q two")), "");
+    ck_assert_str_eq(events, "q/1-0-0 by ada=one .queue/q= ");
+    ck_assert_str_eq(finish("1-0-0", word_of("")), "refused");
+    operates(".take q", "2-0-0 1 two");
+    ck_assert_str_eq(finish("2-0-0", word_of("")), "");
+    says("usage", 0, "0 of -2147483648");
+}
+
+TEST(a_refused_answer_is_a_dead_letter_and_is_sent_again_under_its_workers_name)
+{
+    says("job q one, job q two", 0, "1-0-0 2-0-0 ");
+    machine.client = "ada";
+    operates(".take q {\"count\":2}", "1-0-0 1 one\n2-0-0 1 two");
+    ck_assert_str_eq(finish("1-0-0", word_of("return 4")), "refused with code 4");
+    operates(".done 2-0-0 {\"data\":\"put a 1\",\"dead_letter\":\"skipped\"}", "skipped");
+    shows(".dead-letters", "1 1 answer - 4 q 1-0-0 one return 4 refused with code 4\n2 1 answer - 1002 q 2-0-0 two put "
+                           "a 1 skipped\n{\"next\":0}");
+    machine.client = "root";
+    operates(".again 2", "");
+    ck_assert_str_eq(events, "q/2-0-0 by ada=two ");
+    ck_assert_uint_eq(figures().jobs, 0);
+}
+
+TEST(an_answer_that_is_too_long_or_is_a_message_never_reaches_the_machine)
+{
+    static char zeros[LOCKSTEP_WORK_BYTES_MAX + 1];
+    says("job q *65536, job q *65536, job q x", 0, "1-0-0 2-0-0 3-0-0 ");
+    (void)shown(NOTATION_COMMAND, ".take q {\"count\":3}");
+    ck_assert_str_eq(finish("1-0-0", (struct word){zeros, sizeof zeros - 1}), "");
+    ck_assert_str_eq(finish("2-0-0", (struct word){zeros, sizeof zeros}),
+                     "an answer may have 65536 bytes, but this one has 65537");
+    operates(".done 3-0-0 paid {}", "a managed machine takes bytes as an answer, and no message");
+    ck_assert_int_eq(restart(&scripted, "2"), 0);
+    operates(".again 1", "the machine cannot take this answer; drop the dead letter");
+    operates(".again 2", "the machine cannot take this answer; drop the dead letter");
+}
+
+TEST(the_machine_handles_the_last_failure_of_a_job_or_the_job_stays)
+{
+    (void)shown(NOTATION_OPERATORS_COMMAND, ".configure q {\"attempts\":1}");
+    says("job q one", 0, "1-0-0 ");
+    operates(".take q", "1-0-0 1 one");
+    tick_script = "job q two";
+    operates(".fail 1-0-0 {\"attempt\":1,\"why\":\"no paper\"}", "{\"again_ms\":0}");
+    ck_assert_str_eq(events, "one=no paper .queue/q= ");
+    operates(".take q", "2-0-0 1 two");
+    tick_at(LOCKSTEP_SECONDS(31), "job q three, reject 1");
+    shows(".queue q", "{\"settings\":{\"queue\":\"q\",\"attempts\":1,\"backoff_ms\":1000,\"backoff_max_ms\":300000},"
+                      "\"jobs\":0,\"waiting\":0,\"failed\":1,\"oldest_ns\":0}");
+    ck_assert_uint_eq(figures().failed_jobs, 1);
+}
+
+TEST(an_outage_ends_no_lease)
+{
+    says("job q one", 0, "1-0-0 ");
+    operates(".take q", "1-0-0 1 one");
+    machine.resumed_ns = LOCKSTEP_SECONDS(100);
+    tick_at(LOCKSTEP_SECONDS(101), "");
+    ck_assert_uint_eq(due_ns(), LOCKSTEP_SECONDS(130));
+}
+
+TEST(timers_and_jobs_outlive_an_upgrade_and_a_version_without_handlers_loses_none)
+{
+    says("timer a 5000, job q one, job q two", 0, "1-0-0 2-0-0 ");
+    ck_assert_int_eq(restart(&least, "1"), 0);
+    (void)shown(NOTATION_COMMAND, ".take q {\"count\":2}");
+    ck_assert_str_eq(finish("1-0-0", word_of("")), "");
+    ck_assert_str_eq(finish("2-0-0", word_of("put b 1")), "this version of the machine has no on_answer()");
+    tick_at(5000, "");
+    convert_script = "timer converted 0";
+    ck_assert_int_eq(restart(&scripted, "1"), 0);
+    asked("when converted", 0, "5001 ");
+    machine.time_ns = 5000;
+    operates(".again 1", "");
+    operates(".again 2", "");
+    ck_assert_str_eq(events, "a= ");
+    asked("list b", 0, "b=1 ");
+}
+
+TEST(a_lack_of_memory_at_any_step_of_a_tick_is_a_fault_and_leaks_nothing)
+{
+    char script[64];
+    for (unsigned failing = 1, has_failed = true; has_failed; failing++) {
+        direct_close(&machine);
+        const int64_t before_bytes = heap_bytes;
+        open_as(&scripted);
+        says("timer A 0, timer b 0, job q one", 0, "1-0-0 ");
+        operates(".take q", "1-0-0 1 one");
+        snprintf(script, sizeof script, "starve %u, job q two, timer c 0, reject 1", failing);
+        tick_at(LOCKSTEP_SECONDS(31), script);
+        has_failed = heap_countdown == 0;
+        heap_countdown = 0;
+        ck_assert_int_eq(machine.outcome, has_failed ? LOCKSTEP_FATAL : LOCKSTEP_OK);
+        direct_close(&machine);
+        ck_assert_int_eq(heap_bytes, before_bytes);
+        open_as(&scripted);
+    }
 }
 
 /* --- MS6: the quota --- */
@@ -490,18 +732,44 @@ TEST(above_the_quota_only_growth_is_refused)
     asked("list", 0, "a=5 d=66 from=1 ");
 }
 
-TEST(a_tick_may_add_data_up_to_twice_the_quota)
+TEST(timers_and_jobs_count_towards_the_quota_but_a_timer_can_always_be_moved)
 {
-    set_quota(66);
-    says("put a 1", 0, "");
-    tick_at(1000, "put b 2");
-    tick_at(2000, "put c 3");
-    ck_assert_ptr_nonnull(
-        strstr(logged, "tick() was refused with code 1007, and is tried again: the state would grow"));
-    asked("list", 0, "a=1 b=2 ");
+    says("timer a 18446744073709551615, usage", 0, "149 of -2147483648");
     set_quota(1);
-    tick_at(3000, "delete b, put c 3");
-    asked("list", 0, "a=1 c=3 ");
+    ck_assert_int_eq(direct_say(&machine, "timer b 5"), LOCKSTEP_OVER_QUOTA);
+    ck_assert_int_eq(direct_say(&machine, "job q x"), LOCKSTEP_OVER_QUOTA);
+    says("timer a 5", 0, "");
+}
+
+TEST(a_timer_may_add_data_up_to_twice_the_quota_and_then_waits_while_the_others_fire)
+{
+    says("timer A 2000, timer B 3000, timer c 3000", 0, "");
+    set_quota(300);
+    tick_at(2000, "put a *237");
+    says("usage", 0, "600 of 300");
+    tick_at(3000, "put b *90");
+    ck_assert_str_eq(events, "c= ");
+    ck_assert_uint_eq(due_ns(), 3000 + LOCKSTEP_SECONDS(10));
+    set_quota(1);
+    tick_at(LOCKSTEP_SECONDS(11), "timer B 0");
+    ck_assert_str_eq(events, "B= ");
+}
+
+TEST(above_twice_the_quota_an_answer_and_a_failure_wait_and_do_not_pay_for_themselves)
+{
+    char answer[2000] = "put a *1000, return 0,";
+    memset(answer + strlen(answer), ' ', 1500);
+    (void)shown(NOTATION_OPERATORS_COMMAND, ".configure q {\"attempts\":1}");
+    says("job q one, job q two", 0, "1-0-0 2-0-0 ");
+    operates(".take q {\"count\":2}", "1-0-0 1 one\n2-0-0 1 two");
+    set_quota(1);
+    ck_assert_str_eq(finish("1-0-0", word_of(answer)), "");
+    tick_at(LOCKSTEP_SECONDS(31), "put b 1");
+    ck_assert_str_eq(events, "");
+    set_quota(10000);
+    tick_at(LOCKSTEP_SECONDS(41), "put b 1");
+    ck_assert_str_eq(events, "two=the worker did not answer q/1-0-0 by =one ");
+    ck_assert(figures().jobs == 0 && figures().dead_letters == 0 && due_ns() == LOCKSTEP_NEVER);
 }
 
 TEST(the_quota_is_in_the_hash_and_in_the_snapshot)
@@ -519,14 +787,16 @@ TEST(the_quota_is_in_the_hash_and_in_the_snapshot)
 
 /* --- MS4, MS5, MS7: hash, snapshots and upgrades --- */
 
-static const uint8_t pinned[] = "LSMS\1\0\0\0"
-                                "\xe8\3\0\0\0\0\0\0"
-                                "\2\0\0\0\0\0\0\0"
-                                "\6\0\0\0\0\0\0\0"
-                                "\x74\xfe\xed\x9d\xe7\x1a\x9f\x6b\x7a\x53\x47\x5a\xf3\x25\x9a\x0f"
-                                "\1\0\0\0\3\0\0\0aone"
-                                "\2\0\0\0\0\0\0\0bb";
-enum { PINNED_BYTES = sizeof pinned - 1 };
+#define ZEROS "\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0"
+static const uint8_t pinned[] =
+    "LSMS\2\0\0\0"
+    "\xe8\3\0\0\0\0\0\0"
+    "\xd0\7\0\0\0\0\0\0"
+    "\2\0\0\0\0\0\0\0"
+    "\6\0\0\0\0\0\0\0"
+    "\x74\xfe\xed\x9d\xe7\x1a\x9f\x6b\x7a\x53\x47\x5a\xf3\x25\x9a\x0f" ZEROS ZEROS ZEROS ZEROS "\1\0\0\0\3\0\0\0aone"
+    "\2\0\0\0\0\0\0\0bb";
+enum { PINNED_BYTES = sizeof pinned - 1, PAIRS_AT = 208 };
 
 TEST(hash_and_snapshot_depend_on_neither_history_nor_build) /* T44 */
 {
@@ -536,7 +806,7 @@ TEST(hash_and_snapshot_depend_on_neither_history_nor_build) /* T44 */
     uint8_t *bytes = direct_snapshot(&machine, &count);
     ck_assert_uint_eq(count, PINNED_BYTES);
     ck_assert_mem_eq(bytes, pinned, count);
-    ck_assert(has_hash((struct lockstep_hash){0xe606944d61b7cc58, 0x81e63c857b7f0214}));
+    ck_assert(has_hash((struct lockstep_hash){0x36e8c7910523944a, 0x28fb61f70c9fd7b3}));
     free(bytes);
 }
 
@@ -555,14 +825,14 @@ static const struct {
     const char *why;
 } corruptions[] = {
     {0, PINNED_BYTES, 'X', LOCKSTEP_ECORRUPT, "the snapshot was not written by a managed machine"},
-    {0, 8, 'L', LOCKSTEP_ECORRUPT, "the snapshot was not written by a managed machine"},
-    {4, PINNED_BYTES, 2, LOCKSTEP_EVERSION, RUNTIME_OTHER_FORMAT},
+    {0, 7, 'L', LOCKSTEP_ECORRUPT, "the snapshot was not written by a managed machine"},
+    {4, PINNED_BYTES, 1, LOCKSTEP_EVERSION, RUNTIME_OTHER_FORMAT},
     {0, PINNED_BYTES - 1, 'L', LOCKSTEP_ECORRUPT, "the snapshot ends too early"},
-    {49, PINNED_BYTES, 0x10, LOCKSTEP_ECORRUPT, "a key or a value in the snapshot is too long"},
-    {54, PINNED_BYTES, 0x20, LOCKSTEP_ECORRUPT, "a key or a value in the snapshot is too long"},
-    {56, PINNED_BYTES, 'c', LOCKSTEP_ECORRUPT, "the keys in the snapshot are out of order"},
-    {48, PINNED_BYTES, 0, LOCKSTEP_ECORRUPT, "the keys in the snapshot are out of order"},
-    {57, PINNED_BYTES, 'O', LOCKSTEP_ECORRUPT, "the snapshot does not match its hash"},
+    {PAIRS_AT + 1, PINNED_BYTES, 0x10, LOCKSTEP_ECORRUPT, "a key or a value in the snapshot is too long"},
+    {PAIRS_AT + 6, PINNED_BYTES, 0x20, LOCKSTEP_ECORRUPT, "a key or a value in the snapshot is too long"},
+    {PAIRS_AT + 8, PINNED_BYTES, 'c', LOCKSTEP_ECORRUPT, "the keys in the snapshot are out of order"},
+    {PAIRS_AT, PINNED_BYTES, 0, LOCKSTEP_ECORRUPT, "the keys in the snapshot are out of order"},
+    {PAIRS_AT + 9, PINNED_BYTES, 'O', LOCKSTEP_ECORRUPT, "the snapshot does not match its hash"},
     {0, PINNED_BYTES + 1, 'L', LOCKSTEP_ECORRUPT, "the snapshot does not match its hash"},
 };
 

@@ -12,7 +12,6 @@
 
 static struct direct machine;
 static struct lockstep_machine table;
-static uint64_t wanted_ns; /* the result of due_ns() */
 
 /* "KEY SIZE" stores so many bytes 'v', and "KEY" deletes the key. */
 static int sized_apply(struct lockstep_state *state, struct lockstep_bytes command)
@@ -25,26 +24,10 @@ static int sized_apply(struct lockstep_state *state, struct lockstep_bytes comma
     return 0;
 }
 
-static uint64_t sized_due_ns(struct lockstep_state *state)
-{
-    (void)state;
-    return wanted_ns;
-}
-
-static int sized_tick(struct lockstep_state *state)
-{
-    (void)state;
-    return 0;
-}
-
 static void sized_open(void)
 {
-    static const struct lockstep_managed sized = {.size = sizeof(struct lockstep_managed),
-                                                  .name = "sized",
-                                                  .version = "1",
-                                                  .apply = sized_apply,
-                                                  .due_ns = sized_due_ns,
-                                                  .tick = sized_tick};
+    static const struct lockstep_managed sized = {
+        .size = sizeof(struct lockstep_managed), .name = "sized", .version = "1", .apply = sized_apply};
     table = managed_machine(&sized);
     direct_open(&machine, &table);
 }
@@ -67,9 +50,9 @@ static void expect_usage(uint64_t bytes, uint64_t quota, uint64_t keys)
 static struct pb_list_keys_response list_keys(const char *prefix, const char *after, uint32_t count)
 {
     struct pb_list_keys_response response;
-    ck_assert_int_eq(
-        direct_method(&machine, KIND_LIST_KEYS, &(struct pb_list_keys_request){word_of(prefix), word_of(after), count}),
-        0);
+    ck_assert_int_eq(direct_method(&machine, KIND_LIST_KEYS,
+                                   &(struct pb_list_keys_request){word_of(prefix), word_of(after), count, false}),
+                     0);
     ck_assert(pb_read(direct_reply(&machine), &response));
     return response;
 }
@@ -165,7 +148,7 @@ TEST(malformed_requests_are_refused_and_change_nothing)
         {KIND_SET_LIMITS, "\10\5\20\5", LOCKSTEP_MALFORMED}, /* quota and turns */
         {KIND_SET_LIMITS, "\10\5\20\1\30\xff\xff\xff\xff\xff\xff\xff\xff\xff\1",
          LOCKSTEP_MALFORMED}, /* their sum wraps */
-        {KIND_ASK, "a 1", LOCKSTEP_NO_METHOD},
+        {KIND_ASK, "\n\3a/1", LOCKSTEP_NO_METHOD},
         {KIND_SHOW, "", LOCKSTEP_NO_METHOD},
         {(enum pb_kind)255, "", LOCKSTEP_NO_METHOD},
     };
@@ -191,23 +174,4 @@ TEST(margin_is_a_hundredth_an_average_pair_or_the_refused_growth) /* MS10 */
     ck_assert_uint_eq(figures_now().margin_bytes, 9500);
     ck_assert_int_eq(direct_say(&machine, "c 135"), 0);
     ck_assert_uint_eq(figures_now().margin_bytes, 400);
-}
-
-/* Apply a tick that achieves nothing, and return the time of the timer that `status` then gets. */
-static uint64_t timer_after_tick(uint64_t time_ns, uint64_t due_ns)
-{
-    machine.time_ns = time_ns;
-    wanted_ns = due_ns;
-    direct_tick(&machine, LOCKSTEP_TICK);
-    ck_assert_uint_eq(table.due_ns(machine.machine), due_ns);
-    return figures_now().timer_ns;
-}
-
-TEST(timer_counts_from_its_time_or_from_the_command_that_has_made_it_due)
-{
-    ck_assert_uint_eq(timer_after_tick(100, 500), 500);
-    ck_assert_uint_eq(timer_after_tick(600, 500), 500);
-    ck_assert_uint_eq(timer_after_tick(700, LOCKSTEP_NEVER), LOCKSTEP_NEVER);
-    ck_assert_uint_eq(timer_after_tick(800, 0), 800);
-    ck_assert_uint_eq(timer_after_tick(900, 1), 800);
 }

@@ -53,7 +53,6 @@ static const struct refusal {
     {"no_version", LOCKSTEP_EINVAL, {"its version is not"}},
     {"bad_version", LOCKSTEP_EINVAL, {"its version is not"}},
     {"managed_no_apply", LOCKSTEP_EINVAL, {"it has no apply", "lockstep/state.h"}},
-    {"managed_half_timer", LOCKSTEP_EINVAL, {"due_ns and tick come together or not at all"}},
     {"managed_bad_name", LOCKSTEP_EINVAL, {"its name is not 1 to 63 of a-z"}},
     {"no_begin", LOCKSTEP_EINVAL, {"snapshot_begin and snapshot_end come together"}},
     {"no_end", LOCKSTEP_EINVAL, {"snapshot_begin and snapshot_end come together"}},

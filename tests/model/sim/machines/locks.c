@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* locks.c - a managed machine with a timer, in two versions: `hold NAME MS` takes a lock that ends by itself.
- * The map has "name/NAME" with the lock's end, and "end/END/NAME" for the timer. Version 1 writes the end of the first in
- * decimal, and version 2 in hexadecimal. If the two kinds of keys disagree, the machine fails, and so does the seed. */
+ * The map has "name/NAME" with the lock's end, and a timer has the same name. Version 1 writes the end in decimal, and version 2
+ * in hexadecimal. If the map and the timers disagree, the machine fails, and so does the seed. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -18,26 +18,28 @@ enum { BASE = 10, OTHER_BASE = 16 };
 enum { BASE = 16, OTHER_BASE = 10 };
 #endif
 
-enum { ENDS_PER_TICK = 2, HELD = 1, FREE = 2, SYNTAX = 3, BROKEN = -1 };
+enum { HELD = 1, FREE = 2, SYNTAX = 3, BROKEN = -1 };
 
 static struct lockstep_range locks_under(const char *prefix)
 {
     return (struct lockstep_range){.prefix = lockstep_text(prefix)};
 }
 
-static struct lockstep_bytes timer_key(struct lockstep_state *state, uint64_t end_ns, const char *name)
+static int lock_end(struct lockstep_state *state, struct lockstep_bytes key, uint64_t *ret_end_ns)
 {
-    return lockstep_format(state, "end/%020" PRIu64 "/%s", end_ns, name);
-}
-
-static int lock_end(struct lockstep_state *state, const char *name)
-{
-    struct lockstep_bytes key = lockstep_format(state, "name/%s", name), end;
+    struct lockstep_bytes end;
     if (!lockstep_get(state, key, &end)) return lockstep_reject(state, FREE, "nobody holds it");
     (void)lockstep_delete(state, key);
     lockstep_emit(state, key, lockstep_text("free"));
-    return lockstep_delete(state, timer_key(state, strtoull(lockstep_string(state, end), NULL, BASE), name)) ? 0
-                                                                                                             : BROKEN;
+    *ret_end_ns = strtoull(lockstep_string(state, end), NULL, BASE);
+    return 0;
+}
+
+static int lock_free(struct lockstep_state *state, struct lockstep_bytes key)
+{
+    uint64_t end_ns;
+    const int code = lock_end(state, key, &end_ns);
+    return lockstep_timer_cancel(state, key) == (code == 0) ? code : BROKEN;
 }
 
 /* The changes come before the test, so that a refusal has something to undo. */
@@ -46,17 +48,19 @@ static int lock_hold(struct lockstep_state *state, const char *name, uint64_t en
     struct lockstep_bytes key = lockstep_format(state, "name/%s", name);
     bool is_held = lockstep_get(state, key, NULL);
     lockstep_put(state, key, lockstep_format(state, END_FORMAT, end_ns));
-    lockstep_put(state, timer_key(state, end_ns, name), lockstep_text(name));
+    lockstep_timer_set(state, key, end_ns, lockstep_text(""));
     lockstep_emit(state, key, lockstep_text("held"));
     return is_held ? lockstep_reject(state, HELD, "somebody holds it") : 0;
 }
 
 static int locks_query(struct lockstep_state *state, struct lockstep_bytes query)
 {
-    struct lockstep_range names = locks_under("name/"), ends = locks_under("end/");
+    struct lockstep_range names = locks_under("name/");
     (void)query;
-    uint64_t count = lockstep_count(state, &names);
-    return count == lockstep_count(state, &ends) ? lockstep_printf(state, "%" PRIu64, count) : BROKEN;
+    (void)lockstep_printf(state, "%" PRIu64, lockstep_count(state, &names));
+    while (lockstep_next(state, &names))
+        if (!lockstep_timer_get(state, names.key, NULL)) return BROKEN;
+    return 0;
 }
 
 static int locks_apply(struct lockstep_state *state, struct lockstep_bytes command)
@@ -67,23 +71,14 @@ static int locks_apply(struct lockstep_state *state, struct lockstep_bytes comma
     if (locks_query(state, command) != 0) return BROKEN;
     if (sscanf(line, "hold %15s %" SCNu64, name, &ms) == 2)
         return lock_hold(state, name, state->command->time_ns + ms * 1000000);
-    return sscanf(line, "free %15s", name) == 1 ? lock_end(state, name) : SYNTAX;
+    return sscanf(line, "free %15s", name) == 1 ? lock_free(state, lockstep_format(state, "name/%s", name)) : SYNTAX;
 }
 
-static uint64_t locks_due_ns(struct lockstep_state *state)
+static int locks_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
 {
-    struct lockstep_range ends = locks_under("end/");
-    if (!lockstep_next(state, &ends)) return LOCKSTEP_NEVER;
-    return strtoull(lockstep_string(state, ends.key) + strlen("end/"), NULL, 10);
-}
-
-static int locks_tick(struct lockstep_state *state)
-{
-    struct lockstep_range ends = locks_under("end/");
-    ends.to = timer_key(state, state->command->time_ns + 1, "");
-    for (int i = 0; i < ENDS_PER_TICK && lockstep_next(state, &ends); i++)
-        if (lock_end(state, lockstep_string(state, ends.value)) != 0) return BROKEN;
-    return 0;
+    uint64_t end_ns;
+    (void)bytes;
+    return lock_end(state, name, &end_ns) == 0 ? 0 : BROKEN;
 }
 
 static int locks_convert(struct lockstep_state *state, const char *from_version)
@@ -96,5 +91,5 @@ static int locks_convert(struct lockstep_state *state, const char *from_version)
     return 0;
 }
 
-LOCKSTEP_MANAGED("sim-locks", VERSION_TEXT, .apply = locks_apply, .query = locks_query, .due_ns = locks_due_ns,
-                 .tick = locks_tick, .convert = locks_convert);
+LOCKSTEP_MANAGED("sim-locks", VERSION_TEXT, .apply = locks_apply, .query = locks_query, .on_timer = locks_on_timer,
+                 .convert = locks_convert);

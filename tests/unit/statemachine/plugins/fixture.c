@@ -21,11 +21,6 @@ const uint32_t lockstep_machine = 4;
 
 #include "lockstep/state.h"
 
-__attribute__((unused)) static int fixture_tick(struct lockstep_state *state)
-{
-    return lockstep_reply(state, lockstep_text(""));
-}
-
 __attribute__((unused)) static int fixture_apply(struct lockstep_state *state, struct lockstep_bytes command)
 {
     return lockstep_reply(state, command);

@@ -30,7 +30,6 @@ fixtures = {
   'exits': ['-DFIXTURE_CONSTRUCTOR=_exit(0)'],
   'foreign': [],
   'managed_no_apply': ['-DFIXTURE_MANAGED=.query=fixture_apply'],
-  'managed_half_timer': ['-DFIXTURE_MANAGED=.apply=fixture_apply,.tick=fixture_tick'],
   'managed_bad_name': ['-DFIXTURE_NAME="Bank"', '-DFIXTURE_MANAGED=.apply=fixture_apply'],
 }
 fixture_modules = []
