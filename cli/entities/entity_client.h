@@ -23,7 +23,7 @@ struct entity_client {
 int entity_fail_call(const struct entity_client *entities, const char *what);
 /* For a command that names one job or dead letter. Returns the exit code. */
 int entity_refuse_shard_flag(const struct cli *cli);
-/* Connect, read the shards, call `run`, and disconnect. Fails if the cluster's machine has no entities. */
+/* Connect, read the shards, call `run`, and disconnect. */
 int entity_client_run(const struct cli *cli, int (*run)(struct entity_client *entities), void *context);
 
 /* Needed before entity_client_visit(); entity_client_run() makes this call. */

@@ -18,16 +18,22 @@ struct delivery {
     struct word client;
 };
 
-static struct delivery delivery_read(struct word text)
+static struct pb_dead_letter managed_describe_dead_letter(struct background *b, struct word text)
 {
     struct pb_dead_letter kept;
-    const struct word client = word_split(&text, 0);
+    (void)b;
+    (void)word_split(&text, 0);
     if (!pb_read(text, &kept)) (void)pb_read(word_of(""), &kept);
-    return (struct delivery){kept.message, client};
+    return kept;
+}
+
+static struct delivery delivery_decode(struct word text)
+{
+    return (struct delivery){managed_describe_dead_letter(NULL, text).message, word_before(text, 0)};
 }
 
 /* The text is valid until the next call. */
-static struct word delivery_write(struct managed *managed, const struct delivery *delivery, const char *why)
+static struct word delivery_encode(struct managed *managed, const struct delivery *delivery, const char *why)
 {
     char *end = mempcpy(managed->written, delivery->client.text, delivery->client.bytes);
     *end++ = 0;
@@ -39,9 +45,12 @@ static struct delivery delivery_of_job(const struct job *job, const char *kind, 
 {
     struct word request = job_request(job);
     request.bytes = MIN(request.bytes, LOCKSTEP_WORK_BYTES_MAX); /* a snapshot is input */
-    return (struct delivery){
-        {.kind = word_of(kind), .queue = word_of(job->queue.name), .job = job_id(job, id), .request = request, .data = data},
-        word_of("")};
+    return (struct delivery){{.kind = word_of(kind),
+                              .queue = word_of(job->queue.name),
+                              .job = job_id(job, id),
+                              .request = request,
+                              .data = data},
+                             word_of("")};
 }
 
 static int delivery_call_handler(struct managed *managed, const struct pb_kept_message *message)
@@ -65,8 +74,8 @@ static int delivery_call_handler(struct managed *managed, const struct pb_kept_m
 
 /* Returns 0; the code of a refusal, with the reason in `why`; or a fault, which also stays in call.failure.
  * before_bytes  the usage before the work was taken out of the state */
-static int delivery_run(struct managed *managed, const struct delivery *delivery, uint64_t before_bytes,
-                        enum managed_growth growth)
+static int delivery_make(struct managed *managed, const struct delivery *delivery, uint64_t before_bytes,
+                         enum managed_growth growth)
 {
     struct managed_call *call = &managed->call;
     struct lockstep_command command = *managed->command;
@@ -87,17 +96,19 @@ static int delivery_run(struct managed *managed, const struct delivery *delivery
 static void delivery_keep(struct managed *managed, struct delivery *delivery, int code)
 {
     delivery->message.code = (uint32_t)code;
-    dead_letters_keep(&managed->background, delivery_write(managed, delivery, managed->why), managed->command->position);
+    dead_letters_keep(&managed->background, delivery_encode(managed, delivery, managed->why),
+                      managed->command->position);
 }
 
 /* Make a delivery whose row is removed. If the quota refuses the delivery, put the row back for a later time.
  * record  of that row. Returns whether the delivery has become a dead letter. */
-static bool delivery_settle(struct managed *managed, struct delivery *delivery, uint64_t before_bytes, struct due_row row,
-                            struct word record)
+static bool delivery_settle(struct managed *managed, struct delivery *delivery, uint64_t before_bytes,
+                            struct due_row row, struct word record)
 {
-    const int result = delivery_run(managed, delivery, before_bytes, GROWTH_OF_PROMISED_WORK);
+    const int result = delivery_make(managed, delivery, before_bytes, GROWTH_OF_PROMISED_WORK);
     if (result == LOCKSTEP_OVER_QUOTA)
-        system_row_store(&managed->background, row.type, row.key, "", 0, record, managed->time_ns + BACKGROUND_RETRY_NS);
+        system_row_store(&managed->background, row.type, row.key, "", 0, record,
+                         managed->time_ns + BACKGROUND_RETRY_NS);
     if (result <= 0 || result == LOCKSTEP_OVER_QUOTA) return false;
     delivery_keep(managed, delivery, result);
     return true;
@@ -128,13 +139,14 @@ static void managed_tick_deliver(struct managed *managed, struct due_row row, bo
     system_row_remove(&managed->background, row.type, row.key);
     struct delivery delivery =
         is_timer ? (struct delivery){{.kind = word_of("timer"), .timer = row.key, .data = record}, word_of("")}
-                 : delivery_read(record);
+                 : delivery_decode(record);
     if (is_blamed)
         delivery_keep(managed, &delivery,
                       REFUSE(managed, LOCKSTEP_FAULTED, "this %s broke the machine; see `lockstep machine skip --list`",
                              is_timer ? "timer" : "answer"));
     else
-        (void)delivery_settle(managed, &delivery, is_timer ? with_row_bytes : managed_usage_bytes(managed), row, record);
+        (void)delivery_settle(managed, &delivery, is_timer ? with_row_bytes : managed_usage_bytes(managed), row,
+                              record);
 }
 
 static void managed_tick_do_work(struct background *b, bool is_blamed)
@@ -170,7 +182,7 @@ static enum job_return managed_return_job(struct background *b, const struct job
     struct managed *managed = managed_of(b);
     char id[JOB_ID_BYTES];
     const struct delivery delivery = delivery_of_job(job, "failure", job_why(job), id);
-    const int result = delivery_run(managed, &delivery, managed_usage_bytes(managed), GROWTH_OF_PROMISED_WORK);
+    const int result = delivery_make(managed, &delivery, managed_usage_bytes(managed), GROWTH_OF_PROMISED_WORK);
     return result == 0 ? JOB_RETURN_HANDLED : result == LOCKSTEP_OVER_QUOTA ? JOB_RETURN_LATER : JOB_RETURN_NOT_HANDLED;
 }
 
@@ -204,21 +216,12 @@ int32_t managed_finish_job(struct managed *managed, const struct pb_finish_reque
     const struct due_row row = {.type = MANAGED_ROW_ANSWER, .key = NUMBER_KEY(job.number)};
     if (code != 0)
         delivery_keep(managed, &delivery, code);
-    else if (!delivery_settle(managed, &delivery, before_bytes, row, delivery_write(managed, &delivery, "")))
+    else if (!delivery_settle(managed, &delivery, before_bytes, row, delivery_encode(managed, &delivery, "")))
         return 0;
     return REPLY(managed, &(struct pb_finish_response){word_of(managed->why[0] != 0 ? managed->why : "kept")});
 }
 
 /* --- dead letters --- */
-
-static struct pb_dead_letter managed_describe_dead_letter(struct background *b, struct word text)
-{
-    struct pb_dead_letter kept;
-    (void)b;
-    (void)word_split(&text, 0);
-    if (!pb_read(text, &kept)) (void)pb_read(word_of(""), &kept);
-    return kept;
-}
 
 /* Y14: the call runs under the name of the worker that has chosen the answer, and the dead letter stays if the call fails again. */
 int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id)
@@ -226,10 +229,10 @@ int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id)
     struct dead_letter dead_letter;
     int32_t code = dead_letter_find(&managed->background, id, &dead_letter);
     if (code != 0) return code;
-    const struct delivery delivery = delivery_read(dead_letter.text);
+    const struct delivery delivery = delivery_decode(dead_letter.text);
     if (delivery.message.code == LOCKSTEP_MALFORMED)
         return REFUSE(managed, LOCKSTEP_MALFORMED, "the machine cannot take this answer; drop the dead letter");
-    code = delivery_run(managed, &delivery, managed_usage_bytes(managed), GROWTH_OF_COMMAND);
+    code = delivery_make(managed, &delivery, managed_usage_bytes(managed), GROWTH_OF_COMMAND);
     if (code == 0) dead_letter_remove_copies(&managed->background, &dead_letter, 1);
     return code;
 }

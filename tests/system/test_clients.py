@@ -328,7 +328,7 @@ class Workers(SharedCluster):
         self.order(client, "slow ü")
         slow = worker.next_job()  # before the others are ordered, because the threads of two handlers begin in any order
         self.order(client, *range(4))
-        self.assertEqual(slow, {"id": slow["id"], "attempt": 1, "address": f"{client.box}/slow ü", "message": "times", "fields": {"factor": HIGH}})
+        self.assertEqual(slow, {"id": slow["id"], "attempt": 1, "address": f"{client.box}/slow ü", "message": "times", "fields": {"factor": HIGH}, "data": ""})
         for waiting in (3, 2, 1, 0):
             job = worker.next_job()
             self.assertEqual(self.queue(client).waiting, waiting)

@@ -170,6 +170,12 @@ class Managed(GuideCase):
         self.follow(guide[edited:])
         self.stop_local()
 
+    def test_the_guide_shows_what_timers_and_jobs_do(self):
+        self.follow(steps("docs/timers-and-jobs.md"))
+        self.stop_local()
+        for quoted in code_blocks("docs/timers-and-jobs.md", "c"):
+            self.assertIn(quoted, pathlib.Path(self.directory, "billing.c").read_text())
+
 
 class Plain(GuideCase):
     document, varying = "docs/plain-machine.md", VARYING_WITH_UPGRADES

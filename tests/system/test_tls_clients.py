@@ -12,6 +12,7 @@ import urllib.request
 from concurrent import futures
 
 from harness import ports, process, settings
+from harness.api import entities_pb2
 from harness.case import Case, main, say
 from harness.clients import Failure, open_clients
 from harness.tls import Authority
@@ -212,6 +213,20 @@ class Commands(ClientCase):
             worker.stop()
             worker.ended.result(settings.timeout(60))
             self.assertEqual(server.show(order).phase, "paid")
+
+    def test_the_workers_of_the_packages_take_and_give_the_bytes_of_a_managed_machine(self):
+        cluster = self.cluster(nodes=1, tls=True, machine=build(settings.SOURCE / "tests/system/careless.c", pathlib.Path(self.directory, "careless.so")))
+        helper = cluster.grant("helper", ["work:chores"])
+        server = cluster.start().settled()
+        for client in open_clients(self, cluster.endpoints(), helper.environment()):
+            key, worker = f"job for {client.driver.language}", client.open_worker("chores")
+            server.write(key.encode())
+            job = worker.next_job()
+            self.assertEqual((job["data"], job["address"]), (key, ""))
+            worker.finish(job=job["id"], answer="done ü")
+            worker.stop()
+            worker.ended.result(settings.timeout(60))
+            self.assertEqual(server.client.state.ListKeys(entities_pb2.ListKeysRequest(prefix=key.encode())).pairs[0].value.decode(), "done ü")
 
     def test_local_prints_the_page_and_the_variables_that_a_shell_needs(self):
         for flags in (["--tls", "--nodes", 1, "--port", ports.free_base()], []):  # the directory remembers TLS

@@ -522,7 +522,7 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "Jobs have used up their attempts.",
             .advice = "Fix the cause, then run `lockstep jobs --retry QUEUE`.",
             .command = "lockstep jobs",
-            .meaning = "A job has failed at its last attempt, and no rule of its entity takes the job back. No worker "
+            .meaning = "A job has failed at its last attempt, and the machine has not handled that failure. No worker "
                        "gets such a job.",
             .by_itself = "The job is kept until an operator retries or drops it.",
             .to_do = "Read the reasons in `lockstep jobs QUEUE --failed`. Run `lockstep jobs --retry` or `lockstep "
@@ -609,23 +609,20 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "The machine's timers are late.",
             .advice = "Look for failed timers in the node's log, or lower the load.",
             .meaning = "A timer has been due for longer than runner.stuck_after (5 min). Timers become due faster than "
-                       "the cluster runs them, or the cluster is catching up after an outage. Or the tick() of a "
-                       "managed machine is refused, or leaves the timer due.",
-            .by_itself = "The timers run in the order in which they became due. Missed periods count once. A tick() "
-                         "that has changed nothing is tried again each second.",
-            .to_do = "Fix the other problems first. Then look for timers with short periods or slow handlers. The "
-                     "node's log has the reason for a refused tick(); upgrade to a fixed machine.",
+                       "the cluster runs them, or the cluster is catching up after an outage.",
+            .by_itself = "The timers run in the order in which they became due. Missed periods count once.",
+            .to_do = "Fix the other problems first. Then look for timers with short periods or slow handlers.",
         },
     [PROBLEM_DEAD_LETTERS] =
         {
             .code = "dead_letters",
             .level = LEVEL_WARN,
             .cell = "dead letters",
-            .sentence = "Messages have become dead letters.",
+            .sentence = "Messages, timers or answers have become dead letters.",
             .advice = "Read the reasons, then deliver each dead letter again, or drop it.",
             .command = "lockstep dead-letters",
             .meaning =
-                "An entity could not take a message, a timer or the answer to a job, and no rule has handled that.",
+                "The machine could not take a message, a timer or the answer to a job, and no rule has handled that.",
             .by_itself = "A dead letter is kept until an operator delivers or drops it.",
             .to_do = "Read the reasons in `lockstep dead-letters`, and fix the cause. Then run `lockstep dead-letters "
                      "--again "

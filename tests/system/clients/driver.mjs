@@ -45,9 +45,9 @@ const operations = {
   unwatch: ({ watch }) => watch.watch.close(),
   work({ client, name, queue, concurrency, lease }) {
     const running = new Map(), begun = new EventEmitter();
-    const worker = new Worker(client, queue, ({ id, attempt, address, message, fields, signal }) => new Promise((resolve, reject) => {
+    const worker = new Worker(client, queue, ({ id, attempt, address, message, fields, data, signal }) => new Promise((resolve, reject) => {
       running.set(id, { resolve, reject, signal });
-      begun.emit('job', { id, attempt, address, message, fields });
+      begun.emit('job', { id, attempt, address, message, fields, data: String(data) });
     }), { concurrency, leaseMs: ms(lease), onError() {} });
     named.set(name, { worker, running, jobs: on(begun, 'job') });
     workers.push(worker);

@@ -83,9 +83,12 @@ TEST(a_dead_letter_is_printed_with_its_count_and_an_answer_may_be_any_text)
         {9, 1, "answer", "", "b/2", "paid", "{\"n\": \x1b", "dead letter 9: answer paid {\"n\": \\x1b to b/2: no"},
     };
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
-        const struct pb_kept_message message = {word_of(cases[i].kind),    word_of(cases[i].from),
-                                                word_of(cases[i].to),      1002,
-                                                word_of(cases[i].message), word_of(cases[i].fields)};
+        const struct pb_kept_message message = {.kind = word_of(cases[i].kind),
+                                                .from = word_of(cases[i].from),
+                                                .to = word_of(cases[i].to),
+                                                .code = 1002,
+                                                .message = word_of(cases[i].message),
+                                                .fields = word_of(cases[i].fields)};
         char printed[100];
         FILE *to = fmemopen(printed, sizeof printed, "w");
         dead_letter_print(to, &(struct pb_dead_letter){cases[i].id, cases[i].copies, message, word_of("no")});

@@ -153,7 +153,8 @@ uint32_t node_shards(const struct node *node)
 enum node_machine_kind node_machine_kind_of(const struct node *node)
 {
     if (!node->status.runner.started) return NODE_MACHINE_NOT_STARTED;
-    return node->status.runner.has_entities ? NODE_MACHINE_ENTITIES : NODE_MACHINE_PLAIN;
+    if (node->status.runner.has_entities) return NODE_MACHINE_ENTITIES;
+    return node->status.runner.has_runtime ? NODE_MACHINE_MANAGED : NODE_MACHINE_PLAIN;
 }
 
 const struct service_table *node_service(const struct node *node)

@@ -544,6 +544,8 @@ TEST(a_limited_permission_needs_a_machine_of_entities) /* F10 */
     const struct client_call *call = call_with_kind(client, 0, RPC_PROPOSE, KIND_ASK, "order/1");
     expect_lack(call, "write");
     ck_assert_ptr_nonnull(strstr(call->message, "no entity types"));
+    rig.node.status.runner.has_runtime = true; /* a managed machine has queues, but no types */
+    ck_assert_ptr_nonnull(strstr(call_with_kind(client, 2, RPC_PROPOSE, KIND_ASK, "order/1")->message, "one queue"));
     rig.node.status.runner.started = false;
     ck_assert_int_eq(call_with_kind(client, 1, RPC_QUERY, KIND_SHOW, "order/1")->status, GRPC_UNAVAILABLE);
 }

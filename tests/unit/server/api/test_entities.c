@@ -154,7 +154,7 @@ TEST_LOOP(part_of_a_request_that_cannot_be_served_is_refused, 0, sizeof refusals
         W(phase), W(answer)                                                                                            \
     }
 static const struct pb_entity two_orders[] = {ENTITY("1", "a"), ENTITY("2", "b")};
-static const struct pb_job job = {W("1-2-3"), 4, W("order/1"), W("charge"), W("{\"n\":9007199254740992}")};
+static const struct pb_job job = {W("1-2-3"), 4, W("order/1"), W("charge"), W("{\"n\":9007199254740992}"), W("")};
 static const struct {
     enum pb_kind kind;
     const void *response;
