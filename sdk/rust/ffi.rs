@@ -5,8 +5,6 @@
 use std::os::raw::{c_char, c_int, c_void};
 
 pub const LOCKSTEP_MACHINE_ABI: u32 = 3;
-pub const LOCKSTEP_NEVER: u64 = u64::MAX;
-pub const LOCKSTEP_TICK_AFTER_SKIP: u32 = 5;
 pub const LOCKSTEP_EINVAL: c_int = -4;
 
 #[derive(Clone, Copy)]
@@ -28,6 +26,21 @@ pub struct lockstep_range {
 }
 
 #[repr(C)]
+pub struct lockstep_usage {
+    pub bytes: u64,
+    pub quota_bytes: u64,
+}
+
+#[repr(C)]
+pub struct lockstep_job {
+    pub size: u32,
+    pub reserved: u32,
+    pub id: *const c_char,
+    pub queue: *const c_char,
+    pub request: lockstep_bytes,
+}
+
+#[repr(C)]
 pub struct lockstep_state_calls {
     pub size: u32,
     pub reserved: u32,
@@ -41,7 +54,11 @@ pub struct lockstep_state_calls {
     pub emit: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes, lockstep_bytes),
     pub scratch: *const c_void,
     pub format: *const c_void,
-    pub usage: *const c_void,
+    pub usage: unsafe extern "C" fn(*mut lockstep_state) -> lockstep_usage,
+    pub timer_set: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes, u64, lockstep_bytes),
+    pub timer_get: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes, *mut u64) -> bool,
+    pub timer_cancel: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes) -> bool,
+    pub job: unsafe extern "C" fn(*mut lockstep_state, *const c_char, lockstep_bytes) -> *const c_char,
 }
 
 #[repr(C)]
@@ -91,10 +108,13 @@ pub struct lockstep_managed {
     pub size: u32,
     pub name: *const c_char,
     pub version: *const c_char,
-    pub apply: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes) -> c_int,
+    pub apply: Option<unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes) -> c_int>,
     pub query: Option<unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes) -> c_int>,
-    pub due_ns: Option<unsafe extern "C" fn(*mut lockstep_state) -> u64>,
-    pub tick: Option<unsafe extern "C" fn(*mut lockstep_state) -> c_int>,
+    pub on_timer: Option<unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes, lockstep_bytes) -> c_int>,
+    pub on_answer: Option<unsafe extern "C" fn(*mut lockstep_state, &lockstep_job, lockstep_bytes) -> c_int>,
+    pub on_failure: Option<unsafe extern "C" fn(*mut lockstep_state, &lockstep_job, lockstep_bytes) -> c_int>,
+    pub init: Option<unsafe extern "C" fn(*mut lockstep_state) -> c_int>,
     pub convert: Option<unsafe extern "C" fn(*mut lockstep_state, *const c_char) -> c_int>,
     pub service: *const c_void,
+    pub invariant: Option<unsafe extern "C" fn(*mut lockstep_state) -> c_int>,
 }

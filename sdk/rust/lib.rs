@@ -20,7 +20,7 @@
 //! ```
 //!
 //! Build the machine as a `cdylib`. A *call* is one run of one of its functions. A call reads its own writes. If it returns
-//! `Ok`, its changes and events take effect together. If it returns a [`Refusal`], they are undone. An operation that exceeds
+//! `Ok`, its changes, timers, jobs and events take effect together. If it returns a [`Refusal`], they are undone. An operation that exceeds
 //! a limit of `lockstep/state.h` does nothing, and lockstep then refuses the call, whatever the call returns.
 //!
 //! A call must decide only by its arguments and the map. Use no static variables, clock, environment, files or threads, and
@@ -59,6 +59,26 @@ impl Refusal {
         assert!((1..=999).contains(&code), "the code of a refusal must be 1 to 999, but is {code}");
         Self { code, why: why.into() }
     }
+}
+
+/// The result of [`View::usage`]. It is the same on every replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Usage {
+    /// The size of all pairs, timers, jobs and dead letters.
+    pub bytes: u64,
+    /// lockstep refuses a command that makes the state grow beyond this size.
+    pub quota_bytes: u64,
+}
+
+/// A job that has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Job<'call> {
+    /// The id that [`State::job`] has returned.
+    pub id: &'call str,
+    /// The queue from which a worker has taken the job.
+    pub queue: &'call str,
+    /// The bytes that [`State::job`] was given.
+    pub request: &'call [u8],
 }
 
 /// The functions that every call has. None of them changes the map.
@@ -100,6 +120,24 @@ impl View {
         unsafe { borrow_text(self.command().client) }
     }
 
+    /// The log time in ns since 1970, which is the same on every replica. A call that is not in the log, such as a query, has the
+    /// time of the newest command, or 0 before the first.
+    pub fn time_ns(&self) -> u64 {
+        self.command().time_ns
+    }
+
+    /// The log time at which a timer is due, if the timer exists.
+    pub fn timer(&self, name: impl AsRef<[u8]>) -> Option<u64> {
+        let mut time_ns = 0;
+        unsafe { (self.calls().timer_get)(self.raw, lend(name.as_ref()), &mut time_ns) }.then_some(time_ns)
+    }
+
+    /// The size of the state with the call's changes, and its quota.
+    pub fn usage(&self) -> Usage {
+        let ffi::lockstep_usage { bytes, quota_bytes } = unsafe { (self.calls().usage)(self.raw) };
+        Usage { bytes, quota_bytes }
+    }
+
     /// Write a line to the log of each node that makes this call.
     pub fn log(&self, line: &str) {
         let host = self.host();
@@ -119,7 +157,7 @@ impl View {
     }
 }
 
-/// A [`View`] that can also change the map. `apply`, `tick` and `convert` get one.
+/// A [`View`] that can also change the map, set timers and ask for jobs.
 ///
 /// A change needs no `&mut`, because it leaves all borrowed bytes and all [`Pairs`] valid.
 pub struct State(View);
@@ -148,9 +186,21 @@ impl State {
         unsafe { (self.calls().emit)(self.raw, lend(name.as_ref()), lend(bytes.as_ref())) }
     }
 
-    /// The log time of the command or tick, in ns since 1970. It is the same on every replica, and 0 in `convert`.
-    pub fn time_ns(&self) -> u64 {
-        self.command().time_ns
+    /// Let [`Machine::on_timer`] get this name and these bytes once, at this log time or later. A timer of the same name is
+    /// replaced. A name has 1 to 1,024 bytes, and a timer holds up to 64 KiB.
+    pub fn set_timer(&self, name: impl AsRef<[u8]>, time_ns: u64, bytes: impl AsRef<[u8]>) {
+        unsafe { (self.calls().timer_set)(self.raw, lend(name.as_ref()), time_ns, lend(bytes.as_ref())) }
+    }
+
+    /// Remove a timer, and return whether it has existed.
+    pub fn cancel_timer(&self, name: impl AsRef<[u8]>) -> bool {
+        unsafe { (self.calls().timer_cancel)(self.raw, lend(name.as_ref())) }
+    }
+
+    /// Ask a worker outside the cluster for work, which is done at least once, and return the job's id. [`Machine::on_answer`] or
+    /// [`Machine::on_failure`] gets the request back. A queue has 1 to 31 of `a-z A-Z 0-9 _`, and a request up to 64 KiB.
+    pub fn job(&self, queue: &str, request: impl AsRef<[u8]>) -> &str {
+        unsafe { borrow_text((self.calls().job)(self.raw, c_text(queue).as_ptr(), lend(request.as_ref()))) }
     }
 
     /// The log time at which the cluster last began to take commands. Nobody may have been able to renew a lease before then.
@@ -158,14 +208,9 @@ impl State {
         self.command().resumed_ns
     }
 
-    /// The number of the command or tick in the log, from 1, without gaps. It is 0 in `convert`.
+    /// The number of the command or tick in the log, from 1, without gaps. It is 0 in `init` and `convert`.
     pub fn position(&self) -> u64 {
         self.command().position
-    }
-
-    /// Whether this is a tick, and the previous tick broke the machine and was skipped. The machine may now leave that work out.
-    pub fn is_tick_after_skip(&self) -> bool {
-        self.command().kind == ffi::LOCKSTEP_TICK_AFTER_SKIP
     }
 
     /// Set the number that `/metrics` shows as `lockstep_app_NAME{type="KIND"}`. A refusal does not undo this.
@@ -240,34 +285,45 @@ impl DoubleEndedIterator for Pairs<'_, '_> {
     }
 }
 
-/// Export a machine. Write this once, outside any function. The members after `apply` are optional, but keep this order.
+/// The members of [`machine!`]. A machine needs `apply`.
+// The functions must accept any lifetime, so they cannot keep their arguments.
+pub struct Machine {
+    /// 1 to 63 of `a-z 0-9 - _`.
+    pub name: &'static str,
+    /// 1 to 63 printable characters, such as `env!("CARGO_PKG_VERSION")`.
+    pub version: &'static str,
+    /// Apply a client's command.
+    pub apply: Option<fn(&State, command: &[u8]) -> Result>,
+    /// Answer a query.
+    pub query: Option<fn(&View, query: &[u8]) -> Result>,
+    /// A timer is due, and is removed. If this call refuses or panics, the timer becomes a dead letter.
+    pub on_timer: Option<fn(&State, name: &[u8], bytes: &[u8]) -> Result>,
+    /// A worker has done a job, which is removed. If this call refuses or panics, the answer becomes a dead letter.
+    pub on_answer: Option<fn(&State, &Job, answer: &[u8]) -> Result>,
+    /// A job's last attempt has failed. Unless this call returns `Ok`, the job stays for `lockstep jobs --retry`.
+    pub on_failure: Option<fn(&State, &Job, why: &str) -> Result>,
+    /// Make the first state of a new cluster, at the time 0. A refusal keeps the machine from starting.
+    pub init: Option<fn(&State) -> Result>,
+    /// Adapt the map of another version, at an upgrade or a rollback. A refusal stops the upgrade.
+    pub convert: Option<fn(&State, from_version: &str) -> Result>,
+    /// Refuse a state that no command may leave. No node makes this call, so the call may visit every key.
+    pub invariant: Option<fn(&View) -> Result>,
+}
+
+/// Export a machine. Write this once, outside any function.
 ///
-/// | member | type | |
-/// |---|---|---|
-/// | `name` | a literal | 1 to 63 of `a-z 0-9 - _` |
-/// | `version` | a literal, or `env!(...)` | 1 to 63 printable characters |
-/// | `apply` | `fn(&State, &[u8]) -> Result` | apply a client's command |
-/// | `query` | `fn(&View, &[u8]) -> Result` | answer a query |
-/// | `due_ns` | `fn(&View) -> Option<u64>` | read from the map the log time at which the machine wants a tick |
-/// | `tick` | `fn(&State) -> Result` | do a bounded amount of the work that is due; comes with `due_ns` |
-/// | `convert` | `fn(&State, &str) -> Result` | adapt the map of the named version; a refusal stops the upgrade |
+/// After `name` and `version` come any other members of [`Machine`], in any order and without `Some`.
 #[macro_export]
 macro_rules! machine {
-    (name: $name:expr, version: $version:expr, apply: $apply:expr $(, query: $query:expr)?
-     $(, due_ns: $due_ns:expr, tick: $tick:expr)? $(, convert: $convert:expr)? $(,)?) => {
+    (name: $name:expr, version: $version:expr $(, $member:ident: $value:expr)* $(,)?) => {
         const _: () = {
-            use $crate::table as __table;
-            struct __Machine;
-            impl __table::Functions for __Machine {
-                const NAME: &'static str = concat!($name, "\0");
-                const VERSION: &'static str = concat!($version, "\0");
-                const APPLY: __table::Apply = $apply;
-                $(const QUERY: Option<__table::Query> = Some($query);)?
-                $(const TIMER: Option<(__table::Due, __table::Tick)> = Some(($due_ns, $tick));)?
-                $(const CONVERT: Option<__table::Convert> = Some($convert);)?
+            struct __Definition;
+            impl $crate::table::Definition for __Definition {
+                const MACHINE: $crate::Machine =
+                    $crate::Machine { name: $name, version: $version, $($member: Some($value),)* ..$crate::table::EMPTY };
             }
             #[export_name = "lockstep_machine"]
-            pub static __EXPORT: __table::Export = __table::Export::of(&__table::Table::of::<__Machine>());
+            pub static __EXPORT: $crate::table::Export = $crate::table::Export::of::<__Definition>();
         };
     };
 }

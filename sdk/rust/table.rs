@@ -2,103 +2,107 @@
 //! The table that lockstep calls, and the faults: no panic unwinds into C, and a lack of memory is reported as such.
 //! The public items are only for the macro `machine!`.
 
-use crate::ffi::{self, lockstep_bytes, lockstep_state};
-use crate::{borrow, borrow_text, lend, Refusal, Result, State, View};
+use crate::ffi::{self, lockstep_bytes, lockstep_job, lockstep_state};
+use crate::{borrow, borrow_text, c_text, lend, Job, Machine, Refusal, Result, State, View};
 use std::alloc::{GlobalAlloc, Layout, System};
+use std::mem::size_of;
 use std::os::raw::{c_char, c_int, c_void};
 use std::panic::{catch_unwind, AssertUnwindSafe};
 
-// These functions must accept any lifetime, so they cannot keep their arguments.
-pub type Apply = fn(&State, &[u8]) -> Result;
-pub type Query = fn(&View, &[u8]) -> Result;
-pub type Due = fn(&View) -> Option<u64>;
-pub type Tick = fn(&State) -> Result;
-pub type Convert = fn(&State, &str) -> Result;
-
-pub trait Functions {
-    const NAME: &'static str;
-    const VERSION: &'static str;
-    const APPLY: Apply;
-    const QUERY: Option<Query> = None;
-    const TIMER: Option<(Due, Tick)> = None;
-    const CONVERT: Option<Convert> = None;
+/// A function of the table has no argument for its machine, so a type stands for the machine.
+pub trait Definition {
+    const MACHINE: Machine;
 }
 
-#[repr(transparent)]
-pub struct Table(ffi::lockstep_managed);
-
-// The table's pointers lead only to constant texts.
-unsafe impl Sync for Table {}
-
-impl Table {
-    pub const fn of<F: Functions>() -> Self {
-        Self(ffi::lockstep_managed {
-            size: std::mem::size_of::<Self>() as u32,
-            name: terminated(F::NAME),
-            version: terminated(F::VERSION),
-            apply: apply::<F>,
-            query: if F::QUERY.is_some() { Some(query::<F>) } else { None },
-            due_ns: if F::TIMER.is_some() { Some(due_ns::<F>) } else { None },
-            tick: if F::TIMER.is_some() { Some(tick::<F>) } else { None },
-            convert: if F::CONVERT.is_some() { Some(convert::<F>) } else { None },
-            service: std::ptr::null(),
-        })
-    }
-}
-
-type Load = unsafe extern "C" fn(*const c_void, *mut c_void, *mut c_char, usize) -> c_int;
-
-#[link(name = "lockstep-machine", kind = "static")]
-extern "C" {
-    fn lockstep_managed_load(definition: *const c_void, ret: *mut c_void, why: *mut c_char, why_capacity: usize) -> c_int;
-}
+pub const EMPTY: Machine = Machine {
+    name: "",
+    version: "",
+    apply: None,
+    query: None,
+    on_timer: None,
+    on_answer: None,
+    on_failure: None,
+    init: None,
+    convert: None,
+    invariant: None,
+};
 
 /// The beginning of `struct lockstep_machine`. The runtime fills in the rest.
 #[repr(C)]
 pub struct Export {
     size: u32,
     abi: u32,
-    definition: &'static Table,
-    load: Load,
+    definition: Option<&'static u8>,
+    load: unsafe extern "C" fn(*const c_void, *mut c_void, *mut c_char, usize) -> c_int,
 }
 
 impl Export {
-    pub const fn of(definition: &'static Table) -> Self {
-        Self { size: std::mem::size_of::<Self>() as u32, abi: ffi::LOCKSTEP_MACHINE_ABI, definition, load: lockstep_managed_load }
+    pub const fn of<D: Definition>() -> Self {
+        Self { size: size_of::<Self>() as u32, abi: ffi::LOCKSTEP_MACHINE_ABI, definition: None, load: load::<D> }
     }
 }
 
-const fn terminated(text: &'static str) -> *const c_char {
-    assert!(matches!(text.as_bytes(), [.., 0]));
-    text.as_ptr().cast()
+#[link(name = "lockstep-machine", kind = "static")]
+extern "C" {
+    fn lockstep_managed_load(definition: &ffi::lockstep_managed, ret: *mut c_void, why: *mut c_char, why_capacity: usize) -> c_int;
 }
 
-// --- calls ---
-
-unsafe extern "C" fn apply<F: Functions>(raw: *mut lockstep_state, command: lockstep_bytes) -> c_int {
-    call(raw, |state| F::APPLY(state, borrow(command)))
+/// lockstep calls this function once, and uses the table until the process ends. So nothing is freed.
+unsafe extern "C" fn load<D: Definition>(_: *const c_void, ret: *mut c_void, why: *mut c_char, why_capacity: usize) -> c_int {
+    let machine = D::MACHINE;
+    let managed = ffi::lockstep_managed {
+        size: size_of::<ffi::lockstep_managed>() as u32,
+        name: c_text(machine.name).into_raw(),
+        version: c_text(machine.version).into_raw(),
+        apply: machine.apply.and(Some(apply::<D>)),
+        query: machine.query.and(Some(query::<D>)),
+        on_timer: machine.on_timer.and(Some(on_timer::<D>)),
+        on_answer: machine.on_answer.and(Some(on_answer::<D>)),
+        on_failure: machine.on_failure.and(Some(on_failure::<D>)),
+        init: machine.init.and(Some(init::<D>)),
+        convert: machine.convert.and(Some(convert::<D>)),
+        service: std::ptr::null(),
+        invariant: machine.invariant.and(Some(invariant::<D>)),
+    };
+    lockstep_managed_load(Box::leak(Box::new(managed)), ret, why, why_capacity)
 }
 
-unsafe extern "C" fn query<F: Functions>(raw: *mut lockstep_state, query: lockstep_bytes) -> c_int {
-    call(raw, |state| F::QUERY.unwrap()(state, borrow(query)))
+// --- calls. The table has each of these functions only if the machine has its counterpart. ---
+
+unsafe extern "C" fn apply<D: Definition>(raw: *mut lockstep_state, command: lockstep_bytes) -> c_int {
+    call(raw, |state| D::MACHINE.apply.unwrap()(state, borrow(command)))
 }
 
-unsafe extern "C" fn tick<F: Functions>(raw: *mut lockstep_state) -> c_int {
-    call(raw, F::TIMER.unwrap().1)
+unsafe extern "C" fn query<D: Definition>(raw: *mut lockstep_state, query: lockstep_bytes) -> c_int {
+    call(raw, |state| D::MACHINE.query.unwrap()(state, borrow(query)))
 }
 
-unsafe extern "C" fn convert<F: Functions>(raw: *mut lockstep_state, from_version: *const c_char) -> c_int {
-    call(raw, |state| F::CONVERT.unwrap()(state, borrow_text(from_version)))
+unsafe extern "C" fn on_timer<D: Definition>(raw: *mut lockstep_state, name: lockstep_bytes, bytes: lockstep_bytes) -> c_int {
+    call(raw, |state| D::MACHINE.on_timer.unwrap()(state, borrow(name), borrow(bytes)))
 }
 
-/// This function has no code with which to report a fault.
-unsafe extern "C" fn due_ns<F: Functions>(raw: *mut lockstep_state) -> u64 {
-    let view = View { raw };
-    let due_ns = catch_panic(|| F::TIMER.unwrap().0(&view)).unwrap_or_else(|message| {
-        view.log(&message);
-        std::process::abort()
-    });
-    due_ns.unwrap_or(ffi::LOCKSTEP_NEVER)
+unsafe extern "C" fn on_answer<D: Definition>(raw: *mut lockstep_state, job: &lockstep_job, answer: lockstep_bytes) -> c_int {
+    call(raw, |state| D::MACHINE.on_answer.unwrap()(state, &borrow_job(job), borrow(answer)))
+}
+
+unsafe extern "C" fn on_failure<D: Definition>(raw: *mut lockstep_state, job: &lockstep_job, why: lockstep_bytes) -> c_int {
+    call(raw, |state| D::MACHINE.on_failure.unwrap()(state, &borrow_job(job), &String::from_utf8_lossy(borrow(why))))
+}
+
+unsafe extern "C" fn init<D: Definition>(raw: *mut lockstep_state) -> c_int {
+    call(raw, |state| D::MACHINE.init.unwrap()(state))
+}
+
+unsafe extern "C" fn convert<D: Definition>(raw: *mut lockstep_state, from_version: *const c_char) -> c_int {
+    call(raw, |state| D::MACHINE.convert.unwrap()(state, borrow_text(from_version)))
+}
+
+unsafe extern "C" fn invariant<D: Definition>(raw: *mut lockstep_state) -> c_int {
+    call(raw, |state| D::MACHINE.invariant.unwrap()(state))
+}
+
+unsafe fn borrow_job(job: &lockstep_job) -> Job<'_> {
+    Job { id: borrow_text(job.id), queue: borrow_text(job.queue), request: borrow(job.request) }
 }
 
 /// A negative code is a fault, and lockstep shows the reason.

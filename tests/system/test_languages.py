@@ -27,6 +27,7 @@ LOCKSTEP_MANAGED("a", "1", .service = &service);
 
 class LanguageCase(MachineCase):
     """The tests of a class share a folder with their machines."""
+    maxDiff = None
 
     @classmethod
     def setUpClass(cls):
@@ -49,6 +50,10 @@ class LanguageCase(MachineCase):
 
     def diagnostics(self, file, code=0):
         return {found["name"]: found["level"] for found in json.loads(self.machine(f"check {file} -o json", code=code))["diagnostics"]}
+
+    def converse(self, file, script):
+        out = self.machine(f"run {file}", "".join(f"{line}\n" for line, _ in script))
+        self.assertEqual(" ".join(out.split()), " ".join(f"> {line} {answer}" for line, answer in script))
 
     def failure(self, file, lines):
         return json.loads(self.machine(f"test {file} - --skip symbols --rounds 1 --seed 1 -o json", lines, 1))["failure"]
@@ -157,19 +162,28 @@ class Crate(LanguageCase):
                 ("Ok(())", "std::thread::scope(|s| { s.spawn(|| state.delete(name)); }); Ok(())", "between threads")):
             self.assertIn(error, self.shell(check, 1, example.replace(right, wrong)))
 
-    def test_the_map_ranges_events_refusals_and_timers(self):
+    def test_the_map_ranges_events_and_refusals(self):
         script = [
             ("put a/1 x", "ok"), ("put a/2", "ok"), ("put b y", "ok"), ("put c z", "ok"), ("put d w", "ok"),
             ("delete d", "true"), ("delete d", "false"),
             ("? range a/2 c", "a/2=;b=y;"), ("? back a/2", "c=z;b=y;"), ("? ends", "a/1=x;c=z;2 between;b=y;a/2=;"),
             ("move a/ z", "ok * a/1 x * a/2"), ("refuse 999", "refused (code 999): with 999"), ("? all", "b=y;c=z;za/1=x;za/2=;"),
-            ("@ada stamp", "ada 1735689600000000000 true"), ("alarm", "ok"), ("+ 1h", "tick at 1s * alarm false")]
-        out = self.machine("run exercise.so", "".join(f"{line}\n" for line, _ in script))
-        self.assertEqual(" ".join(out.split()), " ".join(f"> {line} {answer}" for line, answer in script))
+            ("@ada stamp", "ada 1735689600000000000 true")]
+        self.converse("exercise.so", script)
+
+    def test_init_timers_jobs_and_the_usage(self):
+        self.converse("exercise.so", [
+            ("? usage", "Usage { bytes: 157, quota_bytes: 2147483648 }"), ("cancel never", "true"), ("cancel never", "false"),
+            ("alarm a x", "ok"), ("? left a", "Some(1000000000)"), ("? left b", "None"), ("+ 1h", "tick at 1s * a x")])
+        out = self.machine("run exercise.so", "job mail hi\n.work mail sent\n! .configure mail attempts=1\njob mail ho\n.fail mail full\n")
+        self.assertRegex(out, r"(?s)> job mail hi\n(\S+)\n.*\* mail/\1  hi sent\n.*> job mail ho\n(\S+)\n.*\* mail/\2  ho failed: full\n")
+
+    def test_the_kit_checks_the_invariant(self):
+        self.assertIn("a key is broken", self.failure("exercise.so", "put broken")["text"])
 
     def test_a_panic_is_a_fault_with_its_message(self):
         for line, message in (("panic", "panic: on purpose"), ("panic long", "panic: long long"), ("panic twice", "has a fault: panic"),
-                              ("refuse 0", "must be 1 to 999, but is 0"), ("put due soon", "signal 6")):
+                              ("refuse 0", "must be 1 to 999, but is 0"), ("alarm panic x\n+ 1s", "panic: in a timer")):
             failure = self.failure("exercise.so", line)
             self.assertEqual(failure["probe"], "crashes")
             self.assertIn(message, failure["text"])
@@ -183,8 +197,6 @@ class Crate(LanguageCase):
         self.wait(lambda: "saying: panic: on purpose" in node.output.read_text())
         self.lockstep("machine", "upgrade", self.folder / "careless.so")
         self.assertEqual(node.read(b"all").reply, b"from=1;")
-        self.assertIn("was skipped", self.lockstep("propose", "put due soon", "--timeout", "60s", code=5))  # due_ns() panics
-        self.wait(lambda: "machine: panic: a time has 8 bytes" in node.output.read_text())
 
     def test_a_lack_of_memory_neither_refuses_nor_skips_the_command(self):  # X11
         node = self.start("exercise.so", sections={"runner": {"memory": "64MiB"}})

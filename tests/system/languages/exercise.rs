@@ -2,10 +2,21 @@
 //! A machine for test_languages.py that uses all of the crate `lockstep-state`, and makes the mistakes that a command names.
 #![forbid(unsafe_code)]
 
-use lockstep_state::{Refusal, Result, State, View};
+use lockstep_state::{Job, Refusal, Result, State, View};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-lockstep_state::machine! { name: "exercise", version: env!("VERSION"), apply: apply, query: query, due_ns: due_ns, tick: tick, convert: convert }
+lockstep_state::machine! {
+    name: "exercise",
+    version: env!("VERSION"),
+    init: |state| Ok(state.set_timer("never", u64::MAX - 1, "")),
+    apply: apply,
+    query: query,
+    on_timer: on_timer,
+    on_answer: |state, job, answer| job_ends(state, job, answer),
+    on_failure: |state, job, why| job_ends(state, job, format!("failed: {why}").as_bytes()),
+    convert: convert,
+    invariant: |view| view.get("broken").map_or(Ok(()), |_| Err(Refusal::new(1, "a key is broken"))),
+}
 
 fn words(line: &[u8]) -> Vec<&str> {
     std::str::from_utf8(line).unwrap_or("").split(' ').collect()
@@ -35,7 +46,9 @@ fn apply(state: &State, command: &[u8]) -> Result {
         ["stamp"] => {
             write!(state, "{} {} {}", state.client(), state.time_ns(), state.resumed_ns() <= state.time_ns())?
         }
-        ["alarm"] => state.put("due", (state.time_ns() + 1_000_000_000).to_be_bytes()),
+        ["alarm", name, bytes] => state.set_timer(name, state.time_ns() + 1_000_000_000, bytes),
+        ["cancel", name] => write!(state, "{}", state.cancel_timer(name))?,
+        ["job", queue, request] => state.reply(state.job(queue, request))?,
         ["report"] => {
             state.log("a zero\0in a line");
             state.metric("position", "rust", state.position());
@@ -68,6 +81,8 @@ fn query(view: &View, query: &[u8]) -> Result {
             write!(view, "{} between;", pairs.clone().count())?;
             show(view, pairs.rev())
         }
+        ["left", name] => write!(view, "{:?}", view.timer(name).map(|time_ns| time_ns - view.time_ns())),
+        ["usage"] => write!(view, "{:?}", view.usage()),
         ["panic"] => panic!("on purpose"),
         ["panic", "long"] => panic!("{}", "long ".repeat(1 << 18)),
         ["panic", "twice"] => std::panic::panic_any(PanicsWhenDropped),
@@ -83,13 +98,14 @@ impl Drop for PanicsWhenDropped {
     }
 }
 
-fn due_ns(view: &View) -> Option<u64> {
-    Some(u64::from_be_bytes(view.get("due")?.try_into().expect("a time has 8 bytes")))
+fn on_timer(state: &State, name: &[u8], bytes: &[u8]) -> Result {
+    assert!(name != b"panic", "in a timer");
+    state.emit(name, bytes);
+    Ok(())
 }
 
-fn tick(state: &State) -> Result {
-    state.delete("due");
-    state.emit("alarm", state.is_tick_after_skip().to_string());
+fn job_ends(state: &State, job: &Job, result: &[u8]) -> Result {
+    state.emit(format!("{}/{}", job.queue, job.id), [job.request, b" ", result].concat());
     Ok(())
 }
 
