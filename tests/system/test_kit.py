@@ -247,7 +247,7 @@ class Mistakes(KitCase):
     def test_each_mistake_of_a_managed_machine_is_found_and_named(self):
         self.build("managed")
         for row in [("get", "pointers", "apply() writes into the bytes that it has read from the map, at the key total", 2),
-                    ("next key", "pointers", "at the key due", 1), ("query next", "pointers", "() writes into", 2),
+                    ("next key", "pointers", "at the key mark", 1), ("query next", "pointers", "() writes into", 2),
                     ("query put", "queries", "query() calls lockstep_put()", 1),
                     ("query emit", "queries", "query() calls lockstep_emit()", 1),
                     ("query timer", "queries", "query() calls lockstep_timer_cancel()", 1),
@@ -255,7 +255,7 @@ class Mistakes(KitCase):
                     ("query code", "queries", "query() returns -1", 1),
                     ("timer crash", "crashes", "on_timer() ended with signal 6", 2),
                     ("timer refusal", "timers", "on_timer() is refused with code 7: not now", 2),
-                    ("timer endless", "timers", "after 500 ticks", 2),
+                    ("timer endless", "timers", "after 500 ticks", 3),
                     ("clock", "processes", "a clock", 1), ("rand", "processes", "rand()", 1),
                     ("padded value", "processes", "a key or a value differs", 1), ("padded key", "processes", "padding", 1),
                     ("scratch", "processes", "has not written", 1), ("unterminated", "processes", "no final 0", 3),
