@@ -40,7 +40,7 @@ static bool delays_go_on(const struct delays_run *run)
 /* Choose a pair of buckets at random, and take the pair's oldest message. Returns false if the outbox is empty. */
 static bool delays_choose(struct delays_run *run)
 {
-    const struct pb_read_outbox_request request = {1, (uint32_t)(random_u64(&run->random) % (BUCKETS * BUCKETS))};
+    const struct pb_read_outbox_request request = {1, (uint32_t)(random_u64(&run->random) % (BUCKETS * BUCKETS)), true};
     struct pb_relay_step step;
     struct pb_batch batch;
     struct pb_carried_message first;

@@ -156,7 +156,7 @@ static void poller_begin_task(struct relay *relay, const struct pb_relay_task *t
     if (slot->endpoints == NULL) return;
     if (task->kind == KIND_READ_OUTBOX)
         pb_append(slot_prepare(slot, true, task->kind),
-                  &(struct pb_read_outbox_request){shard, (uint32_t)relay->start});
+                  &(struct pb_read_outbox_request){shard, (uint32_t)relay->start, false});
     else if (task->kind == KIND_READ_CHUNK)
         pb_append(slot_prepare(slot, true, task->kind), &task->chunk);
     else

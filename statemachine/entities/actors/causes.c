@@ -36,19 +36,41 @@ char *message_format_carried(struct entities *e, char *to, const struct envelope
     return format_word(format_word(envelope_format(to, envelope, 0, message), "\t"), e->client);
 }
 
+struct carried {
+    uint64_t incarnation, caused, fan_out, cascade;
+    struct word envelope, client;
+};
+
+/* The only reader of the text that message_format_carried() writes. */
+static struct carried carried_split(struct word text)
+{
+    struct carried parts;
+    parts.incarnation = word_to_number(word_split(&text, ' '));
+    parts.caused = word_to_number(word_split(&text, ' '));
+    parts.fan_out = word_to_number(word_split(&text, ' '));
+    parts.cascade = word_to_number(word_split(&text, ' '));
+    parts.envelope = word_split(&text, '\t');
+    parts.client = text;
+    return parts;
+}
+
+struct pb_kept_message message_describe_carried(struct word text, struct address addresses[2])
+{
+    return envelope_describe(carried_split(text).envelope, addresses);
+}
+
 bool message_read_carried(struct entities *e, struct word text, struct envelope *ret, struct word *ret_message)
 {
-    uint64_t incarnation = word_to_number(word_split(&text, ' ')), caused = word_to_number(word_split(&text, ' '));
-    uint64_t fan_out = word_to_number(word_split(&text, ' ')), cascade = word_to_number(word_split(&text, ' '));
-    *ret_message = envelope_read(e, word_split(&text, '\t'), incarnation, ret);
+    const struct carried parts = carried_split(text);
+    *ret_message = envelope_read(e, parts.envelope, parts.incarnation, ret);
     if (ret->to.bytes == 0 || ret_message->bytes > LOCKSTEP_WORD_BYTES + RECORD_TEXT_BYTES_MAX ||
-        word_before(*ret_message, 0).bytes != ret_message->bytes || text.bytes >= sizeof e->kept_client)
+        word_before(*ret_message, 0).bytes != ret_message->bytes || parts.client.bytes >= sizeof e->kept_client)
         return false;
-    *(char *)mempcpy(e->kept_client, text.text, text.bytes) = 0;
+    *(char *)mempcpy(e->kept_client, parts.client.text, parts.client.bytes) = 0;
     e->client = e->kept_client;
-    e->cause->messages = e->cause->arrived = MIN(caused, CAUSE_FILLED_STATE);
-    e->cause->fan_out = MIN(fan_out, UINT32_MAX);
-    e->cause->cascade = cascade;
+    e->cause->messages = e->cause->arrived = MIN(parts.caused, CAUSE_FILLED_STATE);
+    e->cause->fan_out = MIN(parts.fan_out, UINT32_MAX);
+    e->cause->cascade = parts.cascade;
     cause_match_cascade(e, e->cause);
     return true;
 }

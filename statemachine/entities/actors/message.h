@@ -169,5 +169,7 @@ char *message_format_carried(struct entities *e, char *to, const struct envelope
                              struct word message);
 /* Read such a text, which is input, and make its client and its cause the present ones. false = the text is no message. */
 bool message_read_carried(struct entities *e, struct word text, struct envelope *ret, struct word *ret_message);
+/* The same for a client, as envelope_describe(). */
+struct pb_kept_message message_describe_carried(struct word text, struct address addresses[2]);
 
 #endif

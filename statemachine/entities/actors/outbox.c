@@ -139,27 +139,33 @@ void outbox_add(struct entities *e, const struct envelope *envelope, struct word
 /* --- a batch for one shard --- */
 
 /* Add the unconfirmed messages of a pair to the reply. Returns false if the batch is full. */
-static bool outbox_read_pair(struct entities *e, struct bucket_pair pair, uint32_t *count)
+static bool outbox_read_pair(struct entities *e, struct bucket_pair pair, bool describes, uint32_t *count)
 {
     const struct sent sent = sent_read(e, pair);
     for (uint64_t seq = sent.confirmed + 1; seq <= sent.sent; seq++) {
         const struct row *row = system_row_find(e, SYSTEM_ROW_OUTBOX, NUMBER_KEY(outbox_number(pair, seq))).row;
         if (row == NULL) return true;
-        const struct pb_carried_message message = {seq, {(const char *)row_record(row), row->record_bytes}};
+        struct address addresses[2];
+        struct pb_carried_message message = {.number = seq, .content = {row_record(row), row->record_bytes}};
+        if (describes) message.description = message_describe_carried(message.content, addresses);
         (void)REPLY(e, &(struct pb_batch){.messages = PB_ITEMS(&message, 1)});
         if (++*count == OUTBOX_BATCH_MESSAGES_MAX || e->reply_end - e->reply >= BATCH_BYTES) return false;
     }
     return true;
 }
 
-static bool outbox_read_receiver(struct entities *e, uint32_t to, uint32_t first, uint32_t *count)
+static bool outbox_read_receiver(struct entities *e, uint32_t to, const struct pb_read_outbox_request *request,
+                                 uint32_t *count)
 {
+    const uint32_t first = request->start / BUCKETS % BUCKETS;
     const uint64_t *words = e->outbox->pairs[to];
     for (uint32_t i = 0; i < BUCKETS / 64; i++) {
         uint32_t at = (first / 64 + i) % (BUCKETS / 64), shift = first % 64;
         for (uint64_t bits = words[at] >> shift | words[at] << (-shift % 64); bits != 0; bits &= bits - 1) {
             uint32_t from = at * 64 + ((uint32_t)__builtin_ctzll(bits) + shift) % 64;
-            if (bucket_is_served(e, from) && !outbox_read_pair(e, (struct bucket_pair){from, to}, count)) return false;
+            if (bucket_is_served(e, from) &&
+                !outbox_read_pair(e, (struct bucket_pair){from, to}, request->describes, count))
+                return false;
         }
     }
     return true;
@@ -175,7 +181,7 @@ int32_t outbox_read(struct entities *e, const struct pb_read_outbox_request *req
     for (uint32_t i = 0; i < BUCKETS; i++) {
         uint32_t to = (uint32_t)((start + i) % BUCKETS);
         if (e->outbox->pair_counts[to] == 0 || e->shards->buckets[to].hint.shard != shard) continue;
-        if (!outbox_read_receiver(e, to, start / BUCKETS % BUCKETS, &count)) break;
+        if (!outbox_read_receiver(e, to, request, &count)) break;
     }
     if (count == 0) return 0;
     (void)REPLY(e, &(struct pb_batch){.origin = shards_origin(e)});
