@@ -168,7 +168,8 @@ link_guest() {
     clang $wasm -O2 -mbulk-memory -mmutable-globals -fno-builtin -I. -c sandbox/guest.c -o 100.o
     clang $wasm -nostartfiles ./*.o $libraries -lc-printscan-long-double -o guest.wasm \
         -Wl,--no-entry,--fatal-warnings,--global-base=$((64 << 10)),-z,stack-size=$((1 << 20)),--max-memory=$((16 << 20)) \
-        -Wl,--export=lockstep_guest_turn,--export=lockstep_guest_calls,--export-if-defined=lockstep_entities \
+        -Wl,--export=lockstep_guest_turn,--export=lockstep_guest_calls,--export=lockstep_guest_invariant \
+        -Wl,--export-if-defined=lockstep_entities \
         -Wl,--export=__wasm_call_ctors,--export=__heap_base,--export=__stack_pointer,--export=errno
 }
 

@@ -1,14 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* delays.c - runs a script of entities as if each bucket were on a shard of its own (SH4): a message to another bucket arrives at
- * a random later time. The probe fails if the machine fails, or if a handler has a fault. Thread: main.
+ * a random later time. The probe fails if the machine fails, a handler has a fault, or an invariant is broken. Thread: main.
  * The machine becomes the only shard of an application, and puts each message between buckets into its outbox. This file is the
  * relay. So the real outbox keeps the order of a pair (Y7), and carries returns (Y8). */
 #include "base/bucket.h"
 #include "base/text.h"
 #include "cli/kit/probes.h"
 
-/* Entities may answer each other for a long time, so a script can end with messages in the outbox. */
-enum { DELIVERIES_MANY = 32, DELIVERIES_AT_END = 256 };
+/* Entities may answer each other for a long time, so a script can end with messages in the outbox. An invariant needs a quiet
+ * moment at the end, and gets more deliveries. */
+enum { DELIVERIES_MANY = 32, DELIVERIES_AT_END = 256, DELIVERIES_FOR_INVARIANT = 10000 };
 
 struct delays_run {
     struct script_runner runner;
@@ -34,7 +35,8 @@ bool dead_letter_examples_add(struct buffer *examples, struct word encoded)
 static bool delays_go_on(const struct delays_run *run)
 {
     const struct child_process *child = &run->runner.child;
-    return child->pid != 0 && (child->state.faulty_type[0] == 0 || child->machine->has_intended_faults);
+    return child->pid != 0 && run->runner.broken[0] == 0 &&
+           (child->state.faulty_type[0] == 0 || child->machine->has_intended_faults);
 }
 
 /* Choose a pair of buckets at random, and take the pair's oldest message. Returns false if the outbox is empty. */
@@ -59,36 +61,40 @@ static void delays_deliver(struct delays_run *run, unsigned count)
         size_t at = HISTORY_COUNT(*runner);
         run->is_delivering = true;
         if (!script_runner_operate(runner, KIND_DELIVER, word_of_buffer(&run->delivery)) || !delays_go_on(run)) return;
-        run->is_delivering = false;
         const struct kit_message result = interaction_result(&HISTORY(*runner)[at]);
         struct pb_relay_step step;
         if (result.number == 0 && pb_read(result.head, &step))
             (void)script_runner_operate(runner, KIND_CONFIRM, step.request);
+        run->is_delivering = !delays_go_on(run); /* only the confirmation ends the message's way */
     }
 }
 
-static void delays_explain(const struct delays_run *run, struct violation *ret)
+static void delays_name_message(const struct delays_run *run, struct violation *ret)
 {
-    const struct child_process *child = &run->runner.child;
     struct pb_batch batch;
     struct pb_carried_message carried;
-    struct word words[9]; /* four numbers, then KIND FROM TO CODE NAME; see message_format_carried() */
+    const struct pb_kept_message *message = &carried.description;
     if (!pb_read(word_of_buffer(&run->delivery), &batch) || !pb_next(&batch.messages, &carried))
-        carried.content = NO_BYTES;
-    for (size_t i = 0; i < sizeof words / sizeof *words; i++) words[i] = word_split(&carried.content, ' ');
-    if (words[0].bytes == 0)
         text_append(ret->text, sizeof ret->text, "after earlier messages were delayed, ");
     else
         text_append(ret->text, sizeof ret->text, "%s %s`%.*s` from %.*s to %.*s %s, ",
-                    run->is_delivering ? "when" : "while", word_is(words[4], "returned") ? "the returned " : "",
-                    WORD_SHOWN(words[8]), WORD_SHOWN(words[5]), WORD_SHOWN(words[6]),
+                    run->is_delivering ? "when" : "while", word_is(message->kind, "returned") ? "the returned " : "",
+                    WORD_SHOWN(message->message), WORD_SHOWN(message->from), WORD_SHOWN(message->to),
                     run->is_delivering ? "arrives after a delay" : "is still delayed");
+}
+
+static void delays_explain(struct delays_run *run, struct violation *ret)
+{
+    const struct child_process *child = &run->runner.child;
+    const char *failure = child->pid == 0 ? child->failure : run->runner.broken;
+    /* A message may break an invariant just by being under way, in the line that has sent the message. */
+    if (run->runner.broken[0] != 0 && buffer_count(&run->delivery) == 0) (void)delays_choose(run);
+    delays_name_message(run, ret);
+    text_append(ret->text, sizeof ret->text, "%s", failure);
+    if (failure[0] != 0) return;
     const struct interaction *faulty = &HISTORY(run->runner)[HISTORY_COUNT(run->runner) - 1];
-    while (child->pid != 0 && faulty[-1].state.faulty_type[0] != 0) faulty--;
-    if (child->pid != 0)
-        interaction_explain_fault(faulty, faulty->state.faulty_type, ret->text, sizeof ret->text);
-    else
-        text_append(ret->text, sizeof ret->text, "%s", child->failure);
+    while (faulty[-1].state.faulty_type[0] != 0) faulty--;
+    interaction_explain_fault(faulty, faulty->state.faulty_type, ret->text, sizeof ret->text);
 }
 
 static void delays_collect_dead_letters(const struct script_runner *runner, struct buffer *examples)
@@ -126,7 +132,7 @@ bool delays_are_tolerated(const struct recording *recording, struct violation *r
         (void)script_runner_run_line(&run.runner, line->text);
         delays_deliver(&run, deliveries[random_u64(&run.random) % (sizeof deliveries / sizeof *deliveries)]);
     }
-    delays_deliver(&run, DELIVERIES_AT_END);
+    delays_deliver(&run, run.runner.machine->info.has_invariant ? DELIVERIES_FOR_INVARIANT : DELIVERIES_AT_END);
     bool are_tolerated = delays_go_on(&run);
     if (!are_tolerated) {
         *ret = (struct violation){.line_count = line_count};

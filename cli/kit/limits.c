@@ -7,7 +7,7 @@
 
 #include "cli/kit/probes.h"
 
-enum { LINES_PER_CHECK = 8 };
+enum { LINES_PER_CHECK = 8, LINES_PER_QUIET_MOMENT = 32 };
 #define QUOTA_AMPLE (UINT64_C(1) << 40)
 
 struct limits_run {
@@ -116,6 +116,21 @@ static bool limits_change_quota(struct limits_run *run, uint64_t draw)
     return limits_send(run, "! .limits quota=%" PRIu64, quotas[draw % (sizeof quotas / sizeof quotas[0])]);
 }
 
+/* Let all waiting messages arrive. */
+static bool limits_lift(struct limits_run *run)
+{
+    run->runner.leaves_waiting = false;
+    if (!limits_send(run, "! .limits quota=%" PRIu64 " turns=10000", QUOTA_AMPLE)) return false;
+    return child_process_usage(&run->runner.child).waiting_messages == 0 ||
+           limits_fail(run, "lockstep leaves messages waiting, though the limits were lifted");
+}
+
+static bool limits_impose(struct limits_run *run)
+{
+    run->runner.leaves_waiting = true;
+    return limits_send(run, "! .limits turns=1");
+}
+
 static bool limits_run_line(struct limits_run *run, const struct script_line *line, struct limits_counts *counts)
 {
     struct script_runner *runner = &run->runner;
@@ -130,17 +145,11 @@ static bool limits_run_line(struct limits_run *run, const struct script_line *li
                                "lockstep has refused the command for the quota, and the command has had an effect");
     }
     counts->lines_with_waiting += script_runner_has_waiting(runner);
+    if (runner->machine->info.has_invariant && line->seed % LINES_PER_QUIET_MOMENT == 1)
+        return limits_lift(run) && limits_impose(run);
     if (line->seed % LINES_PER_CHECK != 0) return runner->child.pid != 0;
     limits_visit_queues(run, limits_lose_job);
     return limits_check_lists(run) && limits_change_quota(run, line->seed / LINES_PER_CHECK);
-}
-
-static bool limits_lift(struct limits_run *run)
-{
-    run->runner.leaves_waiting = false;
-    if (!limits_send(run, "! .limits quota=%" PRIu64 " turns=10000", QUOTA_AMPLE)) return false;
-    return child_process_usage(&run->runner.child).waiting_messages == 0 ||
-           limits_fail(run, "lockstep leaves messages waiting, though the limits were lifted");
 }
 
 bool limits_hold(const struct recording *recording, struct violation *ret)
@@ -148,12 +157,11 @@ bool limits_hold(const struct recording *recording, struct violation *ret)
     struct limits_run run = {0};
     struct limits_counts ignored = {0},
                          *counts = recording->limits_counts != NULL ? recording->limits_counts : &ignored;
-    bool holds =
-        script_runner_open_test(&run.runner, recording->runner.machine, true) && limits_send(&run, "! .limits turns=1");
-    run.runner.leaves_waiting = true;
-    while (holds && run.failure.line_count < recording->line_count)
+    bool holds = script_runner_open_test(&run.runner, recording->runner.machine, true) && limits_impose(&run);
+    while (holds && run.runner.broken[0] == 0 && run.failure.line_count < recording->line_count)
         holds = limits_run_line(&run, &SCRIPT_LINES(*recording->script)[run.failure.line_count++], counts);
     holds = holds && limits_lift(&run) && limits_check_lists(&run);
+    if (run.runner.broken[0] != 0) holds = limits_fail(&run, run.runner.broken);
     if (run.runner.child.pid == 0) holds = limits_fail(&run, run.runner.child.failure);
     if (!holds) *ret = run.failure;
     counts->caused += run.listed.caused;

@@ -602,12 +602,14 @@ const struct probe probes[] = {
      NEEDS_ENTITIES, .passes = probe_order, .setup.checks_invariant = true},
     {"limits", "with a turn a tick, a small quota and one attempt for a job",
      "After a large command, messages wait while other commands and timers come first. A job can fail, and come back.\n"
-     "A handler must tolerate both. 'lockstep machine run' has the default limits, so it may not show this failure.",
+     "A handler must tolerate both. 'lockstep machine run' has the default limits, so it may not show this failure.\n"
+     "An invariant that holds only when all messages have arrived must ask view->is_quiet.",
      NEEDS_ENTITIES, .passes = probe_limits},
     {"delays", "with delayed messages between partition keys",
      "With shards, a message to another partition key can arrive after the reply, and after later commands and "
      "timers.\n"
-     "Let the handlers tolerate that, or give both entities the same key up to the first /.",
+     "Let the handlers tolerate that, or give both entities the same key up to the first /.\n"
+     "An invariant that holds only when all messages have arrived must ask view->is_quiet.",
      NEEDS_ENTITIES, .passes = probe_delays},
     {"upgrade", "upgraded from the old version", "The new version cannot go on from a state of the old version.",
      NEEDS_OLD, .passes = probe_upgrade, .setup.checks_invariant = true},

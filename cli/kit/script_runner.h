@@ -58,6 +58,7 @@ struct script_runner {
     char client[COMMAND_CLIENT_BYTES_MAX]; /* of the line that is being run */
     uint64_t tick_ns;                      /* of the last tick */
     uint32_t ticks_left;                   /* at 0, `+` jumps like `++`: a short period must not make a line endless */
+    char broken[2 * WHY_BYTES];            /* the sentence about the first broken invariant; "" = none was broken */
     bool has_tick_failed;
     bool leaves_waiting; /* false: after each line, ticks deliver the waiting messages, as in a quiet cluster */
     bool has_cycle;      /* a command or a timer has caused too many messages (Y5) */

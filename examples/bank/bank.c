@@ -112,15 +112,22 @@ static int run(struct lockstep_state *state, struct lockstep_bytes request)
                            "open ACCOUNT | deposit ACCOUNT N | transfer FROM TO N | balance ACCOUNT");
 }
 
-/* An upgrade or a rollback hands over the map of another version, which may have other formats or rules. */
-static int convert(struct lockstep_state *state, const char *from_version)
+/* `lockstep machine test` checks this after every command. */
+static int invariant(struct lockstep_state *state)
 {
-    if (strcmp(from_version, "1") != 0 && strcmp(from_version, "2") != 0)
-        return lockstep_reject(state, BAD_REQUEST, "its format is unknown");
     for (struct lockstep_range accounts = {.prefix = lockstep_text("account/")}; lockstep_next(state, &accounts);)
         if (load(state, accounts.key) < -OVERDRAFT_MAX)
             return lockstep_reject(state, LACK_OF_FUNDS, "an account is overdrawn");
     return 0;
 }
 
-LOCKSTEP_MANAGED("bank", BANK_VERSION >= 2 ? "2" : "1", .apply = run, .query = run, .convert = convert);
+/* An upgrade or a rollback hands over the map of another version, which may have other formats or rules. */
+static int convert(struct lockstep_state *state, const char *from_version)
+{
+    if (strcmp(from_version, "1") != 0 && strcmp(from_version, "2") != 0)
+        return lockstep_reject(state, BAD_REQUEST, "its format is unknown");
+    return invariant(state);
+}
+
+LOCKSTEP_MANAGED("bank", BANK_VERSION >= 2 ? "2" : "1", .apply = run, .query = run, .convert = convert,
+                 .invariant = invariant);

@@ -46,8 +46,21 @@ static const struct lockstep_rule rules[] = {
     {0},
 };
 
-static const struct lockstep_behaviour behaviour = {
-    .size = sizeof behaviour, .type = "NAME", .record = &record_layout, .phases = phases, .rules = rules};
+/* `lockstep machine test` checks this after every command and tick. No node calls it. */
+static int invariant(struct lockstep_view *view)
+{
+    struct record self;
+    for (struct lockstep_entity at = {0}; lockstep_entity_next(view, "NAME", &at, &self, sizeof self);)
+        if (self.total == 0) return lockstep_broken(view, "%s has no total", at.key);
+    return 0;
+}
+
+static const struct lockstep_behaviour behaviour = {.size = sizeof behaviour,
+                                                    .type = "NAME",
+                                                    .record = &record_layout,
+                                                    .phases = phases,
+                                                    .rules = rules,
+                                                    .invariant = invariant};
 
 /* The machine's name, its version, and the behaviour of each type. */
 LOCKSTEP_ENTITIES("NAME", "1", &behaviour);

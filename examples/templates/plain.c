@@ -115,6 +115,15 @@ static int state_restore(void *machine, struct lockstep_reader *reader)
     return 0;
 }
 
+/* `lockstep machine test` checks this after every command and tick. No node calls it. */
+static int state_invariant(void *machine, char *why, size_t why_capacity)
+{
+    const struct state *state = machine;
+    if (state->total == 0 || state->reset_ns != NEVER) return 0;
+    snprintf(why, why_capacity, "the total %" PRIu64 " would never fall back", state->total);
+    return 1;
+}
+
 const struct lockstep_machine lockstep_machine = {
     .size = sizeof(struct lockstep_machine),
     .abi = LOCKSTEP_MACHINE_ABI,
@@ -128,4 +137,5 @@ const struct lockstep_machine lockstep_machine = {
     .snapshot_write = state_snapshot_write,
     .restore = state_restore,
     .due_ns = state_due_ns,
+    .invariant = state_invariant,
 };

@@ -234,8 +234,32 @@ static const struct lockstep_rule cart_rules[] = {
 };
 /* clang-format on */
 
-static const struct lockstep_behaviour cart = {
-    .size = sizeof cart, .type = "cart", .record = &cart_layout, .phases = cart_phases, .rules = cart_rules};
+/* For `lockstep machine test`: each seat in a cart is held for that cart, so no seat is in two carts. Once all messages have
+ * arrived, no further seat is held. */
+static int cart_invariant(struct lockstep_view *view)
+{
+    struct lockstep_entity seat;
+    struct ticket held;
+    struct cart cart;
+    int unclaimed = 0;
+    for (struct lockstep_entity at = {0}; lockstep_entity_next(view, "cart", &at, &cart, sizeof cart);)
+        for (uint32_t i = 0; i < cart.items.count; i++, unclaimed--)
+            if (lockstep_entity_find(view, LOCKSTEP_ADDRESS("ticket", cart.items.items[i].seat), &seat, &held,
+                                     sizeof held) &&
+                (seat.phase != HELD || strcmp(held.visitor, at.key) != 0))
+                return lockstep_broken(view, "ticket/%s is in cart/%s, but is not held for that cart", seat.key,
+                                       at.key);
+    for (struct lockstep_entity at = {0}; lockstep_entity_next(view, "ticket", &at, NULL, 0);)
+        unclaimed += at.phase == HELD;
+    return view->is_quiet && unclaimed != 0 ? lockstep_broken(view, "%d held tickets are in no cart", unclaimed) : 0;
+}
+
+static const struct lockstep_behaviour cart = {.size = sizeof cart,
+                                               .type = "cart",
+                                               .record = &cart_layout,
+                                               .phases = cart_phases,
+                                               .rules = cart_rules,
+                                               .invariant = cart_invariant};
 
 /* --- lock/NAME: a lease with a fencing token. Each grant has a higher token, so the guarded device can refuse a holder
  * whose lease has ended. Source: Kleppmann, "How to do distributed locking" (2016). --- */

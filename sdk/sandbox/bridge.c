@@ -35,7 +35,7 @@ struct guest_rule {
 struct guest_behaviour {
     uint32_t size, type, record, phases, rules, on_fault, supervisor;
     uint64_t count_max;
-    uint32_t renamed, dropped, indexes;
+    uint32_t renamed, dropped, indexes, invariant;
 };
 
 struct guest_entities {
@@ -59,8 +59,11 @@ struct route {
 
 static struct lockstep_rule rules[RULES_MAX];
 static struct route routes[RULES_MAX];
-static uint32_t guest_calls;
+static struct lockstep_behaviour behaviours[LOCKSTEP_TYPES_MAX + 1];
+static uint32_t guest_behaviours[LOCKSTEP_TYPES_MAX + 1], guest_calls;
+/* At most one of these is set. */
 static struct lockstep_turn *current_turn;
+static struct lockstep_view *current_view;
 
 /* --- the guest's pointers; NULL stays NULL, for lockstep to judge --- */
 
@@ -254,6 +257,7 @@ __attribute__((noinline)) static int bridge_run(struct lockstep_turn *turn, void
 static int bridge_try(struct lockstep_turn *turn, void *record, const void *message)
 {
     current_turn = turn;
+    current_view = NULL;
     if (setjmp(sandbox.on_fault) != 0) return lockstep_fail(current_turn, sandbox.why);
     return bridge_run(turn, record, message);
 }
@@ -265,6 +269,52 @@ static int bridge_turn(struct lockstep_turn *turn, void *record, const void *mes
     int result = bridge_try(turn, record, message);
     turn->steps += (uint32_t)(STEPS_MAX - (sandbox.steps_left > 0 ? sandbox.steps_left : 0));
     return result;
+}
+
+/* --- an invariant --- */
+
+static struct lockstep_view *bridge_view(void)
+{
+    if (current_view == NULL) sandbox_fault("a view of the entities outside an invariant");
+    sandbox_spend(CALL_STEPS);
+    return current_view;
+}
+
+/* Both calls copy the entity, because the guest's pointer need not be aligned. */
+uint32_t IMPORTED(find, uint32_t view, uint32_t address_at, uint32_t entity_at, uint32_t record, uint32_t record_bytes)
+{
+    struct guest_address address = GUEST_READ(struct guest_address, address_at);
+    struct lockstep_entity entity = GUEST_READ(struct lockstep_entity, entity_at);
+    bool exists = lockstep_entity_find(
+        bridge_view(), (struct lockstep_address){bridge_text(address.type), bridge_text(address.text), address.number},
+        &entity, record != 0 ? sandbox_writable(record, record_bytes) : NULL, record_bytes);
+    memcpy(sandbox_writable(entity_at, sizeof entity), &entity, sizeof entity);
+    return exists;
+}
+
+/* The limit of steps holds for each entity, because a state may have any number of entities. */
+uint32_t IMPORTED(next, uint32_t view, uint32_t type, uint32_t entity_at, uint32_t record, uint32_t record_bytes)
+{
+    struct lockstep_entity entity = GUEST_READ(struct lockstep_entity, entity_at);
+    bool exists = lockstep_entity_next(bridge_view(), bridge_text(type), &entity,
+                                       record != 0 ? sandbox_writable(record, record_bytes) : NULL, record_bytes);
+    memcpy(sandbox_writable(entity_at, sizeof entity), &entity, sizeof entity);
+    if (exists) sandbox.steps_left = STEPS_MAX;
+    return exists;
+}
+
+static int bridge_invariant(struct lockstep_view *view)
+{
+    sandbox_reset();
+    current_turn = NULL;
+    current_view = view;
+    if (setjmp(sandbox.on_fault) != 0)
+        return lockstep_broken(current_view, "the invariant itself has a fault: %s", sandbox.why);
+    uint32_t reason_at = sandbox_allocate(LOCKSTEP_REASON_BYTES);
+    uint32_t result = EXPORTED(lockstep_guest_invariant, guest_behaviours[view->behaviour - behaviours], view->is_quiet,
+                               view->is_partial, reason_at, view->time_ns);
+    memcpy(view->reason, sandbox_memory + reason_at, LOCKSTEP_REASON_BYTES);
+    return (int)result;
 }
 
 /* --- the tables; a list that is too long is truncated one item after the limit, and entities_check() refuses that list
@@ -302,7 +352,6 @@ static const struct lockstep_rule *bridge_rules(uint32_t address, const struct l
 
 static const struct lockstep_behaviour *bridge_behaviour(uint32_t address, size_t type)
 {
-    static struct lockstep_behaviour behaviours[LOCKSTEP_TYPES_MAX + 1];
     static const char *phases[LOCKSTEP_TYPES_MAX + 1][LOCKSTEP_PHASES_MAX + 2];
     if (address == 0) return NULL;
     struct guest_behaviour behaviour = GUEST_READ(struct guest_behaviour, address);
@@ -323,7 +372,9 @@ static const struct lockstep_behaviour *bridge_behaviour(uint32_t address, size_
         .renamed = bridge_text(behaviour.renamed),
         .dropped = bridge_text(behaviour.dropped),
         .indexes = bridge_text(behaviour.indexes),
+        .invariant = behaviour.invariant != 0 ? bridge_invariant : NULL,
     };
+    guest_behaviours[type] = address;
     return &behaviours[type];
 }
 
@@ -332,15 +383,15 @@ LOCKSTEP_MACHINE_EXPORT struct lockstep_entities lockstep_sandbox;
 
 static void bridge_export(void)
 {
-    static const struct lockstep_behaviour *behaviours[LOCKSTEP_TYPES_MAX + 2];
+    static const struct lockstep_behaviour *list[LOCKSTEP_TYPES_MAX + 2];
     struct guest_entities all = GUEST_READ(struct guest_entities, *EXPORTED(lockstep_entities));
     for (size_t i = 0; i <= LOCKSTEP_TYPES_MAX; i++) {
-        behaviours[i] = bridge_behaviour(GUEST_READ(uint32_t, all.behaviours + i * sizeof(uint32_t)), i);
-        if (behaviours[i] == NULL) break;
+        list[i] = bridge_behaviour(GUEST_READ(uint32_t, all.behaviours + i * sizeof(uint32_t)), i);
+        if (list[i] == NULL) break;
     }
     guest_calls = *EXPORTED(lockstep_guest_calls);
-    lockstep_sandbox = (struct lockstep_entities){sizeof lockstep_sandbox, bridge_text(all.name),
-                                                  bridge_text(all.version), behaviours};
+    lockstep_sandbox =
+        (struct lockstep_entities){sizeof lockstep_sandbox, bridge_text(all.name), bridge_text(all.version), list};
 }
 
 static int bridge_load(const void *definition, struct lockstep_machine *ret, char *why, size_t why_capacity)

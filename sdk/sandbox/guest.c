@@ -9,7 +9,8 @@
 
 static_assert(sizeof(struct lockstep_turn) == 88 && sizeof(struct lockstep_rule) == 40 &&
                   sizeof(struct lockstep_behaviour) == 56 && sizeof(struct lockstep_entities) == 16 &&
-                  sizeof(struct lockstep_turn_calls) == 52 && sizeof(struct lockstep_layout) == 1480,
+                  sizeof(struct lockstep_turn_calls) == 52 && sizeof(struct lockstep_layout) == 1480 &&
+                  sizeof(struct lockstep_view) == 32 && sizeof(struct lockstep_entity) == 224,
               "bridge.c and lockstep.rs repeat these structs");
 
 /* clang-format off */
@@ -20,6 +21,8 @@ static_assert(sizeof(struct lockstep_turn) == 88 && sizeof(struct lockstep_rule)
 #define MEMBER(name) .name = lockstep_host_##name,
 
 CALLS(DECLARE)
+IMPORT(find) __typeof__(*(struct lockstep_view_calls){0}.find) lockstep_host_find;
+IMPORT(next) __typeof__(*(struct lockstep_view_calls){0}.next) lockstep_host_next;
 IMPORT(allocate) void *lockstep_host_allocate(uint64_t bytes);
 IMPORT(fault) _Noreturn void lockstep_host_fault(const char *why);
 
@@ -29,6 +32,15 @@ const struct lockstep_turn_calls lockstep_guest_calls = {.size = sizeof lockstep
 int lockstep_guest_turn(lockstep_handler *handler, struct lockstep_turn *turn, void *record, const void *message)
 {
     return handler(turn, record, message);
+}
+
+int lockstep_guest_invariant(const struct lockstep_behaviour *behaviour, bool is_quiet, bool is_partial, char *reason,
+                             uint64_t time_ns)
+{
+    static const struct lockstep_view_calls calls = {
+        .size = sizeof calls, .find = lockstep_host_find, .next = lockstep_host_next};
+    struct lockstep_view view = {sizeof view, is_quiet, is_partial, &calls, behaviour, reason, time_ns};
+    return behaviour->invariant(&view);
 }
 
 /* --- copies: in this file each is a single instruction, with a single check --- */

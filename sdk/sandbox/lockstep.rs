@@ -260,6 +260,8 @@ extern "C" {
     fn defer(turn: &Turn, timeout_ns: u64) -> u64;
     fn answer_deferred(turn: &Turn, number: u64, layout: &Layout, message: *const u8);
     fn refuse_deferred(turn: &Turn, number: u64, code: i32, why: &Text<256>);
+    fn find(view: &View, address: &Address, entity: &mut Head, record: *mut u8, bytes: usize) -> bool;
+    fn next(view: &View, type_name: *const u8, entity: &mut Head, record: *mut u8, bytes: usize) -> bool;
     fn fault(why: &Text<256>) -> !;
 }
 
@@ -334,6 +336,55 @@ fn panic(info: &core::panic::PanicInfo) -> ! {
         None => Text::new(text),
     };
     unsafe { fault(&why) }
+}
+
+// --- invariants ---
+
+#[repr(C)]
+pub struct View {
+    size: usize,
+    pub is_quiet: bool,
+    pub is_partial: bool,
+    calls: *const u8,
+    behaviour: &'static Behaviour,
+    reason: *mut Text<200>,
+    pub time_ns: u64,
+}
+
+/// A struct lockstep_entity.
+#[derive(Clone, Copy)]
+#[repr(C)]
+pub struct Head { cursor: u64, pub number: u64, pub phase: u32, pub is_stopped: bool, pub key: Text<201> }
+
+const NO_HEAD: Head = Head { cursor: 0, number: 0, phase: 0, is_stopped: false, key: Text::ZERO };
+
+/// The record names the type: `view.find::<Order>(42)`, and `for (head, order) in view.all::<Order>()`.
+impl View {
+    pub fn find<R: Record + Value>(&self, key: impl Display) -> Option<(Head, R)> {
+        let (mut head, mut record, mut written) = (NO_HEAD, R::ZERO, Key { text: Text::ZERO, has_zero: false });
+        let _ = write!(written, "{key}");
+        let address = Address { type_name: R::LAYOUT.name.as_ptr(), key: written.text.0.as_ptr(), number: 0 };
+        let exists = !written.has_zero && unsafe { find(self, &address, &mut head, &mut record as *mut R as _, size_of::<R>()) };
+        exists.then_some((head, record))
+    }
+
+    pub fn all<R: Record + Value>(&self) -> impl Iterator<Item = (Head, R)> + '_ {
+        let mut head = NO_HEAD;
+        core::iter::from_fn(move || {
+            let mut record = R::ZERO;
+            let exists = unsafe { next(self, R::LAYOUT.name.as_ptr(), &mut head, &mut record as *mut R as _, size_of::<R>()) };
+            exists.then_some((head, record))
+        })
+    }
+
+    pub fn broken(&self, why: impl Display) -> Outcome {
+        unsafe { *self.reason = Text::new(why) }
+        Err(1)
+    }
+}
+
+extern "C" fn invariant_adapter(view: &View) -> i32 {
+    view.behaviour.invariant.map_or(false, |check| check(view).is_err()) as i32
 }
 
 // --- behaviours ---
@@ -424,6 +475,8 @@ pub struct Behaviour {
     renamed: *const u8,
     dropped: *const u8,
     indexes: *const u8,
+    adapter: Option<extern "C" fn(&View) -> i32>,
+    invariant: Option<fn(&View) -> Outcome>, // after the end of the C struct
 }
 
 impl Behaviour {
@@ -441,6 +494,8 @@ impl Behaviour {
             renamed: null(),
             dropped: null(),
             indexes: null(),
+            adapter: None,
+            invariant: None,
         }
     }
 
@@ -450,6 +505,10 @@ impl Behaviour {
     pub const fn renamed(self, list: &'static str) -> Self { Self { renamed: Self::c_list(list), ..self } }
     pub const fn dropped(self, list: &'static str) -> Self { Self { dropped: Self::c_list(list), ..self } }
     pub const fn indexes(self, list: &'static str) -> Self { Self { indexes: Self::c_list(list), ..self } }
+
+    pub const fn invariant(self, check: fn(&View) -> Outcome) -> Self {
+        Self { adapter: Some(invariant_adapter), invariant: Some(check), ..self }
+    }
 
     const fn c_list(list: &'static str) -> *const u8 {
         assert!(matches!(list.as_bytes(), [.., 0]), "end the list with \\0");

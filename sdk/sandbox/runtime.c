@@ -35,6 +35,7 @@ void sandbox_fault(const char *why)
         if (name[0] == '_' || strncmp(name, "std__", 5) == 0) continue;
         fault_append(shown++ == 0 ? ", in " : " < ", FAULT_BYTES);
         const char *parameters = strstr(name, "_lockstep_turn_"); /* C++ has them in a handler's name */
+        if (parameters == NULL) parameters = strstr(name, "_lockstep_view_");
         fault_append(name, parameters != NULL ? (size_t)(parameters - name) : NAME_BYTES_SHOWN);
     }
     longjmp(sandbox.on_fault, 1);

@@ -370,6 +370,9 @@ const struct lockstep_runtime entities_runtime = {
 
 struct lockstep_machine entities_machine(const struct lockstep_entities *definition)
 {
+    bool has_invariant = false;
+    for (size_t i = 0; definition->behaviours[i] != NULL; i++)
+        has_invariant |= definition->behaviours[i]->invariant != NULL;
     return (struct lockstep_machine){
         .size = sizeof(struct lockstep_machine),
         .abi = LOCKSTEP_MACHINE_ABI,
@@ -385,6 +388,7 @@ struct lockstep_machine entities_machine(const struct lockstep_entities *definit
         .snapshot_end = entities_snapshot_end,
         .restore = entities_restore,
         .due_ns = entities_due_ns,
+        .invariant = has_invariant ? entities_invariant : NULL,
         .definition = definition,
         .runtime = &entities_runtime,
     };

@@ -13,6 +13,7 @@ int32_t queries_types(struct entities *e, struct word name);
 int32_t listing_reply(struct entities *e, const struct pb_list_request *request);
 int32_t schema_describe(struct entities *e, struct word name);
 
+int entities_invariant(void *machine, char *why, size_t why_capacity);
 void entities_report(void *machine, struct application *ret);
 int entities_snapshot_begin(void *machine, void **ret_snapshot);
 int entities_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer);

@@ -8,5 +8,5 @@ entities_sources = files(
   'actors/outbox.c', 'actors/replies.c', 'actors/run_queue.c', 'actors/senders.c', 'actors/supervision.c',
   'actors/tick.c', 'actors/turn.c', 'actors/waiting.c',
   'shards/chunks.c', 'shards/delivery.c', 'shards/gather.c', 'shards/moves.c', 'shards/shards.c',
-  'entities.c', 'listing.c', 'queries.c', 'report.c', 'schema.c', 'snapshot.c',
+  'entities.c', 'invariants.c', 'listing.c', 'queries.c', 'report.c', 'schema.c', 'snapshot.c',
 )

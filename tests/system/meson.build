@@ -73,6 +73,7 @@ system_tests = {
   'kill_loop': ['kill', 'OneInALoop', 'ThreeInALoop'],
   'kit': ['kit', 'Commands'],
   'kit_entities': ['kit', 'EntityMistakes', 'Starters'],
+  'kit_invariants': ['kit', 'Invariants'],
   'kit_mistakes': ['kit', 'Mistakes'],
   'kit_services': ['kit', 'Services'],
   'languages_banks': ['languages', 'Banks'],

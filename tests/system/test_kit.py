@@ -342,6 +342,7 @@ class EntityMistakes(KitCase):
         words, far, near = "entities.so - --rounds 8", "poll/7 start\n+ 2h\n", "poll/1 start\n+ 2h\n"
         first, again = (self.run_machine_test(words, 1, "prompt", seed=1, lines=far) for _ in range(2))
         self.assertEqual(first, again)
+        self.assertRegex(first["failure"]["text"], "^while `(start` from poll/7 to voter/[12]|vote` from voter/[12] to poll/7) is still")
         self.run_machine_test(words, 0, "prompt", lines=near)  # voter/1 answers at once
         for probe in "delays", "faults":
             self.run_machine_test(words, 0, "prompt", skip=f"symbols,{probe}", lines=far)
@@ -367,6 +368,47 @@ class EntityMistakes(KitCase):
         first, again, other = (self.run_machine_test("entities.so", 1, "fault", seed=seed) for seed in (1, 1, 2))
         self.assertEqual(first, again)
         self.assertNotEqual(first["failure"], other["failure"])
+
+
+class Invariants(KitCase):
+    LINES = "lot/1 offer\nbuyer/2 bid lot=1 cents=5\nbuyer/3 bid lot=1 cents=7\n+ 1h\n"
+
+    def build_auction(self, mistake, source="auction.c", flags="--native"):
+        self.file(source).write_text((settings.SOURCE / "tests" / "system" / "auction.c").read_text())
+        self.machine(f"build {source} {flags} --flags=-DMISTAKE={mistake}")
+
+    def test_a_correct_auction_passes(self):
+        self.build_auction("NONE")
+        self.assertIn("ok  invariant ", self.machine("test auction.so --rounds 2 --length 100 --seed 1"))
+
+    def test_delays_show_that_a_lot_is_sold_while_a_better_bid_is_under_way(self):
+        self.build_auction("RACE", flags="")
+        failure = self.run_machine_test("auction.so - --length 4", 1, seed=1, lines=self.LINES)["failure"]
+        self.assertEqual((failure["probe"], len(failure["lines"]), failure["lines"][-1]), ("delays", 3, "+ 1h"), failure)
+        self.assertRegex(failure["text"], r"^while `bid` from (buyer/.) to lot/1 is still delayed, "
+                                          r"the invariant is broken: lot/1 is sold below the bid of \1$")
+        self.run_machine_test("auction.so - --length 4 --rounds 4", 0, skip="invariant", lines=self.LINES)
+
+    def test_waiting_and_delayed_messages_are_not_quiet_and_their_probes_reach_quiet_moments(self):
+        for mistake, moment in ("SUM_IS_ALWAYS_CHECKED", "is still delayed"), ("LATE_BID_IS_LOST", "arrives after a delay"):
+            self.build_auction(mistake)
+            options = {"rounds": 1, "lines": "buyer/2 bid lot=1 cents=5\n"}
+            self.finds("auction.so -", "", "limits", "the invariant is broken: the money adds up to -5", 1, **options)
+            self.finds("auction.so -", "", "delays", f"`bid` from buyer/2 to lot/1 {moment}, the invariant is broken: the money", 1,
+                       skip="limits", **options)
+
+    def test_a_mistake_in_the_invariant_is_named(self):
+        for mistake, build, sentence in [
+                ("WRONG_TYPE", (), "the invariant of lot has a wrong argument: there is no type `lots`"),
+                ("WRONG_RECORD", (), "the record of lot is a struct lot, which does not have 8 bytes"),
+                ("NULL_POINTER", ("auction.cpp", ""), "the invariant itself has a fault: a NULL pointer, in auction_invariant\n")]:
+            self.build_auction(mistake, *build)
+            self.assertIn(sentence, self.machine("run auction.so", 1, self.LINES))
+
+    def test_the_simulator_checks_the_invariant(self):
+        self.build_auction("WRONG_TYPE")
+        out = self.machine("test auction.so - --rounds 1 --skip invariant --simulate 1 --seed 1", 1, self.LINES)
+        self.assertRegex(out, r"n\d: the invariant is broken after position \d+: the invariant of lot")
 
 
 class Starters(KitCase):

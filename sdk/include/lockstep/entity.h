@@ -14,6 +14,9 @@
 #ifndef LOCKSTEP_ENTITY_H
 #define LOCKSTEP_ENTITY_H
 
+#include <stdarg.h>
+#include <stdio.h>
+
 #include "lockstep/errors.h"
 #include "lockstep/layout.h"
 #include "lockstep/machine.h"
@@ -46,6 +49,7 @@ enum lockstep_strategy {
 /* --- behaviours --- */
 
 struct lockstep_turn;
+struct lockstep_view;
 
 /* record   the entity's record; all zero if this message begins the entity
  * message  the message's record; NULL for a timer, and for a message without fields
@@ -122,6 +126,9 @@ struct lockstep_behaviour {
     const char *dropped; /* "note, colour": the values are erased */
     /* The orders in which entities can be listed, such as "key, phase, customer, phase+cents". May be NULL. */
     const char *indexes;
+    /* Check what must be true after every command and tick; otherwise return lockstep_broken(). The function may read entities of
+     * all types. Only the kit, the simulator and `lockstep machine replay` call the function. May be NULL. */
+    int (*invariant)(struct lockstep_view *view);
 };
 
 struct lockstep_entities {
@@ -281,6 +288,69 @@ static inline struct lockstep_address lockstep_address_number(const char *type, 
     struct lockstep_address address = {type, NULL, key};
     return address;
 }
+
+/* --- invariants --- */
+
+enum { LOCKSTEP_REASON_BYTES = 200 };
+
+/* An entity without its record. */
+struct lockstep_entity {
+    uint64_t cursor; /* for lockstep_entity_next() */
+    uint64_t number; /* 0 if the key is not a number */
+    uint32_t phase;
+    bool is_stopped;
+    char key[LOCKSTEP_KEY_BYTES_MAX + 1];
+};
+
+struct lockstep_view_calls {
+    uint32_t size, reserved;
+    bool (*find)(struct lockstep_view *view, const struct lockstep_address *address, struct lockstep_entity *ret,
+                 void *ret_record, size_t record_bytes);
+    bool (*next)(struct lockstep_view *view, const char *type, struct lockstep_entity *entity, void *ret_record,
+                 size_t record_bytes);
+};
+
+struct lockstep_view {
+    uint32_t size;
+    /* No message between entities is under way. Check a sum only then, because a message may carry a part of the sum. Jobs, timers
+     * and dead letters do not count. */
+    bool is_quiet;
+    /* The machine is one of several shards, so an entity that is absent may exist elsewhere. Such a view is never quiet. */
+    bool is_partial;
+    const struct lockstep_view_calls *calls;
+    const struct lockstep_behaviour *behaviour; /* whose invariant is called */
+    char *reason;                               /* LOCKSTEP_REASON_BYTES, for lockstep_broken() */
+    uint64_t time_ns;                           /* log time */
+};
+
+/* Copy an entity and its record. false = the entity does not exist. An unknown type, or the size of another record, breaks the invariant.
+ * ret_record  NULL = the record is not wanted */
+static inline bool lockstep_entity_find(struct lockstep_view *view, struct lockstep_address address,
+                                        struct lockstep_entity *ret, void *ret_record, size_t record_bytes)
+{
+    return view->calls->find(view, &address, ret, ret_record, record_bytes);
+}
+
+/* The same for each entity of a type, in no promised order. *entity begins zeroed:
+ *     for (struct lockstep_entity at = {0}; lockstep_entity_next(view, "order", &at, &order, sizeof order);) ... */
+static inline bool lockstep_entity_next(struct lockstep_view *view, const char *type, struct lockstep_entity *entity,
+                                        void *ret_record, size_t record_bytes)
+{
+    return view->calls->next(view, type, entity, ret_record, record_bytes);
+}
+
+/* Give the reason, as with printf: return lockstep_broken(view, "order/%s is paid twice", at.key); */
+__attribute__((format(printf, 2, 3))) static inline int lockstep_broken(struct lockstep_view *view, const char *format,
+                                                                        ...)
+{
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(view->reason, LOCKSTEP_REASON_BYTES, format, arguments);
+    va_end(arguments);
+    return 1;
+}
+
+/* --- short forms --- */
 
 /* Short forms that name the message's fields: LOCKSTEP_TELL(turn, "customer", 7, charged, .payment = 5150). The key is a
  * number or a text. For a message without fields, write 0 in place of the fields. */

@@ -307,13 +307,24 @@ void rows_prefetch(const struct rows *rows, uint64_t *hashes, size_t count)
     }
 }
 
+/* A cursor is the number of a size class, and in its lower half the number of a row. */
+const struct row *rows_next(const struct rows *rows, uint8_t type, uint64_t *cursor)
+{
+    for (; *cursor >> 32 < SIZE_CLASSES; *cursor = (*cursor | UINT32_MAX) + 1) {
+        const struct size_class *size_class = &rows->size_classes[*cursor >> 32];
+        while ((uint32_t)*cursor < size_class->count) {
+            const struct row *row = size_class_row(size_class, (uint32_t)(*cursor)++);
+            if (row->type == type) return row;
+        }
+    }
+    return NULL;
+}
+
 void rows_each(const struct rows *rows, uint8_t type, void (*visit)(void *context, const struct row *row),
                void *context)
 {
-    for (const struct size_class *size_class = rows->size_classes; size_class < rows->size_classes + SIZE_CLASSES;
-         size_class++)
-        for (uint32_t number = 0; number < size_class->count; number++)
-            if (size_class_row(size_class, number)->type == type) visit(context, size_class_row(size_class, number));
+    uint64_t cursor = 0;
+    for (const struct row *row; (row = rows_next(rows, type, &cursor)) != NULL;) visit(context, row);
 }
 
 struct sampling {

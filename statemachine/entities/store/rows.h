@@ -98,6 +98,8 @@ void rows_change_all(struct rows *rows, uint64_t (*change)(void *context, const 
 /* Visit all rows of a type, in the order in which they lie in memory. Takes time for all rows of all types. */
 void rows_each(const struct rows *rows, uint8_t type, void (*visit)(void *context, const struct row *row),
                void *context);
+/* The same for one row at a time, while no row changes. *cursor begins at 0, and may be any number. NULL = there is no further row. */
+const struct row *rows_next(const struct rows *rows, uint8_t type, uint64_t *cursor);
 /* Visit about `count` rows of a bucket, or all of them. All replicas visit the same rows, but not in the same order. */
 void rows_sample(const struct rows *rows, uint32_t bucket, uint32_t count,
                  void (*visit)(void *context, const struct row *row), void *context);

@@ -153,12 +153,18 @@ static int pad_set(struct lockstep_turn *turn, void *record, const void *message
     return 0;
 }
 
+/* The invariant never holds, and tells what it sees. */
+static int purse_invariant(struct lockstep_view *view)
+{
+    return lockstep_broken(view, "is_quiet=%d is_partial=%d", view->is_quiet, view->is_partial);
+}
+
 /* clang-format off */
 static const char *const phases[] = {"open", NULL};
 #define TYPE(name, layout, ...) {.size = sizeof(struct lockstep_behaviour), .type = name, .record = &layout, .phases = phases, __VA_ARGS__}
 #define RULES(...) .rules = (const struct lockstep_rule[]){__VA_ARGS__, {0}}
 static const struct lockstep_behaviour
-    purse = TYPE("purse", purse_layout,
+    purse = TYPE("purse", purse_layout, .invariant = purse_invariant,
                  RULES(LOCKSTEP_ON(0, pay, purse_pay, 0), LOCKSTEP_ON(0, credit, purse_credit, 0),
                        LOCKSTEP_ON_RETURN(0, credit, purse_refund, 0), LOCKSTEP_ON(0, booked, purse_book, 0),
                        LOCKSTEP_ON(0, thanks, purse_thanks, 0), LOCKSTEP_ON(0, poison, purse_poison, 0),

@@ -155,6 +155,14 @@ TEST(a_message_within_a_shard_is_handled_at_once_and_one_to_another_shard_waits_
     ck_assert_int_eq(cents_of(1), 5);
 }
 
+TEST(the_invariant_of_one_of_two_shards_is_told_that_its_view_is_partial_and_never_quiet)
+{
+    const struct direct *shard = &rig.clusters[0].machine;
+    char why[WHY_BYTES];
+    ck_assert_int_ne(shard->table->invariant(shard->machine, why, sizeof why), 0);
+    ck_assert_str_eq(why, "is_quiet=0 is_partial=1; this shard has only a part of the entities");
+}
+
 TEST(a_repeated_batch_is_handled_once_and_a_message_after_a_gap_is_not_handled) /* SH3 */
 {
     rig.holds_relays = true;

@@ -237,6 +237,15 @@ static const struct lockstep_command *witness_unwrap(struct witness *w, const st
     return &w->inner_command;
 }
 
+/* The author's own check, after each command. */
+static void witness_check_invariant(const struct witness *w)
+{
+    char why[256] = "";
+    if (w->inner_table->invariant != NULL && w->inner_table->invariant(w->inner, why, sizeof why) != 0)
+        world_violated(w->m->world, "n%u: the invariant is broken after position %llu: %.*s", w->m->i + 1,
+                       (unsigned long long)w->state.position, (int)sizeof why, why);
+}
+
 static const struct lockstep_command *next(struct lockstep_batch *batch)
 {
     struct witness *w = of_batch(batch);
@@ -244,6 +253,7 @@ static const struct lockstep_command *next(struct lockstep_batch *batch)
     w->command = NULL;
     audit_end(&w->audit);
     if (w->reports_events) checks_events(w->m, w->state.position, w->events);
+    if (w->reports_events) witness_check_invariant(w);
     w->reports_events = false;
     w->events = (struct event_hashes){{0}};
     const struct lockstep_command *command = w->failure == FAILURE_NONE ? w->outer_batch->next(w->outer_batch) : NULL;

@@ -43,13 +43,21 @@ fn baptize(turn: &Turn, _: &mut Parent, name: &Baptize) -> Outcome {
     Ok(turn.tell("child", format_args!("{:猫<1$}{2}", "", name.cats as usize, name.last as char), Poke { at: 0 }))
 }
 
+// The invariant never holds, and tells what it sees.
+fn census(view: &View) -> Outcome {
+    let poked = view.all::<Child>().filter(|(_, child)| child.is_poked).count();
+    let (head, _) = view.all::<Parent>().next().ok_or(1)?;
+    let phase = view.find::<Child>(head.key).map(|(child, _)| child.phase);
+    view.broken(format_args!("{poked} poked, {phase:?}, {}, {}", view.find::<Child>("none").is_some(), view.is_quiet))
+}
+
 const PARENT: Behaviour = behaviour!(Parent, ["calm"], [
     on(0, &pass, 0),
     on(0, &greet, 0),
     on(0, &baptize, 0),
     on_return(0, &returned, 0),
     on_fault(0, &supervise, 0),
-]).count_max(1);
+]).count_max(1).invariant(census);
 const CHILD: Behaviour = behaviour!(Child, ["awake", "asleep"], [
     on(ANY, &poke, SAME),
     on(1, &nothing::<_, Wake>, 0),

@@ -44,6 +44,19 @@ TEST_LOOP(a_turn_knows_the_name_of_its_client, 0, 2)
     direct_close(&direct);
 }
 
+TEST(an_invariant_in_rust_reads_entities)
+{
+    static struct direct direct;
+    char why[256];
+    struct lockstep_machine family = build_and_load("tests/unit/sandbox/family.rs --flags -Dwarnings");
+    direct_open(&direct, &family);
+    ck_assert_int_eq(direct_say(&direct, "parent/1 poke {\"at\":1}"), 0);
+    ck_assert_int_eq(direct_say(&direct, "child/2 poke {\"at\":1}"), 0);
+    ck_assert_int_ne(family.invariant(direct.machine, why, sizeof why), 0);
+    ck_assert_str_eq(why, "2 poked, Some(1), false, true");
+    direct_close(&direct);
+}
+
 int main(void)
 {
     return builder_run("tests/unit/sandbox/siblings.cpp tests/unit/sandbox/family.rs");
