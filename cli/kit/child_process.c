@@ -82,8 +82,9 @@ static bool child_process_report_fault(struct child_process *child, enum child_r
     if (WIFEXITED(status)) fault = (struct machine_fault){fault.call, CAUSE_EXIT, WEXITSTATUS(status)};
     if (child->status.failed) fault = board->fault;
     text_printable(why, sizeof why, board->why, strnlen(board->why, sizeof why));
+    child->has_hung = is_late;
     if (is_late)
-        snprintf(child->failure, sizeof child->failure, "%s" CHILD_HANGS, machine_call_text(fault.call));
+        snprintf(child->failure, sizeof child->failure, "%s hangs", machine_call_text(fault.call));
     else if (fault.cause == CAUSE_FILE)
         snprintf(child->failure, sizeof child->failure, "%s", why);
     else if (fault.cause == CAUSE_STATE && fault.detail == LOCKSTEP_ECORRUPT)

@@ -102,8 +102,6 @@ struct child_state {
 /* If the invariant was broken, add a sentence with the author's reason to the text, and return false. */
 bool child_state_keeps_invariant(const struct child_state *state, char *text, size_t capacity);
 
-#define CHILD_HANGS " hangs" /* the end of a failure's text */
-
 /* The beginning of the shared memory. The channel follows at CHILD_PAGE_BYTES, and then the machine's file. */
 struct child_page {
     struct child_setup setup;
@@ -134,6 +132,7 @@ struct child_process {
     struct child_state state;
     struct word answer; /* valid until the next call */
     char failure[1024]; /* why a function returned false, such as "apply() returned -1" */
+    bool has_hung;      /* that failure is a call beyond the timeout */
 };
 
 /* After a failure the process is gone, and all further calls return false. */

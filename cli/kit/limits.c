@@ -163,6 +163,7 @@ bool limits_hold(const struct recording *recording, struct violation *ret)
     holds = holds && limits_lift(&run) && limits_check_lists(&run);
     if (run.runner.broken[0] != 0) holds = limits_fail(&run, run.runner.broken);
     if (run.runner.child.pid == 0) holds = limits_fail(&run, run.runner.child.failure);
+    run.failure.is_hang = run.runner.child.has_hung;
     if (!holds) *ret = run.failure;
     counts->caused += run.listed.caused;
     counts->settled += run.listed.settled;

@@ -30,6 +30,7 @@ void recording_close(struct recording *recording);
 struct violation {
     size_t line_count; /* the lines up to the difference */
     char text[1024];
+    bool is_hang;
     char expected[256], found[256]; /* both are "" if the machine failed instead */
     struct upgrade_note {
         bool has_happened;

@@ -70,7 +70,7 @@ void failure_shrink(struct failure *failure, struct machine_under_test *recorded
                     uint32_t wanted)
 {
     struct shrinker s = {failure, recorded, machine};
-    if (strstr(failure->violation.text, CHILD_HANGS) == NULL)
+    if (!failure->violation.is_hang)
         shrink_search(&s);
     else
         for (unsigned attempt = 0; attempt < HANG_ATTEMPTS; attempt++)
