@@ -17,6 +17,7 @@
 #include "cli/kit/child_process.h"
 #include "cli/shards/group_client.h"
 #include "server/api/http/json_process.h"
+#include "server/crashes.h"
 #include "server/machine_process.h"
 
 #define COMMAND(name) &name,
@@ -227,6 +228,7 @@ static bool standard_descriptors_hold(void)
 int main(int argc, char **argv)
 {
     machine_process_main(argc, argv);
+    crashes_main(argc, argv);
     json_process_main(argc, argv);
     child_main(argc, argv);
     if (!standard_descriptors_hold()) {

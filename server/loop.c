@@ -16,6 +16,7 @@
 #include "base/assert.h"
 #include "base/clock.h"
 #include "lockstep/errors.h"
+#include "server/crashes.h"
 
 enum { SLEEP_MS_MAX = 3600 * 1000 };
 
@@ -35,6 +36,7 @@ struct loop {
     threads_work *work;
     void *work_context;
     struct processes *processes;
+    struct crashes *crashes;
     struct diagnostics *log;
     _Atomic bool asleep, woken;
 
@@ -105,6 +107,16 @@ static int env_process_start(void *context, const char *directory, const struct 
 {
     struct loop *loop = context;
     return processes_start(loop->processes, directory, setup, ret);
+}
+
+static void env_backtrace_log(void *context, const char *directory, const struct backtrace *backtrace)
+{
+    crashes_log_backtrace(((struct loop *)context)->crashes, directory, backtrace);
+}
+
+static const struct frames *env_backtrace_find(void *context, const char *directory, const struct backtrace *backtrace)
+{
+    return crashes_find_backtrace(((struct loop *)context)->crashes, directory, backtrace);
 }
 
 /* --- the journal's work, on either thread --- */
@@ -253,8 +265,11 @@ int loop_open(struct diagnostics *log, struct loop **ret)
         .pause = env_pause,
         .log = env_log,
         .process_start = env_process_start,
+        .backtrace_log = env_backtrace_log,
+        .backtrace_find = env_backtrace_find,
     };
-    int rc = processes_open(&loop->uv, &loop->processes);
+    int rc = processes_open(&loop->uv, log, &loop->processes);
+    if (rc == 0) rc = crashes_open(&loop->uv, log, &loop->crashes);
     if (rc == 0)
         *ret = loop;
     else
@@ -319,6 +334,7 @@ void loop_end(struct loop *loop)
 void loop_close(struct loop *loop)
 {
     if (loop == NULL) return;
+    crashes_close(loop->crashes);
     processes_close(loop->processes);
     uv_close((uv_handle_t *)&loop->prepare, NULL);
     uv_close((uv_handle_t *)&loop->check, NULL);

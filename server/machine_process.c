@@ -4,7 +4,7 @@
  * holds no descriptor of the node's files or sockets, and none of the node's memory but the channel. */
 #include "server/machine_process.h"
 
-#include <errno.h>
+#include <limits.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -16,11 +16,12 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/text.h"
 #include "lockstep/errors.h"
 #include "server/processes.h"
 #include "server/system.h"
 #include "statemachine/runner/confinement.h"
-#include "statemachine/runner/plugin.h"
+#include "statemachine/runner/crash.h"
 
 static struct machine_page *page;
 
@@ -53,36 +54,9 @@ static struct channel_board *page_board(void)
     return (struct channel_board *)(void *)((uint8_t *)page + MACHINE_PAGE_BYTES);
 }
 
-static _Thread_local bool is_writer;
-static struct sigaction inherited_actions[NSIG];
-
-/* X8: the calling thread ends the process. X11: a crash, abort() or exit() often follows a malloc() that has failed. */
-static void machine_process_confess(void)
-{
-    if (is_writer) page_board()->writer_failed = true;
-    if (errno == ENOMEM) page_board()->out_of_memory = true;
-}
-
-static void machine_process_crashed(int number)
-{
-    machine_process_confess();
-    (void)sigaction(number, &inherited_actions[number], NULL);
-    (void)raise(number); /* arrives when this handler has returned, so a core dump shows the place of the crash */
-}
-
-static void machine_process_watch_crashes(void)
-{
-    static const int numbers[] = {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGABRT};
-    const struct sigaction action = {.sa_handler = machine_process_crashed, .sa_flags = SA_ONSTACK};
-    for (size_t i = 0; i < sizeof numbers / sizeof numbers[0]; i++)
-        (void)sigaction(numbers[i], &action, &inherited_actions[numbers[i]]);
-}
-
 static void *writer_run(void *runner)
 {
-    static uint8_t signal_stack[64 << 10]; /* for the case that the thread's own stack has overflowed */
-    is_writer = true;
-    (void)sigaltstack(&(stack_t){.ss_sp = signal_stack, .ss_size = sizeof signal_stack}, NULL);
+    crash_watch_writer();
     for (;; page_wait(NULL, RUNNER_WRITER)) runner_write(runner);
     return NULL;
 }
@@ -123,15 +97,18 @@ static void machine_process_rank(bool is_dry_run)
 static void machine_process_load(struct channel_board *board, const char *directory, struct plugin *ret)
 {
     const struct runner_setup *setup = &board->setup;
+    static char path[PATH_MAX];
     struct version_file file;
     char name[16], why[CHANNEL_TEXT_BYTES_MAX] = "";
     snprintf(name, sizeof name, "%.12s", version_hex(&setup->file).text);
     int rc = version_file_read(disk_posix(), directory, &setup->file, &file);
     if (rc != 0) machine_process_fail(board, CAUSE_FILE, rc, name);
+    if (realpath(directory, path) != NULL)
+        text_append(path, sizeof path, "/" VERSION_FOLDER "/%s.so", version_hex(&setup->file).text);
     if (!setup->is_unconfined) confinement_guard_pipes();
     if (!setup->is_unconfined && (rc = confinement_enter(why, sizeof why)) != 0)
         machine_process_fail(board, CAUSE_PROCESS, rc, why);
-    (void)atexit(machine_process_confess); /* only now, because a confined process runs no earlier handler */
+    crash_watch(board, ret, path);
     rc = plugin_load(&file, name, setup->machine, ret, why, sizeof why);
     free(file.bytes);
     if (rc != 0) machine_process_fail(board, CAUSE_FILE, rc, why);
@@ -199,7 +176,7 @@ void machine_process_main(int argc, char **argv)
                                    .now_ns = page_now_ns,
                                    .has_memory = machine_process_has_memory};
     struct stat memory;
-    struct plugin plugin;
+    static struct plugin plugin;
     struct runner *runner = NULL;
     pthread_t writer;
     if (argc != 4 || strcmp(argv[1], MACHINE_PROCESS_FLAG) != 0 || fstat(MACHINE_FD_MEMORY, &memory) != 0) return;
@@ -209,7 +186,6 @@ void machine_process_main(int argc, char **argv)
     (void)close(MACHINE_FD_MEMORY);
     struct channel_board *board = page_board();
 
-    machine_process_watch_crashes();
     machine_process_rank(board->setup.is_dry_run);
     (void)prctl(PR_SET_NAME, board->setup.verifies ? "ls-verifier" : "ls-machine");
     if (board->setup.verifies) (void)!nice(10);

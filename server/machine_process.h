@@ -24,7 +24,7 @@ struct machine_page {
     uint8_t gap[56];
     _Atomic uint32_t loop_asleep, loop_woken;
     _Atomic uint64_t runner_bytes; /* the process's data before the machine was opened; 0 = not known yet */
-    bool dumps_no_core;            /* this version has crashed before, and a crash loop must not fill the disk */
+    bool dumps_no_core; /* for example, this version has crashed before, and a crash loop must not fill the disk */
 };
 
 /* If the arguments are those of a machine's process, be that process and never return. Every program that calls

@@ -10,6 +10,7 @@ build_c = vcs_tag(input: 'build.c.in', output: 'build.c', fallback: 'unknown',
 # The process around a node and its client port.
 lib_server = static_library('server',
   build_c,
+  'crashes.c',
   'credentials.c',
   'diagnostics.c',
   'digests.c',

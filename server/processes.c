@@ -10,11 +10,14 @@
 #include <sys/eventfd.h>
 #include <sys/mman.h>
 #include <sys/queue.h>
+#include <sys/resource.h>
 #include <time.h>
 #include <unistd.h>
 
 #include "lockstep/errors.h"
+#include "server/crashes.h"
 #include "server/machine_process.h"
+#include "statemachine/runner/crash.h"
 
 struct process {
     struct node_process face; /* must be first: the node gets a pointer to this member */
@@ -22,6 +25,7 @@ struct process {
     struct machine_page *page;
     size_t bytes;
     struct version_id file;
+    bool may_dump_core;
     uint64_t cpu_ns;       /* counted so far */
     unsigned owners;       /* the node and libuv; the last of them frees the struct */
     struct processes *all; /* NULL: the process is no longer in the list */
@@ -31,6 +35,7 @@ struct process {
 struct processes {
     uv_poll_t poll;
     int doorbell;
+    struct diagnostics *log;
     LIST_HEAD(, process) list;
     struct version_id crashed; /* the version of the newest crash */
 };
@@ -65,7 +70,10 @@ static void process_exited(uv_process_t *handle, int64_t status, int signal)
     struct process *process = handle->data;
     process->face.ended = signal != 0 ? CAUSE_SIGNAL : CAUSE_EXIT;
     process->face.detail = signal != 0 ? signal : (int)status;
-    if (signal != 0 && signal != SIGKILL && process->all != NULL) process->all->crashed = process->file;
+    if (signal != 0 && signal != SIGKILL && process->all != NULL) {
+        process->all->crashed = process->file;
+        if (process->may_dump_core) crashes_log_dump(process->all->log, handle->pid);
+    }
     uv_close((uv_handle_t *)handle, process_handle_closed);
 }
 
@@ -86,6 +94,11 @@ static void process_close(struct node_process *face)
 static void process_wake(struct node_process *face, enum runner_thread thread)
 {
     park_wake(&((struct process *)face)->page->parks[thread]);
+}
+
+static void process_ask_backtrace(struct node_process *face)
+{
+    if (face->ended == CAUSE_NONE) (void)uv_process_kill(&((struct process *)face)->handle, CRASH_SIGNAL_HANG);
 }
 
 static uint64_t process_resident_bytes(struct node_process *face)
@@ -133,7 +146,10 @@ static bool process_spawn(struct processes *all, struct process *process, int me
                                           .stdio_count = MACHINE_FDS,
                                           .stdio = descriptors};
     snprintf(pid, sizeof pid, "%d", (int)getpid());
-    process->page->dumps_no_core = version_same(&process->file, &all->crashed);
+    struct rlimit core = {0, 0};
+    (void)getrlimit(RLIMIT_CORE, &core);
+    process->may_dump_core = core.rlim_cur > 0 && !version_same(&process->file, &all->crashed);
+    process->page->dumps_no_core = !process->may_dump_core;
     process->handle.data = process;
     process->owners++;
     if (uv_spawn(all->poll.loop, &process->handle, &options) == 0) return true;
@@ -149,6 +165,7 @@ int processes_start(struct processes *all, const char *directory, const struct r
     *process = (struct process){.face = {.wake = process_wake,
                                          .resident_bytes = process_resident_bytes,
                                          .allocated_bytes = process_allocated_bytes,
+                                         .ask_backtrace = process_ask_backtrace,
                                          .close = process_close},
                                 .file = setup->file,
                                 .owners = 1};
@@ -205,7 +222,7 @@ static void processes_rung(uv_poll_t *poll, int status, int events)
     (void)eventfd_read(((struct processes *)poll->data)->doorbell, &count);
 }
 
-int processes_open(uv_loop_t *loop, struct processes **ret)
+int processes_open(uv_loop_t *loop, struct diagnostics *log, struct processes **ret)
 {
     struct processes *all = calloc(1, sizeof *all);
     if (all == NULL) return LOCKSTEP_ENOMEM;
@@ -216,6 +233,7 @@ int processes_open(uv_loop_t *loop, struct processes **ret)
         return LOCKSTEP_EIO;
     }
     all->poll.data = all;
+    all->log = log;
     (void)uv_poll_start(&all->poll, UV_READABLE, processes_rung);
     *ret = all;
     return 0;

@@ -6,12 +6,12 @@
 
 #include <uv.h>
 
-#include "server/node/node_env.h"
+#include "server/diagnostics.h"
 
 struct processes;
 
 /* ENOMEM, EIO (no eventfd). */
-int processes_open(uv_loop_t *loop, struct processes **ret);
+int processes_open(uv_loop_t *loop, struct diagnostics *log, struct processes **ret);
 /* Kill all processes. The loop must run until they have ended; their memory stays until the node closes each of them. */
 void processes_close(struct processes *all);
 /* `process_start` of struct node_env. */

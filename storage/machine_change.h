@@ -98,6 +98,14 @@ struct fault_text fault_text(struct machine_fault fault);
 /* Whether the machine could read a snapshot, but does not want that state; as after a refusal of convert(). */
 bool fault_is_refusal(struct machine_fault fault);
 
+/* Where a machine has failed: the running calls as offsets into its file, the innermost first. 0 ends a shorter list.
+ * The offsets are a claim of the machine, and are only shown to people. */
+enum { BACKTRACE_CALLS_MAX = 16, BACKTRACE_RECURSIVE = 1 << 30 /* added to an offset that stands for several calls */ };
+struct backtrace {
+    struct version_id file;
+    uint32_t offsets[BACKTRACE_CALLS_MAX];
+};
+
 /* Identifies a command, its repetitions, and other commands with the same bytes (X7). */
 struct command_mark {
     uint64_t session, seq;
@@ -109,7 +117,8 @@ struct skipped_command {
     log_position position;
     struct command_mark mark;
     struct machine_fault fault;
-    log_position last; /* X7: later commands with the same bytes are skipped, too, up to this position */
+    log_position last;          /* X7: later commands with the same bytes are skipped, too, up to this position */
+    struct backtrace backtrace; /* of the leader that has skipped the command */
 };
 
 /* A sentence without its full stop, such as "command 7 is skipped: apply() returned -1". */
@@ -143,7 +152,7 @@ struct machine_record {
     /* Newest first. Only the elements in use are stored. */
     struct skipped_command skipped[SKIPPED_KEPT];
 };
-static_assert(sizeof(struct machine_record) == 320 + SKIPPED_KEPT * 56, "no padding is stored");
+static_assert(sizeof(struct machine_record) == 320 + SKIPPED_KEPT * 152, "no padding is stored");
 
 /* The number of elements of `skipped` that are in use. */
 unsigned machine_record_skipped(const struct machine_record *record);

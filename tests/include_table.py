@@ -88,6 +88,7 @@ HOMES = {
     "dlfcn.h": ["statemachine/runner/plugin.c", "proto/transcode_load.c", "tests/support/tsan_close.c", "tests/bench/baton.c"],
     "elf.h": ["statemachine/runner/plugin.c", "cli/kit/check.c"],
     "link.h": ["statemachine/runner/plugin.c", "tests/model/sim/copies.c"],
+    "unwind.h": ["statemachine/runner/crash.c"],
     "check.h": ["tests/"],
     "valgrind/": ["tests/bench/baton.c"],
     "sanitizer/": ["base/", "tests/"],

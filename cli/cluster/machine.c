@@ -16,6 +16,7 @@
 #include "cli/common/output.h"
 #include "cli/shards/group_client.h"
 #include "clients/c/call.h"
+#include "statemachine/runner/backtrace.h"
 #include "statemachine/runner/confinement.h"
 #include "statemachine/runner/plugin.h"
 
@@ -457,6 +458,21 @@ static void versions_print(const void *response)
     versions_print_members(d);
 }
 
+static void skipped_print_reason(const Lockstep__V1__SkippedCommand *skipped)
+{
+    struct frames frames = {0};
+    char text[FRAMES_TEXT_BYTES] = "";
+    for (; frames.count < skipped->n_backtrace && frames.count < FRAMES_MAX; frames.count++) {
+        const Lockstep__V1__Frame *from = skipped->backtrace[frames.count];
+        struct frame *to = &frames.of[frames.count];
+        *to = (struct frame){.line = from->line, .offset = from->offset, .is_recursive = from->recursive};
+        text_printable(to->function, sizeof to->function, from->function, strlen(from->function));
+        text_printable(to->file, sizeof to->file, from->file, strlen(from->file));
+    }
+    frames_append(&frames, FRAMES_INDENTED, text, sizeof text);
+    printf(": %s%s\n", skipped->reason, text);
+}
+
 static void skipped_print(const void *response)
 {
     const Lockstep__V1__DescribeMachineResponse *d = response;
@@ -465,7 +481,7 @@ static void skipped_print(const void *response)
         if (d->skipped[i]->last_position > d->skipped[i]->position)
             printf(", and the same bytes up to position %" PRIu64, d->skipped[i]->last_position);
         if (d->skipped[i]->method[0] != 0) printf(", a call of %s", d->skipped[i]->method);
-        printf(": %s\n", d->skipped[i]->reason);
+        skipped_print_reason(d->skipped[i]);
     }
     printf("%s %s skipped since the cluster was bootstrapped\n", show_count(d->skipped_total),
            d->skipped_total == 1 ? "command was" : "commands were");
@@ -497,13 +513,23 @@ static int machine_upgrade_run(struct cli *cli)
                          : action_run(cli, ACTION(UPGRADE), cli->words[0], 0);
 }
 
+/* A node looks the functions of the backtraces up when it is first asked for them. */
+static bool skipped_are_pending(const void *response)
+{
+    const Lockstep__V1__DescribeMachineResponse *d = response;
+    for (size_t i = 0; i < d->n_skipped; i++)
+        if (d->skipped[i]->backtrace_pending) return true;
+    return false;
+}
+
 static int machine_skip_run(struct cli *cli)
 {
     uint64_t position;
     if ((cli->values[LIST] != NULL) == (cli->word_count > 0))
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "'lockstep status' says where a machine is halted",
                         "give either a POSITION or --list");
-    if (cli->values[LIST] != NULL) return admin_call(cli, RPC_DESCRIBE_MACHINE, NULL, skipped_print);
+    if (cli->values[LIST] != NULL)
+        return admin_call_until_done(cli, RPC_DESCRIBE_MACHINE, NULL, skipped_are_pending, skipped_print);
     if (!text_parse_u64(cli->words[0], &position) || position == 0)
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "'lockstep status' says where a machine is halted",
                         "'%.60s' is not a position", cli->words[0]);
@@ -517,7 +543,8 @@ static const struct cli_flag try_flags[] = {
 
 static const struct cli_flag skip_flags[] = {
     [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, instead of typing it when a confirmation is needed"},
-    [LIST] = {"list", NULL, "skip nothing; show the last 64 skipped commands, newest first, with the reasons"},
+    [LIST] = {"list", NULL,
+              "skip nothing; show the last 64 skipped commands, newest first, with reasons and backtraces"},
     {NULL, NULL, NULL},
 };
 

@@ -2,6 +2,7 @@
 /* admin.c - see admin.h; and the commands that make a single RPC and print its response. */
 #include "cli/common/admin.h"
 
+#include <poll.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -107,11 +108,23 @@ int admin_fail(const struct cli *cli, const struct admin_failure *failure)
 
 int admin_call(const struct cli *cli, enum rpc rpc, const ProtobufCMessage *request, admin_print *print)
 {
+    return admin_call_until_done(cli, rpc, request, NULL, print);
+}
+
+int admin_call_until_done(const struct cli *cli, enum rpc rpc, const ProtobufCMessage *request,
+                          bool (*is_pending)(const void *response), admin_print *print)
+{
+    enum { PAUSE_MS = 50, REPETITIONS_MAX = 30000 / PAUSE_MS };
     struct lockstep_client *client;
     struct admin_failure failure;
     int code = cli_connect(cli, &client);
     if (code != EXIT_OK) return code;
     void *response = admin_ask(cli, client, rpc, request, &failure);
+    for (int i = 0; i < REPETITIONS_MAX && response != NULL && is_pending != NULL && is_pending(response); i++) {
+        admin_free(response);
+        (void)poll(NULL, 0, PAUSE_MS);
+        response = admin_ask(cli, client, rpc, request, &failure);
+    }
     lockstep_client_close(client);
     if (response == NULL) return admin_fail(cli, &failure);
     if (cli->json)

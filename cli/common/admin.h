@@ -34,5 +34,8 @@ int admin_start(struct lockstep_client *client, enum rpc rpc, const ProtobufCMes
 typedef void admin_print(const void *response);
 /* Send the request to the cluster of --to, wait, and print the response or the error. Returns the exit code. */
 int admin_call(const struct cli *cli, enum rpc rpc, const ProtobufCMessage *request, admin_print *print);
+/* The same, but repeat the request while the response is pending, for up to half a minute. */
+int admin_call_until_done(const struct cli *cli, enum rpc rpc, const ProtobufCMessage *request,
+                          bool (*is_pending)(const void *response), admin_print *print);
 
 #endif

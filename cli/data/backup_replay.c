@@ -101,7 +101,8 @@ static int replay_check(struct replay *r, const struct child_process *child)
     if (child->status.started)
         snprintf(place, sizeof place, "fails after command %" PRIu64, child->status.applied_position);
     return text_fail(child->status.call.kind == CALL_LOAD ? LOCKSTEP_EABI : LOCKSTEP_ECORRUPT, r->why, r->why_capacity,
-                     "version %s of the machine %s: %s", child->machine->info.version, place, child->failure);
+                     "version %s of the machine %s: %s", child->machine->info.version, place,
+                     child_process_explain(child));
 }
 
 /* Start the next version. It waits for a snapshot of `writer` if setup.restores is set. */

@@ -15,6 +15,7 @@
 #include "cli/kit/child_process.h"
 #include "server/processes.h"
 #include "statemachine/runner/confinement.h"
+#include "statemachine/runner/crash.h"
 
 #define CHILD_MEMORY_BYTES (2ull << 30)
 
@@ -190,6 +191,7 @@ static void child_main_do_load(uint8_t *memory)
     channel_protect(self.board);
     if (confinement_is_wanted() && confinement_enter(why, sizeof why) != 0)
         child_main_give_up(CAUSE_FILE, LOCKSTEP_EIO, why);
+    crash_watch(self.board, &self.plugin, self.page->path);
     int rc = plugin_load(&file, self.page->path, NULL, &self.plugin, why, sizeof why);
     if (rc != 0) child_main_give_up(CAUSE_FILE, rc, why);
     self.wrapped = *table;

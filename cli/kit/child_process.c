@@ -18,6 +18,7 @@
 #include "base/text.h"
 #include "cli/kit/debugger.h"
 #include "lockstep/errors.h"
+#include "statemachine/runner/crash.h"
 #include "statemachine/runner/step.h"
 
 #define CALL_TIMEOUT_NS_DEFAULT LOCKSTEP_SECONDS(5)  /* X9: a node with such a call is not ready */
@@ -71,16 +72,28 @@ static void child_process_name_function(struct child_process *child, struct mach
         snprintf(child->failure, sizeof child->failure, "%s%s", function, text);
 }
 
+/* Let a process that hangs record where. A machine may have blocked the signal. */
+static void child_process_ask_backtrace(const struct child_process *child)
+{
+    const uint64_t deadline_ns = cli_now_ns() + CALL_TIMEOUT_NS_DEFAULT;
+    (void)kill(child->pid, CRASH_SIGNAL_HANG);
+    while (!channel_shows_hang(child->channel.board) && cli_now_ns() < deadline_ns &&
+           poll(&(struct pollfd){child->socket, POLLIN, 0}, 1, 1) <= 0)
+        continue;
+}
+
 /* Describe a fault in the same words as a node. */
 static bool child_process_report_fault(struct child_process *child, enum child_request request, bool is_late)
 {
     const struct channel_board *board = child->channel.board;
+    if (is_late) child_process_ask_backtrace(child);
     int status = child_process_kill(child);
     struct machine_fault fault = {(uint16_t)child->status.call.kind, CAUSE_SIGNAL, WTERMSIG(status)};
     char why[CHANNEL_TEXT_BYTES_MAX];
     if (request == CHILD_WRITE) fault.call = CALL_SNAPSHOT;
     if (WIFEXITED(status)) fault = (struct machine_fault){fault.call, CAUSE_EXIT, WEXITSTATUS(status)};
     if (child->status.failed) fault = board->fault;
+    child->backtrace = channel_backtrace(board, &child->machine->file.id, is_late ? CAUSE_CALL_TIMEOUT : fault.cause);
     text_printable(why, sizeof why, board->why, strnlen(board->why, sizeof why));
     child->has_hung = is_late;
     if (is_late)
@@ -99,6 +112,16 @@ bool child_state_keeps_invariant(const struct child_state *state, char *text, si
 {
     if (state->broken.position != 0) text_append(text, capacity, "the invariant is broken: %s", state->broken.why);
     return state->broken.position == 0;
+}
+
+const char *child_process_explain(const struct child_process *child)
+{
+    static char text[sizeof child->failure + FRAMES_TEXT_BYTES];
+    struct frames frames;
+    strcpy(text, child->failure);
+    machine_under_test_resolve(child->machine, &child->backtrace, &frames);
+    frames_append(&frames, FRAMES_INDENTED, text, sizeof text);
+    return text;
 }
 
 /* --- running the process --- */
@@ -552,6 +575,20 @@ int machine_under_test_open(struct machine_under_test *machine, const struct cli
         rc = cli_fail(cli, EXIT_USAGE, cli->command->name, "", "%s", child.failure);
     child_process_stop(&child);
     return rc;
+}
+
+void machine_under_test_resolve(const struct machine_under_test *machine, const struct backtrace *backtrace,
+                                struct frames *ret)
+{
+    ret->count = 0;
+    if (backtrace->offsets[0] == 0) return;
+    const int file = memfd_create("lockstep-machine", 0), output = memfd_create("lockstep-backtrace", 0);
+    const pid_t pid = write(file, machine->file.bytes, machine->file.count) > 0 ? fork() : -1;
+    if (pid == 0) backtrace_resolve(backtrace, file, output);
+    while (pid > 0 && waitpid(pid, NULL, 0) < 0 && errno == EINTR) continue;
+    backtrace_read(backtrace, output, ret);
+    (void)close(output);
+    (void)close(file);
 }
 
 void machine_under_test_close(struct machine_under_test *machine)

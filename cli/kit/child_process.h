@@ -15,6 +15,7 @@
 #include "cli/kit/message.h"
 #include "lockstep/entity.h"
 #include "server/api/http/json_process.h"
+#include "statemachine/runner/backtrace.h"
 #include "statemachine/runner/plugin.h"
 #include "statemachine/runner/runner.h"
 #include "statemachine/runner/service_table.h"
@@ -66,6 +67,9 @@ struct machine_under_test {
  * ret   EXIT_OK, or EXIT_USAGE after writing the error. Close the machine in both cases. */
 int machine_under_test_open(struct machine_under_test *machine, const struct cli *cli, const char *name);
 void machine_under_test_close(struct machine_under_test *machine);
+/* Look the functions of a backtrace of this machine up. That starts a process. */
+void machine_under_test_resolve(const struct machine_under_test *machine, const struct backtrace *backtrace,
+                                struct frames *ret);
 
 /* --- the child process --- */
 
@@ -130,12 +134,16 @@ struct child_process {
     bool awaits_step;        /* the next answer to a query is a chunk of a step */
     struct buffer responses; /* of that step */
     struct child_state state;
-    struct word answer; /* valid until the next call */
-    char failure[1024]; /* why a function returned false, such as "apply() returned -1" */
-    bool has_hung;      /* that failure is a call beyond the timeout */
+    struct word answer;         /* valid until the next call */
+    char failure[1024];         /* why a function returned false, such as "apply() returned -1" */
+    bool has_hung;              /* that failure is a call beyond the timeout */
+    struct backtrace backtrace; /* of the failure */
 };
 
 /* After a failure the process is gone, and all further calls return false. */
+
+/* The failure, followed by the indented lines of its backtrace. The text is valid until the next call of this function. */
+const char *child_process_explain(const struct child_process *child);
 
 /* Start a process that has loaded the file. The struct is zeroed, or was used before. */
 bool child_process_load(struct child_process *child, const struct machine_under_test *machine,

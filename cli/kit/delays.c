@@ -135,7 +135,8 @@ bool delays_are_tolerated(const struct recording *recording, struct violation *r
     delays_deliver(&run, run.runner.machine->info.has_invariant ? DELIVERIES_FOR_INVARIANT : DELIVERIES_AT_END);
     bool are_tolerated = delays_go_on(&run);
     if (!are_tolerated) {
-        *ret = (struct violation){.line_count = line_count, .is_hang = run.runner.child.has_hung};
+        *ret = (struct violation){
+            .line_count = line_count, .is_hang = run.runner.child.has_hung, .backtrace = run.runner.child.backtrace};
         delays_explain(&run, ret);
     }
     if (recording->delayed_dead_letters != NULL)

@@ -30,6 +30,7 @@ __attribute__((format(printf, 2, 3))) static bool limits_send(struct limits_run 
 static bool limits_fail(struct limits_run *run, const char *text)
 {
     snprintf(run->failure.text, sizeof run->failure.text, "%s", text);
+    run->failure.backtrace = run->runner.child.backtrace;
     return false;
 }
 

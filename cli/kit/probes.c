@@ -68,6 +68,7 @@ static bool rerun_report(struct rerun *r, size_t at, const char *text)
         (struct violation){.line_count = at < r->count ? r->origins[at].line_count : r->recording->line_count};
     snprintf(r->violation->text, sizeof r->violation->text, "%s", text);
     r->violation->is_hang = r->child.has_hung || r->recording->runner.child.has_hung;
+    r->violation->backtrace = r->child.machine != NULL ? r->child.backtrace : r->recording->runner.child.backtrace;
     r->violation->upgrade = r->upgrade;
     if (at == r->upgrade_at) r->violation->upgrade.cause = NULL; /* the upgrade itself has failed */
     return false;

@@ -32,6 +32,7 @@ struct violation {
     char text[1024];
     bool is_hang;
     char expected[256], found[256]; /* both are "" if the machine failed instead */
+    struct backtrace backtrace;
     struct upgrade_note {
         bool has_happened;
         size_t line_count; /* the lines that the old version has run */

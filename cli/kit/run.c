@@ -256,7 +256,7 @@ static int prompt_run_line(const struct cli *cli, struct script_runner *runner, 
     if (is_alive) return EXIT_OK;
     (void)cli_fail(cli, EXIT_FAILED, where, "the machine starts again without that call", "%s%s",
                    runner->has_tick_failed && !runner->machine->info.is_managed ? "in a tick, " : "",
-                   runner->child.failure);
+                   child_process_explain(&runner->child));
     (void)script_runner_restart(runner);
     return EXIT_FAILED;
 }
@@ -289,7 +289,7 @@ static int prompt_loop(const struct cli *cli, const struct machine_under_test *m
     if (ferror(input)) rc = cli_fail(cli, EXIT_USAGE, "the lines", "", "cannot be read: %s", strerror(errno));
     if (is_typed) fputc('\n', stderr);
     if (runner.child.pid == 0)
-        rc = cli_fail(cli, EXIT_FAILED, machine->path, "", "does not start: %s", runner.child.failure);
+        rc = cli_fail(cli, EXIT_FAILED, machine->path, "", "does not start: %s", child_process_explain(&runner.child));
     expectations_close(&expectations, cli);
     free(scratch);
     script_runner_close(&runner);

@@ -25,6 +25,7 @@ struct machine_test {
     struct buffer patterns, script;
     /* Results. */
     struct failure failure;
+    struct frames frames; /* of the failure */
     const char *simulator_failure;
     uint64_t commands, refusals, ticks, queries, dead_letters;
     uint64_t own_queries, own_answers; /* without the queries that lockstep answers for an operator */
@@ -185,6 +186,9 @@ static void test_rounds(struct machine_test *test, struct machine_under_test *re
         if (failure->probe == NULL) continue;
         kit_append(&failure->lines, word_of_buffer(&test->script));
         failure_shrink(failure, recorded, &test->machine, wanted);
+        const struct backtrace *backtrace = &failure->violation.backtrace;
+        machine_under_test_resolve(version_same(&backtrace->file, &recorded->file.id) ? recorded : &test->machine,
+                                   backtrace, &test->frames);
     }
 }
 
@@ -234,14 +238,16 @@ static void test_print_failure(const struct machine_test *test)
 {
     const struct failure *f = &test->failure;
     const struct upgrade_note *upgrade = &f->violation.upgrade;
+    char backtrace[FRAMES_TEXT_BYTES] = "";
+    frames_append(&test->frames, FRAMES_INDENTED, backtrace, sizeof backtrace);
     printf("FAILED  %s: %s\n\n", f->probe->name, f->probe->condition);
     for (size_t i = 0; i < SCRIPT_COUNT(f->lines); i++)
         printf("    %s%s\n", SCRIPT_LINES(f->lines)[i].text,
                i + 1 == upgrade->line_count ? "    <- the upgrade follows this line" : "");
     if (f->violation.line_count == 0)
-        printf("At the start, %s\n", f->violation.text);
+        printf("At the start, %s%s\n", f->violation.text, backtrace);
     else
-        printf("\nAt line %zu, %s\n", f->violation.line_count, f->violation.text);
+        printf("\nAt line %zu, %s%s\n", f->violation.line_count, f->violation.text, backtrace);
     if (f->violation.expected[0] != 0)
         printf("    expected  %s\n    found     %s\n", f->violation.expected, f->violation.found);
     puts(f->probe->advice);
@@ -303,7 +309,7 @@ static void test_print_success(const struct machine_test *test)
     test_print_unreached(test, NULL);
 }
 
-static Output__TestFailure *test_output_failure(const struct failure *f)
+static Output__TestFailure *test_output_failure(const struct failure *f, const struct frames *frames)
 {
     Output__TestFailure *ret =
         OUTPUT(TestFailure, .probe = f->probe->name, .condition = f->probe->condition, .line = f->violation.line_count,
@@ -311,6 +317,10 @@ static Output__TestFailure *test_output_failure(const struct failure *f)
                .advice = f->probe->advice, .upgrade_after_line = f->violation.upgrade.line_count,
                .cause = f->violation.upgrade.cause);
     for (size_t i = 0; i < SCRIPT_COUNT(f->lines); i++) OUTPUT_ADD(ret, lines, SCRIPT_LINES(f->lines)[i].text);
+    for (const struct frame *frame = frames->of; frame < frames->of + frames->count; frame++)
+        OUTPUT_ADD(ret, backtrace,
+                   OUTPUT(Frame, .function = frame->function, .file = frame->file, .line = frame->line,
+                          .offset = frame->offset, .recursive = frame->is_recursive));
     return ret;
 }
 
@@ -326,7 +336,7 @@ static void test_print_json(const struct machine_test *test, const Output__Check
                                 .failed_jobs = c->failed_jobs, .dead_letters = c->dead_letters,
                                 .lines_with_waiting = c->lines_with_waiting, .refused = c->refusals);
     test_print_unreached(test, output);
-    if (test->failure.probe != NULL) output->failure = test_output_failure(&test->failure);
+    if (test->failure.probe != NULL) output->failure = test_output_failure(&test->failure, &test->frames);
     output_print(output);
 }
 

@@ -120,6 +120,10 @@ int node_machine_overview(const struct node *node, struct node_machine_overview 
                                           .record = *node_record(&node->apply),
                                           .stored = *node_versions_stored(&node->apply)};
     ret->commands_skipped = node_machine_skipped(&node->apply);
+    for (unsigned i = 0; i < machine_record_skipped(&ret->record) && node->env.backtrace_find != NULL; i++)
+        if (ret->record.skipped[i].backtrace.offsets[0] != 0)
+            ret->backtraces[i] = node->env.backtrace_find(node->env.context, node->options.data_directory,
+                                                          &ret->record.skipped[i].backtrace);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct report *report =
             node_report_of(&node->apply, peer == node->options.self ? node->identity.member_id

@@ -355,7 +355,9 @@ struct node_machine_overview {
     uint32_t format_level;
     uint64_t commands_skipped;
     struct machine_record record; /* committed */
-    struct version_list stored;   /* at this node */
+    const struct frames
+        *backtraces[SKIPPED_KEPT]; /* of record.skipped, valid in this iteration; NULL = none, or not yet */
+    struct version_list stored;    /* at this node */
     struct {
         bool is_heard;         /* the member has reported lately; otherwise the other fields are zero */
         bool has_active;       /* the member has stored the active version's file */

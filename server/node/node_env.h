@@ -7,6 +7,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "statemachine/runner/backtrace.h"
 #include "statemachine/runner/runner.h"
 
 /* The threads of a node. All but NODE_LOOP run node_work(); the simulator runs them one after the other.
@@ -30,6 +31,7 @@ struct node_process {
     void (*wake)(struct node_process *process, enum runner_thread thread);
     uint64_t (*resident_bytes)(struct node_process *process);  /* 0 = not known */
     uint64_t (*allocated_bytes)(struct node_process *process); /* the same for the bytes that runner.memory limits */
+    void (*ask_backtrace)(struct node_process *process);       /* send CRASH_SIGNAL_HANG; may be NULL */
     void (*close)(struct node_process *process);               /* kill the process and free the struct; never waits */
 };
 
@@ -47,6 +49,10 @@ struct node_env {
     /* Start a process that loads setup->file from the data directory and runs a runner. Loop. Returns 0 or ENOMEM. */
     int (*process_start)(void *context, const char *directory, const struct runner_setup *setup,
                          struct node_process **ret);
+    /* X1: both resolve a backtrace with the version's file in the data directory, and never wait. Loop. May be NULL.
+     * The first logs the frames later. The second returns frames that are valid in this iteration; NULL = ask again soon. */
+    void (*backtrace_log)(void *context, const char *directory, const struct backtrace *backtrace);
+    const struct frames *(*backtrace_find)(void *context, const char *directory, const struct backtrace *backtrace);
 };
 
 #endif

@@ -158,6 +158,20 @@ void channel_application_take(struct channel *channel, struct application *ret)
     }
 }
 
+bool channel_shows_hang(const struct channel_board *board)
+{
+    return board->hung_call == board->call_number + 1;
+}
+
+struct backtrace channel_backtrace(const struct channel_board *board, const struct version_id *file,
+                                   enum fault_cause cause)
+{
+    struct backtrace backtrace = {.file = *file};
+    if (cause == CAUSE_SIGNAL || cause == CAUSE_EXIT || (cause == CAUSE_CALL_TIMEOUT && channel_shows_hang(board)))
+        for (size_t i = 0; i < BACKTRACE_CALLS_MAX; i++) backtrace.offsets[i] = board->backtrace[i];
+    return backtrace;
+}
+
 /* X7: whether this is the command that failed, or a later command of its client with the same bytes. */
 static bool channel_skip_covers(const struct skipped_command *skip, const struct command_view *view)
 {

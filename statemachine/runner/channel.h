@@ -147,6 +147,8 @@ struct channel_board {
     _Atomic uint32_t writer_failed; /* X8: the writer's thread has crashed, or has called exit() */
     _Atomic uint32_t out_of_memory; /* X11: the call that has failed could not allocate memory */
     _Atomic uint32_t had_memory;    /* X11: memory was plentiful just before the command setup.suspects_last */
+    _Atomic uint32_t backtrace[BACKTRACE_CALLS_MAX]; /* X1: the offsets of struct backtrace */
+    _Atomic uint64_t hung_call; /* 1 + the number of the call that CRASH_SIGNAL_HANG has interrupted */
     /* The fields of struct runner_call. */
     _Atomic uint64_t call, call_number, call_progress, call_index, call_position, call_is_tick, batch_position;
     _Atomic uint64_t suspect_session, suspect_seq, suspect_hash, suspect_method;
@@ -261,6 +263,12 @@ void channel_fail(struct channel_board *board, enum fault_cause cause, int detai
 /* Copy a checked entry into the inbox, and mark those of its commands that are among `skips`. false = no space. */
 bool channel_put_entry(struct channel *channel, const uint8_t *entry, const struct entry_header *header,
                        const struct skipped_command *skips, size_t skip_count);
+
+/* Whether the process has answered CRASH_SIGNAL_HANG during its present call. */
+bool channel_shows_hang(const struct channel_board *board);
+/* The backtrace of a process that has run this file, and has failed for this cause. Most causes have no offsets. */
+struct backtrace channel_backtrace(const struct channel_board *board, const struct version_id *file,
+                                   enum fault_cause cause);
 
 /* Copy the figures, after APPLICATION_READY. X1: in the copy, all counts are in range and all names are valid. */
 void channel_application_take(struct channel *channel, struct application *ret);

@@ -87,20 +87,33 @@ static void environment_erase(void)
 /* --- Landlock --- */
 
 /* Returns 0 or an errno. */
-static int landlock_enter(void)
+static int landlock_enter(const char *program)
 {
     /* The loader's files; the process itself, for backtraces; the limits of memory (X11); and the time zones. */
-    static const char *const readable[] = {
-        "/etc/ld.so.cache",  "/lib",           "/lib64",          "/usr/lib",           "/usr/lib64",
-        "/usr/local/lib",    "/proc/self/exe", "/proc/self/maps", "/proc/self/statm",   "/proc/self/status",
-        "/proc/self/cgroup", "/proc/meminfo",  "/sys/fs/cgroup",  "/usr/share/zoneinfo"};
+    const char *const readable[] = {"/etc/ld.so.cache",
+                                    "/lib",
+                                    "/lib64",
+                                    "/usr/lib",
+                                    "/usr/lib64",
+                                    "/usr/local/lib",
+                                    "/proc/self/exe",
+                                    "/proc/self/maps",
+                                    "/proc/self/statm",
+                                    "/proc/self/status",
+                                    "/proc/self/cgroup",
+                                    "/proc/meminfo",
+                                    "/sys/fs/cgroup",
+                                    "/usr/share/zoneinfo",
+                                    program,
+                                    program != NULL ? CONFINEMENT_INPUT : NULL};
     const uint64_t all = 2 * LANDLOCK_ACCESS_FS_MAKE_SYM - 1;
     const uint64_t for_core_dumps =
         LANDLOCK_ACCESS_FS_WRITE_FILE | LANDLOCK_ACCESS_FS_MAKE_REG | LANDLOCK_ACCESS_FS_REMOVE_FILE;
-    const struct landlock_ruleset_attr handled = {.handled_access_fs = all & ~for_core_dumps};
+    const uint64_t for_program = program != NULL ? LANDLOCK_ACCESS_FS_EXECUTE : 0; /* of the files that can be read */
+    const struct landlock_ruleset_attr handled = {.handled_access_fs = all & ~for_core_dumps & ~for_program};
     int ruleset = (int)syscall(SYS_landlock_create_ruleset, &handled, sizeof handled, 0);
     if (ruleset < 0) return errno;
-    for (size_t i = 0; i < COUNT(readable); i++) {
+    for (size_t i = 0; i < COUNT(readable) && readable[i] != NULL; i++) {
         const struct landlock_path_beneath_attr rule = {.allowed_access = LANDLOCK_ACCESS_FS_READ_FILE,
                                                         .parent_fd = open(readable[i], O_PATH | O_CLOEXEC)};
         if (rule.parent_fd < 0) continue;
@@ -163,7 +176,7 @@ static int filter_load(uint32_t otherwise, const struct call_rule *rules, size_t
 }
 
 /* Returns 0 or an errno. */
-static int filters_enter(void)
+static int filters_enter(const char *program)
 {
     /* Standard output and error are the node's: a terminal, on which somebody types a password, or a log file. */
     static const struct call_rule output_is_only_written[] = {
@@ -201,6 +214,8 @@ static int filters_enter(void)
          SCMP_ACT_ALLOW, 0, 0, 0},
         {"open", SCMP_ACT_ALLOW, 1, WRITE_BITS, O_RDONLY},
         {"openat", SCMP_ACT_ALLOW, 2, WRITE_BITS, O_RDONLY},
+        /* the start of a program */
+        {program != NULL ? "execve arch_prctl set_tid_address" : "", SCMP_ACT_ALLOW, 0, 0, 0},
     };
     int error = filter_load(SCMP_ACT_ALLOW, output_is_only_written, COUNT(output_is_only_written));
     return error != 0 ? error : filter_load(REFUSE, allowed, COUNT(allowed));
@@ -216,7 +231,8 @@ static void confinement_exit(int status, void *context)
     _exit(status);
 }
 
-int confinement_enter(char *why, size_t why_capacity)
+/* Returns 0 or an errno. program  NULL = none may be executed */
+static int confinement_restrict(const char *program)
 {
     struct __user_cap_header_struct header = {.version = _LINUX_CAPABILITY_VERSION_3};
     const struct __user_cap_data_struct none[_LINUX_CAPABILITY_U32S_3] = {{0}};
@@ -229,8 +245,21 @@ int confinement_enter(char *why, size_t why_capacity)
     (void)syscall(SYS_capset, &header,
                   none); /* for root. The systemd unit forbids the call, and gives no capabilities */
     int error = prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 ? 0 : errno;
-    if (error == 0 && host_has_landlock()) error = landlock_enter();
-    if (error == 0 && host_has_seccomp()) error = filters_enter();
+    if (error == 0 && host_has_landlock()) error = landlock_enter(program);
+    if (error == 0 && host_has_seccomp()) error = filters_enter(program);
+    return error;
+}
+
+void confinement_execute(const char *const *arguments)
+{
+    if (confinement_restrict(arguments[0]) == 0)
+        (void)execve(arguments[0], (char *const *)(uintptr_t)arguments, (char *[]){NULL});
+    _exit(1);
+}
+
+int confinement_enter(char *why, size_t why_capacity)
+{
+    int error = confinement_restrict(NULL);
     if (error == 0) return 0;
     return text_fail(LOCKSTEP_EIO, why, why_capacity,
                      "the machine's process cannot be confined: %s; allow the system calls seccomp and landlock_*, or "

@@ -24,6 +24,11 @@ bool confinement_is_wanted(void);
  * Returns 0; EIO: the host has refused, `why` says so, and the caller must not load the file. */
 int confinement_enter(char *why, size_t why_capacity);
 
+/* Become a program that parses untrusted input, under the same confinement, or else exit. arguments[0] is the program's path.
+ * The program may also open its standard input anew, by the path CONFINEMENT_INPUT. */
+_Noreturn void confinement_execute(const char *const *arguments);
+#define CONFINEMENT_INPUT "/proc/self/fd/0"
+
 /* Landlock ignores pipes, so a machine could open /proc/self/fd/2 and read the node's log. If standard output or error is
  * a pipe, forbid everybody to open that pipe anew for reading. Only a node does so: the reader of a short command may
  * not have opened the pipe yet, as in `diff <(lockstep ...)`. Call this before confinement_enter(). */

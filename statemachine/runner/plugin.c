@@ -120,12 +120,10 @@ static const void *dynamic_table(const struct link_map *map, int tag)
 
 /* The first library that the plugin needs and that might change under the same SHA-256. SV15: lockstep itself needs
  * libprotobuf-c, so every host has that library. */
-static const char *find_foreign_library(void *handle)
+static const char *find_foreign_library(const struct link_map *map)
 {
     static const char *const standard[] = {"libc.so",       "libm.so",  "libstdc++.so", "libgcc_s.so",
                                            "libpthread.so", "libdl.so", "ld-linux",     "libprotobuf-c.so.1"};
-    struct link_map *map = NULL;
-    if (dlinfo(handle, RTLD_DI_LINKMAP, &map) != 0) return NULL;
     const char *strings = dynamic_table(map, DT_STRTAB);
     for (const ElfW(Dyn) *entry = map->l_ld; entry->d_tag != DT_NULL; entry++) {
         if (entry->d_tag != DT_NEEDED) continue;
@@ -144,8 +142,7 @@ void plugin_redirect(const struct plugin *plugin, const char *name, void (*funct
     static const struct {
         int table, bytes;
     } tags[] = {{DT_RELA, DT_RELASZ}, {DT_JMPREL, DT_PLTRELSZ}};
-    struct link_map *map = NULL;
-    if (dlinfo(plugin->handle, RTLD_DI_LINKMAP, &map) != 0) return;
+    const struct link_map *map = plugin->map;
     const Elf64_Sym *symbols = dynamic_table(map, DT_SYMTAB);
     const char *strings = dynamic_table(map, DT_STRTAB);
     for (size_t t = 0; t < sizeof tags / sizeof tags[0]; t++) {
@@ -157,6 +154,18 @@ void plugin_redirect(const struct plugin *plugin, const char *name, void (*funct
                 memcpy((void *)place, &function, sizeof function);
         }
     }
+}
+
+uintptr_t plugin_offset_of(const struct plugin *plugin, uintptr_t address)
+{
+    struct dl_find_object found;
+    bool is_inside = _dl_find_object((void *)address, &found) == 0 && found.dlfo_link_map == plugin->map;
+    return is_inside ? address - plugin->map->l_addr : 0;
+}
+
+void plugin_rename(const struct plugin *plugin, char *path)
+{
+    if (plugin->map != NULL) plugin->map->l_name = path;
 }
 
 /* Find the exported table. *ret_bytes is its size in the plugin's symbol table. */
@@ -289,8 +298,8 @@ static int load_copy(const char *path, const char *copy, const char *expected_na
             "plugin %s: contains the machine `%s` version %s, but `%s` is expected; name the right file, or make "
             "both names the same",
             path, plugin->machine.name, plugin->machine.version, expected_name);
-    plugin->foreign_library = find_foreign_library(handle);
-    plugin->handle = handle;
+    (void)dlinfo(handle, RTLD_DI_LINKMAP, &plugin->map); /* fails only for an unknown request */
+    plugin->foreign_library = find_foreign_library(plugin->map);
     return 0;
 }
 

@@ -16,7 +16,7 @@ struct plugin {
     /* U6: a library that the file needs besides those of C, C++ and protobuf-c; NULL = none. Valid until the
      * process ends. */
     const char *foreign_library;
-    void *handle; /* of dlopen() */
+    struct link_map *map; /* the loader's record of the file */
 };
 
 /* A machine's file, and the facts that a process may know without loading the file. */
@@ -47,6 +47,12 @@ int plugin_load(const struct version_file *file, const char *path, const char *e
 
 /* Let the plugin's own calls of the library function `name` go to `function`. The calls of other files stay as they are. */
 void plugin_redirect(const struct plugin *plugin, const char *name, void (*function)(void));
+
+/* The offset of an address in the plugin's file; 0 = the address lies elsewhere. Async-signal-safe. */
+uintptr_t plugin_offset_of(const struct plugin *plugin, uintptr_t address);
+/* Tell debuggers that the file is at this path. The copy that was loaded ends with the process, so a core dump must not name
+ * the copy. A confined machine cannot read the path, so call this only when the process dies. Async-signal-safe. */
+void plugin_rename(const struct plugin *plugin, char *path);
 
 /* Read a file, and check it in a short-lived copy of this process, so that none of its code runs here (X1). The caller
  * frees ret->file.bytes. Errors as above. Call this before the process starts threads.

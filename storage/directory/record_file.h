@@ -13,9 +13,9 @@
 #include "storage/disk.h"
 
 enum {
-    RECORD_FILE_BYTES_MAX = 32768, /* of a record */
-    RECORD_FILE_PAGE_BYTES = 4096, /* each copy fills whole pages, with zeros after the record */
-    STORAGE_PATH_BYTES_MAX = 1024, /* with the final 0 */
+    RECORD_FILE_BYTES_MAX = 48 << 10, /* of a record */
+    RECORD_FILE_PAGE_BYTES = 4096,    /* each copy fills whole pages, with zeros after the record */
+    STORAGE_PATH_BYTES_MAX = 1024,    /* with the final 0 */
 };
 
 /* Write directory/name. EINVAL: longer than STORAGE_PATH_BYTES_MAX; `to` is "" then. */

@@ -70,7 +70,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     if (count < 8) return 0;
     /* Few inputs are as long as a member record, so the input is repeated. */
     uint32_t skipped = bytes[2] % (SKIPPED_KEPT + 1);
-    size_t record_bytes = offsetof(struct machine_record, skipped) + skipped * 48;
+    size_t record_bytes = offsetof(struct machine_record, skipped) + skipped * sizeof(struct skipped_command);
     size_t members = 1 + bytes[0] % 3, whole = 160 + 112 + members * 624 + record_bytes;
     uint8_t *made = malloc(whole);
     if (made == NULL) return 0;

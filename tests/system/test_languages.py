@@ -188,6 +188,9 @@ class Crate(LanguageCase):
             self.assertEqual(failure["probe"], "crashes")
             self.assertIn(message, failure["text"])
 
+    def test_a_crash_has_a_backtrace_with_the_names_of_rust(self):
+        self.assertIn("lockstep_state::table::", self.machine("run careless.so", "put due soon\n", 1))
+
     def test_a_node_shows_logs_metrics_and_panics_and_converts(self):
         node = self.start("exercise.so")
         position = node.write(b"report").position

@@ -495,6 +495,8 @@ class Backups(MachineCase):
             with switched_on(switch, self.node):
                 self.assertIn("--restore tries that", self.verify())
                 self.assertIn(reason, self.verify("--restore", code=7))
+        with switched_on("restore", self.node):
+            self.assertIn("\n    faulty_restore at ", self.verify("--restore", code=7))
 
     def test_verify_applies_the_log_with_its_skips_and_versions(self):  # X6, U3
         """The backup is of a follower whose machine never ran, because a machine takes a snapshot after each machine change."""

@@ -137,6 +137,7 @@ struct machine_description {
     Lockstep__V1__MachineMember members[RAFT_MEMBERS_MAX], *member_pointers[RAFT_MEMBERS_MAX];
     Lockstep__V1__SkippedCommand skipped[SKIPPED_KEPT], *skipped_pointers[SKIPPED_KEPT];
     struct fault_text reasons[SKIPPED_KEPT];
+    Lockstep__V1__Frame frames[SKIPPED_KEPT][FRAMES_MAX], *frame_pointers[SKIPPED_KEPT][FRAMES_MAX];
 };
 
 /* "" = the id names no version. */
@@ -177,6 +178,23 @@ static void description_add_members(struct machine_description *d, const struct 
     }
 }
 
+static void description_add_backtrace(struct machine_description *d, size_t i)
+{
+    const struct frames *frames = d->overview.backtraces[i];
+    Lockstep__V1__SkippedCommand *skipped = &d->skipped[i];
+    skipped->backtrace_pending = frames == NULL && d->overview.record.skipped[i].backtrace.offsets[0] != 0;
+    skipped->backtrace = d->frame_pointers[i];
+    for (size_t f = 0; frames != NULL && f < frames->count; f++) {
+        Lockstep__V1__Frame *frame = skipped->backtrace[skipped->n_backtrace++] = &d->frames[i][f];
+        lockstep__v1__frame__init(frame);
+        frame->function = response_text(frames->of[f].function);
+        frame->file = response_text(frames->of[f].file);
+        frame->line = frames->of[f].line;
+        frame->offset = frames->of[f].offset;
+        frame->recursive = frames->of[f].is_recursive;
+    }
+}
+
 static void description_add_skipped(struct machine_description *d, const struct service_table *service)
 {
     const struct machine_record *record = &d->overview.record;
@@ -192,6 +210,7 @@ static void description_add_skipped(struct machine_description *d, const struct 
         skipped->session = record->skipped[i].mark.session;
         skipped->seq = record->skipped[i].mark.seq;
         skipped->reason = d->reasons[i].text;
+        description_add_backtrace(d, i);
         for (size_t m = 0; service != NULL && m < service->method_count; m++)
             if (service->methods[m].path_hash == record->skipped[i].mark.method)
                 skipped->method = response_text(service->methods[m].path);

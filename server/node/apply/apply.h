@@ -150,6 +150,7 @@ struct child {
     /* The child has ended if fault.cause is not 0. Answers that the runner has published can still be read. */
     struct machine_fault fault;
     enum memory_fault memory_fault;
+    struct backtrace backtrace;
     bool has_unreadable_log; /* the node has found that itself, whereas `fault` may be a claim of the machine */
     char why[CHANNEL_TEXT_BYTES_MAX]; /* the fault with its details, as half a sentence */
 };
@@ -270,6 +271,7 @@ struct machine_halt {
     struct log_point at;                     /* index 0 = the machine is not halted */
     struct machine_fault fault, shown_fault; /* see child_shown_fault() */
     enum memory_fault memory_fault;
+    struct backtrace backtrace;
     struct machine_version version; /* the version that failed */
     struct command_mark mark;       /* of the command, if the fault was in apply() */
     char why[CHANNEL_TEXT_BYTES_MAX];

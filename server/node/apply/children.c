@@ -29,6 +29,8 @@ enum {
 /* Waking another process costs as much as applying dozens of commands. While no client waits for a child's answers or events, the
  * child is woken for new entries only this often. */
 #define CHILD_WAKE_NS (10 * NODE_MS)
+/* A call that has timed out gets this long to record its backtrace. */
+#define CHILD_BACKTRACE_NS (2000 * NODE_MS)
 
 enum child_job { JOB_NONE, JOB_HEAD, JOB_STATE, JOB_ENTRIES };
 enum child_step { STEP_HEAD, STEP_FILE, STEP_STATE, STEP_ENTRIES };
@@ -201,6 +203,9 @@ static void child_blame(struct apply *apply, struct child *child, struct machine
     if (fault.cause == CAUSE_FILE && (fault.detail == LOCKSTEP_ECORRUPT || fault.detail == LOCKSTEP_ENOTFOUND))
         node_version_lost(apply, &child->version);
     child->memory_fault = child_memory_fault(child, fault);
+    child->backtrace = channel_backtrace(child->channel.board, &child->version.id, fault.cause);
+    if (child->backtrace.offsets[0] != 0 && apply->env.backtrace_log != NULL)
+        apply->env.backtrace_log(apply->env.context, apply->options.data_directory, &child->backtrace);
     child_end(apply, child, fault, details);
     if (child->plan.is_dry_run) return;
     if (!version_same(&all->faulty, &child->version.id)) all->hash_faults = all->snapshot_faults = 0;
@@ -297,6 +302,17 @@ static bool child_shows_garbage(const struct apply *apply, const struct child *c
     return (had_started && !status->started) || (status->at_end && child->end.index == 0);
 }
 
+/* X9: whether the call has timed out, and has had its chance to say where. */
+static bool child_has_timed_out(const struct apply *apply, const struct child_private *c)
+{
+    struct node_process *process = c->child.process;
+    if (c->hung_ns < apply->options.call_timeout_ns) return false;
+    if (process->ask_backtrace == NULL || channel_shows_hang(c->child.channel.board)) return true;
+    const uint64_t overdue_ns = c->hung_ns - apply->options.call_timeout_ns;
+    if (overdue_ns < apply->passed_ns) process->ask_backtrace(process);
+    return overdue_ns >= CHILD_BACKTRACE_NS;
+}
+
 static void child_judge(struct apply *apply, struct child_private *c, bool had_started)
 {
     struct child *child = &c->child;
@@ -319,7 +335,7 @@ static void child_judge(struct apply *apply, struct child_private *c, bool had_s
     } else if (channel->answers.broken || channel->events.broken || channel->state.broken || channel->lines.broken ||
                !child_orders_are_intact(child)) {
         child_blame(apply, child, (struct machine_fault){CALL_NONE, CAUSE_GARBAGE, 0}, "");
-    } else if (c->hung_ns >= apply->options.call_timeout_ns) {
+    } else if (child_has_timed_out(apply, c)) {
         child_blame(apply, child, (struct machine_fault){call, CAUSE_CALL_TIMEOUT, 0}, "");
     } else if (node_child_writes_slowly(apply, child) && (child->status.at_end || child->plan.is_dry_run)) {
         /* X9: a slow snapshot is a fault only while a successor or the end of a dry run waits for that snapshot. */

@@ -124,6 +124,7 @@ static void machine_halt_at(struct apply *apply, const struct child *child, stru
                                     .fault = child->fault,
                                     .shown_fault = child_shown_fault(child),
                                     .memory_fault = child->memory_fault,
+                                    .backtrace = child->backtrace,
                                     .version = child->version,
                                     .mark = child->status.call.suspect};
     memcpy(m->halt.why, child->why, sizeof m->halt.why);

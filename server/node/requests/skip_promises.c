@@ -210,7 +210,8 @@ int node_skip_halting_command(struct requests *requests)
     /* X7: another version gets its own chance with the same bytes. */
     log_position end =
         record->active_from > halt->at.position ? record->active_from : ring_last(requests->ring).next_position;
-    record->skipped[0] = (struct skipped_command){halt->at.position, halt->mark, halt->shown_fault, end - 1};
+    record->skipped[0] =
+        (struct skipped_command){halt->at.position, halt->mark, halt->shown_fault, end - 1, halt->backtrace};
     record->skipped_count++;
     rc = node_propose_configuration(requests, &next);
     if (rc == 0) requests->skip_promises->unanswered = node_proposals_unanswered(requests);

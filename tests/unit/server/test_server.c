@@ -21,6 +21,7 @@
 
 #include "lockstep/errors.h"
 #include "server/api/api.h"
+#include "server/crashes.h"
 #include "server/machine_process.h"
 #include "server/server.h"
 #include "tests/support/unit.h"
@@ -379,5 +380,6 @@ TEST(bus_error_exits_7_with_a_sentence)
 int main(int argc, char **argv)
 {
     machine_process_main(argc, argv);
+    crashes_main(argc, argv);
     return unit_run();
 }

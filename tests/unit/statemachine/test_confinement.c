@@ -188,3 +188,26 @@ TEST(a_machine_keeps_what_it_needs)
 {
     confined_run(do_work, false);
 }
+
+/* Whether a confined program succeeds. Its standard input is the key's file. */
+static bool confined_program_succeeds(const char *program, const char *option, const char *file)
+{
+    int status;
+    pid_t child = fork();
+    if (child == 0) {
+        (void)dup2(open(key, O_RDONLY), STDIN_FILENO);
+        (void)dup2(open("/dev/null", O_WRONLY), STDOUT_FILENO);
+        (void)dup2(STDOUT_FILENO, STDERR_FILENO);
+        confinement_execute((const char *[]){program, option, file, NULL});
+    }
+    ck_assert_int_eq(waitpid(child, &status, 0), child);
+    return status == 0;
+}
+
+TEST(a_confined_program_only_reads_its_input)
+{
+    ck_assert(confined_program_succeeds("/usr/bin/head", "-c1", CONFINEMENT_INPUT));
+    ck_assert(!confined_program_succeeds("/usr/bin/truncate", "-s0", CONFINEMENT_INPUT));
+    ck_assert_int_eq(confined_program_succeeds("/usr/bin/head", "-c1", "/etc/passwd"),
+                     confinement_available() != CONFINEMENT_FULL);
+}

@@ -106,7 +106,8 @@ static struct configuration with_skipped(uint64_t count)
                                         .newest = {MACHINE_CHANGE_VERSION, 9, 8, {9, 0}},
                                         .skipped_count = count};
     for (unsigned i = 0; i < machine_record_skipped(&c.machine); i++)
-        c.machine.skipped[i] = (struct skipped_command){69 - i, {4, i, 5, 6}, {CALL_APPLY, CAUSE_SIGNAL, 11}, 70};
+        c.machine.skipped[i] =
+            (struct skipped_command){69 - i, {4, i, 5, 6}, {CALL_APPLY, CAUSE_SIGNAL, 11}, 70, {{{7}}, {8, 9}}};
     return c;
 }
 
@@ -116,7 +117,7 @@ TEST(configuration_stores_the_machines_record_without_its_unused_elements)
         struct configuration c = with_skipped(skipped), back;
         uint8_t bytes[CONFIGURATION_BYTES_MAX];
         uint32_t count = configuration_write(&c, bytes);
-        ck_assert_uint_eq(count, 112 + 3 * 624 + 320 + 56 * (skipped < 64 ? skipped : 64));
+        ck_assert_uint_eq(count, 112 + 3 * 624 + 320 + 152 * (skipped < 64 ? skipped : 64));
         ck_assert_int_eq(configuration_read(bytes, count, &back), 0);
         ck_assert_mem_eq(&back.machine, &c.machine, sizeof c.machine);
     }

@@ -64,8 +64,8 @@ TEST_FIXTURE(setup, teardown);
 static struct storage_options sizes(const char *directory)
 {
     return (struct storage_options){.directory = directory,
-                                    .ring_bytes = 65536,
-                                    .journal_bytes = 4 * 65536,
+                                    .ring_bytes = 2 * 65536,
+                                    .journal_bytes = 8 * 65536,
                                     .map_bytes = 1 << 30,
                                     .entry_bytes_max = ENTRY_BYTES_MAX,
                                     .keep_bytes = UINT64_MAX,

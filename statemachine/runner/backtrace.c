@@ -1,0 +1,119 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* backtrace.c - see backtrace.h. For each offset, addr2line prints the offset, and then two lines for each function, inlined
+ * ones first: the name, and FILE:LINE. "??" stands for an unknown name or file. */
+#include "statemachine/runner/backtrace.h"
+
+#include <fcntl.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/resource.h>
+#include <unistd.h>
+
+#include "base/text.h"
+#include "base/word.h"
+#include "statemachine/runner/confinement.h"
+
+enum { RESOLVE_SECONDS = 20, RESOLVE_MEMORY_BYTES = 1 << 30, OUTPUT_BYTES_MAX = 64 << 10 };
+
+static size_t backtrace_count(const struct backtrace *backtrace)
+{
+    size_t count = 0;
+    while (count < BACKTRACE_CALLS_MAX && backtrace->offsets[count] != 0) count++;
+    return count;
+}
+
+void backtrace_resolve(const struct backtrace *backtrace, int file, int output)
+{
+    enum { FIRST_OFFSET = 3 };
+    const char *arguments[FIRST_OFFSET + BACKTRACE_CALLS_MAX + 1] = {"/usr/bin/addr2line", "-afiCe", CONFINEMENT_INPUT};
+    char offsets[BACKTRACE_CALLS_MAX][16];
+    for (size_t i = 0; i < backtrace_count(backtrace); i++) {
+        snprintf(offsets[i], sizeof offsets[i], "%x", backtrace->offsets[i] % BACKTRACE_RECURSIVE);
+        arguments[FIRST_OFFSET + i] = offsets[i];
+    }
+    if (dup2(file, STDIN_FILENO) < 0 || dup2(output, STDOUT_FILENO) < 0) _exit(1);
+    (void)dup2(open("/dev/null", O_WRONLY), STDERR_FILENO);
+    closefrom(STDERR_FILENO + 1);
+    (void)alarm(RESOLVE_SECONDS);
+    (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
+    (void)setrlimit(RLIMIT_FSIZE, &(struct rlimit){OUTPUT_BYTES_MAX, OUTPUT_BYTES_MAX});
+    (void)setrlimit(RLIMIT_DATA, &(struct rlimit){RESOLVE_MEMORY_BYTES, RESOLVE_MEMORY_BYTES});
+    confinement_execute(arguments);
+}
+
+static struct frame frame_of_offset(uint32_t offset)
+{
+    return (struct frame){.offset = offset % BACKTRACE_RECURSIVE, .is_recursive = (offset & BACKTRACE_RECURSIVE) != 0};
+}
+
+static struct frame frame_parse(uint32_t offset, struct word function, struct word place)
+{
+    struct frame frame = frame_of_offset(offset);
+    if (!word_is(function, "??")) text_printable(frame.function, sizeof frame.function, function.text, function.bytes);
+    while (word_take(&place, "./")) continue;
+    if (place.bytes >= sizeof frame.file) /* the end of a path says the most */
+        place = (struct word){place.text + place.bytes - (sizeof frame.file - 1), sizeof frame.file - 1};
+    text_printable(frame.file, sizeof frame.file, place.text, place.bytes);
+    char *colon = strrchr(frame.file, ':');
+    if (colon != NULL) frame.line = (uint32_t)strtoul(colon + 1, NULL, 10);
+    *(frame.line != 0 ? colon : frame.file) = 0;
+    return frame;
+}
+
+/* lockstep's runtimes have no lines. The libraries of C++ and Rust have lines, and so has lockstep's crate. */
+static bool frame_is_authors(const struct frame *frame)
+{
+    return frame->line != 0 && strstr(frame->file, "/include/c++/") == NULL && strstr(frame->file, "/rustc") == NULL &&
+           strncmp(frame->function, "lockstep_state::", strlen("lockstep_state::")) != 0;
+}
+
+/* A compiler may inline a recursive function into itself, so that a line has several frames in a row. */
+static void frames_add(struct frames *frames, const struct frame *frame)
+{
+    struct frame *last = frames->count > 0 ? &frames->of[frames->count - 1] : NULL;
+    if (last != NULL && last->line == frame->line && strcmp(last->function, frame->function) == 0)
+        last->is_recursive = true;
+    else if (frames->count < FRAMES_MAX)
+        frames->of[frames->count++] = *frame;
+}
+
+void backtrace_read(const struct backtrace *backtrace, int output, struct frames *ret)
+{
+    char text[OUTPUT_BYTES_MAX];
+    const ssize_t bytes = pread(output, text, sizeof text, 0);
+    struct word rest = {text, bytes > 0 ? (size_t)bytes : 0};
+    struct frame calls[BACKTRACE_CALLS_MAX];
+    const size_t count = backtrace_count(backtrace);
+    ret->count = 0;
+    for (size_t i = 0; i < count; i++) {
+        calls[i] = frame_of_offset(backtrace->offsets[i]);
+        (void)word_split(&rest, '\n');
+        while (rest.bytes > 0 && !word_take(&rest, "0x")) {
+            const struct word function = word_split(&rest, '\n');
+            calls[i] = frame_parse(backtrace->offsets[i], function, word_split(&rest, '\n'));
+            if (frame_is_authors(&calls[i])) frames_add(ret, &calls[i]);
+        }
+    }
+    if (ret->count > 0) return;
+    for (; ret->count < count; ret->count++) ret->of[ret->count] = calls[ret->count];
+}
+
+void frames_append(const struct frames *frames, const char *separator, char *text, size_t capacity)
+{
+    bool has_lines = false;
+    for (const struct frame *frame = frames->of; frame < frames->of + frames->count; frame++) {
+        text_append(text, capacity, "%s%s at ", separator, frame->function[0] != 0 ? frame->function : "?");
+        if (frame->line != 0)
+            text_append(text, capacity, "%s:%u", frame->file, frame->line);
+        else
+            text_append(text, capacity, "offset 0x%x", frame->offset);
+        if (frame->is_recursive) text_append(text, capacity, " (recursive)");
+        has_lines |= frame_is_authors(frame);
+    }
+    if (has_lines || frames->count == 0) return;
+    text_append(text, capacity,
+                "%slines need binutils, and a file that was built with -g and not stripped: addr2line -fipCe FILE.so",
+                separator);
+    for (size_t i = 0; i < frames->count; i++) text_append(text, capacity, " 0x%x", frames->of[i].offset);
+}

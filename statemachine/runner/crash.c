@@ -1,0 +1,109 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* crash.c - see crash.h. The only file that uses unwind.h. The handlers are async-signal-safe: since glibc 2.35 and gcc 12,
+ * the unwinder neither locks nor allocates. */
+#include "statemachine/runner/crash.h"
+
+#include <errno.h>
+#include <stdlib.h>
+#include <unwind.h>
+
+enum { SIGNAL_STACK_BYTES = 64 << 10, UNWOUND_FRAMES_MAX = 1 << 20 /* a corrupt stack may have a cycle */ };
+
+static struct {
+    struct channel_board *board;
+    const struct plugin *plugin;
+    char *path;
+    struct sigaction inherited[NSIG];
+} watched;
+static _Thread_local bool is_writer;
+
+/* Each offset goes to the board at once, because a corrupt stack can crash the unwinder. */
+static _Unwind_Reason_Code crash_record_frame(struct _Unwind_Context *frame, void *context)
+{
+    _Atomic uint32_t *offsets = watched.board->backtrace;
+    unsigned *frames_left = context;
+    int is_interrupted;
+    uintptr_t address = _Unwind_GetIPInfo(frame, &is_interrupted);
+    /* A return address lies after its call, and may belong to the next line. */
+    uint32_t offset = (uint32_t)plugin_offset_of(watched.plugin, is_interrupted ? address : address - 1);
+    size_t i = 0;
+    while (i < BACKTRACE_CALLS_MAX && offsets[i] != 0 && offsets[i] % BACKTRACE_RECURSIVE != offset) i++;
+    if (i == BACKTRACE_CALLS_MAX || --*frames_left == 0) return _URC_END_OF_STACK;
+    offsets[i] = offsets[i] == 0 ? offset : offset | BACKTRACE_RECURSIVE;
+    return _URC_NO_REASON;
+}
+
+static void crash_record_backtrace(void)
+{
+    for (size_t i = 0; i < BACKTRACE_CALLS_MAX; i++) watched.board->backtrace[i] = 0;
+    (void)_Unwind_Backtrace(crash_record_frame, &(unsigned){UNWOUND_FRAMES_MAX});
+}
+
+/* X8: the calling thread ends the process. X11: a crash, abort() or exit() often follows a malloc() that has failed. */
+static void crash_confess(void)
+{
+    if (is_writer) watched.board->writer_failed = true;
+    if (errno == ENOMEM) watched.board->out_of_memory = true;
+    crash_record_backtrace();
+}
+
+/* After the call of a NULL pointer there is no code to unwind, so go back to the call. */
+static void crash_undo_null_call(mcontext_t *registers)
+{
+#ifdef __x86_64__
+    if (registers->gregs[REG_RIP] != 0) return;
+    registers->gregs[REG_RIP] = *(greg_t *)registers->gregs[REG_RSP] - 1;
+    registers->gregs[REG_RSP] += (greg_t)sizeof(greg_t);
+#else
+    (void)registers;
+#endif
+}
+
+static void crash_on_crash(int number, siginfo_t *about, void *context)
+{
+    mcontext_t *registers = &((ucontext_t *)context)->uc_mcontext, at_crash = *registers;
+    (void)about;
+    plugin_rename(watched.plugin, watched.path);
+    crash_undo_null_call(registers);
+    crash_confess();
+    *registers = at_crash;
+    (void)sigaction(number, &watched.inherited[number], NULL);
+    (void)raise(number); /* arrives when this handler has returned, so a core dump shows the place of the crash */
+}
+
+static void crash_on_hang(int number)
+{
+    (void)number;
+    crash_record_backtrace();
+    watched.board->hung_call = watched.board->call_number + 1;
+}
+
+/* The handlers need a stack of their own when the thread's stack has overflowed. */
+static void crash_give_stack(void)
+{
+    static uint8_t stacks[2][SIGNAL_STACK_BYTES];
+    (void)sigaltstack(&(stack_t){.ss_sp = stacks[is_writer], .ss_size = SIGNAL_STACK_BYTES}, NULL);
+}
+
+void crash_watch(struct channel_board *board, const struct plugin *plugin, char *path)
+{
+    static const int numbers[] = {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGABRT, SIGTRAP};
+    struct sigaction on_crash = {.sa_sigaction = crash_on_crash, .sa_flags = SA_ONSTACK | SA_SIGINFO};
+    const struct sigaction on_hang = {.sa_handler = crash_on_hang, .sa_flags = SA_ONSTACK | SA_RESTART};
+    watched.board = board;
+    watched.plugin = plugin;
+    watched.path = path;
+    crash_record_backtrace(); /* the unwinder sets itself up at its first use */
+    crash_give_stack();
+    (void)sigfillset(&on_crash.sa_mask);
+    for (size_t i = 0; i < sizeof numbers / sizeof numbers[0]; i++)
+        (void)sigaction(numbers[i], &on_crash, &watched.inherited[numbers[i]]);
+    (void)sigaction(CRASH_SIGNAL_HANG, &on_hang, NULL);
+    (void)atexit(crash_confess);
+}
+
+void crash_watch_writer(void)
+{
+    is_writer = true;
+    crash_give_stack();
+}
