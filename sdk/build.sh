@@ -178,7 +178,7 @@ check_guest() {
         refuse "a source mentions LOCKSTEP_ENTITIES, but defines no entities; for another kind of machine, add --native"
     outside=$(awk -F '"' '/^ *\(import / && $2 != "lockstep" { print $4 }' guest.wat | sort | paste -sd ' ')
     [ -z "$outside" ] || refuse "the code needs the operating system ($outside); a handler has no clock, files, printf()," \
-        "environment or exit(): use turn->time_ns for the time, and a job for the world outside"
+        "environment or exit(): use turn->time_ns for the time, lockstep_log() for output, and a job for the world outside"
 }
 
 add_checks() {

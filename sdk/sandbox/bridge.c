@@ -198,6 +198,12 @@ void IMPORTED(refuse_deferred, uint32_t turn, uint64_t number, uint32_t code, ui
     lockstep_refuse_deferred(bridge_call(), number, (int32_t)code, bridge_text(why));
 }
 
+void IMPORTED(log_line, uint32_t turn, uint32_t line)
+{
+    struct lockstep_turn *real = bridge_call();
+    real->calls->log_line(real, bridge_text(line));
+}
+
 uint32_t IMPORTED(allocate, uint64_t bytes)
 {
     return sandbox_allocate(bytes);

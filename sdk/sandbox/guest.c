@@ -9,14 +9,14 @@
 
 static_assert(sizeof(struct lockstep_turn) == 88 && sizeof(struct lockstep_rule) == 40 &&
                   sizeof(struct lockstep_behaviour) == 56 && sizeof(struct lockstep_entities) == 16 &&
-                  sizeof(struct lockstep_turn_calls) == 52 && sizeof(struct lockstep_layout) == 1480 &&
+                  sizeof(struct lockstep_turn_calls) == 56 && sizeof(struct lockstep_layout) == 1480 &&
                   sizeof(struct lockstep_view) == 32 && sizeof(struct lockstep_entity) == 224,
               "bridge.c and lockstep.rs repeat these structs");
 
 /* clang-format off */
 #define IMPORT(name) __attribute__((import_module("lockstep"), import_name(#name)))
 #define CALLS(X)     X(tell) X(job) X(answer) X(explain) X(become) X(timer_at) X(end) X(decide) \
-                     X(defer) X(answer_deferred) X(refuse_deferred)
+                     X(defer) X(answer_deferred) X(refuse_deferred) X(log_line)
 #define DECLARE(name) IMPORT(name) __typeof__(*(struct lockstep_turn_calls){0}.name) lockstep_host_##name;
 #define MEMBER(name) .name = lockstep_host_##name,
 

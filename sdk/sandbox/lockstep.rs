@@ -262,6 +262,7 @@ extern "C" {
     fn refuse_deferred(turn: &Turn, number: u64, code: i32, why: &Text<256>);
     fn find(view: &View, address: &Address, entity: &mut Head, record: *mut u8, bytes: usize) -> bool;
     fn next(view: &View, type_name: *const u8, entity: &mut Head, record: *mut u8, bytes: usize) -> bool;
+    fn log_line(turn: &Turn, line: &Text<256>);
     fn fault(why: &Text<256>) -> !;
 }
 
@@ -322,6 +323,7 @@ impl Turn {
 
     pub fn become_phase(&self, phase: u32) { unsafe { r#become(self, phase) } }
     pub fn timer_at(&self, time_ns: u64) { unsafe { timer_at(self, time_ns) } }
+    pub fn log(&self, line: impl Display) { unsafe { log_line(self, &Text::new(line)) } }
     pub fn end(&self) { unsafe { end(self) } }
     pub fn decide(&self, type_name: &str, next: Strategy) { unsafe { decide(self, &Name::new(type_name), next) } }
 }

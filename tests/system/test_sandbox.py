@@ -19,6 +19,13 @@ static const struct lockstep_rule rules[] = {LOCKSTEP_ON(0, one, handle, NEXT), 
 static const struct lockstep_behaviour one = {sizeof one, "one", &one_layout, phases, rules};
 LOCKSTEP_ENTITIES("ones", "1", &one);
 """
+LOGGING_RUST = """#![no_std]
+use lockstep::*;
+records! { One = "one" { n: u32 } }
+fn handle(turn: &Turn, _: &mut One, one: &One) -> Outcome { Ok(turn.log(format_args!("n is\\n{}", one.n))) }
+const ONE: Behaviour = behaviour!(One, ["new"], [on(0, &handle, 0)]);
+entities!("ones", "1", ONE);
+"""
 
 
 def source(field="uint32_t n", result="0", next_phase="0"):
@@ -43,6 +50,16 @@ class Build(MachineCase):
         self.assertEqual(ended, code, out + errors)
         self.assertEqual(list((folder / "tmp").iterdir()), [])
         return out + errors
+
+    def test_a_handler_logs_a_line_except_in_a_run_that_is_undone(self):
+        """Above the quota, each command first has a run that is undone. The last command is then refused."""
+        logging = source(result='lockstep_log(turn, "n is\\n%u", ((const struct one *)message)->n), 0')
+        lines = b"one/1 one n=5\n! .limits quota=1\none/1 one n=6\none/2 one n=7\n"
+        for name, text, *flags in (("one.c", logging), ("one.cpp", logging, "--native"), ("one.rs", LOGGING_RUST)):
+            with self.subTest(name):
+                self.build({name: text}, *flags)
+                errors = process.run([settings.PROGRAM, "machine", "run", self.directory / "project/one.so"], stdin=lines)[2]
+                self.assertEqual(errors, "  log: one/1: n is 5\n  log: one/1: n is 6\n")
 
     def test_same_sources_give_the_same_bytes_in_any_folder(self):
         two_files = {"one.c": "int other(void);\n" + source(result="other()"), "an other.c": "int other(void) { return N; }\n"}

@@ -172,6 +172,7 @@ struct lockstep_turn_calls {
     void (*answer_deferred)(struct lockstep_turn *turn, uint64_t number, const struct lockstep_layout *layout,
                             const void *message);
     void (*refuse_deferred)(struct lockstep_turn *turn, uint64_t number, int32_t code, const char *why);
+    void (*log_line)(struct lockstep_turn *turn, const char *line);
 };
 
 struct lockstep_turn {
@@ -202,8 +203,8 @@ static inline void lockstep_tell(struct lockstep_turn *turn, struct lockstep_add
 }
 
 /* Ask a worker of this queue for work outside the cluster. The worker's answer is a message to this entity. */
-static inline void lockstep_turn_job(struct lockstep_turn *turn, const char *queue, const struct lockstep_layout *layout,
-                                const void *message)
+static inline void lockstep_turn_job(struct lockstep_turn *turn, const char *queue,
+                                     const struct lockstep_layout *layout, const void *message)
 {
     turn->calls->job(turn, queue, layout, message);
 }
@@ -275,6 +276,19 @@ static inline void lockstep_end(struct lockstep_turn *turn)
 static inline void lockstep_decide(struct lockstep_turn *turn, const char *type, enum lockstep_strategy strategy)
 {
     turn->calls->decide(turn, type, strategy);
+}
+
+/* Write this entity's address and a text of up to 255 bytes to the node's log, also if the turn fails afterwards. Each replica
+ * writes the line, and again when it replays the log. The call changes no state. */
+__attribute__((format(printf, 2, 3))) static inline void lockstep_log(struct lockstep_turn *turn, const char *format,
+                                                                      ...)
+{
+    char line[256];
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(line, sizeof line, format, arguments);
+    va_end(arguments);
+    turn->calls->log_line(turn, line);
 }
 
 static inline struct lockstep_address lockstep_address_text(const char *type, const char *key)

@@ -7,6 +7,7 @@
  * The handler's arguments are input. The first wrong call sets turn.code, and later calls do nothing.
  * Rules, worded in README.md: Y2 first-message; Y3 all-or-nothing; Y4 three-results; Y11 timer-of-the-phase;
  * Y35 internal-rules; Y36 query-rules. */
+#include <stdio.h>
 #include <stdlib.h>
 
 #include "statemachine/entities/records/conversion.h"
@@ -203,6 +204,17 @@ static void turn_refuse_deferred(struct lockstep_turn *handle, uint64_t number, 
     turn_post_reply(e, number, code, &refusal_layout, &refusal);
 }
 
+static void turn_log(struct lockstep_turn *handle, const char *text)
+{
+    struct entities *e = turn_machine(handle);
+    char line[2 * WHY_BYTES], address[WHY_BYTES], printable[WHY_BYTES];
+    if (e->is_dry_run) return;
+    why_say(address, "%.*s", WORD_SHOWN(address_text(&e->turn->envelope->to)));
+    why_say(printable, "%.*s", WHY_BYTES - 1, text != NULL ? text : "");
+    snprintf(line, sizeof line, "%.200s: %s", address, printable);
+    e->host->log(e->host->context, line);
+}
+
 static const struct lockstep_turn_calls turn_calls = {
     .size = sizeof turn_calls,
     .tell = turn_tell,
@@ -216,6 +228,7 @@ static const struct lockstep_turn_calls turn_calls = {
     .defer = turn_defer,
     .answer_deferred = turn_answer_deferred,
     .refuse_deferred = turn_refuse_deferred,
+    .log_line = turn_log,
 };
 
 /* --- the turn --- */
