@@ -31,6 +31,8 @@
 
 #ifdef __cplusplus
 extern "C" {
+#pragma GCC diagnostic push
+#pragma GCC diagnostic ignored "-Wshadow" /* as with stat(), a function may have the name of a struct */
 #endif
 
 /* The time of a timer that never fires. */
@@ -283,6 +285,7 @@ static inline void lockstep_emit(struct lockstep_state *state, struct lockstep_b
 }
 
 #ifdef __cplusplus
+#pragma GCC diagnostic pop
 }
 #endif
 
