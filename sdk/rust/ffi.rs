@@ -1,11 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The structs and numbers of lockstep/state.h and lockstep/machine.h, under their names in C. A test compares each with C's.
+//! The structs and numbers of lockstep/service.h, state.h and machine.h, under their names in C. A test compares each with C's.
 #![allow(non_camel_case_types)]
 
 use std::os::raw::{c_char, c_int, c_void};
 
 pub const LOCKSTEP_MACHINE_ABI: u32 = 3;
 pub const LOCKSTEP_EINVAL: c_int = -4;
+pub const LOCKSTEP_METHOD_COMMAND: u32 = 1;
+pub const LOCKSTEP_METHOD_QUERY: u32 = 2;
+pub const LOCKSTEP_METHOD_NODE_QUERY: u32 = 3;
+pub const LOCKSTEP_METHOD_OPERATOR_COMMAND: u32 = 4;
+pub const LOCKSTEP_METHOD_PIPELINED_COMMAND: u32 = 5;
 
 #[derive(Clone, Copy)]
 #[repr(C)]
@@ -100,7 +105,7 @@ pub struct lockstep_state {
     pub calls: *const lockstep_state_calls,
     pub command: *const lockstep_command,
     pub host: *const lockstep_host,
-    pub call: *mut c_void,
+    pub call: *mut lockstep_call,
 }
 
 #[repr(C)]
@@ -115,6 +120,39 @@ pub struct lockstep_managed {
     pub on_failure: Option<unsafe extern "C" fn(*mut lockstep_state, &lockstep_job, lockstep_bytes) -> c_int>,
     pub init: Option<unsafe extern "C" fn(*mut lockstep_state) -> c_int>,
     pub convert: Option<unsafe extern "C" fn(*mut lockstep_state, *const c_char) -> c_int>,
-    pub service: *const c_void,
+    pub service: Option<&'static lockstep_service>,
     pub invariant: Option<unsafe extern "C" fn(*mut lockstep_state) -> c_int>,
+}
+
+#[repr(C)]
+pub struct lockstep_method {
+    pub path: *const c_char,
+    pub kind: u32,
+    pub handler: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes) -> c_int,
+    pub http_paths: *const c_char,
+}
+
+#[repr(C)]
+pub struct lockstep_service {
+    pub size: u32,
+    pub method_count: u32,
+    pub methods: *const lockstep_method,
+    pub descriptors: lockstep_bytes,
+}
+
+#[repr(C)]
+pub struct lockstep_call {
+    pub size: u32,
+    pub method: u32,
+    pub has_request: bool,
+    pub request: lockstep_bytes,
+    pub cursor: lockstep_bytes,
+    pub node: lockstep_bytes,
+    pub client: *const c_char,
+    pub cluster_id: u64,
+    pub age_ns: u64,
+    pub write: *const c_void,
+    pub send: unsafe extern "C" fn(*mut lockstep_call),
+    pub fail: *const c_void,
+    pub resume: unsafe extern "C" fn(*mut lockstep_call, lockstep_bytes, Option<&lockstep_bytes>),
 }

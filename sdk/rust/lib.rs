@@ -31,8 +31,11 @@
 #![warn(missing_docs)]
 
 mod ffi;
+mod service;
 #[doc(hidden)]
 pub mod table;
+
+pub use service::{status, Method, Service, Step};
 
 use ffi::{lockstep_bytes, lockstep_command, lockstep_range, lockstep_state, lockstep_state_calls};
 use std::borrow::Cow;
@@ -53,7 +56,7 @@ pub struct Refusal {
 }
 
 impl Refusal {
-    /// A refusal with a code of your choice. Panics unless the code is 1 to 999.
+    /// A refusal with a code of your choice, or in a service with a [`status`]. Panics unless the code is 1 to 999.
     #[track_caller]
     pub fn new(code: u16, why: impl Into<Cow<'static, str>>) -> Self {
         assert!((1..=999).contains(&code), "the code of a refusal must be 1 to 999, but is {code}");
@@ -285,7 +288,7 @@ impl DoubleEndedIterator for Pairs<'_, '_> {
     }
 }
 
-/// The members of [`machine!`]. A machine needs `apply`.
+/// The members of [`machine!`]. A machine needs `apply` or a `service`.
 // The functions must accept any lifetime, so they cannot keep their arguments.
 pub struct Machine {
     /// 1 to 63 of `a-z 0-9 - _`.
@@ -306,6 +309,8 @@ pub struct Machine {
     pub init: Option<fn(&State) -> Result>,
     /// Adapt the map of another version, at an upgrade or a rollback. A refusal stops the upgrade.
     pub convert: Option<fn(&State, from_version: &str) -> Result>,
+    /// The machine's own gRPC service.
+    pub service: Option<Service>,
     /// Refuse a state that no command may leave. No node makes this call, so the call may visit every key.
     pub invariant: Option<fn(&View) -> Result>,
 }

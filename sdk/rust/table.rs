@@ -3,7 +3,7 @@
 //! The public items are only for the macro `machine!`.
 
 use crate::ffi::{self, lockstep_bytes, lockstep_job, lockstep_state};
-use crate::{borrow, borrow_text, c_text, lend, Job, Machine, Refusal, Result, State, View};
+use crate::{borrow, borrow_text, c_text, lend, Job, Machine, Method, Refusal, Result, Service, State, View};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::mem::size_of;
 use std::os::raw::{c_char, c_int, c_void};
@@ -24,6 +24,7 @@ pub const EMPTY: Machine = Machine {
     on_failure: None,
     init: None,
     convert: None,
+    service: None,
     invariant: None,
 };
 
@@ -61,10 +62,25 @@ unsafe extern "C" fn load<D: Definition>(_: *const c_void, ret: *mut c_void, why
         on_failure: machine.on_failure.and(Some(on_failure::<D>)),
         init: machine.init.and(Some(init::<D>)),
         convert: machine.convert.and(Some(convert::<D>)),
-        service: std::ptr::null(),
+        service: machine.service.map(service_table::<D>),
         invariant: machine.invariant.and(Some(invariant::<D>)),
     };
     lockstep_managed_load(Box::leak(Box::new(managed)), ret, why, why_capacity)
+}
+
+fn service_table<D: Definition>(service: Service) -> &'static ffi::lockstep_service {
+    let row = |method: &Method| ffi::lockstep_method {
+        path: c_text(method.path).into_raw(),
+        kind: method.kind,
+        handler: handler::<D>,
+        http_paths: c_text(&method.http_paths.join(" ")).into_raw(),
+    };
+    Box::leak(Box::new(ffi::lockstep_service {
+        size: size_of::<ffi::lockstep_service>() as u32,
+        method_count: service.methods.len() as u32,
+        methods: Vec::from_iter(service.methods.iter().map(row)).leak().as_ptr(),
+        descriptors: lend(service.descriptors),
+    }))
 }
 
 // --- calls. The table has each of these functions only if the machine has its counterpart. ---
@@ -99,6 +115,10 @@ unsafe extern "C" fn convert<D: Definition>(raw: *mut lockstep_state, from_versi
 
 unsafe extern "C" fn invariant<D: Definition>(raw: *mut lockstep_state) -> c_int {
     call(raw, |state| D::MACHINE.invariant.unwrap()(state))
+}
+
+unsafe extern "C" fn handler<D: Definition>(raw: *mut lockstep_state, request: lockstep_bytes) -> c_int {
+    call(raw, |state| D::MACHINE.service.unwrap().methods[state.command().method as usize].run(state, borrow(request)))
 }
 
 unsafe fn borrow_job(job: &lockstep_job) -> Job<'_> {

@@ -7,21 +7,26 @@ import re
 import subprocess
 import tempfile
 
+import grpc
+
 from harness import process, settings
 from harness.case import main
+from test_calls import SUPPORT, Counter, Note
 from test_machine import BANK, MachineCase, build, is_bad, metric, metric_lines
 
 CRATE, INCLUDE, LANGUAGES = (settings.SOURCE / name for name in ("sdk/rust", "sdk/include", "tests/system/languages"))
 # Debian's compilers come before those of rustup.
 COMPILERS = {"PATH": f"/usr/bin:{settings.BUILD}:{os.environ['PATH']}", "PKG_CONFIG_PATH": f"{settings.BUILD}/meson-uninstalled",
              "LOCKSTEP_LIBDIR": f"{settings.BUILD}/sdk"}
-SERVICE_IN_CPP = """#include <lockstep/service.h>
+SERVICE_IN_CPP = """#include <lockstep/entity.h>
+#include <lockstep/service.h>
 #include <lockstep/wire.h>
 static int get(lockstep_state *state, lockstep_bytes request) { return lockstep_wait(state, request, request); }
 static const lockstep_method methods[] = {{.path = "/a.A/Get", .kind = LOCKSTEP_METHOD_QUERY, .handler = get}};
 static const unsigned char descriptors[] = {200};
 static const lockstep_service service = LOCKSTEP_SERVICE(methods, descriptors);
-LOCKSTEP_MANAGED("a", "1", .service = &service);
+static int done(lockstep_state *state, const struct lockstep_job *job, lockstep_bytes answer) { return !*lockstep_job(state, job->queue, answer); }
+LOCKSTEP_MANAGED("a", "1", .on_answer = done, .service = &service);
 """
 
 
@@ -88,7 +93,8 @@ class Banks(LanguageCase):
     def test_the_header_and_the_bank_are_strict_cpp(self):
         for compiler in ("g++", "clang++"):
             self.shell(f"{compiler} -std=c++20 -Wall -Wextra -Wpedantic -Wconversion -I{INCLUDE} -fsyntax-only bank.cpp")
-            self.shell(f"{compiler} -std=c++20 -Wall -Wextra -Wpedantic -Wconversion -I{INCLUDE} -fsyntax-only -xc++ -", source=SERVICE_IN_CPP)
+            self.shell(f"{compiler} -std=c++20 -Wall -Wextra -Wpedantic -Wconversion -Wshadow -I{INCLUDE} -fsyntax-only -xc++ -",
+                       source=SERVICE_IN_CPP)
 
     def test_all_give_the_same_replies_and_pass_the_kit(self):
         lines = "".join(f"% {line.hex(' ')}\n" for line in self.CONVERSATION) + "? balance bob\n? balance carol\n? hello\n"
@@ -132,10 +138,14 @@ class Crate(LanguageCase):
         cls.shell(f"rustc --edition 2021 --crate-type rlib --crate-name lockstep_state -L {settings.BUILD}/sdk {CRATE}/lib.rs")
         cls.shell(f"VERSION=1 {cls.RUSTC} -C strip=symbols {LANGUAGES}/exercise.rs -o exercise.so")
         cls.shell(f"VERSION=2 {cls.RUSTC} -C strip=debuginfo --cfg careless {LANGUAGES}/exercise.rs -o careless.so")
+        cls.shell(f"DESCRIPTORS={SUPPORT}/service_machine.pb {cls.RUSTC} -C strip=debuginfo {LANGUAGES}/counter.rs -o counter.so")
 
     def test_the_structs_and_numbers_are_those_of_the_header(self):
         ffi = (CRATE / "ffi.rs").read_text()
         facts = [(name, name) for name in re.findall(r"pub const (\w+)", ffi)]  # in C, in Rust
+        statuses = re.findall(r"pub const (\w+): u16 = (\d+)", (CRATE / "service.rs").read_text())
+        self.assertEqual(len(statuses), (INCLUDE / "lockstep/service.h").read_text().count("LOCKSTEP_GRPC_"))
+        facts += [(f"LOCKSTEP_GRPC_{name}", number) for name, number in statuses]
         for name, body in re.findall(r"pub struct (\w+) \{(.*?)\n\}", ffi, re.DOTALL):
             facts.append((f"sizeof(struct {name})", f"std::mem::size_of::<{name}>()"))
             for member in re.findall(r"pub (\w+):", body):
@@ -147,7 +157,7 @@ class Crate(LanguageCase):
             (member(whole.as_ptr()) as usize - whole.as_ptr() as usize, std::mem::size_of::<M>())
         }
         fn main() {""" + "".join(f'println!("_Static_assert({c} == {{}}, \\"\\");", {rust} as i64);' for c, rust in facts) + "}"
-        self.shell(f"rustc --edition 2021 - -o facts && ./facts | cc -I{INCLUDE} -include lockstep/state.h -fsyntax-only -xc -", source=program)
+        self.shell(f"rustc --edition 2021 - -o facts && ./facts | cc -I{INCLUDE} -include lockstep/service.h -fsyntax-only -xc -", source=program)
 
     def test_the_example_compiles_but_no_query_that_writes_and_no_bytes_that_outlive_their_call(self):
         example = re.sub(r"(?m)^//! ?", "", (CRATE / "lib.rs").read_text().split("```")[1])
@@ -156,6 +166,8 @@ class Crate(LanguageCase):
         for right, wrong, error in (
                 ("view.reply(", 'view.put(name, ""); view.reply(', "no method named `put`"),
                 ("query: owner", "query: claim", "mismatched types"),
+                ("query: owner", 'service: lockstep_state::Service { descriptors: b"", methods: &[lockstep_state::Method::query("", claim)] }',
+                 "mismatched types"),
                 ("state: &State", "state: &'static State", "mismatched types"),
                 ("Ok(())", "let _kept: Option<&'static [u8]> = state.get(name); Ok(())", "lifetime may not live long enough"),
                 ("Ok(())", "let mut pairs = state.pairs().prefix(&name.to_vec()); pairs.next(); Ok(())", "dropped while borrowed"),
@@ -180,6 +192,37 @@ class Crate(LanguageCase):
 
     def test_the_kit_checks_the_invariant(self):
         self.assertIn("a key is broken", self.failure("exercise.so", "put broken")["text"])
+
+    def test_the_kit_runs_and_tests_a_service(self):
+        script = [("Get {}", "refused (NOT_FOUND): there is no text"), ('Add {"text":"a"}', '{"text":"a"} * text'),
+                  ("Add {}", "refused (INVALID_ARGUMENT): a note needs a text"),
+                  ("Follow {}", '{} {"text":"a"} the stream would wait for an event with the prefix "text"')]
+        self.converse("counter.so", script)
+        self.assertNotIn("wait", self.machine("run counter.so", 'Talk {"text":"xy"}\n'))
+        self.assertEqual(self.diagnostics("counter.so"), {"rust": "note"})
+        self.machine("test counter.so - --rounds 1", "".join(f"{line}\n" for line, _ in script))
+
+    def test_each_method_has_its_kind(self):
+        source = """int main(void) {
+            struct lockstep_machine table = {.size = sizeof table};
+            lockstep_machine.load(lockstep_machine.definition, &table, NULL, 0);
+            for (uint32_t i = 0; i < table.service->method_count; i++) printf("%u", table.service->methods[i].kind); }"""
+        self.assertEqual(self.shell(f"cc -I{INCLUDE} -include stdio.h -include lockstep/service.h -xc - -xnone counter.so "
+                                    "-o kinds && LD_LIBRARY_PATH=. ./kinds", source=source), "1542322")
+
+    def test_a_node_serves_each_kind_of_method_by_grpc_and_as_json(self):
+        node = self.start("counter.so")
+        counter = Counter(self, node)
+        texts = counter.follow(0)
+        self.assertEqual(next(texts), Note())
+        self.assertEqual([counter.call("Add", "a").text, next(texts).text], ["a", "a"])
+        self.assertEqual(self.shell(f"""curl -sS {node.client_endpoint}/v1/add -d '{{"text":"b"}}'""").strip(), '{"text":"ab"}')
+        self.assertEqual(next(texts).text, "ab")
+        self.assertEqual([note.text for note in counter.talk("AddEach", [Note(text="c")] * 2)], ["abc", "abcc"])
+        self.assertEqual([note.text for note in counter.talk("Talk", [Note(text="xyz")])], ["x", "y", "z"])
+        with self.assertRaisesRegex(grpc.RpcError, "panic: on purpose"):
+            counter.call("Get", "panic")
+        self.assertEqual([counter.call(name).text for name in ("Get", "Node")], ["abcc", "1"])
 
     def test_a_panic_is_a_fault_with_its_message(self):
         for line, message in (("panic", "panic: on purpose"), ("panic long", "panic: long long"), ("panic twice", "has a fault: panic"),

@@ -12,7 +12,7 @@ lockstep_state::machine! {
     apply: apply,
     query: query,
     on_timer: on_timer,
-    on_answer: |state, job, answer| job_ends(state, job, answer),
+    on_answer: job_ends,
     on_failure: |state, job, why| job_ends(state, job, format!("failed: {why}").as_bytes()),
     convert: convert,
     invariant: |view| view.get("broken").map_or(Ok(()), |_| Err(Refusal::new(1, "a key is broken"))),

@@ -1,0 +1,153 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A machine's own gRPC service: lockstep/service.h.
+
+use crate::ffi::{self, lockstep_call};
+use crate::{borrow, lend, Result, State, View};
+use std::ops::Deref;
+
+/// The API that every node serves as gRPC, and as JSON over HTTP.
+///
+/// lockstep decodes no message, so any protobuf crate fits. A handler gets the bytes of the request, which it must check. The
+/// handler then gives the bytes of the response to [`View::reply`], or refuses with a [`status`].
+pub struct Service {
+    /// The file that `protoc --include_imports --descriptor_set_out` writes, from `include_bytes!`.
+    pub descriptors: &'static [u8],
+    /// Up to 256 methods. A method of the descriptors that is missing here answers `UNIMPLEMENTED`.
+    pub methods: &'static [Method],
+}
+
+/// A method of a [`Service`], under a path such as `/bank.v1.Bank/Deposit`. The descriptors say which side streams.
+pub struct Method {
+    pub(crate) path: &'static str,
+    pub(crate) kind: u32,
+    pub(crate) http_paths: &'static [&'static str],
+    handler: Handler,
+}
+
+enum Handler {
+    Command(fn(&State, &[u8]) -> Result),
+    Query(fn(&View, &[u8]) -> Result),
+    NodeQuery(fn(&View, &[u8], &[u8]) -> Result),
+    Stream(fn(&Step, Option<&[u8]>) -> Result),
+}
+
+impl Method {
+    /// A method that goes through the log, and may change the state. If both sides stream, each message is one command.
+    pub const fn command(path: &'static str, handler: fn(&State, request: &[u8]) -> Result) -> Self {
+        Self::new(path, ffi::LOCKSTEP_METHOD_COMMAND, Handler::Command(handler))
+    }
+
+    /// A command whose client needs the permission `operate` besides `write`.
+    pub const fn operator_command(path: &'static str, handler: fn(&State, request: &[u8]) -> Result) -> Self {
+        Self::new(path, ffi::LOCKSTEP_METHOD_OPERATOR_COMMAND, Handler::Command(handler))
+    }
+
+    /// A stream of commands that do not wait for each other. After an error, any unanswered message may have been applied.
+    pub const fn pipelined_command(path: &'static str, handler: fn(&State, request: &[u8]) -> Result) -> Self {
+        Self::new(path, ffi::LOCKSTEP_METHOD_PIPELINED_COMMAND, Handler::Command(handler))
+    }
+
+    /// A unary query, which sees every command that was answered before.
+    pub const fn query(path: &'static str, handler: fn(&View, request: &[u8]) -> Result) -> Self {
+        Self::new(path, ffi::LOCKSTEP_METHOD_QUERY, Handler::Query(handler))
+    }
+
+    /// A unary query that runs at once, also without a quorum. `node` is the called node's `lockstep.v1.LocateResponse`.
+    pub const fn node_query(path: &'static str, handler: fn(&View, request: &[u8], node: &[u8]) -> Result) -> Self {
+        Self::new(path, ffi::LOCKSTEP_METHOD_NODE_QUERY, Handler::NodeQuery(handler))
+    }
+
+    /// A query with a stream of responses. The handler runs for each message of the client, and with `None` whenever the previous
+    /// [`Step`] has asked for another. The stream ends after a step that asks for no other, once the client has closed its side.
+    pub const fn streaming_query(path: &'static str, handler: fn(&Step, request: Option<&[u8]>) -> Result) -> Self {
+        Self::new(path, ffi::LOCKSTEP_METHOD_QUERY, Handler::Stream(handler))
+    }
+
+    /// Serve the method as JSON also under these paths, such as `&["/deposit"]`.
+    pub const fn http_paths(self, http_paths: &'static [&'static str]) -> Self {
+        Self { http_paths, ..self }
+    }
+
+    const fn new(path: &'static str, kind: u32, handler: Handler) -> Self {
+        Self { path, kind, http_paths: &[], handler }
+    }
+
+    /// `state` must belong to a call of this method, because only a query of a service has a `lockstep_call`.
+    pub(crate) unsafe fn run(&self, state: &State, request: &[u8]) -> Result {
+        let (raw, call) = (state.raw, (*state.raw).call);
+        match self.handler {
+            Handler::Command(handler) => handler(state, request),
+            Handler::Query(handler) => handler(state, request),
+            Handler::NodeQuery(handler) => handler(state, request, borrow((*call).node)),
+            Handler::Stream(handler) => handler(&Step { view: View { raw }, call }, (*call).has_request.then_some(request)),
+        }
+    }
+}
+
+/// The [`View`] of one step of a streaming query.
+///
+/// The machine keeps nothing about a stream. A step leaves a *cursor* of up to 256 KiB, which tells the next step where to go on.
+pub struct Step {
+    view: View,
+    call: *mut lockstep_call, // valid while the view exists
+}
+
+impl Deref for Step {
+    type Target = View;
+
+    fn deref(&self) -> &View {
+        &self.view
+    }
+}
+
+impl Step {
+    /// The cursor that the previous step has left; otherwise empty.
+    pub fn cursor(&self) -> &[u8] {
+        unsafe { borrow((*self.call).cursor) }
+    }
+
+    /// The time since the stream's first step, by this node's clock.
+    pub fn age_ns(&self) -> u64 {
+        unsafe { (*self.call).age_ns }
+    }
+
+    /// Send a response, even an empty one. Bytes that [`View::reply`] has added before are the beginning of the response.
+    pub fn send(&self, response: impl AsRef<[u8]>) {
+        let _always_ok = self.reply(response);
+        unsafe { ((*self.call).send)(self.call) }
+    }
+
+    /// Ask for another step after an event whose name begins with the prefix, or after about a second. No event is missed.
+    /// Always returns `Ok`, so that a step can end with it.
+    pub fn wait(&self, cursor: impl AsRef<[u8]>, prefix: impl AsRef<[u8]>) -> Result {
+        unsafe { ((*self.call).resume)(self.call, lend(cursor.as_ref()), Some(&lend(prefix.as_ref()))) };
+        Ok(())
+    }
+
+    /// Ask for another step at once, like `lockstep_continue()` in C. Commands run between two steps. Always returns `Ok`.
+    pub fn resume(&self, cursor: impl AsRef<[u8]>) -> Result {
+        unsafe { ((*self.call).resume)(self.call, lend(cursor.as_ref()), None) };
+        Ok(())
+    }
+}
+
+/// gRPC's status codes, for a method of a service: `Refusal::new(status::NOT_FOUND, "there is no such account")`.
+#[allow(missing_docs)]
+pub mod status {
+    pub const CANCELLED: u16 = 1;
+    pub const UNKNOWN: u16 = 2;
+    pub const INVALID_ARGUMENT: u16 = 3;
+    pub const DEADLINE_EXCEEDED: u16 = 4;
+    pub const NOT_FOUND: u16 = 5;
+    pub const ALREADY_EXISTS: u16 = 6;
+    pub const PERMISSION_DENIED: u16 = 7;
+    pub const RESOURCE_EXHAUSTED: u16 = 8;
+    pub const FAILED_PRECONDITION: u16 = 9;
+    pub const ABORTED: u16 = 10;
+    pub const OUT_OF_RANGE: u16 = 11;
+    pub const UNIMPLEMENTED: u16 = 12;
+    pub const INTERNAL: u16 = 13;
+    pub const UNAVAILABLE: u16 = 14;
+    pub const DATA_LOSS: u16 = 15;
+    pub const UNAUTHENTICATED: u16 = 16;
+}
