@@ -64,7 +64,7 @@ impl Refusal {
     }
 }
 
-/// The result of [`View::usage`]. It is the same on every replica.
+/// The result of [`View::usage`], which is the same on every replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {
     /// The size of all pairs, timers, jobs and dead letters.
@@ -195,7 +195,7 @@ impl State {
         unsafe { (self.calls().timer_set)(self.raw, lend(name.as_ref()), time_ns, lend(bytes.as_ref())) }
     }
 
-    /// Remove a timer, and return whether it has existed.
+    /// Remove a timer, and return whether the timer has existed.
     pub fn cancel_timer(&self, name: impl AsRef<[u8]>) -> bool {
         unsafe { (self.calls().timer_cancel)(self.raw, lend(name.as_ref())) }
     }

@@ -7,7 +7,7 @@ use std::ops::Deref;
 
 /// The API that every node serves as gRPC, and as JSON over HTTP.
 ///
-/// lockstep decodes no message, so any protobuf crate fits. A handler gets the bytes of the request, which it must check. The
+/// lockstep decodes no message, so any protobuf crate fits. A handler gets the bytes of the request, and must check them. The
 /// handler then gives the bytes of the response to [`View::reply`], or refuses with a [`status`].
 pub struct Service {
     /// The file that `protoc --include_imports --descriptor_set_out` writes, from `include_bytes!`.
@@ -118,7 +118,7 @@ impl Step {
     }
 
     /// Ask for another step after an event whose name begins with the prefix, or after about a second. No event is missed.
-    /// Always returns `Ok`, so that a step can end with it.
+    /// Always returns `Ok`, so that a step can end with this call.
     pub fn wait(&self, cursor: impl AsRef<[u8]>, prefix: impl AsRef<[u8]>) -> Result {
         unsafe { ((*self.call).resume)(self.call, lend(cursor.as_ref()), Some(&lend(prefix.as_ref()))) };
         Ok(())
