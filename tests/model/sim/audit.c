@@ -14,12 +14,16 @@
 #include "statemachine/entities/records/notation.h"
 #include "tests/model/sim/workload.h"
 
-#define AUDIT_QUEUE "statements"
 enum { AUDIT_REQUEST_BYTES = 512, AUDIT_LINE_BYTES = 1024 };
 
 static char reply[LOCKSTEP_REPLY_BYTES_MAX + 1];
 static size_t reply_bytes;
 static int32_t reply_code;
+
+static bool audit_is_of(const struct audit *audit, const char *machine)
+{
+    return strcmp(audit->table->name, machine) == 0;
+}
 
 static void audit_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
                          const void *bytes, size_t count)
@@ -42,8 +46,7 @@ static struct word audit_send(const struct audit *audit, enum pb_kind kind, stru
     return word_of_bytes(reply, reply_bytes);
 }
 
-/* Tolerates no refusal. `request` and `ret` are the structs of the method's messages. */
-static void audit_call(const struct audit *audit, enum pb_kind kind, const void *request, void *ret)
+void audit_call(const struct audit *audit, enum pb_kind kind, const void *request, void *ret)
 {
     const struct pb_method *method = pb_method_of(kind);
     char bytes[AUDIT_REQUEST_BYTES];
@@ -102,12 +105,12 @@ static int64_t audit_cents_in(struct word json)
            audit_number_after(text, "\"amount\":") + audit_number_after(text, "\"tip\":");
 }
 
-/* A worker's answer holds the cent of its job. */
+/* A worker's answer holds the cent of its job, and a timer of the locks holds a cent, too. */
 static void audit_add_message(struct audit_sum *sum, const struct pb_kept_message *message, uint64_t copies)
 {
     const bool is_of_worker = word_is(message->kind, "answer") && message->from.bytes == 0;
     sum->items += (int64_t)copies;
-    sum->cents += (int64_t)copies * (is_of_worker ? 1 : audit_cents_in(message->fields));
+    sum->cents += (int64_t)copies * (is_of_worker || message->timer.bytes > 0 ? 1 : audit_cents_in(message->fields));
 }
 
 static void audit_entity(const struct audit *audit, const struct pb_entity *entity)
@@ -185,17 +188,18 @@ static int64_t audit_count_jobs(const struct audit *audit, bool failed, struct w
     return count;
 }
 
-static struct pb_usage audit_read_usage(const struct audit *audit)
+struct pb_usage audit_read_usage(const struct audit *audit)
 {
     struct pb_usage usage;
     audit_call(audit, KIND_GET_USAGE, &(struct pb_empty){0}, &usage);
     return usage;
 }
 
-void audit_accounts(const struct audit *audit, log_position position, int64_t dropped_cents, bool is_converted)
+void audit_state(const struct audit *audit, log_position position, int64_t dropped_cents, bool is_converted)
 {
     const struct member *m = audit->m;
-    if (strcmp(audit->table->name, AUDIT_MACHINE) != 0) return;
+    if (audit_is_of(audit, AUDIT_LOCKS)) notes_check(audit, dropped_cents);
+    if (!audit_is_of(audit, AUDIT_ACCOUNTS)) return;
     const struct audit_sum entities = audit_add_up_entities(audit), waiting = audit_add_up_waiting(audit),
                            letters = audit_add_up_dead_letters(audit, NULL);
     const int64_t open_jobs = audit_count_jobs(audit, false, word_of("")),
@@ -236,7 +240,7 @@ int64_t audit_begin(struct audit *audit, const struct lockstep_command *command,
     struct world *world = audit->m->world;
     const struct pb_method *method = pb_method_of(command->kind);
     union pb_any request;
-    if (strcmp(audit->table->name, AUDIT_MACHINE) != 0) return 0;
+    if (!audit_is_of(audit, AUDIT_ACCOUNTS) && !audit_is_of(audit, AUDIT_LOCKS)) return 0;
     const bool is_read = method != NULL &&
                          pb_read_as(method->request, word_of_bytes(command->payload, command->payload_bytes), &request);
     const uint32_t kind = is_read ? command->kind : KIND_PLAIN;
@@ -262,8 +266,10 @@ int64_t audit_begin(struct audit *audit, const struct lockstep_command *command,
 const struct lockstep_command *audit_mark(struct audit *audit, const struct lockstep_command *command)
 {
     if (!audit->command.is_open) return command;
+    const bool may_crash = audit_is_of(audit, AUDIT_LOCKS) && audit->command.kind == AUDIT_TICK &&
+                           command->position <= audit->m->world->ticks.may_crash_last;
     audit->marked = *command;
-    audit->marked.resumed_ns = command->resumed_ns / 2 * 2 + (audit->command.kind == AUDIT_AGAIN);
+    audit->marked.resumed_ns = command->resumed_ns / 2 * 2 + (audit->command.kind == AUDIT_AGAIN || may_crash);
     return &audit->marked;
 }
 
@@ -279,6 +285,10 @@ void audit_event(struct audit *audit, struct lockstep_payload name, struct locks
     notation_write_event(&text, word_of(title), word_of_bytes(content.bytes, content.count));
     snprintf(line, sizeof line, "%.*s", WORD_WHOLE(word_of_buffer(&text)));
     buffer_close(&text);
+    if (audit_is_of(audit, AUDIT_LOCKS)) {
+        notes_event(audit, title, line);
+        return;
+    }
     transfers_event(audit, title, line);
     if (strcmp(title, EVENT_DEAD_LETTER) != 0) return;
     counts[COUNT_BEYOND_TOTAL] += strstr(line, "cycle") != NULL;
@@ -301,15 +311,20 @@ static int64_t audit_kept_growth(const struct pb_usage *before, const struct pb_
     return ((int64_t)after->kept_replies - (int64_t)before->kept_replies) * KEPT_BYTES_MAX;
 }
 
+bool audit_has_effect(const struct audit *audit)
+{
+    const struct lockstep_hash hash = audit->table->hash(audit->machine);
+    return audit->command.events != 0 || memcmp(&hash, &audit->command.hash, sizeof hash) != 0;
+}
+
 static void audit_check_quota(const struct audit *audit, const struct pb_usage *after)
 {
     const struct audit_command *c = &audit->command;
-    struct lockstep_hash hash = audit->table->hash(audit->machine);
     bool is_limited = c->usage.bytes > c->usage.quota &&
                       (c->kind == AUDIT_MESSAGE || c->kind == AUDIT_CONFIGURE || c->kind == AUDIT_AGAIN);
-    bool has_effect = c->events != 0 || memcmp(&hash, &c->hash, sizeof hash) != 0;
     const char *wrong = NULL;
-    if (c->code == LOCKSTEP_OVER_QUOTA && has_effect) wrong = "is refused for the quota, and has had an effect";
+    if (c->code == LOCKSTEP_OVER_QUOTA && audit_has_effect(audit))
+        wrong = "is refused for the quota, and has had an effect";
     if (c->code == LOCKSTEP_OVER_QUOTA && !is_limited) wrong = "is refused for the quota, and had to pass";
     if (is_limited && (int64_t)after->bytes > (int64_t)c->usage.bytes + audit_kept_growth(&c->usage, after) &&
         after->entities >= c->usage.entities)
@@ -329,26 +344,31 @@ static void audit_count(const struct audit *audit, const struct pb_usage *after)
     counts[COUNT_HELD_TICKS] += c->kind == AUDIT_TICK && after->bytes / 2 > after->quota;
     counts[COUNT_FAILED_JOBS] += after->failed_jobs > c->usage.failed_jobs;
     counts[COUNT_SENT_AGAIN] += c->kind == AUDIT_AGAIN && c->code == 0;
-    world->accounts.is_audited = true;
-    world->accounts.is_drained |=
+    world->audit.has_accounts = true;
+    world->audit.is_drained |=
         after->quota == AUDIT_QUOTA_LAST && after->waiting_messages == 0 && after->pending_replies == 0;
 }
 
-void audit_end(struct audit *audit)
+static void audit_end_for_accounts(struct audit *audit, const struct pb_usage *after)
 {
     enum {
         AMPLE = 1000
     }; /* with more turns and fewer waiting messages, a tick has the budget for all its work (Y12) */
-    struct audit_command *c = &audit->command;
-    if (!c->is_open) return;
-    struct pb_usage after = audit_read_usage(audit);
-    audit_check_quota(audit, &after);
-    if (c->is_first) audit_count(audit, &after);
-    if (c->kind == AUDIT_TICK && after.turns > AMPLE && c->usage.waiting_messages < AMPLE &&
-        after.bytes / 2 <= after.quota)
+    const struct audit_command *c = &audit->command;
+    audit_check_quota(audit, after);
+    if (c->is_first) audit_count(audit, after);
+    if (c->kind == AUDIT_TICK && after->turns > AMPLE && c->usage.waiting_messages < AMPLE &&
+        after->bytes / 2 <= after->quota)
         audit->tick_ns = c->time_ns;
     if (c->is_first)
-        transfers_end(audit, (int64_t)after.pending_replies,
+        transfers_end(audit, (int64_t)after->pending_replies,
                       audit->m->world->counts[COUNT_TICKS_AFTER_SKIP] == 0 ? audit->tick_ns : 0);
-    *c = (struct audit_command){0};
+}
+
+void audit_end(struct audit *audit)
+{
+    if (!audit->command.is_open) return;
+    const struct pb_usage after = audit_read_usage(audit);
+    (audit_is_of(audit, AUDIT_LOCKS) ? notes_end : audit_end_for_accounts)(audit, &after);
+    audit->command = (struct audit_command){0};
 }

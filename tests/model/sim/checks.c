@@ -912,8 +912,9 @@ void checks_applied(struct member *m, const struct lockstep_command *command, in
     struct world *world = m->world;
     struct truth *truth = world->truth;
     if (outcome == LOCKSTEP_FATAL || outcome == LOCKSTEP_POISON)
-        world_violated(world, "n%u's machine says FATAL or POISON at position %llu", m->i + 1,
-                       (unsigned long long)command->position);
+        world_violated(world, "n%u's machine says FATAL or POISON at position %llu: %.*s", m->i + 1,
+                       (unsigned long long)command->position, reply_bytes < 200 ? (int)reply_bytes : 200,
+                       reply != NULL ? (const char *)reply : "");
     uint64_t payload_hash =
         checks_command_hash(command->kind, command->session, command->seq, command->payload, command->payload_bytes);
     uint64_t head[5] = {command->index, command->term, command->time_ns, command->session, command->seq};

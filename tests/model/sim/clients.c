@@ -215,6 +215,7 @@ static void operation_make_call(struct world *world, struct operation *operation
     struct workload_operation *what = &operation->what;
     const uint32_t head_bytes = (uint32_t)sizeof SIM_APPLY_PATH + workload_has_entities(world->workload);
     if (what->query || what->is_of_operator || head_bytes + what->payload_bytes > world->plan.command_bytes_max) return;
+    if (what->kind != KIND_PLAIN && !workload_has_entities(world->workload)) return;
     what->payload = realloc(what->payload, head_bytes + what->payload_bytes);
     lk_assert(what->payload != NULL);
     memmove(what->payload + head_bytes, what->payload, what->payload_bytes);
@@ -650,6 +651,7 @@ void clients_node_died(struct world *world, struct member *m)
 void clients_new_incarnation(struct world *world)
 {
     world->incarnations++;
+    world->ticks.may_crash_last = world->ticks.crashed = 0; /* positions are used again */
     keeper_forget(world);
     while (world->floor_count > 0 && world->floors[world->floor_count - 1].index > checks_committed(world))
         world->floor_count--;

@@ -121,6 +121,7 @@ enum failure defects_failure(const struct member *m, unsigned version, bool is_d
     enum failure failure = FAILURE_NONE;
     bool is_new = position > world->given_last;
     if (is_new) world->given_last = position;
+    if (world->faults_on && position > world->ticks.may_crash_last) world->ticks.may_crash_last = position;
     for (struct defect *d = world->defects; d < world->defects + SIM_DEFECTS_MAX; d++) {
         if (d->call != call || d->until_ns <= world->now_ns || (d->awaits_command && !is_new)) continue;
         if (d->awaits_tick && !command_is_tick(command->kind)) continue;
@@ -135,6 +136,8 @@ enum failure defects_failure(const struct member *m, unsigned version, bool is_d
         failure = d->failure;
         if (failure != FAILURE_SLOW) break; /* a slow call works, so it must not hide another defect */
     }
+    world->ticks.has_failure |=
+        failure != FAILURE_NONE && failure != FAILURE_SLOW && command != NULL && command_is_tick(command->kind);
     return failure;
 }
 
@@ -144,7 +147,7 @@ bool defects_stop_everybody(const struct world *world, log_position position)
         if (defect_meets(d, position) && d->until_ns == SIM_NEVER && d->failure != FAILURE_SLOW && d->nodes == EVERY &&
             (d->versions >> machine_changes_version(world, position) & 1) != 0)
             return true;
-    return false;
+    return position == world->ticks.crashed;
 }
 
 /* D3: whether a member without this defect can give a state that contains the command. */

@@ -248,9 +248,14 @@ static void run_all(void)
     }
 }
 
-static bool runs_accounts(void)
+static bool runs_machine(const char *name)
 {
-    return strcmp(copies_fresh(copies, 0)->name, AUDIT_MACHINE) == 0;
+    return strcmp(copies_fresh(copies, 0)->name, name) == 0;
+}
+
+static bool machine_has_count(unsigned count)
+{
+    return count < COUNT_WAITED || runs_machine(count < COUNT_FIRED ? AUDIT_ACCOUNTS : AUDIT_LOCKS);
 }
 
 static void summary(uint64_t real_us)
@@ -317,15 +322,27 @@ static void summary(uint64_t real_us)
         [COUNT_RESULTS_FETCHED] = "results fetched",
         [COUNT_CONVERTED_PENDING] = "converted states with pending replies",
         [COUNT_RECALLED_KEYS] = "repetitions known by the entities' keys",
+        [COUNT_FIRED] = "timers fired",
+        [COUNT_ANSWERED] = "answers handled",
+        [COUNT_ANSWERED_AGAIN] = "answers for a job that was gone",
+        [COUNT_RENEWED] = "leases renewed",
+        [COUNT_GIVEN_UP] = "failures handled",
+        [COUNT_JOBS_LEFT_FAILED] = "times jobs stayed as failed",
+        [COUNT_ANSWERS_WAITED] = "answers waited for the quota",
+        [COUNT_REFUSED] = "dead letters by a refusal",
+        [COUNT_BLAMED] = "by a crash",
+        [COUNT_RESENT] = "sent again",
     };
     static_assert(sizeof names / sizeof names[0] == COUNTS, "every count needs a name");
-    for (unsigned i = 0; i < (runs_accounts() ? COUNTS : COUNT_WAITED); i++)
-        printf("%s %" PRIu64 " %s",
-               i == 0                       ? "machines:"
-               : i == COUNT_WAITED          ? "\naccounts:"
-               : i == COUNT_REPLIES_AT_ONCE ? "\ntransfers:"
-                                            : ",",
-               (uint64_t)shared->counts[i], names[i]);
+    for (unsigned i = 0; i < COUNTS; i++)
+        if (machine_has_count(i))
+            printf("%s %" PRIu64 " %s",
+                   i == 0                       ? "machines:"
+                   : i == COUNT_WAITED          ? "\naccounts:"
+                   : i == COUNT_REPLIES_AT_ONCE ? "\ntransfers:"
+                   : i == COUNT_FIRED           ? "\nlocks:"
+                                                : ",",
+                   (uint64_t)shared->counts[i], names[i]);
     printf("\n");
 }
 
@@ -338,17 +355,20 @@ static bool memory_is_idle(void)
     return idle;
 }
 
-/* The same for the limits that the accounts must meet. */
+/* The same for the limits that the accounts and the locks must meet. */
 static bool limits_are_idle(void)
 {
-    enum { SEEDS_MIN = 16, RARE_SEEDS_MIN = 400 };
+    enum { SEEDS_MIN = 16, LOCKS_SEEDS_MIN = 200, RARE_SEEDS_MIN = 400 };
     bool idle = false;
-    if (!runs_accounts() || options.second == NULL || shared->done < SEEDS_MIN) return false;
+    if (!(runs_machine(AUDIT_ACCOUNTS) || runs_machine(AUDIT_LOCKS)) || options.second == NULL ||
+        shared->done < SEEDS_MIN)
+        return false;
     for (unsigned i = COUNT_OVER_QUOTA; i < COUNTS; i++) {
-        bool is_rare = i == COUNT_CONVERTED_WAITING || i >= COUNT_REPLIES_AT_ONCE;
-        idle |= shared->counts[i] == 0 && (!is_rare || shared->done >= RARE_SEEDS_MIN);
+        const bool is_rare = i == COUNT_CONVERTED_WAITING || i >= COUNT_REPLIES_AT_ONCE;
+        const unsigned seeds_min = i >= COUNT_FIRED ? LOCKS_SEEDS_MIN : is_rare ? RARE_SEEDS_MIN : SEEDS_MIN;
+        idle |= machine_has_count(i) && shared->counts[i] == 0 && shared->done >= seeds_min;
     }
-    if (idle) printf("a count of the accounts is 0: nothing can be said of that case\n");
+    if (idle) printf("a count of the machine is 0: nothing can be said of that case\n");
     return idle;
 }
 

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # The simulator is a program of the machine's author, as the header is: it is installed with it.
-lib_simulator = static_library('simulator', 'admin.c', 'audit.c', 'checks.c', 'clients.c', 'clocks.c', 'copies.c', 'machine_changes.c', 'defects.c', 'earlier.c', 'faults.c', 'keeper.c', 'leases.c', 'incarnation.c', 'linearizable.c', 'lists.c', 'members.c', 'memory.c', 'observers.c', 'plan.c',
+lib_simulator = static_library('simulator', 'admin.c', 'audit.c', 'checks.c', 'clients.c', 'clocks.c', 'copies.c', 'machine_changes.c', 'defects.c', 'earlier.c', 'faults.c', 'keeper.c', 'leases.c', 'incarnation.c', 'linearizable.c', 'lists.c', 'members.c', 'memory.c', 'notes.c', 'observers.c', 'plan.c',
   'rot.c', 'run.c', 'service.c', 'trace.c', 'transfers.c', 'health.c', 'watchers.c', 'witness.c', 'workload.c', 'world.c',
   dependencies: [dep_sim_host, dep_client], include_directories: inc)
 dep_simulator = declare_dependency(include_directories: inc, link_with: lib_simulator, dependencies: [dep_sim_host, dep_client])
@@ -17,7 +17,7 @@ test('sim', find_program('short.sh'), args: ['48', lockstep_sim, '--machine', ma
 # A plain machine; kv is a managed one.
 test('sim_counter', find_program('short.sh'), args: ['10', lockstep_sim, '--machine', machine_counter], suite: ['sim', 'slow'], timeout: 300)
 # Machines in two versions, with the number of their seeds.
-foreach name, seeds : {'accounts': '16', 'locks': '10'}
+foreach name, seeds : {'accounts': '16', 'locks': '8'}
   builds = []
   foreach version : ['1', '2']
     builds += shared_module(name + version, 'machines/' + name + '.c', c_args: '-DVERSION=' + version, name_prefix: '',

@@ -7,7 +7,7 @@
  *   lag        in a quarter of the seeds, a follower's machine is slow
  *   release    in some of the seeds that trouble the machine, the operator rolls back a bad release under load
  *   promise    in a fifth of the seeds, voters are taken away to test may_fail; then the histories are judged
- *   drain      for the accounts, the limits are lifted, and no message and no caller may wait any longer
+ *   drain      for the accounts and the locks, the limits are lifted, and no work and no caller may wait any longer
  *   anew       if the cluster has outgrown the first file, that file's nodes are emptied and restart with it
  *   outage     with durability "os", in half of the seeds instead: all hosts go down, and nothing may be deleted */
 #include <string.h>
@@ -176,7 +176,7 @@ static void run_lag(struct world *world)
     phase(world, "lag", 7);
     /* This phase cannot be shortened for a heavy load, and each replay of a long log of accounts would take many seconds. */
     const uint64_t think_ns_max = world->plan.think_ns_max;
-    if (world->accounts.is_audited && think_ns_max < 200 * SIM_MS) world->plan.think_ns_max = 200 * SIM_MS;
+    if (world->audit.has_accounts && think_ns_max < 200 * SIM_MS) world->plan.think_ns_max = 200 * SIM_MS;
     run_wake_clients(world);
     health_slow_follower(world);
     world->plan.think_ns_max = think_ns_max;
@@ -220,15 +220,16 @@ static void run_drain(struct world *world)
         ATTEMPTS = 1000
     }; /* each has a second of ticks; after a skip, 4,096 ticks may deliver a message each (Y12) */
     phase(world, "drain", 9);
-    workload_repeat(world->workload, AUDIT_LAST_LINE);
-    for (unsigned i = 0; i < ATTEMPTS && !world->accounts.is_drained; i++) {
-        const uint64_t pause_end_ns = world->now_ns + (i > 0 ? 50 * SIM_MS : 0); /* so that all deadlines pass */
+    workload_repeat(world->workload, world->audit.has_locks ? AUDIT_LOCKS_LAST_LINE : AUDIT_LAST_LINE);
+    const uint64_t pause_ns = world->audit.has_locks ? SIM_S : 50 * SIM_MS; /* so that all deadlines pass */
+    for (unsigned i = 0; i < ATTEMPTS && !world->audit.is_drained; i++) {
+        const uint64_t pause_end_ns = world->now_ns + (i > 0 ? pause_ns : 0);
         while (world_step(world, pause_end_ns)) {
         }
         run_until_progress(world, "the nodes");
     }
-    if (!world->accounts.is_drained)
-        world_violated(world, "A26: messages or replies still wait, though the limits were lifted");
+    if (!world->audit.is_drained)
+        world_violated(world, "A26: messages, replies, timers or leases still wait, though the limits were lifted");
     for (size_t left = ATTEMPTS + 2 * world->transfers.awaited_count; world->transfers.awaited_count > 0; left--) {
         if (left == 0) world_violated(world, "L11: a client still waits for its result");
         /* A query at which an injected fault has ended the machine is refused for a minute. The last attempts outlast that. */
@@ -324,7 +325,7 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
     bool may_upgrade = plan->fault_ns[FAULT_VERSION_FILE] == 0 && world->diverged == 0;
     if (plan->troubles_machine && may_upgrade && random_chance(&world->random, 1, 2)) run_release(world);
     if (random_chance(&world->random, 1, 5) && !members_change_runs(world) && !checks_joint(world)) run_promise(world);
-    if (world->accounts.is_audited) run_drain(world);
+    if (world->audit.has_accounts || world->audit.has_locks) run_drain(world);
     world->admin.due_ns = SIM_NEVER;
     clients_judge(world);
     checks_observed_all(world);

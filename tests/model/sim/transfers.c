@@ -207,7 +207,7 @@ void transfers_await(struct world *world, const char *query)
 bool transfers_make_query(struct world *world, struct workload_operation *ret)
 {
     const struct transfers *all = &world->transfers;
-    if (all->awaited_count == 0 || !random_chance(&world->random, 1, world->accounts.is_drained ? 1 : 5)) return false;
+    if (all->awaited_count == 0 || !random_chance(&world->random, 1, world->audit.is_drained ? 1 : 5)) return false;
     const struct awaited *awaited = &all->awaited[random_below(&world->random, all->awaited_count)];
     char line[64];
     snprintf(line, sizeof line, REPLY_QUERY, awaited->teller, awaited->number);

@@ -8,10 +8,12 @@
  * The witness lets calls fail as defects.c decides, but never while the real machine is in a call. */
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/assert.h"
 #include "server/node/layers.h"
 #include "tests/model/sim/audit.h"
+#include "tests/model/sim/machines/locks.h"
 #include "tests/model/sim/workload.h"
 
 enum { AUDIT_EVERY = 16 }; /* positions */
@@ -45,6 +47,7 @@ struct witness {
     struct event_hashes events;
     uint64_t query_hash;
     enum failure failure; /* of the command that was kept from the real machine */
+    bool has_crashed;     /* the locks have had a planned fault in a tick, so their state must not be used any more */
 };
 
 static struct witness *of_batch(struct lockstep_batch *batch)
@@ -124,7 +127,7 @@ static void witness_audit(const struct witness *w, bool reads_lists)
 {
     void *frozen;
     if (!witness_compares_snapshots(w) || !witness_counts(w, w->state.position)) return;
-    if (reads_lists) audit_accounts(&w->audit, w->state.position, w->state.dropped_cents, w->state.conversions != 0);
+    if (reads_lists) audit_state(&w->audit, w->state.position, w->state.dropped_cents, w->state.conversions != 0);
     if (w->is_frozen || w->inner_table->snapshot_begin(w->inner, &frozen) != 0) return;
     (void)witness_write(w, &w->state, frozen, NULL);
     w->inner_table->snapshot_end(w->inner, frozen);
@@ -249,6 +252,7 @@ static void witness_check_invariant(const struct witness *w)
 static const struct lockstep_command *next(struct lockstep_batch *batch)
 {
     struct witness *w = of_batch(batch);
+    if (w->has_crashed) return NULL;
     if (w->command != NULL) checks_applied(w->m, w->command, LOCKSTEP_OK, 0, NULL, 0); /* not answered: an empty OK */
     w->command = NULL;
     audit_end(&w->audit);
@@ -282,6 +286,10 @@ static void answer(struct lockstep_replies *replies, enum lockstep_outcome outco
                    size_t count)
 {
     struct witness *w = of_replies(replies);
+    struct world *world = w->m->world;
+    w->has_crashed = code == LOCKS_CODE_CRASHED && w->audit.command.is_open;
+    if (w->has_crashed && w->command != NULL) world->ticks.crashed = MAX(world->ticks.crashed, w->command->position);
+    if (w->has_crashed) return;
     if (w->command != NULL) checks_applied(w->m, w->command, (int)outcome, code, bytes, count);
     w->command = NULL;
     audit_answered(&w->audit, code, bytes, count);
@@ -309,6 +317,7 @@ static int witness_apply(void *machine, struct lockstep_batch *batch, struct loc
     log_position before = w->state.position, known = checks_applied_last(w->m->world);
     int rc = w->inner_table->apply(w->inner, &w->batch, &w->replies);
     if (rc != 0) world_violated(w->m->world, "n%u's machine returns %d from apply()", w->m->i + 1, rc);
+    if (w->has_crashed) sim_process_crash();
     if (w->m->world->now_ns < w->m->slow_until_ns) sim_host_block(&w->m->host, NODE_MACHINE, SIM_SLOW_NS);
     witness_check_state(w);
     if (w->state.position / AUDIT_EVERY != before / AUDIT_EVERY) witness_audit(w, w->state.position > known);

@@ -33,7 +33,7 @@ static const struct {
 enum { TOLD_KINDS = sizeof told_kinds / sizeof told_kinds[0] };
 
 struct workload {
-    bool kv, has_entities, has_transfers;
+    bool kv, is_managed, has_entities, has_transfers;
     struct lines commands, queries, transfers;
     char text[WORKLOAD_LINE_BYTES];
     char told[TOLD_KINDS][TOLD_WORDS][WORKLOAD_REPLY_BYTES_MAX + 1];
@@ -106,13 +106,44 @@ static const char *const kv_commands[] = {"create n{1..99} {id}",
 static const char *const kv_queries[] = {"list \"\" after k{1..9} limit {1..9}", "list n values", "count n{1..9}",
                                          NULL};
 
-static const char *const locks_commands[] = {"hold {1..60} {0..9999}",
-                                             "hold {1..60} {0..9999}",
-                                             "hold {1..60} {0..99}",
-                                             "hold {1..60} {0..9}",
-                                             "free {1..60}",
-                                             "! .limits {\"quota\":{1..9999}}",
-                                             NULL};
+/* The single letters are those of machines/locks.h. The machine refuses `misprint` after asking for a job. */
+static const char *const locks_commands[] = {
+    "hold {1..12} {0..9999} p",
+    "hold {1..12} {0..99} p",
+    "hold {1..12} {0..9} a",
+    "hold {1..12} {0..999} g",
+    "hold {1..12} {0..999} r",
+    "hold {1..3} {0..999} c",
+    "extend {1..12} {0..999} p",
+    "free {1..12}",
+    "print p",
+    "print r",
+    "print g",
+    "print c",
+    "misprint p",
+    ".take statements {\"count\":{1..3},\"lease_ms\":{1..999}}",
+    ".take statements {\"lease_ms\":{1..999}}",
+    ".take statements {\"lease_ms\":{1..9999}}",
+    ".keep {job} {\"attempt\":{1..2},\"lease_ms\":{1..999}}",
+    ".fail {job} {\"attempt\":{1..2}}",
+    ".done {job} {\"data\":\"p\"}",
+    ".done {job} {\"data\":\"a\"}",
+    ".done {job} {\"data\":\"g\"}",
+    ".done {job} {\"data\":\"r\"}",
+    ".done {job} unreadable",
+    "! .configure statements {\"attempts\":{1..2},\"backoff_ms\":{1..999}}",
+    "! .retry statements",
+    "! .discard statements",
+    "! .discard {job}",
+    "! .again {told}",
+    "! .drop {told}",
+    "! .limits {\"quota\":{1..3999}}",
+    "! .limits {\"quota\":{4000..19999}}",
+    "! .limits {\"quota\":{4000..19999}}",
+    NULL,
+};
+static const char *const locks_queries[] = {
+    "count", ".dead-letters", ".dead-letters", ".jobs statements {\"failed\":{0..1}}", ".usage", NULL};
 
 static void lines_add(struct lines *lines, const char *text)
 {
@@ -157,6 +188,7 @@ struct workload *workload_open(const struct lockstep_machine *table, const char 
     struct workload *workload = calloc(1, sizeof *workload);
     const char *machine = table->name;
     lk_assert(workload != NULL);
+    workload->is_managed = runtime_of(table)->kind == RUNTIME_MANAGED;
     workload->has_entities = runtime_of(table)->kind == RUNTIME_ENTITIES;
     if (commands_path != NULL && !lines_read(&workload->commands, commands_path, why, why_capacity)) goto fail;
     if (queries_path != NULL && !lines_read(&workload->queries, queries_path, why, why_capacity)) goto fail;
@@ -176,7 +208,7 @@ struct workload *workload_open(const struct lockstep_machine *table, const char 
         lines_add_all(&workload->transfers, accounts_transfers);
     } else if (strcmp(machine, "sim-locks") == 0) {
         lines_add_all(&workload->commands, locks_commands);
-        lines_add(&workload->queries, "count");
+        lines_add_all(&workload->queries, locks_queries);
     }
     return workload;
 fail:
@@ -382,7 +414,7 @@ static void any_make(struct workload *workload, struct random *r, const struct l
         bytes = (size_t)random_below(r, BYTES_MAX + 1);
         random_fill(r, workload->text, bytes);
     }
-    if (line != NULL && (workload->has_entities || op->is_of_operator))
+    if (line != NULL && (workload->has_entities || op->is_of_operator || (workload->is_managed && line[0] == '.')))
         workload_translate(op, word_of_bytes(workload->text, bytes));
     else
         payload_set(op, workload->text, bytes);

@@ -21,6 +21,7 @@
  *   audit.c            checks the money, the quota and the timers of machines/accounts.c
  *   transfers.c        checks the deferred replies of that machine, and lets clients wait for them
  *   lists.c            compares the indexes of that machine with a scan
+ *   notes.c            checks the timers and the jobs of machines/locks.c
  *   leases.c           checks the promises that reads by lease rely on
  *   run.c              one seed: bootstrap, safety phase, liveness phase, end
  *
@@ -315,6 +316,17 @@ enum count {
     COUNT_RESULTS_FETCHED,
     COUNT_CONVERTED_PENDING,
     COUNT_RECALLED_KEYS,
+    /* Only for machines/locks.c. */
+    COUNT_FIRED,
+    COUNT_ANSWERED,
+    COUNT_ANSWERED_AGAIN,
+    COUNT_RENEWED,
+    COUNT_GIVEN_UP,
+    COUNT_JOBS_LEFT_FAILED,
+    COUNT_ANSWERS_WAITED,
+    COUNT_REFUSED,
+    COUNT_BLAMED,
+    COUNT_RESENT,
     COUNTS,
 };
 
@@ -337,9 +349,15 @@ struct world {
     raft_term transfer_terms[SIM_TRANSFER_TERMS];
     struct workload *workload;
     struct {
-        bool is_audited;
-        bool is_drained; /* the limits were lifted, and then no message waited, and no reply was pending */
-    } accounts;
+        bool has_accounts, has_locks;
+        bool
+            is_drained; /* the limits were lifted, and then no message waited, and no reply or timer of the locks was left */
+    } audit;
+    struct {
+        bool has_failure;            /* the witness has failed a tick */
+        log_position may_crash_last; /* the locks crash in no later tick: the last position of the faults */
+        log_position crashed;        /* the latest tick of this incarnation in which the locks have crashed */
+    } ticks;
     struct transfers {
         struct transfer *list; /* by rising numbers of their replies */
         struct awaited *awaited;
