@@ -11,7 +11,7 @@ foreach name, dependencies : {
   set_variable('bench_' + name, executable('bench_' + name, name + '.c', dependencies: dependencies))
   benchmarks += get_variable('bench_' + name)
 endforeach
-foreach name : ['meters', 'players']
+foreach name : ['chores', 'meters', 'players']
   benchmarks += shared_module(name, name + '.c', name_prefix: '', dependencies: dep_machine)
 endforeach
 if not grpc_python_plugin.found()
