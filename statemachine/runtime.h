@@ -60,11 +60,12 @@ struct application {
         uint64_t is_managed; /* 0 = entities. No bool, because the machine may write any bits here (X1) */
         uint64_t jobs, failed_jobs; /* also of the queues that are left out */
         uint64_t dead_letters, queue_count, queues_left_out;
+        uint64_t waiting_messages; /* of a managed machine: the answers that wait for space */
         /* Only for a managed machine: */
         uint64_t keys;
         uint64_t margin_bytes; /* with less free space than this, the quota counts as reached */
         /* Only for entities: */
-        uint64_t waiting_messages, pending_replies;
+        uint64_t pending_replies;
         uint64_t oldest_message_ns; /* since when the first of those messages waits; 0 = none does */
         uint64_t type_count;
         struct application_shard shard;

@@ -83,6 +83,11 @@ static bool prompt_print_response(FILE *to, enum pb_kind kind, struct word reply
     } else if (type == &pb_usage && response.usage.managed) {
         fprintf(to, "{\"bytes\":%" PRIu64 ",\"quota\":%" PRIu64 ",\"keys\":%" PRIu64 "}\n", response.usage.bytes,
                 response.usage.quota, response.usage.keys);
+    } else if (kind == KIND_FAIL && response.fail_response.again_ms != 0) {
+        fprintf(to, "the next attempt is in %s\n",
+                text_write_duration(LOCKSTEP_MILLISECONDS(response.fail_response.again_ms)).text);
+    } else if (kind == KIND_FAIL) {
+        fputs("that was the last attempt\n", to);
     } else if (type == &pb_queue) {
         prompt_print_item(to, type, &response, now_ns);
     } else {

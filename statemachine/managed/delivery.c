@@ -223,7 +223,8 @@ int32_t managed_finish_job(struct managed *managed, const struct pb_finish_reque
 
 /* --- dead letters --- */
 
-/* Y14: the call runs under the name of the worker that has chosen the answer, and the dead letter stays if the call fails again. */
+/* Y14: the call runs under the name of the worker that has chosen the answer, and the dead letter stays if the call fails again.
+ * MS6: the dead letter's text counts as a saving. */
 int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id)
 {
     struct dead_letter dead_letter;
@@ -232,7 +233,7 @@ int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id)
     const struct delivery delivery = delivery_decode(dead_letter.text);
     if (delivery.message.code == LOCKSTEP_MALFORMED)
         return REFUSE(managed, LOCKSTEP_MALFORMED, "the machine cannot take this answer; drop the dead letter");
-    code = delivery_make(managed, &delivery, managed_usage_bytes(managed), GROWTH_OF_COMMAND);
+    code = delivery_make(managed, &delivery, managed_usage_bytes(managed) + dead_letter.text.bytes, GROWTH_OF_COMMAND);
     if (code == 0) dead_letter_remove_copies(&managed->background, &dead_letter, 1);
     return code;
 }

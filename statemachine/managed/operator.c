@@ -17,7 +17,8 @@ static struct pb_stored_pair managed_describe_pair(const struct pair *pair, bool
     struct system_row row = {word_of_bytes(pair_value(pair).at, pair->value_bytes), 0};
     if (is_timer) key = word_between(key.text + 1, key.text + key.bytes);
     if (is_timer) (void)managed_row_read(pair, &row);
-    return (struct pb_stored_pair){key, row.record.bytes, {row.record.text, MIN(row.record.bytes, MANAGED_LISTED_BYTES_MAX)}, row.due_ns};
+    return (struct pb_stored_pair){
+        key, row.record.bytes, {row.record.text, MIN(row.record.bytes, MANAGED_LISTED_BYTES_MAX)}, row.due_ns};
 }
 
 /* The key of a timer's row begins with the row's type. */
@@ -38,7 +39,8 @@ static int32_t managed_list_keys(struct managed *managed, const struct pb_list_k
                                    .key = managed_list_bound(request, request->after, after)};
     const char *full = managed->reply + sizeof managed->reply - 2 * PAGE_ITEM_BYTES_MAX;
     uint32_t count_left = request->count != 0 ? MIN(request->count, PAGE_PAIRS_MAX) : PAGE_PAIRS_MAX;
-    for (const struct pair *pair; count_left-- > 0 && managed->reply_end <= full && (pair = tree_next(tree, &range)) != NULL;) {
+    for (const struct pair *pair;
+         count_left-- > 0 && managed->reply_end <= full && (pair = tree_next(tree, &range)) != NULL;) {
         const struct pb_stored_pair item = managed_describe_pair(pair, request->timers);
         (void)REPLY(managed, &(struct pb_list_keys_response){.pairs = PB_ITEMS(&item, 1)});
         range.key = pair_key(pair);
@@ -111,6 +113,7 @@ void managed_report(void *machine, struct application *ret)
         .timer_ns = managed->time_ns != 0 ? managed_rows_earliest(managed).due_ns : NEVER,
         .is_managed = true,
         .keys = keys,
+        .waiting_messages = managed_rows_count(managed, MANAGED_ROW_ANSWER),
         .margin_bytes = MAX(managed->refused_bytes, MAX(average_bytes, quota_bytes / 100)),
     };
     queues_report(&managed->background, ret);

@@ -87,7 +87,7 @@ class Commands(KitCase):
             self.assertIn(part, out)
         out = self.machine("run managed.so", 0, "mark\nadd 5\nmark\n? .jobs audits\n.work audits % 00 ff\n! .configure audits attempts=1\n"
                                                 ".fail audits no luck\n.work audits late\n")
-        for part in ["  * a job waits in the queue audits\n", "-0: 5  waiting\n", "  * audits/0  \\x00\\xff\n", "  * audits/5  no luck\n", "no job waits"]:
+        for part in ["  * a job waits in the queue audits\n", "-0: 5  waiting\n", "  * audits/0  \\x00\\xff\n", "that was the last attempt\n  * audits/5  no luck\n", "no job waits"]:
             self.assertIn(part, out)
         out = self.machine("run managed.so", 1, "mark\n+ 1h\n? .dead-letters\n", "timer refusal")
         self.assertIn("line 2: on_timer() is refused with code 7: not now", out)

@@ -42,8 +42,8 @@ enum {
     LOCKSTEP_STATE_KEY_BYTES_MAX = 4096, /* a key has at least 1 byte */
     LOCKSTEP_STATE_VALUE_BYTES_MAX = 2 << 20,
     LOCKSTEP_TIMER_NAME_BYTES_MAX = 1024, /* a name has at least 1 byte */
-    LOCKSTEP_WORK_BYTES_MAX = 64 << 10, /* of a timer, of a job's request, and of a worker's answer */
-    LOCKSTEP_STATE_OVERHEAD_BYTES = 64 /* towards the quota, a pair counts so much more than its key and its value */
+    LOCKSTEP_WORK_BYTES_MAX = 64 << 10,   /* of a timer, of a job's request, and of a worker's answer */
+    LOCKSTEP_STATE_OVERHEAD_BYTES = 64    /* towards the quota, a pair counts so much more than its key and its value */
 };
 
 struct lockstep_bytes {
@@ -62,7 +62,8 @@ struct lockstep_range {
 
 /* The same on every replica. */
 struct lockstep_usage {
-    uint64_t bytes; /* of all keys and values, with LOCKSTEP_STATE_OVERHEAD_BYTES for each pair; and of timers, jobs and dead letters */
+    uint64_t
+        bytes; /* of all keys and values, with LOCKSTEP_STATE_OVERHEAD_BYTES for each pair; and of timers, jobs and dead letters */
     uint64_t quota_bytes;
 };
 
@@ -89,7 +90,8 @@ struct lockstep_state_calls {
     void *(*scratch)(struct lockstep_state *state, size_t bytes);
     struct lockstep_bytes (*format)(struct lockstep_state *state, const char *format, va_list arguments);
     struct lockstep_usage (*usage)(struct lockstep_state *state);
-    void (*timer_set)(struct lockstep_state *state, struct lockstep_bytes name, uint64_t time_ns, struct lockstep_bytes bytes);
+    void (*timer_set)(struct lockstep_state *state, struct lockstep_bytes name, uint64_t time_ns,
+                      struct lockstep_bytes bytes);
     bool (*timer_get)(struct lockstep_state *state, struct lockstep_bytes name, uint64_t *ret_time_ns);
     bool (*timer_cancel)(struct lockstep_state *state, struct lockstep_bytes name);
     const char *(*job)(struct lockstep_state *state, const char *queue, struct lockstep_bytes request);
@@ -117,12 +119,16 @@ struct lockstep_managed {
     int (*query)(struct lockstep_state *state, struct lockstep_bytes query) LOCKSTEP_OPTIONAL;
     /* A timer is due, and is removed. If this call refuses or crashes, the timer becomes a dead letter, and the others fire.
      * This call and the next two may take the state up to twice its quota. Beyond that they are undone, and made again later. */
-    int (*on_timer)(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes) LOCKSTEP_OPTIONAL;
-    /* A worker has done a job, which is removed. Only the first answer counts. If this call refuses or crashes, the answer
-     * becomes a dead letter. So does an answer that is not empty, if this function is missing. */
-    int (*on_answer)(struct lockstep_state *state, const struct lockstep_job *job, struct lockstep_bytes answer) LOCKSTEP_OPTIONAL;
+    int (*on_timer)(struct lockstep_state *state, struct lockstep_bytes name,
+                    struct lockstep_bytes bytes) LOCKSTEP_OPTIONAL;
+    /* A worker has done a job, which is removed. Only the first answer counts. If this call refuses, the answer
+     * becomes a dead letter. So does an answer that is not empty, if this function is missing. After a crash the job stays,
+     * and lockstep's own workers send their answer again as a dead letter. */
+    int (*on_answer)(struct lockstep_state *state, const struct lockstep_job *job,
+                     struct lockstep_bytes answer) LOCKSTEP_OPTIONAL;
     /* A job's last attempt has failed, for this reason. Unless this call returns 0, the job stays for `lockstep jobs --retry`. */
-    int (*on_failure)(struct lockstep_state *state, const struct lockstep_job *job, struct lockstep_bytes why) LOCKSTEP_OPTIONAL;
+    int (*on_failure)(struct lockstep_state *state, const struct lockstep_job *job,
+                      struct lockstep_bytes why) LOCKSTEP_OPTIONAL;
     /* Make the first state of a new cluster, such as a timer that repeats. The time is 0, so such a timer fires at once. No quota
      * applies, and events are dropped. A refusal keeps the machine from starting. */
     int (*init)(struct lockstep_state *state) LOCKSTEP_OPTIONAL;
@@ -189,7 +195,8 @@ static inline struct lockstep_usage lockstep_usage(struct lockstep_state *state)
 /* Let on_timer() get this name and these bytes once, at this log time or later. A timer of the same name is replaced.
  * Timers fire in the order of their times, and then of their names. A time that has passed counts as the next nanosecond.
  * time_ns  since 1970, such as state->command->time_ns + 10000000000 */
-static inline void lockstep_timer_set(struct lockstep_state *state, struct lockstep_bytes name, uint64_t time_ns, struct lockstep_bytes bytes)
+static inline void lockstep_timer_set(struct lockstep_state *state, struct lockstep_bytes name, uint64_t time_ns,
+                                      struct lockstep_bytes bytes)
 {
     state->calls->timer_set(state, name, time_ns, bytes);
 }

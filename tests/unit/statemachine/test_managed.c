@@ -478,8 +478,15 @@ TEST(a_refused_timer_is_a_dead_letter_that_can_be_sent_again_or_dropped)
     operates(".again 1", "");
     ck_assert_str_eq(events, "A=v ");
     operates(".again 1", "there is no dead letter 1");
-    operates(".drop 2", "");
-    says("usage", 0, "0 of -2147483648");
+    says("timer A 0", 0, "");
+    tick_at(6000, "reject 3 not now");
+    operates(".drop 3", "");
+    set_quota(1);
+    tick_script = "put k";
+    ck_assert_int_eq(direct_operate(&machine, ".again 2"), LOCKSTEP_OVER_QUOTA);
+    tick_script = "";
+    operates(".again 2", "");
+    says("usage", 0, "0 of 1");
 }
 
 TEST(a_timer_that_breaks_the_machine_costs_two_skipped_ticks_and_no_other_timer) /* Y12 */
@@ -765,6 +772,7 @@ TEST(above_twice_the_quota_an_answer_and_a_failure_wait_and_do_not_pay_for_thems
     set_quota(1);
     ck_assert_str_eq(finish("1-0-0", word_of(answer)), "");
     tick_at(LOCKSTEP_SECONDS(31), "put b 1");
+    ck_assert_uint_eq(figures().waiting_messages, 1);
     ck_assert_str_eq(events, "");
     set_quota(10000);
     tick_at(LOCKSTEP_SECONDS(41), "put b 1");
