@@ -231,8 +231,13 @@ class Crate(LanguageCase):
             self.assertEqual(failure["probe"], "crashes")
             self.assertIn(message, failure["text"])
 
-    def test_a_crash_has_a_backtrace_with_the_names_of_rust(self):
-        self.assertIn("lockstep_state::table::", self.machine("run careless.so", "put due soon\n", 1))
+    def test_a_crash_has_a_backtrace_without_the_frames_of_std_and_of_the_crate(self):
+        (self.folder / "aborts.rs").write_text("""
+            fn apply(_: &lockstep_state::State, _: &[u8]) -> lockstep_state::Result { std::process::abort() }
+            lockstep_state::machine! { name: "aborts", version: "1", apply: apply }""")
+        self.shell(f"{self.RUSTC} -g aborts.rs -o aborts.so")
+        frames = self.failure("aborts.so", "now")["backtrace"]
+        self.assertEqual([(frame["function"], frame["line"]) for frame in frames], [("aborts::apply", 2)])
 
     def test_a_node_shows_logs_metrics_and_panics_and_converts(self):
         node = self.start("exercise.so")
